@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"slices"
 	"strconv"
+
+	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
 const (
@@ -101,7 +103,7 @@ func parseParquet(footer []byte) (extents []extent) {
 	)
 	var column int
 	var chunk span
-	t := thrift{reader: reader{b: footer, ok: true}}
+	t := thrift{Decoder: varint.NewDecoder(footer)}
 	t.visit = func(path []int64, v int64) {
 		switch {
 		case slices.Equal(path, []int64{rowGroups}):
@@ -110,7 +112,9 @@ func parseParquet(footer []byte) (extents []extent) {
 		case len(path) == 3:
 			extents = append(extents, extent{span: chunk, class: strconv.Itoa(column)})
 			column, chunk = column+1, span{}
-			t.ok = t.ok && len(extents) <= maxExtents
+			if len(extents) > maxExtents {
+				t.Fail()
+			}
 		case path[3] == compressedSize:
 			chunk.n = v
 		case (path[3] == dataPage || path[3] == dictionaryPage) && v > 0:
@@ -118,7 +122,7 @@ func parseParquet(footer []byte) (extents []extent) {
 		}
 	}
 	t.value(thriftStruct, make([]int64, 0, maxThriftDepth), 0)
-	if !t.ok {
+	if t.Bad() {
 		return nil
 	}
 	return extents
@@ -145,31 +149,33 @@ const (
 // thrift walks a message in the Thrift compact protocol. It calls visit with the path of field IDs
 // for each integer, and at the end of each struct.
 type thrift struct {
-	reader
+	varint.Decoder
 	visit func(path []int64, v int64)
 }
 
 func (t *thrift) value(typ byte, path []int64, depth int) {
-	t.ok = t.ok && depth < maxThriftDepth
+	if depth >= maxThriftDepth {
+		t.Fail()
+	}
 	switch typ {
 	case thriftTrue, thriftFalse, thriftByte:
-		t.bytes(1)
+		t.Byte()
 	case thriftI16, thriftI32, thriftI64:
-		t.visit(path, t.integer())
+		t.visit(path, t.Signed())
 	case thriftDouble:
-		t.bytes(8)
+		t.Bytes(8)
 	case thriftBinary:
-		t.bytes(t.number(len(t.b)))
+		t.Bytes(t.Number())
 	case thriftList, thriftSet:
 		n, elem := t.header()
 		if n == 15 {
-			n = t.number(len(t.b))
+			n = t.Count()
 		}
-		for ; n > 0 && t.ok; n-- {
+		for ; n > 0 && !t.Bad(); n-- {
 			t.value(elem, path, depth+1)
 		}
 	case thriftStruct:
-		for id := int64(0); t.ok; {
+		for id := int64(0); !t.Bad(); {
 			delta, field := t.header()
 			if field == 0 {
 				t.visit(path, 0)
@@ -177,56 +183,19 @@ func (t *thrift) value(typ byte, path []int64, depth int) {
 			}
 			id += int64(delta)
 			if delta == 0 {
-				id = t.integer()
+				id = t.Signed()
 			}
 			if field > thriftFalse { // a boolean field's type is its value
 				t.value(field, append(path, id), depth+1)
 			}
 		}
 	default:
-		t.ok = false
+		t.Fail()
 	}
 }
 
 // header splits a field or list header into its count and type.
 func (t *thrift) header() (int, byte) {
-	if b := t.bytes(1); t.ok {
-		return int(b[0] >> 4), b[0] & 15
-	}
-	return 0, 0
-}
-
-func (t *thrift) integer() int64 {
-	v, n := binary.Varint(t.b)
-	t.b = t.b[max(n, 0):]
-	t.ok = t.ok && n > 0
-	return v
-}
-
-// reader decodes from b. Any error clears ok.
-type reader struct {
-	b  []byte
-	ok bool
-}
-
-// number reads a uvarint no greater than most.
-func (r *reader) number(most int) int {
-	n, size := binary.Uvarint(r.b)
-	if size <= 0 || n > uint64(most) {
-		r.b, r.ok = nil, false
-		return 0
-	}
-	r.b = r.b[size:]
-	return int(n)
-}
-
-// bytes reads n bytes.
-func (r *reader) bytes(n int) []byte {
-	if n > len(r.b) {
-		r.b, r.ok = nil, false
-		return nil
-	}
-	taken := r.b[:n]
-	r.b = r.b[n:]
-	return taken
+	b := t.Byte()
+	return int(b >> 4), b & 15
 }
