@@ -1,9 +1,14 @@
 // Package dataset decides which cached data a node retains.
 //
-// The [Registry] tracks, across the cluster, which datasets are in use, pinned or replicated. A
-// dataset is the set of objects under a key prefix. The [Policy] combines the registry with the
-// ring to answer the cache's admission and eviction queries. The [Store] reports and changes the
-// contents of the local cache for warm-ups, rebalancing and status.
+// A dataset is the set of objects in one bucket whose keys start with a prefix, such as
+// s3://data/imagenet/. It is the unit of cache policies, quotas and pins. Its type is [evict.Dataset]
+// in cache/evict, because the cache evicts by dataset and cannot import this package. The Kubernetes
+// resource named Dataset is in deploy/api.
+//
+// The [Registry] tracks, across the cluster, which datasets are in use, pinned or replicated.
+// The [Policy] combines the registry with the ring to answer the cache's admission and eviction
+// queries. The [Store] reports and changes the contents of the local cache for warm-ups, rebalancing
+// and status.
 //
 // See docs/design/control-plane.md.
 package dataset
