@@ -1,4 +1,4 @@
-// Package ratelimit enforces a cluster-wide limit on the bytes per second read from each origin.
+// Package ratelimit enforces a cluster-wide limit on the bytes per second to and from each origin.
 //
 // The ring assigns each origin a coordinator, which leases max-min fair shares of the rate for one
 // second at a time. Unexpired leases never sum to more than the rate. A member that cannot reach
