@@ -201,16 +201,16 @@ func ValidLabel(label string) bool {
 		!strings.ContainsFunc(label, func(r rune) bool { return r < ' ' || r == 0x7f })
 }
 
-// wake makes run reconsider the plans. x.mu must be held.
+// wake makes Run reconsider the plans.
 func (x *Prefetcher) wake() {
-	x.planned.Store(len(x.plans) > 0)
 	select {
 	case x.submitted <- struct{}{}:
 	default:
 	}
 }
 
-// Run processes events and starts prefetches until ctx is done.
+// Run processes events and starts prefetches until ctx is done. Only a read, an open or a new plan
+// starts requests, so an idle mount makes none.
 func (x *Prefetcher) Run(ctx context.Context) {
 	defer func() { _ = x.hints.Wait() }() // they return no errors
 	defer x.cfg.Plans.Set(0)
@@ -234,6 +234,8 @@ func (x *Prefetcher) Run(ctx context.Context) {
 			if x.cfg.Plans.ShouldShrink() { // not at once, since reclaiming names usually suffices
 				x.trim(int(x.cfg.Plans.Used() / 2))
 			}
+			x.releaseExcept(x.wanted(time.Now()))
+			continue
 		}
 		for range len(x.events) { // batch queued events
 			x.record(<-x.events, time.Now())

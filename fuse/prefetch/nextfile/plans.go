@@ -38,6 +38,7 @@ func (x *Prefetcher) Submit(uid uint32, label string, add bool, dir string, name
 	}
 	ok := x.addNames(key, add, paths)
 	x.trim(maxPlansBytes)
+	x.wake()
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if !ok || len(paths) > 0 && x.plans[key] == nil {
@@ -72,7 +73,7 @@ func (x *Prefetcher) trim(limit int) {
 			return x.plans[a].used.Compare(x.plans[b].used)
 		}))
 	}
-	x.wake()
+	x.planned.Store(len(x.plans) > 0)
 }
 
 // planOverhead approximates the memory of an empty plan, in bytes.

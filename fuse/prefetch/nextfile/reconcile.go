@@ -18,15 +18,7 @@ import (
 // reconcile starts the prefetches that are wanted and cancels the others.
 func (x *Prefetcher) reconcile(ctx context.Context, now time.Time) {
 	wanted := x.wanted(now)
-	keep := make(map[string]bool, len(wanted))
-	for _, w := range wanted {
-		keep[w.path] = true
-	}
-	for name := range x.held {
-		if !keep[name] {
-			x.release(name)
-		}
-	}
+	x.releaseExcept(wanted)
 	room := x.cfg.Bytes
 	for _, h := range x.held {
 		room -= h.bytes
@@ -57,6 +49,19 @@ func (x *Prefetcher) reconcile(ctx context.Context, now time.Time) {
 	}
 }
 
+// releaseExcept cancels the prefetches that are not wanted.
+func (x *Prefetcher) releaseExcept(wanted []candidate) {
+	keep := make(map[string]bool, len(wanted))
+	for _, w := range wanted {
+		keep[w.path] = true
+	}
+	for name := range x.held {
+		if !keep[name] {
+			x.release(name)
+		}
+	}
+}
+
 // miss records that a candidate could not be fetched.
 func (x *Prefetcher) miss(w candidate, err error, now time.Time) {
 	if len(x.missing) >= maxMissing {
@@ -81,7 +86,8 @@ func (x *Prefetcher) miss(w candidate, err error, now time.Time) {
 	}
 }
 
-// wanted interleaves the upcoming files of all readers, omitting missing files.
+// wanted interleaves the upcoming files of all readers, omitting missing files. It ends a sequence at its
+// first missing file, so that only another read of that sequence looks beyond it again.
 func (x *Prefetcher) wanted(now time.Time) (all []candidate) {
 	type list struct {
 		paths     []string
@@ -98,11 +104,10 @@ func (x *Prefetcher) wanted(now time.Time) (all []candidate) {
 	x.mu.Unlock()
 	for _, w := range x.sequences {
 		if now.Sub(w.used) <= idleTimeout {
-			existing := w.next
-			if i := slices.IndexFunc(existing, isMissing); i >= 0 {
-				existing = existing[:i] // end of the series
+			if i := slices.IndexFunc(w.next, isMissing); i >= 0 {
+				w.next = slices.Delete(w.next, i, len(w.next))
 			}
-			lists = append(lists, list{existing, true})
+			lists = append(lists, list{w.next, true})
 		}
 	}
 	seen := make(map[string]bool)
