@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/keepalive"
@@ -20,9 +21,11 @@ const maxCallBytes = 16 << 20
 // callIdleTimeout closes unused connections, such as those left by a cluster-wide command.
 const callIdleTimeout = time.Minute
 
-// A connPool keeps one gRPC connection to each member that this node has called.
+// A connPool keeps one gRPC connection to each member that this node has called. It never waits for
+// the network while it holds mu, so a call to one member does not wait for another.
 type connPool struct {
-	cfg Config
+	cfg     Config
+	closing errgroup.Group // closes removed connections; added to under mu, and not after close
 
 	mu      sync.Mutex
 	closed  bool
@@ -68,8 +71,7 @@ func (c *connPool) to(m Member) (*memberConn, error) {
 		if pooled.addr == m.Addr {
 			return pooled, nil
 		}
-		pooled.conn.Close()
-		delete(c.conns, m.ID)
+		c.remove(m.ID)
 	}
 	c.prune()
 	dial := c.cfg.Dial
@@ -102,23 +104,28 @@ func (c *connPool) prune() {
 	if len(c.conns) < c.pruneAt {
 		return
 	}
-	for id, pooled := range c.conns {
+	for id := range c.conns {
 		if _, ok := c.cfg.Members.Lookup(id); !ok {
-			pooled.conn.Close()
-			delete(c.conns, id)
+			c.remove(id)
 		}
 	}
 	c.pruneAt = 2 * len(c.conns)
 }
 
+// remove closes a member's connection in the background, because gRPC waits up to 5 s to send GOAWAY to
+// a member that has stopped reading. c.mu must be held.
+func (c *connPool) remove(id string) {
+	c.closing.Go(c.conns[id].conn.Close)
+	delete(c.conns, id)
+}
+
+// close closes all connections and waits for them.
 func (c *connPool) close() error {
 	c.mu.Lock()
-	defer c.mu.Unlock()
 	c.closed = true
-	var errs []error
-	for id, pooled := range c.conns {
-		errs = append(errs, pooled.conn.Close())
-		delete(c.conns, id)
+	for id := range c.conns {
+		c.remove(id)
 	}
-	return errors.Join(errs...)
+	c.mu.Unlock()
+	return c.closing.Wait()
 }
