@@ -160,7 +160,7 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string) ([]objstore.Moved
 
 func (w *Writer) tree() flat.Tree {
 	list := func(ctx context.Context, req objstore.ListRequest) (page objstore.Page, err error) {
-		err = w.Gate.Do(ctx, req.Prefix, func() (err error) {
+		err = w.do(ctx, req.Prefix, func(ctx context.Context) (err error) {
 			page, err = w.store.List(ctx, req)
 			return err
 		})

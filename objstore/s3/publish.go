@@ -26,7 +26,7 @@ func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data
 	if known != "" {
 		opts.Set("If-None-Match", quotedETag(known))
 	}
-	err = w.Gate.Do(ctx, key, func() (err error) {
+	err = w.do(ctx, key, func(ctx context.Context) (err error) {
 		x := w.store.getObject(ctx, key, opts)
 		defer x.discard()
 		switch {

@@ -15,6 +15,7 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/internal/flat"
@@ -63,6 +64,20 @@ func (g retryGate) Do(ctx context.Context, _ string, attempt func() error) error
 
 func (retryGate) WaitN(context.Context, int) error { return nil }
 
+// do calls attempt through the gate. The first attempt has the store's stall timeout, which soon replaces
+// a dead connection. The server may only be slow, for example to consume what the socket buffers have
+// absorbed, so the second attempt has half of the writer's timeout and later ones have all of it.
+func (w *Writer) do(ctx context.Context, key string, attempt func(context.Context) error) error {
+	stall := w.store.cfg.StallTimeout
+	failures := 0
+	return w.Gate.Do(ctx, key, func() error {
+		err := attempt(objstore.WithStallTimeout(ctx, stall))
+		stall = max(stall, backoff.Exponential(w.timeout/2, w.timeout, failures))
+		failures++
+		return err
+	})
+}
+
 // call makes c through the gate.
 func (w *Writer) call(ctx context.Context, c call) (*exchange, error) {
 	if c.key != "" || c.method != http.MethodGet {
@@ -75,7 +90,7 @@ func (w *Writer) call(ctx context.Context, c call) (*exchange, error) {
 		ctx = httpio.WithAbortiveClose(ctx)
 	}
 	var x *exchange
-	err := w.Gate.Do(ctx, c.key, func() error {
+	err := w.do(ctx, c.key, func(ctx context.Context) error {
 		if x != nil {
 			w.stats.Retries.Add(1)
 		}
