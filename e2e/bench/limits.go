@@ -20,6 +20,9 @@ func (b *bench) securityLimits() error {
 	}
 	peak := all.Peak()
 	errs := all.BystanderErrors
+	for _, text := range errs {
+		say("bystander error: %s", text)
+	}
 	b.emit("peak_memory_over_limit", []float64{peak.Memory}, nil,
 		"anonymous and shared memory / --memory, in any round; target at most 1")
 	b.emit("peak_disk_over_limit", []float64{peak.Disk}, map[string]float64{"inodesUsed": peak.Inodes},

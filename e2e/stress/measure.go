@@ -90,6 +90,9 @@ func (r *run) measure(node int) (Sample, error) {
 func (r *run) rest() error {
 	r.working.Lock()
 	defer r.working.Unlock()
+	if err := r.showDeletions(); err != nil {
+		return err
+	}
 	const longestIdleTimeout = 90 * time.Second
 	const samplesPerNode = 21
 	time.Sleep(longestIdleTimeout + 10*time.Second)
@@ -109,6 +112,20 @@ func (r *run) rest() error {
 		r.mu.Lock()
 		r.result.AtRest[node] = append(r.result.AtRest[node], Quantile(samples, 0.5))
 		r.mu.Unlock()
+	}
+	return nil
+}
+
+// showDeletions has each hostile tenant list its long-lived volume. A mount keeps the names that it does
+// not know to be deleted until its share is short, so their number would depend on the latest attacks.
+// Once it knows, whatever it still keeps counts as growth.
+func (r *run) showDeletions() error {
+	const listingTTL = time.Second // of a volume with the consistency "open"
+	time.Sleep(2 * listingTTL)
+	for _, h := range r.attackers {
+		if _, err := os.ReadDir(h.home); err != nil {
+			return fmt.Errorf("list the volume of %s before a rest: %w", h.namespace, err)
+		}
 	}
 	return nil
 }

@@ -247,7 +247,8 @@ func (r *run) repeat(ctx context.Context, name string, op func() error) {
 		r.mu.Lock()
 		r.result.BystanderOps++
 		if err != nil {
-			r.result.BystanderErrors = append(r.result.BystanderErrors, fmt.Sprintf("%s: %v", name, err))
+			text := fmt.Sprintf("%s %s during %v: %v", time.Now().Format(time.TimeOnly), name, r.current, err)
+			r.result.BystanderErrors = append(r.result.BystanderErrors, text)
 		}
 		r.mu.Unlock()
 		pause(ctx, 250*time.Millisecond)

@@ -25,6 +25,9 @@ func TestLimitsHold(t *testing.T) {
 		run, duration = stress.Soak, *soak
 	}
 	result, err := run(*seed, duration)
+	if errs := result.BystanderErrors; len(errs) > 0 { // first, because they may explain err
+		t.Errorf("the ordinary tenant got %d errors:\n%s", len(errs), strings.Join(errs, "\n"))
+	}
 	defer func() {
 		if t.Failed() {
 			t.Log("logs:\n" + result.Logs)
@@ -40,9 +43,6 @@ func TestLimitsHold(t *testing.T) {
 	t.Logf("peak %+v; %d operations of the ordinary tenant", peak, result.BystanderOps)
 	if peak.Memory > 1 || peak.Disk > 1 || peak.Inodes >= 1 {
 		t.Errorf("a node exceeded a limit: peak use is %+v\n%s", peak, strings.Join(result.Excesses, "\n"))
-	}
-	if errs := result.BystanderErrors; len(errs) > 0 {
-		t.Errorf("the ordinary tenant got %d errors, first %q", len(errs), errs[:min(len(errs), 10)])
 	}
 	if *soak > 0 {
 		for node, rests := range result.AtRest {
