@@ -171,7 +171,9 @@ func (m *monitor) knownSlow() bool {
 
 // relayIsSlow reports whether the source is a relay that has a backlog for this request although its
 // link carries much less than this node's. It compares whole links because single TCP streams on a
-// congested link vary too much, and a needless switch costs the upstream node a second upload.
+// congested link vary too much. The link must not have been fast recently either: it may be idle for lack
+// of data or demand. A needless switch costs the upstream node a second upload, which starves other
+// relays and makes them look slow in turn.
 func (m *monitor) relayIsSlow(ctx context.Context) bool {
 	client := m.p.cfg.Transfer
 	upstream, ok := m.p.cfg.Members.Lookup(m.src.upstream)
@@ -184,17 +186,21 @@ func (m *monitor) relayIsSlow(ctx context.Context) bool {
 	}
 	own := client.Stats().ReceivedBytes.Load()
 	if m.baseline == nil {
-		m.baseline, m.ownBaseline = &relay, own
+		m.baseline = &relay
+		m.ownBaseline = own
 		return false
 	}
-	slow := func(bytes int64) bool { return bytes*hedge.Factor <= own-m.ownBaseline }
+	ownPeak := client.Stats().PeakReceived.BytesPerSecond()
+	slow := func(bytes, peak int64) bool {
+		return bytes*hedge.Factor <= own-m.ownBaseline && peak*hedge.Factor <= ownPeak
+	}
 	// A healthy relay trails by two blocks: one inbound and one outbound.
 	backlog := func(p transfer.Progress) bool { return p.CachedBlocks > int(m.steps.Load())+2 }
-	if !slow(relay.SentBytes - m.baseline.SentBytes) {
+	if !slow(relay.SentBytes-m.baseline.SentBytes, relay.PeakSent) {
 		return false
 	}
 	if !backlog(relay) {
-		if !slow(relay.ReceivedBytes - m.baseline.ReceivedBytes) {
+		if !slow(relay.ReceivedBytes-m.baseline.ReceivedBytes, relay.PeakReceived) {
 			return false
 		}
 		if source, err := client.Probe(ctx, upstream.target(), m.req); err != nil || !backlog(source) {

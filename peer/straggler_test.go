@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
 )
 
@@ -29,4 +30,41 @@ func TestSlowOwnerIsAbandonedLaterThanRelay(t *testing.T) {
 			}
 		}
 	})
+}
+
+// An idle link is not a slow one: a relay is left only if the direction that holds the request up has
+// not been fast recently.
+func TestRelayIsSlowOnlyWithALowPeak(t *testing.T) {
+	const fast, slow = 100 << 20, 20 << 20 // bytes in a second
+	for _, tt := range []struct {
+		holder         string // the member that has the blocks
+		sent, received int64  // by the relay, before the request
+		want           bool
+	}{
+		{"n1", slow, fast, true},
+		{"n1", fast, fast, false},
+		{"n0", slow, slow, true},
+		{"n0", slow, fast, false},
+	} {
+		inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
+			c.readAll(tt.holder)
+			reader := c.nodes["n2"].peers
+			own := reader.cfg.Transfer.Stats()
+			relay := c.nodes["n1"].peers.cfg.Transfer.Stats()
+			<-time.After(time.Second)
+			own.PeakReceived.Add(fast)
+			relay.PeakSent.Add(tt.sent)
+			relay.PeakReceived.Add(tt.received)
+			<-time.After(time.Second)
+
+			member, _ := reader.acquire("n1")
+			req := chunk.Request{Object: c.object, ID: c.object.ID(), Span: small.ChunkSpan(c.object.Size, 0)}
+			m := &monitor{p: reader, src: source{Member: member, upstream: "n0"}, req: req}
+			m.relayIsSlow(t.Context()) // takes the baseline
+			own.ReceivedBytes.Add(fast)
+			if got := m.relayIsSlow(t.Context()); got != tt.want {
+				t.Errorf("%+v: relayIsSlow = %v", tt, got)
+			}
+		})
+	}
 }

@@ -256,6 +256,7 @@ func (c *Client) receiveBlock(w *watchdog, frames *frameReader, h FrameHeader, d
 	}
 	c.cfg.Stats.ReceivedBlocks.Add(1)
 	c.cfg.Stats.ReceivedBytes.Add(int64(len(b.Data)))
+	c.cfg.Stats.PeakReceived.Add(int64(len(b.Data)))
 	if err := deliver(b); err != nil {
 		return &DeliverError{Err: err}
 	}
@@ -340,6 +341,7 @@ func (c *Client) Promote(ctx context.Context, to Target, req chunk.Request) erro
 type Progress struct {
 	CachedBlocks             int   // within the probed span
 	SentBytes, ReceivedBytes int64 // cumulative, for all objects and peers
+	PeakSent, PeakReceived   int64 // see [PeakRate]; zero if the member does not report them
 }
 
 // Probe returns a member's progress on the blocks of req. It fails like [Client.Promote], or with
@@ -351,6 +353,11 @@ func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (p Pro
 	}
 	if _, err := fmt.Sscan(h.Get(headerProgress), &p.CachedBlocks, &p.SentBytes, &p.ReceivedBytes); err != nil {
 		return p, fmt.Errorf("%w: header %s: %w", ErrMalformed, headerProgress, err)
+	}
+	if peaks := h.Get(headerPeaks); peaks != "" {
+		if _, err := fmt.Sscan(peaks, &p.PeakSent, &p.PeakReceived); err != nil {
+			return p, fmt.Errorf("%w: header %s: %w", ErrMalformed, headerPeaks, err)
+		}
 	}
 	return p, nil
 }

@@ -34,7 +34,8 @@ const (
 	headerTarget     = "Shardwell-Target" // echoes the request path
 	headerError      = "Shardwell-Error"  // error class
 	headerBlockCount = "Shardwell-Block-Count"
-	headerProgress   = "Shardwell-Progress" // the fields of Progress, separated by spaces
+	headerProgress   = "Shardwell-Progress" // the counts of Progress, separated by spaces
+	headerPeaks      = "Shardwell-Peaks"    // its peak rates, likewise
 )
 
 const (

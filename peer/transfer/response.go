@@ -160,6 +160,7 @@ func (r *response) sendFrame(p chunk.BlockRef) error {
 	}
 	st.SentBlocks.Add(1)
 	st.SentBytes.Add(int64(p.Len))
+	st.PeakSent.Add(int64(p.Len))
 	return nil
 }
 

@@ -25,4 +25,6 @@ type Stats struct {
 	StreamsInUse     atomic.Int64 // responses in progress
 	FetchesInUse     atomic.Int64 // requests in progress
 	ConnectionsInUse atomic.Int64 // accepted connections
+
+	PeakSent, PeakReceived PeakRate // of blocks
 }
