@@ -135,10 +135,10 @@ func (f *File) Conditions() chunk.Conditions {
 // read. Call OnOriginWait before the first read.
 func (f *File) OnOriginWait(report func(off int64, since time.Time)) { f.onWait = report }
 
-// countRoute updates o.relayed for a block that has arrived. The caller holds o.mu.
-func (o *object) countRoute(b chunk.Block) {
+// countRelayed updates o.relayed for a block that has arrived. The caller holds o.mu.
+func (o *object) countRelayed(b chunk.Block, relayed bool) {
 	n := int64(len(b.Data))
-	if b.Route != chunk.RouteRelay {
+	if !relayed {
 		n = -n
 	}
 	o.relayed.Store(max(0, o.relayed.Load()+n))

@@ -139,6 +139,34 @@ func TestOnlyOriginWaitsAreReported(t *testing.T) {
 	}
 }
 
+// The outermost relay gets its blocks from the owner, but they are part of a broadcast all the same.
+func TestForwardedBlocksCountAsRelayed(t *testing.T) {
+	for level, want := range map[chunk.Level]int64{chunk.LevelOwner: 0, chunk.LevelOwner + 1: chunkBytes} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newFixture(t, 16, func(c *Config) {
+				c.Level = func(chunk.Request) chunk.Level { return level }
+			})
+			defer r.shutdown(t)
+			obj, data := r.put("k", 2*chunkBytes)
+			r.cfg.Peers = slowFetcher(data, time.Millisecond)
+			f := r.open(t, obj)
+			defer f.Close()
+			req := peerRequest(obj, "reader")
+			req.Level = level + 1
+			if _, err := r.collect(t.Context(), req); err != nil {
+				t.Fatal(err)
+			}
+			if got := f.Conditions().RelayedBytes; got != want {
+				t.Errorf("level %d: %d relayed bytes after serving a chunk, want %d", level, got, want)
+			}
+			wantRead(t, f, data, chunkBytes, chunkBytes)
+			if got := f.Conditions().RelayedBytes; got != 0 {
+				t.Errorf("level %d: %d relayed bytes after reading a chunk alone, want 0", level, got)
+			}
+		})
+	}
+}
+
 func TestAwaitComplete(t *testing.T) {
 	for _, disk := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {

@@ -86,6 +86,13 @@ func (f *fetch) awaited() bool {
 	return slices.ContainsFunc(f.flight.waiters, func(w *waiter) bool { return w.waitsFor(f) })
 }
 
+// forwards reports whether a peer is waiting for a block that f gets from another node, so that this
+// node is a relay. The caller holds object.mu.
+func (f *fetch) forwards(block uint32) bool {
+	return f.level > chunk.LevelOwner &&
+		slices.ContainsFunc(f.flight.waiters, func(w *waiter) bool { return w.remote && w.missing.Has(block) })
+}
+
 // check cancels f if it is no longer needed or has outlasted the progress timeout.
 func (f *fetch) check() {
 	o := f.obj
@@ -226,7 +233,7 @@ func (f *fetch) publish(b chunk.Block, pg *page, from Source) {
 	if pg != nil {
 		o.c.pages.unref(pg)
 	}
-	o.countRoute(b)
+	o.countRelayed(b, b.Route == chunk.RouteRelay || f.forwards(b.Index))
 	f.progress = time.Now()
 	fl.failures = 0
 	fl.lastErr = nil
