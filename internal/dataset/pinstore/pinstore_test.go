@@ -2,6 +2,8 @@ package pinstore
 
 import (
 	"crypto/rand"
+	"crypto/sha256"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -57,7 +59,8 @@ func (c *testCluster) expectCopies(t *testing.T, want int) {
 	t.Helper()
 	got := 0
 	for _, s := range c.stores {
-		if s.dir.verify(t.Context(), c.ref) == nil {
+		data, err := os.ReadFile(filepath.Join(s.cfg.Dir, fileName(c.ref)))
+		if err == nil && sha256.Sum256(data) == c.ref.Digest {
 			got++
 		}
 	}
@@ -101,4 +104,37 @@ func TestDamagedCopyIsReplacedAndUnpinnedOneRemoved(t *testing.T) {
 		time.Sleep(orphanTTL + time.Minute)
 		c.expectCopies(t, 0)
 	})
+}
+
+func TestManifestDescribesOnlyItsBucket(t *testing.T) {
+	withManifest(t, 1, func(t *testing.T, c *testCluster) {
+		other := objstore.Bucket{Origin: "https://o", Name: "other"}
+		if readers := c.stores["n0"].Readers(t.Context(), other); len(readers) > 0 {
+			t.Errorf("another bucket has %d manifests", len(readers))
+		}
+	})
+}
+
+// A manifest arrives before its pin.
+func TestManifestWaitsForItsPin(t *testing.T) {
+	withManifest(t, 1, func(t *testing.T, c *testCluster) {
+		c.pins.Store([]dataset.Pin{})
+		time.Sleep(orphanTTL - time.Minute)
+		c.expectCopies(t, dataset.MaxReplicas)
+	})
+}
+
+func TestSaveFailsIfNoHolderStoresTheManifest(t *testing.T) {
+	net := rpctest.New(1)
+	defer net.Close()
+	s := New(Config{
+		Endpoint: net.Nodes[0].Endpoint, Table: net.History.Current, Logger: slog.New(slog.DiscardHandler),
+		Dir:     t.TempDir(),
+		GuardIO: func(string, func() error, func()) error { return errors.New("the disk has failed") },
+	})
+	objects := slices.Values([]objstore.Info{{Key: "k", ETag: "e"}})
+	r, err := s.Save(t.Context(), manifest.Header{Origin: "https://o", Bucket: "b"}, objects)
+	if err == nil || r != (ref{}) {
+		t.Errorf("Save = %v, %v", r, err)
+	}
 }

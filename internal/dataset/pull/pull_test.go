@@ -168,3 +168,31 @@ func TestSeedsSkipAMemberAfterATimeout(t *testing.T) {
 		}
 	})
 }
+
+// A member neither stores nor confirms a chunk that its own view assigns to another. It could evict the
+// chunk as a mere copy after the source has given up its own.
+func TestMemberRefusesChunksThatItDoesNotOwn(t *testing.T) {
+	for _, c := range []struct {
+		op      Operation
+		hasCopy bool
+	}{{Move, false}, {Move, true}, {Fetch, false}, {Fill, false}} {
+		withPair(t, func(t *testing.T, s *Service, store *recordingStore) {
+			obj := object("k", 1)
+			if c.hasCopy {
+				_ = store.Node.Fetch(t.Context(), obj, 0, chunk.Demand, chunk.NodeIdentity) // cannot fail
+			}
+			table, err := ring.Build(nil, []ring.Member{{ID: "n0"}, {ID: "n1", NoOwner: true}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			s.layout.Ring.Push(table)
+			before := store.Used()
+			var results []Result
+			req := Request{Op: c.op, Items: []Item{{Object: obj}}}
+			err = s.Call(t.Context(), "n1", req, func(p Progress) { results = append(results, p.Results...) })
+			if err != nil || len(results) != 1 || results[0].Reason != NotCached || store.Used() != before {
+				t.Errorf("%+v: Call = %v with %+v, and stored %d bytes", c, err, results, store.Used()-before)
+			}
+		})
+	}
+}
