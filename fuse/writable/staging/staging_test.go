@@ -167,3 +167,29 @@ func TestRestore(t *testing.T) {
 		t.Errorf("removed %d orphans, want 1: %v", removed, err)
 	}
 }
+
+// A process can die in the middle of a write, and a disk can lose the end of a file.
+func TestRestoreChecksTheSize(t *testing.T) {
+	for size, want := range map[int64]string{2: "da\x00\x00", 4: "data", 5: ""} {
+		area := &Area{Dir: t.TempDir()}
+		old, oldErr := area.Create("")
+		f, err := area.Create("")
+		if err := errors.Join(oldErr, err); err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		id, err := old.Persist()
+		if err := errors.Join(err, old.Write(t.Context(), []byte("data"), 0)); err != nil {
+			t.Fatal(err)
+		}
+		old.Detach()
+		err = f.Restore(id, size)
+		if err == nil {
+			err = f.Truncate(t.Context(), 4)
+		}
+		got, _ := io.ReadAll(io.NewSectionReader(f, 0, f.Size()))
+		if string(got) != want || (err != nil) != (want == "") {
+			t.Errorf("restored %d of 4 bytes: content %q, error %v; want %q", size, got, err, want)
+		}
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"testing"
 
 	"golang.org/x/sync/errgroup"
@@ -88,5 +89,38 @@ func TestConcurrentUpdatesInDirectory(t *testing.T) {
 	}
 	if s, err := Peek(ctx, w, ""); err != nil || len(s.Ops) != writers {
 		t.Errorf("state = %+v, %v; want %d operations", s, err, writers)
+	}
+}
+
+func TestDecodeDetectsEachFlippedBit(t *testing.T) {
+	data := (&State{Epoch: "e", Ops: []Op{{Key: "a", Size: 1}}}).Encode(Config{})
+	for bit := range 8 * len(data) {
+		damaged := slices.Clone(data)
+		damaged[bit/8] ^= 1 << (bit % 8)
+		if _, err := Decode(damaged, Config{}); !errors.Is(err, errDamaged) {
+			t.Fatalf("bit %d: error = %v", bit, err)
+		}
+	}
+}
+
+// A tenant can copy a signed journal to the same prefix of another bucket.
+func TestSignatureIsValidForOnePrefixAndKey(t *testing.T) {
+	config := func(prefixID string, keys ...[]byte) Config {
+		return Config{PrefixID: prefixID, Keys: func() [][]byte { return keys }}
+	}
+	key := []byte("key")
+	other := []byte("other")
+	data := (&State{Authentic: true, Ops: []Op{{Key: "a"}}}).Encode(config("p", key))
+	for i, c := range []struct {
+		cfg  Config
+		want bool
+	}{
+		{config("p", key), true}, {config("p", other, key), true},
+		{config("p", other), false}, {config("q", key), false},
+	} {
+		s, err := Decode(data, c.cfg)
+		if err != nil || s.Authentic != c.want {
+			t.Errorf("case %d: decoded %+v, %v", i, s, err)
+		}
 	}
 }

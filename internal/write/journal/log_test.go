@@ -64,3 +64,66 @@ func TestCanceledUpdateLeavesQueue(t *testing.T) {
 		}
 	})
 }
+
+// A memoryRegister holds one journal. It is not safe for concurrent use.
+type memoryRegister struct {
+	data    []byte
+	version int
+}
+
+func (r *memoryRegister) Load(context.Context, string, string, int64) ([]byte, string, error) {
+	return r.data, fmt.Sprint(r.version), nil
+}
+
+func (r *memoryRegister) Swap(_ context.Context, _ string, data []byte, previous string) (string, error) {
+	if previous != fmt.Sprint(r.version) {
+		return "", objstore.ErrChanged
+	}
+	r.data = data
+	r.version++
+	return fmt.Sprint(r.version), nil
+}
+
+// readLog returns the log of a node, which has read r.
+func readLog(t *testing.T, r objstore.Register, node string) *Log {
+	t.Helper()
+	l := unsignedLog(r, "")
+	l.cfg.Node = node
+	if _, err := l.Read(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+// Whoever leads, a change that has been acknowledged is in the next view of another node.
+func TestReadLeasesHideNoAcknowledgedChange(t *testing.T) {
+	for _, leader := range []string{"", "writer", "reader"} {
+		synctest.Test(t, func(t *testing.T) {
+			r := &memoryRegister{data: (&State{Epoch: "e", Leader: leader}).Encode(Config{})}
+			writer := readLog(t, r, "writer")
+			time.Sleep(time.Minute)
+			reader := readLog(t, r, "reader")
+			_, err := writer.Update(t.Context(), func(s *State) error {
+				s.Ops = append(s.Ops, Op{Key: "f"})
+				return nil
+			})
+			if err := errors.Join(err, writer.AwaitVisible(t.Context())); err != nil {
+				t.Fatal(err)
+			}
+			v, err := reader.View(t.Context(), Query{Keys: []string{"f"}})
+			if err != nil || v.Last("f") == nil {
+				t.Errorf("leader %q: the view lacks the change, error %v", leader, err)
+			}
+		})
+	}
+}
+
+func TestUpdateDoesNotSignForgedOperations(t *testing.T) {
+	r := &memoryRegister{data: (&State{Epoch: "e", Ops: []Op{{Key: "forged"}}}).Encode(Config{})}
+	if _, err := readLog(t, r, "writer").Update(t.Context(), func(*State) error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+	if readLog(t, r, "reader").Cached().Authentic {
+		t.Error("the journal has become authentic")
+	}
+}

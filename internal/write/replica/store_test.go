@@ -7,6 +7,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/write/replica/replicapb"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 
@@ -54,6 +55,30 @@ func TestLatePieceTakesNoSpace(t *testing.T) {
 		}
 		if used := holder.cfg.Area.Stats.Bytes.Load(); used != 0 {
 			t.Errorf("after %d pieces and a drop, the holder has %d bytes", earlierPieces, used)
+		}
+	}
+}
+
+func TestDamagedPieceIsRefused(t *testing.T) {
+	holder := server{Store: newPair(t, true).holder}
+	piece := &replicapb.Piece{Data: []byte("data"), Sum: 1}
+	_, err := holder.Write(t.Context(), &replicapb.WriteRequest{Id: "blob", Piece: piece})
+	if !errors.Is(err, chunk.ErrCorrupt) {
+		t.Errorf("error = %v, want ErrCorrupt", err)
+	}
+}
+
+// The IDs come from another node and become part of a path.
+func TestBlobStaysInItsPrefix(t *testing.T) {
+	holder := server{Store: newPair(t, true).holder}
+	_, sum := encodeSums(nil, 0)
+	for _, c := range []struct {
+		prefixID, id string
+		valid        bool
+	}{{"prefix", "a", true}, {"prefix", "../b", false}, {"..", "c", false}, {"prefix", "d.1.victim", false}} {
+		_, err := holder.Keep(t.Context(), &replicapb.KeepRequest{PrefixId: c.prefixID, Id: c.id, Sum: sum})
+		if (err == nil) != c.valid {
+			t.Errorf("%+v: error = %v", c, err)
 		}
 	}
 }
