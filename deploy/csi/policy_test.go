@@ -182,3 +182,21 @@ func TestVolumeCannotSelectSubdomainOfEndpoint(t *testing.T) {
 		}
 	}
 }
+
+// The option would make a node that was started with --anonymous use the credentials of its machine.
+func TestVolumeCannotTurnAnonymousOff(t *testing.T) {
+	req := inline("a", "/a", map[string]string{"bucketName": "data", "anonymous": "false"})
+	spec, err := parsePublish(req, "/a", Policy{NodeIdentity: []string{"*=*"}})
+	if err != nil || spec.options["anonymous"] != "" {
+		t.Errorf("options = %v, error = %v", spec.options, err)
+	}
+}
+
+func TestAdmitRequiresANamespace(t *testing.T) {
+	policy := Policy{NodeIdentity: []string{"*=*"}}
+	for namespace, valid := range map[string]bool{"team": true, "": false, "*": false, "a/b": false} {
+		if _, err := policy.Admit(namespace, map[string]string{"uri": "s3://data"}, nil); (err == nil) != valid {
+			t.Errorf("namespace %q: error = %v", namespace, err)
+		}
+	}
+}

@@ -2,6 +2,7 @@ package auth
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -9,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -88,13 +90,18 @@ func TestIdentitiesAreDistinct(t *testing.T) {
 	}
 }
 
-func TestTenantCannotReplaceNodeCA(t *testing.T) {
+func TestTenantCannotReplaceNodeCAOrProxy(t *testing.T) {
 	f := newFixture(t)
-	cfg := f.node
-	cfg.CAFile = "/tenant.pem"
-	b, _, _ := Locate(cfg, config.URI{Bucket: "data"})
-	if _, err := f.Authenticate(t.Context(), cfg, keys("alice"), b); err == nil {
-		t.Error("Authenticate succeeded")
+	for name, change := range map[string]func(*config.Config){
+		"CA file": func(cfg *config.Config) { cfg.CAFile = "/tenant.pem" },
+		"proxy":   func(cfg *config.Config) { cfg.Proxy = "http://tenant" },
+	} {
+		cfg := f.node
+		change(&cfg)
+		b, _, _ := Locate(cfg, config.URI{Bucket: "data"})
+		if _, err := f.Authenticate(t.Context(), cfg, keys("alice"), b); err == nil {
+			t.Errorf("a tenant has set the %s", name)
+		}
 	}
 }
 
@@ -224,5 +231,60 @@ func TestCustomTrustHasItsOwnScope(t *testing.T) {
 		if !slices.Contains(f.pool.WithGroups(victim), b) {
 			t.Errorf("%v: a refresh would miss %v", option, b)
 		}
+	}
+}
+
+func TestAuthorizationOfOldVersionExpires(t *testing.T) {
+	f := newFixture(t)
+	f.SetUser("alice", objstoretest.User{Secret: "s"})
+	p := f.principal(t, nil, keys("alice"))
+	info := objstore.Info{Key: "k", Size: 4, ETag: chunk.Version{ETag: "old", ID: "1"}.String()}
+	if _, err := p.AuthorizeVersion(t.Context(), f.pool.Metadata(), info); err != nil {
+		t.Fatal(err)
+	}
+	f.SetUser("alice", objstoretest.User{Secret: "s", Allow: func(objstore.Op, string) bool { return false }})
+	f.versions.Add(f.versions.Keys()[0], time.Now().Add(-p.AuthTTL()))
+	if _, err := p.AuthorizeVersion(t.Context(), f.pool.Metadata(), info); !errors.Is(err, objstore.ErrPermission) {
+		t.Errorf("error = %v, want ErrPermission", err)
+	}
+	if f.versions.Len() > 0 {
+		t.Error("the refused authorization remains available for an outage")
+	}
+}
+
+func TestVerificationOfTokenExpires(t *testing.T) {
+	var revoked atomic.Bool
+	sts := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if revoked.Load() {
+			w.WriteHeader(http.StatusForbidden)
+			fmt.Fprint(w, `<ErrorResponse><Error><Code>InvalidIdentityToken</Code></Error></ErrorResponse>`)
+			return
+		}
+		fmt.Fprint(w, `<AssumeRoleWithWebIdentityResponse><AssumeRoleWithWebIdentityResult><Credentials>
+			<AccessKeyId>a</AccessKeyId><SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken>
+			<Expiration>2200-01-01T00:00:00Z</Expiration>
+			</Credentials></AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>`)
+	}))
+	defer sts.Close()
+	f := newFixture(t)
+	creds := Credentials{WebIdentityToken: "token", RoleARN: "role", STSEndpoint: sts.URL}
+	b := f.principal(t, nil, creds).Bucket()
+	revoked.Store(true)
+	f.principal(t, nil, creds) // the verification is still recent
+	f.verified.Add(f.verified.Keys()[0], time.Now().Add(-verifiedTokenTTL))
+	if _, err := f.Authenticate(t.Context(), f.node, creds, b); !errors.Is(err, objstore.ErrCredentials) {
+		t.Errorf("error = %v, want ErrCredentials", err)
+	}
+}
+
+// The node's scope requires no authorization, so only the node's credentials may fill it.
+func TestNodeAndTenantDoNotAdoptEachOther(t *testing.T) {
+	f := newFixture(t)
+	node := f.principal(t, nil, Credentials{})
+	tenant := f.principal(t, nil, keys("alice"))
+	node.Adopt(f.principal(t, nil, keys("bob")))
+	tenant.Adopt(f.principal(t, nil, Credentials{}))
+	if !node.IsNode() || tenant.IsNode() {
+		t.Errorf("the node is now %q and the tenant %q", node.Identity(), tenant.Identity())
 	}
 }

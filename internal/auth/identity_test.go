@@ -2,7 +2,10 @@ package auth
 
 import (
 	"encoding/base64"
+	"fmt"
 	"testing"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 func TestParseClaims(t *testing.T) {
@@ -45,5 +48,34 @@ func TestRelative(t *testing.T) {
 		if got, ok := relative(c.root, c.dir); ok && got != c.want || ok != c.ok {
 			t.Errorf("relative(%q, %q) = %q, %v", c.root, c.dir, got, ok)
 		}
+	}
+}
+
+// Principals with one identity share their authorizations, so each part of the credentials must count.
+func TestIdentityCoversAllCredentials(t *testing.T) {
+	f := newFixture(t)
+	web := func(issuer, subject, role, sts string) Credentials {
+		claims := base64.RawURLEncoding.EncodeToString(fmt.Appendf(nil, `{"iss":%q,"sub":%q}`, issuer, subject))
+		return Credentials{WebIdentityToken: "e30." + claims + ".x", RoleARN: role, STSEndpoint: sts}
+	}
+	seen := make(map[chunk.Identity]int)
+	for i, creds := range []Credentials{
+		web("issuer", "alice", "role", "https://sts"),
+		web("other", "alice", "role", "https://sts"),
+		web("issuer", "other", "role", "https://sts"),
+		web("issuer", "alice", "other", "https://sts"),
+		web("issuer", "alice", "role", "https://other"),
+		{WebIdentityToken: "opaque", RoleARN: "role"},
+		{WebIdentityToken: "other", RoleARN: "role"},
+		{AccessKey: "key", SecretKey: "secret", SessionToken: "session"},
+		{AccessKey: "key", SecretKey: "secret", SessionToken: "other"},
+	} {
+		c := S3Config(f.node)
+		c.Credentials = s3Credentials(creds)
+		id := f.identify(c, creds.WebIdentityToken)
+		if earlier, ok := seen[id]; ok {
+			t.Errorf("credentials %d and %d have the same identity", earlier, i)
+		}
+		seen[id] = i
 	}
 }

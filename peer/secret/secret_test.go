@@ -2,6 +2,8 @@ package secret
 
 import (
 	"bytes"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -29,7 +31,7 @@ func TestKeysAreDistinct(t *testing.T) {
 		t.Fatalf("secrets: %d, want 2", s.Len())
 	}
 	seen := map[string]bool{}
-	for _, k := range slices.Concat(s.gossip, s.identity, s.authority) {
+	for _, k := range slices.Concat(s.gossip, s.identity, s.storage, s.authority) {
 		if len(k) != KeyBytes || seen[string(k)] {
 			t.Errorf("key of %d bytes, seen before: %v", len(k), seen[string(k)])
 		}
@@ -191,5 +193,38 @@ func TestLocalSecret(t *testing.T) {
 		if err := errors.Join(os.Chmod(path, 0o600), os.Chown(path, 1, 1)); err != nil || open(path) == first {
 			t.Errorf("another user's secret was trusted (%v)", err)
 		}
+	}
+}
+
+func TestReloadReplacesTheCertificate(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "secret")
+	open := func(text string) *Keyring {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		k, err := Open(path, "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return k
+	}
+	config := func(k *Keyring) *tls.Config {
+		cfg, err := k.TLS().ServerConfig().GetConfigForClient(nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return cfg
+	}
+	running := open(one)
+	started := open(two)
+	if err := running.reload(slog.New(slog.DiscardHandler), func([][]byte) error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+	leaf, err := x509.ParseCertificate(config(running).Certificates[0].Certificate[0])
+	if err == nil {
+		_, err = leaf.Verify(x509.VerifyOptions{Roots: config(started).ClientCAs})
+	}
+	if err != nil {
+		t.Errorf("a node with the new secret rejects the certificate: %v", err)
 	}
 }
