@@ -304,3 +304,15 @@ func TestSuspect(t *testing.T) {
 		t.Error("a file that lacks a block is eligible for passthrough")
 	}
 }
+
+// A stamp exempts a file from verification, so no damage may yield another valid one.
+func TestDamagedStampIsZero(t *testing.T) {
+	good := stamp{boot: [16]byte{1}, inode: 7}.append(nil)
+	for bit := range 8 * len(good) {
+		damaged := bytes.Clone(good)
+		damaged[bit/8] ^= 1 << (bit % 8)
+		if s := parseStamp(damaged); s != (stamp{}) {
+			t.Fatalf("bit %d: parsed %+v", bit, s)
+		}
+	}
+}

@@ -165,3 +165,13 @@ func TestUseWithFilesKeepsOnlySharedOnes(t *testing.T) {
 		}
 	}
 }
+
+func TestPinReplacesNoPinOfAnotherBucket(t *testing.T) {
+	for _, other := range []Dataset{dataset("c", "a/1"), {"https://other", "b", "a/1"}} {
+		table := NewTable([]Use{{Dataset: other, PinnedUntil: 50, PinBytes: 1}})
+		_, replaced, err := table.Pin(map[Dataset]int64{dataset("b", "a/"): 10}, 100, 50, 10)
+		if err != nil || len(replaced) > 0 {
+			t.Errorf("replaced %v, error %v", replaced, err)
+		}
+	}
+}

@@ -213,3 +213,66 @@ func TestCachedListingIsAsOldAsItsOldestPage(t *testing.T) {
 		})
 	}
 }
+
+// A saved response has no mark of a denial, and a tenant's would authorize reads after a restart.
+func TestOnlyTheNodesAllowedResponsesAreSaved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var refusal error
+		state := memState{}
+		c, origin := newCache(t, func(c *Config) {
+			c.Origins = oneStore{failingStore{c.Origins.(oneStore).Store, &refusal}}
+			c.State = state
+			c.StateBytes = 1 << 20
+		})
+		defer c.Close()
+		for _, key := range []string{"allowed", "denied"} {
+			origin.Put(key, nil)
+			wantHead(t, c, maxAge(0), key, nil)
+		}
+		_, _, err := c.Head(t.Context(), chunk.Access{Identity: "tenant"}, maxAge(0), "allowed")
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		refusal = objstore.ErrPermission
+		wantHead(t, c, maxAge(0), "denied", objstore.ErrPermission)
+		c.save()
+		saved, err := decodeState(state[stateName])
+		want := request{bucket: bucket, identity: chunk.NodeIdentity, name: "allowed"}
+		if err != nil || len(saved) != 1 || saved[0].request != want {
+			t.Errorf("saved %d responses, error %v; want only %+v", len(saved), err, want)
+		}
+	})
+}
+
+func TestOutageDoesNotReviveAReplacedVersion(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, origin := newCache(t, nil)
+		defer c.Close()
+		info := origin.Put("k", nil)
+		wantHead(t, c, allowStale, "k", nil)
+		time.Sleep(time.Hour)
+		c.MarkStale(bucket, "k", info.ETag, func() {})
+		defer stopOrigin(origin)()
+		wantHead(t, c, allowStale, "k", objstore.ErrUnavailable)
+	})
+}
+
+func TestInvalidationInFlightOutlastsManyOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, origin := newCache(t, nil)
+		defer c.Close()
+		origin.Put("k", nil)
+		gate := origin.Hold(objstore.OpHead)
+		go wantHead(t, c, maxAge(time.Hour), "k", nil)
+		time.Sleep(time.Second)
+		c.Invalidate(bucket, "k")
+		for range maxInvalidations {
+			c.Invalidate(bucket, "other")
+		}
+		gate.Open()
+		time.Sleep(time.Second)
+		origin.Delete("k")
+		wantHead(t, c, maxAge(time.Hour), "k", objstore.ErrNotExist)
+	})
+}

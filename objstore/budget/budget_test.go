@@ -1,12 +1,14 @@
 package budget
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 )
 
 func limited(limit int64) *Budget {
@@ -220,6 +222,46 @@ func TestLRUGivesWayToReservations(t *testing.T) {
 		r.Close()
 		if used, _ := b.Usage(Memory); used != 700+100*int64(c.entries.Len()) || c.entries.Len() > 1 {
 			t.Errorf("%d bytes are charged with %d values cached", used, c.entries.Len())
+		}
+	})
+}
+
+// Nothing would count or release such a charge.
+func TestClosedGroupRefusesCharges(t *testing.T) {
+	g := limited(1000).Open("tenant")
+	a := g.Account(Memory)
+	g.Close()
+	if a.Charge(1) {
+		t.Error("a closed group accepted a charge")
+	}
+}
+
+func TestDepartedTenantsReturnTheirGuarantees(t *testing.T) {
+	const limit = 1 << 30
+	b := limited(limit)
+	for i := range 1000 {
+		b.Open(fmt.Sprint(i)).Close()
+	}
+	bystander := b.Open("bystander").Account(Memory)
+	fill(b.Open(Admin).Account(Memory))
+	if got := fill(bystander); got < limit/128 {
+		t.Errorf("the only tenant got %d, want at least %d", got, limit/128)
+	}
+}
+
+// Only concurrent reservations are deferrable, which halves what they can get.
+func TestLargestReservationCanBeRepeated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := limited(1 << 30)
+		defer b.Open("tenant").Close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		for i := range 2 {
+			r, err := b.Reserve(ctx, "tenant", b.MaxReservation())
+			if err != nil {
+				t.Fatalf("reservation %d: %v", i+1, err)
+			}
+			r.Close()
 		}
 	})
 }

@@ -352,6 +352,29 @@ func TestListingDiffersFromHeaders(t *testing.T) {
 	wantContent(t, s, p.Objects[0], "12345")
 }
 
+// A store that has learned to accept times that are a second off must still notice a later one.
+func TestRoundedTimesDoNotHideAnOverwrite(t *testing.T) {
+	var overwritten atomic.Bool
+	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+		switch {
+		case overwritten.Load():
+			serveContent(w, r, digest, modified.Add(time.Minute), "54321")
+		case r.URL.Query().Has("prefix"):
+			page(w, strings.Replace(entry("key"), "&quot;e-1&quot;", digest, 1))
+		default:
+			serveContent(w, r, digest, modified.Add(time.Second), "12345")
+		}
+	})
+	s := newStore(t, s3.Config{Endpoint: f.URL})
+	p, err := s.List(t.Context(), objstore.ListRequest{})
+	check(t, err)
+	wantContent(t, s, p.Objects[0], "12345")
+	overwritten.Store(true)
+	if _, err := s.Get(t.Context(), "key", p.Objects[0].ETag, 0, 5); !errors.Is(err, objstore.ErrChanged) {
+		t.Errorf("Get of the old version: %v, want ErrChanged", err)
+	}
+}
+
 func TestPlaceholderETagNeedsTime(t *testing.T) {
 	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) { serveContent(w, r, `"0"`, time.Time{}, "new") })
 	tag := chunk.Version{ETag: "0", ModTime: modified.Unix()}.String()
