@@ -10,7 +10,8 @@ import (
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 )
 
-// AwaitUploads prepares a writable mount for Suspend; see [writable.FS.AwaitUploads].
+// AwaitUploads prepares a writable mount for Suspend; see [writable.FS.AwaitUploads]. For a read-only
+// mount it does nothing. If ctx is done first, the error wraps ctx.Err().
 func (s *Session) AwaitUploads(ctx context.Context) error {
 	if !s.cfg.Writable {
 		return nil
@@ -18,7 +19,8 @@ func (s *Session) AwaitUploads(ctx context.Context) error {
 	return s.writable.AwaitUploads(ctx)
 }
 
-// Drain prepares a writable mount for its end; see [writable.FS.Drain].
+// Drain prepares a writable mount for its end; see [writable.FS.Drain]. For a read-only mount it does
+// nothing. If ctx is done first, the error names what is unfinished.
 func (s *Session) Drain(ctx context.Context) error {
 	if !s.cfg.Writable {
 		return nil

@@ -251,8 +251,8 @@ func Connected(dir string) bool {
 }
 
 // UnmountDir unmounts the topmost mount on dir, a result of [Canonical]. If lazy is set, a busy mount is
-// detached and remains usable through open files. It refuses a mount of another file system, and a busy
-// one unless lazy is set.
+// detached and remains usable through open files. It fails for a mount of another file system, and for a
+// busy one unless lazy is set.
 func UnmountDir(dir string, lazy bool) error { return unmountDir(dir, lazy, nil) }
 
 func unmountDir(dir string, lazy bool, user *User) error {
@@ -264,7 +264,8 @@ func unmountDir(dir string, lazy bool, user *User) error {
 	return m.Unmount(lazy)
 }
 
-// Unmount is like [UnmountDir] for an entry that the caller has checked.
+// Unmount is like [UnmountDir] for an entry that the caller has checked. It fails if nothing is mounted
+// there, or if the mount is busy and lazy is not set; those errors wrap no errno.
 func (m MountEntry) Unmount(lazy bool) error {
 	dir := m.Dir
 	err := m.unmount(0)

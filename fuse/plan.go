@@ -73,7 +73,8 @@ type Plan struct {
 
 // Submit sends p to the mount that contains the open directory dir. An empty plan cancels the
 // previous one with that label. Submit returns ENOTTY if dir is not in a Shardwell mount,
-// EOPNOTSUPP if prefetching is disabled, and ENOSPC if the plan is too long.
+// EOPNOTSUPP if prefetching is disabled, EINVAL for a malformed label or name, and ENOSPC if the plan is
+// too long.
 func (p Plan) Submit(dir int) error {
 	switch {
 	case !nextfile.ValidLabel(p.Label):

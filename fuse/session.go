@@ -120,7 +120,7 @@ func (s *Session) open() (err error) {
 	return err
 }
 
-// Check verifies that the prefix is usable; see [namespace.Namespace.CheckRoot].
+// Check verifies that the prefix is usable, and returns the errors of [namespace.Namespace.CheckRoot].
 // For a writable mount, the caller uses [writable.Check] instead.
 func (s *Session) Check(ctx context.Context) error {
 	if !s.cfg.Writable {

@@ -68,7 +68,8 @@ func Repeat(ctx context.Context, timeout time.Duration, f func() error) error {
 	return RetryConfig{Timeout: timeout}.Repeat(ctx, "", f)
 }
 
-// Repeat is like the function [Repeat] for a request of a [Writer] about key.
+// Repeat is like the function [Repeat] for a request of a [Writer] about key. Its error matches the last
+// one of f.
 func (cfg RetryConfig) Repeat(ctx context.Context, key string, f func() error) error {
 	err := f()
 	state := NewRetry(nil, cfg).newState(OpWrite, key) // an upload may take longer than the timeout

@@ -44,7 +44,7 @@ func (p *Peers) Head(
 }
 
 // List is like [Peers.Head] for one page. Each page has its own owner, so a large directory spreads
-// over the cluster.
+// over the cluster. It returns [chunk.ErrNotCached] if this node should query the origin itself.
 func (p *Peers) List(
 	ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest,
 ) (objstore.Page, time.Duration, error) {

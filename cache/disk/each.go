@@ -36,7 +36,8 @@ type Filter struct {
 	AboveBytes int64 // larger objects are selected regardless of Match; at least the block size
 }
 
-// EachMatching is like [Dir.Each] for the objects that pass filter. A nil filter passes all.
+// EachMatching is like [Dir.Each] for the objects that pass filter. A nil filter passes all. It returns
+// the error of visit or the cause of ctx, and otherwise that of an unreadable directory or sidecar.
 func (d *Dir) EachMatching(ctx context.Context, filter *Filter, visit func(Entry) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)

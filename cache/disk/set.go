@@ -152,7 +152,8 @@ func (s *Set) ReadState(name string, maxBytes int64) ([]byte, error) {
 	return s.dirs[0].ReadState(name, maxBytes)
 }
 
-// WriteState calls [Dir.WriteState] on the first directory. An empty set discards the data.
+// WriteState calls [Dir.WriteState] on the first directory and returns its error. An empty set discards
+// the data.
 func (s *Set) WriteState(name string, data []byte) error {
 	if len(s.dirs) == 0 {
 		return nil
@@ -160,7 +161,8 @@ func (s *Set) WriteState(name string, data []byte) error {
 	return s.dirs[0].WriteState(name, data)
 }
 
-// WithTimeout calls [Dir.WithTimeout] on the first directory. An empty set runs call directly.
+// WithTimeout calls [Dir.WithTimeout] on the first directory, and returns [ErrHung] or the error of
+// call. An empty set runs call directly.
 func (s *Set) WithTimeout(op string, call func() error, late func()) error {
 	if len(s.dirs) == 0 {
 		return call()

@@ -31,7 +31,9 @@ func dataOf(run []chunk.Block) (bufs [][]byte) {
 
 // ReadRun fills the Data of consecutive blocks, which must have their exact lengths, verifies it and
 // sets their CRC. It does not remove a damaged block; [File.ReadAt] does. If the buffers belong to
-// [Config.Arena], a read that times out keeps them, and the caller must not reuse them.
+// [Config.Arena], a read that times out keeps them, and the caller must not reuse them. It returns
+// [ErrNotPresent], without reading, if any block is absent. After a read error or a checksum mismatch,
+// only the earlier blocks are valid.
 func (f *File) ReadRun(run []chunk.Block) error {
 	b := f.stored.Load()
 	if slices.ContainsFunc(run, func(block chunk.Block) bool { return !b.has(block.Index) }) {
@@ -61,7 +63,8 @@ func (f *File) ReadRun(run []chunk.Block) error {
 }
 
 // PutDirect is like [File.PutRun] for consecutive blocks that will not be read soon. It bypasses the
-// page cache if the file system, the blocks' alignment and the free space allow that.
+// page cache if the file system, the blocks' alignment and the free space allow that. If the direct
+// write fails, it falls back to PutRun, so its errors are those of PutRun.
 func (f *File) PutDirect(run []chunk.Block) error {
 	if n := batchLen(f, run); n > 0 {
 		class, copied := f.classify(run[0].Index)

@@ -62,7 +62,7 @@ func (p Policy) Admit(namespace string, attributes, secrets map[string]string) (
 }
 
 // AdmitToken is like [Policy.Admit] with the token of a service account in place of a Secret. The
-// token must be issued for [Policy.Audience].
+// token must be issued for [Policy.Audience]. [ToStatus] gives the gRPC code of its errors.
 func (p Policy) AdmitToken(
 	namespace string, attributes map[string]string, account, token string,
 ) (kubernetes.Access, error) {

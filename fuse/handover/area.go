@@ -129,7 +129,8 @@ func OpenArea(f *os.File) (*Area, error) {
 }
 
 // OpenAreaReadOnly is like [OpenArea] for an Area that another server may be using. Only Record,
-// Init and Close may be called.
+// Init and Close may be called. It returns [ErrVersion] if the layout differs, and closes f after any
+// error.
 func OpenAreaReadOnly(f *os.File) (*Area, error) {
 	a := &Area{file: f}
 	if f == nil {

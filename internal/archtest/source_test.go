@@ -16,11 +16,20 @@ const modulePath = "github.com/shardwell/shardwell"
 
 // sourceFile is a file of the product's module.
 type sourceFile struct {
-	path   string // relative to the root
-	pkg    string // folder, relative to the root
-	test   bool
-	syntax *ast.File
+	path      string // relative to the root
+	pkg       string // folder, relative to the root
+	test      bool
+	syntax    *ast.File
+	positions *token.FileSet
 }
+
+// product reports whether a file is hand-written and is neither a test nor part of a package for tests.
+func (f sourceFile) product() bool {
+	return !f.test && !strings.HasSuffix(f.pkg, "test") && !ast.IsGenerated(f.syntax)
+}
+
+// line returns the line of a position in the file.
+func (f sourceFile) line(position token.Pos) int { return f.positions.Position(position).Line }
 
 // imports returns the paths that a file imports.
 func (f sourceFile) imports() []string {
@@ -57,14 +66,14 @@ func module(t *testing.T) []sourceFile {
 		if err != nil {
 			return err
 		}
-		syntax, err := parser.ParseFile(positions, path, text, parser.SkipObjectResolution)
+		syntax, err := parser.ParseFile(positions, path, text, parser.ParseComments|parser.SkipObjectResolution)
 		if err != nil {
 			return err
 		}
 		rel, err := filepath.Rel(root, path)
 		out = append(out, sourceFile{
 			path: rel, pkg: filepath.ToSlash(filepath.Dir(rel)), test: strings.HasSuffix(rel, "_test.go"),
-			syntax: syntax,
+			syntax: syntax, positions: positions,
 		})
 		return err
 	})

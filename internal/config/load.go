@@ -180,7 +180,8 @@ func (r Resolved) WithAWSSettings(values map[string]string) (Resolved, error) {
 	return r.withInherited(values, awsSource)
 }
 
-// WithCloudSettings is like [Resolved.WithAWSSettings] for the variables of gs:// and az://.
+// WithCloudSettings is like [Resolved.WithAWSSettings] for the variables of gs:// and az://. An invalid
+// value or endpoint yields an *[Error].
 func (r Resolved) WithCloudSettings(values map[string]string) (Resolved, error) {
 	r, err := r.withInherited(values, cloudSource)
 	if err != nil {

@@ -120,8 +120,8 @@ func (mgr *Manager) RenewFor(ctx context.Context, uid uint32, dir string, previo
 	return mgr.renewCredentials(ctx, m, previous, next)
 }
 
-// Containing returns the innermost mount that contains dir, a clean absolute path. If user is not nil, it
-// must be able to read that mount.
+// Containing returns the innermost mount that contains dir, a clean absolute path. It fails if there is
+// none. If user is not nil and may not read that mount, the error wraps [control.ErrRefused].
 func (mgr *Manager) Containing(dir string, user *fuse.User) (*Mount, error) {
 	for root := dir; root != "/"; root = filepath.Dir(root) {
 		m, _ := mgr.table.lookup(root)

@@ -30,7 +30,8 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	return SleepOrWake(ctx, d, nil)
 }
 
-// SleepOrWake is like [Sleep], but also returns when it receives from wake.
+// SleepOrWake is like [Sleep], but also returns when it receives from wake. Its only error is that of
+// ctx.
 func SleepOrWake(ctx context.Context, d time.Duration, wake <-chan struct{}) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

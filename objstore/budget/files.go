@@ -101,7 +101,8 @@ func (f *Files) tryCharge(bytes, inodes int64) bool {
 	return true
 }
 
-// MakeRoom calls [Disk.MakeRoom] for space that was charged earlier, such as a hole in a file.
+// MakeRoom calls [Disk.MakeRoom] for space that was charged earlier, such as a hole in a file. The error
+// matches ENOSPC if the disk is full.
 func (f *Files) MakeRoom(ctx context.Context, bytes, inodes int64) error {
 	if f == nil || f.budget.disk == nil || bytes == 0 && inodes == 0 {
 		return nil
@@ -125,7 +126,8 @@ func (f *Files) Release(bytes, inodes int64) {
 	}
 }
 
-// MakeRoom calls [Disk.MakeRoom] for n bytes that have been charged to an account for [DiskBytes].
+// MakeRoom calls [Disk.MakeRoom] for n bytes that have been charged to an account for [DiskBytes]. The
+// error matches ENOSPC if the disk is full.
 func (a *Account) MakeRoom(ctx context.Context, n int64) error {
 	if a == nil || a.group.budget.disk == nil {
 		return nil

@@ -103,8 +103,8 @@ func (t *Transport) TokenClient() *http.Client {
 	}
 }
 
-// TokenError classifies the failure of a request for a token. res is the response of the token service,
-// or nil. Only a refusal is permanent.
+// TokenError classifies the error of a request for a token. res is the response of the token service, or
+// nil. Only a refusal is permanent.
 func TokenError(res *http.Response, err error) error {
 	text := httpio.Clip(strings.Join(strings.Fields(err.Error()), " ")) // also hides the timeouts of net/http
 	refusals := []int{http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound}
@@ -135,7 +135,7 @@ func (r *ResponseError) Error() string {
 	return text
 }
 
-// In returns r in the given class, which a provider has derived from its code.
+// In returns an error that matches both r and class, which a provider has derived from its code.
 func (r *ResponseError) In(class error) error {
 	if class == objstore.ErrThrottled {
 		return &objstore.ThrottledError{After: r.retryAfter(), Err: r}
@@ -147,7 +147,8 @@ func (r *ResponseError) retryAfter() time.Duration {
 	return httpio.RetryAfter(r.Header.Get("Retry-After"), time.Now())
 }
 
-// Classify returns r in the class that its status implies.
+// Classify returns r in the class that its status implies. For a transient status other than 429 and
+// 503, the error is r itself.
 func (r *ResponseError) Classify() error {
 	switch r.Status {
 	case http.StatusTooManyRequests:
@@ -205,7 +206,7 @@ func ParseSignature(query string, allowed []string) (url.Values, error) {
 	return values, nil
 }
 
-// Send calls attempt through g and returns its last result.
+// Send calls attempt through g and returns its last result, with the error of [objstore.Gate.Do].
 func Send[T any](ctx context.Context, g objstore.Gate, key string, attempt func() (T, error)) (result T, err error) {
 	err = g.Do(ctx, key, func() (err error) {
 		result, err = attempt()

@@ -94,7 +94,9 @@ func (w *Writer) locate(key string, f func(location) error) (err error) {
 }
 
 // OpenDir opens a directory, or the root for "", without following symbolic links. The result is not
-// limited to the permissions of a tenant. The caller must close it.
+// limited to the permissions of a tenant. The caller must close it. The error matches
+// [objstore.ErrNotExist] if dir is missing, [objstore.ErrPermission] if a parent is a link or may not be
+// searched, and [objstore.ErrChanged] if dir is replaced during the call.
 func (w *Writer) OpenDir(dir string) (*os.Root, error) {
 	if dir == "" {
 		return w.store.root.OpenRoot(".")
@@ -177,7 +179,9 @@ func (w *Writer) Put(
 }
 
 // PutWith is like Put, but leaves the last step to finish. That gets the name of a synced file with the
-// content, in the directory of key, and a function that gives the file its final name.
+// content, in the directory of key, and a function that gives the file its final name. That function
+// returns [objstore.ErrChanged] if key does not have the version previous. PutWith wraps the error of
+// finish.
 func (w *Writer) PutWith(
 	ctx context.Context, key string, content *io.SectionReader, previous string,
 	finish func(temp string, publish func() error) error,

@@ -140,7 +140,8 @@ type Store struct {
 // that is not a result of [Split] yields [objstore.ErrInvalid].
 func (c *Client) Store(bucket string) (*Store, error) { return c.newStore(bucket, c.token, false) }
 
-// TenantStore is like [Client.Store] with another token, which is empty for anonymous access.
+// TenantStore is like [Client.Store] with another token, which is empty for anonymous access. A
+// malformed bucket name yields [objstore.ErrInvalid].
 func (c *Client) TenantStore(bucket, token string) (*Store, error) {
 	return c.newStore(bucket, token, true)
 }

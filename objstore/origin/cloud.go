@@ -54,7 +54,9 @@ func isAzureEndpoint(url string) bool {
 	return err == nil
 }
 
-// RegisterCloud is like [Pool.Register] for gs:// and az://.
+// RegisterCloud is like [Pool.Register] for gs:// and az://. It returns [objstore.ErrInvalid] for a
+// malformed endpoint and [ErrConflict] if id is in use there with other connection options. It also
+// fails if too many identities are in use.
 func (p *Pool) RegisterCloud(id chunk.Identity, cfg cloud.Config) (release func(), err error) {
 	origin, err := cfg.Origin()
 	if err != nil {

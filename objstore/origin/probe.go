@@ -21,7 +21,8 @@ var ErrUnreachable = errors.New("cannot reach the origin")
 
 // FailFast runs op, a request about b, for a user who is waiting at a prompt. Requests retry a failing
 // origin for Config.Timeout. FailFast instead cancels op once the origin is down, and returns the
-// cause. It waits for an origin that is only slow or throttling.
+// cause. It waits for an origin that is only slow or throttling. If the origin is not the cause, it
+// returns the error of op.
 func (p *Pool) FailFast(ctx context.Context, b objstore.Bucket, op func(context.Context) error) (err error) {
 	state := p.health.State(b)
 	stillDown := func(ctx context.Context) bool {

@@ -24,7 +24,8 @@ type batchBuffer [MaxBatchBytes + 4<<10]byte
 
 var batchBuffers = sync.Pool{New: func() any { return new(batchBuffer) }}
 
-// Copy is like [io.Copy], but moves MaxBatchBytes at a time through a pooled buffer.
+// Copy is like [io.Copy], but moves MaxBatchBytes at a time through a pooled buffer. It returns the
+// first error of dst or src, other than io.EOF from src.
 func Copy(dst io.Writer, src io.Reader) (int64, error) {
 	buf := batchBuffers.Get().(*batchBuffer)
 	defer batchBuffers.Put(buf)
@@ -41,12 +42,14 @@ type Stream struct {
 // NewStream returns a stream for a session that runs over records.
 func NewStream(session *tls.Conn, records *Socket) *Stream { return &Stream{session, records} }
 
+// Read implements [io.Reader].
 func (s *Stream) Read(p []byte) (int, error) {
 	// The session may already hold up to one record of the requested bytes.
 	s.records.expected = min(len(p)-MaxRecordBytes, MaxBatchBytes)
 	return s.session.Read(p)
 }
 
+// Write implements [io.Writer]. After an error, the count may omit a batch that was partly sent.
 func (s *Stream) Write(p []byte) (written int, err error) {
 	if len(p) < MaxRecordBytes {
 		return s.session.Write(p)
@@ -83,6 +86,7 @@ type Socket struct {
 // Wrap returns the connection over which to run the session of a [Stream].
 func Wrap(socket net.Conn) *Socket { return &Socket{Conn: socket} }
 
+// Read implements [net.Conn].
 func (c *Socket) Read(p []byte) (int, error) {
 	var err error
 	if c.readBuf == nil {
@@ -105,6 +109,8 @@ func (c *Socket) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// Write implements [net.Conn]. During a batch it only buffers p, and [Stream.Write] reports the error of
+// sending it.
 func (c *Socket) Write(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

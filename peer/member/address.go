@@ -35,7 +35,8 @@ func defaultAddr() (netip.Addr, error) {
 
 // ResolveAddr returns the address to advertise for spec, which is an IP address, a network in CIDR notation or
 // the name of an interface. For the last two it takes the first matching address of an interface that is up,
-// except link-local ones. If bind is an IPv4 address, only IPv4 addresses match; otherwise they come first.
+// except link-local ones. If bind is an IPv4 address, only IPv4 addresses match; otherwise they come
+// first. It fails if the interfaces cannot be listed or no address matches.
 func ResolveAddr(spec string, bind netip.Addr) (netip.Addr, error) {
 	if addr, err := netip.ParseAddr(spec); err == nil {
 		return addr, nil

@@ -261,7 +261,8 @@ func (g *Group) Drain(ctx context.Context) error {
 }
 
 // SetLeaving is like [Group.Drain] if leaving is true, but a call with false reverts it. It does nothing
-// after Drain, or if the state is unchanged.
+// after Drain, or if the state is unchanged. If ctx is done or the broadcast times out, it returns an
+// error, but the local record keeps the change.
 func (g *Group) SetLeaving(ctx context.Context, leaving bool) error {
 	g.mu.Lock()
 	if g.drained || g.own.Leaving == leaving {

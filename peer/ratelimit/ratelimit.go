@@ -68,8 +68,8 @@ type Origin struct {
 // Origin returns the rate limiter of the named origin.
 func (m *Manager) Origin(name string) Origin { return Origin{m, name} }
 
-// WaitN blocks until n bytes may be read from the origin or ctx is done. In the second case it
-// returns the cause of ctx.
+// WaitN blocks until n bytes may be read from the origin or ctx is done. In the second case the error is
+// the cause of ctx.
 func (o Origin) WaitN(ctx context.Context, n int) error {
 	m := o.manager
 	if m.rate <= 0 {

@@ -90,7 +90,8 @@ func (s *Set[K]) Leases() []Lease[K] { return s.leases.Entries() }
 func (s *Set[K]) Save() *replicatedpb.Entries { return s.leases.Save() }
 
 // Restore is like [Map.Restore]. Keys that were held when the leases were saved stay in the set for
-// half of LeaseTTL, so that their holders can restart too.
+// half of LeaseTTL, so that their holders can restart too. If an entry is malformed, it loads none and
+// returns an error.
 func (s *Set[K]) Restore(saved *replicatedpb.Entries) error {
 	leases, err := s.leases.decodeEntries(saved)
 	if err != nil {

@@ -51,8 +51,8 @@ func NewLimiter(b *budget.Budget) *Limiter {
 	return &Limiter{budget: b, memory: b.Open(budget.System).Account(budget.Memory)}
 }
 
-// Admit reserves memory for a call until ctx is done, or returns codes.ResourceExhausted. It does
-// not wait, because handlers on different members call each other and could deadlock.
+// Admit reserves memory for a call until ctx is done, or fails with codes.ResourceExhausted. It does not
+// wait, because handlers on different members call each other and could deadlock.
 func (l *Limiter) Admit(ctx context.Context, header metadata.MD) error {
 	var size uint64
 	for _, text := range header.Get(metaSize) {

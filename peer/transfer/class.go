@@ -88,7 +88,7 @@ func (e *RemoteError) Error() string {
 	}
 }
 
-// Unwrap returns e.Class.
+// Unwrap returns e.Class, so that [errors.Is] matches the class.
 func (e *RemoteError) Unwrap() error { return e.Class }
 
 // A RedirectError reports that a chunk is hot and should be fetched through the relay tree.

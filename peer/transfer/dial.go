@@ -19,7 +19,8 @@ const (
 	maxDials = 4
 )
 
-// DialTCP is the default [DialFunc].
+// DialTCP is the default [DialFunc]. It returns the errors of [net.Dialer.DialContext], and gives up
+// after connectTimeout.
 func DialTCP(ctx context.Context, addr string) (net.Conn, error) {
 	d := net.Dialer{Timeout: connectTimeout, KeepAliveConfig: keepAlive}
 	return d.DialContext(ctx, "tcp", addr)

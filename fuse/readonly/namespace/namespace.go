@@ -382,7 +382,8 @@ func (ns *Namespace) TryOpen(id uint64) bool {
 	return ok && e.ID == id
 }
 
-// Authorize is like [Namespace.CheckOpen] but does nothing unless Config.AuthTTL applies.
+// Authorize is like [Namespace.CheckOpen] but does nothing unless Config.AuthTTL applies. Its errors are
+// those of CheckOpen.
 func (ns *Namespace) Authorize(ctx context.Context, id uint64) error {
 	if ns.src.authTTL() == 0 {
 		return nil

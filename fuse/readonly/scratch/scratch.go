@@ -163,7 +163,9 @@ func (t *Table) Children(prefix string) []Node {
 }
 
 // Create adds n as a directory or a file, and returns it with its ID and time. If a node of that kind has
-// the key already, it returns that one, because the kernel repeats requests after a crash.
+// the key already, it returns that one, because the kernel repeats requests after a crash. It returns
+// EEXIST if a node of the other kind has the key, ENAMETOOLONG or EINVAL for a key that is too long or
+// not UTF-8, and ENOSPC if the table is full.
 func (t *Table) Create(n Node, dir bool) (Node, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -208,7 +210,8 @@ func (t *Table) Release(id uint64) {
 	}
 }
 
-// Modify calls change for a node and returns the result. change must not alter the ID or the key.
+// Modify calls change for a node and returns the result. change must not alter the ID or the key. It
+// returns ESTALE for an unknown ID, the error of change, or ENOSPC if the result does not fit.
 func (t *Table) Modify(id uint64, change func(*Node) error) (Node, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -239,7 +242,8 @@ func (n *Node) Resize(size uint64) error {
 	return nil
 }
 
-// Remove removes a file or an empty directory.
+// Remove removes a file or an empty directory. It returns ENOENT if the key is missing, and ENOTEMPTY if
+// it has children.
 func (t *Table) Remove(key string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -260,7 +264,7 @@ func (s *state) remove(key string) error {
 }
 
 // Rename moves a file and replaces any other at the new key. For a directory it returns EXDEV, upon which
-// programs copy it.
+// programs copy it. It returns ENOENT if from is missing.
 func (t *Table) Rename(from, to string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

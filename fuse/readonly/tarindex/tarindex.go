@@ -99,7 +99,7 @@ type omissions struct {
 	nameBytes int64 // total length of the names in named
 }
 
-// Err returns the reason the tar could not be indexed, or nil.
+// Err returns the error that kept the tar from being indexed, or nil.
 func (x *Index) Err() error { return x.refused.err() }
 
 // Damage describes the format error that ended the scan early, or returns "".

@@ -30,7 +30,7 @@ type Content struct {
 var _ chunk.LocalFile = Content{}
 
 // Content returns the content for an upload. It syncs the file, because reads can return wrong
-// data after a failed writeback, and only a sync reports that failure.
+// data after a failed writeback, and only a sync reports that failure. The error is that of the sync.
 func (f *File) Content() (Content, error) { return f.content(f.size), f.sync() }
 
 // Draft returns the content while it may still change or grow. Whatever is read from it is valid only
@@ -72,7 +72,7 @@ type Kept struct {
 }
 
 // Checksum returns the CRC-32C of the n bytes at off. It reads those that were not written in order
-// from content, which must be equal to the file.
+// from content, which must be equal to the file. Its only errors are those of content.
 func (k *Kept) Checksum(content io.ReaderAt, off, n int64) (uint32, error) {
 	return k.sums.sum(content, off, off+n)
 }

@@ -223,7 +223,8 @@ func (f *File) sync() error {
 // Keep durably stores the content and a trailer under a new name, which is relative to the directory
 // of the file's disk. In [Area.Dir], the directory of that name must exist. Later changes to f do not
 // affect the result. The caller must add it to the tenant's quota, and pass its path to [Area.Remove]
-// when it is no longer needed.
+// when it is no longer needed. It returns the errors of the file system, and then removes the new name.
+// It first copies content that already has another name, which can fail with ENOSPC or EDQUOT.
 //
 // The system calls are pwrite, linkat, fsync of the file and fsync of its directory.
 func (f *File) Keep(ctx context.Context, name string, trailer []byte) (*Kept, error) {

@@ -93,7 +93,7 @@ func hasUsersSocket(socket string) bool {
 	return err == nil
 }
 
-// Close closes the connection. Pending calls fail.
+// Close closes the connection, which ends pending calls. It fails if c is already closed.
 func (c *Client) Close() error { return c.conn.Close() }
 
 // Mount calls [Node.Mount]. See [Client] for the errors.

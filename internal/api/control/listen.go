@@ -27,7 +27,8 @@ func Listen(socket string) (net.Listener, error) {
 }
 
 // ListenShared is like [Listen], and also creates the socket for [Users.Listener] with mode 0666.
-// Closing admin closes both.
+// Closing admin closes both. It fails if another process holds the lock file or either socket cannot be
+// created.
 func ListenShared(socket string) (admin, users net.Listener, err error) {
 	l, err := listen(socket, true)
 	if err != nil {

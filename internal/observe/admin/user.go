@@ -11,6 +11,7 @@ import (
 
 // TenantStatus returns the part of [Sources.ClusterStatus] that a tenant may see: the cluster, the node's
 // totals and the tenant's own mounts. It copies selected fields, so a new field is hidden by default.
+// Its only error is that of ctx.
 func (s *Sources) TenantStatus(ctx context.Context, tenant string) (control.Status, error) {
 	mounts := slices.DeleteFunc(s.Mounts.All(), func(m *mount.Mount) bool { return m.Tenant != tenant })
 	all, err := s.clusterStatus(ctx, mounts)

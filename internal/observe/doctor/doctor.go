@@ -48,7 +48,8 @@ func Diagnose(ctx context.Context, n Node, req control.DoctorRequest) (control.D
 		check{"cluster", func(ctx context.Context, r *report) { n.checkMembers(ctx, r, req.URI) }})
 }
 
-// Preflight is like [Diagnose] for a node that is not running.
+// Preflight is like [Diagnose] for a node that is not running. Origin settings that would keep the node
+// from starting are a finding. It returns an error only for an invalid request or if ctx is done.
 func Preflight(ctx context.Context, cfg config.Config, req control.DoctorRequest) (control.Diagnosis, error) {
 	if u, err := config.ParseURI(req.URI); err == nil && u.Dir != "" {
 		cfg.OriginDirs = append(cfg.OriginDirs, u.Dir) // as for a temporary node

@@ -196,7 +196,7 @@ func (s *Service) Backlogs() (list []control.Backlog) {
 
 // Drain waits until the archives have the changes that this node knows of, because no other node may be
 // left to copy them. It does not wait for a failing archive, whose queue outlasts the node. It reports
-// the remaining bytes periodically.
+// the remaining bytes periodically. It returns the error of report or of ctx.
 func (s *Service) Drain(ctx context.Context, report func(remaining int64) error) error {
 	ends := make(map[*worker]uint64)
 	for _, w := range s.all() {

@@ -112,7 +112,8 @@ func wait(ctx context.Context, r objstore.Register, prefix string) (target Statu
 }
 
 // Retire is like [Wait] for a prefix that is about to be deleted. It also gives the nodes time to
-// read the final state, without which they would keep their copies.
+// read the final state, without which they would keep their copies. It returns the errors of Wait or of
+// ctx.
 func Retire(ctx context.Context, r objstore.Register, prefix string) error {
 	s, err := wait(ctx, r, prefix)
 	if err != nil || s.End == s.First {

@@ -125,7 +125,7 @@ func (c *Client) checkEpoch(ctx context.Context, fetch func() (*journal.View, er
 
 // Progress reports on the changes before the position end, or on all if end is 0. A change counts
 // until this node has also added it to the cache. A discarded or unusable journal and undone
-// deletions are reported in Fatal; other failures to read the journal are returned.
+// deletions are reported in Fatal; other errors of reading the journal are returned.
 func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, error) {
 	var v *journal.View
 	var err error

@@ -45,7 +45,8 @@ func (c *Client) Create() (*staging.File, error) {
 }
 
 // Store is like [objstore.Writer.Put] for a file from Create. It returns when two nodes have the
-// content or, failing that, when the origin has it.
+// content or, failing that, when the origin has it. The error matches [objstore.ErrChanged] if key does
+// not have the version previous. Other errors come from the staging disk, the journal or the origin.
 func (c *Client) Store(ctx context.Context, f *staging.File, key, previous string) (info objstore.Info, err error) {
 	c.streak.reset()
 	if f.Size() == 0 {

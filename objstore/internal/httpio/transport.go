@@ -101,7 +101,7 @@ func NewTransport(cfg Config) (*Transport, error) {
 }
 
 // CredentialProxy is the Proxy function for requests to credential services. It selects the proxy of
-// t, but reaches agents and instance metadata directly.
+// t, but reaches agents and instance metadata directly. Its only errors are those of t.Proxy.
 func (t *Transport) CredentialProxy(req *http.Request) (*url.URL, error) {
 	addr, err := netip.ParseAddr(req.URL.Hostname())
 	if t.Proxy == nil || err == nil && isLocalAddr(addr) {
@@ -138,7 +138,8 @@ func Transient(ctx context.Context, err error) error {
 	return err
 }
 
-// ClassifyError marks TLS misconfigurations as permanent.
+// ClassifyError marks TLS misconfigurations as permanent, with [objstore.ErrInvalid] and
+// [objstore.ErrNoVerdict]. Other errors keep their class.
 func ClassifyError(err error) error {
 	var (
 		unknown  x509.UnknownAuthorityError

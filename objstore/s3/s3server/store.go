@@ -51,7 +51,8 @@ func (s *Store) Put(bucket, key, path string) (string, error) {
 	return s.backend.put(bucket, key, nil, f, nil)
 }
 
-// PutBytes is like [Store.Put] for data in memory.
+// PutBytes is like [Store.Put] for data in memory. It fails if the bucket does not exist or the object
+// cannot be written.
 func (s *Store) PutBytes(bucket, key string, data []byte) (string, error) {
 	return s.backend.put(bucket, key, nil, bytes.NewReader(data), nil)
 }

@@ -39,8 +39,8 @@ type Class struct {
 	text string
 }
 
-// NewClass returns a sentinel with the message text. The name identifies it on the wire, so it must
-// be unique and must never change; by convention it is in UPPER_SNAKE_CASE. The code is only for
+// NewClass returns a sentinel error with the message text. The name identifies it on the wire, so it
+// must be unique and must never change; by convention it is in UPPER_SNAKE_CASE. The code is only for
 // generic gRPC tools.
 func NewClass(name string, code codes.Code, text string) error {
 	return &Class{name: name, code: code, text: text}
