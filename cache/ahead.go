@@ -23,7 +23,8 @@ var _ chunk.OwnerFetcher = (*Cache)(nil)
 // FetchAhead returns when the last fetch has started, so consecutive calls are served in order. An
 // error means that some owner did not get all of the request. It may be called after Close.
 func (f *File) FetchAhead(ctx context.Context, off, n int64, priority chunk.Priority) (err error) {
-	c, req := f.obj.c, f.request(priority)
+	c := f.obj.c
+	req := f.request(priority)
 	req.ID = f.obj.id
 	g := c.cfg.Geometry
 	step := maxHintChunks * g.BlocksPerChunk()

@@ -69,7 +69,8 @@ func (a *attribution) take(block uint32, n int, last bool, tier Source) Source {
 		if old == 0 {
 			return tier
 		}
-		from, left := Source(old>>markShift)-1, int(old&(1<<markShift-1))
+		from := Source(old>>markShift) - 1
+		left := int(old & (1<<markShift - 1))
 		if n > left {
 			from = tier // some bytes were read twice
 		} else {

@@ -83,7 +83,8 @@ func (o *object) setReferencedPage(p *blockRef, pg *page) {
 func (o *object) moveRefToDisk(block uint32) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	p, stored := o.blockRefs[block], o.disk.has(block)
+	p := o.blockRefs[block]
+	stored := o.disk.has(block)
 	switch {
 	case p == nil:
 		return stored

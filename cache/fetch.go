@@ -56,7 +56,9 @@ func (o *object) startFetch(req chunk.Request, span chunk.Span, file *File) *fet
 	req.ID, req.Span = o.id, span
 	req.Level = max(chunk.LevelOwner, min(c.cfg.Level(req), req.Level-1))
 	req.Promoted = f.ticket.Promoted()
-	f.req, f.level, f.pending = req, req.Level, chunk.NewBlockSet(c.cfg.Geometry, span)
+	f.req = req
+	f.level = req.Level
+	f.pending = chunk.NewBlockSet(c.cfg.Geometry, span)
 	f.ctx, f.cancel = context.WithCancel(activity.With(objstore.WithTicket(c.ctx, f.ticket), &f.trace))
 	f.trace.Set(activity.Unanswered)
 	f.flight = o.flight(f.pending.Base())
@@ -170,7 +172,8 @@ func (f *fetch) switchToOrigin() []chunk.Span {
 func (f *fetch) receive(upstream chunk.Fetcher, span chunk.Span, from Source) error {
 	o, g := f.obj, f.obj.c.cfg.Geometry
 	req := f.req
-	req.Span, req.Priority = span, f.ticket.Priority()
+	req.Span = span
+	req.Priority = f.ticket.Priority()
 	expected := chunk.NewBlockSet(g, span)
 	err := upstream.Fetch(f.ctx, req, func(b chunk.Block) error {
 		if !span.Contains(b.Index) || len(b.Data) != g.BlockLen(o.Size, b.Index) {

@@ -159,7 +159,9 @@ func (f *File) Close() {
 	}
 	o := f.obj
 	o.c.sched.cancel(f, between(0, math.MaxUint32))
-	if n, direct := f.bytesRead.Load(), f.passthrough.Load(); n > 0 || direct {
+	n := f.bytesRead.Load()
+	direct := f.passthrough.Load()
+	if n > 0 || direct {
 		// Small objects are often indexes, which are read again. Readers of shards skip trailers.
 		o.consumed.Store(o.Size >= o.c.cfg.Geometry.ChunkBytes && (direct || n >= o.Size-o.Size/8))
 	}

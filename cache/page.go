@@ -176,7 +176,8 @@ func (s *pageStore) makeSpace(class evict.Class) bool {
 		return true
 	}
 	for i := range s.lru {
-		head, victim := &s.lru[i], evict.Class(i)
+		head := &s.lru[i]
+		victim := evict.Class(i)
 		if head.next != head && (!ownedFull || victim > evict.Copy) && evict.Displaces(max(class, evict.Copy), victim) {
 			s.remove(head.next)
 			return true

@@ -22,7 +22,8 @@ func (q *rangeQueue) front() chunk.Span { return q.spans[0] }
 // readahead window does when it slides, only its new blocks are added.
 func (q *rangeQueue) add(s chunk.Span) {
 	if end := q.latest.End(); q.latest.Contains(s.First) {
-		q.latest, s = between(s.First, max(end, s.End())), between(end, s.End())
+		q.latest = between(s.First, max(end, s.End()))
+		s = between(end, s.End())
 	} else {
 		q.latest = s
 	}

@@ -215,7 +215,8 @@ func (o *object) readBlock(trace *activity.Trace, buf []byte, off int64, block u
 	}
 	defer trace.Set(trace.Set(activity.Disk))
 	part, skip := o.intersect(buf, off, block)
-	start, length := int64(block)*g.BlockBytes, g.BlockLen(o.Size, block)
+	start := int64(block) * g.BlockBytes
+	length := g.BlockLen(o.Size, block)
 	var scratch []byte
 	if len(part) < length {
 		scratch = o.c.cfg.Arena.TryGet()

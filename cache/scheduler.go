@@ -274,7 +274,8 @@ func (s *scheduler) pause(l *lane) {
 func (s *scheduler) start(f *File, span chunk.Span, priority chunk.Priority) {
 	f.wanted.remove(span)
 	s.requeue(f)
-	o, req := f.obj, f.request(priority)
+	o := f.obj
+	req := f.request(priority)
 	_, space := o.prefetchSpace(priority == chunk.Prefetch)
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -103,7 +103,8 @@ func (t *traffic) snapshot() Traffic {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	out := t.totals
-	out.Cached, out.Open = t.cached.Load(), t.open.Load() > 0
+	out.Cached = t.cached.Load()
+	out.Open = t.open.Load() > 0
 	first := time.Now().Unix() - rateSeconds + 1
 	period := max(time.Second, min(time.Since(out.Started), time.Since(time.Unix(first, 0))))
 	for _, s := range t.seconds {

@@ -186,7 +186,8 @@ func (t *handleTable) load(h *handle) error {
 	if h.ext.Member {
 		file = newMember(file, h.ext.Off, h.ext.Size)
 	}
-	h.file, h.reads = file, t.prefetch.Open(h.ext.Name, h.ext.Size, file)
+	h.file = file
+	h.reads = t.prefetch.Open(h.ext.Name, h.ext.Size, file)
 	if prefetch.IsModelIndex(h.ext.Name) && !h.ext.Member && mayLoadModel(h.thread) {
 		h.reads.ExpectShards()
 	}

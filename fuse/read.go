@@ -66,7 +66,8 @@ func (f *readPath) observeOpen(h *handle, in *gofuse.OpenIn, out *gofuse.OpenOut
 		}
 	}
 	if h.Backing == 0 && ext.Size > maxSmallFileBytes {
-		mode, cached := f.handles.prefetch.Mode(), h.file.CachedBytes() == ext.Size
+		mode := f.handles.prefetch.Mode()
+		cached := h.file.CachedBytes() == ext.Size
 		h.pageCache.onDisk.Store(cached)
 		f.readahead.set(mode.KernelReadahead(ext.Name, cached || h.whole || h.reads.FollowsWholeFile()))
 		if f.chooseDirect(h, in.Pid, !cached && mode.ExactReads(ext.Name)) {
@@ -97,7 +98,8 @@ func (f *readPath) chooseDirect(h *handle, thread uint32, exact bool) bool {
 
 // ReadData never returns a short read, which the kernel would treat as the end of the file.
 func (f *fileSystem) ReadData(ctx context.Context, in *gofuse.ReadIn, reply *kernel.ReadReply) (int, gofuse.Status) {
-	h, off := f.handles.get(in.Fh), int64(in.Offset)
+	h := f.handles.get(in.Fh)
+	off := int64(in.Offset)
 	if h == nil || h.ext.Name == "" || off < 0 {
 		return 0, gofuse.EBADF
 	}

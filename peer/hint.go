@@ -208,7 +208,8 @@ func (h *sentHints) add(key hintKey, span chunk.Span, now time.Time) chunk.Span 
 	defer h.mu.Unlock()
 	sent, _ := h.recent.Get(key)
 	sent = slices.DeleteFunc(sent, func(s sentHint) bool { return now.Sub(s.at) > hintTTL })
-	first, end := span.First, span.End()
+	first := span.First
+	end := span.End()
 	for _, s := range sent {
 		if s.Contains(first) {
 			first = min(end, s.End())

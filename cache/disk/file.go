@@ -195,7 +195,8 @@ func (f *File) release(used int64) {
 		f.lastUse.Store(used)
 		f.consumed.Store(false)
 	}
-	d, b := f.d, f.stored.Load()
+	d := f.d
+	b := f.stored.Load()
 	reopen := b != nil && b.readOnly && !d.health.readOnly.Load()
 	d.files.mu.Lock()
 	f.refs--

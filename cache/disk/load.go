@@ -168,7 +168,8 @@ func (f *File) openBlockFile(meta FSFile) error {
 		data.Close()
 		return err
 	}
-	b.f, b.readOnly = f, isReadOnly(meta) || isReadOnly(data)
+	b.f = f
+	b.readOnly = isReadOnly(meta) || isReadOnly(data)
 	b.applyStamp(s, d.boot)
 	f.obj, f.known = obj, true
 	f.owned.Store(st.Mode != modeCopy)

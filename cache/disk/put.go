@@ -218,7 +218,9 @@ func (f *File) ensure() (*blockFile, error) {
 
 // publish writes a batch's checksums, then its presence bits.
 func (b *blockFile) publish(run []chunk.Block, copied bool) error {
-	first, sums, mask := run[0].Index, make([]byte, 0, 4*len(run)), uint64(0)
+	first := run[0].Index
+	sums := make([]byte, 0, 4*len(run))
+	mask := uint64(0)
 	for _, block := range run {
 		sums = binary.LittleEndian.AppendUint32(sums, block.CRC)
 		mask |= 1 << (block.Index % 64)

@@ -70,7 +70,8 @@ func (r *reclaimer) enforceQuotas(ctx context.Context) {
 // enforceQuota evicts a dataset's oldest objects until want bytes are freed, and returns the bytes
 // freed. It returns errInUse if no candidate could be evicted.
 func (r *reclaimer) enforceQuota(ctx context.Context, ds evict.Dataset, want int64) (done int64, _ error) {
-	sel, taken := r.newSelection(), int64(0)
+	sel := r.newSelection()
+	taken := int64(0)
 	err := r.d.Each(ctx, func(e Entry) error {
 		if !e.Owned || !ds.Covers(e.Object) || !r.d.cfg.Policy.MayEvict(ds, e.Object) {
 			return nil

@@ -237,7 +237,8 @@ func (f *File) putSliding(block chunk.Block, class evict.Class, copied bool) (er
 // slide evicts the object's oldest unreferenced copies, so that an object larger than the relay
 // reserve can stream through it. It reports whether it freed any. window.sliding must be held.
 func (f *File) slide() bool {
-	d, b := f.d, f.stored.Load()
+	d := f.d
+	b := f.stored.Load()
 	if b == nil {
 		return false
 	}
@@ -319,7 +320,8 @@ func (b *blockFile) punchOne(block uint32) bool {
 	if f.passthrough.Load() { // another writer completed the file after the caller checked
 		return true
 	}
-	off, length := int64(block)*g.BlockBytes, int64(g.BlockLen(f.obj.Size, block))
+	off := int64(block) * g.BlockBytes
+	length := int64(g.BlockLen(f.obj.Size, block))
 	if err := b.data.Punch(off, length); err != nil {
 		f.d.log.Debug("punch hole", "object", f.id, "block", block, "error", err)
 	}

@@ -57,7 +57,8 @@ func OpenSet(configs []Config, log *slog.Logger) (*Set, error) {
 		}
 		h := fnv.New64a()
 		h.Write([]byte(d.NodeID()))
-		s.dirs, s.seeds = append(s.dirs, d), append(s.seeds, h.Sum64())
+		s.dirs = append(s.dirs, d)
+		s.seeds = append(s.seeds, h.Sum64())
 	}
 	s.removeTempDirs() // left by a killed process
 	return s, nil

@@ -218,7 +218,8 @@ func (g *timeoutFS) callBuffer(p []byte, write bool) (buf []byte, release func()
 		if err != nil {
 			return nil, nil, err
 		}
-		buf, release = whole[:len(p)], func() { g.buffers.Put(whole) }
+		buf = whole[:len(p)]
+		release = func() { g.buffers.Put(whole) }
 	}
 	if write {
 		copy(buf, p)

@@ -102,7 +102,8 @@ func decodeResponses(b []byte) (all []*response, err error) {
 	text := func() string { return string(d.Text(maxPageBytes)) }
 	for !d.Whole() {
 		r := request{list: text() == "list", identity: chunk.Identity(text())}
-		r.bucket, r.name = objstore.Bucket{Origin: text(), Name: text()}, text()
+		r.bucket = objstore.Bucket{Origin: text(), Name: text()}
+		r.name = text()
 		r.req = objstore.ListRequest{Prefix: r.name, Delimiter: text(), Token: text(), Limit: int(d.Signed())}
 		resp := &response{request: r, fetched: time.Unix(0, d.Signed()), page: []byte(text()), restored: true}
 		if d.Bad() {

@@ -19,7 +19,8 @@ const noAddress = "0"
 // serveHTTP serves the health checks and metrics until ctx is done. It replaces the manager's
 // servers, which would let any Pod exhaust the controller's memory with open connections.
 func serveHTTP(ctx context.Context, healthBind, metricsBind string) error {
-	health, scrapes := http.NewServeMux(), http.NewServeMux()
+	health := http.NewServeMux()
+	scrapes := http.NewServeMux()
 	for _, pattern := range []string{"GET /healthz", "GET /readyz"} {
 		health.HandleFunc(pattern, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	}

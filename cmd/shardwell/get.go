@@ -360,7 +360,8 @@ func (g *getter) progress(begin time.Time) (stop func()) {
 			case <-done:
 				return
 			}
-			bytes, total := g.bytes.Load(), g.total.Load()
+			bytes := g.bytes.Load()
+			total := g.total.Load()
 			rate := float64(bytes) / time.Since(begin).Seconds()
 			left := "?"
 			if rate > 0 {
@@ -369,7 +370,10 @@ func (g *getter) progress(begin time.Time) (stop func()) {
 			fmt.Fprintf(g.s.err, "%s of %s, %s/s, %s left\n", sizeOf(bytes), sizeOf(total), sizeOf(int64(rate)), left)
 		}
 	})
-	return sync.OnceFunc(func() { close(done); wg.Wait() })
+	return sync.OnceFunc(func() {
+		close(done)
+		wg.Wait()
+	})
 }
 
 // sizeOf formats a byte count with one decimal place.

@@ -110,7 +110,8 @@ func lister(ctx context.Context, cfg config.Resolved, uri string) (listFunc, fun
 
 // printEntry prints one line of a listing.
 func printEntry(w *bufio.Writer, e control.Entry) error {
-	size, at := strconv.FormatInt(e.Size, 10), "-"
+	size := strconv.FormatInt(e.Size, 10)
+	at := "-"
 	if strings.HasSuffix(e.Name, "/") {
 		size = "-"
 	}

@@ -53,7 +53,8 @@ func (s stopper) run(done <-chan struct{}) {
 			switch {
 			case sig != os.Interrupt:
 			case firstInt == nil:
-				firstInt, forceAfter = sig, time.Now().Add(interruptDebounce)
+				firstInt = sig
+				forceAfter = time.Now().Add(interruptDebounce)
 			case !time.Now().Before(forceAfter):
 				s.force(exitInterrupted, "interrupted twice")
 				return

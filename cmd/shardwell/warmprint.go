@@ -85,7 +85,8 @@ func (w *warmPrinter) started(job warm.Job, joined bool) {
 }
 
 func (w *warmPrinter) progress(job warm.Job) {
-	p, now := job.Progress, time.Now()
+	p := job.Progress
+	now := time.Now()
 	switch {
 	case job.State.Ended():
 		return
@@ -118,7 +119,8 @@ func (w *warmPrinter) line(p warm.Progress, now time.Time) string {
 	if p.Checking {
 		return fmt.Sprintf("%s of %s cached, verifying%s", size(p.DoneBytes), size(p.Bytes), failures(p.FailedParts))
 	}
-	left, rate := "?", float64(p.DoneBytes-w.initialBytes)/max(1e-3, now.Sub(w.begin).Seconds())
+	left := "?"
+	rate := float64(p.DoneBytes-w.initialBytes) / max(1e-3, now.Sub(w.begin).Seconds())
 	if rate > 0 {
 		left = time.Duration(float64(p.Bytes-p.DoneBytes) / rate * float64(time.Second)).Round(time.Second).String()
 	}

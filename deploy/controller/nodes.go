@@ -76,7 +76,8 @@ func (r *reconciler) setLabels(ctx context.Context, dataset types.NamespacedName
 	if !r.cfg.LabelNodes {
 		return nil
 	}
-	key, unlabeled := nodeLabel(dataset), sets.New(nodes...)
+	key := nodeLabel(dataset)
+	unlabeled := sets.New(nodes...)
 	labeled, err := r.listNodes(ctx, labels.SelectorFromSet(labels.Set{key: "true"}))
 	if err != nil {
 		return err

@@ -61,7 +61,8 @@ func setRejected(ds *v1alpha1.Dataset, r *rejection) {
 func setUnverified(ds *v1alpha1.Dataset, err error) {
 	reason, message := string(warm.PhasePending), phaseMessages[warm.PhasePending]
 	if err != nil {
-		reason, message = reasonUnverified, firstMessage(ds, v1alpha1.ConditionReady, reasonUnverified, err.Error())
+		reason = reasonUnverified
+		message = firstMessage(ds, v1alpha1.ConditionReady, reasonUnverified, err.Error())
 	}
 	setCondition(ds, v1alpha1.ConditionReady, metav1.ConditionUnknown, reason, message)
 }

@@ -216,10 +216,8 @@ func complete(options map[string]string, group string) (map[string]string, error
 		}
 	}
 	if options["writable"] == "true" { // like an emptyDir, usable by any user in the Pod
-		options["fileMode"], options["dirMode"] = cmp.Or(
-			options["fileMode"],
-			"0666",
-		), cmp.Or(options["dirMode"], "0777")
+		options["fileMode"] = cmp.Or(options["fileMode"], "0666")
+		options["dirMode"] = cmp.Or(options["dirMode"], "0777")
 	}
 	if options["hubCache"] == "true" { // any user in the Pod may create lock files
 		options["dirMode"] = cmp.Or(options["dirMode"], "0777")

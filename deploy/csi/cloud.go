@@ -34,7 +34,8 @@ func (p Policy) fromCloudSecret(scheme string, options, secrets map[string]strin
 		return access{}, err
 	}
 	get := func(key string) string { return strings.TrimSpace(secrets[key]) }
-	key, needed := cloud.Key(get(secretGoogleKey)), secretGoogleKey
+	key := cloud.Key(get(secretGoogleKey))
+	needed := secretGoogleKey
 	secrets = maps.Clone(secrets)
 	delete(secrets, secretRegion) // it is meant for S3
 	if scheme == chunk.SchemeAzure {

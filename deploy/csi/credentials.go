@@ -108,7 +108,8 @@ func (p Policy) addConnection(options, secrets map[string]string) (ca string, er
 
 // fromPod returns web identity credentials for the Pod's service account.
 func (p Policy) fromPod(role string, context, secrets map[string]string) (a access, err error) {
-	account, tokens := context[kubeServiceAcct], cmp.Or(secrets[kubeTokens], context[kubeTokens])
+	account := context[kubeServiceAcct]
+	tokens := cmp.Or(secrets[kubeTokens], context[kubeTokens])
 	switch {
 	case context[kubeNamespace] == "" || account == "":
 		return a, invalidf("%s %q requires podInfoOnMount: true in the CSIDriver object", attrAuth, authPod)

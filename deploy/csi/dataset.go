@@ -43,7 +43,8 @@ func (d *Driver) resolvePublish(
 	delete(resolved.VolumeContext, attrDataset)
 	maps.Copy(resolved.VolumeContext, dataset)
 	spec, err := parsePublish(resolved, target, d.policy())
-	spec.dataset, spec.fingerprint = dataset, fingerprint(req)
+	spec.dataset = dataset
+	spec.fingerprint = fingerprint(req)
 	return spec, err
 }
 

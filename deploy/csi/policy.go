@@ -224,7 +224,9 @@ func parseRule(text string) (rule, error) {
 
 // checkNodeIdentity returns the prefix of the broadest rule that lets namespace access uri.
 func (p Policy) checkNodeIdentity(namespace, uri string, write bool) (string, error) {
-	rules, verb, setting := slices.Concat(p.NodeIdentity, p.NodeWrites), "read", "allow-node-identity"
+	rules := slices.Concat(p.NodeIdentity, p.NodeWrites)
+	verb := "read"
+	setting := "allow-node-identity"
 	if write {
 		rules = p.NodeWrites
 		verb = "write to"
@@ -256,7 +258,10 @@ func (p Policy) checkEndpoint(options map[string]string, nodeCredentials bool) e
 		return invalidf("%v", err)
 	}
 	options["endpoint"] = endpoint
-	equal := func(e string) bool { e, _ = canonicalEndpoint(e); return e == endpoint }
+	equal := func(e string) bool {
+		e, _ = canonicalEndpoint(e)
+		return e == endpoint
+	}
 	switch {
 	case equal(p.NodeEndpoint):
 	case nodeCredentials:

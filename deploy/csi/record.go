@@ -319,7 +319,9 @@ func (v *volumes) uses(path string) bool {
 func (v *volumes) used() map[string]bool {
 	used := make(map[string]bool, 3*len(v.shared))
 	for _, s := range v.shared {
-		used[s.dir], used[v.recordPath(s.Name)], used[s.Options["caFile"]] = true, true, true
+		used[s.dir] = true
+		used[v.recordPath(s.Name)] = true
+		used[s.Options["caFile"]] = true
 	}
 	return used
 }

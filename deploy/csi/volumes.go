@@ -280,7 +280,8 @@ func (v *volumes) serve(ctx context.Context, s *sharedMount, spec *volumeSpec) e
 func (v *volumes) renew(s *sharedMount, spec *volumeSpec) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	key, c := spec.key(), spec.access.credentials
+	key := spec.key()
+	c := spec.access.credentials
 	p, ok := s.Volumes[key]
 	if !ok {
 		return // unpublished concurrently

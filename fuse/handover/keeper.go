@@ -76,7 +76,8 @@ func (c *conn) write(m message) error {
 // with a running server are unaffected. It returns an error only if accept fails for a reason other
 // than exhausted resources.
 func (k *Keeper) Run(ctx context.Context, socket *Socket) error {
-	k.sessions, k.conns = make(map[uint64]*heldSession), make(map[*conn]struct{})
+	k.sessions = make(map[uint64]*heldSession)
+	k.conns = make(map[*conn]struct{})
 	closeSocket := sync.OnceFunc(func() { _ = socket.Close() })
 	defer closeSocket()
 	stop := context.AfterFunc(ctx, func() {

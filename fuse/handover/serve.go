@@ -193,6 +193,7 @@ func (k *Keeper) check(now time.Time) {
 func (k *Keeper) extendTimeouts(stopped time.Duration) {
 	k.Logf("keeper was suspended for %v; extending timeouts", stopped.Round(time.Second))
 	for _, h := range k.sessions {
-		h.since, h.reported = h.since.Add(stopped), h.reported.Add(stopped)
+		h.since = h.since.Add(stopped)
+		h.reported = h.reported.Add(stopped)
 	}
 }

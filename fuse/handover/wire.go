@@ -140,7 +140,8 @@ func (p packetConn) receive() (message, error) {
 	if err != nil {
 		return message{}, err
 	}
-	b, oob := make([]byte, maxMessage), make([]byte, unix.CmsgSpace(4*maxFiles))
+	b := make([]byte, maxMessage)
+	oob := make([]byte, unix.CmsgSpace(4*maxFiles))
 	var n, oobn, flags int
 	var recvErr error
 	err = raw.Read(func(fd uintptr) bool {

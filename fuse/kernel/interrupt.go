@@ -162,7 +162,8 @@ type watcher struct {
 // keeps the file open.
 func (w *watcher) interrupted(r *request, now time.Time) bool {
 	h := &r.header
-	pending, ok := signals(0), false
+	pending := signals(0)
+	ok := false
 	if h.Pid != 0 {
 		pending, ok = w.pending(h.Pid)
 	}

@@ -132,7 +132,8 @@ func (c *Conn) serveInterrupt(req []byte) {
 func (c *Conn) serveInline(req []byte) (served bool) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() { _ = recover() }() // a handler repeats the request and reports the panic
-	start, h := time.Now(), headerOf(req)
+	start := time.Now()
+	h := headerOf(req)
 	var errno syscall.Errno
 	switch h.Opcode {
 	case opGetattr:

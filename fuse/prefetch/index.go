@@ -20,7 +20,8 @@ const indexSuffix = ".index.json"
 func (r *Reader) ExpectShards() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	g, now := r.group, time.Now()
+	g := r.group
+	now := time.Now()
 	if !r.speculates() || g.Bucket == nil {
 		return
 	}

@@ -225,7 +225,8 @@ func difference(a, b string) (group int, by int64, ok bool) {
 			if group >= 0 || len(x) > maxDigits || len(y) > maxDigits || padded && len(x) != len(y) {
 				return 0, 0, false
 			}
-			group, by = i, number(y)-number(x)
+			group = i
+			by = number(y) - number(x)
 		}
 		ai, bi = aEnd, bEnd
 	}

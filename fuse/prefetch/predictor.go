@@ -119,7 +119,8 @@ func (p *predictor) read(s span, limit int64) {
 		}
 	}
 	if p.allowLazy && !p.headsTried && p.probed >= lazyProbes/2 && p.deep == 0 {
-		p.headsTried, p.headsRequested = true, p.requestHeads()
+		p.headsTried = true
+		p.headsRequested = p.requestHeads()
 	}
 	if p.lazy() {
 		for _, e := range p.probes {
@@ -159,7 +160,8 @@ func (p *predictor) requestHeads() bool {
 
 // record adds the part of s that overlaps e to e's history.
 func (p *predictor) record(e *part, s span) {
-	lo, hi := max(s.off, e.off)-e.off, min(s.end(), e.end())-e.off
+	lo := max(s.off, e.off) - e.off
+	hi := min(s.end(), e.end()) - e.off
 	e.read += hi - lo
 	if e.entered {
 		p.enteredRead += hi - lo

@@ -101,7 +101,8 @@ func (g *Group) Open(name string, size int64, file File) *Reader {
 func (r *Reader) LoadsModel() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	g, now := r.group, time.Now()
+	g := r.group
+	now := time.Now()
 	if !r.kind.isWeights() || !r.speculates() {
 		return false
 	}
@@ -209,7 +210,9 @@ func (r *Reader) begin(off, n int64) {
 
 // extend moves the lookahead of a stream forward.
 func (r *Reader) extend(s *stream) {
-	g, size, now := r.group, r.detector.size, time.Now()
+	g := r.group
+	size := r.detector.size
+	now := time.Now()
 	c := r.conditions()
 	r.limit = g.limit(c)
 	e := evidence{limit: r.limit}
@@ -230,7 +233,8 @@ func (r *Reader) extend(s *stream) {
 		e.credit = worth(r.series(now).waited, c.Bandwidth)
 	}
 	window, lead := s.lookahead(e, c)
-	local, far := s.after(window, size), s.after(lead, size)
+	local := s.after(window, size)
+	far := s.after(lead, size)
 	from := max(s.ahead, s.next)
 	if added := far.end() - from; added > 0 && (added >= lead/8 || far.end() == size) {
 		s.ahead = far.end()
@@ -379,8 +383,14 @@ func (r *Reader) needsLayout() bool {
 // fails, stream detection continues alone. r.mu must be held.
 func (r *Reader) startLoad() {
 	ctx, cancel := context.WithCancel(context.Background())
-	done, kind, size := make(chan struct{}), r.kind, r.detector.size
-	r.loading, r.stopLoad = true, func() { cancel(); <-done }
+	done := make(chan struct{})
+	kind := r.kind
+	size := r.detector.size
+	r.loading = true
+	r.stopLoad = func() {
+		cancel()
+		<-done
+	}
 	go func() {
 		defer close(done)
 		extents := loadLayout(kind, size, func(off, n int64) []byte {

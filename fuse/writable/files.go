@@ -158,7 +158,9 @@ func (f files) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(int) 
 	}
 	n.content.RLock()
 	defer n.content.RUnlock()
-	file, s, off := file{n, f.core}, f.nodes.state(n), int64(in.Offset)
+	file := file{n, f.core}
+	s := f.nodes.state(n)
+	off := int64(in.Offset)
 	file.addHandle(in.Fh)
 	size := int(min(int64(in.Size), kernel.MaxReplyBytes, max(0, s.Size-off)))
 	var buf []byte

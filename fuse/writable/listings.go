@@ -96,7 +96,8 @@ func (l *listings) take(dir uint64, name string) (tree.Entry, bool) {
 	if !ok {
 		return tree.Entry{}, false
 	}
-	list, offset := l.byHandle[handle], offsetOf(name)
+	list := l.byHandle[handle]
+	offset := offsetOf(name)
 	i := sort.Search(len(list), func(i int) bool { return list[i].offset >= offset })
 	if i == len(list) || list[i].Name != name || list[i].Kind != tree.File || list[i].ETag == "" || list[i].taken {
 		return tree.Entry{}, false

@@ -62,7 +62,10 @@ func (o origin) pages(ctx context.Context, prefix string, limit int, visit func(
 func (o origin) firstPage(ctx context.Context, dir string) (first objstore.Page, err error) {
 	empty := func() bool { return len(first.Objects)+len(first.Prefixes) == 0 }
 	if o.Bucket.IsObjectStore() {
-		err = o.pages(ctx, dir, 1, func(page objstore.Page) bool { first = page; return empty() })
+		err = o.pages(ctx, dir, 1, func(page objstore.Page) bool {
+			first = page
+			return empty()
+		})
 		return first, err
 	}
 	// In a file system, an empty directory appears only in the listing of its parent.

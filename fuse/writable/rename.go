@@ -37,7 +37,8 @@ func (r renamer) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName
 	defer lock(keys)()
 	from, fromErr := r.childKey(in.NodeId, oldName)
 	to, toErr := r.childKey(in.Newdir, newName)
-	src, dst := r.nodes.find(from), r.nodes.find(to)
+	src := r.nodes.find(from)
+	dst := r.nodes.find(to)
 	err := cmp.Or(fromErr, toErr)
 	request := kernel.RequestID(&in.InHeader)
 	r.listings.take(in.NodeId, oldName)
@@ -65,7 +66,9 @@ func (r renamer) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName
 // changes last, so a resent request can repeat the steps at the origin.
 func (r renamer) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err error) {
 	defer r.lockAll(src, dst)()
-	file, old, target := file{src, r.core}, r.nodes.state(src), r.nodes.state(dst).info()
+	file := file{src, r.core}
+	old := r.nodes.state(src)
+	target := r.nodes.state(dst).info()
 	target.Key = to
 	if target.ETag != "" {
 		if err := r.guard.checkOverwrite(h.Pid, to); err != nil {

@@ -3,6 +3,7 @@ package archtest
 import (
 	"go/ast"
 	"go/token"
+	"go/types"
 	"testing"
 )
 
@@ -21,6 +22,53 @@ func TestInitializersOnlyDeclare(t *testing.T) {
 			assignment, ok := initializer.(*ast.AssignStmt)
 			if initializer != nil && (!ok || assignment.Tok != token.DEFINE) {
 				t.Errorf("%s: an initializer has a side effect: give it its own line", f.path)
+			}
+		}
+	}
+}
+
+// A parallel assignment may swap, name or set values. A call in it is a step of its own, whose order
+// among the other steps is easy to misread: a, b[i] = append(a, i), true.
+func TestParallelAssignmentsMakeNoCalls(t *testing.T) {
+	for _, f := range module(t) {
+		if !f.product() {
+			continue
+		}
+		for node := range ast.Preorder(f.syntax) {
+			assignment, ok := node.(*ast.AssignStmt)
+			if ok && len(assignment.Rhs) > 1 && containsCall(assignment) {
+				t.Errorf("%s:%d: a parallel assignment contains a call: assign one value per line",
+					f.path, f.line(assignment.Pos()))
+			}
+		}
+	}
+}
+
+// containsCall reports whether root contains a call. A conversion to a predeclared type is not one.
+func containsCall(root ast.Node) bool {
+	for node := range ast.Preorder(root) {
+		call, ok := node.(*ast.CallExpr)
+		if !ok {
+			continue
+		}
+		_, isConversion := types.Universe.Lookup(types.ExprString(call.Fun)).(*types.TypeName)
+		if !isConversion {
+			return true
+		}
+	}
+	return false
+}
+
+// Gofmt puts statements on separate lines, except in the body of a short function.
+func TestOneStatementPerLine(t *testing.T) {
+	for _, f := range module(t) {
+		if !f.product() {
+			continue
+		}
+		for node := range ast.Preorder(f.syntax) {
+			block, ok := node.(*ast.BlockStmt)
+			if ok && len(block.List) > 1 && f.line(block.Lbrace) == f.line(block.Rbrace) {
+				t.Errorf("%s:%d: a line has several statements", f.path, f.line(block.Pos()))
 			}
 		}
 	}

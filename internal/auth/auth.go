@@ -127,7 +127,8 @@ func (a *Authorizer) Restore(
 	case cfg.Anonymous:
 		err = p.use(a.identify(c, ""), c)
 	default:
-		p.cfg, p.source = c, a.credentialCache(c)
+		p.cfg = c
+		p.source = a.credentialCache(c)
 		err = p.reload(ctx)
 	}
 	if errors.Is(err, origin.ErrConflict) {

@@ -62,7 +62,8 @@ func (r Resolved) AttributesFor(u URI) (map[string]string, error) {
 // checkClouds validates the endpoints of gs:// and az://.
 func checkClouds(c Config) *problem {
 	for _, scheme := range []string{chunk.SchemeGCS, chunk.SchemeAzure} {
-		f, endpoint := endpointField(scheme), c.EndpointOf(scheme)
+		f := endpointField(scheme)
+		endpoint := c.EndpointOf(scheme)
 		if endpoint == "" {
 			continue
 		}

@@ -26,7 +26,8 @@ func Bind(fs *pflag.FlagSet, scopes ...Scope) *Flags {
 			continue
 		}
 		v := &flagValue{field: f, flags: flags}
-		usage, preset := f.help, strings.Join(f.texts(&def), ",")
+		usage := f.help
+		preset := strings.Join(f.texts(&def), ",")
 		flag := fs.VarPF(v, f.name, "", usage)
 		flag.DefValue = preset
 		flag.Annotations = map[string][]string{GroupAnnotation: {f.group}}

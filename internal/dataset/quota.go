@@ -28,7 +28,8 @@ type quota struct {
 // quotas returns the quotas that obj counts against, or nil if it is retained without limit.
 // A node's share of a quota equals its share of the ring.
 func (p *Policy) quotas(obj chunk.Object) (quotas []quota) {
-	rules, now := p.Registry.rules.Load(), time.Now().UnixNano()
+	rules := p.Registry.rules.Load()
+	now := time.Now().UnixNano()
 	if !slices.ContainsFunc(rules.quotas, func(u evict.Use) bool { return u.Covers(obj) }) {
 		return nil
 	}
@@ -191,7 +192,8 @@ func (p *Policy) MayEvict(ds evict.Dataset, obj chunk.Object) bool {
 
 // Freed implements [disk.Policy].
 func (p *Policy) Freed(obj chunk.Object, n int64) {
-	quotas, id := p.quotas(obj), obj.ID()
+	quotas := p.quotas(obj)
+	id := obj.ID()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.used != nil {

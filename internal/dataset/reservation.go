@@ -70,14 +70,17 @@ func (r *Registry) Reserve(ctx context.Context, res Reservation, ttl time.Durati
 }
 
 func (r *Registry) checkLimits(res Reservation) error {
-	free, slots, tenantSlots := res.LimitBytes, res.slots(), res.slots()
+	free := res.LimitBytes
+	slots := res.slots()
+	tenantSlots := res.slots()
 	for _, other := range r.Reservations() {
 		if other.Name == res.Name {
 			continue
 		}
 		slots += other.slots()
 		if other.Tenant == res.Tenant {
-			free, tenantSlots = max(0, free-other.Bytes), tenantSlots+other.slots()
+			free = max(0, free-other.Bytes)
+			tenantSlots += other.slots()
 		}
 	}
 	size := func(n int64) string { return humanize.IBytes(uint64(n)) }

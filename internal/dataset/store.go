@@ -285,7 +285,9 @@ func (s *Store) bytesWhere(o storedObject, match func(index uint32) bool) (total
 
 // scan measures the cache by directory and corrects the counts for quotas and limits.
 func (s *Store) scan(ctx context.Context) Usage {
-	counter, quotaUsed, pinned := newUsageCounter(maxUsageDirs), make(ledger), make(pinUsage)
+	counter := newUsageCounter(maxUsageDirs)
+	quotaUsed := make(ledger)
+	pinned := make(pinUsage)
 	_, err := s.walk(ctx, nil, func(o storedObject) error {
 		owned := s.bytesWhere(o, func(index uint32) bool { return s.Policy.isPrimary(o.Object, o.id, index) })
 		counter.add(DirUsage{evict.Dataset{Origin: o.Origin, Bucket: o.Bucket, Prefix: o.Key}, o.bytes, owned})

@@ -116,7 +116,8 @@ func (s *Scanner) Run(ctx context.Context) error {
 			start := time.Now()
 			usage := s.scan(ctx)
 			s.mu.Lock()
-			s.usage, s.expires = usage, time.Now().Add(max(minUsageAge, scanIdleFactor*time.Since(start)))
+			s.usage = usage
+			s.expires = time.Now().Add(max(minUsageAge, scanIdleFactor*time.Since(start)))
 			close(s.done)
 			s.done = nil
 			s.mu.Unlock()

@@ -176,7 +176,8 @@ func (v View) listCommit(
 	ctx context.Context, q objstore.Query, req objstore.ListRequest,
 ) (objstore.Page, time.Duration, error) {
 	page, age, err := v.Source.List(ctx, q, req)
-	out, root := objstore.Page{Next: page.Next}, snapshot(q.Bucket.Name)
+	out := objstore.Page{Next: page.Next}
+	root := snapshot(q.Bucket.Name)
 	for _, info := range page.Objects {
 		info.Key = root + info.Key
 		out.Objects = append(out.Objects, info)

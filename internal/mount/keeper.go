@@ -323,7 +323,8 @@ type keeperMounter struct {
 
 // Mount implements fuse.Mounter.
 func (km keeperMounter) Mount(dir, source, options string, flags uintptr) (*os.File, error) {
-	if client, m := km.keeper.client.Load(), km.mount; client != nil {
+	if client := km.keeper.client.Load(); client != nil {
+		m := km.mount
 		id, dev, err := client.Mount(dir, source, options, flags, m.state.File(), m.Session.LogFile())
 		if err == nil {
 			m.registration.Store(&registration{client, id})

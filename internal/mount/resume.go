@@ -212,7 +212,9 @@ func (mgr *Manager) resume(ctx context.Context, s *handover.Session) (err error)
 		return err
 	}
 	c := mgr.sessionConfig(m)
-	c.Resume, c.LogFile, c.Crashed = true, dup(s.Listings), mgr.cfg.Keeper.crashed
+	c.Resume = true
+	c.LogFile = dup(s.Listings)
+	c.Crashed = mgr.cfg.Keeper.crashed
 	c.GuardIO = mgr.cfg.Disks.WithTimeout
 	m.Session, err = fuse.New(c)
 	if err != nil {

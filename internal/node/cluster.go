@@ -122,7 +122,8 @@ func memberConfig(n *Node, keys *secret.Keyring) (member.Config, error) {
 		mc.AdvertiseAddr = addr.String()
 	}
 	if keys != nil {
-		mc.Keys, mc.TLS = keys.Keys().GossipKeys(), keys.TLS()
+		mc.Keys = keys.Keys().GossipKeys()
+		mc.TLS = keys.TLS()
 	}
 	return mc, nil
 }

@@ -33,7 +33,8 @@ const (
 // allocateMemory divides the memory limit among the arena, the reply buffers and the Go heap.
 func (n *Node) allocateMemory() (err error) {
 	limit := int64(n.cfg.Memory)
-	available, source := machineMemory(), "this machine has"
+	available := machineMemory()
+	source := "this machine has"
 	group, inCgroup := mem.Limit()
 	inCgroup = inCgroup && group < available
 	if inCgroup {

@@ -25,7 +25,8 @@ type mountBackend struct{ n *Node }
 
 func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	n := b.n
-	c.Metadata, c.Data = m.Principal.Metadata(n.metadata), objects.Data(n.cache, m.Principal)
+	c.Metadata = m.Principal.Metadata(n.metadata)
+	c.Data = objects.Data(n.cache, m.Principal)
 	n.writes.Configure(m, c)
 	c.AuthTTL = m.Principal.AuthTTL
 	c.Origin = n.origins.Health().State(m.Bucket)

@@ -106,7 +106,8 @@ func (v *View) Check(ctx context.Context, prefix string) (config.SnapshotRef, er
 	if err != nil {
 		return config.SnapshotRef{}, err
 	}
-	h, b := r.Header, v.principal.Bucket()
+	h := r.Header
+	b := v.principal.Bucket()
 	overlaps := func(p string) bool { return strings.HasPrefix(p, prefix) || strings.HasPrefix(prefix, p) }
 	switch {
 	case h.Bucket == "" && b.Name == "" && h.Origin != objstore.Endpoint(b.Origin):

@@ -31,7 +31,8 @@ func (s *Service) OpenForWarm(
 		}
 	}
 	node.Snapshot = location
-	view, snap := s.View(node, nil, ""), &warm.Snapshot{Close: func() {}} // a local file needs no principal
+	view := s.View(node, nil, "") // a local file needs no principal
+	snap := &warm.Snapshot{Close: func() {}}
 	view.fileRoot = root
 	if ref.URI.Dir == "" {
 		bucket, _, err := auth.Locate(node, ref.URI)

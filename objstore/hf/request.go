@@ -171,7 +171,8 @@ const gatedProblem = "the repository is gated: request access on its Hub page an
 
 // statusError classifies an error response.
 func (s *Store) statusError(res response) error {
-	status, code := res.StatusCode, res.Header.Get("X-Error-Code")
+	status := res.StatusCode
+	code := res.Header.Get("X-Error-Code")
 	detail := strings.TrimSpace(fmt.Sprintf("status %d %s", status, httpio.Clip(res.Header.Get("X-Error-Message"))))
 	switch {
 	case status == http.StatusTooManyRequests, status == http.StatusServiceUnavailable:

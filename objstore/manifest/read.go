@@ -97,7 +97,8 @@ func OpenWithin(ctx context.Context, source Source, size int64, reserve func(int
 	if err := reserve(int64(4*length + 8*min(length, maxHeaderBytes))); err != nil {
 		return nil, err
 	}
-	index, start := make([]byte, length), end-int64(length)
+	index := make([]byte, length)
+	start := end - int64(length)
 	if err := source(ctx, index, start); err != nil {
 		return nil, err
 	}

@@ -81,7 +81,9 @@ func parseError(x *exchange) *ResponseError {
 	if to, err := url.Parse(h.Get("Location")); err == nil && to.Host != "" {
 		r.message = "redirect to " + to.Host + " not followed; use it as the endpoint if you trust it"
 	}
-	r.code, r.message, r.request = httpio.Clip(r.code), httpio.Clip(r.message), httpio.Clip(r.request)
+	r.code = httpio.Clip(r.code)
+	r.message = httpio.Clip(r.message)
+	r.request = httpio.Clip(r.request)
 	r.after = httpio.RetryAfter(h.Get("Retry-After"), time.Now())
 	if date, err := http.ParseTime(h.Get("Date")); err == nil {
 		r.skew = time.Since(date)

@@ -268,6 +268,7 @@ func (s *Store) presignedRoute(params url.Values, virtual bool) *route {
 	if len(scope) < 5 || !regionName.MatchString(scope[len(scope)-3]) {
 		return r
 	}
-	r.scheme, r.host = "https", awsHost(scope[len(scope)-3])
+	r.scheme = "https"
+	r.host = awsHost(scope[len(scope)-3])
 	return r
 }

@@ -35,7 +35,8 @@ func locateProfile(c Credentials) profileLocation {
 		// Do not merge the machine's own profile into the named file.
 		p.configFile = c.File
 	}
-	p.credentialsFile, p.configFile = expandHome(p.credentialsFile), expandHome(p.configFile)
+	p.credentialsFile = expandHome(p.credentialsFile)
+	p.configFile = expandHome(p.configFile)
 	return p
 }
 

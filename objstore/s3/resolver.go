@@ -116,7 +116,8 @@ func (r *resolver) provider(ctx context.Context) (aws.CredentialsProvider, error
 
 // chain returns the SDK's default provider, corrected where it differs from the AWS CLI.
 func (r *resolver) chain(ctx context.Context, client aws.HTTPClient) (aws.CredentialsProvider, error) {
-	c, location := r.cfg.Credentials, locateProfile(r.cfg.Credentials)
+	c := r.cfg.Credentials
+	location := locateProfile(r.cfg.Credentials)
 	env, envErr := config.NewEnvConfig()
 	profile, err := location.load()
 	err = cmp.Or(envErr, err)

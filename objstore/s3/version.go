@@ -103,8 +103,10 @@ func isOtherVersion(err error) bool {
 func (s *Store) checkVersion(object minio.ObjectInfo, want chunk.Version) error {
 	etag := cleanETag(object.ETag)
 	modTime := object.LastModified.UTC()
-	hasETag, hasTime := want.ETag != "" && etag != "", want.ModTime != 0 && !modTime.IsZero()
-	isDigest, wantTime := hasETag && looksLikeDigest(etag), time.Unix(want.ModTime, 0).UTC()
+	hasETag := want.ETag != "" && etag != ""
+	hasTime := want.ModTime != 0 && !modTime.IsZero()
+	isDigest := hasETag && looksLikeDigest(etag)
+	wantTime := time.Unix(want.ModTime, 0).UTC()
 	var offset time.Duration
 	if hasTime {
 		offset = modTime.Truncate(time.Second).Sub(wantTime).Abs()

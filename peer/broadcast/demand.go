@@ -101,7 +101,8 @@ type recentReads []read
 func (reads *recentReads) record(r read) (overlap int) {
 	for _, other := range *reads {
 		if other.member != r.member {
-			first, end := max(r.span.First, other.span.First), min(r.span.End(), other.span.End())
+			first := max(r.span.First, other.span.First)
+			end := min(r.span.End(), other.span.End())
 			overlap = max(overlap, int(end)-int(first))
 		}
 	}

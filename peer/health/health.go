@@ -216,7 +216,8 @@ func (t *Table) Bypassed(role Role) (ids []string) {
 func (t *Table) Report(id string, outcome Outcome) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	m, now := t.member(id), time.Now()
+	m := t.member(id)
+	now := time.Now()
 	if m.state != healthy {
 		return
 	}

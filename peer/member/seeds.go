@@ -238,7 +238,8 @@ func (g *Group) resolve(ctx context.Context, name string) ([]netip.AddrPort, err
 	if ap, err := netip.ParseAddrPort(name); err == nil {
 		return []netip.AddrPort{netip.AddrPortFrom(ap.Addr().Unmap(), ap.Port())}, nil
 	}
-	host, port := name, g.defaultPort()
+	host := name
+	port := g.defaultPort()
 	if h, p, err := net.SplitHostPort(name); err == nil {
 		n, err := strconv.ParseUint(p, 10, 16)
 		if err != nil || n == 0 {

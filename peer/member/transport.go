@@ -68,7 +68,9 @@ func newTransport(cfg Config, logger *log.Logger, stats *Stats) (*transport, err
 		if err != nil {
 			return nil, err
 		}
-		t.NodeAwareTransport, t.port, t.dialTCP = nt, nt.GetAutoBindPort(), true
+		t.NodeAwareTransport = nt
+		t.port = nt.GetAutoBindPort()
+		t.dialTCP = true
 	case memberlist.NodeAwareTransport:
 		t.NodeAwareTransport = custom
 		t.port = cfg.BindPort

@@ -118,7 +118,8 @@ func (v *view) up(p process) {
 	}
 	delete(v.rejected, p.name)
 	i := slices.IndexFunc(e.live, func(q process) bool { return q.name == p.name })
-	before, had := e.holder.name, len(e.live) > 0
+	before := e.holder.name
+	had := len(e.live) > 0
 	switch {
 	case i >= 0:
 		p.since = e.live[i].since

@@ -68,7 +68,8 @@ func (l *ledger) request(now time.Time, rate float64, member string, demand floa
 	if g.BytesPerSecond < 1 || !known && size > 1 {
 		g.TTL = shortTTL
 	}
-	a.rate, a.expires = g.BytesPerSecond, now.Add(g.TTL)
+	a.rate = g.BytesPerSecond
+	a.expires = now.Add(g.TTL)
 	l.accounts[member] = a
 	l.leased += a.rate
 	return g

@@ -122,7 +122,9 @@ func (l *limiter) setLease(requested, now time.Time, lease grant) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.refill(now)
-	l.lease, l.from, l.until = lease.BytesPerSecond, now, requested.Add(lease.TTL)
+	l.lease = lease.BytesPerSecond
+	l.from = now
+	l.until = requested.Add(lease.TTL)
 	close(l.changed)
 	l.changed = make(chan struct{})
 }

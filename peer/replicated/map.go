@@ -125,7 +125,8 @@ func (m *Map[K, V]) Set(entries ...Entry[K, V]) error {
 		return ErrFull
 	}
 	for _, e := range entries {
-		e.Version, e.Expires = max(e.Version, m.entries[e.Key].Version+1), now.Add(e.TTL)
+		e.Version = max(e.Version, m.entries[e.Key].Version+1)
+		e.Expires = now.Add(e.TTL)
 		m.store(e)
 	}
 	m.signal()

@@ -66,7 +66,8 @@ func (o *Overlay) neighbors() []string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if t := o.table(); t != o.cachedFor {
-		o.cachedFor, o.cached = t, selectNeighbors(o.endpoint.Self(), t.Members())
+		o.cachedFor = t
+		o.cached = selectNeighbors(o.endpoint.Self(), t.Members())
 	}
 	return o.cached
 }
@@ -85,7 +86,8 @@ func selectNeighbors(self string, members []ring.Member) []string {
 		seed := strconv.Itoa(cycle)
 		position := ring.KeyOfName(seed, self)
 		var next, previous string
-		nearest, farthest := ^ring.Key(0), ring.Key(0)
+		nearest := ^ring.Key(0)
+		farthest := ring.Key(0)
 		for _, id := range others {
 			distance := ring.KeyOfName(seed, id) - position // clockwise, modulo 2^64
 			if distance <= nearest {

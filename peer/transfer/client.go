@@ -77,7 +77,11 @@ func (c *ClientConfig) setDefaults() {
 type pool struct{ p sync.Pool }
 
 func newPool(g chunk.Geometry) *pool {
-	return &pool{p: sync.Pool{New: func() any { b := make([]byte, g.BlockBytes); return &b }}}
+	newBlock := func() any {
+		b := make([]byte, g.BlockBytes)
+		return &b
+	}
+	return &pool{p: sync.Pool{New: newBlock}}
 }
 
 func (p *pool) Get(context.Context) ([]byte, error) { return *p.p.Get().(*[]byte), nil }

@@ -47,7 +47,8 @@ func (rpcAddress) RequireTransportSecurity() bool { return false }
 func RPCServerOptions(self string, admit func(context.Context, metadata.MD) error) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {
-			to, from := info.Header.Get(metaTo), info.Header.Get(metaFrom)
+			to := info.Header.Get(metaTo)
+			from := info.Header.Get(metaFrom)
 			if len(to) != 1 || to[0] != self && to[0] != AnyMember {
 				return ctx, status.Errorf(codes.Unauthenticated, "%v: %s", ErrMisdirected, self)
 			}

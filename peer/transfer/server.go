@@ -187,7 +187,10 @@ func (s *Server) sendBlocks(ctx context.Context, resp *response, req Request) (e
 	select {
 	case s.streams <- struct{}{}:
 		s.cfg.Stats.StreamsInUse.Add(1)
-		defer func() { s.cfg.Stats.StreamsInUse.Add(-1); <-s.streams }()
+		defer func() {
+			s.cfg.Stats.StreamsInUse.Add(-1)
+			<-s.streams
+		}()
 	default:
 		s.cfg.Stats.RequestsBusy.Add(1)
 		return ErrBusy

@@ -86,7 +86,8 @@ func checkCreate(req *csi.CreateVolumeRequest) error {
 
 // plan combines the class, the claim and the data source. It changes nothing but p.
 func (s *Service) plan(ctx context.Context, p *plan, req *csi.CreateVolumeRequest) (err error) {
-	dir, snapshot := p.Name, req.GetVolumeContentSource().GetSnapshot()
+	dir := p.Name
+	snapshot := req.GetVolumeContentSource().GetSnapshot()
 	if snapshot != nil {
 		// A pending claim outlives a VolumeSnapshot that is recreated. It must not resume the old copy.
 		dir += "-" + digest(snapshot.GetSnapshotId())[:8]

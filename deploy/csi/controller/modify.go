@@ -75,7 +75,8 @@ func (s *Service) update(ctx context.Context, id string, f func(*volumeRecord) e
 // tune sets the settings of v and sends them to the nodes. The version follows the clock, so that
 // it also exceeds that of an earlier update whose record was not saved.
 func (s *Service) tune(ctx context.Context, v *volumeRecord, t control.Tuning) error {
-	v.Tuning, v.Version = t, max(v.Version+1, time.Now().UnixNano())
+	v.Tuning = t
+	v.Version = max(v.Version+1, time.Now().UnixNano())
 	err := s.Nodes.Tune(ctx, []kubernetes.Update{{Volume: v.ID, Version: v.Version, Tuning: t}})
 	return err
 }

@@ -29,7 +29,8 @@ func (k planKey) compare(other planKey) int {
 // because the caller may see only that part of the mount, and ENOSPC if the plan is too long.
 func (x *Prefetcher) Submit(uid uint32, label string, add bool, dir string, names []string) error {
 	// Strings are copied so that a short one does not retain its whole request buffer.
-	key, paths := planKey{uid, strings.Clone(label)}, make([]string, len(names))
+	key := planKey{uid, strings.Clone(label)}
+	paths := make([]string, len(names))
 	for i, name := range names {
 		if !filepath.IsLocal(name) {
 			return syscall.EINVAL

@@ -40,7 +40,8 @@ func (x *Prefetcher) reconcile(ctx context.Context, now time.Time) {
 			x.miss(w, err, now)
 			misses++
 			if w.predicted {
-				wanted, i = x.wanted(now), -1 // a miss ends its sequence
+				wanted = x.wanted(now) // a miss ends its sequence
+				i = -1
 			}
 			continue
 		}

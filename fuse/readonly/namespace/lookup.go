@@ -137,7 +137,8 @@ func (r *resolver) fetch(ctx context.Context, d *dirlog.Dir, name string, maxAge
 
 // discover determines whether name is a file, a directory or missing.
 func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
-	key, gen := d.Prefix+name, d.Generation()
+	key := d.Prefix + name
+	gen := d.Generation()
 	_, wasDir := findDir(d, name)
 	start := time.Now()
 	resp, at := r.probe(ctx, key, maxAge, wasDir)

@@ -138,7 +138,8 @@ func (r *refresher) schedule(d *directory) {
 // refresh waits until d is due and lists it. It returns false to end the schedule.
 func (r *refresher) refresh(ctx context.Context, d *directory) bool {
 	d.mu.Lock()
-	listed, age := d.listed, r.refreshAge(d)
+	listed := d.listed
+	age := r.refreshAge(d)
 	d.mu.Unlock()
 	select {
 	case <-time.After(remaining(listed, age)):
@@ -187,7 +188,8 @@ func (r *refresher) await(ctx context.Context, log *dirlog.Dir, name string, res
 	timeout := time.After(remaining(l.started, maxListingWait))
 	for {
 		d.mu.Lock()
-		progress, running := l.progress, d.listing == l && !l.paused()
+		progress := l.progress
+		running := d.listing == l && !l.paused()
 		d.mu.Unlock()
 		if ok := resolved(); ok || !running {
 			return ok

@@ -62,7 +62,8 @@ func (s *source) query(maxAge time.Duration, allowStale bool) objstore.Query {
 // head returns an object's metadata and the time at which it was current.
 func (s *source) head(ctx context.Context, key string, maxAge time.Duration) (objstore.Info, time.Time, error) {
 	s.Stats.Heads.Add(1)
-	start, q := time.Now(), s.query(maxAge, true)
+	start := time.Now()
+	q := s.query(maxAge, true)
 	info, age, err := s.Metadata.Head(ctx, q, key)
 	return info, s.responseTime(q, start, age), err
 }
@@ -72,7 +73,8 @@ func (s *source) list(
 	ctx context.Context, req objstore.ListRequest, maxAge time.Duration, allowStale bool,
 ) (objstore.Page, time.Time, error) {
 	s.Stats.ListPages.Add(1)
-	start, q := time.Now(), s.query(maxAge, allowStale)
+	start := time.Now()
+	q := s.query(maxAge, allowStale)
 	page, age, err := s.Metadata.List(ctx, q, req)
 	s.dirTimes.observe(req.Prefix, page)
 	return page, s.responseTime(q, start, age), err

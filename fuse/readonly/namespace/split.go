@@ -81,7 +81,8 @@ func (s *splitter) add(page objstore.Page, at time.Time) (dirs int, ok bool) {
 		s.last = o.Key
 	}
 	// A new directory may have had keys in the range of the previous page.
-	s.at, s.prevAt = earlier(s.prevAt, at), at
+	s.at = earlier(s.prevAt, at)
+	s.prevAt = at
 	for i := range s.open {
 		s.open[i].at = earlier(s.open[i].at, at)
 	}

@@ -195,7 +195,9 @@ func archiveEntry(file ref) tree.Entry {
 func memberEntry(m tarindex.Entry) tree.Entry {
 	e := tree.Entry{Name: m.Name, Kind: tree.Dir, ModTime: m.ModTime}
 	if !m.Dir {
-		e.Kind, e.Size, e.ETag = tree.File, m.Size, strconv.FormatInt(m.Off, 10)
+		e.Kind = tree.File
+		e.Size = m.Size
+		e.ETag = strconv.FormatInt(m.Off, 10)
 	}
 	return e
 }

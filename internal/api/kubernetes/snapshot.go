@@ -32,7 +32,8 @@ func (s *VolumeService) snapshot(ctx context.Context, members []Manifest) (refs 
 		return nil, err
 	}
 	defer s.Disks.RemoveTempDir(temp) //nolint:errcheck // the directory is empty
-	dirs, previous := make([]directory, len(members)), make([]string, len(members))
+	dirs := make([]directory, len(members))
+	previous := make([]string, len(members))
 	for i, m := range members {
 		dirs[i], err = s.open(ctx, m.Volume)
 		if err != nil {

@@ -71,7 +71,11 @@ func (d *directory) do(call func() error) error {
 		return fs.ErrNotExist
 	}
 	result := make(chan error, 1) // a missing file must not count against the disk's health
-	if err := d.guard("access pin manifests", func() error { result <- call(); return nil }, func() {}); err != nil {
+	access := func() error {
+		result <- call()
+		return nil
+	}
+	if err := d.guard("access pin manifests", access, func() {}); err != nil {
 		return err
 	}
 	return <-result
@@ -158,7 +162,8 @@ func (d *directory) verify(ctx context.Context, r ref) error {
 }
 
 func copyVerified(ctx context.Context, r ref, source manifest.Source, write func([]byte) error) error {
-	hash, buf := sha256.New(), make([]byte, min(r.Size, maxReadBytes))
+	hash := sha256.New()
+	buf := make([]byte, min(r.Size, maxReadBytes))
 	for off := int64(0); off < r.Size; off += maxReadBytes {
 		data := buf[:min(r.Size-off, maxReadBytes)]
 		if err := source(ctx, data, off); err != nil {

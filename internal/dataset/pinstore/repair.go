@@ -34,7 +34,8 @@ func (s *Store) Run(ctx context.Context) error {
 				pinned[p.Manifest] = s.repair(ctx, p.Manifest, states[p.Manifest])
 			}
 		}
-		states, orphans = pinned, s.collect(pinned, orphans)
+		states = pinned
+		orphans = s.collect(pinned, orphans)
 		select {
 		case <-time.After(repairInterval):
 		case <-ctx.Done():
@@ -52,8 +53,11 @@ func (s *Store) repair(ctx context.Context, r ref, state copyState) copyState {
 			s.dir.remove(fileName(r))
 		}
 	}
+	self := s.cfg.Endpoint.Self()
+	holders := s.holders(r)
+	stored := s.dir.has(r)
 	var err error
-	switch self, holders, stored := s.cfg.Endpoint.Self(), s.holders(r), s.dir.has(r); {
+	switch {
 	case !stored && slices.Contains(holders, self):
 		_, err = s.download(ctx, r, self)
 	case stored && !slices.Equal(holders, state.holders):

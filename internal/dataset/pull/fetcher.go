@@ -108,7 +108,8 @@ func (f *fetcher) run(ctx context.Context) {
 			size := f.layout.SizeOf(obj, index)
 			// Without free space, a fetch may be wasted. Start with one at a time, and add
 			// concurrency as eviction proves able to make space.
-			fits, weight := f.cfg.Store.HasSpace(obj, f.inFlight.Load()+size), int64(1)
+			fits := f.cfg.Store.HasSpace(obj, f.inFlight.Load()+size)
+			weight := int64(1)
 			if !fits {
 				weight = max(1, f.parallel/(1+f.reclaimed.Load()))
 			}
@@ -256,7 +257,8 @@ func (f *fetcher) finish(item int, index uint32, state *itemFetch, err error) {
 	}
 	result := Result{Item: item, Missing: state.missing}
 	if state.err != nil {
-		result.Reason, result.Detail = ReasonFor(state.err), DetailFor(state.err)
+		result.Reason = ReasonFor(state.err)
+		result.Detail = DetailFor(state.err)
 	}
 	f.record(0, 0, result)
 }

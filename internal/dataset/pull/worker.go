@@ -127,7 +127,8 @@ func (b *batch) check(i int) (result Result, cached int64) {
 	if len(missing) > 0 {
 		result.Reason = NotCached
 		if err != nil {
-			result.Reason, result.Detail = ReasonFor(err), DetailFor(err)
+			result.Reason = ReasonFor(err)
+			result.Detail = DetailFor(err)
 		}
 	}
 	return result, b.layout.SizeOf(obj, chunks...) - b.layout.SizeOf(obj, missing...)

@@ -106,7 +106,8 @@ func (r *actionRun) run(ctx context.Context, action Action) error {
 	if err != nil {
 		return err
 	}
-	sum, cached := &r.summary, make(map[string]int64)
+	sum := &r.summary
+	cached := make(map[string]int64)
 	d := dispatcher{plan: r.plan, request: pull.Request{Op: pull.Check}}
 	d.onBytes = func(member string, n, _ int64) { cached[member] += n }
 	d.onPart = func(o outcome) {
@@ -160,9 +161,11 @@ func (r *actionRun) unpin(ctx context.Context) {
 	for _, p := range pins {
 		pinned = append(pinned, p.Dataset)
 	}
-	remove, keepManifest := slices.Clone(r.datasets), false
+	remove := slices.Clone(r.datasets)
+	keepManifest := false
 	for i, stem := range stems(r.objects, pinned) {
-		ds, uri := pinned[i], dataset.URI(pinned[i])
+		ds := pinned[i]
+		uri := dataset.URI(pinned[i])
 		named := slices.ContainsFunc(r.notFound,
 			func(u string) bool { return u == uri || strings.HasSuffix(u, "/") && strings.HasPrefix(uri, u) })
 		inDir := slices.ContainsFunc(r.dirs, func(dir evict.Dataset) bool { return dir.Contains(ds) })

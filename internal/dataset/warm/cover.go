@@ -63,7 +63,8 @@ func cover(m *objectList, dirs []evict.Dataset) []evict.Dataset {
 // stems returns, for each dataset, the longest common prefix of the objects in it. A stem equal to
 // the dataset's prefix indicates that [cover] could have produced the dataset for these objects.
 func stems(m *objectList, of []evict.Dataset) []string {
-	stems, seen := make([]string, len(of)), make([]bool, len(of))
+	stems := make([]string, len(of))
+	seen := make([]bool, len(of))
 	for _, o := range m.all() {
 		for i, d := range of {
 			if !d.Covers(o) {
@@ -191,7 +192,8 @@ func isFullRange(group []evict.Dataset) bool {
 	if len(group) == 1 {
 		return true
 	}
-	n, parts := len(stem(group)), branches(group)
+	n := len(stem(group))
+	parts := branches(group)
 	digit := func(d evict.Dataset, i int) bool { return i >= 0 && d.Prefix[i] >= '0' && d.Prefix[i] <= '9' }
 	return len(parts) == 10 && digit(group[0], n-1) && digit(group[0], n) && digit(group[len(group)-1], n) &&
 		!slices.ContainsFunc(parts, func(p []evict.Dataset) bool { return !isFullRange(p) })

@@ -201,7 +201,10 @@ func (t *jobTable) coordinate(ctx context.Context, e *jobEntry, job Job) {
 	}
 	t.cfg.Logger.Info("warm-up started", "job", job.ID, "sources", job.Spec.Sources)
 	if err := runJob(ctx, t.cfg, job, t.lists.get(job.Spec.ListSum), update); err != nil {
-		update(func(j *Job) { j.State, j.Error = Failed, err.Error() })
+		update(func(j *Job) {
+			j.State = Failed
+			j.Error = err.Error()
+		})
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -213,7 +216,8 @@ func (t *jobTable) coordinate(ctx context.Context, e *jobEntry, job Job) {
 // sync exchanges a job with the other replicas. It stops the local run once a new coordinator has
 // accepted the job.
 func (t *jobTable) sync(ctx context.Context, e *jobEntry, job Job) {
-	self, replicas := t.cfg.Policy.Self, t.replicas(job.ID)
+	self := t.cfg.Policy.Self
+	replicas := t.replicas(job.ID)
 	others := slices.DeleteFunc(slices.Clone(replicas), func(id string) bool { return id == self })
 	responses, failures := replicateJob(ctx, t.cfg.Endpoint, others, job)
 	t.mu.Lock()

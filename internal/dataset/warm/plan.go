@@ -67,7 +67,8 @@ type plan struct {
 // newPlan returns a plan without objects, or an error if the cluster cannot satisfy the placement.
 func newPlan(cfg *Config, spec Spec) (*plan, error) {
 	p := &plan{cfg: cfg, layout: cfg.Policy.Layout, spec: spec}
-	members, owners := cfg.Members(), 0
+	members := cfg.Members()
+	owners := 0
 	for _, m := range members {
 		if !m.NoOwner && !m.Draining {
 			owners++
@@ -116,7 +117,9 @@ func resolvePlan(
 	if err := r.resolve(ctx, spec.Sources, list); err != nil {
 		return nil, err
 	}
-	p.objects, p.dirs, p.datasets = &r.objects, r.dirs, cover(&r.objects, r.dirs)
+	p.objects = &r.objects
+	p.dirs = r.dirs
+	p.datasets = cover(&r.objects, r.dirs)
 	p.listed = r.notBefore
 	p.commits = r.commits
 	if obj := p.snapshotManifest; obj.Key != "" { // mounts need the manifest as well as the data
@@ -163,7 +166,8 @@ func (p *plan) assign() (assignment, error) {
 	}
 	a := make(assignment)
 	for i, obj := range p.objects.all() {
-		id, indexes := obj.ID(), []uint32{wholeObject}
+		id := obj.ID()
+		indexes := []uint32{wholeObject}
 		if obj.Size > p.layout.StripeThreshold {
 			indexes = p.layout.AllChunks(obj)
 		}

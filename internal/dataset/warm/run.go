@@ -65,7 +65,9 @@ func runJob(ctx context.Context, cfg *Config, job Job, list []byte, update func(
 				r.spec.Pin = j.Spec.Pin
 				return
 			}
-			j.State, j.Progress, j.PinnedUntil = Done, r.progress.snapshot(), r.pinnedUntil()
+			j.State = Done
+			j.Progress = r.progress.snapshot()
+			j.PinnedUntil = r.pinnedUntil()
 			for _, m := range missing {
 				j.State = Partial
 				j.addMissing(m)
@@ -133,7 +135,8 @@ func (r *jobRun) retain(ctx context.Context, withManifests bool) error {
 }
 
 func (r *jobRun) replicate(ctx context.Context) error {
-	rule, ttl := dataset.Replication{Replicas: r.spec.replicas()}, replicaTTL
+	rule := dataset.Replication{Replicas: r.spec.replicas()}
+	ttl := replicaTTL
 	if r.spec.EveryNode {
 		rule.Replicas, ttl = 0, fullCopyTTL
 		if len(r.spec.Nodes) > 0 {

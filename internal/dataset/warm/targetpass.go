@@ -72,7 +72,8 @@ type pass struct {
 func (p *pass) run(ctx context.Context) (notBefore, due time.Time) {
 	err := p.converge(ctx)
 	if err != nil {
-		p.status.Phase, p.status.Error = phaseFor(err), pull.DetailFor(err)
+		p.status.Phase = phaseFor(err)
+		p.status.Error = pull.DetailFor(err)
 		p.listDue = time.Now().Add(backoff.Exponential(minRetryDelay, maxRetryDelay, p.failures))
 		p.failures++
 		return p.listDue, p.listDue
@@ -143,7 +144,8 @@ func (p *pass) expiry() time.Time { return p.listed.Add(p.target.RefreshInterval
 func (p *pass) refresh(ctx context.Context) error {
 	err := p.list(ctx)
 	if err == nil {
-		p.status.ListError, p.listDue = "", p.listed.Add(p.target.RefreshInterval)
+		p.status.ListError = ""
+		p.listDue = p.listed.Add(p.target.RefreshInterval)
 		return nil
 	}
 	if phase := phaseFor(err); phase != PhaseOriginUnavailable && phase != PhaseFailed && ctx.Err() == nil {
@@ -153,7 +155,8 @@ func (p *pass) refresh(ctx context.Context) error {
 		p.listDue = time.Now().Add(min(p.target.RefreshInterval, maxRetryDelay))
 		return nil
 	}
-	p.objects, p.status = nil, TargetStatus{ListError: pull.DetailFor(err)}
+	p.objects = nil
+	p.status = TargetStatus{ListError: pull.DetailFor(err)}
 	return err
 }
 
@@ -211,7 +214,8 @@ func (p *pass) reserve(ctx context.Context) error {
 			return p.discard(PhaseNoNodes, "no selected node is a member of the cluster")
 		}
 		if len(t.Nodes) > 0 { // the chunks' owners keep a copy too
-			rule.Members, copies = strings.Join(selected, ","), min(copies+1, len(cfg.Members()))
+			rule.Members = strings.Join(selected, ",")
+			copies = min(copies+1, len(cfg.Members()))
 		}
 	}
 	var size int64
@@ -259,7 +263,8 @@ func (p *pass) verify(ctx context.Context) (todo assignment, err error) {
 	if err != nil {
 		return nil, phaseError{PhaseNoNodes, err}
 	}
-	todo, cached := make(assignment), make(map[string]int64)
+	todo = make(assignment)
+	cached := make(map[string]int64)
 	d := dispatcher{plan: p.plan, request: pull.Request{Op: pull.Check}}
 	d.onBytes = func(id string, n, _ int64) { cached[id] = min(cached[id]+n, all[id].bytes) }
 	absent := make(absences)

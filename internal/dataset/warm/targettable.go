@@ -123,7 +123,8 @@ func (t *targetTable) run(ctx context.Context) error {
 	defer t.passes.Wait()
 	for stopped := false; !stopped; _ = backoff.Sleep(ctx, time.Second) {
 		t.mu.Lock()
-		t.ctx, stopped = ctx, ctx.Err() != nil // no pass starts after this is true
+		t.ctx = ctx
+		stopped = ctx.Err() != nil // no pass starts after this is true
 		for name, e := range t.entries {
 			if t.coordinator(name) != t.cfg.Policy.Self ||
 				e.cancel == nil && time.Since(e.requested) > targetRetention {

@@ -195,7 +195,8 @@ func (s *Service) Cancel(ctx context.Context, id string) error {
 	if err != nil || job.State.Ended() {
 		return err
 	}
-	job.State, job.Ended = Canceled, time.Now().UnixNano()
+	job.State = Canceled
+	job.Ended = time.Now().UnixNano()
 	replicas := s.jobs.replicas(id)
 	stored, failures := replicateJob(ctx, s.cfg.Endpoint, replicas, job)
 	if len(stored) == 0 {

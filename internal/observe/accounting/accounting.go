@@ -207,7 +207,8 @@ func (l *Ledger) Report(session Session) (Report, bool) {
 	if m == nil {
 		return Report{}, false
 	}
-	total, start := m.counters(), m.snapshots[0]
+	total := m.counters()
+	start := m.snapshots[0]
 	recent := total
 	recent.add(start.counters, -1)
 	c := m.Conditions()

@@ -34,7 +34,11 @@ var readMetrics = []Metric{
 	gauge("cache_bytes", "Cached bytes, on disk or in memory.", "class").
 		from(func(s *scrape) {
 			s.emit(s.Cache.Stats().MemoryBlocks.Load()*s.Geometry.BlockBytes, "memory")
-			s.emit(s.sumDisks(func(d *disk.Dir) int64 { used, _ := d.Usage(); return used }), "disk")
+			usedBytes := func(d *disk.Dir) int64 {
+				used, _ := d.Usage()
+				return used
+			}
+			s.emit(s.sumDisks(usedBytes), "disk")
 		}),
 	counter("cache_omitted_blocks_total", "Blocks of other nodes that were not stored because the disk was behind.").
 		from(func(s *scrape) { s.emit(s.Cache.Stats().NotStored.Load()) }),

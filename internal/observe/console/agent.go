@@ -106,7 +106,8 @@ func (s agentServer) KeepHistory(_ context.Context, h *consolepb.History) (*cons
 
 // Run samples the throughput until ctx is done. It always returns nil.
 func (a *Agent) Run(ctx context.Context) error {
-	last, lastTime := a.totals(), time.Now()
+	last := a.totals()
+	lastTime := time.Now()
 	for tick := time.Tick(sampleInterval); ; {
 		select {
 		case <-tick:
@@ -132,7 +133,8 @@ func (a *Agent) Run(ctx context.Context) error {
 
 // totals returns the amounts since the start, whose growth per second is a sample.
 func (a *Agent) totals() rates {
-	node, mounts := a.source.Bytes(), a.source.MountTotals()
+	node := a.source.Bytes()
+	mounts := a.source.MountTotals()
 	t := rates{
 		Origin: node.FetchedFromOrigin, Peers: node.FetchedFromPeers, Read: mounts.ReadBytes(),
 		Missed: mounts.Bytes[activity.FromOrigin], ActiveMillis: mounts.Active.Milliseconds(),

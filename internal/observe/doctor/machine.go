@@ -81,7 +81,9 @@ func (m machine) check(r *report, cfg config.Config) {
 	} else {
 		r.ok("open-files", "limit %d", m.openFiles)
 	}
-	switch limit, want := cmp.Or(int64(cfg.Memory), m.memoryBytes), minMemoryChunks*int64(cfg.ChunkSize); {
+	limit := cmp.Or(int64(cfg.Memory), m.memoryBytes)
+	want := minMemoryChunks * int64(cfg.ChunkSize)
+	switch {
 	case limit > m.memoryBytes:
 		r.fail(
 			"memory",

@@ -229,7 +229,8 @@ func reportProblems(r *report, results []examination) {
 		}
 	}
 	for _, check := range slices.Sorted(maps.Keys(first)) {
-		p, affected := first[check], slices.Compact(names[check])
+		p := first[check]
+		affected := slices.Compact(names[check])
 		result := control.Fail
 		// What holds for all members either fails the local checks too, or is intended: nodes may have no
 		// permissions of their own.

@@ -350,7 +350,8 @@ func extends(content *io.SectionReader, root *os.Root, name string) bool {
 	if info.Size() >= content.Size() {
 		return false
 	}
-	old, next := make([]byte, compareBytes), make([]byte, compareBytes)
+	old := make([]byte, compareBytes)
+	next := make([]byte, compareBytes)
 	for off := int64(0); off < info.Size(); off += compareBytes {
 		n := min(compareBytes, info.Size()-off)
 		_, oldErr := f.ReadAt(old[:n], off)

@@ -38,7 +38,8 @@ func (l *leader) copyEntry(ctx context.Context, e *entry) (err error) {
 			err = fmt.Errorf("%s/%s: %w", l.uri(), e.Key, err)
 		}
 	}()
-	origins, id := l.worker.service.cfg.Origins, l.Identity()
+	origins := l.worker.service.cfg.Origins
+	id := l.Identity()
 	store, storeErr := origins.Open(ctx, l.Bucket, chunk.Access{Identity: id})
 	writer, writerErr := origins.Writer(l.Bucket, id)
 	if storeErr != nil {

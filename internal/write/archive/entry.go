@@ -74,7 +74,8 @@ func (e *entry) isValid() bool {
 	case journal.Put, journal.Delete:
 		return e.From == ""
 	case journal.Copy, journal.MakeDir:
-		from, to := e.From+"/", e.Name()+"/"
+		from := e.From + "/"
+		to := e.Name() + "/"
 		return e.From != "" && !strings.HasPrefix(from, to) && !strings.HasPrefix(to, from)
 	}
 	return false

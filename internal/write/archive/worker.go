@@ -127,7 +127,8 @@ func (w *worker) noteChange(clock uint64) {
 }
 
 func (w *worker) backlog() control.Backlog {
-	a, v := w.access(0), w.current()
+	a := w.access(0)
+	v := w.current()
 	b := control.Backlog{URI: a.uri(), Dir: a.queuePath(), Error: v.problem()}
 	if v.Done < v.clock {
 		b.Changes = max(1, v.Changes)
@@ -239,7 +240,8 @@ func (w *worker) retire() bool {
 // saveSpec lets the next process continue without a mount. The file is not synced: without it, the queue
 // only waits for a mount.
 func (w *worker) saveSpec() {
-	stateDir, spec := w.service.cfg.StateDir, w.access(0).Spec()
+	stateDir := w.service.cfg.StateDir
+	spec := w.access(0).Spec()
 	if stateDir == "" || spec == nil || bytes.Equal(spec, w.savedSpec) {
 		return
 	}

@@ -54,7 +54,8 @@ func encodeSums(sums map[int64]uint64, size int64) (trailer []byte, sum string) 
 // Sum returns the checksum that [Sender.Keep] would compute for the next size bytes of r. If r is
 // shorter, it returns the error of [io.ReadFull].
 func Sum(r io.Reader, size int64) (string, error) {
-	sums, buf := make(map[int64]uint64), make([]byte, min(size, PieceBytes))
+	sums := make(map[int64]uint64)
+	buf := make([]byte, min(size, PieceBytes))
 	for i := range pieceCount(size) {
 		data := buf[:pieceLen(size, i)]
 		if _, err := io.ReadFull(r, data); err != nil {

@@ -34,7 +34,8 @@ func (s *Store) Peer() (peer string) {
 	if s.isDraining() {
 		return ""
 	}
-	members, self := s.cfg.Members(), member.Member{ID: s.cfg.Endpoint.Self()}
+	members := s.cfg.Members()
+	self := member.Member{ID: s.cfg.Endpoint.Self()}
 	for _, m := range members {
 		if m.ID == self.ID {
 			self = m

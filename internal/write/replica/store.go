@@ -260,7 +260,8 @@ func (s *Store) SaveSpec(prefixID string, spec []byte) error {
 	}
 	s.specMu.Lock()
 	defer s.specMu.Unlock()
-	area, name := s.cfg.Area, filepath.Join(s.Dir(prefixID), specName)
+	area := s.cfg.Area
+	name := filepath.Join(s.Dir(prefixID), specName)
 	if old, err := os.ReadFile(name); err == nil && bytes.Equal(old, spec) {
 		return nil
 	}

@@ -79,7 +79,8 @@ func (ld *leader) makeParents(ctx context.Context, w objstore.Writer, name strin
 
 // apply runs t, which may have run before, and returns the version that it stored.
 func (ld *leader) apply(ctx context.Context, w objstore.Publisher, t task) (string, error) {
-	op, err := t.last(), ld.checkLease()
+	op := t.last()
+	err := ld.checkLease()
 	switch {
 	case err != nil || op.Key == journal.ClaimKey(ld.link.Prefix):
 	case op.Kind == journal.MakeDir:

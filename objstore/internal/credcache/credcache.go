@@ -125,10 +125,12 @@ func (c *Cache[T]) refresh() {
 	}
 	c.keys = issued.Keys
 	c.source = issued.Source
-	c.refreshAt, c.validUntil = now.Add(reloadInterval), now.Add(2*reloadInterval)
+	c.refreshAt = now.Add(reloadInterval)
+	c.validUntil = now.Add(2 * reloadInterval)
 	if !issued.Expires.IsZero() {
 		lifetime := max(issued.Expires.Sub(now), time.Second)
-		c.refreshAt, c.validUntil = now.Add(lifetime*4/5), now.Add(lifetime)
+		c.refreshAt = now.Add(lifetime * 4 / 5)
+		c.validUntil = now.Add(lifetime)
 	}
 }
 

@@ -15,7 +15,8 @@ var ErrRangeIgnored = errors.New("the server ignored the Range header")
 // CheckRange verifies that a response header describes the bytes [off, off+n). It returns
 // [ErrRangeIgnored] if the server sent the whole object, and a plain error for any other mismatch.
 func CheckRange(status int, h http.Header, off, n int64) error {
-	length, contentRange := h.Get("Content-Length"), h.Get("Content-Range")
+	length := h.Get("Content-Length")
+	contentRange := h.Get("Content-Range")
 	wantLength := strconv.FormatInt(n, 10)
 	switch {
 	case status != http.StatusOK && status != http.StatusPartialContent:
