@@ -39,8 +39,9 @@ func (u usage) minus(v usage) usage {
 	return usage{u.used - v.used, u.copies - v.copies, u.inodes - v.inodes, u.copyInodes - v.copyInodes}
 }
 
-func (u usage) total() Amount { return Amount{u.used, u.inodes} }
-func (u usage) owned() Amount { return Amount{u.used - u.copies, u.inodes - u.copyInodes} }
+func (u usage) total() Amount  { return Amount{u.used, u.inodes} }
+func (u usage) owned() Amount  { return Amount{u.used - u.copies, u.inodes - u.copyInodes} }
+func (u usage) copied() Amount { return Amount{u.copies, u.copyInodes} }
 
 // usageOf returns the usage of space that holds either only copies or none.
 func usageOf(n Amount, copied bool) usage {
@@ -57,7 +58,8 @@ func usageOf(n Amount, copied bool) usage {
 //	                            |<------------------ capacity ------------------>|
 //
 // Owned blocks may use the capacity except for the relay reserve. Copies may use any free space, so
-// a cache full of protected data can still relay.
+// a cache full of protected data can still relay. Copies that are on loan to the kernel cannot be
+// evicted, so they reduce the space for owned blocks.
 //
 // After an unclean stop, usage is unknown until a walk completes. Meanwhile all used space on the
 // file system is attributed to the cache, so the size is never exceeded.
@@ -80,9 +82,10 @@ type accounting struct {
 	waiting  Amount           // charged to the budget and not yet admitted
 	pinned   Amount           // as of the latest search for victims
 
-	loans     map[chunk.ObjectID]*loan
-	borrowers map[string]*borrower // by tenant
-	lent      Amount               // cached objects that are charged to the budget
+	loans      map[chunk.ObjectID]*loan
+	borrowers  map[string]*borrower // by tenant
+	lent       Amount               // cached objects that are charged to the budget
+	lentCopies Amount               // total of loan.copies, charged or not
 
 	statfs      Space
 	statfsAt    time.Time
@@ -200,10 +203,15 @@ func (l *accounting) free() Amount {
 	return free
 }
 
+// evictableCopies returns the space of the copies that are not on loan. mu must be held.
+func (l *accounting) evictableCopies() Amount {
+	n := l.sum.copied().Minus(l.lentCopies)
+	return Amount{max(0, n.Bytes), max(0, n.Inodes)} // sum is incomplete until counted
+}
+
 // freeForOwned returns how much owned blocks can grow if copies are evicted. mu must be held.
 func (l *accounting) freeForOwned() Amount {
-	copies := l.sum.total().Minus(l.sum.owned())
-	return l.free().Plus(copies).Minus(l.relayReserve())
+	return l.free().Plus(l.evictableCopies()).Minus(l.relayReserve())
 }
 
 // admit returns the reason why n cannot be allocated now, or nil. mu must be held.
@@ -293,6 +301,7 @@ func (l *accounting) change(id chunk.ObjectID, now, before usage) {
 	l.sum = l.sum.plus(delta)
 	l.grown += delta.used
 	l.noteGrowth(delta.total())
+	l.updateLoan(id, now)
 	if l.walking == p {
 		l.touched[id] = now
 	}
@@ -329,8 +338,9 @@ func (l *accounting) endCount(seen map[chunk.ObjectID]usage) {
 			seen[id] = used
 		}
 		var sum usage
-		for _, used := range seen {
+		for id, used := range seen {
 			sum = sum.plus(used)
+			l.updateLoan(id, used)
 		}
 		l.sum = l.sum.plus(sum.minus(l.byPrefix[l.walking]))
 		l.byPrefix[l.walking] = sum

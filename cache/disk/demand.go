@@ -64,10 +64,11 @@ func (l *accounting) excess(wanted Amount) (d demand) {
 	d.owned.Inodes = min(batch(free.Inodes, wanted.Inodes, slack.Inodes), l.sum.owned().Inodes)
 
 	// Use less slack when copies occupy only the relay reserve.
-	if reserve := l.relayReserve().Bytes; l.sum.copies <= reserve {
+	copies := l.evictableCopies().Bytes
+	if reserve := l.relayReserve().Bytes; copies <= reserve {
 		slack.Bytes = max(l.cfg.Geometry.BlockBytes, min(slack.Bytes, reserve/4))
 	}
-	d.copies = min(batch(l.free().Bytes-l.reserved.used, wanted.Bytes, slack.Bytes), l.sum.copies)
+	d.copies = min(batch(l.free().Bytes-l.reserved.used, wanted.Bytes, slack.Bytes), copies)
 	return d
 }
 

@@ -371,13 +371,13 @@ func (d *Dir) Capacity() (owned, limit int64) {
 }
 
 // Plannable returns the total space that a warm-up may plan for owned blocks. It is below the limit
-// by a margin for state files, manifests and writes in progress.
+// by the copies that are on loan, and by a margin for state files, manifests and writes in progress.
 func (d *Dir) Plannable() Amount {
 	l := &d.space
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	_ = l.refresh() // on error, use the previous value
-	return l.ownedLimit().Minus(l.slack())
+	return l.ownedLimit().Minus(l.lentCopies).Minus(l.slack())
 }
 
 // Allocation returns how the directory's file system allocates space.

@@ -25,6 +25,7 @@ const loanBytes = 512
 type loan struct {
 	obj      chunk.Object
 	size     Amount
+	copies   Amount // the part of the object that the accounting now counts as copies
 	borrower *borrower
 	charged  bool // false while the object is pinned, because the budget leaves out pinned data
 }
@@ -61,11 +62,7 @@ func (f *File) Backing(tenant string) (*os.File, bool) {
 	if file == nil || !b.probeDirect() {
 		return nil, false
 	}
-	b.mu.Lock()
-	use := b.use
-	b.mu.Unlock()
-	pinned := use.copies == 0 && f.d.isPinned(f.obj, f.id)
-	if !f.d.space.lend(f.id, &loan{obj: f.obj, size: use.total(), charged: !pinned}, tenant) {
+	if !b.lend(tenant) {
 		f.d.reclaimer.wake() // earlier loans may have ended
 		return nil, false
 	}
@@ -74,6 +71,16 @@ func (f *File) Backing(tenant string) (*os.File, bool) {
 		return nil, false
 	}
 	return file, true
+}
+
+// lend calls accounting.lend for the object. It holds b.mu, so that the loan misses no change of usage.
+func (b *blockFile) lend(tenant string) bool {
+	f := b.f
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	pinned := b.use.copies == 0 && f.d.isPinned(f.obj, f.id)
+	n := &loan{obj: f.obj, size: b.use.total(), copies: b.use.copied(), charged: !pinned}
+	return f.d.space.lend(f.id, n, tenant)
 }
 
 func (d *Dir) isPinned(obj chunk.Object, id chunk.ObjectID) bool {
@@ -103,6 +110,7 @@ func (l *accounting) lend(id chunk.ObjectID, n *loan, tenant string) bool {
 	}
 	n.borrower.loans++
 	l.loans[id] = n
+	l.lentCopies = l.lentCopies.Plus(n.copies)
 	if n.charged {
 		l.lent = l.lent.Plus(n.size)
 	}
@@ -153,6 +161,25 @@ func (l *accounting) loanOf(id chunk.ObjectID) *loan {
 	return l.loans[id]
 }
 
+// loanState reports whether an object is on loan, and whether a tenant is charged for that.
+func (l *accounting) loanState(id chunk.ObjectID) (lent, charged bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	n := l.loans[id]
+	return n != nil, n != nil && n.charged
+}
+
+// updateLoan records the usage of an object in its loan, if it has one. Blocks can become copies, or
+// cease to be, while they are on loan. mu must be held.
+func (l *accounting) updateLoan(id chunk.ObjectID, now usage) {
+	n := l.loans[id]
+	if n == nil {
+		return
+	}
+	l.lentCopies = l.lentCopies.Minus(n.copies).Plus(now.copied())
+	n.copies = now.copied()
+}
+
 // chargeLoan charges a loan, if there is one, whose object is no longer pinned.
 func (l *accounting) chargeLoan(id chunk.ObjectID) {
 	l.mu.Lock()
@@ -173,6 +200,7 @@ func (l *accounting) endLoan(id chunk.ObjectID) {
 	defer l.mu.Unlock()
 	n := l.loans[id]
 	delete(l.loans, id)
+	l.lentCopies = l.lentCopies.Minus(n.copies)
 	if n.charged {
 		n.borrower.bytes.Release(n.size.Bytes)
 		n.borrower.inodes.Release(n.size.Inodes)

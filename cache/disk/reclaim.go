@@ -66,9 +66,15 @@ func (r *reclaimer) needSpace(class evict.Class) {
 	}
 }
 
-// offer submits an object's copies and its owned part as eviction candidates.
+// offer submits an object's copies and its owned part as eviction candidates, or counts the latter as
+// pinned. Objects on loan are left out, because they could fill a selection.
 func (r *reclaimer) offer(m measured, sel *selections) {
 	c := m.Candidate
+	lent, charged := r.d.space.loanState(c.ID)
+	if charged {
+		return // even if it is pinned, because the budget must not count it twice
+	}
+	c.InUse = c.InUse || lent
 	if m.use.copies > 0 {
 		c.Class, c.Bytes = evict.Copy, m.use.copies
 		sel[ofCopies].Offer(c)
@@ -77,7 +83,7 @@ func (r *reclaimer) offer(m measured, sel *selections) {
 		return
 	}
 	c.Class, c.Bytes = evict.Idle, m.use.used
-	if p := r.d.cfg.Policy; p != nil && !c.InUse {
+	if p := r.d.cfg.Policy; p != nil {
 		obj, err := r.d.store.identity(c.ID)
 		if err != nil {
 			return // removed or damaged
@@ -158,6 +164,7 @@ type eviction struct {
 // reclaimFor evicts until wanted and the slack are free or no candidate remains. It reports whether
 // it evicted anything. incoming is the highest class that needs space, or zero if no write does.
 func (r *reclaimer) reclaimFor(ctx context.Context, incoming evict.Class, wanted Amount) bool {
+	r.reviewLoans(ctx) // what the kernel has returned gives way before owned data
 	e := eviction{incoming: max(evict.Idle, incoming), wanted: wanted, need: r.d.space.pressure(wanted)}
 	if incoming == evict.NoStore {
 		e.need.owned = Amount{} // keep the cache full

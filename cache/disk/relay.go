@@ -280,7 +280,7 @@ func (f *File) Window() int64 {
 	l := &f.d.space
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.capacity() - l.owned()
+	return l.capacity() - l.owned() - l.lentCopies.Bytes
 }
 
 // punch removes unreferenced blocks, deallocates them and returns their number. A concurrent read
