@@ -20,8 +20,8 @@ const minGarbageBytes = 4 * extentBytes
 //
 // It appends a copy of the remaining records, commits it by storing its position in the identity
 // record, and punches a hole over the old segments. After a crash, either version is whole. The node
-// lends the space for the copy, since the tenant may have none left. The error matches
-// [budget.ErrExhausted] if the node has no space to lend.
+// lends the space for the copy, since the tenant may have none left, but leaves as much free for other
+// tenants. The error matches [budget.ErrExhausted] if the node has no space to lend.
 func (s *Store) Compact(ctx context.Context) error {
 	divisor := int64(2)
 	if s.ShouldShrink() {
@@ -38,9 +38,9 @@ func (s *Store) Compact(ctx context.Context) error {
 	}
 	node := s.spill.Accounts.Budget().Open(budget.System)
 	defer node.Close()
-	loan := node.Account(budget.DiskBytes)
+	loan := node.Deferrable(budget.DiskBytes)
 	if s.lost {
-		loan = node.Account(budget.Memory)
+		loan = node.Deferrable(budget.Memory)
 	}
 	err := charge(loan, !s.lost, roundUp(size+size/64, extentBytes)) // segments have unused ends
 	if err == nil {

@@ -2,6 +2,7 @@ package dirlog
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -227,6 +228,48 @@ func TestRandomSweeps(t *testing.T) {
 		if used := c.s.memory.Used() + c.s.disk.Used(); c.s.Records() != 0 || used > 2*segmentBytes+minGarbageBytes {
 			t.Errorf("%d records and %d bytes remain", c.s.Records(), used)
 		}
+	}
+}
+
+// An observedDisk reports each charge, while it is in effect.
+type observedDisk struct {
+	limit   int64
+	charged func(bytes int64)
+}
+
+func (d observedDisk) Limit() (bytes, inodes int64) { return d.limit, budget.Unlimited }
+
+func (d observedDisk) MakeRoom(_ context.Context, bytes, _ int64) error {
+	d.charged(bytes)
+	return nil
+}
+
+// However little is free, a compaction leaves as much as it borrows.
+func TestCompactionLeavesSpaceForOthers(t *testing.T) {
+	c := newChurn(t, budget.Unlimited)
+	for i := range 12_000 {
+		e := tree.Entry{Name: fmt.Sprint(i%3000, strings.Repeat("x", 200)), Kind: tree.File, Size: int64(i), ETag: "e"}
+		c.now = c.now.Add(tick)
+		put(t, c.s.Root(), e, c.now)
+	}
+	c.sweep(0)
+	node := c.spill.Accounts.Budget()
+	compacted := false
+	for limit := c.s.disk.Used(); !compacted && limit < 64<<20; limit += extentBytes {
+		node.SetDisk(observedDisk{limit, func(borrowed int64) {
+			compacted = true
+			system := node.Open(budget.System)
+			defer system.Close()
+			if !system.Account(budget.DiskBytes).Fits(borrowed) {
+				t.Errorf("the copy took %d bytes and left less, with a limit of %d", borrowed, limit)
+			}
+		}})
+		if err := c.s.Compact(t.Context()); !errors.Is(err, budget.ErrExhausted) {
+			must(t, err)
+		}
+	}
+	if !compacted {
+		t.Error("the log was never compacted")
 	}
 }
 
