@@ -30,9 +30,22 @@ const (
 // files serves the requests that open, use and close a file.
 type files struct{ *core }
 
-// canOpen reports whether another handle fits. Each may need a descriptor for a staging file.
-func (f files) canOpen() bool {
-	return f.cfg.OpenFiles.Load() < maxOpenFiles && f.cfg.Memory.Fits(handleBytes) && f.cfg.Descriptors.Fits(1)
+// canOpen reports whether another handle fits, after a brief wait if other tenants are in the way. Each
+// handle may need a descriptor for a staging file.
+func (f files) canOpen(h *gofuse.InHeader) bool {
+	if f.cfg.OpenFiles.Load() >= maxOpenFiles {
+		return false
+	}
+	ctx := f.cfg.Context(h)
+	if f.cfg.Memory.WaitShare(ctx, handleBytes) != nil {
+		return false
+	}
+	defer f.cfg.Memory.Release(handleBytes)
+	if f.cfg.Descriptors.WaitShare(ctx, 1) != nil {
+		return false
+	}
+	f.cfg.Descriptors.Release(1)
+	return true
 }
 
 // writeHandleOf returns the number of the write handle that a request opens. A resent request gets
@@ -41,7 +54,7 @@ func writeHandleOf(h *gofuse.InHeader) uint64 { return kernel.RequestID(h)<<1 | 
 
 // Create adds a file that only this mount sees until it is stored.
 func (f files) Create(_ <-chan struct{}, in *gofuse.CreateIn, name string, out *gofuse.CreateOut) gofuse.Status {
-	if !f.canOpen() {
+	if !f.canOpen(&in.InHeader) {
 		return gofuse.Status(syscall.ENFILE)
 	}
 	return f.withName(in.NodeId, name, "create", func(key string) error {
@@ -95,7 +108,7 @@ func createMode(masked, umask, defaultMode uint32) uint32 {
 
 // Open opens a file. ESTALE makes the kernel repeat the lookup.
 func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gofuse.Status {
-	if !f.canOpen() {
+	if !f.canOpen(&in.InHeader) {
 		return gofuse.Status(syscall.ENFILE)
 	}
 	n := f.nodes.get(in.NodeId)

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
@@ -89,15 +90,38 @@ func TestOpenFilesShareNodeBudget(t *testing.T) {
 }
 
 func testOpenFilesAreCharged(t *testing.T, cfg Config) {
-	cfg.OpenFiles = new(atomic.Int64)
-	f := files{&core{cfg: cfg}}
+	f := filesOf(t, cfg)
 	for handle := range uint64(3) {
-		if !f.canOpen() {
+		if !f.canOpen(nil) {
 			t.Fatalf("open %d was refused", handle)
 		}
 		file{new(node), f.core}.addHandle(handle<<1 | writeHandle)
 	}
-	if f.canOpen() {
+	if f.canOpen(nil) {
 		t.Error("a mount may exceed its budget")
+	}
+}
+
+func filesOf(t *testing.T, cfg Config) files {
+	cfg.OpenFiles = new(atomic.Int64)
+	cfg.Context = func(*gofuse.InHeader) context.Context { return t.Context() }
+	return files{&core{cfg: cfg}}
+}
+
+func TestOpenWaitsForWhatOthersBorrowed(t *testing.T) {
+	for _, r := range []budget.Resource{budget.Memory, budget.Descriptors} {
+		synctest.Test(t, func(t *testing.T) {
+			const limit = 1 << 20
+			node := budget.New()
+			node.SetLimit(r, limit)
+			other := node.Open("other")
+			other.Account(r).Force(limit)
+			time.AfterFunc(time.Second, other.Close)
+			g := node.Open("tenant")
+			f := filesOf(t, Config{Memory: g.Account(budget.Memory), Descriptors: g.Account(budget.Descriptors)})
+			if !f.canOpen(nil) {
+				t.Errorf("resource %d: the open was refused", r)
+			}
+		})
 	}
 }

@@ -9,6 +9,10 @@ import (
 // It outlasts the pause between the retries of a caller.
 const reliefTime = time.Second
 
+// shareTimeout is how long a charge waits for others to release what they have borrowed. Caches and
+// compactions do so at once, but other tenants need not, and a system call is waiting.
+const shareTimeout = 3 * time.Second
+
 // A kind says how an account competes with others.
 type kind int
 
@@ -98,6 +102,26 @@ func (a *Account) Wait(ctx context.Context, n int64) error {
 			largest /= 2
 		}
 		if a.group.closed || n > a.minimum+largest {
+			return false, ErrExhausted
+		}
+		return false, nil
+	})
+}
+
+// WaitShare is like Charge, but if n would fit were the tenant alone, it waits up to three seconds for
+// others to make room. It returns [ErrExhausted] if n still does not fit, or the error of ctx.
+func (a *Account) WaitShare(ctx context.Context, n int64) error {
+	if a == nil {
+		return nil
+	}
+	deadline := time.Now().Add(shareTimeout)
+	return a.await(ctx, func() (bool, error) {
+		if a.resize(a.used+n, a.minimum) {
+			return true, nil
+		}
+		t := a.group.tenant
+		fitsAlone := t.usage[a.pool.resource].firm+n <= a.pool.largest(t)
+		if a.group.closed || !fitsAlone || !time.Now().Before(deadline) {
 			return false, ErrExhausted
 		}
 		return false, nil

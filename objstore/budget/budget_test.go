@@ -189,6 +189,43 @@ func TestWaitRefusesWhatCanNeverFit(t *testing.T) {
 	}
 }
 
+// A charge waits only if others are in its way, and then until they leave or the timeout has passed.
+func TestWaitShareWaitsOnlyForOthers(t *testing.T) {
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	rng := rand.New(rand.NewPCG(seed, 0))
+	for range 200 {
+		synctest.Test(t, func(t *testing.T) {
+			const limit = 1 << 20
+			b := limited(limit)
+			a := b.Open("tenant").Account(Memory)
+			a.Charge(rng.Int64N(limit / 2))
+			held := a.Used()
+			n := 1 + rng.Int64N(limit/4)
+			fitsAlone := a.Fits(n)
+			other := b.Open([]string{"other", Admin, System}[rng.IntN(3)])
+			fill([]*Account{other.Account(Memory), other.Cache(Memory)}[rng.IntN(2)])
+			leaves := time.Duration(rng.Int64N(int64(2 * shareTimeout)))
+			defer time.AfterFunc(leaves, other.Close).Stop()
+			var wantWait time.Duration
+			if fitsAlone && !a.Fits(n) {
+				wantWait = min(leaves, shareTimeout)
+			}
+			wantErr := ErrExhausted
+			if fitsAlone && wantWait < shareTimeout {
+				wantErr = nil
+				held += n
+			}
+			start := time.Now()
+			err := a.WaitShare(t.Context(), n)
+			if !errors.Is(err, wantErr) || time.Since(start) != wantWait || a.Used() != held {
+				t.Fatalf("%v after %v with %d used, want %v after %v with %d",
+					err, time.Since(start), a.Used(), wantErr, wantWait, held)
+			}
+		})
+	}
+}
+
 func TestDeferrableWorkLeavesRoom(t *testing.T) {
 	const limit = 1 << 30
 	b := limited(limit)

@@ -61,13 +61,13 @@ func (g *Group) Files() *Files {
 	return &Files{budget: g.budget, bytes: g.Account(DiskBytes), inodes: g.Account(Inodes)}
 }
 
-// Charge adds to the account and waits until cached data has made room. It returns [ErrExhausted]
-// if the tenant's share is used up, or the error of [Disk.MakeRoom]. Nothing is charged then.
+// Charge adds to the account and waits until cached data has made room. It returns the error of
+// [Files.WaitShare] or [Disk.MakeRoom]. Nothing is charged then.
 func (f *Files) Charge(ctx context.Context, bytes, inodes int64) error {
 	if f == nil {
 		return nil
 	}
-	if err := f.ChargeShare(bytes, inodes); err != nil {
+	if err := f.WaitShare(ctx, bytes, inodes); err != nil {
 		return err
 	}
 	err := f.MakeRoom(ctx, bytes, inodes)
@@ -77,8 +77,24 @@ func (f *Files) Charge(ctx context.Context, bytes, inodes int64) error {
 	return err
 }
 
-// ChargeShare is like Charge, but it leaves the call of [Files.MakeRoom] to the caller. It returns
-// [ErrExhausted], and charges nothing, if the tenant's share is used up.
+// WaitShare is like Charge, but it leaves the call of [Files.MakeRoom] to the caller. It returns the
+// error of [Account.WaitShare], and charges nothing then.
+func (f *Files) WaitShare(ctx context.Context, bytes, inodes int64) error {
+	if f.ChargeShare(bytes, inodes) == nil {
+		return nil
+	}
+	if err := f.bytes.WaitShare(ctx, bytes); err != nil {
+		return fmt.Errorf("disk space: %w", err)
+	}
+	if err := f.inodes.WaitShare(ctx, inodes); err != nil {
+		f.bytes.Release(bytes)
+		return fmt.Errorf("inodes: %w", err)
+	}
+	return nil
+}
+
+// ChargeShare is like WaitShare, but it does not wait. It returns [ErrExhausted], and charges nothing,
+// if the tenant's share is used up.
 func (f *Files) ChargeShare(bytes, inodes int64) error {
 	if f == nil || f.tryCharge(bytes, inodes) {
 		return nil

@@ -70,7 +70,7 @@ func (a *Area) Create(tenant string) (*File, error) {
 func (a *Area) createOn(disk Disk, tenant string) (*os.File, *space, error) {
 	s := a.newSpace(disk, tenant)
 	// The first change waits for room, so that restoring a file does not depend on eviction.
-	if err := s.explain(s.files.ChargeShare(0, 1)); err != nil {
+	if err := s.explain(s.files.WaitShare(context.Background(), 0, 1)); err != nil {
 		s.release()
 		return nil, nil, fmt.Errorf("create staging file: %w", err)
 	}

@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore/budget"
 )
@@ -78,6 +80,23 @@ func TestDefaultQuotaLeavesSpaceForOthers(t *testing.T) {
 		if err := f.Truncate(t.Context(), step.size); !errors.Is(err, step.want) {
 			t.Errorf("tenant %q: error = %v, want %v", step.tenant, err, step.want)
 		}
+	}
+}
+
+func TestWriteWaitsForWhatOthersBorrowed(t *testing.T) {
+	for _, r := range []budget.Resource{budget.DiskBytes, budget.Inodes} {
+		synctest.Test(t, func(t *testing.T) {
+			const limit = 1 << 20
+			area := &Area{Dir: t.TempDir(), Budget: budget.New()}
+			area.Budget.SetLimit(r, limit)
+			other := area.Budget.Open("other")
+			other.Account(r).Force(limit)
+			time.AfterFunc(time.Second, other.Close)
+			f, err := area.Create("tenant")
+			must(t, err)
+			defer f.Close()
+			must(t, f.Write(t.Context(), make([]byte, limit/8), 0))
+		})
 	}
 }
 
