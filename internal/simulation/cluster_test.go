@@ -308,12 +308,19 @@ func newLogger(id string) *slog.Logger {
 	return slog.New(slog.NewTextHandler(os.Stderr, nil)).With("node", id)
 }
 
-// forSeeds runs f as n subtests that are named after their seeds. SIMULATION_SEED selects the seed.
+// forSeeds runs f as n subtests that are named after their seeds, which are 1 to n. SIMULATION_SEED
+// replaces them with a number, or with new ones if it is "random".
 func forSeeds(t *testing.T, n int, f func(*testing.T, uint64)) {
-	for range n {
-		seed, err := strconv.ParseUint(os.Getenv("SIMULATION_SEED"), 10, 64)
-		if err != nil {
+	choice := os.Getenv("SIMULATION_SEED")
+	for i := range uint64(n) {
+		seed, err := strconv.ParseUint(choice, 10, 64)
+		switch {
+		case choice == "":
+			seed = i + 1
+		case choice == "random":
 			seed = rand.Uint64()
+		case err != nil:
+			t.Fatalf("SIMULATION_SEED: %v", err)
 		}
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { f(t, seed) })
 	}

@@ -5,6 +5,6 @@
 // disks, processors, TLS handshakes and the origin cost virtual time.
 //
 // The slow tests need the build tag "simulation" (make simulate), and the benchmarks are part of make
-// bench-scale. SIMULATION_SEED repeats a random schedule, though not the order in which goroutines
-// run. SIMULATION_LOG prints the nodes' logs. See docs/design/simulation.md.
+// bench-scale. Seeds are fixed unless SIMULATION_SEED is a number or "random". A seed does not fix the
+// order in which goroutines run. SIMULATION_LOG prints the nodes' logs. See docs/design/simulation.md.
 package simulation

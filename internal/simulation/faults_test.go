@@ -18,9 +18,12 @@ var (
 )
 
 const (
-	// maxRedundantShare is the share of the data that the origin may send although a live node has it.
-	// It covers the blocks that are in flight when an owner is replaced.
-	maxRedundantShare = 0.1
+	// meanRedundantShare is the share of the data that the origin may send, on average, although a live
+	// node has it. See "The invariant" in docs/design/simulation.md for the causes.
+	meanRedundantShare = 0.05
+	// burstRedundantShare is allowed once in addition. While nodes disagree about an owner, several
+	// can fetch the striped file of a round, and each copy of it is 0.075 of the data.
+	burstRedundantShare = 0.2
 	// maxRoundTime allows a round, which takes two seconds, to outlast the longest faults.
 	maxRoundTime = time.Minute
 )
@@ -28,6 +31,7 @@ const (
 // Whatever nodes join, stop, crash, pause, starve or lose their network, no read on a live node fails,
 // and the origin sends little more than what no live node held.
 func TestRandomFaults(t *testing.T) {
+	var shares []float64
 	forSeeds(t, *faultSchedules, func(t *testing.T, seed uint64) {
 		opts := smallMachine(*faultNodes)
 		opts.gossip = true
@@ -44,11 +48,24 @@ func TestRandomFaults(t *testing.T) {
 			sent := c.originCopies(all...)
 			redundant := sent * float64(c.origin.redundant.Load()) / float64(c.origin.sent.Load())
 			c.t.Logf("the origin sent %.3f copies, of which live nodes held %.3f", sent, redundant)
-			if redundant > maxRedundantShare {
-				c.t.Errorf("want at most %.2f copies that live nodes held", maxRedundantShare)
-			}
+			checkRedundancy(c.t, redundant)
+			shares = append(shares, redundant)
 		})
 	})
+	checkRedundancy(t, shares...)
+}
+
+// checkRedundancy fails if the redundant shares of some schedules exceed their allowance.
+func checkRedundancy(t testing.TB, shares ...float64) {
+	t.Helper()
+	var sum float64
+	for _, share := range shares {
+		sum += share
+	}
+	allowed := float64(len(shares))*meanRedundantShare + burstRedundantShare
+	if sum > allowed {
+		t.Errorf("live nodes held %.3f copies in %d schedules, want at most %.2f", sum, len(shares), allowed)
+	}
 }
 
 // The oracle of TestRandomFaults notices a node that reads the origin although another has the data.
