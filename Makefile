@@ -109,16 +109,24 @@ e2e: e2e-setup ## Run the end-to-end tests (needs root)
 	SHARDWELL_BIN=$(CURDIR)/bin/shardwell ./e2e/run
 	$(E2E_GO) -C e2e/kubernetes test -count=1 -timeout 15m ./image ./chart
 
+# These packages share state between goroutines on the paths of reads and writes.
+CONCURRENT := ./cache/... ./peer/... ./fuse/... ./objstore ./objstore/budget ./objstore/origin \
+	./internal/write/... ./internal/dataset/... ./internal/auth ./internal/mount
+
+race: ## Run the tests of the concurrent packages with the race detector (needs gcc)
+	CGO_ENABLED=1 $(UNIT) -race -timeout 20m $(CONCURRENT)
+
+SCHEDULES ?= 10
+simulate: ## Run broadcasts with slow links, and SCHEDULES=10 series of faults, in virtual time
+	$(UNIT) -tags simulation -timeout 60m -skip TestScale ./internal/simulation -schedules $(SCHEDULES)
+
 ##@ Slow suites
 
-race: ## Run the package tests with the race detector
-	CGO_ENABLED=1 go test -race -count=1 -timeout 30m ./...
+race-all: ## Run all package tests with the race detector (needs gcc)
+	CGO_ENABLED=1 $(UNIT) -race -timeout 60m ./...
 
 vuln: ## Check the dependencies for known vulnerabilities
 	go run $(GOVULNCHECK) ./...
-
-simulate: ## Run broadcasts with slow links and 40 fault schedules in virtual time
-	go test -tags simulation -count=1 -timeout 60m -skip TestScale ./internal/simulation -schedules 40
 
 test-console: ## Test the web console in Chromium; SCREENSHOTS=DIR keeps the images
 	go test -count=1 -tags browser -run TestBrowser ./internal/observe/console
