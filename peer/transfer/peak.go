@@ -45,10 +45,11 @@ func (p *PeakRate) BytesPerSecond() int64 {
 
 // advance ends the sample and the period if they are due.
 func (p *PeakRate) advance(now time.Time) {
-	elapsed := now.Sub(p.sampleStart)
-	if elapsed < peakSample {
+	if now.Sub(p.sampleStart) < peakSample {
 		return
 	}
+	// All bytes of the sample were added within peakSample, however long the link has been idle since.
+	p.current = max(p.current, int64(float64(p.sampleBytes)/peakSample.Seconds()))
 	if age := now.Sub(p.periodStart); age >= peakMemory {
 		p.previous = p.current
 		if age >= 2*peakMemory {
@@ -57,7 +58,6 @@ func (p *PeakRate) advance(now time.Time) {
 		p.current = 0
 		p.periodStart = now
 	}
-	p.current = max(p.current, int64(float64(p.sampleBytes)/elapsed.Seconds()))
 	p.sampleStart = now
 	p.sampleBytes = 0
 }

@@ -40,3 +40,14 @@ func TestPeakRateFollowsTheFastestRecentSample(t *testing.T) {
 		}
 	})
 }
+
+func TestPeakRateKeepsABurstThatSilenceFollows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var peak PeakRate
+		peak.Add(1000)
+		<-time.After(peakMemory / 2)
+		if got := peak.BytesPerSecond(); got != 1000 {
+			t.Errorf("peak is %d, want 1000", got)
+		}
+	})
+}

@@ -129,7 +129,8 @@ func (s *Server) dispatch(resp *response, r *http.Request) error {
 		n := s.cfg.Blocks.CachedBlocks(req.Object, req.ID, req.Span)
 		stats := s.cfg.Stats
 		resp.w.Header().Set(headerProgress, fmt.Sprint(n, stats.SentBytes.Load(), stats.ReceivedBytes.Load()))
-		resp.w.Header().Set(headerPeaks, fmt.Sprint(stats.PeakSent.BytesPerSecond(), stats.PeakReceived.BytesPerSecond()))
+		peaks := fmt.Sprint(stats.PeakSent.BytesPerSecond(), stats.PeakReceived.BytesPerSecond())
+		resp.w.Header().Set(headerPeaks, peaks)
 	case http.MethodPost + promotePath:
 		s.cfg.Blocks.Promote(req.ID, req.Span)
 	case http.MethodPost + suspectPath:
