@@ -53,12 +53,20 @@ func (n *pipeNetwork) Close() error {
 
 func (*pipeNetwork) Addr() net.Addr { return &net.TCPAddr{} }
 
+// failAtOnce is the delay of a request that gets a server error.
+const failAtOnce time.Duration = -1
+
 // newSlowWriter returns a writer whose server absorbs each request at once, as socket buffers do, and
 // responds after delay. It must be called in a bubble.
 func newSlowWriter(t *testing.T, timeout time.Duration, delay func() time.Duration) *s3.Writer {
 	respond := func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
-		if backoff.Sleep(r.Context(), delay()) != nil {
+		d := delay()
+		if d == failAtOnce {
+			w.WriteHeader(http.StatusInternalServerError)
+			return
+		}
+		if backoff.Sleep(r.Context(), d) != nil {
 			return
 		}
 		w.Header().Set("ETag", `"v1"`)
@@ -139,6 +147,20 @@ func TestWriterAbandonsStuckRequests(t *testing.T) {
 		err = putZeros(t.Context(), w, 1)
 		if took := time.Since(start); err == nil || took > 2*time.Minute {
 			t.Errorf("with a dead server: %v after %v", err, took)
+		}
+	})
+}
+
+// Errors say nothing about the server's speed, so a dead connection after them is still replaced soon.
+func TestErrorsDoNotLengthenTheStallTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		delays := []time.Duration{failAtOnce, failAtOnce, time.Hour, 0}
+		var requests atomic.Int64
+		w := newSlowWriter(t, time.Minute, func() time.Duration { return delays[min(3, requests.Add(1)-1)] })
+		start := time.Now()
+		err := putZeros(t.Context(), w, 1)
+		if took := time.Since(start); err != nil || took > 2*httpio.DefaultStallTimeout {
+			t.Errorf("%v after %v", err, took)
 		}
 	})
 }

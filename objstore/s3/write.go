@@ -66,14 +66,17 @@ func (retryGate) WaitN(context.Context, int) error { return nil }
 
 // do calls attempt through the gate. The first attempt has the store's stall timeout, which soon replaces
 // a dead connection. The server may only be slow, for example to consume what the socket buffers have
-// absorbed, so the second attempt has half of the writer's timeout and later ones have all of it.
+// absorbed, so an attempt after one stall has half of the writer's timeout, and after two all of it.
 func (w *Writer) do(ctx context.Context, key string, attempt func(context.Context) error) error {
 	stall := w.store.cfg.StallTimeout
-	failures := 0
+	stalls := 0
 	return w.Gate.Do(ctx, key, func() error {
+		start := time.Now()
 		err := attempt(objstore.WithStallTimeout(ctx, stall))
-		stall = max(stall, backoff.Exponential(w.timeout/2, w.timeout, failures))
-		failures++
+		if time.Since(start) >= stall {
+			stall = max(stall, backoff.Exponential(w.timeout/2, w.timeout, stalls))
+			stalls++
+		}
 		return err
 	})
 }
