@@ -30,22 +30,27 @@ const (
 // files serves the requests that open, use and close a file.
 type files struct{ *core }
 
-// canOpen reports whether another handle fits, after a brief wait if other tenants are in the way. Each
-// handle may need a descriptor for a staging file.
-func (f files) canOpen(h *gofuse.InHeader) bool {
+// awaitHandle returns OK if another handle fits, after a brief wait if other tenants are in the way.
+// Otherwise it returns ENFILE, or EINTR if the wait was interrupted. Each handle may need a descriptor for
+// a staging file.
+func (f files) awaitHandle(h *gofuse.InHeader) gofuse.Status {
 	if f.cfg.OpenFiles.Load() >= maxOpenFiles {
-		return false
+		return gofuse.Status(syscall.ENFILE)
 	}
 	ctx := f.cfg.Context(h)
-	if f.cfg.Memory.WaitShare(ctx, handleBytes) != nil {
-		return false
+	err := f.cfg.Memory.WaitShare(ctx, handleBytes)
+	if err == nil {
+		defer f.cfg.Memory.Release(handleBytes)
+		err = f.cfg.Descriptors.WaitShare(ctx, 1)
 	}
-	defer f.cfg.Memory.Release(handleBytes)
-	if f.cfg.Descriptors.WaitShare(ctx, 1) != nil {
-		return false
+	switch {
+	case err == nil:
+		f.cfg.Descriptors.Release(1)
+		return gofuse.OK
+	case ctx.Err() != nil:
+		return gofuse.EINTR
 	}
-	f.cfg.Descriptors.Release(1)
-	return true
+	return gofuse.Status(syscall.ENFILE)
 }
 
 // writeHandleOf returns the number of the write handle that a request opens. A resent request gets
@@ -54,8 +59,8 @@ func writeHandleOf(h *gofuse.InHeader) uint64 { return kernel.RequestID(h)<<1 | 
 
 // Create adds a file that only this mount sees until it is stored.
 func (f files) Create(_ <-chan struct{}, in *gofuse.CreateIn, name string, out *gofuse.CreateOut) gofuse.Status {
-	if !f.canOpen(&in.InHeader) {
-		return gofuse.Status(syscall.ENFILE)
+	if status := f.awaitHandle(&in.InHeader); !status.Ok() {
+		return status
 	}
 	return f.withName(in.NodeId, name, "create", func(key string) error {
 		n, err := f.createNode(in, key)
@@ -108,8 +113,8 @@ func createMode(masked, umask, defaultMode uint32) uint32 {
 
 // Open opens a file. ESTALE makes the kernel repeat the lookup.
 func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gofuse.Status {
-	if !f.canOpen(&in.InHeader) {
-		return gofuse.Status(syscall.ENFILE)
+	if status := f.awaitHandle(&in.InHeader); !status.Ok() {
+		return status
 	}
 	n := f.nodes.get(in.NodeId)
 	s := f.nodes.state(n)

@@ -92,12 +92,12 @@ func TestOpenFilesShareNodeBudget(t *testing.T) {
 func testOpenFilesAreCharged(t *testing.T, cfg Config) {
 	f := filesOf(t, cfg)
 	for handle := range uint64(3) {
-		if !f.canOpen(nil) {
+		if !f.awaitHandle(nil).Ok() {
 			t.Fatalf("open %d was refused", handle)
 		}
 		file{new(node), f.core}.addHandle(handle<<1 | writeHandle)
 	}
-	if f.canOpen(nil) {
+	if f.awaitHandle(nil).Ok() {
 		t.Error("a mount may exceed its budget")
 	}
 }
@@ -119,9 +119,23 @@ func TestOpenWaitsForWhatOthersBorrowed(t *testing.T) {
 			time.AfterFunc(time.Second, other.Close)
 			g := node.Open("tenant")
 			f := filesOf(t, Config{Memory: g.Account(budget.Memory), Descriptors: g.Account(budget.Descriptors)})
-			if !f.canOpen(nil) {
+			if !f.awaitHandle(nil).Ok() {
 				t.Errorf("resource %d: the open was refused", r)
 			}
 		})
+	}
+}
+
+func TestInterruptedOpenIsNotOutOfFiles(t *testing.T) {
+	const limit = 1 << 20
+	node := budget.New()
+	node.SetLimit(budget.Memory, limit)
+	node.Open("other").Account(budget.Memory).Force(limit)
+	f := filesOf(t, Config{Memory: node.Open("tenant").Account(budget.Memory)})
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	f.cfg.Context = func(*gofuse.InHeader) context.Context { return ctx }
+	if status := f.awaitHandle(nil); status != gofuse.EINTR {
+		t.Errorf("status is %v, want EINTR", status)
 	}
 }

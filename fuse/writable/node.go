@@ -68,7 +68,7 @@ func (f file) addHandle(handle uint64) {
 	f.handles[handle] = true
 	if isNew && handle&writeHandle != 0 { // the session's handle table counts the others
 		f.fs.cfg.OpenFiles.Add(1)
-		f.fs.cfg.Memory.Force(handleBytes) // canOpen has checked the budget, or the handle is inherited
+		f.fs.cfg.Memory.Force(handleBytes) // awaitHandle has checked the budget, or the handle is inherited
 		f.fs.cfg.Descriptors.Force(1)
 	}
 }

@@ -69,8 +69,9 @@ func (a *Area) Create(tenant string) (*File, error) {
 // createOn returns an empty file without a name, and its charge.
 func (a *Area) createOn(disk Disk, tenant string) (*os.File, *space, error) {
 	s := a.newSpace(disk, tenant)
-	// The first change waits for room, so that restoring a file does not depend on eviction.
-	if err := s.explain(s.files.WaitShare(context.Background(), 0, 1)); err != nil {
+	// Only the first change waits: callers of Create may hold a lock that other tenants need, and restoring
+	// a file must not depend on eviction.
+	if err := s.explain(s.files.ChargeShare(0, 1)); err != nil {
 		s.release()
 		return nil, nil, fmt.Errorf("create staging file: %w", err)
 	}

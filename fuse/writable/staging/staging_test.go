@@ -84,20 +84,18 @@ func TestDefaultQuotaLeavesSpaceForOthers(t *testing.T) {
 }
 
 func TestWriteWaitsForWhatOthersBorrowed(t *testing.T) {
-	for _, r := range []budget.Resource{budget.DiskBytes, budget.Inodes} {
-		synctest.Test(t, func(t *testing.T) {
-			const limit = 1 << 20
-			area := &Area{Dir: t.TempDir(), Budget: budget.New()}
-			area.Budget.SetLimit(r, limit)
-			other := area.Budget.Open("other")
-			other.Account(r).Force(limit)
-			time.AfterFunc(time.Second, other.Close)
-			f, err := area.Create("tenant")
-			must(t, err)
-			defer f.Close()
-			must(t, f.Write(t.Context(), make([]byte, limit/8), 0))
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		const limit = 1 << 20
+		area := &Area{Dir: t.TempDir(), Budget: budget.New()}
+		area.Budget.SetLimit(budget.DiskBytes, limit)
+		f, err := area.Create("tenant")
+		must(t, err)
+		defer f.Close()
+		other := area.Budget.Open("other")
+		other.Account(budget.DiskBytes).Force(limit)
+		time.AfterFunc(time.Second, other.Close)
+		must(t, f.Write(t.Context(), make([]byte, limit/8), 0))
+	})
 }
 
 // The budget is charged once for each inode, as allocated, while a file or a name refers to it.
