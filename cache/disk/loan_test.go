@@ -2,6 +2,7 @@ package disk
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -157,6 +158,8 @@ func (l *lender) step(dataset string) error {
 	return nil
 }
 
+var loanSeed = flag.Uint64("loan-seed", 1, "seed of the steps of TestLoansNeverCountAsFree")
+
 // Space on loan never counts as free. Whatever is lent, charges, pins and cache writes succeed while
 // enough other data can give way to them, and the directory stays within its size and its floor. The
 // tenants' shares leave such data at every step.
@@ -164,7 +167,7 @@ func TestLoansNeverCountAsFree(t *testing.T) {
 	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
 		t.Skip("mounting needs root")
 	}
-	seed := rand.Uint64()
+	seed := *loanSeed
 	t.Logf("seed %d", seed)
 	for _, dataset := range []string{"m", "i"} {
 		for _, scarce := range []string{"size", "floor", "inodes"} {

@@ -66,8 +66,8 @@ func (r *reclaimer) needSpace(class evict.Class) {
 	}
 }
 
-// offer submits an object's copies and its owned part as eviction candidates, or counts the latter as
-// pinned. Objects on loan are left out, because they could fill a selection.
+// offer submits an object's copies and its owned part as eviction candidates. A pinned owned part is only
+// counted. Objects on loan never become victims, because they could fill a selection.
 func (r *reclaimer) offer(m measured, sel *selections) {
 	c := m.Candidate
 	lent, charged := r.d.space.loanState(c.ID)

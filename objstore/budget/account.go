@@ -108,8 +108,8 @@ func (a *Account) Wait(ctx context.Context, n int64) error {
 	})
 }
 
-// WaitShare is like Charge, but if n would fit were the tenant alone, it waits up to three seconds for
-// others to make room. It returns [ErrExhausted] if n still does not fit, or the error of ctx.
+// WaitShare is like Charge, but if only other tenants' usage prevents the charge, it waits up to three
+// seconds for room. It returns [ErrExhausted] if n still does not fit, or the error of ctx.
 func (a *Account) WaitShare(ctx context.Context, n int64) error {
 	if a == nil {
 		return nil
