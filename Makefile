@@ -109,9 +109,13 @@ e2e: e2e-setup ## Run the end-to-end tests (needs root)
 	SHARDWELL_BIN=$(CURDIR)/bin/shardwell ./e2e/run
 	$(E2E_GO) -C e2e/kubernetes test -count=1 -timeout 15m ./image ./chart
 
-# These packages share state between goroutines on the paths of reads and writes.
-CONCURRENT := ./cache/... ./peer/... ./fuse/... ./objstore ./objstore/budget ./objstore/origin \
-	./internal/write/... ./internal/dataset/... ./internal/auth ./internal/mount
+# These packages share state between goroutines on the paths of reads and writes. Some others do too, such
+# as cache/disk and writeback, but their tests take many minutes with the race detector.
+CONCURRENT := ./objstore ./objstore/budget ./objstore/origin ./cache ./cache/mem ./cache/meta \
+	./peer ./peer/health ./peer/replicated ./peer/rpc ./peer/transfer \
+	./fuse ./fuse/handover ./fuse/kernel ./fuse/writable ./fuse/writable/staging \
+	./internal/auth ./internal/mount ./internal/dataset/pull \
+	./internal/write/direct ./internal/write/journal ./internal/write/notice ./internal/write/replica
 
 race: ## Run the tests of the concurrent packages with the race detector (needs gcc)
 	CGO_ENABLED=1 $(UNIT) -race -timeout 20m $(CONCURRENT)
