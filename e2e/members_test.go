@@ -317,8 +317,10 @@ func TestDisklessNode(t *testing.T) {
 		must(t, stop())
 		must(t, n.Start())
 		c.Origin.Reset()
+		// A new mount waits for the ring. The inherited ones wait only briefly, and then use the origin.
+		lateDir := mountOn(t, n, "s3://"+bucket+"/d/late")
 		must(t, readAll(map[int]string{0: dir}, "d/", objects))
-		must(t, readAll(map[int]string{0: mountOn(t, n, "s3://"+bucket+"/d/late")}, "d/late/", late))
+		must(t, readAll(map[int]string{0: lateDir}, "d/late/", late))
 		isData := func(r origin.Request) bool { return strings.HasPrefix(r.Key, "d/") } // not the journal
 		if got := c.Origin.Requests().Where(isData).Bytes(); got > 0 {
 			t.Errorf("after a restart, the origin sent %d bytes", got)
