@@ -239,8 +239,8 @@ type Result struct {
 	Stdout, Stderr string
 }
 
-// commandWait is the default timeout for a command.
-const commandWait = 60 * time.Second
+// commandWait ends a command that hangs. Warming 10,000 files takes over a minute on a busy machine.
+const commandWait = 3 * time.Minute
 
 // Run runs `shardwell ARGS` against this node's control socket, in the test's network namespace.
 func (n *Node) Run(args ...string) (Result, error) { return n.RunWithin(commandWait, args...) }
