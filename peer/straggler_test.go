@@ -52,9 +52,9 @@ func TestRelayIsSlowOnlyWithALowPeak(t *testing.T) {
 			own := reader.cfg.Transfer.Stats()
 			relay := c.nodes["n1"].peers.cfg.Transfer.Stats()
 			<-time.After(time.Second)
-			own.PeakReceived.Add(fast)
-			relay.PeakSent.Add(tt.sent)
-			relay.PeakReceived.Add(tt.received)
+			own.PeakReceived.Add(fast, 0)
+			relay.PeakSent.Add(tt.sent, 0)
+			relay.PeakReceived.Add(tt.received, 0)
 			<-time.After(time.Second)
 
 			member, _ := reader.acquire("n1")

@@ -253,6 +253,7 @@ func (c *Client) receiveBlock(w *watchdog, frames *frameReader, h FrameHeader, d
 	}
 	defer c.cfg.Buffers.Put(buf)
 	w.resume()
+	start := time.Now()
 	b, err := frames.block(h, buf)
 	w.pause() // delivery time does not count against the peer
 	if err != nil {
@@ -260,7 +261,7 @@ func (c *Client) receiveBlock(w *watchdog, frames *frameReader, h FrameHeader, d
 	}
 	c.cfg.Stats.ReceivedBlocks.Add(1)
 	c.cfg.Stats.ReceivedBytes.Add(int64(len(b.Data)))
-	c.cfg.Stats.PeakReceived.Add(int64(len(b.Data)))
+	c.cfg.Stats.PeakReceived.Add(int64(len(b.Data)), time.Since(start))
 	if err := deliver(b); err != nil {
 		return &DeliverError{Err: err}
 	}

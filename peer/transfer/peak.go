@@ -21,18 +21,34 @@ const (
 type PeakRate struct {
 	mu          sync.Mutex
 	sampleStart time.Time
-	sampleBytes int64
+	sample      sample
 	periodStart time.Time
 	current     int64 // highest sample of this period, in bytes per second
 	previous    int64 // the same for the preceding period
 }
 
-// Add records that n bytes have been transferred.
-func (p *PeakRate) Add(n int64) {
+// A sample sums the transfers that ended within peakSample.
+type sample struct {
+	bytes     int64
+	transfers int64
+	took      time.Duration
+}
+
+// bytesPerSecond returns the sample's rate. Transfers that share a slow link can end together, so the
+// bytes are spread over their mean duration if that is longer than the sample.
+func (s sample) bytesPerSecond() int64 {
+	mean := s.took / time.Duration(max(1, s.transfers))
+	return int64(float64(s.bytes) / max(peakSample, mean).Seconds())
+}
+
+// Add records the end of a transfer of n bytes, and how long it took.
+func (p *PeakRate) Add(n int64, took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.advance(time.Now())
-	p.sampleBytes += n
+	p.sample.bytes += n
+	p.sample.transfers++
+	p.sample.took += took
 }
 
 // BytesPerSecond returns the peak. It is zero until a sample is complete.
@@ -48,8 +64,7 @@ func (p *PeakRate) advance(now time.Time) {
 	if now.Sub(p.sampleStart) < peakSample {
 		return
 	}
-	// All bytes of the sample were added within peakSample, however long the link has been idle since.
-	p.current = max(p.current, int64(float64(p.sampleBytes)/peakSample.Seconds()))
+	p.current = max(p.current, p.sample.bytesPerSecond())
 	if age := now.Sub(p.periodStart); age >= peakMemory {
 		p.previous = p.current
 		if age >= 2*peakMemory {
@@ -59,5 +74,5 @@ func (p *PeakRate) advance(now time.Time) {
 		p.periodStart = now
 	}
 	p.sampleStart = now
-	p.sampleBytes = 0
+	p.sample = sample{}
 }

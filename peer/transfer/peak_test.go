@@ -19,7 +19,7 @@ func TestPeakRateFollowsTheFastestRecentSample(t *testing.T) {
 		transfer := func(bytesPerSecond int64, d time.Duration) {
 			for range d / step {
 				if bytesPerSecond > 0 {
-					peak.Add(bytesPerSecond / int64(time.Second/step))
+					peak.Add(bytesPerSecond/int64(time.Second/step), step)
 				}
 				<-time.After(step)
 			}
@@ -44,10 +44,23 @@ func TestPeakRateFollowsTheFastestRecentSample(t *testing.T) {
 func TestPeakRateKeepsABurstThatSilenceFollows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var peak PeakRate
-		peak.Add(1000)
+		peak.Add(1000, 0)
 		<-time.After(peakMemory / 2)
 		if got := peak.BytesPerSecond(); got != 1000 {
 			t.Errorf("peak is %d, want 1000", got)
+		}
+	})
+}
+
+func TestPeakRateSpreadsTransfersThatEndTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var peak PeakRate
+		for range 30 {
+			peak.Add(1000, 5*time.Second)
+		}
+		<-time.After(peakSample)
+		if got := peak.BytesPerSecond(); got != 6000 {
+			t.Errorf("peak is %d, want 6000", got)
 		}
 	})
 }

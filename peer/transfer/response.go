@@ -142,6 +142,7 @@ func (r *response) send(p chunk.BlockRef) error {
 
 func (r *response) sendFrame(p chunk.BlockRef) error {
 	st := r.server.cfg.Stats
+	start := time.Now()
 	if p.File == nil {
 		if err := r.sendData(r.head, p.Data); err != nil {
 			return err
@@ -160,7 +161,7 @@ func (r *response) sendFrame(p chunk.BlockRef) error {
 	}
 	st.SentBlocks.Add(1)
 	st.SentBytes.Add(int64(p.Len))
-	st.PeakSent.Add(int64(p.Len))
+	st.PeakSent.Add(int64(p.Len), time.Since(start))
 	return nil
 }
 
