@@ -187,8 +187,25 @@ func (d disk) walk(root string, visit func(name string, bytes int64)) {
 	})
 }
 
-// measure sets the disk fields of s to the use of d.
+// measure sets the disk fields of s to the use of d. While ext4 allocates blocks for delayed writes, it
+// counts them as both reserved and used for a moment. An excess is therefore measured again after a sync.
 func (d disk) measure(s *Sample) error {
+	err := d.statfs(s)
+	if err != nil || s.Disk <= 1 {
+		return err
+	}
+	dir, err := os.Open(d.dir)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if err := unix.Syncfs(int(dir.Fd())); err != nil {
+		return err
+	}
+	return d.statfs(s)
+}
+
+func (d disk) statfs(s *Sample) error {
 	var now unix.Statfs_t
 	if err := unix.Statfs(d.dir, &now); err != nil {
 		return err
