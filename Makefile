@@ -23,6 +23,9 @@ S3_SERVERS := $(CURDIR)/.cache/s3-servers
 
 # Tests use -count=1 because the test cache cannot see mounts or child processes.
 UNIT := go test -ldflags=-s -vet=off -count=1
+# With more than one processor, the Go runtime can crash under the race detector when a timer is created
+# already due in a synctest bubble. The detector follows synchronization, so it needs no parallelism.
+RACE := CGO_ENABLED=1 $(UNIT) -race -cpu 1
 E2E_GO := SHARDWELL_BIN=$(CURDIR)/bin/shardwell go
 FRAMEWORKS := $(E2E_GO) -C e2e test -tags frameworks -count=1 -timeout 30m ./frameworks
 BENCH := $(E2E_GO) -C e2e run ./bench -rounds 3 $(BENCH_FLAGS) -run
@@ -118,7 +121,7 @@ CONCURRENT := ./objstore ./objstore/budget ./objstore/origin ./cache ./cache/mem
 	./internal/write/direct ./internal/write/journal ./internal/write/notice ./internal/write/replica
 
 race: ## Run the tests of the concurrent packages with the race detector (needs gcc)
-	CGO_ENABLED=1 $(UNIT) -race -timeout 20m $(CONCURRENT)
+	$(RACE) -timeout 20m $(CONCURRENT)
 
 SCHEDULES ?= 10
 simulate: ## Run broadcasts with slow links, and SCHEDULES=10 series of faults, in virtual time
@@ -127,7 +130,7 @@ simulate: ## Run broadcasts with slow links, and SCHEDULES=10 series of faults, 
 ##@ Slow suites
 
 race-all: ## Run all package tests with the race detector (needs gcc)
-	CGO_ENABLED=1 $(UNIT) -race -timeout 60m ./...
+	$(RACE) -timeout 60m ./...
 
 vuln: ## Check the dependencies for known vulnerabilities
 	go run $(GOVULNCHECK) ./...
