@@ -95,7 +95,7 @@ func readLog(t *testing.T, r objstore.Register, node string) *Log {
 	return l
 }
 
-// Whoever leads, a change that has been acknowledged is in the next view of another node.
+// Whichever node leads, a change that has been acknowledged is in the next view of another node.
 func TestReadLeasesHideNoAcknowledgedChange(t *testing.T) {
 	for _, leader := range []string{"", "writer", "reader"} {
 		synctest.Test(t, func(t *testing.T) {
