@@ -114,7 +114,7 @@ e2e: e2e-setup ## Run the end-to-end tests (needs root)
 
 # These packages share state between goroutines on the paths of reads and writes. Some others do too, such
 # as cache/disk and writeback, but their tests take many minutes with the race detector.
-CONCURRENT := ./objstore ./objstore/budget ./objstore/origin ./cache ./cache/mem ./cache/meta \
+CONCURRENT := ./objstore ./base/budget ./objstore/origin ./cache ./cache/mem ./cache/meta \
 	./peer ./peer/health ./peer/replicated ./peer/rpc ./peer/transfer \
 	./fuse ./fuse/handover ./fuse/kernel ./fuse/writable ./fuse/writable/staging \
 	./internal/auth ./internal/mount ./internal/dataset/pull \

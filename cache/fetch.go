@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shardwell/shardwell/base/activity"
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/cache/window"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/activity"
-	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/hf"
 )

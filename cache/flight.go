@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 

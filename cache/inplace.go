@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/activity"
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 

@@ -8,7 +8,7 @@ import (
 	"maps"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/activity"
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 

@@ -6,8 +6,8 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/objstore/activity"
 )
 
 // StatusXattr is the extended attribute that holds the result of [Config.Status]. Every file and

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/prefetch"
-	"github.com/shardwell/shardwell/fuse/writable/process"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )

@@ -3,8 +3,8 @@ package fuse
 import (
 	"fmt"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 const (

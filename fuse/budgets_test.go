@@ -7,9 +7,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 func limited(r budget.Resource, limit int64) *budget.Budget {

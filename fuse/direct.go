@@ -9,7 +9,7 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
-	"github.com/shardwell/shardwell/fuse/writable/process"
+	"github.com/shardwell/shardwell/fuse/process"
 )
 
 const (

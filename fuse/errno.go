@@ -9,9 +9,9 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/time/rate"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // toErrno maps an error to the number that the kernel receives.

@@ -10,12 +10,12 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	lru "github.com/hashicorp/golang-lru/v2"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/readonly/scratch"
 	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 const (

@@ -23,6 +23,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
@@ -30,7 +31,6 @@ import (
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 

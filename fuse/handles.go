@@ -10,14 +10,14 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
+	"github.com/shardwell/shardwell/base/activity"
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
-	"github.com/shardwell/shardwell/objstore/activity"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // maxSmallFileBytes is the size up to which the kernel's page cache is faster than

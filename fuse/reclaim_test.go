@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 func smallBudget() *budget.Budget {

@@ -13,10 +13,10 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/readonly/scratch"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // Scratch lets programs create small files on a read-only mount. Package [scratch] has the limits.

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
@@ -18,7 +19,6 @@ import (
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // maxQueuedExpiries limits the Invalidate calls that await kernel notification.

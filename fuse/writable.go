@@ -9,13 +9,13 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // openWritable sets s.writable and s.conn.

@@ -8,8 +8,8 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
-	"github.com/shardwell/shardwell/objstore/backoff"
-	"github.com/shardwell/shardwell/objstore/hedge"
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/hedge"
 )
 
 const (

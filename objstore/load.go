@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/base/budget"
 )
 
 // smallLoadBytes is the size up to which a load never waits. It is comparable to the buffers of the

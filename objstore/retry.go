@@ -8,7 +8,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/base/backoff"
 )
 
 // RetryConfig configures a [Retry].

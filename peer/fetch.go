@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shardwell/shardwell/base/activity"
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/activity"
-	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/ring"

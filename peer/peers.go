@@ -7,8 +7,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/shardwell/shardwell/base/hedge"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/hedge"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/transfer"
 )

@@ -12,8 +12,8 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/broadcast"
 	"github.com/shardwell/shardwell/peer/peerpb"

@@ -11,9 +11,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/shardwell/shardwell/base/hedge"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/hedge"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/transfer"
 )

@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // roomPoll is how often a caller that waits for a running eviction checks whether enough is free.

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // allocatedUnder returns the space of a directory and everything in it.

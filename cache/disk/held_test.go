@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // mapFile maps a file until the test ends, like a passthrough reader.

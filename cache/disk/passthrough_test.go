@@ -14,8 +14,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // mapLikeKernel maps a backing file through a description of its own, which it closes, as FUSE

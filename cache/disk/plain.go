@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/base/budget"
 )
 
 // Plain provides the disk space of a budget from a directory that holds no cached data. It

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/base/budget"
 )
 
 // A symlink or directory in place of an object's file causes a miss, not a disk fault.

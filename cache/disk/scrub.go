@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/base/budget"
 )
 
 // Scrub drops a corrupt block from a passthrough file without changing the eviction order.

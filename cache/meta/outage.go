@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // fetchOrFallBack returns the result of fetch or, if the origin is down, an expired response.

@@ -7,9 +7,9 @@ import (
 
 	"github.com/klauspost/compress/s2"
 
+	"github.com/shardwell/shardwell/base/varint"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
 // encodePage compresses a page to about 30 bytes per key, using prefix-compressed keys, binary

@@ -9,9 +9,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shardwell/shardwell/base/varint"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
 // The state file holds stateMagic, a sequence of responses, and the little-endian

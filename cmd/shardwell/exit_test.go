@@ -7,10 +7,10 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 func TestExitCodes(t *testing.T) {

@@ -8,7 +8,7 @@ package main
 import (
 	"os"
 
-	"github.com/shardwell/shardwell/objstore/printable"
+	"github.com/shardwell/shardwell/base/printable"
 )
 
 func main() {

@@ -12,10 +12,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/activity"
+	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
-	"github.com/shardwell/shardwell/objstore/activity"
-	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 // maxXattrBytes is the kernel's limit for the value of an extended attribute.

@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 func newRefresh(s streams) *cobra.Command {

@@ -13,11 +13,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // renewInterval is how often a renewer looks for new keys and for the end of its mount. Neither

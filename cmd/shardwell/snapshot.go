@@ -13,10 +13,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/objstore/manifest"
-	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 // snapshotCommand holds the flags and the client of a snapshot subcommand.

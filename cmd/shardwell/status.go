@@ -12,9 +12,9 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
+	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 func newStatus(s streams) *cobra.Command {

@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/internal/write/writeback"
-	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 // maxSyncPoll bounds the time between queries, each of which can cost an origin request.

@@ -11,9 +11,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // defaultCachePercent is the share of a file system that a temporary node uses by default.

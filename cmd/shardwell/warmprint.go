@@ -14,8 +14,8 @@ import (
 	"github.com/vbauerster/mpb/v8/decor"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
-	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 // progressLineInterval is the period of progress lines when there is no terminal.

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/base/backoff"
 )
 
 // StartupTaint is the key of the taint that keeps Pods off a node until its driver is ready.

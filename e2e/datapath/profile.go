@@ -15,7 +15,7 @@ import (
 // takes. All CPU time in the methods of such a type counts as time under its lock, which is an upper bound.
 var sharedLocks = []string{
 	"/cache.(*scheduler).", "/cache.(*pageStore).", "/cache/mem.(*Arena).",
-	"/cache/disk.(*accounting).", "/fuse/kernel.(*sizeClass).", "/fuse/kernel.(*inflight).", "/objstore/budget.",
+	"/cache/disk.(*accounting).", "/fuse/kernel.(*sizeClass).", "/fuse/kernel.(*inflight).", "/base/budget.",
 	"/fuse/writable.(*table).", "/fuse/prefetch.(*Group).", "/objstore/origin.(*Health).",
 	"/internal/write/replica.(*Store).Lookup",
 }

@@ -7,7 +7,7 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
-	"github.com/shardwell/shardwell/objstore/activity"
+	"github.com/shardwell/shardwell/base/activity"
 )
 
 // initialCause returns what a request waits for unless its handler says otherwise. It reports false for

@@ -20,8 +20,8 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // Limits of a connection.

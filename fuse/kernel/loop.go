@@ -15,7 +15,7 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
-	"github.com/shardwell/shardwell/objstore/activity"
+	"github.com/shardwell/shardwell/base/activity"
 )
 
 // Message sizes in bytes. Requests are small unless the mount is writable.

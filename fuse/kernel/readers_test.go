@@ -12,9 +12,9 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/budget/budgettest"
 	"github.com/shardwell/shardwell/fuse/handover"
-	"github.com/shardwell/shardwell/objstore/budget"
-	"github.com/shardwell/shardwell/objstore/budget/budgettest"
 )
 
 // stalledFS blocks each write until it is interrupted or proceed is closed, and then checks its data.

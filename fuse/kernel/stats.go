@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/activity"
+	"github.com/shardwell/shardwell/base/activity"
 )
 
 // An Op is a request type in [RequestStats].

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/shardwell/shardwell/objstore/chunk/varint"
+	"github.com/shardwell/shardwell/base/varint"
 )
 
 const (

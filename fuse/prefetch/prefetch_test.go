@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/budget/budgettest"
+	"github.com/shardwell/shardwell/base/budget/budgettest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 

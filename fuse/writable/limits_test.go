@@ -12,10 +12,10 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
+	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/budget/budgettest"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
-	"github.com/shardwell/shardwell/objstore/budget/budgettest"
 )
 
 func TestListingLimit(t *testing.T) {

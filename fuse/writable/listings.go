@@ -9,8 +9,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // maxListedEntries bounds the memory of all open directories of a mount.

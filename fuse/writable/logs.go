@@ -10,8 +10,8 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (

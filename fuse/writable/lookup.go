@@ -8,8 +8,8 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/fuse/writable/process"
 	"github.com/shardwell/shardwell/objstore"
 )
 

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/fuse/writable/process"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/objstore"
 )
 

@@ -7,10 +7,10 @@ import (
 	"io"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/writable/process"
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // killPoll is the time between two checks of a caller that waits for a store. Most stores end before

@@ -15,8 +15,8 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	lru "github.com/hashicorp/golang-lru/v2"
 
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/fuse/writable/process"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"

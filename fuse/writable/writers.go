@@ -7,7 +7,7 @@ import (
 	"slices"
 	"syscall"
 
-	"github.com/shardwell/shardwell/fuse/writable/process"
+	"github.com/shardwell/shardwell/fuse/process"
 )
 
 var errKilled = errors.New("the writing process was killed")

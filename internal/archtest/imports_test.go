@@ -9,13 +9,14 @@ import (
 // layers ranks the top-level folders. A package may import its own folder and folders of lower
 // rank. Folders of equal rank are independent and communicate through interfaces.
 var layers = map[string]int{
-	"objstore": 1,
-	"cache":    2,
-	"fuse":     2,
-	"peer":     2,
-	"internal": 3,
-	"deploy":   4,
-	"cmd":      5,
+	"base":     1,
+	"objstore": 2,
+	"cache":    3,
+	"fuse":     3,
+	"peer":     3,
+	"internal": 4,
+	"deploy":   5,
+	"cmd":      6,
 }
 
 // confined lists, by import path prefix, the only trees whose non-test code may use a package.

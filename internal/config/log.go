@@ -4,7 +4,7 @@ import (
 	"io"
 	"log/slog"
 
-	"github.com/shardwell/shardwell/objstore/printable"
+	"github.com/shardwell/shardwell/base/printable"
 )
 
 // Logger returns a logger that writes to w with the level and format of c, which must be valid.

@@ -11,9 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/internal/api/control"
@@ -20,7 +21,6 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/hubcache"
 	"github.com/shardwell/shardwell/internal/mount/mountpb"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (

@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // maxMounts limits the number of attached mounts per node.

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (

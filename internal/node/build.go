@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
@@ -30,7 +31,6 @@ import (
 	"github.com/shardwell/shardwell/internal/write/notice"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/peer/ratelimit"

@@ -3,7 +3,7 @@ package node
 import (
 	"context"
 
-	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/peer"
 	"github.com/shardwell/shardwell/peer/member"
 )

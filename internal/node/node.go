@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/mem"
@@ -33,7 +34,6 @@ import (
 	"github.com/shardwell/shardwell/internal/write"
 	"github.com/shardwell/shardwell/internal/write/archive"
 	"github.com/shardwell/shardwell/internal/write/writeback"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/origin"
 )

@@ -8,13 +8,13 @@ import (
 	"math"
 	"time"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/mount"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 var _ control.UserNode = (*Node)(nil)

@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/base/backoff"
 )
 
 // The settings of the simulated node.

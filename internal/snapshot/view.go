@@ -21,11 +21,11 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
 )

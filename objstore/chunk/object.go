@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/shardwell/shardwell/objstore/chunk/varint"
+	"github.com/shardwell/shardwell/base/varint"
 )
 
 // An Object names one version of an object at an origin. Objects with the same [Object.ID] have the

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/internal/flat"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )

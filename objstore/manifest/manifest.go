@@ -15,9 +15,9 @@ import (
 	"math"
 	"time"
 
+	"github.com/shardwell/shardwell/base/varint"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
 // ErrCorrupt reports a manifest that is truncated, fails a checksum, or is not a manifest.

@@ -14,8 +14,8 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/shardwell/shardwell/base/varint"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
 func entry(key string) objstore.Info {

@@ -6,7 +6,7 @@ import (
 	"io"
 	"os"
 
-	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/base/budget"
 )
 
 // Scratch is a place for temporary files. The zero value is [os.TempDir] without a limit.

@@ -14,9 +14,9 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/backoff"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/internal/flat"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"

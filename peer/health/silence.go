@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/backoff"
-	"github.com/shardwell/shardwell/objstore/hedge"
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/hedge"
 )
 
 // MinTimeout is the silence after which a member of an idle cluster is unresponsive. It allows for

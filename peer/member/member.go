@@ -37,7 +37,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/base/backoff"
 )
 
 // State is the liveness of a member.

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/base/backoff"
 )
 
 // Parameters of seed discovery.

@@ -16,7 +16,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/activity"
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 

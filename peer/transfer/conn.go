@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/objstore/tlsbatch"
+	"github.com/shardwell/shardwell/base/tlsbatch"
 	"github.com/shardwell/shardwell/peer/connlimit"
 )
 

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/objstore/backoff"
-	"github.com/shardwell/shardwell/objstore/tlsbatch"
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/tlsbatch"
 	"github.com/shardwell/shardwell/peer/connlimit"
 )
 

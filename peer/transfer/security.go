@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"net"
 
-	"github.com/shardwell/shardwell/objstore/tlsbatch"
+	"github.com/shardwell/shardwell/base/tlsbatch"
 	"github.com/shardwell/shardwell/peer/mtls"
 )
 

@@ -17,7 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/tlsbatch"
+	"github.com/shardwell/shardwell/base/tlsbatch"
 	"github.com/shardwell/shardwell/peer/connlimit"
 	"github.com/shardwell/shardwell/peer/mtls"
 )

@@ -14,10 +14,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/prefetch"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
-	"github.com/shardwell/shardwell/fuse/writable/process"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 

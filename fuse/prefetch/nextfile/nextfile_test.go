@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/budget/budgettest"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
-	"github.com/shardwell/shardwell/objstore/budget/budgettest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 

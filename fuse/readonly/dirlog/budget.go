@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/base/budget"
 )
 
 // Estimated heap use, including the state that package namespace keeps for each directory.

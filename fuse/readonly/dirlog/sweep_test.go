@@ -14,8 +14,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 func must(t *testing.T, err error) {

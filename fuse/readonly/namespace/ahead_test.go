@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/budget/budgettest"
+	"github.com/shardwell/shardwell/base/budget/budgettest"
 )
 
 func newRand(t *testing.T) *rand.Rand {

@@ -3,7 +3,7 @@ package namespace
 import (
 	"sync"
 
-	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/base/budget"
 )
 
 // Estimated memory use.

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/budget/budgettest"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
-	"github.com/shardwell/shardwell/objstore/budget"
-	"github.com/shardwell/shardwell/objstore/budget/budgettest"
 )
 
 func TestInterruptedListingsAreBounded(t *testing.T) {

@@ -18,11 +18,11 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/budget/budgettest"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
-	"github.com/shardwell/shardwell/objstore/budget/budgettest"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // replyGrace is how long the kernel may take to create the node that a reply names. If it takes

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/base/budget"
 )
 
 // A region has a header and two buffers. The header is one little-endian word: the length of the current

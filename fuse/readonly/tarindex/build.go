@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/shardwell/shardwell/objstore/printable"
+	"github.com/shardwell/shardwell/base/printable"
 )
 
 // Reasons for omitting a member.

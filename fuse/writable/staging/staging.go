@@ -18,8 +18,8 @@ import (
 	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/objstore/activity"
-	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/base/activity"
+	"github.com/shardwell/shardwell/base/budget"
 )
 
 const (

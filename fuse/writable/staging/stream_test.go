@@ -13,7 +13,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 

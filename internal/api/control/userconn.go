@@ -7,9 +7,9 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // Limits of a user's connection. A command makes one call at a time.

@@ -8,10 +8,10 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // Users configures the service for other users than root and the node's. Each is a tenant; see

@@ -16,9 +16,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 const (

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/api/kubernetes/kubernetespb"
 	"github.com/shardwell/shardwell/internal/auth"
@@ -18,7 +19,6 @@ import (
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/peer/rpc"

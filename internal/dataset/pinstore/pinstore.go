@@ -23,10 +23,10 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pinstore/pinstorepb"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/ring"

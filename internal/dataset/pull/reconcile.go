@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/base/backoff"
 )
 
 // A Verdict is the result of one round of [Reconcile]. Higher values are worse, so max combines them.

@@ -7,9 +7,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/dataset/pull/pullpb"
-	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // An Action is an operation on the objects of a spec that runs without a job.

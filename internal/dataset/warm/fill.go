@@ -5,14 +5,14 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/dataset/warm/fillpb"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/backoff"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/ring"
 )

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"sync"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shardwell/shardwell/base/varint"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
 // restartInterval is the distance between entries that store their whole key, as in LevelDB blocks.

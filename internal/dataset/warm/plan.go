@@ -9,11 +9,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/manifest"

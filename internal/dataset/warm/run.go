@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
-	"github.com/shardwell/shardwell/objstore/backoff"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 const (

@@ -7,10 +7,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
-	"github.com/shardwell/shardwell/objstore/backoff"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/ring"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"

@@ -15,9 +15,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (

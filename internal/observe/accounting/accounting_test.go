@@ -14,9 +14,9 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/objstore/activity"
 )
 
 // A job is a generated workload. At any instant, each of its processes is stalled on one cause with

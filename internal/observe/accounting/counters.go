@@ -4,8 +4,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/objstore/activity"
 )
 
 // Counters are the totals of one or more mounts. They never decrease.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/activity"
+	"github.com/shardwell/shardwell/base/activity"
 )
 
 // maxErrorBytes keeps a report far below the kernel's limit of 64 KiB for an extended attribute.

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/objstore/activity"
 )
 
 const (

@@ -5,9 +5,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
-	"github.com/shardwell/shardwell/objstore/activity"
 )
 
 // volumeMetrics describe the mounts with the same namespace and dataset. The ledger bounds their number.

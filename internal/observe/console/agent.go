@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/api/control"
@@ -23,7 +24,6 @@ import (
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console/consolepb"
-	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )

@@ -15,13 +15,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
-	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 

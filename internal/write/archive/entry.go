@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/internal/write/journal"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (

@@ -10,9 +10,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/writeback"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"io/fs"
 
-	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/base/backoff"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // unsignedLog returns a log for a caller that neither leads nor appends.

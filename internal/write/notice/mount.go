@@ -11,11 +11,11 @@ import (
 
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/writable"
-	"github.com/shardwell/shardwell/fuse/writable/process"
 	"github.com/shardwell/shardwell/internal/write/notice/noticepb"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/peer/ring"
 	"github.com/shardwell/shardwell/peer/rpc"
 )

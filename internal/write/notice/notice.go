@@ -26,7 +26,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/shardwell/shardwell/fuse/writable/process"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/internal/write/notice/noticepb"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/ring"

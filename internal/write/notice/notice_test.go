@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/writable/process"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/ring"

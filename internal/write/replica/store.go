@@ -27,9 +27,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/write/replica/replicapb"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"

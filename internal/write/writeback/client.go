@@ -10,11 +10,11 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // A Client is one mount's view of a prefix. It implements [objstore.Metadata],

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 

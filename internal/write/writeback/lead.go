@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/internal/write/journal"
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (

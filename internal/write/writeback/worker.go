@@ -12,11 +12,11 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/replica"
-	"github.com/shardwell/shardwell/objstore/backoff"
-	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 const (

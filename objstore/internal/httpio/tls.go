@@ -7,7 +7,7 @@ import (
 	"net"
 	"net/http"
 
-	"github.com/shardwell/shardwell/objstore/tlsbatch"
+	"github.com/shardwell/shardwell/base/tlsbatch"
 )
 
 // A tlsConn transfers bodies with one system call for eight TLS records, and reads an upload from its

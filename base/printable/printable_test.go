@@ -10,7 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/shardwell/shardwell/objstore/printable"
+	"github.com/shardwell/shardwell/base/printable"
 )
 
 var hostileText = rapid.Custom(func(t *rapid.T) string {

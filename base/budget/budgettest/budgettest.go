@@ -1,7 +1,7 @@
 // Package budgettest provides budgets with exact sizes for tests.
 package budgettest
 
-import "github.com/shardwell/shardwell/objstore/budget"
+import "github.com/shardwell/shardwell/base/budget"
 
 // Group returns a trusted group whose accounts can charge exactly n of r in total.
 func Group(r budget.Resource, n int64) *budget.Group {
