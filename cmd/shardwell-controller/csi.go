@@ -11,6 +11,7 @@ import (
 	"github.com/shardwell/shardwell/deploy/csi/controller"
 	"github.com/shardwell/shardwell/deploy/csi/controller/kubeapi"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // newCSICommand returns a command that runs without leader election, which the sidecars perform.
@@ -25,7 +26,7 @@ func newCSICommand(o *options) *cobra.Command {
 		return withNodes(
 			cmd.Context(),
 			*o,
-			func(ctx context.Context, nodes *kubernetes.Client, policy csi.Policy, log *slog.Logger) error {
+			func(ctx context.Context, nodes *kubernetes.Client, policy tenant.Policy, log *slog.Logger) error {
 				cfg, err := apiConfig(log)
 				if err != nil {
 					return err

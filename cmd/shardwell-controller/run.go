@@ -18,9 +18,9 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/manager"
 
 	"github.com/shardwell/shardwell/deploy/controller"
-	"github.com/shardwell/shardwell/deploy/csi"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/tenant"
 	"github.com/shardwell/shardwell/peer/secret"
 )
 
@@ -71,7 +71,7 @@ func run(ctx context.Context, o options) error {
 	return withNodes(
 		ctx,
 		o,
-		func(ctx context.Context, nodes *kubernetes.Client, policy csi.Policy, log *slog.Logger) error {
+		func(ctx context.Context, nodes *kubernetes.Client, policy tenant.Policy, log *slog.Logger) error {
 			mgr, err := newManager(o, log)
 			if err != nil {
 				return err
@@ -90,14 +90,14 @@ func run(ctx context.Context, o options) error {
 
 // withNodes loads the tenant policy and calls serve with a client for the nodes.
 func withNodes(
-	ctx context.Context, o options, serve func(context.Context, *kubernetes.Client, csi.Policy, *slog.Logger) error,
+	ctx context.Context, o options, serve func(context.Context, *kubernetes.Client, tenant.Policy, *slog.Logger) error,
 ) error {
 	cfg, err := config.Load(config.Inputs{File: o.configFile, Environ: os.Environ()})
 	if err != nil {
 		return err
 	}
 	log := cfg.Logger(os.Stderr)
-	policy := csi.PolicyFrom(cfg.Config)
+	policy := tenant.PolicyFrom(cfg.Config)
 	if err := policy.Validate(); err != nil {
 		return err
 	}

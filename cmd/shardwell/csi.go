@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/node"
 	"github.com/shardwell/shardwell/internal/observe/admin"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // csiOptions holds the flags of "shardwell csi" that are not configuration options.
@@ -105,10 +106,10 @@ func runCSI(ctx context.Context, s streams, opts *options, o csiOptions) error {
 		Endpoint: o.endpoint, NodeID: id, KubeletDir: cfg.KubeletDir, Daemon: daemon, Version: node.Version,
 		SelfRegister: cfg.SelfRegister, RegistrationPath: cfg.RegistrationPath,
 		MaxVolumes: cfg.MaxVolumes, MaxNamespaceVolumes: cfg.MaxNamespaceVolumes,
-		Policy: csi.PolicyFrom(cfg.Config), Logger: log,
-		LoadPolicy: func() (csi.Policy, error) {
+		Policy: tenant.PolicyFrom(cfg.Config), Logger: log,
+		LoadPolicy: func() (tenant.Policy, error) {
 			current, err := opts.load()
-			return csi.PolicyFrom(current.Config), err
+			return tenant.PolicyFrom(current.Config), err
 		},
 	}
 	if api != nil {

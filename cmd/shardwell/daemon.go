@@ -11,12 +11,12 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/shardwell/shardwell/deploy/csi"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/node"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // A daemon is an in-process node and its control server.
@@ -73,7 +73,7 @@ func listenControl(cfg config.Config) (net.Listener, *control.Users, error) {
 	if os.Geteuid() != 0 {
 		return nil, nil, usagef("--allow-users requires a node that runs as root")
 	}
-	policy := csi.PolicyFrom(cfg)
+	policy := tenant.PolicyFrom(cfg)
 	if err := policy.Validate(); err != nil {
 		return nil, nil, err
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/observe/doctor"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 func newDoctor(s streams) *cobra.Command {
@@ -41,7 +42,7 @@ checks the given configuration.`,
   shardwell doctor --config /etc/shardwell/node.yaml`,
 		ValidArgsFunction: completeURI,
 	}
-	var req control.DoctorRequest
+	var req report.DoctorRequest
 	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeClient, config.ScopeRequest)
 	cmd.Flags().BoolVar(&req.Bench, "bench", false, "measure origin, peer and disk throughput for a few seconds each")
 	cmd.Flags().BoolVar(&req.Writable, "writable", false,
@@ -67,7 +68,7 @@ checks the given configuration.`,
 		} else {
 			err = printDiagnosis(s.out, d)
 		}
-		if err == nil && countResults(d, control.Fail) > 0 {
+		if err == nil && countResults(d, report.Fail) > 0 {
 			return reportedError(exitFailed)
 		}
 		return err
@@ -75,10 +76,10 @@ checks the given configuration.`,
 	return cmd
 }
 
-func diagnose(ctx context.Context, opts *options, req control.DoctorRequest) (control.Diagnosis, error) {
+func diagnose(ctx context.Context, opts *options, req report.DoctorRequest) (report.Diagnosis, error) {
 	cfg, err := opts.load()
 	if err != nil {
-		return control.Diagnosis{}, err
+		return report.Diagnosis{}, err
 	}
 	if opts.file != "" || hasNodeFlags(cfg) {
 		return preflight(ctx, opts, req)
@@ -89,7 +90,7 @@ func diagnose(ctx context.Context, opts *options, req control.DoctorRequest) (co
 		defer client.Close()
 		return diagnoseNode(ctx, client, opts, req)
 	case !errors.Is(err, control.ErrNoNode):
-		return control.Diagnosis{}, err
+		return report.Diagnosis{}, err
 	case checkNotService(cfg.ControlSocket) != nil:
 		return diagnoseStoppedService(ctx, opts, req)
 	}
@@ -98,8 +99,8 @@ func diagnose(ctx context.Context, opts *options, req control.DoctorRequest) (co
 
 // diagnoseNode has the running node perform the checks. If it cannot act with this command's
 // settings, that is a finding, and the node checks only itself.
-func diagnoseNode(ctx context.Context, client *control.Client, opts *options, req control.DoctorRequest) (
-	control.Diagnosis, error) {
+func diagnoseNode(ctx context.Context, client *control.Client, opts *options, req report.DoctorRequest) (
+	report.Diagnosis, error) {
 	var request auth.Request
 	cfg, problem := opts.resolve()
 	if problem == nil {
@@ -112,21 +113,21 @@ func diagnoseNode(ctx context.Context, client *control.Client, opts *options, re
 	if problem == nil {
 		return client.Doctor(ctx, req)
 	}
-	finding := control.Finding{Check: "settings", Result: control.Fail, Detail: problem.Error(),
+	finding := report.Finding{Check: "settings", Result: report.Fail, Detail: problem.Error(),
 		Remedy: "correct this shell's settings, or add --node-settings to check the node's"}
 	if req.URI == "" {
-		finding.Result = control.Warn // the shell may never read from S3
+		finding.Result = report.Warn // the shell may never read from S3
 	}
-	d, err := client.Doctor(ctx, control.DoctorRequest{Bench: req.Bench})
+	d, err := client.Doctor(ctx, report.DoctorRequest{Bench: req.Bench})
 	d.Findings = append(d.Findings, finding)
 	return d, err
 }
 
 // diagnoseStoppedService checks the configuration of a service that should be running.
-func diagnoseStoppedService(ctx context.Context, opts *options, req control.DoctorRequest) (control.Diagnosis, error) {
+func diagnoseStoppedService(ctx context.Context, opts *options, req report.DoctorRequest) (report.Diagnosis, error) {
 	service := *opts
 	service.file = serviceConfigFile
-	var d control.Diagnosis
+	var d report.Diagnosis
 	_, err := service.load()
 	if err != nil {
 		d = doctor.CannotStart("config", err, "correct the file")
@@ -136,14 +137,14 @@ func diagnoseStoppedService(ctx context.Context, opts *options, req control.Doct
 			return d, err
 		}
 	}
-	d.Findings = append(d.Findings, control.Finding{Check: "service", Result: control.Fail,
+	d.Findings = append(d.Findings, report.Finding{Check: "service", Result: report.Fail,
 		Detail: errServiceDown.Error(),
 		Remedy: "run `systemctl start shardwell`; `journalctl -u shardwell` shows why it stopped"})
 	return d, nil
 }
 
 // preflight checks a configuration without a node.
-func preflight(ctx context.Context, opts *options, req control.DoctorRequest) (control.Diagnosis, error) {
+func preflight(ctx context.Context, opts *options, req report.DoctorRequest) (report.Diagnosis, error) {
 	cfg, err := opts.resolve()
 	if err != nil {
 		return doctor.CannotStart("identity", err, "correct --profile or the AWS configuration files"), nil
@@ -158,7 +159,7 @@ func preflight(ctx context.Context, opts *options, req control.DoctorRequest) (c
 	return doctor.Preflight(ctx, cfg.Config, req)
 }
 
-func printDiagnosis(out io.Writer, d control.Diagnosis) error {
+func printDiagnosis(out io.Writer, d report.Diagnosis) error {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	if d.Node == "" {
 		fmt.Fprint(w, "Checked this machine and configuration, not a running node.\n\n")
@@ -167,7 +168,7 @@ func printDiagnosis(out io.Writer, d control.Diagnosis) error {
 	}
 	for _, f := range d.Findings {
 		result := string(f.Result)
-		if f.Result == control.Warn || f.Result == control.Fail {
+		if f.Result == report.Warn || f.Result == report.Fail {
 			result = strings.ToUpper(result)
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\n", result, f.Check, oneLine(f.Detail))
@@ -175,12 +176,12 @@ func printDiagnosis(out io.Writer, d control.Diagnosis) error {
 			fmt.Fprintf(w, "\t\t-> %s\n", f.Remedy)
 		}
 	}
-	fmt.Fprintf(w, "\n%s, %s\n", count(countResults(d, control.Fail), "failure"),
-		count(countResults(d, control.Warn), "warning"))
+	fmt.Fprintf(w, "\n%s, %s\n", count(countResults(d, report.Fail), "failure"),
+		count(countResults(d, report.Warn), "warning"))
 	return w.Flush()
 }
 
-func countResults(d control.Diagnosis, result control.Result) (n int) {
+func countResults(d report.Diagnosis, result report.Result) (n int) {
 	for _, f := range d.Findings {
 		if f.Result == result {
 			n++

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/objects"
 )
 
 // A spaceTracker counts the disk space that unfinished files still need. The zero value is ready to
@@ -51,7 +51,7 @@ type download struct {
 }
 
 // begin truncates the file and reserves space. It runs again if the node restarts.
-func (i *download) begin(e control.Entry) error {
+func (i *download) begin(e objects.Entry) error {
 	i.g.bytes.Add(-i.copied)
 	i.end()
 	if _, err := i.Seek(0, io.SeekStart); err != nil {

@@ -20,6 +20,7 @@ import (
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/hf"
 )
@@ -66,8 +67,8 @@ was pinned or last seen during an outage.`,
 
 // source is the subset of control.Node that get uses.
 type source interface {
-	List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error
-	Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error
+	List(ctx context.Context, req objects.ListRequest, yield func(objects.Entry) error) error
+	Read(ctx context.Context, req objects.ReadRequest, begin func(objects.Entry) error, write func([]byte) error) error
 }
 
 func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string, allowStale bool) error {
@@ -198,9 +199,9 @@ func (g *getter) pin(ctx context.Context, uri string) (string, error) {
 	if err != nil || !u.IsHub() {
 		return uri, err
 	}
-	req := control.ReadRequest{URI: config.URI{Bucket: u.Bucket}.String(), Name: hf.CommitKey, Options: g.options}
+	req := objects.ReadRequest{URI: config.URI{Bucket: u.Bucket}.String(), Name: hf.CommitKey, Options: g.options}
 	req.RefuseStale = !g.allowStale
-	err = g.from.Read(ctx, req, func(e control.Entry) error {
+	err = g.from.Read(ctx, req, func(e objects.Entry) error {
 		u.Bucket = hf.AtCommit(u.Bucket, e.ETag)
 		return nil
 	}, func([]byte) error { return nil })
@@ -211,8 +212,8 @@ func (g *getter) pin(ctx context.Context, uri string) (string, error) {
 func (g *getter) under(ctx context.Context, work *errgroup.Group, uri, prefix string) (found int, err error) {
 	var dirs []string
 	base := strings.TrimSuffix(uri, "/") + "/"
-	req := control.ListRequest{URI: base + prefix, Options: g.requestOptions(), RefuseStale: !g.allowStale}
-	err = g.from.List(ctx, req, func(e control.Entry) error {
+	req := objects.ListRequest{URI: base + prefix, Options: g.requestOptions(), RefuseStale: !g.allowStale}
+	err = g.from.List(ctx, req, func(e objects.Entry) error {
 		if strings.HasSuffix(e.Name, "/") {
 			dirs = append(dirs, prefix+e.Name)
 			return nil
@@ -326,8 +327,8 @@ func (g *getter) file(ctx context.Context, uri, name, to string) (err error) {
 		}
 	}()
 	in := &download{File: f, g: g}
-	req := control.ReadRequest{URI: uri, Name: name, Options: g.requestOptions(), RefuseStale: !g.allowStale}
-	err = g.from.Read(ctx, req, func(e control.Entry) error {
+	req := objects.ReadRequest{URI: uri, Name: name, Options: g.requestOptions(), RefuseStale: !g.allowStale}
+	err = g.from.Read(ctx, req, func(e objects.Entry) error {
 		if name == "" {
 			g.total.Store(e.Size)
 		}

@@ -14,13 +14,14 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore"
 )
 
 // fakeSource maps keys to contents. Reading the content "broken" fails halfway.
 type fakeSource map[string]string
 
-func (s fakeSource) List(_ context.Context, req control.ListRequest, yield func(control.Entry) error) error {
+func (s fakeSource) List(_ context.Context, req objects.ListRequest, yield func(objects.Entry) error) error {
 	prefix := strings.TrimPrefix(req.URI, "s3://b/")
 	seen := map[string]bool{}
 	for key, data := range s {
@@ -28,9 +29,9 @@ func (s fakeSource) List(_ context.Context, req control.ListRequest, yield func(
 		if !ok {
 			continue
 		}
-		e := control.Entry{Name: rest, Size: int64(len(data))}
+		e := objects.Entry{Name: rest, Size: int64(len(data))}
 		if dir, _, deeper := strings.Cut(rest, "/"); deeper {
-			e = control.Entry{Name: dir + "/"}
+			e = objects.Entry{Name: dir + "/"}
 		}
 		if !seen[e.Name] {
 			seen[e.Name] = true
@@ -45,7 +46,7 @@ func (s fakeSource) List(_ context.Context, req control.ListRequest, yield func(
 	return nil
 }
 
-func (s fakeSource) Read(_ context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
+func (s fakeSource) Read(_ context.Context, req objects.ReadRequest, begin func(objects.Entry) error, write func([]byte) error) error {
 	key := strings.TrimPrefix(req.URI, "s3://b/")
 	if req.Name != "" {
 		key = strings.TrimSuffix(key, "/") + "/" + req.Name
@@ -54,7 +55,7 @@ func (s fakeSource) Read(_ context.Context, req control.ReadRequest, begin func(
 	if !ok {
 		return objstore.ErrNotExist
 	}
-	if err := begin(control.Entry{Size: int64(len(data))}); err != nil {
+	if err := begin(objects.Entry{Size: int64(len(data))}); err != nil {
 		return err
 	}
 	half := len(data) / 2
@@ -104,7 +105,7 @@ type hookedSource struct {
 	f func()
 }
 
-func (d hookedSource) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
+func (d hookedSource) Read(ctx context.Context, req objects.ReadRequest, begin func(objects.Entry) error, write func([]byte) error) error {
 	return d.fakeSource.Read(ctx, req, begin, func(p []byte) error {
 		d.f()
 		return write(p)
@@ -164,12 +165,12 @@ func (r *restarting) die() error {
 	return control.ErrNoNode
 }
 
-func (r *restarting) List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
+func (r *restarting) List(ctx context.Context, req objects.ListRequest, yield func(objects.Entry) error) error {
 	away, now := r.state(req.URI)
 	if away {
 		return control.ErrNoNode
 	}
-	return r.fakeSource.List(ctx, req, func(e control.Entry) error {
+	return r.fakeSource.List(ctx, req, func(e objects.Entry) error {
 		if err := yield(e); err != nil || !now {
 			return err
 		}
@@ -177,7 +178,7 @@ func (r *restarting) List(ctx context.Context, req control.ListRequest, yield fu
 	})
 }
 
-func (r *restarting) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
+func (r *restarting) Read(ctx context.Context, req objects.ReadRequest, begin func(objects.Entry) error, write func([]byte) error) error {
 	away, now := r.state(req.URI + req.Name)
 	if away {
 		return control.ErrNoNode
@@ -219,8 +220,8 @@ func TestGetWaitsForTheNode(t *testing.T) {
 // huge reports an impossible size for the object named "huge".
 type huge struct{ fakeSource }
 
-func (h huge) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
-	return h.fakeSource.Read(ctx, req, func(e control.Entry) error {
+func (h huge) Read(ctx context.Context, req objects.ReadRequest, begin func(objects.Entry) error, write func([]byte) error) error {
+	return h.fakeSource.Read(ctx, req, func(e objects.Entry) error {
 		if req.Name == "huge" {
 			e.Size = 1 << 60
 		}

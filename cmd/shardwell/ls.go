@@ -56,7 +56,7 @@ func runLs(ctx context.Context, s streams, cfg config.Resolved, uri string, asJS
 		print = jsonEntries()
 	}
 	count := 0
-	err = list(ctx, control.ListRequest{URI: uri, Members: true}, func(e control.Entry) error {
+	err = list(ctx, objects.ListRequest{URI: uri, Members: true}, func(e objects.Entry) error {
 		if e.SkipReason != "" && !asJSON {
 			_, err := fmt.Fprintf(s.err, "shardwell ls: skipped: %s: %s\n", e.Name, e.SkipReason)
 			return err
@@ -73,13 +73,13 @@ func runLs(ctx context.Context, s streams, cfg config.Resolved, uri string, asJS
 	return err
 }
 
-type listFunc func(context.Context, control.ListRequest, func(control.Entry) error) error
+type listFunc func(context.Context, objects.ListRequest, func(objects.Entry) error) error
 
 // lister returns a function that lists through the running node, or directly if there is none.
 func lister(ctx context.Context, cfg config.Resolved, uri string) (listFunc, func(), error) {
 	client, err := control.Dial(ctx, cfg.ControlSocket)
 	if err == nil {
-		return func(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
+		return func(ctx context.Context, req objects.ListRequest, yield func(objects.Entry) error) error {
 			request, err := newRequest(ctx, client, cfg, uri)
 			if err != nil {
 				return err
@@ -103,13 +103,13 @@ func lister(ctx context.Context, cfg config.Resolved, uri string) (listFunc, fun
 			return nil, nil, err
 		}
 	}
-	return func(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
+	return func(ctx context.Context, req objects.ListRequest, yield func(objects.Entry) error) error {
 		return objects.ListOrigin(ctx, cfg.Config, req, yield)
 	}, func() {}, nil
 }
 
 // printEntry prints one line of a listing.
-func printEntry(w *bufio.Writer, e control.Entry) error {
+func printEntry(w *bufio.Writer, e objects.Entry) error {
 	size := strconv.FormatInt(e.Size, 10)
 	at := "-"
 	if strings.HasSuffix(e.Name, "/") {
@@ -132,9 +132,9 @@ type jsonEntry struct {
 }
 
 // jsonEntries returns a function that prints successive elements of a JSON array.
-func jsonEntries() func(*bufio.Writer, control.Entry) error {
+func jsonEntries() func(*bufio.Writer, objects.Entry) error {
 	separator := "["
-	return func(w *bufio.Writer, e control.Entry) error {
+	return func(w *bufio.Writer, e objects.Entry) error {
 		j := jsonEntry{Name: e.Name, Size: e.Size, ETag: e.ETag, SkipReason: e.SkipReason}
 		if !e.ModTime.IsZero() {
 			at := e.ModTime.UTC()

@@ -12,7 +12,9 @@ import (
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/node"
 	"github.com/shardwell/shardwell/internal/observe/doctor"
 )
@@ -114,7 +116,7 @@ func (m *mounter) throughNode(ctx context.Context) error {
 
 // send asks node to mount with this command's settings, and reports the result.
 func (m *mounter) send(ctx context.Context, node describedNode,
-	mount func(context.Context, control.MountRequest) (control.MountReply, error)) error {
+	call func(context.Context, mount.Request) (mount.Reply, error)) error {
 	// A directory has no endpoint or credentials, so those of the command are for its archive.
 	request, err := newRequest(ctx, node, m.cfg, cmp.Or(m.cfg.Archive, m.uri))
 	if err != nil {
@@ -124,9 +126,9 @@ func (m *mounter) send(ctx context.Context, node describedNode,
 	if err != nil {
 		return err
 	}
-	reply, err := mount(ctx, control.MountRequest{
+	reply, err := call(ctx, mount.Request{
 		URI: m.uri, Dir: m.dir, Options: request.Options, Credentials: credentials,
-		Caller: control.Caller{UID: uint32(os.Getuid()), GID: uint32(os.Getgid()), PID: int32(os.Getpid())},
+		Caller: auth.Caller{UID: uint32(os.Getuid()), GID: uint32(os.Getgid()), PID: int32(os.Getpid())},
 	})
 	if err != nil {
 		return err
@@ -173,7 +175,7 @@ func (m *mounter) inForeground(ctx context.Context, ready *os.File) error {
 	return err
 }
 
-func (m *mounter) report(reply control.MountReply) {
+func (m *mounter) report(reply mount.Reply) {
 	verb := "mounted"
 	if reply.Existing {
 		verb = "already mounted"

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/objects"
 )
 
 // A reconnectingSource retries requests while the node restarts. A retried List skips entries that
@@ -20,10 +21,10 @@ type reconnectingSource struct {
 	downSince time.Time // zero while the node is reachable
 }
 
-func (p *reconnectingSource) List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
+func (p *reconnectingSource) List(ctx context.Context, req objects.ListRequest, yield func(objects.Entry) error) error {
 	seen := make(map[string]struct{})
 	return p.retry(ctx, func() error {
-		return p.source.List(ctx, req, func(e control.Entry) error {
+		return p.source.List(ctx, req, func(e objects.Entry) error {
 			p.markReachable()
 			if _, ok := seen[e.Name]; ok {
 				return nil
@@ -35,10 +36,10 @@ func (p *reconnectingSource) List(ctx context.Context, req control.ListRequest, 
 }
 
 func (p *reconnectingSource) Read(
-	ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error,
+	ctx context.Context, req objects.ReadRequest, begin func(objects.Entry) error, write func([]byte) error,
 ) error {
 	return p.retry(ctx, func() error {
-		return p.source.Read(ctx, req, func(e control.Entry) error {
+		return p.source.Read(ctx, req, func(e objects.Entry) error {
 			p.markReachable()
 			return begin(e)
 		}, write)

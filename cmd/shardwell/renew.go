@@ -18,6 +18,7 @@ import (
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
 )
 
 // renewInterval is how often a renewer looks for new keys and for the end of its mount. Neither
@@ -90,7 +91,7 @@ func (m *mounter) runRenewer(ctx context.Context) error {
 		switch {
 		case err == nil:
 			current = next
-		case errors.Is(err, control.ErrSuperseded):
+		case errors.Is(err, mount.ErrSuperseded):
 			return nil
 		case err.Error() != lastFailure:
 			lastFailure = err.Error()

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/objects"
 )
 
 // A describedNode is a node in this process or in another that reports its settings.
@@ -65,8 +65,8 @@ type authenticatedSource struct {
 	request auth.Request
 }
 
-func (a authenticatedSource) List(ctx context.Context, req control.ListRequest,
-	yield func(control.Entry) error) (err error) {
+func (a authenticatedSource) List(ctx context.Context, req objects.ListRequest,
+	yield func(objects.Entry) error) (err error) {
 	req.Credentials, err = a.request.Credentials(ctx)
 	if err != nil {
 		return err
@@ -74,8 +74,8 @@ func (a authenticatedSource) List(ctx context.Context, req control.ListRequest,
 	return a.source.List(ctx, req, yield)
 }
 
-func (a authenticatedSource) Read(ctx context.Context, req control.ReadRequest,
-	begin func(control.Entry) error, write func([]byte) error) (err error) {
+func (a authenticatedSource) Read(ctx context.Context, req objects.ReadRequest,
+	begin func(objects.Entry) error, write func([]byte) error) (err error) {
 	req.Credentials, err = a.request.Credentials(ctx)
 	if err != nil {
 		return err

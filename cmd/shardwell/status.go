@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 func newStatus(s streams) *cobra.Command {
@@ -73,7 +74,7 @@ Use --json in scripts; its field names are stable.`,
 }
 
 // statusTables prints the non-empty sections of st.
-func statusTables(out io.Writer, st control.Status) error {
+func statusTables(out io.Writer, st report.Status) error {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintf(w, "node %s (%s), version %s\n", printable.String(st.Node), st.ID, st.Version)
 	switch {
@@ -117,7 +118,7 @@ func statusTables(out io.Writer, st control.Status) error {
 	return w.Flush()
 }
 
-func memberTable(w io.Writer, st control.Status) {
+func memberTable(w io.Writer, st report.Status) {
 	fmt.Fprintf(w, "\nMEMBER\tADDRESS\tZONE\tRACK\tSTATE\tOWNED SHARE\n")
 	for _, m := range st.Members {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%.1f%%\n", printable.String(m.Name), m.Address, dash(m.Zone), dash(m.Rack),
@@ -131,7 +132,7 @@ func memberTable(w io.Writer, st control.Status) {
 	}
 }
 
-func outageTable(w io.Writer, st control.Status) {
+func outageTable(w io.Writer, st report.Status) {
 	if len(st.Outages) > 0 {
 		fmt.Fprintf(w, "\nORIGIN OUTAGE\tBUCKET\tSTATE\tSINCE\tSTALE ANSWERS\tCAUSE\n")
 	}
@@ -144,7 +145,7 @@ func outageTable(w io.Writer, st control.Status) {
 	}
 }
 
-func datasetTable(w io.Writer, st control.Status) {
+func datasetTable(w io.Writer, st report.Status) {
 	if len(st.Mounts) > 0 {
 		fmt.Fprintf(w, "\nMOUNT\tON\n")
 	}
@@ -176,7 +177,7 @@ func datasetTable(w io.Writer, st control.Status) {
 	}
 }
 
-func backlogTable(w io.Writer, st control.Status) {
+func backlogTable(w io.Writer, st report.Status) {
 	if len(st.Backlogs) > 0 {
 		fmt.Fprintf(w, "\nUPLOADING\tCHANGES\tBYTES\tLOCAL\tAGE\tSTUCK\n")
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -44,7 +45,7 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 		return fmt.Errorf("%s: a file system of type %s is mounted there: use umount(8)", dir, m.Type)
 	}
 	// The kernel lets users remove their own mounts, whatever a node says.
-	isFinal := func(err error) bool { return errors.Is(err, control.ErrRefused) && !m.MountedBy(uint32(os.Getuid())) }
+	isFinal := func(err error) bool { return errors.Is(err, auth.ErrRefused) && !m.MountedBy(uint32(os.Getuid())) }
 	client, err := control.Dial(ctx, cfg.ControlSocket)
 	if err == nil {
 		defer client.Close()
@@ -52,7 +53,7 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 		if err == nil {
 			defer warnOfBacklog(ctx, s, client, m.URI())
 		}
-	} else if !errors.Is(err, control.ErrNoNode) && !errors.Is(err, control.ErrRefused) {
+	} else if !errors.Is(err, control.ErrNoNode) && !errors.Is(err, auth.ErrRefused) {
 		return err
 	}
 	stale := false
@@ -60,7 +61,7 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 		// The mount may belong to another node, such as one that mount.shardwell started.
 		stale = !fuse.Connected(dir)
 		// A node that runs as root knows the cause of a failure better than fusermount3 does.
-		preferNode := os.Geteuid() != 0 && client != nil && !errors.Is(err, control.ErrRefused)
+		preferNode := os.Geteuid() != 0 && client != nil && !errors.Is(err, auth.ErrRefused)
 		if directErr := fuse.UnmountDir(dir, stale); directErr == nil || !preferNode {
 			err = directErr
 		}

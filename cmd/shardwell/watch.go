@@ -14,6 +14,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 const (
@@ -26,9 +27,9 @@ const (
 
 // watchStatus prints the status repeatedly until ctx is done. It continues across node restarts.
 func watchStatus(
-	ctx context.Context, s streams, status func(context.Context) (control.Status, error), asJSON bool,
+	ctx context.Context, s streams, status func(context.Context) (report.Status, error), asJSON bool,
 ) error {
-	var previous control.Bytes
+	var previous report.Bytes
 	var previousTime time.Time // zero without a previous sample
 	for {
 		st, err := status(ctx)
@@ -59,7 +60,7 @@ func watchStatus(
 	}
 }
 
-func throughput(a, b control.Bytes, elapsed time.Duration) string {
+func throughput(a, b report.Bytes, elapsed time.Duration) string {
 	rate := func(n int64) string { return size(int64(float64(n)/elapsed.Seconds())) + "/s" }
 	return fmt.Sprintf("  origin %s  peers %s  local %s  sent %s",
 		rate(b.FetchedFromOrigin-a.FetchedFromOrigin), rate(b.FetchedFromPeers-a.FetchedFromPeers),
@@ -67,12 +68,12 @@ func throughput(a, b control.Bytes, elapsed time.Duration) string {
 }
 
 // drawStatus prints one frame.
-func drawStatus(out io.Writer, heading string, st control.Status) error {
+func drawStatus(out io.Writer, heading string, st report.Status) error {
 	var frame strings.Builder
 	fmt.Fprintln(&frame, heading)
 	if len(st.Members) > maxWatchedMembers {
 		st.Members = slices.DeleteFunc(slices.Clone(st.Members),
-			func(m control.Member) bool { return m.State == "alive" })
+			func(m report.Member) bool { return m.State == "alive" })
 		fmt.Fprintf(&frame, "%d unavailable; live members are not listed\n", len(st.Members))
 		st.Members = st.Members[:min(len(st.Members), maxWatchedMembers)]
 	}

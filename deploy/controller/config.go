@@ -1,6 +1,6 @@
 // Package controller reconciles Dataset resources.
 //
-// The controller checks each Dataset against the same [csi.Policy] as a volume, passes it to the
+// The controller checks each Dataset against the same [tenant.Policy] as a volume, passes it to the
 // nodes and copies their status to the resource. The nodes list, load and verify the data, so the
 // controller can restart at any time. See docs/design/controller.md.
 package controller
@@ -22,7 +22,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/manager"
 
 	"github.com/shardwell/shardwell/deploy/api/v1alpha1"
-	"github.com/shardwell/shardwell/deploy/csi"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // MaxVerifyInterval keeps the nodes from discarding the state of a Dataset between two requests.
@@ -30,7 +30,7 @@ const MaxVerifyInterval = 30 * time.Minute
 
 // Config holds the administrator's settings for Datasets.
 type Config struct {
-	Policy         csi.Policy
+	Policy         tenant.Policy
 	Limits         Limits
 	VerifyInterval time.Duration // positive and at most MaxVerifyInterval
 	LabelNodes     bool          // requires permission to patch Nodes

@@ -29,14 +29,14 @@ func (r *reconciler) admit(
 		if err := r.renewToken(ctx, ds, cached); err != nil {
 			return access, credentialsError(err)
 		}
-		access, err = r.cfg.Policy.AdmitToken(ds.Namespace, attributes, account, cached.value)
+		access, err = csi.AdmitToken(r.cfg.Policy, ds.Namespace, attributes, account, cached.value)
 		return access, policyError(err)
 	}
 	data, err := r.readSecret(ctx, ds)
 	if err != nil {
 		return access, credentialsError(err)
 	}
-	access, err = r.cfg.Policy.Admit(ds.Namespace, attributes, data)
+	access, err = csi.Admit(r.cfg.Policy, ds.Namespace, attributes, data)
 	return access, policyError(err)
 }
 

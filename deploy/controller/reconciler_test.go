@@ -20,9 +20,9 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 
 	"github.com/shardwell/shardwell/deploy/api/v1alpha1"
-	"github.com/shardwell/shardwell/deploy/csi"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 var testName = types.NamespacedName{Namespace: "team", Name: "images"}
@@ -70,7 +70,7 @@ func newFixture(t *testing.T, change func(*v1alpha1.DatasetSpec)) *fixture {
 	f.reconciler = &reconciler{
 		cluster: f, events: f.recorder,
 		cfg: Config{Limits: Limits{"*": 1, "team": 1 << 30}, VerifyInterval: time.Minute, LabelNodes: true,
-			Policy: csi.Policy{NodeIdentity: []string{"other=*", "team=s3://data/image"}}},
+			Policy: tenant.Policy{NodeIdentity: []string{"other=*", "team=s3://data/image"}}},
 		api: fake.NewClientBuilder().WithScheme(ManagerOptions().Scheme).WithStatusSubresource(ds).WithObjects(
 			ds, keys("team", "keys", "first"), keys("other", "theirs", "first"),
 			&corev1.ServiceAccount{ObjectMeta: metav1.ObjectMeta{Namespace: "team", Name: "reader"}},

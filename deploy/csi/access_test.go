@@ -12,6 +12,8 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/tenant"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -57,7 +59,7 @@ func (s *nodeService) daemonMounts(t *testing.T) int {
 // takes effect at the next publish, without remounting.
 func TestRotatedSecret(t *testing.T) {
 	f := newFake()
-	s, log := fakeDriver(t, f, Policy{})
+	s, log := fakeDriver(t, f, tenant.Policy{})
 	a, b := s.at("a"), s.at("b")
 	s.mustPublish(t, withKeys("a", a, "key-1", "secret-1"))
 	s.mustPublish(t, withKeys("b", b, "key-1", "secret-1"))
@@ -103,7 +105,7 @@ func tokens(audience, token string) string {
 // The token can arrive in the attributes or the secrets, and each publish renews it.
 func TestPodIdentity(t *testing.T) {
 	f := newFake()
-	s, log := fakeDriver(t, f, Policy{STSEndpoint: "https://sts.example.com"})
+	s, log := fakeDriver(t, f, tenant.Policy{STSEndpoint: "https://sts.example.com"})
 	attributes := map[string]string{"bucketName": "data", "authenticationSource": "pod", "roleArn": "arn:role",
 		"csi.storage.k8s.io/serviceAccount.tokens": tokens("sts.amazonaws.com", "token-1")}
 	req := inline("a", s.at("a"), attributes)
@@ -146,7 +148,7 @@ func TestPodIdentity(t *testing.T) {
 // After a driver restart, a mount that needs credentials is repaired only when it is republished.
 func TestDriverRestartKeepsVolumes(t *testing.T) {
 	f := newFake()
-	s, _ := fakeDriver(t, f, Policy{})
+	s, _ := fakeDriver(t, f, tenant.Policy{})
 	a, b := s.at("a"), s.at("b")
 	s.mustPublish(t, withKeys("a", a, "key-1", "secret-1"))
 	s.mustPublish(t, inline("b", b, map[string]string{"bucketName": "data"}))
@@ -189,7 +191,7 @@ func TestFailures(t *testing.T) {
 		{fmt.Errorf("something"), codes.Internal, "something"},
 	} {
 		f := newFake()
-		s, _ := fakeDriver(t, f, Policy{})
+		s, _ := fakeDriver(t, f, tenant.Policy{})
 		req := inline("a", s.at("a"), map[string]string{"bucketName": "data"})
 		f.down = c.err
 		if _, err := s.NodePublishVolume(t.Context(), req); status.Code(err) != c.code || !strings.Contains(err.Error(), c.wantErr) {
@@ -214,10 +216,10 @@ func TestFailures(t *testing.T) {
 // An unpublish cancels a blocked publish of the same volume.
 func TestUnpublishDuringPublish(t *testing.T) {
 	f := newFake()
-	s, _ := fakeDriver(t, f, Policy{})
+	s, _ := fakeDriver(t, f, tenant.Policy{})
 	req := inline("a", s.at("a"), map[string]string{"bucketName": "data"})
 	at := make(chan struct{})
-	f.onMount = func(ctx context.Context, _ control.MountRequest) error {
+	f.onMount = func(ctx context.Context, _ mount.Request) error {
 		close(at)
 		<-ctx.Done()
 		return ctx.Err()

@@ -3,24 +3,23 @@ package csi
 import (
 	"strconv"
 	"strings"
-)
 
-// optArchive names the bucket prefix to which the changes of a file:// volume are copied.
-const optArchive = "archive"
+	"github.com/shardwell/shardwell/internal/tenant"
+)
 
 // resolveArchive validates the archive of a volume and makes its URI canonical. It must run before
 // resolveWritable, which hides whether the volume is writable for other Pods.
 func resolveArchive(options map[string]string, uri string) (err error) {
 	writable, _ := strconv.ParseBool(options["writable"])
 	switch {
-	case options[optArchive] == "":
+	case options[tenant.OptionArchive] == "":
 		return nil
 	case !strings.HasPrefix(uri, "file://"):
-		return invalidf("option %q applies only to file:// volumes", optArchive)
+		return invalidf("option %q applies only to file:// volumes", tenant.OptionArchive)
 	case !writable:
-		return invalidf(`option %q requires writable: "true"`, optArchive)
+		return invalidf(`option %q requires writable: "true"`, tenant.OptionArchive)
 	}
-	options[optArchive], err = canonicalURI(options[optArchive])
+	options[tenant.OptionArchive], err = tenant.CanonicalURI(options[tenant.OptionArchive])
 	return err
 }
 
@@ -29,19 +28,19 @@ func resolveArchive(options map[string]string, uri string) (err error) {
 //
 // A volume with an archive must be allowed both as a volume of its directory, which only the node can
 // reach, and as a writable volume of the archive, to which its credentials and origin options apply.
-func (p Policy) admit(spec *volumeSpec, context, secrets map[string]string) error {
-	if spec.options[optArchive] == "" {
-		return p.admitURI(spec, context, secrets)
+func admit(p tenant.Policy, spec *volumeSpec, context, secrets map[string]string) error {
+	if spec.options[tenant.OptionArchive] == "" {
+		return admitURI(p, spec, context, secrets)
 	}
 	if spec.options["writable"] != "true" {
-		return p.admitDirectory(spec)
+		return admitDirectory(p, spec)
 	}
 	directory := volumeSpec{uri: spec.uri, namespace: spec.namespace, options: map[string]string{"writable": "true"}}
-	if err := p.admitURI(&directory, nil, nil); err != nil {
+	if err := admitURI(p, &directory, nil, nil); err != nil {
 		return err
 	}
-	archive := volumeSpec{uri: spec.options[optArchive], namespace: spec.namespace, options: spec.options}
-	if err := p.admitURI(&archive, context, secrets); err != nil {
+	archive := volumeSpec{uri: spec.options[tenant.OptionArchive], namespace: spec.namespace, options: spec.options}
+	if err := admitURI(p, &archive, context, secrets); err != nil {
 		return err
 	}
 	spec.access = archive.access
@@ -51,11 +50,11 @@ func (p Policy) admit(spec *volumeSpec, context, secrets map[string]string) erro
 
 // admitDirectory authorizes a use of spec that does not involve its archive, and removes the options for
 // that.
-func (p Policy) admitDirectory(spec *volumeSpec) error {
-	delete(spec.options, optArchive)
+func admitDirectory(p tenant.Policy, spec *volumeSpec) error {
+	delete(spec.options, tenant.OptionArchive)
 	delete(spec.options, "archiveLimit")
-	for _, key := range s3Options {
+	for _, key := range tenant.S3Options {
 		delete(spec.options, key)
 	}
-	return p.admitURI(spec, nil, nil)
+	return admitURI(p, spec, nil, nil)
 }

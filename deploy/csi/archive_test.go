@@ -4,25 +4,27 @@ import (
 	"maps"
 	"strings"
 	"testing"
+
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 func TestArchivePolicy(t *testing.T) {
 	const directory, archive = "team=file:///lustre/team", "team=s3://data/team"
 	keys := map[string]string{secretAccessKey: "key", secretSecretKey: "secret", secretRegion: "eu-west-1"}
-	both := Policy{NodeWrites: []string{directory, archive}}
-	own := Policy{NodeWrites: []string{directory}, Writable: []string{"team"}}
+	both := tenant.Policy{NodeWrites: []string{directory, archive}}
+	own := tenant.Policy{NodeWrites: []string{directory}, Writable: []string{"team"}}
 	for name, tt := range map[string]struct {
-		policy     Policy
+		policy     tenant.Policy
 		attributes map[string]string
 		secrets    map[string]string
 		want       string // in the error
 	}{
 		"node":             {both, nil, nil, ""},
 		"secret":           {own, nil, keys, ""},
-		"read rule":        {Policy{NodeWrites: []string{directory}, NodeIdentity: []string{"*=*"}}, nil, nil, "write to s3://"},
+		"read rule":        {tenant.Policy{NodeWrites: []string{directory}, NodeIdentity: []string{"*=*"}}, nil, nil, "write to s3://"},
 		"other prefix":     {both, map[string]string{"archive": "s3://data/team2"}, nil, "write to s3://"},
 		"dot segment":      {both, map[string]string{"archive": "s3://data/team/../x"}, nil, "path segment"},
-		"no directory":     {Policy{Writable: []string{"*"}, NodeIdentity: []string{"*=*"}}, nil, keys, "write to file://"},
+		"no directory":     {tenant.Policy{Writable: []string{"*"}, NodeIdentity: []string{"*=*"}}, nil, keys, "write to file://"},
 		"not writable":     {both, nil, keys, "allowWritable"},
 		"node's endpoint":  {both, map[string]string{"endpoint": "https://evil.test"}, nil, "cannot be used at"},
 		"listed endpoints": {own, map[string]string{"endpoint": "https://evil.test"}, keys, "not allowed"},
@@ -48,7 +50,7 @@ func TestArchivePolicy(t *testing.T) {
 		}
 		req.Readonly = true // another Pod with the same PersistentVolume
 		spec, err = parsePublish(req, "/a", tt.policy)
-		if err != nil || spec.options[optArchive] != "" || spec.access.credentials.Given() {
+		if err != nil || spec.options[tenant.OptionArchive] != "" || spec.access.credentials.Given() {
 			t.Errorf("%s, read-only: %+v, %v", name, spec, err)
 		}
 	}

@@ -4,13 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"unicode"
 
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // Attributes that the driver interprets. All others are mount options with their YAML names.
@@ -37,54 +36,8 @@ const (
 	maxAttributeBytes = 64 << 10
 )
 
-// mountOptions and s3Options list the options that a volume may set. An option that names a file on
-// the node, redirects requests or consumes shared resources without a bound must not be added.
-var (
-	mountOptions = []string{
-		"backgroundFill", "cachePolicy", "consistency", "dirMode", "durability", "fileMode", "gid", "hubCache",
-		"hubRepo", "prefetch", "prefetchShards", "quota", "tarView", "uid", "verifyReads", "writable",
-		optArchive, "archiveLimit",
-	}
-	s3Options = []string{"addressing", "anonymous", "endpoint", "region", "requesterPays", "snapshot"}
-)
-
 // impliedFlags are mount(8) flags that already describe every volume.
 var impliedFlags = []string{"nosuid", "nodev", "noatime", "relatime", "nodiratime"}
-
-// regionPattern keeps a region from changing the host name that it becomes part of.
-var regionPattern = regexp.MustCompile(`^[A-Za-z0-9_-]{0,64}$`)
-
-func hasControl(s string) bool { return strings.ContainsFunc(s, unicode.IsControl) }
-
-func isS3(uri string) bool { return strings.HasPrefix(uri, "s3://") }
-
-// checkOptions rejects the options that a volume of uri may not set.
-func checkOptions(options map[string]string, uri string) error {
-	for _, key := range slices.Sorted(maps.Keys(options)) {
-		switch {
-		case slices.Contains(mountOptions, key):
-		case !slices.Contains(s3Options, key):
-			return invalidf("option %q is not supported for volumes: use %s",
-				key, strings.Join(slices.Concat(mountOptions, s3Options), ", "))
-		case isCloud(uri) && slices.Contains(cloudOptions, key):
-		case !isS3(uri):
-			return invalidf("option %q applies only to s3:// volumes", key)
-		}
-		if options[key] == "" || hasControl(options[key]) {
-			return invalidf("option %q is empty or contains a control character", key)
-		}
-	}
-	// BUCKET.HOST is not on the allow-list, and a tenant may own that name as a Service or Ingress.
-	if options["addressing"] == "virtual" {
-		return invalidf(
-			`a volume cannot force virtual-hosted addressing: use "auto", or set the chart value config.addressing`)
-	}
-	// A path would name a file on the node.
-	if snapshot, ok := options["snapshot"]; ok && !strings.HasPrefix(snapshot, schemeOf(uri)+"://") {
-		return invalidf("option \"snapshot\" must have the form %s://BUCKET/KEY", schemeOf(uri))
-	}
-	return nil
-}
 
 // split separates the driver's attributes from mount options.
 func split(attributes map[string]string) (own, options map[string]string, err error) {
@@ -103,7 +56,7 @@ func split(attributes map[string]string) (own, options map[string]string, err er
 		switch {
 		case strings.HasPrefix(key, kubePrefix), strings.HasPrefix(key, kubeProvisioner):
 		case slices.Contains([]string{attrBucket, attrPrefix, attrURI, attrMountOptions, attrAuth, attrRole}, key):
-			if hasControl(value) {
+			if tenant.HasControl(value) {
 				return nil, nil, invalidf("volume attribute %q contains a control character", key)
 			}
 			own[key] = value
@@ -135,7 +88,7 @@ func addMountOptions(options map[string]string, flags []string) error {
 			if !found {
 				value = "true"
 			}
-			key := camel(name)
+			key := tenant.OptionName(name)
 			switch have, twice := options[key]; {
 			case name == "rw":
 				return invalidf("mount option %q: volumes are read-only unless the attribute writable is true", name)
@@ -146,17 +99,6 @@ func addMountOptions(options map[string]string, flags []string) error {
 		}
 	}
 	return nil
-}
-
-// camel converts a flag name to an attribute name: file-mode becomes fileMode.
-func camel(name string) string {
-	parts := strings.Split(name, "-")
-	for i, p := range parts[1:] {
-		if p != "" {
-			parts[i+1] = strings.ToUpper(p[:1]) + p[1:]
-		}
-	}
-	return strings.Join(parts, "")
 }
 
 // uriOf returns the canonical URI of the volume's dataset.
@@ -174,31 +116,13 @@ func uriOf(own map[string]string) (string, error) {
 	case uri == "":
 		uri = "s3://" + bucket + "/" + strings.TrimPrefix(prefix, "/")
 	}
-	return canonicalURI(uri)
-}
-
-// canonicalURI validates the URI of a directory. It rejects dot segments, which a server or proxy
-// could resolve to a location outside an allowed prefix.
-func canonicalURI(uri string) (string, error) {
-	for segment := range strings.FieldsFuncSeq(uri, func(r rune) bool { return r == '/' || r == '\\' }) {
-		if segment == "." || segment == ".." {
-			return "", invalidf("%q contains the path segment %q", uri, segment)
-		}
-	}
-	u, err := config.ParseURI(uri)
-	if err != nil {
-		return "", err
-	}
-	if u.Prefix != "" && !strings.HasSuffix(u.Prefix, "/") {
-		u.Prefix += "/"
-	}
-	return u.String(), nil
+	return tenant.CanonicalURI(uri)
 }
 
 // complete applies the Pod's fsGroup and the defaults, and validates the options.
 func complete(options map[string]string, group string) (map[string]string, error) {
-	if !regionPattern.MatchString(options["region"]) {
-		return nil, invalidf("region %q may contain only letters, digits, - and _", options["region"])
+	if err := tenant.CheckRegion(options["region"]); err != nil {
+		return nil, err
 	}
 	if group != "" {
 		n, err := strconv.ParseUint(group, 10, 31)

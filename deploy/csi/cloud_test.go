@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 func TestCloudVolumes(t *testing.T) {
-	policy := Policy{
+	policy := tenant.Policy{
 		NodeEndpoint:       "https://s3.example",
 		NodeCloudEndpoints: map[string]string{"az": "https://node.blob.core.windows.net"},
 		AllowEndpoints:     []string{"http://azurite:10000", "https://*.blob.core.windows.net"},
@@ -55,7 +57,7 @@ func TestCloudVolumes(t *testing.T) {
 		{"uri=az://data", sas + "&comp=list", "only the parameters"},
 		{"uri=az://data", "AZURE_CLIENT_ID=a AZURE_FEDERATED_TOKEN_FILE=/var/run/token", "must contain AZURE_STORAGE_KEY"},
 	} {
-		a, err := policy.Admit("team", pairs(c.attributes), pairs(c.secret))
+		a, err := Admit(policy, "team", pairs(c.attributes), pairs(c.secret))
 		got := fmt.Sprintf("admitted: %v %s %s.", a.Credentials, a.Endpoint(), a.Options["refuseLocal"])
 		want := c.want + "."
 		if err != nil {

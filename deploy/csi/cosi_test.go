@@ -3,13 +3,15 @@ package csi
 import (
 	"strings"
 	"testing"
+
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 const bucketInfo = `{"metadata": {"name": "bc-1"}, "spec": {"bucketName": "bc-1", "authenticationType": "KEY",
 	"secretS3": {"endpoint": "s3.example.com", "region": "eu", "accessKeyID": "id", "accessSecretKey": "hidden"},
 	"secretAzure": null, "protocols": ["s3"]}}`
 
-var cosiPolicy = Policy{AllowEndpoints: []string{"https://s3.example.com"}}
+var cosiPolicy = tenant.Policy{AllowEndpoints: []string{"https://s3.example.com"}}
 
 func cosiSecret(addressing string) map[string]string {
 	return map[string]string{
@@ -35,7 +37,7 @@ func TestCOSISecrets(t *testing.T) {
 		if want := "s3://bc-1/train/ id hidden https://s3.example.com eu " + tt.addressing; err != nil || got != want {
 			t.Errorf("%s: got %q, %v; want %q", name, got, err, want)
 		}
-		if a, err := cosiPolicy.Admit("team", map[string]string{"uri": "s3://other/x"}, tt.secret); err != nil || a.URI != "s3://other/x/" {
+		if a, err := Admit(cosiPolicy, "team", map[string]string{"uri": "s3://other/x"}, tt.secret); err != nil || a.URI != "s3://other/x/" {
 			t.Errorf("%s with a URI: got %q, %v", name, a.URI, err)
 		}
 	}
@@ -52,7 +54,7 @@ func TestInvalidCOSISecrets(t *testing.T) {
 	} {
 		secret := cosiSecret("path")
 		secret[tt.key] = tt.value
-		if _, err := cosiPolicy.Admit("team", nil, secret); err == nil || !strings.Contains(err.Error(), tt.want) {
+		if _, err := Admit(cosiPolicy, "team", nil, secret); err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s=%q: error = %v, want %q", tt.key, tt.value, err, tt.want)
 		}
 	}
@@ -66,7 +68,7 @@ func FuzzBucketInfo(f *testing.F) {
 	policy := cosiPolicy
 	policy.NodeIdentity = []string{"*=*"}
 	f.Fuzz(func(t *testing.T, document string) {
-		a, err := policy.Admit("team", map[string]string{"uri": "s3://data/"}, map[string]string{"BucketInfo": document})
+		a, err := Admit(policy, "team", map[string]string{"uri": "s3://data/"}, map[string]string{"BucketInfo": document})
 		if endpoint := a.Options["endpoint"]; err == nil && (!a.Credentials.Given() || endpoint != "" && endpoint != policy.AllowEndpoints[0]) {
 			t.Errorf("admitted %+v", a)
 		}

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/tenant"
 	"github.com/shardwell/shardwell/objstore/origin"
 )
 
@@ -24,10 +25,7 @@ const (
 	secretHubToken     = "HF_TOKEN"
 )
 
-const (
-	maxSecretBytes  = 64 << 10
-	defaultAudience = "sts.amazonaws.com"
-)
+const maxSecretBytes = 64 << 10
 
 // hasSecret reports whether the volume has a Secret. The kubelet can also pass tokens as secrets.
 func hasSecret(secrets map[string]string) bool {
@@ -49,13 +47,13 @@ func checkSecret(secrets map[string]string) error {
 	case total > maxSecretBytes:
 		return invalidf("the volume's Secret is larger than %d bytes", maxSecretBytes)
 	case !hasSecret(secrets):
-		return invalidf("%s %q requires nodePublishSecretRef", attrAuth, authSecret)
+		return invalidf("%s %q requires nodePublishSecretRef", attrAuth, tenant.SourceSecret)
 	}
 	return nil
 }
 
 // fromSecret returns the keys in a Secret and adds its endpoint, region and CA file to options.
-func (p Policy) fromSecret(options, secrets map[string]string) (a access, err error) {
+func fromSecret(p tenant.Policy, options, secrets map[string]string) (a access, err error) {
 	if err := checkSecret(secrets); err != nil {
 		return a, err
 	}
@@ -70,19 +68,19 @@ func (p Policy) fromSecret(options, secrets map[string]string) (a access, err er
 	switch {
 	case c.AccessKey == "" || c.SecretKey == "":
 		return a, invalidf("the volume's Secret must contain %s and %s", secretAccessKey, secretSecretKey)
-	case hasControl(c.AccessKey + c.SecretKey + c.SessionToken):
+	case tenant.HasControl(c.AccessKey + c.SecretKey + c.SessionToken):
 		return a, invalidf("a key in the volume's Secret contains a control character")
 	}
-	// A Secret cannot force virtual-hosted addressing; see checkOptions.
+	// A Secret cannot force virtual-hosted addressing; see tenant.CheckOptions.
 	if strings.EqualFold(get(cosiAddressing), "path") {
 		options["addressing"] = cmp.Or(options["addressing"], "path")
 	}
-	ca, err := p.addConnection(options, secrets)
+	ca, err := addConnection(p, options, secrets)
 	return access{ca: ca, identity: digest(c.AccessKey, c.SecretKey, c.SessionToken), credentials: c}, err
 }
 
 // addConnection adds the endpoint, region and CA file of a Secret to options, and returns the CA.
-func (p Policy) addConnection(options, secrets map[string]string) (ca string, err error) {
+func addConnection(p tenant.Policy, options, secrets map[string]string) (ca string, err error) {
 	get := func(key string) string { return strings.TrimSpace(secrets[key]) }
 	ca = secrets[secretCA]
 	switch {
@@ -101,22 +99,22 @@ func (p Policy) addConnection(options, secrets map[string]string) (ca string, er
 		options[key] = get(key)
 	}
 	if ca != "" {
-		options["caFile"] = filepath.Join(p.caDir, origin.CAFileName(ca))
+		options["caFile"] = filepath.Join(p.CADir, origin.CAFileName(ca))
 	}
 	return ca, nil
 }
 
 // fromPod returns web identity credentials for the Pod's service account.
-func (p Policy) fromPod(role string, context, secrets map[string]string) (a access, err error) {
+func fromPod(p tenant.Policy, role string, context, secrets map[string]string) (a access, err error) {
 	account := context[kubeServiceAcct]
 	tokens := cmp.Or(secrets[kubeTokens], context[kubeTokens])
 	switch {
 	case context[kubeNamespace] == "" || account == "":
-		return a, invalidf("%s %q requires podInfoOnMount: true in the CSIDriver object", attrAuth, authPod)
+		return a, invalidf("%s %q requires podInfoOnMount: true in the CSIDriver object", attrAuth, tenant.SourcePod)
 	case tokens == "":
-		return a, invalidf("%s %q requires tokenRequests in the CSIDriver object", attrAuth, authPod)
+		return a, invalidf("%s %q requires tokenRequests in the CSIDriver object", attrAuth, tenant.SourcePod)
 	}
-	token, err := p.selectToken(tokens)
+	token, err := selectToken(p, tokens)
 	if err != nil {
 		return a, err
 	}
@@ -127,7 +125,7 @@ func (p Policy) fromPod(role string, context, secrets map[string]string) (a acce
 }
 
 // selectToken extracts a token from the kubelet's encoding: {"AUDIENCE": {"token": "..."}}.
-func (p Policy) selectToken(tokens string) (string, error) {
+func selectToken(p tenant.Policy, tokens string) (string, error) {
 	var all map[string]struct {
 		Token string `json:"token"`
 	}
@@ -141,7 +139,7 @@ func (p Policy) selectToken(tokens string) (string, error) {
 		}
 	}
 	token := all[audience].Token
-	if token == "" || hasControl(token) {
+	if token == "" || tenant.HasControl(token) {
 		return "", invalidf("no service account token for audience %q: "+
 			"set the chart values csiDriver.tokenRequests and csi.config.tokenAudience", audience)
 	}

@@ -5,12 +5,13 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/mount"
 )
 
 // Daemon is the part of the node's control API that the driver uses. Implementations must be safe
 // for concurrent use.
 type Daemon interface {
-	Mount(ctx context.Context, req control.MountRequest) (control.MountReply, error)
+	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
 	Release(ctx context.Context, dir string) error
 	Usage(ctx context.Context, dir string) (control.Usage, error)
 	Version(ctx context.Context) (control.Version, error)
@@ -30,7 +31,7 @@ type Socket string
 
 // Mount creates a mount, or updates the credentials of an existing one. The error matches
 // [control.ErrNoNode] if the daemon is not running.
-func (s Socket) Mount(ctx context.Context, req control.MountRequest) (reply control.MountReply, err error) {
+func (s Socket) Mount(ctx context.Context, req mount.Request) (reply mount.Reply, err error) {
 	err = s.call(ctx, mountTimeout, func(ctx context.Context, c *control.Client) (err error) {
 		reply, err = c.Mount(ctx, req)
 		return err

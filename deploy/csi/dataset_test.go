@@ -9,6 +9,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/shardwell/shardwell/deploy/api/v1alpha1"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 type fakeDatasets map[string]v1alpha1.DatasetSpec
@@ -30,7 +31,7 @@ var testDatasets = fakeDatasets{
 }
 
 func TestDatasetVolumeErrors(t *testing.T) {
-	s, _ := fakeDriver(t, newFake(), Policy{NodeIdentity: []string{"team=s3://public/"}})
+	s, _ := fakeDriver(t, newFake(), tenant.Policy{NodeIdentity: []string{"team=s3://public/"}})
 	s.driver.cfg.Datasets = testDatasets
 	for want, attributes := range map[string]map[string]string{
 		"may not read s3://private/":         {"dataset": "private"},

@@ -1,6 +1,6 @@
 // Package csi implements the CSI Identity and Node services for Shardwell volumes.
 //
-// The driver checks each volume against the administrator's [Policy], asks the node daemon to mount
+// The driver checks each volume against the administrator's [tenant.Policy], asks the node daemon to mount
 // the dataset, and bind-mounts it read-only into the Pod. Volumes share a daemon mount if they have
 // the same namespace, dataset, credentials and options.
 //
@@ -27,6 +27,7 @@ import (
 
 	"github.com/shardwell/shardwell/deploy/kube"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // DriverName is the name of the CSIDriver object.
@@ -58,11 +59,11 @@ type Config struct {
 
 	MaxVolumes          int // per node; 0 means DefaultMaxVolumes
 	MaxNamespaceVolumes int // per node and namespace; 0 means DefaultMaxNamespaceVolumes
-	Policy              Policy
+	Policy              tenant.Policy
 
 	// LoadPolicy is called periodically. Its result replaces Policy for new volumes, which are refused
 	// while it fails. It may be nil.
-	LoadPolicy func() (Policy, error)
+	LoadPolicy func() (tenant.Policy, error)
 	// Labels returns the labels of the Node by which a StorageClass may select it. It may be nil.
 	Labels func(context.Context) (map[string]string, error)
 	// Warn creates an event for a Pod whose volume is not healthy. It may be nil.
@@ -131,7 +132,7 @@ func (d *Driver) Run(ctx context.Context) error {
 		return err
 	}
 	defer unlock()
-	d.cfg.Policy.caDir = filepath.Join(dir, "ca")
+	d.cfg.Policy.CADir = filepath.Join(dir, "ca")
 	d.volumes, err = openVolumes(volumesConfig{
 		daemon:              d.cfg.Daemon,
 		host:                d.host,

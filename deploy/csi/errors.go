@@ -10,7 +10,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/tenant"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -38,7 +40,7 @@ var codeOf = [...]struct {
 	hint  string
 }{
 	{control.ErrNoNode, codes.Unavailable, "the Shardwell daemon is unreachable; is its Pod running?"},
-	{control.ErrRefused, codes.FailedPrecondition, ""},
+	{auth.ErrRefused, codes.FailedPrecondition, ""},
 	{control.ErrUsage, codes.InvalidArgument, ""},
 	{objstore.ErrNoBucket, codes.NotFound, "check bucketName and endpoint"},
 	{objstore.ErrNotExist, codes.NotFound, ""},
@@ -65,6 +67,7 @@ var codeOf = [...]struct {
 // ToStatus converts err to a gRPC status error.
 func ToStatus(err error) error {
 	var r *codedError
+	var refusal *tenant.Error
 	var usage *config.Error
 	_, isStatus := err.(interface{ GRPCStatus() *status.Status })
 	switch {
@@ -72,6 +75,11 @@ func ToStatus(err error) error {
 		return err
 	case errors.As(err, &r):
 		return status.Error(r.code, r.text)
+	case errors.As(err, &refusal):
+		if refusal.Denied {
+			return status.Error(codes.PermissionDenied, refusal.Error())
+		}
+		return status.Error(codes.InvalidArgument, refusal.Error())
 	case errors.As(err, &usage):
 		return status.Error(codes.InvalidArgument, usage.Error())
 	}

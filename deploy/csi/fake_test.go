@@ -13,6 +13,8 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // A fakeMachine implements Daemon and host in memory.
@@ -21,36 +23,36 @@ type fakeMachine struct {
 	mounts    []fuse.MountEntry
 	dead      map[string]bool // disconnected devices
 	serial    int
-	requests  []control.MountRequest
-	down      error                                                   // returned by every daemon call
-	onMount   func(ctx context.Context, r control.MountRequest) error // called before each mount
-	attachErr error                                                   // returned by attach
+	requests  []mount.Request
+	down      error                                            // returned by every daemon call
+	onMount   func(ctx context.Context, r mount.Request) error // called before each mount
+	attachErr error                                            // returned by attach
 }
 
 func newFake() *fakeMachine { return &fakeMachine{dead: map[string]bool{}} }
 
-func (f *fakeMachine) Mount(ctx context.Context, r control.MountRequest) (control.MountReply, error) {
+func (f *fakeMachine) Mount(ctx context.Context, r mount.Request) (mount.Reply, error) {
 	f.mu.Lock()
 	hook, down := f.onMount, f.down
 	f.requests = append(f.requests, r)
 	f.mu.Unlock()
 	if down != nil {
-		return control.MountReply{}, down
+		return mount.Reply{}, down
 	}
 	if hook != nil {
 		if err := hook(ctx, r); err != nil {
-			return control.MountReply{}, err
+			return mount.Reply{}, err
 		}
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if e, ok := topmost(f.mounts, r.Dir); ok && !f.dead[e.Device] {
-		return control.MountReply{Source: r.URI, Existing: true}, nil
+		return mount.Reply{Source: r.URI, Existing: true}, nil
 	}
 	f.mounts = slices.DeleteFunc(f.mounts, func(e fuse.MountEntry) bool { return e.Dir == r.Dir })
 	f.serial++
 	f.mounts = append(f.mounts, fuse.MountEntry{Dir: r.Dir, Device: fmt.Sprintf("0:%d", f.serial), Type: "fuse.shardwell", Source: "shardwell#" + r.URI})
-	return control.MountReply{Source: r.URI}, nil
+	return mount.Reply{Source: r.URI}, nil
 }
 
 func (f *fakeMachine) Release(_ context.Context, dir string) error {
@@ -134,7 +136,7 @@ func (f *fakeMachine) last() (auth.Credentials, int) {
 }
 
 // fakeDriver returns a Node service on f, and its log. By default it allows the node's identity.
-func fakeDriver(t testing.TB, f *fakeMachine, policy Policy) (*nodeService, *logBuffer) {
+func fakeDriver(t testing.TB, f *fakeMachine, policy tenant.Policy) (*nodeService, *logBuffer) {
 	t.Helper()
 	if policy.NodeIdentity == nil {
 		policy.NodeIdentity = []string{"*=*"}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/shardwell/shardwell/deploy/kube"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // A healthTest is a driver whose events are recorded.
@@ -25,7 +26,7 @@ type healthTest struct {
 
 func newHealthTest(t *testing.T, pods int) *healthTest {
 	h := &healthTest{t: t, machine: newFake()}
-	h.nodeService, _ = fakeDriver(t, h.machine, Policy{})
+	h.nodeService, _ = fakeDriver(t, h.machine, tenant.Policy{})
 	h.reporter = &healthReporter{volumes: h.driver.volumes, warn: func(_ context.Context, w kube.PodWarning) error {
 		if h.apiErr == nil {
 			h.events = append(h.events, fmt.Sprintf("%s/%s/%s %s", w.Namespace, w.Pod, w.UID, w.Reason))
@@ -111,7 +112,7 @@ func TestHealthEventsArePaced(t *testing.T) {
 
 // The daemon can complete a mount although the driver's call failed.
 func TestMountThatWorksAgainIsHealthy(t *testing.T) {
-	s, _ := fakeDriver(t, newFake(), Policy{NodeIdentity: []string{"*=*"}})
+	s, _ := fakeDriver(t, newFake(), tenant.Policy{NodeIdentity: []string{"*=*"}})
 	s.mustPublish(t, inline("v", s.at("v"), map[string]string{"bucketName": "data"}))
 	shared := s.driver.volumes.inUse()[0]
 	shared.ended.Store(true)

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/shardwell/shardwell/internal/tenant"
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
 )
 
@@ -32,24 +33,24 @@ func TestHubRules(t *testing.T) {
 		"hf://org/m@refs%2Fpr%2F1": "--+-------",
 		"s3://org":                 "----------",
 	} {
-		policy := Policy{NodeIdentity: []string{"team=" + rule}}
+		policy := tenant.Policy{NodeIdentity: []string{"team=" + rule}}
 		if err := policy.Validate(); err != nil {
 			t.Error(err)
 		}
 		for i, uri := range uris {
-			_, err := policy.Admit("team", map[string]string{"uri": hubScheme + uri}, nil)
+			_, err := Admit(policy, "team", map[string]string{"uri": "hf://" + uri}, nil)
 			if (err == nil) != (want[i] == '+') {
 				t.Errorf("rule %s, volume %s: %v", rule, uri, err)
 			}
 		}
-		if _, err := policy.Admit("team", map[string]string{"uri": "s3://org2/m"}, nil); err == nil {
+		if _, err := Admit(policy, "team", map[string]string{"uri": "s3://org2/m"}, nil); err == nil {
 			t.Errorf("rule %s allows a bucket", rule)
 		}
 	}
 }
 
 func TestHubCacheNeedsRulesForWholeRepositories(t *testing.T) {
-	policy := Policy{NodeIdentity: []string{"team=hf://org/", "team=hf://pinned/m@main", "team=hf://part/m/dir"}}
+	policy := tenant.Policy{NodeIdentity: []string{"team=hf://org/", "team=hf://pinned/m@main", "team=hf://part/m/dir"}}
 	for repos, want := range map[string]codes.Code{
 		"hf://org/b@v1, hf://org/c": codes.OK,
 		"hf://org/b,hf://other/c":   codes.PermissionDenied,
@@ -58,7 +59,7 @@ func TestHubCacheNeedsRulesForWholeRepositories(t *testing.T) {
 		"hf://org/b,file:///etc":    codes.InvalidArgument,
 		"hf://org/b/../../other/c":  codes.InvalidArgument,
 	} {
-		_, err := policy.Admit("team", map[string]string{"uri": "hf://org/a", "mountOptions": "hub-cache=1", "hubRepo": repos}, nil)
+		_, err := Admit(policy, "team", map[string]string{"uri": "hf://org/a", "mountOptions": "hub-cache=1", "hubRepo": repos}, nil)
 		if status.Code(ToStatus(err)) != want {
 			t.Errorf("%s: %v, want %v", repos, err, want)
 		}

@@ -11,12 +11,14 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // Invalid attributes are rejected by name without a call to the daemon.
 func TestAttributes(t *testing.T) {
 	keys := map[string]string{secretAccessKey: "k", secretSecretKey: "s", secretRegion: "eu-1"}
-	policy := Policy{NodeEndpoint: "https://s3.example.com"}
+	policy := tenant.Policy{NodeEndpoint: "https://s3.example.com"}
 	for _, c := range []struct {
 		attributes map[string]string
 		secrets    map[string]string
@@ -93,7 +95,7 @@ func TestAllowedSources(t *testing.T) {
 		{[]string{"driver"}, func(r *csi.NodePublishVolumeRequest) { r.Secrets = withKeys("", "", "k", "s").Secrets }, false},
 		{[]string{"driver", "secret"}, func(r *csi.NodePublishVolumeRequest) { r.VolumeContext["authenticationSource"] = "pod" }, false},
 	} {
-		s, _ := fakeDriver(t, newFake(), Policy{Sources: c.sources})
+		s, _ := fakeDriver(t, newFake(), tenant.Policy{Sources: c.sources})
 		req := inline("a", s.at("a"), map[string]string{"bucketName": "data"})
 		if c.change != nil {
 			c.change(req)
@@ -178,7 +180,7 @@ func FuzzPublish(f *testing.F) {
 		"csi.storage.k8s.io/serviceAccount.tokens": tokens("", "tttttttt"), "csi.storage.k8s.io/pod.namespace": "n", "csi.storage.k8s.io/serviceAccount.name": "s"}, nil, "-1")
 	f.Fuzz(func(t *testing.T, id, target string, attributes, secrets []byte, group string, mode int32) {
 		fake := newFake()
-		s, log := fakeDriver(t, fake, Policy{AllowEndpoints: []string{"https://s3.example.com"}})
+		s, log := fakeDriver(t, fake, tenant.Policy{AllowEndpoints: []string{"https://s3.example.com"}})
 		if strings.HasPrefix(target, "/") {
 			target = s.driver.cfg.KubeletDir + target
 		}

@@ -25,6 +25,7 @@ import (
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/node"
+	"github.com/shardwell/shardwell/internal/tenant"
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
 )
 
@@ -168,7 +169,7 @@ func (m *machine) driver(change func(*Config)) (_ *grpc.ClientConn, stop func())
 	m.t.Helper()
 	socket := filepath.Join(m.t.TempDir(), "csi.sock")
 	cfg := Config{Endpoint: "unix://" + socket, NodeID: "node-1", KubeletDir: m.kubelet, Daemon: Socket(m.socket), Version: "v1.2.3",
-		Policy: Policy{NodeIdentity: []string{"*=*"}},
+		Policy: tenant.Policy{NodeIdentity: []string{"*=*"}},
 		Logger: slog.New(slog.NewTextHandler(m.log, &slog.HandlerOptions{Level: slog.LevelDebug}))}
 	if change != nil {
 		change(&cfg)

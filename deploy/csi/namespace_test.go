@@ -7,6 +7,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 func TestNamespaceAllowLists(t *testing.T) {
@@ -26,14 +28,14 @@ func TestNamespaceAllowLists(t *testing.T) {
 		{[]string{"other", "team"}, codes.OK},
 		{[]string{"*"}, codes.OK},
 	} {
-		if _, err := parsePublish(writable, "/a", Policy{Writable: tt.list}); status.Code(ToStatus(err)) != tt.want {
+		if _, err := parsePublish(writable, "/a", tenant.Policy{Writable: tt.list}); status.Code(ToStatus(err)) != tt.want {
 			t.Errorf("Writable = %q: error = %v, want %v", tt.list, err, tt.want)
 		}
-		if _, err := parsePublish(withCA, "/a", Policy{NodeEndpoint: server.URL, CustomCA: tt.list}); status.Code(ToStatus(err)) != tt.want {
+		if _, err := parsePublish(withCA, "/a", tenant.Policy{NodeEndpoint: server.URL, CustomCA: tt.list}); status.Code(ToStatus(err)) != tt.want {
 			t.Errorf("CustomCA = %q: error = %v, want %v", tt.list, err, tt.want)
 		}
 	}
-	for _, p := range []Policy{{Writable: []string{"team=*"}}, {CustomCA: []string{""}}} {
+	for _, p := range []tenant.Policy{{Writable: []string{"team=*"}}, {CustomCA: []string{""}}} {
 		if p.Validate() == nil {
 			t.Errorf("%+v is valid, want an error", p)
 		}
@@ -42,7 +44,7 @@ func TestNamespaceAllowLists(t *testing.T) {
 
 func TestWildcardEndpointRequiresTLS(t *testing.T) {
 	for endpoint, valid := range map[string]bool{"HTTP://*.example.com": false, "https://*.example.com": true, "http://minio": true} {
-		if err := (Policy{AllowEndpoints: []string{endpoint}}).Validate(); (err == nil) != valid {
+		if err := (tenant.Policy{AllowEndpoints: []string{endpoint}}).Validate(); (err == nil) != valid {
 			t.Errorf("%s: error = %v", endpoint, err)
 		}
 	}

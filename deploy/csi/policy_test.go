@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // SEMANTICS V5: A volume without its own credentials is refused unless the administrator has allowed
@@ -40,7 +41,7 @@ func TestNodeIdentityRules(t *testing.T) {
 		{"team", "file:///lustre/team/../private", invalid},
 	} {
 		f := newFake()
-		s, _ := fakeDriver(t, f, Policy{NodeIdentity: rules})
+		s, _ := fakeDriver(t, f, tenant.Policy{NodeIdentity: rules})
 		_, err := s.NodePublishVolume(t.Context(), inline("a", s.at("a"), map[string]string{"uri": tt.uri, kubeNamespace: tt.namespace}))
 		if status.Code(err) != tt.want || err != nil && len(f.requests) > 0 {
 			t.Errorf("%q, %s: error = %v after %d daemon calls, want %v", tt.namespace, tt.uri, err, len(f.requests), tt.want)
@@ -50,7 +51,7 @@ func TestNodeIdentityRules(t *testing.T) {
 
 func TestNodeIdentityIsDeniedByDefault(t *testing.T) {
 	for _, anonymous := range []string{"true", "false"} {
-		_, err := parsePublish(inline("a", "/a", map[string]string{"bucketName": "private", "anonymous": anonymous}), "/a", Policy{})
+		_, err := parsePublish(inline("a", "/a", map[string]string{"bucketName": "private", "anonymous": anonymous}), "/a", tenant.Policy{})
 		want := `add "team=s3://private/" to the chart value csi.config.allowNodeIdentity`
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("anonymous=%s: error = %v, want %s", anonymous, err, want)
@@ -60,12 +61,12 @@ func TestNodeIdentityIsDeniedByDefault(t *testing.T) {
 
 func TestInvalidPolicy(t *testing.T) {
 	for _, text := range []string{"", "team", "team=", "=*", "team-*=*", "s3://data", "team=data", "team=s3://data/*"} {
-		if (Policy{NodeIdentity: []string{text}}).Validate() == nil {
+		if (tenant.Policy{NodeIdentity: []string{text}}).Validate() == nil {
 			t.Errorf("rule %q was accepted", text)
 		}
 	}
 	for _, text := range []string{"", "*", "https://*", "https://a.*.com", "s3.example.com", "https://example.com/bucket"} {
-		if (Policy{AllowEndpoints: []string{text}}).Validate() == nil {
+		if (tenant.Policy{AllowEndpoints: []string{text}}).Validate() == nil {
 			t.Errorf("endpoint %q was accepted", text)
 		}
 	}
@@ -74,7 +75,7 @@ func TestInvalidPolicy(t *testing.T) {
 // SEMANTICS V4: A volume, including its Secret, can name only the node's endpoint or one that the
 // administrator allows. Volumes use the node's credentials only at the node's endpoint.
 func TestEndpointAllowList(t *testing.T) {
-	policy := Policy{NodeIdentity: []string{"*=*"}, NodeEndpoint: "https://node.example",
+	policy := tenant.Policy{NodeIdentity: []string{"*=*"}, NodeEndpoint: "https://node.example",
 		AllowEndpoints: []string{"http://10.1.2.3:9000", "https://*.cloud.example"}}
 	allowed := []string{"https://NODE.example:443/", "http://10.1.2.3:9000", "https://a.b.cloud.example"}
 	refused := []string{
@@ -105,7 +106,7 @@ func TestRepublishCannotRedirectCredentials(t *testing.T) {
 		"new region":   func(s map[string]string) { s[secretRegion] = "eu-1" },
 	} {
 		f := newFake()
-		s, _ := fakeDriver(t, f, Policy{AllowEndpoints: []string{"https://tenant.example"}})
+		s, _ := fakeDriver(t, f, tenant.Policy{AllowEndpoints: []string{"https://tenant.example"}})
 		req := withKeys("a", s.at("a"), "key", "secret")
 		req.Secrets[secretEndpoint] = "https://tenant.example"
 		s.mustPublish(t, req)
@@ -118,7 +119,7 @@ func TestRepublishCannotRedirectCredentials(t *testing.T) {
 
 // SEMANTICS V6: Volumes in different namespaces never share a mount or its prefetch plans.
 func TestNamespacesAreIsolated(t *testing.T) {
-	s, _ := fakeDriver(t, newFake(), Policy{})
+	s, _ := fakeDriver(t, newFake(), tenant.Policy{})
 	limit := s.driver.volumes.maxNamespaceVolumes
 	for _, namespace := range []string{"a", "b"} {
 		for i := range limit + 1 {
@@ -155,7 +156,7 @@ func TestMountRequestNamesTenant(t *testing.T) {
 	rules := []string{"team=file:///fs/team/a", "team=file:///fs/team", "admin=file:///fs", "admin=*"}
 	for namespace, dir := range map[string]string{"team": "/fs/team", "admin": ""} {
 		f := newFake()
-		s, _ := fakeDriver(t, f, Policy{NodeIdentity: rules})
+		s, _ := fakeDriver(t, f, tenant.Policy{NodeIdentity: rules})
 		s.mustPublish(t, inline("a", s.at("a"), map[string]string{"uri": "file:///fs/team/a", kubeNamespace: namespace}))
 		if got, want := f.requests[0].Tenant, (auth.Tenant{Name: "namespace/" + namespace, Dir: dir}); got != want {
 			t.Errorf("tenant = %+v, want %+v", got, want)
@@ -177,7 +178,7 @@ func TestVolumeCannotSelectSubdomainOfEndpoint(t *testing.T) {
 	for style, allowed := range map[string]bool{"auto": true, "path": true, "virtual": false, "Virtual": false, " virtual": false} {
 		req := withKeys("a", "/a", "key", "secret")
 		req.VolumeContext["addressing"] = style
-		if _, err := parsePublish(req, "/a", Policy{}); (err == nil) != allowed {
+		if _, err := parsePublish(req, "/a", tenant.Policy{}); (err == nil) != allowed {
 			t.Errorf("addressing %q: error = %v", style, err)
 		}
 	}
@@ -186,16 +187,16 @@ func TestVolumeCannotSelectSubdomainOfEndpoint(t *testing.T) {
 // The option would make a node that was started with --anonymous use the credentials of its machine.
 func TestVolumeCannotTurnAnonymousOff(t *testing.T) {
 	req := inline("a", "/a", map[string]string{"bucketName": "data", "anonymous": "false"})
-	spec, err := parsePublish(req, "/a", Policy{NodeIdentity: []string{"*=*"}})
+	spec, err := parsePublish(req, "/a", tenant.Policy{NodeIdentity: []string{"*=*"}})
 	if err != nil || spec.options["anonymous"] != "" {
 		t.Errorf("options = %v, error = %v", spec.options, err)
 	}
 }
 
 func TestAdmitRequiresANamespace(t *testing.T) {
-	policy := Policy{NodeIdentity: []string{"*=*"}}
+	policy := tenant.Policy{NodeIdentity: []string{"*=*"}}
 	for namespace, valid := range map[string]bool{"team": true, "": false, "*": false, "a/b": false} {
-		if _, err := policy.Admit(namespace, map[string]string{"uri": "s3://data"}, nil); (err == nil) != valid {
+		if _, err := Admit(policy, namespace, map[string]string{"uri": "s3://data"}, nil); (err == nil) != valid {
 			t.Errorf("namespace %q: error = %v", namespace, err)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // SEMANTICS V1: A Pod's volume is read-only by default. Republishing it interrupts no reader and
@@ -115,7 +116,7 @@ func TestPersistentVolume(t *testing.T) {
 // A dead mount is reported as unhealthy until the next publish repairs it.
 func TestHealth(t *testing.T) {
 	f := newFake()
-	s, _ := fakeDriver(t, f, Policy{})
+	s, _ := fakeDriver(t, f, tenant.Policy{})
 	req := inline("a", s.at("a"), map[string]string{"bucketName": "data"})
 	health := func() (reasons []string) {
 		t.Helper()

@@ -18,6 +18,7 @@ import (
 	registerapi "k8s.io/kubelet/pkg/apis/pluginregistration/v1"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // An absentDaemon is unreachable until version is set.
@@ -134,7 +135,7 @@ func TestFailedRegistrationIsRepeated(t *testing.T) {
 }
 
 func TestNodeReportsItsZone(t *testing.T) {
-	s, _ := fakeDriver(t, newFake(), Policy{})
+	s, _ := fakeDriver(t, newFake(), tenant.Policy{})
 	apiErr := errors.New("no API server")
 	s.driver.cfg.Labels = func(context.Context) (map[string]string, error) { return map[string]string{"zone": "a"}, apiErr }
 	if _, err := s.NodeGetInfo(t.Context(), nil); err == nil {

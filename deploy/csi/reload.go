@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // reloadInterval is small beside the minute that the kubelet takes to update a mounted ConfigMap.
@@ -19,7 +20,7 @@ var errPolicyInvalid = status.Error(codes.Unavailable, "the tenant policy is inv
 	"an administrator must correct the chart value csi.config; the log of the csi container has the cause")
 
 // policy returns the current policy.
-func (d *Driver) policy() Policy {
+func (d *Driver) policy() tenant.Policy {
 	d.policyMu.Lock()
 	defer d.policyMu.Unlock()
 	return d.cfg.Policy
@@ -53,7 +54,7 @@ func (d *Driver) reloadPolicy() error {
 	}
 	d.policyMu.Lock()
 	defer d.policyMu.Unlock()
-	policy.caDir = d.cfg.Policy.caDir
+	policy.CADir = d.cfg.Policy.CADir
 	if !reflect.DeepEqual(policy, d.cfg.Policy) {
 		d.cfg.Policy = policy
 		d.log.Info("csi: reloaded the tenant policy")

@@ -11,21 +11,23 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // The latest policy decides about new volumes, and an invalid one allows none. Mounted ones stay.
 func TestPolicyIsReloaded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
-		s, log := fakeDriver(t, f, Policy{NodeIdentity: []string{"team=s3://first/"}})
+		s, log := fakeDriver(t, f, tenant.Policy{NodeIdentity: []string{"team=s3://first/"}})
 		s.mustPublish(t, inline("old", s.at("old"), map[string]string{"bucketName": "first"}))
-		s.driver.cfg.Policy.caDir = "/ca"
+		s.driver.cfg.Policy.CADir = "/ca"
 		var rule atomic.Value
-		s.driver.cfg.LoadPolicy = func() (Policy, error) {
+		s.driver.cfg.LoadPolicy = func() (tenant.Policy, error) {
 			if rule.Load() == "unreadable" {
-				return Policy{NodeIdentity: []string{"*=*"}}, errors.New("unreadable")
+				return tenant.Policy{NodeIdentity: []string{"*=*"}}, errors.New("unreadable")
 			}
-			return Policy{NodeIdentity: []string{rule.Load().(string)}}, nil
+			return tenant.Policy{NodeIdentity: []string{rule.Load().(string)}}, nil
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -58,7 +60,7 @@ func TestPolicyIsReloaded(t *testing.T) {
 				s.mustUnpublish(t, "new", s.at("new"))
 			}
 		}
-		if !f.alive(s.at("old")) || s.driver.policy().caDir != "/ca" {
+		if !f.alive(s.at("old")) || s.driver.policy().CADir != "/ca" {
 			t.Error("a reload removed a volume or the directory of the certificates")
 		}
 		if n := strings.Count(log.String(), "cannot reload"); n != 2 {

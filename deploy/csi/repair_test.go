@@ -1,11 +1,15 @@
 package csi
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/shardwell/shardwell/internal/tenant"
+)
 
 // Each repair stacks a mount on the target. At maxLayers, the stack is replaced.
 func TestStackedMountsAreBounded(t *testing.T) {
 	f := newFake()
-	s, _ := fakeDriver(t, f, Policy{})
+	s, _ := fakeDriver(t, f, tenant.Policy{})
 	target := s.at("a")
 	s.mustPublish(t, inline("a", target, map[string]string{"bucketName": "data"}))
 	most := 1

@@ -17,8 +17,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // Republishing must fail with a retryable code, or the kubelet would abandon a working mount.
@@ -46,7 +47,7 @@ func TestInvalidRepublishIsRetryable(t *testing.T) {
 		}},
 	} {
 		f := newFake()
-		s, _ := fakeDriver(t, f, Policy{})
+		s, _ := fakeDriver(t, f, tenant.Policy{})
 		req := c.request(s.at("a"))
 		s.mustPublish(t, req)
 		c.invalidate(s, req)
@@ -63,7 +64,7 @@ func TestInvalidRepublishIsRetryable(t *testing.T) {
 // A mount stops using credentials once no remaining volume has them.
 func TestOrphanedCredentialsAreReplaced(t *testing.T) {
 	f := newFake()
-	s, _ := fakeDriver(t, f, Policy{})
+	s, _ := fakeDriver(t, f, tenant.Policy{})
 	for _, id := range []string{"a", "b", "c"} {
 		s.mustPublish(t, withKeys(id, s.at(id), "key-1", "secret-1"))
 	}
@@ -96,14 +97,14 @@ func TestCertificatesAreShared(t *testing.T) {
 	ca := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
 	server.Close()
 	f := newFake()
-	f.onMount = func(_ context.Context, r control.MountRequest) error {
+	f.onMount = func(_ context.Context, r mount.Request) error {
 		if text, err := os.ReadFile(r.Options["caFile"]); err != nil || string(text) != ca {
 			return fmt.Errorf("certificates: %q, %w", text, err)
 		}
 		return nil
 	}
-	s, _ := fakeDriver(t, f, Policy{AllowEndpoints: []string{"https://minio.example.com"}, CustomCA: []string{"*"}})
-	s.driver.cfg.Policy.caDir = filepath.Join(s.driver.volumes.dir, "ca")
+	s, _ := fakeDriver(t, f, tenant.Policy{AllowEndpoints: []string{"https://minio.example.com"}, CustomCA: []string{"*"}})
+	s.driver.cfg.Policy.CADir = filepath.Join(s.driver.volumes.dir, "ca")
 	var all sync.WaitGroup
 	for i := range 8 {
 		all.Go(func() {
@@ -124,7 +125,7 @@ func TestCertificatesAreShared(t *testing.T) {
 		})
 	}
 	all.Wait()
-	if left, err := os.ReadDir(s.driver.cfg.Policy.caDir); err != nil || len(left) > 0 {
+	if left, err := os.ReadDir(s.driver.cfg.Policy.CADir); err != nil || len(left) > 0 {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
 }

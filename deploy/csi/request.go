@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
+
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // Limits on request fields.
@@ -21,7 +23,7 @@ const (
 
 // parsePublish validates and authorizes a request without side effects. target is the resolved
 // target path.
-func parsePublish(req *csi.NodePublishVolumeRequest, target string, policy Policy) (spec volumeSpec, err error) {
+func parsePublish(req *csi.NodePublishVolumeRequest, target string, policy tenant.Policy) (spec volumeSpec, err error) {
 	if err := checkVolumeID(req.GetVolumeId()); err != nil {
 		return spec, err
 	}
@@ -35,7 +37,7 @@ func parsePublish(req *csi.NodePublishVolumeRequest, target string, policy Polic
 	spec.target = target
 	spec.pod = req.GetVolumeContext()[kubePod]
 	spec.podUID = req.GetVolumeContext()[kubePodUID]
-	if err := policy.admit(&spec, req.GetVolumeContext(), req.GetSecrets()); err != nil {
+	if err := admit(policy, &spec, req.GetVolumeContext(), req.GetSecrets()); err != nil {
 		return spec, err
 	}
 	spec.options, err = complete(spec.options, req.GetVolumeCapability().GetMount().GetVolumeMountGroup())
@@ -76,7 +78,7 @@ func parseAttributes(req *csi.NodePublishVolumeRequest) (spec volumeSpec, err er
 	if err := resolveHubCache(&spec, req.GetReadonly()); err != nil {
 		return spec, err
 	}
-	return spec, checkOptions(options, cmp.Or(options[optArchive], spec.uri))
+	return spec, tenant.CheckOptions(options, cmp.Or(options[tenant.OptionArchive], spec.uri))
 }
 
 // resolveWritable sets the option writable to "true" or removes it. A request for read-only access

@@ -3,10 +3,12 @@ package csi
 import (
 	"cmp"
 	"testing"
+
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 func TestSnapshotOptionStaysWithinAllowedPrefixes(t *testing.T) {
-	policy := Policy{NodeIdentity: []string{"team=s3://data/team/"}}
+	policy := tenant.Policy{NodeIdentity: []string{"team=s3://data/team/"}}
 	for manifest, allowed := range map[string]bool{
 		"s3://data/team/snapshots/v1": true,
 		"s3://data/other/v1":          false,
@@ -15,7 +17,7 @@ func TestSnapshotOptionStaysWithinAllowedPrefixes(t *testing.T) {
 		"file:///etc/v1":              false,
 	} {
 		spec := volumeSpec{namespace: "team", uri: "s3://data/team/", options: map[string]string{"snapshot": manifest}}
-		err := cmp.Or(checkOptions(spec.options, spec.uri), policy.admit(&spec, nil, nil))
+		err := cmp.Or(tenant.CheckOptions(spec.options, spec.uri), admit(policy, &spec, nil, nil))
 		if (err == nil) != allowed {
 			t.Errorf("snapshot %s: got %v, want allowed=%t", manifest, err, allowed)
 		}

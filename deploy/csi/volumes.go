@@ -19,8 +19,9 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 const (
@@ -250,7 +251,7 @@ func (v *volumes) serve(ctx context.Context, s *sharedMount, spec *volumeSpec) e
 	if spec != nil {
 		v.renew(s, spec)
 	}
-	if !s.known && s.Source != authDriver {
+	if !s.known && s.Source != tenant.SourceDriver {
 		if v.served(s) {
 			return nil // the daemon has newer credentials than spec
 		}
@@ -264,7 +265,7 @@ func (v *volumes) serve(ctx context.Context, s *sharedMount, spec *volumeSpec) e
 	if err := os.MkdirAll(s.dir, 0o750); err != nil {
 		return fmt.Errorf("mount directory %s: %w", s.dir, unwrapPath(err))
 	}
-	_, err := v.daemon.Mount(ctx, control.MountRequest{
+	_, err := v.daemon.Mount(ctx, mount.Request{
 		URI: s.URI, Dir: s.dir, Options: s.Options, Credentials: s.credentials,
 		Tenant: auth.Tenant{Name: tenantName(s.Namespace), Dir: s.AllowedDir, Volume: s.Provisioned},
 	})

@@ -8,12 +8,14 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // SEMANTICS D7: A volume can write with the node's identity only if a write rule allows it. A read
 // rule is not sufficient.
 func TestNodeWriteRules(t *testing.T) {
-	policy := Policy{NodeIdentity: []string{"*=*"}, NodeWrites: []string{"team=s3://data/run", "other=*"}}
+	policy := tenant.Policy{NodeIdentity: []string{"*=*"}, NodeWrites: []string{"team=s3://data/run", "other=*"}}
 	for uri, want := range map[string]codes.Code{
 		"s3://data/run/1": codes.OK, "s3://data": codes.PermissionDenied,
 		"s3://data/run2": codes.PermissionDenied, "file:///lustre": codes.PermissionDenied,
@@ -62,7 +64,7 @@ func TestDurabilityAttribute(t *testing.T) {
 	for readOnly, want := range map[bool]string{false: "peer", true: ""} {
 		req := inline("a", "/a", map[string]string{"uri": "s3://data/run", "writable": "true", "durability": "peer"})
 		req.Readonly = readOnly
-		spec, err := parsePublish(req, "/a", Policy{NodeIdentity: []string{"*=*"}, NodeWrites: []string{"*=*"}})
+		spec, err := parsePublish(req, "/a", tenant.Policy{NodeIdentity: []string{"*=*"}, NodeWrites: []string{"*=*"}})
 		if err != nil || spec.options["durability"] != want {
 			t.Errorf("readOnly = %t: options = %v, %v; want the durability %q", readOnly, spec.options, err, want)
 		}

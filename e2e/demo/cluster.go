@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/mount"
 )
 
 const (
@@ -86,7 +87,7 @@ func (c *cluster) join(ctx context.Context) error {
 		}
 	}
 	for _, m := range c.all {
-		req := control.MountRequest{URI: "s3://" + bucketName + "/", Dir: m.mount}
+		req := mount.Request{URI: "s3://" + bucketName + "/", Dir: m.mount}
 		if _, err := m.client.Mount(startCtx, req); err != nil {
 			return m.wrapError(ctx, "mount", err)
 		}

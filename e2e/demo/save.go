@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/mount"
 )
 
 // saveAndRestore saves a checkpoint on the last node, kills that node and restores on the others.
@@ -23,7 +23,7 @@ func (d *demo) saveAndRestore(ctx context.Context) error {
 		if err := os.Mkdir(dirOf(m), 0o700); err != nil {
 			return err
 		}
-		reply, err := m.client.Mount(ctx, control.MountRequest{URI: "s3://" + bucketName + "/run", Dir: dirOf(m),
+		reply, err := m.client.Mount(ctx, mount.Request{URI: "s3://" + bucketName + "/run", Dir: dirOf(m),
 			Options: map[string]string{"writable": "true", "durability": "peer"}})
 		// The demo's S3 server also causes a warning about conflicts, which one writer cannot have.
 		if err == nil && strings.Contains(reply.Warning, "using bucket durability") {

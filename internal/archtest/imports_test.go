@@ -21,6 +21,7 @@ var layers = map[string]int{
 
 // confined lists, by import path prefix, the only trees whose non-test code may use a package.
 var confined = map[string][]string{
+	modulePath + "/internal/api/":        {"internal/api", "internal/node", "deploy", "cmd"},
 	modulePath + "/internal/node":        {"cmd"},
 	modulePath + "/objstore/s3/s3server": {}, // a fake for tests and the demo, which no binary may link
 	"github.com/Azure/":                  {"objstore/azure"},
@@ -80,6 +81,21 @@ func TestConfinedImports(t *testing.T) {
 					allowed := append([]string{"tests"}, trees...)
 					t.Errorf("%s: only %s may import %s", f.path, strings.Join(allowed, ", "), path)
 				}
+			}
+		}
+	}
+}
+
+// A node runs without Kubernetes, so nothing that it needs, such as the tenant policy, belongs in deploy.
+func TestOnlyKubernetesCommandsImportDeploy(t *testing.T) {
+	allowed := []string{"cmd/shardwell/csi.go", "cmd/shardwell/kubernetes.go"}
+	for _, f := range module(t) {
+		if f.pkg != "cmd/shardwell" || f.test || slices.Contains(allowed, f.path) {
+			continue
+		}
+		for _, path := range f.imports() {
+			if under(path, modulePath+"/deploy") {
+				t.Errorf("%s: only %s may import %s", f.path, strings.Join(allowed, " and "), path)
 			}
 		}
 	}

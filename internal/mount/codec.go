@@ -3,14 +3,13 @@ package mount
 import (
 	"google.golang.org/protobuf/proto"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/mount/mountpb"
 	"github.com/shardwell/shardwell/objstore/cloud"
 )
 
 // encodeRequest encodes the URI, the options and the tenant of req.
-func encodeRequest(req control.MountRequest) *mountpb.Request {
+func encodeRequest(req Request) *mountpb.Request {
 	m := &mountpb.Request{
 		Uri:          []byte(req.URI),
 		Options:      make(map[string][]byte),
@@ -24,8 +23,8 @@ func encodeRequest(req control.MountRequest) *mountpb.Request {
 	return m
 }
 
-func decodeRequest(m *mountpb.Request) control.MountRequest {
-	req := control.MountRequest{
+func decodeRequest(m *mountpb.Request) Request {
+	req := Request{
 		URI:     string(m.GetUri()),
 		Options: make(map[string]string),
 		Tenant: auth.Tenant{

@@ -21,7 +21,6 @@ import (
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/objects"
@@ -54,7 +53,7 @@ type fixture struct {
 	meta        *meta.Cache
 	buffers     *kernel.Buffers
 	claims      atomic.Int64
-	tunings     sync.Map // control.Tuning by volume
+	tunings     sync.Map // config.Tuning by volume
 	beforeCheck func() error
 	drained     chan struct{}
 	stop        func()
@@ -125,9 +124,9 @@ func (f *fixture) Claim(context.Context, *Mount) func() {
 	return func() { f.claims.Add(-1) }
 }
 
-func (f *fixture) Tuning(volume string) control.Tuning {
+func (f *fixture) Tuning(volume string) config.Tuning {
 	value, _ := f.tunings.Load(volume)
-	t, _ := value.(control.Tuning)
+	t, _ := value.(config.Tuning)
 	return t
 }
 
@@ -135,9 +134,9 @@ func (f *fixture) uri(prefix string) string {
 	return "file://" + f.cfg.Node.OriginDirs[0] + "/" + prefix
 }
 
-func (f *fixture) mount(prefix, dir string, o options) control.MountReply {
+func (f *fixture) mount(prefix, dir string, o options) Reply {
 	f.t.Helper()
-	reply, err := f.Mount(f.t.Context(), control.MountRequest{URI: f.uri(prefix), Dir: dir, Options: o})
+	reply, err := f.Mount(f.t.Context(), Request{URI: f.uri(prefix), Dir: dir, Options: o})
 	must(f.t, err)
 	return reply
 }

@@ -9,7 +9,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse/readonly/scratch"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
 )
@@ -22,7 +21,7 @@ func startHub(t *testing.T) *hftest.Hub {
 
 func (f *fixture) mountHubCache() string {
 	f.t.Helper()
-	req := control.MountRequest{URI: "hf://org/model", Dir: mountpoint(f.t), Options: options{"hubCache": "true"}}
+	req := Request{URI: "hf://org/model", Dir: mountpoint(f.t), Options: options{"hubCache": "true"}}
 	req.Credentials = auth.Credentials{HubToken: "token"}
 	_, err := f.Mount(f.t.Context(), req)
 	must(f.t, err)
@@ -151,7 +150,7 @@ func TestScratchLimits(t *testing.T) {
 }
 
 func TestHubCacheRefusesOptions(t *testing.T) {
-	for want, req := range map[string]control.MountRequest{
+	for want, req := range map[string]Request{
 		"whole Hugging Face":     {URI: "hf://org/model/dir", Options: options{"hubCache": "true"}},
 		`"s3://data" is not`:     {URI: "hf://org/model", Options: options{"hubCache": "true", "hubRepo": "s3://data"}},
 		"does not accept":        {URI: "hf://a--b/c", Options: options{"hubCache": "true"}},

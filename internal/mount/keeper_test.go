@@ -14,7 +14,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/shardwell/shardwell/fuse/handover"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount/mountpb"
@@ -109,7 +108,7 @@ func TestHubMountKeepsCommitAcrossRestarts(t *testing.T) {
 	cfg := keeperConfig(t)
 	startKeeper(t, cfg)
 	f, dir := takeOver(t, cfg), mountpoint(t)
-	req := control.MountRequest{URI: "hf://org/model", Dir: dir}
+	req := Request{URI: "hf://org/model", Dir: dir}
 	_, err := f.Mount(t.Context(), req)
 	must(t, err)
 	opened := open(t, dir+"/a")
@@ -140,7 +139,7 @@ func TestAcquireWithoutKeeper(t *testing.T) {
 func TestAcquireRejectsIncompatibleMounts(t *testing.T) {
 	cfg := keeperConfig(t)
 	startKeeper(t, cfg)
-	req := control.MountRequest{URI: "s3://data/x", Dir: "/data", Credentials: auth.Credentials{AccessKey: "a", SecretKey: "b"}}
+	req := Request{URI: "s3://data/x", Dir: "/data", Credentials: auth.Credentials{AccessKey: "a", SecretKey: "b"}}
 	m, err := newMount(cfg, req)
 	must(t, err)
 	data, err := encodeRecord(m, req)

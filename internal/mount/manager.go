@@ -23,7 +23,6 @@ import (
 
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/snapshot"
@@ -50,7 +49,7 @@ type Backend interface {
 	// refused mount leaves no state in the cluster, and again when [Mount.Tuning] changes.
 	Claim(ctx context.Context, m *Mount) (release func())
 	// Tuning returns the modified settings of a volume; see [auth.Tenant.Volume].
-	Tuning(volume string) control.Tuning
+	Tuning(volume string) config.Tuning
 }
 
 // Config holds the dependencies of a [Manager].
@@ -113,37 +112,37 @@ func (mgr *Manager) Lookup(dir string) (*Mount, error) {
 func (mgr *Manager) Stats() Stats { return mgr.table.stats() }
 
 // Mount implements [control.Node.Mount].
-func (mgr *Manager) Mount(ctx context.Context, req control.MountRequest) (control.MountReply, error) {
+func (mgr *Manager) Mount(ctx context.Context, req Request) (Reply, error) {
 	if err := await(ctx, mgr.ready, mgr.cfg.Settled); err != nil {
-		return control.MountReply{}, err
+		return Reply{}, err
 	}
 	m, err := newMount(mgr.cfg.Node, req)
 	if err != nil {
-		return control.MountReply{}, err
+		return Reply{}, err
 	}
 	if err := mgr.checkUser(m); err != nil {
-		return control.MountReply{}, err
+		return Reply{}, err
 	}
 	existing, err := mgr.table.reserve(ctx, m.Dir)
 	if err != nil {
-		return control.MountReply{}, err
+		return Reply{}, err
 	}
 	if existing != nil {
 		if err := mgr.renew(ctx, existing, m, req); err != nil {
-			return control.MountReply{}, err
+			return Reply{}, err
 		}
-		return control.MountReply{Source: existing.URI, Existing: true}, nil
+		return Reply{Source: existing.URI, Existing: true}, nil
 	}
 	if err := mgr.create(ctx, m, req); err != nil {
 		mgr.table.remove(m.Dir, nil)
-		return control.MountReply{}, err
+		return Reply{}, err
 	}
 	mgr.table.commit(m)
-	return control.MountReply{Source: m.URI, Warning: m.Warning}, nil
+	return Reply{Source: m.URI, Warning: m.Warning}, nil
 }
 
 // renew handles a repeated request for an existing mount by replacing the mount's credentials.
-func (mgr *Manager) renew(ctx context.Context, existing, m *Mount, req control.MountRequest) error {
+func (mgr *Manager) renew(ctx context.Context, existing, m *Mount, req Request) error {
 	conflict := func(detail string) error {
 		return fmt.Errorf("mountpoint %s: %s is already mounted%s: unmount it first", m.Dir, existing.URI, detail)
 	}
@@ -175,7 +174,7 @@ func (mgr *Manager) renew(ctx context.Context, existing, m *Mount, req control.M
 }
 
 // create mounts m and waits until it is readable. On failure it releases m's resources.
-func (mgr *Manager) create(ctx context.Context, m *Mount, req control.MountRequest) error {
+func (mgr *Manager) create(ctx context.Context, m *Mount, req Request) error {
 	if err := mgr.attach(ctx, m, req); err != nil {
 		return errors.Join(err, mgr.cleanUp(m))
 	}
@@ -193,7 +192,7 @@ func (mgr *Manager) create(ctx context.Context, m *Mount, req control.MountReque
 }
 
 // attach acquires m's resources and creates the kernel mount.
-func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountRequest) (err error) {
+func (mgr *Manager) attach(ctx context.Context, m *Mount, req Request) (err error) {
 	if err := m.checkQuota(mgr.cfg.Node.Quota); err != nil {
 		return err
 	}

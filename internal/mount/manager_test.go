@@ -12,7 +12,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 )
 
@@ -43,7 +42,7 @@ func TestInvalidRequests(t *testing.T) {
 		{f.uri("train"), busy, nil, "busy"},
 		{f.uri("train"), taken, nil, "mounted there already"},
 	} {
-		_, err := f.Mount(t.Context(), control.MountRequest{URI: tt.uri, Dir: tt.dir, Options: tt.options})
+		_, err := f.Mount(t.Context(), Request{URI: tt.uri, Dir: tt.dir, Options: tt.options})
 		wantError(t, err, tt.want)
 		if len(f.table.dirs()) > 0 || len(f.table.running()) > 0 || f.claims.Load() != 0 || isMounted(dir) {
 			t.Errorf("request that failed with %q leaked resources", err)
@@ -62,10 +61,10 @@ func TestMountIsIdempotent(t *testing.T) {
 			t.Errorf("second mount on %s = %+v, want the existing mount", target, reply)
 		}
 	}
-	_, err := f.Mount(t.Context(), control.MountRequest{URI: f.uri("test"), Dir: dir})
+	_, err := f.Mount(t.Context(), Request{URI: f.uri("test"), Dir: dir})
 	wantError(t, err, "is already mounted: unmount it first")
 	for _, o := range []options{{"fileMode": "0400"}, {"region": "eu-west-1"}, {"uid": "77"}} {
-		_, err := f.Mount(t.Context(), control.MountRequest{URI: f.uri("train"), Dir: dir, Options: o})
+		_, err := f.Mount(t.Context(), Request{URI: f.uri("train"), Dir: dir, Options: o})
 		wantError(t, err, "with different options")
 	}
 	must(t, f.Unmount(t.Context(), link))
@@ -111,7 +110,7 @@ func TestMountAfterExternalUnmount(t *testing.T) {
 
 func TestCanceledMountFreesDirectory(t *testing.T) {
 	f := start(t, testConfig(t), nil)
-	req := control.MountRequest{URI: f.uri("train"), Dir: t.TempDir()}
+	req := Request{URI: f.uri("train"), Dir: t.TempDir()}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	f.beforeCheck = func() error {
@@ -214,7 +213,7 @@ func TestTenantCannotRaiseNodeQuota(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.Quota = 1 << 30
 	f := start(t, cfg, nil)
-	req := control.MountRequest{URI: f.uri("train"), Dir: t.TempDir(), Tenant: auth.Tenant{Name: "team"}}
+	req := Request{URI: f.uri("train"), Dir: t.TempDir(), Tenant: auth.Tenant{Name: "team"}}
 	for _, quota := range []string{"0", "2Gi"} {
 		req.Options = options{"quota": quota}
 		_, err := f.Mount(t.Context(), req)
@@ -229,7 +228,7 @@ func TestTenantCannotRaiseNodeQuota(t *testing.T) {
 func TestTenantIsConfinedAcrossRestart(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.OriginDirs = []string{"/fs", "/fs/team2", "/fs/team/other"}
-	req := control.MountRequest{URI: "file:///fs/team/train", Dir: "/mnt", Tenant: auth.Tenant{Name: "team", Dir: "/fs/team"}}
+	req := Request{URI: "file:///fs/team/train", Dir: "/mnt", Tenant: auth.Tenant{Name: "team", Dir: "/fs/team"}}
 	_, err := newMount(cfg, req)
 	wantError(t, err, "add /fs/team to the chart value origin.dirs")
 

@@ -18,10 +18,10 @@ import (
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/hubcache"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -45,7 +45,7 @@ type Mount struct {
 	// has an archive, the backend then calls ReleaseCredentials when it has finished with them.
 	OnClose func()
 	// Backlog, if [Backend.Configure] sets it, returns the changes that await upload. It does not block.
-	Backlog func() control.Backlog
+	Backlog func() report.Backlog
 
 	renewMu      sync.Mutex // held while the credentials are replaced
 	sealer       sealer
@@ -60,7 +60,7 @@ type Mount struct {
 	done         chan struct{}
 
 	volume  string // see [auth.Tenant.Volume]
-	tuning  atomic.Pointer[control.Tuning]
+	tuning  atomic.Pointer[config.Tuning]
 	claimMu sync.Mutex
 	unclaim func() // guarded by claimMu
 	claimed int    // number of datasets; guarded by claimMu
@@ -74,7 +74,7 @@ func Validate(node config.Config, uri string, options map[string]string, tenant 
 	if err := auth.CheckRemoteOptions(node, options); err != nil {
 		return err
 	}
-	m, err := newMount(node, control.MountRequest{URI: uri, Dir: "/", Options: options, Tenant: tenant})
+	m, err := newMount(node, Request{URI: uri, Dir: "/", Options: options, Tenant: tenant})
 	if err != nil {
 		return err
 	}
@@ -82,7 +82,7 @@ func Validate(node config.Config, uri string, options map[string]string, tenant 
 }
 
 // resolveOptions returns the node's configuration with the options of req and their defaults applied.
-func resolveOptions(node config.Config, req control.MountRequest) (config.Config, error) {
+func resolveOptions(node config.Config, req Request) (config.Config, error) {
 	// Write access is never a default, even if the node's configuration has it.
 	node.Writable = false
 	node.FileMode = node.FileMode &^ 0o222
@@ -130,7 +130,7 @@ func resolveOptions(node config.Config, req control.MountRequest) (config.Config
 }
 
 // newMount validates req and resolves its options. It acquires no resources.
-func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
+func newMount(node config.Config, req Request) (*Mount, error) {
 	opts, err := resolveOptions(node, req)
 	if err != nil {
 		return nil, err

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 )
 
@@ -26,7 +25,7 @@ func (mgr *Manager) errCannotRenew(notFound error) error {
 	if mgr.Resuming() > 0 {
 		return notFound // it may return
 	}
-	return fmt.Errorf("%w: %w", control.ErrSuperseded, notFound)
+	return fmt.Errorf("%w: %w", ErrSuperseded, notFound)
 }
 
 func (mgr *Manager) renewCredentials(ctx context.Context, m *Mount, previous, next auth.Credentials) error {
@@ -37,7 +36,7 @@ func (mgr *Manager) renewCredentials(ctx context.Context, m *Mount, previous, ne
 	defer m.renewMu.Unlock()
 	req := m.request()
 	if req.Credentials != previous && req.Credentials != next {
-		return control.ErrSuperseded
+		return ErrSuperseded
 	}
 	bucket, _ := m.credentialed()
 	p, err := mgr.cfg.Auth.Authenticate(ctx, m.Options, next, bucket)
@@ -51,7 +50,7 @@ func (mgr *Manager) renewCredentials(ctx context.Context, m *Mount, previous, ne
 }
 
 // adopt switches m to p, the principal of req. The caller holds m.renewMu.
-func (mgr *Manager) adopt(m *Mount, p *auth.Principal, req control.MountRequest) {
+func (mgr *Manager) adopt(m *Mount, p *auth.Principal, req Request) {
 	_, current := m.credentialed()
 	current.Adopt(p)
 	m.sealer.setCredentials(req.Credentials)
@@ -61,7 +60,7 @@ func (mgr *Manager) adopt(m *Mount, p *auth.Principal, req control.MountRequest)
 }
 
 // request returns the request that created m, with the current credentials.
-func (m *Mount) request() control.MountRequest {
+func (m *Mount) request() Request {
 	m.sealer.mu.Lock()
 	defer m.sealer.mu.Unlock()
 	return m.sealer.request

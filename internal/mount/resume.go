@@ -16,7 +16,6 @@ import (
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/handover"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/hubcache"
@@ -34,7 +33,7 @@ const (
 var errForeignMount = errors.New("each node needs its own keeper")
 
 // encodeRecord includes defaulted options, because the next process may have different defaults.
-func encodeRecord(m *Mount, req control.MountRequest) ([]byte, error) {
+func encodeRecord(m *Mount, req Request) ([]byte, error) {
 	options := m.Options.MountAttributes()
 	if m.Archive == nil { // builds without archives refuse these options, even if they are empty
 		delete(options, "archive")
@@ -81,7 +80,7 @@ func decodeRecord(node config.Config, data []byte) (m *Mount, creds auth.Credent
 	}
 	req := decodeRequest(r.Request)
 	req.Dir = string(r.Dir)
-	req.Caller = control.Caller{UID: r.CallerUid, GID: r.CallerGid, PID: r.CallerPid}
+	req.Caller = auth.Caller{UID: r.CallerUid, GID: r.CallerGid, PID: r.CallerPid}
 	m, err = newMount(node, req)
 	if err != nil {
 		return nil, creds, err
@@ -101,7 +100,7 @@ func decodeRecord(node config.Config, data []byte) (m *Mount, creds auth.Credent
 }
 
 // saveRecord creates or replaces m's record if the node has a keeper.
-func (mgr *Manager) saveRecord(m *Mount, req control.MountRequest) error {
+func (mgr *Manager) saveRecord(m *Mount, req Request) error {
 	if mgr.cfg.Keeper == nil {
 		return nil
 	}

@@ -14,7 +14,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount/mountpb"
@@ -25,7 +24,7 @@ import (
 type sealer struct {
 	mu      sync.Mutex
 	keys    func() [][]byte
-	request control.MountRequest
+	request Request
 	ca      string // content of the request's CA file, once read
 	key     []byte // with which sealed was made
 	sealed  []byte
@@ -124,7 +123,7 @@ func (m *Mount) CheckSealable(node config.Config) error {
 
 // An unsealedRequest is a mount request from another node, which has not been checked yet.
 type unsealedRequest struct {
-	control.MountRequest
+	Request
 	ca           string
 	capabilities objstore.Capabilities
 }
@@ -139,7 +138,7 @@ func unseal(data []byte, keys [][]byte) (unsealedRequest, error) {
 	if err != nil {
 		return unsealedRequest{}, fmt.Errorf("malformed mount request: %w", err)
 	}
-	req := unsealedRequest{MountRequest: decodeRequest(&public), ca: string(public.GetCa())}
+	req := unsealedRequest{Request: decodeRequest(&public), ca: string(public.GetCa())}
 	req.capabilities = public.GetCapabilities()
 	req.Dir = "/"
 	if len(sealed.Credentials) == 0 {
@@ -191,7 +190,7 @@ func (u Unsealer) Unseal(ctx context.Context, data []byte) (*Mount, error) {
 			return key != "writable" && key != "archive" && key != "archiveLimit"
 		})
 	}
-	m, err := newMount(cfg, req.MountRequest)
+	m, err := newMount(cfg, req.Request)
 	if err != nil {
 		return nil, err
 	}

@@ -5,19 +5,19 @@ import (
 	"context"
 
 	"github.com/shardwell/shardwell/fuse/prefetch"
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/config"
 )
 
 // Tuning returns the settings that are in effect. They take precedence over m.Options.
-func (m *Mount) Tuning() control.Tuning {
+func (m *Mount) Tuning() config.Tuning {
 	if t := m.tuning.Load(); t != nil {
 		return *t
 	}
-	return m.withDefaults(control.Tuning{})
+	return m.withDefaults(config.Tuning{})
 }
 
-func (m *Mount) withDefaults(t control.Tuning) control.Tuning {
-	return control.Tuning{
+func (m *Mount) withDefaults(t config.Tuning) config.Tuning {
+	return config.Tuning{
 		CachePolicy: cmp.Or(t.CachePolicy, m.Options.CachePolicy),
 		QuotaBytes:  cmp.Or(t.QuotaBytes, int64(m.Options.Quota)),
 		Prefetch:    cmp.Or(t.Prefetch, m.Options.Prefetch),

@@ -10,7 +10,6 @@ import (
 	"sync"
 
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
@@ -93,7 +92,7 @@ func (mgr *Manager) UnmountFor(ctx context.Context, user *fuse.User, dir string)
 	}
 	entry, _ := fuse.MountOn(dir)
 	if !entry.MountedBy(user.UID) {
-		return fmt.Errorf("%w: user %d has no mount on %s", control.ErrRefused, user.UID, dir)
+		return fmt.Errorf("%w: user %d has no mount on %s", auth.ErrRefused, user.UID, dir)
 	}
 	entry.User = user
 	running := mgr.table.running()
@@ -121,7 +120,7 @@ func (mgr *Manager) RenewFor(ctx context.Context, uid uint32, dir string, previo
 }
 
 // Containing returns the innermost mount that contains dir, a clean absolute path. It fails if there is
-// none. If user is not nil and may not read that mount, the error wraps [control.ErrRefused].
+// none. If user is not nil and may not read that mount, the error wraps [auth.ErrRefused].
 func (mgr *Manager) Containing(dir string, user *fuse.User) (*Mount, error) {
 	for root := dir; root != "/"; root = filepath.Dir(root) {
 		m, _ := mgr.table.lookup(root)
@@ -129,7 +128,7 @@ func (mgr *Manager) Containing(dir string, user *fuse.User) (*Mount, error) {
 			continue
 		}
 		if user != nil && !m.isReadableBy(user) {
-			return nil, fmt.Errorf("%w: user %d may not read the mount on %s", control.ErrRefused, user.UID, root)
+			return nil, fmt.Errorf("%w: user %d may not read the mount on %s", auth.ErrRefused, user.UID, root)
 		}
 		return m, nil
 	}
@@ -157,9 +156,9 @@ func (m *Mount) isReadableBy(user *fuse.User) bool {
 
 // OriginRequest returns a request that reads dir, a directory in m, as m does. It has m's current
 // credentials and only the options that concern the origin. It fails if m does not show a live prefix.
-func (m *Mount) OriginRequest(dir string) (control.MountRequest, error) {
+func (m *Mount) OriginRequest(dir string) (Request, error) {
 	if m.snapshot != "" || m.hub != nil {
-		return control.MountRequest{}, &config.Error{
+		return Request{}, &config.Error{
 			What: m.Dir + " shows a snapshot or a Hub cache, which cannot be warmed as a directory",
 			Do:   "have root warm its URI",
 		}

@@ -8,12 +8,12 @@ import (
 	"net/http"
 	"syscall"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console"
 	"github.com/shardwell/shardwell/internal/observe/doctor"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 // An endpoint is an HTTP listener for operators.
@@ -75,7 +75,7 @@ func (n *Node) openEndpoint(name, addr string, h http.Handler) error {
 }
 
 // Doctor implements [control.Node].
-func (n *Node) Doctor(ctx context.Context, req control.DoctorRequest) (d control.Diagnosis, err error) {
+func (n *Node) Doctor(ctx context.Context, req report.DoctorRequest) (d report.Diagnosis, err error) {
 	err = n.doJoined(ctx, func(ctx context.Context) (err error) {
 		d, err = doctor.Diagnose(ctx, n.forDoctor(), req)
 		return err

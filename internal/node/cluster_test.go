@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 // Three nodes concurrently read small objects and a striped one.
@@ -56,7 +56,7 @@ func checkDatasets(t *testing.T, nodes []*running, files map[string][]byte) {
 	var share float64
 	for _, n := range nodes {
 		// Status reuses recent scans and omits members that respond late.
-		var st control.Status
+		var st report.Status
 		until(t, "status reports all bytes as cached", func() bool {
 			var err error
 			st, err = n.Status(t.Context())

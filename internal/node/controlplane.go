@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/rebalance"
 	"github.com/shardwell/shardwell/internal/dataset/seed"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/internal/write/notice"
 	"github.com/shardwell/shardwell/peer/ratelimit"
 	"github.com/shardwell/shardwell/peer/replicated"
@@ -67,7 +68,7 @@ func (n *Node) runControlPlane(ctx context.Context) error {
 }
 
 // Status implements [control.Node].
-func (n *Node) Status(ctx context.Context) (st control.Status, err error) {
+func (n *Node) Status(ctx context.Context) (st report.Status, err error) {
 	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
 		st, err = n.admin.ClusterStatus(ctx)
 		return err

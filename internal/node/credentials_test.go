@@ -17,9 +17,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
@@ -140,7 +140,7 @@ func TestUnusablePresignedURLs(t *testing.T) {
 			w.user("alice", nil)
 			w.SetClockSkew(c.skew)
 			dir := mountpoint(t)
-			if _, err := w.nodes[0].Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: dir,
+			if _, err := w.nodes[0].Mount(t.Context(), mount.Request{URI: "s3://data/", Dir: dir,
 				Options: map[string]string{"endpoint": w.url}, Credentials: keysOf("alice")}); err != nil {
 				t.Fatal(err)
 			}
@@ -181,7 +181,7 @@ func TestCredentialsAreReplaced(t *testing.T) {
 		t.Errorf("status: %+v, %v", st.Mounts, err)
 	}
 	w.RemoveUser("one")
-	req := control.MountRequest{URI: "s3://data/", Dir: dir, Credentials: keysOf("two")}
+	req := mount.Request{URI: "s3://data/", Dir: dir, Credentials: keysOf("two")}
 	if reply, err := w.nodes[0].Mount(t.Context(), req); err != nil || !reply.Existing {
 		t.Fatalf("%+v, %v", reply, err)
 	}
@@ -204,7 +204,7 @@ func TestCredentialsAreReplaced(t *testing.T) {
 		{auth.Credentials{RoleARN: "r"}, nil, "no web identity token"},
 		{keysOf("two"), map[string]string{"anonymous": "false", "profile": "p"}, "its options name others"},
 	} {
-		_, err := w.nodes[0].Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: mountpoint(t), Credentials: c.given, Options: c.options})
+		_, err := w.nodes[0].Mount(t.Context(), mount.Request{URI: "s3://data/", Dir: mountpoint(t), Credentials: c.given, Options: c.options})
 		wantErrorLine(t, err, c.want)
 	}
 }
@@ -257,7 +257,7 @@ func TestWebIdentities(t *testing.T) {
 	var dirs []string
 	for i, n := range w.nodes {
 		dir := mountpoint(t)
-		if _, err := n.Mount(t.Context(), control.MountRequest{URI: "s3://data/alice", Dir: dir, Credentials: given(i, true)}); err != nil {
+		if _, err := n.Mount(t.Context(), mount.Request{URI: "s3://data/alice", Dir: dir, Credentials: given(i, true)}); err != nil {
 			t.Fatal(err)
 		}
 		dirs = append(dirs, dir)
@@ -276,14 +276,14 @@ func TestWebIdentities(t *testing.T) {
 	}
 	// A forged token is rejected and does not disturb the existing mount.
 	for _, dir := range []string{mountpoint(t), dirs[0]} {
-		_, err := w.nodes[0].Mount(t.Context(), control.MountRequest{URI: "s3://data/alice", Dir: dir, Credentials: given(9, false)})
+		_, err := w.nodes[0].Mount(t.Context(), mount.Request{URI: "s3://data/alice", Dir: dir, Credentials: given(9, false)})
 		if !errors.Is(err, objstore.ErrCredentials) || strings.Contains(fmt.Sprint(err), "forged") {
 			t.Errorf("a forged token: %v", err)
 		}
 	}
 	before := len(exchange.tokens)
 	for range 3 { // the kubelet republishes periodically
-		if _, err := w.nodes[0].Mount(t.Context(), control.MountRequest{URI: "s3://data/alice", Dir: dirs[0], Credentials: given(0, true)}); err != nil {
+		if _, err := w.nodes[0].Mount(t.Context(), mount.Request{URI: "s3://data/alice", Dir: dirs[0], Credentials: given(0, true)}); err != nil {
 			t.Error(err)
 		}
 	}
@@ -327,7 +327,7 @@ func TestMountCredentialOptions(t *testing.T) {
 		for _, prefix := range []string{"node", "public", "alice"} {
 			for _, n := range w.nodes {
 				dir := mountpoint(t)
-				_, err := n.Mount(t.Context(), control.MountRequest{URI: "s3://data/" + prefix, Dir: dir, Options: c.options})
+				_, err := n.Mount(t.Context(), mount.Request{URI: "s3://data/" + prefix, Dir: dir, Options: c.options})
 				if prefix != c.may {
 					if !errors.Is(err, objstore.ErrPermission) {
 						t.Errorf("%v mounts %s: %v", c.options, prefix, err)

@@ -15,12 +15,12 @@ import (
 
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
@@ -38,7 +38,7 @@ func startWithHub(t *testing.T, cfg hftest.Config, count int, change func(int, *
 
 func (r *running) mountWithToken(t *testing.T, uri, token string) (string, error) {
 	dir := mountpoint(t)
-	_, err := r.Mount(t.Context(), control.MountRequest{URI: uri, Dir: dir, Credentials: auth.Credentials{HubToken: token}})
+	_, err := r.Mount(t.Context(), mount.Request{URI: uri, Dir: dir, Credentials: auth.Credentials{HubToken: token}})
 	return dir, err
 }
 
@@ -179,7 +179,7 @@ func TestHubTokens(t *testing.T) {
 	everyNodeReads(t, []string{alice}, secret)
 
 	hub.SetAccess("rotated", true)
-	rotated := control.MountRequest{URI: "hf://org/gated", Dir: bob, Credentials: auth.Credentials{HubToken: "rotated"}}
+	rotated := mount.Request{URI: "hf://org/gated", Dir: bob, Credentials: auth.Credentials{HubToken: "rotated"}}
 	if _, err := nodes[1].Mount(t.Context(), rotated); err != nil {
 		t.Fatal(err)
 	}

@@ -13,9 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -66,8 +67,8 @@ func TestListPermissionLeaksNothing(t *testing.T) {
 				t.Errorf("carol reads %s: %q, %v", attr, buf[:max(0, n)], err)
 			}
 		}
-		err := w.nodes[node].List(t.Context(), control.ListRequest{URI: "s3://data/d/x.tar", Credentials: keysOf("carol"), Members: true},
-			func(e control.Entry) error { return fmt.Errorf("names %s", e.Name) })
+		err := w.nodes[node].List(t.Context(), objects.ListRequest{URI: "s3://data/d/x.tar", Credentials: keysOf("carol"), Members: true},
+			func(e objects.Entry) error { return fmt.Errorf("names %s", e.Name) })
 		if !errors.Is(err, objstore.ErrPermission) {
 			t.Errorf("carol lists the members: %v", err)
 		}
@@ -89,7 +90,7 @@ func TestForgedJournalDoesNotReadCache(t *testing.T) {
 		t.Fatal(err)
 	}
 	n, dir := w.nodes[0], mountpoint(t)
-	_, err := n.Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: dir, Credentials: keysOf("mallory"),
+	_, err := n.Mount(t.Context(), mount.Request{URI: "s3://data/", Dir: dir, Credentials: keysOf("mallory"),
 		Options: map[string]string{"writable": "true", "durability": "peer"}})
 	if err != nil {
 		t.Fatal(err)
@@ -182,7 +183,7 @@ func TestIneffectiveBackgroundFillIsRefused(t *testing.T) {
 	needMounts(t)
 	n := startCluster(t, newOrigin(t, map[string][]byte{"key": {0}}).URL(), 1, nil)[0]
 	for policy, creds := range map[string]auth.Credentials{"epoch": keysOf("alice"), "none": {}} {
-		_, err := n.Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: mountpoint(t), Credentials: creds,
+		_, err := n.Mount(t.Context(), mount.Request{URI: "s3://data/", Dir: mountpoint(t), Credentials: creds,
 			Options: map[string]string{"backgroundFill": "on", "cachePolicy": policy}})
 		if err == nil || !strings.Contains(err.Error(), "backgroundFill") {
 			t.Errorf("policy %s: Mount = %v, want an error about backgroundFill", policy, err)

@@ -22,8 +22,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
 )
 
@@ -253,7 +253,7 @@ func until(t *testing.T, what string, ok func() bool) {
 func (r *running) mountOn(t *testing.T, uri string) string {
 	t.Helper()
 	dir := mountpoint(t)
-	if _, err := r.Mount(t.Context(), control.MountRequest{URI: uri, Dir: dir}); err != nil {
+	if _, err := r.Mount(t.Context(), mount.Request{URI: uri, Dir: dir}); err != nil {
 		t.Fatalf("mount %s: %v", uri, err)
 	}
 	return dir

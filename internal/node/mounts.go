@@ -14,6 +14,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 // prefetchDivisor limits a mount's prefetched bytes to this fraction of the disk capacity, so that
@@ -46,7 +47,7 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 
 // downloadLimit returns the size of the largest object or directory tree that a mount may download on
 // speculation. Each owner also checks its own free space.
-func (n *Node) downloadLimit(t control.Tuning) (bytes int64) {
+func (n *Node) downloadLimit(t config.Tuning) (bytes int64) {
 	if t.CachePolicy == evict.None.String() {
 		return 0
 	}
@@ -66,7 +67,7 @@ func (b mountBackend) Check(ctx context.Context, m *mount.Mount) error {
 	return b.n.origins.FailFast(ctx, m.Bucket, m.Session.Check)
 }
 
-func (b mountBackend) Tuning(volume string) control.Tuning { return b.n.tunings.Get(volume) }
+func (b mountBackend) Tuning(volume string) config.Tuning { return b.n.tunings.Get(volume) }
 
 func (b mountBackend) Claim(ctx context.Context, m *mount.Mount) (release func()) {
 	policy, _ := evict.ParsePolicy(m.Tuning().CachePolicy) // validated with the options
@@ -95,7 +96,7 @@ func (b mountBackend) Claim(ctx context.Context, m *mount.Mount) (release func()
 }
 
 // Mount implements [control.Node].
-func (n *Node) Mount(ctx context.Context, req control.MountRequest) (reply control.MountReply, err error) {
+func (n *Node) Mount(ctx context.Context, req mount.Request) (reply mount.Reply, err error) {
 	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
 		reply, err = n.mounts.Mount(ctx, req)
 		return err
@@ -138,10 +139,10 @@ func (n *Node) Mounts() int { return len(n.mounts.All()) }
 
 // Uploading reports whether the node is uploading changes that have been acknowledged.
 func (n *Node) Uploading() bool {
-	return slices.ContainsFunc(n.backlogs(), func(b control.Backlog) bool { return b.Error == "" })
+	return slices.ContainsFunc(n.backlogs(), func(b report.Backlog) bool { return b.Error == "" })
 }
 
-func (n *Node) backlogs() []control.Backlog {
+func (n *Node) backlogs() []report.Backlog {
 	return append(n.writeback.Backlogs(), n.archives.Backlogs()...)
 }
 

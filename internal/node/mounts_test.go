@@ -17,12 +17,13 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/objstore"
 )
 
-func mustMount(t *testing.T, n *running, uri, dir string, options map[string]string) control.MountReply {
+func mustMount(t *testing.T, n *running, uri, dir string, options map[string]string) mount.Reply {
 	t.Helper()
-	reply, err := n.Mount(t.Context(), control.MountRequest{URI: uri, Dir: dir, Options: options})
+	reply, err := n.Mount(t.Context(), mount.Request{URI: uri, Dir: dir, Options: options})
 	if err != nil {
 		t.Fatalf("mount %s on %s: %v", uri, dir, err)
 	}
@@ -85,7 +86,7 @@ func TestMountOriginErrors(t *testing.T) {
 		{"no credentials", "s3://data/", dir, map[string]string{"endpoint": o.URL() + "/", "anonymous": "false"}, nil, []string{"no usable credentials"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			_, err := n.Mount(t.Context(), control.MountRequest{URI: c.uri, Dir: c.dir, Options: c.options})
+			_, err := n.Mount(t.Context(), mount.Request{URI: c.uri, Dir: c.dir, Options: c.options})
 			wantErrorLine(t, err, c.want...)
 			if got := control.Classify(err); !errors.Is(got, c.class) && c.class != nil {
 				t.Errorf("%v: class %v, want %v", err, got, c.class)
@@ -111,7 +112,7 @@ func TestFailedMountReleasesEndpointOptions(t *testing.T) {
 	o := newOrigin(t, map[string][]byte{"k": []byte("hello")})
 	n := start(t, testConfig(t, "http://"+freeAddr(t)))
 	dir := mountpoint(t)
-	_, err := n.Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: dir, Options: map[string]string{"endpoint": o.URL(), "anonymous": "false"}})
+	_, err := n.Mount(t.Context(), mount.Request{URI: "s3://data/", Dir: dir, Options: map[string]string{"endpoint": o.URL(), "anonymous": "false"}})
 	wantErrorLine(t, err, "no usable credentials")
 	if !errors.Is(err, objstore.ErrCredentials) {
 		t.Errorf("class of %v", err)
@@ -123,7 +124,7 @@ func TestFailedMountReleasesEndpointOptions(t *testing.T) {
 	}
 	// An active mount does.
 	other := map[string]string{"endpoint": o.URL(), "addressing": "path"}
-	_, err = n.Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: mountpoint(t), Options: other})
+	_, err = n.Mount(t.Context(), mount.Request{URI: "s3://data/", Dir: mountpoint(t), Options: other})
 	wantErrorLine(t, err, "already in use with different options")
 	if err := n.Umount(t.Context(), dir); err != nil {
 		t.Fatal(err)
@@ -162,7 +163,7 @@ func TestStopWhileReadersWait(t *testing.T) {
 	if _, ok := fuse.FindMount(dir); ok {
 		t.Error("the mount leaked")
 	}
-	if _, err := n.Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: dir}); !errors.Is(err, ErrStopping) {
+	if _, err := n.Mount(t.Context(), mount.Request{URI: "s3://data/", Dir: dir}); !errors.Is(err, ErrStopping) {
 		t.Errorf("mount on a stopped node: %v", err)
 	}
 	if _, err := n.Status(t.Context()); !errors.Is(err, ErrStopping) {
@@ -184,7 +185,7 @@ func TestMountsConcurrentWithShutdown(t *testing.T) {
 			for {
 				var err error
 				if i%2 == 0 {
-					_, err = n.Mount(context.Background(), control.MountRequest{URI: "s3://data/", Dir: dir})
+					_, err = n.Mount(context.Background(), mount.Request{URI: "s3://data/", Dir: dir})
 				} else {
 					err = n.Umount(context.Background(), dir)
 				}

@@ -3,11 +3,11 @@ package node
 import (
 	"context"
 
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/objects"
 )
 
 // Refresh implements [control.Node].
-func (n *Node) Refresh(ctx context.Context, uri, endpoint string) (result control.RefreshResult, err error) {
+func (n *Node) Refresh(ctx context.Context, uri, endpoint string) (result objects.RefreshResult, err error) {
 	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
 		result, err = n.objects.Refresh(ctx, n.invalidator, uri, endpoint)
 		if err != nil {
@@ -19,13 +19,13 @@ func (n *Node) Refresh(ctx context.Context, uri, endpoint string) (result contro
 }
 
 // List implements [control.Node].
-func (n *Node) List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
+func (n *Node) List(ctx context.Context, req objects.ListRequest, yield func(objects.Entry) error) error {
 	return n.requests.do(ctx, func(ctx context.Context) error { return n.withNames(n.objects.List(ctx, req, yield)) })
 }
 
 // Read implements [control.Node].
 func (n *Node) Read(
-	ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error,
+	ctx context.Context, req objects.ReadRequest, begin func(objects.Entry) error, write func([]byte) error,
 ) error {
 	return n.doJoined(ctx, func(ctx context.Context) error { return n.objects.Read(ctx, req, begin, write) })
 }

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
 )
 
@@ -33,7 +33,7 @@ func TestHubMount(t *testing.T) {
 	if _, err := nodes[0].Refresh(t.Context(), uri, ""); err != nil {
 		t.Fatal(err)
 	}
-	if reply, err := nodes[0].Mount(t.Context(), control.MountRequest{URI: uri, Dir: dirs[0]}); err != nil || !reply.Existing {
+	if reply, err := nodes[0].Mount(t.Context(), mount.Request{URI: uri, Dir: dirs[0]}); err != nil || !reply.Existing {
 		t.Errorf("repeated mount: %+v, %v", reply, err)
 	}
 	everyNodeReads(t, dirs, old)

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/objects"
 )
 
 // SEMANTICS F5: After a read fails with ESTALE, the next open on that node resolves the current
@@ -55,7 +55,7 @@ func TestReopenAfterOverwrite(t *testing.T) {
 			t.Errorf("node %d: open of a deleted object: %v", i, err)
 		}
 		var got bytes.Buffer
-		err := nodes[i].Read(t.Context(), control.ReadRequest{URI: "s3://data/d/k"}, func(control.Entry) error { return nil },
+		err := nodes[i].Read(t.Context(), objects.ReadRequest{URI: "s3://data/d/k"}, func(objects.Entry) error { return nil },
 			func(p []byte) error { got.Write(p); return nil })
 		if err != nil || !bytes.Equal(got.Bytes(), now) {
 			t.Errorf("get on node %d: %d bytes, %v", i, got.Len(), err)

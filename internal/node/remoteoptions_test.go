@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
@@ -94,7 +93,7 @@ func TestOwnCredentialsFileUsesBucketDurability(t *testing.T) {
 	file := writeTempFile(t, fmt.Sprintf("[default]\naws_access_key_id = %s\naws_secret_access_key = %s\n",
 		keys.AccessKey, keys.SecretKey))
 	dir := mountpoint(t)
-	_, err := w.nodes[0].Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: dir,
+	_, err := w.nodes[0].Mount(t.Context(), mount.Request{URI: "s3://data/", Dir: dir,
 		Options: map[string]string{"writable": "true", "durability": config.DurabilityPeer, "credentialsFile": file}})
 	if err != nil {
 		t.Fatal(err)
@@ -141,7 +140,7 @@ func TestTenantObeysPermissionsOfDirectoryOrigin(t *testing.T) {
 	cfg.OriginDirs = []string{root}
 	n := start(t, cfg)
 	dir := mountpoint(t)
-	_, err := n.Mount(t.Context(), control.MountRequest{
+	_, err := n.Mount(t.Context(), mount.Request{
 		URI: "file://" + root, Dir: dir, Tenant: auth.Tenant{Name: "team"},
 		Options: map[string]string{"writable": "true", "uid": "1234", "durability": config.DurabilityPeer},
 	})

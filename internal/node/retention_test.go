@@ -7,10 +7,10 @@ import (
 
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -89,7 +89,7 @@ func TestMountPolicyReachesEveryNode(t *testing.T) {
 func TestRefusedMountLeavesNoClaim(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, nil).URL()))
-	if _, err := n.Mount(t.Context(), control.MountRequest{URI: "s3://absent/", Dir: t.TempDir()}); err == nil {
+	if _, err := n.Mount(t.Context(), mount.Request{URI: "s3://absent/", Dir: t.TempDir()}); err == nil {
 		t.Fatal("mounted a bucket that does not exist")
 	}
 	obj := chunk.Object{Origin: n.cfg.Endpoint, Bucket: "absent", Key: "k"}

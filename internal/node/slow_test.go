@@ -11,6 +11,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/objects"
 )
 
 // SEMANTICS O13: `get`, `warm` and `snapshot` fail rather than take a list of objects or a version from
@@ -34,8 +35,8 @@ func TestListWaitsForSlowOriginAndSurvivesOutage(t *testing.T) {
 	wantNames := func(want ...string) {
 		t.Helper()
 		var got []string
-		req := control.ListRequest{URI: "s3://data/d/", Options: map[string]string{"consistency": "ttl=1s"}}
-		err := n.List(t.Context(), req, func(e control.Entry) error {
+		req := objects.ListRequest{URI: "s3://data/d/", Options: map[string]string{"consistency": "ttl=1s"}}
+		err := n.List(t.Context(), req, func(e objects.Entry) error {
 			got = append(got, e.Name)
 			return nil
 		})
@@ -50,8 +51,8 @@ func TestListWaitsForSlowOriginAndSurvivesOutage(t *testing.T) {
 	wantNames("a", "b")
 	server.Close()
 	wantNames("a", "b")
-	req := control.ListRequest{URI: "s3://data/d/", Options: map[string]string{"consistency": "ttl=1s"}, RefuseStale: true}
-	err := n.List(t.Context(), req, func(control.Entry) error { return nil })
+	req := objects.ListRequest{URI: "s3://data/d/", Options: map[string]string{"consistency": "ttl=1s"}, RefuseStale: true}
+	err := n.List(t.Context(), req, func(objects.Entry) error { return nil })
 	if !errors.Is(control.Classify(err), control.ErrUnreachable) {
 		t.Errorf("List without stale metadata: %v, want ErrUnreachable", err)
 	}

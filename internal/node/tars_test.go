@@ -15,7 +15,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore"
@@ -179,9 +178,9 @@ func TestTarIndexOfATenantIsShared(t *testing.T) {
 }
 
 // members lists an archive like "shardwell ls".
-func members(t *testing.T, uri string, list func(control.ListRequest, func(control.Entry) error) error) (names []string, err error) {
+func members(t *testing.T, uri string, list func(objects.ListRequest, func(objects.Entry) error) error) (names []string, err error) {
 	t.Helper()
-	err = list(control.ListRequest{URI: uri, Members: true}, func(e control.Entry) error {
+	err = list(objects.ListRequest{URI: uri, Members: true}, func(e objects.Entry) error {
 		names = append(names, fmt.Sprint(e.Name, " ", e.Size, " ", e.SkipReason))
 		return nil
 	})
@@ -233,7 +232,7 @@ func TestListMembersOfADirectory(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "x.tar"), data, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	got, err := members(t, "file://"+dir+"/x.tar", func(r control.ListRequest, yield func(control.Entry) error) error {
+	got, err := members(t, "file://"+dir+"/x.tar", func(r objects.ListRequest, yield func(objects.Entry) error) error {
 		return objects.ListOrigin(t.Context(), config.Default(), r, yield)
 	})
 	if err != nil || len(got) != len(names) || !strings.HasPrefix(got[0], names[0]+" ") {
@@ -242,12 +241,12 @@ func TestListMembersOfADirectory(t *testing.T) {
 }
 
 // listers returns functions that list through n and directly from the origin.
-func listers(t *testing.T, n *running) map[string]func(control.ListRequest, func(control.Entry) error) error {
-	return map[string]func(control.ListRequest, func(control.Entry) error) error{
-		"node": func(r control.ListRequest, yield func(control.Entry) error) error {
+func listers(t *testing.T, n *running) map[string]func(objects.ListRequest, func(objects.Entry) error) error {
+	return map[string]func(objects.ListRequest, func(objects.Entry) error) error{
+		"node": func(r objects.ListRequest, yield func(objects.Entry) error) error {
 			return n.List(t.Context(), r, yield)
 		},
-		"origin": func(r control.ListRequest, yield func(control.Entry) error) error {
+		"origin": func(r objects.ListRequest, yield func(objects.Entry) error) error {
 			return objects.ListOrigin(t.Context(), n.cfg, r, yield)
 		},
 	}

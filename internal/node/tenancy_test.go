@@ -13,9 +13,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
@@ -70,7 +71,7 @@ func (w *tenants) user(name string, may func(objstore.Op, string) bool) {
 func (w *tenants) mount(t *testing.T, node int, user, uri string) string {
 	t.Helper()
 	dir := mountpoint(t)
-	if _, err := w.nodes[node].Mount(t.Context(), control.MountRequest{URI: uri, Dir: dir, Credentials: keysOf(user)}); err != nil {
+	if _, err := w.nodes[node].Mount(t.Context(), mount.Request{URI: uri, Dir: dir, Credentials: keysOf(user)}); err != nil {
 		t.Fatalf("mount for %s on node %d: %v", user, node, err)
 	}
 	return dir
@@ -146,7 +147,7 @@ func TestTenantIsolation(t *testing.T) {
 			t.Error(err)
 		}
 		dir := mountpoint(t)
-		_, err := w.nodes[node].Mount(t.Context(), control.MountRequest{URI: "s3://data/alice", Dir: dir, Credentials: keysOf("bob")})
+		_, err := w.nodes[node].Mount(t.Context(), mount.Request{URI: "s3://data/alice", Dir: dir, Credentials: keysOf("bob")})
 		if !errors.Is(err, objstore.ErrPermission) {
 			t.Errorf("bob mounts alice's prefix: %v", err)
 		}
@@ -154,20 +155,20 @@ func TestTenantIsolation(t *testing.T) {
 			denied(t, "carol", filepath.Join(carol, "alice", name))
 			uri := "s3://data/alice/" + name
 			for _, who := range []string{"bob", "carol"} {
-				err := w.nodes[node].Read(t.Context(), control.ReadRequest{URI: uri, Credentials: keysOf(who)},
-					func(control.Entry) error { return errors.New("size leaked") }, func([]byte) error { return errors.New("data leaked") })
+				err := w.nodes[node].Read(t.Context(), objects.ReadRequest{URI: uri, Credentials: keysOf(who)},
+					func(objects.Entry) error { return errors.New("size leaked") }, func([]byte) error { return errors.New("data leaked") })
 				if !errors.Is(err, objstore.ErrPermission) {
 					t.Errorf("%s reads %s: %v", who, uri, err)
 				}
 			}
 		}
-		err = w.nodes[node].List(t.Context(), control.ListRequest{URI: "s3://data/alice/", Credentials: keysOf("bob")},
-			func(e control.Entry) error { return fmt.Errorf("names %s", e.Name) })
+		err = w.nodes[node].List(t.Context(), objects.ListRequest{URI: "s3://data/alice/", Credentials: keysOf("bob")},
+			func(e objects.Entry) error { return fmt.Errorf("names %s", e.Name) })
 		if !errors.Is(err, objstore.ErrPermission) {
 			t.Errorf("bob lists alice's: %v", err)
 		}
 		// The node's own identity has no access either.
-		err = w.nodes[node].List(t.Context(), control.ListRequest{URI: "s3://data/alice/"}, func(e control.Entry) error { return fmt.Errorf("names %s", e.Name) })
+		err = w.nodes[node].List(t.Context(), objects.ListRequest{URI: "s3://data/alice/"}, func(e objects.Entry) error { return fmt.Errorf("names %s", e.Name) })
 		if !errors.Is(err, objstore.ErrPermission) {
 			t.Errorf("the node lists: %v", err)
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 var _ control.UserNode = (*Node)(nil)
@@ -35,7 +36,7 @@ func (n *Node) RenewFor(ctx context.Context, uid uint32, dir string, previous, n
 }
 
 // StatusFor implements [control.UserNode].
-func (n *Node) StatusFor(ctx context.Context, uid uint32) (st control.Status, err error) {
+func (n *Node) StatusFor(ctx context.Context, uid uint32) (st report.Status, err error) {
 	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
 		st, err = n.admin.TenantStatus(ctx, auth.UserName(uid))
 		return err

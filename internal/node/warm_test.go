@@ -13,6 +13,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -45,7 +46,7 @@ func (r *running) getAll(t *testing.T, files map[string][]byte) {
 	t.Helper()
 	for key, want := range files {
 		var got []byte
-		err := r.Read(t.Context(), control.ReadRequest{URI: "s3://data/" + key}, func(control.Entry) error { return nil },
+		err := r.Read(t.Context(), objects.ReadRequest{URI: "s3://data/" + key}, func(objects.Entry) error { return nil },
 			func(p []byte) error { got = append(got, p...); return nil })
 		if err != nil || !bytes.Equal(got, want) {
 			t.Errorf("%s on %s: got %d bytes, %v; want the %d source bytes", key, r.name, len(got), err, len(want))

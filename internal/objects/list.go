@@ -11,7 +11,6 @@ import (
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
@@ -23,7 +22,7 @@ import (
 // req.Members is set and the URI names a tar archive, it lists the archive's members instead. It
 // stops at the first error of authentication, the origin or yield. Origin errors match the
 // sentinels of [objstore].
-func (s *Service) List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
+func (s *Service) List(ctx context.Context, req ListRequest, yield func(Entry) error) error {
 	r, err := s.authenticate(ctx, req.URI, req.Options, req.Credentials, req.RefuseStale)
 	if err != nil {
 		return err
@@ -45,7 +44,7 @@ func (s *Service) List(ctx context.Context, req control.ListRequest, yield func(
 // ListOrigin is like [Service.List] but needs no node. It queries the origin of cfg directly. Its
 // errors are of the same kinds.
 func ListOrigin(
-	ctx context.Context, cfg config.Config, req control.ListRequest, yield func(control.Entry) error,
+	ctx context.Context, cfg config.Config, req ListRequest, yield func(Entry) error,
 ) error {
 	u, err := config.ParseURI(req.URI)
 	if err != nil {
@@ -88,7 +87,7 @@ type lister struct {
 	uri    config.URI
 	bucket objstore.Bucket
 	pool   *origin.Pool
-	yield  func(control.Entry) error
+	yield  func(Entry) error
 
 	head  func(ctx context.Context, key string) (objstore.Info, error)
 	page  func(context.Context, objstore.ListRequest) (objstore.Page, error)
@@ -125,7 +124,7 @@ func (l *lister) listPrefix(ctx context.Context, prefix string) error {
 		}
 		found = found || len(page.Prefixes)+len(page.Objects) > 0
 		for _, p := range page.Prefixes {
-			if err := l.yield(control.Entry{Name: strings.TrimPrefix(p, parent)}); err != nil {
+			if err := l.yield(Entry{Name: strings.TrimPrefix(p, parent)}); err != nil {
 				return err
 			}
 		}
@@ -148,8 +147,8 @@ func (l *lister) listPrefix(ctx context.Context, prefix string) error {
 	return nil
 }
 
-func entry(name string, info objstore.Info) control.Entry {
-	return control.Entry{Name: name, Size: info.Size, ModTime: info.ModTime, ETag: chunk.ParseVersion(info.ETag).ETag}
+func entry(name string, info objstore.Info) Entry {
+	return Entry{Name: name, Size: info.Size, ModTime: info.ModTime, ETag: chunk.ParseVersion(info.ETag).ETag}
 }
 
 // isTar reports whether key has the extension of a tar archive, compressed or not.
@@ -170,19 +169,19 @@ func (l *lister) listMembers(ctx context.Context, obj chunk.Object) error {
 		if e.Dir {
 			name += "/"
 		}
-		if err := l.yield(control.Entry{Name: name, Size: e.Size, ModTime: e.ModTime}); err != nil {
+		if err := l.yield(Entry{Name: name, Size: e.Size, ModTime: e.ModTime}); err != nil {
 			return err
 		}
 	}
 	count, skipped := index.Omitted()
 	for _, s := range skipped {
-		if err := l.yield(control.Entry{Name: s.Name, SkipReason: s.Reason}); err != nil {
+		if err := l.yield(Entry{Name: s.Name, SkipReason: s.Reason}); err != nil {
 			return err
 		}
 	}
 	if more := count - int64(len(skipped)); more > 0 {
 		if err := l.yield(
-			control.Entry{Name: fmt.Sprintf("%d more", more), SkipReason: "for similar reasons"},
+			Entry{Name: fmt.Sprintf("%d more", more), SkipReason: "for similar reasons"},
 		); err != nil {
 			return err
 		}

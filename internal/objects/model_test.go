@@ -22,7 +22,6 @@ import (
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
@@ -320,8 +319,8 @@ func (h *history) readDir(dir string) (map[string]int64, error) {
 
 func (h *history) list(dir string, refuseStale bool) (map[string]int64, error) {
 	sizes := noFiles(dir)
-	req := control.ListRequest{URI: "s3://data/" + dir + "/", RefuseStale: refuseStale}
-	err := h.service.List(h.Context(), req, func(e control.Entry) error {
+	req := ListRequest{URI: "s3://data/" + dir + "/", RefuseStale: refuseStale}
+	err := h.service.List(h.Context(), req, func(e Entry) error {
 		sizes[dir+"/"+e.Name] = e.Size
 		return nil
 	})
@@ -341,11 +340,11 @@ func (h *history) get(dir string) (map[string]int64, error) {
 		if sizes[key] == 0 {
 			continue
 		}
-		resolved := func(e control.Entry) error {
+		resolved := func(e Entry) error {
 			sizes[key] = e.Size
 			return errResolved
 		}
-		err := h.service.Read(h.Context(), control.ReadRequest{URI: "s3://data/" + key, RefuseStale: refuseStale}, resolved, nil)
+		err := h.service.Read(h.Context(), ReadRequest{URI: "s3://data/" + key, RefuseStale: refuseStale}, resolved, nil)
 		switch {
 		case errors.Is(err, objstore.ErrNotExist):
 			sizes[key] = 0

@@ -17,7 +17,6 @@ import (
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/snapshot"
@@ -119,7 +118,7 @@ type Peers interface {
 // empty, is an endpoint to cover besides those that this node uses. After an error from some
 // nodes or mounts, the result still counts what was dropped.
 func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string) (
-	result control.RefreshResult, err error) {
+	result RefreshResult, err error) {
 	u, err := config.ParseURI(uri)
 	if err != nil {
 		return result, err

@@ -14,7 +14,6 @@ import (
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
@@ -100,8 +99,8 @@ func (f fixture) expectRead(t *testing.T, creds auth.Credentials, want error) {
 	t.Helper()
 	var size int64
 	var data []byte
-	err := f.Read(t.Context(), control.ReadRequest{URI: "s3://data/x.tar", Credentials: creds},
-		func(e control.Entry) error { size = e.Size; return nil },
+	err := f.Read(t.Context(), ReadRequest{URI: "s3://data/x.tar", Credentials: creds},
+		func(e Entry) error { size = e.Size; return nil },
 		func(p []byte) error { data = append(data, p...); return nil })
 	wantData := content
 	if want != nil {
@@ -118,8 +117,8 @@ func TestCachedObjectRequiresAuthorization(t *testing.T) {
 	f.expectRead(t, keys("carol"), objstore.ErrPermission)
 	f.expectRead(t, auth.Credentials{}, objstore.ErrPermission)
 	f.expectRead(t, auth.Credentials{AccessKey: "alice", SecretKey: "guess"}, objstore.ErrCredentials)
-	req := control.ListRequest{URI: "s3://data/x.tar", Members: true, Credentials: keys("carol")}
-	if err := f.List(t.Context(), req, func(control.Entry) error { return nil }); !errors.Is(err, objstore.ErrPermission) {
+	req := ListRequest{URI: "s3://data/x.tar", Members: true, Credentials: keys("carol")}
+	if err := f.List(t.Context(), req, func(Entry) error { return nil }); !errors.Is(err, objstore.ErrPermission) {
 		t.Errorf("list archive members: %v, want ErrPermission", err)
 	}
 }
@@ -143,8 +142,8 @@ func TestRefreshDropsAuthorizations(t *testing.T) {
 func TestMissingBucketsDoNotExhaustTables(t *testing.T) {
 	f := newFixture(t, time.Hour)
 	for i := range 2400 { // more than the origin pool's limit on identities
-		req := control.ListRequest{URI: fmt.Sprint("s3://missing", i), Credentials: keys(fmt.Sprint("user", i))}
-		if err := f.List(t.Context(), req, func(control.Entry) error { return nil }); !errors.Is(err, objstore.ErrNoBucket) {
+		req := ListRequest{URI: fmt.Sprint("s3://missing", i), Credentials: keys(fmt.Sprint("user", i))}
+		if err := f.List(t.Context(), req, func(Entry) error { return nil }); !errors.Is(err, objstore.ErrNoBucket) {
 			t.Fatalf("list %s: %v, want ErrNoBucket", req.URI, err)
 		}
 	}

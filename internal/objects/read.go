@@ -7,7 +7,6 @@ import (
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -19,7 +18,7 @@ const readStepBytes = 1 << 20
 // first error of authentication, the read or a callback, so write may have received only a part.
 // Origin errors match the sentinels of [objstore].
 func (s *Service) Read(
-	ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error,
+	ctx context.Context, req ReadRequest, begin func(Entry) error, write func([]byte) error,
 ) error {
 	r, err := s.authenticate(ctx, req.URI, req.Options, req.Credentials, req.RefuseStale)
 	if err != nil {

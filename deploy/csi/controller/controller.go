@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	driver "github.com/shardwell/shardwell/deploy/csi"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
+	"github.com/shardwell/shardwell/internal/tenant"
 )
 
 // ErrNotFound reports that a record or a Secret does not exist.
@@ -64,7 +64,7 @@ type Service struct {
 	csi.UnimplementedControllerServer
 	csi.UnimplementedGroupControllerServer
 
-	Policy  driver.Policy
+	Policy  tenant.Policy
 	Nodes   *kubernetes.Client
 	Store   Store
 	Tenants Tenants

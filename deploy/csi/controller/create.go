@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
+	"github.com/shardwell/shardwell/internal/config"
 )
 
 // Parameters that the sidecars add with --extra-create-metadata.
@@ -100,7 +100,7 @@ func (s *Service) plan(ctx context.Context, p *plan, req *csi.CreateVolumeReques
 	if err != nil {
 		return err
 	}
-	tuning, err := s.parseTuning(ctx, control.Tuning{QuotaBytes: p.CapacityBytes}, req.GetMutableParameters())
+	tuning, err := s.parseTuning(ctx, config.Tuning{QuotaBytes: p.CapacityBytes}, req.GetMutableParameters())
 	if err != nil {
 		return err
 	}

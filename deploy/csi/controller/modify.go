@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/config"
 )
@@ -74,7 +73,7 @@ func (s *Service) update(ctx context.Context, id string, f func(*volumeRecord) e
 
 // tune sets the settings of v and sends them to the nodes. The version follows the clock, so that
 // it also exceeds that of an earlier update whose record was not saved.
-func (s *Service) tune(ctx context.Context, v *volumeRecord, t control.Tuning) error {
+func (s *Service) tune(ctx context.Context, v *volumeRecord, t config.Tuning) error {
 	v.Tuning = t
 	v.Version = max(v.Version+1, time.Now().UnixNano())
 	err := s.Nodes.Tune(ctx, []kubernetes.Update{{Volume: v.ID, Version: v.Version, Tuning: t}})
@@ -83,8 +82,8 @@ func (s *Service) tune(ctx context.Context, v *volumeRecord, t control.Tuning) e
 
 // parseTuning applies the parameters of a VolumeAttributesClass to t.
 func (s *Service) parseTuning(
-	ctx context.Context, t control.Tuning, parameters map[string]string,
-) (control.Tuning, error) {
+	ctx context.Context, t config.Tuning, parameters map[string]string,
+) (config.Tuning, error) {
 	for key := range parameters {
 		if key != "cachePolicy" && key != "prefetch" && key != "quota" {
 			return t, invalidf("a VolumeAttributesClass cannot set %q: use cachePolicy, prefetch or quota", key)

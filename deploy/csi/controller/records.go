@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
+	"github.com/shardwell/shardwell/internal/config"
 )
 
 // An ID is a prefix followed by the digest of the requested name.
@@ -46,8 +46,8 @@ type volumeRecord struct {
 	// Topologies holds the label sets of which a node must match one. Empty allows all nodes with the driver.
 	Topologies []map[string]string `json:"topologies,omitempty"`
 
-	Tuning  control.Tuning `json:"tuning,omitzero"`   // changes since creation
-	Version int64          `json:"version,omitempty"` // of Tuning
+	Tuning  config.Tuning `json:"tuning,omitzero"`   // changes since creation
+	Version int64         `json:"version,omitempty"` // of Tuning
 }
 
 // A snapshotRecord describes a snapshot or a group snapshot. Member i has the ID "ID.i".
@@ -86,7 +86,7 @@ func (s *Service) authorize(ctx context.Context, src source) (a kubernetes.Acces
 			return a, fmt.Errorf("read Secret %s/%s: %w", src.Secret.Namespace, src.Secret.Name, err)
 		}
 	}
-	a, err = s.Policy.Admit(src.Namespace, attributes, secret)
+	a, err = driver.Admit(s.Policy, src.Namespace, attributes, secret)
 	if err != nil {
 		return a, err
 	}

@@ -218,7 +218,7 @@ func (s *Service) authorizeManifest(
 	}
 	if !m.Volume.Credentials.Given() { // otherwise the origin decides
 		dir := config.URI{Bucket: uri.Bucket, Prefix: path.Dir(uri.Prefix)}
-		_, err = s.Policy.Admit(src.Namespace, map[string]string{"uri": dir.String(), "writable": "true"}, nil)
+		_, err = driver.Admit(s.Policy, src.Namespace, map[string]string{"uri": dir.String(), "writable": "true"}, nil)
 	}
 	return m, err
 }

@@ -11,6 +11,7 @@ import (
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/config"
 )
 
 // DeleteVolume implements [csi.ControllerServer]. It deletes objects only in a directory that
@@ -29,7 +30,7 @@ func (s *Service) DeleteVolume(ctx context.Context, req *csi.DeleteVolumeRequest
 		err = s.purge(ctx, v)
 	}
 	if err == nil && v.Version != 0 {
-		err = s.tune(ctx, &v, control.Tuning{})
+		err = s.tune(ctx, &v, config.Tuning{})
 	}
 	if err != nil {
 		return nil, err

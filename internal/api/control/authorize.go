@@ -1,10 +1,6 @@
 package control
 
-import (
-	"google.golang.org/grpc/codes"
-
-	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
-)
+import "github.com/shardwell/shardwell/internal/auth"
 
 // An Operation is a kind of request, for logging.
 type Operation string
@@ -25,20 +21,17 @@ const (
 	OpWarm     Operation = "warm"
 )
 
-// ErrRefused indicates that the caller is not authorized.
-var ErrRefused = rpcerr.NewClass("REFUSED", codes.PermissionDenied, "refused")
-
 // Authorize returns nil if caller administers a node that runs as user self, which root and self do.
-// Otherwise the error matches [ErrRefused].
-func Authorize(caller Caller, self uint32) error {
+// Otherwise the error matches [auth.ErrRefused].
+func Authorize(caller auth.Caller, self uint32) error {
 	if caller.UID == 0 || caller.UID == self {
 		return nil
 	}
 	return refusal("only root and the node's user may do this")
 }
 
-// A refusal is an error message that matches [ErrRefused].
+// A refusal is an error message that matches [auth.ErrRefused].
 type refusal string
 
 func (r refusal) Error() string { return string(r) }
-func (r refusal) Unwrap() error { return ErrRefused }
+func (r refusal) Unwrap() error { return auth.ErrRefused }

@@ -17,6 +17,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 )
 
@@ -97,15 +100,15 @@ func hasUsersSocket(socket string) bool {
 func (c *Client) Close() error { return c.conn.Close() }
 
 // Mount calls [Node.Mount]. See [Client] for the errors.
-func (c *Client) Mount(ctx context.Context, req MountRequest) (MountReply, error) {
+func (c *Client) Mount(ctx context.Context, req mount.Request) (mount.Reply, error) {
 	reply, err := c.rpc.Mount(ctx, &controlpb.MountRequest{
 		Uri: req.URI, Dir: req.Dir, Options: req.Options, Credentials: EncodeCredentials(req.Credentials),
 		Tenant: req.Tenant.Name, TenantDir: req.Tenant.Dir, TenantVolume: req.Tenant.Volume,
 	})
 	if err != nil {
-		return MountReply{}, fromWire(err)
+		return mount.Reply{}, fromWire(err)
 	}
-	return MountReply{Source: reply.GetSource(), Existing: reply.GetExisting(), Warning: reply.GetWarning()}, nil
+	return mount.Reply{Source: reply.GetSource(), Existing: reply.GetExisting(), Warning: reply.GetWarning()}, nil
 }
 
 // Umount calls [Node.Umount]. See [Client] for the errors.
@@ -130,25 +133,25 @@ func (c *Client) Usage(ctx context.Context, dir string) (Usage, error) {
 }
 
 // Status calls [Node.Status]. See [Client] for the errors.
-func (c *Client) Status(ctx context.Context) (Status, error) {
+func (c *Client) Status(ctx context.Context) (report.Status, error) {
 	reply, err := c.rpc.Status(ctx, &controlpb.StatusRequest{})
 	if err != nil {
-		return Status{}, fromWire(err)
+		return report.Status{}, fromWire(err)
 	}
-	return decodeStatus(reply.GetStatus()).normalized(), nil
+	return report.DecodeStatus(reply.GetStatus()).Normalized(), nil
 }
 
 // Refresh calls [Node.Refresh]. See [Client] for the errors.
-func (c *Client) Refresh(ctx context.Context, uri, endpoint string) (RefreshResult, error) {
+func (c *Client) Refresh(ctx context.Context, uri, endpoint string) (objects.RefreshResult, error) {
 	reply, err := c.rpc.Refresh(ctx, &controlpb.RefreshRequest{Uri: uri, Endpoint: endpoint})
 	if err != nil {
-		return RefreshResult{}, fromWire(err)
+		return objects.RefreshResult{}, fromWire(err)
 	}
-	return RefreshResult{Invalidated: int(reply.GetInvalidated()), Deferred: reply.GetDeferred()}, nil
+	return objects.RefreshResult{Invalidated: int(reply.GetInvalidated()), Deferred: reply.GetDeferred()}, nil
 }
 
 // List calls [Node.List]. See [Client] for the errors.
-func (c *Client) List(ctx context.Context, req ListRequest, yield func(Entry) error) error {
+func (c *Client) List(ctx context.Context, req objects.ListRequest, yield func(objects.Entry) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := c.rpc.List(ctx, &controlpb.ListRequest{
@@ -176,7 +179,9 @@ func (c *Client) List(ctx context.Context, req ListRequest, yield func(Entry) er
 
 // Read calls [Node.Read]. It also fails if the stream ends early. See [Client] for the other
 // errors.
-func (c *Client) Read(ctx context.Context, req ReadRequest, begin func(Entry) error, write func([]byte) error) error {
+func (c *Client) Read(
+	ctx context.Context, req objects.ReadRequest, begin func(objects.Entry) error, write func([]byte) error,
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := c.rpc.Read(ctx, &controlpb.ReadRequest{
@@ -198,7 +203,7 @@ func (c *Client) Read(ctx context.Context, req ReadRequest, begin func(Entry) er
 			return fromWire(err)
 		case first:
 			size = reply.GetSize()
-			err = begin(Entry{Name: req.Name, Size: size, ETag: reply.GetEtag()})
+			err = begin(objects.Entry{Name: req.Name, Size: size, ETag: reply.GetEtag()})
 		default:
 			got += int64(len(reply.GetData()))
 			err = write(reply.GetData())

@@ -16,7 +16,11 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -24,22 +28,22 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fakeNode returns canned responses.
 type fakeNode struct {
-	status  Status
-	entries []Entry
+	status  report.Status
+	entries []objects.Entry
 	err     error
-	mounted MountRequest // most recent request
+	mounted mount.Request // most recent request
 	yielded int
 	started chan struct{} // if set, Mount closes it and blocks
 }
 
-func (f *fakeNode) Mount(ctx context.Context, req MountRequest) (MountReply, error) {
+func (f *fakeNode) Mount(ctx context.Context, req mount.Request) (mount.Reply, error) {
 	f.mounted = req
 	if f.started != nil {
 		close(f.started)
 		<-ctx.Done()
-		return MountReply{}, ctx.Err()
+		return mount.Reply{}, ctx.Err()
 	}
-	return MountReply{Source: req.URI, Existing: true}, f.err
+	return mount.Reply{Source: req.URI, Existing: true}, f.err
 }
 func (f *fakeNode) Umount(context.Context, string) error   { return f.err }
 func (f *fakeNode) SetLeaving(context.Context, bool) error { return f.err }
@@ -47,12 +51,12 @@ func (f *fakeNode) Release(context.Context, string) error  { return f.err }
 func (f *fakeNode) Usage(context.Context, string) (Usage, error) {
 	return Usage{Objects: 3, Bytes: 5, LocalBytes: 4}, f.err
 }
-func (f *fakeNode) Status(context.Context) (Status, error) { return f.status, f.err }
-func (f *fakeNode) Refresh(context.Context, string, string) (RefreshResult, error) {
-	return RefreshResult{Invalidated: 42, Deferred: []string{"n1"}}, f.err
+func (f *fakeNode) Status(context.Context) (report.Status, error) { return f.status, f.err }
+func (f *fakeNode) Refresh(context.Context, string, string) (objects.RefreshResult, error) {
+	return objects.RefreshResult{Invalidated: 42, Deferred: []string{"n1"}}, f.err
 }
-func (f *fakeNode) Doctor(context.Context, DoctorRequest) (Diagnosis, error) {
-	return Diagnosis{}, f.err
+func (f *fakeNode) Doctor(context.Context, report.DoctorRequest) (report.Diagnosis, error) {
+	return report.Diagnosis{}, f.err
 }
 func (f *fakeNode) Drain(_ context.Context, report func(DrainProgress) error) error {
 	if err := report(DrainProgress{DoneBytes: 1, TotalBytes: 3, FailedBytes: 2}); err != nil {
@@ -60,7 +64,7 @@ func (f *fakeNode) Drain(_ context.Context, report func(DrainProgress) error) er
 	}
 	return f.err
 }
-func (f *fakeNode) List(_ context.Context, _ ListRequest, yield func(Entry) error) error {
+func (f *fakeNode) List(_ context.Context, _ objects.ListRequest, yield func(objects.Entry) error) error {
 	for _, e := range f.entries {
 		f.yielded++
 		if err := yield(e); err != nil {
@@ -70,8 +74,8 @@ func (f *fakeNode) List(_ context.Context, _ ListRequest, yield func(Entry) erro
 	return f.err
 }
 
-func (f *fakeNode) Read(_ context.Context, req ReadRequest, begin func(Entry) error, write func([]byte) error) error {
-	if err := begin(Entry{Name: req.Name, Size: int64(2 * len(req.URI)), ETag: "e"}); err != nil {
+func (f *fakeNode) Read(_ context.Context, req objects.ReadRequest, begin func(objects.Entry) error, write func([]byte) error) error {
+	if err := begin(objects.Entry{Name: req.Name, Size: int64(2 * len(req.URI)), ETag: "e"}); err != nil {
 		return err
 	}
 	p := []byte(req.URI)
@@ -113,13 +117,13 @@ func serve(t *testing.T, node Node) *Client {
 }
 
 func TestRoundTrip(t *testing.T) {
-	node := &fakeNode{status: Status{Node: "n1", Bytes: Bytes{Origin: 7}}}
+	node := &fakeNode{status: report.Status{Node: "n1", Bytes: report.Bytes{Origin: 7}}}
 	c := serve(t, node)
-	reply, err := c.Mount(t.Context(), MountRequest{URI: "s3://b/p", Dir: "/data", Options: map[string]string{"uid": "7"}})
-	if err != nil || reply != (MountReply{Source: "s3://b/p", Existing: true}) {
+	reply, err := c.Mount(t.Context(), mount.Request{URI: "s3://b/p", Dir: "/data", Options: map[string]string{"uid": "7"}})
+	if err != nil || reply != (mount.Reply{Source: "s3://b/p", Existing: true}) {
 		t.Errorf("mount: got %+v, %v", reply, err)
 	}
-	want := Caller{UID: uint32(os.Getuid()), GID: uint32(os.Getgid()), PID: int32(os.Getpid())}
+	want := auth.Caller{UID: uint32(os.Getuid()), GID: uint32(os.Getgid()), PID: int32(os.Getpid())}
 	if node.mounted.Caller != want || node.mounted.Options["uid"] != "7" || node.mounted.Dir != "/data" {
 		t.Errorf("the node saw %+v, want the caller %+v", node.mounted, want)
 	}
@@ -146,27 +150,27 @@ func TestRoundTrip(t *testing.T) {
 func TestListStreams(t *testing.T) {
 	node := &fakeNode{}
 	for i := range 1000 {
-		node.entries = append(node.entries, Entry{Name: fmt.Sprintf("k%d\xff", i), Size: int64(i), ModTime: time.Unix(int64(i+1), 5), ETag: "e"})
+		node.entries = append(node.entries, objects.Entry{Name: fmt.Sprintf("k%d\xff", i), Size: int64(i), ModTime: time.Unix(int64(i+1), 5), ETag: "e"})
 	}
-	node.entries = append(node.entries, Entry{Name: "dir/"})
+	node.entries = append(node.entries, objects.Entry{Name: "dir/"})
 	c := serve(t, node)
-	var got []Entry
-	if err := c.List(t.Context(), ListRequest{URI: "s3://b/"}, func(e Entry) error { got = append(got, e); return nil }); err != nil {
+	var got []objects.Entry
+	if err := c.List(t.Context(), objects.ListRequest{URI: "s3://b/"}, func(e objects.Entry) error { got = append(got, e); return nil }); err != nil {
 		t.Fatal(err)
 	}
 	if !reflect.DeepEqual(got, node.entries) {
 		t.Errorf("got %d entries, want the %d that the node has", len(got), len(node.entries))
 	}
 	enough := errors.New("enough")
-	if err := c.List(t.Context(), ListRequest{}, func(Entry) error { return enough }); !errors.Is(err, enough) {
+	if err := c.List(t.Context(), objects.ListRequest{}, func(objects.Entry) error { return enough }); !errors.Is(err, enough) {
 		t.Errorf("callback error: got %v", err)
 	}
 }
 
 func TestListYieldsEntriesBeforeError(t *testing.T) {
-	c := serve(t, &fakeNode{entries: []Entry{{Name: "a"}}, err: objstore.ErrPermission})
+	c := serve(t, &fakeNode{entries: []objects.Entry{{Name: "a"}}, err: objstore.ErrPermission})
 	var got int
-	err := c.List(t.Context(), ListRequest{}, func(Entry) error { got++; return nil })
+	err := c.List(t.Context(), objects.ListRequest{}, func(objects.Entry) error { got++; return nil })
 	if got != 1 || !errors.Is(err, objstore.ErrPermission) {
 		t.Errorf("got %d entries and %v, want 1 and access denied", got, err)
 	}
@@ -174,7 +178,7 @@ func TestListYieldsEntriesBeforeError(t *testing.T) {
 
 func TestErrorsKeepTextAndClass(t *testing.T) {
 	for _, class := range []error{
-		ErrRefused, ErrUsage, ErrNoNode, ErrUnreachable, context.Canceled, context.DeadlineExceeded,
+		auth.ErrRefused, ErrUsage, ErrNoNode, ErrUnreachable, context.Canceled, context.DeadlineExceeded,
 		objstore.ErrNoBucket, objstore.ErrNotExist, objstore.ErrPermission, objstore.ErrCredentials,
 		objstore.ErrChanged, objstore.ErrThrottled, objstore.ErrUnavailable, objstore.ErrClockSkew, objstore.ErrInvalid,
 	} {
@@ -206,9 +210,9 @@ func TestNetworkErrorsAreUnreachable(t *testing.T) {
 }
 
 func TestStatusFieldNames(t *testing.T) {
-	doc, err := json.Marshal(Status{
-		Members: []Member{{}}, Datasets: []Dataset{{}}, Broadcasts: []Broadcast{{}}, Disks: []Disk{{}},
-	}.normalized())
+	doc, err := json.Marshal(report.Status{
+		Members: []report.Member{{}}, Datasets: []report.Dataset{{}}, Broadcasts: []report.Broadcast{{}}, Disks: []report.Disk{{}},
+	}.Normalized())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -228,7 +232,7 @@ func TestStatusFieldNames(t *testing.T) {
 func TestUncleanPathsAreRejected(t *testing.T) {
 	c := serve(t, &fakeNode{})
 	for _, dir := range []string{"", "data", "/data/", "/data/../etc"} {
-		if _, err := c.Mount(t.Context(), MountRequest{Dir: dir}); !errors.Is(err, ErrUsage) {
+		if _, err := c.Mount(t.Context(), mount.Request{Dir: dir}); !errors.Is(err, ErrUsage) {
 			t.Errorf("mount on %q: got %v, want bad usage", dir, err)
 		}
 	}
@@ -254,7 +258,7 @@ func TestShutdownCancelsStuckRequests(t *testing.T) {
 	defer c.Close()
 	mounted := make(chan error, 1)
 	go func() {
-		_, err := c.Mount(t.Context(), MountRequest{Dir: "/x"})
+		_, err := c.Mount(t.Context(), mount.Request{Dir: "/x"})
 		mounted <- err
 	}()
 	<-node.started
@@ -313,8 +317,8 @@ func TestListen(t *testing.T) {
 
 func TestAuthorize(t *testing.T) {
 	const self = 500
-	for uid, want := range map[uint32]error{0: nil, self: nil, 501: ErrRefused} {
-		if err := Authorize(Caller{UID: uid}, self); !errors.Is(err, want) {
+	for uid, want := range map[uint32]error{0: nil, self: nil, 501: auth.ErrRefused} {
+		if err := Authorize(auth.Caller{UID: uid}, self); !errors.Is(err, want) {
 			t.Errorf("user %d: got %v, want %v", uid, err, want)
 		}
 	}
@@ -324,21 +328,21 @@ func TestRead(t *testing.T) {
 	node := &fakeNode{}
 	c := serve(t, node)
 	var got []byte
-	var what Entry
-	begin := func(e Entry) error { what = e; return nil }
+	var what objects.Entry
+	begin := func(e objects.Entry) error { what = e; return nil }
 	write := func(p []byte) error { got = append(got, p...); return nil }
-	if err := c.Read(t.Context(), ReadRequest{URI: "s3://b/", Name: "n"}, begin, write); err != nil {
+	if err := c.Read(t.Context(), objects.ReadRequest{URI: "s3://b/", Name: "n"}, begin, write); err != nil {
 		t.Fatal(err)
 	}
-	if string(got) != "s3://b/s3://b/" || what != (Entry{Name: "n", Size: 14, ETag: "e"}) {
+	if string(got) != "s3://b/s3://b/" || what != (objects.Entry{Name: "n", Size: 14, ETag: "e"}) {
 		t.Errorf("%q of %+v", got, what)
 	}
 	full := errors.New("disk full")
-	if err := c.Read(t.Context(), ReadRequest{URI: "x"}, begin, func([]byte) error { return full }); !errors.Is(err, full) {
+	if err := c.Read(t.Context(), objects.ReadRequest{URI: "x"}, begin, func([]byte) error { return full }); !errors.Is(err, full) {
 		t.Errorf("the writer's error came back as %v", err)
 	}
 	node.err = objstore.ErrChanged
-	if err := c.Read(t.Context(), ReadRequest{URI: "x"}, begin, write); !errors.Is(err, objstore.ErrChanged) {
+	if err := c.Read(t.Context(), objects.ReadRequest{URI: "x"}, begin, write); !errors.Is(err, objstore.ErrChanged) {
 		t.Errorf("the node's error came back as %v", err)
 	}
 }

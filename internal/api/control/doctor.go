@@ -4,63 +4,28 @@ import (
 	"context"
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
-	"github.com/shardwell/shardwell/internal/auth"
-)
-
-// DoctorRequest holds the arguments of [Node.Doctor].
-type DoctorRequest struct {
-	URI         string            // location whose access to check; optional
-	Options     map[string]string // see config.Config.WithAttributes
-	Credentials auth.Credentials  // override the credentials selected by Options
-	Bench       bool              // also measure throughput
-	Writable    bool              // also test writes under URI
-}
-
-// A Diagnosis is the output of "shardwell doctor --json".
-type Diagnosis struct {
-	Node     string    `json:"node"` // empty if no running node was checked
-	Findings []Finding `json:"findings"`
-}
-
-// A Finding is the outcome of one check. Check and Result are stable; the texts are not.
-type Finding struct {
-	Check          string  `json:"check"`
-	Result         Result  `json:"result"`
-	Detail         string  `json:"detail"`
-	Remedy         string  `json:"remedy,omitempty"`         // always set for Warn and Fail
-	BytesPerSecond float64 `json:"bytesPerSecond,omitempty"` // set by measurements
-}
-
-// A Result classifies a [Finding].
-type Result string
-
-// Results of a check.
-const (
-	OK   Result = "ok"
-	Skip Result = "skip" // not applicable
-	Warn Result = "warn" // works, but slowly or with a risk
-	Fail Result = "fail" // does not work
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 // Doctor calls [Node.Doctor]. See [Client] for the errors.
-func (c *Client) Doctor(ctx context.Context, req DoctorRequest) (Diagnosis, error) {
+func (c *Client) Doctor(ctx context.Context, req report.DoctorRequest) (report.Diagnosis, error) {
 	reply, err := c.rpc.Doctor(ctx, &controlpb.DoctorRequest{
 		Uri: req.URI, Options: req.Options, Bench: req.Bench, Credentials: EncodeCredentials(req.Credentials),
 		Writable: req.Writable,
 	})
-	return decodeDiagnosis(reply.GetDiagnosis()), fromWire(err)
+	return report.DecodeDiagnosis(reply.GetDiagnosis()), fromWire(err)
 }
 
 func (h *handlers) Doctor(ctx context.Context, in *controlpb.DoctorRequest) (*controlpb.DoctorReply, error) {
 	if _, err := h.admit(ctx, OpDoctor, in.GetUri()); err != nil {
 		return nil, err
 	}
-	d, err := h.server.node.Doctor(ctx, DoctorRequest{
+	d, err := h.server.node.Doctor(ctx, report.DoctorRequest{
 		URI: in.GetUri(), Options: in.GetOptions(), Bench: in.GetBench(), Writable: in.GetWritable(),
 		Credentials: DecodeCredentials(in.GetCredentials()),
 	})
 	if err != nil {
 		return nil, toWire(err)
 	}
-	return &controlpb.DoctorReply{Diagnosis: encodeDiagnosis(d)}, nil
+	return &controlpb.DoctorReply{Diagnosis: report.EncodeDiagnosis(d)}, nil
 }

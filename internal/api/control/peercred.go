@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
@@ -25,7 +26,7 @@ type peerCredentials struct{ open *atomic.Int64 }
 // callerInfo is the result of the handshake.
 type callerInfo struct {
 	credentials.CommonAuthInfo
-	caller Caller
+	caller auth.Caller
 	groups []int // supplementary
 }
 
@@ -79,7 +80,7 @@ func identify(conn net.Conn) (info callerInfo, err error) {
 	var credErr error
 	err = raw.Control(func(fd uintptr) {
 		cred, credErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
-		if credErr == nil && Authorize(Caller{UID: cred.Uid}, uint32(os.Geteuid())) != nil {
+		if credErr == nil && Authorize(auth.Caller{UID: cred.Uid}, uint32(os.Geteuid())) != nil {
 			info.groups, credErr = peerGroups(fd)
 		}
 	})
@@ -87,7 +88,7 @@ func identify(conn net.Conn) (info callerInfo, err error) {
 		return info, fmt.Errorf("control: get peer credentials: %w", err)
 	}
 	info.SecurityLevel = credentials.NoSecurity
-	info.caller = Caller{UID: cred.Uid, GID: cred.Gid, PID: cred.Pid}
+	info.caller = auth.Caller{UID: cred.Uid, GID: cred.Gid, PID: cred.Pid}
 	return info, nil
 }
 
@@ -111,7 +112,7 @@ func peerGroups(fd uintptr) ([]int, error) {
 }
 
 // callerFrom returns the caller of the RPC in ctx.
-func callerFrom(ctx context.Context) (Caller, bool) {
+func callerFrom(ctx context.Context) (auth.Caller, bool) {
 	info, ok := callerInfoFrom(ctx)
 	return info.caller, ok
 }

@@ -14,6 +14,9 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore/cloud"
 )
 
@@ -87,7 +90,7 @@ type handlers struct {
 }
 
 // admit authorizes and logs a request.
-func (h *handlers) admit(ctx context.Context, op Operation, object string) (Caller, error) {
+func (h *handlers) admit(ctx context.Context, op Operation, object string) (auth.Caller, error) {
 	caller, ok := callerFrom(ctx)
 	if !ok {
 		return caller, toWire(refusal("cannot identify the caller"))
@@ -109,7 +112,7 @@ func (h *handlers) Mount(ctx context.Context, in *controlpb.MountRequest) (*cont
 	if err := checkDir(in.GetDir()); err != nil {
 		return nil, toWire(err)
 	}
-	reply, err := h.server.node.Mount(ctx, MountRequest{
+	reply, err := h.server.node.Mount(ctx, mount.Request{
 		URI: in.GetUri(), Dir: in.GetDir(), Options: in.GetOptions(), Caller: caller,
 		Credentials: DecodeCredentials(in.GetCredentials()),
 		Tenant:      auth.Tenant{Name: in.GetTenant(), Dir: in.GetTenantDir(), Volume: in.GetTenantVolume()},
@@ -165,7 +168,7 @@ func (h *handlers) Status(ctx context.Context, _ *controlpb.StatusRequest) (*con
 	if err != nil {
 		return nil, toWire(err)
 	}
-	return &controlpb.StatusReply{Status: encodeStatus(st)}, nil
+	return &controlpb.StatusReply{Status: report.EncodeStatus(st)}, nil
 }
 
 func (h *handlers) Refresh(ctx context.Context, in *controlpb.RefreshRequest) (*controlpb.RefreshReply, error) {
@@ -193,7 +196,7 @@ func (h *handlers) List(in *controlpb.ListRequest, out grpc.ServerStreamingServe
 		batch = make([]*controlpb.Entry, 0, maxReplyEntries) // gRPC may still reference the old slice
 		return err
 	}
-	req := ListRequest{
+	req := objects.ListRequest{
 		URI:         in.GetUri(),
 		Options:     in.GetOptions(),
 		Caller:      caller,
@@ -201,7 +204,7 @@ func (h *handlers) List(in *controlpb.ListRequest, out grpc.ServerStreamingServe
 		Members:     in.GetMembers(),
 	}
 	req.RefuseStale = in.GetRefuseStale()
-	err = h.server.node.List(out.Context(), req, func(e Entry) error {
+	err = h.server.node.List(out.Context(), req, func(e objects.Entry) error {
 		batch = append(batch, entryToWire(e))
 		if len(batch) < maxReplyEntries {
 			return nil
@@ -219,7 +222,7 @@ func (h *handlers) Read(in *controlpb.ReadRequest, out grpc.ServerStreamingServe
 	if err != nil {
 		return err
 	}
-	req := ReadRequest{
+	req := objects.ReadRequest{
 		URI:         in.GetUri(),
 		Name:        string(in.GetName()),
 		Options:     in.GetOptions(),
@@ -229,7 +232,7 @@ func (h *handlers) Read(in *controlpb.ReadRequest, out grpc.ServerStreamingServe
 	req.RefuseStale = in.GetRefuseStale()
 	// Send encodes the message before it returns, so it does not retain p.
 	return toWire(h.server.node.Read(out.Context(), req,
-		func(e Entry) error { return out.Send(&controlpb.ReadReply{Size: e.Size, Etag: e.ETag}) },
+		func(e objects.Entry) error { return out.Send(&controlpb.ReadReply{Size: e.Size, Etag: e.ETag}) },
 		func(p []byte) error { return out.Send(&controlpb.ReadReply{Data: p}) }))
 }
 
@@ -291,7 +294,7 @@ func DecodeCredentials(w *controlpb.Credentials) auth.Credentials {
 		HubToken: w.GetHubToken(), CloudKey: cloud.Key(w.GetCloudKey())}
 }
 
-func entryToWire(e Entry) *controlpb.Entry {
+func entryToWire(e objects.Entry) *controlpb.Entry {
 	w := &controlpb.Entry{Name: []byte(e.Name), Size: e.Size, Etag: e.ETag, SkipReason: e.SkipReason}
 	if !e.ModTime.IsZero() {
 		w.ModTimeNs = e.ModTime.UnixNano()
@@ -299,8 +302,8 @@ func entryToWire(e Entry) *controlpb.Entry {
 	return w
 }
 
-func entryFromWire(w *controlpb.Entry) Entry {
-	e := Entry{Name: string(w.GetName()), Size: w.GetSize(), ETag: w.GetEtag(), SkipReason: w.GetSkipReason()}
+func entryFromWire(w *controlpb.Entry) objects.Entry {
+	e := objects.Entry{Name: string(w.GetName()), Size: w.GetSize(), ETag: w.GetEtag(), SkipReason: w.GetSkipReason()}
 	if w.GetModTimeNs() != 0 {
 		e.ModTime = time.Unix(0, w.GetModTimeNs())
 	}

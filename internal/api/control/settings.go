@@ -11,12 +11,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
-	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 )
-
-// ErrSuperseded indicates that a mount is gone, or has received credentials from another command.
-var ErrSuperseded = rpcerr.NewClass("SUPERSEDED", codes.FailedPrecondition,
-	"the mount no longer uses these credentials")
 
 var errNoSettings = errors.New("the node's version cannot compare its settings with this command's: " +
 	"restart it with this version, or add --node-settings")
@@ -24,7 +19,7 @@ var errNoSettings = errors.New("the node's version cannot compare its settings w
 // A Renewer is a [Node] that can replace the credentials of a mount.
 type Renewer interface {
 	// Renew gives the mount on dir the credentials next, if it has previous or already has next.
-	// Otherwise the error is [ErrSuperseded].
+	// Otherwise the error is [mount.ErrSuperseded].
 	Renew(ctx context.Context, dir string, previous, next auth.Credentials) error
 }
 

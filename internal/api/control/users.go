@@ -12,6 +12,8 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 // Users configures the service for other users than root and the node's. Each is a tenant; see
@@ -24,7 +26,7 @@ type Users struct {
 	Allows func(uid uint32) bool
 	// Admit applies the administrator's policy to a request whose Caller is set. It returns the request
 	// that the node performs, which names the user as its tenant.
-	Admit func(MountRequest) (MountRequest, error)
+	Admit func(mount.Request) (mount.Request, error)
 	// Budget is charged for each user's connections and calls.
 	Budget *budget.Budget
 }
@@ -34,13 +36,13 @@ type Users struct {
 type UserNode interface {
 	DirWarmer
 	// Mount is [Node.Mount].
-	Mount(ctx context.Context, req MountRequest) (MountReply, error)
-	// UmountFor is like [Node.Umount] for a mount of user. Otherwise the error is [ErrRefused].
+	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
+	// UmountFor is like [Node.Umount] for a mount of user. Otherwise the error is [auth.ErrRefused].
 	UmountFor(ctx context.Context, user *fuse.User, dir string) error
 	// RenewFor is like [Renewer.Renew] for a mount of the user uid.
 	RenewFor(ctx context.Context, uid uint32, dir string, previous, next auth.Credentials) error
 	// StatusFor is like [Node.Status] without the data of other tenants.
-	StatusFor(ctx context.Context, uid uint32) (Status, error)
+	StatusFor(ctx context.Context, uid uint32) (report.Status, error)
 }
 
 // userMethods lists all that a user may call. The others have no handler in userHandlers either.
@@ -114,7 +116,7 @@ func (h *userHandlers) Mount(ctx context.Context, in *controlpb.MountRequest) (*
 	if in.GetTenant() != "" || in.GetTenantDir() != "" || in.GetTenantVolume() != "" {
 		return nil, toWire(refusal("only root may mount for a tenant"))
 	}
-	req := MountRequest{
+	req := mount.Request{
 		URI: in.GetUri(), Dir: in.GetDir(), Options: in.GetOptions(), Caller: info.caller, Groups: info.groups,
 		Credentials: DecodeCredentials(in.GetCredentials()),
 	}
@@ -155,7 +157,7 @@ func (h *userHandlers) Status(ctx context.Context, _ *controlpb.StatusRequest) (
 	if err != nil {
 		return nil, toWire(err)
 	}
-	return &controlpb.StatusReply{Status: encodeStatus(st)}, nil
+	return &controlpb.StatusReply{Status: report.EncodeStatus(st)}, nil
 }
 
 func (h *userHandlers) Settings(context.Context, *controlpb.SettingsRequest) (*controlpb.SettingsReply, error) {

@@ -19,6 +19,7 @@ import (
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/mount"
 )
 
 const (
@@ -31,12 +32,12 @@ var userGroups = []int{7, 8, 9}
 // A mountRecorder is a UserNode that supports only Mount.
 type mountRecorder struct {
 	UserNode
-	requests chan MountRequest
+	requests chan mount.Request
 }
 
-func (r mountRecorder) Mount(_ context.Context, req MountRequest) (MountReply, error) {
+func (r mountRecorder) Mount(_ context.Context, req mount.Request) (mount.Reply, error) {
 	r.requests <- req
-	return MountReply{}, nil
+	return mount.Reply{}, nil
 }
 
 // serveForUsers starts a server that admits admittedUID, and returns its socket for users.
@@ -54,7 +55,7 @@ func serveForUsers(t *testing.T, node UserNode, limits *budget.Budget) string {
 	server.Users = &Users{
 		Node: node, Listener: users, Budget: limits,
 		Allows: func(uid uint32) bool { return uid == admittedUID },
-		Admit:  func(req MountRequest) (MountRequest, error) { return req, nil },
+		Admit:  func(req mount.Request) (mount.Request, error) { return req, nil },
 	}
 	done := make(chan error)
 	go func() { done <- server.Run(t.Context(), l) }()
@@ -133,13 +134,13 @@ func TestUsersAreDeniedByDefault(t *testing.T) {
 		for _, name := range names {
 			method := "/" + service.ServiceName + "/" + name
 			err := callEmpty(t.Context(), refused, method)
-			if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "--allow-users") {
+			if !errors.Is(err, auth.ErrRefused) || !strings.Contains(err.Error(), "--allow-users") {
 				t.Errorf("%s by a user who is not admitted: got %v", name, err)
 			}
 			if slices.Contains(open, name) {
 				continue
 			}
-			if err := callEmpty(t.Context(), admitted, method); !errors.Is(err, ErrRefused) {
+			if err := callEmpty(t.Context(), admitted, method); !errors.Is(err, auth.ErrRefused) {
 				t.Errorf("%s by an admitted user: got %v", name, err)
 			}
 		}
@@ -147,22 +148,22 @@ func TestUsersAreDeniedByDefault(t *testing.T) {
 }
 
 func TestUserRequests(t *testing.T) {
-	node := mountRecorder{requests: make(chan MountRequest, 1)}
+	node := mountRecorder{requests: make(chan mount.Request, 1)}
 	c := clientAs(t, admittedUID, serveForUsers(t, node, nil))
 	token := auth.Credentials{WebIdentityToken: "t", STSEndpoint: "http://169.254.169.254"}
-	for _, req := range []MountRequest{
+	for _, req := range []mount.Request{
 		{Dir: "/d", Tenant: auth.Tenant{Name: "user/0"}},
 		{Dir: "/d", Tenant: auth.Tenant{Volume: "other"}},
 		{Dir: "/d", Credentials: token},
 	} {
-		if _, err := c.Mount(t.Context(), req); !errors.Is(err, ErrRefused) {
+		if _, err := c.Mount(t.Context(), req); !errors.Is(err, auth.ErrRefused) {
 			t.Fatalf("%+v: got %v", req, err)
 		}
 	}
-	if err := c.Renew(t.Context(), "/d", auth.Credentials{AccessKey: "k"}, token); !errors.Is(err, ErrRefused) {
+	if err := c.Renew(t.Context(), "/d", auth.Credentials{AccessKey: "k"}, token); !errors.Is(err, auth.ErrRefused) {
 		t.Errorf("renewal with a token: got %v", err)
 	}
-	if _, err := c.Mount(t.Context(), MountRequest{Dir: "/d"}); err != nil {
+	if _, err := c.Mount(t.Context(), mount.Request{Dir: "/d"}); err != nil {
 		t.Fatal(err)
 	}
 	if got := <-node.requests; got.Caller.UID != admittedUID || !slices.Equal(got.Groups, userGroups) {

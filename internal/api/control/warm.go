@@ -3,6 +3,7 @@ package control
 import (
 	"context"
 
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
@@ -18,8 +19,8 @@ type Warmer interface {
 // A WarmRequest selects objects and their placement.
 type WarmRequest struct {
 	Spec   warm.Spec
-	List   []byte // the compressed list that Spec refers to, if any
-	Caller Caller // set by the server
+	List   []byte      // the compressed list that Spec refers to, if any
+	Caller auth.Caller // set by the server
 
 	// Options holds the options that the caller has set, by YAML name. The node refuses origin
 	// options that differ from its own.

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
@@ -29,7 +30,7 @@ type warmHandlers struct {
 }
 
 // warmer authorizes a call and returns the node that serves it.
-func (h *warmHandlers) warmer(ctx context.Context, object string) (Warmer, Caller, error) {
+func (h *warmHandlers) warmer(ctx context.Context, object string) (Warmer, auth.Caller, error) {
 	caller, err := h.admit(ctx, OpWarm, object)
 	if err != nil {
 		return nil, caller, err

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/shardwell/shardwell/cache/disk"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/kubernetes/tuningpb"
+	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
@@ -34,15 +34,15 @@ const (
 type Update struct {
 	Volume  string
 	Version int64
-	Tuning  control.Tuning
+	Tuning  config.Tuning
 }
 
-type tuningEntry = replicated.Entry[string, control.Tuning]
+type tuningEntry = replicated.Entry[string, config.Tuning]
 
 // Tunings is a node's durable replica of the settings of all modified volumes. It is safe for
 // concurrent use.
 type Tunings struct {
-	entries *replicated.Map[string, control.Tuning]
+	entries *replicated.Map[string, config.Tuning]
 	state   dataset.StateStore
 	log     *slog.Logger
 	changed chan struct{}
@@ -54,7 +54,7 @@ type Tunings struct {
 // NewTunings returns the settings that the previous process saved. The caller must start Run.
 func NewTunings(overlay *replicated.Overlay, state dataset.StateStore, log *slog.Logger) *Tunings {
 	t := &Tunings{state: state, log: log, changed: make(chan struct{}, 1)}
-	t.entries = replicated.NewMap(overlay, replicated.Config[string, control.Tuning]{
+	t.entries = replicated.NewMap(overlay, replicated.Config[string, config.Tuning]{
 		Name:       "volumes",
 		Codec:      replicated.NewCodec(encodeTuningItem, decodeTuningItem),
 		MaxEntries: maxTunings,
@@ -79,7 +79,7 @@ func (t *Tunings) load() error {
 	return t.entries.Restore(&saved)
 }
 
-func encodeTuningItem(volume string, t control.Tuning) *tuningpb.VolumeTuning {
+func encodeTuningItem(volume string, t config.Tuning) *tuningpb.VolumeTuning {
 	return &tuningpb.VolumeTuning{
 		Volume:      volume,
 		CachePolicy: t.CachePolicy,
@@ -88,12 +88,12 @@ func encodeTuningItem(volume string, t control.Tuning) *tuningpb.VolumeTuning {
 	}
 }
 
-func decodeTuningItem(m *tuningpb.VolumeTuning) (string, control.Tuning) {
-	return m.Volume, control.Tuning{CachePolicy: m.CachePolicy, QuotaBytes: m.QuotaBytes, Prefetch: m.Prefetch}
+func decodeTuningItem(m *tuningpb.VolumeTuning) (string, config.Tuning) {
+	return m.Volume, config.Tuning{CachePolicy: m.CachePolicy, QuotaBytes: m.QuotaBytes, Prefetch: m.Prefetch}
 }
 
 // Get returns the settings of a volume. They are zero if it was never modified.
-func (t *Tunings) Get(volume string) control.Tuning { return t.entries.Get(volume).Value }
+func (t *Tunings) Get(volume string) config.Tuning { return t.entries.Get(volume).Value }
 
 // Update stores updates on this node. They reach the other members asynchronously. It returns
 // [replicated.ErrFull] if too many volumes have settings.
@@ -103,7 +103,7 @@ func (t *Tunings) Update(ctx context.Context, updates []Update) error {
 	var newer []tuningEntry
 	for _, u := range updates {
 		e := tuningEntry{Key: u.Volume, Value: u.Tuning, Version: u.Version}
-		if u.Tuning != (control.Tuning{}) {
+		if u.Tuning != (config.Tuning{}) {
 			e.TTL = tuningTTL
 		}
 		if u.Version > t.entries.Get(u.Volume).Version {

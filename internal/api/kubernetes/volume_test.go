@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/ring"
@@ -70,7 +70,7 @@ func TestTuningsKeepLatestVersionAcrossRestarts(t *testing.T) {
 			{3, 0, 0},   // deletion
 			{2, 20, 0},  // a resync that started before the deletion
 		} {
-			if err := open().Update(t.Context(), []Update{{"v", step.version, control.Tuning{QuotaBytes: step.quota}}}); err != nil {
+			if err := open().Update(t.Context(), []Update{{"v", step.version, config.Tuning{QuotaBytes: step.quota}}}); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(365 * 24 * time.Hour)

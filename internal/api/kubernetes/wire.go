@@ -12,6 +12,7 @@ import (
 	"github.com/shardwell/shardwell/internal/api/kubernetes/kubernetespb"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 // encodeAccess returns a [config.Error] if the message cannot carry one of a's options.
@@ -125,7 +126,7 @@ func encodeUpdate(v Update) *kubernetespb.Update {
 	return &kubernetespb.Update{
 		Volume:  v.Volume,
 		Version: v.Version,
-		Tuning:  control.EncodeTuning(v.Tuning),
+		Tuning:  report.EncodeTuning(v.Tuning),
 	}
 }
 
@@ -133,6 +134,6 @@ func decodeUpdate(m *kubernetespb.Update) Update {
 	return Update{
 		Volume:  m.GetVolume(),
 		Version: m.GetVersion(),
-		Tuning:  control.DecodeTuning(m.GetTuning()),
+		Tuning:  report.DecodeTuning(m.GetTuning()),
 	}
 }

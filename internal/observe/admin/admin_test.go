@@ -14,7 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 func get(h http.Handler, path string) *httptest.ResponseRecorder {
@@ -33,7 +33,7 @@ func TestHandler(t *testing.T) {
 		{Health{Resuming: 2}, "/healthz", 200, "ok"},
 		{Health{}, "/readyz", 503, "starting"},
 		{Health{Ready: true, Resuming: 2}, "/readyz", 503, "resuming 2 mounts"},
-		{Health{Ready: true, Seeds: control.Seeds{Configured: 3}}, "/readyz", 200, "none of 3 seeds"},
+		{Health{Ready: true, Seeds: report.Seeds{Configured: 3}}, "/readyz", 200, "none of 3 seeds"},
 		{Health{Ready: true}, "/readyz", 200, "ready\n"},
 		{Health{}, "/metrics", 200, "go_goroutines"},
 		{Health{}, "/debug/pprof/heap", 404, ""},
@@ -99,7 +99,7 @@ func TestBroadcasts(t *testing.T) {
 		{ID: "1", URI: "s3://b/a", Size: 100},
 		{ID: "idle", Size: 100, Cached: 100, Received: 100, Idle: time.Minute},
 	}})
-	want := []control.Broadcast{{
+	want := []report.Broadcast{{
 		Object: "s3://b/a", NodesDone: 1, NodesReceiving: 1, BytesPerSecond: 3, OriginCopies: 1, MaxOverMeanSent: 100.0 * 2 / 120,
 	}}
 	if !slices.Equal(got, want) {

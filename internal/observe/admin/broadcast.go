@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache"
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 const (
@@ -48,26 +48,26 @@ func Transfers(c *cache.Cache) []Transfer {
 
 // Broadcasts merges the transfers of several nodes, one slice per node, and returns the active
 // broadcasts sorted by URI. A broadcast involves at least two nodes and some peer traffic.
-func Broadcasts(nodes [][]Transfer) []control.Broadcast {
+func Broadcasts(nodes [][]Transfer) []report.Broadcast {
 	byObject := make(map[string][]Transfer)
 	for _, t := range slices.Concat(nodes...) {
 		if t.Received > 0 || t.Sent > 0 {
 			byObject[t.ID] = append(byObject[t.ID], t)
 		}
 	}
-	var list []control.Broadcast
+	var list []report.Broadcast
 	for _, transfers := range byObject {
 		if b, ok := summarize(transfers); ok {
 			list = append(list, b)
 		}
 	}
-	slices.SortFunc(list, func(a, b control.Broadcast) int { return cmp.Compare(a.Object, b.Object) })
+	slices.SortFunc(list, func(a, b report.Broadcast) int { return cmp.Compare(a.Object, b.Object) })
 	return list
 }
 
 // summarize merges the transfers of one object. It reports the current rate while any node is
 // receiving, and the average rate afterwards.
-func summarize(transfers []Transfer) (b control.Broadcast, active bool) {
+func summarize(transfers []Transfer) (b report.Broadcast, active bool) {
 	var fromOrigin, sent, maxSent int64
 	var averageRate float64
 	for _, t := range transfers {

@@ -7,11 +7,11 @@ import (
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin/adminpb"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
@@ -46,16 +46,16 @@ func (s reportServer) Report(ctx context.Context, req *adminpb.ReportRequest) (*
 
 // ClusterStatus extends [Sources.Status] with pins and with totals from all members. It lists the
 // members that do not respond instead of waiting for them. Its only error is that of ctx.
-func (s *Sources) ClusterStatus(ctx context.Context) (control.Status, error) {
+func (s *Sources) ClusterStatus(ctx context.Context) (report.Status, error) {
 	return s.clusterStatus(ctx, s.Mounts.All())
 }
 
 // clusterStatus is like ClusterStatus, with the datasets of only the given mounts.
-func (s *Sources) clusterStatus(ctx context.Context, mounts []*mount.Mount) (control.Status, error) {
+func (s *Sources) clusterStatus(ctx context.Context, mounts []*mount.Mount) (report.Status, error) {
 	st := s.Status()
 	for _, p := range s.Datasets.Pins() {
 		st.Pins = append(st.Pins,
-			control.Pin{URI: dataset.URI(p.Dataset), Until: p.Until, Bytes: p.Bytes, Snapshot: p.Snapshot})
+			report.Pin{URI: dataset.URI(p.Dataset), Until: p.Until, Bytes: p.Bytes, Snapshot: p.Snapshot})
 	}
 	datasets := s.addMountedDatasets(&st, mounts)
 	var ids []string
@@ -86,11 +86,11 @@ func (s *Sources) clusterStatus(ctx context.Context, mounts []*mount.Mount) (con
 }
 
 // addMountedDatasets fills st.Datasets with local information and returns them in the same order.
-func (s *Sources) addMountedDatasets(st *control.Status, mounts []*mount.Mount) (datasets []evict.Dataset) {
+func (s *Sources) addMountedDatasets(st *report.Status, mounts []*mount.Mount) (datasets []evict.Dataset) {
 	for _, m := range mounts {
 		if !slices.Contains(datasets, m.Dataset()) {
 			datasets = append(datasets, m.Dataset())
-			st.Datasets = append(st.Datasets, control.Dataset{URI: m.URI})
+			st.Datasets = append(st.Datasets, report.Dataset{URI: m.URI})
 		}
 		d := &st.Datasets[slices.Index(datasets, m.Dataset())]
 		objects, bytes := m.Session.Listed()
@@ -106,15 +106,15 @@ func (s *Sources) addMountedDatasets(st *control.Status, mounts []*mount.Mount) 
 // An Inventory lists what one node stores and serves.
 type Inventory struct {
 	Version   string
-	Disks     []control.Disk
+	Disks     []report.Disk
 	Mounts    []MountedDataset
 	Usage     dataset.Usage
 	Transfers []Transfer
 	Uploads   Uploads
 
-	Outages      []control.Outage
+	Outages      []report.Outage
 	StaleAnswers int64
-	Backlogs     []control.Backlog
+	Backlogs     []report.Backlog
 }
 
 // Uploads summarizes the files written through a node's mounts.

@@ -19,7 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/peer/connlimit"
 )
 
@@ -33,7 +33,7 @@ const maxConnections = 256
 type Health struct {
 	Ready    bool // the node accepts mount requests
 	Resuming int  // inherited mounts that are not served yet
-	Seeds    control.Seeds
+	Seeds    report.Seeds
 }
 
 // Handler returns a handler for these endpoints:

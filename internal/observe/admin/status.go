@@ -6,11 +6,11 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/origin"
@@ -42,7 +42,7 @@ type Sources struct {
 	Ledger    *accounting.Ledger
 	Staging   *staging.Stats
 	Writeback *writeback.Service
-	Backlogs  func() []control.Backlog
+	Backlogs  func() []report.Backlog
 	Warm      *warm.Stats
 	Datasets  *dataset.Registry
 	Usage     *dataset.Scanner
@@ -54,15 +54,15 @@ func (s *Sources) Health() Health {
 	return Health{Ready: s.Mounts.Ready(), Resuming: s.Mounts.Resuming(), Seeds: s.seeds()}
 }
 
-func (s *Sources) seeds() control.Seeds {
+func (s *Sources) seeds() report.Seeds {
 	seeds := s.Cluster.Group.Seeds()
-	return control.Seeds{Configured: seeds.Asked, Reachable: seeds.Answered}
+	return report.Seeds{Configured: seeds.Asked, Reachable: seeds.Answered}
 }
 
 // Status returns the parts of the status document that need no requests to other nodes. It leaves
 // Datasets, Pins and Broadcasts empty.
-func (s *Sources) Status() control.Status {
-	st := control.Status{
+func (s *Sources) Status() report.Status {
+	st := report.Status{
 		Node: s.Name, ID: s.ID, Version: s.Version, Bytes: s.Bytes(), Seeds: s.seeds(), Disks: s.disks(),
 		Keeper: s.Mounts.KeeperState(), Resuming: s.Mounts.Resuming(), Backlogs: s.Backlogs(),
 	}
@@ -70,17 +70,17 @@ func (s *Sources) Status() control.Status {
 	st.Outages = s.outages()
 	table := s.Cluster.Ring.History().Current()
 	for _, m := range s.Cluster.Group.Members() {
-		st.Members = append(st.Members, control.Member{
+		st.Members = append(st.Members, report.Member{
 			ID: m.ID, Name: m.Name, Address: m.PeerAddr.String(), Zone: m.Zone, Rack: m.Rack,
 			State: memberState(m), OwnedShare: table.OwnedShare(m.ID),
 		})
 	}
 	for _, r := range s.Cluster.Group.Rejections() {
 		st.Refused = append(st.Refused,
-			control.Refusal{Name: r.Name, Address: r.Addr.String(), Reason: r.Reason, At: r.Last})
+			report.Refusal{Name: r.Name, Address: r.Addr.String(), Reason: r.Reason, At: r.Last})
 	}
 	for _, m := range s.Mounts.All() {
-		entry := control.Mount{URI: m.URI, Dir: m.Dir, Tuning: m.Tuning()}
+		entry := report.Mount{URI: m.URI, Dir: m.Dir, Tuning: m.Tuning()}
 		if !m.Principal.IsNode() {
 			entry.Identity = string(m.Principal.Identity())
 		}
@@ -88,16 +88,16 @@ func (s *Sources) Status() control.Status {
 		st.SkippedTotal += m.Session.Stats().Skipped.Load()
 		for _, k := range m.Session.SkippedKeys() {
 			if len(st.SkippedKeys) < maxSkippedKeys {
-				st.SkippedKeys = append(st.SkippedKeys, control.SkippedKey{Key: k.Key, Reason: k.Reason})
+				st.SkippedKeys = append(st.SkippedKeys, report.SkippedKey{Key: k.Key, Reason: k.Reason})
 			}
 		}
 	}
 	return st
 }
 
-func (s *Sources) outages() (list []control.Outage) {
+func (s *Sources) outages() (list []report.Outage) {
 	for _, o := range s.Origins.Health().Outages() {
-		list = append(list, control.Outage{
+		list = append(list, report.Outage{
 			Origin: o.Bucket.Origin, Bucket: o.Bucket.Name, State: o.Phase.String(), Since: o.Since,
 			Cause: o.Cause.Error(), StaleAnswers: o.StaleAnswers,
 		})
@@ -134,22 +134,22 @@ func memberState(m member.Member) string {
 	return m.State.String()
 }
 
-func (s *Sources) disks() (list []control.Disk) {
+func (s *Sources) disks() (list []report.Disk) {
 	for _, d := range s.Disks.Dirs() {
 		used, budget := d.Usage()
 		list = append(list,
-			control.Disk{Path: d.Path(), State: d.State().String(), UsedBytes: used, BudgetBytes: budget})
+			report.Disk{Path: d.Path(), State: d.State().String(), UsedBytes: used, BudgetBytes: budget})
 	}
 	for _, path := range s.Disks.Faulty() {
-		list = append(list, control.Disk{Path: path, State: disk.Down.String()})
+		list = append(list, report.Disk{Path: path, State: disk.Down.String()})
 	}
 	return list
 }
 
 // Bytes returns the traffic counters.
-func (s *Sources) Bytes() control.Bytes {
+func (s *Sources) Bytes() report.Bytes {
 	c := s.Cache.Stats()
-	return control.Bytes{
+	return report.Bytes{
 		Origin:            c.ReadBytes[cache.FromOrigin].Load(),
 		Peer:              c.ReadBytes[cache.FromPeer].Load(),
 		Disk:              c.ReadBytes[cache.FromDisk].Load(),

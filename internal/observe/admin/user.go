@@ -5,28 +5,28 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 // TenantStatus returns the part of [Sources.ClusterStatus] that a tenant may see: the cluster, the node's
 // totals and the tenant's own mounts. It copies selected fields, so a new field is hidden by default.
 // Its only error is that of ctx.
-func (s *Sources) TenantStatus(ctx context.Context, tenant string) (control.Status, error) {
+func (s *Sources) TenantStatus(ctx context.Context, tenant string) (report.Status, error) {
 	mounts := slices.DeleteFunc(s.Mounts.All(), func(m *mount.Mount) bool { return m.Tenant != tenant })
 	all, err := s.clusterStatus(ctx, mounts)
-	st := control.Status{
+	st := report.Status{
 		Node: all.Node, ID: all.ID, Version: all.Version, Members: all.Members, Seeds: all.Seeds,
 		Keeper: all.Keeper, Resuming: all.Resuming, Bytes: all.Bytes, Disks: all.Disks,
 		Unresponsive: all.Unresponsive, Datasets: all.Datasets,
 	}
-	st.Mounts = related(all.Mounts, mounts, func(entry control.Mount, m *mount.Mount) bool {
+	st.Mounts = related(all.Mounts, mounts, func(entry report.Mount, m *mount.Mount) bool {
 		return entry.Dir == m.Dir && entry.URI == m.URI
 	})
-	st.Backlogs = related(all.Backlogs, mounts, func(b control.Backlog, m *mount.Mount) bool {
+	st.Backlogs = related(all.Backlogs, mounts, func(b report.Backlog, m *mount.Mount) bool {
 		return m.Options.Writable && b.URI == strings.TrimSuffix(m.URI, "/")
 	})
-	st.Outages = related(all.Outages, mounts, func(o control.Outage, m *mount.Mount) bool {
+	st.Outages = related(all.Outages, mounts, func(o report.Outage, m *mount.Mount) bool {
 		return o.Origin == m.Bucket.Origin && o.Bucket == m.Bucket.Name
 	})
 	for i := range st.Outages {

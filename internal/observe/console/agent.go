@@ -19,11 +19,11 @@ import (
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console/consolepb"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
@@ -37,9 +37,9 @@ const (
 	keepTimeout = sampleInterval / 2
 )
 
-type report struct {
+type nodeReport struct {
 	Version   string
-	Disks     []control.Disk
+	Disks     []report.Disk
 	Mounts    []admin.MountedDataset
 	Transfers []admin.Transfer
 	Uploads   admin.Uploads
@@ -49,9 +49,9 @@ type report struct {
 	Run       uint64          // see history.Run
 	Kept      []history       // of other nodes
 
-	Outages      []control.Outage
+	Outages      []report.Outage
 	StaleAnswers int64
-	Backlogs     []control.Backlog
+	Backlogs     []report.Backlog
 	Events       []event
 }
 
@@ -60,7 +60,7 @@ type usage struct{ LocalBytes, OwnedBytes int64 }
 
 // A Source provides the state of the local node. [admin.Sources] implements it.
 type Source interface {
-	Bytes() control.Bytes
+	Bytes() report.Bytes
 	MountTotals() accounting.Counters
 	Inventory(context.Context) (admin.Inventory, error)
 	// NextMember returns the ID of another live member, or "" if there is none.
@@ -154,9 +154,9 @@ func (a *Agent) leaveCopy(ctx context.Context, h history) {
 	}
 }
 
-func (a *Agent) report(ctx context.Context, datasets []evict.Dataset) (report, error) {
+func (a *Agent) report(ctx context.Context, datasets []evict.Dataset) (nodeReport, error) {
 	inv, err := a.source.Inventory(ctx)
-	r := report{
+	r := nodeReport{
 		Version: inv.Version, Disks: inv.Disks, Mounts: inv.Mounts, Transfers: inv.Transfers,
 		Uploads: inv.Uploads, Cached: largestDirs(inv.Usage), Run: a.run, Events: a.events.list(),
 		Outages: inv.Outages, StaleAnswers: inv.StaleAnswers, Backlogs: inv.Backlogs,

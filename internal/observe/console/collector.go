@@ -12,11 +12,11 @@ import (
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console/consolepb"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
@@ -34,7 +34,7 @@ const (
 // Config holds the dependencies of a [Collector]. All fields are required.
 type Config struct {
 	Endpoint *rpc.Endpoint
-	Status   func() control.Status // of the local node
+	Status   func() report.Status // of the local node
 	Pins     func() []dataset.Pin
 	Jobs     func(context.Context) ([]warm.Job, error)
 }
@@ -85,13 +85,13 @@ func (c *Collector) snapshot(ctx context.Context) (*snapshot, error) {
 // A snapshot is the state of the cluster at one time. It is immutable.
 type snapshot struct {
 	Time              time.Time
-	Self              control.Status
+	Self              report.Status
 	Nodes             []nodeRow // unhealthy nodes first, then by name
 	Unhealthy, Silent int       // Silent counts the nodes without a report
 	Datasets          []datasetRow
 	TotalDatasets     int
 	WarmUps           []warm.Job // running jobs first
-	Shared            []control.Broadcast
+	Shared            []report.Broadcast
 
 	histories []history // also of nodes that have failed or left
 	mounts    []jobRow
@@ -99,8 +99,8 @@ type snapshot struct {
 }
 
 type nodeRow struct {
-	control.Member
-	report
+	report.Member
+	nodeReport
 	Problem string // empty if the node is healthy
 	Rate    rates
 }
@@ -153,11 +153,11 @@ func (c *Collector) poll(ctx context.Context) *snapshot {
 }
 
 // gather returns the reports of the members that respond, with their usage of c.datasets.
-func (c *Collector) gather(ctx context.Context, members []string) map[string]report {
+func (c *Collector) gather(ctx context.Context, members []string) map[string]nodeReport {
 	req := &consolepb.ReportRequest{Datasets: protoconv.Slice(c.datasets, evictpb.EncodeDataset)}
 	responses, _ := rpc.GatherAll[consolepb.Report](ctx, c.cfg.Endpoint, members,
 		consolepb.Agent_GetReport_FullMethodName, req, rpc.Timeout(reportTimeout))
-	reports := make(map[string]report, len(responses))
+	reports := make(map[string]nodeReport, len(responses))
 	for id, resp := range responses {
 		reports[id] = decodeReport(resp)
 	}
@@ -170,7 +170,7 @@ func datasetID(ds evict.Dataset) string {
 }
 
 // findDatasets returns the pinned, mounted and cached datasets, those in use first.
-func findDatasets(reports map[string]report, pins []dataset.Pin) []datasetRow {
+func findDatasets(reports map[string]nodeReport, pins []dataset.Pin) []datasetRow {
 	byKey := make(map[evict.Dataset]*datasetRow)
 	row := func(ds evict.Dataset) *datasetRow {
 		if byKey[ds] == nil {
@@ -204,14 +204,14 @@ func findDatasets(reports map[string]report, pins []dataset.Pin) []datasetRow {
 }
 
 // addNodes adds a row for each member and sums their usage of the datasets.
-func (s *snapshot) addNodes(reports map[string]report) {
+func (s *snapshot) addNodes(reports map[string]nodeReport) {
 	var transfers [][]admin.Transfer
 	largest := make([]int64, len(s.Datasets))
 	for _, m := range s.Self.Members {
 		r, ok := reports[m.ID]
-		n := nodeRow{Member: m, report: r, Problem: r.problem(), Rate: current(r.History)}
+		n := nodeRow{Member: m, nodeReport: r, Problem: r.problem(), Rate: current(r.History)}
 		if !ok || len(r.Usage) != len(s.Datasets) {
-			n.report = report{Usage: make([]usage, len(s.Datasets))}
+			n.nodeReport = nodeReport{Usage: make([]usage, len(s.Datasets))}
 			n.Problem = "not responding"
 			s.Silent++
 		}
@@ -243,7 +243,7 @@ func (s *snapshot) addNodes(reports map[string]report) {
 }
 
 // problem returns the node's most serious fault, or "".
-func (r report) problem() string {
+func (r nodeReport) problem() string {
 	for _, d := range r.Disks {
 		if d.State != disk.Normal.String() {
 			return "disk " + d.State
@@ -252,7 +252,7 @@ func (r report) problem() string {
 	switch {
 	case len(r.Outages) > 0:
 		return "origin " + r.Outages[0].State
-	case slices.ContainsFunc(r.Backlogs, func(b control.Backlog) bool { return b.Error != "" }):
+	case slices.ContainsFunc(r.Backlogs, func(b report.Backlog) bool { return b.Error != "" }):
 		return "upload stuck"
 	}
 	return ""

@@ -17,11 +17,11 @@ import (
 
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 
@@ -35,9 +35,9 @@ type fakeSource struct {
 
 func (f fakeSource) Inventory(context.Context) (admin.Inventory, error) { return f.inventory, nil }
 
-func (f fakeSource) Bytes() control.Bytes {
+func (f fakeSource) Bytes() report.Bytes {
 	n := int64(time.Since(f.start).Seconds() * (1 << 20))
-	return control.Bytes{FetchedFromOrigin: n, FetchedFromPeers: 2 * n}
+	return report.Bytes{FetchedFromOrigin: n, FetchedFromPeers: 2 * n}
 }
 
 func (f fakeSource) MountTotals() (c accounting.Counters) {
@@ -62,12 +62,12 @@ type scenario struct {
 func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 	cluster := rpctest.New(sc.nodes)
 	t.Cleanup(cluster.Close)
-	status := control.Status{Node: "n0"}
+	status := report.Status{Node: "n0"}
 	ds := evict.Dataset{Origin: "https://s3", Bucket: "data", Prefix: sc.name + "/"}
 	var jobs []warm.Job
 	for i, n := range cluster.Nodes {
-		m := control.Member{ID: n.ID, Name: fmt.Sprintf("n%04d-%s", i, sc.name), Rack: sc.name, State: "alive", OwnedShare: 1 / float64(sc.nodes)}
-		inv := admin.Inventory{Version: "v1", Disks: []control.Disk{{Path: "/" + sc.name, State: "normal", BudgetBytes: 2 << 40}}}
+		m := report.Member{ID: n.ID, Name: fmt.Sprintf("n%04d-%s", i, sc.name), Rack: sc.name, State: "alive", OwnedShare: 1 / float64(sc.nodes)}
+		inv := admin.Inventory{Version: "v1", Disks: []report.Disk{{Path: "/" + sc.name, State: "normal", BudgetBytes: 2 << 40}}}
 		if sc.name != "" {
 			inv.Disks[0].UsedBytes = int64(i+1) << 30
 			inv.Usage = dataset.Usage{{Dir: ds, LocalBytes: int64(i+1) << 30, OwnedBytes: 1 << 30}}
@@ -86,8 +86,8 @@ func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 		}
 		events := new(Events)
 		if sc.outage {
-			inv.Outages = []control.Outage{{Origin: "https://s3", Bucket: sc.name, State: "down", Cause: sc.name, StaleAnswers: 3}}
-			inv.Backlogs = []control.Backlog{{URI: "s3://saves/" + sc.name, Bytes: 5 << 30, Error: "denied " + sc.name}}
+			inv.Outages = []report.Outage{{Origin: "https://s3", Bucket: sc.name, State: "down", Cause: sc.name, StaleAnswers: 3}}
+			inv.Backlogs = []report.Backlog{{URI: "s3://saves/" + sc.name, Bytes: 5 << 30, Error: "denied " + sc.name}}
 			inv.Mounts[0].Problems = []string{sc.name}
 			slog.New(events.Record(slog.NewTextHandler(io.Discard, nil))).Warn("fetch failed", "object", sc.name)
 		}
@@ -105,7 +105,7 @@ func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 	}
 	c := NewCollector(Config{
 		Endpoint: cluster.Nodes[0].Endpoint,
-		Status:   func() control.Status { return status },
+		Status:   func() report.Status { return status },
 		Pins:     func() []dataset.Pin { return nil },
 		Jobs:     func(context.Context) ([]warm.Job, error) { return jobs, nil },
 	})
@@ -238,8 +238,8 @@ func TestHistoryOutlastsItsNode(t *testing.T) {
 
 // The owners of a dataset may be gone while another node has a copy.
 func TestCopiesCountAsCached(t *testing.T) {
-	s := snapshot{Self: control.Status{Members: []control.Member{{ID: "a"}, {ID: "b"}}}, Datasets: make([]datasetRow, 1)}
-	s.addNodes(map[string]report{
+	s := snapshot{Self: report.Status{Members: []report.Member{{ID: "a"}, {ID: "b"}}}, Datasets: make([]datasetRow, 1)}
+	s.addNodes(map[string]nodeReport{
 		"a": {Usage: []usage{{LocalBytes: 100, OwnedBytes: 30}}},
 		"b": {Usage: []usage{{LocalBytes: 40, OwnedBytes: 30}}},
 	})

@@ -6,10 +6,10 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -23,7 +23,7 @@ type figures struct {
 	TotalJobs      int
 	Outages        []outageRow
 	StaleAnswers   int64
-	Backlogs       []control.Backlog
+	Backlogs       []report.Backlog
 	Writers        []nodeRow // nodes that have written files, most staged bytes first
 	StagedBytes    int64
 	Events         []eventRow
@@ -127,8 +127,8 @@ func groupJobs(mounts []jobRow) (jobs []jobRow) {
 
 // An outageRow is a bucket that gives some nodes no answers.
 type outageRow struct {
-	control.Outage // the first to begin, with the stale answers of all
-	Nodes          int
+	report.Outage // the first to begin, with the stale answers of all
+	Nodes         int
 }
 
 func mergeOutages(nodes []nodeRow) []outageRow {
@@ -158,12 +158,12 @@ func mergeOutages(nodes []nodeRow) []outageRow {
 
 // mergeBacklogs returns one backlog for each prefix, the stuck and then the oldest first. Each node that has
 // a part of a backlog reports all of it.
-func mergeBacklogs(nodes []nodeRow) []control.Backlog {
-	worstFirst := func(a, b control.Backlog) int {
+func mergeBacklogs(nodes []nodeRow) []report.Backlog {
+	worstFirst := func(a, b report.Backlog) int {
 		return cmp.Or(trueFirst(a.Error != "", b.Error != ""), cmp.Compare(b.AgeSeconds, a.AgeSeconds),
 			cmp.Compare(a.URI, b.URI))
 	}
-	byURI := make(map[string]control.Backlog)
+	byURI := make(map[string]report.Backlog)
 	for _, n := range nodes {
 		for _, b := range n.Backlogs {
 			b.URI = cmp.Or(b.URI, b.Dir)
@@ -204,17 +204,17 @@ func mergeEvents(nodes []nodeRow) []eventRow {
 
 // sharedDownloads returns the objects that several nodes are receiving from peers, fastest first. A shard that
 // one node reads from its owners is not among them.
-func sharedDownloads(nodes [][]admin.Transfer) []control.Broadcast {
+func sharedDownloads(nodes [][]admin.Transfer) []report.Broadcast {
 	receivers := make(map[string]int)
 	for _, t := range slices.Concat(nodes...) {
 		if t.Received > t.FromOrigin {
 			receivers[t.URI]++
 		}
 	}
-	list := slices.DeleteFunc(admin.Broadcasts(nodes), func(b control.Broadcast) bool {
+	list := slices.DeleteFunc(admin.Broadcasts(nodes), func(b report.Broadcast) bool {
 		return receivers[b.Object] < 2 || b.NodesReceiving == 0
 	})
 	slices.SortStableFunc(list,
-		func(a, b control.Broadcast) int { return cmp.Compare(b.BytesPerSecond, a.BytesPerSecond) })
+		func(a, b report.Broadcast) int { return cmp.Compare(b.BytesPerSecond, a.BytesPerSecond) })
 	return list
 }

@@ -4,18 +4,18 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/admin/adminpb"
 	"github.com/shardwell/shardwell/internal/observe/console/consolepb"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
-func encodeReport(v report) *consolepb.Report {
+func encodeReport(v nodeReport) *consolepb.Report {
 	return &consolepb.Report{
 		Version:      protoconv.Text(v.Version),
-		Disks:        protoconv.Slice(v.Disks, control.EncodeDisk),
+		Disks:        protoconv.Slice(v.Disks, report.EncodeDisk),
 		Mounts:       protoconv.Slice(v.Mounts, encodeMount),
 		Transfers:    protoconv.Slice(v.Transfers, admin.EncodeTransfer),
 		Uploads:      encodeUploads(v.Uploads),
@@ -24,17 +24,17 @@ func encodeReport(v report) *consolepb.Report {
 		History:      protoconv.Slice(v.History, encodeRates),
 		Run:          v.Run,
 		Kept:         protoconv.Slice(v.Kept, encodeHistory),
-		Outages:      protoconv.Slice(v.Outages, control.EncodeOutage),
+		Outages:      protoconv.Slice(v.Outages, report.EncodeOutage),
 		StaleAnswers: v.StaleAnswers,
-		Backlogs:     protoconv.Slice(v.Backlogs, control.EncodeBacklog),
+		Backlogs:     protoconv.Slice(v.Backlogs, report.EncodeBacklog),
 		Events:       protoconv.Slice(v.Events, encodeEvent),
 	}
 }
 
-func decodeReport(m *consolepb.Report) report {
-	return report{
+func decodeReport(m *consolepb.Report) nodeReport {
+	return nodeReport{
 		Version:      m.GetVersion(),
-		Disks:        protoconv.Slice(m.GetDisks(), control.DecodeDisk),
+		Disks:        protoconv.Slice(m.GetDisks(), report.DecodeDisk),
 		Mounts:       protoconv.Slice(m.GetMounts(), decodeMount),
 		Transfers:    protoconv.Slice(m.GetTransfers(), admin.DecodeTransfer),
 		Uploads:      decodeUploads(m.GetUploads()),
@@ -43,9 +43,9 @@ func decodeReport(m *consolepb.Report) report {
 		History:      protoconv.Slice(m.GetHistory(), decodeRates),
 		Run:          m.GetRun(),
 		Kept:         protoconv.Slice(m.GetKept(), decodeHistory),
-		Outages:      protoconv.Slice(m.GetOutages(), control.DecodeOutage),
+		Outages:      protoconv.Slice(m.GetOutages(), report.DecodeOutage),
 		StaleAnswers: m.GetStaleAnswers(),
-		Backlogs:     protoconv.Slice(m.GetBacklogs(), control.DecodeBacklog),
+		Backlogs:     protoconv.Slice(m.GetBacklogs(), report.DecodeBacklog),
 		Events:       protoconv.Slice(m.GetEvents(), decodeEvent),
 	}
 }

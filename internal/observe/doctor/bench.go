@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -76,7 +76,7 @@ func measure(
 }
 
 // measured adds the result of a measurement.
-func (r *report) measured(name string, bytesPerSecond float64, err error, detail string) {
+func (r *checklist) measured(name string, bytesPerSecond float64, err error, detail string) {
 	if err != nil {
 		r.warn(name, "cannot measure: %v", err).fix("resolve the other findings and run again")
 		return
@@ -91,7 +91,7 @@ func (n Node) benchmarks(t target) []check {
 	checks := []check{{"origin benchmark", t.bench}, {"peer benchmark", n.benchPeers}}
 	var devices sync.Map // device number to the directory measured on it
 	for _, dir := range n.Config.CacheDirs {
-		checks = append(checks, check{"benchmark of " + dir.Path, func(ctx context.Context, r *report) {
+		checks = append(checks, check{"benchmark of " + dir.Path, func(ctx context.Context, r *checklist) {
 			var st unix.Stat_t
 			if unix.Stat(dirOrParent(dir.Path), &st) == nil {
 				if other, ok := devices.LoadOrStore(st.Dev, dir.Path); ok {
@@ -107,7 +107,7 @@ func (n Node) benchmarks(t target) []check {
 }
 
 // bench reads chunk-sized ranges with one stream, and then with as many as the node may use.
-func (t target) bench(ctx context.Context, r *report) {
+func (t target) bench(ctx context.Context, r *checklist) {
 	if t.uri == nil {
 		r.skip("origin-speed", "pass a URI to measure the origin")
 		return
@@ -139,7 +139,7 @@ func (t target) bench(ctx context.Context, r *report) {
 
 // benchPeers fetches whole chunks from several peers at once with the block protocol. The peers generate
 // the data, so their disks are not involved.
-func (n Node) benchPeers(ctx context.Context, r *report) {
+func (n Node) benchPeers(ctx context.Context, r *checklist) {
 	peers := n.samplePeers(benchStreams)
 	if len(peers) == 0 {
 		r.skip("peer-speed", "requires a running node with peers")
@@ -203,7 +203,7 @@ func benchDisk(ctx context.Context, dir string, minFree config.Floor) (read, wri
 
 // addBottleneck names the slowest tier among the measurements in r. The rates of file systems
 // add up, because objects are spread across them.
-func (r *report) addBottleneck() {
+func (r *checklist) addBottleneck() {
 	type tier struct {
 		check, name, remedy string
 		rate                float64
@@ -232,6 +232,6 @@ func (r *report) addBottleneck() {
 		return
 	}
 	slices.SortFunc(tiers, func(a, b tier) int { return cmp.Compare(a.rate, b.rate) })
-	r.add(control.OK, "bottleneck", "%s at %s, followed by %s at %s",
+	r.add(report.OK, "bottleneck", "%s at %s, followed by %s at %s",
 		tiers[0].name, formatRate(tiers[0].rate), tiers[1].name, formatRate(tiers[1].rate)).fix(tiers[0].remedy)
 }

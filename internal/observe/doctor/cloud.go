@@ -25,7 +25,7 @@ var cloudAdvice = map[string]struct{ credentials, role, location string }{
 func (t target) isCloud() bool { return t.uri != nil && t.uri.Cloud != "" }
 
 // checkCloudIdentity is like checkIdentity for gs:// and az://. The listing shows whether a token is issued.
-func (t target) checkCloudIdentity(r *report) bool {
+func (t target) checkCloudIdentity(r *checklist) bool {
 	provider := origin.Provider(t.uri.Cloud)
 	id, err := provider.Identify()
 	endpoint, endpointErr := auth.CloudConfig(t.options, t.uri.Cloud).URL()

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/shardwell/shardwell/cache/disk"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/observe/doctor/doctorpb"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
@@ -40,7 +40,7 @@ func (s probeServer) Time(context.Context, *doctorpb.TimeRequest) (*doctorpb.Tim
 const startKeeper = "start shardwell-keeper on the socket in --keeper-socket"
 
 // checkStatus reports the problems that the node has observed itself.
-func checkStatus(r *report, st control.Status) {
+func checkStatus(r *checklist, st report.Status) {
 	if st.Seeds.Alone() {
 		r.fail("seeds", "joined none of %d seeds: they are unreachable or use a different secret", st.Seeds.Configured).
 			fix("check --join, allow the gossip port for TCP and UDP, and compare the secret fingerprints")
@@ -54,7 +54,7 @@ func checkStatus(r *report, st control.Status) {
 			st.Refused[0].Reason).
 			fix("use compatible versions and the same chunk, block and stripe sizes on all nodes")
 	}
-	down := slices.DeleteFunc(slices.Clone(st.Members), func(m control.Member) bool { return m.State == "alive" })
+	down := slices.DeleteFunc(slices.Clone(st.Members), func(m report.Member) bool { return m.State == "alive" })
 	if len(down) > 0 {
 		r.warn("members", "%d of %d unavailable, including %s (%s)", len(down), len(st.Members), down[0].Name,
 			down[0].State).
@@ -81,8 +81,8 @@ func checkStatus(r *report, st control.Status) {
 }
 
 // samplePeers returns up to limit random live members other than this node.
-func (n Node) samplePeers(limit int) []control.Member {
-	peers := slices.DeleteFunc(slices.Clone(n.Status.Members), func(m control.Member) bool {
+func (n Node) samplePeers(limit int) []report.Member {
+	peers := slices.DeleteFunc(slices.Clone(n.Status.Members), func(m report.Member) bool {
 		return m.ID == n.Status.ID || m.State != "alive"
 	})
 	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
@@ -90,6 +90,6 @@ func (n Node) samplePeers(limit int) []control.Member {
 }
 
 // checkPeers probes the paths to a sample of the members.
-func (n Node) checkPeers(ctx context.Context, r *report) {
+func (n Node) checkPeers(ctx context.Context, r *checklist) {
 	n.checkPaths(ctx, r, n.samplePeers(maxProbedPeers))
 }

@@ -16,10 +16,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -31,7 +31,7 @@ const checkTimeout = 30 * time.Second
 // A Node gives the checks access to a running node.
 type Node struct {
 	Config   config.Config
-	Status   control.Status
+	Status   report.Status
 	Endpoint *rpc.Endpoint
 	Gossip   Gossip
 	Blocks   Blocks
@@ -41,16 +41,16 @@ type Node struct {
 }
 
 // Diagnose checks a running node. It returns an error only for an invalid request or if ctx is done.
-func Diagnose(ctx context.Context, n Node, req control.DoctorRequest) (control.Diagnosis, error) {
+func Diagnose(ctx context.Context, n Node, req report.DoctorRequest) (report.Diagnosis, error) {
 	return n.diagnose(ctx, req,
-		check{"node", func(_ context.Context, r *report) { checkStatus(r, n.Status) }},
+		check{"node", func(_ context.Context, r *checklist) { checkStatus(r, n.Status) }},
 		check{"peers", n.checkPeers},
-		check{"cluster", func(ctx context.Context, r *report) { n.checkMembers(ctx, r, req.URI) }})
+		check{"cluster", func(ctx context.Context, r *checklist) { n.checkMembers(ctx, r, req.URI) }})
 }
 
 // Preflight is like [Diagnose] for a node that is not running. Origin settings that would keep the node
 // from starting are a finding. It returns an error only for an invalid request or if ctx is done.
-func Preflight(ctx context.Context, cfg config.Config, req control.DoctorRequest) (control.Diagnosis, error) {
+func Preflight(ctx context.Context, cfg config.Config, req report.DoctorRequest) (report.Diagnosis, error) {
 	if u, err := config.ParseURI(req.URI); err == nil && u.Dir != "" {
 		cfg.OriginDirs = append(cfg.OriginDirs, u.Dir) // as for a temporary node
 	}
@@ -66,14 +66,14 @@ func Preflight(ctx context.Context, cfg config.Config, req control.DoctorRequest
 }
 
 // CannotStart returns the diagnosis for an error that prevents the other checks.
-func CannotStart(name string, err error, remedy string) control.Diagnosis {
-	var r report
+func CannotStart(name string, err error, remedy string) report.Diagnosis {
+	var r checklist
 	r.fail(name, "%v", err).fix(remedy + ", then run doctor again for the remaining checks")
-	return control.Diagnosis{Findings: r}
+	return report.Diagnosis{Findings: r}
 }
 
-func (n Node) diagnose(ctx context.Context, req control.DoctorRequest, extra ...check) (control.Diagnosis, error) {
-	d := control.Diagnosis{Node: n.Status.Node}
+func (n Node) diagnose(ctx context.Context, req report.DoctorRequest, extra ...check) (report.Diagnosis, error) {
+	d := report.Diagnosis{Node: n.Status.Node}
 	target, err := n.newTarget(req)
 	if err != nil {
 		return d, err
@@ -82,7 +82,7 @@ func (n Node) diagnose(ctx context.Context, req control.DoctorRequest, extra ...
 	checks = append(append(checks, extra...), check{"endpoint", target.checkEndpoint}, check{"origin", target.check})
 	d.Findings = runChecks(ctx, checks...)
 	if req.Bench {
-		var results report
+		var results checklist
 		for _, b := range n.benchmarks(target) {
 			results = append(results, runChecks(ctx, b)...) // one at a time, so that they do not compete
 		}
@@ -94,14 +94,14 @@ func (n Node) diagnose(ctx context.Context, req control.DoctorRequest, extra ...
 
 // StaleMounts reports the mounts whose node has exited. It is separate from [Diagnose] because the
 // node may run in another mount namespace than the user.
-func StaleMounts(ctx context.Context) []control.Finding {
+func StaleMounts(ctx context.Context) []report.Finding {
 	return runChecks(ctx, check{"mounts", checkMounts})
 }
 
 // LogWarnings logs the problems with this machine and cfg. It sends no network requests.
 func LogWarnings(ctx context.Context, cfg config.Config, log *slog.Logger) {
 	for _, f := range runChecks(ctx, localChecks(cfg)...) {
-		if (f.Result == control.Warn || f.Result == control.Fail) && ctx.Err() == nil {
+		if (f.Result == report.Warn || f.Result == report.Fail) && ctx.Err() == nil {
 			log.Warn(f.Detail, "check", f.Check, "remedy", f.Remedy)
 		}
 	}
@@ -109,16 +109,16 @@ func LogWarnings(ctx context.Context, cfg config.Config, log *slog.Logger) {
 
 func localChecks(cfg config.Config) []check {
 	checks := []check{
-		{"machine", func(_ context.Context, r *report) { inspectMachine().check(r, cfg) }},
-		{"config", func(_ context.Context, r *report) { checkConfig(r, cfg) }},
+		{"machine", func(_ context.Context, r *checklist) { inspectMachine().check(r, cfg) }},
+		{"config", func(_ context.Context, r *checklist) { checkConfig(r, cfg) }},
 	}
 	for _, dir := range cfg.CacheDirs {
 		checks = append(checks,
-			check{"cache-dir " + dir.Path, func(_ context.Context, r *report) { checkCacheDir(r, dir, cfg) }})
+			check{"cache-dir " + dir.Path, func(_ context.Context, r *checklist) { checkCacheDir(r, dir, cfg) }})
 	}
 	for _, dir := range cfg.OriginDirs {
 		checks = append(checks,
-			check{"origin-dir " + dir, func(_ context.Context, r *report) { checkOriginDir(r, dir) }})
+			check{"origin-dir " + dir, func(_ context.Context, r *checklist) { checkOriginDir(r, dir) }})
 	}
 	return checks
 }
@@ -126,24 +126,24 @@ func localChecks(cfg config.Config) []check {
 // A check adds findings to a report. Its name appears only if it times out.
 type check struct {
 	name string
-	run  func(context.Context, *report)
+	run  func(context.Context, *checklist)
 }
 
 // runChecks runs checks concurrently and returns their findings in order. It abandons a check that
 // times out, because a system call on a failed disk cannot be canceled.
-func runChecks(ctx context.Context, checks ...check) report {
+func runChecks(ctx context.Context, checks ...check) checklist {
 	return runChecksWithin(ctx, checkTimeout, checks...)
 }
 
-func runChecksWithin(ctx context.Context, timeout time.Duration, checks ...check) report {
+func runChecksWithin(ctx context.Context, timeout time.Duration, checks ...check) checklist {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	reports := make([]report, len(checks))
+	reports := make([]checklist, len(checks))
 	var wg sync.WaitGroup
 	for i, c := range checks {
-		done := make(chan report, 1)
+		done := make(chan checklist, 1)
 		go func() {
-			var r report
+			var r checklist
 			c.run(ctx, &r)
 			done <- r
 		}()
@@ -160,24 +160,24 @@ func runChecksWithin(ctx context.Context, timeout time.Duration, checks ...check
 	return slices.Concat(reports...)
 }
 
-// A report accumulates findings.
-type report []control.Finding
+// A checklist accumulates findings.
+type checklist []report.Finding
 
-func (r *report) add(result control.Result, name, format string, args ...any) *report {
-	*r = append(*r, control.Finding{Check: name, Result: result, Detail: fmt.Sprintf(format, args...)})
+func (r *checklist) add(result report.Result, name, format string, args ...any) *checklist {
+	*r = append(*r, report.Finding{Check: name, Result: result, Detail: fmt.Sprintf(format, args...)})
 	return r
 }
 
-func (r *report) ok(name, format string, args ...any)   { r.add(control.OK, name, format, args...) }
-func (r *report) skip(name, format string, args ...any) { r.add(control.Skip, name, format, args...) }
+func (r *checklist) ok(name, format string, args ...any)   { r.add(report.OK, name, format, args...) }
+func (r *checklist) skip(name, format string, args ...any) { r.add(report.Skip, name, format, args...) }
 
-func (r *report) warn(name, format string, args ...any) *report {
-	return r.add(control.Warn, name, format, args...)
+func (r *checklist) warn(name, format string, args ...any) *checklist {
+	return r.add(report.Warn, name, format, args...)
 }
 
-func (r *report) fail(name, format string, args ...any) *report {
-	return r.add(control.Fail, name, format, args...)
+func (r *checklist) fail(name, format string, args ...any) *checklist {
+	return r.add(report.Fail, name, format, args...)
 }
 
 // fix sets the remedy of the most recent finding.
-func (r *report) fix(remedy string) { (*r)[len(*r)-1].Remedy = remedy }
+func (r *checklist) fix(remedy string) { (*r)[len(*r)-1].Remedy = remedy }

@@ -13,18 +13,18 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
 )
 
 // expect checks that a finding, formatted as "result check: detail: remedy", matches pattern.
-func expect(t *testing.T, r report, pattern string) {
+func expect(t *testing.T, r checklist, pattern string) {
 	t.Helper()
 	var text strings.Builder
 	for _, f := range r {
 		fmt.Fprintf(&text, "%s %s: %s: %s\n", f.Result, f.Check, f.Detail, f.Remedy)
-		if (f.Result == control.Warn || f.Result == control.Fail) && f.Remedy == "" {
+		if (f.Result == report.Warn || f.Result == report.Fail) && f.Remedy == "" {
 			t.Errorf("finding has no remedy: %+v", f)
 		}
 	}
@@ -45,7 +45,7 @@ func TestMachine(t *testing.T) {
 	} {
 		m := machine{release: "6.9.0", root: true, sysAdmin: true, openFiles: 65536, memoryBytes: 8 << 30}
 		change(&m)
-		var r report
+		var r checklist
 		m.check(&r, config.Default())
 		expect(t, r, pattern)
 	}
@@ -77,7 +77,7 @@ func TestOriginFaults(t *testing.T) {
 		defer server.Close()
 		cfg := config.Default()
 		cfg.Endpoint, cfg.Region = server.URL, "us-east-1"
-		d, err := Preflight(t.Context(), cfg, control.DoctorRequest{URI: "s3://data/p"})
+		d, err := Preflight(t.Context(), cfg, report.DoctorRequest{URI: "s3://data/p"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -89,16 +89,16 @@ func TestOriginFaults(t *testing.T) {
 }
 
 func TestFailedDisk(t *testing.T) {
-	var r report
-	checkStatus(&r, control.Status{Disks: []control.Disk{{Path: "/a", State: "normal"}, {Path: "/b", State: "down"}}})
+	var r checklist
+	checkStatus(&r, report.Status{Disks: []report.Disk{{Path: "/a", State: "normal"}, {Path: "/b", State: "down"}}})
 	expect(t, r, "^fail disk: /b is down")
 }
 
 func TestHungCheckTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		expect(t, runChecks(t.Context(),
-			check{"hung", func(context.Context, *report) { <-t.Context().Done() }},
-			check{"other", func(_ context.Context, r *report) { r.ok("other", "done") }},
+			check{"hung", func(context.Context, *checklist) { <-t.Context().Done() }},
+			check{"other", func(_ context.Context, r *checklist) { r.ok("other", "done") }},
 		), `fail timeout: hung.*\nok other`)
 	})
 }
@@ -123,7 +123,7 @@ func TestBottleneck(t *testing.T) {
 		"bottleneck: cache disk at 4.0":   {9, 0, 2, 2},
 		"skip bottleneck":                 {0, 0, 2, 2},
 	} {
-		var r report
+		var r checklist
 		for i, name := range []string{"origin-speed", "peer-speed", "disk-speed", "disk-speed"} {
 			r.measured(name, rates[i]*1e6, nil, "")
 		}
@@ -144,7 +144,7 @@ func TestHubFaults(t *testing.T) {
 		{"", "main", `identity: anonymous.*\nfail list: .*start the node with an HF_TOKEN`},
 	} {
 		t.Setenv("HF_TOKEN", tt.token)
-		d, err := Preflight(t.Context(), config.Default(), control.DoctorRequest{URI: "hf://org/model@" + tt.revision})
+		d, err := Preflight(t.Context(), config.Default(), report.DoctorRequest{URI: "hf://org/model@" + tt.revision})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -159,7 +159,7 @@ func TestFileSystemIsMeasuredOnce(t *testing.T) {
 	cfg := config.Default()
 	cfg.CacheDirs = []config.CacheDir{{Path: t.TempDir()}, {Path: t.TempDir()}}
 	cfg.MinFree = config.Floor{Bytes: math.MaxInt64} // leaves no room for a scratch file
-	var r report
+	var r checklist
 	for _, b := range (Node{Config: cfg}).benchmarks(target{}) {
 		b.run(t.Context(), &r)
 	}

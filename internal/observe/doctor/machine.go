@@ -72,7 +72,7 @@ func inspectMachine() machine {
 	return m
 }
 
-func (m machine) check(r *report, cfg config.Config) {
+func (m machine) check(r *checklist, cfg config.Config) {
 	m.checkKernel(r, cfg)
 	m.checkFUSE(r)
 	if m.openFiles < minOpenFiles {
@@ -99,7 +99,7 @@ func (m machine) check(r *report, cfg config.Config) {
 	}
 }
 
-func (m machine) checkKernel(r *report, cfg config.Config) {
+func (m machine) checkKernel(r *checklist, cfg config.Config) {
 	var major, minor int
 	_, _ = fmt.Sscanf(m.release, "%d.%d", &major, &minor) // an unknown version counts as old
 	if slices.Compare([]int{major, minor}, []int{6, 9}) < 0 {
@@ -117,7 +117,7 @@ func (m machine) checkKernel(r *report, cfg config.Config) {
 	}
 }
 
-func (m machine) checkFUSE(r *report) {
+func (m machine) checkFUSE(r *checklist) {
 	switch {
 	case errors.Is(m.deviceErr, fs.ErrPermission):
 		r.fail(
@@ -138,7 +138,7 @@ func (m machine) checkFUSE(r *report) {
 	}
 }
 
-func checkMounts(_ context.Context, r *report) {
+func checkMounts(_ context.Context, r *checklist) {
 	mounts, err := fuse.Mounts()
 	if err != nil {
 		r.skip("mounts", "%v", err)
@@ -151,7 +151,7 @@ func checkMounts(_ context.Context, r *report) {
 	}
 }
 
-func checkClock(_ context.Context, r *report) {
+func checkClock(_ context.Context, r *checklist) {
 	switch state, err := unix.Adjtimex(new(unix.Timex)); {
 	case err != nil:
 		r.skip("clock", "cannot read the synchronization state: %v", err)
@@ -165,7 +165,7 @@ func checkClock(_ context.Context, r *report) {
 const syncClock = "enable NTP, for example with chrony or systemd-timesyncd"
 
 // checkConfig reports settings that are valid but probably unintended.
-func checkConfig(r *report, cfg config.Config) {
+func checkConfig(r *checklist, cfg config.Config) {
 	remoteSeed := slices.ContainsFunc(cfg.Join, func(seed string) bool { return !isLoopback(seed) })
 	switch {
 	case remoteSeed && isLoopback(cfg.Bind):
@@ -229,7 +229,7 @@ func dirOrParent(path string) string {
 	return path
 }
 
-func checkCacheDir(r *report, dir config.CacheDir, cfg config.Config) {
+func checkCacheDir(r *checklist, dir config.CacheDir, cfg config.Config) {
 	const name = "cache-dir"
 	path := dirOrParent(dir.Path) + "/" // the slash rejects regular files
 	var st unix.Statfs_t
@@ -261,7 +261,7 @@ func checkCacheDir(r *report, dir config.CacheDir, cfg config.Config) {
 	}
 }
 
-func checkOriginDir(r *report, dir string) {
+func checkOriginDir(r *checklist, dir string) {
 	if err := unix.Access(dir, unix.R_OK); err != nil {
 		r.fail(
 			"origin-dir",

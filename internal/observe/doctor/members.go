@@ -16,10 +16,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/shardwell/shardwell/base/backoff"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/observe/doctor/doctorpb"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
@@ -78,7 +78,7 @@ func withoutUser(url string) string { return url[strings.LastIndex(url, "@")+1:]
 
 // mtu returns the MTU of the interface that has this node's peer address, or "" if none has.
 func (n Node) mtu() string {
-	self := slices.IndexFunc(n.Status.Members, func(m control.Member) bool { return m.ID == n.Status.ID })
+	self := slices.IndexFunc(n.Status.Members, func(m report.Member) bool { return m.ID == n.Status.ID })
 	if self < 0 {
 		return ""
 	}
@@ -104,7 +104,7 @@ func (s probeServer) Examine(ctx context.Context, req *doctorpb.ExamineRequest) 
 		return nil, err
 	}
 	n := s.node()
-	target, err := n.newTarget(control.DoctorRequest{URI: string(req.GetUri())})
+	target, err := n.newTarget(report.DoctorRequest{URI: string(req.GetUri())})
 	if err != nil {
 		return nil, err
 	}
@@ -114,8 +114,8 @@ func (s probeServer) Examine(ctx context.Context, req *doctorpb.ExamineRequest) 
 		return !known || theirs == value
 	})
 	checks := append(localChecks(n.Config),
-		check{"node", func(_ context.Context, r *report) { checkStatus(r, n.Status) }},
-		check{"peers", func(ctx context.Context, r *report) { n.checkPaths(ctx, r, n.neighbors()) }},
+		check{"node", func(_ context.Context, r *checklist) { checkStatus(r, n.Status) }},
+		check{"peers", func(ctx context.Context, r *checklist) { n.checkPaths(ctx, r, n.neighbors()) }},
 		check{"strangers", n.checkStrangers},
 		check{"endpoint", target.checkEndpoint})
 	if target.uri != nil {
@@ -123,10 +123,10 @@ func (s probeServer) Examine(ctx context.Context, req *doctorpb.ExamineRequest) 
 	}
 	for _, f := range runChecksWithin(ctx, examineTimeout, checks...) {
 		// Other warnings, such as of an old kernel, usually hold for all members and would only repeat.
-		if f.Result == control.Fail || f.Check == "strangers" {
+		if f.Result == report.Fail || f.Check == "strangers" {
 			resp.Problems = append(resp.Problems, &doctorpb.Problem{
 				Check: f.Check, Detail: protoconv.Text(f.Detail), Remedy: protoconv.Text(f.Remedy),
-				Warning: f.Result == control.Warn,
+				Warning: f.Result == report.Warn,
 			})
 		}
 	}
@@ -140,16 +140,16 @@ type examination struct {
 }
 
 // checkMembers has every live member examine itself, and compares the results. uri may be empty.
-func (n Node) checkMembers(ctx context.Context, r *report, uri string) {
-	members := slices.DeleteFunc(slices.Clone(n.Status.Members), func(m control.Member) bool {
+func (n Node) checkMembers(ctx context.Context, r *checklist, uri string) {
+	members := slices.DeleteFunc(slices.Clone(n.Status.Members), func(m report.Member) bool {
 		return m.State != "alive" && m.ID != n.Status.ID
 	})
 	if len(members) < 2 {
 		n.checkStrangers(ctx, r)
 		return
 	}
-	slices.SortFunc(members, func(a, b control.Member) int { return strings.Compare(a.Name, b.Name) })
-	ids := protoconv.Slice(members, func(m control.Member) string { return m.ID })
+	slices.SortFunc(members, func(a, b report.Member) int { return strings.Compare(a.Name, b.Name) })
+	ids := protoconv.Slice(members, func(m report.Member) string { return m.ID })
 	spread := min(time.Duration(len(ids))*spreadPerMember, maxSpread)
 	req := &doctorpb.ExamineRequest{Settings: n.sharedSettings(), Uri: []byte(uri), Spread: durationpb.New(spread)}
 	timeout := spread + examineTimeout + examineGrace
@@ -182,7 +182,7 @@ func (n Node) checkMembers(ctx context.Context, r *report, uri string) {
 }
 
 // compareSettings reports each setting that has several values. own holds those of this node.
-func compareSettings(r *report, own map[string]string, results []examination) {
+func compareSettings(r *checklist, own map[string]string, results []examination) {
 	for _, key := range slices.Sorted(maps.Keys(own)) {
 		names := make(map[string][]string) // by value
 		for _, e := range results {
@@ -218,7 +218,7 @@ func compareSettings(r *report, own map[string]string, results []examination) {
 }
 
 // reportProblems adds one finding for each check that fails on some members.
-func reportProblems(r *report, results []examination) {
+func reportProblems(r *checklist, results []examination) {
 	first := make(map[string]*doctorpb.Problem) // by check
 	names := make(map[string][]string)
 	for _, e := range results {
@@ -231,11 +231,11 @@ func reportProblems(r *report, results []examination) {
 	for _, check := range slices.Sorted(maps.Keys(first)) {
 		p := first[check]
 		affected := slices.Compact(names[check])
-		result := control.Fail
+		result := report.Fail
 		// What holds for all members either fails the local checks too, or is intended: nodes may have no
 		// permissions of their own.
 		if p.GetWarning() || len(affected) == len(results) {
-			result = control.Warn
+			result = report.Warn
 		}
 		r.add(result, check, "on %s: %s", nameSome(affected), p.GetDetail()).fix(p.GetRemedy())
 	}

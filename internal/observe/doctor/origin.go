@@ -8,9 +8,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/s3"
@@ -25,7 +25,7 @@ type target struct {
 	writes  bool             // the request allows writes
 }
 
-func (n Node) newTarget(req control.DoctorRequest) (t target, err error) {
+func (n Node) newTarget(req report.DoctorRequest) (t target, err error) {
 	t.node = n
 	t.creds = req.Credentials
 	t.writes = req.Writable
@@ -40,7 +40,7 @@ func (n Node) newTarget(req control.DoctorRequest) (t target, err error) {
 
 func (t target) isHub() bool { return t.uri != nil && strings.HasPrefix(t.uri.String(), "hf:") }
 
-func (t target) check(ctx context.Context, r *report) {
+func (t target) check(ctx context.Context, r *checklist) {
 	if t.isHub() {
 		checkHubIdentity(r, hf.ConfigFromEnv())
 	} else if t.isCloud() {
@@ -82,7 +82,7 @@ func (t target) check(ctx context.Context, r *report) {
 }
 
 // checkIdentity reports whether S3 credentials are available, and describes them without secrets.
-func (t target) checkIdentity(ctx context.Context, r *report) bool {
+func (t target) checkIdentity(ctx context.Context, r *checklist) bool {
 	cfg := auth.S3Config(t.options)
 	if t.creds.Given() {
 		cfg.Credentials = s3.Credentials{AccessKey: t.creds.AccessKey, SecretKey: t.creds.SecretKey}
@@ -109,7 +109,7 @@ func (t target) checkIdentity(ctx context.Context, r *report) bool {
 	return err == nil
 }
 
-func checkHubIdentity(r *report, cfg hf.Config) {
+func checkHubIdentity(r *checklist, cfg hf.Config) {
 	identity := "anonymous"
 	if cfg.Token != "" {
 		identity = "access token"

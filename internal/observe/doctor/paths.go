@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/observe/doctor/doctorpb"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -35,7 +35,7 @@ type Blocks interface {
 
 // A path holds the results of using each protocol with one peer.
 type path struct {
-	peer        control.Member
+	peer        report.Member
 	udp         bool  // a gossip ping was answered
 	callErr     error // of a small RPC
 	blocksErr   error // of a transfer in full-sized packets
@@ -43,7 +43,7 @@ type path struct {
 	clockOffset time.Duration
 }
 
-func (n Node) probePath(ctx context.Context, peer control.Member) path {
+func (n Node) probePath(ctx context.Context, peer report.Member) path {
 	p := path{peer: peer}
 	limited, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -75,7 +75,7 @@ func (n Node) probePath(ctx context.Context, peer control.Member) path {
 	return p
 }
 
-func blockTarget(m control.Member) transfer.Target { return transfer.Target{ID: m.ID, Addr: m.Address} }
+func blockTarget(m report.Member) transfer.Target { return transfer.Target{ID: m.ID, Addr: m.Address} }
 
 // dropsLargePackets reports whether a running peer receives small packets on its peer port while a
 // transfer hangs. A TLS handshake can be large enough to hang, too.
@@ -91,7 +91,7 @@ func (p path) isUnreachable() bool {
 }
 
 // checkPaths uses every protocol with each of the peers, and compares their clocks with the local one.
-func (n Node) checkPaths(ctx context.Context, r *report, peers []control.Member) {
+func (n Node) checkPaths(ctx context.Context, r *checklist, peers []report.Member) {
 	if len(peers) == 0 {
 		r.skip("peers", "no other live members")
 		return
@@ -136,20 +136,20 @@ func (n Node) checkPaths(ctx context.Context, r *report, peers []control.Member)
 
 // neighbors returns the live members before and after this one in the order of their IDs. If every member
 // probes its neighbors, each is tested as a sender and as a receiver.
-func (n Node) neighbors() []control.Member {
+func (n Node) neighbors() []report.Member {
 	peers := n.samplePeers(len(n.Status.Members))
 	if len(peers) <= 2 {
 		return peers
 	}
-	slices.SortFunc(peers, func(a, b control.Member) int { return strings.Compare(a.ID, b.ID) })
-	next, _ := slices.BinarySearchFunc(peers, n.Status.ID, func(m control.Member, id string) int {
+	slices.SortFunc(peers, func(a, b report.Member) int { return strings.Compare(a.ID, b.ID) })
+	next, _ := slices.BinarySearchFunc(peers, n.Status.ID, func(m report.Member, id string) int {
 		return strings.Compare(m.ID, id)
 	})
-	return []control.Member{peers[(next+len(peers)-1)%len(peers)], peers[next%len(peers)]}
+	return []report.Member{peers[(next+len(peers)-1)%len(peers)], peers[next%len(peers)]}
 }
 
 // checkStrangers reports a host that has tried to join with another secret.
-func (n Node) checkStrangers(_ context.Context, r *report) {
+func (n Node) checkStrangers(_ context.Context, r *checklist) {
 	if s, ok := n.Gossip.LastStranger(); ok {
 		r.warn("strangers", "%s tried to join with a different secret or certificate %v ago", s.Addr,
 			time.Since(s.Last).Round(time.Second)).

@@ -19,7 +19,7 @@ import (
 const useRunningNode = "; to check a running node, set --control-socket and use its user"
 
 // checkPorts verifies that a node could listen on all of its addresses at once.
-func (n Node) checkPorts(_ context.Context, r *report) {
+func (n Node) checkPorts(_ context.Context, r *checklist) {
 	cfg := n.Config
 	for _, port := range []struct{ flag, network, addr string }{
 		{"--bind", "tcp", cfg.Bind},
@@ -48,7 +48,7 @@ func listen(network, addr string) (io.Closer, error) {
 }
 
 // checkFiles verifies that a node could use the files that it opens at start-up.
-func (n Node) checkFiles(_ context.Context, r *report) {
+func (n Node) checkFiles(_ context.Context, r *checklist) {
 	for _, dir := range n.Config.CacheDirs {
 		if disk.InUse(dir.Path) {
 			r.fail("cache-dir", "%s is in use by another node", dir.Path).fix("change --cache-dir" + useRunningNode)
@@ -85,7 +85,7 @@ func canCreate(path string) error {
 }
 
 // checkSeeds verifies that at least one seed accepts connections.
-func (n Node) checkSeeds(ctx context.Context, r *report) {
+func (n Node) checkSeeds(ctx context.Context, r *checklist) {
 	seeds := n.Config.Join[:min(len(n.Config.Join), maxProbedPeers)]
 	if len(seeds) == 0 {
 		return

@@ -9,7 +9,7 @@ import (
 )
 
 // checkWrites probes the origin as a mount with peer durability would.
-func (t target) checkWrites(ctx context.Context, r *report) {
+func (t target) checkWrites(ctx context.Context, r *checklist) {
 	found, err := t.probe(ctx)
 	if found == nil {
 		r.fail("write", "%v", err).fix(t.remedy(err, "s3:PutObject and s3:DeleteObject"))
@@ -63,7 +63,7 @@ func (t target) recordedCapabilities() objstore.Capabilities {
 }
 
 // reportCapabilities adds a finding for each condition, which is also the name of its check.
-func reportCapabilities(r *report, found objstore.Capabilities) {
+func reportCapabilities(r *checklist, found objstore.Capabilities) {
 	if len(found) == 0 {
 		r.skip("write", "add --writable to test writes")
 	}

@@ -25,7 +25,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/shardwell/shardwell/base/backoff"
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore"
@@ -184,13 +184,13 @@ func (s *Service) all() []*worker {
 }
 
 // Backlogs returns the archives that lack changes, as this node last saw them.
-func (s *Service) Backlogs() (list []control.Backlog) {
+func (s *Service) Backlogs() (list []report.Backlog) {
 	for _, w := range s.all() {
 		if b := w.backlog(); b.Changes > 0 || b.Error != "" {
 			list = append(list, b)
 		}
 	}
-	slices.SortFunc(list, func(a, b control.Backlog) int { return cmp.Compare(a.URI, b.URI) })
+	slices.SortFunc(list, func(a, b report.Backlog) int { return cmp.Compare(a.URI, b.URI) })
 	return list
 }
 

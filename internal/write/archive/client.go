@@ -17,7 +17,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse/writable"
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore"
@@ -178,7 +178,7 @@ func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, e
 }
 
 // Backlog returns the changes that the archive lacks, as far as this node knows of them.
-func (c *Client) Backlog() control.Backlog { return c.worker.backlog() }
+func (c *Client) Backlog() report.Backlog { return c.worker.backlog() }
 
 // Discard implements [writable.Deferred]. It accepts a gap in the archive. If the copy is failing, it
 // first drops the versions that the directory no longer has.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -126,10 +126,10 @@ func (w *worker) noteChange(clock uint64) {
 	w.hurry()
 }
 
-func (w *worker) backlog() control.Backlog {
+func (w *worker) backlog() report.Backlog {
 	a := w.access(0)
 	v := w.current()
-	b := control.Backlog{URI: a.uri(), Dir: a.queuePath(), Error: v.problem()}
+	b := report.Backlog{URI: a.uri(), Dir: a.queuePath(), Error: v.problem()}
 	if v.Done < v.clock {
 		b.Changes = max(1, v.Changes)
 		b.Bytes = v.Bytes

@@ -12,7 +12,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse/writable"
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -155,7 +155,7 @@ func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, e
 }
 
 // Backlog returns the changes under the prefix that await upload, as far as this node knows of them.
-func (c *Client) Backlog() control.Backlog { return c.worker.backlog() }
+func (c *Client) Backlog() report.Backlog { return c.worker.backlog() }
 
 func (c *Client) newOp(kind journal.Kind, old objstore.Info) journal.Op {
 	return journal.Op{

@@ -14,7 +14,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/budget"
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/replica"
 )
@@ -192,12 +192,12 @@ func (pw *prefixWorker) problem() string {
 	return pw.status.Error
 }
 
-func (pw *prefixWorker) backlog() control.Backlog {
+func (pw *prefixWorker) backlog() report.Backlog {
 	pw.mu.Lock()
 	s := pw.status
 	uri := pw.uri
 	pw.mu.Unlock()
-	b := control.Backlog{
+	b := report.Backlog{
 		URI:     uri,
 		Dir:     pw.service.blobs.Dir(pw.id),
 		Changes: s.Pending(),

@@ -24,7 +24,7 @@ import (
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/internal/write/direct"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/replica"
@@ -259,13 +259,13 @@ func (s *Service) draining(tenant string) bool {
 }
 
 // Backlogs returns the prefixes that have pending changes or data on this node.
-func (s *Service) Backlogs() (list []control.Backlog) {
+func (s *Service) Backlogs() (list []report.Backlog) {
 	for _, pw := range s.all() {
 		if b := pw.backlog(); b.Changes > 0 || b.LocalBytes > 0 {
 			list = append(list, b)
 		}
 	}
-	slices.SortFunc(list, func(a, b control.Backlog) int { return cmp.Compare(a.URI, b.URI) })
+	slices.SortFunc(list, func(a, b report.Backlog) int { return cmp.Compare(a.URI, b.URI) })
 	return list
 }
 

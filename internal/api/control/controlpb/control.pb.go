@@ -7,6 +7,7 @@
 package controlpb
 
 import (
+	reportpb "github.com/shardwell/shardwell/internal/observe/report/reportpb"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -578,7 +579,7 @@ func (*StatusRequest) Descriptor() ([]byte, []int) {
 
 type StatusReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Status        *Status                `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
+	Status        *reportpb.Status       `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -613,7 +614,7 @@ func (*StatusReply) Descriptor() ([]byte, []int) {
 	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *StatusReply) GetStatus() *Status {
+func (x *StatusReply) GetStatus() *reportpb.Status {
 	if x != nil {
 		return x.Status
 	}
@@ -1410,7 +1411,7 @@ func (x *DoctorRequest) GetWritable() bool {
 
 type DoctorReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Diagnosis     *Diagnosis             `protobuf:"bytes,1,opt,name=diagnosis,proto3" json:"diagnosis,omitempty"`
+	Diagnosis     *reportpb.Diagnosis    `protobuf:"bytes,1,opt,name=diagnosis,proto3" json:"diagnosis,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1445,7 +1446,7 @@ func (*DoctorReply) Descriptor() ([]byte, []int) {
 	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{25}
 }
 
-func (x *DoctorReply) GetDiagnosis() *Diagnosis {
+func (x *DoctorReply) GetDiagnosis() *reportpb.Diagnosis {
 	if x != nil {
 		return x.Diagnosis
 	}
@@ -1714,7 +1715,7 @@ var File_internal_api_control_controlpb_control_proto protoreflect.FileDescripto
 
 const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\n" +
-	",internal/api/control/controlpb/control.proto\x12\x14shardwell.control.v1\x1a+internal/api/control/controlpb/status.proto\"\xda\x02\n" +
+	",internal/api/control/controlpb/control.proto\x12\x14shardwell.control.v1\x1a-internal/observe/report/reportpb/report.proto\"\xda\x02\n" +
 	"\fMountRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12I\n" +
@@ -1757,9 +1758,9 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vlocal_bytes\x18\x03 \x01(\x03R\n" +
 	"localBytes\"\x0f\n" +
-	"\rStatusRequest\"C\n" +
-	"\vStatusReply\x124\n" +
-	"\x06status\x18\x01 \x01(\v2\x1c.shardwell.control.v1.StatusR\x06status\">\n" +
+	"\rStatusRequest\"B\n" +
+	"\vStatusReply\x123\n" +
+	"\x06status\x18\x01 \x01(\v2\x1b.shardwell.report.v1.StatusR\x06status\">\n" +
 	"\x0eRefreshRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x1a\n" +
 	"\bendpoint\x18\x02 \x01(\tR\bendpoint\"L\n" +
@@ -1823,9 +1824,9 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\bwritable\x18\x05 \x01(\bR\bwritable\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"L\n" +
-	"\vDoctorReply\x12=\n" +
-	"\tdiagnosis\x18\x01 \x01(\v2\x1f.shardwell.control.v1.DiagnosisR\tdiagnosis\"\x11\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +
+	"\vDoctorReply\x12<\n" +
+	"\tdiagnosis\x18\x01 \x01(\v2\x1e.shardwell.report.v1.DiagnosisR\tdiagnosis\"\x11\n" +
 	"\x0fSettingsRequest\"\xda\x04\n" +
 	"\rSettingsReply\x12J\n" +
 	"\aoptions\x18\x01 \x03(\v20.shardwell.control.v1.SettingsReply.OptionsEntryR\aoptions\x12'\n" +
@@ -1885,49 +1886,49 @@ func file_internal_api_control_controlpb_control_proto_rawDescGZIP() []byte {
 
 var file_internal_api_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_internal_api_control_controlpb_control_proto_goTypes = []any{
-	(*MountRequest)(nil),      // 0: shardwell.control.v1.MountRequest
-	(*Credentials)(nil),       // 1: shardwell.control.v1.Credentials
-	(*MountReply)(nil),        // 2: shardwell.control.v1.MountReply
-	(*UmountRequest)(nil),     // 3: shardwell.control.v1.UmountRequest
-	(*UmountReply)(nil),       // 4: shardwell.control.v1.UmountReply
-	(*ReleaseRequest)(nil),    // 5: shardwell.control.v1.ReleaseRequest
-	(*ReleaseReply)(nil),      // 6: shardwell.control.v1.ReleaseReply
-	(*UsageRequest)(nil),      // 7: shardwell.control.v1.UsageRequest
-	(*UsageReply)(nil),        // 8: shardwell.control.v1.UsageReply
-	(*StatusRequest)(nil),     // 9: shardwell.control.v1.StatusRequest
-	(*StatusReply)(nil),       // 10: shardwell.control.v1.StatusReply
-	(*RefreshRequest)(nil),    // 11: shardwell.control.v1.RefreshRequest
-	(*RefreshReply)(nil),      // 12: shardwell.control.v1.RefreshReply
-	(*ListRequest)(nil),       // 13: shardwell.control.v1.ListRequest
-	(*ListReply)(nil),         // 14: shardwell.control.v1.ListReply
-	(*Entry)(nil),             // 15: shardwell.control.v1.Entry
-	(*ReadRequest)(nil),       // 16: shardwell.control.v1.ReadRequest
-	(*ReadReply)(nil),         // 17: shardwell.control.v1.ReadReply
-	(*VersionRequest)(nil),    // 18: shardwell.control.v1.VersionRequest
-	(*VersionReply)(nil),      // 19: shardwell.control.v1.VersionReply
-	(*DrainRequest)(nil),      // 20: shardwell.control.v1.DrainRequest
-	(*DrainReply)(nil),        // 21: shardwell.control.v1.DrainReply
-	(*SetLeavingRequest)(nil), // 22: shardwell.control.v1.SetLeavingRequest
-	(*SetLeavingReply)(nil),   // 23: shardwell.control.v1.SetLeavingReply
-	(*DoctorRequest)(nil),     // 24: shardwell.control.v1.DoctorRequest
-	(*DoctorReply)(nil),       // 25: shardwell.control.v1.DoctorReply
-	(*SettingsRequest)(nil),   // 26: shardwell.control.v1.SettingsRequest
-	(*SettingsReply)(nil),     // 27: shardwell.control.v1.SettingsReply
-	(*RenewRequest)(nil),      // 28: shardwell.control.v1.RenewRequest
-	(*RenewReply)(nil),        // 29: shardwell.control.v1.RenewReply
-	nil,                       // 30: shardwell.control.v1.MountRequest.OptionsEntry
-	nil,                       // 31: shardwell.control.v1.ListRequest.OptionsEntry
-	nil,                       // 32: shardwell.control.v1.ReadRequest.OptionsEntry
-	nil,                       // 33: shardwell.control.v1.DoctorRequest.OptionsEntry
-	nil,                       // 34: shardwell.control.v1.SettingsReply.OptionsEntry
-	nil,                       // 35: shardwell.control.v1.SettingsReply.CloudDigestsEntry
-	(*Status)(nil),            // 36: shardwell.control.v1.Status
-	(*Diagnosis)(nil),         // 37: shardwell.control.v1.Diagnosis
+	(*MountRequest)(nil),       // 0: shardwell.control.v1.MountRequest
+	(*Credentials)(nil),        // 1: shardwell.control.v1.Credentials
+	(*MountReply)(nil),         // 2: shardwell.control.v1.MountReply
+	(*UmountRequest)(nil),      // 3: shardwell.control.v1.UmountRequest
+	(*UmountReply)(nil),        // 4: shardwell.control.v1.UmountReply
+	(*ReleaseRequest)(nil),     // 5: shardwell.control.v1.ReleaseRequest
+	(*ReleaseReply)(nil),       // 6: shardwell.control.v1.ReleaseReply
+	(*UsageRequest)(nil),       // 7: shardwell.control.v1.UsageRequest
+	(*UsageReply)(nil),         // 8: shardwell.control.v1.UsageReply
+	(*StatusRequest)(nil),      // 9: shardwell.control.v1.StatusRequest
+	(*StatusReply)(nil),        // 10: shardwell.control.v1.StatusReply
+	(*RefreshRequest)(nil),     // 11: shardwell.control.v1.RefreshRequest
+	(*RefreshReply)(nil),       // 12: shardwell.control.v1.RefreshReply
+	(*ListRequest)(nil),        // 13: shardwell.control.v1.ListRequest
+	(*ListReply)(nil),          // 14: shardwell.control.v1.ListReply
+	(*Entry)(nil),              // 15: shardwell.control.v1.Entry
+	(*ReadRequest)(nil),        // 16: shardwell.control.v1.ReadRequest
+	(*ReadReply)(nil),          // 17: shardwell.control.v1.ReadReply
+	(*VersionRequest)(nil),     // 18: shardwell.control.v1.VersionRequest
+	(*VersionReply)(nil),       // 19: shardwell.control.v1.VersionReply
+	(*DrainRequest)(nil),       // 20: shardwell.control.v1.DrainRequest
+	(*DrainReply)(nil),         // 21: shardwell.control.v1.DrainReply
+	(*SetLeavingRequest)(nil),  // 22: shardwell.control.v1.SetLeavingRequest
+	(*SetLeavingReply)(nil),    // 23: shardwell.control.v1.SetLeavingReply
+	(*DoctorRequest)(nil),      // 24: shardwell.control.v1.DoctorRequest
+	(*DoctorReply)(nil),        // 25: shardwell.control.v1.DoctorReply
+	(*SettingsRequest)(nil),    // 26: shardwell.control.v1.SettingsRequest
+	(*SettingsReply)(nil),      // 27: shardwell.control.v1.SettingsReply
+	(*RenewRequest)(nil),       // 28: shardwell.control.v1.RenewRequest
+	(*RenewReply)(nil),         // 29: shardwell.control.v1.RenewReply
+	nil,                        // 30: shardwell.control.v1.MountRequest.OptionsEntry
+	nil,                        // 31: shardwell.control.v1.ListRequest.OptionsEntry
+	nil,                        // 32: shardwell.control.v1.ReadRequest.OptionsEntry
+	nil,                        // 33: shardwell.control.v1.DoctorRequest.OptionsEntry
+	nil,                        // 34: shardwell.control.v1.SettingsReply.OptionsEntry
+	nil,                        // 35: shardwell.control.v1.SettingsReply.CloudDigestsEntry
+	(*reportpb.Status)(nil),    // 36: shardwell.report.v1.Status
+	(*reportpb.Diagnosis)(nil), // 37: shardwell.report.v1.Diagnosis
 }
 var file_internal_api_control_controlpb_control_proto_depIdxs = []int32{
 	30, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
 	1,  // 1: shardwell.control.v1.MountRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	36, // 2: shardwell.control.v1.StatusReply.status:type_name -> shardwell.control.v1.Status
+	36, // 2: shardwell.control.v1.StatusReply.status:type_name -> shardwell.report.v1.Status
 	31, // 3: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
 	1,  // 4: shardwell.control.v1.ListRequest.credentials:type_name -> shardwell.control.v1.Credentials
 	15, // 5: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
@@ -1935,7 +1936,7 @@ var file_internal_api_control_controlpb_control_proto_depIdxs = []int32{
 	1,  // 7: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
 	33, // 8: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
 	1,  // 9: shardwell.control.v1.DoctorRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	37, // 10: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.control.v1.Diagnosis
+	37, // 10: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.report.v1.Diagnosis
 	34, // 11: shardwell.control.v1.SettingsReply.options:type_name -> shardwell.control.v1.SettingsReply.OptionsEntry
 	35, // 12: shardwell.control.v1.SettingsReply.cloud_digests:type_name -> shardwell.control.v1.SettingsReply.CloudDigestsEntry
 	1,  // 13: shardwell.control.v1.RenewRequest.previous:type_name -> shardwell.control.v1.Credentials
@@ -1980,7 +1981,6 @@ func file_internal_api_control_controlpb_control_proto_init() {
 	if File_internal_api_control_controlpb_control_proto != nil {
 		return
 	}
-	file_internal_api_control_controlpb_status_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -9,6 +9,7 @@ package kubernetespb
 import (
 	controlpb "github.com/shardwell/shardwell/internal/api/control/controlpb"
 	warmpb "github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
+	reportpb "github.com/shardwell/shardwell/internal/observe/report/reportpb"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -918,7 +919,7 @@ type Update struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Version       int64                  `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	Tuning        *controlpb.Tuning      `protobuf:"bytes,3,opt,name=tuning,proto3" json:"tuning,omitempty"`
+	Tuning        *reportpb.Tuning       `protobuf:"bytes,3,opt,name=tuning,proto3" json:"tuning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -967,7 +968,7 @@ func (x *Update) GetVersion() int64 {
 	return 0
 }
 
-func (x *Update) GetTuning() *controlpb.Tuning {
+func (x *Update) GetTuning() *reportpb.Tuning {
 	if x != nil {
 		return x.Tuning
 	}
@@ -978,7 +979,7 @@ var File_internal_api_kubernetes_kubernetespb_kubernetes_proto protoreflect.File
 
 const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\n" +
-	"5internal/api/kubernetes/kubernetespb/kubernetes.proto\x12\x17shardwell.kubernetes.v1\x1a,internal/api/control/controlpb/control.proto\x1a+internal/api/control/controlpb/status.proto\x1a'internal/dataset/warm/warmpb/warm.proto\"\a\n" +
+	"5internal/api/kubernetes/kubernetespb/kubernetes.proto\x12\x17shardwell.kubernetes.v1\x1a,internal/api/control/controlpb/control.proto\x1a-internal/observe/report/reportpb/report.proto\x1a'internal/dataset/warm/warmpb/warm.proto\"\a\n" +
 	"\x05Empty\"\xe4\x01\n" +
 	"\x06Access\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\fR\x03uri\x12:\n" +
@@ -1084,11 +1085,11 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\x06Tenant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\fR\x03dir\x12\x16\n" +
-	"\x06volume\x18\x03 \x01(\tR\x06volume\"p\n" +
+	"\x06volume\x18\x03 \x01(\tR\x06volume\"o\n" +
 	"\x06Update\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x03R\aversion\x124\n" +
-	"\x06tuning\x18\x03 \x01(\v2\x1c.shardwell.control.v1.TuningR\x06tuning2\x82\x02\n" +
+	"\aversion\x18\x02 \x01(\x03R\aversion\x123\n" +
+	"\x06tuning\x18\x03 \x01(\v2\x1b.shardwell.report.v1.TuningR\x06tuning2\x82\x02\n" +
 	"\bDatasets\x12M\n" +
 	"\x04Sync\x12$.shardwell.kubernetes.v1.SyncRequest\x1a\x1f.shardwell.warm.v1.TargetStatus\x12R\n" +
 	"\aRelease\x12'.shardwell.kubernetes.v1.ReleaseRequest\x1a\x1e.shardwell.kubernetes.v1.Empty\x12S\n" +
@@ -1133,7 +1134,7 @@ var file_internal_api_kubernetes_kubernetespb_kubernetes_proto_goTypes = []any{
 	(*Update)(nil),                // 13: shardwell.kubernetes.v1.Update
 	(*controlpb.Credentials)(nil), // 14: shardwell.control.v1.Credentials
 	(*warmpb.Target)(nil),         // 15: shardwell.warm.v1.Target
-	(*controlpb.Tuning)(nil),      // 16: shardwell.control.v1.Tuning
+	(*reportpb.Tuning)(nil),       // 16: shardwell.report.v1.Tuning
 	(*warmpb.TargetStatus)(nil),   // 17: shardwell.warm.v1.TargetStatus
 }
 var file_internal_api_kubernetes_kubernetespb_kubernetes_proto_depIdxs = []int32{
@@ -1147,7 +1148,7 @@ var file_internal_api_kubernetes_kubernetespb_kubernetes_proto_depIdxs = []int32
 	1,  // 7: shardwell.kubernetes.v1.RestoreRequest.from:type_name -> shardwell.kubernetes.v1.Access
 	1,  // 8: shardwell.kubernetes.v1.RestoreRequest.to:type_name -> shardwell.kubernetes.v1.Access
 	13, // 9: shardwell.kubernetes.v1.TuneRequest.updates:type_name -> shardwell.kubernetes.v1.Update
-	16, // 10: shardwell.kubernetes.v1.Update.tuning:type_name -> shardwell.control.v1.Tuning
+	16, // 10: shardwell.kubernetes.v1.Update.tuning:type_name -> shardwell.report.v1.Tuning
 	3,  // 11: shardwell.kubernetes.v1.Datasets.Sync:input_type -> shardwell.kubernetes.v1.SyncRequest
 	4,  // 12: shardwell.kubernetes.v1.Datasets.Release:input_type -> shardwell.kubernetes.v1.ReleaseRequest
 	0,  // 13: shardwell.kubernetes.v1.Datasets.Targets:input_type -> shardwell.kubernetes.v1.Empty

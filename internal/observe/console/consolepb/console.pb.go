@@ -8,8 +8,8 @@ package consolepb
 
 import (
 	evictpb "github.com/shardwell/shardwell/cache/evict/evictpb"
-	controlpb "github.com/shardwell/shardwell/internal/api/control/controlpb"
 	adminpb "github.com/shardwell/shardwell/internal/observe/admin/adminpb"
+	reportpb "github.com/shardwell/shardwell/internal/observe/report/reportpb"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
@@ -72,7 +72,7 @@ func (x *ReportRequest) GetDatasets() []*evictpb.Dataset {
 type Report struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       string                 `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
-	Disks         []*controlpb.Disk      `protobuf:"bytes,2,rep,name=disks,proto3" json:"disks,omitempty"`
+	Disks         []*reportpb.Disk       `protobuf:"bytes,2,rep,name=disks,proto3" json:"disks,omitempty"`
 	Mounts        []*Mount               `protobuf:"bytes,3,rep,name=mounts,proto3" json:"mounts,omitempty"`
 	Transfers     []*adminpb.Transfer    `protobuf:"bytes,4,rep,name=transfers,proto3" json:"transfers,omitempty"`
 	Uploads       *Uploads               `protobuf:"bytes,5,opt,name=uploads,proto3" json:"uploads,omitempty"`
@@ -81,9 +81,9 @@ type Report struct {
 	History       []*Rates               `protobuf:"bytes,8,rep,name=history,proto3" json:"history,omitempty"` // newest first
 	Run           uint64                 `protobuf:"fixed64,9,opt,name=run,proto3" json:"run,omitempty"`       // identifies the history
 	Kept          []*History             `protobuf:"bytes,10,rep,name=kept,proto3" json:"kept,omitempty"`      // of other nodes
-	Outages       []*controlpb.Outage    `protobuf:"bytes,11,rep,name=outages,proto3" json:"outages,omitempty"`
+	Outages       []*reportpb.Outage     `protobuf:"bytes,11,rep,name=outages,proto3" json:"outages,omitempty"`
 	StaleAnswers  int64                  `protobuf:"varint,12,opt,name=stale_answers,json=staleAnswers,proto3" json:"stale_answers,omitempty"`
-	Backlogs      []*controlpb.Backlog   `protobuf:"bytes,13,rep,name=backlogs,proto3" json:"backlogs,omitempty"`
+	Backlogs      []*reportpb.Backlog    `protobuf:"bytes,13,rep,name=backlogs,proto3" json:"backlogs,omitempty"`
 	Events        []*Event               `protobuf:"bytes,14,rep,name=events,proto3" json:"events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -126,7 +126,7 @@ func (x *Report) GetVersion() string {
 	return ""
 }
 
-func (x *Report) GetDisks() []*controlpb.Disk {
+func (x *Report) GetDisks() []*reportpb.Disk {
 	if x != nil {
 		return x.Disks
 	}
@@ -189,7 +189,7 @@ func (x *Report) GetKept() []*History {
 	return nil
 }
 
-func (x *Report) GetOutages() []*controlpb.Outage {
+func (x *Report) GetOutages() []*reportpb.Outage {
 	if x != nil {
 		return x.Outages
 	}
@@ -203,7 +203,7 @@ func (x *Report) GetStaleAnswers() int64 {
 	return 0
 }
 
-func (x *Report) GetBacklogs() []*controlpb.Backlog {
+func (x *Report) GetBacklogs() []*reportpb.Backlog {
 	if x != nil {
 		return x.Backlogs
 	}
@@ -689,12 +689,12 @@ var File_internal_observe_console_consolepb_console_proto protoreflect.FileDescr
 
 const file_internal_observe_console_consolepb_console_proto_rawDesc = "" +
 	"\n" +
-	"0internal/observe/console/consolepb/console.proto\x12\x14shardwell.console.v1\x1a\x1fcache/evict/evictpb/evict.proto\x1a\x1egoogle/protobuf/duration.proto\x1a+internal/api/control/controlpb/status.proto\x1a*internal/observe/admin/adminpb/admin.proto\"H\n" +
+	"0internal/observe/console/consolepb/console.proto\x12\x14shardwell.console.v1\x1a\x1fcache/evict/evictpb/evict.proto\x1a\x1egoogle/protobuf/duration.proto\x1a-internal/observe/report/reportpb/report.proto\x1a*internal/observe/admin/adminpb/admin.proto\"H\n" +
 	"\rReportRequest\x127\n" +
-	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\"\xad\x05\n" +
+	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\"\xaa\x05\n" +
 	"\x06Report\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\tR\aversion\x120\n" +
-	"\x05disks\x18\x02 \x03(\v2\x1a.shardwell.control.v1.DiskR\x05disks\x123\n" +
+	"\aversion\x18\x01 \x01(\tR\aversion\x12/\n" +
+	"\x05disks\x18\x02 \x03(\v2\x19.shardwell.report.v1.DiskR\x05disks\x123\n" +
 	"\x06mounts\x18\x03 \x03(\v2\x1b.shardwell.console.v1.MountR\x06mounts\x12:\n" +
 	"\ttransfers\x18\x04 \x03(\v2\x1c.shardwell.admin.v1.TransferR\ttransfers\x127\n" +
 	"\auploads\x18\x05 \x01(\v2\x1d.shardwell.console.v1.UploadsR\auploads\x123\n" +
@@ -703,10 +703,10 @@ const file_internal_observe_console_consolepb_console_proto_rawDesc = "" +
 	"\ahistory\x18\b \x03(\v2\x1b.shardwell.console.v1.RatesR\ahistory\x12\x10\n" +
 	"\x03run\x18\t \x01(\x06R\x03run\x121\n" +
 	"\x04kept\x18\n" +
-	" \x03(\v2\x1d.shardwell.console.v1.HistoryR\x04kept\x126\n" +
-	"\aoutages\x18\v \x03(\v2\x1c.shardwell.control.v1.OutageR\aoutages\x12#\n" +
-	"\rstale_answers\x18\f \x01(\x03R\fstaleAnswers\x129\n" +
-	"\bbacklogs\x18\r \x03(\v2\x1d.shardwell.control.v1.BacklogR\bbacklogs\x123\n" +
+	" \x03(\v2\x1d.shardwell.console.v1.HistoryR\x04kept\x125\n" +
+	"\aoutages\x18\v \x03(\v2\x1b.shardwell.report.v1.OutageR\aoutages\x12#\n" +
+	"\rstale_answers\x18\f \x01(\x03R\fstaleAnswers\x128\n" +
+	"\bbacklogs\x18\r \x03(\v2\x1c.shardwell.report.v1.BacklogR\bbacklogs\x123\n" +
 	"\x06events\x18\x0e \x03(\v2\x1b.shardwell.console.v1.EventR\x06events\"\x8f\x01\n" +
 	"\aHistory\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x10\n" +
@@ -777,16 +777,16 @@ var file_internal_observe_console_consolepb_console_proto_goTypes = []any{
 	(*Uploads)(nil),             // 6: shardwell.console.v1.Uploads
 	(*Rates)(nil),               // 7: shardwell.console.v1.Rates
 	(*evictpb.Dataset)(nil),     // 8: shardwell.evict.v1.Dataset
-	(*controlpb.Disk)(nil),      // 9: shardwell.control.v1.Disk
+	(*reportpb.Disk)(nil),       // 9: shardwell.report.v1.Disk
 	(*adminpb.Transfer)(nil),    // 10: shardwell.admin.v1.Transfer
 	(*adminpb.Usage)(nil),       // 11: shardwell.admin.v1.Usage
-	(*controlpb.Outage)(nil),    // 12: shardwell.control.v1.Outage
-	(*controlpb.Backlog)(nil),   // 13: shardwell.control.v1.Backlog
+	(*reportpb.Outage)(nil),     // 12: shardwell.report.v1.Outage
+	(*reportpb.Backlog)(nil),    // 13: shardwell.report.v1.Backlog
 	(*durationpb.Duration)(nil), // 14: google.protobuf.Duration
 }
 var file_internal_observe_console_consolepb_console_proto_depIdxs = []int32{
 	8,  // 0: shardwell.console.v1.ReportRequest.datasets:type_name -> shardwell.evict.v1.Dataset
-	9,  // 1: shardwell.console.v1.Report.disks:type_name -> shardwell.control.v1.Disk
+	9,  // 1: shardwell.console.v1.Report.disks:type_name -> shardwell.report.v1.Disk
 	5,  // 2: shardwell.console.v1.Report.mounts:type_name -> shardwell.console.v1.Mount
 	10, // 3: shardwell.console.v1.Report.transfers:type_name -> shardwell.admin.v1.Transfer
 	6,  // 4: shardwell.console.v1.Report.uploads:type_name -> shardwell.console.v1.Uploads
@@ -794,8 +794,8 @@ var file_internal_observe_console_consolepb_console_proto_depIdxs = []int32{
 	11, // 6: shardwell.console.v1.Report.usage:type_name -> shardwell.admin.v1.Usage
 	7,  // 7: shardwell.console.v1.Report.history:type_name -> shardwell.console.v1.Rates
 	2,  // 8: shardwell.console.v1.Report.kept:type_name -> shardwell.console.v1.History
-	12, // 9: shardwell.console.v1.Report.outages:type_name -> shardwell.control.v1.Outage
-	13, // 10: shardwell.console.v1.Report.backlogs:type_name -> shardwell.control.v1.Backlog
+	12, // 9: shardwell.console.v1.Report.outages:type_name -> shardwell.report.v1.Outage
+	13, // 10: shardwell.console.v1.Report.backlogs:type_name -> shardwell.report.v1.Backlog
 	4,  // 11: shardwell.console.v1.Report.events:type_name -> shardwell.console.v1.Event
 	14, // 12: shardwell.console.v1.History.age:type_name -> google.protobuf.Duration
 	7,  // 13: shardwell.console.v1.History.rates:type_name -> shardwell.console.v1.Rates

@@ -1,4 +1,4 @@
-package csi
+package tenant
 
 import (
 	"cmp"
@@ -8,57 +8,53 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
 )
 
 // userOptions lists the options of volumes that a local user may set. With an archive, the user's
 // credentials would apply to it, and the directory would be written without any.
-var userOptions = slices.DeleteFunc(slices.Concat(mountOptions, s3Options), func(key string) bool {
-	return strings.HasPrefix(key, optArchive)
+var userOptions = slices.DeleteFunc(slices.Concat(mountOptions, S3Options), func(key string) bool {
+	return strings.HasPrefix(key, OptionArchive)
 })
 
 // AdmitUser implements [control.Users.Admit]. It applies the rules for volumes, with the caller's user ID
 // as the namespace. The credentials must not be a web identity token. It performs no I/O.
-func (p Policy) AdmitUser(req control.MountRequest) (control.MountRequest, error) {
+func (p Policy) AdmitUser(req mount.Request) (mount.Request, error) {
 	p.users = true
 	spec, err := userSpec(req)
 	if err != nil {
-		return control.MountRequest{}, err
+		return mount.Request{}, err
 	}
-	if req.Credentials.Given() {
-		err = p.admitWithCredentials(&spec)
-	} else {
-		err = p.admitURI(&spec, nil, nil)
+	spec.OwnCredentials = req.Credentials.Given() // the node checks that they suit the URI
+	if _, err := p.Check(spec); err != nil {
+		return mount.Request{}, err
 	}
-	if err != nil {
-		return control.MountRequest{}, err
-	}
-	req.URI = spec.uri
-	req.Options = spec.options
+	req.URI = spec.URI
+	req.Options = spec.Options
 	req.Options["allowOther"] = "false" // the node may have another default
 	req.Tenant = auth.Tenant{Name: auth.UserName(req.Caller.UID)}
 	return req, nil
 }
 
 // userSpec validates the URI and the options of req, and spells them as a volume would.
-func userSpec(req control.MountRequest) (volumeSpec, error) {
-	if hasControl(req.URI) {
-		return volumeSpec{}, invalidf("the URI contains a control character")
+func userSpec(req mount.Request) (Request, error) {
+	if HasControl(req.URI) {
+		return Request{}, invalidf("the URI contains a control character")
 	}
-	uri, err := canonicalURI(req.URI)
+	uri, err := CanonicalURI(req.URI)
 	if err != nil {
-		return volumeSpec{}, err
+		return Request{}, err
 	}
-	if schemeOf(uri) == "file" {
-		return volumeSpec{}, invalidf("only root may mount file:// on a shared node, because the node would read " +
+	if Scheme(uri) == "file" {
+		return Request{}, invalidf("only root may mount file:// on a shared node, because the node would read " +
 			"it without regard to the user's file permissions: read the directory itself, or have root mount it")
 	}
 	options := make(map[string]string)
 	maps.Copy(options, req.Options)
-	if isCloud(uri) {
-		key := config.EndpointKey(schemeOf(uri))
+	if IsCloud(uri) {
+		key := config.EndpointKey(Scheme(uri))
 		if endpoint, ok := options[key]; ok {
 			options["endpoint"] = endpoint
 			delete(options, key)
@@ -66,23 +62,23 @@ func userSpec(req control.MountRequest) (volumeSpec, error) {
 	}
 	for _, key := range slices.Sorted(maps.Keys(options)) {
 		if !slices.Contains(userOptions, key) {
-			return volumeSpec{}, invalidf("only root may set option %q on a shared node: remove it", key)
+			return Request{}, invalidf("only root may set option %q on a shared node: remove it", key)
 		}
 	}
-	if err := checkOptions(options, uri); err != nil {
-		return volumeSpec{}, err
+	if err := CheckOptions(options, uri); err != nil {
+		return Request{}, err
 	}
-	if !regionPattern.MatchString(options["region"]) {
-		return volumeSpec{}, invalidf("region %q may contain only letters, digits, - and _", options["region"])
+	if err := CheckRegion(options["region"]); err != nil {
+		return Request{}, err
 	}
 	if err := normalizeUserOptions(options, req.Caller); err != nil {
-		return volumeSpec{}, err
+		return Request{}, err
 	}
-	return volumeSpec{uri: uri, namespace: fmt.Sprint(req.Caller.UID), options: options}, nil
+	return Request{URI: uri, Namespace: fmt.Sprint(req.Caller.UID), Options: options}, nil
 }
 
 // normalizeUserOptions gives each option that the policy compares one spelling, and sets the owner.
-func normalizeUserOptions(options map[string]string, caller control.Caller) error {
+func normalizeUserOptions(options map[string]string, caller auth.Caller) error {
 	for _, key := range []string{"anonymous", "hubCache", "writable"} {
 		enabled, err := strconv.ParseBool(cmp.Or(options[key], "false"))
 		if err != nil {
@@ -101,16 +97,6 @@ func normalizeUserOptions(options map[string]string, caller control.Caller) erro
 		options[key] = own
 	}
 	return nil
-}
-
-// admitWithCredentials is like admitURI for credentials that do not come from a Secret. The node checks
-// that they are of the right kind for the URI.
-func (p Policy) admitWithCredentials(spec *volumeSpec) error {
-	spec.access.source = authSecret
-	if isCloud(spec.uri) {
-		return cmp.Or(p.checkCloudEndpoint(schemeOf(spec.uri), spec.options, false), p.checkNamespace(spec))
-	}
-	return cmp.Or(p.checkEndpoint(spec.options, false), p.checkNamespace(spec))
 }
 
 // tenant names a tenant in messages.
@@ -134,5 +120,5 @@ func (p Policy) setting(flag string) string {
 	if p.users {
 		return "the node's --" + flag
 	}
-	return fmt.Sprintf("the chart value csi.config.%s (--%s)", camel(flag), flag)
+	return fmt.Sprintf("the chart value csi.config.%s (--%s)", OptionName(flag), flag)
 }

@@ -1,4 +1,8 @@
-package csi
+// Package tenant decides what a Kubernetes namespace or a local user may ask of a node: which options it may
+// set, which endpoints it may name, and where it may use the node's identity.
+//
+// It performs no I/O. What a tenant's own credentials may read is for the origin to decide; see package auth.
+package tenant
 
 import (
 	"cmp"
@@ -11,19 +15,20 @@ import (
 	"strconv"
 	"strings"
 
-	"google.golang.org/grpc/codes"
-
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/cloud"
 )
 
 // Values of the authenticationSource attribute.
 const (
-	authDriver = "driver" // the node's identity; the default without a Secret
-	authSecret = "secret" // nodePublishSecretRef; the default with one
-	authPod    = "pod"    // the Pod's service account
+	SourceDriver = "driver" // the node's identity; the default without a Secret
+	SourceSecret = "secret" // nodePublishSecretRef; the default with one
+	SourcePod    = "pod"    // the Pod's service account
 )
 
-var sources = []string{authDriver, authSecret, authPod}
+// Sources lists the credential sources.
+var Sources = []string{SourceDriver, SourceSecret, SourcePod}
 
 // Policy is the administrator's restriction on volumes. The zero value allows only read-only
 // volumes that have their own credentials and use the daemon's endpoint.
@@ -52,17 +57,32 @@ type Policy struct {
 	TokenAudience string
 	// STSEndpoint exchanges service account tokens. Empty means AWS in the volume's region.
 	STSEndpoint string
+	// CADir holds the CA bundles from Secrets. The CSI driver sets it.
+	CADir string
 
-	caDir string // holds the CA bundles from Secrets
-	users bool   // the tenants are local users, which changes only messages
+	users bool // the tenants are local users, which changes only messages
 }
+
+// PolicyFrom returns the policy in cfg.
+func PolicyFrom(cfg config.Config) Policy {
+	return Policy{
+		Sources: cfg.AuthSources, NodeIdentity: cfg.AllowNodeIdentity, NodeWrites: cfg.AllowNodeWrites,
+		Writable: cfg.AllowWritable, CustomCA: cfg.AllowCustomCA,
+		NodeEndpoint: cfg.Endpoint, AllowEndpoints: cfg.AllowEndpoints,
+		NodeCloudEndpoints: map[string]string{chunk.SchemeGCS: cfg.GCSEndpoint, chunk.SchemeAzure: cfg.AzureEndpoint},
+		TokenAudience:      cfg.TokenAudience, STSEndpoint: cfg.STSEndpoint,
+	}
+}
+
+// Audience returns the preferred audience of service account tokens.
+func (p Policy) Audience() string { return cmp.Or(p.TokenAudience, "sts.amazonaws.com") }
 
 // Validate reports an invalid setting as a *[config.Error].
 func (p Policy) Validate() error {
 	for _, source := range p.Sources {
-		if !slices.Contains(sources, source) {
+		if !slices.Contains(Sources, source) {
 			return &config.Error{What: fmt.Sprintf("unknown credential source %q", source),
-				Where: "--auth-sources", Do: "use " + strings.Join(sources, ", ")}
+				Where: "--auth-sources", Do: "use " + strings.Join(Sources, ", ")}
 		}
 	}
 	rulesByFlag := map[string][]string{
@@ -101,92 +121,70 @@ func (p Policy) Validate() error {
 	return nil
 }
 
-// admitURI is like admit, but authorizes only spec.uri.
-func (p Policy) admitURI(spec *volumeSpec, context, secrets map[string]string) error {
-	source, err := p.source(context, secrets)
+// A Request describes what a tenant wants to mount.
+type Request struct {
+	Namespace      string            // or the ID of a local user
+	URI            string            // a result of [CanonicalURI]
+	Options        map[string]string // accepted by [CheckOptions]; writable is "true" or absent
+	OwnCredentials bool              // the tenant supplies credentials
+	CustomCA       bool              // the tenant supplies a CA bundle
+}
+
+// Check authorizes r and makes the endpoint in r.Options canonical. For a file:// URI it returns the directory
+// to which the rules confine the tenant, if any. A refusal is an *[Error].
+func (p Policy) Check(r Request) (dir string, err error) {
+	// Anonymous requests need a rule too: a bucket may trust the node's network address.
+	if !r.OwnCredentials {
+		dir, err = p.checkRules(r)
+		if err != nil {
+			return "", err
+		}
+	}
+	anonymous, _ := strconv.ParseBool(r.Options["anonymous"]) // false is the stricter case
+	nodeCredentials := !r.OwnCredentials && !anonymous
+	if IsCloud(r.URI) {
+		return dir, cmp.Or(p.checkCloudEndpoint(Scheme(r.URI), r.Options, nodeCredentials), p.checkNamespace(r))
+	}
+	return dir, cmp.Or(p.checkEndpoint(r.Options, nodeCredentials), p.checkNamespace(r))
+}
+
+// checkRules authorizes the node's identity for every location that r names.
+func (p Policy) checkRules(r Request) (dir string, err error) {
+	prefix, err := p.checkNodeIdentity(r.Namespace, r.URI, r.Options["writable"] == "true")
 	if err != nil {
-		return err
+		return "", err
 	}
-	anonymous, err := strconv.ParseBool(cmp.Or(spec.options["anonymous"], "false"))
-	if !anonymous {
-		delete(spec.options, "anonymous") // must not enable credentials on an anonymous node
+	if err := p.checkHubCache(r); err != nil {
+		return "", err
 	}
-	switch {
-	case err != nil:
-		return invalidf(`volume attribute "anonymous" must be true or false`)
-	case source == authDriver:
-		// Anonymous volumes need a rule too: a bucket may trust the node's network address.
-		var prefix string
-		prefix, err = p.checkNodeIdentity(spec.namespace, spec.uri, spec.options["writable"] == "true")
-		if dir, ok := strings.CutPrefix(prefix, "file://"); ok {
-			spec.access.dir = path.Clean(dir)
+	if manifest, ok := r.Options["snapshot"]; ok {
+		manifest, err = CanonicalURI(manifest)
+		if err != nil {
+			return "", err
 		}
-		if err == nil {
-			err = p.checkHubCache(spec)
+		if _, err := p.checkNodeIdentity(r.Namespace, manifest, false); err != nil {
+			return "", err
 		}
-		if manifest, ok := spec.options["snapshot"]; ok && err == nil {
-			manifest, err = canonicalURI(manifest)
-			if err == nil {
-				_, err = p.checkNodeIdentity(spec.namespace, manifest, false)
-			}
-		}
-	case source == authSecret && isHub(spec.uri):
-		spec.access, err = hubTokenFrom(secrets)
-	case source == authSecret && isCloud(spec.uri) && !anonymous:
-		spec.access, err = p.fromCloudSecret(schemeOf(spec.uri), spec.options, secrets)
-	case isCloud(spec.uri):
-		return invalidf("a %s:// volume can use a Secret or the node's identity, or be anonymous", schemeOf(spec.uri))
-	case anonymous || !isS3(spec.uri):
-		return invalidf("%s %q requires an s3:// volume that is not anonymous", attrAuth, source)
-	case source == authSecret:
-		spec.access, err = p.fromSecret(spec.options, secrets)
-	default:
-		spec.access, err = p.fromPod(context[attrRole], context, secrets)
 	}
-	if err != nil {
-		return err
+	if dir, ok := strings.CutPrefix(prefix, "file://"); ok {
+		return path.Clean(dir), nil
 	}
-	spec.access.source = source
-	nodeCredentials := source == authDriver && !anonymous
-	if isCloud(spec.uri) {
-		return cmp.Or(p.checkCloudEndpoint(schemeOf(spec.uri), spec.options, nodeCredentials), p.checkNamespace(spec))
-	}
-	return cmp.Or(p.checkEndpoint(spec.options, nodeCredentials), p.checkNamespace(spec))
+	return "", nil
 }
 
 // checkNamespace authorizes the features that can affect other tenants.
-func (p Policy) checkNamespace(spec *volumeSpec) error {
-	listed := func(list []string) bool { return slices.Contains(list, "*") || slices.Contains(list, spec.namespace) }
+func (p Policy) checkNamespace(r Request) error {
+	listed := func(list []string) bool { return slices.Contains(list, "*") || slices.Contains(list, r.Namespace) }
 	switch {
-	case spec.options["writable"] == "true" && spec.access.source != authDriver && !listed(p.Writable):
-		return errorf(codes.PermissionDenied, "%s may not use writable %ss: add it to %s",
-			p.tenant(spec.namespace), p.noun(), p.setting("allow-writable"))
-	case spec.access.ca != "" && !listed(p.CustomCA):
-		return errorf(codes.PermissionDenied, "namespace %q may not supply %s: move the certificate to "+
+	case r.Options["writable"] == "true" && r.OwnCredentials && !listed(p.Writable):
+		return deniedf("%s may not use writable %ss: add it to %s",
+			p.tenant(r.Namespace), p.noun(), p.setting("allow-writable"))
+	case r.CustomCA && !listed(p.CustomCA):
+		return deniedf("namespace %q may not supply ca.crt: move the certificate to "+
 			"the chart's origin.caConfigMap, or add the namespace to the chart value "+
-			"csi.config.allowCustomCa (--allow-custom-ca)", spec.namespace, secretCA)
+			"csi.config.allowCustomCa (--allow-custom-ca)", r.Namespace)
 	}
 	return nil
-}
-
-// source returns the volume's credential source.
-func (p Policy) source(context, secrets map[string]string) (string, error) {
-	source := cmp.Or(context[attrAuth], authDriver)
-	if context[attrAuth] == "" && hasSecret(secrets) {
-		source = authSecret
-	}
-	switch {
-	case !slices.Contains(sources, source):
-		return "", invalidf("volume attribute %q is %q: use driver, secret or pod", attrAuth, source)
-	case source != authSecret && hasSecret(secrets):
-		return "", invalidf("%s %q does not use nodePublishSecretRef: remove one", attrAuth, source)
-	case source != authPod && context[attrRole] != "":
-		return "", invalidf("volume attribute %q requires %s %q", attrRole, attrAuth, authPod)
-	case len(p.Sources) > 0 && !slices.Contains(p.Sources, source):
-		return "", invalidf("%s %q is disabled: the chart value csi.config.authSources allows %s",
-			attrAuth, source, strings.Join(p.Sources, ", "))
-	}
-	return source, nil
 }
 
 // A rule allows a namespace to access a URI with the node's identity.
@@ -197,13 +195,16 @@ type rule struct {
 
 // covers reports whether r allows a canonical URI.
 func (r rule) covers(uri string) bool {
-	if isHub(r.prefix) {
-		return isHub(uri) && hubRuleCovers(r.prefix, uri)
+	if IsHub(r.prefix) {
+		return IsHub(uri) && hubRuleCovers(r.prefix, uri)
 	}
 	return strings.HasPrefix(strings.TrimSuffix(uri, "/")+"/", r.prefix)
 }
 
 var namespacePattern = regexp.MustCompile(`^(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?)$`)
+
+// IsNamespace reports whether name can identify one tenant.
+func IsNamespace(name string) bool { return name != "*" && namespacePattern.MatchString(name) }
 
 func parseRule(text string) (rule, error) {
 	namespace, uri, _ := strings.Cut(text, "=")
@@ -214,11 +215,11 @@ func parseRule(text string) (rule, error) {
 		return rule{namespace: namespace}, nil
 	case strings.Contains(uri, "*"):
 		return rule{}, errors.New("a URI is a prefix and cannot contain *")
-	case isHub(uri):
+	case IsHub(uri):
 		prefix, err := parseHubRule(uri)
 		return rule{namespace: namespace, prefix: prefix}, err
 	}
-	uri, err := canonicalURI(uri)
+	uri, err := CanonicalURI(uri)
 	return rule{namespace: namespace, prefix: strings.TrimSuffix(uri, "/") + "/"}, err
 }
 
@@ -242,7 +243,7 @@ func (p Policy) checkNodeIdentity(namespace, uri string, write bool) (string, er
 	if len(prefixes) > 0 {
 		return slices.Min(prefixes), nil
 	}
-	return "", errorf(codes.PermissionDenied, "%s may not %s %s with the node's identity: "+
+	return "", deniedf("%s may not %s %s with the node's identity: "+
 		"give the %s its own credentials, or add %q to %s",
 		p.tenant(namespace), verb, uri, p.noun(), cmp.Or(namespace, "*")+"="+uri, p.setting(setting))
 }
@@ -273,6 +274,30 @@ func (p Policy) checkEndpoint(options map[string]string, nodeCredentials bool) e
 	default:
 		return invalidf("endpoint %s is not allowed: add it to %s", endpoint, p.setting("allow-endpoint"))
 	}
+	return nil
+}
+
+// checkCloudEndpoint is like checkEndpoint for a gs:// or az:// volume. It moves the endpoint to the option
+// that the daemon has for that scheme.
+func (p Policy) checkCloudEndpoint(scheme string, options map[string]string, nodeCredentials bool) error {
+	endpoint, ok := options["endpoint"]
+	if !ok {
+		return nil
+	}
+	u, err := cloud.Config{Scheme: scheme, Endpoint: endpoint}.URL()
+	if err != nil { // it may quote a signature
+		return invalidf("an endpoint must have the form http[s]://HOST[:PORT], for Azure with an optional /ACCOUNT")
+	}
+	own, err := cloud.Config{Scheme: scheme, Endpoint: p.NodeCloudEndpoints[scheme]}.URL()
+	if err != nil || *own != *u {
+		p.NodeEndpoint = "" // it is that of S3
+		options["endpoint"] = u.Scheme + "://" + u.Host
+		if err := p.checkEndpoint(options, nodeCredentials); err != nil {
+			return err
+		}
+	}
+	delete(options, "endpoint")
+	options[config.EndpointKey(scheme)] = u.String()
 	return nil
 }
 

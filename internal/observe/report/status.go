@@ -1,9 +1,13 @@
-package control
+// Package report defines what a node reports about itself: its status and the findings of a diagnosis.
+// The components fill in these types, and the control API and the console carry them.
+package report
 
 import (
 	"cmp"
 	"slices"
 	"time"
+
+	"github.com/shardwell/shardwell/internal/config"
 )
 
 // Status is the output of "shardwell status --json". Field names are stable, and lists are never
@@ -80,7 +84,7 @@ type Mount struct {
 	Dir string `json:"dir"`
 	// Identity is an opaque identifier of the mount's credentials. It is empty for the node's own.
 	Identity string `json:"identity,omitempty"`
-	Tuning
+	config.Tuning
 }
 
 // A Dataset describes the listed part of a mounted URI.
@@ -155,8 +159,8 @@ type SkippedKey struct {
 	Reason string `json:"reason"`
 }
 
-// normalized returns s with members sorted by name and nil slices replaced by empty ones.
-func (s Status) normalized() Status {
+// Normalized returns s with members sorted by name and nil slices replaced by empty ones.
+func (s Status) Normalized() Status {
 	s.Members = slices.SortedFunc(slices.Values(s.Members), func(a, b Member) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
 	})

@@ -1,16 +1,18 @@
-package control
+package report
 
 import (
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/shardwell/shardwell/internal/api/control/controlpb"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/observe/report/reportpb"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
-func encodeStatus(v Status) *controlpb.Status {
-	return &controlpb.Status{
+// EncodeStatus returns the message for v.
+func EncodeStatus(v Status) *reportpb.Status {
+	return &reportpb.Status{
 		Node:         protoconv.Text(v.Node),
 		Id:           protoconv.Text(v.ID),
 		Version:      protoconv.Text(v.Version),
@@ -34,7 +36,8 @@ func encodeStatus(v Status) *controlpb.Status {
 	}
 }
 
-func decodeStatus(m *controlpb.Status) Status {
+// DecodeStatus is the inverse of [EncodeStatus].
+func DecodeStatus(m *reportpb.Status) Status {
 	return Status{
 		Node:         m.GetNode(),
 		ID:           m.GetId(),
@@ -60,8 +63,8 @@ func decodeStatus(m *controlpb.Status) Status {
 }
 
 // EncodeOutage returns the message for v.
-func EncodeOutage(v Outage) *controlpb.Outage {
-	return &controlpb.Outage{
+func EncodeOutage(v Outage) *reportpb.Outage {
+	return &reportpb.Outage{
 		Origin:       protoconv.Text(v.Origin),
 		Bucket:       protoconv.Text(v.Bucket),
 		State:        v.State,
@@ -72,7 +75,7 @@ func EncodeOutage(v Outage) *controlpb.Outage {
 }
 
 // DecodeOutage is the inverse of [EncodeOutage].
-func DecodeOutage(m *controlpb.Outage) Outage {
+func DecodeOutage(m *reportpb.Outage) Outage {
 	return Outage{
 		Origin:       m.GetOrigin(),
 		Bucket:       m.GetBucket(),
@@ -83,8 +86,8 @@ func DecodeOutage(m *controlpb.Outage) Outage {
 	}
 }
 
-func encodeMember(v Member) *controlpb.Member {
-	return &controlpb.Member{
+func encodeMember(v Member) *reportpb.Member {
+	return &reportpb.Member{
 		Id:         protoconv.Text(v.ID),
 		Name:       protoconv.Text(v.Name),
 		Address:    protoconv.Text(v.Address),
@@ -95,7 +98,7 @@ func encodeMember(v Member) *controlpb.Member {
 	}
 }
 
-func decodeMember(m *controlpb.Member) Member {
+func decodeMember(m *reportpb.Member) Member {
 	return Member{
 		ID:         m.GetId(),
 		Name:       m.GetName(),
@@ -107,22 +110,22 @@ func decodeMember(m *controlpb.Member) Member {
 	}
 }
 
-func encodeSeeds(v Seeds) *controlpb.Seeds {
-	return &controlpb.Seeds{
+func encodeSeeds(v Seeds) *reportpb.Seeds {
+	return &reportpb.Seeds{
 		Configured: int64(v.Configured),
 		Reachable:  int64(v.Reachable),
 	}
 }
 
-func decodeSeeds(m *controlpb.Seeds) Seeds {
+func decodeSeeds(m *reportpb.Seeds) Seeds {
 	return Seeds{
 		Configured: int(m.GetConfigured()),
 		Reachable:  int(m.GetReachable()),
 	}
 }
 
-func encodeRefusal(v Refusal) *controlpb.Refusal {
-	return &controlpb.Refusal{
+func encodeRefusal(v Refusal) *reportpb.Refusal {
+	return &reportpb.Refusal{
 		Name:    protoconv.Text(v.Name),
 		Address: protoconv.Text(v.Address),
 		Reason:  protoconv.Text(v.Reason),
@@ -130,7 +133,7 @@ func encodeRefusal(v Refusal) *controlpb.Refusal {
 	}
 }
 
-func decodeRefusal(m *controlpb.Refusal) Refusal {
+func decodeRefusal(m *reportpb.Refusal) Refusal {
 	return Refusal{
 		Name:    m.GetName(),
 		Address: m.GetAddress(),
@@ -139,8 +142,8 @@ func decodeRefusal(m *controlpb.Refusal) Refusal {
 	}
 }
 
-func encodeMount(v Mount) *controlpb.Mount {
-	return &controlpb.Mount{
+func encodeMount(v Mount) *reportpb.Mount {
+	return &reportpb.Mount{
 		Uri:      protoconv.Text(v.URI),
 		Dir:      protoconv.Text(v.Dir),
 		Identity: protoconv.Text(v.Identity),
@@ -148,7 +151,7 @@ func encodeMount(v Mount) *controlpb.Mount {
 	}
 }
 
-func decodeMount(m *controlpb.Mount) Mount {
+func decodeMount(m *reportpb.Mount) Mount {
 	return Mount{
 		URI:      m.GetUri(),
 		Dir:      m.GetDir(),
@@ -158,8 +161,8 @@ func decodeMount(m *controlpb.Mount) Mount {
 }
 
 // EncodeTuning returns the message for v.
-func EncodeTuning(v Tuning) *controlpb.Tuning {
-	return &controlpb.Tuning{
+func EncodeTuning(v config.Tuning) *reportpb.Tuning {
+	return &reportpb.Tuning{
 		CachePolicy: v.CachePolicy,
 		QuotaBytes:  v.QuotaBytes,
 		Prefetch:    v.Prefetch,
@@ -167,16 +170,16 @@ func EncodeTuning(v Tuning) *controlpb.Tuning {
 }
 
 // DecodeTuning is the inverse of [EncodeTuning]. It does not validate m.
-func DecodeTuning(m *controlpb.Tuning) Tuning {
-	return Tuning{
+func DecodeTuning(m *reportpb.Tuning) config.Tuning {
+	return config.Tuning{
 		CachePolicy: m.GetCachePolicy(),
 		QuotaBytes:  m.GetQuotaBytes(),
 		Prefetch:    m.GetPrefetch(),
 	}
 }
 
-func encodeDataset(v Dataset) *controlpb.Dataset {
-	return &controlpb.Dataset{
+func encodeDataset(v Dataset) *reportpb.Dataset {
+	return &reportpb.Dataset{
 		Uri:         protoconv.Text(v.URI),
 		Objects:     v.Objects,
 		Bytes:       v.Bytes,
@@ -186,7 +189,7 @@ func encodeDataset(v Dataset) *controlpb.Dataset {
 	}
 }
 
-func decodeDataset(m *controlpb.Dataset) Dataset {
+func decodeDataset(m *reportpb.Dataset) Dataset {
 	return Dataset{
 		URI:         m.GetUri(),
 		Objects:     m.GetObjects(),
@@ -198,8 +201,8 @@ func decodeDataset(m *controlpb.Dataset) Dataset {
 }
 
 // EncodeBacklog returns the message for v.
-func EncodeBacklog(v Backlog) *controlpb.Backlog {
-	return &controlpb.Backlog{
+func EncodeBacklog(v Backlog) *reportpb.Backlog {
+	return &reportpb.Backlog{
 		Uri:        protoconv.Text(v.URI),
 		Dir:        protoconv.Text(v.Dir),
 		Changes:    int64(v.Changes),
@@ -211,7 +214,7 @@ func EncodeBacklog(v Backlog) *controlpb.Backlog {
 }
 
 // DecodeBacklog is the inverse of [EncodeBacklog].
-func DecodeBacklog(m *controlpb.Backlog) Backlog {
+func DecodeBacklog(m *reportpb.Backlog) Backlog {
 	return Backlog{
 		URI:        m.GetUri(),
 		Dir:        m.GetDir(),
@@ -223,8 +226,8 @@ func DecodeBacklog(m *controlpb.Backlog) Backlog {
 	}
 }
 
-func encodePin(v Pin) *controlpb.Pin {
-	return &controlpb.Pin{
+func encodePin(v Pin) *reportpb.Pin {
+	return &reportpb.Pin{
 		Uri:      protoconv.Text(v.URI),
 		Until:    protoconv.EncodeTime(v.Until),
 		Bytes:    v.Bytes,
@@ -232,7 +235,7 @@ func encodePin(v Pin) *controlpb.Pin {
 	}
 }
 
-func decodePin(m *controlpb.Pin) Pin {
+func decodePin(m *reportpb.Pin) Pin {
 	return Pin{
 		URI:      m.GetUri(),
 		Until:    protoconv.DecodeTime(m.GetUntil()),
@@ -241,8 +244,8 @@ func decodePin(m *controlpb.Pin) Pin {
 	}
 }
 
-func encodeBroadcast(v Broadcast) *controlpb.Broadcast {
-	return &controlpb.Broadcast{
+func encodeBroadcast(v Broadcast) *reportpb.Broadcast {
+	return &reportpb.Broadcast{
 		Object:          protoconv.Text(v.Object),
 		NodesDone:       int64(v.NodesDone),
 		NodesReceiving:  int64(v.NodesReceiving),
@@ -252,7 +255,7 @@ func encodeBroadcast(v Broadcast) *controlpb.Broadcast {
 	}
 }
 
-func decodeBroadcast(m *controlpb.Broadcast) Broadcast {
+func decodeBroadcast(m *reportpb.Broadcast) Broadcast {
 	return Broadcast{
 		Object:          m.GetObject(),
 		NodesDone:       int(m.GetNodesDone()),
@@ -263,8 +266,8 @@ func decodeBroadcast(m *controlpb.Broadcast) Broadcast {
 	}
 }
 
-func encodeBytes(v Bytes) *controlpb.Bytes {
-	return &controlpb.Bytes{
+func encodeBytes(v Bytes) *reportpb.Bytes {
+	return &reportpb.Bytes{
 		Origin:            v.Origin,
 		Peer:              v.Peer,
 		Disk:              v.Disk,
@@ -276,7 +279,7 @@ func encodeBytes(v Bytes) *controlpb.Bytes {
 	}
 }
 
-func decodeBytes(m *controlpb.Bytes) Bytes {
+func decodeBytes(m *reportpb.Bytes) Bytes {
 	return Bytes{
 		Origin:            m.GetOrigin(),
 		Peer:              m.GetPeer(),
@@ -290,8 +293,8 @@ func decodeBytes(m *controlpb.Bytes) Bytes {
 }
 
 // EncodeDisk returns the message for v.
-func EncodeDisk(v Disk) *controlpb.Disk {
-	return &controlpb.Disk{
+func EncodeDisk(v Disk) *reportpb.Disk {
+	return &reportpb.Disk{
 		Path:        protoconv.Text(v.Path),
 		State:       v.State,
 		UsedBytes:   v.UsedBytes,
@@ -300,7 +303,7 @@ func EncodeDisk(v Disk) *controlpb.Disk {
 }
 
 // DecodeDisk is the inverse of [EncodeDisk]. It does not validate m.
-func DecodeDisk(m *controlpb.Disk) Disk {
+func DecodeDisk(m *reportpb.Disk) Disk {
 	return Disk{
 		Path:        m.GetPath(),
 		State:       m.GetState(),
@@ -309,36 +312,38 @@ func DecodeDisk(m *controlpb.Disk) Disk {
 	}
 }
 
-func encodeSkippedKey(v SkippedKey) *controlpb.SkippedKey {
-	return &controlpb.SkippedKey{
+func encodeSkippedKey(v SkippedKey) *reportpb.SkippedKey {
+	return &reportpb.SkippedKey{
 		Key:    protoconv.Text(v.Key),
 		Reason: protoconv.Text(v.Reason),
 	}
 }
 
-func decodeSkippedKey(m *controlpb.SkippedKey) SkippedKey {
+func decodeSkippedKey(m *reportpb.SkippedKey) SkippedKey {
 	return SkippedKey{
 		Key:    m.GetKey(),
 		Reason: m.GetReason(),
 	}
 }
 
-func encodeDiagnosis(v Diagnosis) *controlpb.Diagnosis {
-	return &controlpb.Diagnosis{
+// EncodeDiagnosis returns the message for v.
+func EncodeDiagnosis(v Diagnosis) *reportpb.Diagnosis {
+	return &reportpb.Diagnosis{
 		Node:     protoconv.Text(v.Node),
 		Findings: protoconv.Slice(v.Findings, encodeFinding),
 	}
 }
 
-func decodeDiagnosis(m *controlpb.Diagnosis) Diagnosis {
+// DecodeDiagnosis is the inverse of [EncodeDiagnosis].
+func DecodeDiagnosis(m *reportpb.Diagnosis) Diagnosis {
 	return Diagnosis{
 		Node:     m.GetNode(),
 		Findings: protoconv.Slice(m.GetFindings(), decodeFinding),
 	}
 }
 
-func encodeFinding(v Finding) *controlpb.Finding {
-	return &controlpb.Finding{
+func encodeFinding(v Finding) *reportpb.Finding {
+	return &reportpb.Finding{
 		Check:          protoconv.Text(v.Check),
 		Result:         string(v.Result),
 		Detail:         protoconv.Text(v.Detail),
@@ -347,7 +352,7 @@ func encodeFinding(v Finding) *controlpb.Finding {
 	}
 }
 
-func decodeFinding(m *controlpb.Finding) Finding {
+func decodeFinding(m *reportpb.Finding) Finding {
 	return Finding{
 		Check:          m.GetCheck(),
 		Result:         Result(m.GetResult()),

@@ -2,9 +2,9 @@
 // versions:
 // 	protoc-gen-go v1.36.12
 // 	protoc        v3.21.12
-// source: internal/api/control/controlpb/status.proto
+// source: internal/observe/report/reportpb/report.proto
 
-package controlpb
+package reportpb
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
@@ -51,7 +51,7 @@ type Status struct {
 
 func (x *Status) Reset() {
 	*x = Status{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[0]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -63,7 +63,7 @@ func (x *Status) String() string {
 func (*Status) ProtoMessage() {}
 
 func (x *Status) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[0]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -76,7 +76,7 @@ func (x *Status) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Status.ProtoReflect.Descriptor instead.
 func (*Status) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{0}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *Status) GetNode() string {
@@ -234,7 +234,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[1]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -246,7 +246,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[1]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -259,7 +259,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{1}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *Member) GetId() string {
@@ -325,7 +325,7 @@ type Outage struct {
 
 func (x *Outage) Reset() {
 	*x = Outage{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[2]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -337,7 +337,7 @@ func (x *Outage) String() string {
 func (*Outage) ProtoMessage() {}
 
 func (x *Outage) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[2]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -350,7 +350,7 @@ func (x *Outage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outage.ProtoReflect.Descriptor instead.
 func (*Outage) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{2}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Outage) GetOrigin() string {
@@ -405,7 +405,7 @@ type Seeds struct {
 
 func (x *Seeds) Reset() {
 	*x = Seeds{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[3]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -417,7 +417,7 @@ func (x *Seeds) String() string {
 func (*Seeds) ProtoMessage() {}
 
 func (x *Seeds) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[3]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -430,7 +430,7 @@ func (x *Seeds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Seeds.ProtoReflect.Descriptor instead.
 func (*Seeds) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{3}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Seeds) GetConfigured() int64 {
@@ -459,7 +459,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[4]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -471,7 +471,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[4]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -484,7 +484,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{4}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Refusal) GetName() string {
@@ -527,7 +527,7 @@ type Mount struct {
 
 func (x *Mount) Reset() {
 	*x = Mount{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[5]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -539,7 +539,7 @@ func (x *Mount) String() string {
 func (*Mount) ProtoMessage() {}
 
 func (x *Mount) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[5]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -552,7 +552,7 @@ func (x *Mount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mount.ProtoReflect.Descriptor instead.
 func (*Mount) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{5}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Mount) GetUri() string {
@@ -594,7 +594,7 @@ type Tuning struct {
 
 func (x *Tuning) Reset() {
 	*x = Tuning{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[6]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -606,7 +606,7 @@ func (x *Tuning) String() string {
 func (*Tuning) ProtoMessage() {}
 
 func (x *Tuning) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[6]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -619,7 +619,7 @@ func (x *Tuning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tuning.ProtoReflect.Descriptor instead.
 func (*Tuning) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{6}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Tuning) GetCachePolicy() string {
@@ -657,7 +657,7 @@ type Dataset struct {
 
 func (x *Dataset) Reset() {
 	*x = Dataset{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[7]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -669,7 +669,7 @@ func (x *Dataset) String() string {
 func (*Dataset) ProtoMessage() {}
 
 func (x *Dataset) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[7]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -682,7 +682,7 @@ func (x *Dataset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dataset.ProtoReflect.Descriptor instead.
 func (*Dataset) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{7}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Dataset) GetUri() string {
@@ -742,7 +742,7 @@ type Backlog struct {
 
 func (x *Backlog) Reset() {
 	*x = Backlog{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[8]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -754,7 +754,7 @@ func (x *Backlog) String() string {
 func (*Backlog) ProtoMessage() {}
 
 func (x *Backlog) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[8]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -767,7 +767,7 @@ func (x *Backlog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backlog.ProtoReflect.Descriptor instead.
 func (*Backlog) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{8}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Backlog) GetUri() string {
@@ -831,7 +831,7 @@ type Pin struct {
 
 func (x *Pin) Reset() {
 	*x = Pin{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[9]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -843,7 +843,7 @@ func (x *Pin) String() string {
 func (*Pin) ProtoMessage() {}
 
 func (x *Pin) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[9]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -856,7 +856,7 @@ func (x *Pin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pin.ProtoReflect.Descriptor instead.
 func (*Pin) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{9}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Pin) GetUri() string {
@@ -901,7 +901,7 @@ type Broadcast struct {
 
 func (x *Broadcast) Reset() {
 	*x = Broadcast{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[10]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -913,7 +913,7 @@ func (x *Broadcast) String() string {
 func (*Broadcast) ProtoMessage() {}
 
 func (x *Broadcast) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[10]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -926,7 +926,7 @@ func (x *Broadcast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Broadcast.ProtoReflect.Descriptor instead.
 func (*Broadcast) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{10}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Broadcast) GetObject() string {
@@ -987,7 +987,7 @@ type Bytes struct {
 
 func (x *Bytes) Reset() {
 	*x = Bytes{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[11]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -999,7 +999,7 @@ func (x *Bytes) String() string {
 func (*Bytes) ProtoMessage() {}
 
 func (x *Bytes) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[11]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1012,7 +1012,7 @@ func (x *Bytes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bytes.ProtoReflect.Descriptor instead.
 func (*Bytes) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{11}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Bytes) GetOrigin() int64 {
@@ -1083,7 +1083,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[12]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1095,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[12]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1108,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{12}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Disk) GetPath() string {
@@ -1149,7 +1149,7 @@ type SkippedKey struct {
 
 func (x *SkippedKey) Reset() {
 	*x = SkippedKey{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[13]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1161,7 @@ func (x *SkippedKey) String() string {
 func (*SkippedKey) ProtoMessage() {}
 
 func (x *SkippedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[13]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1174,7 @@ func (x *SkippedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkippedKey.ProtoReflect.Descriptor instead.
 func (*SkippedKey) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{13}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SkippedKey) GetKey() string {
@@ -1202,7 +1202,7 @@ type Diagnosis struct {
 
 func (x *Diagnosis) Reset() {
 	*x = Diagnosis{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[14]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1214,7 @@ func (x *Diagnosis) String() string {
 func (*Diagnosis) ProtoMessage() {}
 
 func (x *Diagnosis) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[14]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1227,7 @@ func (x *Diagnosis) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Diagnosis.ProtoReflect.Descriptor instead.
 func (*Diagnosis) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{14}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Diagnosis) GetNode() string {
@@ -1247,7 +1247,7 @@ func (x *Diagnosis) GetFindings() []*Finding {
 type Finding struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Check          string                 `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
-	Result         string                 `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"` // a control.Result
+	Result         string                 `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"` // a report.Result
 	Detail         string                 `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
 	Remedy         string                 `protobuf:"bytes,4,opt,name=remedy,proto3" json:"remedy,omitempty"`
 	BytesPerSecond float64                `protobuf:"fixed64,5,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
@@ -1257,7 +1257,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[15]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1269,7 +1269,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[15]
+	mi := &file_internal_observe_report_reportpb_report_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1282,7 +1282,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{15}
+	return file_internal_observe_report_reportpb_report_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Finding) GetCheck() string {
@@ -1320,34 +1320,34 @@ func (x *Finding) GetBytesPerSecond() float64 {
 	return 0
 }
 
-var File_internal_api_control_controlpb_status_proto protoreflect.FileDescriptor
+var File_internal_observe_report_reportpb_report_proto protoreflect.FileDescriptor
 
-const file_internal_api_control_controlpb_status_proto_rawDesc = "" +
+const file_internal_observe_report_reportpb_report_proto_rawDesc = "" +
 	"\n" +
-	"+internal/api/control/controlpb/status.proto\x12\x14shardwell.control.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x89\a\n" +
+	"-internal/observe/report/reportpb/report.proto\x12\x13shardwell.report.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfd\x06\n" +
 	"\x06Status\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\tR\aversion\x126\n" +
-	"\amembers\x18\x04 \x03(\v2\x1c.shardwell.control.v1.MemberR\amembers\x121\n" +
-	"\x05seeds\x18\x05 \x01(\v2\x1b.shardwell.control.v1.SeedsR\x05seeds\x127\n" +
-	"\arefused\x18\x06 \x03(\v2\x1d.shardwell.control.v1.RefusalR\arefused\x123\n" +
-	"\x06mounts\x18\a \x03(\v2\x1b.shardwell.control.v1.MountR\x06mounts\x12\x16\n" +
+	"\aversion\x18\x03 \x01(\tR\aversion\x125\n" +
+	"\amembers\x18\x04 \x03(\v2\x1b.shardwell.report.v1.MemberR\amembers\x120\n" +
+	"\x05seeds\x18\x05 \x01(\v2\x1a.shardwell.report.v1.SeedsR\x05seeds\x126\n" +
+	"\arefused\x18\x06 \x03(\v2\x1c.shardwell.report.v1.RefusalR\arefused\x122\n" +
+	"\x06mounts\x18\a \x03(\v2\x1a.shardwell.report.v1.MountR\x06mounts\x12\x16\n" +
 	"\x06keeper\x18\b \x01(\tR\x06keeper\x12\x1a\n" +
-	"\bresuming\x18\t \x01(\x03R\bresuming\x129\n" +
+	"\bresuming\x18\t \x01(\x03R\bresuming\x128\n" +
 	"\bdatasets\x18\n" +
-	" \x03(\v2\x1d.shardwell.control.v1.DatasetR\bdatasets\x12-\n" +
-	"\x04pins\x18\v \x03(\v2\x19.shardwell.control.v1.PinR\x04pins\x12?\n" +
+	" \x03(\v2\x1c.shardwell.report.v1.DatasetR\bdatasets\x12,\n" +
+	"\x04pins\x18\v \x03(\v2\x18.shardwell.report.v1.PinR\x04pins\x12>\n" +
 	"\n" +
-	"broadcasts\x18\f \x03(\v2\x1f.shardwell.control.v1.BroadcastR\n" +
-	"broadcasts\x129\n" +
-	"\bbacklogs\x18\r \x03(\v2\x1d.shardwell.control.v1.BacklogR\bbacklogs\x121\n" +
-	"\x05bytes\x18\x0e \x01(\v2\x1b.shardwell.control.v1.BytesR\x05bytes\x120\n" +
-	"\x05disks\x18\x0f \x03(\v2\x1a.shardwell.control.v1.DiskR\x05disks\x12C\n" +
-	"\fskipped_keys\x18\x10 \x03(\v2 .shardwell.control.v1.SkippedKeyR\vskippedKeys\x12#\n" +
+	"broadcasts\x18\f \x03(\v2\x1e.shardwell.report.v1.BroadcastR\n" +
+	"broadcasts\x128\n" +
+	"\bbacklogs\x18\r \x03(\v2\x1c.shardwell.report.v1.BacklogR\bbacklogs\x120\n" +
+	"\x05bytes\x18\x0e \x01(\v2\x1a.shardwell.report.v1.BytesR\x05bytes\x12/\n" +
+	"\x05disks\x18\x0f \x03(\v2\x19.shardwell.report.v1.DiskR\x05disks\x12B\n" +
+	"\fskipped_keys\x18\x10 \x03(\v2\x1f.shardwell.report.v1.SkippedKeyR\vskippedKeys\x12#\n" +
 	"\rskipped_total\x18\x11 \x01(\x03R\fskippedTotal\x12\"\n" +
-	"\funresponsive\x18\x12 \x03(\tR\funresponsive\x126\n" +
-	"\aoutages\x18\x1e \x03(\v2\x1c.shardwell.control.v1.OutageR\aoutages\x12#\n" +
+	"\funresponsive\x18\x12 \x03(\tR\funresponsive\x125\n" +
+	"\aoutages\x18\x1e \x03(\v2\x1b.shardwell.report.v1.OutageR\aoutages\x12#\n" +
 	"\rstale_answers\x18\x1f \x01(\x03R\fstaleAnswers\"\xa5\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -1374,12 +1374,12 @@ const file_internal_api_control_controlpb_status_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12*\n" +
-	"\x02at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"}\n" +
+	"\x02at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"|\n" +
 	"\x05Mount\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12\x1a\n" +
-	"\bidentity\x18\x03 \x01(\tR\bidentity\x124\n" +
-	"\x06tuning\x18\x04 \x01(\v2\x1c.shardwell.control.v1.TuningR\x06tuning\"h\n" +
+	"\bidentity\x18\x03 \x01(\tR\bidentity\x123\n" +
+	"\x06tuning\x18\x04 \x01(\v2\x1b.shardwell.report.v1.TuningR\x06tuning\"h\n" +
 	"\x06Tuning\x12!\n" +
 	"\fcache_policy\x18\x01 \x01(\tR\vcachePolicy\x12\x1f\n" +
 	"\vquota_bytes\x18\x02 \x01(\x03R\n" +
@@ -1434,68 +1434,68 @@ const file_internal_api_control_controlpb_status_proto_rawDesc = "" +
 	"\n" +
 	"SkippedKey\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"Z\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"Y\n" +
 	"\tDiagnosis\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\x129\n" +
-	"\bfindings\x18\x02 \x03(\v2\x1d.shardwell.control.v1.FindingR\bfindings\"\x91\x01\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x128\n" +
+	"\bfindings\x18\x02 \x03(\v2\x1c.shardwell.report.v1.FindingR\bfindings\"\x91\x01\n" +
 	"\aFinding\x12\x14\n" +
 	"\x05check\x18\x01 \x01(\tR\x05check\x12\x16\n" +
 	"\x06result\x18\x02 \x01(\tR\x06result\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x16\n" +
 	"\x06remedy\x18\x04 \x01(\tR\x06remedy\x12(\n" +
-	"\x10bytes_per_second\x18\x05 \x01(\x01R\x0ebytesPerSecondB?Z=github.com/shardwell/shardwell/internal/api/control/controlpbb\x06proto3"
+	"\x10bytes_per_second\x18\x05 \x01(\x01R\x0ebytesPerSecondBAZ?github.com/shardwell/shardwell/internal/observe/report/reportpbb\x06proto3"
 
 var (
-	file_internal_api_control_controlpb_status_proto_rawDescOnce sync.Once
-	file_internal_api_control_controlpb_status_proto_rawDescData []byte
+	file_internal_observe_report_reportpb_report_proto_rawDescOnce sync.Once
+	file_internal_observe_report_reportpb_report_proto_rawDescData []byte
 )
 
-func file_internal_api_control_controlpb_status_proto_rawDescGZIP() []byte {
-	file_internal_api_control_controlpb_status_proto_rawDescOnce.Do(func() {
-		file_internal_api_control_controlpb_status_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_status_proto_rawDesc), len(file_internal_api_control_controlpb_status_proto_rawDesc)))
+func file_internal_observe_report_reportpb_report_proto_rawDescGZIP() []byte {
+	file_internal_observe_report_reportpb_report_proto_rawDescOnce.Do(func() {
+		file_internal_observe_report_reportpb_report_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_internal_observe_report_reportpb_report_proto_rawDesc), len(file_internal_observe_report_reportpb_report_proto_rawDesc)))
 	})
-	return file_internal_api_control_controlpb_status_proto_rawDescData
+	return file_internal_observe_report_reportpb_report_proto_rawDescData
 }
 
-var file_internal_api_control_controlpb_status_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
-var file_internal_api_control_controlpb_status_proto_goTypes = []any{
-	(*Status)(nil),                // 0: shardwell.control.v1.Status
-	(*Member)(nil),                // 1: shardwell.control.v1.Member
-	(*Outage)(nil),                // 2: shardwell.control.v1.Outage
-	(*Seeds)(nil),                 // 3: shardwell.control.v1.Seeds
-	(*Refusal)(nil),               // 4: shardwell.control.v1.Refusal
-	(*Mount)(nil),                 // 5: shardwell.control.v1.Mount
-	(*Tuning)(nil),                // 6: shardwell.control.v1.Tuning
-	(*Dataset)(nil),               // 7: shardwell.control.v1.Dataset
-	(*Backlog)(nil),               // 8: shardwell.control.v1.Backlog
-	(*Pin)(nil),                   // 9: shardwell.control.v1.Pin
-	(*Broadcast)(nil),             // 10: shardwell.control.v1.Broadcast
-	(*Bytes)(nil),                 // 11: shardwell.control.v1.Bytes
-	(*Disk)(nil),                  // 12: shardwell.control.v1.Disk
-	(*SkippedKey)(nil),            // 13: shardwell.control.v1.SkippedKey
-	(*Diagnosis)(nil),             // 14: shardwell.control.v1.Diagnosis
-	(*Finding)(nil),               // 15: shardwell.control.v1.Finding
+var file_internal_observe_report_reportpb_report_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_internal_observe_report_reportpb_report_proto_goTypes = []any{
+	(*Status)(nil),                // 0: shardwell.report.v1.Status
+	(*Member)(nil),                // 1: shardwell.report.v1.Member
+	(*Outage)(nil),                // 2: shardwell.report.v1.Outage
+	(*Seeds)(nil),                 // 3: shardwell.report.v1.Seeds
+	(*Refusal)(nil),               // 4: shardwell.report.v1.Refusal
+	(*Mount)(nil),                 // 5: shardwell.report.v1.Mount
+	(*Tuning)(nil),                // 6: shardwell.report.v1.Tuning
+	(*Dataset)(nil),               // 7: shardwell.report.v1.Dataset
+	(*Backlog)(nil),               // 8: shardwell.report.v1.Backlog
+	(*Pin)(nil),                   // 9: shardwell.report.v1.Pin
+	(*Broadcast)(nil),             // 10: shardwell.report.v1.Broadcast
+	(*Bytes)(nil),                 // 11: shardwell.report.v1.Bytes
+	(*Disk)(nil),                  // 12: shardwell.report.v1.Disk
+	(*SkippedKey)(nil),            // 13: shardwell.report.v1.SkippedKey
+	(*Diagnosis)(nil),             // 14: shardwell.report.v1.Diagnosis
+	(*Finding)(nil),               // 15: shardwell.report.v1.Finding
 	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
 }
-var file_internal_api_control_controlpb_status_proto_depIdxs = []int32{
-	1,  // 0: shardwell.control.v1.Status.members:type_name -> shardwell.control.v1.Member
-	3,  // 1: shardwell.control.v1.Status.seeds:type_name -> shardwell.control.v1.Seeds
-	4,  // 2: shardwell.control.v1.Status.refused:type_name -> shardwell.control.v1.Refusal
-	5,  // 3: shardwell.control.v1.Status.mounts:type_name -> shardwell.control.v1.Mount
-	7,  // 4: shardwell.control.v1.Status.datasets:type_name -> shardwell.control.v1.Dataset
-	9,  // 5: shardwell.control.v1.Status.pins:type_name -> shardwell.control.v1.Pin
-	10, // 6: shardwell.control.v1.Status.broadcasts:type_name -> shardwell.control.v1.Broadcast
-	8,  // 7: shardwell.control.v1.Status.backlogs:type_name -> shardwell.control.v1.Backlog
-	11, // 8: shardwell.control.v1.Status.bytes:type_name -> shardwell.control.v1.Bytes
-	12, // 9: shardwell.control.v1.Status.disks:type_name -> shardwell.control.v1.Disk
-	13, // 10: shardwell.control.v1.Status.skipped_keys:type_name -> shardwell.control.v1.SkippedKey
-	2,  // 11: shardwell.control.v1.Status.outages:type_name -> shardwell.control.v1.Outage
-	16, // 12: shardwell.control.v1.Outage.since:type_name -> google.protobuf.Timestamp
-	16, // 13: shardwell.control.v1.Refusal.at:type_name -> google.protobuf.Timestamp
-	6,  // 14: shardwell.control.v1.Mount.tuning:type_name -> shardwell.control.v1.Tuning
-	16, // 15: shardwell.control.v1.Dataset.pinned_until:type_name -> google.protobuf.Timestamp
-	16, // 16: shardwell.control.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	15, // 17: shardwell.control.v1.Diagnosis.findings:type_name -> shardwell.control.v1.Finding
+var file_internal_observe_report_reportpb_report_proto_depIdxs = []int32{
+	1,  // 0: shardwell.report.v1.Status.members:type_name -> shardwell.report.v1.Member
+	3,  // 1: shardwell.report.v1.Status.seeds:type_name -> shardwell.report.v1.Seeds
+	4,  // 2: shardwell.report.v1.Status.refused:type_name -> shardwell.report.v1.Refusal
+	5,  // 3: shardwell.report.v1.Status.mounts:type_name -> shardwell.report.v1.Mount
+	7,  // 4: shardwell.report.v1.Status.datasets:type_name -> shardwell.report.v1.Dataset
+	9,  // 5: shardwell.report.v1.Status.pins:type_name -> shardwell.report.v1.Pin
+	10, // 6: shardwell.report.v1.Status.broadcasts:type_name -> shardwell.report.v1.Broadcast
+	8,  // 7: shardwell.report.v1.Status.backlogs:type_name -> shardwell.report.v1.Backlog
+	11, // 8: shardwell.report.v1.Status.bytes:type_name -> shardwell.report.v1.Bytes
+	12, // 9: shardwell.report.v1.Status.disks:type_name -> shardwell.report.v1.Disk
+	13, // 10: shardwell.report.v1.Status.skipped_keys:type_name -> shardwell.report.v1.SkippedKey
+	2,  // 11: shardwell.report.v1.Status.outages:type_name -> shardwell.report.v1.Outage
+	16, // 12: shardwell.report.v1.Outage.since:type_name -> google.protobuf.Timestamp
+	16, // 13: shardwell.report.v1.Refusal.at:type_name -> google.protobuf.Timestamp
+	6,  // 14: shardwell.report.v1.Mount.tuning:type_name -> shardwell.report.v1.Tuning
+	16, // 15: shardwell.report.v1.Dataset.pinned_until:type_name -> google.protobuf.Timestamp
+	16, // 16: shardwell.report.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	15, // 17: shardwell.report.v1.Diagnosis.findings:type_name -> shardwell.report.v1.Finding
 	18, // [18:18] is the sub-list for method output_type
 	18, // [18:18] is the sub-list for method input_type
 	18, // [18:18] is the sub-list for extension type_name
@@ -1503,26 +1503,26 @@ var file_internal_api_control_controlpb_status_proto_depIdxs = []int32{
 	0,  // [0:18] is the sub-list for field type_name
 }
 
-func init() { file_internal_api_control_controlpb_status_proto_init() }
-func file_internal_api_control_controlpb_status_proto_init() {
-	if File_internal_api_control_controlpb_status_proto != nil {
+func init() { file_internal_observe_report_reportpb_report_proto_init() }
+func file_internal_observe_report_reportpb_report_proto_init() {
+	if File_internal_observe_report_reportpb_report_proto != nil {
 		return
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_status_proto_rawDesc), len(file_internal_api_control_controlpb_status_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_observe_report_reportpb_report_proto_rawDesc), len(file_internal_observe_report_reportpb_report_proto_rawDesc)),
 			NumEnums:      0,
 			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
-		GoTypes:           file_internal_api_control_controlpb_status_proto_goTypes,
-		DependencyIndexes: file_internal_api_control_controlpb_status_proto_depIdxs,
-		MessageInfos:      file_internal_api_control_controlpb_status_proto_msgTypes,
+		GoTypes:           file_internal_observe_report_reportpb_report_proto_goTypes,
+		DependencyIndexes: file_internal_observe_report_reportpb_report_proto_depIdxs,
+		MessageInfos:      file_internal_observe_report_reportpb_report_proto_msgTypes,
 	}.Build()
-	File_internal_api_control_controlpb_status_proto = out.File
-	file_internal_api_control_controlpb_status_proto_goTypes = nil
-	file_internal_api_control_controlpb_status_proto_depIdxs = nil
+	File_internal_observe_report_reportpb_report_proto = out.File
+	file_internal_observe_report_reportpb_report_proto_goTypes = nil
+	file_internal_observe_report_reportpb_report_proto_depIdxs = nil
 }

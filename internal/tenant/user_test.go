@@ -1,4 +1,4 @@
-package csi
+package tenant
 
 import (
 	"maps"
@@ -6,14 +6,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
 )
 
 var (
 	userKeys   = auth.Credentials{AccessKey: "key", SecretKey: "secret"}
-	userCaller = control.Caller{UID: 1001, GID: 100}
+	userCaller = auth.Caller{UID: 1001, GID: 100}
 )
 
 func TestUserPolicy(t *testing.T) {
@@ -51,7 +51,7 @@ func TestUserPolicy(t *testing.T) {
 		{"s3://b", options{"addressing": "virtual"}, true, "virtual-hosted"},
 		{"s3://b", options{"uid": "0"}, true, "only root"},
 	} {
-		req := control.MountRequest{URI: tt.uri, Options: tt.options, Caller: userCaller}
+		req := mount.Request{URI: tt.uri, Options: tt.options, Caller: userCaller}
 		if tt.keys {
 			req.Credentials = userKeys
 		}
@@ -63,7 +63,7 @@ func TestUserPolicy(t *testing.T) {
 			t.Errorf("%s %v: got %+v, %v", tt.uri, tt.options, got, err)
 		}
 	}
-	req := control.MountRequest{URI: "s3://b", Options: options{"endpoint": "https://a.example.org"}}
+	req := mount.Request{URI: "s3://b", Options: options{"endpoint": "https://a.example.org"}}
 	req.Credentials = userKeys
 	if got, err := policy.AdmitUser(req); err != nil || got.Options["refuseLocal"] != "true" {
 		t.Errorf("wildcard endpoint: got %+v, %v", got, err)
@@ -76,7 +76,7 @@ func TestUserOptionsSelectNothingLocal(t *testing.T) {
 	for _, key := range slices.Sorted(maps.Keys(node.Values())) {
 		for _, uri := range []string{"s3://b", "gs://b", "hf://org/model"} {
 			options := map[string]string{key: "/etc/shadow"}
-			req := control.MountRequest{URI: uri, Options: options, Credentials: userKeys, Caller: userCaller}
+			req := mount.Request{URI: uri, Options: options, Credentials: userKeys, Caller: userCaller}
 			got, err := Policy{}.AdmitUser(req)
 			if err == nil && auth.CheckRemoteOptions(node, got.Options) != nil {
 				t.Errorf("%s: a user may set %s", uri, key)

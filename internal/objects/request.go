@@ -1,0 +1,44 @@
+package objects
+
+import (
+	"time"
+
+	"github.com/shardwell/shardwell/internal/auth"
+)
+
+// ListRequest holds the arguments of [Service.List].
+type ListRequest struct {
+	URI     string
+	Options map[string]string // see config.Config.WithAttributes
+	Caller  auth.Caller       // set by the server
+	// Credentials overrides the credentials selected by Options, which default to the node's.
+	Credentials auth.Credentials
+	Members     bool // if URI is a tar archive, list its members
+	RefuseStale bool // fail during an outage rather than use expired metadata
+}
+
+// ReadRequest holds the arguments of [Service.Read].
+type ReadRequest struct {
+	URI     string
+	Name    string            // relative to URI; empty if URI is the object
+	Options map[string]string // see config.Config.WithAttributes
+	Caller  auth.Caller       // set by the server
+	// Credentials overrides the credentials selected by Options, which default to the node's.
+	Credentials auth.Credentials
+	RefuseStale bool // fail during an outage rather than use expired metadata
+}
+
+// An Entry is an object, a common prefix or a tar member.
+type Entry struct {
+	Name       string // relative to the listed URI; prefixes end in "/"
+	Size       int64  // in bytes
+	ModTime    time.Time
+	ETag       string
+	SkipReason string // why a tar member cannot be read, if it cannot
+}
+
+// A RefreshResult is the result of [Service.Refresh].
+type RefreshResult struct {
+	Invalidated int      // metadata entries dropped
+	Deferred    []string // names of the nodes that did not respond and may still serve old metadata
+}
