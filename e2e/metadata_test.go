@@ -32,7 +32,7 @@ func TestCachedMetadataSurvivesRestart(t *testing.T) {
 	must(t, errors.Join(err, c.Origin.Stop(), n.Stop(), n.Start()))
 	must(t, readAll(mount(t, c, uri), "d/", objects))
 	dest := t.TempDir()
-	_, err = n.Run("ls", uri)
+	_, err = n.Run("get", "--allow-stale", uri, t.TempDir())
 	must(t, err)
 	if _, err := n.Run("get", uri, dest); err == nil {
 		t.Error("get took its list of files from expired metadata without --allow-stale")

@@ -89,7 +89,7 @@ func TestTenants(t *testing.T) {
 		for key := range objects {
 			wantDenied(t, "bob on "+n.Name, filepath.Join(bobs, strings.TrimPrefix(key, "alice/")))
 		}
-		for _, args := range [][]string{{"ls", "s3://" + bucket + "/alice/"}, {"get", "s3://" + bucket + "/alice", t.TempDir()}, {"mount", "s3://" + bucket + "/alice", t.TempDir()}} {
+		for _, args := range [][]string{{"get", "s3://" + bucket + "/alice", t.TempDir()}, {"mount", "s3://" + bucket + "/alice", t.TempDir()}} {
 			for _, who := range [][]string{flags["carol"], {"--node-settings"}} { // a user without permissions, then the node's identity
 				if r, err := n.Run(append(args, who...)...); err == nil || strings.Contains(r.Stdout+r.Stderr, "large") {
 					t.Errorf("%v of %v on %s: %d %s%s", args, who, n.Name, r.Code, r.Stdout, r.Stderr)

@@ -95,7 +95,7 @@ func (u *pageCacheUse) noteRead() {
 // countPageCache accounts for a handle that is being closed.
 func (t *handleTable) countPageCache(h *handle) {
 	use := &h.pageCache
-	if h.Backing == 0 && !use.read.Load() && (h.ext.Size <= maxSmallFileBytes || use.onDisk.Load()) {
-		t.stats.Bytes[activity.FromPageCache].Add(h.ext.Size)
+	if h.Backing == 0 && !use.read.Load() && (h.object.Size <= maxSmallFileBytes || use.onDisk.Load()) {
+		t.stats.Bytes[activity.FromPageCache].Add(h.object.Size)
 	}
 }

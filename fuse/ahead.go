@@ -73,7 +73,7 @@ func mayLoadModel(thread uint32) bool {
 // error the download continues, and reads report their own errors.
 func (t *handleTable) awaitModel(ctx context.Context, h *handle) {
 	file, ok := h.file.(Completer)
-	if !ok || h.ext.Size <= maxSmallFileBytes || !prefetch.IsWeights(h.ext.Name) {
+	if !ok || h.object.Size <= maxSmallFileBytes || !prefetch.IsWeights(h.key) {
 		return
 	}
 	if !mayLoadModel(h.thread) || !h.reads.LoadsModel() {
@@ -84,7 +84,7 @@ func (t *handleTable) awaitModel(ctx context.Context, h *handle) {
 	buffered := h.buffered || t.inodes[h.NodeID].handles > 0
 	t.mu.Unlock()
 	if buffered || !t.conn.Features.Passthrough.Load() {
-		h.file.Prefetch(0, h.ext.Size)
+		h.file.Prefetch(0, h.object.Size)
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, maxModelWait)

@@ -70,7 +70,7 @@ var awkward = map[string]string{
 // bytes, `a` alongside `a/b`, or invalid UTF-8 on S3. Other keys are unaffected.
 //
 // SEMANTICS N3: Lookups agree with a listing of the same age: every listed name can be opened and
-// no other name can, except `.tar` (M2).
+// no other name can.
 func TestUnusualKeys(t *testing.T) {
 	o := newOrigin()
 	o.pageSize = 3 // puts "red" and "red/" on different pages

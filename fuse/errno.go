@@ -10,7 +10,6 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/shardwell/shardwell/base/budget"
-	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -35,12 +34,6 @@ func toErrno(err error) syscall.Errno {
 		return syscall.ENOSPC
 	case errors.Is(err, budget.ErrExhausted):
 		return syscall.ENOMEM
-	case errors.Is(err, tarindex.ErrCompressed):
-		return syscall.EOPNOTSUPP
-	case errors.Is(err, tarindex.ErrNotTar):
-		return syscall.ENOTDIR
-	case errors.Is(err, tarindex.ErrTooLarge):
-		return syscall.EFBIG
 	}
 	// A wrapped number comes from a disk or the network and would mislead the caller.
 	if errno, ok := err.(syscall.Errno); ok {

@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/readonly/scratch"
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const (
@@ -83,7 +84,6 @@ func newFileSystem(s *Session) (_ *fileSystem, err error) {
 		Rules:       tree.Rules{UTF8: cfg.UTF8Keys},
 		Metadata:    cfg.Metadata,
 		Store:       s.store,
-		Tars:        cfg.Tars,
 		Consistency: cfg.Consistency,
 		AuthTTL:     cfg.AuthTTL,
 		Timeout:     cfg.MetadataTimeout,
@@ -97,7 +97,7 @@ func newFileSystem(s *Session) (_ *fileSystem, err error) {
 		Logger:      cfg.Logger,
 	})
 	f.readPath = newReadPath(s, conn, f.ns.Resolve)
-	f.handles.restore(f.ns.Extent)
+	f.handles.restore(f.ns.Object)
 	return f, nil
 }
 
@@ -236,11 +236,11 @@ func (f *fileSystem) TryOpen(in *gofuse.OpenIn, out *gofuse.OpenOut) bool {
 	if in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY || f.next.Active() || !f.ns.TryOpen(in.NodeId) {
 		return false
 	}
-	ext, err := f.ns.Extent(in.NodeId)
+	obj, err := f.ns.Object(in.NodeId)
 	if err != nil {
 		return false
 	}
-	h := f.handles.tryOpen(&in.InHeader, ext)
+	h := f.handles.tryOpen(&in.InHeader, obj)
 	if h != nil {
 		h.setReply(out)
 	}
@@ -257,7 +257,7 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.Open
 		h.setReply(out)
 		return gofuse.OK
 	}
-	ext, err := f.ns.Extent(in.NodeId)
+	obj, err := f.ns.Object(in.NodeId)
 	if err == nil {
 		err = f.ns.CheckOpen(f.conn.Context(&in.InHeader), in.NodeId)
 	}
@@ -266,13 +266,13 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.Open
 		return gofuse.Status(syscall.ESTALE) // the kernel repeats the lookup and the open
 	}
 	if err == nil {
-		err = f.reclaimer.retry(f.conn.Context(&in.InHeader), func() error { return f.open(in, ext, out) })
+		err = f.reclaimer.retry(f.conn.Context(&in.InHeader), func() error { return f.open(in, obj, out) })
 	}
-	return f.errs.report(toErrno(err), err, "open", ext.Name)
+	return f.errs.report(toErrno(err), err, "open", obj.Key)
 }
 
-func (f *fileSystem) open(in *gofuse.OpenIn, ext namespace.Extent, out *gofuse.OpenOut) error {
-	h := f.handles.newHandle(&in.InHeader, ext)
+func (f *fileSystem) open(in *gofuse.OpenIn, obj chunk.Object, out *gofuse.OpenOut) error {
+	h := f.handles.newHandle(&in.InHeader, obj)
 	if err := f.handles.open(f.conn.Context(&in.InHeader), h); err != nil {
 		return err
 	}

@@ -6,7 +6,7 @@
 // A [Session] connects these parts:
 //
 //	kernel      the FUSE protocol: read loop, interrupts, crash recovery
-//	namespace   lookups, listings and their freshness, built on tree, dirlog and tarindex
+//	namespace   lookups, listings and their freshness, built on tree and dirlog
 //	scratch     lock files and other small files on a read-only mount
 //	prefetch    readahead within a file
 //	nextfile    prefetching of files that are about to be opened
@@ -58,11 +58,9 @@ type Config struct {
 
 	Metadata objstore.Metadata
 	Data     Data
-	Tars     namespace.Tars // if set, exposes the members of DIR/x.tar in DIR/.tar/x.tar
-	Scratch  *Scratch       // if set, programs may create small files; requires an empty Prefix
+	Scratch  *Scratch // if set, programs may create small files; requires an empty Prefix
 
-	// Writable selects a writable mount, which requires Writes and Cluster. It does not use Tars or
-	// Consistency.
+	// Writable selects a writable mount, which requires Writes and Cluster. It does not use Consistency.
 	Writable bool
 	Writes   writable.Backend
 	Cluster  writable.Cluster

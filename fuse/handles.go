@@ -15,9 +15,9 @@ import (
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
-	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // maxSmallFileBytes is the size up to which the kernel's page cache is faster than
@@ -28,17 +28,18 @@ const maxSmallFileBytes = 256 << 10
 // A handle is an open file.
 type handle struct {
 	handover.Handle
-	ext    namespace.Extent
+	object chunk.Object
+	key    string // of the file; empty if there is no object
 	thread uint32 // the opening thread, or 0 to exclude the file from next-file prediction
 
 	sizes     atomic.Pointer[readSizes] // nil if the reads say nothing about direct I/O
 	pageCache pageCacheUse
 
-	// On a writable mount, ext is empty or has the content of source.
+	// On a writable mount, object has the content of source, and may have another key.
 	source   writable.Source
 	whole    bool        // the file holds a model that is about to be loaded in full
 	buffered bool        // must not become the first user of passthrough
-	moved    atomic.Bool // ext has ceased to exist
+	moved    atomic.Bool // object has ceased to exist
 
 	mu    sync.Mutex // held while handleTable.load sets the fields below
 	file  File
@@ -54,7 +55,7 @@ func (h *handle) close() {
 		h.file.Close()
 	}
 	if h.held != nil {
-		h.held.release(h.ext.Object)
+		h.held.release(h.object)
 		h.held = nil
 	}
 }
@@ -154,49 +155,45 @@ func (t *handleTable) openedBy(in *gofuse.InHeader) *handle {
 	return t.byRequest[openKey{kernel.RequestID(in), in.NodeId}]
 }
 
-func (t *handleTable) newHandle(in *gofuse.InHeader, ext namespace.Extent) *handle {
-	return makeHandle(t.state.NextHandle(), in, ext)
+func (t *handleTable) newHandle(in *gofuse.InHeader, obj chunk.Object) *handle {
+	return makeHandle(t.state.NextHandle(), in, obj)
 }
 
-func makeHandle(fh uint64, in *gofuse.InHeader, ext namespace.Extent) *handle {
-	h := &handle{Handle: handover.Handle{FH: fh, NodeID: in.NodeId, Unique: kernel.RequestID(in)}, ext: ext}
-	if !ext.Member {
-		h.thread = in.Pid
+func makeHandle(fh uint64, in *gofuse.InHeader, obj chunk.Object) *handle {
+	return &handle{
+		Handle: handover.Handle{FH: fh, NodeID: in.NodeId, Unique: kernel.RequestID(in)},
+		object: obj, key: obj.Key, thread: in.Pid,
 	}
-	return h
 }
 
 // load opens the content of h unless it is already open.
 func (t *handleTable) load(h *handle) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.file != nil || h.ext.Name == "" {
+	if h.file != nil || h.key == "" {
 		return nil
 	}
-	var file File = unheldFile{t.data, h.ext.Object}
-	if t.held.hold(h.ext.Object) {
+	var file File = unheldFile{t.data, h.object}
+	if t.held.hold(h.object) {
 		var err error
-		file, err = t.data.Open(h.ext.Object)
+		file, err = t.data.Open(h.object)
 		if err != nil {
-			t.held.release(h.ext.Object)
+			t.held.release(h.object)
 			return err
 		}
 		h.held = t.held
 	}
-	if h.ext.Member {
-		file = newMember(file, h.ext.Off, h.ext.Size)
-	}
 	h.file = file
-	h.reads = t.prefetch.Open(h.ext.Name, h.ext.Size, file)
-	if prefetch.IsModelIndex(h.ext.Name) && !h.ext.Member && mayLoadModel(h.thread) {
+	h.reads = t.prefetch.Open(h.key, h.object.Size, file)
+	if prefetch.IsModelIndex(h.key) && mayLoadModel(h.thread) {
 		h.reads.ExpectShards()
 	}
 	return nil
 }
 
 // tryOpen creates a handle for a small file without blocking, or returns nil.
-func (t *handleTable) tryOpen(in *gofuse.InHeader, ext namespace.Extent) *handle {
-	if ext.Size > maxSmallFileBytes || !t.mu.TryLock() { // the holder may be waiting for a disk
+func (t *handleTable) tryOpen(in *gofuse.InHeader, obj chunk.Object) *handle {
+	if obj.Size > maxSmallFileBytes || !t.mu.TryLock() { // the holder may be waiting for a disk
 		return nil
 	}
 	defer t.mu.Unlock()
@@ -206,7 +203,7 @@ func (t *handleTable) tryOpen(in *gofuse.InHeader, ext namespace.Extent) *handle
 	if !t.memory.Charge(handleBytes) {
 		return nil
 	}
-	h := t.newHandle(in, ext)
+	h := t.newHandle(in, obj)
 	t.insert(h)
 	if t.state.Put(h.Handle) != nil { // the blocking path reports the error
 		t.remove(h.FH)
@@ -271,7 +268,7 @@ func (t *handleTable) chooseBacking(h *handle) PassthroughResult {
 	if ino.backing == 0 && !t.conn.Features.Passthrough.Load() {
 		return PassthroughOff
 	}
-	if ino.backing == 0 && (h.buffered || h.ext.Size <= maxSmallFileBytes) {
+	if ino.backing == 0 && (h.buffered || h.object.Size <= maxSmallFileBytes) {
 		return PassthroughSmall
 	}
 	h.Backing = ino.backing
@@ -290,7 +287,7 @@ func (t *handleTable) chooseBacking(h *handle) PassthroughResult {
 	var err error
 	h.Backing, err = t.conn.OpenBacking(file)
 	if err != nil {
-		t.errs.warn("kernel refused passthrough", "object", h.ext.Name, "error", err)
+		t.errs.warn("kernel refused passthrough", "object", h.key, "error", err)
 		return PassthroughRefused
 	}
 	t.state.BackingOpened(h.Backing)
@@ -351,7 +348,7 @@ func (t *handleTable) remove(fh uint64) *handle {
 	t.state.ClosingBacking(ino.backing)
 	t.state.Drop(fh)
 	if err := t.conn.CloseBacking(ino.backing); err != nil {
-		t.errs.warn("cannot unregister passthrough file", "object", h.ext.Name, "error", err)
+		t.errs.warn("cannot unregister passthrough file", "object", h.key, "error", err)
 	}
 	t.state.ClosingBacking(0)
 	t.stats.OpenBacking.Add(-1)
@@ -359,17 +356,17 @@ func (t *handleTable) remove(fh uint64) *handle {
 }
 
 // restore reopens the handles of a previous server.
-func (t *handleTable) restore(extent func(id uint64) (namespace.Extent, error)) {
+func (t *handleTable) restore(objectOf func(id uint64) (chunk.Object, error)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, rec := range t.state.Handles() {
-		ext, err := extent(rec.NodeID)
-		h := &handle{Handle: rec, ext: ext}
+		obj, err := objectOf(rec.NodeID)
+		h := &handle{Handle: rec, object: obj, key: obj.Key}
 		if err == nil {
 			err = t.load(h) // retried by each read
 		}
 		if err != nil {
-			t.errs.warn("cannot reopen file after restart", "object", ext.Name, "error", err)
+			t.errs.warn("cannot reopen file after restart", "object", obj.Key, "error", err)
 		}
 		if h.Backing != 0 && t.inodes[h.NodeID].handles == 0 {
 			h.backing(t.tenant) // charges the file that the kernel still reads

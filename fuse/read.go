@@ -58,19 +58,16 @@ func (f *readPath) pathOf(key string) string {
 
 // observeOpen starts the prefetch that an open suggests, and tunes the kernel for the new handle.
 func (f *readPath) observeOpen(h *handle, in *gofuse.OpenIn, out *gofuse.OpenOut) {
-	ext := h.ext
-	if !ext.Member {
-		f.next.Opened(f.pathOf(ext.Name))
-		if h.Backing != 0 { // passthrough reads are invisible, so assume a sequential read
-			f.next.Reading(f.pathOf(ext.Name), h.thread)
-		}
+	f.next.Opened(f.pathOf(h.key))
+	if h.Backing != 0 { // passthrough reads are invisible, so assume a sequential read
+		f.next.Reading(f.pathOf(h.key), h.thread)
 	}
-	if h.Backing == 0 && ext.Size > maxSmallFileBytes {
+	if h.Backing == 0 && h.object.Size > maxSmallFileBytes {
 		mode := f.handles.prefetch.Mode()
-		cached := h.file.CachedBytes() == ext.Size
+		cached := h.file.CachedBytes() == h.object.Size
 		h.pageCache.onDisk.Store(cached)
-		f.readahead.set(mode.KernelReadahead(ext.Name, cached || h.whole || h.reads.FollowsWholeFile()))
-		if f.chooseDirect(h, in.Pid, !cached && mode.ExactReads(ext.Name)) {
+		f.readahead.set(mode.KernelReadahead(h.key, cached || h.whole || h.reads.FollowsWholeFile()))
+		if f.chooseDirect(h, in.Pid, !cached && mode.ExactReads(h.key)) {
 			out.OpenFlags |= gofuse.FOPEN_DIRECT_IO
 		}
 	}
@@ -82,12 +79,12 @@ func (f *readPath) chooseDirect(h *handle, thread uint32, exact bool) bool {
 	switch {
 	case !f.conn.Features.DirectMmap.Load():
 		return false // a shared mapping would fail with ENODEV
-	case exact || h.ext.Size < minDirectFileBytes:
+	case exact || h.object.Size < minDirectFileBytes:
 		return exact
 	case !f.handles.isOnlyHandle(h):
 		return false // further readers of a file, such as the ranks of a job, share its pages
 	}
-	key, ok := habitKeyOf(thread, h.ext.Name)
+	key, ok := habitKeyOf(thread, h.key)
 	if !ok {
 		return false
 	}
@@ -100,12 +97,12 @@ func (f *readPath) chooseDirect(h *handle, thread uint32, exact bool) bool {
 func (f *fileSystem) ReadData(ctx context.Context, in *gofuse.ReadIn, reply *kernel.ReadReply) (int, gofuse.Status) {
 	h := f.handles.get(in.Fh)
 	off := int64(in.Offset)
-	if h == nil || h.ext.Name == "" || off < 0 {
+	if h == nil || h.key == "" || off < 0 {
 		return 0, gofuse.EBADF
 	}
 	n, err := f.read(ctx, h, in, reply.Alloc, reply.Send)
 	if err != nil {
-		return 0, f.errs.report(readErrno(err), err, "read", h.ext.Name)
+		return 0, f.errs.report(readErrno(err), err, "read", h.key)
 	}
 	return n, gofuse.OK
 }
@@ -120,7 +117,7 @@ func (f *readPath) read(
 		return 0, err
 	}
 	off := int64(in.Offset)
-	n := min(int64(in.Size), kernel.MaxReplyBytes, max(0, h.ext.Size-off))
+	n := min(int64(in.Size), kernel.MaxReplyBytes, max(0, h.object.Size-off))
 	if n == 0 {
 		return 0, nil
 	}
@@ -168,7 +165,7 @@ func readFull(
 func (f *readPath) observeRead(h *handle, off, n int64) {
 	progress := h.reads.Read(off, n)
 	if progress.Consumed && h.thread != 0 {
-		f.next.Reading(f.pathOf(h.ext.Name), h.thread)
+		f.next.Reading(f.pathOf(h.key), h.thread)
 	}
 	if progress.Sequential {
 		f.stats.SequentialReads.Add(1)

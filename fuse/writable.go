@@ -12,10 +12,10 @@ import (
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
-	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // openWritable sets s.writable and s.conn.
@@ -67,7 +67,7 @@ func (s *Session) openWritable() (err error) {
 	}
 	f.readPath = newReadPath(s, s.conn, f.resolve)
 	// Inherited handles keep their passthrough, and otherwise read through s.writable.
-	f.handles.restore(func(uint64) (namespace.Extent, error) { return namespace.Extent{}, nil })
+	f.handles.restore(func(uint64) (chunk.Object, error) { return chunk.Object{}, nil })
 	s.reads = &f.readPath
 	s.prefetch = &f.handles.prefetch
 	return nil

@@ -50,17 +50,18 @@ func (f *writableFS) Open(cancel <-chan struct{}, in *gofuse.OpenIn, out *gofuse
 	if status := f.FS.Open(cancel, in, out); !status.Ok() {
 		return status
 	}
-	var ext namespace.Extent
+	var obj chunk.Object
 	source, isStored := f.SourceOf(f.conn.Context(&in.InHeader), in.NodeId)
 	if isStored {
-		ext = namespace.Extent{Object: f.cfg.Bucket.Object(source.Object), Size: source.Object.Size, Name: source.Key}
+		obj = f.cfg.Bucket.Object(source.Object)
 	}
-	h := makeHandle(out.Fh, &in.InHeader, ext)
+	h := makeHandle(out.Fh, &in.InHeader, obj)
+	h.key = source.Key
 	h.source = source
 	h.buffered = !source.Detachable
 	if err := f.handles.open(f.conn.Context(&in.InHeader), h); err != nil {
 		f.FS.Release(cancel, &gofuse.ReleaseIn{InHeader: in.InHeader, Fh: out.Fh})
-		return f.errs.report(toErrno(err), err, "open", ext.Name)
+		return f.errs.report(toErrno(err), err, "open", h.key)
 	}
 	if h.Backing != 0 {
 		h.setReply(out)
@@ -110,7 +111,7 @@ func (f *writableFS) ReadData(ctx context.Context, in *gofuse.ReadIn, reply *ker
 		h.moved.Store(true)
 		return f.FS.ReadData(ctx, in, allocOnce)
 	}
-	return n, f.errs.report(toErrno(err), err, "read", h.ext.Name)
+	return n, f.errs.report(toErrno(err), err, "read", h.key)
 }
 
 func (f *writableFS) Release(cancel <-chan struct{}, in *gofuse.ReleaseIn) {

@@ -12,7 +12,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Extended attributes. Those of a tar member describe its archive.
+// Extended attributes.
 const (
 	xattrETag        = "user.shardwell.etag"
 	xattrVersion     = "user.shardwell.version"      // object ID, 32 hexadecimal digits
@@ -23,9 +23,8 @@ const (
 )
 
 var (
-	fileXattrs   = []string{xattrETag, xattrVersion, xattrSource, xattrCached, xattrCachedBytes}
-	memberXattrs = []string{xattrETag, xattrVersion, xattrSource}
-	dirXattrs    = []string{xattrSource}
+	fileXattrs = []string{xattrETag, xattrVersion, xattrSource, xattrCached, xattrCachedBytes}
+	dirXattrs  = []string{xattrSource}
 )
 
 func (f *fileSystem) ListXAttr(_ <-chan struct{}, h *gofuse.InHeader, dest []byte) (uint32, gofuse.Status) {
@@ -36,8 +35,6 @@ func (f *fileSystem) ListXAttr(_ <-chan struct{}, h *gofuse.InHeader, dest []byt
 	names := fileXattrs
 	if n.Kind == tree.Dir {
 		names = dirXattrs
-	} else if ext, err := f.ns.Extent(n.ID); err == nil && ext.Member {
-		names = memberXattrs
 	}
 	return copyXattr(dest, strings.Join(names, "\x00")+"\x00")
 }
@@ -64,24 +61,24 @@ func (f *fileSystem) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string
 }
 
 func (f *fileSystem) fileXattr(ctx context.Context, id uint64, attr string) (string, error) {
-	ext, err := f.ns.Extent(id)
+	obj, err := f.ns.Object(id)
 	switch {
 	case err != nil:
 		return "", err
 	case attr == xattrETag:
-		return chunk.ParseVersion(ext.Object.ETag).ETag, nil
+		return chunk.ParseVersion(obj.ETag).ETag, nil
 	case attr == xattrVersion:
-		return ext.Object.ID().String(), nil
+		return obj.ID().String(), nil
 	case attr == xattrSource:
-		return ext.Object.URI(), nil
-	case ext.Member || attr != xattrCached && attr != xattrCachedBytes:
+		return obj.URI(), nil
+	case attr != xattrCached && attr != xattrCachedBytes:
 		return "", syscall.ENODATA
 	}
 	// Cache residency reveals what other tenants have read.
 	if err := f.ns.Authorize(ctx, id); err != nil {
 		return "", err
 	}
-	file, err := f.cfg.Data.Open(ext.Object)
+	file, err := f.cfg.Data.Open(obj)
 	if err != nil {
 		return "", err
 	}
@@ -90,8 +87,8 @@ func (f *fileSystem) fileXattr(ctx context.Context, id uint64, attr string) (str
 		return strconv.FormatInt(file.CachedBytes(), 10), nil
 	}
 	fraction := 1.0
-	if ext.Size > 0 {
-		fraction = float64(file.CachedBytes()) / float64(ext.Size)
+	if obj.Size > 0 {
+		fraction = float64(file.CachedBytes()) / float64(obj.Size)
 	}
 	return strconv.FormatFloat(fraction, 'f', 4, 64), nil
 }

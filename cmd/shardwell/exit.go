@@ -79,7 +79,7 @@ var advice = [...]struct {
 	{objstore.ErrPermission, "grant s3:ListBucket and s3:GetObject, or use other credentials"},
 	{objstore.ErrCredentials, "see docs/guides/credentials.md"},
 	{objstore.ErrClockSkew, "synchronize the system clock"},
-	{objstore.ErrNotExist, "list the parent prefix with `shardwell ls`"},
+	{objstore.ErrNotExist, "check the URI"},
 	{objstore.ErrThrottled, "try again later, or lower --max-origin-rate"},
 	{control.ErrUnreachable, "check --endpoint, --proxy and --ca-file, and that the origin is up"},
 	{control.ErrNoNode, "start one with `shardwell node`, or set --control-socket"},

@@ -80,7 +80,7 @@ objects as files.`,
 	root.Version = node.Version // enables --version
 	root.SetVersionTemplate(versionLine() + "\n")
 	root.SetUsageFunc(printUsage)
-	addGroup(root, "Read and write data", newMount(s), newUmount(s), newLs(s), newGet(s), newPlan(s), newSync(s))
+	addGroup(root, "Read and write data", newMount(s), newUmount(s), newGet(s), newPlan(s), newSync(s))
 	addGroup(root, "Manage the cache", newWarm(s), newSnapshot(s), newRefresh(s), newDrain(s))
 	addGroup(root, "Run services", newNode(s), newCSI(s), newKubernetes(s))
 	addGroup(root, "Inspect", newStatus(s), newDoctor(s), newConfig(s))

@@ -179,8 +179,7 @@ func (d *demo) printHints() {
 	d.logf("\nThe cluster is running. Press Ctrl-C to remove it. In another terminal, try:\n")
 	d.logf("  export SHARDWELL_CONTROL_SOCKET=%s SHARDWELL_NODE_SETTINGS=true PATH=%s:$PATH",
 		d.nodes.all[0].socket, filepath.Dir(d.Executable))
-	d.logf("  shardwell status")
-	d.logf("  shardwell ls s3://%s/\n", bucketName)
+	d.logf("  shardwell status\n")
 	for _, n := range d.nodes.all {
 		d.logf("%s: mount %s, metrics http://%s/metrics", n.name, n.mount, n.metrics)
 	}

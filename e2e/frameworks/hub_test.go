@@ -91,7 +91,7 @@ func TestHubModel(t *testing.T) {
 	if copies < 1 || copies > 1.05 {
 		t.Errorf("downloaded %.3f copies, want 1", copies)
 	}
-	if _, err := nodes[0].run("ls", uri+"@no-such-revision"); err == nil || !strings.Contains(err.Error(), ": no such") {
+	if _, err := nodes[0].run("get", uri+"@no-such-revision", copyDir); err == nil || !strings.Contains(err.Error(), ": no such") {
 		t.Errorf("missing revision: %v", err)
 	} else {
 		t.Log(err)

@@ -170,9 +170,6 @@ func (s *site) testCommands(t *testing.T) {
 		s.run(t, 0, "warm", uri+"*")
 		return nil
 	})
-	if out := s.run(t, 1, "ls", uri).Stdout; strings.Count(out, "\n") != 2 {
-		t.Errorf("ls: %q", out)
-	}
 	if report, _ := s.Nodes[0].Run("doctor", uri); !strings.Contains(report.Stdout, `read "commands/data/`) {
 		t.Errorf("doctor: %+v", report)
 	}

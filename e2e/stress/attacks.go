@@ -1,7 +1,6 @@
 package stress
 
 import (
-	"archive/tar"
 	"bytes"
 	"context"
 	"errors"
@@ -40,7 +39,6 @@ var nameAttacks = []attack{
 var allAttacks = slices.Concat(nameAttacks, []attack{
 	{"largeFiles", (*attacker).largeFiles},
 	{"manifest", (*attacker).manifest},
-	{"tars", (*attacker).tars},
 	{"handles", (*attacker).handles},
 	{"heldFiles", (*attacker).heldFiles},
 	{"plans", (*attacker).plans},
@@ -221,31 +219,6 @@ func (a *attacker) manifest(ctx context.Context) error {
 		}
 		return discard(ctx, dir)
 	})
-}
-
-// tars reads and lists archives whose indexes are far larger than the archives.
-func (a *attacker) tars(ctx context.Context) error {
-	depth := 1 << a.between(0, 11)
-	var data bytes.Buffer
-	w := tar.NewWriter(&data)
-	for i := 0; data.Len() < 2<<20; i++ {
-		name := fmt.Sprint(i, strings.Repeat("/a", depth-depth/64), "/f")
-		if err := w.WriteHeader(&tar.Header{Name: name, Mode: 0o644}); err != nil {
-			panic(err) // the header is valid
-		}
-	}
-	_ = w.Close() // writes to memory
-	var names []string
-	for i := range a.between(8, 32) {
-		name := fmt.Sprint(i, ".tar")
-		a.add(name, bytes.NewReader(data.Bytes()), int64(data.Len()))
-		names = append(names, name, ".tar/"+name)
-	}
-	dir, err := a.publish(a.prefix(), map[string]string{"tarView": "true"})
-	if err != nil {
-		return err
-	}
-	return discardAll(ctx, dir, names)
 }
 
 // volumes publishes up to n volumes that cannot share a mount.

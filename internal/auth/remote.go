@@ -15,7 +15,7 @@ var remoteOptions = []string{
 	"archive", "archiveLimit", // an archive is always in a bucket
 	"addressing", "allowOther", "anonymous", "backgroundFill", "cachePolicy", "consistency", "dirMode",
 	"durability", "endpoint", "fileMode", "gid", "hubCache", "hubRepo", "originTimeout", "prefetch",
-	"prefetchShards", "quota", "refuseLocal", "region", "requesterPays", "tarView", "uid", "verifyReads", "writable",
+	"prefetchShards", "quota", "refuseLocal", "region", "requesterPays", "uid", "verifyReads", "writable",
 	"azureEndpoint", "gcsEndpoint",
 }
 

@@ -24,10 +24,6 @@ func withHubCacheDefaults(opts config.Config, requested map[string]string) (conf
 	if _, ok := requested["dirMode"]; !ok {
 		opts.DirMode |= 0o200
 	}
-	if _, ok := requested["tarView"]; ok && opts.TarView {
-		return opts, &config.Error{What: "a Hub cache does not support tarView", Do: "remove the option"}
-	}
-	opts.TarView = false
 	return opts, nil
 }
 

@@ -156,7 +156,6 @@ func TestHubCacheRefusesOptions(t *testing.T) {
 		"does not accept":        {URI: "hf://a--b/c", Options: options{"hubCache": "true"}},
 		"mount with --hub-cache": {URI: "hf://org/model", Options: options{"hubRepo": "hf://org/other"}},
 		"read-only":              {URI: "hf://org/model", Options: options{"hubCache": "true", "writable": "true"}},
-		"tarView":                {URI: "hf://org/model", Options: options{"hubCache": "true", "tarView": "true"}},
 	} {
 		req.Dir = "/mnt"
 		_, err := newMount(testConfig(t), req)

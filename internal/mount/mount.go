@@ -196,10 +196,9 @@ func withSnapshotDefaults(opts config.Config, requested map[string]string) (conf
 func withWritableDefaults(opts config.Config, requested map[string]string) (config.Config, error) {
 	opts.Consistency = config.Consistency{Mode: config.ConsistencyOpen}
 	opts.Snapshot = ""
-	opts.TarView = false
 	opts.BackgroundFill = "off"
 	implied := opts.MountAttributes()
-	for _, key := range []string{"consistency", "snapshot", "tarView", "backgroundFill"} {
+	for _, key := range []string{"consistency", "snapshot", "backgroundFill"} {
 		if given, ok := requested[key]; ok && given != implied[key] {
 			return opts, &config.Error{
 				What: fmt.Sprintf("a writable mount does not support %s=%s", key, given), Do: "remove the option",

@@ -30,7 +30,7 @@ func (n *Node) openAdmin() (err error) {
 	n.ledger = accounting.NewLedger(n.accountedMounts)
 	n.admin = &admin.Sources{
 		Name: n.name, ID: n.id, Version: Version, Geometry: n.geometry,
-		Cache: n.cache, Disks: n.disks, Origins: n.origins, Tars: n.tars, Mounts: n.mounts,
+		Cache: n.cache, Disks: n.disks, Origins: n.origins, Mounts: n.mounts,
 		Cluster: n.cluster.View, Peers: n.cluster.peers.Stats(), Transfer: &n.cluster.bytes,
 		Keys: n.cluster.keys, Staging: &n.staging.Stats, Writeback: n.writeback, Backlogs: n.backlogs,
 		Warm: n.warm.Stats(), Datasets: n.policy.Registry, Usage: n.usage, Endpoint: n.rpc, Ledger: n.ledger,

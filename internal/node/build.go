@@ -13,7 +13,6 @@ import (
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/meta"
-	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
@@ -278,9 +277,6 @@ func (n *Node) buildCache() (err error) {
 	n.store = &dataset.Store{Cache: n.cache, Disks: n.disks, Policy: n.policy, MemoryBytes: n.ownedMemoryBytes()}
 	n.usage = dataset.NewScanner(n.store)
 	n.snapshots = snapshot.NewService(n.cache, n.metadata, n.budget)
-	n.tars = tarindex.NewCache(tarindex.Config{
-		BlockBytes: n.geometry.BlockBytes, Budget: n.budget, Logger: n.log,
-	})
 	return nil
 }
 
@@ -365,7 +361,6 @@ func (n *Node) buildMounts(keeper *mount.Keeper) error {
 		Cache:     n.cache,
 		Exempt:    n.policy.Registry.Exempt,
 		Snapshots: n.snapshots,
-		Tars:      n.tars,
 		Logger:    n.log,
 		InvalidateMounts: func(ctx context.Context, b objstore.Bucket, prefix string) error {
 			return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.Invalidate(ctx, b, prefix) })

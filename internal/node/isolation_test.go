@@ -2,7 +2,6 @@ package node
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,31 +15,23 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
-	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// List permission reveals neither the members of a cached archive nor how much of it is cached.
+// List permission reveals neither the content of a cached object nor how much of it is cached.
 func TestListPermissionLeaksNothing(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
-	data, names, bodies := shard(t, 40, 3000)
+	data := randomBytes(150_000, 1)
 	w := newTenants(t, map[string][]byte{"d/x.tar": data}, 2, func(_ int, cfg *config.Config) {
-		cfg.TarView = true
 		cfg.PrefetchShards = 2
 	})
 	w.user("alice", nil)
 	w.user("carol", onlyList)
 	for node := range w.nodes {
 		alices := w.mount(t, node, "alice", "s3://data/")
-		if got := membersIn(t, filepath.Join(alices, "d/.tar/x.tar")); len(got) != len(names) {
-			t.Fatalf("alice sees %d members of %d", len(got), len(names))
-		}
-		if err := readAll(filepath.Join(alices, "d/.tar/x.tar"), bodies); err != nil {
-			t.Fatal(err)
-		}
 		if err := readAll(alices, map[string][]byte{"d/x.tar": data}); err != nil {
 			t.Fatal(err)
 		}
@@ -50,27 +41,11 @@ func TestListPermissionLeaksNothing(t *testing.T) {
 		}
 		givePlan(t, carols, "d/x.tar")
 		denied(t, "carol", filepath.Join(carols, "d/x.tar"))
-		denied(t, "carol", filepath.Join(carols, "d/.tar/x.tar", names[0]))
-		if got, err := namesIn(filepath.Join(carols, "d/.tar/x.tar")); err == nil || len(got) > 0 {
-			t.Errorf("carol sees the members %q", got)
-		}
-		var st unix.Stat_t
-		if err := unix.Stat(filepath.Join(carols, "d/.tar/x.tar", names[0]), &st); !errors.Is(err, syscall.EACCES) {
-			t.Errorf("stat of a member as carol: %v, %d bytes", err, st.Size)
-		}
-		if err := unix.Stat(filepath.Join(carols, "d/.tar/x.tar/none"), &st); !errors.Is(err, syscall.EACCES) {
-			t.Errorf("carol looks for a member that is not there: %v, want EACCES", err)
-		}
 		buf := make([]byte, 256)
 		for _, attr := range []string{"user.shardwell.cached", "user.shardwell.cached_bytes"} {
 			if n, err := unix.Getxattr(filepath.Join(carols, "d/x.tar"), attr, buf); !errors.Is(err, syscall.EACCES) {
 				t.Errorf("carol reads %s: %q, %v", attr, buf[:max(0, n)], err)
 			}
-		}
-		err := w.nodes[node].List(t.Context(), objects.ListRequest{URI: "s3://data/d/x.tar", Credentials: keysOf("carol"), Members: true},
-			func(e objects.Entry) error { return fmt.Errorf("names %s", e.Name) })
-		if !errors.Is(err, objstore.ErrPermission) {
-			t.Errorf("carol lists the members: %v", err)
 		}
 	}
 	if got := w.nodes[0].cache.Stats().AccessRetries.Load(); got != 0 {
@@ -127,31 +102,6 @@ func givePlan(t *testing.T, dir string, names ...string) {
 	defer unix.Close(fd)
 	if err := (fuse.Plan{Names: names}).Submit(fd); err != nil {
 		t.Fatal(err)
-	}
-}
-
-// Indexing an archive for a tenant must not use the node's credentials, on any node or endpoint.
-func TestTarIndexUsesTenantCredentials(t *testing.T) {
-	t.Parallel()
-	needMounts(t)
-	data, names, _ := shard(t, 5, 3000)
-	files := make(map[string][]byte)
-	for i := range 16 { // enough that both nodes own some
-		files[fmt.Sprintf("%d.tar", i)] = data
-	}
-	w := newTenants(t, files, 2, withTarView)
-	w.user("alice", nil)
-	w.mount(t, 1, "alice", "s3://data/")
-	dir := w.mount(t, 0, "alice", "s3://data/")
-	for name := range files {
-		if got := membersIn(t, filepath.Join(dir, ".tar", name)); len(got) != len(names) {
-			t.Errorf("%s has %d members, want %d", name, len(got), len(names))
-		}
-	}
-	for _, r := range w.Requests() {
-		if r.User != "alice" {
-			t.Errorf("request without the tenant's credentials: %+v", r)
-		}
 	}
 }
 

@@ -33,9 +33,6 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	c.Origin = n.origins.Health().State(m.Bucket)
 	c.MaxStale = time.Duration(n.cfg.MaxStale)
 	c.StaleAuth = n.cfg.OutageAuthTTL > 0
-	if m.Options.TarView {
-		c.Tars = objects.Tars(n.tars, n.cache, m.Principal, m.Tenant)
-	}
 	c.Buffers = n.buffers
 	c.Budget = n.budget
 	c.Tenant = m.Tenant

@@ -20,7 +20,6 @@ import (
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
@@ -66,7 +65,6 @@ type Node struct {
 	snapshots     *snapshot.Service
 	metadata      *meta.Cache
 	cache         *cache.Cache
-	tars          *tarindex.Cache
 	cluster       *network
 	mounts        *mount.Manager
 	ledger        *accounting.Ledger
@@ -121,7 +119,6 @@ func (n *Node) Run(ctx context.Context) error {
 	group.Go(func() error { return supervise(diskCtx, "cache directories", n.disks.Run) })
 	for name, f := range map[string]func(context.Context) error{
 		"metadata cache": n.metadata.Run,
-		"tar indexes":    n.tars.Run,
 		"snapshots":      n.snapshots.Run,
 		"control plane":  n.runControlPlane,
 		"accounting":     n.ledger.Run,

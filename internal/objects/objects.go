@@ -1,7 +1,7 @@
 // Package objects provides authorized access to objects through the cache.
 //
 // The cache itself does not check permissions. A [Service] authenticates each request and confirms
-// with the origin that the requester may read the object. [Data] and [Tars] bind the cache to a
+// with the origin that the requester may read the object. [Data] binds the cache to a
 // principal for a mount, which makes the same check when a file is opened.
 package objects
 
@@ -16,7 +16,6 @@ import (
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/meta"
-	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/snapshot"
@@ -34,7 +33,6 @@ type Service struct {
 	Metadata  *meta.Cache
 	Snapshots *snapshot.Service
 	Cache     *cache.Cache
-	Tars      *tarindex.Cache
 	Logger    *slog.Logger
 
 	// Exempt keeps the quotas of mounts from applying to an object until release is called.
@@ -179,6 +177,9 @@ func (s *Service) Overwritten(obj chunk.Object) {
 
 // withURI adds u to the message of err unless it is already there.
 func withURI(u config.URI, err error) error {
+	if errors.Is(err, objstore.ErrNoBucket) && u.Dir != "" {
+		return err // names the directory
+	}
 	if errors.Is(err, objstore.ErrNoBucket) && !u.IsHub() { // drop the context added at each hop
 		return fmt.Errorf("list %s: %w", u, objstore.ErrNoBucket)
 	}

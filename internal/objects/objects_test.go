@@ -117,10 +117,6 @@ func TestCachedObjectRequiresAuthorization(t *testing.T) {
 	f.expectRead(t, keys("carol"), objstore.ErrPermission)
 	f.expectRead(t, auth.Credentials{}, objstore.ErrPermission)
 	f.expectRead(t, auth.Credentials{AccessKey: "alice", SecretKey: "guess"}, objstore.ErrCredentials)
-	req := ListRequest{URI: "s3://data/x.tar", Members: true, Credentials: keys("carol")}
-	if err := f.List(t.Context(), req, func(Entry) error { return nil }); !errors.Is(err, objstore.ErrPermission) {
-		t.Errorf("list archive members: %v, want ErrPermission", err)
-	}
 }
 
 func TestImmutableConsistencyDoesNotExtendAuthorization(t *testing.T) {

@@ -13,7 +13,6 @@ type ListRequest struct {
 	Caller  auth.Caller       // set by the server
 	// Credentials overrides the credentials selected by Options, which default to the node's.
 	Credentials auth.Credentials
-	Members     bool // if URI is a tar archive, list its members
 	RefuseStale bool // fail during an outage rather than use expired metadata
 }
 
@@ -28,13 +27,12 @@ type ReadRequest struct {
 	RefuseStale bool // fail during an outage rather than use expired metadata
 }
 
-// An Entry is an object, a common prefix or a tar member.
+// An Entry is an object or a common prefix.
 type Entry struct {
-	Name       string // relative to the listed URI; prefixes end in "/"
-	Size       int64  // in bytes
-	ModTime    time.Time
-	ETag       string
-	SkipReason string // why a tar member cannot be read, if it cannot
+	Name    string // relative to the listed URI; prefixes end in "/"
+	Size    int64  // in bytes
+	ModTime time.Time
+	ETag    string
 }
 
 // A RefreshResult is the result of [Service.Refresh].

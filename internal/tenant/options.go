@@ -19,7 +19,7 @@ const OptionArchive = "archive"
 var (
 	mountOptions = []string{
 		"backgroundFill", "cachePolicy", "consistency", "dirMode", "durability", "fileMode", "gid", "hubCache",
-		"hubRepo", "prefetch", "prefetchShards", "quota", "tarView", "uid", "verifyReads", "writable",
+		"hubRepo", "prefetch", "prefetchShards", "quota", "uid", "verifyReads", "writable",
 		OptionArchive, "archiveLimit",
 	}
 	S3Options = []string{"addressing", "anonymous", "endpoint", "region", "requesterPays", "snapshot"}

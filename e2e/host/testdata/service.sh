@@ -16,7 +16,6 @@ expect 1 'systemctl start' shardwell mount $uri m1
 expect 1 'systemctl start' shardwell mount $uri m1 --background
 expect 1 'systemctl start' shardwell mount $uri m1 --foreground --config /etc/shardwell/node.yaml
 expect 1 'systemctl start' shardwell get $uri copy
-expect 1 'systemctl start' shardwell ls s3://data/
 test ! -e /run/service.sock
 
 # An fstab entry waits for the service.

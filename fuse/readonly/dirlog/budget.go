@@ -17,8 +17,8 @@ const (
 // ErrNoMemory means that the budget of a Store has no space for another record.
 var ErrNoMemory = fmt.Errorf("too many names in use: %w: raise the node's --memory", budget.ErrExhausted)
 
-// dirCost counts the prefix twice, because the tar view keeps a second path.
-func dirCost(prefix string) int64 { return dirBytes + 2*int64(len(prefix)) }
+// dirCost returns the memory of a directory in bytes.
+func dirCost(prefix string) int64 { return dirBytes + int64(len(prefix)) }
 
 // heapBytes returns the memory that indexing r takes.
 func (r record) heapBytes() int64 {

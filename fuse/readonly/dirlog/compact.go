@@ -114,7 +114,7 @@ func (s *Store) copyRecords(ctx context.Context) (c logCopy, err error) {
 		}
 		return off - c.start
 	}
-	for queue := s.roots(); len(queue) > 0 && err == nil; queue = queue[1:] {
+	for queue := []*Dir{s.Root()}; len(queue) > 0 && err == nil; queue = queue[1:] {
 		d := queue[0]
 		queue = append(queue, d.children...)
 		c.moves = append(c.moves, d.copyRecords(put))

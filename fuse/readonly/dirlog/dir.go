@@ -16,13 +16,12 @@ import (
 
 // A Dir holds the known entries of one directory. It is safe for concurrent use.
 type Dir struct {
-	Serial  uint32 // upper half of its entries' node IDs
-	ID      uint64 // node ID of the directory
-	Prefix  string // key prefix; empty or ending in "/"
-	Virtual bool   // below [Store.VirtualRoot]
+	Serial uint32 // upper half of its entries' node IDs
+	ID     uint64 // node ID of the directory
+	Prefix string // key prefix; empty or ending in "/"
 
-	// Listing and Location are for the caller's state, which then lives as long as the Dir.
-	Listing, Location atomic.Value
+	// Listing is for the caller's state, which then lives as long as the Dir.
+	Listing atomic.Value
 
 	store *Store
 	dirState
@@ -157,16 +156,6 @@ func (d *Dir) View(index uint32, etag bool) View {
 
 // peek returns a View whose name is valid only while the store is locked.
 func (d *Dir) peek(row int) View { return d.store.view(d.offsets[row], false) }
-
-// Entry returns a copy of the record at index.
-func (d *Dir) Entry(index uint32) (e tree.Entry, gone bool) {
-	v := d.View(index, true)
-	e = tree.Entry{Name: string(v.Name), Kind: v.Kind, Size: v.Size, ETag: v.ETag}
-	if v.ModTime != 0 {
-		e.ModTime = time.Unix(0, v.ModTime)
-	}
-	return e, v.Deleted
-}
 
 func (s *Store) view(off uint32, etag bool) View {
 	b := s.at(int64(off) * recordAlign)

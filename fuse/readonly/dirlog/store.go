@@ -30,9 +30,6 @@ import (
 // RootID is the FUSE node ID of the mount's root.
 const RootID = 1
 
-// virtualRootID is the node ID of [Store.VirtualRoot]. The kernel never sees it.
-const virtualRootID = 2
-
 // rootSerial is the serial of the root, so entry IDs start at 1<<32.
 const rootSerial = 1
 
@@ -261,23 +258,9 @@ func (s *Store) owner(id uint64) *Dir {
 	return d
 }
 
-// exists reports whether id is a root or has a record.
+// exists reports whether id is the root or has a record.
 func (s *Store) exists(id uint64) bool {
-	return id == RootID || id == virtualRootID || s.owner(id) != nil
-}
-
-// roots returns the root and, if it exists, the virtual root.
-func (s *Store) roots() []*Dir {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return slices.DeleteFunc([]*Dir{s.byNode[RootID], s.byNode[virtualRootID]}, func(d *Dir) bool { return d == nil })
-}
-
-// Dir returns the directory with the given serial, or nil.
-func (s *Store) Dir(serial uint32) *Dir {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.dirs[serial]
+	return id == RootID || s.owner(id) != nil
 }
 
 // Known returns the directory with the given node ID, or nil if DirOf has not created it. It calls
@@ -299,20 +282,7 @@ func (s *Store) DirOf(id uint64, prefix string) (*Dir, error) {
 	return s.newDir(id, prefix)
 }
 
-// VirtualRoot returns the root of the directories that correspond to no keys. Counts and Dirs
-// exclude them. It returns [ErrNoMemory] if the budget has no room to create it.
-func (s *Store) VirtualRoot() (*Dir, error) { return s.DirOf(virtualRootID, "") }
-
-// Dirs calls f for each non-virtual directory until f returns false.
-func (s *Store) Dirs(f func(*Dir) bool) {
-	for _, d := range s.AllDirs() {
-		if !d.Virtual && !f(d) {
-			return
-		}
-	}
-}
-
-// AllDirs returns all directories, including the virtual ones, in no particular order.
+// AllDirs returns all directories in no particular order.
 func (s *Store) AllDirs() []*Dir {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -343,12 +313,10 @@ func (s *Store) newDir(id uint64, prefix string) (*Dir, error) {
 
 // addDir registers the directory of the kindSerial record at off. The store must be locked.
 func (s *Store) addDir(r record, off int64) *Dir {
-	d := &Dir{store: s, Serial: r.serial, ID: r.size, Prefix: r.name, Virtual: r.size == virtualRootID}
+	d := &Dir{store: s, Serial: r.serial, ID: r.size, Prefix: r.name}
 	d.offset = off
-	d.vanished = d.Virtual // excluded from counts
 	if owner := s.owner(d.ID); owner != nil {
 		index := uint32(d.ID)
-		d.Virtual = owner.Virtual
 		d.vanished = owner.vanished || owner.current(index) != index
 		owner.children = append(owner.children, d)
 	}

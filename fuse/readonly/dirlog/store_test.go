@@ -338,7 +338,7 @@ func FuzzOpen(f *testing.F) {
 			return
 		}
 		defer s.Close()
-		s.Dirs(func(d *Dir) bool {
+		for _, d := range s.AllDirs() {
 			for i := range d.Len() {
 				e, _ := d.Entry(i)
 				if _, ok := d.Find(e.Name); !ok {
@@ -346,8 +346,7 @@ func FuzzOpen(f *testing.F) {
 				}
 				d.Current(i)
 			}
-			return true
-		})
+		}
 		if _, _, err := s.Root().Put(tree.Entry{Name: "new", Kind: tree.File}, time.Now(), 0); err != nil {
 			t.Fatal(err)
 		}
@@ -454,4 +453,14 @@ func openDir(dir, identity string, now time.Time, spill Spill, onLost func(error
 		return nil, fmt.Errorf("open directory log: %w", err)
 	}
 	return OpenFile(f, identity, now, spill, onLost)
+}
+
+// Entry returns a copy of the record at index.
+func (d *Dir) Entry(index uint32) (e tree.Entry, gone bool) {
+	v := d.View(index, true)
+	e = tree.Entry{Name: string(v.Name), Kind: v.Kind, Size: v.Size, ETag: v.ETag}
+	if v.ModTime != 0 {
+		e.ModTime = time.Unix(0, v.ModTime)
+	}
+	return e, v.Deleted
 }

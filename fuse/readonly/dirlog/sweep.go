@@ -55,7 +55,7 @@ func (w *Sweep) isUsed(id uint64) bool {
 // it holds, so whole subtrees can go. It stops when ctx is done or the log cannot be written, and
 // returns that error. Earlier drops remain.
 func (w *Sweep) DropDirs(ctx context.Context, all bool) error {
-	for queue := w.s.roots(); len(queue) > 0 && ctx.Err() == nil; queue = queue[1:] {
+	for queue := []*Dir{w.s.Root()}; len(queue) > 0 && ctx.Err() == nil; queue = queue[1:] {
 		var unheld []*Dir
 		for _, d := range queue[0].subdirs() {
 			if (all || d.isReplaced()) && !w.held(d.ID) {

@@ -47,7 +47,7 @@ func (t dirTimes) observe(prefix string, page objstore.Page) {
 
 // hasDirTime reports whether the time of the directory r is worth a request.
 func (s *source) hasDirTime(r ref) bool {
-	if r.dir.Virtual || s.Bucket.IsHub() {
+	if s.Bucket.IsHub() {
 		return false
 	}
 	if !s.Bucket.IsObjectStore() {
@@ -85,7 +85,7 @@ func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) 
 	defer cancel()
 	t, _ := s.dirTimes.byNode.Get(id)
 	t.checked = time.Now()
-	if !d.Virtual && !s.originDown() {
+	if !s.originDown() {
 		objstore.UntilOutage(ctx, s.Origin, nil, func(ctx context.Context) {
 			s.Stats.Heads.Add(1)
 			modTime, err := objstore.DirTime(ctx, s.Metadata, s.query(s.maxAge.entry, true), d.Prefix)

@@ -32,13 +32,12 @@ const RootID = dirlog.RootID
 // should repeat the lookup.
 var ErrStale = fmt.Errorf("stale node: %w", objstore.ErrChanged)
 
-// Config configures a Namespace. Only Tars, Origin, AuthTTL and the accounts may be nil.
+// Config configures a Namespace. Only Origin, AuthTTL and the accounts may be nil.
 type Config struct {
 	Bucket      objstore.Bucket
 	Rules       tree.Rules
 	Metadata    objstore.Metadata
 	Store       *dirlog.Store
-	Tars        Tars // enables the tar view
 	Consistency Consistency
 	// Origin tells whether the origin is down. If it is nil, it never is.
 	Origin objstore.OriginState
@@ -90,20 +89,11 @@ type DirEntry struct {
 	Next uint32 // position after this entry; remains valid across restarts
 }
 
-// An Extent locates the content of a file.
-type Extent struct {
-	Object    chunk.Object
-	Off, Size int64
-	Name      string // the key, or the path of a tar member
-	Member    bool   // the file is a member of the archive Object
-}
-
 // A Namespace is the directory tree of one mount. It is safe for concurrent use.
 type Namespace struct {
 	src      *source
 	lister   *lister
 	resolver *resolver
-	tars     *tarView
 	walker   *walker
 }
 
@@ -113,7 +103,7 @@ func New(cfg Config) *Namespace {
 	l := newLister(src)
 	w := newWalker(src, l)
 	r := newResolver(src, l, w)
-	return &Namespace{src: src, lister: l, resolver: r, tars: newTarView(src, r, l), walker: w}
+	return &Namespace{src: src, lister: l, resolver: r, walker: w}
 }
 
 // Close cancels background requests and waits for them.
@@ -194,35 +184,22 @@ func (ns *Namespace) Parent(id uint64) uint64 {
 	if err != nil {
 		return RootID
 	}
-	if d, err := ns.dir(id); err == nil && d.Virtual {
-		if loc, err := ns.tars.locate(d); err == nil && !loc.inArchive() {
-			return loc.keys.ID
-		}
-	}
 	return r.dir.ID
 }
 
-// DirKey returns the key prefix of a directory, or the key of the archive that contains it. It
-// returns [ErrStale] for an unknown or deleted node.
+// DirKey returns the key prefix of a directory. It returns [ErrStale] for an unknown or deleted node.
 func (ns *Namespace) DirKey(id uint64) (string, error) {
 	d, err := ns.dir(id)
 	if err != nil {
 		return "", err
 	}
-	if !d.Virtual {
-		return d.Prefix, nil
-	}
-	loc, err := ns.tars.locate(d)
-	if err != nil || loc.inArchive() {
-		return loc.archive.Key, err
-	}
-	return loc.keys.Prefix, nil
+	return d.Prefix, nil
 }
 
 // TryLookup is like Lookup but returns false instead of blocking.
 func (ns *Namespace) TryLookup(parent uint64, name string) (Entry, bool) {
 	d := ns.src.Store.Known(parent)
-	if d == nil || ns.tars.handles(d, name) {
+	if d == nil {
 		return Entry{}, false
 	}
 	r, ok := ns.resolver.cached(d, name)
@@ -246,20 +223,15 @@ func (ns *Namespace) Lookup(ctx context.Context, parent uint64, name string) (En
 	}
 	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
-	lookup, knownDir := ns.resolver.lookup, findDir
-	if ns.tars.handles(d, name) {
-		lookup = ns.tars.lookup
-		knownDir = ns.tars.knownDir
-	}
-	last, ok := knownDir(d, name)
+	last, ok := findDir(d, name)
 	if !ok {
-		r, err := lookup(ctx, d, name)
+		r, err := ns.resolver.lookup(ctx, d, name)
 		return ns.entry(r), err
 	}
 	// The fallback keeps each component of a path from using up a whole timeout.
 	always := func(context.Context) bool { return true }
 	r, fresh, err := ns.src.withFallback(ctx, always, func(ctx context.Context) (result, error) {
-		return lookup(ctx, d, name)
+		return ns.resolver.lookup(ctx, d, name)
 	})
 	switch {
 	case errors.Is(err, objstore.ErrNotExist), errors.Is(err, objstore.ErrNoBucket), errors.Is(err, ErrStale):
@@ -280,9 +252,6 @@ func (ns *Namespace) WaitDir(ctx context.Context, id uint64, pos uint32) error {
 	}
 	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
-	if d.Virtual {
-		return ns.tars.wait(ctx, d, pos)
-	}
 	if pos == 0 {
 		ns.walker.visit(d)
 	}
@@ -291,8 +260,7 @@ func (ns *Namespace) WaitDir(ctx context.Context, id uint64, pos uint32) error {
 
 // ReadDir calls yield for the available entries from pos on until it returns
 // false. It yields nothing only at the end of the directory. The caller must call
-// WaitDir first, and yield must not use the Namespace. Its errors are those of WaitDir, or of
-// indexing an archive.
+// WaitDir first, and yield must not use the Namespace. Its errors are those of WaitDir.
 func (ns *Namespace) ReadDir(ctx context.Context, id uint64, pos uint32, yield func(DirEntry) bool) error {
 	d, err := ns.dir(id)
 	if err != nil {
@@ -311,17 +279,13 @@ func (ns *Namespace) ReadDir(ctx context.Context, id uint64, pos uint32, yield f
 	}
 	for {
 		var pending bool
-		if d.Virtual {
-			pos, pending, err = ns.tars.scan(ctx, d, pos, emit)
-		} else {
-			pos, pending = ns.lister.scan(d, pos, emit)
-		}
-		if stale && err == nil && !yielded { // the name has a newer record
+		pos, pending = ns.lister.scan(d, pos, emit)
+		if stale && !yielded { // the name has a newer record
 			stale = false
 			continue
 		}
-		if err != nil || yielded || !pending {
-			return err
+		if yielded || !pending {
+			return nil
 		}
 		if err := ns.WaitDir(ctx, id, pos); err != nil {
 			return err
@@ -329,20 +293,17 @@ func (ns *Namespace) ReadDir(ctx context.Context, id uint64, pos uint32, yield f
 	}
 }
 
-// Extent returns the content of a file without checking freshness or authorization. It returns
+// Object returns the object of a file without checking freshness or authorization. It returns
 // [ErrStale] for an unknown or deleted node, and EISDIR for a directory.
-func (ns *Namespace) Extent(id uint64) (Extent, error) {
+func (ns *Namespace) Object(id uint64) (chunk.Object, error) {
 	r, err := ns.ref(id)
 	switch {
 	case err != nil:
-		return Extent{}, err
+		return chunk.Object{}, err
 	case r.view().Kind != tree.File:
-		return Extent{}, syscall.EISDIR
-	case r.dir.Virtual:
-		return ns.tars.extent(r)
+		return chunk.Object{}, syscall.EISDIR
 	}
-	obj := ns.src.object(r.dir.Prefix, r.dir.View(r.index, true))
-	return Extent{Object: obj, Size: obj.Size, Name: obj.Key}, nil
+	return ns.src.object(r.dir.Prefix, r.dir.View(r.index, true)), nil
 }
 
 // CheckOpen verifies that a file is fresh enough to open and that the mount is
@@ -354,14 +315,7 @@ func (ns *Namespace) CheckOpen(ctx context.Context, id uint64) error {
 	}
 	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
-	if !r.dir.Virtual {
-		return ns.resolver.checkOpen(ctx, r)
-	}
-	loc, err := ns.tars.locate(r.dir)
-	if err != nil {
-		return err
-	}
-	return ns.tars.checkOpen(ctx, loc)
+	return ns.resolver.checkOpen(ctx, r)
 }
 
 // TryOpen reports whether CheckOpen would succeed without blocking.
@@ -369,14 +323,6 @@ func (ns *Namespace) TryOpen(id uint64) bool {
 	r, err := ns.ref(id)
 	if err != nil || ns.src.authTTL() > 0 {
 		return false
-	}
-	if r.dir.Virtual {
-		loc, err := ns.tars.locate(r.dir)
-		if err != nil {
-			return false
-		}
-		archive, ok := loc.current()
-		return ok && ns.TryOpen(archive.dir.NodeID(archive.index))
 	}
 	e, ok := ns.TryLookup(r.dir.ID, string(r.view().Name))
 	return ok && e.ID == id
@@ -428,8 +374,7 @@ func (ns *Namespace) Resolve(ctx context.Context, path string, effort Effort) (c
 	if node.Kind != tree.File {
 		return chunk.Object{}, objstore.ErrNotExist
 	}
-	ext, err := ns.Extent(node.ID)
-	return ext.Object, err
+	return ns.Object(node.ID)
 }
 
 // Invalidate expires the entries under a key prefix and the directories leading
@@ -438,7 +383,7 @@ func (ns *Namespace) Resolve(ctx context.Context, path string, effort Effort) (c
 func (ns *Namespace) Invalidate(prefix string) error {
 	ns.lister.invalidations.Add(1)
 	var errs []error
-	for d := range ns.src.Store.Dirs {
+	for _, d := range ns.src.Store.AllDirs() {
 		if match, ok := namePrefix(d, prefix); ok {
 			errs = append(errs, ns.lister.dir(d).invalidate(match))
 		}
@@ -456,9 +401,9 @@ type Link struct {
 // Links returns the names that Invalidate(prefix) affects.
 func (ns *Namespace) Links(prefix string) iter.Seq[Link] {
 	return func(yield func(Link) bool) {
-		for d := range ns.src.Store.Dirs {
+		for _, d := range ns.src.Store.AllDirs() {
 			match, ok := namePrefix(d, prefix)
-			if ok && (!yieldLinks(d, match, yield) || !ns.tars.yieldLinks(d, match, yield)) {
+			if ok && !yieldLinks(d, match, yield) {
 				return
 			}
 		}

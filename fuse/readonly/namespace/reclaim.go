@@ -86,11 +86,6 @@ func (ns *Namespace) evict(sweep *dirlog.Sweep, log *dirlog.Dir, unheld []uint32
 	if len(unheld) == 0 {
 		return nil
 	}
-	// The tar view depends on the records of its archives.
-	view, hasView := ns.tars.viewOf(log)
-	if hasView && k.Holds(view.dir.NodeID(view.index)) {
-		return nil
-	}
 	d := ns.lister.dir(log)
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -12,7 +12,6 @@ const (
 	OpUsage    Operation = "usage"
 	OpStatus   Operation = "status"
 	OpRefresh  Operation = "refresh"
-	OpList     Operation = "ls"
 	OpRead     Operation = "get"
 	OpVersion  Operation = "version"
 	OpDrain    Operation = "drain"

@@ -155,7 +155,7 @@ func (c *Client) List(ctx context.Context, req objects.ListRequest, yield func(o
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := c.rpc.List(ctx, &controlpb.ListRequest{
-		Uri: req.URI, Options: req.Options, Credentials: EncodeCredentials(req.Credentials), Members: req.Members,
+		Uri: req.URI, Options: req.Options, Credentials: EncodeCredentials(req.Credentials),
 		RefuseStale: req.RefuseStale,
 	})
 	if err != nil {

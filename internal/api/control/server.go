@@ -183,7 +183,7 @@ func (h *handlers) Refresh(ctx context.Context, in *controlpb.RefreshRequest) (*
 }
 
 func (h *handlers) List(in *controlpb.ListRequest, out grpc.ServerStreamingServer[controlpb.ListReply]) error {
-	caller, err := h.admit(out.Context(), OpList, in.GetUri())
+	caller, err := h.admit(out.Context(), OpRead, in.GetUri())
 	if err != nil {
 		return err
 	}
@@ -201,7 +201,6 @@ func (h *handlers) List(in *controlpb.ListRequest, out grpc.ServerStreamingServe
 		Options:     in.GetOptions(),
 		Caller:      caller,
 		Credentials: DecodeCredentials(in.GetCredentials()),
-		Members:     in.GetMembers(),
 	}
 	req.RefuseStale = in.GetRefuseStale()
 	err = h.server.node.List(out.Context(), req, func(e objects.Entry) error {
@@ -295,7 +294,7 @@ func DecodeCredentials(w *controlpb.Credentials) auth.Credentials {
 }
 
 func entryToWire(e objects.Entry) *controlpb.Entry {
-	w := &controlpb.Entry{Name: []byte(e.Name), Size: e.Size, Etag: e.ETag, SkipReason: e.SkipReason}
+	w := &controlpb.Entry{Name: []byte(e.Name), Size: e.Size, Etag: e.ETag}
 	if !e.ModTime.IsZero() {
 		w.ModTimeNs = e.ModTime.UnixNano()
 	}
@@ -303,7 +302,7 @@ func entryToWire(e objects.Entry) *controlpb.Entry {
 }
 
 func entryFromWire(w *controlpb.Entry) objects.Entry {
-	e := objects.Entry{Name: string(w.GetName()), Size: w.GetSize(), ETag: w.GetEtag(), SkipReason: w.GetSkipReason()}
+	e := objects.Entry{Name: string(w.GetName()), Size: w.GetSize(), ETag: w.GetEtag()}
 	if w.GetModTimeNs() != 0 {
 		e.ModTime = time.Unix(0, w.GetModTimeNs())
 	}

@@ -190,8 +190,6 @@ var mountMetrics = []Metric{
 		}),
 	counter("prefetched_shards_total", "Files whose prefetch started before they were opened.").
 		from(func(s *scrape) { s.emit(s.fuse.NextFiles) }),
-	counter("tar_indexes_total", "Tar indexes built, including those rebuilt after eviction.").
-		from(func(s *scrape) { s.emit(s.Tars.Built()) }),
 }
 
 var writeMetrics = []Metric{

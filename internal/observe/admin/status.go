@@ -4,7 +4,6 @@ import (
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
@@ -37,7 +36,6 @@ type Sources struct {
 	Peers     *peer.Stats
 	Transfer  *transfer.Stats
 	Keys      *secret.Keyring // nil without a cluster secret
-	Tars      *tarindex.Cache
 	Mounts    *mount.Manager
 	Ledger    *accounting.Ledger
 	Staging   *staging.Stats

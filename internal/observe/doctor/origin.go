@@ -174,7 +174,7 @@ func readRange(ctx context.Context, store objstore.Store, info objstore.Info, of
 func (t target) remedy(err error, permission string) string {
 	switch {
 	case errors.Is(err, errNoObjects):
-		return "check the prefix with shardwell ls"
+		return "check the prefix"
 	case t.uri != nil && t.uri.Dir != "":
 		return "check that the directory is mounted, readable by the node's user, and in --origin-dir"
 	case t.isHub():

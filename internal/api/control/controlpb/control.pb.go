@@ -730,7 +730,6 @@ type ListRequest struct {
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
 	Options       map[string]string      `protobuf:"bytes,2,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // origin options, by YAML key
 	Credentials   *Credentials           `protobuf:"bytes,3,opt,name=credentials,proto3" json:"credentials,omitempty"`
-	Members       bool                   `protobuf:"varint,4,opt,name=members,proto3" json:"members,omitempty"`                             // list the members if the URI is a tar archive
 	RefuseStale   bool                   `protobuf:"varint,10,opt,name=refuse_stale,json=refuseStale,proto3" json:"refuse_stale,omitempty"` // fail during an outage rather than use expired metadata
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -785,13 +784,6 @@ func (x *ListRequest) GetCredentials() *Credentials {
 		return x.Credentials
 	}
 	return nil
-}
-
-func (x *ListRequest) GetMembers() bool {
-	if x != nil {
-		return x.Members
-	}
-	return false
 }
 
 func (x *ListRequest) GetRefuseStale() bool {
@@ -852,7 +844,6 @@ type Entry struct {
 	Size          int64                  `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`                              // bytes
 	ModTimeNs     int64                  `protobuf:"varint,3,opt,name=mod_time_ns,json=modTimeNs,proto3" json:"mod_time_ns,omitempty"` // since 1970, 0 for a prefix
 	Etag          string                 `protobuf:"bytes,4,opt,name=etag,proto3" json:"etag,omitempty"`
-	SkipReason    string                 `protobuf:"bytes,5,opt,name=skip_reason,json=skipReason,proto3" json:"skip_reason,omitempty"` // why a member of a tar cannot be read by itself
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -911,13 +902,6 @@ func (x *Entry) GetModTimeNs() int64 {
 func (x *Entry) GetEtag() string {
 	if x != nil {
 		return x.Etag
-	}
-	return ""
-}
-
-func (x *Entry) GetSkipReason() string {
-	if x != nil {
-		return x.SkipReason
 	}
 	return ""
 }
@@ -1766,26 +1750,23 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\bendpoint\x18\x02 \x01(\tR\bendpoint\"L\n" +
 	"\fRefreshReply\x12 \n" +
 	"\vinvalidated\x18\x01 \x01(\x03R\vinvalidated\x12\x1a\n" +
-	"\bdeferred\x18\x02 \x03(\tR\bdeferred\"\xa7\x02\n" +
+	"\bdeferred\x18\x02 \x03(\tR\bdeferred\"\x8d\x02\n" +
 	"\vListRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12H\n" +
 	"\aoptions\x18\x02 \x03(\v2..shardwell.control.v1.ListRequest.OptionsEntryR\aoptions\x12C\n" +
-	"\vcredentials\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x12\x18\n" +
-	"\amembers\x18\x04 \x01(\bR\amembers\x12!\n" +
+	"\vcredentials\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x12!\n" +
 	"\frefuse_stale\x18\n" +
 	" \x01(\bR\vrefuseStale\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"B\n" +
 	"\tListReply\x125\n" +
-	"\aentries\x18\x01 \x03(\v2\x1b.shardwell.control.v1.EntryR\aentries\"\x84\x01\n" +
+	"\aentries\x18\x01 \x03(\v2\x1b.shardwell.control.v1.EntryR\aentries\"c\n" +
 	"\x05Entry\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x1e\n" +
 	"\vmod_time_ns\x18\x03 \x01(\x03R\tmodTimeNs\x12\x12\n" +
-	"\x04etag\x18\x04 \x01(\tR\x04etag\x12\x1f\n" +
-	"\vskip_reason\x18\x05 \x01(\tR\n" +
-	"skipReason\"\xa1\x02\n" +
+	"\x04etag\x18\x04 \x01(\tR\x04etag\"\xa1\x02\n" +
 	"\vReadRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12H\n" +

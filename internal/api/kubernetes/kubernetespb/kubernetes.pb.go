@@ -162,7 +162,6 @@ type Options struct {
 	Region         *string                `protobuf:"bytes,18,opt,name=region,proto3,oneof" json:"region,omitempty"`
 	RequesterPays  *bool                  `protobuf:"varint,19,opt,name=requester_pays,json=requesterPays,proto3,oneof" json:"requester_pays,omitempty"`
 	Snapshot       *string                `protobuf:"bytes,20,opt,name=snapshot,proto3,oneof" json:"snapshot,omitempty"` // the node accepts only a location in a bucket
-	TarView        *bool                  `protobuf:"varint,21,opt,name=tar_view,json=tarView,proto3,oneof" json:"tar_view,omitempty"`
 	Uid            *int64                 `protobuf:"varint,22,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
 	VerifyReads    *string                `protobuf:"bytes,23,opt,name=verify_reads,json=verifyReads,proto3,oneof" json:"verify_reads,omitempty"`
 	Writable       *bool                  `protobuf:"varint,24,opt,name=writable,proto3,oneof" json:"writable,omitempty"`
@@ -344,13 +343,6 @@ func (x *Options) GetSnapshot() string {
 		return *x.Snapshot
 	}
 	return ""
-}
-
-func (x *Options) GetTarView() bool {
-	if x != nil && x.TarView != nil {
-		return *x.TarView
-	}
-	return false
 }
 
 func (x *Options) GetUid() int64 {
@@ -986,7 +978,7 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\aoptions\x18\x02 \x01(\v2 .shardwell.kubernetes.v1.OptionsR\aoptions\x12C\n" +
 	"\vcredentials\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x127\n" +
 	"\x06tenant\x18\x04 \x01(\v2\x1f.shardwell.kubernetes.v1.TenantR\x06tenant\x12\x0e\n" +
-	"\x02ca\x18\x05 \x01(\fR\x02ca\"\xea\v\n" +
+	"\x02ca\x18\x05 \x01(\fR\x02ca\"\xbd\v\n" +
 	"\aOptions\x12#\n" +
 	"\n" +
 	"addressing\x18\x01 \x01(\tH\x00R\n" +
@@ -1014,17 +1006,16 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\frefuse_local\x18\x11 \x01(\bH\x10R\vrefuseLocal\x88\x01\x01\x12\x1b\n" +
 	"\x06region\x18\x12 \x01(\tH\x11R\x06region\x88\x01\x01\x12*\n" +
 	"\x0erequester_pays\x18\x13 \x01(\bH\x12R\rrequesterPays\x88\x01\x01\x12\x1f\n" +
-	"\bsnapshot\x18\x14 \x01(\tH\x13R\bsnapshot\x88\x01\x01\x12\x1e\n" +
-	"\btar_view\x18\x15 \x01(\bH\x14R\atarView\x88\x01\x01\x12\x15\n" +
-	"\x03uid\x18\x16 \x01(\x03H\x15R\x03uid\x88\x01\x01\x12&\n" +
-	"\fverify_reads\x18\x17 \x01(\tH\x16R\vverifyReads\x88\x01\x01\x12\x1f\n" +
-	"\bwritable\x18\x18 \x01(\bH\x17R\bwritable\x88\x01\x01\x12 \n" +
-	"\thub_cache\x18\x19 \x01(\bH\x18R\bhubCache\x88\x01\x01\x12\x1e\n" +
-	"\bhub_repo\x18\x1a \x01(\tH\x19R\ahubRepo\x88\x01\x01\x12&\n" +
-	"\fgcs_endpoint\x18\x1b \x01(\tH\x1aR\vgcsEndpoint\x88\x01\x01\x12*\n" +
-	"\x0eazure_endpoint\x18\x1c \x01(\tH\x1bR\razureEndpoint\x88\x01\x01\x12\x1d\n" +
-	"\aarchive\x18\x1d \x01(\tH\x1cR\aarchive\x88\x01\x01\x12(\n" +
-	"\rarchive_limit\x18\x1e \x01(\tH\x1dR\farchiveLimit\x88\x01\x01B\r\n" +
+	"\bsnapshot\x18\x14 \x01(\tH\x13R\bsnapshot\x88\x01\x01\x12\x15\n" +
+	"\x03uid\x18\x16 \x01(\x03H\x14R\x03uid\x88\x01\x01\x12&\n" +
+	"\fverify_reads\x18\x17 \x01(\tH\x15R\vverifyReads\x88\x01\x01\x12\x1f\n" +
+	"\bwritable\x18\x18 \x01(\bH\x16R\bwritable\x88\x01\x01\x12 \n" +
+	"\thub_cache\x18\x19 \x01(\bH\x17R\bhubCache\x88\x01\x01\x12\x1e\n" +
+	"\bhub_repo\x18\x1a \x01(\tH\x18R\ahubRepo\x88\x01\x01\x12&\n" +
+	"\fgcs_endpoint\x18\x1b \x01(\tH\x19R\vgcsEndpoint\x88\x01\x01\x12*\n" +
+	"\x0eazure_endpoint\x18\x1c \x01(\tH\x1aR\razureEndpoint\x88\x01\x01\x12\x1d\n" +
+	"\aarchive\x18\x1d \x01(\tH\x1bR\aarchive\x88\x01\x01\x12(\n" +
+	"\rarchive_limit\x18\x1e \x01(\tH\x1cR\farchiveLimit\x88\x01\x01B\r\n" +
 	"\v_addressingB\x0e\n" +
 	"\f_allow_otherB\f\n" +
 	"\n" +
@@ -1046,8 +1037,7 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\r_refuse_localB\t\n" +
 	"\a_regionB\x11\n" +
 	"\x0f_requester_paysB\v\n" +
-	"\t_snapshotB\v\n" +
-	"\t_tar_viewB\x06\n" +
+	"\t_snapshotB\x06\n" +
 	"\x04_uidB\x0f\n" +
 	"\r_verify_readsB\v\n" +
 	"\t_writableB\f\n" +
