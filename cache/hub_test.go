@@ -28,7 +28,7 @@ func throttledCluster(t *testing.T, pause time.Duration) (*cluster, chunk.Object
 	return cl, obj, data
 }
 
-// SEMANTICS H6: A read waits up to five minutes more than the origin timeout while the Hub's limit on
+// SEMANTICS H5: A read waits up to five minutes more than the origin timeout while the Hub's limit on
 // downloads is used up. A reader with another token does not wait for that limit.
 func TestReadOutlastsHubRateLimit(t *testing.T) {
 	for node := range 2 {

@@ -14,7 +14,6 @@ import (
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
-	"github.com/shardwell/shardwell/fuse/readonly/scratch"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -35,7 +34,6 @@ type fileSystem struct {
 	store     *dirlog.Store
 	ns        *namespace.Namespace
 	reclaimer *reclaimer
-	scratch   *scratch.Table // nil without Config.Scratch
 
 	// timedOut holds recent lookup timeouts. The kernel immediately repeats a
 	// failed revalidation, which would double the caller's wait.
@@ -49,7 +47,7 @@ type lookupKey struct {
 }
 
 // newFileSystem assembles a file system and restores the handles and plans in cfg.State.
-func newFileSystem(s *Session) (_ *fileSystem, err error) {
+func newFileSystem(s *Session) (*fileSystem, error) {
 	cfg := &s.cfg
 	stats := &s.stats
 	f := &fileSystem{
@@ -57,16 +55,8 @@ func newFileSystem(s *Session) (_ *fileSystem, err error) {
 		store:    s.store,
 	}
 	f.timedOut, _ = lru.New[lookupKey, time.Time](kernel.MaxInFlightRequests) // fails only for a size below 1
-	var served kernel.FileSystem = f
-	if cfg.Scratch != nil {
-		served = scratchFS{f}
-		f.scratch, err = openScratch(s)
-		if err != nil {
-			return nil, err
-		}
-	}
 	conn, err := kernel.New(kernel.Config{
-		FS: statusFS{served, cfg.Status}, State: cfg.State, Buffers: cfg.Buffers, Stats: &stats.RequestStats,
+		FS: statusFS{f, cfg.Status}, State: cfg.State, Buffers: cfg.Buffers, Stats: &stats.RequestStats,
 		Logger:        cfg.Logger,
 		OnInit:        s.onInit,
 		NoPassthrough: cfg.NoPassthrough, Crashed: cfg.Crashed, ExternalMount: cfg.Mounter != nil,

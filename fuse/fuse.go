@@ -7,7 +7,6 @@
 //
 //	kernel      the FUSE protocol: read loop, interrupts, crash recovery
 //	namespace   lookups, listings and their freshness, built on tree and dirlog
-//	scratch     lock files and other small files on a read-only mount
 //	prefetch    readahead within a file
 //	nextfile    prefetching of files that are about to be opened
 //	writable    the file system of a writable mount
@@ -58,7 +57,6 @@ type Config struct {
 
 	Metadata objstore.Metadata
 	Data     Data
-	Scratch  *Scratch // if set, programs may create small files; requires an empty Prefix
 
 	// Writable selects a writable mount, which requires Writes and Cluster. It does not use Consistency.
 	Writable bool
@@ -130,8 +128,6 @@ func (c *Config) Validate() error {
 		return fmt.Errorf("unknown consistency mode %d", c.Consistency.Mode)
 	case c.Consistency.TTL < 0:
 		return fmt.Errorf("consistency ttl %v: must not be negative", c.Consistency.TTL)
-	case c.Scratch != nil && (c.Writable || c.Prefix != ""):
-		return errors.New("fuse: Scratch excludes Writable and Prefix")
 	case c.MetadataTimeout < 0:
 		return fmt.Errorf("metadata timeout %v: must not be negative", c.MetadataTimeout)
 	case c.FileMode&^fs.ModePerm != 0 || c.DirMode&^fs.ModePerm != 0:

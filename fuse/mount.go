@@ -50,7 +50,7 @@ func (c *Config) openDevice(dir string) (fd int, err error) {
 // mountFlags returns the flags for mount(2).
 func (c *Config) mountFlags() uintptr {
 	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV)
-	if !c.Writable && c.Scratch == nil {
+	if !c.Writable {
 		flags |= unix.MS_RDONLY
 	}
 	return flags

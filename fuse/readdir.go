@@ -7,10 +7,9 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
-	"github.com/shardwell/shardwell/fuse/readonly/scratch"
 )
 
-// Directory offsets are namespace positions, except for those after ".", ".." and scratch files.
+// Directory offsets are namespace positions, except for those after "." and "..".
 const (
 	offsetAfterDot    = 1 << 62
 	offsetAfterDotDot = offsetAfterDot + 1
@@ -74,15 +73,9 @@ func (f *fileSystem) readDir(in *gofuse.ReadIn, add func(gofuse.DirEntry, namesp
 		parent := f.ns.Parent(in.NodeId)
 		emit(gofuse.DirEntry{Name: "..", Mode: syscall.S_IFDIR, Ino: parent, Off: offsetAfterDotDot}, namespace.Entry{})
 	}
-	for _, e := range f.scratchEntries(in.NodeId, in.Offset) {
-		emit(e, namespace.Entry{})
-	}
 	ctx := f.conn.Context(&in.InHeader)
 	pos := position(in.Offset)
 	err := f.reclaimer.retry(ctx, func() error {
-		if scratch.IsID(in.NodeId) {
-			return nil
-		}
 		return f.ns.ReadDir(ctx, in.NodeId, pos, func(e namespace.DirEntry) bool {
 			pos = e.Next
 			return emit(gofuse.DirEntry{Name: e.Name, Mode: f.mode(e.Kind), Ino: e.ID, Off: uint64(e.Next)}, e.Entry)

@@ -102,7 +102,7 @@ func (s *Session) open() (err error) {
 	}
 	onLost := func(err error) { c.Logger.Warn("keeping directory entries in memory only", "error", err) }
 	spill := dirlog.Spill{GuardIO: c.GuardIO, Accounts: s.accounts}
-	spill.File, spill.Offset = c.spill(c.State)
+	spill.File, spill.Offset = c.State.Spill()
 	if c.Resume {
 		s.store, err = dirlog.OpenFile(c.LogFile, c.logIdentity(), time.Now(), spill, onLost)
 	} else {

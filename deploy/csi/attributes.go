@@ -143,9 +143,6 @@ func complete(options map[string]string, group string) (map[string]string, error
 		options["fileMode"] = cmp.Or(options["fileMode"], "0666")
 		options["dirMode"] = cmp.Or(options["dirMode"], "0777")
 	}
-	if options["hubCache"] == "true" { // any user in the Pod may create lock files
-		options["dirMode"] = cmp.Or(options["dirMode"], "0777")
-	}
 	options["allowOther"] = "true" // Pods do not run as the mounting user
 	if _, err := config.Default().WithAttributes(options); err != nil {
 		return nil, err

@@ -1,8 +1,6 @@
 package csi
 
 import (
-	"cmp"
-	"strconv"
 	"strings"
 
 	"github.com/shardwell/shardwell/internal/auth"
@@ -21,21 +19,4 @@ func hubTokenFrom(secrets map[string]string) (access, error) {
 		return access{}, invalidf("%s in the volume's Secret is too long or has a control character", secretHubToken)
 	}
 	return access{identity: digest(token), credentials: auth.Credentials{HubToken: token}}, nil
-}
-
-// resolveHubCache sets the option hubCache to "true" or removes it, and decides whether the Pod may create
-// lock files.
-func resolveHubCache(spec *volumeSpec, readOnly bool) error {
-	enabled, err := strconv.ParseBool(cmp.Or(spec.options["hubCache"], "false"))
-	if err != nil {
-		return invalidf(`volume attribute "hubCache" must be true or false`)
-	}
-	delete(spec.options, "hubCache")
-	if !enabled {
-		return nil
-	}
-	spec.options["hubCache"] = "true"
-	spec.scratch = !readOnly
-	_, err = tenant.HubCacheBuckets(tenant.Request{URI: spec.uri, Options: spec.options})
-	return err
 }

@@ -49,33 +49,15 @@ func TestHubRules(t *testing.T) {
 	}
 }
 
-func TestHubCacheNeedsRulesForWholeRepositories(t *testing.T) {
-	policy := tenant.Policy{NodeIdentity: []string{"team=hf://org/", "team=hf://pinned/m@main", "team=hf://part/m/dir"}}
-	for repos, want := range map[string]codes.Code{
-		"hf://org/b@v1, hf://org/c": codes.OK,
-		"hf://org/b,hf://other/c":   codes.PermissionDenied,
-		"hf://pinned/m@main":        codes.PermissionDenied,
-		"hf://part/m":               codes.PermissionDenied,
-		"hf://org/b,file:///etc":    codes.InvalidArgument,
-		"hf://org/b/../../other/c":  codes.InvalidArgument,
-	} {
-		_, err := Admit(policy, "team", map[string]string{"uri": "hf://org/a", "mountOptions": "hub-cache=1", "hubRepo": repos}, nil)
-		if status.Code(ToStatus(err)) != want {
-			t.Errorf("%s: %v, want %v", repos, err, want)
-		}
-	}
-}
-
-func TestHubCacheVolume(t *testing.T) {
+func TestHubVolume(t *testing.T) {
 	hub := hftest.New(t, hftest.Config{Repo: "org/gated", Token: "token"})
 	t.Setenv("HF_ENDPOINT", hub.URL)
 	hub.Commit(map[string][]byte{"config.json": []byte("{}")})
 	m := newMachine(t, nil)
 	conn, _ := m.driver(nil)
-	publish := func(id, token string, readOnly bool) (string, error) {
-		req := inline(id, m.target(id, "models"), map[string]string{"uri": "hf://org/gated", "hubCache": "true"})
+	publish := func(id, token string) (string, error) {
+		req := inline(id, m.target(id, "models"), map[string]string{"uri": "hf://org/gated"})
 		req.Secrets = map[string]string{secretHubToken: token}
-		req.Readonly = readOnly
 		_, err := csi.NewNodeClient(conn).NodePublishVolume(t.Context(), req)
 		t.Cleanup(func() {
 			unpublish := &csi.NodeUnpublishVolumeRequest{VolumeId: id, TargetPath: req.TargetPath}
@@ -85,18 +67,14 @@ func TestHubCacheVolume(t *testing.T) {
 		})
 		return req.TargetPath, err
 	}
-	if _, err := publish("x", "wrong", false); status.Code(err) != codes.PermissionDenied || strings.Contains(err.Error(), "wrong") {
+	if _, err := publish("x", "wrong"); status.Code(err) != codes.PermissionDenied || strings.Contains(err.Error(), "wrong") {
 		t.Errorf("a token without access: %v", err)
 	}
-	const script = `cd "$0"/models--org--gated && cat snapshots/$(cat refs/main)/config.json && cd .. &&
-		if ! test -e x.lock && flock x.lock true; then echo locked; fi 2>/dev/null`
-	for id, want := range map[string]string{"a": "{}locked\n", "b": "{}locked\n", "readonly": "{}"} {
-		target, err := publish(id, "token\n", id == "readonly")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if out, err := exec.Command("sh", "-c", script, target).CombinedOutput(); err != nil || string(out) != want {
-			t.Errorf("volume %s: %q, %v; want %q", id, out, err, want)
-		}
+	target, err := publish("a", "token\n")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if out, err := exec.Command("cat", target+"/config.json").CombinedOutput(); err != nil || string(out) != "{}" {
+		t.Errorf("config.json: %q, %v", out, err)
 	}
 }

@@ -29,7 +29,6 @@ type record struct {
 
 	AllowedDir  string `json:"allowedDir,omitempty"`  // see auth.Tenant.Dir
 	Provisioned string `json:"provisioned,omitempty"` // see auth.Tenant.Volume
-	Scratch     bool   `json:"scratch,omitempty"`     // see volumeSpec
 }
 
 // published describes a volume that is bound to a mount.

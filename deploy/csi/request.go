@@ -75,9 +75,6 @@ func parseAttributes(req *csi.NodePublishVolumeRequest) (spec volumeSpec, err er
 	if err := resolveWritable(req, options); err != nil {
 		return spec, err
 	}
-	if err := resolveHubCache(&spec, req.GetReadonly()); err != nil {
-		return spec, err
-	}
 	return spec, tenant.CheckOptions(options, cmp.Or(options[tenant.OptionArchive], spec.uri))
 }
 

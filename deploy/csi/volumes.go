@@ -41,7 +41,6 @@ type volumeSpec struct {
 	fingerprint string            // hash of the immutable fields
 	dataset     map[string]string // attributes from the Dataset, if the volume names one
 	exclusive   bool              // ReadWriteOncePod
-	scratch     bool              // a Hub cache in which the Pod may create lock files
 	access      access
 }
 
@@ -188,7 +187,6 @@ func (v *volumes) join(spec volumeSpec) (s *sharedMount, existing bool, err erro
 			Name: hex.EncodeToString(name[:]), URI: spec.uri, Options: spec.options,
 			Namespace: spec.namespace, Source: spec.access.source, Identity: spec.access.identity,
 			AllowedDir: spec.access.dir, Provisioned: spec.provisionedID(), Volumes: make(map[string]published),
-			Scratch: spec.scratch,
 		})
 	}
 	match.Volumes[spec.key()] = published{VolumeID: spec.volumeID, Target: spec.target, NoExec: spec.noExec,
@@ -209,12 +207,8 @@ func (v *volumes) newShared(r record) *sharedMount {
 	return s
 }
 
-// matches reports whether a new volume may share s. A Pod that can change the refs of a Hub cache has
-// its own.
+// matches reports whether a new volume may share s.
 func (s *sharedMount) matches(spec volumeSpec) bool {
-	if s.Scratch || spec.scratch {
-		return false
-	}
 	return s.URI == spec.uri && s.Namespace == spec.namespace && s.Source == spec.access.source &&
 		s.Identity == spec.access.identity && s.AllowedDir == spec.access.dir &&
 		s.Provisioned == spec.provisionedID() && maps.Equal(s.Options, spec.options)
@@ -349,7 +343,7 @@ func (v *volumes) bind(s *sharedMount, target string, noExec bool) error {
 	case mounted:
 		v.log.Info("csi: rebinding disconnected volume", "target", target, "uri", s.URI)
 	}
-	return v.host.attach(s.dir, target, noExec, s.Options["writable"] == "true" || s.Scratch)
+	return v.host.attach(s.dir, target, noExec, s.Options["writable"] == "true")
 }
 
 // layers counts the mounts stacked on dir.

@@ -3,11 +3,9 @@
 package frameworks
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -95,53 +93,6 @@ func TestHubModel(t *testing.T) {
 		t.Errorf("missing revision: %v", err)
 	} else {
 		t.Log(err)
-	}
-}
-
-// Two real models load by their IDs, online and offline, and only the node downloads them.
-func TestHubModelsByID(t *testing.T) {
-	ids := []string{"sentence-transformers/all-MiniLM-L6-v2", "cross-encoder/ms-marco-MiniLM-L6-v2"}
-	t.Setenv("HF_HUB_CACHE", t.TempDir())
-	want := run(t, "by_id", strings.Join(ids, ","))
-	dirs := map[string]string{"0": t.TempDir(), "1": t.TempDir()}
-	n := startOnHost(t, 1)[0]
-	for offline, dir := range dirs {
-		_, err := n.run("mount", "hf://"+ids[0], dir, "--hub-cache", "--hub-repo", "hf://"+ids[1])
-		must(t, err)
-		t.Setenv("HF_HUB_CACHE", dir)
-		t.Setenv("HF_HUB_OFFLINE", offline)
-		if got := run(t, "by_id", strings.Join(ids, ",")); got.Checksum != want.Checksum {
-			t.Errorf("HF_HUB_OFFLINE=%s: loaded %+v, want %+v", offline, got, want)
-		}
-		if blobs, _ := filepath.Glob(dir + "/*/blobs/*"); len(blobs) > 0 {
-			t.Errorf("HF_HUB_OFFLINE=%s: the client downloaded %v", offline, blobs)
-		}
-	}
-	t.Logf("the node downloaded %d bytes", n.status().Bytes.FetchedFromOrigin)
-}
-
-// After a push, an offline client loads the mounted commit, and an online one loads the new commit
-// through the mount.
-func TestHubCacheAfterPush(t *testing.T) {
-	hub := hftest.New(t, hftest.Config{Repo: "org/model", Token: "token"})
-	t.Setenv("HF_ENDPOINT", hub.URL)
-	versions := [][]byte{bytes.Repeat([]byte("old"), 1<<20), bytes.Repeat([]byte("new"), 1<<20)}
-	hub.Commit(map[string][]byte{"weights": versions[0]})
-	dir := t.TempDir()
-	n := startOnHost(t, 1)[0]
-	t.Setenv("HF_TOKEN", "token") // the node has none
-	_, err := n.run("mount", "hf://org/model", dir, "--hub-cache")
-	must(t, err)
-	hub.Commit(map[string][]byte{"weights": versions[1]})
-	t.Setenv("HF_HUB_CACHE", dir)
-	for i, offline := range []string{"1", "0"} {
-		t.Setenv("HF_HUB_OFFLINE", offline)
-		if got := run(t, "hub_weights", "org/model"); got.Checksum != crc32.ChecksumIEEE(versions[i]) {
-			t.Errorf("HF_HUB_OFFLINE=%s: read another version", offline)
-		}
-	}
-	if sent, fetched := hub.CDNBytes.Load(), n.status().Bytes.FetchedFromOrigin; sent != fetched {
-		t.Errorf("the CDN sent %d bytes, and the node received %d", sent, fetched)
 	}
 }
 

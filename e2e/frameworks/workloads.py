@@ -71,40 +71,6 @@ def from_pretrained(root):
     return result
 
 
-def by_id(ids):
-    """Load models and their tokenizers from HF_HUB_CACHE, as transformers and vLLM do."""
-    import filelock
-    import torch
-    from huggingface_hub import snapshot_download
-    from transformers import AutoModel, AutoTokenizer
-
-    result = Result()
-    for name in ids.split(","):
-        with filelock.FileLock(os.path.join(os.environ["HF_HUB_CACHE"], name.replace("/", "-") + ".lock"), mode=0o666):
-            folder = snapshot_download(name, allow_patterns=["*.safetensors"])
-        result.add(os.path.getsize(f"{folder}/model.safetensors"))
-        tokens = AutoTokenizer.from_pretrained(name)("The capital of France", return_tensors="pt")
-        with torch.no_grad():
-            result.add(AutoModel.from_pretrained(name)(**tokens).last_hidden_state)
-    return result
-
-
-def hub_weights(name):
-    """Read a file by ID after looking for an optional one, which makes the client update its ref."""
-    from huggingface_hub import hf_hub_download, snapshot_download
-    from huggingface_hub.utils import EntryNotFoundError
-
-    try:
-        hf_hub_download(name, "adapter_config.json")
-    except EntryNotFoundError:
-        pass
-    path = hf_hub_download(name, "weights")
-    assert os.path.dirname(path) == snapshot_download(name)
-    result = Result()
-    result.add(np.fromfile(path, np.uint8))
-    return result
-
-
 def dataset_cache(root):
     """Return the name of the cache file of a converted dataset."""
     from datasets import load_dataset

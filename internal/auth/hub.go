@@ -43,14 +43,9 @@ func (p *Principal) useHubToken(token string) error {
 	return nil
 }
 
-// Resolve returns the commit of a Hub bucket name, in the cache scope of p and as recently as
+// resolve returns the commit of a Hub bucket name, in the cache scope of p and as recently as
 // cfg.Consistency requires. p must read from the Hub. The errors are those of [hf.Resolve], or report
-// an outage of the Hub.
-func (p *Principal) Resolve(ctx context.Context, cfg config.Config, name string) (objstore.Bucket, error) {
-	return p.resolve(ctx, cfg, name, true)
-}
-
-// resolve implements Resolve. If staleBranch is set, a branch may have its last known commit in an outage.
+// an outage of the Hub. If staleBranch is set, a branch may have its last known commit in an outage.
 func (p *Principal) resolve(
 	ctx context.Context, cfg config.Config, name string, staleBranch bool,
 ) (resolved objstore.Bucket, err error) {

@@ -14,7 +14,7 @@ import (
 var remoteOptions = []string{
 	"archive", "archiveLimit", // an archive is always in a bucket
 	"addressing", "allowOther", "anonymous", "backgroundFill", "cachePolicy", "consistency", "dirMode",
-	"durability", "endpoint", "fileMode", "gid", "hubCache", "hubRepo", "originTimeout", "prefetch",
+	"durability", "endpoint", "fileMode", "gid", "originTimeout", "prefetch",
 	"prefetchShards", "quota", "refuseLocal", "region", "requesterPays", "uid", "verifyReads", "writable",
 	"azureEndpoint", "gcsEndpoint",
 }

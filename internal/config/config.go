@@ -95,8 +95,6 @@ type Config struct {
 	FileMode       Mode        `name:"file-mode" scope:"node,mount" help:"permissions of files"`
 	DirMode        Mode        `name:"dir-mode" scope:"node,mount" help:"permissions of directories"`
 	AllowOther     bool        `name:"allow-other" scope:"node,mount" help:"allow other users to access the mount"`
-	HubCache       bool        `name:"hub-cache" scope:"mount" help:"present the hf:// repository as a directory for HF_HUB_CACHE, where programs find it by its ID"`
-	HubRepos       []string    `name:"hub-repo" scope:"mount" arg:"URI" help:"a further repository or revision for --hub-cache; repeatable"`
 	VerifyReads    string      `name:"verify-reads" scope:"node,mount" arg:"MODE" help:"checksum verification: auto, or always (disables passthrough)"`
 
 	ControlSocket       string `name:"control-socket" scope:"node,client,csi" group:"Daemon" arg:"PATH" help:"Unix socket of the node's control API"`

@@ -41,7 +41,7 @@ func (p *problem) Error() string { return (&Error{What: p.what, Do: p.do}).Error
 func (c Config) Validate() error {
 	for _, check := range [...]func(Config) *problem{
 		checkGeometry, checkCacheDirs, checkAddresses, checkExposure, checkConsole, checkMember, checkNode,
-		checkOrigin, checkCredentials, checkMount, checkHubCache, checkUsers, checkCSI,
+		checkOrigin, checkCredentials, checkMount, checkUsers, checkCSI,
 	} {
 		if p := check(c); p != nil {
 			return p
@@ -362,21 +362,8 @@ func checkCredentials(c Config) *problem {
 	return nil
 }
 
-func checkHubCache(c Config) *problem {
-	switch {
-	case len(c.HubRepos) > 0 && !c.HubCache:
-		return &problem{[]string{"hub-repo"}, "only a Hub cache has several repositories", "mount with --hub-cache"}
-	case c.HubCache && c.Writable:
-		return &problem{[]string{"hub-cache", "writable"}, "the files of a Hub cache are read-only", "remove writable"}
-	}
-	return nil
-}
-
 func checkMount(c Config) *problem {
 	modes := c.FileMode | c.DirMode
-	if c.HubCache { // programs create lock files in its directories
-		modes = c.FileMode
-	}
 	if modes&0o222 != 0 && !c.Writable {
 		return &problem{
 			[]string{"file-mode", "dir-mode"},

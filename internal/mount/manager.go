@@ -209,11 +209,6 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req Request) (err erro
 	if err := m.authenticate(ctx, mgr.cfg.Auth.Authenticate, req.Credentials); err != nil {
 		return err
 	}
-	if m.hub != nil {
-		if err := m.resolveHubCache(ctx); err != nil {
-			return err
-		}
-	}
 	if req.Options["backgroundFill"] == config.FillOn && (!m.Principal.IsNode() || m.Options.CachePolicy == "none") {
 		return &config.Error{What: "backgroundFill=on needs the node's credentials and a cache policy other than none",
 			Do: "remove the option"}
@@ -270,9 +265,6 @@ func (mgr *Manager) sessionConfig(m *Mount) fuse.Config {
 		options := m.Options
 		options.Snapshot = m.snapshot
 		c.Metadata = mgr.cfg.Snapshots.View(options, m.Principal, m.Tenant)
-	}
-	if m.hub != nil {
-		mgr.configureHubCache(m, &c)
 	}
 	return c
 }

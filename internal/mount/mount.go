@@ -20,7 +20,6 @@ import (
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/hubcache"
 	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -51,7 +50,6 @@ type Mount struct {
 	sealer       sealer
 	rawPrefix    string         // Prefix as written in the URI
 	snapshot     string         // Options.Snapshot with the ID that it had at mount time
-	hub          *hubCache      // nil without the option hubCache
 	stateDir     string         // empty for a resumed mount
 	state        *handover.Area // shared with the keeper; nil without one
 	registration atomic.Pointer[registration]
@@ -63,7 +61,6 @@ type Mount struct {
 	tuning  atomic.Pointer[config.Tuning]
 	claimMu sync.Mutex
 	unclaim func() // guarded by claimMu
-	claimed int    // number of datasets; guarded by claimMu
 	ended   bool   // guarded by claimMu
 }
 
@@ -88,8 +85,6 @@ func resolveOptions(node config.Config, req Request) (config.Config, error) {
 	node.FileMode = node.FileMode &^ 0o222
 	node.DirMode = node.DirMode &^ 0o222
 	node.Durability = config.DurabilityBucket
-	node.HubCache = false
-	node.HubRepos = nil
 	node.Archive = ""
 	node.ArchiveLimit = 0
 	opts, err := auth.Options(node, req.Options)
@@ -110,12 +105,6 @@ func resolveOptions(node config.Config, req Request) (config.Config, error) {
 	}
 	if opts.Snapshot != "" {
 		opts, err = withSnapshotDefaults(opts, req.Options)
-		if err != nil {
-			return opts, err
-		}
-	}
-	if opts.HubCache {
-		opts, err = withHubCacheDefaults(opts, req.Options)
 		if err != nil {
 			return opts, err
 		}
@@ -160,13 +149,6 @@ func newMount(node config.Config, req Request) (*Mount, error) {
 	}
 	if m.rawPrefix != "" {
 		m.Prefix = strings.TrimSuffix(m.rawPrefix, "/") + "/"
-	}
-	if opts.HubCache {
-		names, err := hubcache.Parse(append([]string{req.URI}, opts.HubRepos...))
-		if err != nil {
-			return nil, err
-		}
-		m.hub = &hubCache{names: names}
 	}
 	m.Archive, err = locateArchive(opts, uri)
 	if err != nil {
@@ -235,10 +217,6 @@ func (m *Mount) sameOptions(other *Mount) bool {
 func (m *Mount) baseConfig(log *slog.Logger) fuse.Config {
 	o := m.Options
 	mode, _ := prefetch.ParseMode(o.Prefetch) // validated with the options
-	var scratch *fuse.Scratch
-	if m.hub != nil {
-		scratch = &fuse.Scratch{Allows: hubcache.AllowsScratch, Files: m.hub.refs}
-	}
 	return fuse.Config{
 		Bucket:          m.Bucket,
 		Prefix:          m.rawPrefix,
@@ -250,7 +228,6 @@ func (m *Mount) baseConfig(log *slog.Logger) fuse.Config {
 		FileMode:        fs.FileMode(o.FileMode),
 		DirMode:         fs.FileMode(o.DirMode),
 		Writable:        o.Writable,
-		Scratch:         scratch,
 		AllowOther:      o.AllowOther,
 		User:            m.User,
 		NoPassthrough:   o.VerifyReads == "always",

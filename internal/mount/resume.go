@@ -18,7 +18,6 @@ import (
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/hubcache"
 	"github.com/shardwell/shardwell/internal/mount/mountpb"
 )
 
@@ -41,13 +40,6 @@ func encodeRecord(m *Mount, req Request) ([]byte, error) {
 	}
 	maps.Copy(options, req.Options)
 	req.Options = options
-	var commits []string
-	if m.hub != nil {
-		commits = m.hub.layout.Commits()
-	} else { // so that a version without these options can resume the mount
-		delete(options, "hubCache")
-		delete(options, "hubRepo")
-	}
 	request := encodeRequest(req)
 	request.Capabilities = m.Capabilities()
 	return proto.Marshal(&mountpb.Record{
@@ -62,7 +54,6 @@ func encodeRecord(m *Mount, req Request) ([]byte, error) {
 		CallerUid:   req.Caller.UID,
 		CallerGid:   req.Caller.GID,
 		CallerPid:   req.Caller.PID,
-		HubCommits:  commits,
 	})
 }
 
@@ -92,9 +83,6 @@ func decodeRecord(node config.Config, data []byte) (m *Mount, creds auth.Credent
 	m.sealer.setCredentials(creds)
 	if m.Bucket.IsHub() {
 		m.Bucket.Name = string(r.Bucket)
-	}
-	if m.hub != nil {
-		m.hub.layout = hubcache.NewLayout(r.HubCommits)
 	}
 	return m, creds, nil
 }

@@ -31,17 +31,15 @@ func (mgr *Manager) Retune(ctx context.Context) {
 	}
 }
 
-// tune claims m's datasets and sets its prefetch mode, unless it has already done so with the
-// current ones and settings. m must have a session.
+// tune claims m's dataset and sets its prefetch mode, unless it has already done so with the
+// current settings. m must have a session.
 func (mgr *Manager) tune(ctx context.Context, m *Mount) {
 	m.claimMu.Lock()
 	defer m.claimMu.Unlock()
 	t := m.withDefaults(mgr.cfg.Backend.Tuning(m.volume))
-	datasets := len(m.Datasets()) // only grows
-	if m.ended || m.unclaim != nil && t == m.Tuning() && datasets == m.claimed {
+	if m.ended || m.unclaim != nil && t == m.Tuning() {
 		return
 	}
-	m.claimed = datasets
 	m.tuning.Store(&t)
 	mode, _ := prefetch.ParseMode(t.Prefetch) // validated with the options
 	m.Session.SetPrefetch(mode)

@@ -157,9 +157,9 @@ func (m *Mount) isReadableBy(user *fuse.User) bool {
 // OriginRequest returns a request that reads dir, a directory in m, as m does. It has m's current
 // credentials and only the options that concern the origin. It fails if m does not show a live prefix.
 func (m *Mount) OriginRequest(dir string) (Request, error) {
-	if m.snapshot != "" || m.hub != nil {
+	if m.snapshot != "" {
 		return Request{}, &config.Error{
-			What: m.Dir + " shows a snapshot or a Hub cache, which cannot be warmed as a directory",
+			What: m.Dir + " shows a snapshot, which cannot be warmed as a directory",
 			Do:   "have root warm its URI",
 		}
 	}

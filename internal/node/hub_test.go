@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -188,64 +187,5 @@ func TestHubTokens(t *testing.T) {
 		if strings.Contains(n.log.String(), "bob") {
 			t.Errorf("%s has logged a token", n.cfg.Name)
 		}
-	}
-}
-
-// SEMANTICS H5: A Hub cache shows any commit of its repositories under `snapshots`, and refuses changes
-// there. Other files that programs create are bounded and belong to that mount alone.
-func TestHubCache(t *testing.T) {
-	hub, nodes := startWithHub(t, hftest.Config{Repo: "org/model"}, 2, nil)
-	model := map[string][]byte{"config.json": []byte("{}"), "sub/weights": randomBytes(3<<20, 1)}
-	first := hub.Commit(model)
-	data := hub.Add(hftest.Config{Repo: "datasets/org/data"})
-	pull := data.Commit(map[string][]byte{"rows": []byte("1")})
-	data.Tag("refs/pr/1")
-	data.Commit(map[string][]byte{"rows": []byte("2")})
-	options := map[string]string{"hubCache": "true", "hubRepo": "hf://datasets/org/data@refs/pr/1"}
-	dir, other := nodes[0].mountWith(t, "hf://org/model", options), nodes[0].mountWith(t, "hf://org/model", options)
-	everyNodeReads(t, []string{dir}, map[string][]byte{
-		"models--org--model/refs/main": []byte(first), "datasets--org--data/refs/main": []byte(pull),
-		"datasets--org--data/refs/refs/pr/1": []byte(pull), "datasets--org--data/snapshots/" + pull + "/rows": []byte("1"),
-	})
-	snapshots := dir + "/models--org--model/snapshots/"
-	wantNames := func(dir string, want ...string) {
-		t.Helper()
-		slices.Sort(want)
-		if got, err := namesIn(dir); !slices.Equal(got, want) {
-			t.Errorf("%s has %q, %v; want %q", dir, got, err, want)
-		}
-	}
-	wantNames(snapshots, first)
-	second := hub.Commit(map[string][]byte{"README.md": []byte("pushed")})
-	everyNodeReads(t, []string{snapshots + first, snapshots + second, nodes[1].mountOn(t, "hf://org/model")}, model)
-	wantNames(snapshots, first, second)
-	if got := hub.CDNBytes.Load(); got != 3<<20 {
-		t.Errorf("the CDN sent %d bytes, want one copy", got)
-	}
-
-	if err := unix.Mkdir(dir+"/.locks", 0o755); err != nil {
-		t.Error(err)
-	}
-	wantNames(dir, ".locks", "datasets--org--data", "models--org--model")
-	wantNames(other, "datasets--org--data", "models--org--model")
-	for what, err := range map[string]error{
-		"another model": unix.Mkdir(dir+"/models--org--other", 0o755),
-		"a snapshot":    unix.Mkdir(snapshots+strings.Repeat("0", 40), 0o755),
-		"a directory":   unix.Mkdir(snapshots+first+"/new", 0o755),
-		"removal":       unix.Unlink(snapshots + first + "/config.json"),
-		"replacement":   unix.Rename(dir+"/models--org--model/refs/main", snapshots+first+"/config.json"),
-		"truncation":    unix.Truncate(snapshots+first+"/config.json", 0),
-	} {
-		if err != unix.EROFS && err != unix.EACCES {
-			t.Errorf("%s: %v, want a refusal", what, err)
-		}
-	}
-
-	before := hub.APICalls.Load()
-	for i := range 200 {
-		_ = unix.Access(fmt.Sprintf("%s%040d", snapshots, i), unix.F_OK)
-	}
-	if calls := hub.APICalls.Load() - before; calls > 50 {
-		t.Errorf("200 lookups of missing commits made %d API calls", calls)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
 )
 
-// SEMANTICS H1: An `hf://` mount shows one commit for its whole lifetime. A Hub cache (H5) can gain others.
+// SEMANTICS H1: An `hf://` mount shows one commit for its whole lifetime.
 func TestHubMount(t *testing.T) {
 	needMounts(t)
 	hub := hftest.New(t, hftest.Config{Repo: "datasets/org/data", Token: "secret", PageSize: 2})

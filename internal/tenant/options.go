@@ -18,8 +18,8 @@ const OptionArchive = "archive"
 // the node, redirects requests or consumes shared resources without a bound must not be added.
 var (
 	mountOptions = []string{
-		"backgroundFill", "cachePolicy", "consistency", "dirMode", "durability", "fileMode", "gid", "hubCache",
-		"hubRepo", "prefetch", "prefetchShards", "quota", "uid", "verifyReads", "writable",
+		"backgroundFill", "cachePolicy", "consistency", "dirMode", "durability", "fileMode", "gid",
+		"prefetch", "prefetchShards", "quota", "uid", "verifyReads", "writable",
 		OptionArchive, "archiveLimit",
 	}
 	S3Options = []string{"addressing", "anonymous", "endpoint", "region", "requesterPays", "snapshot"}

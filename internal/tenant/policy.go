@@ -154,9 +154,6 @@ func (p Policy) checkRules(r Request) (dir string, err error) {
 	if err != nil {
 		return "", err
 	}
-	if err := p.checkHubCache(r); err != nil {
-		return "", err
-	}
 	if manifest, ok := r.Options["snapshot"]; ok {
 		manifest, err = CanonicalURI(manifest)
 		if err != nil {

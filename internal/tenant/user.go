@@ -79,7 +79,7 @@ func userSpec(req mount.Request) (Request, error) {
 
 // normalizeUserOptions gives each option that the policy compares one spelling, and sets the owner.
 func normalizeUserOptions(options map[string]string, caller auth.Caller) error {
-	for _, key := range []string{"anonymous", "hubCache", "writable"} {
+	for _, key := range []string{"anonymous", "writable"} {
 		enabled, err := strconv.ParseBool(cmp.Or(options[key], "false"))
 		if err != nil {
 			return invalidf("option %q must be true or false", key)

@@ -284,7 +284,6 @@ type Record struct {
 	CallerUid     uint32                 `protobuf:"varint,9,opt,name=caller_uid,json=callerUid,proto3" json:"caller_uid,omitempty"`
 	CallerGid     uint32                 `protobuf:"varint,10,opt,name=caller_gid,json=callerGid,proto3" json:"caller_gid,omitempty"`
 	CallerPid     int32                  `protobuf:"varint,11,opt,name=caller_pid,json=callerPid,proto3" json:"caller_pid,omitempty"`
-	HubCommits    []string               `protobuf:"bytes,12,rep,name=hub_commits,json=hubCommits,proto3" json:"hub_commits,omitempty"` // the bucket names in a Hub cache
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -396,13 +395,6 @@ func (x *Record) GetCallerPid() int32 {
 	return 0
 }
 
-func (x *Record) GetHubCommits() []string {
-	if x != nil {
-		return x.HubCommits
-	}
-	return nil
-}
-
 var File_internal_mount_mountpb_mount_proto protoreflect.FileDescriptor
 
 const file_internal_mount_mountpb_mount_proto_rawDesc = "" +
@@ -437,7 +429,7 @@ const file_internal_mount_mountpb_mount_proto_rawDesc = "" +
 	"\tcloud_key\x18\b \x01(\fR\bcloudKey\"K\n" +
 	"\rSealedRequest\x12\x18\n" +
 	"\arequest\x18\x01 \x01(\fR\arequest\x12 \n" +
-	"\vcredentials\x18\x02 \x01(\fR\vcredentials\"\x8a\x03\n" +
+	"\vcredentials\x18\x02 \x01(\fR\vcredentials\"\xe9\x02\n" +
 	"\x06Record\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\fR\x04node\x125\n" +
@@ -453,9 +445,7 @@ const file_internal_mount_mountpb_mount_proto_rawDesc = "" +
 	"caller_gid\x18\n" +
 	" \x01(\rR\tcallerGid\x12\x1d\n" +
 	"\n" +
-	"caller_pid\x18\v \x01(\x05R\tcallerPid\x12\x1f\n" +
-	"\vhub_commits\x18\f \x03(\tR\n" +
-	"hubCommitsB7Z5github.com/shardwell/shardwell/internal/mount/mountpbb\x06proto3"
+	"caller_pid\x18\v \x01(\x05R\tcallerPidB7Z5github.com/shardwell/shardwell/internal/mount/mountpbb\x06proto3"
 
 var (
 	file_internal_mount_mountpb_mount_proto_rawDescOnce sync.Once

@@ -165,8 +165,6 @@ type Options struct {
 	Uid            *int64                 `protobuf:"varint,22,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
 	VerifyReads    *string                `protobuf:"bytes,23,opt,name=verify_reads,json=verifyReads,proto3,oneof" json:"verify_reads,omitempty"`
 	Writable       *bool                  `protobuf:"varint,24,opt,name=writable,proto3,oneof" json:"writable,omitempty"`
-	HubCache       *bool                  `protobuf:"varint,25,opt,name=hub_cache,json=hubCache,proto3,oneof" json:"hub_cache,omitempty"`
-	HubRepo        *string                `protobuf:"bytes,26,opt,name=hub_repo,json=hubRepo,proto3,oneof" json:"hub_repo,omitempty"`
 	GcsEndpoint    *string                `protobuf:"bytes,27,opt,name=gcs_endpoint,json=gcsEndpoint,proto3,oneof" json:"gcs_endpoint,omitempty"`
 	AzureEndpoint  *string                `protobuf:"bytes,28,opt,name=azure_endpoint,json=azureEndpoint,proto3,oneof" json:"azure_endpoint,omitempty"`
 	Archive        *string                `protobuf:"bytes,29,opt,name=archive,proto3,oneof" json:"archive,omitempty"` // always a location in a bucket
@@ -364,20 +362,6 @@ func (x *Options) GetWritable() bool {
 		return *x.Writable
 	}
 	return false
-}
-
-func (x *Options) GetHubCache() bool {
-	if x != nil && x.HubCache != nil {
-		return *x.HubCache
-	}
-	return false
-}
-
-func (x *Options) GetHubRepo() string {
-	if x != nil && x.HubRepo != nil {
-		return *x.HubRepo
-	}
-	return ""
 }
 
 func (x *Options) GetGcsEndpoint() string {
@@ -978,7 +962,8 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\aoptions\x18\x02 \x01(\v2 .shardwell.kubernetes.v1.OptionsR\aoptions\x12C\n" +
 	"\vcredentials\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x127\n" +
 	"\x06tenant\x18\x04 \x01(\v2\x1f.shardwell.kubernetes.v1.TenantR\x06tenant\x12\x0e\n" +
-	"\x02ca\x18\x05 \x01(\fR\x02ca\"\xbd\v\n" +
+	"\x02ca\x18\x05 \x01(\fR\x02ca\"\xe0\n" +
+	"\n" +
 	"\aOptions\x12#\n" +
 	"\n" +
 	"addressing\x18\x01 \x01(\tH\x00R\n" +
@@ -1009,13 +994,11 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\bsnapshot\x18\x14 \x01(\tH\x13R\bsnapshot\x88\x01\x01\x12\x15\n" +
 	"\x03uid\x18\x16 \x01(\x03H\x14R\x03uid\x88\x01\x01\x12&\n" +
 	"\fverify_reads\x18\x17 \x01(\tH\x15R\vverifyReads\x88\x01\x01\x12\x1f\n" +
-	"\bwritable\x18\x18 \x01(\bH\x16R\bwritable\x88\x01\x01\x12 \n" +
-	"\thub_cache\x18\x19 \x01(\bH\x17R\bhubCache\x88\x01\x01\x12\x1e\n" +
-	"\bhub_repo\x18\x1a \x01(\tH\x18R\ahubRepo\x88\x01\x01\x12&\n" +
-	"\fgcs_endpoint\x18\x1b \x01(\tH\x19R\vgcsEndpoint\x88\x01\x01\x12*\n" +
-	"\x0eazure_endpoint\x18\x1c \x01(\tH\x1aR\razureEndpoint\x88\x01\x01\x12\x1d\n" +
-	"\aarchive\x18\x1d \x01(\tH\x1bR\aarchive\x88\x01\x01\x12(\n" +
-	"\rarchive_limit\x18\x1e \x01(\tH\x1cR\farchiveLimit\x88\x01\x01B\r\n" +
+	"\bwritable\x18\x18 \x01(\bH\x16R\bwritable\x88\x01\x01\x12&\n" +
+	"\fgcs_endpoint\x18\x1b \x01(\tH\x17R\vgcsEndpoint\x88\x01\x01\x12*\n" +
+	"\x0eazure_endpoint\x18\x1c \x01(\tH\x18R\razureEndpoint\x88\x01\x01\x12\x1d\n" +
+	"\aarchive\x18\x1d \x01(\tH\x19R\aarchive\x88\x01\x01\x12(\n" +
+	"\rarchive_limit\x18\x1e \x01(\tH\x1aR\farchiveLimit\x88\x01\x01B\r\n" +
 	"\v_addressingB\x0e\n" +
 	"\f_allow_otherB\f\n" +
 	"\n" +
@@ -1040,10 +1023,7 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\t_snapshotB\x06\n" +
 	"\x04_uidB\x0f\n" +
 	"\r_verify_readsB\v\n" +
-	"\t_writableB\f\n" +
-	"\n" +
-	"_hub_cacheB\v\n" +
-	"\t_hub_repoB\x0f\n" +
+	"\t_writableB\x0f\n" +
 	"\r_gcs_endpointB\x11\n" +
 	"\x0f_azure_endpointB\n" +
 	"\n" +
