@@ -229,7 +229,7 @@ func TestImmutable(t *testing.T) {
 		t.Error(got)
 	}
 	before := o.requests()
-	m.fs.expireEntries(t.Context(), "")
+	m.fs.(*fileSystem).expireEntries(t.Context(), "")
 	for range 3 {
 		if got := content(t, m.path("d/f")); got != "one" {
 			t.Error(got)
@@ -266,7 +266,7 @@ func TestInvalidate(t *testing.T) {
 			o.put("d/gone", []byte("one"))
 			o.put("e/f", []byte("one"))
 			m := mount(t, o, func(c *Config) { c.Consistency.Mode = namespace.ModeImmutable })
-			m.fs.conn.Features.ExpireOnly.Store(way == "expire")
+			m.conn.Features.ExpireOnly.Store(way == "expire")
 			names(t, m.path("d"))
 			if _, err := os.Stat(m.path("d/new")); !os.IsNotExist(err) {
 				t.Fatal(err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"syscall"
 	"time"
 
@@ -25,6 +26,8 @@ const (
 	// lookupRetryWindow is the time within which a repeated lookup is attributed
 	// to the same system call.
 	lookupRetryWindow = time.Second
+	// maxQueuedExpiries limits the Invalidate calls that await kernel notification.
+	maxQueuedExpiries = 64
 )
 
 // A fileSystem translates FUSE requests to calls on the namespace and the handle table.
@@ -34,6 +37,7 @@ type fileSystem struct {
 	store     *dirlog.Store
 	ns        *namespace.Namespace
 	reclaimer *reclaimer
+	expiries  chan expiry
 
 	// timedOut holds recent lookup timeouts. The kernel immediately repeats a
 	// failed revalidation, which would double the caller's wait.
@@ -46,16 +50,38 @@ type lookupKey struct {
 	thread uint32
 }
 
-// newFileSystem assembles a file system and restores the handles and plans in cfg.State.
-func newFileSystem(s *Session) (*fileSystem, error) {
+// An expiry is a request to expire the kernel's entries under a key prefix.
+type expiry struct {
+	prefix string
+	done   chan struct{}
+}
+
+// openDirLog creates or resumes the directory log of a read-only mount.
+func (c *Config) openDirLog(accounts *budget.Group) (*dirlog.Store, error) {
+	onLost := func(err error) { c.Logger.Warn("keeping directory entries in memory only", "error", err) }
+	spill := dirlog.Spill{GuardIO: c.GuardIO, Accounts: accounts}
+	spill.File, spill.Offset = c.State.Spill()
+	if c.Resume {
+		return dirlog.OpenFile(c.LogFile, c.logIdentity(), time.Now(), spill, onLost)
+	}
+	return dirlog.Create(c.StateDir, c.logIdentity(), tree.DirPrefix(c.Prefix), time.Now(), spill, onLost)
+}
+
+// openReadOnly sets s.fs, s.conn and s.reads, and restores the handles in the handover state.
+func (s *Session) openReadOnly() error {
 	cfg := &s.cfg
 	stats := &s.stats
+	store, err := cfg.openDirLog(s.accounts)
+	if err != nil {
+		return err
+	}
 	f := &fileSystem{
 		readOnly: readOnly{gofuse.NewDefaultRawFileSystem()},
-		store:    s.store,
+		store:    store,
+		expiries: make(chan expiry, maxQueuedExpiries),
 	}
 	f.timedOut, _ = lru.New[lookupKey, time.Time](kernel.MaxInFlightRequests) // fails only for a size below 1
-	conn, err := kernel.New(kernel.Config{
+	s.conn, err = kernel.New(kernel.Config{
 		FS: statusFS{f, cfg.Status}, State: cfg.State, Buffers: cfg.Buffers, Stats: &stats.RequestStats,
 		Logger:        cfg.Logger,
 		OnInit:        s.onInit,
@@ -63,7 +89,7 @@ func newFileSystem(s *Session) (*fileSystem, error) {
 		Requests: s.requests,
 	})
 	if err != nil {
-		return nil, fmt.Errorf("serve %s: %w", cfg.URI, err)
+		return errors.Join(fmt.Errorf("serve %s: %w", cfg.URI, err), store.Close())
 	}
 	f.reclaimer = &reclaimer{
 		fs: f, dropUnused: s.dropUnusedEntries, started: monotonicNow(), openDirs: make(map[uint64]int),
@@ -73,7 +99,7 @@ func newFileSystem(s *Session) (*fileSystem, error) {
 		Bucket:      cfg.Bucket,
 		Rules:       tree.Rules{UTF8: cfg.UTF8Keys},
 		Metadata:    cfg.Metadata,
-		Store:       s.store,
+		Store:       store,
 		Consistency: cfg.Consistency,
 		AuthTTL:     cfg.AuthTTL,
 		Timeout:     cfg.MetadataTimeout,
@@ -86,15 +112,39 @@ func newFileSystem(s *Session) (*fileSystem, error) {
 		Stats:       &stats.Stats,
 		Logger:      cfg.Logger,
 	})
-	f.readPath = newReadPath(s, conn, f.ns.Resolve)
+	f.readPath = newReadPath(s, f.ns.Resolve)
 	f.handles.restore(f.ns.Object)
-	return f, nil
+	s.fs = f
+	s.reads = &f.readPath
+	return nil
+}
+
+// run reclaims memory and sends expiries. Invalidate only queues these, because notifications can
+// block on locks that the kernel holds for pending requests.
+func (f *fileSystem) run(ctx context.Context) {
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	tasks.Go(func() { f.reclaimer.run(ctx) })
+	for {
+		select {
+		case e := <-f.expiries:
+			f.expireEntries(ctx, e.prefix)
+			close(e.done)
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 // stop ends background work and closes all files, without changing cfg.State.
-func (f *fileSystem) stop() {
+func (f *fileSystem) stop(bool) {
 	f.ns.Close()
 	f.handles.closeAll()
+}
+
+func (f *fileSystem) close() error {
+	f.stop(true)
+	return f.store.Close()
 }
 
 // dirStatus converts and logs the error of an operation on a directory.

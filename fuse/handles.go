@@ -16,7 +16,6 @@ import (
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -35,11 +34,12 @@ type handle struct {
 	sizes     atomic.Pointer[readSizes] // nil if the reads say nothing about direct I/O
 	pageCache pageCacheUse
 
-	// On a writable mount, object has the content of source, and may have another key.
-	source   writable.Source
-	whole    bool        // the file holds a model that is about to be loaded in full
-	buffered bool        // must not become the first user of passthrough
-	moved    atomic.Bool // object has ceased to exist
+	// On a writable mount, isCurrent reports whether object, which may have another key, still has the
+	// content of the file. It is nil if there is no object.
+	isCurrent func() bool
+	whole     bool        // the file holds a model that is about to be loaded in full
+	buffered  bool        // must not become the first user of passthrough
+	moved     atomic.Bool // object has ceased to exist
 
 	mu    sync.Mutex // held while handleTable.load sets the fields below
 	file  File

@@ -13,19 +13,19 @@ import (
 // AwaitUploads prepares a writable mount for Suspend; see [writable.FS.AwaitUploads]. For a read-only
 // mount it does nothing. If ctx is done first, the error wraps ctx.Err().
 func (s *Session) AwaitUploads(ctx context.Context) error {
-	if !s.cfg.Writable {
-		return nil
+	if f, ok := s.fs.(*writableFS); ok {
+		return f.AwaitUploads(ctx)
 	}
-	return s.writable.AwaitUploads(ctx)
+	return nil
 }
 
 // Drain prepares a writable mount for its end; see [writable.FS.Drain]. For a read-only mount it does
 // nothing. If ctx is done first, the error names what is unfinished.
 func (s *Session) Drain(ctx context.Context) error {
-	if !s.cfg.Writable {
-		return nil
+	if f, ok := s.fs.(*writableFS); ok {
+		return f.Drain(ctx)
 	}
-	return s.writable.Drain(ctx)
+	return nil
 }
 
 // Suspend makes Run return without unmounting. Users of the mount block until
@@ -49,10 +49,10 @@ func (s *Session) Suspend(ctx context.Context) error {
 // LogFile returns the directory log, or nil if it is entirely in Config.State.
 // The file remains owned by the session.
 func (s *Session) LogFile() *os.File {
-	if s.cfg.Writable {
-		return nil
+	if f, ok := s.fs.(*fileSystem); ok {
+		return f.store.File()
 	}
-	return s.store.File()
+	return nil
 }
 
 // Device returns a duplicate of the mount's /dev/fuse descriptor. It fails like

@@ -49,7 +49,7 @@ func TestNestedMountSurvivesInvalidate(t *testing.T) {
 			o.put("d/out/", nil)
 			m := mount(t, o, nil)
 			if kernel == "old" {
-				m.fs.conn.Features.ExpireOnly.Store(false)
+				m.conn.Features.ExpireOnly.Store(false)
 			}
 			check := nestMount(t, m.path("d/out"))
 			t.Chdir(m.path("d"))
@@ -96,7 +96,7 @@ func TestNestedMountSurvivesOutdatedResponse(t *testing.T) {
 	o.put("out/", nil)
 	m := mount(t, o, nil)
 	check := nestMount(t, m.path("out"))
-	root := m.store.Root()
+	root := m.fs.(*fileSystem).store.Root()
 	q := root.Generation()
 	m.invalidate(t, "")
 	if err := root.Remove("out", time.Now().Add(-time.Minute), q); err != nil {

@@ -227,7 +227,7 @@ func connectionDevice(dev int) string {
 
 // SetPrefetch sets the kernel readahead, and the prefetch mode of the files that are opened later.
 func (s *Session) SetPrefetch(mode prefetch.Mode) {
-	s.prefetch.SetMode(mode)
+	s.reads.handles.prefetch.SetMode(mode)
 	s.readahead.set(mode.KernelReadahead("", false))
 }
 

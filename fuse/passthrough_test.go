@@ -34,7 +34,7 @@ func TestPassthrough(t *testing.T) {
 	o.complete(t, "f")
 	m := mount(t, o, nil)
 	<-m.Ready()
-	if !m.fs.conn.Features.Passthrough.Load() {
+	if !m.conn.Features.Passthrough.Load() {
 		skip(t, "the kernel has no passthrough")
 	}
 	a, b := open(t, m.path("f")), open(t, m.path("f"))
@@ -74,7 +74,7 @@ func TestPassthroughNeverMixes(t *testing.T) {
 	o.put("f", randomBytes(1<<20, 5))
 	m := mount(t, o, nil)
 	a := open(t, m.path("f"))
-	if !m.fs.conn.Features.Passthrough.Load() {
+	if !m.conn.Features.Passthrough.Load() {
 		skip(t, "the kernel has no passthrough")
 	}
 	o.complete(t, "f")
@@ -136,7 +136,7 @@ func TestPassthroughRefused(t *testing.T) {
 	o.backing, o.backingName = lower.dir, "x"
 	m := mount(t, o, nil)
 	<-m.Ready()
-	if !m.fs.conn.Features.Passthrough.Load() {
+	if !m.conn.Features.Passthrough.Load() {
 		skip(t, "the kernel has no passthrough")
 	}
 	for range 2 {

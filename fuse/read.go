@@ -30,11 +30,9 @@ type readPath struct {
 }
 
 // newReadPath returns a readPath without handles. See [nextfile.Config] for resolve.
-func newReadPath(
-	s *Session, conn *kernel.Conn, resolve func(context.Context, string, namespace.Effort) (chunk.Object, error),
-) readPath {
+func newReadPath(s *Session, resolve func(context.Context, string, namespace.Effort) (chunk.Object, error)) readPath {
 	cfg, stats := &s.cfg, &s.stats
-	f := readPath{cfg: cfg, stats: stats, errs: newErrorLog(cfg.Logger), conn: conn, readahead: &s.readahead}
+	f := readPath{cfg: cfg, stats: stats, errs: newErrorLog(cfg.Logger), conn: s.conn, readahead: &s.readahead}
 	f.direct = new(directPolicy)
 	f.next = nextfile.New(nextfile.Config{
 		Plans: s.accounts.Deferrable(budget.Memory), Sequences: s.accounts.Cache(budget.Memory),

@@ -112,7 +112,7 @@ func TestDatasetLargerThanTheBudget(t *testing.T) {
 func squeeze(t *testing.T, m *testMount, b *budget.Budget) *budget.Account {
 	ballast := b.Open("tenant").Account(budget.Memory)
 	until(t, "the names are reclaimed", func() bool {
-		empty := m.store.Records() == 0
+		empty := m.fs.(*fileSystem).store.Records() == 0
 		for ballast.Charge(256) {
 		}
 		return empty
@@ -145,7 +145,7 @@ func TestOpenDirectoryKeepsItsPositions(t *testing.T) {
 	until(t, "a sweep has ended", func() bool {
 		for ballast.Charge(256) {
 		}
-		return m.fs.reclaimer.edges.Load() >= 2
+		return m.fs.(*fileSystem).reclaimer.edges.Load() >= 2
 	})
 	ballast.Set(0)
 	if rest, err := readers[0].Readdirnames(-1); err != nil || len(rest) != files-1 {

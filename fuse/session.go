@@ -7,22 +7,24 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/fuse/prefetch"
-	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
-	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/fuse/writable"
 )
 
-// maxQueuedExpiries limits the Invalidate calls that await kernel notification.
-const maxQueuedExpiries = 64
+// A mountedFS is the file system of a Session: a [fileSystem] or a [writableFS].
+type mountedFS interface {
+	// run does the background work until ctx is done.
+	run(ctx context.Context)
+	// stop closes all files after the last request. If suspended is set, another process takes over.
+	stop(suspended bool)
+	// close releases all resources, whether or not the file system has run.
+	close() error
+}
 
 // A Session manages the life cycle of one mount: New, then Mount or Adopt, then
 // Run, then Close.
@@ -31,11 +33,8 @@ type Session struct {
 	stats     Stats
 	conn      *kernel.Conn
 	readahead readahead
-	store     *dirlog.Store // nil if writable
-	fs        *fileSystem   // nil if writable
-	writable  *writable.FS  // nil if read-only
+	fs        mountedFS
 	reads     *readPath
-	prefetch  *prefetch.Group
 	ownsState bool
 	accounts  *budget.Group
 	requests  *budget.Account // memory for requests in progress
@@ -45,18 +44,11 @@ type Session struct {
 	adopted   bool
 	ownsMount bool // Run or Close must unmount
 
-	expiries  chan expiry
 	setup     sync.WaitGroup // started by onInit
 	markReady func()
 	ready     chan struct{}
 	started   chan struct{} // closed when Run starts
 	stopped   chan struct{} // closed when Run returns
-}
-
-// An expiry is a request to expire the kernel's entries under a key prefix.
-type expiry struct {
-	prefix string
-	done   chan struct{}
 }
 
 // New returns a Session. It neither mounts nor contacts the origin. It fails if [Config.Validate]
@@ -69,7 +61,6 @@ func New(cfg Config) (*Session, error) {
 	s := &Session{
 		cfg:       cfg,
 		readahead: readahead{log: cfg.Logger},
-		expiries:  make(chan expiry, maxQueuedExpiries),
 		ready:     make(chan struct{}),
 		started:   make(chan struct{}),
 		stopped:   make(chan struct{}),
@@ -78,7 +69,7 @@ func New(cfg Config) (*Session, error) {
 	if err := s.open(); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
-	s.prefetch.SetMode(cfg.Prefetch)
+	s.reads.handles.prefetch.SetMode(cfg.Prefetch)
 	if request, _ := s.cfg.State.Init(); request != nil {
 		s.markReady()
 	}
@@ -100,31 +91,14 @@ func (s *Session) open() (err error) {
 	if c.Writable {
 		return s.openWritable()
 	}
-	onLost := func(err error) { c.Logger.Warn("keeping directory entries in memory only", "error", err) }
-	spill := dirlog.Spill{GuardIO: c.GuardIO, Accounts: s.accounts}
-	spill.File, spill.Offset = c.State.Spill()
-	if c.Resume {
-		s.store, err = dirlog.OpenFile(c.LogFile, c.logIdentity(), time.Now(), spill, onLost)
-	} else {
-		s.store, err = dirlog.Create(c.StateDir, c.logIdentity(), tree.DirPrefix(c.Prefix), time.Now(), spill, onLost)
-	}
-	if err != nil {
-		return err
-	}
-	s.fs, err = newFileSystem(s)
-	if err == nil {
-		s.conn = s.fs.conn
-		s.reads = &s.fs.readPath
-		s.prefetch = &s.fs.handles.prefetch
-	}
-	return err
+	return s.openReadOnly()
 }
 
 // Check verifies that the prefix is usable, and returns the errors of [namespace.Namespace.CheckRoot].
-// For a writable mount, the caller uses [writable.Check] instead.
+// For a writable mount, the caller uses writable.Check instead.
 func (s *Session) Check(ctx context.Context) error {
-	if !s.cfg.Writable {
-		return s.fs.ns.CheckRoot(ctx, s.cfg.URI)
+	if f, ok := s.fs.(*fileSystem); ok {
+		return f.ns.CheckRoot(ctx, s.cfg.URI)
 	}
 	return nil
 }
@@ -157,7 +131,7 @@ func (s *Session) attach(fd int, dir, device string) {
 
 func (s *Session) onInit() {
 	s.readahead.attach(s.device) // INIT resets the size
-	s.readahead.set(s.prefetch.Mode().KernelReadahead("", false))
+	s.readahead.set(s.reads.handles.prefetch.Mode().KernelReadahead("", false))
 	s.setup.Go(func() {
 		defer s.markReady()
 		if s.cfg.Mounter != nil || s.cfg.User != nil {
@@ -188,12 +162,7 @@ func (s *Session) Run(ctx context.Context) error {
 	}
 	taskCtx, cancel := context.WithCancel(ctx)
 	var tasks sync.WaitGroup
-	if s.cfg.Writable {
-		tasks.Go(func() { s.writable.Run(taskCtx) })
-	} else {
-		tasks.Go(func() { s.sendExpiries(taskCtx) })
-		tasks.Go(func() { s.fs.reclaimer.run(taskCtx) })
-	}
+	tasks.Go(func() { s.fs.run(taskCtx) })
 	tasks.Go(func() { s.reads.next.Run(taskCtx) })
 	err := conn.Serve(ctx)
 	cancel()
@@ -203,10 +172,7 @@ func (s *Session) Run(ctx context.Context) error {
 	}
 	conn.Wait()
 	tasks.Wait()
-	if s.cfg.Writable && !suspended {
-		s.writable.End()
-	}
-	s.closeFiles()
+	s.fs.stop(suspended)
 	if suspended {
 		s.ownsMount = false
 		return nil
@@ -214,15 +180,6 @@ func (s *Session) Run(ctx context.Context) error {
 	err = errors.Join(err, s.disconnect())
 	s.setup.Wait()
 	return err
-}
-
-func (s *Session) closeFiles() {
-	if s.cfg.Writable {
-		s.writable.Close()
-		s.reads.handles.closeAll()
-	} else {
-		s.fs.stop()
-	}
 }
 
 // unmount unmounts the directory unless it now holds a different mount.
@@ -259,12 +216,8 @@ func (s *Session) Unmount(lazy bool) error {
 // even after an error, and joins the errors.
 func (s *Session) Close() error {
 	var errs []error
-	if s.conn != nil {
-		errs = append(errs, s.disconnect())
-		s.closeFiles()
-	}
-	if s.store != nil {
-		errs = append(errs, s.store.Close())
+	if s.fs != nil {
+		errs = append(errs, s.disconnect(), s.fs.close())
 	}
 	if s.ownsState {
 		errs = append(errs, s.cfg.State.Close())
@@ -278,17 +231,18 @@ func (s *Session) Close() error {
 // notification proceeds even if ctx is done. It returns the errors of
 // [namespace.Namespace.Invalidate] and of ctx.
 func (s *Session) Invalidate(ctx context.Context, prefix string) error {
-	if s.cfg.Writable {
+	f, ok := s.fs.(*fileSystem)
+	if !ok {
 		return nil // nothing is cached
 	}
-	err := s.fs.ns.Invalidate(prefix)
+	err := f.ns.Invalidate(prefix)
 	select {
 	case <-s.ready:
 	default:
 		return err // the kernel has cached nothing yet
 	}
 	e := expiry{prefix, make(chan struct{})}
-	for queue := s.expiries; ; queue = nil {
+	for queue := f.expiries; ; queue = nil {
 		select {
 		case queue <- e:
 		case <-e.done:
@@ -297,20 +251,6 @@ func (s *Session) Invalidate(ctx context.Context, prefix string) error {
 			return err
 		case <-ctx.Done():
 			return errors.Join(err, ctx.Err())
-		}
-	}
-}
-
-// sendExpiries runs in its own goroutine because notifications can block on
-// locks that the kernel holds for pending requests.
-func (s *Session) sendExpiries(ctx context.Context) {
-	for {
-		select {
-		case e := <-s.expiries:
-			s.fs.expireEntries(ctx, e.prefix)
-			close(e.done)
-		case <-ctx.Done():
-			return
 		}
 	}
 }
@@ -329,25 +269,27 @@ func (s *Session) Dir() string {
 
 // Stats returns the session's live counters.
 func (s *Session) Stats() *Stats {
-	if !s.cfg.Writable {
-		s.stats.Entries.Store(s.store.Records())
+	if f, ok := s.fs.(*fileSystem); ok {
+		s.stats.Entries.Store(f.store.Records())
 	}
 	return &s.stats
 }
 
 // Listed returns the number and total size of the existing files seen so far.
 func (s *Session) Listed() (files, bytes int64) {
-	if s.cfg.Writable {
+	f, ok := s.fs.(*fileSystem)
+	if !ok {
 		return 0, 0
 	}
-	c := s.store.Counts()
+	c := f.store.Counts()
 	return c.Files, c.Bytes
 }
 
 // SkippedKeys returns the first keys that could not be shown as paths.
 func (s *Session) SkippedKeys() []namespace.SkippedKey {
-	if s.cfg.Writable {
+	f, ok := s.fs.(*fileSystem)
+	if !ok {
 		return nil
 	}
-	return s.fs.ns.SkippedKeys()
+	return f.ns.SkippedKeys()
 }

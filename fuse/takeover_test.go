@@ -153,7 +153,7 @@ func TestTakeoverWithoutResend(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = area.Close() })
 	m := mount(t, o, func(c *Config) { c.State = area })
-	m.fs.conn.Features.Resend.Store(false)
+	m.conn.Features.Resend.Store(false)
 	fd, err := openRaw(m.path("stuck"), unix.O_DIRECT)
 	if err != nil {
 		t.Fatal(err)
@@ -168,7 +168,7 @@ func TestTakeoverWithoutResend(t *testing.T) {
 	until(t, "one request is recorded", func() bool { return len(area.Pending()) == 1 })
 	m.suspend(t)
 	next := resume(t, m.Session, nil)
-	next.fs.conn.Features.Resend.Store(false)
+	next.conn.Features.Resend.Store(false)
 	next.run()
 	if err := <-failed; !errors.Is(err, unix.EIO) {
 		t.Errorf("blocked read: %v", err)
@@ -210,11 +210,11 @@ func TestKilledDuringHandshake(t *testing.T) {
 		s := mountedOnly(t)
 		if taken {
 			// A suspended connection saves the handshake but sends no reply.
-			s.fs.conn.Suspend()
-			if err := s.fs.conn.Serve(t.Context()); err != nil {
+			s.conn.Suspend()
+			if err := s.conn.Serve(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			s.fs.conn.Wait()
+			s.conn.Wait()
 		}
 		next := resume(t, s, nil).run()
 		var st unix.Stat_t
@@ -270,7 +270,7 @@ func TestSweepBacking(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = area.Close() })
 	m := mount(t, o, func(c *Config) { c.State = area })
-	if !m.fs.conn.Features.Passthrough.Load() {
+	if !m.conn.Features.Passthrough.Load() {
 		skip(t, "the kernel has no passthrough")
 	}
 	a := open(t, m.path("a"))
@@ -278,7 +278,7 @@ func TestSweepBacking(t *testing.T) {
 	used := handles[0].Backing
 	register := func() int32 {
 		t.Helper()
-		id, err := m.fs.conn.OpenBacking(m.LogFile())
+		id, err := m.conn.OpenBacking(m.LogFile())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -290,7 +290,7 @@ func TestSweepBacking(t *testing.T) {
 	next := m.successor(t)
 	until(t, "swept", func() bool { return area.BackingClosing() == 0 })
 	for _, id := range []int32{closing, noted, lost} {
-		if err := next.fs.conn.CloseBacking(id); err == nil {
+		if err := next.conn.CloseBacking(id); err == nil {
 			t.Errorf("%d stayed registered", id)
 		}
 	}

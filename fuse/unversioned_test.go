@@ -27,9 +27,9 @@ func TestListingWithoutETags(t *testing.T) {
 	}
 	read("one")
 	<-time.After(time.Second + 2*logTick)
-	records := m.store.Records()
+	records := m.fs.(*fileSystem).store.Records()
 	read("one")
-	if n := m.store.Records() - records; n != 0 {
+	if n := m.fs.(*fileSystem).store.Records() - records; n != 0 {
 		t.Errorf("%d new records for unchanged files", n)
 	}
 	for i := range 5 {

@@ -18,12 +18,13 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// openWritable sets s.writable and s.conn.
+// openWritable sets s.fs, s.conn and s.reads.
 func (s *Session) openWritable() (err error) {
 	c := &s.cfg
 	errs := newErrorLog(c.Logger)
 	const ownerWrite fs.FileMode = 0o200
-	s.writable, err = writable.New(writable.Config{
+	f := new(writableFS)
+	f.FS, err = writable.New(writable.Config{
 		Bucket: c.Bucket, Prefix: tree.DirPrefix(c.Prefix), Rules: tree.Rules{UTF8: c.UTF8Keys},
 		Metadata: c.Metadata, Backend: c.Writes, Cluster: c.Cluster,
 		State: c.State, OpenFiles: &s.stats.OpenFiles, Logger: c.Logger,
@@ -48,10 +49,9 @@ func (s *Session) openWritable() (err error) {
 			if err != nil {
 				return nil, err
 			}
-			return prefetchingReader{file, s.prefetch.Open(name, info.Size, file)}, nil
+			return prefetchingReader{file, f.handles.prefetch.Open(name, info.Size, file)}, nil
 		},
 	})
-	f := &writableFS{FS: s.writable}
 	if err == nil {
 		s.conn, err = kernel.New(kernel.Config{
 			FS: statusFS{f, c.Status}, State: c.State, Buffers: c.Buffers, Stats: &s.stats.RequestStats,
@@ -65,11 +65,26 @@ func (s *Session) openWritable() (err error) {
 	if err != nil {
 		return fmt.Errorf("serve %s: %w", c.URI, err)
 	}
-	f.readPath = newReadPath(s, s.conn, f.resolve)
-	// Inherited handles keep their passthrough, and otherwise read through s.writable.
+	f.readPath = newReadPath(s, f.resolve)
+	// Inherited handles keep their passthrough, and otherwise read through f.FS.
 	f.handles.restore(func(uint64) (chunk.Object, error) { return chunk.Object{}, nil })
 	s.reads = &f.readPath
-	s.prefetch = &f.handles.prefetch
+	s.fs = f
+	return nil
+}
+
+func (f *writableFS) run(ctx context.Context) { f.Run(ctx) }
+
+func (f *writableFS) stop(suspended bool) {
+	if !suspended {
+		f.End()
+	}
+	f.Close()
+	f.handles.closeAll()
+}
+
+func (f *writableFS) close() error {
+	f.stop(true) // leaves the handover state as it is
 	return nil
 }
 

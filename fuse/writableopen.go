@@ -57,7 +57,9 @@ func (f *writableFS) Open(cancel <-chan struct{}, in *gofuse.OpenIn, out *gofuse
 	}
 	h := makeHandle(out.Fh, &in.InHeader, obj)
 	h.key = source.Key
-	h.source = source
+	if isStored {
+		h.isCurrent = func() bool { return f.IsCurrent(h.NodeID, source) }
+	}
 	h.buffered = !source.Detachable
 	if err := f.handles.open(f.conn.Context(&in.InHeader), h); err != nil {
 		f.FS.Release(cancel, &gofuse.ReleaseIn{InHeader: in.InHeader, Fh: out.Fh})
@@ -93,7 +95,7 @@ func (f *writableFS) SetAttr(cancel <-chan struct{}, in *gofuse.SetAttrIn, out *
 
 func (f *writableFS) ReadData(ctx context.Context, in *gofuse.ReadIn, reply *kernel.ReadReply) (int, gofuse.Status) {
 	h := f.handles.get(in.Fh)
-	if h == nil || h.moved.Load() || !f.IsCurrent(in.NodeId, h.source) {
+	if h == nil || h.moved.Load() || h.isCurrent == nil || !h.isCurrent() {
 		return f.FS.ReadData(ctx, in, reply.Alloc)
 	}
 	var buf []byte
