@@ -25,7 +25,7 @@ import (
 func newDoctor(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "doctor [URI]",
-		Short: "Check the machine, the cluster and origin access, and find the bottleneck",
+		Short: "Check the machine, the cluster and origin access",
 		Long: `Check the kernel, FUSE access, limits, cache directories, clock, peers and credentials, and suggest
 a remedy for each problem. With a URI, also check that it can be listed and read. The exit code is 1
 if any check fails; warnings do not affect it.
@@ -37,14 +37,13 @@ If a node is running, it performs the checks, with the endpoint and credentials 
 shell would use. If the service in /etc/shardwell/node.yaml is down, that is a failure, and the command
 checks the service's configuration. Otherwise, or with --config or a node flag such as --cache-dir, it
 checks the given configuration.`,
-		Example: `  shardwell doctor s3://datasets/imagenet --bench
+		Example: `  shardwell doctor s3://datasets/imagenet
   shardwell doctor s3://checkpoints/run-42 --writable
   shardwell doctor --config /etc/shardwell/node.yaml`,
 		ValidArgsFunction: completeURI,
 	}
 	var req report.DoctorRequest
 	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeClient, config.ScopeRequest)
-	cmd.Flags().BoolVar(&req.Bench, "bench", false, "measure origin, peer and disk throughput for a few seconds each")
 	cmd.Flags().BoolVar(&req.Writable, "writable", false,
 		"test writes under URI with temporary objects, and show which conflicts the origin detects")
 	asJSON := cmd.Flags().Bool("json", false, "print JSON")
@@ -118,7 +117,7 @@ func diagnoseNode(ctx context.Context, client *control.Client, opts *options, re
 	if req.URI == "" {
 		finding.Result = report.Warn // the shell may never read from S3
 	}
-	d, err := client.Doctor(ctx, report.DoctorRequest{Bench: req.Bench})
+	d, err := client.Doctor(ctx, report.DoctorRequest{})
 	d.Findings = append(d.Findings, finding)
 	return d, err
 }

@@ -53,8 +53,7 @@ await reports n1 'ok +peers'
 expect 1 'FAIL +ports .*in use' shardwell doctor --bind 127.0.0.1:7001
 expect 1 'FAIL +ports .*6060.*in use' shardwell doctor --console-bind 127.0.0.1:6060
 expect 1 'FAIL +cache-dir .*in use' shardwell doctor --cache-dir cache1
-shardwell doctor --control-socket /run/n1 --bench file:///tmp/origin | tee out
-for check in origin-speed peer-speed disk-speed bottleneck; do grep -Eq "^ok +$check " out; done
+shardwell doctor --control-socket /run/n1 file:///tmp/origin
 node 3 --join 127.0.0.1:7001 --secret-file other-secret --keeper-socket /run/no-keeper --cache-dir ram/c
 await reports n3 'FAIL +seeds .*different secret'
 reports n3 'WARN +keeper'

@@ -10,7 +10,7 @@ import (
 // Doctor calls [Node.Doctor]. See [Client] for the errors.
 func (c *Client) Doctor(ctx context.Context, req report.DoctorRequest) (report.Diagnosis, error) {
 	reply, err := c.rpc.Doctor(ctx, &controlpb.DoctorRequest{
-		Uri: req.URI, Options: req.Options, Bench: req.Bench, Credentials: EncodeCredentials(req.Credentials),
+		Uri: req.URI, Options: req.Options, Credentials: EncodeCredentials(req.Credentials),
 		Writable: req.Writable,
 	})
 	return report.DecodeDiagnosis(reply.GetDiagnosis()), fromWire(err)
@@ -21,7 +21,7 @@ func (h *handlers) Doctor(ctx context.Context, in *controlpb.DoctorRequest) (*co
 		return nil, err
 	}
 	d, err := h.server.node.Doctor(ctx, report.DoctorRequest{
-		URI: in.GetUri(), Options: in.GetOptions(), Bench: in.GetBench(), Writable: in.GetWritable(),
+		URI: in.GetUri(), Options: in.GetOptions(), Writable: in.GetWritable(),
 		Credentials: DecodeCredentials(in.GetCredentials()),
 	})
 	if err != nil {

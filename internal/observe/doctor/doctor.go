@@ -81,14 +81,6 @@ func (n Node) diagnose(ctx context.Context, req report.DoctorRequest, extra ...c
 	checks := append(localChecks(n.Config), check{"clock", checkClock})
 	checks = append(append(checks, extra...), check{"endpoint", target.checkEndpoint}, check{"origin", target.check})
 	d.Findings = runChecks(ctx, checks...)
-	if req.Bench {
-		var results checklist
-		for _, b := range n.benchmarks(target) {
-			results = append(results, runChecks(ctx, b)...) // one at a time, so that they do not compete
-		}
-		results.addBottleneck()
-		d.Findings = append(d.Findings, results...)
-	}
 	return d, ctx.Err()
 }
 

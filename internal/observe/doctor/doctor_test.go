@@ -3,7 +3,6 @@ package doctor
 import (
 	"context"
 	"fmt"
-	"math"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -11,7 +10,6 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/observe/report"
@@ -103,35 +101,6 @@ func TestHungCheckTimesOut(t *testing.T) {
 	})
 }
 
-func TestMeasure(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		got, err := measure(t.Context(), 4, func(_ context.Context, _ int64, c *counter) error {
-			time.Sleep(30 * time.Millisecond)
-			c.Add(3000)
-			return nil
-		})
-		if err != nil || math.Round(got) != 400_000 {
-			t.Errorf("measure = %v, %v; want 400000", got, err)
-		}
-	})
-}
-
-func TestBottleneck(t *testing.T) {
-	for want, rates := range map[string][4]float64{
-		"bottleneck: origin at 1.0":       {1, 5, 2, 2},
-		"bottleneck: peer network at 3.0": {9, 3, 2, 2},
-		"bottleneck: cache disk at 4.0":   {9, 0, 2, 2},
-		"skip bottleneck":                 {0, 0, 2, 2},
-	} {
-		var r checklist
-		for i, name := range []string{"origin-speed", "peer-speed", "disk-speed", "disk-speed"} {
-			r.measured(name, rates[i]*1e6, nil, "")
-		}
-		r.addBottleneck()
-		expect(t, r, want)
-	}
-}
-
 func TestHubFaults(t *testing.T) {
 	hub := hftest.New(t, hftest.Config{Repo: "org/model", Token: "HIDDEN"})
 	hub.Commit(map[string][]byte{"weights": []byte("data")})
@@ -153,15 +122,4 @@ func TestHubFaults(t *testing.T) {
 			t.Errorf("diagnosis contains the token: %v", d)
 		}
 	}
-}
-
-func TestFileSystemIsMeasuredOnce(t *testing.T) {
-	cfg := config.Default()
-	cfg.CacheDirs = []config.CacheDir{{Path: t.TempDir()}, {Path: t.TempDir()}}
-	cfg.MinFree = config.Floor{Bytes: math.MaxInt64} // leaves no room for a scratch file
-	var r checklist
-	for _, b := range (Node{Config: cfg}).benchmarks(target{}) {
-		b.run(t.Context(), &r)
-	}
-	expect(t, r, `warn disk-speed: cannot measure.*\nskip disk-speed: .*same file system`)
 }

@@ -58,7 +58,7 @@ func (t target) check(ctx context.Context, r *checklist) {
 		r.ok("list", "listed %s", t.uri)
 		info, err := store.Head(ctx, objects[0].Key)
 		if err == nil {
-			err = readRange(ctx, store, info, 0, 1, io.Discard)
+			err = readFirstByte(ctx, store, info)
 		}
 		if err != nil {
 			r.fail("read", "%v", err).fix(t.remedy(err, "s3:GetObject, and kms:Decrypt if the objects use SSE-KMS"))
@@ -160,13 +160,13 @@ func (t target) withObjects(ctx context.Context, use func(objstore.Store, []objs
 	return nil
 }
 
-func readRange(ctx context.Context, store objstore.Store, info objstore.Info, off, n int64, w io.Writer) error {
-	body, err := store.Get(ctx, info.Key, info.ETag, off, min(n, info.Size-off))
+func readFirstByte(ctx context.Context, store objstore.Store, info objstore.Info) error {
+	body, err := store.Get(ctx, info.Key, info.ETag, 0, 1)
 	if err != nil {
 		return err
 	}
 	defer body.Close()
-	_, err = io.Copy(w, body)
+	_, err = io.Copy(io.Discard, body)
 	return err
 }
 

@@ -7,7 +7,6 @@ type DoctorRequest struct {
 	URI         string            // location whose access to check; optional
 	Options     map[string]string // see config.Config.WithAttributes
 	Credentials auth.Credentials  // override the credentials selected by Options
-	Bench       bool              // also measure throughput
 	Writable    bool              // also test writes under URI
 }
 
@@ -19,11 +18,10 @@ type Diagnosis struct {
 
 // A Finding is the outcome of one check. Check and Result are stable; the texts are not.
 type Finding struct {
-	Check          string  `json:"check"`
-	Result         Result  `json:"result"`
-	Detail         string  `json:"detail"`
-	Remedy         string  `json:"remedy,omitempty"`         // always set for Warn and Fail
-	BytesPerSecond float64 `json:"bytesPerSecond,omitempty"` // set by measurements
+	Check  string `json:"check"`
+	Result Result `json:"result"`
+	Detail string `json:"detail"`
+	Remedy string `json:"remedy,omitempty"` // always set for Warn and Fail
 }
 
 // A Result classifies a [Finding].

@@ -344,21 +344,19 @@ func DecodeDiagnosis(m *reportpb.Diagnosis) Diagnosis {
 
 func encodeFinding(v Finding) *reportpb.Finding {
 	return &reportpb.Finding{
-		Check:          protoconv.Text(v.Check),
-		Result:         string(v.Result),
-		Detail:         protoconv.Text(v.Detail),
-		Remedy:         protoconv.Text(v.Remedy),
-		BytesPerSecond: v.BytesPerSecond,
+		Check:  protoconv.Text(v.Check),
+		Result: string(v.Result),
+		Detail: protoconv.Text(v.Detail),
+		Remedy: protoconv.Text(v.Remedy),
 	}
 }
 
 func decodeFinding(m *reportpb.Finding) Finding {
 	return Finding{
-		Check:          m.GetCheck(),
-		Result:         Result(m.GetResult()),
-		Detail:         m.GetDetail(),
-		Remedy:         m.GetRemedy(),
-		BytesPerSecond: m.GetBytesPerSecond(),
+		Check:  m.GetCheck(),
+		Result: Result(m.GetResult()),
+		Detail: m.GetDetail(),
+		Remedy: m.GetRemedy(),
 	}
 }
 

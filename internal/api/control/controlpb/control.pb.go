@@ -1321,7 +1321,6 @@ type DoctorRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`                                                                                   // optional
 	Options       map[string]string      `protobuf:"bytes,2,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // origin options, by YAML key
-	Bench         bool                   `protobuf:"varint,3,opt,name=bench,proto3" json:"bench,omitempty"`
 	Credentials   *Credentials           `protobuf:"bytes,4,opt,name=credentials,proto3" json:"credentials,omitempty"`
 	Writable      bool                   `protobuf:"varint,5,opt,name=writable,proto3" json:"writable,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1370,13 +1369,6 @@ func (x *DoctorRequest) GetOptions() map[string]string {
 		return x.Options
 	}
 	return nil
-}
-
-func (x *DoctorRequest) GetBench() bool {
-	if x != nil {
-		return x.Bench
-	}
-	return false
 }
 
 func (x *DoctorRequest) GetCredentials() *Credentials {
@@ -1796,11 +1788,10 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\fupload_bytes\x18\x04 \x01(\x03R\vuploadBytes\"-\n" +
 	"\x11SetLeavingRequest\x12\x18\n" +
 	"\aleaving\x18\x01 \x01(\bR\aleaving\"\x11\n" +
-	"\x0fSetLeavingReply\"\xa0\x02\n" +
+	"\x0fSetLeavingReply\"\x8a\x02\n" +
 	"\rDoctorRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12J\n" +
-	"\aoptions\x18\x02 \x03(\v20.shardwell.control.v1.DoctorRequest.OptionsEntryR\aoptions\x12\x14\n" +
-	"\x05bench\x18\x03 \x01(\bR\x05bench\x12C\n" +
+	"\aoptions\x18\x02 \x03(\v20.shardwell.control.v1.DoctorRequest.OptionsEntryR\aoptions\x12C\n" +
 	"\vcredentials\x18\x04 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x12\x1a\n" +
 	"\bwritable\x18\x05 \x01(\bR\bwritable\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +

@@ -1245,14 +1245,13 @@ func (x *Diagnosis) GetFindings() []*Finding {
 }
 
 type Finding struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Check          string                 `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
-	Result         string                 `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"` // a report.Result
-	Detail         string                 `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
-	Remedy         string                 `protobuf:"bytes,4,opt,name=remedy,proto3" json:"remedy,omitempty"`
-	BytesPerSecond float64                `protobuf:"fixed64,5,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Check         string                 `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
+	Result        string                 `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"` // a report.Result
+	Detail        string                 `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
+	Remedy        string                 `protobuf:"bytes,4,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Finding) Reset() {
@@ -1311,13 +1310,6 @@ func (x *Finding) GetRemedy() string {
 		return x.Remedy
 	}
 	return ""
-}
-
-func (x *Finding) GetBytesPerSecond() float64 {
-	if x != nil {
-		return x.BytesPerSecond
-	}
-	return 0
 }
 
 var File_internal_observe_report_reportpb_report_proto protoreflect.FileDescriptor
@@ -1437,13 +1429,12 @@ const file_internal_observe_report_reportpb_report_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"Y\n" +
 	"\tDiagnosis\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x128\n" +
-	"\bfindings\x18\x02 \x03(\v2\x1c.shardwell.report.v1.FindingR\bfindings\"\x91\x01\n" +
+	"\bfindings\x18\x02 \x03(\v2\x1c.shardwell.report.v1.FindingR\bfindings\"g\n" +
 	"\aFinding\x12\x14\n" +
 	"\x05check\x18\x01 \x01(\tR\x05check\x12\x16\n" +
 	"\x06result\x18\x02 \x01(\tR\x06result\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x16\n" +
-	"\x06remedy\x18\x04 \x01(\tR\x06remedy\x12(\n" +
-	"\x10bytes_per_second\x18\x05 \x01(\x01R\x0ebytesPerSecondBAZ?github.com/shardwell/shardwell/internal/observe/report/reportpbb\x06proto3"
+	"\x06remedy\x18\x04 \x01(\tR\x06remedyBAZ?github.com/shardwell/shardwell/internal/observe/report/reportpbb\x06proto3"
 
 var (
 	file_internal_observe_report_reportpb_report_proto_rawDescOnce sync.Once
