@@ -60,41 +60,26 @@ func TestEnsureCached(t *testing.T) {
 	})
 }
 
-func TestIdleFetchWaitsForOtherFetches(t *testing.T) {
+func TestEnsureCachedFetchesOneChunkOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newFixture(t, 16, nil)
 		defer r.shutdown(t)
 		obj, _ := r.put("k", 2*chunkBytes)
-		other, data := r.put("other", chunkBytes)
-		f, reader := r.open(t, obj), r.open(t, other)
+		f := r.open(t, obj)
 		defer f.Close()
-		defer reader.Close()
-		gate := r.origin.Hold(objstore.OpGet)
-		var wg sync.WaitGroup
-		wg.Go(func() { wantRead(t, reader, data, 0, 100) })
-		synctest.Wait()
-		start := time.Now()
-		wg.Go(func() {
-			if err := f.EnsureCached(t.Context(), 1, chunk.Idle); err != nil {
-				t.Errorf("EnsureCached: %v", err)
-			}
-			if took := time.Since(start); took < 10*time.Second+idleDelay {
-				t.Errorf("idle fetch finished after %v, during a read", took)
-			}
-		})
-		time.Sleep(10 * time.Second)
-		gate.Open()
-		wg.Wait()
+		if err := f.EnsureCached(t.Context(), 1, chunk.Bulk); err != nil {
+			t.Fatal(err)
+		}
 		if got := f.CachedBytes(); got != chunkBytes {
 			t.Errorf("cached %d bytes, want the second chunk", got)
 		}
-		if err := f.EnsureCached(t.Context(), 1, chunk.Idle); err != nil || r.origin.Bytes() != chunkBytes+block {
+		if err := f.EnsureCached(t.Context(), 1, chunk.Bulk); err != nil || r.origin.Bytes() != chunkBytes {
 			t.Errorf("second call: %v, %d bytes from the origin", err, r.origin.Bytes())
 		}
 	})
 }
 
-func TestReaderJoinsIdleFetch(t *testing.T) {
+func TestReaderJoinsBulkFetch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newFixture(t, 16, nil)
 		defer r.shutdown(t)
@@ -103,8 +88,8 @@ func TestReaderJoinsIdleFetch(t *testing.T) {
 		defer f.Close()
 		gate := r.origin.Hold(objstore.OpGet)
 		done := make(chan error, 1)
-		go func() { done <- f.EnsureCached(t.Context(), 0, chunk.Idle) }()
-		time.Sleep(2 * idleDelay)
+		go func() { done <- f.EnsureCached(t.Context(), 0, chunk.Bulk) }()
+		synctest.Wait()
 		var wg sync.WaitGroup
 		wg.Go(func() { wantRead(t, f, data, 0, len(data)) })
 		synctest.Wait()
@@ -127,7 +112,7 @@ func TestEnsureCachedErrors(t *testing.T) {
 		f := r.open(t, full)
 		defer f.Close()
 		r.tier.full = true
-		if err := f.EnsureCached(t.Context(), 0, chunk.Idle); !errors.Is(err, ErrNoSpace) {
+		if err := f.EnsureCached(t.Context(), 0, chunk.Bulk); !errors.Is(err, ErrNoSpace) {
 			t.Errorf("a full disk: %v", err)
 		}
 		r.tier.full = false
@@ -137,8 +122,8 @@ func TestEnsureCachedErrors(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		gate := r.origin.Hold(objstore.OpGet)
 		done := make(chan error, 1)
-		go func() { done <- f.EnsureCached(ctx, 0, chunk.Idle) }()
-		time.Sleep(2 * idleDelay)
+		go func() { done <- f.EnsureCached(ctx, 0, chunk.Bulk) }()
+		synctest.Wait()
 		cancel()
 		if err := <-done; !errors.Is(err, context.Canceled) {
 			t.Errorf("cancelled: %v", err)
@@ -150,7 +135,7 @@ func TestEnsureCachedErrors(t *testing.T) {
 		}
 		gate.Open()
 		r.origin.Delete("k")
-		if err := f.EnsureCached(t.Context(), 0, chunk.Idle); !errors.Is(err, objstore.ErrNotExist) && !errors.Is(err, objstore.ErrChanged) {
+		if err := f.EnsureCached(t.Context(), 0, chunk.Bulk); !errors.Is(err, objstore.ErrNotExist) && !errors.Is(err, objstore.ErrChanged) {
 			t.Errorf("gone: %v", err)
 		}
 	})

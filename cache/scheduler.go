@@ -21,9 +21,6 @@ const (
 	// fetchesPerChunk bounds the number of small fetches: each counts against the window as at
 	// least this fraction of a chunk.
 	fetchesPerChunk = 4
-	// idleDelay is how long the node must have fetched nothing else before Idle work starts. It
-	// is longer than the gaps between the reads of a running job.
-	idleDelay = time.Second
 	// Every block and every read may free space, and finding that no file has enough takes about
 	// 20 ns per file. After such a search of at least minPauseFiles, the next one waits pausePerFile
 	// for each, so that searches hold the lock for about 2% of the time however many files there are.
@@ -37,11 +34,9 @@ type scheduler struct {
 	geometry  chunk.Geometry
 	maxChunks int
 
-	mu       sync.Mutex
-	lanes    *simplelru.LRU[laneKey, *lane]
-	backlog  map[*lane]struct{} // lanes with queued work
-	busy     int                // running fetches above Idle priority
-	lastBusy time.Time          // when the latest of them ended
+	mu      sync.Mutex
+	lanes   *simplelru.LRU[laneKey, *lane]
+	backlog map[*lane]struct{} // lanes with queued work
 }
 
 type laneKey struct{ origin, bucket string }
@@ -169,7 +164,7 @@ func (s *scheduler) expedite(f *File, span chunk.Span) bool {
 	return blocks > 0
 }
 
-// poll starts queued work after space was freed or time has passed.
+// poll starts queued work after space was freed.
 func (s *scheduler) poll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -293,16 +288,12 @@ func (s *scheduler) start(f *File, span chunk.Span, priority chunk.Priority) {
 	o.pruneFlight(missing.Base())
 }
 
-// grant grants the first queued permit if it may run, and reports whether it did.
+// grant grants the first queued permit, if any, and reports whether it did.
 func (s *scheduler) grant(l *lane) bool {
 	if len(l.queue) == 0 {
 		return false
 	}
 	p := l.queue[0]
-	// Idle work is not preempted, so only a little of it may be in flight.
-	if p.priority == chunk.Idle && (s.busy > 0 || time.Since(s.lastBusy) < idleDelay || l.permits >= window.MinChunks) {
-		return false
-	}
 	l.queue = l.queue[1:]
 	l.permits++
 	l.inFlight += p.charge
@@ -324,15 +315,12 @@ func (s *scheduler) withPermit(
 	s.backlog[l] = struct{}{}
 	s.mu.Unlock()
 	defer s.releasePermit(l, p)
-	for {
-		s.poll()
-		select {
-		case <-p.granted:
-			return work()
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-time.After(idleDelay):
-		}
+	s.poll()
+	select {
+	case <-p.granted:
+		return work()
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
 }
 
@@ -354,9 +342,6 @@ func (s *scheduler) fetchStarted(f *fetch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f.stream = f.obj.lane.window.Open(time.Now())
-	if f.req.Priority != chunk.Idle {
-		s.busy++
-	}
 }
 
 func (s *scheduler) blockArrived(f *fetch, n int, route chunk.Route) {
@@ -377,10 +362,6 @@ func (s *scheduler) fetchEnded(f *fetch, lost []chunk.Span, permanent bool) {
 	defer s.mu.Unlock()
 	f.obj.lane.window.Close()
 	f.obj.lane.inFlight -= f.charge
-	if f.req.Priority != chunk.Idle {
-		s.busy--
-		s.lastBusy = time.Now()
-	}
 	switch {
 	case f.file == nil || len(lost) == 0:
 	case permanent || f.file.closed.Load():

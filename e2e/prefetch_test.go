@@ -196,22 +196,6 @@ func TestNextShardPrefetchStopsAtLastShard(t *testing.T) {
 	wantOrigin(t, c.Origin, sizeOf(objects), "numbered files")
 }
 
-// Background fill fetches each byte once, after which another node reads the dataset from the
-// cluster.
-func TestBackgroundFill(t *testing.T) {
-	c := start(t, cluster.Options{Nodes: 3})
-	objects := put(t, c, "fill/train-", 24, 5<<20)
-	c.Origin.Reset()
-	mountOn(t, c.Nodes[0], "s3://"+bucket+"/fill", "--background-fill", "on")
-	eventually(t, pythonWait, "the owners fetch the dataset", func() (bool, string) {
-		got := c.Origin.Requests().Bytes()
-		return got >= sizeOf(objects), fmt.Sprintf("%d of %d bytes", got, sizeOf(objects))
-	})
-	dir := mountOn(t, c.Nodes[1], "s3://"+bucket+"/fill")
-	must(t, readAll(map[string]string{"": dir}, "fill/", objects))
-	wantOrigin(t, c.Origin, sizeOf(objects), "first read after background fill")
-}
-
 // SIGINT interrupts a blocked read, and closing the last handle cancels the file's prefetch.
 func TestInterruptedAndClosedReaders(t *testing.T) {
 	const size, read = int64(1) << 30, int64(16) << 20

@@ -82,7 +82,7 @@ type bucketKey struct{ endpoint, name string }
 type bucketSlots struct {
 	bucketKey
 	active   int
-	queues   [chunk.Idle + 1]list.List // of chan struct{}, by priority
+	queues   [chunk.Bulk + 1]list.List // of chan struct{}, by priority
 	lastData atomic.Int64              // Unix nanoseconds
 }
 
@@ -118,7 +118,7 @@ func (l *Limiter) Do(ctx context.Context, bucket Bucket, request func() error) e
 // dispatch starts the queued requests that fit, the least busy bucket first within a priority. The
 // caller holds l.mu.
 func (l *Limiter) dispatch() {
-	for priority, share := chunk.Demand, demandShare; priority <= chunk.Idle; {
+	for priority, share := chunk.Demand, demandShare; priority <= chunk.Bulk; {
 		var next *bucketSlots
 		for _, b := range l.buckets {
 			if b.queues[priority].Len() > 0 && (next == nil || b.active < next.active) && l.fits(b, share) {
@@ -189,7 +189,7 @@ func (s *limitedStore) acquire(ctx context.Context) (*bucketSlots, error) {
 	}
 	granted := make(chan struct{})
 	for promoted := t.promoted; ; promoted = nil {
-		queue := &b.queues[min(t.Priority(), chunk.Idle)]
+		queue := &b.queues[min(t.Priority(), chunk.Bulk)]
 		entry := queue.PushBack(granted)
 		l.dispatch()
 		l.mu.Unlock()

@@ -61,7 +61,7 @@ func TestLimiterOrdersByPriority(t *testing.T) {
 			t.Errorf("List while a body holds the slot: got %v, want a timeout", err)
 		}
 		var ticket *objstore.Ticket
-		for i, p := range []chunk.Priority{chunk.Bulk, chunk.Readahead, chunk.Demand, chunk.Idle} {
+		for i, p := range []chunk.Priority{chunk.Bulk, chunk.Readahead, chunk.Demand, chunk.Bulk} {
 			ticket = objstore.NewTicket(p)
 			go readAll(objstore.WithTicket(t.Context(), ticket), s, info, int64(i), 1)
 			synctest.Wait()

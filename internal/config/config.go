@@ -83,7 +83,7 @@ type Config struct {
 	Quota          Bytes       `name:"quota" scope:"node,mount" help:"cluster-wide cache limit for the dataset (default: unlimited)"`
 	Prefetch       string      `name:"prefetch" scope:"node,mount" arg:"MODE" help:"how files are read: auto, whole, partial or random"`
 	PrefetchShards int         `name:"prefetch-shards" scope:"node,mount" help:"shards to fetch ahead of each reader, or 64 MiB of smaller files for each; 0 disables it"`
-	BackgroundFill string      `name:"background-fill" scope:"node,mount" arg:"MODE" help:"cache unopened files: auto (directories in which readers wait), on (also all others, while idle) or off"`
+	BackgroundFill string      `name:"background-fill" scope:"node,mount" arg:"MODE" help:"cache unopened files: auto (directories in which readers wait) or off"`
 	Snapshot       string      `name:"snapshot" scope:"mount,get" arg:"SNAPSHOT" help:"read the object versions in this snapshot: s3://BUCKET/KEY or /PATH"`
 	Writable       bool        `name:"writable" scope:"mount" help:"allow changes"`
 	Durability     string      `name:"durability" scope:"mount" arg:"MODE" help:"what close and fsync wait for: bucket, or peer (a copy on another node)"`
@@ -130,7 +130,6 @@ const NoProxy = "none"
 // Valid values of [Config.BackgroundFill].
 const (
 	FillAuto = "auto"
-	FillOn   = "on"
 	FillOff  = "off"
 )
 

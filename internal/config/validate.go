@@ -21,7 +21,7 @@ var (
 	addressings = []string{"auto", "path", "virtual"}
 	verifyReads = []string{"auto", "always"}
 
-	backgroundFills = []string{FillAuto, FillOn, FillOff}
+	backgroundFills = []string{FillAuto, FillOff}
 )
 
 // maxPrefetchShards is a sanity limit; the prefetch byte budget usually applies first.
@@ -418,7 +418,7 @@ func checkMount(c Config) *problem {
 		return &problem{
 			[]string{"background-fill"},
 			fmt.Sprintf("%q is not a background fill mode", c.BackgroundFill),
-			"use auto, on or off",
+			"use auto or off; shardwell warm loads a whole dataset",
 		}
 	}
 	if !slices.Contains(verifyReads, c.VerifyReads) {

@@ -114,11 +114,7 @@ func (s *Store) Fetch(
 		return store()
 	}
 	d := s.Disks.DirFor(obj.ID())
-	if priority == chunk.Idle {
-		err = store()
-	} else {
-		err = s.storeWithRoom(ctx, d, obj, index, store)
-	}
+	err = s.storeWithRoom(ctx, d, obj, index, store)
 	if errors.Is(err, cache.ErrNoSpace) && d.State() == disk.Down {
 		return fmt.Errorf("%w: %s", ErrDiskFailed, d.Path())
 	}

@@ -209,10 +209,6 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req Request) (err erro
 	if err := m.authenticate(ctx, mgr.cfg.Auth.Authenticate, req.Credentials); err != nil {
 		return err
 	}
-	if req.Options["backgroundFill"] == config.FillOn && (!m.Principal.IsNode() || m.Options.CachePolicy == "none") {
-		return &config.Error{What: "backgroundFill=on needs the node's credentials and a cache policy other than none",
-			Do: "remove the option"}
-	}
 	if m.Tenant != "" && m.Bucket.IsObjectStore() && strings.Contains(m.Bucket.Origin, "http://") {
 		mgr.warnHTTP.Do(func() {
 			mgr.log.Warn(

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/write/journal"
@@ -124,19 +122,6 @@ func TestFalseSizeIsNotCached(t *testing.T) {
 			if err := n.store.Fetch(t.Context(), b.Object(info), 0, chunk.Demand, chunk.NodeIdentity); !errors.Is(err, want) {
 				t.Errorf("%s, size %d: error = %v, want %v", b.Origin, size, err, want)
 			}
-		}
-	}
-}
-
-func TestIneffectiveBackgroundFillIsRefused(t *testing.T) {
-	t.Parallel()
-	needMounts(t)
-	n := startCluster(t, newOrigin(t, map[string][]byte{"key": {0}}).URL(), 1, nil)[0]
-	for policy, creds := range map[string]auth.Credentials{"epoch": keysOf("alice"), "none": {}} {
-		_, err := n.Mount(t.Context(), mount.Request{URI: "s3://data/", Dir: mountpoint(t), Credentials: creds,
-			Options: map[string]string{"backgroundFill": "on", "cachePolicy": policy}})
-		if err == nil || !strings.Contains(err.Error(), "backgroundFill") {
-			t.Errorf("policy %s: Mount = %v, want an error about backgroundFill", policy, err)
 		}
 	}
 }

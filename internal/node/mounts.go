@@ -68,23 +68,13 @@ func (b mountBackend) Tuning(volume string) config.Tuning { return b.n.tunings.G
 
 func (b mountBackend) Claim(ctx context.Context, m *mount.Mount) (release func()) {
 	policy, _ := evict.ParsePolicy(m.Tuning().CachePolicy) // validated with the options
-	var stops []func()
 	ds := m.Dataset()
 	claim := dataset.Claim{Dataset: ds, Policy: policy, QuotaBytes: m.Tuning().QuotaBytes,
 		Tenant: m.Tenant, Snapshot: m.Options.Snapshot != ""}
-	switch {
-	case !m.Principal.IsNode(): // no background fill, which reads with the node's identity
+	if !m.Principal.IsNode() {
 		claim.Tenant = cmp.Or(m.Tenant, string(m.Principal.Identity()))
-	case policy == evict.None:
-	case m.Options.BackgroundFill == config.FillOn:
-		stops = append(stops, b.n.warm.Fill(ds))
 	}
-	stops = append(stops, b.n.policy.Registry.Claim(ctx, claim))
-	return func() {
-		for _, stop := range stops {
-			stop()
-		}
-	}
+	return b.n.policy.Registry.Claim(ctx, claim)
 }
 
 // Mount implements [control.Node].

@@ -21,5 +21,4 @@ const (
 	Readahead                 // predicted reads of an open file
 	Prefetch                  // a file that is expected to be opened
 	Bulk                      // warm-up and rebalancing
-	Idle                      // background fill; runs only while the node fetches nothing else
 )

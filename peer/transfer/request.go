@@ -165,7 +165,7 @@ func (r *Request) parseOptions(h http.Header) (err error) {
 		return n
 	}
 	r.Level = chunk.Level(number(headerLevel, maxLevel))
-	r.Priority = chunk.Priority(number(headerPriority, uint32(chunk.Idle)))
+	r.Priority = chunk.Priority(number(headerPriority, uint32(chunk.Bulk)))
 	r.ProgressTimeout = time.Duration(
 		number(headerTimeout, uint32(maxProgressTimeout.Milliseconds()))) * time.Millisecond
 	flags := number(headerFlags, 1<<len(r.flags())-1)

@@ -154,7 +154,7 @@ func (f *fetcher) mayEvictFor(obj chunk.Object) bool {
 		class, _ := f.cfg.Policy.Classify(obj, obj.ID())
 		return class == evict.Pinned
 	}
-	return f.Op != Fill
+	return true
 }
 
 // admit waits for the rate limits, or returns the reason not to fetch a chunk.
@@ -210,32 +210,27 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 	return err
 }
 
-// store fetches a chunk once, with the priority and the identity of the operation.
+// store fetches a chunk once, with the identity of the operation.
 func (f *fetcher) store(ctx context.Context, obj chunk.Object, index uint32) error {
 	if f.Source != "" {
 		key := chunkKey{obj.ID(), index}
 		f.sources.Store(key, f.Source)
 		defer f.sources.CompareAndDelete(key, f.Source)
 	}
-	priority := chunk.Bulk
 	identity := f.identity
 	switch f.Op {
-	case Fill:
-		priority = chunk.Idle
 	case Move:
 		identity = objstore.BackgroundIdentity(obj)
 	case Seed:
 		identity = chunk.NoIdentity
 	}
-	return f.cfg.Store.Fetch(ctx, obj, index, priority, identity)
+	return f.cfg.Store.Fetch(ctx, obj, index, chunk.Bulk, identity)
 }
 
 // finish records the result of a chunk, and of its item if it was the last.
 func (f *fetcher) finish(item int, index uint32, state *itemFetch, err error) {
 	size := f.layout.SizeOf(f.Items[item].Object, index)
 	switch {
-	case err == nil && f.Op == Fill:
-		f.stats.FilledBytes.Add(size)
 	case err == nil && f.Op == Fetch:
 		f.stats.FetchedBytes.Add(size)
 	case f.Op == Fetch && !errors.Is(err, errReassigned):

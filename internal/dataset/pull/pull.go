@@ -2,7 +2,7 @@
 //
 // A caller sends a [Request] with a batch of items. The member fetches their chunks in parallel through
 // its normal read path, below the priority of reads, and reports a [Result] for each item. Warm-ups,
-// background fill, rebalancing, repair, drains and seeding differ only in the [Operation]. They decide
+// rebalancing, repair, drains and seeding differ only in the [Operation]. They decide
 // what to send to whom, and repeat that with [Reconcile] until nothing is missing.
 //
 // See docs/design/control-plane.md.
@@ -43,8 +43,6 @@ const (
 	Check = pullpb.Operation_OPERATION_CHECK
 	// Fetch loads chunks, and evicts other data if necessary.
 	Fetch = pullpb.Operation_OPERATION_FETCH
-	// Fill loads chunks into free space at idle priority.
-	Fill = pullpb.Operation_OPERATION_FILL
 	// Evict removes whole objects.
 	Evict = pullpb.Operation_OPERATION_EVICT
 	// Move copies chunks from the source. Only pinned chunks evict owned data. Success means that the
@@ -109,12 +107,11 @@ type Config struct {
 	MoveRate      int64 // bytes per second for all moves to this node that are not urgent; zero means no limit
 }
 
-// Stats counts the bytes that warm-ups and fills have requested from this node.
+// Stats counts the bytes that warm-ups have requested from this node.
 type Stats struct {
 	CachedBytes  atomic.Int64 // requested by warm-ups and already present
 	FetchedBytes atomic.Int64 // fetched for warm-ups
 	MissingBytes atomic.Int64 // requested by warm-ups and not obtained
-	FilledBytes  atomic.Int64 // fetched by background fill
 }
 
 // A Service sends one node's requests and executes those of other members. It is safe for concurrent use.

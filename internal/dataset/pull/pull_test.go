@@ -175,7 +175,7 @@ func TestMemberRefusesChunksThatItDoesNotOwn(t *testing.T) {
 	for _, c := range []struct {
 		op      Operation
 		hasCopy bool
-	}{{Move, false}, {Move, true}, {Fetch, false}, {Fill, false}} {
+	}{{Move, false}, {Move, true}, {Fetch, false}} {
 		withPair(t, func(t *testing.T, s *Service, store *recordingStore) {
 			obj := object("k", 1)
 			if c.hasCopy {

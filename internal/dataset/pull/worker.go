@@ -76,7 +76,7 @@ func (b *batch) serve(ctx context.Context, send func(Progress) error) error {
 			result, cached := b.check(i)
 			b.record(cached, 0, result)
 		}
-	case Fetch, Fill, Move, Seed:
+	case Fetch, Move, Seed:
 		b.fetch(ctx)
 	case Evict:
 		b.evict(ctx)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
 )
 
@@ -15,8 +16,8 @@ var (
 	largeCluster = flag.Int("large-cluster", 48, "nodes in the comparison of TestMountStormCostPerNode")
 )
 
-// All nodes do the control-plane work of a mount within 100 ms: they claim a dataset and request a
-// background fill. The control_rpcs_per_node_growth benchmark parses this test's log.
+// All nodes do the control-plane work of a mount within 100 ms: they claim a dataset.
+// The control_rpcs_per_node_growth benchmark parses this test's log.
 func TestMountStormCostPerNode(t *testing.T) {
 	for _, datasets := range []int{1, 8} {
 		smallMean, smallMax := mountStorm(t, *smallCluster, datasets)
@@ -37,10 +38,8 @@ func mountStorm(t *testing.T, size, datasets int) (mean float64, most int64) {
 		}
 		r := rand.New(rand.NewPCG(1, 1))
 		for i, n := range c.Nodes {
-			ds := fillDataset
-			ds.Prefix = fmt.Sprint(i%datasets, "/")
+			ds := evict.Dataset{Origin: "https://o", Bucket: "b", Prefix: fmt.Sprint(i%datasets, "/")}
 			time.AfterFunc(time.Duration(r.IntN(100))*time.Millisecond, func() {
-				c.services[i].Fill(ds)
 				n.Policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: ds})
 			})
 		}

@@ -3,9 +3,9 @@
 // A warm-up is a job. Three members store its record, and the first of them coordinates it: it
 // resolves the sources once, assigns each chunk to the members that should store it, has them fetch
 // their shares and verifies the result. If the coordinator fails, the next member restarts the job,
-// and cached chunks are not fetched again. Background fill uses the same steps at idle priority.
+// and cached chunks are not fetched again.
 //
-// Jobs and fills use the nodes' own identity; see docs/design/control-plane.md. A [Target] uses a
+// Jobs use the nodes' own identity; see docs/design/control-plane.md. A [Target] uses a
 // tenant's credentials and is verified repeatedly; see docs/design/controller.md.
 package warm
 
@@ -78,13 +78,12 @@ type Service struct {
 	cfg     *Config
 	stats   Stats
 	jobs    *jobTable
-	filler  *filler
 	targets *targetTable
 }
 
 // New returns a service and registers its gRPC services.
 func New(cfg Config) *Service {
-	s := &Service{cfg: &cfg, filler: newFiller(&cfg), targets: newTargetTable(&cfg)}
+	s := &Service{cfg: &cfg, targets: newTargetTable(&cfg)}
 	s.jobs = newJobTable(&cfg, &s.stats)
 	s.stats.Stats = cfg.Pull.Stats()
 	return s
@@ -93,11 +92,11 @@ func New(cfg Config) *Service {
 // Stats returns the node's counters.
 func (s *Service) Stats() *Stats { return &s.stats }
 
-// Run coordinates the jobs, targets and fills that the ring assigns to this node until ctx is done.
+// Run coordinates the jobs and targets that the ring assigns to this node until ctx is done.
 // It always returns nil.
 func (s *Service) Run(ctx context.Context) error {
 	var group errgroup.Group
-	for _, run := range []func(context.Context) error{s.jobs.run, s.targets.run, s.filler.run, s.filler.wanted.Run} {
+	for _, run := range []func(context.Context) error{s.jobs.run, s.targets.run} {
 		group.Go(func() error { return run(ctx) })
 	}
 	return group.Wait()

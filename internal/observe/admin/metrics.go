@@ -243,8 +243,6 @@ var warmMetrics = []Metric{
 			s.emit(w.FetchedBytes.Load(), "fetched")
 			s.emit(w.MissingBytes.Load(), "missing")
 		}),
-	counter("background_fill_bytes_total", "Owned bytes fetched while the node was idle.").
-		from(func(s *scrape) { s.emit(s.Warm.FilledBytes.Load()) }),
 }
 
 func (s *scrape) sumDisks(value func(*disk.Dir) int64) (sum int64) {

@@ -31,7 +31,6 @@ const (
 	Operation_OPERATION_UNSPECIFIED Operation = 0
 	Operation_OPERATION_CHECK       Operation = 1
 	Operation_OPERATION_FETCH       Operation = 2
-	Operation_OPERATION_FILL        Operation = 3 // fetch at idle priority, into free space only
 	Operation_OPERATION_EVICT       Operation = 4
 	Operation_OPERATION_MOVE        Operation = 5 // take over chunks from the source
 	Operation_OPERATION_SEED        Operation = 6 // fetch chunks that the source has just written
@@ -43,7 +42,6 @@ var (
 		0: "OPERATION_UNSPECIFIED",
 		1: "OPERATION_CHECK",
 		2: "OPERATION_FETCH",
-		3: "OPERATION_FILL",
 		4: "OPERATION_EVICT",
 		5: "OPERATION_MOVE",
 		6: "OPERATION_SEED",
@@ -52,7 +50,6 @@ var (
 		"OPERATION_UNSPECIFIED": 0,
 		"OPERATION_CHECK":       1,
 		"OPERATION_FETCH":       2,
-		"OPERATION_FILL":        3,
 		"OPERATION_EVICT":       4,
 		"OPERATION_MOVE":        5,
 		"OPERATION_SEED":        6,
@@ -579,12 +576,11 @@ const file_internal_dataset_pull_pullpb_pull_proto_rawDesc = "" +
 	"\x04item\x18\x01 \x01(\x03R\x04item\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x18\n" +
-	"\amissing\x18\x04 \x03(\rR\amissing*\xa1\x01\n" +
+	"\amissing\x18\x04 \x03(\rR\amissing*\x8d\x01\n" +
 	"\tOperation\x12\x19\n" +
 	"\x15OPERATION_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fOPERATION_CHECK\x10\x01\x12\x13\n" +
-	"\x0fOPERATION_FETCH\x10\x02\x12\x12\n" +
-	"\x0eOPERATION_FILL\x10\x03\x12\x13\n" +
+	"\x0fOPERATION_FETCH\x10\x02\x12\x13\n" +
 	"\x0fOPERATION_EVICT\x10\x04\x12\x12\n" +
 	"\x0eOPERATION_MOVE\x10\x05\x12\x12\n" +
 	"\x0eOPERATION_SEED\x10\x062\xae\x01\n" +
