@@ -54,7 +54,7 @@ func startDiskCache(t testing.TB, origin objstore.Store, d disk.Config, cfg cach
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
-	wg.Go(func() { _ = dir.Run(ctx) })
+	wg.Go(func() { dir.Run(ctx) })
 	t.Cleanup(func() {
 		cancel()
 		wg.Wait()

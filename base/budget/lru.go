@@ -54,12 +54,12 @@ func (c *LRU[K, V]) Add(key K, value V, size int64) {
 	c.entries.Add(key, sized[V]{value, size})
 }
 
-// Run evicts values when others need the space. It returns nil when ctx is done.
-func (c *LRU[K, V]) Run(ctx context.Context) error {
+// Run evicts values when others need the space, until ctx is done.
+func (c *LRU[K, V]) Run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
-			return nil
+			return
 		case <-c.account.Crowded():
 			c.shrink()
 		}

@@ -394,8 +394,8 @@ func (d *Dir) PolicyChanged() {
 }
 
 // Run recounts usage after an unclean stop, evicts under pressure and probes the disk until ctx is
-// done. It always returns nil.
-func (d *Dir) Run(ctx context.Context) error {
+// done.
+func (d *Dir) Run(ctx context.Context) {
 	d.measureOwnDir(objectsName, prefixes)
 	tick := time.NewTicker(pressureEvery)
 	defer tick.Stop()
@@ -407,7 +407,7 @@ func (d *Dir) Run(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-			return nil
+			return
 		case <-d.reclaimer.kick:
 		case <-tick.C:
 			d.probePassthrough()

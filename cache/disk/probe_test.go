@@ -79,9 +79,7 @@ func TestDirectProbe(t *testing.T) {
 	disk.err.Store(0)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := d.Run(ctx); err != nil { // probes first
-		t.Fatal(err)
-	}
+	d.Run(ctx)          // probes first
 	d.health = health{} // a minute passes
 	if _, ok := f.Backing(budget.Admin); !ok || d.stats.DirectProbes.Load() != 7 {
 		t.Errorf("passthrough %t after the disk came back, %d probes", ok, d.stats.DirectProbes.Load())

@@ -24,23 +24,23 @@ const (
 
 // Scrub repeatedly verifies every block, at up to bytesPerSecond, until ctx is done. It drops
 // damaged blocks, uses O_DIRECT where available, and pauses while the disk is busy or unhealthy. It
-// logs failures and always returns nil.
-func (d *Dir) Scrub(ctx context.Context, bytesPerSecond int64) error {
+// logs failures.
+func (d *Dir) Scrub(ctx context.Context, bytesPerSecond int64) {
 	if bytesPerSecond <= 0 {
-		return nil
+		return
 	}
 	s := scrubber{d: d, rate: bytesPerSecond}
 	for {
 		began := time.Now()
 		if err := s.round(ctx); ctx.Err() != nil {
-			return nil
+			return
 		} else if err != nil {
 			d.log.Warn("scrub", "error", err)
 		} else {
 			d.stats.ScrubRounds.Add(1)
 		}
 		if backoff.Sleep(ctx, scrubInterval-time.Since(began)) != nil {
-			return nil
+			return
 		}
 	}
 }

@@ -2,6 +2,7 @@ package disk
 
 import (
 	"context"
+	"sync"
 	"testing"
 	"time"
 
@@ -23,13 +24,11 @@ func TestScrub(t *testing.T) {
 	used := (&scrubber{d: d}).lastUse(good.id)
 
 	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() { done <- d.Scrub(ctx, 1<<30) }()
+	var running sync.WaitGroup
+	running.Go(func() { d.Scrub(ctx, 1<<30) })
 	eventually(t, "a round ends", func() bool { return d.stats.ScrubRounds.Load() == 1 })
 	cancel()
-	if err := <-done; err != nil {
-		t.Error(err)
-	}
+	running.Wait()
 	if n := d.stats.ScrubbedBytes.Load(); n != int64(len(good.data)+len(bad.data)) {
 		t.Errorf("%d bytes scrubbed of %d", n, len(good.data)+len(bad.data))
 	}

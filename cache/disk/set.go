@@ -12,8 +12,6 @@ import (
 	"strings"
 	"sync"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -171,15 +169,15 @@ func (s *Set) WithTimeout(op string, call func() error, late func()) error {
 	return s.dirs[0].WithTimeout(op, call, late)
 }
 
-// Run runs eviction and scrubbing in every directory until ctx is done. It always returns nil.
-func (s *Set) Run(ctx context.Context) error {
-	var group errgroup.Group
+// Run runs eviction and scrubbing in every directory until ctx is done.
+func (s *Set) Run(ctx context.Context) {
+	var group sync.WaitGroup
 	for _, d := range s.dirs {
-		group.Go(func() error { return d.Run(ctx) })
-		group.Go(func() error { return d.Scrub(ctx, d.cfg.ScrubRate) })
+		group.Go(func() { d.Run(ctx) })
+		group.Go(func() { d.Scrub(ctx, d.cfg.ScrubRate) })
 	}
 	<-ctx.Done()
-	return group.Wait()
+	group.Wait()
 }
 
 // Close removes all temporary directories and closes the cache directories, logging any errors.

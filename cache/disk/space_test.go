@@ -23,13 +23,11 @@ import (
 func start(t testing.TB, d *Dir) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- d.Run(ctx) }()
+	var running sync.WaitGroup
+	running.Go(func() { d.Run(ctx) })
 	stop = sync.OnceFunc(func() {
 		cancel()
-		if err := <-done; err != nil {
-			t.Error(err)
-		}
+		running.Wait()
 	})
 	t.Cleanup(stop)
 	return stop

@@ -112,13 +112,12 @@ func New(cfg Config) (*Cache, error) {
 	return c, nil
 }
 
-// Run saves the cache periodically, and a last time when ctx is done. It always returns nil.
-func (c *Cache) Run(ctx context.Context) error {
+// Run saves the cache periodically, and a last time when ctx is done.
+func (c *Cache) Run(ctx context.Context) {
 	for backoff.Sleep(ctx, saveInterval) == nil {
 		c.save()
 	}
 	c.save()
-	return nil
 }
 
 // Close cancels all fetches, whose callers get [ErrClosed], and waits for them.

@@ -37,7 +37,10 @@ func newCSICommand(o *options) *cobra.Command {
 				}
 				service := &controller.Service{Policy: policy, Nodes: nodes, Store: api, Tenants: api, Logger: log}
 				group, ctx := errgroup.WithContext(ctx)
-				group.Go(func() error { return service.Run(ctx) })
+				group.Go(func() error {
+					service.Run(ctx)
+					return nil
+				})
 				group.Go(func() error { return csi.ServeController(ctx, *endpoint, Version, service, log) })
 				return group.Wait()
 			},

@@ -111,7 +111,10 @@ func withNodes(
 	}
 	defer nodes.Close()
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { return keys.Run(ctx, log, func([][]byte) error { return nil }) })
+	group.Go(func() error {
+		keys.Run(ctx, log, func([][]byte) error { return nil })
+		return nil
+	})
 	group.Go(func() error { return serve(ctx, nodes, policy, log) })
 	return group.Wait()
 }

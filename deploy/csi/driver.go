@@ -151,7 +151,10 @@ func (d *Driver) Run(ctx context.Context) error {
 	}
 	group, run := errgroup.WithContext(ctx)
 	group.Go(func() error { return d.serve(run, l) })
-	group.Go(func() error { return d.volumes.Run(run) })
+	group.Go(func() error {
+		d.volumes.Run(run)
+		return nil
+	})
 	if d.cfg.SelfRegister {
 		group.Go(func() error { return d.register(run, reregisterDelay) })
 	}

@@ -164,13 +164,13 @@ func (v *volumes) removeRecord(name string) {
 }
 
 // Run periodically repairs volumes and removes orphaned state until ctx ends.
-func (v *volumes) Run(ctx context.Context) error {
+func (v *volumes) Run(ctx context.Context) {
 	tick := time.NewTicker(repairInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
-			return nil
+			return
 		case <-tick.C:
 			v.repair(ctx)
 			v.sweep(ctx)

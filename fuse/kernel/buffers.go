@@ -60,7 +60,7 @@ func NewBuffers(total int64) *Buffers {
 	}
 }
 
-// Close unmaps the pool. No connection may still be using it. It always returns nil.
+// Close unmaps the pool. No connection may still be using it.
 func (b *Buffers) Close() error {
 	if b.closed.Swap(true) {
 		return nil

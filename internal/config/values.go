@@ -39,7 +39,7 @@ func (b *Bytes) UnmarshalText(text []byte) error {
 // quantity limits the input to ParseQuantity, which would take hours on 1e999999999.
 var quantity = regexp.MustCompile(`^[+-]?[0-9]{1,19}(\.[0-9]{0,9})?([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,2})?$`)
 
-// MarshalText formats b with a binary suffix. It never fails.
+// MarshalText formats b with a binary suffix.
 func (b Bytes) MarshalText() ([]byte, error) { return []byte(b.String()), nil }
 
 func (b Bytes) String() string {

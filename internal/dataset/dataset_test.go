@@ -256,8 +256,8 @@ func TestStaleVersionsAreDroppedAfterLocalTTL(t *testing.T) {
 		for i, ttl := range []time.Duration{0, time.Minute, time.Hour} {
 			n := c.Nodes[i]
 			drop := func(chunk.Object) { dropped[i].Add(1 + int64(time.Since(start)/time.Minute)) }
-			n.Go(func(ctx context.Context) error {
-				return n.Policy.Stale.Run(ctx, func() time.Duration { return ttl }, drop)
+			n.Go(func(ctx context.Context) {
+				n.Policy.Stale.Run(ctx, func() time.Duration { return ttl }, drop)
 			})
 		}
 		c.Nodes[0].Policy.Stale.Add([]chunk.Object{object("k")})

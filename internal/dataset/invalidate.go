@@ -109,17 +109,17 @@ func (v *Invalidator) InvalidatePeers(
 	return total, deferred, ctx.Err()
 }
 
-// Run applies the invalidations that this member missed until ctx is done. It always returns nil.
-func (v *Invalidator) Run(ctx context.Context) error {
+// Run applies the invalidations that this member missed until ctx is done.
+func (v *Invalidator) Run(ctx context.Context) {
 	var replication sync.WaitGroup
 	defer replication.Wait()
-	replication.Go(func() { _ = v.deferred.Run(ctx) })
+	replication.Go(func() { v.deferred.Run(ctx) })
 	var applied map[evict.Dataset]int64 // versions
 	for {
 		select {
 		case <-v.wake:
 		case <-ctx.Done():
-			return nil
+			return
 		}
 		current := make(map[evict.Dataset]int64)
 		for _, e := range v.deferred.Entries() {

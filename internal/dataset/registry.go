@@ -22,8 +22,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/replicated"
@@ -115,14 +113,14 @@ func NewRegistry(cfg Config) *Registry {
 // before the registry is used.
 func (r *Registry) SetOnChange(f func()) { r.onChange = f }
 
-// Run replicates, expires and saves the registry until ctx is done. It always returns nil.
-func (r *Registry) Run(ctx context.Context) error {
-	var group errgroup.Group
-	loops := []func(context.Context) error{
+// Run replicates, expires and saves the registry until ctx is done.
+func (r *Registry) Run(ctx context.Context) {
+	var group sync.WaitGroup
+	loops := []func(context.Context){
 		r.nodeClaims.Run, r.tenantClaims.Run, r.pins.Run, r.replications.Run, r.reservations.Run,
 	}
 	for _, run := range loops {
-		group.Go(func() error { return run(ctx) })
+		group.Go(func() { run(ctx) })
 	}
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
@@ -136,7 +134,7 @@ func (r *Registry) Run(ctx context.Context) error {
 		}
 		r.save()
 	}
-	return group.Wait()
+	group.Wait()
 }
 
 // Claim registers claims until release is called. They apply to this node at once and reach the

@@ -82,11 +82,11 @@ func (s *StaleVersions) schedule(entries []staleEntry) {
 }
 
 // Run replicates the table and drops versions until ctx is done. The delay function returns the longest
-// metadata TTL of the local mounts, and drop removes a version from the local cache. It always
-// returns nil.
-func (s *StaleVersions) Run(ctx context.Context, delay func() time.Duration, drop func(chunk.Object)) error {
-	done := make(chan error)
-	go func() { done <- s.versions.Run(ctx) }()
+// metadata TTL of the local mounts, and drop removes a version from the local cache.
+func (s *StaleVersions) Run(ctx context.Context, delay func() time.Duration, drop func(chunk.Object)) {
+	var replication sync.WaitGroup
+	defer replication.Wait()
+	replication.Go(func() { s.versions.Run(ctx) })
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	for {
@@ -98,8 +98,8 @@ func (s *StaleVersions) Run(ctx context.Context, delay func() time.Duration, dro
 					drop(e.Value)
 				}
 			}
-		case err := <-done:
-			return err
+		case <-ctx.Done():
+			return
 		}
 	}
 }

@@ -100,14 +100,14 @@ func (s *Scanner) request() <-chan struct{} {
 	return s.done
 }
 
-// Run performs scans until ctx is done. It always returns nil.
-func (s *Scanner) Run(ctx context.Context) error {
+// Run performs scans until ctx is done.
+func (s *Scanner) Run(ctx context.Context) {
 	ticker := time.NewTicker(quotaScanInterval)
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ctx.Done():
-			return nil
+			return
 		case <-ticker.C:
 			if s.needsScans() {
 				s.request()

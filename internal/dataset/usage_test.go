@@ -49,7 +49,7 @@ func TestSlowScansAreSharedAndSpaced(t *testing.T) {
 			scans++
 			return make(Usage, scans)
 		}}
-		go func() { _ = s.Run(t.Context()) }()
+		go s.Run(t.Context())
 		for i, step := range []struct {
 			idle, wait time.Duration
 			scan       int

@@ -165,7 +165,10 @@ func (c *network) Run(ctx context.Context) error {
 		return c.server.Run(serve, c.listen)
 	})
 	if c.keys != nil {
-		group.Go(func() error { return c.keys.Run(serve, c.log, c.Group.SetKeys) })
+		group.Go(func() error {
+			c.keys.Run(serve, c.log, c.Group.SetKeys)
+			return nil
+		})
 	}
 	return group.Wait()
 }

@@ -3,9 +3,8 @@ package node
 import (
 	"context"
 	"math"
+	"sync"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
@@ -42,29 +41,29 @@ type controlPlane struct {
 }
 
 // runControlPlane runs until ctx is done.
-func (n *Node) runControlPlane(ctx context.Context) error {
-	group, ctx := errgroup.WithContext(ctx)
-	for _, run := range []func(context.Context) error{
+func (n *Node) runControlPlane(ctx context.Context) {
+	var group sync.WaitGroup
+	for _, run := range []func(context.Context){
 		n.policy.Registry.Run, n.usage.Run, n.invalidator.Run, n.rateLimits.Run, n.rebalancer.Run, n.notices.Run,
 	} {
-		group.Go(func() error { return run(ctx) })
+		group.Go(func() { run(ctx) })
 	}
-	group.Go(func() error {
+	group.Go(func() {
 		longestTTL := func() time.Duration { return n.mounts.LongestTTL(math.MaxInt64) }
-		return n.policy.Stale.Run(ctx, longestTTL, n.store.DropStale)
+		n.policy.Stale.Run(ctx, longestTTL, n.store.DropStale)
 	})
-	group.Go(func() error { return n.tunings.Run(ctx, n.mounts.Retune) })
+	group.Go(func() { n.tunings.Run(ctx, n.mounts.Retune) })
 	select {
 	case <-n.cluster.Joined(): // until then, the ring assigns everything to this node
 		n.writeback.Start()
 		n.archives.Resume(ctx)
-		group.Go(func() error { return n.warm.Run(ctx) })
-		group.Go(func() error { return n.manifests.Run(ctx) })
-		group.Go(func() error { return n.advertiseDatasets(ctx) })
-		group.Go(func() error { return n.capacity.Run(ctx, n.cluster.Group.SetCapacity) })
+		group.Go(func() { n.warm.Run(ctx) })
+		group.Go(func() { n.manifests.Run(ctx) })
+		group.Go(func() { n.advertiseDatasets(ctx) })
+		group.Go(func() { n.capacity.Run(ctx, n.cluster.Group.SetCapacity) })
 	case <-ctx.Done():
 	}
-	return group.Wait()
+	group.Wait()
 }
 
 // Status implements [control.Node].

@@ -8,9 +8,9 @@ import (
 	"github.com/shardwell/shardwell/peer/member"
 )
 
-// advertiseDatasets gossips which datasets are mounted until ctx is done. It always returns nil. Polling
+// advertiseDatasets gossips which datasets are mounted until ctx is done. Polling
 // bounds the gossip, however often mounts change.
-func (n *Node) advertiseDatasets(ctx context.Context) error {
+func (n *Node) advertiseDatasets(ctx context.Context) {
 	for backoff.Sleep(ctx, member.DefaultBatch) == nil {
 		var hashes []uint32
 		for _, m := range n.mounts.All() {
@@ -20,5 +20,4 @@ func (n *Node) advertiseDatasets(ctx context.Context) error {
 			n.log.Debug("the announcement of mounted datasets is still spreading", "error", err)
 		}
 	}
-	return nil
 }

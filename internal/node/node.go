@@ -116,16 +116,17 @@ func (n *Node) Run(ctx context.Context) error {
 		n.mounts.Close() // kept mounts serve reads until the node has left the cluster
 		return err
 	})
-	group.Go(func() error { return supervise(diskCtx, "cache directories", n.disks.Run) })
-	for name, f := range map[string]func(context.Context) error{
-		"metadata cache": n.metadata.Run,
-		"snapshots":      n.snapshots.Run,
-		"control plane":  n.runControlPlane,
-		"accounting":     n.ledger.Run,
-		"console":        n.console.Run,
-		"console agent":  n.consoleAgent.Run,
+	var loops sync.WaitGroup
+	loops.Go(func() { n.disks.Run(diskCtx) })
+	for _, run := range []func(context.Context){
+		n.metadata.Run,
+		n.snapshots.Run,
+		n.runControlPlane,
+		n.ledger.Run,
+		n.console.Run,
+		n.consoleAgent.Run,
 	} {
-		group.Go(func() error { return supervise(clusterCtx, name, f) })
+		loops.Go(func() { run(clusterCtx) })
 	}
 	for _, e := range n.endpoints {
 		group.Go(func() error { return supervise(diskCtx, e.name, e.run) })
@@ -144,6 +145,7 @@ func (n *Node) Run(ctx context.Context) error {
 	})
 	n.log.Info("node started", "name", n.name, "id", n.id, "peers", n.cluster.addr(), "version", Version)
 	err := group.Wait()
+	loops.Wait()
 	if err != nil {
 		n.log.Error("node failed", "name", n.name, "id", n.id, "error", err)
 		return err

@@ -232,7 +232,7 @@ func (h *history) start() {
 		must(h.T, store.Close())
 		stopped, cancel := context.WithCancel(h.Context())
 		cancel()
-		must(h.T, metadata.Run(stopped)) // saves
+		metadata.Run(stopped) // saves
 		metadata.Close()
 		pool.Close()
 	}

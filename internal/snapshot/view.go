@@ -48,8 +48,8 @@ func NewService(c *cache.Cache, live objstore.MetadataSource, b *budget.Budget) 
 	return &Service{cache: c, live: live, budget: b, indexes: indexes}
 }
 
-// Run evicts parsed manifests when others need their memory. It returns nil when ctx is done.
-func (s *Service) Run(ctx context.Context) error { return s.indexes.Run(ctx) }
+// Run evicts parsed manifests when others need their memory, until ctx is done.
+func (s *Service) Run(ctx context.Context) { s.indexes.Run(ctx) }
 
 // load parses a manifest with the memory of tenant and caches it.
 func (s *Service) load(

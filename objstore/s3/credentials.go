@@ -67,5 +67,5 @@ func (t *Token) Replace(other *Token) {
 	}
 }
 
-// GetIdentityToken returns the current value for the AWS SDK. It never fails.
+// GetIdentityToken returns the current value for the AWS SDK.
 func (t *Token) GetIdentityToken() ([]byte, error) { return []byte(*t.text.Load()), nil }

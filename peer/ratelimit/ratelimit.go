@@ -106,9 +106,8 @@ func (m *Manager) acquire(origin string) *activeLimiter {
 	return l
 }
 
-// Run renews leases, and resigns from origins that the ring has reassigned, until ctx is done. It
-// always returns nil.
-func (m *Manager) Run(ctx context.Context) error {
+// Run renews leases, and resigns from origins that the ring has reassigned, until ctx is done.
+func (m *Manager) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	ticker := time.NewTicker(leaseTTL / 4)
@@ -118,7 +117,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		case <-m.wake:
 		case <-ticker.C:
 		case <-ctx.Done():
-			return nil
+			return
 		}
 		m.mu.Lock()
 		maps.DeleteFunc(m.ledgers, func(origin string, l *ledger) bool {

@@ -97,11 +97,10 @@ func withCluster(t *testing.T, size int, test func(*testing.T, *testCluster)) {
 }
 
 func (c *testCluster) startReader(i int) {
-	c.Nodes[i].Go(func(ctx context.Context) error {
+	c.Nodes[i].Go(func(ctx context.Context) {
 		for ctx.Err() == nil && c.managers[i].Origin("o").WaitN(ctx, 64<<10) == nil {
 			c.bytes.Add(64 << 10)
 		}
-		return nil
 	})
 }
 

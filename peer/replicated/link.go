@@ -38,8 +38,8 @@ type link[K comparable] struct {
 	unacked time.Time // start of the oldest unacknowledged update, or zero
 }
 
-// Run sends updates to the neighbors until ctx is done. It always returns nil.
-func (m *Map[K, V]) Run(ctx context.Context) error {
+// Run sends updates to the neighbors until ctx is done.
+func (m *Map[K, V]) Run(ctx context.Context) {
 	var senders sync.WaitGroup
 	defer senders.Wait()
 	ticker := time.NewTicker(retryInterval)
@@ -60,7 +60,6 @@ func (m *Map[K, V]) Run(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 	}
-	return nil
 }
 
 // Flush waits up to timeout for the neighbors to acknowledge all changes. It does not wait for a

@@ -109,18 +109,19 @@ func (s *Set[K]) Restore(saved *replicatedpb.Entries) error {
 // Flush is like [Map.Flush].
 func (s *Set[K]) Flush(ctx context.Context, timeout time.Duration) { s.leases.Flush(ctx, timeout) }
 
-// Run renews leases and sends updates until ctx is done. It always returns nil.
-func (s *Set[K]) Run(ctx context.Context) error {
-	done := make(chan error)
-	go func() { done <- s.leases.Run(ctx) }()
+// Run renews leases and sends updates until ctx is done.
+func (s *Set[K]) Run(ctx context.Context) {
+	var replication sync.WaitGroup
+	defer replication.Wait()
+	replication.Go(func() { s.leases.Run(ctx) })
 	ticker := time.NewTicker(LeaseTTL / 20)
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ticker.C:
 			s.renewAll()
-		case err := <-done:
-			return err
+		case <-ctx.Done():
+			return
 		}
 	}
 }

@@ -58,12 +58,11 @@ func (k *Keyring) Keys() Set { return k.current.Load().keys }
 func (k *Keyring) TLS() *mtls.Credentials { return k.tls }
 
 // Run reloads the files until ctx ends and passes new gossip keys to setGossipKeys. While the files
-// are unreadable or invalid, it logs the error once and keeps the previous keys. It always returns
-// nil.
-func (k *Keyring) Run(ctx context.Context, log *slog.Logger, setGossipKeys func([][]byte) error) error {
+// are unreadable or invalid, it logs the error once and keeps the previous keys.
+func (k *Keyring) Run(ctx context.Context, log *slog.Logger, setGossipKeys func([][]byte) error) {
 	if len(k.paths) == 0 { // see OpenLocal
 		<-ctx.Done()
-		return nil
+		return
 	}
 	ticker := time.NewTicker(reloadInterval)
 	defer ticker.Stop()
@@ -71,7 +70,7 @@ func (k *Keyring) Run(ctx context.Context, log *slog.Logger, setGossipKeys func(
 	for {
 		select {
 		case <-ctx.Done():
-			return nil
+			return
 		case <-ticker.C:
 		}
 		if err := k.reload(log, setGossipKeys); err == nil {

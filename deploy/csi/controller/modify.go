@@ -125,8 +125,8 @@ func inRange(capacity int64, r *csi.CapacityRange) bool {
 	return capacity >= r.GetRequiredBytes() && (r.GetLimitBytes() == 0 || capacity <= r.GetLimitBytes())
 }
 
-// Run periodically resends the settings of modified volumes until ctx is done, and returns nil.
-func (s *Service) Run(ctx context.Context) error {
+// Run periodically resends the settings of modified volumes until ctx is done.
+func (s *Service) Run(ctx context.Context) {
 	for {
 		if err := s.resync(ctx); err != nil && ctx.Err() == nil {
 			s.Logger.Warn("cannot send volume settings to the nodes; will retry", "error", err)
@@ -134,7 +134,7 @@ func (s *Service) Run(ctx context.Context) error {
 		select {
 		case <-time.After(resyncInterval):
 		case <-ctx.Done():
-			return nil
+			return
 		}
 	}
 }

@@ -99,7 +99,7 @@ func hasUsersSocket(socket string) bool {
 // Close closes the connection, which ends pending calls. It fails if c is already closed.
 func (c *Client) Close() error { return c.conn.Close() }
 
-// Mount calls [Node.Mount]. See [Client] for the errors.
+// Mount calls [Node.Mount].
 func (c *Client) Mount(ctx context.Context, req mount.Request) (mount.Reply, error) {
 	reply, err := c.rpc.Mount(ctx, &controlpb.MountRequest{
 		Uri: req.URI, Dir: req.Dir, Options: req.Options, Credentials: EncodeCredentials(req.Credentials),
@@ -111,19 +111,19 @@ func (c *Client) Mount(ctx context.Context, req mount.Request) (mount.Reply, err
 	return mount.Reply{Source: reply.GetSource(), Existing: reply.GetExisting(), Warning: reply.GetWarning()}, nil
 }
 
-// Umount calls [Node.Umount]. See [Client] for the errors.
+// Umount calls [Node.Umount].
 func (c *Client) Umount(ctx context.Context, dir string) error {
 	_, err := c.rpc.Umount(ctx, &controlpb.UmountRequest{Dir: dir})
 	return fromWire(err)
 }
 
-// Release calls [Node.Release]. See [Client] for the errors.
+// Release calls [Node.Release].
 func (c *Client) Release(ctx context.Context, dir string) error {
 	_, err := c.rpc.Release(ctx, &controlpb.ReleaseRequest{Dir: dir})
 	return fromWire(err)
 }
 
-// Usage calls [Node.Usage]. See [Client] for the errors.
+// Usage calls [Node.Usage].
 func (c *Client) Usage(ctx context.Context, dir string) (Usage, error) {
 	reply, err := c.rpc.Usage(ctx, &controlpb.UsageRequest{Dir: dir})
 	if err != nil {
@@ -132,7 +132,7 @@ func (c *Client) Usage(ctx context.Context, dir string) (Usage, error) {
 	return Usage{Objects: reply.GetObjects(), Bytes: reply.GetBytes(), LocalBytes: reply.GetLocalBytes()}, nil
 }
 
-// Status calls [Node.Status]. See [Client] for the errors.
+// Status calls [Node.Status].
 func (c *Client) Status(ctx context.Context) (report.Status, error) {
 	reply, err := c.rpc.Status(ctx, &controlpb.StatusRequest{})
 	if err != nil {
@@ -141,7 +141,7 @@ func (c *Client) Status(ctx context.Context) (report.Status, error) {
 	return report.DecodeStatus(reply.GetStatus()).Normalized(), nil
 }
 
-// Refresh calls [Node.Refresh]. See [Client] for the errors.
+// Refresh calls [Node.Refresh].
 func (c *Client) Refresh(ctx context.Context, uri, endpoint string) (objects.RefreshResult, error) {
 	reply, err := c.rpc.Refresh(ctx, &controlpb.RefreshRequest{Uri: uri, Endpoint: endpoint})
 	if err != nil {
@@ -150,7 +150,7 @@ func (c *Client) Refresh(ctx context.Context, uri, endpoint string) (objects.Ref
 	return objects.RefreshResult{Invalidated: int(reply.GetInvalidated()), Deferred: reply.GetDeferred()}, nil
 }
 
-// List calls [Node.List]. See [Client] for the errors.
+// List calls [Node.List].
 func (c *Client) List(ctx context.Context, req objects.ListRequest, yield func(objects.Entry) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -214,7 +214,7 @@ func (c *Client) Read(
 	}
 }
 
-// Drain calls [Node.Drain]. See [Client] for the errors.
+// Drain calls [Node.Drain].
 func (c *Client) Drain(ctx context.Context, report func(DrainProgress) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -237,13 +237,13 @@ func (c *Client) Drain(ctx context.Context, report func(DrainProgress) error) er
 	}
 }
 
-// SetLeaving calls [Node.SetLeaving]. See [Client] for the errors.
+// SetLeaving calls [Node.SetLeaving].
 func (c *Client) SetLeaving(ctx context.Context, leaving bool) error {
 	_, err := c.rpc.SetLeaving(ctx, &controlpb.SetLeavingRequest{Leaving: leaving})
 	return fromWire(err)
 }
 
-// Version returns the node's version and process ID. See [Client] for the errors.
+// Version returns the node's version and process ID.
 func (c *Client) Version(ctx context.Context) (Version, error) {
 	reply, err := c.rpc.Version(ctx, &controlpb.VersionRequest{})
 	if err != nil {

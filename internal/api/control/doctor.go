@@ -7,7 +7,7 @@ import (
 	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
-// Doctor calls [Node.Doctor]. See [Client] for the errors.
+// Doctor calls [Node.Doctor].
 func (c *Client) Doctor(ctx context.Context, req report.DoctorRequest) (report.Diagnosis, error) {
 	reply, err := c.rpc.Doctor(ctx, &controlpb.DoctorRequest{
 		Uri: req.URI, Options: req.Options, Credentials: EncodeCredentials(req.Credentials),

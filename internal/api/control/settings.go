@@ -74,7 +74,7 @@ func encodeSettings(s auth.Settings) *controlpb.SettingsReply {
 	}
 }
 
-// Renew calls [Renewer.Renew]. See [Client] for the errors.
+// Renew calls [Renewer.Renew].
 func (c *Client) Renew(ctx context.Context, dir string, previous, next auth.Credentials) error {
 	_, err := c.rpc.Renew(ctx, &controlpb.RenewRequest{
 		Dir: dir, Previous: EncodeCredentials(previous), Next: EncodeCredentials(next),

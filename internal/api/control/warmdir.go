@@ -18,7 +18,7 @@ type DirWarmer interface {
 	WarmDir(ctx context.Context, user *fuse.User, dir string, report func(warm.TargetStatus) error) error
 }
 
-// WarmDir calls [DirWarmer.WarmDir] as the user of this process. See [Client] for the errors.
+// WarmDir calls [DirWarmer.WarmDir] as the user of this process.
 func (c *Client) WarmDir(ctx context.Context, dir string, report func(warm.TargetStatus) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

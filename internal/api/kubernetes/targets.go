@@ -32,13 +32,13 @@ func (c *Client) Sync(ctx context.Context, t warm.Target, a Access) (warm.Target
 	return warm.DecodeTargetStatus(resp), callError(err)
 }
 
-// Release calls [warm.Service.Release]. See [Client] for the errors.
+// Release calls [warm.Service.Release].
 func (c *Client) Release(ctx context.Context, name string) error {
 	_, err := c.datasets.Release(ctx, &kubernetespb.ReleaseRequest{Name: name}, rpc.Timeout(targetTimeout))
 	return callError(err)
 }
 
-// Targets calls [warm.Service.Targets]. See [Client] for the errors.
+// Targets calls [warm.Service.Targets].
 func (c *Client) Targets(ctx context.Context) ([]string, error) {
 	resp, err := c.datasets.Targets(ctx, &kubernetespb.Empty{}, rpc.Timeout(targetTimeout))
 	return resp.GetNames(), callError(err)

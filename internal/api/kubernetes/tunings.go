@@ -138,17 +138,17 @@ func (t *Tunings) commit() {
 	}
 }
 
-// Run replicates the settings and calls apply after they change, until ctx is done. It always
-// returns nil.
-func (t *Tunings) Run(ctx context.Context, apply func(context.Context)) error {
-	done := make(chan error)
-	go func() { done <- t.entries.Run(ctx) }()
+// Run replicates the settings and calls apply after they change, until ctx is done.
+func (t *Tunings) Run(ctx context.Context, apply func(context.Context)) {
+	var replication sync.WaitGroup
+	defer replication.Wait()
+	replication.Go(func() { t.entries.Run(ctx) })
 	for {
 		select {
 		case <-t.changed:
 			apply(ctx)
-		case err := <-done:
-			return err
+		case <-ctx.Done():
+			return
 		}
 	}
 }

@@ -26,7 +26,7 @@ func (c *Client) Check(ctx context.Context, a Access) error {
 	return callError(err)
 }
 
-// MakeDir creates the directory of a writable volume. See [Client] for the errors.
+// MakeDir creates the directory of a writable volume.
 func (c *Client) MakeDir(ctx context.Context, a Access) error {
 	req, err := encodeAccess(a)
 	if err != nil {
@@ -75,7 +75,7 @@ func (c *Client) DeleteSnapshot(ctx context.Context, m Manifest) error {
 
 // Restore copies the objects of a snapshot, except those that the destination already has. The
 // source has the option snapshot, the destination is writable, and both have the same endpoint and
-// credentials. See [Client] for the errors.
+// credentials.
 func (c *Client) Restore(ctx context.Context, source, destination Access) error {
 	from, err := encodeAccess(source)
 	if err != nil {
@@ -89,7 +89,7 @@ func (c *Client) Restore(ctx context.Context, source, destination Access) error 
 	return callError(err)
 }
 
-// Tune calls [Tunings.Update]. See [Client] for the errors.
+// Tune calls [Tunings.Update].
 func (c *Client) Tune(ctx context.Context, updates []Update) error {
 	req := &kubernetespb.TuneRequest{Updates: protoconv.Slice(updates, encodeUpdate)}
 	_, err := c.volumes.Tune(ctx, req, rpc.Timeout(shortTimeout))

@@ -23,8 +23,8 @@ type copyState struct {
 	holders  []string // that last confirmed their copies
 }
 
-// Run repairs and deletes manifests until ctx is done. It always returns nil.
-func (s *Store) Run(ctx context.Context) error {
+// Run repairs and deletes manifests until ctx is done.
+func (s *Store) Run(ctx context.Context) {
 	var states map[ref]copyState
 	var orphans map[string]time.Time
 	for {
@@ -39,7 +39,7 @@ func (s *Store) Run(ctx context.Context) error {
 		select {
 		case <-time.After(repairInterval):
 		case <-ctx.Done():
-			return nil
+			return
 		}
 	}
 }

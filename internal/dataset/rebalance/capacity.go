@@ -31,8 +31,8 @@ func NewCapacity(measure func() int64, log *slog.Logger) *Capacity {
 // concurrently with Run.
 func (c *Capacity) Bytes() int64 { return c.bytes }
 
-// Run passes significant changes to advertise until ctx is done. It always returns nil.
-func (c *Capacity) Run(ctx context.Context, advertise func(context.Context, int64) error) error {
+// Run passes significant changes to advertise until ctx is done.
+func (c *Capacity) Run(ctx context.Context, advertise func(context.Context, int64) error) {
 	for backoff.Sleep(ctx, capacityInterval) == nil {
 		measured := max(1, c.measure())
 		if max(measured-c.bytes, c.bytes-measured) <= c.bytes/capacityTolerance {
@@ -44,5 +44,4 @@ func (c *Capacity) Run(ctx context.Context, advertise func(context.Context, int6
 			c.log.Warn("capacity announcement delayed", "error", err)
 		}
 	}
-	return nil
 }

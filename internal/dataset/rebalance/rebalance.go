@@ -85,8 +85,8 @@ func New(cfg Config) *Rebalancer {
 }
 
 // Run migrates chunks after membership changes until ctx is done. If the node itself leaves the ring, all its
-// chunks move at once and at full speed. Run always returns nil.
-func (r *Rebalancer) Run(ctx context.Context) error {
+// chunks move at once and at full speed.
+func (r *Rebalancer) Run(ctx context.Context) {
 	var loops sync.WaitGroup
 	defer loops.Wait()
 	loops.Go(func() { r.work(ctx, r.moves, move, settleTime) })
@@ -100,7 +100,6 @@ func (r *Rebalancer) Run(ctx context.Context) error {
 			r.repairs.add(scope{audit: true})
 		}
 	}
-	return nil
 }
 
 // observe adds the latest change of the ring to the backlogs that it concerns.

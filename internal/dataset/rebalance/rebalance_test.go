@@ -204,7 +204,7 @@ func TestCapacityFollowsSignificantChanges(t *testing.T) {
 		c := NewCapacity(measured.Load, discard)
 		advertised.Store(c.Bytes())
 		go func() {
-			_ = c.Run(t.Context(), func(_ context.Context, n int64) error {
+			c.Run(t.Context(), func(_ context.Context, n int64) error {
 				advertised.Store(n)
 				return nil
 			})

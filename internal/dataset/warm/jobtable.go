@@ -135,7 +135,7 @@ func (e *jobEntry) set(job Job) {
 	e.updated = time.Now()
 }
 
-func (t *jobTable) run(ctx context.Context) error {
+func (t *jobTable) run(ctx context.Context) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	ticker := time.NewTicker(syncInterval)
@@ -145,7 +145,7 @@ func (t *jobTable) run(ctx context.Context) error {
 		case <-ticker.C:
 		case <-t.wake:
 		case <-ctx.Done():
-			return nil
+			return
 		}
 		t.mu.Lock()
 		t.prune()

@@ -119,7 +119,7 @@ func (t *targetTable) coordinator(name string) string {
 }
 
 // run removes idle targets and those that have moved to another member, until ctx is done.
-func (t *targetTable) run(ctx context.Context) error {
+func (t *targetTable) run(ctx context.Context) {
 	defer t.passes.Wait()
 	for stopped := false; !stopped; _ = backoff.Sleep(ctx, time.Second) {
 		t.mu.Lock()
@@ -133,7 +133,6 @@ func (t *targetTable) run(ctx context.Context) error {
 		}
 		t.mu.Unlock()
 	}
-	return nil
 }
 
 // remove cancels, removes and returns an entry, if it exists. The caller holds t.mu.

@@ -18,10 +18,9 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/budget"
@@ -93,13 +92,12 @@ func New(cfg Config) *Service {
 func (s *Service) Stats() *Stats { return &s.stats }
 
 // Run coordinates the jobs and targets that the ring assigns to this node until ctx is done.
-// It always returns nil.
-func (s *Service) Run(ctx context.Context) error {
-	var group errgroup.Group
-	for _, run := range []func(context.Context) error{s.jobs.run, s.targets.run} {
-		group.Go(func() error { return run(ctx) })
+func (s *Service) Run(ctx context.Context) {
+	var group sync.WaitGroup
+	for _, run := range []func(context.Context){s.jobs.run, s.targets.run} {
+		group.Go(func() { run(ctx) })
 	}
-	return group.Wait()
+	group.Wait()
 }
 
 // Start submits a warm-up and returns its job. If an identical one is running, Start joins it. An

@@ -107,13 +107,13 @@ func NewLedger(mounts func() []Mount) *Ledger {
 	}
 }
 
-// Run takes samples until ctx is done. It always returns nil.
-func (l *Ledger) Run(ctx context.Context) error {
+// Run takes samples until ctx is done.
+func (l *Ledger) Run(ctx context.Context) {
 	for last := time.Now(); ; {
 		pause := sampleInterval/2 + rand.N(sampleInterval)
 		due := time.Now().Add(pause)
 		if backoff.Sleep(ctx, pause) != nil {
-			return nil
+			return
 		}
 		now := time.Now()
 		l.sample(tick{now: now, elapsed: min(now.Sub(last), window), late: now.Sub(due)})

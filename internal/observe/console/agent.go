@@ -104,15 +104,15 @@ func (s agentServer) KeepHistory(_ context.Context, h *consolepb.History) (*cons
 	return new(consolepb.KeepHistoryResponse), nil
 }
 
-// Run samples the throughput until ctx is done. It always returns nil.
-func (a *Agent) Run(ctx context.Context) error {
+// Run samples the throughput until ctx is done.
+func (a *Agent) Run(ctx context.Context) {
 	last := a.totals()
 	lastTime := time.Now()
 	for tick := time.Tick(sampleInterval); ; {
 		select {
 		case <-tick:
 		case <-ctx.Done():
-			return nil
+			return
 		}
 		totals := a.totals()
 		growth := totals

@@ -53,8 +53,8 @@ func NewCollector(cfg Config) *Collector {
 }
 
 // Run serves snapshot requests until ctx is done. Polls run here, not in a viewer's request, so a
-// viewer cannot cause extra polls by disconnecting. It always returns nil.
-func (c *Collector) Run(ctx context.Context) error {
+// viewer cannot cause extra polls by disconnecting.
+func (c *Collector) Run(ctx context.Context) {
 	var s *snapshot
 	for {
 		select {
@@ -64,7 +64,7 @@ func (c *Collector) Run(ctx context.Context) error {
 			}
 			response <- s
 		case <-ctx.Done():
-			return nil
+			return
 		}
 	}
 }

@@ -24,8 +24,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/internal/write/notice/noticepb"
 	"github.com/shardwell/shardwell/peer/replicated"
@@ -88,12 +86,12 @@ func New(cfg Config) *Service {
 	return s
 }
 
-// Run replicates and saves the failures until ctx is done. It always returns nil.
-func (s *Service) Run(ctx context.Context) error {
-	var group errgroup.Group
-	group.Go(func() error { return s.failures.entries.Run(ctx) })
+// Run replicates and saves the failures until ctx is done.
+func (s *Service) Run(ctx context.Context) {
+	var group sync.WaitGroup
+	group.Go(func() { s.failures.entries.Run(ctx) })
 	s.failures.saveChanges(ctx)
-	return group.Wait()
+	group.Wait()
 }
 
 // arbiters returns the IDs of at least one member.

@@ -141,9 +141,9 @@ func (c *Cluster) Close() {
 	}
 }
 
-// Go runs a background task until the node stops. It panics if the task fails.
-func (n *Node) Go(run func(context.Context) error) {
-	n.tasks.Go(func() { must(0, run(n.ctx)) })
+// Go runs a background task until the node stops.
+func (n *Node) Go(run func(context.Context)) {
+	n.tasks.Go(func() { run(n.ctx) })
 }
 
 // Stop stops the node and waits for its tasks.
