@@ -34,8 +34,8 @@ func (p *Peers) metadataRelay(q objstore.Query, name string, key Key, owners []s
 }
 
 // screenedHot asks the screener whether its other readers want the blocks too. The question is a request
-// for cached blocks that may be redirected. A member of an earlier build never redirects it, but may send
-// the blocks. Any failure counts as no, and recurs at the owner if it is not the screener's.
+// for cached blocks that may be redirected.
+// Any failure counts as no, and recurs at the owner if it is not the screener's.
 func (f *fetch) screenedHot(ctx context.Context) bool {
 	obj := f.req.Object
 	m, ok := f.p.acquire(f.p.screener(objstore.BucketOf(obj), obj.Key, f.req.ID, f.owners[0]))

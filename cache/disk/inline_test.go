@@ -3,11 +3,9 @@ package disk
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"runtime"
 	"testing"
 	"time"
@@ -73,28 +71,6 @@ func TestInlineDamage(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	checkAccounting(t, d)
-}
-
-// An upgrade keeps the small objects that an earlier release stored in two files.
-func TestSmallObjectWithDataFile(t *testing.T) {
-	d := openDir(t, testConfig(t.TempDir()))
-	c := newContent("key", 1000)
-	l := metaLayout(c)
-	sidecar := appendHeader(nil, c.obj, small, l, stamp{})
-	sidecar = binary.LittleEndian.AppendUint64(sidecar, 1)
-	sidecar = binary.LittleEndian.AppendUint32(sidecar, chunk.Checksum(c.data))
-	err := errors.Join(
-		os.Mkdir(d.store.path(subdir(c.id)), 0o700),
-		os.WriteFile(d.store.metaPath(c.id), sidecar, modeOwned),
-		os.WriteFile(d.store.dataPath(c.id), c.data, 0o600),
-		d.reclaimer.walk(t.Context(), nil))
-	if err != nil {
-		t.Fatal(err)
-	}
-	f := c.acquire(t, d)
-	defer f.Release()
-	c.check(t, f)
 	checkAccounting(t, d)
 }
 

@@ -143,8 +143,7 @@ func parseHeader(b []byte, g chunk.Geometry) (chunk.Object, layout, stamp, error
 		return fail(fmt.Errorf("%w: %w", errSidecar, err))
 	}
 	l := layoutOf(int(n), g.Blocks(obj.Size))
-	// Earlier releases gave small objects a data file too.
-	if storesInline(obj, g) && binary.LittleEndian.Uint64(b[48:]) != uint64(l.end) {
+	if storesInline(obj, g) {
 		l = l.withData(obj.Size)
 	}
 	for i, want := range [...]int64{l.bits, l.sums, l.end} {

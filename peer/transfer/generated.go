@@ -10,8 +10,7 @@ import (
 const generatedOrigin = "generated"
 
 // FetchGenerated requests size bytes, at most one chunk, that the member generates in memory. It exercises
-// the connections, framing, checksums and rate limit of [Client.Fetch], and fails in the same ways. A member
-// whose version cannot generate data responds with [chunk.ErrNotCached].
+// the connections, framing, checksums and rate limit of [Client.Fetch], and fails in the same ways.
 func (c *Client) FetchGenerated(ctx context.Context, to Target, size int64, deliver chunk.Deliver) error {
 	obj := chunk.Object{Origin: generatedOrigin, Size: size}
 	req := chunk.Request{

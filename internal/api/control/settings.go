@@ -6,15 +6,11 @@ import (
 	"fmt"
 	"os"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
 )
 
-var errNoSettings = errors.New("the node's version cannot compare its settings with this command's: " +
-	"restart it with this version, or add --node-settings")
+var errNoSettings = errors.New("the node does not report its settings: add --node-settings")
 
 // A Renewer is a [Node] that can replace the credentials of a mount.
 type Renewer interface {
@@ -23,13 +19,9 @@ type Renewer interface {
 	Renew(ctx context.Context, dir string, previous, next auth.Credentials) error
 }
 
-// Settings returns the result of the node's [Server.Settings]. It fails with an explanation if the
-// node's version lacks this call.
+// Settings returns the result of the node's [Server.Settings].
 func (c *Client) Settings(ctx context.Context) (auth.Settings, error) {
 	reply, err := c.rpc.Settings(ctx, &controlpb.SettingsRequest{})
-	if status.Code(err) == codes.Unimplemented {
-		return auth.Settings{}, errNoSettings
-	}
 	s := auth.Settings{
 		Options:     reply.GetOptions(),
 		HubEndpoint: reply.GetHubEndpoint(),

@@ -28,8 +28,8 @@ var sendSchedule = Schedule{Rounds: 3, FirstDelay: time.Second, MaxDelay: time.S
 var errMemberUnavailable = errors.New("the member is unavailable")
 
 // Call has a member execute req once, and passes its reports to observe. It returns nil only if every item
-// got a result, and no item gets two. A member of an earlier build fails a request whose operation it does
-// not know. After [rpc.ErrNoResponse], which may be the cause of ctx, seeds skip the member for a while.
+// got a result, and no item gets two.
+// After [rpc.ErrNoResponse], which may be the cause of ctx, seeds skip the member for a while.
 func (s *Service) Call(ctx context.Context, member string, req Request, observe func(Progress)) (err error) {
 	if !s.usable(member, req.Op) {
 		return errMemberUnavailable

@@ -83,7 +83,6 @@ func decodeItemResult(m *pullpb.ItemResult) Result {
 func encodeRooms(rooms []dataset.Room) *pullpb.AvailableResponse {
 	resp := new(pullpb.AvailableResponse)
 	for _, r := range rooms {
-		resp.Bytes += max(0, r.Free.Bytes)
 		resp.Rooms = append(resp.Rooms, &pullpb.Room{
 			Bytes:     r.Free.Bytes,
 			Inodes:    r.Free.Inodes,
@@ -98,8 +97,8 @@ func encodeRooms(rooms []dataset.Room) *pullpb.AvailableResponse {
 
 // decodeRooms returns at least one room.
 func decodeRooms(resp *pullpb.AvailableResponse) []dataset.Room {
-	if len(resp.GetRooms()) == 0 { // an earlier release, which counts only the bytes of data
-		return []dataset.Room{dataset.MemoryRoom(resp.GetBytes(), 1)}
+	if len(resp.GetRooms()) == 0 {
+		return []dataset.Room{dataset.MemoryRoom(0, 1)}
 	}
 	return protoconv.Slice(resp.GetRooms(), func(m *pullpb.Room) dataset.Room {
 		return dataset.Room{

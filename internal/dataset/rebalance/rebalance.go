@@ -31,7 +31,7 @@ const (
 	settleTime = 10 * time.Second
 	// auditInterval is the period of scans that replace replicas lost to disk failures.
 	auditInterval = time.Hour
-	// maxRetryDelay bounds the cost of a member that keeps refusing, such as one of an earlier build.
+	// maxRetryDelay bounds the cost of a member that keeps refusing.
 	maxRetryDelay = 10 * time.Minute
 	// leaveTimeout bounds the wait for the local ring to exclude a draining node.
 	leaveTimeout = 15 * time.Second

@@ -51,10 +51,7 @@ func (n Node) probePath(ctx context.Context, peer report.Member) path {
 	wg.Go(func() { p.udp = n.Gossip.RespondsOverUDP(limited, peer.ID) })
 	wg.Go(func() {
 		size := min(fullSizeBytes, int64(n.Config.ChunkSize))
-		err := n.Blocks.FetchGenerated(limited, blockTarget(peer), size, func(chunk.Block) error { return nil })
-		if !errors.Is(err, chunk.ErrNotCached) { // from an older version
-			p.blocksErr = err
-		}
+		p.blocksErr = n.Blocks.FetchGenerated(limited, blockTarget(peer), size, func(chunk.Block) error { return nil })
 	})
 	start := time.Now()
 	client := doctorpb.NewProbeClient(n.Endpoint.Conn(peer.ID))

@@ -16,17 +16,13 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// An attempt copies a file to one peer. Its first piece is a call, which needs no new connection and
-// which every build accepts. The others wait for the response, and are pushes if the peer accepts those.
-// All calls to a peer share one connection, and so one core.
+// An attempt copies a file to one peer.
 type attempt struct {
 	store            *Store
 	content          io.ReaderAt
 	id, peer, tenant string
 	stream           *staging.Stream
-	started          atomic.Bool   // the peer may have a draft
-	negotiated       chan struct{} // closed when the first call has ended
-	pushes           atomic.Bool
+	started          atomic.Bool // the peer may have a draft
 
 	mu   sync.Mutex
 	sums map[int64]uint64 // of the pieces that the peer has accepted
@@ -35,12 +31,12 @@ type attempt struct {
 func newAttempt(s *Store, content io.ReaderAt, tenant string) *attempt {
 	a := &attempt{
 		store: s, content: content, id: rand.Text(), peer: s.Peer(), tenant: tenant, sums: make(map[int64]uint64),
-		negotiated: make(chan struct{}),
 	}
 	a.stream = staging.NewStream(runBytes, parallelRuns, a.sendRun)
 	return a
 }
 
+// sendRun pushes the first size bytes of a run.
 func (a *attempt) sendRun(ctx context.Context, run, size int64) error {
 	if a.peer == "" {
 		return ErrNoPeer
@@ -51,46 +47,8 @@ func (a *attempt) sendRun(ctx context.Context, run, size int64) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	opens := !a.started.Swap(true)
-	if !opens {
-		<-a.negotiated // the first call has the same context
-	}
+	a.started.Store(true)
 	first := run * (runBytes / PieceBytes)
-	for i := range pieceCount(size) {
-		if a.pushes.Load() {
-			return a.push(ctx, first+i, size-i*PieceBytes)
-		}
-		err := a.call(ctx, first+i, pieceLen(size, i))
-		if opens && i == 0 {
-			close(a.negotiated)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// call sends one piece of n bytes.
-func (a *attempt) call(ctx context.Context, index, n int64) error {
-	buf := buffers.Get().(*[PieceBytes]byte)
-	defer buffers.Put(buf)
-	if _, err := a.content.ReadAt(buf[:n], index*PieceBytes); err != nil {
-		return err
-	}
-	p := &replicapb.Piece{Data: buf[:n], Sum: xxhash.Sum64(buf[:n])}
-	req := &replicapb.WriteRequest{Id: a.id, Tenant: []byte(a.tenant), Index: index, Piece: p}
-	resp, err := a.store.client(a.peer).Write(ctx, req, rpc.Timeout(pieceTimeout))
-	if err != nil {
-		return err
-	}
-	a.pushes.Store(resp.AcceptsPushes && a.store.cfg.Push != nil)
-	a.record(index, p.Sum)
-	return nil
-}
-
-// push sends size bytes from the start of a piece on.
-func (a *attempt) push(ctx context.Context, first, size int64) error {
 	description, err := proto.Marshal(&replicapb.PushDescription{Id: a.id, Tenant: []byte(a.tenant), FirstIndex: first})
 	if err != nil {
 		return err
@@ -106,11 +64,11 @@ func (a *attempt) push(ctx context.Context, first, size int64) error {
 	if err := a.store.cfg.Push(ctx, a.peer, push); err != nil {
 		return err
 	}
-	a.record(first, latest.result()...)
+	a.record(first, latest.result())
 	return nil
 }
 
-func (a *attempt) record(first int64, sums ...uint64) {
+func (a *attempt) record(first int64, sums []uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for i, sum := range sums {

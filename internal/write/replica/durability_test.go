@@ -67,7 +67,7 @@ func (l *syncLog) wantDurable(t *testing.T, path string) {
 }
 
 func TestBothCopiesAreSyncedBeforeKeepReturns(t *testing.T) {
-	p := newPair(t, true)
+	p := newPair(t)
 	logs := map[*Store]*syncLog{p.writer: recordSyncs(p.writer), p.holder: recordSyncs(p.holder)}
 	id := p.saveAtOnce(t, []byte("data")).ID
 	for s, log := range logs {
@@ -77,7 +77,7 @@ func TestBothCopiesAreSyncedBeforeKeepReturns(t *testing.T) {
 }
 
 func TestSpecIsSynced(t *testing.T) {
-	s := newPair(t, true).holder
+	s := newPair(t).holder
 	log := recordSyncs(s)
 	must(t, s.SaveSpec("other", []byte("spec")))
 	log.wantDurable(t, filepath.Join(s.Dir("other"), specName))
@@ -92,7 +92,7 @@ func TestKeepFailsUnlessBothNodesKeepTheBlob(t *testing.T) {
 		"the holder drains":       func(p *pair) { p.holder.Drain() },
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			p := newPair(t, true)
+			p := newPair(t)
 			f, err := p.writer.cfg.Area.Create("")
 			must(t, err)
 			sender := p.writer.NewSender(f, "prefix", "")

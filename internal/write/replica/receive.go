@@ -119,27 +119,20 @@ type server struct {
 	*Store
 }
 
-func (s server) Write(ctx context.Context, req *replicapb.WriteRequest) (*replicapb.WriteResponse, error) {
-	if !isIntact(req.Piece) {
-		return nil, chunk.ErrCorrupt
-	}
-	return &replicapb.WriteResponse{AcceptsPushes: s.cfg.Push != nil}, s.write(ctx, req)
-}
-
 // write adds a piece to a draft.
-func (s *Store) write(ctx context.Context, req *replicapb.WriteRequest) error {
-	data := req.Piece.GetData()
+func (s *Store) write(ctx context.Context, push *replicapb.PushDescription, index int64, data []byte) error {
 	switch {
 	case s.isDraining():
 		return errDraining
-	case len(req.Id) > unix.NAME_MAX || len(req.Tenant) > unix.NAME_MAX:
+	case len(push.Id) > unix.NAME_MAX || len(push.Tenant) > unix.NAME_MAX:
 		return errors.New("the blob ID or the tenant is too long")
-	case uint64(req.Index) > chunk.MaxObjectBytes/PieceBytes || len(data) > PieceBytes:
+	case uint64(index) > chunk.MaxObjectBytes/PieceBytes:
 		return chunk.ErrCorrupt
 	}
-	return s.withDraft(req.Id, string(req.Tenant), func(d *draft) error {
-		d.sums[req.Index] = req.Piece.GetSum()
-		return d.file.Write(ctx, data, req.Index*PieceBytes)
+	sum := xxhash.Sum64(data)
+	return s.withDraft(push.Id, string(push.Tenant), func(d *draft) error {
+		d.sums[index] = sum
+		return d.file.Write(ctx, data, index*PieceBytes)
 	})
 }
 
@@ -162,11 +155,7 @@ func (s *Store) Receive(ctx context.Context, description []byte, size int64, dat
 		if _, err := io.ReadFull(data, piece); err != nil {
 			return err
 		}
-		err := s.write(ctx, &replicapb.WriteRequest{
-			Id: push.Id, Tenant: push.Tenant, Index: push.FirstIndex + i,
-			Piece: &replicapb.Piece{Data: piece, Sum: xxhash.Sum64(piece)},
-		})
-		if err != nil {
+		if err := s.write(ctx, &push, push.FirstIndex+i, piece); err != nil {
 			return err
 		}
 	}

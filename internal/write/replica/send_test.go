@@ -30,38 +30,34 @@ func must(t *testing.T, err error) {
 // A pair is a writer and a holder, whose files go to their second disks.
 type pair struct {
 	writer, holder *Store
-	pushes         atomic.Int64
 	pushedBytes    atomic.Int64
 	damage         bool // changes a byte of each push
 }
 
-func newPair(t *testing.T, holderAcceptsPushes bool) *pair {
+func newPair(t *testing.T) *pair {
 	net := rpctest.New(2)
 	t.Cleanup(net.Close)
 	p := new(pair)
-	open := func(node int, pushes bool) *Store {
+	open := func(node int) *Store {
 		area := &staging.Area{Dir: t.TempDir(), MoreDisks: []staging.Disk{{Dir: t.TempDir()}}}
 		area.Fsync = func(*os.File) error { return nil }
 		area.Usable = func(dir string) bool { return dir != area.Dir }
 		cfg := Config{
 			Area: area, Endpoint: net.Nodes[node].Endpoint, Members: net.Members, Health: health.New(health.Config{}),
+			Push:   p.push,
 			Accept: func(string, string, []byte) (func(), error) { return func() {}, nil },
-		}
-		if pushes {
-			cfg.Push = p.push
 		}
 		s, _, err := Open(cfg)
 		must(t, errors.Join(err, s.SaveSpec("prefix", nil)))
 		t.Cleanup(s.Close)
 		return s
 	}
-	p.writer = open(0, true)
-	p.holder = open(1, holderAcceptsPushes)
+	p.writer = open(0)
+	p.holder = open(1)
 	return p
 }
 
 func (p *pair) push(ctx context.Context, _ string, push transfer.Push) error {
-	p.pushes.Add(1)
 	p.pushedBytes.Add(push.Size)
 	data, err := io.ReadAll(push.Open())
 	if err != nil {
@@ -114,19 +110,14 @@ func wantBlob(t *testing.T, s *Store, id string, want []byte) io.ReaderAt {
 	return content
 }
 
-func TestPushesAreUsedIfTheHolderAcceptsThem(t *testing.T) {
-	for _, accepts := range []bool{false, true} {
-		p := newPair(t, accepts)
-		want, k, err := p.save(t)
-		must(t, err)
-		if pushed := p.pushes.Load() > 0; pushed != accepts {
-			t.Errorf("%d pushes to a holder that accepts them: %v", p.pushes.Load(), accepts)
-		}
-		restarted, _, err := Open(p.holder.cfg)
-		must(t, err)
-		for _, s := range []*Store{p.writer, p.holder, restarted} {
-			wantBlob(t, s, k.ID, want)
-		}
+func TestBothCopiesMatchTheFile(t *testing.T) {
+	p := newPair(t)
+	want, k, err := p.save(t)
+	must(t, err)
+	restarted, _, err := Open(p.holder.cfg)
+	must(t, err)
+	for _, s := range []*Store{p.writer, p.holder, restarted} {
+		wantBlob(t, s, k.ID, want)
 	}
 }
 
@@ -143,19 +134,19 @@ func (p *pair) saveAtOnce(t *testing.T, data []byte) Kept {
 	return k
 }
 
-func TestOnlyOnePieceUsesTheSharedConnection(t *testing.T) {
+func TestEachByteIsPushedOnce(t *testing.T) {
 	for _, size := range []int{1, PieceBytes + 1, runBytes, runBytes + 1, 8 * runBytes} {
-		p := newPair(t, true)
+		p := newPair(t)
 		data := objstoretest.Bytes(1, size)
 		wantBlob(t, p.holder, p.saveAtOnce(t, data).ID, data)
-		if called := int64(size) - p.pushedBytes.Load(); called < 1 || called > PieceBytes {
-			t.Errorf("%d of %d bytes were sent with calls", called, size)
+		if pushed := p.pushedBytes.Load(); pushed != int64(size) {
+			t.Errorf("pushed %d bytes, want %d", pushed, size)
 		}
 	}
 }
 
 func TestOnlyTheWriterComputesChecksumsInAdvance(t *testing.T) {
-	p := newPair(t, true)
+	p := newPair(t)
 	data := objstoretest.Bytes(1, runBytes)
 	id := p.saveAtOnce(t, data).ID
 	checksum := func(s *Store, content []byte) (uint32, error) {
@@ -173,7 +164,7 @@ func TestOnlyTheWriterComputesChecksumsInAdvance(t *testing.T) {
 }
 
 func TestDamagedPushIsNotKept(t *testing.T) {
-	p := newPair(t, true)
+	p := newPair(t)
 	p.damage = true
 	if _, _, err := p.save(t); err == nil || len(p.holder.Blobs("prefix")) > 0 {
 		t.Errorf("the holder kept a damaged replica: %v", err)
@@ -184,7 +175,7 @@ func TestDamagedPushIsNotKept(t *testing.T) {
 }
 
 func TestLinkedBlobStaysReadable(t *testing.T) {
-	p := newPair(t, true)
+	p := newPair(t)
 	want, k, err := p.save(t)
 	must(t, err)
 	local := p.writer.AsLocalFile("prefix", k.ID, wantBlob(t, p.writer, k.ID, want)).(chunk.LocalFile)
@@ -199,7 +190,7 @@ func TestLinkedBlobStaysReadable(t *testing.T) {
 }
 
 func TestDamagedBlobIsNotLinked(t *testing.T) {
-	p := newPair(t, true)
+	p := newPair(t)
 	want, k, err := p.save(t)
 	must(t, err)
 	b, _ := p.writer.Lookup("prefix", k.ID)

@@ -63,13 +63,13 @@ type Blob struct {
 	local *localCopy // nil if an earlier process has written the blob
 }
 
-// Config configures a [Store]. All fields except Push and Memory are required.
+// Config configures a [Store]. All fields except Memory are required.
 type Config struct {
 	Area     *staging.Area
 	Endpoint *rpc.Endpoint
 	Members  func() []member.Member
 	Health   *health.Table
-	// Push sends data to [Store.Receive] on a member. Without it, all pieces share one connection.
+	// Push sends data to [Store.Receive] on a member.
 	Push   func(ctx context.Context, member string, p transfer.Push) error
 	Memory *budget.Budget // charged for the pushes that are being received
 	// Accept is called before this node stores a replica, and release afterwards. It must ensure

@@ -7,7 +7,6 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/write/replica/replicapb"
-	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 
@@ -40,10 +39,9 @@ func TestBlobsPerTenantAreBounded(t *testing.T) {
 // A piece can arrive after the writer has given up, even if no other piece arrived before.
 func TestLatePieceTakesNoSpace(t *testing.T) {
 	for _, earlierPieces := range []int64{0, 1} {
-		holder := newPair(t, true).holder
+		holder := newPair(t).holder
 		write := func(index int64) error {
-			piece := &replicapb.Piece{Data: make([]byte, PieceBytes)}
-			return holder.write(t.Context(), &replicapb.WriteRequest{Id: "blob", Index: index, Piece: piece})
+			return holder.write(t.Context(), &replicapb.PushDescription{Id: "blob"}, index, make([]byte, PieceBytes))
 		}
 		for index := range earlierPieces {
 			must(t, write(index))
@@ -59,18 +57,9 @@ func TestLatePieceTakesNoSpace(t *testing.T) {
 	}
 }
 
-func TestDamagedPieceIsRefused(t *testing.T) {
-	holder := server{Store: newPair(t, true).holder}
-	piece := &replicapb.Piece{Data: []byte("data"), Sum: 1}
-	_, err := holder.Write(t.Context(), &replicapb.WriteRequest{Id: "blob", Piece: piece})
-	if !errors.Is(err, chunk.ErrCorrupt) {
-		t.Errorf("error = %v, want ErrCorrupt", err)
-	}
-}
-
 // The IDs come from another node and become part of a path.
 func TestBlobStaysInItsPrefix(t *testing.T) {
-	holder := server{Store: newPair(t, true).holder}
+	holder := server{Store: newPair(t).holder}
 	_, sum := encodeSums(nil, 0)
 	for _, c := range []struct {
 		prefixID, id string

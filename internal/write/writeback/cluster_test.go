@@ -26,6 +26,7 @@ import (
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
+	"github.com/shardwell/shardwell/peer/transfer"
 )
 
 // A cluster runs services on a simulated clock, network, origin and disks.
@@ -177,6 +178,20 @@ func access(id chunk.Identity, prefix string) Access {
 	}
 }
 
+// push delivers data to a member, subject to the same faults as a call.
+func (p *process) push(ctx context.Context, id string, data transfer.Push) error {
+	i := slices.IndexFunc(p.c.net.Nodes, func(n *rpctest.Node) bool { return n.ID == id })
+	to := p.c.proc(i)
+	if p.dead.Load() || p.node.Frozen.Load() || to == nil || to.dead.Load() {
+		return errInjected
+	}
+	if to.node.Frozen.Load() {
+		<-ctx.Done()
+		return context.Cause(ctx)
+	}
+	return p.c.on(i, func(mount) error { return p.c.proc(i).Receive(ctx, data.Description, data.Size, data.Open()) })
+}
+
 func (c *cluster) start(i int, mount bool) *process {
 	p := &process{c: c, node: c.net.Start(c.net.Nodes[i].ID)}
 	area := &staging.Area{Dir: c.disks[i].dir}
@@ -188,6 +203,7 @@ func (c *cluster) start(i int, mount bool) *process {
 	}
 	p.Service = New(Config{
 		Area: area, Endpoint: p.node.Endpoint, Members: c.net.Members, Origins: p, Logger: slog.New(slog.NewTextHandler(&c.log, nil)),
+		Push:   p.push,
 		Health: health.New(health.Config{}),
 		Keys:   func() [][]byte { return [][]byte{[]byte("secret")} },
 		Connect: func(_ context.Context, spec []byte) (Access, func(), error) {

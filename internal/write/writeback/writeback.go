@@ -81,7 +81,7 @@ type Origins interface {
 	Writer(objstore.Bucket, chunk.Identity) (objstore.Publisher, error)
 }
 
-// Config configures a [Service]. All fields except Push, Memory and Ephemeral are required.
+// Config configures a [Service]. All fields except Memory and Ephemeral are required.
 type Config struct {
 	Area     *staging.Area
 	Endpoint *rpc.Endpoint

@@ -129,7 +129,6 @@ func (x *AvailableRequest) GetDatasets() []*evictpb.Dataset {
 
 type AvailableResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Bytes         int64                  `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"` // of all rooms
 	Rooms         []*Room                `protobuf:"bytes,2,rep,name=rooms,proto3" json:"rooms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -163,13 +162,6 @@ func (x *AvailableResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use AvailableResponse.ProtoReflect.Descriptor instead.
 func (*AvailableResponse) Descriptor() ([]byte, []int) {
 	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *AvailableResponse) GetBytes() int64 {
-	if x != nil {
-		return x.Bytes
-	}
-	return 0
 }
 
 func (x *AvailableResponse) GetRooms() []*Room {
@@ -543,9 +535,8 @@ const file_internal_dataset_pull_pullpb_pull_proto_rawDesc = "" +
 	"\n" +
 	"'internal/dataset/pull/pullpb/pull.proto\x12\x11shardwell.warm.v1\x1a\x1fcache/evict/evictpb/evict.proto\x1a\"objstore/chunk/chunkpb/chunk.proto\"K\n" +
 	"\x10AvailableRequest\x127\n" +
-	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\"X\n" +
-	"\x11AvailableResponse\x12\x14\n" +
-	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12-\n" +
+	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\"B\n" +
+	"\x11AvailableResponse\x12-\n" +
 	"\x05rooms\x18\x02 \x03(\v2\x17.shardwell.warm.v1.RoomR\x05rooms\"\xa3\x01\n" +
 	"\x04Room\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12\x16\n" +

@@ -74,120 +74,8 @@ func (x *Piece) GetSum() uint64 {
 	return 0
 }
 
-type WriteRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Tenant        []byte                 `protobuf:"bytes,2,opt,name=tenant,proto3" json:"tenant,omitempty"`
-	Index         int64                  `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
-	Piece         *Piece                 `protobuf:"bytes,4,opt,name=piece,proto3" json:"piece,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WriteRequest) Reset() {
-	*x = WriteRequest{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WriteRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WriteRequest) ProtoMessage() {}
-
-func (x *WriteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WriteRequest.ProtoReflect.Descriptor instead.
-func (*WriteRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *WriteRequest) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-func (x *WriteRequest) GetTenant() []byte {
-	if x != nil {
-		return x.Tenant
-	}
-	return nil
-}
-
-func (x *WriteRequest) GetIndex() int64 {
-	if x != nil {
-		return x.Index
-	}
-	return 0
-}
-
-func (x *WriteRequest) GetPiece() *Piece {
-	if x != nil {
-		return x.Piece
-	}
-	return nil
-}
-
-type WriteResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The holder also accepts pieces as pushes of the block protocol, described by a PushDescription.
-	AcceptsPushes bool `protobuf:"varint,1,opt,name=accepts_pushes,json=acceptsPushes,proto3" json:"accepts_pushes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WriteResponse) Reset() {
-	*x = WriteResponse{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WriteResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WriteResponse) ProtoMessage() {}
-
-func (x *WriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WriteResponse.ProtoReflect.Descriptor instead.
-func (*WriteResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *WriteResponse) GetAcceptsPushes() bool {
-	if x != nil {
-		return x.AcceptsPushes
-	}
-	return false
-}
-
-// The data of a push is consecutive pieces. Keep verifies them.
+// A push of the block protocol adds consecutive pieces to a draft, which it creates if necessary.
+// Keep verifies them.
 type PushDescription struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -199,7 +87,7 @@ type PushDescription struct {
 
 func (x *PushDescription) Reset() {
 	*x = PushDescription{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[3]
+	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -211,7 +99,7 @@ func (x *PushDescription) String() string {
 func (*PushDescription) ProtoMessage() {}
 
 func (x *PushDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[3]
+	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -224,7 +112,7 @@ func (x *PushDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PushDescription.ProtoReflect.Descriptor instead.
 func (*PushDescription) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{3}
+	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *PushDescription) GetId() string {
@@ -263,7 +151,7 @@ type KeepRequest struct {
 
 func (x *KeepRequest) Reset() {
 	*x = KeepRequest{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[4]
+	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -275,7 +163,7 @@ func (x *KeepRequest) String() string {
 func (*KeepRequest) ProtoMessage() {}
 
 func (x *KeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[4]
+	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -288,7 +176,7 @@ func (x *KeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepRequest.ProtoReflect.Descriptor instead.
 func (*KeepRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{4}
+	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *KeepRequest) GetPrefixId() string {
@@ -348,7 +236,7 @@ type KeepResponse struct {
 
 func (x *KeepResponse) Reset() {
 	*x = KeepResponse{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[5]
+	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -360,7 +248,7 @@ func (x *KeepResponse) String() string {
 func (*KeepResponse) ProtoMessage() {}
 
 func (x *KeepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[5]
+	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -373,7 +261,7 @@ func (x *KeepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepResponse.ProtoReflect.Descriptor instead.
 func (*KeepResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{5}
+	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{3}
 }
 
 type DropRequest struct {
@@ -386,7 +274,7 @@ type DropRequest struct {
 
 func (x *DropRequest) Reset() {
 	*x = DropRequest{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[6]
+	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -398,7 +286,7 @@ func (x *DropRequest) String() string {
 func (*DropRequest) ProtoMessage() {}
 
 func (x *DropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[6]
+	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -411,7 +299,7 @@ func (x *DropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRequest.ProtoReflect.Descriptor instead.
 func (*DropRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{6}
+	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *DropRequest) GetPrefixId() string {
@@ -436,7 +324,7 @@ type DropResponse struct {
 
 func (x *DropResponse) Reset() {
 	*x = DropResponse{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[7]
+	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -448,7 +336,7 @@ func (x *DropResponse) String() string {
 func (*DropResponse) ProtoMessage() {}
 
 func (x *DropResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[7]
+	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -461,7 +349,7 @@ func (x *DropResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropResponse.ProtoReflect.Descriptor instead.
 func (*DropResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{7}
+	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{5}
 }
 
 type ReadRequest struct {
@@ -475,7 +363,7 @@ type ReadRequest struct {
 
 func (x *ReadRequest) Reset() {
 	*x = ReadRequest{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[8]
+	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -487,7 +375,7 @@ func (x *ReadRequest) String() string {
 func (*ReadRequest) ProtoMessage() {}
 
 func (x *ReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[8]
+	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -500,7 +388,7 @@ func (x *ReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRequest.ProtoReflect.Descriptor instead.
 func (*ReadRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{8}
+	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ReadRequest) GetPrefixId() string {
@@ -531,14 +419,7 @@ const file_internal_write_replica_replicapb_replica_proto_rawDesc = "" +
 	".internal/write/replica/replicapb/replica.proto\x12\x14shardwell.replica.v1\x1a\x1egoogle/protobuf/duration.proto\"-\n" +
 	"\x05Piece\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x10\n" +
-	"\x03sum\x18\x02 \x01(\x06R\x03sum\"\x7f\n" +
-	"\fWriteRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
-	"\x06tenant\x18\x02 \x01(\fR\x06tenant\x12\x14\n" +
-	"\x05index\x18\x03 \x01(\x03R\x05index\x121\n" +
-	"\x05piece\x18\x04 \x01(\v2\x1b.shardwell.replica.v1.PieceR\x05piece\"6\n" +
-	"\rWriteResponse\x12%\n" +
-	"\x0eaccepts_pushes\x18\x01 \x01(\bR\racceptsPushes\"Z\n" +
+	"\x03sum\x18\x02 \x01(\x06R\x03sum\"Z\n" +
 	"\x0fPushDescription\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\fR\x06tenant\x12\x1f\n" +
@@ -561,9 +442,8 @@ const file_internal_write_replica_replicapb_replica_proto_rawDesc = "" +
 	"\vReadRequest\x12\x1b\n" +
 	"\tprefix_id\x18\x01 \x01(\tR\bprefixId\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
-	"\x05index\x18\x03 \x01(\x03R\x05index2\xc2\x02\n" +
-	"\bReplicas\x12P\n" +
-	"\x05Write\x12\".shardwell.replica.v1.WriteRequest\x1a#.shardwell.replica.v1.WriteResponse\x12M\n" +
+	"\x05index\x18\x03 \x01(\x03R\x05index2\xf0\x01\n" +
+	"\bReplicas\x12M\n" +
 	"\x04Keep\x12!.shardwell.replica.v1.KeepRequest\x1a\".shardwell.replica.v1.KeepResponse\x12M\n" +
 	"\x04Drop\x12!.shardwell.replica.v1.DropRequest\x1a\".shardwell.replica.v1.DropResponse\x12F\n" +
 	"\x04Read\x12!.shardwell.replica.v1.ReadRequest\x1a\x1b.shardwell.replica.v1.PieceBAZ?github.com/shardwell/shardwell/internal/write/replica/replicapbb\x06proto3"
@@ -580,35 +460,30 @@ func file_internal_write_replica_replicapb_replica_proto_rawDescGZIP() []byte {
 	return file_internal_write_replica_replicapb_replica_proto_rawDescData
 }
 
-var file_internal_write_replica_replicapb_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_internal_write_replica_replicapb_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_internal_write_replica_replicapb_replica_proto_goTypes = []any{
 	(*Piece)(nil),               // 0: shardwell.replica.v1.Piece
-	(*WriteRequest)(nil),        // 1: shardwell.replica.v1.WriteRequest
-	(*WriteResponse)(nil),       // 2: shardwell.replica.v1.WriteResponse
-	(*PushDescription)(nil),     // 3: shardwell.replica.v1.PushDescription
-	(*KeepRequest)(nil),         // 4: shardwell.replica.v1.KeepRequest
-	(*KeepResponse)(nil),        // 5: shardwell.replica.v1.KeepResponse
-	(*DropRequest)(nil),         // 6: shardwell.replica.v1.DropRequest
-	(*DropResponse)(nil),        // 7: shardwell.replica.v1.DropResponse
-	(*ReadRequest)(nil),         // 8: shardwell.replica.v1.ReadRequest
-	(*durationpb.Duration)(nil), // 9: google.protobuf.Duration
+	(*PushDescription)(nil),     // 1: shardwell.replica.v1.PushDescription
+	(*KeepRequest)(nil),         // 2: shardwell.replica.v1.KeepRequest
+	(*KeepResponse)(nil),        // 3: shardwell.replica.v1.KeepResponse
+	(*DropRequest)(nil),         // 4: shardwell.replica.v1.DropRequest
+	(*DropResponse)(nil),        // 5: shardwell.replica.v1.DropResponse
+	(*ReadRequest)(nil),         // 6: shardwell.replica.v1.ReadRequest
+	(*durationpb.Duration)(nil), // 7: google.protobuf.Duration
 }
 var file_internal_write_replica_replicapb_replica_proto_depIdxs = []int32{
-	0, // 0: shardwell.replica.v1.WriteRequest.piece:type_name -> shardwell.replica.v1.Piece
-	9, // 1: shardwell.replica.v1.KeepRequest.deadline:type_name -> google.protobuf.Duration
-	1, // 2: shardwell.replica.v1.Replicas.Write:input_type -> shardwell.replica.v1.WriteRequest
-	4, // 3: shardwell.replica.v1.Replicas.Keep:input_type -> shardwell.replica.v1.KeepRequest
-	6, // 4: shardwell.replica.v1.Replicas.Drop:input_type -> shardwell.replica.v1.DropRequest
-	8, // 5: shardwell.replica.v1.Replicas.Read:input_type -> shardwell.replica.v1.ReadRequest
-	2, // 6: shardwell.replica.v1.Replicas.Write:output_type -> shardwell.replica.v1.WriteResponse
-	5, // 7: shardwell.replica.v1.Replicas.Keep:output_type -> shardwell.replica.v1.KeepResponse
-	7, // 8: shardwell.replica.v1.Replicas.Drop:output_type -> shardwell.replica.v1.DropResponse
-	0, // 9: shardwell.replica.v1.Replicas.Read:output_type -> shardwell.replica.v1.Piece
-	6, // [6:10] is the sub-list for method output_type
-	2, // [2:6] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	7, // 0: shardwell.replica.v1.KeepRequest.deadline:type_name -> google.protobuf.Duration
+	2, // 1: shardwell.replica.v1.Replicas.Keep:input_type -> shardwell.replica.v1.KeepRequest
+	4, // 2: shardwell.replica.v1.Replicas.Drop:input_type -> shardwell.replica.v1.DropRequest
+	6, // 3: shardwell.replica.v1.Replicas.Read:input_type -> shardwell.replica.v1.ReadRequest
+	3, // 4: shardwell.replica.v1.Replicas.Keep:output_type -> shardwell.replica.v1.KeepResponse
+	5, // 5: shardwell.replica.v1.Replicas.Drop:output_type -> shardwell.replica.v1.DropResponse
+	0, // 6: shardwell.replica.v1.Replicas.Read:output_type -> shardwell.replica.v1.Piece
+	4, // [4:7] is the sub-list for method output_type
+	1, // [1:4] is the sub-list for method input_type
+	1, // [1:1] is the sub-list for extension type_name
+	1, // [1:1] is the sub-list for extension extendee
+	0, // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_internal_write_replica_replicapb_replica_proto_init() }
@@ -622,7 +497,7 @@ func file_internal_write_replica_replicapb_replica_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_write_replica_replicapb_replica_proto_rawDesc), len(file_internal_write_replica_replicapb_replica_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,18 +19,15 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Replicas_Write_FullMethodName = "/shardwell.replica.v1.Replicas/Write"
-	Replicas_Keep_FullMethodName  = "/shardwell.replica.v1.Replicas/Keep"
-	Replicas_Drop_FullMethodName  = "/shardwell.replica.v1.Replicas/Drop"
-	Replicas_Read_FullMethodName  = "/shardwell.replica.v1.Replicas/Read"
+	Replicas_Keep_FullMethodName = "/shardwell.replica.v1.Replicas/Keep"
+	Replicas_Drop_FullMethodName = "/shardwell.replica.v1.Replicas/Drop"
+	Replicas_Read_FullMethodName = "/shardwell.replica.v1.Replicas/Read"
 )
 
 // ReplicasClient is the client API for Replicas service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type ReplicasClient interface {
-	// Write adds a piece to a draft, which it creates if necessary.
-	Write(ctx context.Context, in *WriteRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// Keep verifies a draft and stores it durably as a blob.
 	Keep(ctx context.Context, in *KeepRequest, opts ...grpc.CallOption) (*KeepResponse, error)
 	// Drop deletes a draft or a blob.
@@ -45,16 +42,6 @@ type replicasClient struct {
 
 func NewReplicasClient(cc grpc.ClientConnInterface) ReplicasClient {
 	return &replicasClient{cc}
-}
-
-func (c *replicasClient) Write(ctx context.Context, in *WriteRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(WriteResponse)
-	err := c.cc.Invoke(ctx, Replicas_Write_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
 }
 
 func (c *replicasClient) Keep(ctx context.Context, in *KeepRequest, opts ...grpc.CallOption) (*KeepResponse, error) {
@@ -91,8 +78,6 @@ func (c *replicasClient) Read(ctx context.Context, in *ReadRequest, opts ...grpc
 // All implementations must embed UnimplementedReplicasServer
 // for forward compatibility.
 type ReplicasServer interface {
-	// Write adds a piece to a draft, which it creates if necessary.
-	Write(context.Context, *WriteRequest) (*WriteResponse, error)
 	// Keep verifies a draft and stores it durably as a blob.
 	Keep(context.Context, *KeepRequest) (*KeepResponse, error)
 	// Drop deletes a draft or a blob.
@@ -109,9 +94,6 @@ type ReplicasServer interface {
 // pointer dereference when methods are called.
 type UnimplementedReplicasServer struct{}
 
-func (UnimplementedReplicasServer) Write(context.Context, *WriteRequest) (*WriteResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Write not implemented")
-}
 func (UnimplementedReplicasServer) Keep(context.Context, *KeepRequest) (*KeepResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Keep not implemented")
 }
@@ -140,24 +122,6 @@ func RegisterReplicasServer(s grpc.ServiceRegistrar, srv ReplicasServer) {
 		t.testEmbeddedByValue()
 	}
 	s.RegisterService(&Replicas_ServiceDesc, srv)
-}
-
-func _Replicas_Write_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(WriteRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(ReplicasServer).Write(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Replicas_Write_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(ReplicasServer).Write(ctx, req.(*WriteRequest))
-	}
-	return interceptor(ctx, in, info, handler)
 }
 
 func _Replicas_Keep_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
@@ -221,10 +185,6 @@ var Replicas_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "shardwell.replica.v1.Replicas",
 	HandlerType: (*ReplicasServer)(nil),
 	Methods: []grpc.MethodDesc{
-		{
-			MethodName: "Write",
-			Handler:    _Replicas_Write_Handler,
-		},
 		{
 			MethodName: "Keep",
 			Handler:    _Replicas_Keep_Handler,
