@@ -115,7 +115,7 @@ func (f *readPath) read(
 		return 0, err
 	}
 	off := int64(in.Offset)
-	n := min(int64(in.Size), kernel.MaxReplyBytes, max(0, h.object.Size-off))
+	n := min(int64(in.Size), max(0, h.object.Size-off))
 	if n == 0 {
 		return 0, nil
 	}

@@ -26,7 +26,7 @@ import (
 
 // Limits of a connection.
 const (
-	// MaxReplyBytes is the largest READ payload: the kernel's limit of 256 pages.
+	// MaxReplyBytes is the largest READ payload, with any page size. A larger request fails with EIO.
 	MaxReplyBytes = 1 << 20
 	// MaxInFlightRequests limits concurrent requests. The kernel queues the rest.
 	MaxInFlightRequests = 4096

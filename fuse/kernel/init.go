@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"syscall"
 	"time"
@@ -23,6 +24,9 @@ const (
 	initOutMaxPages = replyHeaderBytes + 28
 	initOutFlags2   = replyHeaderBytes + 32
 )
+
+// pageBytes is the unit of max_pages. Tests change it.
+var pageBytes = os.Getpagesize()
 
 func newProtocol(
 	fs gofuse.RawFileSystem, state *handover.Area, noPassthrough, writable bool, log *slog.Logger,
@@ -88,7 +92,7 @@ func initReply(proto *gofuse.ProtocolServer, req []byte) ([]byte, error) {
 	if !status.Ok() || n < initOutFlags2+4 || errnoOf(out) != 0 {
 		return nil, errors.New("unsupported FUSE protocol version")
 	}
-	binary.NativeEndian.PutUint16(out[initOutMaxPages:], MaxReplyBytes/4096)
+	binary.NativeEndian.PutUint16(out[initOutMaxPages:], uint16(MaxReplyBytes/pageBytes))
 	return out[:n], nil
 }
 

@@ -49,6 +49,10 @@ func (r *ReadReply) Send(parts [][]byte) {
 }
 
 func (c *Conn) serveRead(ctx context.Context, in *gofuse.ReadIn) syscall.Errno {
+	if in.Size > MaxReplyBytes { // the kernel would take a short reply for the end of the file
+		c.cfg.Logger.Error("FUSE read exceeds the negotiated limit", "bytes", in.Size, "limit", MaxReplyBytes)
+		return c.replyStatus(in.Unique, syscall.EIO)
+	}
 	r := &ReadReply{ctx: ctx, conn: c, unique: in.Unique}
 	defer func() {
 		if r.buf != nil {

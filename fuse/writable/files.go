@@ -180,7 +180,7 @@ func (f files) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(int) 
 	s := f.nodes.state(n)
 	off := int64(in.Offset)
 	file.addHandle(in.Fh)
-	size := int(min(int64(in.Size), kernel.MaxReplyBytes, max(0, s.Size-off)))
+	size := int(min(int64(in.Size), max(0, s.Size-off)))
 	var buf []byte
 	var err error
 	switch {
