@@ -181,6 +181,13 @@ func (s *Store) view(off uint32, etag bool) View {
 	return v
 }
 
+// Resembles reports whether v is a file with the size of e and, if both have one, its time. It compares
+// whole seconds, as a HEAD response has no more.
+func (v View) Resembles(e tree.Entry) bool {
+	sameTime := v.ModTime == 0 || e.ModTime.IsZero() || time.Unix(0, v.ModTime).Unix() == e.ModTime.Unix()
+	return v.Kind == tree.File && v.Size == e.Size && sameTime
+}
+
 // Find returns the newest record of name, which may be a deletion.
 func (d *Dir) Find(name string) (index uint32, ok bool) {
 	d.store.mu.RLock()
@@ -218,9 +225,9 @@ func (d *Dir) newest(row int) int {
 }
 
 // Put records that e existed at the given time. It returns the newest record of the name and
-// whether it appended one. Put ignores a response older than the current record and treats one from
-// an earlier generation as unverified. It returns [ErrNoMemory] if the budget is used up, and an
-// error that matches [objstore.ErrChanged] if d was reclaimed.
+// whether it appended one. Put ignores a response older than the current record, unless it only
+// supplies a missing ETag. It treats one from an earlier generation as unverified. It returns [ErrNoMemory]
+// if the budget is used up, and an error that matches [objstore.ErrChanged] if d was reclaimed.
 func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, changed bool, err error) {
 	d.store.lock()
 	defer d.store.unlock()
@@ -233,7 +240,9 @@ func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, chang
 		row := int(d.table[slot] - 1)
 		old := d.store.view(d.offsets[row], true)
 		same := tree.Entry{Kind: old.Kind, Size: old.Size, ETag: old.ETag}.SameVersion(e)
-		if t := d.ticks(at, q); t < d.verified[row] || !old.Deleted && same || keepsDir(old, t) {
+		t := d.ticks(at, q)
+		suppliesETag := old.NoETag && e.ETag != "" && old.Resembles(e)
+		if t < d.verified[row] && !suppliesETag || !old.Deleted && same || keepsDir(old, t) {
 			d.verified[row] = max(d.verified[row], t)
 			return d.indexOf(row), false, nil
 		}

@@ -206,8 +206,7 @@ func (d *directory) keepETag(l *listing, e tree.Entry) bool {
 		return false
 	}
 	v := d.log.View(index, false)
-	sameTime := e.ModTime.IsZero() || time.Unix(0, v.ModTime).Unix() == e.ModTime.Unix() // HEAD has seconds only
-	if v.Kind != tree.File || v.NoETag || v.Size != e.Size || !sameTime {
+	if v.NoETag || !v.Resembles(e) {
 		return false
 	}
 	l.seen.set(index)

@@ -119,8 +119,18 @@ func (r *resolver) lookup(ctx context.Context, d *dirlog.Dir, name string) (resu
 	return res, err
 }
 
-// fetch queries and records name. A known file usually needs only a HEAD.
+// fetch queries and records name. If a listing without ETags has superseded the response, it asks the
+// origin for the new version.
 func (r *resolver) fetch(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
+	res, err := r.fetchOnce(ctx, d, name, maxAge)
+	if err == nil && !res.missing() && res.view().NoETag {
+		return r.fetchOnce(ctx, d, name, 0)
+	}
+	return res, err
+}
+
+// fetchOnce is one attempt of fetch. A known file usually needs only a HEAD.
+func (r *resolver) fetchOnce(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
 	if index, ok := d.Find(name); ok && d.View(index, false).Kind == tree.File {
 		gen := d.Generation()
 		start := time.Now()
@@ -263,7 +273,7 @@ func (r *resolver) checkOpen(ctx context.Context, file ref) error {
 		return err
 	case current.missing():
 		return fmt.Errorf("open %q: %w", name, objstore.ErrNotExist)
-	case current.ref != file:
+	case current.ref != file, file.view().NoETag:
 		return ErrStale
 	}
 	return nil
