@@ -7,6 +7,7 @@ package process
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"runtime"
@@ -22,13 +23,36 @@ const exitCodeField = 52 - 3
 
 func procPath(id uint32, name string) string { return fmt.Sprintf("/proc/%d/%s", id, name) }
 
+// The inspected process controls the size of its files in /proc.
+const (
+	maxFileBytes    = 1 << 20 // enough for a status file with 65,536 groups
+	descriptorBatch = 256     // names in memory at a time
+)
+
+// copyPrefix copies up to maxFileBytes of a thread's file to w.
+func copyPrefix(w io.Writer, thread uint32, name string) (int64, error) {
+	f, err := os.Open(procPath(thread, name))
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	return io.CopyBuffer(w, io.LimitReader(f, maxFileBytes), make([]byte, 4<<10))
+}
+
+// readPrefix returns up to maxFileBytes of a thread's file.
+func readPrefix(thread uint32, name string) (string, error) {
+	var text strings.Builder
+	_, err := copyPrefix(&text, thread, name)
+	return text.String(), err
+}
+
 // Gone reports whether err means that the thread does not exist.
 func Gone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESRCH) }
 
 // statusField returns a field of proc_pid_status(5), or "" if it is absent.
 func statusField(thread uint32, name string) (string, error) {
-	data, err := os.ReadFile(procPath(thread, "status"))
-	_, rest, _ := strings.Cut(string(data), "\n"+name+":\t")
+	data, err := readPrefix(thread, "status")
+	_, rest, _ := strings.Cut(data, "\n"+name+":\t")
 	value, _, _ := strings.Cut(rest, "\n")
 	return value, err
 }
@@ -98,8 +122,20 @@ func WriteDescriptors(thread uint32, device string, inode uint64) (descriptors [
 		return nil, err
 	}
 	defer dir.Close()
-	names, err := dir.Readdirnames(0)
-	fd := int(dir.Fd())
+	for {
+		names, err := dir.Readdirnames(descriptorBatch)
+		if errors.Is(err, io.EOF) {
+			return descriptors, nil
+		}
+		descriptors = append(descriptors, writersAmong(int(dir.Fd()), names, device, inode)...)
+		if err != nil {
+			return descriptors, err
+		}
+	}
+}
+
+// writersAmong implements WriteDescriptors for some names of the open directory fd.
+func writersAmong(fd int, names []string, device string, inode uint64) (descriptors []int) {
 	for _, name := range names {
 		var link unix.Stat_t // its permissions reflect the access mode
 		var file unix.Statx_t
@@ -110,7 +146,7 @@ func WriteDescriptors(thread uint32, device string, inode uint64) (descriptors [
 			descriptors = append(descriptors, number)
 		}
 	}
-	return descriptors, err
+	return descriptors
 }
 
 // IsUnlinking reports whether a thread is known to be waiting in unlink or unlinkat.
@@ -122,8 +158,8 @@ func IsUnlinking(thread uint32) bool {
 		pause    = 100 * time.Microsecond
 	)
 	for range attempts {
-		data, _ := os.ReadFile(procPath(thread, "syscall")) // an error gives no number
-		text, _, _ := strings.Cut(strings.TrimSpace(string(data)), " ")
+		data, _ := readPrefix(thread, "syscall") // an error gives no number
+		text, _, _ := strings.Cut(strings.TrimSpace(data), " ")
 		if text != "running" {
 			number, err := strconv.Atoi(text)
 			return err == nil && (number == unix.SYS_UNLINKAT || runtime.GOARCH == "amd64" && number == sysUnlinkAMD64)

@@ -2,7 +2,6 @@ package process
 
 import (
 	"fmt"
-	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -33,7 +32,7 @@ const maxAncestors = 12
 type Program struct {
 	ID      uint32        // of the first process
 	Started time.Duration // since boot, rounded down to 10 ms
-	Command uint64        // hash of the command line, or 0 if that is unknown
+	Command uint64        // hash of the command line's first MiB, or 0 if that is unknown
 }
 
 // Uptime returns the time since boot, with the clock of [Program.Started].
@@ -112,17 +111,17 @@ func (p Program) Exited() bool {
 }
 
 func commandHash(thread uint32) (uint64, error) {
-	data, err := os.ReadFile(procPath(thread, "cmdline"))
-	if len(data) == 0 {
+	hash := xxhash.New()
+	n, err := copyPrefix(hash, thread, "cmdline")
+	if n == 0 {
 		return 0, err
 	}
-	return xxhash.Sum64(data), err
+	return hash.Sum64(), err
 }
 
 // statFields returns the fields of proc_pid_stat(5) that follow the name.
 func statFields(thread uint32) ([]string, error) {
-	data, err := os.ReadFile(procPath(thread, "stat"))
-	text := string(data)
+	text, err := readPrefix(thread, "stat")
 	return strings.Fields(text[strings.LastIndexByte(text, ')')+1:]), err
 }
 
