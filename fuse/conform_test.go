@@ -369,7 +369,7 @@ func TestOptions(t *testing.T) {
 			t.Errorf("%q: %v, uid %d, gid %d, blksize %d", name, info.Mode(), st.Uid, st.Gid, st.Blksize)
 		}
 	}
-	e, ok := FindMount(m.dir)
+	e, ok, _ := FindMount(m.dir)
 	if !ok || !e.Ours() || e.URI() != "s3://bucket/p/q" || e.Type != "fuse.shardwell" {
 		t.Errorf("mount table: %+v", e)
 	}

@@ -444,7 +444,7 @@ func (m *testMount) stop(t testing.TB) {
 		t.Errorf("Run did not return")
 	}
 	m.cancel = nil
-	if e, ok := FindMount(m.dir); ok {
+	if e, ok, _ := FindMount(m.dir); ok {
 		abort(m.dir)
 		_ = unix.Unmount(m.dir, unix.MNT_DETACH)
 		t.Errorf("still mounted: %+v", e)
@@ -456,7 +456,7 @@ func (m *testMount) stop(t testing.TB) {
 
 // abort forcibly ends a FUSE connection.
 func abort(dir string) {
-	if e, ok := FindMount(dir); ok {
+	if e, ok, _ := FindMount(dir); ok {
 		_, minor, _ := strings.Cut(e.Device, ":")
 		_ = os.WriteFile("/sys/fs/fuse/connections/"+minor+"/abort", []byte("1"), 0) // needs fusectl
 		_ = unix.Unmount(dir, unix.MNT_FORCE|unix.UMOUNT_NOFOLLOW)

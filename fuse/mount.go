@@ -1,6 +1,7 @@
 package fuse
 
 import (
+	"bufio"
 	"bytes"
 	"errors"
 	"fmt"
@@ -77,7 +78,9 @@ func ownDevice(dev *os.File) (fd int, err error) {
 // CheckMountPoint returns an error if dir cannot be used as a mount point. Another file system
 // may be mounted on dir only if it is empty, such as a container's volume.
 func CheckMountPoint(dir string) error {
-	switch m, mounted := FindMount(dir); {
+	switch m, mounted, err := FindMount(dir); {
+	case err != nil:
+		return fmt.Errorf("mount %s: %w", dir, err)
 	case m.Ours():
 		return fmt.Errorf("mount %s: %s is mounted there already", dir, m.URI())
 	case m.Type == "autofs": // the node would block on the automount that it is meant to complete
@@ -127,22 +130,22 @@ func (m MountEntry) MountedBy(uid uint32) bool {
 }
 
 // FindMount returns the topmost mount on dir. It does not access the mount, which may be
-// unresponsive.
-func FindMount(dir string) (MountEntry, bool) { return MountOn(Canonical(dir)) }
+// unresponsive. It fails like [Mounts], and it is then unknown whether dir is a mount point.
+func FindMount(dir string) (MountEntry, bool, error) { return MountOn(Canonical(dir)) }
 
 // MountOn is like [FindMount] for a result of [Canonical]. It resolves no symbolic links, which another
-// user may have placed in the path since.
-func MountOn(dir string) (MountEntry, bool) {
+// user may have placed in the path since. It fails like [Mounts].
+func MountOn(dir string) (MountEntry, bool, error) {
 	all, err := Mounts()
 	if err != nil {
-		return MountEntry{}, false
+		return MountEntry{}, false, err
 	}
 	for i := len(all) - 1; i >= 0; i-- {
 		if all[i].Dir == dir {
-			return all[i], true
+			return all[i], true, nil
 		}
 	}
-	return MountEntry{}, false
+	return MountEntry{}, false, nil
 }
 
 // Canonical returns dir as the mount table spells it: absolute, with symbolic links resolved. It
@@ -169,11 +172,13 @@ func Canonical(dir string) string {
 const tableReads = 20
 
 // Mounts returns this process's mount table in mount order. It fails if /proc/self/mountinfo cannot
-// be read or parsed.
-func Mounts() ([]MountEntry, error) {
+// be read or parsed. In an entry of 64 KiB or more, the longest fields are replaced by "?".
+func Mounts() ([]MountEntry, error) { return readMounts("/proc/self/mountinfo") }
+
+func readMounts(path string) ([]MountEntry, error) {
 	var table []byte
 	for range tableReads {
-		again, err := os.ReadFile("/proc/self/mountinfo")
+		again, err := os.ReadFile(path)
 		if err != nil {
 			return nil, fmt.Errorf("read mount table: %w", err)
 		}
@@ -182,7 +187,7 @@ func Mounts() ([]MountEntry, error) {
 		}
 		table = again
 	}
-	infos, err := mountinfo.GetMountsFromReader(bytes.NewReader(table), nil)
+	infos, err := mountinfo.GetMountsFromReader(shortenLines(table), nil)
 	if err != nil {
 		return nil, fmt.Errorf("parse mount table: %w", err)
 	}
@@ -198,6 +203,25 @@ func Mounts() ([]MountEntry, error) {
 		}
 	}
 	return all, nil
+}
+
+// shortenLines makes each line of a mount table fit the parser's buffer. Any user can lengthen a line by
+// moving a parent of their mount point. The entry stays, so that it still counts against their limit.
+func shortenLines(table []byte) io.Reader {
+	var short bytes.Buffer
+	for line := range bytes.Lines(table) {
+		line = bytes.TrimSuffix(line, []byte("\n"))
+		for len(line) >= bufio.MaxScanTokenSize {
+			longest := slices.MaxFunc(bytes.Split(line, []byte(" ")), func(a, b []byte) int { return len(a) - len(b) })
+			if len(longest) <= 1 {
+				break // malformed, which the parser reports
+			}
+			line = bytes.Replace(line, longest, []byte("?"), 1)
+		}
+		short.Write(line)
+		short.WriteByte('\n')
+	}
+	return &short
 }
 
 // deviceOf returns the "major:minor" device of dir, or "" on error. It sends no FUSE request.
@@ -256,7 +280,10 @@ func Connected(dir string) bool {
 func UnmountDir(dir string, lazy bool) error { return unmountDir(dir, lazy, nil) }
 
 func unmountDir(dir string, lazy bool, user *User) error {
-	m, _ := MountOn(dir)
+	m, _, err := MountOn(dir)
+	if err != nil {
+		return fmt.Errorf("unmount %s: %w", dir, err)
+	}
 	m.User = user
 	if !m.Ours() { // never unmount the file system underneath
 		return fmt.Errorf("unmount %s: not a Shardwell mount", dir)

@@ -167,7 +167,7 @@ func TestUnmount(t *testing.T) {
 	if err := m.Unmount(true); err != nil {
 		t.Fatal(err)
 	}
-	if _, ok := FindMount(m.dir); ok {
+	if _, ok, _ := FindMount(m.dir); ok {
 		t.Error("still mounted")
 	}
 	p := make([]byte, 100)
@@ -240,7 +240,7 @@ func TestKilledDaemon(t *testing.T) {
 		_ = unix.Unmount(dir, unix.MNT_DETACH)
 	})
 	until(t, "mounted", func() bool {
-		_, ok := FindMount(dir)
+		_, ok, _ := FindMount(dir)
 		return ok
 	})
 	if b, err := os.ReadFile(filepath.Join(dir, "f")); err != nil || string(b) != "x" {

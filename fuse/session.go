@@ -184,7 +184,10 @@ func (s *Session) Run(ctx context.Context) error {
 
 // unmount unmounts the directory unless it now holds a different mount.
 func (s *Session) unmount(flags int) error {
-	m, _ := MountOn(s.Dir())
+	m, _, err := MountOn(s.Dir())
+	if err != nil {
+		return err
+	}
 	if !m.Ours() || m.Device != s.device {
 		return nil
 	}

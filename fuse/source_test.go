@@ -74,7 +74,7 @@ func TestMountTableKeepsSixFields(t *testing.T) {
 			t.Errorf("line %q does not have six fields", line)
 		}
 	}
-	e, _ := FindMount(dir)
+	e, _, _ := FindMount(dir)
 	if e.URI() != c.URI {
 		t.Errorf("URI = %q, want %q", e.URI(), c.URI)
 	}

@@ -248,7 +248,7 @@ func TestKilledAfterReadingInit(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), "handshake") {
 			t.Errorf("Run = %v", err)
 		}
-		if m, ok := FindMount(s.Dir()); ok {
+		if m, ok, _ := FindMount(s.Dir()); ok {
 			t.Errorf("still mounted: %+v", m)
 		}
 		next.cancel()

@@ -109,7 +109,11 @@ func (u *User) CheckMountPoint(dir string) error {
 }
 
 func (u *User) openMountPoint(dir string) (fd int, err error) {
-	if m, mounted := MountOn(dir); mounted {
+	m, mounted, err := MountOn(dir)
+	if err != nil {
+		return -1, fmt.Errorf("mount %s: %w", dir, err)
+	}
+	if mounted {
 		return -1, fmt.Errorf("mount %s: a %s file system is mounted there: unmount it or choose another directory",
 			dir, m.Type)
 	}
@@ -166,11 +170,14 @@ func (s *Session) mountForUser(dir string) error {
 	}
 	// The session acts on its device number, so it must not take that of another mount. The kernel
 	// reports the present path of the mount point.
-	m, _ := MountOn(dir)
+	m, _, err := MountOn(dir)
 	path, _ := os.Readlink(descriptorPath(point))
-	if path != dir || !m.MountedBy(user.UID) || !m.HasURI(s.cfg.URI) {
+	if err != nil || path != dir || !m.MountedBy(user.UID) || !m.HasURI(s.cfg.URI) {
 		_ = unix.Close(fd)
 		_ = unix.Unmount(descriptorPath(point), unix.MNT_DETACH) // fails if the user has unmounted it
+		if err != nil {
+			return fmt.Errorf("mount %s: %w", dir, err)
+		}
 		return fmt.Errorf("mount %s: the directory changed during the mount: try again", dir)
 	}
 	s.attach(fd, dir, m.Device)

@@ -61,7 +61,7 @@ func TestUnmountFollowsNoLinks(t *testing.T) {
 	succeed(t, os.MkdirAll(victim, 0o755), os.Symlink("victim", dir+"/parent"), unix.Mount("x", victim, "tmpfs", 0, ""))
 	defer unix.Unmount(victim, unix.MNT_DETACH)
 	err := MountEntry{Dir: dir + "/parent/m"}.Unmount(true)
-	if _, mounted := MountOn(victim); err == nil || !mounted {
+	if _, mounted, _ := MountOn(victim); err == nil || !mounted {
 		t.Errorf("got %v; the other file system is mounted: %t", err, mounted)
 	}
 }
@@ -72,7 +72,7 @@ func mountIn(t *testing.T, parent string) MountEntry {
 	dir := parent + "/m"
 	succeed(t, os.MkdirAll(dir, 0o755), unix.Mount("x", dir, "tmpfs", 0, ""))
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
-	m, _ := MountOn(dir)
+	m, _, _ := MountOn(dir)
 	return m
 }
 
@@ -83,7 +83,7 @@ func TestUnmountForUserNoticesExchangedParents(t *testing.T) {
 	mountIn(t, dir+"/victim")
 	succeed(t, unix.Renameat2(unix.AT_FDCWD, dir+"/own", unix.AT_FDCWD, dir+"/victim", unix.RENAME_EXCHANGE))
 	err := own.Unmount(true)
-	if _, mounted := MountOn(own.Dir); err == nil || !mounted {
+	if _, mounted, _ := MountOn(own.Dir); err == nil || !mounted {
 		t.Errorf("got %v; the other file system is mounted: %t", err, mounted)
 	}
 }
@@ -106,7 +106,7 @@ func TestUnmountWhereOnlyTheUserHasAccess(t *testing.T) {
 		done <- err
 	}()
 	succeed(t, <-done)
-	if _, mounted := MountOn(m.Dir); mounted {
+	if _, mounted, _ := MountOn(m.Dir); mounted {
 		t.Error("the mount remains")
 	}
 }

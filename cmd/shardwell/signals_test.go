@@ -187,7 +187,7 @@ func storm(t *testing.T, endpoint string, line int) bool {
 	if errors.As(err, &exit) && !exit.Exited() {
 		t.Errorf("signal at log line %d: %v; log:\n%s", line, err, log)
 	}
-	if e, ok := fuse.FindMount(mnt); ok {
+	if e, ok, _ := fuse.FindMount(mnt); ok {
 		t.Errorf("signal at log line %d: left %v behind; log:\n%s", line, e, log)
 	}
 	return !mounted

@@ -37,7 +37,10 @@ has died.`,
 }
 
 func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) error {
-	m, mounted := fuse.FindMount(dir)
+	m, mounted, err := fuse.FindMount(dir)
+	if err != nil {
+		return fmt.Errorf("%s: %w", dir, err)
+	}
 	if !mounted {
 		return fmt.Errorf("%s: nothing is mounted there", dir)
 	}

@@ -113,7 +113,11 @@ func (k *kernel) attach(source, target string, noExec, writable bool) (failed er
 		return err
 	}
 	defer unix.Close(parent)
-	if _, covers := fuse.FindMount(target); !covers { // do not stat an existing mount, which may be dead
+	_, covers, err := fuse.FindMount(target)
+	if err != nil {
+		return err
+	}
+	if !covers { // do not stat an existing mount, which may be dead
 		made, err := makeDir(parent, base, target)
 		if err != nil {
 			return err
@@ -173,7 +177,10 @@ func (k *kernel) detach(target string) error {
 	}
 	defer unix.Close(parent)
 	for range 2 * maxLayers {
-		top, ok := fuse.FindMount(target)
+		top, ok, err := fuse.FindMount(target)
+		if err != nil {
+			return err
+		}
 		if !ok {
 			break
 		}
@@ -230,14 +237,17 @@ func (k *kernel) alive(dir string) bool {
 
 // abort uses MNT_FORCE, which aborts the FUSE connection even if the mount is busy.
 func (k *kernel) abort(dir string) error {
-	top, ok := fuse.FindMount(dir)
+	top, ok, err := fuse.FindMount(dir)
+	if err != nil {
+		return err
+	}
 	if !ok || !top.Ours() {
 		return nil
 	}
 	return k.withTimeout(func() error {
 		_ = unix.Unmount(dir, unix.UMOUNT_NOFOLLOW|unix.MNT_FORCE) // aborts even if it returns EBUSY
-		if _, still := fuse.FindMount(dir); !still {
-			return nil
+		if _, still, err := fuse.FindMount(dir); err != nil || !still {
+			return err
 		}
 		return unmount(dir)
 	})

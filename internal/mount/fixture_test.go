@@ -157,7 +157,7 @@ func mountpoint(t *testing.T) string {
 }
 
 func isMounted(dir string) bool {
-	_, ok := fuse.FindMount(dir)
+	_, ok, _ := fuse.FindMount(dir)
 	return ok
 }
 

@@ -261,6 +261,6 @@ func (m *Mount) isAttached() bool {
 // removeStale unmounts dir if it is a Shardwell mount whose process has died. It reports whether
 // it did so.
 func removeStale(dir string) bool {
-	e, ok := fuse.FindMount(dir)
-	return ok && e.Ours() && !fuse.Connected(e.Dir) && fuse.UnmountDir(e.Dir, true) == nil
+	e, ok, err := fuse.FindMount(dir)
+	return err == nil && ok && e.Ours() && !fuse.Connected(e.Dir) && fuse.UnmountDir(e.Dir, true) == nil
 }

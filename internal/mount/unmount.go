@@ -101,7 +101,7 @@ func (mgr *Manager) Detach() {
 		if slices.ContainsFunc(kept, func(m *Mount) bool { return m.Dir == dir }) {
 			continue
 		}
-		if e, ok := fuse.MountOn(dir); ok && e.Ours() {
+		if e, _, err := fuse.MountOn(dir); err != nil || e.Ours() { // UnmountDir checks again
 			if err := fuse.UnmountDir(dir, true); err != nil {
 				mgr.log.Error("cannot detach mount", "dir", dir, "error", err)
 			}

@@ -29,7 +29,7 @@ func (mgr *Manager) checkUser(m *Mount) error {
 		return nil
 	}
 	_, known := mgr.table.lookup(m.Dir)
-	entry, _ := fuse.MountOn(m.Dir)
+	entry, _, _ := fuse.MountOn(m.Dir) // the request is refused if the table is unreadable
 	if known && entry.MountedBy(m.User.UID) {
 		return nil // a repeated request, which is compared with the existing mount
 	}
@@ -90,7 +90,10 @@ func (mgr *Manager) UnmountFor(ctx context.Context, user *fuse.User, dir string)
 	if err := await(ctx, mgr.ready); err != nil {
 		return err
 	}
-	entry, _ := fuse.MountOn(dir)
+	entry, _, err := fuse.MountOn(dir)
+	if err != nil {
+		return err
+	}
 	if !entry.MountedBy(user.UID) {
 		return fmt.Errorf("%w: user %d has no mount on %s", auth.ErrRefused, user.UID, dir)
 	}

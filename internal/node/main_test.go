@@ -183,7 +183,7 @@ func start(t *testing.T, cfg config.Config) *running {
 			t.Errorf("node %s: %v", cfg.Name, err)
 		}
 		for _, m := range mounts {
-			if _, ok := fuse.FindMount(m.Dir); ok {
+			if _, ok, _ := fuse.FindMount(m.Dir); ok {
 				t.Errorf("node %s: the mount on %s leaked", cfg.Name, m.Dir)
 				_ = unix.Unmount(m.Dir, unix.MNT_DETACH)
 			}

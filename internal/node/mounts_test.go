@@ -97,7 +97,7 @@ func TestMountOriginErrors(t *testing.T) {
 			if left, _ := os.ReadDir(filepath.Join(n.cfg.CacheDirs[0].Path, "sessions")); len(left) > 0 {
 				t.Errorf("state leaked: %v", left)
 			}
-			if m, ok := fuse.FindMount(dir); ok {
+			if m, ok, _ := fuse.FindMount(dir); ok {
 				t.Errorf("a mount leaked: %+v", m)
 			}
 		})
@@ -160,7 +160,7 @@ func TestStopWhileReadersWait(t *testing.T) {
 	if err := <-read; err == nil {
 		t.Error("read succeeded after shutdown")
 	}
-	if _, ok := fuse.FindMount(dir); ok {
+	if _, ok, _ := fuse.FindMount(dir); ok {
 		t.Error("the mount leaked")
 	}
 	if _, err := n.Mount(t.Context(), mount.Request{URI: "s3://data/", Dir: dir}); !errors.Is(err, ErrStopping) {
@@ -202,7 +202,7 @@ func TestMountsConcurrentWithShutdown(t *testing.T) {
 	for range callers {
 		<-done
 	}
-	if m, ok := fuse.FindMount(dir); ok {
+	if m, ok, _ := fuse.FindMount(dir); ok {
 		t.Errorf("a mount leaked: %+v", m)
 	}
 }
