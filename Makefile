@@ -198,6 +198,31 @@ e2e-kubeletclient: e2e-setup ## Test the CSI driver with the kubelet's client co
 e2e-programs: e2e-setup ## Compare 200 random programs on a writable mount with a local disk (needs root)
 	$(E2E_GO) -C e2e test -count=1 -timeout 2h -run '^TestRandomPrograms$$' . -programs 100
 
+bench-training: e2e-setup ## A WebDataset job, a capped restore and column queries (needs micromamba)
+	./e2e/frameworks/setup && ./e2e/baselines/setup
+	$(E2E_GO) -C e2e run ./bench -rounds 3 -run '^training' $(BENCH_FLAGS)
+
+# The binary of a commit, by its full hash.
+BUILDS := $(CURDIR)/.cache/builds
+$(BUILDS)/%/shardwell:
+	rm -rf $(@D) && mkdir -p $(@D)/src
+	git archive -o $(@D)/src.tar $*
+	tar -xf $(@D)/src.tar -C $(@D)/src
+	go -C $(@D)/src build -buildvcs=false -ldflags=-s -o $@ ./cmd/shardwell
+	rm -rf $(@D)/src $(@D)/src.tar
+
+BASE_HASH = $(or $(shell git rev-parse -q --verify '$(BASE)^{commit}'),$(error BASE must name a commit))
+BASE_BIN = $(BUILDS)/$(BASE_HASH)/shardwell
+# These keep each measure near or below 30 s per build and round.
+COMPARE_FLAGS := -rows cap100 -epochs 2 -broadcast-mbit 150 -loader-cases 1:30:128 \
+	-loaders 'get_tensor|image_folder|lmdb|memmap|parquet_table|sqlite|webdataset|zarr'
+
+bench-compare: e2e-setup ## The headline measures against BASE=COMMIT; MEASURE=restore selects one (needs micromamba)
+	$(MAKE) $(abspath $(BASE_BIN))
+	./e2e/frameworks/setup && ./e2e/baselines/setup
+	$(E2E_GO) -C e2e run ./bench -rounds 3 -run '(?i)^compare$(subst _,,$(MEASURE))' \
+		-base $(abspath $(BASE_BIN)) $(COMPARE_FLAGS) $(BENCH_FLAGS)
+
 bench-restore: e2e-setup ## Restores against direct downloads, overload and stragglers
 	$(BENCH) '^(restore|overload|frozenMember|peerUnshaped|shardEpochs)$$'
 

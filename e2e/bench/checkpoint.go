@@ -83,9 +83,13 @@ func (b *bench) checkpointSave() error {
 // checkpointUnshaped repeats checkpointSave with only the CPUs and the disk as limits.
 func (b *bench) checkpointUnshaped() error { return b.measureSaves("_unshaped", 0, 0) }
 
+// saveCluster describes three nodes and an origin with a tenth of their bandwidth.
+func saveCluster(mbit int) cluster.Options {
+	return cluster.Options{Nodes: 3, NodeLink: cage.Link{RateMbit: mbit}, OriginLink: cage.Link{RateMbit: mbit / 10}}
+}
+
 func (b *bench) measureSaves(suffix string, mbit int, latency time.Duration) error {
-	opts := cluster.Options{Nodes: 3, NodeLink: cage.Link{RateMbit: mbit}, OriginLink: cage.Link{RateMbit: mbit / 10}}
-	return with(opts, func(c *cluster.Cluster) error {
+	return with(saveCluster(mbit), func(c *cluster.Cluster) error {
 		dirs, err := mountCheckpoints(c.Nodes...)
 		if err != nil {
 			return err

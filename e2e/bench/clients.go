@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -22,6 +23,7 @@ const (
 type clientRun struct {
 	*cluster.Cluster
 	size int64
+	host *cage.Host // runs the clients; nil for that of the first node
 }
 
 // clients compares a cold read on one node with other S3 clients. That is the least favorable case
@@ -34,7 +36,7 @@ func (b *bench) clients() error {
 			return err
 		}
 		m.Put(clientsKey, model)
-		r := clientRun{c, int64(len(model))}
+		r := clientRun{Cluster: c, size: int64(len(model))}
 		for _, client := range []struct {
 			name string
 			read func() (time.Duration, error)
@@ -62,9 +64,9 @@ func (b *bench) clients() error {
 	})
 }
 
-// start runs an installed program on the node's host.
+// start runs an installed program.
 func (r clientRun) start(program string, args ...string) (*cage.Process, error) {
-	return r.Nodes[0].Host.Start(cage.Command{
+	return cmp.Or(r.host, r.Nodes[0].Host).Start(cage.Command{
 		Name: filepath.Base(program),
 		Args: append([]string{filepath.Join(r.Tools.Root, ".cache/baselines", program)}, args...),
 		Env: []string{

@@ -35,7 +35,7 @@ func (b *bench) coldMounts() error {
 		}
 	}
 	return with(cluster.Options{Nodes: 1, Origin: origin.Options{Store: m}}, func(c *cluster.Cluster) error {
-		c.Origin.SetProfile(origin.Profile{Rate: 80e6, FirstByte: 30 * time.Millisecond})
+		c.Origin.SetProfile(s3Profile)
 		var speedups []float64
 		for _, files := range cases {
 			samples, seconds, err := clientRun{Cluster: c}.compareMounts(files, b.rounds)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -178,7 +179,7 @@ func (o *loaderOptions) profile(milliseconds int) origin.Profile {
 }
 
 // loaderCluster describes nodes with default flags. Package cluster turns background fill off.
-func loaderCluster(nodes int, store *origin.Memory) cluster.Options {
+func loaderCluster(nodes int, store http.Handler) cluster.Options {
 	flags := []string{"--background-fill", "auto"}
 	return cluster.Options{Nodes: nodes, Origin: origin.Options{Store: store}, Flags: flags}
 }
@@ -223,9 +224,15 @@ func (r loaderRun) measure() (loaderTimes, error) {
 			return t, err
 		}
 	}
+	err = r.readMounts(&t, want)
+	return t, err
+}
+
+// readMounts runs the reader on new mounts, and sets the fields of t that describe them.
+func (r loaderRun) readMounts(t *loaderTimes, want []loaderResult) error {
 	mounts, err := mountOnAll(r.Cluster)
 	if err != nil {
-		return t, err
+		return err
 	}
 	for i := range mounts {
 		mounts[i] = filepath.Join(mounts[i], loaderPrefix)
@@ -241,7 +248,7 @@ func (r loaderRun) measure() (loaderTimes, error) {
 		say("%+v imported while it was timed: %q", r.config, want[0].Imports)
 		traceRequests(start, requests)
 	}
-	return t, errors.Join(err, errCPU)
+	return errors.Join(err, errCPU)
 }
 
 func traceRequests(start time.Time, requests origin.Requests) {

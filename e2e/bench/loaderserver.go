@@ -40,6 +40,7 @@ type loaderJob struct {
 	NetNS    string `json:"netns"`
 	Rank     int    `json:"rank"`
 	Ranks    int    `json:"ranks"`
+	Options  any    `json:"options"`
 }
 
 // A loaderResult describes what one rank read.
@@ -72,6 +73,7 @@ func withLoaderServer(readers []string, f func(*loaderServer) error) error {
 	s.cmd = exec.Command(filepath.Join(cache, "baselines/venv/bin/python"), args...)
 	s.cmd.Env = append(os.Environ(), anonymousAWS...)
 	s.cmd.Env = append(s.cmd.Env, "HF_HUB_OFFLINE=1", "GPT2_DIR="+filepath.Join(cache, "frameworks/gpt2"))
+	s.cmd.Env = append(s.cmd.Env, "PYTHONPATH="+filepath.Join(tools.Root, "deploy/python"))
 	s.cmd.Stdout = log
 	s.cmd.Stderr = log
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -89,6 +91,9 @@ func withLoaderServer(readers []string, f func(*loaderServer) error) error {
 		_ = s.cmd.Process.Kill()
 		<-s.exited
 	}()
+	if err := s.awaitImports(); err != nil {
+		return err
+	}
 	return f(s)
 }
 
@@ -106,16 +111,16 @@ func (s *loaderServer) logTail() string {
 	return string(log[max(0, len(log)-3000):])
 }
 
-// dial connects to the server, waiting for its imports.
-func (s *loaderServer) dial() (net.Conn, error) {
+// awaitImports waits for the server's socket.
+func (s *loaderServer) awaitImports() error {
 	for deadline := time.Now().Add(loaderTimeout); ; {
-		conn, err := net.Dial("unix", s.socket())
+		_, err := os.Stat(s.socket())
 		if err == nil || time.Now().After(deadline) {
-			return conn, err
+			return err
 		}
 		select {
 		case <-s.exited:
-			return nil, fmt.Errorf("the loader server ended:\n%s", s.logTail())
+			return fmt.Errorf("the loader server ended:\n%s", s.logTail())
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
@@ -123,7 +128,7 @@ func (s *loaderServer) dial() (net.Conn, error) {
 
 // call runs a job and decodes its result. The error matches [os.ErrDeadlineExceeded] after limit.
 func (s *loaderServer) call(job loaderJob, limit time.Duration, result any) error {
-	conn, err := s.dial()
+	conn, err := net.Dial("unix", s.socket())
 	if err != nil {
 		return err
 	}
@@ -200,6 +205,12 @@ func mapFile(path string) (*mappedFile, error) {
 	}
 	runtime.AddCleanup(m, func(data []byte) { _ = syscall.Munmap(data) }, m.data)
 	return m, nil
+}
+
+// compare reads the file at path like [readFile], and fails unless it has the same bytes.
+func (m *mappedFile) compare(path string) error {
+	defer runtime.KeepAlive(m)
+	return scanFile(path, int64(len(m.data)), func(off int64, p []byte) bool { return bytes.HasPrefix(m.data[off:], p) })
 }
 
 func (m *mappedFile) ReadAt(p []byte, off int64) (int, error) {

@@ -21,10 +21,10 @@ const bucket = "bench"
 
 // bench holds the parameters of a run.
 type bench struct {
-	rounds  int
-	mib     int64 // size of the large file
-	out     *json.Encoder
-	results []result // of the current group
+	rounds int
+	mib    int64 // size of the large file
+	out    *json.Encoder
+	base   string // the other binary of the compare groups
 
 	restoreCases string // see defaultRestoreCases
 
@@ -38,17 +38,31 @@ type bench struct {
 	checkpointKillCount int
 	checkpointFiles     int // in a directory that is renamed and deleted
 
-	loaders loaderOptions
-	scale   scaleOptions
+	training trainingOptions
+	loaders  loaderOptions
+	scale    scaleOptions
 
 	flags []string // extra node flags for broadcasts
 }
 
-// groups lists the benchmarks in run order.
-var groups = []struct {
+// A group is a benchmark that -run can select.
+type group struct {
 	name string
 	run  func(*bench) error
-}{
+}
+
+// groups lists the benchmarks in run order.
+var groups = []group{
+	{"trainingEpochs", (*bench).trainingEpochs},
+	{"trainingRestore", (*bench).trainingRestore},
+	{"trainingColumns", (*bench).trainingColumns},
+	{"compareTraining", (*bench).compareTraining},
+	{"compareRestore", (*bench).compareRestore},
+	{"compareBroadcast", (*bench).compareBroadcast},
+	{"compareLoaders", (*bench).compareLoaders},
+	{"compareSecondRead", (*bench).compareSecondRead},
+	{"compareSave", (*bench).compareSave},
+	{"compareJob", (*bench).compareJob},
 	{"broadcast8", (*bench).broadcast8},
 	{"broadcastKill", (*bench).broadcastKill},
 	{"broadcastSlow", (*bench).broadcastSlow},
@@ -104,7 +118,8 @@ func main() {
 	flag.IntVar(&b.checkpointKillCount, "checkpoint-kills", 100, "number of daemon kills during saves")
 	nodeFlags := flag.String("broadcast-flags", "", "flags for the nodes of a broadcast")
 	flag.Float64Var(&b.streamMBps, "broadcast-stream", 0, "broadcast from an S3-like origin with this many MB/s per response, instead of one shaped link")
-	previous := flag.String("previous", "", "absolute `path` of another build of shardwell to compare with")
+	flag.StringVar(&b.base, "base", "", "`path` of another build of shardwell, for the compare groups")
+	b.training.register()
 	b.loaders.register()
 	b.scale.register()
 	flag.Parse()
@@ -114,14 +129,16 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
+	selected, err := b.selectGroups(want)
+	if err != nil {
+		say("%v", err)
+		os.Exit(2)
+	}
 	failed := false
-	for _, g := range groups {
-		if !want.MatchString(g.name) {
-			continue
-		}
+	for _, g := range selected {
 		begin := time.Now()
 		say("group %s …", g.name)
-		if err := runGroup(b, g.name, g.run, *previous); err != nil {
+		if err := g.run(b); err != nil {
 			say("group %s: %v", g.name, err)
 			failed = true
 		}
@@ -132,17 +149,32 @@ func main() {
 	}
 }
 
-// runGroup runs one group and, unless previous is empty, compares it with that build.
-func runGroup(b *bench, name string, run func(*bench) error, previous string) error {
-	b.results = nil
-	if err := run(b); err != nil || previous == "" {
-		return err
+// selectGroups returns the groups that match want. It fails if there is none, or if one would ignore -base.
+func (b *bench) selectGroups(want *regexp.Regexp) (selected []group, _ error) {
+	var names []string
+	for _, g := range groups {
+		names = append(names, g.name)
+		if !want.MatchString(g.name) {
+			continue
+		}
+		if b.base != "" && !strings.HasPrefix(g.name, "compare") {
+			return nil, fmt.Errorf("-base does not apply to group %s; use -run ^compare", g.name)
+		}
+		selected = append(selected, g)
 	}
-	ratios, err := compareBuilds(previous, name, b.results)
-	for _, r := range ratios {
-		b.emit(r.Measure, r.Samples, r.Evidence, "%s", r.Detail)
+	if len(selected) == 0 {
+		return nil, fmt.Errorf("-run %q matches none of %s", want, strings.Join(names, ", "))
 	}
-	return err
+	return selected, nil
+}
+
+// A result is one line of output.
+type result struct {
+	Measure  string    `json:"measure"`
+	Value    float64   `json:"value"`
+	Samples  []float64 `json:"samples"`
+	Evidence any       `json:"evidence"`
+	Detail   string    `json:"detail"`
 }
 
 func say(format string, args ...any) { fmt.Fprintf(os.Stderr, "bench: "+format+"\n", args...) }
@@ -150,7 +182,6 @@ func say(format string, args ...any) { fmt.Fprintf(os.Stderr, "bench: "+format+"
 // emit prints a measure.
 func (b *bench) emit(measure string, samples []float64, evidence any, detail string, args ...any) {
 	line := result{measure, median(samples), samples, evidence, fmt.Sprintf(detail, args...)}
-	b.results = append(b.results, line)
 	if err := b.out.Encode(line); err != nil {
 		say("%s: %v", measure, err)
 	}

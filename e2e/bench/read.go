@@ -31,13 +31,19 @@ func open(path string) (int, error) {
 	}
 }
 
-// readFile times a sequential read in 1 MiB calls. It uses raw system calls to bypass the runtime's
-// poller.
+// readFile times a sequential read.
 func readFile(path string, size int64) (time.Duration, error) {
 	begin := time.Now()
+	err := scanFile(path, size, func(int64, []byte) bool { return true })
+	return time.Since(begin), err
+}
+
+// scanFile reads a file in 1 MiB calls, and fails unless all are valid. It uses raw system calls to bypass
+// the runtime's poller.
+func scanFile(path string, size int64, valid func(off int64, p []byte) bool) error {
 	fd, err := open(path)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	defer syscall.Close(fd)
 	buf := make([]byte, readBytes)
@@ -48,17 +54,20 @@ func readFile(path string, size int64) (time.Duration, error) {
 			continue
 		}
 		if err != nil {
-			return 0, fmt.Errorf("read %s at %d: %w", path, sum, err)
+			return fmt.Errorf("read %s at %d: %w", path, sum, err)
 		}
 		if n == 0 {
 			break
 		}
+		if !valid(sum, buf[:n]) {
+			return fmt.Errorf("read %s at %d: wrong bytes", path, sum)
+		}
 		sum += int64(n)
 	}
 	if sum != size {
-		return 0, fmt.Errorf("read %s: %d bytes, want %d", path, sum, size)
+		return fmt.Errorf("read %s: %d bytes, want %d", path, sum, size)
 	}
-	return time.Since(begin), nil
+	return nil
 }
 
 // atOnce calls f(0) through f(n-1) concurrently and returns the elapsed time.

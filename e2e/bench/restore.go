@@ -37,9 +37,12 @@ func putTiled(m *origin.Memory, key string, size int64) dataset.Tiled {
 }
 
 // mountOnAll mounts the bucket on every node.
-func mountOnAll(c *cluster.Cluster) (mounts []string, err error) {
+func mountOnAll(c *cluster.Cluster) ([]string, error) { return mountPrefixOnAll(c, "") }
+
+// mountPrefixOnAll mounts a prefix, which is empty or starts with a slash, on every node.
+func mountPrefixOnAll(c *cluster.Cluster, prefix string) (mounts []string, err error) {
 	for _, n := range c.Nodes {
-		mnt, err := n.Mount("s3://" + bucket)
+		mnt, err := n.Mount("s3://" + bucket + prefix)
 		if err != nil {
 			return nil, err
 		}

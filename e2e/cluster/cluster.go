@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
@@ -26,6 +27,7 @@ type Options struct {
 	Weights              []int    // by node index; the default weight if missing
 	Flags                []string // extra flags for every node
 	Env                  []string // extra environment variables for every node
+	Build                string   // replaces Tools.Shardwell, for nodes and commands; "" keeps it
 	Binary               string   // the nodes' initial program; "" for Tools.Shardwell
 	Keeper               bool     // run a keeper with each node
 	Cgroup               string   // cgroup directory for the nodes; "" to inherit
@@ -50,6 +52,7 @@ func Start(opts Options) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
+	tools.Shardwell = cmp.Or(opts.Build, tools.Shardwell)
 	c := &Cluster{Tools: tools, opts: opts}
 	c.Cage, err = cage.New()
 	if err != nil {

@@ -20,6 +20,11 @@ def rng(seed=0):
     return np.random.default_rng(seed)
 
 
+def enter_network(name):
+    with open(f"/run/netns/{name}") as namespace:
+        os.setns(namespace, os.CLONE_NEWNET)
+
+
 def write(path, data):
     os.makedirs(os.path.dirname(path), exist_ok=True)
     with open(path, "wb") as f:
@@ -36,9 +41,10 @@ class Job:
     root: str  # a mount or a local copy
     url: str  # s3://BUCKET/PREFIX
     endpoint: str
-    netns: str
+    netns: str  # "" for that of the server
     rank: int
     ranks: int
+    options: dict  # of a workload
     digest: int = 0  # the sum of the hashes of what was read, so that order does not matter
     bytes: int = 0
 

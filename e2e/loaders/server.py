@@ -9,6 +9,8 @@ A reader is a module in readers/ with these functions:
     generate(root, mib)  writes a dataset of about that size, or scaled in proportion to it
     read(job)            reads job.root and passes everything that it read to job.add
     read_s3(job)         optional: the same with the library's own client, from job.url
+
+A READER named workloads.NAME belongs to `make bench-training`, and has actions of its own.
 """
 
 import gc
@@ -22,7 +24,11 @@ import sys
 import time
 import zlib
 
-from job import Job
+from job import Job, enter_network
+
+
+def load(name):
+    return importlib.import_module(name if "." in name else f"readers.{name}")
 
 
 def generate(reader, job):
@@ -40,15 +46,15 @@ def generate(reader, job):
 
 
 def measure(read, job):
-    with open(f"/run/netns/{job.netns}") as namespace:
-        os.setns(namespace, os.CLONE_NEWNET)
+    if job.netns:
+        enter_network(job.netns)
     os.environ["AWS_ENDPOINT_URL"] = job.endpoint
     before = set(sys.modules)
     start = time.monotonic()
-    read(job)
+    report = read(job)
     seconds = time.monotonic() - start
     late = sorted(set(sys.modules) - before)
-    return {"seconds": seconds, "digest": job.digest, "bytes": job.bytes, "imports": late}
+    return {"seconds": seconds, "digest": job.digest, "bytes": job.bytes, "imports": late, "report": report}
 
 
 class Handler(socketserver.StreamRequestHandler):
@@ -59,7 +65,7 @@ class Handler(socketserver.StreamRequestHandler):
         os.setpgid(0, 0)
         self.reply(os.getpid())
         job = Job(**json.loads(self.rfile.readline()))
-        reader = sys.modules[f"readers.{job.reader}"]
+        reader = load(job.reader)
         if job.action == "generate":
             self.reply(generate(reader, job))
         else:
@@ -72,6 +78,8 @@ class Server(socketserver.ForkingMixIn, socketserver.UnixStreamServer):
 
 if __name__ == "__main__":
     for module in sys.argv[2:]:
-        importlib.import_module(f"readers.{module}")
+        load(module)
     gc.freeze()  # a collection in a child would copy every page of the parent
-    Server(sys.argv[1], Handler).serve_forever()
+    server = Server(sys.argv[1] + ".new", Handler)
+    os.rename(server.server_address, sys.argv[1])  # the socket appears only when it accepts connections
+    server.serve_forever()

@@ -57,6 +57,7 @@ type Counter struct {
 	peak    int
 	profile Profile
 	rng     *rand.Rand
+	link    *pacer // enforces profile.TotalRate
 }
 
 // SetFault sets the function that chooses each request's fault, or nil for none. It is called
@@ -95,7 +96,8 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	decide := c.fault
 	c.open++
 	c.peak = max(c.peak, c.open)
-	rate, latency := c.profile.Rate, c.latency()
+	profile, link := c.profile, c.link
+	latency := c.latency()
 	c.mu.Unlock()
 	var fault *Fault
 	if decide != nil {
@@ -123,8 +125,9 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		next = fault.Violation.wrap(next)
 	}
-	if rate > 0 {
-		body.ResponseWriter = &pacedWriter{ResponseWriter: w, ctx: r.Context(), rate: rate, due: time.Now()}
+	if profile.Rate > 0 || profile.TotalRate > 0 {
+		own := &pacer{rate: profile.Rate, credit: responseCredit, due: time.Now()}
+		body.ResponseWriter = &pacedWriter{ResponseWriter: w, ctx: r.Context(), own: own, link: link}
 	}
 	next.ServeHTTP(body, r)
 }

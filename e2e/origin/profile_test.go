@@ -40,3 +40,27 @@ func TestProfileLimitsEachResponse(t *testing.T) {
 		}
 	})
 }
+
+func TestProfileLimitsAllResponsesTogether(t *testing.T) {
+	for _, c := range []struct {
+		rate      int64
+		responses int
+		want      time.Duration
+	}{{0, 1, 100 * time.Millisecond}, {500e3, 1, 200 * time.Millisecond}, {500e3, 10, time.Second}} {
+		synctest.Test(t, func(t *testing.T) {
+			store := origin.NewMemory()
+			store.Put("k", randomBytes(1, 100_000))
+			counter := &origin.Counter{Next: store}
+			counter.SetProfile(origin.Profile{Rate: c.rate, TotalRate: 1e6})
+			start := time.Now()
+			var wg sync.WaitGroup
+			for range c.responses {
+				wg.Go(func() { counter.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/b/k", nil)) })
+			}
+			wg.Wait()
+			if took := time.Since(start); (took - c.want).Abs() > 5*time.Millisecond {
+				t.Errorf("%d responses at %d bytes/s took %v, want %v", c.responses, c.rate, took, c.want)
+			}
+		})
+	}
+}

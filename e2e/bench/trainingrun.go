@@ -1,0 +1,241 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/origin"
+)
+
+const (
+	trainingWorkload = "workloads.training"
+
+	trainingPrefix = "job"
+	warmPrefix     = "other"
+	savePrefix     = "saves"
+
+	// All nodes restore this file after the loss of one.
+	modelName  = "model.pt"
+	modelBytes = 200_000_000
+)
+
+// epochOptions is the input of e2e/loaders/workloads/training.py. Counts are per rank.
+type epochOptions struct {
+	Ranks                              []rankOptions
+	Workers, Batch, Samples, SaveBytes int
+	Planned                            bool
+}
+
+// rankOptions holds the paths or URLs of one rank.
+type rankOptions struct {
+	NetNS      string
+	Shards     []string
+	Checkpoint string
+}
+
+// An epochResult describes one epoch. An origin request counts in the epoch in which it ends.
+type epochResult struct {
+	Utilization    float64
+	Seconds        float64
+	Stalls         string  // STEP:SECONDS for each wait above 0.1 s; step 0 includes the start of the workers
+	OriginCopies   float64 // of the job's dataset
+	OriginRequests string
+	WarmedMB       int64   `json:",omitempty"` // of the other dataset
+	RestoreSeconds float64 `json:",omitempty"` // before this epoch
+	usage
+}
+
+// A trainingResult holds the epochs of one run.
+type trainingResult []epochResult
+
+// A trainingRun is one round of a case, on a new cluster.
+type trainingRun struct {
+	trainingCase
+	row    string
+	round  int
+	server *loaderServer
+	trace  bool
+
+	store   *fileStore
+	cluster *cluster.Cluster
+	members []trainingNode
+}
+
+// A trainingNode is a host with the directories or URLs that its ranks use.
+type trainingNode struct {
+	*cluster.Node
+	data, saves string
+}
+
+// measure runs the job. See [cluster.Options] for build.
+func (r *trainingRun) measure(build string) (result trainingResult, err error) {
+	err = withFileStore(func(s *fileStore) error {
+		r.store = s
+		err := errors.Join(
+			s.addShards(trainingPrefix, r.shards(), r.shardMB),
+			s.addCheckpoint(trainingPrefix+"/"+modelName, modelBytes),
+		)
+		if err == nil && r.warm {
+			err = s.addShards(warmPrefix, r.shards(), r.shardMB)
+		}
+		if err != nil {
+			return err
+		}
+		opts := buildCluster(build, 0, s)
+		opts.CacheSize = r.cacheSize()
+		opts.Flags = append(opts.Flags, "--memory", "1Gi")
+		return with(opts, func(c *cluster.Cluster) (err error) {
+			r.cluster = c
+			if err := r.start(); err != nil {
+				return err
+			}
+			result, err = r.runEpochs()
+			return err
+		})
+	})
+	return result, err
+}
+
+// cacheSize returns the bytes of one node's cache, in decimal.
+func (r *trainingRun) cacheSize() string {
+	return fmt.Sprint(int64(r.cacheShare * float64(r.datasetBytes())))
+}
+
+func (r *trainingRun) start() error {
+	// Nodes that measure the origin's latency must never see it without its profile.
+	profile := r.profile
+	profile.Seed = seed + uint64(r.round)
+	r.cluster.Origin.SetProfile(profile)
+	for range r.nodes {
+		if err := r.addNode(); err != nil {
+			return err
+		}
+	}
+	err := r.cluster.WaitMembers(r.nodes)
+	if err == nil && r.warm {
+		_, err = r.members[0].Run("warm", "s3://"+bucket+"/"+warmPrefix+"/", "--node-settings", "--wait=false")
+	}
+	return err
+}
+
+func (r *trainingRun) addNode() error {
+	n, err := r.cluster.NewNode()
+	if err == nil && (r.system == systemShardwell || r.system == systemPlanned) {
+		err = n.Start()
+	}
+	if err != nil {
+		return err
+	}
+	member := trainingNode{Node: n}
+	member.data, err = r.attach(n, trainingPrefix)
+	if err == nil && r.saveBytes > 0 {
+		member.saves, err = r.attach(n, savePrefix)
+	}
+	r.members = append(r.members, member)
+	return err
+}
+
+// attach makes a prefix available on a node, and returns its directory or URL.
+func (r *trainingRun) attach(n *cluster.Node, prefix string) (string, error) {
+	writable := prefix == savePrefix
+	path := bucket + "/" + prefix
+	switch r.system {
+	case systemLocal:
+		if writable {
+			return n.CacheDir, nil
+		}
+		return r.store.shardDir(r.shardMB), nil
+	case systemDirect:
+		return r.cluster.Origin.Endpoint() + "/" + path, nil
+	case systemRclone:
+		dir, _, err := clientRun{Cluster: r.cluster, host: n.Host}.mountWith("bin/rclone", func(dir string) []string {
+			return []string{
+				"mount", ":s3:" + path, dir, fmt.Sprint("--read-only=", !writable), "--s3-no-check-bucket",
+				"--s3-provider", "Other", "--s3-env-auth", "--s3-endpoint", r.cluster.Origin.Endpoint(),
+				"--cache-dir", n.CacheDir, "--vfs-cache-mode", "full", "--vfs-cache-max-size", r.cacheSize() + "B",
+				"--vfs-cache-poll-interval", "1s", "--vfs-read-ahead", "64M", "--vfs-fast-fingerprint",
+				"--no-modtime", "--no-checksum", "--dir-cache-time", "1h",
+			}
+		})
+		return dir, err
+	}
+	return n.Mount("s3://"+path, "--node-settings", fmt.Sprint("--writable=", writable))
+}
+
+func (r *trainingRun) runEpochs() (result trainingResult, err error) {
+	for number := 1; number <= r.epochs; number++ {
+		var restore time.Duration
+		if number == 3 {
+			restore, err = r.replaceNode()
+			if err != nil {
+				return nil, fmt.Errorf("replace a node: %w", err)
+			}
+		}
+		epoch, err := r.epoch(number)
+		if err != nil {
+			return nil, fmt.Errorf("epoch %d: %w", number, err)
+		}
+		epoch.RestoreSeconds = restore.Round(time.Millisecond).Seconds()
+		say("%s, %s, round %d, epoch %d: %+v", r.row, r.system, r.round+1, number, epoch)
+		result = append(result, epoch)
+	}
+	return result, nil
+}
+
+// replaceNode replaces the last node with an empty one, and returns the time that all then take to restore
+// the model. Like a restarted job, it does not wait for the cluster to notice.
+func (r *trainingRun) replaceNode() (time.Duration, error) {
+	lost := r.members[r.nodes-1]
+	r.members = r.members[:r.nodes-1]
+	if lost.Running() {
+		if err := lost.Kill(); err != nil {
+			return 0, err
+		}
+	}
+	if err := r.addNode(); err != nil {
+		return 0, err
+	}
+	return atOnce(r.nodes, func(i int) error {
+		return r.store.files[trainingPrefix+"/"+modelName].compare(r.members[i].data + "/" + modelName)
+	})
+}
+
+// deal shuffles the shards and distributes them over the ranks. All systems get the same order.
+func (r *trainingRun) deal(epoch int) []rankOptions {
+	ranks := make([]rankOptions, r.nodes*r.ranksPerNode)
+	order := rand.New(rand.NewPCG(seed, uint64(epoch))).Perm(r.shards())
+	for i := range ranks {
+		n := r.members[i/r.ranksPerNode]
+		ranks[i] = rankOptions{NetNS: n.Host.NS, Checkpoint: fmt.Sprintf("%s/epoch-%d-rank-%d.pt", n.saves, epoch, i)}
+		for _, shard := range order[i*r.shardsPerRank:][:r.shardsPerRank] {
+			ranks[i].Shards = append(ranks[i].Shards, n.data+"/"+shardName(shard))
+		}
+	}
+	return ranks
+}
+
+func (r *trainingRun) epoch(number int) (epochResult, error) {
+	job := loaderJob{Action: "epoch", Reader: trainingWorkload, Options: epochOptions{
+		Ranks: r.deal(number), Workers: r.workers, Batch: r.batch, Samples: r.shardsPerRank * r.shardMB * samplesPerMB,
+		SaveBytes: r.saveBytes, Planned: r.system == systemPlanned,
+	}}
+	r.cluster.Origin.Reset()
+	start := time.Now()
+	var reply struct{ Report epochResult }
+	used, err := measureUsage(r.cluster, func() error { return r.server.call(job, loaderTimeout, &reply) })
+	requests := r.cluster.Origin.Requests()
+	warmed := requests.Where(func(q origin.Request) bool { return strings.HasPrefix(q.Key, warmPrefix) }).Bytes()
+	result := reply.Report
+	result.usage = used
+	result.OriginCopies = float64(100*(requests.Bytes()-warmed)/int64(r.datasetBytes())) / 100
+	result.OriginRequests = requests.String()
+	result.WarmedMB = warmed / 1e6
+	if r.trace {
+		traceRequests(start, requests)
+	}
+	return result, err
+}
