@@ -99,6 +99,7 @@ func (s *Session) openReadOnly() error {
 		Bucket:      cfg.Bucket,
 		Rules:       tree.Rules{UTF8: cfg.UTF8Keys},
 		Metadata:    cfg.Metadata,
+		Snapshot:    cfg.Snapshot,
 		Store:       store,
 		Consistency: cfg.Consistency,
 		AuthTTL:     cfg.AuthTTL,

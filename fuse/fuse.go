@@ -56,6 +56,7 @@ type Config struct {
 	UTF8Keys bool   // skip keys that are not valid UTF-8, as S3 requires
 
 	Metadata objstore.Metadata
+	Snapshot bool // Metadata reads a manifest instead of the origin
 	Data     Data
 
 	// Writable selects a writable mount, which requires Writes and Cluster. It does not use Consistency.

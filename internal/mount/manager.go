@@ -261,6 +261,7 @@ func (mgr *Manager) sessionConfig(m *Mount) fuse.Config {
 		options := m.Options
 		options.Snapshot = m.snapshot
 		c.Metadata = mgr.cfg.Snapshots.View(options, m.Principal, m.Tenant)
+		c.Snapshot = true
 	}
 	return c
 }

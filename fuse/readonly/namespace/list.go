@@ -169,7 +169,7 @@ func (ls *lister) start(d *directory, maxAge time.Duration) *listing {
 		ls.limit.release()
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		if err != nil && d.listing == l {
+		if err != nil && !errors.Is(err, errListingIdle) && d.listing == l {
 			d.usage.retryAt = time.Now().Add(ls.src.maxAge.page)
 		}
 		d.finish(l, err)

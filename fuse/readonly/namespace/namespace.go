@@ -37,6 +37,7 @@ type Config struct {
 	Bucket      objstore.Bucket
 	Rules       tree.Rules
 	Metadata    objstore.Metadata
+	Snapshot    bool // Metadata reads a manifest instead of the origin
 	Store       *dirlog.Store
 	Consistency Consistency
 	// Origin tells whether the origin is down. If it is nil, it never is.

@@ -10,8 +10,8 @@ import (
 
 // A directory in use is revalidated by listing it, ahead of expiry, instead of
 // with one HEAD per file. A token bucket keeps this cheaper than the HEADs: each
-// distinct name that is used earns a token, and a listing costs tokens in
-// proportion to its size.
+// distinct name that is used earns the price of looking it up, and a listing costs
+// tokens in proportion to its size.
 const (
 	// namesPerToken prices a page of 1,000 names at eight HEADs, about as S3 does.
 	namesPerToken = 125
@@ -74,17 +74,27 @@ func (r *refresher) use(log *dirlog.Dir, name string) {
 		return
 	}
 	d.usage.names.set(index)
-	r.earn(d)
+	r.earn(d, 1)
 	r.schedule(d)
 }
 
-// earn adds a token and lets the running listings that include d proceed by its worth. d.mu must be
+// discoveryTokens returns what the lookup of an unknown name earns. At an object store it takes a LIST,
+// which costs as much as a page. The first few lookups earn less; see firstListingTokens. d.mu must be held.
+func (r *refresher) discoveryTokens(d *directory) int {
+	firstFew := d.listing == nil && d.log.Records() < namesPerToken
+	if firstFew || r.src.Snapshot || !r.src.Bucket.IsObjectStore() || r.src.Store.ShouldShrink() {
+		return 1
+	}
+	return pageTokens
+}
+
+// earn adds the tokens for one name and lets the running listings that include d proceed. d.mu must be
 // held.
-func (r *refresher) earn(d *directory) {
+func (r *refresher) earn(d *directory, tokens int) {
 	r.walker.grant(d.log, 1)
-	d.usage.tokens = min(d.usage.tokens+1, maxSavedListings*d.cost())
+	d.usage.tokens = min(d.usage.tokens+tokens, maxSavedListings*d.cost())
 	if l := d.listing; l != nil {
-		l.window += namesPerToken
+		l.window += tokens * namesPerToken
 		l.advance(0)
 	}
 }
@@ -108,7 +118,9 @@ func (r *refresher) startWithinBudget(d *directory, reserve int) *listing {
 	}
 	d.usage.tokens -= d.cost()
 	window := d.log.Records()
-	if !d.listed.IsZero() {
+	if d.listed.IsZero() {
+		window *= 2 // a listing that was abandoned starts over, so it must get further each time
+	} else {
 		window += 2 * pageNames // it may have grown
 	}
 	// This maximum age excludes the pages being replaced, but admits those that
@@ -175,7 +187,7 @@ func (r *refresher) await(ctx context.Context, log *dirlog.Dir, name string, res
 	var l *listing
 	d.mu.Lock()
 	if !known {
-		r.earn(d) // use counts known names
+		r.earn(d, r.discoveryTokens(d)) // use counts known names
 	}
 	l = d.listing
 	if remaining(d.listed, r.src.maxAge.page) < 0 {

@@ -65,6 +65,33 @@ func TestSparseUseDoesNotListLargeDirectory(t *testing.T) {
 	})
 }
 
+// However fast a job opens files by name, it sends at most a few times the LISTs of the cheaper choice:
+// looking up each name, or listing the directory.
+func TestRequestsAreProportionalToOpens(t *testing.T) {
+	rng := newRand(t)
+	for _, pause := range []time.Duration{0, time.Second, 2 * listIdleTimeout} {
+		for _, opens := range []int{1 + rng.IntN(10), 300} {
+			pages := 1 + rng.IntN(20)
+			names := numbered("%05d", pages*pageNames)
+			run(t, ModeImmutable, names, func(f fixture) {
+				f.origin.set(faults{latency: latency})
+				for _, i := range rng.Perm(len(names))[:opens] {
+					f.wantOpen(f.lookup(RootID, names[i]).ID, nil)
+					time.Sleep(pause)
+				}
+				f.Logf("%d opens %v apart, %d pages: %d HEADs, %d LISTs",
+					opens, pause, pages, f.origin.heads.Load(), f.origin.lists.Load())
+				best := int64(min(opens, pages))
+				if pause < listIdleTimeout {
+					f.wantRequests(firstListingTokens+best, firstListingTokens+2*best)
+				} else { // the listing starts over
+					f.wantRequests(firstListingTokens+2*best, firstListingTokens+5*best)
+				}
+			})
+		}
+	}
+}
+
 func TestRefreshWithoutListPermission(t *testing.T) {
 	names := numbered("%03d", 100)
 	run(t, ModeTTL, names, func(f fixture) {
