@@ -45,7 +45,8 @@ type joiner struct {
 	joined int64 // Unix nanoseconds
 }
 
-// A position is a point of the library's ring.
+// A position is a point of the library's ring, which its API does not expose. TestLineageAgreesWithLibrary
+// fails if the library places its points differently.
 type position struct {
 	hash   uint64
 	member *joiner

@@ -2,10 +2,13 @@ package ring
 
 import (
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
+
+	"pgregory.net/rapid"
 )
 
 var firstJoin = time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -149,4 +152,31 @@ func TestLikelyOwnersExpire(t *testing.T) {
 			t.Errorf("gap %v: %.2f members asked after %v and %.2f after twice that", gap, early, retention/2, late)
 		}
 	}
+}
+
+// The library does not expose its ring positions, so a lineage computes them again. Walking them clockwise
+// under the load bound must give every partition the owner that the library gave it.
+func TestLineageAgreesWithLibrary(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		size := rapid.IntRange(2, 40).Draw(rt, "size")
+		members := joinedInWaves(rapid.Uint64().Draw(rt, "seed"), time.Hour, size)
+		for i := range members {
+			members[i].Weight = 1 // the bound applies to each virtual member
+		}
+		table := mustBuild(t, nil, members)
+		positions := table.lineage.positions
+		bound := int(math.Ceil(float64(Partitions) / float64(size) * LoadBound))
+		load := make(map[*joiner]int)
+		for part := range Partitions {
+			i := table.lineage.search(part) % len(positions)
+			for load[positions[i].member] == bound {
+				i = (i + 1) % len(positions)
+			}
+			got := positions[i].member
+			load[got]++
+			if want := table.Owner(keyIn(part)).ID; got.id != want {
+				rt.Fatalf("partition %d: the lineage gives %s, the library %s", part, got.id, want)
+			}
+		}
+	})
 }
