@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -42,7 +43,16 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
+	resetInterruptForChildren()
 	os.Exit(m.Run())
+}
+
+// resetInterruptForChildren gives child processes the default action for SIGINT. A shell ignores that signal
+// for a background command, and exec keeps an ignored signal ignored, but resets a handled one.
+func resetInterruptForChildren() {
+	if signal.Ignored(os.Interrupt) {
+		signal.Notify(make(chan os.Signal, 1), os.Interrupt)
+	}
 }
 
 // start starts a cluster for the duration of the test and creates the bucket. It prints the logs if
