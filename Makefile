@@ -21,8 +21,9 @@ AZURITE := azurite@3.35.0
 EMULATORS := $(CURDIR)/.cache/emulators
 S3_SERVERS := $(CURDIR)/.cache/s3-servers
 
-# Tests use -count=1 because the test cache cannot see mounts or child processes.
-UNIT := go test -ldflags=-s -vet=off -count=1
+TEST := go test -ldflags=-s -vet=off
+# Full runs use -count=1 because the test cache cannot see mounts or child processes.
+UNIT := $(TEST) -count=1
 # With more than one processor, the Go runtime can crash under the race detector when a timer is created
 # already due in a synctest bubble. The detector follows synchronization, so it needs no parallelism.
 RACE := CGO_ENABLED=1 $(UNIT) -race -cpu 1
@@ -96,14 +97,22 @@ check-release: ## Test the alert rules and lint the workflows (needs promtool an
 	promtool test rules deploy/prometheus/alerts_test.yaml
 	actionlint
 
-test: unit e2e ## Run the package and end-to-end tests (needs root)
+test: quick smoke ## Run the short package tests and try each main feature (needs FUSE)
+
+test-all: unit smoke e2e simulate ## Run all package tests, end-to-end tests and simulations (needs root)
 
 # The cluster tests in internal/node mostly wait for timers, so several run at once. They run apart
 # from CPU-bound tests, whose load would trigger hedged requests and change the origin counts.
-unit: ## Run the package tests
-	$(UNIT) -p 3 $$(go list ./... | grep -v /internal/node$$)
+quick: ## Run the short package tests, unless their results are cached
+	$(TEST) -short -p 3 $$(go list ./... | grep -v /internal/node$$)
+	$(TEST) -short -parallel 6 ./internal/node
+
+unit: ## Run the package tests in full, except the simulations
+	$(UNIT) -p 3 $$(go list ./... | grep -Ev '/internal/(node|simulation)$$')
 	$(UNIT) -parallel 6 ./internal/node
-	cd e2e/demo && $(UNIT) .
+
+smoke: build ## Try each main feature with real nodes and mounts (needs FUSE)
+	cd e2e/demo && SHARDWELL_BIN=$(CURDIR)/bin/shardwell $(UNIT) .
 
 e2e-setup: build
 	./e2e/setup

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -125,7 +126,7 @@ func TestInconsistentOwnersDoNotBlock(t *testing.T) {
 // new opinion about levels and routes for every fetch. Timeouts are disabled in effect, so a wait
 // cycle makes the fake clock jump by a year.
 func TestRandomSchedulesDoNotDeadlock(t *testing.T) {
-	for range 10 {
+	for range shorttest.Seeds(10) {
 		seed := rand.Uint64()
 		t.Logf("seed %d", seed)
 		synctest.Test(t, func(t *testing.T) { runRandomSchedule(t, seed) })

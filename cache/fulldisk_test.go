@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
@@ -30,7 +31,10 @@ func (protectAll) Freed(chunk.Object, int64)                        {}
 
 // An owner with a full disk keeps the blocks of a slow peer until they are sent, even if its relay
 // reserve is smaller than a chunk.
-func TestRelayThroughFullDisk(t *testing.T) { synctest.Test(t, relayThroughFullDisk) }
+func TestRelayThroughFullDisk(t *testing.T) {
+	shorttest.Skip(t)
+	synctest.Test(t, relayThroughFullDisk)
+}
 
 func relayThroughFullDisk(t *testing.T) {
 	g := chunk.Geometry{ChunkBytes: 512 << 10, BlockBytes: 64 << 10}
@@ -87,6 +91,7 @@ func relayThroughFullDisk(t *testing.T) {
 // A block stays valid while it is sent, even if the whole cache is evicted meanwhile, and becomes
 // evictable afterwards.
 func TestEvictionDuringSend(t *testing.T) {
+	shorttest.Skip(t)
 	for _, owned := range []bool{true, false} {
 		for _, chunks := range []int{1, 6, 10} { // 10 chunks exceed the cache
 			t.Run(fmt.Sprintf("owned=%t chunks=%d", owned, chunks), func(t *testing.T) { slowReceiver(t, owned, chunks) })
@@ -173,6 +178,7 @@ func slowReceiver(t *testing.T, owned bool, chunks int) {
 
 // Prefetching more than the disk can hold must not evict blocks before they are read.
 func TestPrefetchThroughFullDisk(t *testing.T) {
+	shorttest.Skip(t)
 	g := chunk.Geometry{ChunkBytes: 512 << 10, BlockBytes: 64 << 10}
 	const dirChunks = 32
 	for _, c := range []struct {

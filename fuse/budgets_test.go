@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 )
@@ -42,6 +43,7 @@ func holdFiles(t *testing.T, m *testMount) int {
 // SEMANTICS C20: All mounts of a tenant draw on one share of the node's memory. A tenant that uses up
 // its share leaves other tenants a usable one, and the node stays within `--memory`.
 func TestMountsOfATenantHaveOneShare(t *testing.T) {
+	shorttest.Skip(t)
 	const limit = 8 << 20
 	b := limited(budget.Memory, limit)
 	var greedy []*testMount

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/base/shorttest"
 )
 
 // A directFixture opens new files of one mount and finds out whether they use direct I/O.
@@ -74,6 +76,7 @@ func (d *directFixture) mapShared(path string) {
 }
 
 func TestDirectIOFollowsReadSizes(t *testing.T) {
+	shorttest.Skip(t)
 	const large, small = 1 << 20, 16 << 10
 	d := newDirectFixture(t)
 	for i, step := range []struct {
@@ -155,6 +158,7 @@ func TestMappingEndsDirectIO(t *testing.T) {
 
 // Before Linux 6.6, a shared mapping of a direct handle fails.
 func TestNoDirectIOWithoutSharedMappings(t *testing.T) {
+	shorttest.Skip(t)
 	d := newDirectFixture(t)
 	d.mount.conn.Features.DirectMmap.Store(false)
 	for _, extension := range []string{".tar", ".tar", ".parquet"} {

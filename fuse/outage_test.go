@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 )
 
@@ -38,6 +39,7 @@ func TestRepeatedLookupWaitsOnce(t *testing.T) {
 // from expired metadata is unknown, not absent. Requests for such names, for uncached or refreshed
 // metadata, and all requests in `open` mode wait for the origin and fail with EIO (E1).
 func TestMountServesCachedEntriesDuringOutage(t *testing.T) {
+	shorttest.Skip(t)
 	const timeout = time.Second
 	o := newOrigin()
 	o.put("d/f", []byte("cached"))

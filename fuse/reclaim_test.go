@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/fuse/handover"
 )
 
@@ -45,6 +46,7 @@ func wantEntries(t *testing.T, dir string, want int) {
 // space, so it can serve a changing dataset for any length of time. Nodes in use stay valid, also across
 // a restart.
 func TestNamesFollowLiveState(t *testing.T) {
+	shorttest.Skip(t)
 	const dirs = 300
 	o := newOrigin()
 	o.put("kept/file", []byte("kept"))
@@ -84,6 +86,7 @@ func TestNamesFollowLiveState(t *testing.T) {
 
 // A dataset may have more names than fit in memory, in many directories or in one that is never listed.
 func TestDatasetLargerThanTheBudget(t *testing.T) {
+	shorttest.Skip(t)
 	const dirs, files = 3000, 1000
 	o := newOrigin()
 	for i := range dirs {

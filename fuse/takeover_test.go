@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 )
@@ -90,6 +91,7 @@ func TestReconnectTimeout(t *testing.T) {
 
 // A request that crashes every server eventually fails, and concurrent requests do not.
 func TestCrashingRequestIsIsolated(t *testing.T) {
+	shorttest.Skip(t)
 	m := keep(t, nil)
 	m.serve("SHARDWELL_TEST_STUCK=stuck-1")
 	fd, err := openRaw(m.path("stuck-1"), 0)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -37,6 +38,7 @@ func (n *node) sentBlocks() int64 {
 // SEMANTICS C7: When many nodes read one large object concurrently, the origin sends one copy and
 // no node uploads more than a few times what it received.
 func TestBroadcastSpreadsUploads(t *testing.T) {
+	shorttest.Skip(t)
 	const nodes, chunks, blocks = 36, 18, 18 * 8
 	inCluster(t, nodes, blocks*64<<10, func(t *testing.T, c *cluster) {
 		c.setOriginDelay(time.Millisecond)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
@@ -51,6 +52,7 @@ func (c content) isCached(d *Dir) bool {
 // Objects of all classes, state files and charged files together stay within the size. A charge that
 // the budget grants always finds room, and never at the expense of pinned data.
 func TestAllFilesStayWithinSize(t *testing.T) {
+	shorttest.Skip(t)
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
@@ -102,6 +104,7 @@ func TestAllFilesStayWithinSize(t *testing.T) {
 
 // The state directories of mounts count against the size for as long as they exist.
 func TestTempDirsStayWithinSize(t *testing.T) {
+	shorttest.Skip(t)
 	cfg := testConfig(t.TempDir())
 	cfg.SizeBytes = 128 * testBlock
 	d := openDir(t, cfg)
@@ -199,6 +202,7 @@ func TestOpenObjectsGiveWayToCharges(t *testing.T) {
 
 // Owned objects leave inodes for relaying, and copies leave the floor.
 func TestRelayReserveCoversInodes(t *testing.T) {
+	shorttest.Skip(t)
 	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
 		t.Skip("mounting needs root")
 	}

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -300,7 +301,7 @@ func TestKillAtEveryStep(t *testing.T) {
 func TestPowerCut(t *testing.T) {
 	objects := append(threeContents(), newContent("d", 3*chunk.MinBlockBytes+1))
 	ops := split(record(t, objects))
-	for seed := range uint64(150) {
+	for seed := range shorttest.Seeds(uint64(150)) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 1))
 			clone := newCloned()

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
@@ -79,6 +80,7 @@ func crowd(t *testing.T, d *Dir, prefix string) {
 // Eviction does not disturb passthrough, mmap, sendfile or daemon reads, even if a mapping outlives
 // the File.
 func TestReferencedObjectSurvivesEviction(t *testing.T) {
+	shorttest.Skip(t)
 	for _, name := range []string{"a/copyheld", "a/mixheld", "a/ownheld"} {
 		t.Run(name, func(t *testing.T) {
 			p := &testPolicy{classes: map[string]evict.Class{"a": evict.Recent, "z": evict.Pinned}}

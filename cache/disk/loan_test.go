@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -164,6 +165,7 @@ var loanSeed = flag.Uint64("loan-seed", 1, "seed of the steps of TestLoansNeverC
 // enough other data can give way to them, and the directory stays within its size and its floor. The
 // tenants' shares leave such data at every step.
 func TestLoansNeverCountAsFree(t *testing.T) {
+	shorttest.Skip(t)
 	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
 		t.Skip("mounting needs root")
 	}

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -122,6 +123,7 @@ func TestCleanMark(t *testing.T) {
 
 // MaxOpen rejects an open only when all open objects are in use.
 func TestManyObjects(t *testing.T) {
+	shorttest.Skip(t)
 	cfg := testConfig(t.TempDir())
 	cfg.MaxOpen = 4
 	d := openDir(t, cfg)

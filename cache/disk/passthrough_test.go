@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
@@ -87,6 +88,7 @@ func (h *hoard) release(t *testing.T) {
 // However other tenants hold cached objects, a tenant can write a file that fits into its share, and
 // the file system's usage, which includes unlinked files, stays within the size.
 func TestHeldObjectsLeaveRoomForOtherTenants(t *testing.T) {
+	shorttest.Skip(t)
 	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
 		t.Skip("mounting needs root")
 	}

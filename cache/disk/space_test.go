@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -359,6 +360,7 @@ func syncDisk(t *testing.T, path string) {
 
 // TestSmallFileSystem exhausts space and inodes on real file systems.
 func TestSmallFileSystem(t *testing.T) {
+	shorttest.Skip(t)
 	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
 		t.Skip("mounting needs root")
 	}

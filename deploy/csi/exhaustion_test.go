@@ -9,6 +9,8 @@ import (
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/base/shorttest"
 )
 
 // The default exceeds the limits of one namespace. 2,400 also exceeds the node's limits on volumes,
@@ -16,6 +18,7 @@ import (
 var publishes = flag.Int("publishes", 260, "number of publishes in TestRefusedPublishesLeaveNoState")
 
 func TestRefusedPublishesLeaveNoState(t *testing.T) {
+	shorttest.Skip(t)
 	m := newMachine(t, map[string]string{"file": "content"})
 	conn, _ := m.driver(nil)
 	request := func(bucket string, withSecret bool) *csi.NodePublishVolumeRequest {

@@ -30,8 +30,9 @@ const (
 // A cluster is the set of node processes.
 type cluster struct {
 	executable, dir, endpoint string
-	secret                    string // secret file
-	console                   string // address on the first node
+	secret                    string   // secret file
+	console                   string   // address on the first node
+	flags                     []string // additional flags of every node
 	all                       []*member
 	launcher                  *launcher
 }
@@ -69,6 +70,9 @@ func (c *cluster) start(ctx context.Context, n int) error {
 		m.bind = ports[3*i]
 		m.peer = ports[3*i+1]
 		m.metrics = ports[3*i+2]
+		if err := os.MkdirAll(m.mount, 0o700); err != nil {
+			return err
+		}
 		if err := c.launch(m); err != nil {
 			return fmt.Errorf("start %s: %w", m.name, err)
 		}
@@ -105,9 +109,6 @@ func (m *member) wrapError(ctx context.Context, what string, err error) error {
 
 // launch starts m's process.
 func (c *cluster) launch(m *member) error {
-	if err := os.MkdirAll(m.mount, 0o700); err != nil {
-		return err
-	}
 	log, err := os.Create(m.log)
 	if err != nil {
 		return err
@@ -124,7 +125,7 @@ func (c *cluster) launch(m *member) error {
 	} else {
 		args = append(args, "--console-bind", c.console)
 	}
-	m.process = exec.Command(c.executable, args...)
+	m.process = exec.Command(c.executable, append(args, c.flags...)...)
 	m.process.Env = cleanEnviron(os.Environ())
 	m.process.Stdout, m.process.Stderr = log, log
 	// A separate process group keeps Ctrl-C from reaching the node directly. Pdeathsig makes it

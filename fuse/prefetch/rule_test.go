@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -240,7 +241,7 @@ func (l *workload) alternative(t *testing.T, net network) float64 {
 
 // generate calls test with a generator for each seed.
 func generate(test func(seed uint64, r *rand.Rand)) {
-	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
+	for seed := *firstSeed; seed < *firstSeed+shorttest.Seeds(*seeds); seed++ {
 		test(seed, rand.New(rand.NewPCG(seed, 29)))
 	}
 }

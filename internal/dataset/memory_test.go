@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/datasettest"
@@ -24,6 +25,7 @@ func liveHeapBytes() int64 {
 }
 
 func TestStaleVersionsStayWithinTheirShareForAnyNames(t *testing.T) {
+	shorttest.Skip(t)
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))

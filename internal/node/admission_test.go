@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
@@ -32,6 +33,7 @@ func generatedFiles(rng *rand.Rand, files map[string][]byte, prefix string, maxS
 //
 // The test warms the most that the dry run accepts into caches that are full of idle data.
 func TestWhatFitsTheDryRunFitsTheCache(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)

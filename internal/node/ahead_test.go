@@ -3,6 +3,7 @@ package node
 import (
 	"testing"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore"
@@ -12,6 +13,7 @@ import (
 // A cache that has been in use for some time is full. Owners must still fetch ahead, at the expense of
 // idle datasets but not of mounted ones.
 func TestOwnersFetchAheadIntoAFullCache(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	const wantedBytes = 6 << 20

@@ -3,10 +3,12 @@ package node
 import (
 	"testing"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
 func TestBroadcastsAreCountedFromAnEviction(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	o := newOrigin(t, map[string][]byte{"large": randomBytes(4<<20, 1)})
 	nodes := startCluster(t, o.URL(), 2, nil)

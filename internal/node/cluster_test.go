@@ -11,12 +11,14 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 // Three nodes concurrently read small objects and a striped one.
 func TestOriginIsReadOnce(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	files := testFiles()
@@ -91,6 +93,7 @@ func checkDatasets(t *testing.T, nodes []*running, files map[string][]byte) {
 
 // Status attributes owned and copied bytes to the right dataset.
 func TestStatusCountsPartsOfObjects(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	files := map[string][]byte{"a/small": randomBytes(1<<20, 1), "a/big": randomBytes(8<<20, 2), "b/other": randomBytes(1<<20, 3)}
@@ -128,6 +131,7 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 
 // SEMANTICS C2: After a rolling restart of all nodes, the next epoch reads no data from the origin.
 func TestRollingRestartUnderReaders(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	files := testFiles()
@@ -180,6 +184,7 @@ func TestRollingRestartUnderReaders(t *testing.T) {
 
 // A member crashes during another node's cold read.
 func TestNodeDiesUnderReaders(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	files := testFiles()
@@ -202,6 +207,7 @@ func TestNodeDiesUnderReaders(t *testing.T) {
 }
 
 func TestNonOwnerReadsThroughPeers(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	files := testFiles()
@@ -288,6 +294,7 @@ func TestRefreshOfPerMountEndpoint(t *testing.T) {
 
 // If peers do not know a mount's endpoint, the mounting node fetches each byte once itself.
 func TestEndpointThatOnlyOneNodeReads(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	files := testFiles()

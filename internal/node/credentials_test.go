@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -125,6 +126,7 @@ func TestRevokedPermission(t *testing.T) {
 
 // If an owner cannot use a presigned URL, the tenant's node reads the origin itself.
 func TestUnusablePresignedURLs(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	files := testFiles()

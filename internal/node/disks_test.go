@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/config"
@@ -80,6 +81,7 @@ func (d *failingDisk) fail(file string) {
 //
 // One of two disks fails.
 func TestPassthroughOnAFailingDisk(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	bad := newFailingDisk(t)

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
@@ -54,6 +55,7 @@ func (r *running) mustMountWithToken(t *testing.T, uri, token string) string {
 // commits of its repository that have it at the same path. Both hold while they stay cached, and the
 // first for commits of up to about 100,000 files.
 func TestHubCommitIsListedOnce(t *testing.T) {
+	shorttest.Skip(t)
 	hub, nodes := startWithHub(t, hftest.Config{Repo: "datasets/org/data"}, 3, nil)
 	seed := rand.Uint64()
 	t.Log("seed", seed)

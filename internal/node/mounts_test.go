@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
@@ -55,6 +56,7 @@ func unresponsive(t *testing.T) string {
 
 // A failed mount returns a one-line error and leaks nothing.
 func TestMountOriginErrors(t *testing.T) {
+	shorttest.Skip(t)
 	needMounts(t)
 	t.Parallel()
 	o := newOrigin(t, map[string][]byte{"train/a.tar": []byte("hello")})

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -61,6 +62,7 @@ func everyNodeReads(t *testing.T, dirs []string, files map[string][]byte) {
 }
 
 func TestOriginUnreachableFromOneNode(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	for _, count := range []int{2, 3} {
@@ -95,6 +97,7 @@ func TestOriginUnreachableFromOneNode(t *testing.T) {
 }
 
 func TestOriginUnreachableFromTenantsOwner(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	files := testFiles()
@@ -121,6 +124,7 @@ func TestOriginUnreachableFromTenantsOwner(t *testing.T) {
 }
 
 func TestOriginRecoveryCausesNoStampede(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	files := testFiles()

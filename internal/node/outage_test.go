@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
@@ -21,6 +22,7 @@ func shortTimers(_ int, cfg *config.Config) {
 }
 
 func TestPinnedHubRepositorySurvivesOutage(t *testing.T) {
+	shorttest.Skip(t)
 	needMounts(t)
 	hub := hftest.New(t, hftest.Config{Repo: "org/model"})
 	t.Setenv("HF_ENDPOINT", hub.URL)

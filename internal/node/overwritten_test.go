@@ -8,12 +8,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/objects"
 )
 
 // SEMANTICS F5: After a read fails with ESTALE, the next open on that node resolves the current
 // version in every consistency mode. The cluster queries the origin once for it.
 func TestReopenAfterOverwrite(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	old, now := randomBytes(24<<20, 1), randomBytes(24<<20, 2)

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
@@ -139,6 +140,7 @@ func TestQuotaWithLRUKeepsRecentFiles(t *testing.T) {
 // after its last reader closes it and the TTL of local mounts (at most ten minutes) has passed.
 // Open handles keep reading the old version until then.
 func TestOverwrittenVersionIsFreed(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	for _, refresh := range []bool{false, true} {
@@ -174,6 +176,7 @@ func TestOverwrittenVersionIsFreed(t *testing.T) {
 
 // The dataset is twice as large as the three disks together.
 func TestUnequalDisksFormOneCache(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	const count, total = 224, 56 << 20

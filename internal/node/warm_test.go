@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
@@ -57,6 +58,7 @@ func (r *running) getAll(t *testing.T, files map[string][]byte) {
 // SEMANTICS W1: `shardwell warm` exits 0 only after verifying that every requested byte is cached
 // on the intended nodes. Otherwise it reports what is missing, where and why.
 func TestWarmFetchesEachByteOnce(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	files := testFiles()
 	o := newOrigin(t, files)
@@ -98,6 +100,7 @@ func TestWarmFetchesEachByteOnce(t *testing.T) {
 // fetches anything. With `--force` it caches what fits, reports the rest, and does not evict its
 // own data.
 func TestWarmThatDoesNotFit(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	o := newOrigin(t, shards(80, 1<<20))
 	nodes := startCluster(t, o.URL(), 2, func(_ int, cfg *config.Config) { cfg.CacheDirs[0].Budget = 16 << 20 })
@@ -171,6 +174,7 @@ func TestDrain(t *testing.T) {
 }
 
 func TestLeavingIsReversibleAndKeepsServing(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	files := shards(24, 128<<10)
 	o := newOrigin(t, files)
@@ -197,6 +201,7 @@ func TestLeavingIsReversibleAndKeepsServing(t *testing.T) {
 }
 
 func TestReplicasServeAnOutageWithOneNodeLost(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	files := testFiles()
 	front := httptest.NewServer(proxyTo(t, newOrigin(t, files)))

@@ -19,6 +19,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
@@ -75,7 +76,7 @@ func TestRandomHistories(t *testing.T) {
 	}
 	t.Logf("-seed %d", seed)
 	var sum tally
-	for i := range uint64(count) {
+	for i := range uint64(shorttest.Seeds(count)) {
 		runHistory(t, seed+i, noDefect, &sum)
 	}
 	for _, problem := range slices.Concat(sum.wrong, sum.needless) {
@@ -102,6 +103,7 @@ func TestExpiredDeletionIsNotAbsence(t *testing.T) {
 }
 
 func TestCheckerFindsSeededDefects(t *testing.T) {
+	shorttest.Skip(t)
 	const maxHistories = 300
 	for _, d := range []defect{slowIsDown, proxyIsStore, noAgeLimit, getTakesStale} {
 		var sum tally

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/peer"
 )
 
@@ -92,6 +93,7 @@ func randomMembers(rng *rand.Rand, all []peer.Member, self *node) (members []pee
 
 // With a fixed number of origin requests per node, more owners must restore an object faster.
 func TestOriginConcurrencyGrowsWithCluster(t *testing.T) {
+	shorttest.Skip(t)
 	restore := func(nodes int) (elapsed time.Duration) {
 		opts := gpuCluster(nodes)
 		opts.chunkBlocks = 2

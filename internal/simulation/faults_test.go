@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer"
 )
@@ -32,7 +33,7 @@ const (
 // and the origin sends little more than what no live node held.
 func TestRandomFaults(t *testing.T) {
 	var shares []float64
-	forSeeds(t, *faultSchedules, func(t *testing.T, seed uint64) {
+	forSeeds(t, shorttest.Seeds(*faultSchedules), func(t *testing.T, seed uint64) {
 		opts := smallMachine(*faultNodes)
 		opts.gossip = true
 		opts.chunkBlocks = 4

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer"
@@ -14,6 +15,7 @@ import (
 
 // The cluster grows in random waves and caches new files between them. Nothing is rebalanced.
 func TestNewcomerFindsDataOfEveryWave(t *testing.T) {
+	shorttest.Skip(t)
 	forSeeds(t, 1, func(t *testing.T, seed uint64) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		opts := gpuCluster(1 + random.IntN(3))
@@ -71,6 +73,7 @@ func TestOnlyReadersRelay(t *testing.T) {
 }
 
 func TestCrowdDoesNotConvergeOnOneNode(t *testing.T) {
+	shorttest.Skip(t)
 	const nodes = 400
 	opts := gpuCluster(nodes)
 	opts.bufferBytes = 32 * mib

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -94,6 +95,7 @@ func coldStartScenario(t *testing.T, nodes, files int) (copies float64) {
 // SEMANTICS C23: An overloaded cluster becomes slow, but fails no reads and does not multiply its
 // origin traffic. A read still fails if no block reaches it within the origin timeout (E1).
 func TestOverloadIsOnlySlow(t *testing.T) {
+	shorttest.Skip(t)
 	const nodes = 48
 	r := overloadScenario(t, nodes, 1, 1)
 	t.Logf("%+v", r)
@@ -129,6 +131,7 @@ func TestBusySuccessorIsNotAbandoned(t *testing.T) {
 }
 
 func TestMassChangesKeepOneOriginCopy(t *testing.T) {
+	shorttest.Skip(t)
 	if copies := shrinkScenario(t, 12, 30); copies > 1.1 {
 		t.Errorf("%.2f origin copies after a scale-down, want at most 1.1", copies)
 	}

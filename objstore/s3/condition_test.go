@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/s3"
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
@@ -123,7 +124,7 @@ func newRand(t *testing.T) *rand.Rand {
 // and only if its condition holds.
 func TestProbeOfRandomDialects(t *testing.T) {
 	rng := newRand(t)
-	for range 15 {
+	for range shorttest.Seeds(15) {
 		d, want := randomDialect(rng)
 		s := newStandIn(t, d, nil)
 		hasSwap := want[objstore.PutCreate] != objstore.Unenforced && want[objstore.PutReplace] != objstore.Unenforced

@@ -14,6 +14,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"pgregory.net/rapid"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -226,6 +227,7 @@ func movedOverMinimum(with, without *Table, m Member, totalWeight int) float64 {
 }
 
 func TestMembershipChangeMovesFewPartitions(t *testing.T) {
+	shorttest.Skip(t)
 	for _, c := range []struct{ nodes, maxWeight int }{{4, 1}, {11, 1}, {100, 1}, {1250, 1}, {4, 4}, {11, 4}, {200, 4}} {
 		members, total := weighted(c.nodes, c.maxWeight)
 		with := mustBuild(t, nil, members)
@@ -412,6 +414,7 @@ func TestInvalidMembers(t *testing.T) {
 
 // The library rounds the bound up to whole partitions, which matters most in large clusters.
 func TestLoadBoundHoldsUpToTenThousandMembers(t *testing.T) {
+	shorttest.Skip(t)
 	for total := 1; total <= 10_000; total++ {
 		average := Partitions / float64(total)
 		if got := math.Ceil(average*LoadBound) / average; got > 1.35 {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/budget/budgettest"
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -92,6 +93,7 @@ func TestWrongPredictionsAreBounded(t *testing.T) {
 
 // Plans are evicted in LRU order to bound memory.
 func TestPlansShareMemoryLimit(t *testing.T) {
+	shorttest.Skip(t)
 	x := New(Config{Files: 1})
 	long := make([]string, 1000)
 	for i := range long {

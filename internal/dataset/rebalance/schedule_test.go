@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/ring"
@@ -75,6 +76,7 @@ func (s *schedule) step() string {
 // After any joins, drains, stops, crashes and returns, every chunk is on the members that should hold it, in
 // the time that gossip and the link need. There is no origin, and nodes then evict all other copies.
 func TestGeneratedSchedules(t *testing.T) {
+	shorttest.Skip(t)
 	for _, replicas := range []int{1, 2, 2, 3} {
 		seed := rand.Uint64()
 		t.Logf("%d replicas, seed %d", replicas, seed)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
 )
@@ -19,6 +20,7 @@ var (
 // All nodes do the control-plane work of a mount within 100 ms: they claim a dataset.
 // The control_rpcs_per_node_growth benchmark parses this test's log.
 func TestMountStormCostPerNode(t *testing.T) {
+	shorttest.Skip(t)
 	for _, datasets := range []int{1, 8} {
 		smallMean, smallMax := mountStorm(t, *smallCluster, datasets)
 		largeMean, largeMax := mountStorm(t, *largeCluster, datasets)

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/s3"
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
@@ -18,6 +19,7 @@ import (
 
 // An archive needs no conditional writes. A mount that could not probe it finds their form later.
 func TestDialects(t *testing.T) {
+	shorttest.Skip(t)
 	for name, dialect := range s3server.Dialects() {
 		for _, isDownAtMount := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, "/", isDownAtMount), func(t *testing.T) {

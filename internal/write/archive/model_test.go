@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -33,7 +34,7 @@ type history struct {
 }
 
 func forEachHistory(t *testing.T, limitBytes int64, run func(*history)) {
-	for i := range uint64(*histories) {
+	for i := range uint64(shorttest.Seeds(*histories)) {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -113,6 +114,7 @@ func TestJournalMemoryCoversAllMounts(t *testing.T) {
 
 // A tenant can leave prefixes behind by making their uploads fail.
 func TestUnmountedPrefixesAreBounded(t *testing.T) {
+	shorttest.Skip(t)
 	withCluster(t, 2, 1, func(c *cluster) {
 		c.block()
 		p := c.proc(0)

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/write/journal"
 )
 
@@ -38,6 +39,7 @@ func (c *cluster) wantUploaded(limit time.Duration) {
 
 // A checkpoint waits for all earlier changes, so logs must not build up a backlog.
 func TestUploadKeepsUpWithLogs(t *testing.T) {
+	shorttest.Skip(t)
 	withCluster(t, 4, 1, func(c *cluster) {
 		end := time.Now().Add(20 * time.Second)
 		c.ranks(8, 0, func(m mount, rank string) (err error) {
@@ -51,6 +53,7 @@ func TestUploadKeepsUpWithLogs(t *testing.T) {
 }
 
 func TestConcurrentRenamesRunInParallel(t *testing.T) {
+	shorttest.Skip(t)
 	withCluster(t, 4, 1, func(c *cluster) {
 		c.ranks(256, 0, func(m mount, rank string) error {
 			return errors.Join(m.save(rank+".tmp", rank), m.rename(rank+".tmp", rank))
@@ -62,6 +65,7 @@ func TestConcurrentRenamesRunInParallel(t *testing.T) {
 
 // Nodes that timed out on the leader must return to it. Their own updates succeed one at a time.
 func TestBatchingResumesAfterLeaderPause(t *testing.T) {
+	shorttest.Skip(t)
 	withCluster(t, 200, 1, func(c *cluster) {
 		c.block()
 		c.ok(c.mount(0).save("first", "data"))
@@ -92,6 +96,7 @@ func (c *cluster) fillJournal(applied bool) {
 }
 
 func TestFullJournal(t *testing.T) {
+	shorttest.Skip(t)
 	withCluster(t, 2, 1, func(c *cluster) {
 		m := c.mount(0)
 		c.fillJournal(true)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -45,6 +46,7 @@ func (c *cluster) wantRead(m mount, name, content string) {
 // `shardwell sync --discard` then deletes and overwrites nothing at the origin, and uploads the
 // intact files that follow the failing change.
 func TestBothCopiesAreLost(t *testing.T) {
+	shorttest.Skip(t)
 	for _, layout := range []string{"step-%d/shard", "step-%d.pt", "all/%d/rank0/shard"} {
 		withCluster(t, 4, 1, func(c *cluster) {
 			data := func(step int) string { return fmt.Sprintf(layout, step) }
@@ -201,7 +203,7 @@ func TestRestoredJournalKeepsPendingChanges(t *testing.T) {
 // A node that cannot reach the leader writes the journal itself. The leader must not answer from an
 // older state after that write has been acknowledged.
 func TestLookupsReflectDirectUpdates(t *testing.T) {
-	for seed := range uint64(5) {
+	for seed := range shorttest.Seeds(uint64(5)) {
 		withCluster(t, 3, seed, func(c *cluster) {
 			if seed > 0 {
 				c.ok(c.mount(0).save("f", ""))

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/write/direct"
@@ -193,6 +194,7 @@ func shardKey(i int) string { return fmt.Sprint(prefix, "checkpoints/step-1/", i
 
 // The number of requests for each rank, and the journal bytes that it reads, must not grow with the job.
 func TestScaleOfSave(t *testing.T) {
+	shorttest.Skip(t)
 	ranks := *scaleFiles
 	for _, mode := range []string{"bucket", "peer"} {
 		withCluster(t, ranks/ranksPerNode, 1, func(c *cluster) {
@@ -228,6 +230,7 @@ func TestScaleOfSave(t *testing.T) {
 }
 
 func TestScaleOfLookups(t *testing.T) {
+	shorttest.Skip(t)
 	const lookups = 100
 	for state, wait := range map[string]time.Duration{"busy": 0, "idle": 5 * time.Minute} {
 		withCluster(t, 3, 1, func(c *cluster) {
@@ -250,6 +253,7 @@ func TestScaleOfLookups(t *testing.T) {
 
 // One process deletes a checkpoint. The file system takes the versions from its listing.
 func TestScaleOfDeletion(t *testing.T) {
+	shorttest.Skip(t)
 	files := *scaleFiles
 	withCluster(t, 2, 1, func(c *cluster) {
 		var listed []objstore.Info
@@ -276,6 +280,7 @@ func TestScaleOfDeletion(t *testing.T) {
 
 // One process deletes a tree of small directories. It looks up and lists each, and rmdir lists it again.
 func TestScaleOfTreeDeletion(t *testing.T) {
+	shorttest.Skip(t)
 	const filesPerDir = 10
 	dirs := *scaleFiles / filesPerDir
 	withCluster(t, 2, 1, func(c *cluster) {

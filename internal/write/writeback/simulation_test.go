@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/replica"
 	"github.com/shardwell/shardwell/peer/member"
@@ -347,24 +348,25 @@ func (b *bucket) file(name string) string {
 // another append to the same file supersedes: appends to other files may overtake it.
 func TestFaultSchedules(t *testing.T) {
 	var out outcome
-	for seed := *firstSeed; seed < *firstSeed+*schedules; seed++ {
+	for seed := *firstSeed; seed < *firstSeed+shorttest.Seeds(*schedules); seed++ {
 		lost, broken, other := len(out.lost), len(out.broken), len(out.other)
 		simulate(t, seed, &out, func(*cluster) {})
 		if problems := slices.Concat(out.lost[lost:], out.broken[broken:], out.other[other:]); len(problems) > 0 {
 			t.Errorf("seed %d: %q", seed, problems)
 		}
 	}
-	if out.acknowledged < 10*int(*schedules) {
+	if out.acknowledged < 10*int(shorttest.Seeds(*schedules)) {
 		t.Errorf("only %d changes were acknowledged", out.acknowledged)
 	}
 	for measure, list := range map[string][]string{"acknowledged_files_lost": out.lost, "broken_checkpoints": out.broken} {
 		fmt.Printf(`{"measure":"%s_simulated","value":%d,"evidence":{"schedules":%d,"faults":%d,"acknowledged":%d,`+
 			`"bucketChanges":%d,"undoneDeletions":%d}}`+"\n",
-			measure, len(list), *schedules, out.faults, out.acknowledged, out.bucketChanges, out.undone)
+			measure, len(list), shorttest.Seeds(*schedules), out.faults, out.acknowledged, out.bucketChanges, out.undone)
 	}
 }
 
 func TestSimulationDetectsBrokenOrder(t *testing.T) {
+	shorttest.Skip(t)
 	var out outcome
 	for seed := uint64(1); seed <= 20 && len(out.broken) == 0; seed++ {
 		simulate(t, seed, &out, func(c *cluster) {
@@ -385,6 +387,7 @@ func TestSimulationDetectsBrokenOrder(t *testing.T) {
 }
 
 func TestSimulationDetectsMissingSync(t *testing.T) {
+	shorttest.Skip(t)
 	var out outcome
 	for seed := uint64(1); seed <= 40 && len(out.lost) == 0; seed++ {
 		simulate(t, seed, &out, func(c *cluster) {

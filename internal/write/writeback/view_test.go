@@ -7,12 +7,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore"
 )
 
 // Listings of any page size must match a model while random changes are pending.
 func TestListingsMatchModel(t *testing.T) {
-	for seed := range uint64(6) {
+	for seed := range shorttest.Seeds(uint64(6)) {
 		withCluster(t, 2, seed, func(c *cluster) {
 			files := make(map[string]bool)
 			change := func(n int) {

@@ -1,0 +1,228 @@
+package main
+
+// These tests try each main feature once, on the demo's cluster. `make smoke` runs them.
+
+import (
+	"bytes"
+	"io"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+const (
+	bucketURI = "s3://" + bucketName + "/"
+	shardsURI = bucketURI + "shards/"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// newDemo starts an origin with a small dataset. The caller starts the nodes.
+func newDemo(t *testing.T) *demo {
+	t.Helper()
+	executable := os.Getenv("SHARDWELL_BIN")
+	if executable == "" {
+		t.Fatal("SHARDWELL_BIN is not set: run make smoke")
+	}
+	must(t, checkMounts())
+	dir, err := os.MkdirTemp("", "shardwell-smoke-") // t.TempDir is too long for a socket
+	must(t, err)
+	o := options{Executable: executable, Progress: t.Output(), Result: t.Output()}
+	d := &demo{options: o, dir: dir, source: new(dataset)}
+	t.Cleanup(func() { must(t, d.clean()) })
+
+	random := rand.NewChaCha8([32]byte{seed})
+	generate := func(key string, size int64) sourceFile {
+		file, err := makeFile(filepath.Join(dir, "source"), key, func(f *os.File) error {
+			_, err := io.CopyN(f, random, size)
+			return err
+		})
+		must(t, err)
+		return file
+	}
+	for i := range shardCount {
+		d.source.shards = append(d.source.shards, generate("shards/"+strconv.Itoa(i), 1<<20+int64(i)))
+	}
+	d.source.checkpoint = generate("checkpoint", 72<<20) // above the nodes' stripe threshold
+	must(t, d.startOrigin())
+	d.nodes = newCluster(executable, dir, d.origin.URL())
+	return d
+}
+
+// startDemo starts an origin and n nodes that have mounted its bucket.
+func startDemo(t *testing.T, n int) *demo {
+	t.Helper()
+	d := newDemo(t)
+	must(t, d.nodes.start(t.Context(), n))
+	return d
+}
+
+// shardwell runs a command against m and returns its output.
+func (d *demo) shardwell(t *testing.T, m *member, args ...string) string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), d.Executable, args...)
+	cmd.Env = append(cleanEnviron(os.Environ()), "SHARDWELL_CONTROL_SOCKET="+m.socket, "SHARDWELL_NODE_SETTINGS=true")
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v\n%s", m.failed(strings.Join(args, " "), err), out)
+	}
+	return string(out)
+}
+
+// mountOn mounts uri on m and returns the directory.
+func (d *demo) mountOn(t *testing.T, m *member, uri string, flags ...string) string {
+	t.Helper()
+	dir, err := os.MkdirTemp(m.dir, "mount")
+	must(t, err)
+	d.shardwell(t, m, append([]string{"mount", uri, dir}, flags...)...)
+	return dir
+}
+
+// readEverywhere verifies files on every node. The origin may send the given number of copies of them, and
+// less than half a copy more for hedged requests. A node that bypasses a slow peer lifts that limit.
+func (d *demo) readEverywhere(t *testing.T, copies int64, files ...sourceFile) {
+	t.Helper()
+	var size int64
+	for _, f := range files {
+		size += int64(len(f.data))
+	}
+	before := d.origin.Counter.Bytes.Load()
+	must(t, d.readAll(t.Context(), func(int) []sourceFile { return files }))
+	sent := d.origin.Counter.Bytes.Load() - before
+	slowPeer, err := d.sawSlowPeer(t.Context())
+	must(t, err)
+	t.Logf("the origin sent %d bytes for %d; slow peer: %t", sent, size, slowPeer)
+	if sent >= copies*size+size/2 && !slowPeer {
+		t.Errorf("the origin sent more than %d copies", copies)
+	}
+}
+
+func (m *member) kill(t *testing.T) {
+	t.Helper()
+	must(t, m.process.Process.Kill())
+	<-m.exited
+	must(t, m.client.Close())
+	m.client = nil
+}
+
+func TestNodesShareOneDownload(t *testing.T) {
+	d := startDemo(t, 3)
+	d.readEverywhere(t, 1, d.source.shards...)
+	d.readEverywhere(t, 0, d.source.shards...)
+	d.readEverywhere(t, 1, d.source.checkpoint)
+}
+
+func TestWarmedDataSurvivesADrain(t *testing.T) {
+	d := startDemo(t, 2)
+	staying, leaving := d.nodes.all[0], d.nodes.all[1]
+	d.shardwell(t, staying, "warm", shardsURI, "--pin=1h")
+	if status := d.shardwell(t, staying, "status"); !strings.Contains(status, leaving.name) {
+		t.Errorf("the status lacks %s:\n%s", leaving.name, status)
+	}
+	d.shardwell(t, leaving, "drain")
+	<-leaving.exited
+	d.nodes.all = d.nodes.all[:1]
+	d.shardwell(t, staying, "warm", "--check", shardsURI)
+	d.readEverywhere(t, 0, d.source.shards...)
+}
+
+func TestReadsSurviveANodeLoss(t *testing.T) {
+	d := startDemo(t, 2)
+	d.nodes.all[1].kill(t)
+	d.nodes.all = d.nodes.all[:1]
+	d.readEverywhere(t, 1, d.source.shards...)
+}
+
+func TestGetCopiesFiles(t *testing.T) {
+	d := startDemo(t, 1)
+	d.shardwell(t, d.nodes.all[0], "get", shardsURI, filepath.Join(d.dir, "shards"))
+	for _, f := range d.source.shards {
+		must(t, compare(t.Context(), filepath.Join(d.dir, f.key), f.data))
+	}
+}
+
+func TestRefreshShowsChangesExceptInASnapshot(t *testing.T) {
+	d := startDemo(t, 1)
+	m, f := d.nodes.all[0], d.source.shards[0]
+	manifest := filepath.Join(d.dir, "v1")
+	d.shardwell(t, m, "snapshot", "create", manifest, bucketURI, "--endpoint", d.origin.URL(), "--anonymous")
+	frozen := filepath.Join(d.mountOn(t, m, bucketURI, "--snapshot", manifest), f.key)
+	live := filepath.Join(m.mount, f.key)
+	must(t, compare(t.Context(), frozen, f.data))
+	must(t, compare(t.Context(), live, f.data))
+
+	changed := []byte("changed")
+	_, err := d.origin.PutBytes(bucketName, f.key, changed)
+	must(t, err)
+	d.shardwell(t, m, "refresh", bucketURI)
+	must(t, compare(t.Context(), live, changed))
+	must(t, compare(t.Context(), frozen, f.data))
+}
+
+func TestSaveReachesTheBucket(t *testing.T) {
+	d := startDemo(t, 1)
+	dir := d.mountOn(t, d.nodes.all[0], bucketURI+"run", "--writable")
+	data := d.source.shards[0].data
+	must(t, os.WriteFile(filepath.Join(dir, "tmp"), data, 0o600))
+	must(t, os.Rename(filepath.Join(dir, "tmp"), filepath.Join(dir, "saved")))
+	var stored bytes.Buffer
+	must(t, download(t.Context(), d.origin.URL()+"/"+bucketName+"/run/saved", &stored))
+	if !bytes.Equal(stored.Bytes(), data) {
+		t.Error(errDiffers)
+	}
+}
+
+func TestPeerSaveOutlivesItsWriter(t *testing.T) {
+	must(t, startDemo(t, 3).saveAndRestore(t.Context()))
+}
+
+func TestOpenFileSurvivesADaemonCrash(t *testing.T) {
+	d := newDemo(t)
+	socket := filepath.Join(d.dir, "keeper.sock")
+	keeper := exec.Command(d.Executable+"-keeper", "--socket", socket)
+	keeper.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	must(t, d.nodes.launcher.start(keeper))
+	t.Cleanup(func() {
+		_ = keeper.Process.Kill()
+		_ = keeper.Wait()
+	})
+	for deadline := time.Now().Add(startTimeout); syscall.Access(socket, 0) != nil; time.Sleep(pollInterval) {
+		if time.Now().After(deadline) {
+			t.Fatal("the keeper did not start")
+		}
+	}
+	d.nodes.flags = []string{"--keeper-socket", socket}
+	must(t, d.nodes.start(t.Context(), 1))
+	m, source := d.nodes.all[0], d.source.checkpoint
+
+	// Another process holds the file. If this one did, the new daemon would close a copy of the
+	// descriptor at exec, and could wait for its own response.
+	reader := exec.CommandContext(t.Context(), "cat", filepath.Join(m.mount, source.key))
+	out, err := reader.StdoutPipe()
+	must(t, err)
+	must(t, reader.Start())
+	var got bytes.Buffer
+	_, err = io.CopyN(&got, out, 1)
+	must(t, err)
+
+	m.kill(t)
+	m.exited = make(chan struct{})
+	must(t, d.nodes.launch(m))
+	_, err = io.Copy(&got, out)
+	must(t, err)
+	must(t, reader.Wait())
+	if !bytes.Equal(got.Bytes(), source.data) {
+		t.Error(errDiffers)
+	}
+}
