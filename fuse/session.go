@@ -146,7 +146,7 @@ func (s *Session) onInit() {
 // Run serves the mount until it is unmounted, the session is suspended or ctx is
 // done, and then returns nil. Unless suspended, it removes the mount, and
 // remaining users get errors. Run waits for all goroutines that it starts. It fails if the session
-// is not mounted, the takeover fails or the device cannot be read.
+// is not mounted or the device cannot be read.
 func (s *Session) Run(ctx context.Context) error {
 	if !s.ownsMount {
 		return errors.New("fuse: session is not mounted")
@@ -156,9 +156,7 @@ func (s *Session) Run(ctx context.Context) error {
 	conn := s.conn
 	if s.adopted {
 		conn.SweepBacking(s.reads.handles.backingIDs(), cmp.Or(s.LogFile(), s.cfg.State.File()))
-		if err := conn.Recover(); err != nil {
-			return errors.Join(fmt.Errorf("take over %s: %w", s.Dir(), err), s.disconnect())
-		}
+		conn.Recover()
 	}
 	taskCtx, cancel := context.WithCancel(ctx)
 	var tasks sync.WaitGroup

@@ -1,15 +1,16 @@
 package fuse
 
 import (
+	"encoding/binary"
 	"errors"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/shorttest"
@@ -144,42 +145,66 @@ func exited(m *keptMount) <-chan struct{} {
 	return done
 }
 
-// Without FUSE_NOTIFY_RESEND, pending requests fail and do not hang.
-func TestTakeoverWithoutResend(t *testing.T) {
-	o := newOrigin()
-	o.putSized("stuck", 1<<20)
-	o.put("f", []byte("x"))
-	area, err := handover.NewArea(nil)
+// receive reads one request as a server does that is killed before its next instruction. It returns the
+// request's ID. With copied, the server also gets to copy the request for a handler.
+func receive(t *testing.T, s *Session, copied bool) (dev *os.File, unique uint64) {
+	t.Helper()
+	dev, err := s.Device()
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = area.Close() })
-	m := mount(t, o, func(c *Config) { c.State = area })
-	m.conn.Features.Resend.Store(false)
-	fd, err := openRaw(m.path("stuck"), unix.O_DIRECT)
+	t.Cleanup(func() { dev.Close() })
+	requests, err := s.cfg.State.Requests(false)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer unix.Close(fd)
-	failed := make(chan error, 1)
-	go func() {
-		_, err := unix.Pread(fd, make([]byte, 4096), 0)
-		failed <- err
-	}()
-	until(t, "the read waits", func() bool { return o.waiting.Load() > 0 })
-	until(t, "one request is recorded", func() bool { return len(area.Pending()) == 1 })
-	m.suspend(t)
-	next := resume(t, m.Session, nil)
-	next.conn.Features.Resend.Store(false)
-	next.run()
-	if err := <-failed; !errors.Is(err, unix.EIO) {
-		t.Errorf("blocked read: %v", err)
+	defer requests.Close()
+	requests.Inherit()
+	buf := requests.Buffer(handover.MaxRequestBytes).Bytes
+	n, err := dev.Read(buf)
+	if err != nil {
+		t.Fatal(err)
 	}
-	var st unix.Stat_t
-	if err := unix.Stat(next.path("f"), &st); err != nil {
-		t.Errorf("later request: %v", err)
+	if copied {
+		requests.Store(buf[:n])
 	}
-	until(t, "nothing is unanswered", func() bool { return len(area.Pending()) == 0 })
+	return dev, binary.NativeEndian.Uint64(buf[8:])
+}
+
+// Wherever a server dies, the next one serves its request once if it has no reply, and otherwise not at all.
+func TestInheritedRequestIsServedOnce(t *testing.T) {
+	for _, tt := range []struct{ copied, answered bool }{{false, false}, {true, false}, {false, true}, {true, true}} {
+		m := mount(t, newOrigin(), nil)
+		statfs := func() error { return unix.Statfs(m.dir, new(unix.Statfs_t)) }
+		if err := statfs(); err != nil { // empties the kernel's queue
+			t.Fatal(err)
+		}
+		m.suspend(t)
+		result := make(chan error, 1)
+		go func() { result <- statfs() }()
+		dev, unique := receive(t, m.Session, tt.copied)
+		var want error
+		served := int64(2)
+		if tt.answered {
+			want = unix.EXDEV
+			served = 1
+			reply := gofuse.OutHeader{Length: 16, Status: -int32(unix.EXDEV), Unique: unique}
+			if err := binary.Write(dev, binary.NativeEndian, reply); err != nil {
+				t.Fatal(err)
+			}
+		}
+		next := resume(t, m.Session, nil).run()
+		if err := <-result; !errors.Is(err, want) {
+			t.Errorf("%+v: got %v, want %v", tt, err, want)
+		}
+		if err := statfs(); err != nil { // follows the inherited requests
+			t.Fatal(err)
+		}
+		next.successor(t) // waits for the counters
+		if got := next.Stats().Ops[kernel.OpStatfs].Count.Load(); got != served {
+			t.Errorf("%+v: served %d requests, want %d", tt, got, served)
+		}
+	}
 }
 
 // mountedOnly returns a mounted session that is not running.
@@ -206,17 +231,12 @@ func mountedOnly(t *testing.T) *Session {
 	return s
 }
 
-// A mount survives the death of its server before INIT, and between saving and sending the reply.
+// A mount survives the death of its server before and after it reads INIT.
 func TestKilledDuringHandshake(t *testing.T) {
 	for _, taken := range []bool{false, true} {
 		s := mountedOnly(t)
 		if taken {
-			// A suspended connection saves the handshake but sends no reply.
-			s.conn.Suspend()
-			if err := s.conn.Serve(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-			s.conn.Wait()
+			receive(t, s, false)
 		}
 		next := resume(t, s, nil).run()
 		var st unix.Stat_t
@@ -224,37 +244,6 @@ func TestKilledDuringHandshake(t *testing.T) {
 			t.Errorf("taken %v: %d bytes, %v", taken, st.Size, err)
 		}
 		<-next.Ready()
-	}
-}
-
-// If a server dies after reading INIT, the next one either receives it again or, on Linux 7,
-// reports the loss and unmounts.
-func TestKilledAfterReadingInit(t *testing.T) {
-	s := mountedOnly(t)
-	dev, err := s.Device()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer dev.Close()
-	if _, err := dev.Read(make([]byte, 64<<10)); err != nil {
-		t.Fatal(err)
-	}
-	next := resume(t, s, nil).run()
-	select {
-	case <-next.Ready():
-		var st unix.Stat_t
-		if err := unix.Stat(next.path("f"), &st); err != nil || st.Size != 1 {
-			t.Errorf("%d bytes, %v", st.Size, err)
-		}
-	case err := <-next.done:
-		if err == nil || !strings.Contains(err.Error(), "handshake") {
-			t.Errorf("Run = %v", err)
-		}
-		if m, ok, _ := FindMount(s.Dir()); ok {
-			t.Errorf("still mounted: %+v", m)
-		}
-		next.cancel()
-		next.cancel = nil
 	}
 }
 

@@ -36,8 +36,6 @@ func (s *Session) openWritable() (err error) {
 		Device:      s.DeviceNumber,
 		Context:     func(h *gofuse.InHeader) context.Context { return s.conn.Context(h) },
 
-		RequestsLost: kernel.LosesRequests(c.State),
-
 		Status: func(err error, op, key string) gofuse.Status {
 			if errno, ok := err.(syscall.Errno); ok { // a normal result, such as ENOTEMPTY
 				return gofuse.Status(errno)

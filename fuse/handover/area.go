@@ -14,14 +14,14 @@ import (
 )
 
 // LayoutVersion is the version of the [Area] format. Other versions are rejected.
-const LayoutVersion = 1
+const LayoutVersion = 2
 
 // Limits of an Area.
 const (
 	MaxRecordBytes = 64 << 10
-	MaxHandles     = 1 << 20 // open files per mount
-	maxInitBytes   = 2 << 10 // size of an INIT request or reply
-	maxResent      = 4 << 10 // resent requests that have no reply yet
+	MaxHandles     = 1 << 20  // open files per mount
+	maxInitBytes   = 2 << 10  // size of an INIT request or reply
+	maxPageBytes   = 64 << 10 // the alignment of every part that is mapped
 )
 
 // The layout of an Area. Integers use native byte order. Each update writes its data first and then
@@ -38,14 +38,15 @@ const (
 	offHandles     = 32 // u32 high-water mark of handle slots
 	offLastBacking = 36 // uint32
 	offIsolated    = 40 // u64 ID of the request being retried in isolation
+	offSmallSlots  = 48 // u32 high-water marks of request slots
+	offLargeSlots  = 52
 
 	initOffset    = 4 << 10 // request and reply, maxInitBytes each
 	recordOffset  = initOffset + 2*maxInitBytes
-	resentOffset  = recordOffset + 2*MaxRecordBytes
-	resentBytes   = 16 // request ID u64 (0 if free), attempts u32, crash score u32
-	handlesOffset = resentOffset + maxResent*resentBytes
+	handlesOffset = recordOffset + 2*MaxRecordBytes
 	handleBytes   = 32 // fh, node, request ID u64; backing ID, flags u32 (0 if free)
-	areaBytes     = handlesOffset + MaxHandles*handleBytes
+	slotsOffset   = (handlesOffset + MaxHandles*handleBytes + maxPageBytes - 1) &^ (maxPageBytes - 1)
+	areaBytes     = slotsOffset + slotsBytes
 )
 
 // ErrVersion indicates that an Area has a different LayoutVersion.
@@ -55,7 +56,7 @@ var ErrVersion = errors.New("written by another version with an incompatible lay
 type Handle struct {
 	FH      uint64
 	NodeID  uint64
-	Unique  uint64 // ID of the OPEN request without the resend bit; detects duplicates
+	Unique  uint64 // ID of the OPEN request; detects duplicates
 	Backing int32  // passthrough backing ID, or 0
 	Direct  bool   // reads go to the server even if Backing is set
 }
@@ -76,12 +77,9 @@ type Area struct {
 	file *os.File
 	mem  []byte
 
-	mu         sync.Mutex
-	slots      map[uint64]uint32 // handle slots by FH
-	free       []uint32          // free handle slots below the high-water mark
-	resent     map[uint64]uint32 // resent request slots by request ID
-	freeResent []uint32          // free resent request slots
-	seen       map[uint64]bool   // resent requests that this process has received
+	mu    sync.Mutex
+	slots map[uint64]uint32 // handle slots by FH
+	free  []uint32          // free handle slots below the high-water mark
 }
 
 // NewArea creates an Area. record is an opaque description of the mount, of at most MaxRecordBytes.
@@ -101,7 +99,7 @@ func NewArea(record []byte) (*Area, error) {
 	}
 	a := &Area{file: f}
 	if err == nil {
-		err = a.mapFile()
+		a.mem, err = a.mapRange(0, slotsOffset)
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("mount state: %w", err), f.Close())
@@ -119,7 +117,7 @@ func OpenArea(f *os.File) (*Area, error) {
 	a := &Area{file: f}
 	err := a.check()
 	if err == nil {
-		err = a.mapFile()
+		a.mem, err = a.mapRange(0, slotsOffset)
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("mount state: %w", err), f.Close())
@@ -138,7 +136,7 @@ func OpenAreaReadOnly(f *os.File) (*Area, error) {
 	}
 	err := a.check()
 	if err == nil {
-		a.mem, err = unix.Mmap(int(f.Fd()), 0, areaBytes, unix.PROT_READ, unix.MAP_SHARED)
+		a.mem, err = unix.Mmap(int(f.Fd()), 0, slotsOffset, unix.PROT_READ, unix.MAP_SHARED)
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("mount state: %w", err), f.Close())
@@ -164,22 +162,25 @@ func (a *Area) check() error {
 		return err
 	}
 	if st.Size() < areaBytes || binary.NativeEndian.Uint32(head[offRecord:])&^secondRecord > MaxRecordBytes ||
-		binary.NativeEndian.Uint32(head[offHandles:]) > MaxHandles {
+		binary.NativeEndian.Uint32(head[offHandles:]) > MaxHandles ||
+		binary.NativeEndian.Uint32(head[offSmallSlots:]) > slotsPerSize ||
+		binary.NativeEndian.Uint32(head[offLargeSlots:]) > slotsPerSize {
 		return errors.New("corrupt header")
 	}
 	return nil
 }
 
-func (a *Area) mapFile() (err error) {
-	a.mem, err = unix.Mmap(int(a.file.Fd()), 0, areaBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
-	return err
+func (a *Area) mapRange(offset int64, n int) ([]byte, error) {
+	mem, err := unix.Mmap(int(a.file.Fd()), offset, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	if err == nil {
+		_ = unix.Madvise(mem, unix.MADV_NOHUGEPAGE) // keeps the file sparse; fails without huge pages
+	}
+	return mem, err
 }
 
 // index rebuilds the in-memory indexes from the mapping.
 func (a *Area) index() {
 	a.slots = make(map[uint64]uint32)
-	a.resent = make(map[uint64]uint32)
-	a.seen = make(map[uint64]bool)
 	for i := range a.load32(offHandles) {
 		at := handleAt(i)
 		if a.load32(at+28) == 0 {
@@ -187,15 +188,6 @@ func (a *Area) index() {
 			continue
 		}
 		a.slots[a.load64(at)] = i
-	}
-	for i := range uint32(maxResent) {
-		at := resentAt(i)
-		unique := a.load64(at)
-		if unique == 0 {
-			a.freeResent = append(a.freeResent, i)
-			continue
-		}
-		a.resent[unique] = i
 	}
 }
 
@@ -347,7 +339,6 @@ func (a *Area) Handles() []Handle {
 }
 
 func handleAt(i uint32) int { return handlesOffset + int(i)*handleBytes }
-func resentAt(i uint32) int { return resentOffset + int(i)*resentBytes }
 
 func (a *Area) word32(at int) *uint32 { return (*uint32)(unsafe.Pointer(&a.mem[at])) }
 func (a *Area) word64(at int) *uint64 { return (*uint64)(unsafe.Pointer(&a.mem[at])) }

@@ -134,6 +134,7 @@ func TestOpenAreaErrors(t *testing.T) {
 		"version": func(a *Area) { a.store32(offVersion, LayoutVersion+1) },
 		"magic":   func(a *Area) { a.store64(offMagic, 1) },
 		"handles": func(a *Area) { a.store32(offHandles, MaxHandles+1) },
+		"slots":   func(a *Area) { a.store32(offLargeSlots, slotsPerSize+1) },
 		"record":  func(a *Area) { a.store32(offRecord, MaxRecordBytes+1) },
 	} {
 		a := newArea(t, "r")
@@ -156,49 +157,6 @@ func TestOpenAreaErrors(t *testing.T) {
 	}
 	if err := unix.Ftruncate(int(newArea(t, "").file.Fd()), 4096); !errors.Is(err, unix.EPERM) {
 		t.Errorf("Ftruncate = %v, want EPERM", err)
-	}
-}
-
-func TestCrashScoreOfIsolatedRequest(t *testing.T) {
-	a := newArea(t, "")
-	for i := 1; i <= 5; i++ {
-		for _, unique := range []uint64{10, 20} {
-			if times, kills := a.RecordAttempt(unique); times != i || kills != max(0, i-1)*int(unique%20/10) {
-				t.Errorf("round %d: request %d has %d attempts, score %d", i, unique, times, kills)
-			}
-		}
-		a.SetIsolated(10)
-		a = reopen(t, a)
-		a.Penalize(1)
-		a.SetIsolated(0)
-		a.Penalize(1) // no request is isolated
-	}
-	a.Complete(10)
-	if !slices.Equal(a.Pending(), []uint64{20}) {
-		t.Errorf("unanswered: %v", a.Pending())
-	}
-	a = reopen(t, a)
-	if times, kills := a.RecordAttempt(10); times != 1 || kills != 0 {
-		t.Errorf("completed request was retained: %d, %d", times, kills)
-	}
-}
-
-func TestStaleResentRequestsAreDropped(t *testing.T) {
-	a := newArea(t, "")
-	for i := range uint64(maxResent) {
-		a.RecordAttempt(i + 1)
-	}
-	if times, _ := a.RecordAttempt(1 << 40); times != 1 || len(a.Pending()) != maxResent {
-		t.Errorf("with a full table: %d, %d", times, len(a.Pending()))
-	}
-	a = reopen(t, a)
-	a.RecordAttempt(5)
-	a.RecordAttempt(1 << 41)
-	if left := a.Pending(); len(left) != 2 {
-		t.Errorf("%d requests are known", len(left))
-	}
-	if times, _ := a.RecordAttempt(5); times != 3 {
-		t.Errorf("attempts = %d, want 3", times)
 	}
 }
 

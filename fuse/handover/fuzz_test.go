@@ -16,14 +16,13 @@ func FuzzArea(f *testing.F) {
 	_ = a.SaveInit([]byte("request"), []byte("reply"))
 	for i := range uint64(3) {
 		_ = a.Put(Handle{FH: a.NextHandle(), NodeID: i, Unique: i, Backing: 1})
-		a.RecordAttempt(i + 1)
 	}
 	a.SetIsolated(2)
 	f.Add([]byte{}, uint32(0))
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff}, uint32(offRecord))
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff}, uint32(offInit))
 	f.Add([]byte{0xff, 0xff, 0x0f, 0x00}, uint32(offHandles))
-	f.Add([]byte{9, 9, 9, 9, 9, 9, 9, 9}, uint32(resentOffset))
+	f.Add([]byte{9, 0, 0, 0, 9, 0, 0, 0}, uint32(offSmallSlots))
 	f.Add([]byte{1, 0, 0, 0, 0, 0, 0, 0}, uint32(handlesOffset+handleBytes))
 	whole := append([]byte(nil), a.mem[:fuzzBytes]...)
 	f.Fuzz(func(t *testing.T, change []byte, at uint32) {
@@ -48,7 +47,6 @@ func FuzzArea(f *testing.F) {
 		defer a.Close()
 		a.Record()
 		a.Init()
-		a.Penalize(1)
 		handles := a.Handles()
 		for _, h := range handles[:min(len(handles), 5)] {
 			a.Drop(h.FH)
@@ -56,9 +54,9 @@ func FuzzArea(f *testing.F) {
 		if err := a.Put(Handle{FH: a.NextHandle()}); err == nil && len(a.Handles()) == 0 {
 			t.Error("a handle is lost")
 		}
-		a.RecordAttempt(77)
-		a.Complete(77)
-		a.Pending()
+		requests := requestsOf(t, a, true)
+		requests.Inherit()
+		requests.Store(make([]byte, 40)).Free()
 		if err := a.SetRecord([]byte("next")); err != nil || string(a.Record()) != "next" {
 			t.Errorf("record %q, %v", a.Record(), err)
 		}

@@ -25,7 +25,7 @@ const (
 
 // Buffers is a pool of reply buffers that connections can share. Buffers are populated and, within
 // RLIMIT_MEMLOCK, locked: if the server is killed while the kernel faults in a reply page, the
-// reader gets EIO instead of a resent request.
+// reader gets EIO.
 type Buffers struct {
 	large sizeClass
 	small sizeClass

@@ -74,7 +74,6 @@ type Config struct {
 // Features lists optional kernel features. They are set by the INIT handshake.
 type Features struct {
 	Passthrough atomic.Bool // Linux 6.9; cleared if the kernel denies its use
-	Resend      atomic.Bool // FUSE_NOTIFY_RESEND, Linux 6.9
 	ExpireOnly  atomic.Bool // FUSE_EXPIRE_ONLY, Linux 6.5
 	DirectMmap  atomic.Bool // shared mappings of direct I/O files, Linux 6.6
 }
@@ -93,6 +92,9 @@ type Conn struct {
 
 	suspended atomic.Bool // no further requests are read
 	muted     atomic.Bool // replies are discarded
+
+	requests  *handover.Requests
+	inherited []handover.Slot // from Recover until Serve
 
 	readers    readers
 	inflight   inflight
@@ -114,7 +116,6 @@ func New(cfg Config) (*Conn, error) {
 		slots:      make(chan struct{}, MaxInFlightRequests),
 		quarantine: make(chan struct{}, 1),
 	}
-	c.penalizeIsolated()
 	if request, reply := cfg.State.Init(); request != nil {
 		if err := replayInit(c.proto, request, reply); err != nil {
 			return nil, err
@@ -122,8 +123,13 @@ func New(cfg Config) (*Conn, error) {
 		c.Features.set(request, reply)
 	}
 	var err error
+	c.requests, err = cfg.State.Requests(cfg.Writable)
+	if err != nil {
+		return nil, err
+	}
 	c.stopFD, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
 	if err != nil {
+		c.requests.Close()
 		return nil, os.NewSyscallError("eventfd", err)
 	}
 	return c, nil
@@ -147,15 +153,10 @@ func (c *Conn) Device() (*os.File, error) {
 	return os.NewFile(uintptr(fd), "/dev/fuse"), nil
 }
 
-// Suspend stops Serve and discards all further replies, which leaves the
-// pending requests to the next server. On a writable mount, running requests
-// first get a moment to finish, because a kernel that cannot resend fails them.
+// Suspend stops Serve, and leaves the requests that are then running to the next server.
 func (c *Conn) Suspend() {
-	if !c.cfg.Writable {
-		c.muted.Store(true)
-	}
 	c.suspended.Store(true)
-	c.stop()
+	c.readers.finish(nil) // every reader may be waiting for a handler to end
 }
 
 // Suspended reports whether Suspend was called.
@@ -176,6 +177,7 @@ func (c *Conn) Wait() { c.handlers.Wait() }
 func (c *Conn) Close() error {
 	c.devMu.Lock()
 	defer c.devMu.Unlock()
+	c.requests.Close()
 	var errs []error
 	for _, fd := range []*int{&c.dev, &c.stopFD} {
 		if *fd >= 0 {
@@ -248,13 +250,11 @@ func (c *Conn) reply(b []byte, rest ...[]byte) syscall.Errno {
 	if c.muted.Load() {
 		return errnoOf(b)
 	}
+	binary.NativeEndian.PutUint64(b[8:], binary.NativeEndian.Uint64(b[8:])&^uniqueResent)
 	switch err := c.write(b, rest...); err {
 	case nil, syscall.ENOENT, syscall.ENODEV, syscall.ECONNABORTED: // sent, or no longer wanted
 	default:
 		c.cfg.Logger.Error("kernel rejected a FUSE reply", "bytes", len(b), "error", err)
-	}
-	if unique := binary.NativeEndian.Uint64(b[8:]); c.isRecorded(unique) {
-		c.cfg.State.Complete(unique &^ uniqueResent)
 	}
 	return errnoOf(b)
 }

@@ -39,7 +39,7 @@ func newProtocol(
 		IDMappedMount:            true,
 		Logger:                   slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		// CAP_ASYNC_DIO is omitted because it makes direct reads uninterruptible.
-		ExtraCapabilities: gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_HAS_RESEND | gofuse.CAP_HAS_EXPIRE_ONLY |
+		ExtraCapabilities: gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_HAS_EXPIRE_ONLY |
 			gofuse.CAP_DIRECT_IO_ALLOW_MMAP,
 		PanicHandler: func(p any) gofuse.Status {
 			log.Error("FUSE handler panicked", "panic", fmt.Sprint(p))
@@ -125,7 +125,6 @@ func (f *Features) set(request, reply []byte) {
 		offered = uint64(binary.NativeEndian.Uint32(request[initInFlags2:])) << 32
 	}
 	accepted := uint64(binary.NativeEndian.Uint32(reply[initOutFlags2:])) << 32
-	f.Resend.Store(offered&gofuse.CAP_HAS_RESEND != 0)
 	f.ExpireOnly.Store(offered&gofuse.CAP_HAS_EXPIRE_ONLY != 0)
 	f.DirectMmap.Store(accepted&gofuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
 	f.Passthrough.Store(accepted&gofuse.CAP_PASSTHROUGH != 0)

@@ -61,7 +61,7 @@ var killSignal = setOf(unix.SIGKILL) // also pending in the threads of an exitin
 func (f *inflight) report(unique uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	r := f.all[unique&^uniqueResent]
+	r := f.all[unique]
 	if r == nil || !r.reported.CompareAndSwap(0, time.Now().UnixNano()) {
 		return
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"runtime"
 	"runtime/debug"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -16,13 +15,14 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/base/activity"
+	"github.com/shardwell/shardwell/fuse/handover"
 )
 
 // Message sizes in bytes. Requests are small unless the mount is writable.
 const (
 	maxWriteBytes     = 4 << 10 // the kernel's minimum
-	largeWriteBytes   = 1 << 20 // the kernel's limit of 256 pages
-	requestBytes      = 16 << 10
+	largeWriteBytes   = handover.MaxWriteBytes
+	requestBytes      = handover.MaxRequestBytes
 	scratchReplyBytes = 1 << 10 // fixed-size replies are below 300 bytes
 )
 
@@ -67,19 +67,21 @@ func (f *inflight) count() int {
 
 // Serve handles requests until the file system is unmounted, ctx is done or
 // Suspend is called, and then returns nil. It cancels the running handlers but
-// does not wait for them; see [Conn.Wait]. It fails if it cannot map its request buffer or read the
-// device. It may be called only once.
+// does not wait for them; see [Conn.Wait]. It fails if it cannot read the device.
+// It may be called only once.
 func (c *Conn) Serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(ctx, c.stop)()
-	first, err := c.newReader()
-	if err != nil {
-		return err
-	}
-	c.handlers.Go(func() { first.run(ctx) })
+	c.handlers.Go(func() {
+		if c.serveInherited(ctx) == stopServing {
+			c.readers.finish(nil)
+			return
+		}
+		c.newReader().run(ctx)
+	})
 	c.handlers.Go(func() { c.watchCallers(ctx) })
-	err = <-c.readers.result
+	err := <-c.readers.result
 	c.readers.stop()
 	c.stop()
 	c.finishRequests()
@@ -87,7 +89,7 @@ func (c *Conn) Serve(ctx context.Context) error {
 }
 
 // dispatch serves a request that cannot block. It adds any other to c.inflight and returns it.
-func (c *Conn) dispatch(ctx context.Context, req []byte) (*request, step) {
+func (c *Conn) dispatch(ctx context.Context, req []byte, suspect bool) (*request, step) {
 	if len(req) < inHeaderBytes {
 		c.cfg.Logger.Error("FUSE request too short", "bytes", len(req))
 		return nil, readAgain
@@ -109,8 +111,7 @@ func (c *Conn) dispatch(ctx context.Context, req []byte) (*request, step) {
 		return nil, readAgain
 	}
 	c.callers.add(h)
-	suspect, rejected := c.record(h)
-	if rejected || !suspect && c.serveInline(req) {
+	if !suspect && c.serveInline(req) {
 		return nil, readAgain
 	}
 	r := &request{header: *h, suspect: suspect, start: time.Now()}
@@ -183,14 +184,18 @@ const handlerBytes = 8 << 10
 // MemoryBytes returns the size of a connection's read buffer, and the charge for its largest
 // request. If Config.Requests has prepaid the latter, the connection never waits for other mounts.
 func MemoryBytes(writable bool) (buffer, request int64) {
-	buffer = requestBytes
-	if writable {
-		buffer += largeWriteBytes
-	}
+	buffer = handover.SlotBytes(maxRequestBytes(writable))
 	return buffer, handlerBytes + buffer
 }
 
-// acquire reserves a slot and n bytes for a request, or returns false if ctx is done first.
+func maxRequestBytes(writable bool) int {
+	if writable {
+		return requestBytes + largeWriteBytes
+	}
+	return requestBytes
+}
+
+// acquire reserves a handler and n bytes for a request, or returns false if ctx is done first.
 func (c *Conn) acquire(ctx context.Context, n int64) bool {
 	select {
 	case c.slots <- struct{}{}:
@@ -210,19 +215,21 @@ func (c *Conn) release(n int64) {
 	<-c.slots
 }
 
-// startHandler serves a copy of the message of r in a new goroutine. It blocks while
-// MaxInFlightRequests are running or the memory budget is exhausted, and returns false if ctx is done
-// first.
-func (c *Conn) startHandler(ctx context.Context, r *request, message []byte) bool {
-	cost := int64(handlerBytes + len(message))
+// startHandler serves r, which has size bytes, in a new goroutine. It blocks while MaxInFlightRequests are
+// running or the memory budget is exhausted, and returns false if ctx is done first. After that wait it calls
+// store for the slot with the message.
+func (c *Conn) startHandler(ctx context.Context, r *request, size int, store func() handover.Slot) bool {
+	cost := handlerBytes + handover.SlotBytes(size)
 	if !c.acquire(ctx, cost) {
 		c.inflight.remove(r)
 		return false
 	}
-	message = slices.Clone(message)
+	slot := store()
 	c.handlers.Go(func() {
 		growStack()
-		c.handle(r, message, cost)
+		c.handle(r, slot.Bytes)
+		c.free(slot)
+		c.release(cost)
 	})
 	return true
 }
@@ -236,15 +243,14 @@ func growStack() {
 	runtime.KeepAlive(&frame)
 }
 
-// handle serves r and releases its slot and the memory that it was charged.
-func (c *Conn) handle(r *request, message []byte, cost int64) {
+// handle serves r and removes it from c.inflight.
+func (c *Conn) handle(r *request, message []byte) {
 	r.bytes = message
 	c.cfg.Stats.InFlight.Add(1)
 	errno := c.serve(r)
 	c.cfg.Stats.observe(r.header.Opcode, r.start, errno)
 	c.cfg.Stats.countBytes(r, errno)
 	c.inflight.remove(r)
-	c.release(cost)
 	c.cfg.Stats.InFlight.Add(-1)
 }
 

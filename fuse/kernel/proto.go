@@ -32,8 +32,11 @@ const (
 	opReaddirplus = 44
 )
 
-// uniqueResent is set in the ID of a resent request, and must be echoed in its reply.
-const uniqueResent = 1 << 63
+// Bits in the ID of a request.
+const (
+	uniqueInterrupt = 1       // the kernel sets it to address the request's INTERRUPT
+	uniqueResent    = 1 << 63 // Recover sets it, and the kernel never sees it
+)
 
 const inHeaderBytes = int(unsafe.Sizeof(gofuse.InHeader{}))
 

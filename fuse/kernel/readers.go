@@ -9,13 +9,15 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/handover"
 )
 
 const (
 	// maxExtraReaders bounds the buffers of one mount. Each reader stages about 1 GiB/s.
 	maxExtraReaders = 64
-	// readerIdleTime is how long an extra reader lasts without a large WRITE. Mapping a new buffer
-	// takes under a thousandth of that.
+	// readerIdleTime is how long an extra reader lasts without a large WRITE. Its buffer is
+	// costly to populate.
 	readerIdleTime = time.Second
 )
 
@@ -33,13 +35,21 @@ type readers struct {
 	poller    chan struct{} // semaphore of one
 	available atomic.Int32  // readers that are not serving a WRITE; at least 1
 	extra     atomic.Int32  // readers beyond the first
-	result    chan error    // of the first reader that has stopped
+	result    chan error    // see finish
 }
 
 // awaitReads waits until the requests that have left the kernel are answered or in Conn.inflight.
 func (rs *readers) awaitReads() {
 	rs.reading.Lock()
 	defer rs.reading.Unlock()
+}
+
+// finish makes Serve return err. Only the first call has an effect.
+func (rs *readers) finish(err error) {
+	select {
+	case rs.result <- err:
+	default:
+	}
 }
 
 // stop prevents further reads.
@@ -52,7 +62,7 @@ func (rs *readers) stop() {
 // A reader is one goroutine that reads the device.
 type reader struct {
 	*Conn
-	buf       []byte
+	buf       handover.Slot // a request is in the handover state as soon as it leaves the kernel
 	isExtra   bool
 	lastWrite time.Time // the end of its latest large WRITE
 }
@@ -67,27 +77,19 @@ const (
 )
 
 // newReader returns a reader, which it counts as available. The caller must run it.
-func (c *Conn) newReader() (*reader, error) {
-	// A kill while the kernel faults in a page of the buffer would fail the request.
-	size, _ := MemoryBytes(c.cfg.Writable)
-	buf, err := c.cfg.Buffers.mapBytes(int(size))
-	if err != nil {
-		return nil, fmt.Errorf("map request buffer: %w", err)
-	}
+func (c *Conn) newReader() *reader {
+	r := &reader{Conn: c, buf: c.requests.Buffer(maxRequestBytes(c.cfg.Writable))}
 	c.readers.available.Add(1)
-	return &reader{Conn: c, buf: buf}, nil
+	return r
 }
 
 // startExtraReader starts another reader if the limits allow, and reports whether it did.
 func (c *Conn) startExtraReader(ctx context.Context) bool {
 	size, _ := MemoryBytes(c.cfg.Writable)
 	if c.readers.extra.Add(1) <= maxExtraReaders && c.cfg.Readers.Charge(size) {
-		r, err := c.newReader()
-		if err == nil {
-			c.handlers.Go(func() { r.runExtra(ctx) })
-			return true
-		}
-		c.cfg.Readers.Release(size)
+		r := c.newReader()
+		c.handlers.Go(func() { r.runExtra(ctx) })
+		return true
 	}
 	c.readers.extra.Add(-1)
 	return false
@@ -98,13 +100,13 @@ func (r *reader) runExtra(ctx context.Context) {
 	r.isExtra = true
 	r.lastWrite = time.Now()
 	r.run(ctx)
-	r.cfg.Readers.Release(int64(len(r.buf)))
+	r.cfg.Readers.Release(handover.SlotBytes(len(r.buf.Bytes)))
 	r.readers.extra.Add(-1)
 }
 
 // run serves requests until the connection stops or the reader is no longer needed. It frees r.buf.
 func (r *reader) run(ctx context.Context) {
-	defer func() { _ = unix.Munmap(r.buf) }() // fails only for a range that is not mapped
+	defer r.free(r.buf)
 	for {
 		next, err := r.serveNext(ctx)
 		if next == awaitRequest {
@@ -114,10 +116,7 @@ func (r *reader) run(ctx context.Context) {
 			next, err = r.waitReadable()
 		}
 		if next == stopServing {
-			select {
-			case r.readers.result <- err:
-			default:
-			}
+			r.readers.finish(err)
 			return
 		}
 	}
@@ -133,7 +132,7 @@ func (r *reader) serveNext(ctx context.Context) (step, error) {
 	case pending == nil:
 	case pending.header.Opcode == opWrite && len(message) > requestBytes && r.leave(ctx):
 		next = r.serveWrite(ctx, pending, message)
-	case !r.startHandler(ctx, pending, message):
+	case !r.startHandler(ctx, pending, len(message), func() handover.Slot { return r.requests.Store(message) }):
 		next = stopServing
 	}
 	return next, err
@@ -147,7 +146,7 @@ func (r *reader) receive(ctx context.Context) (message []byte, pending *request,
 	if r.readers.stopped || r.suspended.Load() {
 		return nil, nil, stopServing, nil
 	}
-	n, err := unix.Read(r.dev, r.buf)
+	n, err := unix.Read(r.dev, r.buf.Bytes)
 	switch err {
 	case nil:
 	case unix.EAGAIN:
@@ -159,11 +158,11 @@ func (r *reader) receive(ctx context.Context) (message []byte, pending *request,
 	default:
 		return nil, nil, stopServing, fmt.Errorf("read /dev/fuse: %w", err)
 	}
-	message = r.buf[:n]
+	message = r.buf.Bytes[:n]
 	if n >= inHeaderBytes && headerOf(message).Opcode == opInterrupt {
 		return message, nil, readAgain, nil
 	}
-	pending, next = r.dispatch(ctx, message)
+	pending, next = r.dispatch(ctx, message, false)
 	if pending == nil {
 		message = nil
 	}
@@ -186,7 +185,8 @@ func (r *reader) serveWrite(ctx context.Context, pending *request, message []byt
 		r.inflight.remove(pending)
 		return stopServing
 	}
-	r.handle(pending, message, handlerBytes)
+	r.handle(pending, message)
+	r.release(handlerBytes)
 	r.lastWrite = time.Now()
 	return readAgain
 }

@@ -145,3 +145,47 @@ func TestResumeKeepsWriteLimit(t *testing.T) {
 	check(t, state.SaveInit(initRequest(), reply))
 	check(t, CheckResume(state, false, true))
 }
+
+// A connection stops even if its requests never end and its reader waits for one of them. The next server
+// serves them all with their data.
+func TestStalledWritesOutlastSuspend(t *testing.T) {
+	sizes := []int{64 << 10, 1, 4096, 32 << 10} // served by a reader, copied to either slot size, and held back
+	fs := &stalledFS{arrived: make(chan struct{}, 2*len(sizes)), proceed: make(chan struct{})}
+	bufferBytes, _ := MemoryBytes(true)
+	device := serveSocket(t, fs, budgettest.Group(budget.Memory, bufferBytes+1).Account(budget.Memory))
+	first := fs.conn
+	for range MaxInFlightRequests - len(sizes) + 1 {
+		first.slots <- struct{}{}
+	}
+	for i, size := range sizes {
+		in := gofuse.WriteIn{InHeader: gofuse.InHeader{Opcode: opWrite, Unique: uint64(10 + 2*i)}, Size: uint32(size)}
+		in.Length = uint32(len(bytesOf(&in)) + size)
+		send(t, device, append(bytesOf(&in), bytes.Repeat([]byte{byte(in.Unique)}, size)...))
+		for first.inflight.count() <= i {
+			time.Sleep(time.Millisecond)
+		}
+	}
+	first.Suspend()
+	first.Wait()
+
+	close(fs.proceed)
+	next, err := New(first.cfg)
+	check(t, err)
+	defer next.Close()
+	fd, err := unix.Dup(first.dev)
+	check(t, err)
+	next.Attach(fd)
+	next.Recover()
+	next.serveInherited(t.Context())
+	defer next.Wait()
+	for answered := make(map[uint64]bool); len(answered) < len(sizes); {
+		unique, errno := receiveReply(t, device)
+		if unique&uniqueInterrupt != 0 {
+			continue
+		}
+		if errno != 0 || answered[unique] || unique&uniqueResent != 0 {
+			t.Fatalf("request %d returned errno %d after replies to %v", unique, errno, answered)
+		}
+		answered[unique] = true
+	}
+}

@@ -1,20 +1,21 @@
 package kernel
 
 import (
-	"errors"
-	"fmt"
+	"cmp"
+	"context"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
 
-	gofuse "github.com/hanwen/go-fuse/v2/fuse"
-	"golang.org/x/sys/unix"
-
 	"github.com/shardwell/shardwell/fuse/handover"
 )
 
-// A request that crashes the server is resent to each new server. To end the
-// loop, requests that are resent repeatedly run one at a time. The request that
+// Every reader and every handler has a slot.
+const _ = uint(handover.MaxSlots - (1 + maxExtraReaders + MaxInFlightRequests))
+
+// A request that crashes the server passes to each new server. To end the
+// loop, requests that are inherited repeatedly run one at a time. The request that
 // is running when the server dies receives a penalty, and fails at maxPenalty.
 // Kills count for less than crashes because they may have an external cause.
 const (
@@ -29,85 +30,106 @@ const (
 // finishTime is ample for a write to a local disk or a few round trips to the origin.
 const finishTime = time.Second
 
-// Recover takes over the requests that a previous server left pending. Without
-// Features.Resend they fail with EIO. It must be called between Attach and Serve. It returns an
-// error if the kernel refuses to resend them.
-func (c *Conn) Recover() error {
+// Recover takes over the requests that a previous server left without a reply. It must be called between
+// Attach and Serve.
+func (c *Conn) Recover() {
 	c.adopted = true
-	request, reply := c.cfg.State.Init()
-	if request != nil && !c.Features.Resend.Load() {
-		pending := c.cfg.State.Pending()
-		c.cfg.Logger.Warn("failing pending FUSE requests; resending them needs Linux 6.9", "requests", len(pending))
-		for _, unique := range pending {
-			_ = c.replyStatus(unique, syscall.EIO)
+	taken := make(map[uint64]bool) // a request may be in a reader's slot and in its handler's
+	for _, slot := range c.requests.Inherit() {
+		if !c.awaitsReply(slot.Bytes) || taken[idOf(slot)] {
+			slot.Free()
+			continue
 		}
-		return nil
-	}
-	err := c.notify(gofuse.NOTIFY_RESEND, nil)
-	if err == syscall.EINVAL { // Linux 7 rejects notifications before the reply to INIT
-		if request == nil {
-			return c.checkInitQueued()
+		taken[idOf(slot)] = true
+		if c.admitInherited(slot) {
+			c.inherited = append(c.inherited, slot)
 		}
-		_ = c.reply(reply)
-		c.cfg.OnInit()
-		err = c.notify(gofuse.NOTIFY_RESEND, nil)
 	}
-	if err != nil && request != nil {
-		return fmt.Errorf("resend pending requests: %w", err)
-	}
-	return nil
+	c.cfg.State.SetIsolated(0)
+	slices.SortFunc(c.inherited, func(a, b handover.Slot) int { return cmp.Compare(idOf(a), idOf(b)) })
 }
 
-// LosesRequests reports whether [Conn.Recover] will fail requests of the previous server.
-func LosesRequests(state *handover.Area) bool {
-	request, reply := state.Init()
-	if request == nil {
+func idOf(slot handover.Slot) uint64 { return RequestID(headerOf(slot.Bytes)) }
+
+// awaitsReply reports whether the kernel has delivered all of a request and has no reply to it. Serving any
+// other could undo a later change, as a WRITE to the same range.
+//
+// It replies EAGAIN to the request's INTERRUPT. The kernel returns ENOENT if the request is not waiting, and
+// EINVAL if it has not been interrupted. Otherwise it repeats the INTERRUPT, which this server needs anyway.
+func (c *Conn) awaitsReply(req []byte) bool {
+	if len(req) < inHeaderBytes || headerOf(req).Opcode == opInterrupt {
 		return false
 	}
-	var features Features
-	features.set(request, reply)
-	return !features.Resend.Load() && len(state.Pending()) > 0
+	var b [replyHeaderBytes]byte
+	putHeader(b[:], syscall.EAGAIN, RequestID(headerOf(req))|uniqueInterrupt)
+	err := c.write(b[:])
+	return err == nil || err == syscall.EINVAL
 }
 
-// finishRequests lets the running requests of a suspended connection reply, for at most finishTime.
+// admitInherited updates the history of a request. If that has crashed too many servers, it fails the request
+// and returns false.
+func (c *Conn) admitInherited(slot handover.Slot) bool {
+	h := headerOf(slot.Bytes)
+	h.Unique |= uniqueResent
+	history := slot.History()
+	history.Attempts++
+	switch {
+	case c.cfg.State.Isolated() != RequestID(h):
+	case c.cfg.Crashed:
+		history.Penalty += crashPenalty
+	default:
+		history.Penalty += killPenalty
+	}
+	if history.Penalty < maxPenalty {
+		return true
+	}
+	c.cfg.Logger.Error("failing a FUSE request that repeatedly crashed the server",
+		"operation", opOf(h.Opcode).String(), "node", h.NodeId, "attempts", history.Attempts)
+	_ = c.replyStatus(h.Unique, syscall.EIO)
+	slot.Free()
+	return false
+}
+
+// serveInherited serves the requests that Recover found, or starts their handlers.
+func (c *Conn) serveInherited(ctx context.Context) step {
+	for _, slot := range c.inherited {
+		if c.suspended.Load() {
+			return stopServing
+		}
+		attempts := slot.History().Attempts
+		suspect := attempts > killsBeforeIsolation || c.cfg.Crashed && attempts > crashesBeforeIsolation
+		r, next := c.dispatch(ctx, slot.Bytes, suspect)
+		switch {
+		case next == stopServing:
+			return stopServing
+		case r == nil:
+			c.free(slot)
+		case !c.startHandler(ctx, r, len(slot.Bytes), func() handover.Slot { return slot }):
+			return stopServing
+		}
+	}
+	c.inherited = nil
+	return readAgain
+}
+
+// free frees a slot, unless the reply to its request may have been discarded.
+func (c *Conn) free(slot handover.Slot) {
+	if !c.muted.Load() {
+		slot.Free()
+	}
+}
+
+// finishRequests mutes a suspended connection. On a writable mount the running requests first get
+// finishTime, so that few changes stop halfway.
 func (c *Conn) finishRequests() {
 	if !c.suspended.Load() {
 		return
 	}
-	defer c.muted.Store(true)
 	deadline := time.Now().Add(finishTime)
-	for !c.muted.Load() && c.inflight.count() > 0 && time.Now().Before(deadline) {
+	for c.cfg.Writable && c.inflight.count() > 0 && time.Now().Before(deadline) {
 		time.Sleep(time.Millisecond)
 	}
-}
-
-func (c *Conn) checkInitQueued() error {
-	fds := []unix.PollFd{{Fd: int32(c.dev), Events: unix.POLLIN}}
-	if n, err := unix.Poll(fds, 0); err == nil && n == 0 {
-		return errors.New("the previous server died during the FUSE handshake")
-	}
-	return nil
-}
-
-// isRecorded reports whether a request is recorded in the handover state.
-func (c *Conn) isRecorded(unique uint64) bool {
-	return unique&uniqueResent != 0 || !c.Features.Resend.Load()
-}
-
-// record adds a request to the handover state if necessary. It reports whether the request must be
-// isolated, or has been rejected for crashing too many servers.
-func (c *Conn) record(h *gofuse.InHeader) (suspect, rejected bool) {
-	if !c.isRecorded(h.Unique) {
-		return false, false
-	}
-	attempts, penalty := c.cfg.State.RecordAttempt(RequestID(h))
-	if penalty < maxPenalty {
-		return attempts > killsBeforeIsolation || c.cfg.Crashed && attempts > crashesBeforeIsolation, false
-	}
-	c.cfg.Logger.Error("failing a FUSE request that repeatedly crashed the server",
-		"operation", opOf(h.Opcode).String(), "node", h.NodeId, "attempts", attempts)
-	_ = c.replyStatus(h.Unique, syscall.EIO)
-	return false, true
+	c.muted.Store(true)
 }
 
 // isolate waits until r is the only running suspect. It returns false if r is canceled.
@@ -127,14 +149,4 @@ func (c *Conn) isolate(r *request) (release func(), ok bool) {
 		timer.Stop()
 		free()
 	}, true
-}
-
-// penalizeIsolated penalizes the request that was isolated when the previous server died.
-func (c *Conn) penalizeIsolated() {
-	penalty := killPenalty
-	if c.cfg.Crashed {
-		penalty = crashPenalty
-	}
-	c.cfg.State.Penalize(penalty)
-	c.cfg.State.SetIsolated(0)
 }

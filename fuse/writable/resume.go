@@ -2,15 +2,12 @@ package writable
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 )
 
 // writerOffset is the position of a writerState in its slot. It follows an empty record, so daemons
 // that do not know writers see a free slot.
 var writerOffset = binary.Size(record{})
-
-var errRequestLost = errors.New("a restart interrupted a request, and resending it needs Linux 6.9")
 
 // decodeWriter returns the writer in a slot without a node, or nil if the slot is free.
 func decodeWriter(buf []byte, slot int64) *writer {
@@ -99,12 +96,9 @@ func (f file) resume() error {
 		return nil
 	}
 	err := f.restoreStaged(s)
-	switch {
-	case err != nil && !s.Dirty:
+	if err != nil && !s.Dirty {
 		f.closeStaged() // the stored object has the same content
 		return nil
-	case err == nil && s.Dirty && !s.Log && f.fs.cfg.RequestsLost:
-		return errRequestLost // the program may ignore that a write or close has failed
 	}
 	return err
 }

@@ -79,9 +79,6 @@ type Config struct {
 	Owner             gofuse.Owner
 	FileMode, DirMode fs.FileMode
 
-	// RequestsLost is set if the kernel fails the requests that the previous process left unanswered.
-	RequestsLost bool
-
 	State       *handover.Area                         // holds the node table
 	Context     func(*gofuse.InHeader) context.Context // of a request
 	Device      func() string                          // "major:minor" of the mount

@@ -201,7 +201,7 @@ func (f file) closeWriter(w *writer, caller uint32) error {
 		err = errKilled
 	}
 	if err != nil && f.fs.stopped() {
-		return err // the kernel resends the request to the next process
+		return err // the next process inherits the request
 	}
 	f.removeWriter(w)
 	return f.conclude(err)
