@@ -251,17 +251,14 @@ func survive(t *testing.T, c *cloned, objects []content, sameBoot bool) {
 	root := memoryDir(t)
 	cfg := testConfig(root)
 	cfg.FS = c.write(t, root)
-	if !sameBoot {
-		cfg.BootID = "boot-two"
-	}
 	d, err := Open(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, o := range objects {
 		f := o.acquire(t, d)
-		if _, ok := f.Backing(budget.Admin); ok && !sameBoot {
-			t.Error("eligible for passthrough unchecked after a power cut")
+		if _, ok := f.Backing(budget.Admin); ok {
+			t.Error("eligible for passthrough unchecked after a crash")
 		}
 		present := f.PresentBlocks()
 		err := readAndCompare(t, f, o)

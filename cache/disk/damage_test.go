@@ -5,11 +5,14 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -185,8 +188,8 @@ func TestSpuriousPresenceBits(t *testing.T) {
 	}
 }
 
-// After a reboot, each block is verified on first use. A fully verified file is trusted again.
-func TestVerificationAfterReboot(t *testing.T) {
+// After a restart, each block is verified on first use. A fully verified file is trusted again.
+func TestVerificationAfterRestart(t *testing.T) {
 	path := t.TempDir()
 	c := newContent("key", damagedBlocks*chunk.MinBlockBytes)
 	d := openDir(t, testConfig(path))
@@ -198,11 +201,10 @@ func TestVerificationAfterReboot(t *testing.T) {
 	flipByte(t, dataPath, 10)
 
 	cfg := testConfig(path)
-	cfg.BootID = "boot-two"
 	d = openDir(t, cfg)
 	f := c.acquire(t, d)
 	if _, ok := f.Backing(budget.Admin); ok || f.Trusted() || !f.Complete() {
-		t.Error("file is still trusted after a reboot")
+		t.Error("file is still trusted after a restart")
 	}
 	if _, ok := f.Ref(0); ok {
 		t.Error("got a reference to a corrupt block")
@@ -233,21 +235,65 @@ func TestVerificationAfterReboot(t *testing.T) {
 		t.Error("fully verified file is not trusted")
 	}
 	f.Release()
-	if err := d.Close(); err != nil {
-		t.Fatal(err)
-	}
-	d = openDir(t, cfg)
+	d.files.trim(0, 1)
 	f = c.acquire(t, d)
 	defer f.Release()
 	if _, ok := f.Backing(budget.Admin); !ok {
-		t.Error("boot stamp was not updated")
+		t.Error("the stamp was not updated")
 	}
+}
+
+// Files that were damaged while the directory was closed are never passed through. The others are,
+// after one verification for which no open waits.
+func TestFilesAreVerifiedOnceAfterEachStart(t *testing.T) {
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	synctest.Test(t, func(t *testing.T) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		cfg := testConfig(t.TempDir())
+		for i := range 12 {
+			c := newContent(fmt.Sprint(i), testBlock+1+rng.IntN(5*testBlock))
+			d := openDir(t, cfg)
+			c.store(t, d)
+			if err := d.Close(); err != nil {
+				t.Fatal(err)
+			}
+			intact := i%2 == 0
+			if !intact {
+				writeAt(t, d.store.dataPath(c.id), make([]byte, 512), rng.Int64N(c.obj.Size/512)*512)
+			}
+			d = openDir(t, cfg)
+			passes := func() bool {
+				defer d.files.trim(0, 1)
+				f := c.acquire(t, d)
+				defer f.Release()
+				_, ok := f.Backing(budget.Admin)
+				return ok
+			}
+			if passes() || d.stats.VerifiedBytes.Load() > 0 {
+				t.Fatal("the first open used passthrough, or waited for verification")
+			}
+			stop := start(t, d)
+			for range 2 {
+				synctest.Wait()
+				if passes() != intact || d.stats.VerifiedBytes.Load() > c.obj.Size {
+					t.Errorf("intact %t: passthrough %t, verified %d of %d bytes",
+						intact, passes(), d.stats.VerifiedBytes.Load(), c.obj.Size)
+				}
+			}
+			stop()
+			if err := d.Close(); err != nil {
+				t.Fatal(err)
+			}
+		}
+	})
 }
 
 // SEMANTICS B5: A file that is fully cached when it is opened uses FUSE passthrough, if the kernel
 // supports it and no open handle reads the file through the daemon. Passthrough reads are not
 // checksummed: the background scrubber detects later disk corruption, and `--verify-reads always`
 // disables passthrough. A tenant's passthrough files must also fit into its share of the disk.
+// After each start of the daemon, a file is read through the daemon until it has been verified once.
 func TestDamageWithPassthrough(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	d := openDir(t, cfg)
@@ -307,7 +353,7 @@ func TestSuspect(t *testing.T) {
 
 // A stamp exempts a file from verification, so no damage may yield another valid one.
 func TestDamagedStampIsZero(t *testing.T) {
-	good := stamp{boot: [16]byte{1}, inode: 7}.append(nil)
+	good := stamp{run: [16]byte{1}, inode: 7}.append(nil)
 	for bit := range 8 * len(good) {
 		damaged := bytes.Clone(good)
 		damaged[bit/8] ^= 1 << (bit % 8)

@@ -11,9 +11,10 @@
 // Nothing is synced. [File.Put] writes the data, the checksum and the presence bit, in that order.
 // The page cache preserves this order when the process is killed, so a present block is intact.
 //
-// After a reboot, any subset of the writes may have reached the disk. Each sidecar therefore has a
-// stamp holding the boot ID and the data file's inode. If either differs, blocks are verified on
-// first use, and the stamp is renewed once all have passed.
+// After a reboot, any subset of the writes may have reached the disk, and anything can happen to a
+// directory while it is closed. Each sidecar therefore has a stamp holding a random ID of the run that
+// wrote it and the data file's inode. If either differs, blocks are verified on first use, and the
+// stamp is renewed once all have passed.
 //
 // Passthrough reads bypass checksums. The stamp has its own checksummed "complete" flag, so a
 // flipped presence bit cannot expose a hole. [Dir.Scrub] detects later corruption.
@@ -29,11 +30,13 @@ package disk
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
 	"math"
 	"runtime"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -91,8 +94,6 @@ type Config struct {
 	Verify VerifyMode
 	Logger *slog.Logger // nil discards
 	FS     FS           // nil means [OS]
-	// BootID overrides the kernel's boot ID.
-	BootID string
 }
 
 // Per-directory limits.
@@ -100,6 +101,7 @@ const (
 	trimAtOnce      = 4       // idle objects closed per call when too many are open
 	shedAtOnce      = 64      // idle objects closed after EMFILE
 	maxIdle         = 8192    // objects; each costs two descriptors and under 1 KiB of memory
+	maxToVerify     = 1024    // queued objects; a later open queues one that did not fit
 	scratchPerCPU   = 4       // buffers for verifying partial blocks
 	runBytes        = 4 << 20 // longest single read of whole blocks
 	spaceMaxAge     = 500 * time.Millisecond
@@ -148,7 +150,7 @@ type Dir struct {
 	cfg      Config
 	fs       FS
 	log      *slog.Logger
-	boot     [16]byte
+	run      [16]byte // random; identifies this opening of the directory in stamps
 	nodeID   string
 	lock     FSFile
 	scratch  *mem.Arena
@@ -158,6 +160,7 @@ type Dir struct {
 	store     storage
 	files     fileTable
 	reclaimer reclaimer
+	toVerify  chan chunk.ObjectID // objects that lack only verification for passthrough
 
 	quarantined atomic.Int64 // number of files in quarantine/
 
@@ -191,10 +194,11 @@ func Open(cfg Config) (*Dir, error) {
 		cfg:    cfg,
 		fs:     cfg.FS,
 		log:    cfg.Logger.With("cacheDir", cfg.Path),
-		boot:   bootID(cfg.BootID),
 		opened: time.Now(),
 		files:  fileTable{open: make(map[chunk.ObjectID]*File)},
 	}
+	rand.Read(d.run[:])
+	d.toVerify = make(chan chunk.ObjectID, maxToVerify)
 	d.reclaimer = reclaimer{d: d, kick: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
 	var err error
 	blocks := scratchPerCPU * runtime.GOMAXPROCS(0)
@@ -393,9 +397,12 @@ func (d *Dir) PolicyChanged() {
 	d.reclaimer.wake()
 }
 
-// Run recounts usage after an unclean stop, evicts under pressure and probes the disk until ctx is
-// done.
+// Run recounts usage after an unclean stop, evicts under pressure, verifies files for passthrough and
+// probes the disk until ctx is done.
 func (d *Dir) Run(ctx context.Context) {
+	var verifier sync.WaitGroup
+	defer verifier.Wait()
+	verifier.Go(func() { d.verifyQueued(ctx) })
 	d.measureOwnDir(objectsName, prefixes)
 	tick := time.NewTicker(pressureEvery)
 	defer tick.Stop()

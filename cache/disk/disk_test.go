@@ -20,7 +20,7 @@ import (
 var small = chunk.Geometry{ChunkBytes: 4 * chunk.MinBlockBytes, BlockBytes: chunk.MinBlockBytes}
 
 func testConfig(path string) Config {
-	return Config{Path: path, Geometry: small, BootID: "boot-one", MaxOpen: 64}
+	return Config{Path: path, Geometry: small, MaxOpen: 64}
 }
 
 // openDir opens a directory and closes it with the test.
@@ -191,9 +191,6 @@ func TestReopen(t *testing.T) {
 	}
 	f := c.acquire(t, d)
 	defer f.Release()
-	if _, ok := f.Backing(budget.Admin); !ok {
-		t.Fatal("not trusted in the same boot")
-	}
 	c.check(t, f)
 }
 

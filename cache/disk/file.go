@@ -55,10 +55,11 @@ type blockFile struct {
 	bits       []atomic.Uint64
 	present    atomic.Uint32 // number of cached blocks
 
-	// verified marks blocks written or verified since boot. It is nil if the stamp covers all
+	// verified marks blocks written or verified in this run. It is nil if the stamp covers all
 	// blocks. unverified counts the other present blocks.
 	verified   []atomic.Uint64
 	unverified atomic.Int64
+	queued     atomic.Bool // in Dir.toVerify
 
 	// recentSums holds block<<32|checksum at index block%cachedSums. A block's contents never
 	// change, so an entry that matches the data is valid however old it is.

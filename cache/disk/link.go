@@ -142,7 +142,7 @@ func (b *blockFile) linkFiles(temp string, src chunk.LocalFile, sums []byte) (er
 	b.complete = true
 	b.wasComplete = true
 	b.present.Store(b.blocks)
-	sidecar := appendHeader(nil, f.obj, d.cfg.Geometry, b.l, stamp{d.boot, b.inode, b.complete, b.wasComplete})
+	sidecar := appendHeader(nil, f.obj, d.cfg.Geometry, b.l, stamp{d.run, b.inode, b.complete, b.wasComplete})
 	for i := range b.bits {
 		word := ^uint64(0) >> (64 - min(64, b.blocks-uint32(i)*64))
 		b.bits[i].Store(word)

@@ -170,7 +170,7 @@ func (f *File) openBlockFile(meta FSFile) error {
 	}
 	b.f = f
 	b.readOnly = isReadOnly(meta) || isReadOnly(data)
-	b.applyStamp(s, d.boot)
+	b.applyStamp(s, d.run)
 	f.obj, f.known = obj, true
 	f.owned.Store(st.Mode != modeCopy)
 	b.mode = st.Mode
@@ -234,8 +234,8 @@ func (b *blockFile) readBits() error {
 }
 
 // applyStamp marks the present blocks unverified unless the stamp covers them.
-func (b *blockFile) applyStamp(s stamp, boot [16]byte) {
-	trusted := s.boot == boot && s.inode == b.inode
+func (b *blockFile) applyStamp(s stamp, run [16]byte) {
+	trusted := s.run == run && s.inode == b.inode
 	b.complete = trusted && s.complete
 	b.wasComplete = s.wasComplete
 	if trusted && (b.complete || b.present.Load() < b.blocks) {
@@ -297,7 +297,7 @@ func (b *blockFile) createFiles(temp string) (err error) {
 		return err
 	}
 	b.inode = st.Inode
-	head := appendHeader(nil, f.obj, d.cfg.Geometry, b.l, stamp{boot: d.boot, inode: b.inode})
+	head := appendHeader(nil, f.obj, d.cfg.Geometry, b.l, stamp{run: d.run, inode: b.inode})
 	if _, err := b.meta.WriteAt(head, 0); err != nil {
 		return err
 	}

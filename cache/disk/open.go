@@ -252,24 +252,3 @@ func (d *Dir) markClean(quiet bool) error {
 	}
 	return d.store.writeSmall(cleanName, formatClean(used))
 }
-
-// bootID returns the kernel's boot ID. If it is unavailable, a random ID forces verification of all
-// blocks.
-func bootID(override string) (id [16]byte) {
-	text := override
-	if text == "" {
-		if data, err := os.ReadFile("/proc/sys/kernel/random/boot_id"); err == nil {
-			text = strings.TrimSpace(string(data))
-		}
-	}
-	if text == "" {
-		rand.Read(id[:])
-		return id
-	}
-	raw, err := hex.DecodeString(strings.ReplaceAll(text, "-", ""))
-	if err != nil || len(raw) != len(id) {
-		raw = fmt.Appendf(nil, "%016x%016x", chunk.Checksum([]byte(text)), len(text))
-	}
-	copy(id[:], raw)
-	return id
-}

@@ -42,13 +42,14 @@ type borrower struct {
 // Backing returns the data file for passthrough if the object is complete and trusted, the disk is
 // healthy, and the object fits into the tenant's share of the disk. Passthrough reads cannot fall
 // back to another source. An inline object has no data file. The file is valid until Release, and
-// the caller must not close it.
+// the caller must not close it. A file of an earlier run is refused until it has been verified, which
+// Backing starts in the background.
 func (f *File) Backing(tenant string) (*os.File, bool) {
 	f.mu.Lock() // excludes evictOpen
 	defer f.mu.Unlock()
 	b := f.stored.Load()
 	if b == nil || b.l.inline() || f.d.cfg.Verify == VerifyAlways || f.discarded.Load() ||
-		f.d.health.State() != Normal || b.present.Load() != b.blocks || b.unverified.Load() != 0 {
+		f.d.health.State() != Normal || b.present.Load() != b.blocks {
 		return nil, false
 	}
 	// Passthrough would expose the size of an externally resized file.
@@ -67,6 +68,10 @@ func (f *File) Backing(tenant string) (*os.File, bool) {
 		return nil, false
 	}
 	f.passthrough.Store(true)
+	if b.unverified.Load() != 0 { // after the loan, because the kernel may still have the file from the last run
+		b.verifyLater()
+		return nil, false
+	}
 	if b.present.Load() != b.blocks { // punchOne removed a block and may not have seen the flag
 		return nil, false
 	}

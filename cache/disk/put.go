@@ -263,7 +263,7 @@ func (b *blockFile) writeBits(block uint32, word uint64) error {
 func (b *blockFile) renewStamp() {
 	f := b.f
 	complete := b.present.Load() == b.blocks
-	s := stamp{boot: f.d.boot, inode: b.inode, complete: complete, wasComplete: complete || b.wasComplete}
+	s := stamp{run: f.d.run, inode: b.inode, complete: complete, wasComplete: complete || b.wasComplete}
 	if err := b.writeStamp(s); err != nil {
 		f.d.log.Debug("renew stamp", "object", f.id, "error", err)
 	}

@@ -21,10 +21,8 @@ func TestRandomAgainstModel(t *testing.T) {
 	t.Logf("seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	path := t.TempDir()
-	boots := 1
 	open := func() *Dir {
 		cfg := testConfig(path)
-		cfg.BootID = fmt.Sprint("boot", boots)
 		cfg.MaxOpen = 3
 		d, err := Open(cfg)
 		if err != nil {
@@ -78,7 +76,6 @@ func TestRandomAgainstModel(t *testing.T) {
 			if err := d.Close(); err != nil {
 				t.Fatal(err)
 			}
-			boots += rng.IntN(2)
 			d = open()
 		}
 		if t.Failed() {
@@ -118,7 +115,7 @@ func checkModel(t *testing.T, rng *rand.Rand, f *File, c content, good, damaged 
 		t.Errorf("read of %v: %v", span, err)
 	}
 	if len(damaged) > 0 {
-		return // passthrough does not detect corruption since the last boot
+		return // passthrough does not detect corruption since the last start
 	}
 	if backing, ok := f.Backing(budget.Admin); ok {
 		got, err := io.ReadAll(io.NewSectionReader(backing, 0, int64(len(c.data))+1))

@@ -248,7 +248,7 @@ func (b *blockFile) clear(block uint32) error {
 	if b.complete {
 		s := stamp{inode: b.inode, wasComplete: true}
 		if b.verified == nil || b.unverified.Load() == 0 {
-			s.boot = b.f.d.boot
+			s.run = b.f.d.run
 		}
 		if err := b.writeStamp(s); err != nil {
 			return err
@@ -287,7 +287,7 @@ func (b *blockFile) discard(cause error) {
 var errUnlinkPending = errors.New("object is damaged and awaiting removal")
 
 // Ref returns a block's location for sendfile, or false if it is absent. It verifies the block if
-// that has not happened since boot. The block stays allocated until [File.Unref].
+// that has not happened in this run. The block stays allocated until [File.Unref].
 func (f *File) Ref(block uint32) (_ chunk.BlockRef, ok bool) {
 	if !f.window.ref(block) {
 		return chunk.BlockRef{}, false

@@ -184,3 +184,47 @@ func (s *scrubber) throttle(ctx context.Context) bool {
 		}
 	}
 }
+
+// verifyLater queues the object for verifyQueued, if there is room. It does not block.
+func (b *blockFile) verifyLater() {
+	if b.queued.Swap(true) {
+		return
+	}
+	select {
+	case b.f.d.toVerify <- b.f.id:
+	default:
+		b.queued.Store(false)
+	}
+}
+
+// verifyQueued verifies objects, one at a time, until ctx is done. Reads verify blocks too, but a
+// file of which they skip a part would never return to passthrough.
+func (d *Dir) verifyQueued(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case id := <-d.toVerify:
+			d.verifyRest(ctx, id)
+		}
+	}
+}
+
+// verifyRest verifies the blocks of an object that this run has not checked, and drops damaged ones.
+func (d *Dir) verifyRest(ctx context.Context, id chunk.ObjectID) {
+	f, err := d.Find(id)
+	if err != nil {
+		return
+	}
+	defer f.Release()
+	b := f.stored.Load()
+	if b == nil {
+		return
+	}
+	defer b.queued.Store(false)
+	for block := uint32(0); block < b.blocks && ctx.Err() == nil && d.State() == Normal; block++ {
+		if !b.isVerified(block) {
+			f.Suspect(block)
+		}
+	}
+}

@@ -154,17 +154,17 @@ func parseHeader(b []byte, g chunk.Geometry) (chunk.Object, layout, stamp, error
 	return obj, l, parseStamp(b[stampOffset:]), nil
 }
 
-// A stamp records the boot and data file in which every present block
+// A stamp records the run and data file in which every present block
 // was written or verified.
 //
-//	0   boot     16 bytes, the kernel's boot id
+//	0   run      16 bytes, random for each opening of the directory
 //	16  inode    u64, of the data file
 //	24  complete u32, 1 when all blocks were present, 2 when they were once
 //	28  crc      u32, CRC32C of the 28 bytes before
 //
-// A damaged stamp parses as the zero stamp, which matches no boot.
+// A damaged stamp parses as the zero stamp, which matches no run.
 type stamp struct {
-	boot        [16]byte
+	run         [16]byte
 	inode       uint64
 	complete    bool
 	wasComplete bool // complete now or in the past
@@ -172,7 +172,7 @@ type stamp struct {
 
 func (s stamp) append(b []byte) []byte {
 	start := len(b)
-	b = append(b, s.boot[:]...)
+	b = append(b, s.run[:]...)
 	b = binary.LittleEndian.AppendUint64(b, s.inode)
 	var complete uint32
 	switch {
@@ -194,6 +194,6 @@ func parseStamp(b []byte) stamp {
 		complete:    binary.LittleEndian.Uint32(b[24:]) == 1,
 		wasComplete: binary.LittleEndian.Uint32(b[24:]) != 0,
 	}
-	copy(s.boot[:], b)
+	copy(s.run[:], b)
 	return s
 }

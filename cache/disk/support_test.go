@@ -106,7 +106,7 @@ func memoryDir(t testing.TB) string {
 }
 
 // Trusted reports whether every present block was written or checked in this
-// boot of the kernel. It says nothing about absent blocks.
+// run. It says nothing about absent blocks.
 func (f *File) Trusted() bool {
 	b := f.stored.Load()
 	return b != nil && b.unverified.Load() == 0
