@@ -1,6 +1,7 @@
 package objstore
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"sync/atomic"
@@ -15,7 +16,13 @@ import (
 const (
 	// minOriginHedge is higher than hedge.MinDelay because origin requests are billed, and because
 	// a request on a new connection takes several round trips more than the median.
-	minOriginHedge = 500 * time.Millisecond
+	minOriginHedge = 200 * time.Millisecond
+	// firstLatency is assumed before the first response from a bucket.
+	firstLatency = 100 * time.Millisecond
+	// minBodyHedge is higher still, because a full link delays bodies, and repeating one adds to its load.
+	minBodyHedge = 500 * time.Millisecond
+	// bodyHedgeCost is how many hedges a repeated body counts as, for the same reason.
+	bodyHedgeCost = 4
 	// bodyStepBytes is the amount of a response body whose transfer time is one latency sample.
 	bodyStepBytes = 1 << 20
 	// maxHedgedBuckets bounds the buckets whose latencies are remembered.
@@ -40,6 +47,7 @@ type bucketLatency struct {
 	get, head, list hedge.Estimator
 	body            hedge.Estimator // of whole steps
 	tail            hedge.Estimator // of shorter steps, which are all that a small body has
+	latest          atomic.Int64    // latency of the latest response of any kind, in nanoseconds
 	throttle        hedge.Throttle
 }
 
@@ -68,7 +76,7 @@ type hedgedStore struct {
 
 // stuckAfter returns the time after which a request that is late after delay may be stuck.
 func (s *hedgedStore) stuckAfter(delay time.Duration) time.Duration {
-	return max(s.timeout/stuckDivisor, delay, minOriginHedge)
+	return max(s.timeout/stuckDivisor, delay, minBodyHedge)
 }
 
 type hedgeKey struct{}
@@ -96,11 +104,13 @@ func race[T any](ctx context.Context, s *hedgedStore, latency *hedge.Estimator,
 	duplicate := make(chan outcome[T], 1)
 	var decided atomic.Bool // set by the request whose result is returned
 	delay, known := latency.Delay(1)
+	if !known { // one sample needs a wider margin than a median
+		delay = (hedge.Factor + 1) * cmp.Or(time.Duration(s.latest.Load()), firstLatency)
+	}
 	delay = max(delay, minOriginHedge)
 	timer := time.AfterFunc(delay, func() {
 		defer close(duplicate)
-		mayHedge := known && s.throttle.Spend()
-		if !mayHedge && backoff.Sleep(secondCtx, s.stuckAfter(delay)-delay) != nil {
+		if !s.throttle.Spend(1) && backoff.Sleep(secondCtx, s.stuckAfter(delay)-delay) != nil {
 			return
 		}
 		result, ok := repeat(asHedge(secondCtx), s.stuckAfter(delay), request, discard)
@@ -123,6 +133,7 @@ func race[T any](ctx context.Context, s *hedgedStore, latency *hedge.Estimator,
 	}
 	if err == nil {
 		latency.Observe(time.Since(start))
+		s.latest.Store(int64(time.Since(start)))
 	}
 	cancelSecond()
 	if !timer.Stop() {
@@ -242,8 +253,8 @@ func (b *hedgedBody) timedRead(p []byte) (int, error) {
 	}
 	delay, known := latency.Delay(1)
 	if known {
-		timer := time.AfterFunc(max(delay, minOriginHedge)-b.stepTime, func() {
-			if !b.late.Load() && s.throttle.Spend() {
+		timer := time.AfterFunc(max(delay, minBodyHedge)-b.stepTime, func() {
+			if !b.late.Load() && s.throttle.Spend(bodyHedgeCost) {
 				b.late.Store(true)
 				cancel()
 			}

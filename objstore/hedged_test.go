@@ -74,7 +74,7 @@ func TestHedger(t *testing.T) {
 		{"late HEAD", true, 1, 0, 1, time.Second},
 		{"late GET", false, 1, 0, 1, time.Second},
 		{"late body", false, 0, 1, 1, time.Second},
-		{"all late", false, 100, 100, 3, 25 * stallTime},
+		{"all late", false, 100, 100, 9, 25 * stallTime},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -55,11 +55,11 @@ func (e *Estimator) Delay(n int) (d time.Duration, ok bool) {
 }
 
 const (
-	requestsPerHedge = 20
-	burstHedges      = 2
+	requestsPerHedge = 10
+	burstHedges      = 8
 )
 
-// A Throttle allows one hedge per 20 requests, in bursts of at most two. The zero value allows a full
+// A Throttle allows one hedge per 10 requests, in bursts of at most 8. The zero value allows a full
 // burst, and its methods are safe for concurrent use.
 type Throttle struct {
 	mu   sync.Mutex
@@ -73,13 +73,13 @@ func (t *Throttle) Earn() {
 	t.debt = max(0, t.debt-1)
 }
 
-// Spend reports whether a hedge is allowed and, if so, charges for it.
-func (t *Throttle) Spend() bool {
+// Spend reports whether n hedges are allowed and, if so, charges for them.
+func (t *Throttle) Spend(n int) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.debt > (burstHedges-1)*requestsPerHedge {
+	if t.debt > (burstHedges-n)*requestsPerHedge {
 		return false
 	}
-	t.debt += requestsPerHedge
+	t.debt += n * requestsPerHedge
 	return true
 }

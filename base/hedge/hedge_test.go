@@ -30,11 +30,11 @@ func TestThrottleLimitsHedges(t *testing.T) {
 	hedges := 0
 	for range 1000 {
 		b.Earn()
-		if b.Spend() {
+		if b.Spend(1) {
 			hedges++
 		}
 	}
-	if hedges != 51 {
-		t.Errorf("1000 requests allowed %d hedges, want 51", hedges)
+	if hedges != 107 {
+		t.Errorf("1000 requests allowed %d hedges, want 107", hedges)
 	}
 }
