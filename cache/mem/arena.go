@@ -35,6 +35,10 @@ type Arena struct {
 	refs    []int32  // reference count of each buffer
 	waiters []*waiter
 	closed  bool
+
+	// Counts of the buffers at the bottom of free.
+	unused  int // since the latest Trim
+	trimmed int // not resident
 }
 
 // A waiter is a blocked Get. Its channel is buffered so that Put does not block.
@@ -68,6 +72,8 @@ func New(bufBytes int, totalBytes int64) (*Arena, error) {
 		base:     uintptr(unsafe.Pointer(unsafe.SliceData(mapping))),
 		free:     make([]uint32, n),
 		refs:     make([]int32, n),
+		unused:   int(n),
+		trimmed:  int(n),
 	}
 	for i := range a.free {
 		a.free[i] = uint32(int(n) - 1 - i)
@@ -129,6 +135,8 @@ func (a *Arena) take() []byte {
 	i := a.free[n-1]
 	a.free = a.free[:n-1]
 	a.refs[i] = 1
+	a.unused = min(a.unused, n-1)
+	a.trimmed = min(a.trimmed, n-1)
 	return a.buf(i)
 }
 
@@ -178,6 +186,26 @@ func (a *Arena) Put(b []byte) {
 	}
 	a.refs[i] = 0
 	a.free = append(a.free, i)
+}
+
+// Trim returns to the system the memory of the buffers that have been free since the previous call.
+func (a *Arena) Trim() {
+	for more := true; more; {
+		more = a.trimOne()
+	}
+}
+
+// trimOne releases one buffer, so that allocations do not wait for all. It reports false if none was left.
+func (a *Arena) trimOne() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.closed || a.trimmed >= a.unused {
+		a.unused = len(a.free)
+		return false
+	}
+	_ = unix.Madvise(a.buf(a.free[a.trimmed]), unix.MADV_DONTNEED) // otherwise the memory stays resident
+	a.trimmed++
+	return true
 }
 
 // leave removes w from the queue, or releases the buffer that w has just received.

@@ -1,0 +1,39 @@
+package mem
+
+import (
+	"math/rand/v2"
+	"testing"
+)
+
+// Trim releases exactly the buffers that nobody has held since the previous call. Released memory reads as zeros.
+func TestTrim(t *testing.T) {
+	seed := rand.Uint64()
+	r := rand.New(rand.NewPCG(seed, 0))
+	a, err := New(64<<10, 1<<20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var held [][]byte
+	for range 100 {
+		used := make(map[*byte]bool)
+		for _, b := range held {
+			used[&b[0]] = true
+		}
+		for range r.IntN(a.Buffers() - len(held) + 1) {
+			b := a.TryGet()
+			b[0] = 1
+			used[&b[0]] = true
+			held = append(held, b)
+		}
+		for range r.IntN(len(held) + 1) {
+			a.Put(held[0])
+			held = held[1:]
+		}
+		a.Trim()
+		for i := range uint32(a.Buffers()) {
+			if b := a.buf(i); used[&b[0]] != (b[0] == 1) {
+				t.Fatalf("seed %d: buffer %d starts with %d", seed, i, b[0])
+			}
+		}
+	}
+}
