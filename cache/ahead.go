@@ -51,10 +51,13 @@ func (c *Cache) hint(ctx context.Context, req chunk.Request) error {
 
 // FetchOwned implements [chunk.OwnerFetcher].
 func (c *Cache) FetchOwned(ctx context.Context, req chunk.Request) error {
-	g := c.cfg.Geometry
+	step := c.cfg.Geometry.BlocksPerChunk()
+	if req.Priority == chunk.Readahead {
+		step = c.sched.originRequestBlocks(req.Object)
+	}
 	req.Level = localLevel
 	var o *object
-	for part, rest := splitChunk(g, req.Span); part.Count > 0; part, rest = splitChunk(g, rest) {
+	for part, rest := splitEvery(step, req.Span); part.Count > 0; part, rest = splitEvery(step, rest) {
 		req.Span = part
 		if c.cfg.Level(req) != chunk.LevelOwner {
 			continue
@@ -101,7 +104,7 @@ func (o *object) startAhead(ctx context.Context, req chunk.Request) error {
 		return nil
 	}
 	spawned := o.spawn(func() {
-		if err := c.sched.withPermit(ctx, o.lane, req.Priority, n, fetch); err != nil {
+		if err := c.sched.withPermit(ctx, o.lane, req.Priority, missing.Count(), fetch); err != nil {
 			started <- err
 		}
 	})
@@ -126,8 +129,8 @@ func (o *object) fetchAll(ctx context.Context, req chunk.Request, blocks chunk.B
 func (f *File) Conditions() chunk.Conditions {
 	o := f.obj
 	hinter, clustered := o.c.cfg.Peers.(chunk.Hinter)
-	c := chunk.Conditions{RelayedBytes: o.relayed.Load(), Owned: !clustered || hinter.OwnsAll(o.Object, o.id)}
-	c.Bandwidth, c.WindowBytes = o.c.sched.measurements(o.lane)
+	c := o.c.sched.conditions(o)
+	c.Owned = !clustered || hinter.OwnsAll(o.Object, o.id)
 	return c
 }
 

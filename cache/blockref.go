@@ -112,24 +112,19 @@ func (c *Cache) freeMemory() int64 {
 	return int64(c.pages.max-c.pages.maxOwned) - c.reserved[memorySpace].Load()
 }
 
-// prefetchSpace returns how many more unread blocks o may have, and where. An object that has no
-// reader yet (speculative) uses only the disk, and less of it.
+// prefetchSpace returns how many more unread blocks o may have, and where.
 //
 // Prefetching uses at most three quarters of a space. An object may hold twice as much as remains
 // free, so that an early reader leaves a share for later ones (Choudhury and Hahne, "Dynamic queue
 // length thresholds for shared-memory packet switches", 1998).
-func (o *object) prefetchSpace(speculative bool) (blocks int64, s space) {
+func (o *object) prefetchSpace() (blocks int64, s space) {
 	c := o.c
 	var capacity [numSpaces]int64
 	// A reader must not come to depend on a disk that is behind.
-	if o.disk.admits() && (speculative || o.position.Load() < 0 || !o.disk.writes.lags(memoryLoad)) {
+	if o.disk.admits() && (o.position.Load() < 0 || !o.disk.writes.lags(memoryLoad)) {
 		capacity[diskSpace] = min(o.disk.capacity.Load(), int64(c.cfg.Arena.Buffers())*refsPerBuffer)
 	}
-	if speculative {
-		capacity[diskSpace] /= 2
-	} else {
-		capacity[memorySpace] = int64(c.pages.max - c.pages.maxOwned)
-	}
+	capacity[memorySpace] = int64(c.pages.max - c.pages.maxOwned)
 	free := func(s space) int64 { return capacity[s]*3/4 - c.reserved[s].Load() }
 	if free(memorySpace) > free(diskSpace) {
 		s = memorySpace

@@ -183,5 +183,5 @@ func (c *Cache) OpenAs(obj chunk.Object, identity func() chunk.Identity) (*File,
 	}
 	o.files.Add(1)
 	o.traffic.open.Add(1)
-	return &File{obj: o, version: obj, identity: identity, priority: chunk.Prefetch}, nil
+	return &File{obj: o, version: obj, identity: identity}, nil
 }

@@ -306,7 +306,7 @@ func (r *fixture) shutdown(t *testing.T) {
 		t.Errorf("%d fetches are still counted", n)
 	}
 	for _, l := range r.sched.lanes.Values() {
-		if l.inFlight != 0 || l.permits != 0 || l.files() != 0 {
+		if l.inFlight != 0 || l.requests != 0 || l.permits != 0 || l.files.Len() != 0 {
 			t.Errorf("lane is not empty: %+v", l)
 		}
 	}

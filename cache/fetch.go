@@ -39,7 +39,7 @@ type fetch struct {
 
 	// Guarded by scheduler.mu.
 	stream window.Stream
-	charge int64 // bytes counted against the window
+	charge int64 // see lane.charge; 0 unless the scheduler started the fetch
 
 	// Guarded by object.mu.
 	level    chunk.Level // never increases
@@ -207,7 +207,8 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 		o.moveRefToDisk(b.Index)
 	}
 	if pg != nil && o.disk != nil {
-		if mode := f.chooseWriteMode(b.Index); mode == writeNever {
+		if mode := f.chooseWriteMode(b.Index, from); mode == writeNever {
+			pg.transient.Store(true)
 			c.stats.NotStored.Add(1)
 		} else {
 			// Queue the write before publishing, so that a flush after a read includes it.
@@ -217,7 +218,7 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 		}
 	}
 	f.publish(b, pg, from)
-	c.sched.blockArrived(f, len(b.Data), b.Route)
+	c.sched.blockArrived(f, b)
 }
 
 // publish attaches a block to its reference and notifies its waiters. If pg, the block's page, is not

@@ -22,13 +22,12 @@ type File struct {
 
 	closed      atomic.Bool
 	passthrough atomic.Bool  // Backing has succeeded
+	once        atomic.Bool  // see ReadOnce
 	bytesRead   atomic.Int64 // by ReadAt and ReadLate
 
 	// Guarded by scheduler.mu.
-	wanted   rangeQueue
-	priority chunk.Priority
-	list     *list.List // the lane's list that holds entry; nil without wanted ranges
-	entry    *list.Element
+	wanted rangeQueue
+	entry  *list.Element // in lane.files; nil without wanted ranges
 }
 
 // Object returns the version that the file reads.
@@ -44,16 +43,10 @@ func (f *File) request(priority chunk.Priority) chunk.Request {
 
 // Prefetch announces that the bytes [off, off+n) will be read soon. It does not block.
 //
-// The range may have any size: it is fetched, one request per chunk, as bandwidth and space allow.
+// The range may have any size: it is fetched as bandwidth and space allow.
 // A file queues up to 4096 disjoint ranges and fetches them in order, except that a read within a
 // queued range moves the rest of that range to the front.
-func (f *File) Prefetch(off, n int64) { f.prefetch(off, n, chunk.Readahead) }
-
-// PrefetchLater is like Prefetch for a file that has no reader yet. Such files are served in order,
-// after all readahead, and only while the disk admits their data.
-func (f *File) PrefetchLater(off, n int64) { f.prefetch(off, n, chunk.Prefetch) }
-
-func (f *File) prefetch(off, n int64, priority chunk.Priority) {
+func (f *File) Prefetch(off, n int64) {
 	o := f.obj
 	span := o.c.cfg.Geometry.SpanOf(o.Size, off, min(n, o.Size))
 	if span.Count == 0 {
@@ -61,9 +54,13 @@ func (f *File) prefetch(off, n int64, priority chunk.Priority) {
 	}
 	o.touch()
 	if !o.disk.isComplete() { // the scheduler has one lock for the whole node
-		o.c.sched.submit(f, span, priority)
+		o.c.sched.submit(f, span)
 	}
 }
+
+// ReadOnce announces that the file will be read once, in order. Prefetched blocks that other nodes own
+// then pass through memory only, if it has room for them.
+func (f *File) ReadOnce() { f.once.Store(true) }
 
 // CancelPrefetch removes the bytes [off, off+n) from the queued ranges and lets the cache evict
 // those that were prefetched. Running fetches continue.
@@ -81,8 +78,7 @@ func (f *File) EnsureCached(ctx context.Context, index uint32, priority chunk.Pr
 	o, c := f.obj, f.obj.c
 	span := c.cfg.Geometry.ChunkSpan(o.Size, index)
 	if missing := o.missing(span); !missing.Empty() {
-		n := int64(missing.Count()) * c.cfg.Geometry.BlockBytes
-		err := c.sched.withPermit(ctx, o.lane, priority, n, func() error {
+		err := c.sched.withPermit(ctx, o.lane, priority, missing.Count(), func() error {
 			return o.fetchAll(ctx, f.request(priority), missing)
 		})
 		if err != nil {
@@ -168,6 +164,9 @@ func (f *File) Close() {
 	if o.files.Add(-1) == 0 {
 		o.cancelPrefetches()
 		o.releaseUnread(0, math.MaxUint32)
+		if f.once.Load() {
+			o.c.pages.dropTransient(o.id, 0, o.c.cfg.Geometry.Blocks(o.Size))
+		}
 	}
 	o.traffic.open.Add(-1)
 	o.release()

@@ -1,6 +1,10 @@
 package cache
 
 import (
+	"context"
+	"time"
+
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -52,6 +56,19 @@ func (c *Cache) PolicyChanged() {
 			p.unlink()
 			s.link(p)
 		}
+	}
+}
+
+// trimInterval outlasts the pauses of a running job, for which using memory again would cost page faults.
+const trimInterval = 15 * time.Second
+
+// Run returns unused memory to the system until ctx is done. Blocks stay in memory only if no disk takes them.
+func (c *Cache) Run(ctx context.Context) {
+	for backoff.Sleep(ctx, trimInterval) == nil {
+		if c.cfg.Disk != nil && !c.diskRejected.Load() && !c.diskDown.Load() {
+			c.pages.dropIfIdle()
+		}
+		c.cfg.Arena.Trim()
 	}
 }
 

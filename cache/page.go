@@ -23,10 +23,11 @@ type pageKey struct {
 // A page is a verified block in an arena buffer.
 type page struct {
 	chunk.Block
-	key   pageKey
-	obj   chunk.Object
-	relay bool        // taken from the relay reserve; freed with its last reference
-	spare atomic.Bool // see sparePagesPerCPU
+	key       pageKey
+	obj       chunk.Object
+	relay     bool        // taken from the relay reserve; freed with its last reference
+	spare     atomic.Bool // see sparePagesPerCPU
+	transient atomic.Bool // another node stores the block, and this one will not
 
 	// Guarded by pageStore.mu.
 	class      evict.Class
@@ -52,6 +53,7 @@ type pageStore struct {
 	lru                  [evict.Pinned + 1]page // list heads by class; next is the oldest page
 	used, owned, relayed int
 	closed               bool
+	active               bool // a page was added or used since the latest dropIfIdle
 
 	spares    []*page // a ring of the latest spare pages, which may have been removed
 	nextSpare int
@@ -87,6 +89,7 @@ func (s *pageStore) get(key pageKey) *page {
 }
 
 func (s *pageStore) lookup(key pageKey) *page {
+	s.active = true
 	p := s.index[key]
 	if p != nil {
 		p.refs++
@@ -219,6 +222,32 @@ func (s *pageStore) drop(key pageKey) {
 	defer s.mu.Unlock()
 	if p := s.index[key]; p != nil {
 		s.remove(p)
+	}
+}
+
+// dropTransient removes the transient pages among the blocks [first, end) that have no references.
+func (s *pageStore) dropTransient(id chunk.ObjectID, first, end uint32) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for b := first; b < end; b++ {
+		if p := s.index[pageKey{id, b}]; p != nil && p.refs == 0 && p.transient.Load() {
+			s.remove(p)
+		}
+	}
+}
+
+// dropIfIdle removes the pages without references if the store was not used since the previous call.
+func (s *pageStore) dropIfIdle() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.active {
+		s.active = false
+		return
+	}
+	for _, p := range s.index {
+		if p.refs == 0 {
+			s.remove(p)
+		}
 	}
 }
 

@@ -20,27 +20,23 @@ func keysOf(gets []objstoretest.Get) (keys []string) {
 	return keys
 }
 
-// Readers take turns, and a file without a reader goes last.
+// Readers take turns.
 func TestPrefetchIsFair(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newFixture(t, 16, nil)
 		defer r.shutdown(t)
-		r.sched.maxChunks = 1
+		r.sched.maxRequests = 1
 		gate := r.origin.Hold(objstore.OpGet)
-		for _, key := range []string{"next", "a", "b", "c"} {
+		for _, key := range []string{"a", "b", "c"} {
 			obj, _ := r.put(key, 3*chunkBytes)
 			f := r.open(t, obj)
 			defer f.Close()
-			if key == "next" {
-				f.PrefetchLater(0, obj.Size) // takes the only place in the window
-			} else {
-				f.Prefetch(0, obj.Size)
-			}
+			f.Prefetch(0, obj.Size)
 			synctest.Wait()
 		}
 		gate.Open()
 		synctest.Wait()
-		want := []string{"next", "a", "b", "c", "a", "b", "c", "a", "b", "c", "next", "next"}
+		want := []string{"a", "b", "c", "a", "b", "c", "a", "b", "c"}
 		if got := keysOf(r.origin.Gets()); !slices.Equal(got, want) {
 			t.Errorf("request order\n%v, want\n%v", got, want)
 		}
@@ -66,7 +62,7 @@ func TestPrefetchEndsWithTheLastFile(t *testing.T) {
 		if got := r.Stats().Fetching.Load(); got != 0 || r.Stats().Failures.Load() != 0 {
 			t.Errorf("%d fetches running, %d failed", got, r.Stats().Failures.Load())
 		}
-		if got := len(r.origin.Gets()); got > r.sched.maxChunks {
+		if got := len(r.origin.Gets()); got > r.sched.maxRequests {
 			t.Errorf("%d origin requests exceed the window", got)
 		}
 	})
@@ -214,28 +210,6 @@ func TestShortPrefetchSurvivesClose(t *testing.T) {
 		defer f.Close()
 		if got := f.CachedBytes(); got != obj.Size {
 			t.Errorf("cached %d of %d bytes", got, obj.Size)
-		}
-	})
-}
-
-func TestPrefetchLaterNeedsTheDisk(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newFixture(t, 16, nil)
-		defer r.shutdown(t)
-		obj, data := r.put("now", 2*chunkBytes)
-		next, _ := r.put("next", 2*chunkBytes)
-		f, later := r.open(t, obj), r.open(t, next)
-		defer f.Close()
-		r.tier.full = true
-		wantRead(t, f, data, 0, block) // the disk rejects this block
-		synctest.Wait()
-		later.Close()
-		later = r.open(t, next)
-		defer later.Close()
-		later.PrefetchLater(0, next.Size)
-		synctest.Wait()
-		if got := keysOf(r.origin.Gets()); slices.Contains(got, "next") || later.Wanted() {
-			t.Errorf("fetched %v, pending prefetch: %v", got, later.Wanted())
 		}
 	})
 }

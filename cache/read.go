@@ -91,6 +91,10 @@ func (f *File) sendInPlace(ctx context.Context, span chunk.Span, off int64, n in
 	return ok
 }
 
+// reorderBlocks is how far behind its reader a block that is read once stays in memory. The kernel's
+// readahead requests arrive out of order.
+const reorderBlocks = 16
+
 // finishRead advances the reader's position past n bytes at off, which are in the blocks of span.
 func (f *File) finishRead(span chunk.Span, off int64, n int) {
 	o, g := f.obj, f.obj.c.cfg.Geometry
@@ -101,6 +105,9 @@ func (f *File) finishRead(span chunk.Span, off int64, n int) {
 	}
 	o.position.Store(int64(end))
 	o.releaseUnread(span.First, end)
+	if f.once.Load() && end > reorderBlocks {
+		o.c.pages.dropTransient(o.id, max(span.First, reorderBlocks)-reorderBlocks, end-reorderBlocks)
+	}
 }
 
 // startRead copies the cached blocks of span to buf, which holds the object's bytes from off, and

@@ -14,13 +14,14 @@ import (
 )
 
 const (
-	// maxWindowChunks fills 100 Gbit/s through a relay tree with a delay of 0.7 s.
-	maxWindowChunks = 1024
+	// maxRequests fills 100 Gbit/s through a relay tree with a delay of 0.7 s.
+	maxRequests = 1024
 	// maxLanes bounds the buckets whose window is remembered.
 	maxLanes = 1024
-	// fetchesPerChunk bounds the number of small fetches: each counts against the window as at
-	// least this fraction of a chunk.
-	fetchesPerChunk = 4
+	// Bulk work yields for yieldTime after a stream has waited for a slow response. That spans the gaps between
+	// the waits of a job. Meanwhile it runs one request at a time, with yieldPause between them.
+	yieldTime  = 3 * time.Second
+	yieldPause = time.Second
 	// Every block and every read may free space, and finding that no file has enough takes about
 	// 20 ns per file. After such a search of at least minPauseFiles, the next one waits pausePerFile
 	// for each, so that searches hold the lock for about 2% of the time however many files there are.
@@ -31,8 +32,8 @@ const (
 // The scheduler decides when to start the fetches that no reader or peer is blocked on. Work that
 // it has not started is only a range in a queue, which nothing can wait for.
 type scheduler struct {
-	geometry  chunk.Geometry
-	maxChunks int
+	geometry    chunk.Geometry
+	maxRequests int // per lane
 
 	mu      sync.Mutex
 	lanes   *simplelru.LRU[laneKey, *lane]
@@ -45,16 +46,29 @@ type laneKey struct{ origin, bucket string }
 // others. Its fields are guarded by scheduler.mu.
 type lane struct {
 	window   *window.Window
-	inFlight int64     // bytes charged by fetches and permits
-	readers  list.List // of *File with wanted ranges and a reader, oldest first
-	later    list.List // likewise without a reader
+	inFlight int64     // blocks charged by fetches and permits
+	requests int       // number of those fetches and permits
+	files    list.List // of *File with wanted ranges, oldest first
 	search   searchState
 	queue    []*permit // by priority, then oldest first
 	permits  int       // granted and not yet released
+
+	yieldUntil time.Time // see yieldTime
+	bulkPaused bool      // see yieldPause
 }
 
-// files returns the number of files with wanted ranges.
-func (l *lane) files() int { return l.readers.Len() + l.later.Len() }
+// charge counts a request for the given number of blocks against the window, and returns the argument of refund.
+func (l *lane) charge(blocks uint32) int64 {
+	charge := l.window.Charge(blocks)
+	l.inFlight += charge
+	l.requests++
+	return charge
+}
+
+func (l *lane) refund(charge int64) {
+	l.inFlight -= charge
+	l.requests--
+}
 
 // A searchState tells whether the scheduler may look for a file that has space.
 type searchState uint8
@@ -68,7 +82,8 @@ const (
 // A permit is the share of a window that one EnsureCached call uses.
 type permit struct {
 	priority chunk.Priority
-	charge   int64
+	blocks   uint32
+	charge   int64 // once granted
 	granted  chan struct{}
 }
 
@@ -76,10 +91,10 @@ func newScheduler(g chunk.Geometry, buffers int) *scheduler {
 	lanes, _ := simplelru.NewLRU[laneKey, *lane](maxLanes, nil) // fails only if the size is not positive
 	// Each stream needs a receive buffer, and a quarter of the arena is kept free for those.
 	return &scheduler{
-		geometry:  g,
-		maxChunks: min(maxWindowChunks, buffers/4),
-		lanes:     lanes,
-		backlog:   make(map[*lane]struct{}),
+		geometry:    g,
+		maxRequests: min(maxRequests, buffers/4),
+		lanes:       lanes,
+		backlog:     make(map[*lane]struct{}),
 	}
 }
 
@@ -89,47 +104,33 @@ func (s *scheduler) laneFor(obj chunk.Object) *lane {
 	key := laneKey{obj.Origin, obj.Bucket}
 	l, ok := s.lanes.Get(key)
 	if !ok {
-		l = &lane{window: window.New(s.geometry.ChunkBytes, s.maxChunks)}
+		l = &lane{window: window.New(s.geometry)}
 		s.lanes.Add(key, l)
 	}
 	return l
 }
 
-// chargeFor returns how much of a window a fetch uses while it has n bytes left to receive.
-func (s *scheduler) chargeFor(n int64) int64 { return max(n, s.geometry.ChunkBytes/fetchesPerChunk) }
-
 // submit adds span to the wanted ranges of f.
-func (s *scheduler) submit(f *File, span chunk.Span, priority chunk.Priority) {
+func (s *scheduler) submit(f *File, span chunk.Span) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	f.priority = min(f.priority, priority)
 	f.wanted.add(span)
 	s.requeue(f)
 	s.dispatch()
 }
 
-// requeue puts f in the list of its lane where it belongs, if any. It must follow each change of
-// f.wanted or f.priority. The caller holds s.mu.
+// requeue keeps f in the list of its lane while it has wanted ranges. It must follow each change of
+// f.wanted. The caller holds s.mu.
 func (s *scheduler) requeue(f *File) {
 	l := f.obj.lane
-	var target *list.List
+	wants := !f.wanted.empty() && !f.closed.Load()
 	switch {
-	case f.wanted.empty() || f.closed.Load():
-	case f.priority == chunk.Prefetch:
-		target = &l.later
-	default:
-		target = &l.readers
-	}
-	if target == f.list {
-		return
-	}
-	if f.list != nil {
-		f.list.Remove(f.entry)
-	}
-	f.list = target
-	if target != nil {
-		f.entry = target.PushBack(f)
+	case wants && f.entry == nil:
+		f.entry = l.files.PushBack(f)
 		s.backlog[l] = struct{}{}
+	case !wants && f.entry != nil:
+		l.files.Remove(f.entry)
+		f.entry = nil
 	}
 }
 
@@ -144,7 +145,7 @@ func (s *scheduler) cancel(f *File, span chunk.Span) {
 }
 
 // expedite is called when a read of f misses span, which lies within one chunk. If those blocks
-// are wanted, it fetches them now together with the wanted blocks after them in the chunk, and
+// are wanted, it fetches them now together with the wanted blocks after them in the request, and
 // continues prefetching from there. It reports false if there was no space to do so.
 func (s *scheduler) expedite(f *File, span chunk.Span) bool {
 	s.mu.Lock()
@@ -152,8 +153,8 @@ func (s *scheduler) expedite(f *File, span chunk.Span) bool {
 	if !f.wanted.seek(span) {
 		return true
 	}
-	head, _ := splitChunk(s.geometry, f.wanted.front())
-	blocks, _ := f.obj.prefetchSpace(false)
+	head := s.firstRequest(f.obj, f.wanted.front())
+	blocks, _ := f.obj.prefetchSpace()
 	head = between(span.First, head.End())
 	head.Count = uint32(min(int64(head.Count), blocks))
 	if head.Count > span.Count {
@@ -177,16 +178,16 @@ func (s *scheduler) dispatch() {
 		if l.permits == 0 {
 			s.grant(l) // even with a full window, so that readahead cannot starve a drain
 		}
-		for l.inFlight+s.geometry.ChunkBytes <= l.window.Bytes() {
+		for l.inFlight < l.window.Blocks() && l.requests < s.maxRequests {
 			if l.urgent() {
 				s.grant(l)
 			} else if f, span := s.pick(l); f != nil {
-				s.start(f, span, f.priority)
+				s.start(f, span, chunk.Readahead)
 			} else if !s.grant(l) {
 				break
 			}
 		}
-		if l.files() == 0 && len(l.queue) == 0 {
+		if l.files.Len() == 0 && len(l.queue) == 0 {
 			delete(s.backlog, l)
 		}
 	}
@@ -196,22 +197,47 @@ func (s *scheduler) dispatch() {
 // many nodes may be about to wait for such a chunk.
 func (l *lane) urgent() bool { return len(l.queue) > 0 && l.queue[0].priority <= chunk.Readahead }
 
-// measurements returns the bandwidth of l in bytes per second, and its window in bytes.
-func (s *scheduler) measurements(l *lane) (bandwidth float64, windowBytes int64) {
+// conditions returns the state of the path by which the blocks of o arrive.
+func (s *scheduler) conditions(o *object) chunk.Conditions {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return l.window.Bandwidth(), l.window.Bytes()
+	c := o.lane.window.Conditions(time.Now())
+	c.RequestBytes = int64(s.requestBlocks(o)) * s.geometry.BlockBytes
+	c.RelayedBytes = o.relayed.Load()
+	return c
 }
 
-// pick returns the range to prefetch next: that of the reader with the least unread data, or else
-// that of the oldest file without a reader. It returns nil if no file has space, or if that was so a
-// moment ago; see pausePerFile.
+// requestBlocks returns the size of a request for readahead in o. The parts of a chunk would share one
+// relay, so a broadcast uses whole chunks. The caller holds s.mu.
+func (s *scheduler) requestBlocks(o *object) uint32 {
+	if o.relayed.Load() > 0 {
+		return s.geometry.BlocksPerChunk()
+	}
+	return o.lane.window.RequestBlocks()
+}
+
+// originRequestBlocks returns the size of the requests with which an owner reads ahead in obj.
+func (s *scheduler) originRequestBlocks(obj chunk.Object) uint32 {
+	l := s.laneFor(obj)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return l.window.RequestBlocks()
+}
+
+// firstRequest returns the start of span, up to the end of a request. The caller holds s.mu.
+func (s *scheduler) firstRequest(o *object, span chunk.Span) chunk.Span {
+	head, _ := splitEvery(s.requestBlocks(o), span)
+	return head
+}
+
+// pick returns the range to prefetch next: that of the file with the least unread data. It returns nil if
+// no file has space, or if that was so a moment ago; see pausePerFile.
 func (s *scheduler) pick(l *lane) (best *File, span chunk.Span) {
 	if l.search != searchAllowed {
 		l.search = searchDeferred
 		return nil, span
 	}
-	for e := l.readers.Front(); e != nil; e = e.Next() {
+	for e := l.files.Front(); e != nil; e = e.Next() {
 		f := e.Value.(*File)
 		if best != nil && best.obj.unread.Load() <= f.obj.unread.Load() {
 			continue
@@ -220,17 +246,7 @@ func (s *scheduler) pick(l *lane) (best *File, span chunk.Span) {
 			best, span = f, head
 		}
 	}
-	for e := l.later.Front(); e != nil && best == nil; {
-		f := e.Value.(*File)
-		e = e.Next()
-		if !f.obj.disk.admits() {
-			f.wanted = rangeQueue{}
-			s.requeue(f)
-		} else if head := s.nextRange(f); head.Count > 0 {
-			best, span = f, head
-		}
-	}
-	if best == nil && l.files() >= minPauseFiles {
+	if best == nil && l.files.Len() >= minPauseFiles {
 		s.pause(l)
 	}
 	return best, span
@@ -242,8 +258,8 @@ func (s *scheduler) nextRange(f *File) chunk.Span {
 	if o.suspended.Load() {
 		return chunk.Span{}
 	}
-	head, _ := splitChunk(s.geometry, f.wanted.front())
-	blocks, _ := o.prefetchSpace(f.priority == chunk.Prefetch)
+	head := s.firstRequest(o, f.wanted.front())
+	blocks, _ := o.prefetchSpace()
 	if blocks < min(int64(head.Count), o.unread.Load()/2+1) {
 		return chunk.Span{} // while the reader has data, wait for more space instead of sending tiny requests
 	}
@@ -254,7 +270,7 @@ func (s *scheduler) nextRange(f *File) chunk.Span {
 // pause suspends the search for files with space. The caller holds s.mu.
 func (s *scheduler) pause(l *lane) {
 	l.search = searchPaused
-	time.AfterFunc(time.Duration(l.files())*pausePerFile, func() {
+	time.AfterFunc(time.Duration(l.files.Len())*pausePerFile, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		missed := l.search == searchDeferred
@@ -271,7 +287,7 @@ func (s *scheduler) start(f *File, span chunk.Span, priority chunk.Priority) {
 	s.requeue(f)
 	o := f.obj
 	req := f.request(priority)
-	_, space := o.prefetchSpace(priority == chunk.Prefetch)
+	_, space := o.prefetchSpace()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	missing := o.missing(span)
@@ -281,8 +297,7 @@ func (s *scheduler) start(f *File, span chunk.Span, priority chunk.Priority) {
 	need := o.flight(missing.Base()).uncovered(missing, localLevel)
 	for _, run := range need.Runs() {
 		if started := o.startFetch(req, run, f); started != nil {
-			started.charge = s.chargeFor(int64(run.Count) * s.geometry.BlockBytes)
-			o.lane.inFlight += started.charge
+			started.charge = o.lane.charge(run.Count)
 		}
 	}
 	o.pruneFlight(missing.Base())
@@ -294,18 +309,37 @@ func (s *scheduler) grant(l *lane) bool {
 		return false
 	}
 	p := l.queue[0]
+	if l.yields(p) && (l.permits > 0 || l.bulkPaused) {
+		return false
+	}
 	l.queue = l.queue[1:]
 	l.permits++
-	l.inFlight += p.charge
+	p.charge = l.charge(p.blocks)
 	close(p.granted)
 	return true
 }
 
-// withPermit waits until the window of l has space for n bytes and then calls work.
+// yields reports whether p has to give way to readers; see yieldTime.
+func (l *lane) yields(p *permit) bool {
+	return p.priority == chunk.Bulk && time.Now().Before(l.yieldUntil)
+}
+
+// pauseBulk starts a yieldPause. The caller holds s.mu.
+func (s *scheduler) pauseBulk(l *lane) {
+	l.bulkPaused = true
+	time.AfterFunc(yieldPause, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		l.bulkPaused = false
+		s.dispatch()
+	})
+}
+
+// withPermit waits until the window of l has space for a request of some blocks, and then calls work.
 func (s *scheduler) withPermit(
-	ctx context.Context, l *lane, priority chunk.Priority, n int64, work func() error,
+	ctx context.Context, l *lane, priority chunk.Priority, blocks int, work func() error,
 ) error {
-	p := &permit{priority: priority, charge: s.chargeFor(n), granted: make(chan struct{})}
+	p := &permit{priority: priority, blocks: uint32(blocks), granted: make(chan struct{})}
 	s.mu.Lock()
 	i := len(l.queue)
 	for i > 0 && l.queue[i-1].priority > priority {
@@ -331,7 +365,10 @@ func (s *scheduler) releasePermit(l *lane, p *permit) {
 		l.queue = slices.Delete(l.queue, i, i+1)
 	} else {
 		l.permits--
-		l.inFlight -= p.charge
+		l.refund(p.charge)
+		if l.permits == 0 && l.yields(p) {
+			s.pauseBulk(l)
+		}
 	}
 	s.dispatch()
 }
@@ -341,18 +378,28 @@ func (s *scheduler) releasePermit(l *lane, p *permit) {
 func (s *scheduler) fetchStarted(f *fetch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	f.stream = f.obj.lane.window.Open(time.Now())
+	f.stream = f.obj.lane.window.Open(time.Now(), f.req.From == "")
 }
 
-func (s *scheduler) blockArrived(f *fetch, n int, route chunk.Route) {
+func (s *scheduler) blockArrived(f *fetch, b chunk.Block) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	l := f.obj.lane
-	l.window.Observe(&f.stream, time.Now(), n, route)
-	charge := min(f.charge, s.chargeFor(f.charge-int64(n)))
-	l.inFlight -= f.charge - charge
-	f.charge = charge
+	now := time.Now()
+	l.window.Observe(&f.stream, now, b)
+	if l.window.Slow(now) && f.delaysStream() {
+		l.yieldUntil = now.Add(yieldTime)
+	}
 	s.dispatch()
+}
+
+// delaysStream reports whether a sequential reader, on any node, has had to wait for f. Other readers often
+// wait for the very data that bulk work is downloading.
+func (f *fetch) delaysStream() bool {
+	g := f.obj.c.cfg.Geometry
+	expedited := f.req.Priority == chunk.Demand && f.req.Span.Count > g.BlocksPerChunk()/4 // exceeds any one read
+	readahead := f.req.Priority == chunk.Readahead || expedited
+	return readahead && f.obj.Size > g.ChunkBytes && f.ticket.Priority() == chunk.Demand
 }
 
 // fetchEnded queues the lost blocks of a prefetch again. If it failed permanently, it cancels
@@ -360,8 +407,10 @@ func (s *scheduler) blockArrived(f *fetch, n int, route chunk.Route) {
 func (s *scheduler) fetchEnded(f *fetch, lost []chunk.Span, permanent bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	f.obj.lane.window.Close()
-	f.obj.lane.inFlight -= f.charge
+	f.obj.lane.window.Close(&f.stream)
+	if f.charge > 0 {
+		f.obj.lane.refund(f.charge)
+	}
 	switch {
 	case f.file == nil || len(lost) == 0:
 	case permanent || f.file.closed.Load():

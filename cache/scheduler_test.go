@@ -58,7 +58,7 @@ func TestPrefetchFollowsSeekAndCancel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newFixture(t, 16, nil)
 		defer r.shutdown(t)
-		r.sched.maxChunks = 1
+		r.sched.maxRequests = 1
 		obj, data := r.put("k", 7*chunkBytes)
 		f := r.open(t, obj)
 		defer f.Close()
@@ -106,7 +106,7 @@ func TestFailedPrefetch(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newFixture(t, 16, nil)
 			defer r.shutdown(t)
-			r.sched.maxChunks = 1
+			r.sched.maxRequests = 1
 			var failed atomic.Bool
 			r.cfg.Peers = fetcherFunc(func(context.Context, chunk.Request, chunk.Deliver) error {
 				if failed.Swap(true) {
@@ -302,7 +302,7 @@ func TestSearchForSpaceIsPausedAndResumed(t *testing.T) {
 		for _, f := range files {
 			before := r.Stats().Fetches.Load()
 			r.sched.poll() // finds nothing
-			queued := f.obj.lane.files()
+			queued := f.obj.lane.files.Len()
 			f.Close() // frees a block
 			synctest.Wait()
 			if queued >= minPauseFiles && r.Stats().Fetches.Load() != before {

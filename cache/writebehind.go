@@ -40,7 +40,7 @@ type writeMode uint8
 const (
 	writeBuffered writeMode = iota // through the page cache, for a later read
 	writeDirect                    // bypassing the page cache, because the reader uses the copy in memory
-	writeNever                     // the disk is behind, and another node keeps the block
+	writeNever                     // another node keeps the block, and it is read once or the disk is behind
 )
 
 // A run is consecutive blocks of one chunk that are written with one call. It grows until a writer
@@ -217,9 +217,10 @@ func (q *writeQueue) flush() {
 
 // chooseWriteMode decides how to store a block that has just arrived in memory. If the mode relies on
 // the copy in memory, it charges the block's reference to memory, where it then stays until it is used.
-func (f *fetch) chooseWriteMode(block uint32) writeMode {
+func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
 	o, c := f.obj, f.obj.c
-	optional := o.disk.writes.lags(omitLoad) && !c.cfg.Owns(o.Object, o.id, block)
+	once := f.file != nil && f.file.once.Load() && from == FromPeer
+	optional := (once || o.disk.writes.lags(omitLoad)) && !c.cfg.Owns(o.Object, o.id, block)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	ref := o.blockRefs[block]
@@ -227,7 +228,7 @@ func (f *fetch) chooseWriteMode(block uint32) writeMode {
 		return writeBuffered
 	}
 	position := o.position.Load()
-	streamed := ref.unread && f.req.Priority <= chunk.Readahead && position >= 0 && int64(block) >= position
+	streamed := ref.unread && f.req.Priority <= chunk.Readahead && (position >= 0 || once) && int64(block) >= position
 	awaited := ref.readers > 0 || ref.peers > 0
 	switch {
 	case slices.ContainsFunc(f.flight.waiters, (*waiter).needsDisk):

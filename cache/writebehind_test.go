@@ -119,7 +119,7 @@ func TestOnlyStreamedBlocksAreWrittenDirectly(t *testing.T) {
 				f.Prefetch(0, obj.Size)
 				least, most = int64(r.pages.max/2), int64(r.pages.max*3/4)
 			default:
-				f.PrefetchLater(0, obj.Size)
+				f.Prefetch(0, obj.Size)
 			}
 			time.Sleep(time.Second)
 			blocks, calls := r.tier.directBlocks.Load(), r.tier.directWrites.Load()

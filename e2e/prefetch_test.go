@@ -216,6 +216,16 @@ func TestInterruptedAndClosedReaders(t *testing.T) {
 		})
 	}
 	c.Origin.Reset()
+	hang := make(chan struct{})
+	hangFrom := func(offset int64) {
+		c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+			if r.Op == origin.OpGet && r.Offset >= offset {
+				return &origin.Fault{Hang: hang}
+			}
+			return nil
+		})
+	}
+	hangFrom(read)
 	f, err := os.Open(filepath.Join(dir, "closed.tar"))
 	must(t, err)
 	_, err = io.CopyN(io.Discard, f, read)
@@ -227,13 +237,7 @@ func TestInterruptedAndClosedReaders(t *testing.T) {
 		t.Errorf("%d bytes came from the origin after reading %d of %d", sent, read, size)
 	}
 
-	hang := make(chan struct{})
-	c.Origin.SetFault(func(r origin.Request) *origin.Fault {
-		if r.Op == origin.OpGet {
-			return &origin.Fault{Hang: hang}
-		}
-		return nil
-	})
+	hangFrom(0)
 	for name, program := range map[string][]string{
 		"cat":    {"cat", filepath.Join(dir, "cat.tar")},
 		"python": {c.Tools.Python, "-c", "import sys; open(sys.argv[1], 'rb').read()", filepath.Join(dir, "python.tar")},

@@ -31,7 +31,7 @@ const (
 
 // A directPolicy predicts which opens of a mount gain from direct I/O. That saves the page cache's
 // cost per byte but needs a request per read, and the choice must be made before the first read. So
-// a file is buffered unless the same program has read an earlier file of its type in large pieces.
+// a file is judged by how the same program has read an earlier one of its type, or else by its format.
 // The zero value is ready to use.
 type directPolicy struct {
 	mu     sync.Mutex
@@ -61,21 +61,25 @@ func typeOf(name string) string {
 	return strings.Clone(ext[:min(len(ext), maxBytes)])
 }
 
-// habitKeyOf returns the key for a thread that opens the named file. It reports false if the thread
-// is not visible, as in another PID namespace.
-func habitKeyOf(thread uint32, name string) (habitKey, bool) {
+// habitKeyOf returns the key for a thread that opens the named file. Threads that are not visible,
+// as in another PID namespace, count as one program.
+func habitKeyOf(thread uint32, name string) habitKey {
 	program := process.Within(func() process.Program {
 		program, _ := process.ProgramOf(thread) // an error gives the unknown program
 		return program
 	})
-	return habitKey{program, typeOf(name)}, program != process.Program{}
+	return habitKey{program, typeOf(name)}
 }
 
-// prefersDirect reports whether an open with the given key should use direct I/O.
-func (p *directPolicy) prefersDirect(key habitKey) bool {
+// prefersDirect reports whether an open with the given key should use direct I/O. It returns
+// streamed if the key has no habit.
+func (p *directPolicy) prefersDirect(key habitKey, streamed bool) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	h := p.habits[key]
+	h, known := p.habits[key]
+	if !known {
+		return streamed
+	}
 	return h.large && !time.Now().Before(h.avoidUntil)
 }
 

@@ -23,8 +23,8 @@ type directFixture struct {
 
 func newDirectFixture(t *testing.T) *directFixture {
 	d := &directFixture{t: t, origin: newOrigin(), data: randomBytes(minDirectFileBytes, 3)}
-	for i := range 16 {
-		for _, extension := range []string{"", ".tar", ".x", ".parquet"} {
+	for i := range 20 {
+		for _, extension := range []string{"", ".dat", ".x", ".parquet", ".tar", ".pt"} {
 			d.origin.put(fmt.Sprint("file", i, extension), d.data)
 		}
 	}
@@ -84,13 +84,15 @@ func TestDirectIOFollowsReadSizes(t *testing.T) {
 		unit      int
 		direct    bool
 	}{
-		{".tar", small, false}, {".tar", small, false}, // small reads never pay for a guess
-		{".tar", 64 << 10, false}, {".tar", large, false},
-		{".tar", large, true}, {".tar", 128 << 10, true},
+		{".dat", small, false}, {".dat", small, false}, // small reads never pay for a guess
+		{".dat", 64 << 10, false}, {".dat", large, false},
+		{".dat", large, true}, {".dat", 128 << 10, true},
 		{".x", large, false}, {".x", large, true}, // each type is judged separately
-		{".tar", small, true}, // the one bad guess
-		{".tar", small, false}, {".tar", large, false}, {".tar", large, false},
+		{".dat", small, true}, // the one bad guess
+		{".dat", small, false}, {".dat", large, false}, {".dat", large, false},
 		{".x", large, true},
+		{".pt", large, true}, {".tar", large, true}, // these formats start with direct I/O
+		{".tar", small, true}, {".tar", small, false},
 	} {
 		if got := d.read(d.unread(step.extension), step.unit); got != step.direct {
 			t.Errorf("step %d, %+v: direct is %v", i, step, got)
@@ -102,17 +104,17 @@ func TestDirectIOFollowsReadSizes(t *testing.T) {
 func TestProgramsAreJudgedSeparately(t *testing.T) {
 	d := newDirectFixture(t)
 	readElsewhere := func(unit string) {
-		dd := exec.CommandContext(t.Context(), "dd", "if="+d.unread(".tar"), "of=/dev/null", "count=70", "bs="+unit)
+		dd := exec.CommandContext(t.Context(), "dd", "if="+d.unread(".dat"), "of=/dev/null", "count=70", "bs="+unit)
 		if out, err := dd.CombinedOutput(); err != nil {
 			t.Fatalf("dd: %v: %s", err, out)
 		}
 	}
 	readElsewhere("1M")
-	if d.read(d.unread(".tar"), 1<<20) {
+	if d.read(d.unread(".dat"), 1<<20) {
 		t.Error("the large reads of another program caused direct I/O")
 	}
 	readElsewhere("4k")
-	if !d.read(d.unread(".tar"), 1<<20) {
+	if !d.read(d.unread(".dat"), 1<<20) {
 		t.Error("the small reads of another program prevented direct I/O")
 	}
 }
@@ -121,7 +123,7 @@ func TestProgramsAreJudgedSeparately(t *testing.T) {
 func TestReadaheadIsNotTakenForLargeReads(t *testing.T) {
 	const small = 16 << 10
 	d := newDirectFixture(t)
-	path := d.unread(".tar")
+	path := d.unread(".dat")
 	for _, size := range []int{len(d.data) / 2, len(d.data)} {
 		fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		for done := 0; done < size && err == nil; done += small {
@@ -133,7 +135,7 @@ func TestReadaheadIsNotTakenForLargeReads(t *testing.T) {
 		unix.Close(fd)
 		until(t, "the file is released", func() bool { return d.origin.openFiles.Load() == 0 })
 	}
-	if d.read(d.unread(".tar"), small) {
+	if d.read(d.unread(".dat"), small) {
 		t.Error("a program that makes only small reads got direct I/O")
 	}
 }
@@ -161,7 +163,7 @@ func TestNoDirectIOWithoutSharedMappings(t *testing.T) {
 	shorttest.Skip(t)
 	d := newDirectFixture(t)
 	d.mount.conn.Features.DirectMmap.Store(false)
-	for _, extension := range []string{".tar", ".tar", ".parquet"} {
+	for _, extension := range []string{".dat", ".dat", ".parquet"} {
 		if d.read(d.unread(extension), 1<<20) {
 			t.Errorf("a %s file got direct I/O", extension)
 		}

@@ -152,24 +152,6 @@ func TestNextFileInSequenceIsPrefetched(t *testing.T) {
 	}
 }
 
-func TestNextFilesAreBoundedInBytes(t *testing.T) {
-	o := newOrigin()
-	for i := range 10 {
-		o.putSized(fmt.Sprintf("sub/s-%03d.tar", i), 10<<20)
-	}
-	m := mount(t, o, func(c *Config) { c.NextFiles, c.PrefetchBytes = 8, 25<<20 })
-	plan := Plan{Names: []string{"sub/s-000.tar", "sub/s-001.tar", "sub/s-002.tar", "sub/s-003.tar"}}
-	if err := plan.Submit(m.openDir(t, "")); err != nil {
-		t.Fatal(err)
-	}
-	waitPrefetched(t, o, "000 001 002")
-	if end, _ := o.prefetched.Load("sub/s-002.tar"); end != int64(5<<20) {
-		t.Errorf("of the third file %v bytes were fetched", end)
-	}
-	m.openFile(t, "sub/s-000.tar")
-	waitPrefetched(t, o, "000 001 002 003")
-}
-
 func TestInvalidPlans(t *testing.T) {
 	o := shards(1)
 	m := mount(t, o, nil)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/prefetch/nextfile"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
@@ -34,15 +35,22 @@ func newReadPath(s *Session, resolve func(context.Context, string, namespace.Eff
 	cfg, stats := &s.cfg, &s.stats
 	f := readPath{cfg: cfg, stats: stats, errs: newErrorLog(cfg.Logger), conn: s.conn, readahead: &s.readahead}
 	f.direct = new(directPolicy)
+	f.handles = newHandleTable(cfg, s.accounts, f.conn, stats, f.errs)
+	group := &f.handles.prefetch
 	f.next = nextfile.New(nextfile.Config{
 		Plans: s.accounts.Deferrable(budget.Memory), Sequences: s.accounts.Cache(budget.Memory),
 		Files: cfg.NextFiles, Bytes: cfg.PrefetchBytes, MissingTTL: cfg.Consistency.MissingTTL(),
 		Resolve: resolve, Started: &stats.NextFiles,
-		Open: func(obj chunk.Object) (nextfile.File, error) { return cfg.Data.Open(obj) },
+		Open: func(obj chunk.Object) (nextfile.File, error) {
+			file, err := cfg.Data.Open(obj)
+			if err == nil {
+				group.ExpectStream(obj.Key, file)
+			}
+			return file, err
+		},
 	})
-	f.handles = newHandleTable(cfg, s.accounts, f.conn, stats, f.errs)
-	group := &f.handles.prefetch
 	group.OnWait = func(key string, price, worth int64) { f.next.Waited(f.pathOf(key), price, worth) }
+	group.OnOverrun = func(key string, bytes int64) { f.next.Overrun(f.pathOf(key), bytes) }
 	if cfg.FillTrees {
 		group.Bucket = prefetchBucket{cfg}
 	}
@@ -59,6 +67,9 @@ func (f *readPath) observeOpen(h *handle, in *gofuse.OpenIn, out *gofuse.OpenOut
 	f.next.Opened(f.pathOf(h.key))
 	if h.Backing != 0 { // passthrough reads are invisible, so assume a sequential read
 		f.next.Reading(f.pathOf(h.key), h.thread)
+	}
+	if h.Backing != 0 && h.reads != nil {
+		h.reads.ReadsUnseen()
 	}
 	if h.Backing == 0 && h.object.Size > maxSmallFileBytes {
 		mode := f.handles.prefetch.Mode()
@@ -82,11 +93,8 @@ func (f *readPath) chooseDirect(h *handle, thread uint32, exact bool) bool {
 	case !f.handles.isOnlyHandle(h):
 		return false // further readers of a file, such as the ranks of a job, share its pages
 	}
-	key, ok := habitKeyOf(thread, h.key)
-	if !ok {
-		return false
-	}
-	direct := f.direct.prefersDirect(key)
+	key := habitKeyOf(thread, h.key)
+	direct := f.direct.prefersDirect(key, prefetch.IsStreamed(h.key))
 	h.sizes.Store(&readSizes{policy: f.direct, key: key, direct: direct})
 	return direct
 }

@@ -349,6 +349,7 @@ func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progr
 		m.step()
 		if src.upstream != "" {
 			b.Route = chunk.RouteRelay
+			b.Relays = len(f.p.cfg.Members.All()) - 1
 		}
 		if err := f.deliver(b); err != nil {
 			return err

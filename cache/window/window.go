@@ -1,10 +1,10 @@
-// Package window computes how many bytes a node should have in flight from one bucket.
+// Package window measures the path from a bucket to this node, and derives how much to have in flight.
 //
-// An object store limits each stream but hardly limits the total, so more streams are faster until
-// a link saturates. Beyond that point they only delay the data that readers need first. A [Window]
-// finds that point from the interval between the blocks of a stream, which stays constant while
-// there is spare bandwidth and grows with the number of streams afterwards. It then holds a small
-// multiple of the bandwidth-delay product, as BBR does (Cardwell et al., ACM Queue 14(5), 2016).
+// An object store limits each response but hardly limits the total, so more requests are faster until a
+// link is full. Beyond that point they only delay the data that readers need first. A [Window] therefore
+// holds what arrives in a few times the duration of a request on an idle path. While there is spare
+// bandwidth, each request then makes room for several more. On a full link, the queue stays that short.
+// BBR bounds its window in the same way (Cardwell et al., ACM Queue 14(5), 2016).
 //
 // The package does no I/O and reads no clock.
 package window
@@ -15,56 +15,43 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// MinChunks is the smallest window. It keeps a slow link busy while a new request waits for its
+// MinRequests is the smallest window. It keeps a slow link busy while a new request waits for its
 // first byte.
-const MinChunks = 3
+const MinRequests = 3
 
 const (
-	// initialChunks is the window after the first round. It reaches 32 streams after one more and
-	// costs a slow link only a few seconds of reordering.
-	initialChunks = 8
-	// fastChunks replaces initialChunks if the first round from an origin could have given that many
-	// streams a block each in fastInterval. That saves a fast link one round trip.
-	fastChunks   = 32
-	fastInterval = 200 * time.Millisecond
-	// assumedBandwidth, in bytes per second, applies until a path has been saturated. It is about
-	// 10 Gbit/s, the slowest link of a server.
+	// assumedBandwidth, in bytes per second, applies until a link has been full. It is about 10 Gbit/s,
+	// the slowest link of a server.
 	assumedBandwidth = 1e9
-	// minRelayChunks is the smallest window while data comes from relays. Each chunk of a broadcast
-	// has its own relay, so it takes this many to use every uplink of a full group of nodes.
-	minRelayChunks = 32
-	// maxRelayInterval reduces minRelayChunks on a link that could not deliver a block to each
-	// stream in this time. It is shorter than the timeouts of peer requests.
-	maxRelayInterval = 2 * time.Second
-	// growth multiplies the window after a round without saturation.
-	growth = 4
-	// headroom is both the slowdown of a stream that indicates saturation and the multiple of the
-	// bandwidth-delay product that a saturated window holds.
-	headroom = 1.5
 	// minRound keeps bursts from socket buffers from being mistaken for bandwidth.
 	minRound = 40 * time.Millisecond
-	// minDelay is a lower bound on the delay in the bandwidth-delay product. It exceeds the time
-	// of a chunk from S3, so that fast responses from warm peers cannot close the window on the
-	// cold chunks between them. It does not apply while all data comes from the caches of peers: a
-	// small window then delivers blocks nearly in order, so they are read while still in memory.
-	minDelay = 400 * time.Millisecond
+	// probeGain multiplies the rate of a round in which responses were not slowed at all.
+	probeGain = 2
 	// routeTTL is how long a route affects the window after its latest block. It spans many
 	// origin round trips.
 	routeTTL = 5 * time.Second
+
+	// Each chunk of a broadcast has its own relay, which sends it to all the others. A chunk's time thus grows
+	// with their number, and so do the chunks that keep all uplinks busy. The window holds the square of that
+	// number, up to maxRelayRequests, which is the size of a group of nodes.
+	maxRelayRequests = 32
+	// maxRelayInterval reduces those requests on a link that could not deliver a block to each of them in
+	// this time. It is shorter than the timeouts of peer requests.
+	maxRelayInterval = 2 * time.Second
 )
 
-// A Window is a limit on bytes in flight. It is not safe for concurrent use.
+// A Window is a limit on blocks in flight. It is not safe for concurrent use.
 type Window struct {
-	chunkBytes float64
-	maxChunks  float64
-	chunks     float64
+	blockBytes int64
+	cached     source // peers that have the data
+	uncached   source // the origin, also through owners and relays
 
-	open     int     // streams between Open and Close
-	interval float64 // seconds between the blocks of a stream on an unsaturated path
-	peak     float64 // highest throughput since interval was reset, in blocks per second
-	round    round
-
-	bandwidth float64 // bytes per second
+	open      int // streams between Open and Close
+	round     round
+	rate      float64   // blocks per second that this node's own requests can get
+	bandwidth float64   // bytes per second
+	fullAt    time.Time // end of the latest round in which the link was full
+	relays    int
 
 	lastBlock   time.Time
 	lastByRoute [chunk.RouteRelay + 1]time.Time
@@ -72,114 +59,188 @@ type Window struct {
 
 // A round collects about one block from every open stream.
 type round struct {
-	id        int
 	start     time.Time
-	streams   int // that delivered a block
 	blocks    int
-	first     int // blocks that were the first of their stream
+	own       int // blocks of this node's own requests
 	bytes     int
 	intervals time.Duration // sum over blocks
+
+	// The first block of a stream shows the latency. These fields describe the others.
+	later           int
+	taken, expected time.Duration // their intervals, and those of an idle path
+	slowness        float64       // sum of source.slowness
 }
 
 // A Stream is the state that a [Window] keeps for one request.
 type Stream struct {
-	last  time.Time // of the latest block, or of the request
-	round int       // in which the latest block arrived; 0 before the first
+	own    bool
+	quiet  bool      // few others have been open since its start
+	source *source   // of the latest block; nil before the first
+	last   time.Time // of the latest block, or of the request
+
+	sampleStart time.Time
+	sampled     int // blocks since sampleStart
 }
 
-// New returns a window that never exceeds maxChunks chunks of chunkBytes each.
-func New(chunkBytes int64, maxChunks int) *Window {
+// New returns a window without measurements.
+func New(g chunk.Geometry) *Window {
+	blocks := g.BlocksPerChunk()
 	return &Window{
-		chunkBytes: float64(chunkBytes), maxChunks: float64(maxChunks), chunks: initialChunks,
-		bandwidth: assumedBandwidth,
+		blockBytes: g.BlockBytes,
+		bandwidth:  assumedBandwidth,
+		cached:     source{minBlocks: blocks, maxBlocks: blocks, minHorizon: minPeerHorizon},
+		uncached:   source{minBlocks: max(1, blocks/maxSplit), maxBlocks: blocks, minHorizon: minOriginHorizon},
 	}
 }
 
-// Bandwidth returns the rate that the path can deliver, in bytes per second. Small requests reveal
-// only its latency, so it takes a bulk transfer that saturates the path to lower the estimate.
-func (w *Window) Bandwidth() float64 { return w.bandwidth }
-
-// Bytes returns the current limit.
-func (w *Window) Bytes() int64 {
-	chunks := max(w.chunks, MinChunks)
-	switch {
-	case w.peak == 0:
-		// The first round measures the interval of an unsaturated path, so it needs few streams.
-		chunks = MinChunks
-	case w.uses(chunk.RouteRelay):
-		chunks = max(chunks, min(minRelayChunks, w.peak*maxRelayInterval.Seconds()))
+// Conditions returns the state of the path at time now. It leaves out the fields that depend on the object.
+func (w *Window) Conditions(now time.Time) chunk.Conditions {
+	s := w.slowest()
+	return chunk.Conditions{
+		Bandwidth:     w.bandwidth,
+		Full:          w.Full(now),
+		Horizon:       s.horizon(),
+		RequestBytes:  int64(s.requestBlocks()) * w.blockBytes,
+		TransferTime:  time.Duration(s.requestBlocks()) * s.interval.value,
+		RelayRequests: w.relayRequests(),
+		Requests:      w.Blocks() / int64(s.bodyBlocks()),
 	}
-	return int64(min(chunks, w.maxChunks) * w.chunkBytes)
 }
 
-// uses reports whether a recent block took the given route.
+// Full reports whether a full link has slowed the responses within the last horizon.
+func (w *Window) Full(now time.Time) bool { return now.Sub(w.fullAt) < w.slowest().horizon() }
+
+// Slow reports whether the link is full or may be. If it has never been idle, responses are merely slow.
+func (w *Window) Slow(now time.Time) bool {
+	s := w.slowest()
+	return w.Full(now) || s.bodyBlocks() < s.maxBlocks
+}
+
+// RequestBlocks returns the size of a request for readahead.
+func (w *Window) RequestBlocks() uint32 { return w.slowest().requestBlocks() }
+
+// Charge returns how much of the window a request for the given number of blocks uses. That is bounded,
+// because a long request gets no more of the bandwidth.
+func (w *Window) Charge(blocks uint32) int64 { return int64(min(blocks, w.slowest().bodyBlocks())) }
+
+// Blocks returns the current limit.
+func (w *Window) Blocks() int64 {
+	s := w.slowest()
+	requests := max(MinRequests, w.relayRequests())
+	return max(requests*int64(s.bodyBlocks()), int64(w.rate*s.queueTime().Seconds()))
+}
+
+func (w *Window) relayRequests() int64 {
+	if !w.uses(chunk.RouteRelay) {
+		return 0
+	}
+	served := int(w.bandwidth / float64(w.blockBytes) * maxRelayInterval.Seconds())
+	return int64(min(w.relays*w.relays, maxRelayRequests, served))
+}
+
+// slowest returns the source that the next request must allow for.
+func (w *Window) slowest() *source {
+	if w.uses(chunk.RouteOrigin) || w.uses(chunk.RouteRelay) {
+		return &w.uncached
+	}
+	return &w.cached
+}
+
+// uses reports whether a recent block took the given route. That is true of all routes before the first block.
 func (w *Window) uses(route chunk.Route) bool {
 	return w.lastBlock.Sub(w.lastByRoute[route]) < routeTTL
 }
 
-// Open records the start of a request. The caller must call Close when the request ends.
-func (w *Window) Open(now time.Time) Stream {
+// Open records the start of a request. It is this node's own unless it serves a peer, whose window has
+// admitted it. The caller must call Close when the request ends.
+func (w *Window) Open(now time.Time, own bool) Stream {
 	w.open++
 	if w.open == 1 {
-		w.round = round{id: w.round.id + 1, start: now} // idle time is not a measurement
+		w.round.start = now.Add(-max(0, w.lastBlock.Sub(w.round.start))) // idle time is not a measurement
 	}
-	return Stream{last: now}
+	return Stream{own: own, quiet: w.open <= MinRequests, sampleStart: now, last: now}
 }
 
 // Close records the end of a request.
-func (w *Window) Close() { w.open-- }
-
-// Observe records that a block of n bytes arrived on s.
-func (w *Window) Observe(s *Stream, now time.Time, n int, route chunk.Route) {
-	r := &w.round
-	w.lastBlock, w.lastByRoute[route] = now, now
-	if s.round != r.id {
-		r.streams++
-	}
-	if s.round == 0 {
-		r.first++
-	}
-	r.blocks++
-	r.bytes += n
-	r.intervals += now.Sub(s.last)
-	s.last, s.round = now, r.id
-	if elapsed := now.Sub(r.start); r.blocks >= w.open && elapsed >= minRound {
-		w.adjust(elapsed.Seconds())
-		w.round = round{id: r.id + 1, start: now}
+func (w *Window) Close(s *Stream) {
+	w.open--
+	if s.sampled >= minSampleBlocks {
+		s.source.measureSpeed(s)
 	}
 }
 
-// adjust sets the window from a round that took elapsed seconds.
-func (w *Window) adjust(elapsed float64) {
+// Observe records that a block arrived on s.
+func (w *Window) Observe(s *Stream, now time.Time, b chunk.Block) {
+	w.lastBlock = now
+	w.lastByRoute[b.Route] = now
+	from := &w.uncached
+	switch b.Route {
+	case chunk.RoutePeerCache:
+		from = &w.cached
+	case chunk.RouteRelay:
+		w.relays = b.Relays
+	case chunk.RouteOrigin:
+	}
 	r := &w.round
-	interval := r.intervals.Seconds() / float64(r.blocks)
-	elapsed = max(elapsed, interval)
-	rate := float64(r.blocks) / elapsed
-	streams := float64(min(r.streams, w.open))
+	r.blocks++
+	r.bytes += len(b.Data)
+	r.intervals += now.Sub(s.last)
+	if s.own {
+		r.own++
+	}
+	if s.source == from {
+		r.later++
+		r.taken += now.Sub(s.last)
+		r.expected += from.interval.value
+		r.slowness += from.slowness(now.Sub(s.last))
+	}
+	s.quiet = s.quiet && w.open <= MinRequests
+	s.advance(now, from)
+	if r.blocks >= w.open && now.Sub(r.start) >= minRound {
+		w.endRound(now)
+	}
+}
 
-	if w.peak == 0 && w.uses(chunk.RouteOrigin) && rate*fastInterval.Seconds() >= fastChunks {
-		w.chunks = fastChunks
-	}
+// advance records a block, and takes the samples that it completes.
+func (s *Stream) advance(now time.Time, from *source) {
+	s.last = now
+	s.sampled++
 	switch {
-	case w.peak == 0 || rate < w.peak/growth:
-		// Saturation slows streams but not their sum, so the source or the load has changed.
-		w.interval, w.peak = interval, rate
-	case interval <= headroom*w.interval:
-		w.interval = min(w.interval, interval)
-		w.peak = max(w.peak, rate)
-		w.chunks = max(w.chunks, growth*streams)
-	case w.open > MinChunks:
-		// With fewer streams, a slow round is latency jitter or a load that no window would reduce.
-		w.peak = max(w.peak, rate)
-		w.chunks = headroom * w.peak * w.interval
-		if 2*r.first < r.blocks {
-			w.bandwidth = w.peak * float64(r.bytes) / float64(r.blocks)
+	case s.source == nil:
+		from.measureLatency(s)
+		if from.interval.value > 0 {
+			// Blocks arrive in a burst after a delay, so a late first block counts against the speed.
+			s.source = from
+			s.sampleStart = s.sampleStart.Add(min(from.firstByte(), now.Sub(s.sampleStart)))
+			return
 		}
+	case s.source != from: // the response was cached in part
+	case s.sampled == sampleBlocks, s.sampled == minSampleBlocks && from.interval.value == 0:
+		from.measureSpeed(s)
+	default:
+		return
 	}
-	w.bandwidth = max(w.bandwidth, float64(r.bytes)/elapsed)
-	delay := minRound
-	if w.uses(chunk.RouteOrigin) || w.uses(chunk.RouteRelay) {
-		delay = minDelay
+	s.source = from
+	s.sampleStart = now
+	s.sampled = 0
+}
+
+// endRound updates the rates. Only a full link lowers them, since otherwise they show only the demand.
+func (w *Window) endRound(now time.Time) {
+	r := w.round
+	w.round = round{start: now}
+	elapsed := max(now.Sub(r.start), r.intervals/time.Duration(r.blocks)).Seconds()
+	rate := float64(r.own) / elapsed
+	bandwidth := float64(r.bytes) / elapsed
+	if 2*r.later > r.blocks && r.slowness > float64(r.later) {
+		w.fullAt = now
+		w.rate = rate
+		w.bandwidth = max(bandwidth, w.bandwidth*7/8)
+		return
 	}
-	w.chunks = max(w.chunks, float64(r.bytes)/elapsed*delay.Seconds()/w.chunkBytes)
+	if r.later > 0 && r.taken <= r.expected*5/4 {
+		rate *= probeGain
+	}
+	w.rate = max(w.rate, rate)
+	w.bandwidth = max(w.bandwidth, bandwidth)
 }

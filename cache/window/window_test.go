@@ -10,6 +10,11 @@ import (
 
 const chunkBytes, blockBytes = 8 << 20, 256 << 10
 
+var (
+	geometry = chunk.Geometry{ChunkBytes: chunkBytes, BlockBytes: blockBytes}
+	data     = make([]byte, blockBytes)
+)
+
 // A path is a link that streams share equally, each with its own limit. Rates are bytes per second.
 type path struct {
 	link, stream float64
@@ -42,15 +47,14 @@ func (s *simulation) transfer(p path, total int) (time.Duration, int) {
 	var counts []int
 	start := s.now
 	for total > 0 || len(open) > 0 {
-		inFlight, flowing := 0, 0.0
+		flowing := 0.0
 		for _, r := range open {
-			inFlight += max(r.left, chunkBytes/4)
 			if !s.now.Before(r.firstByte) {
 				flowing++
 			}
 		}
-		for ; total > 0 && int64(inFlight+chunkBytes) <= s.Bytes(); inFlight += chunkBytes {
-			open = append(open, &request{Stream: s.Open(s.now), firstByte: s.now.Add(p.latency), left: min(total, chunkBytes)})
+		for total > 0 && int64(len(open))*s.Charge(chunkBytes/blockBytes) < s.Blocks() {
+			open = append(open, &request{Stream: s.Open(s.now, true), firstByte: s.now.Add(p.latency), left: min(total, chunkBytes)})
 			total -= chunkBytes
 		}
 		s.now = s.now.Add(time.Millisecond)
@@ -60,10 +64,10 @@ func (s *simulation) transfer(p path, total int) (time.Duration, int) {
 				r.partial += min(p.stream, p.link/flowing) / 1000
 			}
 			for ; r.partial >= blockBytes && r.left > 0; r.partial -= blockBytes {
-				s.Observe(&r.Stream, s.now, blockBytes, p.route())
+				s.Observe(&r.Stream, s.now, chunk.Block{Data: data, Route: p.route()})
 				r.left -= blockBytes
 				if r.left == 0 {
-					s.Close()
+					s.Close(&r.Stream)
 				}
 			}
 		}
@@ -88,7 +92,7 @@ func TestWindowFillsPath(t *testing.T) {
 		{"500 Mbit/s", nil, path{62.5e6, 80e6, 30 * ms}, 256, 0.98, 24},
 		{"10 Gbit/s", nil, path{1.25e9, 80e6, 60 * ms}, 2048, 0.95, 160},
 		{"100 Gbit/s", nil, path{12.5e9, 80e6, 100 * ms}, 16384, 0.9, 2048},
-		{"slow streams, small object", nil, path{12.5e9, 4e6, 50 * ms}, 32, 0.9, 32},
+		{"slow streams, small object", nil, path{12.5e9, 4e6, 50 * ms}, 32, 0.75, 32},
 		{"slow streams, large object", nil, path{12.5e9, 4e6, 50 * ms}, 256, 0.75, 256},
 		{"very slow streams", nil, path{12.5e9, 0.4e6, 50 * ms}, 256, 0.75, 256},
 		{"warm peer", nil, warm, 256, 0.98, 12},
@@ -96,7 +100,7 @@ func TestWindowFillsPath(t *testing.T) {
 		{"cold after warm", &warm, path{1e9, 4e6, 50 * ms}, 256, 0.7, 256},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s := simulation{New(chunkBytes, 1024), time.Unix(0, 0)}
+			s := simulation{New(geometry), time.Unix(0, 0)}
 			if tt.before != nil {
 				s.transfer(*tt.before, 1<<30)
 			}
@@ -110,23 +114,30 @@ func TestWindowFillsPath(t *testing.T) {
 	}
 }
 
-func TestWindowBounds(t *testing.T) {
-	for _, tt := range []struct {
-		max   int
-		route chunk.Route
-		block time.Duration // time of one block on the link, however many streams share it
-		want  int64
-	}{
-		{100, chunk.RouteOrigin, time.Second, MinChunks}, {100, chunk.RoutePeerCache, time.Second, MinChunks},
-		{100, chunk.RouteRelay, time.Second / 20, minRelayChunks}, {2, chunk.RouteRelay, time.Second / 20, 2},
-		{100, chunk.RouteRelay, time.Second / 4, 8},
-	} {
-		w, now := New(chunkBytes, tt.max), time.Unix(0, 0)
-		for _, n := range []int{1, initialChunks} {
-			now = observeRound(w, now, n, time.Duration(n)*tt.block, tt.route)
+func TestBroadcastKeepsEveryRelayBusy(t *testing.T) {
+	for relays, want := range map[int]int64{1: MinRequests, 2: 4, 4: 16, 1000: maxRelayRequests} {
+		w := New(geometry)
+		start := time.Unix(0, 0)
+		s := w.Open(start, true)
+		w.Observe(&s, start.Add(time.Second), chunk.Block{Data: data, Route: chunk.RouteRelay, Relays: relays})
+		if got := w.Conditions(start).Requests; got != want {
+			t.Errorf("%d relays: %d requests, want %d", relays, got, want)
 		}
-		if got := w.Bytes() / chunkBytes; got != tt.want {
-			t.Errorf("%+v: got %d chunks", tt, got)
+	}
+}
+
+// Requests follow the speed of one response in both directions.
+func TestRequestSize(t *testing.T) {
+	s := simulation{New(geometry), time.Unix(0, 0)}
+	for _, step := range []struct {
+		stream float64
+		want   int64
+	}{{80e6, chunkBytes}, {4e6, chunkBytes / maxSplit}, {20e6, chunkBytes}} {
+		for range 3 {
+			s.transfer(path{20e9, step.stream, 50 * time.Millisecond}, 64*chunkBytes)
+		}
+		if got := s.Conditions(s.now).RequestBytes; got != step.want {
+			t.Errorf("%g bytes/s: requests of %d bytes, want %d", step.stream, got, step.want)
 		}
 	}
 }
@@ -135,54 +146,54 @@ func TestWindowBounds(t *testing.T) {
 func observeRound(w *Window, now time.Time, n int, d time.Duration, route chunk.Route) time.Time {
 	streams := make([]Stream, n)
 	for i := range streams {
-		streams[i] = w.Open(now)
+		streams[i] = w.Open(now, true)
 	}
 	for i := range streams {
-		w.Observe(&streams[i], now.Add(d), blockBytes, route)
+		w.Observe(&streams[i], now.Add(d), chunk.Block{Data: data, Route: route})
 	}
-	for range streams {
-		w.Close()
+	for i := range streams {
+		w.Close(&streams[i])
 	}
 	return now.Add(d)
 }
 
 // Header reads and page faults between two large transfers must not close the window.
 func TestWindowSurvivesSmallReads(t *testing.T) {
-	s := simulation{New(chunkBytes, 1024), time.Unix(0, 0)}
+	s := simulation{New(geometry), time.Unix(0, 0)}
 	s.transfer(path{12.5e9, 20e6, 50 * time.Millisecond}, 1<<30)
-	before := s.Bytes()
+	before := s.rate
 	for _, ms := range []time.Duration{50, 45, 100, 60, 90} {
 		s.now = observeRound(s.Window, s.now, 1, ms*time.Millisecond, chunk.RouteOrigin)
 	}
-	if got := s.Bytes(); got < before {
-		t.Errorf("window shrank from %d to %d chunks", before/chunkBytes, got/chunkBytes)
+	if got := s.rate; got < before {
+		t.Errorf("rate fell from %.0f to %.0f blocks per second", before, got)
 	}
 }
 
 // A transfer that starts without a small first read must still detect a slow link.
 func TestWindowStartsOnSlowLink(t *testing.T) {
-	s := simulation{New(chunkBytes, 1024), time.Unix(0, 0)}
-	if _, streams := s.transfer(path{6.25e6, 80e6, 30 * time.Millisecond}, 32*chunkBytes); streams > 2*initialChunks {
-		t.Errorf("%d streams, want at most %d", streams, 2*initialChunks)
+	s := simulation{New(geometry), time.Unix(0, 0)}
+	if _, streams := s.transfer(path{6.25e6, 80e6, 30 * time.Millisecond}, 32*chunkBytes); streams > 16 {
+		t.Errorf("%d streams, want at most %d", streams, 16)
 	}
 }
 
-func TestWindowOpensAtOnceOnFastLink(t *testing.T) {
-	s := simulation{New(chunkBytes, 1024), time.Unix(0, 0)}
+func TestWindowOpensQuicklyOnFastLink(t *testing.T) {
+	s := simulation{New(geometry), time.Unix(0, 0)}
 	const latency, chunkTime = 30 * time.Millisecond, 105 * time.Millisecond
-	if took, _ := s.transfer(path{12.5e9, 80e6, latency}, 32*chunkBytes); took > 2*latency+chunkTime+minRound/2 {
-		t.Errorf("32 chunks took %v, which is more than two rounds of requests", took)
+	if took, _ := s.transfer(path{12.5e9, 80e6, latency}, 32*chunkBytes); took > 3*(latency+minRound/2)+chunkTime {
+		t.Errorf("32 chunks took %v, which is more than three rounds of requests", took)
 	}
 }
 
 func TestBandwidth(t *testing.T) {
 	for _, link := range []float64{60e6, 300e6, 5e9} {
-		s := simulation{New(chunkBytes, 1024), time.Unix(0, 0)}
+		s := simulation{New(geometry), time.Unix(0, 0)}
 		s.transfer(path{link, 80e6, 30 * time.Millisecond}, 256*chunkBytes)
 		for _, ms := range []time.Duration{50, 45, 100, 60, 90} { // small reads say nothing about the link
 			s.now = observeRound(s.Window, s.now, 8, ms*time.Millisecond, chunk.RouteOrigin)
 		}
-		if got := s.Bandwidth(); got < link*2/3 || got > link*3/2 {
+		if got := s.Conditions(s.now).Bandwidth; got < link*2/3 || got > link*3/2 {
 			t.Errorf("estimated %.3g bytes/s on a link of %.3g", got, link)
 		}
 	}

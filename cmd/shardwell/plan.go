@@ -25,8 +25,8 @@ func newPlan(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "plan DIR [SHARD]... [flags]",
 		Short: "Declare the order in which shards will be read",
-		Long: `Submit a read order to the mount that contains DIR, so that the node can prefetch the next
---prefetch-shards files. Without shards, print the progress of the current plans.
+		Long: `Submit a read order to the mount that contains DIR, so that prefetching continues from each file
+into the next. Without shards, print the progress of the current plans.
 
 A SHARD is a path relative to DIR, a path that starts with DIR, or a URI. Braces expand as in a
 shell. Each --rank has one plan of at most 131072 names, and a new plan replaces the old one.

@@ -1,9 +1,9 @@
 """Reads shards in DataLoader workers that submit prefetch plans: plan.py DIR WORKERS.
 
-After its first sample each worker waits until the shard that it opens next is on
+At the last sample of its first shard, each worker waits until the shard that it opens next is on
 this node: only the plan can have fetched it. Prints one JSON object.
 """
-import glob, json, os, sys, time
+import glob, json, os, sys, tarfile, time
 
 import torch
 import webdataset as wds
@@ -36,6 +36,9 @@ def main(directory, workers):
             count, waited = 0, None
             for sample in pipeline:
                 if count == 0:
+                    with tarfile.open(mine[0]["url"]) as shard:
+                        last = shard.getnames()[-1].partition(".")[0]
+                if waited is None and sample["__key__"] == last:
                     following = mine[1]["url"]
                     deadline = time.monotonic() + WAIT_SECONDS
                     while cached(following) < 1 and time.monotonic() < deadline:

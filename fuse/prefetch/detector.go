@@ -1,7 +1,5 @@
 package prefetch
 
-import "github.com/shardwell/shardwell/objstore/chunk"
-
 const (
 	// maxStreams is the number of concurrent streams tracked per descriptor.
 	maxStreams = 16
@@ -11,19 +9,10 @@ const (
 	// streamBytes is the run length that distinguishes streaming from reading a record. Files up to
 	// this size are fetched in one request.
 	streamBytes = 1 << 20
-	// stepBytes is the default chunk size. Large windows advance in steps of it.
+	// stepBytes is the default chunk size. Downloads advance in steps of it.
 	stepBytes = 8 << 20
 	// blockBytes is the default block size.
 	blockBytes = 256 << 10
-	// A stream that skips more than 1/gapShare of what it reads gets no window, which would include the gaps.
-	gapShare = 8
-	// leadGrowth limits the owners' lead to this multiple of a stream's run. One response of an object
-	// store then starts 32 others in the time that it takes.
-	leadGrowth = 32
-	// While many nodes read the same data, each chunk comes through another relay, and a node needs many
-	// chunks in flight. Its window grows by relayGrowth times the relayed bytes beyond a shared header.
-	relayGrowth = 8
-	headerLimit = 4 << 20
 )
 
 // A span is n bytes at offset off.
@@ -121,59 +110,7 @@ func (d *detector) blame(off int64) cause {
 		case s.run < streamBytes:
 			return causeShortRun
 		}
-		return causeStream
+		return causeRate
 	}
 	return causeSeek
-}
-
-// evidence is what is known about a stream besides its own reads. All fields are in bytes.
-type evidence struct {
-	carried int64 // the preceding files of the series, which were read in full
-	credit  int64 // what the waits in the series have paid for
-	spare   int64 // how much more may be fetched ahead of runs within the object
-	limit   int64 // largest window
-}
-
-// lookahead returns how many bytes after s to bring to this node, and how many the owners should have.
-//
-// The window stays within a quarter of what the reader has consumed, which bounds the data that a
-// partial reader receives in vain. That hides the latency of a peer. The owners hide that of the origin
-// with a much longer lead, which grows for as long as the reader has to wait.
-func (s *stream) lookahead(e evidence, c chunk.Conditions) (window, lead int64) {
-	consumed := s.run
-	if s.fromStart() {
-		consumed += e.carried
-	}
-	if s.reads == 1 && consumed == s.run && (!s.fromStart() || s.run < streamBytes) {
-		return 0, 0 // one read is not a stream
-	}
-	if s.gaps <= s.run/gapShare {
-		window = consumed / speculationShare
-	}
-	switch {
-	case s.fromStart():
-		window += relayGrowth * max(0, c.RelayedBytes-headerLimit)
-		lead = leadGrowth * consumed
-	case s.run >= streamBytes:
-		lead = min(leadGrowth*s.run, max(0, s.ahead-s.next)+e.spare)
-	}
-	lead = min(lead, e.credit, 2*e.limit)
-	if c.Owned {
-		window = max(window, lead)
-	}
-	window = min(window, e.limit)
-	if c.Owned {
-		return window, window
-	}
-	return window, max(window, lead)
-}
-
-// after returns up to n bytes that follow s in a file of the given size. A long range ends on a chunk
-// boundary, so that each chunk takes one request.
-func (s *stream) after(n, size int64) span {
-	end := s.next + n
-	if n >= 2*stepBytes {
-		end -= end % stepBytes
-	}
-	return span{off: s.next, n: min(end, size) - s.next}
 }

@@ -74,19 +74,26 @@ func TestStreamOfCompleteFileHasNoLookahead(t *testing.T) {
 	})
 }
 
-// Large windows advance in whole chunks.
-func TestWholeChunks(t *testing.T) {
-	const size = 1000*mib + 5
-	for next := int64(0); next < size; next += 3*mib + 1 {
-		got := (&stream{next: next}).after(64*mib, size)
-		if got.end() != size && (got.end()%stepBytes != 0 || got.n <= 64*mib-stepBytes) {
-			t.Fatalf("window %+v", got)
+// The lookahead ends with a request, and never exceeds its limit.
+func TestReach(t *testing.T) {
+	seed := rand.Uint64()
+	r := rand.New(rand.NewPCG(seed, 0))
+	for range 10_000 {
+		s := stream{next: r.Int64N(1 << 40)}
+		c := chunk.Conditions{RequestBytes: mib << r.IntN(4)}
+		distance := r.Int64N(mib << r.IntN(12))
+		limit := r.Int64N(mib << r.IntN(12))
+		end := s.reach(distance, limit, c)
+		n := end - s.next
+		aligned := end%c.RequestBytes == 0 || limit < 2*c.RequestBytes
+		if !aligned || n > min(limit, distance+c.RequestBytes) || n < max(0, min(distance, limit-c.RequestBytes)) {
+			t.Fatalf("seed %d: %d bytes after %d for a distance of %d, limit %d", seed, n, s.next, distance, limit)
 		}
 	}
 }
 
 func TestBroadcastOpensTheWindow(t *testing.T) {
-	for relayed, wantMiB := range map[int64]int64{0: 20, 3 * mib: 20, 36 * mib: 272} {
+	for relayed, wantMiB := range map[int64]int64{0: 20, mib: 272} {
 		synctest.Test(t, func(t *testing.T) {
 			f := (&fakeFile{size: 1 << 30, relayed: relayed}).open(t, Auto, "x")
 			f.read(0, 16*mib)
@@ -97,14 +104,14 @@ func TestBroadcastOpensTheWindow(t *testing.T) {
 	}
 }
 
-// A file starts with the window that the preceding files of its series have earned, until one is read in part.
+// A file starts with the pace of the preceding files of its series, until one is read in part.
 func TestWindowContinuesAcrossFiles(t *testing.T) {
 	g := &Group{Bytes: 1 << 30}
 	defer g.Close()
 	for i, step := range []struct {
 		name             string
 		readMiB, wantMiB int64
-	}{{"a/1.dat", 64, 64}, {"b/1.dat", 1, 1}, {"a/1.idx", 1, 1}, {"a/x.dat", 1, 16}, {"a/3.dat", 1, 1}} {
+	}{{"a/1.dat", 64, 64}, {"b/1.dat", 1, 1}, {"a/1.idx", 1, 1}, {"a/x.dat", 1, 64}, {"a/3.dat", 1, 1}} {
 		f := &fakeFile{size: 64 * mib, fetched: map[int64]bool{}}
 		r := g.Open(step.name, f.size, f)
 		for off := int64(0); off < step.readMiB*mib; off += mib {
@@ -187,29 +194,4 @@ func TestCheckpointNamesMatchTheirPattern(t *testing.T) {
 			t.Fatalf("seed %d: namesCheckpoint(%q) = %v", seed, name, got)
 		}
 	}
-}
-
-func FuzzLookahead(f *testing.F) {
-	f.Add(uint64(1), int64(1<<30), int64(64<<20), true)
-	f.Add(uint64(2), int64(1<<20), int64(1), false)
-	f.Fuzz(func(t *testing.T, seed uint64, size, limit int64, owned bool) {
-		r := rand.New(rand.NewPCG(seed, seed))
-		d := detector{size: min(max(1, size), 1<<46)}
-		limit = min(max(1, limit), 1<<40)
-		for off, i := int64(0), 0; i < 200; i++ {
-			n := 1 + r.Int64N(mib)
-			if s := d.read(off, n); s != nil {
-				e := evidence{carried: r.Int64N(limit), credit: r.Int64N(1 << 40), spare: r.Int64N(limit), limit: limit}
-				window, lead := s.lookahead(e, chunk.Conditions{Owned: owned, RelayedBytes: r.Int64N(1 << 30)})
-				got := s.after(window, d.size)
-				if got.n < 0 || got.n > limit || got.end() > d.size || lead < window || lead > 2*limit {
-					t.Fatalf("requested %+v of %d bytes with a lead of %d, limit %d", got, d.size, lead, limit)
-				}
-			}
-			off += n
-			if r.IntN(8) == 0 {
-				off = r.Int64N(d.size)
-			}
-		}
-	})
 }

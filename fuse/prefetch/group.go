@@ -10,15 +10,13 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/fuse/prefetch/pace"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const (
-	// minStreamBytes is the limit of a stream's window, however many streams share Group.Bytes.
+	// minStreamBytes is the limit of a stream's lookahead, however many streams share Group.Bytes.
 	minStreamBytes = 16 << 20
-	// windowsAhead limits a stream's window to this multiple of the bytes that the node keeps in flight.
-	// The reader then continues through a response that takes several times as long as usual.
-	windowsAhead = 4
 
 	// maxHistories exceeds the objects and directories in which a node's readers wait at one time.
 	maxHistories = 4096
@@ -46,6 +44,9 @@ type Group struct {
 	// OnWait, if set, is called when a reader that is consuming a file has waited for the origin. It
 	// receives the file's key, its price and the bytes that the wait paid for, and must not block.
 	OnWait func(key string, price, worth int64)
+	// OnOverrun, if set, is called when the lookahead of a file's reader has grown to the given number of
+	// bytes beyond the file's end, and with 0 when that reader is closed. It must not block.
+	OnOverrun func(key string, bytes int64)
 
 	mode    atomic.Uint32
 	streams atomic.Int64
@@ -83,15 +84,16 @@ type entry struct {
 // An objectHistory describes the reads of one object through all descriptors.
 type objectHistory struct {
 	purchase
-	bought int64 // the purchase has reached this offset
-	hints  hintQueue
-	unread int64 // fetched ahead of runs within the object, less what reading has paid back
+	bought   int64 // the purchase has reached this offset
+	hints    hintQueue
+	unread   int64 // fetched ahead of runs within the object, less what reading has paid back
+	streamed bool  // a reader has consumed the object
 }
 
 // A seriesHistory describes the reads of the files of a series; see seriesOf.
 type seriesHistory struct {
-	account
-	carried int64 // bytes of the latest files, if they were all read in full
+	meter   pace.Meter // of the latest reader, with which the next one starts
+	carried int64      // bytes of the latest files, if they were all read in full
 }
 
 // A modelHistory describes a directory that may hold a model.
@@ -144,10 +146,28 @@ func (g *Group) context() context.Context {
 	return g.ctx
 }
 
-// limit returns the largest window of one stream.
-func (g *Group) limit(c chunk.Conditions) int64 {
-	share := min(g.Bytes/max(1, g.streams.Load()), windowsAhead*c.WindowBytes)
-	return min(g.Bytes, max(minStreamBytes, share))
+// share returns the largest lookahead of one stream.
+func (g *Group) share() int64 {
+	return min(g.Bytes, max(minStreamBytes, g.Bytes/max(1, g.streams.Load())))
+}
+
+// A onceFile can leave the storage of its blocks to their owners.
+type onceFile interface {
+	ReadOnce()
+}
+
+// ExpectStream prepares a file that is about to be read from its start. A shuffled shard rarely returns to
+// the same node, so this node keeps a copy only from the second time.
+func (g *Group) ExpectStream(name string, file any) {
+	once, ok := file.(onceFile)
+	if !ok || kindOf(name) != kindShard || g.Mode() != Auto {
+		return
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !historyOf[objectHistory](g, scopeObject, name, time.Now()).streamed {
+		once.ReadOnce()
+	}
 }
 
 // fits reports whether the cluster could keep a download of n bytes.

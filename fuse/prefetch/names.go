@@ -13,6 +13,7 @@ type kind uint8
 
 const (
 	kindUnknown     kind = iota
+	kindShard            // samples that a data loader reads from start to end
 	kindArray            // raw numbers; often memory-mapped
 	kindWeights          // a model or a checkpoint whose layout is not parsed
 	kindSafetensors      // header, then tensors
@@ -24,12 +25,16 @@ func (k kind) hasLayout() bool { return k == kindSafetensors || k == kindParquet
 
 func (k kind) isWeights() bool { return k == kindWeights || k == kindSafetensors }
 
+func (k kind) isStreamed() bool { return k == kindShard || k == kindWeights }
+
 func kindOf(name string) kind {
 	ext := extension(name)
 	if ext == ".bin" && strings.Contains(path.Base(name), "model") {
 		return kindWeights
 	}
 	switch ext {
+	case ".tar", ".tgz", ".tfrecord":
+		return kindShard
 	case ".npy", ".bin":
 		return kindArray
 	case ".pt", ".pth", ".ckpt", ".gguf":
@@ -103,6 +108,9 @@ var shardName = regexp.MustCompile(`^(.*-)([0-9]{1,9})(-of-([0-9]{1,9})\.[a-z]+)
 
 // IsWeights reports whether name is that of a model's weights, or of a checkpoint.
 func IsWeights(name string) bool { return kindOf(name).isWeights() }
+
+// IsStreamed reports whether files like name are usually read in order and in large pieces.
+func IsStreamed(name string) bool { return kindOf(name).isStreamed() }
 
 // IsModelIndex reports whether name is like model.safetensors.index.json.
 func IsModelIndex(name string) bool {

@@ -31,6 +31,7 @@ const (
 type pattern struct {
 	slots [patternSlots]bool
 	count int64
+	bytes int64 // size of the extents
 }
 
 // A part is an extent and its read history.
@@ -70,6 +71,9 @@ type predictor struct {
 	current                  *part // most recently entered large extent
 	enteredSize, enteredRead int64 // totals over entered extents
 
+	size, selected int64 // bytes of all extents, and of the columns that have been read
+	columns        int   // number of those columns
+
 	total, wanted, speculative int64 // bytes read, requested for wanted extents, and for others
 }
 
@@ -80,6 +84,8 @@ func newPredictor(extents []extent, columnar, allowLazy bool, submit func(span))
 		if patterns[e.class] == nil {
 			patterns[e.class] = new(pattern)
 		}
+		patterns[e.class].bytes += e.n
+		p.size += e.n
 		p.orders[0] = append(p.orders[0], &part{span: e.span, pattern: patterns[e.class], rank: [2]int{i}})
 	}
 	p.orders[1] = slices.Clone(p.orders[0])
@@ -181,6 +187,10 @@ func (p *predictor) record(e *part, s span) {
 			return // possibly the end of a read of the adjacent column
 		}
 		lo, hi = 0, e.n
+		if e.pattern.count == 0 {
+			p.selected += e.pattern.bytes
+			p.columns++
+		}
 	}
 	slot := func(off int64) int64 { return (off*patternSlots + e.n/2) / e.n }
 	for i := slot(lo); i < slot(hi); i++ {
@@ -190,6 +200,10 @@ func (p *predictor) record(e *part, s span) {
 		}
 	}
 }
+
+// readsMostColumns reports whether the columns that have been read make up four fifths of a table. Downloading
+// the others then adds at most a quarter.
+func (p *predictor) readsMostColumns() bool { return p.selected >= p.size-p.size/5 }
 
 // lazy reports whether the reader maps tensors now and will read them later. The safetensors
 // library touches the first page of each tensor that it returns.

@@ -1,7 +1,7 @@
 // Package prefetch predicts which bytes and files an application will read next.
 //
-// One rule decides how much to speculate: the time that readers wait for the origin pays for fetching
-// ahead. A [Group] accounts that time per object, series and directory tree, and spends it at the
+// A sequential reader is paced; see package pace. For other readers, the time that they wait for the origin
+// pays for downloads. A [Group] accounts that time per object and directory tree, and spends it at the
 // owners of the data. A [Reader] observes one open file and brings to this node only what is likely to
 // be read: the continuation of sequential streams and, in safetensors and Parquet files, the tensors or
 // columns that follow. [Plan] and [Sequence] predict the next files. The cache schedules and

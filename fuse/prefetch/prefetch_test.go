@@ -64,7 +64,8 @@ func (f *fakeFile) IsComplete() bool { return f.complete }
 
 // Conditions describes a file that other nodes have cached.
 func (f *fakeFile) Conditions() chunk.Conditions {
-	return chunk.Conditions{Bandwidth: 1e9, WindowBytes: 512 * mib, RelayedBytes: f.relayed, Owned: f.owned}
+	return chunk.Conditions{Bandwidth: 1e9, Horizon: 100 * time.Millisecond, RequestBytes: stepBytes, Requests: 64,
+		RelayRequests: 32, RelayedBytes: f.relayed, Owned: f.owned}
 }
 
 func (f *fakeFile) open(t *testing.T, mode Mode, name string) *fakeFile {

@@ -2,21 +2,18 @@ package prefetch
 
 import (
 	"context"
-	"math"
 	"path"
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/prefetch/pace"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const (
-	minLayoutFile = 16 << 20 // smaller files take too few requests to be worth parsing
+	minLayoutFile = 16 << 20 // smaller models take too few requests to be worth parsing
 	maxBacklog    = 256      // reads remembered while a layout loads
 
-	// Runs within an object may stop anywhere. The owners fetch at most firstSpareBytes and 3/2 of the
-	// bytes read ahead of them, over all descriptors.
-	firstSpareBytes = 64 << 20
 	// modelConfig is the file that transformers reads before the weights.
 	modelConfig = "config.json"
 )
@@ -56,13 +53,14 @@ type Reader struct {
 	mu        sync.Mutex
 	mode      Mode
 	detector  detector
+	meter     pace.Meter
+	overrun   int64    // latest value for Group.OnOverrun
 	progress  Progress // reported so far
 	closed    bool
 	waited    bool
 	expected  bool            // the ranks of a job are about to load the file, but maybe not on this node
 	carried   int64           // see seriesHistory; as of the first read
-	paid      int64           // part of detector.total that the objectHistory knows
-	limit     int64           // latest result of Group.limit
+	paid      int64           // part of detector.total that the meter and the objectHistory know
 	ctx       context.Context // of hints; nil before the first
 	stopHints context.CancelFunc
 
@@ -141,7 +139,7 @@ func (r *Reader) speculates() bool { return (r.mode == Auto || r.mode == Whole) 
 
 func (r *Reader) conditions() chunk.Conditions {
 	if r.speculator == nil {
-		return chunk.Conditions{WindowBytes: r.group.Bytes, Owned: true}
+		return chunk.Conditions{Horizon: time.Second, RequestBytes: stepBytes, Requests: 1, Owned: true}
 	}
 	return r.speculator.Conditions()
 }
@@ -170,20 +168,26 @@ func (r *Reader) Read(off, n int64) Progress {
 	s := d.read(off, n)
 	if r.stopLoad == nil && r.needsLayout() {
 		r.file.CancelPrefetch(0, d.size) // the reader is not copying the file after all
-		r.limit = r.group.limit(r.conditions())
 		r.startLoad()
 	}
 	switch {
 	case r.loading && len(r.backlog) < maxBacklog:
 		r.backlog = append(r.backlog, span{off: off, n: n})
 	case r.predictor != nil:
-		r.predictor.read(span{off: off, n: n}, r.limit)
+		r.predictor.read(span{off: off, n: n}, r.group.share())
 	}
 	if s == nil {
 		return Progress{}
 	}
-	if d.size > streamBytes && s.next >= s.due && (s.reads > 1 || s.fromStart()) && !r.isComplete() {
-		r.extend(s)
+	switch {
+	case d.size <= streamBytes:
+	case r.isComplete():
+		r.continueUnpaced()
+	case s.next >= s.due && (s.reads > 1 || s.fromStart()):
+		r.extend(s, off)
+	}
+	if d.seeked {
+		r.continueUnpaced()
 	}
 	return r.report(s)
 }
@@ -201,67 +205,19 @@ func (r *Reader) begin(off, n int64) {
 		r.submit(span{off: off, n: size - off})
 		r.submit(span{n: off})
 	}
-	if size > streamBytes && r.speculates() {
-		r.group.mu.Lock()
-		defer r.group.mu.Unlock()
-		r.carried = r.series(time.Now()).carried
-	}
-}
-
-// extend moves the lookahead of a stream forward.
-func (r *Reader) extend(s *stream) {
-	g := r.group
-	size := r.detector.size
-	now := time.Now()
-	c := r.conditions()
-	r.limit = g.limit(c)
-	e := evidence{limit: r.limit}
-	if !r.kind.hasLayout() || s.run >= streamBytes { // otherwise this may be only the header
-		e.carried = r.carried
-	}
-	g.mu.Lock()
-	o := r.object(now)
-	o.unread -= (r.detector.total - r.paid) * 3 / 2
-	r.paid = r.detector.total
-	e.spare = max(0, firstSpareBytes-o.unread)
-	switch {
-	case !r.speculates():
-		c.RelayedBytes = 0
-	case r.speculator == nil:
-		e.credit = math.MaxInt64
-	default:
-		e.credit = worth(r.series(now).waited, c.Bandwidth)
-	}
-	window, lead := s.lookahead(e, c)
-	local := s.after(window, size)
-	far := s.after(lead, size)
-	from := max(s.ahead, s.next)
-	if added := far.end() - from; added > 0 && (added >= lead/8 || far.end() == size) {
-		s.ahead = far.end()
-		if !s.fromStart() {
-			o.unread += added
-		}
-		if !c.Owned && e.credit > 0 && (lead > window || window >= stepBytes) {
-			g.hint(r.hintContext(), &r.hints, r.speculator, span{off: from, n: added}, chunk.Readahead)
-		}
-	}
-	g.mu.Unlock()
-	s.due = s.next + min(window/4, s.run/2, stepBytes)
-	switch {
-	case c.Owned && r.speculates():
-	case r.loading:
+	if size <= streamBytes || !r.speculates() {
 		return
-	case r.predictor != nil:
-		local = r.predictor.clip(local)
 	}
-	r.submit(local)
-}
-
-func (r *Reader) hintContext() context.Context {
-	if r.ctx == nil {
-		r.ctx, r.stopHints = context.WithCancel(r.group.context())
+	if off == 0 {
+		r.group.ExpectStream(r.name, r.file)
 	}
-	return r.ctx
+	r.group.mu.Lock()
+	defer r.group.mu.Unlock()
+	series := r.series(time.Now())
+	r.carried = series.carried
+	if r.carried > 0 {
+		r.meter = series.meter
+	}
 }
 
 // mostlyRead reports whether the descriptor has read three quarters of the file.
@@ -293,10 +249,12 @@ func (r *Reader) carry(bytes int64) {
 	}
 	r.group.mu.Lock()
 	defer r.group.mu.Unlock()
-	r.series(time.Now()).carried = min(bytes, speculationShare*r.group.Bytes)
+	now := time.Now()
+	r.series(now).carried = min(bytes, speculationShare*r.group.Bytes)
+	r.object(now).streamed = bytes > 0
 }
 
-// recordWait charges a wait to the file's series, object and directory trees.
+// recordWait charges a wait to the file's meter, object and directory trees.
 func (r *Reader) recordWait(off int64, since time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -305,10 +263,18 @@ func (r *Reader) recordWait(off int64, since time.Time) {
 	}
 	g, size := r.group, r.detector.size
 	w := wait{start: since, end: time.Now(), cause: r.detector.blame(off)}
-	bandwidth := r.conditions().Bandwidth
+	c := r.conditions()
+	r.meter.Wait(w.start, w.end, c)
+	bandwidth := c.Bandwidth
 	newFile := !r.waited
 	r.waited = true
-	if g.OnWait != nil && r.detector.total >= min(size, streamBytes) {
+	if !r.gainsFromDownload(c) {
+		return
+	}
+	if c.Full {
+		w.cause = causeRate
+	}
+	if g.OnWait != nil && !c.Full && r.detector.total >= min(size, streamBytes) {
 		g.OnWait(r.name, priceOf(size), worth(w.end.Sub(w.start), bandwidth))
 	}
 	if r.expected && off >= headerLimit {
@@ -317,7 +283,6 @@ func (r *Reader) recordWait(off int64, since time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if size > streamBytes {
-		r.series(w.end).charge(w)
 		o := r.object(w.end)
 		newFile = o.until.IsZero()
 		g.hint(g.context(), &o.hints, r.speculator, g.chargeObject(o, size, w, bandwidth), chunk.Bulk)
@@ -325,6 +290,20 @@ func (r *Reader) recordWait(off int64, since time.Time) {
 	if g.Bucket != nil {
 		g.chargeTrees(r.name, size, newFile, w, bandwidth)
 	}
+}
+
+// gainsFromDownload reports whether the reader's waits should pay for downloads of more than it has asked for.
+func (r *Reader) gainsFromDownload(c chunk.Conditions) bool {
+	d := &r.detector
+	switch {
+	case d.size <= streamBytes:
+		return true
+	case r.selectsColumns():
+		return false
+	case !d.seeked: // its own lookahead serves a stream, unless that is idle between files
+		return !c.Full && r.meter.Starved() && (r.kind != kindShard || r.carried > 0)
+	}
+	return true
 }
 
 // loadAtOwners has the owners load the file and the model's following shards. r.mu must be held.
@@ -340,7 +319,7 @@ func (r *Reader) loadAtOwners(now time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	o := r.object(now)
-	g.hint(g.context(), &o.hints, r.speculator, span{off: o.bought, n: size - o.bought}, chunk.Bulk)
+	g.hint(g.context(), &o.hints, r.speculator, span{off: o.bought, n: size - o.bought}, chunk.Prefetch)
 	o.bought = size
 }
 
@@ -354,6 +333,9 @@ func (r *Reader) Close() {
 		r.carry(0)
 	}
 	r.mu.Unlock()
+	if r.overrun > 0 {
+		r.group.OnOverrun(r.name, 0)
+	}
 	if r.stopHints != nil {
 		r.stopHints()
 	}
@@ -375,7 +357,8 @@ func (r *Reader) submit(s span) {
 // needsLayout reports whether the file has a known layout and is being read selectively.
 func (r *Reader) needsLayout() bool {
 	d := &r.detector
-	return r.kind.hasLayout() && d.size >= minLayoutFile && r.mode != Whole && (r.mode == Partial || d.seeked)
+	worthwhile := r.kind == kindParquet && d.size > streamBytes || r.kind.hasLayout() && d.size >= minLayoutFile
+	return worthwhile && r.mode != Whole && (r.mode == Partial || d.seeked)
 }
 
 // startLoad parses the layout in the background, so that no read waits for it. It must read the
@@ -411,7 +394,7 @@ func (r *Reader) startLoad() {
 		defer r.mu.Unlock()
 		if p != nil && !r.closed {
 			for _, s := range r.backlog {
-				p.read(s, r.limit)
+				p.read(s, r.group.share())
 			}
 		}
 		r.predictor = p

@@ -35,10 +35,10 @@ type cause uint8
 const (
 	causeSeek     cause = iota // the first wait after a jump or an open
 	causeShortRun              // a later wait, before the reads have become a stream
-	causeStream                // a stream has caught up with its lookahead or with the link
+	causeRate                  // a stream has caught up with its lookahead, or the link is full
 )
 
-// An account sums the waits of all readers of an object, a series or a directory tree. Concurrent
+// An account sums the waits of all readers of an object or a directory tree. Concurrent
 // waits count once. The zero value is empty.
 type account struct {
 	waited   time.Duration
@@ -80,8 +80,8 @@ type purchase struct {
 
 // record accounts for a wait.
 func (p *purchase) record(w wait, bandwidth float64) {
-	if !p.open && w.cause == causeStream {
-		return // a download would not be faster than the stream
+	if !p.open && w.cause == causeRate {
+		return // a download would not be faster
 	}
 	added := p.charge(w)
 	if p.open {

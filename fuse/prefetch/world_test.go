@@ -189,7 +189,7 @@ func newWorld(net network, mode prefetch.Mode, sizes map[string]int64) *world {
 			return w.object(key), nil
 		},
 	})
-	w.group = prefetch.Group{Bytes: 8 * gib, Bucket: w, OnWait: w.next.Waited}
+	w.group = prefetch.Group{Bytes: 8 * gib, Bucket: w, OnWait: w.next.Waited, OnOverrun: w.next.Overrun}
 	w.group.SetMode(mode)
 	ctx, stop := context.WithCancel(context.Background())
 	w.stop = stop
@@ -277,7 +277,14 @@ func (f *file) CachedBytes() int64 {
 
 func (f *file) Conditions() chunk.Conditions {
 	n := f.w.local
-	return chunk.Conditions{Bandwidth: n.link, WindowBytes: int64(cap(n.window)) * 2 * mib, Owned: n.owner}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return chunk.Conditions{
+		Bandwidth: n.link, Owned: n.owner, Horizon: max(300*time.Millisecond, 3*n.latency),
+		Full:         time.Until(n.linkFree) > 2*seconds(float64(block)/n.stream),
+		RequestBytes: chunkBlocks * block, TransferTime: seconds(float64(chunkBlocks*block) / n.stream),
+		Requests: int64(cap(n.window)) / 4,
+	}
 }
 
 func (f *file) FetchAhead(ctx context.Context, off, n int64, _ chunk.Priority) error {

@@ -82,7 +82,7 @@ type Config struct {
 	CachePolicy    string      `name:"cache-policy" scope:"node,mount" group:"Mount" arg:"POLICY" help:"eviction: epoch (keep while mounted), lru or none (no disk cache)"`
 	Quota          Bytes       `name:"quota" scope:"node,mount" help:"cluster-wide cache limit for the dataset (default: unlimited)"`
 	Prefetch       string      `name:"prefetch" scope:"node,mount" arg:"MODE" help:"how files are read: auto, whole, partial or random"`
-	PrefetchShards int         `name:"prefetch-shards" scope:"node,mount" help:"shards to fetch ahead of each reader, or 64 MiB of smaller files for each; 0 disables it"`
+	PrefetchShards int         `name:"prefetch-shards" scope:"node,mount" help:"files into which the prefetch of a reader may continue, or 64 MiB of small files for each; 0 disables it"`
 	BackgroundFill string      `name:"background-fill" scope:"node,mount" arg:"MODE" help:"cache unopened files: auto (directories in which readers wait) or off"`
 	Snapshot       string      `name:"snapshot" scope:"mount,get" arg:"SNAPSHOT" help:"read the object versions in this snapshot: s3://BUCKET/KEY or /PATH"`
 	Writable       bool        `name:"writable" scope:"mount" help:"allow changes"`

@@ -119,6 +119,7 @@ func (n *Node) Run(ctx context.Context) error {
 	var loops sync.WaitGroup
 	loops.Go(func() { n.disks.Run(diskCtx) })
 	for _, run := range []func(context.Context){
+		n.cache.Run,
 		n.metadata.Run,
 		n.snapshots.Run,
 		n.runControlPlane,

@@ -86,12 +86,13 @@ func newFlowModel(t *testing.T, opts options, bytes int64) *flowModel {
 	m := &flowModel{rng: rand.New(rand.NewPCG(1, 1)), now: time.Now(),
 		chunks:   int(bytes / chunk.DefaultChunkBytes),
 		linkRate: float32(opts.linkRate * perTick), streamRate: float32(opts.streamRate * perTick)}
+	geometry := chunk.Geometry{ChunkBytes: chunk.DefaultChunkBytes, BlockBytes: chunk.DefaultBlockBytes}
 	var nodes []broadcast.Node
 	var members []ring.Member
 	for i := range opts.nodes {
 		id, link := strconv.Itoa(i), flowLink{share: chunkBlocks}
 		nodes, members = append(nodes, broadcast.Node{ID: id}), append(members, ring.Member{ID: id})
-		m.nodes = append(m.nodes, flowNode{id: id, downlink: link, window: window.New(chunk.DefaultChunkBytes, lookaheadChunks)})
+		m.nodes = append(m.nodes, flowNode{id: id, downlink: link, window: window.New(geometry)})
 		m.uplinks = append(m.uplinks, link)
 	}
 	table, err := ring.Build(nil, members)
@@ -113,7 +114,7 @@ func (m *flowModel) request(node, index int, charged bool) {
 		return
 	}
 	m.progress[row+node] = 1
-	f := flow{row: row, source: -1, charged: charged, stream: n.window.Open(m.now)}
+	f := flow{row: row, source: -1, charged: charged, stream: n.window.Open(m.now, charged)}
 	if owner := m.owners[index]; owner != n.id {
 		buf := [1 + broadcast.MaxDepth]string{owner}
 		path := m.tree.Path(buf[:1], broadcast.Chunk{Index: uint32(index)}, owner, n.id, func(string) bool { return false })
@@ -124,7 +125,7 @@ func (m *flowModel) request(node, index int, charged bool) {
 		f.wait = int16(time.Duration(30+m.rng.IntN(80)) * time.Millisecond / tick)
 	}
 	if charged {
-		n.inFlight += chunkBlocks
+		n.inFlight++
 	}
 	n.flows = append(n.flows, f)
 }
@@ -132,11 +133,11 @@ func (m *flowModel) request(node, index int, charged bool) {
 func (m *flowModel) step() {
 	for i := range m.nodes {
 		n := &m.nodes[i]
-		limit := int(n.window.Bytes() / chunk.DefaultBlockBytes)
+		limit := int(n.window.Conditions(m.now).Requests)
 		for n.position < m.chunks && m.progress[n.position*len(m.nodes)+i] > chunkBlocks {
 			n.position++
 		}
-		for ; n.next < min(m.chunks, n.position+lookaheadChunks) && n.inFlight+chunkBlocks <= limit; n.next++ {
+		for ; n.next < min(m.chunks, n.position+lookaheadChunks) && n.inFlight < limit; n.next++ {
 			m.request(i, n.next, true)
 		}
 		m.setRates(n)
@@ -170,6 +171,8 @@ func (m *flowModel) setRates(n *flowNode) {
 	n.downlink.settle(m.linkRate)
 }
 
+var flowBlock = make([]byte, chunk.DefaultBlockBytes)
+
 func (m *flowModel) advance(node int) {
 	n := &m.nodes[node]
 	for i := len(n.flows) - 1; i >= 0; i-- {
@@ -183,14 +186,14 @@ func (m *flowModel) advance(node int) {
 		f.received += f.rate * scale
 		after := int(f.received + epsilon)
 		for range after - before {
-			n.window.Observe(&f.stream, m.now, chunk.DefaultBlockBytes, route)
+			n.window.Observe(&f.stream, m.now, chunk.Block{Data: flowBlock, Route: route, Relays: len(m.nodes) - 1})
 		}
-		if f.charged {
-			n.inFlight -= after - before
+		if f.charged && after == chunkBlocks {
+			n.inFlight--
 		}
 		m.progress[f.row+node] = uint8(1 + after)
 		if after == chunkBlocks {
-			n.window.Close()
+			n.window.Close(&f.stream)
 			m.remaining--
 			*f, n.flows = n.flows[len(n.flows)-1], n.flows[:len(n.flows)-1]
 		}

@@ -41,6 +41,7 @@ func (n *node) readFiles(objects []chunk.Object) error {
 		Open: func(o chunk.Object) (nextfile.File, error) { return m.open(o) },
 	})
 	m.reads.OnWait = m.next.Waited
+	m.reads.OnOverrun = m.next.Overrun
 	defer m.reads.Close()
 	ctx, cancel := context.WithCancel(n.ctx)
 	var background sync.WaitGroup
@@ -143,7 +144,6 @@ type scaledFile struct {
 }
 
 func (f scaledFile) Prefetch(off, n int64)       { f.file.Prefetch(off/f.scale, n/f.scale) }
-func (f scaledFile) PrefetchLater(off, n int64)  { f.file.PrefetchLater(off/f.scale, n/f.scale) }
 func (f scaledFile) CancelPrefetch(off, n int64) { f.file.CancelPrefetch(off/f.scale, n/f.scale) }
 func (f scaledFile) CachedBytes() int64          { return f.file.CachedBytes() * f.scale }
 func (f scaledFile) Close()                      { f.file.Close() }
@@ -160,7 +160,7 @@ func (f scaledFile) OnOriginWait(report func(int64, time.Time)) {
 // would hide its measurements.
 func (f scaledFile) Conditions() chunk.Conditions {
 	c := f.file.Conditions()
-	c.WindowBytes *= f.scale
+	c.RequestBytes *= f.scale
 	c.RelayedBytes *= f.scale
 	c.Bandwidth = max(c.Bandwidth, f.downlink.peakRate())
 	return c

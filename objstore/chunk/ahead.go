@@ -1,18 +1,36 @@
 package chunk
 
-import "context"
+import (
+	"context"
+	"time"
+)
 
 // Conditions describe how the blocks of an object reach this node.
 type Conditions struct {
 	// Bandwidth is the rate at which the node can download from the bucket, in bytes per second.
 	Bandwidth float64
-	// WindowBytes is how much data the node keeps in flight to reach that rate.
-	WindowBytes int64
+	// Full reports that a link on the path is saturated, so that more requests would not be faster.
+	Full bool
+	// Horizon is how long before its use data should be requested. It is positive.
+	Horizon time.Duration
+	// RequestBytes is the size of a request for readahead. It divides the chunk size.
+	RequestBytes int64
+	// TransferTime is how long the body of such a request takes on an idle path. It is 0 if unknown.
+	TransferTime time.Duration
+	// Requests is how many such requests the node may have in flight.
+	Requests int64
+	// RelayRequests is how many of them it takes to keep the relays of a broadcast busy.
+	RelayRequests int64
 	// RelayedBytes is how many more of the object's recent bytes came through relays than directly.
 	// It is large while many nodes read the same data.
 	RelayedBytes int64
 	// Owned reports that this node fetches every chunk of the object from the origin itself.
 	Owned bool
+}
+
+// RequestEnd rounds an offset up to the end of a request.
+func (c Conditions) RequestEnd(off int64) int64 {
+	return (off + c.RequestBytes - 1) / c.RequestBytes * c.RequestBytes
 }
 
 // A Hinter tells other nodes which of their chunks will be read soon.

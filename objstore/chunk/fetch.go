@@ -12,6 +12,8 @@ type Block struct {
 	CRC   uint32 // CRC-32C of Data, computed by the node that read the origin
 	Data  []byte
 	Route Route
+	// Relays is, with RouteRelay, an upper bound of the nodes that take turns at relaying.
+	Relays int
 }
 
 // A Route describes how a block reached this node. It determines how much data must be in flight to

@@ -1,5 +1,8 @@
 // Package nextfile prefetches files before they are opened. It follows plans that
 // applications submit, and extrapolates the numbered names that a process reads.
+//
+// Small files are fetched whole. Of larger ones it fetches only what the lookahead of the preceding file
+// reaches, so that a stream continues at the pace of its reader.
 package nextfile
 
 import (
@@ -40,6 +43,8 @@ const (
 	// shardBytes is the size of a typical shard. A reader that has to wait for smaller files gets as many
 	// of them in advance as make up Config.Files such shards.
 	shardBytes = 64 << 20
+	// smallBytes is the size up to which a file is fetched whole.
+	smallBytes = 1 << 20
 )
 
 // A File is an open object that can be prefetched. Closing it cancels the prefetch.
@@ -47,12 +52,6 @@ type File interface {
 	Prefetch(off, n int64)
 	CachedBytes() int64
 	Close()
-}
-
-// LaterPrefetcher is implemented by a File that supports low-priority prefetching.
-type LaterPrefetcher interface {
-	// PrefetchLater is like Prefetch but yields to files that are being read.
-	PrefetchLater(off, n int64)
 }
 
 // Config configures a Prefetcher.
@@ -86,23 +85,31 @@ type Prefetcher struct {
 	held      map[string]*heldFile // by path
 	missing   map[uint64]time.Time // retry time by hash of the path, which can be long
 	misses    map[string]misses    // by name pattern
+	overruns  map[string]overrun   // by path
 	model     model
 	hints     errgroup.Group
 }
 
-// An event reports that a file was opened, is being consumed, or kept a reader waiting.
+// An event is a call of Opened, Reading, Waited or Overrun, with its arguments.
 type event struct {
-	path   string
-	thread uint32 // reading thread, or 0 for an open or a wait
-	// For a wait, the file's price and the bytes that the wait paid for.
-	price, worth int64
+	path         string
+	thread       uint32 // of Reading
+	price, worth int64  // of Waited
+	overrun      *overrun
+}
+
+// An overrun is the part of a reader's lookahead that lies beyond the end of its file.
+type overrun struct {
+	bytes  int64
+	closed bool // it is dropped after the next reconcile
 }
 
 // An activePlan is a plan and the time of its last use.
 type activePlan struct {
 	*prefetch.Plan
 	depth
-	used time.Time
+	started bool // one of its files has been opened
+	used    time.Time
 }
 
 // A depth tells how many files to fetch ahead of a reader, from the time that it has waited for them.
@@ -128,6 +135,7 @@ type sequenceKey struct {
 type sequence struct {
 	prefetch.Sequence
 	depth
+	current   string
 	next      []string
 	unmatched int // reads since the last prediction
 	used      time.Time
@@ -142,13 +150,15 @@ type misses struct {
 // A candidate is a file to prefetch.
 type candidate struct {
 	path      string
-	predicted bool // predicted rather than planned
-	deep      bool // beyond the first Config.Files of its reader
+	predicted bool   // predicted rather than planned
+	deep      bool   // beyond the first Config.Files of its reader
+	reach     *reach // shared by the candidates of one reader
 }
 
 // A heldFile keeps a prefetch alive. Its file is nil if the object was already cached.
 type heldFile struct {
 	file  File
+	size  int64
 	bytes int64 // bytes requested
 }
 
@@ -163,6 +173,7 @@ func New(cfg Config) *Prefetcher {
 		processes: make(map[uint32]uint32),
 		held:      make(map[string]*heldFile),
 		missing:   make(map[uint64]time.Time),
+		overruns:  make(map[string]overrun),
 		misses:    make(map[string]misses),
 	}
 	x.hints.SetLimit(maxHints)
@@ -183,6 +194,12 @@ func (x *Prefetcher) Reading(path string, thread uint32) { x.send(event{path: pa
 // not block.
 func (x *Prefetcher) Waited(path string, price, worth int64) {
 	x.send(event{path: path, price: price, worth: worth})
+}
+
+// Overrun reports how far a reader's lookahead extends beyond its file; see [prefetch.Group.OnOverrun]. It
+// does not block.
+func (x *Prefetcher) Overrun(path string, bytes int64) {
+	x.send(event{path: path, overrun: &overrun{bytes: bytes, closed: bytes == 0}})
 }
 
 func (x *Prefetcher) send(e event) {
@@ -248,6 +265,13 @@ func (x *Prefetcher) Run(ctx context.Context) {
 // record applies an event. Opens advance plans. Only reads advance sequences, so that a program
 // that merely inspects files triggers no prefetching.
 func (x *Prefetcher) record(o event, now time.Time) {
+	if o.overrun != nil {
+		if len(x.overruns) >= maxNextFiles {
+			clear(x.overruns) // the events that closed them may have been dropped
+		}
+		x.overruns[o.path] = overrun{max(o.overrun.bytes, x.overruns[o.path].bytes), o.overrun.closed}
+		return
+	}
 	if o.price > 0 {
 		x.recordWait(o)
 		return
@@ -257,6 +281,7 @@ func (x *Prefetcher) record(o event, now time.Time) {
 		for _, p := range x.plans {
 			if p.Opened(o.path) {
 				p.used = now
+				p.started = true
 			}
 		}
 		x.mu.Unlock()
@@ -281,6 +306,7 @@ func (x *Prefetcher) record(o event, now time.Time) {
 		x.sequences[key] = w
 	}
 	w.used = now
+	w.current = o.path
 	next := w.Opened(o.path, x.cfg.Files, w.files())
 	w.unmatched++
 	if next == nil && w.unmatched <= max(x.cfg.Files, w.files()) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -26,12 +27,15 @@ func (nopFile) Close()                {}
 // and a map that counts origin requests for missing files.
 func newPrefetcher(shards, files int) (*Prefetcher, map[string]int) {
 	absent := make(map[string]int)
+	var mu sync.Mutex
 	resolve := func(_ context.Context, path string, effort namespace.Effort) (chunk.Object, error) {
 		var i int
 		if _, err := fmt.Sscanf(path, "sub/s-%d.tar", &i); err == nil && i < shards {
 			return chunk.Object{Key: path, Size: 100}, nil
 		}
 		if effort != namespace.QueryNever {
+			mu.Lock()
+			defer mu.Unlock()
 			absent[path]++
 		}
 		return chunk.Object{}, objstore.ErrNotExist

@@ -9,13 +9,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-const (
-	// maxHints bounds the files that wait for their owners. Further hints are dropped.
-	maxHints = 64
-	// minHintBytes is the size from which a file takes several windows, so that its owners gain time
-	// from a hint.
-	minHintBytes = shardBytes
-)
+// maxHints bounds the files that wait for their owners. Further hints are dropped.
+const maxHints = 64
 
 // A model tracks the sharded model that was loaded last. Ranks divide its shards in unknown ways, so the
 // following shards are brought only as far as their owners.
@@ -69,17 +64,4 @@ func (x *Prefetcher) hintShards(ctx context.Context) {
 		})
 	}
 	m.current = ""
-}
-
-// hintHeld has other owners fetch a large file while this node's window is busy with the current one.
-func (x *Prefetcher) hintHeld(ctx context.Context, h *heldFile) {
-	owners, ok := h.file.(prefetch.Speculator)
-	if !ok || h.bytes < minHintBytes || owners.Conditions().Owned {
-		return
-	}
-	x.hints.TryGo(func() error {
-		// The owners may be readers whose own readahead fills their windows, so a lower priority would starve.
-		_ = owners.FetchAhead(ctx, 0, h.bytes, chunk.Readahead) // the reader fetches what is missing
-		return nil
-	})
 }

@@ -17,6 +17,7 @@ import (
 
 // reconcile starts the prefetches that are wanted and cancels the others.
 func (x *Prefetcher) reconcile(ctx context.Context, now time.Time) {
+	defer maps.DeleteFunc(x.overruns, func(_ string, o overrun) bool { return o.closed })
 	wanted := x.wanted(now)
 	x.releaseExcept(wanted)
 	room := x.cfg.Bytes
@@ -24,18 +25,15 @@ func (x *Prefetcher) reconcile(ctx context.Context, now time.Time) {
 		room -= h.bytes
 	}
 	if room > 0 {
-		x.resolveDeep(ctx, wanted, now)
+		x.resolveAll(ctx, wanted, now)
 	}
 	misses := 0 // bounds the work per call
 	for i := 0; i < len(wanted); i++ {
-		if misses >= maxNextFiles || room <= 0 || len(x.held) >= maxNextFiles || ctx.Err() != nil {
+		if misses >= maxNextFiles || room <= 0 || ctx.Err() != nil {
 			break
 		}
 		w := wanted[i]
-		if x.held[w.path] != nil {
-			continue
-		}
-		h, err := x.fetch(ctx, w, room, now)
+		h, err := x.hold(ctx, w, now)
 		if err != nil {
 			x.miss(w, err, now)
 			misses++
@@ -45,9 +43,43 @@ func (x *Prefetcher) reconcile(ctx context.Context, now time.Time) {
 			}
 			continue
 		}
-		x.held[w.path] = h
-		room -= h.bytes
+		room -= x.fetch(h, w.reach.take(h.size), room)
 	}
+}
+
+// A reach holds the overruns that continue in one list of files, in bytes. The workers that share a plan
+// have one each.
+type reach []int64
+
+// take returns how many bytes to fetch of the next file in the list.
+func (r *reach) take(size int64) (n int64) {
+	if len(*r) > 0 {
+		n = min(size, (*r)[0])
+		(*r)[0] -= n
+		if (*r)[0] == 0 {
+			*r = (*r)[1:]
+		}
+	}
+	if size <= smallBytes {
+		return size
+	}
+	return n
+}
+
+// reachOf returns the overruns of a plan's readers. A plan that nobody reads yet gets the start of its first file.
+func (x *Prefetcher) reachOf(p *activePlan) *reach {
+	if !p.started {
+		return &reach{smallBytes}
+	}
+	var r reach
+	for name, o := range x.overruns {
+		if p.Contains(name) {
+			r = append(r, o.bytes)
+		}
+	}
+	slices.Sort(r)
+	slices.Reverse(r) // the reader that is furthest ahead opens the first file
+	return &r
 }
 
 // releaseExcept cancels the prefetches that are not wanted.
@@ -93,13 +125,15 @@ func (x *Prefetcher) wanted(now time.Time) (all []candidate) {
 	type list struct {
 		paths     []string
 		predicted bool
+		reach     *reach
 	}
 	var lists []list
 	isMissing := func(name string) bool { return now.Before(x.missing[xxhash.Sum64String(name)]) }
 	x.mu.Lock()
 	for _, key := range slices.SortedFunc(maps.Keys(x.plans), planKey.compare) {
 		if p := x.plans[key]; now.Sub(p.used) <= idleTimeout {
-			lists = append(lists, list{paths: slices.DeleteFunc(p.Next(max(x.cfg.Files, p.files())), isMissing)})
+			paths := slices.DeleteFunc(p.Next(max(x.cfg.Files, p.files())), isMissing)
+			lists = append(lists, list{paths, false, x.reachOf(p)})
 		}
 	}
 	x.mu.Unlock()
@@ -108,7 +142,7 @@ func (x *Prefetcher) wanted(now time.Time) (all []candidate) {
 			if i := slices.IndexFunc(w.next, isMissing); i >= 0 {
 				w.next = slices.Delete(w.next, i, len(w.next))
 			}
-			lists = append(lists, list{w.next, true})
+			lists = append(lists, list{w.next, true, &reach{x.overruns[w.current].bytes}})
 		}
 	}
 	seen := make(map[string]bool)
@@ -120,7 +154,7 @@ func (x *Prefetcher) wanted(now time.Time) (all []candidate) {
 		for _, l := range lists {
 			if i < len(l.paths) && !seen[l.paths[i]] && len(all) < maxNextFiles {
 				seen[l.paths[i]] = true
-				all = append(all, candidate{l.paths[i], l.predicted, i >= x.cfg.Files})
+				all = append(all, candidate{l.paths[i], l.predicted, i >= x.cfg.Files, l.reach})
 			}
 		}
 	}
@@ -138,20 +172,24 @@ func (x *Prefetcher) effort(w candidate, now time.Time) namespace.Effort {
 	return namespace.QueryIfUnlisted
 }
 
-// resolveDeep looks up the new deep candidates in parallel, so that fetch finds their names cached.
-func (x *Prefetcher) resolveDeep(ctx context.Context, wanted []candidate, now time.Time) {
+// resolveAll looks up new candidates in parallel, so that hold finds their names cached. It leaves out the
+// first predictions, of which one miss cancels the others.
+func (x *Prefetcher) resolveAll(ctx context.Context, wanted []candidate, now time.Time) {
 	var lookups sync.WaitGroup
 	defer lookups.Wait()
 	for _, w := range wanted {
-		if w.deep && x.held[w.path] == nil {
+		if (w.deep || !w.predicted) && x.held[w.path] == nil {
 			effort := x.effort(w, now)
-			lookups.Go(func() { _, _ = x.cfg.Resolve(ctx, w.path, effort) }) // fetch handles the error
+			lookups.Go(func() { _, _ = x.cfg.Resolve(ctx, w.path, effort) }) // hold handles the error
 		}
 	}
 }
 
-// fetch starts prefetching at most room bytes of a candidate.
-func (x *Prefetcher) fetch(ctx context.Context, w candidate, room int64, now time.Time) (*heldFile, error) {
+// hold opens a candidate unless it is held already.
+func (x *Prefetcher) hold(ctx context.Context, w candidate, now time.Time) (*heldFile, error) {
+	if h := x.held[w.path]; h != nil {
+		return h, nil
+	}
 	obj, err := x.cfg.Resolve(ctx, w.path, x.effort(w, now))
 	if err != nil {
 		return nil, err
@@ -160,20 +198,33 @@ func (x *Prefetcher) fetch(ctx context.Context, w candidate, room int64, now tim
 	if err != nil {
 		return nil, err
 	}
+	h := &heldFile{size: obj.Size}
+	x.held[w.path] = h
 	if file.CachedBytes() >= obj.Size {
 		file.Close()
-		return &heldFile{}, nil
+		return h, nil
 	}
-	h := &heldFile{file: file, bytes: min(obj.Size, room)}
+	h.file = file
 	x.fetching.Add(1)
-	x.cfg.Started.Add(1)
-	x.hintHeld(ctx, h)
-	if later, ok := file.(LaterPrefetcher); ok {
-		later.PrefetchLater(0, h.bytes)
-	} else {
-		file.Prefetch(0, h.bytes)
-	}
 	return h, nil
+}
+
+// fetch prefetches the first n bytes of a file, in whole requests. It adds at most room bytes to those
+// requested before, and returns how many.
+func (x *Prefetcher) fetch(h *heldFile, n, room int64) int64 {
+	if h.file == nil || n <= h.bytes {
+		return 0
+	}
+	if file, ok := h.file.(prefetch.Speculator); ok && n < h.size {
+		n = min(h.size, file.Conditions().RequestEnd(n))
+	}
+	if h.bytes == 0 {
+		x.cfg.Started.Add(1)
+	}
+	added := min(n-h.bytes, room)
+	h.file.Prefetch(h.bytes, added)
+	h.bytes += added
+	return added
 }
 
 func (x *Prefetcher) release(name string) {

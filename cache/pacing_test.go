@@ -1,0 +1,107 @@
+package cache
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// A file that is read once leaves only its owned blocks behind, and its memory follows the lookahead.
+func TestReadOnceStoresOnlyOwnedBlocks(t *testing.T) {
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	synctest.Test(t, func(t *testing.T) {
+		const chunks, ahead = 32, 2 * chunkBytes
+		owns := func(_ chunk.Object, _ chunk.ObjectID, b uint32) bool { return seed>>small.ChunkOf(b)&1 == 1 }
+		r := newFixture(t, 1024, func(c *Config) { c.Owns = owns })
+		defer r.shutdown(t)
+		obj, data := r.put("k", chunks*chunkBytes)
+		r.cfg.Peers = sharedLink(data, time.Millisecond)
+		f := r.open(t, obj)
+		defer f.Close()
+		f.ReadOnce()
+		for off := 0; off < len(data); off += block {
+			f.Prefetch(int64(off), ahead)
+			time.Sleep(20 * time.Millisecond)
+			wantRead(t, f, data, off, block)
+			if n := r.Stats().MemoryBlocks.Load(); n > ahead/block+reorderBlocks {
+				t.Fatalf("%d blocks in memory at offset %d", n, off)
+			}
+		}
+		for b := range small.Blocks(obj.Size) {
+			if stored := f.Holds(between(b, b+1)); stored != owns(obj, obj.ID(), b) {
+				t.Errorf("block %d: stored is %v", b, stored)
+			}
+		}
+		f.Close()
+		fetched := r.Stats().FetchedBytes[FromPeer].Load()
+		if n := r.Stats().MemoryBlocks.Load(); n > 0 || fetched != obj.Size {
+			t.Errorf("%d blocks remain in memory; fetched %d of %d bytes", n, fetched, obj.Size)
+		}
+	})
+}
+
+func TestIdleCacheKeepsOnlyWhatNoDiskTakes(t *testing.T) {
+	for _, full := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newFixture(t, 64, nil)
+			defer r.shutdown(t)
+			r.tier.full = full
+			go r.Run(t.Context())
+			obj, data := r.put("k", chunkBytes)
+			f := r.open(t, obj)
+			defer f.Close()
+			wantRead(t, f, data, 0, 1)
+			time.Sleep(2*trimInterval + time.Second)
+			if n := r.arena.InUse(); n > 0 != full {
+				t.Errorf("disk full is %v: %d buffers in use", full, n)
+			}
+		})
+	}
+}
+
+// A stream keeps most of a full link, and a warm-up beside it neither stops nor stays slow afterwards.
+func TestBulkWorkYieldsToAWaitingStream(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const chunks, interval = 64, 20 * time.Millisecond
+		const linkTime = chunks * chunkBytes / block * interval
+		r := newFixture(t, 1024, nil)
+		defer r.shutdown(t)
+		obj, data := r.put("read", chunks*chunkBytes)
+		other, _ := r.put("warm", chunks*chunkBytes)
+		r.cfg.Peers = sharedLink(data, interval)
+		f := r.open(t, obj)
+		defer f.Close()
+		wantRead(t, f, data, 0, chunkBytes) // measures the idle link
+		warmed := r.open(t, other)
+		defer warmed.Close()
+		var done atomic.Int64
+		var bulk sync.WaitGroup
+		for i := range uint32(chunks) {
+			bulk.Go(func() {
+				if err := warmed.EnsureCached(context.Background(), i, chunk.Bulk); err != nil {
+					t.Error(err)
+				}
+				done.Add(1)
+			})
+		}
+		start := time.Now()
+		for off := 0; off < len(data); off += chunkBytes {
+			f.Prefetch(int64(off), 2*chunkBytes)
+			wantRead(t, f, data, off, chunkBytes)
+		}
+		if took := time.Since(start); took > linkTime*5/4 || done.Load() < chunks/8 {
+			t.Errorf("the stream took %v on a link that needs %v, beside %d bulk chunks", took, linkTime, done.Load())
+		}
+		bulk.Wait()
+		if took := time.Since(start); took > 2*linkTime+yieldTime {
+			t.Errorf("both took %v", took)
+		}
+	})
+}

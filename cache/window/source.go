@@ -1,0 +1,118 @@
+package window
+
+import "time"
+
+const (
+	// maxBodyTime bounds the transfer of a response on an idle path. A reader gets a request's blocks at
+	// the speed of one response, so slow responses need small requests.
+	maxBodyTime = 300 * time.Millisecond
+	// maxSplit bounds the requests per chunk, which an origin bills.
+	maxSplit = 8
+	// maxChunkTime is the transfer time of a chunk from which requests become that small. A busy link slows
+	// responses too, and there more requests would do harm, so a moderate delay is accepted. They grow
+	// again at half of this time.
+	maxChunkTime = time.Second
+	// minOriginHorizon covers a hedged request, and minPeerHorizon the scheduling delays of two busy nodes.
+	minOriginHorizon = 300 * time.Millisecond
+	minPeerHorizon   = 80 * time.Millisecond
+	// The speed of a response is measured over sampleBlocks, or at its end over at least minSampleBlocks.
+	sampleBlocks    = 8
+	minSampleBlocks = 3
+	// bestTTL is how long a sample outlasts worse ones.
+	bestTTL = 3 * time.Second
+)
+
+// A source estimates how one kind of server responds while the path is idle.
+//
+// The window's own queue delays a request by up to queueTime. Taking that for the source's speed would
+// lengthen queueTime, and so the queue. A slow sample is therefore credible only if few requests were open,
+// or if that queue cannot explain it.
+type source struct {
+	minBlocks, maxBlocks uint32 // per request
+	minHorizon           time.Duration
+
+	latency  best // until the first block
+	interval best // between later blocks
+	split    bool // see maxChunkTime
+}
+
+// bodyBlocks returns the largest fraction of a chunk that a response delivers in maxBodyTime.
+func (s *source) bodyBlocks() uint32 {
+	blocks := s.maxBlocks
+	for blocks/2 >= s.minBlocks && blocks%2 == 0 && time.Duration(blocks)*s.interval.value > maxBodyTime {
+		blocks /= 2
+	}
+	return blocks
+}
+
+// requestBlocks returns the size of a request for readahead.
+func (s *source) requestBlocks() uint32 {
+
+	if s.split {
+		return s.bodyBlocks()
+	}
+	return s.maxBlocks
+}
+
+// firstByte returns the latency without the transfer of the first block.
+func (s *source) firstByte() time.Duration { return max(0, s.latency.value-s.interval.value) }
+
+// requestTime returns the time of a request for bodyBlocks whose blocks arrive at the given interval.
+func (s *source) requestTime(interval time.Duration) time.Duration {
+	return s.firstByte() + time.Duration(s.bodyBlocks())*interval
+}
+
+// horizon returns the time until the first block of a request that is late and has to be repeated.
+func (s *source) horizon() time.Duration { return max(s.minHorizon, 3*s.latency.value) }
+
+// queueTime returns the longest time that the window lets a request take. It is at least twice the time on
+// an idle path, so that the window can grow.
+func (s *source) queueTime() time.Duration {
+	return max(s.minHorizon, 2*s.requestTime(s.interval.value)+2*s.firstByte())
+}
+
+// slowness rates an interval between two blocks. Above 1, a request at that speed takes more than two
+// thirds of queueTime, which shows a full link.
+func (s *source) slowness(interval time.Duration) float64 {
+	if s.interval.value == 0 {
+		return 0
+	}
+	return float64(s.requestTime(interval)) / float64(s.queueTime()*2/3)
+}
+
+// measureLatency takes a sample from a response whose first block has just arrived.
+func (s *source) measureLatency(r *Stream) {
+	latency := r.last.Sub(r.sampleStart)
+	s.latency.add(r.last, latency, r.quiet || latency > 2*s.queueTime())
+}
+
+// measureSpeed takes a sample from the latest blocks of a response.
+func (s *source) measureSpeed(r *Stream) {
+	interval := r.last.Sub(r.sampleStart) / time.Duration(r.sampled)
+	s.interval.add(r.last, interval, r.quiet || s.requestTime(interval) > 2*s.queueTime())
+	chunkTime := time.Duration(s.maxBlocks) * s.interval.value
+	s.split = chunkTime > maxChunkTime || s.split && chunkTime > maxChunkTime/2
+}
+
+// A best follows the shortest of recent durations. The zero value has seen none.
+type best struct {
+	value     time.Duration
+	runnerUp  time.Duration // the shortest credible sample since value was set; 0 if there is none
+	worseFrom time.Time     // time of the first such sample
+}
+
+func (b *best) add(now time.Time, sample time.Duration, credible bool) {
+	sample = max(sample, time.Microsecond)
+	switch {
+	case b.value == 0 || sample <= b.value:
+		*b = best{value: max(sample, b.value/2)} // one burst from a socket buffer must not decide
+	case !credible:
+	case b.runnerUp == 0:
+		b.runnerUp = sample
+		b.worseFrom = now
+	case now.Sub(b.worseFrom) >= bestTTL:
+		*b = best{value: min(b.runnerUp, sample)}
+	default:
+		b.runnerUp = min(b.runnerUp, sample)
+	}
+}

@@ -1,0 +1,92 @@
+// Package pace decides how far ahead of a sequential reader to fetch.
+//
+// A training job reads many shards at once, each at a fraction of the link's rate. If every shard were
+// fetched at full speed, the bytes needed now would share the link with bytes needed seconds later. So a
+// reader gets only what it will consume within one horizon, the time in which a request can be served.
+//
+// The package does no I/O and reads no clock.
+package pace
+
+import (
+	"math"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	// MinBytes is the distance of a reader that has consumed nothing. It covers the largest read.
+	MinBytes = 1 << 20
+	// LoaderBurst is the burstBytes of a data loader. It reads at full speed whenever its queue has room,
+	// although its steady rate may be far below that of one response.
+	LoaderBurst = 4 << 20
+	// maxSpeedup bounds how much faster a reader is assumed to be if it no longer has to wait.
+	maxSpeedup = 32
+)
+
+// A Meter measures the speed of a reader. Its sums fade exponentially with the horizon as their time constant,
+// so at a constant speed they are the amounts of one horizon. The zero value has seen no reads.
+type Meter struct {
+	updated time.Time
+	waitEnd time.Time
+	bytes   float64
+	elapsed float64 // in horizons; approaches 1
+	waiting float64 // the part of elapsed in which more requests would have helped
+}
+
+// weight returns the share of a faded sum that the latest period of length d has.
+func weight(d, horizon time.Duration) float64 { return 1 - math.Exp(-float64(d)/float64(horizon)) }
+
+func (m *Meter) advance(now time.Time, horizon time.Duration) {
+	if m.updated.IsZero() {
+		m.updated = now
+	}
+	if !now.After(m.updated) {
+		return
+	}
+	latest := weight(now.Sub(m.updated), horizon)
+	m.bytes *= 1 - latest
+	m.waiting *= 1 - latest
+	m.elapsed = m.elapsed*(1-latest) + latest
+	m.updated = now
+}
+
+// Consume records that the reader has advanced by n bytes. The horizon must be positive.
+func (m *Meter) Consume(now time.Time, n int64, c chunk.Conditions) {
+	m.advance(now, c.Horizon)
+	m.bytes += float64(n)
+}
+
+// Wait records that a read was blocked from start until now. Concurrent waits count once. A wait on a full
+// link does not count, because fetching further ahead would only lengthen it.
+func (m *Meter) Wait(start, now time.Time, c chunk.Conditions) {
+	m.advance(now, c.Horizon)
+	if c.Full || !now.After(m.waitEnd) {
+		return
+	}
+	m.waiting = min(m.elapsed, m.waiting+weight(min(now.Sub(start), now.Sub(m.waitEnd)), c.Horizon))
+	m.waitEnd = now
+}
+
+// Starved reports whether the reader has recently spent most of its time in waits that count.
+func (m *Meter) Starved() bool { return m.waiting > m.elapsed/2 }
+
+// Distance returns how many bytes to request ahead of the reader: what it consumed in the last horizon. A
+// reader that is faster than one response would catch up with it, and so gets a head start.
+//
+// A starved reader gets what it would have consumed without waiting. Both additions leave out the first
+// burstBytes; see [LoaderBurst].
+func (m *Meter) Distance(c chunk.Conditions, burstBytes int64) int64 {
+	sustained := m.bytes - float64(burstBytes)
+	duringTransfer := int64(sustained * float64(c.TransferTime) / float64(c.Horizon))
+	distance := int64(m.bytes) + max(0, duringTransfer-c.RequestBytes)
+	if m.Starved() {
+		working := max(m.elapsed-m.waiting, 1.0/maxSpeedup)
+		distance = max(distance, int64(sustained/working))
+	}
+	return MinBytes + distance
+}
+
+// Limit returns the largest useful distance: twice what the node may have in flight. The reader then
+// continues through a response that takes several times as long as usual.
+func Limit(c chunk.Conditions) int64 { return 2 * c.Requests * c.RequestBytes }

@@ -1,0 +1,94 @@
+package flow
+
+import (
+	"flag"
+	"math"
+	"math/rand/v2"
+	"testing"
+	"time"
+)
+
+var seeds = flag.Uint64("seeds", 20, "generated cases per test")
+
+// generate calls test with a generator for each seed.
+func generate(test func(seed uint64, r *rand.Rand)) {
+	count := *seeds
+	if testing.Short() {
+		count = 1
+	}
+	for seed := range count {
+		test(seed, rand.New(rand.NewPCG(seed, 0)))
+	}
+}
+
+// between returns a number in [lo, hi] whose logarithm is uniform.
+func between(r *rand.Rand, lo, hi float64) float64 { return lo * math.Pow(hi/lo, r.Float64()) }
+
+// demand returns the bytes per second that the job reads if it never waits.
+func (j job) demand() float64 { return float64(j.nodes*j.batchBlocks) * blockBytes / j.step.Seconds() }
+
+// speedOverNoCache returns the speed of a first epoch relative to reading the origin directly.
+func (j job) speedOverNoCache(p policy, seed uint64) float64 {
+	return j.run(noCache, seed).took.Seconds() / j.run(p, seed).took.Seconds()
+}
+
+func TestFirstEpochKeepsUpWithNoCache(t *testing.T) {
+	generate(func(seed uint64, r *rand.Rand) {
+		j := job{
+			origin: origin{stream: between(r, 40e6, 100e6), latency: seconds(between(r, 0.001, 0.3))},
+			nodes:  int(between(r, 1, 16)), workers: int(between(r, 1, 16)), shards: 4,
+			batchBlocks: readBlocks * int(between(r, 2, 12)), parseRate: 300e6,
+		}
+		j.shardBlocks = j.batchBlocks * int(between(r, 10, 30))
+		workerRate := between(r, 1e6, 40e6)
+		j.step = seconds(float64(j.batchBlocks) * blockBytes / workerRate / float64(j.workers))
+		j.link = j.demand() * between(r, 0.5, 4)
+		got := j.speedOverNoCache(paced, seed)
+		t.Logf("seed %d: %.2f at a load of %.2f: %+v", seed, got, j.demand()/j.link, j)
+		if got < 0.9 {
+			t.Errorf("seed %d: %.2f of the speed without a cache", seed, got)
+		}
+	})
+}
+
+// Nodes need no coordination to share an origin. Fetching whole shards shows that the model has the fault
+// that pacing removes.
+func TestManyNodesShareOneOrigin(t *testing.T) {
+	for _, nodes := range []int{4, 1000} {
+		if nodes > 4 && testing.Short() {
+			break
+		}
+		j := job{
+			origin: origin{stream: 80e6, latency: 50 * time.Millisecond}, nodes: nodes, workers: 2,
+			shards: 4, shardBlocks: 160, batchBlocks: 8, step: 100 * time.Millisecond, parseRate: 300e6,
+		}
+		j.link = j.demand() * 1.25
+		got := j.speedOverNoCache(paced, 1)
+		whole := j.speedOverNoCache(wholeShard, 1)
+		t.Logf("%d nodes: %.2f paced, %.2f with whole shards", nodes, got, whole)
+		if got < 0.96 || whole > 0.8 {
+			t.Error("want at least 0.96 and at most 0.8")
+		}
+	}
+}
+
+// A fast reader loses a bounded number of round trips, and its lookahead follows bandwidth times delay.
+func TestFastReaderFillsTheLink(t *testing.T) {
+	for _, link := range []float64{1e6, 10e6, 100e6, 1e9, 10e9} {
+		for _, latency := range []float64{0.001, 0.03, 0.1, 0.3} {
+			blocks := int(max(8*link, 200e6) / blockBytes)
+			j := job{
+				origin: origin{link, 80e6, seconds(latency)}, nodes: 1, workers: 1,
+				shards: 1, shardBlocks: blocks, batchBlocks: blocks, parseRate: max(4*link, 1e9),
+			}
+			got := j.run(paced, 1)
+			request := latency + float64(geometry.ChunkBytes)/min(link, j.stream)
+			lost := (got.took.Seconds() - float64(blocks)*blockBytes/link) / request
+			ahead := float64(got.peakAhead) * blockBytes / link / request
+			t.Logf("%+v: lost the time of %.1f requests, and was up to %.1f ahead", j.origin, lost, ahead)
+			if lost > 6 || ahead > 10 {
+				t.Error("want at most 6 and 10")
+			}
+		}
+	}
+}
