@@ -44,7 +44,7 @@ func newReadPath(s *Session, resolve func(context.Context, string, namespace.Eff
 		Open: func(obj chunk.Object) (nextfile.File, error) {
 			file, err := cfg.Data.Open(obj)
 			if err == nil {
-				group.ExpectStream(obj.Key, file)
+				group.ExpectStream(obj.Key, obj.Size, file)
 			}
 			return file, err
 		},

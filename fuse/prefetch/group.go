@@ -158,9 +158,9 @@ type onceFile interface {
 
 // ExpectStream prepares a file that is about to be read from its start. A shuffled shard rarely returns to
 // the same node, so this node keeps a copy only from the second time.
-func (g *Group) ExpectStream(name string, file any) {
+func (g *Group) ExpectStream(name string, size int64, file any) {
 	once, ok := file.(onceFile)
-	if !ok || kindOf(name) != kindShard || g.Mode() != Auto {
+	if !ok || size <= streamBytes || kindOf(name) != kindShard || g.Mode() != Auto {
 		return
 	}
 	g.mu.Lock()

@@ -209,7 +209,7 @@ func (r *Reader) begin(off, n int64) {
 		return
 	}
 	if off == 0 {
-		r.group.ExpectStream(r.name, r.file)
+		r.group.ExpectStream(r.name, size, r.file)
 	}
 	r.group.mu.Lock()
 	defer r.group.mu.Unlock()
