@@ -1,19 +1,45 @@
 package mem
 
 import (
+	"io/fs"
 	"math"
-
-	"github.com/KimMachineGun/automemlimit/memlimit"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
 )
 
 // Limit returns the tightest cgroup (v1 or v2) memory limit of this process in bytes. It reports
-// false if there is none or it cannot be read.
-func Limit() (bytes int64, ok bool) {
-	n, err := memlimit.FromCgroup()
-	if err != nil || n == 0 || n > math.MaxInt64 {
+// false if there is none or it cannot be read. It expects the cgroups in /sys/fs/cgroup, and does not
+// depend on the mount table, which tenants influence.
+func Limit() (bytes int64, ok bool) { return limitIn(os.DirFS("/")) }
+
+func limitIn(root fs.FS) (bytes int64, ok bool) {
+	const unlimited = math.MaxInt64 / 2 // version 1 reports almost twice this
+	bytes = unlimited
+	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // an error gives no groups
+	for line := range strings.Lines(string(groups)) {
+		_, line, _ = strings.Cut(strings.TrimSpace(line), ":")
+		controllers, group, _ := strings.Cut(line, ":")
+		file := "memory.max"
+		if slices.Contains(strings.Split(controllers, ","), "memory") {
+			file = "memory.limit_in_bytes"
+		}
+		// A container may have its own group mounted at the top, and then lacks the directories below.
+		dir := path.Join("sys/fs/cgroup", controllers)
+		for name := range strings.SplitSeq(group, "/") {
+			dir = path.Join(dir, name)
+			text, _ := fs.ReadFile(root, path.Join(dir, file)) // an error gives no number
+			if n, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err == nil && n > 0 {
+				bytes = min(bytes, n)
+			}
+		}
+	}
+	if bytes == unlimited {
 		return 0, false
 	}
-	return int64(n), true
+	return bytes, true
 }
 
 const (

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/mounttable"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -37,13 +38,24 @@ func checkCoherent(fd int) error {
 		unix.OVERLAYFS_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC, gpfsMagic, zfsMagic:
 		return nil
 	case lustreMagic:
-		mounts, err := os.ReadFile("/proc/self/mounts")
-		if err == nil && !bytes.Contains(mounts, []byte("localflock")) && !bytes.Contains(mounts, []byte("noflock")) {
+		if lustreSharesLocks() {
 			return nil
 		}
 	}
 	return fmt.Errorf("file system type %#x is not known to have cluster-wide locks: %w", st.Type,
 		errors.ErrUnsupported)
+}
+
+// lustreSharesLocks reports whether all Lustre mounts are known to have cluster-wide locks.
+func lustreSharesLocks() bool {
+	mounts, err := mounttable.Read(mounttable.Self)
+	for _, m := range mounts {
+		isLocal := strings.Contains(m.VFSOptions, "localflock") || strings.Contains(m.VFSOptions, "noflock")
+		if m.FSType == "lustre" && isLocal {
+			return false
+		}
+	}
+	return err == nil
 }
 
 // Load implements [objstore.Register].
