@@ -391,7 +391,7 @@ func blockOf(data []byte, b uint32) chunk.Block {
 
 // limitOrigin puts the origin behind a limiter with n slots.
 func (r *fixture) limitOrigin(n int) {
-	store := objstore.NewLimiter(n, 0).Wrap(r.origin, objstore.Bucket{}, nil)
+	store := objstore.NewLimiter(n, 0).Wrap(r.origin, objstore.Bucket{}, "", nil)
 	r.cfg.Origin = &OriginFetcher{Geometry: small, Origins: oneStore{store}, Arena: r.arena}
 }
 

@@ -45,6 +45,7 @@ type fetch struct {
 	level    chunk.Level // never increases
 	pending  chunk.BlockSet
 	progress time.Time // start of the fetch, or arrival of its latest block
+	stalled  bool      // other identities do not wait for the fetch until its next block
 	watchdog *time.Timer
 }
 
@@ -83,6 +84,17 @@ func (o *object) startFetch(req chunk.Request, span chunk.Span, file *File) *fet
 // serves reports whether a waiter of the given level may wait for f. The caller holds object.mu.
 func (f *fetch) serves(level chunk.Level) bool { return f.level < level && f.ctx.Err() == nil }
 
+// isSharedWith reports whether a waiter with the given identity may wait for f. The caller holds object.mu.
+func (f *fetch) isSharedWith(id chunk.Identity) bool {
+	return !f.stalled || id == f.req.Access.Identity
+}
+
+// sinceProgress returns the time since f, or the origin queue that it is in, last advanced. The caller holds
+// object.mu.
+func (f *fetch) sinceProgress() time.Duration {
+	return min(time.Since(f.progress), time.Since(f.ticket.QueueProgress()))
+}
+
 // awaited reports whether any waiter depends on f. The caller holds object.mu.
 func (f *fetch) awaited() bool {
 	return slices.ContainsFunc(f.flight.waiters, func(w *waiter) bool { return w.waitsFor(f) })
@@ -100,8 +112,7 @@ func (f *fetch) check() {
 	o := f.obj
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	stalled := min(time.Since(f.progress), time.Since(f.ticket.QueueProgress()))
-	left := o.c.cfg.ProgressTimeout + linger - stalled
+	left := o.c.cfg.ProgressTimeout + linger - f.sinceProgress()
 	prefetching := o.files.Load() > 0 && (f.file != nil || o.unread.Load() > 0)
 	switch {
 	case f.ctx.Err() != nil:
@@ -163,7 +174,7 @@ func (f *fetch) transfer() error {
 func (f *fetch) switchToOrigin() []chunk.Span {
 	f.obj.mu.Lock()
 	defer f.obj.mu.Unlock()
-	f.pending = f.flight.uncovered(f.pending, chunk.LevelOwner)
+	f.pending = f.flight.uncoveredFor(f.req.Access.Identity, f.pending, chunk.LevelOwner)
 	f.level = chunk.LevelOrigin
 	return f.pending.Runs()
 }
@@ -239,6 +250,7 @@ func (f *fetch) publish(b chunk.Block, pg *page, from Source) {
 	}
 	o.countRelayed(b, b.Route == chunk.RouteRelay || f.forwards(b.Index))
 	f.progress = time.Now()
+	f.stalled = false
 	fl.failures = 0
 	fl.lastErr = nil
 	for _, w := range fl.waiters {
@@ -335,7 +347,8 @@ func (f *fetch) finish(err error) []chunk.Span {
 	defer o.mu.Unlock()
 	fl.fetches = slices.DeleteFunc(fl.fetches, func(g *fetch) bool { return g == f })
 	for _, w := range fl.waiters {
-		if lost := fl.uncovered(w.missing, w.req.Level); err != nil && lost.Intersects(&f.pending) {
+		lost := fl.uncoveredFor(w.req.Access.Identity, w.missing, w.req.Level)
+		if err != nil && lost.Intersects(&f.pending) {
 			if appliesTo(err, f.req, w.req) {
 				w.err = err
 			} else {

@@ -18,6 +18,15 @@ var errNoProgress = errors.New("timed out waiting for data")
 // localLevel is the level of local waiters. No fetch waits for them, so they may join any fetch.
 const localLevel = chunk.Level(math.MaxUint32)
 
+// A fetch can stall for a reason that concerns only its identity, such as a failing token service.
+const (
+	// sharedStallTimeout is how long a fetch may make no progress before other identities stop waiting for it.
+	// It leaves time for a hedge. One of them then starts a fetch, which the rest join.
+	sharedStallTimeout = 1250 * time.Millisecond
+	// sharedWaitTimeout bounds the wait for a series of such fetches.
+	sharedWaitTimeout = 3 * sharedStallTimeout
+)
+
 // A flight holds the fetches and waiters of one chunk. Its fields are guarded by object.mu.
 type flight struct {
 	fetches []*fetch
@@ -48,6 +57,16 @@ func (o *object) pruneFlight(base uint32) {
 func (fl *flight) uncovered(set chunk.BlockSet, level chunk.Level) chunk.BlockSet {
 	for _, f := range fl.fetches {
 		if f.serves(level) {
+			set.Subtract(&f.pending)
+		}
+	}
+	return set
+}
+
+// uncoveredFor is like uncovered, but ignores the stalled fetches of identities other than id.
+func (fl *flight) uncoveredFor(id chunk.Identity, set chunk.BlockSet, level chunk.Level) chunk.BlockSet {
+	for _, f := range fl.fetches {
+		if f.serves(level) && f.isSharedWith(id) {
 			set.Subtract(&f.pending)
 		}
 	}
@@ -132,7 +151,7 @@ func (w *waiter) wake() {
 
 // waitsFor reports whether w depends on f. The caller holds object.mu.
 func (w *waiter) waitsFor(f *fetch) bool {
-	return f.serves(w.req.Level) && w.missing.Intersects(&f.pending)
+	return f.serves(w.req.Level) && f.isSharedWith(w.req.Access.Identity) && w.missing.Intersects(&f.pending)
 }
 
 // next waits for blocks and returns those that have arrived since the previous call, with their
@@ -163,6 +182,7 @@ func (w *waiter) next(ctx context.Context) (chunk.BlockSet, Source, error) {
 		if pause > 0 {
 			left = min(left, pause)
 		}
+		left = min(left, w.leaveStalledFetches())
 		trace := activity.From(ctx)
 		trace.Follow(w.awaitedTrace())
 		o.mu.Unlock()
@@ -176,6 +196,21 @@ func (w *waiter) next(ctx context.Context) (chunk.BlockSet, Source, error) {
 		trace.Follow(nil)
 		o.mu.Lock()
 	}
+}
+
+// leaveStalledFetches marks the fetches of other identities that w has waited for in vain. It returns the
+// time until w must look at its fetches again, which is not positive if it left one. The caller holds object.mu.
+func (w *waiter) leaveStalledFetches() time.Duration {
+	next := w.req.ProgressTimeout
+	for _, f := range w.flight.fetches {
+		if f.req.Access.Identity == w.req.Access.Identity || !w.waitsFor(f) {
+			continue
+		}
+		left := min(sharedStallTimeout-f.sinceProgress(), sharedWaitTimeout-time.Since(w.progress))
+		f.stalled = left <= 0
+		next = min(next, left)
+	}
+	return next
 }
 
 // awaitedTrace returns the trace of a fetch that w depends on. The caller holds object.mu.
@@ -194,7 +229,7 @@ func (w *waiter) request() {
 		return
 	}
 	o := w.obj
-	need := w.flight.uncovered(w.missing, w.req.Level)
+	need := w.flight.uncoveredFor(w.req.Access.Identity, w.missing, w.req.Level)
 	for b := range need.All() {
 		switch {
 		case o.has(b):

@@ -1,7 +1,12 @@
 package cache
 
 import (
+	"context"
+	"fmt"
+	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -14,5 +19,43 @@ func TestFetchErrorAppliesOnlyToItsIdentity(t *testing.T) {
 		if same, other := appliesTo(err, alice, alice), appliesTo(err, alice, bob); !same || other {
 			t.Errorf("%v: applies to the same identity: %t, to another: %t", err, same, other)
 		}
+	}
+}
+
+// SEMANTICS T14: A reader stops waiting for another identity's fetch once that has made no progress for 1.25 s.
+func TestReaderLeavesStalledFetchOfAnotherIdentity(t *testing.T) {
+	for hostile := 1; hostile <= 32; hostile *= 2 {
+		synctest.Test(t, func(t *testing.T) {
+			var data []byte
+			r := newFixture(t, 32, func(c *Config) {
+				c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
+					if req.Access.Identity == "alice" {
+						return slowFetcher(data, 0)(ctx, req, deliver)
+					}
+					<-ctx.Done()
+					return ctx.Err()
+				})
+			})
+			defer r.shutdown(t)
+			obj, data := r.put("k", block)
+			var readers sync.WaitGroup
+			defer readers.Wait()
+			for i := range hostile {
+				f := r.openAs(t, obj, chunk.Identity(fmt.Sprint("mallory", i)))
+				readers.Go(func() {
+					defer f.Close()
+					_, _ = f.ReadAt(t.Context(), make([]byte, 1), 0)
+				})
+			}
+			synctest.Wait()
+			alice := r.openAs(t, obj, "alice")
+			defer alice.Close()
+			start := time.Now()
+			wantRead(t, alice, data, 0, len(data))
+			want := min(time.Duration(hostile)*sharedStallTimeout, sharedWaitTimeout)
+			if took := time.Since(start); took > want {
+				t.Errorf("behind %d identities, the read took %v, want at most %v", hostile, took, want)
+			}
+		})
 	}
 }

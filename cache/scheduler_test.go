@@ -176,7 +176,7 @@ func TestMovingOriginQueueExtendsTimeout(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newFixture(t, 8, func(c *Config) { c.ProgressTimeout = testTimeout })
 			defer r.shutdown(t)
-			store := objstore.NewLimiter(1, 0).Wrap(delayedStore{r.origin, delay}, objstore.Bucket{}, nil)
+			store := objstore.NewLimiter(1, 0).Wrap(delayedStore{r.origin, delay}, objstore.Bucket{}, "", nil)
 			r.cfg.Origin = &OriginFetcher{Geometry: small, Origins: oneStore{store}, Arena: r.arena}
 			start := time.Now()
 			var wg sync.WaitGroup

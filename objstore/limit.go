@@ -18,8 +18,8 @@ import (
 // 100 Gbit/s takes up to 300 S3 streams, and prefetching may use three quarters of the limit.
 const DefaultMaxRequests = 400
 
-// A bucket may start a request while it has fewer than this many times the free slots.
-// One bucket thus gets at most 7/8 of the slots, or 3/4 for requests that no reader waits for.
+// A tenant or a bucket may start a request while it has fewer than this many times the free slots.
+// It thus gets at most 7/8 of the slots, or 3/4 for requests that no reader waits for.
 const (
 	demandShare     = 7
 	backgroundShare = 3
@@ -65,23 +65,26 @@ func WaitFor(ctx context.Context, pace Pace, bytes int64) error {
 	return nil
 }
 
-// A Limiter bounds the concurrent requests to each endpoint and to all of them together. No bucket
-// can take all of the free slots, and a bucket without requests can always start one, so stalled
-// buckets do not block others. Queued requests start in the order of their [Ticket] priority.
+// A Limiter bounds the concurrent requests to each endpoint and to all of them together. Each tenant has
+// its own queue for each bucket, in the order of [Ticket] priority. No tenant can take all of the free
+// slots, and a queue without active requests can always start one, so stalled requests do not block others.
+// The empty tenant stands for requests that no one tenant makes. It has a share for each bucket.
 type Limiter struct {
 	perEndpoint, total int
 
 	mu        sync.Mutex
 	active    int
 	endpoints map[string]int             // active requests; no zero entries
+	tenants   map[string]int             // likewise
 	buckets   map[bucketKey]*bucketSlots // only those with requests
 }
 
-type bucketKey struct{ endpoint, name string }
+type bucketKey struct{ tenant, endpoint, name string }
 
 type bucketSlots struct {
 	bucketKey
 	active   int
+	spare    bool                      // one of the active requests did not fit, and occupies no slot
 	queues   [chunk.Bulk + 1]list.List // of chan struct{}, by priority
 	lastData atomic.Int64              // Unix nanoseconds
 }
@@ -91,22 +94,23 @@ type bucketSlots struct {
 func NewLimiter(perEndpoint, total int) *Limiter {
 	return &Limiter{
 		perEndpoint: cmp.Or(perEndpoint, DefaultMaxRequests), total: cmp.Or(total, math.MaxInt),
-		endpoints: make(map[string]int), buckets: make(map[bucketKey]*bucketSlots),
+		endpoints: make(map[string]int), tenants: make(map[string]int), buckets: make(map[bucketKey]*bucketSlots),
 	}
 }
 
 // Slots returns the most requests that can run on one endpoint.
 func (l *Limiter) Slots() int { return min(l.perEndpoint, l.total) }
 
-// Wrap returns store with the limits of bucket applied. A GET holds its slot until its body is
+// Wrap returns store with the limits of bucket and tenant applied. A GET holds its slot until its body is
 // closed. If pace is not nil, it limits the rate at which bodies are read.
-func (l *Limiter) Wrap(store Store, bucket Bucket, pace Pace) Store {
-	return &limitedStore{limiter: l, store: store, bucket: bucketKey{Endpoint(bucket.Origin), bucket.Name}, pace: pace}
+func (l *Limiter) Wrap(store Store, bucket Bucket, tenant string, pace Pace) Store {
+	key := bucketKey{tenant, Endpoint(bucket.Origin), bucket.Name}
+	return &limitedStore{limiter: l, store: store, bucket: key, pace: pace}
 }
 
 // Do calls request while it holds a slot of bucket. It returns the error of request or of ctx.
-func (l *Limiter) Do(ctx context.Context, bucket Bucket, request func() error) error {
-	s := limitedStore{limiter: l, bucket: bucketKey{Endpoint(bucket.Origin), bucket.Name}}
+func (l *Limiter) Do(ctx context.Context, bucket Bucket, tenant string, request func() error) error {
+	s := limitedStore{limiter: l, bucket: bucketKey{tenant, Endpoint(bucket.Origin), bucket.Name}}
 	b, err := s.acquire(ctx)
 	if err != nil {
 		return err
@@ -121,7 +125,8 @@ func (l *Limiter) dispatch() {
 	for priority, share := chunk.Demand, demandShare; priority <= chunk.Bulk; {
 		var next *bucketSlots
 		for _, b := range l.buckets {
-			if b.queues[priority].Len() > 0 && (next == nil || b.active < next.active) && l.fits(b, share) {
+			isFirst := b.queues[priority].Len() > 0 && (next == nil || b.active < next.active)
+			if isFirst && (b.active == 0 || l.fits(b, share)) {
 				next = b
 			}
 		}
@@ -131,16 +136,35 @@ func (l *Limiter) dispatch() {
 		}
 		queue := &next.queues[priority]
 		close(queue.Remove(queue.Front()).(chan struct{}))
+		if next.tenant == "" || l.fits(next, share) {
+			l.occupy(next, 1)
+		} else {
+			next.spare = true // or a tenant could take all slots by naming many buckets
+		}
 		next.active++
-		l.endpoints[next.endpoint]++
-		l.active++
 	}
 }
 
-// fits reports whether b may start another request. The caller holds l.mu.
+// occupy adds n to the slots in use for b. The caller holds l.mu.
+func (l *Limiter) occupy(b *bucketSlots, n int) {
+	l.active += n
+	l.endpoints[b.endpoint] += n
+	l.tenants[b.tenant] += n
+	if l.endpoints[b.endpoint] == 0 {
+		delete(l.endpoints, b.endpoint)
+	}
+	if l.tenants[b.tenant] == 0 {
+		delete(l.tenants, b.tenant)
+	}
+}
+
+// fits reports whether another request of b is within its share. The caller holds l.mu.
 func (l *Limiter) fits(b *bucketSlots, share int) bool {
 	free := min(l.perEndpoint-l.endpoints[b.endpoint], l.total-l.active)
-	return b.active == 0 || b.active < share*free
+	if b.tenant == "" {
+		return b.active < share*free
+	}
+	return l.tenants[b.tenant] < share*free
 }
 
 // release frees a slot of b and deletes unused state.
@@ -148,14 +172,14 @@ func (l *Limiter) release(b *bucketSlots) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b.active--
-	l.endpoints[b.endpoint]--
-	l.active--
+	if b.spare {
+		b.spare = false
+	} else {
+		l.occupy(b, -1)
+	}
 	l.dispatch()
 	if b.active == 0 {
 		delete(l.buckets, b.bucketKey)
-	}
-	if l.endpoints[b.endpoint] == 0 {
-		delete(l.endpoints, b.endpoint)
 	}
 }
 

@@ -3,6 +3,7 @@ package objstore_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"testing"
@@ -35,7 +36,7 @@ func TestLimiterIsolatesStalledBuckets(t *testing.T) {
 		} {
 			m, _, _, _ := object(1)
 			defer m.Hold(objstore.OpHead).Open()
-			s := l.Wrap(m, objstore.Bucket{Origin: tt.origin, Name: tt.bucket}, nil)
+			s := l.Wrap(m, objstore.Bucket{Origin: tt.origin, Name: tt.bucket}, "", nil)
 			for range 100 {
 				go s.Head(objstore.WithTicket(t.Context(), objstore.NewTicket(tt.priority)), "k")
 			}
@@ -50,7 +51,7 @@ func TestLimiterIsolatesStalledBuckets(t *testing.T) {
 func TestLimiterOrdersByPriority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, info, _ := object(100)
-		s := objstore.NewLimiter(1, 0).Wrap(m, objstore.Bucket{}, nil)
+		s := objstore.NewLimiter(1, 0).Wrap(m, objstore.Bucket{}, "", nil)
 		body, err := s.Get(t.Context(), "k", info.ETag, 99, 1)
 		if err != nil {
 			t.Fatal(err)
@@ -84,7 +85,7 @@ func TestLimiterOrdersByPriority(t *testing.T) {
 func TestLimiterPacesBodies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, info, _ := object(1 << 20)
-		s := objstore.NewLimiter(0, 0).Wrap(m, objstore.Bucket{}, rate.NewLimiter(1<<20, 256<<10))
+		s := objstore.NewLimiter(0, 0).Wrap(m, objstore.Bucket{}, "", rate.NewLimiter(1<<20, 256<<10))
 		start := time.Now()
 		var wg sync.WaitGroup
 		for range 4 {
@@ -99,4 +100,34 @@ func TestLimiterPacesBodies(t *testing.T) {
 			t.Errorf("4 MiB at 1 MiB/s took %v", took)
 		}
 	})
+}
+
+// SEMANTICS T13: A tenant's failing requests cannot take all origin request slots from tenants with other
+// credentials.
+func TestLimiterIsolatesTenants(t *testing.T) {
+	const slots = 64
+	for buckets := 1; buckets <= 4*slots; buckets *= 2 {
+		synctest.Test(t, func(t *testing.T) {
+			l := objstore.NewLimiter(slots, slots)
+			stall := func(tenant string, buckets int) (started int, release func()) {
+				m, _, _, _ := object(1)
+				hold := m.Hold(objstore.OpHead)
+				for i := range 4 * slots {
+					go l.Wrap(m, objstore.Bucket{Name: fmt.Sprint(i % buckets)}, tenant, nil).Head(t.Context(), "k")
+				}
+				synctest.Wait()
+				return int(m.Requests(objstore.OpHead)), hold.Open
+			}
+			for round := range 2 { // the second shows that each slot was released once
+				_, releaseHostile := stall("hostile", buckets)
+				got, release := stall("ordinary", 1)
+				if want := slots / 8 * 7 / 8; got != want {
+					t.Errorf("%d buckets, round %d: another tenant started %d requests, want %d", buckets, round, got, want)
+				}
+				releaseHostile()
+				release()
+				synctest.Wait()
+			}
+		})
+	}
 }

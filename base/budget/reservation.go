@@ -48,6 +48,9 @@ func (b *Budget) MaxReservation() int64 {
 	return limit / reservationDivisor
 }
 
+// Resize changes the reservation to n bytes if that fits, and reports whether it did.
+func (r *Reservation) Resize(n int64) bool { return r == nil || r.account.Set(n) }
+
 // Close releases the memory. It must be called once.
 func (r *Reservation) Close() {
 	if r == nil {

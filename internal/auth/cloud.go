@@ -130,10 +130,8 @@ func (p *Principal) useCloud(id chunk.Identity, cfg cloud.Config) error {
 	if err != nil {
 		return err
 	}
-	p.release()
-	p.id = id
+	p.become(id, release)
 	p.cloud = cfg
-	p.release = release
 	return nil
 }
 

@@ -36,10 +36,8 @@ func (p *Principal) useHubToken(token string) error {
 	if err != nil {
 		return err
 	}
-	p.release()
-	p.id = id
+	p.become(id, release)
 	p.hubToken = token
-	p.release = release
 	return nil
 }
 

@@ -21,6 +21,7 @@ type Principal struct {
 	bucket objstore.Bucket
 
 	mu       sync.Mutex
+	tenant   string // see SetTenant
 	id       chunk.Identity
 	cfg      s3.Config           // as registered for id
 	hubToken string              // replaces cfg at the Hub
@@ -40,11 +41,26 @@ func (p *Principal) use(id chunk.Identity, cfg s3.Config) error {
 	if err != nil {
 		return err
 	}
+	p.become(id, release)
+	p.cfg = cfg
+	return nil
+}
+
+// become replaces the registration of p with that of id. The caller holds p.mu, unless p is not shared yet.
+func (p *Principal) become(id chunk.Identity, release func()) {
 	p.release()
 	p.id = id
-	p.cfg = cfg
 	p.release = release
-	return nil
+	p.auth.pool.SetTenant(p.bucket, id, p.tenant)
+}
+
+// SetTenant makes the origin requests of p count against the limits of the tenant with that [Tenant.Name],
+// also after its credentials are replaced. Call it before the first request.
+func (p *Principal) SetTenant(name string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.tenant = name
+	p.auth.pool.SetTenant(p.bucket, p.id, name)
 }
 
 // reload switches p to the current keys of its profile. New keys may belong to another user, so

@@ -47,6 +47,7 @@ func (m *Mount) authenticate(ctx context.Context, authenticate authenticator, cr
 		if err != nil {
 			return err
 		}
+		a.Principal.SetTenant(m.Tenant)
 		a.Bucket = a.Principal.Bucket()
 		creds = auth.Credentials{}
 	}
@@ -54,6 +55,7 @@ func (m *Mount) authenticate(ctx context.Context, authenticate authenticator, cr
 	if err != nil {
 		return err
 	}
+	m.Principal.SetTenant(m.Tenant)
 	m.Bucket = m.Principal.Bucket()
 	return nil
 }

@@ -156,5 +156,5 @@ func (n *node) awaitMount() {
 
 // Open implements [objstore.Origins].
 func (n *node) Open(context.Context, objstore.Bucket, chunk.Access) (objstore.Store, error) {
-	return n.origins.Wrap(store{n}, bucket, nil), nil
+	return n.origins.Wrap(store{n}, bucket, "", nil), nil
 }

@@ -6,6 +6,7 @@
 package azure
 
 import (
+	"bytes"
 	"context"
 	"encoding/xml"
 	"errors"
@@ -64,8 +65,17 @@ func (c *client) Do(req *http.Request) (*http.Response, error) {
 		defer res.Body.Close()
 		return nil, c.failure(res)
 	}
-	if req.Method != http.MethodGet || req.URL.Query().Has("restype") {
-		res.Body = cloud.Limit(res.Body, cloud.MaxDocumentBytes)
+	switch query := req.URL.Query(); {
+	case query.Get("comp") == "list":
+		data, release, err := c.transport.ReadDocument(req.Context(), res.Body)
+		_ = res.Body.Close() // read-only
+		if err != nil {
+			return nil, err
+		}
+		context.AfterFunc(req.Context(), release) // the library decodes a body after closing it
+		res.Body = io.NopCloser(bytes.NewReader(data))
+	case req.Method != http.MethodGet || query.Has("restype"):
+		res.Body = cloud.Limit(res.Body, cloud.MaxMessageBytes)
 	}
 	return res, nil
 }
@@ -247,6 +257,8 @@ func (b bucket) listSegment(
 			err = errMalformedListing
 		}
 	}()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // releases the memory of the response
 	options := container.ListBlobsFlatOptions{
 		Include: container.ListBlobsInclude{Metadata: true}, MaxResults: new(int32(req.Limit)),
 	}

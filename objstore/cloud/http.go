@@ -16,12 +16,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
-const (
-	// maxErrorBytes bounds the body of an error response.
-	maxErrorBytes = 64 << 10
-	// MaxDocumentBytes bounds a listing: 1,000 entries with names of 1 KiB and 8 KiB of metadata.
-	MaxDocumentBytes = 16 << 20
-)
+// MaxMessageBytes bounds a body that is neither content nor a document, such as that of an error.
+const MaxMessageBytes = 64 << 10
 
 // A Transport holds the connections of all identities with one [Config.Route].
 type Transport struct{ base *httpio.Transport }
@@ -35,6 +31,14 @@ func NewTransport(cfg Config) (*Transport, error) {
 		return nil, err
 	}
 	return &Transport{base}, nil
+}
+
+// WithMeter returns a transport with the connections of t that charges documents to m.
+func (t *Transport) WithMeter(m httpio.Meter) *Transport { return &Transport{t.base.WithMeter(m)} }
+
+// ReadDocument calls [httpio.Transport.ReadDocument], and fails like it.
+func (t *Transport) ReadDocument(ctx context.Context, body io.Reader) (data []byte, release func(), err error) {
+	return t.base.ReadDocument(ctx, body)
 }
 
 // Close closes idle connections. Requests in flight continue.
@@ -77,7 +81,7 @@ func (t *Transport) Do(req *http.Request, tokens *Tokens) (*http.Response, error
 		}
 	}
 	if res.StatusCode >= http.StatusMultipleChoices {
-		res.Body = Limit(res.Body, maxErrorBytes)
+		res.Body = Limit(res.Body, MaxMessageBytes)
 	}
 	return res, nil
 }

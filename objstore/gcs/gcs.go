@@ -126,10 +126,11 @@ func (b bucket) call(ctx context.Context, r request, result any) error {
 		return err
 	}
 	defer res.Body.Close()
-	data, err := io.ReadAll(io.LimitReader(res.Body, cloud.MaxDocumentBytes))
+	data, release, err := b.transport.ReadDocument(ctx, res.Body)
 	if err != nil {
 		return err
 	}
+	defer release()
 	if json.Unmarshal(data, result) != nil {
 		return cloud.ErrNotFromStore
 	}

@@ -15,10 +15,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
-const (
-	maxRedirects = 5        // a rename, the Hub's cache and the CDN need three
-	maxJSONBytes = 16 << 20 // mirrors may add the list of all files to a revision
-)
+const maxRedirects = 5 // a rename, the Hub's cache and the CDN need three
 
 var errNotHub = objstore.NoVerdict(
 	fmt.Errorf("%w: not a Hugging Face Hub response: check HF_ENDPOINT", objstore.ErrInvalid))
@@ -136,10 +133,11 @@ func (s *Store) getJSON(ctx context.Context, rawURL string, v any) (http.Header,
 		return nil, err
 	}
 	defer res.Body.Close()
-	data, err := io.ReadAll(io.LimitReader(res.Body, maxJSONBytes))
+	data, release, err := s.client.transport.ReadDocument(ctx, res.Body)
 	if err != nil {
 		return nil, err
 	}
+	defer release()
 	if json.Unmarshal(data, v) != nil {
 		return nil, errNotHub
 	}

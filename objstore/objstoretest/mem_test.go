@@ -25,7 +25,7 @@ func TestMem(t *testing.T) {
 func TestWrappersConform(t *testing.T) {
 	objstoretest.TestStore(t, func(*testing.T) objstoretest.Target {
 		m := objstoretest.NewMem()
-		s := objstore.NewRetry(objstore.NewLimiter(4, 0).Wrap(objstore.NewCount(objstoretest.NewFault(m), new(objstore.Stats)), objstore.Bucket{}, nil), objstore.RetryConfig{})
+		s := objstore.NewRetry(objstore.NewLimiter(4, 0).Wrap(objstore.NewCount(objstoretest.NewFault(m), new(objstore.Stats)), objstore.Bucket{}, "", nil), objstore.RetryConfig{})
 		return memTarget(m, s)
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/cloud"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
@@ -56,6 +57,7 @@ type client struct {
 	hubToken  string    // replaces cfg at the Hub
 	group     string    // of the only shared scope that it may fetch into
 	first     *s3.Store // shares its connections with the stores of other buckets; nil until used
+	tenant    string    // see Pool.SetTenant
 	refs      int
 	idleSince time.Time
 
@@ -103,6 +105,40 @@ func (p *Pool) Register(id chunk.Identity, cfg s3.Config) (release func(), err e
 		}
 	}
 	return p.retain(c), nil
+}
+
+// SetTenant makes the requests of a registered identity at the endpoint of b count against the request slots
+// and memory of tenant. Call it before the first request. Credentials that several tenants present stay with
+// the first. The node's identity and the anonymous one belong to no tenant.
+func (p *Pool) SetTenant(b objstore.Bucket, id chunk.Identity, tenant string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	c := p.clients[clientKey{objstore.Endpoint(b.Origin), id}]
+	if c != nil && id != chunk.NodeIdentity && id != chunk.Anonymous {
+		c.tenant = cmp.Or(c.tenant, tenant)
+	}
+}
+
+// tenantOf returns the tenant of id, or "" if it has none on this node.
+func (p *Pool) tenantOf(b objstore.Bucket, id chunk.Identity) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if c := p.clients[clientKey{objstore.Endpoint(b.Origin), id}]; c != nil {
+		return c.tenant
+	}
+	return ""
+}
+
+// meter returns the account for the responses that c gets from the endpoint of b. Without a tenant, as for
+// the presigned requests of peers, the endpoint has a share of its own. The caller holds p.mu.
+func (p *Pool) meter(b objstore.Bucket, c *client) httpio.Meter {
+	endpoint := objstore.Endpoint(b.Origin)
+	m := httpio.Meter{Budget: p.cfg.Budget, Tenant: c.tenant}
+	m.Trusted = p.clients[clientKey{endpoint, chunk.NodeIdentity}] != nil
+	if m.Tenant == "" && !m.Trusted {
+		m.Tenant = endpoint
+	}
+	return m
 }
 
 // add inserts a new client. It fails if the table is full of clients in use. The caller holds p.mu.
@@ -204,6 +240,7 @@ func (p *Pool) s3Store(b objstore.Bucket, id chunk.Identity) (store *s3.Store, e
 		if id != chunk.NodeIdentity {
 			p.shareConnections(c)
 		}
+		c.first.SetMeter(p.meter(b, c))
 	}
 	store, err = c.first.Bucket(b.Name)
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/cloud"
 	"github.com/shardwell/shardwell/objstore/gcs"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
@@ -82,7 +83,7 @@ func (p *Pool) RegisterCloud(id chunk.Identity, cfg cloud.Config) (release func(
 
 // connect returns a client for cfg. All identities with one route share their connections. The caller
 // holds p.mu.
-func (p *Pool) connect(cfg cloud.Config) (cloud.Client, error) {
+func (p *Pool) connect(cfg cloud.Config, meter httpio.Meter) (cloud.Client, error) {
 	transport, ok := p.routes.Get(cfg.Route())
 	if !ok {
 		var err error
@@ -92,7 +93,7 @@ func (p *Pool) connect(cfg cloud.Config) (cloud.Client, error) {
 		}
 		p.routes.Add(cfg.Route(), transport)
 	}
-	return Provider(cfg.Scheme).Connect(cfg, transport, p.cfg.Logger)
+	return Provider(cfg.Scheme).Connect(cfg, transport.WithMeter(meter), p.cfg.Logger)
 }
 
 // cloudStore returns a store that reads b with the registered credentials of id.
@@ -112,7 +113,7 @@ func (p *Pool) cloudClient(b objstore.Bucket, id chunk.Identity) (cloud.Client, 
 		return nil, err
 	}
 	if c.service == nil {
-		c.service, err = p.connect(c.cloud)
+		c.service, err = p.connect(c.cloud, p.meter(b, c))
 	}
 	return c.service, err
 }
@@ -144,7 +145,7 @@ func (p *Pool) unsignedCloudStore(b objstore.Bucket, id chunk.Identity) (objstor
 	cfg := c.cloud
 	cfg.Key = ""
 	cfg.Anonymous = true
-	service, err := p.connect(cfg)
+	service, err := p.connect(cfg, p.meter(b, c))
 	if err != nil {
 		return nil, err
 	}

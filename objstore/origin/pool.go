@@ -50,7 +50,7 @@ type Config struct {
 	Dirs []string
 	// MaxRequests bounds requests per endpoint. Zero means [objstore.DefaultMaxRequests].
 	MaxRequests int
-	// Budget bounds the memory of concurrent calls of [objstore.Register.Load]. Nil means no limit.
+	// Budget bounds the memory of listings and of [objstore.Register.Load]. Nil means no limit.
 	Budget *budget.Budget
 	// MaxTotalRequests bounds requests to all endpoints together. Zero means no limit.
 	MaxTotalRequests int
@@ -150,7 +150,7 @@ func (p *Pool) Open(_ context.Context, b objstore.Bucket, a chunk.Access) (objst
 	if err != nil {
 		return nil, err
 	}
-	return p.wrap(store, b), nil
+	return p.wrap(store, b, a.Identity), nil
 }
 
 // newStore returns the store for b without limits or retries.
@@ -183,7 +183,7 @@ func (p *Pool) newStore(b objstore.Bucket, a chunk.Access) (objstore.Store, erro
 //
 // A request keeps its slot between attempts. The reader of a broken body holds a receive buffer, so
 // if it queued for a slot again, it could deadlock with slot holders that wait for a buffer.
-func (p *Pool) wrap(store objstore.Store, b objstore.Bucket) objstore.Store {
+func (p *Pool) wrap(store objstore.Store, b objstore.Bucket, id chunk.Identity) objstore.Store {
 	var pace objstore.Pace
 	if p.pace != nil {
 		pace = p.pace(objstore.Endpoint(b.Origin))
@@ -195,7 +195,7 @@ func (p *Pool) wrap(store objstore.Store, b objstore.Bucket) objstore.Store {
 		GiveUp:  func(err error) bool { return errors.Is(err, hf.ErrFileQuota) || p.health.Unreachable(b) },
 		OnRetry: p.retryLogger(b),
 	})
-	return p.limit.Wrap(store, b, pace)
+	return p.limit.Wrap(store, b, p.tenantOf(b, id), pace)
 }
 
 // retryLogger returns a function for [objstore.RetryConfig.OnRetry].
@@ -290,7 +290,7 @@ func (p *Pool) ListVersions(
 	if !ok {
 		return objstore.Page{}, fmt.Errorf("list versions in %s: %w", b.Origin, errors.ErrUnsupported)
 	}
-	return p.wrap(versionStore{store, lister}, b).List(ctx, req)
+	return p.wrap(versionStore{store, lister}, b, id).List(ctx, req)
 }
 
 // NeverVersioned calls [s3.Store.NeverVersioned] as id. It is false for other kinds of origin.

@@ -159,7 +159,7 @@ func TestCopiesOfCAFileShareGroup(t *testing.T) {
 func TestBrokenBodyKeepsItsSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPool(t, Config{S3: s3.Config{Endpoint: "http://own"}, MaxRequests: 1})
-		store := p.wrap(oneByteStore{}, objstore.Bucket{Origin: "http://own", Name: "data"})
+		store := p.wrap(oneByteStore{}, objstore.Bucket{Origin: "http://own", Name: "data"}, chunk.NodeIdentity)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		body, err := store.Get(ctx, "first", "e", 0, 3)

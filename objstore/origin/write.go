@@ -24,18 +24,18 @@ func (p *Pool) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Publisher,
 	switch store := store.(type) {
 	case *s3.Store:
 		w := store.Writer(p.cfg.Timeout, &p.writes)
-		w.Gate = p.gate(b)
+		w.Gate = p.gate(b, id)
 		w.MaxParts = p.limit.Slots() / 2
 		w.Budget = p.cfg.Budget
 		return w, nil
 	case *cloud.Store:
 		return store.Writer(cloud.WriterConfig{
-			Gate: p.gate(b), Timeout: p.cfg.Timeout, Stats: &p.writes, Budget: p.cfg.Budget,
+			Gate: p.gate(b, id), Timeout: p.cfg.Timeout, Stats: &p.writes, Budget: p.cfg.Budget,
 			MaxParts: p.limit.Slots() / 2,
 		}), nil
 	case *dir.Store:
 		w := store.Writer(&p.writes)
-		w.Pace = p.gate(b)
+		w.Pace = p.gate(b, id)
 		w.Budget = p.cfg.Budget
 		return w, nil
 	}
@@ -49,11 +49,12 @@ func (p *Pool) WriteStats() *objstore.WriteStats { return &p.writes }
 type gate struct {
 	pool   *Pool
 	bucket objstore.Bucket
+	tenant string
 	pace   objstore.Pace // nil for no limit
 }
 
-func (p *Pool) gate(b objstore.Bucket) gate {
-	g := gate{pool: p, bucket: b}
+func (p *Pool) gate(b objstore.Bucket, id chunk.Identity) gate {
+	g := gate{pool: p, bucket: b, tenant: p.tenantOf(b, id)}
 	if p.pace != nil {
 		g.pace = p.pace(objstore.Endpoint(b.Origin))
 	}
@@ -70,7 +71,7 @@ func (g gate) Do(ctx context.Context, key string, attempt func() error) error {
 		return err
 	}
 	retry := objstore.RetryConfig{Timeout: p.cfg.Timeout, OnRetry: p.retryLogger(g.bucket)}
-	return p.limit.Do(ctx, g.bucket, func() error { return retry.Repeat(ctx, key, observed) })
+	return p.limit.Do(ctx, g.bucket, g.tenant, func() error { return retry.Repeat(ctx, key, observed) })
 }
 
 func (g gate) WaitN(ctx context.Context, n int) error {

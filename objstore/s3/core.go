@@ -16,9 +16,6 @@ import (
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
-// maxResultBytes fits a page of 1000 multipart uploads with the longest keys.
-const maxResultBytes = 4 << 20
-
 // A call is one request that minio-go makes and parses.
 type call struct {
 	method string // for error messages
@@ -31,7 +28,7 @@ type call struct {
 	// completes is the ID of the upload that the request completes, or "".
 	completes string
 	// timeout bounds the time without progress until the response begins. If it is set, the response
-	// is read into memory, up to maxResultBytes. Only GET and HEAD of an object may leave it zero.
+	// is read into memory. Only GET and HEAD of an object may leave it zero.
 	timeout time.Duration
 }
 
@@ -52,10 +49,13 @@ func (s *Store) callOnce(ctx context.Context, c call, r *route, id aws.Credentia
 	coreCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var x *exchange
+	release := func() {}
+	defer func() { release() }() // after minio-go has decoded the result
 	send := func(req *http.Request) (*http.Response, error) {
 		req = s.amend(req.WithContext(ctx), c, r, id)
 		if c.timeout > 0 {
-			x = s.fetchResult(req, c.timeout)
+			release()
+			x, release = s.fetchResult(req, c.timeout)
 		} else {
 			x = s.roundTrip(req)
 		}
@@ -113,8 +113,8 @@ func (s *Store) amend(req *http.Request, c call, r *route, id aws.Credentials) *
 }
 
 // fetchResult sends req and reads the response into memory. An error document is a failure, because
-// copies and completions can fail after status 200.
-func (s *Store) fetchResult(req *http.Request, timeout time.Duration) *exchange {
+// copies and completions can fail after status 200. The caller must call release.
+func (s *Store) fetchResult(req *http.Request, timeout time.Duration) (_ *exchange, release func()) {
 	ctx, cancel := context.WithCancel(req.Context())
 	defer cancel()
 	req = req.WithContext(ctx)
@@ -126,16 +126,20 @@ func (s *Store) fetchResult(req *http.Request, timeout time.Duration) *exchange 
 	x := s.roundTrip(req)
 	stall.Stop()
 	if x.failed() {
-		return x
+		return x, func() {}
 	}
-	data, err := io.ReadAll(io.LimitReader(x.body, maxResultBytes))
+	data, release, err := s.transport.ReadDocument(ctx, x.body)
 	x.discard()
-	x.body = io.NopCloser(bytes.NewReader(data))
-	x.err = err
-	if rootElement(data) == "Error" {
-		x.errorBody = data
+	if err != nil {
+		x.err = err
+		return x, func() {}
 	}
-	return x
+	x.body = io.NopCloser(bytes.NewReader(data))
+	if rootElement(data) == "Error" {
+		x.body = nil
+		x.errorBody = bytes.Clone(data[:min(len(data), maxErrorBytes)])
+	}
+	return x, release
 }
 
 // A watchedBody restarts a timer after each read. A read may itself wait for the rate limit.

@@ -118,7 +118,9 @@ func TestEndlessResultIsCutOff(t *testing.T) {
 			}
 		}
 	})
-	check(t, newWriter(t, f).MakeDir(t.Context(), "dir/"))
+	if err := newWriter(t, f).MakeDir(t.Context(), "dir/"); !errors.Is(err, objstore.ErrInvalid) {
+		t.Errorf("got %v, want ErrInvalid", err)
+	}
 	if sent.Load() >= endless {
 		t.Errorf("the client read all %d bytes", endless)
 	}

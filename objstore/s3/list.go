@@ -6,7 +6,6 @@ import (
 	"encoding/xml"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -20,13 +19,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
-const (
-	// maxPageEntries is the S3 limit on entries per page.
-	maxPageEntries = 1000
-	// maxPageBytes bounds a listing response. It is four times the size of 1000 fully escaped
-	// 1024-byte keys with their attributes.
-	maxPageBytes = 16 << 20
-)
+// maxPageEntries is the S3 limit on entries per page.
+const maxPageEntries = 1000
 
 // A page token is one of these prefixes, which selects ListObjects or ListObjectsV2, followed by
 // the marker or continuation token.
@@ -58,7 +52,7 @@ func (s *Store) list(ctx context.Context, req objstore.ListRequest) (objstore.Pa
 	}
 	switch {
 	case !x.failed():
-		return s.readPage(x, req)
+		return s.readPage(ctx, x, req)
 	case x.err == nil && req.Token == "" && req.Prefix != "":
 		return objstore.Page{}, s.emptyOrError(ctx, x)
 	case x.err == nil && req.Token != "" && parseError(x).fromStore && parseError(x).class() == objstore.ErrNotExist:
@@ -108,11 +102,13 @@ func (s *Store) useListV1(req objstore.ListRequest) (v1 bool, err error) {
 }
 
 // readPage reads the page in a 2xx response.
-func (s *Store) readPage(x *exchange, req objstore.ListRequest) (objstore.Page, error) {
-	data, err := readListing(x)
+func (s *Store) readPage(ctx context.Context, x *exchange, req objstore.ListRequest) (objstore.Page, error) {
+	defer x.discard()
+	data, release, err := s.transport.ReadDocument(ctx, x.body)
 	if err != nil {
 		return objstore.Page{}, err
 	}
+	defer release()
 	var first string
 	req.Token, first = splitToken(req.Token)
 	page, err := parsePage(data, req)
@@ -145,15 +141,6 @@ func splitToken(token string) (rest, hash string) {
 		return rest, hash
 	}
 	return token, ""
-}
-
-func readListing(x *exchange) ([]byte, error) {
-	defer x.discard()
-	data, err := io.ReadAll(io.LimitReader(x.body, maxPageBytes+1))
-	if len(data) > maxPageBytes {
-		return nil, invalid("the listing response exceeds %d bytes", maxPageBytes)
-	}
-	return data, err
 }
 
 var errNoNextPage = errors.New("the listing is truncated but has no new continuation token")

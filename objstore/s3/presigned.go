@@ -121,7 +121,7 @@ func (g presignedStore) list(ctx context.Context, req objstore.ListRequest) (obj
 	if err != nil {
 		return objstore.Page{}, err
 	}
-	return g.s.readPage(x, req)
+	return g.s.readPage(ctx, x, req)
 }
 
 func (g presignedStore) param(name string) string {

@@ -152,6 +152,10 @@ func (s *Store) Unsigned() (*Store, error) {
 // RefuseLocal and StallTimeout. It must be called before s is used.
 func (s *Store) ShareConnections(other *Store) { s.transport = other.transport }
 
+// SetMeter charges the memory of responses to m. It must be called before s is used, and after
+// [Store.ShareConnections].
+func (s *Store) SetMeter(m httpio.Meter) { s.transport = s.transport.WithMeter(m) }
+
 // Close closes idle connections. Requests in flight continue.
 func (s *Store) Close() { s.transport.CloseIdleConnections() }
 

@@ -203,10 +203,12 @@ func (s *Store) listVersions(ctx context.Context, req objstore.ListRequest) (obj
 	case x.failed():
 		return objstore.Page{}, failure(objstore.OpList, x)
 	}
-	data, err := readListing(x)
+	defer x.discard()
+	data, release, err := s.transport.ReadDocument(ctx, x.body)
 	if err != nil {
 		return objstore.Page{}, err
 	}
+	defer release()
 	return s.parseVersions(data, req)
 }
 

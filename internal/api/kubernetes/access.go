@@ -59,5 +59,8 @@ func (a Access) Open(ctx context.Context, node config.Config, authorizer *auth.A
 		d.Prefix = strings.TrimSuffix(prefix, "/") + "/"
 	}
 	d.Principal, err = authorizer.Authenticate(ctx, d.Options, a.Credentials, bucket)
+	if err == nil {
+		d.Principal.SetTenant(a.Tenant.Name)
+	}
 	return d, err
 }

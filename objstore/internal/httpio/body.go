@@ -8,16 +8,26 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptrace"
+	"strings"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/net/http/httpguts"
 
 	"github.com/shardwell/shardwell/objstore"
 )
 
 // RoundTrip sends req and applies a stall timeout to the response header and to each read of the body.
 // That of [objstore.WithStallTimeout] takes precedence over the transport's. The caller must close the
-// body. It returns the transport's errors unclassified; an HTTP status is never an error.
+// body. It returns the transport's errors unclassified; an HTTP status is never an error. A header that
+// cannot be sent yields a permanent error.
 func RoundTrip(t *Transport, req *http.Request) (*http.Response, error) {
+	if err := checkHeader(req.Header); err != nil {
+		if req.Body != nil {
+			_ = req.Body.Close() // as the transport would
+		}
+		return nil, err
+	}
 	stall := cmp.Or(objstore.StallTimeout(req.Context()), t.stallTimeout)
 	ctx, cancel := context.WithCancelCause(req.Context())
 	var responded atomic.Bool
@@ -37,6 +47,22 @@ func RoundTrip(t *Transport, req *http.Request) (*http.Response, error) {
 	}
 	res.Body = &watchedBody{body: res.Body, stall: stall, ctx: req.Context(), cancel: cancel}
 	return res, nil
+}
+
+// checkHeader refuses what net/http would refuse with an error that looks transient.
+func checkHeader(header http.Header) error {
+	for name, values := range header {
+		if httpguts.ValidHeaderFieldName(name) && httpguts.ValidHeaderFieldValue(strings.Join(values, "")) {
+			continue
+		}
+		class := objstore.ErrInvalid
+		if name == "Authorization" || name == "X-Amz-Security-Token" {
+			class = objstore.ErrCredentials
+		}
+		return objstore.NoVerdict(fmt.Errorf("%w: header %q has a line break or another invalid character",
+			class, Clip(name)))
+	}
+	return nil
 }
 
 // Exact returns a body that yields exactly n bytes of body or an error other than io.EOF.

@@ -25,6 +25,9 @@ const (
 	DefaultStallTimeout = 12 * time.Second
 
 	dialTimeout = 10 * time.Second
+	// maxHeaderBytes is four times the user metadata that GCS and Azure allow. Parsed, a header can
+	// take fifteen times its size.
+	maxHeaderBytes = 32 << 10
 )
 
 // Config configures a transport.
@@ -47,6 +50,7 @@ type Dialer interface {
 type Transport struct {
 	*http.Transport
 	stallTimeout time.Duration
+	meter        Meter
 }
 
 // NewTransport returns a transport for one endpoint. It uses HTTP/1.1, because HTTP/2 would put all
@@ -92,12 +96,12 @@ func NewTransport(cfg Config) (*Transport, error) {
 		IdleConnTimeout:        55 * time.Second, // most servers close after 60 s
 		MaxIdleConns:           objstore.DefaultMaxRequests,
 		MaxIdleConnsPerHost:    objstore.DefaultMaxRequests,
-		MaxResponseHeaderBytes: 1 << 20,
+		MaxResponseHeaderBytes: maxHeaderBytes,
 		DisableCompression:     true, // ranges must refer to the stored bytes
 		Protocols:              &protocols,
 	}
 	transport.DialTLSContext = dialTLS(transport)
-	return &Transport{transport, cfg.StallTimeout}, nil
+	return &Transport{Transport: transport, stallTimeout: cfg.StallTimeout}, nil
 }
 
 // CredentialProxy is the Proxy function for requests to credential services. It selects the proxy of
