@@ -1,20 +1,17 @@
 package fuse
 
 import (
-	"bufio"
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/mounttable"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 )
@@ -78,6 +75,9 @@ func ownDevice(dev *os.File) (fd int, err error) {
 // CheckMountPoint returns an error if dir cannot be used as a mount point. Another file system
 // may be mounted on dir only if it is empty, such as a container's volume.
 func CheckMountPoint(dir string) error {
+	if _, err := Resolve(dir); err != nil {
+		return fmt.Errorf("mount %s: %w", dir, err)
+	}
 	switch m, mounted, err := FindMount(dir); {
 	case err != nil:
 		return fmt.Errorf("mount %s: %w", dir, err)
@@ -148,48 +148,11 @@ func MountOn(dir string) (MountEntry, bool, error) {
 	return MountEntry{}, false, nil
 }
 
-// Canonical returns dir as the mount table spells it: absolute, with symbolic links resolved. It
-// does not access dir itself, which may be an unresponsive mount.
-func Canonical(dir string) string {
-	abs, err := filepath.Abs(dir)
+// Mounts returns this process's mount table in mount order. See [mounttable.Read] for its bounds and errors.
+func Mounts() ([]MountEntry, error) {
+	infos, err := mounttable.Read(mounttable.Self)
 	if err != nil {
-		return dir
-	}
-	if _, err := os.Readlink(abs); err == nil { // a symbolic link cannot be a mount point
-		if to, err := filepath.EvalSymlinks(abs); err == nil {
-			return to
-		}
-	}
-	parent, err := filepath.EvalSymlinks(filepath.Dir(abs))
-	if err != nil {
-		return abs
-	}
-	return filepath.Join(parent, filepath.Base(abs))
-}
-
-// tableReads limits the attempts to read the same mount table twice in a row. A single read can
-// miss entries during concurrent mounts and unmounts.
-const tableReads = 20
-
-// Mounts returns this process's mount table in mount order. It fails if /proc/self/mountinfo cannot
-// be read or parsed. In an entry of 64 KiB or more, the longest fields are replaced by "?".
-func Mounts() ([]MountEntry, error) { return readMounts("/proc/self/mountinfo") }
-
-func readMounts(path string) ([]MountEntry, error) {
-	var table []byte
-	for range tableReads {
-		again, err := os.ReadFile(path)
-		if err != nil {
-			return nil, fmt.Errorf("read mount table: %w", err)
-		}
-		if table != nil && bytes.Equal(table, again) {
-			break
-		}
-		table = again
-	}
-	infos, err := mountinfo.GetMountsFromReader(shortenLines(table), nil)
-	if err != nil {
-		return nil, fmt.Errorf("parse mount table: %w", err)
+		return nil, err
 	}
 	all := make([]MountEntry, len(infos))
 	for i, m := range infos {
@@ -203,25 +166,6 @@ func readMounts(path string) ([]MountEntry, error) {
 		}
 	}
 	return all, nil
-}
-
-// shortenLines makes each line of a mount table fit the parser's buffer. Any user can lengthen a line by
-// moving a parent of their mount point. The entry stays, so that it still counts against their limit.
-func shortenLines(table []byte) io.Reader {
-	var short bytes.Buffer
-	for line := range bytes.Lines(table) {
-		line = bytes.TrimSuffix(line, []byte("\n"))
-		for len(line) >= bufio.MaxScanTokenSize {
-			longest := slices.MaxFunc(bytes.Split(line, []byte(" ")), func(a, b []byte) int { return len(a) - len(b) })
-			if len(longest) <= 1 {
-				break // malformed, which the parser reports
-			}
-			line = bytes.Replace(line, longest, []byte("?"), 1)
-		}
-		short.Write(line)
-		short.WriteByte('\n')
-	}
-	return &short
 }
 
 // deviceOf returns the "major:minor" device of dir, or "" on error. It sends no FUSE request.

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -20,34 +19,15 @@ type User struct {
 	Groups   []int // supplementary
 }
 
-// openWithoutLinks returns an O_PATH descriptor of dir, a clean absolute path. A symbolic link anywhere
-// in it yields ENOTDIR. Linux has a flag for this only since 5.6.
-func openWithoutLinks(dir string) (int, error) {
-	const flags = unix.O_PATH | unix.O_DIRECTORY | unix.O_NOFOLLOW | unix.O_CLOEXEC
-	fd, err := unix.Open("/", flags, 0)
-	for name := range strings.FieldsFuncSeq(dir, func(r rune) bool { return r == '/' }) {
-		if err != nil {
-			break
-		}
-		parent := fd
-		fd, err = unix.Openat(parent, name, flags, 0)
-		_ = unix.Close(parent)
-	}
-	return fd, err
-}
-
-// descriptorPath returns a path that leads to the file of fd, wherever that has been moved.
-func descriptorPath(fd int) string { return fmt.Sprint("/proc/thread-self/fd/", fd) }
-
 // unmountWithoutLinks is umount2(2) for a path without symbolic links. UMOUNT_NOFOLLOW covers only the
 // last element, so the owner of a parent directory could otherwise redirect the call to any mount.
 func (m MountEntry) unmountWithoutLinks(flags int) error {
-	parent, err := openWithoutLinks(filepath.Dir(m.Dir))
+	parent, err := handover.OpenWithoutLinks(filepath.Dir(m.Dir))
 	if err != nil {
 		return err
 	}
 	defer unix.Close(parent)
-	path := descriptorPath(parent) + "/" + filepath.Base(m.Dir)
+	path := handover.DescriptorPath(parent) + "/" + filepath.Base(m.Dir)
 	if m.User != nil { // who may have renamed the parent of another mount into place
 		device := deviceOf(path) // old kernels hide it from root
 		if device != "" && device != m.Device {
@@ -90,7 +70,7 @@ func (u *User) becomeOnThread() error {
 // symbolic links.
 func (u *User) CheckReach(dir string) error {
 	return u.do(func() error {
-		fd, err := openWithoutLinks(dir)
+		fd, err := handover.OpenWithoutLinks(dir)
 		if err != nil {
 			return err
 		}
@@ -118,7 +98,7 @@ func (u *User) openMountPoint(dir string) (fd int, err error) {
 			dir, m.Type)
 	}
 	err = u.do(func() (err error) {
-		fd, err = openWithoutLinks(dir)
+		fd, err = handover.OpenWithoutLinks(dir)
 		if err != nil {
 			return fmt.Errorf("the node cannot open it as user %d: %w: use a directory outside the job's "+
 				"private mounts, and a path without symbolic links", u.UID, err)
@@ -164,17 +144,17 @@ func (s *Session) mountForUser(dir string) error {
 	defer unix.Close(point)
 	// Without allow_other, the kernel refuses every process that has other IDs than these.
 	options := fmt.Sprintf("rootmode=40000,user_id=%d,group_id=%d,default_permissions", user.UID, user.GID)
-	fd, err := handover.MountFUSE(descriptorPath(point), mountSource(s.cfg.URI), options, s.cfg.mountFlags())
+	fd, err := handover.MountFUSEAt(point, dir, mountSource(s.cfg.URI), options, s.cfg.mountFlags())
 	if err != nil {
-		return fmt.Errorf("%s: %w", dir, err)
+		return err
 	}
 	// The session acts on its device number, so it must not take that of another mount. The kernel
 	// reports the present path of the mount point.
 	m, _, err := MountOn(dir)
-	path, _ := os.Readlink(descriptorPath(point))
+	path, _ := os.Readlink(handover.DescriptorPath(point))
 	if err != nil || path != dir || !m.MountedBy(user.UID) || !m.HasURI(s.cfg.URI) {
 		_ = unix.Close(fd)
-		_ = unix.Unmount(descriptorPath(point), unix.MNT_DETACH) // fails if the user has unmounted it
+		_ = unix.Unmount(handover.DescriptorPath(point), unix.MNT_DETACH) // fails if the user has unmounted it
 		if err != nil {
 			return fmt.Errorf("mount %s: %w", dir, err)
 		}

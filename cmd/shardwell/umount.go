@@ -31,7 +31,11 @@ has died.`,
 		if err != nil {
 			return err
 		}
-		return runUmount(cmd.Context(), s, cfg, fuse.Canonical(args[0]))
+		dir, err := fuse.Resolve(args[0])
+		if err != nil {
+			return fmt.Errorf("unmount %s: %w", args[0], err)
+		}
+		return runUmount(cmd.Context(), s, cfg, dir)
 	}
 	return cmd
 }

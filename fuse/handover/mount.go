@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -11,7 +12,18 @@ import (
 // MountFUSE mounts a fuse.shardwell file system on dir and returns its non-blocking /dev/fuse
 // descriptor. Access to the mount blocks until the descriptor is served. Errors wrap the errno,
 // which is EPERM or EACCES without the privilege to mount.
+// It refuses a path with a symbolic link, which a user may have placed since the path was resolved.
 func MountFUSE(dir, source, options string, flags uintptr) (fd int, err error) {
+	point, err := OpenWithoutLinks(dir)
+	if err != nil {
+		return -1, fmt.Errorf("mount %s: %w", dir, err)
+	}
+	defer unix.Close(point)
+	return MountFUSEAt(point, dir, source, options, flags)
+}
+
+// MountFUSEAt is like [MountFUSE] for the open directory point, which errors call dir.
+func MountFUSEAt(point int, dir, source, options string, flags uintptr) (fd int, err error) {
 	fd, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		if errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM) {
@@ -20,7 +32,8 @@ func MountFUSE(dir, source, options string, flags uintptr) (fd int, err error) {
 		return -1, fmt.Errorf("mount %s: open /dev/fuse: %w: load the fuse module or add the device to the container",
 			dir, err)
 	}
-	if err := unix.Mount(source, dir, "fuse.shardwell", flags, fmt.Sprintf("fd=%d,%s", fd, options)); err != nil {
+	options = fmt.Sprintf("fd=%d,%s", fd, options)
+	if err := unix.Mount(source, DescriptorPath(point), "fuse.shardwell", flags, options); err != nil {
 		_ = unix.Close(fd)
 		if errors.Is(err, unix.EPERM) {
 			return -1, fmt.Errorf("mount %s: %w: mounting needs root (CAP_SYS_ADMIN)", dir, err)
@@ -29,5 +42,24 @@ func MountFUSE(dir, source, options string, flags uintptr) (fd int, err error) {
 	}
 	return fd, nil
 }
+
+// OpenWithoutLinks returns an O_PATH descriptor of dir, a clean absolute path. A symbolic link anywhere
+// in it yields ENOTDIR. Linux has a flag for this only since 5.6.
+func OpenWithoutLinks(dir string) (int, error) {
+	const flags = unix.O_PATH | unix.O_DIRECTORY | unix.O_NOFOLLOW | unix.O_CLOEXEC
+	fd, err := unix.Open("/", flags, 0)
+	for name := range strings.FieldsFuncSeq(dir, func(r rune) bool { return r == '/' }) {
+		if err != nil {
+			break
+		}
+		parent := fd
+		fd, err = unix.Openat(parent, name, flags, 0)
+		_ = unix.Close(parent)
+	}
+	return fd, err
+}
+
+// DescriptorPath returns a path that leads to the file of fd, wherever that has been moved.
+func DescriptorPath(fd int) string { return fmt.Sprint("/proc/thread-self/fd/", fd) }
 
 func fileOf(fd int, name string) *os.File { return os.NewFile(uintptr(fd), name) }

@@ -3,13 +3,14 @@ package kernel
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"slices"
 	"strconv"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/process"
 )
 
 // The kernel sends INTERRUPT once, for any signal, and then waits for the reply. To tell signals
@@ -238,29 +239,9 @@ func (w *watcher) systemCall(tid uint32) (int, bool) {
 	return call, err == nil
 }
 
-// maxProcBytes limits reads from /proc. A status file can list 65,536 groups.
-const maxProcBytes = 1 << 20
-
 // read loads /proc/tid/name into w.buf.
 func (w *watcher) read(tid uint32, name string) bool {
-	w.buf = w.buf[:0]
-	fd, err := unix.Open(fmt.Sprintf("/proc/%d/%s", tid, name), unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return false
-	}
-	defer unix.Close(fd)
-	for len(w.buf) < maxProcBytes {
-		w.buf = slices.Grow(w.buf, 4<<10)
-		n, err := unix.Read(fd, w.buf[len(w.buf):cap(w.buf)])
-		switch {
-		case err == unix.EINTR:
-		case err != nil:
-			return false
-		case n == 0:
-			return len(w.buf) > 0
-		default:
-			w.buf = w.buf[:len(w.buf)+n]
-		}
-	}
-	return true
+	text, err := process.Read(tid, name)
+	w.buf = append(w.buf[:0], text...)
+	return err == nil && text != ""
 }

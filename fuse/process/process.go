@@ -31,6 +31,11 @@ const (
 
 // copyPrefix copies up to maxFileBytes of a thread's file to w.
 func copyPrefix(w io.Writer, thread uint32, name string) (int64, error) {
+	release, err := admit(thread, name)
+	if err != nil {
+		return 0, err
+	}
+	defer release()
 	f, err := os.Open(procPath(thread, name))
 	if err != nil {
 		return 0, err
@@ -39,8 +44,9 @@ func copyPrefix(w io.Writer, thread uint32, name string) (int64, error) {
 	return io.CopyBuffer(w, io.LimitReader(f, maxFileBytes), make([]byte, 4<<10))
 }
 
-// readPrefix returns up to maxFileBytes of a thread's file.
-func readPrefix(thread uint32, name string) (string, error) {
+// Read returns up to 1 MiB of a thread's file in /proc. It fails after the thread's exit, or if too many
+// reads are blocked.
+func Read(thread uint32, name string) (string, error) {
 	var text strings.Builder
 	_, err := copyPrefix(&text, thread, name)
 	return text.String(), err
@@ -51,7 +57,7 @@ func Gone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(e
 
 // statusField returns a field of proc_pid_status(5), or "" if it is absent.
 func statusField(thread uint32, name string) (string, error) {
-	data, err := readPrefix(thread, "status")
+	data, err := Read(thread, "status")
 	_, rest, _ := strings.Cut(data, "\n"+name+":\t")
 	value, _, _ := strings.Cut(rest, "\n")
 	return value, err
@@ -117,6 +123,11 @@ func HasSIGKILL(thread uint32) bool {
 // device and inode number. It causes no FUSE request. It fails if the thread's files in /proc
 // cannot be read, as after its exit.
 func WriteDescriptors(thread uint32, device string, inode uint64) (descriptors []int, err error) {
+	release, err := admit(thread, "fd")
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	dir, err := os.Open(procPath(thread, "fd"))
 	if err != nil {
 		return nil, err
@@ -158,7 +169,7 @@ func IsUnlinking(thread uint32) bool {
 		pause    = 100 * time.Microsecond
 	)
 	for range attempts {
-		data, _ := readPrefix(thread, "syscall") // an error gives no number
+		data, _ := Read(thread, "syscall") // an error gives no number
 		text, _, _ := strings.Cut(strings.TrimSpace(data), " ")
 		if text != "running" {
 			number, err := strconv.Atoi(text)

@@ -53,13 +53,14 @@ func ProgramOf(thread uint32) (Program, error) {
 	if err != nil {
 		return Program{}, err
 	}
-	for {
+	const maxForks = 8 // bounds the work for a deeply nested process
+	for forks := 0; ; forks++ {
 		stat, err := readStat(id)
 		if err != nil {
 			return Program{}, err
 		}
 		parentCommand, err := commandHash(stat.parent)
-		if err != nil || parentCommand != command {
+		if err != nil || parentCommand != command || forks == maxForks {
 			return Program{ID: id, Started: stat.started, Command: command}, nil
 		}
 		id = stat.parent
@@ -121,7 +122,7 @@ func commandHash(thread uint32) (uint64, error) {
 
 // statFields returns the fields of proc_pid_stat(5) that follow the name.
 func statFields(thread uint32) ([]string, error) {
-	text, err := readPrefix(thread, "stat")
+	text, err := Read(thread, "stat")
 	return strings.Fields(text[strings.LastIndexByte(text, ')')+1:]), err
 }
 

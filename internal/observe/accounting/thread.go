@@ -2,10 +2,11 @@ package accounting
 
 import (
 	"fmt"
-	"os"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/shardwell/shardwell/fuse/process"
 )
 
 // A threadState is what /proc says about a thread.
@@ -23,8 +24,8 @@ type threadState struct {
 // that it reads never wait for the thread.
 func inspectThread(id uint32) (t threadState, ok bool) {
 	read := func(name string) string {
-		data, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/%s", id, name)) // an error gives no fields
-		return string(data)
+		text, _ := process.Read(id, name) // an error gives no fields
+		return text
 	}
 	status := read("status")
 	field := func(name string) string {
@@ -32,12 +33,12 @@ func inspectThread(id uint32) (t threadState, ok bool) {
 		value, _, _ := strings.Cut(rest, "\n")
 		return value
 	}
-	process, err := strconv.ParseUint(field("Tgid"), 10, 32)
+	pid, err := strconv.ParseUint(field("Tgid"), 10, 32)
 	state := field("State")
 	if err != nil || state == "" || state[0] == 'Z' || state[0] == 'X' {
 		return t, false
 	}
-	t = threadState{process: uint32(process), state: state[0]}
+	t = threadState{process: uint32(pid), state: state[0]}
 	if t.state == 'R' {
 		_, _ = fmt.Sscan(read("schedstat"), &t.ran, &t.delayed)
 	} else {

@@ -1,0 +1,77 @@
+package fuse
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// maxLinks is the kernel's limit on the symbolic links in one path.
+const maxLinks = 40
+
+// Resolve returns dir as the mount table spells it: absolute, with symbolic links resolved. It does not
+// access dir itself, which may be an unresponsive mount and need not exist.
+//
+// Root mounts and unmounts in the directories of users, as in a Slurm epilog. For root, Resolve therefore
+// fails at a link that another user could have placed. It also fails at a loop of links.
+func Resolve(dir string) (string, error) {
+	rest, err := filepath.Abs(dir)
+	if err != nil {
+		return "", err
+	}
+	resolved := "/"
+	for links := 0; rest != ""; {
+		var name string
+		name, rest, _ = strings.Cut(rest, "/")
+		path := filepath.Join(resolved, name)
+		target, err := os.Readlink(path)
+		switch {
+		case err != nil:
+			resolved = path
+			continue
+		case links == maxLinks:
+			return "", unix.ELOOP
+		case os.Geteuid() == 0 && !isRootsLink(path, target):
+			return "", fmt.Errorf("%s is a symbolic link that another user controls: name the directory itself", path)
+		case filepath.IsAbs(target):
+			resolved = "/"
+		}
+		links++
+		rest = strings.TrimSuffix(target+"/"+rest, "/")
+	}
+	return resolved, nil
+}
+
+// isRootsLink reports whether path is a link to target that only root can have put there. It checks each
+// directory from the top down, so nothing that it has checked can change.
+func isRootsLink(path, target string) bool {
+	prefix := "/"
+	for name := range strings.SplitSeq(path, "/") {
+		prefix = filepath.Join(prefix, name)
+		var st unix.Stat_t
+		if unix.Lstat(prefix, &st) != nil || st.Uid != 0 {
+			return false
+		}
+		othersMayRename := st.Mode&(unix.S_IWGRP|unix.S_IWOTH) != 0 && st.Mode&unix.S_ISVTX == 0
+		if prefix != path && othersMayRename {
+			return false
+		}
+	}
+	now, err := os.Readlink(path)
+	return err == nil && now == target
+}
+
+// Canonical is like [Resolve], but leaves the links in a path that cannot be resolved. No mount has such a
+// path, and none can be made on it.
+func Canonical(dir string) string {
+	if resolved, err := Resolve(dir); err == nil {
+		return resolved
+	}
+	if abs, err := filepath.Abs(dir); err == nil {
+		return abs
+	}
+	return dir
+}
