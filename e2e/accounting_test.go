@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -118,7 +119,10 @@ func TestStatusNamesTheBottleneck(t *testing.T) {
 
 // Every byte of an epoch is accounted for once, whether the daemon, the page cache or passthrough serves it.
 func TestStatusAccountsForEveryEpoch(t *testing.T) {
-	c := start(t, cluster.Options{Nodes: 2})
+	const password = "a-password-for-metrics"
+	passwordFile := filepath.Join(t.TempDir(), "password")
+	must(t, os.WriteFile(passwordFile, []byte(password), 0o600))
+	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--console-password-file", passwordFile}})
 	n := c.Nodes[0]
 	for prefix, size := range map[string]int64{"small/": 10_000, "large/": 1_000_000} {
 		const files = 12
@@ -134,7 +138,13 @@ func TestStatusAccountsForEveryEpoch(t *testing.T) {
 				t.Errorf("%s after epoch %d: %+v", prefix, epoch, r.Total)
 			}
 		}
-		metrics, err := n.Metrics()
+		public, err := n.Metrics()
+		must(t, err)
+		sum := public[`shardwell_volume_read_bytes_total{dataset="other",namespace="",source="origin"}`]
+		if sum < float64(files*size) || strings.Contains(fmt.Sprint(public), prefix) {
+			t.Errorf("without the password, the metrics name %s or omit its bytes: %v", uri, public)
+		}
+		metrics, err := n.MetricsWith(password)
 		must(t, err)
 		series := fmt.Sprintf(`shardwell_volume_read_bytes_total{dataset=%q,namespace="",source="origin"}`, uri)
 		if metrics[series] != float64(files*size) {

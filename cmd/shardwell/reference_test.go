@@ -127,7 +127,8 @@ A DURATION looks like '90s' or '1h30m'. Lists are comma-separated.
 func metricsReference(w io.Writer) {
 	fmt.Fprint(w, strings.ReplaceAll(`# Metrics reference
 
-A node serves these endpoints on '--metrics-bind', without authentication:
+A node serves these endpoints on '--metrics-bind'. Only the names of namespaces and datasets need
+[authentication](../guides/monitoring.md#collect-metrics).
 
 | Path | Purpose |
 |---|---|

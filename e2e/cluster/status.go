@@ -134,12 +134,22 @@ func (m Metrics) Sum(name string) float64 {
 const maxMetricsBytes = 16 << 20
 
 // Metrics scrapes the node's metrics.
-func (n *Node) Metrics() (Metrics, error) {
+func (n *Node) Metrics() (Metrics, error) { return n.MetricsWith("") }
+
+// MetricsWith is like Metrics, but authenticates with password unless that is empty.
+func (n *Node) MetricsWith(password string) (Metrics, error) {
+	req, err := http.NewRequest(http.MethodGet, fmt.Sprintf("http://127.0.0.1:%d/metrics", metricsPort), nil)
+	if err != nil {
+		return nil, err
+	}
+	if password != "" {
+		req.Header.Set("Authorization", "Bearer "+password)
+	}
 	client := &http.Client{
 		Timeout:   10 * time.Second,
 		Transport: &http.Transport{DialContext: n.Host.Dial, DisableKeepAlives: true},
 	}
-	resp, err := client.Get(fmt.Sprintf("http://127.0.0.1:%d/metrics", metricsPort))
+	resp, err := client.Do(req)
 	if err != nil {
 		return nil, err
 	}

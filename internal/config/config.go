@@ -101,7 +101,7 @@ type Config struct {
 	KeeperSocket        string `name:"keeper-socket" scope:"node" arg:"PATH" help:"shardwell-keeper socket; keeps mounts across restarts"`
 	MetricsBind         string `name:"metrics-bind" scope:"node" arg:"IP:PORT" help:"address for metrics and health checks, or off"`
 	ConsoleBind         string `name:"console-bind" scope:"node" arg:"IP:PORT" help:"address of the web console (default: off)"`
-	ConsolePasswordFile string `name:"console-password-file" scope:"node" arg:"FILE" help:"password for the console; required except on loopback"`
+	ConsolePasswordFile string `name:"console-password-file" scope:"node" arg:"FILE" help:"password for the console, required except on loopback, and for names in metrics"`
 	PprofBind           string `name:"pprof-bind" scope:"node" arg:"IP:PORT" help:"loopback address for Go profiles (default: off)"`
 	LogLevel            string `name:"log-level" scope:"node,csi" arg:"LEVEL" help:"log level: debug, info, warn or error"`
 	LogFormat           string `name:"log-format" scope:"node,csi" arg:"FORMAT" help:"log format: text or json"`

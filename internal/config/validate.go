@@ -190,8 +190,8 @@ func checkExposure(c Config) *problem {
 func checkConsole(c Config) *problem {
 	off := c.ConsoleBind == "" || c.ConsoleBind == "off"
 	switch addr, err := netip.ParseAddrPort(c.ConsoleBind); {
-	case off && c.ConsolePasswordFile != "":
-		return &problem{[]string{"console-password-file"}, "the console is off", "set --console-bind"}
+	case off && (c.MetricsBind == "" || c.MetricsBind == "off") && c.ConsolePasswordFile != "":
+		return &problem{[]string{"console-password-file"}, "the console and the metrics are off", "set --console-bind"}
 	case off:
 	case err != nil:
 		return &problem{

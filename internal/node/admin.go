@@ -47,9 +47,10 @@ func (n *Node) openAdmin() (err error) {
 			return &config.Error{What: err.Error(), Where: "--console-password-file"}
 		}
 	}
+	metrics := admin.Handler(n.admin.WithoutNames(), n.admin, password, n.admin.Health)
 	return errors.Join(
 		n.openEndpoint("console", n.cfg.ConsoleBind, console.Handler(n.console, password)),
-		n.openEndpoint("metrics", n.cfg.MetricsBind, admin.Handler(n.admin, n.admin.Health)),
+		n.openEndpoint("metrics", n.cfg.MetricsBind, metrics),
 		n.openEndpoint("pprof", n.cfg.PprofBind, admin.PprofHandler()),
 	)
 }

@@ -38,7 +38,7 @@ func TestHandler(t *testing.T) {
 		{Health{}, "/metrics", 200, "go_goroutines"},
 		{Health{}, "/debug/pprof/heap", 404, ""},
 	} {
-		w := get(Handler(prometheus.NewRegistry(), func() Health { return tt.health }), tt.path)
+		w := get(Handler(prometheus.NewRegistry(), prometheus.NewRegistry(), "", func() Health { return tt.health }), tt.path)
 		if w.Code != tt.code || !strings.Contains(w.Body.String(), tt.body) {
 			t.Errorf("GET %s with %+v = %d %q, want %d %q", tt.path, tt.health, w.Code, w.Body, tt.code, tt.body)
 		}
@@ -111,5 +111,23 @@ func TestFinishedBroadcastReportsAverageRate(t *testing.T) {
 	done := Transfer{ID: "1", Size: 100, Cached: 100, Received: 100, Sent: 50, Duration: 10 * time.Second, Rate: 1}
 	if got := Broadcasts([][]Transfer{{done}, {done}}); len(got) != 1 || got[0].BytesPerSecond != 20 {
 		t.Errorf("Broadcasts = %+v, want one at 20 B/s", got)
+	}
+}
+
+func TestNamesNeedThePassword(t *testing.T) {
+	named := prometheus.NewGauge(prometheus.GaugeOpts{Name: "confidential"})
+	for _, password := range []string{"", "secret"} {
+		h := Handler(prometheus.NewRegistry(), named, password, nil)
+		for _, header := range []string{"", "Bearer ", "Bearer secre", "Bearer secrets", "secret", "Bearer secret"} {
+			r := httptest.NewRequest(http.MethodGet, "/metrics", nil)
+			r.Header.Set("Authorization", header)
+			w := httptest.NewRecorder()
+			h.ServeHTTP(w, r)
+			want := password == "secret" && header == "Bearer secret"
+			shown := strings.Contains(w.Body.String(), "confidential")
+			if shown != want || (w.Code == http.StatusOK) != (want || header == "") {
+				t.Errorf("password %q, header %q: status %d, names shown: %t", password, header, w.Code, shown)
+			}
+		}
 	}
 }

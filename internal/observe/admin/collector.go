@@ -55,8 +55,23 @@ func (s *Sources) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect implements [prometheus.Collector]. It reads the components' atomic counters, so the data
 // path does not depend on Prometheus.
-func (s *Sources) Collect(ch chan<- prometheus.Metric) {
-	sc := &scrape{Sources: s, fuse: s.Mounts.Stats(), volumes: s.Ledger.Groups(), ch: ch}
+func (s *Sources) Collect(ch chan<- prometheus.Metric) { s.collect(ch, s.Ledger.Groups()) }
+
+// WithoutNames returns a collector that reports all mounts together, as [accounting.OtherDataset].
+func (s *Sources) WithoutNames() prometheus.Collector { return unnamed{s} }
+
+type unnamed struct{ *Sources }
+
+func (u unnamed) Collect(ch chan<- prometheus.Metric) {
+	all := accounting.Group{Labels: accounting.Labels{Dataset: accounting.OtherDataset}, Counters: u.Ledger.Total()}
+	for _, g := range u.Ledger.Groups() {
+		all.Upload.Bytes = max(all.Upload.Bytes, g.Upload.Bytes)
+	}
+	u.collect(ch, []accounting.Group{all})
+}
+
+func (s *Sources) collect(ch chan<- prometheus.Metric, volumes []accounting.Group) {
+	sc := &scrape{Sources: s, fuse: s.Mounts.Stats(), volumes: volumes, ch: ch}
 	for _, m := range Metrics() {
 		sc.desc = m.desc()
 		sc.valueType = prometheus.GaugeValue

@@ -4,6 +4,7 @@ package admin
 
 import (
 	"context"
+	"crypto/subtle"
 	"errors"
 	"fmt"
 	"net"
@@ -41,13 +42,24 @@ type Health struct {
 //	GET /metrics   Prometheus metrics
 //	GET /healthz   liveness: always 200
 //	GET /readyz    readiness: 503 until the node has tried its seeds and resumed its mounts
-func Handler(metrics prometheus.Collector, health func() Health) http.Handler {
-	registry := prometheus.NewRegistry()
-	registry.MustRegister(metrics, collectors.NewGoCollector(),
-		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+//
+// A scrape gets the named metrics if its bearer token is password, the public ones if it has no
+// credentials, and 401 otherwise. An empty password matches no token.
+func Handler(public, named prometheus.Collector, password string, health func() Health) http.Handler {
+	servePublic := metricsHandler(public)
+	serveNamed := metricsHandler(named)
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics",
-		promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: MaxConcurrentScrapes}))
+	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, r *http.Request) {
+		switch given := r.Header.Get("Authorization"); {
+		case given == "":
+			servePublic.ServeHTTP(w, r)
+		case password != "" && subtle.ConstantTimeCompare([]byte(given), []byte("Bearer "+password)) == 1:
+			serveNamed.ServeHTTP(w, r)
+		default:
+			w.Header().Set("WWW-Authenticate", "Bearer")
+			http.Error(w, "the bearer token must be the content of --console-password-file", http.StatusUnauthorized)
+		}
+	})
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		switch h := health(); {
@@ -63,6 +75,13 @@ func Handler(metrics prometheus.Collector, health func() Health) http.Handler {
 		}
 	})
 	return mux
+}
+
+func metricsHandler(metrics prometheus.Collector) http.Handler {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(metrics, collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: MaxConcurrentScrapes})
 }
 
 // PprofHandler returns a handler that serves Go runtime profiles under /debug/pprof/. It omits the
