@@ -17,6 +17,8 @@ func (b *bench) securityLimits() error {
 		all.Samples = append(all.Samples, result.Samples...)
 		all.BystanderErrors = append(all.BystanderErrors, result.BystanderErrors...)
 		all.BystanderOps += result.BystanderOps
+		all.SlowestRead = max(all.SlowestRead, result.SlowestRead)
+		say("slowest read: %v during %s", result.SlowestRead, result.SlowestReadDuring)
 	}
 	peak := all.Peak()
 	errs := all.BystanderErrors
@@ -30,5 +32,7 @@ func (b *bench) securityLimits() error {
 	b.emit("bystander_errors", []float64{float64(len(errs))},
 		map[string]any{"operations": all.BystanderOps, "first": errs[:min(len(errs), 5)]},
 		"failed health checks and operations of a well-behaved tenant, in all rounds; target 0")
+	b.emit("bystander_slowest_read_s", []float64{all.SlowestRead.Seconds()}, nil,
+		"open and read of a cached or uncached file by that tenant, in any round; target at most 2")
 	return nil
 }

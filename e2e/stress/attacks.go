@@ -44,6 +44,10 @@ var allAttacks = slices.Concat(nameAttacks, []attack{
 	{"plans", (*attacker).plans},
 	{"writes", (*attacker).writes},
 	{"connections", (*attacker).connections},
+	{"commandLine", (*attacker).commandLine},
+	{"mountTable", (*attacker).mountTable},
+	{"credentials", (*attacker).credentials},
+	{"listings", (*attacker).listings},
 })
 
 // holdTime is how long an attack keeps what it has taken.

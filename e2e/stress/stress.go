@@ -3,7 +3,7 @@
 //
 // Hostile tenants draw attacks with random parameters from a seeded generator, and may get any
 // error. An ordinary tenant reads, lists, writes and mounts meanwhile, and must get none. The seed
-// determines each attack, but not how the attacks interleave. The package needs root and loop devices.
+// determines each attack, but not how the attacks interleave. The package needs root, loop devices and Python.
 package stress
 
 import (
@@ -45,15 +45,17 @@ const (
 
 // A Result holds the observations of a run.
 type Result struct {
-	Samples         []Sample        // in time order
-	AtRest          [nodes][]Sample // by node and rest; Disk and Inodes exclude cached objects
-	BystanderErrors []string        // of the ordinary tenant, and of health checks
-	BystanderOps    int             // completed operations, including the failed ones
-	Attacks         map[string]int  // how often each attack ran
-	Refusals        map[string]int  // how often each attack got an error
-	LastRefusal     map[string]string
-	Excesses        []string // each new peak above a limit, with the attacks in progress
-	Logs            string   // the last lines of each process
+	Samples           []Sample        // in time order
+	AtRest            [nodes][]Sample // by node and rest; Disk and Inodes exclude cached objects
+	BystanderErrors   []string        // of the ordinary tenant, and of health checks
+	BystanderOps      int             // completed operations, including the failed ones
+	SlowestRead       time.Duration   // of the ordinary tenant, from open to the last byte
+	SlowestReadDuring string          // the attacks at that time
+	Attacks           map[string]int  // how often each attack ran
+	Refusals          map[string]int  // how often each attack got an error
+	LastRefusal       map[string]string
+	Excesses          []string // each new peak above a limit, with the attacks in progress
+	Logs              string   // the last lines of each process
 }
 
 // A run is the state that all tenants share.
@@ -62,6 +64,8 @@ type run struct {
 	driver  *csi.Driver // of the first node
 	store   *s3server.Store
 	disks   []disk
+
+	tenantOrigin *origin.Origin // an allowed endpoint that the hostile tenants run
 
 	attackers [hostileTenants]*attacker
 	order     *rand.Rand   // of the first attacks
@@ -116,6 +120,9 @@ func runCluster(seed uint64, schedule func(*run) error) (result Result, err erro
 	if r.driver != nil {
 		err = errors.Join(err, r.driver.Close())
 	}
+	if r.tenantOrigin != nil {
+		err = errors.Join(err, r.tenantOrigin.Close())
+	}
 	if r.cluster != nil {
 		r.result.Logs = r.cluster.Logs(20)
 		err = errors.Join(err, r.cluster.Close())
@@ -129,7 +136,7 @@ func (r *run) start(dir string) (err error) {
 		return err
 	}
 	r.cluster, err = cluster.Start(cluster.Options{
-		Origin:    origin.Options{Store: r.store},
+		Origin:    origin.Options{Store: hostileOrigin(r.store)},
 		CacheSize: fmt.Sprint(cacheBytes),
 		Flags:     []string{"--memory", fmt.Sprint(memoryBytes), "--min-free", fmt.Sprint(minFreeBytes)},
 		Keeper:    true,
@@ -150,7 +157,12 @@ func (r *run) start(dir string) (err error) {
 	if err := r.cluster.WaitMembers(nodes); err != nil {
 		return err
 	}
-	r.driver, err = csi.Start(r.cluster, r.cluster.Nodes[0], "--allow-node-writes", "*=*", "--log-level", "warn")
+	r.tenantOrigin, err = origin.Start(r.cluster.Cage, origin.Options{Name: "tenant", Store: hostileOrigin(r.store)})
+	if err != nil {
+		return err
+	}
+	r.driver, err = csi.Start(r.cluster, r.cluster.Nodes[0], "--allow-node-writes", "*=*", "--log-level", "warn",
+		"--allow-endpoint", r.tenantOrigin.Endpoint())
 	return err
 }
 
@@ -224,6 +236,7 @@ func (r *run) attackOnce(index int, next attack) error {
 		return fmt.Errorf("after the attack %s: %w", next.name, err)
 	}
 	r.cluster.Origin.Reset() // its request log would grow for the whole run
+	r.tenantOrigin.Reset()
 	return nil
 }
 

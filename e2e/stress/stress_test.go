@@ -39,6 +39,7 @@ func TestLimitsHold(t *testing.T) {
 	for name, runs := range result.Attacks {
 		t.Logf("%s: %d runs, %d refused %q", name, runs, result.Refusals[name], result.LastRefusal[name])
 	}
+	t.Logf("slowest read: %v during %s", result.SlowestRead, result.SlowestReadDuring)
 	peak := result.Peak()
 	t.Logf("peak %+v; %d operations of the ordinary tenant", peak, result.BystanderOps)
 	if peak.Memory > 1 || peak.Disk > 1 || peak.Inodes >= 1 {

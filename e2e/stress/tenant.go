@@ -32,24 +32,29 @@ type tenant struct {
 
 // publish mounts the tenant's directory prefix in a new Pod, and returns the path.
 func (t *tenant) publish(prefix string, attributes map[string]string) (string, error) {
+	all := map[string]string{"bucketName": bucket, "prefix": t.key(prefix)}
+	maps.Copy(all, attributes)
+	ctx, cancel := context.WithTimeout(context.Background(), kubeletTimeout)
+	defer cancel()
+	return t.publishWith(ctx, all, nil)
+}
+
+// publishWith is like publish for any source. secrets may be nil.
+func (t *tenant) publishWith(ctx context.Context, attributes, secrets map[string]string) (string, error) {
 	t.mu.Lock()
 	t.nextPod++
 	pod := fmt.Sprint(t.namespace, "-", t.nextPod)
 	t.mu.Unlock()
-	all := map[string]string{
-		"bucketName":                       bucket,
-		"prefix":                           t.key(prefix),
-		"csi.storage.k8s.io/pod.namespace": t.namespace,
-	}
+	all := map[string]string{"csi.storage.k8s.io/pod.namespace": t.namespace}
 	maps.Copy(all, attributes)
 	req, err := t.run.driver.Request(pod, all)
 	if err != nil {
 		return "", err
 	}
 	req.Readonly = all["writable"] != "true"
-	ctx, cancel := context.WithTimeout(context.Background(), kubeletTimeout)
-	defer cancel()
-	if _, err := t.run.driver.Node.NodePublishVolume(ctx, req); err != nil {
+	req.Secrets = secrets
+	_, err = t.run.driver.Node.NodePublishVolume(ctx, req)
+	if err != nil && ctx.Err() == nil { // after a timeout, the volume may exist
 		return "", err
 	}
 	t.mu.Lock()
@@ -58,7 +63,7 @@ func (t *tenant) publish(prefix string, attributes map[string]string) (string, e
 		t.pods = make(map[string]string)
 	}
 	t.pods[req.TargetPath] = pod
-	return req.TargetPath, nil
+	return req.TargetPath, err
 }
 
 func (t *tenant) unpublish(path string) error {
@@ -107,6 +112,7 @@ type bystander struct {
 	rng      *rand.Rand // used by read
 	objects  []dataset.Random
 	readDir  string
+	coldDir  string
 	writeDir string
 	saves    int
 }
@@ -125,6 +131,13 @@ func newBystander(r *run, seed uint64) (b *bystander, err error) {
 	if err != nil {
 		return b, err
 	}
+	if err := b.put("cold/file", bytes.NewReader(nil), 0); err != nil {
+		return b, err
+	}
+	b.coldDir, err = b.publish("cold", map[string]string{"consistency": "open"})
+	if err != nil {
+		return b, err
+	}
 	b.writeDir, err = b.publish("write", map[string]string{"writable": "true"})
 	return b, err
 }
@@ -134,6 +147,7 @@ func (b *bystander) read() error {
 		return err
 	}
 	for n, i := range b.rng.Perm(bystanderFiles)[:bystanderOpenFiles] {
+		start := time.Now()
 		f, err := os.Open(filepath.Join(b.readDir, fmt.Sprint(i)))
 		if err != nil {
 			return err
@@ -142,11 +156,41 @@ func (b *bystander) read() error {
 		if n >= bystanderReads {
 			continue
 		}
-		if err := dataset.Compare(f, b.objects[i], b.objects[i].Size); err != nil {
+		if err := b.compare(f, b.objects[i], start); err != nil {
 			return err
 		}
 	}
-	return nil
+	return b.readCold()
+}
+
+// readCold reads an object that no node has seen, and so needs the origin.
+func (b *bystander) readCold() error {
+	object := dataset.Random{Seed: b.rng.Uint64(), Size: 1 + b.rng.Int64N(256<<10)}
+	name := fmt.Sprint(object.Seed)
+	if err := b.put("cold/"+name, object, object.Size); err != nil {
+		return err
+	}
+	start := time.Now()
+	f, err := os.Open(filepath.Join(b.coldDir, name))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return errors.Join(b.compare(f, object, start), b.run.store.Delete(bucket, b.key("cold/"+name)))
+}
+
+// compare reads a file whose open began at start, and records the time that both took.
+func (b *bystander) compare(f *os.File, want dataset.Random, start time.Time) error {
+	err := dataset.Compare(f, want, want.Size)
+	took := time.Since(start)
+	r := b.run
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if took > r.result.SlowestRead {
+		r.result.SlowestRead = took
+		r.result.SlowestReadDuring = fmt.Sprint(r.current)
+	}
+	return err
 }
 
 func checkListing(dir string) error {
