@@ -1,5 +1,6 @@
 # Caches a dataset and reads it by name. The Secret holds AWS_ACCESS_KEY_ID and
-# AWS_SECRET_ACCESS_KEY, or comes from a COSI BucketAccess.
+# AWS_SECRET_ACCESS_KEY, or comes from a COSI BucketAccess. The controller needs a Role to get it; see
+# docs/guides/datasets.md.
 apiVersion: shardwell.io/v1alpha1
 kind: Dataset
 metadata:

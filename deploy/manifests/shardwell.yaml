@@ -53,6 +53,16 @@ metadata:
 apiVersion: v1
 kind: ServiceAccount
 metadata:
+  name: shardwell-volumes
+  namespace: shardwell
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
   name: shardwell
   namespace: shardwell
   labels:
@@ -492,14 +502,23 @@ rules:
   - {apiGroups: [shardwell.io], resources: [datasets], verbs: [get, list, watch]}
   - {apiGroups: [shardwell.io], resources: [datasets/status], verbs: [update]}
   - {apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch]}
-  - {apiGroups: [""], resources: [nodes], verbs: [list, watch]}
-  - {apiGroups: [""], resources: [secrets], verbs: [get]}
-  # The CSI sidecars.
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: shardwell-volumes
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+rules:
+  - {apiGroups: [shardwell.io], resources: [datasets], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, update]}
   - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
-  - {apiGroups: [""], resources: [events], verbs: [create, patch]}
-  - {apiGroups: [""], resources: [nodes], verbs: [get]}
+  - {apiGroups: ["", events.k8s.io], resources: [events], verbs: [create, patch]}
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
   - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch]}
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get, list, watch, update]}
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch]}
@@ -567,6 +586,18 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
+  name: shardwell-volumes
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: shardwell-volumes}
+subjects:
+  - {kind: ServiceAccount, name: shardwell-volumes, namespace: shardwell}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
   name: shardwell
   labels:
     app.kubernetes.io/name: shardwell
@@ -586,6 +617,20 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: shardwell-controller
+  namespace: shardwell
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+rules:
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
+  - {apiGroups: [""], resources: [events], verbs: [create, patch]}
+---
+# Leader election.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: shardwell-volumes
   namespace: shardwell
   labels:
     app.kubernetes.io/name: shardwell
@@ -623,6 +668,19 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
+  name: shardwell-volumes
+  namespace: shardwell
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: shardwell-volumes}
+subjects:
+  - {kind: ServiceAccount, name: shardwell-volumes, namespace: shardwell}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
   name: shardwell-records
   namespace: shardwell-records
   labels:
@@ -631,7 +689,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: shardwell-records}
 subjects:
-  - {kind: ServiceAccount, name: shardwell-controller, namespace: shardwell}
+  - {kind: ServiceAccount, name: shardwell-volumes, namespace: shardwell}
 ---
 # Seed addresses. Unready Pods are included because nodes join before they become ready.
 apiVersion: v1
@@ -992,7 +1050,6 @@ spec:
         app.kubernetes.io/instance: shardwell
         app.kubernetes.io/component: controller
       annotations:
-        kubectl.kubernetes.io/default-container: controller
         checksum/config: 836198d15f98f19e1f8f047d5ed1c8088bb1f702655d26334fe0a6057abf14d5
     spec:
       serviceAccountName: shardwell-controller
@@ -1013,7 +1070,7 @@ spec:
             - --lease=shardwell-controller
             - --verify-interval=1m
             - --label-nodes=false
-            - --namespace-limit=*=100Gi
+            - --namespace-limit=*=20Gi
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
@@ -1044,6 +1101,44 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /etc/shardwell/config, readOnly: true}
             - {name: keyring, mountPath: /etc/shardwell/keyring, readOnly: true}
+      volumes:
+        - name: config
+          configMap: {name: shardwell}
+        - name: keyring
+          secret: {secretName: shardwell-keyring, defaultMode: 0440}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: shardwell-volumes
+  namespace: shardwell
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/component: volumes
+spec:
+  replicas: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: shardwell
+      app.kubernetes.io/instance: shardwell
+      app.kubernetes.io/component: volumes
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: shardwell
+        app.kubernetes.io/instance: shardwell
+        app.kubernetes.io/component: volumes
+      annotations:
+        checksum/config: 836198d15f98f19e1f8f047d5ed1c8088bb1f702655d26334fe0a6057abf14d5
+    spec:
+      serviceAccountName: shardwell-volumes
+      enableServiceLinks: false
+      nodeSelector:
+        kubernetes.io/os: linux
+      securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532}
+      containers:
         - name: csi-controller
           image: ghcr.io/shardwell/shardwell:0.1.0
           imagePullPolicy: IfNotPresent

@@ -63,8 +63,8 @@ config:
   # stagingDir: /nvme1/staging
 
 console:
-  # Secret whose key "password" (at least 16 characters) protects the web console. It requires
-  # config.consoleBind, which turns the console on.
+  # Secret whose key "password" (at least 16 characters) protects the web console, which
+  # config.consoleBind turns on. Metrics name namespaces and datasets only to scrapes that present it.
   passwordSecret: ""
 
 # Node labels for the zone and rack, used to keep traffic local. Empty disables a label. A StorageClass
@@ -87,8 +87,9 @@ keyring:
 # The host network gives full link speed and stable addresses. Without it, containerd may mount /sys
 # read-only, which prevents the daemon from tuning the kernel's read-ahead.
 hostNetwork: true
-# Lets the daemon identify reading processes. Without it, next-file prefetching needs explicit
-# plans, and any signal interrupts a read that has waited for more than a second.
+# Lets the daemon identify the processes that use a volume. Without it, the daemon cannot tell a killed
+# writer from one that has finished, next-file prefetching needs explicit plans, `status DIR` treats all
+# readers as one, and any signal interrupts a read that has waited for more than a second.
 hostPID: true
 # Use "::" on IPv6 and dual-stack networks.
 listen: 0.0.0.0
@@ -120,15 +121,17 @@ controller:
   # Additional replicas are standbys.
   replicas: 1
   # Cache space for all copies of a namespace's Datasets. "*" applies to each unlisted namespace.
+  # Keep it well below one node's cache, because a tenant can pin this much on every node.
   namespaceLimits:
-    "*": 100Gi
+    "*": 20Gi
   # Time between checks that a Dataset is still cached, from 1s to 30m.
   verifyInterval: 1m
   # Labels the nodes that hold a full copy of a Dataset. This grants permission to patch Nodes. From
   # Kubernetes 1.30, an admission policy restricts that permission to these labels.
   labelNodes: false
-  # Lets the controller get any Secret by name. If false, each namespace must grant access itself.
-  readSecrets: true
+  # Lets the controllers and the CSI sidecars get any Secret by name. If false, a namespace grants
+  # access to the Secrets of its Datasets and claims. Inline volumes need no grant.
+  readSecrets: false
   # Set this if Pods cannot reach the nodes' peer port. It uses host ports 7949 and 7950.
   hostNetwork: false
   nodeSelector: {kubernetes.io/os: linux}

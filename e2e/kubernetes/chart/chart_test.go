@@ -96,6 +96,8 @@ func TestObjects(t *testing.T) {
 	const controller = "Deployment/shardwell-controller ServiceAccount/shardwell-controller " +
 		"ClusterRole/shardwell-controller ClusterRoleBinding/shardwell-controller Role/shardwell-controller " +
 		"RoleBinding/shardwell-controller ClusterRole/shardwell-view ClusterRole/shardwell-edit " +
+		"Deployment/shardwell-volumes ServiceAccount/shardwell-volumes ClusterRole/shardwell-volumes " +
+		"ClusterRoleBinding/shardwell-volumes Role/shardwell-volumes RoleBinding/shardwell-volumes " +
 		"Namespace/shardwell-records Role/shardwell-records RoleBinding/shardwell-records " +
 		"StorageClass/shardwell StorageClass/shardwell-secret "
 	const role = "ClusterRole/shardwell ClusterRoleBinding/shardwell "

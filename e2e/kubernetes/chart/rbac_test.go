@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	appsv1 "k8s.io/api/apps/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 	"sigs.k8s.io/yaml"
 )
@@ -54,6 +55,27 @@ func TestNoDefaultRoleModifiesNodes(t *testing.T) {
 				if slices.Contains(rule.Resources, "nodes") && !slices.Contains([]string{"get", "list", "watch"}, verb) {
 					t.Errorf("%s %s may %s Nodes", m.Kind, m.Metadata.Name, verb)
 				}
+			}
+		}
+	}
+}
+
+func TestDefaultAccountsAreConfined(t *testing.T) {
+	const sidecarAccount = "shardwell-volumes"
+	for _, m := range render(t, "").Manifests {
+		for _, rule := range decode[rbacv1.ClusterRole](t, m).Rules {
+			hasVolumes := slices.Contains(rule.Resources, "persistentvolumes")
+			if slices.Contains(rule.Resources, "secrets") || hasVolumes && m.Metadata.Name != sidecarAccount {
+				t.Errorf("%s %s allows %v on %v", m.Kind, m.Metadata.Name, rule.Verbs, rule.Resources)
+			}
+		}
+		if m.Kind != "Deployment" {
+			continue
+		}
+		pod := decode[appsv1.Deployment](t, m).Spec.Template.Spec
+		for _, c := range pod.Containers {
+			if (c.Name == "controller") == (pod.ServiceAccountName == sidecarAccount) {
+				t.Errorf("container %s runs as %s", c.Name, pod.ServiceAccountName)
 			}
 		}
 	}

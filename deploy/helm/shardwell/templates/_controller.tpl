@@ -16,6 +16,37 @@
 {{- end }}
 {{- end }}
 
+{{- define "shardwell.controllerContainer" -}}
+{{- $c := .Values.controller -}}
+- name: controller
+  image: {{ include "shardwell.image" . }}
+  imagePullPolicy: {{ .Values.image.pullPolicy }}
+  command: [/usr/bin/shardwell-controller]
+  args: {{- include "shardwell.controllerArgs" . | nindent 4 }}
+    - --namespace={{ .Release.Namespace }}
+    - --lease={{ include "shardwell.controller" . }}
+    - --verify-interval={{ $c.verifyInterval }}
+    - --label-nodes={{ $c.labelNodes }}
+    {{- range $namespace, $size := $c.namespaceLimits }}
+    - --namespace-limit={{ $namespace }}={{ $size }}
+    {{- end }}
+  env: {{- include "shardwell.env" . | nindent 4 }}
+  ports:
+    - {name: health, containerPort: 7949, protocol: TCP}
+    - {name: metrics, containerPort: 7950, protocol: TCP}
+  livenessProbe:
+    httpGet: {path: /healthz, port: health}
+    periodSeconds: 20
+    timeoutSeconds: 10
+  readinessProbe:
+    httpGet: {path: /readyz, port: health}
+    periodSeconds: 5
+    timeoutSeconds: 5
+  resources: {{- toYaml $c.resources | nindent 4 }}
+  securityContext: {{- include "shardwell.confined" . | nindent 4 }}
+  volumeMounts: {{- include "shardwell.controllerMounts" . | nindent 4 }}
+{{- end }}
+
 {{/* The CSI controller and its sidecars. A snapshot, restore or deletion may take an hour. */}}
 {{- define "shardwell.csiControllerContainers" -}}
 - name: csi-controller

@@ -1,5 +1,8 @@
 {{- if .Values.controller.enabled }}
-{{- $name := include "shardwell.controller" . }}
+{{- range $component := list "controller" "volumes" }}
+{{- with $ }}
+{{- $name := printf "%s-%s" (include "shardwell.fullname" .) $component }}
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -13,22 +16,24 @@ metadata:
   name: {{ $name }}
   labels: {{- include "shardwell.labels" . | nindent 4 }}
 rules:
-  - {apiGroups: [shardwell.io], resources: [datasets], verbs: [get, list, watch]}
-  - {apiGroups: [shardwell.io], resources: [datasets/status], verbs: [update]}
-  - {apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch]}
-  - {apiGroups: [""], resources: [nodes], verbs: [list, watch]}
-  {{- if .Values.controller.labelNodes }}
-  - {apiGroups: [""], resources: [nodes], verbs: [patch]}
-  {{- end }}
   {{- if .Values.controller.readSecrets }}
   - {apiGroups: [""], resources: [secrets], verbs: [get]}
   {{- end }}
-  # The CSI sidecars.
+  {{- if eq $component "controller" }}
+  - {apiGroups: [shardwell.io], resources: [datasets], verbs: [get, list, watch]}
+  - {apiGroups: [shardwell.io], resources: [datasets/status], verbs: [update]}
+  - {apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch]}
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
+  {{- if .Values.controller.labelNodes }}
+  - {apiGroups: [""], resources: [nodes], verbs: [patch]}
+  {{- end }}
+  {{- else }}
+  - {apiGroups: [shardwell.io], resources: [datasets], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, update]}
   - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
-  - {apiGroups: [""], resources: [events], verbs: [create, patch]}
-  - {apiGroups: [""], resources: [nodes], verbs: [get]}
+  - {apiGroups: ["", events.k8s.io], resources: [events], verbs: [create, patch]}
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
   - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch]}
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get, list, watch, update]}
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch]}
@@ -37,6 +42,7 @@ rules:
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents, volumesnapshotcontents/status], verbs: [update, patch]}
   - {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotclasses, volumegroupsnapshotcontents], verbs: [get, list, watch]}
   - {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotcontents, volumegroupsnapshotcontents/status], verbs: [update, patch]}
+  {{- end }}
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -68,6 +74,8 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }}}
+{{- end }}
+{{- end }}
 {{- $records := include "shardwell.records" . }}
 ---
 # The records of volumes and snapshots are ConfigMaps. RBAC cannot limit access to a name prefix, so
@@ -97,5 +105,5 @@ metadata:
   labels: {{- include "shardwell.labels" . | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $records }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ include "shardwell.fullname" . }}-volumes, namespace: {{ .Release.Namespace }}}
 {{- end }}

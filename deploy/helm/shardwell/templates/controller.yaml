@@ -1,13 +1,17 @@
 {{- if .Values.controller.enabled }}
 {{- $c := .Values.controller }}
-{{- $name := include "shardwell.controller" . }}
+{{- /* A Pod has one service account, so the CSI sidecars do not run beside the Dataset controller. */}}
+{{- range $component := list "controller" "volumes" }}
+{{- with $ }}
+{{- $name := printf "%s-%s" (include "shardwell.fullname" .) $component }}
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "shardwell.labels" . | nindent 4 }}
-    app.kubernetes.io/component: controller
+    app.kubernetes.io/component: {{ $component }}
 spec:
   replicas: {{ $c.replicas }}
   {{- if $c.hostNetwork }}
@@ -16,13 +20,12 @@ spec:
   {{- end }}
   selector:
     matchLabels: {{- include "shardwell.selector" . | nindent 6 }}
-      app.kubernetes.io/component: controller
+      app.kubernetes.io/component: {{ $component }}
   template:
     metadata:
       labels: {{- include "shardwell.selector" . | nindent 8 }}
-        app.kubernetes.io/component: controller
+        app.kubernetes.io/component: {{ $component }}
       annotations:
-        kubectl.kubernetes.io/default-container: controller
         checksum/config: {{ include "shardwell.configMap" (dict "Values" .Values "Release" .Release "Chart" .Chart "pool" "") | sha256sum }}
     spec:
       serviceAccountName: {{ $name }}
@@ -42,37 +45,16 @@ spec:
       {{- end }}
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532}
       containers:
-        - name: controller
-          image: {{ include "shardwell.image" . }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [/usr/bin/shardwell-controller]
-          args: {{- include "shardwell.controllerArgs" . | nindent 12 }}
-            - --namespace={{ .Release.Namespace }}
-            - --lease={{ $name }}
-            - --verify-interval={{ $c.verifyInterval }}
-            - --label-nodes={{ $c.labelNodes }}
-            {{- range $namespace, $size := $c.namespaceLimits }}
-            - --namespace-limit={{ $namespace }}={{ $size }}
-            {{- end }}
-          env: {{- include "shardwell.env" . | nindent 12 }}
-          ports:
-            - {name: health, containerPort: 7949, protocol: TCP}
-            - {name: metrics, containerPort: 7950, protocol: TCP}
-          livenessProbe:
-            httpGet: {path: /healthz, port: health}
-            periodSeconds: 20
-            timeoutSeconds: 10
-          readinessProbe:
-            httpGet: {path: /readyz, port: health}
-            periodSeconds: 5
-            timeoutSeconds: 5
-          resources: {{- toYaml $c.resources | nindent 12 }}
-          securityContext: {{- include "shardwell.confined" . | nindent 12 }}
-          volumeMounts: {{- include "shardwell.controllerMounts" . | nindent 12 }}
+        {{- if eq $component "controller" }}
+        {{- include "shardwell.controllerContainer" . | nindent 8 }}
+        {{- else }}
         {{- include "shardwell.csiControllerContainers" . | nindent 8 }}
+        {{- end }}
       volumes:
+        {{- if eq $component "volumes" }}
         - name: socket
           emptyDir: {}
+        {{- end }}
         - name: config
           configMap: {name: {{ include "shardwell.fullname" . }}}
         - name: keyring
@@ -81,4 +63,6 @@ spec:
         - name: tls
           secret: {secretName: {{ . }}, defaultMode: 0440}
         {{- end }}
+{{- end }}
+{{- end }}
 {{- end }}

@@ -22,7 +22,8 @@ spec:
     - from:
         - podSelector:
             matchLabels: {{- include "shardwell.selector" . | nindent 14 }}
-              app.kubernetes.io/component: controller
+            matchExpressions:
+              - {key: app.kubernetes.io/component, operator: In, values: [controller, volumes]}
       ports:
         - {port: {{ .Values.ports.peer }}, protocol: TCP}
     - ports:

@@ -15,6 +15,10 @@ spec:
   endpoints:
     - port: metrics
       interval: {{ .Values.serviceMonitor.interval }}
+      {{- with .Values.console.passwordSecret }}
+      authorization:
+        credentials: {name: {{ . }}, key: password}
+      {{- end }}
       honorLabels: true # keep the tenant's namespace in shardwell_volume_*
       relabelings:
         - sourceLabels: [__meta_kubernetes_pod_node_name]
