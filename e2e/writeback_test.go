@@ -311,3 +311,24 @@ assert os.read(reader, 4000000) == b"x" * 3000000 and os.listdir() == ["1"]`, w.
 	w.want("1/data", strings.Repeat("x", 3000000))
 	w.want("tmp/data", absent)
 }
+
+// Ranks publish one file by rename, as the caches of compilers do.
+func TestLastRenameWins(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2})
+	w := newWriteTest(t, c, peerDurability)
+	other := newWriteTest(t, c, peerDurability)
+	for range 4 {
+		mounts := []string{w.a, w.b, other.a, other.b}
+		for rank, mount := range mounts {
+			w.save(fmt.Sprint(mount, rank), "kernel")
+		}
+		results := make(chan error, len(mounts))
+		for rank, mount := range mounts {
+			go func() { results <- syscall.Rename(fmt.Sprint(mount, rank), mount+"published") }()
+		}
+		for range mounts {
+			w.ok(<-results)
+		}
+	}
+	w.want("published", "kernel")
+}

@@ -46,6 +46,8 @@ type Deferred interface {
 	Progress(ctx context.Context, end uint64) (Progress, error)
 	// Flush waits until the acknowledged deletions of an [Unlinker] are as durable as other changes.
 	Flush(context.Context) error
+	// CheckWritable returns the reason why a new file could not be stored now, or nil. It does not block.
+	CheckWritable() error
 	// Discard drops the failing changes of a stuck upload, or returns EBUSY.
 	Discard(context.Context) error
 }
@@ -62,6 +64,7 @@ type immediate struct{}
 func (immediate) Resolve(version string) string                      { return version }
 func (immediate) Progress(context.Context, uint64) (Progress, error) { return Progress{}, nil }
 func (immediate) Flush(context.Context) error                        { return nil }
+func (immediate) CheckWritable() error                               { return nil }
 func (immediate) Discard(context.Context) error                      { return syscall.EBUSY }
 
 func (immediate) Locate(_ context.Context, info objstore.Info) ([]objstore.Info, error) {

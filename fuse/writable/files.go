@@ -148,6 +148,9 @@ func (f file) openWrite(h *gofuse.InHeader, truncate bool, out *gofuse.OpenOut) 
 	if s.Failed || !s.Attached && s.unsaved() {
 		return syscall.ESTALE // its writers were killed after the lookup
 	}
+	if err := f.fs.cfg.deferred().CheckWritable(); err != nil {
+		return err
+	}
 	out.Fh = writeHandleOf(h)
 	// Direct I/O attributes each write to its process and rules out shared mappings, which could
 	// modify the file after it is closed.

@@ -56,7 +56,7 @@ func (r renamer) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName
 	case isDir:
 		err = r.renameDir(in, src, newName, to)
 	default:
-		err = r.renameFile(&in.InHeader, src, dst, to)
+		err = r.renameFile(in, src, dst, to)
 	}
 	return r.storeStatus(err, "rename", from)
 }
@@ -64,7 +64,8 @@ func (r renamer) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName
 // renameFile moves src to the key to, replacing dst unless that is nil. A file with changes is
 // stored under the new name at once, because its writer may ignore the result of close. The node
 // changes last, so a resent request can repeat the steps at the origin.
-func (r renamer) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err error) {
+func (r renamer) renameFile(in *gofuse.RenameIn, src, dst *node, to string) (err error) {
+	h := &in.InHeader
 	defer r.lockAll(src, dst)()
 	file := file{src, r.core}
 	old := r.nodes.state(src)
@@ -86,9 +87,9 @@ func (r renamer) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err 
 	case old.Failed || lost && writer == caller && !old.Dirty:
 		return errDiscarded // the object lacks data that the caller wrote
 	case old.Dirty:
-		info, err = file.putStaged(r.ctx, target)
+		info, err = r.replace(in, &target, func() (objstore.Info, error) { return file.putStaged(r.ctx, target) })
 	default:
-		info, err = r.moveObject(h, old.info(), target)
+		info, err = r.replace(in, &target, func() (objstore.Info, error) { return r.moveObject(h, old.info(), target) })
 	}
 	if err != nil {
 		return err
@@ -105,6 +106,25 @@ func (r renamer) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err 
 		file.setStored(info, target)
 	}
 	return err
+}
+
+// replace calls store, which overwrites target. If another mount has changed that name first, it updates target
+// and tries again, so that the last rename wins.
+func (r renamer) replace(
+	in *gofuse.RenameIn, target *objstore.Info, store func() (objstore.Info, error),
+) (objstore.Info, error) {
+	for {
+		info, err := store()
+		if !errors.Is(err, objstore.ErrChanged) || in.Flags&unix.RENAME_NOREPLACE != 0 {
+			return info, err
+		}
+		current, findErr := r.objects.findObject(target.Key)
+		if findErr != nil || r.cfg.sameVersion(current.ETag, target.ETag) {
+			return info, cmp.Or(findErr, err)
+		}
+		current.Key = target.Key
+		*target = current.Info
+	}
 }
 
 // moveObject renames a stored object to replace target.

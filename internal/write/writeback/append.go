@@ -185,7 +185,7 @@ func (l *link) append(ctx context.Context, change journal.Change) error {
 		case errors.Is(err, journal.ErrContended):
 			_, err = l.reread(ctx, attempt)
 		case errors.Is(err, journal.ErrStuck):
-			return fmt.Errorf("%w, so this change would not reach the origin; see `shardwell status`: %s", err, s.Error)
+			return stuckError(s)
 		case !errors.Is(err, journal.ErrFull):
 			return err
 		case s.Error != "":
@@ -199,6 +199,11 @@ func (l *link) append(ctx context.Context, change journal.Change) error {
 			return err
 		}
 	}
+}
+
+func stuckError(s journal.Status) error {
+	return fmt.Errorf("%w, so this change would not reach the origin; see `shardwell status`: %s",
+		journal.ErrStuck, s.Error)
 }
 
 // awaitUpdate waits for a later status than s. If no other node updates the journal, it does so itself.

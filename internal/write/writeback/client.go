@@ -154,6 +154,14 @@ func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, e
 	return p, nil
 }
 
+// CheckWritable returns [journal.ErrStuck] with the cause if the last lookup has found the upload stuck.
+func (c *Client) CheckWritable() error {
+	if s, _ := c.worker.current(); s.Health == journal.Stuck {
+		return stuckError(s)
+	}
+	return nil
+}
+
 // Backlog returns the changes under the prefix that await upload, as far as this node knows of them.
 func (c *Client) Backlog() report.Backlog { return c.worker.backlog() }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/internal/write/journal"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 const (
@@ -29,6 +30,9 @@ const (
 	// stuckAfter is how long an operation may fail before new changes are refused. It lets a job run
 	// through the restart of both holders of a file.
 	stuckAfter = time.Minute
+	// refusedAfter replaces stuckAfter for a cause that needs a repair. With one more retry, a job learns of it
+	// within a minute.
+	refusedAfter = 20 * time.Second
 )
 
 var errNotLeader = errors.New("the lease has ended")
@@ -130,6 +134,7 @@ func (pw *prefixWorker) rest(ctx context.Context) error {
 type failureCount struct {
 	position uint64
 	count    int
+	first    time.Time
 }
 
 // noteFailure handles a failed attempt to lead, and returns the delay before the next one.
@@ -138,22 +143,27 @@ func (pw *prefixWorker) noteFailure(ctx context.Context, failures *failureCount,
 		return time.Second
 	}
 	s, _ := pw.current()
-	if s.Head != failures.position {
-		*failures = failureCount{position: s.Head}
+	if s.Head != failures.position || failures.count == 0 {
+		*failures = failureCount{position: s.Head, first: time.Now()}
 	}
 	failures.count++
 	if s.Pending() > 0 && (failures.count > quietFailures || s.Health != journal.Healthy) {
-		pw.report(ctx, err)
+		pw.report(ctx, err, failures.first)
 	}
 	pw.modify(func() { pw.links.failures++ })
 	return backoff.Exponential(time.Second, maxRetryDelay, failures.count-1)
 }
 
-// report publishes why the first pending operation fails.
-func (pw *prefixWorker) report(ctx context.Context, cause error) {
+// report publishes why the first pending operation fails, which it has done on this node since first.
+func (pw *prefixWorker) report(ctx context.Context, cause error, first time.Time) {
+	limit := stuckAfter
+	if needsRepair(cause) {
+		limit = refusedAfter
+	}
 	pw.mu.Lock()
 	health := journal.Failing
-	if !pw.failingSince.IsZero() && time.Since(pw.failingSince) >= stuckAfter {
+	isRefused := needsRepair(cause) && time.Since(first) >= limit // attempts to upload a large file are slow
+	if isRefused || !pw.failingSince.IsZero() && time.Since(pw.failingSince) >= limit {
 		health = journal.Stuck
 	}
 	pw.service.cfg.Logger.Error("the upload is stuck", "prefix", pw.uri, "error", cause)
@@ -173,6 +183,12 @@ func (pw *prefixWorker) report(ctx context.Context, cause error) {
 		cause = nil
 	}
 	pw.modify(func() { pw.leadErr = cause })
+}
+
+// needsRepair reports whether the origin has refused an operation, or another writer is in its way.
+func needsRepair(err error) bool {
+	isInterrupted := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
+	return objstore.IsPermanent(err) && !isInterrupted || errors.Is(err, errConflict) || errors.Is(err, errSourceChanged)
 }
 
 // A leader applies the operations of a prefix during one lease.

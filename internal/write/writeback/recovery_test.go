@@ -11,6 +11,7 @@ import (
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // remount replaces the mount of a node.
@@ -42,8 +43,9 @@ func (c *cluster) wantRead(m mount, name, content string) {
 	}
 }
 
-// SEMANTICS D15: With peer durability, changes fail once the upload has been stuck for a minute.
-// `shardwell sync --discard` then deletes and overwrites nothing at the origin, and uploads the
+// SEMANTICS D15: With peer durability, opening a file for writing fails within a minute once the origin keeps
+// refusing a change, and works again after the repair.
+// `shardwell sync --discard` deletes and overwrites nothing at the origin, and uploads the
 // intact files that follow the failing change.
 func TestBothCopiesAreLost(t *testing.T) {
 	shorttest.Skip(t)
@@ -82,13 +84,52 @@ func TestStuckUploadResumes(t *testing.T) {
 	withCluster(t, 3, 1, func(c *cluster) {
 		c.block()
 		c.ok(c.mount(0).save("a", "data"))
-		time.Sleep(stuckAfter / 2)
+		time.Sleep(refusedAfter / 2)
 		c.ok(c.mount(2).save("b", "data"))
 		time.Sleep(2 * stuckAfter)
 		c.fails(c.mount(2).save("c", "data"), journal.ErrStuck)
 		c.want("a", "data", "b", "data", "c", absent)
 		c.ok(c.mount(2).save("c", "data"))
 	})
+}
+
+func TestRefusalStopsOpensWithinAMinute(t *testing.T) {
+	causes := []error{objstore.ErrPermission, objstore.ErrInvalid, objstore.ErrNotExist, errConflict, errInjected}
+	for seed := range uint64(2 * len(causes)) {
+		withCluster(t, 4, seed, func(c *cluster) {
+			cause := causes[seed/2]
+			content := []string{"small", large}[seed%2]
+			c.setFault(func(op, key string, _ chunk.Identity) error {
+				if key == prefix+"latest" && op != "read" {
+					return cause
+				}
+				return nil
+			})
+			checkOpens := func(want error) {
+				for i := range 4 {
+					_, err := c.mount(i).lookup("next")
+					c.ok(err)
+					if err := c.mount(i).CheckWritable(); !errors.Is(err, want) {
+						c.Errorf("seed %d, node %d: open returns %v, want %v", seed, i, err, want)
+					}
+				}
+			}
+			c.ok(c.mount(0).save("latest", content))
+			if errors.Is(cause, errConflict) {
+				c.bucket.locked(func() { _, _ = c.bucket.put(prefix+"latest", "another mount", "") })
+				c.setFault(nil)
+			}
+			time.Sleep(time.Minute - time.Second)
+			if errors.Is(cause, errInjected) { // it may pass by itself
+				checkOpens(nil)
+			} else {
+				checkOpens(journal.ErrStuck)
+			}
+			c.bucket.locked(func() { c.bucket.remove(prefix + "latest") })
+			c.want("latest", content)
+			checkOpens(nil)
+		})
+	}
 }
 
 func TestBacklogCausesWarnings(t *testing.T) {

@@ -128,7 +128,8 @@ func overlayPage(v *journal.View, req objstore.ListRequest, stored objstore.Page
 		return (v.LastKey == "" || key <= v.LastKey) && (ops[key] == nil || !ops[key].Removes())
 	}
 	for _, dir := range stored.Prefixes {
-		if mayExist(dir) {
+		file := ops[strings.TrimSuffix(dir, "/")] // MinIO lists a file as a directory while it deletes it
+		if mayExist(dir) && (file == nil || file.Kind != journal.Delete) {
 			page.Prefixes = append(page.Prefixes, dir)
 		}
 	}

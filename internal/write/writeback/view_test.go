@@ -28,6 +28,13 @@ func TestListingsMatchModel(t *testing.T) {
 			c.want()
 			c.block()
 			change(10 * int(seed))
+			c.bucket.locked(func() { // MinIO lists a file as a directory while it deletes it
+				for name, exists := range files {
+					if !exists && c.bucket.version(prefix+name) != "" {
+						c.bucket.mem.Put(prefix+name+"/", nil)
+					}
+				}
+			})
 			want := map[string]bool{prefix + "d/1/": true}
 			for name, exists := range files {
 				if exists && strings.HasPrefix(name, "d/f") {
