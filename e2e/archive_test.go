@@ -4,27 +4,15 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
-
-	"github.com/minio/minio-go/v7"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/origin"
 )
-
-// archived returns the names under the test's prefix.
-func (w writeTest) archived() (names []string) {
-	for o := range w.s3.ListObjects(w.Context(), bucket, minio.ListObjectsOptions{Prefix: w.prefix, Recursive: true}) {
-		w.ok(o.Err)
-		names = append(names, strings.TrimPrefix(o.Key, w.prefix))
-	}
-	slices.Sort(names)
-	return names
-}
 
 // saveWithRanks saves a checkpoint from both mounts under a temporary name, and prunes the previous one.
 func (w writeTest) saveWithRanks(step int, shards [2]string) {
@@ -50,79 +38,84 @@ f.close()`, step)))
 	w.ok(w.shell(fmt.Sprintf("echo %d >> log; rm -rf step-%d", step, step-1)))
 }
 
-// The nodes have no credentials of their own. The archive refuses writes while a job saves and prunes, one
-// daemon is killed, the mounts end, and the other node is lost.
-func TestArchive(t *testing.T) {
+// A job saves through node disks, a shared directory and a bucket, for which the nodes have no credentials of
+// their own. The node that copies to the bucket is lost while a file that it wrote is only on the node disks.
+func TestThreeTiers(t *testing.T) {
 	const secret = "alice-secret-key-0123456789"
 	shared := t.TempDir()
 	c := start(t, cluster.Options{
-		Nodes: 2, Keeper: true, Flags: []string{"--anonymous", "--origin-dir", shared},
+		Nodes: 2, Flags: []string{"--anonymous", "--origin-dir", shared, "--max-origin-rate", "4Mi"},
 		Origin: origin.Options{Users: map[string]string{"alice": secret}},
 	})
 	must(t, c.Origin.SetPolicy(t.Context(), bucket,
 		policy(statement("alice", "s3:*", bucket), statement("alice", "s3:*", bucket+"/*"))))
 	client, err := c.Origin.Client()
 	must(t, err)
-	uri, flags := "file://"+shared+"/run", []string{"--writable", "--archive", bucketURI + "history"}
+	must(t, errors.Join(os.Mkdir(shared+"/run", 0o755), os.WriteFile(shared+"/run/older", []byte("config"), 0o644)))
+	flags := []string{"--writable", peerDurability, "--archive", bucketURI + "history", "--sse", "AES256"}
 	flags = append(flags, credentials(t, "alice", secret)...)
-	c.Origin.SetFault(func(origin.Request) *origin.Fault { return &origin.Fault{Status: 403} })
-	for want, extra := range map[string][]string{"access denied": nil, "--durability": {peerDurability}} {
-		_, err := c.Nodes[0].Mount(uri, slices.Concat(flags, extra)...)
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("mount with %v returned %v, want %q", extra, err, want)
-		}
-	}
-	c.Origin.SetFault(nil)
-	on := func(n *cluster.Node) string { return mountOn(t, n, uri, flags...) + "/" }
+	c.Origin.SetFault(demandEncryption)
+	on := func(n *cluster.Node) string { return mountOn(t, n, "file://"+shared+"/run", flags...) + "/" }
 	w := writeTest{t, c, client, "history/", flags, on(c.Nodes[0]), on(c.Nodes[1])}
-	shards := [][2]string{
-		1: {randomText(multipartBytes), randomText(1 << 20)},
-		2: {randomText(1 << 20), ""},
-		3: {randomText(100), randomText(1 << 20)},
-	}
-	w.saveWithRanks(1, shards[1])
-	_, err = c.Nodes[1].Command("sync", w.b)
-	w.ok(err)
-	if latest := w.stored("latest"); latest != "step-1" {
-		t.Errorf("latest is %q after sync", latest)
-	}
-
-	w.faultWrites(func(int64, string) *origin.Fault { return &origin.Fault{Status: 403} })
-	w.saveWithRanks(2, shards[2])
-	w.restart()
-	w.saveWithRanks(3, shards[3])
-	w.awaitMetric(c.Nodes[1], "shardwell_upload_stuck_prefixes", 1)
-	if _, err := c.Nodes[1].Command("sync", w.b); err == nil || !strings.Contains(err.Error(), "access denied") {
-		t.Errorf("sync returned %v, want the cause", err)
-	}
-	eventually(t, time.Minute, "the metrics show the backlog", func() (bool, string) {
-		m, err := c.Nodes[1].Metrics()
-		bytes, age := m.Sum("shardwell_upload_backlog_bytes"), m.Sum("shardwell_upload_backlog_age_seconds")
-		return bytes >= 2<<20 && age > 0, fmt.Sprint(bytes, age, err)
-	})
-	if out, err := command(t, time.Minute, "ls", "-A", w.b); out != "latest\nlog\nstep-3\n" {
-		t.Errorf("the mount has %q, %v", out, err)
-	}
-	if r, err := c.Nodes[0].Run("umount", w.a); !strings.Contains(r.Stderr, "continues in the background") {
-		t.Errorf("umount printed %q, %v", r.Stderr, err)
-	}
-	w.ok(errors.Join(c.Nodes[1].Kill(), c.Nodes[0].Stop()))
-	c.Origin.SetFault(nil)
-	w.ok(c.Nodes[0].Start())
-	eventually(t, 2*time.Minute, "the archive catches up", func() (bool, string) {
-		return w.stored("log") == "1\n2\n3\n", w.stored("log")
-	})
-	want := []string{"latest", "log"}
-	for step := 1; step <= 3; step++ {
-		for rank, content := range shards[step] {
-			name := fmt.Sprint("step-", step, "/", rank)
-			want = append(want, name)
-			if w.stored(name) != content {
-				t.Errorf("%s differs", name)
+	want := map[string]string{"older": "config", "step-1/0": randomText(1 << 17), "step-1/1": "", "latest": "step-1"}
+	checkArchive := func() {
+		for name, content := range want {
+			if got := w.stored(name); got != content {
+				t.Errorf("the archive has %s = %.20q, want %.20q", name, got, content)
 			}
 		}
 	}
-	if names := w.archived(); !slices.Equal(names, want) || w.stored("latest") != "step-3" {
-		t.Errorf("the archive has %q with latest = %q, want %q", names, w.stored("latest"), want)
+	w.saveWithRanks(1, [2]string{want["step-1/0"], want["step-1/1"]})
+	_, err = c.Nodes[1].Command("sync", w.b)
+	w.ok(err)
+	checkArchive()
+
+	want["step-2.pt"] = randomText(multipartBytes)
+	want["latest"] = "step-2.pt"
+	w.save(w.a+"step-2.pt", want["step-2.pt"])
+	w.save(w.b+"latest", want["latest"])
+	w.ok(c.Nodes[0].Kill())
+	_, err = os.Stat(shared + "/run/step-2.pt")
+	t.Logf("the file was only on the node disks: %t", err != nil)
+	if r, err := c.Nodes[1].Run("umount", w.b); !strings.Contains(r.Stderr, "continues in the background") {
+		t.Errorf("umount printed %q, %v", r.Stderr, err)
+	}
+	eventually(t, 3*time.Minute, "the archive catches up", func() (bool, string) {
+		return w.stored("latest") == want["latest"], w.stored("latest")
+	})
+	checkArchive()
+}
+
+func demandEncryption(r origin.Request) *origin.Fault {
+	if (r.Method == "PUT" || r.Method == "POST") && !r.Part && r.SSE != "AES256" {
+		return &origin.Fault{Status: 403}
+	}
+	return nil
+}
+
+func TestBucketPolicies(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2})
+	c.Origin.SetFault(demandEncryption)
+	_, err := c.Nodes[0].Mount(bucketURI+"run", "--writable")
+	if err == nil || !strings.Contains(err.Error(), "--sse") || strings.Contains(err.Error(), "s3:GetObject") {
+		t.Errorf("a mount without encryption returned %v", err)
+	}
+	for _, durability := range []string{"--durability=bucket", peerDurability} {
+		c.Origin.SetFault(demandEncryption)
+		w := newWriteTest(t, c, durability, "--sse=AES256")
+		w.save(w.a+"tmp", randomText(multipartBytes))
+		w.ok(os.Rename(w.a+"tmp", w.a+"f"))
+		w.want("f", randomText(multipartBytes))
+
+		c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+			if r.Method == "DELETE" {
+				return &origin.Fault{Status: 403}
+			}
+			return nil
+		})
+		w = newWriteTest(t, c, durability)
+		w.save(w.a+"f", "kept")
+		w.fails(syscall.Unlink(w.a+"f"), syscall.EACCES)
+		w.want("f", "kept")
 	}
 }

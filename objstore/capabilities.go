@@ -24,6 +24,9 @@ const (
 	// Unenforced means that the server has no form that works. The writer instead reads the version
 	// before each attempt, and misses a change that comes between the two requests.
 	Unenforced = "unenforced"
+	// Denied marks the conditions of deletions and renames if the credentials may not delete. Should that change,
+	// the writer treats them as Unenforced.
+	Denied = "denied"
 )
 
 // Capabilities is the result of [Probe]. It maps each tested condition to the form in which the origin
@@ -78,6 +81,9 @@ func (c Capabilities) List() []Capability {
 	}
 	return list
 }
+
+// DeniesDeletion reports whether the probe was not allowed to delete its objects.
+func (c Capabilities) DeniesDeletion() bool { return c[DeleteVersion] == Denied }
 
 // Warning tells a user which conflicts can go undetected. It is empty if there are none.
 func (c Capabilities) Warning() string {

@@ -34,7 +34,8 @@ type ProbeOptions struct {
 // Probe finds the form in which the origin enforces each condition. A form works if a write succeeds
 // while its condition holds, and fails with [ErrChanged] when it does not. A publisher that is not a
 // [FormSelector] has no alternative, so Probe only verifies the conditions of Put. For the same reason,
-// it accepts the only form of any other condition without a test.
+// it accepts the only form of any other condition without a test, except that it makes one upload in parts,
+// which can need other permissions. If it may not delete, it reports [Denied] and usually leaves two objects.
 //
 // Only the origin's own response rules a form out. After any other failure, such as an outage or
 // expired credentials, Probe returns that error and no capabilities. It returns [ErrInvalid] if a kind
@@ -43,6 +44,12 @@ type ProbeOptions struct {
 func Probe(ctx context.Context, w Publisher, opts ProbeOptions) (Capabilities, error) {
 	p := &prober{w: w, dir: opts.Dir}
 	found, err := p.findForms(ctx)
+	if err == nil && found.DeniesDeletion() {
+		if opts.Register {
+			err = fmt.Errorf("the credentials may not delete objects: %w", errors.ErrUnsupported)
+		}
+		return found, err
+	}
 	if err == nil && opts.Register {
 		err = p.checkRegister(ctx, found)
 		switch {
@@ -71,6 +78,9 @@ type prober struct {
 
 	mu   sync.Mutex
 	keys []string // of the temporary objects
+	last Info     // the object that a trial has written last
+
+	mayDelete bool // if not, trials run one at a time and share their objects
 }
 
 // A trial tests the form of a condition that w uses. It returns a formError if the form does not work.
@@ -90,24 +100,21 @@ func (p *prober) findForms(ctx context.Context) (Capabilities, error) {
 		return nil, err
 	}
 	p.w = Using(p.w, Capabilities{PutCreate: form}) // the other trials create objects with it
-	trials := map[string]trial{PutReplace: p.replacing(putRandom)}
-	if _, ok := p.w.(FormSelector); ok {
-		createSource := sync.OnceValues(func() (Info, error) { return putRandom(ctx, p.w, p.newKey(), "") })
-		copySource := func(ctx context.Context, w Publisher, key, previous string) (Info, error) {
-			source, err := createSource()
-			if err != nil {
-				return Info{}, err
-			}
-			return w.Copy(ctx, source, key, previous)
-		}
-		trials[CompleteCreate] = p.creating(p.uploadRandom)
-		trials[CompleteReplace] = p.replacing(p.uploadRandom)
-		trials[CopyCreate] = p.creating(copySource)
-		trials[CopyReplace] = p.replacing(copySource)
-		trials[DeleteVersion] = p.deleting
-	}
 	found := Capabilities{PutCreate: form}
+	err = p.cleanUp(ctx)
+	if err != nil && !errors.Is(err, ErrPermission) {
+		return nil, err
+	}
+	p.mayDelete = err == nil
+	trials := p.trials(ctx)
 	var group errgroup.Group // cancels nothing, because a canceled write could arrive after the clean-up
+	if !p.mayDelete {
+		group.SetLimit(1)
+		for _, condition := range []string{CopyCreate, CopyReplace, DeleteVersion} {
+			delete(trials, condition)
+			found[condition] = Denied
+		}
+	}
 	for condition, try := range trials {
 		group.Go(func() error {
 			form, err := p.findForm(ctx, condition, try)
@@ -123,16 +130,41 @@ func (p *prober) findForms(ctx context.Context) (Capabilities, error) {
 	return found, nil
 }
 
+// trials returns the tests of the conditions other than [PutCreate].
+func (p *prober) trials(ctx context.Context) map[string]trial {
+	trials := map[string]trial{PutReplace: p.replacing(putRandom)}
+	if _, ok := p.w.(FormSelector); !ok {
+		return trials
+	}
+	createSource := sync.OnceValues(func() (Info, error) { return putRandom(ctx, p.w, p.newKey(), "") })
+	copySource := func(ctx context.Context, w Publisher, key, previous string) (Info, error) {
+		source, err := createSource()
+		if err != nil {
+			return Info{}, err
+		}
+		return w.Copy(ctx, source, key, previous)
+	}
+	trials[CompleteCreate] = p.creating(p.uploadRandom)
+	trials[CompleteReplace] = p.replacing(p.uploadRandom)
+	trials[CopyCreate] = p.creating(copySource)
+	trials[CopyReplace] = p.replacing(copySource)
+	trials[DeleteVersion] = p.deleting
+	return trials
+}
+
 // findForm returns the first form of a condition that passes try.
 func (p *prober) findForm(ctx context.Context, condition string, try trial) (string, error) {
 	forms := []string{Native}
 	if selector, ok := p.w.(FormSelector); ok {
 		forms = selector.Forms(condition)
 	}
-	if len(forms) == 1 && condition != PutCreate && condition != PutReplace {
-		return forms[0], nil
-	}
 	var err error
+	if len(forms) == 1 && condition != PutCreate && condition != PutReplace {
+		if condition == CompleteCreate {
+			_, err = p.uploadRandom(ctx, p.w, p.newKey(), "")
+		}
+		return forms[0], err
+	}
 	for _, form := range forms {
 		err = try(ctx, Using(p.w, Capabilities{condition: form}))
 		if !errors.As(err, new(formError)) {
@@ -144,6 +176,7 @@ func (p *prober) findForm(ctx context.Context, condition string, try trial) (str
 
 // creating returns a trial that creates one key twice.
 func (p *prober) creating(write writeFunc) trial {
+	write = p.remembering(write)
 	return func(ctx context.Context, w Publisher) error {
 		key := p.newKey()
 		if _, err := write(ctx, w, key, ""); err != nil {
@@ -156,8 +189,9 @@ func (p *prober) creating(write writeFunc) trial {
 
 // replacing returns a trial that replaces one version twice.
 func (p *prober) replacing(write writeFunc) trial {
+	write = p.remembering(write)
 	return func(ctx context.Context, w Publisher) error {
-		old, err := putRandom(ctx, p.w, p.newKey(), "")
+		old, err := p.existing(ctx)
 		if err != nil {
 			return err
 		}
@@ -171,6 +205,27 @@ func (p *prober) replacing(write writeFunc) trial {
 		_, err = write(ctx, w, old.Key, old.ETag)
 		return wantConflict(err)
 	}
+}
+
+// remembering returns write with the side effect of setting p.last.
+func (p *prober) remembering(write writeFunc) writeFunc {
+	return func(ctx context.Context, w Publisher, key, previous string) (Info, error) {
+		info, err := write(ctx, w, key, previous)
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if err == nil {
+			p.last = info
+		}
+		return info, err
+	}
+}
+
+// existing returns an object that a trial may replace.
+func (p *prober) existing(ctx context.Context) (Info, error) {
+	if !p.mayDelete {
+		return p.last, nil
+	}
+	return putRandom(ctx, p.w, p.newKey(), "")
 }
 
 // deleting is a trial that deletes a wrong version and then the right one.
@@ -220,7 +275,7 @@ func (p *prober) uploadRandom(ctx context.Context, w Publisher, key, previous st
 	open := func() io.ReaderAt { return content }
 	token, err := w.Prepare(ctx, Upload{Key: key, Size: content.Size(), TempDir: p.dir, Open: open})
 	if err != nil {
-		return Info{}, err
+		return Info{}, fmt.Errorf("multipart upload: %w", err)
 	}
 	info, err := w.Complete(ctx, key, token, previous)
 	if err != nil {
@@ -281,5 +336,9 @@ func (p *prober) cleanUp(ctx context.Context) error {
 	for _, key := range p.keys {
 		group.Go(func() error { return p.w.Delete(ctx, key, "") })
 	}
-	return group.Wait()
+	err := group.Wait()
+	if err == nil {
+		p.keys = nil
+	}
+	return err
 }

@@ -103,6 +103,10 @@ func explain(err error) string {
 		return text
 	}
 	err = control.Classify(err)
+	isWrite := strings.Contains(text, "cannot write to ") && !strings.Contains(text, " s3://")
+	if errors.Is(err, objstore.ErrPermission) && (isWrite || strings.Contains(text, ": grant ")) {
+		return text // the advice is for reads from S3
+	}
 	for _, a := range advice {
 		if errors.Is(err, a.class) && !strings.Contains(text, a.do) {
 			return text + ": " + a.do

@@ -33,20 +33,18 @@ the bucket keeps its last good checkpoint. Intact new files are still uploaded. 
 overwrite a file, or mark a damaged checkpoint as complete, go to lost+found. Every mount of the
 prefix must then be mounted again.
 
-On a mount with --archive, the command waits for the archive. It also fails if the archive fell so far
-behind that deleted or overwritten files were dropped from its queue. There, --discard accepts that gap.
-If the copy is failing, it first drops all such files. The mounts keep working.`,
+On a mount with --archive, the command also waits until the archive has every file of the directory.`,
 		Example: `  python train.py /ckpt && shardwell sync /ckpt`,
 		Args:    exactArgs("DIR"),
 	}
 	discard := cmd.Flags().Bool("discard", false, "permanently drop the failing changes of a stuck upload")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		first, err := uploadProgress(args[0], 0)
-		if *discard && (err == nil || first.Archive != "") {
-			return discardUpload(s, args[0], first.Archive)
-		}
 		if err != nil {
 			return err
+		}
+		if *discard {
+			return discardUpload(s, args[0])
 		}
 		if err := awaitUpload(cmd.Context(), s, args[0], first); err != nil {
 			return err
@@ -104,7 +102,7 @@ func awaitUpload(ctx context.Context, s streams, dir string, first writable.Prog
 	return err
 }
 
-func discardUpload(s streams, dir, archive string) error {
+func discardUpload(s streams, dir string) error {
 	switch err := unix.Setxattr(dir, writable.DiscardXattr, []byte("1"), 0); {
 	case errors.Is(err, unix.EBUSY):
 		return errors.New("the upload is not stuck, so nothing was discarded")
@@ -112,9 +110,6 @@ func discardUpload(s streams, dir, archive string) error {
 		return usagef("--discard requires the root directory of the mount")
 	case err != nil:
 		return fmt.Errorf("%s: %w", dir, err)
-	case archive != "":
-		fmt.Fprintf(s.err, "%s will not get the deleted and overwritten files that it lacks\n", archive)
-		return nil
 	}
 	fmt.Fprintf(s.err, "discarded the failing changes, which the node's log names; mount %s again on every node, "+
 		"run `shardwell sync` and look for lost+found\n", dir)

@@ -52,7 +52,6 @@ func admit(p tenant.Policy, spec *volumeSpec, context, secrets map[string]string
 // that.
 func admitDirectory(p tenant.Policy, spec *volumeSpec) error {
 	delete(spec.options, tenant.OptionArchive)
-	delete(spec.options, "archiveLimit")
 	for _, key := range tenant.S3Options {
 		delete(spec.options, key)
 	}

@@ -31,7 +31,7 @@ func TestArchivePolicy(t *testing.T) {
 		"local archive":    {both, map[string]string{"archive": "file:///lustre/team/b"}, nil, "not a prefix in a bucket"},
 		"bucket volume":    {both, map[string]string{"uri": "s3://data/team/a"}, nil, "only to file://"},
 		"never writable":   {both, map[string]string{"writable": "false"}, nil, "requires writable"},
-		"peer":             {both, map[string]string{"durability": "peer"}, nil, "durability"},
+		"peer":             {both, map[string]string{"durability": "peer"}, nil, ""},
 	} {
 		attributes := map[string]string{"uri": "file:///lustre/team/run", "writable": "true", "archive": "s3://data/team/run"}
 		maps.Copy(attributes, tt.attributes)

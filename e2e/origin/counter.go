@@ -27,6 +27,9 @@ const (
 // A Request records one request to the origin.
 type Request struct {
 	Op      Op
+	Method  string
+	Part    bool   // it belongs to a multipart upload that has begun
+	SSE     string // the requested server-side encryption
 	Bucket  string
 	Key     string // object key, or the prefix for LIST
 	Offset  int64  // start of a GET's range
@@ -92,6 +95,9 @@ func (c *Counter) Open() int {
 // ServeHTTP implements http.Handler.
 func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	req := describe(r)
+	req.Method = r.Method
+	req.Part = r.URL.Query().Has("uploadId")
+	req.SSE = r.Header.Get("X-Amz-Server-Side-Encryption")
 	c.mu.Lock()
 	decide := c.fault
 	c.open++

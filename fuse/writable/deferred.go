@@ -58,7 +58,9 @@ type Unlinker interface {
 	Unlink(context.Context, objstore.Info) error
 }
 
-// immediate implements Deferred for the other backends.
+// Immediate is the Deferred of the other backends.
+var Immediate Deferred = immediate{}
+
 type immediate struct{}
 
 func (immediate) Resolve(version string) string                      { return version }
@@ -75,7 +77,7 @@ func (c *Config) deferred() Deferred {
 	if d, ok := c.Backend.(Deferred); ok {
 		return d
 	}
-	return immediate{}
+	return Immediate
 }
 
 func (c *Config) sameVersion(a, b string) bool {

@@ -12,11 +12,11 @@ import (
 // remoteOptions lists the options that may have any value in a request from the network. An option
 // that can name a file, a profile or a program must not be added.
 var remoteOptions = []string{
-	"archive", "archiveLimit", // an archive is always in a bucket
+	"archive", // an archive is always in a bucket
 	"addressing", "allowOther", "anonymous", "backgroundFill", "cachePolicy", "consistency", "dirMode",
 	"durability", "endpoint", "fileMode", "gid", "originTimeout", "prefetch",
 	"prefetchShards", "quota", "refuseLocal", "region", "requesterPays", "uid", "verifyReads", "writable",
-	"azureEndpoint", "gcsEndpoint",
+	"azureEndpoint", "gcsEndpoint", "sse", "sseKmsKeyId",
 }
 
 // A Remote is all that a peer or the controller can say about how to reach an origin. No field can
@@ -29,6 +29,8 @@ type Remote struct {
 	CA       string        // the content of a PEM bundle
 	Snapshot *RemoteObject // a manifest
 	Writable bool
+
+	SSE, SSEKMSKeyID string
 }
 
 // A RemoteObject is a snapshot in a bucket.
@@ -55,6 +57,8 @@ func ParseRemote(node config.Config, options map[string]string, ca string) (Remo
 		RefuseLocal:   ifChanged(cfg.RefuseLocal, node.RefuseLocal),
 		CA:            ca,
 		Writable:      cfg.Writable,
+		SSE:           options["sse"],
+		SSEKMSKeyID:   options["sseKmsKeyId"],
 	}
 	if cfg.Snapshot != "" {
 		ref, err := config.ParseSnapshot(cfg.Snapshot)
@@ -119,6 +123,8 @@ func (r Remote) settings(node config.Config) config.Config {
 		cfg.Profile = ""
 	}
 	cfg.Writable = r.Writable
+	cfg.SSE = r.SSE
+	cfg.SSEKMSKeyID = r.SSEKMSKeyID
 	cfg.Snapshot = ""
 	if s := r.Snapshot; s != nil {
 		uri := config.URI{Cloud: s.Cloud, Bucket: s.Bucket, Prefix: s.Key}

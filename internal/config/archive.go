@@ -5,8 +5,6 @@ import "fmt"
 func checkArchive(c Config) *problem {
 	u, err := ParseURI(c.Archive)
 	switch {
-	case c.Archive == "" && c.ArchiveLimit != 0:
-		return &problem{[]string{"archive-limit"}, "the mount has no archive", "add --archive or remove the limit"}
 	case c.Archive == "":
 		return nil
 	case err != nil || u.Dir != "" || u.IsHub():
@@ -14,12 +12,6 @@ func checkArchive(c Config) *problem {
 		return &problem{[]string{"archive"}, what, "use the form s3://BUCKET/PREFIX"}
 	case !c.Writable:
 		return &problem{[]string{"archive"}, "a read-only mount has no changes to archive", "mount with --writable"}
-	case c.Durability == DurabilityPeer:
-		return &problem{
-			[]string{"archive", "durability"},
-			"a mount with an archive stores each change in its directory before it returns",
-			"remove --durability peer",
-		}
 	}
 	return nil
 }

@@ -381,6 +381,9 @@ func checkMount(c Config) *problem {
 	if c.Durability == DurabilityPeer && !c.Writable {
 		return &problem{[]string{"durability"}, "a read-only mount has no durability mode", "mount with --writable"}
 	}
+	if p := checkEncryption(c); p != nil {
+		return p
+	}
 	if p := checkArchive(c); p != nil {
 		return p
 	}

@@ -86,7 +86,8 @@ func resolveOptions(node config.Config, req Request) (config.Config, error) {
 	node.DirMode = node.DirMode &^ 0o222
 	node.Durability = config.DurabilityBucket
 	node.Archive = ""
-	node.ArchiveLimit = 0
+	node.SSE = ""
+	node.SSEKMSKeyID = ""
 	opts, err := auth.Options(node, req.Options)
 	if err != nil {
 		return opts, err
@@ -96,6 +97,9 @@ func resolveOptions(node config.Config, req Request) (config.Config, error) {
 			What: fmt.Sprintf("all mounts share the node's origin timeout of %v", node.OriginTimeout),
 			Do:   "set --origin-timeout on the node",
 		}
+	}
+	if opts.SSE != "" && !opts.Writable && req.Tenant.Name == "" { // a Pod may mount a writable volume read-only
+		return opts, &config.Error{What: "a read-only mount has nothing to encrypt", Do: "remove --sse"}
 	}
 	if opts.Writable {
 		opts, err = withWritableDefaults(opts, req.Options)

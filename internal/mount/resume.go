@@ -34,10 +34,6 @@ var errForeignMount = errors.New("each node needs its own keeper")
 // encodeRecord includes defaulted options, because the next process may have different defaults.
 func encodeRecord(m *Mount, req Request) ([]byte, error) {
 	options := m.Options.MountAttributes()
-	if m.Archive == nil { // builds without archives refuse these options, even if they are empty
-		delete(options, "archive")
-		delete(options, "archiveLimit")
-	}
 	maps.Copy(options, req.Options)
 	req.Options = options
 	request := encodeRequest(req)

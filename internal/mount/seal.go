@@ -183,13 +183,9 @@ func (u Unsealer) Unseal(ctx context.Context, data []byte) (*Mount, error) {
 	if err != nil {
 		return nil, err
 	}
-	if req.Options["archive"] == "" {
-		req.Options = nil
-	} else {
-		maps.DeleteFunc(req.Options, func(key, _ string) bool {
-			return key != "writable" && key != "archive" && key != "archiveLimit"
-		})
-	}
+	maps.DeleteFunc(req.Options, func(key, _ string) bool {
+		return key != "writable" && key != "archive" && key != "sse" && key != "sseKmsKeyId"
+	})
 	m, err := newMount(cfg, req.Request)
 	if err != nil {
 		return nil, err

@@ -228,7 +228,12 @@ func (n *Node) buildMetadata() (err error) {
 func (n *Node) buildWriteback() error {
 	n.staging = n.stagingArea()
 	unsealer := mount.Unsealer{Node: n.cfg, Auth: n.auth, Keys: n.cluster.storageKeys}
-	archives := archive.Config{Origins: n.origins, Connect: write.ArchiveConnector(unsealer), Logger: n.log}
+	archives := archive.Config{
+		Origins: n.origins,
+		Connect: write.ArchiveConnector(unsealer),
+		Memory:  n.budget,
+		Logger:  n.log,
+	}
 	if n.staging.Dir != "" {
 		archives.StateDir = filepath.Join(n.staging.Dir, "archives")
 	}

@@ -86,6 +86,9 @@ func (c *Client) modify(u config.URI, f func(objstore.Publisher) error) error {
 		return err
 	}
 	w, err := c.pool.Writer(b, c.identity())
+	if err == nil {
+		w, err = objstore.Encrypted(w, c.cfg.Encryption())
+	}
 	if err != nil {
 		return err
 	}

@@ -20,9 +20,11 @@ var (
 	mountOptions = []string{
 		"backgroundFill", "cachePolicy", "consistency", "dirMode", "durability", "fileMode", "gid",
 		"prefetch", "prefetchShards", "quota", "uid", "verifyReads", "writable",
-		OptionArchive, "archiveLimit",
+		OptionArchive,
 	}
-	S3Options = []string{"addressing", "anonymous", "endpoint", "region", "requesterPays", "snapshot"}
+	S3Options = []string{
+		"addressing", "anonymous", "endpoint", "region", "requesterPays", "snapshot", "sse", "sseKmsKeyId",
+	}
 )
 
 // cloudOptions lists the options in S3Options that gs:// and az:// volumes may also set.

@@ -3,40 +3,52 @@ package write
 import (
 	"context"
 	"errors"
-	"fmt"
-	"strings"
 
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/internal/write/archive"
 	"github.com/shardwell/shardwell/internal/write/direct"
-	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/dir"
 )
 
-// prepareArchive creates the queue of m's archive, if it has one. It adds a warning if other mounts of
-// the directory have another archive, which would miss the changes of m.
+// prepareArchive probes the archive of m, if it has one.
 func (s *Service) prepareArchive(ctx context.Context, m *mount.Mount) error {
-	if m.Bucket.Name != "" {
+	if m.Archive == nil {
 		return nil
 	}
-	warn := func(text string) { m.Warning = strings.Trim(m.Warning+"; "+text, "; ") }
-	access := archive.Access{Dir: m.Bucket, DirPrefix: m.Prefix}
-	if m.Archive != nil {
-		access = s.archiveAccess(m)
-		warning, err := s.Archives.Format(ctx, &access)
-		if err != nil {
-			return err
+	access := s.archiveAccess(m)
+	warning, err := s.Archives.Prepare(ctx, &access)
+	m.SetCapabilities(access.Capabilities) // the writer of a directory needs none
+	warn(m, warning)
+	return err
+}
+
+// withArchive starts to follow the archive of m, if it has one, and extends the progress of origin to it.
+func (s *Service) withArchive(m *mount.Mount, origin writable.Deferred) writable.Deferred {
+	if m.Archive == nil {
+		return origin
+	}
+	client := s.Archives.Open(s.archiveAccess(m))
+	if m.Epoch == "" {
+		m.Backlog = client.Backlog
+		m.OnClose = client.Close
+		return archived{origin, client}
+	}
+	originBacklog := m.Backlog
+	m.Backlog = func() report.Backlog { // that of a failing tier, or else of the first that is behind
+		first := originBacklog()
+		last := client.Backlog()
+		if first.Error != "" || first.Changes > 0 && last.Error == "" {
+			return first
 		}
-		m.SetCapabilities(access.Capabilities) // the writer of a directory needs none
-		warn(warning)
+		return last
 	}
-	if other := s.Archives.OtherQueue(access); other != "" {
-		warn("the directory has an archive that will not get the changes of this mount: " +
-			"use the same --archive and endpoint everywhere, or remove " + other)
+	closeOrigin := m.OnClose
+	m.OnClose = func() {
+		closeOrigin()
+		client.Close()
 	}
-	return nil
+	return archived{origin, client}
 }
 
 func (s *Service) archiveAccess(m *mount.Mount) archive.Access {
@@ -56,7 +68,7 @@ func archiveOf(m *mount.Mount) archive.Access {
 		Prefix:     m.Archive.Prefix,
 		Identity:   m.Archive.Principal.Identity,
 		Tenant:     m.Tenant,
-		LimitBytes: int64(m.Options.ArchiveLimit),
+		Encryption: m.Options.Encryption(),
 		Release:    m.ReleaseCredentials,
 
 		Capabilities: m.Capabilities(),
@@ -78,22 +90,17 @@ func ArchiveConnector(u mount.Unsealer) func(context.Context, []byte) (archive.A
 	}
 }
 
-// archivedOrigins opens writers that queue their changes for an archive.
-type archivedOrigins struct {
-	origins direct.Origins
-	client  *archive.Client
+// archived reports the progress of an archive, which includes that of its directory.
+type archived struct {
+	writable.Deferred
+	client *archive.Client
 }
 
-func (o archivedOrigins) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Publisher, error) {
-	w, err := o.origins.Writer(b, id)
-	if err != nil {
-		return nil, err
+func (a archived) Progress(ctx context.Context, end uint64) (writable.Progress, error) {
+	if p, err := a.Deferred.Progress(ctx, 0); err != nil || p.Fatal != "" {
+		return p, err
 	}
-	directory, ok := w.(*dir.Writer)
-	if !ok {
-		return nil, fmt.Errorf("%w: only a directory can have an archive", objstore.ErrInvalid)
-	}
-	return o.client.Writer(directory), nil
+	return a.client.Progress(ctx, end)
 }
 
 // archivedBackend has bucket durability, and reports the progress of the archive.

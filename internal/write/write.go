@@ -56,9 +56,7 @@ func (s *Service) Prepare(ctx context.Context, m *mount.Mount) error {
 	if err := s.prepare(ctx, m); err != nil {
 		return fmt.Errorf("cannot write to %s: %w", m.URI, err)
 	}
-	if gaps := m.Capabilities().Warning(); gaps != "" {
-		m.Warning = strings.TrimPrefix(m.Warning+"; "+gaps, "; ")
-	}
+	warn(m, m.Capabilities().Warning())
 	if err := s.prepareArchive(ctx, m); err != nil {
 		return fmt.Errorf("cannot archive %s to %s: %w", m.URI, m.Options.Archive, err)
 	}
@@ -93,7 +91,12 @@ func (s *Service) prepare(ctx context.Context, m *mount.Mount) error {
 	if err := s.probe(ctx, m, writer, peer); err != nil {
 		return err
 	}
-	if peer {
+	if m.Capabilities().DeniesDeletion() {
+		warn(m, "the credentials may not delete objects (s3:DeleteObject), so deletions and renames will fail")
+		if peer {
+			warn(m, "using bucket durability, so that programs see those errors")
+		}
+	} else if peer {
 		return s.preparePeer(ctx, m)
 	}
 	state, err := journal.Peek(ctx, writer, m.Prefix)
@@ -117,11 +120,12 @@ func (s *Service) probe(ctx context.Context, m *mount.Mount, w objstore.Publishe
 		found, err = objstore.Probe(ctx, w, objstore.ProbeOptions{Dir: m.Prefix, Register: peer})
 		return err
 	})
-	if err != nil && found != nil {
+	switch {
+	case found.DeniesDeletion(): // the mount will have no journal
+	case err != nil && found != nil:
 		return fmt.Errorf("peer durability needs atomic conditional writes for its journal; "+
 			"mount with --durability bucket: %w", err)
-	}
-	if err != nil {
+	case err != nil:
 		return err
 	}
 	m.SetCapabilities(found)
@@ -159,17 +163,12 @@ func (s *Service) Configure(m *mount.Mount, c *fuse.Config) {
 	switch {
 	case m.Epoch != "":
 		client := s.Writeback.Open(accessOf(m), m.Principal.Metadata(s.Metadata), tenantOf(m), m.Epoch)
-		c.Writes = peerBackend{client, s.direct(m)}
 		c.Metadata = client
 		m.Backlog = client.Backlog
 		m.OnClose = client.Close
+		c.Writes = peerBackend{client, s.direct(m), s.withArchive(m, client)}
 	case m.Archive != nil:
-		client := s.Archives.Open(s.archiveAccess(m))
-		backend := s.direct(m)
-		backend.Origins = archivedOrigins{backend.Origins, client}
-		c.Writes = archivedBackend{backend, client}
-		m.Backlog = client.Backlog
-		m.OnClose = client.Close
+		c.Writes = archivedBackend{s.direct(m), s.withArchive(m, writable.Immediate)}
 	case m.Options.Writable:
 		c.Writes = s.direct(m)
 	}
@@ -195,7 +194,7 @@ func (s *Service) origins(m *mount.Mount) direct.Origins {
 	return probedOrigins{tenantOrigins{s.Origins}, m}
 }
 
-// probedOrigins gives the writers of a mount's bucket the conditions that its origin enforces.
+// probedOrigins gives the writers of a mount's bucket its encryption and the conditions that its origin enforces.
 type probedOrigins struct {
 	origins direct.Origins
 	mount   *mount.Mount
@@ -206,7 +205,7 @@ func (o probedOrigins) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Pu
 	if err != nil || b != o.mount.Bucket {
 		return w, err
 	}
-	return objstore.Using(w, o.mount.Capabilities()), nil
+	return objstore.Encrypted(objstore.Using(w, o.mount.Capabilities()), encryptionOf(o.mount))
 }
 
 // tenantOrigins restricts the writers of directories, which have no credentials to do so.
@@ -238,8 +237,20 @@ func accessOf(m *mount.Mount) writeback.Access {
 		Identity:     m.Principal.Identity,
 		Spec:         m.Sealed,
 		Capabilities: m.Capabilities(),
+		Encryption:   encryptionOf(m),
 	}
 }
+
+// encryptionOf returns the encryption at the origin of m. With an archive, the options apply to that instead.
+func encryptionOf(m *mount.Mount) objstore.Encryption {
+	if m.Archive != nil {
+		return objstore.Encryption{}
+	}
+	return m.Options.Encryption()
+}
+
+// warn adds text, which may be empty, to the warning of m.
+func warn(m *mount.Mount, text string) { m.Warning = strings.Trim(m.Warning+"; "+text, "; ") }
 
 // tenantOf returns the party to which the files of m are charged.
 func tenantOf(m *mount.Mount) string {
@@ -254,6 +265,7 @@ func tenantOf(m *mount.Mount) string {
 type peerBackend struct {
 	*writeback.Client
 	direct *direct.Backend
+	tiers  writable.Deferred // the client, followed by the archive if there is one
 }
 
 var _ writable.Deferred = peerBackend{}
@@ -261,6 +273,10 @@ var _ writable.Deferred = peerBackend{}
 func (p peerBackend) Names() (objstore.Namespace, error) { return p.Client, nil }
 func (p peerBackend) Stats() *staging.Stats              { return p.direct.Stats() }
 func (p peerBackend) Removed(objstore.Info)              {}
+
+func (p peerBackend) Progress(ctx context.Context, end uint64) (writable.Progress, error) {
+	return p.tiers.Progress(ctx, end)
+}
 
 func (p peerBackend) Moved(ctx context.Context, m objstore.Moved) {
 	if !journal.IsPending(m.To.ETag) {

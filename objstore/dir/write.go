@@ -174,17 +174,6 @@ func (w *Writer) replace(src, dst location, key, previous string) (err error) {
 // Put implements [objstore.Writer].
 func (w *Writer) Put(
 	ctx context.Context, key string, content *io.SectionReader, previous string,
-) (objstore.Info, error) {
-	return w.PutWith(ctx, key, content, previous, func(_ string, publish func() error) error { return publish() })
-}
-
-// PutWith is like Put, but leaves the last step to finish. That gets the name of a synced file with the
-// content, in the directory of key, and a function that gives the file its final name. That function
-// returns [objstore.ErrChanged] if key does not have the version previous. PutWith wraps the error of
-// finish.
-func (w *Writer) PutWith(
-	ctx context.Context, key string, content *io.SectionReader, previous string,
-	finish func(temp string, publish func() error) error,
 ) (info objstore.Info, err error) {
 	err = w.at(key, func(dst location) error {
 		temp := location{dst.dir, objstore.TempPrefix + rand.Text()}
@@ -197,7 +186,7 @@ func (w *Writer) PutWith(
 			return err
 		}
 		info = infoOf(key, stat)
-		return finish(temp.name, func() error { return w.replace(temp, dst, key, previous) })
+		return w.replace(temp, dst, key, previous)
 	})
 	return info, err
 }

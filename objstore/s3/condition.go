@@ -77,10 +77,10 @@ func (w *Writer) condition(create, replace, previous string) (condition, error) 
 	}
 	form := w.form(name)
 	switch {
+	case form == objstore.Unenforced || form == objstore.Denied:
+		return condition{checkFirst: true, previous: previous}, nil
 	case !slices.Contains(forms[name], form):
 		return condition{}, invalid("unknown form %q of %s: upgrade this node, or mount again", form, name)
-	case form == objstore.Unenforced:
-		return condition{checkFirst: true, previous: previous}, nil
 	}
 	header, value, _ := strings.Cut(form, ": ")
 	value = strings.Replace(value, etagPlaceholder, chunk.ParseVersion(previous).ETag, 1)

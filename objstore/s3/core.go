@@ -25,6 +25,8 @@ type call struct {
 	invoke func(ctx context.Context, core *minio.Core, key string) error
 	// condition is that of a write. minio-go can express only some forms, and not on every request.
 	condition condition
+	// permission is the action that a policy must allow, unless the request writes or reads an object.
+	permission string
 	// completes is the ID of the upload that the request completes, or "".
 	completes string
 	// timeout bounds the time without progress until the response begins. If it is set, the response

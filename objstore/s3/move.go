@@ -50,7 +50,7 @@ func (src copySource) sendWhole(ctx context.Context, w *Writer, u upload) (strin
 		copySourceHeader + "-If-Match": quotedETag(src.ETag),
 		"X-Amz-Metadata-Directive":     "REPLACE",
 	}
-	opts := minio.PutObjectOptions{UserMetadata: u.metadata}
+	opts := w.createOptions(u.metadata)
 	for name, values := range opts.Header() { // CopyObject ignores these options
 		header[name] = values[0]
 	}

@@ -122,7 +122,7 @@ type completedPart struct {
 
 // begin starts a multipart upload and returns its ID.
 func (w *Writer) begin(ctx context.Context, key string, metadata map[string]string) (id string, err error) {
-	opts := minio.PutObjectOptions{UserMetadata: metadata}
+	opts := w.createOptions(metadata)
 	invoke := func(ctx context.Context, core *minio.Core, key string) (err error) {
 		id, err = core.NewMultipartUpload(ctx, w.store.cfg.Bucket, key, opts)
 		return err
@@ -214,7 +214,7 @@ func (w *Writer) abort(ctx context.Context, key, id string) error {
 	invoke := func(ctx context.Context, core *minio.Core, key string) error {
 		return core.AbortMultipartUpload(ctx, w.store.cfg.Bucket, key, id)
 	}
-	_, err := w.call(ctx, call{method: http.MethodDelete, key: key, invoke: invoke})
+	_, err := w.call(ctx, call{method: http.MethodDelete, key: key, invoke: invoke, permission: "s3:AbortMultipartUpload"})
 	response, _ := errors.AsType[*ResponseError](err)
 	if errors.Is(err, objstore.ErrNotExist) || response != nil && response.code == "NoSuchUpload" {
 		return nil
@@ -229,7 +229,7 @@ func (w *Writer) AbortUploads(ctx context.Context, dir string, before time.Time)
 		result, err = core.ListMultipartUploads(ctx, w.store.cfg.Bucket, dir, "", "", "", maxPageEntries)
 		return err
 	}
-	_, err := w.call(ctx, call{method: http.MethodGet, invoke: invoke})
+	_, err := w.call(ctx, call{method: http.MethodGet, invoke: invoke, permission: "s3:ListBucketMultipartUploads"})
 	if err != nil {
 		return err
 	}

@@ -48,6 +48,7 @@ type Writer struct {
 	made     string // value of madeHeader if there is a position
 
 	capabilities objstore.Capabilities // given to Using
+	encryption   encryption
 }
 
 // Writer returns a writer that retries each request for timeout, which must be positive.
@@ -110,6 +111,9 @@ func (w *Writer) call(ctx context.Context, c call) (*exchange, error) {
 		}
 		return nil
 	})
+	if errors.Is(err, objstore.ErrPermission) {
+		err = fmt.Errorf("%w: %s", err, w.remedy(c))
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%s s3://%s/%s: %w", c.method, w.store.cfg.Bucket, c.key, err)
 	}
@@ -147,7 +151,7 @@ func (w *Writer) putObject(
 	if err != nil {
 		return "", err
 	}
-	opts := minio.PutObjectOptions{UserMetadata: metadata}
+	opts := w.createOptions(metadata)
 	opts.DisableContentSha256 = true // sign sum instead of using the aws-chunked encoding
 	var result minio.UploadInfo
 	invoke := func(ctx context.Context, core *minio.Core, key string) (err error) {
@@ -218,6 +222,7 @@ func (w *Writer) confirm(ctx context.Context, u upload, etag string, err error) 
 	lacksETag := err != nil || etag == "" // Ceph omits it from some responses
 	switch {
 	case headErr == nil && head.header.Get(writeIDHeader) == id && (lacksETag || cleanETag(head.object.ETag) == etag):
+		w.checkEncrypted(head.header)
 		return w.store.parseInfo(u.key, head)
 	case isRejection(err) && headErr != nil && !errors.Is(headErr, objstore.ErrNotExist):
 		return objstore.Info{}, headErr // the outcome is unknown
@@ -239,7 +244,7 @@ func (w *Writer) Delete(ctx context.Context, key, version string) (err error) {
 	invoke := func(ctx context.Context, core *minio.Core, key string) error {
 		return core.RemoveObject(ctx, w.store.cfg.Bucket, key, minio.RemoveObjectOptions{})
 	}
-	remove := call{method: http.MethodDelete, key: key, invoke: invoke}
+	remove := call{method: http.MethodDelete, key: key, invoke: invoke, permission: "s3:DeleteObject"}
 	if version != "" {
 		remove.condition, err = w.condition("", objstore.DeleteVersion, version)
 		if err != nil {

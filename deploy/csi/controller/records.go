@@ -68,7 +68,7 @@ type member struct {
 // at returns a read-only source for another URI with the same endpoint and credentials.
 func (src source) at(uri string) source {
 	src.Attributes = maps.Clone(src.Attributes)
-	for _, key := range []string{"bucketName", "prefix", "snapshot", "writable", "archive", "archiveLimit"} {
+	for _, key := range []string{"bucketName", "prefix", "snapshot", "writable", "archive"} {
 		delete(src.Attributes, key)
 	}
 	src.Attributes["uri"], src.URI = uri, uri

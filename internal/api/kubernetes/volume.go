@@ -60,6 +60,9 @@ func (s *VolumeService) open(ctx context.Context, a Access) (d directory, err er
 	d.store, err = s.Origins.Open(ctx, p.Bucket(), p.Access())
 	if err == nil && d.Options.Writable {
 		d.writer, err = s.Origins.Writer(p.Bucket(), p.Identity())
+		if err == nil {
+			d.writer, err = objstore.Encrypted(d.writer, d.Options.Encryption())
+		}
 	}
 	if err != nil {
 		p.Close()

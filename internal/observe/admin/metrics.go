@@ -208,7 +208,7 @@ var writeMetrics = []Metric{
 	gauge("staging_bytes", "Total size of the files being written or awaiting upload.").
 		from(func(s *scrape) { s.emit(s.Staging.Bytes.Load()) }),
 	gauge("upload_backlog_bytes",
-		"Acknowledged data that awaits upload: this node's files and replicas, and the queues of its archives.").
+		"Acknowledged data that awaits upload: this node's files and replicas, and what its archives lack.").
 		from(func(s *scrape) { s.emit(s.backlog().bytes) }),
 	gauge("upload_backlog_age_seconds",
 		"Age of the oldest change that has not reached the origin or archive, under the prefixes of this node.").

@@ -12,10 +12,10 @@ import (
 func (t target) checkWrites(ctx context.Context, r *checklist) {
 	found, err := t.probe(ctx)
 	if found == nil {
-		r.fail("write", "%v", err).fix(t.remedy(err, "s3:PutObject and s3:DeleteObject"))
+		r.fail("write", "%v", err).fix(t.remedy(err, "s3:PutObject"))
 		return
 	}
-	r.ok("write", "wrote and deleted temporary objects in %s", t.uri)
+	r.ok("write", "wrote temporary objects in %s", t.uri)
 	reportCapabilities(r, found)
 	if err != nil {
 		r.warn(objstore.AtomicSwap, "peer durability is not available: %v", err).fix("mount with --durability bucket")
@@ -68,10 +68,13 @@ func reportCapabilities(r *checklist, found objstore.Capabilities) {
 		r.skip("write", "add --writable to test writes")
 	}
 	for _, c := range found.List() {
-		if c.Form == objstore.Unenforced {
+		switch c.Form {
+		case objstore.Denied:
+			r.warn(c.Condition, "%s fails without the permission to delete", c.Protects).fix("grant s3:DeleteObject")
+		case objstore.Unenforced:
 			r.warn(c.Condition, "%s can miss a simultaneous change", c.Protects).
 				fix("give each name one writer at a time")
-		} else {
+		default:
 			r.ok(c.Condition, "%s is protected (%s)", c.Protects, c.Form)
 		}
 	}

@@ -1,15 +1,14 @@
-// Package archive copies the changes of a writable directory origin to a bucket, in the background and
-// in their order. Deletions are not copied, so the bucket keeps the checkpoints that a job prunes.
+// Package archive mirrors a writable directory origin to a bucket. It deletes nothing, so the bucket keeps the
+// checkpoints that a job prunes.
 //
-// A mount records each change in a queue in the directory itself, with a hard link to the content.
-// Any node can therefore continue the copy, also after the file has been replaced. The entries are
-// operations of package journal, and the planner of package writeback orders them. See
-// docs/design/archive.md.
+// One mount of the directory, the copier, repeatedly compares the two trees and uploads what differs, data before
+// markers. The package takes no part in a save, so it works with either durability. See docs/design/archive.md.
 package archive
 
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -20,34 +19,35 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
-	"unicode/utf8"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/internal/observe/report"
-	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/dir"
 )
 
-// maxUnmounted bounds the queues of one tenant that a node works on without a mount. Each holds one of
-// the node's origin clients for as long as its archive fails.
-const maxUnmounted = 128
+const (
+	// maxUnmounted bounds the clients of one tenant that outlast their mounts. Each holds one of the node's origin
+	// clients for as long as its archive fails.
+	maxUnmounted = 128
+	// probeTimeout bounds the delay that an unreachable archive adds to a mount.
+	probeTimeout = 10 * time.Second
+)
 
 // An Access names a directory, its archive, and credentials for the archive.
 type Access struct {
-	Dir       objstore.Bucket
-	DirPrefix string // empty, or ends in a slash
-	Bucket    objstore.Bucket
-	Prefix    string // empty, or ends in a slash
-	Identity  func() chunk.Identity
-	Tenant    string
-	// LimitBytes bounds the deleted and overwritten data that the queue keeps. Zero leaves only the bound
-	// that follows from the free space.
-	LimitBytes int64
-	// Capabilities are those of the archive. If they are empty, the first copy probes it.
+	Dir        objstore.Bucket
+	DirPrefix  string // empty, or ends in a slash
+	Bucket     objstore.Bucket
+	Prefix     string // empty, or ends in a slash
+	Identity   func() chunk.Identity
+	Tenant     string
+	Encryption objstore.Encryption
+	// Capabilities are those of the archive. If they are empty, the copier probes it.
 	Capabilities objstore.Capabilities
 	// Spec returns the argument for [Config.Connect], or nil if there is none. It is stored on disk.
 	Spec func() []byte
@@ -59,83 +59,180 @@ func (a *Access) uri() string {
 	return strings.TrimSuffix(a.Bucket.Object(objstore.Info{Key: a.Prefix}).URI(), "/")
 }
 
-// queueName is the same for all credentials and cache scopes of an archive.
-func (a *Access) queueName() string {
-	return queuePrefix + digest(objstore.Endpoint(a.Bucket.Origin), a.Bucket.Name, a.Prefix)
+// workDir is the same for all credentials and cache scopes of an archive.
+func (a *Access) workDir() string {
+	return workPrefix + digest(objstore.Endpoint(a.Bucket.Origin), a.Bucket.Name, a.Prefix)
 }
 
-// queuePath returns where the queue is on this machine.
-func (a *Access) queuePath() string {
-	return filepath.Join(strings.TrimPrefix(a.Dir.Origin, "file://"), a.DirPrefix, a.queueName())
-}
-
-// checkName returns a bare error number, which a mount passes on, unless the archive can hold a file
-// whose path in the directory is name.
-func (a *Access) checkName(name string) error {
-	op := journal.Op{Kind: journal.Put, Key: a.Prefix + name}
-	switch {
-	case len(op.Key) >= journal.MaxKeyBytes:
-		return syscall.ENAMETOOLONG
-	case !utf8.ValidString(name) || op.Check(a.Prefix) != nil:
-		return syscall.EINVAL
-	}
-	return nil
+// workPath returns where the work directory is on this machine.
+func (a *Access) workPath() string {
+	return filepath.Join(strings.TrimPrefix(a.Dir.Origin, "file://"), a.DirPrefix, a.workDir())
 }
 
 func digest(parts ...string) string {
 	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%q", parts)))
 }
 
-// Config configures a [Service]. All fields except StateDir are required.
+// openTree opens the mounted directory. The caller must close it.
+func (a *Access) openTree(origins writeback.Origins) (*os.Root, error) {
+	w, err := origins.Writer(a.Dir, chunk.NodeIdentity)
+	if err != nil {
+		return nil, err
+	}
+	directory, ok := w.(*dir.Writer)
+	if !ok {
+		return nil, fmt.Errorf("%w: only a directory can have an archive", objstore.ErrInvalid)
+	}
+	return directory.OpenDir(a.DirPrefix)
+}
+
+func (a *Access) writer(origins writeback.Origins) (objstore.Publisher, error) {
+	w, err := origins.Writer(a.Bucket, a.Identity())
+	if err != nil {
+		return nil, err
+	}
+	return objstore.Encrypted(w, a.Encryption)
+}
+
+// probe is like [objstore.Probe], and also tests that the archive reports a missing object as such.
+func (a *Access) probe(ctx context.Context, origins writeback.Origins) (objstore.Capabilities, error) {
+	w, err := a.writer(origins)
+	if err != nil {
+		return nil, err
+	}
+	_, _, err = w.Load(ctx, a.Prefix+objstore.TempPrefix+rand.Text(), "", 0)
+	if errors.Is(err, objstore.ErrPermission) && a.Bucket.IsS3() {
+		return nil, fmt.Errorf("%w: grant s3:ListBucket and s3:GetObject", err)
+	} else if err != nil && !errors.Is(err, objstore.ErrNotExist) {
+		return nil, err
+	}
+	return objstore.Probe(ctx, w, objstore.ProbeOptions{Dir: a.Prefix})
+}
+
+// Config configures a [Service]. All fields except StateDir and Memory are required.
 type Config struct {
 	Origins writeback.Origins
 	// StateDir holds the specs from which the next process resumes. Without it, only a mount does.
 	StateDir string
 	// Connect restores the Access of a mount that ended with an earlier process.
 	Connect func(ctx context.Context, spec []byte) (Access, error)
+	Memory  *budget.Budget
 	Logger  *slog.Logger
 }
 
-// A Service copies the queues of the directories that a node mounts, or has left with a backlog. It is
-// safe for concurrent use.
+// A Service runs the clients of a node. It is safe for concurrent use.
 type Service struct {
 	cfg    Config
 	ctx    context.Context // of background work
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
-	window int // see windowEntries
 
 	mu      sync.Mutex
-	workers map[string]*worker
+	clients map[*Client]bool // true for those that outlast their mounts
 }
 
 // New returns a service. The caller must call Close.
 func New(cfg Config) *Service {
-	s := &Service{cfg: cfg, window: windowEntries, workers: make(map[string]*worker)}
+	s := &Service{cfg: cfg, clients: make(map[*Client]bool)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
 
-// Resume continues with the queues that an earlier process has left. It logs those that it cannot.
+// Prepare probes the archive and sets a.Capabilities. It fails if the archive refuses a directory's first mount.
+// Other failures of the archive only yield a warning, so that a job can restart during an outage.
+func (s *Service) Prepare(ctx context.Context, a *Access) (warning string, err error) {
+	tree, err := a.openTree(s.cfg.Origins)
+	if err != nil {
+		return "", err
+	}
+	defer tree.Close()
+	_, err = tree.Lstat(a.workDir())
+	isNew := err != nil
+	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	a.Capabilities, err = a.probe(probeCtx, s.cfg.Origins)
+	if err != nil && probeCtx.Err() != nil {
+		err = fmt.Errorf("%w: no success within %v", objstore.ErrUnavailable, probeTimeout)
+	}
+	if isNew && objstore.IsPermanent(err) || ctx.Err() != nil {
+		return "", cmp.Or(ctx.Err(), err)
+	}
+	if err != nil {
+		warning = fmt.Sprintf("files will wait for the archive, which cannot be written now: %v", err)
+	}
+	return warning, tree.MkdirAll(a.workDir(), 0o700)
+}
+
+// Open returns the client for a mount, which takes over the credentials. The caller must close it.
+func (s *Service) Open(a Access) *Client {
+	c := &Client{service: s, access: a, id: rand.Text(), wake: make(chan struct{}, 1), result: make(chan error, 1)}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.clients[c] = false
+	s.tasks.Go(func() {
+		defer a.Release()
+		if !c.run(s.ctx) {
+			s.cfg.Logger.Warn("the node stops while an archive may lack files; any mount of its directory continues",
+				"archive", a.uri())
+		} else if s.cfg.StateDir != "" {
+			_ = os.Remove(filepath.Join(s.cfg.StateDir, c.id)) // the next process would only compare again
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.clients, c)
+	})
+	return c
+}
+
+// retain reports whether c may outlast its mount, and saves its spec if so. The file is not synced: without it,
+// the archive only waits for a mount.
+func (s *Service) retain(c *Client) bool {
+	s.mu.Lock()
+	siblings := 0
+	for other, isRetained := range s.clients {
+		if isRetained && other.access.Tenant == c.access.Tenant {
+			siblings++
+		}
+	}
+	s.clients[c] = siblings < maxUnmounted
+	s.mu.Unlock()
+	if siblings >= maxUnmounted {
+		s.cfg.Logger.Warn("this node stops copying to an archive; mount its directory to continue",
+			"archive", c.access.uri())
+		return false
+	}
+	if spec := c.access.Spec(); spec != nil && s.cfg.StateDir != "" {
+		_ = os.Mkdir(s.cfg.StateDir, 0o700) // it may exist
+		if err := os.WriteFile(filepath.Join(s.cfg.StateDir, c.id), spec, 0o600); err != nil {
+			s.cfg.Logger.Warn("cannot save the credentials for an archive", "error", err)
+		}
+	}
+	return true
+}
+
+func (s *Service) isRetained(c *Client) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.clients[c]
+}
+
+// Resume continues for the mounts that ended with an earlier process. It logs those that it cannot.
 func (s *Service) Resume(ctx context.Context) {
 	entries, _ := os.ReadDir(s.cfg.StateDir) // there is usually none
 	for _, e := range entries {
 		name := filepath.Join(s.cfg.StateDir, e.Name())
-		if strings.HasSuffix(name, draftSuffix) {
-			continue
-		}
 		spec, err := os.ReadFile(name)
 		var a Access
 		if err == nil {
 			a, err = s.cfg.Connect(ctx, spec)
 		}
-		if err != nil {
+		if err == nil {
+			a.Spec = func() []byte { return spec }
+			s.Open(a).Close() // saves the spec under a new name
+		} else {
 			s.cfg.Logger.Error("cannot resume the copy to an archive; mount its directory again", "error", err)
-			_ = os.Remove(name) // otherwise the next process tries again
-			continue
 		}
-		a.Spec = func() []byte { return spec }
-		s.attach(&a, false)
+		_ = os.Remove(name) // otherwise the next process tries again
 	}
 }
 
@@ -147,75 +244,44 @@ func (s *Service) Close() {
 	s.tasks.Wait()
 }
 
-// attach returns the worker for a, which takes over the credentials.
-func (s *Service) attach(a *Access, isMount bool) *worker {
-	id := digest(a.queuePath(), a.Tenant)
+func (s *Service) all() []*Client {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	w := s.workers[id]
-	if w == nil {
-		w = newWorker(s, id, a)
-		s.workers[id] = w
-		s.tasks.Go(func() { w.run(s.ctx) })
-	} else if !isMount {
-		a.Release()
-		return w
-	}
-	if isMount {
-		w.addMount(a)
-	}
-	return w
+	return slices.Collect(maps.Keys(s.clients))
 }
 
-// unmounted returns the number of workers without a mount that tenant has. It requires s.mu.
-func (s *Service) unmounted(tenant string) (n int) {
-	for _, w := range s.workers {
-		if w.tenant == tenant && w.mounts == 0 {
-			n++
-		}
-	}
-	return n
-}
-
-func (s *Service) all() []*worker {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Collect(maps.Values(s.workers))
-}
-
-// Backlogs returns the archives that lack changes, as this node last saw them.
+// Backlogs returns the archives that lack files, as this node last saw them.
 func (s *Service) Backlogs() (list []report.Backlog) {
-	for _, w := range s.all() {
-		if b := w.backlog(); b.Changes > 0 || b.Error != "" {
+	for _, c := range s.all() {
+		if b := c.Backlog(); b.Changes > 0 || b.Error != "" {
 			list = append(list, b)
 		}
 	}
-	slices.SortFunc(list, func(a, b report.Backlog) int { return cmp.Compare(a.URI, b.URI) })
-	return list
+	slices.SortFunc(list, func(a, b report.Backlog) int { return cmp.Compare(a.Dir, b.Dir) })
+	return slices.CompactFunc(list, func(a, b report.Backlog) bool { return a.Dir == b.Dir })
 }
 
-// Drain waits until the archives have the changes that this node knows of, because no other node may be
-// left to copy them. It does not wait for a failing archive, whose queue outlasts the node. It reports
-// the remaining bytes periodically. It returns the error of report or of ctx.
-func (s *Service) Drain(ctx context.Context, report func(remaining int64) error) error {
-	ends := make(map[*worker]uint64)
-	for _, w := range s.all() {
-		ends[w] = w.current().clock
+// Drain waits until the archives have the present files, because no other node may be left to copy them. It does
+// not wait for a failing archive, whose directory outlasts the node. It reports the remaining bytes periodically,
+// and returns the error of progress or of ctx.
+func (s *Service) Drain(ctx context.Context, progress func(remaining int64) error) error {
+	ends := make(map[*Client]uint64)
+	for _, c := range s.all() {
+		ends[c] = c.want(0)
 	}
 	for {
 		var remaining int64
-		waiting := false
-		for _, w := range s.all() {
-			v := w.current()
-			if v.Done < ends[w] && v.problem() == "" {
-				remaining += v.Bytes
-				waiting = true
+		isWaiting := false
+		for _, c := range s.all() {
+			if b := c.Backlog(); !c.has(ends[c]) && b.Error == "" {
+				remaining += b.Bytes
+				isWaiting = true
 			}
 		}
-		if !waiting {
+		if !isWaiting {
 			return nil
 		}
-		if err := errors.Join(report(remaining), backoff.Sleep(ctx, time.Second/4)); err != nil {
+		if err := errors.Join(progress(remaining), backoff.Sleep(ctx, busyPoll)); err != nil {
 			return err
 		}
 	}

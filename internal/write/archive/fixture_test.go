@@ -14,10 +14,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -41,8 +44,6 @@ type bucket struct {
 	objects  map[string]object // by name below bucketPrefix
 	versions int
 	uploaded int   // bytes
-	peak     int   // of running
-	running  int   // requests
 	fault    error // of all requests
 	isLossy  bool
 	onChange func(content map[string]string) // called under mu
@@ -85,19 +86,16 @@ func (b *bucket) request(ctx context.Context, key string, f func(name string) er
 	var delay time.Duration
 	b.locked(func() {
 		delay = time.Duration(10+b.rng.IntN(90)) * time.Millisecond
-		b.running++
-		b.peak = max(b.peak, b.running)
 	})
 	err = backoff.Sleep(ctx, delay)
 	b.locked(func() {
-		b.running--
 		if err == nil {
 			err = b.fault
 		}
 		if err == nil {
 			err = f(name)
 		}
-		if err == nil && b.isLossy && b.rng.IntN(50) == 0 {
+		if err == nil && b.isLossy && b.rng.IntN(20) == 0 {
 			err = errLostResponse
 		}
 	})
@@ -151,19 +149,6 @@ func (c connection) Load(ctx context.Context, key, _ string, _ int64) ([]byte, s
 	return nil, "", err
 }
 
-func (c connection) List(ctx context.Context, req objstore.ListRequest) (page objstore.Page, err error) {
-	err = c.request(ctx, req.Prefix, func(prefix string) error {
-		for _, name := range slices.Sorted(maps.Keys(c.objects)) {
-			if strings.HasPrefix(name, prefix) && name > req.Token {
-				page = objstore.Page{Objects: []objstore.Info{c.objects[name].Info}, Next: name}
-				break
-			}
-		}
-		return nil
-	})
-	return page, err
-}
-
 func (c connection) Put(
 	ctx context.Context, key string, content *io.SectionReader, previous string,
 ) (objstore.Info, error) {
@@ -183,24 +168,6 @@ func (c connection) Put(
 	return info, err
 }
 
-func (c connection) Copy(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
-	return objstore.Info{}, c.request(ctx, to, func(name string) error {
-		source := c.objects[strings.TrimPrefix(from.Key, bucketPrefix)]
-		if source.ETag != from.ETag {
-			return objstore.ErrChanged
-		}
-		return c.store(name, source.data, previous)
-	})
-}
-
-func (c connection) Move(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
-	info, err := c.Copy(ctx, from, to, previous)
-	if err != nil {
-		return info, err
-	}
-	return info, c.Delete(ctx, from.Key, from.ETag)
-}
-
 func (c connection) Delete(ctx context.Context, key, _ string) error {
 	return c.request(ctx, key, func(name string) error {
 		delete(c.objects, name)
@@ -214,11 +181,10 @@ func (connection) AbortUploads(context.Context, string, time.Time) error { retur
 // A world is a shared directory and its archive. It must be used in a synctest bubble.
 type world struct {
 	*testing.T
-	root       string
-	bucket     *bucket
-	limitBytes int64
-	window     int
-	server     *s3.Store // if not nil, it replaces bucket
+	root   string
+	saves  atomic.Int64
+	bucket *bucket
+	server *s3.Store // if not nil, it replaces bucket
 }
 
 // tempDir avoids the cost of fsync if it can.
@@ -231,9 +197,9 @@ func tempDir(t *testing.T) string {
 	return name
 }
 
-func newWorld(t *testing.T, root string, seed uint64) *world {
+func newWorld(t *testing.T, seed uint64) *world {
 	b := &bucket{t: t, rng: rand.New(rand.NewPCG(seed, 1)), objects: make(map[string]object)}
-	w := &world{T: t, root: root, bucket: b, window: windowEntries}
+	w := &world{T: t, root: tempDir(t), bucket: b}
 	w.ok(os.Mkdir(w.path(""), 0o755))
 	return w
 }
@@ -246,41 +212,6 @@ func (w *world) ok(err error) {
 }
 
 func (w *world) path(name string) string { return filepath.Join(w.root, dirPrefix, name) }
-
-// files returns the content of the directory, and the size of the files that only its queue has.
-func (w *world) files() (content map[string]string, heldBytes int64) {
-	content = make(map[string]string)
-	held := make(map[uint64]int64)
-	var visible []uint64
-	w.ok(filepath.WalkDir(w.path(""), func(path string, e fs.DirEntry, err error) error {
-		info, statErr := os.Lstat(path)
-		if err != nil || statErr != nil || e.IsDir() {
-			return nil // the leader may have removed it
-		}
-		name := strings.TrimPrefix(path, w.path("")+"/")
-		if strings.Contains(name, "/"+dataName) {
-			held[file{FileInfo: info}.inode()] = info.Size()
-		} else if !strings.HasPrefix(name, queuePrefix) {
-			data, _ := os.ReadFile(path)
-			content[name] = string(data)
-			visible = append(visible, file{FileInfo: info}.inode())
-		}
-		return nil
-	}))
-	for inode, size := range held {
-		if !slices.Contains(visible, inode) {
-			heldBytes += size
-		}
-	}
-	return content, heldBytes
-}
-
-func (w *world) wantArchive(want map[string]string) {
-	w.Helper()
-	if got := w.bucket.content(); !maps.Equal(got, want) {
-		w.Errorf("the archive has\n%s\nwant\n%s", describe(got), describe(want))
-	}
-}
 
 func describe(content map[string]string) string {
 	var parts []string
@@ -297,7 +228,6 @@ type node struct {
 	store    *dir.Store
 	service  *Service
 	client   *Client
-	recorder recorder
 }
 
 // start starts a daemon without a mount. It resumes from stateDir.
@@ -307,7 +237,6 @@ func (w *world) start(stateDir string) *node {
 	n := &node{world: w, stateDir: stateDir, store: store}
 	connect := func(context.Context, []byte) (Access, error) { return n.access(), nil }
 	n.service = New(Config{Origins: n, StateDir: stateDir, Connect: connect, Logger: slog.New(slog.DiscardHandler)})
-	n.service.window = w.window
 	n.service.Resume(w.Context())
 	w.Cleanup(n.kill)
 	return n
@@ -317,31 +246,27 @@ func (w *world) mount() *node { return w.start(tempDir(w.T)).mount() }
 
 func (n *node) access() Access {
 	return Access{
-		Dir:        objstore.Bucket{Origin: dir.Origin(n.root)},
-		DirPrefix:  dirPrefix,
-		Bucket:     objstore.Bucket{Origin: "https://s3.test", Name: "bucket"},
-		Prefix:     bucketPrefix,
-		Identity:   func() chunk.Identity { return chunk.NodeIdentity },
-		LimitBytes: n.limitBytes,
-		Spec:       func() []byte { return []byte("spec") },
-		Release:    func() {},
+		Dir:       objstore.Bucket{Origin: dir.Origin(n.root)},
+		DirPrefix: dirPrefix,
+		Bucket:    objstore.Bucket{Origin: "https://s3.test", Name: "bucket"},
+		Prefix:    bucketPrefix,
+		Identity:  func() chunk.Identity { return chunk.NodeIdentity },
+		Spec:      func() []byte { return []byte("spec") },
+		Release:   func() {},
 	}
 }
 
 func (n *node) mount() *node {
 	access := n.access()
-	_, err := n.service.Format(n.Context(), &access)
+	_, err := n.service.Prepare(n.Context(), &access)
 	n.ok(err)
 	n.client = n.service.Open(access)
-	n.recorder = n.client.Writer(n.store.Writer(new(objstore.WriteStats))).(recorder)
 	return n
 }
 
-// isolate cuts the node off from the status, so that it can neither renew nor release its lease.
-func (n *node) isolate() { _ = n.store.Close() }
-
+// kill stops the node without an update of the status.
 func (n *node) kill() {
-	n.isolate()
+	_ = n.store.Close()
 	n.service.Close()
 }
 
@@ -362,68 +287,89 @@ func (n *node) Writer(b objstore.Bucket, _ chunk.Identity) (objstore.Publisher, 
 	return connection{bucket: n.bucket}, nil
 }
 
-// The following methods make the calls of a mount. Each takes a little time, so that file times differ.
+var large = strings.Repeat("w", maxMarkerBytes+1)
 
-func (n *node) stat(name string) objstore.Info {
-	time.Sleep(time.Millisecond)
-	info, _ := n.store.Head(n.Context(), dirPrefix+name)
-	return info
+func withWorld(t *testing.T, f func(*world)) { withSeed(t, 1, f) }
+
+func withSeed(t *testing.T, seed uint64, f func(*world)) {
+	t.Log("seed", seed)
+	synctest.Test(t, func(t *testing.T) { f(newWorld(t, seed)) })
 }
 
-func section(data string) *io.SectionReader {
-	return io.NewSectionReader(strings.NewReader(data), 0, int64(len(data)))
+func (w *world) intN(n int) (i int) {
+	w.bucket.locked(func() { i = w.bucket.rng.IntN(n) })
+	return i
 }
 
-func (n *node) trySave(name, data string) error {
-	_, err := n.recorder.Put(n.Context(), dirPrefix+name, section(data), n.stat(name).ETag)
-	return err
-}
-
-func (n *node) check(err error) {
-	n.Helper()
+func (w *world) check(err error) {
+	w.Helper()
 	if err != nil {
-		n.Error(err)
+		w.Error(err)
 	}
 }
 
-func (n *node) save(name, data string) { n.check(n.trySave(name, data)) }
-func (n *node) mkdir(name string)      { n.check(n.recorder.MakeDir(n.Context(), dirPrefix+name+"/")) }
-func (n *node) unlink(name string)     { n.check(n.recorder.Unlink(n.Context(), n.stat(name))) }
-
-func (n *node) rename(from, to string) {
-	_, err := n.recorder.Move(n.Context(), n.stat(from), dirPrefix+to, n.stat(to).ETag)
-	n.check(err)
+// save replaces a file as a mount does. Each gets a later time than the last.
+func (w *world) save(name, data string) {
+	draft := w.path(objstore.TempPrefix + "draft")
+	modTime := time.Unix(1e9, w.saves.Add(1e6))
+	w.check(os.MkdirAll(filepath.Dir(w.path(name)), 0o755))
+	w.check(os.WriteFile(draft, []byte(data), 0o644))
+	w.check(os.Chtimes(draft, modTime, modTime))
+	w.check(os.Rename(draft, w.path(name)))
 }
 
-func (n *node) renameDir(from, to string) {
-	_, err := n.recorder.MoveDir(n.Context(), dirPrefix+from+"/", dirPrefix+to+"/")
-	n.check(err)
+func (w *world) rename(from, to string) { w.check(os.Rename(w.path(from), w.path(to))) }
+
+// wantArchived checks that the archive has every file of the directory.
+func (w *world) wantArchived() {
+	w.Helper()
+	content := w.bucket.content()
+	w.ok(fs.WalkDir(os.DirFS(w.path("")), ".", func(name string, e fs.DirEntry, err error) error {
+		if strings.HasPrefix(name, workPrefix) {
+			return fs.SkipDir
+		} else if err != nil || e.IsDir() {
+			return err
+		}
+		data, err := os.ReadFile(w.path(name))
+		if object, ok := content[name]; !ok || object != string(data) {
+			w.Errorf("the archive lacks %s: %s", name, describe(content))
+		}
+		return err
+	}))
 }
 
-func (n *node) progress() writable.Progress {
-	p, err := n.client.Progress(n.Context(), 0)
+func (w *world) newMirror() *mirror {
+	n := w.start("")
+	access := n.access()
+	tree, err := access.openTree(n)
+	w.ok(err)
+	w.Cleanup(func() { _ = tree.Close() })
+	return &mirror{
+		access: &access, origins: n, tree: tree, memory: n.service.cfg.Memory.Open("").Account(budget.Memory),
+		report: func(func(*backlog)) {}, objects: make(map[string]objstore.Info),
+	}
+}
+
+func (n *node) progress(end uint64) writable.Progress {
+	p, err := n.client.Progress(n.Context(), end)
 	n.ok(err)
 	return p
 }
 
-// sync waits like the command, for up to an hour, and returns the last progress.
-func (n *node) sync() (p writable.Progress) {
-	for start := time.Now(); time.Since(start) < time.Hour; time.Sleep(pollInterval) {
-		var err error
-		p, err = n.client.Progress(n.Context(), p.End)
-		n.ok(err)
-		if p.Changes == 0 || p.Fatal != "" {
-			return p
+// sync waits like the command.
+func (n *node) sync() {
+	n.Helper()
+	start := time.Now()
+	for p := n.progress(0); p.Changes > 0; p = n.progress(p.End) {
+		if time.Since(start) > 3*time.Minute {
+			n.Fatalf("sync does not end: %+v", p)
 		}
+		time.Sleep(100 * time.Millisecond)
 	}
-	n.Fatalf("sync does not end: %+v", p)
-	return p
 }
 
-func (n *node) wantSynced(want map[string]string) {
+func (n *node) wantSynced() {
 	n.Helper()
-	if p := n.sync(); p.Fatal != "" {
-		n.Error(p.Fatal)
-	}
-	n.wantArchive(want)
+	n.sync()
+	n.wantArchived()
 }

@@ -1,115 +1,103 @@
 package archive
 
 import (
-	"context"
+	"cmp"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
-	"fmt"
+	"io"
+	"os"
+	"path"
+	"syscall"
 	"time"
 
-	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore"
 )
 
+// The layout of the work directory. Its name starts like that of a temporary file, so that no mount lists it.
+// Removing it loses nothing. Any writer of the tree can forge it, so all paths are resolved within the tree.
+//
+//	status              the copier and its progress
+//	request-ID          asks the copier to catch up
+//	done-request-ID     the same file, once it has
+//	links-ID/           hard links to the files of a pass
 const (
-	// maxErrorBytes and maxStatusBytes allow for a key and a message in which JSON escapes every byte.
-	maxErrorBytes  = 1024
-	maxStatusBytes = 16 << 10
+	workPrefix    = objstore.TempPrefix + "archive-"
+	statusName    = "status"
+	requestPrefix = "request-"
+	answerPrefix  = "done-"
+	linksPrefix   = "links-"
 )
 
-// A status is what the nodes share about a queue. They replace it with a conditional write.
+// maxStatusBytes allows for an error that quotes the longest key several times.
+const maxStatusBytes = 12 << 10
+
+// A status tells the mounts which of them copies. It only saves work, so it needs neither a lock nor a sync.
 type status struct {
-	Leader    string `json:"leader,omitempty"` // ID of the worker that copies
-	Heartbeat uint64 `json:"heartbeat"`        // advances with each update by a leader
-	// Done is a time on the queue's clock. No change that was acknowledged by then is still queued.
-	Done uint64 `json:"done"`
-
-	size
-	Error string `json:"error,omitempty"` // why the copy fails
-
-	// Trim is set from the decision to trim the queue until the end of that. Nothing is copied meanwhile.
-	Trim bool `json:"trim,omitempty"`
-	// Gap is the first file that was dropped from the queue, until a user accepts the loss.
-	Gap string `json:"gap,omitempty"`
+	Copier    string // the ID of a client, or "" if any may take over
+	Heartbeat int64  // changes at least every idlePoll
+	backlog
 }
 
-// A size describes the entries of a queue when they were last measured.
-type size struct {
-	Changes int   `json:"changes"`
-	Bytes   int64 `json:"bytes"`
-	Oldest  int64 `json:"oldest"` // time of the first change, in Unix nanoseconds
+// A backlog describes the files that the archive lacks.
+type backlog struct {
+	Files int
+	Bytes int64
+	Since int64  // when a pass found them, or the first of the passes that have failed, in Unix seconds
+	Error string // of the last pass
 }
 
-func (q *queue) statusKey() string { return q.DirPrefix + q.queueName() + "/" + statusName }
-
-func (q *queue) loadStatus(ctx context.Context) (s status, version string, err error) {
-	data, version, err := q.register.Load(ctx, q.statusKey(), "", maxStatusBytes)
-	if errors.Is(err, objstore.ErrNotExist) {
-		return s, "", errNoQueue
-	} else if err != nil {
-		return s, "", err
+func (b *backlog) set(files []file) {
+	if b.Error == "" || b.Files == 0 {
+		b.Since = time.Now().Unix()
 	}
-	if json.Unmarshal(data, &s) != nil {
-		return status{}, "", fmt.Errorf("%s/%s is damaged: remove it and mount again", q.queuePath(), statusName)
-	}
-	return s, version, nil
-}
-
-// updateStatus applies change, which may be called again, and returns the result or change's error.
-func (q *queue) updateStatus(ctx context.Context, change func(*status) error) (status, error) {
-	for attempt := 0; ; attempt++ {
-		s, version, err := q.loadStatus(ctx)
-		if err != nil {
-			return s, err
-		}
-		if err := change(&s); err != nil {
-			return s, err
-		}
-		data, _ := json.Marshal(s) // cannot fail
-		_, err = q.register.Swap(ctx, q.statusKey(), data, version)
-		if isFull(err) && q.root.Remove(reserveName) == nil { // only a leader can free the queue's space
-			continue
-		}
-		if !errors.Is(err, objstore.ErrChanged) {
-			return s, err
-		}
-		delay := backoff.Jitter(backoff.Exponential(time.Millisecond, pollInterval, attempt))
-		if err := backoff.Sleep(ctx, delay); err != nil {
-			return s, err
-		}
+	b.Files = len(files)
+	b.Bytes = 0
+	for _, f := range files {
+		b.Bytes += f.size
 	}
 }
 
-// A view is the state of a queue as a node has seen it.
-type view struct {
-	status
-	clock uint64
-	err   error // why this node cannot read the queue or become its leader
+func (b *backlog) remove(f file) {
+	b.Files = max(0, b.Files-1)
+	b.Bytes = max(0, b.Bytes-f.size)
+	b.Error = ""
 }
 
-func (q *queue) view(ctx context.Context) (v view) {
-	v.status, _, v.err = q.loadStatus(ctx)
-	if v.err == nil {
-		v.clock, v.err = q.clock()
+// readStatus returns the zero status if the file is missing or damaged.
+func readStatus(tree *os.Root, workDir string) (s status) {
+	f, err := tree.OpenFile(path.Join(workDir, statusName), os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return status{}
 	}
-	return v
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() || json.NewDecoder(io.LimitReader(f, maxStatusBytes)).Decode(&s) != nil {
+		return status{}
+	}
+	return s
 }
 
-func (v view) hasWork() bool { return v.Done < v.clock || v.Trim }
-
-// problem returns why the copy fails, or "".
-func (v view) problem() string {
-	if v.err != nil {
-		return v.err.Error()
+func writeStatus(tree *os.Root, workDir string, s status) error {
+	data, _ := json.Marshal(s) // cannot fail
+	draft := path.Join(workDir, objstore.TempPrefix+rand.Text())
+	err := create(tree, draft, data)
+	if err == nil {
+		err = tree.Rename(draft, path.Join(workDir, statusName))
 	}
-	return v.Error
+	if err != nil {
+		_ = tree.Remove(draft)
+	}
+	return err
 }
 
-// gapMessage describes the loss of s.Gap, or is empty if there is none.
-func (s status) gapMessage() string {
-	if s.Gap == "" {
-		return ""
+// create makes a file in the work directory. It never opens an existing one, which could be another user's link.
+func create(tree *os.Root, name string, data []byte) error {
+	dirErr := tree.MkdirAll(path.Dir(name), 0o700)
+	f, err := tree.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return cmp.Or(dirErr, err)
 	}
-	return fmt.Sprintf("the archive lacks files that were deleted or overwritten while it was too far behind, "+
-		"starting with %q: accept that with `shardwell sync --discard`", s.Gap)
+	_, err = f.Write(data)
+	return errors.Join(err, f.Close())
 }

@@ -71,20 +71,6 @@ func plan(s *journal.State, now time.Time) (groups [][]task, wait time.Duration)
 	return p.groups, wait
 }
 
-// Plan returns the next operations of s, for a queue that applies them elsewhere. The groups run in order,
-// and the tasks of a group concurrently. A task is one operation, or several appends of which only the
-// last needs to be stored. If there are no groups, wait is the time until there will be.
-func Plan(s *journal.State, now time.Time) (groups [][][]*journal.Op, wait time.Duration) {
-	planned, wait := plan(s, now)
-	groups = make([][][]*journal.Op, len(planned))
-	for i, tasks := range planned {
-		for _, t := range tasks {
-			groups[i] = append(groups[i], t.ops)
-		}
-	}
-	return groups, wait
-}
-
 // A groupState describes the last group of a plan.
 type groupState int
 

@@ -56,6 +56,7 @@ type Access struct {
 	Spec func() []byte
 	// Capabilities must include [objstore.AtomicSwap], unless they are empty.
 	Capabilities objstore.Capabilities
+	Encryption   objstore.Encryption
 }
 
 func (a Access) writer(origins Origins) (objstore.Publisher, error) {
@@ -63,7 +64,7 @@ func (a Access) writer(origins Origins) (objstore.Publisher, error) {
 	if err != nil {
 		return nil, err
 	}
-	return objstore.Using(w, a.Capabilities), nil
+	return objstore.Encrypted(objstore.Using(w, a.Capabilities), a.Encryption)
 }
 
 // prefixID is the same for all credentials. It differs for a tenant with its own CA bundle, who

@@ -168,7 +168,8 @@ type Options struct {
 	GcsEndpoint    *string                `protobuf:"bytes,27,opt,name=gcs_endpoint,json=gcsEndpoint,proto3,oneof" json:"gcs_endpoint,omitempty"`
 	AzureEndpoint  *string                `protobuf:"bytes,28,opt,name=azure_endpoint,json=azureEndpoint,proto3,oneof" json:"azure_endpoint,omitempty"`
 	Archive        *string                `protobuf:"bytes,29,opt,name=archive,proto3,oneof" json:"archive,omitempty"` // always a location in a bucket
-	ArchiveLimit   *string                `protobuf:"bytes,30,opt,name=archive_limit,json=archiveLimit,proto3,oneof" json:"archive_limit,omitempty"`
+	Sse            *string                `protobuf:"bytes,40,opt,name=sse,proto3,oneof" json:"sse,omitempty"`
+	SseKmsKeyId    *string                `protobuf:"bytes,41,opt,name=sse_kms_key_id,json=sseKmsKeyId,proto3,oneof" json:"sse_kms_key_id,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -385,9 +386,16 @@ func (x *Options) GetArchive() string {
 	return ""
 }
 
-func (x *Options) GetArchiveLimit() string {
-	if x != nil && x.ArchiveLimit != nil {
-		return *x.ArchiveLimit
+func (x *Options) GetSse() string {
+	if x != nil && x.Sse != nil {
+		return *x.Sse
+	}
+	return ""
+}
+
+func (x *Options) GetSseKmsKeyId() string {
+	if x != nil && x.SseKmsKeyId != nil {
+		return *x.SseKmsKeyId
 	}
 	return ""
 }
@@ -962,8 +970,7 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\aoptions\x18\x02 \x01(\v2 .shardwell.kubernetes.v1.OptionsR\aoptions\x12C\n" +
 	"\vcredentials\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x127\n" +
 	"\x06tenant\x18\x04 \x01(\v2\x1f.shardwell.kubernetes.v1.TenantR\x06tenant\x12\x0e\n" +
-	"\x02ca\x18\x05 \x01(\fR\x02ca\"\xe0\n" +
-	"\n" +
+	"\x02ca\x18\x05 \x01(\fR\x02ca\"\x80\v\n" +
 	"\aOptions\x12#\n" +
 	"\n" +
 	"addressing\x18\x01 \x01(\tH\x00R\n" +
@@ -997,8 +1004,9 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\bwritable\x18\x18 \x01(\bH\x16R\bwritable\x88\x01\x01\x12&\n" +
 	"\fgcs_endpoint\x18\x1b \x01(\tH\x17R\vgcsEndpoint\x88\x01\x01\x12*\n" +
 	"\x0eazure_endpoint\x18\x1c \x01(\tH\x18R\razureEndpoint\x88\x01\x01\x12\x1d\n" +
-	"\aarchive\x18\x1d \x01(\tH\x19R\aarchive\x88\x01\x01\x12(\n" +
-	"\rarchive_limit\x18\x1e \x01(\tH\x1aR\farchiveLimit\x88\x01\x01B\r\n" +
+	"\aarchive\x18\x1d \x01(\tH\x19R\aarchive\x88\x01\x01\x12\x15\n" +
+	"\x03sse\x18( \x01(\tH\x1aR\x03sse\x88\x01\x01\x12(\n" +
+	"\x0esse_kms_key_id\x18) \x01(\tH\x1bR\vsseKmsKeyId\x88\x01\x01B\r\n" +
 	"\v_addressingB\x0e\n" +
 	"\f_allow_otherB\f\n" +
 	"\n" +
@@ -1027,8 +1035,9 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\r_gcs_endpointB\x11\n" +
 	"\x0f_azure_endpointB\n" +
 	"\n" +
-	"\b_archiveB\x10\n" +
-	"\x0e_archive_limit\"y\n" +
+	"\b_archiveB\x06\n" +
+	"\x04_sseB\x11\n" +
+	"\x0f_sse_kms_key_id\"y\n" +
 	"\vSyncRequest\x121\n" +
 	"\x06target\x18\x01 \x01(\v2\x19.shardwell.warm.v1.TargetR\x06target\x127\n" +
 	"\x06access\x18\x02 \x01(\v2\x1f.shardwell.kubernetes.v1.AccessR\x06access\"$\n" +

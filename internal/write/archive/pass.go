@@ -1,0 +1,258 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/internal/write/writeback"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	// maxMarkerBytes is the size up to which a file may mark a checkpoint as complete. A rename on S3 uses the
+	// same limit.
+	maxMarkerBytes = 64 << 10
+	// parallelCopies is the number of files in flight. Each large one also sends several parts at once.
+	parallelCopies = 32
+	// quietTime is the longest pause that is expected within the deletion of one checkpoint.
+	quietTime = time.Second
+)
+
+// A mirror compares a directory with its archive and copies what is missing. It makes one pass at a time.
+type mirror struct {
+	access  *Access
+	origins writeback.Origins
+	tree    *os.Root
+	memory  *budget.Account
+	report  func(change func(*backlog)) // is called concurrently
+
+	capabilities objstore.Capabilities
+	scanTime     time.Duration // of the last scan
+
+	mu      sync.Mutex
+	objects map[string]objstore.Info // by name, as last seen in the archive
+}
+
+// A remainder is what a pass has left to the next one, because the job was changing it.
+type remainder struct {
+	names map[string]bool
+	// isOpen is set if a file vanished before it was copied. It may have a name that the pass has not seen.
+	isOpen bool
+}
+
+// pass copies the files that the archive lacks. A job may save and prune meanwhile; docs/design/archive.md
+// explains why no marker then precedes its data.
+func (m *mirror) pass(ctx context.Context) (remainder, error) {
+	differs, err := m.compare(ctx)
+	if err != nil {
+		return remainder{}, err
+	}
+	before, err := m.scan(ctx)
+	if err != nil || !differs && len(m.lacking(before)) == 0 {
+		return remainder{}, err
+	}
+	snapshot, err := m.scan(ctx)
+	if err != nil {
+		return remainder{}, err
+	}
+	files := withoutNewMarkers(m.lacking(snapshot), before)
+	links := m.link(files)
+	defer func() { _ = m.tree.RemoveAll(links) }() // the next copier tries again
+	after, err := m.scan(ctx)
+	if err != nil {
+		return remainder{}, err
+	}
+	settled, err := m.awaitQuiet(ctx, after)
+	if err != nil {
+		return remainder{}, err
+	}
+	maps.Copy(before, snapshot)
+	left := remainder{names: make(map[string]bool)}
+	left.isOpen = slices.ContainsFunc(m.lacking(before), func(f file) bool { return settled[f.name] == file{} })
+	files = slices.DeleteFunc(files, func(f file) bool {
+		return after[f.name] != f || left.isOpen && settled[f.name] != f
+	})
+	for _, wave := range waves(files) {
+		if err := forEach(ctx, wave, func(f file) error { return m.copy(ctx, f, links) }); err != nil {
+			return remainder{}, err
+		}
+	}
+	for _, f := range m.lacking(before) {
+		left.names[f.name] = true
+	}
+	return left, nil
+}
+
+// compare looks up the objects that are not known to be current, and reports whether any differs from its file.
+// It precedes the choice of versions, so that a conditional write never replaces another copier's newer one.
+func (m *mirror) compare(ctx context.Context) (differs bool, err error) {
+	files, err := m.scan(ctx)
+	if err != nil {
+		return false, err
+	}
+	maps.DeleteFunc(m.objects, func(name string, _ objstore.Info) bool { return files[name] == file{} })
+	err = forEach(ctx, m.lacking(files), func(f file) error {
+		store, err := m.origins.Open(ctx, m.access.Bucket, chunk.Access{Identity: m.access.Identity()})
+		if err != nil {
+			return err
+		}
+		object, err := store.Head(ctx, m.access.Prefix+f.name)
+		if err != nil && !errors.Is(err, objstore.ErrNotExist) {
+			return err
+		}
+		m.remember(f.name, object)
+		return nil
+	})
+	lacking := m.lacking(files)
+	m.report(func(b *backlog) { b.set(lacking) })
+	return len(lacking) > 0, err
+}
+
+func (m *mirror) remember(name string, object objstore.Info) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.objects[name] = object
+}
+
+// lacking returns the files that the archive is not known to have.
+func (m *mirror) lacking(files map[string]file) (list []file) {
+	for name, f := range files {
+		object := m.objects[name]
+		if object.Size != f.size || !object.ModTime.Equal(f.stamp()) {
+			list = append(list, f)
+		}
+	}
+	return list
+}
+
+func (f file) mayBeMarker() bool { return f.size <= maxMarkerBytes }
+
+// withoutNewMarkers removes the small files that an earlier scan has not seen, because their own scan may have
+// missed their data. They may also be data themselves, so it removes all later small files too.
+func withoutNewMarkers(files []file, before map[string]file) []file {
+	cutoff := int64(math.MaxInt64)
+	for _, f := range files {
+		if f.mayBeMarker() && before[f.name] != f {
+			cutoff = min(cutoff, f.modTime)
+		}
+	}
+	return slices.DeleteFunc(files, func(f file) bool { return f.mayBeMarker() && f.modTime >= cutoff })
+}
+
+// awaitQuiet scans until none of files has vanished for quietTime, and returns those that remain. A checkpoint
+// that is half deleted can still have its marker.
+func (m *mirror) awaitQuiet(ctx context.Context, files map[string]file) (map[string]file, error) {
+	for {
+		if err := backoff.Sleep(ctx, quietTime); err != nil {
+			return nil, err
+		}
+		remaining, err := m.scan(ctx)
+		maps.DeleteFunc(remaining, func(name string, _ file) bool { return files[name] == file{} })
+		if err != nil || len(remaining) == len(files) {
+			return remaining, err
+		}
+		files = remaining
+	}
+}
+
+// waves divides files into groups that are copied one after another. Large files come first, and then the newest
+// large one of each directory, which may be an index of the others. Small files follow by age. They share a wave
+// only if their names differ in nothing but digits, like those of a job's ranks.
+func waves(files []file) [][]file {
+	slices.SortFunc(files, func(a, b file) int {
+		return cmp.Or(
+			cmp.Compare(a.modTime, b.modTime),
+			cmp.Compare(strings.Count(b.name, "/"), strings.Count(a.name, "/")), // for coarse times
+			cmp.Compare(b.size, a.size),
+		)
+	})
+	var large []file
+	var small [][]file
+	var lastSeries []string
+	newest := make(map[string]file)
+	for _, f := range files {
+		if !f.mayBeMarker() {
+			if older, ok := newest[path.Dir(f.name)]; ok {
+				large = append(large, older)
+			}
+			newest[path.Dir(f.name)] = f
+			continue
+		}
+		series := strings.FieldsFunc(f.name, unicode.IsDigit)
+		if small == nil || !slices.Equal(series, lastSeries) {
+			small = append(small, nil)
+		}
+		small[len(small)-1] = append(small[len(small)-1], f)
+		lastSeries = series
+	}
+	return append([][]file{large, slices.Collect(maps.Values(newest))}, small...)
+}
+
+// copy stores f over the object that compare has seen.
+func (m *mirror) copy(ctx context.Context, f file, links string) error {
+	w, err := m.access.writer(m.origins)
+	if err != nil {
+		return err
+	}
+	w = objstore.Using(w, m.capabilities)
+	if lister, ok := w.(objstore.TreeLister); ok {
+		w = lister.At(uint64(f.modTime), f.stamp())
+	}
+	source, err := m.open(f, links)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	m.mu.Lock()
+	previous := m.objects[f.name].ETag
+	m.mu.Unlock()
+	var object objstore.Info
+	err = source.check()
+	if err == nil {
+		object, err = w.Put(ctx, m.access.Prefix+f.name, io.NewSectionReader(source, 0, f.size), previous)
+	}
+	if errors.Is(err, errRewritten) {
+		return nil // it is not part of a complete checkpoint
+	} else if err != nil {
+		return err
+	}
+	object.ModTime = f.stamp()
+	m.remember(f.name, object)
+	m.report(func(b *backlog) { b.remove(f) })
+	return nil
+}
+
+// forEach calls do for several files at a time, until one call fails.
+func forEach(ctx context.Context, files []file, do func(file) error) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(parallelCopies)
+	for _, f := range files {
+		group.Go(func() error {
+			if err := ctx.Err(); err != nil {
+				return err
+			}
+			if err := do(f); err != nil {
+				return fmt.Errorf("%q: %w", f.name, err)
+			}
+			return nil
+		})
+	}
+	return group.Wait()
+}

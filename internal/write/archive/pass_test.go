@@ -1,0 +1,236 @@
+package archive
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+var histories = flag.Uint64("histories", 36, "number of generated jobs")
+
+const steps, ranks = 8, 3
+
+// A job saves and prunes checkpoints, one system call at a time.
+type job struct {
+	*world
+	layout string // formats a step and a name
+
+	mu    sync.Mutex
+	rng   *rand.Rand
+	calls []func() time.Duration // each returns the pause that follows it
+}
+
+func (j *job) name(step int, base any) string { return fmt.Sprintf(j.layout, step, base) }
+
+// shard returns the content of a data file. Some are as small as a marker.
+func shard(step, rank int) string {
+	return strings.Repeat(fmt.Sprint(step, rank), []int{1, maxMarkerBytes / 2, 100}[(step+rank)%3])
+}
+
+func (j *job) add(call func()) {
+	j.calls = append(j.calls, func() time.Duration {
+		call()
+		return time.Duration(j.rng.IntN(300)) * time.Millisecond
+	})
+}
+
+// plan adds the calls of one step. The previous checkpoint is deleted in any order, as by rm -rf.
+func (j *job) plan(step int, renamesDir bool) {
+	draft := step
+	if renamesDir {
+		draft = -step
+	}
+	for _, rank := range j.rng.Perm(ranks) {
+		name := j.name(draft, rank)
+		j.add(func() { j.save(name+".tmp", shard(step, rank)) })
+		j.add(func() { j.rename(name+".tmp", name) })
+	}
+	j.add(func() { j.save(j.name(draft, "done"), "") })
+	if renamesDir {
+		j.add(func() { j.rename(j.name(draft, ""), j.name(step, "")) })
+	}
+	j.add(func() { j.save("latest", fmt.Sprint(step)) })
+	for _, i := range j.rng.Perm(ranks + 1) {
+		j.add(func() { _ = os.Remove(j.path(j.name(step-1, []any{0, 1, 2, "done"}[i]))) })
+	}
+	j.calls = append(j.calls, func() time.Duration { return time.Duration(j.rng.IntN(5)) * time.Second })
+}
+
+// run makes the calls that no scan has triggered. It never pauses within a step.
+func (j *job) run() {
+	var resume time.Time
+	for left := -1; left != 0; time.Sleep(100 * time.Millisecond) {
+		j.mu.Lock()
+		if len(j.calls) > 0 && (len(j.calls) != left || time.Now().After(resume)) {
+			resume = time.Now().Add(j.next())
+		}
+		left = len(j.calls)
+		j.mu.Unlock()
+	}
+}
+
+func (j *job) next() time.Duration {
+	call := j.calls[0]
+	j.calls = j.calls[1:]
+	return call()
+}
+
+// race sometimes makes several calls at once.
+func (j *job) race() {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.rng.IntN(40) == 0 {
+		for range min(j.rng.IntN(16), len(j.calls)) {
+			j.next()
+		}
+	}
+}
+
+// SEMANTICS D40: With `--archive`, a file of up to 64 KiB reaches the archive only after the files that were
+// written before it and outlast it. A marker therefore never names an incomplete checkpoint.
+func TestMarkersNameCompleteCheckpoints(t *testing.T) {
+	markers := 0
+	for seed := range *histories {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { markers += testMarkers(t, seed) })
+		})
+	}
+	if markers < 3*int(*histories)/2 {
+		t.Errorf("only %d markers were archived, so few passes have raced with a job", markers)
+	}
+}
+
+// testMarkers runs a job and up to two copiers that fail at random. It returns the number of archived markers.
+func testMarkers(t *testing.T, seed uint64) int {
+	w := newWorld(t, seed)
+	layouts := []string{"step%d.%v", "step%d/%v", "all/%d/%v"}
+	j := &job{world: w, layout: layouts[seed%3], rng: rand.New(rand.NewPCG(seed, 0))}
+	for step := 1; step <= steps; step++ {
+		j.plan(step, seed%3 > 0 && seed%2 == 0)
+	}
+	latest := ""
+	marked := make(map[int]bool)
+	w.bucket.isLossy = true
+	w.bucket.onChange = func(content map[string]string) {
+		if content["latest"] < latest {
+			t.Errorf("latest went back from %s to %s", latest, content["latest"])
+		}
+		latest = content["latest"]
+		for step := 1; step <= steps; step++ {
+			_, isDone := content[j.name(step, "done")]
+			if !isDone && latest != fmt.Sprint(step) {
+				continue
+			}
+			marked[step] = true
+			for rank := range ranks {
+				if content[j.name(step, rank)] != shard(step, rank) {
+					t.Errorf("step %d is marked without rank %d: %s", step, rank, describe(content))
+				}
+			}
+		}
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var copiers sync.WaitGroup
+	for range 1 + seed/6%2 {
+		m := w.newMirror()
+		copiers.Go(func() {
+			for ; ctx.Err() == nil; time.Sleep(300 * time.Millisecond) {
+				_, _ = m.pass(hookedContext{ctx, j.race})
+			}
+		})
+	}
+	j.run()
+	time.Sleep(20 * time.Second)
+	cancel()
+	copiers.Wait()
+	w.wantArchived()
+	return len(marked)
+}
+
+// A hookedContext calls a function before each file of a scan.
+type hookedContext struct {
+	context.Context
+	hook func()
+}
+
+func (c hookedContext) Err() error {
+	c.hook()
+	return c.Context.Err()
+}
+
+// A checkpoint can come and go between two scans that both see its marker.
+func TestSavesAtAnyTwoPointsOfAPass(t *testing.T) {
+	const points = 10
+	for i := range points * points {
+		withWorld(t, func(w *world) {
+			step, point := 0, 0
+			save := func() {
+				step++
+				w.save(fmt.Sprint(step, "/data"), large)
+				w.save("latest", fmt.Sprint(step))
+				w.check(os.RemoveAll(w.path(fmt.Sprint(step - 1))))
+			}
+			save()
+			w.save("config/a", "")
+			m := w.newMirror()
+			_, err := m.pass(w.Context())
+			w.ok(err)
+			var mu sync.Mutex
+			_, err = m.pass(hookedContext{w.Context(), func() {
+				mu.Lock()
+				defer mu.Unlock()
+				point++
+				if first := 6 + i/points; point == first || point == first+3+i%points { // after the first scan
+					save()
+				}
+			}})
+			if content := w.bucket.content(); err != nil || content[content["latest"]+"/data"] == "" {
+				w.Errorf("case %d: the archive has %s: %v", i, describe(content), err)
+			}
+		})
+	}
+}
+
+// The index of a distributed checkpoint is its marker, and can be large.
+func TestLargeMarkerFollowsLargeFiles(t *testing.T) {
+	withWorld(t, func(w *world) {
+		for i := range 20 {
+			w.save(fmt.Sprint("step/", i), large)
+		}
+		w.save("step/.metadata", large)
+		w.bucket.onChange = func(content map[string]string) {
+			if content["step/.metadata"] != "" && len(content) != 21 {
+				w.Errorf("the marker is one of the first %d files", len(content))
+			}
+		}
+		w.mount().wantSynced()
+	})
+}
+
+func TestCheckpointIsPrunedDuringItsUpload(t *testing.T) {
+	withWorld(t, func(w *world) {
+		for _, name := range []string{"step/a", "step/b", "step/done"} {
+			w.save(name, name)
+		}
+		m := w.newMirror()
+		w.bucket.onChange = func(content map[string]string) {
+			if len(content) > 0 {
+				w.check(os.RemoveAll(w.path("step")))
+			}
+		}
+		_, err := m.pass(w.Context())
+		if content := w.bucket.content(); err != nil || len(content) != 3 {
+			w.Errorf("the archive has %s: %v", describe(content), err)
+		}
+		if left, _ := os.ReadDir(m.access.workPath()); len(left) > 0 {
+			w.Errorf("the pass has left %v", left)
+		}
+	})
+}

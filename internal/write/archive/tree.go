@@ -1,0 +1,186 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+const (
+	// namesPerRead is the number of names that are requested from the kernel at once.
+	namesPerRead = 1024
+	// A pass holds each name in up to copiesPerName maps and slices, at about entryBytes for each.
+	copiesPerName = 6
+	entryBytes    = 100
+)
+
+// A file is one version of a regular file.
+type file struct {
+	name    string // relative to the mounted directory
+	size    int64
+	modTime int64 // in Unix nanoseconds
+	inode   uint64
+}
+
+func fileOf(name string, info fs.FileInfo) file {
+	return file{name, info.Size(), info.ModTime().UnixNano(), info.Sys().(*syscall.Stat_t).Ino}
+}
+
+// stamp returns the time that the archive records for f. It is the file's time to the second. The fraction
+// identifies the version, because Lustre keeps only seconds.
+func (f file) stamp() time.Time {
+	hash := fnv.New64a()
+	_, _ = fmt.Fprint(hash, f.inode, f.modTime) // cannot fail
+	return time.Unix(f.modTime/int64(time.Second), int64(hash.Sum64()%uint64(time.Second)))
+}
+
+// ignoreMissing returns nil if err says that a path does not exist.
+func ignoreMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
+		return nil
+	}
+	return err
+}
+
+// forEachName calls visit for the entries of dir until it returns an error.
+func forEachName(root *os.Root, dir string, visit func(name string) error) error {
+	f, err := root.OpenFile(dir, os.O_RDONLY|syscall.O_DIRECTORY, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for {
+		names, err := f.Readdirnames(namesPerRead)
+		if errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		for _, name := range names {
+			if err := visit(name); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// scan returns the regular files of the tree by name, except Shardwell's own. It may miss those that are
+// created, renamed or deleted meanwhile.
+func (m *mirror) scan(ctx context.Context) (map[string]file, error) {
+	start := time.Now()
+	files := make(map[string]file)
+	var bytes int64
+	for dirs := []string{"."}; len(dirs) > 0; dirs = dirs[1:] {
+		err := forEachName(m.tree, dirs[0], func(base string) error {
+			if err := ctx.Err(); err != nil || isReserved(base) {
+				return err
+			}
+			name := path.Join(dirs[0], base)
+			bytes += copiesPerName * int64(entryBytes+len(name))
+			if bytes > m.memory.Used() && !m.memory.Set(bytes) {
+				return errors.New("the directory has too many files for its tenant's share of --memory")
+			}
+			info, err := m.tree.Lstat(name)
+			switch {
+			case err != nil:
+			case info.IsDir():
+				dirs = append(dirs, name)
+			case info.Mode().IsRegular():
+				files[name] = fileOf(name, info)
+			}
+			return ignoreMissing(err)
+		})
+		if ignoreMissing(err) != nil {
+			return nil, err
+		}
+	}
+	m.memory.Set(bytes)
+	m.scanTime = time.Since(start)
+	return files, nil
+}
+
+func isReserved(base string) bool {
+	return strings.HasPrefix(base, objstore.TempPrefix) || strings.HasPrefix(base, objstore.JournalName)
+}
+
+// link makes hard links to files in a new directory and returns its path. They keep a checkpoint readable if the
+// job prunes it during its upload. A file that cannot be linked, as in another quota project, is read by name.
+func (m *mirror) link(files []file) (links string) {
+	links = path.Join(m.access.workDir(), linksPrefix+rand.Text())
+	_ = m.tree.MkdirAll(links, 0o700)
+	to, err := m.tree.OpenFile(links, os.O_RDONLY|syscall.O_DIRECTORY, 0)
+	if err != nil {
+		return links
+	}
+	defer to.Close()
+	var st unix.Stat_t
+	err = unix.Fstat(int(to.Fd()), &st)
+	if err != nil || int(st.Uid) != os.Geteuid() || st.Mode&0o077 != 0 {
+		return links // a writer has replaced the directory, and could read the files of private directories there
+	}
+	for _, f := range files {
+		from, err := m.tree.OpenFile(path.Dir(f.name), os.O_RDONLY|syscall.O_DIRECTORY, 0)
+		if err == nil {
+			_ = unix.Linkat(int(from.Fd()), path.Base(f.name), int(to.Fd()), digest(f.name), 0)
+			_ = from.Close()
+		}
+	}
+	return links
+}
+
+// errRewritten reports that a program is changing a file in place, which a mount never does.
+var errRewritten = errors.New("the file is being written")
+
+// A content reads one version of a file.
+type content struct {
+	*os.File
+	version file
+}
+
+// open returns the content of f, which the caller must close.
+func (m *mirror) open(f file, links string) (content, error) {
+	const flags = os.O_RDONLY | syscall.O_NONBLOCK // it may have become a FIFO
+	opened, err := m.tree.OpenFile(path.Join(links, digest(f.name)), flags, 0)
+	if err != nil {
+		opened, err = m.tree.OpenFile(f.name, flags, 0)
+	}
+	return content{opened, f}, err
+}
+
+// check returns an error unless the open file has the expected version.
+func (c content) check() error {
+	info, err := c.Stat()
+	if err != nil {
+		return err
+	}
+	switch current := fileOf(c.version.name, info); {
+	case current.inode != c.version.inode:
+		return objstore.ErrChanged
+	case current != c.version:
+		return fmt.Errorf("%w: %w", objstore.ErrChanged, errRewritten)
+	}
+	return nil
+}
+
+func (c content) ReadAt(p []byte, off int64) (int, error) {
+	n, err := c.File.ReadAt(p, off)
+	changed := c.check()
+	if changed != nil {
+		n = 0
+	}
+	return n, cmp.Or(changed, err)
+}

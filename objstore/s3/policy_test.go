@@ -1,0 +1,100 @@
+package s3_test
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/s3"
+	"github.com/shardwell/shardwell/objstore/s3/s3server"
+)
+
+func withPolicy(t *testing.T, d s3server.Dialect, denies func(*http.Request) bool) standIn {
+	return newStandIn(t, d, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if denies(r) {
+			writeError(w, 403, "AccessDenied", "")
+		} else {
+			next.ServeHTTP(w, r)
+		}
+	})
+}
+
+func wantDenied(t *testing.T, err error, remedy string) {
+	t.Helper()
+	if !errors.Is(err, objstore.ErrPermission) || !strings.Contains(err.Error(), remedy) {
+		t.Errorf("error = %v, want a denial with %q", err, remedy)
+	}
+}
+
+func (s standIn) countObjects(t *testing.T) int {
+	page, err := s.store.List(t.Context(), objstore.ListRequest{})
+	check(t, err)
+	return len(page.Objects)
+}
+
+// Every request that starts an object has the headers, and no other does.
+func TestPolicyDemandsEncryption(t *testing.T) {
+	for _, e := range []objstore.Encryption{{Algorithm: "AES256"}, {Algorithm: "aws:kms", KeyID: "alias/team"}} {
+		s := withPolicy(t, s3server.Dialects()["aws"], func(r *http.Request) bool {
+			got := objstore.Encryption{
+				Algorithm: r.Header.Get("X-Amz-Server-Side-Encryption"),
+				KeyID:     r.Header.Get("X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id"),
+			}
+			if (r.Method == http.MethodPut || r.Method == http.MethodPost) && !r.URL.Query().Has("uploadId") {
+				return got != e
+			}
+			return got != objstore.Encryption{}
+		})
+		_, err := objstore.Probe(t.Context(), s.writer, objstore.ProbeOptions{})
+		wantDenied(t, err, "--sse")
+		w := s.writer.Encrypted(e)
+		_, err = objstore.Probe(t.Context(), w, objstore.ProbeOptions{Register: true})
+		check(t, errors.Join(err, w.MakeDir(t.Context(), "dir/")))
+	}
+}
+
+func TestPolicyDeniesDeletion(t *testing.T) {
+	rng := newRand(t)
+	isDeletion := func(r *http.Request) bool { return r.Method == http.MethodDelete }
+	for range 5 {
+		d, want := randomDialect(rng)
+		s := withPolicy(t, d, isDeletion)
+		found, err := objstore.Probe(t.Context(), s.writer, objstore.ProbeOptions{})
+		check(t, err)
+		for condition, form := range want {
+			if strings.HasPrefix(condition, "copy") || condition == objstore.DeleteVersion {
+				form = objstore.Denied
+			}
+			if found[condition] != form {
+				t.Errorf("%s = %q, want %q", condition, found[condition], form)
+			}
+		}
+		w := s.writer.Using(found)
+		info, err := w.Put(t.Context(), "key", io.NewSectionReader(strings.NewReader("x"), 0, 1), "")
+		check(t, err)
+		wantDenied(t, w.Delete(t.Context(), "key", info.ETag), "grant s3:DeleteObject")
+	}
+	s := withPolicy(t, s3server.Dialects()["aws"], isDeletion)
+	s.probed(t)
+	if n := s.countObjects(t); n != 2 {
+		t.Errorf("the probe has left %d objects, want 2", n)
+	}
+}
+
+func TestPolicyDeniesMultipartUploads(t *testing.T) {
+	for _, endpoint := range []string{"", "https://s3.example.com"} {
+		for _, parameter := range []string{"uploads", "partNumber"} {
+			s := withPolicy(t, s3server.Dialects()["aws"], func(r *http.Request) bool { return r.URL.Query().Has(parameter) })
+			named := newStore(t, s3.Config{Endpoint: endpoint}).Writer(time.Minute, new(objstore.WriteStats))
+			_, err := objstore.Probe(t.Context(), withFormsOf{s.writer, named}, objstore.ProbeOptions{})
+			wantDenied(t, err, "multipart upload")
+			if n := s.countObjects(t); n > 0 {
+				t.Errorf("the probe has left %d objects", n)
+			}
+		}
+	}
+}
