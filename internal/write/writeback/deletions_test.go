@@ -228,6 +228,24 @@ func TestQueuedDeletionsFollowEarlierSaves(t *testing.T) {
 	})
 }
 
+// A job deletes a marker before its data, on a mount that has just deleted many other files.
+func TestFirstQueuedDeletionPrecedesTheOthers(t *testing.T) {
+	for seed := range uint64(4) {
+		withCluster(t, 3, seed, func(c *cluster) {
+			files := slices.Concat(c.fill("other/", streakLength), c.fill("step/marker", 1), c.fill("step/", 8))
+			for _, info := range files {
+				c.ok(c.mount(0).Unlink(c.Context(), info))
+			}
+			c.want()
+			c.bucket.locked(func() {
+				if got := c.bucket.history[streakLength:]; got[0] != files[streakLength].Key {
+					c.Errorf("seed %d: deleted %q, want the marker first", seed, got)
+				}
+			})
+		})
+	}
+}
+
 // A change that started before a deletion can enter the journal while that is in the queue.
 func TestOutstandingSparesChangedKeys(t *testing.T) {
 	deletion := func(key string) journal.Op { return journal.Op{Kind: journal.Delete, Key: prefix + key, After: 5} }

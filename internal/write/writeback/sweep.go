@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -262,6 +263,9 @@ func (s *sweep) appendBatch(ctx context.Context) (released bool, err error) {
 	}
 	// The claim goes first, because its new ID keeps the batch from passing for an earlier attempt.
 	ops := append([]journal.Op{next.Op(l.Prefix, s.worker.service.self)}, outstanding(v, l.Prefix, batch)...)
+	if claim.Batches == 0 && len(ops) > 2 {
+		ops[2].After = math.MaxUint64 // the first deletion in a directory may be that of its marker
+	}
 	change := journal.Change{Ops: ops, Epoch: s.epoch, Base: v.End, Deadline: claim.Deadline, Authentic: v.Authentic}
 	if err := l.append(ctx, change); err != nil {
 		return false, err
