@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net"
+	"net/http"
 	"net/http/httputil"
 	"net/url"
 	"os"
@@ -21,6 +22,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -69,7 +71,7 @@ func needMounts(t *testing.T) {
 // newOrigin starts an S3 server with files in the bucket "data".
 func newOrigin(t *testing.T, files map[string][]byte) *s3server.Server {
 	t.Helper()
-	s, err := s3server.New(s3server.Config{Dir: t.TempDir(), Buckets: []string{"data"}})
+	s, err := s3server.New(s3server.Config{Dir: t.TempDir(), Buckets: []string{"data"}, Wrap: delayHedges})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,6 +88,17 @@ func newOrigin(t *testing.T, files map[string][]byte) *s3server.Server {
 		put(t, s, key, data)
 	}
 	return s
+}
+
+// delayHedges gives a request that is late on a busy machine time to win against its hedge, so that tests can
+// count requests exactly.
+func delayHedges(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.UserAgent(), "(hedge)") && backoff.Sleep(r.Context(), 2*time.Second) != nil {
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 func put(t *testing.T, s *s3server.Server, key string, data []byte) {
