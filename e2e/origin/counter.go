@@ -61,6 +61,16 @@ type Counter struct {
 	profile Profile
 	rng     *rand.Rand
 	link    *pacer // enforces profile.TotalRate
+
+	hedgeDelay time.Duration
+}
+
+// DelayHedges holds each hedged request for d, and ignores it if it is canceled meanwhile. A request that is
+// late on a busy machine then wins against its hedge, and is counted once.
+func (c *Counter) DelayHedges(d time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.hedgeDelay = d
 }
 
 // SetFault sets the function that chooses each request's fault, or nil for none. It is called
@@ -98,6 +108,12 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	req.Method = r.Method
 	req.Part = r.URL.Query().Has("uploadId")
 	req.SSE = r.Header.Get("X-Amz-Server-Side-Encryption")
+	c.mu.Lock()
+	delay := c.hedgeDelay
+	c.mu.Unlock()
+	if req.Hedge && sleep(r.Context(), delay) != nil {
+		return
+	}
 	c.mu.Lock()
 	decide := c.fault
 	c.open++
