@@ -37,7 +37,9 @@ const (
 )
 
 // impliedFlags are mount(8) flags that already describe every volume.
-var impliedFlags = []string{"nosuid", "nodev", "noatime", "relatime", "nodiratime"}
+var impliedFlags = []string{
+	"nosuid", "nodev", "noatime", "relatime", "nodiratime", "allow-other", "allow_other", "default_permissions",
+}
 
 // split separates the driver's attributes from mount options.
 func split(attributes map[string]string) (own, options map[string]string, err error) {
@@ -66,6 +68,7 @@ func split(attributes map[string]string) (own, options map[string]string, err er
 					"quota")
 			}
 			options["quota"] = value
+		case key == "allowOther" && value == "true": // as every volume does
 		case key == "bucket":
 			return nil, nil, invalidf("unknown volume attribute %q: did you mean %q?", key, attrBucket)
 		default:

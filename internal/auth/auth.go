@@ -122,7 +122,7 @@ func (a *Authorizer) Restore(
 	case creds.Given():
 		c.Credentials = s3Credentials(creds)
 		err = p.use(a.identify(c, creds.WebIdentityToken), c)
-	case c.Credentials == S3Config(a.node).Credentials:
+	case usesNodeClient(a.node, cfg, b):
 		err = p.use(chunk.NodeIdentity, c)
 	case cfg.Anonymous:
 		err = p.use(a.identify(c, ""), c)
@@ -133,7 +133,7 @@ func (a *Authorizer) Restore(
 	}
 	if errors.Is(err, origin.ErrConflict) {
 		return nil, &config.Error{What: err.Error(),
-			Do: "use the same addressing, proxy, requester-pays and CA file options"}
+			Do: "use the same addressing, proxy and CA file options"}
 	}
 	if err != nil {
 		return nil, err
@@ -145,10 +145,25 @@ func (a *Authorizer) Restore(
 // Scope returns b in the cache scope through which a request with cfg and creds reads on node. It
 // is the bucket of the request's principal, and needs no credential source.
 func Scope(node, cfg config.Config, creds Credentials, b objstore.Bucket) objstore.Bucket {
-	if !creds.Given() && S3Config(cfg).Credentials == S3Config(node).Credentials {
+	if !creds.Given() && usesNodeClient(node, cfg, b) {
 		return b
 	}
 	return b.SharedWith(origin.TenantGroup(S3Config(node), S3Config(cfg)))
+}
+
+// usesNodeClient reports whether a request without credentials has the node's identity. Peers use their own
+// options for that identity, so a request that must be signed differently has the node's keys as a tenant.
+// Another CA file or proxy never makes it one, because those decide who receives the signed requests.
+func usesNodeClient(node, cfg config.Config, b objstore.Bucket) bool {
+	if S3Config(cfg).Credentials != S3Config(node).Credentials {
+		return false
+	}
+	if !b.IsS3() || cfg.CAFile != node.CAFile || cfg.Proxy != node.Proxy {
+		return true
+	}
+	endpoint, _ := S3Config(node).Origin() // validated when the node started
+	otherAddressing := cfg.Addressing != node.Addressing && endpoint == objstore.Endpoint(b.Origin)
+	return cfg.RequesterPays == node.RequesterPays && !otherAddressing
 }
 
 // credentialCache returns the cache for the profile in c. Requests that name the same profile share

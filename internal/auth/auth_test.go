@@ -90,6 +90,19 @@ func TestIdentitiesAreDistinct(t *testing.T) {
 	}
 }
 
+func TestNodeCredentialsWithOtherOptions(t *testing.T) {
+	t.Setenv("AWS_ACCESS_KEY_ID", "node")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", "s")
+	f := newFixture(t)
+	for key, value := range map[string]string{"requesterPays": "true", "addressing": "path"} {
+		p := f.principal(t, map[string]string{key: value}, Credentials{})
+		if p.IsNode() || !p.Bucket().IsShared() || p.cfg.Credentials.AccessKey != "node" ||
+			p.cfg.RequesterPays != (key == "requesterPays") {
+			t.Errorf("%s: identity %q, bucket %v", key, p.Identity(), p.Bucket())
+		}
+	}
+}
+
 func TestTenantCannotReplaceNodeCAOrProxy(t *testing.T) {
 	f := newFixture(t)
 	for name, change := range map[string]func(*config.Config){

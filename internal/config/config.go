@@ -60,6 +60,7 @@ type Config struct {
 	GCSEndpoint       string   `name:"gcs-endpoint" scope:"node,origin" secret:"url" arg:"URL" help:"endpoint of gs:// (default: STORAGE_EMULATOR_HOST, or Google)"`
 	AzureEndpoint     string   `name:"azure-endpoint" scope:"node,origin" secret:"url" arg:"URL" help:"endpoint of az://, such as https://ACCOUNT.blob.core.windows.net (default: from AZURE_STORAGE_ACCOUNT)"`
 	CAFile            string   `name:"ca-file" scope:"node,origin" arg:"FILE" help:"additional PEM certificates to trust for the endpoint"`
+	TLSServerName     string   `name:"tls-server-name" scope:"node" arg:"HOST=NAME" help:"expect a certificate for NAME from the S3 endpoint HOST; not through a proxy"`
 	Proxy             string   `name:"proxy" scope:"node,origin" secret:"url" arg:"URL" help:"proxy for the endpoint, or none (default: from HTTPS_PROXY and HTTP_PROXY)"`
 	RefuseLocal       bool     `name:"refuse-local" scope:"origin" help:"refuse endpoints that resolve to private, loopback or link-local addresses"`
 	TrustETags        bool     `name:"trust-etags" scope:"node" help:"identify object versions by ETag alone, ignoring Last-Modified"`

@@ -274,6 +274,10 @@ func checkNode(c Config) *problem {
 }
 
 func checkOrigin(c Config) *problem {
+	if host, name, _ := strings.Cut(c.TLSServerName, "="); c.TLSServerName != "" && (host == "" || name == "") {
+		return &problem{[]string{"tls-server-name"}, fmt.Sprintf("%q is not HOST=NAME", c.TLSServerName),
+			"give the endpoint's host and the name in its certificate, as in 10.0.0.5=s3.example.com"}
+	}
 	for _, u := range [...]struct{ name, value string }{{"endpoint", c.Endpoint}, {"proxy", c.Proxy}} {
 		if u.value == "" || u.name == "proxy" && u.value == NoProxy {
 			continue

@@ -76,7 +76,7 @@ func TestMountOriginErrors(t *testing.T) {
 		{"a file's name", "s3://data/train/a.tar", dir, nil, objstore.ErrInvalid, []string{"s3://data/train/a.tar names an object, not a directory"}},
 		{"nothing there", "s3://data/test/", dir, nil, objstore.ErrNotExist, []string{`s3://data/test/: nothing in the bucket begins with "test/"`}},
 		{"no bucket", "s3://other/", dir, nil, objstore.ErrNoBucket, []string{"s3://other/"}},
-		{"other options of the node's endpoint", "s3://data/", dir, map[string]string{"addressing": "path"}, nil, []string{"already in use with different options"}},
+		{"other options of the node's endpoint", "s3://data/", dir, map[string]string{"proxy": "none"}, nil, []string{"already in use with different options"}},
 		{"not an origin", "file:///etc", dir, nil, nil, []string{"file:///etc", "--origin-dir /etc"}},
 		{"connection refused", "s3://data/", dir, from("http://" + freeAddr(t)), control.ErrUnreachable, []string{"connection refused"}},
 		{"unknown host", "s3://data/", dir, from("http://nowhere.invalid"), control.ErrUnreachable, []string{"nowhere.invalid"}},

@@ -1,6 +1,7 @@
 package gcs
 
 import (
+	"cmp"
 	"context"
 	"crypto/rsa"
 	"crypto/x509"
@@ -116,11 +117,26 @@ func (k key) source(ctx context.Context) (oauth2.TokenSource, error) {
 // defaultSource returns the tokens of the Application Default Credentials. They are looked up for each
 // token, so that a replaced file takes effect.
 func defaultSource(ctx context.Context) (oauth2.TokenSource, error) {
-	found, err := google.FindDefaultCredentials(ctx, scope)
+	found, err := findCredentials(ctx)
 	if err != nil {
 		return nil, cloud.BadCredentials("%s", err.Error())
 	}
 	return found.TokenSource, nil
+}
+
+// findCredentials is like [google.FindDefaultCredentials], but also obeys the variables of gcloud.
+func findCredentials(ctx context.Context) (*google.Credentials, error) {
+	file := credentialsFile()
+	if file == "" {
+		return google.FindDefaultCredentials(ctx, scope)
+	}
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	var k key
+	_ = json.Unmarshal(text, &k) // the library reports a malformed file
+	return google.CredentialsFromJSONWithType(ctx, text, google.CredentialsType(k.Type), scope)
 }
 
 // A responseRecorder keeps the latest response. The library reports the status of a refused token exchange
@@ -158,27 +174,33 @@ func newTokens(
 
 // credentialsFile returns the file of the Application Default Credentials, or "" if there is none.
 func credentialsFile() string {
-	if file := os.Getenv("GOOGLE_APPLICATION_CREDENTIALS"); file != "" {
+	file := cmp.Or(os.Getenv("GOOGLE_APPLICATION_CREDENTIALS"), os.Getenv("CLOUDSDK_AUTH_CREDENTIAL_FILE_OVERRIDE"))
+	if file != "" {
 		return file
 	}
-	home, err := os.UserHomeDir()
-	if err != nil {
-		return ""
+	dir := os.Getenv("CLOUDSDK_CONFIG")
+	if dir == "" {
+		home, err := os.UserHomeDir()
+		if err != nil {
+			return ""
+		}
+		dir = filepath.Join(home, ".config", "gcloud")
 	}
-	file := filepath.Join(home, ".config", "gcloud", "application_default_credentials.json")
+	file = filepath.Join(dir, "application_default_credentials.json")
 	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
 		return ""
 	}
 	return file
 }
 
-// EndpointFromEnv returns the endpoint in STORAGE_EMULATOR_HOST, or "".
+// EndpointFromEnv returns the endpoint in STORAGE_EMULATOR_HOST or in the variable of gcloud, or "".
 func EndpointFromEnv() string {
 	host := os.Getenv("STORAGE_EMULATOR_HOST")
 	if host != "" && !strings.Contains(host, "://") {
 		return "http://" + host
 	}
-	return host
+	api := strings.TrimSuffix(os.Getenv("CLOUDSDK_API_ENDPOINT_OVERRIDES_STORAGE"), "/")
+	return cmp.Or(host, strings.TrimSuffix(api, "/storage/v1"))
 }
 
 // Provider implements [cloud.Provider].

@@ -58,7 +58,7 @@ type Config struct {
 // ConfigFromEnv reads HF_ENDPOINT, and the token from HF_TOKEN or the file that "hf auth login"
 // writes.
 func ConfigFromEnv() Config {
-	token := os.Getenv("HF_TOKEN")
+	token := cmp.Or(os.Getenv("HF_TOKEN"), os.Getenv("HUGGING_FACE_HUB_TOKEN")) // its earlier name
 	if token == "" {
 		cacheDir, _ := os.UserCacheDir()
 		home := cmp.Or(os.Getenv("HF_HOME"), filepath.Join("/", cacheDir, "huggingface"))

@@ -38,7 +38,7 @@ func RoundTrip(t *Transport, req *http.Request) (*http.Response, error) {
 	})
 	timer.Stop() // sending a large body may take longer
 	trace := &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { timer.Reset(stall) }}
-	res, err := t.RoundTrip(req.WithContext(httptrace.WithClientTrace(ctx, trace)))
+	res, err := t.send(req.WithContext(httptrace.WithClientTrace(ctx, trace)))
 	responded.Store(true)
 	timer.Stop()
 	if err != nil {
@@ -63,6 +63,38 @@ func checkHeader(header http.Header) error {
 			class, Clip(name)))
 	}
 	return nil
+}
+
+// send makes one request. If its server falls silent, send closes the idle connections, so that further
+// requests do not wait on each dead one in turn.
+func (t *Transport) send(req *http.Request) (*http.Response, error) {
+	var server string
+	stop := func() bool { return false }
+	watch := func(info httptrace.GotConnInfo) { // with HTTP/1.1, it runs on this goroutine
+		stop()
+		address := fmt.Sprint(info.Conn.RemoteAddr())
+		server = address
+		if req.ContentLength > 0 {
+			return // an upload takes long without a response
+		}
+		t.servers.expect(address)
+		stop = time.AfterFunc(silentAfter, func() {
+			if t.servers.isSilent(address) {
+				t.CloseIdleConnections()
+			}
+		}).Stop
+	}
+	transport := t.Transport
+	if objstore.IsHedge(req.Context()) {
+		transport = t.unpooled
+	}
+	ctx := httptrace.WithClientTrace(req.Context(), &httptrace.ClientTrace{GotConn: watch})
+	res, err := transport.RoundTrip(req.WithContext(ctx))
+	stop()
+	if err == nil {
+		t.servers.unanswered.Remove(server)
+	}
+	return res, err
 }
 
 // Exact returns a body that yields exactly n bytes of body or an error other than io.EOF.

@@ -3,11 +3,14 @@ package httpio
 import (
 	"bytes"
 	"context"
+	"encoding/pem"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -59,6 +62,34 @@ func TestOnlyLargeBodiesAreReceivedInBatches(t *testing.T) {
 		largest := socket.largestRead.Load()
 		if largest > want || want == tlsbatch.MaxBatchBytes && largest < want {
 			t.Errorf("for a body of %d bytes, the largest read of the socket has %d, want %d", size, largest, want)
+		}
+	}
+}
+
+func TestServerNameAndCAVariables(t *testing.T) {
+	server := httptest.NewTLSServer(http.NotFoundHandler()) // its certificate is for example.com
+	defer server.Close()
+	file := t.TempDir() + "/ca.pem"
+	bundle := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+	if err := os.WriteFile(file, bundle, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("REQUESTS_CA_BUNDLE", file)
+	roots := rootsFromEnv()
+	for name, want := range map[string]bool{
+		"localhost=example.com": true, "": false, "localhost=example.org": false, "host=example.com": false,
+	} {
+		transport, err := NewTransport(Config{ServerName: name, Proxy: "none"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		transport.TLSClientConfig.RootCAs = roots
+		res, err := (&http.Client{Transport: transport}).Get(strings.Replace(server.URL, "127.0.0.1", "localhost", 1))
+		if err == nil {
+			res.Body.Close()
+		}
+		if (err == nil) != want {
+			t.Errorf("server name %q: error %v", name, err)
 		}
 	}
 }

@@ -2,6 +2,7 @@
 package httpio
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -12,6 +13,7 @@ import (
 	"net/netip"
 	"net/url"
 	"os"
+	"sync"
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
@@ -34,6 +36,7 @@ const (
 type Config struct {
 	CAFile       string        // PEM certificates to trust in addition to the system's
 	Proxy        string        // URL or "none"; if empty, the proxy environment variables apply
+	ServerName   string        // HOST=NAME: the certificate of HOST and its subdomains must be for NAME
 	StallTimeout time.Duration // for the response header and for each read of the body
 	// RefuseLocal refuses connections to private, loopback, link-local and cloud metadata addresses.
 	RefuseLocal bool
@@ -49,6 +52,8 @@ type Dialer interface {
 // A Transport holds the connections to one endpoint. Send requests with [RoundTrip].
 type Transport struct {
 	*http.Transport
+	unpooled     *http.Transport // for hedges, since the idle connections may be as dead as the late one
+	servers      *balancer
 	stallTimeout time.Duration
 	meter        Meter
 }
@@ -57,7 +62,7 @@ type Transport struct {
 // ranges on one TCP connection. It fails if the CA file is unusable, and with [objstore.ErrInvalid]
 // if the proxy is not a URL.
 func NewTransport(cfg Config) (*Transport, error) {
-	tlsConfig := &tls.Config{MinVersion: tls.VersionTLS12}
+	tlsConfig := &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: defaultRoots()}
 	if cfg.CAFile != "" {
 		pool, err := certPool(cfg.CAFile)
 		if err != nil {
@@ -77,13 +82,14 @@ func NewTransport(cfg Config) (*Transport, error) {
 		}
 		proxy = http.ProxyURL(u)
 	}
+	network := &net.Dialer{KeepAliveConfig: keepAlive}
+	if cfg.RefuseLocal {
+		network.Control = refuseLocal
+	}
+	servers := newBalancer(network)
 	dialer := cfg.Dialer
 	if dialer == nil {
-		network := &net.Dialer{Timeout: dialTimeout, KeepAlive: 15 * time.Second}
-		if cfg.RefuseLocal {
-			network.Control = refuseLocal
-		}
-		dialer = network
+		dialer = servers
 	}
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
@@ -100,8 +106,10 @@ func NewTransport(cfg Config) (*Transport, error) {
 		DisableCompression:     true, // ranges must refer to the stored bytes
 		Protocols:              &protocols,
 	}
-	transport.DialTLSContext = dialTLS(transport)
-	return &Transport{Transport: transport, stallTimeout: cfg.StallTimeout}, nil
+	transport.DialTLSContext = dialTLS(transport, cfg.ServerName)
+	unpooled := transport.Clone()
+	unpooled.MaxIdleConnsPerHost = -1
+	return &Transport{Transport: transport, unpooled: unpooled, servers: servers, stallTimeout: cfg.StallTimeout}, nil
 }
 
 // CredentialProxy is the Proxy function for requests to credential services. It selects the proxy of
@@ -114,16 +122,38 @@ func (t *Transport) CredentialProxy(req *http.Request) (*url.URL, error) {
 	return t.Proxy(req)
 }
 
-// certPool returns the system certificates plus those in file.
+// caVariables name the CA bundles of the aws, az, hf and gcloud commands.
+var caVariables = []string{"REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "CLOUDSDK_CORE_CUSTOM_CA_CERTS_FILE"}
+
+var defaultRoots = sync.OnceValue(rootsFromEnv)
+
+// rootsFromEnv returns the system certificates plus those of caVariables, or nil if they add none. As with
+// SSL_CERT_FILE, an unreadable file shows only when a certificate cannot be verified.
+func rootsFromEnv() (pool *x509.CertPool) {
+	for _, name := range caVariables {
+		if pem, err := os.ReadFile(os.Getenv(name)); err == nil {
+			pool = cmp.Or(pool, systemRoots())
+			pool.AppendCertsFromPEM(pem)
+		}
+	}
+	return pool
+}
+
+func systemRoots() *x509.CertPool {
+	pool, err := x509.SystemCertPool()
+	if err != nil {
+		return x509.NewCertPool()
+	}
+	return pool
+}
+
+// certPool returns the default certificates plus those in file.
 func certPool(file string) (*x509.CertPool, error) {
 	pem, err := os.ReadFile(file)
 	if err != nil {
 		return nil, invalid("CA file: %w", err)
 	}
-	pool, err := x509.SystemCertPool()
-	if err != nil {
-		pool = x509.NewCertPool()
-	}
+	pool := cmp.Or(defaultRoots(), systemRoots()).Clone()
 	if !pool.AppendCertsFromPEM(pem) {
 		return nil, invalid("CA file %q: no PEM certificate found", file)
 	}
