@@ -62,6 +62,7 @@ type ListRequest struct {
 type Page struct {
 	Objects  []Info
 	Prefixes []string // including the trailing delimiter
+	Skipped  []string // keys of a file system that cannot be read as objects, such as dangling links
 	Next     string   // token of the next page; "" on the last
 }
 

@@ -270,6 +270,9 @@ func pageIn(r *peerpb.ListPageReply) (objstore.Page, error) {
 	for _, pre := range r.Prefixes {
 		page.Prefixes = append(page.Prefixes, string(pre))
 	}
+	for _, key := range r.Skipped {
+		page.Skipped = append(page.Skipped, string(key))
+	}
 	return page, nil
 }
 
@@ -280,6 +283,9 @@ func pageOut(p objstore.Page) *peerpb.ListPageReply {
 	}
 	for _, pre := range p.Prefixes {
 		r.Prefixes = append(r.Prefixes, []byte(pre))
+	}
+	for _, key := range p.Skipped {
+		r.Skipped = append(r.Skipped, []byte(key))
 	}
 	return r
 }

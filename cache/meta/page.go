@@ -32,15 +32,30 @@ func encodePage(p objstore.Page) []byte {
 		}
 		before = o.Key
 	}
-	b = varint.Append(b, uint64(len(p.Prefixes)))
-	before = ""
-	for _, s := range p.Prefixes {
-		b = varint.AppendKey(b, before, s)
-		before = s
-	}
+	b = appendKeys(b, p.Prefixes)
+	b = appendKeys(b, p.Skipped)
 	b = varint.AppendText(b, p.Next)
 	packed := s2.EncodeBetter(nil, b)
 	return append(make([]byte, 0, len(packed)), packed...) // drop spare capacity
+}
+
+func appendKeys(b []byte, keys []string) []byte {
+	b = varint.Append(b, uint64(len(keys)))
+	before := ""
+	for _, key := range keys {
+		b = varint.AppendKey(b, before, key)
+		before = key
+	}
+	return b
+}
+
+func takeKeys(d *varint.Decoder) (keys []string) {
+	before := ""
+	for range d.Count() {
+		before = d.Key(before)
+		keys = append(keys, before)
+	}
+	return keys
 }
 
 // ETag encodings.
@@ -96,15 +111,8 @@ func decodePage(packed []byte) (objstore.Page, error) {
 		p.Objects = append(p.Objects, o)
 		before = o.Key
 	}
-	before = ""
-	n = d.Count()
-	if n > 0 {
-		p.Prefixes = make([]string, 0, n)
-	}
-	for range n {
-		before = d.Key(before)
-		p.Prefixes = append(p.Prefixes, before)
-	}
+	p.Prefixes = takeKeys(&d)
+	p.Skipped = takeKeys(&d)
 	p.Next = string(d.Text(maxPageBytes))
 	if !d.Whole() {
 		return objstore.Page{}, errPage

@@ -18,7 +18,7 @@ import (
 // CRC-32 of both. A crash loses the changes of one saveInterval.
 const (
 	stateName    = "metadata"
-	stateMagic   = "shardwell metadata 1\n"
+	stateMagic   = "shardwell metadata 2\n"
 	saveInterval = time.Minute
 )
 

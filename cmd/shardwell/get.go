@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"os"
 	"path"
@@ -18,8 +17,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/printable"
+	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset/warm/pattern"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/hf"
@@ -38,6 +39,9 @@ func newGet(s streams) *cobra.Command {
 		Short: "Copy objects into a directory through the cache",
 		Long: `Copy an object, or all objects under a prefix, into DIR without mounting. Nodes that copy the same
 data share one download. A file appears under its final name only when it is complete.
+
+URI may have braces and wildcards, as for warm. Files then keep their paths below the last directory
+before the pattern.
 
 The command uses the local node and waits up to two minutes if it restarts. If no node is running,
 the command runs a temporary one.
@@ -105,6 +109,7 @@ type getter struct {
 	from       source
 	s          streams
 	options    map[string]string
+	selection  *pattern.Selection // nil without a pattern
 	root       *os.Root
 	allowStale bool
 	notBefore  time.Time // of the metadata that the copy uses; zero leaves that to the options
@@ -120,6 +125,10 @@ type getter struct {
 
 // all copies the objects under uri into dir.
 func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
+	uri, err = g.parsePattern(uri)
+	if err != nil {
+		return err
+	}
 	uri, err = g.pin(ctx, uri)
 	if err != nil {
 		return err
@@ -148,7 +157,11 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	mayBeObject := !strings.HasSuffix(uri, "/") && strings.Count(uri, "/") > 2
 	outage := g.allowStale && errors.Is(control.Classify(err), control.ErrUnreachable)
 	unlistable := mayBeObject && (outage || errors.Is(err, objstore.ErrPermission))
-	if found == 0 && (err == nil || errors.Is(err, objstore.ErrNotExist) || unlistable) {
+	if g.selection != nil {
+		for _, target := range g.selection.Unmatched() {
+			g.fail(fmt.Errorf("%s: %w", printable.String(target), objstore.ErrNotExist))
+		}
+	} else if found+g.failed == 0 && (err == nil || errors.Is(err, objstore.ErrNotExist) || unlistable) {
 		listErr := err
 		err = g.file(ctx, uri, "", path.Base(strings.TrimSuffix(uri, "/")))
 		if unlistable && errors.Is(err, objstore.ErrNotExist) {
@@ -172,6 +185,22 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 		return partialError{err}
 	}
 	return err
+}
+
+// parsePattern sets g.selection if uri is a pattern, and returns the literal URI to copy from.
+func (g *getter) parsePattern(uri string) (string, error) {
+	if !strings.ContainsAny(uri, `{*?[\`) {
+		return uri, nil // unlike a pattern, it need not be UTF-8
+	}
+	src, err := pattern.ParseSource(uri)
+	if err != nil {
+		return "", usagef("%v", err)
+	}
+	if literal, ok := src.Literal(); ok {
+		return literal, nil
+	}
+	g.selection = src.Select()
+	return g.selection.Dir, nil
 }
 
 // needsCurrentMetadata reports whether the copy must reflect all earlier changes to uri. A cached
@@ -208,48 +237,62 @@ func (g *getter) pin(ctx context.Context, uri string) (string, error) {
 	return u.String(), err
 }
 
-// under schedules a recursive copy of prefix and returns the number of objects found.
-func (g *getter) under(ctx context.Context, work *errgroup.Group, uri, prefix string) (found int, err error) {
-	var dirs []string
+// readDir returns the entries that a mount shows in the directory prefix below uri. The selected keys that a
+// mount skips count as failures.
+func (g *getter) readDir(ctx context.Context, uri, prefix string) ([]tree.Entry, error) {
+	var page objstore.Page
 	base := strings.TrimSuffix(uri, "/") + "/"
 	req := objects.ListRequest{URI: base + prefix, Options: g.requestOptions(), RefuseStale: !g.allowStale}
-	err = g.from.List(ctx, req, func(e objects.Entry) error {
+	err := g.from.List(ctx, req, func(e objects.Entry) error {
 		if strings.HasSuffix(e.Name, "/") {
-			dirs = append(dirs, prefix+e.Name)
-			return nil
+			page.Prefixes = append(page.Prefixes, prefix+e.Name)
+		} else {
+			page.Objects = append(page.Objects, objstore.Info{Key: prefix + e.Name, Size: e.Size})
 		}
-		found++
-		name := prefix + e.Name
-		if !fs.ValidPath(name) {
-			g.fail(fmt.Errorf("%s: not a valid path", printable.String(name)))
-			return nil
-		}
-		if strings.HasSuffix(name, partSuffix) {
-			g.fail(
-				fmt.Errorf("%s: ends in %s, which is reserved for incomplete files: copy it separately",
-					printable.String(name), partSuffix),
-			)
-			return nil
-		}
-		g.total.Add(e.Size)
-		work.Go(func() error {
-			if err := g.file(ctx, uri, name, name); err != nil {
-				if ctx.Err() != nil {
-					return ctx.Err()
-				}
-				g.fail(err)
-			}
-			return nil
-		})
 		return ctx.Err()
 	})
-	for _, d := range dirs {
-		if err != nil {
-			break
+	isEmptyDir := errors.Is(err, objstore.ErrNotExist) && prefix != "" && strings.HasPrefix(uri, "file://")
+	if err != nil && !isEmptyDir {
+		return nil, err
+	}
+	entries, skipped := tree.NewLister(prefix, tree.Rules{}).Add(page)
+	for _, skip := range skipped {
+		if g.selection.Match(skip.Key) {
+			g.fail(fmt.Errorf("%s: %v", printable.String(skip.Key), skip.Reason))
 		}
-		var n int
-		n, err = g.under(ctx, work, uri, d)
-		found += n
+	}
+	return entries, nil
+}
+
+// under schedules a recursive copy of prefix and returns the number of objects found.
+func (g *getter) under(ctx context.Context, work *errgroup.Group, uri, prefix string) (found int, err error) {
+	entries, err := g.readDir(ctx, uri, prefix)
+	for _, e := range entries {
+		name := tree.Join(prefix, e.Name, e.Kind)
+		switch {
+		case ctx.Err() != nil:
+			return found, ctx.Err()
+		case !g.selection.Match(name):
+		case e.Kind == tree.Dir:
+			n, err := g.under(ctx, work, uri, name)
+			found += n
+			if err != nil {
+				return found, err
+			}
+		case strings.HasSuffix(name, partSuffix):
+			g.fail(fmt.Errorf("%s: ends in %s, which is reserved for incomplete files: copy it separately",
+				printable.String(name), partSuffix))
+		default:
+			found++
+			g.total.Add(e.Size)
+			work.Go(func() error {
+				if err := g.file(ctx, uri, name, name); err != nil {
+					g.fail(err)
+					return ctx.Err()
+				}
+				return nil
+			})
+		}
 	}
 	return found, err
 }

@@ -75,7 +75,7 @@ func TestGetRenamesOnlyCompleteFiles(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new", "dir")
 	var stderr bytes.Buffer
 	err := (&getter{from: s, s: streams{err: &stderr}}).all(t.Context(), "s3://b/d", dir)
-	if !errors.As(err, new(partialError)) || !strings.Contains(err.Error(), "bad: ") || !strings.Contains(err.Error(), "../out: ") {
+	if !errors.As(err, new(partialError)) || !strings.Contains(err.Error(), "bad: ") || !strings.Contains(err.Error(), "../: has a part that is . or ..") {
 		t.Errorf("error = %v", err)
 	}
 	found := map[string]string{}

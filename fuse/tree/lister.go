@@ -80,6 +80,9 @@ func (l *Lister) Add(page objstore.Page) (entries []Entry, skipped []Skip) {
 			files = append(files, FileEntry(name, o))
 		}
 	}
+	for _, key := range page.Skipped {
+		skipped = append(skipped, Skip{key, NotAFile})
+	}
 	l.last = greatest
 	l.held = nil
 	for _, f := range files {

@@ -56,11 +56,13 @@ const (
 	OutsidePrefix // listed outside the requested prefix
 	LongKey       // no room for a slash within chunk.MaxKeyBytes
 	NotUTF8       // see [Rules]
+	NotAFile      // see [objstore.Page.Skipped]
 )
 
 var reasons = [...]string{"", "has an empty part", "has a part that is . or ..", "holds a NUL byte",
 	"has a part longer than 255 bytes", "is also a directory", "is not under the prefix that was listed",
-	fmt.Sprintf("is longer than %d bytes", chunk.MaxKeyBytes-1), "is not UTF-8, which the origin needs"}
+	fmt.Sprintf("is longer than %d bytes", chunk.MaxKeyBytes-1), "is not UTF-8, which the origin needs",
+	"is a special file, or a link that is dangling or leaves the origin directory"}
 
 func (r Reason) String() string { return reasons[r] }
 

@@ -34,6 +34,9 @@ func (s *Service) List(ctx context.Context, req ListRequest, yield func(Entry) e
 		if err != nil {
 			return withURI(r.uri, err)
 		}
+		for _, key := range page.Skipped { // reading one fails with the reason
+			page.Objects = append(page.Objects, objstore.Info{Key: key})
+		}
 		found = found || len(page.Prefixes)+len(page.Objects) > 0
 		for _, p := range page.Prefixes {
 			if err := yield(Entry{Name: strings.TrimPrefix(p, parent)}); err != nil {

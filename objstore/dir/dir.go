@@ -2,7 +2,7 @@
 // every node mounts at the same path.
 //
 // A key is a path below the root, without empty, "." or ".." elements. Symbolic links are followed
-// only within the root. Listings omit other links and special files.
+// only within the root. Listings report other links and special files in [objstore.Page.Skipped].
 //
 // The ETag consists of the size, modification time and inode number, and is checked before and
 // after each read. An in-place write that preserves the size and the timestamp is not detected, so
@@ -29,9 +29,10 @@ import (
 
 // A Store reads the files below a directory. It is safe for concurrent use.
 type Store struct {
-	root *os.Root
-	path string
-	scan scanner
+	root     *os.Root
+	path     string
+	realPath string // path without links
+	scan     scanner
 }
 
 var _ objstore.Store = (*Store)(nil)
@@ -51,7 +52,11 @@ func New(path string) (*Store, error) {
 		}
 		return nil, fmt.Errorf("origin directory %q: %w", path, err)
 	}
-	return &Store{root: root, path: path, scan: scanner{maxNames: maxWindowNames}}, nil
+	realPath, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		realPath = path
+	}
+	return &Store{root: root, path: path, realPath: realPath, scan: scanner{maxNames: maxWindowNames}}, nil
 }
 
 // errNoDirectory is [objstore.ErrNoBucket] with a message suited to directories.
@@ -153,7 +158,7 @@ func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	if err := errors.Join(ctx.Err(), checkKey(key)); err != nil {
 		return objstore.Info{}, fail(objstore.OpHead, key, err)
 	}
-	info, err := s.root.Stat(key)
+	info, err := s.stat(key)
 	if err != nil {
 		return objstore.Info{}, fail(objstore.OpHead, key, err)
 	}
@@ -171,8 +176,7 @@ func (s *Store) Get(ctx context.Context, key, etag string, off, n int64) (io.Rea
 	if err := errors.Join(ctx.Err(), checkKey(key)); err != nil {
 		return nil, fail(objstore.OpGet, key, err)
 	}
-	// O_NONBLOCK keeps the open of a FIFO from blocking.
-	f, err := s.root.OpenFile(key, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	f, err := s.open(key, 0)
 	if err != nil {
 		return nil, fail(objstore.OpGet, key, err)
 	}

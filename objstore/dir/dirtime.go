@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
@@ -38,7 +37,7 @@ func (s *Store) headDir(ctx context.Context, dir string) (objstore.Info, error) 
 	if err := errors.Join(ctx.Err(), checkKey(name)); err != nil {
 		return objstore.Info{}, err
 	}
-	f, err := s.root.OpenFile(name, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NONBLOCK, 0)
+	f, err := s.open(name, unix.O_DIRECTORY)
 	if err != nil {
 		return objstore.Info{}, err
 	}

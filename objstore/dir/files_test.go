@@ -91,6 +91,32 @@ func TestLinks(t *testing.T) {
 	}
 }
 
+// A link leads where the kernel would follow it, if that is inside the root. Otherwise it is reported.
+func TestAbsoluteLinks(t *testing.T) {
+	top := t.TempDir()
+	root := top + "/root"
+	must(t, os.MkdirAll(root+"/d/e", 0o755))
+	must(t, os.WriteFile(root+"/d/file", []byte("inside"), 0o644))
+	must(t, os.WriteFile(root+"d", []byte("outside"), 0o644))
+	must(t, os.Symlink("root", top+"/alias"))
+	for link, to := range map[string]string{
+		"a": root + "/d/file", "b": top + "/alias/a", "c": "b", "e": root + "/d/e/", "f": root + "/e/../file",
+		"w": root + "/w", "x": root + "d", "y": root + "/../rootd", "z": root + "/missing",
+	} {
+		must(t, os.Symlink(to, filepath.Join(root, link)))
+	}
+	s := open(t, top+"/alias")
+	page, err := s.List(t.Context(), objstore.ListRequest{Delimiter: "/"})
+	if err != nil || len(page.Objects) != 4 || len(page.Prefixes) != 2 || !slices.Equal(page.Skipped, []string{"w", "x", "y", "z"}) {
+		t.Errorf("listed %+v: %v", page, err)
+	}
+	for _, info := range page.Objects {
+		if got, err := read(s, info); err != nil || got != "inside" {
+			t.Errorf("%s: %q, %v", info.Key, got, err)
+		}
+	}
+}
+
 func TestSpecialFiles(t *testing.T) {
 	root := t.TempDir()
 	must(t, syscall.Mkfifo(filepath.Join(root, "fifo"), 0o644))

@@ -49,7 +49,7 @@ type walk struct {
 
 // start walks the directory that contains the prefix.
 func (w *walk) start() error {
-	root, err := identify(w.store.root, ".")
+	root, err := w.store.identify(".")
 	if err != nil {
 		return fmt.Errorf("%w: %w", objstore.ErrNoBucket, err)
 	}
@@ -62,7 +62,7 @@ func (w *walk) start() error {
 		if checkKey(base[:i]) != nil {
 			return nil // no file can match
 		}
-		id, err := identify(w.store.root, base[:i])
+		id, err := w.store.identify(base[:i])
 		if err != nil {
 			return ignoreMissing(err)
 		}
@@ -93,13 +93,13 @@ func (w *walk) dir(dir string, above []fileID) error {
 		}
 		from = max(from, rest)
 	}
-	here, err := w.store.root.OpenRoot(cmp.Or(strings.TrimSuffix(dir, "/"), "."))
+	here, err := follow(w.store, cmp.Or(strings.TrimSuffix(dir, "/"), "."), w.store.root.OpenRoot)
 	if err != nil {
 		return ignoreMissing(err)
 	}
 	defer here.Close()
 	for {
-		names, more, err := w.store.scan.names(w.ctx, w.store.root, dir, namePrefix, from, w.req.Token == "")
+		names, more, err := w.store.scan.names(w.ctx, w.store, dir, namePrefix, from, w.req.Token == "")
 		if err != nil {
 			return ignoreMissing(err)
 		}
@@ -135,22 +135,27 @@ func (w *walk) entry(here *os.Root, dir, base string, above []fileID) error {
 	if isDir {
 		return w.add(name, func() { w.page.Prefixes = append(w.page.Prefixes, name) })
 	}
+	skip := func() { w.page.Skipped = append(w.page.Skipped, name) }
 	info, err := here.Lstat(base) // one system call instead of one per path element
 	if err == nil && info.Mode()&fs.ModeSymlink != 0 {
-		info, err = w.store.root.Stat(name)
+		info, err = w.store.stat(name)
+		if classOf(err) != nil {
+			return w.add(name, skip)
+		}
 	}
 	if err != nil {
 		return ignoreMissing(err)
 	}
 	if !info.Mode().IsRegular() {
-		return nil
+		return w.add(name, skip)
 	}
 	return w.add(name, func() { w.page.Objects = append(w.page.Objects, infoOf(name, info)) })
 }
 
 // add calls put unless the page is full.
 func (w *walk) add(name string, put func()) error {
-	if len(w.page.Objects)+len(w.page.Prefixes) == w.limit {
+	entries := len(w.page.Objects) + len(w.page.Prefixes)
+	if entries == w.limit || entries+len(w.page.Skipped) == maxPageEntries {
 		w.page.Next = w.last
 		return errFull
 	}
@@ -161,7 +166,7 @@ func (w *walk) add(name string, put func()) error {
 
 // below walks a subdirectory unless it is its own ancestor through a symbolic link.
 func (w *walk) below(dir string, above []fileID) error {
-	id, err := identify(w.store.root, strings.TrimSuffix(dir, "/"))
+	id, err := w.store.identify(strings.TrimSuffix(dir, "/"))
 	if err != nil {
 		return ignoreMissing(err)
 	}
@@ -176,8 +181,8 @@ func (w *walk) below(dir string, above []fileID) error {
 // A fileID identifies a directory.
 type fileID struct{ dev, inode uint64 }
 
-func identify(root *os.Root, name string) (fileID, error) {
-	info, err := root.Stat(name)
+func (s *Store) identify(name string) (fileID, error) {
+	info, err := s.stat(name)
 	if err != nil {
 		return fileID{}, err
 	}

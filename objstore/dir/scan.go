@@ -7,7 +7,6 @@ import (
 	"errors"
 	"io"
 	"io/fs"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -45,11 +44,11 @@ type window struct {
 // names returns sorted names in dir that have the prefix and are at least from, and whether more
 // follow. Directory names end in a slash. fresh bypasses the cache.
 func (s *scanner) names(
-	ctx context.Context, root *os.Root, dir, prefix, from string, fresh bool,
+	ctx context.Context, store *Store, dir, prefix, from string, fresh bool,
 ) (names []string, more bool, err error) {
 	w := s.find(dir, prefix, from)
 	if w == nil || fresh {
-		w, err = s.scan(ctx, root, dir, prefix, from)
+		w, err = s.scan(ctx, store, dir, prefix, from)
 		if err != nil {
 			return nil, false, err
 		}
@@ -87,13 +86,13 @@ func (s *scanner) keep(w *window) {
 }
 
 // scan reads all of dir and keeps the smallest names that are at least from.
-func (s *scanner) scan(ctx context.Context, root *os.Root, dir, prefix, from string) (*window, error) {
+func (s *scanner) scan(ctx context.Context, store *Store, dir, prefix, from string) (*window, error) {
 	path := strings.TrimSuffix(dir, "/")
 	if path == "" {
 		path = "."
 	}
 	at := time.Now()
-	f, err := root.Open(path)
+	f, err := store.open(path, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -103,7 +102,7 @@ func (s *scanner) scan(ctx context.Context, root *os.Root, dir, prefix, from str
 	for {
 		entries, err := f.ReadDir(scanBatch)
 		for _, e := range entries {
-			name := entryName(root, dir, e)
+			name := entryName(store, dir, e)
 			if name == "" || name < from || !strings.HasPrefix(name, prefix) {
 				continue
 			}
@@ -129,26 +128,20 @@ func (s *scanner) scan(ctx context.Context, root *os.Root, dir, prefix, from str
 }
 
 // entryName returns the listed name of e after following links: with a slash for a directory, and
-// "" for a special file or an unfinished upload.
-func entryName(root *os.Root, dir string, e fs.DirEntry) string {
+// "" for an unfinished upload.
+func entryName(store *Store, dir string, e fs.DirEntry) string {
 	if strings.HasPrefix(e.Name(), objstore.TempPrefix) {
 		return ""
 	}
-	typ := e.Type()
-	if typ&fs.ModeSymlink != 0 {
-		info, err := root.Stat(dir + e.Name())
-		if err != nil {
-			return "" // dangling or outside the root
-		}
-		typ = info.Mode().Type()
+	isDir := e.IsDir()
+	if e.Type()&fs.ModeSymlink != 0 {
+		info, err := store.stat(dir + e.Name())
+		isDir = err == nil && info.IsDir()
 	}
-	switch {
-	case typ.IsDir():
+	if isDir {
 		return e.Name() + "/"
-	case typ.IsRegular():
-		return e.Name()
 	}
-	return ""
+	return e.Name()
 }
 
 // nameHeap is a max-heap.

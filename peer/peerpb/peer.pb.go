@@ -439,6 +439,7 @@ type ListPageReply struct {
 	Prefixes      [][]byte               `protobuf:"bytes,2,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
 	Next          []byte                 `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
 	AgeNanos      int64                  `protobuf:"varint,4,opt,name=age_nanos,json=ageNanos,proto3" json:"age_nanos,omitempty"`
+	Skipped       [][]byte               `protobuf:"bytes,5,rep,name=skipped,proto3" json:"skipped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -499,6 +500,13 @@ func (x *ListPageReply) GetAgeNanos() int64 {
 		return x.AgeNanos
 	}
 	return 0
+}
+
+func (x *ListPageReply) GetSkipped() [][]byte {
+	if x != nil {
+		return x.Skipped
+	}
+	return nil
 }
 
 type HintRequest struct {
@@ -672,12 +680,13 @@ const file_peer_proto_rawDesc = "" +
 	"\rmax_age_nanos\x18\x06 \x01(\x03R\vmaxAgeNanos\x12\x12\n" +
 	"\x04hops\x18\a \x01(\rR\x04hops\x12#\n" +
 	"\rpresigned_url\x18\b \x01(\tR\fpresignedUrl\x12\x1a\n" +
-	"\bidentity\x18\t \x01(\tR\bidentity\"\x8f\x01\n" +
+	"\bidentity\x18\t \x01(\tR\bidentity\"\xa9\x01\n" +
 	"\rListPageReply\x121\n" +
 	"\aobjects\x18\x01 \x03(\v2\x17.shardwell.peer.v1.InfoR\aobjects\x12\x1a\n" +
 	"\bprefixes\x18\x02 \x03(\fR\bprefixes\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\fR\x04next\x12\x1b\n" +
-	"\tage_nanos\x18\x04 \x01(\x03R\bageNanos\"\xe5\x01\n" +
+	"\tage_nanos\x18\x04 \x01(\x03R\bageNanos\x12\x18\n" +
+	"\askipped\x18\x05 \x03(\fR\askipped\"\xe5\x01\n" +
 	"\vHintRequest\x12\x16\n" +
 	"\x06object\x18\x01 \x01(\fR\x06object\x12\x1f\n" +
 	"\vfirst_block\x18\x02 \x01(\rR\n" +

@@ -18,6 +18,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/dataset/warm/pattern"
@@ -193,6 +194,11 @@ func (r *resolver) scan(
 				}
 			}
 		}
+		for _, key := range page.Skipped {
+			if match(key) {
+				r.report(b, key, pull.Other, tree.NotAFile.String())
+			}
+		}
 		if page.Next == "" || !more() {
 			return nil
 		}
@@ -254,6 +260,7 @@ func (r *resolver) add(ctx context.Context, b objstore.Bucket, info objstore.Inf
 
 // addKeys resolves sorted keys with listings where those are cheaper, and the rest one by one.
 func (r *resolver) addKeys(ctx context.Context, b objstore.Bucket, keys []string) (err error) {
+	few := len(keys) <= maxHeadsPerDir
 	dirs := groupByDir(keys)
 	if len(dirs) > maxSeparateDirs {
 		keys, err = r.addByListing(ctx, b, "", keys)
@@ -272,7 +279,7 @@ func (r *resolver) addKeys(ctx context.Context, b objstore.Bucket, keys []string
 		return err
 	}
 	keys = slices.Concat(dirs...)
-	return forEach(ctx, len(keys), func(ctx context.Context, i int) error { return r.addKey(ctx, b, keys[i]) })
+	return forEach(ctx, len(keys), func(ctx context.Context, i int) error { return r.addKey(ctx, b, keys[i], few) })
 }
 
 func groupByDir(keys []string) [][]string {
@@ -334,9 +341,15 @@ func (r *resolver) addByListing(
 	return nil, nil
 }
 
-// addKey adds the object or directory with the given name.
-func (r *resolver) addKey(ctx context.Context, b objstore.Bucket, key string) error {
+// addKey adds the object or directory with the given name. With preferDir, which costs a LIST, a directory
+// hides an object of the same name, as it does on a mount.
+func (r *resolver) addKey(ctx context.Context, b objstore.Bucket, key string, preferDir bool) error {
 	info, _, err := r.metadata.Head(ctx, r.query(b), key)
+	if err == nil && preferDir {
+		if found, listErr := r.addDir(ctx, b, key+"/"); found {
+			return r.handleError(ctx, b, key, listErr)
+		}
+	}
 	if err == nil {
 		return r.add(ctx, b, info)
 	}

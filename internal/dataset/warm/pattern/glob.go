@@ -45,13 +45,15 @@ func unescape(s string) string {
 	return b.String()
 }
 
-// globPrefix returns the literal text before the first wildcard.
-func globPrefix(s string) string {
+const wildcards = "*?["
+
+// literalPrefix returns the text before the first unescaped character that is in special.
+func literalPrefix(s, special string) string {
 	for i := 0; i < len(s); i++ {
-		switch s[i] {
-		case '\\':
+		switch {
+		case s[i] == '\\':
 			i++
-		case '*', '?', '[':
+		case strings.IndexByte(special, s[i]) >= 0:
 			return unescape(s[:i])
 		}
 	}

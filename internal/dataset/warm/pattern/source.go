@@ -102,7 +102,7 @@ type Target struct {
 // Matcher returns a predicate for a [Target] glob and the prefix of all keys that can match.
 func Matcher(pattern string) (match func(key string) bool, prefix string) {
 	g, err := parseGlob(pattern)
-	return func(key string) bool { return err == nil && g.match(key) }, globPrefix(pattern)
+	return func(key string) bool { return err == nil && g.match(key) }, literalPrefix(pattern, wildcards)
 }
 
 // Targets yields the expansions of s in order.
