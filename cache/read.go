@@ -33,6 +33,20 @@ func (f *File) ReadLate(
 	return f.read(ctx, off, n, nil, take, send)
 }
 
+// Load waits until the whole object, which should be small, is on this node. It fetches and fails like
+// ReadAt, but does not count as a read. It does nothing if the cache has no space for the object.
+func (f *File) Load(ctx context.Context) error {
+	o := f.obj
+	span := o.c.cfg.Geometry.SpanOf(o.Size, 0, o.Size)
+	if !o.fitsOnDisk() && o.c.freeMemory() < int64(span.Count) {
+		return nil
+	}
+	o.touch()
+	waiters := f.startRead(nil, span, nil, 0)
+	defer closeAll(waiters)
+	return o.await(ctx, waiters)
+}
+
 func (f *File) read(
 	ctx context.Context, off int64, n int, p []byte, take func() ([]byte, error), send func([][]byte),
 ) (int, error) {

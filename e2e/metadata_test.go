@@ -59,8 +59,8 @@ func TestNestedMountSurvivesOverwriteAndRefresh(t *testing.T) {
 	_, err := os.Stat(dir + "/d/f")
 	must(t, err)
 	write("d/f", "newer")
-	if _, err := os.ReadFile(dir + "/d/f"); !errors.Is(err, syscall.ESTALE) {
-		t.Errorf("read of the overwritten version: %v, want ESTALE", err)
+	if data, err := os.ReadFile(dir + "/d/f"); err != nil || string(data) != "newer" {
+		t.Errorf("read after the overwrite: %q, %v", data, err)
 	}
 	_, err = c.Nodes[0].Run("refresh", "s3://"+bucket+"/")
 	must(t, err)

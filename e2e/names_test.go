@@ -154,7 +154,7 @@ func namedInStatus(t *testing.T, n *cluster.Node, found map[string]string) {
 	}
 }
 
-// The cluster lists a large directory once. Later lookups send no origin requests.
+// The cluster lists a large directory once. A file then costs only one GET, however often it is opened.
 func TestLargeDirectoryIsListedOnce(t *testing.T) {
 	const names = 20_000
 	m := origin.NewMemory()
@@ -194,8 +194,10 @@ func TestLargeDirectoryIsListedOnce(t *testing.T) {
 		f, err := os.Open(path)
 		must(t, err)
 		must(t, f.Close())
+		must(t, readByte(path, 0))
 	}
-	if rs := c.Origin.Requests(); len(rs) != 0 {
-		t.Errorf("stat and open of 1000 listed names sent origin requests %v, want none", rs)
+	if rs := c.Origin.Requests(); len(rs) != len(rs.Of(origin.OpGet)) {
+		t.Errorf("reading 1000 listed files sent origin requests %v, want only GETs", rs)
 	}
+	wantOrigin(t, c.Origin, 1000*1000, "after two opens of each file")
 }

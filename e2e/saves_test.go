@@ -213,6 +213,8 @@ func TestDirectoryTimes(t *testing.T) {
 		put(t, c, fmt.Sprint(w.prefix, "unmarked/c", i, "/nested/"), 1, 1)
 	}
 	want := fmt.Sprintf("c%d c%d c%d", order[3], order[2], order[1])
+	readOnly := mountOn(t, c.Nodes[0], bucketURI+w.prefix)
+	pairs = append(pairs, [2]string{readOnly, readOnly + "/unmarked"})
 	for _, pair := range append(pairs, [2]string{w.a + "unmarked", w.b + "unmarked"}) {
 		for _, dir := range pair {
 			w.ok(w.shell(fmt.Sprintf(`cd %s; got=$(echo $(ls -td c*)); echo $got; [ "$got" = %q ]`, dir, want)))

@@ -30,6 +30,12 @@ type File interface {
 	Close()
 }
 
+// A Loader is a File that can fetch its data before it is read.
+type Loader interface {
+	// Load waits until the whole object is on this node. It fails like ReadAt.
+	Load(ctx context.Context) error
+}
+
 // LateReader is implemented by a File that can wait for data without holding a buffer.
 type LateReader interface {
 	// ReadLate is like ReadAt for n bytes. When the data is available, it either passes all of it to

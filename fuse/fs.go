@@ -13,9 +13,11 @@ import (
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -28,6 +30,10 @@ const (
 	lookupRetryWindow = time.Second
 	// maxQueuedExpiries limits the Invalidate calls that await kernel notification.
 	maxQueuedExpiries = 64
+	// maxLoadBytes is the size up to which the first read would fetch the whole file.
+	maxLoadBytes = 1 << 20
+	// maxLoadWait keeps a failing origin from costing one timeout in open and another in read.
+	maxLoadWait = 2 * time.Second
 )
 
 // A fileSystem translates FUSE requests to calls on the namespace and the handle table.
@@ -278,7 +284,7 @@ func (f *fileSystem) TryOpen(in *gofuse.OpenIn, out *gofuse.OpenOut) bool {
 		return false
 	}
 	obj, err := f.ns.Object(in.NodeId)
-	if err != nil {
+	if err != nil || f.loadsOnOpen(in.NodeId, obj) {
 		return false
 	}
 	h := f.handles.tryOpen(&in.InHeader, obj)
@@ -302,12 +308,12 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.Open
 	if err == nil {
 		err = f.ns.CheckOpen(f.conn.Context(&in.InHeader), in.NodeId)
 	}
+	if err == nil {
+		err = f.reclaimer.retry(f.conn.Context(&in.InHeader), func() error { return f.open(in, obj, out) })
+	}
 	if errors.Is(err, namespace.ErrStale) {
 		f.stats.StaleOpens.Add(1)
 		return gofuse.Status(syscall.ESTALE) // the kernel repeats the lookup and the open
-	}
-	if err == nil {
-		err = f.reclaimer.retry(f.conn.Context(&in.InHeader), func() error { return f.open(in, obj, out) })
 	}
 	return f.errs.report(toErrno(err), err, "open", obj.Key)
 }
@@ -319,7 +325,39 @@ func (f *fileSystem) open(in *gofuse.OpenIn, obj chunk.Object, out *gofuse.OpenO
 	}
 	h.setReply(out)
 	f.observeOpen(h, in, out)
-	return nil
+	if !f.loadsOnOpen(in.NodeId, obj) {
+		return nil
+	}
+	err := load(f.conn.Context(&in.InHeader), h.file)
+	switch {
+	case err == nil:
+		f.ns.SetFetched(in.NodeId)
+	case errors.Is(err, objstore.ErrChanged): // the cache has invalidated the name
+		f.handles.release(h.FH)
+		return namespace.ErrStale
+	}
+	return nil // reads report other errors
+}
+
+// loadsOnOpen reports whether open sends the GET that the first read would send. If that finds the object
+// overwritten, open can still switch to the new version, which a read cannot.
+func (f *fileSystem) loadsOnOpen(id uint64, obj chunk.Object) bool {
+	limit := int64(maxLoadBytes)
+	if f.handles.prefetch.Mode() == prefetch.Random {
+		limit = maxSmallFileBytes // one block
+	}
+	return obj.Size > 0 && obj.Size <= limit && f.ns.MayBeGone(id)
+}
+
+// load waits briefly for the data of a file that is a [Loader].
+func load(ctx context.Context, file File) error {
+	loader, ok := file.(Loader)
+	if !ok {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxLoadWait)
+	defer cancel()
+	return loader.Load(ctx)
 }
 
 func (f *fileSystem) Release(_ <-chan struct{}, in *gofuse.ReleaseIn) { f.handles.release(in.Fh) }

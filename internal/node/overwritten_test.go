@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"path/filepath"
+	"strconv"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -65,5 +66,37 @@ func TestReopenAfterOverwrite(t *testing.T) {
 	}
 	if got := o.Counter.Heads.Load() - heads; got > 4 {
 		t.Errorf("%d HEAD requests for two objects, want at most 4", got)
+	}
+}
+
+// SEMANTICS F7: If an uncached file of up to 1 MiB was overwritten or deleted after its lookup, its first open
+// on a mount resolves the name again. The check is the GET that the first read would send.
+func TestOpenAfterOverwrite(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	old := map[string][]byte{"deleted": {1}}
+	now := make(map[string][]byte)
+	for i, size := range []int{1, 5000, 256 << 10, 1 << 20} {
+		old[strconv.Itoa(i)] = randomBytes(size, 1)
+		now[strconv.Itoa(i)] = randomBytes(size+i%2*1000, 2)
+	}
+	o := newOrigin(t, old)
+	dir := startCluster(t, o.URL(), 2, nil)[0].mountOn(t, "s3://data/")
+	for name := range old {
+		if err := unix.Stat(filepath.Join(dir, name), new(unix.Stat_t)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for name, data := range now {
+		put(t, o, name, data)
+	}
+	if err := o.Delete("data", "deleted"); err != nil {
+		t.Fatal(err)
+	}
+	if err := readAll(dir, now); err != nil {
+		t.Error(err)
+	}
+	if _, err := openFile(filepath.Join(dir, "deleted")); !errors.Is(err, unix.ENOENT) {
+		t.Errorf("open of a deleted object: %v", err)
 	}
 }

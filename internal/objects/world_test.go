@@ -62,6 +62,7 @@ type bucketState struct {
 type world struct {
 	conns       chan net.Conn
 	closed      chan struct{}
+	dialect     dialect
 	forgedProxy bool // a seeded defect: the proxy's errors look like the store's
 
 	mu      sync.Mutex
@@ -196,9 +197,9 @@ func (w *world) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	case f.kind == throttling:
 		storeError(rw, http.StatusServiceUnavailable, "SlowDown")
 	case isList:
-		serveListing(rw, r, w.sizes())
+		w.dialect.serveListing(rw, r, w.sizes())
 	default:
-		serveObject(rw, r, w.sizes())
+		w.dialect.serveObject(rw, r, w.sizes())
 	}
 }
 
@@ -220,18 +221,24 @@ func serveToken(w http.ResponseWriter, r *http.Request, f fault) {
 		time.Now().Add(time.Minute).UTC().Format(time.RFC3339))
 }
 
-func serveObject(w http.ResponseWriter, r *http.Request, sizes map[string]int64) {
+func (d dialect) serveObject(w http.ResponseWriter, r *http.Request, sizes map[string]int64) {
 	size, ok := sizes[strings.TrimPrefix(r.URL.Path, "/data/")]
 	if !ok {
 		storeError(w, http.StatusNotFound, "NoSuchKey")
 		return
 	}
-	w.Header().Set("ETag", fmt.Sprintf(`"v%d"`, size))
-	http.ServeContent(w, r, "object", time.Time{}, strings.NewReader(strings.Repeat("x", int(size))))
+	if !d.noHeaderETag {
+		w.Header().Set("ETag", fmt.Sprintf(`"v%d"`, size))
+	}
+	var modTime time.Time
+	if d.headerTime && (r.Method == http.MethodHead || !d.noGetTime) {
+		modTime = timeOfVersion(size)
+	}
+	http.ServeContent(w, r, "object", modTime, strings.NewReader(strings.Repeat("x", int(size))))
 }
 
 // serveListing sends pages of two entries, so that faults also strike in the middle of a listing.
-func serveListing(w http.ResponseWriter, r *http.Request, sizes map[string]int64) {
+func (d dialect) serveListing(w http.ResponseWriter, r *http.Request, sizes map[string]int64) {
 	prefix := r.FormValue("prefix")
 	last := r.FormValue("continuation-token")
 	left := 2
@@ -242,7 +249,7 @@ func serveListing(w http.ResponseWriter, r *http.Request, sizes map[string]int64
 	defer fmt.Fprint(w, "</ListBucketResult>")
 	for _, key := range slices.Sorted(maps.Keys(sizes)) {
 		rest, ok := strings.CutPrefix(key, prefix)
-		entry := fmt.Sprintf(`<Contents><Key>%s</Key><ETag>"v%d"</ETag><Size>%[2]d</Size></Contents>`, key, sizes[key])
+		entry := d.listEntry(key, sizes[key])
 		dir, _, nested := strings.Cut(rest, "/")
 		if nested && r.FormValue("delimiter") != "" {
 			key = prefix + dir + "/"

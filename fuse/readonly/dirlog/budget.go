@@ -11,7 +11,7 @@ import (
 // Estimated heap use, including the state that package namespace keeps for each directory.
 const (
 	entryBytes = 24
-	dirBytes   = 512
+	dirBytes   = 600
 )
 
 // ErrNoMemory means that the budget of a Store has no space for another record.

@@ -181,9 +181,9 @@ func (s *Store) view(off uint32, etag bool) View {
 	return v
 }
 
-// Resembles reports whether v is a file with the size of e and, if both have one, its time. It compares
+// resembles reports whether v is a file with the size of e and, if both have one, its time. It compares
 // whole seconds, as a HEAD response has no more.
-func (v View) Resembles(e tree.Entry) bool {
+func (v View) resembles(e tree.Entry) bool {
 	sameTime := v.ModTime == 0 || e.ModTime.IsZero() || time.Unix(0, v.ModTime).Unix() == e.ModTime.Unix()
 	return v.Kind == tree.File && v.Size == e.Size && sameTime
 }
@@ -241,7 +241,7 @@ func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, chang
 		old := d.store.view(d.offsets[row], true)
 		same := tree.Entry{Kind: old.Kind, Size: old.Size, ETag: old.ETag}.SameVersion(e)
 		t := d.ticks(at, q)
-		suppliesETag := old.NoETag && e.ETag != "" && old.Resembles(e)
+		suppliesETag := old.NoETag && e.ETag != "" && old.resembles(e)
 		if t < d.verified[row] && !suppliesETag || !old.Deleted && same || keepsDir(old, t) {
 			d.verified[row] = max(d.verified[row], t)
 			return d.indexOf(row), false, nil

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
@@ -24,12 +25,16 @@ var errListingIdle = errors.New("listing has no readers")
 
 // A directory holds the listing state that all readers of a directory share.
 type directory struct {
-	log *dirlog.Dir
+	log    *dirlog.Dir
+	time   atomic.Pointer[dirTime] // nil if unknown
+	readAt atomic.Int64            // when a program last began to read the directory, in Unix nanoseconds
 
 	mu      sync.Mutex
 	listed  time.Time // time of the last complete listing, or zero
 	listing *listing  // in progress, or nil
 	usage   usage
+	batch   timeBatch
+	fetched bitset // see Namespace.SetFetched
 }
 
 // A listing is one pass over the pages of a directory. It is guarded by directory.mu.
@@ -48,6 +53,7 @@ type listing struct {
 	started    time.Time
 	cancel     context.CancelFunc
 	done       chan struct{}
+	received   bool          // a page has arrived
 	background bool          // no reader needs the listing yet
 	superseded bool          // ended early because its pages predate an invalidation
 	window     int           // names to list beyond readPos
@@ -114,6 +120,7 @@ func (d *directory) invalidate(namePrefix string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.listed = time.Time{}
+	d.time.Store(nil)
 	if d.listing != nil {
 		d.listing.bypassed = false
 	}
@@ -146,6 +153,9 @@ func (d *directory) classify(pos uint32) (uint32, visibility) {
 		return current, visible
 	case l.overDirs[current].Kind == tree.File:
 	case l.pages.Passed(string(v.Name), tree.File) && l.pages.Passed(string(v.Name), tree.Dir):
+		if current >= l.known && !v.Deleted { // a lookup has recorded it during the listing
+			return current, visible
+		}
 		return current, hidden
 	}
 	return current, undecided
@@ -199,14 +209,15 @@ func (d *directory) throttle(ctx context.Context, l *listing) error {
 }
 
 // keepETag handles a file listed without an ETag, which a later HEAD supplies. It
-// reports whether the current record appears unchanged and stays. d.mu must be held.
+// reports whether the current record has the same size and stays, until it expires as usual. Times are
+// not compared, because some servers list another one than HEAD returns. d.mu must be held.
 func (d *directory) keepETag(l *listing, e tree.Entry) bool {
 	index, ok := d.log.Find(e.Name)
 	if !ok {
 		return false
 	}
 	v := d.log.View(index, false)
-	if v.NoETag || !v.Resembles(e) {
+	if v.Kind != tree.File || v.NoETag || v.Size != e.Size {
 		return false
 	}
 	l.seen.set(index)

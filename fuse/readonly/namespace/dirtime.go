@@ -3,69 +3,69 @@ package namespace
 import (
 	"context"
 	"errors"
+	"slices"
+	"strings"
+	"sync"
 	"time"
-
-	"github.com/cespare/xxhash/v2"
-	lru "github.com/hashicorp/golang-lru/v2"
 
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 )
 
-const (
-	// maxDirTimes bounds each cache of dirTimes to about 150 KiB. A miss costs one request.
-	maxDirTimes = 1024
-	// minDirTimeAge keeps a mount that revalidates everything from asking twice in one system call.
-	minDirTimeAge = time.Second
-)
-
-// dirTimes finds the times of directories. A listing has none, and a request for each directory would
-// slow down the walk of a dataset. On S3 it therefore asks only where it has seen directory markers,
-// which writable mounts create and most uploaded datasets lack.
-type dirTimes struct {
-	marked *lru.Cache[uint64, struct{}] // hashes of the prefixes that have a marker
-	byNode *lru.Cache[uint64, dirTime]
-}
-
+// A dirTime is the cached time of a directory, as defined by [objstore.DirTime].
+//
+// The kernel asks for the attributes of a directory not only for stat, but also to check the permissions
+// along a path. To keep that cheap, the time is taken from the responses that lookups and listings receive
+// anyway, and an expired one is requested again only after a program has read the parent directory.
 type dirTime struct {
 	modTime time.Time // zero if the directory has none
-	checked time.Time
+	expires time.Time
 }
 
-func newDirTimes() dirTimes {
-	marked, _ := lru.New[uint64, struct{}](maxDirTimes) // fails only for a size below 1
-	byNode, _ := lru.New[uint64, dirTime](maxDirTimes)
-	return dirTimes{marked, byNode}
+// A timeBatch describes the last requests for the times of a directory's subdirectories.
+type timeBatch struct {
+	size int
+	next uint32 // the first subdirectory after them that needed its time
 }
 
-// observe notes whether a listing starts with the marker of its directory.
-func (t dirTimes) observe(prefix string, page objstore.Page) {
-	if len(page.Objects) > 0 && page.Objects[0].Key == prefix {
-		t.marked.Add(xxhash.Sum64String(prefix), struct{}{})
+// firstFileTime returns the time of the first key in the first page of a directory. It returns false if that
+// is not the directory's time: a marker or a file system has one that listings do not show.
+func (s *source) firstFileTime(page objstore.Page) (time.Time, bool) {
+	if len(page.Objects) == 0 || !s.Bucket.IsObjectStore() {
+		return time.Time{}, false
+	}
+	first := page.Objects[0]
+	precedes := func(prefix string) bool { return prefix < first.Key }
+	return first.ModTime, !strings.HasSuffix(first.Key, "/") && !slices.ContainsFunc(page.Prefixes, precedes)
+}
+
+// observeTime caches the time of d if its first page, which was current at the given time, shows it.
+func (s *source) observeTime(d *directory, page objstore.Page, at time.Time) bool {
+	modTime, ok := s.firstFileTime(page)
+	if ok {
+		d.time.Store(&dirTime{modTime, at.Add(s.maxAge.entry)})
+	}
+	return ok
+}
+
+// observeLookup updates the time of the directory r from the page that its lookup received.
+func (ls *lister) observeLookup(r ref, page objstore.Page, at time.Time) {
+	log, err := ls.src.subdir(r)
+	if err == nil && !ls.src.observeTime(ls.dir(log), page, at) {
+		ls.dir(log).time.Store(nil)
 	}
 }
 
-// hasDirTime reports whether the time of the directory r is worth a request.
-func (s *source) hasDirTime(r ref) bool {
-	if s.Bucket.IsHub() {
-		return false
+// cachedTime returns the time of the directory r, which may be zero, and whether it needs a request.
+func (ls *lister) cachedTime(r ref) (modTime time.Time, needed bool) {
+	var t *dirTime
+	if log := ls.src.Store.Known(r.dir.NodeID(r.index)); log != nil {
+		t = ls.dir(log).time.Load()
 	}
-	if !s.Bucket.IsObjectStore() {
-		return true
+	if t == nil {
+		return time.Time{}, !ls.src.Bucket.IsHub()
 	}
-	own := tree.Join(r.dir.Prefix, string(r.view().Name), tree.Dir)
-	marked := s.dirTimes.marked
-	return marked.Contains(xxhash.Sum64String(r.dir.Prefix)) || marked.Contains(xxhash.Sum64String(own))
-}
-
-// setDirTime gives n, the node of the directory r, its cached time.
-func (s *source) setDirTime(r ref, n *Node) {
-	t, ok := s.dirTimes.byNode.Get(n.ID)
-	if !t.modTime.IsZero() {
-		n.ModTime = t.modTime
-	}
-	isFresh := ok && remaining(t.checked, max(s.maxAge.entry, minDirTimeAge)) >= 0
-	n.NeedsTime = !isFresh && s.hasDirTime(r)
+	return t.modTime, ls.dir(r.dir).readAt.Load() > t.expires.UnixNano()
 }
 
 // StatWithTime is like Stat, but first fetches the time of a directory that needs it. If that fails,
@@ -73,29 +73,104 @@ func (s *source) setDirTime(r ref, n *Node) {
 // unknown or deleted node.
 func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) {
 	n, err := ns.Stat(id)
-	if err != nil || !n.NeedsTime {
+	if err != nil || !n.NeedsTime || ns.src.originDown() {
 		return n, err
 	}
-	d, err := ns.dir(id)
+	r, err := ns.ref(id)
 	if err != nil {
 		return n, err
 	}
-	s := ns.src
-	ctx, cancel := s.withTimeout(ctx)
+	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
-	t, _ := s.dirTimes.byNode.Get(id)
-	t.checked = time.Now()
-	if !s.originDown() {
-		objstore.UntilOutage(ctx, s.Origin, nil, func(ctx context.Context) {
-			s.Stats.Heads.Add(1)
-			modTime, err := objstore.DirTime(ctx, s.Metadata, s.query(s.maxAge.entry, true), d.Prefix)
-			if err == nil {
-				t.modTime = modTime
+	objstore.UntilOutage(ctx, ns.src.Origin, nil, func(ctx context.Context) {
+		var requests sync.WaitGroup
+		defer requests.Wait()
+		for _, sibling := range ns.lister.nextTimeBatch(r) {
+			if log, err := ns.src.subdir(sibling); err == nil {
+				d := ns.lister.dir(log)
+				requests.Go(func() { ns.src.fetchTime(ctx, d) })
 			}
-		})
-	}
-	if !errors.Is(ctx.Err(), context.Canceled) { // after a signal, the next caller asks again
-		s.dirTimes.byNode.Add(id, t)
-	}
+		}
+	})
 	return ns.Stat(id)
+}
+
+// nextTimeBatch returns r and the directories whose times to request with it. The batches double while a
+// program such as `ls -l` asks in the order of the listing.
+func (ls *lister) nextTimeBatch(r ref) []ref {
+	parent := ls.dir(r.dir)
+	parent.mu.Lock()
+	defer parent.mu.Unlock()
+	size := 1
+	if last := parent.batch; last.size > 0 && last.next == r.index {
+		size = min(2*last.size, maxBackgroundListings)
+	}
+	batch := []ref{r}
+	i := r.dir.Seek(r.index + 1)
+	for ; i < min(r.dir.Len(), r.index+pageNames); i = r.dir.Seek(i + 1) {
+		sibling := ref{r.dir, i}
+		if sibling.view().Kind != tree.Dir {
+			continue
+		}
+		if _, needed := ls.cachedTime(sibling); !needed {
+			continue
+		}
+		if len(batch) == size {
+			break
+		}
+		batch = append(batch, sibling)
+	}
+	parent.batch = timeBatch{size, i}
+	return batch
+}
+
+// fetchTime requests and caches the time of d.
+func (s *source) fetchTime(ctx context.Context, d *directory) {
+	old := d.time.Load()
+	d.awaitFirstPage(ctx)
+	if d.time.Load() != old {
+		return
+	}
+	var t dirTime
+	var err error
+	t.modTime, err = s.requestTime(ctx, d.log.Prefix)
+	t.expires = time.Now().Add(s.maxAge.entry)
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return // after a signal or an outage, the next caller asks again
+	}
+	if err != nil {
+		t.expires = time.Now()
+		if old != nil {
+			t.modTime = old.modTime
+		}
+	}
+	d.time.Store(&t)
+}
+
+// requestTime is like [objstore.DirTime], but takes only one request for a directory without a marker.
+func (s *source) requestTime(ctx context.Context, prefix string) (time.Time, error) {
+	if s.Bucket.IsObjectStore() {
+		page, _, err := s.firstPage(ctx, objstore.ListRequest{Prefix: prefix, Limit: 1}, s.maxAge.page)
+		if modTime, ok := s.firstFileTime(page); ok || err != nil {
+			return modTime, err
+		}
+	}
+	s.Stats.Heads.Add(1)
+	return objstore.DirTime(ctx, s.Metadata, s.query(s.maxAge.entry, true), prefix)
+}
+
+// awaitFirstPage waits if a listing of d has just started.
+func (d *directory) awaitFirstPage(ctx context.Context) {
+	d.mu.Lock()
+	l := d.listing
+	if l == nil || l.received {
+		d.mu.Unlock()
+		return
+	}
+	progress := l.progress
+	d.mu.Unlock()
+	select {
+	case <-progress:
+	case <-ctx.Done():
+	}
 }

@@ -264,6 +264,10 @@ func (ls *lister) record(d *directory, l *listing, page objstore.Page, at time.T
 	if len(page.Objects)+len(page.Prefixes) > 0 {
 		d.log.ConfirmPath(at)
 	}
+	if !l.received && gen == d.log.Generation() {
+		ls.src.observeTime(d, page, at)
+	}
+	l.received = true
 	l.oldest = earlier(l.oldest, at)
 	entries, skipped := l.pages.Add(page)
 	l.count += len(entries)

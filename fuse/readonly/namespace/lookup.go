@@ -162,7 +162,11 @@ func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, max
 	}
 	expired := r.isExpired(start, at, maxAge)
 	if ok {
-		return r.record(d, e, at, gen, expired)
+		res, err := r.record(d, e, at, gen, expired)
+		if e.Kind == tree.Dir && !res.missing() && gen == d.Generation() {
+			r.lister.observeLookup(res.ref, resp.Below, at)
+		}
+		return res, err
 	}
 	if expired {
 		return r.discover(ctx, d, name, 0) // an expired response cannot show that a name is missing

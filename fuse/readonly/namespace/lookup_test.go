@@ -58,3 +58,19 @@ func TestOpenAfterListingWithoutETags(t *testing.T) {
 		}
 	}
 }
+
+// A reader still sees a name whose record a HEAD has replaced after the listing passed it.
+func TestOpenDuringListingHidesNothing(t *testing.T) {
+	run(t, ModeTTL, []string{"a", "b", "c", "d"}, func(f fixture) {
+		f.origin.set(faults{latency: 2 * maxListingWait, pages: map[string]objstore.Page{
+			"":  {Objects: []objstore.Info{{Key: "a", Size: 1}, {Key: "b", Size: 1}}, Next: "2"},
+			"2": {Objects: []objstore.Info{{Key: "c", Size: 1}}, Next: "3"},
+			"3": {Objects: []objstore.Info{{Key: "d", Size: 1}}},
+		}})
+		if err := f.ns.WaitDir(f.Context(), RootID, 0); err != nil {
+			f.Fatal(err)
+		}
+		f.wantOpen(f.lookup(RootID, "a").ID, nil)
+		f.wantList(RootID, "a", "b", "c", "d")
+	})
+}

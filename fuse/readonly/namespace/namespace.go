@@ -164,7 +164,11 @@ func (ns *Namespace) entry(r result) Entry {
 		e.ModTime = ns.src.Store.Created()
 	}
 	if v.Kind == tree.Dir {
-		ns.src.setDirTime(r.ref, &e.Node)
+		modTime, needed := ns.lister.cachedTime(r.ref)
+		e.NeedsTime = needed
+		if !modTime.IsZero() {
+			e.ModTime = modTime
+		}
 	}
 	return e
 }
@@ -254,6 +258,7 @@ func (ns *Namespace) WaitDir(ctx context.Context, id uint64, pos uint32) error {
 	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
 	if pos == 0 {
+		ns.lister.dir(d).readAt.Store(time.Now().UnixNano())
 		ns.walker.visit(d)
 	}
 	return ns.lister.wait(ctx, d, pos)
@@ -327,6 +332,34 @@ func (ns *Namespace) TryOpen(id uint64) bool {
 	}
 	e, ok := ns.TryLookup(r.dir.ID, string(r.view().Name))
 	return ok && e.ID == id
+}
+
+// MayBeGone reports whether the origin may have replaced the version of a file before this node got its data.
+// It is false while the origin is down, as nothing could tell.
+func (ns *Namespace) MayBeGone(id uint64) bool {
+	r, err := ns.ref(id)
+	if err != nil || ns.src.maxAge.file == 0 || ns.src.Snapshot || ns.src.Bucket.IsHub() {
+		return false
+	}
+	d := ns.lister.dir(r.dir)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return !d.fetched.has(r.index) && !ns.src.originDown()
+}
+
+// SetFetched records that this node has got the data of a file. The record may be forgotten.
+func (ns *Namespace) SetFetched(id uint64) {
+	r, err := ns.ref(id)
+	if err != nil {
+		return
+	}
+	d := ns.lister.dir(r.dir)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if len(d.fetched) > r.dir.Records() { // most belong to reclaimed records
+		d.fetched = nil
+	}
+	d.fetched.set(r.index)
 }
 
 // Authorize is like [Namespace.CheckOpen] but does nothing unless Config.AuthTTL applies. Its errors are

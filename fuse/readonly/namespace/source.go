@@ -24,14 +24,13 @@ const (
 // A source gives the parts of a Namespace access to the bucket.
 type source struct {
 	Config
-	maxAge   policy
-	tasks    tasks
-	skipped  skipSet
-	dirTimes dirTimes
+	maxAge  policy
+	tasks   tasks
+	skipped skipSet
 }
 
 func newSource(cfg Config) *source {
-	s := &source{Config: cfg, maxAge: cfg.Consistency.policy(), dirTimes: newDirTimes()}
+	s := &source{Config: cfg, maxAge: cfg.Consistency.policy()}
 	s.tasks.ctx, s.tasks.cancel = context.WithCancel(context.Background())
 	if s.Origin == nil {
 		s.Origin = objstore.NeverDown{}
@@ -76,7 +75,6 @@ func (s *source) list(
 	start := time.Now()
 	q := s.query(maxAge, allowStale)
 	page, age, err := s.Metadata.List(ctx, q, req)
-	s.dirTimes.observe(req.Prefix, page)
 	return page, s.responseTime(q, start, age), err
 }
 

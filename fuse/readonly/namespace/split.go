@@ -63,7 +63,6 @@ func (s *splitter) pop() bool {
 	s.open = s.open[:len(s.open)-1]
 	s.closed++
 	defer src.Listings.Release(listingBytes)
-	src.dirTimes.observe(top.log.Prefix, top.page)
 	return top.entries > pageNames || s.lister.install(top.log, top.page, top.at, s.epoch)
 }
 
@@ -136,5 +135,6 @@ func (s *splitter) insert(o objstore.Info) bool {
 		if err != nil || !s.push(sub, s.at) {
 			return false
 		}
+		src.observeTime(s.lister.dir(sub), objstore.Page{Objects: []objstore.Info{o}}, s.at)
 	}
 }

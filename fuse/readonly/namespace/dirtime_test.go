@@ -1,0 +1,65 @@
+package namespace
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// However a program reaches a directory, it has the time that a writable mount shows.
+func TestDirectoryTimesMatchBucket(t *testing.T) {
+	rng := newRand(t)
+	for range 20 {
+		run(t, ModeTTL, nil, func(f fixture) {
+			dirs := numbered("step-%d", 1+rng.IntN(12))
+			for round := range 3 {
+				for _, i := range rng.Perm(3 * len(dirs)) {
+					time.Sleep(time.Second)
+					f.origin.Put(dirs[i/3]+[]string{"/", "/a/x", "/a/y/z", "/b", "/c/x", "/d"}[rng.IntN(6)], nil)
+				}
+				time.Sleep(2 * testTTL)
+				if round > 0 || rng.IntN(2) == 0 {
+					if _, err := f.readDir(RootID); err != nil {
+						f.Fatal(err)
+					}
+				}
+				for _, i := range rng.Perm(len(dirs)) {
+					if rng.IntN(2) == 0 {
+						f.lookupPath(dirs[i] + "/b")
+					}
+					got, err := f.ns.StatWithTime(f.Context(), f.lookup(RootID, dirs[i]).ID)
+					want, _ := objstore.DirTime(f.Context(), f.origin, objstore.Query{}, dirs[i]+"/")
+					if err != nil || !got.ModTime.Equal(want) {
+						f.Fatalf("round %d: %s has time %v, want %v: %v", round, dirs[i], got.ModTime, want, err)
+					}
+				}
+			}
+		})
+	}
+}
+
+func TestDirectoryTimesAreCheap(t *testing.T) {
+	const dirs = 300
+	run(t, ModeTTL, numbered("%03d/f", dirs), func(f fixture) {
+		if f.lookup(RootID, "000").NeedsTime {
+			f.Error("a lookup did not find the time")
+		}
+		if _, err := f.readDir(RootID); err != nil {
+			f.Fatal(err)
+		}
+		f.wantRequests(1, 2)
+		f.origin.set(faults{latency: latency})
+		start := time.Now()
+		for i := range 2 * dirs {
+			if _, err := f.ns.StatWithTime(f.Context(), f.lookup(RootID, fmt.Sprintf("%03d", i%dirs)).ID); err != nil {
+				f.Fatal(err)
+			}
+		}
+		f.wantRequests(0, dirs)
+		if waits := time.Since(start) / latency; waits > dirs/20 {
+			f.Errorf("%d round trips for %d directories", waits, dirs)
+		}
+	})
+}
