@@ -73,6 +73,7 @@ func start(t *testing.T, opts cluster.Options) *cluster.Cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
+	c.Origin.DelayHedges(time.Second)
 	if opts.Origin.Store == nil {
 		must(t, c.Origin.MakeBucket(t.Context(), bucket))
 	}
