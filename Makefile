@@ -205,7 +205,7 @@ e2e-kubeletclient: e2e-setup ## Test the CSI driver with the kubelet's client co
 ##@ Benchmarks (one JSON line per measure; BENCH_FLAGS="-rounds 1" shortens most)
 
 e2e-programs: e2e-setup ## Compare 200 random programs on a writable mount with a local disk (needs root)
-	$(E2E_GO) -C e2e test -count=1 -timeout 2h -run '^TestRandomPrograms$$' . -programs 100
+	$(E2E_GO) -C e2e test -count=1 -timeout 2h -run '^TestRandom(Programs|Saves)$$' . -programs 100
 
 bench-training: e2e-setup ## A WebDataset job, a capped restore and column queries (needs micromamba)
 	./e2e/frameworks/setup && ./e2e/baselines/setup

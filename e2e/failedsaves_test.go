@@ -1,8 +1,6 @@
 package e2e_test
 
 import (
-	"fmt"
-	"os"
 	"strings"
 	"sync"
 	"syscall"
@@ -60,23 +58,16 @@ func TestTorchKeepsItsCheckpoint(t *testing.T) {
 		t.Run(mode, func(t *testing.T) {
 			w := newWriteTest(t, c, flags...)
 			w.ok(w.train(w.a, "1"))
-			for i, status := range []int{403, 503} {
-				good, lost, next := fmt.Sprint(2*i+1), fmt.Sprint(2*i+2), fmt.Sprint(2*i+3)
-				w.sync()
-				w.failStores(func() *origin.Fault { return &origin.Fault{Status: status} })
-				if w.train(w.a, lost) == nil {
-					t.Errorf("status %d: the job succeeded", status)
-				}
-				c.Origin.SetFault(nil)
-				w.fails(os.Remove(w.b+"step-"+good+".pt"), syscall.EIO)
-				w.wantFailure("step-" + lost + ".pt")
-				if w.stored("latest") != "step-"+good+".pt" {
-					t.Errorf("status %d: latest = %q", status, w.stored("latest"))
-				}
-				w.ok(w.train(w.b, next)) // loads the good step, on another node and with other arguments
-				w.wantFailure("")
-				w.wantCheckpoint(next, good)
-			}
+			w.sync()
+			w.failStores(func() *origin.Fault { return &origin.Fault{Status: 403} })
+			result := make(chan error, 1)
+			go func() { result <- w.train(w.a, "2") }()
+			w.awaitWaitingCloses(1)
+			w.wantCheckpoint("1", "2")
+			c.Origin.SetFault(nil)
+			w.ok(<-result)
+			w.wantSynced()
+			w.wantCheckpoint("2", "1")
 			testUpgradeDuringTorchSave(w)
 		})
 	}
@@ -90,7 +81,7 @@ func testUpgradeDuringTorchSave(w writeTest) {
 		return &origin.Fault{Hang: release}
 	})
 	result := make(chan error, 1)
-	go func() { result <- w.train(w.a, "6") }()
+	go func() { result <- w.train(w.a, "3") }()
 	select {
 	case <-reached:
 	case err := <-result:
@@ -103,26 +94,6 @@ func testUpgradeDuringTorchSave(w writeTest) {
 	w.ok(err)
 	w.ok(n.Start())
 	w.ok(<-result)
-	w.wantFailure("")
-	w.wantCheckpoint("6", "5")
-}
-
-func TestFailedShardProtectsOtherNodes(t *testing.T) {
-	w := newWriteTest(t, start(t, cluster.Options{Nodes: 2}))
-	w.ok(w.shell("mkdir 1 2; echo good >1/s0; echo 1 >latest"))
-	w.refuse("2/s0")
-	script := `for s in s0 s1; do head -c 200000 /dev/zero | dd of=2/$s; done; cd %s; (echo 2 >latest); rm -r 1`
-	if w.shell(fmt.Sprintf(script, w.b)) == nil {
-		w.Error("the script succeeded")
-	}
-	w.c.Origin.SetFault(nil)
-	w.want("latest", "1\n")
-	w.want("1/s0", "good\n")
-
-	w.ok(w.c.Nodes[0].Umount(strings.TrimSuffix(w.a, "/")))
-	w.a = mountOn(t, w.c.Nodes[0], bucketURI+w.prefix, w.flags...) + "/"
-	w.wantFailure("2/s0")
-	w.save(w.b+"2/s0", "saved")
-	w.wantFailure("")
-	w.ok(os.RemoveAll(w.a + "1"))
+	w.wantSynced()
+	w.wantCheckpoint("3", "2")
 }

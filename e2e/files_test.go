@@ -248,22 +248,21 @@ os.kill(os.getpid(), 9)`, func() {
 		w.want(name, "before after")
 	}
 	w.want("checkpoint", "good")
-	w.wantFailure("")
+	w.wantSynced()
 	w.wantNoStagingFiles()
 }
 
-// One writer's failed close does not take the file from the others.
+// One writer's failed fsync does not take the file from the others.
 func testFailedStoreOfSharedFile(w writeTest) {
 	f := w.create(w.a+"f", "first")
 	w.refuse("f")
-	if w.python(`f = open("f", "r+"); f.write("F"); f.close()`) == nil {
-		w.Error("a refused close succeeded")
+	if w.python(`with open("f", "r+b", 0) as f: f.write(b"F"); os.fsync(f)`) == nil {
+		w.Error("a refused fsync succeeded")
 	}
-	w.wantFailure("f")
 	w.c.Origin.SetFault(nil)
 	w.ok(f.Close())
 	w.want("f", "First")
-	w.wantFailure("")
+	w.wantSynced()
 }
 
 func testLostStagingFile(w writeTest) {
@@ -282,7 +281,6 @@ except OSError as e: assert e.errno == errno.EIO, e`, func() {
 	})
 	w.ok(err)
 	w.want("f", "good")
-	w.wantFailure("f")
 	w.wantNoStagingFiles()
 }
 
@@ -300,7 +298,7 @@ func testStoreWithLostResponse(w writeTest) {
 	_, err = log.WriteString(" second")
 	w.ok(errors.Join(err, log.Close()))
 	w.want("log", "first second")
-	w.wantFailure("")
+	w.wantSynced()
 }
 
 // Without a keeper, open files end with the daemon.

@@ -64,7 +64,7 @@ func (w writeTest) compareWithDisk(seed uint64) {
 			w.want(name, content)
 		}
 	}
-	w.wantFailure("")
+	w.wantSynced()
 	w.wantNoStagingFiles()
 }
 

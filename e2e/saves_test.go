@@ -15,7 +15,7 @@ import (
 )
 
 // saveLoop is one round of a checkpoint loop that ignores the result of close. It reads the name of
-// the checkpoint from the environment, so that every round has the same command line.
+// the checkpoint from the environment.
 const saveLoop = `exec python3 -c 'import ctypes, glob, os
 def save(name, data):
     fd = os.open(name, os.O_WRONLY|os.O_CREAT|os.O_TRUNC)
@@ -68,13 +68,11 @@ func (w writeTest) refuse(name string) {
 	})
 }
 
-// wantFailure checks that sync reports the given file, or succeeds if name is empty.
-func (w writeTest) wantFailure(name string) {
+// wantSynced checks that sync succeeds on the first mount.
+func (w writeTest) wantSynced() {
 	w.Helper()
-	out, err := w.c.Nodes[0].Command("sync", w.a)
-	if (err == nil) != (name == "") || !strings.Contains(fmt.Sprint(out, err), name) {
-		w.Errorf("sync = %v, %v; want the failure %q", out, err, name)
-	}
+	_, err := w.c.Nodes[0].Command("sync", w.a)
+	w.ok(err)
 }
 
 // SEMANTICS D12: A daemon that is told to stop first waits up to 20 s for running uploads. Without a
@@ -92,101 +90,7 @@ func TestSaveCompletesDuringShutdown(t *testing.T) {
 	w.ok(n.Start())
 	w.ok(<-result)
 	w.wantOnlyStep("step-2", "step-1")
-	w.wantFailure("")
-}
-
-// SEMANTICS D13: After a mount has failed to store a file, deletions and overwrites under its prefix
-// return EIO on every node, and `shardwell sync` fails with the file's name, until the name is stored
-// or the job is restarted. Killed writers and lost conflicts do not count.
-func TestFailedStoreProtectsData(t *testing.T) {
-	c := start(t, cluster.Options{Nodes: 1, Keeper: true})
-	for name, test := range map[string]func(writeTest){
-		"operations": testOperationsAfterFailure, "restarted-job": testJobRestartAfterFailure,
-		"killed-daemon": testFailureAcrossRestarts, "not-failures": testDiscardsThatAreNotFailures,
-	} {
-		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
-	}
-}
-
-func testOperationsAfterFailure(w writeTest) {
-	w.ok(w.shell("mkdir tmp empty; for f in old latest early log tmp/a; do printf good >$f; done"))
-	early := w.create(w.a+"early", "opened before the failure")
-	w.refuse("tmp/b")
-	w.fails(w.create(w.a+"tmp/b", "lost").Close(), syscall.EIO)
-	w.c.Origin.SetFault(nil)
-	w.wantFailure("tmp/b")
-	w.fails(early.Close(), syscall.EIO)
-	w.ok(w.shell("printf unrelated >new; printf more >>log"))
-	for _, script := range []string{
-		"rm old", "rmdir empty", "printf bad >latest", "printf bad 1<>latest", "truncate -s 1 latest",
-		"mv new latest", "mv tmp final",
-	} {
-		if w.shell(script) == nil {
-			w.Errorf("%s succeeded", script)
-		}
-	}
-	for _, name := range []string{"old", "latest", "early"} {
-		w.want(name, "good")
-	}
-	w.want("log", "goodmore")
-	w.save(w.a+"tmp/b", "saved")
-	w.wantFailure("early")
-	w.save(w.a+"early", "saved")
-	w.wantFailure("")
-	w.ok(w.shell("rm old && mv new latest && mv tmp final"))
-}
-
-func testJobRestartAfterFailure(w writeTest) {
-	fail := func(name string) {
-		w.refuse(name)
-		if w.saveStep(name) == nil {
-			w.Errorf("the job succeeded without %s", name)
-		}
-		w.wantFailure(name)
-	}
-	w.ok(w.saveStep("step-1"))
-	fail("step-2")
-	if w.shell("echo done >marker; rm step-1") == nil {
-		w.Error("a later command of the job deleted the checkpoint")
-	}
-	w.wantOnlyStep("step-1", "step-2")
-
-	w.ok(w.saveStep("s")) // the same command line, although the file is much smaller
-	w.wantFailure("")
-
-	fail("step-3")
-	w.ok(w.shell("export STEP=step-4; " + saveLoop + " --resume"))
-	w.wantOnlyStep("step-4", "step-3")
-	w.wantFailure("")
-}
-
-func testFailureAcrossRestarts(w writeTest) {
-	w.ok(w.saveStep("step-1"))
-	result := w.saveStalled("step-2", w.Context().Done())
-	w.refuse("step-2") // when the next daemon repeats the upload
-	w.restart()
-	if <-result == nil {
-		w.Error("the job succeeded")
-	}
-	w.wantOnlyStep("step-1", "step-2")
-	w.restart()
-	w.wantFailure("step-2")
-	w.c.Origin.SetFault(nil)
-	w.ok(w.saveStep("step-2"))
-	w.restart()
-	w.wantFailure("")
-	w.wantOnlyStep("step-2", "step-1")
-}
-
-func testDiscardsThatAreNotFailures(w writeTest) {
-	if w.shell("exec 3>killed; echo partial >&3; kill -KILL $$") == nil {
-		w.Error("the writer was not killed")
-	}
-	loser := w.create(w.a+"f", "loser")
-	w.save(w.b+"f", "winner")
-	w.fails(loser.Close(), syscall.ESTALE)
-	w.wantFailure("")
-	w.ok(os.Remove(w.a + "f"))
+	w.wantSynced()
 }
 
 // SEMANTICS D14: On every writable mount, a directory's modification time is the one in its marker
@@ -337,7 +241,7 @@ os.%[1]s(fd)`, call))
 	}
 	w.c.Origin.SetFault(nil)
 	release()
-	w.wantFailure("")
+	w.wantSynced()
 	w.save(w.a+call, "again")
 	w.want(call, "again")
 }

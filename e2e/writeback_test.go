@@ -230,15 +230,8 @@ func TestPeerDurabilityFullDisks(t *testing.T) {
 	w.fails(err, syscall.ENOSPC)
 	w.fails(f.Close(), syscall.EIO)
 	c.Origin.SetFault(nil)
-	// `shardwell sync` would report the failed save.
-	eventually(t, time.Minute, "the pending file is uploaded", func() (bool, string) {
-		return w.stored("pending") == content, "it is not in the bucket"
-	})
-	w.wantMounted("pending", content)
-	w.wantMounted("f", content+content)
-	if w.stored("f") != content+content {
-		t.Error("the failed save changed the file in the bucket")
-	}
+	w.want("pending", content)
+	w.want("f", content+content)
 }
 
 // The writer, which is also the leader, freezes with a request in flight and resumes after another

@@ -290,7 +290,6 @@ func testFailedUpload(w writeTest) {
 	_, err := temp.WriteString("second half")
 	w.ok(err)
 	w.faultWrites(func(int64, string) *origin.Fault { return &origin.Fault{Status: 403} })
-	w.fails(w.create(w.a+"f", "denied").Close(), syscall.EIO)
 	w.fails(os.Rename(w.a+"temp", w.a+"f"), syscall.EIO)
 	w.fails(temp.Sync(), syscall.EIO)
 	if _, err := w.c.Nodes[0].Mount(bucketURI+w.prefix, "--writable"); err == nil {

@@ -59,10 +59,13 @@ type Config struct {
 	Snapshot bool // Metadata reads a manifest instead of the origin
 	Data     Data
 
-	// Writable selects a writable mount, which requires Writes and Cluster. It does not use Consistency.
+	// Writable selects a writable mount, which requires Writes, Cluster and Retrying. It does not use Consistency.
 	Writable bool
 	Writes   writable.Backend
 	Cluster  writable.Cluster
+	// CloseTimeout and Retrying are those of [writable.Config].
+	CloseTimeout time.Duration
+	Retrying     func(key string, since time.Time) error
 
 	// StateDir holds the directory log, about 100 bytes per name. It is created
 	// if necessary and must not be shared.

@@ -26,7 +26,7 @@ func (s *Session) openWritable() (err error) {
 	f := new(writableFS)
 	f.FS, err = writable.New(writable.Config{
 		Bucket: c.Bucket, Prefix: tree.DirPrefix(c.Prefix), Rules: tree.Rules{UTF8: c.UTF8Keys},
-		Metadata: c.Metadata, Backend: c.Writes, Cluster: c.Cluster,
+		Metadata: c.Metadata, Backend: c.Writes, Cluster: c.Cluster, CloseTimeout: c.CloseTimeout, Retrying: c.Retrying,
 		State: c.State, OpenFiles: &s.stats.OpenFiles, Logger: c.Logger,
 		Owner: gofuse.Owner{Uid: c.UID, Gid: c.GID}, FileMode: c.FileMode | ownerWrite, DirMode: c.DirMode | ownerWrite,
 		Memory:      s.accounts.Account(budget.Memory),
@@ -84,6 +84,14 @@ func (f *writableFS) stop(suspended bool) {
 func (f *writableFS) close() error {
 	f.stop(true) // leaves the handover state as it is
 	return nil
+}
+
+// Waiting describes the closes that wait because a store has failed. It does not block.
+func (s *Session) Waiting() writable.Waiting {
+	if f, ok := s.fs.(*writableFS); ok {
+		return f.Waiting()
+	}
+	return writable.Waiting{}
 }
 
 // dropUnusedEntries reconfigures the file system without a change, which empties its dentry cache.

@@ -26,7 +26,7 @@ func newSync(s streams) *cobra.Command {
 		Long: `Wait until the origin has every change that any node made to the writable mount at DIR before this
 command. It needs only access to DIR, so it works in an unprivileged container. If the upload keeps
 failing for 30 seconds, the command prints the reason and fails; the nodes keep trying.
-It also fails, and names the file, if any node could not store a file that a program wrote.
+A file whose close is waiting on this mount counts as such a change.
 
 If the cause cannot be repaired, --discard drops the failing changes and all pending deletions, so
 the bucket keeps its last good checkpoint. Intact new files are still uploaded. Those that would
@@ -81,11 +81,9 @@ func awaitUpload(ctx context.Context, s streams, dir string, first writable.Prog
 	defer meter.stop()
 	start := time.Now()
 	for p, healthy := first, start; err == nil; p, err = uploadProgress(dir, first.End) {
+		first.End = cmp.Or(first.End, p.End)
 		meter.set(max(0, first.Bytes-p.Bytes), first.Bytes)
 		switch {
-		case p.Changes == 0 && p.Failures > 0:
-			return fmt.Errorf("%s: %s could not be stored, starting with %q: save again or restart the job; "+
-				"the node's log has the cause", dir, count(p.Failures, "file"), p.Failed)
 		case p.Changes == 0:
 			return nil
 		case p.Error == "":

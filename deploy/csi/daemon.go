@@ -14,6 +14,7 @@ type Daemon interface {
 	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
 	Release(ctx context.Context, dir string) error
 	Usage(ctx context.Context, dir string) (control.Usage, error)
+	Waits(ctx context.Context) (map[string]string, error)
 	Version(ctx context.Context) (control.Version, error)
 }
 
@@ -54,6 +55,15 @@ func (s Socket) Usage(ctx context.Context, dir string) (u control.Usage, err err
 		return err
 	})
 	return u, err
+}
+
+// Waits calls [control.Node.Waits]. The error matches [control.ErrNoNode] if the daemon is not running.
+func (s Socket) Waits(ctx context.Context) (waits map[string]string, err error) {
+	err = s.call(ctx, probeTimeout, func(ctx context.Context, c *control.Client) (err error) {
+		waits, err = c.Waits(ctx)
+		return err
+	})
+	return waits, err
 }
 
 // Version returns the daemon's version. The error matches [control.ErrNoNode] if the daemon is not

@@ -26,7 +26,8 @@ type fakeMachine struct {
 	requests  []mount.Request
 	down      error                                            // returned by every daemon call
 	onMount   func(ctx context.Context, r mount.Request) error // called before each mount
-	attachErr error                                            // returned by attach
+	waits     map[string]string
+	attachErr error // returned by attach
 }
 
 func newFake() *fakeMachine { return &fakeMachine{dead: map[string]bool{}} }
@@ -68,6 +69,8 @@ func (f *fakeMachine) Release(_ context.Context, dir string) error {
 func (f *fakeMachine) Usage(context.Context, string) (control.Usage, error) {
 	return control.Usage{}, f.down
 }
+
+func (f *fakeMachine) Waits(context.Context) (map[string]string, error) { return f.waits, f.down }
 
 func (f *fakeMachine) Version(context.Context) (control.Version, error) {
 	return control.Version{Version: "test"}, f.down

@@ -34,8 +34,12 @@ var mountRecreated = problem{
 		"restart the containers that do not use mountPropagation: HostToContainer",
 }
 
-// problems returns what is wrong with a volume. daemonErr is the result of a call to the daemon.
-func problems(mountEnded bool, daemonErr error) (all []problem) {
+// problems returns what is wrong with a volume. daemonErr is the result of a call to the daemon, and
+// wait describes a waiting close, if any.
+func problems(mountEnded bool, wait string, daemonErr error) (all []problem) {
+	if wait != "" {
+		all = append(all, problem{csi.VolumeHealthErrorType_DEGRADED, "CloseWaiting", wait})
+	}
 	if mountEnded {
 		all = append(all, problem{csi.VolumeHealthErrorType_INACCESSIBLE, "MountEnded",
 			"the mount is disconnected; it will be recreated when the daemon restarts"})
@@ -83,10 +87,10 @@ func (r *healthReporter) check(ctx context.Context) {
 		attempts++
 		return attempts <= maxEventsPerCheck && r.report(ctx, s, p, found)
 	}
-	_, daemonErr := v.daemon.Version(ctx)
+	waits, daemonErr := v.daemon.Waits(ctx)
 	history := make(map[string]*volumeHistory)
 	for _, s := range v.inUse() {
-		current := problems(s.ended.Load(), daemonErr) // a check of the mount could block
+		current := problems(s.ended.Load(), waits[s.dir], daemonErr) // a check of the mount could block
 		for key, p := range v.publishedOf(s) {
 			at, mounted := tops[p.Target]
 			if !mounted || p.Pod == "" {

@@ -121,3 +121,13 @@ func TestMountThatWorksAgainIsHealthy(t *testing.T) {
 		t.Error("the mount is still reported as ended")
 	}
 }
+
+func TestWaitingCloseEvent(t *testing.T) {
+	h := newHealthTest(t, 1)
+	h.machine.waits = map[string]string{"/another/mount": "close waits"}
+	h.check()
+	h.want("while another mount waits")
+	h.machine.waits[h.driver.volumes.inUse()[0].dir] = "close waits"
+	h.check()
+	h.want("while the volume waits", "CloseWaiting")
+}

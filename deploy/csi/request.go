@@ -97,6 +97,7 @@ func resolveWritable(req *csi.NodePublishVolumeRequest, options map[string]strin
 		options["writable"] = "true"
 	} else if writable || readOnly || options["snapshot"] != "" {
 		delete(options, "durability")
+		delete(options, "closeTimeout")
 	}
 	return nil
 }

@@ -127,7 +127,7 @@ func (s *nodeService) NodeGetVolumeStats(
 	}, nil
 }
 
-// NodeGetVolumeHealth reports a dead mount or an unreachable daemon.
+// NodeGetVolumeHealth reports a waiting close, a dead mount or an unreachable daemon.
 func (s *nodeService) NodeGetVolumeHealth(
 	ctx context.Context, req *csi.NodeGetVolumeHealthRequest,
 ) (*csi.NodeGetVolumeHealthResponse, error) {
@@ -146,8 +146,8 @@ func (s *nodeService) NodeGetVolumeHealth(
 		return nil, status.Errorf(codes.NotFound, "volume %s is not published here", req.GetVolumeId())
 	}
 	health := &csi.VolumeHealth{VolumeId: req.GetVolumeId()}
-	_, daemonErr := v.daemon.Version(ctx)
-	for _, p := range problems(!v.served(shared), daemonErr) {
+	waits, daemonErr := v.daemon.Waits(ctx)
+	for _, p := range problems(!v.served(shared), waits[shared.dir], daemonErr) {
 		health.HealthStatuses = append(health.HealthStatuses, &csi.VolumeHealth_VolumeHealthEntry{
 			Status: p.status, Reason: p.reason, Message: p.message,
 		})

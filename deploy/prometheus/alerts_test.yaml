@@ -27,6 +27,17 @@ tests:
               summary: A volume cannot upload its saved files. The node's log has the cause.
   - interval: 1m
     input_series:
+      - {series: 'shardwell_waiting_closes{file="s3://b/f",cause="no space",remedy="free space"}', values: '_ _ 1'}
+    alert_rule_test:
+      - {alertname: ShardwellCloseWaiting, eval_time: 1m}
+      - alertname: ShardwellCloseWaiting
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {file: 's3://b/f', cause: no space, remedy: free space, severity: warning}
+            exp_annotations:
+              summary: 'A job waits to save s3://b/f (no space): free space.'
+  - interval: 1m
+    input_series:
       - {series: 'shardwell_discarded_files_total{instance="bad"}', values: '0x5 1x5'}
       - {series: 'shardwell_discarded_files_total{instance="good"}', values: '3x5 0x5'}
     alert_rule_test:

@@ -40,6 +40,8 @@ type Request struct {
 	Hedge   bool   // the client marked it as the repetition of a late request
 	At      time.Time
 
+	Multipart bool // starts a multipart upload
+
 	// Filled in when the request ends.
 	Status int
 	Bytes  int64 // body bytes sent
@@ -157,6 +159,7 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // describe parses a path-style request.
 func describe(r *http.Request) Request {
 	req := Request{Op: OpOther, Length: -1, IfMatch: strings.Trim(r.Header.Get("If-Match"), `"`), At: time.Now()}
+	req.Multipart = r.Method == http.MethodPost && r.URL.Query().Has("uploads")
 	req.Client, _, _ = strings.Cut(r.RemoteAddr, ":")
 	req.Hedge = strings.HasSuffix(r.UserAgent(), "(hedge)")
 	var hasKey bool

@@ -111,14 +111,6 @@ func Exit(thread uint32) (exiting, killed bool, err error) {
 	return true, unix.WaitStatus(code).Signaled(), err
 }
 
-// HasSIGKILL reports whether SIGKILL was sent to the process of a thread. Unlike [Exit], it detects that
-// while the thread still waits in a system call.
-func HasSIGKILL(thread uint32) bool {
-	text, _ := statusField(thread, "ShdPnd") // an error gives no signals
-	pending, err := strconv.ParseUint(text, 16, 64)
-	return err == nil && pending&(1<<(unix.SIGKILL-1)) != 0
-}
-
 // WriteDescriptors returns a thread's writable descriptors of the file with the given "major:minor"
 // device and inode number. It causes no FUSE request. It fails if the thread's files in /proc
 // cannot be read, as after its exit.

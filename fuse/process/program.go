@@ -7,14 +7,11 @@ import (
 	"time"
 
 	"github.com/cespare/xxhash/v2"
-	"golang.org/x/sys/unix"
 )
 
 // Indexes among the fields after the name. The first of them is field 3 in proc_pid_stat(5).
 const (
-	stateField     = 0
 	parentField    = 1
-	sessionField   = 3
 	startTimeField = 19
 )
 
@@ -24,22 +21,12 @@ const Tick = 10 * time.Millisecond
 // InspectTimeout bounds reads of /proc, which can wait for the very request that is being served.
 const InspectTimeout = 10 * time.Second
 
-// maxAncestors bounds the work for a deeply nested process.
-const maxAncestors = 12
-
 // A Program is one run of a command: a process and the children that it forked without exec.
 // The zero value is an unknown program, which is not running.
 type Program struct {
 	ID      uint32        // of the first process
 	Started time.Duration // since boot, rounded down to 10 ms
 	Command uint64        // hash of the command line's first MiB, or 0 if that is unknown
-}
-
-// Uptime returns the time since boot, with the clock of [Program.Started].
-func Uptime() time.Duration {
-	var now unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // fails only for an invalid clock
-	return time.Duration(now.Nano())
 }
 
 // ProgramOf returns the program of a thread. It can block while a process of the program is in
@@ -67,28 +54,6 @@ func ProgramOf(thread uint32) (Program, error) {
 	}
 }
 
-// Ancestors returns the process of a thread, its parent, and so on, as long as they are in the
-// same session. That excludes launchers such as sshd. It can block like [ProgramOf].
-func Ancestors(thread uint32) []Program {
-	id, err := ID(thread)
-	if err != nil {
-		return nil
-	}
-	var ancestors []Program
-	session := ""
-	for range maxAncestors {
-		stat, err := readStat(id)
-		if err != nil || session != "" && stat.session != session {
-			break
-		}
-		session = stat.session
-		command, _ := commandHash(id) // an exiting process has none
-		ancestors = append(ancestors, Program{ID: id, Started: stat.started, Command: command})
-		id = stat.parent
-	}
-	return ancestors
-}
-
 // Within returns the result of inspect, or the zero value after InspectTimeout.
 func Within[T any](inspect func() T) T {
 	done := make(chan T, 1)
@@ -100,15 +65,6 @@ func Within[T any](inspect func() T) T {
 		var zero T
 		return zero
 	}
-}
-
-// Exited reports whether the first process of p is known to have ended. It can block like [ProgramOf].
-func (p Program) Exited() bool {
-	stat, err := readStat(p.ID)
-	if err != nil {
-		return Gone(err)
-	}
-	return stat.zombie || stat.started != p.Started
 }
 
 func commandHash(thread uint32) (uint64, error) {
@@ -127,9 +83,7 @@ func statFields(thread uint32) ([]string, error) {
 }
 
 type processStat struct {
-	zombie  bool
 	parent  uint32
-	session string
 	started time.Duration
 }
 
@@ -146,7 +100,6 @@ func readStat(id uint32) (processStat, error) {
 		return processStat{}, err
 	}
 	ticks, err := strconv.ParseInt(fields[startTimeField], 10, 64)
-	zombie := fields[stateField] == "Z"
 	started := time.Duration(ticks) * Tick
-	return processStat{zombie: zombie, parent: uint32(parent), session: fields[sessionField], started: started}, err
+	return processStat{parent: uint32(parent), started: started}, err
 }

@@ -1,6 +1,7 @@
 package writable
 
 import (
+	"cmp"
 	"encoding/json"
 	"strconv"
 	"strings"
@@ -21,15 +22,17 @@ func (a attributes) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string,
 	if attr != ProgressXattr && (!ok || err != nil) {
 		return 0, gofuse.ENOTSUP
 	}
+	waiting := a.Waiting()
+	unattended := int(a.unattended.Load())
 	p, err := a.cfg.deferred().Progress(a.cfg.Context(h), end)
 	if err != nil {
 		return 0, a.cfg.Status(err, "sync", a.cfg.Prefix)
 	}
-	failures := a.cfg.Cluster.Under(a.ctx, a.cfg.Prefix, h.Pid)
-	p.Failures = failures.Count
-	if len(failures.First) > len(a.cfg.Prefix) { // not a summary of many failures
-		p.Failed = failures.First[len(a.cfg.Prefix):]
+	if unstored := max(waiting.Files, unattended); unstored > 0 {
+		p.Changes += unstored
+		p.End = 0 // they have no position yet
 	}
+	p.Error = cmp.Or(waiting.String(), p.Error)
 	value, _ := json.Marshal(p) // cannot fail
 	if len(dest) < len(value) {
 		return uint32(len(value)), gofuse.ERANGE

@@ -6,15 +6,19 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	lru "github.com/hashicorp/golang-lru/v2"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // core holds the state that the parts of an [FS] share, and the ways to lock it.
@@ -22,10 +26,15 @@ type core struct {
 	cfg     Config
 	origin  origin
 	objects objectWriter
-	guard   guard
 	nodes   *table
 	paths   pathLocks    // held to use a key at the origin
 	storing atomic.Int64 // running closes, fsyncs and renames
+
+	waits      sync.Map                      // has a *wait as a key for each running close
+	ending     *lru.Cache[uint32, time.Time] // by thread; see graceIsOver
+	rescues    *semaphore.Weighted
+	background sync.WaitGroup // work that can outlast its request
+	unattended atomic.Int64   // running calls of goStore
 
 	// ctx governs modifications. Signals do not cancel them, because programs do not repeat close.
 	ctx    context.Context
@@ -41,11 +50,22 @@ func (c *core) childKey(parent uint64, name string) (string, error) {
 		return "", syscall.ESTALE
 	case len(name) > tree.MaxNameBytes || len(dir)+len(name) >= maxKeyBytes:
 		return "", syscall.ENAMETOOLONG
-	case c.cfg.Rules.Check(dir, name) != tree.OK, c.origin.isReserved(dir, name),
-		slices.Contains(strings.Split(name, `\`), ".."): // some servers treat it as a separator
+	case c.cfg.Rules.Check(dir, name) != tree.OK, c.origin.isReserved(dir, name), c.isRefused(name):
 		return "", syscall.EINVAL
 	}
 	return dir + name, nil
+}
+
+// isRefused reports whether servers are known to refuse a name, for which a close would wait in vain. Some
+// treat a backslash as a separator, and ignore the spaces around dots.
+func (c *core) isRefused(name string) bool {
+	for part := range strings.SplitSeq(name, `\`) {
+		part = strings.TrimSpace(part)
+		if part == "." || part == ".." {
+			return true
+		}
+	}
+	return c.cfg.Bucket.Scheme() == chunk.SchemeGCS && strings.ContainsAny(name, "\r\n")
 }
 
 // withName calls do with the key of a name, which stays valid during the call.
@@ -108,7 +128,7 @@ func (c *core) lockAll(nodes ...*node) (unlock func()) {
 	slices.SortFunc(nodes, func(a, b *node) int { return cmp.Compare(c.nodes.state(a).ID, c.nodes.state(b).ID) })
 	for _, n := range nodes {
 		n.content.Lock()
-		_ = file{n, c}.settle() // an outdated version fails the change
+		_ = file{n, c}.settle(c.ctx) // an outdated version fails the change
 	}
 	return func() {
 		for _, n := range nodes {
@@ -153,12 +173,14 @@ func (c *core) ownerOf(s state) gofuse.Owner {
 	return gofuse.Owner{Uid: cmp.Or(s.Creator, c.cfg.Owner.Uid), Gid: c.cfg.Owner.Gid}
 }
 
-// withStore is withFile for an operation that may store the file.
-func (c *core) withStore(id uint64, op string, do func(file) error) gofuse.Status {
+// store calls do, which may store the file, with the exclusively locked node and a valid key.
+func (c *core) store(n *node, do func(file) error) error {
 	c.storing.Add(1)
 	defer c.storing.Add(-1)
-	defer c.lockNode(id)()
-	return c.withFile(id, op, do)
+	defer c.lockNode(c.nodes.state(n).ID)()
+	n.content.Lock()
+	defer n.content.Unlock()
+	return do(file{n, c})
 }
 
 func (c *core) setAttr(s state, out *gofuse.Attr) {

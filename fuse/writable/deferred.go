@@ -21,16 +21,12 @@ const (
 
 // Progress describes the acknowledged changes of all nodes that have not reached the origin.
 type Progress struct {
-	End     uint64 `json:"end"` // position after the last change
+	End     uint64 `json:"end"` // position after the last change, or 0 if unknown
 	Changes int    `json:"changes"`
 	Bytes   int64  `json:"bytes"`
 	Error   string `json:"error,omitempty"` // why the upload is stuck
 	// Fatal says why the mount cannot store or follow changes any more, and what to do. Changes is then 1.
 	Fatal string `json:"fatal,omitempty"`
-	// Failures counts the files that any node could not store, and Failed is the path of the first,
-	// relative to the mount.
-	Failures int    `json:"failures,omitempty"`
-	Failed   string `json:"failed,omitempty"`
 	// Archive is the URI of the mount's archive, if it has one. The changes are then those that it lacks.
 	Archive string `json:"archive,omitempty"`
 }

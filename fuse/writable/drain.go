@@ -64,10 +64,10 @@ func (f *FS) findUnfinished() *node {
 
 // End drops the open files of a mount that no process will resume. No request may be running.
 func (f *FS) End() {
+	f.background.Wait()
 	for _, n := range f.nodes.byID {
 		file := file{n, f.core}
-		s := file.current()
-		if s.Writing && s.unsaved() {
+		if file.current().unsaved() {
 			file.recordLoss(errMountEnded)
 		}
 		file.closeStaged()

@@ -1,6 +1,7 @@
 package writable
 
 import (
+	"cmp"
 	"context"
 	"syscall"
 	"time"
@@ -160,7 +161,7 @@ func (f file) openWrite(h *gofuse.InHeader, truncate bool, out *gofuse.OpenOut) 
 		return err
 	}
 	if truncate {
-		err = f.truncate(w, h.Pid, 0)
+		err = f.truncate(w, 0)
 	}
 	if err != nil {
 		f.removeWriter(w) // the kernel does not release the handle of a failed open
@@ -208,7 +209,7 @@ func (f files) Write(_ <-chan struct{}, in *gofuse.WriteIn, data []byte) (uint32
 		return file.write(in, data)
 	})
 	if status.Ok() && in.Flags&syscall.O_DSYNC != 0 { // part of O_SYNC, and also set for RWF_DSYNC
-		status = f.withStore(in.NodeId, "write", func(file file) error { return file.commit(in.Pid) })
+		status = f.sync(in.InHeader, "write")
 	}
 	return uint32(len(data)), status
 }
@@ -218,18 +219,50 @@ func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 	if in.Fh&writeHandle == 0 {
 		return gofuse.OK
 	}
-	return f.withStore(in.NodeId, "close", func(file file) error { return file.flush(in.Fh, in.Pid) })
+	n := f.nodes.get(in.NodeId)
+	if n == nil {
+		return stale
+	}
+	handle := in.Fh // in is valid only until the reply
+	c := closing{fs: f.core, node: n, thread: in.Pid}
+	if kernel.IsResent(&in.InHeader) {
+		c.cause = errRestarted
+	}
+	err := f.unlessKilled(c.thread, func(ctx context.Context) error {
+		var leaving []*writer
+		err := f.store(n, func(file file) (err error) {
+			leaving, err = file.flush(handle, c.thread)
+			return err
+		})
+		for _, w := range leaving {
+			c.writer = w
+			err = cmp.Or(err, c.run(ctx))
+		}
+		return err
+	})
+	return f.storeStatus(err, "close", f.nodes.state(n).key)
 }
 
 // Fsync stores the file.
 func (f files) Fsync(_ <-chan struct{}, in *gofuse.FsyncIn) gofuse.Status {
-	return f.withStore(in.NodeId, "fsync", func(file file) error { return file.commit(in.Pid) })
+	return f.sync(in.InHeader, "fsync")
+}
+
+func (f files) sync(h gofuse.InHeader, op string) gofuse.Status {
+	n := f.nodes.get(h.NodeId)
+	if n == nil {
+		return stale
+	}
+	err := f.unlessKilled(h.Pid, func(ctx context.Context) error {
+		return f.store(n, func(file file) error { return file.sync(ctx, h.Pid) })
+	})
+	return f.storeStatus(err, op, f.nodes.state(n).key)
 }
 
 // Release frees a handle. No caller sees its result.
 func (f files) Release(_ <-chan struct{}, in *gofuse.ReleaseIn) {
-	if in.Fh&writeHandle != 0 {
-		f.withStore(in.NodeId, "release", func(file file) error { return file.releaseWriters(in.Fh) })
+	if n := f.nodes.get(in.NodeId); n != nil && in.Fh&writeHandle != 0 {
+		_ = f.store(n, func(file file) error { return file.releaseWriters(in.Fh) }) // a loss is logged
 	}
 	f.withFile(in.NodeId, "release", func(file file) error {
 		wasOpen := file.handles[in.Fh]
@@ -258,17 +291,13 @@ func (f file) resize(in *gofuse.SetAttrIn) error {
 		if err != nil {
 			return err
 		}
-		return f.truncate(w, in.Pid, in.Size)
+		return f.truncate(w, in.Size)
 	}
 	if len(f.writers) > 0 {
-		return f.truncate(nil, in.Pid, in.Size)
+		return f.truncate(nil, in.Size)
 	}
-	f.setProgram(in.Pid)
-	if err := f.truncate(nil, in.Pid, in.Size); err != nil {
+	if err := f.truncate(nil, in.Size); err != nil {
 		return err
 	}
-	if err := f.commit(in.Pid); err != nil { // no close will follow
-		return err
-	}
-	return f.conclude(nil)
+	return f.conclude(f.commit(f.fs.ctx)) // no close will follow
 }

@@ -96,7 +96,7 @@ func (l logUploader) removeDeadWriters(n *node) {
 	file := file{n, l.core}
 	killed := dead(n.writers)
 	if len(killed) == len(n.writers) && !file.current().isNew() {
-		_ = file.removeKilled(killed) // logs and records a failure
+		_ = file.removeKilled(killed) // a loss is logged
 		file.closeIfUnused()
 	}
 }
@@ -105,7 +105,7 @@ func (l logUploader) removeDeadWriters(n *node) {
 // A failure changes nothing, so the next call tries again.
 func (l logUploader) storeLog(n *node, u urgency) {
 	s := l.nodes.state(n)
-	if !s.Log || !s.unsaved() {
+	if !s.Log || !s.unsaved() || l.isClosing(n) && u == whenDue {
 		return
 	}
 	l.storing.Add(1)
@@ -150,15 +150,10 @@ func (l logUploader) beginUpload(n *node, u urgency) (*staging.File, state, erro
 
 // uploadCopy stores the content that n had after the given number of changes. It requires n.upload.
 func (l logUploader) uploadCopy(n *node, content *staging.File, changes uint64) error {
-	if err := l.objects.checkAttempt(n); err != nil {
+	if err := l.objects.checkAttempt(l.ctx, n); err != nil {
 		return err
 	}
 	s := l.nodes.state(n)
-	if s.Overwrites {
-		if err := l.guard.checkKey(s.key); err != nil {
-			return err
-		}
-	}
 	sum, err := checksumOf(content)
 	if err != nil {
 		return err

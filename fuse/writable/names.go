@@ -47,13 +47,8 @@ func (d directories) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) 
 		}
 		n.content.Lock()
 		defer n.content.Unlock()
-		_ = file{n, d.core}.settle() // an outdated version fails the deletion
+		_ = file{n, d.core}.settle(d.ctx) // an outdated version fails the deletion
 		s := d.nodes.state(n)
-		if s.version != "" {
-			if err := d.guard.checkDelete(h.Pid, key); err != nil {
-				return err
-			}
-		}
 		d.listings.take(h.NodeId, name)
 		err := d.objects.deleteObject(h.NodeId, s, d.objects.unlinkObject)
 		if err == nil {
@@ -67,9 +62,6 @@ func (d directories) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) 
 func (d directories) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.Status {
 	return d.withName(h.NodeId, name, "rmdir", func(key string) error {
 		if err := d.checkEmpty(key + "/"); err != nil {
-			return err
-		}
-		if err := d.guard.checkDelete(h.Pid, key); err != nil {
 			return err
 		}
 		err := d.objects.removeFrom(h.NodeId, func(w objstore.Namespace) error { return w.RemoveDir(d.ctx, key+"/") })

@@ -2,6 +2,7 @@ package writable
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"sync"
 	"syscall"
@@ -81,6 +82,9 @@ func (f file) closeIfUnused() {
 	s := f.current()
 	if s.unsaved() {
 		_ = f.discard(errKilled)
+		if f.current().unsaved() { // the file system is stopping
+			return
+		}
 	} else if s.Dirty { // an unlinked file
 		f.invalidate()
 	}
@@ -152,7 +156,7 @@ func (f file) stage(keep int64) (staging.ID, error) {
 	id, err := staged.Persist()
 	if err == nil {
 		write := func(data []byte, off int64) error { return staged.Write(f.fs.ctx, data, off) }
-		err = f.copyStored(min(keep, s.StoredSize), write)
+		err = f.copyStored(f.fs.ctx, min(keep, s.StoredSize), write)
 	}
 	if err != nil {
 		staged.Close()
@@ -163,12 +167,12 @@ func (f file) stage(keep int64) (staging.ID, error) {
 }
 
 // copyStored passes the first size bytes of the stored object to write, in order.
-func (f file) copyStored(size int64, write func(data []byte, off int64) error) error {
+func (f file) copyStored(ctx context.Context, size int64, write func(data []byte, off int64) error) error {
 	defer f.closeReader()
 	buf := make([]byte, min(size, copyStepBytes))
 	alloc := func(n int) ([]byte, error) { return buf[:n], nil }
 	for off := int64(0); off < size; off += copyStepBytes {
-		data, err := f.readStored(f.fs.ctx, off, int(min(copyStepBytes, size-off)), alloc)
+		data, err := f.readStored(ctx, off, int(min(copyStepBytes, size-off)), alloc)
 		if err != nil {
 			return err
 		}
@@ -177,17 +181,6 @@ func (f file) copyStored(size int64, write func(data []byte, off int64) error) e
 		}
 	}
 	return nil
-}
-
-// beginChange returns an error if a failure forbids a thread to change the file from an offset on.
-func (f file) beginChange(thread uint32, offset uint64) error {
-	s := f.current()
-	if s.Overwrites || s.Unlinked || offset >= uint64(s.StoredSize) {
-		return nil
-	}
-	err := f.fs.guard.checkOverwrite(thread, s.key)
-	f.update(func(s *state) { s.Overwrites = err == nil })
-	return err
 }
 
 // write serves a WRITE request. The kernel chooses the offset of an append, so a resent request
@@ -202,13 +195,6 @@ func (f file) write(in *gofuse.WriteIn, data []byte) error {
 	}
 	if in.Offset+uint64(len(data)) > maxFileBytes {
 		return f.failChange(syscall.EFBIG)
-	}
-	if err := f.beginChange(in.Pid, in.Offset); err != nil {
-		if f.current().Dirty || f.fs.stopped() {
-			return f.failChange(err)
-		}
-		f.invalidate() // nothing is lost, but later writes would be incomplete without this one
-		return err
 	}
 	f.detectLog(w, in, data)
 	f.setStake(w, author)
@@ -228,7 +214,7 @@ func (f file) stream(staged *staging.File) {
 }
 
 // truncate sets the size on behalf of w, which is nil if the caller has no handle.
-func (f file) truncate(w *writer, thread uint32, size uint64) error {
+func (f file) truncate(w *writer, size uint64) error {
 	s := f.current()
 	if size > maxFileBytes {
 		return f.failChange(syscall.EFBIG)
@@ -237,9 +223,6 @@ func (f file) truncate(w *writer, thread uint32, size uint64) error {
 		// Programs truncate a lock file each time they poll it, which must not cost an upload.
 		f.update(func(s *state) { s.ModTime = time.Now().UnixNano() })
 		return nil
-	}
-	if err := f.beginChange(thread, size); err != nil {
-		return err
 	}
 	if size == 0 && s.Size > 0 { // the new content owes nothing to earlier writers
 		f.setAllStakes(noStake)
@@ -262,7 +245,7 @@ func (f file) discard(cause error) error {
 	}
 	f.awaitUpload()
 	if !f.current().Failed {
-		f.recordLoss(cause) // first, so that a crash cannot leave a failed node without it
+		f.recordLoss(cause)
 	}
 	f.invalidate()
 	return cause
@@ -276,17 +259,20 @@ func (f file) discardIfDirty(cause error) error {
 	return f.discard(cause)
 }
 
-// recordLoss reports that the changes to the file will not be stored.
+// recordLoss reports that the changes to the file will not be stored under its name.
 func (f file) recordLoss(cause error) {
 	s := f.current()
-	if !s.Unlinked && isFailure(cause) {
-		f.fs.nodes.addFailure(s)
-	}
 	if s.Attached {
 		f.fs.nodes.lost.Add(s.key, s.Writer)
 	}
 	f.fs.cfg.Backend.Stats().Discarded.Add(1)
 	f.fs.cfg.Logger.Warn("discarded the changes to a file", "key", s.key, "cause", cause)
+	switch {
+	case errors.Is(cause, objstore.ErrChanged):
+		f.rescue("conflict")
+	case errors.Is(cause, errKilled), errors.Is(cause, errMountEnded):
+		f.rescue("killed")
+	}
 }
 
 // invalidate makes the node permanently unusable.

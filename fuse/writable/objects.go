@@ -14,12 +14,6 @@ import (
 // An objectWriter stores and deletes the objects of nodes.
 type objectWriter struct{ *core }
 
-// noteStored records that the key of s has been stored.
-func (o objectWriter) noteStored(s state) {
-	o.nodes.replaced.Remove(s.key)
-	o.cfg.Cluster.Stored(context.WithoutCancel(o.ctx), s.key, s.StoredSize, s.Writer)
-}
-
 // recordStore records that info has the content of n after the given number of changes.
 func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objstore.Info) {
 	o.nodes.update(n, func(s *state) {
@@ -27,15 +21,10 @@ func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objsto
 		s.adopt(info)
 		s.Attached = true
 		s.Dirty = s.Changes != changes
-		s.Overwrites = false
 		s.Storing = false
 	})
 	o.nodes.lost.Remove(info.Key)
-	stored := o.nodes.state(n)
-	if stored.Log {
-		stored.Writer = 0 // a log is no sign that its job has saved a checkpoint
-	}
-	o.noteStored(stored)
+	o.nodes.replaced.Remove(info.Key)
 	if replaced.ETag != "" && replaced.ETag != info.ETag {
 		o.cfg.Backend.Removed(replaced)
 	}
@@ -54,18 +43,18 @@ func (o objectWriter) put(
 		}
 		info, err = o.cfg.Backend.Store(ctx, content, target.Key, target.ETag)
 		if errors.Is(err, objstore.ErrChanged) {
-			info, err = o.resolveConflict(content, target.Key, earlier, err)
+			info, err = o.resolveConflict(ctx, content, target, earlier, err)
 		}
 		return err
 	})
 	return info, err
 }
 
-// resolveConflict returns conflict unless the object at key is one that put accepts.
+// resolveConflict returns conflict unless the object at the key of target is one that put accepts.
 func (o objectWriter) resolveConflict(
-	content *staging.File, key string, earlier attempt, conflict error,
+	ctx context.Context, content *staging.File, target objstore.Info, earlier attempt, conflict error,
 ) (objstore.Info, error) {
-	found, err := o.findObject(key)
+	found, err := o.findObject(ctx, target.Key)
 	if err != nil {
 		return objstore.Info{}, err
 	}
@@ -74,7 +63,10 @@ func (o objectWriter) resolveConflict(
 		return objstore.Info{}, err
 	}
 	if isEarlier {
-		return o.cfg.Backend.Store(o.ctx, content, key, found.ETag)
+		return o.cfg.Backend.Store(ctx, content, target.Key, found.ETag)
+	}
+	if found.ETag == "" && target.ETag == "" && o.cfg.Bucket.IsObjectStore() { // nobody has won
+		return objstore.Info{}, fmt.Errorf("the origin refuses to create %q: %w", target.Key, objstore.ErrInvalid)
 	}
 	if found.ETag == "" || found.Size != content.Size() {
 		return objstore.Info{}, conflict
@@ -90,12 +82,12 @@ func (o objectWriter) resolveConflict(
 	return found.Info, nil
 }
 
-func (o objectWriter) checkAttempt(n *node) error {
+func (o objectWriter) checkAttempt(ctx context.Context, n *node) error {
 	s := o.nodes.state(n)
 	if s.Attempt == (attempt{}) || !s.unsaved() {
 		return nil
 	}
-	found, err := o.findObject(s.key)
+	found, err := o.findObject(ctx, s.key)
 	if err != nil {
 		return err
 	}
@@ -106,8 +98,8 @@ func (o objectWriter) checkAttempt(n *node) error {
 	return err
 }
 
-func (o objectWriter) findObject(key string) (foundObject, error) {
-	info, _, err := o.cfg.Metadata.Head(o.ctx, o.origin.query(), key)
+func (o objectWriter) findObject(ctx context.Context, key string) (foundObject, error) {
+	info, _, err := o.cfg.Metadata.Head(ctx, o.origin.query(), key)
 	if errors.Is(err, objstore.ErrNotExist) {
 		return foundObject{}, nil
 	}
@@ -116,7 +108,7 @@ func (o objectWriter) findObject(key string) (foundObject, error) {
 		hash := sha256.New()
 		object := file{&node{state: state{key: key}}, o.core}
 		object.state.adopt(info)
-		err := object.copyStored(info.Size, func(data []byte, _ int64) error {
+		err := object.copyStored(ctx, info.Size, func(data []byte, _ int64) error {
 			_, err := hash.Write(data)
 			return err
 		})

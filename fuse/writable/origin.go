@@ -180,7 +180,8 @@ func (o origin) list(ctx context.Context, dir string, byName map[string]tree.Ent
 				return false
 			}
 			charged += size
-			if byName[e.Name].Kind != tree.Dir && !o.isReserved(dir, e.Name) {
+			hidden := o.isReserved(dir, e.Name) || dir == o.Prefix && e.Name == UnsavedDir
+			if byName[e.Name].Kind != tree.Dir && !hidden {
 				byName[e.Name] = e
 			}
 		}

@@ -71,16 +71,6 @@ func (r renamer) renameFile(in *gofuse.RenameIn, src, dst *node, to string) (err
 	old := r.nodes.state(src)
 	target := r.nodes.state(dst).info()
 	target.Key = to
-	if target.ETag != "" {
-		if err := r.guard.checkOverwrite(h.Pid, to); err != nil {
-			return err
-		}
-	}
-	if old.Dirty && old.Overwrites { // the stored content of the source is deleted
-		if err := r.guard.checkOverwrite(h.Pid, old.key); err != nil {
-			return err
-		}
-	}
 	var info objstore.Info
 	writer, lost := r.nodes.lost.Peek(old.key)
 	switch caller, _ := process.ID(h.Pid); {
@@ -118,7 +108,7 @@ func (r renamer) replace(
 		if !errors.Is(err, objstore.ErrChanged) || in.Flags&unix.RENAME_NOREPLACE != 0 {
 			return info, err
 		}
-		current, findErr := r.objects.findObject(target.Key)
+		current, findErr := r.objects.findObject(r.ctx, target.Key)
 		if findErr != nil || r.cfg.sameVersion(current.ETag, target.ETag) {
 			return info, cmp.Or(findErr, err)
 		}
@@ -144,8 +134,8 @@ func (r renamer) moveObject(h *gofuse.InHeader, source, target objstore.Info) (i
 
 // finishMove completes a move whose copy the previous process has made.
 func (r renamer) finishMove(w objstore.Namespace, source objstore.Info, to string) (objstore.Info, error) {
-	remaining, sourceErr := r.objects.findObject(source.Key)
-	copied, copyErr := r.objects.findObject(to)
+	remaining, sourceErr := r.objects.findObject(r.ctx, source.Key)
+	copied, copyErr := r.objects.findObject(r.ctx, to)
 	if err := errors.Join(sourceErr, copyErr); err != nil {
 		return objstore.Info{}, err
 	}

@@ -3,6 +3,7 @@ package writable
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -44,9 +45,15 @@ func (r renamer) renameDir(in *gofuse.RenameIn, dir *node, newName, to string) e
 	if err := r.checkEmpty(to + "/"); err != nil {
 		return err
 	}
-	defer r.lockAll(r.nodes.under(r.nodes.state(dir).key + "/")...)()
-	if err := r.guard.checkComplete(in.Pid, r.nodes.state(dir).key+"/"); err != nil {
-		return err
+	below := r.nodes.under(r.nodes.state(dir).key + "/")
+	defer r.lockAll(below...)()
+	for _, n := range below {
+		// The program has closed this file, so the new name would publish a checkpoint without it.
+		if slices.ContainsFunc(n.writers, func(w *writer) bool { return w.Role == departed && w.Stake == author }) {
+			if err := (file{n, r.core}).commit(r.ctx); err != nil {
+				return err
+			}
+		}
 	}
 	r.nodes.update(dir, func(s *state) {
 		s.Rename = renameIntent{Request: kernel.RequestID(&in.InHeader), OldParent: in.NodeId, NewParent: in.Newdir}

@@ -74,6 +74,9 @@ func (f *FS) resume() {
 		if err := file.resume(); err != nil {
 			_ = file.discard(fmt.Errorf("after a restart: %w", err))
 		}
+		for _, w := range file.writersWhere(func(w *writer) bool { return w.Role == departed }) {
+			f.unfinished = append(f.unfinished, func() { f.finishClose(n, w, errRestarted) })
+		}
 		s := file.current()
 		if s.Failed && s.Attached {
 			f.nodes.lost.Add(s.key, s.Writer)

@@ -1,21 +1,16 @@
 package writable
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"io"
-	"time"
 
-	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
 )
-
-// killPoll is the time between two checks of a caller that waits for a store. Most stores end before
-// the first.
-const killPoll = time.Second
 
 // A checksum identifies the content of a file.
 type checksum = [sha256.Size]byte
@@ -33,67 +28,47 @@ func checksumOf(f *staging.File) (checksum, error) {
 	return checksum(hash.Sum(nil)), err
 }
 
-// commit stores the changes, if any. If that fails, it discards them, unless another writer or the
-// periodic store of a log will try again. caller is the thread that waits, or 0. It requires core.paths.
-func (f file) commit(caller uint32) error {
-	err := f.settle()
+// commit stores the changes, if any. It discards them after a conflict, and keeps them after any other
+// error. It requires core.paths.
+func (f file) commit(ctx context.Context) error {
+	err := cmp.Or(f.settle(ctx), ctx.Err())
 	s := f.current()
-	if s.Failed {
+	switch {
+	case s.Failed:
 		return errDiscarded
-	}
-	if !s.unsaved() {
+	case !s.unsaved():
 		return nil
+	case err != nil:
+		return err
 	}
-	if err == nil && s.Overwrites { // the failure may be newer than the change
-		err = f.fs.guard.checkKey(s.key)
-	}
-	var info objstore.Info
-	if err == nil {
-		info, err = f.putUnlessKilled(caller, s.info())
+	info, err := f.putStaged(ctx, s.info())
+	if errors.Is(err, objstore.ErrChanged) {
+		return f.discard(err)
 	}
 	if err == nil {
 		f.setStored(info, s.info())
-		return nil
-	}
-	if f.fs.stopped() {
-		return err
-	}
-	willRetry := s.Log || len(f.writers) > 1
-	if !willRetry || !isFailure(err) {
-		return f.discard(err)
-	}
-	f.fs.nodes.addFailure(s)
-	for _, w := range f.writers {
-		f.setStake(w, max(w.Stake, truncator)) // so that its close tries again
 	}
 	return err
 }
 
-// putUnlessKilled is like putStaged, but returns errKilled if SIGKILL ends the file's only writer while
-// its thread caller waits. The kernel would keep the process until the reply. Logs outlast a kill.
-func (f file) putUnlessKilled(caller uint32, target objstore.Info) (objstore.Info, error) {
-	if caller == 0 || len(f.writers) != 1 || f.current().Log {
-		return f.putStaged(f.fs.ctx, target)
+// sync is commit for a thread that looks at the result. After an error, the close of its process fails
+// at once. The changes stay for a log, and for writers that have not seen an error.
+func (f file) sync(ctx context.Context, thread uint32) error {
+	err := f.commit(ctx)
+	if err == nil || ctx.Err() != nil || f.current().Log {
+		return err
 	}
-	writer := f.writers[0].Process
-	isKilled := func() bool {
-		id, _ := process.ID(caller) // 0 matches no writer
-		return id == writer && process.HasSIGKILL(caller)
-	}
-	ctx, cancel := context.WithCancelCause(f.fs.ctx)
-	defer cancel(nil)
-	go func() {
-		for backoff.Sleep(ctx, killPoll) == nil {
-			if process.Within(isKilled) {
-				cancel(errKilled)
-			}
+	caller, _ := process.ID(thread) // 0 matches only departed writers
+	for _, w := range f.writers {
+		if w.Process == caller && w.Role != departed {
+			w.SyncFailed = true
+			f.fs.nodes.updateWriter(w)
 		}
-	}()
-	info, err := f.putStaged(ctx, target)
-	if err != nil && errors.Is(context.Cause(ctx), errKilled) {
-		return info, errKilled
 	}
-	return info, err
+	if f.findWriter(func(w *writer) bool { return !w.SyncFailed }) == nil {
+		return f.discard(err)
+	}
+	return err
 }
 
 // putStaged replaces target, whose ETag is empty if it does not exist, with the staging file. It can
@@ -135,9 +110,9 @@ func (f file) rememberAttempt() error {
 
 // settle brings the node's version up to date with its own stores. It waits for the periodic store
 // of a log, and checks whether an earlier attempt has succeeded.
-func (f file) settle() error {
+func (f file) settle(ctx context.Context) error {
 	f.awaitUpload()
-	return f.fs.objects.checkAttempt(f.node)
+	return f.fs.objects.checkAttempt(ctx, f.node)
 }
 
 // A foundObject is the current object at a key. Its ETag is empty if there is none.

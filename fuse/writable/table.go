@@ -15,7 +15,6 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	lru "github.com/hashicorp/golang-lru/v2"
 
-	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
@@ -58,13 +57,11 @@ type extension struct {
 	Creator uint32     // the user that owns the node, or 0 for the owner of the mount
 
 	Storing    bool // a store of the current content has started, and may have succeeded
-	Overwrites bool // the changes replace stored bytes, as opposed to appending to them
 	Redirected bool // a writer has held the file as a standard stream
 	Log        bool // useful even if incomplete; see detectLog
 
 	Rename     renameIntent
-	Program    process.Program // of attrs.Writer
-	OriginTime int64           // the ModTime of a directory at the last lookup, which utimens does not change
+	OriginTime int64 // the ModTime of a directory at the last lookup, which utimens does not change
 }
 
 var extensionOffset = slotBytes - binary.Size(extension{})

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/shardwell/shardwell/base/budget"
@@ -42,6 +43,8 @@ type Backend interface {
 	Store(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error)
 	// Names returns a namespace with the mount's current credentials.
 	Names() (objstore.Namespace, error)
+	// Origin returns a writer whose changes go straight to the origin, whatever the durability.
+	Origin() (objstore.Writer, error)
 	// Stats returns the counters of the staging area.
 	Stats() *staging.Stats
 
@@ -57,6 +60,15 @@ type Streamer interface {
 	Stream(f *staging.File, key, previous string)
 	// AbortStreams frees what earlier processes have sent for this mount's prefix.
 	AbortStreams(context.Context) error
+}
+
+// A Cluster connects a mount to the mounts of the same bucket on all nodes. See "Lookups" in
+// docs/design/writes.md.
+type Cluster interface {
+	// Generation returns a number that changes whenever any node calls Advance, or 0 if it is unknown.
+	Generation(context.Context) uint64
+	// Advance announces that a directory has been removed or replaced.
+	Advance(context.Context)
 }
 
 // A Reader reads one object version.
@@ -75,6 +87,12 @@ type Config struct {
 	Backend  Backend
 	Cluster  Cluster
 	Open     func(name string, source objstore.Info) (Reader, error)
+
+	// CloseTimeout, if not 0, is the time after which a close fails.
+	CloseTimeout time.Duration
+	// Retrying returns the error, if any, after which the origin's client is repeating a request for the
+	// store of key. It ignores errors before the given time, and does not block.
+	Retrying func(key string, since time.Time) error
 
 	Owner             gofuse.Owner
 	FileMode, DirMode fs.FileMode
@@ -104,15 +122,16 @@ type FS struct {
 	sources
 	unsupported
 
-	logs    logUploader
-	renames []func() // complete the renames of the previous daemon
+	logs       logUploader
+	unfinished []func() // complete the renames and background closes of the previous daemon
 }
 
 // New returns a file system with the nodes and open files that a previous process left in
 // cfg.State. It fails if the saved node table is unreadable or damaged, or the root cannot be added
 // to it.
 func New(cfg Config) (*FS, error) {
-	c := &core{cfg: cfg}
+	c := &core{cfg: cfg, rescues: semaphore.NewWeighted(parallelRescues)}
+	c.ending, _ = lru.New[uint32, time.Time](maxEnding) // the size is positive
 	var err error
 	c.nodes, err = loadTable(&c.cfg)
 	if err != nil {
@@ -121,7 +140,6 @@ func New(cfg Config) (*FS, error) {
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.origin = origin{&c.cfg}
 	c.objects = objectWriter{c}
-	c.guard = guard{cfg.Cluster, c.ctx}
 	open := &listings{memory: cfg.Memory}
 	restored := new(siblings)
 	f := &FS{
@@ -136,7 +154,7 @@ func New(cfg Config) (*FS, error) {
 		logs:        logUploader{c},
 	}
 	f.resume()
-	f.renames = f.lockUnfinishedRenames()
+	f.unfinished = append(f.unfinished, f.lockUnfinishedRenames()...)
 	return f, nil
 }
 
@@ -148,7 +166,7 @@ func (f *FS) Run(ctx context.Context) {
 	defer f.cancel()
 	tasks.Go(func() { f.prune(ctx) })
 	tasks.Go(func() { f.logs.tendFiles(ctx) })
-	for _, resume := range f.renames {
+	for _, resume := range f.unfinished {
 		tasks.Go(resume)
 	}
 	for ctx.Err() == nil {
@@ -166,6 +184,7 @@ func (f *FS) Run(ctx context.Context) {
 // Close closes all files, and leaves them and Config.State to the next process. No request may be running.
 func (f *FS) Close() {
 	f.cancel()
+	f.background.Wait()
 	f.awaitCache()
 	f.cfg.Memory.Set(0)
 	f.cfg.Inodes.Set(0)

@@ -1,7 +1,7 @@
 package writable
 
 import (
-	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -16,8 +16,9 @@ var errKilled = errors.New("the writing process was killed")
 type role uint8
 
 const (
-	opener role = iota
-	heir        // inherited a descriptor and wrote to it
+	opener   role = iota
+	heir          // inherited a descriptor and wrote to it
+	departed      // has closed the file, which is being stored in the background
 )
 
 // A stake is a writer's part in the changes that are not stored. An opener takes over the stake of
@@ -41,6 +42,8 @@ type writerState struct {
 	Surplus int32
 	Role    role
 	Stake   stake
+	// SyncFailed is set if an fsync has told the process that its changes are not stored.
+	SyncFailed bool
 }
 
 // A writer is a process that uses a write handle, from its open or first write to its last close.
@@ -108,21 +111,13 @@ func (f file) addWriter(saved writerState, thread uint32) (*writer, error) {
 		return nil, err
 	}
 	if len(f.writers) == 0 {
-		f.setProgram(thread)
-		f.update(func(s *state) { s.Writing = true })
+		f.update(func(s *state) {
+			s.Writing = true
+			s.Writer = saved.Process
+		})
 	}
 	f.writers = append(f.writers, w)
 	return w, nil
-}
-
-// setProgram makes the program of a thread responsible for a failure to store the file.
-func (f file) setProgram(thread uint32) {
-	id, _ := process.ID(thread) // 0 matches no caller
-	program := programOf(thread)
-	f.update(func(s *state) {
-		s.Writer = id
-		s.Program = program
-	})
 }
 
 func (f file) removeWriter(w *writer) {
@@ -136,6 +131,7 @@ func (f file) removeWriter(w *writer) {
 func (f file) setStake(w *writer, s stake) {
 	if w.Stake != s {
 		w.Stake = s
+		w.SyncFailed = w.SyncFailed && s != noStake
 		f.fs.nodes.updateWriter(w)
 	}
 }
@@ -146,65 +142,59 @@ func (f file) setAllStakes(s stake) {
 	}
 }
 
-// flush handles the close of one descriptor. It requires core.paths.
-func (f file) flush(handle uint64, thread uint32) error {
+// flush handles the close of one descriptor, and returns the writers for which it is the last. It requires
+// core.paths.
+func (f file) flush(handle uint64, thread uint32) ([]*writer, error) {
 	if f.current().Failed {
-		return errDiscarded
+		return nil, errDiscarded
 	}
 	if thread == 0 || len(f.writers) == 0 {
-		return nil
+		return nil, nil
 	}
 	id, err := process.ID(thread)
+	if process.Gone(err) { // killed, and no longer waiting
+		return nil, f.removeKilled(dead(f.writers))
+	}
 	if err != nil {
-		return f.discardIfDirty(err)
+		return nil, f.discardIfDirty(err)
 	}
 	own := f.writersWhere(func(w *writer) bool { return w.Process == id })
 	if len(own) == 0 {
-		return nil // a child that only inherited the descriptor
+		return nil, nil // a child that only inherited the descriptor
 	}
 	held, err := f.descriptors(thread)
-	if errors.Is(err, errKilled) {
-		return f.removeKilled(own)
+	if errors.Is(err, errKilled) || process.Gone(err) {
+		return nil, f.removeKilled(own)
 	}
 	if err != nil {
-		return f.discardIfDirty(err)
+		return nil, f.discardIfDirty(err)
 	}
 	if onlyStandardStreams(held) {
 		f.update(func(s *state) { s.Redirected = true })
 	}
-	for _, w := range own {
+	return f.writersWhere(func(w *writer) bool {
 		isLast := w.Handle == handle && len(held) < len(own)+int(w.Surplus)
-		if isLast || len(held) == 0 {
-			err = cmp.Or(err, f.closeWriter(w, thread))
-		}
-	}
-	return err
+		return w.Process == id && (isLast || len(held) == 0)
+	}), nil
 }
 
-// closeWriter handles a writer's last close of its handle. caller is the thread that waits, or 0. It
-// requires core.paths.
-func (f file) closeWriter(w *writer, caller uint32) error {
+// storeFor stores the file if the last close of w calls for that. It requires core.paths.
+func (f file) storeFor(ctx context.Context, w *writer) error {
 	sameHandle := func(other *writer) bool { return other.Handle == w.Handle && other != w }
 	f.dropWriters(dead(f.writersWhere(sameHandle))) // their own closes may not have arrived yet
 	parent := f.findWriter(func(other *writer) bool { return sameHandle(other) && other.Role == opener })
-	if parent != nil { // it decides whether the file is complete
-		f.setStake(parent, max(parent.Stake, w.Stake))
-		f.removeWriter(w)
-		return nil
-	}
-	var err error
 	s := f.current()
 	switch {
+	case parent != nil: // it decides whether the file is complete
+		f.setStake(parent, max(parent.Stake, w.Stake))
+	case w.SyncFailed && !s.Log && s.unsaved():
+		return errSyncFailed
 	case s.Log || f.wasChangedThrough(w.Handle):
-		err = f.commit(caller)
+		return f.commit(ctx)
 	case w.Stake == bystander && s.unsaved() && len(f.writers) == 1:
-		err = errKilled
+		return errKilled
 	}
-	if err != nil && f.fs.stopped() {
-		return err // the next process inherits the request
-	}
-	f.removeWriter(w)
-	return f.conclude(err)
+	return nil
 }
 
 func (f file) wasChangedThrough(handle uint64) bool {
@@ -213,13 +203,20 @@ func (f file) wasChangedThrough(handle uint64) bool {
 
 // removeKilled handles the death of writers. It stores nothing but a log. It requires core.paths.
 func (f file) removeKilled(killed []*writer) error {
+	if len(killed) == 0 {
+		return nil
+	}
 	var err error
 	wrote := slices.ContainsFunc(killed, func(w *writer) bool { return w.Stake == author })
 	if f.current().Log && (wrote || len(killed) == len(f.writers)) {
-		err = f.commit(0)
+		err = f.commit(f.fs.ctx)
 	}
 	if err != nil && f.fs.stopped() {
 		return err
+	}
+	if err != nil && len(killed) == len(f.writers) { // no periodic store will follow
+		f.closeInBackground(killed[0], err)
+		killed = killed[1:]
 	}
 	f.dropWriters(killed)
 	return f.conclude(err)
@@ -243,13 +240,9 @@ func (f file) dropWriters(killed []*writer) {
 // because the process duplicated the descriptor of another handle. It requires core.paths.
 func (f file) releaseWriters(handle uint64) error {
 	ofHandle := func(w *writer) bool { return w.Handle == handle }
-	killed := dead(f.writersWhere(ofHandle))
-	var err error
-	if len(killed) > 0 {
-		err = f.removeKilled(killed)
-	}
+	err := f.removeKilled(dead(f.writersWhere(ofHandle)))
 	for _, w := range f.writersWhere(ofHandle) {
-		err = cmp.Or(err, f.closeWriter(w, 0))
+		f.closeInBackground(w, nil)
 	}
 	return err
 }
@@ -317,11 +310,19 @@ func dead(writers []*writer) []*writer {
 	if len(writers) == 0 {
 		return nil
 	}
-	writers = slices.Clone(writers)
-	return process.Within(func() []*writer {
-		return slices.DeleteFunc(writers, func(w *writer) bool {
-			_, killed, err := process.Exit(w.Process)
-			return !killed && !process.Gone(err)
-		})
+	ids := make(map[*writer]uint32) // the inspection may outlast the caller's lock
+	for _, w := range writers {
+		if w.Role != departed {
+			ids[w] = w.Process
+		}
+	}
+	return process.Within(func() (found []*writer) {
+		for w, id := range ids {
+			_, killed, err := process.Exit(id)
+			if killed || process.Gone(err) {
+				found = append(found, w)
+			}
+		}
+		return found
 	})
 }

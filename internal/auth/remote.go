@@ -13,7 +13,7 @@ import (
 // that can name a file, a profile or a program must not be added.
 var remoteOptions = []string{
 	"archive", // an archive is always in a bucket
-	"addressing", "allowOther", "anonymous", "backgroundFill", "cachePolicy", "consistency", "dirMode",
+	"addressing", "allowOther", "anonymous", "backgroundFill", "cachePolicy", "closeTimeout", "consistency", "dirMode",
 	"durability", "endpoint", "fileMode", "gid", "originTimeout", "prefetch",
 	"prefetchShards", "quota", "refuseLocal", "region", "requesterPays", "uid", "verifyReads", "writable",
 	"azureEndpoint", "gcsEndpoint", "sse", "sseKmsKeyId",

@@ -88,6 +88,7 @@ type Config struct {
 	Snapshot       string      `name:"snapshot" scope:"mount,get" arg:"SNAPSHOT" help:"read the object versions in this snapshot: s3://BUCKET/KEY or /PATH"`
 	Writable       bool        `name:"writable" scope:"mount" help:"allow changes"`
 	Durability     string      `name:"durability" scope:"mount" arg:"MODE" help:"what close and fsync wait for: bucket, or peer (a copy on another node)"`
+	CloseTimeout   Duration    `name:"close-timeout" scope:"mount" help:"time after which close fails and drops a file that is not stored, for programs that check its result; 0 waits"`
 	Archive        string      `name:"archive" scope:"mount" arg:"URI" help:"bucket prefix that gets a copy of the files of a writable file:// mount, and keeps deleted ones"`
 	SSE            string      `name:"sse" scope:"mount" arg:"TYPE" help:"server-side encryption of new S3 objects: AES256, aws:kms or aws:kms:dsse (default: the bucket's)"`
 	SSEKMSKeyID    string      `name:"sse-kms-key-id" scope:"mount" arg:"KEY" help:"ID, ARN or alias of the KMS key for --sse"`

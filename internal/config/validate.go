@@ -382,6 +382,12 @@ func checkMount(c Config) *problem {
 			"use bucket or peer",
 		}
 	}
+	if c.CloseTimeout < 0 {
+		return &problem{[]string{"close-timeout"}, "the timeout is negative", "use a duration such as 10m, or 0 to wait"}
+	}
+	if c.CloseTimeout != 0 && !c.Writable {
+		return &problem{[]string{"close-timeout"}, "a read-only mount stores no files", "mount with --writable"}
+	}
 	if c.Durability == DurabilityPeer && !c.Writable {
 		return &problem{[]string{"durability"}, "a read-only mount has no durability mode", "mount with --writable"}
 	}

@@ -34,6 +34,10 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 		b := m.Backlog()
 		c.Upload = accounting.Upload{Changes: b.Changes, Bytes: b.Bytes, AgeSeconds: b.AgeSeconds, Error: b.Error}
 	}
+	if w := m.Session.Waiting(); w.Files > 0 {
+		c.Upload.Changes += w.Files
+		c.Upload.Error = w.String()
+	}
 	return c
 }
 

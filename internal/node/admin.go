@@ -32,7 +32,7 @@ func (n *Node) openAdmin() (err error) {
 		Name: n.name, ID: n.id, Version: Version, Geometry: n.geometry,
 		Cache: n.cache, Disks: n.disks, Origins: n.origins, Mounts: n.mounts,
 		Cluster: n.cluster.View, Peers: n.cluster.peers.Stats(), Transfer: &n.cluster.bytes,
-		Keys: n.cluster.keys, Staging: &n.staging.Stats, Writeback: n.writeback, Backlogs: n.backlogs,
+		Keys: n.cluster.keys, Staging: &n.staging.Stats, Writeback: n.writeback, Backlogs: n.backlogsAndWaits,
 		Warm: n.warm.Stats(), Datasets: n.policy.Registry, Usage: n.usage, Endpoint: n.rpc, Ledger: n.ledger,
 	}
 	n.admin.ServeReports()

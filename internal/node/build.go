@@ -326,16 +326,13 @@ func (n *Node) buildLoaders() error {
 
 // buildMounts creates the services that applications read and write through.
 func (n *Node) buildMounts(keeper *mount.Keeper) error {
-	n.notices = notice.New(notice.Config{
+	notices := notice.New(notice.Config{
 		Endpoint: n.rpc,
-		Overlay:  n.overlay,
 		Table:    n.cluster.Ring.History().Current,
 		Joined:   n.cluster.Joined(),
-		State:    n.disks,
-		Logger:   n.log,
 	})
 	n.writes = &write.Service{
-		Notices:   n.notices,
+		Notices:   notices,
 		Node:      n.cfg,
 		Area:      n.staging,
 		Origins:   n.origins,

@@ -15,7 +15,6 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/seed"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/observe/report"
-	"github.com/shardwell/shardwell/internal/write/notice"
 	"github.com/shardwell/shardwell/peer/ratelimit"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -33,7 +32,6 @@ type controlPlane struct {
 	invalidator *dataset.Invalidator
 	rateLimits  *ratelimit.Manager
 	tunings     *kubernetes.Tunings
-	notices     *notice.Service
 	pull        *pull.Service
 	seeder      *seed.Seeder
 	rebalancer  *rebalance.Rebalancer
@@ -44,7 +42,7 @@ type controlPlane struct {
 func (n *Node) runControlPlane(ctx context.Context) {
 	var group sync.WaitGroup
 	for _, run := range []func(context.Context){
-		n.policy.Registry.Run, n.usage.Run, n.invalidator.Run, n.rateLimits.Run, n.rebalancer.Run, n.notices.Run,
+		n.policy.Registry.Run, n.usage.Run, n.invalidator.Run, n.rateLimits.Run, n.rebalancer.Run,
 	} {
 		group.Go(func() { run(ctx) })
 	}

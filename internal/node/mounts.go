@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
@@ -126,6 +127,31 @@ func (n *Node) Uploading() bool {
 
 func (n *Node) backlogs() []report.Backlog {
 	return append(n.writeback.Backlogs(), n.archives.Backlogs()...)
+}
+
+// backlogsAndWaits also lists the mounts with a waiting close, as uploads that are stuck.
+func (n *Node) backlogsAndWaits() []report.Backlog {
+	list := n.backlogs()
+	for _, m := range n.mounts.All() {
+		if w := m.Session.Waiting(); w.Files > 0 {
+			list = append(list, report.Backlog{
+				URI: strings.TrimSuffix(m.URI, "/"), Dir: m.Dir, Changes: w.Files, Bytes: w.Bytes,
+				AgeSeconds: time.Since(w.Since).Seconds(), Error: w.String(),
+			})
+		}
+	}
+	return list
+}
+
+// Waits implements [control.Node].
+func (n *Node) Waits(context.Context) (map[string]string, error) {
+	waits := make(map[string]string)
+	for _, m := range n.mounts.All() {
+		if w := m.Session.Waiting(); w.Files > 0 {
+			waits[m.Dir] = strings.ToValidUTF8(w.String(), "?")
+		}
+	}
+	return waits, nil
 }
 
 // Detach calls [mount.Manager.Detach].

@@ -18,7 +18,7 @@ const OptionArchive = "archive"
 // the node, redirects requests or consumes shared resources without a bound must not be added.
 var (
 	mountOptions = []string{
-		"backgroundFill", "cachePolicy", "consistency", "dirMode", "durability", "fileMode", "gid",
+		"backgroundFill", "cachePolicy", "closeTimeout", "consistency", "dirMode", "durability", "fileMode", "gid",
 		"prefetch", "prefetchShards", "quota", "uid", "verifyReads", "writable",
 		OptionArchive,
 	}

@@ -14,7 +14,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"path"
 	"strings"
+	"time"
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/writable"
@@ -158,7 +160,11 @@ func (s *Service) preparePeer(ctx context.Context, m *mount.Mount) (err error) {
 // Configure sets the write backend of m's session, according to the choice of [Service.Prepare].
 func (s *Service) Configure(m *mount.Mount, c *fuse.Config) {
 	if m.Options.Writable {
-		c.Cluster = s.Notices.Mount(m.Bucket, m.Prefix, m.Tenant, tenantOf(m))
+		c.Cluster = s.Notices.Bucket(m.Bucket)
+		c.CloseTimeout = time.Duration(m.Options.CloseTimeout)
+		c.Retrying = func(key string, since time.Time) error {
+			return s.Origins.Retrying(m.Bucket, since, key, path.Dir(key)+"/", m.Prefix+objstore.JournalName)
+		}
 	}
 	switch {
 	case m.Epoch != "":
@@ -271,11 +277,20 @@ type peerBackend struct {
 var _ writable.Deferred = peerBackend{}
 
 func (p peerBackend) Names() (objstore.Namespace, error) { return p.Client, nil }
+func (p peerBackend) Origin() (objstore.Writer, error)   { return p.direct.Origin() }
 func (p peerBackend) Stats() *staging.Stats              { return p.direct.Stats() }
 func (p peerBackend) Removed(objstore.Info)              {}
 
 func (p peerBackend) Progress(ctx context.Context, end uint64) (writable.Progress, error) {
 	return p.tiers.Progress(ctx, end)
+}
+
+func (p peerBackend) Store(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error) {
+	info, err := p.Client.Store(ctx, f, key, previous)
+	if errors.Is(err, journal.ErrDiscarded) || errors.Is(err, journal.ErrUnusable) {
+		err = fmt.Errorf("%w: %w", writable.ErrUnusable, err)
+	}
+	return info, err
 }
 
 func (p peerBackend) Moved(ctx context.Context, m objstore.Moved) {

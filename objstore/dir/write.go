@@ -281,9 +281,14 @@ func (w *Writer) Delete(_ context.Context, key, version string) error {
 }
 
 // MakeDir implements [objstore.Writer]. The parent must exist.
-func (w *Writer) MakeDir(_ context.Context, dir string) error {
+func (w *Writer) MakeDir(_ context.Context, dir string) error { return w.makeDir(dir, 0o777) }
+
+// MakePrivateDir is like MakeDir, with the same errors, for a directory that only its owner may use.
+func (w *Writer) MakePrivateDir(dir string) error { return w.makeDir(dir, 0o700) }
+
+func (w *Writer) makeDir(dir string, mode uint32) error {
 	return w.at(dir, func(l location) error {
-		err := unix.Mkdirat(l.dir, l.name, 0o777)
+		err := unix.Mkdirat(l.dir, l.name, mode)
 		if errors.Is(err, unix.EEXIST) {
 			return nil
 		}

@@ -84,6 +84,7 @@ type Pool struct {
 	transports *simplelru.LRU[transportKey, *s3.Store]
 	routes     *simplelru.LRU[cloud.Config, *cloud.Transport]
 	dirs       map[string]*dir.Store // by origin
+	retries    *simplelru.LRU[retryKey, retry]
 	closed     bool
 }
 
@@ -111,6 +112,7 @@ func New(cfg Config) (*Pool, error) {
 		return nil, err
 	}
 	p.stores, _ = simplelru.NewLRU[storeKey, *s3.Store](maxStores, nil) // the size is positive
+	p.retries, _ = simplelru.NewLRU[retryKey, retry](maxRetries, nil)
 	p.transports, _ = simplelru.NewLRU(maxTransports, func(_ transportKey, s *s3.Store) { s.Close() })
 	p.routes, _ = simplelru.NewLRU(maxTransports, func(_ cloud.Config, t *cloud.Transport) { t.Close() })
 	p.health = newHealth(cfg, p.probe)
@@ -201,6 +203,7 @@ func (p *Pool) wrap(store objstore.Store, b objstore.Bucket, id chunk.Identity) 
 // retryLogger returns a function for [objstore.RetryConfig.OnRetry].
 func (p *Pool) retryLogger(b objstore.Bucket) func(objstore.Op, string, int, time.Duration, error) {
 	return func(op objstore.Op, key string, attempt int, wait time.Duration, err error) {
+		p.noteRetry(b, key, err)
 		p.cfg.Logger.Warn("origin request failed, retrying", "op", op, "bucket", b.Name,
 			"key", key, "attempt", attempt, "wait", wait, "error", err)
 	}

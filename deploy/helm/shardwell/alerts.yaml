@@ -14,6 +14,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: A volume cannot upload its saved files. The node's log has the cause.
+      - alert: ShardwellCloseWaiting
+        expr: shardwell_waiting_closes > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'A job waits to save {{ $labels.file }} ({{ $labels.cause }}): {{ $labels.remedy }}.'
       - alert: ShardwellSavesDiscarded
         expr: increase(shardwell_discarded_files_total[10m]) > 0
         labels: {severity: warning}

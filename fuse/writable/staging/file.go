@@ -48,6 +48,7 @@ type File struct {
 	dirty  int64       // bytes written since the last writeback
 	frozen atomic.Bool // others may have file under another name, so changes require a copy
 
+	retry   bool  // see IsRetry
 	syncErr error // kept, because the kernel reports a failed writeback only once
 }
 
@@ -262,9 +263,12 @@ func (f *File) Keep(ctx context.Context, name string, trailer []byte) (*Kept, er
 // [objstore.ErrChanged] as a conflict.
 func (f *File) Upload(store func() error) error {
 	stats := &f.area.Stats
-	stats.Uploading.Add(1)
-	defer stats.Uploading.Add(-1)
+	if !f.retry { // writes must not wait for space that may never be freed
+		stats.Uploading.Add(1)
+		defer stats.Uploading.Add(-1)
+	}
 	err := store()
+	f.retry = err != nil
 	switch {
 	case err == nil:
 		stats.Stored.Add(1)
@@ -275,6 +279,9 @@ func (f *File) Upload(store func() error) error {
 	}
 	return err
 }
+
+// IsRetry reports whether the latest finished call of Upload has failed.
+func (f *File) IsRetry() bool { return f.retry }
 
 // Close deletes the file, except for the names that Keep and [Content.Link] gave it.
 func (f *File) Close() { f.close(false) }

@@ -31,7 +31,7 @@ const (
 // Stats holds the counters of an [Area].
 type Stats struct {
 	Bytes     atomic.Int64 // charged to all tenants
-	Uploading atomic.Int64 // calls of Upload in progress
+	Uploading atomic.Int64 // calls of Upload in progress, except retries
 
 	Stored, Conflicts, Failed atomic.Int64 // finished uploads
 	Discarded                 atomic.Int64 // files whose changes were dropped; counted by the caller

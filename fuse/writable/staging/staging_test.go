@@ -210,3 +210,17 @@ func TestRestoreChecksTheSize(t *testing.T) {
 		}
 	}
 }
+
+// A close may retry for ever, so a write on a full disk must not wait for it.
+func TestWriteDoesNotWaitForRetries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &File{area: new(Area)}
+		_ = f.Upload(func() error { return syscall.EIO })
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		err := f.Upload(func() error { return f.area.reserve(ctx, "", 1, func() error { return syscall.ENOSPC }) })
+		if !errors.Is(err, syscall.ENOSPC) {
+			t.Errorf("error = %v, want ENOSPC", err)
+		}
+	})
+}

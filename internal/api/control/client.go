@@ -132,6 +132,12 @@ func (c *Client) Usage(ctx context.Context, dir string) (Usage, error) {
 	return Usage{Objects: reply.GetObjects(), Bytes: reply.GetBytes(), LocalBytes: reply.GetLocalBytes()}, nil
 }
 
+// Waits calls [Node.Waits]. See [Client] for the errors.
+func (c *Client) Waits(ctx context.Context) (map[string]string, error) {
+	reply, err := c.rpc.Waits(ctx, &controlpb.WaitsRequest{})
+	return reply.GetByDir(), fromWire(err)
+}
+
 // Status calls [Node.Status].
 func (c *Client) Status(ctx context.Context) (report.Status, error) {
 	reply, err := c.rpc.Status(ctx, &controlpb.StatusRequest{})

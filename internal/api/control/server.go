@@ -160,6 +160,14 @@ func (h *handlers) Usage(ctx context.Context, in *controlpb.UsageRequest) (*cont
 	return &controlpb.UsageReply{Objects: u.Objects, Bytes: u.Bytes, LocalBytes: u.LocalBytes}, nil
 }
 
+func (h *handlers) Waits(ctx context.Context, _ *controlpb.WaitsRequest) (*controlpb.WaitsReply, error) {
+	if _, err := h.admit(ctx, OpUsage, ""); err != nil {
+		return nil, err
+	}
+	waits, err := h.server.node.Waits(ctx)
+	return &controlpb.WaitsReply{ByDir: waits}, toWire(err)
+}
+
 func (h *handlers) Status(ctx context.Context, _ *controlpb.StatusRequest) (*controlpb.StatusReply, error) {
 	if _, err := h.admit(ctx, OpStatus, ""); err != nil {
 		return nil, err

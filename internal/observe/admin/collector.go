@@ -55,7 +55,9 @@ func (s *Sources) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect implements [prometheus.Collector]. It reads the components' atomic counters, so the data
 // path does not depend on Prometheus.
-func (s *Sources) Collect(ch chan<- prometheus.Metric) { s.collect(ch, s.Ledger.Groups()) }
+func (s *Sources) Collect(ch chan<- prometheus.Metric) {
+	s.collect(&scrape{ch: ch, volumes: s.Ledger.Groups(), named: true})
+}
 
 // WithoutNames returns a collector that reports all mounts together, as [accounting.OtherDataset].
 func (s *Sources) WithoutNames() prometheus.Collector { return unnamed{s} }
@@ -67,11 +69,12 @@ func (u unnamed) Collect(ch chan<- prometheus.Metric) {
 	for _, g := range u.Ledger.Groups() {
 		all.Upload.Bytes = max(all.Upload.Bytes, g.Upload.Bytes)
 	}
-	u.collect(ch, []accounting.Group{all})
+	u.collect(&scrape{ch: ch, volumes: []accounting.Group{all}})
 }
 
-func (s *Sources) collect(ch chan<- prometheus.Metric, volumes []accounting.Group) {
-	sc := &scrape{Sources: s, fuse: s.Mounts.Stats(), volumes: volumes, ch: ch}
+func (s *Sources) collect(sc *scrape) {
+	sc.Sources = s
+	sc.fuse = s.Mounts.Stats()
 	for _, m := range Metrics() {
 		sc.desc = m.desc()
 		sc.valueType = prometheus.GaugeValue
@@ -87,6 +90,7 @@ type scrape struct {
 	*Sources
 	fuse      mount.Stats
 	volumes   []accounting.Group
+	named     bool // the client may see the names of tenants and their files
 	ch        chan<- prometheus.Metric
 	desc      *prometheus.Desc
 	valueType prometheus.ValueType

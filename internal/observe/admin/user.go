@@ -24,6 +24,9 @@ func (s *Sources) TenantStatus(ctx context.Context, tenant string) (report.Statu
 		return entry.Dir == m.Dir && entry.URI == m.URI
 	})
 	st.Backlogs = related(all.Backlogs, mounts, func(b report.Backlog, m *mount.Mount) bool {
+		if slices.ContainsFunc(s.Mounts.All(), func(other *mount.Mount) bool { return other.Dir == b.Dir }) {
+			return b.Dir == m.Dir // the waiting closes of one mount
+		}
 		return m.Options.Writable && b.URI == strings.TrimSuffix(m.URI, "/")
 	})
 	st.Outages = related(all.Outages, mounts, func(o report.Outage, m *mount.Mount) bool {

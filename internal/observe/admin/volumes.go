@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -45,6 +46,27 @@ var volumeMetrics = []Metric{
 	gauge("volume_upload_backlog_bytes", "Acknowledged data of all nodes that awaits upload. Aggregate with max.",
 		"namespace", "dataset").
 		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.Upload.Bytes, g.Namespace, g.Dataset) }),
+	gauge("waiting_closes", "Closes that wait because a store has failed. The labels describe a mount's oldest.",
+		"namespace", "file", "cause", "remedy").
+		from((*scrape).emitWaits),
+}
+
+func (s *scrape) emitWaits() {
+	counts := make(map[[4]string]int64) // two mounts can have the same labels
+	for _, m := range s.Mounts.All() {
+		if w := m.Session.Waiting(); w.Files > 0 {
+			namespace, file := "", "a file"
+			if s.named {
+				namespace = m.Namespace()
+				file = strings.TrimSuffix(m.URI, "/") + "/" + strings.TrimPrefix(w.Key, m.Prefix)
+			}
+			cause, remedy := w.Advice()
+			counts[[4]string{namespace, strings.ToValidUTF8(file, "?"), cause, remedy}] += int64(w.Files)
+		}
+	}
+	for labels, n := range counts {
+		s.emit(n, labels[:]...)
+	}
 }
 
 // perVolume sets the function that emits m's samples for one group of mounts.

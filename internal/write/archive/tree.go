@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -114,7 +115,8 @@ func (m *mirror) scan(ctx context.Context) (map[string]file, error) {
 }
 
 func isReserved(base string) bool {
-	return strings.HasPrefix(base, objstore.TempPrefix) || strings.HasPrefix(base, objstore.JournalName)
+	return strings.HasPrefix(base, objstore.TempPrefix) || strings.HasPrefix(base, objstore.JournalName) ||
+		base == writable.UnsavedDir
 }
 
 // link makes hard links to files in a new directory and returns its path. They keep a checkpoint readable if the

@@ -48,6 +48,9 @@ func (b *Backend) Names() (objstore.Namespace, error) {
 	return b.Origins.Writer(b.Bucket, b.Identity())
 }
 
+// Origin implements [writable.Backend].
+func (b *Backend) Origin() (objstore.Writer, error) { return b.Origins.Writer(b.Bucket, b.Identity()) }
+
 // Stats implements [writable.Backend].
 func (b *Backend) Stats() *staging.Stats { return &b.Area.Stats }
 

@@ -62,6 +62,11 @@ func (c *Client) Store(ctx context.Context, f *staging.File, key, previous strin
 	if err := c.worker.saveSpec(c.link.Spec()); err != nil {
 		return info, err
 	}
+	if f.IsRetry() {
+		if err := c.checkAppend(ctx); err != nil {
+			return info, err
+		}
+	}
 	for failures := 0; failures < replicaAttempts; {
 		info, err = c.replicate(ctx, f, key, previous)
 		if errors.Is(err, errNoReplica) {
@@ -75,6 +80,19 @@ func (c *Client) Store(ctx context.Context, f *staging.File, key, previous strin
 		c.worker.service.cfg.Logger.Warn("falling back to bucket durability", "key", key, "cause", err)
 	})
 	return c.spill(ctx, f, key, previous)
+}
+
+// checkAppend returns an error if the journal takes no changes. The copies of a failed store stay until the
+// journal's clock has advanced, so a close that keeps trying would otherwise fill two disks.
+func (c *Client) checkAppend(ctx context.Context) error {
+	v, err := c.viewInEpoch(ctx, journal.Query{})
+	if err != nil {
+		return err
+	}
+	if v.Health == journal.Stuck {
+		return fmt.Errorf("%w: %s", journal.ErrStuck, v.Error)
+	}
+	return c.link.append(ctx, journal.Change{Epoch: c.epoch})
 }
 
 // replicate makes one attempt to keep f on two nodes and add it to the journal.

@@ -541,6 +541,86 @@ func (x *UsageReply) GetLocalBytes() int64 {
 	return 0
 }
 
+type WaitsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WaitsRequest) Reset() {
+	*x = WaitsRequest{}
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WaitsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WaitsRequest) ProtoMessage() {}
+
+func (x *WaitsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WaitsRequest.ProtoReflect.Descriptor instead.
+func (*WaitsRequest) Descriptor() ([]byte, []int) {
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{9}
+}
+
+type WaitsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ByDir         map[string]string      `protobuf:"bytes,1,rep,name=by_dir,json=byDir,proto3" json:"by_dir,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // the file, cause and remedy, by mount point
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WaitsReply) Reset() {
+	*x = WaitsReply{}
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WaitsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WaitsReply) ProtoMessage() {}
+
+func (x *WaitsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WaitsReply.ProtoReflect.Descriptor instead.
+func (*WaitsReply) Descriptor() ([]byte, []int) {
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *WaitsReply) GetByDir() map[string]string {
+	if x != nil {
+		return x.ByDir
+	}
+	return nil
+}
+
 type StatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -549,7 +629,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[9]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -561,7 +641,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[9]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -574,7 +654,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{9}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{11}
 }
 
 type StatusReply struct {
@@ -586,7 +666,7 @@ type StatusReply struct {
 
 func (x *StatusReply) Reset() {
 	*x = StatusReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[10]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -598,7 +678,7 @@ func (x *StatusReply) String() string {
 func (*StatusReply) ProtoMessage() {}
 
 func (x *StatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[10]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -611,7 +691,7 @@ func (x *StatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusReply.ProtoReflect.Descriptor instead.
 func (*StatusReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{10}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StatusReply) GetStatus() *reportpb.Status {
@@ -631,7 +711,7 @@ type RefreshRequest struct {
 
 func (x *RefreshRequest) Reset() {
 	*x = RefreshRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[11]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -643,7 +723,7 @@ func (x *RefreshRequest) String() string {
 func (*RefreshRequest) ProtoMessage() {}
 
 func (x *RefreshRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[11]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -656,7 +736,7 @@ func (x *RefreshRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshRequest.ProtoReflect.Descriptor instead.
 func (*RefreshRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{11}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RefreshRequest) GetUri() string {
@@ -683,7 +763,7 @@ type RefreshReply struct {
 
 func (x *RefreshReply) Reset() {
 	*x = RefreshReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[12]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -695,7 +775,7 @@ func (x *RefreshReply) String() string {
 func (*RefreshReply) ProtoMessage() {}
 
 func (x *RefreshReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[12]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -708,7 +788,7 @@ func (x *RefreshReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshReply.ProtoReflect.Descriptor instead.
 func (*RefreshReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{12}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RefreshReply) GetInvalidated() int64 {
@@ -737,7 +817,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[13]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -749,7 +829,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[13]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -762,7 +842,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{13}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListRequest) GetUri() string {
@@ -803,7 +883,7 @@ type ListReply struct {
 
 func (x *ListReply) Reset() {
 	*x = ListReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[14]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -815,7 +895,7 @@ func (x *ListReply) String() string {
 func (*ListReply) ProtoMessage() {}
 
 func (x *ListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[14]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -828,7 +908,7 @@ func (x *ListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReply.ProtoReflect.Descriptor instead.
 func (*ListReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{14}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListReply) GetEntries() []*Entry {
@@ -850,7 +930,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -862,7 +942,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -875,7 +955,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{15}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Entry) GetName() []byte {
@@ -919,7 +999,7 @@ type ReadRequest struct {
 
 func (x *ReadRequest) Reset() {
 	*x = ReadRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -931,7 +1011,7 @@ func (x *ReadRequest) String() string {
 func (*ReadRequest) ProtoMessage() {}
 
 func (x *ReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -944,7 +1024,7 @@ func (x *ReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRequest.ProtoReflect.Descriptor instead.
 func (*ReadRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{16}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReadRequest) GetUri() string {
@@ -995,7 +1075,7 @@ type ReadReply struct {
 
 func (x *ReadReply) Reset() {
 	*x = ReadReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1007,7 +1087,7 @@ func (x *ReadReply) String() string {
 func (*ReadReply) ProtoMessage() {}
 
 func (x *ReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1020,7 +1100,7 @@ func (x *ReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadReply.ProtoReflect.Descriptor instead.
 func (*ReadReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{17}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ReadReply) GetSize() int64 {
@@ -1052,7 +1132,7 @@ type VersionRequest struct {
 
 func (x *VersionRequest) Reset() {
 	*x = VersionRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1064,7 +1144,7 @@ func (x *VersionRequest) String() string {
 func (*VersionRequest) ProtoMessage() {}
 
 func (x *VersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1077,7 +1157,7 @@ func (x *VersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionRequest.ProtoReflect.Descriptor instead.
 func (*VersionRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{18}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{20}
 }
 
 type VersionReply struct {
@@ -1090,7 +1170,7 @@ type VersionReply struct {
 
 func (x *VersionReply) Reset() {
 	*x = VersionReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1102,7 +1182,7 @@ func (x *VersionReply) String() string {
 func (*VersionReply) ProtoMessage() {}
 
 func (x *VersionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1115,7 +1195,7 @@ func (x *VersionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionReply.ProtoReflect.Descriptor instead.
 func (*VersionReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{19}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *VersionReply) GetVersion() string {
@@ -1140,7 +1220,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1152,7 +1232,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1165,7 +1245,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{20}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{22}
 }
 
 // DrainReply reports the progress of the migration.
@@ -1181,7 +1261,7 @@ type DrainReply struct {
 
 func (x *DrainReply) Reset() {
 	*x = DrainReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1193,7 +1273,7 @@ func (x *DrainReply) String() string {
 func (*DrainReply) ProtoMessage() {}
 
 func (x *DrainReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1206,7 +1286,7 @@ func (x *DrainReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainReply.ProtoReflect.Descriptor instead.
 func (*DrainReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{21}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DrainReply) GetDoneBytes() int64 {
@@ -1246,7 +1326,7 @@ type SetLeavingRequest struct {
 
 func (x *SetLeavingRequest) Reset() {
 	*x = SetLeavingRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1258,7 +1338,7 @@ func (x *SetLeavingRequest) String() string {
 func (*SetLeavingRequest) ProtoMessage() {}
 
 func (x *SetLeavingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1271,7 +1351,7 @@ func (x *SetLeavingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLeavingRequest.ProtoReflect.Descriptor instead.
 func (*SetLeavingRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{22}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SetLeavingRequest) GetLeaving() bool {
@@ -1289,7 +1369,7 @@ type SetLeavingReply struct {
 
 func (x *SetLeavingReply) Reset() {
 	*x = SetLeavingReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1381,7 @@ func (x *SetLeavingReply) String() string {
 func (*SetLeavingReply) ProtoMessage() {}
 
 func (x *SetLeavingReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1394,7 @@ func (x *SetLeavingReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLeavingReply.ProtoReflect.Descriptor instead.
 func (*SetLeavingReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{23}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{25}
 }
 
 type DoctorRequest struct {
@@ -1329,7 +1409,7 @@ type DoctorRequest struct {
 
 func (x *DoctorRequest) Reset() {
 	*x = DoctorRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1341,7 +1421,7 @@ func (x *DoctorRequest) String() string {
 func (*DoctorRequest) ProtoMessage() {}
 
 func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1354,7 +1434,7 @@ func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorRequest.ProtoReflect.Descriptor instead.
 func (*DoctorRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{24}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DoctorRequest) GetUri() string {
@@ -1394,7 +1474,7 @@ type DoctorReply struct {
 
 func (x *DoctorReply) Reset() {
 	*x = DoctorReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1406,7 +1486,7 @@ func (x *DoctorReply) String() string {
 func (*DoctorReply) ProtoMessage() {}
 
 func (x *DoctorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1419,7 +1499,7 @@ func (x *DoctorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorReply.ProtoReflect.Descriptor instead.
 func (*DoctorReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{25}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DoctorReply) GetDiagnosis() *reportpb.Diagnosis {
@@ -1437,7 +1517,7 @@ type SettingsRequest struct {
 
 func (x *SettingsRequest) Reset() {
 	*x = SettingsRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1449,7 +1529,7 @@ func (x *SettingsRequest) String() string {
 func (*SettingsRequest) ProtoMessage() {}
 
 func (x *SettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1462,7 +1542,7 @@ func (x *SettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsRequest.ProtoReflect.Descriptor instead.
 func (*SettingsRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{26}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{28}
 }
 
 // SettingsReply lets a command compare its settings with the node's. The Go type
@@ -1486,7 +1566,7 @@ type SettingsReply struct {
 
 func (x *SettingsReply) Reset() {
 	*x = SettingsReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1498,7 +1578,7 @@ func (x *SettingsReply) String() string {
 func (*SettingsReply) ProtoMessage() {}
 
 func (x *SettingsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1511,7 +1591,7 @@ func (x *SettingsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsReply.ProtoReflect.Descriptor instead.
 func (*SettingsReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{27}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SettingsReply) GetOptions() map[string]string {
@@ -1602,7 +1682,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[28]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1614,7 +1694,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[28]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1627,7 +1707,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{28}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RenewRequest) GetDir() string {
@@ -1659,7 +1739,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[29]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1671,7 +1751,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[29]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1684,7 +1764,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{29}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{31}
 }
 
 var File_internal_api_control_controlpb_control_proto protoreflect.FileDescriptor
@@ -1733,7 +1813,15 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\aobjects\x18\x01 \x01(\x03R\aobjects\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vlocal_bytes\x18\x03 \x01(\x03R\n" +
-	"localBytes\"\x0f\n" +
+	"localBytes\"\x0e\n" +
+	"\fWaitsRequest\"\x8a\x01\n" +
+	"\n" +
+	"WaitsReply\x12B\n" +
+	"\x06by_dir\x18\x01 \x03(\v2+.shardwell.control.v1.WaitsReply.ByDirEntryR\x05byDir\x1a8\n" +
+	"\n" +
+	"ByDirEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x0f\n" +
 	"\rStatusRequest\"B\n" +
 	"\vStatusReply\x123\n" +
 	"\x06status\x18\x01 \x01(\v2\x1b.shardwell.report.v1.StatusR\x06status\">\n" +
@@ -1826,12 +1914,13 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\bprevious\x18\x02 \x01(\v2!.shardwell.control.v1.CredentialsR\bprevious\x125\n" +
 	"\x04next\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\x04next\"\f\n" +
 	"\n" +
-	"RenewReply2\x8e\t\n" +
+	"RenewReply2\xdd\t\n" +
 	"\aControl\x12M\n" +
 	"\x05Mount\x12\".shardwell.control.v1.MountRequest\x1a .shardwell.control.v1.MountReply\x12P\n" +
 	"\x06Umount\x12#.shardwell.control.v1.UmountRequest\x1a!.shardwell.control.v1.UmountReply\x12S\n" +
 	"\aRelease\x12$.shardwell.control.v1.ReleaseRequest\x1a\".shardwell.control.v1.ReleaseReply\x12M\n" +
-	"\x05Usage\x12\".shardwell.control.v1.UsageRequest\x1a .shardwell.control.v1.UsageReply\x12P\n" +
+	"\x05Usage\x12\".shardwell.control.v1.UsageRequest\x1a .shardwell.control.v1.UsageReply\x12M\n" +
+	"\x05Waits\x12\".shardwell.control.v1.WaitsRequest\x1a .shardwell.control.v1.WaitsReply\x12P\n" +
 	"\x06Status\x12#.shardwell.control.v1.StatusRequest\x1a!.shardwell.control.v1.StatusReply\x12S\n" +
 	"\aRefresh\x12$.shardwell.control.v1.RefreshRequest\x1a\".shardwell.control.v1.RefreshReply\x12L\n" +
 	"\x04List\x12!.shardwell.control.v1.ListRequest\x1a\x1f.shardwell.control.v1.ListReply0\x01\x12L\n" +
@@ -1856,7 +1945,7 @@ func file_internal_api_control_controlpb_control_proto_rawDescGZIP() []byte {
 	return file_internal_api_control_controlpb_control_proto_rawDescData
 }
 
-var file_internal_api_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_internal_api_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_internal_api_control_controlpb_control_proto_goTypes = []any{
 	(*MountRequest)(nil),       // 0: shardwell.control.v1.MountRequest
 	(*Credentials)(nil),        // 1: shardwell.control.v1.Credentials
@@ -1867,85 +1956,91 @@ var file_internal_api_control_controlpb_control_proto_goTypes = []any{
 	(*ReleaseReply)(nil),       // 6: shardwell.control.v1.ReleaseReply
 	(*UsageRequest)(nil),       // 7: shardwell.control.v1.UsageRequest
 	(*UsageReply)(nil),         // 8: shardwell.control.v1.UsageReply
-	(*StatusRequest)(nil),      // 9: shardwell.control.v1.StatusRequest
-	(*StatusReply)(nil),        // 10: shardwell.control.v1.StatusReply
-	(*RefreshRequest)(nil),     // 11: shardwell.control.v1.RefreshRequest
-	(*RefreshReply)(nil),       // 12: shardwell.control.v1.RefreshReply
-	(*ListRequest)(nil),        // 13: shardwell.control.v1.ListRequest
-	(*ListReply)(nil),          // 14: shardwell.control.v1.ListReply
-	(*Entry)(nil),              // 15: shardwell.control.v1.Entry
-	(*ReadRequest)(nil),        // 16: shardwell.control.v1.ReadRequest
-	(*ReadReply)(nil),          // 17: shardwell.control.v1.ReadReply
-	(*VersionRequest)(nil),     // 18: shardwell.control.v1.VersionRequest
-	(*VersionReply)(nil),       // 19: shardwell.control.v1.VersionReply
-	(*DrainRequest)(nil),       // 20: shardwell.control.v1.DrainRequest
-	(*DrainReply)(nil),         // 21: shardwell.control.v1.DrainReply
-	(*SetLeavingRequest)(nil),  // 22: shardwell.control.v1.SetLeavingRequest
-	(*SetLeavingReply)(nil),    // 23: shardwell.control.v1.SetLeavingReply
-	(*DoctorRequest)(nil),      // 24: shardwell.control.v1.DoctorRequest
-	(*DoctorReply)(nil),        // 25: shardwell.control.v1.DoctorReply
-	(*SettingsRequest)(nil),    // 26: shardwell.control.v1.SettingsRequest
-	(*SettingsReply)(nil),      // 27: shardwell.control.v1.SettingsReply
-	(*RenewRequest)(nil),       // 28: shardwell.control.v1.RenewRequest
-	(*RenewReply)(nil),         // 29: shardwell.control.v1.RenewReply
-	nil,                        // 30: shardwell.control.v1.MountRequest.OptionsEntry
-	nil,                        // 31: shardwell.control.v1.ListRequest.OptionsEntry
-	nil,                        // 32: shardwell.control.v1.ReadRequest.OptionsEntry
-	nil,                        // 33: shardwell.control.v1.DoctorRequest.OptionsEntry
-	nil,                        // 34: shardwell.control.v1.SettingsReply.OptionsEntry
-	nil,                        // 35: shardwell.control.v1.SettingsReply.CloudDigestsEntry
-	(*reportpb.Status)(nil),    // 36: shardwell.report.v1.Status
-	(*reportpb.Diagnosis)(nil), // 37: shardwell.report.v1.Diagnosis
+	(*WaitsRequest)(nil),       // 9: shardwell.control.v1.WaitsRequest
+	(*WaitsReply)(nil),         // 10: shardwell.control.v1.WaitsReply
+	(*StatusRequest)(nil),      // 11: shardwell.control.v1.StatusRequest
+	(*StatusReply)(nil),        // 12: shardwell.control.v1.StatusReply
+	(*RefreshRequest)(nil),     // 13: shardwell.control.v1.RefreshRequest
+	(*RefreshReply)(nil),       // 14: shardwell.control.v1.RefreshReply
+	(*ListRequest)(nil),        // 15: shardwell.control.v1.ListRequest
+	(*ListReply)(nil),          // 16: shardwell.control.v1.ListReply
+	(*Entry)(nil),              // 17: shardwell.control.v1.Entry
+	(*ReadRequest)(nil),        // 18: shardwell.control.v1.ReadRequest
+	(*ReadReply)(nil),          // 19: shardwell.control.v1.ReadReply
+	(*VersionRequest)(nil),     // 20: shardwell.control.v1.VersionRequest
+	(*VersionReply)(nil),       // 21: shardwell.control.v1.VersionReply
+	(*DrainRequest)(nil),       // 22: shardwell.control.v1.DrainRequest
+	(*DrainReply)(nil),         // 23: shardwell.control.v1.DrainReply
+	(*SetLeavingRequest)(nil),  // 24: shardwell.control.v1.SetLeavingRequest
+	(*SetLeavingReply)(nil),    // 25: shardwell.control.v1.SetLeavingReply
+	(*DoctorRequest)(nil),      // 26: shardwell.control.v1.DoctorRequest
+	(*DoctorReply)(nil),        // 27: shardwell.control.v1.DoctorReply
+	(*SettingsRequest)(nil),    // 28: shardwell.control.v1.SettingsRequest
+	(*SettingsReply)(nil),      // 29: shardwell.control.v1.SettingsReply
+	(*RenewRequest)(nil),       // 30: shardwell.control.v1.RenewRequest
+	(*RenewReply)(nil),         // 31: shardwell.control.v1.RenewReply
+	nil,                        // 32: shardwell.control.v1.MountRequest.OptionsEntry
+	nil,                        // 33: shardwell.control.v1.WaitsReply.ByDirEntry
+	nil,                        // 34: shardwell.control.v1.ListRequest.OptionsEntry
+	nil,                        // 35: shardwell.control.v1.ReadRequest.OptionsEntry
+	nil,                        // 36: shardwell.control.v1.DoctorRequest.OptionsEntry
+	nil,                        // 37: shardwell.control.v1.SettingsReply.OptionsEntry
+	nil,                        // 38: shardwell.control.v1.SettingsReply.CloudDigestsEntry
+	(*reportpb.Status)(nil),    // 39: shardwell.report.v1.Status
+	(*reportpb.Diagnosis)(nil), // 40: shardwell.report.v1.Diagnosis
 }
 var file_internal_api_control_controlpb_control_proto_depIdxs = []int32{
-	30, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
+	32, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
 	1,  // 1: shardwell.control.v1.MountRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	36, // 2: shardwell.control.v1.StatusReply.status:type_name -> shardwell.report.v1.Status
-	31, // 3: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
-	1,  // 4: shardwell.control.v1.ListRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	15, // 5: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
-	32, // 6: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
-	1,  // 7: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	33, // 8: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
-	1,  // 9: shardwell.control.v1.DoctorRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	37, // 10: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.report.v1.Diagnosis
-	34, // 11: shardwell.control.v1.SettingsReply.options:type_name -> shardwell.control.v1.SettingsReply.OptionsEntry
-	35, // 12: shardwell.control.v1.SettingsReply.cloud_digests:type_name -> shardwell.control.v1.SettingsReply.CloudDigestsEntry
-	1,  // 13: shardwell.control.v1.RenewRequest.previous:type_name -> shardwell.control.v1.Credentials
-	1,  // 14: shardwell.control.v1.RenewRequest.next:type_name -> shardwell.control.v1.Credentials
-	0,  // 15: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
-	3,  // 16: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
-	5,  // 17: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
-	7,  // 18: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
-	9,  // 19: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
-	11, // 20: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
-	13, // 21: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
-	16, // 22: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
-	18, // 23: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
-	20, // 24: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
-	22, // 25: shardwell.control.v1.Control.SetLeaving:input_type -> shardwell.control.v1.SetLeavingRequest
-	24, // 26: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
-	26, // 27: shardwell.control.v1.Control.Settings:input_type -> shardwell.control.v1.SettingsRequest
-	28, // 28: shardwell.control.v1.Control.Renew:input_type -> shardwell.control.v1.RenewRequest
-	2,  // 29: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
-	4,  // 30: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
-	6,  // 31: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
-	8,  // 32: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
-	10, // 33: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
-	12, // 34: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
-	14, // 35: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
-	17, // 36: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
-	19, // 37: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
-	21, // 38: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
-	23, // 39: shardwell.control.v1.Control.SetLeaving:output_type -> shardwell.control.v1.SetLeavingReply
-	25, // 40: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
-	27, // 41: shardwell.control.v1.Control.Settings:output_type -> shardwell.control.v1.SettingsReply
-	29, // 42: shardwell.control.v1.Control.Renew:output_type -> shardwell.control.v1.RenewReply
-	29, // [29:43] is the sub-list for method output_type
-	15, // [15:29] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	33, // 2: shardwell.control.v1.WaitsReply.by_dir:type_name -> shardwell.control.v1.WaitsReply.ByDirEntry
+	39, // 3: shardwell.control.v1.StatusReply.status:type_name -> shardwell.report.v1.Status
+	34, // 4: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
+	1,  // 5: shardwell.control.v1.ListRequest.credentials:type_name -> shardwell.control.v1.Credentials
+	17, // 6: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
+	35, // 7: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
+	1,  // 8: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
+	36, // 9: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
+	1,  // 10: shardwell.control.v1.DoctorRequest.credentials:type_name -> shardwell.control.v1.Credentials
+	40, // 11: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.report.v1.Diagnosis
+	37, // 12: shardwell.control.v1.SettingsReply.options:type_name -> shardwell.control.v1.SettingsReply.OptionsEntry
+	38, // 13: shardwell.control.v1.SettingsReply.cloud_digests:type_name -> shardwell.control.v1.SettingsReply.CloudDigestsEntry
+	1,  // 14: shardwell.control.v1.RenewRequest.previous:type_name -> shardwell.control.v1.Credentials
+	1,  // 15: shardwell.control.v1.RenewRequest.next:type_name -> shardwell.control.v1.Credentials
+	0,  // 16: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
+	3,  // 17: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
+	5,  // 18: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
+	7,  // 19: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
+	9,  // 20: shardwell.control.v1.Control.Waits:input_type -> shardwell.control.v1.WaitsRequest
+	11, // 21: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
+	13, // 22: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
+	15, // 23: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
+	18, // 24: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
+	20, // 25: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
+	22, // 26: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
+	24, // 27: shardwell.control.v1.Control.SetLeaving:input_type -> shardwell.control.v1.SetLeavingRequest
+	26, // 28: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
+	28, // 29: shardwell.control.v1.Control.Settings:input_type -> shardwell.control.v1.SettingsRequest
+	30, // 30: shardwell.control.v1.Control.Renew:input_type -> shardwell.control.v1.RenewRequest
+	2,  // 31: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
+	4,  // 32: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
+	6,  // 33: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
+	8,  // 34: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
+	10, // 35: shardwell.control.v1.Control.Waits:output_type -> shardwell.control.v1.WaitsReply
+	12, // 36: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
+	14, // 37: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
+	16, // 38: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
+	19, // 39: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
+	21, // 40: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
+	23, // 41: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
+	25, // 42: shardwell.control.v1.Control.SetLeaving:output_type -> shardwell.control.v1.SetLeavingReply
+	27, // 43: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
+	29, // 44: shardwell.control.v1.Control.Settings:output_type -> shardwell.control.v1.SettingsReply
+	31, // 45: shardwell.control.v1.Control.Renew:output_type -> shardwell.control.v1.RenewReply
+	31, // [31:46] is the sub-list for method output_type
+	16, // [16:31] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_internal_api_control_controlpb_control_proto_init() }
@@ -1959,7 +2054,7 @@ func file_internal_api_control_controlpb_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_control_proto_rawDesc), len(file_internal_api_control_controlpb_control_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   36,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

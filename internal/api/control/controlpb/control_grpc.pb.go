@@ -23,6 +23,7 @@ const (
 	Control_Umount_FullMethodName     = "/shardwell.control.v1.Control/Umount"
 	Control_Release_FullMethodName    = "/shardwell.control.v1.Control/Release"
 	Control_Usage_FullMethodName      = "/shardwell.control.v1.Control/Usage"
+	Control_Waits_FullMethodName      = "/shardwell.control.v1.Control/Waits"
 	Control_Status_FullMethodName     = "/shardwell.control.v1.Control/Status"
 	Control_Refresh_FullMethodName    = "/shardwell.control.v1.Control/Refresh"
 	Control_List_FullMethodName       = "/shardwell.control.v1.Control/List"
@@ -46,6 +47,8 @@ type ControlClient interface {
 	Umount(ctx context.Context, in *UmountRequest, opts ...grpc.CallOption) (*UmountReply, error)
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseReply, error)
 	Usage(ctx context.Context, in *UsageRequest, opts ...grpc.CallOption) (*UsageReply, error)
+	// Waits describes the closes that wait because a store has failed.
+	Waits(ctx context.Context, in *WaitsRequest, opts ...grpc.CallOption) (*WaitsReply, error)
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusReply, error)
 	Refresh(ctx context.Context, in *RefreshRequest, opts ...grpc.CallOption) (*RefreshReply, error)
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListReply], error)
@@ -100,6 +103,16 @@ func (c *controlClient) Usage(ctx context.Context, in *UsageRequest, opts ...grp
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(UsageReply)
 	err := c.cc.Invoke(ctx, Control_Usage_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *controlClient) Waits(ctx context.Context, in *WaitsRequest, opts ...grpc.CallOption) (*WaitsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WaitsReply)
+	err := c.cc.Invoke(ctx, Control_Waits_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -244,6 +257,8 @@ type ControlServer interface {
 	Umount(context.Context, *UmountRequest) (*UmountReply, error)
 	Release(context.Context, *ReleaseRequest) (*ReleaseReply, error)
 	Usage(context.Context, *UsageRequest) (*UsageReply, error)
+	// Waits describes the closes that wait because a store has failed.
+	Waits(context.Context, *WaitsRequest) (*WaitsReply, error)
 	Status(context.Context, *StatusRequest) (*StatusReply, error)
 	Refresh(context.Context, *RefreshRequest) (*RefreshReply, error)
 	List(*ListRequest, grpc.ServerStreamingServer[ListReply]) error
@@ -275,6 +290,9 @@ func (UnimplementedControlServer) Release(context.Context, *ReleaseRequest) (*Re
 }
 func (UnimplementedControlServer) Usage(context.Context, *UsageRequest) (*UsageReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Usage not implemented")
+}
+func (UnimplementedControlServer) Waits(context.Context, *WaitsRequest) (*WaitsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Waits not implemented")
 }
 func (UnimplementedControlServer) Status(context.Context, *StatusRequest) (*StatusReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
@@ -395,6 +413,24 @@ func _Control_Usage_Handler(srv interface{}, ctx context.Context, dec func(inter
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ControlServer).Usage(ctx, req.(*UsageRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Control_Waits_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WaitsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlServer).Waits(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Control_Waits_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlServer).Waits(ctx, req.(*WaitsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -580,6 +616,10 @@ var Control_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Usage",
 			Handler:    _Control_Usage_Handler,
+		},
+		{
+			MethodName: "Waits",
+			Handler:    _Control_Waits_Handler,
 		},
 		{
 			MethodName: "Status",

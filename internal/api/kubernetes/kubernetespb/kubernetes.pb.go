@@ -150,6 +150,7 @@ type Options struct {
 	Consistency    *string                `protobuf:"bytes,6,opt,name=consistency,proto3,oneof" json:"consistency,omitempty"`
 	DirMode        *string                `protobuf:"bytes,7,opt,name=dir_mode,json=dirMode,proto3,oneof" json:"dir_mode,omitempty"`
 	Durability     *string                `protobuf:"bytes,8,opt,name=durability,proto3,oneof" json:"durability,omitempty"`
+	CloseTimeout   *string                `protobuf:"bytes,39,opt,name=close_timeout,json=closeTimeout,proto3,oneof" json:"close_timeout,omitempty"`
 	Endpoint       *string                `protobuf:"bytes,9,opt,name=endpoint,proto3,oneof" json:"endpoint,omitempty"`
 	FileMode       *string                `protobuf:"bytes,10,opt,name=file_mode,json=fileMode,proto3,oneof" json:"file_mode,omitempty"`
 	Gid            *int64                 `protobuf:"varint,11,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
@@ -256,6 +257,13 @@ func (x *Options) GetDirMode() string {
 func (x *Options) GetDurability() string {
 	if x != nil && x.Durability != nil {
 		return *x.Durability
+	}
+	return ""
+}
+
+func (x *Options) GetCloseTimeout() string {
+	if x != nil && x.CloseTimeout != nil {
+		return *x.CloseTimeout
 	}
 	return ""
 }
@@ -970,7 +978,7 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\aoptions\x18\x02 \x01(\v2 .shardwell.kubernetes.v1.OptionsR\aoptions\x12C\n" +
 	"\vcredentials\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x127\n" +
 	"\x06tenant\x18\x04 \x01(\v2\x1f.shardwell.kubernetes.v1.TenantR\x06tenant\x12\x0e\n" +
-	"\x02ca\x18\x05 \x01(\fR\x02ca\"\x80\v\n" +
+	"\x02ca\x18\x05 \x01(\fR\x02ca\"\xbc\v\n" +
 	"\aOptions\x12#\n" +
 	"\n" +
 	"addressing\x18\x01 \x01(\tH\x00R\n" +
@@ -984,29 +992,30 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\bdir_mode\x18\a \x01(\tH\x06R\adirMode\x88\x01\x01\x12#\n" +
 	"\n" +
 	"durability\x18\b \x01(\tH\aR\n" +
-	"durability\x88\x01\x01\x12\x1f\n" +
-	"\bendpoint\x18\t \x01(\tH\bR\bendpoint\x88\x01\x01\x12 \n" +
+	"durability\x88\x01\x01\x12(\n" +
+	"\rclose_timeout\x18' \x01(\tH\bR\fcloseTimeout\x88\x01\x01\x12\x1f\n" +
+	"\bendpoint\x18\t \x01(\tH\tR\bendpoint\x88\x01\x01\x12 \n" +
 	"\tfile_mode\x18\n" +
-	" \x01(\tH\tR\bfileMode\x88\x01\x01\x12\x15\n" +
-	"\x03gid\x18\v \x01(\x03H\n" +
-	"R\x03gid\x88\x01\x01\x12*\n" +
-	"\x0eorigin_timeout\x18\f \x01(\tH\vR\roriginTimeout\x88\x01\x01\x12\x1f\n" +
-	"\bprefetch\x18\r \x01(\tH\fR\bprefetch\x88\x01\x01\x12,\n" +
-	"\x0fprefetch_shards\x18\x0e \x01(\x03H\rR\x0eprefetchShards\x88\x01\x01\x12\x19\n" +
-	"\x05proxy\x18\x0f \x01(\tH\x0eR\x05proxy\x88\x01\x01\x12\x19\n" +
-	"\x05quota\x18\x10 \x01(\tH\x0fR\x05quota\x88\x01\x01\x12&\n" +
-	"\frefuse_local\x18\x11 \x01(\bH\x10R\vrefuseLocal\x88\x01\x01\x12\x1b\n" +
-	"\x06region\x18\x12 \x01(\tH\x11R\x06region\x88\x01\x01\x12*\n" +
-	"\x0erequester_pays\x18\x13 \x01(\bH\x12R\rrequesterPays\x88\x01\x01\x12\x1f\n" +
-	"\bsnapshot\x18\x14 \x01(\tH\x13R\bsnapshot\x88\x01\x01\x12\x15\n" +
-	"\x03uid\x18\x16 \x01(\x03H\x14R\x03uid\x88\x01\x01\x12&\n" +
-	"\fverify_reads\x18\x17 \x01(\tH\x15R\vverifyReads\x88\x01\x01\x12\x1f\n" +
-	"\bwritable\x18\x18 \x01(\bH\x16R\bwritable\x88\x01\x01\x12&\n" +
-	"\fgcs_endpoint\x18\x1b \x01(\tH\x17R\vgcsEndpoint\x88\x01\x01\x12*\n" +
-	"\x0eazure_endpoint\x18\x1c \x01(\tH\x18R\razureEndpoint\x88\x01\x01\x12\x1d\n" +
-	"\aarchive\x18\x1d \x01(\tH\x19R\aarchive\x88\x01\x01\x12\x15\n" +
-	"\x03sse\x18( \x01(\tH\x1aR\x03sse\x88\x01\x01\x12(\n" +
-	"\x0esse_kms_key_id\x18) \x01(\tH\x1bR\vsseKmsKeyId\x88\x01\x01B\r\n" +
+	" \x01(\tH\n" +
+	"R\bfileMode\x88\x01\x01\x12\x15\n" +
+	"\x03gid\x18\v \x01(\x03H\vR\x03gid\x88\x01\x01\x12*\n" +
+	"\x0eorigin_timeout\x18\f \x01(\tH\fR\roriginTimeout\x88\x01\x01\x12\x1f\n" +
+	"\bprefetch\x18\r \x01(\tH\rR\bprefetch\x88\x01\x01\x12,\n" +
+	"\x0fprefetch_shards\x18\x0e \x01(\x03H\x0eR\x0eprefetchShards\x88\x01\x01\x12\x19\n" +
+	"\x05proxy\x18\x0f \x01(\tH\x0fR\x05proxy\x88\x01\x01\x12\x19\n" +
+	"\x05quota\x18\x10 \x01(\tH\x10R\x05quota\x88\x01\x01\x12&\n" +
+	"\frefuse_local\x18\x11 \x01(\bH\x11R\vrefuseLocal\x88\x01\x01\x12\x1b\n" +
+	"\x06region\x18\x12 \x01(\tH\x12R\x06region\x88\x01\x01\x12*\n" +
+	"\x0erequester_pays\x18\x13 \x01(\bH\x13R\rrequesterPays\x88\x01\x01\x12\x1f\n" +
+	"\bsnapshot\x18\x14 \x01(\tH\x14R\bsnapshot\x88\x01\x01\x12\x15\n" +
+	"\x03uid\x18\x16 \x01(\x03H\x15R\x03uid\x88\x01\x01\x12&\n" +
+	"\fverify_reads\x18\x17 \x01(\tH\x16R\vverifyReads\x88\x01\x01\x12\x1f\n" +
+	"\bwritable\x18\x18 \x01(\bH\x17R\bwritable\x88\x01\x01\x12&\n" +
+	"\fgcs_endpoint\x18\x1b \x01(\tH\x18R\vgcsEndpoint\x88\x01\x01\x12*\n" +
+	"\x0eazure_endpoint\x18\x1c \x01(\tH\x19R\razureEndpoint\x88\x01\x01\x12\x1d\n" +
+	"\aarchive\x18\x1d \x01(\tH\x1aR\aarchive\x88\x01\x01\x12\x15\n" +
+	"\x03sse\x18( \x01(\tH\x1bR\x03sse\x88\x01\x01\x12(\n" +
+	"\x0esse_kms_key_id\x18) \x01(\tH\x1cR\vsseKmsKeyId\x88\x01\x01B\r\n" +
 	"\v_addressingB\x0e\n" +
 	"\f_allow_otherB\f\n" +
 	"\n" +
@@ -1015,7 +1024,8 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\r_cache_policyB\x0e\n" +
 	"\f_consistencyB\v\n" +
 	"\t_dir_modeB\r\n" +
-	"\v_durabilityB\v\n" +
+	"\v_durabilityB\x10\n" +
+	"\x0e_close_timeoutB\v\n" +
 	"\t_endpointB\f\n" +
 	"\n" +
 	"_file_modeB\x06\n" +

@@ -7,12 +7,11 @@
 package noticepb
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -21,463 +20,6 @@ const (
 	// Verify that runtime/protoimpl is sufficiently up-to-date.
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
-
-// A Failure is a file that a mount could not store. It is also the item of the replicated map.
-type Failure struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`           // hash of the scope and the key
-	Tenant        uint64                 `protobuf:"fixed64,2,opt,name=tenant,proto3" json:"tenant,omitempty"` // hash of the party to which the entry is charged
-	Scope         []byte                 `protobuf:"bytes,3,opt,name=scope,proto3" json:"scope,omitempty"`     // hash of the tenant's name and the bucket; empty if the failure is cleared
-	Key           []byte                 `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
-	PrefixBytes   uint32                 `protobuf:"varint,5,opt,name=prefix_bytes,json=prefixBytes,proto3" json:"prefix_bytes,omitempty"` // length of the mount's prefix, which starts key
-	Size          int64                  `protobuf:"varint,6,opt,name=size,proto3" json:"size,omitempty"`                                  // of the lost content, in bytes
-	Time          int64                  `protobuf:"varint,7,opt,name=time,proto3" json:"time,omitempty"`                                  // Unix nanoseconds on the writer's clock
-	Version       int64                  `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`
-	Member        string                 `protobuf:"bytes,9,opt,name=member,proto3" json:"member,omitempty"` // of the writer
-	Job           []*Program             `protobuf:"bytes,10,rep,name=job,proto3" json:"job,omitempty"`      // the writer, and then its ancestors
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Failure) Reset() {
-	*x = Failure{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Failure) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Failure) ProtoMessage() {}
-
-func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Failure.ProtoReflect.Descriptor instead.
-func (*Failure) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *Failure) GetId() []byte {
-	if x != nil {
-		return x.Id
-	}
-	return nil
-}
-
-func (x *Failure) GetTenant() uint64 {
-	if x != nil {
-		return x.Tenant
-	}
-	return 0
-}
-
-func (x *Failure) GetScope() []byte {
-	if x != nil {
-		return x.Scope
-	}
-	return nil
-}
-
-func (x *Failure) GetKey() []byte {
-	if x != nil {
-		return x.Key
-	}
-	return nil
-}
-
-func (x *Failure) GetPrefixBytes() uint32 {
-	if x != nil {
-		return x.PrefixBytes
-	}
-	return 0
-}
-
-func (x *Failure) GetSize() int64 {
-	if x != nil {
-		return x.Size
-	}
-	return 0
-}
-
-func (x *Failure) GetTime() int64 {
-	if x != nil {
-		return x.Time
-	}
-	return 0
-}
-
-func (x *Failure) GetVersion() int64 {
-	if x != nil {
-		return x.Version
-	}
-	return 0
-}
-
-func (x *Failure) GetMember() string {
-	if x != nil {
-		return x.Member
-	}
-	return ""
-}
-
-func (x *Failure) GetJob() []*Program {
-	if x != nil {
-		return x.Job
-	}
-	return nil
-}
-
-type Program struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Started       int64                  `protobuf:"varint,2,opt,name=started,proto3" json:"started,omitempty"`  // nanoseconds since boot
-	Command       uint64                 `protobuf:"fixed64,3,opt,name=command,proto3" json:"command,omitempty"` // hash of the command line, or 0
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Program) Reset() {
-	*x = Program{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Program) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Program) ProtoMessage() {}
-
-func (x *Program) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Program.ProtoReflect.Descriptor instead.
-func (*Program) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *Program) GetId() uint32 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-func (x *Program) GetStarted() int64 {
-	if x != nil {
-		return x.Started
-	}
-	return 0
-}
-
-func (x *Program) GetCommand() uint64 {
-	if x != nil {
-		return x.Command
-	}
-	return 0
-}
-
-type PutFailuresRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Failures      []*Failure             `protobuf:"bytes,1,rep,name=failures,proto3" json:"failures,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PutFailuresRequest) Reset() {
-	*x = PutFailuresRequest{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PutFailuresRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PutFailuresRequest) ProtoMessage() {}
-
-func (x *PutFailuresRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PutFailuresRequest.ProtoReflect.Descriptor instead.
-func (*PutFailuresRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *PutFailuresRequest) GetFailures() []*Failure {
-	if x != nil {
-		return x.Failures
-	}
-	return nil
-}
-
-type PutFailuresResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PutFailuresResponse) Reset() {
-	*x = PutFailuresResponse{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PutFailuresResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PutFailuresResponse) ProtoMessage() {}
-
-func (x *PutFailuresResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PutFailuresResponse.ProtoReflect.Descriptor instead.
-func (*PutFailuresResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{3}
-}
-
-type ListFailuresRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Scope         []byte                 `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
-	Path          []byte                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Under         bool                   `protobuf:"varint,3,opt,name=under,proto3" json:"under,omitempty"` // select the keys that start with path, instead of the prefixes that contain it
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListFailuresRequest) Reset() {
-	*x = ListFailuresRequest{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListFailuresRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListFailuresRequest) ProtoMessage() {}
-
-func (x *ListFailuresRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListFailuresRequest.ProtoReflect.Descriptor instead.
-func (*ListFailuresRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *ListFailuresRequest) GetScope() []byte {
-	if x != nil {
-		return x.Scope
-	}
-	return nil
-}
-
-func (x *ListFailuresRequest) GetPath() []byte {
-	if x != nil {
-		return x.Path
-	}
-	return nil
-}
-
-func (x *ListFailuresRequest) GetUnder() bool {
-	if x != nil {
-		return x.Under
-	}
-	return false
-}
-
-type ListFailuresResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Failures      []*Failure             `protobuf:"bytes,1,rep,name=failures,proto3" json:"failures,omitempty"`
-	Total         uint32                 `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListFailuresResponse) Reset() {
-	*x = ListFailuresResponse{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListFailuresResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListFailuresResponse) ProtoMessage() {}
-
-func (x *ListFailuresResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListFailuresResponse.ProtoReflect.Descriptor instead.
-func (*ListFailuresResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *ListFailuresResponse) GetFailures() []*Failure {
-	if x != nil {
-		return x.Failures
-	}
-	return nil
-}
-
-func (x *ListFailuresResponse) GetTotal() uint32 {
-	if x != nil {
-		return x.Total
-	}
-	return 0
-}
-
-type FindRunningRequest struct {
-	state         protoimpl.MessageState      `protogen:"open.v1"`
-	Groups        []*FindRunningRequest_Group `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FindRunningRequest) Reset() {
-	*x = FindRunningRequest{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FindRunningRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FindRunningRequest) ProtoMessage() {}
-
-func (x *FindRunningRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FindRunningRequest.ProtoReflect.Descriptor instead.
-func (*FindRunningRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *FindRunningRequest) GetGroups() []*FindRunningRequest_Group {
-	if x != nil {
-		return x.Groups
-	}
-	return nil
-}
-
-type FindRunningResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Running       []bool                 `protobuf:"varint,1,rep,packed,name=running,proto3" json:"running,omitempty"` // for each group, whether any of its programs is running
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FindRunningResponse) Reset() {
-	*x = FindRunningResponse{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FindRunningResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FindRunningResponse) ProtoMessage() {}
-
-func (x *FindRunningResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FindRunningResponse.ProtoReflect.Descriptor instead.
-func (*FindRunningResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *FindRunningResponse) GetRunning() []bool {
-	if x != nil {
-		return x.Running
-	}
-	return nil
-}
 
 type GenerationRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -489,7 +31,7 @@ type GenerationRequest struct {
 
 func (x *GenerationRequest) Reset() {
 	*x = GenerationRequest{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[8]
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -501,7 +43,7 @@ func (x *GenerationRequest) String() string {
 func (*GenerationRequest) ProtoMessage() {}
 
 func (x *GenerationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[8]
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -514,7 +56,7 @@ func (x *GenerationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GenerationRequest.ProtoReflect.Descriptor instead.
 func (*GenerationRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{8}
+	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *GenerationRequest) GetBucket() uint64 {
@@ -540,7 +82,7 @@ type GenerationResponse struct {
 
 func (x *GenerationResponse) Reset() {
 	*x = GenerationResponse{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[9]
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -552,7 +94,7 @@ func (x *GenerationResponse) String() string {
 func (*GenerationResponse) ProtoMessage() {}
 
 func (x *GenerationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[9]
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -565,7 +107,7 @@ func (x *GenerationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GenerationResponse.ProtoReflect.Descriptor instead.
 func (*GenerationResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{9}
+	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *GenerationResponse) GetGeneration() uint64 {
@@ -575,98 +117,19 @@ func (x *GenerationResponse) GetGeneration() uint64 {
 	return 0
 }
 
-type FindRunningRequest_Group struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Programs      []*Program             `protobuf:"bytes,1,rep,name=programs,proto3" json:"programs,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FindRunningRequest_Group) Reset() {
-	*x = FindRunningRequest_Group{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FindRunningRequest_Group) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FindRunningRequest_Group) ProtoMessage() {}
-
-func (x *FindRunningRequest_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FindRunningRequest_Group.ProtoReflect.Descriptor instead.
-func (*FindRunningRequest_Group) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{6, 0}
-}
-
-func (x *FindRunningRequest_Group) GetPrograms() []*Program {
-	if x != nil {
-		return x.Programs
-	}
-	return nil
-}
-
 var File_internal_write_notice_noticepb_notice_proto protoreflect.FileDescriptor
 
 const file_internal_write_notice_noticepb_notice_proto_rawDesc = "" +
 	"\n" +
-	"+internal/write/notice/noticepb/notice.proto\x12\x13shardwell.notice.v1\"\x86\x02\n" +
-	"\aFailure\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\fR\x02id\x12\x16\n" +
-	"\x06tenant\x18\x02 \x01(\x06R\x06tenant\x12\x14\n" +
-	"\x05scope\x18\x03 \x01(\fR\x05scope\x12\x10\n" +
-	"\x03key\x18\x04 \x01(\fR\x03key\x12!\n" +
-	"\fprefix_bytes\x18\x05 \x01(\rR\vprefixBytes\x12\x12\n" +
-	"\x04size\x18\x06 \x01(\x03R\x04size\x12\x12\n" +
-	"\x04time\x18\a \x01(\x03R\x04time\x12\x18\n" +
-	"\aversion\x18\b \x01(\x03R\aversion\x12\x16\n" +
-	"\x06member\x18\t \x01(\tR\x06member\x12.\n" +
-	"\x03job\x18\n" +
-	" \x03(\v2\x1c.shardwell.notice.v1.ProgramR\x03job\"M\n" +
-	"\aProgram\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
-	"\astarted\x18\x02 \x01(\x03R\astarted\x12\x18\n" +
-	"\acommand\x18\x03 \x01(\x06R\acommand\"N\n" +
-	"\x12PutFailuresRequest\x128\n" +
-	"\bfailures\x18\x01 \x03(\v2\x1c.shardwell.notice.v1.FailureR\bfailures\"\x15\n" +
-	"\x13PutFailuresResponse\"U\n" +
-	"\x13ListFailuresRequest\x12\x14\n" +
-	"\x05scope\x18\x01 \x01(\fR\x05scope\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\fR\x04path\x12\x14\n" +
-	"\x05under\x18\x03 \x01(\bR\x05under\"f\n" +
-	"\x14ListFailuresResponse\x128\n" +
-	"\bfailures\x18\x01 \x03(\v2\x1c.shardwell.notice.v1.FailureR\bfailures\x12\x14\n" +
-	"\x05total\x18\x02 \x01(\rR\x05total\"\x9e\x01\n" +
-	"\x12FindRunningRequest\x12E\n" +
-	"\x06groups\x18\x01 \x03(\v2-.shardwell.notice.v1.FindRunningRequest.GroupR\x06groups\x1aA\n" +
-	"\x05Group\x128\n" +
-	"\bprograms\x18\x01 \x03(\v2\x1c.shardwell.notice.v1.ProgramR\bprograms\"/\n" +
-	"\x13FindRunningResponse\x12\x18\n" +
-	"\arunning\x18\x01 \x03(\bR\arunning\"E\n" +
+	"+internal/write/notice/noticepb/notice.proto\x12\x13shardwell.notice.v1\"E\n" +
 	"\x11GenerationRequest\x12\x16\n" +
 	"\x06bucket\x18\x01 \x01(\x06R\x06bucket\x12\x18\n" +
 	"\aadvance\x18\x02 \x01(\bR\aadvance\"4\n" +
 	"\x12GenerationResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x06R\n" +
-	"generation2\x91\x03\n" +
-	"\aNotices\x12`\n" +
-	"\vPutFailures\x12'.shardwell.notice.v1.PutFailuresRequest\x1a(.shardwell.notice.v1.PutFailuresResponse\x12c\n" +
-	"\fListFailures\x12(.shardwell.notice.v1.ListFailuresRequest\x1a).shardwell.notice.v1.ListFailuresResponse\x12`\n" +
-	"\vFindRunning\x12'.shardwell.notice.v1.FindRunningRequest\x1a(.shardwell.notice.v1.FindRunningResponse\x12]\n" +
+	"generation2h\n" +
+	"\aNotices\x12]\n" +
 	"\n" +
 	"Generation\x12&.shardwell.notice.v1.GenerationRequest\x1a'.shardwell.notice.v1.GenerationResponseB?Z=github.com/shardwell/shardwell/internal/write/notice/noticepbb\x06proto3"
 
@@ -682,39 +145,19 @@ func file_internal_write_notice_noticepb_notice_proto_rawDescGZIP() []byte {
 	return file_internal_write_notice_noticepb_notice_proto_rawDescData
 }
 
-var file_internal_write_notice_noticepb_notice_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_internal_write_notice_noticepb_notice_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_internal_write_notice_noticepb_notice_proto_goTypes = []any{
-	(*Failure)(nil),                  // 0: shardwell.notice.v1.Failure
-	(*Program)(nil),                  // 1: shardwell.notice.v1.Program
-	(*PutFailuresRequest)(nil),       // 2: shardwell.notice.v1.PutFailuresRequest
-	(*PutFailuresResponse)(nil),      // 3: shardwell.notice.v1.PutFailuresResponse
-	(*ListFailuresRequest)(nil),      // 4: shardwell.notice.v1.ListFailuresRequest
-	(*ListFailuresResponse)(nil),     // 5: shardwell.notice.v1.ListFailuresResponse
-	(*FindRunningRequest)(nil),       // 6: shardwell.notice.v1.FindRunningRequest
-	(*FindRunningResponse)(nil),      // 7: shardwell.notice.v1.FindRunningResponse
-	(*GenerationRequest)(nil),        // 8: shardwell.notice.v1.GenerationRequest
-	(*GenerationResponse)(nil),       // 9: shardwell.notice.v1.GenerationResponse
-	(*FindRunningRequest_Group)(nil), // 10: shardwell.notice.v1.FindRunningRequest.Group
+	(*GenerationRequest)(nil),  // 0: shardwell.notice.v1.GenerationRequest
+	(*GenerationResponse)(nil), // 1: shardwell.notice.v1.GenerationResponse
 }
 var file_internal_write_notice_noticepb_notice_proto_depIdxs = []int32{
-	1,  // 0: shardwell.notice.v1.Failure.job:type_name -> shardwell.notice.v1.Program
-	0,  // 1: shardwell.notice.v1.PutFailuresRequest.failures:type_name -> shardwell.notice.v1.Failure
-	0,  // 2: shardwell.notice.v1.ListFailuresResponse.failures:type_name -> shardwell.notice.v1.Failure
-	10, // 3: shardwell.notice.v1.FindRunningRequest.groups:type_name -> shardwell.notice.v1.FindRunningRequest.Group
-	1,  // 4: shardwell.notice.v1.FindRunningRequest.Group.programs:type_name -> shardwell.notice.v1.Program
-	2,  // 5: shardwell.notice.v1.Notices.PutFailures:input_type -> shardwell.notice.v1.PutFailuresRequest
-	4,  // 6: shardwell.notice.v1.Notices.ListFailures:input_type -> shardwell.notice.v1.ListFailuresRequest
-	6,  // 7: shardwell.notice.v1.Notices.FindRunning:input_type -> shardwell.notice.v1.FindRunningRequest
-	8,  // 8: shardwell.notice.v1.Notices.Generation:input_type -> shardwell.notice.v1.GenerationRequest
-	3,  // 9: shardwell.notice.v1.Notices.PutFailures:output_type -> shardwell.notice.v1.PutFailuresResponse
-	5,  // 10: shardwell.notice.v1.Notices.ListFailures:output_type -> shardwell.notice.v1.ListFailuresResponse
-	7,  // 11: shardwell.notice.v1.Notices.FindRunning:output_type -> shardwell.notice.v1.FindRunningResponse
-	9,  // 12: shardwell.notice.v1.Notices.Generation:output_type -> shardwell.notice.v1.GenerationResponse
-	9,  // [9:13] is the sub-list for method output_type
-	5,  // [5:9] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	0, // 0: shardwell.notice.v1.Notices.Generation:input_type -> shardwell.notice.v1.GenerationRequest
+	1, // 1: shardwell.notice.v1.Notices.Generation:output_type -> shardwell.notice.v1.GenerationResponse
+	1, // [1:2] is the sub-list for method output_type
+	0, // [0:1] is the sub-list for method input_type
+	0, // [0:0] is the sub-list for extension type_name
+	0, // [0:0] is the sub-list for extension extendee
+	0, // [0:0] is the sub-list for field type_name
 }
 
 func init() { file_internal_write_notice_noticepb_notice_proto_init() }
@@ -728,7 +171,7 @@ func file_internal_write_notice_noticepb_notice_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_write_notice_noticepb_notice_proto_rawDesc), len(file_internal_write_notice_noticepb_notice_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   2,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -8,7 +8,6 @@ package noticepb
 
 import (
 	context "context"
-
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -20,22 +19,13 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Notices_PutFailures_FullMethodName  = "/shardwell.notice.v1.Notices/PutFailures"
-	Notices_ListFailures_FullMethodName = "/shardwell.notice.v1.Notices/ListFailures"
-	Notices_FindRunning_FullMethodName  = "/shardwell.notice.v1.Notices/FindRunning"
-	Notices_Generation_FullMethodName   = "/shardwell.notice.v1.Notices/Generation"
+	Notices_Generation_FullMethodName = "/shardwell.notice.v1.Notices/Generation"
 )
 
 // NoticesClient is the client API for Notices service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type NoticesClient interface {
-	// PutFailures records and clears failures ahead of their replication.
-	PutFailures(ctx context.Context, in *PutFailuresRequest, opts ...grpc.CallOption) (*PutFailuresResponse, error)
-	// ListFailures returns some of the outstanding failures that concern a path.
-	ListFailures(ctx context.Context, in *ListFailuresRequest, opts ...grpc.CallOption) (*ListFailuresResponse, error)
-	// FindRunning reports which programs are running on the member.
-	FindRunning(ctx context.Context, in *FindRunningRequest, opts ...grpc.CallOption) (*FindRunningResponse, error)
 	// Generation returns the number that changes when a directory of a bucket is removed.
 	Generation(ctx context.Context, in *GenerationRequest, opts ...grpc.CallOption) (*GenerationResponse, error)
 }
@@ -46,36 +36,6 @@ type noticesClient struct {
 
 func NewNoticesClient(cc grpc.ClientConnInterface) NoticesClient {
 	return &noticesClient{cc}
-}
-
-func (c *noticesClient) PutFailures(ctx context.Context, in *PutFailuresRequest, opts ...grpc.CallOption) (*PutFailuresResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(PutFailuresResponse)
-	err := c.cc.Invoke(ctx, Notices_PutFailures_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *noticesClient) ListFailures(ctx context.Context, in *ListFailuresRequest, opts ...grpc.CallOption) (*ListFailuresResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ListFailuresResponse)
-	err := c.cc.Invoke(ctx, Notices_ListFailures_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *noticesClient) FindRunning(ctx context.Context, in *FindRunningRequest, opts ...grpc.CallOption) (*FindRunningResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(FindRunningResponse)
-	err := c.cc.Invoke(ctx, Notices_FindRunning_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
 }
 
 func (c *noticesClient) Generation(ctx context.Context, in *GenerationRequest, opts ...grpc.CallOption) (*GenerationResponse, error) {
@@ -92,12 +52,6 @@ func (c *noticesClient) Generation(ctx context.Context, in *GenerationRequest, o
 // All implementations must embed UnimplementedNoticesServer
 // for forward compatibility.
 type NoticesServer interface {
-	// PutFailures records and clears failures ahead of their replication.
-	PutFailures(context.Context, *PutFailuresRequest) (*PutFailuresResponse, error)
-	// ListFailures returns some of the outstanding failures that concern a path.
-	ListFailures(context.Context, *ListFailuresRequest) (*ListFailuresResponse, error)
-	// FindRunning reports which programs are running on the member.
-	FindRunning(context.Context, *FindRunningRequest) (*FindRunningResponse, error)
 	// Generation returns the number that changes when a directory of a bucket is removed.
 	Generation(context.Context, *GenerationRequest) (*GenerationResponse, error)
 	mustEmbedUnimplementedNoticesServer()
@@ -110,15 +64,6 @@ type NoticesServer interface {
 // pointer dereference when methods are called.
 type UnimplementedNoticesServer struct{}
 
-func (UnimplementedNoticesServer) PutFailures(context.Context, *PutFailuresRequest) (*PutFailuresResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method PutFailures not implemented")
-}
-func (UnimplementedNoticesServer) ListFailures(context.Context, *ListFailuresRequest) (*ListFailuresResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ListFailures not implemented")
-}
-func (UnimplementedNoticesServer) FindRunning(context.Context, *FindRunningRequest) (*FindRunningResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method FindRunning not implemented")
-}
 func (UnimplementedNoticesServer) Generation(context.Context, *GenerationRequest) (*GenerationResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Generation not implemented")
 }
@@ -141,60 +86,6 @@ func RegisterNoticesServer(s grpc.ServiceRegistrar, srv NoticesServer) {
 		t.testEmbeddedByValue()
 	}
 	s.RegisterService(&Notices_ServiceDesc, srv)
-}
-
-func _Notices_PutFailures_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(PutFailuresRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(NoticesServer).PutFailures(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Notices_PutFailures_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(NoticesServer).PutFailures(ctx, req.(*PutFailuresRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Notices_ListFailures_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ListFailuresRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(NoticesServer).ListFailures(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Notices_ListFailures_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(NoticesServer).ListFailures(ctx, req.(*ListFailuresRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Notices_FindRunning_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(FindRunningRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(NoticesServer).FindRunning(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Notices_FindRunning_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(NoticesServer).FindRunning(ctx, req.(*FindRunningRequest))
-	}
-	return interceptor(ctx, in, info, handler)
 }
 
 func _Notices_Generation_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
@@ -222,18 +113,6 @@ var Notices_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "shardwell.notice.v1.Notices",
 	HandlerType: (*NoticesServer)(nil),
 	Methods: []grpc.MethodDesc{
-		{
-			MethodName: "PutFailures",
-			Handler:    _Notices_PutFailures_Handler,
-		},
-		{
-			MethodName: "ListFailures",
-			Handler:    _Notices_ListFailures_Handler,
-		},
-		{
-			MethodName: "FindRunning",
-			Handler:    _Notices_FindRunning_Handler,
-		},
 		{
 			MethodName: "Generation",
 			Handler:    _Notices_Generation_Handler,

@@ -1,0 +1,271 @@
+package e2e_test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/origin"
+)
+
+const unsavedDir = ".shardwell-unsaved/"
+
+// A job is a process that a test can signal.
+type job struct {
+	t    *testing.T
+	cmd  *exec.Cmd
+	done chan struct{}
+	err  error
+}
+
+func (w writeTest) startJob(name string, args ...string) *job {
+	j := &job{t: w.T, cmd: exec.CommandContext(w.Context(), name, args...), done: make(chan struct{})}
+	j.cmd.Stderr = os.Stderr
+	w.ok(j.cmd.Start())
+	go func() {
+		defer close(j.done)
+		j.err = j.cmd.Wait()
+	}()
+	return j
+}
+
+// startWriter runs a program that has written "new" to the descriptor fd of a file and handles SIGUSR1.
+func (w writeTest) startWriter(name, program string) *job {
+	return w.startJob("python3", "-c", `import os, resource, signal, sys, threading
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+signal.signal(signal.SIGUSR1, lambda *_: None)
+fd = os.open(sys.argv[1], os.O_WRONLY|os.O_CREAT|os.O_TRUNC)
+os.write(fd, b"new")
+`+program, w.a+name)
+}
+
+func (j *job) signal(s syscall.Signal) { _ = j.cmd.Process.Signal(s) } // it may have ended
+
+func (j *job) ended() bool {
+	select {
+	case <-j.done:
+		return true
+	default:
+		return false
+	}
+}
+
+func (j *job) wait() error {
+	j.t.Helper()
+	select {
+	case <-j.done:
+	case <-time.After(time.Minute):
+		j.t.Fatalf("%q does not end", j.cmd.Args)
+	}
+	return j.err
+}
+
+func (w writeTest) awaitWaitingCloses(n int) {
+	w.Helper()
+	w.awaitMetric(w.c.Nodes[0], "shardwell_waiting_closes", float64(n))
+}
+
+// SEMANTICS D13: A close that cannot store its file keeps trying until it succeeds, a signal kills the
+// writer or `--close-timeout` passes. Meanwhile `shardwell status` names the file, and `shardwell sync` on
+// that mount does not succeed. A close fails at once after a conflict, a failed write or a failed fsync.
+func TestCloseWaits(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2, Keeper: true, Flags: []string{"--origin-timeout=10m"}})
+	for name, test := range map[string]func(writeTest){
+		"repair": testCloseWaitsForRepair, "signals": testSignalsDuringClose, "fsync": testCloseAfterFailedSync,
+		"background": testBackgroundClose, "unsaved": testUnsavedFiles,
+	} {
+		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
+	}
+	t.Run("signals-peer", func(t *testing.T) { testSignalsDuringClose(newWriteTest(t, c, peerDurability)) })
+	t.Run("unsaved-peer", func(t *testing.T) { testUnsavedFiles(newWriteTest(t, c, peerDurability)) })
+	t.Run("replicas", func(t *testing.T) { testRetriesMakeNoReplicas(newWriteTest(t, c, peerDurability)) })
+	t.Run("timeout", func(t *testing.T) {
+		w := newWriteTest(t, c, "--close-timeout=300ms")
+		for _, status := range []int{403, 503} {
+			w.failStores(func() *origin.Fault { return &origin.Fault{Status: status} })
+			w.fails(w.create(w.a+"f", "lost").Close(), syscall.EIO)
+		}
+		w.want("f", absent)
+		w.wantNoStagingFiles()
+	})
+}
+
+func testCloseWaitsForRepair(w writeTest) {
+	w.ok(w.saveStep("step-1"))
+	w.refuse("step-2")
+	saver := w.startJob("bash", "-c", "cd "+w.a+"; export STEP=step-2; "+saveLoop)
+	w.awaitWaitingCloses(1)
+	r, err := w.c.Nodes[0].Run("status")
+	for _, want := range []string{"step-2", "access denied", "policy"} {
+		if !strings.Contains(r.Stdout, want) {
+			w.Errorf("the status lacks %q: %v\n%s", want, err, r.Stdout)
+		}
+	}
+	if m, err := w.c.Nodes[0].Metrics(); err != nil || strings.Contains(fmt.Sprint(m), "step-2") {
+		w.Errorf("the metrics name the file without a password, or fail: %v", err)
+	}
+	w.restart()
+	w.upgrade()
+	w.ok(w.c.WaitMembers(len(w.c.Nodes)))
+	w.awaitWaitingCloses(1)
+	sync := w.startJob(w.c.Tools.Shardwell, "sync", w.a)
+	w.ok(w.shell("echo 1 >train.log && echo 2 >train.log && cat step-2 && rm train.log"))
+	w.fails(os.WriteFile(w.a+".. ", nil, 0o644), syscall.EINVAL)
+	w.want("latest", "step-1")
+	if saver.ended() || sync.ended() {
+		w.Errorf("before the repair, the job ended: %v, sync ended: %v", saver.ended(), sync.ended())
+	}
+	w.c.Origin.SetFault(nil)
+	w.ok(saver.wait())
+	_ = sync.wait() // on a slow machine, it has given up
+	w.wantSynced()
+	w.wantOnlyStep("step-2", "step-1")
+}
+
+// With 403 the signals arrive between attempts, and with 503 during the first.
+func testSignalsDuringClose(w writeTest) {
+	const inThread = "threading.Thread(target=os.close, args=[fd]).start()"
+	cases := []struct {
+		program string
+		signals []syscall.Signal
+		want    string
+	}{
+		{"os.close(fd)", []syscall.Signal{syscall.SIGUSR1, syscall.SIGWINCH, syscall.SIGSTOP, syscall.SIGCONT}, "new"},
+		{"signal.pthread_sigmask(signal.SIG_BLOCK, [15]); os.close(fd)", []syscall.Signal{syscall.SIGTERM}, "new"},
+		{"os.close(fd)", []syscall.Signal{syscall.SIGKILL}, absent},
+		{"os.close(fd)", []syscall.Signal{syscall.SIGQUIT}, absent},
+		{"os.close(fd)", []syscall.Signal{syscall.SIGUSR1, syscall.SIGTERM}, absent},
+		{inThread, []syscall.Signal{syscall.SIGTERM}, absent},
+		{`os.execlp("true", "true")`, []syscall.Signal{syscall.SIGTERM}, absent},
+	}
+	for _, status := range []int{403, 503} {
+		w.failStores(func() *origin.Fault { return &origin.Fault{Status: status} })
+		var jobs []*job
+		for i, c := range cases {
+			jobs = append(jobs, w.startWriter(fmt.Sprint(status, "-", i), c.program))
+		}
+		w.awaitWaitingCloses(len(cases))
+		for i, c := range cases {
+			for _, s := range c.signals {
+				jobs[i].signal(s)
+			}
+		}
+		for i, c := range cases {
+			if c.want == absent && jobs[i].wait() == nil {
+				w.Errorf("%v did not kill %s", c.signals, c.program)
+			}
+		}
+		w.c.Origin.SetFault(nil)
+		w.wantSynced()
+		for i, c := range cases {
+			if c.want != absent {
+				w.ok(jobs[i].wait())
+			}
+			w.want(fmt.Sprint(status, "-", i), c.want)
+		}
+	}
+	w.wantNoStagingFiles()
+}
+
+func testCloseAfterFailedSync(w writeTest) {
+	w.refuse("temp")
+	f := w.create(w.a+"temp", "lost")
+	w.fails(f.Sync(), syscall.EIO)
+	w.fails(f.Close(), syscall.EIO)
+	w.ok(os.Remove(w.a + "temp"))
+
+	f = w.create(w.a+"temp", "saved")
+	if w.shell("sync temp") == nil { // the writer does not see this error
+		w.Error("a refused fsync succeeded")
+	}
+	w.c.Origin.SetFault(nil)
+	w.ok(f.Close())
+	w.ok(os.Rename(w.a+"temp", w.a+"f"))
+	w.want("f", "saved")
+}
+
+// SEMANTICS D34: The close of a log does not wait after a failed attempt, and that of an exiting process
+// waits for about 5 s more. The mount then keeps trying in the background.
+func testBackgroundClose(w writeTest) {
+	w.ok(os.Mkdir(w.a+"d", 0o755))
+	w.faultWrites(func(_ int64, key string) *origin.Fault {
+		return map[string]*origin.Fault{"d/exited": {Status: 403}, "log": {Status: 403}, "killed": {Status: 503}}[key]
+	})
+	exiting := w.startWriter("d/exited", "os._exit(0)")
+	killed := w.startJob("bash", "-c", "exec >"+w.a+"killed 2>&1; echo line; kill -TERM $$")
+	w.ok(w.shell("echo 1 >>log; echo 2 >>log; true"))
+	w.ok(exiting.wait())
+	if killed.wait() == nil {
+		w.Error("the writer was not killed")
+	}
+	w.fails(os.Rename(w.a+"d", w.a+"final"), syscall.EIO)
+	w.restart()
+	w.ok(w.c.WaitMembers(len(w.c.Nodes)))
+	w.c.Origin.SetFault(nil)
+	w.wantNoStagingFiles()
+	w.want("d/exited", "new")
+	w.want("log", "1\n2\n")
+	w.want("killed", "line\n")
+}
+
+func testRetriesMakeNoReplicas(w writeTest) {
+	w.failStores(func() *origin.Fault { return &origin.Fault{Status: 403} })
+	metric := func(name string) float64 {
+		m, err := w.c.Nodes[0].Metrics()
+		w.ok(err)
+		return m.Sum(name)
+	}
+	writer := w.startWriter("f", "os.write(fd, bytes(1<<20)); os.close(fd)")
+	w.awaitWaitingCloses(1)
+	staged := metric("shardwell_staging_bytes")
+	attempts := metric("shardwell_uploads_total")
+	waitFor(w.T, "the close tries again", func() bool { return metric("shardwell_uploads_total") >= attempts+2 })
+	if now := metric("shardwell_staging_bytes"); now > staged {
+		w.Errorf("staging has grown from %v to %v bytes", staged, now)
+	}
+	w.c.Origin.SetFault(nil)
+	w.ok(writer.wait())
+	w.sync()
+}
+
+// SEMANTICS D35: A file whose writers were killed, or that lost a conflict, is copied to
+// `.shardwell-unsaved` at the mount's root in one attempt, if it has at most 64 MiB. Of a larger log, the end
+// is copied. The directory keeps the newest 256 files, up to 1 GiB.
+func testUnsavedFiles(w writeTest) {
+	const limit = 256
+	for i := range limit {
+		key := fmt.Sprint(w.prefix, unsavedDir, 1000+i)
+		_, err := w.s3.PutObject(w.Context(), bucket, key, strings.NewReader("x"), 1, minio.PutObjectOptions{})
+		w.ok(err)
+	}
+	w.save(w.a+"table.csv", "good")
+	if w.startWriter("table.csv", "os.kill(os.getpid(), 15)").wait() == nil {
+		w.Error("the writer was not killed")
+	}
+	w.ok(w.shell("exec 3>>log; echo winner >>" + w.b + "log; echo loser >&3"))
+	w.wantNoStagingFiles()
+	for pattern, want := range map[string]string{"*-table.csv.killed": "new", "*-log.conflict": "loser\n"} {
+		names, _ := filepath.Glob(w.b + unsavedDir + pattern)
+		if len(names) != 1 {
+			w.Fatalf("%s matches %q", pattern, names)
+		}
+		w.want(strings.TrimPrefix(names[0], w.b), want)
+	}
+	w.want("table.csv", "good")
+	w.want("log", "winner\n")
+	kept, _ := filepath.Glob(w.a + unsavedDir + "*")
+	if len(kept) > limit || slices.Contains(kept, w.a+unsavedDir+"1001") {
+		w.Errorf("%d files are kept, starting with %s", len(kept), kept[0])
+	}
+	w.ok(w.shell(`[ "$(echo $(ls -A))" = "log table.csv" ]`))
+}

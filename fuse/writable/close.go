@@ -1,0 +1,229 @@
+package writable
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/fuse/process"
+)
+
+const (
+	// The pause between two attempts of a close grows from minClosePause to maxClosePause. The 80,000 ranks
+	// of a large job then send about as many requests as three S3 prefixes allow.
+	minClosePause = 250 * time.Millisecond
+	maxClosePause = 10 * time.Second
+	// killPoll is the time between two checks of a waiting caller. Most stores end before the first.
+	killPoll = 200 * time.Millisecond
+	// exitGrace is how long a failing origin holds up a process that is ending, for all of its files
+	// together. It is well below the 30 s in which Kubernetes expects a Pod to stop.
+	exitGrace = 5 * time.Second
+	// watchInterval is the time between two looks at a close from outside its attempts.
+	watchInterval = time.Second
+	// maxExitRetrying is how long the requests of a first attempt must keep failing before exitGrace
+	// starts. Config.Retrying reports a single failure for less than this.
+	maxExitRetrying = 17 * time.Second
+	// maxEnding bounds core.ending. An entry matters until its thread has closed its files.
+	maxEnding = 1024
+)
+
+var (
+	// ErrUnusable is wrapped by a [Backend] whose mount will refuse every further change, including
+	// deletions. A close then has no reason to wait.
+	ErrUnusable = errors.New("the mount cannot store changes any more")
+
+	errCloseTimeout = errors.New("--close-timeout has passed")
+	errExited       = errors.New("the writer has exited during a failure of the origin")
+	errSyncFailed   = errors.New("an earlier fsync failed")
+	errRestarted    = errors.New("the daemon has restarted")
+)
+
+// unlessKilled returns the result of do, whose context ends with the cause errKilled if a signal kills
+// the calling thread. The kernel keeps that thread until the reply, so after exitGrace unlessKilled
+// leaves do to finish in the background.
+func (c *core) unlessKilled(thread uint32, do func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(c.ctx)
+	defer cancel(nil)
+	result := make(chan error, 1)
+	c.background.Go(func() { result <- do(ctx) })
+	for {
+		select {
+		case err := <-result:
+			return err
+		case <-time.After(killPoll):
+		}
+		if isKilled(thread) {
+			cancel(errKilled)
+			if c.graceIsOver(thread) {
+				return errKilled
+			}
+		}
+	}
+}
+
+func isKilled(thread uint32) bool {
+	return process.Within(func() bool { return process.Killed(thread) })
+}
+
+// graceIsOver reports whether exitGrace has passed since the first call for a thread that is ending.
+func (c *core) graceIsOver(thread uint32) bool {
+	if !c.isEnding(thread) {
+		c.ending.Add(thread, time.Now())
+	}
+	since, _ := c.ending.Peek(thread)
+	return time.Since(since) >= exitGrace
+}
+
+// isEnding reports whether the grace of a thread has started. It expires, because IDs are reused.
+func (c *core) isEnding(thread uint32) bool {
+	since, ok := c.ending.Peek(thread)
+	return ok && time.Since(since) < time.Minute
+}
+
+// A closing is a writer's last close of a file. See "Failed stores" in docs/design/writes.md.
+type closing struct {
+	fs     *core
+	node   *node
+	writer *writer
+	thread uint32 // waits for the result, or 0
+	cause  error  // why the file is not stored yet, or nil before the first failure
+}
+
+// run tries to store the file until the close has a result. It holds no lock between two attempts.
+func (c closing) run(ctx context.Context) error {
+	if timeout := c.fs.cfg.CloseTimeout; timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, timeout, errCloseTimeout)
+		defer cancel()
+	}
+	wait := c.fs.beginWait(c.node, c.cause)
+	defer wait.end()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer c.watch(ctx, wait, cancel)()
+	for failures := 0; ; failures++ {
+		var retry bool
+		err := c.fs.store(c.node, func(f file) (err error) {
+			retry, err = c.attempt(ctx, f)
+			return err
+		})
+		if !retry {
+			return err
+		}
+		c.cause = err
+		wait.fail(err)
+		pause := backoff.Jitter(backoff.Exponential(minClosePause, maxClosePause, failures))
+		_ = backoff.Sleep(ctx, pause) // the next attempt handles the end of ctx
+	}
+}
+
+// watch logs a failing close, and cancels it with errExited when its caller must leave.
+func (c closing) watch(ctx context.Context, w *wait, cancel context.CancelCauseFunc) (stop func()) {
+	healthy := time.Now()
+	return backoff.Every(ctx, watchInterval, func(context.Context) {
+		if !isFailure(w.describe().Err) {
+			healthy = time.Now()
+			return
+		}
+		w.log()
+		isLasting := isFailure(*w.cause.Load()) || time.Since(healthy) > maxExitRetrying
+		if isLasting && c.mustLeave() {
+			cancel(errExited)
+		}
+	})
+}
+
+// isFailure reports whether the cause of a wait is a failed request.
+func isFailure(cause error) bool { return cause != nil && !errors.Is(cause, errRestarted) }
+
+// attempt tries once to store the file. Unless it asks for a retry, the close has ended.
+func (c closing) attempt(ctx context.Context, f file) (retry bool, err error) {
+	w := c.writer
+	switch {
+	case f.current().Failed:
+		return false, errDiscarded
+	case !slices.Contains(f.writers, w): // another request has completed the close
+		return false, nil
+	case errors.Is(context.Cause(ctx), errKilled) || isKilled(c.thread):
+		return false, f.removeKilled([]*writer{w})
+	case c.fs.isEnding(c.thread) && c.mustLeave():
+		f.closeInBackground(w, cmp.Or(c.cause, errExited))
+		return false, nil
+	}
+	err = f.storeFor(ctx, w)
+	switch {
+	case err != nil && c.fs.stopped():
+		return false, err // the next daemon repeats the close
+	case err == nil || f.current().Failed:
+	case errors.Is(context.Cause(ctx), errKilled):
+		return false, f.removeKilled([]*writer{w})
+	case errors.Is(context.Cause(ctx), errExited):
+		f.closeInBackground(w, cmp.Or(c.cause, errExited))
+		return false, nil
+	case ctx.Err() != nil:
+		err = fmt.Errorf("%w: %w", context.Cause(ctx), cmp.Or(c.cause, err))
+	case errors.Is(err, errKilled) || errors.Is(err, errSyncFailed) || errors.Is(err, ErrUnusable):
+	case f.current().Log && len(f.writers) > 1: // the periodic store tries again
+	case f.current().Log && w.Role != departed:
+		f.closeInBackground(w, err)
+		return false, err
+	default:
+		return true, err
+	}
+	f.removeWriter(w)
+	return false, f.conclude(err)
+}
+
+// mustLeave reports whether the caller is exiting and has used up its grace. The kernel drops the signals
+// of such a process, so nothing else could end its wait.
+func (c closing) mustLeave() bool {
+	exiting := process.Within(func() bool {
+		exiting, _, _ := process.Exit(c.thread) // an error means that nobody waits
+		return exiting
+	})
+	return exiting && c.fs.graceIsOver(c.thread)
+}
+
+// closeInBackground continues the close of w without its process. cause may be nil.
+func (f file) closeInBackground(w *writer, cause error) {
+	if w.Role == departed {
+		return
+	}
+	f.update(func(s *state) { s.Lookups++ }) // the kernel may forget the node meanwhile
+	w.Role = departed
+	w.Process = 0
+	w.thread = 0
+	f.fs.nodes.updateWriter(w)
+	f.fs.finishClose(f.node, w, cause)
+}
+
+// finishClose starts the close of a departed writer.
+func (c *core) finishClose(n *node, w *writer, cause error) {
+	c.goStore(func() {
+		if isFailure(cause) { // the closes of duplicate descriptors need the lock too
+			_ = backoff.Sleep(c.ctx, watchInterval)
+		}
+		_ = closing{fs: c, node: n, writer: w, cause: cause}.run(c.ctx) // a loss is logged
+		n.content.Lock()
+		defer n.content.Unlock()
+		if !slices.Contains(n.writers, w) {
+			file{n, c}.closeIfUnused()
+			c.nodes.forget(c.nodes.state(n).ID, 1)
+		}
+	})
+}
+
+// goStore runs the store of a staging file for which no caller waits.
+func (c *core) goStore(store func()) {
+	c.unattended.Add(1)
+	c.cfg.Descriptors.Force(1)
+	c.background.Go(func() {
+		defer c.unattended.Add(-1)
+		defer c.cfg.Descriptors.Release(1)
+		store()
+	})
+}

@@ -1,0 +1,121 @@
+package writable
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// UnsavedDir is the directory at the root of a mount that gets the files of killed writers and the losers
+// of conflicts. Listings omit it, because a job that resumes or prunes would take it for its own.
+const UnsavedDir = ".shardwell-unsaved"
+
+const (
+	// maxRescuedBytes covers logs and tables. A larger file is likely half a checkpoint, and of no use.
+	maxRescuedBytes = 64 << 20
+	// maxUnsavedFiles and maxUnsavedBytes bound UnsavedDir. One page lists it.
+	maxUnsavedFiles = 256
+	maxUnsavedBytes = 1 << 30
+	// maxTrimmed bounds the deletions of one pass, because all nodes of a killed job trim at once.
+	maxTrimmed = 32
+	// rescueTimeout bounds the time for which a failing origin keeps a discarded file in staging.
+	rescueTimeout = 15 * time.Second
+	// parallelRescues handles the files of 64 ranks within exitGrace at a latency of 100 ms.
+	parallelRescues = 16
+	// maxRescuedPathBytes leaves room in a name for the time and the reason.
+	maxRescuedPathBytes = 200
+)
+
+// rescue takes the staging file of changes that are being discarded, and makes one attempt to put it in
+// UnsavedDir. Of a log that is too large, it keeps the end. reason becomes the extension.
+func (f file) rescue(reason string) {
+	s := f.current()
+	staged := f.staged
+	if staged == nil || !s.unsaved() || s.Size == 0 || s.Size > maxRescuedBytes && !s.Log {
+		return
+	}
+	f.staged = nil
+	c := f.fs
+	path := url.PathEscape(strings.TrimPrefix(s.key, c.cfg.Prefix))
+	key := fmt.Sprintf("%s%s/%s-%s.%s", c.cfg.Prefix, UnsavedDir, time.Now().UTC().Format("20060102T150405.000000000Z"),
+		path[max(0, len(path)-maxRescuedPathBytes):], reason)
+	c.goStore(func() {
+		defer staged.Close()
+		if err := c.putUnsaved(staged, key); err != nil {
+			c.cfg.Logger.Warn("cannot keep a copy of a discarded file", "key", s.key, "error", err)
+			return
+		}
+		c.cfg.Logger.Warn("kept a copy of a discarded file", "key", s.key, "copy", key)
+	})
+}
+
+// putUnsaved writes to the origin itself. With peer durability, a refusal would block all later changes.
+func (c *core) putUnsaved(staged *staging.File, key string) error {
+	// A Pod's volume is unmounted right after its processes are killed, so this outlasts c.ctx briefly.
+	ctx, cancel := context.WithTimeout(context.Background(), rescueTimeout)
+	defer cancel()
+	defer context.AfterFunc(c.ctx, func() { time.AfterFunc(exitGrace, cancel) })()
+	if err := c.rescues.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer c.rescues.Release(1)
+	content, contentErr := staged.Content()
+	w, writerErr := c.cfg.Backend.Origin()
+	if err := errors.Join(contentErr, writerErr); err != nil {
+		return err
+	}
+	dir := c.cfg.Prefix + UnsavedDir + "/"
+	if files, ok := w.(privateDirMaker); ok {
+		if err := files.MakePrivateDir(dir); err != nil {
+			return err
+		}
+	}
+	// Trimming first keeps the bounds if the origin refuses deletions.
+	size := min(content.Size(), maxRescuedBytes)
+	if err := c.origin.trim(ctx, w, dir, maxUnsavedFiles-1, maxUnsavedBytes-size); err != nil {
+		return err
+	}
+	if _, err := w.Put(ctx, key, io.NewSectionReader(content, content.Size()-size, size), ""); err != nil {
+		return err
+	}
+	_ = c.origin.trim(ctx, w, dir, maxUnsavedFiles, maxUnsavedBytes) // for concurrent rescues; the next one repeats it
+	return nil
+}
+
+// A privateDirMaker writes to a file system, where a rescued file may come from a private directory.
+type privateDirMaker interface{ MakePrivateDir(dir string) error }
+
+// trim deletes the files with the lowest names in dir until the others are within the bounds. If that
+// takes more than maxTrimmed deletions, it makes a random selection of them and fails.
+func (o origin) trim(ctx context.Context, w objstore.Namespace, dir string, files int, bytes int64) error {
+	page, _, err := o.Metadata.List(ctx, o.query(), objstore.ListRequest{Prefix: dir, Delimiter: "/"})
+	if err != nil {
+		return err
+	}
+	var excess []string
+	for _, object := range slices.Backward(page.Objects) {
+		files--
+		bytes -= object.Size
+		if files < 0 || bytes < 0 {
+			excess = append(excess, object.Key)
+		}
+	}
+	for deleted, i := range rand.Perm(len(excess)) {
+		if deleted == maxTrimmed {
+			return fmt.Errorf("%s is full", dir)
+		}
+		if err := w.Delete(ctx, excess[i], ""); err != nil {
+			return err
+		}
+	}
+	return nil
+}

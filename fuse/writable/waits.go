@@ -1,0 +1,126 @@
+package writable
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// waitLogInterval is the time between two log lines about one close.
+const waitLogInterval = time.Minute
+
+// Waiting describes the closes of a mount that wait because a store has failed.
+type Waiting struct {
+	Files int
+	Bytes int64
+	// The remaining fields describe the oldest close.
+	Key   string
+	Since time.Time
+	Err   error
+}
+
+// Advice returns the class of w.Err and what to do about it, from a small fixed set.
+func (w Waiting) Advice() (cause, remedy string) {
+	switch {
+	case errors.Is(w.Err, errRestarted):
+		return "daemon restarted", "wait for the upload to be repeated"
+	case errors.Is(w.Err, objstore.ErrPermission):
+		return "access denied", "allow the write in the origin's policy, permissions or quota"
+	case errors.Is(w.Err, objstore.ErrCredentials):
+		return "invalid credentials", "renew the mount's credentials"
+	case errors.Is(w.Err, syscall.ENOSPC), errors.Is(w.Err, syscall.EDQUOT):
+		return "no space", "free space or raise the quota"
+	case errors.Is(w.Err, objstore.ErrInvalid), errors.Is(w.Err, objstore.ErrNoBucket):
+		return "request refused", "check the bucket, its quota and the file's name"
+	}
+	return "storage failing", "repair the origin, the connection to it or the staging disk"
+}
+
+// String names the file, the cause and the remedy. It is empty if no close waits.
+func (w Waiting) String() string {
+	if w.Files == 0 {
+		return ""
+	}
+	_, remedy := w.Advice()
+	return fmt.Sprintf("close waits to store %q (%s, or kill the writer and lose the file): %.1000v",
+		w.Key, remedy, w.Err)
+}
+
+// A wait is a running close, as others see it.
+type wait struct {
+	fs    *core
+	node  *node
+	since time.Time
+	cause atomic.Pointer[error] // of the latest attempt
+	logs  rate.Sometimes
+}
+
+// beginWait registers a close until its end method is called. cause may be nil.
+func (c *core) beginWait(n *node, cause error) *wait {
+	w := &wait{fs: c, node: n, since: time.Now(), logs: rate.Sometimes{Interval: waitLogInterval}}
+	w.cause.Store(&cause)
+	c.waits.Store(w, nil)
+	return w
+}
+
+func (w *wait) end() { w.fs.waits.Delete(w) }
+
+func (w *wait) fail(cause error) {
+	w.cause.Store(&cause)
+	w.log()
+}
+
+func (w *wait) log() {
+	d := w.describe()
+	if !isFailure(d.Err) {
+		return
+	}
+	_, remedy := d.Advice()
+	w.logs.Do(func() {
+		w.fs.cfg.Logger.Error("cannot store a file; close waits until that succeeds or the writer is killed",
+			"key", d.Key, "error", d.Err, "remedy", remedy)
+	})
+}
+
+// describe leaves Err nil while nothing has failed. An attempt repeats its requests for a minute before
+// it fails, so those requests count too.
+func (w *wait) describe() Waiting {
+	s := w.fs.nodes.state(w.node)
+	cause := cmp.Or(w.fs.cfg.Retrying(s.key, w.since), *w.cause.Load())
+	return Waiting{Files: 1, Bytes: s.Size, Key: s.key, Since: w.since, Err: cause}
+}
+
+// isClosing reports whether a close is trying to store n.
+func (c *core) isClosing(n *node) bool {
+	for w := range c.waits.Range {
+		if w.(*wait).node == n {
+			return true
+		}
+	}
+	return false
+}
+
+// Waiting describes the closes that wait. It does not block.
+func (c *core) Waiting() (all Waiting) {
+	for w := range c.waits.Range {
+		one := w.(*wait).describe()
+		if one.Err == nil {
+			continue
+		}
+		if all.Files == 0 || one.Since.Before(all.Since) {
+			all.Key = one.Key
+			all.Since = one.Since
+			all.Err = one.Err
+		}
+		all.Files++
+		all.Bytes += one.Bytes
+	}
+	return all
+}
