@@ -59,8 +59,11 @@ func (f *File) Prefetch(off, n int64) {
 }
 
 // ReadOnce announces that the file will be read once, in order. Prefetched blocks that other nodes own
-// then pass through memory only, if it has room for them.
+// then pass through memory only, if it has room for them. That ends when any reader of the object goes
+// back, as in a second pass or when one rank follows another.
 func (f *File) ReadOnce() { f.once.Store(true) }
+
+func (f *File) isReadOnce() bool { return f.once.Load() && !f.obj.rewound.Load() }
 
 // CancelPrefetch removes the bytes [off, off+n) from the queued ranges and lets the cache evict
 // those that were prefetched. Running fetches continue.

@@ -47,6 +47,38 @@ func TestReadOnceStoresOnlyOwnedBlocks(t *testing.T) {
 	})
 }
 
+// Only the blocks that were requested before a reader went back are fetched twice.
+func TestReadOnceEndsWhenAReaderGoesBack(t *testing.T) {
+	const size, ahead = 32 * chunkBytes, 2 * chunkBytes
+	for _, lag := range []int{2 * reorderBlocks * block, size / 2, size} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newFixture(t, 1024, func(c *Config) {
+				c.Owns = func(chunk.Object, chunk.ObjectID, uint32) bool { return false }
+			})
+			defer r.shutdown(t)
+			obj, data := r.put("k", size)
+			r.cfg.Peers = sharedLink(data, time.Millisecond)
+			var ranks [3]*File
+			for i := range ranks {
+				ranks[i] = r.open(t, obj)
+				defer ranks[i].Close()
+				ranks[i].ReadOnce()
+			}
+			for lead := 0; lead < size+len(ranks)*lag; lead += block {
+				for i, f := range ranks {
+					if off := lead - i*lag; off >= 0 && off < size {
+						f.Prefetch(int64(off), ahead)
+						wantRead(t, f, data, off, block)
+					}
+				}
+			}
+			if fetched := r.Stats().FetchedBytes[FromPeer].Load(); fetched > int64(size+lag+ahead) {
+				t.Errorf("ranks %d bytes apart: fetched %d bytes of %d", lag, fetched, size)
+			}
+		})
+	}
+}
+
 func TestIdleCacheKeepsOnlyWhatNoDiskTakes(t *testing.T) {
 	for _, full := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {

@@ -67,7 +67,10 @@ func (f *File) read(
 	}
 	span := g.SpanOf(o.Size, off, int64(n))
 	o.touch()
-	o.position.Store(int64(span.First))
+	previous := o.position.Swap(int64(span.First))
+	if int64(span.First) < previous-reorderBlocks {
+		o.rewound.Store(true)
+	}
 
 	var err error
 	if take != nil && (o.fitsOnDisk() || o.c.freeMemory() >= int64(span.Count)) {
@@ -119,7 +122,7 @@ func (f *File) finishRead(span chunk.Span, off int64, n int) {
 	}
 	o.position.Store(int64(end))
 	o.releaseUnread(span.First, end)
-	if f.once.Load() && end > reorderBlocks {
+	if f.isReadOnce() && end > reorderBlocks {
 		o.c.pages.dropTransient(o.id, max(span.First, reorderBlocks)-reorderBlocks, end-reorderBlocks)
 	}
 }

@@ -219,7 +219,7 @@ func (q *writeQueue) flush() {
 // the copy in memory, it charges the block's reference to memory, where it then stays until it is used.
 func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
 	o, c := f.obj, f.obj.c
-	once := f.file != nil && f.file.once.Load() && from == FromPeer
+	once := f.file != nil && f.file.isReadOnce() && from == FromPeer
 	optional := (once || o.disk.writes.lags(omitLoad)) && !c.cfg.Owns(o.Object, o.id, block)
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -47,7 +47,6 @@ func (s *source) bodyBlocks() uint32 {
 
 // requestBlocks returns the size of a request for readahead.
 func (s *source) requestBlocks() uint32 {
-
 	if s.split {
 		return s.bodyBlocks()
 	}

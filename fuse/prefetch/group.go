@@ -87,7 +87,7 @@ type objectHistory struct {
 	bought   int64 // the purchase has reached this offset
 	hints    hintQueue
 	unread   int64 // fetched ahead of runs within the object, less what reading has paid back
-	streamed bool  // a reader has consumed the object
+	streamed bool  // a reader has streamed at least a part of the object
 }
 
 // A seriesHistory describes the reads of the files of a series; see seriesOf.

@@ -249,9 +249,7 @@ func (r *Reader) carry(bytes int64) {
 	}
 	r.group.mu.Lock()
 	defer r.group.mu.Unlock()
-	now := time.Now()
-	r.series(now).carried = min(bytes, speculationShare*r.group.Bytes)
-	r.object(now).streamed = bytes > 0
+	r.series(time.Now()).carried = min(bytes, speculationShare*r.group.Bytes)
 }
 
 // recordWait charges a wait to the file's meter, object and directory trees.

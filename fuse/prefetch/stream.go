@@ -44,6 +44,7 @@ func (r *Reader) extend(s *stream, off int64) {
 	g.mu.Lock()
 	r.series(now).meter = r.meter
 	o := r.object(now)
+	o.streamed = o.streamed || s.run > streamBytes
 	o.unread -= read * 3 / 2
 	likely := min(r.likely(s, c), g.share())
 	allowed := min(max(likely, r.speculation(s, o)), g.share())

@@ -103,6 +103,21 @@ func TestShardIsPacedByItsReader(t *testing.T) {
 	})
 }
 
+// A validation loop may read the same first samples each time. A look at the header is not a first read.
+func TestPartOfAShardIsKeptFromItsSecondRead(t *testing.T) {
+	withGroup(t, func(t *testing.T, g *Group, r *rand.Rand) {
+		part := (2 + r.Int64N(30)) * mib
+		for pass, n := range []int64{1 + r.Int64N(mib), part, part} {
+			f := openCold(g, "val.tar", &fakeFile{size: 64 * mib})
+			f.read(0, n)
+			f.reader.Close()
+			if f.once != (pass < 2) {
+				t.Errorf("pass %d of %d bytes: read once is %v", pass, n, f.once)
+			}
+		}
+	})
+}
+
 func TestQueryFetchesOnlyItsColumns(t *testing.T) {
 	withGroup(t, func(t *testing.T, g *Group, r *rand.Rand) {
 		n := 2*mib + r.Int64N(8*mib)
