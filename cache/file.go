@@ -131,7 +131,7 @@ func (f *File) CachedBytes() int64 {
 func (f *File) IsComplete() bool { return f.obj.disk.isComplete() }
 
 // Backing returns a local file with the object's complete contents, if there is one that the kernel
-// may read directly. Its space is charged to the named tenant of the node's budget. Backing waits for
+// may read directly. Backing waits for
 // pending writes if they complete the object. The file is valid until Close.
 func (f *File) Backing(tenant string) (*os.File, bool) {
 	d := f.obj.disk

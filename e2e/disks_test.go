@@ -213,3 +213,37 @@ func TestCgroupMemoryLimit(t *testing.T) {
 		t.Errorf("%d processes were killed, the node runs: %t", kills, n.Running())
 	}
 }
+
+// Another program can fill a disk that holds mounted and pinned data. The pin returns afterwards.
+func TestCacheGivesWayToAnotherProgram(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 1, Flags: []string{"--min-free", "32Mi"}})
+	mounted := put(t, c, "d/", 6, 2<<20)
+	put(t, c, "p/", 6, 2<<20)
+	n := c.Nodes[0]
+	must(t, n.Stop())
+	must(t, unix.Mount("tmpfs", n.CacheDir, "tmpfs", 0, "size=64m"))
+	t.Cleanup(func() {
+		_ = n.Kill()
+		_ = unix.Unmount(n.CacheDir, unix.MNT_DETACH)
+	})
+	must(t, n.Start())
+	pin := "s3://" + bucket + "/p/"
+	wantWarm(t, n, "", "--pin=1h", pin)
+	must(t, readAll(map[int]string{0: mountOn(t, n, "s3://"+bucket+"/d")}, "d/", mounted))
+	other := filepath.Join(n.CacheDir, "of-others")
+	must(t, os.WriteFile(other, make([]byte, 26<<20), 0o600))
+	eventually(t, time.Minute, "the floor is restored at the cost of a pin", func() (bool, string) {
+		var st unix.Statfs_t
+		must(t, unix.Statfs(n.CacheDir, &st))
+		m, err := n.Metrics()
+		must(t, err)
+		free := int64(st.Bavail) * st.Bsize
+		return free >= 31<<20 && m.Sum("shardwell_cache_evicted_pinned_bytes_total") > 0, fmt.Sprint(free, " bytes free")
+	})
+	wantWarm(t, n, "missing", "--check", pin)
+	must(t, os.Remove(other))
+	eventually(t, time.Minute, "the pin is complete", func() (bool, string) {
+		res, err := n.Run("warm", "--check", pin)
+		return err == nil, res.Stdout + res.Stderr
+	})
+}

@@ -369,7 +369,7 @@ func (t *handleTable) restore(objectOf func(id uint64) (chunk.Object, error)) {
 			t.errs.warn("cannot reopen file after restart", "object", obj.Key, "error", err)
 		}
 		if h.Backing != 0 && t.inodes[h.NodeID].handles == 0 {
-			h.backing(t.tenant) // charges the file that the kernel still reads
+			h.backing(t.tenant) // keeps the file that the kernel still reads
 		}
 		t.memory.Force(handleBytes)
 		t.insert(h)

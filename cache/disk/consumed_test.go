@@ -33,10 +33,8 @@ func TestConsumedCopiesAreEvictedFirst(t *testing.T) {
 			}
 			d = openDir(t, cfg)
 		}
-		if !d.reclaimer.findVictims(t.Context(), ofCopies, evict.Idle) {
-			t.Fatal("no eviction candidate")
-		}
-		list := d.reclaimer.victims[ofCopies].list
+		d.reclaimer.findVictims(t.Context())
+		list := d.reclaimer.copies.list
 		if len(list) != 3 || list[0].ID != read.id || list[1].ID != unread.id || list[2].ID != again.id {
 			t.Errorf("closed %v: %d candidates, wrong order: %+v", closed, len(list), list)
 		}
@@ -51,6 +49,6 @@ func TestConsumedCopiesAreEvictedFirst(t *testing.T) {
 
 func ownVictims(t *testing.T, d *Dir) []evict.Candidate {
 	t.Helper()
-	d.reclaimer.findVictims(t.Context(), ofOwned, evict.Pinned)
-	return d.reclaimer.victims[ofOwned].list
+	d.reclaimer.findVictims(t.Context())
+	return d.reclaimer.owned.list
 }

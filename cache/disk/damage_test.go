@@ -292,7 +292,7 @@ func TestFilesAreVerifiedOnceAfterEachStart(t *testing.T) {
 // SEMANTICS B5: A file that is fully cached when it is opened uses FUSE passthrough, if the kernel
 // supports it and no open handle reads the file through the daemon. Passthrough reads are not
 // checksummed: the background scrubber detects later disk corruption, and `--verify-reads always`
-// disables passthrough. A tenant's passthrough files must also fit into its share of the disk.
+// disables passthrough. Passthrough files that are not pinned take at most 40% of a cache directory.
 // After each start of the daemon, a file is read through the daemon until it has been verified once.
 func TestDamageWithPassthrough(t *testing.T) {
 	cfg := testConfig(t.TempDir())

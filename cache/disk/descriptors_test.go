@@ -38,7 +38,7 @@ func TestUnusedObjectsAreClosed(t *testing.T) {
 		used.store(t, d)
 		f := used.acquire(t, d)
 		defer f.Release()
-		ctx, cancel := context.WithTimeout(t.Context(), idleTimeout+2*pressureEvery)
+		ctx, cancel := context.WithTimeout(t.Context(), idleTimeout+2*probeEvery)
 		defer cancel()
 		d.Run(ctx)
 		if len(d.files.open) != 1 || d.files.open[used.id] == nil {

@@ -21,11 +21,9 @@
 //
 // # Open files
 //
-// An acquired object is never evicted. If it has never been complete, unreferenced blocks that
-// other nodes own may be punched out so that a large object can stream through, and any that
-// are not pinned to make room for a charged file. A file that has been complete may still be
-// memory-mapped, so it is never punched or truncated, only unlinked. An unlinked file stays readable,
-// and counts against the size, until its last release.
+// An acquired object loses blocks only so that it can stream through a full cache, or as the last
+// resort before a save fails or a pin is evicted. A file that has been passed through may still be
+// memory-mapped, so it is never punched or truncated, only unlinked.
 package disk
 
 import (
@@ -42,7 +40,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -85,8 +82,6 @@ type Config struct {
 	// Arena, if not nil, is the source of the blocks passed to Put and ReadRun. With a CallTimeout,
 	// calls retain its buffers instead of copying them. A hung call keeps its buffers until it ends.
 	Arena *mem.Arena
-	// Memory, if not nil, is charged for the records of objects in passthrough.
-	Memory *budget.Budget
 
 	// ScrubRate is the rate, in bytes per second, at which [Set.Run] scrubs. Zero disables scrubbing.
 	ScrubRate int64
@@ -98,26 +93,24 @@ type Config struct {
 
 // Per-directory limits.
 const (
-	trimAtOnce      = 4       // idle objects closed per call when too many are open
-	shedAtOnce      = 64      // idle objects closed after EMFILE
-	maxIdle         = 8192    // objects; each costs two descriptors and under 1 KiB of memory
-	maxToVerify     = 1024    // queued objects; a later open queues one that did not fit
-	scratchPerCPU   = 4       // buffers for verifying partial blocks
-	runBytes        = 4 << 20 // longest single read of whole blocks
-	spaceMaxAge     = 500 * time.Millisecond
-	walkNames       = 512 // names read from a directory at a time
-	slackShare      = 32  // eviction starts when 1/32 of the capacity is free
-	maxSlackBytes   = 4 << 30
-	minSlackBlocks  = 16 // minimum slack, unless the capacity is tiny
-	inodeSlackShare = 64 // two slacks fit in the relay reserve
-	maxSlackInodes  = 64 << 10
+	trimAtOnce    = 4       // idle objects closed per call when too many are open
+	shedAtOnce    = 64      // idle objects closed after EMFILE
+	maxIdle       = 8192    // objects; each costs two descriptors and under 1 KiB of memory
+	maxToVerify   = 1024    // queued objects; a later open queues one that did not fit
+	scratchPerCPU = 4       // buffers for verifying partial blocks
+	runBytes      = 4 << 20 // longest single read of whole blocks
+	statfsMaxAge  = 500 * time.Millisecond
+	walkNames     = 512 // names read from a directory at a time
 
 	// A walk keeps one eviction candidate for every 16 files, so that a batch needs few walks.
 	victimShare     = 16
 	minSpareVictims = 4096
 	maxSpareVictims = 64 << 10 // 4 MiB of memory
 
-	pressureEvery     = 5 * time.Second  // statfs interval; other processes also use space
+	measureEvery      = time.Second      // other programs also use space
+	pinGrace          = measureEvery / 2 // pins are evicted only if the next measurement confirms the excess
+	urgentWalkTime    = 3 * time.Second  // leaves time to evict within 10 s
+	probeEvery        = 5 * time.Second
 	idleTimeout       = 10 * time.Second // for an unused object; opening it again takes microseconds
 	countBackoff      = 10 * time.Second // after a failed count
 	minWalkBackoff    = time.Second      // after a walk that found no victim
@@ -143,7 +136,7 @@ var (
 // A Dir is an open cache directory. It is safe for concurrent use.
 //
 // The lock order is reclaimer.turn, relayWindow.sliding, File.mu, File.stripes, blockFile.writing,
-// reclaimer.mu, fileTable.mu, relayWindow.mu, blockFile.mu, accounting.mu, the budget.
+// reclaimer.mu, fileTable.mu, relayWindow.mu, blockFile.mu, gauge.mu, the budget.
 // A File.mu may be taken out of order only while that
 // File is unreachable by other goroutines.
 type Dir struct {
@@ -155,7 +148,7 @@ type Dir struct {
 	lock     FSFile
 	scratch  *mem.Arena
 	timeouts *timeoutFS // nil without a CallTimeout
-	space    accounting
+	space    gauge
 
 	store     storage
 	files     fileTable
@@ -214,13 +207,11 @@ func Open(cfg Config) (*Dir, error) {
 		}
 		d.fs = d.timeouts
 	}
-	d.space = accounting{
-		fs:        d.fs,
-		cfg:       &d.cfg,
-		walking:   -1,
-		ownFiles:  make(map[string]int64),
-		loans:     make(map[chunk.ObjectID]*loan),
-		borrowers: make(map[string]*borrower),
+	d.space = gauge{
+		fs:      d.fs,
+		cfg:     &d.cfg,
+		subdirs: make(map[byte]bool),
+		loans:   make(map[chunk.ObjectID]*loan),
 	}
 	d.store = storage{fs: d.fs, root: cfg.Path, geometry: cfg.Geometry, log: d.log, onEmptied: d.reclaimer.recountLater}
 	if err := d.prepare(); err != nil {
@@ -321,7 +312,7 @@ func (d *Dir) take(id chunk.ObjectID) (*File, error) {
 	return f, nil
 }
 
-// Close saves the space accounting and unlocks the directory. All files must be released, and Run
+// Close saves the usage and unlocks the directory. All files must be released, and Run
 // must have returned. If objects are still in use, Close unlocks the directory all the same and
 // returns an error.
 func (d *Dir) Close() error {
@@ -357,38 +348,32 @@ func (d *Dir) Close() error {
 // Usage returns the bytes of cached objects and the size that the directory can reach. After an
 // unclean stop both are estimates until Run has recounted.
 func (d *Dir) Usage() (used, size int64) {
-	l := &d.space
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	_ = l.refresh() // on error, use the previous value
-	return l.used(), l.capacity() + l.uncached()
+	l := d.space.read()
+	return l.cached.total.Bytes, l.capacity.Bytes + l.otherBytes
 }
 
 // Capacity returns the bytes of owned blocks and their limit. The limit excludes the relay reserve
 // and the files that are not cached objects.
 func (d *Dir) Capacity() (owned, limit int64) {
-	l := &d.space
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	_ = l.refresh() // on error, use the previous value
-	return max(0, l.owned()), l.ownedLimit().Bytes
+	l := d.space.read()
+	return max(0, l.cached.owned().Bytes), l.ownedLimit().Bytes
 }
 
 // Plannable returns the total space that a warm-up may plan for owned blocks. It is below the limit
 // by the copies that are on loan, and by a margin for state files, manifests and writes in progress.
 func (d *Dir) Plannable() Amount {
-	l := &d.space
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	_ = l.refresh() // on error, use the previous value
-	return l.ownedLimit().Minus(l.lentCopies).Minus(l.slack())
+	l := d.space.read()
+	return l.ownedLimit().Minus(l.lent.copies).Minus(l.slack)
 }
 
 // Allocation returns how the directory's file system allocates space.
 func (d *Dir) Allocation() Allocation { return d.space.allocation() }
 
 // HasRoom reports whether n more owned data fits without evicting owned data.
-func (d *Dir) HasRoom(n Amount) bool { return d.space.hasRoomForOwned(n.Plus(writeOverhead)) }
+func (d *Dir) HasRoom(n Amount) bool {
+	l := d.space.read()
+	return l.counted && l.fitsOwned(n.Plus(d.Allocation().forWrite(0)))
+}
 
 // PolicyChanged discards eviction decisions based on earlier results from the [Policy].
 func (d *Dir) PolicyChanged() {
@@ -403,19 +388,21 @@ func (d *Dir) Run(ctx context.Context) {
 	var verifier sync.WaitGroup
 	defer verifier.Wait()
 	verifier.Go(func() { d.verifyQueued(ctx) })
-	d.measureOwnDir(objectsName, prefixes)
-	tick := time.NewTicker(pressureEvery)
+	tick := time.NewTicker(probeEvery)
 	defer tick.Stop()
 	for {
+		var measure <-chan time.Time
 		if state := d.State(); state == Down || state == ReadOnly {
 			d.probe()
 		} else {
 			d.reclaimer.work(ctx)
+			measure = time.After(measureEvery)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-d.reclaimer.kick:
+		case <-measure:
 		case <-tick.C:
 			d.probePassthrough()
 			d.files.closeIdleSince(time.Now().Add(-idleTimeout))

@@ -48,11 +48,8 @@ type content struct {
 func newContent(key string, size int) content {
 	obj := chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: key, ETag: "e1", Size: int64(size)}
 	id := obj.ID()
-	rng := rand.New(rand.NewChaCha8([32]byte(append(id[:], id[:]...))))
 	data := make([]byte, size)
-	for i := range data {
-		data[i] = byte(rng.Uint32())
-	}
+	_, _ = rand.NewChaCha8([32]byte(append(id[:], id[:]...))).Read(data) // never fails
 	return content{obj, id, data}
 }
 
@@ -180,7 +177,7 @@ func TestReopen(t *testing.T) {
 		t.Fatal(err)
 	}
 	d = openDir(t, testConfig(path))
-	if got, _ := d.Usage(); got != used || !d.space.exact() {
+	if got, _ := d.Usage(); got != used || !d.space.read().counted {
 		t.Fatalf("%d bytes used after a clean stop, %d before", got, used)
 	}
 	if d.NodeID() != id || len(id) != 16 {

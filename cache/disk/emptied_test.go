@@ -40,7 +40,7 @@ func TestFullStaysFull(t *testing.T) {
 	p := &testPolicy{classes: map[string]evict.Class{}} // protected while it is warmed up
 	cfg.Policy = p
 	d := openDir(t, cfg)
-	for i := 0; !d.space.pressure(Amount{}).any(); i++ {
+	for i := 0; d.HasRoom(Amount{Bytes: 8 * testBlock}); i++ {
 		fillWith(t, d, fmt.Sprintf("set/own%d", i), 1)
 	}
 	d.reclaimer.work(t.Context())

@@ -14,7 +14,7 @@ import (
 const stripeCount = 8
 
 // A File is a reference-counted handle to a cached object. It is safe for concurrent use. Until it is
-// released, it loses blocks only as a last resort, to files that are charged to the budget.
+// released, it loses blocks only as a last resort, to charged files or to the limits.
 type File struct {
 	d  *Dir
 	id chunk.ObjectID
@@ -32,8 +32,7 @@ type File struct {
 	known  bool        // obj is set
 	owned  atomic.Bool // argument to Acquire; used if there is no [Policy]
 
-	window       relayWindow
-	keptOverflow overflowSet // overflow blocks retained at close; guarded by mu
+	window relayWindow
 
 	obj    chunk.Object              // immutable after load
 	stored atomic.Pointer[blockFile] // nil if the object has no files
@@ -70,15 +69,14 @@ type blockFile struct {
 	// another part has made it dirty, and passthrough would read zeros.
 	writing sync.RWMutex
 
-	mu          sync.Mutex // guards the fields below and updates to bits and the stamp
-	complete    bool       // as recorded in the stamp
-	wasComplete bool       // the file may be mapped, so it must not be punched
-	copies      uint32     // present blocks that are unowned or overflow
-	overflow    overflowSet
-	use         usage // last reported to accounting
-	unlinked    bool  // set by discard
-	evicted     bool  // set by forget, which also holds the stripes
-	mode        fs.FileMode
+	mu       sync.Mutex // guards the fields below and updates to bits and the stamp
+	complete bool       // as recorded in the stamp
+	shared   bool       // the file may be mapped or have another name, so it must not be punched
+	copies   uint32     // present blocks that are unowned or overflow
+	overflow overflowSet
+	use      usage // last reported to the gauge
+	evicted  bool  // set by forget, which also holds the stripes
+	mode     fs.FileMode
 }
 
 func (b *blockFile) has(block uint32) bool {
@@ -109,29 +107,6 @@ func (f *File) Blocks() uint32 { return f.d.cfg.Geometry.Blocks(f.obj.Size) }
 
 // Has reports whether a block is on the disk.
 func (f *File) Has(block uint32) bool { return f.stored.Load().has(block) }
-
-// Missing appends to dst the runs of blocks of s that are not on the disk.
-func (f *File) Missing(dst []chunk.Span, s chunk.Span) []chunk.Span {
-	b := f.stored.Load()
-	var run chunk.Span
-	for block := s.First; block != s.End(); block++ {
-		switch {
-		case b.has(block):
-			if run.Count > 0 {
-				dst = append(dst, run)
-			}
-			run = chunk.Span{}
-		case run.Count == 0:
-			run = chunk.Span{First: block, Count: 1}
-		default:
-			run.Count++
-		}
-	}
-	if run.Count > 0 {
-		dst = append(dst, run)
-	}
-	return dst
-}
 
 // HasAll reports whether every block of s is on the disk.
 func (f *File) HasAll(s chunk.Span) bool {
@@ -234,9 +209,6 @@ func (f *File) closeFiles() {
 	}
 	if f.discarded.Load() {
 		b.close()
-		if b.unlinked {
-			f.d.space.orphan(-b.use.used)
-		}
 		return
 	}
 	b.dropOverflow()

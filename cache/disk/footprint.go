@@ -17,6 +17,20 @@ func (a Amount) Minus(b Amount) Amount { return Amount{a.Bytes - b.Bytes, a.Inod
 // Covers reports whether a has at least the bytes and the inodes of b.
 func (a Amount) Covers(b Amount) bool { return a.Bytes >= b.Bytes && a.Inodes >= b.Inodes }
 
+// fits is like Covers, but a lack of inodes does not matter if b needs none.
+func (a Amount) fits(b Amount) bool {
+	return a.Bytes >= b.Bytes && (b.Inodes == 0 || a.Inodes >= b.Inodes)
+}
+
+func (a Amount) positive() bool        { return a.Bytes > 0 || a.Inodes > 0 }
+func (a Amount) divide(n int64) Amount { return Amount{a.Bytes / n, a.Inodes / n} }
+func (a Amount) atLeast(b Amount) Amount {
+	return Amount{max(a.Bytes, b.Bytes), max(a.Inodes, b.Inodes)}
+}
+func (a Amount) atMost(b Amount) Amount {
+	return Amount{min(a.Bytes, b.Bytes), min(a.Inodes, b.Inodes)}
+}
+
 // An Allocation describes how a file system allocates space.
 type Allocation struct {
 	UnitBytes int64 // file sizes are rounded up to a multiple of this; positive
@@ -35,6 +49,14 @@ const MaxBytes = 1 << 61
 // Round returns the space that n bytes of a file take.
 func (a Allocation) Round(n int64) int64 {
 	return (min(n, MaxBytes) + a.UnitBytes - 1) / a.UnitBytes * a.UnitBytes
+}
+
+// newObjectInodes allows for a data file, a sidecar and their subdirectory.
+const newObjectInodes = 3
+
+// forWrite returns the space to reserve for writing n bytes of an object that has no files yet.
+func (a Allocation) forWrite(n int64) Amount {
+	return Amount{a.Round(n) + newObjectInodes*a.UnitBytes, newObjectInodes}
 }
 
 // Footprint returns the space that a cache directory needs to store whole blocks of obj with a total

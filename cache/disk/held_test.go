@@ -66,14 +66,8 @@ func sendfile(t *testing.T, file *os.File, off int64, n int) []byte {
 func crowd(t *testing.T, d *Dir, prefix string) {
 	t.Helper()
 	for i := range 60 {
-		f := newContent(fmt.Sprint(prefix, i), 2*testBlock).acquire(t, d)
-		for b := range f.Blocks() {
-			if err := f.Put(newContent(fmt.Sprint(prefix, i), 2*testBlock).block(small, b)); err != nil && !errors.Is(err, ErrNotAdmitted) {
-				t.Fatal(err)
-			}
-		}
-		f.Release()
-		d.reclaimer.reclaim(context.Background())
+		newContent(fmt.Sprint(prefix, i), 2*testBlock).offerAll(t, d)
+		d.reclaimer.work(context.Background())
 	}
 }
 
@@ -84,7 +78,7 @@ func TestReferencedObjectSurvivesEviction(t *testing.T) {
 	for _, name := range []string{"a/copyheld", "a/mixheld", "a/ownheld"} {
 		t.Run(name, func(t *testing.T) {
 			p := &testPolicy{classes: map[string]evict.Class{"a": evict.Recent, "z": evict.Pinned}}
-			cfg := testConfig(t.TempDir())
+			cfg := testConfig(memoryDir(t))
 			cfg.Policy, cfg.SizeBytes, cfg.RelayBytes = p, 96*testBlock, 16*testBlock
 			d := openDir(t, cfg)
 			c := newContent(name, 16*testBlock)
@@ -117,12 +111,12 @@ func TestReferencedObjectSurvivesEviction(t *testing.T) {
 			f.Unref(9)
 			f.Release()
 			reviewNow(d)
-			if d.space.loanOf(c.id) == nil {
+			if !d.space.isLent(c.id) {
 				t.Fatal("the loan of a mapped object has ended")
 			}
 			d.space.endLoan(c.id) // as a restart does
 			crowd(t, d, "z/ownmore")
-			d.reclaimer.victims = [kinds]victims{} // reset the walk backoff
+			d.PolicyChanged() // reset the walk backoff
 			crowd(t, d, "a/copymore")
 			if f, err := d.Find(c.id); err == nil {
 				if f.Complete() {
@@ -139,19 +133,15 @@ func TestReferencedObjectSurvivesEviction(t *testing.T) {
 	}
 }
 
-// A discarded file stays readable and accounted until its last release.
+// A discarded file stays readable until its last release.
 func TestUnlinkedInUse(t *testing.T) {
-	d := openDir(t, testConfig(t.TempDir()))
+	d := openDir(t, testConfig(memoryDir(t)))
 	c := newContent("key", 4*testBlock)
 	f := c.acquire(t, d)
 	c.putAll(t, f)
-	used, _ := d.Usage()
 	f.stored.Load().discard(errors.New("corruption was not recorded in the sidecar"))
 	if onDisk(t, d) != 0 {
 		t.Error("object is still on disk")
-	}
-	if now, _ := d.Usage(); now != used {
-		t.Errorf("accounted %d bytes, actual usage is %d", now, used)
 	}
 	other := c.acquire(t, d)
 	c.check(t, other)

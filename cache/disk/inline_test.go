@@ -23,9 +23,9 @@ func TestFootprintMatchesDisk(t *testing.T) {
 	for i := range 200 {
 		key := fmt.Sprintf("%0*d", 1+rng.IntN(1000), i)
 		c := newContent(key, 1+rng.IntN(1<<rng.IntN(20)))
-		before := d.space.sum.total()
+		before := d.space.cached.total
 		c.store(t, d)
-		got := d.space.sum.total().Minus(before)
+		got := d.space.cached.total.Minus(before)
 		want := allocation.Footprint(small, c.obj, c.obj.Size)
 		if got.Inodes != want.Inodes || got.Bytes > want.Bytes || got.Bytes < want.Bytes-2*allocation.UnitBytes {
 			t.Errorf("an object of %d bytes with a key of %d takes %+v, want %+v", c.obj.Size, len(key), got, want)
@@ -38,7 +38,7 @@ func TestSmallObjectTakesOneFileAndOnePage(t *testing.T) {
 	d := openDir(t, testConfig(t.TempDir()))
 	c := newContent("key", 1000)
 	c.store(t, d)
-	if got, want := d.space.sum.total(), (Amount{d.Allocation().UnitBytes, 1}); got != want {
+	if got, want := d.space.cached.total, (Amount{d.Allocation().UnitBytes, 1}); got != want {
 		t.Errorf("the object takes %+v, want %+v", got, want)
 	}
 	f := c.acquire(t, d)
@@ -86,8 +86,8 @@ func BenchmarkSmallObjects(b *testing.B) {
 		content{obj, obj.ID(), data}.store(b, d)
 	}
 	b.StopTimer()
-	b.ReportMetric(float64(d.space.sum.used+d.space.ownBytes)/float64(b.N), "disk-B/object")
-	b.ReportMetric(float64(d.space.sum.inodes+prefixes)/float64(b.N), "inodes/object")
+	b.ReportMetric(float64(d.space.cached.total.Bytes+d.space.read().otherBytes)/float64(b.N), "disk-B/object")
+	b.ReportMetric(float64(d.space.cached.total.Inodes+prefixes)/float64(b.N), "inodes/object")
 	b.ReportMetric(float64(heapBytes()-heapBefore)/(1<<20), "heap-MiB")
 	if err := d.Close(); err != nil {
 		b.Fatal(err)

@@ -13,7 +13,7 @@ import (
 // Readers fetch what they have lost again.
 func (d *Dir) shrinkOpenObjects(ctx context.Context, n Amount, try func() bool) bool {
 	state := d.State()
-	if state == Down || state == ReadOnly || !d.space.exact() {
+	if state == Down || state == ReadOnly || !d.space.read().counted {
 		return false
 	}
 	files := d.files.referenceInUse()
@@ -30,8 +30,8 @@ func (d *Dir) shrinkOpenObjects(ctx context.Context, n Amount, try func() bool) 
 		if b == nil || b.readOnly || f.discarded.Load() {
 			continue
 		}
-		// Holes free no inode, and would show in a mapping that the accounting does not know of.
-		punchable := !b.l.inline() && !b.mayBeMapped() && !d.space.lacksInodes(n)
+		// Holes free no inode, and would show in a mapping from an earlier run.
+		punchable := !b.l.inline() && !b.mayBeMapped() && freeNow(d.space.read()).Inodes >= n.Inodes
 		if punchable && b.punchUntil(ctx, try) {
 			return true
 		}
@@ -43,13 +43,6 @@ func (d *Dir) shrinkOpenObjects(ctx context.Context, n Amount, try func() bool) 
 		}
 	}
 	return false
-}
-
-// lacksInodes reports whether the floor leaves too few inodes for n.
-func (l *accounting) lacksInodes(n Amount) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return n.Inodes > 0 && l.aboveFloor().Inodes < l.reserved.inodes+n.Inodes
 }
 
 // punchUntil removes blocks that are not pinned until try succeeds, and reports whether it did.
@@ -74,7 +67,7 @@ func (f *File) evictOpen() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	b := f.stored.Load()
-	if b == nil || f.discarded.Load() || d.space.loanOf(f.id) != nil {
+	if b == nil || f.discarded.Load() || d.space.isLent(f.id) {
 		return false
 	}
 	if d.isPinned(f.obj, f.id) && !b.onlyCopies() {
@@ -92,7 +85,7 @@ func (f *File) evictOpen() bool {
 	b.close()
 	d.space.change(f.id, usage{}, freed)
 	d.stats.EvictedObjects.Add(1)
-	d.stats.EvictedBytes.Add(freed.used)
+	d.stats.EvictedBytes.Add(freed.total.Bytes)
 	return true
 }
 

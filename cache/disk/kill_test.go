@@ -98,7 +98,7 @@ func afterKill(t *testing.T, dir string, objects []content) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d.space.exact() {
+	if d.space.read().counted {
 		t.Error("killed process left a clean-shutdown marker")
 	}
 	present := uint32(0)

@@ -35,17 +35,16 @@ func (f *File) Link(src chunk.LocalFile) error {
 	if err != nil {
 		return err
 	}
-	want := Amount{newFileBytes + int64(len(sums)), newObjectInodes}
-	pressure, reject := d.space.reserve(want, true)
+	want := usageOf(d.Allocation().forWrite(int64(len(sums))), true)
+	pressure, reject := d.space.reserve(want)
 	if reject != nil {
 		return reject
 	}
-	defer d.space.unreserve(want, true)
-	b, err = f.createLinked(src, sums)
+	defer d.space.unreserve(want)
+	b, err = f.createWith(func(b *blockFile, temp string) error { return b.linkFiles(temp, src, sums) })
 	if err != nil {
 		return fmt.Errorf("link %s: %w", f.obj.URI(), err)
 	}
-	f.stored.Store(b)
 	b.updateUsage()
 	d.stats.StoredBlocks.Add(int64(b.blocks))
 	d.stats.StoredBytes.Add(f.obj.Size)
@@ -58,11 +57,12 @@ func (f *File) Link(src chunk.LocalFile) error {
 // admitsWhole reports whether the disk's health and the policy allow all blocks of the object.
 func (f *File) admitsWhole() bool {
 	g := f.d.cfg.Geometry
+	hasRoom := f.d.HasRoom(Amount{Bytes: f.obj.Size})
 	var owned int64
 	for index := range g.Chunks(f.obj.Size) {
 		span := g.ChunkSpan(f.obj.Size, index)
 		class, copied := f.classify(span.First)
-		if class == evict.NoStore {
+		if class == evict.NoStore || class == evict.Pinned && !hasRoom { // it must not push out other pins
 			return false
 		}
 		if !copied {
@@ -88,29 +88,6 @@ func (f *File) blockSums(src chunk.Checksummer) (sums []byte, err error) {
 		sums = binary.LittleEndian.AppendUint32(sums, sum)
 	}
 	return sums, nil
-}
-
-// createLinked is like create, but the sidecar marks every block as present, and the file as one that
-// must not be punched, before it gets its name.
-func (f *File) createLinked(src chunk.LocalFile, sums []byte) (*blockFile, error) {
-	d := f.d
-	defer d.measureOwnFile(d.store.path(subdir(f.id)))
-	temp := d.store.metaPath(f.id) + tempSuffix
-	b := newBlockFile(nil, nil, 0, newLayout(f.obj, d.cfg.Geometry), f.Blocks())
-	b.f = f
-	b.mode = modeOf(f.owned.Load())
-	err := b.linkFiles(temp, src, sums)
-	if err == nil {
-		err = d.fs.Rename(temp, d.store.metaPath(f.id))
-	}
-	if err != nil {
-		b.close()
-		_ = d.fs.Remove(temp)
-		_ = d.fs.Remove(d.store.dataPath(f.id))
-		return nil, err
-	}
-	b.copies = d.copiesIn(b, f.owns)
-	return b, nil
 }
 
 // linkFiles sets b.data to a new name of src, and b.meta to a complete sidecar named temp.
@@ -140,14 +117,15 @@ func (b *blockFile) linkFiles(temp string, src chunk.LocalFile, sums []byte) (er
 	}
 	b.inode = st.Inode
 	b.complete = true
-	b.wasComplete = true
+	b.shared = true
 	b.present.Store(b.blocks)
-	sidecar := appendHeader(nil, f.obj, d.cfg.Geometry, b.l, stamp{d.run, b.inode, b.complete, b.wasComplete})
+	sidecar := appendHeader(nil, f.obj, d.cfg.Geometry, b.l, stamp{d.run, b.inode, b.complete, b.shared})
 	for i := range b.bits {
 		word := ^uint64(0) >> (64 - min(64, b.blocks-uint32(i)*64))
 		b.bits[i].Store(word)
 		sidecar = binary.LittleEndian.AppendUint64(sidecar, word)
 	}
+	b.copies = d.copiesIn(b, f.owns)
 	_, err = b.meta.WriteAt(append(sidecar, sums...), 0)
 	return err
 }

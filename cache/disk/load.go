@@ -193,7 +193,7 @@ func (f *File) openData(meta FSFile, l layout) (FSFile, error) {
 }
 
 func newBlockFile(data, meta FSFile, inode uint64, l layout, blocks uint32) *blockFile {
-	return &blockFile{data: data, meta: meta, inode: inode, l: l, blocks: blocks,
+	return &blockFile{data: data, meta: meta, inode: inode, l: l, blocks: blocks, overflow: make(overflowSet),
 		bits: make([]atomic.Uint64, bitmapBytes(blocks)/8)}
 }
 
@@ -237,7 +237,7 @@ func (b *blockFile) readBits() error {
 func (b *blockFile) applyStamp(s stamp, run [16]byte) {
 	trusted := s.run == run && s.inode == b.inode
 	b.complete = trusted && s.complete
-	b.wasComplete = s.wasComplete
+	b.shared = s.shared
 	if trusted && (b.complete || b.present.Load() < b.blocks) {
 		return
 	}
@@ -246,20 +246,24 @@ func (b *blockFile) applyStamp(s stamp, run [16]byte) {
 	b.complete = s.complete
 }
 
-// create creates the data file, if the object needs one, then renames a new sidecar into place. A
-// crash in between leaves orphaned files, which a walk removes.
+// create returns the object's files, which it creates if there are none. f.mu must be held.
 func (f *File) create() (*blockFile, error) {
-	d := f.d
 	if b := f.stored.Load(); b != nil {
 		return b, nil
 	}
-	defer d.measureOwnFile(d.store.path(subdir(f.id)))
+	return f.createWith((*blockFile).createFiles)
+}
+
+// createWith has fill make the data file and a temporary sidecar, then renames that into place. A
+// crash in between leaves orphaned files, which a walk removes.
+func (f *File) createWith(fill func(b *blockFile, temp string) error) (*blockFile, error) {
+	d := f.d
 	temp := d.store.metaPath(f.id) + tempSuffix
 	l := newLayout(f.obj, d.cfg.Geometry)
 	b := newBlockFile(nil, nil, 0, l, f.Blocks())
 	b.f = f
 	b.mode = modeOf(f.owned.Load())
-	err := b.createFiles(temp)
+	err := fill(b, temp)
 	if err == nil {
 		err = d.fs.Rename(temp, d.store.metaPath(f.id))
 	}
@@ -307,7 +311,8 @@ func (b *blockFile) createFiles(temp string) (err error) {
 // removeFiles unlinks an object, sidecar first so that a crash leaves no valid object. If keep is
 // set, it quarantines the sidecar. The caller must hold File.mu or the only reference.
 func (d *Dir) removeFiles(id chunk.ObjectID, keep bool) error {
-	had := d.accountedUsage(id)
+	meta, _ := d.fs.Stat(d.store.metaPath(id))
+	had := d.usageFromDisk(id, meta)
 	var err error
 	if !keep || !d.quarantineSidecar(id) {
 		err = d.store.clearName(d.store.metaPath(id))
@@ -319,15 +324,4 @@ func (d *Dir) removeFiles(id chunk.ObjectID, keep bool) error {
 		d.space.change(id, usage{}, had)
 	}
 	return err
-}
-
-// accountedUsage returns the usage of a closed object.
-func (d *Dir) accountedUsage(id chunk.ObjectID) usage {
-	meta, _ := d.fs.Stat(d.store.metaPath(id))
-	data, _ := d.fs.Stat(d.store.dataPath(id))
-	u, err := d.usageFromDisk(id, meta, data)
-	if err != nil {
-		d.log.Debug("cannot account for damaged object", "object", id, "error", err)
-	}
-	return u
 }

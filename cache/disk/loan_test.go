@@ -35,9 +35,9 @@ func skipBackoffs(d *Dir) {
 	r := &d.reclaimer
 	r.reviewAfter = time.Time{}
 	r.pinWalkAfter = time.Time{}
-	for kind := range kinds {
-		r.victims[kind].walkAfter = time.Time{}
-	}
+	r.enforceAfter = time.Time{}
+	r.copies.walkAfter = time.Time{}
+	r.owned.walkAfter = time.Time{}
 }
 
 func (l *lender) newContent(prefix string) content {
@@ -58,7 +58,7 @@ func (l *lender) store(c content) bool {
 	return false
 }
 
-// lend caches an object and keeps it open or mapped, if the borrower's share allows that.
+// lend caches an object and keeps it open or mapped, if the limit allows that.
 func (l *lender) lend() {
 	c := l.newContent([]string{"m/copy", "m/copy", "m/mix", "m/own"}[l.rng.IntN(4)])
 	l.store(c)
@@ -185,8 +185,8 @@ func TestLoansNeverCountAsFree(t *testing.T) {
 					l.giveBack()
 				}
 				reviewNow(l.d)
-				if l.d.space.lentCopies != (Amount{}) {
-					t.Errorf("%+v of copies are still on loan", l.d.space.lentCopies)
+				if l.d.space.lent != (usage{}) {
+					t.Errorf("%+v is still on loan", l.d.space.lent)
 				}
 				checkAccounting(t, l.d)
 			})
@@ -253,17 +253,17 @@ func (p *movingPolicy) Owns(chunk.Object, chunk.ObjectID, uint32) bool { return 
 // A lent object takes the same room from owned blocks, whichever node owns it.
 func TestLoansFollowOwnership(t *testing.T) {
 	p := &movingPolicy{owns: true}
-	cfg := testConfig(t.TempDir())
+	cfg := testConfig(memoryDir(t))
 	cfg.SizeBytes = 128 * testBlock
 	cfg.Policy = p
 	d := openDir(t, cfg)
 	plannable := d.Plannable().Bytes
 	f := newContent("m/moves", 32*testBlock).lendOpen(t, d)
-	want := d.space.freeForOwned().Bytes
+	want := d.space.read().freeForOwned.Bytes
 	for _, owns := range []bool{false, true, false} {
 		p.owns = owns
 		f.stored.Load().recount()
-		if got := d.space.freeForOwned().Bytes; got != want {
+		if got := d.space.read().freeForOwned.Bytes; got != want {
 			t.Errorf("owned %t: %d bytes are free, want %d", owns, got, want)
 		}
 	}
@@ -276,7 +276,7 @@ func TestLoansFollowOwnership(t *testing.T) {
 func TestPinnedLoansCountOnce(t *testing.T) {
 	for _, classWhenLent := range []evict.Class{evict.Pinned, evict.Protected} {
 		p := &testPolicy{classes: map[string]evict.Class{"p": classWhenLent}}
-		cfg := testConfig(t.TempDir())
+		cfg := testConfig(memoryDir(t))
 		cfg.SizeBytes = 128 * testBlock
 		cfg.Policy = p
 		d := openDir(t, cfg)
@@ -285,7 +285,8 @@ func TestPinnedLoansCountOnce(t *testing.T) {
 		_, before := b.Usage(budget.DiskBytes)
 		newContent("p/own", 32*testBlock).lendOpen(t, d)
 		p.set("p", evict.Pinned)
-		d.reclaimer.findVictims(t.Context(), ofOwned, evict.Idle)
+		reviewNow(d)
+		d.reclaimer.findVictims(t.Context())
 		b.UpdateDiskLimit()
 		used, limit := b.Usage(budget.DiskBytes)
 		if taken := (before - limit + used) / testBlock; taken != 32 {
@@ -296,7 +297,7 @@ func TestPinnedLoansCountOnce(t *testing.T) {
 
 // More loans than a selection holds must not hide the victims behind them.
 func TestLentObjectsAreNoCandidates(t *testing.T) {
-	d := openDir(t, testConfig(t.TempDir()))
+	d := openDir(t, testConfig(memoryDir(t)))
 	c := newContent("key", 4*testBlock)
 	f := c.acquire(t, d)
 	c.putAll(t, f)
@@ -306,7 +307,7 @@ func TestLentObjectsAreNoCandidates(t *testing.T) {
 	}
 	defer unix.Munmap(mapLikeKernel(t, backing, len(c.data)))
 	f.Release()
-	if d.reclaimer.findVictims(t.Context(), ofOwned, evict.Pinned) {
+	if _, ok := next(d); ok {
 		t.Error("a mapped object is a candidate for eviction")
 	}
 }

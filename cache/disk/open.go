@@ -27,10 +27,7 @@ const (
 	metaSuffix     = ".meta"
 	tempSuffix     = ".tmp"
 
-	maxSmallFileBytes = 32 << 10 // fits the clean marker, the largest text file
-	// smallFilesBytes is set aside for the top-level directory and the files that are written
-	// without a charge: the lock, layout, node ID, disk probe and one small file in progress.
-	smallFilesBytes = 2 * maxSmallFileBytes
+	maxSmallFileBytes = 1 << 10
 )
 
 // prepare locks the directory and reads or creates its metadata files.
@@ -56,8 +53,8 @@ func (d *Dir) prepare() error {
 			return explain("make "+name, err)
 		}
 	}
-	d.quarantined.Store(int64(d.measureOwnDir(quarantineName, maxQuarantined)))
-	return d.initAccounting(fresh)
+	d.countQuarantined()
+	return d.loadUsage(fresh)
 }
 
 // takeLock locks the directory and records this process's ID.
@@ -187,68 +184,47 @@ func (d *Dir) readNodeID() error {
 	return explain("write node-id", d.store.writeSmall(nodeIDName, d.nodeID))
 }
 
-// initAccounting loads usage from the clean marker, if there is one, and removes the mark.
-func (d *Dir) initAccounting(fresh bool) error {
-	l := &d.space
-	l.counted = fresh
-	if err := l.refresh(); err != nil {
+// cleanFormat is the format of the clean marker: the fields of the cached usage.
+const cleanFormat = "%d bytes and %d inodes, of which copies have %d and %d."
+
+// loadUsage reads and removes the clean marker. Without one, all used space of the file system is
+// attributed to the cache until Run has counted, so that the size holds meanwhile.
+func (d *Dir) loadUsage(fresh bool) error {
+	g := &d.space
+	if err := g.refresh(); err != nil {
 		return explain("statfs", err)
 	}
-	l.initialUsed = l.statfs.UsedBytes
 	text, err := d.store.readSmall(cleanName)
-	if err != nil {
-		return nil // Run will recount
-	}
-	if err := d.fs.Remove(d.store.path(cleanName)); err != nil && d.State() != ReadOnly {
-		return explain("remove clean-shutdown marker", err)
-	}
-	if used, ok := parseClean(text); ok {
-		l.byPrefix, l.counted = used, true
-		for _, n := range used {
-			l.sum = l.sum.plus(n)
+	if err == nil {
+		if err := d.fs.Remove(d.store.path(cleanName)); err != nil && d.State() != ReadOnly {
+			return explain("remove clean-shutdown marker", err)
 		}
+	}
+	u, ok := parseClean(text)
+	g.counted = fresh || ok
+	if ok {
+		g.cached = u
+	} else if !fresh {
+		g.cached.total.Bytes = g.statfs.UsedBytes
 	}
 	return nil
 }
 
-// cleanFormat is a line of the clean marker: the fields of a prefix's usage.
-const cleanFormat = "%d %d %d %d\n"
-
-// parseClean parses the mark left by a clean shutdown: "clean 3", one line per prefix, then "end".
-func parseClean(text string) (used [prefixes]usage, ok bool) {
-	lines := strings.SplitAfter(text, "\n")
-	if len(lines) != prefixes+2 || lines[0] != "clean 3\n" || lines[prefixes+1] != "end" {
-		return used, false
-	}
-	for i := range used {
-		u := &used[i]
-		_, err := fmt.Sscanf(lines[i+1], cleanFormat, &u.used, &u.copies, &u.inodes, &u.copyInodes)
-		if err != nil || u.copies < 0 || u.used < u.copies || u.copyInodes < 0 || u.inodes < u.copyInodes {
-			return [prefixes]usage{}, false
-		}
-	}
-	return used, true
+func parseClean(text string) (u usage, ok bool) {
+	_, err := fmt.Sscanf(text, cleanFormat, &u.total.Bytes, &u.total.Inodes, &u.copies.Bytes, &u.copies.Inodes)
+	return u, err == nil && u.total.Covers(u.copies) && u.copies.Covers(Amount{})
 }
 
-func formatClean(used [prefixes]usage) string {
-	var b strings.Builder
-	b.WriteString("clean 3\n")
-	for _, u := range used {
-		copies := max(0, min(u.copies, u.used))
-		copyInodes := max(0, min(u.copyInodes, u.inodes))
-		fmt.Fprintf(&b, cleanFormat, max(0, u.used), copies, max(0, u.inodes), copyInodes)
-	}
-	b.WriteString("end")
-	return b.String()
+func formatClean(u usage) string {
+	copies := u.copies.atMost(u.total).atLeast(Amount{}) // a change of ownership makes the count drift
+	return fmt.Sprintf(cleanFormat, u.total.Bytes, u.total.Inodes, copies.Bytes, copies.Inodes)
 }
 
-// markClean writes the clean marker if the accounting is accurate.
+// markClean writes the clean marker if the usage is known.
 func (d *Dir) markClean(quiet bool) error {
-	d.space.mu.Lock()
-	used, counted := d.space.byPrefix, d.space.counted
-	d.space.mu.Unlock()
-	if !quiet || !counted {
+	l := d.space.read()
+	if !quiet || !l.counted {
 		return nil
 	}
-	return d.store.writeSmall(cleanName, formatClean(used))
+	return d.store.writeSmall(cleanName, formatClean(l.cached))
 }

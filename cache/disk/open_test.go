@@ -94,7 +94,7 @@ func TestDamagedSmallFiles(t *testing.T) {
 	if d.NodeID() == first || len(d.NodeID()) != 16 {
 		t.Errorf("node id %q", d.NodeID())
 	}
-	if d.space.exact() {
+	if d.space.read().counted {
 		t.Error("accepted an empty clean-shutdown marker")
 	}
 	f := c.acquire(t, d)
@@ -103,10 +103,7 @@ func TestDamagedSmallFiles(t *testing.T) {
 }
 
 func TestCleanMark(t *testing.T) {
-	var used [prefixes]usage
-	for i := range used {
-		used[i] = usage{int64(i) << 40, int64(i) << 39, int64(i) << 20, int64(i)}
-	}
+	used := usage{Amount{1 << 50, 1 << 30}, Amount{1 << 40, 123}}
 	text := formatClean(used)
 	if len(text) > maxSmallFileBytes/2 {
 		t.Errorf("clean-shutdown marker has unexpected size %d", len(text))
@@ -211,30 +208,21 @@ func TestEmptyObject(t *testing.T) {
 	d := openDir(t, testConfig(t.TempDir()))
 	f := newContent("k", 0).acquire(t, d)
 	defer f.Release()
-	if !f.Complete() || f.CachedBytes() != 0 || len(f.Missing(nil, chunk.Span{})) != 0 {
+	if !f.Complete() || f.CachedBytes() != 0 {
 		t.Error("empty object is incomplete")
 	}
 }
 
-func TestMissing(t *testing.T) {
+func TestPresence(t *testing.T) {
 	d := openDir(t, testConfig(t.TempDir()))
 	c := newContent("k", 10*chunk.MinBlockBytes)
 	f := c.acquire(t, d)
 	defer f.Release()
 	all := chunk.Span{Count: 10}
-	if got := fmt.Sprint(f.Missing(nil, all)); got != "[blocks 0+10]" {
-		t.Errorf("of nothing: %v", got)
-	}
 	for _, b := range []uint32{0, 3, 4, 9} {
 		if err := f.Put(c.block(small, b)); err != nil {
 			t.Fatal(err)
 		}
-	}
-	if got := fmt.Sprint(f.Missing(nil, all)); got != "[blocks 1+2 blocks 5+4]" {
-		t.Errorf("missing %v", got)
-	}
-	if got := fmt.Sprint(f.Missing(nil, chunk.Span{First: 4, Count: 2})); got != "[blocks 5+1]" {
-		t.Errorf("missing %v", got)
 	}
 	if f.HasAll(all) || !f.HasAll(chunk.Span{First: 3, Count: 2}) || f.PresentBlocks() != 4 || f.CachedBytes() != 4*chunk.MinBlockBytes {
 		t.Error("counts are wrong")

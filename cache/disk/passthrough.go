@@ -6,45 +6,34 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// loanBytes approximates the memory of a loan, including its object's key.
-const loanBytes = 512
+// Limits of a directory's loans. Further files are read through the daemon, which can give their space back.
+const (
+	lentPercent = 40       // of the capacity that is not pinned; the rest stays available for saves
+	maxLoans    = 16 << 10 // about 6 MiB of memory
+)
 
 // A loan records that the kernel may read an object's data file directly. Unlinking such a file
-// would free nothing, so it is not evicted, and its space is charged to the tenant that asked for it.
-// A loan outlasts the last close of the file, because a mapping does.
+// would free nothing, so it is not evicted. A loan outlasts the last close, because a mapping does.
 type loan struct {
-	obj      chunk.Object
-	size     Amount
-	copies   Amount // the part of the object that the accounting now counts as copies
-	borrower *borrower
-	charged  bool // false while the object is pinned, because the budget leaves out pinned data
-}
-
-// A borrower holds the accounts for the loans of one tenant. They are deferrable, so the loans leave
-// the tenant room for its own files.
-type borrower struct {
-	tenant                 string
-	loans                  int
-	diskGroup, memoryGroup *budget.Group
-	bytes, inodes, memory  *budget.Account
+	obj    chunk.Object
+	use    usage
+	pinned bool // exempt from lentPercent, because saves cannot have its space anyway
 }
 
 // Backing returns the data file for passthrough if the object is complete and trusted, the disk is
-// healthy, and the object fits into the tenant's share of the disk. Passthrough reads cannot fall
+// healthy, and the limit on passthrough, which all tenants share, allows it. Passthrough reads cannot fall
 // back to another source. An inline object has no data file. The file is valid until Release, and
 // the caller must not close it. A file of an earlier run is refused until it has been verified, which
 // Backing starts in the background.
-func (f *File) Backing(tenant string) (*os.File, bool) {
+func (f *File) Backing(_ string) (*os.File, bool) {
 	f.mu.Lock() // excludes evictOpen
 	defer f.mu.Unlock()
 	b := f.stored.Load()
@@ -63,29 +52,38 @@ func (f *File) Backing(tenant string) (*os.File, bool) {
 	if file == nil || !b.probeDirect() {
 		return nil, false
 	}
-	if !b.lend(tenant) {
+	if b.hasOverflow() {
+		b.recount()
+	}
+	if !b.lend() {
 		f.d.reclaimer.wake() // earlier loans may have ended
 		return nil, false
 	}
 	f.passthrough.Store(true)
-	if b.unverified.Load() != 0 { // after the loan, because the kernel may still have the file from the last run
-		b.verifyLater()
-		return nil, false
-	}
-	if b.present.Load() != b.blocks { // punchOne removed a block and may not have seen the flag
-		return nil, false
-	}
-	return file, true
+	return file, b.share()
 }
 
-// lend calls accounting.lend for the object. It holds b.mu, so that the loan misses no change of usage.
-func (b *blockFile) lend(tenant string) bool {
+// lend records a loan of the object if it may have one. That precedes verification, because the
+// kernel may still have the file from the previous run.
+func (b *blockFile) lend() bool {
 	f := b.f
+	b.mu.Lock() // so that the loan misses no change of usage
+	defer b.mu.Unlock()
+	return !b.partlyOverflows() && f.d.space.lend(f.id, f.obj, b.use, f.d.isPinned(f.obj, f.id))
+}
+
+// share reports whether the file is complete and verified, and if so ensures that it is never punched.
+func (b *blockFile) share() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	pinned := b.use.copies == 0 && f.d.isPinned(f.obj, f.id)
-	n := &loan{obj: f.obj, size: b.use.total(), copies: b.use.copied(), charged: !pinned}
-	return f.d.space.lend(f.id, n, tenant)
+	if b.present.Load() != b.blocks || b.unverified.Load() != 0 {
+		b.verifyLater()
+		return false
+	}
+	if !b.shared {
+		b.shared = b.writeStamp(stamp{run: b.f.d.run, inode: b.inode, complete: true, shared: true}) == nil
+	}
+	return b.shared
 }
 
 func (d *Dir) isPinned(obj chunk.Object, id chunk.ObjectID) bool {
@@ -96,130 +94,60 @@ func (d *Dir) isPinned(obj chunk.Object, id chunk.ObjectID) bool {
 	return class == evict.Pinned
 }
 
-// lend records a loan to tenant if it fits, and reports whether the object is on loan. An object has
-// at most one loan, however many tenants read it.
-func (l *accounting) lend(id chunk.ObjectID, n *loan, tenant string) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.loans[id] != nil {
+// limited returns the part of a loan that counts against lentPercent. A pin does not cover copies.
+func (n *loan) limited() usage {
+	if n.pinned {
+		return usageOf(n.use.copies, true)
+	}
+	return n.use
+}
+
+// lend records a loan if it fits, and reports whether the object is on loan. Beyond the limit it
+// refuses pinned objects too, or a tenant could pin, map and unpin one dataset after another.
+func (g *gauge) lend(id chunk.ObjectID, obj chunk.Object, use usage, pinned bool) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.loans[id] != nil {
 		return true
 	}
-	n.borrower = l.borrowers[tenant]
-	if n.borrower == nil {
-		n.borrower = newBorrower(l.budget, l.cfg.Memory, tenant)
-		l.borrowers[tenant] = n.borrower
-	}
-	if !n.borrower.charge(n) {
-		l.closeIfUnused(n.borrower)
+	n := &loan{obj, use, pinned}
+	lent := g.lent.plus(n.limited())
+	unpinned := g.readLocked().capacity.Minus(g.pinned).atLeast(Amount{})
+	needed := Amount{lent.total.Bytes * 100, lent.total.Inodes * 100}.divide(lentPercent)
+	if len(g.loans) >= maxLoans || !unpinned.Covers(needed) {
 		return false
 	}
-	n.borrower.loans++
-	l.loans[id] = n
-	l.lentCopies = l.lentCopies.Plus(n.copies)
-	if n.charged {
-		l.lent = l.lent.Plus(n.size)
-	}
+	g.loans[id] = n
+	g.lent = lent
 	return true
 }
 
-func newBorrower(disk, memory *budget.Budget, tenant string) *borrower {
-	b := &borrower{tenant: tenant, diskGroup: disk.Open(tenant), memoryGroup: memory.Open(tenant)}
-	b.bytes = b.diskGroup.Deferrable(budget.DiskBytes)
-	b.inodes = b.diskGroup.Deferrable(budget.Inodes)
-	b.memory = b.memoryGroup.Deferrable(budget.Memory)
-	return b
+func (g *gauge) isLent(id chunk.ObjectID) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.loans[id] != nil
 }
 
-// charge charges all of a loan or nothing, and reports which.
-func (b *borrower) charge(n *loan) bool {
-	if !n.charged {
-		// Otherwise a tenant could pin, map and unpin one dataset after another.
-		overdrawn := b.bytes.Used() > 0 && !b.bytes.Fits(1) || b.inodes.Used() > 0 && !b.inodes.Fits(1)
-		return !overdrawn && b.memory.Charge(loanBytes)
-	}
-	if !b.memory.Charge(loanBytes) {
-		return false
-	}
-	if b.bytes.Charge(n.size.Bytes) {
-		if b.inodes.Charge(n.size.Inodes) {
-			return true
-		}
-		b.bytes.Release(n.size.Bytes)
-	}
-	b.memory.Release(loanBytes)
-	return false
-}
-
-// closeIfUnused forgets a borrower without loans. mu must be held.
-func (l *accounting) closeIfUnused(b *borrower) {
-	if b.loans == 0 {
-		b.diskGroup.Close()
-		b.memoryGroup.Close()
-		delete(l.borrowers, b.tenant)
-	}
-}
-
-// loanOf returns the loan of an object, or nil. Only its obj field may be used without mu.
-func (l *accounting) loanOf(id chunk.ObjectID) *loan {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.loans[id]
-}
-
-// loanState reports whether an object is on loan, and whether a tenant is charged for that.
-func (l *accounting) loanState(id chunk.ObjectID) (lent, charged bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	n := l.loans[id]
-	return n != nil, n != nil && n.charged
-}
-
-// updateLoan records the usage of an object in its loan, if it has one. Blocks can become copies, or
-// cease to be, while they are on loan. mu must be held.
-func (l *accounting) updateLoan(id chunk.ObjectID, now usage) {
-	n := l.loans[id]
-	if n == nil {
-		return
-	}
-	l.lentCopies = l.lentCopies.Minus(n.copies).Plus(now.copied())
-	n.copies = now.copied()
-}
-
-// chargeLoan charges a loan, if there is one, whose object is no longer pinned.
-func (l *accounting) chargeLoan(id chunk.ObjectID) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	n := l.loans[id]
-	if n == nil || n.charged {
-		return
-	}
-	n.charged = true
-	n.borrower.bytes.Force(n.size.Bytes)
-	n.borrower.inodes.Force(n.size.Inodes)
-	l.lent = l.lent.Plus(n.size)
+// updateLoan changes a loan and the total. mu must be held.
+func (g *gauge) updateLoan(n *loan, use usage, pinned bool) {
+	g.lent = g.lent.minus(n.limited())
+	n.use = use
+	n.pinned = pinned
+	g.lent = g.lent.plus(n.limited())
 }
 
 // endLoan releases the loan of an object, which must exist.
-func (l *accounting) endLoan(id chunk.ObjectID) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	n := l.loans[id]
-	delete(l.loans, id)
-	l.lentCopies = l.lentCopies.Minus(n.copies)
-	if n.charged {
-		n.borrower.bytes.Release(n.size.Bytes)
-		n.borrower.inodes.Release(n.size.Inodes)
-		l.lent = l.lent.Minus(n.size)
-	}
-	n.borrower.memory.Release(loanBytes)
-	n.borrower.loans--
-	l.closeIfUnused(n.borrower)
+func (g *gauge) endLoan(id chunk.ObjectID) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.updateLoan(g.loans[id], usage{}, false)
+	delete(g.loans, id)
 }
 
 // settleLoan ends the loan of a claimed object if the kernel no longer uses its data file. It reports
 // whether the object is free of loans.
 func (d *Dir) settleLoan(id chunk.ObjectID) bool {
-	if d.space.loanOf(id) == nil {
+	if !d.space.isLent(id) {
 		return true
 	}
 	if d.isOpenElsewhere(d.store.dataPath(id)) {
@@ -231,7 +159,7 @@ func (d *Dir) settleLoan(id chunk.ObjectID) bool {
 
 // isOpenElsewhere reports whether a file is open or mapped. The kernel grants a write lease only if
 // it is not; see "Leases" in fcntl(2). A file system without leases always reports false, which can
-// make the accounting too low but does not affect what a mapping reads.
+// make the measured usage too low but does not affect what a mapping reads.
 func (d *Dir) isOpenElsewhere(name string) bool {
 	file, err := d.fs.OpenFile(name, os.O_RDONLY, 0)
 	if err != nil {
@@ -247,7 +175,7 @@ func (d *Dir) isOpenElsewhere(name string) bool {
 	return err == nil && errors.Is(leaseErr, unix.EAGAIN)
 }
 
-// reviewLoans ends the loans that the kernel has returned, and charges those whose pin has ended.
+// reviewLoans ends the loans that the kernel has returned, and notes which of the others are pinned.
 // It backs off in proportion to the time that this takes.
 func (r *reclaimer) reviewLoans(ctx context.Context) {
 	start := time.Now()
@@ -256,9 +184,9 @@ func (r *reclaimer) reviewLoans(ctx context.Context) {
 	}
 	d := r.d
 	d.space.mu.Lock()
-	ids := slices.Collect(maps.Keys(d.space.loans))
+	loans := maps.Clone(d.space.loans)
 	d.space.mu.Unlock()
-	for _, id := range ids {
+	for id, n := range loans {
 		if ctx.Err() != nil {
 			return
 		}
@@ -267,10 +195,10 @@ func (r *reclaimer) reviewLoans(ctx context.Context) {
 			d.settleLoan(id)
 			f.unclaim()
 		}
-		n := d.space.loanOf(id)
-		if n != nil && !d.isPinned(n.obj, id) {
-			d.space.chargeLoan(id)
-		}
+		pinned := d.isPinned(n.obj, id)
+		d.space.mu.Lock()
+		d.space.updateLoan(n, n.use, pinned)
+		d.space.mu.Unlock()
 	}
 	r.reviewAfter = time.Now().Add(walkBackoffFactor * time.Since(start))
 }

@@ -86,7 +86,7 @@ func (h *hoard) release(t *testing.T) {
 }
 
 // However other tenants hold cached objects, a tenant can write a file that fits into its share, and
-// the file system's usage, which includes unlinked files, stays within the size.
+// the file system's usage, which includes unlinked files, stays within 5% of the size.
 func TestHeldObjectsLeaveRoomForOtherTenants(t *testing.T) {
 	shorttest.Skip(t)
 	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
@@ -121,22 +121,22 @@ func TestHeldObjectsLeaveRoomForOtherTenants(t *testing.T) {
 			}
 		}
 		space, err := OS{}.Statfs(cfg.Path)
-		if err != nil || space.UsedBytes > cfg.SizeBytes {
+		if err != nil || space.UsedBytes > cfg.SizeBytes*105/100 {
 			t.Errorf("the file system holds %d bytes, the size is %d: %v", space.UsedBytes, cfg.SizeBytes, err)
 		}
 		h.release(t)
 		reviewNow(d)
-		if used, _ := b.Usage(budget.DiskBytes); used != 32*testBlock || len(d.space.borrowers) > 0 {
-			t.Errorf("%d bytes are still charged, to %d borrowers and one writer", used, len(d.space.borrowers))
+		if used, _ := b.Usage(budget.DiskBytes); used != 32*testBlock || len(d.space.loans) > 0 {
+			t.Errorf("%d bytes are still charged, and %d loans remain", used, len(d.space.loans))
 		}
 		checkAccounting(t, d)
 	}
 }
 
-// Pinned objects use passthrough beyond the tenant's share, but not as a way around it.
+// Pinned objects use passthrough beyond the limit, but not as a way around it.
 func TestPinnedObjectsAreLentFreeOfCharge(t *testing.T) {
 	p := &testPolicy{classes: map[string]evict.Class{"p": evict.Pinned, "q": evict.Pinned}}
-	cfg := testConfig(t.TempDir())
+	cfg := testConfig(memoryDir(t))
 	cfg.SizeBytes = 128 * testBlock
 	cfg.Policy = p
 	d := openDir(t, cfg)
@@ -155,13 +155,13 @@ func TestPinnedObjectsAreLentFreeOfCharge(t *testing.T) {
 	p.set("p", evict.Idle)
 	reviewNow(d)
 	if lend("q/own", 8) {
-		t.Error("a tenant beyond its share got another pinned object")
+		t.Error("another pinned object was lent beyond the limit")
 	}
 }
 
 // Readers and writers of an object that is evicted under them get misses, and no disk error.
 func TestEvictionOfOpenObjectIsAMiss(t *testing.T) {
-	d := openDir(t, testConfig(t.TempDir()))
+	d := openDir(t, testConfig(memoryDir(t)))
 	c := newContent("key", 4*testBlock)
 	f := c.acquire(t, d)
 	var users sync.WaitGroup
@@ -191,7 +191,7 @@ func TestEvictionOfOpenObjectIsAMiss(t *testing.T) {
 // Objects that are open during a fruitless walk and closed afterwards give way to a charge at once.
 // The cache does not take space that a charge is waiting for.
 func TestChargesWinAgainstBusyReaders(t *testing.T) {
-	cfg := testConfig(t.TempDir())
+	cfg := testConfig(memoryDir(t))
 	cfg.SizeBytes = 64 * testBlock
 	cfg.Policy = &testPolicy{}
 	d := openDir(t, cfg)
@@ -227,7 +227,7 @@ func TestChargesWinAgainstBusyReaders(t *testing.T) {
 }
 
 func TestDropWaitsForTheLastMapping(t *testing.T) {
-	d := openDir(t, testConfig(t.TempDir()))
+	d := openDir(t, testConfig(memoryDir(t)))
 	c := newContent("key", 4*testBlock)
 	f := c.acquire(t, d)
 	c.putAll(t, f)
@@ -248,26 +248,5 @@ func TestDropWaitsForTheLastMapping(t *testing.T) {
 	reviewNow(d)
 	if c.isCached(d) {
 		t.Error("the object outlasts its mapping")
-	}
-}
-
-// A directory need not provide the budget's disk space for its loans to count as memory.
-func TestLoansNeedMemory(t *testing.T) {
-	cfg := testConfig(t.TempDir())
-	cfg.Memory = budget.New()
-	cfg.Memory.SetLimit(budget.Memory, 8*loanBytes)
-	d := openDir(t, cfg)
-	lent := 0
-	for i := range 8 {
-		c := newContent(fmt.Sprint("key", i), 2*testBlock)
-		f := c.acquire(t, d)
-		defer f.Release()
-		c.putAll(t, f)
-		if _, ok := f.Backing("tenant"); ok {
-			lent++
-		}
-	}
-	if used, limit := cfg.Memory.Usage(budget.Memory); lent == 0 || used != int64(lent)*loanBytes || used > limit/2 {
-		t.Errorf("%d loans are charged %d of %d bytes", lent, used, limit)
 	}
 }

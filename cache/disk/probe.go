@@ -14,8 +14,8 @@ import (
 // for hours. Direct probes detect one with a small O_DIRECT read.
 const (
 	directProbeInterval = 5 * time.Second
-	directProbeBytes    = 8 << 10 // above smallIOBytes, so timeoutFS uses an aligned buffer
-	directProbePoints   = 6       // one failure makes the disk unstable, four take it down
+	directProbeBytes    = directAlignBytes // above smallIOBytes, so timeoutFS uses an aligned buffer
+	directProbePoints   = 6                // one failure makes the disk unstable, four take it down
 )
 
 // probeDirect reports whether a pseudo-random part of the file is readable. It skips the read if a

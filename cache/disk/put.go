@@ -8,18 +8,6 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// blockOverheadBytes allows for a block's sidecar entry and file system rounding.
-const blockOverheadBytes = 4096
-
-// newFileBytes allows for a new sidecar and file system metadata.
-const newFileBytes = 16 << 10
-
-// newObjectInodes allows for a data file, a sidecar and their subdirectory.
-const newObjectInodes = 3
-
-// writeOverhead is the most that a write of one block reserves beyond its data.
-var writeOverhead = Amount{blockOverheadBytes + newFileBytes, newObjectInodes}
-
 // Put stores a block whose checksum the caller has verified. It does nothing if the block is
 // present. After an error matching [ErrNotAdmitted], the block is absent.
 func (f *File) Put(block chunk.Block) error {
@@ -33,22 +21,18 @@ func (f *File) Put(block chunk.Block) error {
 	class, copied := f.classify(block.Index)
 	err := f.put([]chunk.Block{block}, class, copied)
 	if err == plainRejects[RejectSize] && !copied {
-		f.d.reclaimer.refused.Store(true)
 		f.d.reclaimer.needSpace(class)
 		f.d.reclaimer.wake()
 		class, copied = evict.Copy, true // store as overflow
 		err = f.put([]chunk.Block{block}, class, copied)
 	}
-	if err == plainRejects[RejectSize] {
+	if lacksBytes(err) {
 		err = f.putSliding(block, class, copied)
 	}
 	if err == nil {
 		return nil
 	}
 	r := rejectOf(err)
-	if !copied && r.Reason != RejectDataset {
-		f.d.reclaimer.refused.Store(true)
-	}
 	f.d.reclaimer.needSpace(class)
 	f.d.reject(f.id, r)
 	if r.Reason == RejectDataset {
@@ -58,6 +42,11 @@ func (f *File) Put(block chunk.Block) error {
 		return fmt.Errorf("store block %d of %s: %w", block.Index, f.obj.URI(), r)
 	}
 	return r
+}
+
+// lacksBytes reports whether a write was refused because of the size or the floor.
+func lacksBytes(err error) bool {
+	return err == plainRejects[RejectSize] || err == plainRejects[RejectFloor]
 }
 
 // PutRun stores blocks like [File.Put] and stops at the first error. Consecutive blocks of a chunk
@@ -105,7 +94,7 @@ func (d *Dir) reject(id chunk.ObjectID, r *RejectError) {
 			d.noteReadOnly()
 		}
 	case RejectNoSpace, RejectQuota:
-		d.space.noSpace()
+		d.reclaimer.noSpace.Store(true)
 		d.reclaimer.wake()
 	case RejectSize, RejectFloor, RejectInodes:
 		d.reclaimer.wake()
@@ -139,15 +128,15 @@ func (f *File) putBatch(run []chunk.Block, class evict.Class, copied bool, write
 	case !copied && d.cfg.Policy != nil && !d.cfg.Policy.Admits(f.obj, f.id, f.quotaBytes(size)):
 		return plainRejects[RejectDataset]
 	}
-	want := Amount{Bytes: size + int64(len(run))*blockOverheadBytes}
+	want := usageOf(Amount{Bytes: size}, copied)
 	if f.stored.Load() == nil {
-		want = want.Plus(Amount{newFileBytes, newObjectInodes})
+		want = usageOf(d.Allocation().forWrite(size), copied)
 	}
-	pressure, reject := d.space.reserve(want, copied)
+	pressure, reject := d.space.reserve(want)
 	if reject != nil {
 		return reject
 	}
-	defer d.space.unreserve(want, copied)
+	defer d.space.unreserve(want)
 	if pressure {
 		d.reclaimer.needSpace(class)
 		d.reclaimer.wake()
@@ -242,7 +231,7 @@ func (b *blockFile) publish(run []chunk.Block, copied bool) error {
 		b.copies += uint32(len(run))
 		if b.f.owns(first) {
 			for _, block := range run {
-				b.overflow.add(block.Index, b.blocks)
+				b.overflow[block.Index] = true
 			}
 		}
 	}
@@ -263,7 +252,7 @@ func (b *blockFile) writeBits(block uint32, word uint64) error {
 func (b *blockFile) renewStamp() {
 	f := b.f
 	complete := b.present.Load() == b.blocks
-	s := stamp{run: f.d.run, inode: b.inode, complete: complete, wasComplete: complete || b.wasComplete}
+	s := stamp{run: f.d.run, inode: b.inode, complete: complete, shared: b.shared}
 	if err := b.writeStamp(s); err != nil {
 		f.d.log.Debug("renew stamp", "object", f.id, "error", err)
 	}
@@ -275,17 +264,16 @@ func (b *blockFile) writeStamp(s stamp) error {
 		return err
 	}
 	b.complete = s.complete
-	b.wasComplete = s.wasComplete
 	return nil
 }
 
-// updateUsage reports the files' allocated size to the accounting and updates the ownership hint.
+// updateUsage reports the files' allocated size to the gauge and updates the ownership hint.
 func (b *blockFile) updateUsage() {
 	f, d := b.f, b.f.d
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.evicted || f.discarded.Load() {
-		return // gone, or accounted as orphaned
+		return
 	}
 	data, err := b.data.Stat()
 	if err != nil {

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"os"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -15,14 +17,9 @@ const (
 
 // quarantineBlock saves a damaged block.
 func (d *Dir) quarantineBlock(id chunk.ObjectID, block uint32, p []byte) {
-	need := Amount{Bytes: d.space.allocation().Round(int64(len(p))), Inodes: 1}
 	if !d.roomToQuarantine() {
 		return
 	}
-	if _, reject := d.space.reserve(need, true); reject != nil {
-		return
-	}
-	defer d.space.unreserve(need, true)
 	name := d.store.path(quarantineName, fmt.Sprintf("%v.%d", id, block))
 	out, err := d.fs.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err == nil {
@@ -32,23 +29,27 @@ func (d *Dir) quarantineBlock(id chunk.ObjectID, block uint32, p []byte) {
 	if err != nil {
 		d.log.Debug("cannot quarantine damaged block", "name", name, "error", err)
 	}
-	d.measureOwnFile(name)
 }
 
 // quarantineSidecar moves an object's sidecar to the quarantine and reports success.
 func (d *Dir) quarantineSidecar(id chunk.ObjectID) bool {
 	name := d.store.path(quarantineName, id.String()+metaSuffix)
-	if !d.roomToQuarantine() || d.fs.Rename(d.store.metaPath(id), name) != nil {
-		return false
+	return d.roomToQuarantine() && d.fs.Rename(d.store.metaPath(id), name) == nil
+}
+
+// countQuarantined counts the files that earlier runs have left.
+func (d *Dir) countQuarantined() {
+	dir, err := d.fs.OpenFile(d.store.path(quarantineName), os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return
 	}
-	d.measureOwnFile(name)
-	return true
+	defer dir.Close()
+	names, _ := dir.Names(maxQuarantined) // the names before an error are still valid
+	d.quarantined.Store(int64(len(names)))
 }
 
 // roomToQuarantine claims a quarantine slot and reports success.
 func (d *Dir) roomToQuarantine() bool {
-	d.space.mu.Lock()
-	blocks := d.space.capacity() / quarantineShare / d.cfg.Geometry.BlockBytes
-	d.space.mu.Unlock()
+	blocks := d.space.read().capacity.Bytes / quarantineShare / d.cfg.Geometry.BlockBytes
 	return d.quarantined.Add(1) <= min(max(1, blocks), maxQuarantined)
 }

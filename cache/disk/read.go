@@ -28,7 +28,7 @@ var errChecksum = errors.New("checksum mismatch")
 // ReadAt implements [io.ReaderAt]. It verifies every block it touches, including partly read ones.
 //
 // It returns [ErrNotPresent] for an absent block, [chunk.ErrCorrupt] for a damaged or unreadable
-// one, and [ErrHung] on timeout. A damaged block is removed, so the caller can fetch [File.Missing]
+// one, and [ErrHung] on timeout. A damaged block is removed, so the caller can fetch it
 // and retry.
 func (f *File) ReadAt(p []byte, off int64) (int, error) {
 	if off < 0 {
@@ -238,15 +238,16 @@ func (b *blockFile) clear(block uint32) error {
 	bit := uint64(1) << (block % 64)
 	word := b.bits[block/64].And(^bit) &^ bit
 	b.present.Add(^uint32(0))
-	if (b.overflow.remove(block) || !b.f.owns(block)) && b.copies > 0 {
+	if (b.overflow[block] || !b.f.owns(block)) && b.copies > 0 {
 		b.copies--
 	}
+	delete(b.overflow, block)
 	wasUnverified := b.verified != nil && b.verified[block/64].And(^bit)&bit == 0
 	if wasUnverified {
 		b.unverified.Add(-1)
 	}
 	if b.complete {
-		s := stamp{inode: b.inode, wasComplete: true}
+		s := stamp{inode: b.inode, shared: b.shared}
 		if b.verified == nil || b.unverified.Load() == 0 {
 			s.run = b.f.d.run
 		}
@@ -278,9 +279,7 @@ func (b *blockFile) discard(cause error) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.unlinked = true
 	f.d.space.change(f.id, usage{}, b.use)
-	f.d.space.orphan(b.use.used)
 }
 
 // errUnlinkPending means a damaged object has not been unlinked yet.

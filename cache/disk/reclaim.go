@@ -2,9 +2,7 @@ package disk
 
 import (
 	"context"
-	"maps"
 	"math"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,25 +13,25 @@ import (
 
 // A reclaimer frees space in a directory. [Dir.Run] drives it.
 type reclaimer struct {
-	d     *Dir
-	kick  chan struct{} // wakes Dir.Run
-	turn  chan struct{} // held during a round of maintenance; a channel, so that waiters can give up
-	walks sync.Mutex    // serializes directory walks
+	d    *Dir
+	kick chan struct{} // wakes Dir.Run
+	turn chan struct{} // held during a round of maintenance; a channel, so that waiters can give up
 
 	victimsCurrent atomic.Bool   // the policy is unchanged since victims were chosen
 	pinsCurrent    atomic.Bool   // the policy is unchanged since pinned data was counted
-	refused        atomic.Bool   // an owned block found no space since the last eviction
+	noSpace        atomic.Bool   // an admitted write got ENOSPC or EDQUOT
 	emptied        atomic.Bool   // files were removed externally, so usage must be recounted
 	incoming       atomic.Uint32 // highest evict.Class that needed space since the last eviction
 
 	// Guarded by turn.
-	victims        [kinds]victims
-	walkedFor      evict.Class // incoming class for which victims were chosen
-	quotaWalkAfter time.Time   // earliest next quota walk
-	countAfter     time.Time   // earliest retry of a failed count
-	pinWalkAfter   time.Time   // earliest next count of pinned data
-	reviewAfter    time.Time   // earliest next review of loans
-	pinned         Amount      // found by the running walk
+	copies, owned  victims
+	fresh          bool      // this round chose the victims, and has skipped none
+	overLimitAt    time.Time // when enforceLimits last left the directory over a limit; zero if it is not
+	enforceAfter   time.Time // earliest next attempt to restore the relay reserve
+	quotaWalkAfter time.Time // earliest next quota walk
+	countAfter     time.Time // earliest retry of a failed count
+	pinWalkAfter   time.Time // earliest next count of pinned data
+	reviewAfter    time.Time // earliest next review of loans
 
 	mu      sync.Mutex
 	drops   map[chunk.ObjectID]struct{} // objects to remove once unreferenced
@@ -41,19 +39,26 @@ type reclaimer struct {
 	full    map[evict.Dataset]int64     // bytes each dataset needs beyond its quota
 }
 
+// victims is an eviction queue, lowest class first.
+type victims struct {
+	list      []evict.Candidate
+	walkAfter time.Time // earliest time to refill list
+}
+
+func (v *victims) has(upTo evict.Class) bool { return len(v.list) > 0 && v.list[0].Class <= upTo }
+
+// wake schedules a round of maintenance.
+func (r *reclaimer) wake() {
+	select {
+	case r.kick <- struct{}{}:
+	default:
+	}
+}
+
 // recountLater schedules a recount of the directory's usage.
 func (r *reclaimer) recountLater() {
 	r.emptied.Store(true)
 	r.wake()
-}
-
-// released resumes a pending drop after an object loses its last reference.
-func (r *reclaimer) released(id chunk.ObjectID) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if _, ok := r.drops[id]; ok {
-		r.wake()
-	}
 }
 
 // needSpace records the class of a block that needs space, which limits what can be evicted.
@@ -66,323 +71,6 @@ func (r *reclaimer) needSpace(class evict.Class) {
 	}
 }
 
-// offer submits an object's copies and its owned part as eviction candidates. A pinned owned part is only
-// counted. Objects on loan never become victims, because they could fill a selection.
-func (r *reclaimer) offer(m measured, sel *selections) {
-	c := m.Candidate
-	lent, charged := r.d.space.loanState(c.ID)
-	if charged {
-		return // even if it is pinned, because the budget must not count it twice
-	}
-	c.InUse = c.InUse || lent
-	if m.use.copies > 0 {
-		c.Class, c.Bytes = evict.Copy, m.use.copies
-		sel[ofCopies].Offer(c)
-	}
-	if m.use.copies == m.use.used && (m.mode == modeCopy || m.mode == modeOverflow) {
-		return
-	}
-	c.Class, c.Bytes = evict.Idle, m.use.used
-	if p := r.d.cfg.Policy; p != nil {
-		obj, err := r.d.store.identity(c.ID)
-		if err != nil {
-			return // removed or damaged
-		}
-		c.Class, c.Rank = p.Classify(obj, c.ID)
-		if c.Class > evict.Stale && m.use.copies == 0 && !r.ownsAny(obj, c.ID) {
-			c.Class = evict.Copy // ownership has moved
-		}
-	}
-	switch {
-	case c.Class == evict.Pinned:
-		r.pinned = r.pinned.Plus(m.use.owned())
-	case c.Class <= evict.Copy: // accounted as owned, so evicting it relieves either shortage
-		sel[ofCopies].Offer(c)
-		sel[ofOwned].Offer(c)
-	case c.Class < evict.Protected || evict.Displaces(r.walkedFor, c.Class):
-		sel[ofOwned].Offer(c)
-	}
-}
-
-// ownsAny reports whether this node owns any chunk of an object.
-func (r *reclaimer) ownsAny(obj chunk.Object, id chunk.ObjectID) bool {
-	perChunk := r.d.cfg.Geometry.BlocksPerChunk()
-	for first := uint32(0); first < r.d.cfg.Geometry.Blocks(obj.Size); first += perChunk {
-		if r.d.cfg.Policy.Owns(obj, id, first) {
-			return true
-		}
-	}
-	return false
-}
-
-// victims is the eviction queue for one kind.
-type victims struct {
-	list      []evict.Candidate
-	walkAfter time.Time // earliest time to refill list
-	fresh     bool      // this round made the list and has evicted every candidate that it took
-}
-
-// The kinds of victims.
-const (
-	ofCopies = iota // blocks that other nodes own
-	ofOwned
-	kinds
-)
-
-// selections collects a walk's eviction candidates by kind.
-type selections [kinds]*evict.Selection
-
-// reclaim evicts for the writes since the last call.
-func (r *reclaimer) reclaim(ctx context.Context) {
-	var wanted Amount
-	if r.refused.Swap(false) {
-		wanted = writeOverhead.Plus(Amount{Bytes: r.d.cfg.Geometry.BlockBytes})
-	}
-	r.reclaimFor(ctx, evict.Class(r.incoming.Swap(0)), wanted)
-}
-
-// restoreSize requests eviction if files that were charged without waiting exceed the size.
-func (r *reclaimer) restoreSize() {
-	l := &r.d.space
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.cfg.SizeBytes > 0 && l.charged().Bytes > 0 && l.uncached()+l.used() > l.cfg.SizeBytes {
-		r.needSpace(evict.Pinned)
-	}
-}
-
-// An eviction is the state of one call of reclaimFor.
-type eviction struct {
-	incoming   evict.Class
-	wanted     Amount // could not be allocated
-	need       demand
-	rewalked   bool // the victims were chosen again before displacing mounted data
-	displacing bool // mounted data has to give way
-	evicted    bool
-}
-
-// reclaimFor evicts until wanted and the slack are free or no candidate remains. It reports whether
-// it evicted anything. incoming is the highest class that needs space, or zero if no write does.
-func (r *reclaimer) reclaimFor(ctx context.Context, incoming evict.Class, wanted Amount) bool {
-	r.reviewLoans(ctx) // what the kernel has returned gives way before owned data
-	e := eviction{incoming: max(evict.Idle, incoming), wanted: wanted, need: r.d.space.pressure(wanted)}
-	if incoming == evict.NoStore {
-		e.need.owned = Amount{} // keep the cache full
-	}
-	if !e.need.any() {
-		return false
-	}
-	if !r.victimsCurrent.Swap(true) {
-		r.victims = [kinds]victims{}
-	}
-	if e.incoming > r.walkedFor {
-		r.victims[ofOwned] = victims{} // more classes are now evictable
-	}
-	r.victims[ofOwned].fresh = false
-	for kind := range kinds {
-		r.evictKind(ctx, kind, &e)
-	}
-	return e.evicted
-}
-
-// evictKind evicts victims of one kind while that reduces e.need.
-//
-// Eviction normally runs ahead of need. Mounted data gives way to another class only if the space
-// has run out and a new walk finds nothing of a lower class.
-func (r *reclaimer) evictKind(ctx context.Context, kind int, e *eviction) {
-	v := &r.victims[kind]
-	for e.need.wants(kind) && ctx.Err() == nil {
-		if len(v.list) == 0 && !r.findVictims(ctx, kind, e.incoming) {
-			return
-		}
-		c := v.list[0]
-		allowed := evictable(c.Class, e.incoming, e.need)
-		if allowed && c.Class >= evict.Recent && c.Class != e.incoming && !e.displacing {
-			if !r.d.space.lacksRoomForOwned(e.wanted) {
-				return
-			}
-			if !v.fresh && !e.rewalked {
-				*v = victims{}
-				e.rewalked = true
-				continue
-			}
-			e.displacing = true
-		}
-		v.list = v.list[1:]
-		if !allowed {
-			continue
-		}
-		switch freed, err := r.evict(c); {
-		case err != nil:
-			r.d.log.Error("evict", "object", c.ID, "error", err)
-		case freed < 0:
-			v.fresh = false
-		default:
-			v.walkAfter = time.Time{}
-			e.need = e.need.less(kind, Amount{freed, 1}) // at least the sidecar's inode
-			e.evicted = true
-		}
-	}
-}
-
-// evictable reports whether resident data may be evicted for incoming data. A full file system
-// makes all unprotected data evictable.
-func evictable(resident, incoming evict.Class, need demand) bool {
-	if resident < evict.Protected && need.either.positive() {
-		return true
-	}
-	return resident <= evict.Copy || evict.Displaces(incoming, resident)
-}
-
-// findVictims refills the eviction queues and reports whether it found a victim of the given kind.
-// It backs off between fruitless walks.
-func (r *reclaimer) findVictims(ctx context.Context, kind int, incoming evict.Class) bool {
-	start := time.Now()
-	if start.Before(r.victims[kind].walkAfter) {
-		return false
-	}
-	var sel selections
-	for i := range sel {
-		sel[i] = r.newSelection()
-	}
-	r.walkedFor = incoming
-	r.pinned = Amount{}
-	if err := r.walk(ctx, &sel); err != nil && ctx.Err() == nil {
-		r.d.log.Error("cannot find eviction candidates", "error", err)
-	}
-	if ctx.Err() != nil {
-		return false // a partial list may lack the best victims
-	}
-	for i := range sel {
-		r.victims[i].list = sel[i].Victims()
-		r.victims[i].fresh = true
-	}
-	r.d.space.mu.Lock()
-	r.d.space.pinned = r.pinned
-	r.d.space.mu.Unlock()
-	r.victims[kind].walkAfter = time.Now().Add(max(minWalkBackoff, walkBackoffFactor*time.Since(start)))
-	return len(r.victims[kind].list) > 0
-}
-
-// newSelection returns an empty selection of a size that suits the number of cached files.
-func (r *reclaimer) newSelection() *evict.Selection {
-	r.d.space.mu.Lock()
-	defer r.d.space.mu.Unlock()
-	return evict.NewSelection(int(min(max(r.d.space.sum.inodes/victimShare, minSpareVictims), maxSpareVictims)))
-}
-
-// countPinned updates the amount of pinned data after a change of policy, if charges are large
-// enough for their limit to matter.
-func (r *reclaimer) countPinned(ctx context.Context) {
-	l := &r.d.space
-	l.mu.Lock()
-	reserve := l.relayReserve()
-	matters := !reserve.Covers(l.charged()) || l.pinned.positive()
-	l.mu.Unlock()
-	start := time.Now()
-	if !matters || start.Before(r.pinWalkAfter) || r.pinsCurrent.Swap(true) {
-		return
-	}
-	r.victims[ofOwned] = victims{}
-	r.findVictims(ctx, ofOwned, evict.Idle)
-	r.pinWalkAfter = time.Now().Add(walkBackoffFactor * time.Since(start))
-}
-
-// evict removes an object, or only its copies if it is partly owned. It returns the bytes freed, or
-// -1 if the object is missing, in use or was used after selection.
-func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
-	used, _ := r.d.store.usedBy(c.ID) // measure first: claim may drop overflow blocks
-	f, ok := r.d.claim(c.ID)
-	if !ok {
-		return -1, nil
-	}
-	defer f.unclaim()
-	if f.lastUse.Load() > c.LastUse || !r.d.settleLoan(c.ID) {
-		return -1, nil
-	}
-	_, modTime := r.d.store.usedBy(c.ID)
-	if modTime == 0 || modTime > c.LastUse {
-		return -1, nil
-	}
-	f.lastUse.Store(max(f.lastUse.Load(), modTime)) // keep the access time
-	if meta, err := r.d.fs.Stat(r.d.store.metaPath(c.ID)); err == nil && c.Class == evict.Copy &&
-		(meta.Mode == modeMixed || meta.Mode == modeOwned) {
-		// Closing may have turned overflow into owned blocks, so include modeOwned.
-		keeps, err := f.evictCopies()
-		if err != nil {
-			return -1, err
-		}
-		if keeps {
-			left, _ := r.d.store.usedBy(c.ID)
-			r.d.stats.EvictedBytes.Add(used - left)
-			return used - left, nil
-		}
-	}
-	if err := r.d.removeFiles(c.ID, false); err != nil {
-		return -1, err
-	}
-	r.d.stats.EvictedObjects.Add(1)
-	r.d.stats.EvictedBytes.Add(used)
-	r.d.log.Debug("evicted", "object", c.ID, "bytes", used)
-	return used, nil
-}
-
-// maxDrops limits the queue of objects to remove. Normal eviction handles any excess.
-const maxDrops = 64 << 10
-
-// Drop schedules an object for removal once it is unreferenced.
-func (d *Dir) Drop(id chunk.ObjectID) { d.reclaimer.dropLater(id) }
-
-func (r *reclaimer) dropLater(id chunk.ObjectID) {
-	r.mu.Lock()
-	if r.drops == nil {
-		r.drops = make(map[chunk.ObjectID]struct{})
-	}
-	if len(r.drops) < maxDrops {
-		r.drops[id] = struct{}{}
-	}
-	r.mu.Unlock()
-	r.wake()
-}
-
-// dropUnused removes the unreferenced objects passed to Drop.
-func (r *reclaimer) dropUnused(ctx context.Context) {
-	r.mu.Lock()
-	var ids []chunk.ObjectID
-	for id := range r.drops {
-		if !r.d.files.inUse(id) {
-			ids = append(ids, id)
-		}
-	}
-	r.mu.Unlock()
-	for _, id := range ids {
-		if ctx.Err() != nil {
-			return
-		}
-		if r.d.space.loanOf(id) != nil {
-			continue // until reviewLoans ends it
-		}
-		freed, err := r.evict(evict.Candidate{ID: id, Class: evict.Stale, LastUse: math.MaxInt64})
-		if err != nil {
-			r.d.log.Warn("cannot remove cached object", "object", id, "error", err)
-		}
-		onLoan := r.d.space.loanOf(id) != nil
-		r.mu.Lock()
-		if freed >= 0 || err != nil || !onLoan && !r.d.files.inUse(id) {
-			delete(r.drops, id)
-		}
-		r.mu.Unlock()
-	}
-}
-
-// wake schedules a round of maintenance.
-func (r *reclaimer) wake() {
-	select {
-	case r.kick <- struct{}{}:
-	default:
-	}
-}
-
 // work runs one round of maintenance.
 func (r *reclaimer) work(ctx context.Context) {
 	r.turn <- struct{}{}
@@ -390,22 +78,197 @@ func (r *reclaimer) work(ctx context.Context) {
 	r.retryUnlinks()
 	r.reviewLoans(ctx)
 	r.dropUnused(ctx)
-	if r.emptied.Swap(false) {
-		if err := r.walk(ctx, nil); err != nil {
-			r.emptied.Store(true)
+	if r.emptied.Swap(false) && r.walk(ctx, nil) != nil {
+		r.emptied.Store(true)
+	}
+	if !r.count(ctx) {
+		return
+	}
+	oneBlock := r.d.Allocation().forWrite(r.d.cfg.Geometry.BlockBytes)
+	r.reclaim(ctx, evict.Class(r.incoming.Swap(0)), oneBlock)
+	r.enforceLimits(ctx)
+	r.enforceQuotas(ctx)
+	r.countPinned(ctx)
+	r.d.space.budget.UpdateDiskLimit()
+}
+
+// A shortage returns how much remains to be evicted.
+type shortage func(levels) Amount
+
+// watermarks returns the shortage that raises a level to high, for each resource that is now below low.
+func watermarks(now levels, level func(levels) Amount, low, high Amount) shortage {
+	if level(now).Bytes >= low.Bytes {
+		high.Bytes = low.Bytes
+	}
+	if level(now).Inodes >= low.Inodes {
+		high.Inodes = low.Inodes
+	}
+	return func(l levels) Amount { return high.Minus(level(l)) }
+}
+
+// The levels that eviction raises.
+func freeNow(l levels) Amount         { return l.free.Minus(l.reserved.total) }
+func freeForOwnedNow(l levels) Amount { return l.freeForOwned.Minus(l.reserved.owned()) }
+func belowOwnedLimit(l levels) Amount { return l.ownedLimit().Minus(l.cached.owned()) }
+
+// reclaim makes room for wanted, and evicts a batch ahead of further writes. incoming is the highest
+// class that needs space. If it is [evict.NoStore], only copies give way, so a full cache stays full.
+func (r *reclaimer) reclaim(ctx context.Context, incoming evict.Class, wanted Amount) {
+	r.fresh = false
+	r.d.space.expire()
+	l := r.d.space.read()
+	if r.noSpace.Swap(false) { // statfs does not show every limit, such as a user's quota
+		batch := func(levels) Amount { return Amount{Bytes: l.slack.Bytes} }
+		if !r.evictUntil(ctx, &r.copies, evict.Copy, batch) {
+			r.evictUntil(ctx, &r.owned, evict.Recent, batch)
 		}
 	}
-	if r.d.space.exact() || r.count(ctx) {
-		r.restoreSize()
-		r.reclaim(ctx)
-		r.enforceQuotas(ctx)
-		r.countPinned(ctx)
-		r.d.space.budget.UpdateDiskLimit()
+	if copies := l.cached.copies.Minus(l.lent.copies); copies.positive() {
+		slack := l.slack
+		if copies.Bytes <= l.relayReserve.Bytes { // a full batch could empty the relay reserve
+			slack.Bytes = max(r.d.cfg.Geometry.BlockBytes, min(slack.Bytes, l.relayReserve.Bytes/4))
+		}
+		low := wanted.atLeast(slack)
+		r.evictUntil(ctx, &r.copies, evict.Copy, watermarks(l, freeNow, low, low.Plus(slack)))
+	}
+	if incoming == evict.NoStore {
+		return
+	}
+	low := wanted.atLeast(l.slack)
+	short := watermarks(l, freeForOwnedNow, low, low.Plus(l.slack))
+	if incoming <= evict.Recent {
+		r.evictUntil(ctx, &r.owned, max(evict.Idle, incoming), short)
+		return
+	}
+	r.evictUntil(ctx, &r.owned, evict.Idle, short)
+
+	// Mounted data gives way to a higher class only when the space has run out.
+	isFull := func() bool { return !r.d.space.read().freeForOwned.fits(wanted) }
+	if !r.owned.has(incoming-1) || !isFull() {
+		return
+	}
+	r.refreshVictims(ctx)
+	r.evictUntil(ctx, &r.owned, evict.Idle, short)
+	if isFull() {
+		r.evictUntil(ctx, &r.owned, incoming-1, short)
 	}
 }
 
-// count measures usage after an unclean stop and reports success. It backs off after a failure.
+// enforceLimits shrinks the cache after something else has taken its space: charged files, another
+// program or a smaller size. Mounted data gives way once half of the relay reserve is lost. Beyond
+// the tolerance, open objects follow, and then pins.
+func (r *reclaimer) enforceLimits(ctx context.Context) {
+	start := time.Now()
+	l := r.d.space.read()
+	margin := l.relayReserve.divide(2).atLeast(Amount{Bytes: minMarginBlocks * r.d.cfg.Geometry.BlockBytes})
+	lowest := Amount{}.Minus(margin)
+	if !l.overLimit {
+		r.overLimitAt = time.Time{}
+		if belowOwnedLimit(l).Covers(lowest) || start.Before(r.enforceAfter) {
+			return
+		}
+	}
+	if !l.cached.total.positive() || start.Sub(r.overLimitAt) < pinGrace {
+		return
+	}
+	r.refreshVictims(ctx)
+	excess := func(l levels) Amount { return Amount{}.Minus(l.free) }
+	r.evictUntil(ctx, &r.copies, evict.Copy, excess)
+	l = r.d.space.read()
+	forReserve := watermarks(l, belowOwnedLimit, lowest, l.slack)
+	short := forReserve
+	if l.overLimit { // copies that are in use may fill more than the reserve
+		short = func(l levels) Amount { return forReserve(l).atLeast(excess(l)) }
+	}
+	if r.evictUntil(ctx, &r.owned, evict.Protected, short) {
+		return
+	}
+	r.enforceAfter = time.Now().Add(max(minWalkBackoff, walkBackoffFactor*time.Since(start)))
+	withinLimits := func() bool { return !excess(r.d.space.read()).positive() }
+	if !r.d.space.read().overLimit || r.d.shrinkOpenObjects(ctx, Amount{}, withinLimits) {
+		return
+	}
+	if !r.overLimitAt.IsZero() && r.d.space.read().overLimit {
+		before := r.d.stats.EvictedPinnedBytes.Load()
+		r.evictUntil(ctx, &r.owned, evict.Pinned, excess)
+		if bytes := r.d.stats.EvictedPinnedBytes.Load() - before; bytes > 0 {
+			r.d.log.Warn("evicted pinned data to keep the cache's size and --min-free; free space on this disk",
+				"bytes", bytes)
+		}
+	}
+	r.overLimitAt = time.Now()
+}
+
+// evictUntil evicts victims of classes up to upTo, and reports whether that ended the shortage.
+func (r *reclaimer) evictUntil(ctx context.Context, v *victims, upTo evict.Class, short shortage) bool {
+	l := r.d.space.read()
+	for need := short(l); need.positive(); need = need.atMost(short(l)) {
+		c, ok := r.nextVictim(ctx, v, upTo)
+		if !ok {
+			return false
+		}
+		if l.overLimit {
+			c.LastUse = math.MaxInt64 // sparing it for a recent use would cost data of a higher class
+		}
+		switch freed, err := r.evict(c); {
+		case err != nil:
+			r.d.log.Error("evict", "object", c.ID, "error", err)
+		case freed < 0:
+			r.fresh = false
+		case freed > 0:
+			v.walkAfter = time.Time{}
+			need = need.Minus(Amount{freed, 1}) // statfs may report it late
+		}
+		l = r.d.space.read()
+	}
+	return true
+}
+
+// nextVictim dequeues a victim of a class up to upTo. It backs off between fruitless walks.
+func (r *reclaimer) nextVictim(ctx context.Context, v *victims, upTo evict.Class) (evict.Candidate, bool) {
+	if !r.victimsCurrent.Swap(true) {
+		r.copies = victims{}
+		r.owned = victims{}
+	}
+	start := time.Now()
+	onlyHigher := r.fresh && len(v.list) > 0
+	if !v.has(upTo) && !onlyHigher && !start.Before(v.walkAfter) {
+		r.findVictims(ctx)
+		v.walkAfter = time.Now().Add(max(minWalkBackoff, walkBackoffFactor*time.Since(start)))
+	}
+	if !v.has(upTo) || ctx.Err() != nil {
+		return evict.Candidate{}, false
+	}
+	c := v.list[0]
+	v.list = v.list[1:]
+	return c, true
+}
+
+// refreshVictims precedes the eviction of mounted data, because older queues may lack lower classes.
+func (r *reclaimer) refreshVictims(ctx context.Context) {
+	if !r.fresh {
+		r.findVictims(ctx)
+	}
+}
+
+// countPinned updates the amount of pinned data after a change of policy, if charges are large
+// enough for their limit to matter.
+func (r *reclaimer) countPinned(ctx context.Context) {
+	l := r.d.space.read()
+	matters := !l.relayReserve.Covers(l.charged.Plus(l.lent.total)) || l.pinned.positive()
+	start := time.Now()
+	if !matters || start.Before(r.pinWalkAfter) || r.pinsCurrent.Swap(true) {
+		return
+	}
+	r.findVictims(ctx)
+	r.pinWalkAfter = time.Now().Add(walkBackoffFactor * time.Since(start))
+}
+
+// count measures usage after an unclean stop and reports whether it is known. It backs off after a failure.
 func (r *reclaimer) count(ctx context.Context) bool {
+	if r.d.space.read().counted {
+		return true
+	}
 	start := time.Now()
 	if start.Before(r.countAfter) {
 		return false
@@ -419,45 +282,4 @@ func (r *reclaimer) count(ctx context.Context) bool {
 	}
 	r.d.log.Info("recounted cached bytes after an unclean shutdown", "took", time.Since(start))
 	return true
-}
-
-// unlinkLater queues an object for retryUnlinks.
-func (r *reclaimer) unlinkLater(id chunk.ObjectID) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.unlinks == nil {
-		r.unlinks = make(map[chunk.ObjectID]struct{})
-	}
-	if len(r.unlinks) < maxDrops {
-		r.unlinks[id] = struct{}{}
-	}
-}
-
-func (r *reclaimer) unlinkPending(id chunk.ObjectID) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	_, pending := r.unlinks[id]
-	return pending
-}
-
-// retryUnlinks removes discarded objects whose unlink failed.
-func (r *reclaimer) retryUnlinks() {
-	r.mu.Lock()
-	ids := slices.Collect(maps.Keys(r.unlinks))
-	r.mu.Unlock()
-	for _, id := range ids {
-		f, ok := r.d.claim(id)
-		if !ok {
-			continue
-		}
-		err := r.d.removeFiles(id, false)
-		f.unclaim()
-		if err != nil {
-			r.d.log.Debug("cannot unlink damaged object from cache", "object", id, "error", err)
-			continue
-		}
-		r.mu.Lock()
-		delete(r.unlinks, id)
-		r.mu.Unlock()
-	}
 }

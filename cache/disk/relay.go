@@ -59,7 +59,7 @@ func (d *Dir) copiesIn(b *blockFile, owns func(block uint32) bool) (n uint32) {
 		for block := first; block < min(first+perChunk, b.blocks); block++ {
 			if b.has(block) {
 				here++
-				if b.overflow.has(block) {
+				if b.overflow[block] {
 					relayed++
 				}
 			}
@@ -91,7 +91,7 @@ func (b *blockFile) splitUsage(used, blockBytes int64) usage {
 	onlyCopies := b.copies > 0 && b.copies >= b.present.Load()
 	u := usageOf(Amount{used, b.l.inodes()}, onlyCopies)
 	if !onlyCopies {
-		u.copies = min(used, int64(b.copies)*blockBytes)
+		u.copies.Bytes = min(used, int64(b.copies)*blockBytes)
 	}
 	return u
 }
@@ -103,7 +103,7 @@ func (b *blockFile) modeOf(owned bool) fs.FileMode {
 		return modeOf(owned)
 	case b.copies == 0:
 		return modeOwned
-	case b.copies >= present && b.overflow.count > 0:
+	case b.copies >= present && len(b.overflow) > 0:
 		return modeOverflow
 	case b.copies >= present:
 		return modeCopy
@@ -111,23 +111,21 @@ func (b *blockFile) modeOf(owned bool) fs.FileMode {
 	return modeMixed
 }
 
-// usageFromDisk is splitUsage for a closed object.
-func (d *Dir) usageFromDisk(id chunk.ObjectID, meta, data FileStat) (usage, error) {
+// usageFromDisk is splitUsage for a closed object. One whose sidecar is damaged counts as owned.
+func (d *Dir) usageFromDisk(id chunk.ObjectID, meta FileStat) usage {
+	data, _ := d.fs.Stat(d.store.dataPath(id)) // an inline object has none
 	used := meta.amount().Plus(data.amount())
-	switch meta.Mode {
-	case modeCopy, modeOverflow:
-		return usageOf(used, true), nil
-	case modeMixed:
-		obj, b, err := d.store.peek(id)
-		if err != nil {
-			return usageOf(used, false), err
-		}
-		b.copies = d.copiesIn(b, func(block uint32) bool {
-			return d.cfg.Policy == nil || d.cfg.Policy.Owns(obj, id, block)
-		})
-		return b.splitUsage(used.Bytes, d.cfg.Geometry.BlockBytes), nil
+	if meta.Mode != modeMixed {
+		return usageOf(used, meta.Mode == modeCopy || meta.Mode == modeOverflow)
 	}
-	return usageOf(used, false), nil
+	obj, b, err := d.store.peek(id)
+	if err != nil {
+		return usageOf(used, false)
+	}
+	b.copies = d.copiesIn(b, func(block uint32) bool {
+		return d.cfg.Policy == nil || d.cfg.Policy.Owns(obj, id, block)
+	})
+	return b.splitUsage(used.Bytes, d.cfg.Geometry.BlockBytes)
 }
 
 // A relayWindow evicts an open object's copies block by block, oldest first.
@@ -227,7 +225,7 @@ func (f *File) putSliding(block chunk.Block, class evict.Class, copied bool) (er
 	defer f.window.sliding.Unlock()
 	for range slideTries {
 		err = f.put([]chunk.Block{block}, class, copied)
-		if err != plainRejects[RejectSize] || !f.slide() {
+		if !lacksBytes(err) || !f.slide() {
 			return err
 		}
 	}
@@ -242,11 +240,9 @@ func (f *File) slide() bool {
 	if b == nil {
 		return false
 	}
-	d.space.mu.Lock()
-	share := d.space.relayReserve().Bytes / windowShare
-	d.space.mu.Unlock()
+	share := d.space.read().relayReserve.Bytes / windowShare
 	b.mu.Lock()
-	large := b.use.copies >= share && !b.wasComplete && !b.complete
+	large := b.use.copies.Bytes >= share && !b.shared
 	b.mu.Unlock()
 	if !large || f.discarded.Load() {
 		return false
@@ -275,12 +271,10 @@ func (f *File) Window() int64 {
 		b.mu.Unlock()
 	}
 	if f.Slides() {
-		return here.copies
+		return here.copies.Bytes
 	}
-	l := &f.d.space
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.capacity() - l.owned() - l.lentCopies.Bytes
+	l := f.d.space.read()
+	return max(0, l.capacity.Bytes-l.cached.owned().Bytes-l.lent.copies.Bytes)
 }
 
 // punch removes unreferenced blocks, deallocates them and returns their number. A concurrent read
@@ -300,7 +294,7 @@ func (b *blockFile) punch(blocks []uint32) (n int) {
 func (b *blockFile) mayBeMapped() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.wasComplete || b.complete || b.f.passthrough.Load()
+	return b.shared
 }
 
 func (b *blockFile) punchOne(block uint32) bool {
@@ -317,7 +311,7 @@ func (b *blockFile) punchOne(block uint32) bool {
 		b.discard(err)
 		return true
 	}
-	if f.passthrough.Load() { // another writer completed the file after the caller checked
+	if b.mayBeMapped() { // since the caller checked
 		return true
 	}
 	off := int64(block) * g.BlockBytes
@@ -329,8 +323,7 @@ func (b *blockFile) punchOne(block uint32) bool {
 }
 
 // evictCopies removes the copies from a claimed, partly owned object. If the file may be mapped, it
-// moves the owned blocks to a new file instead. Retained overflow counts as copies while owned data
-// exceeds its limit. If no block is owned, it does nothing and returns false.
+// moves the owned blocks to a new file instead. If no block is owned, it does nothing and returns false.
 func (f *File) evictCopies() (keeps bool, err error) {
 	if err := f.d.files.retryOnEMFILE(f.readFiles); err != nil {
 		return false, err
@@ -339,15 +332,11 @@ func (f *File) evictCopies() (keeps bool, err error) {
 	if b == nil {
 		return false, nil
 	}
-	keptOverflow := f.keptOverflow
-	if !f.d.space.lacksRoomForOwned(Amount{}) {
-		keptOverflow = overflowSet{}
-	}
 	var copies, owned []uint32
 	for i := range b.bits {
 		for left := b.bits[i].Load(); left != 0; left &= left - 1 {
 			block := uint32(i*64 + bits.TrailingZeros64(left))
-			if f.owns(block) && !keptOverflow.has(block) {
+			if f.owns(block) {
 				owned = append(owned, block)
 			} else {
 				copies = append(copies, block)
@@ -359,7 +348,7 @@ func (f *File) evictCopies() (keeps bool, err error) {
 		f.stored.Store(nil)
 		b.close()
 		return false, nil
-	case len(copies) > 0 && !b.wasComplete && !b.complete:
+	case len(copies) > 0 && !b.shared:
 		b.punch(copies)
 	case len(copies) > 0:
 		err = f.rewrite(b, owned)

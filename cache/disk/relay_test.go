@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -74,7 +76,7 @@ const testBlock = chunk.MinBlockBytes
 func protectedDir(t *testing.T, blocks, reserve int64) (*Dir, *testPolicy) {
 	t.Helper()
 	p := &testPolicy{classes: map[string]evict.Class{}}
-	cfg := testConfig(t.TempDir())
+	cfg := testConfig(memoryDir(t))
 	cfg.Policy, cfg.SizeBytes, cfg.RelayBytes = p, blocks*testBlock, reserve*testBlock
 	d := openDir(t, cfg)
 	fill(t, d, "a/own")
@@ -94,9 +96,9 @@ func fill(t *testing.T, d *Dir, prefix string) (n int) {
 				t.Fatal(err)
 			}
 		}
-		if b := f.stored.Load(); b != nil && b.overflow.count > 0 {
+		if b := f.stored.Load(); b != nil && len(b.overflow) > 0 {
 			rejected++
-			b.punch(b.overflow.list())
+			b.punch(slices.Collect(maps.Keys(b.overflow)))
 		}
 		f.Release()
 		if rejected == 0 {
@@ -110,7 +112,7 @@ func fill(t *testing.T, d *Dir, prefix string) (n int) {
 func TestProtectedDataIsNotEvicted(t *testing.T) {
 	d, p := protectedDir(t, 128, 16)
 	owned, limit := d.Capacity()
-	if limit != 112*testBlock-d.space.uncached() || owned > limit || owned < limit-3*testBlock {
+	if limit != 112*testBlock-d.space.read().otherBytes || owned > limit || owned < limit-3*testBlock {
 		t.Fatalf("%d bytes owned, limit %d", owned, limit)
 	}
 	for i := range 60 {
@@ -120,7 +122,7 @@ func TestProtectedDataIsNotEvicted(t *testing.T) {
 			_ = f.Put(c.block(small, b))
 		}
 		f.Release()
-		d.reclaimer.reclaim(context.Background())
+		d.reclaimer.work(context.Background())
 		if used := onDisk(t, d); used > 128*testBlock {
 			t.Fatalf("%d bytes on the disk", used)
 		}
@@ -142,7 +144,7 @@ func TestProtectedDataIsNotEvicted(t *testing.T) {
 	p.set("a", evict.Idle) // unmounted
 	d.PolicyChanged()
 	_ = fill(t, d, "b/own")
-	d.reclaimer.reclaim(context.Background())
+	d.reclaimer.work(context.Background())
 	if n := fill(t, d, "b/ownmore"); n == 0 {
 		t.Error("second dataset was not admitted after the first was unmounted")
 	}
@@ -156,17 +158,17 @@ func TestPinnedDataTakesPriority(t *testing.T) {
 	total := 0
 	for range 30 {
 		total += fill(t, d, fmt.Sprint("p/own", total, "-"))
-		d.reclaimer.reclaim(context.Background())
+		d.reclaimer.work(context.Background())
 	}
 	if total < 45 {
 		t.Errorf("%d pinned objects of 2 blocks in 112 blocks", total)
 	}
 	if n := fill(t, d, "a/ownlate"); n != 0 {
-		d.reclaimer.reclaim(context.Background())
+		d.reclaimer.work(context.Background())
 	}
 	for range 3 {
 		_ = fill(t, d, "a/ownlater")
-		d.reclaimer.reclaim(context.Background())
+		d.reclaimer.work(context.Background())
 	}
 	have := 0
 	_ = d.Each(context.Background(), func(e Entry) error {
@@ -286,7 +288,7 @@ func TestRelayWindowReaders(t *testing.T) {
 func TestMixed(t *testing.T) {
 	for _, complete := range []bool{false, true} {
 		t.Run(fmt.Sprint("complete ", complete), func(t *testing.T) {
-			cfg := testConfig(t.TempDir())
+			cfg := testConfig(memoryDir(t))
 			cfg.Policy = &testPolicy{classes: map[string]evict.Class{}}
 			d := openDir(t, cfg)
 			c := newContent("a/mix", 16*testBlock)
@@ -300,6 +302,8 @@ func TestMixed(t *testing.T) {
 				if err := f.Put(c.block(small, f.Blocks()-1)); err != nil {
 					t.Fatal(err)
 				}
+				f.Backing("")
+				d.space.endLoan(c.id) // as a restart does
 			}
 			f.Release()
 			mapped, err := os.Open(d.store.dataPath(c.id))
@@ -337,33 +341,33 @@ func TestMixed(t *testing.T) {
 
 // The clean marker and a walk both restore the count of copies.
 func TestCopiesAfterRestart(t *testing.T) {
-	cfg := testConfig(t.TempDir())
+	cfg := testConfig(memoryDir(t))
 	cfg.Policy = &testPolicy{classes: map[string]evict.Class{}}
 	d := openDir(t, cfg)
 	for _, name := range []string{"a/own", "a/copy", "a/mix"} {
 		newContent(name, 16*testBlock).store(t, d)
 	}
-	want := d.space.sum
-	if want.copies < 24*testBlock || want.copies > 25*testBlock {
+	want := d.space.cached
+	if want.copies.Bytes < 24*testBlock || want.copies.Bytes > 25*testBlock {
 		t.Fatalf("%+v", want)
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
 	d = openDir(t, cfg)
-	if d.space.sum != want {
-		t.Errorf("usage from the clean-shutdown marker = %+v, want %+v", d.space.sum, want)
+	if d.space.cached != want {
+		t.Errorf("usage from the clean-shutdown marker = %+v, want %+v", d.space.cached, want)
 	}
 	if err := d.reclaimer.walk(t.Context(), nil); err != nil {
 		t.Fatal(err)
 	}
-	if d.space.sum != want {
-		t.Errorf("by a walk %+v, want %+v", d.space.sum, want)
+	if d.space.cached != want {
+		t.Errorf("by a walk %+v, want %+v", d.space.cached, want)
 	}
 }
 
 func TestNoStore(t *testing.T) {
-	cfg := testConfig(t.TempDir())
+	cfg := testConfig(memoryDir(t))
 	cfg.Policy = &testPolicy{classes: map[string]evict.Class{"n": evict.NoStore}}
 	d := openDir(t, cfg)
 	c := newContent("n/own", testBlock)

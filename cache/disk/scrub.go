@@ -19,7 +19,6 @@ const (
 	scrubBusyBytes     = 32 << 20 // foreground I/O per check that pauses scrubbing
 	scrubCheckInterval = time.Second
 	scrubInterval      = time.Hour // minimum time between the starts of rounds
-	directAlign        = 4096      // required by O_DIRECT
 )
 
 // Scrub repeatedly verifies every block, at up to bytesPerSecond, until ctx is done. It drops
@@ -141,7 +140,7 @@ func (s *scrubber) block(ctx context.Context, f *File, b *blockFile, direct FSFi
 
 // compare checks a block against its stored checksum.
 func (s *scrubber) compare(b *blockFile, direct FSFile, buf []byte, length int, block uint32) error {
-	aligned := (length + directAlign - 1) / directAlign * directAlign
+	aligned := (length + directAlignBytes - 1) / directAlignBytes * directAlignBytes
 	n, err := direct.ReadAt(buf[:aligned], int64(block)*s.d.cfg.Geometry.BlockBytes)
 	if n < length {
 		if err == nil || err == io.EOF {

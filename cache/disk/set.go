@@ -201,7 +201,7 @@ func (s *Set) TempDir() (string, error) {
 	if len(s.dirs) > 0 {
 		d := s.dirs[0]
 		dir := filepath.Join(d.Path(), sessionsName, name)
-		err := d.makeOwnDir(dir)
+		err := d.WithTimeout("mkdir", func() error { return os.MkdirAll(dir, 0o700) }, func() { _ = os.Remove(dir) })
 		if err == nil {
 			return dir, nil
 		}
@@ -232,7 +232,6 @@ func (s *Set) RemoveTempDir(dir string) error {
 	if !s.OnDisk(dir) {
 		return os.RemoveAll(dir)
 	}
-	defer s.dirs[0].measureOwnFile(dir)
 	return s.WithTimeout("remove", func() error { return os.RemoveAll(dir) }, func() {})
 }
 

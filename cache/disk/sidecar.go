@@ -159,29 +159,35 @@ func parseHeader(b []byte, g chunk.Geometry) (chunk.Object, layout, stamp, error
 //
 //	0   run      16 bytes, random for each opening of the directory
 //	16  inode    u64, of the data file
-//	24  complete u32, 1 when all blocks were present, 2 when they were once
+//	24  flags    u32, stampShared and stampComplete
 //	28  crc      u32, CRC32C of the 28 bytes before
 //
 // A damaged stamp parses as the zero stamp, which matches no run.
 type stamp struct {
-	run         [16]byte
-	inode       uint64
-	complete    bool
-	wasComplete bool // complete now or in the past
+	run      [16]byte
+	inode    uint64
+	complete bool
+	shared   bool
 }
+
+// The flags of a stamp.
+const (
+	stampShared   = 1 << iota // the data file was passed through or linked
+	stampComplete             // all blocks were present
+)
 
 func (s stamp) append(b []byte) []byte {
 	start := len(b)
 	b = append(b, s.run[:]...)
 	b = binary.LittleEndian.AppendUint64(b, s.inode)
-	var complete uint32
-	switch {
-	case s.complete:
-		complete = 1
-	case s.wasComplete:
-		complete = 2
+	var flags uint32
+	if s.shared {
+		flags |= stampShared
 	}
-	b = binary.LittleEndian.AppendUint32(b, complete)
+	if s.complete {
+		flags |= stampComplete
+	}
+	b = binary.LittleEndian.AppendUint32(b, flags)
 	return binary.LittleEndian.AppendUint32(b, chunk.Checksum(b[start:]))
 }
 
@@ -190,9 +196,9 @@ func parseStamp(b []byte) stamp {
 		return stamp{}
 	}
 	s := stamp{
-		inode:       binary.LittleEndian.Uint64(b[16:]),
-		complete:    binary.LittleEndian.Uint32(b[24:]) == 1,
-		wasComplete: binary.LittleEndian.Uint32(b[24:]) != 0,
+		inode:    binary.LittleEndian.Uint64(b[16:]),
+		complete: binary.LittleEndian.Uint32(b[24:])&stampComplete != 0,
+		shared:   binary.LittleEndian.Uint32(b[24:])&stampShared != 0,
 	}
 	copy(s.run[:], b)
 	return s

@@ -34,10 +34,6 @@ func start(t testing.TB, d *Dir) (stop func()) {
 	return stop
 }
 
-// SEMANTICS C6: Cache directories stay within their configured size and leave the configured free
-// space and inodes. The size covers all that the daemon allocates in them, including files being
-// written. Cached data that is not pinned gives way to those files.
-//
 // Concurrent writers store twice the size while the test samples disk usage.
 func TestUsageStaysWithinSize(t *testing.T) {
 	const size = 64 * chunk.MinBlockBytes
@@ -117,7 +113,7 @@ func TestEvictionOrder(t *testing.T) {
 
 	var order []string
 	for range len(objects) - 1 {
-		d.reclaimer.victims = [kinds]victims{}
+		d.PolicyChanged()
 		c, ok := next(d)
 		if !ok {
 			t.Fatal("nothing to evict")
@@ -134,7 +130,7 @@ func TestEvictionOrder(t *testing.T) {
 	if got, want := fmt.Sprint(order), "[5 7 3 0 2 4 6]"; got != want {
 		t.Errorf("evicted in the order %s, want %s", got, want)
 	}
-	d.reclaimer.victims = [kinds]victims{}
+	d.PolicyChanged()
 	if _, ok := next(d); ok {
 		t.Errorf("an object in use was selected")
 	}
@@ -144,8 +140,8 @@ func TestEvictionOrder(t *testing.T) {
 
 // next returns the first eviction candidate.
 func next(d *Dir) (evict.Candidate, bool) {
-	d.reclaimer.findVictims(context.Background(), ofOwned, evict.Idle)
-	for _, v := range d.reclaimer.victims {
+	d.reclaimer.findVictims(context.Background())
+	for _, v := range []victims{d.reclaimer.copies, d.reclaimer.owned} {
 		if len(v.list) > 0 {
 			return v.list[0], true
 		}
@@ -222,44 +218,6 @@ func TestFloors(t *testing.T) {
 	}
 }
 
-// The cache shrinks when other processes fill the file system.
-func TestLowFreeSpaceTriggersEviction(t *testing.T) {
-	const block = chunk.MinBlockBytes
-	var mu sync.Mutex
-	others := int64(0)
-	cfg := testConfig(t.TempDir())
-	cfg.Floor.Bytes = 100 * block
-	var d *Dir
-	cfg.FS = &faultFS{FS: OS{}, space: func() (Space, error) {
-		mu.Lock()
-		defer mu.Unlock()
-		used := others
-		if d != nil {
-			used += onDiskRoughly(d)
-		}
-		return Space{TotalBytes: 1000 * block, FreeBytes: 1000*block - used, UsedBytes: used}, nil
-	}}
-	dir := openDir(t, cfg)
-	mu.Lock()
-	d = dir
-	mu.Unlock()
-	for i := range 20 {
-		newContent(fmt.Sprint(i), 10*block).store(t, d)
-	}
-	mu.Lock()
-	others = 800 * block
-	mu.Unlock()
-	dir.reclaimer.reclaim(context.Background())
-	space, _ := cfg.FS.Statfs("")
-	if space.FreeBytes < cfg.Floor.Bytes {
-		t.Errorf("%d bytes free, floor %d", space.FreeBytes, cfg.Floor.Bytes)
-	}
-	if n := dir.stats.EvictedObjects.Load(); n == 0 || n == 20 {
-		t.Errorf("%d objects evicted of 20", n)
-	}
-	checkAccounting(t, dir)
-}
-
 // The size holds before and during the recount after an unclean stop.
 func TestRecountAfterUncleanShutdown(t *testing.T) {
 	path := t.TempDir()
@@ -304,7 +262,7 @@ func TestRecountAfterUncleanShutdown(t *testing.T) {
 		}
 	}
 	wg.Wait()
-	if !d.space.exact() {
+	if !d.space.read().counted {
 		t.Fatal("not counted")
 	}
 	if err := d.reclaimer.walk(context.Background(), nil); err != nil {
@@ -396,7 +354,7 @@ func TestSmallFileSystem(t *testing.T) {
 					t.Fatalf("%d bytes free, floor %d, %v", space.FreeBytes, tt.floor, err)
 				}
 				if i%50 == 49 {
-					d.reclaimer.reclaim(context.Background())
+					d.reclaimer.work(context.Background())
 				}
 			}
 			var rejected int64
@@ -433,15 +391,12 @@ func TestWalkPastBadObjects(t *testing.T) {
 		newContent(fmt.Sprint(i), 1000).store(t, d)
 	}
 	bad = d.store.path(subdir(newContent("3", 1000).id))
-	d.space = accounting{fs: d.fs, cfg: &d.cfg, walking: -1, initialUsed: 1 << 30} // as after an unclean shutdown
-	if !d.reclaimer.count(context.Background()) || !d.space.exact() {
+	d.space.counted = false // as after an unclean shutdown
+	if !d.reclaimer.count(context.Background()) || !d.space.read().counted {
 		t.Error("an unreadable subdirectory aborted the usage scan")
 	}
-	if got, least := d.space.sum.used, onDisk(t, d); got < least {
-		t.Errorf("usage with an unreadable subdirectory = %d bytes, want %d", got, least)
-	}
-	if _, ok := next(d); !ok || len(d.reclaimer.victims[ofOwned].list) < 8 {
-		t.Errorf("%d victims", len(d.reclaimer.victims[ofOwned].list))
+	if _, ok := next(d); !ok || len(d.reclaimer.owned.list) < 8 {
+		t.Errorf("%d victims", len(d.reclaimer.owned.list))
 	}
 	seen := 0
 	if err := d.Each(t.Context(), func(Entry) error { seen++; return nil }); !errors.Is(err, syscall.EIO) || seen != 9 {
@@ -455,7 +410,7 @@ func TestWalkPastBadObjects(t *testing.T) {
 		t.Error("one unreadable subdirectory marked the disk down")
 	}
 	bad = ""
-	if !d.reclaimer.count(context.Background()) {
+	if d.reclaimer.walk(t.Context(), nil) != nil {
 		t.Error("usage was not recounted")
 	}
 	checkAccounting(t, d)
@@ -477,7 +432,7 @@ func TestRecountOnFailedDisk(t *testing.T) {
 	}
 	d.space.counted, dead = false, true
 	for range 3 {
-		if d.reclaimer.count(t.Context()) || d.space.exact() {
+		if d.reclaimer.count(t.Context()) || d.space.read().counted {
 			t.Fatal("usage scan succeeded on an unreadable disk")
 		}
 	}

@@ -61,21 +61,22 @@ type Stats struct {
 	Rejected [NumRejects]atomic.Int64 // blocks not stored, by reason
 	Lost     [NumLosses]atomic.Int64  // blocks (checksum, read-error) or whole objects (the others)
 
-	StoredBlocks   atomic.Int64
-	StoredBytes    atomic.Int64
-	ReadBytes      atomic.Int64 // returned by ReadAt
-	VerifiedBytes  atomic.Int64
-	EvictedObjects atomic.Int64
-	EvictedBytes   atomic.Int64
-	PunchedBlocks  atomic.Int64 // blocks evicted individually
-	Walks          atomic.Int64 // full directory walks
-	ScrubbedBytes  atomic.Int64 // read and checked by Scrub
-	ScrubDamaged   atomic.Int64 // blocks that Scrub dropped
-	ScrubRounds    atomic.Int64 // completed scrub rounds
-	ScrubPauses    atomic.Int64 // seconds paused for a busy or unhealthy disk
-	DirectProbes   atomic.Int64 // O_DIRECT health probes
-	Hung           atomic.Int64 // calls that timed out
-	TooManyOpen    atomic.Int64 // opens rejected by MaxOpen
+	StoredBlocks       atomic.Int64
+	StoredBytes        atomic.Int64
+	ReadBytes          atomic.Int64 // returned by ReadAt
+	VerifiedBytes      atomic.Int64
+	EvictedObjects     atomic.Int64
+	EvictedBytes       atomic.Int64
+	EvictedPinnedBytes atomic.Int64 // part of EvictedBytes
+	PunchedBlocks      atomic.Int64 // blocks evicted individually
+	Walks              atomic.Int64 // full directory walks
+	ScrubbedBytes      atomic.Int64 // read and checked by Scrub
+	ScrubDamaged       atomic.Int64 // blocks that Scrub dropped
+	ScrubRounds        atomic.Int64 // completed scrub rounds
+	ScrubPauses        atomic.Int64 // seconds paused for a busy or unhealthy disk
+	DirectProbes       atomic.Int64 // O_DIRECT health probes
+	Hung               atomic.Int64 // calls that timed out
+	TooManyOpen        atomic.Int64 // opens rejected by MaxOpen
 }
 
 // A RejectError reports why a block was not stored. It matches [ErrNotAdmitted].

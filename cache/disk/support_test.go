@@ -78,15 +78,11 @@ func onDisk(t testing.TB, d *Dir) (used int64) {
 // checkAccounting compares an idle directory's accounting with the disk.
 func checkAccounting(t testing.TB, d *Dir) {
 	t.Helper()
-	var sum usage
-	for _, n := range d.space.byPrefix {
-		sum = sum.plus(n)
+	if got, want := d.space.cached, onDisk(t, d); got.total.Bytes != want || got.copies.Bytes < 0 || got.copies.Bytes > want {
+		t.Errorf("the gauge has %+v, the disk %d bytes", got, want)
 	}
-	if got, want := d.space.sum, onDisk(t, d); got.used != want || sum != got || got.copies < 0 || got.copies > want {
-		t.Errorf("accounting has %+v bytes (%+v by prefix), the disk %d", got, sum, want)
-	}
-	if files, _ := filepath.Glob(d.store.path(objectsName, "*", "*.*")); d.space.sum.inodes != int64(len(files)) {
-		t.Errorf("accounting has %d inodes, the disk %d", d.space.sum.inodes, len(files))
+	if files, _ := filepath.Glob(d.store.path(objectsName, "*", "*.*")); d.space.cached.total.Inodes != int64(len(files)) {
+		t.Errorf("accounting has %d inodes, the disk %d", d.space.cached.total.Inodes, len(files))
 	}
 	if d.space.reserved != (usage{}) {
 		t.Errorf("%+v bytes are still reserved", d.space.reserved)

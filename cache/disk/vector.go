@@ -11,8 +11,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// directAlignBytes is a multiple of the logical block size of all common disks.
-const directAlignBytes = 4096
+// directAlignBytes is a multiple of what O_DIRECT requires, also with pages or sectors of 64 KiB.
+const directAlignBytes = chunk.MinBlockBytes
 
 // A vectorFile is an [FSFile] that transfers several buffers with one call. Its methods transfer
 // everything or fail. After [errors.ErrUnsupported], the caller can use ReadAt or WriteAt instead.

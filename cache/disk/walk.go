@@ -1,11 +1,14 @@
 package disk
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io/fs"
+	"maps"
+	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -13,146 +16,207 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// walk recounts usage one prefix at a time, removes partly created objects and, if sel is not nil,
-// collects eviction candidates. Unreadable prefixes keep their previous or an estimated count. It
-// fails if most are unreadable.
-func (r *reclaimer) walk(ctx context.Context, sel *selections) error {
-	r.walks.Lock()
-	defer r.walks.Unlock()
+// prefixes is the number of subdirectories of objects/, one for each first byte of an ID.
+const prefixes = 256
+
+// A recount is the usage that a walk has found so far. gauge.mu guards it.
+type recount struct {
+	prefix  int                      // being read
+	done    usage                    // of the earlier prefixes
+	changed map[chunk.ObjectID]usage // objects of prefix that the walk may have seen before their change
+}
+
+func (c *recount) change(id chunk.ObjectID, now, delta usage) {
+	switch p := int(id[0]); {
+	case p < c.prefix:
+		c.done = c.done.plus(delta)
+	case p == c.prefix:
+		c.changed[id] = now
+	}
+}
+
+// advance adds the objects that were seen in the current prefix, and moves to the next.
+func (c *recount) advance(seen map[chunk.ObjectID]usage) {
+	maps.Copy(seen, c.changed)
+	for _, use := range seen {
+		c.done = c.done.plus(use)
+	}
+	clear(c.changed)
+	c.prefix++
+}
+
+// walk recounts usage, removes partly created objects and calls visit, if it is not nil, for the
+// others. It leaves out unreadable subdirectories, and fails if most are. The caller must have the turn.
+func (r *reclaimer) walk(ctx context.Context, visit func(measured)) error {
+	g := &r.d.space
 	r.d.stats.Walks.Add(1)
-	var unread []int
+	count := &recount{changed: make(map[chunk.ObjectID]usage)}
+	g.mu.Lock()
+	g.recount = count
+	g.mu.Unlock()
+	unread := 0
 	err := r.d.store.eachPrefix(ctx, func(p int) error {
-		err := r.walkPrefix(ctx, p, sel)
+		seen, err := r.walkPrefix(ctx, p, visit)
 		if err != nil {
-			unread = append(unread, p)
+			unread++
 		}
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		count.advance(seen)
 		return err
 	})
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	if len(unread) > 0 {
+	if err != nil && ctx.Err() == nil {
+		r.d.log.Warn("cannot read cache subdirectories", "subdirectories", unread, "error", err)
 		r.d.noteFailure()
 	}
-	if len(unread) > prefixes/2 {
-		return fmt.Errorf("cannot read %d subdirectories: %w", len(unread), err)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.recount = nil
+	if ctx.Err() != nil || unread > prefixes/2 {
+		return cmp.Or(ctx.Err(), err)
 	}
-	if err != nil {
-		r.d.log.Warn("cannot read some cache subdirectories", "subdirectories", len(unread), "error", err)
-	}
-	r.d.space.allCounted(unread)
+	g.cached = count.done
+	g.counted = true
 	return nil
 }
 
-func (r *reclaimer) walkPrefix(ctx context.Context, p int, sel *selections) error {
-	r.d.space.beginCount(p)
+func (r *reclaimer) walkPrefix(ctx context.Context, p int, visit func(measured)) (map[chunk.ObjectID]usage, error) {
 	seen := make(map[chunk.ObjectID]usage)
-	err := r.d.store.eachName(ctx, p, func(dir FSFile, name string) error {
+	return seen, r.d.store.eachName(ctx, p, func(dir FSFile, name string) error {
 		id, kind, ok := parseName(name)
-		switch {
-		case !ok || int(id[0]) != p:
+		if !ok || int(id[0]) != p {
 			return nil // ignore unrelated files
-		case kind == metaSuffix:
-			if err := r.visit(id, seen, sel); err != nil {
-				r.d.log.Warn("cannot account for cached object", "object", id, "error", err)
-			}
-		default:
+		}
+		if kind != metaSuffix {
 			if err := r.sweep(dir, id); err != nil {
 				r.d.log.Warn("cannot remove partly created object", "object", id, "error", err)
 			}
+			return nil
+		}
+		m, err := r.d.measure(id)
+		seen[id] = m.use
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			r.d.log.Warn("cannot measure cached object", "object", id, "error", err)
+		}
+		if err == nil && visit != nil {
+			visit(m)
 		}
 		return nil
 	})
-	if err != nil {
-		seen = nil // keep the previous count
-	}
-	r.d.space.endCount(seen)
-	return err
-}
-
-// visit counts one object and offers it for eviction.
-func (r *reclaimer) visit(id chunk.ObjectID, seen map[chunk.ObjectID]usage, sel *selections) error {
-	m := measured{Candidate: evict.Candidate{ID: id}}
-	err := r.measure(&m)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	seen[id] = m.use
-	if sel != nil {
-		r.offer(m, sel)
-	}
-	return nil
 }
 
 // measured is a walk's result for one object.
 type measured struct {
 	evict.Candidate
-	use  usage
-	mode fs.FileMode
+	use usage
 }
 
 // measure finds an object's usage and access time. For an open object it uses the last reported
 // usage, because later updates are relative to that.
-func (r *reclaimer) measure(m *measured) error {
-	for {
-		// Stat before checking the table. A writer that closes in between is recorded in
-		// accounting.touched.
-		meta, err := r.d.fs.Stat(r.d.store.metaPath(m.ID))
-		if err != nil {
-			return err
-		}
-		data, err := r.d.fs.Stat(r.d.store.dataPath(m.ID))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		m.LastUse, m.mode = meta.ModTime, meta.Mode
-		r.d.files.mu.Lock()
-		f := r.d.files.open[m.ID]
-		if f != nil {
-			m.InUse = f.refs > 0
-			if used := f.lastUse.Load(); f.consumed.Load() || used > m.LastUse {
-				m.LastUse = used
-			}
-		}
-		r.d.files.mu.Unlock()
-		if f == nil {
-			m.use, err = r.d.usageFromDisk(m.ID, meta, data)
-			return err
-		}
-		if f.measure(m) {
-			return nil
+func (d *Dir) measure(id chunk.ObjectID) (m measured, err error) {
+	meta, err := d.fs.Stat(d.store.metaPath(id))
+	if err != nil {
+		return m, err
+	}
+	m.ID = id
+	m.LastUse = meta.ModTime
+	var b *blockFile
+	d.files.mu.Lock()
+	if f := d.files.open[id]; f != nil {
+		b = f.stored.Load()
+		m.InUse = f.refs > 0
+		if used := f.lastUse.Load(); f.consumed.Load() || used > m.LastUse {
+			m.LastUse = used
 		}
 	}
-}
-
-// measure fills in an open object's usage. It returns false if the caller must retry.
-func (f *File) measure(m *measured) bool {
-	f.mu.Lock() // wait for any load, create or remove
-	defer f.mu.Unlock()
-	f.d.files.mu.Lock()
-	current := f.d.files.open[f.id] == f
-	f.d.files.mu.Unlock()
-	if !current {
-		return false
-	}
-	b := f.stored.Load()
+	d.files.mu.Unlock()
 	if b == nil {
-		// Not loaded, or removed. Holding mu keeps it that way.
-		meta, err := f.d.fs.Stat(f.d.store.metaPath(f.id))
-		if err != nil {
-			return false
-		}
-		data, _ := f.d.fs.Stat(f.d.store.dataPath(f.id))
-		m.use, err = f.d.usageFromDisk(f.id, meta, data)
-		return err == nil
+		m.use = d.usageFromDisk(id, meta)
+		return m, nil
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	m.use = b.use
-	return true
+	return m, nil
+}
+
+// findVictims refills the eviction queues and counts pinned data. Over a limit, it settles for the
+// unpinned objects that it has found after urgentWalkTime. IDs are hashes, so those are a fair sample.
+func (r *reclaimer) findVictims(ctx context.Context) {
+	r.victimsCurrent.Store(true)
+	start := time.Now()
+	copies := r.newSelection()
+	owned := r.newSelection()
+	var pinned Amount
+	walkCtx, stop := context.WithCancel(ctx)
+	defer stop()
+	err := r.walk(walkCtx, func(m measured) {
+		m.InUse = m.InUse || r.d.space.isLent(m.ID)
+		if r.offer(m, copies, owned) == evict.Pinned {
+			pinned = pinned.Plus(m.use.owned())
+		} else if !m.InUse && time.Since(start) > urgentWalkTime && r.d.space.read().overLimit {
+			stop()
+		}
+	})
+	r.copies.list = copies.Victims()
+	r.owned.list = owned.Victims()
+	r.fresh = true
+	if ctx.Err() != nil {
+		r.victimsCurrent.Store(false) // the lists may lack the best victims
+	}
+	if err != nil {
+		r.owned.list = slices.DeleteFunc(r.owned.list, func(c evict.Candidate) bool { return c.Class == evict.Pinned })
+		return
+	}
+	r.d.space.mu.Lock()
+	defer r.d.space.mu.Unlock()
+	r.d.space.pinned = pinned
+}
+
+// newSelection returns an empty selection of a size that suits the number of cached files.
+func (r *reclaimer) newSelection() *evict.Selection {
+	files := r.d.space.read().cached.total.Inodes
+	return evict.NewSelection(int(min(max(files/victimShare, minSpareVictims), maxSpareVictims)))
+}
+
+// offer submits an object's copies and its owned part as eviction candidates, and returns its class.
+func (r *reclaimer) offer(m measured, copies, owned *evict.Selection) evict.Class {
+	c := m.Candidate
+	c.Class = evict.Copy
+	hasCopies := m.use.copies.positive()
+	if hasCopies {
+		copies.Offer(c)
+	}
+	if !m.use.owned().positive() {
+		return c.Class
+	}
+	c.Class = evict.Idle
+	if p := r.d.cfg.Policy; p != nil {
+		obj, err := r.d.store.identity(c.ID)
+		if err != nil {
+			return c.Class // removed or damaged
+		}
+		c.Class, c.Rank = p.Classify(obj, c.ID)
+		if c.Class > evict.Stale && !hasCopies && !r.ownsAny(obj, c.ID) {
+			c.Class = evict.Copy // ownership has moved
+		}
+	}
+	owned.Offer(c)
+	if c.Class <= evict.Copy { // counted as owned, so evicting it relieves either shortage
+		copies.Offer(c)
+	}
+	return c.Class
+}
+
+// ownsAny reports whether this node owns any chunk of an object.
+func (r *reclaimer) ownsAny(obj chunk.Object, id chunk.ObjectID) bool {
+	perChunk := r.d.cfg.Geometry.BlocksPerChunk()
+	for first := uint32(0); first < r.d.cfg.Geometry.Blocks(obj.Size); first += perChunk {
+		if r.d.cfg.Policy.Owns(obj, id, first) {
+			return true
+		}
+	}
+	return false
 }
 
 // sweep removes an orphaned data file and temporary sidecar unless the object is in use.
@@ -200,7 +264,6 @@ func (d *Dir) claim(id chunk.ObjectID) (*File, bool) {
 	if old != nil {
 		f.lastUse.Store(old.lastUse.Load())
 		old.closeFiles()
-		f.keptOverflow = old.keptOverflow
 	}
 	return f, true
 }

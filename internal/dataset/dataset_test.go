@@ -161,8 +161,9 @@ func TestTenantsCannotFillTheClaimTable(t *testing.T) {
 	})
 }
 
-// SEMANTICS K2: A pinned dataset has the highest retention priority until the pin expires. A pin
-// that does not fit alongside existing pins is rejected with the sizes involved.
+// SEMANTICS K2: A pinned dataset has the highest retention priority until the pin expires. A pin that
+// does not fit alongside existing pins is rejected with the sizes involved. Pinned data that a full
+// disk evicts (C6) is reported as missing, and returns when there is room.
 func TestPins(t *testing.T) {
 	withCluster(t, 2, func(t *testing.T, c *cluster) {
 		check(t, pin(t, c.Nodes[0], "p/", 70))

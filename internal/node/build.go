@@ -111,7 +111,7 @@ func (n *Node) connect() {
 
 // buildDisks opens the cache directories, which also store the node's ID.
 func (n *Node) buildDisks() (err error) {
-	n.disks, err = openDisks(n.cfg, n.arena, n.budget, n.log)
+	n.disks, err = openDisks(n.cfg, n.arena, n.log)
 	if err != nil {
 		return err
 	}

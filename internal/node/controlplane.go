@@ -57,6 +57,7 @@ func (n *Node) runControlPlane(ctx context.Context) {
 		n.archives.Resume(ctx)
 		group.Go(func() { n.warm.Run(ctx) })
 		group.Go(func() { n.manifests.Run(ctx) })
+		group.Go(func() { pinstore.Restorer{Manifests: n.manifests, Cache: n.store, Pull: n.pull}.Run(ctx) })
 		group.Go(func() { n.advertiseDatasets(ctx) })
 		group.Go(func() { n.capacity.Run(ctx, n.cluster.Group.SetCapacity) })
 	case <-ctx.Done():

@@ -23,7 +23,7 @@ func diskFloor(cfg config.Config) disk.Floor {
 }
 
 // openDisks opens the configured cache directories.
-func openDisks(cfg config.Config, arena *mem.Arena, memory *budget.Budget, log *slog.Logger) (*disk.Set, error) {
+func openDisks(cfg config.Config, arena *mem.Arena, log *slog.Logger) (*disk.Set, error) {
 	verify := disk.VerifyAuto
 	if cfg.VerifyReads == "always" {
 		verify = disk.VerifyAlways
@@ -34,7 +34,7 @@ func openDisks(cfg config.Config, arena *mem.Arena, memory *budget.Budget, log *
 			Path: c.Path, Geometry: cfg.Geometry(), SizeBytes: int64(c.Budget),
 			Floor: diskFloor(cfg), RelayBytes: int64(cfg.RelayReserve),
 			CallTimeout: time.Duration(cfg.DiskTimeout), Verify: verify,
-			ScrubRate: int64(cfg.ScrubRate), Arena: arena, Memory: memory,
+			ScrubRate: int64(cfg.ScrubRate), Arena: arena,
 		})
 	}
 	return disk.OpenSet(dirs, log)
@@ -51,7 +51,7 @@ func diskTier(disks *disk.Set) cache.Tier {
 // connectDiskBudget makes the first cache directory provide the budget's disk space. It holds all
 // files that are not cached objects. A node without one keeps them in the temporary directory.
 //
-// Each further directory gets a budget of its own, for staged files and objects in passthrough.
+// Each further directory gets a budget of its own, for staged files.
 func (n *Node) connectDiskBudget() {
 	dirs := n.disks.Dirs()
 	if len(dirs) == 0 {

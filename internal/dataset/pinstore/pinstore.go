@@ -3,7 +3,7 @@
 //
 // A manifest is named by its SHA-256 and stored on five members, in different racks where possible.
 // Other members read its blocks on demand. Holders restore lost or damaged copies and delete a
-// manifest when no pin refers to it.
+// manifest when no pin refers to it. A [Restorer] uses the manifests to fetch evicted data again.
 package pinstore
 
 import (

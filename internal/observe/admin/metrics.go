@@ -159,6 +159,10 @@ var diskMetrics = []Metric{
 		from(func(s *scrape) {
 			s.emit(s.sumDisks(func(d *disk.Dir) int64 { return d.Stats().EvictedBytes.Load() }))
 		}),
+	counter("cache_evicted_pinned_bytes_total", "Pinned bytes evicted to keep a directory's size or --min-free.").
+		from(func(s *scrape) {
+			s.emit(s.sumDisks(func(d *disk.Dir) int64 { return d.Stats().EvictedPinnedBytes.Load() }))
+		}),
 	counter("scrubbed_bytes_total", "Bytes verified by the background scrubber.").
 		from(func(s *scrape) {
 			s.emit(s.sumDisks(func(d *disk.Dir) int64 { return d.Stats().ScrubbedBytes.Load() }))
