@@ -90,7 +90,9 @@ func (o *object) startAhead(ctx context.Context, req chunk.Request) error {
 	}
 	n := int64(missing.Count()) * c.cfg.Geometry.BlockBytes
 	if c.cfg.MakeRoom != nil && o.disk != nil { // before the permit, because a search for victims can be slow
-		c.cfg.MakeRoom(ctx, o.Object, o.id, c.aheadBytes.Load()+min(n, o.Size))
+		fetching := c.aheadBytes.Load()
+		unwritten := o.disk.writes.unwritten.Load() * c.cfg.Geometry.BlockBytes // fetched, but still in need of room
+		c.cfg.MakeRoom(ctx, o.Object, o.id, fetching+unwritten+min(n, o.Size))
 	}
 	started := make(chan error, 1)
 	fetch := func() error {
