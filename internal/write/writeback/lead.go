@@ -84,6 +84,7 @@ func (pw *prefixWorker) campaign(ctx context.Context) {
 		var err error
 		switch pw.roleIn(s, silence) {
 		case roleBystander:
+			pw.leadEarly(ctx)
 			_ = backoff.SleepOrWake(ctx, idlePoll, changed)
 		case roleFollower: // the random part keeps the followers from taking over at once
 			_ = backoff.SleepOrWake(ctx, takeoverTime-silence+rand.N(time.Second), changed)
@@ -103,9 +104,9 @@ func (pw *prefixWorker) campaign(ctx context.Context) {
 }
 
 // servesQueries reports whether a resting leader should stay. While the journal has operations, each
-// reader would otherwise download them all.
+// reader would otherwise download them all. It also stays for a file that is being written.
 func (pw *prefixWorker) servesQueries(s journal.Status) bool {
-	return s.End > s.First && pw.isMounted()
+	return (s.End > s.First || pw.expectsChange()) && pw.isMounted()
 }
 
 // rest renews the leadership of an idle journal, or gives it up.

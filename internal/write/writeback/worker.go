@@ -49,7 +49,8 @@ type prefixWorker struct {
 	// or to "" until they are applied. It outlasts the journal's record of them.
 	versions *lru.Cache[string, string]
 	// forged is set once a journal was not authentic. It stays set, because versions outlasts it.
-	forged atomic.Bool
+	forged     atomic.Bool
+	largeWrite atomic.Pointer[time.Time] // the latest; see Client.Stream
 
 	mu           sync.Mutex
 	status       journal.Status // the latest one seen; zero before the first
