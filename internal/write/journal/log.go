@@ -23,6 +23,8 @@ const (
 	ReadLease = 500 * time.Millisecond
 	// leaseWait is how long a writer waits for the read leases of other nodes, whose clocks may be slower.
 	leaseWait = ReadLease + ReadLease/10
+	// abandonDelay lets a healthy write finish although one of the callers that share it has given up.
+	abandonDelay = time.Second
 	// loadAttempts covers servers that return a torn or missing object while it is being replaced.
 	loadAttempts = 4
 	// refusalTimeout is how long an origin may report conflicts while the journal does not change. A
@@ -83,6 +85,7 @@ type snapshot struct {
 }
 
 type update struct {
+	ctx    context.Context
 	change func(*State) error
 	done   chan struct{}
 	state  *State
@@ -315,7 +318,7 @@ func (l *Log) explainConflict(ctx context.Context, r objstore.Register, version 
 // Concurrent calls share one write. If change fails, it must not modify the state. After
 // [ErrContended], the caller should call Read and try again.
 func (l *Log) Update(ctx context.Context, change func(*State) error) (*State, error) {
-	u := &update{change: change, done: make(chan struct{})}
+	u := &update{ctx: ctx, change: change, done: make(chan struct{})}
 	l.mu.Lock()
 	l.queue = append(l.queue, u)
 	l.mu.Unlock()
@@ -349,6 +352,13 @@ func (l *Log) withdraw(u *update) bool {
 }
 
 func (l *Log) write(ctx context.Context, batch []*update) {
+	// Retries must not store the change of a killed writer when the origin recovers.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	for _, u := range batch {
+		stop := context.AfterFunc(u.ctx, func() { time.AfterFunc(abandonDelay, cancel) })
+		defer stop()
+	}
 	next, err := l.writeNext(ctx, batch)
 	if err != nil && ctx.Err() != nil {
 		err = ErrContended // the other callers have their own contexts
