@@ -383,7 +383,7 @@ func checkMount(c Config) *problem {
 		}
 	}
 	if c.CloseTimeout < 0 {
-		return &problem{[]string{"close-timeout"}, "the timeout is negative", "use a duration such as 10m, or 0 to wait"}
+		return &problem{[]string{"close-timeout"}, "the timeout is negative", "use a value such as 10m, or 0 to wait"}
 	}
 	if c.CloseTimeout != 0 && !c.Writable {
 		return &problem{[]string{"close-timeout"}, "a read-only mount stores no files", "mount with --writable"}

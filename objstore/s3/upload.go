@@ -214,7 +214,8 @@ func (w *Writer) abort(ctx context.Context, key, id string) error {
 	invoke := func(ctx context.Context, core *minio.Core, key string) error {
 		return core.AbortMultipartUpload(ctx, w.store.cfg.Bucket, key, id)
 	}
-	_, err := w.call(ctx, call{method: http.MethodDelete, key: key, invoke: invoke, permission: "s3:AbortMultipartUpload"})
+	abort := call{method: http.MethodDelete, key: key, invoke: invoke, permission: "s3:AbortMultipartUpload"}
+	_, err := w.call(ctx, abort)
 	response, _ := errors.AsType[*ResponseError](err)
 	if errors.Is(err, objstore.ErrNotExist) || response != nil && response.code == "NoSuchUpload" {
 		return nil

@@ -189,7 +189,8 @@ func (pw *prefixWorker) report(ctx context.Context, cause error, first time.Time
 // needsRepair reports whether the origin has refused an operation, or another writer is in its way.
 func needsRepair(err error) bool {
 	isInterrupted := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
-	return objstore.IsPermanent(err) && !isInterrupted || errors.Is(err, errConflict) || errors.Is(err, errSourceChanged)
+	conflicts := errors.Is(err, errConflict) || errors.Is(err, errSourceChanged)
+	return objstore.IsPermanent(err) && !isInterrupted || conflicts
 }
 
 // A leader applies the operations of a prefix during one lease.
