@@ -45,6 +45,9 @@ func (c *Config) openDevice(dir string) (fd int, err error) {
 	return ownDevice(dev)
 }
 
+// HasMountSetattr reports whether the kernel has mount_setattr(2), which came with Linux 5.12.
+func HasMountSetattr() bool { return unix.MountSetattr(-1, "", 0, new(unix.MountAttr)) != unix.ENOSYS }
+
 // mountFlags returns the flags for mount(2).
 func (c *Config) mountFlags() uintptr {
 	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV)

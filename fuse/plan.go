@@ -10,6 +10,7 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/prefetch/nextfile"
 )
@@ -20,9 +21,9 @@ const (
 	// PlanIoctl is _IOW('S', 0x50, char[PlanBytes]). Its argument is NUL-padded text. The first
 	// line is "new LABEL" to replace a plan or "more LABEL" to extend it, where LABEL has 0 to 64
 	// bytes. Each further line is a path below the directory, relative to it.
-	PlanIoctl = 1<<30 | PlanBytes<<16 | 'S'<<8 | 0x50
-	// PlanBytes is the size of the ioctl argument.
-	PlanBytes = 8192
+	PlanIoctl = kernel.IoctlWrite | PlanBytes<<16 | 'S'<<8 | 0x50
+	// PlanBytes is the size of the ioctl argument. Some architectures have only 13 bits for it.
+	PlanBytes = 8191
 )
 
 // Ioctl implements PlanIoctl.

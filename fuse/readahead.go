@@ -30,6 +30,7 @@ func (r *readahead) attach(device string) {
 
 // set sets the size for files opened from now on.
 func (r *readahead) set(bytes int64) {
+	bytes = max(bytes, int64(os.Getpagesize())) // with less, a large read takes one request per page
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.path == "" || r.bytes == bytes {

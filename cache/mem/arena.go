@@ -65,7 +65,7 @@ func New(bufBytes int, totalBytes int64) (*Arena, error) {
 	if err != nil {
 		return nil, fmt.Errorf("map memory arena of %d bytes: %w", n*int64(bufBytes), err)
 	}
-	_ = unix.Madvise(mapping, unix.MADV_HUGEPAGE) // optional; avoids 64 page faults per new buffer
+	_ = unix.Madvise(mapping, hugePageAdvice(page)) // optional
 	a := &Arena{
 		bufBytes: bufBytes,
 		mapping:  mapping,
@@ -79,6 +79,15 @@ func New(bufBytes int, totalBytes int64) (*Arena, error) {
 		a.free[i] = uint32(int(n) - 1 - i)
 	}
 	return a, nil
+}
+
+// hugePageAdvice asks for huge pages of 2 MiB, which avoid 64 page faults per new buffer. With larger base
+// pages they have up to 512 MiB, all of which one buffer would make resident.
+func hugePageAdvice(pageBytes int) int {
+	if pageBytes > 4<<10 {
+		return unix.MADV_NOHUGEPAGE
+	}
+	return unix.MADV_HUGEPAGE
 }
 
 // BufBytes returns the length of each buffer.

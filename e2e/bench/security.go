@@ -127,7 +127,7 @@ func (b *bench) securityMemory() error {
 }
 
 func floodPlans(c *cluster.Cluster, mounts, bytesPerMount int) error {
-	const planBytes = 8192
+	const planBytes = 8191
 	const planIoctl = 1<<30 | planBytes<<16 | 'S'<<8 | 0x50
 	if err := put(c, "a", strings.NewReader("a"), 1); err != nil {
 		return err

@@ -312,7 +312,7 @@ func hold(path string, size int, mapped bool) (release func() error, err error) 
 
 // plans submits prefetch plans of up to 64 MiB to several volumes.
 func (a *attacker) plans(ctx context.Context) error {
-	const planBytes = 8192
+	const planBytes = 8191
 	const planIoctl = 1<<30 | planBytes<<16 | 'S'<<8 | 0x50
 	dirs, err := a.volumes(ctx, a.between(1, 6))
 	if err != nil {

@@ -6,12 +6,16 @@ import (
 	"unsafe"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 )
+
+// IoctlWrite holds the direction bits of _IOW, which depend on the architecture. They come from a known ioctl.
+const IoctlWrite = unix.FS_IOC_SETFLAGS & (7 << 29)
 
 // Ioctls on /dev/fuse, from linux/fuse.h.
 const (
-	iocBackingOpen  = 0x4010e501
-	iocBackingClose = 0x4004e502
+	iocBackingOpen  = IoctlWrite | 16<<16 | 229<<8 | 1
+	iocBackingClose = IoctlWrite | 4<<16 | 229<<8 | 2
 )
 
 // maxLeakedBacking limits the IDs that SweepBacking probes in each direction.

@@ -109,7 +109,7 @@ type Conn struct {
 func New(cfg Config) (*Conn, error) {
 	c := &Conn{
 		cfg:        cfg,
-		proto:      newProtocol(cfg.FS, cfg.State, cfg.NoPassthrough, cfg.Writable, cfg.Logger),
+		proto:      newProtocol(cfg.FS, cfg.NoPassthrough, cfg.Writable, cfg.Logger),
 		readers:    readers{poller: make(chan struct{}, 1), result: make(chan error, 1)},
 		dev:        -1,
 		inflight:   inflight{all: make(map[uint64]*request), wake: make(chan struct{}, 1)},

@@ -20,7 +20,6 @@ import (
 // Field offsets in struct fuse_init_in and fuse_init_out, including the headers.
 const (
 	initInFlags2    = inHeaderBytes + 16
-	initOutMaxWrite = replyHeaderBytes + 20
 	initOutMaxPages = replyHeaderBytes + 28
 	initOutFlags2   = replyHeaderBytes + 32
 )
@@ -28,9 +27,7 @@ const (
 // pageBytes is the unit of max_pages. Tests change it.
 var pageBytes = os.Getpagesize()
 
-func newProtocol(
-	fs gofuse.RawFileSystem, state *handover.Area, noPassthrough, writable bool, log *slog.Logger,
-) *gofuse.ProtocolServer {
+func newProtocol(fs gofuse.RawFileSystem, noPassthrough, writable bool, log *slog.Logger) *gofuse.ProtocolServer {
 	o := &gofuse.MountOptions{
 		Name:                     "shardwell",
 		MaxWrite:                 maxWriteBytes,
@@ -50,21 +47,11 @@ func newProtocol(
 		o.DisabledCapabilities = gofuse.CAP_PASSTHROUGH
 	}
 	if writable {
-		o.MaxWrite = writeLimit(state)
+		o.MaxWrite = largeWriteBytes
 		o.ExtraCapabilities |= gofuse.CAP_ATOMIC_O_TRUNC // a separate truncation would be stored at once
 		o.DisabledCapabilities |= gofuse.CAP_READDIRPLUS | gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_DIRECT_IO_ALLOW_MMAP
 	}
 	return gofuse.NewProtocolServer(fs, o)
-}
-
-// writeLimit returns the size of the largest WRITE of a writable mount. A mount keeps the limit of
-// the build that created it, which may be lower.
-func writeLimit(state *handover.Area) int {
-	_, reply := state.Init()
-	if len(reply) < initOutMaxWrite+4 {
-		return largeWriteBytes
-	}
-	return int(min(binary.NativeEndian.Uint32(reply[initOutMaxWrite:]), largeWriteBytes))
 }
 
 // serveInit performs the handshake. It saves the reply for later servers before sending it.
@@ -114,8 +101,7 @@ func CheckResume(state *handover.Area, noPassthrough, writable bool) error {
 	if request == nil {
 		return nil
 	}
-	proto := newProtocol(gofuse.NewDefaultRawFileSystem(), state, noPassthrough, writable,
-		slog.New(slog.DiscardHandler))
+	proto := newProtocol(gofuse.NewDefaultRawFileSystem(), noPassthrough, writable, slog.New(slog.DiscardHandler))
 	return replayInit(proto, request, reply)
 }
 

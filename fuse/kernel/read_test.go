@@ -17,7 +17,7 @@ func TestReadLimitFollowsPageSize(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
 	for pageBytes = 4 << 10; pageBytes <= 256<<10; pageBytes *= 2 {
 		for _, writable := range []bool{false, true} {
-			proto := newProtocol(gofuse.NewDefaultRawFileSystem(), newState(t), false, writable, log)
+			proto := newProtocol(gofuse.NewDefaultRawFileSystem(), false, writable, log)
 			reply, err := initReply(proto, initRequest())
 			check(t, err)
 			pages := int(binary.NativeEndian.Uint16(reply[initOutMaxPages:]))

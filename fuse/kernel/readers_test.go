@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"testing"
 	"time"
-	"unsafe"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -129,21 +128,6 @@ func TestConcurrentWrites(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 	}
-}
-
-// A mount whose handshake has a lower limit for writes can be taken over.
-func TestResumeKeepsWriteLimit(t *testing.T) {
-	state := newState(t)
-	proto := newProtocol(gofuse.NewDefaultRawFileSystem(), state, false, true, slog.New(slog.DiscardHandler))
-	reply, err := initReply(proto, initRequest())
-	check(t, err)
-	out := (*gofuse.InitOut)(unsafe.Pointer(&reply[replyHeaderBytes]))
-	if out.MaxWrite != 1<<20 {
-		t.Errorf("a new mount accepts writes of %d bytes, want 1 MiB", out.MaxWrite)
-	}
-	out.MaxWrite = 256 << 10
-	check(t, state.SaveInit(initRequest(), reply))
-	check(t, CheckResume(state, false, true))
 }
 
 // A connection stops even if its requests never end and its reader waits for one of them. The next server

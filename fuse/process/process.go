@@ -152,10 +152,12 @@ func writersAmong(fd int, names []string, device string, inode uint64) (descript
 	return descriptors
 }
 
+// sysUnlink has the number of unlink(2). Newer architectures have only unlinkat.
+var sysUnlink = map[string]int{"amd64": 87, "ppc64le": 10}
+
 // IsUnlinking reports whether a thread is known to be waiting in unlink or unlinkat.
 func IsUnlinking(thread uint32) bool {
 	const (
-		sysUnlinkAMD64 = 87 // newer architectures have only unlinkat
 		// A thread that has just sent its request may not be asleep yet.
 		attempts = 20
 		pause    = 100 * time.Microsecond
@@ -165,7 +167,8 @@ func IsUnlinking(thread uint32) bool {
 		text, _, _ := strings.Cut(strings.TrimSpace(data), " ")
 		if text != "running" {
 			number, err := strconv.Atoi(text)
-			return err == nil && (number == unix.SYS_UNLINKAT || runtime.GOARCH == "amd64" && number == sysUnlinkAMD64)
+			unlink, hasUnlink := sysUnlink[runtime.GOARCH]
+			return err == nil && (number == unix.SYS_UNLINKAT || hasUnlink && number == unlink)
 		}
 		time.Sleep(pause)
 	}

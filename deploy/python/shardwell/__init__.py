@@ -7,15 +7,17 @@ the mount. Invalid arguments raise TypeError or ValueError.
 import collections
 import itertools
 import os
+import platform
 import re
 import sys
 
 __all__ = ["prefetch", "plan", "ahead", "plans", "expand"]
 __version__ = "0.1.0"
 
-# Must match the daemon's plan ioctl: _IOW('S', 0x50, char[8192]).
-_PLAN_BYTES = 8192
-_PLAN_IOCTL = 1 << 30 | _PLAN_BYTES << 16 | ord("S") << 8 | 0x50
+# Must match the daemon's plan ioctl: _IOW('S', 0x50, char[8191]).
+_PLAN_BYTES = 8191
+_IOC_WRITE = 1 << 31 if platform.machine().startswith(("ppc", "mips")) else 1 << 30
+_PLAN_IOCTL = _IOC_WRITE | _PLAN_BYTES << 16 | ord("S") << 8 | 0x50
 _SOURCE = "user.shardwell.source"
 _PLANS = "user.shardwell.plan"
 

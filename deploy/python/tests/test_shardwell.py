@@ -108,7 +108,7 @@ class Submit(unittest.TestCase):
              {"url": self.dir + "/e.tar"}], rank=3)
         self.assertEqual(len(self.calls), 1)
         where, request, arg = self.calls[0]
-        self.assertEqual((where, request, len(arg)), (self.dir, 0x60005350, 8192))
+        self.assertEqual((where, request, len(arg)), (self.dir, 0x5FFF5350, 8191))
         self.assertEqual(self.text(), "new 3\na.tar\nsub/b.tar\nc.tar\ne.tar\n")
 
     def test_long_plan_is_split(self):
@@ -116,7 +116,7 @@ class Submit(unittest.TestCase):
         shardwell.plan(names)
         got = []
         for i, (_, _, arg) in enumerate(self.calls):
-            self.assertLessEqual(len(arg), 8192)
+            self.assertLessEqual(len(arg), 8191)
             head, *lines = self.text(i).splitlines()
             self.assertEqual(head.split(" ")[0], "more" if i else "new")
             got += lines

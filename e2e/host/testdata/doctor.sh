@@ -4,7 +4,7 @@ expect 0 '^0 failures' shardwell doctor file:///tmp/origin
 expect 0 'ok +fuse .*fusermount3' as_user shardwell doctor
 
 # The kernel, FUSE and limits.
-expect 0 'WARN +kernel .*predates' setarch --uname-2.6 shardwell doctor
+expect 0 'ok +kernel +Linux 2.6.* has passthrough' setarch --uname-2.6 shardwell doctor
 expect 1 'FAIL +fuse .*no such file' unshare -m sh -c 'mount -t tmpfs none /dev && shardwell doctor'
 expect 1 'FAIL +fuse .*CAP_SYS_ADMIN' setpriv --bounding-set=-sys_admin --inh-caps=-sys_admin shardwell doctor
 mount --bind /dev/null "$(command -v fusermount3)"

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
@@ -33,15 +34,22 @@ func expect(t *testing.T, r checklist, pattern string) {
 
 func TestMachine(t *testing.T) {
 	for pattern, change := range map[string]func(*machine){
-		`^(ok .*\n)+$`:            func(*machine) {},
-		"ok kernel: Linux 6.10":   func(m *machine) { m.release = "6.10.1" },
-		"ok kernel: Linux 7.0":    func(m *machine) { m.release = "7.0" },
-		"warn kernel: Linux 6.8":  func(m *machine) { m.release = "6.8.0-45-generic" },
-		"warn kernel: Linux 5.15": func(m *machine) { m.release = "5.15.0" },
-		"warn passthrough":        func(m *machine) { m.userNamespace = true },
-		"warn memory":             func(m *machine) { m.memoryBytes = 100 << 20 },
+		`^(ok .*\n)+$`:                     func(*machine) {},
+		"ok kernel: Linux 5.14":            func(m *machine) { m.release = "5.14.0" }, // with backports
+		"warn kernel: .*lacks passthrough": func(m *machine) { m.features.Passthrough.Store(false) },
+		"warn kernel: .*lacks mappings":    func(m *machine) { m.features.DirectMmap.Store(false) },
+		"warn kernel: .*lacks entry":       func(m *machine) { m.features.ExpireOnly.Store(false) },
+		"warn kernel: .*CSI":               func(m *machine) { m.mountSetattr = false },
+		"skip kernel":                      func(m *machine) { m.probeErr = os.ErrPermission },
+		"warn passthrough":                 func(m *machine) { m.userNamespace = true },
+		"warn memory":                      func(m *machine) { m.memoryBytes = 100 << 20 },
 	} {
 		m := machine{release: "6.9.0", root: true, sysAdmin: true, openFiles: 65536, memoryBytes: 8 << 30}
+		m.mountSetattr = true
+		m.features = new(kernel.Features)
+		m.features.Passthrough.Store(true)
+		m.features.DirectMmap.Store(true)
+		m.features.ExpireOnly.Store(true)
 		change(&m)
 		var r checklist
 		m.check(&r, config.Default())

@@ -17,6 +17,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/peer/secret"
 )
@@ -30,8 +31,11 @@ const (
 
 // A machine holds facts about the kernel and this process.
 type machine struct {
-	release       string // kernel version
-	deviceErr     error  // from opening /dev/fuse
+	release       string           // kernel version
+	features      *kernel.Features // nil after probeErr
+	probeErr      error
+	mountSetattr  bool
+	deviceErr     error // from opening /dev/fuse
 	fusermountErr error
 	root          bool
 	sysAdmin      bool // has CAP_SYS_ADMIN
@@ -69,6 +73,8 @@ func inspectMachine() machine {
 		_ = dev.Close()
 	}
 	_, m.fusermountErr = fuse.Fusermount()
+	m.features, m.probeErr = kernel.Probe()
+	m.mountSetattr = fuse.HasMountSetattr()
 	return m
 }
 
@@ -100,14 +106,12 @@ func (m machine) check(r *checklist, cfg config.Config) {
 }
 
 func (m machine) checkKernel(r *checklist, cfg config.Config) {
-	var major, minor int
-	_, _ = fmt.Sscanf(m.release, "%d.%d", &major, &minor) // an unknown version counts as old
-	if slices.Compare([]int{major, minor}, []int{6, 9}) < 0 {
-		r.warn("kernel", "Linux %s predates FUSE passthrough and request resending: cached reads use more CPU, "+
-			"and reads in progress fail if the node crashes", m.release).fix("upgrade to Linux 6.9 or later")
-		return
+	name := fmt.Sprintf("Linux %s with pages of %d KiB", m.release, os.Getpagesize()>>10)
+	if m.probeErr != nil {
+		r.skip("kernel", "%s: cannot probe its features, which needs CAP_SYS_ADMIN: %v", name, m.probeErr)
+	} else {
+		m.checkFeatures(r, name)
 	}
-	r.ok("kernel", "Linux %s is recent enough for passthrough and crash recovery", m.release)
 	switch {
 	case cfg.VerifyReads == "always":
 		r.skip("passthrough", "disabled by --verify-reads=always")
@@ -115,6 +119,30 @@ func (m machine) checkKernel(r *checklist, cfg config.Config) {
 		r.warn("passthrough", "FUSE passthrough needs CAP_SYS_ADMIN on the host: cached reads use more CPU").
 			fix("run the node as root for the best throughput")
 	}
+}
+
+func (m machine) checkFeatures(r *checklist, name string) {
+	var all, missing []string
+	for _, feature := range []struct {
+		present      bool
+		name, effect string
+	}{
+		{m.features.Passthrough.Load(), "passthrough", "cached reads use more CPU"},
+		{m.features.DirectMmap.Load(), "mappings with direct I/O", "Parquet reads fetch more"},
+		{m.features.ExpireOnly.Load(), "entry expiry", "directories are looked up every second"},
+		{m.mountSetattr, "mount_setattr", "the CSI driver does not start"},
+	} {
+		all = append(all, feature.name)
+		if !feature.present {
+			missing = append(missing, fmt.Sprintf("%s (%s)", feature.name, feature.effect))
+		}
+	}
+	if len(missing) > 0 {
+		r.warn("kernel", "%s lacks %s", name, strings.Join(missing, ", ")).
+			fix("use Linux 6.9 or later with CONFIG_FUSE_PASSTHROUGH")
+		return
+	}
+	r.ok("kernel", "%s has %s", name, strings.Join(all, ", "))
 }
 
 func (m machine) checkFUSE(r *checklist) {
