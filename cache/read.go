@@ -33,11 +33,11 @@ func (f *File) ReadLate(
 	return f.read(ctx, off, n, nil, take, send)
 }
 
-// Load waits until the whole object, which should be small, is on this node. It fetches and fails like
-// ReadAt, but does not count as a read. It does nothing if the cache has no space for the object.
-func (f *File) Load(ctx context.Context) error {
+// Load waits until the bytes [off, off+n), which should be few, are on this node. It fetches and fails like
+// ReadAt, but does not count as a read. It does nothing if the cache has no space for them.
+func (f *File) Load(ctx context.Context, off, n int64) error {
 	o := f.obj
-	span := o.c.cfg.Geometry.SpanOf(o.Size, 0, o.Size)
+	span := o.c.cfg.Geometry.SpanOf(o.Size, off, n)
 	if !o.fitsOnDisk() && o.c.freeMemory() < int64(span.Count) {
 		return nil
 	}

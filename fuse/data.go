@@ -32,8 +32,8 @@ type File interface {
 
 // A Loader is a File that can fetch its data before it is read.
 type Loader interface {
-	// Load waits until the whole object is on this node. It fails like ReadAt.
-	Load(ctx context.Context) error
+	// Load waits until the bytes [off, off+n) are on this node. It fails like ReadAt.
+	Load(ctx context.Context, off, n int64) error
 }
 
 // LateReader is implemented by a File that can wait for data without holding a buffer.

@@ -32,6 +32,9 @@ const (
 	maxQueuedExpiries = 64
 	// maxLoadBytes is the size up to which the first read would fetch the whole file.
 	maxLoadBytes = 1 << 20
+	// justVerified is how long after its lookup a larger file opens unchecked. Its reader may start anywhere, so
+	// the check can cost a round trip.
+	justVerified = time.Second
 	// maxLoadWait keeps a failing origin from costing one timeout in open and another in read.
 	maxLoadWait = 2 * time.Second
 )
@@ -328,7 +331,7 @@ func (f *fileSystem) open(in *gofuse.OpenIn, obj chunk.Object, out *gofuse.OpenO
 	if !f.loadsOnOpen(in.NodeId, obj) {
 		return nil
 	}
-	err := load(f.conn.Context(&in.InHeader), h.file)
+	err := load(f.conn.Context(&in.InHeader), h)
 	switch {
 	case err == nil:
 		f.ns.SetFetched(in.NodeId)
@@ -342,22 +345,27 @@ func (f *fileSystem) open(in *gofuse.OpenIn, obj chunk.Object, out *gofuse.OpenO
 // loadsOnOpen reports whether open sends the GET that the first read would send. If that finds the object
 // overwritten, open can still switch to the new version, which a read cannot.
 func (f *fileSystem) loadsOnOpen(id uint64, obj chunk.Object) bool {
-	limit := int64(maxLoadBytes)
-	if f.handles.prefetch.Mode() == prefetch.Random {
-		limit = maxSmallFileBytes // one block
+	switch {
+	case obj.Size == 0:
+		return false
+	case obj.Size > maxSmallFileBytes && f.handles.prefetch.Mode() == prefetch.Random:
+		return false // this mode fetches only the blocks that are read
+	case obj.Size > maxLoadBytes:
+		return f.ns.MayBeGone(id, justVerified)
 	}
-	return obj.Size > 0 && obj.Size <= limit && f.ns.MayBeGone(id)
+	return f.ns.MayBeGone(id, 0)
 }
 
-// load waits briefly for the data of a file that is a [Loader].
-func load(ctx context.Context, file File) error {
-	loader, ok := file.(Loader)
+// load waits briefly for the data that h is likely to read first, if its file is a [Loader].
+func load(ctx context.Context, h *handle) error {
+	loader, ok := h.file.(Loader)
 	if !ok {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, maxLoadWait)
 	defer cancel()
-	return loader.Load(ctx)
+	off, n := h.reads.ExpectRead()
+	return loader.Load(ctx, off, n)
 }
 
 func (f *fileSystem) Release(_ <-chan struct{}, in *gofuse.ReleaseIn) { f.handles.release(in.Fh) }

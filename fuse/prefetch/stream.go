@@ -24,6 +24,29 @@ const (
 	headerLimit = 4 << 20
 )
 
+// ExpectRead returns a range that the first read is likely to need, for a caller that fetches it early. If a
+// stream is likely, it submits the stream's first request, so that the range needs no request of its own.
+func (r *Reader) ExpectRead() (off, n int64) {
+	follows := r.FollowsWholeFile()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	size := r.detector.size
+	if size <= streamBytes {
+		return 0, size
+	}
+	if r.kind == kindParquet && r.mode != Whole {
+		return size - 1, 1 // the footer
+	}
+	c := r.conditions()
+	r.meter.Consume(time.Now(), 0, c) // the caller's wait counts as the reader's
+	streamed := r.kind == kindShard || r.mode == Whole || follows && !r.kind.hasLayout()
+	if streamed && r.speculates() {
+		r.group.ExpectStream(r.name, size, r.file)
+		r.submit(span{n: min(size, c.RequestBytes, r.group.share())})
+	}
+	return 0, 1
+}
+
 // extend moves the lookahead of a stream forward, after a read at off. The part that the reader is likely to
 // use comes to this node, and the rest only as far as its owners.
 func (r *Reader) extend(s *stream, off int64) {

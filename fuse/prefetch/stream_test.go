@@ -118,6 +118,28 @@ func TestPartOfAShardIsKeptFromItsSecondRead(t *testing.T) {
 	})
 }
 
+// Fetching the expected range early adds no request to a stream, and one block to any other reader.
+func TestExpectedReadIsTheFirstRequest(t *testing.T) {
+	withGroup(t, func(t *testing.T, g *Group, r *rand.Rand) {
+		size := (2 + r.Int64N(4)) * stepBytes
+		for _, tt := range []struct {
+			name       string
+			off, bytes int64
+		}{{"7.tar", 0, stepBytes}, {"1.rec", 0, block}, {"2.rec", 0, stepBytes}, {"t.parquet", size - 1, block}} {
+			f := openCold(g, tt.name, &fakeFile{size: size})
+			f.Prefetch(f.reader.ExpectRead())
+			if f.requests != 1 || f.bytes() != tt.bytes || !f.fetched[tt.off/block] || f.once != (tt.name == "7.tar") {
+				t.Errorf("%s: %d bytes in %d requests; read once is %v", tt.name, f.bytes(), f.requests, f.once)
+			}
+			f.read(0, size)
+			f.reader.Close()
+			if tt.bytes == stepBytes && f.requests > int(size/stepBytes) {
+				t.Errorf("%s: %d requests for %d chunks", tt.name, f.requests, size/stepBytes)
+			}
+		}
+	})
+}
+
 func TestQueryFetchesOnlyItsColumns(t *testing.T) {
 	withGroup(t, func(t *testing.T, g *Group, r *rand.Rand) {
 		n := 2*mib + r.Int64N(8*mib)

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -69,7 +70,7 @@ func TestReopenAfterOverwrite(t *testing.T) {
 	}
 }
 
-// SEMANTICS F7: If an uncached file of up to 1 MiB was overwritten or deleted after its lookup, its first open
+// SEMANTICS F7: If an uncached file was overwritten or deleted after its lookup, its first open
 // on a mount resolves the name again. The check is the GET that the first read would send.
 func TestOpenAfterOverwrite(t *testing.T) {
 	t.Parallel()
@@ -79,6 +80,10 @@ func TestOpenAfterOverwrite(t *testing.T) {
 	for i, size := range []int{1, 5000, 256 << 10, 1 << 20} {
 		old[strconv.Itoa(i)] = randomBytes(size, 1)
 		now[strconv.Itoa(i)] = randomBytes(size+i%2*1000, 2)
+	}
+	for _, name := range []string{"large", "large.tar", "large.parquet", "large.safetensors"} {
+		old[name] = randomBytes(1<<20+1, 1)
+		now[name] = randomBytes(2<<20, 2)
 	}
 	o := newOrigin(t, old)
 	dir := startCluster(t, o.URL(), 2, nil)[0].mountOn(t, "s3://data/")
@@ -93,6 +98,7 @@ func TestOpenAfterOverwrite(t *testing.T) {
 	if err := o.Delete("data", "deleted"); err != nil {
 		t.Fatal(err)
 	}
+	time.Sleep(time.Second) // large files are not checked earlier, and a kernel mount cannot use synctest
 	if err := readAll(dir, now); err != nil {
 		t.Error(err)
 	}

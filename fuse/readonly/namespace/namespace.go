@@ -335,10 +335,13 @@ func (ns *Namespace) TryOpen(id uint64) bool {
 }
 
 // MayBeGone reports whether the origin may have replaced the version of a file before this node got its data.
-// It is false while the origin is down, as nothing could tell.
-func (ns *Namespace) MayBeGone(id uint64) bool {
+// It is false if the version was verified less than minAge ago, and while the origin is down.
+func (ns *Namespace) MayBeGone(id uint64, minAge time.Duration) bool {
 	r, err := ns.ref(id)
 	if err != nil || ns.src.maxAge.file == 0 || ns.src.Snapshot || ns.src.Bucket.IsHub() {
+		return false
+	}
+	if remaining(r.dir.Verified(r.index), minAge) > 0 {
 		return false
 	}
 	d := ns.lister.dir(r.dir)
@@ -347,7 +350,7 @@ func (ns *Namespace) MayBeGone(id uint64) bool {
 	return !d.fetched.has(r.index) && !ns.src.originDown()
 }
 
-// SetFetched records that this node has got the data of a file. The record may be forgotten.
+// SetFetched records that this node has got data of a file. The record may be forgotten.
 func (ns *Namespace) SetFetched(id uint64) {
 	r, err := ns.ref(id)
 	if err != nil {
