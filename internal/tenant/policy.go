@@ -48,6 +48,8 @@ type Policy struct {
 	CustomCA []string
 	// NodeEndpoint is the daemon's endpoint, if known. Any volume may name it.
 	NodeEndpoint string
+	// NodePays reports that the node accepts requester-pays charges. Only then may a tenant cause them.
+	NodePays bool
 	// NodeCloudEndpoints has the same for gs:// and az://, by scheme.
 	NodeCloudEndpoints map[string]string
 	// AllowEndpoints lists other endpoints that volumes may use, as SCHEME://HOST[:PORT]. A host
@@ -68,7 +70,7 @@ func PolicyFrom(cfg config.Config) Policy {
 	return Policy{
 		Sources: cfg.AuthSources, NodeIdentity: cfg.AllowNodeIdentity, NodeWrites: cfg.AllowNodeWrites,
 		Writable: cfg.AllowWritable, CustomCA: cfg.AllowCustomCA,
-		NodeEndpoint: cfg.Endpoint, AllowEndpoints: cfg.AllowEndpoints,
+		NodeEndpoint: cfg.Endpoint, AllowEndpoints: cfg.AllowEndpoints, NodePays: cfg.RequesterPays,
 		NodeCloudEndpoints: map[string]string{chunk.SchemeGCS: cfg.GCSEndpoint, chunk.SchemeAzure: cfg.AzureEndpoint},
 		TokenAudience:      cfg.TokenAudience, STSEndpoint: cfg.STSEndpoint,
 	}
@@ -142,6 +144,11 @@ func (p Policy) Check(r Request) (dir string, err error) {
 	}
 	anonymous, _ := strconv.ParseBool(r.Options["anonymous"]) // false is the stricter case
 	nodeCredentials := !r.OwnCredentials && !anonymous
+	pays, _ := strconv.ParseBool(r.Options["requesterPays"]) // the node rejects other values
+	if pays && nodeCredentials && !p.NodePays {
+		return "", deniedf("%s may not accept requester-pays charges for the node's account: "+
+			"give the %s its own credentials, or set %s", p.tenant(r.Namespace), p.noun(), p.setting("requester-pays"))
+	}
 	if IsCloud(r.URI) {
 		return dir, cmp.Or(p.checkCloudEndpoint(Scheme(r.URI), r.Options, nodeCredentials), p.checkNamespace(r))
 	}
