@@ -142,7 +142,12 @@ func (m *mirror) lacking(files map[string]file) (list []file) {
 	return list
 }
 
-func (f file) mayBeMarker() bool { return f.size <= maxMarkerBytes }
+// mayBeMarker reports whether f is ordered as a small file. So are the indexes of PyTorch's distributed checkpoints
+// and of Hugging Face models, which grow with the number of tensors.
+func (f file) mayBeMarker() bool {
+	isIndex := strings.HasSuffix(f.name, ".metadata") || strings.HasSuffix(f.name, ".index.json")
+	return isIndex || f.size <= maxMarkerBytes
+}
 
 // withoutNewMarkers removes the small files that an earlier scan has not seen, because their own scan may have
 // missed their data. They may also be data themselves, so it removes all later small files too.

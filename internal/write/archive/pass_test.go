@@ -21,6 +21,7 @@ const steps, ranks = 8, 3
 type job struct {
 	*world
 	layout string // formats a step and a name
+	marker string // the file that completes a checkpoint; all but "done" are large
 
 	mu    sync.Mutex
 	rng   *rand.Rand
@@ -52,13 +53,17 @@ func (j *job) plan(step int, renamesDir bool) {
 		j.add(func() { j.save(name+".tmp", shard(step, rank)) })
 		j.add(func() { j.rename(name+".tmp", name) })
 	}
-	j.add(func() { j.save(j.name(draft, "done"), "") })
+	index := large
+	if j.marker == "done" {
+		index = ""
+	}
+	j.add(func() { j.save(j.name(draft, j.marker), index) })
 	if renamesDir {
 		j.add(func() { j.rename(j.name(draft, ""), j.name(step, "")) })
 	}
 	j.add(func() { j.save("latest", fmt.Sprint(step)) })
 	for _, i := range j.rng.Perm(ranks + 1) {
-		j.add(func() { _ = os.Remove(j.path(j.name(step-1, []any{0, 1, 2, "done"}[i]))) })
+		j.add(func() { _ = os.Remove(j.path(j.name(step-1, []any{0, 1, 2, j.marker}[i]))) })
 	}
 	j.calls = append(j.calls, func() time.Duration { return time.Duration(j.rng.IntN(5)) * time.Second })
 }
@@ -112,6 +117,7 @@ func testMarkers(t *testing.T, seed uint64) int {
 	w := newWorld(t, seed)
 	layouts := []string{"step%d.%v", "step%d/%v", "all/%d/%v"}
 	j := &job{world: w, layout: layouts[seed%3], rng: rand.New(rand.NewPCG(seed, 0))}
+	j.marker = []string{"done", ".metadata", "model.index.json"}[seed/12%3]
 	for step := 1; step <= steps; step++ {
 		j.plan(step, seed%3 > 0 && seed%2 == 0)
 	}
@@ -124,7 +130,7 @@ func testMarkers(t *testing.T, seed uint64) int {
 		}
 		latest = content["latest"]
 		for step := 1; step <= steps; step++ {
-			_, isDone := content[j.name(step, "done")]
+			_, isDone := content[j.name(step, j.marker)]
 			if !isDone && latest != fmt.Sprint(step) {
 				continue
 			}
@@ -198,15 +204,15 @@ func TestSavesAtAnyTwoPointsOfAPass(t *testing.T) {
 	}
 }
 
-// The index of a distributed checkpoint is its marker, and can be large.
+// A large marker with an unknown name still follows the large files of its directory.
 func TestLargeMarkerFollowsLargeFiles(t *testing.T) {
 	withWorld(t, func(w *world) {
 		for i := range 20 {
 			w.save(fmt.Sprint("step/", i), large)
 		}
-		w.save("step/.metadata", large)
+		w.save("step/index", large)
 		w.bucket.onChange = func(content map[string]string) {
-			if content["step/.metadata"] != "" && len(content) != 21 {
+			if content["step/index"] != "" && len(content) != 21 {
 				w.Errorf("the marker is one of the first %d files", len(content))
 			}
 		}
