@@ -82,7 +82,8 @@ func TestCloseWaits(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2, Keeper: true, Flags: []string{"--origin-timeout=10m"}})
 	for name, test := range map[string]func(writeTest){
 		"repair": testCloseWaitsForRepair, "signals": testSignalsDuringClose, "fsync": testCloseAfterFailedSync,
-		"background": testBackgroundClose, "unsaved": testUnsavedFiles,
+		"background": testBackgroundClose, "unsaved": testUnsavedFiles, "shared-log": testFailedCloseOfSharedLog,
+		"killed-log": testSyncWaitsForKilledLog,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
 	}
@@ -216,6 +217,39 @@ func testBackgroundClose(w writeTest) {
 	w.want("d/exited", "new")
 	w.want("log", "1\n2\n")
 	w.want("killed", "line\n")
+}
+
+func (w writeTest) wantSyncToWait() {
+	w.Helper()
+	progress := make([]byte, 4096)
+	n, err := syscall.Getxattr(w.a, "user.shardwell.upload", progress)
+	w.ok(err)
+	if strings.Contains(string(progress[:n]), `"changes":0`) {
+		w.Errorf("sync does not wait: %s", progress[:n])
+	}
+}
+
+func testSyncWaitsForKilledLog(w writeTest) {
+	resume := w.holdUploads()
+	if w.startJob("bash", "-c", "exec >"+w.a+"log; echo line; kill -TERM $$").wait() == nil {
+		w.Error("the writer was not killed")
+	}
+	w.wantSyncToWait()
+	resume()
+	w.wantSynced()
+	w.want("log", "line\n")
+}
+
+// The lines of a writer that has left count as waiting while another writer keeps the log open.
+func testFailedCloseOfSharedLog(w writeTest) {
+	other := w.create(w.a+"log", "")
+	w.refuse("log")
+	w.ok(w.shell("echo line >>log; true"))
+	w.wantSyncToWait()
+	w.c.Origin.SetFault(nil)
+	w.ok(other.Sync())
+	w.want("log", "line\n")
+	w.awaitWaitingCloses(0)
 }
 
 func testRetriesMakeNoReplicas(w writeTest) {

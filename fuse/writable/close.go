@@ -59,6 +59,7 @@ func (c *core) unlessKilled(thread uint32, do func(context.Context) error) error
 		if isKilled(thread) {
 			cancel(errKilled)
 			if c.graceIsOver(thread) {
+				c.goStore(func() { <-result }) // do may be storing a log, for which sync must wait
 				return errKilled
 			}
 		}
@@ -168,6 +169,7 @@ func (c closing) attempt(ctx context.Context, f file) (retry bool, err error) {
 		err = fmt.Errorf("%w: %w", context.Cause(ctx), cmp.Or(c.cause, err))
 	case errors.Is(err, errKilled) || errors.Is(err, errSyncFailed) || errors.Is(err, ErrUnusable):
 	case f.current().Log && len(f.writers) > 1: // the periodic store tries again
+		f.overdue.CompareAndSwap(nil, c.fs.newWait(c.node, err))
 	case f.current().Log && w.Role != departed:
 		f.closeInBackground(w, err)
 		return false, err

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -35,6 +36,8 @@ type node struct {
 	nextUpload time.Time // the earliest periodic store of a log
 
 	upload sync.Mutex // held during the periodic store of a log; acquired under content
+	// overdue is a failed close that has left its lines of a log to the next store, or nil.
+	overdue atomic.Pointer[wait]
 
 	readerMu sync.Mutex               // guards the fields below while content is shared
 	readers  map[objstore.Info]Reader // by source

@@ -23,6 +23,7 @@ func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objsto
 		s.Dirty = s.Changes != changes
 		s.Storing = false
 	})
+	n.overdue.Store(nil)
 	o.nodes.lost.Remove(info.Key)
 	o.nodes.replaced.Remove(info.Key)
 	if replaced.ETag != "" && replaced.ETag != info.ETag {

@@ -62,10 +62,15 @@ type wait struct {
 	logs  rate.Sometimes
 }
 
-// beginWait registers a close until its end method is called. cause may be nil.
-func (c *core) beginWait(n *node, cause error) *wait {
+func (c *core) newWait(n *node, cause error) *wait {
 	w := &wait{fs: c, node: n, since: time.Now(), logs: rate.Sometimes{Interval: waitLogInterval}}
 	w.cause.Store(&cause)
+	return w
+}
+
+// beginWait registers a close until its end method is called. cause may be nil.
+func (c *core) beginWait(n *node, cause error) *wait {
+	w := c.newWait(n, cause)
 	c.waits.Store(w, nil)
 	return w
 }
@@ -107,10 +112,19 @@ func (c *core) isClosing(n *node) bool {
 	return false
 }
 
-// Waiting describes the closes that wait. It does not block.
+// Waiting describes the closes that wait, and those of shared logs that are overdue. It does not block.
 func (c *core) Waiting() (all Waiting) {
+	var waits []*wait
 	for w := range c.waits.Range {
-		one := w.(*wait).describe()
+		waits = append(waits, w.(*wait))
+	}
+	for _, n := range c.nodes.beingWritten() {
+		if w := n.overdue.Load(); w != nil && c.nodes.state(n).unsaved() {
+			waits = append(waits, w)
+		}
+	}
+	for _, w := range waits {
+		one := w.describe()
 		if one.Err == nil {
 			continue
 		}
