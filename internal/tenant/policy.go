@@ -147,7 +147,7 @@ func (p Policy) Check(r Request) (dir string, err error) {
 	pays, _ := strconv.ParseBool(r.Options["requesterPays"]) // the node rejects other values
 	if pays && nodeCredentials && !p.NodePays {
 		return "", deniedf("%s may not accept requester-pays charges for the node's account: "+
-			"give the %s its own credentials, or set %s", p.tenant(r.Namespace), p.noun(), p.setting("requester-pays"))
+			"give the %s its own credentials, or omit the option", p.tenant(r.Namespace), p.noun())
 	}
 	if IsCloud(r.URI) {
 		return dir, cmp.Or(p.checkCloudEndpoint(Scheme(r.URI), r.Options, nodeCredentials), p.checkNamespace(r))
