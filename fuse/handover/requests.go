@@ -102,11 +102,12 @@ func (r *Requests) Inherit() (left []Slot) {
 	return left
 }
 
-// SlotBytes returns the memory that a slot for n bytes occupies.
+// SlotBytes returns the most memory that a slot for n bytes can occupy.
 func SlotBytes(n int) int64 {
 	if n+slotHeaderBytes <= smallSlotBytes {
 		return smallSlotBytes
 	}
+	n = max(n, MaxRequestBytes) // a warm slot keeps the pages of earlier requests
 	page := os.Getpagesize()
 	return int64((n + slotHeaderBytes + page - 1) / page * page)
 }

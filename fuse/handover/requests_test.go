@@ -78,9 +78,27 @@ func TestFreeSlotsHoldLittleMemory(t *testing.T) {
 			s.Free()
 		}
 	}
+	wantAllocatedAtMost(t, a, int64(maxPageBytes+largeOffset+maxWarmSlots*unix.Getpagesize()))
+}
+
+// SlotBytes covers a request whatever its slot has held before.
+func TestSlotBytesCoversReusedSlots(t *testing.T) {
+	for size := smallSlotBytes; size <= 2*MaxRequestBytes; size *= 2 {
+		const held = 64
+		a := newArea(t, "")
+		r := requestsOf(t, a, true)
+		for range held {
+			r.Store(make([]byte, MaxRequestBytes)).Free()
+			r.Store(make([]byte, size))
+		}
+		wantAllocatedAtMost(t, a, maxPageBytes+SlotBytes(MaxRequestBytes)+held*SlotBytes(size))
+	}
+}
+
+func wantAllocatedAtMost(t *testing.T, a *Area, limit int64) {
+	t.Helper()
 	var st unix.Stat_t
 	err := unix.Fstat(int(a.file.Fd()), &st)
-	limit := maxPageBytes + largeOffset + maxWarmSlots*SlotBytes(1000)
 	if err != nil || st.Blocks*512 > limit {
 		t.Errorf("%d bytes are allocated, want at most %d: %v", st.Blocks*512, limit, err)
 	}
