@@ -104,8 +104,8 @@ func afterKill(t *testing.T, dir string, objects []content) {
 	present := uint32(0)
 	for _, c := range objects {
 		f := c.acquire(t, d)
-		if !f.Complete() && f.PresentBlocks() > 0 && !f.Trusted() {
-			t.Errorf("%s is not trusted after a kill", c.obj.Key)
+		if !f.Complete() && f.PresentBlocks() > 0 && f.Trusted() {
+			t.Errorf("%s is trusted before it was verified", c.obj.Key)
 		}
 		before := f.PresentBlocks()
 		_ = readAndCompare(t, f, c)
