@@ -219,8 +219,8 @@ func (q *writeQueue) flush() {
 // the copy in memory, it charges the block's reference to memory, where it then stays until it is used.
 func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
 	o, c := f.obj, f.obj.c
-	once := f.file != nil && f.file.isReadOnce() && from == FromPeer
-	optional := (once || o.disk.writes.lags(omitLoad)) && !c.cfg.Owns(o.Object, o.id, block)
+	once := f.file != nil && f.file.isReadOnce()
+	optional := (once && from == FromPeer || o.disk.writes.lags(omitLoad)) && !c.cfg.Owns(o.Object, o.id, block)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	ref := o.blockRefs[block]
@@ -236,6 +236,8 @@ func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
 	case optional && (streamed || awaited):
 		o.chargeRef(ref, memorySpace)
 		return writeNever
+	case from == FromOrigin && !once && ref.peers == 0 && o.disk.writes.load() < eagerLoad:
+		return writeBuffered // a second read then finds the block in the page cache
 	case streamed:
 		o.chargeRef(ref, memorySpace)
 		return writeDirect

@@ -101,7 +101,7 @@ func TestSlowDiskDelaysOnlyOwnedBlocks(t *testing.T) {
 // from disk do not.
 func TestOnlyStreamedBlocksAreWrittenDirectly(t *testing.T) {
 	const chunks = 96
-	for _, reader := range []string{"streams", "stalls", "comes later"} {
+	for _, reader := range []string{"streams", "stalls", "comes later", "reads the origin"} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newFixture(t, 1024, nil)
 			defer r.shutdown(t)
@@ -114,6 +114,10 @@ func TestOnlyStreamedBlocksAreWrittenDirectly(t *testing.T) {
 			case "streams":
 				stream(t, f, data)
 				least, most = chunks*8*9/10, chunks*8
+			case "reads the origin":
+				r.cfg.Origin = r.cfg.Peers
+				r.cfg.Peers = nil
+				stream(t, f, data)
 			case "stalls":
 				wantRead(t, f, data, 0, block)
 				f.Prefetch(0, obj.Size)
