@@ -62,7 +62,8 @@ func newKernel(kubeletDir string) (*kernel, error) {
 		}
 	}
 	if !fuse.HasMountSetattr() { // the newest of the calls that attach makes
-		return nil, errors.New("the CSI driver needs mount_setattr(2), which this kernel lacks: use Linux 5.12 or later")
+		return nil, errors.New("the CSI driver needs mount_setattr(2), which this kernel lacks: " +
+			"use Linux 5.12 or later")
 	}
 	return &kernel{root: root, calls: make(chan struct{}, maxBlockedCalls)}, nil
 }

@@ -59,7 +59,8 @@ func (c *core) unlessKilled(thread uint32, do func(context.Context) error) error
 		if isKilled(thread) {
 			cancel(errKilled)
 			if c.graceIsOver(thread) {
-				c.goStore(func() { <-result }) // do may be storing a log, for which sync must wait
+				// do may be storing a log, for which sync must wait.
+				c.goStore(func() { <-result }) //nolint:errcheck // the caller is gone
 				return errKilled
 			}
 		}

@@ -234,7 +234,7 @@ func (c *Client) stopCopying() {
 	if c.stop != nil {
 		c.stop()
 		c.stop = nil
-		_ = <-c.result // the passes end because they were canceled
+		<-c.result //nolint:errcheck // the passes end because they were canceled
 	}
 }
 
