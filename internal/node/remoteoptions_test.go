@@ -142,7 +142,10 @@ func TestTenantObeysPermissionsOfDirectoryOrigin(t *testing.T) {
 	dir := mountpoint(t)
 	_, err := n.Mount(t.Context(), mount.Request{
 		URI: "file://" + root, Dir: dir, Tenant: auth.Tenant{Name: "team"},
-		Options: map[string]string{"writable": "true", "uid": "1234", "durability": config.DurabilityPeer},
+		Options: map[string]string{
+			"writable": "true", "uid": "1234", "durability": config.DurabilityPeer,
+			"closeTimeout": "5s", // a denied close would wait for a repair
+		},
 	})
 	if err != nil {
 		t.Fatal(err)
