@@ -57,6 +57,9 @@ func (d *Dir) prepare() error {
 	return d.loadUsage(fresh)
 }
 
+// ErrLocked means that another process holds the lock of a cache directory.
+var ErrLocked = errors.New("in use by another process")
+
 // takeLock locks the directory and records this process's ID.
 func (d *Dir) takeLock() error {
 	f, err := d.openFile(d.store.path(lockName), os.O_RDWR|os.O_CREATE)
@@ -73,7 +76,7 @@ func (d *Dir) takeLock() error {
 		if text, err := d.store.readSmall(lockName); err == nil && text != "" {
 			pid = text
 		}
-		return fmt.Errorf("in use by another process (pid %s): stop it, or use another directory", pid)
+		return fmt.Errorf("%w (pid %s): stop it, or use another directory", ErrLocked, pid)
 	}
 	if err != nil || isReadOnly(f) {
 		return explain("lock", err)

@@ -8,10 +8,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 )
@@ -19,16 +21,21 @@ import (
 // defaultCachePercent is the share of a file system that a temporary node uses by default.
 const defaultCachePercent = 20
 
+// unlockWait is how long a node that has closed its socket may take to unlock its cache directories.
+const unlockWait = 3 * time.Second
+
 // dialOrStart returns either a client of the running node or a new temporary node. Of several
 // commands that find no node at the same time, one starts it and the others connect.
 func dialOrStart(ctx context.Context, s streams, cfg config.Resolved, uri string) (*control.Client, *daemon, error) {
+	start := time.Now()
 	for {
 		client, err := control.Dial(ctx, cfg.ControlSocket)
 		if !errors.Is(err, control.ErrNoNode) {
 			return client, nil, err
 		}
 		d, err := startTemporaryNode(ctx, s, cfg, uri)
-		if !errors.Is(err, control.ErrInUse) {
+		stopping := errors.Is(err, disk.ErrLocked) && time.Since(start) < unlockWait
+		if !stopping && !errors.Is(err, control.ErrInUse) {
 			return nil, d, err
 		}
 		if err := backoff.Sleep(ctx, startPollInterval); err != nil {
