@@ -15,7 +15,7 @@ import (
 
 // A Request holds what a command sends so that a node acts at the command's origin and with its
 // identity. The command reads its own profiles and runs its own credential helpers; the node
-// receives the results. See docs/design/settings.md.
+// receives the results. See docs/design/origins.md.
 type Request struct {
 	// Options is the argument of [Options] on the node.
 	Options map[string]string

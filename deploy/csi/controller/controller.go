@@ -2,7 +2,7 @@
 //
 // A volume is a directory at an origin, its capacity is its cache quota, and its snapshots are
 // dataset snapshots. The controller authorizes every operation with the node driver's policy and
-// has a node perform it. Mounts and reads never call the controller. See docs/design/volumes.md.
+// has a node perform it. Mounts and reads never call the controller. See docs/design/controller.md.
 package controller
 
 import (

@@ -8,5 +8,5 @@
 //
 // The CSI controller has no connection to any origin. It sends each volume operation to one node,
 // whose [VolumeService] performs it with the tenant's access. [Tunings] replicates the settings of
-// modified volumes, so that mounts do not depend on the controller. See docs/design/volumes.md.
+// modified volumes, so that mounts do not depend on the controller. See docs/design/controller.md.
 package kubernetes
