@@ -68,7 +68,6 @@ type Use struct {
 	QuotaBytes  int64 // cluster-wide; 0 is unlimited
 	UsedUntil   int64 // expiry of the mount lease
 	PinnedUntil int64 // 0: not pinned
-	PinBytes    int64 // capacity reserved by the pin
 
 	Files FileSet // of a Hub commit, if they are known
 }
@@ -132,57 +131,4 @@ func (t *Table) Classify(o chunk.Object, now int64) (Class, int64) {
 		return NoStore, 0
 	}
 	return class, rank
-}
-
-// A PinError reports that a pin exceeds the remaining capacity.
-type PinError struct {
-	NeedBytes, FreeBytes int64
-}
-
-func (e *PinError) Error() string {
-	return fmt.Sprintf("cannot pin %d bytes: %d bytes of the cluster's cache can still be pinned", e.NeedBytes,
-		e.FreeBytes)
-}
-
-// Pin returns a table with sets, which maps datasets to sizes, pinned until the given time. It
-// returns a *[PinError] if all pins together exceed capacityBytes. It replaces existing pins of the
-// same datasets. It also replaces, and lists, pins of their subsets that are no larger and expire
-// no later. An until of 0 unpins.
-func (t *Table) Pin(sets map[Dataset]int64, capacityBytes, until, now int64) (_ *Table, replaced []Dataset, err error) {
-	var next []Use
-	need, free := int64(0), capacityBytes
-	for _, u := range t.Uses() {
-		if u.PinnedUntil > now {
-			_, again := sets[u.Dataset]
-			if !again && u.PinnedUntil <= until && u.isPart(sets) {
-				replaced = append(replaced, u.Dataset)
-				again = true
-			}
-			if again {
-				u.PinnedUntil, u.PinBytes = 0, 0
-			}
-			free -= u.PinBytes
-		}
-		next = append(next, u)
-	}
-	for d, bytes := range sets {
-		need += bytes
-		if until > now {
-			next = append(next, Use{Dataset: d, PinnedUntil: until, PinBytes: bytes})
-		}
-	}
-	if until > now && need > free {
-		return nil, nil, &PinError{need, max(0, free)}
-	}
-	return &Table{next}, replaced, nil
-}
-
-// isPart reports whether u's pin fits within one of sets.
-func (u Use) isPart(sets map[Dataset]int64) bool {
-	for d, bytes := range sets {
-		if u.PinBytes <= bytes && d.Contains(u.Dataset) {
-			return true
-		}
-	}
-	return false
 }

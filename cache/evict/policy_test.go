@@ -1,8 +1,6 @@
 package evict
 
 import (
-	"errors"
-	"slices"
 	"strconv"
 	"testing"
 
@@ -68,47 +66,6 @@ func TestDisplaces(t *testing.T) {
 	}
 }
 
-// A pin that does not fit reports the remaining capacity.
-func TestPin(t *testing.T) {
-	var table *Table
-	a, b, part := dataset("b", "a/"), dataset("b", "b/"), dataset("b", "a/1")
-	table, _, err := table.Pin(map[Dataset]int64{a: 60}, 100, 50, 10)
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, _, err = table.Pin(map[Dataset]int64{b: 21, dataset("b", "c/"): 20}, 100, 50, 10)
-	var refused *PinError
-	if !errors.As(err, &refused) || refused.FreeBytes != 40 || refused.NeedBytes != 41 {
-		t.Fatalf("second pin: %v", err)
-	}
-	if _, _, err := table.Pin(map[Dataset]int64{b: 40}, 100, 50, 10); err != nil {
-		t.Error(err)
-	}
-	if _, _, err := table.Pin(map[Dataset]int64{a: 100}, 100, 50, 10); err != nil {
-		t.Error("renewing a pin:", err)
-	}
-	if _, _, err := table.Pin(map[Dataset]int64{b: 100}, 100, 90, 50); err != nil {
-		t.Error("pinning after the first pin expired:", err)
-	}
-	table, _, err = table.Pin(map[Dataset]int64{a: 60}, 100, 0, 10)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if class, _ := table.Classify(object("b", "a/1"), 10); class != Idle {
-		t.Errorf("after unpinning: %v", class)
-	}
-	table, _, _ = table.Pin(map[Dataset]int64{part: 60}, 100, 50, 10)
-	if _, _, err := table.Pin(map[Dataset]int64{a: 70}, 100, 40, 10); err == nil {
-		t.Error("pin replaced one with a later expiry")
-	}
-	if _, _, err := table.Pin(map[Dataset]int64{dataset("b", "a"): 50}, 100, 50, 10); err == nil {
-		t.Error("a pin replaces a larger one")
-	}
-	if _, replaced, err := table.Pin(map[Dataset]int64{a: 100}, 100, 50, 10); err != nil || !slices.Equal(replaced, []Dataset{part}) {
-		t.Errorf("pinning a superset of an existing pin: %v, %v", replaced, err)
-	}
-}
-
 func TestPolicyNames(t *testing.T) {
 	for _, p := range []Policy{Epoch, LRU, None} {
 		if got, err := ParsePolicy(p.String()); err != nil || got != p {
@@ -162,16 +119,6 @@ func TestUseWithFilesKeepsOnlySharedOnes(t *testing.T) {
 			if kept > count/50 {
 				t.Errorf("%d of %d replaced files are kept", kept, count)
 			}
-		}
-	}
-}
-
-func TestPinReplacesNoPinOfAnotherBucket(t *testing.T) {
-	for _, other := range []Dataset{dataset("c", "a/1"), {"https://other", "b", "a/1"}} {
-		table := NewTable([]Use{{Dataset: other, PinnedUntil: 50, PinBytes: 1}})
-		_, replaced, err := table.Pin(map[Dataset]int64{dataset("b", "a/"): 10}, 100, 50, 10)
-		if err != nil || len(replaced) > 0 {
-			t.Errorf("replaced %v, error %v", replaced, err)
 		}
 	}
 }

@@ -11,46 +11,52 @@ import (
 
 // The codecs of the replicated tables.
 var (
-	claimCodec       = replicated.NewKeyCodec(encodeClaim, decodeClaim)
-	pinCodec         = replicated.NewCodec(encodePin, decodePin)
-	replicationCodec = replicated.NewKeyCodec(encodeReplication, decodeReplication)
-	reservationCodec = replicated.NewCodec(EncodeReservation, DecodeReservation)
-	deferredCodec    = replicated.NewCodec(encodeDeferred, decodeDeferred)
-	staleCodec       = replicated.NewCodec(encodeStale, decodeStale)
+	ruleCodec     = replicated.NewCodec(encodeRuleEntry, decodeRuleEntry)
+	deferredCodec = replicated.NewCodec(encodeDeferred, decodeDeferred)
+	staleCodec    = replicated.NewCodec(encodeStale, decodeStale)
 )
 
-// policies maps each cache policy to its wire value. An unknown value decodes as the default.
-var policies = [...]datasetpb.CachePolicy{
-	evict.Epoch: datasetpb.CachePolicy_CACHE_POLICY_EPOCH,
-	evict.LRU:   datasetpb.CachePolicy_CACHE_POLICY_LRU,
-	evict.None:  datasetpb.CachePolicy_CACHE_POLICY_NONE,
-}
-
-func encodeClaim(c Claim) *datasetpb.Claim {
-	return &datasetpb.Claim{
-		Dataset:    evictpb.EncodeDataset(c.Dataset),
-		Policy:     policies[c.Policy],
-		QuotaBytes: c.QuotaBytes,
-		Tenant:     []byte(c.Tenant),
-		Snapshot:   c.Snapshot,
-		Job:        []byte(c.Job),
+// EncodeRule returns the message for r.
+func EncodeRule(r Rule) *datasetpb.Rule {
+	return &datasetpb.Rule{
+		Dataset:       evictpb.EncodeDataset(r.Dataset),
+		Snapshot:      []byte(r.Snapshot),
+		Files:         []byte(r.Files),
+		Tenant:        []byte(r.Tenant),
+		Job:           []byte(r.Job),
+		Name:          []byte(r.Name),
+		Period:        r.Period,
+		Rank:          uint32(r.Rank),
+		Policy:        r.Policy.String(),
+		QuotaBytes:    r.QuotaBytes,
+		Replicas:      int64(r.Replicas),
+		Members:       []byte(r.Members),
+		ReservedBytes: r.Bytes,
+		LimitBytes:    r.LimitBytes,
+		Manifest:      EncodeManifestRef(r.Manifest),
 	}
 }
 
-func decodeClaim(m *datasetpb.Claim) Claim {
-	c := Claim{
+// DecodeRule is the inverse of [EncodeRule]. It does not validate m.
+func DecodeRule(m *datasetpb.Rule) Rule {
+	policy, _ := evict.ParsePolicy(m.GetPolicy()) // the policy of a newer version becomes the default
+	return Rule{
 		Dataset:    evictpb.DecodeDataset(m.GetDataset()),
-		QuotaBytes: m.GetQuotaBytes(),
+		Snapshot:   string(m.GetSnapshot()),
+		Files:      evict.FileSet(m.GetFiles()),
 		Tenant:     string(m.GetTenant()),
-		Snapshot:   m.GetSnapshot(),
 		Job:        string(m.GetJob()),
+		Name:       string(m.GetName()),
+		Period:     m.GetPeriod(),
+		Rank:       Rank(m.GetRank()),
+		Policy:     policy,
+		QuotaBytes: m.GetQuotaBytes(),
+		Replicas:   int(m.GetReplicas()),
+		Members:    string(m.GetMembers()),
+		Bytes:      m.GetReservedBytes(),
+		LimitBytes: m.GetLimitBytes(),
+		Manifest:   DecodeManifestRef(m.GetManifest()),
 	}
-	for policy, wire := range policies {
-		if wire == m.GetPolicy() {
-			c.Policy = evict.Policy(policy)
-		}
-	}
-	return c
 }
 
 // EncodeManifestRef returns the message for r.
@@ -69,63 +75,11 @@ func DecodeManifestRef(m *datasetpb.ManifestRef) ManifestRef {
 	return r
 }
 
-func encodePin(key pinKey, value pinValue) *datasetpb.Pin {
-	return &datasetpb.Pin{
-		Dataset:       evictpb.EncodeDataset(key.Dataset),
-		Snapshot:      []byte(key.Snapshot),
-		ReservedBytes: value.Bytes,
-		Manifest:      EncodeManifestRef(value.Manifest),
-	}
-}
+func encodeRuleEntry(_, r Rule) *datasetpb.Rule { return EncodeRule(r) }
 
-func decodePin(m *datasetpb.Pin) (pinKey, pinValue) {
-	key := pinKey{Dataset: evictpb.DecodeDataset(m.GetDataset()), Snapshot: string(m.GetSnapshot())}
-	return key, pinValue{Bytes: m.GetReservedBytes(), Manifest: DecodeManifestRef(m.GetManifest())}
-}
-
-func encodeReplication(r Replication) *datasetpb.Replication {
-	return &datasetpb.Replication{
-		Dataset:  evictpb.EncodeDataset(r.Dataset),
-		Replicas: int64(r.Replicas),
-		Members:  []byte(r.Members),
-	}
-}
-
-func decodeReplication(m *datasetpb.Replication) Replication {
-	return Replication{
-		Dataset:  evictpb.DecodeDataset(m.GetDataset()),
-		Replicas: int(m.GetReplicas()),
-		Members:  string(m.GetMembers()),
-	}
-}
-
-// EncodeReservation returns the message for the reservation with the given name.
-func EncodeReservation(name string, r Reservation) *datasetpb.Reservation {
-	return &datasetpb.Reservation{
-		Name:          []byte(name),
-		Tenant:        []byte(r.Tenant),
-		Replication:   encodeReplication(r.Replication),
-		Pin:           r.Pin,
-		ReservedBytes: r.Bytes,
-		LimitBytes:    r.LimitBytes,
-		Period:        r.Period,
-		Files:         []byte(r.Files),
-	}
-}
-
-// DecodeReservation is the inverse of [EncodeReservation]. It does not validate m.
-func DecodeReservation(m *datasetpb.Reservation) (string, Reservation) {
-	r := Reservation{
-		Name:        string(m.GetName()),
-		Tenant:      string(m.GetTenant()),
-		Replication: decodeReplication(m.GetReplication()),
-		Pin:         m.GetPin(),
-		Bytes:       m.GetReservedBytes(),
-		LimitBytes:  m.GetLimitBytes(),
-		Period:      m.GetPeriod(),
-		Files:       evict.FileSet(m.GetFiles()),
-	}
-	return r.Name, r
+func decodeRuleEntry(m *datasetpb.Rule) (key, r Rule) {
+	r = DecodeRule(m)
+	return r.key(), r
 }
 
 func encodeDeferred(ds evict.Dataset, members []string) *datasetpb.DeferredInvalidation {

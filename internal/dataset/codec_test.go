@@ -13,20 +13,11 @@ import (
 // rapid.Make fills every field, so this test fails if a codec omits a new one.
 func TestCodecsKeepEveryField(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		claim := rapid.Make[Claim]().Draw(t, "claim")
-		claim.Policy %= evict.None + 1
-		claim.Dataset.Prefix += "\xff"
-		if got := decodeClaim(transmit(t, encodeClaim(claim))); got != claim {
-			t.Errorf("claim = %+v", got)
-		}
-		key := rapid.Make[pinKey]().Draw(t, "pin key")
-		value := rapid.Make[pinValue]().Draw(t, "pin value")
-		if gotKey, got := decodePin(transmit(t, encodePin(key, value))); gotKey != key || got != value {
-			t.Errorf("pin = %+v, %+v", gotKey, got)
-		}
-		res := rapid.Make[Reservation]().Draw(t, "reservation")
-		if name, got := DecodeReservation(transmit(t, EncodeReservation(res.Name, res))); name != res.Name || got != res {
-			t.Errorf("reservation = %q, %+v", name, got)
+		rule := rapid.Make[Rule]().Draw(t, "rule")
+		rule.Policy %= evict.None + 1
+		rule.Dataset.Prefix += "\xff"
+		if got := DecodeRule(transmit(t, EncodeRule(rule))); got != rule {
+			t.Errorf("rule = %+v", got)
 		}
 		obj := rapid.Make[chunk.Object]().Draw(t, "object")
 		obj.Key += "\xff"

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -16,7 +18,6 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/datasettest"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/ring"
 )
 
@@ -47,7 +48,7 @@ func expectClass(t *testing.T, nodes []*datasettest.Node, key string, want evict
 }
 
 func pin(t *testing.T, n *datasettest.Node, p string, bytes int64) error {
-	return n.Policy.Registry.Pin(t.Context(), []dataset.Pin{{Dataset: prefix(p), Bytes: bytes}}, time.Hour, 100)
+	return n.Policy.Registry.Pin(t.Context(), []dataset.Rule{{Dataset: prefix(p), Bytes: bytes}}, time.Hour, 100)
 }
 
 func check(t *testing.T, err error) {
@@ -59,13 +60,13 @@ func check(t *testing.T, err error) {
 
 func TestClaimLastsWhileAnyNodeHoldsIt(t *testing.T) {
 	withCluster(t, 10, func(t *testing.T, c *cluster) {
-		claim := dataset.Claim{Dataset: prefix("a/")}
+		claim := dataset.Rule{Dataset: prefix("a/")}
 		first := c.Nodes[0].Policy.Registry.Claim(t.Context(), claim)
 		second := c.Nodes[1].Policy.Registry.Claim(t.Context(), claim)
-		c.Nodes[9].Policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: prefix("crashed/")})
+		c.Nodes[9].Policy.Registry.Claim(t.Context(), dataset.Rule{Dataset: prefix("crashed/")})
 		c.Kill(c.Nodes[9].Node)
 		first()
-		for range replicated.LeaseTTL/time.Second + 5 {
+		for range dataset.ClaimTTL/time.Second + 5 {
 			time.Sleep(time.Second)
 			expectClass(t, c.Nodes[:9], "a/x", evict.Protected)
 		}
@@ -79,15 +80,15 @@ func TestClaimLastsWhileAnyNodeHoldsIt(t *testing.T) {
 // SEMANTICS K9: A tenant's quota and cache policy never reduce what is cached for another mount,
 // `get`, a warm-up or a pin.
 func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
-	for _, attack := range []dataset.Claim{{QuotaBytes: 1, Tenant: "x"}, {QuotaBytes: 1, Policy: evict.LRU, Tenant: "x"}, {Policy: evict.None, Tenant: "x"}} {
+	for _, attack := range []dataset.Rule{{QuotaBytes: 1, Tenant: "x"}, {QuotaBytes: 1, Policy: evict.LRU, Tenant: "x"}, {Policy: evict.None, Tenant: "x"}} {
 		withCluster(t, 1, func(t *testing.T, c *cluster) {
 			policy, registry := c.Nodes[0].Policy, c.Nodes[0].Policy.Registry
 			attack.Dataset = prefix("")
 			registry.Claim(t.Context(), attack,
-				dataset.Claim{Dataset: prefix("node/")},
-				dataset.Claim{Dataset: prefix("tenant/"), Tenant: "y"},
-				dataset.Claim{Dataset: prefix("quota/"), Tenant: "y", QuotaBytes: 15},
-				dataset.Claim{Dataset: prefix("job/"), Job: "j"})
+				dataset.Rule{Dataset: prefix("node/")},
+				dataset.Rule{Dataset: prefix("tenant/"), Tenant: "y"},
+				dataset.Rule{Dataset: prefix("quota/"), Tenant: "y", QuotaBytes: 15},
+				dataset.Rule{Dataset: prefix("job/"), Job: "j"})
 			check(t, pin(t, c.Nodes[0], "pin/", 1))
 			registry.Exempt(t.Context(), object("get/x"))
 			cached := func(key string) bool {
@@ -109,13 +110,13 @@ func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
 // SEMANTICS K10: The quota and cache policy of an administrator's mount override those of tenants
 // for the same cached data. Every Kubernetes volume is a tenant.
 func TestTenantCannotLiftAdministratorPolicy(t *testing.T) {
-	for _, attack := range []dataset.Claim{{}, {QuotaBytes: 1 << 40}, {Policy: evict.LRU}} {
+	for _, attack := range []dataset.Rule{{}, {QuotaBytes: 1 << 40}, {Policy: evict.LRU}} {
 		withCluster(t, 2, func(t *testing.T, c *cluster) {
 			policy := c.Nodes[0].Policy
 			policy.Registry.Claim(t.Context(),
-				dataset.Claim{Dataset: prefix("quota/"), QuotaBytes: 1},
-				dataset.Claim{Dataset: prefix("lru/"), Policy: evict.LRU},
-				dataset.Claim{Dataset: prefix("none/"), Policy: evict.None})
+				dataset.Rule{Dataset: prefix("quota/"), QuotaBytes: 1},
+				dataset.Rule{Dataset: prefix("lru/"), Policy: evict.LRU},
+				dataset.Rule{Dataset: prefix("none/"), Policy: evict.None})
 			admits := func() bool { return policy.Admits(object("quota/x"), object("quota/x").ID(), 10) }
 			verify := func() {
 				time.Sleep(dataset.ReleaseDelay)
@@ -141,7 +142,7 @@ func TestTenantCannotLiftAdministratorPolicy(t *testing.T) {
 func TestExemptKeepsTenantDataProtected(t *testing.T) {
 	withCluster(t, 1, func(t *testing.T, c *cluster) {
 		registry := c.Nodes[0].Policy.Registry
-		registry.Claim(t.Context(), dataset.Claim{Dataset: prefix("a/"), QuotaBytes: 100, Tenant: "x"})
+		registry.Claim(t.Context(), dataset.Rule{Dataset: prefix("a/"), QuotaBytes: 100, Tenant: "x"})
 		registry.Exempt(t.Context(), object("a/x"))
 		expectClass(t, c.Nodes, "a/y", evict.Protected)
 	})
@@ -150,12 +151,12 @@ func TestExemptKeepsTenantDataProtected(t *testing.T) {
 func TestTenantsCannotFillTheClaimTable(t *testing.T) {
 	withCluster(t, 1, func(t *testing.T, c *cluster) {
 		registry := c.Nodes[0].Policy.Registry
-		var flood []dataset.Claim
+		var flood []dataset.Rule
 		for i := range 5000 {
-			flood = append(flood, dataset.Claim{Dataset: prefix(fmt.Sprint(i, "/")), Tenant: "x"})
+			flood = append(flood, dataset.Rule{Dataset: prefix(fmt.Sprint(i, "/")), Tenant: "x"})
 		}
 		registry.Claim(t.Context(), flood...)
-		registry.Claim(t.Context(), dataset.Claim{Dataset: prefix("other/"), Tenant: "y"})
+		registry.Claim(t.Context(), dataset.Rule{Dataset: prefix("other/"), Tenant: "y"})
 		expectClass(t, c.Nodes, "other/x", evict.Protected)
 		expectClass(t, c.Nodes, "300/x", evict.Idle)
 	})
@@ -168,7 +169,7 @@ func TestPins(t *testing.T) {
 	withCluster(t, 2, func(t *testing.T, c *cluster) {
 		check(t, pin(t, c.Nodes[0], "p/", 70))
 		expectClass(t, c.Nodes, "p/x", evict.Pinned)
-		if err, ok := errors.AsType[*evict.PinError](pin(t, c.Nodes[1], "q/", 40)); !ok || err.NeedBytes != 40 || err.FreeBytes != 30 {
+		if err, ok := errors.AsType[*dataset.PinError](pin(t, c.Nodes[1], "q/", 40)); !ok || err.NeedBytes != 40 || err.FreeBytes != 30 {
 			t.Errorf("oversized pin: %v", err)
 		}
 		c.Nodes[1].Policy.Registry.Unpin(t.Context(), []evict.Dataset{prefix("p/")}, "")
@@ -183,7 +184,7 @@ func TestPinsOfOneDatasetReserveTheLargestSize(t *testing.T) {
 	withCluster(t, 1, func(t *testing.T, c *cluster) {
 		n := c.Nodes[0]
 		check(t, pin(t, n, "p/", 70))
-		check(t, n.Policy.Registry.Pin(t.Context(), []dataset.Pin{{Dataset: prefix("p/"), Bytes: 50, Snapshot: "v1"}}, 2*time.Hour, 100))
+		check(t, n.Policy.Registry.Pin(t.Context(), []dataset.Rule{{Dataset: prefix("p/"), Bytes: 50, Snapshot: "v1"}}, 2*time.Hour, 100))
 		if pin(t, n, "q/", 31) == nil {
 			t.Error("a smaller snapshot reduced the reservation")
 		}
@@ -191,14 +192,65 @@ func TestPinsOfOneDatasetReserveTheLargestSize(t *testing.T) {
 	})
 }
 
+// The oracle counts the files, of one byte each, that any pin covers.
+func TestOverlappingPinsReserveEachFileOnce(t *testing.T) {
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	r := rand.New(rand.NewPCG(seed, 0))
+	const files, capacity = 128, 70
+	file := func(i int) evict.Dataset {
+		return evict.Dataset{Origin: fmt.Sprint(i % 2), Bucket: fmt.Sprint(i / 2 % 2), Prefix: fmt.Sprintf("%05b", i/4)}
+	}
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		var pinnedUntil [files]time.Time
+		for range 200 {
+			rule := dataset.Rule{Dataset: file(r.IntN(files)), Snapshot: strings.Repeat("v", r.IntN(2))}
+			rule.Dataset.Prefix = rule.Dataset.Prefix[:r.IntN(6)]
+			ttl := time.Duration(2+5*r.IntN(30)) * time.Second
+			next := pinnedUntil
+			total := 0
+			for i := range files {
+				if rule.Dataset.Contains(file(i)) {
+					rule.Bytes++
+					next[i] = time.Now().Add(max(ttl, time.Until(next[i])))
+				}
+				if next[i].After(time.Now()) {
+					total++
+				}
+			}
+			err := c.Nodes[0].Policy.Registry.Pin(t.Context(), []dataset.Rule{rule}, ttl, capacity)
+			if (err == nil) != (total <= capacity) {
+				t.Fatalf("pinning %v, for %d files in total: %v", rule.Dataset, total, err)
+			}
+			if err == nil {
+				pinnedUntil = next
+			}
+			time.Sleep(5 * time.Second)
+		}
+	})
+}
+
+func TestPinIsSavedByNeighborsBeforeItReturns(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, c *cluster) {
+		time.Sleep(time.Second / 2) // between two periodic saves
+		check(t, pin(t, c.Nodes[0], "durable/", 1))
+		for _, n := range c.Nodes {
+			saved, err := n.State.ReadState("rules", 1<<20)
+			if !strings.Contains(string(saved), "durable/") {
+				t.Errorf("%s has saved %q, %v", n.ID, saved, err)
+			}
+		}
+	})
+}
+
 func TestPinsAndReplicationsAreBounded(t *testing.T) {
 	withCluster(t, 1, func(t *testing.T, c *cluster) {
 		registry := c.Nodes[0].Policy.Registry
-		var pins []dataset.Pin
-		var rules []dataset.Replication
-		for i := range 1025 {
-			pins = append(pins, dataset.Pin{Dataset: prefix(fmt.Sprint(i, "/"))})
-			rules = append(rules, dataset.Replication{Dataset: pins[i].Dataset})
+		var pins []dataset.Rule
+		var rules []dataset.Rule
+		for i := range 6144/2 + 1 {
+			pins = append(pins, dataset.Rule{Dataset: prefix(fmt.Sprint(i, "/"))})
+			rules = append(rules, dataset.Rule{Dataset: pins[i].Dataset, Replicas: 2})
 		}
 		check(t, registry.Pin(t.Context(), pins[1:], time.Hour, 1))
 		check(t, registry.Replicate(t.Context(), rules[1:], time.Hour))
@@ -216,12 +268,12 @@ func TestStateSurvivesRestart(t *testing.T) {
 		state := c.Nodes[0].State
 		restart := func() {
 			c.Nodes[0].Stop()
-			time.Sleep(2 * replicated.LeaseTTL)
+			time.Sleep(2 * dataset.ClaimTTL)
 			c.Nodes[0] = c.NewNode(c.Start("n0"), state)
 		}
-		c.Nodes[0].Policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: prefix("mounted/")})
+		c.Nodes[0].Policy.Registry.Claim(t.Context(), dataset.Rule{Dataset: prefix("mounted/")})
 		check(t, pin(t, c.Nodes[0], "\xff/", 1))
-		check(t, c.Nodes[0].Policy.Registry.Replicate(t.Context(), []dataset.Replication{{Dataset: prefix("r/"), Replicas: 3}}, time.Hour))
+		check(t, c.Nodes[0].Policy.Registry.Replicate(t.Context(), []dataset.Rule{{Dataset: prefix("r/"), Replicas: 3}}, time.Hour))
 		restart()
 		expectClass(t, c.Nodes, "mounted/x", evict.Protected)
 		expectClass(t, c.Nodes, "\xff/x", evict.Pinned)
@@ -229,7 +281,7 @@ func TestStateSurvivesRestart(t *testing.T) {
 			t.Errorf("replicas = %d, want 3", got)
 		}
 		for _, damaged := range []string{"", "{", "\x00\x01"} {
-			check(t, state.WriteState("datasets", []byte(damaged)))
+			check(t, state.WriteState("rules", []byte(damaged)))
 			restart()
 			expectClass(t, c.Nodes, "\xff/x", evict.Idle)
 		}
@@ -243,7 +295,7 @@ func TestHungDiskDoesNotBlockClaims(t *testing.T) {
 		c.Nodes[0].Stop()
 		c.Nodes[0] = c.NewNode(c.Start("n0"), state)
 		for _, p := range []string{"a/", "b/"} {
-			c.Nodes[0].Policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: prefix(p)})
+			c.Nodes[0].Policy.Registry.Claim(t.Context(), dataset.Rule{Dataset: prefix(p)})
 			expectClass(t, c.Nodes, p, evict.Protected)
 			time.Sleep(time.Minute)
 		}

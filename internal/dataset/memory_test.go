@@ -47,9 +47,9 @@ func TestStaleVersionsStayWithinTheirShareForAnyNames(t *testing.T) {
 func TestLongPrefixesCountMoreAgainstATenant(t *testing.T) {
 	withCluster(t, 1, func(t *testing.T, c *cluster) {
 		dir := func(i int) string { return fmt.Sprint(i, strings.Repeat("d", maxKeyBytes-10), "/") }
-		var flood []dataset.Claim
+		var flood []dataset.Rule
 		for i := range 100 {
-			flood = append(flood, dataset.Claim{Dataset: prefix(dir(i)), Tenant: "x"})
+			flood = append(flood, dataset.Rule{Dataset: prefix(dir(i)), Tenant: "x"})
 		}
 		c.Nodes[0].Policy.Registry.Claim(t.Context(), flood...)
 		expectClass(t, c.Nodes, dir(40)+"x", evict.Protected)

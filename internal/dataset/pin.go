@@ -1,58 +1,34 @@
 package dataset
 
 import (
+	"cmp"
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/peer/replicated"
 )
 
-// A Pin gives a dataset the highest retention priority. A dataset has a separate pin for the live
-// bucket and for each snapshot. They share most data, so only the largest reserves capacity.
+// A Pin is an administrator's rule of rank [Pinned]. A dataset has a separate pin for the live bucket and
+// for each snapshot.
 type Pin struct {
-	Dataset  evict.Dataset
-	Bytes    int64       // reserved capacity, including replicas
-	Manifest ManifestRef // zero if the pin has none
-	Snapshot string      // location and ID; empty for the live bucket
-	Until    time.Time   // set by the registry
+	Rule
+	Until time.Time
 }
 
-// A ManifestRef identifies the list of objects that a pin was created for.
-type ManifestRef struct {
-	Digest [sha256.Size]byte
-	Size   int64 // bytes
+// A PinError reports that a pin exceeds the remaining capacity.
+type PinError struct {
+	NeedBytes, FreeBytes int64
 }
 
-type pinKey struct {
-	Dataset  evict.Dataset
-	Snapshot string
+func (e *PinError) Error() string {
+	return fmt.Sprintf("cannot pin %d bytes: %d bytes of the cluster's cache can still be pinned", e.NeedBytes,
+		e.FreeBytes)
 }
-
-type pinValue struct {
-	Bytes    int64
-	Manifest ManifestRef
-}
-
-// A Replication makes members other than the owner retain a dataset as if they owned it.
-type Replication struct {
-	Dataset evict.Dataset
-	// Replicas is the number of copies of each chunk. Zero means a full copy on each of Members.
-	Replicas int
-	// Members is a comma-separated list of member IDs. Empty means all members.
-	Members string
-}
-
-type (
-	pinEntry         = replicated.Entry[pinKey, pinValue]
-	replicationEntry = replicated.Entry[Replication, struct{}]
-)
 
 // Pins returns the active pins, sorted by dataset and expiry. The caller must not modify them.
-func (r *Registry) Pins() []Pin { return r.rules.Load().pins }
+func (r *Registry) Pins() []Pin { return r.view.Load().pins }
 
 // PinnedUntil returns the latest expiry of the pins that contain ds, and whether there is one.
 func (r *Registry) PinnedUntil(ds evict.Dataset) (until time.Time, ok bool) {
@@ -64,114 +40,108 @@ func (r *Registry) PinnedUntil(ds evict.Dataset) (until time.Time, ok bool) {
 	return until, ok
 }
 
-// CheckPins returns an [*evict.PinError] if [Registry.Pin] would fail for lack of capacity.
-func (r *Registry) CheckPins(pins []Pin, ttl time.Duration, capacityBytes int64) error {
-	_, err := r.planPins(pins, ttl, capacityBytes)
-	return err
-}
-
-// Pin creates or extends all of the pins for ttl, or none of them. It never shortens a pin, and it
-// absorbs pins of subsets that expire no later. It returns an [*evict.PinError] if all pins
-// together would exceed capacityBytes. Concurrent calls on different members can overcommit.
-func (r *Registry) Pin(ctx context.Context, pins []Pin, ttl time.Duration, capacityBytes int64) error {
-	r.pinMu.Lock()
-	defer r.pinMu.Unlock()
-	entries, err := r.planPins(pins, ttl, capacityBytes)
-	if err != nil {
-		return err
+// CheckPins returns a [*PinError] if these and the existing pins together would exceed capacityBytes.
+func (r *Registry) CheckPins(pins []Rule, capacityBytes int64) error {
+	all := slices.Clone(pins)
+	need := reservedBytes(all)
+	for _, old := range r.Pins() {
+		replaces := func(p Rule) bool { return p.Dataset == old.Dataset && p.Snapshot == old.Snapshot }
+		if !slices.ContainsFunc(pins, replaces) {
+			all = append(all, old.Rule)
+		}
 	}
-	if r.pins.Set(entries...) != nil {
-		return fmt.Errorf("the limit of %d pins is reached; remove some or pin larger prefixes", maxPins)
+	if excess := reservedBytes(all) - capacityBytes; excess > 0 {
+		return &PinError{NeedBytes: need, FreeBytes: max(0, need-excess)}
 	}
-	r.commit()
-	r.pins.Flush(ctx, pinFlushTimeout)
 	return nil
 }
 
-func (r *Registry) planPins(pins []Pin, ttl time.Duration, capacityBytes int64) (entries []pinEntry, err error) {
-	now := time.Now()
-	sizes := make(map[evict.Dataset]int64)
-	for _, p := range pins {
-		e := pinEntry{
-			Key:     pinKey{p.Dataset, p.Snapshot},
-			Value:   pinValue{p.Bytes, p.Manifest},
-			Version: now.UnixNano(),
-			TTL:     ttl,
+// reservedBytes sorts pins and returns the capacity that they take. A pin shares its data with the pins
+// inside its dataset, including those of other snapshots, so only the larger of the two sizes counts.
+func reservedBytes(pins []Rule) (total int64) {
+	slices.SortFunc(pins, func(a, b Rule) int { return Compare(a.Dataset, b.Dataset) })
+	for len(pins) > 0 {
+		end := 1
+		for end < len(pins) && pins[0].Dataset.Contains(pins[end].Dataset) {
+			end++
 		}
-		if old := r.pins.Get(e.Key); old.Live(now) {
-			e.TTL = max(ttl, old.Expires.Sub(now))
-			if p.Manifest == (ManifestRef{}) {
-				e.Value.Manifest = old.Value.Manifest
-			}
-		}
-		if slices.ContainsFunc(r.Pins(), func(outer Pin) bool {
-			return outer.Dataset != p.Dataset && outer.Dataset.Contains(p.Dataset) && outer.Until.After(now.Add(e.TTL))
-		}) {
-			e.Value.Bytes = 0 // the enclosing pin has reserved the capacity
-		}
-		sizes[p.Dataset] = e.Value.Bytes
-		for _, other := range r.Pins() {
-			if other.Dataset == p.Dataset && other.Snapshot != p.Snapshot {
-				sizes[p.Dataset] = max(sizes[p.Dataset], other.Bytes)
-			}
-		}
-		entries = append(entries, e)
+		total += max(pins[0].Bytes, reservedBytes(pins[1:end]))
+		pins = pins[end:]
 	}
-	_, absorbed, err := r.rules.Load().admin.Pin(sizes, capacityBytes, now.Add(ttl).UnixNano(), now.UnixNano())
-	for _, ds := range absorbed {
-		// A pin is replaced only by one that can serve the same versions during an outage.
-		old := r.pins.Get(pinKey{Dataset: ds})
-		if old.Live(now) && slices.ContainsFunc(pins, func(p Pin) bool {
-			return p.Dataset.Contains(ds) && p.Snapshot == "" &&
-				(p.Manifest != ManifestRef{} || old.Value.Manifest == ManifestRef{})
-		}) {
-			entries = append(entries, pinEntry{Key: old.Key, Version: now.UnixNano()})
-		}
+	return total
+}
+
+// Pin gives all of the administrator's rules the rank [Pinned] for at least ttl, or none of them. It fails if
+// [Registry.CheckPins] does or the table is full. Concurrent calls on different members can overcommit.
+func (r *Registry) Pin(ctx context.Context, pins []Rule, ttl time.Duration, capacityBytes int64) error {
+	defer r.commit(ctx)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err := r.CheckPins(pins, capacityBytes); err != nil {
+		return err
 	}
-	return entries, err
+	return r.extend(pins, Pinned, ttl)
+}
+
+// Replicate is like [Registry.Pin] for the rank [Unranked], which takes no capacity.
+func (r *Registry) Replicate(ctx context.Context, rules []Rule, ttl time.Duration) error {
+	defer r.commit(ctx)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.extend(rules, Unranked, ttl)
+}
+
+// extend adds or replaces rules. It never shortens one or removes its manifest. The caller holds r.mu.
+func (r *Registry) extend(rules []Rule, rank Rank, ttl time.Duration) error {
+	var entries []ruleEntry
+	for _, rule := range rules {
+		rule.Rank = rank
+		old := r.admin.Get(rule.key())
+		if old.Live(time.Now()) {
+			rule.Manifest = cmp.Or(rule.Manifest, old.Value.Manifest)
+		}
+		entries = append(entries, newEntry(rule, max(ttl, time.Until(old.Expires))))
+	}
+	if r.admin.Set(entries...) != nil {
+		return fmt.Errorf("the limit of %d pinned, replicated and mounted datasets is reached; "+
+			"unpin some or warm larger prefixes", maxSlots)
+	}
+	r.refresh()
+	return nil
+}
+
+// commit writes the administrator's rules to disk, here and on the neighbors.
+func (r *Registry) commit(ctx context.Context) {
+	r.admin.Save()
+	r.admin.Flush(ctx, pinFlushTimeout)
 }
 
 // Unpin removes one snapshot's pins of the datasets, or all their pins if snapshot is empty. It
-// also removes the replication rules of the datasets and of anything inside those that are
+// also undoes [Registry.Replicate] for the datasets and for anything inside those that are
 // directories, except where a pin of the rule's dataset remains.
 func (r *Registry) Unpin(ctx context.Context, datasets []evict.Dataset, snapshot string) {
-	version := time.Now().UnixNano()
+	defer r.commit(ctx)
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	stillPinned := make(map[evict.Dataset]bool)
-	// Set fails only for a key that is absent, which needs no tombstone.
 	for _, p := range r.Pins() {
 		if slices.Contains(datasets, p.Dataset) && (snapshot == "" || p.Snapshot == snapshot) {
-			_ = r.pins.Set(pinEntry{Key: pinKey{p.Dataset, p.Snapshot}, Version: version})
+			r.remove(p.Rule)
 		} else {
 			stillPinned[p.Dataset] = true
 		}
 	}
 	for _, ds := range datasets {
-		_ = r.pins.Set(pinEntry{Key: pinKey{ds, snapshot}, Version: version}) // the pin may still be in transit
-		for _, rule := range r.rules.Load().replications {
+		r.remove(Rule{Dataset: ds, Snapshot: snapshot, Rank: Pinned}) // the pin may still be in transit
+		for _, rule := range r.view.Load().replications {
 			if !stillPinned[rule.Dataset] && (rule.Dataset == ds || ds.IsDir() && ds.Contains(rule.Dataset)) {
-				_ = r.replications.Set(replicationEntry{Key: rule, Version: version})
+				r.remove(rule)
 			}
 		}
 	}
-	r.commit()
-	r.pins.Flush(ctx, pinFlushTimeout)
-	r.replications.Flush(ctx, pinFlushTimeout)
+	r.refresh()
 }
 
-// Replicate keeps the rules in effect for at least ttl. It fails if the cluster's table of rules is
-// full.
-func (r *Registry) Replicate(ctx context.Context, rules []Replication, ttl time.Duration) error {
-	var entries []replicationEntry
-	for _, rule := range rules {
-		if time.Until(r.replications.Get(rule).Expires) < ttl {
-			entries = append(entries, replicationEntry{Key: rule, Version: time.Now().UnixNano(), TTL: ttl})
-		}
-	}
-	if r.replications.Set(entries...) != nil {
-		return fmt.Errorf("the limit of %d replicated datasets is reached; evict some or warm larger prefixes",
-			maxReplications)
-	}
-	r.commit()
-	r.replications.Flush(ctx, pinFlushTimeout)
-	return nil
+func (r *Registry) remove(rule Rule) {
+	_ = r.tableOf(rule).Set(newEntry(rule.key(), 0)) // fails only for an absent key, which needs no tombstone
 }

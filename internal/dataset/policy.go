@@ -40,8 +40,8 @@ func (p *Policy) isPrimary(obj chunk.Object, id chunk.ObjectID, index uint32) bo
 }
 
 func (p *Policy) hasFullCopy(obj chunk.Object) bool {
-	for _, rule := range p.Registry.rules.Load().replications {
-		if rule.Replicas != 0 || !rule.Dataset.MayCover(obj) {
+	for _, rule := range p.Registry.view.Load().replications {
+		if rule.Replicas != EveryMember || !rule.Dataset.MayCover(obj) {
 			continue
 		}
 		for id := range strings.SplitSeq(rule.Members, ",") {
@@ -56,7 +56,7 @@ func (p *Policy) hasFullCopy(obj chunk.Object) bool {
 // Replicas returns the number of copies that the cluster should keep of each chunk of obj.
 func (p *Policy) Replicas(obj chunk.Object) int {
 	n := 1
-	for _, rule := range p.Registry.rules.Load().replications {
+	for _, rule := range p.Registry.view.Load().replications {
 		if rule.Replicas > n && rule.Dataset.MayCover(obj) {
 			n = min(rule.Replicas, MaxReplicas)
 		}
@@ -66,7 +66,7 @@ func (p *Policy) Replicas(obj chunk.Object) int {
 
 // ReplicaCounts returns the distinct values above 1 that [Policy.Replicas] can return.
 func (p *Policy) ReplicaCounts() (counts []int) {
-	for _, rule := range p.Registry.rules.Load().replications {
+	for _, rule := range p.Registry.view.Load().replications {
 		n := min(rule.Replicas, MaxReplicas)
 		if n > 1 && !slices.Contains(counts, n) {
 			counts = append(counts, n)
@@ -87,7 +87,7 @@ func (p *Policy) ReplicaHolders(obj chunk.Object, id chunk.ObjectID, index uint3
 
 // Classify implements [disk.Policy].
 func (p *Policy) Classify(obj chunk.Object, id chunk.ObjectID) (evict.Class, int64) {
-	rules := p.Registry.rules.Load()
+	rules := p.Registry.view.Load()
 	if p.Stale.contains(id) && !rules.inSnapshot(obj) {
 		return evict.Stale, 0
 	}

@@ -28,7 +28,7 @@ type quota struct {
 // quotas returns the quotas that obj counts against, or nil if it is retained without limit.
 // A node's share of a quota equals its share of the ring.
 func (p *Policy) quotas(obj chunk.Object) (quotas []quota) {
-	rules := p.Registry.rules.Load()
+	rules := p.Registry.view.Load()
 	now := time.Now().UnixNano()
 	if !slices.ContainsFunc(rules.quotas, func(u evict.Use) bool { return u.Covers(obj) }) {
 		return nil

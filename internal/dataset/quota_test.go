@@ -57,7 +57,7 @@ func (c *quotaCache) count(dir string) (n int) {
 
 func TestOverlappingQuotasAreIndependent(t *testing.T) {
 	const quota = 20
-	test := func(own, other dataset.Claim) {
+	test := func(own, other dataset.Rule) {
 		withCluster(t, 1, func(t *testing.T, c *cluster) {
 			cache := quotaCache{policy: c.Nodes[0].Policy}
 			cache.policy.Registry.Claim(t.Context(), own, other)
@@ -78,8 +78,8 @@ func TestOverlappingQuotasAreIndependent(t *testing.T) {
 		for _, other := range policies {
 			for _, dir := range []string{"", "a/", "a/b/"} {
 				for _, objects := range []int64{1, quota, quota + 1, 2 * quota} {
-					test(dataset.Claim{Tenant: "x", Dataset: prefix("a/"), Policy: own, QuotaBytes: quota * objectBytes},
-						dataset.Claim{Tenant: "y", Dataset: prefix(dir), Policy: other, QuotaBytes: objects * objectBytes})
+					test(dataset.Rule{Tenant: "x", Dataset: prefix("a/"), Policy: own, QuotaBytes: quota * objectBytes},
+						dataset.Rule{Tenant: "y", Dataset: prefix(dir), Policy: other, QuotaBytes: objects * objectBytes})
 				}
 			}
 		}
@@ -91,8 +91,8 @@ func TestQuotaDoesNotEvictUnlimitedData(t *testing.T) {
 		withCluster(t, 1, func(t *testing.T, c *cluster) {
 			cache := quotaCache{policy: c.Nodes[0].Policy}
 			cache.policy.Registry.Claim(t.Context(),
-				dataset.Claim{Tenant: tenant, Dataset: prefix("a/"), Policy: evict.LRU},
-				dataset.Claim{Tenant: "y", Dataset: prefix(""), Policy: evict.LRU, QuotaBytes: 2 * objectBytes})
+				dataset.Rule{Tenant: tenant, Dataset: prefix("a/"), Policy: evict.LRU},
+				dataset.Rule{Tenant: "y", Dataset: prefix(""), Policy: evict.LRU, QuotaBytes: 2 * objectBytes})
 			cache.read("a/", 10)
 			cache.read("b/", 10)
 			if cache.count("a/") != 10 || cache.count("b/") != 2 {

@@ -5,7 +5,7 @@
 // in cache/evict, because the cache evicts by dataset and cannot import this package. The Kubernetes
 // resource named Dataset is in deploy/api.
 //
-// The [Registry] tracks, across the cluster, which datasets are in use, pinned or replicated.
+// The [Registry] replicates each [Rule], which says that a dataset is in use, pinned or replicated.
 // The [Policy] combines the registry with the ring to answer the cache's admission and eviction
 // queries. The [Store] reports and changes the contents of the local cache for warm-ups, rebalancing
 // and status.
@@ -22,17 +22,20 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/replicated"
 )
 
-// Limits apply to the whole cluster. The cache scans these tables to classify an object.
 const (
-	maxClaims          = 4096 // distinct claims; tenants have a separate table
-	maxClaimsPerTenant = maxClaims / 16
-	maxPins            = 1024
-	maxReplications    = 1024
+	// ClaimTTL is how long a claim lasts after all its holders have crashed.
+	ClaimTTL = 10 * time.Minute
+	// releaseGrace is enough time for a release to reach all members and for another holder's
+	// renewal to follow it.
+	releaseGrace = 3 * time.Second
+	// ReleaseDelay bounds the time for which a released claim stays in effect.
+	ReleaseDelay = releaseGrace + 2*time.Second
 
 	// claimFlushTimeout is the longest delay that an unresponsive member can add to a mount.
 	claimFlushTimeout = 100 * time.Millisecond
@@ -40,113 +43,123 @@ const (
 	pinFlushTimeout = 2 * time.Second
 )
 
-// A Claim states that a dataset is in use and how it should be cached. Identical claims from many
-// nodes count as one. The administrator's claims and pins override those of tenants. Otherwise each
-// of several overlapping claims applies separately, so a tenant cannot reduce what is cached for another.
-type Claim struct {
-	Dataset    evict.Dataset
-	Policy     evict.Policy
-	QuotaBytes int64 // for the whole cluster; zero means no quota
-
-	// Tenant is the namespace or identity whose limit the claim counts against. It is empty for the
-	// administrator.
-	Tenant string
-
-	// Snapshot keeps overwritten versions in the dataset from being freed.
-	Snapshot bool
-
-	// Job is the ID of the warm-up that holds the claim, if any.
-	Job string
-}
-
 // Config configures a [Registry]. All fields are required.
 type Config struct {
 	Overlay *replicated.Overlay
-	State   StateStore
+	State   replicated.StateStore
 	Logger  *slog.Logger
 }
 
-// A Registry is a node's replica of the cluster's claims, pins and replication rules. It is safe
-// for concurrent use. The caller must start [Registry.Run].
-type Registry struct {
-	cfg          Config
-	nodeClaims   *replicated.Set[Claim]
-	tenantClaims *replicated.Set[Claim]
-	pins         *replicated.Map[pinKey, pinValue]
-	replications *replicated.Map[Replication, struct{}]
-	reservations *replicated.Map[string, Reservation]
+type (
+	ruleTable = replicated.Map[Rule, Rule] // by Rule.key
+	ruleEntry = replicated.Entry[Rule, Rule]
+)
 
-	rules    atomic.Pointer[rules]
-	unsaved  atomic.Bool
+// A Registry is a node's replica of the cluster's rules. It is safe for concurrent use. The caller must
+// start [Registry.Run].
+type Registry struct {
+	cfg      Config
+	admin    *ruleTable
+	tenants  *ruleTable // separate, so that tenants cannot fill the administrator's
+	view     atomic.Pointer[view]
 	onChange func()
 
-	// Lock order: pinMu or reserveMu, then refreshMu or saveMu.
-	pinMu     sync.Mutex // makes a capacity check and its pin atomic
-	reserveMu sync.Mutex // makes a limit check and its reservation atomic
-	refreshMu sync.Mutex
-	saveMu    sync.Mutex
+	mu   sync.Mutex   // makes a check, its change and the new view atomic; never held during I/O
+	held map[Rule]int // reference counts of this node's claims
 }
 
-// NewRegistry returns a registry with the state that the previous process saved.
+// NewRegistry returns a registry with the rules that the previous process saved.
 func NewRegistry(cfg Config) *Registry {
-	r := &Registry{cfg: cfg, onChange: func() {}}
-	r.nodeClaims = replicated.NewSet(cfg.Overlay, "claims", claimCodec, maxClaims, r.refresh)
-	r.tenantClaims = replicated.NewSet(cfg.Overlay, "tenantClaims", claimCodec, maxClaims, r.refresh)
-	r.pins = replicated.NewMap(cfg.Overlay, replicated.Config[pinKey, pinValue]{
-		Name: "pins", Codec: pinCodec, MaxEntries: maxPins,
-		OnChange: func([]pinEntry) { r.commit() },
-	})
-	r.replications = replicated.NewMap(cfg.Overlay, replicated.Config[Replication, struct{}]{
-		Name: "replications", Codec: replicationCodec, MaxEntries: maxReplications,
-		OnChange: func([]replicationEntry) { r.commit() },
-	})
-	r.reservations = replicated.NewMap(cfg.Overlay, replicated.Config[string, Reservation]{
-		Name: "reservations", Codec: reservationCodec, MaxEntries: maxSlots,
-		OnChange: func([]reservationEntry) { r.refresh() },
-	})
-	r.load()
-	r.rules.Store(r.buildRules(time.Now()))
+	r := &Registry{cfg: cfg, onChange: func() {}, held: make(map[Rule]int)}
+	r.admin = r.newTable("rules")
+	r.tenants = r.newTable("tenantRules")
+	r.view.Store(new(view))
+	r.refresh()
 	return r
+}
+
+func (r *Registry) newTable(name string) *ruleTable {
+	return replicated.NewMap(r.cfg.Overlay, replicated.Config[Rule, Rule]{
+		Name:       name,
+		Codec:      ruleCodec,
+		MaxEntries: maxSlots,
+		Weight:     Rule.slots,
+		State:      r.cfg.State,
+		Logger:     r.cfg.Logger,
+		IsLease:    func(e ruleEntry) bool { return e.Value.isClaim() && e.TTL == ClaimTTL },
+		OnChange:   r.update,
+	})
+}
+
+func (r *Registry) tableOf(rule Rule) *ruleTable {
+	if rule.isAdmin() {
+		return r.admin
+	}
+	return r.tenants
 }
 
 // SetOnChange sets a function to call when the retention of some object may have changed. Call it
 // before the registry is used.
 func (r *Registry) SetOnChange(f func()) { r.onChange = f }
 
-// Run replicates, expires and saves the registry until ctx is done.
+// Run replicates, renews, expires and saves the rules until ctx is done.
 func (r *Registry) Run(ctx context.Context) {
+	defer backoff.Every(ctx, time.Second, func(context.Context) {
+		if !time.Now().Before(r.view.Load().validUntil) {
+			r.update(nil)
+		}
+	})()
 	var group sync.WaitGroup
-	loops := []func(context.Context){
-		r.nodeClaims.Run, r.tenantClaims.Run, r.pins.Run, r.replications.Run, r.reservations.Run,
-	}
-	for _, run := range loops {
-		group.Go(func() { run(ctx) })
-	}
-	ticker := time.NewTicker(time.Second)
-	defer ticker.Stop()
-	for ctx.Err() == nil {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-		}
-		if !time.Now().Before(r.rules.Load().validUntil) {
-			r.refresh()
-		}
-		r.save()
-	}
+	group.Go(func() { r.admin.Run(ctx) })
+	group.Go(func() { r.tenants.Run(ctx) })
 	group.Wait()
 }
 
-// Claim registers claims until release is called. They apply to this node at once and reach the
-// other members asynchronously. A claim that exceeds the table limits is logged and has no effect,
+// update applies the entries that another member has sent, if any. Rules that nobody renews are on disk
+// before it returns.
+func (r *Registry) update(received []ruleEntry) {
+	r.mu.Lock()
+	r.refresh()
+	r.mu.Unlock()
+	if slices.ContainsFunc(received, func(e ruleEntry) bool { return e.Value.isAdmin() && !e.Value.isClaim() }) {
+		r.admin.Save()
+	}
+}
+
+// refresh renews this node's claims and rebuilds the view. The caller holds r.mu.
+func (r *Registry) refresh() {
+	for claim := range r.held {
+		_ = r.renew(claim) // Claim has reported a full table
+	}
+	next := newView(append(r.admin.Entries(), r.tenants.Entries()...), time.Now())
+	previous := r.view.Swap(next)
+	if !next.equal(previous) {
+		r.onChange()
+	}
+}
+
+// newEntry returns an entry that overrides earlier ones for the rule's key. A ttl of zero removes the rule.
+func newEntry(rule Rule, ttl time.Duration) ruleEntry {
+	return ruleEntry{Key: rule.key(), Value: rule, Version: time.Now().UnixNano(), TTL: ttl}
+}
+
+// Claim holds unnamed rules of rank [InUse] until release is called. They apply to this node at once and
+// reach the other members asynchronously. A claim that exceeds the limits is logged and has no effect,
 // so that one tenant cannot prevent another from mounting.
-func (r *Registry) Claim(ctx context.Context, claims ...Claim) (release func()) {
-	var held []Claim
+//
+// Identical claims share one entry, which any holder renews when it is half used. A release shortens
+// the entry, which prompts the remaining holders to renew it.
+func (r *Registry) Claim(ctx context.Context, claims ...Rule) (release func()) {
+	var held []Rule
+	r.mu.Lock()
+	live := slices.Clip(r.view.Load().claims)
 	for _, c := range claims {
 		err := replicated.ErrFull
-		if r.withinTenantLimit(c) {
-			err = r.setFor(c).Hold(c)
+		if c.isAdmin() || c.tenantSlots(live) <= maxTenantClaims {
+			r.held[c]++
 			held = append(held, c)
+			live = append(live, c)
+			err = r.renew(c)
 		}
 		if err != nil {
 			r.cfg.Logger.Warn("too many datasets in use; cache policy and quota not applied",
@@ -154,32 +167,54 @@ func (r *Registry) Claim(ctx context.Context, claims ...Claim) (release func()) 
 		}
 	}
 	r.refresh()
+	r.mu.Unlock()
 	if len(held) > 0 {
-		r.setFor(held[0]).Flush(ctx, claimFlushTimeout)
+		r.tableOf(held[0]).Flush(ctx, claimFlushTimeout)
 	}
-	return sync.OnceFunc(func() {
-		for _, c := range held {
-			grace := replicated.ReleaseGrace
-			if c.Job != "" {
-				grace = 0
-			}
-			r.setFor(c).Release(c, grace)
+	return sync.OnceFunc(func() { r.release(held) })
+}
+
+func (r *Registry) renew(claim Rule) error {
+	if time.Until(r.tableOf(claim).Get(claim.key()).Expires) > ClaimTTL/2 {
+		return nil
+	}
+	return r.lease(claim, ClaimTTL)
+}
+
+// lease sets no version, so that the writes of all holders spread as one.
+func (r *Registry) lease(claim Rule, ttl time.Duration) error {
+	return r.tableOf(claim).Set(ruleEntry{Key: claim.key(), Value: claim, TTL: ttl})
+}
+
+func (r *Registry) release(claims []Rule) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, c := range claims {
+		r.held[c]--
+		if r.held[c] > 0 {
+			continue
 		}
-		r.refresh()
-	})
+		delete(r.held, c)
+		grace := releaseGrace
+		if c.Job != "" {
+			grace = 0 // it has no other holder
+		}
+		_ = r.lease(c, grace) // fails only if the claim is not in the table
+	}
+	r.refresh()
 }
 
 // Exempt lets the cache admit obj regardless of the quotas and policies of mounts, until release is
 // called. It is for readers that have no claim, and does nothing if obj is unrestricted.
 func (r *Registry) Exempt(ctx context.Context, obj chunk.Object) (release func()) {
 	restricts := func(u evict.Use) bool { return (u.QuotaBytes > 0 || u.Policy == evict.None) && u.Covers(obj) }
-	rules := r.rules.Load()
+	rules := r.view.Load()
 	table := rules.tableFor(obj)
 	if !slices.ContainsFunc(table.Uses(), restricts) {
 		return func() {}
 	}
 	dir, _ := path.Split(obj.Key) // one claim serves the download of a directory
-	claim := Claim{Dataset: evict.Dataset{Origin: obj.Origin, Bucket: obj.Bucket, Prefix: dir}, Policy: evict.LRU}
+	claim := Rule{Dataset: evict.Dataset{Origin: obj.Origin, Bucket: obj.Bucket, Prefix: dir}, Policy: evict.LRU}
 	if table != rules.admin {
 		claim.Tenant = "(get)" // an administrator's claim would replace the tenants' policies with LRU
 	}
@@ -187,46 +222,4 @@ func (r *Registry) Exempt(ctx context.Context, obj chunk.Object) (release func()
 }
 
 // Releasing reports whether a released claim is still in effect. It ends within [ReleaseDelay].
-func (r *Registry) Releasing() bool { return r.rules.Load().releasing }
-
-// ReleaseDelay bounds the time for which a released claim stays in effect.
-const ReleaseDelay = replicated.ReleaseGrace + 2*time.Second
-
-func (r *Registry) setFor(c Claim) *replicated.Set[Claim] {
-	if c.Tenant == "" {
-		return r.nodeClaims
-	}
-	return r.tenantClaims
-}
-
-func (r *Registry) withinTenantLimit(c Claim) bool {
-	if c.Tenant == "" {
-		return true
-	}
-	weight := r.tenantClaims.Weight(c)
-	now := time.Now()
-	for _, l := range r.tenantClaims.Leases() {
-		if l.Key.Tenant == c.Tenant && l.Key != c && l.Live(now) {
-			weight += r.tenantClaims.Weight(l.Key)
-		}
-	}
-	return weight <= maxClaimsPerTenant
-}
-
-// refresh rebuilds the rules from the replicated tables.
-func (r *Registry) refresh() {
-	r.refreshMu.Lock()
-	defer r.refreshMu.Unlock()
-	next := r.buildRules(time.Now())
-	previous := r.rules.Swap(next)
-	r.unsaved.Store(true)
-	if !next.equal(previous) {
-		r.onChange()
-	}
-}
-
-// commit applies a change and writes it to disk.
-func (r *Registry) commit() {
-	r.refresh()
-	r.save()
-}
+func (r *Registry) Releasing() bool { return r.view.Load().releasing }

@@ -41,7 +41,7 @@ func NewStaleVersions(overlay *replicated.Overlay, heapBytes int64) *StaleVersio
 		Name:       "staleVersions",
 		Codec:      staleCodec,
 		MaxEntries: s.limit,
-		EntryBytes: replicated.NameBytes,
+		Weight:     func(obj chunk.Object) int { return 1 + len(obj.AppendBinary(nil))/nameBytesPerSlot },
 		OnChange:   s.schedule,
 	})
 	return s

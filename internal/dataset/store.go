@@ -172,7 +172,7 @@ func (s *Store) Evict(obj chunk.Object) (int64, error) {
 // DropStale removes an overwritten version when its last reader has closed it, unless a snapshot
 // mount or snapshot pin covers its key.
 func (s *Store) DropStale(obj chunk.Object) {
-	if !s.diskless() && !s.Policy.Registry.rules.Load().inSnapshot(obj) {
+	if !s.diskless() && !s.Policy.Registry.view.Load().inSnapshot(obj) {
 		s.Disks.DirFor(obj.ID()).Drop(obj.ID())
 	}
 }
@@ -288,7 +288,7 @@ func (s *Store) scan(ctx context.Context) Usage {
 		owned := s.bytesWhere(o, func(index uint32) bool { return s.Policy.isPrimary(o.Object, o.id, index) })
 		counter.add(DirUsage{evict.Dataset{Origin: o.Origin, Bucket: o.Bucket, Prefix: o.Key}, o.bytes, owned})
 		quotaUsed.add(s.Policy.quotas(o.Object), o.id, disk.QuotaBytes(s.Policy.Layout.Geometry, o.Object, owned))
-		for _, tenant := range s.Policy.Registry.rules.Load().pinningTenants(o.Object) {
+		for _, tenant := range s.Policy.Registry.view.Load().pinningTenants(o.Object) {
 			pinned[tenant] += disk.QuotaBytes(s.Policy.Layout.Geometry, o.Object, s.retainedBytes(o))
 		}
 		return nil

@@ -66,9 +66,9 @@ type Scanner struct {
 // NewScanner returns a scanner for store.
 func NewScanner(store *Store) *Scanner {
 	needsScans := func() bool {
-		rules := store.Policy.Registry.rules.Load()
+		rules := store.Policy.Registry.view.Load()
 		return len(rules.quotas) > 0 ||
-			slices.ContainsFunc(rules.reservations, func(r Reservation) bool { return r.Pin })
+			slices.ContainsFunc(rules.reservations, func(r Rule) bool { return r.Rank == Pinned })
 	}
 	return &Scanner{scan: store.scan, needsScans: needsScans, wake: make(chan struct{}, 1)}
 }

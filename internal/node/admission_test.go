@@ -60,7 +60,7 @@ func TestWhatFitsTheDryRunFitsTheCache(t *testing.T) {
 			mounted := warm.Spec{Sources: []string{"s3://data/mounted/"}}
 			n.warmUp(t, mounted, warm.Done)
 			bucket := bucketOf(t, n)
-			defer n.policy.Registry.Claim(t.Context(), dataset.Claim{
+			defer n.policy.Registry.Claim(t.Context(), dataset.Rule{
 				Dataset: evict.Dataset{Origin: bucket.Origin, Bucket: bucket.Name, Prefix: "mounted/"},
 				Policy:  []evict.Policy{evict.Epoch, evict.LRU}[rng.IntN(2)],
 			})()

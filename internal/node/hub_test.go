@@ -131,7 +131,7 @@ func TestHubDatasetPinsOnlyItsOwnFiles(t *testing.T) {
 
 	// A mount of the old commit has a quota that nothing fits.
 	oldCommit := evict.Dataset{Origin: chunk.HubOrigin, Bucket: "org/model@" + old}
-	defer n.policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: oldCommit, QuotaBytes: 1, Tenant: "other"})()
+	defer n.policy.Registry.Claim(t.Context(), dataset.Rule{Dataset: oldCommit, QuotaBytes: 1, Tenant: "other"})()
 	for key, data := range first {
 		obj := chunk.Object{Origin: oldCommit.Origin, Bucket: oldCommit.Bucket, Key: key,
 			ETag: fmt.Sprintf("%x", sha256.Sum256(data)), Size: int64(len(data))}

@@ -70,8 +70,8 @@ func (b mountBackend) Tuning(volume string) config.Tuning { return b.n.tunings.G
 func (b mountBackend) Claim(ctx context.Context, m *mount.Mount) (release func()) {
 	policy, _ := evict.ParsePolicy(m.Tuning().CachePolicy) // validated with the options
 	ds := m.Dataset()
-	claim := dataset.Claim{Dataset: ds, Policy: policy, QuotaBytes: m.Tuning().QuotaBytes,
-		Tenant: m.Tenant, Snapshot: m.Options.Snapshot != ""}
+	claim := dataset.Rule{Dataset: ds, Policy: policy, QuotaBytes: m.Tuning().QuotaBytes,
+		Tenant: m.Tenant, Snapshot: m.Options.Snapshot}
 	if !m.Principal.IsNode() {
 		claim.Tenant = cmp.Or(m.Tenant, string(m.Principal.Identity()))
 	}

@@ -218,8 +218,8 @@ func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	n := start(t, testConfig(t, newOrigin(t, map[string][]byte{"live": {1}, "mounted": {2}, "pinned": {3}}).URL()))
 	n.warmUp(t, warm.Spec{Sources: wholeBucket}, warm.Done)
 	prefix := func(p string) evict.Dataset { return evict.Dataset{Origin: n.cfg.Endpoint, Bucket: "data", Prefix: p} }
-	defer n.policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: prefix("mounted"), Snapshot: true})()
-	if err := n.policy.Registry.Pin(t.Context(), []dataset.Pin{{Dataset: prefix("pinned"), Snapshot: "v1"}}, time.Hour, 1); err != nil {
+	defer n.policy.Registry.Claim(t.Context(), dataset.Rule{Dataset: prefix("mounted"), Snapshot: "v1"})()
+	if err := n.policy.Registry.Pin(t.Context(), []dataset.Rule{{Dataset: prefix("pinned"), Snapshot: "v1"}}, time.Hour, 1); err != nil {
 		t.Fatal(err)
 	}
 	var cached []chunk.Object

@@ -33,14 +33,6 @@ func NewCodec[K comparable, V any, M proto.Message](encode func(K, V) M, decode 
 	}
 }
 
-// NewKeyCodec is like [NewCodec] for a [Set] or another map without values.
-func NewKeyCodec[K comparable, M proto.Message](encode func(K) M, decode func(M) K) Codec[K, struct{}] {
-	return NewCodec(
-		func(key K, _ struct{}) M { return encode(key) },
-		func(message M) (K, struct{}) { return decode(message), struct{}{} },
-	)
-}
-
 func encodeEntries[K comparable, V any](entries []Entry[K, V], now time.Time) *replicatedpb.Entries {
 	message := &replicatedpb.Entries{Time: timestamppb.New(now)}
 	for _, e := range entries {

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -38,8 +39,12 @@ type link[K comparable] struct {
 	unacked time.Time // start of the oldest unacknowledged update, or zero
 }
 
-// Run sends updates to the neighbors until ctx is done.
+// Run sends updates to the neighbors and saves the map until ctx is done.
 func (m *Map[K, V]) Run(ctx context.Context) {
+	if m.cfg.State != nil {
+		defer m.Save()
+		defer backoff.Every(ctx, time.Second, func(context.Context) { m.Save() })()
+	}
 	var senders sync.WaitGroup
 	defer senders.Wait()
 	ticker := time.NewTicker(retryInterval)

@@ -12,14 +12,14 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/types/known/anypb"
-
-	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
 )
 
 // ErrFull reports that unexpired entries have used up Config.MaxEntries.
@@ -56,9 +56,17 @@ type Config[K comparable, V any] struct {
 	// so that a member returning from a partition cannot revive a deleted key.
 	MaxEntries int
 
-	// EntryBytes, if set, makes an entry count once more for each such length of its encoding. It
-	// bounds the memory of a map whose keys are names that tenants choose.
-	EntryBytes int
+	// Weight, if set, returns how often a value counts against MaxEntries. It bounds the memory of a map
+	// whose entries contain names that tenants choose.
+	Weight func(V) int
+
+	// State, if set, keeps the map across restarts in the file Name. Its failures go to Logger.
+	State  StateStore
+	Logger *slog.Logger
+
+	// IsLease, if set, reports whether the writer of an entry keeps renewing it. If such an entry was live
+	// when it was saved, it is loaded with half of its TTL, so that its writer can restart too.
+	IsLease func(Entry[K, V]) bool
 
 	// OnChange, if set, is called with entries received from other members after they are stored.
 	// Calls may be concurrent and may use the map.
@@ -72,6 +80,10 @@ type Map[K comparable, V any] struct {
 	overlay *Overlay
 	wake    chan struct{} // asks Run to start sends
 
+	unsaved atomic.Bool
+	saveMu  sync.Mutex // taken before mu
+	savedAt time.Time
+
 	mu        sync.Mutex
 	entries   map[K]Entry[K, V]
 	used      int                 // sum of the entries' weights
@@ -79,12 +91,17 @@ type Map[K comparable, V any] struct {
 	delivered chan struct{}       // closed and replaced when a send ends
 }
 
-// NewMap returns an empty map and registers it with the overlay.
+// NewMap returns a map with the entries in cfg.State, if any, and registers it with the overlay.
 func NewMap[K comparable, V any](overlay *Overlay, cfg Config[K, V]) *Map[K, V] {
 	m := &Map[K, V]{
 		cfg: cfg, overlay: overlay,
 		entries: make(map[K]Entry[K, V]), links: make(map[string]*link[K]),
-		wake: make(chan struct{}, 1), delivered: make(chan struct{}),
+		wake: make(chan struct{}, 1), delivered: make(chan struct{}), savedAt: time.Now(),
+	}
+	if cfg.State != nil {
+		if err := m.load(); err != nil {
+			cfg.Logger.Warn("ignoring unreadable replicated state", "file", cfg.Name, "error", err)
+		}
 	}
 	overlay.register(cfg.Name, m.receive)
 	return m
@@ -101,7 +118,7 @@ func (m *Map[K, V]) Get(key K) Entry[K, V] {
 func (m *Map[K, V]) Entries() []Entry[K, V] {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return slices.Collect(maps.Values(m.entries))
+	return slices.AppendSeq(make([]Entry[K, V], 0, len(m.entries)), maps.Values(m.entries))
 }
 
 // Set stores entries and queues them for the other members. It stores all of them, or none and
@@ -133,39 +150,15 @@ func (m *Map[K, V]) Set(entries ...Entry[K, V]) error {
 	return nil
 }
 
-// Save returns all entries for a later [Map.Restore].
-func (m *Map[K, V]) Save() *replicatedpb.Entries { return encodeEntries(m.Entries(), time.Now()) }
-
-// Restore loads the entries that an earlier process saved. Call it before Run. If an entry is
-// malformed, it loads none and returns an error.
-func (m *Map[K, V]) Restore(saved *replicatedpb.Entries) error {
-	entries, err := m.decodeEntries(saved)
-	if err != nil {
-		return err
-	}
-	m.restore(entries)
-	return nil
-}
-
-func (m *Map[K, V]) restore(entries []Entry[K, V]) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, e := range entries {
-		if m.fits(e) {
-			m.store(e)
-		}
-	}
-}
-
 // weight returns how often e counts against Config.MaxEntries. That is 0 for the zero Entry.
 func (m *Map[K, V]) weight(e Entry[K, V]) int {
 	switch {
 	case e.item == nil:
 		return 0
-	case m.cfg.EntryBytes == 0:
+	case m.cfg.Weight == nil:
 		return 1
 	}
-	return 1 + len(e.item.Value)/m.cfg.EntryBytes
+	return m.cfg.Weight(e.Value)
 }
 
 // growth returns the weight that storing e would add. The caller holds m.mu.
@@ -174,10 +167,11 @@ func (m *Map[K, V]) growth(e Entry[K, V]) int { return m.weight(e) - m.weight(m.
 // fits reports whether there is space for e. The caller holds m.mu.
 func (m *Map[K, V]) fits(e Entry[K, V]) bool { return m.used+m.growth(e) <= m.cfg.MaxEntries }
 
-// store saves e and queues it for every neighbor. The caller holds m.mu.
+// store adds e and queues it for every neighbor. The caller holds m.mu.
 func (m *Map[K, V]) store(e Entry[K, V]) {
 	m.used += m.growth(e)
 	m.entries[e.Key] = e
+	m.unsaved.Store(true)
 	for _, l := range m.links {
 		l.pending[e.Key] = struct{}{}
 	}

@@ -189,7 +189,7 @@ func TestOlderMemberKeepsFieldsThatItDoesNotKnow(t *testing.T) {
 		)
 		set(t, all[0], testEntry{Key: 1, Value: 7, TTL: time.Hour})
 		time.Sleep(time.Second)
-		entries, err := all[0].decodeEntries(older.Save())
+		entries, err := all[0].decodeEntries(encodeEntries(older.Entries(), time.Now()))
 		if err != nil || len(entries) != 1 || entries[0].Value != 7 {
 			t.Errorf("the older member passes on %+v, %v", entries, err)
 		}
@@ -202,8 +202,9 @@ func TestItemOfAnotherTypeIsRejected(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if all[0].Restore(&replicatedpb.Entries{Entries: []*replicatedpb.Entry{{Item: item}}}) == nil {
-			t.Errorf("restored %+v", all[0].Entries())
+		entries := &replicatedpb.Entries{Entries: []*replicatedpb.Entry{{Item: item}}}
+		if all[0].receive(&replicatedpb.PushRequest{Entries: entries}) == nil {
+			t.Errorf("accepted %+v", all[0].Entries())
 		}
 	})
 }
@@ -213,30 +214,38 @@ func TestLongEntriesAndTheirTombstonesCountByLength(t *testing.T) {
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	const maxKeys = 64
-	codec := NewKeyCodec(wrapperspb.String, (*wrapperspb.StringValue).GetValue)
+	const nameBytes = 256
+	cfg := Config[string, string]{
+		Name: "test",
+		Codec: NewCodec(
+			func(key, _ string) *wrapperspb.StringValue { return wrapperspb.String(key) },
+			func(m *wrapperspb.StringValue) (string, string) { return m.Value, m.Value },
+		),
+		MaxEntries: maxKeys,
+		Weight:     func(name string) int { return 1 + len(name)/nameBytes },
+	}
 	synctest.Test(t, func(t *testing.T) {
 		c := rpctest.New(3)
 		defer c.Close()
-		var sets []*Set[string]
+		var sets []*Map[string, string]
 		for _, n := range c.Nodes {
-			s := NewSet(NewOverlay(n.Endpoint, c.History.Current), "test", codec, maxKeys, func() {})
+			s := NewMap(NewOverlay(n.Endpoint, c.History.Current), cfg)
 			n.Go(s.Run)
 			sets = append(sets, s)
 		}
 		for i := range 200 {
-			key := fmt.Sprint(i, strings.Repeat("k", r.IntN(4*NameBytes)))
+			key := fmt.Sprint(i, strings.Repeat("k", r.IntN(4*nameBytes)))
 			holder := sets[r.IntN(len(sets))]
-			if err := holder.Hold(key); err != nil {
+			if err := holder.Set(Entry[string, string]{Key: key, Value: key, TTL: time.Second / 2}); err != nil {
 				t.Fatalf("tombstones did not make room for key %d: %v", i, err)
 			}
-			holder.Release(key, 0)
 			time.Sleep(time.Second)
 			for _, s := range sets {
 				bytes := 0
-				for _, lease := range s.Leases() {
+				for _, lease := range s.Entries() {
 					bytes += len(lease.Key)
 				}
-				if bytes > maxKeys*NameBytes {
+				if bytes > maxKeys*nameBytes {
 					t.Fatalf("a set holds %d bytes of keys after key %d", bytes, i)
 				}
 			}

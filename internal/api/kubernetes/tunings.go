@@ -2,27 +2,18 @@ package kubernetes
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"sync"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
-	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/api/kubernetes/tuningpb"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/peer/replicated"
-	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
 )
 
 const (
-	maxTunings    = 16384 // modified volumes in the cluster
-	stateFile     = "volumes"
-	maxStateBytes = maxTunings << 10
+	maxTunings = 16384 // modified volumes in the cluster
 	// tuningTTL is effectively unlimited, because settings must outlast any controller outage.
 	tuningTTL = 100 * 365 * 24 * time.Hour
 	// flushTimeout gives the neighbors time to write a change to disk.
@@ -43,40 +34,23 @@ type tuningEntry = replicated.Entry[string, config.Tuning]
 // concurrent use.
 type Tunings struct {
 	entries *replicated.Map[string, config.Tuning]
-	state   dataset.StateStore
-	log     *slog.Logger
 	changed chan struct{}
 
 	updateMu sync.Mutex // makes a version check and its update atomic
-	saveMu   sync.Mutex
 }
 
 // NewTunings returns the settings that the previous process saved. The caller must start Run.
-func NewTunings(overlay *replicated.Overlay, state dataset.StateStore, log *slog.Logger) *Tunings {
-	t := &Tunings{state: state, log: log, changed: make(chan struct{}, 1)}
+func NewTunings(overlay *replicated.Overlay, state replicated.StateStore, log *slog.Logger) *Tunings {
+	t := &Tunings{changed: make(chan struct{}, 1)}
 	t.entries = replicated.NewMap(overlay, replicated.Config[string, config.Tuning]{
 		Name:       "volumes",
 		Codec:      replicated.NewCodec(encodeTuningItem, decodeTuningItem),
 		MaxEntries: maxTunings,
+		State:      state,
+		Logger:     log,
 		OnChange:   func([]tuningEntry) { t.commit() },
 	})
-	err := t.load()
-	if err != nil && !errors.Is(err, disk.ErrNoDisk) && !errors.Is(err, fs.ErrNotExist) {
-		log.Warn("ignoring unreadable volume settings", "file", stateFile, "error", err)
-	}
 	return t
-}
-
-func (t *Tunings) load() error {
-	data, err := t.state.ReadState(stateFile, maxStateBytes)
-	if err != nil {
-		return err
-	}
-	var saved replicatedpb.Entries
-	if err := proto.Unmarshal(data, &saved); err != nil {
-		return err
-	}
-	return t.entries.Restore(&saved)
 }
 
 func encodeTuningItem(volume string, t config.Tuning) *tuningpb.VolumeTuning {
@@ -121,17 +95,9 @@ func (t *Tunings) Update(ctx context.Context, updates []Update) error {
 	return nil
 }
 
-// commit saves the settings and wakes Run. A failure is not fatal: other members have replicas.
+// commit saves the settings and wakes Run.
 func (t *Tunings) commit() {
-	t.saveMu.Lock()
-	defer t.saveMu.Unlock()
-	data, err := proto.Marshal(t.entries.Save())
-	if err == nil {
-		err = t.state.WriteState(stateFile, data)
-	}
-	if err != nil {
-		t.log.Warn("cannot save volume settings", "error", err)
-	}
+	t.entries.Save()
 	select {
 	case t.changed <- struct{}{}:
 	default:

@@ -8,7 +8,6 @@ package datasetpb
 
 import (
 	evictpb "github.com/shardwell/shardwell/cache/evict/evictpb"
-	replicatedpb "github.com/shardwell/shardwell/peer/replicated/replicatedpb"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -22,55 +21,6 @@ const (
 	// Verify that runtime/protoimpl is sufficiently up-to-date.
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
-
-type CachePolicy int32
-
-const (
-	CachePolicy_CACHE_POLICY_EPOCH CachePolicy = 0
-	CachePolicy_CACHE_POLICY_LRU   CachePolicy = 1
-	CachePolicy_CACHE_POLICY_NONE  CachePolicy = 2
-)
-
-// Enum value maps for CachePolicy.
-var (
-	CachePolicy_name = map[int32]string{
-		0: "CACHE_POLICY_EPOCH",
-		1: "CACHE_POLICY_LRU",
-		2: "CACHE_POLICY_NONE",
-	}
-	CachePolicy_value = map[string]int32{
-		"CACHE_POLICY_EPOCH": 0,
-		"CACHE_POLICY_LRU":   1,
-		"CACHE_POLICY_NONE":  2,
-	}
-)
-
-func (x CachePolicy) Enum() *CachePolicy {
-	p := new(CachePolicy)
-	*p = x
-	return p
-}
-
-func (x CachePolicy) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (CachePolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_internal_dataset_datasetpb_dataset_proto_enumTypes[0].Descriptor()
-}
-
-func (CachePolicy) Type() protoreflect.EnumType {
-	return &file_internal_dataset_datasetpb_dataset_proto_enumTypes[0]
-}
-
-func (x CachePolicy) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use CachePolicy.Descriptor instead.
-func (CachePolicy) EnumDescriptor() ([]byte, []int) {
-	return file_internal_dataset_datasetpb_dataset_proto_rawDescGZIP(), []int{0}
-}
 
 type InvalidateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -213,33 +163,42 @@ func (x *DeferredInvalidation) GetMembers() []string {
 	return nil
 }
 
-// A Claim is an item of the sets "claims" and "tenantClaims".
-type Claim struct {
+// A Rule is an item of the maps "rules" and "tenantRules"; see dataset.Rule.
+type Rule struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Dataset       *evictpb.Dataset       `protobuf:"bytes,1,opt,name=dataset,proto3" json:"dataset,omitempty"`
-	Policy        CachePolicy            `protobuf:"varint,2,opt,name=policy,proto3,enum=shardwell.dataset.v1.CachePolicy" json:"policy,omitempty"`
-	QuotaBytes    int64                  `protobuf:"varint,3,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	Snapshot      []byte                 `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Files         []byte                 `protobuf:"bytes,3,opt,name=files,proto3" json:"files,omitempty"`
 	Tenant        []byte                 `protobuf:"bytes,4,opt,name=tenant,proto3" json:"tenant,omitempty"`
-	Snapshot      bool                   `protobuf:"varint,5,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	Job           []byte                 `protobuf:"bytes,6,opt,name=job,proto3" json:"job,omitempty"`
+	Job           []byte                 `protobuf:"bytes,5,opt,name=job,proto3" json:"job,omitempty"`
+	Name          []byte                 `protobuf:"bytes,6,opt,name=name,proto3" json:"name,omitempty"`
+	Period        int64                  `protobuf:"varint,7,opt,name=period,proto3" json:"period,omitempty"`
+	Rank          uint32                 `protobuf:"varint,8,opt,name=rank,proto3" json:"rank,omitempty"`
+	Policy        string                 `protobuf:"bytes,9,opt,name=policy,proto3" json:"policy,omitempty"` // an unknown name means the default
+	QuotaBytes    int64                  `protobuf:"varint,10,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	Replicas      int64                  `protobuf:"zigzag64,11,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	Members       []byte                 `protobuf:"bytes,12,opt,name=members,proto3" json:"members,omitempty"`
+	ReservedBytes int64                  `protobuf:"varint,13,opt,name=reserved_bytes,json=reservedBytes,proto3" json:"reserved_bytes,omitempty"`
+	LimitBytes    int64                  `protobuf:"varint,14,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
+	Manifest      *ManifestRef           `protobuf:"bytes,15,opt,name=manifest,proto3" json:"manifest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Claim) Reset() {
-	*x = Claim{}
+func (x *Rule) Reset() {
+	*x = Rule{}
 	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Claim) String() string {
+func (x *Rule) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Claim) ProtoMessage() {}
+func (*Rule) ProtoMessage() {}
 
-func (x *Claim) ProtoReflect() protoreflect.Message {
+func (x *Rule) ProtoReflect() protoreflect.Message {
 	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -251,116 +210,110 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Claim.ProtoReflect.Descriptor instead.
-func (*Claim) Descriptor() ([]byte, []int) {
+// Deprecated: Use Rule.ProtoReflect.Descriptor instead.
+func (*Rule) Descriptor() ([]byte, []int) {
 	return file_internal_dataset_datasetpb_dataset_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *Claim) GetDataset() *evictpb.Dataset {
+func (x *Rule) GetDataset() *evictpb.Dataset {
 	if x != nil {
 		return x.Dataset
 	}
 	return nil
 }
 
-func (x *Claim) GetPolicy() CachePolicy {
+func (x *Rule) GetSnapshot() []byte {
 	if x != nil {
-		return x.Policy
+		return x.Snapshot
 	}
-	return CachePolicy_CACHE_POLICY_EPOCH
+	return nil
 }
 
-func (x *Claim) GetQuotaBytes() int64 {
+func (x *Rule) GetFiles() []byte {
 	if x != nil {
-		return x.QuotaBytes
+		return x.Files
 	}
-	return 0
+	return nil
 }
 
-func (x *Claim) GetTenant() []byte {
+func (x *Rule) GetTenant() []byte {
 	if x != nil {
 		return x.Tenant
 	}
 	return nil
 }
 
-func (x *Claim) GetSnapshot() bool {
-	if x != nil {
-		return x.Snapshot
-	}
-	return false
-}
-
-func (x *Claim) GetJob() []byte {
+func (x *Rule) GetJob() []byte {
 	if x != nil {
 		return x.Job
 	}
 	return nil
 }
 
-// A Pin is an item of the map "pins". Its key is the dataset and the snapshot.
-type Pin struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Dataset       *evictpb.Dataset       `protobuf:"bytes,1,opt,name=dataset,proto3" json:"dataset,omitempty"`
-	Snapshot      []byte                 `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	ReservedBytes int64                  `protobuf:"varint,3,opt,name=reserved_bytes,json=reservedBytes,proto3" json:"reserved_bytes,omitempty"`
-	Manifest      *ManifestRef           `protobuf:"bytes,4,opt,name=manifest,proto3" json:"manifest,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Pin) Reset() {
-	*x = Pin{}
-	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Pin) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Pin) ProtoMessage() {}
-
-func (x *Pin) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[4]
+func (x *Rule) GetName() []byte {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Pin.ProtoReflect.Descriptor instead.
-func (*Pin) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_datasetpb_dataset_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *Pin) GetDataset() *evictpb.Dataset {
-	if x != nil {
-		return x.Dataset
+		return x.Name
 	}
 	return nil
 }
 
-func (x *Pin) GetSnapshot() []byte {
+func (x *Rule) GetPeriod() int64 {
 	if x != nil {
-		return x.Snapshot
+		return x.Period
+	}
+	return 0
+}
+
+func (x *Rule) GetRank() uint32 {
+	if x != nil {
+		return x.Rank
+	}
+	return 0
+}
+
+func (x *Rule) GetPolicy() string {
+	if x != nil {
+		return x.Policy
+	}
+	return ""
+}
+
+func (x *Rule) GetQuotaBytes() int64 {
+	if x != nil {
+		return x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *Rule) GetReplicas() int64 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *Rule) GetMembers() []byte {
+	if x != nil {
+		return x.Members
 	}
 	return nil
 }
 
-func (x *Pin) GetReservedBytes() int64 {
+func (x *Rule) GetReservedBytes() int64 {
 	if x != nil {
 		return x.ReservedBytes
 	}
 	return 0
 }
 
-func (x *Pin) GetManifest() *ManifestRef {
+func (x *Rule) GetLimitBytes() int64 {
+	if x != nil {
+		return x.LimitBytes
+	}
+	return 0
+}
+
+func (x *Rule) GetManifest() *ManifestRef {
 	if x != nil {
 		return x.Manifest
 	}
@@ -377,7 +330,7 @@ type ManifestRef struct {
 
 func (x *ManifestRef) Reset() {
 	*x = ManifestRef{}
-	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[5]
+	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -389,7 +342,7 @@ func (x *ManifestRef) String() string {
 func (*ManifestRef) ProtoMessage() {}
 
 func (x *ManifestRef) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[5]
+	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -402,7 +355,7 @@ func (x *ManifestRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManifestRef.ProtoReflect.Descriptor instead.
 func (*ManifestRef) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_datasetpb_dataset_proto_rawDescGZIP(), []int{5}
+	return file_internal_dataset_datasetpb_dataset_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ManifestRef) GetSha256() []byte {
@@ -419,299 +372,41 @@ func (x *ManifestRef) GetSizeBytes() int64 {
 	return 0
 }
 
-// A Replication is an item of the map "replications".
-type Replication struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Dataset       *evictpb.Dataset       `protobuf:"bytes,1,opt,name=dataset,proto3" json:"dataset,omitempty"`
-	Replicas      int64                  `protobuf:"varint,2,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	Members       []byte                 `protobuf:"bytes,3,opt,name=members,proto3" json:"members,omitempty"` // comma-separated IDs
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Replication) Reset() {
-	*x = Replication{}
-	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Replication) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Replication) ProtoMessage() {}
-
-func (x *Replication) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Replication.ProtoReflect.Descriptor instead.
-func (*Replication) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_datasetpb_dataset_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *Replication) GetDataset() *evictpb.Dataset {
-	if x != nil {
-		return x.Dataset
-	}
-	return nil
-}
-
-func (x *Replication) GetReplicas() int64 {
-	if x != nil {
-		return x.Replicas
-	}
-	return 0
-}
-
-func (x *Replication) GetMembers() []byte {
-	if x != nil {
-		return x.Members
-	}
-	return nil
-}
-
-// A Reservation is an item of the map "reservations". Its key is the name.
-type Reservation struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Tenant        []byte                 `protobuf:"bytes,2,opt,name=tenant,proto3" json:"tenant,omitempty"`
-	Replication   *Replication           `protobuf:"bytes,3,opt,name=replication,proto3" json:"replication,omitempty"`
-	Pin           bool                   `protobuf:"varint,4,opt,name=pin,proto3" json:"pin,omitempty"`
-	ReservedBytes int64                  `protobuf:"varint,5,opt,name=reserved_bytes,json=reservedBytes,proto3" json:"reserved_bytes,omitempty"`
-	LimitBytes    int64                  `protobuf:"varint,6,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
-	Period        int64                  `protobuf:"varint,7,opt,name=period,proto3" json:"period,omitempty"`
-	Files         []byte                 `protobuf:"bytes,8,opt,name=files,proto3" json:"files,omitempty"` // see evict.FileSet
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Reservation) Reset() {
-	*x = Reservation{}
-	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Reservation) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Reservation) ProtoMessage() {}
-
-func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
-func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_datasetpb_dataset_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *Reservation) GetName() []byte {
-	if x != nil {
-		return x.Name
-	}
-	return nil
-}
-
-func (x *Reservation) GetTenant() []byte {
-	if x != nil {
-		return x.Tenant
-	}
-	return nil
-}
-
-func (x *Reservation) GetReplication() *Replication {
-	if x != nil {
-		return x.Replication
-	}
-	return nil
-}
-
-func (x *Reservation) GetPin() bool {
-	if x != nil {
-		return x.Pin
-	}
-	return false
-}
-
-func (x *Reservation) GetReservedBytes() int64 {
-	if x != nil {
-		return x.ReservedBytes
-	}
-	return 0
-}
-
-func (x *Reservation) GetLimitBytes() int64 {
-	if x != nil {
-		return x.LimitBytes
-	}
-	return 0
-}
-
-func (x *Reservation) GetPeriod() int64 {
-	if x != nil {
-		return x.Period
-	}
-	return 0
-}
-
-func (x *Reservation) GetFiles() []byte {
-	if x != nil {
-		return x.Files
-	}
-	return nil
-}
-
-// State is the file in which a node saves its registry.
-type State struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	NodeClaims    *replicatedpb.Entries  `protobuf:"bytes,1,opt,name=node_claims,json=nodeClaims,proto3" json:"node_claims,omitempty"`
-	TenantClaims  *replicatedpb.Entries  `protobuf:"bytes,2,opt,name=tenant_claims,json=tenantClaims,proto3" json:"tenant_claims,omitempty"`
-	Pins          *replicatedpb.Entries  `protobuf:"bytes,3,opt,name=pins,proto3" json:"pins,omitempty"`
-	Replications  *replicatedpb.Entries  `protobuf:"bytes,4,opt,name=replications,proto3" json:"replications,omitempty"`
-	Reservations  *replicatedpb.Entries  `protobuf:"bytes,5,opt,name=reservations,proto3" json:"reservations,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *State) Reset() {
-	*x = State{}
-	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *State) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*State) ProtoMessage() {}
-
-func (x *State) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_datasetpb_dataset_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use State.ProtoReflect.Descriptor instead.
-func (*State) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_datasetpb_dataset_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *State) GetNodeClaims() *replicatedpb.Entries {
-	if x != nil {
-		return x.NodeClaims
-	}
-	return nil
-}
-
-func (x *State) GetTenantClaims() *replicatedpb.Entries {
-	if x != nil {
-		return x.TenantClaims
-	}
-	return nil
-}
-
-func (x *State) GetPins() *replicatedpb.Entries {
-	if x != nil {
-		return x.Pins
-	}
-	return nil
-}
-
-func (x *State) GetReplications() *replicatedpb.Entries {
-	if x != nil {
-		return x.Replications
-	}
-	return nil
-}
-
-func (x *State) GetReservations() *replicatedpb.Entries {
-	if x != nil {
-		return x.Reservations
-	}
-	return nil
-}
-
 var File_internal_dataset_datasetpb_dataset_proto protoreflect.FileDescriptor
 
 const file_internal_dataset_datasetpb_dataset_proto_rawDesc = "" +
 	"\n" +
-	"(internal/dataset/datasetpb/dataset.proto\x12\x14shardwell.dataset.v1\x1a\x1fcache/evict/evictpb/evict.proto\x1a-peer/replicated/replicatedpb/replicated.proto\"J\n" +
+	"(internal/dataset/datasetpb/dataset.proto\x12\x14shardwell.dataset.v1\x1a\x1fcache/evict/evictpb/evict.proto\"J\n" +
 	"\x11InvalidateRequest\x125\n" +
 	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\"=\n" +
 	"\x12InvalidateResponse\x12'\n" +
 	"\x0fdropped_entries\x18\x01 \x01(\x03R\x0edroppedEntries\"g\n" +
 	"\x14DeferredInvalidation\x125\n" +
 	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\x12\x18\n" +
-	"\amembers\x18\x02 \x03(\tR\amembers\"\xe0\x01\n" +
-	"\x05Claim\x125\n" +
-	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\x129\n" +
-	"\x06policy\x18\x02 \x01(\x0e2!.shardwell.dataset.v1.CachePolicyR\x06policy\x12\x1f\n" +
-	"\vquota_bytes\x18\x03 \x01(\x03R\n" +
-	"quotaBytes\x12\x16\n" +
-	"\x06tenant\x18\x04 \x01(\fR\x06tenant\x12\x1a\n" +
-	"\bsnapshot\x18\x05 \x01(\bR\bsnapshot\x12\x10\n" +
-	"\x03job\x18\x06 \x01(\fR\x03job\"\xbe\x01\n" +
-	"\x03Pin\x125\n" +
+	"\amembers\x18\x02 \x03(\tR\amembers\"\xcf\x03\n" +
+	"\x04Rule\x125\n" +
 	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\x12\x1a\n" +
-	"\bsnapshot\x18\x02 \x01(\fR\bsnapshot\x12%\n" +
-	"\x0ereserved_bytes\x18\x03 \x01(\x03R\rreservedBytes\x12=\n" +
-	"\bmanifest\x18\x04 \x01(\v2!.shardwell.dataset.v1.ManifestRefR\bmanifest\"D\n" +
+	"\bsnapshot\x18\x02 \x01(\fR\bsnapshot\x12\x14\n" +
+	"\x05files\x18\x03 \x01(\fR\x05files\x12\x16\n" +
+	"\x06tenant\x18\x04 \x01(\fR\x06tenant\x12\x10\n" +
+	"\x03job\x18\x05 \x01(\fR\x03job\x12\x12\n" +
+	"\x04name\x18\x06 \x01(\fR\x04name\x12\x16\n" +
+	"\x06period\x18\a \x01(\x03R\x06period\x12\x12\n" +
+	"\x04rank\x18\b \x01(\rR\x04rank\x12\x16\n" +
+	"\x06policy\x18\t \x01(\tR\x06policy\x12\x1f\n" +
+	"\vquota_bytes\x18\n" +
+	" \x01(\x03R\n" +
+	"quotaBytes\x12\x1a\n" +
+	"\breplicas\x18\v \x01(\x12R\breplicas\x12\x18\n" +
+	"\amembers\x18\f \x01(\fR\amembers\x12%\n" +
+	"\x0ereserved_bytes\x18\r \x01(\x03R\rreservedBytes\x12\x1f\n" +
+	"\vlimit_bytes\x18\x0e \x01(\x03R\n" +
+	"limitBytes\x12=\n" +
+	"\bmanifest\x18\x0f \x01(\v2!.shardwell.dataset.v1.ManifestRefR\bmanifest\"D\n" +
 	"\vManifestRef\x12\x16\n" +
 	"\x06sha256\x18\x01 \x01(\fR\x06sha256\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\"z\n" +
-	"\vReplication\x125\n" +
-	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\x12\x1a\n" +
-	"\breplicas\x18\x02 \x01(\x03R\breplicas\x12\x18\n" +
-	"\amembers\x18\x03 \x01(\fR\amembers\"\x86\x02\n" +
-	"\vReservation\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\fR\x04name\x12\x16\n" +
-	"\x06tenant\x18\x02 \x01(\fR\x06tenant\x12C\n" +
-	"\vreplication\x18\x03 \x01(\v2!.shardwell.dataset.v1.ReplicationR\vreplication\x12\x10\n" +
-	"\x03pin\x18\x04 \x01(\bR\x03pin\x12%\n" +
-	"\x0ereserved_bytes\x18\x05 \x01(\x03R\rreservedBytes\x12\x1f\n" +
-	"\vlimit_bytes\x18\x06 \x01(\x03R\n" +
-	"limitBytes\x12\x16\n" +
-	"\x06period\x18\a \x01(\x03R\x06period\x12\x14\n" +
-	"\x05files\x18\b \x01(\fR\x05files\"\xd3\x02\n" +
-	"\x05State\x12A\n" +
-	"\vnode_claims\x18\x01 \x01(\v2 .shardwell.replicated.v1.EntriesR\n" +
-	"nodeClaims\x12E\n" +
-	"\rtenant_claims\x18\x02 \x01(\v2 .shardwell.replicated.v1.EntriesR\ftenantClaims\x124\n" +
-	"\x04pins\x18\x03 \x01(\v2 .shardwell.replicated.v1.EntriesR\x04pins\x12D\n" +
-	"\freplications\x18\x04 \x01(\v2 .shardwell.replicated.v1.EntriesR\freplications\x12D\n" +
-	"\freservations\x18\x05 \x01(\v2 .shardwell.replicated.v1.EntriesR\freservations*R\n" +
-	"\vCachePolicy\x12\x16\n" +
-	"\x12CACHE_POLICY_EPOCH\x10\x00\x12\x14\n" +
-	"\x10CACHE_POLICY_LRU\x10\x01\x12\x15\n" +
-	"\x11CACHE_POLICY_NONE\x10\x022k\n" +
+	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes2k\n" +
 	"\bMetadata\x12_\n" +
 	"\n" +
 	"Invalidate\x12'.shardwell.dataset.v1.InvalidateRequest\x1a(.shardwell.dataset.v1.InvalidateResponseB;Z9github.com/shardwell/shardwell/internal/dataset/datasetpbb\x06proto3"
@@ -728,43 +423,27 @@ func file_internal_dataset_datasetpb_dataset_proto_rawDescGZIP() []byte {
 	return file_internal_dataset_datasetpb_dataset_proto_rawDescData
 }
 
-var file_internal_dataset_datasetpb_dataset_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_internal_dataset_datasetpb_dataset_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_internal_dataset_datasetpb_dataset_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_internal_dataset_datasetpb_dataset_proto_goTypes = []any{
-	(CachePolicy)(0),             // 0: shardwell.dataset.v1.CachePolicy
-	(*InvalidateRequest)(nil),    // 1: shardwell.dataset.v1.InvalidateRequest
-	(*InvalidateResponse)(nil),   // 2: shardwell.dataset.v1.InvalidateResponse
-	(*DeferredInvalidation)(nil), // 3: shardwell.dataset.v1.DeferredInvalidation
-	(*Claim)(nil),                // 4: shardwell.dataset.v1.Claim
-	(*Pin)(nil),                  // 5: shardwell.dataset.v1.Pin
-	(*ManifestRef)(nil),          // 6: shardwell.dataset.v1.ManifestRef
-	(*Replication)(nil),          // 7: shardwell.dataset.v1.Replication
-	(*Reservation)(nil),          // 8: shardwell.dataset.v1.Reservation
-	(*State)(nil),                // 9: shardwell.dataset.v1.State
-	(*evictpb.Dataset)(nil),      // 10: shardwell.evict.v1.Dataset
-	(*replicatedpb.Entries)(nil), // 11: shardwell.replicated.v1.Entries
+	(*InvalidateRequest)(nil),    // 0: shardwell.dataset.v1.InvalidateRequest
+	(*InvalidateResponse)(nil),   // 1: shardwell.dataset.v1.InvalidateResponse
+	(*DeferredInvalidation)(nil), // 2: shardwell.dataset.v1.DeferredInvalidation
+	(*Rule)(nil),                 // 3: shardwell.dataset.v1.Rule
+	(*ManifestRef)(nil),          // 4: shardwell.dataset.v1.ManifestRef
+	(*evictpb.Dataset)(nil),      // 5: shardwell.evict.v1.Dataset
 }
 var file_internal_dataset_datasetpb_dataset_proto_depIdxs = []int32{
-	10, // 0: shardwell.dataset.v1.InvalidateRequest.dataset:type_name -> shardwell.evict.v1.Dataset
-	10, // 1: shardwell.dataset.v1.DeferredInvalidation.dataset:type_name -> shardwell.evict.v1.Dataset
-	10, // 2: shardwell.dataset.v1.Claim.dataset:type_name -> shardwell.evict.v1.Dataset
-	0,  // 3: shardwell.dataset.v1.Claim.policy:type_name -> shardwell.dataset.v1.CachePolicy
-	10, // 4: shardwell.dataset.v1.Pin.dataset:type_name -> shardwell.evict.v1.Dataset
-	6,  // 5: shardwell.dataset.v1.Pin.manifest:type_name -> shardwell.dataset.v1.ManifestRef
-	10, // 6: shardwell.dataset.v1.Replication.dataset:type_name -> shardwell.evict.v1.Dataset
-	7,  // 7: shardwell.dataset.v1.Reservation.replication:type_name -> shardwell.dataset.v1.Replication
-	11, // 8: shardwell.dataset.v1.State.node_claims:type_name -> shardwell.replicated.v1.Entries
-	11, // 9: shardwell.dataset.v1.State.tenant_claims:type_name -> shardwell.replicated.v1.Entries
-	11, // 10: shardwell.dataset.v1.State.pins:type_name -> shardwell.replicated.v1.Entries
-	11, // 11: shardwell.dataset.v1.State.replications:type_name -> shardwell.replicated.v1.Entries
-	11, // 12: shardwell.dataset.v1.State.reservations:type_name -> shardwell.replicated.v1.Entries
-	1,  // 13: shardwell.dataset.v1.Metadata.Invalidate:input_type -> shardwell.dataset.v1.InvalidateRequest
-	2,  // 14: shardwell.dataset.v1.Metadata.Invalidate:output_type -> shardwell.dataset.v1.InvalidateResponse
-	14, // [14:15] is the sub-list for method output_type
-	13, // [13:14] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	5, // 0: shardwell.dataset.v1.InvalidateRequest.dataset:type_name -> shardwell.evict.v1.Dataset
+	5, // 1: shardwell.dataset.v1.DeferredInvalidation.dataset:type_name -> shardwell.evict.v1.Dataset
+	5, // 2: shardwell.dataset.v1.Rule.dataset:type_name -> shardwell.evict.v1.Dataset
+	4, // 3: shardwell.dataset.v1.Rule.manifest:type_name -> shardwell.dataset.v1.ManifestRef
+	0, // 4: shardwell.dataset.v1.Metadata.Invalidate:input_type -> shardwell.dataset.v1.InvalidateRequest
+	1, // 5: shardwell.dataset.v1.Metadata.Invalidate:output_type -> shardwell.dataset.v1.InvalidateResponse
+	5, // [5:6] is the sub-list for method output_type
+	4, // [4:5] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_internal_dataset_datasetpb_dataset_proto_init() }
@@ -777,14 +456,13 @@ func file_internal_dataset_datasetpb_dataset_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_dataset_datasetpb_dataset_proto_rawDesc), len(file_internal_dataset_datasetpb_dataset_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   9,
+			NumEnums:      0,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_internal_dataset_datasetpb_dataset_proto_goTypes,
 		DependencyIndexes: file_internal_dataset_datasetpb_dataset_proto_depIdxs,
-		EnumInfos:         file_internal_dataset_datasetpb_dataset_proto_enumTypes,
 		MessageInfos:      file_internal_dataset_datasetpb_dataset_proto_msgTypes,
 	}.Build()
 	File_internal_dataset_datasetpb_dataset_proto = out.File

@@ -189,13 +189,13 @@ func (n *Node) Walk(_ context.Context, want func(ring.Key) bool, visit func(chun
 	return 0, nil
 }
 
-// State is a [dataset.StateStore] in memory.
+// State is a [replicated.StateStore] in memory.
 type State struct {
 	Gate  chan struct{} // if set, writes wait until it is closed
 	files sync.Map
 }
 
-// ReadState implements [dataset.StateStore].
+// ReadState implements [replicated.StateStore].
 func (s *State) ReadState(name string, _ int64) ([]byte, error) {
 	if data, ok := s.files.Load(name); ok {
 		return data.([]byte), nil
@@ -203,7 +203,7 @@ func (s *State) ReadState(name string, _ int64) ([]byte, error) {
 	return nil, fs.ErrNotExist
 }
 
-// WriteState implements [dataset.StateStore].
+// WriteState implements [replicated.StateStore].
 func (s *State) WriteState(name string, data []byte) error {
 	if s.Gate != nil {
 		<-s.Gate

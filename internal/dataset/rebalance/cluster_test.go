@@ -109,8 +109,8 @@ func withCluster(t *testing.T, s shape, test func(*testing.T, *testCluster)) {
 			members[i].NoOwner = i >= s.owners
 		}
 		c.SetMembers(members)
-		rule := dataset.Replication{Dataset: evict.Dataset{Origin: "https://o", Bucket: "b"}, Replicas: s.replicas}
-		if err := c.Nodes[0].Policy.Registry.Replicate(t.Context(), []dataset.Replication{rule}, 100*time.Hour); err != nil {
+		rule := dataset.Rule{Dataset: evict.Dataset{Origin: "https://o", Bucket: "b"}, Replicas: s.replicas}
+		if err := c.Nodes[0].Policy.Registry.Replicate(t.Context(), []dataset.Rule{rule}, 100*time.Hour); err != nil {
 			t.Fatal(err)
 		}
 		for i := range int64(s.objects) {

@@ -122,7 +122,7 @@ func (r *actionRun) run(ctx context.Context, action Action) error {
 		sum.Shortfalls, err = r.shortfalls(ctx, a)
 		if err == nil && len(sum.Shortfalls) == 0 && r.spec.Pin > 0 {
 			pins, capacity := r.pins()
-			err = r.cfg.Policy.Registry.CheckPins(pins, r.spec.Pin, capacity)
+			err = r.cfg.Policy.Registry.CheckPins(pins, capacity)
 		}
 	case Check:
 		err = d.run(ctx, a)

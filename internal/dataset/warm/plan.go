@@ -208,13 +208,13 @@ func (p *plan) sizeOf(obj chunk.Object, index uint32) int64 {
 }
 
 // pins returns a pin for each dataset, and the cluster's capacity as the members advertise it.
-func (p *plan) pins() (pins []dataset.Pin, capacityBytes int64) {
+func (p *plan) pins() (pins []dataset.Rule, capacityBytes int64) {
 	copies := int64(p.spec.replicas())
 	if p.spec.EveryNode {
 		copies = int64(len(p.selected()))
 	}
 	for _, ds := range p.datasets {
-		pins = append(pins, dataset.Pin{Dataset: ds, Snapshot: p.spec.Snapshot})
+		pins = append(pins, dataset.Rule{Dataset: ds, Snapshot: p.spec.Snapshot})
 	}
 	i := 0
 	for _, obj := range p.objects.all() {
@@ -233,7 +233,7 @@ func (p *plan) pins() (pins []dataset.Pin, capacityBytes int64) {
 
 // attachManifests stores the metadata that serves the pins during an outage. For a snapshot, that
 // is only the version of its manifest: live mounts must not see the snapshot's older objects.
-func (p *plan) attachManifests(ctx context.Context, pins []dataset.Pin) (err error) {
+func (p *plan) attachManifests(ctx context.Context, pins []dataset.Rule) (err error) {
 	saved := make(map[objstore.Bucket]dataset.ManifestRef)
 	for i, pin := range pins {
 		if pin.Snapshot != "" && pin.Dataset != objectDataset(p.snapshotManifest) {

@@ -89,10 +89,10 @@ func (r *jobRun) execute(ctx context.Context, id string) ([]outcome, error) {
 	if err := r.retain(ctx, false); err != nil {
 		return nil, err
 	}
-	var claims []dataset.Claim
+	var claims []dataset.Rule
 	for _, ds := range r.datasets {
 		claims = append(claims,
-			dataset.Claim{Dataset: ds, Policy: evict.Epoch, Job: id, Snapshot: r.spec.Snapshot != ""})
+			dataset.Rule{Dataset: ds, Policy: evict.Epoch, Job: id, Snapshot: r.spec.Snapshot})
 	}
 	defer r.registry.Claim(ctx, claims...)()
 	defer backoff.Every(ctx, fullCopyTTL/4, func(ctx context.Context) {
@@ -135,10 +135,10 @@ func (r *jobRun) retain(ctx context.Context, withManifests bool) error {
 }
 
 func (r *jobRun) replicate(ctx context.Context) error {
-	rule := dataset.Replication{Replicas: r.spec.replicas()}
+	rule := dataset.Rule{Replicas: r.spec.replicas()}
 	ttl := replicaTTL
 	if r.spec.EveryNode {
-		rule.Replicas, ttl = 0, fullCopyTTL
+		rule.Replicas, ttl = dataset.EveryMember, fullCopyTTL
 		if len(r.spec.Nodes) > 0 {
 			rule.Members = strings.Join(r.selected(), ",")
 			if rule.Members == "" {
@@ -149,7 +149,7 @@ func (r *jobRun) replicate(ctx context.Context) error {
 	if rule.Replicas == 1 {
 		return nil
 	}
-	var rules []dataset.Replication
+	var rules []dataset.Rule
 	for _, rule.Dataset = range r.datasets {
 		rules = append(rules, rule)
 	}

@@ -42,7 +42,7 @@ func mountStorm(t *testing.T, size, datasets int) (mean float64, most int64) {
 		for i, n := range c.Nodes {
 			ds := evict.Dataset{Origin: "https://o", Bucket: "b", Prefix: fmt.Sprint(i%datasets, "/")}
 			time.AfterFunc(time.Duration(r.IntN(100))*time.Millisecond, func() {
-				n.Policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: ds})
+				n.Policy.Registry.Claim(t.Context(), dataset.Rule{Dataset: ds})
 			})
 		}
 		time.Sleep(10 * time.Second)

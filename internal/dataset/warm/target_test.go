@@ -262,7 +262,7 @@ func TestTargetPinsAreIndependent(t *testing.T) {
 		expect(t, "class with another tenant's pin", c.class(), evict.Pinned)
 		expect(t, "owners", c.owners("d/0"), 2)
 
-		release := c.Nodes[0].Policy.Registry.Claim(t.Context(), dataset.Claim{
+		release := c.Nodes[0].Policy.Registry.Claim(t.Context(), dataset.Rule{
 			Dataset: evict.Dataset{Origin: testBucket.Origin, Bucket: testBucket.Name}, Policy: evict.LRU})
 		expect(t, "class under the administrator's mount", c.class(), evict.Recent)
 		release()
@@ -299,7 +299,7 @@ func TestFrequentListingsRenewRarely(t *testing.T) {
 	withCluster(t, 2, numbered("d/%d", 4), func(t *testing.T, c *testCluster) {
 		target := newTarget("a", "x")
 		target.RefreshInterval = time.Minute
-		seen := make(map[dataset.Reservation]bool)
+		seen := make(map[dataset.Rule]bool)
 		for range 90 {
 			c.syncUntil(target, PhaseCached)
 			time.Sleep(target.RefreshInterval)

@@ -204,38 +204,38 @@ func (p *pass) reserve(ctx context.Context) error {
 		spec: Spec{Replicas: t.Replicas, EveryNode: t.EveryNode, Nodes: t.Nodes},
 	}
 	copies := p.plan.spec.replicas()
-	rule := dataset.Replication{Dataset: p.dir, Replicas: copies}
+	res := dataset.Rule{
+		Dataset:    p.dir,
+		Name:       t.Name,
+		Tenant:     t.Tenant,
+		Replicas:   copies,
+		Period:     p.expiry().Truncate(renewalPeriod).Unix(),
+		LimitBytes: t.LimitBytes,
+	}
 	if t.EveryNode {
 		selected := p.plan.selected()
-		rule.Replicas = 0
+		res.Replicas = dataset.EveryMember
 		copies = len(selected)
 		if copies == 0 {
 			cfg.Policy.Registry.Unreserve(t.Name)
 			return p.discard(PhaseNoNodes, "no selected node is a member of the cluster")
 		}
 		if len(t.Nodes) > 0 { // the chunks' owners keep a copy too
-			rule.Members = strings.Join(selected, ",")
+			res.Members = strings.Join(selected, ",")
 			copies = min(copies+1, len(cfg.Members()))
 		}
 	}
-	var size int64
 	for _, obj := range p.objects.all() {
-		size = p.plan.addCopies(size, obj, int64(copies))
+		res.Bytes = p.plan.addCopies(res.Bytes, obj, int64(copies))
 	}
-	res := dataset.Reservation{
-		Name:        t.Name,
-		Tenant:      t.Tenant,
-		Replication: rule,
-		Pin:         t.Pin,
-		Period:      p.expiry().Truncate(renewalPeriod).Unix(),
-		Bytes:       size,
-		LimitBytes:  t.LimitBytes,
+	if t.Pin {
+		res.Rank = dataset.Pinned
 	}
 	if chunk.IsHubOrigin(p.dir.Origin) {
 		res.Files = evict.NewFileSet(p.objects.len(), p.objects.all())
 	}
 	req := &warmpb.ReserveRequest{
-		Reservation: dataset.EncodeReservation(res.Name, res),
+		Reservation: dataset.EncodeRule(res),
 		Ttl:         durationpb.New(time.Until(p.expiry())),
 	}
 	resp, err := p.table.client(t.Tenant).Reserve(ctx, req, rpc.Timeout(targetTimeout))

@@ -86,7 +86,7 @@ func (s targetServer) Release(_ context.Context, req *warmpb.ReleaseRequest) (*w
 }
 
 func (s targetServer) Reserve(ctx context.Context, req *warmpb.ReserveRequest) (*warmpb.ReserveResponse, error) {
-	_, reservation := dataset.DecodeReservation(req.GetReservation())
+	reservation := dataset.DecodeRule(req.GetReservation())
 	resp := &warmpb.ReserveResponse{}
 	if err := s.table.cfg.Policy.Registry.Reserve(ctx, reservation, req.GetTtl().AsDuration()); err != nil {
 		resp.Refusal = protoconv.Text(err.Error())

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/budget"
-	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -274,7 +274,7 @@ func TestUnfinishedWarmUpKeepsEarlierManifests(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		expect(t, "pins during the job", c.pins(), "[d/@ d/a/@]")
 		c.await(0, job, Done)
-		expect(t, "pins afterwards", c.pins(), "[d/@]")
+		expect(t, "pins afterwards", c.pins(), "[d/@ d/a/@]")
 	})
 }
 
@@ -284,7 +284,7 @@ func TestPinThatDoesNotFit(t *testing.T) {
 			c.Update(n.ID, func(m *member.Member) { m.CapacityBytes = 8 * mib })
 		}
 		spec := Spec{Sources: wholeBucket, Pin: time.Hour, Replicas: 2}
-		if err := c.services[0].Apply(t.Context(), Plan, spec, nil, func(Event) error { return nil }); !errors.As(err, new(*evict.PinError)) {
+		if err := c.services[0].Apply(t.Context(), Plan, spec, nil, func(Event) error { return nil }); !errors.As(err, new(*dataset.PinError)) {
 			t.Errorf("dry run: %v, want a PinError", err)
 		}
 		c.run(spec, Failed)

@@ -7,15 +7,13 @@
 package warmpb
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
+	datasetpb "github.com/shardwell/shardwell/internal/dataset/datasetpb"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
-
-	datasetpb "github.com/shardwell/shardwell/internal/dataset/datasetpb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -475,7 +473,7 @@ func (*ReleaseResponse) Descriptor() ([]byte, []int) {
 
 type ReserveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Reservation   *datasetpb.Reservation `protobuf:"bytes,1,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	Reservation   *datasetpb.Rule        `protobuf:"bytes,1,opt,name=reservation,proto3" json:"reservation,omitempty"`
 	Ttl           *durationpb.Duration   `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -511,7 +509,7 @@ func (*ReserveRequest) Descriptor() ([]byte, []int) {
 	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *ReserveRequest) GetReservation() *datasetpb.Reservation {
+func (x *ReserveRequest) GetReservation() *datasetpb.Rule {
 	if x != nil {
 		return x.Reservation
 	}
@@ -1609,9 +1607,9 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"$\n" +
 	"\x0eReleaseRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x11\n" +
-	"\x0fReleaseResponse\"\x82\x01\n" +
-	"\x0eReserveRequest\x12C\n" +
-	"\vreservation\x18\x01 \x01(\v2!.shardwell.dataset.v1.ReservationR\vreservation\x12+\n" +
+	"\x0fReleaseResponse\"{\n" +
+	"\x0eReserveRequest\x12<\n" +
+	"\vreservation\x18\x01 \x01(\v2\x1a.shardwell.dataset.v1.RuleR\vreservation\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"+\n" +
 	"\x0fReserveResponse\x12\x18\n" +
 	"\arefusal\x18\x01 \x01(\tR\arefusal\"\xc7\x02\n" +
@@ -1758,40 +1756,40 @@ func file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP() []byte {
 
 var file_internal_dataset_warm_warmpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_internal_dataset_warm_warmpb_warm_proto_goTypes = []any{
-	(*PutRequest)(nil),            // 0: shardwell.warm.v1.PutRequest
-	(*PutResponse)(nil),           // 1: shardwell.warm.v1.PutResponse
-	(*GetRequest)(nil),            // 2: shardwell.warm.v1.GetRequest
-	(*GetResponse)(nil),           // 3: shardwell.warm.v1.GetResponse
-	(*ListRequest)(nil),           // 4: shardwell.warm.v1.ListRequest
-	(*ListResponse)(nil),          // 5: shardwell.warm.v1.ListResponse
-	(*ReadListRequest)(nil),       // 6: shardwell.warm.v1.ReadListRequest
-	(*ReadListResponse)(nil),      // 7: shardwell.warm.v1.ReadListResponse
-	(*ReleaseRequest)(nil),        // 8: shardwell.warm.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),       // 9: shardwell.warm.v1.ReleaseResponse
-	(*ReserveRequest)(nil),        // 10: shardwell.warm.v1.ReserveRequest
-	(*ReserveResponse)(nil),       // 11: shardwell.warm.v1.ReserveResponse
-	(*Spec)(nil),                  // 12: shardwell.warm.v1.Spec
-	(*Job)(nil),                   // 13: shardwell.warm.v1.Job
-	(*Progress)(nil),              // 14: shardwell.warm.v1.Progress
-	(*NodeProgress)(nil),          // 15: shardwell.warm.v1.NodeProgress
-	(*Missing)(nil),               // 16: shardwell.warm.v1.Missing
-	(*Summary)(nil),               // 17: shardwell.warm.v1.Summary
-	(*NodeSummary)(nil),           // 18: shardwell.warm.v1.NodeSummary
-	(*Shortfall)(nil),             // 19: shardwell.warm.v1.Shortfall
-	(*Target)(nil),                // 20: shardwell.warm.v1.Target
-	(*TargetStatus)(nil),          // 21: shardwell.warm.v1.TargetStatus
-	nil,                           // 22: shardwell.warm.v1.Job.CountsEntry
-	nil,                           // 23: shardwell.warm.v1.Summary.CountsEntry
-	nil,                           // 24: shardwell.warm.v1.TargetStatus.ZoneBytesEntry
-	(*datasetpb.Reservation)(nil), // 25: shardwell.dataset.v1.Reservation
-	(*durationpb.Duration)(nil),   // 26: google.protobuf.Duration
+	(*PutRequest)(nil),          // 0: shardwell.warm.v1.PutRequest
+	(*PutResponse)(nil),         // 1: shardwell.warm.v1.PutResponse
+	(*GetRequest)(nil),          // 2: shardwell.warm.v1.GetRequest
+	(*GetResponse)(nil),         // 3: shardwell.warm.v1.GetResponse
+	(*ListRequest)(nil),         // 4: shardwell.warm.v1.ListRequest
+	(*ListResponse)(nil),        // 5: shardwell.warm.v1.ListResponse
+	(*ReadListRequest)(nil),     // 6: shardwell.warm.v1.ReadListRequest
+	(*ReadListResponse)(nil),    // 7: shardwell.warm.v1.ReadListResponse
+	(*ReleaseRequest)(nil),      // 8: shardwell.warm.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),     // 9: shardwell.warm.v1.ReleaseResponse
+	(*ReserveRequest)(nil),      // 10: shardwell.warm.v1.ReserveRequest
+	(*ReserveResponse)(nil),     // 11: shardwell.warm.v1.ReserveResponse
+	(*Spec)(nil),                // 12: shardwell.warm.v1.Spec
+	(*Job)(nil),                 // 13: shardwell.warm.v1.Job
+	(*Progress)(nil),            // 14: shardwell.warm.v1.Progress
+	(*NodeProgress)(nil),        // 15: shardwell.warm.v1.NodeProgress
+	(*Missing)(nil),             // 16: shardwell.warm.v1.Missing
+	(*Summary)(nil),             // 17: shardwell.warm.v1.Summary
+	(*NodeSummary)(nil),         // 18: shardwell.warm.v1.NodeSummary
+	(*Shortfall)(nil),           // 19: shardwell.warm.v1.Shortfall
+	(*Target)(nil),              // 20: shardwell.warm.v1.Target
+	(*TargetStatus)(nil),        // 21: shardwell.warm.v1.TargetStatus
+	nil,                         // 22: shardwell.warm.v1.Job.CountsEntry
+	nil,                         // 23: shardwell.warm.v1.Summary.CountsEntry
+	nil,                         // 24: shardwell.warm.v1.TargetStatus.ZoneBytesEntry
+	(*datasetpb.Rule)(nil),      // 25: shardwell.dataset.v1.Rule
+	(*durationpb.Duration)(nil), // 26: google.protobuf.Duration
 }
 var file_internal_dataset_warm_warmpb_warm_proto_depIdxs = []int32{
 	13, // 0: shardwell.warm.v1.PutRequest.job:type_name -> shardwell.warm.v1.Job
 	13, // 1: shardwell.warm.v1.PutResponse.job:type_name -> shardwell.warm.v1.Job
 	13, // 2: shardwell.warm.v1.GetResponse.job:type_name -> shardwell.warm.v1.Job
 	13, // 3: shardwell.warm.v1.ListResponse.jobs:type_name -> shardwell.warm.v1.Job
-	25, // 4: shardwell.warm.v1.ReserveRequest.reservation:type_name -> shardwell.dataset.v1.Reservation
+	25, // 4: shardwell.warm.v1.ReserveRequest.reservation:type_name -> shardwell.dataset.v1.Rule
 	26, // 5: shardwell.warm.v1.ReserveRequest.ttl:type_name -> google.protobuf.Duration
 	26, // 6: shardwell.warm.v1.Spec.pin:type_name -> google.protobuf.Duration
 	12, // 7: shardwell.warm.v1.Job.spec:type_name -> shardwell.warm.v1.Spec

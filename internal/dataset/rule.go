@@ -1,0 +1,101 @@
+package dataset
+
+import (
+	"crypto/sha256"
+
+	"github.com/shardwell/shardwell/cache/evict"
+)
+
+// A Rule says who wants a dataset kept, at what rank and in how many copies. The [Registry] method that
+// adds it decides how long it lasts.
+//
+// The administrator's rules override those of tenants. Otherwise each of several overlapping rules
+// applies separately, so a tenant cannot reduce what is cached for another.
+type Rule struct {
+	Dataset evict.Dataset
+	// Snapshot, a location and ID, keeps overwritten versions in the dataset from being freed.
+	Snapshot string
+	// Files may be set for a Hub commit, so that the files that it has replaced are not retained.
+	Files evict.FileSet
+
+	Tenant string // a namespace or an identity; empty for the administrator
+	Job    string // the ID of the warm-up that holds a claim, if any
+	Name   string // of a reservation; unique in the cluster
+	Period int64  // distinguishes the renewal of a reservation from a repeated request
+
+	Rank       Rank
+	Policy     evict.Policy
+	QuotaBytes int64 // for the whole cluster; zero means no quota
+
+	Replicas int    // copies of each chunk, or EveryMember; zero means one
+	Members  string // comma-separated IDs that restrict EveryMember; empty means all
+
+	Bytes      int64       // capacity that a pin or reservation takes, including replicas
+	LimitBytes int64       // bounds the sum of Bytes over the tenant's reservations
+	Manifest   ManifestRef // of a pin; zero if it has none
+}
+
+// EveryMember is the value of Rule.Replicas that keeps a full copy on each member.
+const EveryMember = -1
+
+// A Rank says how a rule protects data from eviction.
+type Rank uint8
+
+// The ranks. Members exchange their numbers.
+const (
+	InUse    Rank = iota // according to the rule's Policy and QuotaBytes
+	Pinned               // above all other data
+	Unranked             // not at all; the rule only adds copies
+)
+
+// A ManifestRef identifies the list of objects that a pin was created for.
+type ManifestRef struct {
+	Digest [sha256.Size]byte
+	Size   int64 // bytes
+}
+
+// key returns the fields that identify the rule. A rule replaces the one with the same key.
+func (r Rule) key() Rule {
+	if r.Name != "" {
+		return Rule{Name: r.Name}
+	}
+	r.Bytes = 0
+	r.Manifest = ManifestRef{}
+	return r
+}
+
+// replication returns the administrator's rule that only adds the copies of r.
+func (r Rule) replication() Rule {
+	return Rule{Dataset: r.Dataset, Rank: Unranked, Replicas: r.Replicas, Members: r.Members}
+}
+
+func (r Rule) isAdmin() bool { return r.Tenant == "" && r.Name == "" }
+
+func (r Rule) isClaim() bool { return r.Rank == InUse && r.Name == "" }
+
+// Limits apply to the whole cluster. The cache scans the rules to classify an object.
+const (
+	maxSlots              = 6144 // of each table, which then fits in one replication message
+	maxTenantClaims       = 256  // slots
+	maxTenantReservations = 512  // slots
+
+	nameBytesPerSlot = 256 // ordinary endpoints, buckets and keys stay below it
+	listBytesPerSlot = 2048
+)
+
+// slots returns how often the rule counts against the limits. Tenants choose its length.
+func (r Rule) slots() int {
+	names := len(r.Dataset.Origin) + len(r.Dataset.Bucket) + len(r.Dataset.Prefix) + len(r.Snapshot)
+	return 1 + names/nameBytesPerSlot + (len(r.Members)+len(r.Files))/listBytesPerSlot
+}
+
+// tenantSlots returns the slots that the tenant of r would have in rules, with r added.
+func (r Rule) tenantSlots(rules []Rule) int {
+	slots := r.slots()
+	for _, other := range rules {
+		if other.Tenant == r.Tenant && other.key() != r.key() {
+			slots += other.slots()
+		}
+	}
+	return slots
+}

@@ -1,0 +1,132 @@
+package dataset
+
+import (
+	"cmp"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// A view is an immutable index of the live rules, read without locks on the data path.
+type view struct {
+	table        *evict.Table    // all ranked rules, and the datasets that were in use
+	admin        *evict.Table    // the administrator's ranked rules
+	quotas       []evict.Use     // the rules that have a quota
+	snapshots    []evict.Dataset // claimed or pinned through a snapshot
+	pins         []Pin           // the administrator's
+	replications []Rule          // of the rules that want several copies
+	claims       []Rule
+	reservations []Rule
+	releasing    bool      // some claim is in its release grace period
+	validUntil   time.Time // the first expiry, or the time to renew claims
+}
+
+func newView(entries []ruleEntry, now time.Time) *view {
+	v := &view{validUntil: now.Add(ClaimTTL / 10)}
+	var uses, adminUses []evict.Use
+	lastUsed := make(map[evict.Dataset]int64) // orders the eviction of idle datasets
+	var live []ruleEntry
+	for _, e := range entries {
+		if e.Live(now) {
+			live = append(live, e)
+		} else if e.Value.isClaim() {
+			lastUsed[e.Value.Dataset] = max(lastUsed[e.Value.Dataset], e.Expires.UnixNano())
+		}
+	}
+	slices.SortFunc(live, compareEntries)
+	for _, e := range live {
+		v.index(e)
+		if e.Value.Rank == Unranked {
+			continue
+		}
+		uses = append(uses, e.Value.use())
+		if e.Value.isAdmin() {
+			adminUses = append(adminUses, e.Value.use())
+		}
+	}
+	for _, ds := range slices.SortedFunc(maps.Keys(lastUsed), Compare) {
+		uses = append(uses, evict.Use{Dataset: ds, UsedUntil: lastUsed[ds]})
+	}
+	v.table = evict.NewTable(uses)
+	v.admin = evict.NewTable(adminUses)
+	return v
+}
+
+// compareEntries orders entries so that the same rules give equal views.
+func compareEntries(x, y ruleEntry) int {
+	a, b := &x.Value, &y.Value
+	return cmp.Or(cmp.Compare(a.Name, b.Name), Compare(a.Dataset, b.Dataset), cmp.Compare(a.Rank, b.Rank),
+		cmp.Compare(a.Policy, b.Policy), cmp.Compare(a.QuotaBytes, b.QuotaBytes),
+		cmp.Compare(a.Replicas, b.Replicas), cmp.Compare(a.Members, b.Members), x.Expires.Compare(y.Expires))
+}
+
+// use returns the rule for the cache. It has no expiry, so that a renewal does not reclassify data.
+func (r Rule) use() evict.Use {
+	u := evict.Use{
+		Dataset: r.Dataset, Policy: r.Policy, QuotaBytes: r.QuotaBytes, Files: r.Files, UsedUntil: math.MaxInt64,
+	}
+	if r.Rank == Pinned {
+		u.PinnedUntil = math.MaxInt64
+	}
+	return u
+}
+
+// index adds a live rule to the lists that it belongs in.
+func (v *view) index(e ruleEntry) {
+	rule := e.Value
+	if e.Expires.Before(v.validUntil) {
+		v.validUntil = e.Expires
+	}
+	if rule.QuotaBytes > 0 {
+		v.quotas = append(v.quotas, rule.use())
+	}
+	if rule.Snapshot != "" {
+		v.snapshots = append(v.snapshots, rule.Dataset)
+	}
+	if rule.Replicas > 1 || rule.Replicas == EveryMember {
+		v.replications = append(v.replications, rule.replication())
+	}
+	switch {
+	case rule.isClaim():
+		v.claims = append(v.claims, rule)
+		v.releasing = v.releasing || e.TTL < ClaimTTL
+	case rule.Name != "":
+		v.reservations = append(v.reservations, rule)
+	case rule.Rank == Pinned:
+		v.pins = append(v.pins, Pin{rule, e.Expires})
+	}
+}
+
+func (v *view) equal(other *view) bool {
+	return slices.Equal(v.table.Uses(), other.table.Uses()) && slices.Equal(v.admin.Uses(), other.admin.Uses()) &&
+		slices.Equal(v.replications, other.replications)
+}
+
+// tableFor returns the table that governs obj. Tenants' claims apply only to objects that the
+// administrator has neither claimed nor pinned.
+func (v *view) tableFor(obj chunk.Object) *evict.Table {
+	governs := func(u evict.Use) bool { return u.Covers(obj) || u.PinnedUntil > 0 && u.MayCover(obj) }
+	if slices.ContainsFunc(v.admin.Uses(), governs) {
+		return v.admin
+	}
+	return v.table
+}
+
+// inSnapshot reports whether a snapshot may need obj even after it is overwritten.
+func (v *view) inSnapshot(obj chunk.Object) bool {
+	return slices.ContainsFunc(v.snapshots, func(ds evict.Dataset) bool { return ds.Covers(obj) })
+}
+
+// Compare orders datasets by origin, bucket and prefix.
+func Compare(a, b evict.Dataset) int {
+	return cmp.Or(cmp.Compare(a.Origin, b.Origin), cmp.Compare(a.Bucket, b.Bucket), cmp.Compare(a.Prefix, b.Prefix))
+}
+
+// URI returns the dataset in the form that users write.
+func URI(ds evict.Dataset) string {
+	return chunk.Object{Origin: ds.Origin, Bucket: ds.Bucket, Key: ds.Prefix}.URI()
+}
