@@ -115,10 +115,15 @@ func (d *diskFile) writeRun(r *run) {
 		d.write(blocks...)
 	}
 	for _, p := range r.pages {
-		if o.moveRefToDisk(p.Index) && !o.hot(p.Index) {
-			o.c.pages.drop(p.key)
-		}
+		o.dropIfStored(p.Index)
 		o.c.pages.unref(p)
+	}
+}
+
+// dropIfStored frees the page of a block that is on disk, unless a peer or a reader is about to use it.
+func (o *object) dropIfStored(block uint32) {
+	if o.moveRefToDisk(block) && !o.hot(block) {
+		o.c.pages.drop(pageKey{o.id, block})
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/rand"
 	"fmt"
+	"path/filepath"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -103,8 +104,14 @@ func slowReceiver(t *testing.T, owned bool, chunks int) {
 	g := chunk.Geometry{ChunkBytes: 512 << 10, BlockBytes: 64 << 10}
 	const budget = 4 << 20
 	origin := objstoretest.NewMem()
-	c, dir := startDiskCache(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, SizeBytes: budget, RelayBytes: 1 << 20, CallTimeout: time.Minute},
+	path := t.TempDir()
+	c, dir := startDiskCache(t, origin, disk.Config{Path: path, Geometry: g, SizeBytes: budget, RelayBytes: 1 << 20, CallTimeout: time.Minute},
 		cache.Config{OwnsPart: func(chunk.Object, chunk.ObjectID) bool { return owned }})
+	// Opening the object would count as a use, and keep it from ever becoming the oldest.
+	stored := func(obj chunk.Object) bool {
+		files, _ := filepath.Glob(filepath.Join(path, "objects", "*", obj.ID().String()+".*"))
+		return len(files) > 0
+	}
 	read := func(key string, bytes int) chunk.Object {
 		data := make([]byte, bytes)
 		rand.Read(data)
@@ -148,6 +155,9 @@ func slowReceiver(t *testing.T, owned bool, chunks int) {
 				f.Close()
 			}
 			churn("during")
+			if !stored(obj) {
+				t.Error("object evicted during the send")
+			}
 		}
 		send(half, p.Len)
 		if off := int(p.Index) * int(g.BlockBytes); p.Index != next || chunk.Checksum(got) != p.CRC || !bytes.Equal(got, data[off:off+p.Len]) {
@@ -163,13 +173,8 @@ func slowReceiver(t *testing.T, owned bool, chunks int) {
 		t.Errorf("%d bytes used, budget %d", used, budget)
 	}
 	end := time.Now().Add(30 * time.Second)
-	for i := 0; ; i++ {
+	for i := 0; stored(obj); i++ {
 		churn(fmt.Sprint("after", i, "-"))
-		f, err := dir.Find(obj.ID())
-		if err != nil {
-			break // evicted
-		}
-		f.Release()
 		if time.Now().After(end) {
 			t.Fatal("object not evicted after the send")
 		}
@@ -238,4 +243,30 @@ func readSlowly(t *testing.T, c *cache.Cache, obj chunk.Object, alone bool) {
 			return
 		}
 	}
+}
+
+// An owner's memory must not grow with the data that it has passed on, even if the disk is faster than the peer.
+func TestServedBlocksLeaveMemory(t *testing.T) {
+	g := chunk.Geometry{ChunkBytes: 512 << 10, BlockBytes: 64 << 10}
+	origin := objstoretest.NewMem()
+	arena := newArena(t, g, 256)
+	c, dir := startDiskCache(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, CallTimeout: time.Minute}, cache.Config{Arena: arena})
+	await := func(what string, done func() bool) {
+		for start := time.Now(); !done(); time.Sleep(time.Millisecond) {
+			if time.Since(start) > 30*time.Second {
+				t.Fatalf("timed out waiting until %s", what)
+			}
+		}
+	}
+	obj := object(origin, "k", bytes.Repeat([]byte{1}, int(g.ChunkBytes)))
+	span := g.ChunkSpan(obj.Size, 0)
+	req := chunk.Request{Object: obj, ID: obj.ID(), Span: span, From: "slow", Level: chunk.LevelOwner + 1}
+	err := c.ServeBlocks(t.Context(), req, func(chunk.BlockRef) error {
+		await("the chunk is stored", func() bool { return dir.Stats().StoredBlocks.Load() == int64(span.Count) })
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	await("all buffers are free", func() bool { return arena.InUse() == 0 })
 }

@@ -61,6 +61,9 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 				from = upstream
 			}
 			w.finish(b, ok)
+			if awaited.Has(b) && o.disk.has(b) {
+				o.dropIfStored(b) // the write has overtaken this peer
+			}
 			if ok {
 				o.countServed(b, from)
 				progress = true
