@@ -229,7 +229,7 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 		}
 	}
 	f.publish(b, pg, from)
-	c.sched.blockArrived(f, b)
+	c.sched.blockArrived(f, b, from)
 }
 
 // publish attaches a block to its reference and notifies its waiters. If pg, the block's page, is not

@@ -210,8 +210,11 @@ func (s *scheduler) conditions(o *object) chunk.Conditions {
 // requestBlocks returns the size of a request for readahead in o. The parts of a chunk would share one
 // relay, so a broadcast uses whole chunks. The caller holds s.mu.
 func (s *scheduler) requestBlocks(o *object) uint32 {
-	if o.relayed.Load() > 0 {
+	switch {
+	case o.relayed.Load() > 0:
 		return s.geometry.BlocksPerChunk()
+	case !o.fetched.Load():
+		return o.lane.window.UncachedRequestBlocks()
 	}
 	return o.lane.window.RequestBlocks()
 }
@@ -221,7 +224,7 @@ func (s *scheduler) originRequestBlocks(obj chunk.Object) uint32 {
 	l := s.laneFor(obj)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return l.window.RequestBlocks()
+	return l.window.UncachedRequestBlocks()
 }
 
 // firstRequest returns the start of span, up to the end of a request. The caller holds s.mu.
@@ -381,11 +384,13 @@ func (s *scheduler) fetchStarted(f *fetch) {
 	f.stream = f.obj.lane.window.Open(time.Now(), f.req.From == "")
 }
 
-func (s *scheduler) blockArrived(f *fetch, b chunk.Block) {
+func (s *scheduler) blockArrived(f *fetch, b chunk.Block, from Source) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	l := f.obj.lane
 	now := time.Now()
+	f.obj.fetched.Store(true)
+	f.stream.Direct = from == FromOrigin
 	l.window.Observe(&f.stream, now, b)
 	if l.window.Slow(now) && f.delaysStream() {
 		l.yieldUntil = now.Add(yieldTime)

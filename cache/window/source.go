@@ -33,6 +33,7 @@ type source struct {
 
 	latency  best // until the first block
 	interval best // between later blocks
+	direct   best // like interval, but averaged over whole responses that pass through no peer
 	split    bool // see maxChunkTime
 }
 
@@ -88,9 +89,19 @@ func (s *source) measureLatency(r *Stream) {
 // measureSpeed takes a sample from the latest blocks of a response.
 func (s *source) measureSpeed(r *Stream) {
 	interval := r.last.Sub(r.sampleStart) / time.Duration(r.sampled)
+	if s.split {
+		// A burst from a socket buffer, or from a peer that combines several responses, must not end the split.
+		interval = max(interval, s.direct.value)
+	}
 	s.interval.add(r.last, interval, r.quiet || s.requestTime(interval) > 2*s.queueTime())
 	chunkTime := time.Duration(s.maxBlocks) * s.interval.value
 	s.split = chunkTime > maxChunkTime || s.split && chunkTime > maxChunkTime/2
+}
+
+// measureDirect takes a sample from a response of the origin that has ended.
+func (s *source) measureDirect(r *Stream) {
+	body := r.last.Sub(r.start) - s.firstByte()
+	s.direct.add(r.last, body/time.Duration(r.blocks), true)
 }
 
 // A best follows the shortest of recent durations. The zero value has seen none.

@@ -73,10 +73,15 @@ type round struct {
 
 // A Stream is the state that a [Window] keeps for one request.
 type Stream struct {
+	// Direct is set by the caller while the blocks come from the origin without passing through a peer.
+	Direct bool
+
 	own    bool
 	quiet  bool      // few others have been open since its start
 	source *source   // of the latest block; nil before the first
+	start  time.Time // of the request
 	last   time.Time // of the latest block, or of the request
+	blocks int
 
 	sampleStart time.Time
 	sampled     int // blocks since sampleStart
@@ -119,6 +124,9 @@ func (w *Window) Slow(now time.Time) bool {
 // RequestBlocks returns the size of a request for readahead.
 func (w *Window) RequestBlocks() uint32 { return w.slowest().requestBlocks() }
 
+// UncachedRequestBlocks is like RequestBlocks for data that the cluster may not have, whatever was read last.
+func (w *Window) UncachedRequestBlocks() uint32 { return w.uncached.requestBlocks() }
+
 // Charge returns how much of the window a request for the given number of blocks uses. That is bounded,
 // because a long request gets no more of the bandwidth.
 func (w *Window) Charge(blocks uint32) int64 { return int64(min(blocks, w.slowest().bodyBlocks())) }
@@ -158,12 +166,15 @@ func (w *Window) Open(now time.Time, own bool) Stream {
 	if w.open == 1 {
 		w.round.start = now.Add(-max(0, w.lastBlock.Sub(w.round.start))) // idle time is not a measurement
 	}
-	return Stream{own: own, quiet: w.open <= MinRequests, sampleStart: now, last: now}
+	return Stream{own: own, quiet: w.open <= MinRequests, start: now, sampleStart: now, last: now}
 }
 
 // Close records the end of a request.
 func (w *Window) Close(s *Stream) {
 	w.open--
+	if s.Direct && s.blocks >= minSampleBlocks {
+		s.source.measureDirect(s)
+	}
 	if s.sampled >= minSampleBlocks {
 		s.source.measureSpeed(s)
 	}
@@ -204,6 +215,7 @@ func (w *Window) Observe(s *Stream, now time.Time, b chunk.Block) {
 // advance records a block, and takes the samples that it completes.
 func (s *Stream) advance(now time.Time, from *source) {
 	s.last = now
+	s.blocks++
 	s.sampled++
 	switch {
 	case s.source == nil:

@@ -32,7 +32,8 @@ func (p path) route() chunk.Route {
 // A simulation drives a Window in steps of one millisecond.
 type simulation struct {
 	*Window
-	now time.Time
+	now         time.Time
+	throughPeer bool
 }
 
 // transfer receives total bytes. It returns the time taken and the median number of streams.
@@ -64,6 +65,7 @@ func (s *simulation) transfer(p path, total int) (time.Duration, int) {
 				r.partial += min(p.stream, p.link/flowing) / 1000
 			}
 			for ; r.partial >= blockBytes && r.left > 0; r.partial -= blockBytes {
+				r.Direct = !s.throughPeer && p.route() == chunk.RouteOrigin
 				s.Observe(&r.Stream, s.now, chunk.Block{Data: data, Route: p.route()})
 				r.left -= blockBytes
 				if r.left == 0 {
@@ -100,7 +102,7 @@ func TestWindowFillsPath(t *testing.T) {
 		{"cold after warm", &warm, path{1e9, 4e6, 50 * ms}, 256, 0.7, 256},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s := simulation{New(geometry), time.Unix(0, 0)}
+			s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
 			if tt.before != nil {
 				s.transfer(*tt.before, 1<<30)
 			}
@@ -128,7 +130,7 @@ func TestBroadcastKeepsEveryRelayBusy(t *testing.T) {
 
 // Requests follow the speed of one response in both directions.
 func TestRequestSize(t *testing.T) {
-	s := simulation{New(geometry), time.Unix(0, 0)}
+	s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
 	for _, step := range []struct {
 		stream float64
 		want   int64
@@ -139,6 +141,22 @@ func TestRequestSize(t *testing.T) {
 		if got := s.Conditions(s.now).RequestBytes; got != step.want {
 			t.Errorf("%g bytes/s: requests of %d bytes, want %d", step.stream, got, step.want)
 		}
+	}
+}
+
+// After a node is lost, a job finds an uncached shard now and then. What peers have sent meanwhile says nothing
+// about the origin.
+func TestSlowOriginIsRemembered(t *testing.T) {
+	s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
+	s.transfer(path{20e9, 4e6, 50 * time.Millisecond}, 16*chunkBytes)
+	s.throughPeer = true
+	s.transfer(path{20e9, 200e6, 50 * time.Millisecond}, 16*chunkBytes)
+	s.transfer(path{200e6, 200e6, time.Millisecond}, 200*chunkBytes)
+	if got := s.UncachedRequestBlocks() * blockBytes; got != chunkBytes/maxSplit {
+		t.Errorf("requests of %d bytes for uncached data, want %d", got, chunkBytes/maxSplit)
+	}
+	if got := s.RequestBlocks() * blockBytes; got != chunkBytes {
+		t.Errorf("requests of %d bytes for cached data, want whole chunks", got)
 	}
 }
 
@@ -159,7 +177,7 @@ func observeRound(w *Window, now time.Time, n int, d time.Duration, route chunk.
 
 // Header reads and page faults between two large transfers must not close the window.
 func TestWindowSurvivesSmallReads(t *testing.T) {
-	s := simulation{New(geometry), time.Unix(0, 0)}
+	s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
 	s.transfer(path{12.5e9, 20e6, 50 * time.Millisecond}, 1<<30)
 	before := s.rate
 	for _, ms := range []time.Duration{50, 45, 100, 60, 90} {
@@ -172,14 +190,14 @@ func TestWindowSurvivesSmallReads(t *testing.T) {
 
 // A transfer that starts without a small first read must still detect a slow link.
 func TestWindowStartsOnSlowLink(t *testing.T) {
-	s := simulation{New(geometry), time.Unix(0, 0)}
+	s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
 	if _, streams := s.transfer(path{6.25e6, 80e6, 30 * time.Millisecond}, 32*chunkBytes); streams > 16 {
 		t.Errorf("%d streams, want at most %d", streams, 16)
 	}
 }
 
 func TestWindowOpensQuicklyOnFastLink(t *testing.T) {
-	s := simulation{New(geometry), time.Unix(0, 0)}
+	s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
 	const latency, chunkTime = 30 * time.Millisecond, 105 * time.Millisecond
 	if took, _ := s.transfer(path{12.5e9, 80e6, latency}, 32*chunkBytes); took > 3*(latency+minRound/2)+chunkTime {
 		t.Errorf("32 chunks took %v, which is more than three rounds of requests", took)
@@ -188,7 +206,7 @@ func TestWindowOpensQuicklyOnFastLink(t *testing.T) {
 
 func TestBandwidth(t *testing.T) {
 	for _, link := range []float64{60e6, 300e6, 5e9} {
-		s := simulation{New(geometry), time.Unix(0, 0)}
+		s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
 		s.transfer(path{link, 80e6, 30 * time.Millisecond}, 256*chunkBytes)
 		for _, ms := range []time.Duration{50, 45, 100, 60, 90} { // small reads say nothing about the link
 			s.now = observeRound(s.Window, s.now, 8, ms*time.Millisecond, chunk.RouteOrigin)

@@ -231,6 +231,7 @@ func (m *model) transfer() {
 		for ; r.partial >= blockBytes && r.next < r.end; r.partial -= blockBytes {
 			r.worker.arrived[r.next] = true
 			r.next++
+			r.stream.Direct = true
 			n.window.Observe(&r.stream, m.now, block)
 		}
 		if r.next < r.end {
