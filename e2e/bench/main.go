@@ -54,6 +54,7 @@ type group struct {
 // groups lists the benchmarks in run order.
 var groups = []group{
 	{"trainingEpochs", (*bench).trainingEpochs},
+	{"trainingStart", (*bench).trainingStart},
 	{"trainingRestore", (*bench).trainingRestore},
 	{"trainingColumns", (*bench).trainingColumns},
 	{"compareTraining", (*bench).compareTraining},

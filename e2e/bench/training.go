@@ -206,6 +206,28 @@ func (b *bench) trainingEpochs() error {
 	})
 }
 
+// trainingStart measures how long each system takes to restore the job's model on all nodes, in the row cap40.
+func (b *bench) trainingStart() error {
+	rows := trainingRows()
+	row := rows[slices.IndexFunc(rows, func(r trainingRow) bool { return r.name == "cap40" })]
+	for _, system := range []string{systemLocal, systemDirect, systemRclone, systemShardwell} {
+		var seconds []float64
+		for round := range b.rounds {
+			run := trainingRun{trainingCase: row.on(system), round: round}
+			err := run.withNodes("", func() error {
+				took, err := run.restore()
+				seconds = append(seconds, took.Seconds())
+				return err
+			})
+			if err != nil {
+				return fmt.Errorf("%s: %w", system, err)
+			}
+		}
+		b.emit("restore_s", seconds, nil, "%s; %d MB on each of %d nodes", system, modelBytes/1_000_000, row.nodes)
+	}
+	return nil
+}
+
 // utilization returns the samples of an epoch, counted from 0. The only epoch of a system without a cache
 // stands for all.
 func (r trainingResults) utilization(c trainingCase, epoch int) (samples []float64) {

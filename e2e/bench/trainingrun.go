@@ -73,7 +73,16 @@ type trainingNode struct {
 
 // measure runs the job. See [cluster.Options] for build.
 func (r *trainingRun) measure(build string) (result trainingResult, err error) {
-	err = withFileStore(func(s *fileStore) error {
+	err = r.withNodes(build, func() error {
+		result, err = r.runEpochs()
+		return err
+	})
+	return result, err
+}
+
+// withNodes calls f once all nodes are ready to read.
+func (r *trainingRun) withNodes(build string, f func() error) error {
+	return withFileStore(func(s *fileStore) error {
 		r.store = s
 		err := errors.Join(
 			s.addShards(trainingPrefix, r.shards(), r.shardMB),
@@ -88,16 +97,14 @@ func (r *trainingRun) measure(build string) (result trainingResult, err error) {
 		opts := buildCluster(build, 0, s)
 		opts.CacheSize = r.cacheSize()
 		opts.Flags = append(opts.Flags, "--memory", "1Gi")
-		return with(opts, func(c *cluster.Cluster) (err error) {
+		return with(opts, func(c *cluster.Cluster) error {
 			r.cluster = c
 			if err := r.start(); err != nil {
 				return err
 			}
-			result, err = r.runEpochs()
-			return err
+			return f()
 		})
 	})
-	return result, err
 }
 
 // cacheSize returns the bytes of one node's cache, in decimal.
@@ -199,8 +206,21 @@ func (r *trainingRun) replaceNode() (time.Duration, error) {
 	if err := r.addNode(); err != nil {
 		return 0, err
 	}
+	return r.restore()
+}
+
+// restore returns the time in which all nodes read the model.
+func (r *trainingRun) restore() (time.Duration, error) {
+	model := r.store.files[trainingPrefix+"/"+modelName]
 	return atOnce(r.nodes, func(i int) error {
-		return r.store.files[trainingPrefix+"/"+modelName].compare(r.members[i].data + "/" + modelName)
+		location := r.members[i].data + "/" + modelName
+		switch r.system {
+		case systemLocal:
+			location = model.path
+		case systemDirect:
+			return getWhole(clientOf(r.members[i].Host), location, 0, modelBytes)
+		}
+		return model.compare(location)
 	})
 }
 
