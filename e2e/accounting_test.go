@@ -16,7 +16,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// verdictWait allows for several of the ten-second periods that a verdict covers.
+// verdictWait is the period that a verdict covers.
 const verdictWait = time.Minute
 
 type mountReport struct {
@@ -112,7 +112,7 @@ func TestStatusNamesTheBottleneck(t *testing.T) {
 	must(t, c.Nodes[1].Host.Shape(cage.Link{RateMbit: 10000}))
 
 	text := statusOf(t, c, dirs["idle"])
-	if !strings.Contains(text, "Bottleneck: loader") || strings.Contains(text, "cold") {
+	if !strings.Contains(text, "Change:      nothing") || strings.Contains(text, "cold") {
 		t.Errorf("the status of the idle job is:\n%s", text)
 	}
 }

@@ -42,7 +42,7 @@ checks the given configuration.`,
   shardwell doctor --config /etc/shardwell/node.yaml`,
 		ValidArgsFunction: completeURI,
 	}
-	var req report.DoctorRequest
+	var req doctor.Request
 	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeClient, config.ScopeRequest)
 	cmd.Flags().BoolVar(&req.Writable, "writable", false,
 		"test writes under URI with temporary objects, and show which conflicts the origin detects")
@@ -63,7 +63,7 @@ checks the given configuration.`,
 		}
 		d.Findings = append(doctor.StaleMounts(cmd.Context()), d.Findings...)
 		if *asJSON {
-			err = json.NewEncoder(s.out).Encode(d)
+			err = json.NewEncoder(s.out).Encode(report.JSON(d))
 		} else {
 			err = printDiagnosis(s.out, d)
 		}
@@ -75,10 +75,10 @@ checks the given configuration.`,
 	return cmd
 }
 
-func diagnose(ctx context.Context, opts *options, req report.DoctorRequest) (report.Diagnosis, error) {
+func diagnose(ctx context.Context, opts *options, req doctor.Request) (*report.Diagnosis, error) {
 	cfg, err := opts.load()
 	if err != nil {
-		return report.Diagnosis{}, err
+		return nil, err
 	}
 	if opts.file != "" || hasNodeFlags(cfg) {
 		return preflight(ctx, opts, req)
@@ -89,7 +89,7 @@ func diagnose(ctx context.Context, opts *options, req report.DoctorRequest) (rep
 		defer client.Close()
 		return diagnoseNode(ctx, client, opts, req)
 	case !errors.Is(err, control.ErrNoNode):
-		return report.Diagnosis{}, err
+		return nil, err
 	case checkNotService(cfg.ControlSocket) != nil:
 		return diagnoseStoppedService(ctx, opts, req)
 	}
@@ -98,8 +98,8 @@ func diagnose(ctx context.Context, opts *options, req report.DoctorRequest) (rep
 
 // diagnoseNode has the running node perform the checks. If it cannot act with this command's
 // settings, that is a finding, and the node checks only itself.
-func diagnoseNode(ctx context.Context, client *control.Client, opts *options, req report.DoctorRequest) (
-	report.Diagnosis, error) {
+func diagnoseNode(ctx context.Context, client *control.Client, opts *options, req doctor.Request) (
+	*report.Diagnosis, error) {
 	var request auth.Request
 	cfg, problem := opts.resolve()
 	if problem == nil {
@@ -112,21 +112,24 @@ func diagnoseNode(ctx context.Context, client *control.Client, opts *options, re
 	if problem == nil {
 		return client.Doctor(ctx, req)
 	}
-	finding := report.Finding{Check: "settings", Result: report.Fail, Detail: problem.Error(),
+	finding := &report.Finding{Check: "settings", Result: report.Fail, Detail: problem.Error(),
 		Remedy: "correct this shell's settings, or add --node-settings to check the node's"}
 	if req.URI == "" {
 		finding.Result = report.Warn // the shell may never read from S3
 	}
-	d, err := client.Doctor(ctx, report.DoctorRequest{})
+	d, err := client.Doctor(ctx, doctor.Request{})
+	if err != nil {
+		return nil, err
+	}
 	d.Findings = append(d.Findings, finding)
-	return d, err
+	return d, nil
 }
 
 // diagnoseStoppedService checks the configuration of a service that should be running.
-func diagnoseStoppedService(ctx context.Context, opts *options, req report.DoctorRequest) (report.Diagnosis, error) {
+func diagnoseStoppedService(ctx context.Context, opts *options, req doctor.Request) (*report.Diagnosis, error) {
 	service := *opts
 	service.file = serviceConfigFile
-	var d report.Diagnosis
+	var d *report.Diagnosis
 	_, err := service.load()
 	if err != nil {
 		d = doctor.CannotStart("config", err, "correct the file")
@@ -136,14 +139,14 @@ func diagnoseStoppedService(ctx context.Context, opts *options, req report.Docto
 			return d, err
 		}
 	}
-	d.Findings = append(d.Findings, report.Finding{Check: "service", Result: report.Fail,
+	d.Findings = append(d.Findings, &report.Finding{Check: "service", Result: report.Fail,
 		Detail: errServiceDown.Error(),
 		Remedy: "run `systemctl start shardwell`; `journalctl -u shardwell` shows why it stopped"})
 	return d, nil
 }
 
 // preflight checks a configuration without a node.
-func preflight(ctx context.Context, opts *options, req report.DoctorRequest) (report.Diagnosis, error) {
+func preflight(ctx context.Context, opts *options, req doctor.Request) (*report.Diagnosis, error) {
 	cfg, err := opts.resolve()
 	if err != nil {
 		return doctor.CannotStart("identity", err, "correct --profile or the AWS configuration files"), nil
@@ -158,7 +161,7 @@ func preflight(ctx context.Context, opts *options, req report.DoctorRequest) (re
 	return doctor.Preflight(ctx, cfg.Config, req)
 }
 
-func printDiagnosis(out io.Writer, d report.Diagnosis) error {
+func printDiagnosis(out io.Writer, d *report.Diagnosis) error {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	if d.Node == "" {
 		fmt.Fprint(w, "Checked this machine and configuration, not a running node.\n\n")
@@ -166,7 +169,7 @@ func printDiagnosis(out io.Writer, d report.Diagnosis) error {
 		fmt.Fprintf(w, "Checked the running node %s.\n\n", printable.String(d.Node))
 	}
 	for _, f := range d.Findings {
-		result := string(f.Result)
+		result := f.Result
 		if f.Result == report.Warn || f.Result == report.Fail {
 			result = strings.ToUpper(result)
 		}
@@ -180,7 +183,7 @@ func printDiagnosis(out io.Writer, d report.Diagnosis) error {
 	return w.Flush()
 }
 
-func countResults(d report.Diagnosis, result report.Result) (n int) {
+func countResults(d *report.Diagnosis, result string) (n int) {
 	for _, f := range d.Findings {
 		if f.Result == result {
 			n++

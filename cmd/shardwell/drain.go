@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -32,9 +33,9 @@ The node does not start again until you delete the file "drained" in its cache d
 		}
 		defer client.Close()
 		var reported time.Time
-		var last control.DrainProgress
+		last := new(controlpb.DrainReply)
 		progress := newMeter(s.err, "migrated")
-		err = client.Drain(cmd.Context(), func(p control.DrainProgress) error {
+		err = client.Drain(cmd.Context(), func(p *controlpb.DrainReply) error {
 			if p.UploadBytes > 0 && time.Since(reported) >= progressInterval {
 				reported = time.Now()
 				fmt.Fprintf(s.err, "waiting for the upload of %s\n", size(p.UploadBytes))

@@ -24,8 +24,8 @@ func newStatus(s streams) *cobra.Command {
 		Short: "Show the node and its cluster, or what limits the job on a mount",
 		Long: `Without DIR, show the local node's state and its view of the cluster.
 
-With DIR, show what the cache did for the mount that contains DIR, and name its bottleneck: origin, peers,
-disk, cpu or loader. This needs only read access to DIR, so it works in an unprivileged container.
+With DIR, show how long the programs on that mount waited in the last minute, for what, and what to
+change. This needs only read access to DIR, so it works in an unprivileged container.
 
 Use --json in scripts; its field names are stable.`,
 		Example: `  shardwell status
@@ -66,7 +66,7 @@ Use --json in scripts; its field names are stable.`,
 		if *asJSON {
 			enc := json.NewEncoder(s.out)
 			enc.SetIndent("", "  ")
-			return enc.Encode(st)
+			return enc.Encode(report.JSON(st))
 		}
 		return statusTables(s.out, st)
 	}
@@ -74,13 +74,13 @@ Use --json in scripts; its field names are stable.`,
 }
 
 // statusTables prints the non-empty sections of st.
-func statusTables(out io.Writer, st report.Status) error {
+func statusTables(out io.Writer, st *report.Status) error {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	fmt.Fprintf(w, "node %s (%s), version %s\n", printable.String(st.Node), st.ID, st.Version)
+	fmt.Fprintf(w, "node %s (%s), version %s\n", printable.String(st.Node), st.Id, st.Version)
 	switch {
 	case st.Seeds.Alone():
 		fmt.Fprintf(w, "joined none of %s (unreachable, or a different secret)\n", count(st.Seeds.Configured, "seed"))
-	case st.Seeds.Configured > 0:
+	case st.Seeds.GetConfigured() > 0:
 		fmt.Fprintf(w, "%d of %s reachable\n", st.Seeds.Reachable, count(st.Seeds.Configured, "seed"))
 	}
 	memberTable(w, st)
@@ -118,7 +118,7 @@ func statusTables(out io.Writer, st report.Status) error {
 	return w.Flush()
 }
 
-func memberTable(w io.Writer, st report.Status) {
+func memberTable(w io.Writer, st *report.Status) {
 	fmt.Fprintf(w, "\nMEMBER\tADDRESS\tZONE\tRACK\tSTATE\tOWNED SHARE\n")
 	for _, m := range st.Members {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%.1f%%\n", printable.String(m.Name), m.Address, dash(m.Zone), dash(m.Rack),
@@ -132,41 +132,43 @@ func memberTable(w io.Writer, st report.Status) {
 	}
 }
 
-func outageTable(w io.Writer, st report.Status) {
+func outageTable(w io.Writer, st *report.Status) {
 	if len(st.Outages) > 0 {
 		fmt.Fprintf(w, "\nORIGIN OUTAGE\tBUCKET\tSTATE\tSINCE\tSTALE ANSWERS\tCAUSE\n")
 	}
 	for _, o := range st.Outages {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%s\n", printable.String(o.Origin), dash(o.Bucket), o.State,
-			o.Since.Local().Format(time.DateTime), o.StaleAnswers, oneLine(o.Cause))
+			o.Since.AsTime().Local().Format(time.DateTime), o.StaleAnswers, oneLine(o.Cause))
 	}
 	if st.StaleAnswers > 0 {
-		fmt.Fprintf(w, "\n%s served from expired metadata since start-up\n", count(int(st.StaleAnswers), "answer"))
+		fmt.Fprintf(w, "\n%s served from expired metadata since start-up\n", count(st.StaleAnswers, "answer"))
 	}
 }
 
-func datasetTable(w io.Writer, st report.Status) {
+func datasetTable(w io.Writer, st *report.Status) {
 	if len(st.Mounts) > 0 {
 		fmt.Fprintf(w, "\nMOUNT\tON\n")
 	}
 	for _, m := range st.Mounts {
-		fmt.Fprintf(w, "%s\t%s\n", printable.String(m.URI), printable.String(m.Dir))
+		fmt.Fprintf(w, "%s\t%s\n", printable.String(m.Uri), printable.String(m.Dir))
 	}
 	if len(st.Datasets) > 0 {
 		fmt.Fprintf(w, "\nDATASET\tOBJECTS\tBYTES\tCACHED\tLOCAL\n")
 	}
 	for _, d := range st.Datasets {
-		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\n", printable.String(d.URI), d.Objects, size(d.Bytes), size(d.CachedBytes),
+		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\n", printable.String(d.Uri), d.Objects, size(d.Bytes), size(d.CachedBytes),
 			size(d.LocalBytes))
 	}
 	if len(st.Pins) > 0 {
 		fmt.Fprintf(w, "\nPINNED\tBYTES\tUNTIL\n")
 	}
 	for _, p := range st.Pins {
+		uri := p.Uri
 		if p.Snapshot != "" {
-			p.URI += " in " + p.Snapshot[:max(0, strings.LastIndexByte(p.Snapshot, '@'))]
+			uri += " in " + p.Snapshot[:max(0, strings.LastIndexByte(p.Snapshot, '@'))]
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\n", printable.String(p.URI), size(p.Bytes), p.Until.Format(time.DateTime))
+		fmt.Fprintf(w, "%s\t%s\t%s\n", printable.String(uri), size(p.Bytes),
+			p.Until.AsTime().Local().Format(time.DateTime))
 	}
 	if len(st.Broadcasts) > 0 {
 		fmt.Fprintf(w, "\nBROADCAST\tDONE\tRECEIVING\tRATE\tORIGIN COPIES\tMAX/MEAN SENT\n")
@@ -177,12 +179,12 @@ func datasetTable(w io.Writer, st report.Status) {
 	}
 }
 
-func backlogTable(w io.Writer, st report.Status) {
+func backlogTable(w io.Writer, st *report.Status) {
 	if len(st.Backlogs) > 0 {
 		fmt.Fprintf(w, "\nUPLOADING\tCHANGES\tBYTES\tLOCAL\tAGE\tSTUCK\n")
 	}
 	for _, b := range st.Backlogs {
-		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%v\t%s\n", printable.String(cmp.Or(b.URI, b.Dir)), b.Changes, size(b.Bytes),
+		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%v\t%s\n", printable.String(cmp.Or(b.Uri, b.Dir)), b.Changes, size(b.Bytes),
 			size(b.LocalBytes), time.Duration(b.AgeSeconds)*time.Second, dash(oneLine(b.Error)))
 	}
 }
@@ -190,7 +192,7 @@ func backlogTable(w io.Writer, st report.Status) {
 func size(n int64) string { return humanize.IBytes(uint64(max(0, n))) }
 
 // count formats n with a singular or plural noun.
-func count(n int, what string) string {
+func count[N int | int64](n N, what string) string {
 	if n == 1 {
 		return "1 " + what
 	}

@@ -14,19 +14,19 @@ import (
 
 func TestStatusTables(t *testing.T) {
 	var out strings.Builder
-	err := statusTables(&out, report.Status{
-		Node: "n1", ID: "00ff", Version: "1.0",
-		Members: []report.Member{{Name: "n1", Address: "127.0.0.1:7947", Rack: "r1", State: "alive", OwnedShare: 0.5}},
-		Seeds:   report.Seeds{Configured: 1},
-		Refused: []report.Refusal{{Name: "x", Address: "127.0.0.1:1", Reason: "block size\n64Ki"}},
-		Mounts:  []report.Mount{{URI: "s3://b/", Dir: "/data"}},
-		Datasets: []report.Dataset{
-			{URI: "s3://b/", Objects: 3, Bytes: 3 << 30, CachedBytes: 2 << 30, LocalBytes: 1 << 30},
+	err := statusTables(&out, &report.Status{
+		Node: "n1", Id: "00ff", Version: "1.0",
+		Members: []*report.Member{{Name: "n1", Address: "127.0.0.1:7947", Rack: "r1", State: "alive", OwnedShare: 0.5}},
+		Seeds:   &report.Seeds{Configured: 1},
+		Refused: []*report.Refusal{{Name: "x", Address: "127.0.0.1:1", Reason: "block size\n64Ki"}},
+		Mounts:  []*report.Mount{{Uri: "s3://b/", Dir: "/data"}},
+		Datasets: []*report.Dataset{
+			{Uri: "s3://b/", Objects: 3, Bytes: 3 << 30, CachedBytes: 2 << 30, LocalBytes: 1 << 30},
 		},
-		Broadcasts:   []report.Broadcast{{Object: "s3://b/k", NodesDone: 1, NodesReceiving: 2, BytesPerSecond: 1 << 20, OriginCopies: 1, MaxOverMeanSent: 1.25}},
-		Bytes:        report.Bytes{Disk: 5 << 20, PassthroughOpens: 7, FetchedFromOrigin: 1 << 10},
-		Disks:        []report.Disk{{Path: "/nvme", State: "normal", UsedBytes: 1 << 20, BudgetBytes: 1 << 30}},
-		SkippedKeys:  []report.SkippedKey{{Key: "a//b\x1b", Reason: "empty part"}},
+		Broadcasts:   []*report.Broadcast{{Object: "s3://b/k", NodesDone: 1, NodesReceiving: 2, BytesPerSecond: 1 << 20, OriginCopies: 1, MaxOverMeanSent: 1.25}},
+		Bytes:        &report.Bytes{Disk: 5 << 20, PassthroughOpens: 7, FetchedFromOrigin: 1 << 10},
+		Disks:        []*report.Disk{{Path: "/nvme", State: "normal", UsedBytes: 1 << 20, BudgetBytes: 1 << 30}},
+		SkippedKeys:  []*report.SkippedKey{{Key: "a//b\x1b", Reason: "empty part"}},
 		SkippedTotal: 2,
 	})
 	if err != nil {
@@ -71,16 +71,16 @@ func TestWatchStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 25*time.Second)
 		defer cancel()
-		members := slices.Repeat([]report.Member{{Name: "live-node", State: "alive"}}, 1250)
-		members[700] = report.Member{Name: "lost-node", State: "dead"}
+		members := slices.Repeat([]*report.Member{{Name: "live-node", State: "alive"}}, 1250)
+		members[700] = &report.Member{Name: "lost-node", State: "dead"}
 		start := time.Now()
 		var out strings.Builder
-		err := watchStatus(ctx, streams{out: &out, err: &out}, func(context.Context) (report.Status, error) {
+		err := watchStatus(ctx, streams{out: &out, err: &out}, func(context.Context) (*report.Status, error) {
 			if time.Since(start) == 0 {
-				return report.Status{}, control.ErrNoNode
+				return nil, control.ErrNoNode
 			}
 			fetched := int64(time.Since(start).Seconds() * (3 << 20))
-			return report.Status{Members: members, Bytes: report.Bytes{FetchedFromPeers: fetched}}, nil
+			return &report.Status{Members: members, Bytes: &report.Bytes{FetchedFromPeers: fetched}}, nil
 		}, false)
 		if err != nil {
 			t.Fatal(err)
@@ -91,4 +91,22 @@ func TestWatchStatus(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestMountStatusBeginsWithTheVerdict(t *testing.T) {
+	got := formatReport("/data", &report.MountStatus{Uri: "s3://b/", Recent: &report.Period{
+		Reason: "processes waited", Advice: "warm", WaitSeconds: map[string]float64{"cpu": 1, "disk": 0.01, "origin": 9},
+		Bytes: map[string]int64{"origin": 3 << 20, "peer": 1 << 20, "disk": 0}, ReadBytes: 4 << 20, HitRatio: 0.25,
+	}})
+	want := `Last minute: processes waited
+Change:      warm
+
+Mount:       s3://b/ on /data
+Waited for:  origin 9.0s, cpu 1.0s
+Read from:   origin 3.0 MiB, peer 1.0 MiB
+Hit ratio:   25% of 4.0 MiB
+`
+	if got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
 }

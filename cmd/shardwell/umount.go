@@ -86,9 +86,9 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 // warnOfBacklog tells the user if changes to uri have not reached the origin.
 func warnOfBacklog(ctx context.Context, s streams, client *control.Client, uri string) {
 	status, _ := client.Status(ctx) // the unmount has succeeded regardless
-	for _, b := range status.Backlogs {
+	for _, b := range status.GetBacklogs() {
 		isArchive := "file://"+filepath.Dir(b.Dir) == uri
-		if (isArchive || b.URI == strings.TrimSuffix(uri, "/")) && b.Changes > 0 {
+		if (isArchive || b.Uri == strings.TrimSuffix(uri, "/")) && b.Changes > 0 {
 			fmt.Fprintf(s.err, "warning: the upload of %s continues in the background; "+
 				"keep the nodes running until `shardwell status` shows no backlog\n", count(b.Changes, "change"))
 		}

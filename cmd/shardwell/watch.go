@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/internal/api/control"
@@ -27,9 +28,9 @@ const (
 
 // watchStatus prints the status repeatedly until ctx is done. It continues across node restarts.
 func watchStatus(
-	ctx context.Context, s streams, status func(context.Context) (report.Status, error), asJSON bool,
+	ctx context.Context, s streams, status func(context.Context) (*report.Status, error), asJSON bool,
 ) error {
-	var previous report.Bytes
+	var previous *report.Bytes
 	var previousTime time.Time // zero without a previous sample
 	for {
 		st, err := status(ctx)
@@ -40,7 +41,7 @@ func watchStatus(
 			_, err = fmt.Fprintln(s.err, "node unavailable; retrying")
 		case err != nil:
 		case asJSON:
-			err = json.NewEncoder(s.out).Encode(st)
+			err = json.NewEncoder(s.out).Encode(report.JSON(st))
 		default:
 			heading := fmt.Sprintf("%s  %s", now.Format(time.TimeOnly), count(len(st.Members), "member"))
 			if !previousTime.IsZero() {
@@ -51,16 +52,17 @@ func watchStatus(
 		if err != nil && ctx.Err() == nil {
 			return err
 		}
-		previous, previousTime = st.Bytes, now
+		previous = st.GetBytes()
+		previousTime = now
 		select {
-		case <-time.After(watchInterval + time.Duration(len(st.Members))*watchIntervalPerNode):
+		case <-time.After(watchInterval + time.Duration(len(st.GetMembers()))*watchIntervalPerNode):
 		case <-ctx.Done():
 			return nil
 		}
 	}
 }
 
-func throughput(a, b report.Bytes, elapsed time.Duration) string {
+func throughput(a, b *report.Bytes, elapsed time.Duration) string {
 	rate := func(n int64) string { return size(int64(float64(n)/elapsed.Seconds())) + "/s" }
 	return fmt.Sprintf("  origin %s  peers %s  local %s  sent %s",
 		rate(b.FetchedFromOrigin-a.FetchedFromOrigin), rate(b.FetchedFromPeers-a.FetchedFromPeers),
@@ -68,12 +70,12 @@ func throughput(a, b report.Bytes, elapsed time.Duration) string {
 }
 
 // drawStatus prints one frame.
-func drawStatus(out io.Writer, heading string, st report.Status) error {
+func drawStatus(out io.Writer, heading string, st *report.Status) error {
 	var frame strings.Builder
 	fmt.Fprintln(&frame, heading)
 	if len(st.Members) > maxWatchedMembers {
-		st.Members = slices.DeleteFunc(slices.Clone(st.Members),
-			func(m report.Member) bool { return m.State == "alive" })
+		st = proto.CloneOf(st)
+		st.Members = slices.DeleteFunc(st.Members, func(m *report.Member) bool { return m.State == "alive" })
 		fmt.Fprintf(&frame, "%d unavailable; live members are not listed\n", len(st.Members))
 		st.Members = st.Members[:min(len(st.Members), maxWatchedMembers)]
 	}

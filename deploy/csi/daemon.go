@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/mount"
 )
 
@@ -13,9 +14,9 @@ import (
 type Daemon interface {
 	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
 	Release(ctx context.Context, dir string) error
-	Usage(ctx context.Context, dir string) (control.Usage, error)
+	Usage(ctx context.Context, dir string) (*controlpb.UsageReply, error)
 	Waits(ctx context.Context) (map[string]string, error)
-	Version(ctx context.Context) (control.Version, error)
+	Version(ctx context.Context) (*controlpb.VersionReply, error)
 }
 
 // Timeouts for daemon calls. The kubelet's own timeout is two minutes.
@@ -49,7 +50,7 @@ func (s Socket) Release(ctx context.Context, dir string) error {
 
 // Usage returns the size of the dataset mounted at dir. The error matches [control.ErrNoNode] if
 // the daemon is not running.
-func (s Socket) Usage(ctx context.Context, dir string) (u control.Usage, err error) {
+func (s Socket) Usage(ctx context.Context, dir string) (u *controlpb.UsageReply, err error) {
 	err = s.call(ctx, usageTimeout, func(ctx context.Context, c *control.Client) (err error) {
 		u, err = c.Usage(ctx, dir)
 		return err
@@ -68,7 +69,7 @@ func (s Socket) Waits(ctx context.Context) (waits map[string]string, err error) 
 
 // Version returns the daemon's version. The error matches [control.ErrNoNode] if the daemon is not
 // running.
-func (s Socket) Version(ctx context.Context) (v control.Version, err error) {
+func (s Socket) Version(ctx context.Context) (v *controlpb.VersionReply, err error) {
 	err = s.call(ctx, probeTimeout, func(ctx context.Context, c *control.Client) (err error) {
 		v, err = c.Version(ctx)
 		return err

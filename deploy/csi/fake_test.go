@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/tenant"
@@ -66,14 +66,14 @@ func (f *fakeMachine) Release(_ context.Context, dir string) error {
 	return nil
 }
 
-func (f *fakeMachine) Usage(context.Context, string) (control.Usage, error) {
-	return control.Usage{}, f.down
+func (f *fakeMachine) Usage(context.Context, string) (*controlpb.UsageReply, error) {
+	return &controlpb.UsageReply{}, f.down
 }
 
 func (f *fakeMachine) Waits(context.Context) (map[string]string, error) { return f.waits, f.down }
 
-func (f *fakeMachine) Version(context.Context) (control.Version, error) {
-	return control.Version{Version: "test"}, f.down
+func (f *fakeMachine) Version(context.Context) (*controlpb.VersionReply, error) {
+	return &controlpb.VersionReply{Version: "test"}, f.down
 }
 
 func (f *fakeMachine) table() ([]fuse.MountEntry, error) {

@@ -18,6 +18,7 @@ import (
 	registerapi "k8s.io/kubelet/pkg/apis/pluginregistration/v1"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/tenant"
 )
 
@@ -27,11 +28,11 @@ type absentDaemon struct {
 	version string
 }
 
-func (d *absentDaemon) Version(context.Context) (control.Version, error) {
+func (d *absentDaemon) Version(context.Context) (*controlpb.VersionReply, error) {
 	if d.version == "" {
-		return control.Version{}, errors.Join(control.ErrNoNode)
+		return nil, errors.Join(control.ErrNoNode)
 	}
-	return control.Version{Version: d.version}, nil
+	return &controlpb.VersionReply{Version: d.version}, nil
 }
 
 // The driver registers on each start and is ready when the daemon is.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -46,6 +47,8 @@ type epochResult struct {
 	OriginRequests string
 	WarmedMB       int64   `json:",omitempty"` // of the other dataset
 	RestoreSeconds float64 `json:",omitempty"` // before this epoch
+	// What `shardwell status DIR` says on the first node after the epoch. Its minute includes earlier epochs.
+	Verdict, SaveVerdict string `json:",omitempty"`
 	usage
 }
 
@@ -69,6 +72,28 @@ type trainingRun struct {
 type trainingNode struct {
 	*cluster.Node
 	data, saves string
+}
+
+// addVerdicts asks the node's mounts what the job waited for, if they are Shardwell's.
+func (n trainingNode) addVerdicts(epoch *epochResult) error {
+	for dir, verdict := range map[string]*string{n.data: &epoch.Verdict, n.saves: &epoch.SaveVerdict} {
+		if dir == "" || !n.Running() {
+			continue
+		}
+		out, err := n.Command("status", dir, "--json")
+		if err != nil {
+			return err
+		}
+		var status struct {
+			Recent struct{ Bottleneck, Reason, Advice string }
+		}
+		if err := json.Unmarshal([]byte(out.Stdout), &status); err != nil {
+			return err
+		}
+		v := status.Recent
+		*verdict = fmt.Sprintf("%s: %s; change: %s", v.Bottleneck, v.Reason, v.Advice)
+	}
+	return nil
 }
 
 // measure runs the job. See [cluster.Options] for build.
@@ -185,6 +210,9 @@ func (r *trainingRun) runEpochs() (result trainingResult, err error) {
 		epoch, err := r.epoch(number)
 		if err != nil {
 			return nil, fmt.Errorf("epoch %d: %w", number, err)
+		}
+		if err := r.members[0].addVerdicts(&epoch); err != nil {
+			return nil, fmt.Errorf("status after epoch %d: %w", number, err)
 		}
 		epoch.RestoreSeconds = restore.Round(time.Millisecond).Seconds()
 		say("%s, %s, round %d, epoch %d: %+v", r.row, r.system, r.round+1, number, epoch)

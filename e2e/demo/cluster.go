@@ -186,7 +186,7 @@ func (m *member) alive(ctx context.Context) (int, error) {
 	}
 	st, err := m.client.Status(ctx)
 	n := 0
-	for _, other := range st.Members {
+	for _, other := range st.GetMembers() {
 		if other.State == "alive" && other.OwnedShare > 0 {
 			n++
 		}

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
 )
 
@@ -82,7 +83,7 @@ func TestViolations(t *testing.T) {
 	if got := violations(good); len(got) != 0 {
 		t.Errorf("valid steps: got %q", got)
 	}
-	good[1].sources.Origin = 5
+	good[1].sources = &report.Bytes{Origin: 5}
 	if got := violations(good); len(got) != 1 || got[0] != "epoch 2: nodes attribute 5 bytes to the origin" {
 		t.Errorf("wrong attribution: got %q", got)
 	}

@@ -25,7 +25,7 @@ type step struct {
 	unique   int64 // size of the data
 	read     int64 // total read by all nodes
 	origin   int64 // sent by the origin
-	sources  report.Bytes
+	sources  *report.Bytes
 	sent     []int64 // sent to peers, per node
 	slowPeer bool    // a node has bypassed a slow peer, in this step or earlier
 }
@@ -59,7 +59,7 @@ func (d *demo) rotated(node int) []sourceFile {
 
 // step measures one workload, first without and then with the cache.
 func (d *demo) step(ctx context.Context, name string, files func(node int) []sourceFile) (step, error) {
-	s := step{name: name}
+	s := step{name: name, sources: new(report.Bytes)}
 	for _, f := range files(0) {
 		s.unique += int64(len(f.data))
 	}
@@ -205,8 +205,8 @@ func firstDifference(a, b []byte) int {
 }
 
 // counters returns the byte counters of each node.
-func (d *demo) counters(ctx context.Context) ([]report.Bytes, error) {
-	var out []report.Bytes
+func (d *demo) counters(ctx context.Context) ([]*report.Bytes, error) {
+	var out []*report.Bytes
 	for _, m := range d.nodes.all {
 		st, err := m.client.Status(ctx)
 		if err != nil {
@@ -217,12 +217,12 @@ func (d *demo) counters(ctx context.Context) ([]report.Bytes, error) {
 	return out, nil
 }
 
-func minus(a, b report.Bytes) report.Bytes {
-	return report.Bytes{
+func minus(a, b *report.Bytes) *report.Bytes {
+	return &report.Bytes{
 		Origin: a.Origin - b.Origin, Peer: a.Peer - b.Peer, Disk: a.Disk - b.Disk, Memory: a.Memory - b.Memory,
 		PassthroughOpens: a.PassthroughOpens - b.PassthroughOpens, SentToPeers: a.SentToPeers - b.SentToPeers,
 		FetchedFromOrigin: a.FetchedFromOrigin - b.FetchedFromOrigin, FetchedFromPeers: a.FetchedFromPeers - b.FetchedFromPeers,
 	}
 }
 
-func plus(a, b report.Bytes) report.Bytes { return minus(a, minus(report.Bytes{}, b)) }
+func plus(a, b *report.Bytes) *report.Bytes { return minus(a, minus(&report.Bytes{}, b)) }

@@ -20,9 +20,9 @@ func printResults(out io.Writer, steps []step, nodeCount int) {
 	fmt.Fprintln(w, "\nREAD FROM\tORIGIN\tPEERS\tLOCAL CACHE\tSENT TO PEERS, BY NODE")
 	for _, s := range steps {
 		// Nodes cannot count passthrough reads, so the local share is the remainder.
-		local := max(0, s.read-s.sources.Origin-s.sources.Peer)
+		local := max(0, s.read-s.sources.GetOrigin()-s.sources.GetPeer())
 		fmt.Fprintf(w, "%s\t", s.name)
-		for _, n := range []int64{s.sources.Origin, s.sources.Peer, local} {
+		for _, n := range []int64{s.sources.GetOrigin(), s.sources.GetPeer(), local} {
 			fmt.Fprintf(w, "%.0f%%\t", 100*float64(n)/float64(s.read))
 		}
 		for i, n := range s.sent {
@@ -59,8 +59,8 @@ func violations(steps []step) []string {
 		switch {
 		case s.name == "epoch 2" && s.origin > 0:
 			out = append(out, fmt.Sprintf("%s: the origin sent %d bytes again", s.name, s.origin))
-		case s.name == "epoch 2" && s.sources.Origin > 0:
-			out = append(out, fmt.Sprintf("%s: nodes attribute %d bytes to the origin", s.name, s.sources.Origin))
+		case s.name == "epoch 2" && s.sources.GetOrigin() > 0:
+			out = append(out, fmt.Sprintf("%s: nodes attribute %d bytes to the origin", s.name, s.sources.GetOrigin()))
 		case copies(s) > maxCopies && !s.slowPeer:
 			out = append(out, fmt.Sprintf("%s: the origin sent %d bytes of %d, %.2f copies", s.name, s.origin, s.unique, copies(s)))
 		}

@@ -44,7 +44,7 @@ type Mount struct {
 	// has an archive, the backend then calls ReleaseCredentials when it has finished with them.
 	OnClose func()
 	// Backlog, if [Backend.Configure] sets it, returns the changes that await upload. It does not block.
-	Backlog func() report.Backlog
+	Backlog func() *report.Backlog
 
 	renewMu      sync.Mutex // held while the credentials are replaced
 	sealer       sealer

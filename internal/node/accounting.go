@@ -4,10 +4,12 @@ import (
 	"encoding/json"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore/origin"
 )
 
@@ -30,12 +32,19 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 	}
 	c.DiskFailed = len(n.disks.Faulty()) > 0 ||
 		slices.ContainsFunc(n.disks.Dirs(), func(d *disk.Dir) bool { return d.State() != disk.Normal })
+	c.LastWarmUp = time.Unix(n.pull.Stats().LastFetch.Load(), 0)
+	c.PeerDurability = m.Epoch != ""
+	c.ExceedsCache = func() bool {
+		_, bytes := m.Session.Listed()
+		return bytes > n.downloadLimit(m.Tuning())
+	}
+	c.Upload = new(report.Upload)
 	if m.Backlog != nil {
 		b := m.Backlog()
-		c.Upload = accounting.Upload{Changes: b.Changes, Bytes: b.Bytes, AgeSeconds: b.AgeSeconds, Error: b.Error}
+		c.Upload = &report.Upload{Changes: b.Changes, Bytes: b.Bytes, AgeSeconds: b.AgeSeconds, Error: b.Error}
 	}
 	if w := m.Session.Waiting(); w.Files > 0 {
-		c.Upload.Changes += w.Files
+		c.Upload.Changes += int64(w.Files)
 		c.Upload.Error = w.String()
 	}
 	return c
@@ -43,11 +52,11 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 
 // mountStatus returns the report of m as JSON, or "" if m has been unmounted.
 func (n *Node) mountStatus(m *mount.Mount) string {
-	report, ok := n.ledger.Report(m.Session)
+	st, ok := n.ledger.Report(m.Session)
 	if !ok {
 		return ""
 	}
 	var text strings.Builder
-	_ = json.NewEncoder(&text).Encode(report) // all its numbers are finite
+	_ = json.NewEncoder(&text).Encode(report.JSON(st)) // all its numbers are finite
 	return text.String()
 }

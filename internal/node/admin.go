@@ -30,14 +30,13 @@ func (n *Node) openAdmin() (err error) {
 	n.ledger = accounting.NewLedger(n.accountedMounts)
 	n.admin = &admin.Sources{
 		Name: n.name, ID: n.id, Version: Version, Geometry: n.geometry,
-		Cache: n.cache, Disks: n.disks, Origins: n.origins, Mounts: n.mounts,
+		Cache: n.cache, Disks: n.disks, Origins: n.origins, Mounts: n.mounts, Events: &n.events,
 		Cluster: n.cluster.View, Peers: n.cluster.peers.Stats(), Transfer: &n.cluster.bytes,
 		Keys: n.cluster.keys, Staging: &n.staging.Stats, Writeback: n.writeback, Backlogs: n.backlogsAndWaits,
 		Warm: n.warm.Stats(), Datasets: n.policy.Registry, Usage: n.usage, Endpoint: n.rpc, Ledger: n.ledger,
 	}
-	n.admin.ServeReports()
+	report.RegisterReporterServer(n.rpc, n.admin)
 	doctor.ServeProbes(n.rpc, n.forDoctor)
-	n.consoleAgent = console.NewAgent(n.rpc, n.admin, &n.events)
 	n.console = console.NewCollector(
 		console.Config{Endpoint: n.rpc, Status: n.admin.Status, Pins: n.policy.Registry.Pins, Jobs: n.warm.Jobs})
 	password := ""
@@ -76,7 +75,7 @@ func (n *Node) openEndpoint(name, addr string, h http.Handler) error {
 }
 
 // Doctor implements [control.Node].
-func (n *Node) Doctor(ctx context.Context, req report.DoctorRequest) (d report.Diagnosis, err error) {
+func (n *Node) Doctor(ctx context.Context, req doctor.Request) (d *report.Diagnosis, err error) {
 	err = n.doJoined(ctx, func(ctx context.Context) (err error) {
 		d, err = doctor.Diagnose(ctx, n.forDoctor(), req)
 		return err

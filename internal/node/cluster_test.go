@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/observe/console"
 	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
@@ -58,7 +60,7 @@ func checkDatasets(t *testing.T, nodes []*running, files map[string][]byte) {
 	var share float64
 	for _, n := range nodes {
 		// Status reuses recent scans and omits members that respond late.
-		var st report.Status
+		var st *report.Status
 		until(t, "status reports all bytes as cached", func() bool {
 			var err error
 			st, err = n.Status(t.Context())
@@ -68,7 +70,7 @@ func checkDatasets(t *testing.T, nodes []*running, files map[string][]byte) {
 			t.Fatalf("status: %+v", st)
 		}
 		d, total := st.Datasets[0], sizeOf(files)
-		if d.URI != "s3://data/" || d.Objects != int64(len(files)) || d.Bytes != total || d.CachedBytes != total || d.LocalBytes != total {
+		if d.Uri != "s3://data/" || d.Objects != int64(len(files)) || d.Bytes != total || d.CachedBytes != total || d.LocalBytes != total {
 			t.Errorf("%s: dataset %+v, want %d objects and %d bytes, all cached and here", st.Node, d, len(files), total)
 		}
 		if b := st.Bytes; b.FetchedFromOrigin+b.FetchedFromPeers != total || b.PassthroughOpens == 0 {
@@ -81,10 +83,15 @@ func checkDatasets(t *testing.T, nodes []*running, files map[string][]byte) {
 			if m.State != "alive" {
 				t.Errorf("%s: member %+v is not alive", st.Node, m)
 			}
-			if m.ID == n.id {
+			if m.Id == n.id {
 				share += m.OwnedShare
 			}
 		}
+	}
+	page := httptest.NewRecorder()
+	console.Handler(nodes[0].console, "").ServeHTTP(page, httptest.NewRequest("GET", "http://localhost/", nil))
+	if !strings.Contains(page.Body.String(), "s3://data/") {
+		t.Errorf("the console does not show the dataset: %s", page.Body)
 	}
 	if share < 0.99 || share > 1.01 {
 		t.Errorf("the nodes own %.3f of the ring together", share)
@@ -227,7 +234,7 @@ func TestNonOwnerReadsThroughPeers(t *testing.T) {
 		t.Errorf("non-owner fetched %d bytes from the origin", st.Bytes.FetchedFromOrigin)
 	}
 	for _, m := range st.Members {
-		if (m.OwnedShare == 0) != (m.ID == nodes[2].id) {
+		if (m.OwnedShare == 0) != (m.Id == nodes[2].id) {
 			t.Errorf("%s owns %.3f", m.Name, m.OwnedShare)
 		}
 	}

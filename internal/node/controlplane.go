@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pinstore"
@@ -66,7 +66,7 @@ func (n *Node) runControlPlane(ctx context.Context) {
 }
 
 // Status implements [control.Node].
-func (n *Node) Status(ctx context.Context) (st report.Status, err error) {
+func (n *Node) Status(ctx context.Context) (st *report.Status, err error) {
 	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
 		st, err = n.admin.ClusterStatus(ctx)
 		return err
@@ -80,12 +80,12 @@ func (n *Node) SetLeaving(ctx context.Context, leaving bool) error {
 }
 
 // Drain implements [control.Node]. The node stops when it succeeds.
-func (n *Node) Drain(ctx context.Context, report func(control.DrainProgress) error) error {
+func (n *Node) Drain(ctx context.Context, report func(*controlpb.DrainReply) error) error {
 	leave := func(ctx context.Context) error {
 		if err := n.cluster.Group.Drain(ctx); err != nil {
 			return err
 		}
-		reportUpload := func(remaining int64) error { return report(control.DrainProgress{UploadBytes: remaining}) }
+		reportUpload := func(remaining int64) error { return report(&controlpb.DrainReply{UploadBytes: remaining}) }
 		if err := n.writeback.Drain(ctx, reportUpload); err != nil {
 			return err
 		}
@@ -94,7 +94,7 @@ func (n *Node) Drain(ctx context.Context, report func(control.DrainProgress) err
 	err := n.requests.do(ctx, func(ctx context.Context) error {
 		return n.rebalancer.Drain(ctx, leave, func(p rebalance.Progress) error {
 			return report(
-				control.DrainProgress{DoneBytes: p.DoneBytes, TotalBytes: p.TotalBytes, FailedBytes: p.FailedBytes})
+				&controlpb.DrainReply{DoneBytes: p.DoneBytes, TotalBytes: p.TotalBytes, FailedBytes: p.FailedBytes})
 		})
 	})
 	if err == nil {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
@@ -103,13 +103,14 @@ func (n *Node) Release(ctx context.Context, dir string) error {
 }
 
 // Usage implements [control.Node].
-func (n *Node) Usage(ctx context.Context, dir string) (u control.Usage, err error) {
+func (n *Node) Usage(ctx context.Context, dir string) (u *controlpb.UsageReply, err error) {
 	err = n.requests.do(ctx, func(ctx context.Context) error {
 		m, err := n.mounts.Lookup(dir)
 		if err != nil {
 			return err
 		}
 		local, err := n.usage.Usage(ctx)
+		u = new(controlpb.UsageReply)
 		u.Objects, u.Bytes = m.Session.Listed()
 		u.LocalBytes, _ = local.Under(m.Dataset())
 		return err
@@ -122,20 +123,20 @@ func (n *Node) Mounts() int { return len(n.mounts.All()) }
 
 // Uploading reports whether the node is uploading changes that have been acknowledged.
 func (n *Node) Uploading() bool {
-	return slices.ContainsFunc(n.backlogs(), func(b report.Backlog) bool { return b.Error == "" })
+	return slices.ContainsFunc(n.backlogs(), func(b *report.Backlog) bool { return b.Error == "" })
 }
 
-func (n *Node) backlogs() []report.Backlog {
+func (n *Node) backlogs() []*report.Backlog {
 	return append(n.writeback.Backlogs(), n.archives.Backlogs()...)
 }
 
 // backlogsAndWaits also lists the mounts with a waiting close, as uploads that are stuck.
-func (n *Node) backlogsAndWaits() []report.Backlog {
+func (n *Node) backlogsAndWaits() []*report.Backlog {
 	list := n.backlogs()
 	for _, m := range n.mounts.All() {
 		if w := m.Session.Waiting(); w.Files > 0 {
-			list = append(list, report.Backlog{
-				URI: strings.TrimSuffix(m.URI, "/"), Dir: m.Dir, Changes: w.Files, Bytes: w.Bytes,
+			list = append(list, &report.Backlog{
+				Uri: strings.TrimSuffix(m.URI, "/"), Dir: m.Dir, Changes: int64(w.Files), Bytes: w.Bytes,
 				AgeSeconds: time.Since(w.Since).Seconds(), Error: w.String(),
 			})
 		}

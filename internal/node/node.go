@@ -78,8 +78,7 @@ type Node struct {
 	requests *requests
 
 	console      *console.Collector
-	events       console.Events // from log
-	consoleAgent *console.Agent
+	events       admin.Events // from log
 	endpoints    []endpoint
 	httpRequests *requests // outlives requests, so that health checks pass during shutdown
 	closing      sync.Once
@@ -125,7 +124,7 @@ func (n *Node) Run(ctx context.Context) error {
 		n.runControlPlane,
 		n.ledger.Run,
 		n.console.Run,
-		n.consoleAgent.Run,
+		n.admin.Run,
 	} {
 		loops.Go(func() { run(clusterCtx) })
 	}

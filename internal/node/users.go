@@ -36,7 +36,7 @@ func (n *Node) RenewFor(ctx context.Context, uid uint32, dir string, previous, n
 }
 
 // StatusFor implements [control.UserNode].
-func (n *Node) StatusFor(ctx context.Context, uid uint32) (st report.Status, err error) {
+func (n *Node) StatusFor(ctx context.Context, uid uint32) (st *report.Status, err error) {
 	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
 		st, err = n.admin.TenantStatus(ctx, auth.UserName(uid))
 		return err

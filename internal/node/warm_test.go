@@ -8,9 +8,12 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
@@ -157,11 +160,11 @@ func TestDrain(t *testing.T) {
 				t.Fatal(err)
 			}
 			_, owned := usage.Under(nodes[1].policy.Registry.Pins()[0].Dataset)
-			var last control.DrainProgress
-			if err := nodes[1].Drain(t.Context(), func(p control.DrainProgress) error { last = p; return nil }); err != nil {
+			var last *controlpb.DrainReply
+			if err := nodes[1].Drain(t.Context(), func(p *controlpb.DrainReply) error { last = p; return nil }); err != nil {
 				t.Fatal(err)
 			}
-			if owned == 0 || last != (control.DrainProgress{DoneBytes: owned, TotalBytes: owned}) {
+			if owned == 0 || !proto.Equal(last, &controlpb.DrainReply{DoneBytes: owned, TotalBytes: owned}) {
 				t.Errorf("progress = %+v, want %d bytes moved", last, owned)
 			}
 			awaitMembers(t, nodes[0], nodes[2])

@@ -35,7 +35,7 @@ func (s *Service) withArchive(m *mount.Mount, origin writable.Deferred) writable
 		return archived{origin, client}
 	}
 	originBacklog := m.Backlog
-	m.Backlog = func() report.Backlog { // that of a failing tier, or else of the first that is behind
+	m.Backlog = func() *report.Backlog { // that of a failing tier, or else of the first that is behind
 		first := originBacklog()
 		last := client.Backlog()
 		if first.Error != "" || first.Changes > 0 && last.Error == "" {

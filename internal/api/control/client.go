@@ -124,12 +124,9 @@ func (c *Client) Release(ctx context.Context, dir string) error {
 }
 
 // Usage calls [Node.Usage].
-func (c *Client) Usage(ctx context.Context, dir string) (Usage, error) {
+func (c *Client) Usage(ctx context.Context, dir string) (*controlpb.UsageReply, error) {
 	reply, err := c.rpc.Usage(ctx, &controlpb.UsageRequest{Dir: dir})
-	if err != nil {
-		return Usage{}, fromWire(err)
-	}
-	return Usage{Objects: reply.GetObjects(), Bytes: reply.GetBytes(), LocalBytes: reply.GetLocalBytes()}, nil
+	return reply, fromWire(err)
 }
 
 // Waits calls [Node.Waits]. See [Client] for the errors.
@@ -139,12 +136,9 @@ func (c *Client) Waits(ctx context.Context) (map[string]string, error) {
 }
 
 // Status calls [Node.Status].
-func (c *Client) Status(ctx context.Context) (report.Status, error) {
+func (c *Client) Status(ctx context.Context) (*report.Status, error) {
 	reply, err := c.rpc.Status(ctx, &controlpb.StatusRequest{})
-	if err != nil {
-		return report.Status{}, fromWire(err)
-	}
-	return report.DecodeStatus(reply.GetStatus()).Normalized(), nil
+	return reply.GetStatus(), fromWire(err)
 }
 
 // Refresh calls [Node.Refresh].
@@ -221,7 +215,7 @@ func (c *Client) Read(
 }
 
 // Drain calls [Node.Drain].
-func (c *Client) Drain(ctx context.Context, report func(DrainProgress) error) error {
+func (c *Client) Drain(ctx context.Context, report func(*controlpb.DrainReply) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := c.rpc.Drain(ctx, &controlpb.DrainRequest{})
@@ -236,8 +230,7 @@ func (c *Client) Drain(ctx context.Context, report func(DrainProgress) error) er
 		if err != nil {
 			return fromWire(err)
 		}
-		if err := report(DrainProgress{DoneBytes: reply.GetDoneBytes(), TotalBytes: reply.GetTotalBytes(),
-			FailedBytes: reply.GetFailedBytes(), UploadBytes: reply.GetUploadBytes()}); err != nil {
+		if err := report(reply); err != nil {
 			return err
 		}
 	}
@@ -250,10 +243,7 @@ func (c *Client) SetLeaving(ctx context.Context, leaving bool) error {
 }
 
 // Version returns the node's version and process ID.
-func (c *Client) Version(ctx context.Context) (Version, error) {
+func (c *Client) Version(ctx context.Context) (*controlpb.VersionReply, error) {
 	reply, err := c.rpc.Version(ctx, &controlpb.VersionRequest{})
-	if err != nil {
-		return Version{}, fromWire(err)
-	}
-	return Version{Version: reply.GetVersion(), PID: int(reply.GetPid())}, nil
+	return reply, fromWire(err)
 }

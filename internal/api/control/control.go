@@ -9,8 +9,10 @@ package control
 import (
 	"context"
 
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/internal/observe/doctor"
 	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
@@ -26,11 +28,11 @@ type Node interface {
 	// Release lazily unmounts dir; open files remain readable. It succeeds if dir is not mounted.
 	Release(ctx context.Context, dir string) error
 	// Usage returns the size of the dataset mounted on dir.
-	Usage(ctx context.Context, dir string) (Usage, error)
+	Usage(ctx context.Context, dir string) (*controlpb.UsageReply, error)
 	// Waits describes the closes that wait because a store has failed, by mount point.
 	Waits(ctx context.Context) (map[string]string, error)
 	// Status describes the node and its view of the cluster.
-	Status(ctx context.Context) (report.Status, error)
+	Status(ctx context.Context) (*report.Status, error)
 	// Refresh invalidates the metadata under uri on all nodes. For S3 it covers the endpoints that
 	// this node uses, and endpoint unless that is empty.
 	Refresh(ctx context.Context, uri, endpoint string) (objects.RefreshResult, error)
@@ -40,31 +42,10 @@ type Node interface {
 	// verified bytes in order. write must not retain its argument.
 	Read(ctx context.Context, req objects.ReadRequest, begin func(objects.Entry) error, write func([]byte) error) error
 	// Drain migrates the node's data to other nodes and stops it, reporting progress periodically.
-	Drain(ctx context.Context, report func(DrainProgress) error) error
+	Drain(ctx context.Context, report func(*controlpb.DrainReply) error) error
 	// SetLeaving takes the node out of the ring or puts it back. A leaving node migrates its data in the
 	// background and keeps serving its mounts. If it stops, members do not wait for its return.
 	SetLeaving(ctx context.Context, leaving bool) error
 	// Doctor diagnoses the node. Failed checks are findings, not errors.
-	Doctor(ctx context.Context, req report.DoctorRequest) (report.Diagnosis, error)
-}
-
-// DrainProgress reports the progress of [Node.Drain].
-type DrainProgress struct {
-	DoneBytes, TotalBytes int64
-	FailedBytes           int64 // not migrated; these will be read from the origin again
-	UploadBytes           int64 // written data that must reach the origin before the migration starts
-}
-
-// Usage describes the part of a mounted dataset that has been listed, and how much of it this node
-// caches.
-type Usage struct {
-	Objects    int64
-	Bytes      int64
-	LocalBytes int64
-}
-
-// Version identifies the server process.
-type Version struct {
-	Version string
-	PID     int
+	Doctor(ctx context.Context, req doctor.Request) (*report.Diagnosis, error)
 }

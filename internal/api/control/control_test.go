@@ -16,10 +16,12 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/internal/observe/doctor"
 	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -28,7 +30,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fakeNode returns canned responses.
 type fakeNode struct {
-	status  report.Status
+	status  *report.Status
 	entries []objects.Entry
 	err     error
 	mounted mount.Request // most recent request
@@ -48,19 +50,19 @@ func (f *fakeNode) Mount(ctx context.Context, req mount.Request) (mount.Reply, e
 func (f *fakeNode) Umount(context.Context, string) error   { return f.err }
 func (f *fakeNode) SetLeaving(context.Context, bool) error { return f.err }
 func (f *fakeNode) Release(context.Context, string) error  { return f.err }
-func (f *fakeNode) Usage(context.Context, string) (Usage, error) {
-	return Usage{Objects: 3, Bytes: 5, LocalBytes: 4}, f.err
+func (f *fakeNode) Usage(context.Context, string) (*controlpb.UsageReply, error) {
+	return &controlpb.UsageReply{Objects: 3, Bytes: 5, LocalBytes: 4}, f.err
 }
 func (f *fakeNode) Waits(context.Context) (map[string]string, error) { return nil, f.err }
-func (f *fakeNode) Status(context.Context) (report.Status, error)    { return f.status, f.err }
+func (f *fakeNode) Status(context.Context) (*report.Status, error)   { return f.status, f.err }
 func (f *fakeNode) Refresh(context.Context, string, string) (objects.RefreshResult, error) {
 	return objects.RefreshResult{Invalidated: 42, Deferred: []string{"n1"}}, f.err
 }
-func (f *fakeNode) Doctor(context.Context, report.DoctorRequest) (report.Diagnosis, error) {
-	return report.Diagnosis{}, f.err
+func (f *fakeNode) Doctor(context.Context, doctor.Request) (*report.Diagnosis, error) {
+	return &report.Diagnosis{}, f.err
 }
-func (f *fakeNode) Drain(_ context.Context, report func(DrainProgress) error) error {
-	if err := report(DrainProgress{DoneBytes: 1, TotalBytes: 3, FailedBytes: 2}); err != nil {
+func (f *fakeNode) Drain(_ context.Context, report func(*controlpb.DrainReply) error) error {
+	if err := report(&controlpb.DrainReply{DoneBytes: 1, TotalBytes: 3, FailedBytes: 2}); err != nil {
 		return err
 	}
 	return f.err
@@ -118,7 +120,7 @@ func serve(t *testing.T, node Node) *Client {
 }
 
 func TestRoundTrip(t *testing.T) {
-	node := &fakeNode{status: report.Status{Node: "n1", Bytes: report.Bytes{Origin: 7}}}
+	node := &fakeNode{status: &report.Status{Node: "n1", Bytes: &report.Bytes{Origin: 7}}}
 	c := serve(t, node)
 	reply, err := c.Mount(t.Context(), mount.Request{URI: "s3://b/p", Dir: "/data", Options: map[string]string{"uid": "7"}})
 	if err != nil || reply != (mount.Reply{Source: "s3://b/p", Existing: true}) {
@@ -134,7 +136,7 @@ func TestRoundTrip(t *testing.T) {
 	if n, err := c.Refresh(t.Context(), "s3://b/", ""); err != nil || n.Invalidated != 42 || len(n.Deferred) != 1 {
 		t.Errorf("refresh: got %+v, %v, want 42 entries and one deferred node", n, err)
 	}
-	if u, err := c.Usage(t.Context(), "/data"); err != nil || u != (Usage{Objects: 3, Bytes: 5, LocalBytes: 4}) {
+	if u, err := c.Usage(t.Context(), "/data"); err != nil || u.Objects != 3 || u.Bytes != 5 || u.LocalBytes != 4 {
 		t.Errorf("usage: got %+v, %v", u, err)
 	}
 	if err := c.Release(t.Context(), "/data"); err != nil {
@@ -143,7 +145,7 @@ func TestRoundTrip(t *testing.T) {
 	if err := c.Umount(t.Context(), "/data"); err != nil {
 		t.Errorf("umount: %v", err)
 	}
-	if v, err := c.Version(t.Context()); err != nil || v != (Version{"v1.2.3", os.Getpid()}) {
+	if v, err := c.Version(t.Context()); err != nil || v.Version != "v1.2.3" || int(v.Pid) != os.Getpid() {
 		t.Errorf("version: got %+v, %v", v, err)
 	}
 }
@@ -211,9 +213,10 @@ func TestNetworkErrorsAreUnreachable(t *testing.T) {
 }
 
 func TestStatusFieldNames(t *testing.T) {
-	doc, err := json.Marshal(report.Status{
-		Members: []report.Member{{}}, Datasets: []report.Dataset{{}}, Broadcasts: []report.Broadcast{{}}, Disks: []report.Disk{{}},
-	}.Normalized())
+	doc, err := json.Marshal(report.JSON(&report.Status{
+		Seeds: new(report.Seeds), Bytes: new(report.Bytes),
+		Members: []*report.Member{{}}, Datasets: []*report.Dataset{{}}, Broadcasts: []*report.Broadcast{{}}, Disks: []*report.Disk{{}},
+	}))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,28 +4,29 @@ import (
 	"context"
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
+	"github.com/shardwell/shardwell/internal/observe/doctor"
 	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 // Doctor calls [Node.Doctor].
-func (c *Client) Doctor(ctx context.Context, req report.DoctorRequest) (report.Diagnosis, error) {
+func (c *Client) Doctor(ctx context.Context, req doctor.Request) (*report.Diagnosis, error) {
 	reply, err := c.rpc.Doctor(ctx, &controlpb.DoctorRequest{
 		Uri: req.URI, Options: req.Options, Credentials: EncodeCredentials(req.Credentials),
 		Writable: req.Writable,
 	})
-	return report.DecodeDiagnosis(reply.GetDiagnosis()), fromWire(err)
+	return reply.GetDiagnosis(), fromWire(err)
 }
 
 func (h *handlers) Doctor(ctx context.Context, in *controlpb.DoctorRequest) (*controlpb.DoctorReply, error) {
 	if _, err := h.admit(ctx, OpDoctor, in.GetUri()); err != nil {
 		return nil, err
 	}
-	d, err := h.server.node.Doctor(ctx, report.DoctorRequest{
+	d, err := h.server.node.Doctor(ctx, doctor.Request{
 		URI: in.GetUri(), Options: in.GetOptions(), Writable: in.GetWritable(),
 		Credentials: DecodeCredentials(in.GetCredentials()),
 	})
 	if err != nil {
 		return nil, toWire(err)
 	}
-	return &controlpb.DoctorReply{Diagnosis: report.EncodeDiagnosis(d)}, nil
+	return &controlpb.DoctorReply{Diagnosis: report.ToValidUTF8(d)}, nil
 }

@@ -154,10 +154,7 @@ func (h *handlers) Usage(ctx context.Context, in *controlpb.UsageRequest) (*cont
 		return nil, err
 	}
 	u, err := h.server.node.Usage(ctx, in.GetDir())
-	if err != nil {
-		return nil, toWire(err)
-	}
-	return &controlpb.UsageReply{Objects: u.Objects, Bytes: u.Bytes, LocalBytes: u.LocalBytes}, nil
+	return u, toWire(err)
 }
 
 func (h *handlers) Waits(ctx context.Context, _ *controlpb.WaitsRequest) (*controlpb.WaitsReply, error) {
@@ -176,7 +173,7 @@ func (h *handlers) Status(ctx context.Context, _ *controlpb.StatusRequest) (*con
 	if err != nil {
 		return nil, toWire(err)
 	}
-	return &controlpb.StatusReply{Status: report.EncodeStatus(st)}, nil
+	return &controlpb.StatusReply{Status: report.ToValidUTF8(st)}, nil
 }
 
 func (h *handlers) Refresh(ctx context.Context, in *controlpb.RefreshRequest) (*controlpb.RefreshReply, error) {
@@ -256,17 +253,7 @@ func (h *handlers) Drain(_ *controlpb.DrainRequest, out grpc.ServerStreamingServ
 	if _, err := h.admit(out.Context(), OpDrain, ""); err != nil {
 		return err
 	}
-	err := h.server.node.Drain(out.Context(), func(p DrainProgress) error {
-		return out.Send(
-			&controlpb.DrainReply{
-				DoneBytes:   p.DoneBytes,
-				TotalBytes:  p.TotalBytes,
-				FailedBytes: p.FailedBytes,
-				UploadBytes: p.UploadBytes,
-			},
-		)
-	})
-	return toWire(err)
+	return toWire(h.server.node.Drain(out.Context(), out.Send))
 }
 
 func (h *handlers) Version(ctx context.Context, _ *controlpb.VersionRequest) (*controlpb.VersionReply, error) {

@@ -8,13 +8,11 @@ import (
 )
 
 func TestConvertersKeepEveryField(t *testing.T) {
-	rpctest.CheckRoundTrip(t, report.EncodeStatus, report.DecodeStatus)
-	rpctest.CheckRoundTrip(t, report.EncodeDiagnosis, report.DecodeDiagnosis)
 	rpctest.CheckRoundTrip(t, EncodeCredentials, DecodeCredentials)
 }
 
 func TestStatusWithBinaryKey(t *testing.T) {
-	c := serve(t, &fakeNode{status: report.Status{SkippedKeys: []report.SkippedKey{{Key: "a\xff\xfe"}}}})
+	c := serve(t, &fakeNode{status: &report.Status{SkippedKeys: []*report.SkippedKey{{Key: "a\xff\xfe"}}}})
 	st, err := c.Status(t.Context())
 	if err != nil || st.SkippedKeys[0].Key != "a\ufffd\ufffd" {
 		t.Errorf("got %+v, %v", st, err)

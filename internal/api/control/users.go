@@ -42,7 +42,7 @@ type UserNode interface {
 	// RenewFor is like [Renewer.Renew] for a mount of the user uid.
 	RenewFor(ctx context.Context, uid uint32, dir string, previous, next auth.Credentials) error
 	// StatusFor is like [Node.Status] without the data of other tenants.
-	StatusFor(ctx context.Context, uid uint32) (report.Status, error)
+	StatusFor(ctx context.Context, uid uint32) (*report.Status, error)
 }
 
 // userMethods lists all that a user may call. The others have no handler in userHandlers either.
@@ -157,7 +157,7 @@ func (h *userHandlers) Status(ctx context.Context, _ *controlpb.StatusRequest) (
 	if err != nil {
 		return nil, toWire(err)
 	}
-	return &controlpb.StatusReply{Status: report.EncodeStatus(st)}, nil
+	return &controlpb.StatusReply{Status: report.ToValidUTF8(st)}, nil
 }
 
 func (h *userHandlers) Settings(context.Context, *controlpb.SettingsRequest) (*controlpb.SettingsReply, error) {

@@ -12,7 +12,6 @@ import (
 	"github.com/shardwell/shardwell/internal/api/kubernetes/kubernetespb"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 // encodeAccess returns a [config.Error] if the message cannot carry one of a's options.
@@ -123,17 +122,21 @@ func decodeTenant(m *kubernetespb.Tenant) auth.Tenant {
 }
 
 func encodeUpdate(v Update) *kubernetespb.Update {
+	t := v.Tuning
 	return &kubernetespb.Update{
 		Volume:  v.Volume,
 		Version: v.Version,
-		Tuning:  report.EncodeTuning(v.Tuning),
+		Tuning:  &kubernetespb.Tuning{CachePolicy: t.CachePolicy, QuotaBytes: t.QuotaBytes, Prefetch: t.Prefetch},
 	}
 }
 
 func decodeUpdate(m *kubernetespb.Update) Update {
+	t := m.GetTuning()
 	return Update{
 		Volume:  m.GetVolume(),
 		Version: m.GetVersion(),
-		Tuning:  report.DecodeTuning(m.GetTuning()),
+		Tuning: config.Tuning{
+			CachePolicy: t.GetCachePolicy(), QuotaBytes: t.GetQuotaBytes(), Prefetch: t.GetPrefetch(),
+		},
 	}
 }

@@ -233,6 +233,7 @@ func (f *fetcher) finish(item int, index uint32, state *itemFetch, err error) {
 	switch {
 	case err == nil && f.Op == Fetch:
 		f.stats.FetchedBytes.Add(size)
+		f.stats.LastFetch.Store(time.Now().Unix())
 	case f.Op == Fetch && !errors.Is(err, errReassigned):
 		f.stats.MissingBytes.Add(size)
 	}

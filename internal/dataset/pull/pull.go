@@ -112,6 +112,7 @@ type Stats struct {
 	CachedBytes  atomic.Int64 // requested by warm-ups and already present
 	FetchedBytes atomic.Int64 // fetched for warm-ups
 	MissingBytes atomic.Int64 // requested by warm-ups and not obtained
+	LastFetch    atomic.Int64 // when FetchedBytes last grew, in Unix seconds
 }
 
 // A Service sends one node's requests and executes those of other members. It is safe for concurrent use.

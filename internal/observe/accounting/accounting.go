@@ -15,17 +15,21 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 const (
 	// sampleInterval is the mean time between samples. The actual time is random, so that samples do not
 	// keep step with a training loop or a CPU quota.
 	sampleInterval = 100 * time.Millisecond
-	// window is the length of the recent period: a hundred samples, and several steps of most jobs.
-	window = 10 * time.Second
+	// window is the length of the recent period.
+	window = time.Minute
+	// maxPause is how long a job can go without a request and still count as running: several steps of most jobs.
+	maxPause = 10 * time.Second
 	// snapshotInterval is the step in which the start of the recent period advances.
 	snapshotInterval = time.Second
 
@@ -63,7 +67,7 @@ type Labels struct{ Namespace, Dataset string }
 type Group struct {
 	Labels
 	Counters
-	Upload Upload // of the mount with the most bytes to upload
+	UploadBytes int64 // of the mount with the most to upload
 
 	mounts   int
 	lastUsed time.Time
@@ -87,6 +91,16 @@ func (m *meter) counters() Counters {
 	c := Counters{Active: m.active, Waited: m.waited}
 	c.load(m.Session.Requests())
 	return c
+}
+
+// since returns the growth of the counters since the last snapshot before t, or else since the first, and the
+// age of that snapshot.
+func (m *meter) since(t time.Time) (Counters, time.Duration) {
+	next, _ := slices.BinarySearchFunc(m.snapshots, t, func(s snapshot, t time.Time) int { return s.at.Compare(t) })
+	start := m.snapshots[max(0, next-1)]
+	c := m.counters()
+	c.add(start.counters, -1)
+	return c, time.Since(start.at)
 }
 
 // A Ledger accounts for the mounts of a node. It is safe for concurrent use.
@@ -116,7 +130,7 @@ func (l *Ledger) Run(ctx context.Context) {
 			return
 		}
 		now := time.Now()
-		l.sample(tick{now: now, elapsed: min(now.Sub(last), window), late: now.Sub(due)})
+		l.sample(tick{now: now, elapsed: min(now.Sub(last), maxPause), late: now.Sub(due)})
 		last = now
 	}
 }
@@ -196,7 +210,7 @@ func (l *Ledger) countGroups(namespace string) (n int) {
 func shorten(s string, n int) string { return strings.ToValidUTF8(s[:min(len(s), n)], "?") }
 
 // Report returns the figures of one mount. It reports false if the node does not list the mount.
-func (l *Ledger) Report(session Session) (Report, bool) {
+func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
@@ -205,18 +219,20 @@ func (l *Ledger) Report(session Session) (Report, bool) {
 	}
 	m := l.meters[session]
 	if m == nil {
-		return Report{}, false
+		return nil, false
 	}
-	total := m.counters()
-	start := m.snapshots[0]
-	recent := total
-	recent.add(start.counters, -1)
+	recent, length := m.since(now.Add(-window))
+	latest, _ := m.since(now.Add(-maxPause))
 	c := m.Conditions()
-	c.Upload.Error = shorten(c.Upload.Error, maxErrorBytes)
-	return Report{
-		URI: m.URI, Problems: c.problems(recent.Errors), Upload: c.Upload, Processes: len(m.readers),
-		Recent: newPeriod(recent, now.Sub(start.at), c),
-		Total:  newPeriod(total, now.Sub(m.started), Conditions{}),
+	c.onlyHits = latest.ReadBytes() > 0 && latest.Bytes[activity.FromOrigin] == 0 && latest.Waited[activity.Origin] == 0
+	if c.Upload != nil {
+		c.Upload.Error = shorten(c.Upload.Error, maxErrorBytes)
+	}
+	lasting := Conditions{PeerDurability: c.PeerDurability, ExceedsCache: c.ExceedsCache}
+	return &report.MountStatus{
+		Uri: m.URI, Problems: c.problems(recent.Errors), Upload: c.Upload, Processes: int64(len(m.readers)),
+		Recent: newPeriod(recent, length, c),
+		Total:  newPeriod(m.counters(), now.Sub(m.started), lasting),
 	}, true
 }
 
@@ -231,9 +247,7 @@ func (l *Ledger) Groups() []Group {
 	for _, m := range l.meters {
 		sum := sums[m.group.Labels]
 		sum.add(m.counters(), 1)
-		if upload := m.Conditions().Upload; upload.Bytes > sum.Upload.Bytes { // mounts of a prefix share a backlog
-			sum.Upload = upload
-		}
+		sum.UploadBytes = max(sum.UploadBytes, m.Conditions().Upload.GetBytes()) // mounts of a prefix share a backlog
 		sums[sum.Labels] = sum
 	}
 	var groups []Group

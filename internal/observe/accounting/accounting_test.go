@@ -17,6 +17,7 @@ import (
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 // A job is a generated workload. At any instant, each of its processes is stalled on one cause with
@@ -31,11 +32,11 @@ type job struct {
 }
 
 // want is the oracle. It knows the workload, and none of the samples.
-func (j job) want() Bottleneck {
+func (j job) want() string {
 	if j.stalled < 1.0/3 {
 		return Loader
 	}
-	return [...]Bottleneck{
+	return [...]string{
 		activity.CPU: CPU, activity.Disk: Disk, activity.Peers: Peers,
 		activity.Origin: Origin, activity.Metadata: Origin, activity.Upload: Origin,
 	}[j.cause]
@@ -127,8 +128,8 @@ func advance(l *Ledger, d time.Duration) {
 	}
 }
 
-// Whatever ran before, the verdict is that of the current job once it has run for two windows: one to
-// forget the earlier processes, and one to measure.
+// Whatever ran before, the verdict is that of the current job once it has run long enough for the ledger
+// to forget the earlier processes, and then for a minute.
 func TestVerdictFollowsTheCurrentJob(t *testing.T) {
 	seed := rand.Uint64()
 	t.Log("seed", seed)
@@ -140,7 +141,7 @@ func TestVerdictFollowsTheCurrentJob(t *testing.T) {
 		for range 60 {
 			f.Sample() // answers the previous job's requests
 			f.job = randomJob(random)
-			advance(l, 2*window+2*snapshotInterval)
+			advance(l, maxPause+window+2*snapshotInterval)
 			r, _ := l.Report(f)
 			if r.Recent.Bottleneck != f.job.want() || math.Abs(r.Recent.WaitShare-f.job.stalled) > 0.3 {
 				t.Fatalf("%+v: want %s, got %+v", f.job, f.job.want(), r.Recent)
@@ -175,7 +176,7 @@ func waitingFor(cause activity.Cause) fuse.Sample {
 func TestSpecialSituations(t *testing.T) {
 	for name, tt := range map[string]struct {
 		run  func(*Ledger, *scriptedSession, *Conditions)
-		want Bottleneck
+		want string
 	}{
 		"a peer never sends the first block": {func(l *Ledger, s *scriptedSession, _ *Conditions) {
 			s.sample = waitingFor(activity.Unanswered)
@@ -211,7 +212,7 @@ func TestSpecialSituations(t *testing.T) {
 			c.OriginDownSince = time.Now()
 		}, Origin},
 		"a finished job's saves are not uploaded": {func(_ *Ledger, _ *scriptedSession, c *Conditions) {
-			c.Upload = Upload{Changes: 1, AgeSeconds: 30}
+			c.Upload = &report.Upload{Changes: 1, AgeSeconds: 30}
 		}, Origin},
 		"cached reads go on in an outage": {func(l *Ledger, s *scriptedSession, c *Conditions) {
 			s.sample = fuse.Sample{OpenFiles: 1}
@@ -227,6 +228,46 @@ func TestSpecialSituations(t *testing.T) {
 			tt.run(l, s, &c)
 			if r, _ := l.Report(s); r.Recent.Bottleneck != tt.want {
 				t.Errorf("%s: want %s, got %+v", name, tt.want, r.Recent)
+			}
+		})
+	}
+}
+
+// The advice fits the waits of the last minute, and is never something that cannot help.
+func TestAdvice(t *testing.T) {
+	const origin, upload = activity.Origin, activity.Upload
+	warming := Conditions{LastWarmUp: time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)} // when synctest's clock starts
+	large := Conditions{ExceedsCache: func() bool { return true }}
+	for _, tt := range []struct {
+		cause        activity.Cause
+		waits, works int             // in seconds, one after the other
+		from         activity.Source // of the bytes read at the end
+		now          Conditions
+		want         string
+	}{
+		{origin, 2, 48, activity.FromOrigin, large, "waited 2.0s of 50.0s (4%): nothing: storage keeps up"},
+		{origin, 10, 40, activity.FromOrigin, Conditions{}, "nothing if the GPUs are busy; otherwise load"},
+		{origin, 30, 20, activity.FromOrigin, Conditions{}, "30.0s of 50.0s (60%), mainly for data from the origin: load"},
+		{origin, 30, 20, activity.FromOrigin, large, "origin: enlarge the cache"},
+		{origin, 30, 20, activity.FromPeer, Conditions{}, "origin: nothing: the data now comes from the cache"},
+		{origin, 30, 0, activity.FromPeer, Conditions{}, "origin: load"},
+		{origin, 30, 62, activity.FromOrigin, Conditions{}, "(0%): nothing"},
+		{origin, 30, 0, activity.FromOrigin, Conditions{OriginDownSince: time.Now()}, checkOrigin},
+		{origin, 5, 0, activity.FromOrigin, warming, "origin: let the running warm-up"},
+		{origin, 30, 0, activity.FromOrigin, warming, "origin: load"},
+		{upload, 30, 20, activity.FromPeer, large, "--durability peer"},
+		{upload, 30, 20, activity.FromPeer, Conditions{PeerDurability: true}, "staging disks"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &scriptedSession{sample: waitingFor(tt.cause)}
+			l := NewLedger(func() []Mount { return []Mount{{Session: s, Conditions: func() Conditions { return tt.now }}} })
+			advance(l, time.Duration(tt.waits)*time.Second)
+			s.sample = fuse.Sample{OpenFiles: 1}
+			advance(l, time.Duration(tt.works)*time.Second)
+			s.stats.Bytes[tt.from].Add(1 << 30)
+			r, _ := l.Report(s)
+			if got := r.Recent.Reason + ": " + r.Recent.Advice; !strings.Contains(got, tt.want) {
+				t.Errorf("got %q, want %q", got, tt.want)
 			}
 		})
 	}

@@ -79,13 +79,17 @@ func (c *Counters) ReadBytes() (n int64) {
 	return n
 }
 
-// share returns the fraction of the active time that was lost to the given causes.
-func (c *Counters) share(causes ...activity.Cause) float64 {
-	var waited time.Duration
-	for _, cause := range causes {
-		waited += c.Waited[cause]
+// TotalWait returns the time that was lost to any cause.
+func (c *Counters) TotalWait() (sum time.Duration) {
+	for _, waited := range c.Waited {
+		sum += waited
 	}
-	return min(1, float64(waited)/float64(max(1, c.Active)))
+	return sum
+}
+
+// waitShare returns TotalWait as a fraction of the active time.
+func (c *Counters) waitShare() float64 {
+	return min(1, float64(c.TotalWait())/float64(max(1, c.Active)))
 }
 
 // readQuantile returns the upper bound of the bucket that holds quantile q, or 0 without reads.

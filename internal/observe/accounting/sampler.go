@@ -27,7 +27,7 @@ const (
 	unknownProcess = 0
 )
 
-// A reader is a process that has used the mount within the last window.
+// A reader is a process that has used the mount within the last maxPause.
 type reader struct {
 	thread uint32 // the latest that sent a request
 	seen   time.Time
@@ -62,7 +62,7 @@ type sampler struct {
 	waited [activity.NumCauses]time.Duration
 
 	readers    map[uint32]*reader // by process
-	processes  map[uint32]uint32  // by thread; cleared once per window, because IDs are reused
+	processes  map[uint32]uint32  // by thread; cleared once per maxPause, because IDs are reused
 	cleared    time.Time
 	unanswered map[*activity.Trace]unanswered
 	pause      time.Duration // since the mount was last in use
@@ -71,19 +71,19 @@ type sampler struct {
 func newSampler(inspect func(uint32) (threadState, bool)) *sampler {
 	return &sampler{
 		inspect: inspect, readers: make(map[uint32]*reader), processes: make(map[uint32]uint32),
-		unanswered: make(map[*activity.Trace]unanswered), pause: window,
+		unanswered: make(map[*activity.Trace]unanswered), pause: maxPause,
 	}
 }
 
 // add accounts for one sample. Each process that uses the mount has an equal share of the time.
 func (s *sampler) add(t tick, sample fuse.Sample) {
 	s.resolveUnanswered(t.now)
-	maps.DeleteFunc(s.readers, func(_ uint32, r *reader) bool { return t.now.Sub(r.seen) > window })
+	maps.DeleteFunc(s.readers, func(_ uint32, r *reader) bool { return t.now.Sub(r.seen) > maxPause })
 	if len(sample.Waits) == 0 && len(sample.Callers) == 0 && sample.OpenFiles == 0 {
 		s.pause += t.elapsed
 		return
 	}
-	if s.pause < window { // the job was working on what it had read
+	if s.pause < maxPause { // the job was working on what it had read
 		s.active += s.pause
 	}
 	s.pause = 0
@@ -137,7 +137,7 @@ func (s *sampler) resolveUnanswered(now time.Time) {
 
 // findReaders updates s.readers and returns the oldest request of each process.
 func (s *sampler) findReaders(now time.Time, sample fuse.Sample) map[uint32]kernel.Wait {
-	if now.Sub(s.cleared) > window {
+	if now.Sub(s.cleared) > maxPause {
 		clear(s.processes)
 		s.cleared = now
 	}

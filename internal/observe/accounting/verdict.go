@@ -1,115 +1,109 @@
 package accounting
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/shardwell/shardwell/base/activity"
 )
 
-// A Bottleneck is what limits the programs that use a mount.
-type Bottleneck string
-
-// The bottlenecks.
+// The bottlenecks: what limits the programs that use a mount.
 const (
-	Origin Bottleneck = "origin"
-	Peers  Bottleneck = "peers"
-	Disk   Bottleneck = "disk"
-	CPU    Bottleneck = "cpu"
-	Loader Bottleneck = "loader" // the programs themselves
-	Idle   Bottleneck = "idle"   // too little activity to tell
+	Origin = "origin"
+	Peers  = "peers"
+	Disk   = "disk"
+	CPU    = "cpu"
+	Loader = "loader" // the programs themselves
+	Idle   = "idle"   // too little activity to tell
 )
 
 const (
 	// minActive is the activity that a verdict needs: about ten samples.
 	minActive = time.Second
-	// minWaitShare is below one half so that a process that waits all the time is not hidden by one that
-	// has nothing to do, such as its parent.
+	// minWaitShare is the waiting from which storage is the bottleneck. It is below one half so that a process
+	// that waits all the time is not hidden by one that has nothing to do, such as its parent.
 	minWaitShare = 1.0 / 3
+	// negligibleShare is the waiting below which no change is worthwhile. Between this and minWaitShare, a
+	// loader's queue of batches usually hides the waits, but the mount cannot see that.
+	negligibleShare = 0.1
 	// smallFileBytes is the mean file size below which a request to S3 takes longer than its data.
 	smallFileBytes = 1 << 20
 	// manyFiles is the number of opens from which their mean size describes the job.
 	manyFiles = 20
+
+	checkOrigin = "check the origin and the network"
 )
 
-// resources lists the causes of each bottleneck. Ties go to the first.
-var resources = []struct {
-	name   Bottleneck
-	causes []activity.Cause
-}{
-	{Origin, []activity.Cause{activity.Origin, activity.Metadata, activity.Upload}},
-	{Peers, []activity.Cause{activity.Peers}},
-	{Disk, []activity.Cause{activity.Disk}},
-	{CPU, []activity.Cause{activity.CPU}},
+// An explanation describes a cause of waiting.
+type explanation struct {
+	cause                    activity.Cause
+	bottleneck, what, advice string
 }
 
-var explanations = [activity.NumCauses]struct{ what, advice string }{
-	activity.Origin:   {"data from the origin", "Load the dataset before the job with `shardwell warm`."},
-	activity.Metadata: {"listings and lookups", "Open fewer names, or mount a snapshot, which needs no listing."},
-	activity.Upload:   {"saves to be uploaded", "Check the origin. Peer durability waits less."},
-	activity.Peers:    {"data from other nodes", "Check the network, and the disks and load of the other nodes."},
-	activity.Disk:     {"this node's cache disks", "Check the disks for other load, or use more or faster ones."},
-	activity.CPU:      {"a CPU", "Check the CPU limits and the load of the job and of the Shardwell daemon."},
-}
-
-// A Verdict names a bottleneck.
-type Verdict struct {
-	Bottleneck Bottleneck `json:"bottleneck"`
-	Reason     string     `json:"reason"` // for people
-	Advice     string     `json:"advice"` // for people; may be empty
+var explanations = []explanation{
+	{activity.Origin, Origin, "data from the origin", "load the dataset before the job with `shardwell warm`"},
+	{activity.Metadata, Origin, "listings and lookups", "open fewer names, or mount a snapshot"},
+	{activity.Upload, Origin, "saves to be uploaded", "save in the background, or mount with `--durability peer`"},
+	{activity.Peers, Peers, "data from other nodes", "check the network, and the disks and load of the other nodes"},
+	{activity.Disk, Disk, "this node's cache disks", "check the disks for other load, or use more or faster ones"},
+	{activity.CPU, CPU, "a CPU", "give the job and the Shardwell daemon more CPU time"},
 }
 
 // judge applies this rule to the counters of a period. If processes waited for at least a third of the
-// active time, the bottleneck is the resource for which they waited longest. Otherwise it is the loader.
+// active time, the bottleneck is what they waited for longest. Otherwise it is the loader.
 //
 // The origin can also hold up a job that does not wait: if requests fail during an outage or a stuck upload,
-// or if the mount is idle and its saves are older than the period.
-func judge(c Counters, now Conditions) Verdict {
-	const checkOrigin = "Check the origin and the network."
-	outage := !now.OriginDownSince.IsZero()
+// or if the mount is idle and its saves still await upload.
+func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
 	switch {
-	case c.Errors > 0 && outage:
-		return Verdict{Origin, "requests fail because the origin does not respond", checkOrigin}
-	case c.Errors > 0 && now.Upload.Error != "":
-		return Verdict{Origin, "saves fail because the upload is stuck", checkOrigin}
-	case c.Active < minActive && now.Upload.AgeSeconds > window.Seconds():
-		return Verdict{Origin, fmt.Sprintf("saves have awaited upload for %.0fs", now.Upload.AgeSeconds), checkOrigin}
+	case c.Errors > 0 && !now.OriginDownSince.IsZero():
+		return Origin, "requests failed because the origin does not respond", checkOrigin
+	case c.Errors > 0 && now.Upload.GetError() != "":
+		return Origin, "saves failed because the upload is stuck", checkOrigin
+	case c.Active < minActive && now.Upload.GetAgeSeconds() > maxPause.Seconds():
+		return Origin, fmt.Sprintf("saves have awaited upload for %.0fs", now.Upload.AgeSeconds), checkOrigin
 	case c.Active < minActive:
-		return Verdict{Idle, "the mount was hardly used", ""}
+		return Idle, "the mount was hardly used", "nothing"
 	}
-	v := judgeWaits(c)
-	if outage && v.Bottleneck == Origin {
-		v.Advice = checkOrigin
+	share := c.waitShare()
+	reason = fmt.Sprintf("processes waited %.1fs of %.1fs (%.0f%%)", c.TotalWait().Seconds(), c.Active.Seconds(),
+		100*share)
+	if share < negligibleShare {
+		return Loader, reason, "nothing: storage keeps up"
 	}
-	return v
+	worst := slices.MaxFunc(explanations, func(a, b explanation) int {
+		return cmp.Compare(c.Waited[a.cause], c.Waited[b.cause])
+	})
+	reason += ", mainly for " + worst.what
+	bottleneck = worst.bottleneck
+	advice = worst.advise(c, now)
+	if share < minWaitShare {
+		bottleneck = Loader
+		advice = "nothing if the GPUs are busy; otherwise " + advice
+	}
+	if worst.cause == activity.Origin && now.onlyHits {
+		advice = "nothing: the data now comes from the cache"
+	}
+	return bottleneck, reason, advice
 }
 
-func judgeWaits(c Counters) Verdict {
-	var total float64
-	worst := resources[0]
-	for _, r := range resources {
-		total += c.share(r.causes...)
-		if c.share(r.causes...) > c.share(worst.causes...) {
-			worst = r
-		}
+// advise returns e.advice, unless the circumstances call for something else.
+func (e explanation) advise(c Counters, now Conditions) string {
+	meanBytes := c.ReadBytes() / max(1, c.Opens)
+	switch {
+	case e.bottleneck == Origin && (!now.OriginDownSince.IsZero() || now.Upload.GetError() != ""):
+		return checkOrigin
+	case e.cause == activity.Upload && now.PeerDurability:
+		return "save in the background, and check the network and the staging disks"
+	case e.cause == activity.Origin && now.ExceedsCache != nil && now.ExceedsCache():
+		return "enlarge the cache, because the dataset does not fit; also check --quota and --cache-policy"
+	case e.cause == activity.Origin && time.Since(now.LastWarmUp) < maxPause:
+		return "let the running warm-up finish first or, if it loads other data, limit its --max-origin-rate"
+	case e.cause != activity.Upload && c.Opens >= manyFiles && meanBytes < smallFileBytes:
+		return fmt.Sprintf("%s; files of %d KiB are faster in tar shards, or with more workers",
+			e.advice, meanBytes>>10)
 	}
-	if total < minWaitShare {
-		return Verdict{Loader, fmt.Sprintf("processes wait for only %.0f%% of their time", 100*total),
-			"Storage keeps up. If the GPUs are idle, add loader workers or make decoding cheaper."}
-	}
-	cause := worst.causes[0]
-	for _, other := range worst.causes {
-		if c.Waited[other] > c.Waited[cause] {
-			cause = other
-		}
-	}
-	reason := fmt.Sprintf("processes wait for %s for %.0f%% of their time",
-		explanations[cause].what, 100*c.share(cause))
-	v := Verdict{worst.name, reason, explanations[cause].advice}
-	mean := c.ReadBytes() / max(1, c.Opens)
-	if cause != activity.Upload && c.Opens >= manyFiles && mean < smallFileBytes {
-		v.Reason += fmt.Sprintf(", and read only %d KiB per file", mean>>10)
-		v.Advice += " Small files are faster in tar shards, or with more workers."
-	}
-	return v
+	return e.advice
 }

@@ -13,7 +13,10 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/protobuf/proto"
 
+	"github.com/shardwell/shardwell/base/activity"
+	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
@@ -33,7 +36,7 @@ func TestHandler(t *testing.T) {
 		{Health{Resuming: 2}, "/healthz", 200, "ok"},
 		{Health{}, "/readyz", 503, "starting"},
 		{Health{Ready: true, Resuming: 2}, "/readyz", 503, "resuming 2 mounts"},
-		{Health{Ready: true, Seeds: report.Seeds{Configured: 3}}, "/readyz", 200, "none of 3 seeds"},
+		{Health{Ready: true, Seeds: &report.Seeds{Configured: 3}}, "/readyz", 200, "none of 3 seeds"},
 		{Health{Ready: true}, "/readyz", 200, "ready\n"},
 		{Health{}, "/metrics", 200, "go_goroutines"},
 		{Health{}, "/debug/pprof/heap", 404, ""},
@@ -89,27 +92,25 @@ func TestDashboardUsesExistingMetrics(t *testing.T) {
 }
 
 func TestBroadcasts(t *testing.T) {
-	got := Broadcasts([][]Transfer{{
-		{ID: "1", URI: "s3://b/a", Size: 100, Cached: 100, Received: 100, FromOrigin: 100, Sent: 100, Duration: 10 * time.Second, Rate: 1},
-		{ID: "one node", Size: 100, Cached: 50, Received: 50, FromOrigin: 50},
-	}, {
-		{ID: "1", URI: "s3://b/a", Size: 100, Cached: 40, Received: 40, Sent: 20, Duration: 10 * time.Second, Rate: 2},
-		{ID: "idle", Size: 100, Cached: 100, Received: 100, Sent: 100, Idle: time.Minute},
-	}, {
-		{ID: "1", URI: "s3://b/a", Size: 100},
-		{ID: "idle", Size: 100, Cached: 100, Received: 100, Idle: time.Minute},
-	}})
-	want := []report.Broadcast{{
+	got := Broadcasts([]*report.Transfer{
+		{Id: "1", Uri: "s3://b/a", Size: 100, Cached: 100, Received: 100, FromOrigin: 100, Sent: 100, Seconds: 10, Rate: 1},
+		{Id: "one node", Size: 100, Cached: 50, Received: 50, FromOrigin: 50},
+		{Id: "1", Uri: "s3://b/a", Size: 100, Cached: 40, Received: 40, Sent: 20, Seconds: 10, Rate: 2},
+		{Id: "idle", Size: 100, Cached: 100, Received: 100, Sent: 100, IdleSeconds: 60},
+		{Id: "1", Uri: "s3://b/a", Size: 100},
+		{Id: "idle", Size: 100, Cached: 100, Received: 100, IdleSeconds: 60},
+	})
+	want := &report.Broadcast{
 		Object: "s3://b/a", NodesDone: 1, NodesReceiving: 1, BytesPerSecond: 3, OriginCopies: 1, MaxOverMeanSent: 100.0 * 2 / 120,
-	}}
-	if !slices.Equal(got, want) {
+	}
+	if len(got) != 1 || !proto.Equal(got[0], want) {
 		t.Errorf("Broadcasts = %+v, want %+v", got, want)
 	}
 }
 
 func TestFinishedBroadcastReportsAverageRate(t *testing.T) {
-	done := Transfer{ID: "1", Size: 100, Cached: 100, Received: 100, Sent: 50, Duration: 10 * time.Second, Rate: 1}
-	if got := Broadcasts([][]Transfer{{done}, {done}}); len(got) != 1 || got[0].BytesPerSecond != 20 {
+	done := &report.Transfer{Id: "1", Size: 100, Cached: 100, Received: 100, Sent: 50, Seconds: 10, Rate: 1}
+	if got := Broadcasts([]*report.Transfer{done, done}); len(got) != 1 || got[0].BytesPerSecond != 20 {
 		t.Errorf("Broadcasts = %+v, want one at 20 B/s", got)
 	}
 }
@@ -130,4 +131,24 @@ func TestNamesNeedThePassword(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestHistoryHoldsRecentRates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var h history
+		start := time.Now()
+		go h.record(t.Context(), func() *report.Rates {
+			c := accounting.Counters{Active: time.Since(start)}
+			n := int64(c.Active.Seconds())
+			c.Waited[activity.Peers] = c.Active / 5
+			c.Bytes[activity.FromOrigin] = n
+			c.Bytes[activity.FromPassthrough] = 3 * n
+			return totals(&report.Bytes{FetchedFromOrigin: n, FetchedFromPeers: 2 * n}, c)
+		})
+		time.Sleep(time.Hour)
+		want := &report.Rates{Origin: 1, Peers: 2, Read: 4, Local: 3, Missed: 1, ActiveMillis: 1000, WaitedMillis: 200}
+		if got := h.list(); len(got) != report.HistorySamples || !proto.Equal(got[0], want) {
+			t.Errorf("got %v, want %d times %v", got, report.HistorySamples, want)
+		}
+	})
 }

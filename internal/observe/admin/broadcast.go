@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
@@ -16,58 +15,45 @@ const (
 	activeWindow = 30 * time.Second
 )
 
-// A Transfer describes one node's recent traffic for one object. Sizes are in bytes.
-type Transfer struct {
-	ID         string        `json:"id"`
-	URI        string        `json:"uri"`
-	Size       int64         `json:"size"`
-	Cached     int64         `json:"cached"`
-	Received   int64         `json:"received"`
-	FromOrigin int64         `json:"fromOrigin"`
-	Sent       int64         `json:"sent"`
-	Duration   time.Duration `json:"duration"` // from the first block to the last
-	Idle       time.Duration `json:"idle"`     // since the last block
-	Rate       float64       `json:"rate"`     // bytes per second over the last few seconds
-}
-
-// Transfers returns c's most recent transfers, newest first.
-func Transfers(c *cache.Cache) []Transfer {
-	var list []Transfer
+// transfers returns the node's most recent transfers, newest first.
+func (s *Sources) transfers() (list []*report.Transfer) {
 	now := time.Now()
-	for id, t := range c.Traffic() {
-		list = append(list, Transfer{
-			ID: id.String(), URI: t.Object.URI(), Size: t.Object.Size,
+	for id, t := range s.Cache.Traffic() {
+		list = append(list, &report.Transfer{
+			Id: id.String(), Uri: t.Object.URI(), Size: t.Object.Size,
 			Cached: t.Cached, Received: t.Received, FromOrigin: t.FromOrigin, Sent: t.Sent,
-			Duration: t.Last.Sub(t.Started), Idle: now.Sub(t.Last), Rate: t.Rate,
+			Seconds: t.Last.Sub(t.Started).Seconds(), IdleSeconds: now.Sub(t.Last).Seconds(), Rate: t.Rate,
 		})
 	}
-	slices.SortFunc(list,
-		func(a, b Transfer) int { return cmp.Or(cmp.Compare(a.Idle, b.Idle), cmp.Compare(a.ID, b.ID)) })
-	return list[:min(len(list), maxTransfers)]
+	slices.SortFunc(list, func(a, b *report.Transfer) int {
+		return cmp.Or(cmp.Compare(a.IdleSeconds, b.IdleSeconds), cmp.Compare(a.Id, b.Id))
+	})
+	return first(list, maxTransfers)
 }
 
-// Broadcasts merges the transfers of several nodes, one slice per node, and returns the active
+// Broadcasts merges the transfers of several nodes and returns the active
 // broadcasts sorted by URI. A broadcast involves at least two nodes and some peer traffic.
-func Broadcasts(nodes [][]Transfer) []report.Broadcast {
-	byObject := make(map[string][]Transfer)
-	for _, t := range slices.Concat(nodes...) {
+func Broadcasts(all []*report.Transfer) []*report.Broadcast {
+	byObject := make(map[string][]*report.Transfer)
+	for _, t := range all {
 		if t.Received > 0 || t.Sent > 0 {
-			byObject[t.ID] = append(byObject[t.ID], t)
+			byObject[t.Id] = append(byObject[t.Id], t)
 		}
 	}
-	var list []report.Broadcast
+	var list []*report.Broadcast
 	for _, transfers := range byObject {
 		if b, ok := summarize(transfers); ok {
 			list = append(list, b)
 		}
 	}
-	slices.SortFunc(list, func(a, b report.Broadcast) int { return cmp.Compare(a.Object, b.Object) })
+	slices.SortFunc(list, func(a, b *report.Broadcast) int { return cmp.Compare(a.Object, b.Object) })
 	return list
 }
 
 // summarize merges the transfers of one object. It reports the current rate while any node is
 // receiving, and the average rate afterwards.
-func summarize(transfers []Transfer) (b report.Broadcast, active bool) {
+func summarize(transfers []*report.Transfer) (b *report.Broadcast, active bool) {
+	b = new(report.Broadcast)
 	var fromOrigin, sent, maxSent int64
 	var averageRate float64
 	for _, t := range transfers {
@@ -77,7 +63,7 @@ func summarize(transfers []Transfer) (b report.Broadcast, active bool) {
 		if t.Cached >= t.Size {
 			b.NodesDone++
 		}
-		if t.Idle >= activeWindow {
+		if t.IdleSeconds >= activeWindow.Seconds() {
 			continue
 		}
 		active = true
@@ -85,8 +71,8 @@ func summarize(transfers []Transfer) (b report.Broadcast, active bool) {
 			b.NodesReceiving++
 		}
 		b.BytesPerSecond += t.Rate
-		if t.Duration > 0 {
-			averageRate += float64(t.Received) / t.Duration.Seconds()
+		if t.Seconds > 0 {
+			averageRate += float64(t.Received) / t.Seconds
 		}
 	}
 	if len(transfers) < 2 || sent == 0 {
@@ -95,7 +81,7 @@ func summarize(transfers []Transfer) (b report.Broadcast, active bool) {
 	if b.NodesReceiving == 0 {
 		b.BytesPerSecond = averageRate
 	}
-	b.Object = transfers[0].URI
+	b.Object = transfers[0].Uri
 	b.OriginCopies = float64(fromOrigin) / float64(max(1, transfers[0].Size))
 	b.MaxOverMeanSent = float64(maxSent) * float64(len(transfers)) / float64(sent)
 	return b, active

@@ -67,7 +67,7 @@ type unnamed struct{ *Sources }
 func (u unnamed) Collect(ch chan<- prometheus.Metric) {
 	all := accounting.Group{Labels: accounting.Labels{Dataset: accounting.OtherDataset}, Counters: u.Ledger.Total()}
 	for _, g := range u.Ledger.Groups() {
-		all.Upload.Bytes = max(all.Upload.Bytes, g.Upload.Bytes)
+		all.UploadBytes = max(all.UploadBytes, g.UploadBytes)
 	}
 	u.collect(&scrape{ch: ch, volumes: []accounting.Group{all}})
 }

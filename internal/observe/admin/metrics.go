@@ -113,8 +113,8 @@ var peerMetrics = []Metric{
 		from(func(s *scrape) { s.emit(int64(s.Cluster.Ring.History().Current().Len())) }),
 	gauge("seeds", "Seed addresses, configured or reachable.", "state").
 		from(func(s *scrape) {
-			s.emit(int64(s.seeds().Configured), "configured")
-			s.emit(int64(s.seeds().Reachable), "reachable")
+			s.emit(s.seeds().Configured, "configured")
+			s.emit(s.seeds().Reachable, "reachable")
 		}),
 	counter("members_refused_total", "Join attempts refused because of an incompatible version or configuration.").
 		from(func(s *scrape) { s.emit(int64(s.Cluster.Group.Stats().Rejections.Load())) }),

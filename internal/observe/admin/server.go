@@ -1,5 +1,5 @@
-// Package admin reports the state of a node to operators: Prometheus metrics, health checks and
-// the status document. It only reads the components in [Sources].
+// Package admin reports the state of a node to operators: Prometheus metrics, health checks, the
+// status document and the report that members ask each other for. It only reads the components in [Sources].
 package admin
 
 import (
@@ -34,7 +34,7 @@ const maxConnections = 256
 type Health struct {
 	Ready    bool // the node accepts mount requests
 	Resuming int  // inherited mounts that are not served yet
-	Seeds    report.Seeds
+	Seeds    *report.Seeds
 }
 
 // Handler returns a handler for these endpoints:

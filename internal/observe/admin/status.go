@@ -1,6 +1,11 @@
 package admin
 
 import (
+	"cmp"
+	"slices"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/fuse"
@@ -24,8 +29,9 @@ import (
 // maxSkippedKeys limits the examples of unrepresentable keys in a status document.
 const maxSkippedKeys = 100
 
-// Sources holds the components of a node that this package reports on. All fields are required.
+// Sources holds the components of a node that this package reports on. All named, exported fields are required.
 type Sources struct {
+	report.UnimplementedReporterServer
 	Name, ID, Version string
 
 	Geometry  chunk.Geometry
@@ -40,11 +46,14 @@ type Sources struct {
 	Ledger    *accounting.Ledger
 	Staging   *staging.Stats
 	Writeback *writeback.Service
-	Backlogs  func() []report.Backlog
+	Backlogs  func() []*report.Backlog
 	Warm      *warm.Stats
 	Datasets  *dataset.Registry
 	Usage     *dataset.Scanner
 	Endpoint  *rpc.Endpoint
+	Events    *Events
+
+	history history
 }
 
 // Health returns the node's current health.
@@ -52,33 +61,39 @@ func (s *Sources) Health() Health {
 	return Health{Ready: s.Mounts.Ready(), Resuming: s.Mounts.Resuming(), Seeds: s.seeds()}
 }
 
-func (s *Sources) seeds() report.Seeds {
+func (s *Sources) seeds() *report.Seeds {
 	seeds := s.Cluster.Group.Seeds()
-	return report.Seeds{Configured: seeds.Asked, Reachable: seeds.Answered}
+	return &report.Seeds{Configured: int64(seeds.Asked), Reachable: int64(seeds.Answered)}
 }
 
 // Status returns the parts of the status document that need no requests to other nodes. It leaves
 // Datasets, Pins and Broadcasts empty.
-func (s *Sources) Status() report.Status {
-	st := report.Status{
-		Node: s.Name, ID: s.ID, Version: s.Version, Bytes: s.Bytes(), Seeds: s.seeds(), Disks: s.disks(),
-		Keeper: s.Mounts.KeeperState(), Resuming: s.Mounts.Resuming(), Backlogs: s.Backlogs(),
+func (s *Sources) Status() *report.Status {
+	st := &report.Status{
+		Node: s.Name, Id: s.ID, Version: s.Version, Bytes: s.bytes(), Seeds: s.seeds(), Disks: s.disks(),
+		Keeper: s.Mounts.KeeperState(), Resuming: int64(s.Mounts.Resuming()), Backlogs: s.Backlogs(),
 	}
 	st.StaleAnswers = s.Origins.Health().StaleAnswers()
 	st.Outages = s.outages()
 	table := s.Cluster.Ring.History().Current()
 	for _, m := range s.Cluster.Group.Members() {
-		st.Members = append(st.Members, report.Member{
-			ID: m.ID, Name: m.Name, Address: m.PeerAddr.String(), Zone: m.Zone, Rack: m.Rack,
+		st.Members = append(st.Members, &report.Member{
+			Id: m.ID, Name: m.Name, Address: m.PeerAddr.String(), Zone: m.Zone, Rack: m.Rack,
 			State: memberState(m), OwnedShare: table.OwnedShare(m.ID),
 		})
 	}
+	slices.SortFunc(st.Members, func(a, b *report.Member) int {
+		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Id, b.Id))
+	})
 	for _, r := range s.Cluster.Group.Rejections() {
 		st.Refused = append(st.Refused,
-			report.Refusal{Name: r.Name, Address: r.Addr.String(), Reason: r.Reason, At: r.Last})
+			&report.Refusal{Name: r.Name, Address: r.Addr.String(), Reason: r.Reason, At: timestamppb.New(r.Last)})
 	}
 	for _, m := range s.Mounts.All() {
-		entry := report.Mount{URI: m.URI, Dir: m.Dir, Tuning: m.Tuning()}
+		t := m.Tuning()
+		entry := &report.Mount{
+			Uri: m.URI, Dir: m.Dir, CachePolicy: t.CachePolicy, QuotaBytes: t.QuotaBytes, Prefetch: t.Prefetch,
+		}
 		if !m.Principal.IsNode() {
 			entry.Identity = string(m.Principal.Identity())
 		}
@@ -86,41 +101,22 @@ func (s *Sources) Status() report.Status {
 		st.SkippedTotal += m.Session.Stats().Skipped.Load()
 		for _, k := range m.Session.SkippedKeys() {
 			if len(st.SkippedKeys) < maxSkippedKeys {
-				st.SkippedKeys = append(st.SkippedKeys, report.SkippedKey{Key: k.Key, Reason: k.Reason})
+				st.SkippedKeys = append(st.SkippedKeys, &report.SkippedKey{Key: k.Key, Reason: k.Reason})
 			}
 		}
 	}
 	return st
 }
 
-func (s *Sources) outages() (list []report.Outage) {
+func (s *Sources) outages() (list []*report.Outage) {
 	for _, o := range s.Origins.Health().Outages() {
-		list = append(list, report.Outage{
-			Origin: o.Bucket.Origin, Bucket: o.Bucket.Name, State: o.Phase.String(), Since: o.Since,
+		list = append(list, &report.Outage{
+			Origin: o.Bucket.Origin, Bucket: o.Bucket.Name, State: o.Phase.String(), Since: timestamppb.New(o.Since),
 			Cause: o.Cause.Error(), StaleAnswers: o.StaleAnswers,
 		})
 	}
 	return list
 }
-
-// NextMember returns the ID of the live member that follows this node in the cyclic order of IDs, or "" if
-// there is none.
-func (s *Sources) NextMember() string {
-	lowest := ""
-	for _, m := range s.Cluster.Group.Members() {
-		switch {
-		case m.State != member.Alive || m.ID == s.ID:
-		case m.ID > s.ID:
-			return m.ID
-		case lowest == "":
-			lowest = m.ID
-		}
-	}
-	return lowest
-}
-
-// MountTotals returns the sum over the node's current and past mounts.
-func (s *Sources) MountTotals() accounting.Counters { return s.Ledger.Total() }
 
 func memberState(m member.Member) string {
 	switch {
@@ -132,22 +128,22 @@ func memberState(m member.Member) string {
 	return m.State.String()
 }
 
-func (s *Sources) disks() (list []report.Disk) {
+func (s *Sources) disks() (list []*report.Disk) {
 	for _, d := range s.Disks.Dirs() {
 		used, budget := d.Usage()
 		list = append(list,
-			report.Disk{Path: d.Path(), State: d.State().String(), UsedBytes: used, BudgetBytes: budget})
+			&report.Disk{Path: d.Path(), State: d.State().String(), UsedBytes: used, BudgetBytes: budget})
 	}
 	for _, path := range s.Disks.Faulty() {
-		list = append(list, report.Disk{Path: path, State: disk.Down.String()})
+		list = append(list, &report.Disk{Path: path, State: disk.Down.String()})
 	}
 	return list
 }
 
-// Bytes returns the traffic counters.
-func (s *Sources) Bytes() report.Bytes {
+// bytes returns the traffic counters.
+func (s *Sources) bytes() *report.Bytes {
 	c := s.Cache.Stats()
-	return report.Bytes{
+	return &report.Bytes{
 		Origin:            c.ReadBytes[cache.FromOrigin].Load(),
 		Peer:              c.ReadBytes[cache.FromPeer].Load(),
 		Disk:              c.ReadBytes[cache.FromDisk].Load(),

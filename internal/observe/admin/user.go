@@ -12,24 +12,24 @@ import (
 // TenantStatus returns the part of [Sources.ClusterStatus] that a tenant may see: the cluster, the node's
 // totals and the tenant's own mounts. It copies selected fields, so a new field is hidden by default.
 // Its only error is that of ctx.
-func (s *Sources) TenantStatus(ctx context.Context, tenant string) (report.Status, error) {
+func (s *Sources) TenantStatus(ctx context.Context, tenant string) (*report.Status, error) {
 	mounts := slices.DeleteFunc(s.Mounts.All(), func(m *mount.Mount) bool { return m.Tenant != tenant })
 	all, err := s.clusterStatus(ctx, mounts)
-	st := report.Status{
-		Node: all.Node, ID: all.ID, Version: all.Version, Members: all.Members, Seeds: all.Seeds,
+	st := &report.Status{
+		Node: all.Node, Id: all.Id, Version: all.Version, Members: all.Members, Seeds: all.Seeds,
 		Keeper: all.Keeper, Resuming: all.Resuming, Bytes: all.Bytes, Disks: all.Disks,
 		Unresponsive: all.Unresponsive, Datasets: all.Datasets,
 	}
-	st.Mounts = related(all.Mounts, mounts, func(entry report.Mount, m *mount.Mount) bool {
-		return entry.Dir == m.Dir && entry.URI == m.URI
+	st.Mounts = related(all.Mounts, mounts, func(entry *report.Mount, m *mount.Mount) bool {
+		return entry.Dir == m.Dir && entry.Uri == m.URI
 	})
-	st.Backlogs = related(all.Backlogs, mounts, func(b report.Backlog, m *mount.Mount) bool {
+	st.Backlogs = related(all.Backlogs, mounts, func(b *report.Backlog, m *mount.Mount) bool {
 		if slices.ContainsFunc(s.Mounts.All(), func(other *mount.Mount) bool { return other.Dir == b.Dir }) {
 			return b.Dir == m.Dir // the waiting closes of one mount
 		}
-		return m.Options.Writable && b.URI == strings.TrimSuffix(m.URI, "/")
+		return m.Options.Writable && b.Uri == strings.TrimSuffix(m.URI, "/")
 	})
-	st.Outages = related(all.Outages, mounts, func(o report.Outage, m *mount.Mount) bool {
+	st.Outages = related(all.Outages, mounts, func(o *report.Outage, m *mount.Mount) bool {
 		return o.Origin == m.Bucket.Origin && o.Bucket == m.Bucket.Name
 	})
 	for i := range st.Outages {

@@ -45,7 +45,7 @@ var volumeMetrics = []Metric{
 		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.Errors, g.Namespace, g.Dataset) }),
 	gauge("volume_upload_backlog_bytes", "Acknowledged data of all nodes that awaits upload. Aggregate with max.",
 		"namespace", "dataset").
-		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.Upload.Bytes, g.Namespace, g.Dataset) }),
+		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.UploadBytes, g.Namespace, g.Dataset) }),
 	gauge("waiting_closes", "Closes that wait because a store has failed. The labels describe a mount's oldest.",
 		"namespace", "file", "cause", "remedy").
 		from((*scrape).emitWaits),

@@ -7,6 +7,8 @@ import (
 
 	"github.com/dustin/go-humanize"
 	"github.com/go-analyze/charts"
+
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 // minChartSamples gives the chart of a new cluster a width of one minute.
@@ -14,14 +16,14 @@ const minChartSamples = 13
 
 // renderChart draws history, which is newest first, as SVG. The result is safe to embed because it
 // contains only numbers and fixed text.
-func renderChart(history []rates) template.HTML {
+func renderChart(history []*report.Rates) template.HTML {
 	series := make([][]float64, 4)
 	var labels []string
 	for i, r := range slices.Backward(history) {
 		for j, v := range []int64{r.Origin, r.Peers, r.Local, r.Read} {
 			series[j] = append(series[j], float64(v))
 		}
-		seconds := i * int(sampleInterval.Seconds())
+		seconds := i * int(report.SampleInterval.Seconds())
 		labels = append(labels, fmt.Sprintf("-%d:%02d", seconds/60, seconds%60))
 	}
 	labels[len(labels)-1] = "now"

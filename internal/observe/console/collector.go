@@ -1,3 +1,7 @@
+// Package console serves a read-only web view of the cluster.
+//
+// A [Collector] asks every member for its report, and [Handler] renders the result. All viewers share one
+// poll, and no polls occur without viewers.
 package console
 
 import (
@@ -5,7 +9,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -15,7 +18,6 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/observe/admin"
-	"github.com/shardwell/shardwell/internal/observe/console/consolepb"
 	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
@@ -34,22 +36,21 @@ const (
 // Config holds the dependencies of a [Collector]. All fields are required.
 type Config struct {
 	Endpoint *rpc.Endpoint
-	Status   func() report.Status // of the local node
+	Status   func() *report.Status // of the local node
 	Pins     func() []dataset.Pin
 	Jobs     func(context.Context) ([]warm.Job, error)
 }
 
 // A Collector builds snapshots of the cluster on demand. It is safe for concurrent use.
 type Collector struct {
-	cfg       Config
-	requests  chan chan *snapshot
-	datasets  []evict.Dataset // shown in the previous snapshot
-	histories archive
+	cfg      Config
+	requests chan chan *snapshot
+	datasets []evict.Dataset // shown in the previous snapshot
 }
 
 // NewCollector returns a collector. The caller must start [Collector.Run].
 func NewCollector(cfg Config) *Collector {
-	return &Collector{cfg: cfg, requests: make(chan chan *snapshot), histories: make(archive)}
+	return &Collector{cfg: cfg, requests: make(chan chan *snapshot)}
 }
 
 // Run serves snapshot requests until ctx is done. Polls run here, not in a viewer's request, so a
@@ -59,7 +60,7 @@ func (c *Collector) Run(ctx context.Context) {
 	for {
 		select {
 		case response := <-c.requests:
-			if s == nil || time.Since(s.Time) >= max(sampleInterval, time.Duration(len(s.Nodes))*maxAgePerNode) {
+			if s == nil || time.Since(s.Time) >= max(report.SampleInterval, time.Duration(len(s.Nodes))*maxAgePerNode) {
 				s = c.poll(ctx)
 			}
 			response <- s
@@ -85,24 +86,23 @@ func (c *Collector) snapshot(ctx context.Context) (*snapshot, error) {
 // A snapshot is the state of the cluster at one time. It is immutable.
 type snapshot struct {
 	Time              time.Time
-	Self              report.Status
+	Self              *report.Status
 	Nodes             []nodeRow // unhealthy nodes first, then by name
 	Unhealthy, Silent int       // Silent counts the nodes without a report
 	Datasets          []datasetRow
 	TotalDatasets     int
 	WarmUps           []warm.Job // running jobs first
-	Shared            []report.Broadcast
+	Shared            []*report.Broadcast
 
-	histories []history // also of nodes that have failed or left
-	mounts    []jobRow
-	cluster   figures
+	mounts  []jobRow
+	cluster figures
 }
 
 type nodeRow struct {
-	report.Member
-	nodeReport
+	*report.Member
+	*report.Report
 	Problem string // empty if the node is healthy
-	Rate    rates
+	Rate    *report.Rates
 }
 
 type datasetRow struct {
@@ -118,11 +118,7 @@ type datasetRow struct {
 
 func (c *Collector) poll(ctx context.Context) *snapshot {
 	s := &snapshot{Self: c.cfg.Status()}
-	var ids []string
-	for _, m := range s.Self.Members {
-		ids = append(ids, m.ID)
-	}
-	reports := c.gather(ctx, ids)
+	reports := c.gather(ctx, s.Self.Members)
 	all := findDatasets(reports, c.cfg.Pins())
 	s.Datasets = first(all, maxRows)
 	s.TotalDatasets = len(all)
@@ -132,36 +128,23 @@ func (c *Collector) poll(ctx context.Context) *snapshot {
 	}
 	if !slices.Equal(keys, c.datasets) { // the reports hold the usage of other datasets
 		c.datasets = keys
-		reports = c.gather(ctx, slices.Collect(maps.Keys(reports)))
+		reports = c.gather(ctx, filter(s.Self.Members, func(m *report.Member) bool { return reports[m.Id] != nil }))
 	}
 	s.addNodes(reports)
 	s.WarmUps, _ = c.cfg.Jobs(ctx) // fails only at shutdown
 	slices.SortStableFunc(s.WarmUps, func(a, b warm.Job) int { return trueFirst(a.Ended == 0, b.Ended == 0) })
 	s.Time = time.Now()
-	for id, r := range reports {
-		c.histories.put(history{Node: id, Run: r.Run, Rates: r.History}, s.Time)
-		for _, h := range r.Kept {
-			c.histories.put(h, s.Time)
-		}
-	}
-	s.histories = c.histories.list(s.Time)
 	s.mounts = mountRows(s.Nodes)
-	s.cluster = newFigures(s.Nodes, s.histories)
+	s.cluster = newFigures(s.Nodes)
 	s.cluster.setJobs(groupJobs(s.mounts), maxOverviewRows)
 	s.cluster.Events = first(s.cluster.Events, maxOverviewRows)
 	return s
 }
 
 // gather returns the reports of the members that respond, with their usage of c.datasets.
-func (c *Collector) gather(ctx context.Context, members []string) map[string]nodeReport {
-	req := &consolepb.ReportRequest{Datasets: protoconv.Slice(c.datasets, evictpb.EncodeDataset)}
-	responses, _ := rpc.GatherAll[consolepb.Report](ctx, c.cfg.Endpoint, members,
-		consolepb.Agent_GetReport_FullMethodName, req, rpc.Timeout(reportTimeout))
-	reports := make(map[string]nodeReport, len(responses))
-	for id, resp := range responses {
-		reports[id] = decodeReport(resp)
-	}
-	return reports
+func (c *Collector) gather(ctx context.Context, members []*report.Member) map[string]*report.Report {
+	req := &report.Request{Datasets: protoconv.Slice(c.datasets, evictpb.EncodeDataset)}
+	return admin.Gather(ctx, c.cfg.Endpoint, members, req)
 }
 
 // datasetID identifies a dataset in URLs.
@@ -170,7 +153,7 @@ func datasetID(ds evict.Dataset) string {
 }
 
 // findDatasets returns the pinned, mounted and cached datasets, those in use first.
-func findDatasets(reports map[string]nodeReport, pins []dataset.Pin) []datasetRow {
+func findDatasets(reports map[string]*report.Report, pins []dataset.Pin) []datasetRow {
 	byKey := make(map[evict.Dataset]*datasetRow)
 	row := func(ds evict.Dataset) *datasetRow {
 		if byKey[ds] == nil {
@@ -182,14 +165,14 @@ func findDatasets(reports map[string]nodeReport, pins []dataset.Pin) []datasetRo
 		row(p.Dataset).PinnedUntil = p.Until
 	}
 	for _, r := range reports {
-		for _, m := range r.Mounts {
-			d := row(m.Dataset)
+		for _, m := range r.Jobs {
+			d := row(evictpb.DecodeDataset(m.Dataset))
 			d.Mounts++
-			d.ReadRate += m.ReadRate
+			d.ReadRate += perSecond(m, m.Recent.GetReadBytes())
 			d.Listed = max(d.Listed, m.ListedBytes)
 		}
 		for _, ds := range r.Cached {
-			row(ds)
+			row(evictpb.DecodeDataset(ds))
 		}
 	}
 	var rows []datasetRow
@@ -198,20 +181,21 @@ func findDatasets(reports map[string]nodeReport, pins []dataset.Pin) []datasetRo
 	}
 	slices.SortFunc(rows, func(a, b datasetRow) int {
 		return cmp.Or(trueFirst(a.Mounts > 0, b.Mounts > 0),
-			trueFirst(!a.PinnedUntil.IsZero(), !b.PinnedUntil.IsZero()), compareDatasets(a.key, b.key))
+			trueFirst(!a.PinnedUntil.IsZero(), !b.PinnedUntil.IsZero()),
+			cmp.Compare(a.URI, b.URI), cmp.Compare(a.ID, b.ID))
 	})
 	return rows
 }
 
 // addNodes adds a row for each member and sums their usage of the datasets.
-func (s *snapshot) addNodes(reports map[string]nodeReport) {
-	var transfers [][]admin.Transfer
+func (s *snapshot) addNodes(reports map[string]*report.Report) {
+	var transfers []*report.Transfer
 	largest := make([]int64, len(s.Datasets))
 	for _, m := range s.Self.Members {
-		r, ok := reports[m.ID]
-		n := nodeRow{Member: m, nodeReport: r, Problem: r.problem(), Rate: current(r.History)}
-		if !ok || len(r.Usage) != len(s.Datasets) {
-			n.nodeReport = nodeReport{Usage: make([]usage, len(s.Datasets))}
+		r, ok := reports[m.Id]
+		n := nodeRow{Member: m, Report: r, Problem: problem(r), Rate: current(r.GetHistory())}
+		if !ok {
+			n.Report = &report.Report{Usage: slices.Repeat([]*report.Usage{{}}, len(s.Datasets))}
 			n.Problem = "not responding"
 			s.Silent++
 		}
@@ -229,8 +213,8 @@ func (s *snapshot) addNodes(reports map[string]nodeReport) {
 				largest[i] = max(largest[i], u.LocalBytes)
 			}
 		}
-		transfers = append(transfers, n.Transfers)
-		n.Transfers, n.History, n.Kept = nil, nil, nil
+		transfers = append(transfers, n.Transfers...)
+		n.Transfers = nil
 		s.Nodes = append(s.Nodes, n)
 	}
 	for i := range s.Datasets {
@@ -238,21 +222,21 @@ func (s *snapshot) addNodes(reports map[string]nodeReport) {
 	}
 	s.Shared = sharedDownloads(transfers)
 	slices.SortFunc(s.Nodes, func(a, b nodeRow) int {
-		return cmp.Or(trueFirst(a.Problem != "", b.Problem != ""), cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
+		return cmp.Or(trueFirst(a.Problem != "", b.Problem != ""), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Id, b.Id))
 	})
 }
 
 // problem returns the node's most serious fault, or "".
-func (r nodeReport) problem() string {
-	for _, d := range r.Disks {
+func problem(r *report.Report) string {
+	for _, d := range r.GetDisks() {
 		if d.State != disk.Normal.String() {
 			return "disk " + d.State
 		}
 	}
 	switch {
-	case len(r.Outages) > 0:
+	case len(r.GetOutages()) > 0:
 		return "origin " + r.Outages[0].State
-	case slices.ContainsFunc(r.Backlogs, func(b report.Backlog) bool { return b.Error != "" }):
+	case slices.ContainsFunc(r.GetBacklogs(), func(b *report.Backlog) bool { return b.Error != "" }):
 		return "upload stuck"
 	}
 	return ""

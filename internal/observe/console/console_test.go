@@ -9,14 +9,17 @@ import (
 	"net/http/httptest"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/shardwell/shardwell/base/activity"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
@@ -25,30 +28,18 @@ import (
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 
-// A fakeSource has a fixed inventory and fetches 1 MiB/s from the origin and 2 MiB/s from peers. Its
-// jobs read 4 MiB/s, of which 1 MiB/s are misses.
-type fakeSource struct {
-	inventory admin.Inventory
-	start     time.Time
-	next      string
+// A fakeMember has a fixed report.
+type fakeMember struct {
+	report.UnimplementedReporterServer
+	report *report.Report
+	usage  *report.Usage // of any dataset
 }
 
-func (f fakeSource) Inventory(context.Context) (admin.Inventory, error) { return f.inventory, nil }
-
-func (f fakeSource) Bytes() report.Bytes {
-	n := int64(time.Since(f.start).Seconds() * (1 << 20))
-	return report.Bytes{FetchedFromOrigin: n, FetchedFromPeers: 2 * n}
+func (f fakeMember) GetReport(_ context.Context, req *report.Request) (*report.Report, error) {
+	r := proto.CloneOf(f.report)
+	r.Usage = slices.Repeat([]*report.Usage{f.usage}, len(req.Datasets))
+	return report.ToValidUTF8(r), nil
 }
-
-func (f fakeSource) MountTotals() (c accounting.Counters) {
-	c.Active = time.Since(f.start)
-	c.Waited[activity.Peers] = c.Active / 5
-	c.Bytes[activity.FromOrigin] = f.Bytes().FetchedFromOrigin
-	c.Bytes[activity.FromPassthrough] = 3 * f.Bytes().FetchedFromOrigin
-	return c
-}
-
-func (f fakeSource) NextMember() string { return f.next }
 
 // A scenario describes a cluster. Node i caches i+1 GiB of the dataset, and owns 1 GiB of that.
 type scenario struct {
@@ -62,33 +53,33 @@ type scenario struct {
 func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 	cluster := rpctest.New(sc.nodes)
 	t.Cleanup(cluster.Close)
-	status := report.Status{Node: "n0"}
+	status := &report.Status{Node: "n0"}
 	ds := evict.Dataset{Origin: "https://s3", Bucket: "data", Prefix: sc.name + "/"}
 	var jobs []warm.Job
 	for i, n := range cluster.Nodes {
-		m := report.Member{ID: n.ID, Name: fmt.Sprintf("n%04d-%s", i, sc.name), Rack: sc.name, State: "alive", OwnedShare: 1 / float64(sc.nodes)}
-		inv := admin.Inventory{Version: "v1", Disks: []report.Disk{{Path: "/" + sc.name, State: "normal", BudgetBytes: 2 << 40}}}
+		m := &report.Member{Id: n.ID, Name: fmt.Sprintf("n%04d-%s", i, sc.name), Rack: sc.name, State: "alive", OwnedShare: 1 / float64(sc.nodes)}
+		r := &report.Report{Version: "v1", Disks: []*report.Disk{{Path: "/" + sc.name, State: "normal", BudgetBytes: 2 << 40}}}
 		if sc.name != "" {
-			inv.Disks[0].UsedBytes = int64(i+1) << 30
-			inv.Usage = dataset.Usage{{Dir: ds, LocalBytes: int64(i+1) << 30, OwnedBytes: 1 << 30}}
-			inv.Mounts = []admin.MountedDataset{{Dataset: ds, ListedBytes: int64(sc.nodes) << 31, Namespace: sc.name, Dir: "/" + sc.name, ReadRate: 1 << 20}}
-			inv.Mounts[0].Verdict = accounting.Verdict{Bottleneck: accounting.Loader, Reason: "no waits"}
+			r.Disks[0].UsedBytes = int64(i+1) << 30
+			recent := &report.Period{Bottleneck: accounting.Loader, Reason: "no waits", ReadBytes: 1 << 20}
 			if i == sc.nodes-1 {
-				inv.Mounts[0].Verdict = accounting.Verdict{Bottleneck: accounting.Disk, Reason: "slow disk"}
-				inv.Mounts[0].WaitShare = 0.9
+				recent = &report.Period{Bottleneck: accounting.Disk, Reason: "slow disk", ReadBytes: 1 << 20, WaitShare: 0.9}
 			}
-			inv.Transfers = []admin.Transfer{{URI: "s3://models/" + sc.name, Size: 2, Received: 1, Sent: 1, Rate: 1 << 30}}
+			r.Jobs = []*report.Job{{Dataset: evictpb.EncodeDataset(ds), ListedBytes: int64(sc.nodes) << 31, Namespace: sc.name, Dir: "/" + sc.name, Recent: recent}}
+			rates := &report.Rates{Origin: 1 << 20, Peers: 2 << 20, Read: 4 << 20, Missed: 1 << 20, ActiveMillis: 1000, WaitedMillis: 200}
+			r.History = []*report.Rates{rates, rates, rates}
+			r.Transfers = []*report.Transfer{{Uri: "s3://models/" + sc.name, Size: 2, Received: 1, Sent: 1, Rate: 1 << 30}}
 			// Only n0 reads this shard. The other nodes own parts of it.
-			shard := admin.Transfer{ID: "shard", URI: "s3://shard", Size: 1 << 20, Received: 2, FromOrigin: min(2, 2*int64(i)), Sent: 1}
-			inv.Transfers = append(inv.Transfers, shard)
-			inv.Uploads = admin.Uploads{InProgress: 2, StagedBytes: int64(i) << 20, Stored: 7, Failed: 1}
+			shard := &report.Transfer{Id: "shard", Uri: "s3://shard", Size: 1 << 20, Received: 2, FromOrigin: min(2, 2*int64(i)), Sent: 1}
+			r.Transfers = append(r.Transfers, shard)
+			r.Uploads = &report.Uploads{InProgress: 2, StagedBytes: int64(i) << 20, Stored: 7, Failed: 1}
 			jobs = []warm.Job{{Spec: warm.Spec{Sources: []string{"s3://warm/" + sc.name}}, State: warm.Running, Started: time.Now().UnixNano()}}
 		}
-		events := new(Events)
+		events := new(admin.Events)
 		if sc.outage {
-			inv.Outages = []report.Outage{{Origin: "https://s3", Bucket: sc.name, State: "down", Cause: sc.name, StaleAnswers: 3}}
-			inv.Backlogs = []report.Backlog{{URI: "s3://saves/" + sc.name, Bytes: 5 << 30, Error: "denied " + sc.name}}
-			inv.Mounts[0].Problems = []string{sc.name}
+			r.Outages = []*report.Outage{{Origin: "https://s3", Bucket: sc.name, State: "down", Cause: sc.name, StaleAnswers: 3}}
+			r.Backlogs = []*report.Backlog{{Uri: "s3://saves/" + sc.name, Bytes: 5 << 30, Error: "denied " + sc.name}}
+			r.Jobs[0].Problems = []string{sc.name}
 			slog.New(events.Record(slog.NewTextHandler(io.Discard, nil))).Warn("fetch failed", "object", sc.name)
 		}
 		switch {
@@ -98,14 +89,16 @@ func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 		case i == 2:
 			m.State = "restarting"
 		case i == 3:
-			inv.Disks[0].State = "down"
+			r.Disks[0].State = "down"
 		}
 		status.Members = append(status.Members, m)
-		n.Go(NewAgent(n.Endpoint, fakeSource{inv, time.Now(), cluster.Nodes[(i+1)%sc.nodes].ID}, events).Run)
+		r.Events = events.List()
+		usage := &report.Usage{LocalBytes: int64(i+1) << 30, OwnedBytes: 1 << 30}
+		report.RegisterReporterServer(n.Endpoint, fakeMember{report: r, usage: usage})
 	}
 	c := NewCollector(Config{
 		Endpoint: cluster.Nodes[0].Endpoint,
-		Status:   func() report.Status { return status },
+		Status:   func() *report.Status { return status },
 		Pins:     func() []dataset.Pin { return nil },
 		Jobs:     func(context.Context) ([]warm.Job, error) { return jobs, nil },
 	})
@@ -202,8 +195,8 @@ func TestViewersShareOnePoll(t *testing.T) {
 		get(h, "")
 		calls.Store(0)
 		time.Sleep(time.Hour + time.Second)
-		if n, want := calls.Swap(0), int64(time.Hour/sampleInterval); n != want {
-			t.Errorf("%d calls without viewers, want only the %d histories of the previous node", n, want)
+		if n := calls.Load(); n != 0 {
+			t.Errorf("%d calls without viewers", n)
 		}
 		var viewers sync.WaitGroup
 		for range 100 {
@@ -216,32 +209,12 @@ func TestViewersShareOnePoll(t *testing.T) {
 	})
 }
 
-// The traffic of a node stays in the totals after it has failed, even if nobody was watching before.
-func TestHistoryOutlastsItsNode(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, cluster := scenario{nodes: 3, name: "train"}.start(t)
-		time.Sleep(time.Minute + time.Second)
-		cluster.Nodes[1].Frozen.Store(true)
-		s, err := c.snapshot(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
-		var sum timeline
-		for _, h := range s.histories {
-			sum.add(h)
-		}
-		if got := sum[5].Read; s.Silent != 1 || got != 3*4<<20 {
-			t.Errorf("with %d silent nodes, the earlier rate is %d, want that of three nodes", s.Silent, got)
-		}
-	})
-}
-
 // The owners of a dataset may be gone while another node has a copy.
 func TestCopiesCountAsCached(t *testing.T) {
-	s := snapshot{Self: report.Status{Members: []report.Member{{ID: "a"}, {ID: "b"}}}, Datasets: make([]datasetRow, 1)}
-	s.addNodes(map[string]nodeReport{
-		"a": {Usage: []usage{{LocalBytes: 100, OwnedBytes: 30}}},
-		"b": {Usage: []usage{{LocalBytes: 40, OwnedBytes: 30}}},
+	s := snapshot{Self: &report.Status{Members: []*report.Member{{Id: "a"}, {Id: "b"}}}, Datasets: make([]datasetRow, 1)}
+	s.addNodes(map[string]*report.Report{
+		"a": {Usage: []*report.Usage{{LocalBytes: 100, OwnedBytes: 30}}},
+		"b": {Usage: []*report.Usage{{LocalBytes: 40, OwnedBytes: 30}}},
 	})
 	if d := s.Datasets[0]; d.Cached != 100 || d.Total != 140 {
 		t.Errorf("%d bytes are cached and %d stored, want 100 and 140", d.Cached, d.Total)

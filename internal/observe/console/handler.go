@@ -150,11 +150,11 @@ func newPage(s *snapshot, query url.Values) page {
 // selectFigures sets the figures of the selected node or dataset, or else of the cluster.
 func (p *page) selectFigures() {
 	p.figures = p.cluster
-	i := slices.IndexFunc(p.Nodes, func(n nodeRow) bool { return n.ID == p.NodeID })
+	i := slices.IndexFunc(p.Nodes, func(n nodeRow) bool { return n.Id == p.NodeID })
 	switch {
 	case i >= 0:
 		p.Node = &p.Nodes[i]
-		p.figures = newFigures(p.Nodes[i:i+1], filter(p.histories, func(h history) bool { return h.Node == p.NodeID }))
+		p.figures = newFigures(p.Nodes[i : i+1])
 		p.setJobs(filter(p.mounts, func(m jobRow) bool { return m.NodeID == p.NodeID }), maxRows)
 	case p.SelectedID != "":
 		p.setJobs(filter(p.mounts, func(m jobRow) bool { return m.DatasetID == p.SelectedID }), maxRows)

@@ -6,6 +6,9 @@ import (
 	"maps"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
@@ -23,22 +26,17 @@ type figures struct {
 	TotalJobs      int
 	Outages        []outageRow
 	StaleAnswers   int64
-	Backlogs       []report.Backlog
+	Backlogs       []*report.Backlog
 	Writers        []nodeRow // nodes that have written files, most staged bytes first
 	StagedBytes    int64
 	Events         []eventRow
 }
 
-// newFigures sums the given nodes and histories. It leaves the jobs to setJobs.
-func newFigures(nodes []nodeRow, histories []history) figures {
-	var t timeline
-	known := minChartSamples
-	for _, h := range histories {
-		t.add(h)
-		known = max(known, int(h.Age/sampleInterval)+len(h.Rates))
-	}
+// newFigures sums the given nodes. It leaves the jobs to setJobs.
+func newFigures(nodes []nodeRow) figures {
+	history := sumHistories(nodes)
 	f := figures{
-		Summary: t.summarize(), Chart: renderChart(first(t[:], known)),
+		Summary: summarize(history), Chart: renderChart(history),
 		Outages: mergeOutages(nodes), Backlogs: mergeBacklogs(nodes), Events: mergeEvents(nodes),
 	}
 	for _, n := range nodes {
@@ -46,9 +44,9 @@ func newFigures(nodes []nodeRow, histories []history) figures {
 			f.Used += d.UsedBytes
 			f.Capacity += d.BudgetBytes
 		}
-		f.Mounts += len(n.Mounts)
+		f.Mounts += len(n.Jobs)
 		f.StaleAnswers += n.StaleAnswers
-		if n.Uploads != (admin.Uploads{}) {
+		if proto.Size(n.Uploads) > 0 {
 			f.Writers = append(f.Writers, n)
 			f.StagedBytes += n.Uploads.StagedBytes
 		}
@@ -65,6 +63,9 @@ func (f *figures) setJobs(jobs []jobRow, limit int) {
 	f.TotalJobs = len(jobs)
 }
 
+// first returns at most n leading elements of s.
+func first[T any](s []T, n int) []T { return s[:min(len(s), n)] }
+
 // filter returns the elements of s that satisfy keep, in a new slice.
 func filter[T any](s []T, keep func(T) bool) (kept []T) {
 	for _, v := range s {
@@ -77,46 +78,53 @@ func filter[T any](s []T, keep func(T) bool) (kept []T) {
 
 // A jobRow is one mount, or the mounts of a namespace and dataset that have the same bottleneck.
 type jobRow struct {
-	admin.MountedDataset // of the mount that waits most, with the rates of all
-	DatasetID, URI       string
-	NodeID, NodeName     string // of that mount
-	Mounts               int
+	*report.Job       // of the mount that waits most
+	DatasetID, URI    string
+	NodeID, NodeName  string // of that mount
+	Mounts            int
+	ReadRate, HitRate int64 // bytes per second of all the mounts
+}
+
+// perSecond returns the rate of an amount in the job's recent period.
+func perSecond(j *report.Job, n int64) int64 {
+	return int64(float64(n) / max(1, j.Recent.GetSeconds()))
 }
 
 // HitRatio returns the fraction of the bytes that did not come from the origin.
-func (j jobRow) HitRatio() float64 { return 1 - float64(j.MissRate)/float64(max(1, j.ReadRate)) }
+func (j jobRow) HitRatio() float64 { return float64(j.HitRate) / float64(max(1, j.ReadRate)) }
 
 // mountRows returns a row for each of the nodes' mounts, those that wait most first.
 func mountRows(nodes []nodeRow) (rows []jobRow) {
 	for _, n := range nodes {
-		for _, m := range n.Mounts {
-			rows = append(rows, jobRow{m, datasetID(m.Dataset), dataset.URI(m.Dataset), n.ID, n.Name, 1})
+		for _, m := range n.Jobs {
+			ds := evictpb.DecodeDataset(m.Dataset)
+			rows = append(rows, jobRow{
+				Job: m, DatasetID: datasetID(ds), URI: dataset.URI(ds), NodeID: n.Id, NodeName: n.Name, Mounts: 1,
+				ReadRate: perSecond(m, m.Recent.GetReadBytes()), HitRate: perSecond(m, m.Recent.GetSavedBytes()),
+			})
 		}
 	}
 	slices.SortStableFunc(rows, func(a, b jobRow) int {
 		return cmp.Or(trueFirst(len(a.Problems) > 0, len(b.Problems) > 0),
-			trueFirst(a.Bottleneck != accounting.Idle, b.Bottleneck != accounting.Idle),
-			cmp.Compare(b.WaitShare, a.WaitShare))
+			trueFirst(a.Recent.GetBottleneck() != accounting.Idle, b.Recent.GetBottleneck() != accounting.Idle),
+			cmp.Compare(b.Recent.GetWaitShare(), a.Recent.GetWaitShare()))
 	})
 	return rows
 }
 
 // groupJobs merges the result of mountRows and omits the idle mounts that have no problem.
 func groupJobs(mounts []jobRow) (jobs []jobRow) {
-	type key struct {
-		namespace, dataset string
-		bottleneck         accounting.Bottleneck
-	}
+	type key struct{ namespace, dataset, bottleneck string }
 	index := make(map[key]int)
 	for _, m := range mounts {
-		k := key{m.Namespace, m.DatasetID, m.Bottleneck}
+		k := key{m.Namespace, m.DatasetID, m.Recent.GetBottleneck()}
 		i, found := index[k]
 		switch {
-		case m.Bottleneck == accounting.Idle && len(m.Problems) == 0 && m.ReadRate == 0:
+		case m.Recent.GetBottleneck() == accounting.Idle && len(m.Problems) == 0 && m.ReadRate == 0:
 		case found:
 			jobs[i].Mounts++
 			jobs[i].ReadRate += m.ReadRate
-			jobs[i].MissRate += m.MissRate
+			jobs[i].HitRate += m.HitRate
 		default:
 			index[k] = len(jobs)
 			jobs = append(jobs, m)
@@ -127,8 +135,10 @@ func groupJobs(mounts []jobRow) (jobs []jobRow) {
 
 // An outageRow is a bucket that gives some nodes no answers.
 type outageRow struct {
-	report.Outage // the first to begin, with the stale answers of all
-	Nodes         int
+	*report.Outage // the first to begin
+	Endpoint       string
+	Nodes          int
+	StaleAnswers   int64 // of all nodes
 }
 
 func mergeOutages(nodes []nodeRow) []outageRow {
@@ -136,14 +146,14 @@ func mergeOutages(nodes []nodeRow) []outageRow {
 	for _, n := range nodes {
 		counted := make(map[[3]string]bool) // a node has an outage for each scope of a bucket
 		for _, o := range n.Outages {
-			o.Origin = objstore.Endpoint(o.Origin)
-			key := [3]string{o.Origin, o.Bucket, o.State}
+			endpoint := objstore.Endpoint(o.Origin)
+			key := [3]string{endpoint, o.Bucket, o.State}
 			row, found := rows[key]
-			stale := row.StaleAnswers + o.StaleAnswers
-			if !found || o.Since.Before(row.Since) {
+			if !found || o.Since.AsTime().Before(row.Since.AsTime()) {
 				row.Outage = o
+				row.Endpoint = endpoint
 			}
-			row.StaleAnswers = stale
+			row.StaleAnswers += o.StaleAnswers
 			if !counted[key] {
 				row.Nodes++
 			}
@@ -158,17 +168,17 @@ func mergeOutages(nodes []nodeRow) []outageRow {
 
 // mergeBacklogs returns one backlog for each prefix, the stuck and then the oldest first. Each node that has
 // a part of a backlog reports all of it.
-func mergeBacklogs(nodes []nodeRow) []report.Backlog {
-	worstFirst := func(a, b report.Backlog) int {
+func mergeBacklogs(nodes []nodeRow) []*report.Backlog {
+	worstFirst := func(a, b *report.Backlog) int {
 		return cmp.Or(trueFirst(a.Error != "", b.Error != ""), cmp.Compare(b.AgeSeconds, a.AgeSeconds),
-			cmp.Compare(a.URI, b.URI))
+			cmp.Compare(a.Uri, b.Uri), cmp.Compare(a.Dir, b.Dir))
 	}
-	byURI := make(map[string]report.Backlog)
+	byURI := make(map[string]*report.Backlog)
 	for _, n := range nodes {
 		for _, b := range n.Backlogs {
-			b.URI = cmp.Or(b.URI, b.Dir)
-			if other, found := byURI[b.URI]; !found || worstFirst(b, other) < 0 {
-				byURI[b.URI] = b
+			uri := cmp.Or(b.Uri, b.Dir)
+			if other, found := byURI[uri]; !found || worstFirst(b, other) < 0 {
+				byURI[uri] = b
 			}
 		}
 	}
@@ -177,9 +187,10 @@ func mergeBacklogs(nodes []nodeRow) []report.Backlog {
 
 // An eventRow is a message that one or more nodes have logged.
 type eventRow struct {
-	event            // the latest, with the count of all
+	*report.Event    // the latest
 	NodeID, NodeName string
 	Nodes            int
+	Count            int64 // of all nodes
 }
 
 // mergeEvents returns the warnings and then the other messages, newest first.
@@ -188,33 +199,33 @@ func mergeEvents(nodes []nodeRow) []eventRow {
 	for _, n := range nodes {
 		for _, e := range n.Events {
 			row, found := rows[e.Message]
-			count := row.Count + e.Count
-			if !found || e.Age < row.Age {
-				row = eventRow{e, n.ID, n.Name, row.Nodes}
+			if !found || e.Age.AsDuration() < row.Age.AsDuration() {
+				row = eventRow{e, n.Id, n.Name, row.Nodes, row.Count}
 			}
-			row.Count = count
+			row.Count += e.Count
 			row.Nodes++
 			rows[e.Message] = row
 		}
 	}
 	return slices.SortedFunc(maps.Values(rows), func(a, b eventRow) int {
-		return cmp.Or(trueFirst(a.Warning, b.Warning), cmp.Compare(a.Age, b.Age), cmp.Compare(a.Message, b.Message))
+		return cmp.Or(trueFirst(a.Warning, b.Warning), cmp.Compare(a.Age.AsDuration(), b.Age.AsDuration()),
+			cmp.Compare(a.Message, b.Message))
 	})
 }
 
 // sharedDownloads returns the objects that several nodes are receiving from peers, fastest first. A shard that
 // one node reads from its owners is not among them.
-func sharedDownloads(nodes [][]admin.Transfer) []report.Broadcast {
+func sharedDownloads(transfers []*report.Transfer) []*report.Broadcast {
 	receivers := make(map[string]int)
-	for _, t := range slices.Concat(nodes...) {
+	for _, t := range transfers {
 		if t.Received > t.FromOrigin {
-			receivers[t.URI]++
+			receivers[t.Uri]++
 		}
 	}
-	list := slices.DeleteFunc(admin.Broadcasts(nodes), func(b report.Broadcast) bool {
+	list := slices.DeleteFunc(admin.Broadcasts(transfers), func(b *report.Broadcast) bool {
 		return receivers[b.Object] < 2 || b.NodesReceiving == 0
 	})
 	slices.SortStableFunc(list,
-		func(a, b report.Broadcast) int { return cmp.Compare(b.BytesPerSecond, a.BytesPerSecond) })
+		func(a, b *report.Broadcast) int { return cmp.Compare(b.BytesPerSecond, a.BytesPerSecond) })
 	return list
 }

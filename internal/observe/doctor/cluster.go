@@ -40,12 +40,12 @@ func (s probeServer) Time(context.Context, *doctorpb.TimeRequest) (*doctorpb.Tim
 const startKeeper = "start shardwell-keeper on the socket in --keeper-socket"
 
 // checkStatus reports the problems that the node has observed itself.
-func checkStatus(r *checklist, st report.Status) {
+func checkStatus(r *checklist, st *report.Status) {
 	if st.Seeds.Alone() {
 		r.fail("seeds", "joined none of %d seeds: they are unreachable or use a different secret", st.Seeds.Configured).
 			fix("check --join, allow the gossip port for TCP and UDP, and compare the secret fingerprints")
 	}
-	if missing := st.Seeds.Configured - st.Seeds.Reachable; missing > 0 && !st.Seeds.Alone() {
+	if missing := st.Seeds.GetConfigured() - st.Seeds.GetReachable(); missing > 0 && !st.Seeds.Alone() {
 		r.warn("seeds", "%d of %d seeds are unreachable or use a different secret", missing, st.Seeds.Configured).
 			fix("run doctor on the addresses in --join that shardwell status does not list")
 	}
@@ -54,7 +54,7 @@ func checkStatus(r *checklist, st report.Status) {
 			st.Refused[0].Reason).
 			fix("use compatible versions and the same chunk, block and stripe sizes on all nodes")
 	}
-	down := slices.DeleteFunc(slices.Clone(st.Members), func(m report.Member) bool { return m.State == "alive" })
+	down := slices.DeleteFunc(slices.Clone(st.Members), func(m *report.Member) bool { return m.State == "alive" })
 	if len(down) > 0 {
 		r.warn("members", "%d of %d unavailable, including %s (%s)", len(down), len(st.Members), down[0].Name,
 			down[0].State).
@@ -62,12 +62,8 @@ func checkStatus(r *checklist, st report.Status) {
 	}
 	for _, d := range st.Disks {
 		if d.State != disk.Normal.String() {
-			r.fail(
-				"disk",
-				"%s is %s",
-				d.Path,
-				d.State,
-			).fix("check dmesg and the node's log, then repair or replace the disk")
+			r.fail("disk", "%s is %s", d.Path, d.State).
+				fix("check dmesg and the node's log, then repair or replace the disk")
 		}
 	}
 	switch st.Keeper {
@@ -81,9 +77,9 @@ func checkStatus(r *checklist, st report.Status) {
 }
 
 // samplePeers returns up to limit random live members other than this node.
-func (n Node) samplePeers(limit int) []report.Member {
-	peers := slices.DeleteFunc(slices.Clone(n.Status.Members), func(m report.Member) bool {
-		return m.ID == n.Status.ID || m.State != "alive"
+func (n Node) samplePeers(limit int) []*report.Member {
+	peers := slices.DeleteFunc(slices.Clone(n.Status.Members), func(m *report.Member) bool {
+		return m.Id == n.Status.Id || m.State != "alive"
 	})
 	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
 	return peers[:min(len(peers), limit)]

@@ -38,10 +38,10 @@ func TestPeerFaults(t *testing.T) {
 		c := rpctest.New(3)
 		defer c.Close()
 		network := &fakeNetwork{}
-		n := Node{Endpoint: c.Nodes[0].Endpoint, Status: report.Status{ID: "n0"}, Gossip: network, Blocks: network}
+		n := Node{Endpoint: c.Nodes[0].Endpoint, Status: &report.Status{Id: "n0"}, Gossip: network, Blocks: network}
 		for _, peer := range c.Nodes {
 			ServeProbes(peer.Endpoint, nil)
-			n.Status.Members = append(n.Status.Members, report.Member{ID: peer.ID, Name: peer.ID, State: "alive"})
+			n.Status.Members = append(n.Status.Members, &report.Member{Id: peer.ID, Name: peer.ID, State: "alive"})
 		}
 		peers := check{"peers", n.checkPeers}
 		expect(t, runChecks(t.Context(), peers), `^ok peers: 2 of 2.*\n$`)
@@ -59,18 +59,18 @@ func TestPeerFaults(t *testing.T) {
 // Each member must be probed by two others, or by all others in a smaller cluster.
 func TestNeighborsCoverAllMembers(t *testing.T) {
 	for size := 1; size <= 8; size++ {
-		var members []report.Member
+		var members []*report.Member
 		for _, i := range rand.Perm(size) {
-			members = append(members, report.Member{ID: fmt.Sprint(i), State: "alive"})
+			members = append(members, &report.Member{Id: fmt.Sprint(i), State: "alive"})
 		}
 		probes := make(map[string]int)
 		for _, m := range members {
-			for _, neighbor := range (Node{Status: report.Status{ID: m.ID, Members: members}}).neighbors() {
-				probes[neighbor.ID]++
+			for _, neighbor := range (Node{Status: &report.Status{Id: m.Id, Members: members}}).neighbors() {
+				probes[neighbor.Id]++
 			}
 		}
 		for _, m := range members {
-			if probes[m.ID] != min(2, size-1) {
+			if probes[m.Id] != min(2, size-1) {
 				t.Errorf("%d members: got the probes %v", size, probes)
 			}
 		}
@@ -79,10 +79,10 @@ func TestNeighborsCoverAllMembers(t *testing.T) {
 
 // compared returns the findings for three members, of which the last has the configuration odd.
 func compared(usual, odd config.Config) checklist {
-	own := Node{Config: usual}.sharedSettings()
+	own := Node{Config: usual, Status: new(report.Status)}.sharedSettings()
 	var r checklist
 	compareSettings(&r, own, []examination{
-		{name: "a"}, {name: "b"}, {"c", &doctorpb.ExamineResponse{Settings: Node{Config: odd}.sharedSettings()}},
+		{name: "a"}, {name: "b"}, {"c", &doctorpb.ExamineResponse{Settings: Node{Config: odd, Status: new(report.Status)}.sharedSettings()}},
 	})
 	return r
 }

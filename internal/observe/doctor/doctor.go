@@ -31,7 +31,7 @@ const checkTimeout = 30 * time.Second
 // A Node gives the checks access to a running node.
 type Node struct {
 	Config   config.Config
-	Status   report.Status
+	Status   *report.Status
 	Endpoint *rpc.Endpoint
 	Gossip   Gossip
 	Blocks   Blocks
@@ -40,8 +40,16 @@ type Node struct {
 	Mounts   []*mount.Mount
 }
 
+// A Request selects the checks of a diagnosis.
+type Request struct {
+	URI         string            // location whose access to check; optional
+	Options     map[string]string // see config.Config.WithAttributes
+	Credentials auth.Credentials  // override the credentials selected by Options
+	Writable    bool              // also test writes under URI
+}
+
 // Diagnose checks a running node. It returns an error only for an invalid request or if ctx is done.
-func Diagnose(ctx context.Context, n Node, req report.DoctorRequest) (report.Diagnosis, error) {
+func Diagnose(ctx context.Context, n Node, req Request) (*report.Diagnosis, error) {
 	return n.diagnose(ctx, req,
 		check{"node", func(_ context.Context, r *checklist) { checkStatus(r, n.Status) }},
 		check{"peers", n.checkPeers},
@@ -50,7 +58,7 @@ func Diagnose(ctx context.Context, n Node, req report.DoctorRequest) (report.Dia
 
 // Preflight is like [Diagnose] for a node that is not running. Origin settings that would keep the node
 // from starting are a finding. It returns an error only for an invalid request or if ctx is done.
-func Preflight(ctx context.Context, cfg config.Config, req report.DoctorRequest) (report.Diagnosis, error) {
+func Preflight(ctx context.Context, cfg config.Config, req Request) (*report.Diagnosis, error) {
 	if u, err := config.ParseURI(req.URI); err == nil && u.Dir != "" {
 		cfg.OriginDirs = append(cfg.OriginDirs, u.Dir) // as for a temporary node
 	}
@@ -60,20 +68,20 @@ func Preflight(ctx context.Context, cfg config.Config, req report.DoctorRequest)
 		return CannotStart("origin", err, "correct that setting"), nil
 	}
 	defer pool.Close()
-	n := Node{Config: cfg, Origins: pool, Auth: auth.New(cfg, pool, log)}
+	n := Node{Config: cfg, Status: new(report.Status), Origins: pool, Auth: auth.New(cfg, pool, log)}
 	return n.diagnose(ctx, req, check{"ports", n.checkPorts}, check{"files", n.checkFiles},
 		check{"seeds", n.checkSeeds})
 }
 
 // CannotStart returns the diagnosis for an error that prevents the other checks.
-func CannotStart(name string, err error, remedy string) report.Diagnosis {
+func CannotStart(name string, err error, remedy string) *report.Diagnosis {
 	var r checklist
 	r.fail(name, "%v", err).fix(remedy + ", then run doctor again for the remaining checks")
-	return report.Diagnosis{Findings: r}
+	return &report.Diagnosis{Findings: r}
 }
 
-func (n Node) diagnose(ctx context.Context, req report.DoctorRequest, extra ...check) (report.Diagnosis, error) {
-	d := report.Diagnosis{Node: n.Status.Node}
+func (n Node) diagnose(ctx context.Context, req Request, extra ...check) (*report.Diagnosis, error) {
+	d := &report.Diagnosis{Node: n.Status.Node}
 	target, err := n.newTarget(req)
 	if err != nil {
 		return d, err
@@ -86,7 +94,7 @@ func (n Node) diagnose(ctx context.Context, req report.DoctorRequest, extra ...c
 
 // StaleMounts reports the mounts whose node has exited. It is separate from [Diagnose] because the
 // node may run in another mount namespace than the user.
-func StaleMounts(ctx context.Context) []report.Finding {
+func StaleMounts(ctx context.Context) []*report.Finding {
 	return runChecks(ctx, check{"mounts", checkMounts})
 }
 
@@ -153,10 +161,10 @@ func runChecksWithin(ctx context.Context, timeout time.Duration, checks ...check
 }
 
 // A checklist accumulates findings.
-type checklist []report.Finding
+type checklist []*report.Finding
 
-func (r *checklist) add(result report.Result, name, format string, args ...any) *checklist {
-	*r = append(*r, report.Finding{Check: name, Result: result, Detail: fmt.Sprintf(format, args...)})
+func (r *checklist) add(result, name, format string, args ...any) *checklist {
+	*r = append(*r, &report.Finding{Check: name, Result: result, Detail: fmt.Sprintf(format, args...)})
 	return r
 }
 

@@ -83,7 +83,7 @@ func TestOriginFaults(t *testing.T) {
 		defer server.Close()
 		cfg := config.Default()
 		cfg.Endpoint, cfg.Region = server.URL, "us-east-1"
-		d, err := Preflight(t.Context(), cfg, report.DoctorRequest{URI: "s3://data/p"})
+		d, err := Preflight(t.Context(), cfg, Request{URI: "s3://data/p"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -96,7 +96,7 @@ func TestOriginFaults(t *testing.T) {
 
 func TestFailedDisk(t *testing.T) {
 	var r checklist
-	checkStatus(&r, report.Status{Disks: []report.Disk{{Path: "/a", State: "normal"}, {Path: "/b", State: "down"}}})
+	checkStatus(&r, &report.Status{Disks: []*report.Disk{{Path: "/a", State: "normal"}, {Path: "/b", State: "down"}}})
 	expect(t, r, "^fail disk: /b is down")
 }
 
@@ -121,7 +121,7 @@ func TestHubFaults(t *testing.T) {
 		{"", "main", `identity: anonymous.*\nfail list: .*start the node with an HF_TOKEN`},
 	} {
 		t.Setenv("HF_TOKEN", tt.token)
-		d, err := Preflight(t.Context(), config.Default(), report.DoctorRequest{URI: "hf://org/model@" + tt.revision})
+		d, err := Preflight(t.Context(), config.Default(), Request{URI: "hf://org/model@" + tt.revision})
 		if err != nil {
 			t.Fatal(err)
 		}

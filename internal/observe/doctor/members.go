@@ -78,7 +78,7 @@ func withoutUser(url string) string { return url[strings.LastIndex(url, "@")+1:]
 
 // mtu returns the MTU of the interface that has this node's peer address, or "" if none has.
 func (n Node) mtu() string {
-	self := slices.IndexFunc(n.Status.Members, func(m report.Member) bool { return m.ID == n.Status.ID })
+	self := slices.IndexFunc(n.Status.Members, func(m *report.Member) bool { return m.Id == n.Status.Id })
 	if self < 0 {
 		return ""
 	}
@@ -104,7 +104,7 @@ func (s probeServer) Examine(ctx context.Context, req *doctorpb.ExamineRequest) 
 		return nil, err
 	}
 	n := s.node()
-	target, err := n.newTarget(report.DoctorRequest{URI: string(req.GetUri())})
+	target, err := n.newTarget(Request{URI: string(req.GetUri())})
 	if err != nil {
 		return nil, err
 	}
@@ -124,10 +124,7 @@ func (s probeServer) Examine(ctx context.Context, req *doctorpb.ExamineRequest) 
 	for _, f := range runChecksWithin(ctx, examineTimeout, checks...) {
 		// Other warnings, such as of an old kernel, usually hold for all members and would only repeat.
 		if f.Result == report.Fail || f.Check == "strangers" {
-			resp.Problems = append(resp.Problems, &doctorpb.Problem{
-				Check: f.Check, Detail: protoconv.Text(f.Detail), Remedy: protoconv.Text(f.Remedy),
-				Warning: f.Result == report.Warn,
-			})
+			resp.Problems = append(resp.Problems, report.ToValidUTF8(f))
 		}
 	}
 	return resp, nil
@@ -141,15 +138,15 @@ type examination struct {
 
 // checkMembers has every live member examine itself, and compares the results. uri may be empty.
 func (n Node) checkMembers(ctx context.Context, r *checklist, uri string) {
-	members := slices.DeleteFunc(slices.Clone(n.Status.Members), func(m report.Member) bool {
-		return m.State != "alive" && m.ID != n.Status.ID
+	members := slices.DeleteFunc(slices.Clone(n.Status.Members), func(m *report.Member) bool {
+		return m.State != "alive" && m.Id != n.Status.Id
 	})
 	if len(members) < 2 {
 		n.checkStrangers(ctx, r)
 		return
 	}
-	slices.SortFunc(members, func(a, b report.Member) int { return strings.Compare(a.Name, b.Name) })
-	ids := protoconv.Slice(members, func(m report.Member) string { return m.ID })
+	slices.SortFunc(members, func(a, b *report.Member) int { return strings.Compare(a.Name, b.Name) })
+	ids := protoconv.Slice(members, (*report.Member).GetId)
 	spread := min(time.Duration(len(ids))*spreadPerMember, maxSpread)
 	req := &doctorpb.ExamineRequest{Settings: n.sharedSettings(), Uri: []byte(uri), Spread: durationpb.New(spread)}
 	timeout := spread + examineTimeout + examineGrace
@@ -163,11 +160,11 @@ func (n Node) checkMembers(ctx context.Context, r *checklist, uri string) {
 		cause   error
 	)
 	for _, m := range members {
-		if resp := responses[m.ID]; resp != nil {
+		if resp := responses[m.Id]; resp != nil {
 			results = append(results, examination{m.Name, resp})
 		} else {
 			silent = append(silent, m.Name)
-			cause = cmp.Or(cause, failures[m.ID])
+			cause = cmp.Or(cause, failures[m.Id])
 		}
 	}
 	before := len(*r)
@@ -219,7 +216,7 @@ func compareSettings(r *checklist, own map[string]string, results []examination)
 
 // reportProblems adds one finding for each check that fails on some members.
 func reportProblems(r *checklist, results []examination) {
-	first := make(map[string]*doctorpb.Problem) // by check
+	first := make(map[string]*report.Finding) // by check
 	names := make(map[string][]string)
 	for _, e := range results {
 		for _, p := range e.GetProblems() {
@@ -234,7 +231,7 @@ func reportProblems(r *checklist, results []examination) {
 		result := report.Fail
 		// What holds for all members either fails the local checks too, or is intended: nodes may have no
 		// permissions of their own.
-		if p.GetWarning() || len(affected) == len(results) {
+		if p.Result == report.Warn || len(affected) == len(results) {
 			result = report.Warn
 		}
 		r.add(result, check, "on %s: %s", nameSome(affected), p.GetDetail()).fix(p.GetRemedy())

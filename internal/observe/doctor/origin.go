@@ -10,7 +10,6 @@ import (
 
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/s3"
@@ -25,7 +24,7 @@ type target struct {
 	writes  bool             // the request allows writes
 }
 
-func (n Node) newTarget(req report.DoctorRequest) (t target, err error) {
+func (n Node) newTarget(req Request) (t target, err error) {
 	t.node = n
 	t.creds = req.Credentials
 	t.writes = req.Writable

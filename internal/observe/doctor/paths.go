@@ -35,7 +35,7 @@ type Blocks interface {
 
 // A path holds the results of using each protocol with one peer.
 type path struct {
-	peer        report.Member
+	peer        *report.Member
 	udp         bool  // a gossip ping was answered
 	callErr     error // of a small RPC
 	blocksErr   error // of a transfer in full-sized packets
@@ -43,18 +43,18 @@ type path struct {
 	clockOffset time.Duration
 }
 
-func (n Node) probePath(ctx context.Context, peer report.Member) path {
+func (n Node) probePath(ctx context.Context, peer *report.Member) path {
 	p := path{peer: peer}
 	limited, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	wg.Go(func() { p.udp = n.Gossip.RespondsOverUDP(limited, peer.ID) })
+	wg.Go(func() { p.udp = n.Gossip.RespondsOverUDP(limited, peer.Id) })
 	wg.Go(func() {
 		size := min(fullSizeBytes, int64(n.Config.ChunkSize))
 		p.blocksErr = n.Blocks.FetchGenerated(limited, blockTarget(peer), size, func(chunk.Block) error { return nil })
 	})
 	start := time.Now()
-	client := doctorpb.NewProbeClient(n.Endpoint.Conn(peer.ID))
+	client := doctorpb.NewProbeClient(n.Endpoint.Conn(peer.Id))
 	resp, err := client.Time(ctx, &doctorpb.TimeRequest{}, rpc.Timeout(probeTimeout))
 	p.callErr = err
 	if err == nil {
@@ -72,7 +72,7 @@ func (n Node) probePath(ctx context.Context, peer report.Member) path {
 	return p
 }
 
-func blockTarget(m report.Member) transfer.Target { return transfer.Target{ID: m.ID, Addr: m.Address} }
+func blockTarget(m *report.Member) transfer.Target { return transfer.Target{ID: m.Id, Addr: m.Address} }
 
 // dropsLargePackets reports whether a running peer receives small packets on its peer port while a
 // transfer hangs. A TLS handshake can be large enough to hang, too.
@@ -88,7 +88,7 @@ func (p path) isUnreachable() bool {
 }
 
 // checkPaths uses every protocol with each of the peers, and compares their clocks with the local one.
-func (n Node) checkPaths(ctx context.Context, r *checklist, peers []report.Member) {
+func (n Node) checkPaths(ctx context.Context, r *checklist, peers []*report.Member) {
 	if len(peers) == 0 {
 		r.skip("peers", "no other live members")
 		return
@@ -133,16 +133,16 @@ func (n Node) checkPaths(ctx context.Context, r *checklist, peers []report.Membe
 
 // neighbors returns the live members before and after this one in the order of their IDs. If every member
 // probes its neighbors, each is tested as a sender and as a receiver.
-func (n Node) neighbors() []report.Member {
+func (n Node) neighbors() []*report.Member {
 	peers := n.samplePeers(len(n.Status.Members))
 	if len(peers) <= 2 {
 		return peers
 	}
-	slices.SortFunc(peers, func(a, b report.Member) int { return strings.Compare(a.ID, b.ID) })
-	next, _ := slices.BinarySearchFunc(peers, n.Status.ID, func(m report.Member, id string) int {
-		return strings.Compare(m.ID, id)
+	slices.SortFunc(peers, func(a, b *report.Member) int { return strings.Compare(a.Id, b.Id) })
+	next, _ := slices.BinarySearchFunc(peers, n.Status.Id, func(m *report.Member, id string) int {
+		return strings.Compare(m.Id, id)
 	})
-	return []report.Member{peers[(next+len(peers)-1)%len(peers)], peers[next%len(peers)]}
+	return []*report.Member{peers[(next+len(peers)-1)%len(peers)], peers[next%len(peers)]}
 }
 
 // checkStrangers reports a host that has tried to join with another secret.

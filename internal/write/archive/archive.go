@@ -251,14 +251,14 @@ func (s *Service) all() []*Client {
 }
 
 // Backlogs returns the archives that lack files, as this node last saw them.
-func (s *Service) Backlogs() (list []report.Backlog) {
+func (s *Service) Backlogs() (list []*report.Backlog) {
 	for _, c := range s.all() {
 		if b := c.Backlog(); b.Changes > 0 || b.Error != "" {
 			list = append(list, b)
 		}
 	}
-	slices.SortFunc(list, func(a, b report.Backlog) int { return cmp.Compare(a.Dir, b.Dir) })
-	return slices.CompactFunc(list, func(a, b report.Backlog) bool { return a.Dir == b.Dir })
+	slices.SortFunc(list, func(a, b *report.Backlog) int { return cmp.Compare(a.Dir, b.Dir) })
+	return slices.CompactFunc(list, func(a, b *report.Backlog) bool { return a.Dir == b.Dir })
 }
 
 // Drain waits until the archives have the present files, because no other node may be left to copy them. It does

@@ -86,7 +86,7 @@ func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, e
 		}
 	}
 	if b := c.Backlog(); !c.has(p.End) {
-		p.Changes = b.Changes
+		p.Changes = int(b.Changes)
 		p.Bytes = b.Bytes
 		p.Error = b.Error
 	}
@@ -94,13 +94,13 @@ func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, e
 }
 
 // Backlog returns the files that the archive lacks, as far as this node knows of them. It does not block.
-func (c *Client) Backlog() report.Backlog {
+func (c *Client) Backlog() *report.Backlog {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	b := report.Backlog{
-		URI:        c.access.uri(),
+	b := &report.Backlog{
+		Uri:        c.access.uri(),
 		Dir:        c.access.workPath(),
-		Changes:    c.backlog.Files,
+		Changes:    int64(c.backlog.Files),
 		Bytes:      c.backlog.Bytes,
 		LocalBytes: c.backlog.Bytes,
 		Error:      c.backlog.Error,

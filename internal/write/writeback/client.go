@@ -163,7 +163,7 @@ func (c *Client) CheckWritable() error {
 }
 
 // Backlog returns the changes under the prefix that await upload, as far as this node knows of them.
-func (c *Client) Backlog() report.Backlog { return c.worker.backlog() }
+func (c *Client) Backlog() *report.Backlog { return c.worker.backlog() }
 
 func (c *Client) newOp(kind journal.Kind, old objstore.Info) journal.Op {
 	return journal.Op{

@@ -193,15 +193,15 @@ func (pw *prefixWorker) problem() string {
 	return pw.status.Error
 }
 
-func (pw *prefixWorker) backlog() report.Backlog {
+func (pw *prefixWorker) backlog() *report.Backlog {
 	pw.mu.Lock()
 	s := pw.status
 	uri := pw.uri
 	pw.mu.Unlock()
-	b := report.Backlog{
-		URI:     uri,
+	b := &report.Backlog{
+		Uri:     uri,
 		Dir:     pw.service.blobs.Dir(pw.id),
-		Changes: s.Pending(),
+		Changes: int64(s.Pending()),
 		Bytes:   max(0, s.PendingBytes-pw.uploads.sentBytes(s.Head, s.End)),
 		Error:   pw.problem(),
 	}
@@ -220,7 +220,7 @@ func (pw *prefixWorker) warnOfBacklog(event string) {
 	if b.Changes > 0 {
 		pw.service.cfg.Logger.Warn(event+" before the upload has finished; keep this node's staging directory, "+
 			"and next time run `shardwell sync` or `shardwell drain` first",
-			"prefix", cmp.Or(b.URI, b.Dir), "changes", b.Changes, "localBytes", b.LocalBytes)
+			"prefix", cmp.Or(b.Uri, b.Dir), "changes", b.Changes, "localBytes", b.LocalBytes)
 	}
 }
 

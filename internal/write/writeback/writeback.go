@@ -260,13 +260,13 @@ func (s *Service) draining(tenant string) bool {
 }
 
 // Backlogs returns the prefixes that have pending changes or data on this node.
-func (s *Service) Backlogs() (list []report.Backlog) {
+func (s *Service) Backlogs() (list []*report.Backlog) {
 	for _, pw := range s.all() {
 		if b := pw.backlog(); b.Changes > 0 || b.LocalBytes > 0 {
 			list = append(list, b)
 		}
 	}
-	slices.SortFunc(list, func(a, b report.Backlog) int { return cmp.Compare(a.URI, b.URI) })
+	slices.SortFunc(list, func(a, b *report.Backlog) int { return cmp.Compare(a.Uri, b.Uri) })
 	return list
 }
 
@@ -291,7 +291,7 @@ func (s *Service) Drain(ctx context.Context, report func(remaining int64) error)
 			waiting = waiting || pw.sweeps.current() != nil // a draining node starts no further sweep
 			waiting = waiting || b.Error == "" && status.Head < min(ends[pw], status.End)
 			if b.Error != "" && b.LocalBytes > 0 {
-				stuck = fmt.Errorf("%s: %w: %s", cmp.Or(b.URI, b.Dir), journal.ErrStuck, b.Error)
+				stuck = fmt.Errorf("%s: %w: %s", cmp.Or(b.Uri, b.Dir), journal.ErrStuck, b.Error)
 			}
 		}
 		if stuck == nil {

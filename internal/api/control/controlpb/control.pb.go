@@ -7,7 +7,7 @@
 package controlpb
 
 import (
-	reportpb "github.com/shardwell/shardwell/internal/observe/report/reportpb"
+	report "github.com/shardwell/shardwell/internal/observe/report"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -659,7 +659,7 @@ func (*StatusRequest) Descriptor() ([]byte, []int) {
 
 type StatusReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Status        *reportpb.Status       `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
+	Status        *report.Status         `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -694,7 +694,7 @@ func (*StatusReply) Descriptor() ([]byte, []int) {
 	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *StatusReply) GetStatus() *reportpb.Status {
+func (x *StatusReply) GetStatus() *report.Status {
 	if x != nil {
 		return x.Status
 	}
@@ -1467,7 +1467,7 @@ func (x *DoctorRequest) GetWritable() bool {
 
 type DoctorReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Diagnosis     *reportpb.Diagnosis    `protobuf:"bytes,1,opt,name=diagnosis,proto3" json:"diagnosis,omitempty"`
+	Diagnosis     *report.Diagnosis      `protobuf:"bytes,1,opt,name=diagnosis,proto3" json:"diagnosis,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1502,7 +1502,7 @@ func (*DoctorReply) Descriptor() ([]byte, []int) {
 	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{27}
 }
 
-func (x *DoctorReply) GetDiagnosis() *reportpb.Diagnosis {
+func (x *DoctorReply) GetDiagnosis() *report.Diagnosis {
 	if x != nil {
 		return x.Diagnosis
 	}
@@ -1771,7 +1771,7 @@ var File_internal_api_control_controlpb_control_proto protoreflect.FileDescripto
 
 const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\n" +
-	",internal/api/control/controlpb/control.proto\x12\x14shardwell.control.v1\x1a-internal/observe/report/reportpb/report.proto\"\xda\x02\n" +
+	",internal/api/control/controlpb/control.proto\x12\x14shardwell.control.v1\x1a$internal/observe/report/report.proto\"\xda\x02\n" +
 	"\fMountRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12I\n" +
@@ -1947,47 +1947,47 @@ func file_internal_api_control_controlpb_control_proto_rawDescGZIP() []byte {
 
 var file_internal_api_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_internal_api_control_controlpb_control_proto_goTypes = []any{
-	(*MountRequest)(nil),       // 0: shardwell.control.v1.MountRequest
-	(*Credentials)(nil),        // 1: shardwell.control.v1.Credentials
-	(*MountReply)(nil),         // 2: shardwell.control.v1.MountReply
-	(*UmountRequest)(nil),      // 3: shardwell.control.v1.UmountRequest
-	(*UmountReply)(nil),        // 4: shardwell.control.v1.UmountReply
-	(*ReleaseRequest)(nil),     // 5: shardwell.control.v1.ReleaseRequest
-	(*ReleaseReply)(nil),       // 6: shardwell.control.v1.ReleaseReply
-	(*UsageRequest)(nil),       // 7: shardwell.control.v1.UsageRequest
-	(*UsageReply)(nil),         // 8: shardwell.control.v1.UsageReply
-	(*WaitsRequest)(nil),       // 9: shardwell.control.v1.WaitsRequest
-	(*WaitsReply)(nil),         // 10: shardwell.control.v1.WaitsReply
-	(*StatusRequest)(nil),      // 11: shardwell.control.v1.StatusRequest
-	(*StatusReply)(nil),        // 12: shardwell.control.v1.StatusReply
-	(*RefreshRequest)(nil),     // 13: shardwell.control.v1.RefreshRequest
-	(*RefreshReply)(nil),       // 14: shardwell.control.v1.RefreshReply
-	(*ListRequest)(nil),        // 15: shardwell.control.v1.ListRequest
-	(*ListReply)(nil),          // 16: shardwell.control.v1.ListReply
-	(*Entry)(nil),              // 17: shardwell.control.v1.Entry
-	(*ReadRequest)(nil),        // 18: shardwell.control.v1.ReadRequest
-	(*ReadReply)(nil),          // 19: shardwell.control.v1.ReadReply
-	(*VersionRequest)(nil),     // 20: shardwell.control.v1.VersionRequest
-	(*VersionReply)(nil),       // 21: shardwell.control.v1.VersionReply
-	(*DrainRequest)(nil),       // 22: shardwell.control.v1.DrainRequest
-	(*DrainReply)(nil),         // 23: shardwell.control.v1.DrainReply
-	(*SetLeavingRequest)(nil),  // 24: shardwell.control.v1.SetLeavingRequest
-	(*SetLeavingReply)(nil),    // 25: shardwell.control.v1.SetLeavingReply
-	(*DoctorRequest)(nil),      // 26: shardwell.control.v1.DoctorRequest
-	(*DoctorReply)(nil),        // 27: shardwell.control.v1.DoctorReply
-	(*SettingsRequest)(nil),    // 28: shardwell.control.v1.SettingsRequest
-	(*SettingsReply)(nil),      // 29: shardwell.control.v1.SettingsReply
-	(*RenewRequest)(nil),       // 30: shardwell.control.v1.RenewRequest
-	(*RenewReply)(nil),         // 31: shardwell.control.v1.RenewReply
-	nil,                        // 32: shardwell.control.v1.MountRequest.OptionsEntry
-	nil,                        // 33: shardwell.control.v1.WaitsReply.ByDirEntry
-	nil,                        // 34: shardwell.control.v1.ListRequest.OptionsEntry
-	nil,                        // 35: shardwell.control.v1.ReadRequest.OptionsEntry
-	nil,                        // 36: shardwell.control.v1.DoctorRequest.OptionsEntry
-	nil,                        // 37: shardwell.control.v1.SettingsReply.OptionsEntry
-	nil,                        // 38: shardwell.control.v1.SettingsReply.CloudDigestsEntry
-	(*reportpb.Status)(nil),    // 39: shardwell.report.v1.Status
-	(*reportpb.Diagnosis)(nil), // 40: shardwell.report.v1.Diagnosis
+	(*MountRequest)(nil),      // 0: shardwell.control.v1.MountRequest
+	(*Credentials)(nil),       // 1: shardwell.control.v1.Credentials
+	(*MountReply)(nil),        // 2: shardwell.control.v1.MountReply
+	(*UmountRequest)(nil),     // 3: shardwell.control.v1.UmountRequest
+	(*UmountReply)(nil),       // 4: shardwell.control.v1.UmountReply
+	(*ReleaseRequest)(nil),    // 5: shardwell.control.v1.ReleaseRequest
+	(*ReleaseReply)(nil),      // 6: shardwell.control.v1.ReleaseReply
+	(*UsageRequest)(nil),      // 7: shardwell.control.v1.UsageRequest
+	(*UsageReply)(nil),        // 8: shardwell.control.v1.UsageReply
+	(*WaitsRequest)(nil),      // 9: shardwell.control.v1.WaitsRequest
+	(*WaitsReply)(nil),        // 10: shardwell.control.v1.WaitsReply
+	(*StatusRequest)(nil),     // 11: shardwell.control.v1.StatusRequest
+	(*StatusReply)(nil),       // 12: shardwell.control.v1.StatusReply
+	(*RefreshRequest)(nil),    // 13: shardwell.control.v1.RefreshRequest
+	(*RefreshReply)(nil),      // 14: shardwell.control.v1.RefreshReply
+	(*ListRequest)(nil),       // 15: shardwell.control.v1.ListRequest
+	(*ListReply)(nil),         // 16: shardwell.control.v1.ListReply
+	(*Entry)(nil),             // 17: shardwell.control.v1.Entry
+	(*ReadRequest)(nil),       // 18: shardwell.control.v1.ReadRequest
+	(*ReadReply)(nil),         // 19: shardwell.control.v1.ReadReply
+	(*VersionRequest)(nil),    // 20: shardwell.control.v1.VersionRequest
+	(*VersionReply)(nil),      // 21: shardwell.control.v1.VersionReply
+	(*DrainRequest)(nil),      // 22: shardwell.control.v1.DrainRequest
+	(*DrainReply)(nil),        // 23: shardwell.control.v1.DrainReply
+	(*SetLeavingRequest)(nil), // 24: shardwell.control.v1.SetLeavingRequest
+	(*SetLeavingReply)(nil),   // 25: shardwell.control.v1.SetLeavingReply
+	(*DoctorRequest)(nil),     // 26: shardwell.control.v1.DoctorRequest
+	(*DoctorReply)(nil),       // 27: shardwell.control.v1.DoctorReply
+	(*SettingsRequest)(nil),   // 28: shardwell.control.v1.SettingsRequest
+	(*SettingsReply)(nil),     // 29: shardwell.control.v1.SettingsReply
+	(*RenewRequest)(nil),      // 30: shardwell.control.v1.RenewRequest
+	(*RenewReply)(nil),        // 31: shardwell.control.v1.RenewReply
+	nil,                       // 32: shardwell.control.v1.MountRequest.OptionsEntry
+	nil,                       // 33: shardwell.control.v1.WaitsReply.ByDirEntry
+	nil,                       // 34: shardwell.control.v1.ListRequest.OptionsEntry
+	nil,                       // 35: shardwell.control.v1.ReadRequest.OptionsEntry
+	nil,                       // 36: shardwell.control.v1.DoctorRequest.OptionsEntry
+	nil,                       // 37: shardwell.control.v1.SettingsReply.OptionsEntry
+	nil,                       // 38: shardwell.control.v1.SettingsReply.CloudDigestsEntry
+	(*report.Status)(nil),     // 39: shardwell.report.v1.Status
+	(*report.Diagnosis)(nil),  // 40: shardwell.report.v1.Diagnosis
 }
 var file_internal_api_control_controlpb_control_proto_depIdxs = []int32{
 	32, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry

@@ -9,7 +9,6 @@ package kubernetespb
 import (
 	controlpb "github.com/shardwell/shardwell/internal/api/control/controlpb"
 	warmpb "github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
-	reportpb "github.com/shardwell/shardwell/internal/observe/report/reportpb"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -911,7 +910,7 @@ type Update struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Version       int64                  `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	Tuning        *reportpb.Tuning       `protobuf:"bytes,3,opt,name=tuning,proto3" json:"tuning,omitempty"`
+	Tuning        *Tuning                `protobuf:"bytes,3,opt,name=tuning,proto3" json:"tuning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -960,18 +959,79 @@ func (x *Update) GetVersion() int64 {
 	return 0
 }
 
-func (x *Update) GetTuning() *reportpb.Tuning {
+func (x *Update) GetTuning() *Tuning {
 	if x != nil {
 		return x.Tuning
 	}
 	return nil
 }
 
+// Tuning holds the mount options that can change while a volume is mounted.
+type Tuning struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	CachePolicy   string                 `protobuf:"bytes,1,opt,name=cache_policy,json=cachePolicy,proto3" json:"cache_policy,omitempty"`
+	QuotaBytes    int64                  `protobuf:"varint,2,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	Prefetch      string                 `protobuf:"bytes,3,opt,name=prefetch,proto3" json:"prefetch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Tuning) Reset() {
+	*x = Tuning{}
+	mi := &file_internal_api_kubernetes_kubernetespb_kubernetes_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Tuning) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Tuning) ProtoMessage() {}
+
+func (x *Tuning) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_kubernetes_kubernetespb_kubernetes_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Tuning.ProtoReflect.Descriptor instead.
+func (*Tuning) Descriptor() ([]byte, []int) {
+	return file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *Tuning) GetCachePolicy() string {
+	if x != nil {
+		return x.CachePolicy
+	}
+	return ""
+}
+
+func (x *Tuning) GetQuotaBytes() int64 {
+	if x != nil {
+		return x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *Tuning) GetPrefetch() string {
+	if x != nil {
+		return x.Prefetch
+	}
+	return ""
+}
+
 var File_internal_api_kubernetes_kubernetespb_kubernetes_proto protoreflect.FileDescriptor
 
 const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\n" +
-	"5internal/api/kubernetes/kubernetespb/kubernetes.proto\x12\x17shardwell.kubernetes.v1\x1a,internal/api/control/controlpb/control.proto\x1a-internal/observe/report/reportpb/report.proto\x1a'internal/dataset/warm/warmpb/warm.proto\"\a\n" +
+	"5internal/api/kubernetes/kubernetespb/kubernetes.proto\x12\x17shardwell.kubernetes.v1\x1a,internal/api/control/controlpb/control.proto\x1a'internal/dataset/warm/warmpb/warm.proto\"\a\n" +
 	"\x05Empty\"\xe4\x01\n" +
 	"\x06Access\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\fR\x03uri\x12:\n" +
@@ -1074,11 +1134,16 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\x06Tenant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\fR\x03dir\x12\x16\n" +
-	"\x06volume\x18\x03 \x01(\tR\x06volume\"o\n" +
+	"\x06volume\x18\x03 \x01(\tR\x06volume\"s\n" +
 	"\x06Update\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x03R\aversion\x123\n" +
-	"\x06tuning\x18\x03 \x01(\v2\x1b.shardwell.report.v1.TuningR\x06tuning2\x82\x02\n" +
+	"\aversion\x18\x02 \x01(\x03R\aversion\x127\n" +
+	"\x06tuning\x18\x03 \x01(\v2\x1f.shardwell.kubernetes.v1.TuningR\x06tuning\"h\n" +
+	"\x06Tuning\x12!\n" +
+	"\fcache_policy\x18\x01 \x01(\tR\vcachePolicy\x12\x1f\n" +
+	"\vquota_bytes\x18\x02 \x01(\x03R\n" +
+	"quotaBytes\x12\x1a\n" +
+	"\bprefetch\x18\x03 \x01(\tR\bprefetch2\x82\x02\n" +
 	"\bDatasets\x12M\n" +
 	"\x04Sync\x12$.shardwell.kubernetes.v1.SyncRequest\x1a\x1f.shardwell.warm.v1.TargetStatus\x12R\n" +
 	"\aRelease\x12'.shardwell.kubernetes.v1.ReleaseRequest\x1a\x1e.shardwell.kubernetes.v1.Empty\x12S\n" +
@@ -1105,7 +1170,7 @@ func file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDescGZIP() []
 	return file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDescData
 }
 
-var file_internal_api_kubernetes_kubernetespb_kubernetes_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_internal_api_kubernetes_kubernetespb_kubernetes_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_internal_api_kubernetes_kubernetespb_kubernetes_proto_goTypes = []any{
 	(*Empty)(nil),                 // 0: shardwell.kubernetes.v1.Empty
 	(*Access)(nil),                // 1: shardwell.kubernetes.v1.Access
@@ -1121,23 +1186,23 @@ var file_internal_api_kubernetes_kubernetespb_kubernetes_proto_goTypes = []any{
 	(*MaxQuotaResponse)(nil),      // 11: shardwell.kubernetes.v1.MaxQuotaResponse
 	(*Tenant)(nil),                // 12: shardwell.kubernetes.v1.Tenant
 	(*Update)(nil),                // 13: shardwell.kubernetes.v1.Update
-	(*controlpb.Credentials)(nil), // 14: shardwell.control.v1.Credentials
-	(*warmpb.Target)(nil),         // 15: shardwell.warm.v1.Target
-	(*reportpb.Tuning)(nil),       // 16: shardwell.report.v1.Tuning
+	(*Tuning)(nil),                // 14: shardwell.kubernetes.v1.Tuning
+	(*controlpb.Credentials)(nil), // 15: shardwell.control.v1.Credentials
+	(*warmpb.Target)(nil),         // 16: shardwell.warm.v1.Target
 	(*warmpb.TargetStatus)(nil),   // 17: shardwell.warm.v1.TargetStatus
 }
 var file_internal_api_kubernetes_kubernetespb_kubernetes_proto_depIdxs = []int32{
 	2,  // 0: shardwell.kubernetes.v1.Access.options:type_name -> shardwell.kubernetes.v1.Options
-	14, // 1: shardwell.kubernetes.v1.Access.credentials:type_name -> shardwell.control.v1.Credentials
+	15, // 1: shardwell.kubernetes.v1.Access.credentials:type_name -> shardwell.control.v1.Credentials
 	12, // 2: shardwell.kubernetes.v1.Access.tenant:type_name -> shardwell.kubernetes.v1.Tenant
-	15, // 3: shardwell.kubernetes.v1.SyncRequest.target:type_name -> shardwell.warm.v1.Target
+	16, // 3: shardwell.kubernetes.v1.SyncRequest.target:type_name -> shardwell.warm.v1.Target
 	1,  // 4: shardwell.kubernetes.v1.SyncRequest.access:type_name -> shardwell.kubernetes.v1.Access
 	1,  // 5: shardwell.kubernetes.v1.Manifest.volume:type_name -> shardwell.kubernetes.v1.Access
 	6,  // 6: shardwell.kubernetes.v1.SnapshotRequest.manifests:type_name -> shardwell.kubernetes.v1.Manifest
 	1,  // 7: shardwell.kubernetes.v1.RestoreRequest.from:type_name -> shardwell.kubernetes.v1.Access
 	1,  // 8: shardwell.kubernetes.v1.RestoreRequest.to:type_name -> shardwell.kubernetes.v1.Access
 	13, // 9: shardwell.kubernetes.v1.TuneRequest.updates:type_name -> shardwell.kubernetes.v1.Update
-	16, // 10: shardwell.kubernetes.v1.Update.tuning:type_name -> shardwell.report.v1.Tuning
+	14, // 10: shardwell.kubernetes.v1.Update.tuning:type_name -> shardwell.kubernetes.v1.Tuning
 	3,  // 11: shardwell.kubernetes.v1.Datasets.Sync:input_type -> shardwell.kubernetes.v1.SyncRequest
 	4,  // 12: shardwell.kubernetes.v1.Datasets.Release:input_type -> shardwell.kubernetes.v1.ReleaseRequest
 	0,  // 13: shardwell.kubernetes.v1.Datasets.Targets:input_type -> shardwell.kubernetes.v1.Empty
@@ -1179,7 +1244,7 @@ func file_internal_api_kubernetes_kubernetespb_kubernetes_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc), len(file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -7,6 +7,7 @@
 package doctorpb
 
 import (
+	report "github.com/shardwell/shardwell/internal/observe/report"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
@@ -103,86 +104,6 @@ func (x *TimeResponse) GetNow() *timestamppb.Timestamp {
 	return nil
 }
 
-type PayloadRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PayloadRequest) Reset() {
-	*x = PayloadRequest{}
-	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PayloadRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PayloadRequest) ProtoMessage() {}
-
-func (x *PayloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PayloadRequest.ProtoReflect.Descriptor instead.
-func (*PayloadRequest) Descriptor() ([]byte, []int) {
-	return file_internal_observe_doctor_doctorpb_doctor_proto_rawDescGZIP(), []int{2}
-}
-
-type PayloadResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PayloadResponse) Reset() {
-	*x = PayloadResponse{}
-	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PayloadResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PayloadResponse) ProtoMessage() {}
-
-func (x *PayloadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PayloadResponse.ProtoReflect.Descriptor instead.
-func (*PayloadResponse) Descriptor() ([]byte, []int) {
-	return file_internal_observe_doctor_doctorpb_doctor_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *PayloadResponse) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
 type ExamineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Settings      map[string]string      `protobuf:"bytes,1,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the caller, by name
@@ -194,7 +115,7 @@ type ExamineRequest struct {
 
 func (x *ExamineRequest) Reset() {
 	*x = ExamineRequest{}
-	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[4]
+	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -206,7 +127,7 @@ func (x *ExamineRequest) String() string {
 func (*ExamineRequest) ProtoMessage() {}
 
 func (x *ExamineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[4]
+	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -219,7 +140,7 @@ func (x *ExamineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExamineRequest.ProtoReflect.Descriptor instead.
 func (*ExamineRequest) Descriptor() ([]byte, []int) {
-	return file_internal_observe_doctor_doctorpb_doctor_proto_rawDescGZIP(), []int{4}
+	return file_internal_observe_doctor_doctorpb_doctor_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ExamineRequest) GetSettings() map[string]string {
@@ -246,14 +167,14 @@ func (x *ExamineRequest) GetSpread() *durationpb.Duration {
 type ExamineResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Settings      map[string]string      `protobuf:"bytes,1,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // the member's values, where they differ from the caller's
-	Problems      []*Problem             `protobuf:"bytes,2,rep,name=problems,proto3" json:"problems,omitempty"`
+	Problems      []*report.Finding      `protobuf:"bytes,3,rep,name=problems,proto3" json:"problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExamineResponse) Reset() {
 	*x = ExamineResponse{}
-	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[5]
+	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -265,7 +186,7 @@ func (x *ExamineResponse) String() string {
 func (*ExamineResponse) ProtoMessage() {}
 
 func (x *ExamineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[5]
+	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -278,7 +199,7 @@ func (x *ExamineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExamineResponse.ProtoReflect.Descriptor instead.
 func (*ExamineResponse) Descriptor() ([]byte, []int) {
-	return file_internal_observe_doctor_doctorpb_doctor_proto_rawDescGZIP(), []int{5}
+	return file_internal_observe_doctor_doctorpb_doctor_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ExamineResponse) GetSettings() map[string]string {
@@ -288,93 +209,21 @@ func (x *ExamineResponse) GetSettings() map[string]string {
 	return nil
 }
 
-func (x *ExamineResponse) GetProblems() []*Problem {
+func (x *ExamineResponse) GetProblems() []*report.Finding {
 	if x != nil {
 		return x.Problems
 	}
 	return nil
 }
 
-// A Problem is a check that failed or warned.
-type Problem struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Check         string                 `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
-	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
-	Remedy        string                 `protobuf:"bytes,3,opt,name=remedy,proto3" json:"remedy,omitempty"`
-	Warning       bool                   `protobuf:"varint,4,opt,name=warning,proto3" json:"warning,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Problem) Reset() {
-	*x = Problem{}
-	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Problem) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Problem) ProtoMessage() {}
-
-func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Problem.ProtoReflect.Descriptor instead.
-func (*Problem) Descriptor() ([]byte, []int) {
-	return file_internal_observe_doctor_doctorpb_doctor_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *Problem) GetCheck() string {
-	if x != nil {
-		return x.Check
-	}
-	return ""
-}
-
-func (x *Problem) GetDetail() string {
-	if x != nil {
-		return x.Detail
-	}
-	return ""
-}
-
-func (x *Problem) GetRemedy() string {
-	if x != nil {
-		return x.Remedy
-	}
-	return ""
-}
-
-func (x *Problem) GetWarning() bool {
-	if x != nil {
-		return x.Warning
-	}
-	return false
-}
-
 var File_internal_observe_doctor_doctorpb_doctor_proto protoreflect.FileDescriptor
 
 const file_internal_observe_doctor_doctorpb_doctor_proto_rawDesc = "" +
 	"\n" +
-	"-internal/observe/doctor/doctorpb/doctor.proto\x12\x13shardwell.doctor.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\r\n" +
+	"-internal/observe/doctor/doctorpb/doctor.proto\x12\x13shardwell.doctor.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a$internal/observe/report/report.proto\"\r\n" +
 	"\vTimeRequest\"<\n" +
 	"\fTimeResponse\x12,\n" +
-	"\x03now\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x03now\"\x10\n" +
-	"\x0ePayloadRequest\"%\n" +
-	"\x0fPayloadResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"\xe1\x01\n" +
+	"\x03now\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x03now\"\xe1\x01\n" +
 	"\x0eExamineRequest\x12M\n" +
 	"\bsettings\x18\x01 \x03(\v21.shardwell.doctor.v1.ExamineRequest.SettingsEntryR\bsettings\x12\x10\n" +
 	"\x03uri\x18\x02 \x01(\fR\x03uri\x121\n" +
@@ -384,18 +233,12 @@ const file_internal_observe_doctor_doctorpb_doctor_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd8\x01\n" +
 	"\x0fExamineResponse\x12N\n" +
 	"\bsettings\x18\x01 \x03(\v22.shardwell.doctor.v1.ExamineResponse.SettingsEntryR\bsettings\x128\n" +
-	"\bproblems\x18\x02 \x03(\v2\x1c.shardwell.doctor.v1.ProblemR\bproblems\x1a;\n" +
+	"\bproblems\x18\x03 \x03(\v2\x1c.shardwell.report.v1.FindingR\bproblems\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"i\n" +
-	"\aProblem\x12\x14\n" +
-	"\x05check\x18\x01 \x01(\tR\x05check\x12\x16\n" +
-	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
-	"\x06remedy\x18\x03 \x01(\tR\x06remedy\x12\x18\n" +
-	"\awarning\x18\x04 \x01(\bR\awarning2\x82\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\xaa\x01\n" +
 	"\x05Probe\x12K\n" +
-	"\x04Time\x12 .shardwell.doctor.v1.TimeRequest\x1a!.shardwell.doctor.v1.TimeResponse\x12V\n" +
-	"\aPayload\x12#.shardwell.doctor.v1.PayloadRequest\x1a$.shardwell.doctor.v1.PayloadResponse0\x01\x12T\n" +
+	"\x04Time\x12 .shardwell.doctor.v1.TimeRequest\x1a!.shardwell.doctor.v1.TimeResponse\x12T\n" +
 	"\aExamine\x12#.shardwell.doctor.v1.ExamineRequest\x1a$.shardwell.doctor.v1.ExamineResponseBAZ?github.com/shardwell/shardwell/internal/observe/doctor/doctorpbb\x06proto3"
 
 var (
@@ -410,37 +253,33 @@ func file_internal_observe_doctor_doctorpb_doctor_proto_rawDescGZIP() []byte {
 	return file_internal_observe_doctor_doctorpb_doctor_proto_rawDescData
 }
 
-var file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_internal_observe_doctor_doctorpb_doctor_proto_goTypes = []any{
 	(*TimeRequest)(nil),           // 0: shardwell.doctor.v1.TimeRequest
 	(*TimeResponse)(nil),          // 1: shardwell.doctor.v1.TimeResponse
-	(*PayloadRequest)(nil),        // 2: shardwell.doctor.v1.PayloadRequest
-	(*PayloadResponse)(nil),       // 3: shardwell.doctor.v1.PayloadResponse
-	(*ExamineRequest)(nil),        // 4: shardwell.doctor.v1.ExamineRequest
-	(*ExamineResponse)(nil),       // 5: shardwell.doctor.v1.ExamineResponse
-	(*Problem)(nil),               // 6: shardwell.doctor.v1.Problem
-	nil,                           // 7: shardwell.doctor.v1.ExamineRequest.SettingsEntry
-	nil,                           // 8: shardwell.doctor.v1.ExamineResponse.SettingsEntry
-	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
+	(*ExamineRequest)(nil),        // 2: shardwell.doctor.v1.ExamineRequest
+	(*ExamineResponse)(nil),       // 3: shardwell.doctor.v1.ExamineResponse
+	nil,                           // 4: shardwell.doctor.v1.ExamineRequest.SettingsEntry
+	nil,                           // 5: shardwell.doctor.v1.ExamineResponse.SettingsEntry
+	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 7: google.protobuf.Duration
+	(*report.Finding)(nil),        // 8: shardwell.report.v1.Finding
 }
 var file_internal_observe_doctor_doctorpb_doctor_proto_depIdxs = []int32{
-	9,  // 0: shardwell.doctor.v1.TimeResponse.now:type_name -> google.protobuf.Timestamp
-	7,  // 1: shardwell.doctor.v1.ExamineRequest.settings:type_name -> shardwell.doctor.v1.ExamineRequest.SettingsEntry
-	10, // 2: shardwell.doctor.v1.ExamineRequest.spread:type_name -> google.protobuf.Duration
-	8,  // 3: shardwell.doctor.v1.ExamineResponse.settings:type_name -> shardwell.doctor.v1.ExamineResponse.SettingsEntry
-	6,  // 4: shardwell.doctor.v1.ExamineResponse.problems:type_name -> shardwell.doctor.v1.Problem
-	0,  // 5: shardwell.doctor.v1.Probe.Time:input_type -> shardwell.doctor.v1.TimeRequest
-	2,  // 6: shardwell.doctor.v1.Probe.Payload:input_type -> shardwell.doctor.v1.PayloadRequest
-	4,  // 7: shardwell.doctor.v1.Probe.Examine:input_type -> shardwell.doctor.v1.ExamineRequest
-	1,  // 8: shardwell.doctor.v1.Probe.Time:output_type -> shardwell.doctor.v1.TimeResponse
-	3,  // 9: shardwell.doctor.v1.Probe.Payload:output_type -> shardwell.doctor.v1.PayloadResponse
-	5,  // 10: shardwell.doctor.v1.Probe.Examine:output_type -> shardwell.doctor.v1.ExamineResponse
-	8,  // [8:11] is the sub-list for method output_type
-	5,  // [5:8] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	6, // 0: shardwell.doctor.v1.TimeResponse.now:type_name -> google.protobuf.Timestamp
+	4, // 1: shardwell.doctor.v1.ExamineRequest.settings:type_name -> shardwell.doctor.v1.ExamineRequest.SettingsEntry
+	7, // 2: shardwell.doctor.v1.ExamineRequest.spread:type_name -> google.protobuf.Duration
+	5, // 3: shardwell.doctor.v1.ExamineResponse.settings:type_name -> shardwell.doctor.v1.ExamineResponse.SettingsEntry
+	8, // 4: shardwell.doctor.v1.ExamineResponse.problems:type_name -> shardwell.report.v1.Finding
+	0, // 5: shardwell.doctor.v1.Probe.Time:input_type -> shardwell.doctor.v1.TimeRequest
+	2, // 6: shardwell.doctor.v1.Probe.Examine:input_type -> shardwell.doctor.v1.ExamineRequest
+	1, // 7: shardwell.doctor.v1.Probe.Time:output_type -> shardwell.doctor.v1.TimeResponse
+	3, // 8: shardwell.doctor.v1.Probe.Examine:output_type -> shardwell.doctor.v1.ExamineResponse
+	7, // [7:9] is the sub-list for method output_type
+	5, // [5:7] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_internal_observe_doctor_doctorpb_doctor_proto_init() }
@@ -454,7 +293,7 @@ func file_internal_observe_doctor_doctorpb_doctor_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_observe_doctor_doctorpb_doctor_proto_rawDesc), len(file_internal_observe_doctor_doctorpb_doctor_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -20,7 +20,6 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	Probe_Time_FullMethodName    = "/shardwell.doctor.v1.Probe/Time"
-	Probe_Payload_FullMethodName = "/shardwell.doctor.v1.Probe/Payload"
 	Probe_Examine_FullMethodName = "/shardwell.doctor.v1.Probe/Examine"
 )
 
@@ -32,8 +31,6 @@ const (
 type ProbeClient interface {
 	// Time returns the member's clock.
 	Time(ctx context.Context, in *TimeRequest, opts ...grpc.CallOption) (*TimeResponse, error)
-	// Payload is not served. Throughput is measured with the block protocol.
-	Payload(ctx context.Context, in *PayloadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PayloadResponse], error)
 	// Examine has the member check itself with its own settings and credentials.
 	Examine(ctx context.Context, in *ExamineRequest, opts ...grpc.CallOption) (*ExamineResponse, error)
 }
@@ -56,25 +53,6 @@ func (c *probeClient) Time(ctx context.Context, in *TimeRequest, opts ...grpc.Ca
 	return out, nil
 }
 
-func (c *probeClient) Payload(ctx context.Context, in *PayloadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PayloadResponse], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Probe_ServiceDesc.Streams[0], Probe_Payload_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[PayloadRequest, PayloadResponse]{ClientStream: stream}
-	if err := x.ClientStream.SendMsg(in); err != nil {
-		return nil, err
-	}
-	if err := x.ClientStream.CloseSend(); err != nil {
-		return nil, err
-	}
-	return x, nil
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Probe_PayloadClient = grpc.ServerStreamingClient[PayloadResponse]
-
 func (c *probeClient) Examine(ctx context.Context, in *ExamineRequest, opts ...grpc.CallOption) (*ExamineResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ExamineResponse)
@@ -93,8 +71,6 @@ func (c *probeClient) Examine(ctx context.Context, in *ExamineRequest, opts ...g
 type ProbeServer interface {
 	// Time returns the member's clock.
 	Time(context.Context, *TimeRequest) (*TimeResponse, error)
-	// Payload is not served. Throughput is measured with the block protocol.
-	Payload(*PayloadRequest, grpc.ServerStreamingServer[PayloadResponse]) error
 	// Examine has the member check itself with its own settings and credentials.
 	Examine(context.Context, *ExamineRequest) (*ExamineResponse, error)
 	mustEmbedUnimplementedProbeServer()
@@ -109,9 +85,6 @@ type UnimplementedProbeServer struct{}
 
 func (UnimplementedProbeServer) Time(context.Context, *TimeRequest) (*TimeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Time not implemented")
-}
-func (UnimplementedProbeServer) Payload(*PayloadRequest, grpc.ServerStreamingServer[PayloadResponse]) error {
-	return status.Error(codes.Unimplemented, "method Payload not implemented")
 }
 func (UnimplementedProbeServer) Examine(context.Context, *ExamineRequest) (*ExamineResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Examine not implemented")
@@ -155,17 +128,6 @@ func _Probe_Time_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Probe_Payload_Handler(srv interface{}, stream grpc.ServerStream) error {
-	m := new(PayloadRequest)
-	if err := stream.RecvMsg(m); err != nil {
-		return err
-	}
-	return srv.(ProbeServer).Payload(m, &grpc.GenericServerStream[PayloadRequest, PayloadResponse]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Probe_PayloadServer = grpc.ServerStreamingServer[PayloadResponse]
-
 func _Probe_Examine_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ExamineRequest)
 	if err := dec(in); err != nil {
@@ -200,12 +162,6 @@ var Probe_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Probe_Examine_Handler,
 		},
 	},
-	Streams: []grpc.StreamDesc{
-		{
-			StreamName:    "Payload",
-			Handler:       _Probe_Payload_Handler,
-			ServerStreams: true,
-		},
-	},
+	Streams:  []grpc.StreamDesc{},
 	Metadata: "internal/observe/doctor/doctorpb/doctor.proto",
 }

@@ -1,4 +1,4 @@
-package console
+package admin
 
 import (
 	"context"
@@ -8,6 +8,11 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 const (
@@ -17,15 +22,6 @@ const (
 	maxEventAge    = time.Hour
 )
 
-// An event is a log message that one node has written once or repeatedly.
-type event struct {
-	Message string
-	Detail  string // attributes of the latest occurrence
-	Warning bool
-	Count   int64
-	Age     time.Duration // of the latest occurrence
-}
-
 // Events keeps the recent messages of a node's log. It is safe for concurrent use, and its zero value is
 // empty.
 type Events struct {
@@ -34,7 +30,7 @@ type Events struct {
 }
 
 type loggedEvent struct {
-	event
+	*report.Event
 	at time.Time
 }
 
@@ -59,7 +55,8 @@ func (r recorder) Handle(ctx context.Context, record slog.Record) error {
 		}
 		record.Attrs(describe)
 		text := strings.TrimSpace(detail.String()[:min(detail.Len(), maxDetailBytes)])
-		r.events.add(event{Message: record.Message, Detail: text, Warning: record.Level >= slog.LevelWarn, Count: 1})
+		warning := record.Level >= slog.LevelWarn
+		r.events.add(&report.Event{Message: record.Message, Detail: text, Warning: warning, Count: 1})
 	}
 	return r.Handler.Handle(ctx, record)
 }
@@ -72,7 +69,7 @@ func (r recorder) WithGroup(name string) slog.Handler {
 	return recorder{r.Handler.WithGroup(name), r.events, r.attrs}
 }
 
-func (e *Events) add(v event) {
+func (e *Events) add(v *report.Event) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if i := slices.IndexFunc(e.recent, func(old loggedEvent) bool { return old.Message == v.Message }); i >= 0 {
@@ -82,13 +79,15 @@ func (e *Events) add(v event) {
 	e.recent = first(slices.Insert(e.recent, 0, loggedEvent{v, time.Now()}), maxEvents)
 }
 
-func (e *Events) list() (events []event) {
+// List returns the messages of the last hour, newest first.
+func (e *Events) List() (events []*report.Event) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, v := range e.recent {
-		v.Age = time.Since(v.at)
-		if v.Age < maxEventAge {
-			events = append(events, v.event)
+		if age := time.Since(v.at); age < maxEventAge {
+			event := proto.CloneOf(v.Event)
+			event.Age = durationpb.New(age)
+			events = append(events, event)
 		}
 	}
 	return events

@@ -1,4 +1,0 @@
-// Package adminpb contains the generated code for the service of package admin.
-package adminpb
-
-//go:generate protoc -I ../../../.. --go_out=../../../.. --go_opt=paths=source_relative --go-grpc_out=../../../.. --go-grpc_opt=paths=source_relative internal/observe/admin/adminpb/admin.proto

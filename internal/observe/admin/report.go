@@ -1,0 +1,95 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/cache/evict/evictpb"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
+)
+
+const (
+	// reportTimeout exceeds the wait in [dataset.Scanner.Usage].
+	reportTimeout = 5 * time.Second
+	// maxCachedDirs limits how many unmounted directories a node proposes as datasets.
+	maxCachedDirs = 8
+)
+
+// Gather returns the reports of the members that respond, by ID. Each has one Usage per requested dataset.
+func Gather(
+	ctx context.Context, e *rpc.Endpoint, members []*report.Member, req *report.Request, opts ...grpc.CallOption,
+) map[string]*report.Report {
+	ids := protoconv.Slice(members, (*report.Member).GetId)
+	reports, _ := rpc.GatherAll[report.Report](ctx, e, ids, report.Reporter_GetReport_FullMethodName, req,
+		append(opts, rpc.Timeout(reportTimeout))...)
+	maps.DeleteFunc(reports, func(_ string, r *report.Report) bool { return len(r.Usage) != len(req.Datasets) })
+	return reports
+}
+
+// GetReport implements [report.ReporterServer]. It fails only if ctx is done.
+func (s *Sources) GetReport(ctx context.Context, req *report.Request) (*report.Report, error) {
+	r := &report.Report{Transfers: s.transfers()}
+	if req.Brief && len(req.Datasets) == 0 { // no scan is needed
+		return report.ToValidUTF8(r), nil
+	}
+	usage, err := s.Usage.Usage(ctx)
+	for _, ds := range req.Datasets {
+		local, owned := usage.Under(evictpb.DecodeDataset(ds))
+		r.Usage = append(r.Usage, &report.Usage{LocalBytes: local, OwnedBytes: owned})
+	}
+	if !req.Brief {
+		r.Version = s.Version
+		r.Disks = s.disks()
+		r.Jobs = s.jobs()
+		r.Uploads = &report.Uploads{
+			InProgress: s.Staging.Uploading.Load(), StagedBytes: s.Staging.Bytes.Load(),
+			Stored: s.Staging.Stored.Load(), Failed: s.Staging.Failed.Load() + s.Staging.Conflicts.Load(),
+		}
+		r.Cached = largestDirs(usage)
+		r.History = s.history.list()
+		r.Outages = s.outages()
+		r.StaleAnswers = s.Origins.Health().StaleAnswers()
+		r.Backlogs = s.Backlogs()
+		r.Events = s.Events.List()
+	}
+	return report.ToValidUTF8(r), err
+}
+
+func (s *Sources) jobs() (list []*report.Job) {
+	for _, m := range s.Mounts.All() {
+		if st, ok := s.Ledger.Report(m.Session); ok {
+			_, bytes := m.Session.Listed()
+			list = append(list, &report.Job{
+				Dataset: evictpb.EncodeDataset(m.Dataset()), ListedBytes: bytes, Namespace: m.Namespace(), Dir: m.Dir,
+				Problems: st.Problems, Recent: st.Recent,
+			})
+		}
+	}
+	return list
+}
+
+// largestDirs returns the top-level directories with the most cached bytes.
+func largestDirs(usage dataset.Usage) []*evictpb.Dataset {
+	sizes := make(map[evict.Dataset]int64)
+	for _, u := range usage {
+		u.Dir.Prefix = u.Dir.Prefix[:strings.IndexByte(u.Dir.Prefix, '/')+1]
+		sizes[u.Dir] += u.LocalBytes
+	}
+	dirs := slices.SortedFunc(maps.Keys(sizes), func(a, b evict.Dataset) int {
+		return cmp.Or(cmp.Compare(sizes[b], sizes[a]), cmp.Compare(dataset.URI(a), dataset.URI(b)))
+	})
+	return protoconv.Slice(first(dirs, maxCachedDirs), evictpb.EncodeDataset)
+}
+
+// first returns at most n leading elements of s.
+func first[T any](s []T, n int) []T { return s[:min(len(s), n)] }

@@ -1,0 +1,52 @@
+package console
+
+import "github.com/shardwell/shardwell/internal/observe/report"
+
+// currentSamples is the number of samples behind a current figure.
+const currentSamples = 2
+
+// sumHistories returns the total throughput of the nodes, newest first.
+func sumHistories(nodes []nodeRow) []*report.Rates {
+	sum := make([]*report.Rates, report.HistorySamples)
+	for i := range sum {
+		sum[i] = new(report.Rates)
+	}
+	known := minChartSamples
+	for _, n := range nodes {
+		known = max(known, len(n.History))
+		for i, sample := range first(n.History, len(sum)) {
+			sum[i].Add(sample, 1)
+		}
+	}
+	return first(sum, known)
+}
+
+// A summary answers whether the cache is helping.
+type summary struct {
+	Now               *report.Rates
+	Read, Saved       int64 // bytes in the whole history; Saved subtracts every download from the origin
+	HitRatio, Waiting float64
+}
+
+func summarize(history []*report.Rates) (s summary) {
+	s.Now = current(history)
+	var total report.Rates
+	for _, sample := range history {
+		total.Add(sample, report.SampleInterval.Seconds())
+	}
+	s.Read = total.Read
+	s.Saved = max(0, total.Read-total.Origin)
+	s.HitRatio = 1 - float64(s.Now.Missed)/float64(max(1, s.Now.Read))
+	s.Waiting = min(1, float64(s.Now.WaitedMillis)/float64(max(1, s.Now.ActiveMillis)))
+	return s
+}
+
+// current returns the mean of the newest samples.
+func current(history []*report.Rates) *report.Rates {
+	samples := first(history, currentSamples)
+	mean := new(report.Rates)
+	for _, sample := range samples {
+		mean.Add(sample, 1/float64(len(samples)))
+	}
+	return mean
+}

@@ -1,0 +1,37 @@
+// Package report defines what a node reports about itself. Its types are the messages of report.proto: the
+// components fill them in, the commands print them, and the console renders them.
+package report
+
+import "time"
+
+//go:generate protoc -I ../../.. --go_out=../../.. --go_opt=paths=source_relative --go-grpc_out=../../.. --go-grpc_opt=paths=source_relative internal/observe/report/report.proto
+
+// The results of a [Finding].
+const (
+	OK   = "ok"
+	Skip = "skip" // not applicable
+	Warn = "warn" // works, but slowly or with a risk
+	Fail = "fail" // does not work
+)
+
+// The history of a [Report] covers five minutes, which is about 2 KiB.
+const (
+	SampleInterval = 5 * time.Second
+	HistorySamples = 61
+)
+
+// Alone reports whether seeds are configured but none is reachable. A seed with a different secret
+// counts as unreachable.
+func (x *Seeds) Alone() bool { return x.GetConfigured() > 0 && x.GetReachable() == 0 }
+
+// Add adds other, multiplied by factor.
+func (x *Rates) Add(other *Rates, factor float64) {
+	from := other.fields()
+	for i, field := range x.fields() {
+		*field += int64(factor * float64(*from[i]))
+	}
+}
+
+func (x *Rates) fields() []*int64 {
+	return []*int64{&x.Origin, &x.Peers, &x.Read, &x.Local, &x.Missed, &x.ActiveMillis, &x.WaitedMillis}
+}
