@@ -11,7 +11,6 @@ import (
 
 	"bytes"
 
-	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/mem"
@@ -112,7 +111,7 @@ func TestRealDisk(t *testing.T) {
 		}
 		f, _ := c.Open(obj)
 		defer f.Close()
-		backing, ok := f.Backing(budget.Admin)
+		backing, ok := f.Backing()
 		if !ok || f.CachedBytes() != obj.Size {
 			t.Fatalf("after a full read: backing %v, %d bytes cached", ok, f.CachedBytes())
 		}

@@ -202,7 +202,7 @@ func (f *fakeFile) Suspect(i uint32) {
 	}
 }
 
-func (f *fakeFile) Backing(string) (*os.File, bool) { return nil, false }
+func (f *fakeFile) Backing() (*os.File, bool) { return nil, false }
 
 func (f *fakeFile) ReleaseConsumed() {
 	f.t.mu.Lock()

@@ -117,7 +117,6 @@ func (f *fetch) check() {
 	switch {
 	case f.ctx.Err() != nil:
 	case left <= 0:
-		o.c.stats.Stalls.Add(1)
 		f.cancel()
 	case !prefetching && !f.awaited():
 		o.c.stats.Abandoned.Add(1)

@@ -131,9 +131,9 @@ func (f *File) CachedBytes() int64 {
 func (f *File) IsComplete() bool { return f.obj.disk.isComplete() }
 
 // Backing returns a local file with the object's complete contents, if there is one that the kernel
-// may read directly. Backing waits for
-// pending writes if they complete the object. The file is valid until Close.
-func (f *File) Backing(tenant string) (*os.File, bool) {
+// may read directly. Backing waits for pending writes if they complete the object.
+// The file is valid until Close.
+func (f *File) Backing() (*os.File, bool) {
 	d := f.obj.disk
 	if d == nil {
 		return nil, false
@@ -142,7 +142,7 @@ func (f *File) Backing(tenant string) (*os.File, bool) {
 	if unwritten+d.file.CachedBytes() >= f.obj.Size {
 		d.flush()
 	}
-	file, ok := d.file.Backing(tenant)
+	file, ok := d.file.Backing()
 	if ok {
 		f.passthrough.Store(true)
 		f.obj.releaseUnread(0, math.MaxUint32) // the cache will not see the reads
@@ -171,7 +171,6 @@ func (f *File) Close() {
 			o.c.pages.dropTransient(o.id, 0, o.c.cfg.Geometry.Blocks(o.Size))
 		}
 	}
-	o.traffic.open.Add(-1)
 	o.release()
 }
 

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -199,7 +198,7 @@ func TestFailedDiskIsBypassed(t *testing.T) {
 	f := r.open(t, obj)
 	defer f.Close()
 	wantRead(t, f, data, 100, 300000)
-	if _, ok := f.Backing(budget.Admin); ok || f.CachedBytes() != 0 {
+	if _, ok := f.Backing(); ok || f.CachedBytes() != 0 {
 		t.Error("a file without a tier has a backing file or cached bytes")
 	}
 }

@@ -59,7 +59,6 @@ type Stats struct {
 	NotStored     atomic.Int64 // blocks that were not written because the disk was behind
 	Fetches       atomic.Int64 // fetches started
 	Retries       atomic.Int64 // fetches that ended with a transient error
-	Stalls        atomic.Int64 // fetches canceled by the progress timeout
 	Failures      atomic.Int64 // permanent fetch errors and read timeouts
 	AccessRetries atomic.Int64 // waiters that continued after the origin denied another identity
 	Abandoned     atomic.Int64 // fetches canceled because they were no longer needed

@@ -46,9 +46,8 @@ type TierFile interface {
 	Unref(block uint32)
 	// Suspect verifies a block and removes it if it is corrupt.
 	Suspect(block uint32)
-	// Backing returns a file with the complete object, if the kernel may read it directly on behalf
-	// of the named tenant of the node's budget.
-	Backing(tenant string) (*os.File, bool)
+	// Backing returns a file with the complete object, if the kernel may read it directly.
+	Backing() (*os.File, bool)
 	// Release ends the caller's use of the file.
 	Release()
 	// ReleaseConsumed is like Release for an object that was read completely and is unlikely to be

@@ -23,14 +23,13 @@ type Traffic struct {
 	Cached                     int64 // bytes on disk after the latest write
 	Started, Last              time.Time
 	Rate                       float64 // bytes received per second over the last five seconds
-	Open                       bool    // a local reader has the object open
 }
 
 // traffic holds the counters behind a Traffic. It outlives the object.
 type traffic struct {
-	table        trafficTable
-	id           chunk.ObjectID
-	open, cached atomic.Int64
+	table  trafficTable
+	id     chunk.ObjectID
+	cached atomic.Int64
 
 	mu      sync.Mutex
 	totals  Traffic
@@ -104,7 +103,6 @@ func (t *traffic) snapshot() Traffic {
 	defer t.mu.Unlock()
 	out := t.totals
 	out.Cached = t.cached.Load()
-	out.Open = t.open.Load() > 0
 	first := time.Now().Unix() - rateSeconds + 1
 	period := max(time.Second, min(time.Since(out.Started), time.Since(time.Unix(first, 0))))
 	for _, s := range t.seconds {

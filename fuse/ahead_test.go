@@ -28,11 +28,11 @@ func (f *coldFile) AwaitComplete(context.Context) error {
 	return nil
 }
 
-func (f *coldFile) Backing(tenant string) (*os.File, bool) {
+func (f *coldFile) Backing() (*os.File, bool) {
 	if !f.complete.Load() {
 		return nil, false
 	}
-	return f.File.Backing(tenant)
+	return f.File.Backing()
 }
 
 func TestModelIsDownloadedAtOpenAfterItsConfig(t *testing.T) {

@@ -22,9 +22,9 @@ type File interface {
 	Prefetch(off, n int64)
 	// CancelPrefetch withdraws the requests for [off, off+n) that have not started.
 	CancelPrefetch(off, n int64)
-	// Backing returns a local file with the whole content, if there is one and it fits
-	// into the tenant's share of the disk. It remains open until Close.
-	Backing(tenant string) (*os.File, bool)
+	// Backing returns a local file with the whole content, if there is one that the kernel may read
+	// directly. It remains open until Close.
+	Backing() (*os.File, bool)
 	// CachedBytes returns the number of bytes cached on this node.
 	CachedBytes() int64
 	Close()

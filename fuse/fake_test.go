@@ -349,7 +349,7 @@ func (f *fakeFile) ReadLate(ctx context.Context, off int64, want int, take func(
 func (f *fakeFile) CancelPrefetch(int64, int64) {}
 func (f *fakeFile) Prefetch(off, n int64)       { f.o.prefetched.Store(f.obj.Key, off+n) }
 
-func (f *fakeFile) Backing(string) (*os.File, bool) { return f.back, f.back != nil }
+func (f *fakeFile) Backing() (*os.File, bool) { return f.back, f.back != nil }
 
 func (f *fakeFile) CachedBytes() int64 {
 	if strings.HasPrefix(f.obj.Key, "cached") {

@@ -315,7 +315,6 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.Open
 		err = f.reclaimer.retry(f.conn.Context(&in.InHeader), func() error { return f.open(in, obj, out) })
 	}
 	if errors.Is(err, namespace.ErrStale) {
-		f.stats.StaleOpens.Add(1)
 		return gofuse.Status(syscall.ESTALE) // the kernel repeats the lookup and the open
 	}
 	return f.errs.report(toErrno(err), err, "open", obj.Key)

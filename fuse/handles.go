@@ -61,11 +61,11 @@ func (h *handle) close() {
 }
 
 // backing returns the local file with the whole content, if there is one.
-func (h *handle) backing(tenant string) (*os.File, bool) {
+func (h *handle) backing() (*os.File, bool) {
 	if h.file == nil {
 		return nil, false
 	}
-	return h.file.Backing(tenant)
+	return h.file.Backing()
 }
 
 func (h *handle) setReply(out *gofuse.OpenOut) {
@@ -93,12 +93,11 @@ type openKey struct{ request, node uint64 }
 
 // A handleTable tracks open files and mirrors them in the handover state.
 type handleTable struct {
-	data   Data
-	tenant string
-	state  *handover.Area
-	conn   *kernel.Conn
-	stats  *Stats
-	errs   errorLog
+	data  Data
+	state *handover.Area
+	conn  *kernel.Conn
+	stats *Stats
+	errs  errorLog
 
 	prefetch prefetch.Group
 	memory   *budget.Account // handleBytes for each entry of byFH
@@ -115,7 +114,7 @@ type handleTable struct {
 
 func newHandleTable(cfg *Config, g *budget.Group, conn *kernel.Conn, stats *Stats, errs errorLog) *handleTable {
 	return &handleTable{
-		data: cfg.Data, tenant: cfg.Tenant, state: cfg.State, conn: conn, stats: stats, errs: errs,
+		data: cfg.Data, state: cfg.State, conn: conn, stats: stats, errs: errs,
 		prefetch: prefetch.Group{
 			Bytes: cfg.PrefetchBytes, Capacity: cfg.Capacity, Root: tree.DirPrefix(cfg.Prefix),
 			Layouts: g.Deferrable(budget.Memory), Histories: g.Deferrable(budget.Memory),
@@ -272,7 +271,7 @@ func (t *handleTable) chooseBacking(h *handle) PassthroughResult {
 		return PassthroughSmall
 	}
 	h.Backing = ino.backing
-	file, ok := h.backing(t.tenant)
+	file, ok := h.backing()
 	switch {
 	case ino.backing != 0 && ok:
 		return PassthroughUsed
@@ -369,7 +368,7 @@ func (t *handleTable) restore(objectOf func(id uint64) (chunk.Object, error)) {
 			t.errs.warn("cannot reopen file after restart", "object", obj.Key, "error", err)
 		}
 		if h.Backing != 0 && t.inodes[h.NodeID].handles == 0 {
-			h.backing(t.tenant) // keeps the file that the kernel still reads
+			h.backing() // keeps the file that the kernel still reads
 		}
 		t.memory.Force(handleBytes)
 		t.insert(h)

@@ -29,7 +29,7 @@ func (d flushingData) Open(obj chunk.Object) (File, error) {
 	return f, err
 }
 
-func (f flushingFile) Backing(string) (*os.File, bool) {
+func (f flushingFile) Backing() (*os.File, bool) {
 	f.flush()
 	return nil, false
 }

@@ -65,8 +65,8 @@ func (u unheldFile) ReadAt(ctx context.Context, p []byte, off int64) (int, error
 	return file.ReadAt(ctx, p, off)
 }
 
-func (unheldFile) Prefetch(int64, int64)           {}
-func (unheldFile) CancelPrefetch(int64, int64)     {}
-func (unheldFile) Backing(string) (*os.File, bool) { return nil, false }
-func (unheldFile) CachedBytes() int64              { return 0 }
-func (unheldFile) Close()                          {}
+func (unheldFile) Prefetch(int64, int64)       {}
+func (unheldFile) CancelPrefetch(int64, int64) {}
+func (unheldFile) Backing() (*os.File, bool)   { return nil, false }
+func (unheldFile) CachedBytes() int64          { return 0 }
+func (unheldFile) Close()                      {}

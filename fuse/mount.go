@@ -171,16 +171,6 @@ func Mounts() ([]MountEntry, error) {
 	return all, nil
 }
 
-// deviceOf returns the "major:minor" device of dir, or "" on error. It sends no FUSE request.
-func deviceOf(dir string) string {
-	var st unix.Statx_t
-	flags := unix.AT_SYMLINK_NOFOLLOW | unix.AT_NO_AUTOMOUNT | unix.AT_STATX_DONT_SYNC
-	if err := unix.Statx(unix.AT_FDCWD, dir, flags, 0, &st); err != nil {
-		return ""
-	}
-	return fmt.Sprintf("%d:%d", st.Dev_major, st.Dev_minor)
-}
-
 // connectionDevice returns the "major:minor" device of a /dev/fuse descriptor, or "" on kernels
 // that do not report it.
 func connectionDevice(dev int) string {

@@ -173,7 +173,4 @@ func (f *readPath) observeRead(h *handle, off, n int64) {
 	if progress.Consumed && h.thread != 0 {
 		f.next.Reading(f.pathOf(h.key), h.thread)
 	}
-	if progress.Sequential {
-		f.stats.SequentialReads.Add(1)
-	}
 }

@@ -123,7 +123,8 @@ func (s *Session) Mount(dir string) error {
 
 func (s *Session) attach(fd int, dir, device string) {
 	s.conn.Attach(fd)
-	s.device = cmp.Or(connectionDevice(fd), device, deviceOf(dir))
+	mounted, _ := handover.DeviceOf(dir) // empty on error
+	s.device = cmp.Or(connectionDevice(fd), device, mounted)
 	s.readahead.attach(s.device)
 	s.ownsMount = true
 	s.dir.Store(&dir)

@@ -41,11 +41,9 @@ type Stats struct {
 
 	Passthrough [NumPassthroughResults]atomic.Int64 // opens by result
 
-	ReadBytes       atomic.Int64 // excludes passthrough and page cache hits
-	OpenFiles       atomic.Int64
-	OpenBacking     atomic.Int64 // files registered for passthrough
-	Entries         atomic.Int64 // records in the directory log
-	StaleOpens      atomic.Int64 // opens retried because the object changed
-	SequentialReads atomic.Int64 // handles detected as sequential
-	NextFiles       atomic.Int64 // files prefetched before they were opened
+	ReadBytes   atomic.Int64 // excludes passthrough and page cache hits
+	OpenFiles   atomic.Int64
+	OpenBacking atomic.Int64 // files registered for passthrough
+	Entries     atomic.Int64 // records in the directory log
+	NextFiles   atomic.Int64 // files prefetched before they were opened
 }

@@ -29,7 +29,7 @@ func (m MountEntry) unmountWithoutLinks(flags int) error {
 	defer unix.Close(parent)
 	path := handover.DescriptorPath(parent) + "/" + filepath.Base(m.Dir)
 	if m.User != nil { // who may have renamed the parent of another mount into place
-		device := deviceOf(path) // old kernels hide it from root
+		device, _ := handover.DeviceOf(path) // old kernels hide it from root
 		if device != "" && device != m.Device {
 			return unix.EINVAL
 		}

@@ -54,7 +54,6 @@ func (p *Peers) Conn(member string) (grpc.ClientConnInterface, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.stats.CallsMade.Add(1)
 	return c.conn, nil
 }
 

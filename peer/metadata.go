@@ -207,7 +207,6 @@ func (p *Peers) call(parent context.Context, m Member, timeout time.Duration, do
 	if err != nil {
 		return fmt.Errorf("call peer %s: %w: %w", m.ID, transfer.ErrUnreachable, err)
 	}
-	p.stats.CallsMade.Add(1)
 	err = rpcerr.Decode(do(ctx, c.client))
 	switch {
 	case parent.Err() != nil:

@@ -43,7 +43,6 @@ type Ring interface {
 // A Member is a node of the cluster.
 type Member struct {
 	ID   string // node ID
-	Name string // display name
 	Addr string // host:port of the peer port
 	Zone string
 	Rack string

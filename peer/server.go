@@ -39,9 +39,10 @@ type ServerConfig struct {
 
 	// Budget bounds the memory of RPC requests in progress; see [rpc.NewLimiter].
 	Budget *budget.Budget
-	// Grace is how long responses may continue after Run's context is done. The default is 3 s.
-	Grace time.Duration
 }
+
+// stopGrace is how long responses may continue after Run's context is done.
+const stopGrace = 3 * time.Second
 
 // A Server serves block requests and RPCs on the peer port.
 type Server struct {
@@ -67,9 +68,6 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
-	if cfg.Grace == 0 {
-		cfg.Grace = 3 * time.Second
 	}
 	return &Server{cfg: cfg, demand: broadcast.NewDemand(cfg.Geometry), screen: broadcast.NewScreen()}, nil
 }
@@ -134,9 +132,9 @@ func (s *Server) calls() *grpc.Server {
 	return g
 }
 
-// stop shuts down both servers and closes the connections that remain after Grace.
+// stop shuts down both servers and closes the connections that remain after stopGrace.
 func (s *Server) stop(blocks *http.Server, calls *grpc.Server) {
-	ctx, cancel := context.WithTimeout(context.Background(), s.cfg.Grace)
+	ctx, cancel := context.WithTimeout(context.Background(), stopGrace)
 	defer cancel()
 	var wg sync.WaitGroup
 	wg.Go(func() {

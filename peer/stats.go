@@ -11,6 +11,5 @@ type Stats struct {
 	Failovers         atomic.Int64 // requests sent to a successor of the owner
 	EarlierOwnerHits  atomic.Int64 // fetches completed by an earlier owner or a replica
 	PresignedURLs     atomic.Int64 // URLs presigned for other members
-	CallsMade         atomic.Int64 // RPCs sent
 	CallsServed       atomic.Int64 // RPCs received
 }

@@ -120,7 +120,7 @@ func Reachable(group []member.Member) []Member {
 	for _, m := range group {
 		if m.State == member.Alive || m.Self {
 			out = append(out, Member{
-				ID: m.ID, Name: m.Name, Addr: m.PeerAddr.String(), Zone: m.Zone, Rack: m.Rack, Datasets: m.Datasets,
+				ID: m.ID, Addr: m.PeerAddr.String(), Zone: m.Zone, Rack: m.Rack, Datasets: m.Datasets,
 			})
 		}
 	}

@@ -75,7 +75,7 @@ func TestReachableMembers(t *testing.T) {
 		{ID: "a", Name: "node-a", PeerAddr: at, Zone: "z", Rack: "r"},
 		{ID: "b", State: member.Restarting}, {ID: "c", State: member.Down}, {ID: "me", State: member.Restarting, Self: true},
 	}))
-	if m, ok := d.Lookup("a"); !ok || m != (Member{ID: "a", Name: "node-a", Addr: "[2001:db8::1]:7947", Zone: "z", Rack: "r"}) {
+	if m, ok := d.Lookup("a"); !ok || m != (Member{ID: "a", Addr: "[2001:db8::1]:7947", Zone: "z", Rack: "r"}) {
 		t.Errorf("%+v", m)
 	}
 	if _, ok := d.Lookup("b"); ok || len(d.All()) != 2 {

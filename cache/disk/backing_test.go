@@ -3,7 +3,6 @@ package disk
 import (
 	"testing"
 
-	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -18,11 +17,11 @@ func TestBackingOfWrongLength(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if _, ok := f.Backing(budget.Admin); !ok {
+		if _, ok := f.Backing(); !ok {
 			t.Fatal("a whole file is not eligible for passthrough")
 		}
 		truncate(t, d.store.dataPath(c.id), size)
-		if _, ok := f.Backing(budget.Admin); ok {
+		if _, ok := f.Backing(); ok {
 			t.Errorf("a file of %d bytes is eligible for passthrough for one of %d", size, c.obj.Size)
 		}
 		if n := d.stats.Lost[LossTruncated].Load(); n != 1 {

@@ -12,7 +12,6 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -257,7 +256,7 @@ func survive(t *testing.T, c *cloned, objects []content, sameBoot bool) {
 	}
 	for _, o := range objects {
 		f := o.acquire(t, d)
-		if _, ok := f.Backing(budget.Admin); ok {
+		if _, ok := f.Backing(); ok {
 			t.Error("eligible for passthrough unchecked after a crash")
 		}
 		present := f.PresentBlocks()

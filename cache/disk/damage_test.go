@@ -14,7 +14,6 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -108,7 +107,7 @@ func TestDamage(t *testing.T) {
 			}
 			c.putAll(t, f)
 			c.check(t, f)
-			if _, ok := f.Backing(budget.Admin); !ok {
+			if _, ok := f.Backing(); !ok {
 				t.Error("not eligible for passthrough after it was stored again")
 			}
 			if names, _ := filepath.Glob(d.store.path(quarantineName, "*")); len(names) == 0 && tt.want != LossNoData {
@@ -175,7 +174,7 @@ func TestSpuriousPresenceBits(t *testing.T) {
 	d = openDir(t, testConfig(path))
 	f = c.acquire(t, d)
 	defer f.Release()
-	if _, ok := f.Backing(budget.Admin); ok {
+	if _, ok := f.Backing(); ok {
 		t.Error("a file with a hole is eligible for passthrough")
 	}
 	if _, err := f.ReadAt(make([]byte, len(c.data)), 0); !errors.Is(err, chunk.ErrCorrupt) {
@@ -183,7 +182,7 @@ func TestSpuriousPresenceBits(t *testing.T) {
 	}
 	c.putAll(t, f)
 	c.check(t, f)
-	if _, ok := f.Backing(budget.Admin); !ok {
+	if _, ok := f.Backing(); !ok {
 		t.Error("not eligible for passthrough after it was made whole")
 	}
 }
@@ -203,7 +202,7 @@ func TestVerificationAfterRestart(t *testing.T) {
 	cfg := testConfig(path)
 	d = openDir(t, cfg)
 	f := c.acquire(t, d)
-	if _, ok := f.Backing(budget.Admin); ok || f.Trusted() || !f.Complete() {
+	if _, ok := f.Backing(); ok || f.Trusted() || !f.Complete() {
 		t.Error("file is still trusted after a restart")
 	}
 	if _, ok := f.Ref(0); ok {
@@ -231,14 +230,14 @@ func TestVerificationAfterRestart(t *testing.T) {
 		t.Error("partly verified file is trusted")
 	}
 	c.check(t, f)
-	if _, ok := f.Backing(budget.Admin); !ok {
+	if _, ok := f.Backing(); !ok {
 		t.Error("fully verified file is not trusted")
 	}
 	f.Release()
 	d.files.trim(0, 1)
 	f = c.acquire(t, d)
 	defer f.Release()
-	if _, ok := f.Backing(budget.Admin); !ok {
+	if _, ok := f.Backing(); !ok {
 		t.Error("the stamp was not updated")
 	}
 }
@@ -267,7 +266,7 @@ func TestFilesAreVerifiedOnceAfterEachStart(t *testing.T) {
 				defer d.files.trim(0, 1)
 				f := c.acquire(t, d)
 				defer f.Release()
-				_, ok := f.Backing(budget.Admin)
+				_, ok := f.Backing()
 				return ok
 			}
 			if passes() || d.stats.VerifiedBytes.Load() > 0 {
@@ -301,7 +300,7 @@ func TestDamageWithPassthrough(t *testing.T) {
 	f := c.acquire(t, d)
 	c.putAll(t, f)
 	flipByte(t, d.store.dataPath(c.id), 7)
-	backing, ok := f.Backing(budget.Admin)
+	backing, ok := f.Backing()
 	if !ok {
 		t.Fatal("a complete file is not eligible for passthrough")
 	}
@@ -318,7 +317,7 @@ func TestDamageWithPassthrough(t *testing.T) {
 	d = openDir(t, cfg)
 	f = c.acquire(t, d)
 	defer f.Release()
-	if _, ok := f.Backing(budget.Admin); ok {
+	if _, ok := f.Backing(); ok {
 		t.Error("a file was eligible for passthrough although every read is to be checked")
 	}
 	if _, err := f.ReadAt(b[:], 7); !errors.Is(err, chunk.ErrCorrupt) {
@@ -346,7 +345,7 @@ func TestSuspect(t *testing.T) {
 	if n := d.stats.Lost[LossChecksum].Load(); n != 1 {
 		t.Errorf("%d blocks counted as damaged", n)
 	}
-	if _, ok := f.Backing(budget.Admin); ok {
+	if _, ok := f.Backing(); ok {
 		t.Error("a file that lacks a block is eligible for passthrough")
 	}
 }

@@ -300,7 +300,6 @@ func (d *Dir) take(id chunk.ObjectID) (*File, error) {
 	f := d.files.open[id]
 	switch {
 	case f == nil && len(d.files.open)-d.files.idle.n >= d.cfg.MaxOpen:
-		d.stats.TooManyOpen.Add(1)
 		return nil, ErrTooManyOpen
 	case f == nil:
 		f = &File{d: d, id: id}

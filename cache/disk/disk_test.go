@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -115,7 +114,7 @@ func TestPutAndRead(t *testing.T) {
 			if !f.Complete() || !f.Trusted() || f.CachedBytes() != int64(size) {
 				t.Fatalf("complete %v, trusted %v, %d bytes of %d", f.Complete(), f.Trusted(), f.CachedBytes(), size)
 			}
-			backing, ok := f.Backing(budget.Admin)
+			backing, ok := f.Backing()
 			if want := size > chunk.MinBlockBytes; ok != want {
 				t.Fatalf("eligible for passthrough: %t, want %t", ok, want)
 			}

@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -229,7 +228,7 @@ func readAndCompare(t *testing.T, f *File, c content) (failed error) {
 			t.Fatalf("block %d of %s: wrong bytes", b, c.obj.Key)
 		}
 	}
-	if backing, ok := f.Backing(budget.Admin); ok {
+	if backing, ok := f.Backing(); ok {
 		got := make([]byte, len(c.data))
 		if _, err := backing.ReadAt(got, 0); err == nil && !bytes.Equal(got, c.data) {
 			t.Fatalf("backing file of %s: wrong bytes", c.obj.Key)

@@ -99,9 +99,6 @@ func (b *blockFile) close() {
 // Object returns the object's identity.
 func (f *File) Object() chunk.Object { return f.obj }
 
-// ID returns the object's id.
-func (f *File) ID() chunk.ObjectID { return f.id }
-
 // Blocks returns how many blocks the object has.
 func (f *File) Blocks() uint32 { return f.d.cfg.Geometry.Blocks(f.obj.Size) }
 

@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
 )
@@ -84,7 +83,7 @@ func TestReferencedObjectSurvivesEviction(t *testing.T) {
 			c := newContent(name, 16*testBlock)
 			f := c.acquire(t, d)
 			c.putAll(t, f)
-			backing, ok := f.Backing(budget.Admin)
+			backing, ok := f.Backing()
 			if !ok {
 				t.Fatal("not eligible for passthrough")
 			}

@@ -63,7 +63,7 @@ func (l *lender) lend() {
 	c := l.newContent([]string{"m/copy", "m/copy", "m/mix", "m/own"}[l.rng.IntN(4)])
 	l.store(c)
 	f := c.acquire(l.T, l.d)
-	backing, ok := f.Backing(fmt.Sprint("borrower", l.rng.IntN(2)))
+	backing, ok := f.Backing()
 	switch {
 	case !ok:
 		f.Release()
@@ -236,7 +236,7 @@ func (c content) lendOpen(t *testing.T, d *Dir) *File {
 	f := c.acquire(t, d)
 	t.Cleanup(f.Release)
 	c.putAll(t, f)
-	if _, ok := f.Backing(budget.Admin); !ok {
+	if _, ok := f.Backing(); !ok {
 		t.Fatalf("%s does not use passthrough", c.obj.Key)
 	}
 	return f
@@ -301,7 +301,7 @@ func TestLentObjectsAreNoCandidates(t *testing.T) {
 	c := newContent("key", 4*testBlock)
 	f := c.acquire(t, d)
 	c.putAll(t, f)
-	backing, ok := f.Backing(budget.Admin)
+	backing, ok := f.Backing()
 	if !ok {
 		t.Fatal("not eligible for passthrough")
 	}

@@ -33,7 +33,7 @@ type loan struct {
 // back to another source. An inline object has no data file. The file is valid until Release, and
 // the caller must not close it. A file of an earlier run is refused until it has been verified, which
 // Backing starts in the background.
-func (f *File) Backing(_ string) (*os.File, bool) {
+func (f *File) Backing() (*os.File, bool) {
 	f.mu.Lock() // excludes evictOpen
 	defer f.mu.Unlock()
 	b := f.stored.Load()

@@ -47,14 +47,14 @@ type hoard struct {
 }
 
 // grab caches c if possible and keeps it open, in passthrough, or mapped and closed.
-func (h *hoard) grab(t *testing.T, d *Dir, c content, tenant string, rng *rand.Rand) {
+func (h *hoard) grab(t *testing.T, d *Dir, c content, rng *rand.Rand) {
 	f := c.acquire(t, d)
 	if err := f.PutRun(c.blocks(small)); err != nil && !errors.Is(err, ErrNotAdmitted) {
 		t.Fatal(err)
 	}
 	way := rng.IntN(3)
 	if way > 0 {
-		backing, ok := f.Backing(tenant)
+		backing, ok := f.Backing()
 		if ok && way == 2 {
 			mapped := mapLikeKernel(t, backing, len(c.data))
 			h.mappings[&mapped] = c
@@ -108,7 +108,7 @@ func TestHeldObjectsLeaveRoomForOtherTenants(t *testing.T) {
 		h := hoard{files: make(map[*File]content), mappings: make(map[*[]byte]content)}
 		for i := range min(600, 1024*testBlock/largest) {
 			c := newContent(fmt.Sprint([]string{"m/own", "m/copy"}[rng.IntN(2)], i), 1+rng.IntN(largest))
-			h.grab(t, d, c, fmt.Sprint("hostile", rng.IntN(2)), rng)
+			h.grab(t, d, c, rng)
 			reviewNow(d)
 		}
 		for i := range 8 {
@@ -146,7 +146,7 @@ func TestPinnedObjectsAreLentFreeOfCharge(t *testing.T) {
 		f := c.acquire(t, d)
 		t.Cleanup(f.Release)
 		c.putAll(t, f)
-		_, ok := f.Backing("tenant")
+		_, ok := f.Backing()
 		return ok
 	}
 	if !lend("p/own", 80) {
@@ -231,7 +231,7 @@ func TestDropWaitsForTheLastMapping(t *testing.T) {
 	c := newContent("key", 4*testBlock)
 	f := c.acquire(t, d)
 	c.putAll(t, f)
-	backing, ok := f.Backing(budget.Admin)
+	backing, ok := f.Backing()
 	if !ok {
 		t.Fatal("not eligible for passthrough")
 	}

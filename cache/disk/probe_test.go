@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -54,19 +53,19 @@ func TestDirectProbe(t *testing.T) {
 	c.putAll(t, f)
 	again := func() { d.probedAt.Store(0) } // time passes
 	for range 2 {
-		if _, ok := f.Backing(budget.Admin); !ok || disk.direct.Load() != 1 {
+		if _, ok := f.Backing(); !ok || disk.direct.Load() != 1 {
 			t.Fatalf("passthrough %t after %d probes, want one in %v", ok, disk.direct.Load(), directProbeInterval)
 		}
 	}
 	again()
 	disk.err.Store(uint32(syscall.EINVAL))
-	if _, ok := f.Backing(budget.Admin); !ok || !d.noDirect.Load() {
+	if _, ok := f.Backing(); !ok || !d.noDirect.Load() {
 		t.Error("a file system without direct I/O disables passthrough")
 	}
 	d.noDirect.Store(false)
 	again()
 	disk.err.Store(uint32(syscall.EIO))
-	if _, ok := f.Backing(budget.Admin); ok || d.State() != Unstable {
+	if _, ok := f.Backing(); ok || d.State() != Unstable {
 		t.Fatalf("passthrough %t, disk %v", ok, d.State())
 	}
 	c.check(t, f) // the daemon still tries
@@ -81,7 +80,7 @@ func TestDirectProbe(t *testing.T) {
 	cancel()
 	d.Run(ctx)          // probes first
 	d.health = health{} // a minute passes
-	if _, ok := f.Backing(budget.Admin); !ok || d.stats.DirectProbes.Load() != 7 {
+	if _, ok := f.Backing(); !ok || d.stats.DirectProbes.Load() != 7 {
 		t.Errorf("passthrough %t after the disk came back, %d probes", ok, d.stats.DirectProbes.Load())
 	}
 }
@@ -91,7 +90,7 @@ func TestDirectProbeKeepsAccessTime(t *testing.T) {
 	c := newContent("key", 3*chunk.MinBlockBytes)
 	c.store(t, d)
 	f := c.acquire(t, d)
-	if _, ok := f.Backing(budget.Admin); !ok {
+	if _, ok := f.Backing(); !ok {
 		t.Fatal("not eligible for passthrough")
 	}
 	used := f.lastUse.Load()

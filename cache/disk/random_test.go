@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -117,7 +116,7 @@ func checkModel(t *testing.T, rng *rand.Rand, f *File, c content, good, damaged 
 	if len(damaged) > 0 {
 		return // passthrough does not detect corruption since the last start
 	}
-	if backing, ok := f.Backing(budget.Admin); ok {
+	if backing, ok := f.Backing(); ok {
 		got, err := io.ReadAll(io.NewSectionReader(backing, 0, int64(len(c.data))+1))
 		if err != nil || !bytes.Equal(got, c.data) {
 			t.Errorf("backing file: %d bytes, %v", len(got), err)

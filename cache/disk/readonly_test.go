@@ -7,8 +7,6 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/shardwell/shardwell/base/budget"
 )
 
 func TestReadOnlyRemount(t *testing.T) {
@@ -46,7 +44,7 @@ func TestReadOnlyRemount(t *testing.T) {
 			d.probe()
 			f, held := cached.acquire(t, d), partial.acquire(t, d)
 			cached.check(t, f)
-			if _, ok := f.Backing(budget.Admin); ok || d.State() != ReadOnly {
+			if _, ok := f.Backing(); ok || d.State() != ReadOnly {
 				t.Errorf("passthrough %v, state %v; want false, read-only", ok, d.State())
 			}
 			f.Release()

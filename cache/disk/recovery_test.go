@@ -8,8 +8,6 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/shardwell/shardwell/base/budget"
 )
 
 // A symlink or directory in place of an object's file causes a miss, not a disk fault.
@@ -88,7 +86,7 @@ func TestDamageOnReadOnlyDisk(t *testing.T) {
 	if err := readAndCompare(t, f, c); err == nil {
 		t.Error("a damaged block was read")
 	}
-	if _, ok := f.Backing(budget.Admin); ok {
+	if _, ok := f.Backing(); ok {
 		t.Error("eligible for passthrough")
 	}
 	f.Release()
@@ -122,7 +120,7 @@ func TestDirectProbeUsesMonotonicTime(t *testing.T) {
 	c.putAll(t, f)
 	for want := range int64(3) {
 		d.opened = d.opened.Add(-2 * directProbeInterval)
-		if _, ok := f.Backing(budget.Admin); !ok || d.stats.DirectProbes.Load() != want+1 {
+		if _, ok := f.Backing(); !ok || d.stats.DirectProbes.Load() != want+1 {
 			t.Fatalf("passthrough %t, %d probes", ok, d.stats.DirectProbes.Load())
 		}
 	}

@@ -302,7 +302,7 @@ func TestMixed(t *testing.T) {
 				if err := f.Put(c.block(small, f.Blocks()-1)); err != nil {
 					t.Fatal(err)
 				}
-				f.Backing("")
+				f.Backing()
 				d.space.endLoan(c.id) // as a restart does
 			}
 			f.Release()

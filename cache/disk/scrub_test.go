@@ -5,8 +5,6 @@ import (
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/shardwell/shardwell/base/budget"
 )
 
 // Scrub drops a corrupt block from a passthrough file without changing the eviction order.
@@ -17,7 +15,7 @@ func TestScrub(t *testing.T) {
 	bad.store(t, d)
 	f := bad.acquire(t, d)
 	defer f.Release()
-	if _, ok := f.Backing(budget.Admin); !ok {
+	if _, ok := f.Backing(); !ok {
 		t.Fatal("not eligible for passthrough")
 	}
 	flipByte(t, d.store.dataPath(bad.id), testBlock+7)
@@ -35,7 +33,7 @@ func TestScrub(t *testing.T) {
 	if n := d.stats.ScrubDamaged.Load(); n != 1 || f.Has(1) || f.PresentBlocks() != 3 {
 		t.Errorf("%d blocks found damaged, %d left", n, f.PresentBlocks())
 	}
-	if _, ok := f.Backing(budget.Admin); ok {
+	if _, ok := f.Backing(); ok {
 		t.Error("still eligible for passthrough")
 	}
 	if again := (&scrubber{d: d}).lastUse(good.id); again != used {

@@ -76,7 +76,6 @@ type Stats struct {
 	ScrubPauses        atomic.Int64 // seconds paused for a busy or unhealthy disk
 	DirectProbes       atomic.Int64 // O_DIRECT health probes
 	Hung               atomic.Int64 // calls that timed out
-	TooManyOpen        atomic.Int64 // opens rejected by MaxOpen
 }
 
 // A RejectError reports why a block was not stored. It matches [ErrNotAdmitted].

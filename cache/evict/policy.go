@@ -61,34 +61,19 @@ func ParsePolicy(s string) (Policy, error) {
 	return 0, fmt.Errorf("policy %q: must be one of %s", s, strings.Join(policyNames[:], ", "))
 }
 
-// Use describes how a dataset is used. Times are Unix nanoseconds.
+// Use describes how a dataset is used.
 type Use struct {
 	Dataset
-	Policy      Policy
-	QuotaBytes  int64 // cluster-wide; 0 is unlimited
-	UsedUntil   int64 // expiry of the mount lease
-	PinnedUntil int64 // 0: not pinned
+	Policy     Policy
+	QuotaBytes int64 // cluster-wide; 0 is unlimited
+	Pinned     bool
+	IdleSince  int64 // when the use ended, in Unix nanoseconds; 0 while it lasts
 
 	Files FileSet // of a Hub commit, if they are known
 }
 
-// Active reports whether the dataset is mounted or pinned at time now.
-func (u Use) Active(now int64) bool { return u.UsedUntil > now || u.PinnedUntil > now }
-
-// A Table is an immutable snapshot of dataset uses.
-type Table struct{ uses []Use }
-
-// NewTable returns a table of uses. A dataset may appear several times; its strongest active use
-// applies.
-func NewTable(uses []Use) *Table { return &Table{slices.Clone(uses)} }
-
-// Uses returns the table's entries. The caller must not modify them.
-func (t *Table) Uses() []Use {
-	if t == nil {
-		return nil
-	}
-	return t.uses
-}
+// A Table lists uses. A dataset may appear several times; its strongest use applies.
+type Table []Use
 
 // Classify returns the highest class that any dataset gives an owned object, and its rank within
 // the class. Idle objects rank by their dataset's last use, so whole datasets are evicted oldest
@@ -96,22 +81,22 @@ func (t *Table) Uses() []Use {
 //
 // A use without Files cannot tell the files that its Hub commit shares from those that it has replaced. A
 // pin then applies to all of them, and a mount makes them only [Recent].
-func (t *Table) Classify(o chunk.Object, now int64) (Class, int64) {
+func (t Table) Classify(o chunk.Object) (Class, int64) {
 	class, rank := Idle, int64(0)
 	noStore, kept := false, false
-	for i := range t.Uses() {
-		u := &t.uses[i]
+	for i := range t {
+		u := &t[i]
 		if !u.MayNeed(o, u.Files) {
 			continue
 		}
 		otherCommit := u.Bucket != o.Bucket && u.Files == ""
 		c := Idle
 		switch {
-		case u.PinnedUntil > now:
+		case u.Pinned:
 			c = Pinned
-		case u.UsedUntil > now && u.Policy == Epoch && !otherCommit:
+		case u.IdleSince == 0 && u.Policy == Epoch && !otherCommit:
 			c = Protected
-		case u.UsedUntil > now && u.Policy != None:
+		case u.IdleSince == 0 && u.Policy != None:
 			c = Recent
 		case otherCommit:
 			continue
@@ -124,7 +109,7 @@ func (t *Table) Classify(o chunk.Object, now int64) (Class, int64) {
 		case c > class:
 			class, rank = c, 0
 		case c == Idle && class == Idle:
-			rank = max(rank, u.UsedUntil, u.PinnedUntil)
+			rank = max(rank, u.IdleSince)
 		}
 	}
 	if noStore && !kept {

@@ -14,17 +14,16 @@ func object(bucket, key string) chunk.Object {
 func dataset(bucket, prefix string) Dataset { return Dataset{"https://o", bucket, prefix} }
 
 func TestClassify(t *testing.T) {
-	const now = 100
-	table := NewTable([]Use{
-		{Dataset: dataset("b", "train/"), UsedUntil: 200},
-		{Dataset: dataset("b", "val/"), UsedUntil: 200, Policy: LRU},
-		{Dataset: dataset("b", "tmp/"), UsedUntil: 200, Policy: None},
-		{Dataset: dataset("b", "tmp/kept/"), UsedUntil: 200},
-		{Dataset: dataset("b", "old/"), UsedUntil: 50},
-		{Dataset: dataset("b", "older/"), UsedUntil: 40, Policy: LRU},
-		{Dataset: dataset("b", "model/"), PinnedUntil: 101},
-		{Dataset: dataset("b", "val/model/"), PinnedUntil: 99},
-	})
+	table := Table{
+		{Dataset: dataset("b", "train/")},
+		{Dataset: dataset("b", "val/"), Policy: LRU},
+		{Dataset: dataset("b", "tmp/"), Policy: None},
+		{Dataset: dataset("b", "tmp/kept/")},
+		{Dataset: dataset("b", "old/"), IdleSince: 50},
+		{Dataset: dataset("b", "older/"), IdleSince: 40, Policy: LRU},
+		{Dataset: dataset("b", "model/"), Pinned: true},
+		{Dataset: dataset("b", "val/model/"), IdleSince: 99},
+	}
 	for _, tt := range []struct {
 		bucket, key string
 		class       Class
@@ -42,11 +41,11 @@ func TestClassify(t *testing.T) {
 		{"b", "model/1", Pinned, 0},
 		{"b", "else", Idle, 0},
 	} {
-		if class, rank := table.Classify(object(tt.bucket, tt.key), now); class != tt.class || rank != tt.rank {
+		if class, rank := table.Classify(object(tt.bucket, tt.key)); class != tt.class || rank != tt.rank {
 			t.Errorf("%s/%s: %v %d, want %v %d", tt.bucket, tt.key, class, rank, tt.class, tt.rank)
 		}
 	}
-	if class, _ := (*Table)(nil).Classify(object("b", "k"), now); class != Idle {
+	if class, _ := Table(nil).Classify(object("b", "k")); class != Idle {
 		t.Errorf("without a table: %v", class)
 	}
 }
@@ -81,16 +80,16 @@ func TestPolicyNames(t *testing.T) {
 func TestClassifyOtherHubCommits(t *testing.T) {
 	file := chunk.Object{Origin: chunk.HubOrigin, Bucket: "o/m@1", Key: "f"}
 	for want, uses := range map[Class][]Use{
-		Pinned:    {{Dataset: Dataset{chunk.HubOrigin, "o/m@2", ""}, PinnedUntil: 2}},
-		Protected: {{Dataset: Dataset{chunk.HubOrigin, "o/m@1", ""}, UsedUntil: 2}},
-		Recent:    {{Dataset: Dataset{chunk.HubOrigin, "o/m@2", ""}, UsedUntil: 2}},
+		Pinned:    {{Dataset: Dataset{chunk.HubOrigin, "o/m@2", ""}, Pinned: true}},
+		Protected: {{Dataset: Dataset{chunk.HubOrigin, "o/m@1", ""}}},
+		Recent:    {{Dataset: Dataset{chunk.HubOrigin, "o/m@2", ""}}},
 		Idle: {
-			{Dataset: Dataset{chunk.HubOrigin, "o/m2@1", ""}, PinnedUntil: 2},
-			{Dataset: Dataset{chunk.HubOrigin + "#shared", "o/m@1", ""}, PinnedUntil: 2},
-			{Dataset: Dataset{chunk.HubOrigin, "o/m@2", ""}, UsedUntil: 2, Policy: None},
+			{Dataset: Dataset{chunk.HubOrigin, "o/m2@1", ""}, Pinned: true},
+			{Dataset: Dataset{chunk.HubOrigin + "#shared", "o/m@1", ""}, Pinned: true},
+			{Dataset: Dataset{chunk.HubOrigin, "o/m@2", ""}, Policy: None},
 		},
 	} {
-		if got, _ := NewTable(uses).Classify(file, 1); got != want {
+		if got, _ := Table(uses).Classify(file); got != want {
 			t.Errorf("%+v: class %v, want %v", uses, got, want)
 		}
 	}
@@ -105,14 +104,14 @@ func TestUseWithFilesKeepsOnlySharedOnes(t *testing.T) {
 			for i := 0; i < count && yield(i, stored(i, "shared")); i++ {
 			}
 		})
-		for want, pinnedUntil := range map[Class]int64{Protected: 0, Pinned: 2} {
-			use := Use{Dataset: Dataset{chunk.HubOrigin, "o/m@2", ""}, UsedUntil: 2, PinnedUntil: pinnedUntil, Files: files}
-			table, kept := NewTable([]Use{use}), 0
+		for want, pinned := range map[Class]bool{Protected: false, Pinned: true} {
+			use := Use{Dataset: Dataset{chunk.HubOrigin, "o/m@2", ""}, Pinned: pinned, Files: files}
+			table, kept := Table{use}, 0
 			for i := range count {
-				if got, _ := table.Classify(stored(i, "shared"), 1); got != want {
+				if got, _ := table.Classify(stored(i, "shared")); got != want {
 					t.Fatalf("shared file %d of %d: class %v, want %v", i, count, got, want)
 				}
-				if got, _ := table.Classify(stored(i, "replaced"), 1); got != Idle {
+				if got, _ := table.Classify(stored(i, "replaced")); got != Idle {
 					kept++
 				}
 			}

@@ -17,14 +17,14 @@ type simulated interface {
 
 // production simulates Classify, Displaces and Selection.
 type production struct {
-	table    *Table
+	table    Table
 	capacity int
 	clock    int64
 	held     map[int]Candidate
 }
 
 func newProduction(capacity int, policy Policy) simulated {
-	table := NewTable([]Use{{Dataset: dataset("b", ""), Policy: policy, UsedUntil: math.MaxInt64}})
+	table := Table{{Dataset: dataset("b", ""), Policy: policy}}
 	return &production{table: table, capacity: capacity, held: make(map[int]Candidate)}
 }
 
@@ -35,7 +35,7 @@ func (o *production) access(item int) bool {
 		o.held[item] = c
 		return true
 	}
-	incoming, rank := o.table.Classify(object("b", "k"), 0) // all items are of one dataset
+	incoming, rank := o.table.Classify(object("b", "k")) // all items are of one dataset
 	if len(o.held) >= o.capacity {
 		sel := NewSelection(1)
 		for _, resident := range o.held {

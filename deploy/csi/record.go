@@ -9,8 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse"
 )
 
@@ -165,16 +165,9 @@ func (v *volumes) removeRecord(name string) {
 
 // Run periodically repairs volumes and removes orphaned state until ctx ends.
 func (v *volumes) Run(ctx context.Context) {
-	tick := time.NewTicker(repairInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			v.repair(ctx)
-			v.sweep(ctx)
-		}
+	for backoff.Sleep(ctx, repairInterval) == nil {
+		v.repair(ctx)
+		v.sweep(ctx)
 	}
 }
 

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/shardwell/shardwell/base/backoff"
 )
 
 const maxConfigBytes = 1 << 20
@@ -103,12 +105,8 @@ func (Topology) labels(ctx context.Context, c *Client, name string, wait time.Du
 		if last == nil || !errors.Is(err, context.DeadlineExceeded) {
 			last = err // prefer an earlier error to the timeout
 		}
-		t := time.NewTimer(minBackoff)
-		select {
-		case <-ctx.Done():
-			t.Stop()
+		if backoff.Sleep(ctx, minBackoff) != nil {
 			return nil, last
-		case <-t.C:
 		}
 	}
 }

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// deviceOf returns the "major:minor" device of the file system mounted on dir. It does not call
+// DeviceOf returns the "major:minor" device of the file system mounted on dir. It does not call
 // into the file system, which may be unresponsive.
-func deviceOf(dir string) (string, error) {
+func DeviceOf(dir string) (string, error) {
 	var st unix.Statx_t
 	flags := unix.AT_SYMLINK_NOFOLLOW | unix.AT_NO_AUTOMOUNT | unix.AT_STATX_DONT_SYNC
 	if err := unix.Statx(unix.AT_FDCWD, dir, flags, 0, &st); err != nil {

@@ -269,7 +269,7 @@ func (c *Client) Mount(
 		return 0, nil, err
 	}
 	s := Session{Dir: dir, Dev: fileOf(fd, "/dev/fuse"), Area: area, Listings: listings}
-	s.Device, err = deviceOf(dir)
+	s.Device, err = DeviceOf(dir)
 	if err == nil {
 		id, err = c.Deposit(s)
 	}

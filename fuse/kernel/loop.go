@@ -246,12 +246,10 @@ func growStack() {
 // handle serves r and removes it from c.inflight.
 func (c *Conn) handle(r *request, message []byte) {
 	r.bytes = message
-	c.cfg.Stats.InFlight.Add(1)
 	errno := c.serve(r)
 	c.cfg.Stats.observe(r.header.Opcode, r.start, errno)
 	c.cfg.Stats.countBytes(r, errno)
 	c.inflight.remove(r)
-	c.cfg.Stats.InFlight.Add(-1)
 }
 
 // serve replies to r. A panic or memory fault fails only this request.

@@ -76,7 +76,6 @@ type RequestStats struct {
 	Bytes        [activity.NumSources]atomic.Int64 // returned to readers
 	WrittenBytes atomic.Int64
 
-	InFlight     atomic.Int64 // running handlers
 	Interrupts   atomic.Int64 // INTERRUPT requests
 	SignalChecks atomic.Int64 // inspections of a caller's pending signals
 	Interrupted  atomic.Int64 // requests canceled because of a signal

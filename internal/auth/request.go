@@ -19,8 +19,6 @@ import (
 type Request struct {
 	// Options is the argument of [Options] on the node.
 	Options map[string]string
-	// Identity describes the command's credentials.
-	Identity s3.Identity
 	// MissesWarmData is set if the request carries keys, and the node does not share the data of its
 	// own identity with tenants.
 	MissesWarmData bool
@@ -49,7 +47,6 @@ func NewRequest(cfg config.Resolved, node Settings, u config.URI) (Request, erro
 	if err != nil {
 		return r, err
 	}
-	r.Identity = caller.Identity
 	if node.Temporary {
 		r.sendIfDifferent("verifyReads", caller, node) // the node keeps it, because its disks use it
 	}

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
@@ -91,9 +90,9 @@ func (p *Policy) Classify(obj chunk.Object, id chunk.ObjectID) (evict.Class, int
 	if p.Stale.contains(id) && !rules.inSnapshot(obj) {
 		return evict.Stale, 0
 	}
-	table := rules.tableFor(obj)
-	class, rank := table.Classify(obj, time.Now().UnixNano())
-	if class == evict.Pinned && table != rules.admin && !p.pinnedWithinLimit(rules, obj) {
+	table, isAdmin := rules.tableFor(obj)
+	class, rank := table.Classify(obj)
+	if class == evict.Pinned && !isAdmin && !p.pinnedWithinLimit(rules, obj) {
 		class = evict.Protected
 	}
 	if class == evict.Protected && p.onlyLRU(obj, id) {

@@ -3,7 +3,6 @@ package dataset
 import (
 	"math"
 	"slices"
-	"time"
 
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
@@ -29,17 +28,17 @@ type quota struct {
 // A node's share of a quota equals its share of the ring.
 func (p *Policy) quotas(obj chunk.Object) (quotas []quota) {
 	rules := p.Registry.view.Load()
-	now := time.Now().UnixNano()
 	if !slices.ContainsFunc(rules.quotas, func(u evict.Use) bool { return u.Covers(obj) }) {
 		return nil
 	}
 	share := p.Layout.Ring.Current().OwnedShare(p.Self)
-	for _, u := range rules.tableFor(obj).Uses() {
-		unlimited := u.PinnedUntil > now || u.Files != "" // a pin or a reservation
+	table, _ := rules.tableFor(obj)
+	for _, u := range table {
+		unlimited := u.Pinned || u.Files != "" // a pin or a reservation
 		if unlimited && u.MayNeed(obj, u.Files) {
 			return nil // obj may be stored under another Hub commit
 		}
-		if !u.Active(now) || !u.Covers(obj) || u.Policy == evict.None {
+		if u.IdleSince != 0 || !u.Covers(obj) || u.Policy == evict.None {
 			continue
 		}
 		if u.QuotaBytes == 0 && u.Policy == evict.Epoch {

@@ -208,14 +208,13 @@ func (r *Registry) release(claims []Rule) {
 // called. It is for readers that have no claim, and does nothing if obj is unrestricted.
 func (r *Registry) Exempt(ctx context.Context, obj chunk.Object) (release func()) {
 	restricts := func(u evict.Use) bool { return (u.QuotaBytes > 0 || u.Policy == evict.None) && u.Covers(obj) }
-	rules := r.view.Load()
-	table := rules.tableFor(obj)
-	if !slices.ContainsFunc(table.Uses(), restricts) {
+	table, isAdmin := r.view.Load().tableFor(obj)
+	if !slices.ContainsFunc(table, restricts) {
 		return func() {}
 	}
 	dir, _ := path.Split(obj.Key) // one claim serves the download of a directory
 	claim := Rule{Dataset: evict.Dataset{Origin: obj.Origin, Bucket: obj.Bucket, Prefix: dir}, Policy: evict.LRU}
-	if table != rules.admin {
+	if !isAdmin {
 		claim.Tenant = "(get)" // an administrator's claim would replace the tenants' policies with LRU
 	}
 	return r.Claim(ctx, claim)

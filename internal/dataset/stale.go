@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/replicated"
@@ -84,24 +85,15 @@ func (s *StaleVersions) schedule(entries []staleEntry) {
 // Run replicates the table and drops versions until ctx is done. The delay function returns the longest
 // metadata TTL of the local mounts, and drop removes a version from the local cache.
 func (s *StaleVersions) Run(ctx context.Context, delay func() time.Duration, drop func(chunk.Object)) {
-	var replication sync.WaitGroup
-	defer replication.Wait()
-	replication.Go(func() { s.versions.Run(ctx) })
-	ticker := time.NewTicker(time.Second)
-	defer ticker.Stop()
-	for {
-		select {
-		case now := <-ticker.C:
-			cutoff := now.Add(-min(delay(), staleTTL))
-			for _, id := range s.takeMarkedBy(cutoff) {
-				if e := s.versions.Get(id); e.Key == id {
-					drop(e.Value)
-				}
+	defer backoff.Every(ctx, time.Second, func(context.Context) {
+		cutoff := time.Now().Add(-min(delay(), staleTTL))
+		for _, id := range s.takeMarkedBy(cutoff) {
+			if e := s.versions.Get(id); e.Key == id {
+				drop(e.Value)
 			}
-		case <-ctx.Done():
-			return
 		}
-	}
+	})()
+	s.versions.Run(ctx)
 }
 
 func (s *StaleVersions) takeMarkedBy(cutoff time.Time) (ids []chunk.ObjectID) {

@@ -3,7 +3,6 @@ package dataset
 import (
 	"cmp"
 	"maps"
-	"math"
 	"slices"
 	"time"
 
@@ -13,8 +12,8 @@ import (
 
 // A view is an immutable index of the live rules, read without locks on the data path.
 type view struct {
-	table        *evict.Table    // all ranked rules, and the datasets that were in use
-	admin        *evict.Table    // the administrator's ranked rules
+	table        evict.Table     // all ranked rules, and the datasets that were in use
+	admin        evict.Table     // the administrator's ranked rules
 	quotas       []evict.Use     // the rules that have a quota
 	snapshots    []evict.Dataset // claimed or pinned through a snapshot
 	pins         []Pin           // the administrator's
@@ -27,7 +26,6 @@ type view struct {
 
 func newView(entries []ruleEntry, now time.Time) *view {
 	v := &view{validUntil: now.Add(ClaimTTL / 10)}
-	var uses, adminUses []evict.Use
 	lastUsed := make(map[evict.Dataset]int64) // orders the eviction of idle datasets
 	var live []ruleEntry
 	for _, e := range entries {
@@ -43,16 +41,14 @@ func newView(entries []ruleEntry, now time.Time) *view {
 		if e.Value.Rank == Unranked {
 			continue
 		}
-		uses = append(uses, e.Value.use())
+		v.table = append(v.table, e.Value.use())
 		if e.Value.isAdmin() {
-			adminUses = append(adminUses, e.Value.use())
+			v.admin = append(v.admin, e.Value.use())
 		}
 	}
 	for _, ds := range slices.SortedFunc(maps.Keys(lastUsed), Compare) {
-		uses = append(uses, evict.Use{Dataset: ds, UsedUntil: lastUsed[ds]})
+		v.table = append(v.table, evict.Use{Dataset: ds, IdleSince: lastUsed[ds]})
 	}
-	v.table = evict.NewTable(uses)
-	v.admin = evict.NewTable(adminUses)
 	return v
 }
 
@@ -64,15 +60,10 @@ func compareEntries(x, y ruleEntry) int {
 		cmp.Compare(a.Replicas, b.Replicas), cmp.Compare(a.Members, b.Members), x.Expires.Compare(y.Expires))
 }
 
-// use returns the rule for the cache. It has no expiry, so that a renewal does not reclassify data.
 func (r Rule) use() evict.Use {
-	u := evict.Use{
-		Dataset: r.Dataset, Policy: r.Policy, QuotaBytes: r.QuotaBytes, Files: r.Files, UsedUntil: math.MaxInt64,
+	return evict.Use{
+		Dataset: r.Dataset, Policy: r.Policy, QuotaBytes: r.QuotaBytes, Pinned: r.Rank == Pinned, Files: r.Files,
 	}
-	if r.Rank == Pinned {
-		u.PinnedUntil = math.MaxInt64
-	}
-	return u
 }
 
 // index adds a live rule to the lists that it belongs in.
@@ -102,18 +93,18 @@ func (v *view) index(e ruleEntry) {
 }
 
 func (v *view) equal(other *view) bool {
-	return slices.Equal(v.table.Uses(), other.table.Uses()) && slices.Equal(v.admin.Uses(), other.admin.Uses()) &&
+	return slices.Equal(v.table, other.table) && slices.Equal(v.admin, other.admin) &&
 		slices.Equal(v.replications, other.replications)
 }
 
 // tableFor returns the table that governs obj. Tenants' claims apply only to objects that the
 // administrator has neither claimed nor pinned.
-func (v *view) tableFor(obj chunk.Object) *evict.Table {
-	governs := func(u evict.Use) bool { return u.Covers(obj) || u.PinnedUntil > 0 && u.MayCover(obj) }
-	if slices.ContainsFunc(v.admin.Uses(), governs) {
-		return v.admin
+func (v *view) tableFor(obj chunk.Object) (_ evict.Table, isAdmin bool) {
+	governs := func(u evict.Use) bool { return u.Covers(obj) || u.Pinned && u.MayCover(obj) }
+	if slices.ContainsFunc(v.admin, governs) {
+		return v.admin, true
 	}
-	return v.table
+	return v.table, false
 }
 
 // inSnapshot reports whether a snapshot may need obj even after it is overwritten.

@@ -251,7 +251,7 @@ func TestPassthroughIsLimitedOnEveryDisk(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if _, ok := f.Backing("tenant"); ok {
+		if _, ok := f.Backing(); ok {
 			lent++
 		}
 	}

@@ -227,12 +227,12 @@ func (f *diskFile) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, nil
 }
 
-func (f *diskFile) Has(b uint32) bool               { return f.present[b].Load() }
-func (f *diskFile) Hold(b uint32) bool              { return f.Has(b) }
-func (f *diskFile) CachedBytes() int64              { return f.cached.Load() }
-func (f *diskFile) Window() int64                   { return chunk.MaxObjectBytes }
-func (f *diskFile) Backing(string) (*os.File, bool) { return nil, false }
-func (f *diskFile) Unref(uint32)                    {}
-func (f *diskFile) Suspect(uint32)                  {}
-func (f *diskFile) Release()                        {}
-func (f *diskFile) ReleaseConsumed()                {}
+func (f *diskFile) Has(b uint32) bool         { return f.present[b].Load() }
+func (f *diskFile) Hold(b uint32) bool        { return f.Has(b) }
+func (f *diskFile) CachedBytes() int64        { return f.cached.Load() }
+func (f *diskFile) Window() int64             { return chunk.MaxObjectBytes }
+func (f *diskFile) Backing() (*os.File, bool) { return nil, false }
+func (f *diskFile) Unref(uint32)              {}
+func (f *diskFile) Suspect(uint32)            {}
+func (f *diskFile) Release()                  {}
+func (f *diskFile) ReleaseConsumed()          {}

@@ -19,7 +19,6 @@ const (
 	DefaultBindPort     = 7946
 	DefaultRestartGrace = 5 * time.Minute
 	DefaultBatch        = time.Second
-	DefaultLabel        = "shardwell"
 )
 
 // MaxWeight is the largest member weight.
@@ -36,12 +35,10 @@ type Config struct {
 	BindAddr      string // IP address for UDP and TCP
 	BindPort      int    // 0 picks a free port; also the default port of seeds
 	AdvertiseAddr string // defaults to BindAddr, or to the default route for 0.0.0.0
-	AdvertisePort int    // defaults to the bound port
 
 	Keys     [][]byte          // the first encrypts and all decrypt; empty disables encryption
 	TLS      *mtls.Credentials // authenticates TCP streams; set together with Keys
 	Insecure bool              // allows a non-loopback BindAddr without Keys
-	Label    string            // separates clusters on one network; defaults to DefaultLabel
 
 	Join     []string // seeds as HOST or HOST:PORT; a name may resolve to many addresses
 	Resolver Resolver // defaults to net.DefaultResolver
@@ -83,9 +80,6 @@ func (c Config) withDefaults() Config {
 	if c.Name == "" {
 		c.Name = c.ID
 	}
-	if c.Label == "" {
-		c.Label = DefaultLabel
-	}
 	if c.Weight == 0 {
 		c.Weight = 1
 	}
@@ -115,8 +109,6 @@ func (c Config) Validate() error {
 		return fmt.Errorf("zone %q: must have at most %d bytes", c.Zone, MaxZoneBytes)
 	case len(c.Rack) > MaxRackBytes:
 		return fmt.Errorf("rack %q: must have at most %d bytes", c.Rack, MaxRackBytes)
-	case len(c.Label) > memberlist.LabelMaxSize:
-		return fmt.Errorf("cluster label of %d bytes: must have at most %d", len(c.Label), memberlist.LabelMaxSize)
 	case c.Weight < 0 || c.Weight > MaxWeight:
 		return fmt.Errorf("weight %d: must be between 1 and %d", c.Weight, MaxWeight)
 	case c.CapacityBytes < 0:

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/shardwell/shardwell/base/backoff"
 )
 
 // ErrDuplicateID indicates that another running process has the local node ID.
@@ -25,15 +27,7 @@ const (
 
 // duplicateLoop resolves duplicate node IDs until ctx ends.
 func (g *Group) duplicateLoop(ctx context.Context) {
-	tick := time.NewTicker(probeInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-g.view.conflicted:
-		case <-tick.C:
-		}
+	for backoff.SleepOrWake(ctx, probeInterval, g.view.conflicted) == nil {
 		g.probeDuplicates(ctx, g.view.duplicates(""))
 	}
 }

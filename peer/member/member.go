@@ -83,14 +83,12 @@ type Rejection struct {
 
 // Stats holds cumulative counters.
 type Stats struct {
-	Joins          atomic.Uint64 // excludes the local member
 	Leaves         atomic.Uint64 // members that stopped or failed
 	Changes        atomic.Uint64 // OnChange calls
 	Rejections     atomic.Uint64 // rejected join attempts
 	Duplicates     atomic.Uint64 // duplicate node IDs
 	DroppedPackets atomic.Uint64 // unauthenticated or malformed packets and streams
 	SeedContacts   atomic.Uint64 // successful state exchanges with seeds
-	SeedFailures   atomic.Uint64 // failed exchanges and name lookups
 }
 
 // A Group is the local node's membership in a cluster. It is safe for concurrent use.
@@ -167,10 +165,10 @@ func New(cfg Config) (*Group, error) {
 func (g *Group) listConfig(logger *log.Logger) (*memberlist.Config, error) {
 	c := memberlist.DefaultLANConfig()
 	c.Name = g.view.selfName
-	c.Label = g.cfg.Label
+	c.Label = "shardwell" // ignores other programs that use memberlist
 	c.Transport = g.transport
 	c.AdvertiseAddr = g.cfg.AdvertiseAddr
-	c.AdvertisePort = g.cfg.AdvertisePort
+	c.AdvertisePort = g.transport.port
 	if bind, err := netip.ParseAddr(g.cfg.BindAddr); err == nil && bind.IsUnspecified() && c.AdvertiseAddr == "" &&
 		g.cfg.Transport == nil {
 		// memberlist would pick only a private address, possibly an IPv6 one that is not bound.
@@ -181,9 +179,6 @@ func (g *Group) listConfig(logger *log.Logger) (*memberlist.Config, error) {
 		c.AdvertiseAddr = a.String()
 	}
 	c.BindPort = g.transport.port
-	if c.AdvertisePort == 0 {
-		c.AdvertisePort = g.transport.port
-	}
 	// With the defaults (4 retransmits, 30 s), one pair of nodes in 3,000 misses a join and
 	// disagrees about the ring for up to two minutes.
 	c.RetransmitMult = 6

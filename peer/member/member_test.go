@@ -395,9 +395,8 @@ func TestUnauthenticatedPacketsAreDropped(t *testing.T) {
 		c.eventually(30*time.Second, "start", c.allKnow(3))
 		seed := c.nodes[0].addr.String()
 		for name, change := range map[string]func(*Config){
-			"wrong key":   func(c *Config) { c.Keys = [][]byte{make([]byte, 32)} },
-			"no key":      func(c *Config) { c.Keys = nil },
-			"other label": func(c *Config) { c.Label = "staging" },
+			"wrong key": func(c *Config) { c.Keys = [][]byte{make([]byte, 32)} },
+			"no key":    func(c *Config) { c.Keys = nil },
 		} {
 			before := c.nodes[0].Stats().DroppedPackets.Load()
 			cfg := c.config("outsider")

@@ -84,7 +84,6 @@ func (g *Group) contactSeeds(
 				return
 			}
 			if _, err := g.list.Join([]string{a.String()}); err != nil {
-				g.stats.SeedFailures.Add(1)
 				g.cfg.Logger.Debug("cannot contact seed", "address", a.String(), "error", err)
 				return
 			}
@@ -223,7 +222,6 @@ func (g *Group) resolveSeeds(ctx context.Context) []seedName {
 		wait.Go(func() {
 			addrs, err := g.resolve(ctx, name)
 			if err != nil && ctx.Err() == nil {
-				g.stats.SeedFailures.Add(1)
 				g.cfg.Logger.Warn("cannot resolve seed", "name", name, "error", err)
 			}
 			found[i].addrs = addrs[:min(len(addrs), maxSeedAddresses)]

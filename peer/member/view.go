@@ -130,7 +130,6 @@ func (v *view) up(p process) {
 		e.live = append(e.live, p)
 		e.live = e.live[max(0, len(e.live)-maxProcessesPerID):]
 		if p.name != v.selfName {
-			v.stats.Joins.Add(1)
 			level := slog.LevelInfo
 			if len(v.entries) > maxLoggedJoins {
 				level = slog.LevelDebug

@@ -16,6 +16,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/ratelimit/ratelimitpb"
 	"github.com/shardwell/shardwell/peer/ring"
@@ -110,15 +111,7 @@ func (m *Manager) acquire(origin string) *activeLimiter {
 func (m *Manager) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
-	ticker := time.NewTicker(leaseTTL / 4)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-m.wake:
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
-		}
+	for backoff.SleepOrWake(ctx, leaseTTL/4, m.wake) == nil {
 		m.mu.Lock()
 		maps.DeleteFunc(m.ledgers, func(origin string, l *ledger) bool {
 			return m.coordinator(origin) != m.endpoint.Self() || time.Since(l.lastRequest) > demandTTL

@@ -47,8 +47,6 @@ func (m *Map[K, V]) Run(ctx context.Context) {
 	}
 	var senders sync.WaitGroup
 	defer senders.Wait()
-	ticker := time.NewTicker(retryInterval)
-	defer ticker.Stop()
 	for ctx.Err() == nil {
 		m.mu.Lock()
 		m.updateLinks()
@@ -59,11 +57,7 @@ func (m *Map[K, V]) Run(ctx context.Context) {
 			}
 		}
 		m.mu.Unlock()
-		select {
-		case <-m.wake:
-		case <-ticker.C:
-		case <-ctx.Done():
-		}
+		_ = backoff.SleepOrWake(ctx, retryInterval, m.wake) // the loop checks ctx
 	}
 }
 

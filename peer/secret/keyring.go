@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/peer/mtls"
 )
 
@@ -64,15 +65,8 @@ func (k *Keyring) Run(ctx context.Context, log *slog.Logger, setGossipKeys func(
 		<-ctx.Done()
 		return
 	}
-	ticker := time.NewTicker(reloadInterval)
-	defer ticker.Stop()
 	var lastError string
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	for backoff.Sleep(ctx, reloadInterval) == nil {
 		if err := k.reload(log, setGossipKeys); err == nil {
 			lastError = ""
 		} else if err.Error() != lastError {

@@ -24,6 +24,10 @@ import (
 // Callers bound the number of active connections.
 const maxIdleConnections = 1024
 
+// maxWait limits the wait for each block, regardless of heartbeats. It is halved for requests made on
+// behalf of a peer.
+const maxWait = 20 * time.Second
+
 // A DialFunc opens a connection to a peer port.
 type DialFunc func(ctx context.Context, addr string) (net.Conn, error)
 
@@ -48,23 +52,11 @@ type ClientConfig struct {
 	Buffers  Buffers  // defaults to a sync.Pool
 	Stats    *Stats
 	Logger   *slog.Logger // nil disables logging
-
-	// IdleTimeout is how long an unused connection stays open. The default is 90 s.
-	IdleTimeout time.Duration
-	// MaxWait limits the wait for each block, regardless of heartbeats. It is halved for requests
-	// made on behalf of a peer. The default is 20 s.
-	MaxWait time.Duration
 }
 
 func (c *ClientConfig) setDefaults() {
-	c.IdleTimeout = cmp.Or(c.IdleTimeout, 90*time.Second)
-	c.MaxWait = cmp.Or(c.MaxWait, 20*time.Second)
-	if c.Stats == nil {
-		c.Stats = new(Stats)
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Stats = cmp.Or(c.Stats, new(Stats))
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Dial == nil {
 		c.Dial = DialTCP
 	}
@@ -117,7 +109,7 @@ func NewClient(cfg ClientConfig) *Client {
 			DisableCompression:     true,
 			MaxIdleConns:           maxIdleConnections,
 			MaxIdleConnsPerHost:    maxIdleConnections / 2,
-			IdleConnTimeout:        cfg.IdleTimeout,
+			IdleConnTimeout:        90 * time.Second,
 			MaxResponseHeaderBytes: maxHeaderBytes,
 			ReadBufferSize:         clientBufferBytes,
 		},
@@ -166,11 +158,9 @@ func (c *Client) Fetch(parent context.Context, to Target, req Request, deliver c
 		return err
 	}
 	if got := resp.Header.Get(headerTarget); got != req.target(blocksPath) {
-		c.cfg.Stats.MalformedResponses.Add(1)
 		return fmt.Errorf("fetch %v from peer %s: %w: response is for %q", req, to.ID, ErrMalformed, got)
 	}
 	if want := bodyBytes(c.cfg.Geometry, req.Object.Size, req.Span); resp.ContentLength != want {
-		c.cfg.Stats.MalformedResponses.Add(1)
 		return fmt.Errorf("fetch %v from peer %s: %w: %d bytes instead of %d", req, to.ID, ErrMalformed,
 			resp.ContentLength, want)
 	}
@@ -188,8 +178,6 @@ func (c *Client) Fetch(parent context.Context, to Target, req Request, deliver c
 		if _, err := c.callForSpan(parent, to, http.MethodPost, suspectPath, report); err != nil {
 			c.cfg.Logger.Info("cannot report corrupt block", "peer", to.ID, "error", err)
 		}
-	case errors.Is(err, ErrMalformed):
-		c.cfg.Stats.MalformedResponses.Add(1)
 	}
 	return w.classify(parent, "fetch "+req.String()+" from peer "+to.ID, err)
 }
@@ -201,7 +189,7 @@ const responseGrace = time.Second
 // blockTimeout returns the time to wait for each block and sets req.ProgressTimeout to the server's
 // share. Only-if-cached requests get half of the total, which leaves time for another source.
 func (c *Client) blockTimeout(req *Request) time.Duration {
-	wait := c.cfg.MaxWait
+	wait := maxWait
 	if req.From != "" {
 		wait /= 2
 	}

@@ -100,7 +100,7 @@ func (r *response) unlock() { <-r.sem }
 
 // setDeadline sets the deadline for the next write.
 func (r *response) setDeadline() {
-	_ = r.rc.SetWriteDeadline(time.Now().Add(r.server.cfg.StallTimeout))
+	_ = r.rc.SetWriteDeadline(time.Now().Add(stallTimeout))
 }
 
 // stopHeartbeats stops the timer and reports whether the final status has been written.

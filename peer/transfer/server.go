@@ -53,11 +53,12 @@ type ServerConfig struct {
 	MaxStreams int
 	// MaxSentBytesPerSecond limits the total payload rate. Zero means no limit.
 	MaxSentBytesPerSecond int64
-	// StallTimeout limits the time to write one block. The default is 20 s.
-	StallTimeout time.Duration
 	// HeartbeatInterval is the time between heartbeats. The default is 1 s.
 	HeartbeatInterval time.Duration
 }
+
+// stallTimeout limits the time to write one block.
+const stallTimeout = 20 * time.Second
 
 // A Server is the http.Handler for the block protocol.
 type Server struct {
@@ -69,7 +70,6 @@ type Server struct {
 // NewServer returns a Server for cfg.
 func NewServer(cfg ServerConfig) *Server {
 	cfg.MaxStreams = cmp.Or(cfg.MaxStreams, maxConnections*3/4)
-	cfg.StallTimeout = cmp.Or(cfg.StallTimeout, 20*time.Second)
 	cfg.HeartbeatInterval = cmp.Or(cfg.HeartbeatInterval, time.Second)
 	cfg.Stats = cmp.Or(cfg.Stats, new(Stats))
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
@@ -98,7 +98,6 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	resp := &response{server: s, w: w, plaintext: prepareResponse(w, r), rc: http.NewResponseController(w),
 		sem: make(chan struct{}, 1)}
 	if err := s.dispatch(resp, r); err != nil {
-		s.cfg.Stats.RequestsRefused.Add(1)
 		s.cfg.Logger.Warn("rejected peer request", "peer", r.RemoteAddr, "path", r.URL.Path, "error", err)
 		resp.fail(err)
 	}
@@ -193,7 +192,6 @@ func (s *Server) sendBlocks(ctx context.Context, resp *response, req Request) (e
 			<-s.streams
 		}()
 	default:
-		s.cfg.Stats.RequestsBusy.Add(1)
 		return ErrBusy
 	}
 	resp.target = req.target(blocksPath)

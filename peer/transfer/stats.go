@@ -11,14 +11,11 @@ type Stats struct {
 	SendfileCalls atomic.Int64 // blocks sent with sendfile
 	CopiedBytes   atomic.Int64 // part of SentBytes sent from memory
 
-	ReceivedBytes      atomic.Int64 // after verification
-	ReceivedBlocks     atomic.Int64
-	CorruptBlocks      atomic.Int64 // received with a wrong checksum
-	MalformedResponses atomic.Int64 // responses that violated the protocol
+	ReceivedBytes  atomic.Int64 // after verification
+	ReceivedBlocks atomic.Int64
+	CorruptBlocks  atomic.Int64 // received with a wrong checksum
 
 	RequestsServed      atomic.Int64
-	RequestsRefused     atomic.Int64 // invalid or misdirected
-	RequestsBusy        atomic.Int64 // rejected at MaxStreams
 	CorruptionReports   atomic.Int64 // received from peers
 	ConnectionsRejected atomic.Int64 // failed or timed out before authenticating
 

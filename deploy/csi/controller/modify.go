@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	driver "github.com/shardwell/shardwell/deploy/csi"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/config"
@@ -131,9 +132,7 @@ func (s *Service) Run(ctx context.Context) {
 		if err := s.resync(ctx); err != nil && ctx.Err() == nil {
 			s.Logger.Warn("cannot send volume settings to the nodes; will retry", "error", err)
 		}
-		select {
-		case <-time.After(resyncInterval):
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, resyncInterval) != nil {
 			return
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 )
 
@@ -153,9 +154,7 @@ func (r *refresher) refresh(ctx context.Context, d *directory) bool {
 	listed := d.listed
 	age := r.refreshAge(d)
 	d.mu.Unlock()
-	select {
-	case <-time.After(remaining(listed, age)):
-	case <-ctx.Done():
+	if backoff.Sleep(ctx, remaining(listed, age)) != nil {
 		return false
 	}
 	if !r.lister.acquire(ctx) {

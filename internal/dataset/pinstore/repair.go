@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
 
@@ -36,9 +37,7 @@ func (s *Store) Run(ctx context.Context) {
 		}
 		states = pinned
 		orphans = s.collect(pinned, orphans)
-		select {
-		case <-time.After(repairInterval):
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, repairInterval) != nil {
 			return
 		}
 	}
