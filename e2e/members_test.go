@@ -214,7 +214,6 @@ func TestIncompatibleNodesAreRejected(t *testing.T) {
 		word  string // expected in the rejected node's log
 	}{
 		{"other chunk size", []string{"--chunk-size", "4Mi"}, "chunk"},
-		{"other block size", []string{"--block-size", "512Ki"}, "block"},
 		{"other secret", []string{"--secret-file", wrongSecret}, ""},
 	} {
 		n, err := c.AddNode(incompatible.flags...)

@@ -18,6 +18,8 @@ func newConfig(s streams) *cobra.Command {
 		Long: `Print every option with its value and source, as YAML that --config accepts. Flags override
 environment variables, which override the configuration file, and last come the AWS variables and
 profiles. Passwords in URLs are masked.`,
+		Example: `  shardwell config
+  shardwell config --config /etc/shardwell/node.yaml`,
 		Args: exactArgs(),
 	}
 	opts := configured(cmd, mountScopes...)

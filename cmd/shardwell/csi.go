@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"path/filepath"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
@@ -29,20 +30,20 @@ type csiOptions struct {
 
 func newCSI(s streams) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "csi [--endpoint unix:///csi/csi.sock] [--node-id NAME] [flags]",
+		Use:   "csi [--node-id NAME] [flags]",
 		Short: "Run the Kubernetes CSI driver",
 		Long: `Run the csi.shardwell.io driver until SIGTERM or SIGINT. The driver mounts datasets through the
 local node and publishes them to Pods. Volumes remain mounted when the driver restarts.
 Changes to the tenant policy in the configuration file apply to new volumes within five seconds.`,
-		Example: `  shardwell csi --endpoint unix:///csi/csi.sock --node-id "$NODE_NAME" --self-register \
-      --registration-path /var/lib/kubelet/plugins/csi.shardwell.io/csi.sock`,
-		Args: exactArgs(),
+		Example: `  shardwell csi --node-id "$NODE_NAME" --allow-node-identity default=s3://datasets/`,
+		Args:    exactArgs(),
 	}
 	opts := configured(cmd, config.ScopeCSI)
 	// By CSI convention, --endpoint is the driver's socket here, not the S3 endpoint.
 	var o csiOptions
 	f := cmd.Flags()
-	f.StringVar(&o.endpoint, "endpoint", "unix:///csi/csi.sock", "Unix `SOCKET` on which to serve the kubelet")
+	f.StringVar(&o.endpoint, "endpoint", "",
+		"Unix `SOCKET` to serve, at the same path as the kubelet sees it (default: under --kubelet-dir)")
 	f.StringVar(&o.healthBind, "health-bind", "", "`IP:PORT` for /healthz and /readyz (default: off)")
 	f.StringVar(&o.zoneLabel, "zone-label", "", "Node `LABEL` that allowedTopologies may use to select zones")
 	f.BoolVar(&o.untaint, "startup-taint", false, "remove the "+kube.StartupTaint+" taint when ready")
@@ -102,10 +103,10 @@ func runCSI(ctx context.Context, s streams, opts *options, o csiOptions) error {
 	if err != nil {
 		return err
 	}
+	endpoint := cmp.Or(o.endpoint, filepath.Join(cfg.KubeletDir, "plugins", csi.DriverName, "csi.sock"))
 	driver := csi.Config{
-		Endpoint: o.endpoint, NodeID: id, KubeletDir: cfg.KubeletDir, Daemon: daemon, Version: node.Version,
-		SelfRegister: cfg.SelfRegister, RegistrationPath: cfg.RegistrationPath,
-		MaxVolumes: cfg.MaxVolumes, MaxNamespaceVolumes: cfg.MaxNamespaceVolumes,
+		Endpoint: endpoint, NodeID: id, KubeletDir: cfg.KubeletDir, Daemon: daemon, Version: node.Version,
+		SelfRegister: true, MaxVolumes: cfg.MaxVolumes, MaxNamespaceVolumes: cfg.MaxNamespaceVolumes,
 		Policy: tenant.PolicyFrom(cfg.Config), Logger: log,
 		LoadPolicy: func() (tenant.Policy, error) {
 			current, err := opts.load()

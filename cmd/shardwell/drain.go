@@ -19,7 +19,8 @@ func newDrain(s streams) *cobra.Command {
 It first waits for the upload of the saved files that the node holds, and fails if that is stuck.
 The exit code is 3 if some chunks could not be migrated; they will be read from the origin again.
 The node does not start again until you delete the file "drained" in its cache directory.`,
-		Args: exactArgs(),
+		Example: `  shardwell drain && poweroff`,
+		Args:    exactArgs(),
 	}
 	opts := configured(cmd, config.ScopeClient)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {

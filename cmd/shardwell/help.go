@@ -3,12 +3,41 @@ package main
 import (
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"github.com/shardwell/shardwell/internal/config"
 )
+
+// helpColumns is the width at which the descriptions of flags wrap.
+const helpColumns = 110
+
+// commonFlags lists the flags that --help shows, in order. A command without an entry shows all of its flags.
+var commonFlags = map[string]string{
+	"shardwell config": "config json",
+	"shardwell csi":    "config node-id kubelet-dir allow-node-identity allow-writable allow-endpoint",
+	"shardwell doctor": "writable config json endpoint region profile anonymous",
+	"shardwell get":    "snapshot consistency allow-stale cache-dir endpoint region profile anonymous",
+	"shardwell mount": "background cache-dir writable durability consistency snapshot cache-policy quota " +
+		"allow-other endpoint region profile anonymous",
+	"shardwell node": "config cache-dir memory join bind peer-bind advertise secret-file zone no-owner " +
+		"endpoint origin-dir allow-users metrics-bind",
+	"shardwell snapshot create": "origin-dir endpoint region profile anonymous",
+	"shardwell snapshot delete": "force endpoint region profile",
+	"shardwell snapshot diff":   "json endpoint region profile anonymous",
+	"shardwell snapshot list":   "json endpoint region profile anonymous",
+	"shardwell warm":            "file pin replicas every-node snapshot dry-run check evict json",
+}
+
+// setUpHelp gives every command --help and --help-all.
+func setUpHelp(root *cobra.Command) {
+	// Cobra looks only at the value of --help, so the two flags share it.
+	help := root.PersistentFlags().BoolP("help", "h", false, "show examples and the common flags")
+	root.PersistentFlags().BoolVar(help, "help-all", false, "show all flags")
+	root.SetUsageFunc(printUsage)
+}
 
 // printUsage writes cmd's synopsis, examples, subcommands and flags.
 func printUsage(cmd *cobra.Command) error {
@@ -33,18 +62,39 @@ func printUsage(cmd *cobra.Command) error {
 	return nil
 }
 
+// printFlags writes the common flags of cmd, or all of them for --help-all.
 func printFlags(w io.Writer, cmd *cobra.Command) {
-	for _, group := range flagGroups(cmd) {
-		fmt.Fprintf(w, "\n%s:\n%s", group.Name(), group.FlagUsages())
+	names, abridged := commonFlags[cmd.CommandPath()]
+	if !abridged || cmd.Flags().Changed("help-all") {
+		for _, group := range flagGroups(cmd) {
+			printFlagSet(w, group)
+		}
+		return
+	}
+	common := pflag.NewFlagSet("Common flags", pflag.ContinueOnError)
+	common.SortFlags = false
+	for name := range strings.FieldsSeq(names) {
+		common.AddFlag(cmd.Flags().Lookup(name))
+	}
+	printFlagSet(w, common)
+	fmt.Fprintf(w, "\nRun \"%s --help-all\" for all flags.\n", cmd.CommandPath())
+}
+
+func printFlagSet(w io.Writer, set *pflag.FlagSet) {
+	if set.HasFlags() {
+		fmt.Fprintf(w, "\n%s:\n%s", set.Name(), set.FlagUsagesWrapped(helpColumns))
 	}
 }
 
 // flagGroups partitions cmd's flags into sets named by their headings. The first set holds the
-// command's own flags, and the others the configuration options in declaration order.
+// command's own flags, and the others the configuration options in declaration order. It omits the help flags.
 func flagGroups(cmd *cobra.Command) []*pflag.FlagSet {
 	groups := []*pflag.FlagSet{pflag.NewFlagSet("Flags", pflag.ContinueOnError)}
 	cmd.Flags().SortFlags = false
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if f.Name == "help" || f.Name == "help-all" {
+			return
+		}
 		topic := f.Annotations[config.GroupAnnotation]
 		if topic == nil {
 			groups[0].AddFlag(f)

@@ -11,9 +11,10 @@ import (
 
 func newKubernetes(s streams) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "kubernetes COMMAND",
-		Short: "Run helper commands for the Helm chart",
-		Args:  cobra.ArbitraryArgs,
+		Use:     "kubernetes COMMAND",
+		Short:   "Run helper commands for the Helm chart",
+		Example: `  shardwell kubernetes labels --node-id "$NODE_NAME" --in common.yaml --out node.yaml`,
+		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				return usagef("unknown command %q: see `%s --help`", args[0], cmd.CommandPath())
@@ -41,7 +42,8 @@ func newLabels(s streams) *cobra.Command {
 		Short: "Add zone and rack from Node labels to a configuration file",
 		Long: `Copy a configuration file and add the zone and rack from the labels of a Kubernetes Node. If the
 API request fails, the file is copied unchanged. The Helm chart runs this in an init container.`,
-		Args: exactArgs(),
+		Example: `  shardwell kubernetes labels --node-id "$NODE_NAME" --in common.yaml --out node.yaml`,
+		Args:    exactArgs(),
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.node, "node-id", "", "Kubernetes node `NAME`")

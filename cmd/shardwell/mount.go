@@ -38,7 +38,8 @@ other users than root, and uses up to 20% of that file system.
 If --control-socket is set, the command starts a node only with --foreground or --background. It
 never starts one in place of the service that /etc/shardwell/node.yaml configures.`,
 		Example: `  shardwell mount s3://datasets/imagenet /data --endpoint https://s3.example.com
-  shardwell mount s3://datasets/imagenet ~/data --background`,
+  shardwell mount s3://datasets/imagenet ~/data --background --cache-dir /nvme/shardwell=1Ti
+  shardwell mount s3://checkpoints/run-42 /ckpt --writable`,
 		Args:              exactArgs("URI", "DIR"),
 		ValidArgsFunction: completeURI,
 	}

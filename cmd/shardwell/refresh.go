@@ -17,6 +17,7 @@ func newRefresh(s streams) *cobra.Command {
 		Short: "Invalidate cached listings and object metadata",
 		Long: `Discard the metadata under URI on all nodes, so that the next open sees the origin's current state.
 Cached data of unchanged objects is kept.`,
+		Example:           `  shardwell refresh s3://datasets/imagenet`,
 		Args:              exactArgs("URI"),
 		ValidArgsFunction: completeURI,
 	}

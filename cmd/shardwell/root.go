@@ -50,7 +50,9 @@ func newRoot(s streams) *cobra.Command {
 		Short: "A distributed dataset cache for GPU clusters",
 		Long: `Shardwell pools the local disks of a cluster into one cache for an object store and exposes the
 objects as files.`,
-		Example:                    `  shardwell mount s3://BUCKET/PREFIX DIR`,
+		Example: `  shardwell mount s3://datasets/imagenet /data --background
+  shardwell warm s3://datasets/imagenet
+  shardwell status /data`,
 		SilenceErrors:              true,
 		SilenceUsage:               true,
 		SuggestionsMinimumDistance: 2,
@@ -79,7 +81,7 @@ objects as files.`,
 	root.CompletionOptions.DisableDefaultCmd = true
 	root.Version = node.Version // enables --version
 	root.SetVersionTemplate(versionLine() + "\n")
-	root.SetUsageFunc(printUsage)
+	setUpHelp(root)
 	addGroup(root, "Read and write data", newMount(s), newUmount(s), newGet(s), newPlan(s), newSync(s))
 	addGroup(root, "Manage the cache", newWarm(s), newSnapshot(s), newRefresh(s), newDrain(s))
 	addGroup(root, "Run services", newNode(s), newCSI(s), newKubernetes(s))

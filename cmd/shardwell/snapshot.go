@@ -33,16 +33,20 @@ func newSnapshot(s streams) *cobra.Command {
 	create := c.subcommand("create SNAPSHOT URI...", "Record the current objects under one or more prefixes", c.create)
 	create.Long = `Record the objects under each URI in a new manifest, and print SNAPSHOT@ID. The URIs must be in one
 bucket. Listings are not atomic, so the command lists twice and fails if anything changed.`
+	create.Example = "  shardwell snapshot create s3://datasets/snapshots/v1 s3://datasets/imagenet"
 	create.Args = func(cmd *cobra.Command, args []string) error {
 		return exactArgs("SNAPSHOT", "URI")(cmd, args[:min(2, len(args))])
 	}
 	create.Flags().StringVar(&c.originDir, "origin-dir", "", "for file:// URIs, the origin `DIR` that the nodes use")
 	list := c.subcommand("list LOCATION", "List the snapshots in a prefix or directory", c.list)
+	list.Example = "  shardwell snapshot list s3://datasets/snapshots"
 	diff := c.subcommand("diff OLD NEW", "List the objects that differ between two snapshots", c.diff)
+	diff.Example = "  shardwell snapshot diff s3://datasets/snapshots/v1 s3://datasets/snapshots/v2"
 	for _, cmd := range []*cobra.Command{list, diff} {
 		cmd.Flags().BoolVar(&c.asJSON, "json", false, "print one JSON object per line")
 	}
 	remove := c.subcommand("delete SNAPSHOT", "Delete a snapshot's manifest, but not its objects", c.delete)
+	remove.Example = "  shardwell snapshot delete s3://datasets/snapshots/v1"
 	remove.Flags().BoolVar(&c.force, "force", false, "delete SNAPSHOT even if it is not a valid manifest")
 
 	cmd := &cobra.Command{

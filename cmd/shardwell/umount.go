@@ -23,7 +23,8 @@ func newUmount(s streams) *cobra.Command {
 		Short: "Unmount a dataset",
 		Long: `Unmount DIR. The command fails if the mount is in use. It also removes a stale mount whose node
 has died.`,
-		Args: exactArgs("DIR"),
+		Example: `  shardwell umount /data`,
+		Args:    exactArgs("DIR"),
 	}
 	opts := configured(cmd, config.ScopeClient)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

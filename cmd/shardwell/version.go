@@ -13,9 +13,10 @@ import (
 
 func newVersion(s streams) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "version",
-		Short: "Print the version",
-		Args:  exactArgs(),
+		Use:     "version",
+		Short:   "Print the version",
+		Example: `  shardwell version --json`,
+		Args:    exactArgs(),
 	}
 	asJSON := cmd.Flags().Bool("json", false, "print JSON")
 	cmd.RunE = func(*cobra.Command, []string) error {

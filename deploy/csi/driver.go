@@ -54,8 +54,7 @@ type Config struct {
 	Datasets   Datasets // nil if volumes cannot name a Dataset
 	Version    string   // reported by GetPluginInfo
 
-	SelfRegister     bool   // register with the kubelet without a registrar sidecar
-	RegistrationPath string // socket path as the kubelet sees it; defaults to Endpoint
+	SelfRegister bool // register with the kubelet, which must see Endpoint at the same path
 
 	MaxVolumes          int // per node; 0 means DefaultMaxVolumes
 	MaxNamespaceVolumes int // per node and namespace; 0 means DefaultMaxNamespaceVolumes
@@ -108,9 +107,6 @@ func New(cfg Config) (*Driver, error) {
 		}
 	case cfg.Daemon == nil:
 		return nil, errors.New("csi: Config.Daemon is nil")
-	}
-	if cfg.RegistrationPath == "" {
-		cfg.RegistrationPath = socket
 	}
 	if err := cfg.Policy.Validate(); err != nil {
 		return nil, err

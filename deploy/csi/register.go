@@ -62,7 +62,7 @@ func (r *registrar) GetInfo(context.Context, *registerapi.InfoRequest) (*registe
 	return &registerapi.PluginInfo{
 		Type:              registerapi.CSIPlugin,
 		Name:              DriverName,
-		Endpoint:          r.driver.cfg.RegistrationPath,
+		Endpoint:          r.driver.socket,
 		SupportedVersions: []string{"1.0.0"},
 	}, nil
 }

@@ -45,7 +45,7 @@ func TestRegistration(t *testing.T) {
 	daemon := &absentDaemon{}
 	serve := func() (registerapi.RegistrationClient, csi.IdentityClient, func()) {
 		conn, stop := m.driver(func(c *Config) {
-			c.SelfRegister, c.RegistrationPath, c.Daemon = true, "/var/lib/kubelet/plugins/csi.shardwell.io/csi.sock", daemon
+			c.SelfRegister, c.Daemon = true, daemon
 		})
 		reg := dial(t, filepath.Join(kubelet, "plugins_registry", "csi.shardwell.io-reg.sock"))
 		return registerapi.NewRegistrationClient(reg), csi.NewIdentityClient(conn), stop

@@ -884,7 +884,6 @@ spec:
             - --node-id=$(NODE_NAME)
             - --kubelet-dir=/var/lib/kubelet
             - --control-socket=/run/shardwell/control.sock
-            - --self-register
             - --health-bind=127.0.0.1:7951
             - --zone-label=topology.kubernetes.io/zone
             - --leave-on-removal

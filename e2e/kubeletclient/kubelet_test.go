@@ -66,7 +66,7 @@ type kubelet struct {
 // newKubelet starts a driver and a kubelet that discovers it.
 func newKubelet(t *testing.T, c *cluster.Cluster, flags ...string) *kubelet {
 	t.Helper()
-	d, err := e2ecsi.Start(c, c.Nodes[0], append([]string{"--self-register"}, flags...)...)
+	d, err := e2ecsi.Start(c, c.Nodes[0], flags...)
 	if d != nil {
 		t.Cleanup(func() {
 			if err := d.Close(); err != nil {

@@ -60,7 +60,6 @@ func S3Config(cfg config.Config) s3.Config {
 	c := s3.Config{
 		Endpoint: cfg.Endpoint, Region: cfg.Region, Addressing: cfg.Addressing, CAFile: cfg.CAFile,
 		Proxy: cfg.Proxy, TrustETags: cfg.TrustETags, RequesterPays: cfg.RequesterPays, RefuseLocal: cfg.RefuseLocal,
-		ServerName: cfg.TLSServerName,
 	}
 	switch {
 	case cfg.Anonymous:

@@ -15,7 +15,7 @@ var managed = map[Scope][]string{
 		"endpoint", "region", "caFile", "credentialsFile", "originDir", "peerTlsDir", "consolePasswordFile",
 		"allowUsers", "allowEndpoint", "allowNodeIdentity", "allowNodeWrites", "allowWritable",
 	},
-	ScopeCSI: {"nodeId", "kubeletDir", "selfRegister", "registrationPath", "controlSocket"},
+	ScopeCSI: {"nodeId", "kubeletDir", "controlSocket"},
 }
 
 // Every option must be either in the chart's schema or in managed.

@@ -49,7 +49,6 @@ type Config struct {
 	Weight          int      `name:"weight" scope:"node" help:"this node's relative share of the data, 1 to 16"`
 	NoOwner         bool     `name:"no-owner" scope:"node" help:"read through the cluster without owning any data"`
 	ChunkSize       Bytes    `name:"chunk-size" scope:"node" help:"unit of ownership; must match on all nodes"`
-	BlockSize       Bytes    `name:"block-size" scope:"node" help:"unit of caching and checksums, a power of two; must match on all nodes"`
 	StripeThreshold Bytes    `name:"stripe-threshold" scope:"node" help:"size above which an object has many owners; must match on all nodes"`
 	RebalanceRate   Bytes    `name:"rebalance-rate" scope:"node" arg:"RATE" help:"bytes per second of unreplicated data each node migrates after a membership change"`
 	RestartGrace    Duration `name:"restart-grace" scope:"node" help:"time a stopped node keeps its share of the data"`
@@ -60,7 +59,6 @@ type Config struct {
 	GCSEndpoint       string   `name:"gcs-endpoint" scope:"node,origin" secret:"url" arg:"URL" help:"endpoint of gs:// (default: STORAGE_EMULATOR_HOST, or Google)"`
 	AzureEndpoint     string   `name:"azure-endpoint" scope:"node,origin" secret:"url" arg:"URL" help:"endpoint of az://, such as https://ACCOUNT.blob.core.windows.net (default: from AZURE_STORAGE_ACCOUNT)"`
 	CAFile            string   `name:"ca-file" scope:"node,origin" arg:"FILE" help:"additional PEM certificates to trust for the endpoint"`
-	TLSServerName     string   `name:"tls-server-name" scope:"node" arg:"HOST=NAME" help:"expect a certificate for NAME from the S3 endpoint HOST; not through a proxy"`
 	Proxy             string   `name:"proxy" scope:"node,origin" secret:"url" arg:"URL" help:"proxy for the endpoint, or none (default: from HTTPS_PROXY and HTTP_PROXY)"`
 	RefuseLocal       bool     `name:"refuse-local" scope:"origin" help:"refuse endpoints that resolve to private, loopback or link-local addresses"`
 	TrustETags        bool     `name:"trust-etags" scope:"node" help:"identify object versions by ETag alone, ignoring Last-Modified"`
@@ -117,14 +115,15 @@ type Config struct {
 
 	NodeID              string   `name:"node-id" scope:"csi" group:"CSI" arg:"NAME" help:"Kubernetes node name (default: the host name)"`
 	KubeletDir          string   `name:"kubelet-dir" scope:"csi" arg:"DIR" help:"root directory of the kubelet"`
-	SelfRegister        bool     `name:"self-register" scope:"csi" help:"register with the kubelet without a registrar sidecar"`
-	RegistrationPath    string   `name:"registration-path" scope:"csi" arg:"PATH" help:"driver socket path as the kubelet sees it (default: the listen path)"`
 	MaxVolumes          int      `name:"max-volumes" scope:"csi" help:"maximum number of volumes per node, 1 to 1000"`
 	MaxNamespaceVolumes int      `name:"max-namespace-volumes" scope:"csi" help:"maximum number of volumes per node for one namespace"`
 	AuthSources         []string `name:"auth-sources" scope:"csi" arg:"SOURCE" help:"credential sources that volumes may use: driver, secret, pod (default: all)"`
 	AllowCustomCA       []string `name:"allow-custom-ca" scope:"csi" arg:"NAMESPACE" help:"namespaces whose Secrets may contain ca.crt, or *"`
 	TokenAudience       string   `name:"token-audience" scope:"csi" arg:"AUDIENCE" help:"audience of Pod service account tokens (default: AWS, or the only token)"`
 	STSEndpoint         string   `name:"sts-endpoint" scope:"csi" arg:"URL" help:"STS endpoint for Pod tokens (default: AWS in the volume's region)"`
+
+	// BlockSize is the unit of caching and checksums. It is not an option; tests make it smaller.
+	BlockSize Bytes
 }
 
 // NoProxy is the value of [Config.Proxy] that disables the proxy variables.

@@ -50,6 +50,9 @@ var fields = sync.OnceValue(func() []field {
 	group := ""
 	for i := range t.NumField() {
 		tag := t.Field(i).Tag
+		if tag == "" {
+			continue
+		}
 		group = cmp.Or(tag.Get("group"), group)
 		f := field{
 			name: tag.Get("name"), group: group, secret: tag.Get("secret"), help: tag.Get("help"),

@@ -52,7 +52,7 @@ func (c Config) Validate() error {
 
 func checkGeometry(c Config) *problem {
 	if err := c.Geometry().Validate(); err != nil {
-		return &problem{[]string{"chunk-size", "block-size"}, err.Error(), ""}
+		return &problem{[]string{"chunk-size"}, err.Error(), ""}
 	}
 	return nil
 }
@@ -274,10 +274,6 @@ func checkNode(c Config) *problem {
 }
 
 func checkOrigin(c Config) *problem {
-	if host, name, _ := strings.Cut(c.TLSServerName, "="); c.TLSServerName != "" && (host == "" || name == "") {
-		return &problem{[]string{"tls-server-name"}, fmt.Sprintf("%q is not HOST=NAME", c.TLSServerName),
-			"give the endpoint's host and the name in its certificate, as in 10.0.0.5=s3.example.com"}
-	}
 	for _, u := range [...]struct{ name, value string }{{"endpoint", c.Endpoint}, {"proxy", c.Proxy}} {
 		if u.value == "" || u.name == "proxy" && u.value == NoProxy {
 			continue
@@ -456,13 +452,8 @@ func checkCSI(c Config) *problem {
 			"",
 		}
 	}
-	paths := [...]struct{ name, value string }{
-		{"kubelet-dir", c.KubeletDir}, {"registration-path", c.RegistrationPath},
-	}
-	for _, p := range paths {
-		if p.value != "" && (!filepath.IsAbs(p.value) || filepath.Clean(p.value) != p.value || p.value == "/") {
-			return &problem{[]string{p.name}, fmt.Sprintf("%q is not a clean absolute path", p.value), ""}
-		}
+	if dir := c.KubeletDir; dir != "" && (!filepath.IsAbs(dir) || filepath.Clean(dir) != dir || dir == "/") {
+		return &problem{[]string{"kubelet-dir"}, fmt.Sprintf("%q is not a clean absolute path", dir), ""}
 	}
 	return nil
 }

@@ -60,8 +60,6 @@ type Config struct {
 	Addressing string
 	// CAFile names PEM certificates to trust in addition to the system's.
 	CAFile string
-	// ServerName has the form HOST=NAME if the certificate of HOST is for another name.
-	ServerName string
 	// Proxy is the URL of an HTTP proxy, or "none". If empty, the proxy environment variables
 	// apply.
 	Proxy string
@@ -152,7 +150,7 @@ func (s *Store) Unsigned() (*Store, error) {
 }
 
 // ShareConnections makes s use the connections of other, which must have the same CAFile, Proxy,
-// ServerName, RefuseLocal and StallTimeout. It must be called before s is used.
+// RefuseLocal and StallTimeout. It must be called before s is used.
 func (s *Store) ShareConnections(other *Store) { s.transport = other.transport }
 
 // SetMeter charges the memory of responses to m. It must be called before s is used, and after

@@ -6,7 +6,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"strings"
 
 	"github.com/shardwell/shardwell/base/tlsbatch"
 )
@@ -23,9 +22,7 @@ func (c tlsConn) Write(p []byte) (int, error)           { return c.stream.Write(
 func (c tlsConn) ReadFrom(src io.Reader) (int64, error) { return tlsbatch.Copy(c.stream, src) }
 
 // dialTLS returns the function for the DialTLSContext of t. A tunnel through a proxy does not use it.
-// See [Config] for serverName.
-func dialTLS(t *http.Transport, serverName string) func(context.Context, string, string) (net.Conn, error) {
-	renamed, name, hasName := strings.Cut(strings.ToLower(serverName), "=")
+func dialTLS(t *http.Transport) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		host, _, err := net.SplitHostPort(address)
 		if err != nil {
@@ -37,9 +34,6 @@ func dialTLS(t *http.Transport, serverName string) func(context.Context, string,
 		}
 		config := t.TLSClientConfig.Clone()
 		config.ServerName = host
-		if hasName && strings.HasSuffix("."+host, "."+renamed) {
-			config.ServerName = name
-		}
 		records := tlsbatch.Wrap(socket)
 		session := tls.Client(records, config)
 		ctx, cancel := context.WithTimeout(ctx, t.TLSHandshakeTimeout)

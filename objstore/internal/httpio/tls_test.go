@@ -66,8 +66,8 @@ func TestOnlyLargeBodiesAreReceivedInBatches(t *testing.T) {
 	}
 }
 
-func TestServerNameAndCAVariables(t *testing.T) {
-	server := httptest.NewTLSServer(http.NotFoundHandler()) // its certificate is for example.com
+func TestCAVariables(t *testing.T) {
+	server := httptest.NewTLSServer(http.NotFoundHandler()) // its certificate is for 127.0.0.1
 	defer server.Close()
 	file := t.TempDir() + "/ca.pem"
 	bundle := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
@@ -76,15 +76,13 @@ func TestServerNameAndCAVariables(t *testing.T) {
 	}
 	t.Setenv("REQUESTS_CA_BUNDLE", file)
 	roots := rootsFromEnv()
-	for name, want := range map[string]bool{
-		"localhost=example.com": true, "": false, "localhost=example.org": false, "host=example.com": false,
-	} {
-		transport, err := NewTransport(Config{ServerName: name, Proxy: "none"})
+	for name, want := range map[string]bool{"127.0.0.1": true, "localhost": false} {
+		transport, err := NewTransport(Config{Proxy: "none"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		transport.TLSClientConfig.RootCAs = roots
-		res, err := (&http.Client{Transport: transport}).Get(strings.Replace(server.URL, "127.0.0.1", "localhost", 1))
+		res, err := (&http.Client{Transport: transport}).Get(strings.Replace(server.URL, "127.0.0.1", name, 1))
 		if err == nil {
 			res.Body.Close()
 		}

@@ -36,7 +36,6 @@ const (
 type Config struct {
 	CAFile       string        // PEM certificates to trust in addition to the system's
 	Proxy        string        // URL or "none"; if empty, the proxy environment variables apply
-	ServerName   string        // HOST=NAME: the certificate of HOST and its subdomains must be for NAME
 	StallTimeout time.Duration // for the response header and for each read of the body
 	// RefuseLocal refuses connections to private, loopback, link-local and cloud metadata addresses.
 	RefuseLocal bool
@@ -106,7 +105,7 @@ func NewTransport(cfg Config) (*Transport, error) {
 		DisableCompression:     true, // ranges must refer to the stored bytes
 		Protocols:              &protocols,
 	}
-	transport.DialTLSContext = dialTLS(transport, cfg.ServerName)
+	transport.DialTLSContext = dialTLS(transport)
 	unpooled := transport.Clone()
 	unpooled.MaxIdleConnsPerHost = -1
 	return &Transport{Transport: transport, unpooled: unpooled, servers: servers, stallTimeout: cfg.StallTimeout}, nil

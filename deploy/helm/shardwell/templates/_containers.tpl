@@ -151,7 +151,6 @@ seccompProfile: {type: RuntimeDefault}
     - --node-id=$(NODE_NAME)
     - --kubelet-dir={{ .Values.kubeletDir }}
     - --control-socket={{ .Values.runDir }}/control.sock
-    - --self-register
     - --health-bind={{ $host | default (include "shardwell.listen" .) }}:{{ .Values.ports.driverHealth }}
     {{- with .Values.topology.zoneLabel }}
     - --zone-label={{ . }}
