@@ -61,7 +61,7 @@ RELEASE_FLAGS := --snapshot
 release: bin/LICENSES ## Build archives, checksums and SBOMs in dist/ (needs goreleaser and syft)
 	VERSION=$(VERSION) LDFLAGS='$(LDFLAGS)' goreleaser release --clean $(RELEASE_FLAGS)
 
-demo: build ## Run a three-node cluster on this machine; DEMO_FLAGS=--keep leaves it running
+demo: build ## Run a training job with and without Shardwell; DEMO_FLAGS=--keep leaves the nodes running
 	go -C e2e/demo run . --shardwell $(CURDIR)/bin/shardwell --check $(DEMO_FLAGS)
 
 docs: ## Regenerate docs/reference from the code

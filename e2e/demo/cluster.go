@@ -206,6 +206,17 @@ func (m *member) failed(what string, err error) error {
 	return fmt.Errorf("%s of %s: %w; log tail: %s", what, m.name, err, bytes.TrimSpace(log))
 }
 
+// killLast ends the last node with SIGKILL and removes it from the cluster.
+func (c *cluster) killLast() error {
+	m := c.all[len(c.all)-1]
+	if err := m.process.Process.Kill(); err != nil {
+		return m.failed("kill", err)
+	}
+	<-m.exited
+	c.all = c.all[:len(c.all)-1]
+	return m.client.Close()
+}
+
 // stop sends SIGTERM to all nodes and kills those that do not exit in time.
 func (c *cluster) stop() error {
 	var errs []error

@@ -2,11 +2,9 @@ package main
 
 import (
 	"archive/tar"
-	"bytes"
 	"context"
-	"encoding/binary"
 	"fmt"
-	"image/jpeg"
+	"io"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -33,10 +31,8 @@ func (d *dataset) files() []sourceFile {
 	return append(d.shards[:len(d.shards):len(d.shards)], d.checkpoint)
 }
 
-func (d *dataset) bytes() int64 { return d.shardBytes() + int64(len(d.checkpoint.data)) }
-
-func (d *dataset) shardBytes() (n int64) {
-	for _, s := range d.shards {
+func totalBytes(files []sourceFile) (n int64) {
+	for _, s := range files {
 		n += int64(len(s.data))
 	}
 	return n
@@ -63,7 +59,10 @@ func makeDataset(ctx context.Context, dir string) (*dataset, error) {
 		})
 	}
 	group.Go(func() (err error) {
-		d.checkpoint, err = makeFile(dir, "checkpoints/step-1000.bin", func(f *os.File) error { return writeNoise(ctx, f, checkpointSize) })
+		d.checkpoint, err = makeFile(dir, "checkpoints/step-1000.bin", func(f *os.File) error {
+			_, err := io.CopyN(f, noise(shardCount), checkpointSize)
+			return err
+		})
 		return err
 	})
 	if err := group.Wait(); err != nil {
@@ -95,56 +94,24 @@ func makeFile(dir, key string, write func(*os.File) error) (sourceFile, error) {
 	return s, err
 }
 
-// writeShard writes a WebDataset shard: a tar archive in which the files of a sample share a base
-// name.
+// writeShard writes a WebDataset shard: a tar archive with one file for each sample.
 func writeShard(ctx context.Context, f *os.File, shard int) error {
 	w := tar.NewWriter(f)
+	content := noise(shard)
 	for i := range samplesInShard {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		n := shard*samplesInShard + i
-		rng := rand.New(rand.NewPCG(seed, uint64(n)))
-		class := rng.IntN(classes)
-		var picture bytes.Buffer
-		if err := jpeg.Encode(&picture, draw(rng, class), &jpeg.Options{Quality: 92}); err != nil {
+		name := fmt.Sprintf("sample-%08d.bin", shard*samplesInShard+i)
+		if err := w.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: sampleBytes}); err != nil {
 			return err
 		}
-		name := fmt.Sprintf("sample-%08d", n)
-		for _, m := range []struct {
-			extension string
-			data      []byte
-		}{
-			{"cls", fmt.Append(nil, class)},
-			{"jpg", picture.Bytes()},
-			{"json", fmt.Appendf(nil, `{"shape":%q,"seed":[%d,%d]}`, shapeNames[class], seed, n)},
-		} {
-			h := &tar.Header{Name: name + "." + m.extension, Mode: 0o644, Size: int64(len(m.data)), Format: tar.FormatUSTAR}
-			if err := w.WriteHeader(h); err != nil {
-				return err
-			}
-			if _, err := w.Write(m.data); err != nil {
-				return err
-			}
+		if _, err := io.CopyN(w, content, sampleBytes); err != nil {
+			return err
 		}
 	}
 	return w.Close()
 }
 
-// writeNoise writes incompressible bytes that stand in for model weights.
-func writeNoise(ctx context.Context, f *os.File, size int) error {
-	var key [32]byte
-	binary.LittleEndian.PutUint64(key[:], seed)
-	noise := rand.NewChaCha8(key)
-	buf := make([]byte, 1<<20)
-	for written := 0; written < size; written += len(buf) {
-		if err := ctx.Err(); err != nil {
-			return err
-		}
-		_, _ = noise.Read(buf) // cannot fail
-		if _, err := f.Write(buf); err != nil {
-			return err
-		}
-	}
-	return nil
-}
+// noise returns incompressible bytes, which differ for each file number below 256.
+func noise(file int) io.Reader { return rand.NewChaCha8([32]byte{seed, byte(file)}) }

@@ -5,16 +5,20 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
 )
 
 // options configures run.
 type options struct {
-	Nodes      int
 	Keep       bool      // keep the cluster running until ctx is done
 	Progress   io.Writer // receives progress messages
 	Result     io.Writer // receives the result tables
@@ -22,22 +26,17 @@ type options struct {
 }
 
 const (
-	// maxNodes is the largest valid options.Nodes.
-	maxNodes = 9
-
 	bucketName     = "datasets" // the documentation's examples use this name
 	shardName      = "imagenet/train-%06d.tar"
-	shardCount     = 12
-	samplesInShard = 40
-	checkpointSize = 256 << 20 // in bytes
-	seed           = 1         // makes the data reproducible
+	shardCount     = 24
+	samplesInShard = 64
+	sampleBytes    = 128_000
+	checkpointSize = 72 << 20 // in bytes; above the nodes' stripe threshold
+	seed           = 1        // makes the data reproducible
 )
 
-// errDiffers indicates that a mount returned incorrect data.
-var errDiffers = errors.New("bytes differ from the source")
-
-// run runs the demo. It returns an error if a step fails or data differs, and a warning for each
-// step that read more from the origin than necessary.
+// run runs the demo. It returns an error if a phase fails or data differs, and a warning for each
+// phase that read more from the origin than necessary.
 func run(ctx context.Context, o options) (warnings []string, err error) {
 	if err := checkMounts(); err != nil {
 		return nil, err
@@ -59,22 +58,76 @@ func run(ctx context.Context, o options) (warnings []string, err error) {
 	if err := d.prepare(ctx); err != nil {
 		return nil, err
 	}
-	steps, err := d.runSteps(ctx)
+	printSetup(o.Result, d.source)
+	warnings, err = d.compareJobs(ctx)
 	if err != nil {
 		return nil, err
-	}
-	printResults(o.Result, steps, o.Nodes)
-	warnings = violations(steps)
-	if o.Nodes > 1 {
-		if err := d.saveAndRestore(ctx); err != nil {
-			return warnings, fmt.Errorf("save and restore: %w", err)
-		}
 	}
 	if o.Keep {
 		d.printHints()
 		<-ctx.Done()
 	}
 	return warnings, nil
+}
+
+// compareJobs runs the job with and without Shardwell at once, so that both see the same load on the machine.
+func (d *demo) compareJobs(ctx context.Context) (warnings []string, err error) {
+	counter := s3server.NewCounter(d.origin.Store)
+	secondLink := httptest.NewServer(simulateLink(counter, linkBytesPerSecond))
+	defer secondLink.Close()
+	direct := directJob(secondLink.URL, counter)
+	cached := d.cachedJob()
+	group, groupCtx := errgroup.WithContext(ctx)
+	group.Go(func() error { return d.runJob(groupCtx, direct) })
+	group.Go(func() error { return d.runJob(groupCtx, cached) })
+	if err := d.awaitReaders(groupCtx, group); err != nil {
+		return nil, err
+	}
+	printResults(d.Result, direct.results, cached.results)
+	warnings = violations(cached.results)
+	slowPeer, err := d.sawSlowPeer(ctx)
+	if slowPeer && len(warnings) > 0 {
+		fmt.Fprintln(d.Result, "A node was too slow, so its peers read some data from the origin again.")
+		return nil, nil
+	}
+	return warnings, err
+}
+
+// awaitReaders waits for group, whose context is ctx. After an error or cancellation, it stops the nodes if a
+// reader remains blocked.
+func (d *demo) awaitReaders(ctx context.Context, group *errgroup.Group) error {
+	done := make(chan error, 1)
+	go func() { done <- group.Wait() }()
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+	}
+	select {
+	case err := <-done:
+		return err
+	case <-time.After(readerTimeout):
+		_ = d.nodes.stop()
+		return errors.Join(context.Cause(ctx), <-done)
+	}
+}
+
+// sawSlowPeer reports whether any node has abandoned a request to a slow peer.
+func (d *demo) sawSlowPeer(ctx context.Context) (bool, error) {
+	const metric = "shardwell_peer_stragglers_total"
+	for _, m := range d.nodes.all {
+		var page strings.Builder
+		if err := download(ctx, "http://"+m.metrics+"/metrics", &page); err != nil {
+			return false, m.wrapError(ctx, "metrics", err)
+		}
+		switch _, value, found := strings.Cut(page.String(), "\n"+metric+" "); {
+		case !found:
+			return false, fmt.Errorf("%s does not export %s", m.name, metric)
+		case !strings.HasPrefix(value, "0\n"):
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
 // checkMounts returns an error if this user cannot mount FUSE file systems.
@@ -84,13 +137,6 @@ func checkMounts() error {
 		return fmt.Errorf("cannot mount: %w: run `shardwell doctor` for a remedy", err)
 	}
 	return f.Close()
-}
-
-func nodes(n int) string {
-	if n == 1 {
-		return "1 node"
-	}
-	return fmt.Sprintf("%d nodes", n)
 }
 
 // A demo holds the state of one run.
@@ -108,31 +154,26 @@ func (d *demo) logf(format string, args ...any) { fmt.Fprintf(d.Progress, format
 
 // prepare generates the dataset and starts the origin and the nodes.
 func (d *demo) prepare(ctx context.Context) (err error) {
-	started := time.Now()
-	d.logf("generating %d shards of JPEG images and a checkpoint of %d MiB in %s", shardCount, checkpointSize>>20, d.dir)
+	d.logf("Generating data and starting %d nodes in %s\n", nodeCount, d.dir)
 	d.source, err = makeDataset(ctx, filepath.Join(d.dir, "source"))
 	if err != nil {
 		return fmt.Errorf("generate the dataset: %w", err)
 	}
-	if err := d.startOrigin(); err != nil {
+	if err := d.startOrigin(linkBytesPerSecond); err != nil {
 		return fmt.Errorf("start the S3 server: %w", err)
 	}
-	d.logf("serving %s at %s; starting %s", megabytes(d.source.bytes()), d.origin.URL(), nodes(d.options.Nodes))
 	d.nodes = newCluster(d.Executable, d.dir, d.origin.URL())
-	if err := d.nodes.start(ctx, d.options.Nodes); err != nil {
-		return err
-	}
-	d.logf("mounted on %s; ready after %.1f s", d.nodes.all[0].mount, time.Since(started).Seconds())
-	return nil
+	return d.nodes.start(ctx, nodeCount)
 }
 
 // startOrigin starts the S3 server and uploads the dataset.
-func (d *demo) startOrigin() error {
+func (d *demo) startOrigin(bytesPerSecond int) error {
 	dir := filepath.Join(d.dir, "origin")
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
-	s, err := s3server.New(s3server.Config{Dir: dir, Buckets: []string{bucketName}, Wrap: simulateLink})
+	link := func(next http.Handler) http.Handler { return simulateLink(next, bytesPerSecond) }
+	s, err := s3server.New(s3server.Config{Dir: dir, Buckets: []string{bucketName}, Wrap: link})
 	if err != nil {
 		return err
 	}

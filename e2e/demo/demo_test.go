@@ -1,53 +1,53 @@
 package main
 
 import (
-	"archive/tar"
 	"bytes"
+	"context"
 	"errors"
-	"image/jpeg"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"path"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
-	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
 )
 
-func TestDatasetIsAWebDatasetOfPictures(t *testing.T) {
-	file, err := makeFile(t.TempDir(), "imagenet/train-000000.tar", func(f *os.File) error { return writeShard(t.Context(), f, 0) })
-	if err != nil {
-		t.Fatal(err)
+// An epoch reads each shard once, and all accelerators wait for one late worker.
+func TestEpochWaitsForTheSlowestWorker(t *testing.T) {
+	shards := make([]sourceFile, shardCount)
+	for i := range shards {
+		shards[i] = sourceFile{key: strconv.Itoa(i), data: bytes.Repeat([]byte{byte(i)}, 100+i)}
 	}
-	d := &dataset{shards: []sourceFile{file}}
-	defer d.close()
-	if n := len(file.data); n < 1<<20 || n > 16<<20 {
-		t.Errorf("a shard has %d bytes, want some MB", n)
-	}
-	extensions := map[string]int{}
-	for r := tar.NewReader(bytes.NewReader(file.data)); ; {
-		h, err := r.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		extensions[path.Ext(h.Name)]++
-		if path.Ext(h.Name) == ".jpg" {
-			if c, err := jpeg.DecodeConfig(r); err != nil || c.Width != pictureWidth || c.Height != pictureHeight {
-				t.Errorf("%s: got %+v, %v", h.Name, c, err)
-			}
-		}
-	}
-	for _, e := range []string{".jpg", ".cls", ".json"} {
-		if extensions[e] != samplesInShard {
-			t.Errorf("%d members end in %s, want %d", extensions[e], e, samplesInShard)
+	for _, nodes := range []int{nodeCount, nodeCount - 1} {
+		for worker := range nodes * workersPerNode {
+			synctest.Test(t, func(t *testing.T) {
+				late := shards[worker*shardCount/nodes/workersPerNode]
+				var opened atomic.Int64
+				open := func(_ context.Context, _ int, f sourceFile) (io.ReadCloser, error) {
+					if f.key == late.key {
+						time.Sleep(time.Second)
+					}
+					opened.Add(int64(len(f.data)))
+					return io.NopCloser(bytes.NewReader(f.data)), nil
+				}
+				got, err := epoch(t.Context(), open, nodes, shards)
+				want := result{
+					computed:  shardCount * batchesPerShard * stepTime / time.Duration(nodes),
+					waited:    time.Second - time.Duration(worker%workersPerNode)*stepTime,
+					dataBytes: opened.Load(),
+				}
+				if err != nil || got != want {
+					t.Errorf("%d nodes, worker %d: got %+v, %v; want %+v", nodes, worker, got, err, want)
+				}
+			})
 		}
 	}
 }
@@ -62,8 +62,8 @@ func TestCompare(t *testing.T) {
 	}{
 		{"equal", func() []byte { return want }, ""},
 		{"one byte", func() []byte { b := bytes.Clone(want); b[2_000_000]++; return b }, "at byte 2000000"},
-		{"short", func() []byte { return want[:len(want)-1] }, "2699999 bytes long instead of 2700000"},
-		{"long", func() []byte { return append(bytes.Clone(want), 0) }, "2700001 bytes long"},
+		{"short", func() []byte { return want[:len(want)-1] }, "at byte 2699999"},
+		{"long", func() []byte { return append(bytes.Clone(want), 0) }, "at byte 2700000"},
 	} {
 		if err := os.WriteFile(file, c.got(), 0o600); err != nil {
 			t.Fatal(err)
@@ -79,28 +79,17 @@ func TestCompare(t *testing.T) {
 }
 
 func TestViolations(t *testing.T) {
-	good := []step{{name: "epoch 1", unique: 100, origin: 109}, {name: "epoch 2", unique: 100}, {name: "checkpoint", unique: 7, origin: 7}}
-	if got := violations(good); len(got) != 0 {
-		t.Errorf("valid steps: got %q", got)
+	got := violations([]result{
+		{phase: phases[0], dataBytes: 100, originBytes: 109, waited: time.Hour},
+		{phase: phases[1], dataBytes: 100, originBytes: 75},
+		{phase: phases[2], dataBytes: 7, originBytes: 14},
+	})
+	want := []string{
+		"epoch 2: the origin sent 0.75 copies of the data",
+		"node lost, restore: the origin sent 2.00 copies of the data",
 	}
-	good[1].sources = &report.Bytes{Origin: 5}
-	if got := violations(good); len(got) != 1 || got[0] != "epoch 2: nodes attribute 5 bytes to the origin" {
-		t.Errorf("wrong attribution: got %q", got)
-	}
-	bad := []step{{name: "epoch 1", unique: 100, origin: 151}, {name: "epoch 2", unique: 100, origin: 1}, {name: "checkpoint", unique: 7, origin: 14}}
-	got := strings.Join(violations(bad), "\n")
-	want := "epoch 1: the origin sent 151 bytes of 100, 1.51 copies\nepoch 2: the origin sent 1 bytes again\ncheckpoint: the origin sent 14 bytes of 7, 2.00 copies"
-	if got != want {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
-	}
-}
-
-func TestSlowPeerIsReportedButPasses(t *testing.T) {
-	steps := []step{{name: "checkpoint", unique: 7, origin: 14, slowPeer: true}}
-	var out strings.Builder
-	printResults(&out, steps, 3)
-	if got := violations(steps); len(got) != 0 || !strings.Contains(out.String(), "checkpoint: a node was too slow") {
-		t.Errorf("violations %q, output:\n%s", got, &out)
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
@@ -111,7 +100,7 @@ func TestCleanEnviron(t *testing.T) {
 	}
 }
 
-// A download that was counted late would be charged to the next step.
+// A download that was counted late would be charged to the next phase.
 func TestDownloadIsCountedBeforeItsHandlerReturns(t *testing.T) {
 	const size = 1 << 20
 	stalled, resume := io.Pipe()
@@ -119,7 +108,7 @@ func TestDownloadIsCountedBeforeItsHandlerReturns(t *testing.T) {
 		w.Header().Set("Content-Length", strconv.Itoa(size))
 		_, _ = io.CopyN(w, io.MultiReader(bytes.NewReader(make([]byte, size)), stalled), size+1)
 	}))
-	server := httptest.NewServer(simulateLink(counter))
+	server := httptest.NewServer(simulateLink(counter, linkBytesPerSecond))
 	defer server.Close()
 	defer resume.Close()
 	if err := download(t.Context(), server.URL+"/bucket/key", io.Discard); err != nil {

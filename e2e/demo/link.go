@@ -9,20 +9,19 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 )
 
 // The simulated link to the origin. Without it, the origin would be as fast as a local disk.
 const (
-	linkBytesPerSecond = 125_000_000
+	linkBytesPerSecond = 25_000_000
 	linkLatency        = 30 * time.Millisecond
 	linkBurstBytes     = 1 << 20
 )
 
 // simulateLink delays each response of next and limits the total rate of all bodies.
-func simulateLink(next http.Handler) http.Handler {
-	limiter := rate.NewLimiter(linkBytesPerSecond, linkBurstBytes)
+func simulateLink(next http.Handler, bytesPerSecond int) http.Handler {
+	limiter := rate.NewLimiter(rate.Limit(bytesPerSecond), linkBurstBytes)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		time.Sleep(linkLatency)
 		r.Body = limitedReader{r.Body, r.Context(), limiter}
@@ -56,30 +55,29 @@ func (w limitedWriter) Write(p []byte) (int, error) {
 	return w.ResponseWriter.Write(p)
 }
 
-// readDirect returns the time it takes for every node to download its files from the origin.
-func (d *demo) readDirect(ctx context.Context, files func(node int) []sourceFile) (time.Duration, error) {
-	start := time.Now()
-	group, ctx := errgroup.WithContext(ctx)
-	d.startReaders(group, files, func(_ *member, f sourceFile) error {
-		return download(ctx, d.origin.URL()+"/"+bucketName+"/"+f.key, io.Discard)
-	})
-	err := group.Wait()
-	return time.Since(start), err
-}
-
-func download(ctx context.Context, url string, w io.Writer) error {
+// get returns the body of a successful response.
+func get(ctx context.Context, url string) (io.ReadCloser, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
+		return nil, err
+	}
+	if resp.StatusCode != http.StatusOK {
+		_ = resp.Body.Close()
+		return nil, fmt.Errorf("GET %s: %s", url, resp.Status)
+	}
+	return resp.Body, nil
+}
+
+func download(ctx context.Context, url string, w io.Writer) error {
+	body, err := get(ctx, url)
+	if err != nil {
 		return err
 	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("GET %s: %s", url, resp.Status)
-	}
-	_, err = io.Copy(w, resp.Body)
+	defer body.Close()
+	_, err = io.Copy(w, body)
 	return err
 }

@@ -1,7 +1,6 @@
-// Command demo runs a Shardwell cluster and an S3 server on one machine. Every node reads a dataset
-// for two epochs and restores a checkpoint, both directly and through a mount. One node then saves
-// a checkpoint and is killed, and the others restore it. Run it with `make demo`. It needs access to
-// /dev/fuse, and either root or fusermount3.
+// Command demo runs a small training job on one machine, with and without Shardwell, and prints how long its
+// simulated accelerators waited for data. The job trains for two epochs, loses a node, restores a checkpoint
+// and trains on. Run it with `make demo`. It needs access to /dev/fuse, and either root or fusermount3.
 //
 // The nodes are separate processes, controlled through their public interfaces. The demo verifies
 // every byte read from a mount, and removes its processes, mounts and files even if it is
@@ -23,15 +22,11 @@ import (
 func main() {
 	o := options{Progress: os.Stderr, Result: os.Stdout}
 	flag.StringVar(&o.Executable, "shardwell", "shardwell", "`path` of the shardwell binary")
-	flag.IntVar(&o.Nodes, "nodes", 3, fmt.Sprintf("run `N` nodes, at most %d", maxNodes))
 	flag.BoolVar(&o.Keep, "keep", false, "keep the cluster running until Ctrl-C")
 	check := flag.Bool("check", false, "fail if the nodes do not share or retain the data")
 	flag.Parse()
 	if flag.NArg() > 0 {
 		exit(2, fmt.Errorf("unexpected argument %q: see --help", flag.Arg(0)))
-	}
-	if o.Nodes < 1 || o.Nodes > maxNodes {
-		exit(2, fmt.Errorf("--nodes %d: must be 1 to %d", o.Nodes, maxNodes))
 	}
 	path, err := exec.LookPath(o.Executable)
 	if err != nil {

@@ -4,16 +4,21 @@ package main
 
 import (
 	"bytes"
+	"context"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 )
 
 const (
@@ -26,6 +31,23 @@ func must(t *testing.T, err error) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// compare verifies the content and the size of the file at path.
+func compare(ctx context.Context, path string, want []byte) error {
+	f, err := openUncached(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if err := newVerifier(f, want).finish(ctx); err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	st, err := os.Stat(path)
+	if err == nil && st.Size() != int64(len(want)) {
+		return fmt.Errorf("%s: %d bytes long instead of %d: %w", path, st.Size(), len(want), errDiffers)
+	}
+	return err
 }
 
 // newDemo starts an origin with a small dataset. The caller starts the nodes.
@@ -51,11 +73,11 @@ func newDemo(t *testing.T) *demo {
 		must(t, err)
 		return file
 	}
-	for i := range shardCount {
+	for i := range 12 {
 		d.source.shards = append(d.source.shards, generate("shards/"+strconv.Itoa(i), 1<<20+int64(i)))
 	}
-	d.source.checkpoint = generate("checkpoint", 72<<20) // above the nodes' stripe threshold
-	must(t, d.startOrigin())
+	d.source.checkpoint = generate("checkpoint", checkpointSize)
+	must(t, d.startOrigin(125_000_000))
 	d.nodes = newCluster(executable, dir, d.origin.URL())
 	return d
 }
@@ -93,12 +115,22 @@ func (d *demo) mountOn(t *testing.T, m *member, uri string, flags ...string) str
 // less than half a copy more for hedged requests. A node that bypasses a slow peer lifts that limit.
 func (d *demo) readEverywhere(t *testing.T, copies int64, files ...sourceFile) {
 	t.Helper()
-	var size int64
-	for _, f := range files {
-		size += int64(len(f.data))
-	}
+	size := totalBytes(files)
 	before := d.origin.Counter.Bytes.Load()
-	must(t, d.readAll(t.Context(), func(int) []sourceFile { return files }))
+	group, ctx := errgroup.WithContext(t.Context())
+	for _, m := range d.nodes.all {
+		for share := range slices.Chunk(files, 3) {
+			group.Go(func() error {
+				for _, f := range share {
+					if err := compare(ctx, filepath.Join(m.mount, f.key), f.data); err != nil {
+						return err
+					}
+				}
+				return nil
+			})
+		}
+	}
+	must(t, d.awaitReaders(ctx, group))
 	sent := d.origin.Counter.Bytes.Load() - before
 	slowPeer, err := d.sawSlowPeer(t.Context())
 	must(t, err)
@@ -139,8 +171,7 @@ func TestWarmedDataSurvivesADrain(t *testing.T) {
 
 func TestReadsSurviveANodeLoss(t *testing.T) {
 	d := startDemo(t, 2)
-	d.nodes.all[1].kill(t)
-	d.nodes.all = d.nodes.all[:1]
+	must(t, d.nodes.killLast())
 	d.readEverywhere(t, 1, d.source.shards...)
 }
 
@@ -184,7 +215,31 @@ func TestSaveReachesTheBucket(t *testing.T) {
 }
 
 func TestPeerSaveOutlivesItsWriter(t *testing.T) {
-	must(t, startDemo(t, 3).saveAndRestore(t.Context()))
+	d := startDemo(t, 3)
+	var dirs []string
+	for _, m := range d.nodes.all {
+		dir := filepath.Join(m.dir, "checkpoints")
+		must(t, os.Mkdir(dir, 0o700))
+		out := d.shardwell(t, m, "mount", bucketURI+"run", dir, "--writable", "--durability", "peer")
+		if strings.Contains(out, "using bucket durability") {
+			t.Fatal(out)
+		}
+		dirs = append(dirs, dir)
+	}
+	data := d.source.checkpoint.data
+	must(t, os.WriteFile(filepath.Join(dirs[2], "saved"), data, 0o600))
+	must(t, d.nodes.killLast())
+	var group errgroup.Group
+	for _, dir := range dirs[:2] {
+		group.Go(func() error { return compare(t.Context(), filepath.Join(dir, "saved"), data) })
+	}
+	must(t, group.Wait())
+
+	d.shardwell(t, d.nodes.all[0], "sync", dirs[0])
+	stored, err := get(t.Context(), d.origin.URL()+"/"+bucketName+"/run/saved")
+	must(t, err)
+	defer stored.Close()
+	must(t, newVerifier(stored, data).finish(t.Context()))
 }
 
 func TestOpenFileSurvivesADaemonCrash(t *testing.T) {

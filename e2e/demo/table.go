@@ -6,63 +6,55 @@ import (
 	"text/tabwriter"
 )
 
-// printResults compares each step with direct reads and shows where the cached reads came from.
-func printResults(out io.Writer, steps []step, nodeCount int) {
+// printSetup describes the job and the origin.
+func printSetup(w io.Writer, source *dataset) {
+	size := totalBytes(source.shards)
+	stepBytes := size * nodeCount / (shardCount * batchesPerShard)
+	fmt.Fprintf(w, "Job:    %d nodes, synchronous steps of %v, %d shuffled shards (%s), a checkpoint of %s.\n",
+		nodeCount, stepTime, shardCount, megabytes(size), megabytes(int64(len(source.checkpoint.data))))
+	fmt.Fprintf(w, "        Its simulated accelerators can use %.0f MB/s.\n", float64(stepBytes)/1e6/stepTime.Seconds())
+	fmt.Fprintf(w, "Origin: a local S3 server, slowed to %s/s in total and %v per request.\n",
+		megabytes(linkBytesPerSecond), linkLatency)
+	fmt.Fprint(w, "The job runs twice at once, on separate links: streaming with no cache, and on Shardwell.\n\n")
+}
+
+// printResults compares the phases of the two jobs.
+func printResults(out io.Writer, direct, cached []result) {
+	fmt.Fprintf(out, "\n%23s%-23s%s\n", "", "ACCELERATORS WAITED", "THE ORIGIN SENT")
 	w := tabwriter.NewWriter(out, 0, 8, 3, ' ', 0)
-	fmt.Fprintf(w, "\n%s, each reading all data from a simulated remote origin (%d Gbit/s, %v latency)\n\n",
-		nodes(nodeCount), linkBytesPerSecond*8/1_000_000_000, linkLatency)
-	fmt.Fprintln(w, "WORKLOAD\tDIRECT\tSHARDWELL\tSPEEDUP\tORIGIN TRAFFIC\tORIGIN COPIES")
-	for _, s := range steps {
-		fmt.Fprintf(w, "%s\t%.2f s\t%.2f s\t%.1fx\t%s -> %s\t%.2f\n",
-			s.name, s.direct.Seconds(), s.duration.Seconds(), s.direct.Seconds()/s.duration.Seconds(),
-			megabytes(s.read), megabytes(s.origin), copies(s))
+	fmt.Fprintln(w, "\tno cache\tShardwell\tno cache\tShardwell")
+	row := func(name string, a, b result) {
+		fmt.Fprintf(w, "%s\t%6.1f s\t%7.1f s\t%8s\t%9s\n",
+			name, a.waited.Seconds(), b.waited.Seconds(), megabytes(a.originBytes), megabytes(b.originBytes))
 	}
-	fmt.Fprintln(w, "\nREAD FROM\tORIGIN\tPEERS\tLOCAL CACHE\tSENT TO PEERS, BY NODE")
-	for _, s := range steps {
-		// Nodes cannot count passthrough reads, so the local share is the remainder.
-		local := max(0, s.read-s.sources.GetOrigin()-s.sources.GetPeer())
-		fmt.Fprintf(w, "%s\t", s.name)
-		for _, n := range []int64{s.sources.GetOrigin(), s.sources.GetPeer(), local} {
-			fmt.Fprintf(w, "%.0f%%\t", 100*float64(n)/float64(s.read))
-		}
-		for i, n := range s.sent {
-			if i > 0 {
-				fmt.Fprint(w, ", ")
-			}
-			fmt.Fprint(w, megabytes(n))
-		}
-		fmt.Fprintln(w)
+	for i, r := range direct {
+		row(r.name, r, cached[i])
 	}
-	fmt.Fprintln(w, "\nEvery byte matched the source. Origin traffic was counted at the origin.")
-	fmt.Fprintln(w, "All nodes share this machine's CPUs, so other load lowers the speedup.")
-	for _, s := range steps {
-		if s.slowPeer && s.origin > s.unique {
-			fmt.Fprintf(w, "%s: a node was too slow, so its peers read some data from the origin again.\n", s.name)
-		}
-	}
+	row("total", total(direct), total(cached))
 	_ = w.Flush()
+	fmt.Fprintf(out, "\nIn each job the accelerators computed for %.1f s, and every byte matched the source.\n",
+		total(direct).computed.Seconds())
+	fmt.Fprintln(out, "The gain comes from the origin's limit. A job whose origin keeps up does not need a cache.")
+}
+
+func total(results []result) result {
+	var sum result
+	for _, r := range results {
+		sum.computed += r.computed
+		sum.waited += r.waited
+		sum.originBytes += r.originBytes
+	}
+	return sum
 }
 
 func megabytes(n int64) string { return fmt.Sprintf("%.0f MB", float64(n)/1e6) }
 
-// copies returns how many times the origin sent the step's data.
-func copies(s step) float64 { return float64(s.origin) / float64(s.unique) }
-
-// maxCopies allows for the requests that nodes repeat when the origin is late, as happens
-// on a loaded machine. One node that did not share its data would add a whole copy.
-const maxCopies = 1.5
-
-// violations describes each step that read more from the origin than necessary.
-func violations(steps []step) []string {
+// violations describes each phase that read more from the origin than necessary.
+func violations(results []result) []string {
 	var out []string
-	for _, s := range steps {
-		switch {
-		case s.name == "epoch 2" && s.origin > 0:
-			out = append(out, fmt.Sprintf("%s: the origin sent %d bytes again", s.name, s.origin))
-		case s.name == "epoch 2" && s.sources.GetOrigin() > 0:
-			out = append(out, fmt.Sprintf("%s: nodes attribute %d bytes to the origin", s.name, s.sources.GetOrigin()))
-		case copies(s) > maxCopies && !s.slowPeer:
-			out = append(out, fmt.Sprintf("%s: the origin sent %d bytes of %d, %.2f copies", s.name, s.origin, s.unique, copies(s)))
+	for _, r := range results {
+		if copies := float64(r.originBytes) / float64(r.dataBytes); copies > r.maxCopies {
+			out = append(out, fmt.Sprintf("%s: the origin sent %.2f copies of the data", r.name, copies))
 		}
 	}
 	return out
