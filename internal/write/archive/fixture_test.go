@@ -176,6 +176,37 @@ func (c connection) Delete(ctx context.Context, key, _ string) error {
 	})
 }
 
+func (c connection) Move(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
+	return objstore.Info{}, c.request(ctx, from.Key, func(name string) error {
+		source := c.objects[name]
+		if source.ETag != from.ETag {
+			return objstore.ErrChanged
+		}
+		delete(c.objects, name)
+		return c.store(strings.TrimPrefix(to, bucketPrefix), source.data, previous)
+	})
+}
+
+func (c connection) List(ctx context.Context, req objstore.ListRequest) (page objstore.Page, err error) {
+	err = c.request(ctx, req.Prefix, func(prefix string) error {
+		for name, o := range c.objects {
+			if rest, ok := strings.CutPrefix(name, prefix); ok && !strings.Contains(rest, "/") {
+				page.Objects = append(page.Objects, o.Info)
+			}
+		}
+		return nil
+	})
+	return page, err
+}
+
+func (c connection) Get(ctx context.Context, key, _ string, off, n int64) (body io.ReadCloser, err error) {
+	err = c.request(ctx, key, func(name string) error {
+		body = io.NopCloser(io.NewSectionReader(strings.NewReader(c.objects[name].data), off, n))
+		return nil
+	})
+	return body, err
+}
+
 func (connection) AbortUploads(context.Context, string, time.Time) error { return nil }
 
 // A world is a shared directory and its archive. It must be used in a synctest bubble.
@@ -311,7 +342,7 @@ func (w *world) check(err error) {
 // save replaces a file as a mount does. Each gets a later time than the last.
 func (w *world) save(name, data string) {
 	draft := w.path(objstore.TempPrefix + "draft")
-	modTime := time.Unix(1e9, w.saves.Add(1e6))
+	modTime := time.Now().Add(time.Duration(w.saves.Add(1)))
 	w.check(os.MkdirAll(filepath.Dir(w.path(name)), 0o755))
 	w.check(os.WriteFile(draft, []byte(data), 0o644))
 	w.check(os.Chtimes(draft, modTime, modTime))

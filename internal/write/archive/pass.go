@@ -29,10 +29,13 @@ const (
 	// maxMarkerBytes is the size up to which a file may mark a checkpoint as complete. A rename on S3 uses the
 	// same limit.
 	maxMarkerBytes = 64 << 10
+	// maxIndexBytes is that size for a file whose name has no number, such as a manifest.
+	maxIndexBytes = 64 << 20
 	// parallelCopies is the number of files in flight. Each large one also sends several parts at once.
 	parallelCopies = 32
-	// quietTime is the longest pause that is expected within the deletion of one checkpoint.
-	quietTime = time.Second
+	// quietTime and maxQuietTime bound the pause that is expected within the deletion of one checkpoint.
+	quietTime    = time.Second
+	maxQuietTime = time.Minute
 )
 
 // A mirror compares a directory with its archive and copies what is missing. It makes one pass at a time.
@@ -72,7 +75,8 @@ func (m *mirror) pass(ctx context.Context) (remainder, error) {
 	if err != nil {
 		return remainder{}, err
 	}
-	files := withoutNewMarkers(m.lacking(snapshot), before)
+	// The scan that first sees a marker may have missed its data.
+	files := postpone(m.lacking(snapshot), func(f file) bool { return f.mayBeMarker() && before[f.name] != f })
 	links := m.link(files)
 	defer func() { _ = m.tree.RemoveAll(links) }() // the next copier tries again
 	after, err := m.scan(ctx)
@@ -86,9 +90,12 @@ func (m *mirror) pass(ctx context.Context) (remainder, error) {
 	maps.Copy(before, snapshot)
 	left := remainder{names: make(map[string]bool)}
 	left.isOpen = slices.ContainsFunc(m.lacking(before), func(f file) bool { return settled[f.name] == file{} })
-	files = slices.DeleteFunc(files, func(f file) bool {
-		return after[f.name] != f || left.isOpen && settled[f.name] != f
-	})
+	hasChanged := func(f file) bool { return after[f.name] != f || left.isOpen && settled[f.name] != f }
+	files = postpone(files, func(f file) bool { return hasChanged(f) && settled[f.name] != file{} })
+	files = slices.DeleteFunc(files, hasChanged)
+	if err := m.withdrawMarkers(ctx, files, after, links); err != nil {
+		return remainder{}, err
+	}
 	for _, wave := range waves(files) {
 		if err := forEach(ctx, wave, func(f file) error { return m.copy(ctx, f, links) }); err != nil {
 			return remainder{}, err
@@ -109,7 +116,7 @@ func (m *mirror) compare(ctx context.Context) (differs bool, err error) {
 	}
 	maps.DeleteFunc(m.objects, func(name string, _ objstore.Info) bool { return files[name] == file{} })
 	err = forEach(ctx, m.lacking(files), func(f file) error {
-		store, err := m.origins.Open(ctx, m.access.Bucket, chunk.Access{Identity: m.access.Identity()})
+		store, err := m.store(ctx)
 		if err != nil {
 			return err
 		}
@@ -125,6 +132,24 @@ func (m *mirror) compare(ctx context.Context) (differs bool, err error) {
 	return len(lacking) > 0, err
 }
 
+func (m *mirror) store(ctx context.Context) (objstore.Store, error) {
+	return m.origins.Open(ctx, m.access.Bucket, chunk.Access{Identity: m.access.Identity()})
+}
+
+func (m *mirror) writer() (objstore.Publisher, error) {
+	w, err := m.access.writer(m.origins)
+	if err != nil {
+		return nil, err
+	}
+	return objstore.Using(w, m.capabilities), nil
+}
+
+func (m *mirror) object(name string) objstore.Info {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.objects[name]
+}
+
 func (m *mirror) remember(name string, object objstore.Info) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -133,52 +158,93 @@ func (m *mirror) remember(name string, object objstore.Info) {
 
 // lacking returns the files that the archive is not known to have.
 func (m *mirror) lacking(files map[string]file) (list []file) {
-	for name, f := range files {
-		object := m.objects[name]
-		if object.Size != f.size || !object.ModTime.Equal(f.stamp()) {
+	for _, f := range files {
+		if m.lacks(f) {
 			list = append(list, f)
 		}
 	}
 	return list
 }
 
-// mayBeMarker reports whether f is ordered as a small file. So are the indexes of PyTorch's distributed checkpoints
-// and of Hugging Face models, which grow with the number of tensors.
+func (m *mirror) lacks(f file) bool {
+	object := m.object(f.name)
+	return object.Size != f.size || !object.ModTime.Equal(f.stamp())
+}
+
+// mayBeMarker reports whether f must follow all older files.
 func (f file) mayBeMarker() bool {
+	return f.isSmallOrIndex() || !f.isNumbered() && f.size <= maxIndexBytes
+}
+
+// isSmallOrIndex knows the indexes of PyTorch's distributed checkpoints and of Hugging Face models, which grow with
+// the number of tensors.
+func (f file) isSmallOrIndex() bool {
 	isIndex := strings.HasSuffix(f.name, ".metadata") || strings.HasSuffix(f.name, ".index.json")
 	return isIndex || f.size <= maxMarkerBytes
 }
 
-// withoutNewMarkers removes the small files that an earlier scan has not seen, because their own scan may have
-// missed their data. They may also be data themselves, so it removes all later small files too.
-func withoutNewMarkers(files []file, before map[string]file) []file {
+func (f file) isNumbered() bool { return strings.ContainsFunc(path.Base(f.name), unicode.IsDigit) }
+
+// postpone removes the possible markers from the oldest unready file on, because that may be their data.
+func postpone(files []file, isUnready func(file) bool) []file {
 	cutoff := int64(math.MaxInt64)
 	for _, f := range files {
-		if f.mayBeMarker() && before[f.name] != f {
+		if isUnready(f) {
 			cutoff = min(cutoff, f.modTime)
 		}
 	}
 	return slices.DeleteFunc(files, func(f file) bool { return f.mayBeMarker() && f.modTime >= cutoff })
 }
 
-// awaitQuiet scans until none of files has vanished for quietTime, and returns those that remain. A checkpoint
-// that is half deleted can still have its marker.
+// awaitQuiet scans until none of files seems to be vanishing, and returns those that remain. A checkpoint that is
+// half deleted can still have its marker.
 func (m *mirror) awaitQuiet(ctx context.Context, files map[string]file) (map[string]file, error) {
+	start := time.Now()
 	for {
 		if err := backoff.Sleep(ctx, quietTime); err != nil {
 			return nil, err
 		}
 		remaining, err := m.scan(ctx)
+		isPaused := time.Since(start) < maxQuietTime && m.mayBePruning(remaining)
 		maps.DeleteFunc(remaining, func(name string, _ file) bool { return files[name] == file{} })
-		if err != nil || len(remaining) == len(files) {
+		if err != nil || len(remaining) == len(files) && !isPaused {
 			return remaining, err
 		}
 		files = remaining
 	}
 }
 
-// waves divides files into groups that are copied one after another. Large files come first, and then the newest
-// large one of each directory, which may be an index of the others. Small files follow by age. They share a wave
+// mayBePruning reports whether a directory that the archive lacks may be half deleted: newer files exist elsewhere,
+// and it was changed after its last file was written. The suspicion lasts twice as long as that gap, which is
+// brief after a rename, and at least the time between two saves after a deletion.
+func (m *mirror) mayBePruning(files map[string]file) bool {
+	newest := make(map[string]int64) // at any depth, by directory
+	lacking := make(map[string]bool)
+	for _, f := range files {
+		for dir := f.name; dir != "."; {
+			dir = path.Dir(dir)
+			newest[dir] = max(newest[dir], f.modTime)
+			lacking[dir] = lacking[dir] || m.lacks(f)
+		}
+	}
+	for dir, written := range newest {
+		if !lacking[dir] || written == newest["."] {
+			continue
+		}
+		info, err := m.tree.Lstat(dir)
+		if err != nil {
+			return true
+		}
+		gap := info.ModTime().Sub(time.Unix(0, written))
+		if time.Since(info.ModTime()).Abs() < min(2*gap, maxQuietTime) {
+			return true
+		}
+	}
+	return false
+}
+
+// waves divides files into groups that are copied one after another. Data files come first, and then the newest
+// one of each directory, which may be an index of the others. Possible markers follow by age. They share a wave
 // only if their names differ in nothing but digits, like those of a job's ranks.
 func waves(files []file) [][]file {
 	slices.SortFunc(files, func(a, b file) int {
@@ -212,11 +278,10 @@ func waves(files []file) [][]file {
 
 // copy stores f over the object that compare has seen.
 func (m *mirror) copy(ctx context.Context, f file, links string) error {
-	w, err := m.access.writer(m.origins)
+	w, err := m.writer()
 	if err != nil {
 		return err
 	}
-	w = objstore.Using(w, m.capabilities)
 	if lister, ok := w.(objstore.TreeLister); ok {
 		w = lister.At(uint64(f.modTime), f.stamp())
 	}
@@ -225,9 +290,7 @@ func (m *mirror) copy(ctx context.Context, f file, links string) error {
 		return err
 	}
 	defer source.Close()
-	m.mu.Lock()
-	previous := m.objects[f.name].ETag
-	m.mu.Unlock()
+	previous := m.object(f.name).ETag
 	var object objstore.Info
 	err = source.check()
 	if err == nil {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -118,12 +119,14 @@ func testMarkers(t *testing.T, seed uint64) int {
 	layouts := []string{"step%d.%v", "step%d/%v", "all/%d/%v"}
 	j := &job{world: w, layout: layouts[seed%3], rng: rand.New(rand.NewPCG(seed, 0))}
 	j.marker = []string{"done", ".metadata", "model.index.json"}[seed/12%3]
+	if seed%3 > 0 && seed%5 < 2 {
+		j.marker = "manifest"
+	}
 	for step := 1; step <= steps; step++ {
 		j.plan(step, seed%3 > 0 && seed%2 == 0)
 	}
 	latest := ""
 	marked := make(map[int]bool)
-	w.bucket.isLossy = true
 	w.bucket.onChange = func(content map[string]string) {
 		if content["latest"] < latest {
 			t.Errorf("latest went back from %s to %s", latest, content["latest"])
@@ -142,10 +145,16 @@ func testMarkers(t *testing.T, seed uint64) int {
 			}
 		}
 	}
-	ctx, cancel := context.WithCancel(t.Context())
+	j.runWithCopiers(1 + seed/6%2)
+	return len(marked)
+}
+
+func (j *job) runWithCopiers(n uint64) {
+	j.bucket.isLossy = true
+	ctx, cancel := context.WithCancel(j.Context())
 	var copiers sync.WaitGroup
-	for range 1 + seed/6%2 {
-		m := w.newMirror()
+	for range n {
+		m := j.newMirror()
 		copiers.Go(func() {
 			for ; ctx.Err() == nil; time.Sleep(300 * time.Millisecond) {
 				_, _ = m.pass(hookedContext{ctx, j.race})
@@ -156,8 +165,77 @@ func testMarkers(t *testing.T, seed uint64) int {
 	time.Sleep(20 * time.Second)
 	cancel()
 	copiers.Wait()
-	w.wantArchived()
-	return len(marked)
+	j.wantArchived()
+}
+
+// A job saves under one name again and again. It deletes the marker first, or exchanges the directory.
+func TestMarkersOfReusedNames(t *testing.T) {
+	for seed := range *histories / 3 {
+		withSeed(t, seed, func(w *world) {
+			j := &job{world: w, rng: rand.New(rand.NewPCG(seed, 0))}
+			dir := []string{"last/", "next/"}[seed%2]
+			for step := range steps {
+				j.add(func() { _ = os.Remove(w.path(dir + "done")) })
+				for _, rank := range j.rng.Perm(ranks) {
+					j.add(func() { w.save(fmt.Sprint(dir, rank), shard(step, rank)) })
+				}
+				j.add(func() { w.save(dir+"done", fmt.Sprint(step)) })
+				if dir != "last/" {
+					j.add(func() { w.check(os.RemoveAll(w.path("last"))) })
+					j.add(func() { w.rename(dir, "last") })
+				}
+				j.calls = append(j.calls, func() time.Duration { return time.Duration(j.rng.IntN(5)) * time.Second })
+			}
+			w.bucket.onChange = func(content map[string]string) {
+				step, err := strconv.Atoi(content["last/done"])
+				for rank := 0; rank < ranks && err == nil; rank++ {
+					if content[fmt.Sprint("last/", rank)] != shard(step, rank) {
+						w.Errorf("seed %d: step %d is marked without rank %d: %s", seed, step, rank, describe(content))
+					}
+				}
+			}
+			j.runWithCopiers(1)
+		})
+	}
+}
+
+func TestMarkersStayBesideOtherChanges(t *testing.T) {
+	withWorld(t, func(w *world) {
+		n := w.mount()
+		for step := 1; step <= 2; step++ {
+			w.save("a/rank0.log", strings.Repeat("line\n", step))
+			w.save("b/best.pt", fmt.Sprint(large, step))
+			for _, marker := range []string{"a/checkpoint", "b/latest", "b/step1.done"} {
+				w.save(marker, fmt.Sprint(step))
+			}
+			n.wantSynced()
+		}
+		if content := w.bucket.content(); len(content) != 5 {
+			w.Errorf("the archive has %s", describe(content))
+		}
+	})
+}
+
+// The copier first sees a checkpoint when a part of it has been deleted.
+func TestPausedPrune(t *testing.T) {
+	for seed := range *histories / 4 {
+		withSeed(t, seed, func(w *world) {
+			for _, step := range []string{"1/", "2/"} {
+				time.Sleep(time.Duration(30+w.intN(3600)) * time.Second)
+				for _, name := range []string{"0", "1", "done"} {
+					w.save(step+name, name)
+				}
+			}
+			w.ok(os.Remove(w.path("1/0")))
+			w.ok(os.Chtimes(w.path("1"), time.Now(), time.Now())) // the kernel has another clock
+			pause := time.Duration(w.intN(59)) * time.Second
+			defer time.AfterFunc(pause, func() { w.check(os.RemoveAll(w.path("1"))) }).Stop()
+			_, err := w.newMirror().pass(w.Context())
+			if content := w.bucket.content(); err != nil || content["1/done"] != "" || content["2/done"] == "" {
+				w.Errorf("after a pause of %v, the archive has %s: %v", pause, describe(content), err)
+			}
+		})
+	}
 }
 
 // A hookedContext calls a function before each file of a scan.
@@ -210,9 +288,9 @@ func TestLargeMarkerFollowsLargeFiles(t *testing.T) {
 		for i := range 20 {
 			w.save(fmt.Sprint("step/", i), large)
 		}
-		w.save("step/index", large)
+		w.save("step/index2", large)
 		w.bucket.onChange = func(content map[string]string) {
-			if content["step/index"] != "" && len(content) != 21 {
+			if content["step/index2"] != "" && len(content) != 21 {
 				w.Errorf("the marker is one of the first %d files", len(content))
 			}
 		}
