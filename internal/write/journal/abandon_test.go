@@ -26,7 +26,7 @@ func TestSharedWriteEndsWithAnyCaller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := unsignedLog(recoveringRegister{}, "")
 		l.cfg.Cache.put(new(State), "v1", time.Now())
-		killed, cancel := context.WithTimeout(t.Context(), time.Second)
+		killed, cancel := context.WithTimeout(t.Context(), time.Minute-time.Millisecond)
 		defer cancel()
 		change := func(*State) error { return nil }
 		l.queue = append(l.queue, &update{ctx: killed, change: change, done: make(chan struct{})})

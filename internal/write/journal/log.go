@@ -23,8 +23,6 @@ const (
 	ReadLease = 500 * time.Millisecond
 	// leaseWait is how long a writer waits for the read leases of other nodes, whose clocks may be slower.
 	leaseWait = ReadLease + ReadLease/10
-	// abandonDelay lets a healthy write finish although one of the callers that share it has given up.
-	abandonDelay = time.Second
 	// loadAttempts covers servers that return a torn or missing object while it is being replaced.
 	loadAttempts = 4
 	// refusalTimeout is how long an origin may report conflicts while the journal does not change. A
@@ -356,7 +354,7 @@ func (l *Log) write(ctx context.Context, batch []*update) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for _, u := range batch {
-		stop := context.AfterFunc(u.ctx, func() { time.AfterFunc(abandonDelay, cancel) })
+		stop := context.AfterFunc(u.ctx, cancel)
 		defer stop()
 	}
 	next, err := l.writeNext(ctx, batch)
@@ -383,7 +381,10 @@ func (l *Log) writeNext(ctx context.Context, batch []*update) (*State, error) {
 	next.Clock += min(time.Since(base.seen), MaxTick)
 	accepted := 0
 	for _, u := range batch {
-		u.err = u.change(&next)
+		u.err = u.ctx.Err()
+		if u.err == nil {
+			u.err = u.change(&next)
+		}
 		if u.err == nil {
 			accepted++
 		}
