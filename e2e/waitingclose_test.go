@@ -83,7 +83,7 @@ func TestCloseWaits(t *testing.T) {
 	for name, test := range map[string]func(writeTest){
 		"repair": testCloseWaitsForRepair, "signals": testSignalsDuringClose, "fsync": testCloseAfterFailedSync,
 		"background": testBackgroundClose, "unsaved": testUnsavedFiles, "shared-log": testFailedCloseOfSharedLog,
-		"killed-log": testSyncWaitsForKilledLog,
+		"killed-log": testSyncWaitsForKilledLog, "killed-calls": testKilledInAnyCall, "others": testWaitDelaysNoOthers,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
 	}
@@ -175,6 +175,78 @@ func testSignalsDuringClose(w writeTest) {
 			w.want(fmt.Sprint(status, "-", i), c.want)
 		}
 	}
+	w.wantNoStagingFiles()
+}
+
+// Each call has its own directory, because the kernel locks that. The last ones wait for another process's close.
+func testKilledInAnyCall(w writeTest) {
+	calls := []string{
+		`os.rename("f", "new")`, `os.mkdir("new")`, `os.truncate("f", 1)`, `os.unlink("f")`, `os.rmdir("d")`,
+		`os.read(held, 1)`, `open("../busy")`, `open("../busy", "w")`,
+	}
+	w.save(w.a+"busy", "old")
+	ready := w.TempDir()
+	var jobs []*job
+	for i, call := range calls {
+		w.ok(os.MkdirAll(fmt.Sprint(w.a, i, "/d"), 0o755))
+		w.save(fmt.Sprint(w.a, i, "/f"), "old")
+		jobs = append(jobs, w.startJob("python3", "-c", `import os, signal, sys
+os.chdir(sys.argv[1])
+held = os.open("../busy", os.O_RDWR)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+os.mkdir(sys.argv[2])
+signal.sigwait([signal.SIGUSR1])
+signal.alarm(1)
+`+call, fmt.Sprint(w.a, i), fmt.Sprint(ready, "/", i)))
+	}
+	waitFor(w.T, "the jobs have started", func() bool {
+		started, _ := os.ReadDir(ready)
+		return len(started) == len(jobs)
+	})
+	w.failStores(func() *origin.Fault { return &origin.Fault{Status: 503} })
+	writer := w.startWriter("busy", "os.close(fd)")
+	w.awaitWaitingCloses(1)
+	for _, j := range jobs {
+		j.signal(syscall.SIGUSR1)
+	}
+	for i, j := range jobs {
+		if err := j.wait(); !strings.Contains(fmt.Sprint(err), "alarm") {
+			w.Errorf("%s ended with %v", calls[i], err)
+		}
+	}
+	w.c.Origin.SetFault(nil)
+	w.ok(writer.wait())
+	w.wantSynced()
+	w.want("busy", "new")
+	for i := range calls {
+		w.ok(w.shell(fmt.Sprint("cd ", i, `; [ "$(echo * $(<f))" = "d f old" ]`)))
+	}
+	w.wantNoStagingFiles()
+}
+
+// Each of the waiting closes is in an attempt that would last for ten minutes.
+func testWaitDelaysNoOthers(w writeTest) {
+	const files = 200
+	other := mountOn(w.T, w.c.Nodes[0], bucketURI+"other-"+w.prefix, w.flags...)
+	w.faultWrites(func(_ int64, key string) *origin.Fault {
+		if !strings.HasPrefix(key, "waits-") {
+			return nil
+		}
+		return &origin.Fault{Status: 503}
+	})
+	waiting := w.startWriter("waits-", fmt.Sprintf(`
+for i in range(%d):
+    threading.Thread(target=os.close, args=[os.open(sys.argv[1] + str(i), os.O_WRONLY|os.O_CREAT)]).start()
+os.close(fd)`, files-1))
+	w.awaitWaitingCloses(files)
+	const save = `head -c 17M /dev/zero >"$0/tmp" && mv "$0/tmp" "$0/saved"`
+	w.ok(w.startJob("sh", "-c", save, other).wait())
+	w.ok(w.startJob("sh", "-c", `rm "$0/waits-" && `+save, w.a).wait())
+	w.awaitWaitingCloses(files - 1)
+	waiting.signal(syscall.SIGKILL)
+	_ = waiting.wait()
+	w.c.Origin.SetFault(nil)
+	w.want("waits-", absent)
 	w.wantNoStagingFiles()
 }
 

@@ -35,6 +35,10 @@ func (s *Session) openWritable() (err error) {
 		Prune:       s.dropUnusedEntries,
 		Device:      s.DeviceNumber,
 		Context:     func(h *gofuse.InHeader) context.Context { return s.conn.Context(h) },
+		Abandoned:   func() int { return s.conn.Abandoned() },
+		WithCaller: func(ctx context.Context, h *gofuse.InHeader) (context.Context, context.CancelFunc) {
+			return s.conn.WithCaller(ctx, h)
+		},
 
 		Status: func(err error, op, key string) gofuse.Status {
 			if errno, ok := err.(syscall.Errno); ok { // a normal result, such as ENOTEMPTY

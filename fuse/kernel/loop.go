@@ -36,6 +36,10 @@ type request struct {
 	start    time.Time
 	reported atomic.Int64 // time of the INTERRUPT in Unix nanoseconds, or 0
 	trace    activity.Trace
+
+	// Guarded by inflight.mu; see releaseKilled.
+	abandoned bool
+	onAbandon []context.CancelFunc
 }
 
 // inflight indexes requests for INTERRUPT.
@@ -81,6 +85,9 @@ func (c *Conn) Serve(ctx context.Context) error {
 		c.newReader().run(ctx)
 	})
 	c.handlers.Go(func() { c.watchCallers(ctx) })
+	if c.cfg.Writable { // the other handlers all end with their context
+		c.handlers.Go(func() { c.releaseKilled(ctx) })
+	}
 	err := <-c.readers.result
 	c.readers.stop()
 	c.stop()

@@ -1,12 +1,14 @@
 package kernel
 
 import (
+	"context"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/budget/budgettest"
+	"github.com/shardwell/shardwell/fuse/handover"
 )
 
 func TestRequestsShareNodeBudget(t *testing.T) {
@@ -81,4 +83,24 @@ func TestBuffersAreReused(t *testing.T) {
 	if len(seen) != readers {
 		t.Errorf("%d readers used %d buffers", readers, len(seen))
 	}
+}
+
+// A close that has waited through many restarts is a suspect, and its caller may have handled a signal.
+func TestIsolatedChangeIgnoresSignals(t *testing.T) {
+	state, err := handover.NewArea(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer state.Close()
+	synctest.Test(t, func(t *testing.T) {
+		c := &Conn{cfg: Config{Writable: true, State: state}, quarantine: make(chan struct{}, 1)}
+		interrupted, cancel := context.WithCancel(t.Context())
+		cancel()
+		c.isolate(&request{ctx: t.Context()})
+		release, ok := c.isolate(&request{ctx: interrupted})
+		if !ok {
+			t.Fatal("the request was not served")
+		}
+		release()
+	})
 }

@@ -132,11 +132,16 @@ func (c *Conn) finishRequests() {
 	c.muted.Store(true)
 }
 
-// isolate waits until r is the only running suspect. It returns false if r is canceled.
+// isolate waits until r is the only running suspect. It returns false if r is canceled, except on a writable
+// mount: a program would ignore EINTR from close.
 func (c *Conn) isolate(r *request) (release func(), ok bool) {
+	canceled := r.ctx.Done()
+	if c.cfg.Writable {
+		canceled = nil
+	}
 	select {
 	case c.quarantine <- struct{}{}:
-	case <-r.ctx.Done():
+	case <-canceled:
 		return nil, false
 	}
 	c.cfg.State.SetIsolated(RequestID(&r.header))

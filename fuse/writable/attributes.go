@@ -23,7 +23,7 @@ func (a attributes) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string,
 		return 0, gofuse.ENOTSUP
 	}
 	waiting := a.Waiting()
-	unattended := int(a.unattended.Load())
+	unattended := int(a.unattended.Load()) + a.cfg.Abandoned()
 	p, err := a.cfg.deferred().Progress(a.cfg.Context(h), end)
 	if err != nil {
 		return 0, a.cfg.Status(err, "sync", a.cfg.Prefix)
@@ -57,7 +57,7 @@ func (a attributes) SetAttr(_ <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse
 		return gofuse.EPERM
 	}
 	defer a.lockNode(in.NodeId)()
-	return a.withFile(in.NodeId, "setattr", func(file file) error {
+	return a.withFile(&in.InHeader, in.NodeId, "setattr", func(file file) error {
 		if _, ok := in.GetSize(); ok {
 			if err := file.resize(in); err != nil {
 				return err

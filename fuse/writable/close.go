@@ -8,7 +8,10 @@ import (
 	"slices"
 	"time"
 
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/process"
 )
 
@@ -19,14 +22,13 @@ const (
 	maxClosePause = 10 * time.Second
 	// killPoll is the time between two checks of a waiting caller. Most stores end before the first.
 	killPoll = 200 * time.Millisecond
-	// exitGrace is how long a failing origin holds up a process that is ending, for all of its files
-	// together. It is well below the 30 s in which Kubernetes expects a Pod to stop.
-	exitGrace = 5 * time.Second
 	// watchInterval is the time between two looks at a close from outside its attempts.
 	watchInterval = time.Second
-	// maxExitRetrying is how long the requests of a first attempt must keep failing before exitGrace
+	// maxExitRetrying is how long the requests of a first attempt must keep failing before kernel.ExitGrace
 	// starts. Config.Retrying reports a single failure for less than this.
 	maxExitRetrying = 17 * time.Second
+	// minStoreBytesPerSecond is a tenth of the rate of one stream to S3.
+	minStoreBytesPerSecond = 8 << 20
 	// maxEnding bounds core.ending. An entry matters until its thread has closed its files.
 	maxEnding = 1024
 )
@@ -43,41 +45,27 @@ var (
 )
 
 // unlessKilled returns the result of do, whose context ends with the cause errKilled if a signal kills
-// the calling thread. The kernel keeps that thread until the reply, so after exitGrace unlessKilled
-// leaves do to finish in the background.
-func (c *core) unlessKilled(thread uint32, do func(context.Context) error) error {
+// the calling thread.
+func (c *core) unlessKilled(h *gofuse.InHeader, do func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(c.ctx)
 	defer cancel(nil)
-	result := make(chan error, 1)
-	c.background.Go(func() { result <- do(ctx) })
-	for {
-		select {
-		case err := <-result:
-			return err
-		case <-time.After(killPoll):
-		}
-		if isKilled(thread) {
+	caller, done := c.cfg.WithCaller(context.Background(), h) // the thread may be gone before the next poll
+	defer done()
+	defer backoff.Every(ctx, killPoll, func(context.Context) {
+		if caller.Err() != nil || process.Killed(h.Pid) {
 			cancel(errKilled)
-			if c.graceIsOver(thread) {
-				// do may be storing a log, for which sync must wait.
-				c.goStore(func() { <-result }) //nolint:errcheck // the caller is gone
-				return errKilled
-			}
 		}
-	}
+	})()
+	return do(ctx)
 }
 
-func isKilled(thread uint32) bool {
-	return process.Within(func() bool { return process.Killed(thread) })
-}
-
-// graceIsOver reports whether exitGrace has passed since the first call for a thread that is ending.
+// graceIsOver reports whether kernel.ExitGrace has passed since the first call for a thread that is ending.
 func (c *core) graceIsOver(thread uint32) bool {
 	if !c.isEnding(thread) {
 		c.ending.Add(thread, time.Now())
 	}
 	since, _ := c.ending.Peek(thread)
-	return time.Since(since) >= exitGrace
+	return time.Since(since) >= kernel.ExitGrace
 }
 
 // isEnding reports whether the grace of a thread has started. It expires, because IDs are reused.
@@ -123,16 +111,26 @@ func (c closing) run(ctx context.Context) error {
 	}
 }
 
-// watch logs a failing close, and cancels it with errExited when its caller must leave.
+// watch logs a failing close, and cancels it with errExited when its caller must leave. It also ends a failing
+// attempt for an unlink, during which the kernel locks the whole directory.
 func (c closing) watch(ctx context.Context, w *wait, cancel context.CancelCauseFunc) (stop func()) {
 	healthy := time.Now()
+	hasFailed := false
 	return backoff.Every(ctx, watchInterval, func(context.Context) {
-		if !isFailure(w.describe().Err) {
+		d := w.describe()
+		hasFailed = hasFailed || isFailure(d.Err)
+		// The requests to a silent origin fail too rarely to show that the failure lasts.
+		allowed := maxExitRetrying + time.Duration(d.Bytes/minStoreBytesPerSecond)*time.Second
+		isOverdue := hasFailed && time.Since(w.since) > allowed
+		if !isFailure(d.Err) && !isOverdue {
 			healthy = time.Now()
 			return
 		}
 		w.log()
-		isLasting := isFailure(*w.cause.Load()) || time.Since(healthy) > maxExitRetrying
+		if endAttempt := c.node.endAttempt.Load(); endAttempt != nil && c.node.unlinks.Load() > 0 {
+			(*endAttempt)()
+		}
+		isLasting := isOverdue || isFailure(*w.cause.Load()) || time.Since(healthy) > maxExitRetrying
 		if isLasting && c.mustLeave() {
 			cancel(errExited)
 		}
@@ -150,13 +148,16 @@ func (c closing) attempt(ctx context.Context, f file) (retry bool, err error) {
 		return false, errDiscarded
 	case !slices.Contains(f.writers, w): // another request has completed the close
 		return false, nil
-	case errors.Is(context.Cause(ctx), errKilled) || isKilled(c.thread):
+	case errors.Is(context.Cause(ctx), errKilled) || process.Killed(c.thread):
 		return false, f.removeKilled([]*writer{w})
 	case c.fs.isEnding(c.thread) && c.mustLeave():
 		f.closeInBackground(w, cmp.Or(c.cause, errExited))
 		return false, nil
 	}
-	err = f.storeFor(ctx, w)
+	storeCtx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	f.endAttempt.Store(&cancel)
+	err = f.storeFor(storeCtx, w)
 	switch {
 	case err != nil && c.fs.stopped():
 		return false, err // the next daemon repeats the close

@@ -68,14 +68,26 @@ func (c *core) isRefused(name string) bool {
 	return c.cfg.Bucket.Scheme() == chunk.SchemeGCS && strings.ContainsAny(name, "\r\n")
 }
 
-// withName calls do with the key of a name, which stays valid during the call.
-func (c *core) withName(parent uint64, name, op string, do func(key string) error) gofuse.Status {
-	defer c.paths.lockKeys(func() []string { return []string{c.keyOf(parent, name)} })()
-	key, err := c.childKey(parent, name)
+// withName calls do with the context of Config.WithCaller and the key of a name, which stays valid during the call.
+func (c *core) withName(h *gofuse.InHeader, name, op string, do func(context.Context, string) error) gofuse.Status {
+	defer c.paths.lockKeys(func() []string { return []string{c.keyOf(h.NodeId, name)} })()
+	if c.isAbandoned(h) {
+		return gofuse.EINTR
+	}
+	ctx, cancel := c.cfg.WithCaller(c.ctx, h)
+	defer cancel()
+	key, err := c.childKey(h.NodeId, name)
 	if err == nil {
-		err = do(key)
+		err = do(ctx, key)
 	}
 	return c.cfg.Status(err, op, key)
+}
+
+// isAbandoned reports whether the caller of a request was killed and has left. The request must then start nothing.
+func (c *core) isAbandoned(h *gofuse.InHeader) bool {
+	ctx, cancel := c.cfg.WithCaller(context.Background(), h)
+	defer cancel()
+	return ctx.Err() != nil
 }
 
 // setEntry leaves the timeouts at zero, so the kernel repeats the lookup on every use.
@@ -98,8 +110,8 @@ func (c *core) entries(ctx context.Context, dir string) (map[string]tree.Entry, 
 }
 
 // checkEmpty returns ENOTEMPTY if dir has entries, even if there are too many to list.
-func (c *core) checkEmpty(dir string) error {
-	entries, err := c.entries(c.ctx, dir)
+func (c *core) checkEmpty(ctx context.Context, dir string) error {
+	entries, err := c.entries(ctx, dir)
 	if len(entries) > 0 {
 		return syscall.ENOTEMPTY
 	}
@@ -149,13 +161,16 @@ func (c *core) keyOf(parent uint64, name string) string {
 }
 
 // withFile calls do with the exclusively locked node.
-func (c *core) withFile(id uint64, op string, do func(file) error) gofuse.Status {
+func (c *core) withFile(h *gofuse.InHeader, id uint64, op string, do func(file) error) gofuse.Status {
 	n := c.nodes.get(id)
 	if n == nil {
 		return stale
 	}
 	n.content.Lock()
 	defer n.content.Unlock()
+	if c.isAbandoned(h) {
+		return gofuse.EINTR
+	}
 	return c.storeStatus(do(file{n, c}), op, c.nodes.state(n).key)
 }
 

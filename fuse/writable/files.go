@@ -63,13 +63,13 @@ func (f files) Create(_ <-chan struct{}, in *gofuse.CreateIn, name string, out *
 	if status := f.awaitHandle(&in.InHeader); !status.Ok() {
 		return status
 	}
-	return f.withName(in.NodeId, name, "create", func(key string) error {
+	return f.withName(&in.InHeader, name, "create", func(_ context.Context, key string) error {
 		n, err := f.createNode(in, key)
 		if err != nil {
 			return err
 		}
 		id := f.nodes.state(n).ID
-		status := f.withFile(id, "create", func(file file) error {
+		status := f.withFile(&in.InHeader, id, "create", func(file file) error {
 			err := file.openWrite(&in.InHeader, file.current().isNew(), &out.OpenOut)
 			if err != nil {
 				file.invalidate()
@@ -130,7 +130,7 @@ func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) g
 		}
 	}
 	if truncate := in.Flags&syscall.O_TRUNC != 0; truncate || in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY {
-		return f.withFile(in.NodeId, "open",
+		return f.withFile(&in.InHeader, in.NodeId, "open",
 			func(file file) error { return file.openWrite(&in.InHeader, truncate, out) })
 	}
 	out.Fh = f.cfg.State.NextHandle() << 1
@@ -140,6 +140,9 @@ func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) g
 	}
 	n.content.RLock()
 	defer n.content.RUnlock()
+	if f.isAbandoned(&in.InHeader) {
+		return gofuse.EINTR
+	}
 	file{n, f.core}.addHandle(out.Fh)
 	return gofuse.OK
 }
@@ -151,6 +154,9 @@ func (f file) openWrite(h *gofuse.InHeader, truncate bool, out *gofuse.OpenOut) 
 	}
 	if err := f.fs.cfg.deferred().CheckWritable(); err != nil {
 		return err
+	}
+	if f.fs.origin.forbids(s.key) {
+		return syscall.EACCES
 	}
 	out.Fh = writeHandleOf(h)
 	// Direct I/O attributes each write to its process and rules out shared mappings, which could
@@ -180,6 +186,9 @@ func (f files) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(int) 
 	}
 	n.content.RLock()
 	defer n.content.RUnlock()
+	if f.isAbandoned(&in.InHeader) { // the handle may have been released
+		return 0, gofuse.EINTR
+	}
 	file := file{n, f.core}
 	s := f.nodes.state(n)
 	off := int64(in.Offset)
@@ -204,7 +213,7 @@ func (f files) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(int) 
 
 // Write writes to the staging file. A synchronous write also stores the file.
 func (f files) Write(_ <-chan struct{}, in *gofuse.WriteIn, data []byte) (uint32, gofuse.Status) {
-	status := f.withFile(in.NodeId, "write", func(file file) error {
+	status := f.withFile(&in.InHeader, in.NodeId, "write", func(file file) error {
 		file.addHandle(in.Fh)
 		return file.write(in, data)
 	})
@@ -223,15 +232,14 @@ func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 	if n == nil {
 		return stale
 	}
-	handle := in.Fh // in is valid only until the reply
 	c := closing{fs: f.core, node: n, thread: in.Pid}
 	if kernel.IsResent(&in.InHeader) {
 		c.cause = errRestarted
 	}
-	err := f.unlessKilled(c.thread, func(ctx context.Context) error {
+	err := f.unlessKilled(&in.InHeader, func(ctx context.Context) error {
 		var leaving []*writer
 		err := f.store(n, func(file file) (err error) {
-			leaving, err = file.flush(handle, c.thread)
+			leaving, err = file.flush(in.Fh, c.thread)
 			return err
 		})
 		for _, w := range leaving {
@@ -253,7 +261,7 @@ func (f files) sync(h gofuse.InHeader, op string) gofuse.Status {
 	if n == nil {
 		return stale
 	}
-	err := f.unlessKilled(h.Pid, func(ctx context.Context) error {
+	err := f.unlessKilled(&h, func(ctx context.Context) error {
 		return f.store(n, func(file file) error { return file.sync(ctx, h.Pid) })
 	})
 	return f.storeStatus(err, op, f.nodes.state(n).key)
@@ -264,7 +272,7 @@ func (f files) Release(_ <-chan struct{}, in *gofuse.ReleaseIn) {
 	if n := f.nodes.get(in.NodeId); n != nil && in.Fh&writeHandle != 0 {
 		_ = f.store(n, func(file file) error { return file.releaseWriters(in.Fh) }) // a loss is logged
 	}
-	f.withFile(in.NodeId, "release", func(file file) error {
+	f.withFile(&in.InHeader, in.NodeId, "release", func(file file) error {
 		wasOpen := file.handles[in.Fh]
 		file.readerMu.Lock()
 		delete(file.handles, in.Fh)
@@ -299,5 +307,7 @@ func (f file) resize(in *gofuse.SetAttrIn) error {
 	if err := f.truncate(nil, in.Size); err != nil {
 		return err
 	}
-	return f.conclude(f.commit(f.fs.ctx)) // no close will follow
+	ctx, cancel := f.fs.cfg.WithCaller(f.fs.ctx, &in.InHeader)
+	defer cancel()
+	return f.conclude(f.commit(ctx)) // no close will follow
 }

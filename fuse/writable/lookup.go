@@ -33,7 +33,7 @@ type resolver struct {
 // Lookup resolves a name with as few origin requests as still reflect the changes of all nodes. See
 // "Lookups" in docs/design/writes.md.
 func (r resolver) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out *gofuse.EntryOut) gofuse.Status {
-	return r.withName(h.NodeId, name, "lookup", func(key string) error {
+	return r.withName(h, name, "lookup", func(_ context.Context, key string) error {
 		for {
 			before := r.nodes.state(r.nodes.find(key))
 			found, confirmed, err := r.query(h, key, before)

@@ -22,8 +22,8 @@ type directories struct {
 
 // Mkdir creates a directory. Concurrent calls on different nodes may all succeed.
 func (d directories) Mkdir(_ <-chan struct{}, in *gofuse.MkdirIn, name string, out *gofuse.EntryOut) gofuse.Status {
-	return d.withName(in.NodeId, name, "mkdir", func(key string) error {
-		if err := d.origin.modify(func(w objstore.Namespace) error { return w.MakeDir(d.ctx, key+"/") }); err != nil {
+	return d.withName(&in.InHeader, name, "mkdir", func(ctx context.Context, key string) error {
+		if err := d.origin.modify(func(w objstore.Namespace) error { return w.MakeDir(ctx, key+"/") }); err != nil {
 			return err
 		}
 		n, err := d.nodes.create(key, tree.Dir)
@@ -35,9 +35,9 @@ func (d directories) Mkdir(_ <-chan struct{}, in *gofuse.MkdirIn, name string, o
 	})
 }
 
-// Unlink deletes a file. It waits for a running upload, which would bring the file back.
+// Unlink deletes a file. It waits for a running upload, which would bring the file back, unless that is failing.
 func (d directories) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.Status {
-	return d.withName(h.NodeId, name, "unlink", func(key string) error {
+	return d.withName(h, name, "unlink", func(ctx context.Context, key string) error {
 		n := d.nodes.find(key)
 		if n == nil && kernel.IsResent(h) {
 			return nil // the previous process has deleted the file
@@ -45,12 +45,19 @@ func (d directories) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) 
 		if n == nil {
 			return syscall.ENOENT
 		}
+		n.unlinks.Add(1)
 		n.content.Lock()
+		n.unlinks.Add(-1)
 		defer n.content.Unlock()
-		_ = file{n, d.core}.settle(d.ctx) // an outdated version fails the deletion
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		_ = file{n, d.core}.settle(ctx) // an outdated version fails the deletion
 		s := d.nodes.state(n)
 		d.listings.take(h.NodeId, name)
-		err := d.objects.deleteObject(h.NodeId, s, d.objects.unlinkObject)
+		err := d.objects.deleteObject(ctx, h.NodeId, s, func(w objstore.Namespace) error {
+			return d.objects.unlinkObject(ctx, w, s.info())
+		})
 		if err == nil {
 			d.nodes.update(n, unlink)
 		}
@@ -60,11 +67,11 @@ func (d directories) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) 
 
 // Rmdir removes an empty directory.
 func (d directories) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.Status {
-	return d.withName(h.NodeId, name, "rmdir", func(key string) error {
-		if err := d.checkEmpty(key + "/"); err != nil {
+	return d.withName(h, name, "rmdir", func(ctx context.Context, key string) error {
+		if err := d.checkEmpty(ctx, key+"/"); err != nil {
 			return err
 		}
-		err := d.objects.removeFrom(h.NodeId, func(w objstore.Namespace) error { return w.RemoveDir(d.ctx, key+"/") })
+		err := d.objects.removeFrom(ctx, h.NodeId, func(w objstore.Namespace) error { return w.RemoveDir(ctx, key+"/") })
 		d.cfg.Cluster.Advance(d.ctx)
 		if n := d.nodes.find(key); err == nil && n != nil {
 			d.nodes.update(n, unlink)

@@ -39,6 +39,9 @@ type node struct {
 	// overdue is a failed close that has left its lines of a log to the next store, or nil.
 	overdue atomic.Pointer[wait]
 
+	unlinks    atomic.Int32                       // that wait for content
+	endAttempt atomic.Pointer[context.CancelFunc] // cancels the latest attempt of a close, if any
+
 	readerMu sync.Mutex               // guards the fields below while content is shared
 	readers  map[objstore.Info]Reader // by source
 	source   objstore.Info            // the one that was opened last

@@ -120,11 +120,14 @@ func (o objectWriter) findObject(ctx context.Context, key string) (foundObject, 
 
 // removeFrom makes a change that removes an entry from a directory. It first creates the
 // directory's marker, without which the directory would vanish with its last entry.
-func (o objectWriter) removeFrom(parent uint64, change func(objstore.Namespace) error) error {
+func (o objectWriter) removeFrom(ctx context.Context, parent uint64, change func(objstore.Namespace) error) error {
 	return o.origin.modify(func(w objstore.Namespace) error {
 		n := o.nodes.get(parent)
+		if n == nil || ctx.Err() != nil { // the caller has left, so the kernel may have forgotten the directory
+			return context.Canceled
+		}
 		if s := o.nodes.state(n); !s.Marked && o.cfg.Bucket.IsObjectStore() {
-			if err := w.MakeDir(o.ctx, s.key+"/"); err != nil {
+			if err := w.MakeDir(ctx, s.key+"/"); err != nil {
 				return err
 			}
 			o.nodes.update(n, func(s *state) { s.Marked = true })
@@ -134,11 +137,13 @@ func (o objectWriter) removeFrom(parent uint64, change func(objstore.Namespace) 
 }
 
 // deleteObject calls remove for the stored object of s, if it has one.
-func (o objectWriter) deleteObject(parent uint64, s state, remove func(objstore.Namespace, objstore.Info) error) error {
+func (o objectWriter) deleteObject(
+	ctx context.Context, parent uint64, s state, remove func(objstore.Namespace) error,
+) error {
 	if s.version == "" {
 		return nil
 	}
-	err := o.removeFrom(parent, func(w objstore.Namespace) error { return remove(w, s.info()) })
+	err := o.removeFrom(ctx, parent, remove)
 	if err == nil {
 		o.cfg.Backend.Removed(s.info())
 	}
@@ -147,13 +152,13 @@ func (o objectWriter) deleteObject(parent uint64, s state, remove func(objstore.
 
 // unlinkObject deletes an object in the fastest way. Unlink removes a name whatever its content, so it
 // omits the condition where that costs a round trip.
-func (o objectWriter) unlinkObject(w objstore.Namespace, object objstore.Info) error {
+func (o objectWriter) unlinkObject(ctx context.Context, w objstore.Namespace, object objstore.Info) error {
 	unlinker, ok := w.(Unlinker)
 	switch {
 	case ok:
-		return unlinker.Unlink(o.ctx, object)
+		return unlinker.Unlink(ctx, object)
 	case o.cfg.Bucket.IsObjectStore():
-		return w.Delete(o.ctx, object.Key, "")
+		return w.Delete(ctx, object.Key, "")
 	}
-	return w.Delete(o.ctx, object.Key, object.ETag)
+	return w.Delete(ctx, object.Key, object.ETag)
 }

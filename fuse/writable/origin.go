@@ -30,6 +30,16 @@ func (o origin) modify(change func(objstore.Namespace) error) error {
 	return change(w)
 }
 
+// forbids reports whether file permissions rule out a store of key, for which a close would wait in vain.
+func (o origin) forbids(key string) bool {
+	if o.Bucket.IsObjectStore() {
+		return false
+	}
+	w, err := o.Backend.Origin()
+	files, ok := w.(interface{ CheckPut(key string) error })
+	return err == nil && ok && errors.Is(files.CheckPut(key), objstore.ErrPermission)
+}
+
 // abortUploads frees the unfinished uploads that have no writer.
 func (o origin) abortUploads(ctx context.Context) (err error) {
 	streamer, ok := o.Backend.(Streamer)

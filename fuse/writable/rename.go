@@ -2,6 +2,7 @@ package writable
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"syscall"
 
@@ -35,6 +36,8 @@ func (r renamer) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName
 		lock = r.paths.lockTrees
 	}
 	defer lock(keys)()
+	ctx, cancel := r.cfg.WithCaller(r.ctx, &in.InHeader)
+	defer cancel()
 	from, fromErr := r.childKey(in.NodeId, oldName)
 	to, toErr := r.childKey(in.Newdir, newName)
 	src := r.nodes.find(from)
@@ -54,9 +57,9 @@ func (r renamer) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName
 	case dst != nil && in.Flags&unix.RENAME_NOREPLACE != 0:
 		err = syscall.EEXIST
 	case isDir:
-		err = r.renameDir(in, src, newName, to)
+		err = r.renameDir(ctx, in, src, newName, to)
 	default:
-		err = r.renameFile(in, src, dst, to)
+		err = r.renameFile(ctx, in, src, dst, to)
 	}
 	return r.storeStatus(err, "rename", from)
 }
@@ -64,7 +67,7 @@ func (r renamer) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName
 // renameFile moves src to the key to, replacing dst unless that is nil. A file with changes is
 // stored under the new name at once, because its writer may ignore the result of close. The node
 // changes last, so a resent request can repeat the steps at the origin.
-func (r renamer) renameFile(in *gofuse.RenameIn, src, dst *node, to string) (err error) {
+func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *node, to string) (err error) {
 	h := &in.InHeader
 	defer r.lockAll(src, dst)()
 	file := file{src, r.core}
@@ -74,12 +77,16 @@ func (r renamer) renameFile(in *gofuse.RenameIn, src, dst *node, to string) (err
 	var info objstore.Info
 	writer, lost := r.nodes.lost.Peek(old.key)
 	switch caller, _ := process.ID(h.Pid); {
+	case ctx.Err() != nil:
+		return ctx.Err()
 	case old.Failed || lost && writer == caller && !old.Dirty:
 		return errDiscarded // the object lacks data that the caller wrote
 	case old.Dirty:
-		info, err = r.replace(in, &target, func() (objstore.Info, error) { return file.putStaged(r.ctx, target) })
+		info, err = r.replace(in, &target, func() (objstore.Info, error) { return file.putStaged(ctx, target) })
 	default:
-		info, err = r.replace(in, &target, func() (objstore.Info, error) { return r.moveObject(h, old.info(), target) })
+		info, err = r.replace(in, &target, func() (objstore.Info, error) {
+			return r.moveObject(ctx, h, old.info(), target)
+		})
 	}
 	if err != nil {
 		return err
@@ -88,8 +95,8 @@ func (r renamer) renameFile(in *gofuse.RenameIn, src, dst *node, to string) (err
 		r.nodes.update(dst, unlink)
 	}
 	if old.Dirty {
-		err = r.objects.deleteObject(h.NodeId, old, func(w objstore.Namespace, source objstore.Info) error {
-			return w.Delete(r.ctx, source.Key, source.ETag)
+		err = r.objects.deleteObject(ctx, h.NodeId, old, func(w objstore.Namespace) error {
+			return w.Delete(ctx, old.key, old.version)
 		})
 	}
 	if err == nil || !r.stopped() {
@@ -118,11 +125,13 @@ func (r renamer) replace(
 }
 
 // moveObject renames a stored object to replace target.
-func (r renamer) moveObject(h *gofuse.InHeader, source, target objstore.Info) (info objstore.Info, err error) {
-	err = r.objects.removeFrom(h.NodeId, func(w objstore.Namespace) error {
-		info, err = w.Move(r.ctx, source, target.Key, target.ETag)
+func (r renamer) moveObject(
+	ctx context.Context, h *gofuse.InHeader, source, target objstore.Info,
+) (info objstore.Info, err error) {
+	err = r.objects.removeFrom(ctx, h.NodeId, func(w objstore.Namespace) error {
+		info, err = w.Move(ctx, source, target.Key, target.ETag)
 		if kernel.IsResent(h) && (errors.Is(err, objstore.ErrChanged) || errors.Is(err, objstore.ErrNotExist)) {
-			info, err = r.finishMove(w, source, target.Key)
+			info, err = r.finishMove(ctx, w, source, target.Key)
 		}
 		return err
 	})
@@ -133,7 +142,9 @@ func (r renamer) moveObject(h *gofuse.InHeader, source, target objstore.Info) (i
 }
 
 // finishMove completes a move whose copy the previous process has made.
-func (r renamer) finishMove(w objstore.Namespace, source objstore.Info, to string) (objstore.Info, error) {
+func (r renamer) finishMove(
+	ctx context.Context, w objstore.Namespace, source objstore.Info, to string,
+) (objstore.Info, error) {
 	remaining, sourceErr := r.objects.findObject(r.ctx, source.Key)
 	copied, copyErr := r.objects.findObject(r.ctx, to)
 	if err := errors.Join(sourceErr, copyErr); err != nil {
@@ -146,7 +157,7 @@ func (r renamer) finishMove(w objstore.Namespace, source objstore.Info, to strin
 		return copied.Info, nil
 	}
 	if r.cfg.sameVersion(remaining.ETag, copied.ETag) { // a directory origin cannot rename one link to another
-		return copied.Info, w.Delete(r.ctx, source.Key, source.ETag)
+		return copied.Info, w.Delete(ctx, source.Key, source.ETag)
 	}
-	return w.Move(r.ctx, source, to, copied.ETag)
+	return w.Move(ctx, source, to, copied.ETag)
 }

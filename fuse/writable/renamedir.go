@@ -40,9 +40,9 @@ func endRename(s *state) {
 }
 
 // renameDir moves a directory. Open files below it follow, and are stored when they are closed. It
-// requires the locks of both trees.
-func (r renamer) renameDir(in *gofuse.RenameIn, dir *node, newName, to string) error {
-	if err := r.checkEmpty(to + "/"); err != nil {
+// requires the locks of both trees. The move ignores ctx, so that a kill does not leave half of it.
+func (r renamer) renameDir(ctx context.Context, in *gofuse.RenameIn, dir *node, newName, to string) error {
+	if err := r.checkEmpty(ctx, to+"/"); err != nil {
 		return err
 	}
 	below := r.nodes.under(r.nodes.state(dir).key + "/")
@@ -65,7 +65,7 @@ func (r renamer) renameDir(in *gofuse.RenameIn, dir *node, newName, to string) e
 
 func (r renamer) moveObjects(dir *node, to string) (moves []objstore.Moved, err error) {
 	s := r.nodes.state(dir)
-	err = r.objects.removeFrom(s.Rename.OldParent, func(w objstore.Namespace) (err error) {
+	err = r.objects.removeFrom(r.ctx, s.Rename.OldParent, func(w objstore.Namespace) (err error) {
 		moves, err = w.MoveDir(r.ctx, s.key+"/", to+"/")
 		return err
 	})

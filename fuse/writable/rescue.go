@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -29,7 +30,7 @@ const (
 	maxTrimmed = 32
 	// rescueTimeout bounds the time for which a failing origin keeps a discarded file in staging.
 	rescueTimeout = 15 * time.Second
-	// parallelRescues handles the files of 64 ranks within exitGrace at a latency of 100 ms.
+	// parallelRescues handles the files of 64 ranks within kernel.ExitGrace at a latency of 100 ms.
 	parallelRescues = 16
 	// maxRescuedPathBytes leaves room in a name for the time and the reason.
 	maxRescuedPathBytes = 200
@@ -63,7 +64,7 @@ func (c *core) putUnsaved(staged *staging.File, key string) error {
 	// A Pod's volume is unmounted right after its processes are killed, so this outlasts c.ctx briefly.
 	ctx, cancel := context.WithTimeout(context.Background(), rescueTimeout)
 	defer cancel()
-	defer context.AfterFunc(c.ctx, func() { time.AfterFunc(exitGrace, cancel) })()
+	defer context.AfterFunc(c.ctx, func() { time.AfterFunc(kernel.ExitGrace, cancel) })()
 	if err := c.rescues.Acquire(ctx, 1); err != nil {
 		return err
 	}

@@ -94,6 +94,10 @@ type Config struct {
 	// store of key. It ignores errors before the given time, and does not block.
 	Retrying func(key string, since time.Time) error
 
+	// WithCaller and Abandoned are the methods of kernel.Conn.
+	WithCaller func(context.Context, *gofuse.InHeader) (context.Context, context.CancelFunc)
+	Abandoned  func() int
+
 	Owner             gofuse.Owner
 	FileMode, DirMode fs.FileMode
 

@@ -142,10 +142,7 @@ func TestTenantObeysPermissionsOfDirectoryOrigin(t *testing.T) {
 	dir := mountpoint(t)
 	_, err := n.Mount(t.Context(), mount.Request{
 		URI: "file://" + root, Dir: dir, Tenant: auth.Tenant{Name: "team"},
-		Options: map[string]string{
-			"writable": "true", "uid": "1234", "durability": config.DurabilityPeer,
-			"closeTimeout": "5s", // a denied close would wait for a repair
-		},
+		Options: map[string]string{"writable": "true", "uid": "1234", "durability": config.DurabilityPeer},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -154,8 +151,9 @@ func TestTenantObeysPermissionsOfDirectoryOrigin(t *testing.T) {
 		t.Error(err)
 	}
 	removeErr := os.Remove(dir + "/file")
-	writeErr := os.WriteFile(dir+"/file", []byte("replaced"), 0o644)
-	if data, _ := os.ReadFile(private); string(data) != "private" || removeErr == nil || writeErr == nil {
+	f, writeErr := os.OpenFile(dir+"/file", os.O_WRONLY, 0)
+	_ = f.Close()
+	if data, _ := os.ReadFile(private); string(data) != "private" || removeErr == nil || !os.IsPermission(writeErr) {
 		t.Errorf("remove: %v, write: %v, content %q", removeErr, writeErr, data)
 	}
 }

@@ -191,6 +191,14 @@ func (w *Writer) Put(
 	return info, err
 }
 
+// CheckPut returns an error that matches [objstore.ErrPermission] if permissions forbid a Put of key, or another
+// error if it cannot reach the directory.
+func (w *Writer) CheckPut(key string) error {
+	return w.locate(key, func(l location) error {
+		return cmp.Or(w.tenant.checkModify(l), unix.Faccessat(l.dir, ".", unix.W_OK, unix.AT_EACCESS))
+	})
+}
+
 // create writes and syncs the file temp, which will replace old. progress may be nil.
 func (w *Writer) create(
 	ctx context.Context, temp, old location, content *io.SectionReader, progress func(int64),

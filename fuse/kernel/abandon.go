@@ -1,0 +1,89 @@
+package kernel
+
+import (
+	"context"
+	"maps"
+	"syscall"
+	"time"
+
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/fuse/process"
+)
+
+// ExitGrace is how long a writable mount holds up a thread that is ending, for all of its requests together. It
+// lets a healthy change finish, and is well below the 30 s in which Kubernetes expects a Pod to stop.
+const ExitGrace = 5 * time.Second
+
+// releaseKilled abandons the requests of threads that were killed ExitGrace ago, until ctx is done. The kernel holds
+// such a thread until the reply, and the handler may be waiting for a lock. An exiting thread causes no INTERRUPT.
+func (c *Conn) releaseKilled(ctx context.Context) {
+	killedAt := make(map[uint32]time.Time)
+	for pause := checkInterval; backoff.Sleep(ctx, pause) == nil; {
+		now := time.Now()
+		maps.DeleteFunc(killedAt, func(thread uint32, _ time.Time) bool { return exited(thread) })
+		for _, r := range c.inflight.awaitedSince(now.Add(-checkInterval)) {
+			thread := r.header.Pid
+			switch {
+			case !process.Killed(thread):
+			case killedAt[thread].IsZero():
+				killedAt[thread] = now
+			case now.Sub(killedAt[thread]) >= ExitGrace:
+				c.inflight.abandon(r)
+				_ = c.replyStatus(r.header.Unique, syscall.EINTR) // the kernel ignores the handler's reply
+			}
+		}
+		pause = min(ExitGrace, max(checkInterval, checkCPUDivisor*time.Since(now)))
+	}
+}
+
+// awaitedSince returns the requests for which a caller has been waiting since t or longer.
+func (f *inflight) awaitedSince(t time.Time) (all []*request) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, r := range f.all {
+		if r.start.Before(t) && !r.abandoned && r.header.Opcode != opRelease {
+			all = append(all, r)
+		}
+	}
+	return all
+}
+
+func (f *inflight) abandon(r *request) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	r.abandoned = true
+	r.cancel()
+	for _, cancel := range r.onAbandon {
+		cancel()
+	}
+}
+
+// WithCaller is like [context.WithCancel], and also cancels the result before the killed caller of a request is
+// released. Unlike [Conn.Context], it ignores the signals that a caller survives.
+func (c *Conn) WithCaller(parent context.Context, h *gofuse.InHeader) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(parent)
+	c.inflight.mu.Lock()
+	defer c.inflight.mu.Unlock()
+	switch r := c.inflight.all[RequestID(h)]; {
+	case r == nil:
+	case r.abandoned:
+		cancel()
+	default:
+		r.onAbandon = append(r.onAbandon, cancel)
+	}
+	return ctx, cancel
+}
+
+// Abandoned returns the number of handlers that have outlasted their killed callers.
+func (c *Conn) Abandoned() (n int) {
+	c.inflight.mu.Lock()
+	defer c.inflight.mu.Unlock()
+	for _, r := range c.inflight.all {
+		if r.abandoned {
+			n++
+		}
+	}
+	return n
+}
