@@ -71,7 +71,9 @@ func (d directories) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) g
 		if err := d.checkEmpty(ctx, key+"/"); err != nil {
 			return err
 		}
-		err := d.objects.removeFrom(ctx, h.NodeId, func(w objstore.Namespace) error { return w.RemoveDir(ctx, key+"/") })
+		err := d.objects.removeFrom(ctx, h.NodeId, func(w objstore.Namespace) error {
+			return w.RemoveDir(ctx, key+"/")
+		})
 		d.cfg.Cluster.Advance(d.ctx)
 		if n := d.nodes.find(key); err == nil && n != nil {
 			d.nodes.update(n, unlink)
