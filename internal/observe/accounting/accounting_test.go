@@ -33,7 +33,7 @@ type job struct {
 
 // want is the oracle. It knows the workload, and none of the samples.
 func (j job) want() string {
-	if j.stalled < 1.0/3 {
+	if j.stalled < 0.5 {
 		return Loader
 	}
 	return [...]string{
@@ -48,7 +48,7 @@ func randomJob(r *rand.Rand) job {
 		indirect: r.IntN(2) == 0, stalled: 0.08 * r.Float64(),
 	}
 	if r.IntN(3) > 0 {
-		j.stalled = 0.75 + 0.25*r.Float64() // both ranges are eight standard errors from the threshold
+		j.stalled = 0.75 + 0.25*r.Float64() // both ranges are over eight standard errors from the threshold
 	}
 	return j
 }
@@ -246,7 +246,7 @@ func TestAdvice(t *testing.T) {
 		want         string
 	}{
 		{origin, 2, 48, activity.FromOrigin, large, "waited 2.0s of 50.0s (4%): nothing: storage keeps up"},
-		{origin, 10, 40, activity.FromOrigin, Conditions{}, "nothing if the GPUs are busy; otherwise load"},
+		{origin, 20, 30, activity.FromOrigin, Conditions{}, "nothing if the GPUs are busy; otherwise load"},
 		{origin, 30, 20, activity.FromOrigin, Conditions{}, "30.0s of 50.0s (60%), mainly for data from the origin: load"},
 		{origin, 30, 20, activity.FromOrigin, large, "origin: enlarge the cache"},
 		{origin, 30, 20, activity.FromPeer, Conditions{}, "origin: nothing: the data now comes from the cache"},

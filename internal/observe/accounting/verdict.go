@@ -22,9 +22,9 @@ const (
 const (
 	// minActive is the activity that a verdict needs: about ten samples.
 	minActive = time.Second
-	// minWaitShare is the waiting from which storage is the bottleneck. It is below one half so that a process
-	// that waits all the time is not hidden by one that has nothing to do, such as its parent.
-	minWaitShare = 1.0 / 3
+	// minWaitShare is the waiting from which storage is the bottleneck. In the training benchmark, loader
+	// workers that wait for a third of their time still keep the accelerators busy.
+	minWaitShare = 0.5
 	// negligibleShare is the waiting below which no change is worthwhile. Between this and minWaitShare, a
 	// loader's queue of batches usually hides the waits, but the mount cannot see that.
 	negligibleShare = 0.1
@@ -51,7 +51,7 @@ var explanations = []explanation{
 	{activity.CPU, CPU, "a CPU", "give the job and the Shardwell daemon more CPU time"},
 }
 
-// judge applies this rule to the counters of a period. If processes waited for at least a third of the
+// judge applies this rule to the counters of a period. If processes waited for at least half of the
 // active time, the bottleneck is what they waited for longest. Otherwise it is the loader.
 //
 // The origin can also hold up a job that does not wait: if requests fail during an outage or a stuck upload,
