@@ -12,7 +12,7 @@ import (
 // Marks take 4 bytes per block, in groups that are allocated on demand and freed once empty.
 // Readers do not lock. The zero value is ready to use.
 type attribution struct {
-	groups atomic.Pointer[[]atomic.Pointer[markGroup]]
+	groups sync.Map   // of *markGroup, by block/groupBlocks
 	mu     sync.Mutex // serializes add
 }
 
@@ -24,28 +24,33 @@ type markGroup struct {
 
 const (
 	groupBlocks = 1024
-	markShift   = 24 // chunk.MaxBlockBytes needs 21 bits
+	maxGroups   = 1024 // per object; beyond it, marks are lost and their reads count as hits
+	markShift   = 24   // chunk.MaxBlockBytes needs 21 bits
 )
+
+// group returns the group of a block, or nil.
+func (a *attribution) group(block uint32) *markGroup {
+	stored, _ := a.groups.Load(block / groupBlocks)
+	p, _ := stored.(*markGroup)
+	return p
+}
 
 // add marks a fetched block of n bytes in an object with the given number of blocks.
 func (a *attribution) add(block, blocks uint32, n int, from Source) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	groups := a.groups.Load()
-	if groups == nil {
-		made := make([]atomic.Pointer[markGroup], (blocks+groupBlocks-1)/groupBlocks)
-		groups = &made
-		a.groups.Store(groups)
-	}
-	p := (*groups)[block/groupBlocks].Load()
+	p := a.group(block)
 	if p == nil {
-		for i := range *groups {
-			if old := (*groups)[i].Load(); old != nil && old.blocks.Load() == 0 {
-				(*groups)[i].Store(nil)
+		kept := 0
+		for number, old := range a.groups.Range {
+			if old.(*markGroup).blocks.Load() == 0 || kept == maxGroups-1 {
+				a.groups.Delete(number)
+			} else {
+				kept++
 			}
 		}
 		p = &markGroup{marks: make([]atomic.Uint32, min(groupBlocks, blocks))}
-		(*groups)[block/groupBlocks].Store(p)
+		a.groups.Store(block/groupBlocks, p)
 	}
 	p.blocks.Add(1)
 	if p.marks[block%groupBlocks].Swap(uint32(from+1)<<markShift|uint32(n)) != 0 {
@@ -56,11 +61,7 @@ func (a *attribution) add(block, blocks uint32, n int, from Source) {
 // take returns the source to which a read of n bytes of a block counts: the source of the block's
 // mark, or else tier. If last is set, the read includes the block's last byte.
 func (a *attribution) take(block uint32, n int, last bool, tier Source) Source {
-	groups := a.groups.Load()
-	if groups == nil {
-		return tier
-	}
-	p := (*groups)[block/groupBlocks].Load()
+	p := a.group(block)
 	if p == nil {
 		return tier
 	}
@@ -91,15 +92,8 @@ func (a *attribution) take(block uint32, n int, last bool, tier Source) Source {
 
 // takeAll removes every mark, and reports its source and the bytes that it had left.
 func (a *attribution) takeAll(report func(from Source, n int64)) {
-	groups := a.groups.Load()
-	if groups == nil {
-		return
-	}
-	for i := range *groups {
-		p := (*groups)[i].Load()
-		if p == nil {
-			continue
-		}
+	for _, group := range a.groups.Range {
+		p := group.(*markGroup)
 		for j := range p.marks {
 			if old := p.marks[j].Swap(0); old != 0 {
 				p.blocks.Add(-1)

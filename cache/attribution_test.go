@@ -59,11 +59,8 @@ func TestAttributionEndsAtLastByte(t *testing.T) {
 }
 
 func (a *attribution) allocatedGroups() (n int) {
-	groups := *a.groups.Load()
-	for i := range groups {
-		if groups[i].Load() != nil {
-			n++
-		}
+	for range a.groups.Range {
+		n++
 	}
 	return n
 }
@@ -102,4 +99,14 @@ func TestAttributionConcurrent(t *testing.T) {
 		})
 	}
 	wg.Wait()
+}
+
+func TestScatteredMarksAreBounded(t *testing.T) {
+	var a attribution
+	for i := range uint32(maxGroups + 10) {
+		a.add(i*groupBlocks, 1<<28, 10, FromOrigin)
+	}
+	if got := a.allocatedGroups(); got != maxGroups {
+		t.Errorf("%d groups, want %d", got, maxGroups)
+	}
 }

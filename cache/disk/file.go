@@ -2,7 +2,6 @@ package disk
 
 import (
 	"io/fs"
-	"math/bits"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -51,12 +50,12 @@ type blockFile struct {
 	inode      uint64 // inode of the data file
 	l          layout
 	blocks     uint32 // total blocks in the object
-	bits       []atomic.Uint64
+	bits       *bitmap
 	present    atomic.Uint32 // number of cached blocks
 
 	// verified marks blocks written or verified in this run. It is nil if the stamp covers all
 	// blocks. unverified counts the other present blocks.
-	verified   []atomic.Uint64
+	verified   *bitmap
 	unverified atomic.Int64
 	queued     atomic.Bool // in Dir.toVerify
 
@@ -80,11 +79,11 @@ type blockFile struct {
 }
 
 func (b *blockFile) has(block uint32) bool {
-	return b != nil && block < b.blocks && b.bits[block/64].Load()&(1<<(block%64)) != 0
+	return b != nil && block < b.blocks && b.bits.has(block)
 }
 
 func (b *blockFile) isVerified(block uint32) bool {
-	return b.verified == nil || b.verified[block/64].Load()&(1<<(block%64)) != 0
+	return b.verified == nil || b.verified.has(block)
 }
 
 func (b *blockFile) close() {
@@ -215,14 +214,6 @@ func (f *File) closeFiles() {
 		f.d.log.Debug("record access time", "object", f.id, "error", err)
 	}
 	b.close()
-}
-
-// countBits returns how many bits are set.
-func countBits(words []atomic.Uint64) (n uint32) {
-	for i := range words {
-		n += uint32(bits.OnesCount64(words[i].Load()))
-	}
-	return n
 }
 
 // stripe returns the lock that serializes changes to a block and the rest of its chunk.

@@ -47,9 +47,9 @@ func (d *Dir) shrinkOpenObjects(ctx context.Context, n Amount, try func() bool) 
 
 // punchUntil removes blocks that are not pinned until try succeeds, and reports whether it did.
 func (b *blockFile) punchUntil(ctx context.Context, try func() bool) bool {
-	for block := uint32(0); block < b.blocks && ctx.Err() == nil; block++ {
-		if !b.has(block) {
-			continue
+	for block := range b.bits.all {
+		if ctx.Err() != nil {
+			break
 		}
 		class, _ := b.f.classify(block)
 		if class != evict.Pinned && b.punch([]uint32{block}) > 0 && try() {
@@ -98,8 +98,8 @@ func (b *blockFile) forget() usage {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.evicted = true
-	for i := range b.bits {
-		b.bits[i].Store(0)
+	for block := range b.bits.all {
+		b.bits.word(block).Store(0)
 	}
 	b.present.Store(0)
 	return b.use

@@ -120,9 +120,9 @@ func (b *blockFile) linkFiles(temp string, src chunk.LocalFile, sums []byte) (er
 	b.shared = true
 	b.present.Store(b.blocks)
 	sidecar := appendHeader(nil, f.obj, d.cfg.Geometry, b.l, stamp{d.run, b.inode, b.complete, b.shared})
-	for i := range b.bits {
-		word := ^uint64(0) >> (64 - min(64, b.blocks-uint32(i)*64))
-		b.bits[i].Store(word)
+	for first := uint32(0); first < b.blocks; first += 64 {
+		word := ^uint64(0) >> (64 - min(64, b.blocks-first))
+		b.bits.word(first).Store(word)
 		sidecar = binary.LittleEndian.AppendUint64(sidecar, word)
 	}
 	b.copies = d.copiesIn(b, f.owns)

@@ -1,14 +1,14 @@
 package disk
 
 import (
+	"bufio"
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"math/bits"
 	"os"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -194,42 +194,37 @@ func (f *File) openData(meta FSFile, l layout) (FSFile, error) {
 
 func newBlockFile(data, meta FSFile, inode uint64, l layout, blocks uint32) *blockFile {
 	return &blockFile{data: data, meta: meta, inode: inode, l: l, blocks: blocks, overflow: make(overflowSet),
-		bits: make([]atomic.Uint64, bitmapBytes(blocks)/8)}
+		bits: newBitmap(blocks)}
 }
 
 // readBits loads the presence bits. A block also needs a nonzero checksum to count as present,
 // which guards against a flipped bit.
 func (b *blockFile) readBits() error {
-	raw := make([]byte, bitmapBytes(b.blocks))
-	if _, err := b.meta.ReadAt(raw, b.l.bits); err != nil {
-		return err
+	const readBytes = 64 << 10
+	const groupBlocks = readBytes / 4
+	size := bitmapBytes(b.blocks)
+	stored := bufio.NewReaderSize(io.NewSectionReader(b.meta, b.l.bits, size), int(min(size, readBytes)))
+	raw := make([]byte, min(size, groupBlocks/8))
+	sums := make([]byte, 4*min(b.blocks, groupBlocks))
+	for first := uint32(0); first < b.blocks; first += groupBlocks {
+		n := min(groupBlocks, b.blocks-first)
+		raw = raw[:bitmapBytes(n)]
+		if _, err := io.ReadFull(stored, raw); err != nil {
+			return err
+		}
+		if bytes.Count(raw, []byte{0}) == len(raw) {
+			continue
+		}
+		if _, err := b.meta.ReadAt(sums[:4*n], b.l.sums+4*int64(first)); err != nil {
+			return err
+		}
+		for i := range n {
+			if raw[i/8]&(1<<(i%8)) != 0 && binary.LittleEndian.Uint32(sums[4*i:]) != 0 {
+				b.bits.word(first + i).Or(1 << (i % 64))
+				b.present.Add(1)
+			}
+		}
 	}
-	var sums []byte
-	const groupWords = 256 // 64 KiB of checksums at a time
-	for i := range b.bits {
-		if i%groupWords == 0 {
-			n := min(groupWords*64, b.blocks-uint32(i)*64)
-			if sums == nil {
-				sums = make([]byte, 4*n)
-			}
-			sums = sums[:4*n]
-			if _, err := b.meta.ReadAt(sums, b.l.sums+4*64*int64(i)); err != nil {
-				return err
-			}
-		}
-		word := binary.LittleEndian.Uint64(raw[8*i:])
-		if rest := b.blocks - uint32(i)*64; rest < 64 {
-			word &= 1<<rest - 1 // ignore bits past the last block
-		}
-		for left := word; left != 0; left &= left - 1 {
-			n := bits.TrailingZeros64(left)
-			if binary.LittleEndian.Uint32(sums[4*(i%groupWords*64+n):]) == 0 {
-				word &^= 1 << n
-			}
-		}
-		b.bits[i].Store(word)
-	}
-	b.present.Store(countBits(b.bits))
 	return nil
 }
 
@@ -241,7 +236,7 @@ func (b *blockFile) applyStamp(s stamp, run [16]byte) {
 	if trusted && (b.complete || b.present.Load() < b.blocks) {
 		return
 	}
-	b.verified = make([]atomic.Uint64, len(b.bits))
+	b.verified = newBitmap(b.blocks)
 	b.unverified.Store(int64(b.present.Load()))
 	b.complete = s.complete
 }

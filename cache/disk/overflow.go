@@ -16,8 +16,8 @@ func (b *blockFile) restoreOverflow(mode fs.FileMode) {
 	if mode != modeOverflow {
 		return
 	}
-	for block := range b.blocks {
-		if b.has(block) && b.f.owns(block) {
+	for block := range b.bits.all {
+		if b.f.owns(block) {
 			b.overflow[block] = true
 		}
 	}

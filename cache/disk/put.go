@@ -219,12 +219,12 @@ func (b *blockFile) publish(run []chunk.Block, copied bool) error {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	word := &b.bits[first/64]
+	word := b.bits.word(first)
 	if err := b.writeBits(first, word.Load()|mask); err != nil {
 		return err
 	}
 	if b.verified != nil {
-		b.verified[first/64].Or(mask)
+		b.verified.word(first).Or(mask)
 	}
 	word.Or(mask)
 	if copied {

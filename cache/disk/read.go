@@ -196,7 +196,7 @@ func (b *blockFile) markVerified(block uint32, n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	bit := uint64(1) << (block % 64)
-	if !b.has(block) || b.verified[block/64].Or(bit)&bit != 0 {
+	if !b.has(block) || b.verified.word(block).Or(bit)&bit != 0 {
 		return
 	}
 	if b.unverified.Add(-1) == 0 {
@@ -236,13 +236,13 @@ func (b *blockFile) clear(block uint32) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	bit := uint64(1) << (block % 64)
-	word := b.bits[block/64].And(^bit) &^ bit
+	word := b.bits.word(block).And(^bit) &^ bit
 	b.present.Add(^uint32(0))
 	if (b.overflow[block] || !b.f.owns(block)) && b.copies > 0 {
 		b.copies--
 	}
 	delete(b.overflow, block)
-	wasUnverified := b.verified != nil && b.verified[block/64].And(^bit)&bit == 0
+	wasUnverified := b.verified != nil && b.verified.word(block).And(^bit)&bit == 0
 	if wasUnverified {
 		b.unverified.Add(-1)
 	}

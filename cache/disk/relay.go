@@ -3,7 +3,6 @@ package disk
 import (
 	"encoding/binary"
 	"io/fs"
-	"math/bits"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -54,20 +53,17 @@ func (f *File) classify(block uint32) (class evict.Class, copied bool) {
 // copiesIn counts the present blocks that are unowned or overflow.
 func (d *Dir) copiesIn(b *blockFile, owns func(block uint32) bool) (n uint32) {
 	perChunk := d.cfg.Geometry.BlocksPerChunk()
-	for first := uint32(0); first < b.blocks; first += perChunk {
-		here, relayed := uint32(0), uint32(0)
-		for block := first; block < min(first+perChunk, b.blocks); block++ {
-			if b.has(block) {
-				here++
-				if b.overflow[block] {
-					relayed++
-				}
-			}
+	var chunkEnd uint32
+	var owned bool
+	for block := range b.bits.all {
+		if block >= chunkEnd {
+			first := block - block%perChunk
+			chunkEnd = first + perChunk
+			owned = owns(first)
 		}
-		if here > 0 && !owns(first) {
-			relayed = here
+		if !owned || b.overflow[block] {
+			n++
 		}
-		n += relayed
 	}
 	return n
 }
@@ -333,14 +329,11 @@ func (f *File) evictCopies() (keeps bool, err error) {
 		return false, nil
 	}
 	var copies, owned []uint32
-	for i := range b.bits {
-		for left := b.bits[i].Load(); left != 0; left &= left - 1 {
-			block := uint32(i*64 + bits.TrailingZeros64(left))
-			if f.owns(block) {
-				owned = append(owned, block)
-			} else {
-				copies = append(copies, block)
-			}
+	for block := range b.bits.all {
+		if f.owns(block) {
+			owned = append(owned, block)
+		} else {
+			copies = append(copies, block)
 		}
 	}
 	switch {

@@ -81,8 +81,8 @@ func (s *scrubber) object(ctx context.Context, id chunk.ObjectID) error {
 	if err != nil || b.l.inline() {
 		direct = b.data // use buffered reads; inline data is not aligned
 	}
-	for block := range b.blocks {
-		if !b.has(block) {
+	for block := range b.bits.all {
+		if !b.has(block) { // removed during a pause
 			continue
 		}
 		if !s.throttle(ctx) {
@@ -221,7 +221,10 @@ func (d *Dir) verifyRest(ctx context.Context, id chunk.ObjectID) {
 		return
 	}
 	defer b.queued.Store(false)
-	for block := uint32(0); block < b.blocks && ctx.Err() == nil && d.State() == Normal; block++ {
+	for block := range b.bits.all {
+		if ctx.Err() != nil || d.State() != Normal {
+			return
+		}
 		if !b.isVerified(block) {
 			f.Suspect(block)
 		}
