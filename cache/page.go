@@ -229,9 +229,20 @@ func (s *pageStore) drop(key pageKey) {
 func (s *pageStore) dropTransient(id chunk.ObjectID, first, end uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for b := first; b < end; b++ {
-		if p := s.index[pageKey{id, b}]; p != nil && p.refs == 0 && p.transient.Load() {
+	drop := func(p *page) {
+		if p != nil && p.refs == 0 && p.transient.Load() {
 			s.remove(p)
+		}
+	}
+	if int(end)-int(first) <= len(s.index) {
+		for b := first; b < end; b++ {
+			drop(s.index[pageKey{id, b}])
+		}
+		return
+	}
+	for key, p := range s.index { // the blocks of a huge object would hold the lock for seconds
+		if key.id == id && first <= key.block && key.block < end {
+			drop(p)
 		}
 	}
 }

@@ -365,3 +365,28 @@ func TestSmallColdReadsKeepOnlyRecentBlocks(t *testing.T) {
 		t.Error("the oldest block is still in memory")
 	}
 }
+
+// The work does not depend on the size of the range. Otherwise this test would take hours.
+func TestDropTransientOfHugeObject(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newFixture(t, 64, nil)
+		defer r.shutdown(t)
+		obj, data := r.put("k", 100)
+		f := r.open(t, obj)
+		defer f.Close()
+		for b := range uint32(4) {
+			p := r.pages.add(f.obj, chunk.Block{Index: b, Data: data})
+			p.transient.Store(b != 2)
+			r.pages.unref(p)
+		}
+		for range 1000 {
+			r.pages.dropTransient(chunk.ObjectID{}, 0, 1<<30)
+			r.pages.dropTransient(f.obj.id, 1, 1<<30)
+		}
+		for b, want := range []bool{true, false, true, false} {
+			if got := r.pages.has(pageKey{f.obj.id, uint32(b)}); got != want {
+				t.Errorf("block %d is in memory: %t, want %t", b, got, want)
+			}
+		}
+	})
+}
