@@ -2,6 +2,7 @@ package kernel
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"sync"
@@ -21,6 +22,8 @@ const (
 	MaxBufferBytes = 192 << 20
 	// smallDivisor gives the small buffers this fraction of a pool.
 	smallDivisor = 8
+	// maxPrivateBuffers bounds the buffers of a connection beside the pool.
+	maxPrivateBuffers = 4
 )
 
 // Buffers is a pool of reply buffers that connections can share. Buffers are populated and, within
@@ -45,7 +48,7 @@ type sizeClass struct {
 // A replyBuffer holds a reply header and its payload. Large payloads are page-aligned.
 type replyBuffer struct {
 	page    []byte // header followed by payload
-	class   *sizeClass
+	release func(*replyBuffer)
 	mapping []byte // mapping to release, or nil if another buffer owns it
 }
 
@@ -82,19 +85,51 @@ func (b *Buffers) Close() error {
 	return nil
 }
 
-// get returns a buffer for an n-byte payload, blocking while the pool is exhausted.
-func (b *Buffers) get(ctx context.Context, n int) (*replyBuffer, error) {
+// replyBuffer returns a buffer for an n-byte payload. The stalled reads of another tenant can hold the whole
+// pool, so c then maps a few private buffers at its own tenant's expense. It waits if it can get neither.
+func (c *Conn) replyBuffer(ctx context.Context, n int) (*replyBuffer, error) {
+	pool := c.cfg.Buffers
+	buf, err := pool.get(ctx, n, c.private)
+	if !errors.Is(err, errUsePrivate) {
+		return buf, err
+	}
+	size := os.Getpagesize() + n
+	if !c.cfg.Requests.Charge(int64(size)) {
+		<-c.private
+		return pool.get(ctx, n, nil)
+	}
+	refund := func() {
+		c.cfg.Requests.Release(int64(size))
+		<-c.private
+	}
+	m, err := pool.mapBytes(size)
+	if err != nil {
+		refund()
+		return nil, fmt.Errorf("map reply buffer: %w", err)
+	}
+	release := func(*replyBuffer) {
+		_ = unix.Munmap(m)
+		refund()
+	}
+	return &replyBuffer{page: m[size-n-replyHeaderBytes:], release: release}, nil
+}
+
+var errUsePrivate = errors.New("no shared reply buffer is free")
+
+// get returns a buffer for an n-byte payload, blocking while the pool is exhausted. If it can acquire the
+// semaphore private first, which may be nil, it does so and returns errUsePrivate.
+func (b *Buffers) get(ctx context.Context, n int, private chan<- struct{}) (*replyBuffer, error) {
 	if n+replyHeaderBytes <= smallReplyBytes {
-		return b.small.get(ctx, b.mapSlab)
+		return b.small.get(ctx, private, b.mapSlab)
 	}
 	if n > MaxReplyBytes {
 		return nil, fmt.Errorf("reply of %d bytes exceeds the limit of %d", n, MaxReplyBytes)
 	}
-	return b.large.get(ctx, b.mapLarge)
+	return b.large.get(ctx, private, b.mapLarge)
 }
 
 // tryGet is like get but fails instead of blocking.
-func (b *Buffers) tryGet(n int) (*replyBuffer, error) { return b.get(canceled, n) }
+func (b *Buffers) tryGet(n int) (*replyBuffer, error) { return b.get(canceled, n, nil) }
 
 var canceled = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
@@ -103,12 +138,16 @@ var canceled = func() context.Context {
 }()
 
 // get returns a free buffer. If there is none, it calls more to map some.
-func (l *sizeClass) get(ctx context.Context, more func() ([]*replyBuffer, error)) (*replyBuffer, error) {
+func (l *sizeClass) get(
+	ctx context.Context, private chan<- struct{}, more func() ([]*replyBuffer, error),
+) (*replyBuffer, error) {
 	select {
 	case l.inUse <- struct{}{}: // even if ctx is done
 	default:
 		select {
 		case l.inUse <- struct{}{}:
+		case private <- struct{}{}:
+			return nil, errUsePrivate
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -128,9 +167,10 @@ func (l *sizeClass) get(ctx context.Context, more func() ([]*replyBuffer, error)
 	return buf, nil
 }
 
-// put returns the buffer to its pool.
-func (buf *replyBuffer) put() {
-	l := buf.class
+// put releases the buffer.
+func (buf *replyBuffer) put() { buf.release(buf) }
+
+func (l *sizeClass) put(buf *replyBuffer) {
 	l.mu.Lock()
 	l.free = append(l.free, buf)
 	l.mu.Unlock()
@@ -143,7 +183,7 @@ func (b *Buffers) mapLarge() ([]*replyBuffer, error) {
 	if err != nil {
 		return nil, err
 	}
-	return []*replyBuffer{{page: m[page-replyHeaderBytes:], class: &b.large, mapping: m}}, nil
+	return []*replyBuffer{{page: m[page-replyHeaderBytes:], release: b.large.put, mapping: m}}, nil
 }
 
 func (b *Buffers) mapSlab() ([]*replyBuffer, error) {
@@ -153,7 +193,7 @@ func (b *Buffers) mapSlab() ([]*replyBuffer, error) {
 	}
 	bufs := make([]*replyBuffer, 0, slabBytes/smallReplyBytes)
 	for off := 0; off < slabBytes; off += smallReplyBytes {
-		bufs = append(bufs, &replyBuffer{page: m[off : off+smallReplyBytes : off+smallReplyBytes], class: &b.small})
+		bufs = append(bufs, &replyBuffer{page: m[off : off+smallReplyBytes : off+smallReplyBytes], release: b.small.put})
 	}
 	bufs[0].mapping = m
 	return bufs, nil

@@ -100,6 +100,7 @@ type Conn struct {
 	inflight   inflight
 	callers    callerSet
 	slots      chan struct{} // semaphore of MaxInFlightRequests
+	private    chan struct{} // semaphore of maxPrivateBuffers
 	quarantine chan struct{} // semaphore of one; see isolate
 	handlers   sync.WaitGroup
 }
@@ -114,6 +115,7 @@ func New(cfg Config) (*Conn, error) {
 		dev:        -1,
 		inflight:   inflight{all: make(map[uint64]*request), wake: make(chan struct{}, 1)},
 		slots:      make(chan struct{}, MaxInFlightRequests),
+		private:    make(chan struct{}, maxPrivateBuffers),
 		quarantine: make(chan struct{}, 1),
 	}
 	if request, reply := cfg.State.Init(); request != nil {

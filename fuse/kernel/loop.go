@@ -331,7 +331,7 @@ func (c *Conn) replyFixed(unique uint64, errno syscall.Errno, payload []byte) sy
 // serveSized serves a request whose reply has up to size bytes of payload.
 func (c *Conn) serveSized(r *request, size uint32) syscall.Errno {
 	unique := headerOf(r.bytes).Unique
-	buf, err := c.cfg.Buffers.get(r.ctx, min(int(size)+scratchReplyBytes, MaxReplyBytes))
+	buf, err := c.replyBuffer(r.ctx, min(int(size)+scratchReplyBytes, MaxReplyBytes))
 	if errors.Is(err, context.Canceled) {
 		return c.replyStatus(unique, syscall.EINTR)
 	} else if err != nil {

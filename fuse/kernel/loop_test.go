@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/budget/budgettest"
@@ -58,6 +59,45 @@ func TestBuffersStayWithinTheirSize(t *testing.T) {
 			t.Errorf("a pool of %d bytes mapped %d", total, mapped)
 		}
 	}
+}
+
+// A connection gets reply buffers while another holds the whole pool, as far as its own budget allows.
+func TestStalledReadsDoNotBlockOtherConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pool := NewBuffers(0)
+		defer pool.Close()
+		connect := func(bytes int64) *Conn {
+			account := budgettest.Group(budget.Memory, bytes).Account(budget.Memory)
+			return &Conn{cfg: Config{Buffers: pool, Requests: account}, private: make(chan struct{}, maxPrivateBuffers)}
+		}
+		takeAll := func(c *Conn) (held []*replyBuffer) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			for {
+				buf, err := c.replyBuffer(ctx, MaxReplyBytes)
+				if err != nil {
+					return held
+				}
+				clear(buf.payload()[:MaxReplyBytes])
+				held = append(held, buf)
+			}
+		}
+		for _, buf := range takeAll(connect(1 << 30)) {
+			defer buf.put()
+		}
+		for bytes, want := range map[int64]int{1: 0, 3 * MaxReplyBytes: 2, 1 << 30: maxPrivateBuffers} {
+			c := connect(bytes)
+			for range 2 {
+				held := takeAll(c)
+				if len(held) != want {
+					t.Errorf("%d buffers with a budget of %d bytes, want %d", len(held), bytes, want)
+				}
+				for _, buf := range held {
+					buf.put()
+				}
+			}
+		}
+	})
 }
 
 // Any number of concurrent reads reuses the same buffers instead of mapping new ones.

@@ -20,14 +20,14 @@ type ReadReply struct {
 }
 
 // Alloc returns a buffer for a payload of n bytes, which is sent when the handler returns. It waits
-// while the pool is exhausted, so the handler should call it as late as possible. It fails if the reply
+// while no buffer is free, so the handler should call it as late as possible. It fails if the reply
 // already has a buffer, n exceeds [MaxReplyBytes], memory cannot be mapped, or the request's context
 // ends during the wait.
 func (r *ReadReply) Alloc(n int) (_ []byte, err error) {
 	if r.buf != nil {
 		return nil, errors.New("reply buffer allocated twice")
 	}
-	r.buf, err = r.conn.cfg.Buffers.get(r.ctx, n)
+	r.buf, err = r.conn.replyBuffer(r.ctx, n)
 	if err != nil {
 		return nil, err
 	}
