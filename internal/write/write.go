@@ -197,7 +197,7 @@ func (s *Service) origins(m *mount.Mount) direct.Origins {
 	if m.Tenant == "" {
 		return probedOrigins{s.Origins, m}
 	}
-	return probedOrigins{tenantOrigins{s.Origins}, m}
+	return probedOrigins{tenantOrigins{s.Origins, m.Tenant}, m}
 }
 
 // probedOrigins gives the writers of a mount's bucket its encryption and the conditions that its origin enforces.
@@ -214,11 +214,15 @@ func (o probedOrigins) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Pu
 	return objstore.Encrypted(objstore.Using(w, o.mount.Capabilities()), encryptionOf(o.mount))
 }
 
-// tenantOrigins restricts the writers of directories, which have no credentials to do so.
-type tenantOrigins struct{ *origin.Pool }
+// tenantOrigins gives writers the request slots of their tenant. It also restricts the writers of directories,
+// which have no credentials to do so.
+type tenantOrigins struct {
+	pool   *origin.Pool
+	tenant string
+}
 
 func (o tenantOrigins) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Publisher, error) {
-	w, err := o.Pool.Writer(b, id)
+	w, err := o.pool.TenantWriter(b, id, o.tenant)
 	if directory, ok := w.(*dir.Writer); ok {
 		return directory.ForTenant()
 	}

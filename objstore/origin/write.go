@@ -1,6 +1,7 @@
 package origin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -17,25 +18,32 @@ import (
 // The error matches [objstore.ErrInvalid] for a read-only origin. Writer also fails if the pool cannot
 // open b for id.
 func (p *Pool) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Publisher, error) {
+	return p.TenantWriter(b, id, "")
+}
+
+// TenantWriter is like [Pool.Writer]. Its requests use the slots of tenant, even if others have the same
+// identity. If tenant is empty, they use those of the identity.
+func (p *Pool) TenantWriter(b objstore.Bucket, id chunk.Identity, tenant string) (objstore.Publisher, error) {
 	store, err := p.newStore(b, chunk.Access{Identity: id})
 	if err != nil {
 		return nil, err
 	}
+	g := p.gate(b, cmp.Or(tenant, p.tenantOf(b, id)))
 	switch store := store.(type) {
 	case *s3.Store:
 		w := store.Writer(p.cfg.Timeout, &p.writes)
-		w.Gate = p.gate(b, id)
+		w.Gate = g
 		w.MaxParts = p.limit.Slots() / 2
 		w.Budget = p.cfg.Budget
 		return w, nil
 	case *cloud.Store:
 		return store.Writer(cloud.WriterConfig{
-			Gate: p.gate(b, id), Timeout: p.cfg.Timeout, Stats: &p.writes, Budget: p.cfg.Budget,
+			Gate: g, Timeout: p.cfg.Timeout, Stats: &p.writes, Budget: p.cfg.Budget,
 			MaxParts: p.limit.Slots() / 2,
 		}), nil
 	case *dir.Store:
 		w := store.Writer(&p.writes)
-		w.Pace = p.gate(b, id)
+		w.Pace = g
 		w.Budget = p.cfg.Budget
 		return w, nil
 	}
@@ -53,8 +61,8 @@ type gate struct {
 	pace   objstore.Pace // nil for no limit
 }
 
-func (p *Pool) gate(b objstore.Bucket, id chunk.Identity) gate {
-	g := gate{pool: p, bucket: b, tenant: p.tenantOf(b, id)}
+func (p *Pool) gate(b objstore.Bucket, tenant string) gate {
+	g := gate{pool: p, bucket: b, tenant: tenant}
 	if p.pace != nil {
 		g.pace = p.pace(objstore.Endpoint(b.Origin))
 	}

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -55,5 +56,38 @@ func TestWritesShareTheLimitsOfReads(t *testing.T) {
 	if overlaps.Load() != 0 || pace.bytes.Load() != writers*size {
 		t.Errorf("%d requests overlapped and %d bytes were charged, want 0 and %d",
 			overlaps.Load(), pace.bytes.Load(), writers*size)
+	}
+}
+
+// Stuck saves of one tenant leave slots to the others that use the node's identity in the same bucket.
+func TestStuckWritesBlockOnlyTheirTenant(t *testing.T) {
+	stuck := make(chan struct{}, 1)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		if strings.HasSuffix(r.URL.Path, "/stuck") {
+			stuck <- struct{}{}
+			<-r.Context().Done()
+		}
+		w.Header().Set("ETag", `"v1"`)
+	}))
+	defer server.Close()
+	p := newPool(t, Config{S3: s3.Config{Endpoint: server.URL, Region: "us-east-1"}, MaxRequests: 1})
+	var group sync.WaitGroup
+	defer group.Wait()
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	put := func(tenant, key string) error {
+		w, err := p.TenantWriter(objstore.Bucket{Origin: server.URL, Name: "data"}, chunk.NodeIdentity, tenant)
+		if err == nil {
+			_, err = w.Put(ctx, key, io.NewSectionReader(strings.NewReader("x"), 0, 1), "")
+		}
+		return err
+	}
+	group.Go(func() { _ = put("hostile", "stuck") })
+	<-stuck
+	for _, tenant := range []string{"ordinary", ""} {
+		if err := put(tenant, "key"); err != nil {
+			t.Errorf("tenant %q: %v", tenant, err)
+		}
 	}
 }
