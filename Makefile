@@ -8,10 +8,12 @@ VERSION := $(shell sed -n 's/^appVersion: //p' deploy/helm/shardwell/Chart.yaml)
 LDFLAGS := -s -w -X github.com/shardwell/shardwell/internal/node.Version=$(VERSION) -X main.Version=$(VERSION)
 BUILD := go build -ldflags '$(LDFLAGS)'
 PREFIX ?= /usr
+ARCHES ?= amd64 arm64
 IMAGE := ghcr.io/shardwell/shardwell
 ARCHIVE := $(CURDIR)/bin/shardwell-image.tar
 
 LINT := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+ACTIONLINT := github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 PROTOC_GEN_GO := google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 PROTOC_GEN_GO_GRPC := google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
@@ -49,17 +51,17 @@ install: ## Install the built binaries and the mount(8) helper
 	mkdir -p $(DESTDIR)/sbin
 	ln -sf $(PREFIX)/bin/shardwell $(DESTDIR)/sbin/mount.shardwell
 
-image: bin/LICENSES ## Build an OCI image archive in bin/, without Docker
-	mkdir -p bin/image
-	$(BUILD) -o bin/image/ ./cmd/...
-	GOARCH= go -C e2e/kubernetes run ./image -o $(ARCHIVE) -name $(IMAGE):$(VERSION) -version $(VERSION) \
-		-arch $$(go env GOARCH) -entrypoint /usr/bin/shardwell \
-		$(CURDIR)/bin/LICENSES=/usr/share/doc/shardwell/LICENSES \
-		$$(ls bin/image | sed 's|.*|$(CURDIR)/bin/image/&=/usr/bin/&|')
+cross-build: bin/LICENSES
+	for arch in $(ARCHES); do GOOS=linux GOARCH=$$arch $(BUILD) -o bin/linux-$$arch/ ./cmd/... || exit; done
 
-RELEASE_FLAGS := --snapshot
-release: bin/LICENSES ## Build archives, checksums and SBOMs in dist/ (needs goreleaser and syft)
-	VERSION=$(VERSION) LDFLAGS='$(LDFLAGS)' goreleaser release --clean $(RELEASE_FLAGS)
+image: cross-build ## Build an OCI image archive in bin/ for ARCHES="amd64 arm64", without Docker
+	go -C e2e/kubernetes run ./image -o $(ARCHIVE) -name $(IMAGE):$(VERSION) -version $(VERSION) \
+		-arch '$(ARCHES)' -entrypoint /usr/bin/shardwell \
+		$(CURDIR)/bin/LICENSES=/usr/share/doc/shardwell/LICENSES \
+		$(foreach name,$(notdir $(wildcard cmd/*)),$(CURDIR)/bin/linux-{arch}/$(name)=/usr/bin/$(name))
+
+release: cross-build ## Build archives for ARCHES, the chart and the Python wheel in dist/ (needs pip)
+	deploy/package-release $(VERSION) $(ARCHES)
 
 demo: build ## Run a training job with and without Shardwell; DEMO_FLAGS=--keep leaves the nodes running
 	go -C e2e/demo run . --shardwell $(CURDIR)/bin/shardwell --check $(DEMO_FLAGS)
@@ -92,10 +94,10 @@ check: ## Run the linters
 	go -C e2e vet ./...
 	go -C e2e/demo vet .
 
-check-release: ## Test the alert rules and lint the workflows (needs promtool and actionlint)
+check-release: ## Test the alert rules and lint the workflows (needs promtool)
 	promtool check rules deploy/helm/shardwell/alerts.yaml
 	promtool test rules deploy/prometheus/alerts_test.yaml
-	actionlint
+	go run $(ACTIONLINT)
 
 test: quick smoke ## Run the short package tests and try each main feature (needs FUSE)
 
@@ -182,6 +184,7 @@ e2e-frameworks: e2e-setup ## Test with current torch, transformers and pyarrow (
 	./e2e/frameworks/setup
 	$(FRAMEWORKS) -v
 
+e2e-kubernetes: export ARCHES = $(shell go env GOARCH)
 e2e-kubernetes: e2e-setup ## Test in a two-node Kubernetes (needs micromamba); PODS_FLAGS="-run NAME" selects tests
 	./e2e/frameworks/setup
 	./e2e/kubernetes/build.sh

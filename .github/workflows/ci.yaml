@@ -33,5 +33,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
-      - uses: ./.github/actions/release-tools
-      - run: make check-release vuln release
+      - uses: actions/setup-go@v6
+        with: {go-version: "1.26", check-latest: true}
+      - run: sudo apt-get update -q && sudo apt-get install -q -y prometheus
+      - run: make check-release vuln release image

@@ -20,10 +20,13 @@ jobs:
       packages: write
     steps:
       - uses: actions/checkout@v5
-        with: {fetch-depth: 0, persist-credentials: false}
-      - uses: ./.github/actions/release-tools
-      - name: Draft a release with archives, checksums and SBOMs
-        run: make release RELEASE_FLAGS=
+        with: {persist-credentials: false}
+      - uses: actions/setup-go@v6
+        with: {go-version: "1.26", check-latest: true}
+      - name: Draft a release with the archives, the chart and the wheel
+        run: |
+          make release "VERSION=${GITHUB_REF_NAME#v}"
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file CHANGELOG.md dist/*
         env:
           GITHUB_TOKEN: ${{ github.token }}
       - uses: docker/setup-buildx-action@v3
@@ -37,5 +40,4 @@ jobs:
           version=${GITHUB_REF_NAME#v}
           docker buildx build -f deploy/Dockerfile --platform linux/amd64,linux/arm64 --sbom=true \
             --build-arg "VERSION=$version" -t "ghcr.io/${GITHUB_REPOSITORY,,}:$version" --push .
-          helm package deploy/helm/shardwell --destination dist
           helm push "dist/shardwell-$version.tgz" "oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts"

@@ -35,7 +35,7 @@ type options struct {
 	name       string // image name and tag
 	version    string
 	entrypoint string
-	arch       string
+	arches     []string
 	caFile     string // CA bundle; may be empty
 	files      []file
 	links      []link
@@ -53,7 +53,7 @@ func main() {
 	flag.StringVar(&o.name, "name", "", "name and tag of the image")
 	flag.StringVar(&o.version, "version", "", "version for the label")
 	flag.StringVar(&o.entrypoint, "entrypoint", "", "program that the image runs")
-	flag.StringVar(&o.arch, "arch", "amd64", "architecture of the binaries")
+	arches := flag.String("arch", "amd64", "architectures, separated by spaces; each replaces {arch} in SOURCE")
 	flag.StringVar(&o.caFile, "ca", "/etc/ssl/certs/ca-certificates.crt", "CA certificates to put in")
 	flag.Func("link", "symbolic link, as PATH=TARGET; may be repeated", func(s string) error {
 		at, target, ok := strings.Cut(s, "=")
@@ -68,6 +68,7 @@ func main() {
 		flag.PrintDefaults()
 	}
 	flag.Parse()
+	o.arches = strings.Fields(*arches)
 	for _, a := range flag.Args() {
 		from, to, ok := strings.Cut(a, "=")
 		if !ok {
@@ -76,7 +77,7 @@ func main() {
 		}
 		o.files = append(o.files, file{from, to})
 	}
-	if o.out == "" || o.name == "" || o.entrypoint == "" || len(o.files) == 0 {
+	if o.out == "" || o.name == "" || o.entrypoint == "" || len(o.files) == 0 || len(o.arches) == 0 {
 		flag.Usage()
 		os.Exit(2)
 	}
@@ -88,7 +89,7 @@ func main() {
 
 // write creates the archive atomically.
 func write(o options) error {
-	img, err := build(o)
+	entry, err := buildAll(o)
 	if err != nil {
 		return err
 	}
@@ -97,16 +98,11 @@ func write(o options) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	p, err := layout.Write(filepath.Join(dir, "layout"), empty.Index)
-	if err != nil {
-		return err
-	}
-	_, tag, _ := strings.Cut(path.Base(o.name), ":")
-	err = p.AppendImage(img, layout.WithAnnotations(map[string]string{
+	entry.Annotations = map[string]string{
 		"io.containerd.image.name":          o.name, // used by `ctr images import`
-		"org.opencontainers.image.ref.name": tag,
-	}), layout.WithPlatform(v1.Platform{OS: "linux", Architecture: o.arch}))
-	if err != nil {
+		"org.opencontainers.image.ref.name": tagOf(o.name),
+	}
+	if _, err := layout.Write(filepath.Join(dir, "layout"), mutate.AppendManifests(empty.Index, entry)); err != nil {
 		return err
 	}
 	archive := filepath.Join(dir, "archive")
@@ -116,9 +112,26 @@ func write(o options) error {
 	return os.Rename(archive, o.out)
 }
 
-// build assembles the image.
-func build(o options) (v1.Image, error) {
-	data, err := rootFS(o)
+// buildAll returns the image, or an index of images if there are several architectures.
+func buildAll(o options) (mutate.IndexAddendum, error) {
+	var images []mutate.IndexAddendum
+	for _, arch := range o.arches {
+		img, err := build(o, arch)
+		if err != nil {
+			return mutate.IndexAddendum{}, err
+		}
+		platform := &v1.Platform{OS: "linux", Architecture: arch}
+		images = append(images, mutate.IndexAddendum{Add: img, Descriptor: v1.Descriptor{Platform: platform}})
+	}
+	if len(images) == 1 {
+		return images[0], nil
+	}
+	return mutate.IndexAddendum{Add: mutate.AppendManifests(empty.Index, images...)}, nil
+}
+
+// build assembles the image for one architecture.
+func build(o options, arch string) (v1.Image, error) {
+	data, err := rootFS(o, arch)
 	if err != nil {
 		return nil, err
 	}
@@ -137,7 +150,7 @@ func build(o options) (v1.Image, error) {
 		return nil, err
 	}
 	config = config.DeepCopy()
-	config.OS, config.Architecture = "linux", o.arch
+	config.OS, config.Architecture = "linux", arch
 	config.Config = v1.Config{
 		Entrypoint: []string{o.entrypoint},
 		Env:        []string{"PATH=/usr/bin:/bin"},
@@ -167,7 +180,7 @@ func tagOf(name string) string {
 
 // rootFS returns the layer as a tar archive of read-only files that belong to root and have no
 // timestamps.
-func rootFS(o options) ([]byte, error) {
+func rootFS(o options, arch string) ([]byte, error) {
 	contents := map[string]*tar.Header{}
 	bodies := map[string][]byte{}
 	add := func(name string, mode int64, body []byte) {
@@ -175,7 +188,7 @@ func rootFS(o options) ([]byte, error) {
 		bodies[name] = body
 	}
 	for _, f := range o.files {
-		body, err := readFile(f.from)
+		body, err := readFile(strings.ReplaceAll(f.from, "{arch}", arch))
 		if err != nil {
 			return nil, err
 		}

@@ -5,9 +5,11 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/google/go-containerregistry/pkg/v1/layout"
+	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/validate"
 )
 
@@ -22,7 +24,8 @@ func example(t *testing.T) string {
 	}
 	out := filepath.Join(dir, "image.tar")
 	err := write(options{
-		out: out, name: "registry.example/some/program:v1", version: "v1", entrypoint: "/usr/bin/program", arch: "amd64",
+		out: out, name: "registry.example/some/program:v1", version: "v1", entrypoint: "/usr/bin/program",
+		arches: []string{"amd64"},
 		caFile: filepath.Join(dir, "ca"), files: []file{{filepath.Join(dir, "program"), "/usr/bin/program"}},
 		links: []link{{"/bin/program", "../usr/bin/program"}},
 	})
@@ -120,6 +123,39 @@ func TestArchiveIsAnImage(t *testing.T) {
 	} {
 		if got, ok := modes[name]; !ok || got != mode {
 			t.Errorf("%s: mode %o, there %v, want %o", name, got, ok, mode)
+		}
+	}
+}
+
+func TestEachArchitectureHasItsOwnFiles(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Chdir(t.TempDir())
+	arches := []string{"amd64", "arm64"}
+	for _, arch := range arches {
+		must(os.WriteFile(arch, []byte("code for "+arch), 0o600))
+	}
+	must(write(options{out: "image.tar", name: "program:v1", arches: arches, files: []file{{"{arch}", "/program"}}}))
+	root, err := unpack(t, "image.tar").ImageIndex()
+	must(err)
+	must(validate.Index(root))
+	tags, err := root.IndexManifest()
+	must(err)
+	index, err := root.ImageIndex(tags.Manifests[0].Digest)
+	must(err)
+	images, err := index.IndexManifest()
+	must(err)
+	for i, arch := range arches {
+		img, err := index.Image(images.Manifests[i].Digest)
+		must(err)
+		files, err := io.ReadAll(mutate.Extract(img))
+		must(err)
+		if images.Manifests[i].Platform.Architecture != arch || !strings.Contains(string(files), "code for "+arch) {
+			t.Errorf("image %d is not for %s", i, arch)
 		}
 	}
 }
