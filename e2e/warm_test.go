@@ -16,30 +16,18 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// warmJob is a subset of a record printed by `shardwell warm --json`.
-type warmJob struct {
-	Event string `json:"event"`
-	Job   struct {
-		ID          string `json:"id"`
-		State       string `json:"state"`
-		Coordinator string `json:"coordinator"`
-		Progress    struct {
-			Bytes     int64 `json:"bytes"`
-			DoneBytes int64 `json:"doneBytes"`
-		} `json:"progress"`
-		Counts  map[string]int64 `json:"counts"`
-		Missing []struct {
-			URI    string `json:"uri"`
-			Reason string `json:"reason"`
-		} `json:"missing"`
-	} `json:"job"`
+// warmStatus is a subset of a record printed by `shardwell warm --json`.
+type warmStatus struct {
+	Name, Phase, Coordinator string
+	CachedBytes              int64
+	Missing                  []struct{ URI, Reason string }
 }
 
 // events parses the output of `shardwell warm --json`.
-func events(t *testing.T, out string) (all []warmJob) {
+func events(t *testing.T, out string) (all []warmStatus) {
 	t.Helper()
 	for line := range strings.Lines(out) {
-		var e warmJob
+		var e warmStatus
 		if err := json.Unmarshal([]byte(line), &e); err != nil {
 			t.Fatalf("%q: %v", line, err)
 		}
@@ -51,7 +39,7 @@ func events(t *testing.T, out string) (all []warmJob) {
 	return all
 }
 
-// If a warm-up's coordinator is killed, another node completes the job.
+// If a warm-up's coordinator is killed, another node completes it.
 func TestWarmUpCoordinatorFailover(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 4, Flags: []string{"--max-origin-rate", "16Mi"}})
 	objects := put(t, c, "d/", 40, 5<<20)
@@ -60,34 +48,19 @@ func TestWarmUpCoordinatorFailover(t *testing.T) {
 	uri := "s3://" + bucket + "/d/{0000..0039}"
 	r, err := c.Nodes[0].Run("warm", "--json", "--wait=false", uri)
 	must(t, err)
-	id := events(t, r.Stdout)[0].Job.ID
+	started := events(t, r.Stdout)[0]
+	coordinator := slices.IndexFunc(c.Nodes, func(n *cluster.Node) bool { return n.Name == started.Coordinator })
+	victim, client := c.Nodes[coordinator], c.Nodes[(coordinator+1)%len(c.Nodes)]
 
-	var victim *cluster.Node
-	waitFor(t, "half is fetched", func() bool { return c.Origin.Requests().Bytes() > unique/3 })
-	r, err = c.Nodes[1].Run("warm", "--list", "--json")
-	must(t, err)
-	var rec struct {
-		Coordinator string `json:"coordinator"`
-		State       string `json:"state"`
-	}
-	must(t, json.Unmarshal([]byte(r.Stdout), &rec))
-	if rec.State != "running" {
-		t.Fatalf("the warm-up is %s", rec.State)
-	}
-	for _, n := range c.Nodes {
-		if n.Name == rec.Coordinator {
-			victim = n
-		}
-	}
-	if victim == nil {
-		t.Fatalf("runs at %q", rec.Coordinator)
-	}
+	cmd := exec.CommandContext(t.Context(), c.Tools.Shardwell, "warm", "--json", "--attach", started.Name, "--control-socket", client.Socket)
+	out := &lockedText{}
+	cmd.Stdout = out
+	must(t, cmd.Start())
+	waitFor(t, "a third is fetched", func() bool { return out.String() != "" && c.Origin.Requests().Bytes() > unique/3 })
 	must(t, victim.Kill())
-	client := c.Nodes[(slices.Index(c.Nodes, victim)+1)%len(c.Nodes)]
-	r, err = client.Run("warm", "--json", "--attach", id)
-	must(t, err)
-	all := events(t, r.Stdout)
-	if last := all[len(all)-1]; last.Event != "ended" || last.Job.State != "done" || last.Job.Coordinator == victim.Name || last.Job.Progress.DoneBytes != unique {
+	must(t, cmd.Wait())
+	all := events(t, out.String())
+	if last := all[len(all)-1]; last.Phase != "Cached" || last.Coordinator == victim.Name || last.CachedBytes != unique {
 		t.Errorf("the warm-up ended as %+v", last)
 	}
 	if _, err := client.Run("warm", "--check", uri); err != nil {
@@ -135,7 +108,7 @@ func TestWarmUpReportsForbiddenObjects(t *testing.T) {
 		t.Fatalf("exit code %d: %v, %s", r.Code, err, r.Stdout)
 	}
 	all := events(t, r.Stdout)
-	last := all[len(all)-1].Job
+	last := all[len(all)-1]
 	var want, got []string
 	for i := range count {
 		if i%100 == 50 {
@@ -150,8 +123,8 @@ func TestWarmUpReportsForbiddenObjects(t *testing.T) {
 		}
 	}
 	slices.Sort(got)
-	if !slices.Equal(got, want) || last.State != "partial" {
-		t.Errorf("%s without %q, want %q", last.State, got, want)
+	if !slices.Equal(got, want) || last.Phase != "Partial" {
+		t.Errorf("%s without %q, want %q", last.Phase, got, want)
 	}
 	gets := c.Origin.Requests().Of(origin.OpGet)
 	for key, n := range gets.WithoutHedges().PerKey() {
@@ -189,7 +162,7 @@ func (l *lockedText) String() string {
 	return l.text.String()
 }
 
-// Identical concurrent warm-ups share one job. SIGINT detaches from the job or cancels it,
+// Identical concurrent warm-ups share one pass. SIGINT detaches from it or cancels it,
 // depending on a flag.
 func TestConcurrentAndInterruptedWarmUps(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 3, Flags: []string{"--max-origin-rate", "8Mi"}})
@@ -203,7 +176,7 @@ func TestConcurrentAndInterruptedWarmUps(t *testing.T) {
 		cmd.Stderr = message
 		must(t, cmd.Start())
 		waitFor(t, "the warm-up started or is joined", func() bool {
-			return strings.Contains(message.String(), "started") || strings.Contains(message.String(), "joined running")
+			return strings.Contains(message.String(), "started")
 		})
 		must(t, cmd.Process.Signal(syscall.SIGINT))
 		_ = cmd.Wait()
@@ -212,10 +185,13 @@ func TestConcurrentAndInterruptedWarmUps(t *testing.T) {
 	if code, out := interrupt(); code != 130 || !strings.Contains(out, "continues") {
 		t.Errorf("Ctrl-C: exit code %d, %s", code, out)
 	}
-	if code, out := interrupt("--on-interrupt", "cancel"); code != 130 {
+	if r, err := c.Nodes[0].Run("warm", "--list"); err != nil || !strings.Contains(r.Stdout, uri) {
+		t.Errorf("after Ctrl-C: %v, %s", err, r.Stdout)
+	}
+	if code, out := interrupt("--on-interrupt", "cancel"); code != 130 || !strings.Contains(out, "stopped") {
 		t.Errorf("Ctrl-C that cancels: exit code %d, %s", code, out)
 	}
-	if r, err := c.Nodes[0].Run("warm", "--list", "--json"); err != nil || !strings.Contains(r.Stdout, `"canceled"`) {
+	if r, err := c.Nodes[0].Run("warm", "--list", "--json"); err != nil || r.Stdout != "" {
 		t.Errorf("after the cancellation: %v, %s", err, r.Stdout)
 	}
 

@@ -93,7 +93,7 @@ func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string
 	}
 	if client != nil {
 		defer client.Close()
-		return copyFrom(client, &reconnectingSource{source: client, s: s})
+		return copyFrom(client, &reconnectingSource{source: client, reconnector: reconnector{s: s}})
 	}
 	err = copyFrom(d, d.node)
 	if ctx.Err() == nil {

@@ -11,10 +11,20 @@ import (
 	"github.com/shardwell/shardwell/internal/objects"
 )
 
+const (
+	reconnectTimeout  = 2 * time.Minute // while the local node restarts
+	reconnectInterval = time.Second
+)
+
 // A reconnectingSource retries requests while the node restarts. A retried List skips entries that
 // it has already yielded. A retried Read calls begin again and restarts at offset 0.
 type reconnectingSource struct {
 	source
+	reconnector
+}
+
+// A reconnector repeats requests while the node restarts. It is safe for concurrent use.
+type reconnector struct {
 	s streams
 
 	mu        sync.Mutex
@@ -47,7 +57,7 @@ func (p *reconnectingSource) Read(
 }
 
 // retry repeats request while the node is unavailable, up to the reconnect timeout.
-func (p *reconnectingSource) retry(ctx context.Context, request func() error) error {
+func (p *reconnector) retry(ctx context.Context, request func() error) error {
 	for {
 		err := request()
 		if !errors.Is(err, control.ErrNoNode) || ctx.Err() != nil || p.downtime() > reconnectTimeout {
@@ -61,14 +71,14 @@ func (p *reconnectingSource) retry(ctx context.Context, request func() error) er
 	}
 }
 
-func (p *reconnectingSource) markReachable() {
+func (p *reconnector) markReachable() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.downSince = time.Time{}
 }
 
 // downtime returns how long the node has been unavailable. It prints one notice per outage.
-func (p *reconnectingSource) downtime() time.Duration {
+func (p *reconnector) downtime() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.downSince.IsZero() {

@@ -5,8 +5,6 @@ import (
 	"cmp"
 	"compress/gzip"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -16,6 +14,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
@@ -25,11 +24,8 @@ import (
 )
 
 const (
-	defaultPin        = "7d"            // for --pin without a value
-	cancelTimeout     = 5 * time.Second // for the cancellation after Ctrl-C
-	maxJobStarts      = 3               // if the cluster loses the job
-	reconnectTimeout  = 2 * time.Minute // while the local node restarts
-	reconnectInterval = time.Second
+	defaultPin    = "7d"            // for --pin without a value
+	cancelTimeout = 5 * time.Second // for the cancellation after Ctrl-C
 )
 
 // warmOptions holds the flags of the warm command.
@@ -41,8 +37,7 @@ type warmOptions struct {
 	parallel, replicas                     int
 	dryRun, check, evict, force, everyNode bool
 	list, wait, asJSON, perNode            bool
-	spec                                   warm.Spec
-	names                                  []byte
+	target                                 *warm.Target
 	unpin                                  bool
 	options                                map[string]string // from the environment or a configuration file
 	origins                                []string          // the keys of originExamples that the URIs use
@@ -53,8 +48,8 @@ func newWarm(s streams) *cobra.Command {
 		Use:   "warm {URI… | DIR} [flags]",
 		Short: "Load datasets into the cache, pin them or verify them",
 		Long: `Warm has each node fetch its share of the objects, then verifies the result. It exits 0 if
-every byte is cached, and exits 3 with a list of what is missing otherwise. The job runs in the
-cluster and survives the exit of this command and the failure of a node.
+every byte is cached, and exits 3 with a list of what is missing otherwise. The warm-up survives
+the exit of this command and the failure of any other node.
 
 A URI names an object or a directory. It may contain braces ({000..127}, {a,b}) and wildcards
 (*, ? and [a-z] within a name; ** across directories). A backslash escapes these characters.
@@ -112,19 +107,19 @@ func (o *warmOptions) bind(cmd *cobra.Command) {
 	f.IntVar(&o.replicas, "replicas", 1, "keep `N` copies of each chunk, in different racks where possible")
 	f.BoolVar(&o.force, "force", false, "cache what fits instead of refusing")
 	f.IntVarP(&o.parallel, "parallel", "p", 0, "fetch up to `N` chunks at once on each node (default 128)")
-	f.StringVar(&o.rate, "max-origin-rate", "", "limit this job to `BYTES` per second from the origin")
-	f.BoolVar(&o.wait, "wait", true, "wait for the job and show its progress")
+	f.StringVar(&o.rate, "max-origin-rate", "", "limit this warm-up to `BYTES` per second from the origin")
+	f.BoolVar(&o.wait, "wait", true, "wait for the warm-up and show its progress")
 	f.StringVar(&o.interrupt, "on-interrupt", "detach", "`ACTION` on Ctrl-C: detach or cancel")
-	f.BoolVar(&o.list, "list", false, "list recent jobs")
-	f.StringVar(&o.attach, "attach", "", "wait for the job with this `ID`")
-	f.StringVar(&o.cancel, "cancel", "", "cancel the job with this `ID`; its data stays cached")
+	f.BoolVar(&o.list, "list", false, "list the running warm-ups")
+	f.StringVar(&o.attach, "attach", "", "wait for the running warm-up with this `ID`")
+	f.StringVar(&o.cancel, "cancel", "", "cancel the warm-up with this `ID`; its data stays cached")
 	f.BoolVar(&o.perNode, "per-node", false, "show the progress of each node")
-	f.BoolVar(&o.asJSON, "json", false, "print one JSON event per line")
+	f.BoolVar(&o.asJSON, "json", false, "print each status as one line of JSON")
 	_ = cmd.RegisterFlagCompletionFunc("on-interrupt",
 		cobra.FixedCompletions([]string{"detach", "cancel"}, cobra.ShellCompDirectiveNoFileComp))
 }
 
-// prepare validates the command line and builds the spec.
+// prepare validates the command line and builds the target.
 func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 	modes := 0
 	for _, set := range []bool{o.dryRun, o.check, o.evict, o.list, o.attach != "", o.cancel != ""} {
@@ -132,15 +127,16 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 			modes++
 		}
 	}
-	jobs := o.list || o.attach != "" || o.cancel != ""
+	manages := o.list || o.attach != "" || o.cancel != ""
 	switch {
 	case modes > 1:
 		return usagef("--dry-run, --check, --evict, --list, --attach and --cancel are mutually exclusive")
 	case o.interrupt != "detach" && o.interrupt != "cancel":
 		return usagef("--on-interrupt: %q is neither detach nor cancel", o.interrupt)
-	case jobs && (len(args) > 0 || len(o.lists) > 0):
+	case manages && (len(args) > 0 || len(o.lists) > 0):
 		return usagef("--list, --attach and --cancel take no URI")
-	case jobs:
+	case manages:
+		o.target = &warm.Target{Name: cmp.Or(o.attach, o.cancel)}
 		return nil
 	case len(args) == 0 && len(o.lists) == 0:
 		return usagef("no objects specified: give a URI or a list (-f)")
@@ -164,13 +160,13 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 			return usagef("%v", err)
 		}
 	}
-	o.spec = warm.Spec{
+	o.target = &warm.Target{
 		Sources:   args,
 		EveryNode: o.everyNode,
 		Nodes:     o.nodes,
 		Force:     o.force,
-		Parallel:  o.parallel,
-		Replicas:  o.replicas,
+		Parallel:  int64(o.parallel),
+		Replicas:  int64(o.replicas),
 		Snapshot:  o.snapshot,
 	}
 	if err := o.parseQuantities(pinned); err != nil {
@@ -189,7 +185,7 @@ func (o *warmOptions) parseQuantities(pinned bool) error {
 		if time.Duration(d) < 0 {
 			return usagef("--pin: %v is negative", d)
 		}
-		o.spec.Pin = time.Duration(d)
+		o.target.PinFor = durationpb.New(time.Duration(d))
 		o.unpin = d == 0
 	}
 	if o.rate != "" {
@@ -197,7 +193,7 @@ func (o *warmOptions) parseQuantities(pinned bool) error {
 		if err := b.UnmarshalText([]byte(o.rate)); err != nil {
 			return usagef("--max-origin-rate: %q %v", o.rate, err)
 		}
-		o.spec.OriginRate = int64(b)
+		o.target.OriginRate = int64(b)
 		if b <= 0 {
 			return usagef("--max-origin-rate: %q must be positive", o.rate)
 		}
@@ -212,7 +208,7 @@ func (o *warmOptions) readLists(in io.Reader) error {
 	}
 	var names bytes.Buffer
 	z := gzip.NewWriter(&names)
-	found := len(o.spec.Sources)
+	found := len(o.target.Sources)
 	for _, path := range o.lists {
 		n, err := o.copyList(z, path, in)
 		found += n
@@ -229,10 +225,7 @@ func (o *warmOptions) readLists(in io.Reader) error {
 	if err := z.Close(); err != nil {
 		return err
 	}
-	o.names = names.Bytes()
-	sum := sha256.Sum256(o.names)
-	o.spec.ListSum = hex.EncodeToString(sum[:])
-	o.spec.ListBytes = int64(len(o.names))
+	o.target.List = names.Bytes()
 	return nil
 }
 
@@ -264,192 +257,138 @@ func (o *warmOptions) copyList(to io.Writer, path string, in io.Reader) (names i
 }
 
 func (o *warmOptions) run(ctx context.Context, s streams, w control.Warmer) error {
-	req := control.WarmRequest{Spec: o.spec, List: o.names, Options: o.options}
 	switch {
 	case o.list:
-		jobs, err := w.WarmJobs(ctx)
-		if err != nil {
-			return err
-		}
-		return printJobs(s.out, jobs, o.asJSON)
+		return o.printRunning(ctx, s.out, w)
 	case o.cancel != "":
-		if err := w.CancelWarm(ctx, o.cancel); err != nil {
-			return err
-		}
-		fmt.Fprintf(s.err, "warm-up %s stopped; its data stays cached\n", o.cancel)
-		return nil
+		return cancelWarmUp(ctx, s, w, o.cancel)
+	case o.attach != "":
+		return o.load(ctx, s, w, warm.Attach)
 	case o.dryRun:
-		return o.apply(ctx, s, w, req, warm.Plan)
+		return o.apply(ctx, s, w, warm.Plan)
 	case o.check:
-		return o.apply(ctx, s, w, req, warm.Check)
+		return o.apply(ctx, s, w, warm.Check)
 	case o.evict:
-		return o.apply(ctx, s, w, req, warm.Evict)
+		return o.apply(ctx, s, w, warm.Evict)
 	case o.unpin:
-		return o.apply(ctx, s, w, req, warm.Unpin)
+		return o.apply(ctx, s, w, warm.Unpin)
 	}
-	return o.runJob(ctx, s, w, req)
+	return o.load(ctx, s, w, warm.Load)
 }
 
-// runJob starts or joins a job and waits for it to end, even if the local node restarts.
-func (o *warmOptions) runJob(ctx context.Context, s streams, w control.Warmer, req control.WarmRequest) error {
-	id := o.attach
-	var outage time.Time
-	for failures := 0; ; {
-		startedID, err := o.attempt(ctx, s, w, req)
-		id = cmp.Or(startedID, id)
-		var lost disconnectedError
-		if id == "" || !errors.As(err, &lost) {
-			return err
+// errDetached ends the request of --wait=false.
+var errDetached = errors.New("detached")
+
+// load starts or joins a warm-up and waits for its result, even if the local node restarts.
+func (o *warmOptions) load(ctx context.Context, s streams, w control.Warmer, action warm.Action) error {
+	last := &warm.Status{}
+	node := reconnector{s: s}
+	progress := newMeter(s.err, "cached")
+	report := func(status *warm.Status) (err error) {
+		node.markReachable()
+		if last.Name == "" && !o.asJSON {
+			fmt.Fprintf(s.err, "warm-up %s started\n", status.Name)
 		}
-		if ctx.Err() != nil {
-			return o.interrupted(s, w, id, context.Cause(ctx))
+		last = status
+		if o.asJSON {
+			err = printWarmJSON(s.out, status)
+		} else {
+			o.showProgress(progress, status)
 		}
-		if lost.updated {
-			outage = time.Time{}
+		if err == nil && !o.wait {
+			return errDetached
 		}
-		switch {
-		case errors.Is(err, control.ErrNoNode) && outage.IsZero():
-			outage = time.Now()
-			fmt.Fprintf(s.err, "the node is not responding; warm-up %s continues; retrying for %v\n", id,
-				reconnectTimeout)
-		case errors.Is(err, control.ErrNoNode) && time.Since(outage) < reconnectTimeout:
-		case errors.Is(err, control.ErrNoNode), o.attach != "" && !lost.updated:
-			return err
-		default:
-			failures++
-			if failures == maxJobStarts {
-				return err
-			}
-		}
-		select {
-		case <-time.After(reconnectInterval):
-		case <-ctx.Done():
-			return o.interrupted(s, w, id, context.Cause(ctx))
-		}
+		return err
 	}
-}
-
-// attempt starts or joins a job and follows it until it ends or the node stops reporting.
-func (o *warmOptions) attempt(
-	ctx context.Context, s streams, w control.Warmer, req control.WarmRequest,
-) (id string, err error) {
-	if o.attach != "" {
-		return "", o.follow(ctx, s, w, o.attach, 0)
-	}
-	job, joined, err := w.StartWarm(ctx, req)
-	if err != nil {
-		return "", disconnectedError{err, false}
-	}
-	o.printer(s).started(job, joined)
-	if !o.wait {
-		return job.ID, nil
-	}
-	return job.ID, o.follow(ctx, s, w, job.ID, job.Started)
-}
-
-// A disconnectedError reports that a job can no longer be followed, because the local node stopped
-// or the cluster lost the job.
-type disconnectedError struct {
-	error
-	updated bool // at least one update arrived
-}
-
-func (l disconnectedError) Unwrap() error { return l.error }
-
-// errJobLost reports that the cluster knows only an earlier run of the job.
-var errJobLost = errors.New("the warm-up was lost with its coordinator: start it again")
-
-// follow waits for a run of the job that began no earlier than started.
-func (o *warmOptions) follow(ctx context.Context, s streams, w control.Warmer, id string, started int64) error {
-	show := o.printer(s)
-	var last warm.Job
-	err := w.FollowWarm(ctx, id, func(job warm.Job) error {
-		if job.Started < started {
-			return errJobLost
-		}
-		last = job
-		show.progress(job)
-		return nil
-	})
-	show.stop()
+	err := node.retry(ctx, func() error { return w.Warm(ctx, action, o.target, o.options, report) })
+	progress.stop()
 	switch {
 	case ctx.Err() != nil:
-		return o.interrupted(s, w, id, context.Cause(ctx))
+		o.interrupted(s, w, last.Name)
+		return context.Cause(ctx)
+	case last.Error != "":
+		return fmt.Errorf("warm-up %s: %s", last.Name, last.Error)
+	case errors.Is(err, errDetached):
+		return nil
 	case err != nil:
-		return disconnectedError{err, last.ID != ""}
-	}
-	if err := show.ended(last); err != nil {
 		return err
+	case last.Phase != warm.PhaseCached && last.Phase != warm.PhasePartial:
+		return fmt.Errorf("warm-up %s ended without a result: start it again", last.Name)
+	case !o.asJSON:
+		err = printLoaded(s, last, time.Since(progress.began))
 	}
-	switch last.State {
-	case warm.Done:
-		return nil
-	case warm.Partial:
-		return partialError{fmt.Errorf("%s missing: %s", count(int(last.MissingCount()), "part"), reasons(last.Counts))}
-	case warm.Canceled:
-		return fmt.Errorf("warm-up %s was canceled", id)
-	case warm.Failed:
-		return fmt.Errorf("warm-up %s: %s", id, last.Error)
-	}
-	return disconnectedError{
-		fmt.Errorf("warm-up %s: the local node stopped first: see `shardwell warm --attach %s`", id, id),
-		true,
-	}
+	return cmp.Or(err, incomplete(last, action))
 }
 
-// interrupted applies --on-interrupt.
-func (o *warmOptions) interrupted(s streams, w control.Warmer, id string, cause error) error {
-	if o.interrupt == "detach" {
-		fmt.Fprintf(s.err, "warm-up %s continues: use `shardwell warm --attach %s` or --cancel %s\n", id, id, id)
-		return cause
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), cancelTimeout)
-	defer cancel()
-	if err := w.CancelWarm(ctx, id); err != nil {
-		fmt.Fprintf(s.err, "warm-up %s was not canceled: %v\n", id, oneLine(err.Error()))
-	}
-	return cause
-}
-
-// apply performs an action that needs no job.
-func (o *warmOptions) apply(
-	ctx context.Context, s streams, w control.Warmer, req control.WarmRequest, action warm.Action,
-) error {
-	show := o.printer(s)
-	var sum warm.Summary
-	err := w.ApplyWarm(ctx, req, action, func(f warm.Event) error {
-		if f.Missing != nil {
-			return show.missing(*f.Missing)
-		}
-		sum = *f.Summary
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	if err := show.summary(sum, action); err != nil {
-		return err
-	}
+// interrupted applies --on-interrupt to the warm-up with the given ID, if the node has reported one.
+func (o *warmOptions) interrupted(s streams, w control.Warmer, id string) {
 	switch {
-	case sum.Missing > 0 && action == warm.Evict:
-		return partialError{fmt.Errorf("%d objects were not evicted: %s", sum.Missing, reasons(sum.Counts))}
-	case sum.Missing > 0:
-		return partialError{fmt.Errorf("%s missing: %s", count(int(sum.Missing), "part"), reasons(sum.Counts))}
-	case len(sum.Shortfalls) > 0:
+	case id == "":
+		fmt.Fprintln(s.err, "the warm-up may have started: see `shardwell warm --list`")
+	case o.interrupt == "detach":
+		fmt.Fprintf(s.err, "warm-up %s continues: use `shardwell warm --attach %s` or --cancel %s\n", id, id, id)
+	default:
+		ctx, cancel := context.WithTimeout(context.Background(), cancelTimeout)
+		defer cancel()
+		if err := cancelWarmUp(ctx, s, w, id); err != nil {
+			fmt.Fprintf(s.err, "warm-up %s was not canceled: %v\n", id, oneLine(err.Error()))
+		}
+	}
+}
+
+func cancelWarmUp(ctx context.Context, s streams, w control.Warmer, id string) error {
+	err := w.Warm(ctx, warm.Cancel, &warm.Target{Name: id}, nil, func(*warm.Status) error { return nil })
+	if err == nil {
+		fmt.Fprintf(s.err, "warm-up %s stopped; its data stays cached\n", id)
+	}
+	return err
+}
+
+// apply performs an action that fetches nothing.
+func (o *warmOptions) apply(ctx context.Context, s streams, w control.Warmer, action warm.Action) error {
+	last := &warm.Status{}
+	err := w.Warm(ctx, action, o.target, o.options, func(status *warm.Status) error {
+		last = status
+		if o.asJSON {
+			return printWarmJSON(s.out, status)
+		}
+		return printMissing(s.out, status)
+	})
+	if err == nil && !o.asJSON {
+		err = printApplied(s, last, action)
+	}
+	return cmp.Or(err, incomplete(last, action))
+}
+
+// incomplete returns a partialError if an action has not succeeded for all objects.
+func incomplete(result *warm.Status, action warm.Action) error {
+	switch missing := countMissing(result); {
+	case missing > 0 && action == warm.Evict:
+		return partialError{fmt.Errorf("%d objects were not evicted: %s", missing, reasons(result.MissingCounts))}
+	case missing > 0:
+		return partialError{fmt.Errorf("%s missing: %s", count(missing, "part"), reasons(result.MissingCounts))}
+	case len(result.Shortfalls) > 0:
 		return partialError{errors.New("the data does not fit")}
 	}
 	return nil
 }
 
+func countMissing(result *warm.Status) (total int) {
+	for _, n := range result.MissingCounts {
+		total += int(n)
+	}
+	return total
+}
+
 // reasons formats the number of missing parts for each reason.
-func reasons(counts map[pull.Reason]int64) string {
+func reasons(counts map[string]int64) string {
 	var all []string
 	for r, n := range counts {
 		all = append(all, fmt.Sprintf("%d %s", n, r))
 	}
 	slices.Sort(all)
 	text := strings.Join(all, ", ")
-	if counts[pull.Forbidden] > 0 {
+	if counts[string(pull.Forbidden)] > 0 {
 		text += " (warm-ups use the nodes' credentials)"
 	}
 	return text

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,82 +14,73 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 )
 
-// flakyWarmer loses a job a given number of times.
+// flakyWarmer is a node that reports some progress and a result, and may stop in between.
 type flakyWarmer struct {
-	control.Warmer
-	loses   int
-	earlier bool // it reports an earlier, finished run instead of an error
-	outage  int  // requests that fail after the first start
-	starts  int
+	result *warm.Status // nil for success
+	outage int          // requests that fail after the first start
+	starts int
 }
 
 var errNodeDown = fmt.Errorf("no response: %w", control.ErrNoNode)
 
-func (f *flakyWarmer) StartWarm(_ context.Context, req control.WarmRequest) (warm.Job, bool, error) {
+func (f *flakyWarmer) Warm(_ context.Context, _ warm.Action, _ *warm.Target, _ map[string]string, report func(*warm.Status) error) error {
 	if f.starts > 0 && f.outage > 0 {
 		f.outage--
-		return warm.Job{}, false, errNodeDown
+		return errNodeDown
 	}
 	f.starts++
-	return warm.Job{ID: req.Spec.ID(), Spec: req.Spec, Started: int64(1000 + f.starts), State: warm.Running}, false, nil
-}
-
-func (f *flakyWarmer) FollowWarm(_ context.Context, id string, report func(warm.Job) error) error {
-	job := warm.Job{ID: id, Started: int64(1000 + f.starts), State: warm.Done}
-	switch {
-	case f.starts == 1 && f.outage > 0:
-		job.State = warm.Running
-		if err := report(job); err != nil {
-			return err
-		}
-		return errNodeDown
-	case f.starts > f.loses:
-	case f.earlier:
-		job.Started = 7
-	default:
-		return errors.New("no such job")
+	time.Sleep(2 * progressInterval)
+	progress := &warm.Status{
+		Name: "id", Phase: warm.PhaseWarming, WantedBytes: 400, CachedBytes: 200, FailedParts: 1, Verifying: true,
+		Shares: []*warmpb.Share{{Node: "n1", WantedBytes: 300, CachedBytes: 100}},
 	}
-	return report(job)
-}
-
-// The result of an earlier run must not be mistaken for that of the lost one.
-func TestLostWarmUpIsRestarted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		for _, tt := range []struct {
-			loses  int
-			ok     bool
-			starts int
-		}{{0, true, 1}, {1, true, 2}, {maxJobStarts - 1, true, maxJobStarts}, {maxJobStarts, false, maxJobStarts}} {
-			for _, earlier := range []bool{true, false} {
-				f := &flakyWarmer{loses: tt.loses, earlier: earlier}
-				if _, err := f.warmUp(t.Context()); (err == nil) != tt.ok || f.starts != tt.starts {
-					t.Errorf("%d disconnects, earlier job exists %v: got %v after %d starts", tt.loses, earlier, err, f.starts)
-				}
-			}
-		}
-	})
+	if err := report(progress); err != nil {
+		return err
+	}
+	if f.outage > 0 {
+		return errNodeDown
+	}
+	return report(cmp.Or(f.result, &warm.Status{Phase: warm.PhaseCached}))
 }
 
 func (f *flakyWarmer) warmUp(ctx context.Context) (stderr string, err error) {
-	o := &warmOptions{spec: warm.Spec{Sources: []string{"s3://b/x"}}, wait: true, interrupt: "detach"}
+	o := &warmOptions{wait: true, perNode: true, interrupt: "detach"}
 	var out, text bytes.Buffer
 	err = o.run(ctx, streams{out: &out, err: &text}, f)
 	return text.String(), err
 }
 
+func TestWarmUpProgressAndExitCodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const progress = "200 B of 400 B cached, 20 B/s, 10s left, 1 failed so far, verifying\n100 B of 300 B on n1, 10 B/s, 20s left\n"
+		for result, want := range map[*warm.Status]int{
+			{Phase: warm.PhaseCached}: 0,
+			{Phase: warm.PhasePartial, MissingCounts: map[string]int64{"forbidden": 1}}: exitPartial,
+			{Phase: warm.PhaseCanceled, Error: "canceled"}:                              exitFailed,
+			{Phase: warm.PhaseWarming}:                                                  exitFailed,
+		} {
+			stderr, err := (&flakyWarmer{result: result}).warmUp(t.Context())
+			if exitCode(t.Context(), err) != want || !strings.Contains(stderr, progress) {
+				t.Errorf("%s: %v, want exit code %d: %s", result.Phase, err, want, stderr)
+			}
+		}
+	})
+}
+
 func TestWarmUpWaitsForRestartingNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		back := &flakyWarmer{outage: 30}
-		if stderr, err := back.warmUp(t.Context()); err != nil || back.starts != 2 || strings.Count(stderr, "not responding") != 1 {
+		if stderr, err := back.warmUp(t.Context()); err != nil || back.starts != 2 || strings.Count(stderr, "node unavailable") != 1 {
 			t.Errorf("%v after %d starts: %s", err, back.starts, stderr)
 		}
 		gone := &flakyWarmer{outage: 100_000}
 		if _, err := gone.warmUp(t.Context()); exitCode(t.Context(), err) != exitFailed || !errors.Is(err, control.ErrNoNode) {
 			t.Errorf("a node that never returns: %v", err)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if stderr, err := (&flakyWarmer{outage: 100_000}).warmUp(ctx); err == nil || !strings.Contains(stderr, "continues: use `shardwell warm --attach") {
 			t.Errorf("interrupted: %v: %s", err, stderr)
@@ -107,13 +99,5 @@ func TestPlanExpandsBraces(t *testing.T) {
 	got, err := expand([]string{"x", "a{1..2}.tar"})
 	if err != nil || !slices.Equal(got, []string{"x", "a1.tar", "a2.tar"}) {
 		t.Errorf("%q, %v", got, err)
-	}
-}
-
-func TestJoinedWarmUpsKeepTheirLimits(t *testing.T) {
-	var text bytes.Buffer
-	(&warmOptions{}).printer(streams{err: &text}).started(warm.Job{ID: "x"}, true)
-	if !strings.Contains(text.String(), "its own --parallel and --max-origin-rate apply") {
-		t.Error(text.String())
 	}
 }

@@ -43,8 +43,8 @@ func runWarmDir(cmd *cobra.Command, s streams, opts *options, args []string) err
 	}
 	defer client.Close()
 	meter := newMeter(s.err, "cached")
-	var last warm.TargetStatus
-	err = client.WarmDir(cmd.Context(), fuse.Canonical(args[0]), func(status warm.TargetStatus) error {
+	last := &warm.Status{}
+	err = client.WarmDir(cmd.Context(), fuse.Canonical(args[0]), func(status *warm.Status) error {
 		last = status
 		meter.set(status.CachedBytes, status.WantedBytes)
 		return nil
@@ -53,7 +53,7 @@ func runWarmDir(cmd *cobra.Command, s streams, opts *options, args []string) err
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(s.out, "%s, %s, cached on %s\n", countObjects(last.Objects), size(last.Bytes),
-		count(last.Nodes, "node"))
+	fmt.Fprintf(s.out, "%s, %s, cached on %s\n", count(int(last.Objects), "object"), size(last.Bytes),
+		count(int(last.Nodes), "node"))
 	return nil
 }

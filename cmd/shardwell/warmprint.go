@@ -1,139 +1,42 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
-	"os"
+	"slices"
 	"strings"
-	"sync/atomic"
 	"text/tabwriter"
 	"time"
 
-	"github.com/vbauerster/mpb/v8"
-	"github.com/vbauerster/mpb/v8/decor"
-	"golang.org/x/sys/unix"
-
 	"github.com/shardwell/shardwell/base/printable"
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
-// progressLineInterval is the period of progress lines when there is no terminal.
-const progressLineInterval = 5 * time.Second
-
-// A warmPrinter shows the progress of a warm-up as JSON, progress bars or lines.
-type warmPrinter struct {
-	s            streams
-	json         *json.Encoder // nil without --json
-	perNode      bool
-	bars         *mpb.Progress // nil without a terminal
-	bar          *bar
-	nodes        map[string]*bar
-	begin        time.Time // time of the first update
-	initialBytes int64     // bytes done at that time
-	next         time.Time // time of the next progress line
+// printWarmJSON prints a status as one line.
+func printWarmJSON(out io.Writer, status *warm.Status) error {
+	return json.NewEncoder(out).Encode(report.JSON(status))
 }
 
-func (o *warmOptions) printer(s streams) *warmPrinter {
-	w := &warmPrinter{s: s, perNode: o.perNode, nodes: make(map[string]*bar)}
-	if o.asJSON {
-		w.json = json.NewEncoder(s.out)
-	} else if f, ok := fileOf(s.err); ok && canDrawBars(f) {
-		w.bars = mpb.New(mpb.WithOutput(f), mpb.WithWidth(48))
+// showProgress updates the total and, with --per-node, the share of each node.
+func (o *warmOptions) showProgress(total *meter, status *warm.Status) {
+	note := failures(status.FailedParts)
+	if status.Verifying {
+		note += ", verifying"
 	}
-	return w
-}
-
-// fileOf returns the file that a stream writes to. Text that goes directly to it is not escaped.
-func fileOf(w io.Writer) (*os.File, bool) {
-	if escaping, ok := w.(*printable.Writer); ok {
-		w = escaping.Unwrap()
-	}
-	f, ok := w.(*os.File)
-	return f, ok
-}
-
-func isTerminal(f *os.File) bool {
-	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
-	return err == nil
-}
-
-// canDrawBars reports whether f is a terminal with a known size, which some containers lack.
-func canDrawBars(f *os.File) bool {
-	size, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ)
-	return err == nil && isTerminal(f) && size.Row > 0 && size.Col > 0
-}
-
-// A warmEvent is one line of --json output.
-type warmEvent struct {
-	Event   string        `json:"event"` // started, progress, ended, missing or summary
-	Job     *warm.Job     `json:"job,omitempty"`
-	Joined  bool          `json:"joined,omitempty"` // the job was already running
-	Missing *warm.Missing `json:"missing,omitempty"`
-	Summary *warm.Summary `json:"summary,omitempty"`
-}
-
-func (w *warmPrinter) started(job warm.Job, joined bool) {
-	switch {
-	case w.json != nil:
-		_ = w.json.Encode(warmEvent{Event: "started", Job: &job, Joined: joined})
-	case joined:
-		fmt.Fprintf(w.s.err, "joined running warm-up %s; its own --parallel and --max-origin-rate apply\n", job.ID)
-	default:
-		fmt.Fprintf(w.s.err, "warm-up %s started\n", job.ID)
-	}
-}
-
-func (w *warmPrinter) progress(job warm.Job) {
-	p := job.Progress
-	now := time.Now()
-	switch {
-	case job.State.Ended():
-		return
-	case w.json != nil:
-		_ = w.json.Encode(warmEvent{Event: "progress", Job: &job})
-		return
-	case p.Objects == 0:
-		return // the sources are still being resolved
-	case w.begin.IsZero():
-		w.begin, w.initialBytes = now, p.DoneBytes
-	}
-	if w.bars != nil {
-		w.drawBars(p)
+	total.note.Store(note)
+	total.set(status.CachedBytes, status.WantedBytes)
+	if !o.perNode {
 		return
 	}
-	if now.Before(w.next) {
-		return
+	for _, share := range status.Shares {
+		m := total.part("on " + printable.String(share.Node))
+		m.note.Store(failures(share.FailedParts))
+		m.set(share.CachedBytes, share.WantedBytes)
 	}
-	w.next = now.Add(progressLineInterval)
-	fmt.Fprintln(w.s.err, w.line(p, now))
-	for _, n := range p.Nodes {
-		if w.perNode {
-			fmt.Fprintf(w.s.err, "  %s: %s of %s%s\n", printable.String(n.Node), size(n.DoneBytes), size(n.Bytes),
-				failures(n.Failed))
-		}
-	}
-}
-
-func (w *warmPrinter) line(p warm.Progress, now time.Time) string {
-	if p.Checking {
-		return fmt.Sprintf("%s of %s cached, verifying%s", size(p.DoneBytes), size(p.Bytes), failures(p.FailedParts))
-	}
-	left := "?"
-	rate := float64(p.DoneBytes-w.initialBytes) / max(1e-3, now.Sub(w.begin).Seconds())
-	if rate > 0 {
-		left = time.Duration(float64(p.Bytes-p.DoneBytes) / rate * float64(time.Second)).Round(time.Second).String()
-	}
-	return fmt.Sprintf("%s of %s, %s/s, %s left%s", size(p.DoneBytes), size(p.Bytes), size(int64(rate)), left,
-		failures(p.FailedParts))
-}
-
-// countObjects says how many there are.
-func countObjects(n int64) string {
-	if n == 1 {
-		return "1 object"
-	}
-	return fmt.Sprintf("%d objects", n)
 }
 
 func failures(n int64) string {
@@ -143,130 +46,54 @@ func failures(n int64) string {
 	return fmt.Sprintf(", %d failed so far", n)
 }
 
-// drawBars updates the total bar and, with --per-node, one bar for each node.
-func (w *warmPrinter) drawBars(p warm.Progress) {
-	if w.bar == nil {
-		w.bar = w.newBar("all", p.Bytes)
-	}
-	w.bar.set(p.DoneBytes, p.Bytes, p.FailedParts, p.Checking)
-	for _, n := range p.Nodes {
-		if !w.perNode {
-			break
+// printMissing prints a tab-separated line for each missing part: reason, node, URI, chunk and detail.
+func printMissing(out io.Writer, status *warm.Status) error {
+	for _, m := range status.Missing {
+		chunk := "-"
+		if m.Chunk != nil {
+			chunk = fmt.Sprint(*m.Chunk)
 		}
-		if w.nodes[n.Node] == nil {
-			w.nodes[n.Node] = w.newBar(printable.String(n.Node), n.Bytes)
-		}
-		w.nodes[n.Node].set(n.DoneBytes, n.Bytes, n.Failed, false)
-	}
-}
-
-type bar struct {
-	*mpb.Bar
-	failed   atomic.Int64 // parts
-	checking atomic.Bool
-}
-
-func (b *bar) set(done, of, failed int64, checking bool) {
-	b.failed.Store(failed)
-	b.checking.Store(checking)
-	b.SetTotal(of, false)
-	b.SetCurrent(done)
-}
-
-// tail returns the text after the bar.
-func (b *bar) tail(decor.Statistics) string {
-	text := failures(b.failed.Load())
-	if b.checking.Load() {
-		text += ", checking"
-	}
-	return text
-}
-
-func (w *warmPrinter) newBar(name string, bytes int64) *bar {
-	b := &bar{}
-	b.Bar = w.bars.AddBar(
-		bytes,
-		mpb.PrependDecorators(decor.Name(name, decor.WCSyncSpaceR),
-			decor.CountersKibiByte("% .1f / % .1f", decor.WCSyncSpace)),
-		mpb.AppendDecorators(decor.NewPercentage("%d", decor.WCSyncSpace),
-			decor.AverageSpeed(decor.SizeB1024(0), "% .1f", decor.WCSyncSpace),
-			decor.AverageETA(decor.ET_STYLE_GO, decor.WCSyncSpace), decor.Any(b.tail)),
-	)
-	return b
-}
-
-// stop stops drawing the bars.
-func (w *warmPrinter) stop() {
-	if w.bars == nil {
-		return
-	}
-	for _, bar := range w.nodes {
-		bar.Abort(false)
-	}
-	if w.bar != nil {
-		w.bar.Abort(false)
-	}
-	w.bars.Wait()
-}
-
-// ended prints the result of a job. Missing parts go to standard output.
-func (w *warmPrinter) ended(job warm.Job) error {
-	if w.json != nil {
-		return w.json.Encode(warmEvent{Event: "ended", Job: &job})
-	}
-	for _, m := range job.Missing {
-		if err := w.missing(m); err != nil {
+		_, err := fmt.Fprintf(out, "%s\t%s\t%s\t%s\t%s\n", m.Reason, dash(m.Node), m.Uri, chunk, oneLine(m.Detail))
+		if err != nil {
 			return err
 		}
-	}
-	if job.Truncated {
-		fmt.Fprintf(w.s.err, "showing %d of %d; --check lists all\n", len(job.Missing), job.MissingCount())
-	}
-	p := job.Progress
-	if job.State == warm.Done || job.State == warm.Partial {
-		took := time.Duration(job.Ended - job.Started).Round(10 * time.Millisecond)
-		fmt.Fprintf(w.s.err, "%s: %s of %s cached, %s fetched in %v\n", countObjects(p.Objects), size(p.DoneBytes),
-			size(p.Bytes), size(min(p.FetchedBytes, p.DoneBytes)), took)
-	}
-	if p.Objects > 0 && p.Parts == 0 && job.State == warm.Done {
-		fmt.Fprintln(w.s.err, "the selected nodes own none of the data")
-	}
-	if job.PinnedUntil > 0 {
-		fmt.Fprintf(w.s.err, "pinned until %s\n", time.Unix(0, job.PinnedUntil).Format(time.DateTime))
 	}
 	return nil
 }
 
-// missing prints a tab-separated line: reason, node, URI, chunk and detail.
-func (w *warmPrinter) missing(m warm.Missing) error {
-	if w.json != nil {
-		return w.json.Encode(warmEvent{Event: "missing", Missing: &m})
+// printLoaded prints the result of a warm-up. Missing parts go to standard output.
+func printLoaded(s streams, result *warm.Status, took time.Duration) error {
+	if err := printMissing(s.out, result); err != nil {
+		return err
 	}
-	part := "-"
-	if m.Chunk != nil {
-		part = fmt.Sprint(*m.Chunk)
+	if total := countMissing(result); total > len(result.Missing) {
+		fmt.Fprintf(s.err, "showing %d of %d; --check lists all\n", len(result.Missing), total)
 	}
-	_, err := fmt.Fprintln(w.s.out,
-		strings.Join([]string{string(m.Reason), dash(m.Node), printable.String(m.URI), part, oneLine(m.Detail)}, "\t"))
-	return err
+	fmt.Fprintf(s.err, "%s: %s of %s cached, %s fetched in %v\n", count(int(result.Objects), "object"),
+		size(result.CachedBytes), size(result.WantedBytes), size(min(result.FetchedBytes, result.CachedBytes)),
+		took.Round(10*time.Millisecond))
+	if result.Objects > 0 && len(result.Shares) == 0 {
+		fmt.Fprintln(s.err, "the selected nodes own none of the data")
+	}
+	if result.PinnedUntil != nil {
+		fmt.Fprintf(s.err, "pinned until %s\n", result.PinnedUntil.AsTime().Local().Format(time.DateTime))
+	}
+	return nil
 }
 
-// summary prints the result of an action.
-func (w *warmPrinter) summary(sum warm.Summary, action warm.Action) error {
-	if w.json != nil {
-		return w.json.Encode(warmEvent{Event: "summary", Summary: &sum})
-	}
-	fmt.Fprintf(w.s.err, "%s, %s", countObjects(sum.Objects), size(sum.Bytes))
+// printApplied prints the result of an action that fetches nothing.
+func printApplied(s streams, result *warm.Status, action warm.Action) error {
+	fmt.Fprintf(s.err, "%s, %s", count(int(result.Objects), "object"), size(result.Bytes))
 	switch action {
 	case warm.Check:
-		fmt.Fprintf(w.s.err, "; %s cached\n", size(sum.CachedBytes))
+		fmt.Fprintf(s.err, "; %s cached\n", size(result.CachedBytes))
 	case warm.Evict:
-		fmt.Fprintf(w.s.err, "; %s released; %s\n", size(sum.CachedBytes), pins(sum))
+		fmt.Fprintf(s.err, "; %s released; %s\n", size(result.CachedBytes), pins(result))
 	case warm.Unpin:
-		fmt.Fprintf(w.s.err, "; %s\n", pins(sum))
+		fmt.Fprintf(s.err, "; %s\n", pins(result))
 	default:
-		fmt.Fprintln(w.s.err)
-		return printPlan(w.s.out, sum)
+		fmt.Fprintln(s.err)
+		return printPlan(s.out, result)
 	}
 	return nil
 }
@@ -274,31 +101,28 @@ func (w *warmPrinter) summary(sum warm.Summary, action warm.Action) error {
 const maxPinsShown = 3
 
 // pins describes the removed pins and the overlapping ones that remain.
-func pins(sum warm.Summary) string {
+func pins(result *warm.Status) string {
 	text := "no matching pins"
-	if sum.Unpinned > 0 {
+	if result.Unpinned > 0 {
 		text = "pins removed"
 	}
-	if len(sum.Pins) == 0 {
+	if len(result.OtherPins) == 0 {
 		return text
 	}
-	var names []string
-	for _, uri := range sum.Pins[:min(len(sum.Pins), maxPinsShown)] {
-		names = append(names, printable.String(uri))
-	}
-	if more := len(sum.Pins) - len(names); more > 0 {
+	names := slices.Clone(result.OtherPins[:min(len(result.OtherPins), maxPinsShown)])
+	if more := len(result.OtherPins) - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("%d more", more))
 	}
 	return text + "; still protected by the pin of " + strings.Join(names, ", ")
 }
 
-func printPlan(out io.Writer, sum warm.Summary) error {
+func printPlan(out io.Writer, result *warm.Status) error {
 	t := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintf(t, "NODE\tPARTS\tSIZE\n")
-	for _, n := range sum.Nodes {
-		fmt.Fprintf(t, "%s\t%d\t%s\n", printable.String(n.Node), n.Parts, size(n.Bytes))
+	for _, n := range result.Shares {
+		fmt.Fprintf(t, "%s\t%d\t%s\n", printable.String(n.Node), n.Parts, size(n.WantedBytes))
 	}
-	for i, n := range sum.Shortfalls {
+	for i, n := range result.Shortfalls {
 		if i == 0 {
 			fmt.Fprintf(t, "\nFULL NODE\tNEEDED\tAVAILABLE\n")
 		}
@@ -312,35 +136,21 @@ func printPlan(out io.Writer, sum warm.Summary) error {
 	return t.Flush()
 }
 
-func printJobs(out io.Writer, jobs []warm.Job, asJSON bool) error {
-	if asJSON {
-		enc := json.NewEncoder(out)
-		for _, job := range jobs {
-			if err := enc.Encode(job); err != nil {
-				return err
-			}
-		}
-		return nil
+// printRunning implements --list.
+func (o *warmOptions) printRunning(ctx context.Context, out io.Writer, w control.Warmer) error {
+	if o.asJSON {
+		return w.Warm(ctx, warm.List, o.target, nil, func(s *warm.Status) error { return printWarmJSON(out, s) })
 	}
 	t := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	fmt.Fprintf(t, "ID\tSTATE\tSTARTED\tDONE\tTOTAL\tFAILED\tCOORDINATOR\tSOURCES\n")
-	for _, job := range jobs {
-		what := strings.Join(job.Spec.Sources, " ")
-		if job.Spec.ListSum != "" {
-			what = strings.TrimSpace(what + " (a list)")
-		}
-		fmt.Fprintf(
-			t,
-			"%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\n",
-			job.ID,
-			job.State,
-			time.Unix(0, job.Started).Format(time.DateTime),
-			size(job.Progress.DoneBytes),
-			size(job.Progress.Bytes),
-			job.Progress.FailedParts,
-			dash(job.Coordinator),
-			printable.String(what),
-		)
+	fmt.Fprintf(t, "ID\tSTARTED\tDONE\tTOTAL\tFAILED\tCOORDINATOR\tSOURCES\n")
+	err := w.Warm(ctx, warm.List, o.target, nil, func(s *warm.Status) error {
+		_, err := fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%s\t%s\n", s.Name,
+			s.Started.AsTime().Local().Format(time.DateTime), size(s.CachedBytes), size(s.WantedBytes), s.FailedParts,
+			dash(s.Coordinator), printable.String(s.Description))
+		return err
+	})
+	if err != nil {
+		return err
 	}
 	return t.Flush()
 }

@@ -41,7 +41,7 @@ func (r *reconciler) checkCount(ctx context.Context, ds *v1alpha1.Dataset) error
 		}
 	}
 	if older >= maxNamespaceDatasets {
-		return rejectf(string(warm.PhaseLimitExceeded), "namespace %q has more than %d Datasets: delete some",
+		return rejectf(warm.PhaseLimitExceeded, "namespace %q has more than %d Datasets: delete some",
 			ds.Namespace, maxNamespaceDatasets)
 	}
 	return nil

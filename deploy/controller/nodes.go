@@ -47,7 +47,7 @@ func (r *reconciler) selectNodes(ctx context.Context, s *v1alpha1.NodeSelector) 
 	}
 	nodes, err := r.listNodes(ctx, selector)
 	if err == nil && len(nodes) == 0 {
-		return nil, rejectf(string(warm.PhaseNoNodes), "no node matches warm.nodeSelector")
+		return nil, rejectf(warm.PhaseNoNodes, "no node matches warm.nodeSelector")
 	}
 	for _, node := range nodes {
 		names = append(names, node.Name)

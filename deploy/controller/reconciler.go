@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/wait"
@@ -45,7 +46,7 @@ const (
 
 // Cluster is the part of the nodes' API that the controller uses. [kubernetes.Client] implements it.
 type Cluster interface {
-	Sync(context.Context, warm.Target, kubernetes.Access) (warm.TargetStatus, error)
+	Sync(context.Context, *warm.Target, kubernetes.Access) (*warm.Status, error)
 	Release(ctx context.Context, name string) error
 	Targets(context.Context) ([]string, error)
 }
@@ -168,42 +169,42 @@ func (r *reconciler) sync(ctx context.Context, ds *v1alpha1.Dataset) (time.Durat
 	}
 	state.verified()
 	if status.Phase == warm.PhaseRestarting && wasReady(ds, status) {
-		return status.NextSync, nil // restarting nodes keep their copies, and so their labels
+		return status.NextSync.AsDuration(), nil // restarting nodes keep their copies, and so their labels
 	}
 	setVerified(ds, status)
 	if r.cfg.LabelNodes && ds.Spec.Warm.EveryNode {
 		ds.Status.NodeLabel = nodeLabel(name)
 	}
-	return status.NextSync, r.setLabels(ctx, name, status.FullCopies)
+	return status.NextSync.AsDuration(), r.setLabels(ctx, name, status.FullCopies)
 }
 
 func (r *reconciler) syncTarget(
 	ctx context.Context, ds *v1alpha1.Dataset, state *datasetState,
-) (warm.TargetStatus, error) {
+) (*warm.Status, error) {
 	limit, ok := r.cfg.Limits[ds.Namespace]
 	if !ok {
 		limit = r.cfg.Limits["*"]
 	}
 	if limit == 0 {
-		return warm.TargetStatus{}, rejectf(string(warm.PhaseLimitExceeded),
+		return nil, rejectf(warm.PhaseLimitExceeded,
 			"namespace %q has no cache space for Datasets: %s", ds.Namespace, limitHint)
 	}
 	if err := r.checkCount(ctx, ds); err != nil {
-		return warm.TargetStatus{}, err
+		return nil, err
 	}
 	access, err := r.admit(ctx, ds, &state.token)
 	if err != nil {
-		return warm.TargetStatus{}, err
+		return nil, err
 	}
 	policy := ds.Spec.Warm
 	nodes, err := r.selectNodes(ctx, policy.NodeSelector)
 	if err != nil {
-		return warm.TargetStatus{}, err
+		return nil, err
 	}
-	return r.cluster.Sync(ctx, warm.Target{
+	return r.cluster.Sync(ctx, &warm.Target{
 		Name:     client.ObjectKeyFromObject(ds).String(),
 		Revision: fmt.Sprintf("%s/%d/%s", ds.UID, ds.Generation, fingerprint(access)),
-		Replicas: int(policy.Replicas), EveryNode: policy.EveryNode, Nodes: nodes, Pin: policy.Pin,
-		RefreshInterval: policy.RefreshInterval.Duration, LimitBytes: limit,
+		Replicas: int64(policy.Replicas), EveryNode: policy.EveryNode, Nodes: nodes, Pin: policy.Pin,
+		RefreshInterval: durationpb.New(policy.RefreshInterval.Duration), LimitBytes: limit,
 	}, access)
 }

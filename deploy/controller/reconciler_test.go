@@ -32,13 +32,13 @@ type fixture struct {
 	*reconciler
 	t        *testing.T
 	recorder *events.FakeRecorder
-	targets  map[string]warm.Target
+	targets  map[string]*warm.Target
 	access   kubernetes.Access
-	status   warm.TargetStatus
+	status   *warm.Status
 	err      error
 }
 
-func (f *fixture) Sync(_ context.Context, t warm.Target, a kubernetes.Access) (warm.TargetStatus, error) {
+func (f *fixture) Sync(_ context.Context, t *warm.Target, a kubernetes.Access) (*warm.Status, error) {
 	f.targets[t.Name], f.access = t, a
 	return f.status, f.err
 }
@@ -65,8 +65,8 @@ func newFixture(t *testing.T, change func(*v1alpha1.DatasetSpec)) *fixture {
 	if change != nil {
 		change(&ds.Spec)
 	}
-	f := &fixture{t: t, recorder: events.NewFakeRecorder(100), targets: make(map[string]warm.Target)}
-	f.status = warm.TargetStatus{Phase: warm.PhaseCached, Objects: 2, Bytes: 2048, WantedBytes: 4096, CachedBytes: 4096}
+	f := &fixture{t: t, recorder: events.NewFakeRecorder(100), targets: make(map[string]*warm.Target)}
+	f.status = &warm.Status{Phase: warm.PhaseCached, Objects: 2, Bytes: 2048, WantedBytes: 4096, CachedBytes: 4096}
 	f.reconciler = &reconciler{
 		cluster: f, events: f.recorder,
 		cfg: Config{Limits: Limits{"*": 1, "team": 1 << 30}, VerifyInterval: time.Minute, LabelNodes: true,
@@ -116,7 +116,7 @@ func TestRejectedDatasetsAreReleased(t *testing.T) {
 		"InsufficientNodes":      onPool("none"),
 	} {
 		f := newFixture(t, change)
-		f.targets[testName.String()] = warm.Target{}
+		f.targets[testName.String()] = &warm.Target{}
 		f.reconcile("False/" + reason)
 		f.expect(reason+": targets", len(f.targets), 0)
 		f.expect(reason+": URI sent to the nodes", f.access.URI, "")
@@ -235,7 +235,7 @@ func TestDeletedDatasetIsCleanedUp(t *testing.T) {
 	f.findOrphans(t.Context(), func(req reconcile.Request) { t.Errorf("%v is not an orphan", req) })
 
 	f.expect("Delete", f.api.Delete(t.Context(), ds), nil)
-	f.targets = map[string]warm.Target{"team/unlabeled": {}}
+	f.targets = map[string]*warm.Target{"team/unlabeled": {}}
 	f.findOrphans(t.Context(), func(req reconcile.Request) { f.Reconcile(t.Context(), req) })
 	f.expect("labels after deletion", labels(), "map[pool:gpu]")
 	f.expect("targets after deletion", len(f.targets), 0)

@@ -17,7 +17,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
-// Condition reasons in addition to the values of warm.Phase.
+// Condition reasons in addition to the phases of package warm.
 const (
 	reasonNoCredentials = "CredentialsUnavailable"
 	reasonNotAllowed    = "NotAllowed"
@@ -32,7 +32,7 @@ const (
 	maxMessageBytes = 1024 // the API server's limit for an event
 )
 
-var phaseMessages = map[warm.Phase]string{
+var phaseMessages = map[string]string{
 	warm.PhasePending:    "listing and verifying the source",
 	warm.PhaseWarming:    "loading the data into the cache",
 	warm.PhaseCached:     "all requested copies are cached",
@@ -59,7 +59,7 @@ func setRejected(ds *v1alpha1.Dataset, r *rejection) {
 
 // setUnverified records that the nodes have no result yet, or that err prevented a request.
 func setUnverified(ds *v1alpha1.Dataset, err error) {
-	reason, message := string(warm.PhasePending), phaseMessages[warm.PhasePending]
+	reason, message := warm.PhasePending, phaseMessages[warm.PhasePending]
 	if err != nil {
 		reason = reasonUnverified
 		message = firstMessage(ds, v1alpha1.ConditionReady, reasonUnverified, err.Error())
@@ -68,12 +68,12 @@ func setUnverified(ds *v1alpha1.Dataset, err error) {
 }
 
 // wasReady reports whether ds is Ready for its current spec and for the listing that s describes.
-func wasReady(ds *v1alpha1.Dataset, s warm.TargetStatus) bool {
+func wasReady(ds *v1alpha1.Dataset, s *warm.Status) bool {
 	return meta.IsStatusConditionTrue(ds.Status.Conditions, v1alpha1.ConditionReady) &&
 		ds.Status.ObservedGeneration == ds.Generation && ds.Status.Objects == s.Objects && ds.Status.Bytes == s.Bytes
 }
 
-func setVerified(ds *v1alpha1.Dataset, s warm.TargetStatus) {
+func setVerified(ds *v1alpha1.Dataset, s *warm.Status) {
 	percent := func(bytes int64) int32 { return int32(100 * float64(bytes) / float64(max(1, s.WantedBytes))) }
 	ds.Status = v1alpha1.DatasetStatus{
 		Conditions: ds.Status.Conditions, Objects: s.Objects, Bytes: s.Bytes, Nodes: int32(s.Nodes),
@@ -93,9 +93,9 @@ func setVerified(ds *v1alpha1.Dataset, s warm.TargetStatus) {
 	case s.Phase == warm.PhaseLimitExceeded:
 		message = s.Error
 	case s.Error != "":
-		message = firstMessage(ds, v1alpha1.ConditionReady, string(s.Phase), s.Error)
+		message = firstMessage(ds, v1alpha1.ConditionReady, s.Phase, s.Error)
 	}
-	setCondition(ds, v1alpha1.ConditionReady, ready, string(s.Phase), message)
+	setCondition(ds, v1alpha1.ConditionReady, ready, s.Phase, message)
 	if s.ListError == "" {
 		setCondition(ds, v1alpha1.ConditionRefreshed, metav1.ConditionTrue, reasonListed,
 			"the latest listing of the source succeeded")
@@ -136,7 +136,7 @@ func (r *reconciler) saveStatus(ctx context.Context, stored, ds *v1alpha1.Datase
 		if old := meta.FindStatusCondition(stored.Status.Conditions, c.Type); old != nil && old.Reason == c.Reason {
 			continue
 		}
-		switch warm.Phase(c.Reason) {
+		switch c.Reason {
 		case reasonListed, warm.PhasePending:
 		case warm.PhaseWarming, warm.PhaseRestarting, warm.PhaseCached:
 			r.events.Eventf(ds, nil, corev1.EventTypeNormal, c.Reason, "Warm", "%s", c.Message)

@@ -57,20 +57,13 @@ func (x *broadcaster) owner(key string) (int, error) {
 		return 0, err
 	}
 	for line := range strings.Lines(r.Stdout) {
-		var e struct {
-			Summary struct {
-				Nodes []struct {
-					Node  string
-					Parts int
-				}
-			}
-		}
+		var e struct{ Shares []struct{ Node string } }
 		if err := json.Unmarshal([]byte(line), &e); err != nil {
 			return 0, fmt.Errorf("shardwell warm --dry-run --json: %w in %s", err, line)
 		}
-		for _, n := range e.Summary.Nodes {
+		for _, n := range e.Shares {
 			i := slices.IndexFunc(x.c.Nodes, func(c *cluster.Node) bool { return c.Name == n.Node })
-			if n.Parts > 0 && i >= 0 {
+			if i >= 0 {
 				return i, nil
 			}
 		}

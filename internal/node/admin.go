@@ -38,7 +38,7 @@ func (n *Node) openAdmin() (err error) {
 	report.RegisterReporterServer(n.rpc, n.admin)
 	doctor.ServeProbes(n.rpc, n.forDoctor)
 	n.console = console.NewCollector(
-		console.Config{Endpoint: n.rpc, Status: n.admin.Status, Pins: n.policy.Registry.Pins, Jobs: n.warm.Jobs})
+		console.Config{Endpoint: n.rpc, Status: n.admin.Status, Pins: n.policy.Registry.Pins, WarmUps: n.warm.Running})
 	password := ""
 	if n.cfg.ConsolePasswordFile != "" {
 		password, err = console.ReadPassword(n.cfg.ConsolePasswordFile)

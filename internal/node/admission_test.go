@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/auth"
@@ -57,15 +59,15 @@ func TestWhatFitsTheDryRunFitsTheCache(t *testing.T) {
 				}
 			})
 			n := nodes[0]
-			mounted := warm.Spec{Sources: []string{"s3://data/mounted/"}}
-			n.warmUp(t, mounted, warm.Done)
+			mounted := &warm.Target{Sources: []string{"s3://data/mounted/"}}
+			n.warmUp(t, mounted, warm.PhaseCached)
 			bucket := bucketOf(t, n)
 			defer n.policy.Registry.Claim(t.Context(), dataset.Rule{
 				Dataset: evict.Dataset{Origin: bucket.Origin, Bucket: bucket.Name, Prefix: "mounted/"},
 				Policy:  []evict.Policy{evict.Epoch, evict.LRU}[rng.IntN(2)],
 			})()
 			idle, _ := largestThatFits(t, n, "idle/", generatedCount(files, "idle/"))
-			n.warmUp(t, idle, warm.Done)
+			n.warmUp(t, idle, warm.PhaseCached)
 			time.Sleep(dataset.ReleaseDelay) // the job's claim lingers
 
 			spec, fits := largestThatFits(t, n, "new/", count)
@@ -73,11 +75,11 @@ func TestWhatFitsTheDryRunFitsTheCache(t *testing.T) {
 			if fits == count {
 				t.Fatal("the dry run accepts more than the caches' size")
 			}
-			spec.Pin = time.Hour
-			n.warmUp(t, spec, warm.Done)
-			for _, spec := range []warm.Spec{mounted, spec} {
-				if sum := n.apply(t, warm.Check, spec); sum.Missing > 0 {
-					t.Errorf("%s: %d parts are missing", spec.Sources, sum.Missing)
+			spec.PinFor = durationpb.New(time.Hour)
+			n.warmUp(t, spec, warm.PhaseCached)
+			for _, spec := range []*warm.Target{mounted, spec} {
+				if sum := n.apply(t, warm.Check, spec); len(sum.MissingCounts) > 0 {
+					t.Errorf("%s: %d parts are missing", spec.Sources, len(sum.MissingCounts))
 				}
 			}
 		})
@@ -101,10 +103,10 @@ func bucketOf(t *testing.T, n *running) objstore.Bucket {
 }
 
 // largestThatFits returns the spec for the most files under prefix that the dry run accepts.
-func largestThatFits(t *testing.T, n *running, prefix string, count int) (_ warm.Spec, fits int) {
+func largestThatFits(t *testing.T, n *running, prefix string, count int) (_ *warm.Target, fits int) {
 	t.Helper()
-	upTo := func(last int) warm.Spec {
-		return warm.Spec{Sources: []string{fmt.Sprintf("s3://data/%s{0000..%04d}", prefix, last)}}
+	upTo := func(last int) *warm.Target {
+		return &warm.Target{Sources: []string{fmt.Sprintf("s3://data/%s{0000..%04d}", prefix, last)}}
 	}
 	fits = sort.Search(count, func(last int) bool { return len(n.apply(t, warm.Plan, upTo(last)).Shortfalls) > 0 })
 	if fits == 0 {

@@ -12,9 +12,9 @@ func TestBroadcastsAreCountedFromAnEviction(t *testing.T) {
 	t.Parallel()
 	o := newOrigin(t, map[string][]byte{"large": randomBytes(4<<20, 1)})
 	nodes := startCluster(t, o.URL(), 2, nil)
-	spec := warm.Spec{Sources: wholeBucket, EveryNode: true}
+	spec := &warm.Target{Sources: wholeBucket, EveryNode: true}
 	for round := range 3 {
-		nodes[0].warmUp(t, spec, warm.Done)
+		nodes[0].warmUp(t, spec, warm.PhaseCached)
 		st, err := nodes[1].Status(t.Context())
 		if err != nil || len(st.Broadcasts) != 1 || st.Broadcasts[0].OriginCopies != 1 || st.Broadcasts[0].NodesDone != 2 {
 			t.Errorf("round %d: %+v, %v", round, st.Broadcasts, err)

@@ -307,7 +307,6 @@ func (n *Node) buildLoaders() error {
 	})
 	n.warm = warm.New(warm.Config{
 		Endpoint:     n.rpc,
-		Overlay:      n.overlay,
 		Members:      n.cluster.Group.Members,
 		Policy:       n.policy,
 		Pull:         n.pull,

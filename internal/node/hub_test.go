@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/disk"
@@ -93,7 +94,7 @@ func TestHubCommitsShareUnchangedFiles(t *testing.T) {
 	weights, replaced := randomBytes(3<<20, 1), randomBytes(5000, 2)
 	first := map[string][]byte{"weights": weights, "README.md": replaced}
 	old := "hf://org/model@" + hub.Commit(first)
-	nodes[0].warmUp(t, warm.Spec{Sources: []string{old + "/"}}, warm.Done)
+	nodes[0].warmUp(t, &warm.Target{Sources: []string{old + "/"}}, warm.PhaseCached)
 	second := map[string][]byte{"weights": weights, "README.md": randomBytes(5000, 3)}
 	current := "hf://org/model@" + hub.Commit(second)
 	everyNodeReads(t, []string{nodes[0].mountOn(t, current), nodes[1].mountOn(t, current)}, second)
@@ -102,9 +103,9 @@ func TestHubCommitsShareUnchangedFiles(t *testing.T) {
 	}
 
 	// The weights are stored under the old commit, but the pin of the new one keeps them.
-	nodes[0].warmUp(t, warm.Spec{Sources: []string{current + "/"}, Pin: time.Hour}, warm.Done)
-	nodes[0].apply(t, warm.Evict, warm.Spec{Sources: []string{old + "/"}})
-	if sum := nodes[0].apply(t, warm.Check, warm.Spec{Sources: []string{current + "/"}}); sum.Missing > 0 {
+	nodes[0].warmUp(t, &warm.Target{Sources: []string{current + "/"}, PinFor: durationpb.New(time.Hour)}, warm.PhaseCached)
+	nodes[0].apply(t, warm.Evict, &warm.Target{Sources: []string{old + "/"}})
+	if sum := nodes[0].apply(t, warm.Check, &warm.Target{Sources: []string{current + "/"}}); len(sum.MissingCounts) > 0 {
 		t.Errorf("evicting the old commit left %+v of the pinned one", sum)
 	}
 	nodes[0].bytesOnDisk(t, func(e disk.Entry) bool {
@@ -123,10 +124,10 @@ func TestHubDatasetPinsOnlyItsOwnFiles(t *testing.T) {
 	access := kubernetes.Access{URI: "hf://org/model@" + hub.Commit(map[string][]byte{"replaced": randomBytes(5000, 3)})}
 	access.Tenant.Name = "team"
 	client := n.remoteClient(t, n.cluster.keys.TLS())
-	target := warm.Target{Name: "team", Pin: true, RefreshInterval: time.Hour, LimitBytes: 1 << 30}
+	target := &warm.Target{Name: "team", Pin: true, RefreshInterval: durationpb.New(time.Hour), LimitBytes: 1 << 30}
 	until(t, "the Dataset is cached", func() bool {
 		status, _ := client.Sync(t.Context(), target, access)
-		return status.Phase == warm.PhaseCached
+		return status.GetPhase() == warm.PhaseCached
 	})
 
 	// A mount of the old commit has a quota that nothing fits.

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
@@ -29,7 +31,7 @@ func TestPinnedHubRepositorySurvivesOutage(t *testing.T) {
 	files := map[string][]byte{"config.json": []byte("{}"), "weights/a": randomBytes(5000, 1)}
 	commit := hub.Commit(files)
 	nodes := startCluster(t, "http://unused.invalid", 3, shortTimers)
-	nodes[0].warmUp(t, warm.Spec{Sources: []string{"hf://org/model/"}, Pin: time.Hour}, warm.Done)
+	nodes[0].warmUp(t, &warm.Target{Sources: []string{"hf://org/model/"}, PinFor: durationpb.New(time.Hour)}, warm.PhaseCached)
 	hub.Stop()
 	for _, n := range nodes {
 		everyNodeReads(t, []string{n.mountOn(t, "hf://org/model@"+commit), n.mountOn(t, "hf://org/model")}, files)
@@ -54,7 +56,7 @@ func TestPinSurvivesRestartWithoutStoreAndCredentials(t *testing.T) {
 		t.Fatal(err)
 	}
 	n := start(t, cfg)
-	n.warmUp(t, warm.Spec{Sources: wholeBucket, Pin: time.Hour}, warm.Done)
+	n.warmUp(t, &warm.Target{Sources: wholeBucket, PinFor: durationpb.New(time.Hour)}, warm.PhaseCached)
 	front.Close()
 	if err := errors.Join(n.stop(), os.Remove(keys)); err != nil {
 		t.Fatal(err)

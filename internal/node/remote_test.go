@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
@@ -37,13 +39,13 @@ func (r *running) remoteClient(t *testing.T, credentials *mtls.Credentials) *kub
 }
 
 // syncTarget polls a new target over the network until its first pass has ended.
-func (r *running) syncTarget(t *testing.T, name string, a kubernetes.Access, want warm.Phase) (s warm.TargetStatus) {
+func (r *running) syncTarget(t *testing.T, name string, a kubernetes.Access, want string) (s *warm.Status) {
 	t.Helper()
 	c := r.remoteClient(t, r.cluster.keys.TLS())
 	a.Tenant.Name = name
 	until(t, "the pass ends", func() bool {
-		s, _ = c.Sync(t.Context(), warm.Target{Name: name, RefreshInterval: time.Hour, LimitBytes: 1 << 30}, a)
-		return s.NextSync > 0
+		s, _ = c.Sync(t.Context(), &warm.Target{Name: name, RefreshInterval: durationpb.New(time.Hour), LimitBytes: 1 << 30}, a)
+		return s.GetNextSync().AsDuration() > 0
 	})
 	if s.Phase != want {
 		t.Fatalf("%s: status = %+v, want phase %s", name, s, want)
@@ -132,12 +134,12 @@ func TestTargetThatOutgrowsItsLimitLosesItsPin(t *testing.T) {
 	w.user("alice", mayRead(""))
 	n := w.nodes[0]
 	c := n.remoteClient(t, n.cluster.keys.TLS())
-	target := warm.Target{Name: "a", Tenant: "alice", Pin: true, RefreshInterval: time.Hour, LimitBytes: 3 << 20}
+	target := &warm.Target{Name: "a", Tenant: "alice", Pin: true, RefreshInterval: durationpb.New(time.Hour), LimitBytes: 3 << 20}
 	access := kubernetes.Access{URI: "s3://data/", Credentials: keysOf("alice")}
 	access.Tenant.Name = "alice"
 	until(t, "the target is cached", func() bool {
 		s, _ := c.Sync(t.Context(), target, access)
-		return s.Phase == warm.PhaseCached
+		return s.GetPhase() == warm.PhaseCached
 	})
 	classes := func() (classes []evict.Class) {
 		if _, err := n.usage.Usage(t.Context()); err != nil {

@@ -51,7 +51,7 @@ func TestPeersCannotSelectLocalFiles(t *testing.T) {
 		if key == "snapshot" { // the only one that the message can carry
 			n.syncTarget(t, key, access, warm.PhaseFailed)
 		} else {
-			_, errs["Sync"] = client.Sync(t.Context(), warm.Target{Name: key}, access)
+			_, errs["Sync"] = client.Sync(t.Context(), &warm.Target{Name: key}, access)
 		}
 		for name, err := range errs {
 			if !strings.Contains(fmt.Sprint(err), "over the network") {

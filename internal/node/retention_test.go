@@ -216,7 +216,7 @@ func TestUnequalDisksFormOneCache(t *testing.T) {
 func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, map[string][]byte{"live": {1}, "mounted": {2}, "pinned": {3}}).URL()))
-	n.warmUp(t, warm.Spec{Sources: wholeBucket}, warm.Done)
+	n.warmUp(t, &warm.Target{Sources: wholeBucket}, warm.PhaseCached)
 	prefix := func(p string) evict.Dataset { return evict.Dataset{Origin: n.cfg.Endpoint, Bucket: "data", Prefix: p} }
 	defer n.policy.Registry.Claim(t.Context(), dataset.Rule{Dataset: prefix("mounted"), Snapshot: "v1"})()
 	if err := n.policy.Registry.Pin(t.Context(), []dataset.Rule{{Dataset: prefix("pinned"), Snapshot: "v1"}}, time.Hour, 1); err != nil {

@@ -8,6 +8,8 @@ import (
 	"math"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
@@ -45,7 +47,7 @@ func (n *Node) StatusFor(ctx context.Context, uid uint32) (st *report.Status, er
 }
 
 // WarmDir implements [control.DirWarmer].
-func (n *Node) WarmDir(ctx context.Context, user *fuse.User, dir string, report func(warm.TargetStatus) error) error {
+func (n *Node) WarmDir(ctx context.Context, user *fuse.User, dir string, report func(*warm.Status) error) error {
 	return n.doJoined(ctx, func(ctx context.Context) error {
 		m, err := n.mounts.Containing(dir, user)
 		if err != nil {
@@ -59,13 +61,13 @@ func (n *Node) WarmDir(ctx context.Context, user *fuse.User, dir string, report 
 			tenant = auth.UserName(user.UID)
 		}
 		// The target retains no more than the mount does: it has no pin, and ends with this call.
-		target := warm.Target{
+		target := &warm.Target{
 			Name:            tenant + "/" + rand.Text(),
 			Tenant:          tenant,
-			RefreshInterval: time.Hour, // only extends the reservation, because the first result ends the call
+			RefreshInterval: durationpb.New(time.Hour), // only extends the reservation; the first result ends the call
 			LimitBytes:      cmp.Or(m.Tuning().QuotaBytes, math.MaxInt64),
 		}
-		return n.warm.Load(ctx, target, func() ([]byte, error) { return accessTo(m, dir) }, report)
+		return n.warm.SyncUntilCached(ctx, target, func() ([]byte, error) { return accessTo(m, dir) }, report)
 	})
 }
 

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/disk"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
@@ -21,28 +21,25 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// These tests use real caches. Package warm tests the job logic and its failure cases.
+// These tests use real caches. Package warm tests the coordinator and its failure cases.
 
 var wholeBucket = []string{"s3://data/"}
 
-func (r *running) warmUp(t *testing.T, spec warm.Spec, want warm.State) warm.Job {
+func (r *running) warmUp(t *testing.T, target *warm.Target, wantPhase string) *warm.Status {
 	t.Helper()
-	job, _, err := r.StartWarm(t.Context(), control.WarmRequest{Spec: spec})
-	if err == nil {
-		err = r.FollowWarm(t.Context(), job.ID, func(j warm.Job) error { job = j; return nil })
+	result := r.apply(t, warm.Load, target)
+	if result.Phase != wantPhase {
+		t.Fatalf("warm-up = %v; want phase %s", result, wantPhase)
 	}
-	if err != nil || job.State != want {
-		t.Fatalf("warm-up = %+v, %v; want state %s", job, err, want)
-	}
-	return job
+	return result
 }
 
-func (r *running) apply(t *testing.T, action warm.Action, spec warm.Spec) (sum *warm.Summary) {
+func (r *running) apply(t *testing.T, action warm.Action, target *warm.Target) (last *warm.Status) {
 	t.Helper()
-	if err := r.ApplyWarm(t.Context(), control.WarmRequest{Spec: spec}, action, func(e warm.Event) error { sum = e.Summary; return nil }); err != nil {
+	if err := r.Warm(t.Context(), action, target, nil, func(s *warm.Status) error { last = s; return nil }); err != nil {
 		t.Fatal(err)
 	}
-	return sum
+	return last
 }
 
 // getAll reads files as `shardwell get` does and compares their contents.
@@ -71,16 +68,17 @@ func TestWarmFetchesEachByteOnce(t *testing.T) {
 		obj := chunk.Object{Origin: o.URL(), Bucket: "data", Key: key, Size: int64(len(data))}
 		allocated += disk.QuotaBytes(nodes[0].geometry, obj, obj.Size)
 	}
-	for i, spec := range []warm.Spec{{}, {Replicas: 2}, {EveryNode: true}} {
-		spec.Sources, spec.Pin = wholeBucket, time.Hour
+	for i, spec := range []*warm.Target{{}, {Replicas: 2}, {EveryNode: true}} {
+		spec.Sources = wholeBucket
+		spec.PinFor = durationpb.New(time.Hour)
 		want, before := int64(i+1)*sizeOf(files), o.Counter.Bytes.Load()
-		if sum := nodes[1].apply(t, warm.Check, spec); sum.CachedBytes != 0 || sum.Counts[pull.NotCached] == 0 {
+		if sum := nodes[1].apply(t, warm.Check, spec); sum.CachedBytes != 0 || sum.MissingCounts[string(pull.NotCached)] == 0 {
 			t.Errorf("%+v: check of empty caches = %+v", spec, sum)
 		}
-		if p := nodes[0].warmUp(t, spec, warm.Done).Progress; p.DoneBytes != want || p.DoneObjects != int64(len(files)) {
+		if p := nodes[0].warmUp(t, spec, warm.PhaseCached); p.CachedBytes != want || p.Objects != int64(len(files)) {
 			t.Errorf("%+v: progress = %+v", spec, p)
 		}
-		if p := nodes[1].warmUp(t, spec, warm.Done).Progress; p.FetchedBytes != 0 {
+		if p := nodes[1].warmUp(t, spec, warm.PhaseCached); p.FetchedBytes != 0 {
 			t.Errorf("%+v: the second run fetched %d bytes", spec, p.FetchedBytes)
 		}
 		var owned int64
@@ -107,21 +105,21 @@ func TestWarmThatDoesNotFit(t *testing.T) {
 	t.Parallel()
 	o := newOrigin(t, shards(80, 1<<20))
 	nodes := startCluster(t, o.URL(), 2, func(_ int, cfg *config.Config) { cfg.CacheDirs[0].Budget = 16 << 20 })
-	pinned := warm.Spec{Sources: []string{"s3://data/d/{000..009}"}, EveryNode: true, Pin: time.Hour}
-	nodes[0].warmUp(t, pinned, warm.Done)
+	pinned := &warm.Target{Sources: []string{"s3://data/d/{000..009}"}, EveryNode: true, PinFor: durationpb.New(time.Hour)}
+	nodes[0].warmUp(t, pinned, warm.PhaseCached)
 	if sum := nodes[0].apply(t, warm.Plan, pinned); len(sum.Shortfalls) != 0 {
 		t.Errorf("data that is already cached does not fit: %+v", sum.Shortfalls)
 	}
-	more := warm.Spec{Sources: []string{"s3://data/d/{010..019}"}, EveryNode: true}
-	nodes[1].warmUp(t, more, warm.Failed)
+	more := &warm.Target{Sources: []string{"s3://data/d/{010..019}"}, EveryNode: true}
+	nodes[1].warmUp(t, more, warm.PhaseNoSpace)
 	if sum := nodes[1].apply(t, warm.Plan, more); len(sum.Shortfalls) != 2 || o.Counter.Bytes.Load() != 10<<20 {
 		t.Errorf("shortfalls = %+v; origin sent %d bytes", sum.Shortfalls, o.Counter.Bytes.Load())
 	}
-	job := nodes[0].warmUp(t, warm.Spec{Sources: wholeBucket, Force: true}, warm.Partial)
-	if kept := job.Progress.DoneBytes; 2*job.Counts[pull.NoSpace] <= job.MissingCount() || kept < 14<<20 || o.Counter.Bytes.Load() > kept+20<<20 {
-		t.Errorf("forced job kept %d of %d fetched bytes; missing: %v", kept, o.Counter.Bytes.Load(), job.Counts)
+	job := nodes[0].warmUp(t, &warm.Target{Sources: wholeBucket, Force: true}, warm.PhasePartial)
+	if kept := job.CachedBytes; 2*job.MissingCounts[string(pull.NoSpace)] <= job.FailedParts || kept < 14<<20 || o.Counter.Bytes.Load() > kept+20<<20 {
+		t.Errorf("forced job kept %d of %d fetched bytes; missing: %v", kept, o.Counter.Bytes.Load(), job.MissingCounts)
 	}
-	if sum := nodes[1].apply(t, warm.Check, pinned); sum.Missing != 0 {
+	if sum := nodes[1].apply(t, warm.Check, pinned); len(sum.MissingCounts) != 0 {
 		t.Errorf("the forced job evicted pinned data: %+v", sum)
 	}
 }
@@ -130,7 +128,7 @@ func TestWarmRefusesOtherOriginOptions(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, nil).URL()))
 	for key, value := range map[string]string{"endpoint": "http://other", "profile": "p", "requesterPays": "true"} {
-		_, _, err := n.StartWarm(t.Context(), control.WarmRequest{Spec: warm.Spec{Sources: wholeBucket}, Options: map[string]string{key: value}})
+		err := n.Warm(t.Context(), warm.Load, &warm.Target{Sources: wholeBucket}, map[string]string{key: value}, nil)
 		wantErrorLine(t, err, key)
 	}
 }
@@ -138,8 +136,8 @@ func TestWarmRefusesOtherOriginOptions(t *testing.T) {
 func TestOriginRateAppliesToWarm(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, newOrigin(t, shards(16, 256<<10)).URL(), 2, func(_ int, cfg *config.Config) { cfg.MaxOriginRate = 2 << 20 })
-	if job := nodes[0].warmUp(t, warm.Spec{Sources: wholeBucket}, warm.Done); time.Duration(job.Ended-job.Started) < 1500*time.Millisecond {
-		t.Errorf("4 MiB at 2 MiB/s took %v", time.Duration(job.Ended-job.Started))
+	if job := nodes[0].warmUp(t, &warm.Target{Sources: wholeBucket}, warm.PhaseCached); time.Since(job.Started.AsTime()) < 1500*time.Millisecond {
+		t.Errorf("4 MiB at 2 MiB/s took %v", time.Since(job.Started.AsTime()))
 	}
 }
 
@@ -154,7 +152,7 @@ func TestDrain(t *testing.T) {
 			files["striped"] = randomBytes(4<<20+1, 99)
 			o := newOrigin(t, files)
 			nodes := startCluster(t, o.URL(), 3, func(_ int, cfg *config.Config) { cfg.CacheDirs = cfg.CacheDirs[:disks] })
-			nodes[0].warmUp(t, warm.Spec{Sources: wholeBucket, Pin: time.Hour}, warm.Done)
+			nodes[0].warmUp(t, &warm.Target{Sources: wholeBucket, PinFor: durationpb.New(time.Hour)}, warm.PhaseCached)
 			usage, err := nodes[1].usage.Usage(t.Context())
 			if err != nil {
 				t.Fatal(err)
@@ -182,15 +180,15 @@ func TestLeavingIsReversibleAndKeepsServing(t *testing.T) {
 	files := shards(24, 128<<10)
 	o := newOrigin(t, files)
 	nodes := startCluster(t, o.URL(), 2, func(int, *config.Config) {})
-	spec := warm.Spec{Sources: wholeBucket, Pin: time.Hour}
-	nodes[0].warmUp(t, spec, warm.Done)
+	spec := &warm.Target{Sources: wholeBucket, PinFor: durationpb.New(time.Hour)}
+	nodes[0].warmUp(t, spec, warm.PhaseCached)
 	for _, leaving := range []bool{true, false, true} {
 		if err := nodes[1].SetLeaving(t.Context(), leaving); err != nil {
 			t.Fatal(err)
 		}
 		until(t, "the ring and the data have followed", func() bool {
 			share := nodes[0].policy.Layout.Ring.Current().OwnedShare(nodes[1].id)
-			return (share == 0) == leaving && nodes[0].apply(t, warm.Check, spec).Missing == 0
+			return (share == 0) == leaving && len(nodes[0].apply(t, warm.Check, spec).MissingCounts) == 0
 		})
 	}
 	nodes[1].getAll(t, files)
@@ -210,7 +208,7 @@ func TestReplicasServeAnOutageWithOneNodeLost(t *testing.T) {
 	front := httptest.NewServer(proxyTo(t, newOrigin(t, files)))
 	defer front.Close()
 	nodes := startCluster(t, front.URL, 4, func(i int, cfg *config.Config) { cfg.Rack = fmt.Sprint(i % 2) })
-	nodes[0].warmUp(t, warm.Spec{Sources: wholeBucket, Replicas: 2, Pin: time.Hour}, warm.Done)
+	nodes[0].warmUp(t, &warm.Target{Sources: wholeBucket, Replicas: 2, PinFor: durationpb.New(time.Hour)}, warm.PhaseCached)
 	front.Close()
 	if err := nodes[0].stop(); err != nil {
 		t.Fatal(err)

@@ -10,7 +10,7 @@ import (
 )
 
 // OpenForWarm opens the snapshot at location with the node's options and identity. The caller must
-// close the result. Peers send locations in jobs and pins, so a file must be in an origin
+// close the result. Peers send locations in targets and pins, so a file must be in an origin
 // directory. An invalid or forbidden location yields a [config.Error]. Other errors come from
 // authentication or from reading the snapshot.
 func (s *Service) OpenForWarm(

@@ -3,8 +3,8 @@
 // A package defines its service in a .proto file, registers it on the node's [Endpoint] and calls
 // it with the generated client:
 //
-//	warmpb.RegisterJobsServer(endpoint, service)
-//	resp, err := warmpb.NewJobsClient(endpoint.Conn(member)).Get(ctx, req, rpc.Timeout(time.Second))
+//	warmpb.RegisterTargetsServer(endpoint, service)
+//	resp, err := warmpb.NewTargetsClient(endpoint.Conn(member)).Get(ctx, req, rpc.Timeout(time.Second))
 //
 // Calls share the authenticated connections of the peer port. Calls to the local member skip the
 // network, so callers treat all members alike. A method takes one request and returns one response

@@ -2,27 +2,134 @@ package control
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
 
-	"github.com/shardwell/shardwell/internal/auth"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/peer/rpc"
 )
 
-// A Warmer is a [Node] that supports warm-ups. [warm.Service] documents the operations.
+// listPartBytes keeps a message below maxRequestBytes.
+const listPartBytes = 512 << 10
+
+var errNoWarmer = &classifiedError{text: "this node does not support warm-ups", class: ErrUsage}
+
+// A Warmer is a [Node] that supports the administrator's warm-ups.
 type Warmer interface {
-	StartWarm(ctx context.Context, req WarmRequest) (job warm.Job, joined bool, err error)
-	FollowWarm(ctx context.Context, id string, report func(warm.Job) error) error
-	WarmJobs(ctx context.Context) ([]warm.Job, error)
-	CancelWarm(ctx context.Context, id string) error
-	ApplyWarm(ctx context.Context, req WarmRequest, action warm.Action, report func(warm.Event) error) error
+	// Warm calls [warm.Service.Apply]. options holds those that the caller has set, by YAML name. The node
+	// refuses origin options that differ from its own.
+	Warm(
+		ctx context.Context, action warm.Action, t *warm.Target, options map[string]string,
+		report func(*warm.Status) error,
+	) error
 }
 
-// A WarmRequest selects objects and their placement.
-type WarmRequest struct {
-	Spec   warm.Spec
-	List   []byte      // the compressed list that Spec refers to, if any
-	Caller auth.Caller // set by the server
+// A DirWarmer is a [Node] that can warm the directories of its mounts.
+type DirWarmer interface {
+	// WarmDir caches the objects under dir with the credentials of the mount that contains it, and reports
+	// its progress. It returns nil once all of them are verified. user, unless nil, must be able to read
+	// the mount.
+	WarmDir(ctx context.Context, user *fuse.User, dir string, report func(*warm.Status) error) error
+}
 
-	// Options holds the options that the caller has set, by YAML name. The node refuses origin
-	// options that differ from its own.
-	Options map[string]string
+// Warm implements [Warmer]. t must not be nil.
+func (c *Client) Warm(
+	ctx context.Context, action warm.Action, t *warm.Target, options map[string]string, report func(*warm.Status) error,
+) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // ends the stream if report fails
+	stream, err := c.warm.Apply(ctx)
+	if err != nil {
+		return fromWire(err)
+	}
+	first := &controlpb.WarmRequest{Action: string(action), Target: proto.CloneOf(t), Options: options}
+	first.Target.List = nil
+	// If sending fails, the response carries the cause.
+	_ = stream.Send(first)
+	for part := range slices.Chunk(t.List, listPartBytes) {
+		_ = stream.Send(&controlpb.WarmRequest{Target: &warm.Target{List: part}})
+	}
+	_ = stream.CloseSend()
+	return fromWire(rpc.ForEach(stream, report))
+}
+
+// WarmDir calls [DirWarmer.WarmDir] as the user of this process.
+func (c *Client) WarmDir(ctx context.Context, dir string, report func(*warm.Status) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // ends the stream if report fails
+	stream, err := c.warm.Dir(ctx, &controlpb.WarmDirRequest{Dir: dir})
+	if err != nil {
+		return fromWire(err)
+	}
+	return fromWire(rpc.ForEach(stream, report))
+}
+
+// warmHandlers implements the service in warm.proto.
+type warmHandlers struct {
+	controlpb.UnimplementedWarmServer
+	*handlers
+}
+
+func (h *warmHandlers) Apply(stream controlpb.Warm_ApplyServer) error {
+	if _, err := h.admit(stream.Context(), OpWarm, ""); err != nil {
+		return err
+	}
+	node, ok := h.server.node.(Warmer)
+	if !ok {
+		return toWire(errNoWarmer)
+	}
+	req, err := receiveWarmRequest(stream)
+	if err != nil {
+		return toWire(err)
+	}
+	return toWire(node.Warm(stream.Context(), warm.Action(req.Action), req.Target, req.Options, stream.Send))
+}
+
+// receiveWarmRequest assembles a request from its messages.
+func receiveWarmRequest(stream controlpb.Warm_ApplyServer) (*controlpb.WarmRequest, error) {
+	req, err := stream.Recv()
+	if err != nil {
+		return nil, err
+	}
+	if req.Target == nil {
+		return nil, &classifiedError{text: "the request has no target", class: ErrUsage}
+	}
+	for len(req.Target.List) <= warm.MaxListBytes {
+		part, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return req, nil
+		}
+		if err != nil {
+			return nil, err
+		}
+		req.Target.List = append(req.Target.List, part.GetTarget().GetList()...)
+	}
+	return nil, &classifiedError{
+		text:  fmt.Sprintf("the list exceeds %d bytes when compressed; split it", warm.MaxListBytes),
+		class: ErrUsage,
+	}
+}
+
+func (h *warmHandlers) Dir(in *controlpb.WarmDirRequest, out controlpb.Warm_DirServer) error {
+	if _, err := h.admit(out.Context(), OpWarm, in.GetDir()); err != nil {
+		return err
+	}
+	node, ok := h.server.node.(DirWarmer)
+	if !ok {
+		return toWire(errNoWarmer)
+	}
+	return serveWarmDir(node, nil, in.GetDir(), out)
+}
+
+func serveWarmDir(node DirWarmer, user *fuse.User, dir string, out controlpb.Warm_DirServer) error {
+	if err := checkDir(dir); err != nil {
+		return toWire(err)
+	}
+	return toWire(node.WarmDir(out.Context(), user, dir, out.Send))
 }

@@ -1,6 +1,7 @@
 package kubernetes
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -12,7 +13,6 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
-	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -22,14 +22,14 @@ const targetTimeout = 15 * time.Second
 
 // Sync calls [warm.Service.Sync] for a target whose Access and Tenant it takes from a. See [Client]
 // for the errors.
-func (c *Client) Sync(ctx context.Context, t warm.Target, a Access) (warm.TargetStatus, error) {
+func (c *Client) Sync(ctx context.Context, t *warm.Target, a Access) (*warm.Status, error) {
 	access, err := encodeAccess(a)
 	if err != nil {
-		return warm.TargetStatus{}, err
+		return nil, err
 	}
-	req := &kubernetespb.SyncRequest{Target: warm.EncodeTarget(t), Access: access}
+	req := &kubernetespb.SyncRequest{Target: t, Access: access}
 	resp, err := c.datasets.Sync(ctx, req, rpc.Timeout(targetTimeout))
-	return warm.DecodeTargetStatus(resp), callError(err)
+	return resp, callError(err)
 }
 
 // Release calls [warm.Service.Release].
@@ -54,16 +54,16 @@ type datasetServer struct {
 	warm *warm.Service
 }
 
-func (s datasetServer) Sync(ctx context.Context, req *kubernetespb.SyncRequest) (*warmpb.TargetStatus, error) {
+func (s datasetServer) Sync(ctx context.Context, req *kubernetespb.SyncRequest) (*warm.Status, error) {
 	access, err := proto.Marshal(req.GetAccess())
 	if err != nil {
 		return nil, err
 	}
-	target := warm.DecodeTarget(req.GetTarget())
+	target := cmp.Or(req.GetTarget(), &warm.Target{})
 	target.Access = access
 	target.Tenant = req.GetAccess().GetTenant().GetName()
 	status, err := s.warm.Sync(ctx, target)
-	return warm.EncodeTargetStatus(status), control.Classify(err)
+	return status, control.Classify(err)
 }
 
 func (s datasetServer) Release(ctx context.Context, req *kubernetespb.ReleaseRequest) (*kubernetespb.Empty, error) {

@@ -1,192 +1,179 @@
 package warm
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 )
 
-// An Action is an operation on the objects of a spec that runs without a job.
+// An Action is what the administrator does with a target.
 type Action string
 
 // Actions for [Service.Apply].
 const (
+	// Load starts a pass, or joins that of an identical target. It continues if the caller leaves, and
+	// this node restarts it if its coordinator fails.
+	Load   Action = "load"
+	Attach Action = "attach" // like Load, for the running target that has the same name
+	Cancel Action = "cancel" // stop the running target that has the same name; its data stays cached
+	List   Action = "list"   // report each result of [Service.Running]; needs no target
+
 	Plan  Action = "plan"  // report the placement and whether it fits
 	Check Action = "check" // verify that the objects are cached
 	Unpin Action = "unpin" // remove pins and replication rules
 	Evict Action = "evict" // unpin, then remove the objects from all caches
 )
 
-// An Event is one result of an action. Exactly one field is set; the last event has the summary.
-type Event struct {
-	Missing *Missing `json:"missing,omitempty"`
-	Summary *Summary `json:"summary,omitempty"`
-}
+// missingPerStatus is the number of missing parts that an action collects before it reports them.
+const missingPerStatus = 256
 
-// A Summary is the result of an action.
-type Summary struct {
-	Objects     int64                 `json:"objects"`
-	Bytes       int64                 `json:"bytes"`       // of one copy
-	CachedBytes int64                 `json:"cachedBytes"` // found by Check or removed by Evict, in all copies
-	Missing     int64                 `json:"missing"`     // number of Missing events
-	Counts      map[pull.Reason]int64 `json:"counts"`
-	Nodes       []NodeSummary         `json:"nodes"`
-	Shortfalls  []Shortfall           `json:"shortfalls"`
-	Unpinned    int64                 `json:"unpinned"` // number of pins removed
-	Pins        []string              `json:"pins"`     // URIs of other pins that still cover some objects
-}
-
-// NodeSummary is one node's share of a [Summary].
-type NodeSummary struct {
-	Node        string `json:"node"`
-	Parts       int64  `json:"parts"`
-	Bytes       int64  `json:"bytes"`
-	CachedBytes int64  `json:"cachedBytes"`
-}
-
-// Apply performs an action and passes its events to report. An error from report cancels it. An
-// invalid spec yields a [*config.Error]. Missing objects are events, not errors.
-func (s *Service) Apply(ctx context.Context, action Action, spec Spec, list []byte, report func(Event) error) error {
-	if err := spec.Validate(list); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	r := &actionRun{
-		summary: Summary{
-			Counts:     map[pull.Reason]int64{},
-			Nodes:      []NodeSummary{},
-			Shortfalls: []Shortfall{},
-			Pins:       []string{},
-		},
-	}
-	r.onMissing = func(m Missing) {
-		if m.Reason == pull.NotFound && (action == Evict || action == Unpin) {
-			r.notFound = append(r.notFound, m.URI)
-			return
-		}
-		r.summary.Missing++
-		r.summary.Counts[m.Reason]++
-		if err := report(Event{Missing: &m}); err != nil {
-			cancel(err)
-		}
-	}
-	group := s.cfg.Budget.Open(budget.Admin)
-	defer group.Close()
-	var err error
-	r.plan, err = resolvePlan(ctx, s.cfg, group, spec, list, r.onMissing)
-	if err == nil {
-		err = r.run(ctx, action)
-	}
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
-	if err != nil {
-		return err
-	}
-	return report(Event{Summary: &r.summary})
-}
-
-type actionRun struct {
-	*plan
-	onMissing func(Missing)
-	notFound  []string // URIs that match no object, but may name pins
-	summary   Summary
-}
-
-func (r *actionRun) run(ctx context.Context, action Action) error {
-	a, err := r.assign()
-	if err != nil {
-		return err
-	}
-	sum := &r.summary
-	cached := make(map[string]int64)
-	d := dispatcher{plan: r.plan, request: pull.Request{Op: pull.Check}}
-	d.onBytes = func(member string, n, _ int64) { cached[member] += n }
-	d.onPart = func(o outcome) {
-		if o.reason != "" {
-			for _, m := range r.describe(o) {
-				r.onMissing(m)
+// Apply performs an action and calls report with each status. If it returns nil, the last status is the result,
+// which also describes missing objects and a failed pass. An invalid target or placement yields a
+// [*config.Error]. Apply also returns the error of report or ctx, and fails if a named target is not running
+// or no coordinator responds for a minute.
+func (s *Service) Apply(ctx context.Context, action Action, t *Target, report func(*Status) error) error {
+	switch action {
+	case List:
+		for _, status := range s.Running(ctx) {
+			if err := report(status); err != nil {
+				return err
 			}
 		}
+		return ctx.Err()
+	case Attach, Cancel:
+		running, err := s.find(ctx, t.GetName())
+		if err != nil {
+			return err
+		}
+		if action == Cancel {
+			return s.Release(ctx, running.Name)
+		}
+		return s.watch(ctx, running, report)
 	}
+	if err := validateForAdmin(t); err != nil {
+		return err
+	}
+	p := newPlan(s.cfg, t)
+	if err := p.checkPlacement(); err != nil {
+		return err
+	}
+	if action == Load {
+		return s.load(ctx, t, report)
+	}
+	local := adminPass{pass{plan: p, status: &Status{}}}
+	return local.apply(ctx, action, report)
+}
+
+// apply performs an action that fetches nothing, and so needs no coordinator.
+func (p *adminPass) apply(ctx context.Context, action Action, report func(*Status) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var notFound []string // URIs that match no object, but may name pins
+	onMissing := func(m *Missing) {
+		if pull.Reason(m.Reason) == pull.NotFound && (action == Evict || action == Unpin) {
+			notFound = append(notFound, m.Uri)
+			return
+		}
+		p.addMissing(m)
+		if len(p.status.Missing) == missingPerStatus {
+			if err := report(&Status{Missing: p.status.Missing}); err != nil {
+				cancel(err)
+			}
+			p.status.Missing = nil
+		}
+	}
+	group := p.cfg.Budget.Open(budget.Admin)
+	defer group.Close()
+	err := p.resolve(ctx, group, onMissing)
+	if err == nil {
+		err = p.perform(ctx, action, notFound, func(o outcome) {
+			for _, m := range p.describe(o) {
+				onMissing(m)
+			}
+		})
+	}
+	if err := cmp.Or(context.Cause(ctx), err); err != nil {
+		return err
+	}
+	return report(p.status)
+}
+
+func (p *adminPass) perform(ctx context.Context, action Action, notFound []string, onFailure func(outcome)) error {
+	all, err := p.assign()
+	if err != nil {
+		return err
+	}
+	p.track(all)
 	switch action {
 	case Plan:
-		sum.Shortfalls, err = r.shortfalls(ctx, a)
-		if err == nil && len(sum.Shortfalls) == 0 && r.spec.Pin > 0 {
-			pins, capacity := r.pins()
-			err = r.cfg.Policy.Registry.CheckPins(pins, capacity)
+		p.status.Shortfalls, err = p.shortfalls(ctx, all)
+		if err != nil || len(p.status.Shortfalls) > 0 || p.pinFor() == 0 {
+			return err
 		}
+		pins, capacity := p.pins()
+		return p.registry.CheckPins(pins, capacity)
 	case Check:
-		err = d.run(ctx, a)
+		return p.survey(ctx, pull.Check, all, onFailure)
 	case Unpin:
-		r.unpin(ctx)
+		p.unpin(ctx, notFound)
+		return nil
 	case Evict:
-		r.unpin(ctx)
-		if err := r.excludePinned(ctx); err != nil {
+		p.unpin(ctx, notFound)
+		if err := p.excludePinned(ctx); err != nil {
 			return err
 		}
-		if err := r.excludeShared(ctx); err != nil {
+		if err := p.excludeShared(ctx); err != nil {
 			return err
 		}
-		a = r.assignEverywhere()
-		d.request.Op = pull.Evict
-		err = d.run(ctx, a)
-	default:
-		err = &config.Error{What: fmt.Sprintf("unknown action %q", action)}
+		return p.survey(ctx, pull.Evict, p.assignEverywhere(), onFailure)
 	}
-	sum.Objects = int64(r.objects.len())
-	sum.Bytes = r.objects.bytes
-	for id, s := range a {
-		sum.CachedBytes += cached[id]
-		sum.Nodes = append(sum.Nodes, NodeSummary{r.names.of(id), int64(len(s.parts)), s.bytes, cached[id]})
-	}
-	slices.SortFunc(sum.Nodes, func(a, b NodeSummary) int { return strings.Compare(a.Node, b.Node) })
-	return err
+	return &config.Error{What: fmt.Sprintf("unknown action %q", action)}
 }
 
 // unpin removes the pins that the same sources created, even if some objects have been deleted
 // since, the pins inside selected directories, and pins that are named by their own URI.
 // With a snapshot, it removes only the pins of that snapshot.
-func (r *actionRun) unpin(ctx context.Context) {
-	pins := r.cfg.Policy.Registry.Pins()
+func (p *adminPass) unpin(ctx context.Context, notFound []string) {
+	pins := p.registry.Pins()
 	var pinned []evict.Dataset
-	for _, p := range pins {
-		pinned = append(pinned, p.Dataset)
+	for _, pin := range pins {
+		pinned = append(pinned, pin.Dataset)
 	}
-	remove := slices.Clone(r.datasets)
+	remove := slices.Clone(p.datasets)
 	keepManifest := false
-	for i, stem := range stems(r.objects, pinned) {
+	for i, stem := range stems(p.objects, pinned) {
 		ds := pinned[i]
 		uri := dataset.URI(pinned[i])
-		named := slices.ContainsFunc(r.notFound,
+		named := slices.ContainsFunc(notFound,
 			func(u string) bool { return u == uri || strings.HasSuffix(u, "/") && strings.HasPrefix(uri, u) })
-		inDir := slices.ContainsFunc(r.dirs, func(dir evict.Dataset) bool { return dir.Contains(ds) })
-		selected := named || inDir || slices.Contains(r.datasets, ds) || !ds.IsDir() && stem == ds.Prefix
-		sameSnapshot := pins[i].Snapshot == r.spec.Snapshot
+		inDir := slices.ContainsFunc(p.dirs, func(dir evict.Dataset) bool { return dir.Contains(ds) })
+		selected := named || inDir || slices.Contains(p.datasets, ds) || !ds.IsDir() && stem == ds.Prefix
+		sameSnapshot := pins[i].Snapshot == p.snapshot
 		switch {
-		case sameSnapshot && ds == objectDataset(r.snapshotManifest):
-		case selected && (sameSnapshot || r.spec.Snapshot == ""):
+		case sameSnapshot && ds == objectDataset(p.snapshotManifest):
+		case selected && (sameSnapshot || p.snapshot == ""):
 			remove = append(remove, ds)
-			r.summary.Unpinned++
+			p.status.Unpinned++
 		default:
 			keepManifest = keepManifest || sameSnapshot
-			if stem != "" || slices.ContainsFunc(r.datasets, ds.Contains) {
-				r.summary.Pins = append(r.summary.Pins, uri)
+			if stem != "" || slices.ContainsFunc(p.datasets, ds.Contains) {
+				p.status.OtherPins = append(p.status.OtherPins, printable.String(uri))
 			}
 		}
 	}
 	if keepManifest {
 		remove = slices.DeleteFunc(remove,
-			func(ds evict.Dataset) bool { return ds == objectDataset(r.snapshotManifest) })
+			func(ds evict.Dataset) bool { return ds == objectDataset(p.snapshotManifest) })
 	}
-	r.summary.Pins = slices.Compact(r.summary.Pins)
-	r.cfg.Policy.Registry.Unpin(ctx, remove, r.spec.Snapshot)
+	p.status.OtherPins = slices.Compact(p.status.OtherPins)
+	p.registry.Unpin(ctx, remove, p.snapshot)
 }

@@ -11,21 +11,12 @@ import (
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// A Shortfall describes a node that lacks the space for its share. The amounts are as allocated, in
-// the node's fullest cache directory. The inodes are zero unless they are short.
-type Shortfall struct {
-	Node            string `json:"node"`
-	NeedBytes       int64  `json:"needBytes"`
-	AvailableBytes  int64  `json:"availableBytes"`
-	NeedInodes      int64  `json:"needInodes,omitempty"`
-	AvailableInodes int64  `json:"availableInodes,omitempty"`
-}
-
 // compareShortfalls sorts the worst first.
-func compareShortfalls(a, b Shortfall) int {
+func compareShortfalls(a, b *warmpb.Shortfall) int {
 	return cmp.Or(
 		cmp.Compare(b.NeedBytes-b.AvailableBytes, a.NeedBytes-a.AvailableBytes),
 		cmp.Compare(b.NeedInodes-b.AvailableInodes, a.NeedInodes-a.AvailableInodes),
@@ -34,17 +25,17 @@ func compareShortfalls(a, b Shortfall) int {
 
 // shortfalls returns the members that lack space, worst first. It skips members that do not
 // respond; the final verification reports their shares.
-func (p *plan) shortfalls(ctx context.Context, a assignment) ([]Shortfall, error) {
+func (p *plan) shortfalls(ctx context.Context, a assignment) ([]*warmpb.Shortfall, error) {
 	// A dataset that was just unmounted is protected for a few more seconds.
-	for retry := p.cfg.Policy.Registry.Releasing(); ; retry = false {
+	for retry := p.registry.Releasing(); ; retry = false {
 		available := p.cfg.Pull.Rooms(ctx, slices.Collect(maps.Keys(a)), p.datasets)
-		short := []Shortfall{}
+		var short []*warmpb.Shortfall
 		fullCopies := make(map[dataset.Room]disk.Amount)
 		for id, rooms := range available {
-			if p.spec.EveryNode && p.fullCopyFits(a[id], rooms, fullCopies) {
+			if p.target.EveryNode && p.fullCopyFits(a[id], rooms, fullCopies) {
 				continue
 			}
-			if s, ok := shortfallOf(p.names.of(id), rooms, p.needs(a[id], rooms)); ok {
+			if s := shortfallOf(p.names.of(id), rooms, p.needs(a[id], rooms)); s != nil {
 				short = append(short, s)
 			}
 		}
@@ -98,15 +89,15 @@ func (p *plan) needs(s share, rooms []dataset.Room) []disk.Amount {
 	return needs
 }
 
-// shortfallOf returns the worst shortfall among a node's rooms, if there is one.
-func shortfallOf(node string, rooms []dataset.Room, needs []disk.Amount) (_ Shortfall, ok bool) {
-	var short []Shortfall
+// shortfallOf returns the worst shortfall among a node's rooms, or nil.
+func shortfallOf(node string, rooms []dataset.Room, needs []disk.Amount) *warmpb.Shortfall {
+	var short []*warmpb.Shortfall
 	for i, need := range needs {
 		free := disk.Amount{Bytes: max(0, rooms[i].Free.Bytes), Inodes: max(0, rooms[i].Free.Inodes)}
 		if free.Covers(need) {
 			continue
 		}
-		s := Shortfall{Node: node, NeedBytes: need.Bytes, AvailableBytes: free.Bytes}
+		s := &warmpb.Shortfall{Node: node, NeedBytes: need.Bytes, AvailableBytes: free.Bytes}
 		if need.Inodes > free.Inodes {
 			s.NeedInodes = need.Inodes
 			s.AvailableInodes = free.Inodes
@@ -114,12 +105,12 @@ func shortfallOf(node string, rooms []dataset.Room, needs []disk.Amount) (_ Shor
 		short = append(short, s)
 	}
 	if len(short) == 0 {
-		return Shortfall{}, false
+		return nil
 	}
-	return slices.MinFunc(short, compareShortfalls), true
+	return slices.MinFunc(short, compareShortfalls)
 }
 
-func (s Shortfall) String() string {
+func describeShortfall(s *warmpb.Shortfall) string {
 	if s.NeedBytes <= s.AvailableBytes {
 		return fmt.Sprintf("%s needs %d inodes and has %d", s.Node, s.NeedInodes, s.AvailableInodes)
 	}
@@ -128,15 +119,20 @@ func (s Shortfall) String() string {
 		s.Node, float64(s.NeedBytes)/mebibyte, float64(s.AvailableBytes)/mebibyte)
 }
 
-func shortfallError(short []Shortfall) error {
+// checkSpace returns an error that names the worst shortfalls, if there are any.
+func (p *plan) checkSpace(ctx context.Context, a assignment) error {
+	short, err := p.shortfalls(ctx, a)
+	if err != nil || len(short) == 0 {
+		return err
+	}
 	var nodes []string
 	for _, s := range short[:min(len(short), 3)] {
-		nodes = append(nodes, s.String())
+		nodes = append(nodes, describeShortfall(s))
 	}
 	if more := len(short) - len(nodes); more > 0 {
 		nodes = append(nodes, fmt.Sprintf("and %d more", more))
 	}
-	return fmt.Errorf("the data does not fit (%s)", strings.Join(nodes, "; "))
+	return phaseError{PhaseNoSpace, fmt.Errorf("the data does not fit (%s)", strings.Join(nodes, "; "))}
 }
 
 // addCopies returns total plus what copies of obj count against a pin or a tenant's limit. The result

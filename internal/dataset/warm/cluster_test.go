@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"log/slog"
@@ -67,7 +68,7 @@ func withCluster(t *testing.T, size int, files map[string]int64, test func(*test
 			memory := budget.New()
 			c.budgets = append(c.budgets, memory)
 			s := New(Config{
-				Endpoint: n.Endpoint, Overlay: n.Overlay, Members: c.Members, Policy: n.Policy, Pull: puller, Metadata: c, Logger: slog.New(slog.DiscardHandler),
+				Endpoint: n.Endpoint, Members: c.Members, Policy: n.Policy, Pull: puller, Metadata: c, Logger: slog.New(slog.DiscardHandler),
 				OpenSnapshot: func(_ context.Context, name string) (*Snapshot, error) {
 					snap, _ := c.snapshots.Load(name)
 					return snap.(*Snapshot), nil
@@ -121,45 +122,61 @@ func (c *testCluster) List(_ context.Context, _ objstore.Query, req objstore.Lis
 	return page, 0, c.fail("list", req.Prefix)
 }
 
-// start submits spec on a node, with a list of the given keys if there are any.
-func (c *testCluster) start(node int, spec Spec, keys ...string) (job Job, joined bool) {
-	c.t.Helper()
+// listOf returns the Target.List for keys of the test bucket.
+func listOf(keys ...string) []byte {
 	var list bytes.Buffer
-	if len(keys) > 0 {
-		z := gzip.NewWriter(&list)
-		_, _ = fmt.Fprint(z, "s3://b/", strings.Join(keys, "\ns3://b/"))
-		_ = z.Close()
-		spec.ListSum, spec.ListBytes = checksum(list.Bytes()), int64(list.Len())
-	}
-	job, joined, err := c.services[node].Start(c.t.Context(), spec, list.Bytes())
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	return job, joined
+	z := gzip.NewWriter(&list)
+	_, _ = fmt.Fprint(z, "s3://b/", strings.Join(keys, "\ns3://b/"))
+	_ = z.Close()
+	return list.Bytes()
 }
 
-func (c *testCluster) await(node int, job Job, want State) Job {
-	c.t.Helper()
+// try performs an action on a node and returns the last status.
+func (c *testCluster) try(node int, action Action, target *Target) (last *Status, err error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 10*time.Minute)
 	defer cancel()
-	if err := c.services[node].Follow(ctx, job.ID, func(j Job) error { job = j; return nil }); err != nil || job.State != want {
-		c.t.Fatalf("job is %s (%q, %v), %v; want %s", job.State, job.Error, job.Counts, err, want)
-	}
-	return job
+	err = c.services[node].Apply(ctx, action, target, func(s *Status) error { last = s; return nil })
+	return last, err
 }
 
-func (c *testCluster) run(spec Spec, want State, keys ...string) Job {
+// start begins to load a target through a node, leaves it running and returns a target with only its name.
+func (c *testCluster) start(node int, target *Target) *Target {
 	c.t.Helper()
-	job, _ := c.start(0, spec, keys...)
-	return c.await(0, job, want)
-}
-
-func (c *testCluster) apply(action Action, spec Spec) (sum *Summary) {
-	c.t.Helper()
-	if err := c.services[0].Apply(c.t.Context(), action, spec, nil, func(e Event) error { sum = e.Summary; return nil }); err != nil {
+	named, detached := &Target{}, errors.New("detached")
+	err := c.services[node].Apply(c.t.Context(), Load, target, func(s *Status) error { named.Name = s.Name; return detached })
+	if !errors.Is(err, detached) {
 		c.t.Fatal(err)
 	}
-	return sum
+	return named
+}
+
+func (c *testCluster) await(node int, action Action, target *Target, wantPhase string) *Status {
+	c.t.Helper()
+	s, err := c.try(node, action, target)
+	if err != nil || s.GetPhase() != wantPhase {
+		c.t.Fatalf("%s: phase %q (%q, %v), %v; want %q", action, s.GetPhase(), s.GetError(), s.GetMissingCounts(), err, wantPhase)
+	}
+	return s
+}
+
+// run loads a target, with a list of the given keys if there are any.
+func (c *testCluster) run(target *Target, wantPhase string, keys ...string) *Status {
+	c.t.Helper()
+	if len(keys) > 0 {
+		target.List = listOf(keys...)
+	}
+	return c.await(0, Load, target, wantPhase)
+}
+
+func (c *testCluster) apply(action Action, target *Target) *Status {
+	c.t.Helper()
+	return c.await(0, action, target, "")
+}
+
+// coordinatorOf returns the index of the node that would coordinate an administrator's target.
+func (c *testCluster) coordinatorOf(target *Target) int {
+	id := c.services[0].targets.coordinator(nameOf(target))
+	return slices.IndexFunc(c.Nodes, func(n *datasettest.Node) bool { return n.ID == id })
 }
 
 // owners returns the number of nodes that count a file as their own.
@@ -180,9 +197,9 @@ func expect(t *testing.T, what string, got, want any) {
 	}
 }
 
-func missingURIs(job Job) (uris []string) {
-	for _, m := range job.Missing {
-		uris = append(uris, string(m.Reason)+":"+strings.TrimPrefix(m.URI, "s3://b/"))
+func missingURIs(s *Status) (uris []string) {
+	for _, m := range s.Missing {
+		uris = append(uris, m.Reason+":"+strings.TrimPrefix(m.Uri, "s3://b/"))
 	}
 	return uris
 }

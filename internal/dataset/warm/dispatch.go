@@ -15,21 +15,20 @@ const (
 	minBatchObjects      = 16
 )
 
-// An outcome is the result of one part on one member.
+// An outcome is the failure of one part on one member.
 type outcome struct {
-	member string
-	part   part
-	reason pull.Reason // empty on success
+	location
+	reason pull.Reason
 	detail string
 	chunks []uint32 // the missing chunks, if known
 }
 
 // A dispatcher has members apply one operation to their shares. It serializes the callbacks.
 type dispatcher struct {
-	plan    *plan
-	request pull.Request // without items
-	onBytes func(member string, cached, fetched int64)
-	onPart  func(outcome) // called once for each part
+	plan      *plan
+	request   pull.Request // without items
+	onBytes   func(member string, cached, fetched int64)
+	onFailure func(outcome) // called at most once for each part
 
 	mu sync.Mutex
 }
@@ -77,7 +76,7 @@ func (d *dispatcher) runShare(ctx context.Context, member string, parts []part, 
 // send sends one batch and returns the result of [pull.Service.Send].
 func (d *dispatcher) send(ctx context.Context, member string, groups [][]part) pull.Result {
 	req := d.request
-	if req.Op == pull.Fetch && d.plan.access != nil {
+	if req.Op == pull.Fetch && d.plan.forTenant() {
 		req.Access = d.plan.access()
 	}
 	for _, group := range groups {
@@ -99,17 +98,20 @@ func (d *dispatcher) send(ctx context.Context, member string, groups [][]part) p
 	})
 }
 
-// report converts the result for an object to outcomes of its parts. The caller holds d.mu.
+// report converts the result for an object to outcomes of its failed parts. The caller holds d.mu.
 func (d *dispatcher) report(member string, parts []part, result pull.Result) {
+	if result.Reason == "" {
+		return
+	}
 	slices.Sort(result.Missing)
 	for _, p := range parts {
-		o := outcome{member, p, result.Reason, result.Detail, result.Missing}
+		o := outcome{location{member, p}, result.Reason, result.Detail, result.Missing}
 		if p.chunk != wholeObject {
 			o.chunks = []uint32{p.chunk}
 			if _, missing := slices.BinarySearch(result.Missing, p.chunk); !missing && len(result.Missing) > 0 {
-				o = outcome{member: member, part: p}
+				continue
 			}
 		}
-		d.onPart(o)
+		d.onFailure(o)
 	}
 }

@@ -5,9 +5,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 	"pgregory.net/rapid"
 
 	"github.com/shardwell/shardwell/cache/evict"
@@ -148,75 +151,30 @@ func TestCoverOfManyDirectories(t *testing.T) {
 	}
 }
 
-func TestIDs(t *testing.T) {
-	a := Spec{Sources: []string{"s3://b/x", "s3://b/y"}, Nodes: []string{"n1", "n2"}, Pin: time.Hour}
-	b := Spec{Sources: []string{"s3://b/y", "s3://b/x", "s3://b/x"}, Nodes: []string{"n2", "n1"}, Force: true, Parallel: 3}
-	if a.ID() != b.ID() || !validID(a.ID()) {
-		t.Errorf("%s and %s have different job IDs", a.ID(), b.ID())
-	}
-	for _, other := range []Spec{{Sources: a.Sources}, {Sources: a.Sources, Nodes: a.Nodes, EveryNode: true}, {Sources: a.Sources[:1], Nodes: a.Nodes},
-		{Sources: a.Sources, Nodes: a.Nodes, ListSum: "1"}} {
-		if other.ID() == a.ID() {
-			t.Errorf("%+v is the same job", other)
+// A request joins a running pass only if that ignores none of its options.
+func TestNames(t *testing.T) {
+	a := &Target{Sources: []string{"s3://b/x", "s3://b/y"}, Nodes: []string{"n1", "n2"}}
+	b := &Target{Sources: []string{"s3://b/y", "s3://b/x", "s3://b/x"}, Nodes: []string{"n2", "n1"}, Replicas: 1}
+	expect(t, "name of the same work", nameOf(b), nameOf(a))
+	for _, change := range []*Target{
+		{Sources: []string{"s3://b/z"}}, {Nodes: []string{"n3"}}, {List: []byte("1")}, {Snapshot: "v1"}, {Replicas: 2},
+		{EveryNode: true}, {PinFor: durationpb.New(time.Hour)}, {Force: true}, {Parallel: 3}, {OriginRate: 1},
+	} {
+		other := proto.CloneOf(a)
+		proto.Merge(other, change)
+		if nameOf(other) == nameOf(a) {
+			t.Errorf("%v does not change the name", change)
 		}
-	}
-	if validID("zz") || validID("00") || validID("") {
-		t.Error("ValidID accepted a malformed ID")
-	}
-}
-
-func TestMergeIsOrderIndependent(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		var all []Job
-		for i := range rapid.IntRange(1, 6).Draw(t, "records") {
-			all = append(all, Job{ID: "x", Started: rapid.Int64Range(1, 2).Draw(t, "started"), Seq: int64(i),
-				State: rapid.SampledFrom([]State{Running, Done, Canceled, Partial}).Draw(t, "state"),
-				Spec:  Spec{Pin: time.Duration(rapid.IntRange(0, 3).Draw(t, "pin"))}})
-		}
-		merge := func(list []Job) Job {
-			r := list[0]
-			for _, o := range list[1:] {
-				r = mergeJobs(r, o)
-			}
-			return r
-		}
-		want := merge(all)
-		for range 5 {
-			rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
-			got := merge(append(slices.Clone(all), all[0]))
-			if got.Seq != want.Seq || got.State != want.State || got.Spec.Pin != want.Spec.Pin {
-				t.Fatalf("%+v and %+v of %+v", got, want, all)
-			}
-		}
-	})
-}
-
-func TestJoin(t *testing.T) {
-	known := Job{ID: "x", Started: 5, Seq: 9, State: Running, Coordinator: "n1", Progress: Progress{Objects: 3}}
-	requested := Job{ID: "x", Started: 8, State: Running, Coordinator: "n2", Spec: Spec{Pin: time.Hour}}
-	if r, joined := joinJob(known, requested); !joined || r.Started != 5 || r.Seq != 9 || r.Coordinator != "n1" || r.Spec.Pin != time.Hour || r.Progress.Objects != 3 {
-		t.Errorf("joined %v: %+v", joined, r)
-	}
-	known.Spec.OriginRate, requested.Spec.Parallel = 5, 7
-	if r, _ := joinJob(known, requested); r.Spec.OriginRate != 5 || r.Spec.Parallel != 0 {
-		t.Errorf("joining changed the limits: %+v", r.Spec)
-	}
-	known.State = Canceled
-	requested.Started = 5
-	if r, joined := joinJob(known, requested); joined || r.Started <= known.Started || mergeJobs(known, r).State != Running {
-		t.Errorf("joined an ended job: %+v", r)
 	}
 }
 
 func TestMissingIsBounded(t *testing.T) {
-	var r Job
-	for range 200_000 {
-		r.addMissing(Missing{URI: "s3://b/some/key/of/usual/length", Reason: pull.Forbidden})
+	var missing []*Missing
+	for range 20_000 {
+		missing = append(missing, &Missing{Uri: strings.Repeat("k", 1000), Reason: string(pull.Forbidden)})
 	}
-	if !r.Truncated || len(r.Missing) == 0 || len(r.Missing) > 100_000 || r.MissingCount() != 200_000 {
-		t.Errorf("%d of %d are listed, truncated %v", len(r.Missing), r.MissingCount(), r.Truncated)
-	}
-	if got := r.Counts; got[pull.Forbidden] != 200_000 {
-		t.Errorf("counts %v", got)
-	}
+	p := adminPass{pass{status: &Status{}}}
+	p.conclude(missing)
+	expect(t, "MiB of the status", proto.Size(p.status)>>20, maxMissingBytes>>20)
+	expect(t, "counts", p.status.MissingCounts, "map[forbidden:20000]")
 }

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
@@ -19,6 +21,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/ring"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
 const (
@@ -46,11 +49,12 @@ func (a assignment) add(id string, p part, bytes int64) {
 	a[id] = share{append(s.parts, p), s.bytes + bytes}
 }
 
-// A plan is the resolved form of a spec.
+// A plan is the resolved form of a target.
 type plan struct {
 	cfg      *Config
 	layout   dataset.Layout
-	spec     Spec
+	registry *dataset.Registry
+	target   *Target
 	objects  *objectList
 	dirs     []evict.Dataset                     // directories that were selected as a whole
 	datasets []evict.Dataset                     // prefixes that cover the objects
@@ -59,63 +63,84 @@ type plan struct {
 	names    nameTable                           // as of the last assignment
 	ring     *ring.Table                         // likewise
 	expected map[string]bool                     // likewise; the members that are alive or have announced a restart
-	access   func() []byte                       // returns Target.Access; nil for the node's identity
+	access   func() []byte                       // returns the latest Target.Access of a tenant
 
+	snapshot         string       // Target.Snapshot with its complete ID
 	snapshotManifest chunk.Object // set if the plan uses a snapshot that is stored in a bucket
 }
 
-// newPlan returns a plan without objects, or an error if the cluster cannot satisfy the placement.
-func newPlan(cfg *Config, spec Spec) (*plan, error) {
-	p := &plan{cfg: cfg, layout: cfg.Policy.Layout, spec: spec}
-	members := cfg.Members()
+// newPlan returns a plan without objects.
+func newPlan(cfg *Config, t *Target) *plan {
+	return &plan{cfg: cfg, layout: cfg.Policy.Layout, registry: cfg.Policy.Registry, target: t}
+}
+
+func (p *plan) forTenant() bool { return p.target.Tenant != "" }
+
+func (p *plan) replicas() int { return max(1, int(p.target.Replicas)) }
+
+func (p *plan) pinFor() time.Duration { return p.target.PinFor.AsDuration() }
+
+// members returns the cluster's members. A tenant's target requires unique node names, so an unavailable member
+// whose name a live one has is omitted: that node has lost its cache directory and rejoined with a new ID.
+func (p *plan) members() []member.Member {
+	members := p.cfg.Members()
+	if !p.forTenant() {
+		return members
+	}
+	alive := make(map[string]bool, len(members))
+	for _, m := range members {
+		alive[m.Name] = alive[m.Name] || m.State == member.Alive
+	}
+	return slices.DeleteFunc(slices.Clone(members),
+		func(m member.Member) bool { return m.State != member.Alive && alive[m.Name] })
+}
+
+// checkPlacement returns an error if the cluster lacks the members that the target asks for.
+func (p *plan) checkPlacement() error {
+	members := p.members()
 	owners := 0
 	for _, m := range members {
 		if !m.NoOwner && !m.Draining {
 			owners++
 		}
 	}
-	if spec.Replicas > max(1, owners) {
-		return nil, &config.Error{
-			What: fmt.Sprintf("%d replicas need as many nodes that own data, but the cluster has %d", spec.Replicas,
+	if p.replicas() > max(1, owners) {
+		return &config.Error{
+			What: fmt.Sprintf("%d replicas need as many nodes that own data, but the cluster has %d", p.replicas(),
 				owners),
 			Where: "--replicas",
 		}
 	}
-	for _, name := range spec.Nodes {
+	for _, name := range p.target.Nodes {
 		i := slices.IndexFunc(members, func(m member.Member) bool { return m.ID == name || m.Name == name })
 		switch {
 		case i < 0:
-			return nil, &config.Error{What: "no such member: " + name, Where: "--nodes", Do: "see `shardwell status`"}
+			return &config.Error{What: "no such member: " + name, Where: "--nodes", Do: "see `shardwell status`"}
 		case members[i].Draining:
-			return nil, fmt.Errorf("member %s is draining: remove it from --nodes", name)
-		case members[i].State != member.Alive && !spec.EveryNode:
-			return nil, fmt.Errorf("member %s is unavailable: remove it from --nodes or wait until it returns", name)
+			return fmt.Errorf("member %s is draining: remove it from --nodes", name)
+		case members[i].State != member.Alive && !p.target.EveryNode:
+			return fmt.Errorf("member %s is unavailable: remove it from --nodes or wait until it returns", name)
 		}
 	}
-	return p, nil
+	return nil
 }
 
-// resolvePlan returns the plan for spec and charges its objects to group, which the caller closes afterwards.
-func resolvePlan(
-	ctx context.Context, cfg *Config, group *budget.Group, spec Spec, list []byte, onMissing func(Missing),
-) (*plan, error) {
-	p, err := newPlan(cfg, spec)
-	if err != nil {
-		return nil, err
-	}
-	r := newResolver(cfg, group.Account(budget.Memory), onMissing)
-	if spec.Snapshot != "" {
-		r.snapshot, err = cfg.OpenSnapshot(ctx, spec.Snapshot)
+// resolve finds the objects of an administrator's target and charges them to group, which the caller closes
+// afterwards.
+func (p *plan) resolve(ctx context.Context, group *budget.Group, onMissing func(*Missing)) (err error) {
+	r := newResolver(p.cfg, group.Account(budget.Memory), onMissing)
+	if p.target.Snapshot != "" {
+		r.snapshot, err = p.cfg.OpenSnapshot(ctx, p.target.Snapshot)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		defer r.snapshot.Close()
-		p.spec.Snapshot = r.snapshot.Ref
+		p.snapshot = r.snapshot.Ref
 		r.metadata = manifestMetadata{r.snapshot.Reader}
 		p.snapshotManifest = r.snapshot.Object
 	}
-	if err := r.resolve(ctx, spec.Sources, list); err != nil {
-		return nil, err
+	if err := r.resolve(ctx, p.target.Sources, p.target.List); err != nil {
+		return err
 	}
 	p.objects = &r.objects
 	p.dirs = r.dirs
@@ -126,21 +151,21 @@ func resolvePlan(
 		p.objects.add(obj, time.Time{})
 		p.datasets = append(p.datasets, objectDataset(obj))
 	}
-	return p, nil
+	return nil
 }
 
 func objectDataset(obj chunk.Object) evict.Dataset {
 	return evict.Dataset{Origin: obj.Origin, Bucket: obj.Bucket, Prefix: obj.Key}
 }
 
-// selected returns the sorted IDs of the members that the spec applies to. It includes unavailable
+// selected returns the sorted IDs of the members that the target applies to. It includes unavailable
 // members, because they return with their caches.
 func (p *plan) selected() (ids []string) {
-	named := make(map[string]bool, len(p.spec.Nodes))
-	for _, name := range p.spec.Nodes {
+	named := make(map[string]bool, len(p.target.Nodes))
+	for _, name := range p.target.Nodes {
 		named[name] = true
 	}
-	for _, m := range p.cfg.Members() {
+	for _, m := range p.members() {
 		if !m.Draining && (len(named) == 0 || named[m.ID] || named[m.Name]) {
 			ids = append(ids, m.ID)
 		}
@@ -151,18 +176,18 @@ func (p *plan) selected() (ids []string) {
 
 // assign distributes the objects according to the current ring.
 func (p *plan) assign() (assignment, error) {
-	members := p.cfg.Members()
+	members := p.members()
 	p.names = memberNames(members)
 	p.expected = make(map[string]bool, len(members))
 	for _, m := range members {
 		p.expected[m.ID] = m.State != member.Down
 	}
 	p.ring = p.layout.Ring.Current()
-	if p.spec.EveryNode {
+	if p.target.EveryNode {
 		return p.assignEverywhere(), nil
 	}
 	if p.ring.Owner(0) == nil {
-		return nil, errors.New("no member owns data: start a node without --no-owner")
+		return nil, phaseError{PhaseNoNodes, errors.New("no member owns data: start a node without --no-owner")}
 	}
 	a := make(assignment)
 	for i, obj := range p.objects.all() {
@@ -172,8 +197,8 @@ func (p *plan) assign() (assignment, error) {
 			indexes = p.layout.AllChunks(obj)
 		}
 		for _, index := range indexes {
-			holders := dataset.LiveHolders(p.ring, p.layout.Key(obj, id, index), p.spec.replicas())
-			if len(holders) < p.spec.replicas() {
+			holders := dataset.LiveHolders(p.ring, p.layout.Key(obj, id, index), p.replicas())
+			if len(holders) < p.replicas() {
 				holders = append(holders, unassigned)
 			}
 			for _, holder := range holders {
@@ -181,7 +206,7 @@ func (p *plan) assign() (assignment, error) {
 			}
 		}
 	}
-	if len(p.spec.Nodes) > 0 {
+	if len(p.target.Nodes) > 0 {
 		selected := p.selected()
 		maps.DeleteFunc(a, func(id string, _ share) bool { return !slices.Contains(selected, id) })
 	}
@@ -209,12 +234,12 @@ func (p *plan) sizeOf(obj chunk.Object, index uint32) int64 {
 
 // pins returns a pin for each dataset, and the cluster's capacity as the members advertise it.
 func (p *plan) pins() (pins []dataset.Rule, capacityBytes int64) {
-	copies := int64(p.spec.replicas())
-	if p.spec.EveryNode {
+	copies := int64(p.replicas())
+	if p.target.EveryNode {
 		copies = int64(len(p.selected()))
 	}
 	for _, ds := range p.datasets {
-		pins = append(pins, dataset.Rule{Dataset: ds, Snapshot: p.spec.Snapshot})
+		pins = append(pins, dataset.Rule{Dataset: ds, Snapshot: p.snapshot})
 	}
 	i := 0
 	for _, obj := range p.objects.all() {
@@ -223,8 +248,8 @@ func (p *plan) pins() (pins []dataset.Rule, capacityBytes int64) {
 		}
 		pins[i].Bytes = p.addCopies(pins[i].Bytes, obj, max(copies, int64(p.cfg.Policy.Replicas(obj))))
 	}
-	for _, m := range p.cfg.Members() {
-		if !m.Draining && (!m.NoOwner || p.spec.EveryNode) {
+	for _, m := range p.members() {
+		if !m.Draining && (!m.NoOwner || p.target.EveryNode) {
 			capacityBytes += m.CapacityBytes
 		}
 	}
@@ -272,15 +297,15 @@ func (p *plan) saveManifest(ctx context.Context, b objstore.Bucket) (dataset.Man
 }
 
 // describe converts a failed outcome to one entry per missing chunk, or one for the whole object.
-func (p *plan) describe(o outcome) (all []Missing) {
+func (p *plan) describe(o outcome) (all []*Missing) {
 	obj := p.objects.at(int(o.part.object))
-	m := Missing{URI: obj.URI(), Node: p.names.of(o.member), Reason: o.reason, Detail: o.detail}
+	m := &Missing{Uri: obj.URI(), Node: p.names.of(o.member), Reason: string(o.reason), Detail: o.detail}
 	if len(o.chunks) == 0 || len(o.chunks) == int(p.layout.Chunks(obj.Size)) {
-		return []Missing{m}
+		return []*Missing{m}
 	}
 	for _, index := range o.chunks {
 		m.Chunk = &index
-		all = append(all, m)
+		all = append(all, proto.CloneOf(m))
 	}
 	return all
 }
@@ -291,7 +316,7 @@ type nameTable map[string]string
 func memberNames(members []member.Member) nameTable {
 	names := nameTable{unassigned: "(none)"}
 	for _, m := range members {
-		names[m.ID] = m.Name
+		names[m.ID] = protoconv.Text(m.Name)
 	}
 	return names
 }

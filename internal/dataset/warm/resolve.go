@@ -60,13 +60,13 @@ type resolver struct {
 	failedLookups, dirProbes atomic.Int64
 
 	mu        sync.Mutex
-	onMissing func(Missing)
+	onMissing func(*Missing)
 	missing   int
 	objects   objectList
 	dirs      []evict.Dataset // directories that were selected as a whole
 }
 
-func newResolver(cfg *Config, memory *budget.Account, onMissing func(Missing)) *resolver {
+func newResolver(cfg *Config, memory *budget.Account, onMissing func(*Missing)) *resolver {
 	return &resolver{cfg: cfg, metadata: cfg.Metadata, notBefore: time.Now(), keys: make(map[objstore.Bucket][]string),
 		commits: make(map[objstore.Bucket]objstore.Bucket), memory: memory, onMissing: onMissing}
 }
@@ -395,7 +395,7 @@ func (r *resolver) report(b objstore.Bucket, key string, reason pull.Reason, det
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.missing++
-	r.onMissing(Missing{URI: keyURI(b, key), Reason: reason, Detail: detail})
+	r.onMissing(&Missing{Uri: keyURI(b, key), Reason: string(reason), Detail: detail})
 }
 
 func keyURI(b objstore.Bucket, key string) string { return b.Object(objstore.Info{Key: key}).URI() }

@@ -16,10 +16,10 @@ import (
 func (p *plan) restartingHolder(o outcome) string {
 	expected := func(m *ring.Member) bool { return p.expected[m.ID] }
 	holders := []string{o.member}
-	if !p.spec.EveryNode {
+	if !p.target.EveryNode {
 		obj := p.objects.at(int(o.part.object))
 		key := p.layout.Key(obj, obj.ID(), o.part.chunk)
-		holders = dataset.Holders(p.ring, key, p.spec.replicas(), expected)
+		holders = dataset.Holders(p.ring, key, p.replicas(), expected)
 	}
 	if slices.Contains(holders, o.member) {
 		if o.reason == pull.NodeLost && p.expected[o.member] {

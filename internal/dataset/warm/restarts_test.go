@@ -28,7 +28,7 @@ func TestTargetDuringRollout(t *testing.T) {
 		files["d/striped"] = 16 * mib
 		withCluster(t, size, files, func(t *testing.T, c *testCluster) {
 			target := newTarget("a", fmt.Sprint(random.Int()))
-			target.Replicas = replicas
+			target.Replicas = int64(replicas)
 			target.EveryNode = replicas == 0
 			c.syncUntil(target, PhaseCached)
 			loaded := c.OriginBytes.Load()
@@ -38,7 +38,7 @@ func TestTargetDuringRollout(t *testing.T) {
 				for range 6 {
 					time.Sleep(restartWait / 10)
 					s, err := c.services[running].Sync(t.Context(), target)
-					if err != nil || !slices.Contains([]Phase{PhasePending, PhaseRestarting, PhaseCached}, s.Phase) {
+					if err != nil || !slices.Contains([]string{PhasePending, PhaseRestarting, PhaseCached}, s.Phase) {
 						t.Fatalf("%d replicas while nodes %v of %d restart: %+v, %v", replicas, wave, size, s, err)
 					}
 				}

@@ -49,10 +49,10 @@ func (s *Snapshot) contains(ctx context.Context, obj chunk.Object) (bool, error)
 // excludePinned removes the objects that a pin needs from the plan of a snapshot, because
 // snapshots share their unchanged objects with each other and with the live bucket.
 func (p *plan) excludePinned(ctx context.Context) error {
-	if p.spec.Snapshot == "" {
+	if p.snapshot == "" {
 		return nil
 	}
-	for _, pin := range p.cfg.Policy.Registry.Pins() {
+	for _, pin := range p.registry.Pins() {
 		overlaps := func(ds evict.Dataset) bool { return ds.Contains(pin.Dataset) || pin.Dataset.Contains(ds) }
 		if !slices.ContainsFunc(p.datasets, overlaps) {
 			continue
@@ -93,7 +93,7 @@ func (p *plan) exclude(ctx context.Context, pin dataset.Pin) (err error) {
 
 // excludeShared removes the files that a pin of another Hub commit needs from the plan.
 func (p *plan) excludeShared(ctx context.Context) error {
-	for _, pin := range p.cfg.Policy.Registry.Pins() {
+	for _, pin := range p.registry.Pins() {
 		pinned := objstore.Bucket{Origin: pin.Dataset.Origin, Name: pin.Dataset.Bucket}
 		if !pinned.IsHub() {
 			continue

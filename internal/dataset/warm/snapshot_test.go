@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
@@ -38,26 +40,26 @@ func (c *testCluster) pins() (all []string) {
 func TestSnapshotsArePinnedSeparately(t *testing.T) {
 	files := numbered("d/%d", 5)
 	withCluster(t, 3, files, func(t *testing.T, c *testCluster) {
-		spec := func(snapshot string) Spec {
-			return Spec{Sources: []string{"s3://b/d/"}, Snapshot: snapshot, Pin: time.Hour, Replicas: 2}
+		spec := func(snapshot string) *Target {
+			return &Target{Sources: []string{"s3://b/d/"}, Snapshot: snapshot, PinFor: durationpb.New(time.Hour), Replicas: 2}
 		}
 		c.createSnapshot("v1")
 		files["d/0"] = mib / 2
 		delete(files, "d/1")
 		c.createSnapshot("v2")
-		c.run(spec("v1"), Done)
-		c.run(spec("v2"), Done)
+		c.run(spec("v1"), PhaseCached)
+		c.run(spec("v2"), PhaseCached)
 
 		expect(t, "evicted MiB", c.apply(Evict, spec("v1")).CachedBytes/mib, 2*2)
 		expect(t, "pins", c.pins(), "[d/@v2 v2@v2]")
-		expect(t, "parts missing from v2", c.apply(Check, spec("v2")).Missing, 0)
+		expect(t, "parts missing from v2", c.apply(Check, spec("v2")).MissingCounts, "map[]")
 		expect(t, "owners", c.owners("d/2"), 2)
 
-		c.run(spec(""), Done)
+		c.run(spec(""), PhaseCached)
 		expect(t, "evicted MiB under a live pin", c.apply(Evict, spec("v2")).CachedBytes/mib, 0)
 		expect(t, "pins", c.pins(), "[d/@]")
 
-		c.run(spec("v2"), Done)
+		c.run(spec("v2"), PhaseCached)
 		expect(t, "pins removed without a snapshot", c.apply(Unpin, spec("")).Unpinned, 2)
 		expect(t, "pins", c.pins(), "[v2@v2]")
 		expect(t, "owners", c.owners("d/2"), 1)
@@ -68,10 +70,10 @@ func TestSnapshotManifestStaysUntilItsLastPin(t *testing.T) {
 	withCluster(t, 1, map[string]int64{"a/f": mib, "b/f": mib}, func(t *testing.T, c *testCluster) {
 		c.createSnapshot("v1")
 		sources := []string{"s3://b/a/", "s3://b/b/"}
-		c.run(Spec{Sources: sources, Snapshot: "v1", Pin: time.Hour}, Done)
-		expect(t, "evicted bytes", c.apply(Evict, Spec{Sources: sources[:1], Snapshot: "v1"}).CachedBytes, mib)
+		c.run(&Target{Sources: sources, Snapshot: "v1", PinFor: durationpb.New(time.Hour)}, PhaseCached)
+		expect(t, "evicted bytes", c.apply(Evict, &Target{Sources: sources[:1], Snapshot: "v1"}).CachedBytes, mib)
 		expect(t, "pins", c.pins(), "[b/@v1 v1@v1]")
-		c.apply(Unpin, Spec{Sources: sources[1:], Snapshot: "v1"})
+		c.apply(Unpin, &Target{Sources: sources[1:], Snapshot: "v1"})
 		expect(t, "pins", c.pins(), "[]")
 	})
 }

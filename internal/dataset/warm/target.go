@@ -2,36 +2,102 @@ package warm
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
+	"fmt"
+	"slices"
 	"time"
 
-	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
+	"github.com/shardwell/shardwell/internal/dataset/warm/pattern"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer/rpc"
 )
 
-// A Target is a directory that the cluster keeps cached for a tenant. Unlike a job, it is not
-// replicated: its client stores it and calls [Service.Sync] periodically.
-type Target struct {
-	Name   string // unique in the cluster
-	Tenant string
+// Limits of an administrator's target.
+const (
+	MaxSources   = 1024
+	MaxListBytes = 14 << 20 // compressed; the target must fit in one message between members
 
-	// Revision identifies the source, credentials and placement. A new value discards the status and
-	// restarts the work. Other changes apply from the next pass.
-	Revision string
-	// Access is the argument of Config.OpenSource. It contains credentials.
-	Access []byte
+	maxObjects = pattern.MaxNames          // the coordinator keeps them in memory
+	maxPin     = 10 * 365 * 24 * time.Hour // keeps expiry times far from overflow
+)
 
-	Replicas  int      // as in Spec
-	EveryNode bool     // as in Spec
-	Nodes     []string // restricts EveryNode; names that are not members are ignored
-	Pin       bool
+// The messages of warm.proto, which documents their fields.
+type (
+	// A Target says which objects the cluster should cache, where and for whom.
+	Target = warmpb.Target
+	// A Status is the progress or the result of the work on a target.
+	Status = warmpb.Status
+	// Missing describes an object or chunk that is not cached where it should be.
+	Missing = warmpb.Missing
+)
 
-	RefreshInterval time.Duration // between listings; must be positive
-	LimitBytes      int64         // for all copies of all the tenant's targets
+// nameOf returns the name for an administrator's target. Requests for the same work get the same name.
+func nameOf(t *Target) string {
+	canonical := func(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
+	sum := sha256.Sum256(fmt.Appendf(nil, "%+q %x %+q %d %t %+q %d %t %d %d",
+		canonical(t.Sources), sha256.Sum256(t.List), t.Snapshot, max(1, t.Replicas), t.EveryNode, canonical(t.Nodes),
+		t.PinFor.AsDuration(), t.Force, t.Parallel, t.OriginRate))
+	return hex.EncodeToString(sum[:8])
+}
+
+// describeSources returns Status.Description.
+func describeSources(t *Target) string {
+	switch {
+	case len(t.Sources) == 0:
+		return "a list"
+	case len(t.Sources) > 1 || len(t.List) > 0:
+		return t.Sources[0] + " and others"
+	}
+	return t.Sources[0]
+}
+
+// validForTenant reports whether t is a well-formed target of a tenant.
+func validForTenant(t *Target) bool {
+	privileged := len(t.Sources) > 0 || len(t.List) > 0 || t.Snapshot != "" || t.PinFor != nil || t.Force ||
+		t.Parallel != 0 || t.OriginRate != 0
+	// Without Access, the workers would use the node's identity.
+	return !privileged && t.Name != "" && t.Tenant != "" && len(t.Access) > 0 && t.RefreshInterval.AsDuration() > 0 &&
+		t.Replicas <= dataset.MaxReplicas && (t.EveryNode || len(t.Nodes) == 0)
+}
+
+// validateForAdmin returns a [*config.Error] unless t is a well-formed target of the administrator.
+func validateForAdmin(t *Target) error {
+	outOfRange := func(flag string, value, limit int64) error {
+		return &config.Error{What: fmt.Sprintf("%d is not between 1 and %d", value, limit), Where: flag}
+	}
+	switch pin := t.GetPinFor().AsDuration(); {
+	case len(t.GetSources()) == 0 && len(t.GetList()) == 0:
+		return &config.Error{What: "no objects specified", Do: "give a URI or a list (-f)"}
+	case t.Tenant != "" || len(t.Access) > 0 || t.Pin:
+		return &config.Error{What: "a tenant's target cannot have sources"}
+	case len(t.Sources) > MaxSources:
+		return &config.Error{
+			What: fmt.Sprintf("%d sources exceed the limit of %d", len(t.Sources), MaxSources),
+			Do:   "use a list (-f)",
+		}
+	case pin < 0 || pin > maxPin:
+		return &config.Error{What: fmt.Sprintf("%v is not between 0 and ten years", pin), Where: "--pin"}
+	case t.Parallel < 0 || t.Parallel > pull.MaxParallel:
+		return outOfRange("--parallel", t.Parallel, pull.MaxParallel)
+	case t.Replicas < 0 || t.Replicas > dataset.MaxReplicas:
+		return outOfRange("--replicas", t.Replicas, dataset.MaxReplicas)
+	case t.Replicas > 1 && (t.EveryNode || len(t.Nodes) > 0):
+		return &config.Error{What: "cannot be combined with --every-node or --nodes", Where: "--replicas"}
+	case t.OriginRate < 0:
+		return &config.Error{What: "the rate must not be negative", Where: "--max-origin-rate"}
+	}
+	for _, text := range t.Sources {
+		if _, err := pattern.ParseSource(text); err != nil {
+			return &config.Error{What: err.Error()}
+		}
+	}
+	return nil
 }
 
 // A Source is an authenticated directory.
@@ -55,113 +121,40 @@ func (open SourceOpener) Authenticate(ctx context.Context, access []byte) (chunk
 	return src.Identity, src.Close, nil
 }
 
-// A Phase summarizes the status of a target.
-type Phase string
-
-// Phases of a target. Those from PhaseAccessDenied on are failures, which are retried.
+// Values of Status.Phase. Those from PhaseAccessDenied on are failures, which set Status.Error.
 const (
-	PhasePending  Phase = "Pending" // the coordinator has no result yet
-	PhaseWarming  Phase = "Warming"
-	PhaseCached   Phase = "Cached"
-	PhaseDataLost Phase = "DataLost" // a verification failed after PhaseCached
+	PhasePending  = "Pending" // the coordinator has no result yet
+	PhaseWarming  = "Warming"
+	PhaseCached   = "Cached"
+	PhasePartial  = "Partial"  // an administrator's pass has ended without some of the data
+	PhaseDataLost = "DataLost" // a verification failed after PhaseCached
 	// PhaseRestarting means that all copies are cached, except that those of restarting members cannot be checked.
-	PhaseRestarting Phase = "NodesRestarting"
+	PhaseRestarting = "NodesRestarting"
 
-	PhaseAccessDenied      Phase = "AccessDenied"
-	PhaseNotFound          Phase = "SourceNotFound"
-	PhaseOriginUnavailable Phase = "OriginUnavailable"
-	PhaseLimitExceeded     Phase = "LimitExceeded"
-	PhaseNoSpace           Phase = "InsufficientSpace"
-	PhaseNoNodes           Phase = "InsufficientNodes"
-	PhaseFailed            Phase = "Failed"
+	PhaseAccessDenied      = "AccessDenied"
+	PhaseNotFound          = "SourceNotFound"
+	PhaseOriginUnavailable = "OriginUnavailable"
+	PhaseLimitExceeded     = "LimitExceeded"
+	PhaseNoSpace           = "InsufficientSpace"
+	PhaseNoNodes           = "InsufficientNodes"
+	PhaseCanceled          = "Canceled"
+	PhaseFailed            = "Failed"
 )
-
-// TargetStatus is the latest result for a target.
-type TargetStatus struct {
-	Phase     Phase
-	Error     string // set for failures
-	ListError string // why the latest listing failed, if it did
-
-	Objects, Bytes           int64            // of one copy
-	WantedBytes, CachedBytes int64            // of all copies
-	Nodes                    int              // members that hold some data
-	ZoneBytes                map[string]int64 // CachedBytes by zone
-	FullCopies               []string         // with EveryNode, the names of the nodes that hold everything
-
-	// NextSync is the time until a retry or listing is due. It is zero while a pass is running.
-	NextSync time.Duration
-}
-
-// Sync returns the status of a target. Unless a pass is running or not yet due, Sync first starts
-// one and waits briefly for it. A pass continues after Sync returns. See docs/design/controller.md.
-// It fails if the target's coordinator cannot be reached or refuses the target. A failed pass is
-// reported in the status.
-func (s *Service) Sync(ctx context.Context, t Target) (TargetStatus, error) {
-	resp, err := s.targets.client(t.Name).Sync(ctx, EncodeTarget(t), rpc.Timeout(targetTimeout))
-	return DecodeTargetStatus(resp), err
-}
-
-// Load syncs a target until it is cached, and then releases it. It calls access before each Sync, so that
-// credentials can change, and report with each status. It returns the first error of those calls, of a
-// pass or of ctx.
-func (s *Service) Load(
-	ctx context.Context, t Target, access func() ([]byte, error), report func(TargetStatus) error,
-) (err error) {
-	defer func() {
-		if err := s.Release(context.WithoutCancel(ctx), t.Name); err != nil {
-			s.cfg.Logger.Warn("cannot release a warm-up; its reservation will expire", "name", t.Name, "error", err)
-		}
-	}()
-	for {
-		t.Access, err = access()
-		if err != nil {
-			return err
-		}
-		status, err := s.Sync(ctx, t)
-		if err != nil {
-			return err
-		}
-		if status.Error != "" {
-			return errors.New(status.Error)
-		}
-		if err := report(status); err != nil || status.Phase == PhaseCached {
-			return err
-		}
-		if err := backoff.Sleep(ctx, progressInterval); err != nil {
-			return err
-		}
-	}
-}
-
-// Release stops the work on a target and removes its reservation. An unknown name is not an error.
-// Release fails if the target's coordinator cannot be reached.
-func (s *Service) Release(ctx context.Context, name string) error {
-	_, err := s.targets.client(name).Release(ctx, &warmpb.ReleaseRequest{Name: name}, rpc.Timeout(targetTimeout))
-	return err
-}
-
-// Targets returns the names of the cluster's targets that have a reservation.
-func (s *Service) Targets() (names []string) {
-	for _, r := range s.cfg.Policy.Registry.Reservations() {
-		names = append(names, r.Name)
-	}
-	return names
-}
 
 // A phaseError is an error that determines the phase of its target.
 type phaseError struct {
-	phase Phase
+	phase string
 	error
 }
 
-func phaseFor(err error) Phase {
+func phaseFor(err error) string {
 	if e, ok := errors.AsType[phaseError](err); ok {
 		return e.phase
 	}
 	return phaseOf(pull.ReasonFor(err))
 }
 
-func phaseOf(r pull.Reason) Phase {
+func phaseOf(r pull.Reason) string {
 	switch r {
 	case pull.Forbidden:
 		return PhaseAccessDenied

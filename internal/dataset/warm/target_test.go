@@ -34,12 +34,12 @@ func (c *testCluster) openSource(_ context.Context, access []byte) (*Source, err
 	return &Source{Bucket: testBucket, Prefix: string(access), Identity: "tenant", Metadata: c, Close: func() {}}, nil
 }
 
-func newTarget(tenant, name string) Target {
-	return Target{Name: tenant + "/" + name, Tenant: tenant, Access: []byte("d/"), RefreshInterval: time.Hour, LimitBytes: 1 << 40}
+func newTarget(tenant, name string) *Target {
+	return &Target{Name: tenant + "/" + name, Tenant: tenant, Access: []byte("d/"), RefreshInterval: durationpb.New(time.Hour), LimitBytes: 1 << 40}
 }
 
 // syncUntil polls a target once a second until it has the wanted phase.
-func (c *testCluster) syncUntil(target Target, want Phase) (s TargetStatus) {
+func (c *testCluster) syncUntil(target *Target, want string) (s *Status) {
 	c.t.Helper()
 	var err error
 	for range 400 {
@@ -100,7 +100,7 @@ func TestTargetReportsAndRepairsLoss(t *testing.T) {
 }
 
 // coordinatedBy returns a target whose coordinator is the given member.
-func (c *testCluster) coordinatedBy(id string) Target {
+func (c *testCluster) coordinatedBy(id string) *Target {
 	for i := 0; ; i++ {
 		if target := newTarget("a", fmt.Sprint(i)); c.services[0].targets.coordinator(target.Name) == id {
 			return target
@@ -109,11 +109,11 @@ func (c *testCluster) coordinatedBy(id string) Target {
 }
 
 func TestTargetWaitsForAbsentMember(t *testing.T) {
-	for state, phase := range map[member.State]Phase{member.Restarting: PhaseRestarting, member.Down: PhaseDataLost} {
+	for state, phase := range map[member.State]string{member.Restarting: PhaseRestarting, member.Down: PhaseDataLost} {
 		for _, interval := range []time.Duration{time.Hour, time.Second} { // the second lists in every pass
 			withCluster(t, 3, numbered("d/%d", 30), func(t *testing.T, c *testCluster) {
 				target := c.coordinatedBy("n0")
-				target.RefreshInterval = interval
+				target.RefreshInterval = durationpb.New(interval)
 				c.syncUntil(target, PhaseCached)
 				c.Update("n2", func(m *member.Member) { m.State = state })
 				for range 60 {
@@ -140,7 +140,7 @@ func TestTargetSurvivesItsCoordinator(t *testing.T) {
 func TestTargetRefresh(t *testing.T) {
 	withCluster(t, 2, numbered("d/%d", 4), func(t *testing.T, c *testCluster) {
 		target := newTarget("a", "x")
-		target.RefreshInterval = time.Minute
+		target.RefreshInterval = durationpb.New(time.Minute)
 		c.syncUntil(target, PhaseCached)
 		c.mu.Lock()
 		c.files["d/new"] = mib
@@ -185,7 +185,7 @@ func TestTargetFailuresAreRetried(t *testing.T) {
 
 func TestConcurrentTargetsShareTheLimit(t *testing.T) {
 	withCluster(t, 5, numbered("d/%d", 10), func(t *testing.T, c *testCluster) {
-		limited := func(tenant string, i int) Target {
+		limited := func(tenant string, i int) *Target {
 			target := newTarget(tenant, fmt.Sprint(i))
 			target.Replicas, target.LimitBytes = 2, 70*mib
 			return target
@@ -248,9 +248,9 @@ func TestFailingTargetsAreBounded(t *testing.T) {
 
 func TestTargetPinsAreIndependent(t *testing.T) {
 	withCluster(t, 2, numbered("d/%d", 4), func(t *testing.T, c *testCluster) {
-		a, b, admin := newTarget("a", "x"), newTarget("b", "x"), Spec{Sources: []string{"s3://b/d/"}, Pin: time.Minute}
+		a, b, admin := newTarget("a", "x"), newTarget("b", "x"), &Target{Sources: []string{"s3://b/d/"}, PinFor: durationpb.New(time.Minute)}
 		a.Pin, a.Replicas, b.Pin = true, 2, true
-		c.run(admin, Done)
+		c.run(admin, PhaseCached)
 		c.syncUntil(b, PhaseCached)
 		expect(t, "Release", c.services[0].Release(t.Context(), b.Name), nil)
 		expect(t, "class with the administrator's pin", c.class(), evict.Pinned)
@@ -271,17 +271,17 @@ func TestTargetPinsAreIndependent(t *testing.T) {
 }
 
 // shortReservations makes an hour of a reservation last a minute.
-type shortReservations struct{ targetServer }
+type shortReservations struct{ *table }
 
 func (s shortReservations) Reserve(ctx context.Context, req *warmpb.ReserveRequest) (*warmpb.ReserveResponse, error) {
 	req.Ttl = durationpb.New(req.GetTtl().AsDuration() / 60)
-	return s.targetServer.Reserve(ctx, req)
+	return s.table.Reserve(ctx, req)
 }
 
 func TestReservationIsSavedAndExpires(t *testing.T) {
 	withCluster(t, 1, numbered("d/%d", 4), func(t *testing.T, c *testCluster) {
 		n := c.Nodes[0]
-		warmpb.RegisterTargetsServer(n.Endpoint, shortReservations{targetServer{table: c.services[0].targets}})
+		warmpb.RegisterTargetsServer(n.Endpoint, shortReservations{c.services[0].targets})
 		target := newTarget("a", "x")
 		target.Pin = true
 		c.syncUntil(target, PhaseCached)
@@ -298,11 +298,11 @@ func TestReservationIsSavedAndExpires(t *testing.T) {
 func TestFrequentListingsRenewRarely(t *testing.T) {
 	withCluster(t, 2, numbered("d/%d", 4), func(t *testing.T, c *testCluster) {
 		target := newTarget("a", "x")
-		target.RefreshInterval = time.Minute
+		target.RefreshInterval = durationpb.New(time.Minute)
 		seen := make(map[dataset.Rule]bool)
 		for range 90 {
 			c.syncUntil(target, PhaseCached)
-			time.Sleep(target.RefreshInterval)
+			time.Sleep(time.Minute)
 			seen[c.Nodes[1].Policy.Registry.Reservations()[0]] = true
 		}
 		expect(t, "listings", c.lists.Load(), 90)

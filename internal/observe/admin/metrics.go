@@ -238,8 +238,8 @@ func (s *scrape) backlog() (total struct{ bytes, seconds, stuck int64 }) {
 }
 
 var warmMetrics = []Metric{
-	gauge("warmups", "Warm-up jobs that this node coordinates.").
-		from(func(s *scrape) { s.emit(s.Warm.RunningJobs.Load()) }),
+	gauge("warmups", "Warm-ups of URIs that this node coordinates.").
+		from(func(s *scrape) { s.emit(s.Warm.Running.Load()) }),
 	counter("warmup_bytes_total", "Warm-up bytes assigned to this node: already cached, fetched or missing.", "result").
 		from(func(s *scrape) {
 			w := s.Warm

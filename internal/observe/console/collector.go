@@ -38,7 +38,7 @@ type Config struct {
 	Endpoint *rpc.Endpoint
 	Status   func() *report.Status // of the local node
 	Pins     func() []dataset.Pin
-	Jobs     func(context.Context) ([]warm.Job, error)
+	WarmUps  func(context.Context) []*warm.Status
 }
 
 // A Collector builds snapshots of the cluster on demand. It is safe for concurrent use.
@@ -91,7 +91,7 @@ type snapshot struct {
 	Unhealthy, Silent int       // Silent counts the nodes without a report
 	Datasets          []datasetRow
 	TotalDatasets     int
-	WarmUps           []warm.Job // running jobs first
+	WarmUps           []*warm.Status
 	Shared            []*report.Broadcast
 
 	mounts  []jobRow
@@ -131,8 +131,7 @@ func (c *Collector) poll(ctx context.Context) *snapshot {
 		reports = c.gather(ctx, filter(s.Self.Members, func(m *report.Member) bool { return reports[m.Id] != nil }))
 	}
 	s.addNodes(reports)
-	s.WarmUps, _ = c.cfg.Jobs(ctx) // fails only at shutdown
-	slices.SortStableFunc(s.WarmUps, func(a, b warm.Job) int { return trueFirst(a.Ended == 0, b.Ended == 0) })
+	s.WarmUps = c.cfg.WarmUps(ctx)
 	s.Time = time.Now()
 	s.mounts = mountRows(s.Nodes)
 	s.cluster = newFigures(s.Nodes)

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
@@ -55,7 +56,7 @@ func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 	t.Cleanup(cluster.Close)
 	status := &report.Status{Node: "n0"}
 	ds := evict.Dataset{Origin: "https://s3", Bucket: "data", Prefix: sc.name + "/"}
-	var jobs []warm.Job
+	var warmUps []*warm.Status
 	for i, n := range cluster.Nodes {
 		m := &report.Member{Id: n.ID, Name: fmt.Sprintf("n%04d-%s", i, sc.name), Rack: sc.name, State: "alive", OwnedShare: 1 / float64(sc.nodes)}
 		r := &report.Report{Version: "v1", Disks: []*report.Disk{{Path: "/" + sc.name, State: "normal", BudgetBytes: 2 << 40}}}
@@ -73,7 +74,7 @@ func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 			shard := &report.Transfer{Id: "shard", Uri: "s3://shard", Size: 1 << 20, Received: 2, FromOrigin: min(2, 2*int64(i)), Sent: 1}
 			r.Transfers = append(r.Transfers, shard)
 			r.Uploads = &report.Uploads{InProgress: 2, StagedBytes: int64(i) << 20, Stored: 7, Failed: 1}
-			jobs = []warm.Job{{Spec: warm.Spec{Sources: []string{"s3://warm/" + sc.name}}, State: warm.Running, Started: time.Now().UnixNano()}}
+			warmUps = []*warm.Status{{Description: "s3://warm/" + sc.name, Phase: warm.PhaseWarming, Started: timestamppb.Now()}}
 		}
 		events := new(admin.Events)
 		if sc.outage {
@@ -100,7 +101,7 @@ func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 		Endpoint: cluster.Nodes[0].Endpoint,
 		Status:   func() *report.Status { return status },
 		Pins:     func() []dataset.Pin { return nil },
-		Jobs:     func(context.Context) ([]warm.Job, error) { return jobs, nil },
+		WarmUps:  func(context.Context) []*warm.Status { return warmUps },
 	})
 	cluster.Nodes[0].Go(c.Run)
 	return c, cluster

@@ -56,7 +56,7 @@ func Handler(c *Collector, password string) http.Handler {
 		"percent": formatPercent,
 		"count":   func(n int, noun string) string { return english.Plural(n, noun, "") },
 		"age":     func(d time.Duration) string { return humanize.Time(time.Now().Add(-d)) },
-		"ago":     func(nanos int64) string { return humanize.Time(time.Unix(0, nanos)) },
+		"ago":     humanize.Time,
 		"name":    displayName,
 	}).ParseFS(assets, "page.html"))
 	mux := http.NewServeMux()

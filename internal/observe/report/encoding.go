@@ -52,7 +52,11 @@ func (m jsonMessage) MarshalJSON() ([]byte, error) {
 	var members []string
 	for i := range m.Descriptor().Fields().Len() {
 		field := m.Descriptor().Fields().Get(i)
-		value, err := json.Marshal(jsonValue(m.Get(field)))
+		var content any // null for an optional field that is not set
+		if m.Has(field) || !field.HasOptionalKeyword() {
+			content = jsonValue(m.Get(field))
+		}
+		value, err := json.Marshal(content)
 		if err != nil {
 			return nil, err
 		}

@@ -68,10 +68,9 @@ func (x *WarmDirRequest) GetDir() string {
 
 type WarmRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Spec          *warmpb.Spec           `protobuf:"bytes,1,opt,name=spec,proto3" json:"spec,omitempty"`
-	Action        string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`                                                                             // for Apply: plan, check, unpin or evict
-	List          []byte                 `protobuf:"bytes,3,opt,name=list,proto3" json:"list,omitempty"`                                                                                 // a part of the compressed list of names
+	Action        string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`                                                                             // a warm.Action
 	Options       map[string]string      `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // those that the caller has set, by YAML key
+	Target        *warmpb.Target         `protobuf:"bytes,5,opt,name=target,proto3" json:"target,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -106,25 +105,11 @@ func (*WarmRequest) Descriptor() ([]byte, []int) {
 	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *WarmRequest) GetSpec() *warmpb.Spec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
 func (x *WarmRequest) GetAction() string {
 	if x != nil {
 		return x.Action
 	}
 	return ""
-}
-
-func (x *WarmRequest) GetList() []byte {
-	if x != nil {
-		return x.List
-	}
-	return nil
 }
 
 func (x *WarmRequest) GetOptions() map[string]string {
@@ -134,344 +119,12 @@ func (x *WarmRequest) GetOptions() map[string]string {
 	return nil
 }
 
-type WarmJob struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Job           *warmpb.Job            `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"`
-	Joined        bool                   `protobuf:"varint,2,opt,name=joined,proto3" json:"joined,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WarmJob) Reset() {
-	*x = WarmJob{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WarmJob) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WarmJob) ProtoMessage() {}
-
-func (x *WarmJob) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[2]
+func (x *WarmRequest) GetTarget() *warmpb.Target {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WarmJob.ProtoReflect.Descriptor instead.
-func (*WarmJob) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *WarmJob) GetJob() *warmpb.Job {
-	if x != nil {
-		return x.Job
+		return x.Target
 	}
 	return nil
 }
-
-func (x *WarmJob) GetJoined() bool {
-	if x != nil {
-		return x.Joined
-	}
-	return false
-}
-
-type WarmID struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WarmID) Reset() {
-	*x = WarmID{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WarmID) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WarmID) ProtoMessage() {}
-
-func (x *WarmID) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WarmID.ProtoReflect.Descriptor instead.
-func (*WarmID) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *WarmID) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-type WarmJobsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WarmJobsRequest) Reset() {
-	*x = WarmJobsRequest{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WarmJobsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WarmJobsRequest) ProtoMessage() {}
-
-func (x *WarmJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WarmJobsRequest.ProtoReflect.Descriptor instead.
-func (*WarmJobsRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{4}
-}
-
-type WarmJobs struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Jobs          []*warmpb.Job          `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WarmJobs) Reset() {
-	*x = WarmJobs{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WarmJobs) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WarmJobs) ProtoMessage() {}
-
-func (x *WarmJobs) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WarmJobs.ProtoReflect.Descriptor instead.
-func (*WarmJobs) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *WarmJobs) GetJobs() []*warmpb.Job {
-	if x != nil {
-		return x.Jobs
-	}
-	return nil
-}
-
-type WarmCanceled struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WarmCanceled) Reset() {
-	*x = WarmCanceled{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WarmCanceled) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WarmCanceled) ProtoMessage() {}
-
-func (x *WarmCanceled) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WarmCanceled.ProtoReflect.Descriptor instead.
-func (*WarmCanceled) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{6}
-}
-
-type WarmEvents struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Events        []*WarmEvent           `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WarmEvents) Reset() {
-	*x = WarmEvents{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WarmEvents) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WarmEvents) ProtoMessage() {}
-
-func (x *WarmEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WarmEvents.ProtoReflect.Descriptor instead.
-func (*WarmEvents) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *WarmEvents) GetEvents() []*WarmEvent {
-	if x != nil {
-		return x.Events
-	}
-	return nil
-}
-
-// A WarmEvent is one result of an action. The last one has the summary.
-type WarmEvent struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Event:
-	//
-	//	*WarmEvent_Missing
-	//	*WarmEvent_Summary
-	Event         isWarmEvent_Event `protobuf_oneof:"event"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WarmEvent) Reset() {
-	*x = WarmEvent{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WarmEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WarmEvent) ProtoMessage() {}
-
-func (x *WarmEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WarmEvent.ProtoReflect.Descriptor instead.
-func (*WarmEvent) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *WarmEvent) GetEvent() isWarmEvent_Event {
-	if x != nil {
-		return x.Event
-	}
-	return nil
-}
-
-func (x *WarmEvent) GetMissing() *warmpb.Missing {
-	if x != nil {
-		if x, ok := x.Event.(*WarmEvent_Missing); ok {
-			return x.Missing
-		}
-	}
-	return nil
-}
-
-func (x *WarmEvent) GetSummary() *warmpb.Summary {
-	if x != nil {
-		if x, ok := x.Event.(*WarmEvent_Summary); ok {
-			return x.Summary
-		}
-	}
-	return nil
-}
-
-type isWarmEvent_Event interface {
-	isWarmEvent_Event()
-}
-
-type WarmEvent_Missing struct {
-	Missing *warmpb.Missing `protobuf:"bytes,1,opt,name=missing,proto3,oneof"`
-}
-
-type WarmEvent_Summary struct {
-	Summary *warmpb.Summary `protobuf:"bytes,2,opt,name=summary,proto3,oneof"`
-}
-
-func (*WarmEvent_Missing) isWarmEvent_Event() {}
-
-func (*WarmEvent_Summary) isWarmEvent_Event() {}
 
 var File_internal_api_control_controlpb_warm_proto protoreflect.FileDescriptor
 
@@ -479,38 +132,17 @@ const file_internal_api_control_controlpb_warm_proto_rawDesc = "" +
 	"\n" +
 	")internal/api/control/controlpb/warm.proto\x12\x14shardwell.control.v1\x1a'internal/dataset/warm/warmpb/warm.proto\"\"\n" +
 	"\x0eWarmDirRequest\x12\x10\n" +
-	"\x03dir\x18\x01 \x01(\tR\x03dir\"\xec\x01\n" +
-	"\vWarmRequest\x12+\n" +
-	"\x04spec\x18\x01 \x01(\v2\x17.shardwell.warm.v1.SpecR\x04spec\x12\x16\n" +
-	"\x06action\x18\x02 \x01(\tR\x06action\x12\x12\n" +
-	"\x04list\x18\x03 \x01(\fR\x04list\x12H\n" +
-	"\aoptions\x18\x04 \x03(\v2..shardwell.control.v1.WarmRequest.OptionsEntryR\aoptions\x1a:\n" +
+	"\x03dir\x18\x01 \x01(\tR\x03dir\"\xde\x01\n" +
+	"\vWarmRequest\x12\x16\n" +
+	"\x06action\x18\x02 \x01(\tR\x06action\x12H\n" +
+	"\aoptions\x18\x04 \x03(\v2..shardwell.control.v1.WarmRequest.OptionsEntryR\aoptions\x121\n" +
+	"\x06target\x18\x05 \x01(\v2\x19.shardwell.warm.v1.TargetR\x06target\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +
-	"\aWarmJob\x12(\n" +
-	"\x03job\x18\x01 \x01(\v2\x16.shardwell.warm.v1.JobR\x03job\x12\x16\n" +
-	"\x06joined\x18\x02 \x01(\bR\x06joined\"\x18\n" +
-	"\x06WarmID\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\x11\n" +
-	"\x0fWarmJobsRequest\"6\n" +
-	"\bWarmJobs\x12*\n" +
-	"\x04jobs\x18\x01 \x03(\v2\x16.shardwell.warm.v1.JobR\x04jobs\"\x0e\n" +
-	"\fWarmCanceled\"E\n" +
-	"\n" +
-	"WarmEvents\x127\n" +
-	"\x06events\x18\x01 \x03(\v2\x1f.shardwell.control.v1.WarmEventR\x06events\"\x84\x01\n" +
-	"\tWarmEvent\x126\n" +
-	"\amissing\x18\x01 \x01(\v2\x1a.shardwell.warm.v1.MissingH\x00R\amissing\x126\n" +
-	"\asummary\x18\x02 \x01(\v2\x1a.shardwell.warm.v1.SummaryH\x00R\asummaryB\a\n" +
-	"\x05event2\xd9\x03\n" +
-	"\x04Warm\x12K\n" +
-	"\x05Start\x12!.shardwell.control.v1.WarmRequest\x1a\x1d.shardwell.control.v1.WarmJob(\x01\x12G\n" +
-	"\x06Follow\x12\x1c.shardwell.control.v1.WarmID\x1a\x1d.shardwell.control.v1.WarmJob0\x01\x12M\n" +
-	"\x04Jobs\x12%.shardwell.control.v1.WarmJobsRequest\x1a\x1e.shardwell.control.v1.WarmJobs\x12J\n" +
-	"\x06Cancel\x12\x1c.shardwell.control.v1.WarmID\x1a\".shardwell.control.v1.WarmCanceled\x12P\n" +
-	"\x05Apply\x12!.shardwell.control.v1.WarmRequest\x1a .shardwell.control.v1.WarmEvents(\x010\x01\x12N\n" +
-	"\x03Dir\x12$.shardwell.control.v1.WarmDirRequest\x1a\x1f.shardwell.warm.v1.TargetStatus0\x01B?Z=github.com/shardwell/shardwell/internal/api/control/controlpbb\x06proto3"
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\x9b\x01\n" +
+	"\x04Warm\x12I\n" +
+	"\x05Apply\x12!.shardwell.control.v1.WarmRequest\x1a\x19.shardwell.warm.v1.Status(\x010\x01\x12H\n" +
+	"\x03Dir\x12$.shardwell.control.v1.WarmDirRequest\x1a\x19.shardwell.warm.v1.Status0\x01B?Z=github.com/shardwell/shardwell/internal/api/control/controlpbb\x06proto3"
 
 var (
 	file_internal_api_control_controlpb_warm_proto_rawDescOnce sync.Once
@@ -524,49 +156,26 @@ func file_internal_api_control_controlpb_warm_proto_rawDescGZIP() []byte {
 	return file_internal_api_control_controlpb_warm_proto_rawDescData
 }
 
-var file_internal_api_control_controlpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_internal_api_control_controlpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_internal_api_control_controlpb_warm_proto_goTypes = []any{
-	(*WarmDirRequest)(nil),      // 0: shardwell.control.v1.WarmDirRequest
-	(*WarmRequest)(nil),         // 1: shardwell.control.v1.WarmRequest
-	(*WarmJob)(nil),             // 2: shardwell.control.v1.WarmJob
-	(*WarmID)(nil),              // 3: shardwell.control.v1.WarmID
-	(*WarmJobsRequest)(nil),     // 4: shardwell.control.v1.WarmJobsRequest
-	(*WarmJobs)(nil),            // 5: shardwell.control.v1.WarmJobs
-	(*WarmCanceled)(nil),        // 6: shardwell.control.v1.WarmCanceled
-	(*WarmEvents)(nil),          // 7: shardwell.control.v1.WarmEvents
-	(*WarmEvent)(nil),           // 8: shardwell.control.v1.WarmEvent
-	nil,                         // 9: shardwell.control.v1.WarmRequest.OptionsEntry
-	(*warmpb.Spec)(nil),         // 10: shardwell.warm.v1.Spec
-	(*warmpb.Job)(nil),          // 11: shardwell.warm.v1.Job
-	(*warmpb.Missing)(nil),      // 12: shardwell.warm.v1.Missing
-	(*warmpb.Summary)(nil),      // 13: shardwell.warm.v1.Summary
-	(*warmpb.TargetStatus)(nil), // 14: shardwell.warm.v1.TargetStatus
+	(*WarmDirRequest)(nil), // 0: shardwell.control.v1.WarmDirRequest
+	(*WarmRequest)(nil),    // 1: shardwell.control.v1.WarmRequest
+	nil,                    // 2: shardwell.control.v1.WarmRequest.OptionsEntry
+	(*warmpb.Target)(nil),  // 3: shardwell.warm.v1.Target
+	(*warmpb.Status)(nil),  // 4: shardwell.warm.v1.Status
 }
 var file_internal_api_control_controlpb_warm_proto_depIdxs = []int32{
-	10, // 0: shardwell.control.v1.WarmRequest.spec:type_name -> shardwell.warm.v1.Spec
-	9,  // 1: shardwell.control.v1.WarmRequest.options:type_name -> shardwell.control.v1.WarmRequest.OptionsEntry
-	11, // 2: shardwell.control.v1.WarmJob.job:type_name -> shardwell.warm.v1.Job
-	11, // 3: shardwell.control.v1.WarmJobs.jobs:type_name -> shardwell.warm.v1.Job
-	8,  // 4: shardwell.control.v1.WarmEvents.events:type_name -> shardwell.control.v1.WarmEvent
-	12, // 5: shardwell.control.v1.WarmEvent.missing:type_name -> shardwell.warm.v1.Missing
-	13, // 6: shardwell.control.v1.WarmEvent.summary:type_name -> shardwell.warm.v1.Summary
-	1,  // 7: shardwell.control.v1.Warm.Start:input_type -> shardwell.control.v1.WarmRequest
-	3,  // 8: shardwell.control.v1.Warm.Follow:input_type -> shardwell.control.v1.WarmID
-	4,  // 9: shardwell.control.v1.Warm.Jobs:input_type -> shardwell.control.v1.WarmJobsRequest
-	3,  // 10: shardwell.control.v1.Warm.Cancel:input_type -> shardwell.control.v1.WarmID
-	1,  // 11: shardwell.control.v1.Warm.Apply:input_type -> shardwell.control.v1.WarmRequest
-	0,  // 12: shardwell.control.v1.Warm.Dir:input_type -> shardwell.control.v1.WarmDirRequest
-	2,  // 13: shardwell.control.v1.Warm.Start:output_type -> shardwell.control.v1.WarmJob
-	2,  // 14: shardwell.control.v1.Warm.Follow:output_type -> shardwell.control.v1.WarmJob
-	5,  // 15: shardwell.control.v1.Warm.Jobs:output_type -> shardwell.control.v1.WarmJobs
-	6,  // 16: shardwell.control.v1.Warm.Cancel:output_type -> shardwell.control.v1.WarmCanceled
-	7,  // 17: shardwell.control.v1.Warm.Apply:output_type -> shardwell.control.v1.WarmEvents
-	14, // 18: shardwell.control.v1.Warm.Dir:output_type -> shardwell.warm.v1.TargetStatus
-	13, // [13:19] is the sub-list for method output_type
-	7,  // [7:13] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	2, // 0: shardwell.control.v1.WarmRequest.options:type_name -> shardwell.control.v1.WarmRequest.OptionsEntry
+	3, // 1: shardwell.control.v1.WarmRequest.target:type_name -> shardwell.warm.v1.Target
+	1, // 2: shardwell.control.v1.Warm.Apply:input_type -> shardwell.control.v1.WarmRequest
+	0, // 3: shardwell.control.v1.Warm.Dir:input_type -> shardwell.control.v1.WarmDirRequest
+	4, // 4: shardwell.control.v1.Warm.Apply:output_type -> shardwell.warm.v1.Status
+	4, // 5: shardwell.control.v1.Warm.Dir:output_type -> shardwell.warm.v1.Status
+	4, // [4:6] is the sub-list for method output_type
+	2, // [2:4] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_internal_api_control_controlpb_warm_proto_init() }
@@ -574,17 +183,13 @@ func file_internal_api_control_controlpb_warm_proto_init() {
 	if File_internal_api_control_controlpb_warm_proto != nil {
 		return
 	}
-	file_internal_api_control_controlpb_warm_proto_msgTypes[8].OneofWrappers = []any{
-		(*WarmEvent_Missing)(nil),
-		(*WarmEvent_Summary)(nil),
-	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_warm_proto_rawDesc), len(file_internal_api_control_controlpb_warm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

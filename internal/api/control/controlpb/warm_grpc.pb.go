@@ -20,12 +20,8 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Warm_Start_FullMethodName  = "/shardwell.control.v1.Warm/Start"
-	Warm_Follow_FullMethodName = "/shardwell.control.v1.Warm/Follow"
-	Warm_Jobs_FullMethodName   = "/shardwell.control.v1.Warm/Jobs"
-	Warm_Cancel_FullMethodName = "/shardwell.control.v1.Warm/Cancel"
-	Warm_Apply_FullMethodName  = "/shardwell.control.v1.Warm/Apply"
-	Warm_Dir_FullMethodName    = "/shardwell.control.v1.Warm/Dir"
+	Warm_Apply_FullMethodName = "/shardwell.control.v1.Warm/Apply"
+	Warm_Dir_FullMethodName   = "/shardwell.control.v1.Warm/Dir"
 )
 
 // WarmClient is the client API for Warm service.
@@ -34,15 +30,10 @@ const (
 //
 // Warm manages warm-ups.
 type WarmClient interface {
-	// Start begins or joins a job. The first message has the spec, and later ones carry the list.
-	Start(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[WarmRequest, WarmJob], error)
-	Follow(ctx context.Context, in *WarmID, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WarmJob], error)
-	Jobs(ctx context.Context, in *WarmJobsRequest, opts ...grpc.CallOption) (*WarmJobs, error)
-	Cancel(ctx context.Context, in *WarmID, opts ...grpc.CallOption) (*WarmCanceled, error)
-	// Apply performs an action that needs no job. Its requests are like those of Start.
-	Apply(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WarmRequest, WarmEvents], error)
+	// Apply performs an action of the administrator. Messages after the first continue the target's list.
+	Apply(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WarmRequest, warmpb.Status], error)
 	// Dir caches a directory of a mount with the mount's credentials, for as long as the call lasts.
-	Dir(ctx context.Context, in *WarmDirRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[warmpb.TargetStatus], error)
+	Dir(ctx context.Context, in *WarmDirRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[warmpb.Status], error)
 }
 
 type warmClient struct {
@@ -53,26 +44,26 @@ func NewWarmClient(cc grpc.ClientConnInterface) WarmClient {
 	return &warmClient{cc}
 }
 
-func (c *warmClient) Start(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[WarmRequest, WarmJob], error) {
+func (c *warmClient) Apply(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WarmRequest, warmpb.Status], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Warm_ServiceDesc.Streams[0], Warm_Start_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Warm_ServiceDesc.Streams[0], Warm_Apply_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
-	x := &grpc.GenericClientStream[WarmRequest, WarmJob]{ClientStream: stream}
+	x := &grpc.GenericClientStream[WarmRequest, warmpb.Status]{ClientStream: stream}
 	return x, nil
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Warm_StartClient = grpc.ClientStreamingClient[WarmRequest, WarmJob]
+type Warm_ApplyClient = grpc.BidiStreamingClient[WarmRequest, warmpb.Status]
 
-func (c *warmClient) Follow(ctx context.Context, in *WarmID, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WarmJob], error) {
+func (c *warmClient) Dir(ctx context.Context, in *WarmDirRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[warmpb.Status], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Warm_ServiceDesc.Streams[1], Warm_Follow_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Warm_ServiceDesc.Streams[1], Warm_Dir_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
-	x := &grpc.GenericClientStream[WarmID, WarmJob]{ClientStream: stream}
+	x := &grpc.GenericClientStream[WarmDirRequest, warmpb.Status]{ClientStream: stream}
 	if err := x.ClientStream.SendMsg(in); err != nil {
 		return nil, err
 	}
@@ -83,59 +74,7 @@ func (c *warmClient) Follow(ctx context.Context, in *WarmID, opts ...grpc.CallOp
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Warm_FollowClient = grpc.ServerStreamingClient[WarmJob]
-
-func (c *warmClient) Jobs(ctx context.Context, in *WarmJobsRequest, opts ...grpc.CallOption) (*WarmJobs, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(WarmJobs)
-	err := c.cc.Invoke(ctx, Warm_Jobs_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *warmClient) Cancel(ctx context.Context, in *WarmID, opts ...grpc.CallOption) (*WarmCanceled, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(WarmCanceled)
-	err := c.cc.Invoke(ctx, Warm_Cancel_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *warmClient) Apply(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WarmRequest, WarmEvents], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Warm_ServiceDesc.Streams[2], Warm_Apply_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[WarmRequest, WarmEvents]{ClientStream: stream}
-	return x, nil
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Warm_ApplyClient = grpc.BidiStreamingClient[WarmRequest, WarmEvents]
-
-func (c *warmClient) Dir(ctx context.Context, in *WarmDirRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[warmpb.TargetStatus], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Warm_ServiceDesc.Streams[3], Warm_Dir_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[WarmDirRequest, warmpb.TargetStatus]{ClientStream: stream}
-	if err := x.ClientStream.SendMsg(in); err != nil {
-		return nil, err
-	}
-	if err := x.ClientStream.CloseSend(); err != nil {
-		return nil, err
-	}
-	return x, nil
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Warm_DirClient = grpc.ServerStreamingClient[warmpb.TargetStatus]
+type Warm_DirClient = grpc.ServerStreamingClient[warmpb.Status]
 
 // WarmServer is the server API for Warm service.
 // All implementations must embed UnimplementedWarmServer
@@ -143,15 +82,10 @@ type Warm_DirClient = grpc.ServerStreamingClient[warmpb.TargetStatus]
 //
 // Warm manages warm-ups.
 type WarmServer interface {
-	// Start begins or joins a job. The first message has the spec, and later ones carry the list.
-	Start(grpc.ClientStreamingServer[WarmRequest, WarmJob]) error
-	Follow(*WarmID, grpc.ServerStreamingServer[WarmJob]) error
-	Jobs(context.Context, *WarmJobsRequest) (*WarmJobs, error)
-	Cancel(context.Context, *WarmID) (*WarmCanceled, error)
-	// Apply performs an action that needs no job. Its requests are like those of Start.
-	Apply(grpc.BidiStreamingServer[WarmRequest, WarmEvents]) error
+	// Apply performs an action of the administrator. Messages after the first continue the target's list.
+	Apply(grpc.BidiStreamingServer[WarmRequest, warmpb.Status]) error
 	// Dir caches a directory of a mount with the mount's credentials, for as long as the call lasts.
-	Dir(*WarmDirRequest, grpc.ServerStreamingServer[warmpb.TargetStatus]) error
+	Dir(*WarmDirRequest, grpc.ServerStreamingServer[warmpb.Status]) error
 	mustEmbedUnimplementedWarmServer()
 }
 
@@ -162,22 +96,10 @@ type WarmServer interface {
 // pointer dereference when methods are called.
 type UnimplementedWarmServer struct{}
 
-func (UnimplementedWarmServer) Start(grpc.ClientStreamingServer[WarmRequest, WarmJob]) error {
-	return status.Error(codes.Unimplemented, "method Start not implemented")
-}
-func (UnimplementedWarmServer) Follow(*WarmID, grpc.ServerStreamingServer[WarmJob]) error {
-	return status.Error(codes.Unimplemented, "method Follow not implemented")
-}
-func (UnimplementedWarmServer) Jobs(context.Context, *WarmJobsRequest) (*WarmJobs, error) {
-	return nil, status.Error(codes.Unimplemented, "method Jobs not implemented")
-}
-func (UnimplementedWarmServer) Cancel(context.Context, *WarmID) (*WarmCanceled, error) {
-	return nil, status.Error(codes.Unimplemented, "method Cancel not implemented")
-}
-func (UnimplementedWarmServer) Apply(grpc.BidiStreamingServer[WarmRequest, WarmEvents]) error {
+func (UnimplementedWarmServer) Apply(grpc.BidiStreamingServer[WarmRequest, warmpb.Status]) error {
 	return status.Error(codes.Unimplemented, "method Apply not implemented")
 }
-func (UnimplementedWarmServer) Dir(*WarmDirRequest, grpc.ServerStreamingServer[warmpb.TargetStatus]) error {
+func (UnimplementedWarmServer) Dir(*WarmDirRequest, grpc.ServerStreamingServer[warmpb.Status]) error {
 	return status.Error(codes.Unimplemented, "method Dir not implemented")
 }
 func (UnimplementedWarmServer) mustEmbedUnimplementedWarmServer() {}
@@ -201,77 +123,23 @@ func RegisterWarmServer(s grpc.ServiceRegistrar, srv WarmServer) {
 	s.RegisterService(&Warm_ServiceDesc, srv)
 }
 
-func _Warm_Start_Handler(srv interface{}, stream grpc.ServerStream) error {
-	return srv.(WarmServer).Start(&grpc.GenericServerStream[WarmRequest, WarmJob]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Warm_StartServer = grpc.ClientStreamingServer[WarmRequest, WarmJob]
-
-func _Warm_Follow_Handler(srv interface{}, stream grpc.ServerStream) error {
-	m := new(WarmID)
-	if err := stream.RecvMsg(m); err != nil {
-		return err
-	}
-	return srv.(WarmServer).Follow(m, &grpc.GenericServerStream[WarmID, WarmJob]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Warm_FollowServer = grpc.ServerStreamingServer[WarmJob]
-
-func _Warm_Jobs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(WarmJobsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(WarmServer).Jobs(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Warm_Jobs_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(WarmServer).Jobs(ctx, req.(*WarmJobsRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Warm_Cancel_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(WarmID)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(WarmServer).Cancel(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Warm_Cancel_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(WarmServer).Cancel(ctx, req.(*WarmID))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _Warm_Apply_Handler(srv interface{}, stream grpc.ServerStream) error {
-	return srv.(WarmServer).Apply(&grpc.GenericServerStream[WarmRequest, WarmEvents]{ServerStream: stream})
+	return srv.(WarmServer).Apply(&grpc.GenericServerStream[WarmRequest, warmpb.Status]{ServerStream: stream})
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Warm_ApplyServer = grpc.BidiStreamingServer[WarmRequest, WarmEvents]
+type Warm_ApplyServer = grpc.BidiStreamingServer[WarmRequest, warmpb.Status]
 
 func _Warm_Dir_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(WarmDirRequest)
 	if err := stream.RecvMsg(m); err != nil {
 		return err
 	}
-	return srv.(WarmServer).Dir(m, &grpc.GenericServerStream[WarmDirRequest, warmpb.TargetStatus]{ServerStream: stream})
+	return srv.(WarmServer).Dir(m, &grpc.GenericServerStream[WarmDirRequest, warmpb.Status]{ServerStream: stream})
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Warm_DirServer = grpc.ServerStreamingServer[warmpb.TargetStatus]
+type Warm_DirServer = grpc.ServerStreamingServer[warmpb.Status]
 
 // Warm_ServiceDesc is the grpc.ServiceDesc for Warm service.
 // It's only intended for direct use with grpc.RegisterService,
@@ -279,27 +147,8 @@ type Warm_DirServer = grpc.ServerStreamingServer[warmpb.TargetStatus]
 var Warm_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "shardwell.control.v1.Warm",
 	HandlerType: (*WarmServer)(nil),
-	Methods: []grpc.MethodDesc{
-		{
-			MethodName: "Jobs",
-			Handler:    _Warm_Jobs_Handler,
-		},
-		{
-			MethodName: "Cancel",
-			Handler:    _Warm_Cancel_Handler,
-		},
-	},
+	Methods:     []grpc.MethodDesc{},
 	Streams: []grpc.StreamDesc{
-		{
-			StreamName:    "Start",
-			Handler:       _Warm_Start_Handler,
-			ClientStreams: true,
-		},
-		{
-			StreamName:    "Follow",
-			Handler:       _Warm_Follow_Handler,
-			ServerStreams: true,
-		},
 		{
 			StreamName:    "Apply",
 			Handler:       _Warm_Apply_Handler,

@@ -1143,9 +1143,9 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\fcache_policy\x18\x01 \x01(\tR\vcachePolicy\x12\x1f\n" +
 	"\vquota_bytes\x18\x02 \x01(\x03R\n" +
 	"quotaBytes\x12\x1a\n" +
-	"\bprefetch\x18\x03 \x01(\tR\bprefetch2\x82\x02\n" +
-	"\bDatasets\x12M\n" +
-	"\x04Sync\x12$.shardwell.kubernetes.v1.SyncRequest\x1a\x1f.shardwell.warm.v1.TargetStatus\x12R\n" +
+	"\bprefetch\x18\x03 \x01(\tR\bprefetch2\xfc\x01\n" +
+	"\bDatasets\x12G\n" +
+	"\x04Sync\x12$.shardwell.kubernetes.v1.SyncRequest\x1a\x19.shardwell.warm.v1.Status\x12R\n" +
 	"\aRelease\x12'.shardwell.kubernetes.v1.ReleaseRequest\x1a\x1e.shardwell.kubernetes.v1.Empty\x12S\n" +
 	"\aTargets\x12\x1e.shardwell.kubernetes.v1.Empty\x1a(.shardwell.kubernetes.v1.TargetsResponse2\x98\x05\n" +
 	"\aVolumes\x12H\n" +
@@ -1189,7 +1189,7 @@ var file_internal_api_kubernetes_kubernetespb_kubernetes_proto_goTypes = []any{
 	(*Tuning)(nil),                // 14: shardwell.kubernetes.v1.Tuning
 	(*controlpb.Credentials)(nil), // 15: shardwell.control.v1.Credentials
 	(*warmpb.Target)(nil),         // 16: shardwell.warm.v1.Target
-	(*warmpb.TargetStatus)(nil),   // 17: shardwell.warm.v1.TargetStatus
+	(*warmpb.Status)(nil),         // 17: shardwell.warm.v1.Status
 }
 var file_internal_api_kubernetes_kubernetespb_kubernetes_proto_depIdxs = []int32{
 	2,  // 0: shardwell.kubernetes.v1.Access.options:type_name -> shardwell.kubernetes.v1.Options
@@ -1214,7 +1214,7 @@ var file_internal_api_kubernetes_kubernetespb_kubernetes_proto_depIdxs = []int32
 	9,  // 19: shardwell.kubernetes.v1.Volumes.Restore:input_type -> shardwell.kubernetes.v1.RestoreRequest
 	10, // 20: shardwell.kubernetes.v1.Volumes.Tune:input_type -> shardwell.kubernetes.v1.TuneRequest
 	0,  // 21: shardwell.kubernetes.v1.Volumes.MaxQuota:input_type -> shardwell.kubernetes.v1.Empty
-	17, // 22: shardwell.kubernetes.v1.Datasets.Sync:output_type -> shardwell.warm.v1.TargetStatus
+	17, // 22: shardwell.kubernetes.v1.Datasets.Sync:output_type -> shardwell.warm.v1.Status
 	0,  // 23: shardwell.kubernetes.v1.Datasets.Release:output_type -> shardwell.kubernetes.v1.Empty
 	5,  // 24: shardwell.kubernetes.v1.Datasets.Targets:output_type -> shardwell.kubernetes.v1.TargetsResponse
 	0,  // 25: shardwell.kubernetes.v1.Volumes.Check:output_type -> shardwell.kubernetes.v1.Empty

@@ -32,7 +32,7 @@ const (
 // Datasets keeps the directories of Dataset resources cached. The Go type warm.Service documents
 // the methods.
 type DatasetsClient interface {
-	Sync(ctx context.Context, in *SyncRequest, opts ...grpc.CallOption) (*warmpb.TargetStatus, error)
+	Sync(ctx context.Context, in *SyncRequest, opts ...grpc.CallOption) (*warmpb.Status, error)
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*Empty, error)
 	Targets(ctx context.Context, in *Empty, opts ...grpc.CallOption) (*TargetsResponse, error)
 }
@@ -45,9 +45,9 @@ func NewDatasetsClient(cc grpc.ClientConnInterface) DatasetsClient {
 	return &datasetsClient{cc}
 }
 
-func (c *datasetsClient) Sync(ctx context.Context, in *SyncRequest, opts ...grpc.CallOption) (*warmpb.TargetStatus, error) {
+func (c *datasetsClient) Sync(ctx context.Context, in *SyncRequest, opts ...grpc.CallOption) (*warmpb.Status, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(warmpb.TargetStatus)
+	out := new(warmpb.Status)
 	err := c.cc.Invoke(ctx, Datasets_Sync_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -82,7 +82,7 @@ func (c *datasetsClient) Targets(ctx context.Context, in *Empty, opts ...grpc.Ca
 // Datasets keeps the directories of Dataset resources cached. The Go type warm.Service documents
 // the methods.
 type DatasetsServer interface {
-	Sync(context.Context, *SyncRequest) (*warmpb.TargetStatus, error)
+	Sync(context.Context, *SyncRequest) (*warmpb.Status, error)
 	Release(context.Context, *ReleaseRequest) (*Empty, error)
 	Targets(context.Context, *Empty) (*TargetsResponse, error)
 	mustEmbedUnimplementedDatasetsServer()
@@ -95,7 +95,7 @@ type DatasetsServer interface {
 // pointer dereference when methods are called.
 type UnimplementedDatasetsServer struct{}
 
-func (UnimplementedDatasetsServer) Sync(context.Context, *SyncRequest) (*warmpb.TargetStatus, error) {
+func (UnimplementedDatasetsServer) Sync(context.Context, *SyncRequest) (*warmpb.Status, error) {
 	return nil, status.Error(codes.Unimplemented, "method Sync not implemented")
 }
 func (UnimplementedDatasetsServer) Release(context.Context, *ReleaseRequest) (*Empty, error) {

@@ -11,6 +11,7 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -23,128 +24,16 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type PutRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Job           *Job                   `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"`
-	From          string                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`      // the member from which to download the job's list
-	Submit        bool                   `protobuf:"varint,3,opt,name=submit,proto3" json:"submit,omitempty"` // a user's request, as opposed to replication
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PutRequest) Reset() {
-	*x = PutRequest{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PutRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PutRequest) ProtoMessage() {}
-
-func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
-func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *PutRequest) GetJob() *Job {
-	if x != nil {
-		return x.Job
-	}
-	return nil
-}
-
-func (x *PutRequest) GetFrom() string {
-	if x != nil {
-		return x.From
-	}
-	return ""
-}
-
-func (x *PutRequest) GetSubmit() bool {
-	if x != nil {
-		return x.Submit
-	}
-	return false
-}
-
-type PutResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Job           *Job                   `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"` // the merged record
-	Joined        bool                   `protobuf:"varint,2,opt,name=joined,proto3" json:"joined,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PutResponse) Reset() {
-	*x = PutResponse{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PutResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PutResponse) ProtoMessage() {}
-
-func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
-func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *PutResponse) GetJob() *Job {
-	if x != nil {
-		return x.Job
-	}
-	return nil
-}
-
-func (x *PutResponse) GetJoined() bool {
-	if x != nil {
-		return x.Joined
-	}
-	return false
-}
-
 type GetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[2]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -156,7 +45,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[2]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -169,58 +58,14 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{2}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *GetRequest) GetId() string {
+func (x *GetRequest) GetName() string {
 	if x != nil {
-		return x.Id
+		return x.Name
 	}
 	return ""
-}
-
-type GetResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Job           *Job                   `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"` // absent if the member does not have it
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetResponse) Reset() {
-	*x = GetResponse{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetResponse) ProtoMessage() {}
-
-func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
-func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *GetResponse) GetJob() *Job {
-	if x != nil {
-		return x.Job
-	}
-	return nil
 }
 
 type ListRequest struct {
@@ -231,7 +76,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[4]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -243,7 +88,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[4]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -256,19 +101,19 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{4}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{1}
 }
 
 type ListResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Jobs          []*Job                 `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	Running       []*Status              `protobuf:"bytes,1,rep,name=running,proto3" json:"running,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[5]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -280,7 +125,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[5]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -293,100 +138,12 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{5}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *ListResponse) GetJobs() []*Job {
+func (x *ListResponse) GetRunning() []*Status {
 	if x != nil {
-		return x.Jobs
-	}
-	return nil
-}
-
-type ReadListRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Sum           string                 `protobuf:"bytes,1,opt,name=sum,proto3" json:"sum,omitempty"` // Spec.list_sum
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReadListRequest) Reset() {
-	*x = ReadListRequest{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReadListRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReadListRequest) ProtoMessage() {}
-
-func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReadListRequest.ProtoReflect.Descriptor instead.
-func (*ReadListRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *ReadListRequest) GetSum() string {
-	if x != nil {
-		return x.Sum
-	}
-	return ""
-}
-
-type ReadListResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReadListResponse) Reset() {
-	*x = ReadListResponse{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReadListResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReadListResponse) ProtoMessage() {}
-
-func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReadListResponse.ProtoReflect.Descriptor instead.
-func (*ReadListResponse) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *ReadListResponse) GetData() []byte {
-	if x != nil {
-		return x.Data
+		return x.Running
 	}
 	return nil
 }
@@ -400,7 +157,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[8]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -412,7 +169,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[8]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -425,7 +182,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{8}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ReleaseRequest) GetName() string {
@@ -443,7 +200,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[9]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -455,7 +212,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[9]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -468,7 +225,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{9}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{4}
 }
 
 type ReserveRequest struct {
@@ -481,7 +238,7 @@ type ReserveRequest struct {
 
 func (x *ReserveRequest) Reset() {
 	*x = ReserveRequest{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -493,7 +250,7 @@ func (x *ReserveRequest) String() string {
 func (*ReserveRequest) ProtoMessage() {}
 
 func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -506,7 +263,7 @@ func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveRequest.ProtoReflect.Descriptor instead.
 func (*ReserveRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{10}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ReserveRequest) GetReservation() *datasetpb.Rule {
@@ -532,7 +289,7 @@ type ReserveResponse struct {
 
 func (x *ReserveResponse) Reset() {
 	*x = ReserveResponse{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[11]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -544,7 +301,7 @@ func (x *ReserveResponse) String() string {
 func (*ReserveResponse) ProtoMessage() {}
 
 func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[11]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -557,7 +314,7 @@ func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveResponse.ProtoReflect.Descriptor instead.
 func (*ReserveResponse) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{11}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ReserveResponse) GetRefusal() string {
@@ -567,39 +324,47 @@ func (x *ReserveResponse) GetRefusal() string {
 	return ""
 }
 
-// A Spec describes a warm-up.
-type Spec struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Sources       [][]byte               `protobuf:"bytes,1,rep,name=sources,proto3" json:"sources,omitempty"`
-	ListSum       string                 `protobuf:"bytes,2,opt,name=list_sum,json=listSum,proto3" json:"list_sum,omitempty"`
-	ListBytes     int64                  `protobuf:"varint,3,opt,name=list_bytes,json=listBytes,proto3" json:"list_bytes,omitempty"`
-	Snapshot      []byte                 `protobuf:"bytes,4,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	Replicas      int64                  `protobuf:"varint,5,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	EveryNode     bool                   `protobuf:"varint,6,opt,name=every_node,json=everyNode,proto3" json:"every_node,omitempty"`
-	Nodes         [][]byte               `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Pin           *durationpb.Duration   `protobuf:"bytes,8,opt,name=pin,proto3" json:"pin,omitempty"`
-	Force         bool                   `protobuf:"varint,9,opt,name=force,proto3" json:"force,omitempty"`
-	Parallel      int64                  `protobuf:"varint,10,opt,name=parallel,proto3" json:"parallel,omitempty"`
-	OriginRate    int64                  `protobuf:"varint,11,opt,name=origin_rate,json=originRate,proto3" json:"origin_rate,omitempty"` // bytes per second
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+// A Target says which objects the cluster should cache, where and for whom.
+type Target struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                             // unique in the cluster
+	Replicas  int64                  `protobuf:"varint,5,opt,name=replicas,proto3" json:"replicas,omitempty"`                    // copies of each chunk; zero means one
+	EveryNode bool                   `protobuf:"varint,6,opt,name=every_node,json=everyNode,proto3" json:"every_node,omitempty"` // a full copy on each node
+	Nodes     []string               `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`                           // names or IDs of the nodes to warm; empty means all
+	Tenant    string                 `protobuf:"bytes,2,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	// The revision identifies the source, credentials and placement. A new value discards the status
+	// and restarts the work. Other changes apply from the next pass.
+	Revision        string               `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	Access          []byte               `protobuf:"bytes,4,opt,name=access,proto3" json:"access,omitempty"`                                          // the directory and credentials, as an encoded shardwell.kubernetes.v1.Access; secret
+	Pin             bool                 `protobuf:"varint,8,opt,name=pin,proto3" json:"pin,omitempty"`                                               // for as long as the target exists
+	RefreshInterval *durationpb.Duration `protobuf:"bytes,9,opt,name=refresh_interval,json=refreshInterval,proto3" json:"refresh_interval,omitempty"` // between listings; must be positive
+	LimitBytes      int64                `protobuf:"varint,10,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`              // for all copies of all the tenant's targets
+	Sources         []string             `protobuf:"bytes,11,rep,name=sources,proto3" json:"sources,omitempty"`                                       // URIs, which may have braces and wildcards
+	List            []byte               `protobuf:"bytes,12,opt,name=list,proto3" json:"list,omitempty"`                                             // gzip-compressed text with one literal URI per line
+	Snapshot        string               `protobuf:"bytes,13,opt,name=snapshot,proto3" json:"snapshot,omitempty"`                                     // resolves the sources in place of the live bucket
+	PinFor          *durationpb.Duration `protobuf:"bytes,14,opt,name=pin_for,json=pinFor,proto3" json:"pin_for,omitempty"`                           // counted from the end of the pass
+	Force           bool                 `protobuf:"varint,15,opt,name=force,proto3" json:"force,omitempty"`                                          // skip the capacity check
+	Parallel        int64                `protobuf:"varint,16,opt,name=parallel,proto3" json:"parallel,omitempty"`                                    // concurrent chunks per node; zero means the default
+	OriginRate      int64                `protobuf:"varint,17,opt,name=origin_rate,json=originRate,proto3" json:"origin_rate,omitempty"`              // bytes per second for all nodes; zero means no limit
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
-func (x *Spec) Reset() {
-	*x = Spec{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[12]
+func (x *Target) Reset() {
+	*x = Target{}
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Spec) String() string {
+func (x *Target) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Spec) ProtoMessage() {}
+func (*Target) ProtoMessage() {}
 
-func (x *Spec) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[12]
+func (x *Target) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -610,123 +375,178 @@ func (x *Spec) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Spec.ProtoReflect.Descriptor instead.
-func (*Spec) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{12}
+// Deprecated: Use Target.ProtoReflect.Descriptor instead.
+func (*Target) Descriptor() ([]byte, []int) {
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *Spec) GetSources() [][]byte {
+func (x *Target) GetName() string {
 	if x != nil {
-		return x.Sources
-	}
-	return nil
-}
-
-func (x *Spec) GetListSum() string {
-	if x != nil {
-		return x.ListSum
+		return x.Name
 	}
 	return ""
 }
 
-func (x *Spec) GetListBytes() int64 {
-	if x != nil {
-		return x.ListBytes
-	}
-	return 0
-}
-
-func (x *Spec) GetSnapshot() []byte {
-	if x != nil {
-		return x.Snapshot
-	}
-	return nil
-}
-
-func (x *Spec) GetReplicas() int64 {
+func (x *Target) GetReplicas() int64 {
 	if x != nil {
 		return x.Replicas
 	}
 	return 0
 }
 
-func (x *Spec) GetEveryNode() bool {
+func (x *Target) GetEveryNode() bool {
 	if x != nil {
 		return x.EveryNode
 	}
 	return false
 }
 
-func (x *Spec) GetNodes() [][]byte {
+func (x *Target) GetNodes() []string {
 	if x != nil {
 		return x.Nodes
 	}
 	return nil
 }
 
-func (x *Spec) GetPin() *durationpb.Duration {
+func (x *Target) GetTenant() string {
 	if x != nil {
-		return x.Pin
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *Target) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *Target) GetAccess() []byte {
+	if x != nil {
+		return x.Access
 	}
 	return nil
 }
 
-func (x *Spec) GetForce() bool {
+func (x *Target) GetPin() bool {
+	if x != nil {
+		return x.Pin
+	}
+	return false
+}
+
+func (x *Target) GetRefreshInterval() *durationpb.Duration {
+	if x != nil {
+		return x.RefreshInterval
+	}
+	return nil
+}
+
+func (x *Target) GetLimitBytes() int64 {
+	if x != nil {
+		return x.LimitBytes
+	}
+	return 0
+}
+
+func (x *Target) GetSources() []string {
+	if x != nil {
+		return x.Sources
+	}
+	return nil
+}
+
+func (x *Target) GetList() []byte {
+	if x != nil {
+		return x.List
+	}
+	return nil
+}
+
+func (x *Target) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *Target) GetPinFor() *durationpb.Duration {
+	if x != nil {
+		return x.PinFor
+	}
+	return nil
+}
+
+func (x *Target) GetForce() bool {
 	if x != nil {
 		return x.Force
 	}
 	return false
 }
 
-func (x *Spec) GetParallel() int64 {
+func (x *Target) GetParallel() int64 {
 	if x != nil {
 		return x.Parallel
 	}
 	return 0
 }
 
-func (x *Spec) GetOriginRate() int64 {
+func (x *Target) GetOriginRate() int64 {
 	if x != nil {
 		return x.OriginRate
 	}
 	return 0
 }
 
-// A Job is the replicated record of a warm-up.
-type Job struct {
+// A Status is the progress or the result of the work on a target. A part is one copy of an object, or
+// of a chunk of a striped object.
+type Status struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Spec          *Spec                  `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	Started       int64                  `protobuf:"varint,3,opt,name=started,proto3" json:"started,omitempty"` // Unix nanoseconds
-	Ended         int64                  `protobuf:"varint,4,opt,name=ended,proto3" json:"ended,omitempty"`     // Unix nanoseconds
-	State         string                 `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`      // a warm.State
-	Error         string                 `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
-	Coordinator   string                 `protobuf:"bytes,7,opt,name=coordinator,proto3" json:"coordinator,omitempty"`
-	Seq           int64                  `protobuf:"varint,8,opt,name=seq,proto3" json:"seq,omitempty"`
-	Progress      *Progress              `protobuf:"bytes,9,opt,name=progress,proto3" json:"progress,omitempty"`
-	PinnedUntil   int64                  `protobuf:"varint,10,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`                                              // Unix nanoseconds
-	Counts        map[string]int64       `protobuf:"bytes,11,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // by reason
-	Missing       []*Missing             `protobuf:"bytes,12,rep,name=missing,proto3" json:"missing,omitempty"`
-	Truncated     bool                   `protobuf:"varint,13,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	Phase         string                 `protobuf:"bytes,1,opt,name=phase,proto3" json:"phase,omitempty"`                          // one of the Phase constants of package warm
+	Error         string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`                          // set for failures
+	ListError     string                 `protobuf:"bytes,3,opt,name=list_error,json=listError,proto3" json:"list_error,omitempty"` // why the latest listing for a tenant failed, if it did
+	Objects       int64                  `protobuf:"varint,4,opt,name=objects,proto3" json:"objects,omitempty"`
+	Bytes         int64                  `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`                                                                                                    // of one copy
+	WantedBytes   int64                  `protobuf:"varint,6,opt,name=wanted_bytes,json=wantedBytes,proto3" json:"wanted_bytes,omitempty"`                                                                     // of all copies
+	CachedBytes   int64                  `protobuf:"varint,7,opt,name=cached_bytes,json=cachedBytes,proto3" json:"cached_bytes,omitempty"`                                                                     // of all copies; for an eviction, the bytes removed
+	Nodes         int64                  `protobuf:"varint,8,opt,name=nodes,proto3" json:"nodes,omitempty"`                                                                                                    // members that hold some data
+	ZoneBytes     map[string]int64       `protobuf:"bytes,9,rep,name=zone_bytes,json=zoneBytes,proto3" json:"zone_bytes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // cached_bytes by zone
+	FullCopies    []string               `protobuf:"bytes,10,rep,name=full_copies,json=fullCopies,proto3" json:"full_copies,omitempty"`                                                                        // with every_node, the names of the nodes that hold everything
+	NextSync      *durationpb.Duration   `protobuf:"bytes,11,opt,name=next_sync,json=nextSync,proto3" json:"next_sync,omitempty"`                                                                              // until a tenant's retry or listing is due; absent during a pass
+	FetchedBytes  int64                  `protobuf:"varint,12,opt,name=fetched_bytes,json=fetchedBytes,proto3" json:"fetched_bytes,omitempty"`                                                                 // transferred for this target
+	FailedParts   int64                  `protobuf:"varint,13,opt,name=failed_parts,json=failedParts,proto3" json:"failed_parts,omitempty"`
+	Verifying     bool                   `protobuf:"varint,14,opt,name=verifying,proto3" json:"verifying,omitempty"`
+	Name          string                 `protobuf:"bytes,15,opt,name=name,proto3" json:"name,omitempty"`
+	Description   string                 `protobuf:"bytes,16,opt,name=description,proto3" json:"description,omitempty"` // of the sources
+	Coordinator   string                 `protobuf:"bytes,17,opt,name=coordinator,proto3" json:"coordinator,omitempty"` // node name
+	Started       *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=started,proto3" json:"started,omitempty"`
+	Shares        []*Share               `protobuf:"bytes,19,rep,name=shares,proto3" json:"shares,omitempty"`                                                                                                               // sorted by node
+	Missing       []*Missing             `protobuf:"bytes,20,rep,name=missing,proto3" json:"missing,omitempty"`                                                                                                             // those that no earlier status has listed
+	MissingCounts map[string]int64       `protobuf:"bytes,21,rep,name=missing_counts,json=missingCounts,proto3" json:"missing_counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // by reason, including any that did not fit in missing
+	Shortfalls    []*Shortfall           `protobuf:"bytes,22,rep,name=shortfalls,proto3" json:"shortfalls,omitempty"`                                                                                                       // of a plan, worst first
+	PinnedUntil   *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`                                                                                  // absent unless all objects are pinned
+	Unpinned      int64                  `protobuf:"varint,24,opt,name=unpinned,proto3" json:"unpinned,omitempty"`                                                                                                          // number of pins removed
+	OtherPins     []string               `protobuf:"bytes,25,rep,name=other_pins,json=otherPins,proto3" json:"other_pins,omitempty"`                                                                                        // URIs of the pins that still cover some objects after that
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Job) Reset() {
-	*x = Job{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[13]
+func (x *Status) Reset() {
+	*x = Status{}
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Job) String() string {
+func (x *Status) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Job) ProtoMessage() {}
+func (*Status) ProtoMessage() {}
 
-func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[13]
+func (x *Status) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -737,235 +557,213 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Job.ProtoReflect.Descriptor instead.
-func (*Job) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{13}
+// Deprecated: Use Status.ProtoReflect.Descriptor instead.
+func (*Status) Descriptor() ([]byte, []int) {
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *Job) GetId() string {
+func (x *Status) GetPhase() string {
 	if x != nil {
-		return x.Id
+		return x.Phase
 	}
 	return ""
 }
 
-func (x *Job) GetSpec() *Spec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *Job) GetStarted() int64 {
-	if x != nil {
-		return x.Started
-	}
-	return 0
-}
-
-func (x *Job) GetEnded() int64 {
-	if x != nil {
-		return x.Ended
-	}
-	return 0
-}
-
-func (x *Job) GetState() string {
-	if x != nil {
-		return x.State
-	}
-	return ""
-}
-
-func (x *Job) GetError() string {
+func (x *Status) GetError() string {
 	if x != nil {
 		return x.Error
 	}
 	return ""
 }
 
-func (x *Job) GetCoordinator() string {
+func (x *Status) GetListError() string {
 	if x != nil {
-		return x.Coordinator
+		return x.ListError
 	}
 	return ""
 }
 
-func (x *Job) GetSeq() int64 {
-	if x != nil {
-		return x.Seq
-	}
-	return 0
-}
-
-func (x *Job) GetProgress() *Progress {
-	if x != nil {
-		return x.Progress
-	}
-	return nil
-}
-
-func (x *Job) GetPinnedUntil() int64 {
-	if x != nil {
-		return x.PinnedUntil
-	}
-	return 0
-}
-
-func (x *Job) GetCounts() map[string]int64 {
-	if x != nil {
-		return x.Counts
-	}
-	return nil
-}
-
-func (x *Job) GetMissing() []*Missing {
-	if x != nil {
-		return x.Missing
-	}
-	return nil
-}
-
-func (x *Job) GetTruncated() bool {
-	if x != nil {
-		return x.Truncated
-	}
-	return false
-}
-
-type Progress struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Objects       int64                  `protobuf:"varint,1,opt,name=objects,proto3" json:"objects,omitempty"`
-	Bytes         int64                  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Parts         int64                  `protobuf:"varint,3,opt,name=parts,proto3" json:"parts,omitempty"`
-	DoneObjects   int64                  `protobuf:"varint,4,opt,name=done_objects,json=doneObjects,proto3" json:"done_objects,omitempty"`
-	DoneBytes     int64                  `protobuf:"varint,5,opt,name=done_bytes,json=doneBytes,proto3" json:"done_bytes,omitempty"`
-	FetchedBytes  int64                  `protobuf:"varint,6,opt,name=fetched_bytes,json=fetchedBytes,proto3" json:"fetched_bytes,omitempty"`
-	FailedParts   int64                  `protobuf:"varint,7,opt,name=failed_parts,json=failedParts,proto3" json:"failed_parts,omitempty"`
-	Checking      bool                   `protobuf:"varint,8,opt,name=checking,proto3" json:"checking,omitempty"`
-	Nodes         []*NodeProgress        `protobuf:"bytes,9,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Progress) Reset() {
-	*x = Progress{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Progress) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Progress) ProtoMessage() {}
-
-func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Progress.ProtoReflect.Descriptor instead.
-func (*Progress) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *Progress) GetObjects() int64 {
+func (x *Status) GetObjects() int64 {
 	if x != nil {
 		return x.Objects
 	}
 	return 0
 }
 
-func (x *Progress) GetBytes() int64 {
+func (x *Status) GetBytes() int64 {
 	if x != nil {
 		return x.Bytes
 	}
 	return 0
 }
 
-func (x *Progress) GetParts() int64 {
+func (x *Status) GetWantedBytes() int64 {
 	if x != nil {
-		return x.Parts
+		return x.WantedBytes
 	}
 	return 0
 }
 
-func (x *Progress) GetDoneObjects() int64 {
+func (x *Status) GetCachedBytes() int64 {
 	if x != nil {
-		return x.DoneObjects
+		return x.CachedBytes
 	}
 	return 0
 }
 
-func (x *Progress) GetDoneBytes() int64 {
+func (x *Status) GetNodes() int64 {
 	if x != nil {
-		return x.DoneBytes
+		return x.Nodes
 	}
 	return 0
 }
 
-func (x *Progress) GetFetchedBytes() int64 {
+func (x *Status) GetZoneBytes() map[string]int64 {
+	if x != nil {
+		return x.ZoneBytes
+	}
+	return nil
+}
+
+func (x *Status) GetFullCopies() []string {
+	if x != nil {
+		return x.FullCopies
+	}
+	return nil
+}
+
+func (x *Status) GetNextSync() *durationpb.Duration {
+	if x != nil {
+		return x.NextSync
+	}
+	return nil
+}
+
+func (x *Status) GetFetchedBytes() int64 {
 	if x != nil {
 		return x.FetchedBytes
 	}
 	return 0
 }
 
-func (x *Progress) GetFailedParts() int64 {
+func (x *Status) GetFailedParts() int64 {
 	if x != nil {
 		return x.FailedParts
 	}
 	return 0
 }
 
-func (x *Progress) GetChecking() bool {
+func (x *Status) GetVerifying() bool {
 	if x != nil {
-		return x.Checking
+		return x.Verifying
 	}
 	return false
 }
 
-func (x *Progress) GetNodes() []*NodeProgress {
+func (x *Status) GetName() string {
 	if x != nil {
-		return x.Nodes
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Status) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *Status) GetCoordinator() string {
+	if x != nil {
+		return x.Coordinator
+	}
+	return ""
+}
+
+func (x *Status) GetStarted() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Started
 	}
 	return nil
 }
 
-type NodeProgress struct {
+func (x *Status) GetShares() []*Share {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
+func (x *Status) GetMissing() []*Missing {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
+func (x *Status) GetMissingCounts() map[string]int64 {
+	if x != nil {
+		return x.MissingCounts
+	}
+	return nil
+}
+
+func (x *Status) GetShortfalls() []*Shortfall {
+	if x != nil {
+		return x.Shortfalls
+	}
+	return nil
+}
+
+func (x *Status) GetPinnedUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PinnedUntil
+	}
+	return nil
+}
+
+func (x *Status) GetUnpinned() int64 {
+	if x != nil {
+		return x.Unpinned
+	}
+	return 0
+}
+
+func (x *Status) GetOtherPins() []string {
+	if x != nil {
+		return x.OtherPins
+	}
+	return nil
+}
+
+// A Share is one node's part of a Status.
+type Share struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	Bytes         int64                  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	DoneBytes     int64                  `protobuf:"varint,3,opt,name=done_bytes,json=doneBytes,proto3" json:"done_bytes,omitempty"`
-	Failed        int64                  `protobuf:"varint,4,opt,name=failed,proto3" json:"failed,omitempty"`
+	Parts         int64                  `protobuf:"varint,2,opt,name=parts,proto3" json:"parts,omitempty"`
+	WantedBytes   int64                  `protobuf:"varint,3,opt,name=wanted_bytes,json=wantedBytes,proto3" json:"wanted_bytes,omitempty"`
+	CachedBytes   int64                  `protobuf:"varint,4,opt,name=cached_bytes,json=cachedBytes,proto3" json:"cached_bytes,omitempty"`
+	FailedParts   int64                  `protobuf:"varint,5,opt,name=failed_parts,json=failedParts,proto3" json:"failed_parts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *NodeProgress) Reset() {
-	*x = NodeProgress{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[15]
+func (x *Share) Reset() {
+	*x = Share{}
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *NodeProgress) String() string {
+func (x *Share) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*NodeProgress) ProtoMessage() {}
+func (*Share) ProtoMessage() {}
 
-func (x *NodeProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[15]
+func (x *Share) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -976,35 +774,42 @@ func (x *NodeProgress) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use NodeProgress.ProtoReflect.Descriptor instead.
-func (*NodeProgress) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{15}
+// Deprecated: Use Share.ProtoReflect.Descriptor instead.
+func (*Share) Descriptor() ([]byte, []int) {
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *NodeProgress) GetNode() string {
+func (x *Share) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-func (x *NodeProgress) GetBytes() int64 {
+func (x *Share) GetParts() int64 {
 	if x != nil {
-		return x.Bytes
+		return x.Parts
 	}
 	return 0
 }
 
-func (x *NodeProgress) GetDoneBytes() int64 {
+func (x *Share) GetWantedBytes() int64 {
 	if x != nil {
-		return x.DoneBytes
+		return x.WantedBytes
 	}
 	return 0
 }
 
-func (x *NodeProgress) GetFailed() int64 {
+func (x *Share) GetCachedBytes() int64 {
 	if x != nil {
-		return x.Failed
+		return x.CachedBytes
+	}
+	return 0
+}
+
+func (x *Share) GetFailedParts() int64 {
+	if x != nil {
+		return x.FailedParts
 	}
 	return 0
 }
@@ -1012,7 +817,7 @@ func (x *NodeProgress) GetFailed() int64 {
 // Missing describes an object or chunk that is not cached where it should be.
 type Missing struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Uri           []byte                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
+	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`            // a quoted Go string if it has characters that cannot be printed
 	Chunk         *uint32                `protobuf:"varint,2,opt,name=chunk,proto3,oneof" json:"chunk,omitempty"` // absent for the whole object
 	Node          string                 `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
 	Reason        string                 `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"` // a pull.Reason
@@ -1023,7 +828,7 @@ type Missing struct {
 
 func (x *Missing) Reset() {
 	*x = Missing{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[16]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1035,7 +840,7 @@ func (x *Missing) String() string {
 func (*Missing) ProtoMessage() {}
 
 func (x *Missing) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[16]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1048,14 +853,14 @@ func (x *Missing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Missing.ProtoReflect.Descriptor instead.
 func (*Missing) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{16}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *Missing) GetUri() []byte {
+func (x *Missing) GetUri() string {
 	if x != nil {
 		return x.Uri
 	}
-	return nil
+	return ""
 }
 
 func (x *Missing) GetChunk() uint32 {
@@ -1086,183 +891,8 @@ func (x *Missing) GetDetail() string {
 	return ""
 }
 
-// A Summary is the result of an action.
-type Summary struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Objects       int64                  `protobuf:"varint,1,opt,name=objects,proto3" json:"objects,omitempty"`
-	Bytes         int64                  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	CachedBytes   int64                  `protobuf:"varint,3,opt,name=cached_bytes,json=cachedBytes,proto3" json:"cached_bytes,omitempty"`
-	Missing       int64                  `protobuf:"varint,4,opt,name=missing,proto3" json:"missing,omitempty"`
-	Counts        map[string]int64       `protobuf:"bytes,5,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // by reason
-	Nodes         []*NodeSummary         `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Shortfalls    []*Shortfall           `protobuf:"bytes,7,rep,name=shortfalls,proto3" json:"shortfalls,omitempty"`
-	Unpinned      int64                  `protobuf:"varint,8,opt,name=unpinned,proto3" json:"unpinned,omitempty"`
-	Pins          [][]byte               `protobuf:"bytes,9,rep,name=pins,proto3" json:"pins,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Summary) Reset() {
-	*x = Summary{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[17]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Summary) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Summary) ProtoMessage() {}
-
-func (x *Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[17]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Summary.ProtoReflect.Descriptor instead.
-func (*Summary) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{17}
-}
-
-func (x *Summary) GetObjects() int64 {
-	if x != nil {
-		return x.Objects
-	}
-	return 0
-}
-
-func (x *Summary) GetBytes() int64 {
-	if x != nil {
-		return x.Bytes
-	}
-	return 0
-}
-
-func (x *Summary) GetCachedBytes() int64 {
-	if x != nil {
-		return x.CachedBytes
-	}
-	return 0
-}
-
-func (x *Summary) GetMissing() int64 {
-	if x != nil {
-		return x.Missing
-	}
-	return 0
-}
-
-func (x *Summary) GetCounts() map[string]int64 {
-	if x != nil {
-		return x.Counts
-	}
-	return nil
-}
-
-func (x *Summary) GetNodes() []*NodeSummary {
-	if x != nil {
-		return x.Nodes
-	}
-	return nil
-}
-
-func (x *Summary) GetShortfalls() []*Shortfall {
-	if x != nil {
-		return x.Shortfalls
-	}
-	return nil
-}
-
-func (x *Summary) GetUnpinned() int64 {
-	if x != nil {
-		return x.Unpinned
-	}
-	return 0
-}
-
-func (x *Summary) GetPins() [][]byte {
-	if x != nil {
-		return x.Pins
-	}
-	return nil
-}
-
-type NodeSummary struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	Parts         int64                  `protobuf:"varint,2,opt,name=parts,proto3" json:"parts,omitempty"`
-	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	CachedBytes   int64                  `protobuf:"varint,4,opt,name=cached_bytes,json=cachedBytes,proto3" json:"cached_bytes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *NodeSummary) Reset() {
-	*x = NodeSummary{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *NodeSummary) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*NodeSummary) ProtoMessage() {}
-
-func (x *NodeSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use NodeSummary.ProtoReflect.Descriptor instead.
-func (*NodeSummary) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *NodeSummary) GetNode() string {
-	if x != nil {
-		return x.Node
-	}
-	return ""
-}
-
-func (x *NodeSummary) GetParts() int64 {
-	if x != nil {
-		return x.Parts
-	}
-	return 0
-}
-
-func (x *NodeSummary) GetBytes() int64 {
-	if x != nil {
-		return x.Bytes
-	}
-	return 0
-}
-
-func (x *NodeSummary) GetCachedBytes() int64 {
-	if x != nil {
-		return x.CachedBytes
-	}
-	return 0
-}
-
+// A Shortfall describes a node that lacks the space for its share. The amounts are as allocated, in
+// the node's fullest cache directory. The inodes are zero unless they are short.
 type Shortfall struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Node            string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -1276,7 +906,7 @@ type Shortfall struct {
 
 func (x *Shortfall) Reset() {
 	*x = Shortfall{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[19]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1288,7 +918,7 @@ func (x *Shortfall) String() string {
 func (*Shortfall) ProtoMessage() {}
 
 func (x *Shortfall) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[19]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1301,7 +931,7 @@ func (x *Shortfall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shortfall.ProtoReflect.Descriptor instead.
 func (*Shortfall) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{19}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Shortfall) GetNode() string {
@@ -1339,272 +969,17 @@ func (x *Shortfall) GetAvailableInodes() int64 {
 	return 0
 }
 
-// A Target is a directory that the cluster keeps cached for a tenant.
-type Target struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	Name            string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Tenant          string                 `protobuf:"bytes,2,opt,name=tenant,proto3" json:"tenant,omitempty"`
-	Revision        string                 `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	Access          []byte                 `protobuf:"bytes,4,opt,name=access,proto3" json:"access,omitempty"` // an encoded shardwell.kubernetes.v1.Access; secret
-	Replicas        int64                  `protobuf:"varint,5,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	EveryNode       bool                   `protobuf:"varint,6,opt,name=every_node,json=everyNode,proto3" json:"every_node,omitempty"`
-	Nodes           [][]byte               `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Pin             bool                   `protobuf:"varint,8,opt,name=pin,proto3" json:"pin,omitempty"`
-	RefreshInterval *durationpb.Duration   `protobuf:"bytes,9,opt,name=refresh_interval,json=refreshInterval,proto3" json:"refresh_interval,omitempty"`
-	LimitBytes      int64                  `protobuf:"varint,10,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
-}
-
-func (x *Target) Reset() {
-	*x = Target{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Target) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Target) ProtoMessage() {}
-
-func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Target.ProtoReflect.Descriptor instead.
-func (*Target) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *Target) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *Target) GetTenant() string {
-	if x != nil {
-		return x.Tenant
-	}
-	return ""
-}
-
-func (x *Target) GetRevision() string {
-	if x != nil {
-		return x.Revision
-	}
-	return ""
-}
-
-func (x *Target) GetAccess() []byte {
-	if x != nil {
-		return x.Access
-	}
-	return nil
-}
-
-func (x *Target) GetReplicas() int64 {
-	if x != nil {
-		return x.Replicas
-	}
-	return 0
-}
-
-func (x *Target) GetEveryNode() bool {
-	if x != nil {
-		return x.EveryNode
-	}
-	return false
-}
-
-func (x *Target) GetNodes() [][]byte {
-	if x != nil {
-		return x.Nodes
-	}
-	return nil
-}
-
-func (x *Target) GetPin() bool {
-	if x != nil {
-		return x.Pin
-	}
-	return false
-}
-
-func (x *Target) GetRefreshInterval() *durationpb.Duration {
-	if x != nil {
-		return x.RefreshInterval
-	}
-	return nil
-}
-
-func (x *Target) GetLimitBytes() int64 {
-	if x != nil {
-		return x.LimitBytes
-	}
-	return 0
-}
-
-type TargetStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Phase         string                 `protobuf:"bytes,1,opt,name=phase,proto3" json:"phase,omitempty"` // a warm.Phase
-	Error         string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
-	ListError     string                 `protobuf:"bytes,3,opt,name=list_error,json=listError,proto3" json:"list_error,omitempty"`
-	Objects       int64                  `protobuf:"varint,4,opt,name=objects,proto3" json:"objects,omitempty"`
-	Bytes         int64                  `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	WantedBytes   int64                  `protobuf:"varint,6,opt,name=wanted_bytes,json=wantedBytes,proto3" json:"wanted_bytes,omitempty"`
-	CachedBytes   int64                  `protobuf:"varint,7,opt,name=cached_bytes,json=cachedBytes,proto3" json:"cached_bytes,omitempty"`
-	Nodes         int64                  `protobuf:"varint,8,opt,name=nodes,proto3" json:"nodes,omitempty"`
-	ZoneBytes     map[string]int64       `protobuf:"bytes,9,rep,name=zone_bytes,json=zoneBytes,proto3" json:"zone_bytes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	FullCopies    []string               `protobuf:"bytes,10,rep,name=full_copies,json=fullCopies,proto3" json:"full_copies,omitempty"`
-	NextSync      *durationpb.Duration   `protobuf:"bytes,11,opt,name=next_sync,json=nextSync,proto3" json:"next_sync,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TargetStatus) Reset() {
-	*x = TargetStatus{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[21]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TargetStatus) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TargetStatus) ProtoMessage() {}
-
-func (x *TargetStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[21]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TargetStatus.ProtoReflect.Descriptor instead.
-func (*TargetStatus) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{21}
-}
-
-func (x *TargetStatus) GetPhase() string {
-	if x != nil {
-		return x.Phase
-	}
-	return ""
-}
-
-func (x *TargetStatus) GetError() string {
-	if x != nil {
-		return x.Error
-	}
-	return ""
-}
-
-func (x *TargetStatus) GetListError() string {
-	if x != nil {
-		return x.ListError
-	}
-	return ""
-}
-
-func (x *TargetStatus) GetObjects() int64 {
-	if x != nil {
-		return x.Objects
-	}
-	return 0
-}
-
-func (x *TargetStatus) GetBytes() int64 {
-	if x != nil {
-		return x.Bytes
-	}
-	return 0
-}
-
-func (x *TargetStatus) GetWantedBytes() int64 {
-	if x != nil {
-		return x.WantedBytes
-	}
-	return 0
-}
-
-func (x *TargetStatus) GetCachedBytes() int64 {
-	if x != nil {
-		return x.CachedBytes
-	}
-	return 0
-}
-
-func (x *TargetStatus) GetNodes() int64 {
-	if x != nil {
-		return x.Nodes
-	}
-	return 0
-}
-
-func (x *TargetStatus) GetZoneBytes() map[string]int64 {
-	if x != nil {
-		return x.ZoneBytes
-	}
-	return nil
-}
-
-func (x *TargetStatus) GetFullCopies() []string {
-	if x != nil {
-		return x.FullCopies
-	}
-	return nil
-}
-
-func (x *TargetStatus) GetNextSync() *durationpb.Duration {
-	if x != nil {
-		return x.NextSync
-	}
-	return nil
-}
-
 var File_internal_dataset_warm_warmpb_warm_proto protoreflect.FileDescriptor
 
 const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\n" +
-	"'internal/dataset/warm/warmpb/warm.proto\x12\x11shardwell.warm.v1\x1a\x1egoogle/protobuf/duration.proto\x1a(internal/dataset/datasetpb/dataset.proto\"b\n" +
+	"'internal/dataset/warm/warmpb/warm.proto\x12\x11shardwell.warm.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a(internal/dataset/datasetpb/dataset.proto\" \n" +
 	"\n" +
-	"PutRequest\x12(\n" +
-	"\x03job\x18\x01 \x01(\v2\x16.shardwell.warm.v1.JobR\x03job\x12\x12\n" +
-	"\x04from\x18\x02 \x01(\tR\x04from\x12\x16\n" +
-	"\x06submit\x18\x03 \x01(\bR\x06submit\"O\n" +
-	"\vPutResponse\x12(\n" +
-	"\x03job\x18\x01 \x01(\v2\x16.shardwell.warm.v1.JobR\x03job\x12\x16\n" +
-	"\x06joined\x18\x02 \x01(\bR\x06joined\"\x1c\n" +
-	"\n" +
-	"GetRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"7\n" +
-	"\vGetResponse\x12(\n" +
-	"\x03job\x18\x01 \x01(\v2\x16.shardwell.warm.v1.JobR\x03job\"\r\n" +
-	"\vListRequest\":\n" +
-	"\fListResponse\x12*\n" +
-	"\x04jobs\x18\x01 \x03(\v2\x16.shardwell.warm.v1.JobR\x04jobs\"#\n" +
-	"\x0fReadListRequest\x12\x10\n" +
-	"\x03sum\x18\x01 \x01(\tR\x03sum\"&\n" +
-	"\x10ReadListResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"$\n" +
+	"GetRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\r\n" +
+	"\vListRequest\"C\n" +
+	"\fListResponse\x123\n" +
+	"\arunning\x18\x01 \x03(\v2\x19.shardwell.warm.v1.StatusR\arunning\"$\n" +
 	"\x0eReleaseRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x11\n" +
 	"\x0fReleaseResponse\"{\n" +
@@ -1612,108 +987,30 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\vreservation\x18\x01 \x01(\v2\x1a.shardwell.dataset.v1.RuleR\vreservation\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"+\n" +
 	"\x0fReserveResponse\x12\x18\n" +
-	"\arefusal\x18\x01 \x01(\tR\arefusal\"\xc7\x02\n" +
-	"\x04Spec\x12\x18\n" +
-	"\asources\x18\x01 \x03(\fR\asources\x12\x19\n" +
-	"\blist_sum\x18\x02 \x01(\tR\alistSum\x12\x1d\n" +
-	"\n" +
-	"list_bytes\x18\x03 \x01(\x03R\tlistBytes\x12\x1a\n" +
-	"\bsnapshot\x18\x04 \x01(\fR\bsnapshot\x12\x1a\n" +
+	"\arefusal\x18\x01 \x01(\tR\arefusal\"\x83\x04\n" +
+	"\x06Target\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\breplicas\x18\x05 \x01(\x03R\breplicas\x12\x1d\n" +
 	"\n" +
 	"every_node\x18\x06 \x01(\bR\teveryNode\x12\x14\n" +
-	"\x05nodes\x18\a \x03(\fR\x05nodes\x12+\n" +
-	"\x03pin\x18\b \x01(\v2\x19.google.protobuf.DurationR\x03pin\x12\x14\n" +
-	"\x05force\x18\t \x01(\bR\x05force\x12\x1a\n" +
-	"\bparallel\x18\n" +
-	" \x01(\x03R\bparallel\x12\x1f\n" +
-	"\vorigin_rate\x18\v \x01(\x03R\n" +
-	"originRate\"\xf9\x03\n" +
-	"\x03Job\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12+\n" +
-	"\x04spec\x18\x02 \x01(\v2\x17.shardwell.warm.v1.SpecR\x04spec\x12\x18\n" +
-	"\astarted\x18\x03 \x01(\x03R\astarted\x12\x14\n" +
-	"\x05ended\x18\x04 \x01(\x03R\x05ended\x12\x14\n" +
-	"\x05state\x18\x05 \x01(\tR\x05state\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\x12 \n" +
-	"\vcoordinator\x18\a \x01(\tR\vcoordinator\x12\x10\n" +
-	"\x03seq\x18\b \x01(\x03R\x03seq\x127\n" +
-	"\bprogress\x18\t \x01(\v2\x1b.shardwell.warm.v1.ProgressR\bprogress\x12!\n" +
-	"\fpinned_until\x18\n" +
-	" \x01(\x03R\vpinnedUntil\x12:\n" +
-	"\x06counts\x18\v \x03(\v2\".shardwell.warm.v1.Job.CountsEntryR\x06counts\x124\n" +
-	"\amissing\x18\f \x03(\v2\x1a.shardwell.warm.v1.MissingR\amissing\x12\x1c\n" +
-	"\ttruncated\x18\r \x01(\bR\ttruncated\x1a9\n" +
-	"\vCountsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xad\x02\n" +
-	"\bProgress\x12\x18\n" +
-	"\aobjects\x18\x01 \x01(\x03R\aobjects\x12\x14\n" +
-	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x14\n" +
-	"\x05parts\x18\x03 \x01(\x03R\x05parts\x12!\n" +
-	"\fdone_objects\x18\x04 \x01(\x03R\vdoneObjects\x12\x1d\n" +
-	"\n" +
-	"done_bytes\x18\x05 \x01(\x03R\tdoneBytes\x12#\n" +
-	"\rfetched_bytes\x18\x06 \x01(\x03R\ffetchedBytes\x12!\n" +
-	"\ffailed_parts\x18\a \x01(\x03R\vfailedParts\x12\x1a\n" +
-	"\bchecking\x18\b \x01(\bR\bchecking\x125\n" +
-	"\x05nodes\x18\t \x03(\v2\x1f.shardwell.warm.v1.NodeProgressR\x05nodes\"o\n" +
-	"\fNodeProgress\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
-	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1d\n" +
-	"\n" +
-	"done_bytes\x18\x03 \x01(\x03R\tdoneBytes\x12\x16\n" +
-	"\x06failed\x18\x04 \x01(\x03R\x06failed\"\x84\x01\n" +
-	"\aMissing\x12\x10\n" +
-	"\x03uri\x18\x01 \x01(\fR\x03uri\x12\x19\n" +
-	"\x05chunk\x18\x02 \x01(\rH\x00R\x05chunk\x88\x01\x01\x12\x12\n" +
-	"\x04node\x18\x03 \x01(\tR\x04node\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x16\n" +
-	"\x06detail\x18\x05 \x01(\tR\x06detailB\b\n" +
-	"\x06_chunk\"\x95\x03\n" +
-	"\aSummary\x12\x18\n" +
-	"\aobjects\x18\x01 \x01(\x03R\aobjects\x12\x14\n" +
-	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12!\n" +
-	"\fcached_bytes\x18\x03 \x01(\x03R\vcachedBytes\x12\x18\n" +
-	"\amissing\x18\x04 \x01(\x03R\amissing\x12>\n" +
-	"\x06counts\x18\x05 \x03(\v2&.shardwell.warm.v1.Summary.CountsEntryR\x06counts\x124\n" +
-	"\x05nodes\x18\x06 \x03(\v2\x1e.shardwell.warm.v1.NodeSummaryR\x05nodes\x12<\n" +
-	"\n" +
-	"shortfalls\x18\a \x03(\v2\x1c.shardwell.warm.v1.ShortfallR\n" +
-	"shortfalls\x12\x1a\n" +
-	"\bunpinned\x18\b \x01(\x03R\bunpinned\x12\x12\n" +
-	"\x04pins\x18\t \x03(\fR\x04pins\x1a9\n" +
-	"\vCountsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"p\n" +
-	"\vNodeSummary\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
-	"\x05parts\x18\x02 \x01(\x03R\x05parts\x12\x14\n" +
-	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12!\n" +
-	"\fcached_bytes\x18\x04 \x01(\x03R\vcachedBytes\"\xb3\x01\n" +
-	"\tShortfall\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1d\n" +
-	"\n" +
-	"need_bytes\x18\x02 \x01(\x03R\tneedBytes\x12'\n" +
-	"\x0favailable_bytes\x18\x03 \x01(\x03R\x0eavailableBytes\x12\x1f\n" +
-	"\vneed_inodes\x18\x04 \x01(\x03R\n" +
-	"needInodes\x12)\n" +
-	"\x10available_inodes\x18\x05 \x01(\x03R\x0favailableInodes\"\xb2\x02\n" +
-	"\x06Target\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x05nodes\x18\a \x03(\tR\x05nodes\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\tR\brevision\x12\x16\n" +
-	"\x06access\x18\x04 \x01(\fR\x06access\x12\x1a\n" +
-	"\breplicas\x18\x05 \x01(\x03R\breplicas\x12\x1d\n" +
-	"\n" +
-	"every_node\x18\x06 \x01(\bR\teveryNode\x12\x14\n" +
-	"\x05nodes\x18\a \x03(\fR\x05nodes\x12\x10\n" +
+	"\x06access\x18\x04 \x01(\fR\x06access\x12\x10\n" +
 	"\x03pin\x18\b \x01(\bR\x03pin\x12D\n" +
 	"\x10refresh_interval\x18\t \x01(\v2\x19.google.protobuf.DurationR\x0frefreshInterval\x12\x1f\n" +
 	"\vlimit_bytes\x18\n" +
 	" \x01(\x03R\n" +
-	"limitBytes\"\xcb\x03\n" +
-	"\fTargetStatus\x12\x14\n" +
+	"limitBytes\x12\x18\n" +
+	"\asources\x18\v \x03(\tR\asources\x12\x12\n" +
+	"\x04list\x18\f \x01(\fR\x04list\x12\x1a\n" +
+	"\bsnapshot\x18\r \x01(\tR\bsnapshot\x122\n" +
+	"\apin_for\x18\x0e \x01(\v2\x19.google.protobuf.DurationR\x06pinFor\x12\x14\n" +
+	"\x05force\x18\x0f \x01(\bR\x05force\x12\x1a\n" +
+	"\bparallel\x18\x10 \x01(\x03R\bparallel\x12\x1f\n" +
+	"\vorigin_rate\x18\x11 \x01(\x03R\n" +
+	"originRate\"\xea\b\n" +
+	"\x06Status\x12\x14\n" +
 	"\x05phase\x18\x01 \x01(\tR\x05phase\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1d\n" +
 	"\n" +
@@ -1722,23 +1019,62 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\x05bytes\x18\x05 \x01(\x03R\x05bytes\x12!\n" +
 	"\fwanted_bytes\x18\x06 \x01(\x03R\vwantedBytes\x12!\n" +
 	"\fcached_bytes\x18\a \x01(\x03R\vcachedBytes\x12\x14\n" +
-	"\x05nodes\x18\b \x01(\x03R\x05nodes\x12M\n" +
+	"\x05nodes\x18\b \x01(\x03R\x05nodes\x12G\n" +
 	"\n" +
-	"zone_bytes\x18\t \x03(\v2..shardwell.warm.v1.TargetStatus.ZoneBytesEntryR\tzoneBytes\x12\x1f\n" +
+	"zone_bytes\x18\t \x03(\v2(.shardwell.warm.v1.Status.ZoneBytesEntryR\tzoneBytes\x12\x1f\n" +
 	"\vfull_copies\x18\n" +
 	" \x03(\tR\n" +
 	"fullCopies\x126\n" +
-	"\tnext_sync\x18\v \x01(\v2\x19.google.protobuf.DurationR\bnextSync\x1a<\n" +
+	"\tnext_sync\x18\v \x01(\v2\x19.google.protobuf.DurationR\bnextSync\x12#\n" +
+	"\rfetched_bytes\x18\f \x01(\x03R\ffetchedBytes\x12!\n" +
+	"\ffailed_parts\x18\r \x01(\x03R\vfailedParts\x12\x1c\n" +
+	"\tverifying\x18\x0e \x01(\bR\tverifying\x12\x12\n" +
+	"\x04name\x18\x0f \x01(\tR\x04name\x12 \n" +
+	"\vdescription\x18\x10 \x01(\tR\vdescription\x12 \n" +
+	"\vcoordinator\x18\x11 \x01(\tR\vcoordinator\x124\n" +
+	"\astarted\x18\x12 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x120\n" +
+	"\x06shares\x18\x13 \x03(\v2\x18.shardwell.warm.v1.ShareR\x06shares\x124\n" +
+	"\amissing\x18\x14 \x03(\v2\x1a.shardwell.warm.v1.MissingR\amissing\x12S\n" +
+	"\x0emissing_counts\x18\x15 \x03(\v2,.shardwell.warm.v1.Status.MissingCountsEntryR\rmissingCounts\x12<\n" +
+	"\n" +
+	"shortfalls\x18\x16 \x03(\v2\x1c.shardwell.warm.v1.ShortfallR\n" +
+	"shortfalls\x12=\n" +
+	"\fpinned_until\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\x12\x1a\n" +
+	"\bunpinned\x18\x18 \x01(\x03R\bunpinned\x12\x1d\n" +
+	"\n" +
+	"other_pins\x18\x19 \x03(\tR\totherPins\x1a<\n" +
 	"\x0eZoneBytesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x012\xb4\x02\n" +
-	"\x04Jobs\x12F\n" +
-	"\x03Put\x12\x1d.shardwell.warm.v1.PutRequest\x1a\x1e.shardwell.warm.v1.PutResponse0\x01\x12D\n" +
-	"\x03Get\x12\x1d.shardwell.warm.v1.GetRequest\x1a\x1e.shardwell.warm.v1.GetResponse\x12G\n" +
-	"\x04List\x12\x1e.shardwell.warm.v1.ListRequest\x1a\x1f.shardwell.warm.v1.ListResponse\x12U\n" +
-	"\bReadList\x12\".shardwell.warm.v1.ReadListRequest\x1a#.shardwell.warm.v1.ReadListResponse0\x012\xf1\x01\n" +
-	"\aTargets\x12B\n" +
-	"\x04Sync\x12\x19.shardwell.warm.v1.Target\x1a\x1f.shardwell.warm.v1.TargetStatus\x12P\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\x1a@\n" +
+	"\x12MissingCountsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\x9a\x01\n" +
+	"\x05Share\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
+	"\x05parts\x18\x02 \x01(\x03R\x05parts\x12!\n" +
+	"\fwanted_bytes\x18\x03 \x01(\x03R\vwantedBytes\x12!\n" +
+	"\fcached_bytes\x18\x04 \x01(\x03R\vcachedBytes\x12!\n" +
+	"\ffailed_parts\x18\x05 \x01(\x03R\vfailedParts\"\x84\x01\n" +
+	"\aMissing\x12\x10\n" +
+	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x19\n" +
+	"\x05chunk\x18\x02 \x01(\rH\x00R\x05chunk\x88\x01\x01\x12\x12\n" +
+	"\x04node\x18\x03 \x01(\tR\x04node\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x16\n" +
+	"\x06detail\x18\x05 \x01(\tR\x06detailB\b\n" +
+	"\x06_chunk\"\xb3\x01\n" +
+	"\tShortfall\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1d\n" +
+	"\n" +
+	"need_bytes\x18\x02 \x01(\x03R\tneedBytes\x12'\n" +
+	"\x0favailable_bytes\x18\x03 \x01(\x03R\x0eavailableBytes\x12\x1f\n" +
+	"\vneed_inodes\x18\x04 \x01(\x03R\n" +
+	"needInodes\x12)\n" +
+	"\x10available_inodes\x18\x05 \x01(\x03R\x0favailableInodes2\xb5\x03\n" +
+	"\aTargets\x12<\n" +
+	"\x04Sync\x12\x19.shardwell.warm.v1.Target\x1a\x19.shardwell.warm.v1.Status\x12>\n" +
+	"\x04Load\x12\x19.shardwell.warm.v1.Target\x1a\x19.shardwell.warm.v1.Status0\x01\x12?\n" +
+	"\x03Get\x12\x1d.shardwell.warm.v1.GetRequest\x1a\x19.shardwell.warm.v1.Target\x12G\n" +
+	"\x04List\x12\x1e.shardwell.warm.v1.ListRequest\x1a\x1f.shardwell.warm.v1.ListResponse\x12P\n" +
 	"\aRelease\x12!.shardwell.warm.v1.ReleaseRequest\x1a\".shardwell.warm.v1.ReleaseResponse\x12P\n" +
 	"\aReserve\x12!.shardwell.warm.v1.ReserveRequest\x1a\".shardwell.warm.v1.ReserveResponseB=Z;github.com/shardwell/shardwell/internal/dataset/warm/warmpbb\x06proto3"
 
@@ -1754,74 +1090,57 @@ func file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP() []byte {
 	return file_internal_dataset_warm_warmpb_warm_proto_rawDescData
 }
 
-var file_internal_dataset_warm_warmpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_internal_dataset_warm_warmpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_internal_dataset_warm_warmpb_warm_proto_goTypes = []any{
-	(*PutRequest)(nil),          // 0: shardwell.warm.v1.PutRequest
-	(*PutResponse)(nil),         // 1: shardwell.warm.v1.PutResponse
-	(*GetRequest)(nil),          // 2: shardwell.warm.v1.GetRequest
-	(*GetResponse)(nil),         // 3: shardwell.warm.v1.GetResponse
-	(*ListRequest)(nil),         // 4: shardwell.warm.v1.ListRequest
-	(*ListResponse)(nil),        // 5: shardwell.warm.v1.ListResponse
-	(*ReadListRequest)(nil),     // 6: shardwell.warm.v1.ReadListRequest
-	(*ReadListResponse)(nil),    // 7: shardwell.warm.v1.ReadListResponse
-	(*ReleaseRequest)(nil),      // 8: shardwell.warm.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),     // 9: shardwell.warm.v1.ReleaseResponse
-	(*ReserveRequest)(nil),      // 10: shardwell.warm.v1.ReserveRequest
-	(*ReserveResponse)(nil),     // 11: shardwell.warm.v1.ReserveResponse
-	(*Spec)(nil),                // 12: shardwell.warm.v1.Spec
-	(*Job)(nil),                 // 13: shardwell.warm.v1.Job
-	(*Progress)(nil),            // 14: shardwell.warm.v1.Progress
-	(*NodeProgress)(nil),        // 15: shardwell.warm.v1.NodeProgress
-	(*Missing)(nil),             // 16: shardwell.warm.v1.Missing
-	(*Summary)(nil),             // 17: shardwell.warm.v1.Summary
-	(*NodeSummary)(nil),         // 18: shardwell.warm.v1.NodeSummary
-	(*Shortfall)(nil),           // 19: shardwell.warm.v1.Shortfall
-	(*Target)(nil),              // 20: shardwell.warm.v1.Target
-	(*TargetStatus)(nil),        // 21: shardwell.warm.v1.TargetStatus
-	nil,                         // 22: shardwell.warm.v1.Job.CountsEntry
-	nil,                         // 23: shardwell.warm.v1.Summary.CountsEntry
-	nil,                         // 24: shardwell.warm.v1.TargetStatus.ZoneBytesEntry
-	(*datasetpb.Rule)(nil),      // 25: shardwell.dataset.v1.Rule
-	(*durationpb.Duration)(nil), // 26: google.protobuf.Duration
+	(*GetRequest)(nil),            // 0: shardwell.warm.v1.GetRequest
+	(*ListRequest)(nil),           // 1: shardwell.warm.v1.ListRequest
+	(*ListResponse)(nil),          // 2: shardwell.warm.v1.ListResponse
+	(*ReleaseRequest)(nil),        // 3: shardwell.warm.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),       // 4: shardwell.warm.v1.ReleaseResponse
+	(*ReserveRequest)(nil),        // 5: shardwell.warm.v1.ReserveRequest
+	(*ReserveResponse)(nil),       // 6: shardwell.warm.v1.ReserveResponse
+	(*Target)(nil),                // 7: shardwell.warm.v1.Target
+	(*Status)(nil),                // 8: shardwell.warm.v1.Status
+	(*Share)(nil),                 // 9: shardwell.warm.v1.Share
+	(*Missing)(nil),               // 10: shardwell.warm.v1.Missing
+	(*Shortfall)(nil),             // 11: shardwell.warm.v1.Shortfall
+	nil,                           // 12: shardwell.warm.v1.Status.ZoneBytesEntry
+	nil,                           // 13: shardwell.warm.v1.Status.MissingCountsEntry
+	(*datasetpb.Rule)(nil),        // 14: shardwell.dataset.v1.Rule
+	(*durationpb.Duration)(nil),   // 15: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
 }
 var file_internal_dataset_warm_warmpb_warm_proto_depIdxs = []int32{
-	13, // 0: shardwell.warm.v1.PutRequest.job:type_name -> shardwell.warm.v1.Job
-	13, // 1: shardwell.warm.v1.PutResponse.job:type_name -> shardwell.warm.v1.Job
-	13, // 2: shardwell.warm.v1.GetResponse.job:type_name -> shardwell.warm.v1.Job
-	13, // 3: shardwell.warm.v1.ListResponse.jobs:type_name -> shardwell.warm.v1.Job
-	25, // 4: shardwell.warm.v1.ReserveRequest.reservation:type_name -> shardwell.dataset.v1.Rule
-	26, // 5: shardwell.warm.v1.ReserveRequest.ttl:type_name -> google.protobuf.Duration
-	26, // 6: shardwell.warm.v1.Spec.pin:type_name -> google.protobuf.Duration
-	12, // 7: shardwell.warm.v1.Job.spec:type_name -> shardwell.warm.v1.Spec
-	14, // 8: shardwell.warm.v1.Job.progress:type_name -> shardwell.warm.v1.Progress
-	22, // 9: shardwell.warm.v1.Job.counts:type_name -> shardwell.warm.v1.Job.CountsEntry
-	16, // 10: shardwell.warm.v1.Job.missing:type_name -> shardwell.warm.v1.Missing
-	15, // 11: shardwell.warm.v1.Progress.nodes:type_name -> shardwell.warm.v1.NodeProgress
-	23, // 12: shardwell.warm.v1.Summary.counts:type_name -> shardwell.warm.v1.Summary.CountsEntry
-	18, // 13: shardwell.warm.v1.Summary.nodes:type_name -> shardwell.warm.v1.NodeSummary
-	19, // 14: shardwell.warm.v1.Summary.shortfalls:type_name -> shardwell.warm.v1.Shortfall
-	26, // 15: shardwell.warm.v1.Target.refresh_interval:type_name -> google.protobuf.Duration
-	24, // 16: shardwell.warm.v1.TargetStatus.zone_bytes:type_name -> shardwell.warm.v1.TargetStatus.ZoneBytesEntry
-	26, // 17: shardwell.warm.v1.TargetStatus.next_sync:type_name -> google.protobuf.Duration
-	0,  // 18: shardwell.warm.v1.Jobs.Put:input_type -> shardwell.warm.v1.PutRequest
-	2,  // 19: shardwell.warm.v1.Jobs.Get:input_type -> shardwell.warm.v1.GetRequest
-	4,  // 20: shardwell.warm.v1.Jobs.List:input_type -> shardwell.warm.v1.ListRequest
-	6,  // 21: shardwell.warm.v1.Jobs.ReadList:input_type -> shardwell.warm.v1.ReadListRequest
-	20, // 22: shardwell.warm.v1.Targets.Sync:input_type -> shardwell.warm.v1.Target
-	8,  // 23: shardwell.warm.v1.Targets.Release:input_type -> shardwell.warm.v1.ReleaseRequest
-	10, // 24: shardwell.warm.v1.Targets.Reserve:input_type -> shardwell.warm.v1.ReserveRequest
-	1,  // 25: shardwell.warm.v1.Jobs.Put:output_type -> shardwell.warm.v1.PutResponse
-	3,  // 26: shardwell.warm.v1.Jobs.Get:output_type -> shardwell.warm.v1.GetResponse
-	5,  // 27: shardwell.warm.v1.Jobs.List:output_type -> shardwell.warm.v1.ListResponse
-	7,  // 28: shardwell.warm.v1.Jobs.ReadList:output_type -> shardwell.warm.v1.ReadListResponse
-	21, // 29: shardwell.warm.v1.Targets.Sync:output_type -> shardwell.warm.v1.TargetStatus
-	9,  // 30: shardwell.warm.v1.Targets.Release:output_type -> shardwell.warm.v1.ReleaseResponse
-	11, // 31: shardwell.warm.v1.Targets.Reserve:output_type -> shardwell.warm.v1.ReserveResponse
-	25, // [25:32] is the sub-list for method output_type
-	18, // [18:25] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	8,  // 0: shardwell.warm.v1.ListResponse.running:type_name -> shardwell.warm.v1.Status
+	14, // 1: shardwell.warm.v1.ReserveRequest.reservation:type_name -> shardwell.dataset.v1.Rule
+	15, // 2: shardwell.warm.v1.ReserveRequest.ttl:type_name -> google.protobuf.Duration
+	15, // 3: shardwell.warm.v1.Target.refresh_interval:type_name -> google.protobuf.Duration
+	15, // 4: shardwell.warm.v1.Target.pin_for:type_name -> google.protobuf.Duration
+	12, // 5: shardwell.warm.v1.Status.zone_bytes:type_name -> shardwell.warm.v1.Status.ZoneBytesEntry
+	15, // 6: shardwell.warm.v1.Status.next_sync:type_name -> google.protobuf.Duration
+	16, // 7: shardwell.warm.v1.Status.started:type_name -> google.protobuf.Timestamp
+	9,  // 8: shardwell.warm.v1.Status.shares:type_name -> shardwell.warm.v1.Share
+	10, // 9: shardwell.warm.v1.Status.missing:type_name -> shardwell.warm.v1.Missing
+	13, // 10: shardwell.warm.v1.Status.missing_counts:type_name -> shardwell.warm.v1.Status.MissingCountsEntry
+	11, // 11: shardwell.warm.v1.Status.shortfalls:type_name -> shardwell.warm.v1.Shortfall
+	16, // 12: shardwell.warm.v1.Status.pinned_until:type_name -> google.protobuf.Timestamp
+	7,  // 13: shardwell.warm.v1.Targets.Sync:input_type -> shardwell.warm.v1.Target
+	7,  // 14: shardwell.warm.v1.Targets.Load:input_type -> shardwell.warm.v1.Target
+	0,  // 15: shardwell.warm.v1.Targets.Get:input_type -> shardwell.warm.v1.GetRequest
+	1,  // 16: shardwell.warm.v1.Targets.List:input_type -> shardwell.warm.v1.ListRequest
+	3,  // 17: shardwell.warm.v1.Targets.Release:input_type -> shardwell.warm.v1.ReleaseRequest
+	5,  // 18: shardwell.warm.v1.Targets.Reserve:input_type -> shardwell.warm.v1.ReserveRequest
+	8,  // 19: shardwell.warm.v1.Targets.Sync:output_type -> shardwell.warm.v1.Status
+	8,  // 20: shardwell.warm.v1.Targets.Load:output_type -> shardwell.warm.v1.Status
+	7,  // 21: shardwell.warm.v1.Targets.Get:output_type -> shardwell.warm.v1.Target
+	2,  // 22: shardwell.warm.v1.Targets.List:output_type -> shardwell.warm.v1.ListResponse
+	4,  // 23: shardwell.warm.v1.Targets.Release:output_type -> shardwell.warm.v1.ReleaseResponse
+	6,  // 24: shardwell.warm.v1.Targets.Reserve:output_type -> shardwell.warm.v1.ReserveResponse
+	19, // [19:25] is the sub-list for method output_type
+	13, // [13:19] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_internal_dataset_warm_warmpb_warm_proto_init() }
@@ -1829,16 +1148,16 @@ func file_internal_dataset_warm_warmpb_warm_proto_init() {
 	if File_internal_dataset_warm_warmpb_warm_proto != nil {
 		return
 	}
-	file_internal_dataset_warm_warmpb_warm_proto_msgTypes[16].OneofWrappers = []any{}
+	file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_dataset_warm_warmpb_warm_proto_rawDesc), len(file_internal_dataset_warm_warmpb_warm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   14,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   1,
 		},
 		GoTypes:           file_internal_dataset_warm_warmpb_warm_proto_goTypes,
 		DependencyIndexes: file_internal_dataset_warm_warmpb_warm_proto_depIdxs,

@@ -19,240 +19,10 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Jobs_Put_FullMethodName      = "/shardwell.warm.v1.Jobs/Put"
-	Jobs_Get_FullMethodName      = "/shardwell.warm.v1.Jobs/Get"
-	Jobs_List_FullMethodName     = "/shardwell.warm.v1.Jobs/List"
-	Jobs_ReadList_FullMethodName = "/shardwell.warm.v1.Jobs/ReadList"
-)
-
-// JobsClient is the client API for Jobs service.
-//
-// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
-//
-// Jobs stores the replicas of job records.
-type JobsClient interface {
-	// Put merges a record with the member's. It sends empty responses while it downloads the list.
-	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PutResponse], error)
-	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*GetResponse, error)
-	// List returns all records, without missing parts and per-node progress.
-	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (*ListResponse, error)
-	// ReadList streams the compressed list of names of a running job.
-	ReadList(ctx context.Context, in *ReadListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadListResponse], error)
-}
-
-type jobsClient struct {
-	cc grpc.ClientConnInterface
-}
-
-func NewJobsClient(cc grpc.ClientConnInterface) JobsClient {
-	return &jobsClient{cc}
-}
-
-func (c *jobsClient) Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PutResponse], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Jobs_ServiceDesc.Streams[0], Jobs_Put_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[PutRequest, PutResponse]{ClientStream: stream}
-	if err := x.ClientStream.SendMsg(in); err != nil {
-		return nil, err
-	}
-	if err := x.ClientStream.CloseSend(); err != nil {
-		return nil, err
-	}
-	return x, nil
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Jobs_PutClient = grpc.ServerStreamingClient[PutResponse]
-
-func (c *jobsClient) Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*GetResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(GetResponse)
-	err := c.cc.Invoke(ctx, Jobs_Get_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *jobsClient) List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (*ListResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ListResponse)
-	err := c.cc.Invoke(ctx, Jobs_List_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *jobsClient) ReadList(ctx context.Context, in *ReadListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadListResponse], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Jobs_ServiceDesc.Streams[1], Jobs_ReadList_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[ReadListRequest, ReadListResponse]{ClientStream: stream}
-	if err := x.ClientStream.SendMsg(in); err != nil {
-		return nil, err
-	}
-	if err := x.ClientStream.CloseSend(); err != nil {
-		return nil, err
-	}
-	return x, nil
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Jobs_ReadListClient = grpc.ServerStreamingClient[ReadListResponse]
-
-// JobsServer is the server API for Jobs service.
-// All implementations must embed UnimplementedJobsServer
-// for forward compatibility.
-//
-// Jobs stores the replicas of job records.
-type JobsServer interface {
-	// Put merges a record with the member's. It sends empty responses while it downloads the list.
-	Put(*PutRequest, grpc.ServerStreamingServer[PutResponse]) error
-	Get(context.Context, *GetRequest) (*GetResponse, error)
-	// List returns all records, without missing parts and per-node progress.
-	List(context.Context, *ListRequest) (*ListResponse, error)
-	// ReadList streams the compressed list of names of a running job.
-	ReadList(*ReadListRequest, grpc.ServerStreamingServer[ReadListResponse]) error
-	mustEmbedUnimplementedJobsServer()
-}
-
-// UnimplementedJobsServer must be embedded to have
-// forward compatible implementations.
-//
-// NOTE: this should be embedded by value instead of pointer to avoid a nil
-// pointer dereference when methods are called.
-type UnimplementedJobsServer struct{}
-
-func (UnimplementedJobsServer) Put(*PutRequest, grpc.ServerStreamingServer[PutResponse]) error {
-	return status.Error(codes.Unimplemented, "method Put not implemented")
-}
-func (UnimplementedJobsServer) Get(context.Context, *GetRequest) (*GetResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Get not implemented")
-}
-func (UnimplementedJobsServer) List(context.Context, *ListRequest) (*ListResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method List not implemented")
-}
-func (UnimplementedJobsServer) ReadList(*ReadListRequest, grpc.ServerStreamingServer[ReadListResponse]) error {
-	return status.Error(codes.Unimplemented, "method ReadList not implemented")
-}
-func (UnimplementedJobsServer) mustEmbedUnimplementedJobsServer() {}
-func (UnimplementedJobsServer) testEmbeddedByValue()              {}
-
-// UnsafeJobsServer may be embedded to opt out of forward compatibility for this service.
-// Use of this interface is not recommended, as added methods to JobsServer will
-// result in compilation errors.
-type UnsafeJobsServer interface {
-	mustEmbedUnimplementedJobsServer()
-}
-
-func RegisterJobsServer(s grpc.ServiceRegistrar, srv JobsServer) {
-	// If the following call panics, it indicates UnimplementedJobsServer was
-	// embedded by pointer and is nil.  This will cause panics if an
-	// unimplemented method is ever invoked, so we test this at initialization
-	// time to prevent it from happening at runtime later due to I/O.
-	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
-		t.testEmbeddedByValue()
-	}
-	s.RegisterService(&Jobs_ServiceDesc, srv)
-}
-
-func _Jobs_Put_Handler(srv interface{}, stream grpc.ServerStream) error {
-	m := new(PutRequest)
-	if err := stream.RecvMsg(m); err != nil {
-		return err
-	}
-	return srv.(JobsServer).Put(m, &grpc.GenericServerStream[PutRequest, PutResponse]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Jobs_PutServer = grpc.ServerStreamingServer[PutResponse]
-
-func _Jobs_Get_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(GetRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(JobsServer).Get(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Jobs_Get_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobsServer).Get(ctx, req.(*GetRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Jobs_List_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ListRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(JobsServer).List(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Jobs_List_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobsServer).List(ctx, req.(*ListRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Jobs_ReadList_Handler(srv interface{}, stream grpc.ServerStream) error {
-	m := new(ReadListRequest)
-	if err := stream.RecvMsg(m); err != nil {
-		return err
-	}
-	return srv.(JobsServer).ReadList(m, &grpc.GenericServerStream[ReadListRequest, ReadListResponse]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Jobs_ReadListServer = grpc.ServerStreamingServer[ReadListResponse]
-
-// Jobs_ServiceDesc is the grpc.ServiceDesc for Jobs service.
-// It's only intended for direct use with grpc.RegisterService,
-// and not to be introspected or modified (even as a copy)
-var Jobs_ServiceDesc = grpc.ServiceDesc{
-	ServiceName: "shardwell.warm.v1.Jobs",
-	HandlerType: (*JobsServer)(nil),
-	Methods: []grpc.MethodDesc{
-		{
-			MethodName: "Get",
-			Handler:    _Jobs_Get_Handler,
-		},
-		{
-			MethodName: "List",
-			Handler:    _Jobs_List_Handler,
-		},
-	},
-	Streams: []grpc.StreamDesc{
-		{
-			StreamName:    "Put",
-			Handler:       _Jobs_Put_Handler,
-			ServerStreams: true,
-		},
-		{
-			StreamName:    "ReadList",
-			Handler:       _Jobs_ReadList_Handler,
-			ServerStreams: true,
-		},
-	},
-	Metadata: "internal/dataset/warm/warmpb/warm.proto",
-}
-
-const (
 	Targets_Sync_FullMethodName    = "/shardwell.warm.v1.Targets/Sync"
+	Targets_Load_FullMethodName    = "/shardwell.warm.v1.Targets/Load"
+	Targets_Get_FullMethodName     = "/shardwell.warm.v1.Targets/Get"
+	Targets_List_FullMethodName    = "/shardwell.warm.v1.Targets/List"
 	Targets_Release_FullMethodName = "/shardwell.warm.v1.Targets/Release"
 	Targets_Reserve_FullMethodName = "/shardwell.warm.v1.Targets/Reserve"
 )
@@ -263,7 +33,16 @@ const (
 //
 // Targets coordinates the targets that the ring assigns to a member.
 type TargetsClient interface {
-	Sync(ctx context.Context, in *Target, opts ...grpc.CallOption) (*TargetStatus, error)
+	// Sync starts a pass over a tenant's target if one is due, and returns the latest status.
+	Sync(ctx context.Context, in *Target, opts ...grpc.CallOption) (*Status, error)
+	// Load starts or joins the pass over an administrator's target, and streams its status. The call
+	// succeeds only after it has sent the result. The pass continues without its callers.
+	Load(ctx context.Context, in *Target, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Status], error)
+	// Get returns an administrator's target, or an empty one if its pass is not running.
+	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*Target, error)
+	// List returns the status of the administrator's targets, without shares.
+	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (*ListResponse, error)
+	// Release stops the work on a target and removes its reservation.
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
 	// Reserve reserves space. One member serves all calls for a tenant, so that concurrent targets
 	// cannot exceed its limit.
@@ -278,10 +57,49 @@ func NewTargetsClient(cc grpc.ClientConnInterface) TargetsClient {
 	return &targetsClient{cc}
 }
 
-func (c *targetsClient) Sync(ctx context.Context, in *Target, opts ...grpc.CallOption) (*TargetStatus, error) {
+func (c *targetsClient) Sync(ctx context.Context, in *Target, opts ...grpc.CallOption) (*Status, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TargetStatus)
+	out := new(Status)
 	err := c.cc.Invoke(ctx, Targets_Sync_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *targetsClient) Load(ctx context.Context, in *Target, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Status], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Targets_ServiceDesc.Streams[0], Targets_Load_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[Target, Status]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Targets_LoadClient = grpc.ServerStreamingClient[Status]
+
+func (c *targetsClient) Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*Target, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Target)
+	err := c.cc.Invoke(ctx, Targets_Get_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *targetsClient) List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (*ListResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListResponse)
+	err := c.cc.Invoke(ctx, Targets_List_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -314,7 +132,16 @@ func (c *targetsClient) Reserve(ctx context.Context, in *ReserveRequest, opts ..
 //
 // Targets coordinates the targets that the ring assigns to a member.
 type TargetsServer interface {
-	Sync(context.Context, *Target) (*TargetStatus, error)
+	// Sync starts a pass over a tenant's target if one is due, and returns the latest status.
+	Sync(context.Context, *Target) (*Status, error)
+	// Load starts or joins the pass over an administrator's target, and streams its status. The call
+	// succeeds only after it has sent the result. The pass continues without its callers.
+	Load(*Target, grpc.ServerStreamingServer[Status]) error
+	// Get returns an administrator's target, or an empty one if its pass is not running.
+	Get(context.Context, *GetRequest) (*Target, error)
+	// List returns the status of the administrator's targets, without shares.
+	List(context.Context, *ListRequest) (*ListResponse, error)
+	// Release stops the work on a target and removes its reservation.
 	Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error)
 	// Reserve reserves space. One member serves all calls for a tenant, so that concurrent targets
 	// cannot exceed its limit.
@@ -329,8 +156,17 @@ type TargetsServer interface {
 // pointer dereference when methods are called.
 type UnimplementedTargetsServer struct{}
 
-func (UnimplementedTargetsServer) Sync(context.Context, *Target) (*TargetStatus, error) {
+func (UnimplementedTargetsServer) Sync(context.Context, *Target) (*Status, error) {
 	return nil, status.Error(codes.Unimplemented, "method Sync not implemented")
+}
+func (UnimplementedTargetsServer) Load(*Target, grpc.ServerStreamingServer[Status]) error {
+	return status.Error(codes.Unimplemented, "method Load not implemented")
+}
+func (UnimplementedTargetsServer) Get(context.Context, *GetRequest) (*Target, error) {
+	return nil, status.Error(codes.Unimplemented, "method Get not implemented")
+}
+func (UnimplementedTargetsServer) List(context.Context, *ListRequest) (*ListResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method List not implemented")
 }
 func (UnimplementedTargetsServer) Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Release not implemented")
@@ -373,6 +209,53 @@ func _Targets_Sync_Handler(srv interface{}, ctx context.Context, dec func(interf
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(TargetsServer).Sync(ctx, req.(*Target))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Targets_Load_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(Target)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(TargetsServer).Load(m, &grpc.GenericServerStream[Target, Status]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Targets_LoadServer = grpc.ServerStreamingServer[Status]
+
+func _Targets_Get_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TargetsServer).Get(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Targets_Get_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TargetsServer).Get(ctx, req.(*GetRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Targets_List_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TargetsServer).List(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Targets_List_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TargetsServer).List(ctx, req.(*ListRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -425,6 +308,14 @@ var Targets_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Targets_Sync_Handler,
 		},
 		{
+			MethodName: "Get",
+			Handler:    _Targets_Get_Handler,
+		},
+		{
+			MethodName: "List",
+			Handler:    _Targets_List_Handler,
+		},
+		{
 			MethodName: "Release",
 			Handler:    _Targets_Release_Handler,
 		},
@@ -433,6 +324,12 @@ var Targets_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Targets_Reserve_Handler,
 		},
 	},
-	Streams:  []grpc.StreamDesc{},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "Load",
+			Handler:       _Targets_Load_Handler,
+			ServerStreams: true,
+		},
+	},
 	Metadata: "internal/dataset/warm/warmpb/warm.proto",
 }

@@ -1,0 +1,179 @@
+package warm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
+	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+// failoverTimeout is how long a warm-up waits for a coordinator that responds. It exceeds the time that the
+// membership takes to detect a failure.
+const failoverTimeout = time.Minute
+
+var errNotRunning = errors.New("not running; see `shardwell warm --list`, or verify the data with --check")
+
+// Sync returns the status of a tenant's target. Unless a pass is running or not yet due, Sync first starts
+// one and waits briefly for it. A pass continues after Sync returns. See docs/design/controller.md.
+// It fails if the target's coordinator cannot be reached or refuses the target. A failed pass is
+// reported in the status.
+func (s *Service) Sync(ctx context.Context, t *Target) (*Status, error) {
+	return s.targets.client(t.Name).Sync(ctx, t, rpc.Timeout(targetTimeout))
+}
+
+// SyncUntilCached syncs a target until it is cached, and then releases it. It sets t.Access from access before
+// each Sync, so that credentials can change, and calls report with each status. It returns the first error of
+// those calls, of a pass or of ctx.
+func (s *Service) SyncUntilCached(
+	ctx context.Context, t *Target, access func() ([]byte, error), report func(*Status) error,
+) (err error) {
+	defer func() {
+		if err := s.Release(context.WithoutCancel(ctx), t.Name); err != nil {
+			s.cfg.Logger.Warn("cannot release a warm-up; its reservation will expire", "name", t.Name, "error", err)
+		}
+	}()
+	for {
+		t.Access, err = access()
+		if err != nil {
+			return err
+		}
+		status, err := s.Sync(ctx, t)
+		if err != nil {
+			return err
+		}
+		if status.Error != "" {
+			return errors.New(status.Error)
+		}
+		if err := report(status); err != nil || status.Phase == PhaseCached {
+			return err
+		}
+		if err := backoff.Sleep(ctx, progressInterval); err != nil {
+			return err
+		}
+	}
+}
+
+// Release stops the work on a target and removes its reservation. An unknown name is not an error.
+// Release fails if the target's coordinator cannot be reached.
+func (s *Service) Release(ctx context.Context, name string) error {
+	_, err := s.targets.client(name).Release(ctx, &warmpb.ReleaseRequest{Name: name}, rpc.Timeout(targetTimeout))
+	return err
+}
+
+// Targets returns the names of the cluster's targets that have a reservation.
+func (s *Service) Targets() (names []string) {
+	for _, r := range s.cfg.Policy.Registry.Reservations() {
+		names = append(names, r.Name)
+	}
+	return names
+}
+
+// load implements the action [Load].
+func (s *Service) load(ctx context.Context, t *Target, report func(*Status) error) error {
+	t = proto.CloneOf(t)
+	if t.Snapshot != "" { // every coordinator must use the same snapshot
+		snap, err := s.cfg.OpenSnapshot(ctx, t.Snapshot)
+		if err != nil {
+			return err
+		}
+		t.Snapshot = snap.Ref
+		snap.Close()
+	}
+	t.Name = nameOf(t)
+	return s.watch(ctx, t, report)
+}
+
+// watch drives a target in the background, and reports its status until it has a result or the caller leaves.
+func (s *Service) watch(ctx context.Context, t *Target, report func(*Status) error) error {
+	ctx, leave := context.WithCancel(ctx)
+	defer leave()
+	statuses := make(chan *Status)
+	result := make(chan error, 1)
+	task := func(background context.Context) {
+		result <- s.drive(background, t, func(status *Status) {
+			select {
+			case statuses <- status:
+			case <-ctx.Done():
+			case <-background.Done():
+			}
+		})
+	}
+	select {
+	case s.tasks <- task:
+	case <-ctx.Done():
+	}
+	for {
+		select {
+		case status := <-statuses:
+			if err := report(status); err != nil {
+				return err
+			}
+		case err := <-result:
+			return cmp.Or(ctx.Err(), err)
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// drive sends a target to its current coordinator until one of them has reported a result.
+func (s *Service) drive(ctx context.Context, t *Target, report func(*Status)) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	responded := time.Now()
+	for {
+		stream, err := s.targets.client(t.Name).Load(ctx, t, rpc.Timeout(targetTimeout))
+		if err == nil {
+			err = rpc.ForEach(stream, func(status *Status) error {
+				report(status)
+				responded = time.Now()
+				return nil
+			})
+		}
+		if err == nil {
+			return ctx.Err()
+		}
+		if time.Since(responded) > failoverTimeout || backoff.Sleep(ctx, progressInterval) != nil {
+			return fmt.Errorf("warm-up %s has no coordinator: %w", t.Name, err)
+		}
+	}
+}
+
+// find returns the running target of the administrator that has the given name.
+func (s *Service) find(ctx context.Context, name string) (*Target, error) {
+	t, err := s.targets.client(name).Get(ctx, &warmpb.GetRequest{Name: name}, rpc.Timeout(targetTimeout))
+	if err == nil && t.Name == "" {
+		err = errNotRunning
+	}
+	if err != nil {
+		return nil, fmt.Errorf("warm-up %q: %w", name, err)
+	}
+	return t, nil
+}
+
+// Running returns the status of the administrator's targets, newest first and without shares. It omits those
+// whose coordinator does not respond.
+func (s *Service) Running(ctx context.Context) (running []*Status) {
+	var ids []string
+	for _, m := range s.cfg.Members() {
+		if m.State == member.Alive {
+			ids = append(ids, m.ID)
+		}
+	}
+	responses, _ := rpc.GatherAll[warmpb.ListResponse](ctx, s.cfg.Endpoint, ids, warmpb.Targets_List_FullMethodName,
+		&warmpb.ListRequest{})
+	for _, resp := range responses {
+		running = append(running, resp.Running...)
+	}
+	slices.SortFunc(running, func(a, b *Status) int { return b.Started.AsTime().Compare(a.Started.AsTime()) })
+	return running
+}

@@ -1,0 +1,216 @@
+package warm
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/base/printable"
+	"github.com/shardwell/shardwell/internal/dataset/pull"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
+)
+
+// loadSchedule paces the rounds of a pass. Its delays add up to 22 s, which outlasts failure detection.
+var loadSchedule = pull.Schedule{Rounds: 5, FirstDelay: 2 * time.Second, MaxDelay: 8 * time.Second}
+
+// A pass compares a plan with what the members have cached, and has them fetch the difference.
+type pass struct {
+	*plan
+	status  *Status
+	publish func(*Status) // makes a copy of the status visible before the pass ends
+
+	shares     map[string]*warmpb.Share // by member ID
+	failures   map[location]outcome     // of the latest fetch of each part
+	verifyTime time.Duration            // of the latest verification
+}
+
+type location struct {
+	member string
+	part   part
+}
+
+// track starts to count the progress of an assignment from zero.
+func (p *pass) track(a assignment) {
+	p.shares = make(map[string]*warmpb.Share, len(a))
+	for id, s := range a {
+		p.shares[id] = &warmpb.Share{Node: p.names.of(id), Parts: int64(len(s.parts)), WantedBytes: s.bytes}
+	}
+	if !p.forTenant() { // a tenant's status is kept for long, so it must stay small
+		p.status.Shares = slices.SortedFunc(maps.Values(p.shares),
+			func(a, b *warmpb.Share) int { return strings.Compare(a.Node, b.Node) })
+	}
+	p.status.Objects = int64(p.objects.len())
+	p.status.Bytes = p.objects.bytes
+	p.sumShares()
+}
+
+// sumShares updates the totals in the status.
+func (p *pass) sumShares() {
+	s := p.status
+	s.WantedBytes = 0
+	s.CachedBytes = 0
+	s.FailedParts = 0
+	for _, share := range p.shares {
+		s.WantedBytes += share.WantedBytes
+		s.CachedBytes += share.CachedBytes
+		s.FailedParts += share.FailedParts
+	}
+}
+
+// survey has the members check or evict their shares, and counts the bytes that they find.
+func (p *pass) survey(ctx context.Context, op pull.Operation, a assignment, onFailure func(outcome)) error {
+	p.track(a)
+	defer p.sumShares()
+	d := dispatcher{plan: p.plan, request: pull.Request{Op: op}}
+	d.onBytes = func(id string, cached, _ int64) {
+		share := p.shares[id]
+		share.CachedBytes = min(share.WantedBytes, share.CachedBytes+cached) // a retry reports some bytes again
+	}
+	d.onFailure = func(o outcome) {
+		p.shares[o.member].FailedParts++
+		onFailure(o)
+	}
+	return d.run(ctx, a)
+}
+
+// verify checks all parts against the current ring and updates the status. It returns the missing parts for
+// which wanted is true or, for a tenant, the whole shares that contain them.
+func (p *pass) verify(ctx context.Context, wanted func(outcome) bool) (todo assignment, err error) {
+	start := time.Now()
+	all, err := p.assign()
+	if err != nil {
+		return nil, err
+	}
+	todo = make(assignment)
+	err = p.survey(ctx, pull.Check, all, func(o outcome) {
+		switch {
+		case !wanted(o):
+		case p.forTenant():
+			todo[o.member] = all[o.member]
+		default:
+			todo.add(o.member, o.part, 0)
+		}
+	})
+	p.locateCopies()
+	p.verifyTime = time.Since(start)
+	return todo, err
+}
+
+// locateCopies records in the status which nodes and zones have the verified data.
+func (p *pass) locateCopies() {
+	s := p.status
+	s.Nodes = 0
+	s.ZoneBytes = make(map[string]int64)
+	s.FullCopies = nil
+	for _, m := range p.members() {
+		share := p.shares[m.ID]
+		if share.GetCachedBytes() == 0 {
+			continue
+		}
+		s.Nodes++
+		if m.Zone != "" {
+			s.ZoneBytes[protoconv.Text(m.Zone)] += share.CachedBytes
+		}
+		if p.target.EveryNode && share.FailedParts == 0 {
+			s.FullCopies = append(s.FullCopies, share.Node)
+		}
+	}
+}
+
+// load alternates between fetching and verifying until no missing part is worth a retry, and returns the
+// missing parts. For a tenant, it returns only one and stops after a failed fetch, which the next pass retries.
+func (p *pass) load(ctx context.Context, todo assignment) (missing []outcome, err error) {
+	p.failures = make(map[location]outcome)
+	err = pull.Reconcile(ctx, loadSchedule, func(round int) (pull.Verdict, error) {
+		mustWait, err := p.fetch(ctx, todo)
+		if err != nil {
+			return pull.Converged, err
+		}
+		p.status.Verifying = true
+		p.publish(p.status)
+		missing = nil
+		todo, err = p.verify(ctx, func(o outcome) bool {
+			if cause, ok := p.failures[o.location]; ok && o.reason == pull.NotCached {
+				o.reason, o.detail = cause.reason, cause.detail
+			}
+			if p.mayRecord(len(missing)) {
+				missing = append(missing, o)
+			}
+			mustWait = mustWait || o.reason == pull.NodeLost
+			// One retry gives eviction the time to make space.
+			return !o.reason.Permanent() && (o.reason != pull.NoSpace || round == 0)
+		})
+		p.status.Verifying = false
+		switch {
+		case len(todo) == 0, p.forTenant() && len(p.failures) > 0:
+			return pull.Converged, err
+		case mustWait, p.forTenant():
+			return pull.RetryLater, err
+		}
+		return pull.Repeat, err
+	})
+	return missing, err
+}
+
+// mayRecord reports whether a list of n outcomes may grow. A tenant controls the number of its parts, so its
+// pass keeps no state for each.
+func (p *pass) mayRecord(n int) bool { return n == 0 || !p.forTenant() }
+
+// fetch has the members load their shares, and records the failures. It reports whether some may pass with time.
+func (p *pass) fetch(ctx context.Context, todo assignment) (transient bool, err error) {
+	req := pull.Request{Op: pull.Fetch, Parallel: int(p.target.Parallel), BytesPerSecond: p.target.OriginRate}
+	// With EveryNode, all members request the same bytes, which leave the origin once.
+	if req.BytesPerSecond > 0 && !p.target.EveryNode {
+		req.BytesPerSecond = max(1, req.BytesPerSecond/int64(max(1, len(todo))))
+	}
+	for id, s := range todo {
+		p.shares[id].FailedParts = max(0, p.shares[id].FailedParts-int64(len(s.parts)))
+		for i := 0; i < len(s.parts) && len(p.failures) > 0; i++ {
+			delete(p.failures, location{id, s.parts[i]})
+		}
+	}
+	var published time.Time
+	reported := make(map[string]int64) // includes bytes that an earlier verification has counted
+	d := dispatcher{plan: p.plan, request: req}
+	d.onBytes = func(id string, cached, fetched int64) {
+		reported[id] += cached
+		share := p.shares[id]
+		share.CachedBytes = min(share.WantedBytes, max(share.CachedBytes+fetched, reported[id]))
+		if fetched > 0 { // this ends the failure of an earlier pass
+			p.status.FetchedBytes += fetched
+			p.status.Phase = PhaseWarming
+			p.status.Error = ""
+		}
+		if time.Since(published) >= progressInterval/2 {
+			published = time.Now()
+			p.sumShares()
+			p.publish(p.status)
+		}
+	}
+	d.onFailure = func(o outcome) {
+		transient = transient || !o.reason.Permanent() && o.reason != pull.NoSpace
+		if o.reason == pull.NotCached {
+			return // a member refuses its share until it knows the current ring and rules
+		}
+		p.shares[o.member].FailedParts++
+		if p.mayRecord(len(p.failures)) {
+			p.failures[o.location] = o
+		}
+	}
+	err = d.run(ctx, todo)
+	p.sumShares()
+	return transient, err
+}
+
+// addMissing lists and counts m in the status.
+func (p *pass) addMissing(m *Missing) {
+	if p.status.MissingCounts == nil {
+		p.status.MissingCounts = make(map[string]int64)
+	}
+	p.status.MissingCounts[m.Reason]++
+	m.Uri = printable.String(m.Uri) // keys need not be UTF-8
+	p.status.Missing = append(p.status.Missing, m)
+}
