@@ -11,6 +11,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/s3"
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 func TestManifestsOnServersThatRefuseStandardConditions(t *testing.T) {
@@ -31,7 +32,7 @@ func TestManifestsOnServersThatRefuseStandardConditions(t *testing.T) {
 		defer store.Close()
 		put := func(text, previous string) error {
 			content := io.NewSectionReader(strings.NewReader(text), 0, int64(len(text)))
-			return putManifest(t.Context(), store.Writer(time.Minute, new(objstore.WriteStats)), "s/v1", content, previous)
+			return putManifest(t.Context(), store.Writer(writer.Config{Timeout: time.Minute, Stats: new(objstore.WriteStats)}), "s/v1", content, previous)
 		}
 		createErr := put("first", "")
 		first, headErr := store.Head(t.Context(), "s/v1")

@@ -28,6 +28,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/cloud"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 const (
@@ -205,19 +206,19 @@ func isFolder(size int64, metadata map[string]*string) bool {
 	return size == 0 && strings.EqualFold(userMetadata(metadata)[folderMark], "true")
 }
 
-func (b bucket) Stat(ctx context.Context, key string) (cloud.Object, error) {
+func (b bucket) Stat(ctx context.Context, key string) (writer.Object, error) {
 	p, err := b.container.NewBlobClient(key).GetProperties(ctx, nil)
 	switch {
 	case err != nil:
-		return cloud.Object{}, err
+		return writer.Object{}, err
 	case p.ContentLength == nil || p.BlobType == nil:
-		return cloud.Object{}, cloud.ErrNotFromStore
+		return writer.Object{}, cloud.ErrNotFromStore
 	case isFolder(*p.ContentLength, p.Metadata):
-		return cloud.Object{}, objstore.ErrNotExist
+		return writer.Object{}, objstore.ErrNotExist
 	}
-	return cloud.Object{
+	return writer.Object{
 		Info: objstore.Info{Key: key, Size: *p.ContentLength, ETag: version(p.ETag), ModTime: value(p.LastModified)},
-		Metadata: cloud.Metadata{
+		Metadata: writer.Metadata{
 			ContentType: value(p.ContentType), ContentEncoding: value(p.ContentEncoding),
 			User: userMetadata(p.Metadata),
 		},

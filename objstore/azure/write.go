@@ -18,22 +18,30 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/cloud"
-	"github.com/shardwell/shardwell/objstore/internal/flat"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 // sourceTTL is the lifetime of the signature with which Azure reads the source of one request: the largest
 // clock difference, and as long again for the request.
 const sourceTTL = 2 * maxClockSkew
 
+// A changer implements [writer.Changer].
+type changer struct {
+	bucket
+	gate objstore.Gate
+}
+
+func (b bucket) Changer(g objstore.Gate) writer.Changer { return changer{b, g} }
+
 // condition returns the condition with which w fails unless its key has the previous version.
-func condition(w cloud.Write) *blob.AccessConditions {
+func condition(w writer.Write) *blob.AccessConditions {
 	if w.Previous == "" {
 		return conditions(blob.ModifiedAccessConditions{IfNoneMatch: new(azcore.ETagAny)})
 	}
 	return conditions(blob.ModifiedAccessConditions{IfMatch: quoted(w.Previous)})
 }
 
-func metadataOf(w cloud.Write) map[string]*string {
+func metadataOf(w writer.Write) map[string]*string {
 	metadata := make(map[string]*string, len(w.User))
 	for name, text := range w.User {
 		metadata[name] = &text
@@ -41,7 +49,7 @@ func metadataOf(w cloud.Write) map[string]*string {
 	return metadata
 }
 
-func headersOf(w cloud.Write) *blob.HTTPHeaders {
+func headersOf(w writer.Write) *blob.HTTPHeaders {
 	var headers blob.HTTPHeaders
 	if w.ContentType != "" {
 		headers.BlobContentType = &w.ContentType
@@ -52,13 +60,13 @@ func headersOf(w cloud.Write) *blob.HTTPHeaders {
 	return &headers
 }
 
-func created(w cloud.Write, etag *azcore.ETag, modified *time.Time) objstore.Info {
+func created(w writer.Write, etag *azcore.ETag, modified *time.Time) objstore.Info {
 	return objstore.Info{Key: w.Key, Size: w.Size, ETag: version(etag), ModTime: value(modified)}
 }
 
 // checksum returns the MD5 with which Azure rejects damaged content. The alternative, a CRC-64, is cheaper,
 // but Azurite refuses it.
-func checksum(content cloud.Content) (blob.TransferValidationType, error) {
+func checksum(content writer.Content) (blob.TransferValidationType, error) {
 	hash := md5.New()
 	if _, err := io.CopyN(hash, content.Open(), content.Size); err != nil {
 		return nil, fmt.Errorf("read content: %w", err)
@@ -74,19 +82,19 @@ type pacedBody struct {
 
 func (pacedBody) Close() error { return nil }
 
-func newBody(ctx context.Context, g objstore.Gate, content cloud.Content) pacedBody {
+func (b changer) newBody(ctx context.Context, content writer.Content) pacedBody {
 	r := content.Open()
-	return pacedBody{objstore.Paced(ctx, r, g), r}
+	return pacedBody{objstore.Paced(ctx, r, b.gate), r}
 }
 
 // checkFlat refuses an account with a hierarchical namespace, whose directories are not markers. A mount
 // finds that out with its first write. An identity that may not ask gets the errors of the writes instead.
-func (b bucket) checkFlat(ctx context.Context, g objstore.Gate) error {
+func (b changer) checkFlat(ctx context.Context) error {
 	if b.isFlat.Load() {
 		return nil
 	}
 	var hierarchical bool
-	err := g.Do(ctx, "", func() error {
+	err := b.gate.Do(ctx, "", func() error {
 		account, err := b.container.GetAccountInfo(ctx, nil)
 		hierarchical = value(account.IsHierarchicalNamespaceEnabled)
 		return err
@@ -101,11 +109,11 @@ func (b bucket) checkFlat(ctx context.Context, g objstore.Gate) error {
 	return nil
 }
 
-func (b bucket) Put(ctx context.Context, g objstore.Gate, w cloud.Write, file io.ReaderAt) (objstore.Info, error) {
-	if err := b.checkFlat(ctx, g); err != nil {
+func (b changer) Put(ctx context.Context, w writer.Write, file io.ReaderAt) (objstore.Info, error) {
+	if err := b.checkFlat(ctx); err != nil {
 		return objstore.Info{}, err
 	}
-	content := cloud.Content{File: file, Size: w.Size}
+	content := writer.Content{File: file, Size: w.Size}
 	sum, err := checksum(content)
 	if err != nil {
 		return objstore.Info{}, err
@@ -114,15 +122,15 @@ func (b bucket) Put(ctx context.Context, g objstore.Gate, w cloud.Write, file io
 		Metadata: metadataOf(w), HTTPHeaders: headersOf(w), AccessConditions: condition(w),
 		TransactionalValidation: sum,
 	}
-	return cloud.Send(ctx, g, w.Key, func() (objstore.Info, error) {
-		res, err := b.container.NewBlockBlobClient(w.Key).Upload(ctx, newBody(ctx, g, content), options)
+	return cloud.Send(ctx, b.gate, w.Key, func() (objstore.Info, error) {
+		res, err := b.container.NewBlockBlobClient(w.Key).Upload(ctx, b.newBody(ctx, content), options)
 		return created(w, res.ETag, res.LastModified), err
 	})
 }
 
-func (b bucket) Delete(ctx context.Context, g objstore.Gate, key, version string) error {
+func (b changer) Delete(ctx context.Context, key, version string) error {
 	if name, isMarker := strings.CutSuffix(key, "/"); isMarker && version == "" {
-		if err := b.deleteFolder(ctx, g, name); err != nil {
+		if err := b.deleteFolder(ctx, name); err != nil {
 			return err
 		}
 	}
@@ -130,7 +138,7 @@ func (b bucket) Delete(ctx context.Context, g objstore.Gate, key, version string
 	if version != "" {
 		options.AccessConditions = conditions(blob.ModifiedAccessConditions{IfMatch: quoted(version)})
 	}
-	return g.Do(ctx, key, func() error {
+	return b.gate.Do(ctx, key, func() error {
 		_, err := b.container.NewBlobClient(key).Delete(ctx, &options)
 		return err
 	})
@@ -138,12 +146,12 @@ func (b bucket) Delete(ctx context.Context, g objstore.Gate, key, version string
 
 // deleteFolder deletes the blob with the given name if it has a folderMark. It is hidden, so nothing else
 // would delete it, and it would keep the parent directory in listings and the name from becoming a file.
-func (b bucket) deleteFolder(ctx context.Context, g objstore.Gate, name string) error {
-	p, err := cloud.Send(ctx, g, name, func() (blob.GetPropertiesResponse, error) {
+func (b changer) deleteFolder(ctx context.Context, name string) error {
+	p, err := cloud.Send(ctx, b.gate, name, func() (blob.GetPropertiesResponse, error) {
 		return b.container.NewBlobClient(name).GetProperties(ctx, nil)
 	})
 	if err == nil && p.ETag != nil && isFolder(value(p.ContentLength), p.Metadata) {
-		err = b.Delete(ctx, g, name, version(p.ETag))
+		err = b.Delete(ctx, name, version(p.ETag))
 	}
 	if errors.Is(err, objstore.ErrNotExist) || errors.Is(err, objstore.ErrChanged) {
 		return nil
@@ -154,21 +162,20 @@ func (b bucket) deleteFolder(ctx context.Context, g objstore.Gate, name string) 
 func blockID(tag string) string { return base64.StdEncoding.EncodeToString([]byte(tag)) }
 
 // PutPart stages a block of the blob, which stays invisible until it is committed.
-func (b bucket) PutPart(
-	ctx context.Context, g objstore.Gate, key string, _ cloud.Upload, tag string, p cloud.Content,
-) error {
+func (b changer) PutPart(ctx context.Context, u writer.Upload, _ int, p writer.Content) (string, error) {
+	tag := rand.Text()
 	sum, err := checksum(p)
 	if err != nil {
-		return err
+		return "", err
 	}
 	options := &blockblob.StageBlockOptions{TransactionalValidation: sum}
-	return g.Do(ctx, key, func() error {
-		_, err := b.container.NewBlockBlobClient(key).StageBlock(ctx, blockID(tag), newBody(ctx, g, p), options)
+	return tag, b.gate.Do(ctx, u.Key, func() error {
+		_, err := b.container.NewBlockBlobClient(u.Key).StageBlock(ctx, blockID(tag), b.newBody(ctx, p), options)
 		return err
 	})
 }
 
-func (b bucket) Commit(ctx context.Context, g objstore.Gate, w cloud.Write, u cloud.Upload) (objstore.Info, error) {
+func (b changer) Commit(ctx context.Context, w writer.Write, u writer.Upload) (objstore.Info, error) {
 	var ids []string
 	for _, tag := range u.Parts {
 		ids = append(ids, blockID(tag))
@@ -176,7 +183,7 @@ func (b bucket) Commit(ctx context.Context, g objstore.Gate, w cloud.Write, u cl
 	options := &blockblob.CommitBlockListOptions{
 		Metadata: metadataOf(w), HTTPHeaders: headersOf(w), AccessConditions: condition(w),
 	}
-	return cloud.Send(ctx, g, w.Key, func() (objstore.Info, error) {
+	return cloud.Send(ctx, b.gate, w.Key, func() (objstore.Info, error) {
 		res, err := b.container.NewBlockBlobClient(w.Key).CommitBlockList(ctx, ids, options)
 		return created(w, res.ETag, res.LastModified), err
 	})
@@ -184,21 +191,22 @@ func (b bucket) Commit(ctx context.Context, g objstore.Gate, w cloud.Write, u cl
 
 // Discard does nothing, because no request frees uncommitted blocks. Azure does that at the next write of
 // the blob, or after a week.
-func (bucket) Discard(context.Context, objstore.Gate, cloud.Upload, time.Time) error { return nil }
+func (changer) Discard(context.Context, writer.Upload, time.Time) error { return nil }
 
 // Copy uses only synchronous requests. The asynchronous Copy Blob would show an empty blob meanwhile.
-func (b bucket) Copy(ctx context.Context, g objstore.Gate, w cloud.Write, from objstore.Info) (objstore.Info, error) {
+func (b changer) Copy(ctx context.Context, w writer.Write, from objstore.Info) (objstore.Info, error) {
+	ctx = writer.AsTransfer(ctx)
 	if from.Size == 0 { // Copy Blob From URL is reported to refuse an empty source
-		return b.Put(ctx, g, w, strings.NewReader(""))
+		return b.Put(ctx, w, strings.NewReader(""))
 	}
 	if from.Size > objstore.MinPartBytes {
-		info, err := b.copyBlocks(ctx, g, w, from)
+		info, err := b.copyBlocks(ctx, w, from)
 		response, ok := errors.AsType[*cloud.ResponseError](err)
 		if !ok || response.Status != http.StatusNotImplemented { // Azurite copies any size at once instead
 			return info, err
 		}
 	}
-	return cloud.Send(ctx, g, w.Key, func() (objstore.Info, error) {
+	return cloud.Send(ctx, b.gate, w.Key, func() (objstore.Info, error) {
 		source, authorization, err := b.source(ctx, from.Key)
 		if err != nil {
 			return objstore.Info{}, err
@@ -214,16 +222,11 @@ func (b bucket) Copy(ctx context.Context, g objstore.Gate, w cloud.Write, from o
 	})
 }
 
-func (b bucket) copyBlocks(
-	ctx context.Context, g objstore.Gate, w cloud.Write, from objstore.Info,
-) (objstore.Info, error) {
-	parts := cloud.Split(from.Size)
-	tags := make([]string, len(parts))
+func (b changer) copyBlocks(ctx context.Context, w writer.Write, from objstore.Info) (objstore.Info, error) {
 	destination := b.container.NewBlockBlobClient(w.Key)
-	err := flat.ForEach(ctx, parts, func(ctx context.Context, p objstore.Part) error {
+	copyBlock := func(ctx context.Context, p objstore.Part) (string, error) {
 		tag := rand.Text()
-		tags[p.Number-1] = tag
-		return g.Do(ctx, w.Key, func() error {
+		return tag, b.gate.Do(ctx, w.Key, func() error {
 			source, authorization, err := b.source(ctx, from.Key)
 			if err != nil {
 				return err
@@ -234,16 +237,17 @@ func (b bucket) copyBlocks(
 			})
 			return err
 		})
-	})
+	}
+	tags, err := writer.SendParts(ctx, from.Size, writer.ParallelRequests, copyBlock)
 	if err != nil {
 		return objstore.Info{}, err
 	}
-	return b.Commit(ctx, g, w, cloud.Upload{Parts: tags})
+	return b.Commit(ctx, w, writer.Upload{Parts: tags})
 }
 
 // source returns the URL from which Azure copies key, and the header that authorizes it, if it needs one.
 // The authorization of the request itself does not cover its source.
-func (b bucket) source(ctx context.Context, key string) (address string, authorization *string, err error) {
+func (b changer) source(ctx context.Context, key string) (address string, authorization *string, err error) {
 	if b.sharedKey != nil {
 		address, err = b.Sign(http.MethodGet, key, "", sourceTTL)
 		return address, nil, err

@@ -1,10 +1,8 @@
 // Package cloud implements the interfaces of package objstore for Google Cloud Storage and Azure Blob
 // Storage.
 //
-// Both services have flat keys, conditional writes and uploads in parts. This package has what follows
-// from that: it checks every response, recognizes a write whose response was lost, and renames
-// directories. Packages gcs and azure supply the credentials and the requests, as a [Provider]. Nothing
-// here retries, limits or hedges a request; package origin wraps a [Store] like any other.
+// It checks every response. Packages gcs and azure supply the credentials and the requests, as a [Provider].
+// Nothing here retries, limits or hedges a request; package origin wraps a [Store] like any other.
 package cloud
 
 import (
@@ -23,6 +21,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 // DefaultGCSEndpoint is the public endpoint of Google Cloud Storage. Azure has one per account.
@@ -137,8 +136,8 @@ type Client interface {
 type Bucket interface {
 	Reader
 	Signer
-	Changer
-	PartSender
+	// Changer returns the writes, which send each of their requests through g.
+	Changer(g objstore.Gate) writer.Changer
 }
 
 // A Reader sends one request for each call.
@@ -148,7 +147,7 @@ type Reader interface {
 	// Download starts a read. The caller checks the response and closes its body.
 	Download(ctx context.Context, r Read) (Response, error)
 	// Stat returns the current version of key.
-	Stat(ctx context.Context, key string) (Object, error)
+	Stat(ctx context.Context, key string) (writer.Object, error)
 	// List returns one page of up to req.Limit entries, which is positive.
 	List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error)
 }
@@ -167,18 +166,6 @@ type Response struct {
 	Version string // of the content
 }
 
-// An Object is an object version with its metadata.
-type Object struct {
-	objstore.Info
-	Metadata
-}
-
-// Metadata is what a copy of an object preserves.
-type Metadata struct {
-	ContentType, ContentEncoding string
-	User                         map[string]string
-}
-
 // A Signer delegates reads to a node that lacks the credentials.
 type Signer interface {
 	// Sign returns a secret URL with which its holder can make a GET or HEAD request for key. version is
@@ -188,49 +175,6 @@ type Signer interface {
 	// peer, so nothing else in it has an effect. It fails if the URL is for anything else.
 	Signed(signedURL, key string) (Reader, error)
 }
-
-// A Write describes an object to create. It takes effect atomically, and fails with
-// [objstore.ErrChanged] unless the key has the version Previous, or does not exist if that is empty.
-type Write struct {
-	Key, Previous string
-	Size          int64 // in bytes
-	Metadata
-}
-
-// A Changer sends each of its requests through g.
-type Changer interface {
-	// Put stores content with one request.
-	Put(ctx context.Context, g objstore.Gate, w Write, content io.ReaderAt) (objstore.Info, error)
-	// Copy copies a version within the bucket, without a download.
-	Copy(ctx context.Context, g objstore.Gate, w Write, from objstore.Info) (objstore.Info, error)
-	// Delete deletes key if it has the given version, or any version if that is empty.
-	Delete(ctx context.Context, g objstore.Gate, key, version string) error
-}
-
-// An Upload is an object that is sent in parts.
-type Upload struct {
-	TempDir, ID string   // see [objstore.Upload]; the ID is random
-	Parts       []string // the tags of the parts, in order
-}
-
-// A PartSender sends each of its requests through g.
-type PartSender interface {
-	// PutPart stores a range of content under a tag from [crypto/rand.Text].
-	PutPart(ctx context.Context, g objstore.Gate, key string, u Upload, tag string, p Content) error
-	// Commit creates an object from the parts of u.
-	Commit(ctx context.Context, g objstore.Gate, w Write, u Upload) (objstore.Info, error)
-	// Discard frees the parts of u or, if it has no ID, those in u.TempDir that are older than before.
-	Discard(ctx context.Context, g objstore.Gate, u Upload, before time.Time) error
-}
-
-// Content is the range [Offset, Offset+Size) of a file, which may be a [chunk.Checksummer].
-type Content struct {
-	File         io.ReaderAt
-	Offset, Size int64
-}
-
-// Open returns a new reader of c. The transport may still be using that of an earlier attempt.
-func (c Content) Open() *io.SectionReader { return io.NewSectionReader(c.File, c.Offset, c.Size) }
 
 // HasDotSegment reports whether key has the path element "." or "..", which a server or proxy could
 // resolve if the key were the path of a URL.

@@ -19,6 +19,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/azure"
 	"github.com/shardwell/shardwell/objstore/cloud"
 	"github.com/shardwell/shardwell/objstore/gcs"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 var providers = map[string]cloud.Provider{"gs": gcs.Provider{}, "az": azure.Provider{}}
@@ -84,8 +85,8 @@ func (gate) Do(_ context.Context, _ string, attempt func() error) error {
 
 func (gate) WaitN(context.Context, int) error { return nil }
 
-func writer(s *cloud.Store) *cloud.Writer {
-	return s.Writer(cloud.WriterConfig{Gate: gate{}, Timeout: time.Minute, Stats: new(objstore.WriteStats)})
+func newWriter(s *cloud.Store) *writer.Writer {
+	return s.Writer(writer.Config{Gate: gate{}, Timeout: time.Minute, Stats: new(objstore.WriteStats)})
 }
 
 var privateKey = sync.OnceValue(func() *rsa.PrivateKey {

@@ -77,10 +77,10 @@ func (e *emulator) newTarget(t *testing.T) objstoretest.Target {
 		Store: s,
 		Put: func(key string, data []byte) error {
 			current, _ := s.Head(t.Context(), key)
-			_, err := writer(s).Put(t.Context(), key, section(string(data)), current.ETag)
+			_, err := newWriter(s).Put(t.Context(), key, section(string(data)), current.ETag)
 			return err
 		},
-		Delete:      func(key string) error { return writer(s).Delete(t.Context(), key, "") },
+		Delete:      func(key string) error { return newWriter(s).Delete(t.Context(), key, "") },
 		SkipListing: e.skipListing,
 		SupportsKey: func(key string) bool { return bucket.CheckName(key) == nil },
 	}
@@ -128,7 +128,7 @@ func TestServersGCS(t *testing.T) {
 		post(t, "/upload/storage/v1/b/"+name+"/o?uploadType=media&contentEncoding=gzip&name=k", stored.Bytes())
 		info, err := s.Head(t.Context(), "k")
 		check(t, err)
-		info, err = writer(s).Move(t.Context(), info, "moved", "")
+		info, err = newWriter(s).Move(t.Context(), info, "moved", "")
 		check(t, err)
 		got, err := get(t, s, "moved", info.ETag, 3, info.Size-3)
 		if got != stored.String()[3:] {
@@ -154,7 +154,7 @@ func TestServersAzure(t *testing.T) {
 	e.run(t)
 	t.Run("Access", func(t *testing.T) {
 		s, name := e.newBucket(t)
-		info, err := writer(s).Put(t.Context(), "dir/a b", section("data"), "")
+		info, err := newWriter(s).Put(t.Context(), "dir/a b", section("data"), "")
 		check(t, err)
 		signed, err := s.Presign(t.Context(), info.Key, info.ETag, time.Minute)
 		check(t, err)

@@ -14,6 +14,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 // maxPageEntries is the largest page of GCS, and the default of [objstore.ListRequest].
@@ -112,13 +113,13 @@ func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	return object.Info, s.fail(objstore.OpHead, key, err)
 }
 
-func (s *Store) stat(ctx context.Context, key string) (Object, error) {
+func (s *Store) stat(ctx context.Context, key string) (writer.Object, error) {
 	if err := s.checkName(key, objstore.ErrNotExist); err != nil {
-		return Object{}, err
+		return writer.Object{}, err
 	}
 	object, err := s.reader.Stat(ctx, key)
 	if err != nil {
-		return Object{}, err
+		return writer.Object{}, err
 	}
 	object.Info, err = complete(object.Info, object.User)
 	return object, err
@@ -130,7 +131,7 @@ func complete(info objstore.Info, marks map[string]string) (objstore.Info, error
 		info.Size < 0 || info.Size > chunk.MaxObjectBytes || len(info.Key) > chunk.MaxKeyBytes {
 		return objstore.Info{}, fmt.Errorf("%w (invalid name, version or size of an object)", ErrNotFromStore)
 	}
-	made, err := time.Parse(time.RFC3339Nano, marks[madeMark])
+	made, err := time.Parse(time.RFC3339Nano, marks[writer.MadeMark])
 	if err == nil {
 		info.ModTime = made.UTC()
 	} else {
@@ -218,10 +219,10 @@ func (d delegated) Download(ctx context.Context, r Read) (Response, error) {
 	return res, asUnusable(err)
 }
 
-func (d delegated) Stat(ctx context.Context, key string) (Object, error) {
+func (d delegated) Stat(ctx context.Context, key string) (writer.Object, error) {
 	reader, err := d.Signed(d.signed.Secret(), key)
 	if err != nil {
-		return Object{}, err
+		return writer.Object{}, err
 	}
 	object, err := reader.Stat(ctx, key)
 	return object, asUnusable(err)

@@ -17,6 +17,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/cloud"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 func section(text string) *io.SectionReader {
@@ -40,7 +41,7 @@ func contents(t *testing.T, s objstore.Store) map[string]string {
 }
 
 // prepare uploads text in parts of one byte, and returns the token for Complete.
-func prepare(t *testing.T, w *cloud.Writer, key, text string) string {
+func prepare(t *testing.T, w *writer.Writer, key, text string) string {
 	t.Helper()
 	token, err := w.Begin(t.Context(), key, "")
 	check(t, err)
@@ -88,7 +89,7 @@ func testConditions(t *testing.T, s *cloud.Store, d defects, steps int) {
 func (m model) current(key string) string { return m.versions[key][len(m.versions[key])-1] }
 
 func (m model) change(text string) {
-	ctx, w := m.Context(), writer(m.store)
+	ctx, w := m.Context(), newWriter(m.store)
 	names := []string{"a", "d/b c", "d/é+%2F"}
 	key, other := names[m.random.IntN(len(names))], names[m.random.IntN(len(names))]
 	op := []string{"put", "parts", "copy", "delete"}[m.random.IntN(4)]
@@ -134,7 +135,7 @@ func (m model) change(text string) {
 }
 
 func testRegister(t *testing.T, s *cloud.Store) {
-	ctx, w := t.Context(), writer(s)
+	ctx, w := t.Context(), newWriter(s)
 	if _, _, err := w.Load(ctx, "journal", "", 100); !errors.Is(err, objstore.ErrNotExist) {
 		t.Errorf("missing: %v", err)
 	}
@@ -159,7 +160,7 @@ func testRegister(t *testing.T, s *cloud.Store) {
 }
 
 func testMoveDir(t *testing.T, s *cloud.Store) {
-	ctx, w := t.Context(), writer(s)
+	ctx, w := t.Context(), newWriter(s)
 	made := time.Unix(1e9, 5).UTC()
 	check(t, w.MakeDirAt(ctx, "tmp/empty/", made))
 	check(t, w.MakeDir(ctx, "tmp/empty/"))
@@ -209,14 +210,14 @@ func TestGCSComposesAnyNumberOfParts(t *testing.T) {
 		f := newFakeGCS()
 		s := serve(t, "gs", tokenKey, f.ServeHTTP)
 		text := string(objstoretest.Bytes(uint64(n), n))
-		token := prepare(t, writer(s), "k", text)
+		token := prepare(t, newWriter(s), "k", text)
 		for _, req := range []objstore.ListRequest{{}, {Delimiter: "/"}} {
 			if page, err := s.List(t.Context(), req); err != nil || len(page.Objects)+len(page.Prefixes) > 0 {
 				t.Errorf("%d parts are visible: %v", n, err)
 			}
 		}
 		for range 2 { // a new leader repeats the call
-			_, err := writer(s).Complete(t.Context(), "k", token, "")
+			_, err := newWriter(s).Complete(t.Context(), "k", token, "")
 			check(t, err)
 		}
 		if contents(t, s)["k"] != text || len(f.names()) != 1 {
@@ -228,7 +229,7 @@ func TestGCSComposesAnyNumberOfParts(t *testing.T) {
 func TestGCSAbortsOnlyOldParts(t *testing.T) {
 	f := newFakeGCS()
 	s := serve(t, "gs", tokenKey, f.ServeHTTP)
-	ctx, w := t.Context(), writer(s)
+	ctx, w := t.Context(), newWriter(s)
 	_, err := w.Put(ctx, "kept", section("data"), "")
 	check(t, err)
 	prepare(t, w, "k", "abc")
@@ -296,7 +297,7 @@ func TestAzureRemovesFolderBlobs(t *testing.T) {
 			w.Header().Set("Content-Length", "0")
 			w.Header().Set("ETag", `"7"`)
 		})
-		check(t, writer(s).RemoveDir(t.Context(), "dir/"))
+		check(t, newWriter(s).RemoveDir(t.Context(), "dir/"))
 		if got := strings.Join(deleted, " "); got != want {
 			t.Errorf("folder = %t: deleted %s, want %s", isFolder, got, want)
 		}
@@ -320,14 +321,14 @@ func TestAzureCopiesEmptyBlobs(t *testing.T) {
 			storeError(w, http.StatusBadRequest, "")
 		}
 	})
-	_, err := writer(s).Copy(t.Context(), objstore.Info{Key: "tmp/_SUCCESS", ETag: "7"}, "done/_SUCCESS", "")
+	_, err := newWriter(s).Copy(t.Context(), objstore.Info{Key: "tmp/_SUCCESS", ETag: "7"}, "done/_SUCCESS", "")
 	check(t, err)
 }
 
 func TestAzureExplainsLeftoverBlocks(t *testing.T) {
 	for code, status := range map[string]int{"InvalidBlobOrBlock": 400, "BlockCountExceedsLimit": 409} {
 		s := serve(t, "az", accountKey, func(w http.ResponseWriter, _ *http.Request) { storeError(w, status, code) })
-		_, err := writer(s).Prepare(t.Context(), objstore.Upload{
+		_, err := newWriter(s).Prepare(t.Context(), objstore.Upload{
 			Key: "k", Size: 1, Open: func() io.ReaderAt { return section("a") },
 		})
 		if !errors.Is(err, objstore.ErrInvalid) || !strings.Contains(err.Error(), "write a small file") {
@@ -368,7 +369,7 @@ func TestAzureCopiesLargeBlobsInBlocks(t *testing.T) {
 				storeError(w, http.StatusNotFound, "BlobNotFound")
 			}
 		})
-		_, err := writer(s).Copy(t.Context(), objstore.Info{Key: "from", ETag: "7"}, "to", "")
+		_, err := newWriter(s).Copy(t.Context(), objstore.Info{Key: "from", ETag: "7"}, "to", "")
 		if err != nil || !slices.Equal(committed, []string{"bytes=0-16777215", "bytes=16777216-16777220"}) {
 			t.Errorf("%s: committed %q, %v", string(key), committed, err)
 		}
@@ -382,6 +383,10 @@ func TestAzureWrites(t *testing.T) {
 				w.Header().Set("X-Ms-Is-Hns-Enabled", fmt.Sprint(hierarchical))
 				return
 			}
+			if r.Method == http.MethodHead && hierarchical {
+				storeError(w, http.StatusNotFound, "BlobNotFound")
+				return
+			}
 			body, _ := io.ReadAll(r.Body)
 			sum := md5.Sum(body)
 			if got := r.Header.Get("Content-Md5"); got != base64.StdEncoding.EncodeToString(sum[:]) {
@@ -390,10 +395,10 @@ func TestAzureWrites(t *testing.T) {
 			w.Header().Set("ETag", `"7"`)
 			w.WriteHeader(http.StatusCreated)
 		})
-		_, err := writer(s).Put(t.Context(), "k", section(string(objstoretest.Bytes(1, 100_000))), "")
+		_, err := newWriter(s).Put(t.Context(), "k", section(string(objstoretest.Bytes(1, 100_000))), "")
 		if !errors.Is(err, want) {
 			t.Errorf("hierarchical = %t: %v, want %v", hierarchical, err, want)
 		}
-		prepare(t, writer(s), "k", "ab")
+		prepare(t, newWriter(s), "k", "ab")
 	}
 }

@@ -22,6 +22,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/cloud"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 // maxNameBytes is the longest name of an object.
@@ -219,16 +220,16 @@ func (b bucket) Download(ctx context.Context, r cloud.Read) (cloud.Response, err
 	return res, err
 }
 
-func (b bucket) Stat(ctx context.Context, key string) (cloud.Object, error) {
+func (b bucket) Stat(ctx context.Context, key string) (writer.Object, error) {
 	var o object
 	if err := b.call(ctx, request{method: http.MethodGet, path: b.objectPath(key)}, &o); err != nil {
-		return cloud.Object{}, err
+		return writer.Object{}, err
 	}
 	if o.Name != key {
-		return cloud.Object{}, cloud.ErrNotFromStore
+		return writer.Object{}, cloud.ErrNotFromStore
 	}
-	metadata := cloud.Metadata{ContentType: o.ContentType, ContentEncoding: o.ContentEncoding, User: o.Metadata}
-	return cloud.Object{Info: o.info(), Metadata: metadata}, nil
+	metadata := writer.Metadata{ContentType: o.ContentType, ContentEncoding: o.ContentEncoding, User: o.Metadata}
+	return writer.Object{Info: o.info(), Metadata: metadata}, nil
 }
 
 // List omits the parts of uploads. They sort before most names, so a caller that asks for the first

@@ -16,6 +16,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/cloud"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 const signingAlgorithm = "GOOG4-RSA-SHA256"
@@ -95,18 +96,18 @@ func (s signedObject) Download(ctx context.Context, r cloud.Read) (cloud.Respons
 	return s.read(ctx, http.MethodGet, r)
 }
 
-func (s signedObject) Stat(ctx context.Context, key string) (cloud.Object, error) {
+func (s signedObject) Stat(ctx context.Context, key string) (writer.Object, error) {
 	res, err := s.read(ctx, http.MethodHead, cloud.Read{Key: key})
 	if err != nil {
-		return cloud.Object{}, err
+		return writer.Object{}, err
 	}
 	defer res.Body.Close()
 	size, sizeErr := strconv.ParseInt(res.Header.Get("X-Goog-Stored-Content-Length"), 10, 64)
 	modified, timeErr := http.ParseTime(res.Header.Get("Last-Modified"))
 	if sizeErr != nil || timeErr != nil {
-		return cloud.Object{}, cloud.ErrNotFromStore
+		return writer.Object{}, cloud.ErrNotFromStore
 	}
-	o := cloud.Object{Info: objstore.Info{Key: key, Size: size, ETag: res.Version, ModTime: modified}}
+	o := writer.Object{Info: objstore.Info{Key: key, Size: size, ETag: res.Version, ModTime: modified}}
 	o.User = make(map[string]string)
 	for header := range res.Header {
 		if name, ok := strings.CutPrefix(header, "X-Goog-Meta-"); ok {

@@ -19,7 +19,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/cloud"
-	"github.com/shardwell/shardwell/objstore/internal/flat"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 const (
@@ -44,31 +44,39 @@ func withoutParts(page objstore.Page) objstore.Page {
 	return page
 }
 
-func partKey(u cloud.Upload, tag string) string { return u.TempDir + partsDir + u.ID + "/" + tag }
+func partKey(u writer.Upload, tag string) string { return u.TempDir + partsDir + u.ID + "/" + tag }
+
+// A changer implements [writer.Changer].
+type changer struct {
+	bucket
+	gate objstore.Gate
+}
+
+func (b bucket) Changer(g objstore.Gate) writer.Changer { return changer{b, g} }
 
 // condition returns the query with which w fails unless its key has the previous version.
-func condition(w cloud.Write) url.Values {
+func condition(w writer.Write) url.Values {
 	if w.Previous == "" {
 		return url.Values{"ifGenerationMatch": {"0"}}
 	}
 	return url.Values{"ifGenerationMatch": {generation(w.Previous)}}
 }
 
-func resource(key string, m cloud.Metadata) object {
+func resource(key string, m writer.Metadata) object {
 	return object{
 		Name: key, Metadata: m.User,
 		ContentType: cmp.Or(m.ContentType, "application/octet-stream"), ContentEncoding: m.ContentEncoding,
 	}
 }
 
-func (b bucket) Put(ctx context.Context, g objstore.Gate, w cloud.Write, content io.ReaderAt) (objstore.Info, error) {
-	return b.insert(ctx, g, resource(w.Key, w.Metadata), condition(w), cloud.Content{File: content, Size: w.Size})
+func (b changer) Put(ctx context.Context, w writer.Write, content io.ReaderAt) (objstore.Info, error) {
+	return b.insert(ctx, resource(w.Key, w.Metadata), condition(w), writer.Content{File: content, Size: w.Size})
 }
 
 // insert creates an object with a multipart request (RFC 2387), whose first part has the metadata. GCS
 // rejects content that does not have the CRC-32C given there.
-func (b bucket) insert(
-	ctx context.Context, g objstore.Gate, o object, query url.Values, content cloud.Content,
+func (b changer) insert(
+	ctx context.Context, o object, query url.Values, content writer.Content,
 ) (objstore.Info, error) {
 	sum, err := chunk.ChecksumAt(content.File, content.Offset, content.Size)
 	if err != nil {
@@ -81,8 +89,8 @@ func (b bucket) insert(
 		boundary, metadata, o.ContentType)
 	tail := "\r\n--" + boundary + "--\r\n"
 	query.Set("uploadType", "multipart")
-	return cloud.Send(ctx, g, o.Name, func() (objstore.Info, error) {
-		paced := objstore.Paced(ctx, content.Open(), g)
+	return cloud.Send(ctx, b.gate, o.Name, func() (objstore.Info, error) {
+		paced := objstore.Paced(ctx, content.Open(), b.gate)
 		var created object
 		err := b.call(ctx, request{
 			method: http.MethodPost, path: "/upload" + b.objectsPath(), query: query,
@@ -95,8 +103,10 @@ func (b bucket) insert(
 }
 
 // Copy rewrites the object. GCS finishes that at once unless the storage class or encryption key changes.
-func (b bucket) Copy(ctx context.Context, g objstore.Gate, w cloud.Write, from objstore.Info) (objstore.Info, error) {
+func (b changer) Copy(ctx context.Context, w writer.Write, from objstore.Info) (objstore.Info, error) {
+	ctx = writer.AsTransfer(ctx)
 	path := b.objectPath(from.Key) + "/rewriteTo/b/" + b.name + "/o/" + escape(w.Key)
+	destination := resource(w.Key, w.Metadata)
 	query := condition(w)
 	query.Set("ifSourceGenerationMatch", generation(from.ETag))
 	for {
@@ -105,7 +115,7 @@ func (b bucket) Copy(ctx context.Context, g objstore.Gate, w cloud.Write, from o
 			RewriteToken string
 			Resource     object
 		}
-		err := g.Do(ctx, w.Key, func() error { return b.post(ctx, path, query, resource(w.Key, w.Metadata), &result) })
+		err := b.gate.Do(ctx, w.Key, func() error { return b.post(ctx, path, query, destination, &result) })
 		switch {
 		case err != nil || result.Done:
 			return result.Resource.info(), err
@@ -116,12 +126,12 @@ func (b bucket) Copy(ctx context.Context, g objstore.Gate, w cloud.Write, from o
 	}
 }
 
-func (b bucket) Delete(ctx context.Context, g objstore.Gate, key, version string) error {
+func (b changer) Delete(ctx context.Context, key, version string) error {
 	r := request{method: http.MethodDelete, path: b.objectPath(key)}
 	if version != "" {
 		r.query = url.Values{"ifGenerationMatch": {generation(version)}}
 	}
-	return g.Do(ctx, key, func() error {
+	return b.gate.Do(ctx, key, func() error {
 		res, err := b.send(ctx, r)
 		if err != nil {
 			return err
@@ -130,15 +140,14 @@ func (b bucket) Delete(ctx context.Context, g objstore.Gate, key, version string
 	})
 }
 
-func (b bucket) PutPart(
-	ctx context.Context, g objstore.Gate, _ string, u cloud.Upload, tag string, p cloud.Content,
-) error {
-	_, err := b.insert(ctx, g, resource(partKey(u, tag), cloud.Metadata{}), url.Values{}, p)
-	return err
+func (b changer) PutPart(ctx context.Context, u writer.Upload, _ int, p writer.Content) (string, error) {
+	tag := rand.Text()
+	_, err := b.insert(ctx, resource(partKey(u, tag), writer.Metadata{}), url.Values{}, p)
+	return tag, err
 }
 
 // Commit composes the parts in a tree, of which only the root is visible.
-func (b bucket) Commit(ctx context.Context, g objstore.Gate, w cloud.Write, u cloud.Upload) (objstore.Info, error) {
+func (b changer) Commit(ctx context.Context, w writer.Write, u writer.Upload) (objstore.Info, error) {
 	tags := u.Parts
 	for len(tags) > maxComposed {
 		type node struct {
@@ -152,8 +161,8 @@ func (b bucket) Commit(ctx context.Context, g objstore.Gate, w cloud.Write, u cl
 			level = append(level, node{parent, children})
 			parents = append(parents, parent)
 		}
-		err := flat.ForEach(ctx, level, func(ctx context.Context, n node) error {
-			_, err := b.compose(ctx, g, resource(partKey(u, n.tag), cloud.Metadata{}), nil, u, n.children)
+		err := writer.ForEach(ctx, level, func(ctx context.Context, n node) error {
+			_, err := b.compose(ctx, resource(partKey(u, n.tag), writer.Metadata{}), nil, u, n.children)
 			return err
 		})
 		if err != nil {
@@ -161,11 +170,11 @@ func (b bucket) Commit(ctx context.Context, g objstore.Gate, w cloud.Write, u cl
 		}
 		tags = parents
 	}
-	return b.compose(ctx, g, resource(w.Key, w.Metadata), condition(w), u, tags)
+	return b.compose(ctx, resource(w.Key, w.Metadata), condition(w), u, tags)
 }
 
-func (b bucket) compose(
-	ctx context.Context, g objstore.Gate, destination object, query url.Values, u cloud.Upload, tags []string,
+func (b changer) compose(
+	ctx context.Context, destination object, query url.Values, u writer.Upload, tags []string,
 ) (objstore.Info, error) {
 	body := struct {
 		Destination   object   `json:"destination"`
@@ -174,7 +183,7 @@ func (b bucket) compose(
 	for _, tag := range tags {
 		body.SourceObjects = append(body.SourceObjects, object{Name: partKey(u, tag)})
 	}
-	return cloud.Send(ctx, g, destination.Name, func() (objstore.Info, error) {
+	return cloud.Send(ctx, b.gate, destination.Name, func() (objstore.Info, error) {
 		var created object
 		err := b.post(ctx, b.objectPath(destination.Name)+"/compose", query, body, &created)
 		return created.info(), err
@@ -182,7 +191,7 @@ func (b bucket) compose(
 }
 
 // Discard lists the parts, which also finds those that were sent again and the composed ones.
-func (b bucket) Discard(ctx context.Context, g objstore.Gate, u cloud.Upload, before time.Time) error {
+func (b changer) Discard(ctx context.Context, u writer.Upload, before time.Time) error {
 	req := objstore.ListRequest{Prefix: u.TempDir + partsDir}
 	if u.ID != "" {
 		req.Prefix = partKey(u, "")
@@ -191,16 +200,16 @@ func (b bucket) Discard(ctx context.Context, g objstore.Gate, u cloud.Upload, be
 		if !strings.HasPrefix(part.Key, req.Prefix) || u.ID == "" && !part.ModTime.Before(before) {
 			return nil
 		}
-		err := b.Delete(ctx, g, part.Key, "")
+		err := b.Delete(ctx, part.Key, "")
 		if errors.Is(err, objstore.ErrNotExist) {
 			return nil
 		}
 		return err
 	}
 	for {
-		page, err := cloud.Send(ctx, g, req.Prefix, func() (objstore.Page, error) { return b.list(ctx, req, "") })
+		page, err := cloud.Send(ctx, b.gate, req.Prefix, func() (objstore.Page, error) { return b.list(ctx, req, "") })
 		if err == nil {
-			err = flat.ForEach(ctx, page.Objects, remove)
+			err = writer.ForEach(ctx, page.Objects, remove)
 		}
 		if err != nil || page.Next == "" || page.Next == req.Token {
 			return err

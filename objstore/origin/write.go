@@ -11,6 +11,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/cloud"
 	"github.com/shardwell/shardwell/objstore/dir"
 	"github.com/shardwell/shardwell/objstore/s3"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 // Writer returns a writer that modifies b with the credentials of id, which this node must hold.
@@ -28,22 +29,18 @@ func (p *Pool) TenantWriter(b objstore.Bucket, id chunk.Identity, tenant string)
 	if err != nil {
 		return nil, err
 	}
-	g := p.gate(b, cmp.Or(tenant, p.tenantOf(b, id)))
+	cfg := writer.Config{
+		Gate: p.gate(b, cmp.Or(tenant, p.tenantOf(b, id))), Timeout: p.cfg.Timeout, Stats: &p.writes,
+		Budget: p.cfg.Budget, MaxParts: p.limit.Slots() / 2,
+	}
 	switch store := store.(type) {
 	case *s3.Store:
-		w := store.Writer(p.cfg.Timeout, &p.writes)
-		w.Gate = g
-		w.MaxParts = p.limit.Slots() / 2
-		w.Budget = p.cfg.Budget
-		return w, nil
+		return store.Writer(cfg), nil
 	case *cloud.Store:
-		return store.Writer(cloud.WriterConfig{
-			Gate: g, Timeout: p.cfg.Timeout, Stats: &p.writes, Budget: p.cfg.Budget,
-			MaxParts: p.limit.Slots() / 2,
-		}), nil
+		return store.Writer(cfg), nil
 	case *dir.Store:
 		w := store.Writer(&p.writes)
-		w.Pace = g
+		w.Pace = cfg.Gate
 		w.Budget = p.cfg.Budget
 		return w, nil
 	}

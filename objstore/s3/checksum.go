@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"strings"
 
@@ -14,6 +13,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 // checksumHeader holds the CRC-32C of a request's body: four bytes, big-endian, in base64. See
@@ -36,14 +36,14 @@ func withChecksum(sum uint32) minio.PutObjectPartOptions {
 
 // protectPart returns the options with which the store detects damage to a part. SHA-256 costs as much
 // CPU as TLS, and CRC-32C a tenth of that. The latter does not stop an attacker, so it requires HTTPS.
-func (w *Writer) protectPart(p part, content io.ReaderAt) (minio.PutObjectPartOptions, error) {
-	if w.store.checksums.Load() != checksumsVerified {
-		sum, err := hashContent(p.key, io.NewSectionReader(content, p.Offset, p.Size))
+func (r requests) protectPart(p writer.Content) (minio.PutObjectPartOptions, error) {
+	if r.store.checksums.Load() != checksumsVerified {
+		sum, err := hashContent(p)
 		return minio.PutObjectPartOptions{Sha256Hex: sum}, err
 	}
-	sum, err := chunk.ChecksumAt(content, p.Offset, p.Size)
+	sum, err := chunk.ChecksumAt(p.File, p.Offset, p.Size)
 	if err != nil {
-		return minio.PutObjectPartOptions{}, fmt.Errorf("read content of %q: %w", p.key, err)
+		return minio.PutObjectPartOptions{}, fmt.Errorf("read content: %w", err)
 	}
 	return withChecksum(sum), nil
 }
@@ -52,17 +52,17 @@ func (w *Writer) protectPart(p part, content io.ReaderAt) (minio.PutObjectPartOp
 // must reject a part with a wrong checksum and accept it with the right one. The first part of the
 // upload, which has none yet, then replaces the probe. After a transient error, the next upload tries
 // again.
-func (w *Writer) probeChecksums(ctx context.Context, key, uploadID string) {
-	s := w.store
+func (r requests) probeChecksums(ctx context.Context, u writer.Upload) {
+	s := r.store
 	if s.checksums.Load() != checksumsUnknown || s.route.Load().scheme != "https" {
 		return
 	}
 	const text = "probe"
 	send := func(sum uint32) error {
-		p := part{objstore.Part{Number: 1, Size: int64(len(text))}, key, uploadID}
-		c := s.partCall(p, func() io.Reader { return strings.NewReader(text) }, withChecksum(sum), new(string))
-		c.timeout = w.timeout
-		x := s.call(ctx, c)
+		p := writer.Content{File: strings.NewReader(text), Size: int64(len(text))}
+		c := r.partCall(u, 1, p, withChecksum(sum), new(string))
+		c.timeout = r.cfg.Timeout
+		x := s.call(objstore.WithStallTimeout(ctx, s.cfg.StallTimeout), c)
 		if x.failed() {
 			return failure(objstore.OpHead, x)
 		}

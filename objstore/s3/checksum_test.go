@@ -67,7 +67,7 @@ func servePartRule(t *testing.T, https bool, rule partRule) (*s3.Writer, *atomic
 		t.Fatal(err)
 	}
 	t.Cleanup(s.Close)
-	return s.Writer(time.Minute, new(objstore.WriteStats)), last
+	return s.Writer(retryFor(time.Minute)), last
 }
 
 func sendOnePart(t *testing.T, w *s3.Writer, content io.ReaderAt) error {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 // A form is the text of a header, in which etagPlaceholder stands for the expected ETag. The sources
@@ -48,7 +49,7 @@ var _ objstore.FormSelector = (*Writer)(nil)
 // others to try, and accepts only 3,500 writes per second under a prefix that thousands of nodes may probe.
 func (w *Writer) Forms(condition string) []string {
 	known := forms[condition]
-	if w.store.cfg.Partition() != "" {
+	if w.requests.store.cfg.Partition() != "" {
 		known = known[:min(1, len(known))]
 	}
 	return slices.Clone(known)
@@ -56,9 +57,9 @@ func (w *Writer) Forms(condition string) []string {
 
 // Using implements [objstore.FormSelector]. The result is a *Writer.
 func (w *Writer) Using(c objstore.Capabilities) objstore.Publisher {
-	using := *w
+	using := w.requests
 	using.capabilities = c
-	return &using
+	return newWriter(using)
 }
 
 // A condition makes a request fail unless its key has a certain version. The zero value always holds.
@@ -68,27 +69,32 @@ type condition struct {
 	previous      string // the version; "" if the key must not exist
 }
 
-// condition returns the condition that a key has the version previous. create and replace name the
-// conditions of the request for an empty and any other previous.
-func (w *Writer) condition(create, replace, previous string) (condition, error) {
+// condition returns the condition of w. create and replace name the conditions of the request for an empty and
+// any other w.Previous.
+func (r requests) condition(create, replace string, w writer.Write) (condition, error) {
 	name := replace
-	if previous == "" {
+	if w.Previous == "" {
 		name = create
 	}
-	form := w.form(name)
+	form := r.form(name)
+	unenforced := form == objstore.Unenforced || form == objstore.Denied
 	switch {
-	case form == objstore.Unenforced || form == objstore.Denied:
-		return condition{checkFirst: true, previous: previous}, nil
+	case w.MayReplace:
+		return condition{}, nil
+	case unenforced && w.Atomic:
+		return condition{}, invalid("the origin does not enforce the condition: %w", errors.ErrUnsupported)
+	case unenforced:
+		return condition{checkFirst: true, previous: w.Previous}, nil
 	case !slices.Contains(forms[name], form):
 		return condition{}, invalid("unknown form %q of %s: upgrade this node, or mount again", form, name)
 	}
 	header, value, _ := strings.Cut(form, ": ")
-	value = strings.Replace(value, etagPlaceholder, chunk.ParseVersion(previous).ETag, 1)
-	return condition{header: header, value: value, previous: previous}, nil
+	value = strings.Replace(value, etagPlaceholder, chunk.ParseVersion(w.Previous).ETag, 1)
+	return condition{header: header, value: value, previous: w.Previous}, nil
 }
 
-func (w *Writer) form(condition string) string {
-	form, probed := w.capabilities[condition]
+func (r requests) form(condition string) string {
+	form, probed := r.capabilities[condition]
 	if !probed {
 		return forms[condition][0]
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/s3"
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 // A standIn is a client of a server with a dialect.
@@ -43,9 +44,13 @@ func newStandIn(t *testing.T, d s3server.Dialect, intercept interceptor) standIn
 	server := httptest.NewServer(handler)
 	t.Cleanup(server.Close)
 	store := newStore(t, s3.Config{Endpoint: "http://" + s3server.Domain, Proxy: server.URL, StallTimeout: time.Minute})
-	writer := store.Writer(time.Minute, new(objstore.WriteStats))
-	writer.Gate = eagerGate{}
-	return standIn{origin, store, writer}
+	cfg := retryFor(time.Minute)
+	cfg.Gate = eagerGate{}
+	return standIn{origin, store, store.Writer(cfg)}
+}
+
+func retryFor(timeout time.Duration) writer.Config {
+	return writer.Config{Timeout: timeout, Stats: new(objstore.WriteStats)}
 }
 
 // An eagerGate makes three attempts without waiting.

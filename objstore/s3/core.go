@@ -18,14 +18,13 @@ import (
 
 // A call is one request that minio-go makes and parses.
 type call struct {
-	method string // for error messages
-	key    string // "" addresses the bucket
+	key string // "" addresses the bucket
 	// invoke calls one method of core with the given context and key, and saves the result. It runs
 	// once for each attempt.
 	invoke func(ctx context.Context, core *minio.Core, key string) error
 	// condition is that of a write. minio-go can express only some forms, and not on every request.
 	condition condition
-	// permission is the action that a policy must allow, unless the request writes or reads an object.
+	// permission is what a policy must allow for a request of a writer, unless it creates an object.
 	permission string
 	// completes is the ID of the upload that the request completes, or "".
 	completes string
@@ -197,7 +196,7 @@ func (s *Store) getObject(ctx context.Context, key string, opts minio.GetObjectO
 		body, object, _, err = core.GetObject(ctx, s.cfg.Bucket, key, opts)
 		return err
 	}
-	x := s.call(ctx, call{method: http.MethodGet, key: key, invoke: invoke})
+	x := s.call(ctx, call{key: key, invoke: invoke})
 	x.body = body
 	x.object = object
 	return x
@@ -209,7 +208,7 @@ func (s *Store) statCall(key, versionID string, object *minio.ObjectInfo) call {
 		*object, err = core.StatObject(ctx, s.cfg.Bucket, key, minio.StatObjectOptions{VersionID: versionID})
 		return err
 	}
-	return call{method: http.MethodHead, key: key, invoke: invoke}
+	return call{key: key, invoke: invoke, permission: "s3:ListBucket and s3:GetObject"}
 }
 
 // statObject sends a HEAD.

@@ -92,7 +92,7 @@ func TestWriteRequests(t *testing.T) {
 		for key, pays := range map[string]bool{"plain": false, " ": false, "paid": true} {
 			f := serveWrites(t, c.size)
 			s := newStore(t, s3.Config{Endpoint: f.URL, RequesterPays: pays})
-			check(t, c.write(s.Writer(time.Minute, new(objstore.WriteStats)), key, c.size))
+			check(t, c.write(s.Writer(retryFor(time.Minute)), key, c.size))
 			if got := summarize(f); !slices.Equal(got, c.want) {
 				t.Errorf("%s %q: requests = %q, want %q", name, key, got, c.want)
 			}

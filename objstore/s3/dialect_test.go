@@ -281,7 +281,7 @@ func TestNullVersion(t *testing.T) {
 func TestBackslashTraversalIsNotSent(t *testing.T) {
 	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) { object(w, r, "v", []byte("secret")) })
 	s := newStore(t, s3.Config{Endpoint: f.URL, Bucket: "data", Credentials: s3.Credentials{AccessKey: "a", SecretKey: "s"}})
-	ctx, writer := t.Context(), s.Writer(time.Second, new(objstore.WriteStats))
+	ctx, writer := t.Context(), s.Writer(retryFor(time.Second))
 	for _, key := range []string{`team/..\x`, `team/a\..\..\x`, `team/\../x`, `..\bucket\x`, `team/\..`} {
 		errs := make(map[string]error)
 		_, errs["Head"] = s.Head(ctx, key)

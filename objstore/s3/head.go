@@ -12,6 +12,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 // Head implements [objstore.Store].
@@ -82,7 +83,7 @@ func (s *Store) parseInfo(key string, x *exchange) (objstore.Info, error) {
 		return objstore.Info{}, invalid("%w", errNoValidator)
 	}
 	info := objstore.Info{Key: key, Size: object.Size, ETag: tag, ModTime: object.LastModified.UTC()}
-	made, err := time.Parse(time.RFC3339Nano, x.header.Get(madeHeader))
+	made, err := time.Parse(time.RFC3339Nano, x.header.Get(metadataPrefix+writer.MadeMark))
 	if err == nil {
 		info.ModTime = made.UTC()
 	}

@@ -4,7 +4,6 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/encrypt"
 
 	"github.com/shardwell/shardwell/objstore"
@@ -12,9 +11,9 @@ import (
 
 // Encrypted is for [objstore.Encrypted]. The result is a *Writer.
 func (w *Writer) Encrypted(e objstore.Encryption) objstore.Publisher {
-	encrypted := *w
+	encrypted := w.requests
 	encrypted.encryption = encryption(e)
-	return &encrypted
+	return newWriter(encrypted)
 }
 
 // encryption implements [encrypt.ServerSide], whose own types lack aws:kms:dsse.
@@ -36,27 +35,20 @@ func (e encryption) Marshal(h http.Header) {
 	}
 }
 
-// createOptions returns the options of a request that starts an object. S3 refuses them on parts and completions.
-func (w *Writer) createOptions(metadata map[string]string) minio.PutObjectOptions {
-	return minio.PutObjectOptions{UserMetadata: metadata, ServerSideEncryption: w.encryption}
-}
-
-// checkEncrypted warns once if the headers of a new object do not confirm its encryption.
-func (w *Writer) checkEncrypted(h http.Header) {
-	if w.encryption.Algorithm != "" && h.Get(encrypt.SseGenericHeader) == "" && !w.store.unencrypted.Swap(true) {
-		w.store.log.Warn("the server does not confirm that it encrypts objects; check that it supports --sse",
-			"bucket", w.store.cfg.Bucket)
+// checkEncrypted warns once if the response to a PUT does not confirm its encryption.
+func (r requests) checkEncrypted(h http.Header) {
+	if r.encryption.Algorithm != "" && h.Get(encrypt.SseGenericHeader) == "" && !r.store.unencrypted.Swap(true) {
+		r.store.log.Warn("the server does not confirm that it encrypts objects; check that it supports --sse",
+			"bucket", r.store.cfg.Bucket)
 	}
 }
 
 // remedy returns what to do if c is denied.
-func (w *Writer) remedy(c call) string {
+func (r requests) remedy(c call) string {
 	switch {
 	case c.permission != "":
 		return "grant " + c.permission
-	case c.method == http.MethodHead:
-		return "grant s3:ListBucket and s3:GetObject"
-	case w.encryption.Type() == encrypt.KMS:
+	case r.encryption.Type() == encrypt.KMS:
 		return "grant s3:PutObject, kms:GenerateDataKey and kms:Decrypt, and check --sse against the bucket's policy"
 	}
 	return "grant s3:PutObject, or set --sse as the bucket's policy demands"

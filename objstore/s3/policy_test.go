@@ -2,7 +2,9 @@ package s3_test
 
 import (
 	"errors"
+	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
 	"strings"
 	"testing"
@@ -38,7 +40,12 @@ func (s standIn) countObjects(t *testing.T) int {
 
 // Every request that starts an object has the headers, and no other does.
 func TestPolicyDemandsEncryption(t *testing.T) {
-	for _, e := range []objstore.Encryption{{Algorithm: "AES256"}, {Algorithm: "aws:kms", KeyID: "alias/team"}} {
+	for _, e := range []objstore.Encryption{
+		{Algorithm: "AES256"},
+		{Algorithm: "aws:kms"},
+		{Algorithm: "aws:kms", KeyID: "alias/team"},
+		{Algorithm: "aws:kms:dsse", KeyID: "arn:aws:kms:us-east-1:111122223333:key/1234"},
+	} {
 		s := withPolicy(t, s3server.Dialects()["aws"], func(r *http.Request) bool {
 			got := objstore.Encryption{
 				Algorithm: r.Header.Get("X-Amz-Server-Side-Encryption"),
@@ -54,6 +61,58 @@ func TestPolicyDemandsEncryption(t *testing.T) {
 		w := s.writer.Encrypted(e)
 		_, err = objstore.Probe(t.Context(), w, objstore.ProbeOptions{Register: true})
 		check(t, errors.Join(err, w.MakeDir(t.Context(), "dir/")))
+		otherKey := s.writer.Encrypted(objstore.Encryption{Algorithm: "aws:kms", KeyID: "alias/other"})
+		wantDenied(t, otherKey.MakeDir(t.Context(), "dir/"), "kms:GenerateDataKey")
+	}
+}
+
+// A copy starts with the signed KMS headers and the metadata of its source, whose names select no other header.
+func TestHeadersOfCopy(t *testing.T) {
+	metadata := map[string]string{"Content-Type": "text/csv", "X-Amz-Meta-X-Amz-Acl": "public-read"}
+	for _, size := range []int{1, twoParts} {
+		f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("ETag", `"v1"`)
+			if r.Method == http.MethodHead {
+				w.Header().Set("Content-Length", fmt.Sprint(size))
+				for name, value := range metadata {
+					w.Header().Set(name, value)
+				}
+				return
+			}
+			fmt.Fprint(w, "<Result><Bucket>data</Bucket><UploadId>u</UploadId><ETag>v1</ETag></Result>")
+		})
+		plain := newStore(t, s3.Config{Endpoint: f.URL}).Writer(retryFor(time.Minute))
+		w := plain.Encrypted(objstore.Encryption{Algorithm: "aws:kms", KeyID: "alias/team"}).(*s3.Writer)
+		check(t, w.CopyFrom(t.Context(), "other", objstore.Info{Key: "from", ETag: "v1"}, "to"))
+		const keyHeader = "x-amz-server-side-encryption-aws-kms-key-id"
+		for i, r := range f.requests() {
+			starts := i == 1 // after the HEAD of the source
+			hasKey := r.Header.Get(keyHeader) == "alias/team" && strings.Contains(r.Header.Get("Authorization"), keyHeader)
+			source := r.Header.Get("X-Amz-Copy-Source")
+			if hasKey != starts || r.Header.Get("X-Amz-Acl") != "" || r.Method == http.MethodPut && source != "other/from" {
+				t.Errorf("%s %s has %v", r.Method, r.URL, r.Header)
+			}
+			for name, want := range metadata {
+				if got := r.Header.Get(name); starts && got != want {
+					t.Errorf("%s %s: %s = %q, want %q", r.Method, r.URL, name, got, want)
+				}
+			}
+		}
+	}
+}
+
+func TestUnconfirmedEncryptionIsLoggedOnce(t *testing.T) {
+	for confirmation, want := range map[string]int{"": 1, "aws:kms": 0} {
+		f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("X-Amz-Server-Side-Encryption", confirmation)
+		})
+		var log strings.Builder
+		s := newStore(t, s3.Config{Endpoint: f.URL, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		w := s.Writer(retryFor(time.Minute)).Encrypted(objstore.Encryption{Algorithm: "aws:kms"})
+		check(t, errors.Join(w.MakeDir(t.Context(), "a/"), w.MakeDir(t.Context(), "b/")))
+		if strings.Count(log.String(), "--sse") != want {
+			t.Errorf("confirmation %q: logged %q, want %d warnings", confirmation, &log, want)
+		}
 	}
 }
 
@@ -89,7 +148,7 @@ func TestPolicyDeniesMultipartUploads(t *testing.T) {
 	for _, endpoint := range []string{"", "https://s3.example.com"} {
 		for _, parameter := range []string{"uploads", "partNumber"} {
 			s := withPolicy(t, s3server.Dialects()["aws"], func(r *http.Request) bool { return r.URL.Query().Has(parameter) })
-			named := newStore(t, s3.Config{Endpoint: endpoint}).Writer(time.Minute, new(objstore.WriteStats))
+			named := newStore(t, s3.Config{Endpoint: endpoint}).Writer(retryFor(time.Minute))
 			_, err := objstore.Probe(t.Context(), withFormsOf{s.writer, named}, objstore.ProbeOptions{})
 			wantDenied(t, err, "multipart upload")
 			if n := s.countObjects(t); n > 0 {

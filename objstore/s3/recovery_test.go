@@ -84,7 +84,7 @@ func TestAbandonedRequestWithoutConditionIsReset(t *testing.T) {
 			server.Start()
 		}
 		cfg.Endpoint = server.URL
-		w := newStore(t, cfg).Writer(time.Minute, new(objstore.WriteStats))
+		w := newStore(t, cfg).Writer(retryFor(time.Minute))
 		err := w.Using(objstore.Capabilities{objstore.DeleteVersion: objstore.Unenforced}).Delete(ctx, "key", "v")
 		if ctx.Err() == nil {
 			t.Fatalf("%s: Delete sent no request: %v", scheme, err)
@@ -118,7 +118,7 @@ func TestWritesOfProbe(t *testing.T) {
 			}
 			next.ServeHTTP(w, r)
 		})
-		named := newStore(t, s3.Config{Endpoint: endpoint}).Writer(time.Minute, new(objstore.WriteStats))
+		named := newStore(t, s3.Config{Endpoint: endpoint}).Writer(retryFor(time.Minute))
 		found, err := objstore.Probe(t.Context(), withFormsOf{s.writer, named}, objstore.ProbeOptions{})
 		if err != nil || writes.Load() != want {
 			t.Errorf("endpoint %q: %d writes, %v; want %d", endpoint, writes.Load(), err, want)

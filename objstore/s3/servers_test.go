@@ -29,6 +29,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 	"github.com/shardwell/shardwell/objstore/s3"
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 const testAccessKey, testSecretKey = "conformance", "conformance-secret"
@@ -273,7 +274,7 @@ func testWrites(t *testing.T, target objstoretest.Target, lacks writeDefect) {
 	ctx := t.Context()
 	s := target.Store.(*s3.Store)
 	stats := new(objstore.WriteStats)
-	w := s.Writer(time.Minute, stats).Using(probe(t, s, lacks.unenforced))
+	w := s.Writer(writer.Config{Timeout: time.Minute, Stats: stats}).Using(probe(t, s, lacks.unenforced))
 	for _, size := range []int{100, twoParts} {
 		data := objstoretest.Bytes(1, size)
 		key := fmt.Sprint("a b+ü/", size)
@@ -309,7 +310,7 @@ func testWrites(t *testing.T, target objstoretest.Target, lacks writeDefect) {
 
 // probe returns the capabilities of s, and checks which conditions it does not enforce.
 func probe(t *testing.T, s *s3.Store, want []string) objstore.Capabilities {
-	w := s.Writer(time.Minute, new(objstore.WriteStats))
+	w := s.Writer(retryFor(time.Minute))
 	found, err := objstore.Probe(t.Context(), w, objstore.ProbeOptions{Register: !slices.Contains(want, objstore.PutReplace)})
 	check(t, err)
 	t.Logf("capabilities: %q", found)

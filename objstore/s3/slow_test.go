@@ -84,7 +84,7 @@ func newSlowWriter(t *testing.T, timeout time.Duration, delay func() time.Durati
 	go func() { _ = server.Serve(network) }()
 	t.Cleanup(func() { _ = server.Close() })
 	cfg := s3.Config{Endpoint: "http://s3.example.com", Dialer: network, StallTimeout: httpio.DefaultStallTimeout}
-	return newStore(t, cfg).Writer(timeout, new(objstore.WriteStats))
+	return newStore(t, cfg).Writer(retryFor(timeout))
 }
 
 func putZeros(ctx context.Context, w *s3.Writer, size int64) error {

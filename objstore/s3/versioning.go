@@ -2,7 +2,6 @@ package s3
 
 import (
 	"context"
-	"net/http"
 
 	"github.com/minio/minio-go/v7"
 )
@@ -15,6 +14,6 @@ func (s *Store) NeverVersioned(ctx context.Context) bool {
 		config, err = core.GetBucketVersioning(ctx, s.cfg.Bucket)
 		return err
 	}
-	x := s.call(ctx, call{method: http.MethodGet, invoke: invoke, timeout: s.cfg.StallTimeout})
+	x := s.call(ctx, call{invoke: invoke, timeout: s.cfg.StallTimeout})
 	return !x.failed() && config.Status == ""
 }

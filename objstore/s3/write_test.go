@@ -23,11 +23,11 @@ func newWriter(t *testing.T, f *fake) objstore.Writer {
 		t.Fatal(err)
 	}
 	t.Cleanup(s.Close)
-	return s.Writer(time.Minute, new(objstore.WriteStats))
+	return s.Writer(retryFor(time.Minute))
 }
 
 func TestPutAfterLostResponse(t *testing.T) {
-	const header = "X-Amz-Meta-Shardwell-Write"
+	const header = "X-Amz-Meta-Shardwellwrite"
 	for idSuffix, want := range map[string]error{"": nil, "of another writer": objstore.ErrChanged} {
 		var id atomic.Value
 		f := serve(t, func(n int, w http.ResponseWriter, r *http.Request) {
@@ -121,7 +121,7 @@ func TestMoveKeepsReplacedSource(t *testing.T) {
 
 // S3 dates a multipart upload by its start, so a large marker can look older than its data.
 func TestListTreeFollowsPositions(t *testing.T) {
-	const header = "X-Amz-Meta-Shardwell-Position"
+	const header = "X-Amz-Meta-Shardwellposition"
 	byAge := []string{"marker", "unmarked", "data"}
 	var positions sync.Map
 	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {

@@ -26,6 +26,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/dir"
 	"github.com/shardwell/shardwell/objstore/s3"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 const (
@@ -313,7 +314,7 @@ func (n *node) Writer(b objstore.Bucket, _ chunk.Identity) (objstore.Publisher, 
 		return n.store.Writer(new(objstore.WriteStats)), nil
 	}
 	if n.server != nil {
-		return n.server.Writer(time.Minute, new(objstore.WriteStats)), nil
+		return n.server.Writer(writer.Config{Timeout: time.Minute, Stats: new(objstore.WriteStats)}), nil
 	}
 	return connection{bucket: n.bucket}, nil
 }

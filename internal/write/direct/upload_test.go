@@ -20,6 +20,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 	"github.com/shardwell/shardwell/objstore/s3"
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 const partBytes = objstore.MinPartBytes
@@ -43,7 +44,7 @@ func (f *fixture) ok(err error) {
 }
 
 func (f *fixture) Writer(objstore.Bucket, chunk.Identity) (objstore.Publisher, error) {
-	return f.store.Writer(time.Minute, new(objstore.WriteStats)), nil
+	return f.store.Writer(writer.Config{Timeout: time.Minute, Stats: new(objstore.WriteStats)}), nil
 }
 
 type noCache struct{ Cache }

@@ -1,21 +1,12 @@
-// Package flat holds what the writers of all object stores share: above all, renaming a directory where
-// there are only keys.
-//
-// A rename copies every object and then deletes the sources. A job must never find a completion marker
-// without its checkpoint, so the order matters, and an interrupted rename must be repeatable. Both rely on
-// two marks that a writer stores with each object: its write ID and its position. The requests, their
-// retries and the names of the marks belong to each store.
-package flat
+package writer
 
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"crypto/sha256"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -25,52 +16,72 @@ import (
 const (
 	// maxMovedObjects bounds the memory and duration of MoveDir.
 	maxMovedObjects = 100_000
-	// parallelRequests reaches 2,000 requests per second at 65 ms, within the rate of one S3 partition.
-	parallelRequests = 128
+	// ParallelRequests reaches 2,000 requests per second at 65 ms, within the rate of one S3 partition.
+	ParallelRequests = 128
 	// maxMarkerBytes and orderedMarkers describe the files that may mark a checkpoint as complete:
 	// small ones that were written last.
 	maxMarkerBytes = 64 << 10
 	orderedMarkers = 8
 )
 
-// An Object is an object version with its marks.
-type Object struct {
-	objstore.Info
-	WriteID  string            // from [NewWriteID]; "" if another program wrote the object
-	Position string            // from [FormatPosition], or ""
-	Metadata map[string]string // what a copy preserves, in the store's own form
+// Copy implements [objstore.Publisher] with a server-side copy.
+func (w *Writer) Copy(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
+	src, err := w.bucket.Stat(ctx, from.Key)
+	if err == nil && !sameETag(src.ETag, from.ETag) {
+		err = objstore.ErrChanged
+	}
+	if err != nil {
+		return objstore.Info{}, w.fail(objstore.OpHead, from.Key, err)
+	}
+	return w.CopyObject(ctx, src, to, previous)
 }
 
-// NewWriteID returns a unique ID that starts with the current time. It identifies a write whose
-// response was lost, and orders objects with the same modification time.
-func NewWriteID() string { return fmt.Sprintf("%016x-%s", time.Now().UnixNano(), rand.Text()) }
+// CopyObject is like Copy for a source that the caller has looked up.
+func (w *Writer) CopyObject(ctx context.Context, src Object, to, previous string) (objstore.Info, error) {
+	c := Write{Key: to, Previous: previous, Size: src.Size, Metadata: w.mark(src.Metadata, newWriteID())}
+	return w.copy(ctx, c, src.Info, w.bucket.Begin == nil) // Azure cannot free the parts of a rejected copy
+}
 
-// FormatPosition returns the argument of [objstore.TreeLister.At] in a form that sorts as text.
-func FormatPosition(position uint64) string { return fmt.Sprintf("%016x", position) }
+// copyOnce copies src to a new key, or accepts the copy that an earlier call has made.
+func (w *Writer) copyOnce(ctx context.Context, src Object, to string) (objstore.Info, error) {
+	c := Write{Key: to, Size: src.Size, Metadata: w.mark(src.Metadata, copyID(src))}
+	return w.copy(ctx, c, src.Info, true)
+}
+
+// copy makes the write c. With checkFirst, it starts a large copy only if the condition holds.
+func (w *Writer) copy(ctx context.Context, c Write, from objstore.Info, checkFirst bool) (objstore.Info, error) {
+	return w.create(ctx, c, func(ctx context.Context) (objstore.Info, error) {
+		if checkFirst && c.Size > objstore.MinPartBytes {
+			if err := w.checkCondition(ctx, c); err != nil {
+				return objstore.Info{}, err
+			}
+		}
+		return w.bucket.Copy(ctx, c, from)
+	})
+}
 
 // copyID returns the write ID of a copy of src. It derives from the source, so a repeated copy looks
 // like a retry after a lost response.
 func copyID(src Object) string {
-	written, _, _ := strings.Cut(src.WriteID, "-") // keeps the order for the next rename
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", src.Key, src.ETag, src.WriteID))
+	written, _, _ := strings.Cut(src.User[writeIDMark], "-") // keeps the order for the next rename
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", src.Key, src.ETag, src.User[writeIDMark]))
 	return fmt.Sprintf("%.16s-%x", written, sum[:16])
 }
 
-// A Tree holds the requests that a rename needs. Each function retries transient errors, and is called
-// concurrently.
-type Tree struct {
-	Names objstore.Namespace // for Delete, MakeDir and RemoveDir
-	List  func(context.Context, objstore.ListRequest) (objstore.Page, error)
-	Stat  func(ctx context.Context, key string) (Object, error)
-	// Copy creates the key to with the given write ID. It succeeds if the key exists with that ID.
-	Copy func(ctx context.Context, src Object, to, writeID string) (objstore.Info, error)
+// Move implements [objstore.Writer] with a copy and a delete.
+func (w *Writer) Move(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
+	info, err := w.Copy(ctx, from, to, previous)
+	if err != nil {
+		return info, err
+	}
+	return info, w.Delete(ctx, from.Key, from.ETag)
 }
 
 // MoveDir implements [objstore.Namespace.MoveDir]. A failed call leaves its copies in place: deleting
 // them could lose data if another node is making the same move. The result omits the objects that an
 // earlier call has already deleted.
-func (t Tree) MoveDir(ctx context.Context, from, to string) ([]objstore.Moved, error) {
-	sources, dirs, err := t.list(ctx, from)
+func (w *Writer) MoveDir(ctx context.Context, from, to string) ([]objstore.Moved, error) {
+	sources, dirs, err := w.list(ctx, from)
 	if err != nil {
 		return nil, err
 	}
@@ -80,27 +91,27 @@ func (t Tree) MoveDir(ctx context.Context, from, to string) ([]objstore.Moved, e
 	for _, stage := range stages {
 		err := ForEach(ctx, stage, func(ctx context.Context, i int) (err error) {
 			moved[i].From = sources[i].Info
-			moved[i].To, err = t.Copy(ctx, sources[i], rename(sources[i].Key), copyID(sources[i]))
+			moved[i].To, err = w.copyOnce(ctx, sources[i], rename(sources[i].Key))
 			return err
 		})
 		if err != nil {
 			return nil, err
 		}
 	}
-	err = ForEach(ctx, dirs, func(ctx context.Context, dir string) error { return t.Names.MakeDir(ctx, rename(dir)) })
+	err = ForEach(ctx, dirs, func(ctx context.Context, dir string) error { return w.MakeDir(ctx, rename(dir)) })
 	if err != nil {
 		return nil, err
 	}
 	for _, stage := range slices.Backward(stages) {
 		err := ForEach(ctx, stage, func(ctx context.Context, i int) error {
-			return t.Names.Delete(ctx, sources[i].Key, sources[i].ETag)
+			return w.Delete(ctx, sources[i].Key, sources[i].ETag)
 		})
 		if err != nil {
 			return nil, err
 		}
 	}
 	for _, level := range slices.Backward(byDepth(dirs)) {
-		if err := ForEach(ctx, level, t.Names.RemoveDir); err != nil {
+		if err := ForEach(ctx, level, w.RemoveDir); err != nil {
 			return nil, err
 		}
 	}
@@ -108,8 +119,8 @@ func (t Tree) MoveDir(ctx context.Context, from, to string) ([]objstore.Moved, e
 }
 
 // ListTree implements [objstore.TreeLister.ListTree].
-func (t Tree) ListTree(ctx context.Context, dir string) (objects []objstore.Info, dirs []string, err error) {
-	sources, dirs, err := t.list(ctx, dir)
+func (w *Writer) ListTree(ctx context.Context, dir string) (objects []objstore.Info, dirs []string, err error) {
+	sources, dirs, err := w.list(ctx, dir)
 	for _, src := range sources {
 		objects = append(objects, src.Info)
 	}
@@ -118,8 +129,12 @@ func (t Tree) ListTree(ctx context.Context, dir string) (objects []objstore.Info
 
 // ForEach calls do concurrently for the items, and stops at the first error.
 func ForEach[T any](ctx context.Context, items []T, do func(context.Context, T) error) error {
+	return forEach(ctx, items, ParallelRequests, do)
+}
+
+func forEach[T any](ctx context.Context, items []T, limit int, do func(context.Context, T) error) error {
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(parallelRequests)
+	group.SetLimit(limit)
 	for _, item := range items {
 		group.Go(func() error {
 			if err := ctx.Err(); err != nil {
@@ -165,10 +180,10 @@ func copyStages(sources []Object) [][]int {
 }
 
 // list returns the objects under dir, oldest first, and the sorted directory markers.
-func (t Tree) list(ctx context.Context, dir string) (sources []Object, dirs []string, err error) {
+func (w *Writer) list(ctx context.Context, dir string) (sources []Object, dirs []string, err error) {
 	dirs = []string{dir}
 	for req, more := (objstore.ListRequest{Prefix: dir}), true; more; more = req.Token != "" {
-		page, err := t.List(ctx, req)
+		page, err := w.bucket.List(ctx, req)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -190,11 +205,11 @@ func (t Tree) list(ctx context.Context, dir string) (sources []Object, dirs []st
 		}
 	}
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(parallelRequests)
-	for i := range sources {
+	group.SetLimit(ParallelRequests)
+	for i, listed := range sources {
 		group.Go(func() (err error) {
-			sources[i], err = t.Stat(ctx, sources[i].Key)
-			return err
+			sources[i], err = w.bucket.Stat(ctx, listed.Key)
+			return w.fail(objstore.OpHead, listed.Key, err)
 		})
 	}
 	err = group.Wait()
@@ -207,12 +222,14 @@ func (t Tree) list(ctx context.Context, dir string) (sources []Object, dirs []st
 // time of an object can be the start of its upload, which can precede the writes that it waited for.
 func sortByAge(sources []Object) {
 	slices.SortFunc(sources, func(a, b Object) int {
-		return cmp.Or(a.ModTime.Compare(b.ModTime), cmp.Compare(a.WriteID, b.WriteID))
+		return cmp.Or(a.ModTime.Compare(b.ModTime), cmp.Compare(a.User[writeIDMark], b.User[writeIDMark]))
 	})
-	marked := slices.DeleteFunc(slices.Clone(sources), func(src Object) bool { return src.Position == "" })
-	slices.SortStableFunc(marked, func(a, b Object) int { return cmp.Compare(a.Position, b.Position) })
+	marked := slices.DeleteFunc(slices.Clone(sources), func(src Object) bool { return src.User[positionMark] == "" })
+	slices.SortStableFunc(marked, func(a, b Object) int {
+		return cmp.Compare(a.User[positionMark], b.User[positionMark])
+	})
 	for i := range sources {
-		if sources[i].Position != "" {
+		if sources[i].User[positionMark] != "" {
 			sources[i] = marked[0]
 			marked = marked[1:]
 		}

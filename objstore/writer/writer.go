@@ -1,0 +1,268 @@
+// Package writer implements [objstore.Publisher] for stores with flat keys, conditional writes and uploads in
+// parts. Packages s3, gcs and azure supply the requests, as a [Bucket].
+//
+// The retry of a write whose response was lost fails its own condition. Each object therefore carries the ID of
+// its write, which tells that case from a conflict.
+//
+// Renaming a directory copies every object and then deletes the sources. A job must never find a completion marker
+// without its checkpoint, so the order matters, and an interrupted rename must be repeatable. Both rely on the
+// write ID and the position of each object.
+package writer
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// The names of the marks in [Metadata.User]. Azure allows no hyphen in them, and some proxies drop headers with
+// an underscore.
+const (
+	writeIDMark  = "shardwellwrite"
+	positionMark = "shardwellposition" // the one given to [Writer.At], in 16 hexadecimal digits
+	// MadeMark holds the time of a directory, or the one given to [Writer.At], in RFC 3339 format. The store's
+	// own time may have only seconds, and with peer durability it is that of the upload.
+	MadeMark = "shardwellmade"
+)
+
+// Config configures a [Writer], and is the [objstore.Gate] of its requests. Timeout and Stats are required.
+type Config struct {
+	Gate     objstore.Gate // if nil, requests have no limits and are retried for Timeout
+	Timeout  time.Duration // for the response to one request, which may wait for a copy
+	Stats    *objstore.WriteStats
+	Budget   *budget.Budget // for Load
+	MaxParts int            // of one upload in flight, if the cores allow
+}
+
+// Do implements [objstore.Gate] and counts the retries.
+func (c Config) Do(ctx context.Context, key string, attempt func() error) error {
+	isRetry := false
+	counted := func() error {
+		if isRetry {
+			c.Stats.Retries.Add(1)
+		}
+		isRetry = true
+		return attempt()
+	}
+	if c.Gate == nil {
+		return objstore.Repeat(ctx, c.Timeout, counted)
+	}
+	return c.Gate.Do(ctx, key, counted)
+}
+
+// WaitN implements [objstore.Gate].
+func (c Config) WaitN(ctx context.Context, n int) error {
+	if c.Gate == nil {
+		return nil
+	}
+	return c.Gate.WaitN(ctx, n)
+}
+
+// A Writer modifies one bucket. It streams content, so its memory use does not depend on the object size.
+type Writer struct {
+	cfg    Config
+	bucket Bucket
+	marks  map[string]string // from At
+}
+
+var (
+	_ objstore.Publisher  = (*Writer)(nil)
+	_ objstore.PartWriter = (*Writer)(nil)
+	_ objstore.TreeLister = (*Writer)(nil)
+	_ objstore.DirDater   = (*Writer)(nil)
+)
+
+// New returns a writer for b.
+func New(cfg Config, b Bucket) *Writer { return &Writer{cfg: cfg, bucket: b} }
+
+// At implements [objstore.TreeLister].
+func (w *Writer) At(position uint64, made time.Time) objstore.Publisher {
+	marks := map[string]string{positionMark: fmt.Sprintf("%016x", position), MadeMark: formatTime(made)}
+	return &Writer{cfg: w.cfg, bucket: w.bucket, marks: marks}
+}
+
+// newWriteID returns a unique ID. It starts with the current time, to order objects with the same modification time.
+func newWriteID() string { return fmt.Sprintf("%016x-%s", time.Now().UnixNano(), rand.Text()) }
+
+// mark returns a copy of m with the marks of a write.
+func (w *Writer) mark(m Metadata, writeID string) Metadata {
+	user := make(map[string]string)
+	maps.Copy(user, m.User)
+	user[writeIDMark] = writeID
+	delete(user, positionMark)
+	maps.Copy(user, w.marks)
+	m.User = user
+	return m
+}
+
+// fail adds the operation and the object to err, which may be nil.
+func (w *Writer) fail(op objstore.Op, key string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%s %s%s: %w", op, w.bucket.URI, key, err)
+}
+
+// change calls send, which modifies key, and completes its error.
+func (w *Writer) change(ctx context.Context, key string, send func(context.Context) error) error {
+	err := w.bucket.CheckKey(key)
+	if err == nil {
+		err = send(objstore.WithStallTimeout(ctx, w.cfg.Timeout))
+	}
+	return w.fail(objstore.OpWrite, key, err)
+}
+
+// create calls send, which makes the write c, and returns the new version.
+func (w *Writer) create(
+	ctx context.Context, c Write, send func(context.Context) (objstore.Info, error),
+) (info objstore.Info, err error) {
+	err = w.change(ctx, c.Key, func(ctx context.Context) error {
+		created, err := send(ctx)
+		switch {
+		case err == nil && w.bucket.Describe != nil:
+			info, err = w.bucket.Describe(created, c.User)
+		case err == nil || objstore.IsPermanent(err):
+			info, err = w.confirm(ctx, c, created.ETag, err)
+		}
+		return err
+	})
+	return info, err
+}
+
+// confirm looks for the version that c has created, given the outcome of its last request.
+func (w *Writer) confirm(ctx context.Context, c Write, etag string, err error) (objstore.Info, error) {
+	current, statErr := w.bucket.Stat(ctx, c.Key)
+	hasWriteID := statErr == nil && current.User[writeIDMark] == c.User[writeIDMark]
+	lacksETag := err != nil || etag == "" // Ceph omits it from some responses
+	err = asConflict(err)
+	mayBeRetry := errors.Is(err, objstore.ErrChanged) || errors.Is(err, objstore.ErrInvalid)
+	switch {
+	case hasWriteID && (lacksETag || sameETag(current.ETag, etag)):
+		return current.Info, nil
+	case mayBeRetry && statErr != nil && !errors.Is(statErr, objstore.ErrNotExist):
+		return objstore.Info{}, statErr // the outcome is unknown
+	case lacksETag:
+		return objstore.Info{}, cmp.Or(err, statErr, errors.New("the response has no ETag"))
+	}
+	return objstore.Info{Key: c.Key, Size: c.Size, ETag: etag, ModTime: time.Now()}, nil
+}
+
+func sameETag(a, b string) bool { return chunk.ParseVersion(a).ETag == chunk.ParseVersion(b).ETag }
+
+// asConflict returns the error of a write, or [objstore.ErrChanged] if an object that it needs has been deleted.
+func asConflict(err error) error {
+	if errors.Is(err, objstore.ErrNotExist) {
+		return objstore.ErrChanged
+	}
+	return err
+}
+
+// checkCondition returns [objstore.ErrChanged] if c cannot succeed. A write of many requests would find
+// that out only with the last.
+func (w *Writer) checkCondition(ctx context.Context, c Write) error {
+	current, err := w.bucket.Stat(ctx, c.Key)
+	if err != nil && !errors.Is(err, objstore.ErrNotExist) {
+		return err
+	}
+	if current.ETag != c.Previous {
+		return objstore.ErrChanged
+	}
+	return nil
+}
+
+// Put implements [objstore.Writer].
+func (w *Writer) Put(
+	ctx context.Context, key string, content *io.SectionReader, previous string,
+) (objstore.Info, error) {
+	if content.Size() > objstore.MinPartBytes {
+		return w.putParts(ctx, key, content, previous)
+	}
+	c := Write{Key: key, Previous: previous, Size: content.Size(), Metadata: w.mark(Metadata{}, newWriteID())}
+	return w.create(ctx, c, func(ctx context.Context) (objstore.Info, error) {
+		return w.put(AsTransfer(ctx), c, content)
+	})
+}
+
+func (w *Writer) put(ctx context.Context, c Write, content io.ReaderAt) (objstore.Info, error) {
+	info, err := w.bucket.Put(ctx, c, content)
+	if err == nil {
+		w.cfg.Stats.Bytes.Add(c.Size)
+	}
+	return info, err
+}
+
+// Delete implements [objstore.Writer].
+func (w *Writer) Delete(ctx context.Context, key, version string) error {
+	return w.change(ctx, key, func(ctx context.Context) error {
+		err := w.bucket.Delete(ctx, key, version)
+		if errors.Is(err, objstore.ErrChanged) { // a missing object can also fail the condition
+			_, statErr := w.bucket.Stat(ctx, key)
+			err = cmp.Or(statErr, err)
+		}
+		if errors.Is(err, objstore.ErrNotExist) {
+			return nil
+		}
+		return err
+	})
+}
+
+// MakeDir implements [objstore.Writer] with an empty marker object.
+func (w *Writer) MakeDir(ctx context.Context, dir string) error {
+	return w.MakeDirAt(ctx, dir, time.Now())
+}
+
+// MakeDirAt implements [objstore.DirDater]. It may keep an existing marker, because every node of a job
+// makes the same directory and GCS replaces an object only once per second.
+func (w *Writer) MakeDirAt(ctx context.Context, dir string, made time.Time) error {
+	c := Write{Key: dir, MayReplace: true, Metadata: Metadata{User: map[string]string{MadeMark: formatTime(made)}}}
+	return w.change(ctx, dir, func(ctx context.Context) error {
+		_, err := w.put(ctx, c, strings.NewReader(""))
+		if errors.Is(err, objstore.ErrChanged) {
+			return nil
+		}
+		return err
+	})
+}
+
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
+
+// RemoveDir implements [objstore.Writer].
+func (w *Writer) RemoveDir(ctx context.Context, dir string) error { return w.Delete(ctx, dir, "") }
+
+// Load implements [objstore.Register].
+func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data []byte, version string, err error) {
+	err = w.bucket.CheckKey(key)
+	if err == nil {
+		data, version, err = w.bucket.Load(ctx, key, known, limit)
+	}
+	if err != nil {
+		return nil, "", w.fail(objstore.OpGet, key, err)
+	}
+	return data, version, nil
+}
+
+// Swap implements [objstore.Register]. It does not queue behind uploads. The error wraps
+// [errors.ErrUnsupported] if the server does not enforce the condition.
+func (w *Writer) Swap(ctx context.Context, key string, data []byte, previous string) (version string, err error) {
+	c := Write{Key: key, Previous: previous, Size: int64(len(data)), Atomic: true}
+	err = w.change(ctx, key, func(ctx context.Context) error {
+		info, err := w.put(ctx, c, bytes.NewReader(data))
+		if err == nil && w.bucket.Describe != nil {
+			info, err = w.bucket.Describe(info, nil)
+		}
+		version = info.ETag
+		return asConflict(err)
+	})
+	return version, err
+}
