@@ -93,6 +93,35 @@ func demandEncryption(r origin.Request) *origin.Fault {
 	return nil
 }
 
+func TestCommandsEncrypt(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 1})
+	if _, err := c.Origin.PutBytes(t.Context(), bucket, "set/a", []byte("data")); err != nil {
+		t.Fatal(err)
+	}
+	c.Origin.SetFault(demandEncryption)
+	doctor := "doctor " + bucketURI + "set --control-socket " + c.Nodes[0].Socket
+	create := func(manifest string) string {
+		return "snapshot create " + manifest + " " + bucketURI + "set --endpoint " + c.Origin.Endpoint()
+	}
+	for command, want := range map[string]string{
+		doctor + " --writable":                      "set --sse",
+		doctor + " --writable --sse=AES256":         "wrote temporary objects",
+		doctor + " --sse=AES256":                    "--sse applies only",
+		create(bucketURI + "v1"):                    "set --sse",
+		create(bucketURI+"v2") + " --sse=AES256":    "recorded 1 object",
+		create(t.TempDir()+"/v3") + " --sse=AES256": "remove --sse",
+	} {
+		var r cluster.Result
+		err := c.Nodes[0].Host.Do(func() (err error) {
+			r, err = c.Nodes[0].Command(strings.Fields(command)...)
+			return err
+		})
+		if got := r.Stdout + r.Stderr; !strings.Contains(got, want) {
+			t.Errorf("%s printed %q, want %q: %v", command, got, want, err)
+		}
+	}
+}
+
 func TestBucketPolicies(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2})
 	c.Origin.SetFault(demandEncryption)

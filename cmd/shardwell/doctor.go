@@ -43,11 +43,15 @@ checks the given configuration.`,
 		ValidArgsFunction: completeURI,
 	}
 	var req doctor.Request
-	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeClient, config.ScopeRequest)
+	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeClient, config.ScopeRequest,
+		config.ScopeWrite)
 	cmd.Flags().BoolVar(&req.Writable, "writable", false,
 		"test writes under URI with temporary objects, and show which conflicts the origin detects")
 	asJSON := cmd.Flags().Bool("json", false, "print JSON")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if cmd.Flags().Changed("sse") && !req.Writable {
+			return usagef("--sse applies only to the test of writes: add --writable")
+		}
 		if len(args) > 0 || req.Writable {
 			if err := exactArgs("URI")(cmd, args); err != nil {
 				return err
@@ -107,6 +111,8 @@ func diagnoseNode(ctx context.Context, client *control.Client, opts *options, re
 	}
 	if problem == nil {
 		req.Options = request.Options
+		req.Options["sse"] = cfg.SSE // as for a mount, the node's setting is no default
+		req.Options["sseKmsKeyId"] = cfg.SSEKMSKeyID
 		req.Credentials, problem = request.Credentials(ctx)
 	}
 	if problem == nil {

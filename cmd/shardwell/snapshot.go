@@ -30,7 +30,8 @@ type snapshotCommand struct {
 
 func newSnapshot(s streams) *cobra.Command {
 	c := &snapshotCommand{streams: s}
-	create := c.subcommand("create SNAPSHOT URI...", "Record the current objects under one or more prefixes", c.create)
+	create := c.subcommand("create SNAPSHOT URI...", "Record the current objects under one or more prefixes", c.create,
+		config.ScopeWrite)
 	create.Long = `Record the objects under each URI in a new manifest, and print SNAPSHOT@ID. The URIs must be in one
 bucket. Listings are not atomic, so the command lists twice and fails if anything changed.`
 	create.Example = "  shardwell snapshot create s3://datasets/snapshots/v1 s3://datasets/imagenet"
@@ -62,9 +63,11 @@ to mount, warm or get with --snapshot. These subcommands use your own credential
 	return cmd
 }
 
-func (c *snapshotCommand) subcommand(use, short string, run func(context.Context, []string) error) *cobra.Command {
+func (c *snapshotCommand) subcommand(
+	use, short string, run func(context.Context, []string) error, scopes ...config.Scope,
+) *cobra.Command {
 	cmd := &cobra.Command{Use: use, Short: short, Args: exactArgs(strings.Fields(use)[1:]...)}
-	opts := configured(cmd, config.ScopeOrigin)
+	opts := configured(cmd, append(scopes, config.ScopeOrigin)...)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		cfg, err := opts.resolve()
 		if err != nil {

@@ -88,8 +88,8 @@ type Config struct {
 	Durability     string      `name:"durability" scope:"mount" arg:"MODE" help:"what close and fsync wait for: bucket, or peer (a copy on another node)"`
 	CloseTimeout   Duration    `name:"close-timeout" scope:"mount" help:"time after which close fails and drops a file that is not stored, for programs that check its result; 0 waits"`
 	Archive        string      `name:"archive" scope:"mount" arg:"URI" help:"bucket prefix that gets a copy of the files of a writable file:// mount, and keeps deleted ones"`
-	SSE            string      `name:"sse" scope:"mount" arg:"TYPE" help:"server-side encryption of new S3 objects: AES256, aws:kms or aws:kms:dsse (default: the bucket's)"`
-	SSEKMSKeyID    string      `name:"sse-kms-key-id" scope:"mount" arg:"KEY" help:"ID, ARN or alias of the KMS key for --sse"`
+	SSE            string      `name:"sse" scope:"mount,write" arg:"TYPE" help:"server-side encryption of new S3 objects: AES256, aws:kms or aws:kms:dsse (default: the bucket's)"`
+	SSEKMSKeyID    string      `name:"sse-kms-key-id" scope:"mount,write" arg:"KEY" help:"ID, ARN or alias of the KMS key for --sse"`
 	Consistency    Consistency `name:"consistency" scope:"node,mount" arg:"MODE" help:"metadata revalidation: ttl=DURATION, open or immutable"`
 	UID            int         `name:"uid" scope:"node,mount" arg:"UID" help:"owner of the files; -1 means the mounting user"`
 	GID            int         `name:"gid" scope:"node,mount" arg:"GID" help:"group of the files; -1 means the mounting user's group"`

@@ -48,7 +48,7 @@ func TestEveryFieldIsAnOption(t *testing.T) {
 		}
 		for _, s := range f.scopes {
 			if s != ScopeNode && s != ScopeOrigin && s != ScopeMount && s != ScopeGet && s != ScopeRequest &&
-				s != ScopeClient && s != ScopeCSI {
+				s != ScopeClient && s != ScopeCSI && s != ScopeWrite {
 				t.Errorf("option %q: unknown scope %q", f.name, s)
 			}
 		}

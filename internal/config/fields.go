@@ -32,6 +32,7 @@ const (
 	ScopeOrigin  Scope = "origin"  // any request that reads an origin
 	ScopeRequest Scope = "request" // commands that ask a node to read an origin
 	ScopeMount   Scope = "mount"   // a mount request
+	ScopeWrite   Scope = "write"   // commands that create objects without a mount
 	ScopeGet     Scope = "get"     // shardwell get
 	ScopeClient  Scope = "client"  // commands that connect to the node
 	ScopeCSI     Scope = "csi"     // shardwell csi

@@ -119,6 +119,9 @@ func (d *Draft) Verify(ctx context.Context) error {
 // Store writes the manifest to dest, or returns [ErrExists]. In a bucket, it replaces the object
 // whose [Client.Version] is previous.
 func (d *Draft) Store(ctx context.Context, dest config.URI, previous string) (err error) {
+	if dest.Dir != "" && d.client.cfg.SSE != "" {
+		return fmt.Errorf("%w: %s has no server-side encryption: remove --sse", objstore.ErrInvalid, dest)
+	}
 	content := io.NewSectionReader(d.content, 0, d.content.Size())
 	if dest.Dir != "" {
 		err = createFile(dest.Dir, content)

@@ -12,7 +12,7 @@ import (
 func (t target) checkWrites(ctx context.Context, r *checklist) {
 	found, err := t.probe(ctx)
 	if found == nil {
-		r.fail("write", "%v", err).fix(t.remedy(err, "s3:PutObject"))
+		r.fail("write", "%v", err).fix(t.remedy(err, "s3:PutObject, or set --sse as the bucket's policy demands"))
 		return
 	}
 	r.ok("write", "wrote temporary objects in %s", t.uri)
@@ -37,6 +37,9 @@ func (t target) probe(ctx context.Context) (found objstore.Capabilities, err err
 	}
 	defer p.Close()
 	w, err := t.node.Origins.Writer(p.Bucket(), p.Identity())
+	if err == nil {
+		w, err = objstore.Encrypted(w, t.options.Encryption())
+	}
 	if err != nil {
 		return nil, err
 	}
