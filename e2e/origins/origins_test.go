@@ -315,7 +315,7 @@ func (s *site) testOutage(t *testing.T) {
 	s.putAll(t, "outage/", cached)
 	s.putAll(t, "elsewhere/", uncached)
 	dir, elsewhere := s.mount(t, 0, "outage", "--consistency", "ttl=1s"), s.mount(t, 1, "elsewhere")
-	writable := s.mount(t, 0, "outage-save", "--writable")
+	writable := s.mount(t, 0, "outage-save", "--writable", "--close-timeout", "10s")
 	must(t, cached.compare(dir))
 	file, err := os.Create(writable + "/lost")
 	must(t, err)
