@@ -47,6 +47,22 @@ func TestConsumedCopiesAreEvictedFirst(t *testing.T) {
 	}
 }
 
+// An owner's overflow is the cluster's only copy, whether or not the owner has read it.
+func TestConsumedOverflowKeepsItsPlace(t *testing.T) {
+	cfg := testConfig(t.TempDir())
+	cfg.Policy = &testPolicy{classes: map[string]evict.Class{}}
+	d := openDir(t, cfg)
+	c := newContent("own", testBlock)
+	f := c.acquire(t, d)
+	if err := f.put(c.blocks(small), evict.Copy, true); err != nil || !f.Overflows() {
+		t.Fatalf("the block did not overflow: %v", err)
+	}
+	f.ReleaseConsumed()
+	if m, err := d.measure(c.id); err != nil || time.Since(time.Unix(0, m.LastUse)) > time.Hour {
+		t.Errorf("last use %v, %v; want now", time.Unix(0, m.LastUse), err)
+	}
+}
+
 func ownVictims(t *testing.T, d *Dir) []evict.Candidate {
 	t.Helper()
 	d.reclaimer.findVictims(t.Context())

@@ -144,9 +144,9 @@ func (f *File) Release() { f.release(time.Now().UnixNano()) }
 const spentAgo = 20 * 365 * 24 * time.Hour
 
 // ReleaseConsumed is Release for a reader that has consumed the whole object. If the file holds only
-// copies, it is evicted before copies that are still unread.
+// copies, it is evicted before copies that are still unread. Overflow is not, because peers may yet ask for it.
 func (f *File) ReleaseConsumed() {
-	if b := f.stored.Load(); b == nil || !b.onlyCopies() {
+	if b := f.stored.Load(); b == nil || !b.onlyCopies() || b.hasOverflow() {
 		f.Release()
 		return
 	}
