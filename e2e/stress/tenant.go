@@ -14,6 +14,9 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
@@ -73,7 +76,12 @@ func (t *tenant) unpublish(path string) error {
 	t.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), kubeletTimeout)
 	defer cancel()
-	return t.run.driver.Unpublish(ctx, pod)
+	for {
+		// Aborted means that a canceled publish is still running. CSI tells the caller to try again.
+		if err := t.run.driver.Unpublish(ctx, pod); status.Code(err) != codes.Aborted {
+			return err
+		}
+	}
 }
 
 func (t *tenant) unpublishAll() error { return t.unpublishExcept("") }
