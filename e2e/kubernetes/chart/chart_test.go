@@ -358,7 +358,11 @@ var (
 // flags returns the flags in a command's help.
 func flags(t *testing.T, bin string, command ...string) []string {
 	t.Helper()
-	out, err := exec.Command(bin, slices.Concat(command, []string{"--help"})...).CombinedOutput()
+	help := "--help-all"
+	if name := filepath.Base(bin); name == "shardwell-keeper" || name == "shardwell-controller" {
+		help = "--help"
+	}
+	out, err := exec.Command(bin, slices.Concat(command, []string{help})...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v --help: %v\n%s", command, err, out)
 	}
