@@ -193,7 +193,8 @@ func (b *Buffers) mapSlab() ([]*replyBuffer, error) {
 	}
 	bufs := make([]*replyBuffer, 0, slabBytes/smallReplyBytes)
 	for off := 0; off < slabBytes; off += smallReplyBytes {
-		bufs = append(bufs, &replyBuffer{page: m[off : off+smallReplyBytes : off+smallReplyBytes], release: b.small.put})
+		end := off + smallReplyBytes
+		bufs = append(bufs, &replyBuffer{page: m[off:end:end], release: b.small.put})
 	}
 	bufs[0].mapping = m
 	return bufs, nil
