@@ -93,9 +93,12 @@ func (m *meter) set(done, total int64) {
 	case now.After(m.next):
 		m.next = now.Add(progressInterval)
 		rate := float64(done) / now.Sub(m.began).Seconds()
-		left := time.Duration(float64(max(0, total-done)) / max(1, rate) * float64(time.Second))
-		fmt.Fprintf(m.out, "%s of %s %s, %s/s, %v left%s\n", size(done), size(total), m.what, size(int64(rate)),
-			left.Round(time.Second), m.noteText())
+		estimate := ""
+		if done > 0 {
+			left := time.Duration(float64(max(0, total-done)) / max(1, rate) * float64(time.Second))
+			estimate = fmt.Sprintf(", %s/s, %v left", size(int64(rate)), left.Round(time.Second))
+		}
+		fmt.Fprintf(m.out, "%s of %s %s%s%s\n", size(done), size(total), m.what, estimate, m.noteText())
 	}
 }
 

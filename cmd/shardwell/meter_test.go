@@ -26,3 +26,15 @@ func TestMeterWritesLines(t *testing.T) {
 		}
 	})
 }
+
+func TestMeterGivesNoEstimateWithoutProgress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		m := newMeter(&out, "cached")
+		time.Sleep(2 * progressInterval)
+		m.set(0, 48<<20)
+		if want := "0 B of 48 MiB cached\n"; out.String() != want {
+			t.Errorf("got %q, want %q", out.String(), want)
+		}
+	})
+}

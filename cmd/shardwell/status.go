@@ -44,6 +44,9 @@ Use --json in scripts; its field names are stable.`,
 		if len(args) == 1 && (cmd.Flags().Changed("control-socket") || cmd.Flags().Changed("config")) {
 			return usagef("--control-socket and --config do not apply to DIR, which the mount itself answers for")
 		}
+		if len(args) == 1 && strings.Contains(args[0], "://") {
+			return usagef("give a mounted directory, or use `shardwell warm --check URI` to see what is cached")
+		}
 		if len(args) == 1 {
 			return mountStatus(cmd.Context(), s.out, args[0], *asJSON, *watch)
 		}

@@ -80,6 +80,9 @@ runs, and exits 1 if data is missing. This form needs no privileges and takes no
 		if err := o.prepare(s, args, cmd.Flags().Changed("pin")); err != nil {
 			return err
 		}
+		if err := o.refuseUnusedFlags(cmd); err != nil {
+			return err
+		}
 		client, err := control.Dial(cmd.Context(), cfg.ControlSocket)
 		if err != nil {
 			return err
@@ -143,7 +146,7 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 	case len(args) > warm.MaxSources:
 		return usagef("%d URIs exceed the limit of %d: put the pattern in quotes or use a list (-f)", len(args),
 			warm.MaxSources)
-	case pinned && o.pin != "0" && (o.check || o.evict):
+	case pinned && (o.check || o.evict && o.pin != "0"):
 		return usagef("--pin cannot be combined with --check or --evict")
 	case o.replicas < 1:
 		return usagef("--replicas: %d is less than 1", o.replicas)
@@ -156,6 +159,9 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 			var d config.Duration
 			if pinned && o.pin == defaultPin && d.UnmarshalText([]byte(a)) == nil {
 				return usagef("--pin needs an equals sign: use --pin=%s", a)
+			}
+			if !strings.Contains(a, "://") {
+				return usagef("%q is neither a directory in a mount nor a URI such as s3://BUCKET/PREFIX", a)
 			}
 			return usagef("%v", err)
 		}
@@ -173,6 +179,32 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 		return err
 	}
 	return o.readLists(s.in)
+}
+
+// refuseUnusedFlags returns a usage error for a flag that the selected action would ignore.
+func (o *warmOptions) refuseUnusedFlags(cmd *cobra.Command) error {
+	placing := []string{"pin", "replicas", "every-node", "nodes", "snapshot"}
+	fetching := []string{"force", "parallel", "max-origin-rate"}
+	waiting := []string{"wait", "on-interrupt", "per-node"}
+	var action string
+	var unused []string
+	switch {
+	case o.list || o.cancel != "":
+		action = "--list or --cancel"
+		unused = slices.Concat(placing, fetching, waiting)
+	case o.attach != "":
+		action = "--attach"
+		unused = slices.Concat(placing, fetching)
+	case o.check || o.evict || o.unpin:
+		action = "--check, --evict or --pin=0"
+		unused = slices.Concat(fetching, waiting)
+	}
+	for _, name := range unused {
+		if cmd.Flags().Changed(name) {
+			return usagef("--%s does not apply to %s: remove it", name, action)
+		}
+	}
+	return nil
 }
 
 // parseQuantities parses --pin and --max-origin-rate.
@@ -286,7 +318,7 @@ func (o *warmOptions) load(ctx context.Context, s streams, w control.Warmer, act
 	progress := newMeter(s.err, "cached")
 	report := func(status *warm.Status) (err error) {
 		node.markReachable()
-		if last.Name == "" && !o.asJSON {
+		if last.Name == "" && action == warm.Load && !o.asJSON {
 			fmt.Fprintf(s.err, "warm-up %s started\n", status.Name)
 		}
 		last = status
@@ -295,7 +327,8 @@ func (o *warmOptions) load(ctx context.Context, s streams, w control.Warmer, act
 		} else {
 			o.showProgress(progress, status)
 		}
-		if err == nil && !o.wait {
+		// A pending warm-up can still be refused, and its result is not kept for a later command.
+		if err == nil && !o.wait && status.Phase == warm.PhaseWarming && status.Objects > 0 {
 			return errDetached
 		}
 		return err
@@ -339,7 +372,7 @@ func (o *warmOptions) interrupted(s streams, w control.Warmer, id string) {
 func cancelWarmUp(ctx context.Context, s streams, w control.Warmer, id string) error {
 	err := w.Warm(ctx, warm.Cancel, &warm.Target{Name: id}, nil, func(*warm.Status) error { return nil })
 	if err == nil {
-		fmt.Fprintf(s.err, "warm-up %s stopped; its data stays cached\n", id)
+		fmt.Fprintf(s.err, "warm-up %s stopped; its cached data and pins remain\n", id)
 	}
 	return err
 }

@@ -113,7 +113,7 @@ func pins(result *warm.Status) string {
 	if more := len(result.OtherPins) - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("%d more", more))
 	}
-	return text + "; still protected by the pin of " + strings.Join(names, ", ")
+	return text + "; other pins remain on " + strings.Join(names, ", ")
 }
 
 func printPlan(out io.Writer, result *warm.Status) error {

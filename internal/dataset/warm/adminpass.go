@@ -96,6 +96,7 @@ func (p *adminPass) retainAndLoad(ctx context.Context) ([]outcome, error) {
 	})()
 	p.track(all)
 	p.status.Phase = PhaseWarming
+	p.publish(p.status)
 	missing, err := p.load(ctx, all)
 	if err != nil {
 		return nil, err
