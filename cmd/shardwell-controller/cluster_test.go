@@ -62,6 +62,7 @@ func newCluster(t testing.TB) *cluster {
 	c.eventually("alice", "kubectl -n team get datasets", "No resources")
 	c.eventually("alice", "kubectl -n team auth can-i create datasets", "yes")
 	c.kubectl("create secret generic keys --from-literal=AWS_ACCESS_KEY_ID=alice --from-literal=AWS_SECRET_ACCESS_KEY=hidden")
+	c.grant("keys", "get", "secrets")
 
 	var err error
 	c.origin, err = s3server.New(s3server.Config{Dir: t.TempDir(), Buckets: []string{"data"}, Wrap: func(h http.Handler) http.Handler {
@@ -186,6 +187,15 @@ func (c *cluster) mustFail(user, stdin, line, want string) {
 func (c *cluster) kubectl(line string) {
 	c.Helper()
 	c.mustRun("alice", "", "kubectl -n team "+line)
+}
+
+// grant gives the controller access to one object in the namespace "team".
+func (c *cluster) grant(name, verb, resource string) {
+	c.Helper()
+	c.mustRun("admin", "", fmt.Sprintf(
+		"kubectl -n team create role %[1]s --resource-name=%[1]s --verb=%s --resource=%s", name, verb, resource))
+	c.mustRun("admin", "", fmt.Sprintf(
+		"kubectl -n team create rolebinding %[1]s --role=%[1]s --user=%s", name, controllerUser))
 }
 
 // eventually repeats a command until its output contains want.

@@ -95,6 +95,8 @@ func testLifecycle(c *cluster) {
 	c.eventually("alice", getDatasets, "cosi 0 False CredentialsUnavailable")
 	c.kubectl(`create secret generic access --from-literal=BucketInfo={"spec":{"bucketName":"data","secretS3":` +
 		`{"accessKeyID":"alice","accessSecretKey":"hidden","endpoint":"` + c.origin.URL() + `"}}}`)
+	c.mustFail("controller", "", "kubectl -n team get secret access", "forbidden")
+	c.grant("access", "get", "secrets")
 	c.eventually("alice", getDatasets, "cosi 31MiB 0 False LimitExceeded")
 
 	// The next leader frees the space and labels of a Dataset that was deleted in between.
@@ -109,8 +111,7 @@ func testLifecycle(c *cluster) {
 
 	c.put("labels/a", 1<<20)
 	c.kubectl("create serviceaccount reader")
-	c.mustRun("admin", "", "kubectl -n team create role token --verb=create --resource=serviceaccounts/token --resource-name=reader")
-	c.mustRun("admin", "", "kubectl -n team create rolebinding token --role=token --serviceaccount=shardwell:shardwell-controller")
+	c.grant("reader", "create", "serviceaccounts/token")
 	c.eventually("alice", getDatasets, "token 1.0MiB 100 True Cached")
 
 	c.check(c.daemons[1].Process.Kill())

@@ -32,6 +32,23 @@ func datasetVolume(name, fields string) string {
 	return fmt.Sprintf("{name: data, csi: {driver: csi.shardwell.io, volumeAttributes: {dataset: %s}, %s}}", name, fields)
 }
 
+// grantSecret lets a component of the chart get a Secret in the namespace users.
+func grantSecret(t *testing.T, name, component string) {
+	t.Helper()
+	apply(t, fmt.Sprintf(`
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: %[1]s-%[2]s}
+rules: [{apiGroups: [""], resources: [secrets], resourceNames: [%[1]s], verbs: [get]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: %[1]s-%[2]s}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: %[1]s-%[2]s}
+subjects: [{kind: ServiceAccount, name: shardwell-%[2]s, namespace: %[3]s}]
+`, name, component, system), "-n", users)
+}
+
 // A user with one namespace warms a private bucket and reads it on both nodes, through an inline
 // volume and a claim. The origin sends one copy.
 func TestDataset(t *testing.T) {
@@ -40,6 +57,7 @@ func TestDataset(t *testing.T) {
 	private := privateBucket(t, name)
 	f := putIn(t, private, name, n, size)
 	allow(t, private, "first")
+	grantSecret(t, name, "controller")
 	dataset := datasetYAML(private, name, "credentials: {secretName: corpus}, warm: {pin: true}")
 	apply(t, secret(name, "first", accounts["first"])+"---"+dataset, asUser)
 	kubectl(t, asUser, "-n", users, "wait", "--for=condition=Ready", "dataset/"+name, "--timeout="+waitTimeout.String())
@@ -49,6 +67,7 @@ func TestDataset(t *testing.T) {
 		t.Errorf("kubectl get lacks the size, percentage or readiness:\n%s", table)
 	}
 
+	grantSecret(t, name, "volumes")
 	c := claim{name: name, class: "shardwell-secret", annotations: "shardwell.io/dataset: corpus, shardwell.io/secret: corpus"}
 	apply(t, c.yaml(), asUser)
 	runPods(t, slices.Concat(
@@ -94,6 +113,7 @@ func TestCOSISecret(t *testing.T) {
 	private := privateBucket(t, "cosi")
 	f := putIn(t, private, "cosi", 2, 1<<20)
 	allow(t, private, "second")
+	grantSecret(t, "cosi", "controller")
 	apply(t, fmt.Sprintf(`
 apiVersion: v1
 kind: Secret

@@ -26,7 +26,6 @@ csi:
 controller:
   verifyInterval: 2s
   labelNodes: true
-  readSecrets: true
   namespaceLimits: {users: 128Mi}
   snapshotter: {enabled: true}
   nodeSelector: {kubernetes.io/hostname: node-2}
