@@ -66,8 +66,9 @@ release: cross-build ## Build archives for ARCHES, the chart and the Python whee
 demo: build ## Run a training job with and without Shardwell; DEMO_FLAGS=--keep leaves the nodes running
 	go -C e2e/demo run . --shardwell $(CURDIR)/bin/shardwell --check $(DEMO_FLAGS)
 
-docs: ## Regenerate docs/reference from the code
+docs: ## Regenerate docs/reference from the code, and the benchmark page from its results
 	go test -count=1 -run TestReferenceDocs ./cmd/shardwell -update
+	go -C e2e run ./plot ../docs
 
 manifests: ## Regenerate deploy/manifests from the chart
 	go -C e2e/kubernetes run ./manifests
@@ -216,6 +217,12 @@ e2e-programs: e2e-setup ## Compare 200 random programs on a writable mount with 
 bench-training: e2e-setup ## A WebDataset job, a capped restore and column queries (needs micromamba)
 	./e2e/frameworks/setup && ./e2e/baselines/setup
 	$(E2E_GO) -C e2e run ./bench -rounds 3 -run '^training' $(BENCH_FLAGS)
+
+bench-page: e2e-setup ## Measure for about 40 minutes and regenerate docs/benchmarks.md (needs micromamba)
+	./e2e/frameworks/setup && ./e2e/baselines/setup
+	SHARDWELL_BIN=$(CURDIR)/bin/shardwell e2e/plot/measure >bin/results.jsonl
+	mv bin/results.jsonl docs/
+	go -C e2e run ./plot ../docs
 
 # The binary of a commit, by its full hash.
 BUILDS := $(CURDIR)/.cache/builds

@@ -6,72 +6,58 @@ import (
 	"html"
 )
 
-// clientLabels holds the display names that differ from the names in measures.
-var clientLabels = map[string]string{
-	"shardwell": "Shardwell", "rclone_mount": "rclone mount", "runai_streamer": "Run:ai Model Streamer",
-}
+// highlighted is the label of the bar that has a color.
+const highlighted = "Shardwell"
 
-// A bar is the result of one client.
-type bar struct {
-	label, detail string
-	seconds       float64
-}
-
-// A panel compares clients on one workload. It has at least one bar, and the fastest comes first.
-type panel struct {
-	title string
-	bars  []bar
-}
-
-// A chart is a row of panels under a title. Widths are in pixels.
-type chart struct {
-	title                  string
-	panelWidth, labelWidth int
-}
-
-// Dimensions that all charts share, in pixels.
+// Dimensions in pixels.
 const (
-	headerHeight = 60
+	headerHeight = 64
 	rowHeight    = 32
-	valueWidth   = 70
+	panelWidth   = 300
+	labelWidth   = 108
+	valueWidth   = 56
 )
 
-// draw renders the panels as SVG. Each has its own linear scale, which starts at zero.
-func (c chart) draw(panels ...panel) []byte {
-	rows := 0
-	for _, p := range panels {
-		rows = max(rows, len(p.bars))
-	}
+type bar struct {
+	label string
+	value float64
+}
+
+// A panel compares systems on a linear scale that starts at zero.
+type panel struct {
+	title  string
+	format string  // of a value
+	scale  float64 // the value of a bar of full length
+	bars   []bar
+}
+
+// draw renders a row of panels, which have equally many bars, as SVG.
+func draw(title string, panels ...panel) []byte {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %[1]d %[2]d" width="%[1]d" height="%[2]d"`+
 		` font-family="sans-serif" font-size="13">
 <rect width="%[1]d" height="%[2]d" fill="white"/>
 <text x="16" y="24" font-weight="bold">%[3]s</text>
-`, c.panelWidth*len(panels), headerHeight+rowHeight*rows, html.EscapeString(c.title))
+`, panelWidth*len(panels), headerHeight+rowHeight*len(panels[0].bars), html.EscapeString(title))
 	for i, p := range panels {
-		c.drawPanel(&b, p, i*c.panelWidth)
+		p.draw(&b, i*panelWidth)
 	}
 	b.WriteString("</svg>\n")
 	return b.Bytes()
 }
 
-func (c chart) drawPanel(b *bytes.Buffer, p panel, left int) {
-	fmt.Fprintf(b, `<text x="%d" y="48">%s</text>`+"\n", left+16, html.EscapeString(p.title))
-	x := left + c.labelWidth
-	longest := float64(c.panelWidth - c.labelWidth - valueWidth)
+func (p panel) draw(b *bytes.Buffer, left int) {
+	fmt.Fprintf(b, `<text x="%d" y="52">%s</text>`+"\n", left+16, html.EscapeString(p.title))
+	x := left + labelWidth
 	for i, r := range p.bars {
 		y := headerHeight + i*rowHeight
-		length := longest * r.seconds / p.bars[len(p.bars)-1].seconds
+		length := int((panelWidth - labelWidth - valueWidth) * r.value / p.scale)
 		fill := "#888888"
-		if r.label == clientLabels["shardwell"] {
+		if r.label == highlighted {
 			fill = "#0058a8"
 		}
-		decimals := 1
-		if r.seconds < 1 {
-			decimals = 2
-		}
 		fmt.Fprintf(b, `<text x="%d" y="%d" text-anchor="end">%s</text>`, x-8, y+15, html.EscapeString(r.label))
-		fmt.Fprintf(b, `<rect x="%d" y="%d" width="%.1f" height="22" fill="%s"/>`, x, y, length, fill)
-		fmt.Fprintf(b, `<text x="%.1f" y="%d">%.*f s</text>`+"\n", float64(x)+length+8, y+15, decimals, r.seconds)
+		fmt.Fprintf(b, `<rect x="%d" y="%d" width="%d" height="22" fill="%s"/>`, x, y, max(1, length), fill)
+		fmt.Fprintf(b, `<text x="%d" y="%d">%s</text>`+"\n", x+length+8, y+15, fmt.Sprintf(p.format, r.value))
 	}
 }

@@ -1,55 +1,39 @@
-// Command plot draws the results of a benchmark as bars, and prints the values as a table.
+// Command plot generates the benchmark page and its charts from the output of bench.
 //
-//	go -C e2e run ./bench -run '^(clients|coldMounts)$' >lines
-//	go -C e2e run ./plot -bench clients -svg ../docs/clients.svg <lines
-//	go -C e2e run ./plot -bench coldMounts -svg ../docs/mounts.svg <lines
+// It reads results.jsonl in the given directory of documents, and writes benchmarks.md and images/*.svg there.
+// "make bench-page" measures and then runs it.
 package main
 
 import (
-	"encoding/json"
-	"flag"
 	"fmt"
-	"io"
 	"os"
+	"path/filepath"
 )
 
-// plots holds the plot function of each benchmark.
-var plots = map[string]func(in io.Reader, out io.Writer, svg string) error{
-	"clients":    plotClients,
-	"coldMounts": plotMounts,
-}
-
 func main() {
-	bench := flag.String("bench", "", "benchmark to draw: clients or coldMounts")
-	svg := flag.String("svg", "", "file to write the drawing to")
-	flag.Parse()
-	plot := plots[*bench]
-	if plot == nil || *svg == "" || flag.NArg() > 0 {
-		fmt.Fprintln(os.Stderr, "usage: plot -bench clients|coldMounts -svg FILE <LINES")
+	if len(os.Args) != 2 {
+		fmt.Fprintln(os.Stderr, "usage: plot DOCS_DIRECTORY")
 		os.Exit(2)
 	}
-	if err := plot(os.Stdin, os.Stdout, *svg); err != nil {
+	if err := run(os.Args[1]); err != nil {
 		fmt.Fprintln(os.Stderr, "plot:", err)
 		os.Exit(1)
 	}
 }
 
-// A line is one measure printed by bench.
-type line struct {
-	Measure  string          `json:"measure"`
-	Value    float64         `json:"value"`
-	Evidence json.RawMessage `json:"evidence"`
-	Detail   string          `json:"detail"`
-}
-
-func readLines(in io.Reader) ([]line, error) {
-	var lines []line
-	for d := json.NewDecoder(in); d.More(); {
-		var l line
-		if err := d.Decode(&l); err != nil {
-			return nil, fmt.Errorf("line %d is not bench output: %w", len(lines)+1, err)
-		}
-		lines = append(lines, l)
+func run(docs string) error {
+	r, err := readResults(docs)
+	if err != nil {
+		return err
 	}
-	return lines, nil
+	files, err := r.render()
+	if err != nil {
+		return err
+	}
+	for name, content := range files {
+		if err := os.WriteFile(filepath.Join(docs, name), content, 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -1,0 +1,149 @@
+package main
+
+import (
+	"bytes"
+	_ "embed"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"text/template"
+)
+
+//go:embed benchmarks.tmpl
+var pageTemplate string
+
+// systems holds the names that bench uses, and their labels.
+var systems = []struct{ name, label string }{
+	{"local", "Local disk"}, {"direct", "No cache"}, {"rclone", "rclone mount"}, {"shardwell", highlighted},
+}
+
+// A line is one measure printed by bench.
+type line struct {
+	Measure string
+	Value   float64
+	Samples []float64
+	Detail  string
+}
+
+// results holds the lines of one run. The template calls its exported methods.
+type results struct {
+	lines   []line
+	missing error // the lookups that have failed
+}
+
+func readResults(docs string) (*results, error) {
+	path := filepath.Join(docs, "results.jsonl")
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	r := &results{}
+	for d := json.NewDecoder(bytes.NewReader(data)); d.More(); {
+		var l line
+		if err := d.Decode(&l); err != nil {
+			return nil, fmt.Errorf("%s: line %d is not output of bench: %w", path, len(r.lines)+1, err)
+		}
+		r.lines = append(r.lines, l)
+	}
+	return r, nil
+}
+
+// Find returns the first line of a measure whose detail starts with prefix.
+func (r *results) Find(measure, prefix string) line {
+	for _, l := range r.lines {
+		if l.Measure == measure && strings.HasPrefix(l.Detail, prefix) {
+			return l
+		}
+	}
+	r.missing = errors.Join(r.missing, fmt.Errorf("the results lack %s %q; run make bench-page", measure, prefix))
+	return line{Samples: []float64{0}}
+}
+
+func (r *results) utilization(row, system string, epoch int) float64 {
+	return r.Find("utilization", fmt.Sprintf("%s, %s, epoch %d", row, system, epoch)).Value
+}
+
+// Epochs lists the utilization in the first n epochs.
+func (r *results) Epochs(row, system string, n int) string {
+	var values []string
+	for epoch := range n {
+		values = append(values, fmt.Sprintf("%.2f", r.utilization(row, system, epoch+1)))
+	}
+	return strings.Join(values, ", ")
+}
+
+// Row returns a table cell for each system.
+func (r *results) Row(row string) string {
+	cells := []string{
+		r.Epochs(row, "local", 1), r.Epochs(row, "direct", 1), r.Epochs(row, "rclone", 1), r.Epochs(row, "shardwell", 3),
+	}
+	return strings.Join(cells, " | ")
+}
+
+// AtLeast returns two table cells: a measure, in bold if it is below the target, and the target.
+func (r *results) AtLeast(measure string, target float64) string {
+	l := r.Find(measure, "")
+	return fmt.Sprintf("%s | ≥ %g", l.cell(l.Value < target), target)
+}
+
+// AtMost is like AtLeast for an upper bound.
+func (r *results) AtMost(measure string, target float64) string {
+	l := r.Find(measure, "")
+	return fmt.Sprintf("%s | ≤ %g", l.cell(l.Value > target), target)
+}
+
+func (l line) cell(missed bool) string {
+	text := fmt.Sprintf("%.3f", l.Value)
+	if missed {
+		text = "**" + text + "**"
+	}
+	if len(l.Samples) > 1 {
+		text += fmt.Sprintf(" (%.2f to %.2f)", slices.Min(l.Samples), slices.Max(l.Samples))
+	}
+	return text
+}
+
+// epochPanel compares systems in one epoch. The only epoch of a system without a cache stands for all.
+func (r *results) epochPanel(title, row string, epoch int) panel {
+	p := panel{title: title, format: "%.0f%%", scale: 100}
+	for _, s := range systems {
+		measured := epoch
+		if s.name == "local" || s.name == "direct" {
+			measured = 1
+		}
+		p.bars = append(p.bars, bar{s.label, 100 * r.utilization(row, s.name, measured)})
+	}
+	return p
+}
+
+func (r *results) restorePanel() panel {
+	p := panel{title: "Time to restore a checkpoint on all nodes", format: "%.1f s"}
+	for _, s := range systems {
+		seconds := r.Find("restore_s", s.name).Value
+		p.bars = append(p.bars, bar{s.label, seconds})
+		p.scale = max(p.scale, seconds)
+	}
+	return p
+}
+
+// render returns the generated files by their paths among the documents. It fails if a measure is missing.
+func (r *results) render() (map[string][]byte, error) {
+	var page bytes.Buffer
+	err := template.Must(template.New("page").Parse(pageTemplate)).Execute(&page, r)
+	files := map[string][]byte{
+		"benchmarks.md": page.Bytes(),
+		"images/results.svg": draw("A job on four nodes consumes 80 MB/s, and its bucket delivers 40 MB/s",
+			r.epochPanel("Accelerator utilization, first epoch", "cap40", 1),
+			r.epochPanel("Accelerator utilization, second epoch", "cap40", 2),
+			r.restorePanel()),
+		"images/first-epoch.svg": draw("Accelerator utilization in the first epoch, with empty caches",
+			r.epochPanel("A bucket without limits", "unlimited", 1),
+			r.epochPanel("5% of requests take 1.5 s longer", "tail", 1),
+			r.epochPanel("6 MB/s per response", "slow", 1)),
+	}
+	return files, errors.Join(err, r.missing)
+}
