@@ -255,7 +255,7 @@ func TestTableIsIndependentOfHistory(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		members, _ := weighted(170, 3) // enough for every change to update the library's ring
 		tables := []*Table{mustBuild(t, nil, members)}
-		library := tables[0].assigner.ring
+		upToDate := true // a table that reuses an earlier placement leaves the library's ring behind
 		for step := range 5 {
 			i := rapid.IntRange(0, len(members)-1).Draw(rt, "member")
 			weight := rapid.IntRange(1, 3).Draw(rt, "weight")
@@ -268,15 +268,18 @@ func TestTableIsIndependentOfHistory(t *testing.T) {
 				members[i].Weight = weight
 			}
 			prev := tables[rapid.IntRange(0, step).Draw(rt, "previous table")]
-			tables = append(tables, mustBuild(t, prev, members))
+			library := prev.assigner.ring
+			next := mustBuild(t, prev, members)
+			if upToDate && next.assigner.ring != library {
+				rt.Fatal("a small change built a new ring")
+			}
+			upToDate = next.place != prev.place
+			tables = append(tables, next)
 		}
 		last := tables[len(tables)-1]
 		shuffled := rapid.Permutation(members).Draw(rt, "order")
 		if d := difference(last, mustBuild(t, nil, shuffled)); d != "" {
 			rt.Fatal(d)
-		}
-		if last.assigner.ring != library {
-			rt.Fatal("a small change built a new ring")
 		}
 	})
 }
