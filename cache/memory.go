@@ -62,10 +62,10 @@ func (c *Cache) PolicyChanged() {
 // trimInterval outlasts the pauses of a running job, for which using memory again would cost page faults.
 const trimInterval = 15 * time.Second
 
-// Run returns unused memory to the system until ctx is done. Blocks stay in memory only if no disk takes them.
+// Run returns unused memory to the system until ctx is done. Only a node without disks keeps its blocks.
 func (c *Cache) Run(ctx context.Context) {
 	for backoff.Sleep(ctx, trimInterval) == nil {
-		if c.cfg.Disk != nil && !c.diskRejected.Load() && !c.diskDown.Load() {
+		if c.cfg.Disk != nil {
 			c.pages.dropIfIdle()
 		}
 		c.cfg.Arena.Trim()

@@ -79,20 +79,22 @@ func TestReadOnceEndsWhenAReaderGoesBack(t *testing.T) {
 	}
 }
 
-func TestIdleCacheKeepsOnlyWhatNoDiskTakes(t *testing.T) {
-	for _, full := range []bool{false, true} {
+// A rejected write may concern only one tenant's quota, and must not keep the node's memory in use.
+func TestIdleCacheReleasesBlocks(t *testing.T) {
+	for _, disk := range []string{"working", "full", "failed"} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newFixture(t, 64, nil)
 			defer r.shutdown(t)
-			r.tier.full = full
+			r.tier.full = disk == "full"
+			r.tier.noAcquire = disk == "failed"
 			go r.Run(t.Context())
 			obj, data := r.put("k", chunkBytes)
 			f := r.open(t, obj)
 			defer f.Close()
 			wantRead(t, f, data, 0, 1)
 			time.Sleep(2*trimInterval + time.Second)
-			if n := r.arena.InUse(); n > 0 != full {
-				t.Errorf("disk full is %v: %d buffers in use", full, n)
+			if n := r.arena.InUse(); n > 0 {
+				t.Errorf("%s disk: %d buffers in use", disk, n)
 			}
 		})
 	}
