@@ -54,6 +54,11 @@ func (s *source) requestBlocks() uint32 {
 	return s.maxBlocks
 }
 
+// isFast reports whether a response is known to deliver a chunk in half of maxBodyTime.
+func (s *source) isFast() bool {
+	return s.interval.value > 0 && time.Duration(s.maxBlocks)*s.interval.value < maxBodyTime/2
+}
+
 // firstByte returns the latency without the transfer of the first block.
 func (s *source) firstByte() time.Duration { return max(0, s.latency.value-s.interval.value) }
 
@@ -93,7 +98,16 @@ func (s *source) measureSpeed(r *Stream) {
 		// A burst from a socket buffer, or from a peer that combines several responses, must not end the split.
 		interval = max(interval, s.direct.value)
 	}
-	s.interval.add(r.last, interval, r.quiet || s.requestTime(interval) > 2*s.queueTime())
+	s.interval.add(r.last, interval, r.quiet || s.exceedsQueue(interval))
+	s.updateSplit()
+}
+
+// exceedsQueue reports whether blocks at the given interval are slower than the window's own queue can explain.
+func (s *source) exceedsQueue(interval time.Duration) bool {
+	return s.requestTime(interval) > 2*s.queueTime()
+}
+
+func (s *source) updateSplit() {
 	chunkTime := time.Duration(s.maxBlocks) * s.interval.value
 	s.split = chunkTime > maxChunkTime || s.split && chunkTime > maxChunkTime/2
 }
@@ -102,6 +116,10 @@ func (s *source) measureSpeed(r *Stream) {
 func (s *source) measureDirect(r *Stream) {
 	body := r.last.Sub(r.start) - s.firstByte()
 	s.direct.add(r.last, body/time.Duration(r.blocks), true)
+	if s.exceedsQueue(s.direct.value) { // the faster samples were blocks that had piled up at a peer
+		s.interval = best{value: s.direct.value}
+		s.updateSplit()
+	}
 }
 
 // A best follows the shortest of recent durations. The zero value has seen none.

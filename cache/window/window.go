@@ -20,6 +20,9 @@ import (
 const MinRequests = 3
 
 const (
+	// initialRequests is the smallest window once a response from the origin was fast, until the link has been
+	// full. A first download thus need not wait for the end of a round.
+	initialRequests = 8
 	// assumedBandwidth, in bytes per second, applies until a link has been full. It is about 10 Gbit/s,
 	// the slowest link of a server.
 	assumedBandwidth = 1e9
@@ -135,6 +138,9 @@ func (w *Window) Charge(blocks uint32) int64 { return int64(min(blocks, w.slowes
 func (w *Window) Blocks() int64 {
 	s := w.slowest()
 	requests := max(MinRequests, w.relayRequests())
+	if w.fullAt.IsZero() && s == &w.uncached && s.isFast() {
+		requests = max(requests, initialRequests)
+	}
 	return max(requests*int64(s.bodyBlocks()), int64(w.rate*s.queueTime().Seconds()))
 }
 

@@ -160,6 +160,33 @@ func TestSlowOriginIsRemembered(t *testing.T) {
 	}
 }
 
+// A new node first restores a model, most of which relays pass on faster than the origin sends it.
+func TestSlowOriginOverridesFastPeers(t *testing.T) {
+	for _, stream := range []float64{3e6, 5e6, 7e6} {
+		s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
+		for _, s.throughPeer = range []bool{true, false, true} {
+			p := path{20e9, stream, 50 * time.Millisecond}
+			if s.throughPeer {
+				p.stream = 200e6
+			}
+			s.transfer(p, 2*chunkBytes)
+		}
+		if got := s.UncachedRequestBlocks() * blockBytes; got > chunkBytes/4 {
+			t.Errorf("requests of %d bytes at %g bytes/s per response, want at most %d", got, stream, chunkBytes/4)
+		}
+	}
+}
+
+func TestWindowOpensAfterOneFastResponse(t *testing.T) {
+	for stream, want := range map[float64]int64{80e6: initialRequests, 30e6: MinRequests} {
+		s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
+		s.transfer(path{20e9, stream, 50 * time.Millisecond}, (1+minSampleBlocks)*blockBytes)
+		if got := s.Conditions(s.now).Requests; got != want {
+			t.Errorf("%d requests at %g bytes/s per response, want %d", got, stream, want)
+		}
+	}
+}
+
 // observeRound runs n concurrent requests of one block that each take d, and returns their end.
 func observeRound(w *Window, now time.Time, n int, d time.Duration, route chunk.Route) time.Time {
 	streams := make([]Stream, n)
