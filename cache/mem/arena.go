@@ -38,7 +38,7 @@ type Arena struct {
 
 	// Counts of the buffers at the bottom of free.
 	unused  int // since the latest Trim
-	trimmed int // not resident
+	trimmed int // released to the system
 }
 
 // A waiter is a blocked Get. Its channel is buffered so that Put does not block.
@@ -199,6 +199,11 @@ func (a *Arena) Put(b []byte) {
 
 // Trim returns to the system the memory of the buffers that have been free since the previous call.
 func (a *Arena) Trim() {
+	a.mu.Lock()
+	if a.trimmed < a.unused {
+		a.trimmed = 0 // the huge pages of the buffers that were in use may have made trimmed ones resident
+	}
+	a.mu.Unlock()
 	for more := true; more; {
 		more = a.trimOne()
 	}

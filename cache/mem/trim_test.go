@@ -37,3 +37,20 @@ func TestTrim(t *testing.T) {
 		}
 	}
 }
+
+// A huge page makes the neighbors of a used buffer resident too.
+func TestTrimReleasesNeighbors(t *testing.T) {
+	a, err := New(64<<10, 1<<20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	used := a.TryGet()
+	neighbor := a.buf(1)
+	neighbor[0] = 1
+	a.Put(used)
+	a.Trim()
+	a.Trim()
+	if neighbor[0] != 0 {
+		t.Error("a buffer that was never allocated is still resident")
+	}
+}
