@@ -39,7 +39,7 @@ func (r *Reader) ExpectRead() (off, n int64) {
 	}
 	c := r.conditions()
 	r.meter.Consume(time.Now(), 0, c) // the caller's wait counts as the reader's
-	streamed := r.kind == kindShard || r.mode == Whole || follows && !r.kind.hasLayout()
+	streamed := r.mode == Whole || follows && !r.kind.hasLayout()
 	if streamed && r.speculates() {
 		r.group.ExpectStream(r.name, size, r.file)
 		r.submit(span{n: min(size, c.RequestBytes, r.group.share())})

@@ -118,14 +118,21 @@ func TestPartOfAShardIsKeptFromItsSecondRead(t *testing.T) {
 	})
 }
 
-// Fetching the expected range early adds no request to a stream, and one block to any other reader.
+// Fetching the expected range early adds no request to a file that follows one read in full, and one block to any
+// other. A name does not show whether the reader wants more than the header.
 func TestExpectedReadIsTheFirstRequest(t *testing.T) {
 	withGroup(t, func(t *testing.T, g *Group, r *rand.Rand) {
 		size := (2 + r.Int64N(4)) * stepBytes
 		for _, tt := range []struct {
 			name       string
 			off, bytes int64
-		}{{"7.tar", 0, stepBytes}, {"1.rec", 0, block}, {"2.rec", 0, stepBytes}, {"t.parquet", size - 1, block}} {
+		}{
+			{"3.tar", 0, block},
+			{"7.tar", 0, stepBytes},
+			{"1.rec", 0, block},
+			{"2.rec", 0, stepBytes},
+			{"t.parquet", size - 1, block},
+		} {
 			f := openCold(g, tt.name, &fakeFile{size: size})
 			f.Prefetch(f.reader.ExpectRead())
 			if f.requests != 1 || f.bytes() != tt.bytes || !f.fetched[tt.off/block] || f.once != (tt.name == "7.tar") {
