@@ -21,7 +21,9 @@ const (
 	firstLatency = 100 * time.Millisecond
 	// minBodyHedge is higher still, because a full link delays bodies, and repeating one adds to its load.
 	minBodyHedge = 500 * time.Millisecond
-	// bodyHedgeCost is how many hedges a repeated body counts as, for the same reason.
+	// firstBodyHedge is the silence after which a body is late while the speed of bodies is unknown.
+	firstBodyHedge = 2 * time.Second
+	// bodyHedgeCost is how many hedges a repeated body counts as, because of that load.
 	bodyHedgeCost = 4
 	// bodyStepBytes is the amount of a response body whose transfer time is one latency sample.
 	bodyStepBytes = 1 << 20
@@ -252,15 +254,17 @@ func (b *hedgedBody) timedRead(p []byte) (int, error) {
 		latency = &s.tail
 	}
 	delay, known := latency.Delay(1)
+	lateAfter := firstBodyHedge
 	if known {
-		timer := time.AfterFunc(max(delay, minBodyHedge)-b.stepTime, func() {
-			if !b.late.Load() && s.throttle.Spend(bodyHedgeCost) {
-				b.late.Store(true)
-				cancel()
-			}
-		})
-		defer timer.Stop()
+		lateAfter = max(delay, minBodyHedge) - b.stepTime
 	}
+	timer := time.AfterFunc(lateAfter, func() {
+		if !b.late.Load() && s.throttle.Spend(bodyHedgeCost) {
+			b.late.Store(true)
+			cancel()
+		}
+	})
+	defer timer.Stop()
 	limit := backoff.Exponential(s.stuckAfter(delay), s.timeout, b.stalls)
 	if limit < s.timeout { // otherwise the store's stall timeout ends the request
 		b.stuck.Reset(limit)

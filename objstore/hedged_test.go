@@ -134,24 +134,30 @@ func TestSlowRequestHasTheWholeTimeout(t *testing.T) {
 	}
 }
 
-// Without latency samples a stuck request is repeated after a fifth of the timeout, and with them much
+// Without latency samples a stuck request is repeated after 2 s or a fifth of the timeout, and with them
 // sooner, whatever the size of its body.
 func TestStuckRequestIsRepeated(t *testing.T) {
-	const timeout = 50 * time.Second
 	for _, size := range []int{100, 300 << 10, 3 << 20} {
-		for samples, want := range map[int]time.Duration{0: timeout / 5, 10: time.Second} {
+		for _, tt := range []struct {
+			samples       int
+			timeout, want time.Duration
+		}{
+			{0, time.Minute, 2 * time.Second},
+			{0, 5 * time.Second, time.Second},
+			{10, time.Minute, time.Second},
+		} {
 			for _, inBody := range []bool{false, true} {
 				synctest.Test(t, func(t *testing.T) {
 					m, _, info, data := object(size)
 					origin := &stallingStore{Store: m}
-					s := objstore.NewHedger(timeout).Wrap(origin, objstore.Bucket{})
+					s := objstore.NewHedger(tt.timeout).Wrap(origin, objstore.Bucket{})
 					stalls := &origin.headers
 					if inBody {
 						stalls = &origin.bodies
 					}
 					start := time.Now()
-					for i := range samples + 1 {
-						if i == samples {
+					for i := range tt.samples + 1 {
+						if i == tt.samples {
 							stalls.Store(1)
 						}
 						got, err := readAll(t.Context(), s, info, 0, info.Size)
@@ -159,8 +165,8 @@ func TestStuckRequestIsRepeated(t *testing.T) {
 							t.Fatalf("wrong data, error %v", err)
 						}
 					}
-					if took := time.Since(start); took > want {
-						t.Errorf("%d bytes, %d samples, stuck in body %v: took %v, want %v", size, samples, inBody, took, want)
+					if took := time.Since(start); took > tt.want {
+						t.Errorf("%d bytes, %+v, stuck in body %v: took %v", size, tt, inBody, took)
 					}
 				})
 			}
