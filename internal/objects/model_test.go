@@ -68,7 +68,7 @@ type tally struct {
 func TestRandomHistories(t *testing.T) {
 	count := *histories
 	if count == 0 {
-		count = 20
+		count = shorttest.Seeds(20)
 	}
 	seed := *firstSeed
 	if seed == 0 {
@@ -76,7 +76,7 @@ func TestRandomHistories(t *testing.T) {
 	}
 	t.Logf("-seed %d", seed)
 	var sum tally
-	for i := range uint64(shorttest.Seeds(count)) {
+	for i := range uint64(count) {
 		runHistory(t, seed+i, noDefect, &sum)
 	}
 	for _, problem := range slices.Concat(sum.wrong, sum.needless) {
