@@ -101,6 +101,8 @@ type Group struct {
 	self      netip.AddrPort
 	stats     Stats
 	settled   chan struct{} // closed by changeLoop
+	// seedCount is [SeedState].Asked of the round in progress. The node proceeds before the first round ends.
+	seedCount atomic.Int64
 
 	mu      sync.Mutex
 	own     Record // the advertised record

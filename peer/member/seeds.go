@@ -72,6 +72,7 @@ func (g *Group) contactSeeds(
 	now := time.Now()
 	maps.DeleteFunc(cooldown, func(_ netip.AddrPort, t time.Time) bool { return !now.Before(t) })
 	names := g.resolveSeeds(ctx)
+	g.seedCount.Store(int64(g.countSeeds(names, nil).Asked))
 	addrs := slices.DeleteFunc(g.missing(names), func(a netip.AddrPort) bool { return now.Before(cooldown[a]) })
 	missing = len(addrs)
 	rand.Shuffle(missing, func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
@@ -99,7 +100,10 @@ func (g *Group) contactSeeds(
 			cooldown[a] = now.Add(seedCooldown)
 		}
 	}
-	g.countSeeds(names, cooldown)
+	state := g.countSeeds(names, cooldown)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.seeds = state
 	return contacted, missing
 }
 
@@ -120,8 +124,8 @@ func (g *Group) Seeds() SeedState {
 	return g.seeds
 }
 
-// countSeeds updates g.seeds. answered holds the addresses that responded recently.
-func (g *Group) countSeeds(names []seedName, answered map[netip.AddrPort]time.Time) {
+// countSeeds summarizes names. answered holds the addresses that responded recently.
+func (g *Group) countSeeds(names []seedName, answered map[netip.AddrPort]time.Time) SeedState {
 	members := map[netip.AddrPort]bool{}
 	for _, m := range g.Members() {
 		members[m.Addr] = m.State != Down
@@ -143,9 +147,7 @@ func (g *Group) countSeeds(names []seedName, answered map[netip.AddrPort]time.Ti
 			}
 		}
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.seeds = s
+	return s
 }
 
 // logSeedState logs when the node becomes isolated and when it recovers. late reports whether the

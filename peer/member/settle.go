@@ -37,7 +37,7 @@ func (g *Group) Settled() <-chan struct{} { return g.settled }
 // attempt to join.
 func (g *Group) isSettled(contact, now time.Time) bool {
 	arrivals := g.view.arrivals(contact)
-	size := 1 + max(len(arrivals), g.Seeds().Asked) // seeds that are not members yet may be starting
+	size := 1 + max(len(arrivals), int(g.seedCount.Load())) // seeds that are not members yet may be starting
 	return now.Sub(contact) >= MaxSettleTime || !now.Before(SettledAt(arrivals, size))
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -66,6 +67,29 @@ func TestNodesThatStartTogetherSettleOnTheWholeCluster(t *testing.T) {
 		}
 		if wait := time.Since(lastStart); wait > MaxSettleTime/2 {
 			t.Errorf("the last node settled %v after the last start", wait)
+		}
+	})
+}
+
+// A node proceeds at the first answer of a seed, while its other contacts may still be pending.
+func TestPendingSeedsCountAsStarting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		defer c.stopAll()
+		start := time.Now()
+		c.add("first")
+		cfg := c.config("second")
+		silent := []netip.AddrPort{c.net.Addr(), c.net.Addr()}
+		c.net.Partition(func(_, to netip.AddrPort) bool { return slices.Contains(silent, to) })
+		for _, addr := range silent {
+			cfg.Join = append(cfg.Join, addr.String())
+		}
+		time.Sleep(2 * quietPerDoubling) // enough for a cluster of two
+		second := c.start(cfg, c.net.Addr())
+		c.nodes = append(c.nodes, second)
+		<-second.Settled()
+		if early := time.Until(SettledAt([]time.Time{start}, 4)); early > 0 {
+			t.Errorf("settled %v too early for a cluster of four", early)
 		}
 	})
 }
