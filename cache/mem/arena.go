@@ -201,7 +201,7 @@ func (a *Arena) Put(b []byte) {
 func (a *Arena) Trim() {
 	a.mu.Lock()
 	if a.trimmed < a.unused {
-		a.trimmed = 0 // the huge pages of the buffers that were in use may have made trimmed ones resident
+		a.trimmed = 0 // a huge page can make a trimmed buffer resident again when its neighbor is used
 	}
 	a.mu.Unlock()
 	for more := true; more; {

@@ -1,0 +1,46 @@
+package main
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+const docs = "../../docs"
+
+func TestPageMatchesResults(t *testing.T) {
+	r, err := readResults(docs)
+	if err != nil {
+		t.Fatal(err)
+	}
+	files, err := r.render()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range files {
+		got, err := os.ReadFile(filepath.Join(docs, name))
+		if err != nil || !bytes.Equal(got, want) {
+			t.Errorf("docs/%s is out of date (%v); run make docs", name, err)
+		}
+	}
+}
+
+func TestMissingMeasureFails(t *testing.T) {
+	if _, err := (&results{}).render(); err == nil {
+		t.Error("a page without results was accepted")
+	}
+}
+
+func TestMissedTargetIsBold(t *testing.T) {
+	r := results{lines: []line{{Measure: "m", Value: 1}}}
+	for got, want := range map[string]string{
+		r.AtLeast("m", 2):  "**1.000** | ≥ 2",
+		r.AtLeast("m", 1):  "1.000 | ≥ 1",
+		r.AtMost("m", 0.5): "**1.000** | ≤ 0.5",
+	} {
+		if got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
