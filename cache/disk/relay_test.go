@@ -18,6 +18,7 @@ import (
 // testPolicy owns objects named "own…" and alternate chunks of objects named "mix…".
 type testPolicy struct {
 	retained string // key that quotas may not evict
+	moved    string // directory whose objects now belong to another node
 
 	mu      sync.Mutex
 	classes map[string]evict.Class // by directory; the default is Protected
@@ -26,6 +27,9 @@ type testPolicy struct {
 }
 
 func (p *testPolicy) Owns(obj chunk.Object, _ chunk.ObjectID, block uint32) bool {
+	if p.moved != "" && strings.HasPrefix(obj.Key, p.moved+"/") {
+		return false
+	}
 	name := obj.Key[strings.IndexByte(obj.Key, '/')+1:]
 	return strings.HasPrefix(name, "own") || strings.HasPrefix(name, "mix") && small.ChunkOf(block)%2 == 0
 }
@@ -147,6 +151,37 @@ func TestProtectedDataIsNotEvicted(t *testing.T) {
 	d.reclaimer.work(context.Background())
 	if n := fill(t, d, "b/ownmore"); n == 0 {
 		t.Error("second dataset was not admitted after the first was unmounted")
+	}
+	checkAccounting(t, d)
+}
+
+// After a node joins, the earlier owner has the cluster's only copy of the newcomer's data. A restore must
+// not evict it, but this node's own data may.
+func TestMovedDataOutlastsCopies(t *testing.T) {
+	d, p := protectedDir(t, 128, 16)
+	before, _ := d.Capacity()
+	p.moved = "a"
+	d.PolicyChanged()
+	for i := range 60 {
+		c := newContent(fmt.Sprint("b/copy", i), 2*testBlock)
+		f := c.acquire(t, d)
+		for b := range f.Blocks() {
+			_ = f.Put(c.block(small, b))
+		}
+		f.Release()
+		d.reclaimer.work(t.Context())
+	}
+	batch := 2*d.space.read().slack.Bytes + 2*testBlock // as from idle data, in whole objects
+	if after, _ := d.Capacity(); after < before-batch {
+		t.Errorf("copies left %d of %d bytes that wait for their new owner", after, before)
+	}
+	admitted := 0
+	for round := range 30 {
+		admitted += fill(t, d, fmt.Sprint("b/own", round, "-"))
+		d.reclaimer.work(t.Context())
+	}
+	if admitted < 45 {
+		t.Errorf("%d owned objects of 2 blocks replaced the moved data in 112 blocks", admitted)
 	}
 	checkAccounting(t, d)
 }

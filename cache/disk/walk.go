@@ -198,11 +198,11 @@ func (r *reclaimer) offer(m measured, copies, owned *evict.Selection) evict.Clas
 		}
 		c.Class, c.Rank = p.Classify(obj, c.ID)
 		if c.Class > evict.Stale && !hasCopies && !r.ownsAny(obj, c.ID) {
-			c.Class = evict.Copy // ownership has moved
+			c.Class = evict.Copy // ownership has moved, but the data may not have, so only owned data replaces it
 		}
 	}
 	owned.Offer(c)
-	if c.Class <= evict.Copy { // counted as owned, so evicting it relieves either shortage
+	if c.Class <= evict.Stale { // counted as owned, so evicting it relieves either shortage
 		copies.Offer(c)
 	}
 	return c.Class
