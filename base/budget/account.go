@@ -252,6 +252,9 @@ func (a *Account) resize(used, minimum int64) bool {
 		return false
 	}
 	a.apply(used, minimum)
+	if r := a.pool.refused; a.kind != cached && r.tenant == a.group.tenant && growth >= r.amount {
+		a.pool.refused = refusal{} // the caches have made room
+	}
 	a.signalIfCrowded()
 	return true
 }

@@ -167,6 +167,24 @@ func TestCachesGiveWay(t *testing.T) {
 	})
 }
 
+func TestCachesMakeRoomForAChargeOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := limited(1600)
+		cache := b.Open(Admin).Cache(Memory)
+		fill(cache)
+		user := b.Open(Admin).Account(Memory)
+		for !user.Charge(1200) {
+			cache.Release(1)
+		}
+		for cache.ShouldShrink() {
+			cache.Release(1)
+		}
+		if cache.Used() == 0 {
+			t.Error("the cache kept shrinking for a charge that had succeeded")
+		}
+	})
+}
+
 func TestOnlyCrowdedTenantsShrink(t *testing.T) {
 	b := limited(1 << 20)
 	modest := b.Open("modest").Account(Memory)
