@@ -347,7 +347,7 @@ func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progr
 	}
 	err = f.p.cfg.Transfer.Fetch(ctx, src.target(), req, func(b chunk.Block) error {
 		m.step()
-		if src.upstream != "" {
+		if src.upstream != "" || f.isRelaying() {
 			b.Route = chunk.RouteRelay
 			b.Relays = len(f.p.cfg.Members.All()) - 1
 		}
@@ -361,6 +361,10 @@ func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progr
 	})
 	return progressed, err
 }
+
+// isRelaying reports whether this node fetches as another member's relay. That may be its first sign of a
+// broadcast, because the relay of the first chunk reads that chunk from the owner.
+func (f *fetch) isRelaying() bool { return f.req.From != "" && f.req.Level >= levelRoot }
 
 // access returns the request's identity, with a fresh presigned URL if this node can sign one.
 func (f *fetch) access(ctx context.Context) chunk.Access {

@@ -60,6 +60,27 @@ func TestBroadcastSpreadsUploads(t *testing.T) {
 	})
 }
 
+// The outermost relay reads from the owner. It must still learn of the broadcast, or it would keep too few
+// chunks in flight.
+func TestRelayReportsTheBroadcast(t *testing.T) {
+	inCluster(t, 8, 1<<20, func(t *testing.T, c *cluster) {
+		relay := c.nodes[c.rootRelay(0)]
+		for _, from := range []string{"", c.rootRelay(1)} {
+			req := c.request(0)
+			req.From = from
+			err := relay.peers.Fetch(t.Context(), req, func(b chunk.Block) error {
+				if relayed := b.Route == chunk.RouteRelay && b.Relays == 7; relayed != (from != "") {
+					t.Errorf("fetch for member %q: route %v with %d relays", from, b.Route, b.Relays)
+				}
+				return nil
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+	})
+}
+
 func TestDisjointRangesUseNoRelay(t *testing.T) {
 	inCluster(t, 5, 2<<20, func(t *testing.T, c *cluster) {
 		c.setOriginDelay(time.Millisecond)
