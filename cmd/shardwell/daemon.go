@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
@@ -111,6 +112,10 @@ func (d *daemon) run(ctx context.Context, socket net.Listener) error {
 		return d.node.Run(ctx)
 	})
 	group.Go(func() error { return d.server.Run(ctx, socket) })
+	group.Go(func() error {
+		mem.TrimIdleHeap(ctx)
+		return nil
+	})
 	err := group.Wait()
 	if stoppedBy(ctx, err) {
 		return nil
