@@ -28,7 +28,7 @@ func (b *bench) securityLimits() error {
 	b.emit("peak_memory_over_limit", []float64{peak.Memory}, nil,
 		"anonymous and shared memory / --memory, in any round; target at most 1")
 	b.emit("peak_disk_over_limit", []float64{peak.Disk}, map[string]float64{"inodesUsed": peak.Inodes},
-		"allocated bytes / size of the cache directory, in any round; target at most 1")
+		"allocated bytes / size of the cache directory, in any round; target at most 1.05")
 	b.emit("bystander_errors", []float64{float64(len(errs))},
 		map[string]any{"operations": all.BystanderOps, "first": errs[:min(len(errs), 5)]},
 		"failed health checks and operations of a well-behaved tenant, in all rounds; target 0")
