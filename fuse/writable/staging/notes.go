@@ -21,9 +21,13 @@ const notesDirName = "notes"
 // prefix aborts its unfinished uploads without one.
 const maxNoteAge = 24 * time.Hour
 
+// maxLeftNotes bounds the unresolved notes that a process leaves, because no tenant is charged for them.
+const maxLeftNotes = 256
+
 // A Note tells a later process what to clean up if this one cannot, such as an unfinished upload.
 // It is not synced.
 type Note struct {
+	area  *Area
 	file  *os.File
 	space *space
 }
@@ -48,17 +52,26 @@ func (a *Area) WriteNote(tenant, topic, text string) (*Note, error) {
 	s := a.newSpace(a.Disks()[0], tenant)
 	s.files.Force(0, 1)
 	s.force(int64(len(text)))
-	return &Note{file, s}, nil
+	return &Note{a, file, s}, nil
 }
 
 // Remove deletes the note.
 func (n *Note) Remove() {
 	_ = os.Remove(n.file.Name()) // a later process then repeats the clean-up
-	n.Leave()
+	n.close()
 }
 
-// Leave leaves the note to [Area.ResolveNotes].
+// Leave leaves the note to [Area.ResolveNotes], or deletes it if 256 others are waiting.
 func (n *Note) Leave() {
+	if n.area.leftNotes.Add(1) > maxLeftNotes {
+		n.area.leftNotes.Add(-1)
+		n.Remove()
+		return
+	}
+	n.close()
+}
+
+func (n *Note) close() {
 	_ = n.file.Close() // the text has been written
 	n.space.release()
 }
@@ -66,13 +79,14 @@ func (n *Note) Leave() {
 // ResolveNotes calls resolve for each note on a topic that has been left, or whose process has ended.
 // It deletes those for which resolve succeeds, and joins the other errors.
 func (a *Area) ResolveNotes(ctx context.Context, topic string, resolve func(text string) error) error {
-	_, err := removeUnused(ctx, filepath.Join(a.Dir, notesDirName), topic+".", func(file *os.File) error {
+	resolved, err := removeUnused(ctx, filepath.Join(a.Dir, notesDirName), topic+".", func(file *os.File) error {
 		var text strings.Builder
 		if _, err := io.Copy(&text, file); err != nil {
 			return err
 		}
 		return resolve(text.String())
 	})
+	a.leftNotes.Add(-int64(resolved))
 	return err
 }
 

@@ -56,7 +56,8 @@ type Area struct {
 
 	Stats Stats
 
-	dirMu sync.Mutex // see makeDirs
+	dirMu     sync.Mutex   // see makeDirs
+	leftNotes atomic.Int64 // left minus resolved by this process
 
 	mu    sync.Mutex
 	open  map[string]int64  // number of Files by directory

@@ -252,3 +252,23 @@ func TestNotes(t *testing.T) {
 		}
 	}
 }
+
+// A tenant whose bucket refuses to abort uploads must not fill the disk with notes.
+func TestLeftNotesAreBounded(t *testing.T) {
+	area := twoDisks(t, 1<<30, 1<<30)
+	for range 2 { // resolved notes make room again
+		for range 2 * maxLeftNotes {
+			n, err := area.WriteNote("tenant", "a", "text")
+			must(t, err)
+			n.Leave()
+		}
+		left := 0
+		must(t, area.ResolveNotes(t.Context(), "a", func(string) error {
+			left++
+			return nil
+		}))
+		if left != maxLeftNotes {
+			t.Errorf("%d notes were left, want %d", left, maxLeftNotes)
+		}
+	}
+}
