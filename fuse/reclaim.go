@@ -17,7 +17,7 @@ const (
 	// obsoleteInterval is how often a mount checks whether deleted names have piled up.
 	obsoleteInterval = 5 * time.Second
 	// minObsolete is the fewest deleted or replaced records that are worth a sweep.
-	minObsolete = 4096
+	minObsolete = 512
 	// roomTimeout is how long a refused request waits for the tenant's other mounts to free memory.
 	// After a futile wait, requests fail at once for as long.
 	roomTimeout = 2 * time.Second

@@ -6,6 +6,7 @@ import (
 	"os"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -82,6 +83,29 @@ func TestNamesFollowLiveState(t *testing.T) {
 		t.Errorf("read below a held directory after a handover = %q, %v", data, err)
 	}
 	wantEntries(t, next.dir, dirs+1)
+}
+
+// A few thousand long names take a megabyte of the disk, so they go even if the tenant has space.
+func TestDeletedNamesAreFreedWithoutPressure(t *testing.T) {
+	shorttest.Skip(t)
+	const files = 2000
+	o := newOrigin()
+	o.put("kept", nil)
+	key := func(i int) string { return fmt.Sprintf("%0250d", i) }
+	for i := range files {
+		o.put(key(i), nil)
+	}
+	m := mount(t, o, func(*Config) {})
+	wantEntries(t, m.dir, files+1)
+	for i := range files {
+		o.delete(key(i))
+	}
+	if err := m.Invalidate(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	wantEntries(t, m.dir, 1)
+	time.Sleep(obsoleteInterval)
+	until(t, "the names are freed", func() bool { return m.fs.(*fileSystem).store.Records() < files/2 })
 }
 
 // A dataset may have more names than fit in memory, in many directories or in one that is never listed.
