@@ -29,6 +29,8 @@ var ErrNoNode = rpcerr.NewClass("NO_NODE", codes.Unavailable, "no node is runnin
 const (
 	maxReplyBytes = 64 << 20 // fits the status of a large cluster
 	dialTimeout   = 5 * time.Second
+	// handshakeTimeout is gRPC's default. The kernel accepts a connection long before a busy node answers it.
+	handshakeTimeout = 20 * time.Second
 )
 
 // A Client calls a [Node] through its control socket. It is safe for concurrent use.
@@ -80,7 +82,7 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 					Multiplier: 1.6,
 					MaxDelay:   time.Second,
 				},
-				MinConnectTimeout: dialTimeout,
+				MinConnectTimeout: handshakeTimeout,
 			},
 		),
 	)
