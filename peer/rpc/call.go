@@ -181,6 +181,9 @@ func (c *call) await(timeout time.Duration, step func() error) error {
 		return nil
 	}
 	defer c.cancel(nil)
+	if deadline, ok := c.ctx.Deadline(); ok && !time.Now().Before(deadline) {
+		<-c.ctx.Done() // the member can notice the deadline before the context's own timer fires
+	}
 	switch {
 	case errors.Is(err, io.EOF):
 		return io.EOF

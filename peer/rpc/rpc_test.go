@@ -113,6 +113,21 @@ func TestTimeoutAppliesToEachResponse(t *testing.T) {
 	})
 }
 
+// The member learns the deadline too, and its timer races with the caller's.
+func TestDeadlineKeepsItsCause(t *testing.T) {
+	withCluster(t, func(t *testing.T, nodes []*rpctest.Node) {
+		cause := errors.New("too late")
+		for range 2000 {
+			ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, cause)
+			err := check(ctx, nodes[0].Endpoint.Conn("n1"), "hang")
+			cancel()
+			if !errors.Is(err, cause) {
+				t.Fatalf("the call failed with %v, want %v", err, cause)
+			}
+		}
+	})
+}
+
 func TestGatherWaitsForSlowHandlersButNotFrozenMembers(t *testing.T) {
 	withCluster(t, func(t *testing.T, nodes []*rpctest.Node) {
 		nodes[2].Frozen.Store(true)
