@@ -48,29 +48,13 @@ func (b budgetDisk) Limit() (bytes, inodes int64) {
 	return limit.Bytes, limit.Inodes
 }
 
-// MakeRoom waits while copies, then owned data and then open objects are evicted. It gives up only
-// after a round that began with a new walk and no writes in progress has freed nothing.
+// MakeRoom waits until the charge fits, or fails with ENOSPC if nothing more can be evicted.
 func (b budgetDisk) MakeRoom(ctx context.Context, bytes, inodes int64) error {
 	d := b.d
-	r := &d.reclaimer
 	n := Amount{bytes, inodes}
 	d.space.addWaiting(n)
-	try := func() bool { return d.admitWaiting(n) }
-	for round := 0; ctx.Err() == nil; round++ {
-		before := d.removals()
-		if r.await(ctx, evict.NoStore, n, try) {
-			return nil
-		}
-		l := d.space.read()
-		onlyCopies := round < copyRounds && l.freeForOwned.Plus(l.relayReserve).fits(n)
-		if !onlyCopies && (r.await(ctx, evict.Pinned, n, try) || d.shrinkOpenObjects(ctx, n, try)) {
-			return nil
-		}
-		if round > 0 && !onlyCopies && !l.reserved.total.positive() && d.removals() == before {
-			break
-		}
-		r.victimsCurrent.Store(false)    // objects may have been stored or closed since the last walk
-		_ = backoff.Sleep(ctx, roomPoll) // the loop checks ctx
+	if d.awaitCharge(ctx, n) {
+		return nil
 	}
 	d.space.addWaiting(Amount{}.Minus(n))
 	if err := ctx.Err(); err != nil {
@@ -78,6 +62,48 @@ func (b budgetDisk) MakeRoom(ctx context.Context, bytes, inodes int64) error {
 	}
 	return fmt.Errorf("cache directory %s has reached its size or --min-free, and the rest is pinned or in use: %w",
 		d.cfg.Path, unix.ENOSPC)
+}
+
+// awaitCharge reports whether a waiting charge was admitted. One charge evicts at a time, and the
+// others use the rest of the batch that it frees.
+func (d *Dir) awaitCharge(ctx context.Context, n Amount) bool {
+	for !d.admitWaiting(n) {
+		if d.reclaimer.charging.TryLock() {
+			defer d.reclaimer.charging.Unlock()
+			return d.evictForCharge(ctx, n)
+		}
+		if backoff.Sleep(ctx, roomPoll) != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// evictForCharge evicts copies, then owned data and then open objects until a waiting charge is
+// admitted. It gives up only after a round that began with a new walk and no writes in progress has
+// freed nothing.
+func (d *Dir) evictForCharge(ctx context.Context, n Amount) bool {
+	r := &d.reclaimer
+	try := func() bool { return d.admitWaiting(n) }
+	for round := 0; ctx.Err() == nil; round++ {
+		before := d.removals()
+		if r.await(ctx, evict.NoStore, n, try) {
+			return true
+		}
+		l := d.space.read()
+		onlyCopies := round < copyRounds && l.freeForOwned.Plus(l.relayReserve).fits(n)
+		if !onlyCopies && (r.await(ctx, evict.Pinned, n, try) || d.shrinkOpenObjects(ctx, n, try)) {
+			return true
+		}
+		if round > 0 && !onlyCopies && !l.reserved.total.positive() && d.removals() == before {
+			// Copies that readers keep reopening have escaped, so owned data gives way in their place.
+			escaped := l.cached.copies.Minus(l.lent.copies).atLeast(Amount{})
+			return r.await(ctx, evict.Pinned, n.Plus(escaped), try)
+		}
+		r.victimsCurrent.Store(false)    // objects may have been stored or closed since the last walk
+		_ = backoff.Sleep(ctx, roomPoll) // the loop checks ctx
+	}
+	return false
 }
 
 func (g *gauge) addWaiting(n Amount) {

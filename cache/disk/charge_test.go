@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // allocatedUnder returns the space of a directory and everything in it.
@@ -217,5 +219,61 @@ func TestChargeLooksForCopiesAgain(t *testing.T) {
 	err := b.Open(budget.Admin).Files().Charge(t.Context(), 6*testBlock, 1)
 	if owned, _ := d.Capacity(); err != nil || owned < before {
 		t.Errorf("%d of %d owned bytes remain: %v", owned, before, err)
+	}
+}
+
+// A watchedPolicy calls its function whenever an object is classified, as in a walk.
+type watchedPolicy struct {
+	*testPolicy
+	classified func()
+}
+
+func (p watchedPolicy) Classify(obj chunk.Object, id chunk.ObjectID) (evict.Class, int64) {
+	p.classified()
+	return p.testPolicy.Classify(obj, id)
+}
+
+// A reader that keeps reopening a copy hides it from both kinds of eviction: it is used during each walk,
+// and closed when open objects are shrunk.
+func TestChargeFindsRoomBesideABusyCopy(t *testing.T) {
+	d, policy := protectedDir(t, 128, 2)
+	b := budget.New()
+	d.SetBudget(b)
+	group := b.Open(budget.Admin)
+	if err := group.Files().Charge(t.Context(), 20*testBlock, 1); err != nil {
+		t.Fatal(err)
+	}
+	group.Close()
+	c := newContent("a/copy", int(d.space.read().free.Bytes-2*testBlock))
+	c.store(t, d)
+	d.cfg.Policy = watchedPolicy{policy, func() { c.acquire(t, d).Release() }}
+	if err := b.Open(budget.Admin).Files().Charge(t.Context(), 8*testBlock, 1); err != nil {
+		t.Error(err)
+	}
+}
+
+// Many new mounts claim space at once. If each searched for victims, a save would wait for all of them.
+func TestConcurrentChargesShareTheirWalks(t *testing.T) {
+	const charges = 60
+	d, policy := protectedDir(t, 128, 16)
+	b := budget.New()
+	d.SetBudget(b)
+	c := newContent("a/copy", int(d.space.read().free.Bytes-2*testBlock))
+	f := c.acquire(t, d)
+	defer f.Release()
+	c.putAll(t, f)
+	d.cfg.Policy = watchedPolicy{policy, func() { time.Sleep(100 * time.Microsecond) }}
+	before := d.stats.Walks.Load()
+	var wg sync.WaitGroup
+	for range charges {
+		wg.Go(func() {
+			if err := b.Open(budget.Admin).Files().Charge(t.Context(), testBlock/8, 0); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	wg.Wait()
+	if walks := d.stats.Walks.Load() - before; walks > 3*copyRounds {
+		t.Errorf("%d charges took %d walks", charges, walks)
 	}
 }

@@ -17,6 +17,8 @@ type reclaimer struct {
 	kick chan struct{} // wakes Dir.Run
 	turn chan struct{} // held during a round of maintenance; a channel, so that waiters can give up
 
+	charging sync.Mutex // held by the charge that is evicting
+
 	victimsCurrent atomic.Bool   // the policy is unchanged since victims were chosen
 	pinsCurrent    atomic.Bool   // the policy is unchanged since pinned data was counted
 	noSpace        atomic.Bool   // an admitted write got ENOSPC or EDQUOT
