@@ -58,6 +58,7 @@ type Reader struct {
 	progress  Progress // reported so far
 	closed    bool
 	waited    bool
+	withheld  account         // waits while the reader may be selecting columns
 	expected  bool            // the ranks of a job are about to load the file, but maybe not on this node
 	carried   int64           // see seriesHistory; as of the first read
 	paid      int64           // part of detector.total that the meter and the objectHistory know
@@ -175,6 +176,7 @@ func (r *Reader) Read(off, n int64) Progress {
 		r.backlog = append(r.backlog, span{off: off, n: n})
 	case r.predictor != nil:
 		r.predictor.read(span{off: off, n: n}, r.group.share())
+		r.chargeWithheld(off)
 	}
 	if s == nil {
 		return Progress{}
@@ -259,16 +261,32 @@ func (r *Reader) recordWait(off int64, since time.Time) {
 	if r.closed || !r.speculates() {
 		return
 	}
-	g, size := r.group, r.detector.size
 	w := wait{start: since, end: time.Now(), cause: r.detector.blame(off)}
 	c := r.conditions()
 	r.meter.Wait(w.start, w.end, c)
-	bandwidth := c.Bandwidth
-	newFile := !r.waited
+	if r.gainsFromDownload(c) {
+		r.charge(w, off, c)
+	} else if r.selectsColumns() && !c.Full {
+		r.withheld.charge(w)
+	}
 	r.waited = true
-	if !r.gainsFromDownload(c) {
+}
+
+// chargeWithheld charges the waits of a query once it has turned out to read the whole table.
+func (r *Reader) chargeWithheld(off int64) {
+	if r.withheld.waited == 0 || r.selectsColumns() {
 		return
 	}
+	end := r.withheld.until
+	r.charge(wait{start: end.Add(-r.withheld.waited), end: end, cause: causeSeek}, off, r.conditions())
+	r.withheld = account{}
+}
+
+// charge lets a wait for the block at off pay for downloads.
+func (r *Reader) charge(w wait, off int64, c chunk.Conditions) {
+	g, size := r.group, r.detector.size
+	bandwidth := c.Bandwidth
+	newFile := !r.waited
 	if c.Full {
 		w.cause = causeRate
 	}
