@@ -85,7 +85,9 @@ func (d *Dir) awaitCharge(ctx context.Context, n Amount) bool {
 func (d *Dir) evictForCharge(ctx context.Context, n Amount) bool {
 	r := &d.reclaimer
 	try := func() bool { return d.admitWaiting(n) }
+	defer r.urgent.Store(false)
 	for round := 0; ctx.Err() == nil; round++ {
+		r.urgent.Store(round > 0)
 		before := d.removals()
 		if r.await(ctx, evict.NoStore, n, try) {
 			return true
@@ -96,7 +98,7 @@ func (d *Dir) evictForCharge(ctx context.Context, n Amount) bool {
 			return true
 		}
 		if round > 0 && !onlyCopies && !l.reserved.total.positive() && d.removals() == before {
-			// Copies that readers keep reopening have escaped, so owned data gives way in their place.
+			// Copies that were open during the walk and closed since have escaped. Owned data gives way instead.
 			escaped := l.cached.copies.Minus(l.lent.copies).atLeast(Amount{})
 			return r.await(ctx, evict.Pinned, n.Plus(escaped), try)
 		}

@@ -225,29 +225,57 @@ func TestChargeLooksForCopiesAgain(t *testing.T) {
 // A watchedPolicy calls its function whenever an object is classified, as in a walk.
 type watchedPolicy struct {
 	*testPolicy
-	classified func()
+	classified func(chunk.ObjectID)
 }
 
 func (p watchedPolicy) Classify(obj chunk.Object, id chunk.ObjectID) (evict.Class, int64) {
-	p.classified()
+	p.classified(id)
 	return p.testPolicy.Classify(obj, id)
 }
 
-// A reader that keeps reopening a copy hides it from both kinds of eviction: it is used during each walk,
-// and closed when open objects are shrunk.
-func TestChargeFindsRoomBesideABusyCopy(t *testing.T) {
+// dirWithLargeCopy returns a full directory in which one copy takes far more than the relay reserve. The
+// directory calls visit with the copy and with each owned object that a walk finds.
+func dirWithLargeCopy(t *testing.T, visit func(*Dir, content, chunk.ObjectID)) (*Dir, *budget.Files) {
 	d, policy := protectedDir(t, 128, 2)
 	b := budget.New()
 	d.SetBudget(b)
-	group := b.Open(budget.Admin)
-	if err := group.Files().Charge(t.Context(), 20*testBlock, 1); err != nil {
+	files := b.Open(budget.Admin).Files()
+	if err := files.Charge(t.Context(), 20*testBlock, 1); err != nil {
 		t.Fatal(err)
 	}
-	group.Close()
-	c := newContent("a/copy", int(d.space.read().free.Bytes-2*testBlock))
+	files.Release(20*testBlock, 1)
+	c := newContent("a/copy", 30*testBlock)
 	c.store(t, d)
-	d.cfg.Policy = watchedPolicy{policy, func() { c.acquire(t, d).Release() }}
-	if err := b.Open(budget.Admin).Files().Charge(t.Context(), 8*testBlock, 1); err != nil {
+	d.cfg.Policy = watchedPolicy{policy, func(id chunk.ObjectID) { visit(d, c, id) }}
+	return d, files
+}
+
+func TestChargeEvictsACopyThatIsUsedDuringEachWalk(t *testing.T) {
+	d, files := dirWithLargeCopy(t, func(d *Dir, c content, _ chunk.ObjectID) { c.acquire(t, d).Release() })
+	before, _ := d.Capacity()
+	err := files.Charge(t.Context(), 16*testBlock, 1)
+	if owned, _ := d.Capacity(); err != nil || owned < before {
+		t.Errorf("%d of %d owned bytes remain: %v", owned, before, err)
+	}
+}
+
+func TestChargeFindsRoomBesideACopyThatIsOpenOnlyDuringWalks(t *testing.T) {
+	var open []*File
+	closeAll := func() {
+		for _, f := range open {
+			f.Release()
+		}
+		open = nil
+	}
+	defer closeAll()
+	_, files := dirWithLargeCopy(t, func(d *Dir, c content, visited chunk.ObjectID) {
+		if visited[0] <= c.id[0] { // the order of a walk
+			open = append(open, c.acquire(t, d))
+		} else {
+			closeAll()
+		}
+	})
+	if err := files.Charge(t.Context(), 16*testBlock, 1); err != nil {
 		t.Error(err)
 	}
 }
@@ -262,7 +290,7 @@ func TestConcurrentChargesShareTheirWalks(t *testing.T) {
 	f := c.acquire(t, d)
 	defer f.Release()
 	c.putAll(t, f)
-	d.cfg.Policy = watchedPolicy{policy, func() { time.Sleep(100 * time.Microsecond) }}
+	d.cfg.Policy = watchedPolicy{policy, func(chunk.ObjectID) { time.Sleep(100 * time.Microsecond) }}
 	before := d.stats.Walks.Load()
 	var wg sync.WaitGroup
 	for range charges {

@@ -17,7 +17,8 @@ type reclaimer struct {
 	kick chan struct{} // wakes Dir.Run
 	turn chan struct{} // held during a round of maintenance; a channel, so that waiters can give up
 
-	charging sync.Mutex // held by the charge that is evicting
+	charging sync.Mutex  // held by the charge that is evicting
+	urgent   atomic.Bool // that charge still waits after its first round
 
 	victimsCurrent atomic.Bool   // the policy is unchanged since victims were chosen
 	pinsCurrent    atomic.Bool   // the policy is unchanged since pinned data was counted
@@ -209,7 +210,7 @@ func (r *reclaimer) evictUntil(ctx context.Context, v *victims, upTo evict.Class
 		if !ok {
 			return false
 		}
-		if l.overLimit {
+		if l.overLimit || r.urgent.Load() {
 			c.LastUse = math.MaxInt64 // sparing it for a recent use would cost data of a higher class
 		}
 		switch freed, err := r.evict(c); {

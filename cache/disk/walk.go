@@ -198,7 +198,7 @@ func (r *reclaimer) offer(m measured, copies, owned *evict.Selection) evict.Clas
 		}
 		c.Class, c.Rank = p.Classify(obj, c.ID)
 		if c.Class > evict.Stale && !hasCopies && !r.ownsAny(obj, c.ID) {
-			c.Class = evict.Copy // the new owner may still need it, so it stays out of the queue of copies
+			c.Class = evict.Copy // ownership has moved, but the new owner may still need it
 		}
 	}
 	owned.Offer(c)
