@@ -138,6 +138,7 @@ func (c *cluster) stopAll() {
 
 // crash stops a member without announcing it.
 func (n *node) crash() {
+	_ = n.transport.NodeAwareTransport.Shutdown() // or it could still gossip about a probe that Close interrupts
 	n.Group.Close()
 	n.stop()
 	<-n.done

@@ -335,7 +335,9 @@ func TestCrashRestartAtNewAddress(t *testing.T) {
 		old := c.nodes[2]
 		old.crash()
 		c.nodes[2] = c.start(old.cfg, c.net.Addr())
-		took := c.eventually(15*time.Second, "address update", func() bool {
+		// Gossip misses a member in about one run of 300. It then learns from a state exchange with a random
+		// member every 10 s, and the first of those may go to the crashed process.
+		took := c.eventually(30*time.Second, "address update", func() bool {
 			for _, n := range c.nodes {
 				for _, m := range n.Members() {
 					if m.ID == old.cfg.ID && (m.Addr != c.nodes[2].addr || m.State != Alive) {

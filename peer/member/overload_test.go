@@ -36,6 +36,12 @@ func forwardLate[T any](t *testing.T, from <-chan T, to chan<- T, delay func() t
 			time.AfterFunc(delay(), func() {
 				select {
 				case to <- item:
+				case <-time.After(streamTimeout):
+					// The member has crashed, and its kernel would reset the connection. A pipe has no buffer, so
+					// memberlist's first write, which has no deadline, would otherwise block its probes for good.
+					if conn, ok := any(item).(net.Conn); ok {
+						conn.Close()
+					}
 				case <-t.Context().Done():
 				}
 			})
