@@ -29,19 +29,34 @@ const unlockWait = 3 * time.Second
 func dialOrStart(ctx context.Context, s streams, cfg config.Resolved, uri string) (*control.Client, *daemon, error) {
 	start := time.Now()
 	for {
-		client, err := control.Dial(ctx, cfg.ControlSocket)
+		client, err := dialRunning(ctx, cfg.ControlSocket)
 		if !errors.Is(err, control.ErrNoNode) {
 			return client, nil, err
 		}
 		d, err := startTemporaryNode(ctx, s, cfg, uri)
 		stopping := errors.Is(err, disk.ErrLocked) && time.Since(start) < unlockWait
-		if !stopping && !errors.Is(err, control.ErrInUse) {
+		starting := errors.Is(err, control.ErrInUse) && time.Since(start) < reconnectTimeout
+		if !stopping && !starting {
 			return nil, d, err
 		}
 		if err := backoff.Sleep(ctx, startPollInterval); err != nil {
 			return nil, nil, err
 		}
 	}
+}
+
+// dialRunning is like [control.Dial], but it waits for the node's first answer. Until then, a temporary
+// node does not know of the client and may stop.
+func dialRunning(ctx context.Context, socket string) (*control.Client, error) {
+	client, err := control.Dial(ctx, socket)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := client.Version(ctx); errors.Is(err, control.ErrNoNode) { // the next call reports other errors
+		_ = client.Close()
+		return nil, err
+	}
+	return client, nil
 }
 
 // startTemporaryNode starts a node for a command that reads uri and found no node running.
