@@ -224,7 +224,8 @@ func TestPrefetchSkipsBlocksAlreadyRead(t *testing.T) {
 		f, reader := r.open(t, obj), r.open(t, other)
 		defer f.Close()
 		defer reader.Close()
-		wantRead(t, reader, otherData, 0, block) // the disk rejects this block
+		wantRead(t, reader, otherData, 0, block)
+		synctest.Wait() // until the disk has rejected that block, prefetching counts on its space
 		f.Prefetch(0, obj.Size)
 		wantRead(t, f, data, 0, len(data))
 		wantRead(t, reader, otherData, block, block)
