@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
@@ -106,7 +107,7 @@ func (b *bench) securityMemory() error {
 			func(c *cluster.Cluster) error { return c.Nodes[0].Flood(ctx, 4096) }},
 		{"plans_peak_mib", "64 MiB of prefetch plans on each of 8 mounts",
 			func(c *cluster.Cluster) error { return floodPlans(c, 8, 64<<20) }},
-		{"mounts_peak_mib", "1 MiB of prefetch plans on each of 250 mounts",
+		{"mounts_peak_mib", "1 MiB of prefetch plans on each of up to 250 mounts, until the node refuses one",
 			func(c *cluster.Cluster) error { return floodPlans(c, 250, 1<<20) }},
 	} {
 		err := with(cluster.Options{Nodes: 1, Keeper: true, Flags: []string{"--memory", "256Mi"}}, func(c *cluster.Cluster) error {
@@ -132,8 +133,12 @@ func floodPlans(c *cluster.Cluster, mounts, bytesPerMount int) error {
 	if err := put(c, "a", strings.NewReader("a"), 1); err != nil {
 		return err
 	}
-	for range mounts {
+	for mounted := range mounts {
 		path, err := c.Nodes[0].Mount("s3://" + bucket)
+		if err != nil && mounted > 0 && strings.Contains(err.Error(), budget.ErrExhausted.Error()) {
+			fmt.Fprintf(os.Stderr, "bench: the node's memory admits %d mounts\n", mounted)
+			return nil
+		}
 		if err != nil {
 			return err
 		}
