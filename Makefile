@@ -14,7 +14,6 @@ ARCHIVE := $(CURDIR)/bin/shardwell-image.tar
 
 LINT := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 ACTIONLINT := github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
-GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 PROTOC_GEN_GO := google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 PROTOC_GEN_GO_GRPC := google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
 CONTROLLER_GEN := sigs.k8s.io/controller-tools/cmd/controller-gen@v0.23.0
@@ -32,7 +31,6 @@ RACE := CGO_ENABLED=1 $(UNIT) -race -cpu 1
 E2E_GO := SHARDWELL_BIN=$(CURDIR)/bin/shardwell go
 FRAMEWORKS := $(E2E_GO) -C e2e test -tags frameworks -count=1 -timeout 30m ./frameworks
 BENCH := $(E2E_GO) -C e2e run ./bench -rounds 3 $(BENCH_FLAGS) -run
-GO_BENCH := go test -run='^$$' -benchtime=1x -timeout 60m
 
 # Every target with a plain name is a command.
 .PHONY: $(shell sed -n 's/^\([a-z0-9-]*\):.*/\1/p' Makefile)
@@ -51,16 +49,17 @@ install: ## Install the built binaries and the mount(8) helper
 	mkdir -p $(DESTDIR)/sbin
 	ln -sf $(PREFIX)/bin/shardwell $(DESTDIR)/sbin/mount.shardwell
 
-cross-build: bin/LICENSES
-	for arch in $(ARCHES); do GOOS=linux GOARCH=$$arch $(BUILD) -o bin/linux-$$arch/ ./cmd/... || exit; done
+CROSS_BUILD = for arch in $(ARCHES); do GOOS=linux GOARCH=$$arch $(BUILD) -o bin/linux-$$arch/ ./cmd/... || exit; done
 
-image: cross-build ## Build an OCI image archive in bin/ for ARCHES="amd64 arm64", without Docker
+image: bin/LICENSES ## Build an OCI image archive in bin/ for ARCHES="amd64 arm64", without Docker
+	$(CROSS_BUILD)
 	go -C e2e/kubernetes run ./image -o $(ARCHIVE) -name $(IMAGE):$(VERSION) -version $(VERSION) \
 		-arch '$(ARCHES)' -entrypoint /usr/bin/shardwell \
 		$(CURDIR)/bin/LICENSES=/usr/share/doc/shardwell/LICENSES \
 		$(foreach name,$(notdir $(wildcard cmd/*)),$(CURDIR)/bin/linux-{arch}/$(name)=/usr/bin/$(name))
 
-release: cross-build ## Build archives for ARCHES, the chart and the Python wheel in dist/ (needs pip)
+release: bin/LICENSES ## Build archives for ARCHES, the chart and the Python wheel in dist/ (needs pip)
+	$(CROSS_BUILD)
 	deploy/package-release $(VERSION) $(ARCHES)
 
 demo: build ## Run a training job with and without Shardwell; DEMO_FLAGS=--keep leaves the nodes running
@@ -73,13 +72,11 @@ docs: ## Regenerate docs/reference from the code, and the benchmark page from it
 manifests: ## Regenerate deploy/manifests from the chart
 	go -C e2e/kubernetes run ./manifests
 
-generate: ## Regenerate the protobuf code and the CRD (needs protoc)
+generate: ## Regenerate the protobuf code, its schema baseline and the CRD (needs protoc)
 	GOBIN=$(CURDIR)/.cache/bin go install $(PROTOC_GEN_GO)
 	GOBIN=$(CURDIR)/.cache/bin go install $(PROTOC_GEN_GO_GRPC)
 	GOBIN=$(CURDIR)/.cache/bin go install $(CONTROLLER_GEN)
 	PATH=$(CURDIR)/.cache/bin:$$PATH go generate ./...
-
-schema-baseline: ## Record additions to the protobuf schemas
 	go test -count=1 -run TestSchemasOnlyGrow ./internal/archtest -update-schema
 
 clean: ## Remove the binaries and downloaded test dependencies
@@ -132,20 +129,14 @@ CONCURRENT := ./objstore ./base/budget ./objstore/origin ./cache ./cache/mem ./c
 	./internal/auth ./internal/mount ./internal/dataset/pull \
 	./internal/write/direct ./internal/write/journal ./internal/write/notice ./internal/write/replica
 
-race: ## Run the tests of the concurrent packages with the race detector (needs gcc)
-	$(RACE) -timeout 20m $(CONCURRENT)
+race: ## Run the tests of the concurrent packages with the race detector; CONCURRENT=./... for all (needs gcc)
+	$(RACE) -timeout 60m $(CONCURRENT)
 
 SCHEDULES ?= 10
 simulate: ## Run broadcasts with slow links, and SCHEDULES=10 series of faults, in virtual time
 	$(UNIT) -tags simulation -timeout 60m -skip TestScale ./internal/simulation -schedules $(SCHEDULES)
 
 ##@ Slow suites
-
-race-all: ## Run all package tests with the race detector (needs gcc)
-	$(RACE) -timeout 60m ./...
-
-vuln: ## Check the dependencies for known vulnerabilities
-	go run $(GOVULNCHECK) ./...
 
 test-console: ## Test the web console in Chromium; SCREENSHOTS=DIR keeps the images
 	go test -count=1 -tags browser -run TestBrowser ./internal/observe/console
@@ -159,13 +150,11 @@ $(EMULATORS):
 	mv $@.tmp $@
 
 conformance: export PATH := $(PATH):$(S3_SERVERS)/bin:$(EMULATORS)/bin:$(CURDIR)/.cache/bin:$(CURDIR)/e2e/ceph
-conformance: e2e-setup | $(S3_SERVERS) $(EMULATORS) ## Test against S3 servers and cloud emulators (needs root, micromamba and npm)
+conformance: e2e-setup | $(S3_SERVERS) $(EMULATORS) ## Test against S3 servers, cloud emulators and the kubelet's client (needs root, micromamba and npm)
 	./e2e/ceph/setup
 	go test -count=1 -tags conformance -run 'TestServers|TestStandIns' -v ./objstore/s3 ./objstore/cloud
 	$(E2E_GO) -C e2e test -count=1 -tags conformance -timeout 30m -v ./origins
-
-exhaustion: ## Test that 2,400 refused CSI publishes leave no state (needs root)
-	go test -count=1 -run TestRefusedPublishes ./deploy/csi -publishes 2400
+	$(E2E_GO) -C e2e/kubeletclient test -count=1 -timeout 15m ./...
 
 UPGRADE_FROM = $(shell cat e2e/testdata/upgrade-from)
 EARLIER = $(CURDIR)/bin/earlier
@@ -193,11 +182,14 @@ e2e-kubernetes: e2e-setup ## Test in a two-node Kubernetes (needs micromamba); P
 	$(E2E_GO) -C e2e/kubernetes test ./pods -ldflags=-s -vet=off -v -count=1 -parallel 10 -timeout 90m $(PODS_FLAGS)
 
 SOAK ?= 30m
-soak-limits: e2e-setup ## Attack two nodes for SOAK=30m and check that their resource use ends flat (needs root)
+soak: e2e-setup ## Attack two nodes for SOAK=30m, run the generated tests at length, and kill 100 saves (needs root)
 	$(E2E_GO) -C e2e test -count=1 -timeout 0 -v ./stress -soak $(SOAK)
-
-soak-kubernetes: ## Repeat the Kubernetes restarts and upgrades many times, and start 100 Pods
-	$(MAKE) e2e-kubernetes PODS_FLAGS="-soak -run 'IsReplaced|DaemonIsKilled|Upgrade|ManyPods|PodReady'"
+	go test -count=1 -run TestRefusedPublishes ./deploy/csi -publishes 2400
+	go -C internal/objects test -timeout 30m -run '^TestRandomHistories$$' -histories 1000
+	go -C internal/write/writeback test -timeout 60m -run FaultSchedules -schedules 1000
+	go -C internal/write/writeback test -timeout 60m -run ScaleOf -files 10000
+	$(E2E_GO) -C e2e test -count=1 -timeout 2h -run '^TestRandom(Programs|Saves)$$' . -programs 100
+	$(BENCH) '^checkpoint(Kills|Memory)$$'
 
 e2e-controller: export KUBEBUILDER_ASSETS = $(CURDIR)/.cache/kubernetes/conda/bin
 e2e-controller: ## Test Datasets against a real API server (needs micromamba)
@@ -206,13 +198,7 @@ e2e-controller: ## Test Datasets against a real API server (needs micromamba)
 	PATH="$(CURDIR)/bin:$$KUBEBUILDER_ASSETS:$$PATH" \
 		$(UNIT) -tags apiserver -timeout 30m -bench . -benchtime 1x ./cmd/shardwell-controller
 
-e2e-kubeletclient: e2e-setup ## Test the CSI driver with the kubelet's client code
-	$(E2E_GO) -C e2e/kubeletclient test -count=1 -timeout 15m ./...
-
 ##@ Benchmarks (one JSON line per measure; BENCH_FLAGS="-rounds 1" shortens most)
-
-e2e-programs: e2e-setup ## Compare 200 random programs on a writable mount with a local disk (needs root)
-	$(E2E_GO) -C e2e test -count=1 -timeout 2h -run '^TestRandom(Programs|Saves)$$' . -programs 100
 
 bench-training: e2e-setup ## A WebDataset job, a capped restore and column queries (needs micromamba)
 	./e2e/frameworks/setup && ./e2e/baselines/setup
@@ -245,51 +231,14 @@ bench-compare: e2e-setup ## The headline measures against BASE=COMMIT; MEASURE=r
 	$(E2E_GO) -C e2e run ./bench -rounds 3 -run '(?i)^compare$(subst _,,$(MEASURE))' \
 		-base $(abspath $(BASE_BIN)) $(COMPARE_FLAGS) $(BENCH_FLAGS)
 
-bench-restore: e2e-setup ## Restores against direct downloads, overload and stragglers
-	$(BENCH) '^(restore|overload|frozenMember|peerUnshaped|shardEpochs)$$'
-
-bench-datapath: e2e-setup ## CPU per byte against its floor; DATAPATH_FLAGS="-run MEASURE -mib N -rounds N" (needs micromamba)
-	$(E2E_GO) -C e2e run ./datapath $(DATAPATH_FLAGS)
-ifeq ($(findstring -run,$(DATAPATH_FLAGS)),)
-	./e2e/frameworks/setup && ./e2e/baselines/setup
-	$(BENCH) '^coldMounts$$'
-endif
-
-bench-loaders: e2e-setup ## First epochs of real data loaders against their alternatives (needs micromamba)
-	./e2e/frameworks/setup && ./e2e/baselines/setup
-	$(E2E_GO) -C e2e run ./bench -rounds 1 -run '^loaders' $(BENCH_FLAGS)
-
-bench-clients: e2e-setup ## A cold read against other S3 clients (needs micromamba)
-	./e2e/frameworks/setup && ./e2e/baselines/setup
-	$(BENCH) '^clients$$'
-
-bench-checkpoint: e2e-setup ## Checkpoint saves, 1,000 fault schedules and 100 kills (needs micromamba)
-	./e2e/frameworks/setup && ./e2e/baselines/setup
-	go -C internal/write/writeback test -run FaultSchedules -schedules 1000 -timeout 60m
-	go -C internal/write/writeback test -run ScaleOf -files 10000 -timeout 60m
-	$(BENCH) '^checkpoint'
-
-bench-broadcast: e2e-setup ## Broadcasts to eight nodes on 50 Mbit/s links
-	$(BENCH) '^broadcast'
-
-bench-scale: bench-scale-simulated bench-scale-real ## Overload, mass changes and large clusters; NODES=N, MEASURE=shrink
-
-bench-scale-simulated: ## The part of bench-scale that runs in virtual time; SCALE_FLAGS="-shards N -check-nodes N"
-	go test -C internal/simulation -tags simulation -timeout 120m -run 'TestScale/$(MEASURE)' \
-		-nodes $(or $(NODES),0) $(SCALE_FLAGS)
-
-bench-scale-real: e2e-setup ## The part of bench-scale that runs real processes (needs root and 10 GiB of memory)
-	$(BENCH) '(?i)^scale$(firstword $(subst _, ,$(MEASURE)))' -scale-nodes $(or $(NODES),0)
-
-bench-migration: e2e-setup ## Drains and repairs on 200 Mbit/s links
-	$(BENCH) '^migration$$'
-
-bench-metadata: e2e-setup ## Small files, revalidation, walks, outages and snapshots
-	go -C internal/objects test -count=1 -timeout 30m -run '^TestRandomHistories$$' -histories 1000
-	$(BENCH) '^metadata'
-
 bench-security: e2e-setup ## The CPU cost of TLS, and the limits under attack
 	$(BENCH) '^security'
 
-bench: ## The Go benchmarks of all packages
-	go test -run='^$$' -bench=. -benchmem -timeout 60m ./...
+bench-scale: e2e-setup ## Large clusters in virtual time, then real ones; NODES=N, MEASURE=shrink (needs 10 GiB of memory)
+	go test -C internal/simulation -tags simulation -timeout 120m -run 'TestScale/$(MEASURE)' \
+		-nodes $(or $(NODES),0) $(SCALE_FLAGS)
+	$(BENCH) '(?i)^scale$(firstword $(subst _, ,$(MEASURE)))' -scale-nodes $(or $(NODES),0)
+
+bench: e2e-setup ## Other groups of e2e/bench: RUN=broadcast, checkpoint, control, loaders or sizing (needs micromamba)
+	./e2e/frameworks/setup && ./e2e/baselines/setup
+	$(BENCH) '^$(or $(RUN),$(error RUN must name a benchmark group, such as RUN=broadcast))'

@@ -36,4 +36,5 @@ jobs:
       - uses: actions/setup-go@v6
         with: {go-version: "1.26", check-latest: true}
       - run: sudo apt-get update -q && sudo apt-get install -q -y prometheus
-      - run: make check-release vuln release image
+      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.9.0 ./...
+      - run: make check-release release image

@@ -74,21 +74,15 @@ func awaitUpload(c *cluster.Cluster, dir string) error {
 	return nil
 }
 
-// checkpointSave measures saves with an origin that has 30 ms of latency and a tenth of the
-// bandwidth between nodes.
-func (b *bench) checkpointSave() error {
-	return b.measureSaves("", b.checkpointMbit, 30*time.Millisecond)
-}
-
-// checkpointUnshaped repeats checkpointSave with only the CPUs and the disk as limits.
-func (b *bench) checkpointUnshaped() error { return b.measureSaves("_unshaped", 0, 0) }
-
 // saveCluster describes three nodes and an origin with a tenth of their bandwidth.
 func saveCluster(mbit int) cluster.Options {
 	return cluster.Options{Nodes: 3, NodeLink: cage.Link{RateMbit: mbit}, OriginLink: cage.Link{RateMbit: mbit / 10}}
 }
 
-func (b *bench) measureSaves(suffix string, mbit int, latency time.Duration) error {
+// checkpointSave measures saves with an origin that has a tenth of the bandwidth between nodes.
+func (b *bench) checkpointSave() error {
+	const latency = 30 * time.Millisecond
+	mbit := b.checkpointMbit
 	return with(saveCluster(mbit), func(c *cluster.Cluster) error {
 		dirs, err := mountCheckpoints(c.Nodes...)
 		if err != nil {
@@ -106,10 +100,10 @@ func (b *bench) measureSaves(suffix string, mbit int, latency time.Duration) err
 			restored = append(restored, float64(c.Origin.Requests().Where(func(r origin.Request) bool { return !isJournal(r) }).Bytes()))
 		}
 		setup := fmt.Sprintf("%d MiB, links of %d Mbit/s (0 is unlimited), origin latency %v", b.checkpointMiB, mbit, latency)
-		b.emit("save_vs_bound"+suffix, ratios(bound, seconds["save"]), seconds, "the slower of local and tcp / save; %s; target 0.8", setup)
-		b.emit("save_vs_direct_upload"+suffix, ratios(seconds["s5cmd"], seconds["save"]), nil, "%s; target 5 with limited links", setup)
-		b.emit("upload_vs_s5cmd"+suffix, ratios(seconds["s5cmd"], seconds["upload"]), nil, "from close until sync returns; %s; target 0.9", setup)
-		b.emit("restore_after_save_origin_bytes"+suffix, restored, map[string]int64{"journalBytes": c.Origin.Requests().Where(isJournal).Bytes()},
+		b.emit("save_vs_bound", ratios(bound, seconds["save"]), seconds, "the slower of local and tcp / save; %s; target 0.8", setup)
+		b.emit("save_vs_direct_upload", ratios(seconds["s5cmd"], seconds["save"]), nil, "%s; target 5 with limited links", setup)
+		b.emit("upload_vs_s5cmd", ratios(seconds["s5cmd"], seconds["upload"]), nil, "from close until sync returns; %s; target 0.9", setup)
+		b.emit("restore_after_save_origin_bytes", restored, map[string]int64{"journalBytes": c.Origin.Requests().Where(isJournal).Bytes()},
 			"file content from the origin for a restore on 3 nodes; target 0")
 		return nil
 	})

@@ -6,9 +6,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
 )
+
+// columnsMilliseconds is the origin's latency.
+const columnsMilliseconds = 30
 
 const (
 	columnsWorkload    = "workloads.columns"
@@ -53,7 +57,7 @@ func (b *bench) columnRounds(s *loaderServer, data loaderData, spec string) (flo
 	var evidence []string
 	for range b.rounds {
 		err := with(loaderCluster(1, data.store), func(c *cluster.Cluster) (err error) {
-			c.Origin.SetProfile(b.loaders.profile(wasteMilliseconds))
+			c.Origin.SetProfile(b.loaders.profile(columnsMilliseconds))
 			job.Root, err = c.Nodes[0].Mount(loaderURL)
 			if err != nil {
 				return err
@@ -73,4 +77,16 @@ func (b *bench) columnRounds(s *loaderServer, data loaderData, spec string) (flo
 	}
 	b.emit("columns_fetched_over_needed_case", samples, evidence, "case %s", spec)
 	return median(samples), nil
+}
+
+// received returns the bytes that a node has fetched, once that has not changed for a second.
+func received(n *cluster.Node) (int64, error) {
+	for last := int64(-1); ; time.Sleep(time.Second) {
+		s, err := n.Status()
+		count := s.Bytes.FetchedFromPeers + s.Bytes.FetchedFromOrigin
+		if err != nil || count == last {
+			return count, err
+		}
+		last = count
+	}
 }

@@ -1,5 +1,5 @@
-// Command bench measures Shardwell against baselines such as a local file, a minimal FUSE server,
-// plain HTTP and parallel GETs. Rounds of the product and its baseline alternate within one run.
+// Command bench measures Shardwell against baselines such as a local disk, direct reads from the
+// origin and an earlier build. Rounds of the product and its baseline alternate within one run.
 //
 // It prints one JSON object per measure, with the fields "measure", "value" (the median of
 // "samples"), "evidence" (raw counts) and "detail". Progress and errors go to stderr.
@@ -26,8 +26,6 @@ type bench struct {
 	out    *json.Encoder
 	base   string // the other binary of the compare groups
 
-	restoreCases string // see defaultRestoreCases
-
 	broadcastMiB int64   // size of the broadcast object
 	mbit         int     // link rate for broadcasts
 	streamMBps   float64 // origin rate per response for broadcasts; 0 shapes its link instead
@@ -36,7 +34,6 @@ type bench struct {
 	checkpointMiB       int64 // size of a saved file
 	checkpointMbit      int   // rate of the links between nodes
 	checkpointKillCount int
-	checkpointFiles     int // in a directory that is renamed and deleted
 
 	training trainingOptions
 	loaders  loaderOptions
@@ -70,52 +67,28 @@ var groups = []group{
 	{"securityCPU", (*bench).securityCPU},
 	{"securityMemory", (*bench).securityMemory},
 	{"securityLimits", (*bench).securityLimits},
-	{"frozenMember", (*bench).frozenMember},
-	{"migration", (*bench).migration},
-	{"restore", (*bench).restore},
 	{"checkpointSave", (*bench).checkpointSave},
-	{"checkpointUnshaped", (*bench).checkpointUnshaped},
 	{"checkpointMemory", (*bench).checkpointMemory},
-	{"checkpointNamesBucket", func(b *bench) error { return b.checkpointNames("bucket") }},
-	{"checkpointNamesPeer", func(b *bench) error { return b.checkpointNames("peer") }},
 	{"checkpointKills", (*bench).checkpointKills},
-	{"clients", (*bench).clients},
 	{"loadersEpoch", (*bench).loadersEpoch},
-	{"loadersPartial", (*bench).loadersPartial},
-	{"loadersSparse", (*bench).loadersSparse},
-	{"loadersSiblings", (*bench).loadersSiblings},
-	{"coldMounts", (*bench).coldMounts},
-	{"overload", (*bench).overload},
 	{"scaleOverload", (*bench).scaleOverload},
 	{"scaleShrink", (*bench).scaleShrink},
 	{"scaleGrow", (*bench).scaleGrow},
 	{"scaleColdStart", (*bench).scaleColdStart},
-	{"peerUnshaped", (*bench).peerUnshaped},
-	{"shardEpochs", (*bench).shardEpochs},
-	{"metadataControl", (*bench).controlRPCs},
-	{"metadataSmall", (*bench).smallFiles},
-	{"metadataTTL", (*bench).epochAfterTTL},
-	{"metadataWalk", (*bench).walk},
-	{"metadataOutage", (*bench).outage},
-	{"metadataSnapshot", (*bench).snapshotMount},
+	{"controlRPCs", (*bench).controlRPCs},
+	{"sizing", (*bench).sizing},
 }
 
 func main() {
-	if len(os.Args) == 3 && os.Args[1] == cachedCommand {
-		fmt.Fprintln(os.Stderr, serveCached(os.Args[2]))
-		return
-	}
 	b := &bench{out: json.NewEncoder(os.Stdout)}
 	run := flag.String("run", ".", "run the groups whose names match this regular expression")
 	flag.IntVar(&b.rounds, "rounds", 5, "rounds of each measure")
 	flag.Int64Var(&b.mib, "mib", 2048, "size of the large file in MiB")
-	flag.StringVar(&b.restoreCases, "restore-cases", defaultRestoreCases, "comma-separated `MBPS:MIB:NODES` for the restore group")
 	flag.Int64Var(&b.broadcastMiB, "broadcast-mib", 256, "size of the broadcast object in MiB")
 	flag.BoolVar(&b.trace, "broadcast-trace", false, "print link utilization every second")
 	flag.IntVar(&b.mbit, "broadcast-mbit", 50, "rate of each link of a broadcast in Mbit/s")
 	flag.Int64Var(&b.checkpointMiB, "checkpoint-mib", 128, "size of a saved file in MiB")
 	flag.IntVar(&b.checkpointMbit, "checkpoint-mbit", 1000, "rate of the peer links for saves in Mbit/s; the origin has a tenth")
-	flag.IntVar(&b.checkpointFiles, "checkpoint-files", 10000, "files in the directory that is renamed and deleted")
 	flag.IntVar(&b.checkpointKillCount, "checkpoint-kills", 100, "number of daemon kills during saves")
 	nodeFlags := flag.String("broadcast-flags", "", "flags for the nodes of a broadcast")
 	flag.Float64Var(&b.streamMBps, "broadcast-stream", 0, "broadcast from an S3-like origin with this many MB/s per response, instead of one shaped link")

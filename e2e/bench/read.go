@@ -7,7 +7,6 @@ import (
 	"io"
 	"net/http"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -111,22 +110,3 @@ func getWhole(c *http.Client, url string, first, length int64) error {
 }
 
 var bufs = sync.Pool{New: func() any { b := make([]byte, 256<<10); return &b }}
-
-// parallelGet downloads an object in ranges of part bytes over the given number of connections.
-func parallelGet(c *http.Client, url string, size int64, connections int, part int64) (time.Duration, error) {
-	var next atomic.Int64
-	return atOnce(connections, func(int) error {
-		for {
-			off := (next.Add(1) - 1) * part
-			if off >= size {
-				return nil
-			}
-			if err := getWhole(c, url, off, min(part, size-off)); err != nil {
-				return err
-			}
-		}
-	})
-}
-
-// getPartBytes is the range of the parallel GET; S3's guidance is 8 to 16 MiB.
-const getPartBytes = 8 << 20

@@ -5,9 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 	"time"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/dataset"
+	"github.com/shardwell/shardwell/e2e/origin"
 )
 
 // seed determines all benchmark data.
@@ -88,3 +91,36 @@ func cpuOf(nodes ...*cluster.Node) (time.Duration, error) {
 
 // perGiB is seconds per GiB.
 func perGiB(d time.Duration, bytes int64) float64 { return d.Seconds() / (float64(bytes) / (1 << 30)) }
+
+// cloudProfile returns an S3-like origin with the given rate per response.
+func cloudProfile(mbps float64) origin.Profile {
+	return origin.Profile{
+		Rate: int64(mbps * 1e6), FirstByte: 50 * time.Millisecond,
+		TailShare: 0.01, Tail: 200 * time.Millisecond, Seed: seed,
+	}
+}
+
+// putTiled stores a generated object.
+func putTiled(m *origin.Memory, key string, size int64) dataset.Tiled {
+	data := dataset.Tiled{Tile: tile(), Size: size}
+	m.PutReader(key, data, size, fmt.Sprintf("%032x", size))
+	return data
+}
+
+// mountOnAll mounts the bucket on every node.
+func mountOnAll(c *cluster.Cluster) ([]string, error) { return mountPrefixOnAll(c, "") }
+
+// mountPrefixOnAll mounts a prefix, which is empty or starts with a slash, on every node.
+func mountPrefixOnAll(c *cluster.Cluster, prefix string) (mounts []string, err error) {
+	for _, n := range c.Nodes {
+		mnt, err := n.Mount("s3://" + bucket + prefix)
+		if err != nil {
+			return nil, err
+		}
+		mounts = append(mounts, mnt)
+	}
+	return mounts, nil
+}
+
+// tile returns the random bytes that generated objects repeat.
+var tile = sync.OnceValue(func() []byte { return dataset.Random{Seed: seed, Size: 16<<20 + 4093}.Bytes() })

@@ -1,4 +1,4 @@
-// Package outage reads a pinned dataset while its origin is down. A test and a benchmark share it.
+// Package outage reads a pinned dataset while its origin is down.
 package outage
 
 import (

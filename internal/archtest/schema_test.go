@@ -45,7 +45,7 @@ func TestSchemasOnlyGrow(t *testing.T) {
 		return
 	}
 	for _, element := range missingFrom(baseline, current) {
-		t.Errorf("%q is new: run `make schema-baseline`", element)
+		t.Errorf("%q is new: run `make generate`", element)
 	}
 }
 

@@ -182,7 +182,7 @@ leaveOnRemoval: true
 
 # Resources of the daemon, which sizes its buffers from the memory limit. The page cache of cached
 # files counts toward the limit but is reclaimable. Receiving takes about 0.35 cores per Gbit/s and
-# sending 0.25, or 0.2 and 0.1 with config.peerPlaintextData (make bench-datapath). This request
+# sending 0.25, or 0.2 and 0.1 with config.peerPlaintextData (measured on 0.1.0). This request
 # fits on any node and guarantees 1.4 Gbit/s; the daemon uses idle cores beyond it. To guarantee
 # receiving on a busy node, request 3.5 cores for 10 Gbit/s, 9 for 25 and 35 for 100.
 resources:

@@ -1,0 +1,94 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"time"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+)
+
+const (
+	sizingSmallFiles = 4000
+	sizingReaders    = 8
+)
+
+// A sizingSet is a directory of equal files, and the unit in which its cost is given.
+type sizingSet struct {
+	prefix string
+	keys   []string
+	unit   string
+	units  float64 // in the whole set
+}
+
+// sizing measures a daemon's CPU time per GiB and per small file, and its peak memory, for each source of
+// data. The origin uses plain HTTP and peers use TLS. The readers' own CPU time is not counted.
+func (b *bench) sizing() error {
+	return withFileStore(func(s *fileStore) error {
+		if err := s.addShards("train", jobShards, jobShardMB); err != nil {
+			return err
+		}
+		shards := sizingSet{prefix: "/train", unit: "gib"}
+		for i := range jobShards {
+			key := "train/" + shardName(i)
+			shards.keys = append(shards.keys, key)
+			shards.units += float64(len(s.files[key].data)) / (1 << 30)
+		}
+		images := sizingSet{prefix: "/images", unit: "small_file", units: sizingSmallFiles}
+		for i := range sizingSmallFiles {
+			key := fmt.Sprintf("images/%06d.jpg", i)
+			images.keys = append(images.keys, key)
+			if err := s.add(key, filepath.Join(s.dir, "image"), writeImage); err != nil {
+				return err
+			}
+		}
+		return b.compare(func(t *trial) error { return errors.Join(shards.measure(s, t), images.measure(s, t)) })
+	})
+}
+
+func writeImage(w io.Writer) error {
+	_, err := w.Write(tile()[:sampleBytes])
+	return err
+}
+
+// measure reads the set on its owner, again after a restart, and then on a node that owns nothing.
+func (set sizingSet) measure(s *fileStore, t *trial) error {
+	return with(buildCluster(t.build, 1, s), func(c *cluster.Cluster) error {
+		c.Origin.SetProfile(s3Profile)
+		owner := c.Nodes[0]
+		read := func(source string, reader *cluster.Node) error {
+			mount, err := reader.Mount("s3://" + bucket + set.prefix)
+			if err != nil {
+				return err
+			}
+			before, errBefore := cpuOf(reader)
+			p, errRead := readPhase(c, s, []string{mount}, sizingReaders, set.keys)
+			after, errAfter := cpuOf(reader)
+			_, peak, errMemory := reader.Proc.Memory()
+			own := (after - before).Round(time.Millisecond).Seconds()
+			t.record(source+"_cpu_s_per_"+set.unit, own/set.units, "s", p)
+			if reader != owner {
+				t.record("sender_cpu_s_per_"+set.unit, (p.CPUSeconds-own)/set.units, "s", nil)
+			}
+			t.record(source+"_peak_mib_"+set.prefix[1:], float64(peak>>20), "MiB", nil)
+			return errors.Join(errBefore, errRead, errAfter, errMemory)
+		}
+		if err := read("origin", owner); err != nil {
+			return err
+		}
+		// The restart empties the memory tier.
+		if err := errors.Join(owner.Stop(), owner.Start()); err != nil {
+			return err
+		}
+		if err := read("disk", owner); err != nil {
+			return err
+		}
+		reader, err := c.AddNode("--no-owner")
+		if err := errors.Join(err, c.WaitMembers(2)); err != nil {
+			return err
+		}
+		return read("peer", reader)
+	})
+}
