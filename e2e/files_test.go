@@ -140,8 +140,9 @@ assert [os.wait()[1] for _ in range(3)] == [0, 0, 0]`))
 assert sqlite3.connect(%q).execute("select sum(x) from t").fetchone() == (9,)`, w.b+"db")))
 }
 
-// SEMANTICS D32: A log is also stored every 10 s and when a writer is killed. A file is a log once a
-// process appends to it with O_APPEND, or writes text to it as its standard output or error.
+// SEMANTICS D32: A log is also stored every 10 s and when a writer is killed. A file is a log once a process
+// appends to it with O_APPEND, or writes text to it as its standard output or error. So is a text file that
+// replaces nothing, once its writers are killed.
 func testLogsAtKill(w writeTest) {
 	for i, script := range []string{
 		`exec 3>>log; echo %d >&3; kill -KILL $$`,
@@ -161,6 +162,23 @@ def work(_): os.write(1, b"x")
 with multiprocessing.get_context("fork").Pool(4) as pool: pool.map(work, range(8), 1)
 print("done")' >log`))
 	w.want("log", "xxxxxxxxdone\n")
+
+	w.ok(w.python(`inherited = open("inherited", "w")
+if os.fork() == 0:
+    part, synced, binary, sparse, old = (open(name, "w") for name in ("part", "synced", "binary", "sparse", "log"))
+    os.write(binary.fileno(), bytes(1))
+    for _ in range(2):
+        os.fsync(synced)
+        for f in inherited, part, synced, binary, sparse, old: print("line", file=f, flush=True)
+    sparse.truncate(100)
+    os.kill(os.getpid(), 15)
+os.wait()
+inherited.close()`))
+	for _, name := range []string{"part", "synced", "inherited"} {
+		w.want(name, "line\nline\n")
+	}
+	w.want("binary", absent)
+	w.want("sparse", absent)
 
 	if w.shell(`exec >log; head -c 10 /dev/zero; kill -KILL $$`) == nil { // binary output
 		w.Error("the writer was not killed")

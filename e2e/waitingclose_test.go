@@ -17,7 +17,10 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-const unsavedDir = ".shardwell-unsaved/"
+const (
+	unsavedDir = ".shardwell-unsaved/"
+	newData    = "new\x00" // binary, like a checkpoint
+)
 
 // A job is a process that a test can signal.
 type job struct {
@@ -38,14 +41,14 @@ func (w writeTest) startJob(name string, args ...string) *job {
 	return j
 }
 
-// startWriter runs a program that has written "new" to the descriptor fd of a file and handles SIGUSR1.
+// startWriter runs a program that has written newData to the descriptor fd of a file and handles SIGUSR1.
 func (w writeTest) startWriter(name, program string) *job {
 	return w.startJob("python3", "-c", `import os, resource, signal, sys, threading
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
 signal.signal(signal.SIGQUIT, signal.SIG_DFL)
 signal.signal(signal.SIGUSR1, lambda *_: None)
 fd = os.open(sys.argv[1], os.O_WRONLY|os.O_CREAT|os.O_TRUNC)
-os.write(fd, b"new")
+os.write(fd, b"new\0")
 `+program, w.a+name)
 }
 
@@ -141,8 +144,8 @@ func testSignalsDuringClose(w writeTest) {
 		signals []syscall.Signal
 		want    string
 	}{
-		{"os.close(fd)", []syscall.Signal{syscall.SIGUSR1, syscall.SIGWINCH, syscall.SIGSTOP, syscall.SIGCONT}, "new"},
-		{"signal.pthread_sigmask(signal.SIG_BLOCK, [15]); os.close(fd)", []syscall.Signal{syscall.SIGTERM}, "new"},
+		{"os.close(fd)", []syscall.Signal{syscall.SIGUSR1, syscall.SIGWINCH, syscall.SIGSTOP, syscall.SIGCONT}, newData},
+		{"signal.pthread_sigmask(signal.SIG_BLOCK, [15]); os.close(fd)", []syscall.Signal{syscall.SIGTERM}, newData},
 		{"os.close(fd)", []syscall.Signal{syscall.SIGKILL}, absent},
 		{"os.close(fd)", []syscall.Signal{syscall.SIGQUIT}, absent},
 		{"os.close(fd)", []syscall.Signal{syscall.SIGUSR1, syscall.SIGTERM}, absent},
@@ -217,7 +220,7 @@ signal.alarm(1)
 	w.c.Origin.SetFault(nil)
 	w.ok(writer.wait())
 	w.wantSynced()
-	w.want("busy", "new")
+	w.want("busy", newData)
 	for i := range calls {
 		w.ok(w.shell(fmt.Sprint("cd ", i, `; [ "$(echo * $(<f))" = "d f old" ]`)))
 	}
@@ -286,7 +289,7 @@ func testBackgroundClose(w writeTest) {
 	w.ok(w.c.WaitMembers(len(w.c.Nodes)))
 	w.c.Origin.SetFault(nil)
 	w.wantNoStagingFiles()
-	w.want("d/exited", "new")
+	w.want("d/exited", newData)
 	w.want("log", "1\n2\n")
 	w.want("killed", "line\n")
 }
@@ -344,9 +347,9 @@ func testRetriesMakeNoReplicas(w writeTest) {
 	w.sync()
 }
 
-// SEMANTICS D35: A file whose writers were killed, or that lost a conflict, is copied to
-// `.shardwell-unsaved` at the mount's root in one attempt, if it has at most 64 MiB. Of a larger log, the end
-// is copied. The directory keeps the newest 256 files, up to 1 GiB.
+// SEMANTICS D35: A file that is not stored because its writers were killed, or that lost a conflict, is copied
+// to `.shardwell-unsaved` at the mount's root in one attempt, if it has at most 1 GiB. Of a larger log, the end
+// is copied. The directory keeps the newest 256 files, up to 64 GiB.
 func testUnsavedFiles(w writeTest) {
 	const limit = 256
 	for i := range limit {
@@ -360,7 +363,7 @@ func testUnsavedFiles(w writeTest) {
 	}
 	w.ok(w.shell("exec 3>>log; echo winner >>" + w.b + "log; echo loser >&3"))
 	w.wantNoStagingFiles()
-	for pattern, want := range map[string]string{"*-table.csv.killed": "new", "*-log.conflict": "loser\n"} {
+	for pattern, want := range map[string]string{"*-table.csv.killed": newData, "*-log.conflict": "loser\n"} {
 		names, _ := filepath.Glob(w.b + unsavedDir + pattern)
 		if len(names) != 1 {
 			w.Fatalf("%s matches %q", pattern, names)

@@ -120,7 +120,7 @@ func (c closing) watch(ctx context.Context, w *wait, cancel context.CancelCauseF
 		d := w.describe()
 		hasFailed = hasFailed || isFailure(d.Err)
 		// The requests to a silent origin fail too rarely to show that the failure lasts.
-		allowed := maxExitRetrying + time.Duration(d.Bytes/minStoreBytesPerSecond)*time.Second
+		allowed := maxExitRetrying + maxStoreTime(d.Bytes)
 		isOverdue := hasFailed && time.Since(w.since) > allowed
 		if !isFailure(d.Err) && !isOverdue {
 			healthy = time.Now()
@@ -135,6 +135,11 @@ func (c closing) watch(ctx context.Context, w *wait, cancel context.CancelCauseF
 			cancel(errExited)
 		}
 	})
+}
+
+// maxStoreTime returns how long a healthy origin may take to receive size bytes.
+func maxStoreTime(size int64) time.Duration {
+	return time.Duration(size/minStoreBytesPerSecond) * time.Second
 }
 
 // isFailure reports whether the cause of a wait is a failed request.

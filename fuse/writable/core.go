@@ -30,11 +30,12 @@ type core struct {
 	paths   pathLocks    // held to use a key at the origin
 	storing atomic.Int64 // running closes, fsyncs and renames
 
-	waits      sync.Map                      // has a *wait as a key for each running close
-	ending     *lru.Cache[uint32, time.Time] // by thread; see graceIsOver
-	rescues    *semaphore.Weighted
-	background sync.WaitGroup // work that can outlast its request
-	unattended atomic.Int64   // running calls of goStore
+	waits       sync.Map                      // has a *wait as a key for each running close
+	ending      *lru.Cache[uint32, time.Time] // by thread; see graceIsOver
+	rescues     *semaphore.Weighted
+	rescueBytes atomic.Int64   // of the running and queued rescues
+	background  sync.WaitGroup // work that can outlast its request
+	unattended  atomic.Int64   // running calls of goStore
 
 	// ctx governs modifications. Signals do not cancel them, because programs do not repeat close.
 	ctx    context.Context

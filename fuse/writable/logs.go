@@ -35,16 +35,36 @@ const (
 // detectLog marks the file as a log if a write appends to it, or sends text to a standard stream.
 // Binary output, such as that of tar or dd, is of no use unless it is complete.
 func (f file) detectLog(w *writer, in *gofuse.WriteIn, data []byte) {
+	isText := bytes.IndexByte(data, 0) < 0
+	f.update(func(s *state) { s.noteWrite(int64(in.Offset), isText) })
 	s := f.current()
 	if s.Log {
 		return
 	}
 	isLog := in.Flags&syscall.O_APPEND != 0
 	isFirst := w.Stake != author || s.Size == 0
-	if !isLog && isFirst && bytes.IndexByte(data, 0) < 0 {
+	if !isLog && isFirst && isText {
 		isLog = s.Redirected || f.isStandardStream(in.Pid)
 	}
 	f.update(func(s *state) { s.Log = isLog })
+}
+
+// noteWrite updates what is known about the changes to a file, before a write at off.
+func (s *state) noteWrite(off int64, isText bool) {
+	isFirst := s.Size == 0 && s.StoredSize == 0
+	s.NewText = (s.NewText || isFirst) && isText && s.isInUnstoredPart(off)
+}
+
+// isInUnstoredPart reports whether a change at off neither replaces stored bytes nor leaves a hole.
+func (s state) isInUnstoredPart(off int64) bool { return s.StoredSize <= off && off <= s.Size }
+
+// keepNewText makes new text a log if its last authors were killed. A process pool ends its workers that way.
+func (f file) keepNewText(killed []*writer) {
+	authors := f.writersWhere(func(w *writer) bool { return w.Stake == author })
+	survives := func(w *writer) bool { return !slices.Contains(killed, w) }
+	if len(authors) > 0 && !slices.ContainsFunc(authors, survives) {
+		f.update(func(s *state) { s.Log = s.Log || s.NewText })
+	}
 }
 
 func (f file) isStandardStream(thread uint32) bool {

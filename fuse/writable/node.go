@@ -234,6 +234,7 @@ func (f file) truncate(w *writer, size uint64) error {
 		f.setAllStakes(noStake)
 		f.update(func(s *state) { s.Log = false })
 	}
+	f.update(func(s *state) { s.NewText = s.NewText && s.isInUnstoredPart(int64(size)) })
 	for _, other := range f.writers {
 		if other == w || w == nil { // without a handle, the caller leaves the store to the writers
 			f.setStake(other, max(other.Stake, truncator))

@@ -21,14 +21,15 @@ import (
 const UnsavedDir = ".shardwell-unsaved"
 
 const (
-	// maxRescuedBytes covers logs and tables. A larger file is likely half a checkpoint, and of no use.
-	maxRescuedBytes = 64 << 20
+	// maxRescuedBytes covers tables and shards. A larger file is likely half a checkpoint, and of no use.
+	maxRescuedBytes = 1 << 30
 	// maxUnsavedFiles and maxUnsavedBytes bound UnsavedDir. One page lists it.
 	maxUnsavedFiles = 256
-	maxUnsavedBytes = 1 << 30
+	maxUnsavedBytes = 64 << 30
 	// maxTrimmed bounds the deletions of one pass, because all nodes of a killed job trim at once.
 	maxTrimmed = 32
-	// rescueTimeout bounds the time for which a failing origin keeps a discarded file in staging.
+	// rescueTimeout bounds the time for which a failing origin keeps a discarded file in staging. It grows
+	// with the bytes that await their rescue.
 	rescueTimeout = 15 * time.Second
 	// parallelRescues handles the files of 64 ranks within kernel.ExitGrace at a latency of 100 ms.
 	parallelRescues = 16
@@ -61,8 +62,11 @@ func (f file) rescue(reason string) {
 
 // putUnsaved writes to the origin itself. With peer durability, a refusal would block all later changes.
 func (c *core) putUnsaved(staged *staging.File, key string) error {
+	size := min(staged.Size(), maxRescuedBytes)
+	queued := c.rescueBytes.Add(size)
+	defer c.rescueBytes.Add(-size)
 	// A Pod's volume is unmounted right after its processes are killed, so this outlasts c.ctx briefly.
-	ctx, cancel := context.WithTimeout(context.Background(), rescueTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), rescueTimeout+maxStoreTime(queued))
 	defer cancel()
 	defer context.AfterFunc(c.ctx, func() { time.AfterFunc(kernel.ExitGrace, cancel) })()
 	if err := c.rescues.Acquire(ctx, 1); err != nil {
@@ -81,7 +85,6 @@ func (c *core) putUnsaved(staged *staging.File, key string) error {
 		}
 	}
 	// Trimming first keeps the bounds if the origin refuses deletions.
-	size := min(content.Size(), maxRescuedBytes)
 	if err := c.origin.trim(ctx, w, dir, maxUnsavedFiles-1, maxUnsavedBytes-size); err != nil {
 		return err
 	}

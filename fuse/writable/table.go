@@ -51,6 +51,8 @@ type attrs struct {
 // know it leave zeros there, so they can exchange a mount with this one. New fields go first, which
 // keeps the offsets of the others.
 type extension struct {
+	NewText bool // the writers have written only text, and have replaced no stored byte
+
 	Staging staging.ID // the file with the current content, if any
 	Changes uint64     // counts writes and truncations
 	Attempt attempt    // an earlier store that may have succeeded

@@ -181,7 +181,9 @@ func (f file) flush(handle uint64, thread uint32) ([]*writer, error) {
 // storeFor stores the file if the last close of w calls for that. It requires core.paths.
 func (f file) storeFor(ctx context.Context, w *writer) error {
 	sameHandle := func(other *writer) bool { return other.Handle == w.Handle && other != w }
-	f.dropWriters(dead(f.writersWhere(sameHandle))) // their own closes may not have arrived yet
+	killed := dead(f.writersWhere(sameHandle)) // their own closes may not have arrived yet
+	f.keepNewText(killed)
+	f.dropWriters(killed)
 	parent := f.findWriter(func(other *writer) bool { return sameHandle(other) && other.Role == opener })
 	s := f.current()
 	switch {
@@ -206,6 +208,7 @@ func (f file) removeKilled(killed []*writer) error {
 	if len(killed) == 0 {
 		return nil
 	}
+	f.keepNewText(killed)
 	var err error
 	wrote := slices.ContainsFunc(killed, func(w *writer) bool { return w.Stake == author })
 	if f.current().Log && (wrote || len(killed) == len(f.writers)) {
@@ -260,6 +263,7 @@ func (f file) conclude(cause error) error {
 	f.update(func(s *state) {
 		s.Writing = false
 		s.Log = false
+		s.NewText = false
 		s.Redirected = false
 		// The remaining changes are those of killed writers. The name reverts to the stored object,
 		// but a child that has inherited a descriptor can still complete the file.
