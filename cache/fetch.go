@@ -12,7 +12,6 @@ import (
 	"github.com/shardwell/shardwell/cache/window"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/hf"
 )
 
 const (
@@ -301,7 +300,8 @@ func (f *fetch) backOff(err error) {
 	}
 	fl.failures++
 	fl.lastErr = err
-	rateLimited := !unreachable && isHubRateLimit(o.Object, err)
+	limitWindow := objstore.BucketOf(o.Object).Traits().RateLimitWindow
+	rateLimited := !unreachable && limitWindow > 0 && isRateLimit(err)
 	for _, w := range fl.waiters {
 		switch {
 		case !w.waitsFor(f):
@@ -309,30 +309,30 @@ func (f *fetch) backOff(err error) {
 			w.err = chunk.ErrOriginUnreachable
 			w.wake()
 		case rateLimited && w.req.Access.Identity == f.req.Access.Identity:
-			w.awaitRateLimit(err)
+			w.awaitRateLimit(err, limitWindow)
 		}
 	}
 	o.mu.Unlock()
 	_ = backoff.Sleep(f.ctx, backoff.Jitter(delay))
 }
 
-// isHubRateLimit reports whether err shows that the Hub works, but refuses the token for now.
-func isHubRateLimit(obj chunk.Object, err error) bool {
+// isRateLimit reports whether err shows that the origin works, but refuses the identity for now.
+func isRateLimit(err error) bool {
 	throttled, ok := errors.AsType[*objstore.ThrottledError](err)
 	if ok && throttled.Unavailable {
 		return false
 	}
-	return chunk.IsHubOrigin(obj.Origin) && errors.Is(err, objstore.ErrThrottled)
+	return errors.Is(err, objstore.ErrThrottled)
 }
 
-// awaitRateLimit pauses a reader and restarts its progress timeout, for up to one window of the Hub's rate
+// awaitRateLimit pauses a reader and restarts its progress timeout, for up to one window of the origin's rate
 // limit. A peer gets err instead, so that its own readers do the same. The caller holds object.mu.
-func (w *waiter) awaitRateLimit(err error) {
+func (w *waiter) awaitRateLimit(err error, limitWindow time.Duration) {
 	switch {
 	case w.remote:
 		w.err = err
 		w.wake()
-	case time.Since(w.since) < hf.RateLimitWindow:
+	case time.Since(w.since) < limitWindow:
 		w.resume = time.Now().Add(throttledPause)
 		w.progress = w.resume
 	}
@@ -373,7 +373,7 @@ func appliesTo(err error, failed, other chunk.Request) bool {
 	case failed.Object.ETag != other.Object.ETag:
 		return false // a request with a version ID can read an overwritten object
 	case failed.Object.Bucket != other.Object.Bucket:
-		return false // another Hub commit may still have the file
+		return false // another commit may still have the file
 	case failed.Access.Identity != other.Access.Identity:
 		return false // a tenant's credentials and options can cause errors of any class
 	case errors.Is(err, objstore.ErrCredentials):

@@ -25,7 +25,7 @@ func BucketOf(obj chunk.Object) Bucket { return Bucket{obj.Origin, obj.Bucket} }
 func (b Bucket) IsHub() bool { return chunk.IsHubOrigin(b.Origin) }
 
 // IsObjectStore reports whether b is in an object store, which has flat keys and its own credentials.
-func (b Bucket) IsObjectStore() bool { return b.Name != "" && !b.IsHub() }
+func (b Bucket) IsObjectStore() bool { return b.Name != "" && !b.Traits().Commits }
 
 // IsS3 reports whether b is in an object store with the S3 protocol.
 func (b Bucket) IsS3() bool { return b.IsObjectStore() && b.Scheme() == chunk.SchemeS3 }

@@ -113,10 +113,10 @@ func (p *Peers) HeadFromPeers(ctx context.Context, a chunk.Access, b objstore.Bu
 	return nil
 }
 
-// metadataKey returns the name under which a metadata request is placed on the ring. A Hub commit is
-// listed as a whole, so all its requests have one owner.
+// metadataKey returns the name under which a metadata request is placed on the ring. A bucket that is
+// listed as a whole has one owner for all its requests.
 func metadataKey(b objstore.Bucket, name string) string {
-	if b.IsHub() {
+	if b.Traits().ListsWhole {
 		name = ""
 	}
 	return b.Origin + "\x00" + b.Name + "\x00" + name

@@ -17,8 +17,8 @@ func (d Dataset) Covers(o chunk.Object) bool {
 	return strings.HasPrefix(o.Key, d.Prefix) && o.Bucket == d.Bucket && o.Origin == d.Origin
 }
 
-// MayCover is like Covers for a cached object, whose name may be out of date. A Hub file is stored under
-// the first commit at which it was read, and any other commit of its repository may share it.
+// MayCover is like Covers for a cached object, whose name may be out of date. A repository's file is stored
+// under the first commit at which it was read, and any other commit of its repository may share it.
 func (d Dataset) MayCover(o chunk.Object) bool {
 	return strings.HasPrefix(o.Key, d.Prefix) && o.Origin == d.Origin &&
 		chunk.ContentBucket(o.Origin, o.Bucket) == chunk.ContentBucket(d.Origin, d.Bucket)

@@ -69,7 +69,7 @@ type Use struct {
 	Pinned     bool
 	IdleSince  int64 // when the use ended, in Unix nanoseconds; 0 while it lasts
 
-	Files FileSet // of a Hub commit, if they are known
+	Files FileSet // of a commit, if they are known
 }
 
 // A Table lists uses. A dataset may appear several times; its strongest use applies.
@@ -79,7 +79,7 @@ type Table []Use
 // the class. Idle objects rank by their dataset's last use, so whole datasets are evicted oldest
 // first. Objects in no dataset have rank 0.
 //
-// A use without Files cannot tell the files that its Hub commit shares from those that it has replaced. A
+// A use without Files cannot tell the files that its commit shares from those that it has replaced. A
 // pin then applies to all of them, and a mount makes them only [Recent].
 func (t Table) Classify(o chunk.Object) (Class, int64) {
 	class, rank := Idle, int64(0)

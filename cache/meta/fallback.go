@@ -15,7 +15,6 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
 
@@ -117,9 +116,9 @@ func (q request) isProbe() bool { return q.list && q.req.Limit == 1 && q.req.Tok
 func derive(ctx context.Context, m *manifest.Reader, r request) (*response, error) {
 	complete := slices.ContainsFunc(m.Header.Prefixes, func(p string) bool { return strings.HasPrefix(r.name, p) })
 	resp := &response{request: r, fetched: m.Header.Created}
-	if r.bucket.IsHub() && r.name == hf.CommitKey {
-		commit := hf.Revision(m.Header.Bucket)
-		revision := hf.Revision(r.bucket.Name)
+	if r.bucket.Traits().Commits && r.name == objstore.CommitKey {
+		commit := objstore.Revision(m.Header.Bucket)
+		revision := objstore.Revision(r.bucket.Name)
 		if r.list || revision != commit && !slices.Contains(m.Header.Revisions, revision) {
 			return nil, nil
 		}

@@ -87,12 +87,12 @@ func (c *Cache) awaitLongOutage(ctx context.Context, origin objstore.OriginState
 }
 
 // provesNothing reports whether resp, having expired, only says that a name was absent. The name may
-// have been created since, so the answer is unknown. A Hub commit never changes. The caller of a probe
+// have been created since, so the answer is unknown. A commit never changes. The caller of a probe
 // combines it with a HEAD, and must itself reject an expired absence.
 func (resp *response) provesNothing() bool {
 	r := resp.request
 	switch {
-	case r.bucket.IsHub() || r.isProbe() || r.req.Token != "":
+	case r.bucket.Traits().Commits || r.isProbe() || r.req.Token != "":
 		return false
 	case !r.list:
 		return resp.missing

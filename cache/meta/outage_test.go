@@ -10,7 +10,6 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
@@ -85,7 +84,7 @@ func TestPinnedCommitResolvesInOutage(t *testing.T) {
 		metadata := objstore.MetadataAs(c, func() chunk.Identity { return chunk.NodeIdentity })
 		for revision, known := range map[string]bool{"@" + commit: true, "": true, "@main": true, "@v1": false} {
 			q.Bucket = objstore.Bucket{Origin: chunk.HubOrigin, Name: "org/model" + revision}
-			got, err := hf.Resolve(t.Context(), metadata, q)
+			got, err := objstore.ResolveCommit(t.Context(), metadata, q)
 			if known != (err == nil) || known && got != atCommit {
 				t.Errorf("Resolve(%q) = %v, %v", revision, got, err)
 			}

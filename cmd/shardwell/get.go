@@ -23,7 +23,6 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/warm/pattern"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/hf"
 )
 
 const (
@@ -204,10 +203,11 @@ func (g *getter) parsePattern(uri string) (string, error) {
 }
 
 // needsCurrentMetadata reports whether the copy must reflect all earlier changes to uri. A cached
-// listing could lack the last files of a checkpoint. Snapshots and Hub commits do not change.
+// listing could lack the last files of a checkpoint. Snapshots and commits do not change.
 func (g *getter) needsCurrentMetadata(uri string) bool {
 	acceptsCached := g.allowStale || g.options["consistency"] != ""
-	fixed := g.options["snapshot"] != "" || strings.HasPrefix(uri, "hf://")
+	scheme, _, _ := strings.Cut(uri, "://")
+	fixed := g.options["snapshot"] != "" || objstore.TraitsOf(scheme).Commits
 	return !acceptsCached && !fixed
 }
 
@@ -222,16 +222,16 @@ func (g *getter) requestOptions() map[string]string {
 	return options
 }
 
-// pin replaces the revision in a Hub URI with its commit, so that all files come from that commit.
+// pin replaces the revision in a URI with its commit, so that all files come from that commit.
 func (g *getter) pin(ctx context.Context, uri string) (string, error) {
 	u, err := config.ParseURI(uri)
-	if err != nil || !u.IsHub() {
+	if err != nil || !u.Traits().Commits {
 		return uri, err
 	}
-	req := objects.ReadRequest{URI: config.URI{Bucket: u.Bucket}.String(), Name: hf.CommitKey, Options: g.options}
+	req := objects.ReadRequest{URI: config.URI{Bucket: u.Bucket}.String(), Name: objstore.CommitKey, Options: g.options}
 	req.RefuseStale = !g.allowStale
 	err = g.from.Read(ctx, req, func(e objects.Entry) error {
-		u.Bucket = hf.AtCommit(u.Bucket, e.ETag)
+		u.Bucket = objstore.AtCommit(u.Bucket, e.ETag)
 		return nil
 	}, func([]byte) error { return nil })
 	return u.String(), err

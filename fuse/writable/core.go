@@ -18,7 +18,6 @@ import (
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // core holds the state that the parts of an [FS] share, and the ways to lock it.
@@ -66,7 +65,7 @@ func (c *core) isRefused(name string) bool {
 			return true
 		}
 	}
-	return c.cfg.Bucket.Scheme() == chunk.SchemeGCS && strings.ContainsAny(name, "\r\n")
+	return strings.ContainsAny(name, c.cfg.Bucket.Traits().RefusedInKeys)
 }
 
 // withName calls do with the context of Config.WithCaller and the key of a name, which stays valid during the call.

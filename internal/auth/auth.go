@@ -94,7 +94,7 @@ func (a *Authorizer) authenticate(
 		}
 	}
 	p, err := a.Restore(ctx, cfg, creds, b)
-	if err != nil || !b.IsHub() {
+	if err != nil || !b.Traits().Commits {
 		return p, err
 	}
 	p.bucket, err = p.resolve(ctx, cfg, b.Name, staleBranch)

@@ -18,8 +18,6 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-var cloudSchemes = []string{chunk.SchemeGCS, chunk.SchemeAzure}
-
 // CloudConfig returns the settings in cfg for gs:// or az://.
 func CloudConfig(cfg config.Config, scheme string) cloud.Config {
 	return cloud.Config{
@@ -38,7 +36,7 @@ func originOf(cfg config.Config, scheme string) (string, error) {
 
 // SameClouds reports whether a and b have the same endpoints for gs:// and az://, however they are spelled.
 func SameClouds(a, b config.Config) bool {
-	return !slices.ContainsFunc(cloudSchemes, func(scheme string) bool {
+	return !slices.ContainsFunc(chunk.CloudSchemes, func(scheme string) bool {
 		originA, errA := originOf(a, scheme)
 		originB, errB := originOf(b, scheme)
 		return a.EndpointOf(scheme) != b.EndpointOf(scheme) && (errA != nil || errB != nil || originA != originB)
@@ -57,7 +55,7 @@ func resolveClouds(cfg config.Resolved) (config.Resolved, error) {
 // describeClouds returns the value of [Settings.CloudDigests].
 func describeClouds(cfg config.Config) map[string]string {
 	digests := make(map[string]string)
-	for _, scheme := range cloudSchemes {
+	for _, scheme := range chunk.CloudSchemes {
 		id, err := origin.Provider(scheme).Identify()
 		digests[scheme] = id.Digest
 		if err != nil || cfg.Anonymous {

@@ -8,7 +8,6 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/hf"
 )
 
 // validateHubToken refuses credentials other than one well-formed token for a Hub bucket.
@@ -42,16 +41,16 @@ func (p *Principal) useHubToken(token string) error {
 }
 
 // resolve returns the commit of a Hub bucket name, in the cache scope of p and as recently as
-// cfg.Consistency requires. p must read from the Hub. The errors are those of [hf.Resolve], or report
+// cfg.Consistency requires. p must read from the Hub. The errors are those of [objstore.ResolveCommit], or report
 // an outage of the Hub. If staleBranch is set, a branch may have its last known commit in an outage.
 func (p *Principal) resolve(
 	ctx context.Context, cfg config.Config, name string, staleBranch bool,
 ) (resolved objstore.Bucket, err error) {
 	b := objstore.Bucket{Origin: p.bucket.Origin, Name: name}
 	_, maxAge := cfg.Consistency.MaxAge()
-	q := objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0 && (staleBranch || hf.IsCommit(b))}
+	q := objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0 && (staleBranch || objstore.IsCommit(b))}
 	err = p.auth.pool.FailFast(ctx, b, func(ctx context.Context) (err error) {
-		resolved, err = hf.Resolve(ctx, p.Metadata(p.auth.Metadata), q)
+		resolved, err = objstore.ResolveCommit(ctx, p.Metadata(p.auth.Metadata), q)
 		return err
 	})
 	return resolved, err
@@ -71,18 +70,18 @@ func (m hubMetadata) authorize(ctx context.Context, q objstore.Query) error {
 		return nil
 	}
 	q.MaxAge = m.authTTL
-	_, _, err := m.source.Head(ctx, q, hf.CommitKey)
+	_, _, err := m.source.Head(ctx, q, objstore.CommitKey)
 	return err
 }
 
 func (m hubMetadata) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
-	if key == hf.CommitKey {
+	if key == objstore.CommitKey {
 		return m.source.Head(ctx, q, key)
 	}
 	if err := m.authorize(ctx, q); err != nil {
 		return objstore.Info{}, 0, err
 	}
-	q.MaxAge = hf.MaxAge
+	q.MaxAge = objstore.CommitMaxAge
 	info, _, err := m.source.Head(ctx, q, key)
 	return info, 0, err
 }
@@ -93,7 +92,7 @@ func (m hubMetadata) List(
 	if err := m.authorize(ctx, q); err != nil {
 		return objstore.Page{}, 0, err
 	}
-	q.MaxAge = hf.MaxAge
+	q.MaxAge = objstore.CommitMaxAge
 	page, _, err := m.source.List(ctx, q, req)
 	return page, 0, err
 }

@@ -7,14 +7,13 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/hf"
 )
 
 // revokedHub has cached everything for a token that lost its access an hour ago.
 type revokedHub struct{}
 
 func (revokedHub) Head(_ context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
-	if key == hf.CommitKey && q.MaxAge < time.Hour {
+	if key == objstore.CommitKey && q.MaxAge < time.Hour {
 		return objstore.Info{}, 0, objstore.ErrPermission
 	}
 	return objstore.Info{Key: key}, time.Hour, nil
@@ -25,7 +24,7 @@ func (revokedHub) List(context.Context, objstore.Query, objstore.ListRequest) (o
 }
 
 func TestRevokedHubTokenGetsNoMetadata(t *testing.T) {
-	m, q := hubMetadata{revokedHub{}, time.Minute}, objstore.Query{MaxAge: hf.MaxAge}
+	m, q := hubMetadata{revokedHub{}, time.Minute}, objstore.Query{MaxAge: objstore.CommitMaxAge}
 	if _, _, err := m.Head(t.Context(), q, "f"); !errors.Is(err, objstore.ErrPermission) {
 		t.Errorf("Head: %v", err)
 	}

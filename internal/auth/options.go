@@ -74,10 +74,14 @@ func S3Config(cfg config.Config) s3.Config {
 func PoolConfig(cfg config.Config, log *slog.Logger) origin.Config {
 	hub := hf.ConfigFromEnv()
 	hub.CAFile, hub.Proxy = cfg.CAFile, cfg.Proxy
+	var clouds []cloud.Config
+	for _, scheme := range chunk.CloudSchemes {
+		clouds = append(clouds, CloudConfig(cfg, scheme))
+	}
 	return origin.Config{
 		Hub:             hub,
 		S3:              S3Config(cfg),
-		Clouds:          []cloud.Config{CloudConfig(cfg, chunk.SchemeGCS), CloudConfig(cfg, chunk.SchemeAzure)},
+		Clouds:          clouds,
 		TenantEndpoints: cfg.TenantEndpoints,
 		Dirs:            cfg.OriginDirs,
 		MaxRequests:     cfg.MaxOriginRequests,

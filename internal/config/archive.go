@@ -1,13 +1,15 @@
 package config
 
-import "fmt"
+import (
+	"fmt"
+)
 
 func checkArchive(c Config) *problem {
 	u, err := ParseURI(c.Archive)
 	switch {
 	case c.Archive == "":
 		return nil
-	case err != nil || u.Dir != "" || u.IsHub():
+	case err != nil || u.Dir != "" || u.Traits().Commits:
 		what := fmt.Sprintf("the archive %q is not a prefix in a bucket", c.Archive)
 		return &problem{[]string{"archive"}, what, "use the form s3://BUCKET/PREFIX"}
 	case !c.Writable:

@@ -61,7 +61,7 @@ func (r Resolved) AttributesFor(u URI) (map[string]string, error) {
 
 // checkClouds validates the endpoints of gs:// and az://.
 func checkClouds(c Config) *problem {
-	for _, scheme := range []string{chunk.SchemeGCS, chunk.SchemeAzure} {
+	for _, scheme := range chunk.CloudSchemes {
 		f := endpointField(scheme)
 		endpoint := c.EndpointOf(scheme)
 		if endpoint == "" {

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/hf"
 )
@@ -38,7 +39,7 @@ func ParseURI(s string) (URI, error) {
 			return fail("is not a clean absolute path", "use file:///DIR")
 		}
 		return URI{Dir: filepath.Clean(rest)}, nil
-	case scheme == "hf":
+	case scheme == chunk.SchemeHub:
 		repo, prefix, ok := hf.Split(rest)
 		if !ok || len(prefix) > chunk.MaxKeyBytes {
 			return fail("is not a Hugging Face repository", "use hf://[datasets/]OWNER/NAME[@REVISION][/PATH]")
@@ -76,10 +77,13 @@ func (u URI) Scheme() string {
 	case u.Dir != "":
 		return "file"
 	case u.IsHub():
-		return "hf"
+		return chunk.SchemeHub
 	}
 	return cmp.Or(u.Cloud, chunk.SchemeS3)
 }
 
 // IsHub reports whether u names a Hugging Face repository. S3 bucket names cannot contain a slash.
 func (u URI) IsHub() bool { return strings.Contains(u.Bucket, "/") }
+
+// Traits returns the traits of the origin of u.
+func (u URI) Traits() objstore.Traits { return objstore.TraitsOf(u.Scheme()) }

@@ -36,7 +36,7 @@ func (p *Policy) quotas(obj chunk.Object) (quotas []quota) {
 	for _, u := range table {
 		unlimited := u.Pinned || u.Files != "" // a pin or a reservation
 		if unlimited && u.MayNeed(obj, u.Files) {
-			return nil // obj may be stored under another Hub commit
+			return nil // obj may be stored under another commit
 		}
 		if u.IdleSince != 0 || !u.Covers(obj) || u.Policy == evict.None {
 			continue

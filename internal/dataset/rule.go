@@ -15,7 +15,7 @@ type Rule struct {
 	Dataset evict.Dataset
 	// Snapshot, a location and ID, keeps overwritten versions in the dataset from being freed.
 	Snapshot string
-	// Files may be set for a Hub commit, so that the files that it has replaced are not retained.
+	// Files may be set for a commit, so that the files that it has replaced are not retained.
 	Files evict.FileSet
 
 	Tenant string // a namespace or an identity; empty for the administrator

@@ -38,7 +38,7 @@ type DirUsage struct {
 // their parents.
 type Usage []DirUsage
 
-// Under returns the totals for the directories in ds. For a Hub commit they include the files of other
+// Under returns the totals for the directories in ds. For a commit they include the files of other
 // commits, which it may share.
 func (u Usage) Under(ds evict.Dataset) (localBytes, ownedBytes int64) {
 	for _, d := range u {

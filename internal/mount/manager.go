@@ -149,7 +149,7 @@ func (mgr *Manager) renew(ctx context.Context, existing, m *Mount, req Request) 
 	if (m.User != nil || existing.User != nil) && m.Tenant != existing.Tenant {
 		return conflict(" by another user")
 	}
-	if m.Bucket.IsHub() && m.URI == existing.URI {
+	if m.Bucket.Traits().Commits && m.URI == existing.URI {
 		m.Bucket = existing.Bucket // keep the commit
 	}
 	if existing.Bucket.Shared() != m.Bucket.Shared() || existing.Prefix != m.Prefix {

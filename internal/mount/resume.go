@@ -77,7 +77,7 @@ func decodeRecord(node config.Config, data []byte) (m *Mount, creds auth.Credent
 	m.SetCapabilities(r.GetRequest().GetCapabilities())
 	creds = decodeCredentials(r.Credentials)
 	m.sealer.setCredentials(creds)
-	if m.Bucket.IsHub() {
+	if m.Bucket.Traits().Commits {
 		m.Bucket.Name = string(r.Bucket)
 	}
 	return m, creds, nil

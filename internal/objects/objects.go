@@ -77,7 +77,7 @@ func (s *Service) authenticate(ctx context.Context, uri string, options map[stri
 	}
 	_, maxAge := cfg.Consistency.MaxAge()
 	r := &request{uri: u, key: key, maxAge: maxAge, principal: p, metadata: p.Metadata(s.Metadata)}
-	r.allowStale = maxAge > 0 && p.AcceptsStale() && (!refuseStale || bucket.IsHub()) // a commit never changes
+	r.allowStale = maxAge > 0 && p.AcceptsStale() && (!refuseStale || bucket.Traits().Commits) // a commit never changes
 	if cfg.Snapshot != "" {
 		view := s.Snapshots.View(cfg, p, "")
 		if _, err := view.Check(ctx, key); err != nil {
@@ -180,7 +180,7 @@ func withURI(u config.URI, err error) error {
 	if errors.Is(err, objstore.ErrNoBucket) && u.Dir != "" {
 		return err // names the directory
 	}
-	if errors.Is(err, objstore.ErrNoBucket) && !u.IsHub() { // drop the context added at each hop
+	if errors.Is(err, objstore.ErrNoBucket) && !u.Traits().Commits { // drop the context added at each hop
 		return fmt.Errorf("list %s: %w", u, objstore.ErrNoBucket)
 	}
 	if strings.Contains(err.Error(), strings.TrimSuffix(u.String(), "/")) {

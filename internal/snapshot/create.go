@@ -25,7 +25,7 @@ var (
 	// ErrUnversioned reports that the listing of the sources has no version IDs.
 	ErrUnversioned = errors.New("versioning is off or the credentials lack s3:ListBucketVersions")
 
-	errHub = &config.Error{What: "a Hugging Face repository needs no snapshot", Do: "use hf://OWNER/NAME@COMMIT"}
+	errHasCommits = &config.Error{What: "a Hugging Face repository needs no snapshot", Do: "use hf://OWNER/NAME@COMMIT"}
 )
 
 // A Summary describes a new snapshot.
@@ -172,8 +172,8 @@ func (c *Client) newScanner(ctx context.Context, sources []config.URI, opts Reco
 	if err != nil {
 		return nil, err
 	}
-	if bucket.IsHub() {
-		return nil, errHub
+	if bucket.Traits().Commits {
+		return nil, errHasCommits
 	}
 	s := &scanner{RecordOptions: opts, header: manifest.Header{
 		Origin: objstore.Endpoint(bucket.Origin), Bucket: bucket.Name, Created: time.Now().UTC(),

@@ -97,10 +97,10 @@ func (s *Service) View(options config.Config, p *auth.Principal, tenant string) 
 
 // Check verifies that the snapshot is readable and covers some keys that start with prefix. It
 // returns a reference that includes the snapshot's ID. A snapshot of other data yields a
-// [config.Error]. Check also fails for a Hub bucket and for an unreadable snapshot.
+// [config.Error]. Check also fails for a repository and for an unreadable snapshot.
 func (v *View) Check(ctx context.Context, prefix string) (config.SnapshotRef, error) {
-	if v.principal.Bucket().IsHub() {
-		return config.SnapshotRef{}, errHub
+	if v.principal.Bucket().Traits().Commits {
+		return config.SnapshotRef{}, errHasCommits
 	}
 	r, err := v.reader(ctx)
 	if err != nil {

@@ -3,6 +3,7 @@ package tenant
 import (
 	"strings"
 
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/hf"
 )
 
@@ -26,7 +27,7 @@ func parseHubRule(uri string) (string, error) {
 	}
 	bucket, dir, _ := hf.Split(strings.TrimPrefix(uri, hubScheme))
 	if strings.Contains(bucket, "@") {
-		return hubScheme + hf.Repository(bucket) + "@" + hf.Revision(bucket) + "/" + dir, nil
+		return hubScheme + hf.Repository(bucket) + "@" + objstore.Revision(bucket) + "/" + dir, nil
 	}
 	return hubScheme + hf.Repository(bucket) + "/" + dir, nil
 }
@@ -37,5 +38,5 @@ func hubRuleCovers(prefix, uri string) bool {
 	bucket, dir, ok := hf.Split(strings.TrimPrefix(uri, hubScheme))
 	repository := hubScheme + hf.Repository(bucket)
 	return ok && (strings.HasPrefix(repository+"/"+dir, prefix) ||
-		strings.HasPrefix(repository+"@"+hf.Revision(bucket)+"/"+dir, prefix))
+		strings.HasPrefix(repository+"@"+objstore.Revision(bucket)+"/"+dir, prefix))
 }

@@ -71,7 +71,7 @@ func PolicyFrom(cfg config.Config) Policy {
 		Sources: cfg.AuthSources, NodeIdentity: cfg.AllowNodeIdentity, NodeWrites: cfg.AllowNodeWrites,
 		Writable: cfg.AllowWritable, CustomCA: cfg.AllowCustomCA,
 		NodeEndpoint: cfg.Endpoint, AllowEndpoints: cfg.AllowEndpoints, NodePays: cfg.RequesterPays,
-		NodeCloudEndpoints: map[string]string{chunk.SchemeGCS: cfg.GCSEndpoint, chunk.SchemeAzure: cfg.AzureEndpoint},
+		NodeCloudEndpoints: cloudEndpoints(cfg),
 		TokenAudience:      cfg.TokenAudience, STSEndpoint: cfg.STSEndpoint,
 	}
 }
@@ -326,4 +326,12 @@ func canonicalEndpoint(endpoint string) (string, error) {
 		return strings.TrimSuffix(endpoint, ":443"), nil
 	}
 	return strings.TrimSuffix(endpoint, ":80"), nil
+}
+
+func cloudEndpoints(cfg config.Config) map[string]string {
+	endpoints := make(map[string]string)
+	for _, scheme := range chunk.CloudSchemes {
+		endpoints[scheme] = cfg.EndpointOf(scheme)
+	}
+	return endpoints
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/shardwell/shardwell/base/varint"
@@ -73,17 +74,23 @@ const (
 	SchemeAzure = "az"
 )
 
+// SchemeHub is the URI scheme of [HubOrigin].
+const SchemeHub = "hf"
+
+// CloudSchemes lists the object stores other than S3. Callers must not modify it.
+var CloudSchemes = []string{SchemeGCS, SchemeAzure}
+
 // Scheme returns the scheme of the URIs of an [Object.Origin].
 func Scheme(origin string) string {
 	switch {
 	case IsHubOrigin(origin):
-		return "hf"
+		return SchemeHub
 	case strings.HasPrefix(origin, "file:"):
 		return "file"
-	case strings.HasPrefix(origin, SchemeGCS+"+"):
-		return SchemeGCS
-	case strings.HasPrefix(origin, SchemeAzure+"+"):
-		return SchemeAzure
+	}
+	scheme, _, found := strings.Cut(origin, "+")
+	if found && slices.Contains(CloudSchemes, scheme) {
+		return scheme
 	}
 	return SchemeS3
 }

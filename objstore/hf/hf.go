@@ -2,10 +2,10 @@
 //
 // A bucket is one revision of a repository, named "OWNER/NAME@REVISION" for a model and
 // "TYPE/OWNER/NAME@REVISION" otherwise. Files can be read only at a full commit hash, which never
-// changes; [Resolve] maps a branch or tag to one. A file's ETag is its LFS SHA-256, or its Git blob ID
+// changes; [objstore.ResolveCommit] maps a branch or tag to one. A file's ETag is its LFS SHA-256, or its Git blob ID
 // if it is not stored in LFS. Its time is that of the commit.
 //
-// A client lists a commit once and then answers from memory. Only the HEAD of [CommitKey] always asks
+// A client lists a commit once and then answers from memory. Only the HEAD of [objstore.CommitKey] always asks
 // the Hub, so only that shows whether a token may read the repository.
 //
 // The protocol is described at https://huggingface.co/docs/hub/api.
@@ -30,14 +30,6 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
-
-// CommitKey names an empty, unlisted object in every bucket. Its ETag is the commit hash of the
-// bucket's revision. This lets the metadata cache share one resolution across the cluster. Git does
-// not allow a file with this name.
-const CommitKey = ".git/HEAD"
-
-// MaxAge is the [objstore.Query.MaxAge] for the files of a commit, which never change.
-const MaxAge = 365 * 24 * time.Hour
 
 // DefaultEndpoint is the URL of the public Hub.
 const DefaultEndpoint = "https://huggingface.co"
@@ -110,22 +102,6 @@ func New(cfg Config) (*Client, error) {
 // Close closes idle connections. Requests in flight continue.
 func (c *Client) Close() { c.transport.CloseIdleConnections() }
 
-// Resolve returns q.Bucket with its revision resolved to a commit, after checking that the repository
-// is readable. It returns the buckets of other origins unchanged. It returns the error of the HEAD
-// request, such as [objstore.ErrNoBucket] or [objstore.ErrPermission].
-func Resolve(ctx context.Context, m objstore.Metadata, q objstore.Query) (objstore.Bucket, error) {
-	b := q.Bucket
-	if !b.IsHub() {
-		return b, nil
-	}
-	info, _, err := m.Head(ctx, q, CommitKey)
-	if err != nil {
-		return b, err
-	}
-	b.Name = AtCommit(b.Name, info.ETag)
-	return b, nil
-}
-
 // A Store reads one revision of a repository. It is safe for concurrent use.
 type Store struct {
 	client         *Client
@@ -152,7 +128,7 @@ func (c *Client) newStore(bucket, token string, tenant bool) (*Store, error) {
 	}
 	repo, _, _ := strings.Cut(bucket, "@")
 	return &Store{
-		client: c, repo: repo, revision: Revision(bucket),
+		client: c, repo: repo, revision: objstore.Revision(bucket),
 		token: token, digest: sha256.Sum256([]byte(token)), tenant: tenant,
 	}, nil
 }
@@ -171,7 +147,7 @@ func (s *Store) fail(op, key string, err error) error {
 
 // ready fails if ctx is done or the revision could change between requests.
 func (s *Store) ready(ctx context.Context) error {
-	if !commitHash.MatchString(s.revision) {
+	if !objstore.IsCommitHash(s.revision) {
 		return fmt.Errorf("%w: the revision must be a full commit hash", objstore.ErrInvalid)
 	}
 	return ctx.Err()
@@ -199,13 +175,13 @@ func (s *Store) describe(ctx context.Context) (revisionInfo, error) {
 	var info revisionInfo
 	rawURL := s.apiURL("revision/" + s.revision + "?expand=sha&expand=gated&expand=lastModified")
 	_, err := s.getJSON(ctx, rawURL, &info)
-	if err == nil && !commitHash.MatchString(info.SHA) {
+	if err == nil && !objstore.IsCommitHash(info.SHA) {
 		return revisionInfo{}, errNotHub
 	}
 	return info, err
 }
 
-// resolve returns the object [CommitKey] if the token may download the repository's files.
+// resolve returns the object [objstore.CommitKey] if the token may download the repository's files.
 func (s *Store) resolve(ctx context.Context) (objstore.Info, error) {
 	info, err := s.describe(ctx)
 	if errors.Is(err, errUnknownPath) && s.mainExists(ctx) {
@@ -221,14 +197,14 @@ func (s *Store) resolve(ctx context.Context) (objstore.Info, error) {
 	if err != nil {
 		return objstore.Info{}, err
 	}
-	return objstore.Info{Key: CommitKey, ETag: info.SHA, ModTime: info.modTime()}, nil
+	return objstore.Info{Key: objstore.CommitKey, ETag: info.SHA, ModTime: info.modTime()}, nil
 }
 
 // mainExists reports whether the revision is another branch or a tag, and the main branch can be resolved.
 // That tells a mirror that sends a bare 404 from a proxy that has no route to the Hub. A commit is excluded,
 // because a wrong answer would make the files of a mount disappear.
 func (s *Store) mainExists(ctx context.Context) bool {
-	if s.revision == "main" || commitHash.MatchString(s.revision) {
+	if s.revision == "main" || objstore.IsCommitHash(s.revision) {
 		return false
 	}
 	main := *s

@@ -37,7 +37,7 @@ func TestConformance(t *testing.T) {
 		t.Run(cfg.Repo, func(t *testing.T) {
 			objstoretest.TestStore(t, func(t *testing.T) objstoretest.Target {
 				hub := hftest.New(t, cfg)
-				s := newStore(t, Config{Endpoint: hub.URL, Token: cfg.Token}, AtCommit(cfg.Repo, hub.Commit(nil)))
+				s := newStore(t, Config{Endpoint: hub.URL, Token: cfg.Token}, objstore.AtCommit(cfg.Repo, hub.Commit(nil)))
 				commit := func(key string, data []byte) error {
 					s.revision = hub.Commit(map[string][]byte{key: data})
 					return nil
@@ -56,7 +56,7 @@ func TestConformance(t *testing.T) {
 
 func TestDownloadURLIsReusedUntilItExpires(t *testing.T) {
 	hub, data := hftest.New(t, hftest.Config{Repo: "org/model"}), objstoretest.Bytes(1, 5000)
-	s := newStore(t, Config{Endpoint: hub.URL}, AtCommit("org/model", hub.Commit(map[string][]byte{"f": data})))
+	s := newStore(t, Config{Endpoint: hub.URL}, objstore.AtCommit("org/model", hub.Commit(map[string][]byte{"f": data})))
 	hub.Commit(map[string][]byte{"f": nil}) // the resolved commit is unaffected
 	info, err := s.Head(t.Context(), "f")
 	if err != nil {
@@ -90,7 +90,7 @@ func TestResolveErrors(t *testing.T) {
 		{"org/gated@v2", "secret", objstore.ErrNoBucket, "no such branch"},
 		{"org/missing", "", objstore.ErrCredentials, "does not exist"},
 	} {
-		_, err := newStore(t, Config{Endpoint: hub.URL, Token: c.token}, c.bucket).Head(t.Context(), CommitKey)
+		_, err := newStore(t, Config{Endpoint: hub.URL, Token: c.token}, c.bucket).Head(t.Context(), objstore.CommitKey)
 		if !errors.Is(err, c.class) || !strings.Contains(fmt.Sprint(err), c.message) {
 			t.Errorf("%+v: %v", c, err)
 		}
@@ -110,7 +110,7 @@ func TestBareNotFound(t *testing.T) {
 	for bucket, want := range map[string]error{
 		"org/model@v2": errNoRevision, "org/other@v2": errUnknownPath, fmt.Sprintf("org/model@%040d", 2): errUnknownPath,
 	} {
-		if _, err := newStore(t, Config{Endpoint: mirror.URL}, bucket).Head(t.Context(), CommitKey); !errors.Is(err, want) {
+		if _, err := newStore(t, Config{Endpoint: mirror.URL}, bucket).Head(t.Context(), objstore.CommitKey); !errors.Is(err, want) {
 			t.Errorf("%s: %v, want %v", bucket, err, want)
 		}
 	}
@@ -128,7 +128,7 @@ func TestTokenIsNotRestoredAfterRedirect(t *testing.T) {
 	defer hub.Close()
 	other = httptest.NewServer(http.RedirectHandler(hub.URL+"/back", http.StatusFound))
 	defer other.Close()
-	_, err := newStore(t, Config{Endpoint: hub.URL, Token: "secret"}, "org/model").Head(t.Context(), CommitKey)
+	_, err := newStore(t, Config{Endpoint: hub.URL, Token: "secret"}, "org/model").Head(t.Context(), objstore.CommitKey)
 	if !errors.Is(err, objstore.ErrInvalid) {
 		t.Errorf("redirect loop: %v, want ErrInvalid", err)
 	}

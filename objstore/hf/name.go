@@ -1,14 +1,12 @@
 package hf
 
 import (
-	"cmp"
 	"io/fs"
 	"net/url"
 	"regexp"
 	"strings"
 	"unicode"
 
-	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -24,9 +22,8 @@ var (
 	bucketPrefix = regexp.MustCompile(`^buckets/`)
 	// repoID matches OWNER/NAME and a revision. The refs of pull requests and conversions are the only
 	// revisions in which a slash need not be escaped.
-	repoID     = regexp.MustCompile(`^(\w[\w.-]*/\w[\w.-]*)(?:@(refs/pr/\d+|refs/convert/[\w.-]+|[^/]+))?(?:/|$)`)
-	commitHash = regexp.MustCompile(`^[0-9a-f]{40}$`)
-	ownerName  = regexp.MustCompile(`^\w[\w.-]*$`)
+	repoID    = regexp.MustCompile(`^(\w[\w.-]*/\w[\w.-]*)(?:@(refs/pr/\d+|refs/convert/[\w.-]+|[^/]+))?(?:/|$)`)
+	ownerName = regexp.MustCompile(`^\w[\w.-]*$`)
 )
 
 // Split splits the part of a URI after "hf://" into a bucket name and a key. It accepts the syntax of
@@ -100,18 +97,3 @@ func Group(name string) (prefix string, ok bool) {
 	}
 	return kind + "/" + rest, true
 }
-
-// AtCommit returns the bucket name with its revision replaced by commit.
-func AtCommit(bucket, commit string) string {
-	repo, _, _ := strings.Cut(bucket, "@")
-	return repo + "@" + commit
-}
-
-// Revision returns the branch, tag or commit in a bucket name, percent-encoded.
-func Revision(bucket string) string {
-	_, revision, _ := strings.Cut(bucket, "@")
-	return cmp.Or(revision, "main")
-}
-
-// IsCommit reports whether b is a Hub bucket at a commit, whose contents never change.
-func IsCommit(b objstore.Bucket) bool { return b.IsHub() && commitHash.MatchString(Revision(b.Name)) }

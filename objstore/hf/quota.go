@@ -9,11 +9,12 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
 // RateLimitWindow is the period of the Hub's rate limits. No pause is longer, whatever a header says.
-const RateLimitWindow = 5 * time.Minute
+var RateLimitWindow = objstore.TraitsOf(chunk.SchemeHub).RateLimitWindow
 
 var errQuota = errors.New("the Hub's rate limit is used up: wait, or use a token with a higher limit")
 

@@ -93,7 +93,7 @@ func (s *Store) follow(ctx context.Context, u *url.URL, byteRange string, extern
 // fileETag returns the file hash in a Hub response, or "". It ignores an ETag that is not a Git
 // object ID, because CDNs and mirrors generate their own.
 func fileETag(res *http.Response) string {
-	if etag := strings.Trim(res.Header.Get("ETag"), `W/"`); res.StatusCode/100 == 2 && commitHash.MatchString(etag) {
+	if etag := strings.Trim(res.Header.Get("ETag"), `W/"`); res.StatusCode/100 == 2 && objstore.IsCommitHash(etag) {
 		return strings.Trim(cmp.Or(res.Header.Get("X-Linked-Etag"), etag), `W/"`)
 	}
 	return strings.Trim(res.Header.Get("X-Linked-Etag"), `W/"`)

@@ -65,7 +65,7 @@ func newTreePage(entries []treeEntry, link string) (*treePage, error) {
 		case e.Type != "file":
 		case strings.HasPrefix(etag, "*"): // masked
 			return nil, errMasked
-		case e.LFS.OID == "" && !commitHash.MatchString(etag), e.LFS.OID != "" && !lfsHash.MatchString(etag):
+		case e.LFS.OID == "" && !objstore.IsCommitHash(etag), e.LFS.OID != "" && !lfsHash.MatchString(etag):
 			return nil, errNotHub // the lengths differ, so that an LFS pointer cannot claim the ID of a blob
 		default:
 			page.entries = append(page.entries, objstore.Info{Key: e.Path, Size: e.Size, ETag: etag})
@@ -211,7 +211,7 @@ func (s *Store) find(ctx context.Context, index *treePage, key string) (info obj
 
 // Head implements [objstore.Store].
 func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
-	if key == CommitKey {
+	if key == objstore.CommitKey {
 		info, err := s.resolve(ctx)
 		return info, s.fail("resolve", "", err)
 	}

@@ -72,7 +72,7 @@ func TestRandomTrees(t *testing.T) {
 		files, pageSize := randomTree(rng, 1+rng.IntN(150)), 5+rng.IntN(50)
 		hub := hftest.New(t, hftest.Config{Repo: "org/model", PageSize: pageSize})
 		commit := hub.Commit(files)
-		s := newStore(t, Config{Endpoint: hub.URL}, AtCommit("org/model", commit))
+		s := newStore(t, Config{Endpoint: hub.URL}, objstore.AtCommit("org/model", commit))
 		indexed := round%2 == 0
 		if !indexed {
 			s.client.maxTreeBytes = 1
@@ -102,7 +102,7 @@ func TestRandomTrees(t *testing.T) {
 func TestRateLimit(t *testing.T) {
 	hub := hftest.New(t, hftest.Config{Repo: "org/model", PageSize: 1})
 	commit := hub.Commit(map[string][]byte{"a": {1}, "b": {2}, "c": {3}, "d": {4}})
-	s := newStore(t, Config{Endpoint: hub.URL}, AtCommit("org/model", commit))
+	s := newStore(t, Config{Endpoint: hub.URL}, objstore.AtCommit("org/model", commit))
 	wantPause := func(calls int64) {
 		t.Helper()
 		_, err := s.Head(t.Context(), "d")
@@ -121,7 +121,7 @@ func TestRateLimit(t *testing.T) {
 	wantPause(4)
 
 	other, _ := s.client.TenantStore("org/model", "other")
-	if _, err := other.Head(t.Context(), CommitKey); err != nil {
+	if _, err := other.Head(t.Context(), objstore.CommitKey); err != nil {
 		t.Errorf("another token: %v", err)
 	}
 	if _, err := s.Get(t.Context(), "missing", "", 0, 1); !errors.Is(err, objstore.ErrChanged) {
@@ -167,28 +167,28 @@ func TestListingsAreBounded(t *testing.T) {
 func TestTenantTokens(t *testing.T) {
 	hub := hftest.New(t, hftest.Config{Repo: "org/private", Token: "node", Private: true})
 	hub.Add(hftest.Config{Repo: "org/mirrored", Token: "node", NoAuthCheck: true})
-	own := newStore(t, Config{Endpoint: hub.URL, Token: "node"}, AtCommit("org/private", hub.Commit(map[string][]byte{"f": {1}})))
+	own := newStore(t, Config{Endpoint: hub.URL, Token: "node"}, objstore.AtCommit("org/private", hub.Commit(map[string][]byte{"f": {1}})))
 	if _, err := own.Head(t.Context(), "f"); err != nil {
 		t.Fatal(err)
 	}
 	for _, token := range []string{"", "other"} {
-		s, _ := own.client.TenantStore(AtCommit(own.repo, own.revision), token)
+		s, _ := own.client.TenantStore(objstore.AtCommit(own.repo, own.revision), token)
 		if _, err := s.Head(t.Context(), "f"); !errors.Is(err, objstore.ErrPermission) {
 			t.Errorf("token %q used the node's listing: %v", token, err)
 		}
 	}
 	mirrored, _ := own.client.Store("org/mirrored")
-	if _, err := mirrored.Head(t.Context(), CommitKey); err != nil {
+	if _, err := mirrored.Head(t.Context(), objstore.CommitKey); err != nil {
 		t.Errorf("the node needs no check of its token: %v", err)
 	}
 	mirrored, _ = own.client.TenantStore("org/mirrored", "other")
-	if _, err := mirrored.Head(t.Context(), CommitKey); !errors.Is(err, objstore.ErrPermission) {
+	if _, err := mirrored.Head(t.Context(), objstore.CommitKey); !errors.Is(err, objstore.ErrPermission) {
 		t.Errorf("a token that cannot be checked: %v", err)
 	}
 	hub.Add(hftest.Config{Repo: "org/hidden", Token: "node", HideGate: true})
 	for token, want := range map[string]error{"node": nil, "other": objstore.ErrPermission} {
 		hidden, _ := own.client.TenantStore("org/hidden", token)
-		if _, err := hidden.Head(t.Context(), CommitKey); !errors.Is(err, want) {
+		if _, err := hidden.Head(t.Context(), objstore.CommitKey); !errors.Is(err, want) {
 			t.Errorf("token %q at a gate that the mirror hides: %v, want %v", token, err, want)
 		}
 	}
@@ -205,7 +205,7 @@ func FuzzSplit(f *testing.F) {
 			return
 		}
 		again, sameKey, _ := Split(bucket + "/" + key)
-		if again != bucket || sameKey != key || strings.ContainsAny(Revision(bucket), "/?#, ") {
+		if again != bucket || sameKey != key || strings.ContainsAny(objstore.Revision(bucket), "/?#, ") {
 			t.Errorf("Split(%q) = %q, %q, and then %q, %q", name, bucket, key, again, sameKey)
 		}
 	})

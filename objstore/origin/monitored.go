@@ -7,8 +7,8 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// monitored is a store that reports the outcome of each request to a Health. The Hub client may answer
-// Head and List from memory, so their success says nothing about the Hub.
+// monitored is a store that reports the outcome of each request to a Health. If the store answers
+// Head and List from memory, their success says nothing about the origin.
 type monitored struct {
 	objstore.Store
 	health *Health
@@ -37,7 +37,7 @@ func (m monitored) List(ctx context.Context, req objstore.ListRequest) (objstore
 }
 
 func (m monitored) beginMetadata() (end func(context.Context, error)) {
-	if !m.bucket.IsHub() {
+	if !m.bucket.Traits().ListsWhole {
 		return m.health.begin(m.bucket)
 	}
 	return func(ctx context.Context, err error) {

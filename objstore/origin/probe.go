@@ -8,7 +8,6 @@ import (
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/hf"
 )
 
 // fallbackTime is how long FailFast lets an operation look for expired metadata in an outage. That may
@@ -52,8 +51,8 @@ func (p *Pool) FailFast(ctx context.Context, b objstore.Bucket, op func(context.
 // shared scope is probed anonymously, so that no tenant can cause one.
 func ProbeTarget(b objstore.Bucket) (chunk.Access, string) {
 	key := ".shardwell-probe"
-	if b.IsHub() {
-		key = hf.CommitKey // other keys are answered from memory
+	if b.Traits().Commits {
+		key = objstore.CommitKey // other keys are answered from memory
 	}
 	if b.IsShared() {
 		return chunk.Access{Identity: chunk.Anonymous}, key

@@ -63,7 +63,7 @@ func (ls *lister) cachedTime(r ref) (modTime time.Time, needed bool) {
 		t = ls.dir(log).time.Load()
 	}
 	if t == nil {
-		return time.Time{}, !ls.src.Bucket.IsHub()
+		return time.Time{}, !ls.src.Bucket.Traits().Commits
 	}
 	return t.modTime, ls.dir(r.dir).readAt.Load() > t.expires.UnixNano()
 }

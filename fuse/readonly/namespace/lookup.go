@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	maxS3KeyBytes = 1024
-	maxMissing    = 32 << 10 // cached negative lookups
-	missingBytes  = 512      // memory of one, with the longest name
+	safeKeyBytes = 1024     // every origin accepts keys of this length
+	maxMissing   = 32 << 10 // cached negative lookups
+	missingBytes = 512      // memory of one, with the longest name
 )
 
 // A resolver looks up and revalidates single names.
@@ -154,7 +154,7 @@ func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, max
 	resp, at := r.probe(ctx, key, maxAge, wasDir)
 	e, ok, shadowed, err := tree.Resolve(name, resp)
 	// A key that the origin rejects for its length does not exist.
-	if tooLong := errors.Is(err, objstore.ErrInvalid) && len(key) > maxS3KeyBytes; err != nil && !tooLong {
+	if tooLong := errors.Is(err, objstore.ErrInvalid) && len(key) > safeKeyBytes; err != nil && !tooLong {
 		return result{}, err
 	}
 	if shadowed {
@@ -232,9 +232,9 @@ func (r *resolver) probe(
 }
 
 // isExpired reports whether a request that began at start was answered from expired metadata, which was
-// current at the time at. A Hub commit never expires.
+// current at the time at. A commit never expires.
 func (r *resolver) isExpired(start, at time.Time, maxAge time.Duration) bool {
-	return maxAge > 0 && start.Sub(at) > maxAge && !r.src.Bucket.IsHub() && r.src.acceptsStale()
+	return maxAge > 0 && start.Sub(at) > maxAge && !r.src.Bucket.Traits().Commits && r.src.acceptsStale()
 }
 
 // record stores e and returns the newest result for its name. expired is set if e comes from expired

@@ -338,7 +338,7 @@ func (ns *Namespace) TryOpen(id uint64) bool {
 // It is false if the version was verified less than minAge ago, and while the origin is down.
 func (ns *Namespace) MayBeGone(id uint64, minAge time.Duration) bool {
 	r, err := ns.ref(id)
-	if err != nil || ns.src.maxAge.file == 0 || ns.src.Snapshot || ns.src.Bucket.IsHub() {
+	if err != nil || ns.src.maxAge.file == 0 || ns.src.Snapshot || ns.src.Bucket.Traits().Commits {
 		return false
 	}
 	if remaining(r.dir.Verified(r.index), minAge) > 0 {

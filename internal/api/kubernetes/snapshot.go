@@ -84,7 +84,7 @@ func (s *VolumeService) snapshot(ctx context.Context, members []Manifest) (refs 
 
 // awaitUploads waits for the changes that mounts with peer durability have acknowledged.
 func (s *VolumeService) awaitUploads(ctx context.Context, d directory) error {
-	if d.Principal.Bucket().IsHub() {
+	if d.Principal.Bucket().Traits().Commits {
 		return nil
 	}
 	w, err := s.Origins.Writer(d.Principal.Bucket(), d.Principal.Identity())

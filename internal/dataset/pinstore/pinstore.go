@@ -27,7 +27,6 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pinstore/pinstorepb"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/ring"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -127,11 +126,11 @@ func (s *Store) Readers(ctx context.Context, b objstore.Bucket) (readers []*mani
 	return readers
 }
 
-// describes reports whether a pin of the named bucket may describe b. A Hub branch or tag may be that
+// describes reports whether a pin of the named bucket may describe b. A branch or tag may be that
 // of any pinned commit of its repository.
 func describes(pinned string, b objstore.Bucket) bool {
-	if b.IsHub() && !hf.IsCommit(b) {
-		return pinned == hf.AtCommit(b.Name, hf.Revision(pinned))
+	if b.Traits().Commits && !objstore.IsCommit(b) {
+		return pinned == objstore.AtCommit(b.Name, objstore.Revision(pinned))
 	}
 	return pinned == b.Name
 }

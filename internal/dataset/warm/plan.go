@@ -17,7 +17,6 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/ring"
@@ -59,7 +58,7 @@ type plan struct {
 	dirs     []evict.Dataset                     // directories that were selected as a whole
 	datasets []evict.Dataset                     // prefixes that cover the objects
 	listed   time.Time                           // start of the resolution
-	commits  map[objstore.Bucket]objstore.Bucket // by the Hub revision in the sources
+	commits  map[objstore.Bucket]objstore.Bucket // by the revision in the sources
 	names    nameTable                           // as of the last assignment
 	ring     *ring.Table                         // likewise
 	expected map[string]bool                     // likewise; the members that are alive or have announced a restart
@@ -289,7 +288,7 @@ func (p *plan) saveManifest(ctx context.Context, b objstore.Bucket) (dataset.Man
 	}
 	for named, commit := range p.commits {
 		if commit == b && named != b {
-			h.Revisions = append(h.Revisions, hf.Revision(named.Name))
+			h.Revisions = append(h.Revisions, objstore.Revision(named.Name))
 		}
 	}
 	slices.Sort(h.Revisions)

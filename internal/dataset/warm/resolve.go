@@ -24,7 +24,6 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/warm/pattern"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
 
@@ -51,7 +50,7 @@ type resolver struct {
 	cfg       *Config
 	notBefore time.Time                           // cached metadata must be at least this recent
 	keys      map[objstore.Bucket][]string        // exact keys, resolved last and in bulk
-	commits   map[objstore.Bucket]objstore.Bucket // pinned Hub revisions
+	commits   map[objstore.Bucket]objstore.Bucket // pinned revisions
 	metadata  objstore.Metadata
 	snapshot  *Snapshot       // nil for the live bucket
 	memory    *budget.Account // for keys and objects; nil if the caller charges them
@@ -115,7 +114,7 @@ func (r *resolver) resolve(ctx context.Context, sources []string, list []byte) e
 func (r *resolver) addSource(ctx context.Context, src pattern.Source) error {
 	for target := range src.Targets() {
 		bucket, key, err := r.locate(src.Base(), target.Name+target.Glob)
-		if err == nil && bucket.IsHub() {
+		if err == nil && bucket.Traits().Commits {
 			bucket, err = r.commitOf(ctx, bucket)
 		}
 		if err == nil && r.snapshot != nil {
@@ -147,12 +146,12 @@ func (r *resolver) addSource(ctx context.Context, src pattern.Source) error {
 	return ctx.Err()
 }
 
-// commitOf resolves the revision of a Hub repository, once for all sources.
+// commitOf resolves the revision of a repository, once for all sources.
 func (r *resolver) commitOf(ctx context.Context, b objstore.Bucket) (pinned objstore.Bucket, err error) {
 	if pinned, ok := r.commits[b]; ok {
 		return pinned, nil
 	}
-	pinned, err = hf.Resolve(ctx, r.cfg.Metadata, r.query(b))
+	pinned, err = objstore.ResolveCommit(ctx, r.cfg.Metadata, r.query(b))
 	if err == nil {
 		r.commits[b] = pinned
 	}
@@ -162,7 +161,7 @@ func (r *resolver) commitOf(ctx context.Context, b objstore.Bucket) (pinned objs
 func (r *resolver) locate(base, name string) (objstore.Bucket, string, error) {
 	if scheme, bucket, _ := strings.Cut(base, "://"); scheme != "file" {
 		u := config.URI{Bucket: strings.TrimSuffix(bucket, "/"), Prefix: name}
-		if scheme == chunk.SchemeGCS || scheme == chunk.SchemeAzure {
+		if slices.Contains(chunk.CloudSchemes, scheme) {
 			u.Cloud = scheme
 		}
 		return r.cfg.Locate(u)

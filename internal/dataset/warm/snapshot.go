@@ -12,7 +12,6 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
 
@@ -91,17 +90,17 @@ func (p *plan) exclude(ctx context.Context, pin dataset.Pin) (err error) {
 	return nil
 }
 
-// excludeShared removes the files that a pin of another Hub commit needs from the plan.
+// excludeShared removes the files that a pin of another commit needs from the plan.
 func (p *plan) excludeShared(ctx context.Context) error {
 	for _, pin := range p.registry.Pins() {
 		pinned := objstore.Bucket{Origin: pin.Dataset.Origin, Name: pin.Dataset.Bucket}
-		if !pinned.IsHub() {
+		if !pinned.Traits().Commits {
 			continue
 		}
 		rest := new(objectList)
 		for _, obj := range p.objects.all() {
 			if pin.Dataset.MayCover(obj) && !pin.Dataset.Covers(obj) {
-				info, _, err := p.cfg.Metadata.Head(ctx, objstore.Query{Bucket: pinned, MaxAge: hf.MaxAge}, obj.Key)
+				info, _, err := p.cfg.Metadata.Head(ctx, objstore.Query{Bucket: pinned, MaxAge: objstore.CommitMaxAge}, obj.Key)
 				if err != nil && !errors.Is(err, objstore.ErrNotExist) {
 					return fmt.Errorf("check which files the pin of %s needs: %w", dataset.URI(pin.Dataset), err)
 				}

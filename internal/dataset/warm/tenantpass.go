@@ -214,7 +214,7 @@ func (p *tenantPass) reserve(ctx context.Context) error {
 	if t.Pin {
 		res.Rank = dataset.Pinned
 	}
-	if chunk.IsHubOrigin(p.dir.Origin) {
+	if objstore.TraitsOf(chunk.Scheme(p.dir.Origin)).Commits {
 		res.Files = evict.NewFileSet(p.objects.len(), p.objects.all())
 	}
 	req := &warmpb.ReserveRequest{

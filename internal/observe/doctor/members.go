@@ -57,7 +57,7 @@ func (n Node) sharedSettings() map[string]string {
 	}
 	// Spellings that yield the same origin are equal. The node has validated the endpoint.
 	settings["endpoint"], _ = auth.S3Config(n.Config).Origin()
-	for _, scheme := range []string{chunk.SchemeGCS, chunk.SchemeAzure} {
+	for _, scheme := range chunk.CloudSchemes {
 		settings[config.EndpointKey(scheme)], _ = auth.CloudConfig(n.Config, scheme).Origin()
 	}
 	settings["version"] = n.Status.Version

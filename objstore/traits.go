@@ -1,0 +1,33 @@
+package objstore
+
+import (
+	"time"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// Traits describe how an origin differs from S3. Code that reads, caches or writes data asks for a trait,
+// never for the provider. Traits follow from the scheme, so all nodes agree on them without a request.
+type Traits struct {
+	// Commits means that a bucket is a read-only revision of a repository. [ResolveCommit] maps it to a
+	// commit, whose files never change and whose directories have no times.
+	Commits bool
+	// ListsWhole means that a store lists its bucket once, and then answers Head and List from memory.
+	ListsWhole bool
+	// RateLimitWindow is how long a working origin may refuse an identity that has used up its requests.
+	// Reads wait this long in addition to their timeout.
+	RateLimitWindow time.Duration
+	// RefusedInKeys lists the characters that a new key cannot contain.
+	RefusedInKeys string
+}
+
+var traitsByScheme = map[string]Traits{
+	chunk.SchemeGCS: {RefusedInKeys: "\r\n"},
+	chunk.SchemeHub: {Commits: true, ListsWhole: true, RateLimitWindow: 5 * time.Minute},
+}
+
+// TraitsOf returns the traits of the origins with a URI scheme, or the zero value for an unknown scheme.
+func TraitsOf(scheme string) Traits { return traitsByScheme[scheme] }
+
+// Traits returns the traits of the origin of b.
+func (b Bucket) Traits() Traits { return TraitsOf(b.Scheme()) }
