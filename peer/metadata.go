@@ -89,7 +89,7 @@ func (p *Peers) HeadFromPeers(ctx context.Context, a chunk.Access, b objstore.Bu
 		calls    sync.WaitGroup
 		answered atomic.Bool
 	)
-	for _, id := range p.cfg.Ring.Owners(p.cfg.Ring.KeyOfName(p.cfg.Self), nil) {
+	for _, id := range p.cfg.Ring.NameOwners(p.cfg.Ring.KeyOfName(p.cfg.Self), nil) {
 		if id == p.cfg.Self {
 			continue
 		}
@@ -133,7 +133,7 @@ func (p *Peers) callOwner(ctx context.Context, q objstore.Query, name string, do
 	}
 	noRoute := false
 	key := p.cfg.Ring.KeyOfName(metadataKey(q.Bucket, name))
-	owners := p.cfg.Ring.Owners(key, nil)
+	owners := p.cfg.Ring.NameOwners(key, nil)
 	candidates := owners
 	relay := p.metadataRelay(q, name, key, owners)
 	if relay != "" {

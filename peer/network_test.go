@@ -110,6 +110,7 @@ type fakeRing struct {
 	mu      sync.Mutex
 	owners  []string
 	earlier []string
+	remote  []string
 }
 
 func (r *fakeRing) KeyOfBlocks(_ chunk.Object, _ chunk.ObjectID, s chunk.Span) Key {
@@ -126,3 +127,5 @@ func (r *fakeRing) EarlierOwners(_ Key, buf []string) []string {
 	defer r.mu.Unlock()
 	return append(buf, r.earlier...)
 }
+func (r *fakeRing) NameOwners(key Key, buf []string) []string { return r.Owners(key, buf) }
+func (r *fakeRing) RemoteOwners(_ Key, buf []string) []string { return append(buf, r.remote...) }

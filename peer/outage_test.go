@@ -167,3 +167,32 @@ func TestRelayFailsOverToItsReader(t *testing.T) {
 		}
 	})
 }
+
+// Another zone serves a node only if neither that node nor the owners in its zone can reach the origin.
+func TestOtherZoneIsTheLastResort(t *testing.T) {
+	const size = 1 << 20
+	for cutOff := range 4 { // a bit for each node of the first zone
+		inCluster(t, 4, size, func(t *testing.T, c *cluster) {
+			zones := [][]string{{"n0", "n1"}, {"n2", "n3"}}
+			var all []Member
+			for i, id := range c.ids() {
+				all = append(all, Member{ID: id, Addr: id + ":1", Zone: zones[i/2][0]})
+				c.rings[id].owners = zones[i/2]
+				c.rings[id].remote = zones[1-i/2]
+				c.nodes[id].health.set(cutOff>>i&1 == 1, false)
+			}
+			c.members.Set(all)
+			c.readAll("n0")
+			c.readAll("n1")
+			c.wantCopies(1, 16)
+			var want int64
+			if cutOff == 3 {
+				want = size
+			}
+			got := c.nodes["n0"].peers.Stats().CrossZoneBytes.Load() + c.nodes["n1"].peers.Stats().CrossZoneBytes.Load()
+			if got != want {
+				t.Errorf("nodes %02b are cut off: %d bytes crossed zones, want %d", cutOff, got, want)
+			}
+		})
+	}
+}

@@ -25,18 +25,23 @@ import (
 // A Key is a ring.Key.
 type Key = uint64
 
-// A Ring maps chunks and names to their current and earlier owners. Its methods must be safe for
-// concurrent use and must not block.
+// A Ring maps chunks and names to their current and earlier owners. A name has one owner in the cluster, and
+// a chunk has one in each zone. Its methods must be safe for concurrent use and must not block.
 type Ring interface {
 	// KeyOfBlocks returns the key of the chunk that contains span.
 	KeyOfBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Span) Key
 	// KeyOfName returns the key of a name.
 	KeyOfName(name string) Key
-	// Owners appends the IDs of the owner and its successors to buf in failover order. It omits
+	// NameOwners appends the IDs of a name's owner and its successors to buf in failover order. It omits
 	// restarting members. If no owner is alive, members that own nothing replace them.
+	NameOwners(key Key, buf []string) []string
+	// Owners is like NameOwners for a chunk. The members are in this node's zone, unless only other zones
+	// have live owners.
 	Owners(key Key, buf []string) []string
-	// EarlierOwners appends the IDs of past owners to buf, those most likely to have the data first.
-	// It omits the current owner.
+	// RemoteOwners appends the IDs of a chunk's owner and first successor in each zone that Owners does not use.
+	RemoteOwners(key Key, buf []string) []string
+	// EarlierOwners appends the IDs of a chunk's past owners in this node's zone to buf, those most likely to
+	// have the data first. It omits the current owner.
 	EarlierOwners(key Key, buf []string) []string
 }
 
@@ -58,7 +63,9 @@ type Members interface {
 	Lookup(id string) (Member, bool)
 	// All returns all members, including this node.
 	All() []Member
-	// Topology returns the relay topology in which the member self reads a key.
+	// ZoneSize returns the number of members in the zone of the member self, including it.
+	ZoneSize(self string) int
+	// Topology returns the relay topology in which the member self reads a key. It covers self's zone.
 	Topology(self string, b objstore.Bucket, key string) *broadcast.Topology
 }
 

@@ -76,13 +76,27 @@ func (p *Peers) Push(ctx context.Context, id string, data transfer.Push) error {
 	if !ok {
 		return fmt.Errorf("member %s: %w", id, health.ErrNotMember)
 	}
-	return p.cfg.Transfer.Push(ctx, m.target(), data)
+	if err := p.cfg.Transfer.Push(ctx, m.target(), data); err != nil {
+		return err
+	}
+	p.CountTransfer(id, data.Size)
+	return nil
+}
+
+// CountTransfer adds to Stats.CrossZoneBytes if the member with the given ID is in another zone. Only the node
+// that starts a transfer counts it.
+func (p *Peers) CountTransfer(id string, bytes int64) {
+	self, _ := p.cfg.Members.Lookup(p.cfg.Self)
+	other, ok := p.cfg.Members.Lookup(id)
+	if ok && other.Zone != self.Zone {
+		p.stats.CrossZoneBytes.Add(bytes)
+	}
 }
 
 // witnesses returns other members that depend only on this node's ID, so that each member is a
 // witness for a few nodes and they can keep their connections.
 func (p *Peers) witnesses() []string {
-	ids := p.cfg.Ring.Owners(p.cfg.Ring.KeyOfName(p.cfg.Self), nil)
+	ids := p.cfg.Ring.NameOwners(p.cfg.Ring.KeyOfName(p.cfg.Self), nil)
 	ids = slices.DeleteFunc(ids, func(id string) bool { return id == p.cfg.Self })
 	return ids[:min(len(ids), maxWitnesses)]
 }

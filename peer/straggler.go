@@ -227,7 +227,7 @@ func (p *Peers) bypassRelay(id string) bool {
 	p.bypassMu.Lock()
 	defer p.bypassMu.Unlock()
 	others := slices.DeleteFunc(p.health.Bypassed(health.Relay), func(other string) bool { return other == id })
-	if len(others) >= min(maxSlowRelays, (len(p.cfg.Members.All())+3)/4) {
+	if len(others) >= min(maxSlowRelays, (p.cfg.Members.ZoneSize(p.cfg.Self)+3)/4) {
 		return false
 	}
 	p.health.Bypass(id, health.Relay)

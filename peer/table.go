@@ -15,14 +15,15 @@ import (
 // historyRing implements Ring with a ring.History.
 type historyRing struct {
 	history         *ring.History
+	zone            string
 	geometry        chunk.Geometry
 	stripeThreshold int64
 }
 
-// RingOf returns a Ring backed by h. Objects of up to stripeThreshold bytes have one owner; all
+// RingOf returns the Ring of the nodes in a zone. Objects of up to stripeThreshold bytes have one owner; all
 // nodes must use the same value.
-func RingOf(h *ring.History, g chunk.Geometry, stripeThreshold int64) Ring {
-	return historyRing{history: h, geometry: g, stripeThreshold: stripeThreshold}
+func RingOf(h *ring.History, zone string, g chunk.Geometry, stripeThreshold int64) Ring {
+	return historyRing{history: h, zone: zone, geometry: g, stripeThreshold: stripeThreshold}
 }
 
 func (r historyRing) KeyOfBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Span) Key {
@@ -31,15 +32,35 @@ func (r historyRing) KeyOfBlocks(obj chunk.Object, id chunk.ObjectID, span chunk
 
 func (r historyRing) KeyOfName(name string) Key { return Key(ring.KeyOfName(name)) }
 
-func (r historyRing) Owners(key Key, buf []string) []string {
+func (r historyRing) NameOwners(key Key, buf []string) []string {
 	var room [1 + ring.Successors]*ring.Member
 	return appendAlive(buf, r.history.Current().Fetchers(ring.Key(key), room[:0]))
 }
 
+func (r historyRing) Owners(key Key, buf []string) []string {
+	var room [1 + ring.Successors]*ring.Member
+	table := r.history.Current().Serving(r.zone, ring.Key(key))
+	return appendAlive(buf, table.Fetchers(ring.Key(key), room[:0]))
+}
+
+func (r historyRing) RemoteOwners(key Key, buf []string) []string {
+	cluster := r.history.Current()
+	zones := cluster.Zones()
+	for i := range zones {
+		first := int(key % Key(len(zones))) // spreads the load
+		table := cluster.Zone(zones[(first+i)%len(zones)])
+		if table != cluster.Serving(r.zone, ring.Key(key)) {
+			members := table.Fetchers(ring.Key(key), nil)
+			buf = appendAlive(buf, members[:min(len(members), 2)])
+		}
+	}
+	return buf
+}
+
 func (r historyRing) EarlierOwners(key Key, buf []string) []string {
 	var room [ring.DefaultHistoryTables + ring.MaxLikelyOwners]*ring.Member
-	observed := r.history.EarlierOwners(ring.Key(key), room[:0])
-	return appendAlive(buf, r.history.Current().LikelyOwners(ring.Key(key), time.Now(), observed))
+	observed := r.history.EarlierOwners(r.zone, ring.Key(key), room[:0])
+	return appendAlive(buf, r.history.Current().Zone(r.zone).LikelyOwners(ring.Key(key), time.Now(), observed))
 }
 
 // appendAlive appends the distinct IDs of the members that are alive.
@@ -61,19 +82,22 @@ type Directory struct {
 type directoryState struct {
 	all       []Member
 	byID      map[string]Member
-	topology  *broadcast.Topology
+	zones     map[string]*broadcast.Topology
 	audiences audiences
 }
 
 // Set replaces the members with a copy of the argument. Calls must not overlap.
 func (d *Directory) Set(members []Member) {
 	s := &directoryState{all: append([]Member(nil), members...), byID: make(map[string]Member, len(members))}
-	nodes := make([]broadcast.Node, 0, len(members))
+	nodes := make(map[string][]broadcast.Node)
 	for _, m := range members {
 		s.byID[m.ID] = m
-		nodes = append(nodes, broadcast.Node{ID: m.ID, Zone: m.Zone, Rack: m.Rack})
+		nodes[m.Zone] = append(nodes[m.Zone], broadcast.Node{ID: m.ID, Rack: m.Rack})
 	}
-	s.topology = broadcast.NewTopology(nodes)
+	s.zones = make(map[string]*broadcast.Topology, len(nodes))
+	for zone := range nodes {
+		s.zones[zone] = broadcast.NewTopology(nodes[zone])
+	}
 	if old := d.now.Load(); old != nil {
 		s.audiences = old.audiences
 	}
@@ -100,8 +124,21 @@ func (d *Directory) All() []Member {
 	return s.all
 }
 
+// ZoneSize implements [Members].
+func (d *Directory) ZoneSize(self string) int { return max(1, d.now.Load().zoneOf(self).Len()) }
+
+// zoneOf returns the topology of a member's zone. s may be nil.
+func (s *directoryState) zoneOf(id string) *broadcast.Topology {
+	if s != nil {
+		if m, ok := s.byID[id]; ok {
+			return s.zones[m.Zone]
+		}
+	}
+	return broadcast.NewTopology(nil)
+}
+
 // Topology implements [Members]. The relays are the members that use the key's dataset if self is one of
-// them and their set has settled, and otherwise all members.
+// them and their set has settled, and otherwise all members of the zone.
 func (d *Directory) Topology(self string, b objstore.Bucket, key string) *broadcast.Topology {
 	s := d.now.Load()
 	if s == nil {
@@ -109,9 +146,9 @@ func (d *Directory) Topology(self string, b objstore.Bucket, key string) *broadc
 	}
 	reads, count := s.audiences.readers(self, b, key, time.Now())
 	if reads == nil {
-		return s.topology
+		return s.zoneOf(self)
 	}
-	return s.topology.Among(reads, count)
+	return s.zoneOf(self).Among(reads, count)
 }
 
 // Reachable returns this node and the members that are alive.

@@ -21,7 +21,7 @@ func TestRingOfTables(t *testing.T) {
 		}
 		h.Push(table)
 	}
-	r := RingOf(h, small, 1<<20)
+	r := RingOf(h, "", small, 1<<20)
 	if got := r.Owners(1, nil); got != nil {
 		t.Errorf("an empty table has owners %v", got)
 	}
@@ -94,7 +94,7 @@ func TestReadersReplaceAbsentOwners(t *testing.T) {
 	}
 	history := ring.NewHistory(0)
 	history.Push(table)
-	r := RingOf(history, chunk.Geometry{}, 0)
+	r := RingOf(history, "", chunk.Geometry{}, 0)
 	orders := make(map[string]bool)
 	for i := range 100 {
 		orders[fmt.Sprint(r.Owners(r.KeyOfName(fmt.Sprint(i)), nil))] = true

@@ -27,7 +27,11 @@ type Layout struct {
 	chunk.Geometry
 	StripeThreshold int64 // bytes; an object up to this size has a single owner
 	Ring            *ring.History
+	Zone            string // of this node
 }
+
+// Table returns the current table of this node's zone, which places the chunks that the zone stores.
+func (l Layout) Table() *ring.Table { return l.Ring.Current().Zone(l.Zone) }
 
 // Key returns the ring position of a chunk.
 func (l Layout) Key(obj chunk.Object, id chunk.ObjectID, index uint32) ring.Key {
@@ -116,8 +120,9 @@ func yieldProbing(first ring.Key, yield func(ring.Key) bool) bool {
 }
 
 // Holders returns the IDs of up to n eligible members that should store key. It takes the owner
-// and its successors in order, preferring racks that it has not used. Members without a rack or
-// zone label count as racks of their own. Making one holder ineligible does not displace the others.
+// and its successors in order, preferring racks that it has not used. Members without a rack
+// label count as racks of their own, or as one rack per zone if t has several zones. Making one
+// holder ineligible does not displace the others.
 func Holders(t *ring.Table, key ring.Key, n int, eligible func(*ring.Member) bool) []string {
 	var buf [MaxReplicas]*ring.Member
 	var chosen, spare []*ring.Member
@@ -126,7 +131,7 @@ func Holders(t *ring.Table, key ring.Key, n int, eligible func(*ring.Member) boo
 			sameRack := func(o *ring.Member) bool { return o.Zone == m.Zone && o.Rack == m.Rack }
 			switch {
 			case !eligible(m) || slices.Contains(chosen, m) || slices.Contains(spare, m):
-			case (m.Zone != "" || m.Rack != "") && slices.ContainsFunc(chosen, sameRack):
+			case (m.Rack != "" || len(t.Zones()) > 1) && slices.ContainsFunc(chosen, sameRack):
 				spare = append(spare, m)
 			default:
 				chosen = append(chosen, m)

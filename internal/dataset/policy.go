@@ -34,7 +34,7 @@ func (p *Policy) Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool {
 }
 
 func (p *Policy) isPrimary(obj chunk.Object, id chunk.ObjectID, index uint32) bool {
-	owner := p.Layout.Ring.Current().Owner(p.Layout.Key(obj, id, index))
+	owner := p.Layout.Table().Owner(p.Layout.Key(obj, id, index))
 	return owner != nil && owner.ID == p.Self
 }
 
@@ -52,7 +52,7 @@ func (p *Policy) hasFullCopy(obj chunk.Object) bool {
 	return false
 }
 
-// Replicas returns the number of copies that the cluster should keep of each chunk of obj.
+// Replicas returns the number of copies that this node's zone should keep of each chunk of obj.
 func (p *Policy) Replicas(obj chunk.Object) int {
 	n := 1
 	for _, rule := range p.Registry.view.Load().replications {
@@ -81,7 +81,7 @@ func (p *Policy) ReplicaHolders(obj chunk.Object, id chunk.ObjectID, index uint3
 	if n == 1 {
 		return nil
 	}
-	return LiveHolders(p.Layout.Ring.Current(), p.Layout.Key(obj, id, index), n)
+	return LiveHolders(p.Layout.Table(), p.Layout.Key(obj, id, index), n)
 }
 
 // Classify implements [disk.Policy].

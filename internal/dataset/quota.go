@@ -25,13 +25,13 @@ type quota struct {
 }
 
 // quotas returns the quotas that obj counts against, or nil if it is retained without limit.
-// A node's share of a quota equals its share of the ring.
+// A node's share of a quota equals its share of its zone's ring.
 func (p *Policy) quotas(obj chunk.Object) (quotas []quota) {
 	rules := p.Registry.view.Load()
 	if !slices.ContainsFunc(rules.quotas, func(u evict.Use) bool { return u.Covers(obj) }) {
 		return nil
 	}
-	share := p.Layout.Ring.Current().OwnedShare(p.Self)
+	share := p.Layout.Table().OwnedShare(p.Self)
 	table, _ := rules.tableFor(obj)
 	for _, u := range table {
 		unlimited := u.Pinned || u.Files != "" // a pin or a reservation

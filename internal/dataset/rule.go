@@ -25,9 +25,9 @@ type Rule struct {
 
 	Rank       Rank
 	Policy     evict.Policy
-	QuotaBytes int64 // for the whole cluster; zero means no quota
+	QuotaBytes int64 // for each zone; zero means no quota
 
-	Replicas int    // copies of each chunk, or EveryMember; zero means one
+	Replicas int    // copies of each chunk in a zone, or EveryMember; zero means one
 	Members  string // comma-separated IDs that restrict EveryMember; empty means all
 
 	Bytes      int64       // capacity that a pin or reservation takes, including replicas

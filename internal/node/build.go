@@ -176,8 +176,10 @@ func (n *Node) buildRetention() error {
 	history := n.cluster.Ring.History()
 	n.overlay = replicated.NewOverlay(n.rpc, history.Current)
 	n.policy = &dataset.Policy{
-		Self:     n.id,
-		Layout:   dataset.Layout{Geometry: n.geometry, StripeThreshold: int64(n.cfg.StripeThreshold), Ring: history},
+		Self: n.id,
+		Layout: dataset.Layout{
+			Geometry: n.geometry, StripeThreshold: int64(n.cfg.StripeThreshold), Ring: history, Zone: n.cfg.Zone,
+		},
 		Registry: dataset.NewRegistry(dataset.Config{Overlay: n.overlay, State: n.disks, Logger: n.log}),
 		Stale:    dataset.NewStaleVersions(n.overlay, n.heapLimit),
 	}

@@ -49,8 +49,9 @@ func (n *Node) downloadLimit(t config.Tuning) (bytes int64) {
 	if t.CachePolicy == evict.None.String() {
 		return 0
 	}
+	anyZone := n.cluster.Ring.History().Current().UsesOtherZones(n.cfg.Zone)
 	for _, m := range n.cluster.Group.Members() {
-		if !m.NoOwner {
+		if !m.NoOwner && (anyZone || m.Zone == n.cfg.Zone) {
 			bytes += m.CapacityBytes
 		}
 	}

@@ -47,6 +47,8 @@ type options struct {
 	gossip bool
 	// owners, if not zero, is the number of nodes that own data in the shared ring.
 	owners int
+	// zones, which requires gossip, holds the zone of each node in the order of their starts. It repeats.
+	zones []string
 
 	chunkBlocks     int64
 	stripeThreshold int64
@@ -172,7 +174,7 @@ func (c *cluster) fixedView() view {
 	history.Push(table)
 	directory := new(peer.Directory)
 	directory.Set(members)
-	return view{ring: peer.RingOf(history, c.geometry, c.scaled(c.stripeThreshold)), members: directory}
+	return view{ring: peer.RingOf(history, "", c.geometry, c.scaled(c.stripeThreshold)), members: directory}
 }
 
 // add starts count nodes at once.

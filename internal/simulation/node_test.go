@@ -24,6 +24,7 @@ const originTimeout = time.Minute
 type node struct {
 	c      *cluster
 	id     string
+	zone   string
 	host   *host
 	log    *slog.Logger
 	ctx    context.Context // canceled when the node starts to stop
@@ -52,6 +53,9 @@ func newNode(c *cluster, index int, v view) *node {
 	c.network.hosts.Store(h.ip, h)
 	n := &node{c: c, id: nodeID(index), host: h, log: newLogger(nodeID(index)), view: v}
 	n.disk.node = n
+	if len(c.zones) > 0 {
+		n.zone = c.zones[index%len(c.zones)]
+	}
 	if c.gossip {
 		n.join()
 	}
@@ -64,7 +68,7 @@ func (n *node) join() {
 	c := n.c
 	var err error
 	n.membership, err = peercluster.New(member.Config{
-		ID: n.id, Transport: n.host.listenForGossip(), BindPort: gossipPort, PeerPort: peerPort,
+		ID: n.id, Zone: n.zone, Transport: n.host.listenForGossip(), BindPort: gossipPort, PeerPort: peerPort,
 		Join: []string{"seeds"}, Resolver: c, RestartGrace: member.DefaultRestartGrace,
 		Geometry: c.geometry, StripeThreshold: c.scaled(c.stripeThreshold),
 		ProtocolMin: peer.ProtocolMin, ProtocolMax: peer.ProtocolMax, Logger: n.log,

@@ -10,12 +10,12 @@ import (
 )
 
 // makeNodes returns n nodes. A rack size of zero leaves them unlabeled.
-func makeNodes(n, rackSize, zones int) []Node {
+func makeNodes(n, rackSize int) []Node {
 	nodes := make([]Node, n)
 	for i := range nodes {
 		nodes[i].ID = fmt.Sprint("n", i)
 		if rackSize > 0 {
-			nodes[i].Rack, nodes[i].Zone = fmt.Sprint(i/rackSize), fmt.Sprint(i/rackSize%zones)
+			nodes[i].Rack = fmt.Sprint(i / rackSize)
 		}
 	}
 	return nodes
@@ -29,10 +29,10 @@ func source(t *Topology, index int, reader, skipped string) (string, int) {
 }
 
 func TestTreeShape(t *testing.T) {
-	for _, tt := range []struct{ n, rackSize, zones int }{
-		{2, 0, 0}, {8, 0, 0}, {33, 0, 0}, {9, 1, 1}, {200, 4, 3}, {1250, 32, 1}, {10000, 0, 0},
+	for _, tt := range []struct{ n, rackSize int }{
+		{2, 0}, {8, 0}, {33, 0}, {9, 1}, {200, 4}, {1250, 32}, {10000, 0},
 	} {
-		nodes := makeNodes(tt.n, tt.rackSize, tt.zones)
+		nodes := makeNodes(tt.n, tt.rackSize)
 		tree := NewTopology(nodes)
 		slices.Reverse(nodes)
 		reversed := NewTopology(nodes)
@@ -53,9 +53,6 @@ func TestTreeShape(t *testing.T) {
 				if tree.members[from].Rack != n.Rack {
 					entries["rack "+n.Rack]++
 				}
-				if tree.members[from].Zone != n.Zone {
-					entries["zone "+n.Zone]++
-				}
 			}
 			for scope, count := range entries {
 				if count > 1 {
@@ -72,7 +69,7 @@ func TestUploadsAreBalanced(t *testing.T) {
 		n, stride int
 		skipped   string
 	}{{8, 1, ""}, {8, 1, "n3"}, {9, 8, ""}, {200, 1, "n3"}} {
-		nodes := makeNodes(tt.n, 0, 0)
+		nodes := makeNodes(tt.n, 0)
 		tree, sends := NewTopology(nodes), map[string]int{}
 		for i := range chunks {
 			for _, n := range nodes[1:] {

@@ -36,7 +36,7 @@ func TestTreeAmongReaders(t *testing.T) {
 	for _, tt := range []struct{ n, rackSize, readers int }{
 		{32, 0, 8}, {160, 0, 16}, {160, 16, 80}, {1250, 32, 125}, {3000, 0, 30},
 	} {
-		nodes := makeNodes(tt.n, tt.rackSize, 1)
+		nodes := makeNodes(tt.n, tt.rackSize)
 		readers := someReaders(random, nodes, tt.readers)
 		tree := among(NewTopology(nodes), readers)
 		sends := make(map[string]int)
@@ -66,7 +66,7 @@ func TestTreeAmongReaders(t *testing.T) {
 
 // Nodes that use all members, such as those of earlier builds, agree with the others if all read.
 func TestTreeAmongAllMembersIsUnchanged(t *testing.T) {
-	nodes := makeNodes(1250, 0, 0)
+	nodes := makeNodes(1250, 0)
 	all := NewTopology(nodes)
 	readers := all.Among(func(string) bool { return true }, len(nodes))
 	for index, n := range nodes {
@@ -82,7 +82,7 @@ func TestTreeAmongAllMembersIsUnchanged(t *testing.T) {
 func TestTreeToleratesPartialViewsOfReaders(t *testing.T) {
 	const chunks = 128
 	random := seededRandom(t)
-	nodes := makeNodes(2000, 0, 0)
+	nodes := makeNodes(2000, 0)
 	all := NewTopology(nodes)
 	readers := someReaders(random, nodes, 200)
 	fromOwner := 0
@@ -105,7 +105,7 @@ func TestTreeToleratesPartialViewsOfReaders(t *testing.T) {
 // Whatever the racks, no screener has more than 600 clients, and there are at most 600 screeners.
 func TestScreenersBoundTheFanIn(t *testing.T) {
 	for _, rackSize := range []int{0, 1, 8, 18, 40, 500} {
-		nodes := makeNodes(10_000, rackSize, 3)
+		nodes := makeNodes(10_000, rackSize)
 		tree := NewTopology(nodes)
 		clients := make(map[string]int)
 		for _, n := range nodes {

@@ -29,7 +29,7 @@ type View struct {
 // are those of [member.New].
 func New(cfg member.Config) (*View, error) {
 	v := &View{
-		Ring:   newPlacement(cfg.ID, cfg.Geometry, cfg.StripeThreshold, cfg.RestartGrace),
+		Ring:   newPlacement(cfg.ID, cfg.Zone, cfg.Geometry, cfg.StripeThreshold, cfg.RestartGrace),
 		log:    cfg.Logger,
 		joined: make(chan struct{}),
 	}
@@ -63,7 +63,12 @@ func (v *View) update(members []member.Member) {
 		v.log.Error("ring update failed; keeping the previous ring", "error", err)
 		return
 	}
-	if v.Ring.history.Current() != before {
+	after := v.Ring.history.Current()
+	if after != before {
 		v.log.Info("ring changed", "members", len(members))
+	}
+	if zone := v.Ring.zone; after.UsesOtherZones(zone) && !before.UsesOtherZones(zone) {
+		v.log.Warn("no live node in this zone owns data; reads use other zones, which the cloud may charge for",
+			"zone", zone)
 	}
 }

@@ -20,19 +20,21 @@ const standInSuccessors = 2
 type Placement struct {
 	peer.Ring
 	self            string
+	zone            string
 	geometry        chunk.Geometry
 	stripeThreshold int64
 	grace           time.Duration
 	history         *ring.History
-	changedAt       atomic.Int64  // last membership change, in Unix nanoseconds
+	changedAt       atomic.Int64  // last change of the zone's members, in Unix nanoseconds
 	members         []ring.Member // of the current table; accessed only by update
 }
 
-func newPlacement(self string, g chunk.Geometry, stripeThreshold int64, grace time.Duration) *Placement {
+func newPlacement(self, zone string, g chunk.Geometry, stripeThreshold int64, grace time.Duration) *Placement {
 	h := ring.NewHistory(0)
 	return &Placement{
-		Ring:            peer.RingOf(h, g, stripeThreshold),
+		Ring:            peer.RingOf(h, zone, g, stripeThreshold),
 		self:            self,
+		zone:            zone,
 		geometry:        g,
 		stripeThreshold: stripeThreshold,
 		grace:           grace,
@@ -60,13 +62,16 @@ func (p *Placement) update(all []member.Member) error {
 	if slices.Equal(list, p.members) {
 		return nil
 	}
-	t, err := ring.Build(p.history.Current(), list)
+	before := p.history.Current()
+	t, err := ring.Build(before, list)
 	if err != nil {
 		return err
 	}
 	p.members = list
 	p.history.Push(t)
-	p.changedAt.Store(time.Now().UnixNano())
+	if t.Zone(p.zone) != before.Zone(p.zone) {
+		p.changedAt.Store(time.Now().UnixNano())
+	}
 	return nil
 }
 
@@ -89,7 +94,7 @@ func (p *Placement) EarlierOwners(key peer.Key, buf []string) []string {
 // OwnsPartOf reports whether this node owns any chunk of obj or stands in for a restarting owner of
 // one. On average it examines at most as many chunks as there are members.
 func (p *Placement) OwnsPartOf(obj chunk.Object, id chunk.ObjectID) bool {
-	t := p.history.Current()
+	t := p.history.Current().Zone(p.zone)
 	self := t.Member(p.self)
 	if self == nil || self.NoOwner {
 		return false

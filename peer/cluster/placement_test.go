@@ -28,7 +28,7 @@ func nodes(numbers ...int) (all []member.Member) {
 
 func tableOf(t *testing.T, all []member.Member) *ring.Table {
 	t.Helper()
-	p := newPlacement("nobody", chunk.DefaultGeometry(), 1<<30, 0)
+	p := newPlacement("nobody", "", chunk.DefaultGeometry(), 1<<30, 0)
 	if err := p.update(all); err != nil {
 		t.Fatal(err)
 	}
@@ -60,7 +60,7 @@ func TestJoinerFindsPreviousOwners(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := newPlacement("node-9", chunk.DefaultGeometry(), 1<<30, time.Nanosecond)
+				p := newPlacement("node-9", "", chunk.DefaultGeometry(), 1<<30, time.Nanosecond)
 				start := time.Now()
 				for _, all := range c.seen {
 					for i, m := range all {
@@ -98,7 +98,7 @@ func TestJoinerFindsPreviousOwners(t *testing.T) {
 // A node that joined after this one is not a previous owner.
 func TestLateJoinersAreNew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlacement("node-1", chunk.DefaultGeometry(), 1<<30, time.Nanosecond)
+		p := newPlacement("node-1", "", chunk.DefaultGeometry(), 1<<30, time.Nanosecond)
 		for _, all := range [][]member.Member{nodes(1), nodes(1, 2), nodes(1, 2, 3)} {
 			if err := p.update(all); err != nil {
 				t.Fatal(err)
@@ -114,7 +114,7 @@ func TestLateJoinersAreNew(t *testing.T) {
 }
 
 func TestUnrelatedChangesKeepTheTable(t *testing.T) {
-	p := newPlacement("node-1", chunk.DefaultGeometry(), 1<<30, 0)
+	p := newPlacement("node-1", "", chunk.DefaultGeometry(), 1<<30, 0)
 	all := nodes(1, 2)
 	var tables []*ring.Table
 	for i := range 2 {
@@ -140,7 +140,7 @@ func TestOwnsPartOf(t *testing.T) {
 	for _, members := range [][]member.Member{all, away} {
 		table := tableOf(t, members)
 		for _, m := range members {
-			p := newPlacement(m.ID, g, stripeThreshold, 0)
+			p := newPlacement(m.ID, "", g, stripeThreshold, 0)
 			if err := p.update(members); err != nil {
 				t.Fatal(err)
 			}
@@ -194,7 +194,7 @@ func TestOwnersOutlastScaleDown(t *testing.T) {
 			all[i].State = member.Restarting
 		}
 	}
-	p := newPlacement("node-0", chunk.DefaultGeometry(), 1<<30, 0)
+	p := newPlacement("node-0", "", chunk.DefaultGeometry(), 1<<30, 0)
 	if err := p.update(all); err != nil {
 		t.Fatal(err)
 	}
@@ -210,7 +210,7 @@ func TestEarlierOwners(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const grace = time.Minute
 		g := chunk.Geometry{ChunkBytes: 1 << 20, BlockBytes: 128 << 10}
-		p := newPlacement("m0", g, 1<<20, grace)
+		p := newPlacement("m0", "", g, 1<<20, grace)
 		var all []member.Member
 		for i := range 5 {
 			all = append(all, member.Member{ID: fmt.Sprintf("m%d", i), Weight: 1})

@@ -10,7 +10,7 @@ import (
 // covers longer series of joins.
 const DefaultHistoryTables = 8
 
-// A History holds the current table and earlier placements, so that a new owner can fetch from
+// A History holds the current table and each zone's earlier placements, so that a new owner can fetch from
 // earlier owners instead of the origin. It is safe for concurrent use. Lookups neither block nor
 // allocate.
 type History struct {
@@ -22,10 +22,10 @@ type History struct {
 // An epoch is an immutable snapshot of a History.
 type epoch struct {
 	table   *Table
-	earlier []earlier // most recent first
+	earlier map[string][]earlier // by zone, most recent first
 }
 
-// earlier is a past placement with its members resolved against the current table.
+// earlier is a past placement with its members resolved against the current table of its zone.
 type earlier struct {
 	place *placement
 	now   []*Member // by index in place; nil if the member has left
@@ -51,41 +51,49 @@ func (h *History) Push(t *Table) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	old := h.now.Load()
-	places := make([]*placement, 0, 1+len(old.earlier))
+	next := &epoch{table: t, earlier: make(map[string][]earlier)}
+	for _, zone := range t.Zones() {
+		next.earlier[zone] = old.placementsBefore(t.Zone(zone), zone, h.limit)
+	}
+	h.now.Store(next)
+}
+
+// placementsBefore returns up to limit placements that a zone has had and that differ from its next table, t.
+func (e *epoch) placementsBefore(t *Table, zone string, limit int) (list []earlier) {
+	var places []*placement
 	add := func(p *placement) {
 		if len(p.ids) > 0 && !p.equal(t.place) && !slices.ContainsFunc(places, p.equal) {
 			places = append(places, p)
 		}
 	}
-	add(old.table.place)
-	for _, e := range old.earlier {
-		add(e.place)
+	add(e.table.Zone(zone).place)
+	for _, old := range e.earlier[zone] {
+		add(old.place)
 	}
-	next := &epoch{table: t}
-	for _, p := range places[:min(len(places), h.limit)] {
-		e := earlier{place: p, now: make([]*Member, len(p.ids))}
+	for _, p := range places[:min(len(places), limit)] {
+		old := earlier{place: p, now: make([]*Member, len(p.ids))}
 		for i, id := range p.ids {
-			e.now[i] = t.byID[id]
+			old.now[i] = t.byID[id]
 		}
-		next.earlier = append(next.earlier, e)
+		list = append(list, old)
 	}
-	h.now.Store(next)
+	return list
 }
 
-// EarlierOwners appends the distinct past owners of k to buf, most recent first. It omits the
+// EarlierOwners appends the distinct past owners of k in a zone to buf, most recent first. It omits the
 // current owner. It replaces an owner that has left by the first live successor, which served k
 // while that owner was absent.
-func (h *History) EarlierOwners(k Key, buf []*Member) []*Member {
+func (h *History) EarlierOwners(zone string, k Key, buf []*Member) []*Member {
 	e := h.now.Load()
-	present := e.table.Owner(k)
+	table := e.table.Zone(zone)
+	present := table.Owner(k)
 	part := k.Partition()
 	start := len(buf)
 next:
-	for i := range e.earlier {
-		old := &e.earlier[i]
+	for _, old := range e.earlier[zone] {
 		m := old.now[old.place.owner[part]]
 		if m == nil && present != nil {
-			m = e.table.standIn(k)
+			m = table.standIn(k)
 		}
 		if m == nil || m == present {
 			continue

@@ -41,7 +41,7 @@ func TestEarlierOwnersMatchModel(t *testing.T) {
 					want = append(want, m)
 				}
 			}
-			if got := h.EarlierOwners(k, nil); !slices.Equal(got, want) {
+			if got := h.EarlierOwners("", k, nil); !slices.Equal(got, want) {
 				rt.Fatalf("partition %d: %s, want %s", part, ids(got), ids(want))
 			}
 		}
@@ -75,7 +75,7 @@ func TestConcurrentLookupAndPush(t *testing.T) {
 				case <-stop:
 					return
 				default:
-					buf = h.EarlierOwners(k, h.Current().Owners(k, buf[:0]))
+					buf = h.EarlierOwners("", k, h.Current().Owners(k, buf[:0]))
 				}
 			}
 		})

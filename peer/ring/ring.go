@@ -4,6 +4,8 @@
 // members, so nodes with the same view agree on every owner. Lookups neither block nor allocate.
 // The package does no I/O; membership is left to peer/member.
 //
+// The cluster's table places names. Each zone is a cache of its own, so [Table.Zone] places chunks.
+//
 // Keys fall into [Partitions], which github.com/buraksezer/consistent assigns to members with bounded
 // loads. The library has no weights, so a member joins it once for each unit of its weight. Successors
 // come from rendezvous hashing, because the library sorts all members for each such lookup. See
@@ -84,6 +86,9 @@ type Table struct {
 	owners   []Member // sorted by ID and indexed by place
 	readers  []Member // NoOwner members, sorted by ID
 	byID     map[string]*Member
+
+	zones     map[string]*Table
+	zoneNames []string // sorted
 }
 
 // Build returns the table for members. prev, which may be nil, does not affect the result, but makes
@@ -92,7 +97,7 @@ type Table struct {
 func Build(prev *Table, members []Member) (*Table, error) {
 	sorted := slices.Clone(members)
 	slices.SortFunc(sorted, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
-	t := &Table{byID: make(map[string]*Member, len(sorted))}
+	owners := 0
 	for i := range sorted {
 		m := &sorted[i]
 		if m.Weight == 0 {
@@ -107,14 +112,27 @@ func Build(prev *Table, members []Member) (*Table, error) {
 		case i > 0 && sorted[i-1].ID == m.ID:
 			return nil, fmt.Errorf("build ring: member %s: duplicate ID", m.ID)
 		}
-		if m.NoOwner {
-			t.readers = append(t.readers, *m)
-		} else {
-			t.owners = append(t.owners, *m)
+		if !m.NoOwner {
+			owners++
 		}
 	}
-	if len(t.owners) > MaxMembers {
-		return nil, fmt.Errorf("build ring: %d owners exceed the limit of %d", len(t.owners), MaxMembers)
+	if owners > MaxMembers {
+		return nil, fmt.Errorf("build ring: %d owners exceed the limit of %d", owners, MaxMembers)
+	}
+	t := build(prev, sorted)
+	t.buildZones(prev, sorted)
+	return t, nil
+}
+
+// build returns the table for valid members that are sorted by ID. It ignores their zones.
+func build(prev *Table, sorted []Member) *Table {
+	t := &Table{byID: make(map[string]*Member, len(sorted))}
+	for _, m := range sorted {
+		if m.NoOwner {
+			t.readers = append(t.readers, m)
+		} else {
+			t.owners = append(t.owners, m)
+		}
 	}
 	for _, list := range [][]Member{t.owners, t.readers} {
 		for i := range list {
@@ -138,7 +156,7 @@ func Build(prev *Table, members []Member) (*Table, error) {
 	if !slices.ContainsFunc(t.owners, isAlive) {
 		t.standby = newRanking(nil, t.readers[:min(len(t.readers), MaxMembers)], isAlive)
 	}
-	return t, nil
+	return t
 }
 
 func isAlive(m Member) bool { return m.State == Alive }

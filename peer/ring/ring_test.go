@@ -368,7 +368,7 @@ func TestStandInBecomesOwnerOrEarlierOwner(t *testing.T) {
 				continue
 			}
 			standIn := after.Member(before.Acting(k).ID)
-			if after.Owner(k) != standIn && !slices.Contains(h.EarlierOwners(k, nil), standIn) {
+			if after.Owner(k) != standIn && !slices.Contains(h.EarlierOwners("", k, nil), standIn) {
 				t.Fatalf("%d members, partition %d: %s is forgotten", n, part, standIn.ID)
 			}
 		}
@@ -466,7 +466,7 @@ func TestLookupsDoNotAllocate(t *testing.T) {
 		k := KeyOf(id, 1<<40, 1<<30, 5)
 		buf = h.Current().Owners(k, buf[:0])
 		buf = h.Current().Candidates(k, buf[:0])
-		buf = h.EarlierOwners(k, buf[:0])
+		buf = h.EarlierOwners("", k, buf[:0])
 		buf = h.Current().LikelyOwners(k, firstJoin, buf[:0])
 		h.Current().Acting(KeyOfName("head", "a", "b", "c"))
 	}); n != 0 {

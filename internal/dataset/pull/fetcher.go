@@ -139,7 +139,7 @@ func (f *fetcher) holds(obj chunk.Object, id chunk.ObjectID, index uint32) bool 
 	if policy.Owns(obj, id, index*f.layout.BlocksPerChunk()) {
 		return true
 	}
-	return slices.Contains(dataset.LiveHolders(f.layout.Ring.Current(), f.layout.Key(obj, id, index), 1), policy.Self)
+	return slices.Contains(dataset.LiveHolders(f.layout.Table(), f.layout.Key(obj, id, index), 1), policy.Self)
 }
 
 func (f *fetcher) holdsAll(item int) bool {

@@ -93,7 +93,7 @@ func (r *Rebalancer) newPass(kind passKind, s scope) *pass {
 func (p *pass) walk(ctx context.Context, visit func(member string, item pull.Item)) (unreadable int64, err error) {
 	want := func(key ring.Key) bool {
 		return slices.ContainsFunc(p.counts, func(replicas int) bool {
-			return p.scope.selects(p.layout.Ring.Current(), p.cfg.Policy.Self, key, replicas)
+			return p.scope.selects(p.layout.Table(), p.cfg.Policy.Self, key, replicas)
 		})
 	}
 	return p.cfg.Store.Walk(ctx, want, func(obj chunk.Object) error {
@@ -112,7 +112,7 @@ func (p *pass) plan(obj chunk.Object) map[string][]uint32 {
 	}
 	id := obj.ID()
 	self := p.cfg.Policy.Self
-	table := p.layout.Ring.Current()
+	table := p.layout.Table()
 	selected := slices.DeleteFunc(p.layout.AllChunks(obj), func(index uint32) bool {
 		return !p.scope.selects(table, self, p.layout.Key(obj, id, index), replicas)
 	})
@@ -145,7 +145,7 @@ func (p *pass) measure(ctx context.Context) (total int64, err error) {
 
 // run returns when every chunk has been confirmed or refused. It fails only if ctx is done.
 func (p *pass) run(ctx context.Context) (pull.Verdict, error) {
-	table := p.layout.Ring.Current()
+	table := p.layout.Table()
 	unreadable, _ := p.walk(ctx, func(member string, item pull.Item) { p.enqueue(ctx, member, item) })
 	for member := range p.unsent {
 		p.flush(ctx, member)
@@ -157,7 +157,7 @@ func (p *pass) run(ctx context.Context) (pull.Verdict, error) {
 	p.progress.DoneBytes = p.progress.TotalBytes - p.progress.FailedBytes
 	p.progress.FailedBytes += unreadable
 	// A receiver may have handled a later change before the chunks arrived, and then does not pass them on.
-	if p.movedBytes > 0 && !sameOwners(table, p.layout.Ring.Current()) {
+	if p.movedBytes > 0 && !sameOwners(table, p.layout.Table()) {
 		p.verdict = max(p.verdict, pull.Repeat)
 	}
 	return p.verdict, ctx.Err()

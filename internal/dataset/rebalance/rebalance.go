@@ -77,7 +77,7 @@ type Rebalancer struct {
 
 // New returns a rebalancer. The caller must start [Rebalancer.Run].
 func New(cfg Config) *Rebalancer {
-	table := cfg.Policy.Layout.Ring.Current()
+	table := cfg.Policy.Layout.Table()
 	return &Rebalancer{
 		cfg: cfg, layout: cfg.Policy.Layout, seen: table, owning: table,
 		moves: newBacklog(), repairs: newBacklog(), departures: newBacklog(),
@@ -108,7 +108,7 @@ func (r *Rebalancer) observe() {
 	defer r.mu.Unlock()
 	self := r.cfg.Policy.Self
 	before := r.seen
-	r.seen = r.layout.Ring.Current()
+	r.seen = r.layout.Table()
 	if sameOwners(before, r.seen) {
 		return
 	}
@@ -201,10 +201,9 @@ func (r *Rebalancer) Drain(ctx context.Context, leave func(context.Context) erro
 	return report(last.progress)
 }
 
-// awaitExclusion waits until this node owns nothing in its own ring, or is the only member.
+// awaitExclusion waits until this node owns nothing in its own ring, or is its zone's only member.
 func (r *Rebalancer) awaitExclusion(ctx context.Context) error {
-	history := r.layout.Ring
-	for start := time.Now(); isOwner(history.Current(), r.cfg.Policy.Self) && history.Current().Len() > 1; {
+	for start := time.Now(); isOwner(r.layout.Table(), r.cfg.Policy.Self) && r.layout.Table().Len() > 1; {
 		if time.Since(start) > leaveTimeout {
 			return fmt.Errorf("drain: the ring still includes this node after %v", leaveTimeout)
 		}

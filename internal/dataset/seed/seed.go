@@ -99,7 +99,7 @@ func (s *Seeder) offer(ctx context.Context, obj chunk.Object, index uint32) (err
 	policy := s.store.Policy
 	req := pull.Request{Op: pull.Seed, Source: policy.Self, Items: []pull.Item{{Object: obj, Chunks: []uint32{index}}}}
 	key := s.layout.Key(obj, obj.ID(), index)
-	for _, holder := range dataset.LiveHolders(s.layout.Ring.Current(), key, policy.Replicas(obj)) {
+	for _, holder := range dataset.LiveHolders(s.layout.Table(), key, policy.Replicas(obj)) {
 		if holder == policy.Self || ctx.Err() != nil {
 			continue
 		}

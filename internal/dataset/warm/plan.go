@@ -196,11 +196,7 @@ func (p *plan) assign() (assignment, error) {
 			indexes = p.layout.AllChunks(obj)
 		}
 		for _, index := range indexes {
-			holders := dataset.LiveHolders(p.ring, p.layout.Key(obj, id, index), p.replicas())
-			if len(holders) < p.replicas() {
-				holders = append(holders, unassigned)
-			}
-			for _, holder := range holders {
+			for _, holder := range p.holders(p.layout.Key(obj, id, index)) {
 				a.add(holder, part{uint32(i), index}, p.sizeOf(obj, index))
 			}
 		}
@@ -210,6 +206,18 @@ func (p *plan) assign() (assignment, error) {
 		maps.DeleteFunc(a, func(id string, _ share) bool { return !slices.Contains(selected, id) })
 	}
 	return a, nil
+}
+
+// holders returns the members that should store the chunks of key, and unassigned for each zone that has too few.
+func (p *plan) holders(key ring.Key) (ids []string) {
+	for _, zone := range p.ring.Zones() {
+		holders := dataset.LiveHolders(p.ring.Zone(zone), key, p.replicas())
+		ids = append(ids, holders...)
+		if len(holders) < p.replicas() {
+			ids = append(ids, unassigned)
+		}
+	}
+	return ids
 }
 
 func (p *plan) assignEverywhere() assignment {

@@ -63,7 +63,6 @@ func (c *testCluster) class() evict.Class {
 
 func TestTargetPlacement(t *testing.T) {
 	withCluster(t, 4, numbered("d/%d", 40), func(t *testing.T, c *testCluster) {
-		c.Update("n1", func(m *member.Member) { m.Zone = "east" })
 		target := newTarget("a", "x")
 		target.Replicas = 2
 		s := c.syncUntil(target, PhaseCached)
@@ -73,7 +72,6 @@ func TestTargetPlacement(t *testing.T) {
 		target.Revision, target.Replicas, target.EveryNode, target.Nodes = "2", 0, true, []string{"n1", "n2", "unknown"}
 		s = c.syncUntil(target, PhaseCached)
 		expect(t, "full copies", s.FullCopies, "[n1 n2]")
-		expect(t, "zones", s.ZoneBytes, map[string]int{"east": 40 * mib})
 		expect(t, "reserved bytes", c.Nodes[0].Policy.Registry.Reservations()[0].Bytes, 120*(mib+4096)) // with sidecars
 		expect(t, "origin bytes", c.OriginBytes.Load(), 40*mib)
 

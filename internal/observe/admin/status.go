@@ -79,7 +79,7 @@ func (s *Sources) Status() *report.Status {
 	for _, m := range s.Cluster.Group.Members() {
 		st.Members = append(st.Members, &report.Member{
 			Id: m.ID, Name: m.Name, Address: m.PeerAddr.String(), Zone: m.Zone, Rack: m.Rack,
-			State: memberState(m), OwnedShare: table.OwnedShare(m.ID),
+			State: memberState(m), OwnedShare: table.Zone(m.Zone).OwnedShare(m.ID),
 		})
 	}
 	slices.SortFunc(st.Members, func(a, b *report.Member) int {

@@ -28,8 +28,8 @@ const (
 // ErrNoPeer reports that no other node can hold a replica.
 var ErrNoPeer = errors.New("no other node is available for a replica")
 
-// Peer returns the member for the next replica, or "" if there is none. It prefers another rack,
-// then the same zone. Among equals it takes the next ID after this node's, which spreads the load.
+// Peer returns the member for the next replica, or "" if there is none. It prefers the same zone,
+// then another rack. Among equals it takes the next ID after this node's, which spreads the load.
 func (s *Store) Peer() (peer string) {
 	if s.isDraining() {
 		return ""
@@ -49,8 +49,8 @@ func (s *Store) Peer() (peer string) {
 		rank := 0
 		for _, worse := range []bool{
 			!s.cfg.Health.Preferred(m.ID, health.Replica),
-			m.Rack != "" && m.Rack == self.Rack && m.Zone == self.Zone,
 			m.Zone != self.Zone,
+			m.Rack != "" && m.Rack == self.Rack && m.Zone == self.Zone,
 			m.ID < self.ID,
 		} {
 			rank *= 2
