@@ -51,9 +51,10 @@ func (c *Cache) hint(ctx context.Context, req chunk.Request) error {
 
 // FetchOwned implements [chunk.OwnerFetcher].
 func (c *Cache) FetchOwned(ctx context.Context, req chunk.Request) error {
+	l := c.sched.laneFor(req.Object, req.Access.Identity)
 	step := c.cfg.Geometry.BlocksPerChunk()
 	if req.Priority == chunk.Readahead {
-		step = c.sched.originRequestBlocks(req.Object)
+		step = c.sched.originRequestBlocks(l)
 	}
 	req.Level = localLevel
 	var o *object
@@ -70,7 +71,7 @@ func (c *Cache) FetchOwned(ctx context.Context, req chunk.Request) error {
 			}
 			defer o.release()
 		}
-		switch err := o.startAhead(ctx, req); {
+		switch err := o.startAhead(ctx, l, req); {
 		case errors.Is(err, ErrNoSpace):
 			return nil
 		case err != nil:
@@ -80,9 +81,9 @@ func (c *Cache) FetchOwned(ctx context.Context, req chunk.Request) error {
 	return nil
 }
 
-// startAhead waits for its turn in the window and then fetches req.Span, which lies within one
+// startAhead waits for its turn in the window of l and then fetches req.Span, which lies within one
 // chunk, in the background. It returns ErrNoSpace instead of fetching what the disk would not keep.
-func (o *object) startAhead(ctx context.Context, req chunk.Request) error {
+func (o *object) startAhead(ctx context.Context, l *lane, req chunk.Request) error {
 	c := o.c
 	missing := o.missing(req.Span)
 	if missing.Empty() {
@@ -106,7 +107,7 @@ func (o *object) startAhead(ctx context.Context, req chunk.Request) error {
 		return nil
 	}
 	spawned := o.spawn(func() {
-		if err := c.sched.withPermit(ctx, o.lane, req.Priority, missing.Count(), fetch); err != nil {
+		if err := c.sched.withPermit(ctx, l, req.Priority, missing.Count(), fetch); err != nil {
 			started <- err
 		}
 	})
@@ -131,7 +132,7 @@ func (o *object) fetchAll(ctx context.Context, req chunk.Request, blocks chunk.B
 func (f *File) Conditions() chunk.Conditions {
 	o := f.obj
 	hinter, clustered := o.c.cfg.Peers.(chunk.Hinter)
-	c := o.c.sched.conditions(o)
+	c := o.c.sched.conditions(f)
 	c.Owned = !clustered || hinter.OwnsAll(o.Object, o.id)
 	return c
 }

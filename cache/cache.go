@@ -182,5 +182,5 @@ func (c *Cache) OpenAs(obj chunk.Object, identity func() chunk.Identity) (*File,
 		return nil, fmt.Errorf("open %s: %w", obj.URI(), err)
 	}
 	o.files.Add(1)
-	return &File{obj: o, version: obj, identity: identity}, nil
+	return &File{obj: o, version: obj, identity: identity, lane: c.sched.laneFor(obj, identity())}, nil
 }

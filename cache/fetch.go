@@ -29,6 +29,7 @@ const (
 type fetch struct {
 	obj    *object
 	flight *flight
+	lane   *lane // set by scheduler.fetchStarted
 	req    chunk.Request
 	file   *File // whose wanted range this is; nil if a waiter started the fetch
 	ticket *objstore.Ticket

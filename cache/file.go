@@ -18,6 +18,7 @@ type File struct {
 	obj      *object
 	version  chunk.Object // as opened; obj.Object may have another S3 version ID
 	identity func() chunk.Identity
+	lane     *lane                            // of the identity at the time of the open
 	onWait   func(off int64, since time.Time) // see OnOriginWait; may be nil
 
 	closed      atomic.Bool
@@ -81,7 +82,7 @@ func (f *File) EnsureCached(ctx context.Context, index uint32, priority chunk.Pr
 	o, c := f.obj, f.obj.c
 	span := c.cfg.Geometry.ChunkSpan(o.Size, index)
 	if missing := o.missing(span); !missing.Empty() {
-		err := c.sched.withPermit(ctx, o.lane, priority, missing.Count(), func() error {
+		err := c.sched.withPermit(ctx, f.lane, priority, missing.Count(), func() error {
 			return o.fetchAll(ctx, f.request(priority), missing)
 		})
 		if err != nil {

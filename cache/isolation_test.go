@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -58,4 +59,36 @@ func TestReaderLeavesStalledFetchOfAnotherIdentity(t *testing.T) {
 			}
 		})
 	}
+}
+
+// However much a stalled identity has queued, the prefetches of another one in the same bucket start.
+func TestStalledIdentityDelaysNoPrefetchOfAnother(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var started atomic.Bool
+		r := newFixture(t, 256, func(c *Config) {
+			c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, _ chunk.Deliver) error {
+				if req.Access.Identity == "alice" {
+					started.Store(true)
+				}
+				<-ctx.Done()
+				return ctx.Err()
+			})
+		})
+		defer r.shutdown(t)
+		for i := range 100 {
+			obj, _ := r.put(fmt.Sprint("throttled/", i), block)
+			f := r.openAs(t, obj, "mallory")
+			defer f.Close()
+			f.Prefetch(0, obj.Size)
+		}
+		obj, _ := r.put("k", block)
+		defer r.openAs(t, obj, "mallory").Close() // the first open must not choose the lane
+		alice := r.openAs(t, obj, "alice")
+		defer alice.Close()
+		alice.Prefetch(0, obj.Size)
+		synctest.Wait()
+		if !started.Load() {
+			t.Error("the prefetch waits behind those of another identity")
+		}
+	})
 }

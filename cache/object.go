@@ -17,9 +17,8 @@ type object struct {
 	c    *Cache
 	refs int // guarded by Cache.mu
 
-	opened  sync.Once // sets the next three fields
+	opened  sync.Once // sets the next two fields
 	disk    *diskFile
-	lane    *lane
 	traffic *traffic
 
 	files       atomic.Int64 // open Files
@@ -62,7 +61,6 @@ func (c *Cache) acquire(obj chunk.Object, id chunk.ObjectID) (*object, error) {
 func (o *object) open() {
 	c := o.c
 	o.position.Store(-1)
-	o.lane = c.sched.laneFor(o.Object)
 	o.traffic = c.traffic.get(o.Object, o.id)
 	if c.cfg.Disk == nil {
 		return

@@ -16,7 +16,7 @@ import (
 const (
 	// maxRequests fills 100 Gbit/s through a relay tree with a delay of 0.7 s.
 	maxRequests = 1024
-	// maxLanes bounds the buckets whose window is remembered.
+	// maxLanes bounds the lanes whose window is remembered.
 	maxLanes = 1024
 	// Bulk work yields for yieldTime after a stream has waited for a slow response. That spans the gaps between
 	// the waits of a job. Meanwhile it runs one request at a time, with yieldPause between them.
@@ -40,10 +40,18 @@ type scheduler struct {
 	backlog map[*lane]struct{} // lanes with queued work
 }
 
-type laneKey struct{ origin, bucket string }
+type laneKey struct {
+	origin, bucket string
+	identity       chunk.Identity
+}
 
-// A lane is the window and the queues of one bucket, so that a stalled bucket does not hold up
-// others. Its fields are guarded by scheduler.mu.
+// A bucketState is shared by the lanes of one bucket. It is guarded by scheduler.mu.
+type bucketState struct {
+	yieldUntil time.Time // see yieldTime
+}
+
+// A lane is the window and the queues of one identity in one bucket, so that a stalled bucket or a
+// throttled tenant does not hold up others. Its fields are guarded by scheduler.mu.
 type lane struct {
 	window   *window.Window
 	inFlight int64     // blocks charged by fetches and permits
@@ -53,8 +61,8 @@ type lane struct {
 	queue    []*permit // by priority, then oldest first
 	permits  int       // granted and not yet released
 
-	yieldUntil time.Time // see yieldTime
-	bulkPaused bool      // see yieldPause
+	bucket     *bucketState
+	bulkPaused bool // see yieldPause
 }
 
 // charge counts a request for the given number of blocks against the window, and returns the argument of refund.
@@ -98,13 +106,20 @@ func newScheduler(g chunk.Geometry, buffers int) *scheduler {
 	}
 }
 
-func (s *scheduler) laneFor(obj chunk.Object) *lane {
+func (s *scheduler) laneFor(obj chunk.Object, id chunk.Identity) *lane {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	key := laneKey{obj.Origin, obj.Bucket}
+	own := s.ensureLane(laneKey{obj.Origin, obj.Bucket, chunk.NodeIdentity})
+	l := s.ensureLane(laneKey{obj.Origin, obj.Bucket, id})
+	l.bucket = own.bucket
+	return l
+}
+
+// ensureLane returns the lane of key, creating it if necessary. The caller holds s.mu.
+func (s *scheduler) ensureLane(key laneKey) *lane {
 	l, ok := s.lanes.Get(key)
 	if !ok {
-		l = &lane{window: window.New(s.geometry)}
+		l = &lane{window: window.New(s.geometry), bucket: new(bucketState)}
 		s.lanes.Add(key, l)
 	}
 	return l
@@ -122,7 +137,7 @@ func (s *scheduler) submit(f *File, span chunk.Span) {
 // requeue keeps f in the list of its lane while it has wanted ranges. It must follow each change of
 // f.wanted. The caller holds s.mu.
 func (s *scheduler) requeue(f *File) {
-	l := f.obj.lane
+	l := f.lane
 	wants := !f.wanted.empty() && !f.closed.Load()
 	switch {
 	case wants && f.entry == nil:
@@ -153,7 +168,7 @@ func (s *scheduler) expedite(f *File, span chunk.Span) bool {
 	if !f.wanted.seek(span) {
 		return true
 	}
-	head := s.firstRequest(f.obj, f.wanted.front())
+	head := s.firstRequest(f, f.wanted.front())
 	blocks, _ := f.obj.prefetchSpace()
 	head = between(span.First, head.End())
 	head.Count = uint32(min(int64(head.Count), blocks))
@@ -197,39 +212,38 @@ func (s *scheduler) dispatch() {
 // many nodes may be about to wait for such a chunk.
 func (l *lane) urgent() bool { return len(l.queue) > 0 && l.queue[0].priority <= chunk.Readahead }
 
-// conditions returns the state of the path by which the blocks of o arrive.
-func (s *scheduler) conditions(o *object) chunk.Conditions {
+// conditions returns the state of the path by which the blocks of f arrive.
+func (s *scheduler) conditions(f *File) chunk.Conditions {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := o.lane.window.Conditions(time.Now())
-	c.RequestBytes = int64(s.requestBlocks(o)) * s.geometry.BlockBytes
-	c.RelayedBytes = o.relayed.Load()
+	c := f.lane.window.Conditions(time.Now())
+	c.RequestBytes = int64(s.requestBlocks(f)) * s.geometry.BlockBytes
+	c.RelayedBytes = f.obj.relayed.Load()
 	return c
 }
 
-// requestBlocks returns the size of a request for readahead in o. The parts of a chunk would share one
+// requestBlocks returns the size of a request for readahead in f. The parts of a chunk would share one
 // relay, so a broadcast uses whole chunks. The caller holds s.mu.
-func (s *scheduler) requestBlocks(o *object) uint32 {
+func (s *scheduler) requestBlocks(f *File) uint32 {
 	switch {
-	case o.relayed.Load() > 0:
+	case f.obj.relayed.Load() > 0:
 		return s.geometry.BlocksPerChunk()
-	case !o.fetched.Load():
-		return o.lane.window.UncachedRequestBlocks()
+	case !f.obj.fetched.Load():
+		return f.lane.window.UncachedRequestBlocks()
 	}
-	return o.lane.window.RequestBlocks()
+	return f.lane.window.RequestBlocks()
 }
 
-// originRequestBlocks returns the size of the requests with which an owner reads ahead in obj.
-func (s *scheduler) originRequestBlocks(obj chunk.Object) uint32 {
-	l := s.laneFor(obj)
+// originRequestBlocks returns the size of the requests with which an owner reads ahead in l.
+func (s *scheduler) originRequestBlocks(l *lane) uint32 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return l.window.UncachedRequestBlocks()
 }
 
 // firstRequest returns the start of span, up to the end of a request. The caller holds s.mu.
-func (s *scheduler) firstRequest(o *object, span chunk.Span) chunk.Span {
-	head, _ := splitEvery(s.requestBlocks(o), span)
+func (s *scheduler) firstRequest(f *File, span chunk.Span) chunk.Span {
+	head, _ := splitEvery(s.requestBlocks(f), span)
 	return head
 }
 
@@ -261,7 +275,7 @@ func (s *scheduler) nextRange(f *File) chunk.Span {
 	if o.suspended.Load() {
 		return chunk.Span{}
 	}
-	head := s.firstRequest(o, f.wanted.front())
+	head := s.firstRequest(f, f.wanted.front())
 	blocks, _ := o.prefetchSpace()
 	if blocks < min(int64(head.Count), o.unread.Load()/2+1) {
 		return chunk.Span{} // while the reader has data, wait for more space instead of sending tiny requests
@@ -300,7 +314,7 @@ func (s *scheduler) start(f *File, span chunk.Span, priority chunk.Priority) {
 	need := o.flight(missing.Base()).uncovered(missing, localLevel)
 	for _, run := range need.Runs() {
 		if started := o.startFetch(req, run, f); started != nil {
-			started.charge = o.lane.charge(run.Count)
+			started.charge = f.lane.charge(run.Count)
 		}
 	}
 	o.pruneFlight(missing.Base())
@@ -324,7 +338,7 @@ func (s *scheduler) grant(l *lane) bool {
 
 // yields reports whether p has to give way to readers; see yieldTime.
 func (l *lane) yields(p *permit) bool {
-	return p.priority == chunk.Bulk && time.Now().Before(l.yieldUntil)
+	return p.priority == chunk.Bulk && time.Now().Before(l.bucket.yieldUntil)
 }
 
 // pauseBulk starts a yieldPause. The caller holds s.mu.
@@ -379,21 +393,26 @@ func (s *scheduler) releasePermit(l *lane, p *permit) {
 // fetchStarted, blockArrived and fetchEnded are called for every fetch, including those that the
 // scheduler did not start, because all of them measure the same path.
 func (s *scheduler) fetchStarted(f *fetch) {
+	if f.file != nil {
+		f.lane = f.file.lane // it has the charge, even if the file's identity has changed
+	} else {
+		f.lane = s.laneFor(f.obj.Object, f.req.Access.Identity)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	f.stream = f.obj.lane.window.Open(time.Now(), f.req.From == "")
+	f.stream = f.lane.window.Open(time.Now(), f.req.From == "")
 }
 
 func (s *scheduler) blockArrived(f *fetch, b chunk.Block, from Source) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	l := f.obj.lane
+	l := f.lane
 	now := time.Now()
 	f.obj.fetched.Store(true)
 	f.stream.Direct = from == FromOrigin
 	l.window.Observe(&f.stream, now, b)
 	if l.window.Slow(now) && f.delaysStream() {
-		l.yieldUntil = now.Add(yieldTime)
+		l.bucket.yieldUntil = now.Add(yieldTime)
 	}
 	s.dispatch()
 }
@@ -412,9 +431,9 @@ func (f *fetch) delaysStream() bool {
 func (s *scheduler) fetchEnded(f *fetch, lost []chunk.Span, permanent bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	f.obj.lane.window.Close(&f.stream)
+	f.lane.window.Close(&f.stream)
 	if f.charge > 0 {
-		f.obj.lane.refund(f.charge)
+		f.lane.refund(f.charge)
 	}
 	switch {
 	case f.file == nil || len(lost) == 0:

@@ -302,7 +302,7 @@ func TestSearchForSpaceIsPausedAndResumed(t *testing.T) {
 		for _, f := range files {
 			before := r.Stats().Fetches.Load()
 			r.sched.poll() // finds nothing
-			queued := f.obj.lane.files.Len()
+			queued := f.lane.files.Len()
 			f.Close() // frees a block
 			synctest.Wait()
 			if queued >= minPauseFiles && r.Stats().Fetches.Load() != before {

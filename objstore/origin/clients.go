@@ -119,14 +119,18 @@ func (p *Pool) SetTenant(b objstore.Bucket, id chunk.Identity, tenant string) {
 	}
 }
 
-// tenantOf returns the tenant of id, or "" if it has none on this node.
+// tenantOf returns the tenant of id, or "" for the identities that all tenants share. An identity whose tenant
+// this node does not know, as in the request of a peer, counts as a tenant of its own.
 func (p *Pool) tenantOf(b objstore.Bucket, id chunk.Identity) string {
+	if id == chunk.NodeIdentity || id == chunk.Anonymous {
+		return ""
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if c := p.clients[clientKey{objstore.Endpoint(b.Origin), id}]; c != nil {
+	if c := p.clients[clientKey{objstore.Endpoint(b.Origin), id}]; c != nil && c.tenant != "" {
 		return c.tenant
 	}
-	return ""
+	return "identity " + string(id)
 }
 
 // meter returns the account for the responses that c gets from the endpoint of b. Without a tenant, as for

@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/shardwell/shardwell/base/budget"
@@ -106,6 +107,33 @@ func FuzzListingAllocation(f *testing.F) {
 			if errors.Is(err, budget.ErrExhausted) {
 				t.Fatalf("an earlier listing kept its memory: %v", err)
 			}
+		}
+	})
+}
+
+// A stallingStore never answers a HEAD for the key "throttled".
+type stallingStore struct{ objstore.Store }
+
+func (stallingStore) Head(ctx context.Context, key string) (objstore.Info, error) {
+	if key == "throttled" {
+		<-ctx.Done()
+	}
+	return objstore.Info{}, ctx.Err()
+}
+
+// An owner knows only the identities of the tenants that have no volume on it.
+func TestRemoteTenantsHaveSeparateQueues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPool(t, Config{MaxRequests: 16})
+		b := objstore.Bucket{Origin: "http://own", Name: "data"}.Shared()
+		for range 100 {
+			go func() { _, _ = p.wrap(stallingStore{}, b, "mallory").Head(t.Context(), "throttled") }()
+		}
+		synctest.Wait()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		defer cancel()
+		if _, err := p.wrap(stallingStore{}, b, "alice").Head(ctx, "k"); err != nil {
+			t.Error(err)
 		}
 	})
 }
