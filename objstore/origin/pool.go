@@ -152,6 +152,9 @@ func (p *Pool) Open(_ context.Context, b objstore.Bucket, a chunk.Access) (objst
 	if err != nil {
 		return nil, err
 	}
+	if direct, ok := store.(*s3.Store); ok && b.IsShared() { // there, Head authorizes reads of cached data
+		store = direct.Authorizing()
+	}
 	return p.wrap(store, b, a.Identity), nil
 }
 

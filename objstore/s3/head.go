@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/encrypt"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -24,13 +25,38 @@ func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	return info, nil
 }
 
+// Authorizing returns s with a Head that succeeds only if the credentials may also read the object. That
+// takes a second request for an object with a KMS key, because S3 does not check kms:Decrypt for a HEAD.
+func (s *Store) Authorizing() objstore.Store { return authorizingStore{s} }
+
+type authorizingStore struct{ *Store }
+
+func (s authorizingStore) Head(ctx context.Context, key string) (objstore.Info, error) {
+	info, err := s.stat(ctx, key, true)
+	if err != nil {
+		return objstore.Info{}, s.fail(objstore.OpHead, key, err)
+	}
+	return info, nil
+}
+
+// needsDecrypt reports whether a response describes an object whose data only a KMS key can decrypt.
+func needsDecrypt(x *exchange) bool {
+	return x.object.Size > 0 && encryption{Algorithm: x.header.Get(encrypt.SseGenericHeader)}.Type() == encrypt.KMS
+}
+
 func (s *Store) head(ctx context.Context, key string) (objstore.Info, error) {
+	return s.stat(ctx, key, false)
+}
+
+func (s *Store) stat(ctx context.Context, key string, authorize bool) (objstore.Info, error) {
 	if err := checkKey(key); err != nil {
 		return objstore.Info{}, err
 	}
 	x := s.statObject(ctx, key, "")
 	if !x.failed() {
-		if info, err := s.parseInfo(key, x); err == nil {
+		needsGet := authorize && needsDecrypt(x)
+		s.headNeededGet.Store(needsGet)
+		if info, err := s.parseInfo(key, x); err == nil && !needsGet {
 			return info, nil
 		}
 	} else if !inconclusive(x) {

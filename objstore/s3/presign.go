@@ -2,6 +2,7 @@ package s3
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -37,6 +38,9 @@ func versionParams(id string) url.Values {
 
 // PresignHead implements [objstore.Presigner].
 func (s *Store) PresignHead(ctx context.Context, key string, ttl time.Duration) (string, error) {
+	if s.headNeededGet.Load() {
+		return "", errors.ErrUnsupported // each owner would send it in vain
+	}
 	return s.presign(ctx, http.MethodHead, key, nil, make(http.Header), ttl)
 }
 

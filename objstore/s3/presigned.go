@@ -92,6 +92,9 @@ func (g presignedStore) head(ctx context.Context, key string) (objstore.Info, er
 	}
 	x.discard()
 	x.object = parseObject(x.header)
+	if needsDecrypt(x) {
+		return objstore.Info{}, badURL("a HEAD does not authorize the use of a KMS key")
+	}
 	info, err := g.s.parseInfo(key, x)
 	if err != nil {
 		return info, badURL("%s", err.Error())

@@ -96,6 +96,7 @@ type Store struct {
 	skipIfMatch    atomic.Bool               // the server fails If-Match even for the current ETag
 	inexact        atomic.Bool               // the server reports one version with slightly different validators
 	checksums      atomic.Int32              // a checksumSupport
+	headNeededGet  atomic.Bool               // the latest HEAD did not authorize a read; see Authorizing
 	unencrypted    atomic.Bool               // the server has not confirmed an encryption
 	rangesWork     atomic.Bool               // the server has honored a Range header
 	rangeIgnoredAt atomic.Pointer[time.Time] // when it first ignored one
