@@ -61,8 +61,9 @@ func (f *File) Prefetch(off, n int64) {
 
 // ReadOnce announces that the file will be read once, in order. Prefetched blocks that other nodes own
 // then pass through memory only, if it has room for them. That ends when any reader of the object goes
-// back, as in a second pass or when one rank follows another.
-func (f *File) ReadOnce() { f.once.Store(true) }
+// back, as in a second pass or when one rank follows another. ReadOnce does nothing if this node has
+// read the object in that way before, through any mount.
+func (f *File) ReadOnce() { f.once.Store(!f.obj.c.streamed.contains(f.obj.id)) }
 
 func (f *File) isReadOnce() bool { return f.once.Load() && !f.obj.rewound.Load() }
 
@@ -164,6 +165,9 @@ func (f *File) Close() {
 	if n > 0 || direct {
 		// Small objects are often indexes, which are read again. Readers of shards skip trailers.
 		o.consumed.Store(o.Size >= o.c.cfg.Geometry.ChunkBytes && (direct || n >= o.Size-o.Size/8))
+	}
+	if f.once.Load() && n > min(o.c.cfg.Geometry.ChunkBytes/8, o.Size/2) { // more than a look at the header
+		o.c.streamed.add(o.id)
 	}
 	if o.files.Add(-1) == 0 {
 		o.cancelPrefetches()

@@ -47,6 +47,34 @@ func TestReadOnceStoresOnlyOwnedBlocks(t *testing.T) {
 	})
 }
 
+// A validation loop may read the same first samples each time. A look at the header is not a first read.
+func TestSecondReadIsKeptAfterAnyTime(t *testing.T) {
+	for _, part := range []int{chunkBytes, 8 * chunkBytes} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newFixture(t, 2048, func(c *Config) {
+				c.Owns = func(chunk.Object, chunk.ObjectID, uint32) bool { return false }
+			})
+			defer r.shutdown(t)
+			obj, data := r.put("k", 8*chunkBytes)
+			r.cfg.Peers = sharedLink(data, time.Millisecond)
+			for pass, n := range []int{1, part, part} {
+				f := r.open(t, obj)
+				f.ReadOnce()
+				f.Prefetch(0, int64(n))
+				wantRead(t, f, data, 0, n)
+				if kept := f.CachedBytes() >= int64(n); kept != (pass == 2) {
+					t.Errorf("pass %d of %d bytes: kept is %v", pass, n, kept)
+				}
+				f.Close()
+				for shard := range 100_000 {
+					r.streamed.add(chunk.Object{Size: int64(pass*100_000 + shard)}.ID())
+				}
+				time.Sleep(24 * time.Hour)
+			}
+		})
+	}
+}
+
 // Only the blocks that were requested before a reader went back are fetched twice.
 func TestReadOnceEndsWhenAReaderGoesBack(t *testing.T) {
 	const size, ahead = 32 * chunkBytes, 2 * chunkBytes

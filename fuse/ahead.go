@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/prefetch"
-	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -17,9 +16,6 @@ const (
 	// maxModelWait covers a shard of 5 GB at 10 Gbit/s. On a slower link page faults are a small part
 	// of the load time.
 	maxModelWait = 5 * time.Second
-	// minLoaderBytes is less than the data segments of a Python process that has imported NumPy, and more
-	// than those of head, file or grep.
-	minLoaderBytes = 16 << 20
 )
 
 // A prefetchBucket implements [prefetch.Bucket] for a mount.
@@ -60,23 +56,12 @@ type Completer interface {
 	AwaitComplete(ctx context.Context) error
 }
 
-// mayLoadModel reports whether a thread may belong to a program that loads models. Such a program opens
-// the same files as `head *`, and the download must start before its first read shows the difference. A
-// thread that is not visible counts as a loader.
-func mayLoadModel(thread uint32) bool {
-	size, err := process.DataBytes(thread)
-	return err != nil || size >= minLoaderBytes
-}
-
 // awaitModel delays the open of a model that is about to be loaded in full until it is on disk. The
 // handle then gets passthrough, and its mapping takes no page faults through FUSE. After a timeout or an
 // error the download continues, and reads report their own errors.
 func (t *handleTable) awaitModel(ctx context.Context, h *handle) {
 	file, ok := h.file.(Completer)
-	if !ok || h.object.Size <= maxSmallFileBytes || !prefetch.IsWeights(h.key) {
-		return
-	}
-	if !mayLoadModel(h.thread) || !h.reads.LoadsModel() {
+	if !ok || h.object.Size <= maxSmallFileBytes || !h.reads.LoadsModel() {
 		return
 	}
 	h.whole = true

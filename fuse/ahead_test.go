@@ -3,7 +3,6 @@ package fuse
 import (
 	"context"
 	"os"
-	"os/exec"
 	"sync/atomic"
 	"testing"
 
@@ -60,27 +59,5 @@ func TestModelIsDownloadedAtOpenAfterItsConfig(t *testing.T) {
 		if available := m.conn.Features.Passthrough.Load(); used != available || !available && end != int64(size) {
 			t.Errorf("passthrough available %v and used %v; prefetched up to %v", available, used, end)
 		}
-	}
-}
-
-func TestHeadDoesNotDownloadAModel(t *testing.T) {
-	const size = 16 << 20
-	o := newOrigin()
-	o.put("config.json", []byte("{}"))
-	o.put("model.safetensors", make([]byte, size))
-	m := mount(t, o, func(c *Config) {
-		c.Data = coldData{o}
-		c.NoPassthrough = true
-	})
-	head := exec.CommandContext(t.Context(), "head", "-c", "100", m.path("config.json"), m.path("model.safetensors"))
-	if err := head.Run(); err != nil {
-		t.Fatal(err)
-	}
-	if end, _ := o.prefetched.Load("model.safetensors"); end == int64(size) {
-		t.Error("head downloaded the weights")
-	}
-	m.openFile(t, "model.safetensors")
-	if end, _ := o.prefetched.Load("model.safetensors"); end != int64(size) {
-		t.Errorf("a larger program prefetched up to %v, want the whole file", end)
 	}
 }

@@ -8,8 +8,6 @@ import (
 	"unicode"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
-
-	"github.com/shardwell/shardwell/fuse/process"
 )
 
 const (
@@ -31,19 +29,14 @@ const (
 
 // A directPolicy predicts which opens of a mount gain from direct I/O. That saves the page cache's
 // cost per byte but needs a request per read, and the choice must be made before the first read. So
-// a file is judged by how the same program has read an earlier one of its type, or else by its format.
+// a file is judged by how an earlier one of its type was read, or else by its format.
 // The zero value is ready to use.
 type directPolicy struct {
 	mu     sync.Mutex
-	habits map[habitKey]habit
+	habits map[string]habit // by typeOf
 }
 
-type habitKey struct {
-	program  process.Program
-	fileType string // see typeOf
-}
-
-// A habit is how one program reads one type of file.
+// A habit is how one type of file is read.
 type habit struct {
 	large      bool      // the latest buffered handle began with a large read
 	avoidUntil time.Time // a direct handle had small reads or was mapped
@@ -61,44 +54,34 @@ func typeOf(name string) string {
 	return strings.Clone(ext[:min(len(ext), maxBytes)])
 }
 
-// habitKeyOf returns the key for a thread that opens the named file. Threads that are not visible,
-// as in another PID namespace, count as one program.
-func habitKeyOf(thread uint32, name string) habitKey {
-	program := process.Within(func() process.Program {
-		program, _ := process.ProgramOf(thread) // an error gives the unknown program
-		return program
-	})
-	return habitKey{program, typeOf(name)}
-}
-
-// prefersDirect reports whether an open with the given key should use direct I/O. It returns
-// streamed if the key has no habit.
-func (p *directPolicy) prefersDirect(key habitKey, streamed bool) bool {
+// prefersDirect reports whether a file of the given type should use direct I/O. It returns
+// streamed if the type has no habit.
+func (p *directPolicy) prefersDirect(fileType string, streamed bool) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	h, known := p.habits[key]
+	h, known := p.habits[fileType]
 	if !known {
 		return streamed
 	}
 	return h.large && !time.Now().Before(h.avoidUntil)
 }
 
-func (p *directPolicy) update(key habitKey, change func(*habit)) {
+func (p *directPolicy) update(fileType string, change func(*habit)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	h, known := p.habits[key]
+	h, known := p.habits[fileType]
 	if p.habits == nil || !known && len(p.habits) == maxHabits {
-		p.habits = make(map[habitKey]habit)
+		p.habits = make(map[string]habit)
 	}
 	change(&h)
-	p.habits[key] = h
+	p.habits[fileType] = h
 }
 
 // A readSizes reports the reads of one handle to a directPolicy.
 type readSizes struct {
-	policy *directPolicy
-	key    habitKey
-	direct bool
+	policy   *directPolicy
+	fileType string
+	direct   bool
 
 	mu           sync.Mutex
 	reads, bytes int64 // of a direct handle: since the latest judgment
@@ -119,12 +102,12 @@ func (s *readSizes) observe(in *gofuse.ReadIn) {
 	case !s.direct:
 		// Other requests show only the kernel's readahead, which may continue that of another handle.
 		if in.Offset == 0 {
-			s.policy.update(s.key, func(h *habit) { h.large = in.Size >= largeRequestBytes })
+			s.policy.update(s.fileType, func(h *habit) { h.large = in.Size >= largeRequestBytes })
 		}
 	case !uncached || s.reads == judgedReads:
 		// Each new mapping of a direct handle would drop the pages of the others.
 		if !uncached || s.bytes < judgedReads*smallReadBytes {
-			s.policy.update(s.key, func(h *habit) { h.avoidUntil = time.Now().Add(avoidTime) })
+			s.policy.update(s.fileType, func(h *habit) { h.avoidUntil = time.Now().Add(avoidTime) })
 		}
 		s.reads = 0
 		s.bytes = 0

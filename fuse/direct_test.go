@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"os"
-	"os/exec"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -97,25 +96,6 @@ func TestDirectIOFollowsReadSizes(t *testing.T) {
 		if got := d.read(d.unread(step.extension), step.unit); got != step.direct {
 			t.Errorf("step %d, %+v: direct is %v", i, step, got)
 		}
-	}
-}
-
-// A program's reads decide only its own handles, in both directions.
-func TestProgramsAreJudgedSeparately(t *testing.T) {
-	d := newDirectFixture(t)
-	readElsewhere := func(unit string) {
-		dd := exec.CommandContext(t.Context(), "dd", "if="+d.unread(".dat"), "of=/dev/null", "count=70", "bs="+unit)
-		if out, err := dd.CombinedOutput(); err != nil {
-			t.Fatalf("dd: %v: %s", err, out)
-		}
-	}
-	readElsewhere("1M")
-	if d.read(d.unread(".dat"), 1<<20) {
-		t.Error("the large reads of another program caused direct I/O")
-	}
-	readElsewhere("4k")
-	if !d.read(d.unread(".dat"), 1<<20) {
-		t.Error("the small reads of another program prevented direct I/O")
 	}
 }
 

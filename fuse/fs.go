@@ -10,6 +10,7 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	lru "github.com/hashicorp/golang-lru/v2"
+	"golang.org/x/time/rate"
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
@@ -35,6 +36,10 @@ const (
 	// justVerified is how long after its lookup a larger file opens unchecked. Its reader may start anywhere, so
 	// the check can cost a round trip.
 	justVerified = time.Second
+	// A program may open hundreds of larger files before it reads. So a mount checks only maxChecks of them in a row,
+	// and then one per checkInterval. Checks that find a change do not count.
+	maxChecks     = 8
+	checkInterval = 5 * time.Second
 	// maxLoadWait keeps a failing origin from costing one timeout in open and another in read.
 	maxLoadWait = 2 * time.Second
 )
@@ -47,6 +52,7 @@ type fileSystem struct {
 	ns        *namespace.Namespace
 	reclaimer *reclaimer
 	expiries  chan expiry
+	checks    *rate.Limiter // see maxChecks
 
 	// timedOut holds recent lookup timeouts. The kernel immediately repeats a
 	// failed revalidation, which would double the caller's wait.
@@ -88,6 +94,7 @@ func (s *Session) openReadOnly() error {
 		readOnly: readOnly{gofuse.NewDefaultRawFileSystem()},
 		store:    store,
 		expiries: make(chan expiry, maxQueuedExpiries),
+		checks:   rate.NewLimiter(rate.Every(checkInterval), maxChecks),
 	}
 	f.timedOut, _ = lru.New[lookupKey, time.Time](kernel.MaxInFlightRequests) // fails only for a size below 1
 	s.conn, err = kernel.New(kernel.Config{
@@ -326,22 +333,29 @@ func (f *fileSystem) open(in *gofuse.OpenIn, obj chunk.Object, out *gofuse.OpenO
 		return err
 	}
 	h.setReply(out)
-	f.observeOpen(h, in, out)
+	f.observeOpen(h, out)
 	if !f.loadsOnOpen(in.NodeId, obj) {
 		return nil
 	}
+	limited := obj.Size > maxLoadBytes && h.file.CachedBytes() < obj.Size
+	if limited && f.checks.Tokens() < 1 {
+		return nil
+	}
 	err := load(f.conn.Context(&in.InHeader), h)
-	switch {
-	case err == nil:
-		f.ns.SetFetched(in.NodeId)
-	case errors.Is(err, objstore.ErrChanged): // the cache has invalidated the name
+	if errors.Is(err, objstore.ErrChanged) { // the cache has invalidated the name
 		f.handles.release(h.FH)
 		return namespace.ErrStale
+	}
+	if limited {
+		f.checks.Allow()
+	}
+	if err == nil {
+		f.ns.SetFetched(in.NodeId)
 	}
 	return nil // reads report other errors
 }
 
-// loadsOnOpen reports whether open sends the GET that the first read would send. If that finds the object
+// loadsOnOpen reports whether open fetches data that the first read is likely to need. If that finds the object
 // overwritten, open can still switch to the new version, which a read cannot.
 func (f *fileSystem) loadsOnOpen(id uint64, obj chunk.Object) bool {
 	switch {
@@ -363,7 +377,7 @@ func load(ctx context.Context, h *handle) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, maxLoadWait)
 	defer cancel()
-	off, n := h.reads.ExpectRead()
+	off, n := prefetch.FirstRead(h.key, h.object.Size)
 	return loader.Load(ctx, off, n)
 }
 

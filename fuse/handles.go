@@ -184,9 +184,6 @@ func (t *handleTable) load(h *handle) error {
 	}
 	h.file = file
 	h.reads = t.prefetch.Open(h.key, h.object.Size, file)
-	if prefetch.IsModelIndex(h.key) && mayLoadModel(h.thread) {
-		h.reads.ExpectShards()
-	}
 	return nil
 }
 

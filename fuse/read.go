@@ -63,7 +63,7 @@ func (f *readPath) pathOf(key string) string {
 }
 
 // observeOpen starts the prefetch that an open suggests, and tunes the kernel for the new handle.
-func (f *readPath) observeOpen(h *handle, in *gofuse.OpenIn, out *gofuse.OpenOut) {
+func (f *readPath) observeOpen(h *handle, out *gofuse.OpenOut) {
 	f.next.Opened(f.pathOf(h.key))
 	if h.Backing != 0 { // passthrough reads are invisible, so assume a sequential read
 		f.next.Reading(f.pathOf(h.key), h.thread)
@@ -76,15 +76,14 @@ func (f *readPath) observeOpen(h *handle, in *gofuse.OpenIn, out *gofuse.OpenOut
 		cached := h.file.CachedBytes() == h.object.Size
 		h.pageCache.onDisk.Store(cached)
 		f.readahead.set(mode.KernelReadahead(h.key, cached || h.whole || h.reads.FollowsWholeFile()))
-		if f.chooseDirect(h, in.Pid, !cached && mode.ExactReads(h.key)) {
+		if f.chooseDirect(h, !cached && mode.ExactReads(h.key)) {
 			out.OpenFlags |= gofuse.FOPEN_DIRECT_IO
 		}
 	}
 }
 
-// chooseDirect reports whether the reads of h, which thread has opened, should bypass the page cache.
-// exact requests that.
-func (f *readPath) chooseDirect(h *handle, thread uint32, exact bool) bool {
+// chooseDirect reports whether the reads of h should bypass the page cache. exact requests that.
+func (f *readPath) chooseDirect(h *handle, exact bool) bool {
 	switch {
 	case !f.conn.Features.DirectMmap.Load():
 		return false // a shared mapping would fail with ENODEV
@@ -93,9 +92,9 @@ func (f *readPath) chooseDirect(h *handle, thread uint32, exact bool) bool {
 	case !f.handles.isOnlyHandle(h):
 		return false // further readers of a file, such as the ranks of a job, share its pages
 	}
-	key := habitKeyOf(thread, h.key)
-	direct := f.direct.prefersDirect(key, prefetch.IsStreamed(h.key))
-	h.sizes.Store(&readSizes{policy: f.direct, key: key, direct: direct})
+	fileType := typeOf(h.key)
+	direct := f.direct.prefersDirect(fileType, prefetch.IsStreamed(h.key))
+	h.sizes.Store(&readSizes{policy: f.direct, fileType: fileType, direct: direct})
 	return direct
 }
 

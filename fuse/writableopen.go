@@ -69,7 +69,7 @@ func (f *writableFS) Open(cancel <-chan struct{}, in *gofuse.OpenIn, out *gofuse
 		h.setReply(out)
 	}
 	if isStored {
-		f.observeOpen(h, in, out)
+		f.observeOpen(h, out)
 	}
 	return gofuse.OK
 }

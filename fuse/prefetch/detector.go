@@ -20,14 +20,19 @@ type span struct{ off, n int64 }
 
 func (s span) end() int64 { return s.off + s.n }
 
+// between returns the span [off, end), which is empty unless end is greater.
+func between(off, end int64) span { return span{off: off, n: max(0, end-off)} }
+
 // A detector finds sequential streams in the reads of one open file.
 type detector struct {
-	size     int64
-	total    int64 // bytes read
-	seeked   bool  // the reads are not one pass from offset 0
-	sawStart bool  // offset 0 was read
-	clock    uint32
-	streams  [maxStreams]stream
+	size        int64
+	total       int64 // bytes read
+	seeked      bool  // the reads are not one pass from offset 0
+	sawStart    bool  // offset 0 was read
+	sawBody     bool  // a read went beyond the header and the footer
+	headerBytes int64 // see seriesHistory.headerBytes
+	clock       uint32
+	streams     [maxStreams]stream
 }
 
 type stream struct {
@@ -37,6 +42,7 @@ type stream struct {
 	gaps   int64 // bytes skipped
 	due    int64 // value of next at which to extend the lookahead
 	ahead  int64 // end of the lookahead, on this node or at the owners
+	repaid int64 // see seriesHistory.repay
 	used   uint32
 	reads  uint32 // reads that advanced the stream
 	waited bool   // a read has waited for the origin
@@ -45,6 +51,15 @@ type stream struct {
 // fromStart reports whether s began at the start of the file. The first pages may have been read
 // through another descriptor.
 func (s *stream) fromStart() bool { return s.start <= skipBytes }
+
+// footerBytes returns how much of the file's end a look at its footer can read.
+func (d *detector) footerBytes() int64 { return min(streamBytes, d.size/8) }
+
+// isPastHeader reports whether s has gone from the start of the file into its body.
+func (d *detector) isPastHeader(s *stream) bool { return s.fromStart() && s.run > d.headerBytes }
+
+// mostlyRead reports whether the descriptor has read three quarters of the file.
+func (d *detector) mostlyRead() bool { return d.total >= d.size-d.size/4 }
 
 // read records a read and returns the stream that it advanced, or nil.
 func (d *detector) read(off, n int64) *stream {
@@ -55,7 +70,9 @@ func (d *detector) read(off, n int64) *stream {
 	// Requests are handled concurrently, so allow for reordering.
 	d.sawStart = d.sawStart || off == 0
 	d.seeked = d.seeked || off > d.total+skipBytes || !d.sawStart && d.clock > 2
+	d.sawBody = d.sawBody || off+n > d.headerBytes && off+n <= d.size-d.footerBytes()
 	d.total += n
+	d.sawBody = d.sawBody || d.total > d.headerBytes+d.footerBytes() || d.mostlyRead()
 	s := d.find(off, n)
 	s.used = d.clock
 	if off+n <= s.next && s.reads > 0 {

@@ -10,7 +10,6 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"github.com/shardwell/shardwell/base/budget"
-	"github.com/shardwell/shardwell/fuse/prefetch/pace"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -22,8 +21,11 @@ const (
 	maxHistories = 4096
 	// historyBytes is the memory of a history with its index entry and a continuation token.
 	historyBytes = 512
-	// historyTTL is how long a history outlives its last use. By then the cache may have changed.
+	// historyTTL is how long an account of waits outlives its last use. By then the cache may have changed.
 	historyTTL = 10 * time.Minute
+
+	// capacityTTL is how long the result of Group.Capacity is used. Its cost grows with the cluster.
+	capacityTTL = time.Second
 
 	// maxQueuedHints bounds the disjoint ranges that wait in a hintQueue.
 	maxQueuedHints = 2 * maxStreams
@@ -48,8 +50,9 @@ type Group struct {
 	// bytes beyond the file's end, and with 0 when that reader is closed. It must not block.
 	OnOverrun func(key string, bytes int64)
 
-	mode    atomic.Uint32
-	streams atomic.Int64
+	mode     atomic.Uint32
+	streams  atomic.Int64
+	capacity atomic.Pointer[capacity]
 
 	setup     sync.Once // sets the next three fields
 	ctx       context.Context
@@ -81,28 +84,8 @@ type entry struct {
 	used    time.Time
 }
 
-// An objectHistory describes the reads of one object through all descriptors.
-type objectHistory struct {
-	purchase
-	bought   int64 // the purchase has reached this offset
-	hints    hintQueue
-	unread   int64 // fetched ahead of runs within the object, less what reading has paid back
-	streamed bool  // a reader has streamed at least a part of the object
-}
-
-// A seriesHistory describes the reads of the files of a series; see seriesOf.
-type seriesHistory struct {
-	meter   pace.Meter // of the latest reader, with which the next one starts
-	carried int64      // bytes of the latest files, if they were all read in full
-}
-
-// A modelHistory describes a directory that may hold a model.
-type modelHistory struct {
-	configRead time.Time
-	indexRead  time.Time
-}
-
-// historyOf returns a history, which is empty if it is new or has expired. g.mu must be held.
+// historyOf returns a history, which is empty if it is new or has expired. It does not expire if now is
+// always zero. g.mu must be held.
 func historyOf[T any](g *Group, s scope, name string, now time.Time) *T {
 	if g.histories == nil {
 		g.histories, _ = simplelru.NewLRU[historyKey, entry](maxHistories, nil) // the size is valid
@@ -160,18 +143,29 @@ type onceFile interface {
 // the same node, so this node keeps a copy only from the second time.
 func (g *Group) ExpectStream(name string, size int64, file any) {
 	once, ok := file.(onceFile)
-	if !ok || size <= streamBytes || kindOf(name) != kindShard || g.Mode() != Auto {
-		return
-	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if !historyOf[objectHistory](g, scopeObject, name, time.Now()).streamed {
+	if ok && size > streamBytes && kindOf(name) == kindShard && g.Mode() == Auto {
 		once.ReadOnce()
 	}
 }
 
-// fits reports whether the cluster could keep a download of n bytes.
-func (g *Group) fits(n int64) bool { return g.Capacity == nil || n <= g.Capacity() }
+// A capacity is a result of Group.Capacity.
+type capacity struct {
+	bytes int64
+	at    time.Time
+}
+
+// fits reports whether the cluster could keep n bytes.
+func (g *Group) fits(n int64) bool {
+	if g.Capacity == nil {
+		return true
+	}
+	c := g.capacity.Load()
+	if c == nil || time.Since(c.at) >= capacityTTL {
+		c = &capacity{bytes: g.Capacity(), at: time.Now()}
+		g.capacity.Store(c)
+	}
+	return n <= c.bytes
+}
 
 // A hintQueue sends ranges to their owners one at a time, which keeps them in order. It is guarded by
 // Group.mu.
@@ -207,16 +201,4 @@ func (g *Group) hint(ctx context.Context, q *hintQueue, file Speculator, s span,
 		}
 		q.running = false
 	})
-}
-
-// chargeObject records a wait in an object of the given size, and returns the range to download.
-func (g *Group) chargeObject(o *objectHistory, size int64, w wait, bandwidth float64) span {
-	o.record(w, bandwidth)
-	if !o.open && o.rounds >= minRounds && o.credit >= size && g.fits(size) {
-		o.begin()
-	}
-	s := span{off: o.bought, n: min(o.allowance-o.allowance%stepBytes, size-o.bought)}
-	o.bought += s.n
-	o.allowance -= s.n
-	return s
 }

@@ -112,12 +112,6 @@ func IsWeights(name string) bool { return kindOf(name).isWeights() }
 // IsStreamed reports whether files like name are usually read in order and in large pieces.
 func IsStreamed(name string) bool { return kindOf(name).isStreamed() }
 
-// IsModelIndex reports whether name is like model.safetensors.index.json.
-func IsModelIndex(name string) bool {
-	weights, ok := strings.CutSuffix(name, indexSuffix)
-	return ok && IsWeights(weights)
-}
-
 // IsModelShard reports whether name is like model-00001-of-00004.safetensors.
 func IsModelShard(name string) bool { return IsWeights(name) && shardName.MatchString(name) }
 

@@ -104,9 +104,7 @@ func TestIndexStartsTheDownloadOfItsShards(t *testing.T) {
 		} {
 			w, _ := l.run(t, net, c.mode, func(w *world) {
 				w.open(0, c.first).close()
-				d := w.open(0, index)
-				d.reader.ExpectShards()
-				d.close()
+				w.open(0, index).close()
 			})
 			if got := w.owner.bytes(nil); got != int64(c.want)*size || !net.owner && w.local.bytes(nil) > 0 {
 				t.Errorf("seed %d, %+v: the owner fetched %d bytes in shards of %d", seed, c, got, size)

@@ -56,8 +56,8 @@ type part struct {
 // whole tensors if earlier ones were read in full, or if the reader opens many tensors without
 // reading them, as from_pretrained does.
 type predictor struct {
-	submit                     func(span)
-	columnar                   bool // extents are read in full or not at all
+	predictions                []span // of the current read
+	columnar                   bool   // extents are read in full or not at all
 	allowLazy                  bool
 	headsTried, headsRequested bool
 
@@ -77,8 +77,8 @@ type predictor struct {
 	total, wanted, speculative int64 // bytes read, requested for wanted extents, and for others
 }
 
-func newPredictor(extents []extent, columnar, allowLazy bool, submit func(span)) *predictor {
-	p := &predictor{submit: submit, columnar: columnar, allowLazy: allowLazy && !columnar}
+func newPredictor(extents []extent, columnar, allowLazy bool) *predictor {
+	p := &predictor{columnar: columnar, allowLazy: allowLazy && !columnar}
 	patterns := make(map[string]*pattern)
 	for i, e := range extents {
 		if patterns[e.class] == nil {
@@ -106,8 +106,9 @@ func (p *predictor) from(off int64) []*part {
 	return parts[sort.Search(len(parts), func(i int) bool { return parts[i].end() > off }):]
 }
 
-// read records a read and submits predictions, at most limit bytes of them speculative.
-func (p *predictor) read(s span, limit int64) {
+// read records a read and returns the ranges to fetch, at most limit bytes of them speculative.
+func (p *predictor) read(s span, limit int64) []span {
+	p.predictions = nil
 	p.total += s.n
 	for _, e := range p.from(s.off) {
 		if e.off >= s.end() {
@@ -139,7 +140,10 @@ func (p *predictor) read(s span, limit int64) {
 			p.want(first[0], limit)
 		}
 	}
+	return p.predictions
 }
+
+func (p *predictor) submit(s span) { p.predictions = append(p.predictions, s) }
 
 // requestHeads requests the start of every tensor, if that is cheap, and reports whether it did. A
 // lazy reader can then open its tensors without a round trip each, which reveals at once which of

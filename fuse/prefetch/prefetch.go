@@ -1,11 +1,12 @@
 // Package prefetch predicts which bytes and files an application will read next.
 //
-// A sequential reader is paced; see package pace. For other readers, the time that they wait for the origin
-// pays for downloads. A [Group] accounts that time per object and directory tree, and spends it at the
-// owners of the data. A [Reader] observes one open file and brings to this node only what is likely to
-// be read: the continuation of sequential streams and, in safetensors and Parquet files, the tensors or
-// columns that follow. [Plan] and [Sequence] predict the next files. The cache schedules and
-// deduplicates the fetches. See docs/design/prefetch.md.
+// A [Reader] observes one open file and asks one of four policies what to fetch: stream, table, model or
+// random. Streams are paced; see package pace. The time that other readers wait for the origin pays for downloads,
+// which a [Group] accounts per object and directory tree and leaves to the owners of the data. [Plan] and
+// [Sequence] predict the next files. The cache schedules and deduplicates the fetches.
+//
+// Three rules bound every guess. Only data that will stay cached is downloaded (dataset.go). A look at a header
+// or footer buys nothing (series.go). Nothing depends on the length of an epoch. See docs/design/prefetch.md.
 package prefetch
 
 import (
@@ -70,3 +71,15 @@ func (m Mode) KernelReadahead(name string, whole bool) int64 {
 // holds the file. Parquet readers request exactly the column chunks that they need. Recent kernels
 // extend such large reads by up to 2 MiB, whatever the readahead size.
 func (m Mode) ExactReads(name string) bool { return m != Whole && kindOf(name) == kindParquet }
+
+// FirstRead returns a range that the first read of a file of size bytes is likely to need: all of a small file, and
+// otherwise one byte.
+func FirstRead(name string, size int64) (off, n int64) {
+	switch {
+	case size <= streamBytes:
+		return 0, size
+	case kindOf(name) == kindParquet:
+		return size - 1, 1 // the footer
+	}
+	return 0, 1
+}

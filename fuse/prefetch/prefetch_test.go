@@ -175,9 +175,11 @@ func TestLazyLoadRequestsEveryOpenedTensor(t *testing.T) {
 		extents, off = append(extents, extent{span: span{off: off, n: n}, class: fmt.Sprint(i % 3)}), off+n
 	}
 	requested := map[span]bool{}
-	p := newPredictor(extents, false, true, func(s span) { requested[s] = true })
+	p := newPredictor(extents, false, true)
 	for _, e := range extents {
-		p.read(span{off: e.off, n: min(e.n, block)}, 1<<30)
+		for _, s := range p.read(span{off: e.off, n: min(e.n, block)}, 1<<30) {
+			requested[s] = true
+		}
 	}
 	for i, e := range extents {
 		if !requested[e.span] {
@@ -283,13 +285,13 @@ func FuzzLayout(f *testing.F) {
 			_, _ = file.ReadAt(t.Context(), p, off)
 			return p
 		})
-		p := newPredictor(extents, columnar, true, func(s span) {
-			if s.off < 0 || s.n < 0 || s.end() > file.size {
-				t.Fatalf("requested %+v", s)
-			}
-		})
+		p := newPredictor(extents, columnar, true)
 		for _, e := range extents {
-			p.read(span{off: e.off + e.n/2, n: 2 * mib}, 1<<30)
+			for _, s := range p.read(span{off: e.off + e.n/2, n: 2 * mib}, 1<<30) {
+				if s.off < 0 || s.n < 0 || s.end() > file.size {
+					t.Fatalf("requested %+v", s)
+				}
+			}
 		}
 	})
 }

@@ -25,8 +25,9 @@ const (
 
 // A wait is a period in which a read was blocked on the origin.
 type wait struct {
-	start, end time.Time
-	cause      cause
+	start, end  time.Time
+	cause       cause
+	firstInFile bool
 }
 
 // A cause tells which kind of fetching ahead could have avoided a wait.
@@ -35,7 +36,8 @@ type cause uint8
 const (
 	causeSeek     cause = iota // the first wait after a jump or an open
 	causeShortRun              // a later wait, before the reads have become a stream
-	causeRate                  // a stream has caught up with its lookahead, or the link is full
+	causeRate                  // a stream has caught up with its lookahead
+	causeFullLink
 )
 
 // An account sums the waits of all readers of an object or a directory tree. Concurrent
@@ -80,7 +82,7 @@ type purchase struct {
 
 // record accounts for a wait.
 func (p *purchase) record(w wait, bandwidth float64) {
-	if !p.open && w.cause == causeRate {
+	if !p.open && (w.cause == causeRate || w.cause == causeFullLink) {
 		return // a download would not be faster
 	}
 	added := p.charge(w)

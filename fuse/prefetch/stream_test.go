@@ -96,52 +96,8 @@ func TestShardIsPacedByItsReader(t *testing.T) {
 				time.Sleep(perMiB)
 			}
 			f.reader.Close()
-			if f.requests > int(chunks) || f.once != (pass < 2) {
+			if f.requests > int(chunks) || !f.once {
 				t.Errorf("pass %d: %d requests for %d chunks; read once is %v", pass, f.requests, chunks, f.once)
-			}
-		}
-	})
-}
-
-// A validation loop may read the same first samples each time. A look at the header is not a first read.
-func TestPartOfAShardIsKeptFromItsSecondRead(t *testing.T) {
-	withGroup(t, func(t *testing.T, g *Group, r *rand.Rand) {
-		part := (2 + r.Int64N(30)) * mib
-		for pass, n := range []int64{1 + r.Int64N(mib), part, part} {
-			f := openCold(g, "val.tar", &fakeFile{size: 64 * mib})
-			f.read(0, n)
-			f.reader.Close()
-			if f.once != (pass < 2) {
-				t.Errorf("pass %d of %d bytes: read once is %v", pass, n, f.once)
-			}
-		}
-	})
-}
-
-// Fetching the expected range early adds no request to a file that follows one read in full, and one block to any
-// other. A name does not show whether the reader wants more than the header.
-func TestExpectedReadIsTheFirstRequest(t *testing.T) {
-	withGroup(t, func(t *testing.T, g *Group, r *rand.Rand) {
-		size := (2 + r.Int64N(4)) * stepBytes
-		for _, tt := range []struct {
-			name       string
-			off, bytes int64
-		}{
-			{"3.tar", 0, block},
-			{"7.tar", 0, stepBytes},
-			{"1.rec", 0, block},
-			{"2.rec", 0, stepBytes},
-			{"t.parquet", size - 1, block},
-		} {
-			f := openCold(g, tt.name, &fakeFile{size: size})
-			f.Prefetch(f.reader.ExpectRead())
-			if f.requests != 1 || f.bytes() != tt.bytes || !f.fetched[tt.off/block] || f.once != (tt.name == "7.tar") {
-				t.Errorf("%s: %d bytes in %d requests; read once is %v", tt.name, f.bytes(), f.requests, f.once)
-			}
-			f.read(0, size)
-			f.reader.Close()
-			if tt.bytes == stepBytes && f.requests > int(size/stepBytes) {
-				t.Errorf("%s: %d requests for %d chunks", tt.name, f.requests, size/stepBytes)
 			}
 		}
 	})

@@ -3,6 +3,7 @@ package prefetch
 import (
 	"context"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -57,8 +58,8 @@ func inCheckpoint(name string, size int64) bool {
 
 // A treeHistory describes the waits in a tree and the progress of its download.
 //
-// The price of a tree is unknown until it has been listed, so a first pass lists as far as the credit
-// covers the files seen. If it reaches the end, a second pass spends the allowance on them.
+// The size of a tree is unknown until it has been listed, so a first pass lists as far as the waits
+// pay for. If it reaches the end and the dataset fits, a second pass spends the allowance on the files.
 type treeHistory struct {
 	purchase
 	entries     float64      // see minEntries
@@ -66,7 +67,12 @@ type treeHistory struct {
 	waitedSmall int          // small files in lastEntry that readers have waited for
 	below       *treeHistory // of lastEntry; nil if that is a file
 
+	used     usedEntries
+	admitted bool // at the latest wait, the trees above this one were known to fit
+
 	state  treeState
+	pages  int64  // of the first pass
+	listed bool   // the first pass has reached the end
 	price  int64  // of the pages of the first pass
 	bytes  int64  // size of their files
 	small  int    // number of those files that are small: at most one block
@@ -87,34 +93,54 @@ const (
 // priceOf returns the cost of downloading a file, in bytes.
 func priceOf(size int64) int64 { return size + fileOverheadBytes }
 
-// chargeTrees records a wait in each tree that contains key. newFile is set for the first wait in a
-// file. g.mu must be held.
-func (g *Group) chargeTrees(key string, size int64, newFile bool, w wait, bandwidth float64) {
-	rest := key
+// chargeTrees records a wait in each tree that contains a file, and continues the passes that it pays for. It
+// reports whether the file's dataset is known to fit into the cache. g.mu must be held.
+func (g *Group) chargeTrees(key string, size int64, w wait, bandwidth float64) bool {
+	trees := g.treesOf(key, size)
+	histories := make([]*treeHistory, len(trees))
 	var below *treeHistory
-	for range maxTreeDepth {
-		prefix, name := path.Split(strings.TrimSuffix(rest, "/"))
-		if rest == "" || !strings.HasPrefix(prefix, g.Root) || inCheckpoint(key[len(prefix):], size) {
-			return
-		}
-		mayBeCheckpoint := kindOf(key).isWeights() || rest != key && size > blockBytes
-		rest = prefix
-		t := tree{prefix, extension(key)}
-		h := historyOf[treeHistory](g, scopeTree, prefix+"\x00"+t.extension, w.end)
+	entryBytes := size
+	for i, t := range trees {
+		h := historyOf[treeHistory](g, scopeTree, t.prefix+"\x00"+t.extension, w.end)
+		name, _, _ := strings.Cut(key[len(t.prefix):], "/")
+		entry := xxhash.Sum64String(name)
 		h.record(w, bandwidth)
-		if newFile {
-			h.moveTo(xxhash.Sum64String(name), mayBeCheckpoint)
+		h.used.set(entry, entryBytes)
+		if w.firstInFile {
+			h.moveTo(entry, kindOf(key).isWeights() || below != nil && size > blockBytes)
 			h.below = below
+			h.used.fileBytes += size
 		}
-		if newFile && size <= blockBytes {
+		if w.firstInFile && size <= blockBytes {
 			h.waitedSmall++
 		}
+		entryBytes = h.datasetBytes()
+		histories[i] = h
 		below = h
-		if h.state == treeIdle && h.funded() && !w.end.Before(h.retryAt) && g.context().Err() == nil {
-			h.state = treeRunning
-			g.tasks.Go(func() { g.advance(t, h) })
-		}
 	}
+	admitted := g.fits(size)
+	for i, h := range slices.Backward(histories) {
+		h.admitted = admitted
+		canList := g.Bucket != nil && !w.end.Before(h.retryAt) && g.context().Err() == nil
+		if canList && h.state == treeIdle && h.funded() {
+			h.state = treeRunning
+			g.tasks.Go(func() { g.advance(trees[i], h) })
+		}
+		admitted = admitted && g.admits(h)
+	}
+	return admitted
+}
+
+// treesOf returns the trees that contain a file, innermost first.
+func (g *Group) treesOf(key string, size int64) (trees []tree) {
+	for prefix := key; prefix != "" && len(trees) < maxTreeDepth; {
+		prefix, _ = path.Split(strings.TrimSuffix(prefix, "/"))
+		if !strings.HasPrefix(prefix, g.Root) || inCheckpoint(key[len(prefix):], size) {
+			break
+		}
+		trees = append(trees, tree{prefix, extension(key)})
+	}
+	return trees
 }
 
 // moveTo records that readers are in an entry, which is a file or a subdirectory.
@@ -144,8 +170,13 @@ func (h *treeHistory) inSamples() bool {
 
 // funded reports whether the current pass may continue.
 func (h *treeHistory) funded() bool {
-	if h.open {
+	switch {
+	case !h.admitted:
+		return false
+	case h.open:
 		return h.allowance > 0
+	case h.used.isWide() && !h.listed && h.pages < h.rounds:
+		return true // every download below waits for the size
 	}
 	// After two small files, one page shows the tree above whether this is a directory of samples.
 	countsSamples := h.price == 0 && h.entries >= 2 && h.below == nil && h.waitedSmall > 0
@@ -161,7 +192,7 @@ func (g *Group) advance(t tree, h *treeHistory) {
 			h.state = treeIdle
 			return
 		}
-		if !h.open && h.price > 0 && h.token == "" {
+		if !h.open && h.listed {
 			h.begin()
 			continue
 		}
@@ -201,7 +232,9 @@ func (g *Group) appraise(h *treeHistory, files []chunk.Object, next string) {
 			h.small++
 		}
 	}
+	h.pages++
 	h.token = next
+	h.listed = next == ""
 	if !g.fits(h.bytes) {
 		h.state = treeDone
 	}

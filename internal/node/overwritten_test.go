@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/shorttest"
+	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/internal/objects"
 )
 
@@ -71,7 +72,8 @@ func TestReopenAfterOverwrite(t *testing.T) {
 }
 
 // SEMANTICS F7: If an uncached file was overwritten or deleted after its lookup, its first open
-// on a mount resolves the name again. The check is the GET that the first read would send.
+// on a mount resolves the name again. Of files over 1 MiB, a mount checks eight in a row
+// and then one every 5 s, at the cost of one block each. An `immutable` mount checks nothing.
 func TestOpenAfterOverwrite(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -104,5 +106,47 @@ func TestOpenAfterOverwrite(t *testing.T) {
 	}
 	if _, err := openFile(filepath.Join(dir, "deleted")); !errors.Is(err, unix.ENOENT) {
 		t.Errorf("open of a deleted object: %v", err)
+	}
+}
+
+func TestOpeningManyFilesChecksFew(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	shard := randomBytes(2<<20, 1)
+	files := make(map[string][]byte)
+	for i := range 40 {
+		files[strconv.Itoa(i)+".tar"] = shard
+	}
+	o := newOrigin(t, files)
+	n := startCluster(t, o.URL(), 1, nil)[0]
+	for _, consistency := range []string{"immutable", "ttl=1h"} {
+		dir := mountpoint(t)
+		mustMount(t, n, "s3://data/", dir, map[string]string{"consistency": consistency})
+		for name := range files {
+			if err := unix.Stat(filepath.Join(dir, name), new(unix.Stat_t)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := readAll(dir, map[string][]byte{"0.tar": shard}); err != nil { // as an earlier job has
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second) // see TestOpenAfterOverwrite
+		fetched := &n.cache.Stats().FetchedBytes[cache.FromOrigin]
+		before := fetched.Load()
+		start := time.Now()
+		for name := range files {
+			f, err := openFile(filepath.Join(dir, name))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer f.close()
+		}
+		checks := 8 + int64(time.Since(start)/(5*time.Second))
+		if consistency == "immutable" {
+			checks = 0
+		}
+		if got := fetched.Load() - before; got > checks*n.geometry.BlockBytes {
+			t.Errorf("%s: the opens fetched %d bytes, want at most %d blocks", consistency, got, checks)
+		}
 	}
 }

@@ -338,7 +338,8 @@ func (ns *Namespace) TryOpen(id uint64) bool {
 // It is false if the version was verified less than minAge ago, and while the origin is down.
 func (ns *Namespace) MayBeGone(id uint64, minAge time.Duration) bool {
 	r, err := ns.ref(id)
-	if err != nil || ns.src.maxAge.file == 0 || ns.src.Snapshot || ns.src.Bucket.Traits().Commits {
+	immutable := ns.src.maxAge.file == Forever || ns.src.Snapshot || ns.src.Bucket.Traits().Commits
+	if err != nil || ns.src.maxAge.file == 0 || immutable {
 		return false
 	}
 	if remaining(r.dir.Verified(r.index), minAge) > 0 {

@@ -1,0 +1,193 @@
+package prefetch
+
+import (
+	"github.com/shardwell/shardwell/fuse/prefetch/pace"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	// maxGrowth limits the lookahead to this multiple of what a stream has consumed.
+	maxGrowth = 32
+	// The lookahead of a stream that skips more than 1/gapShare of what it reads stays at the owners.
+	gapShare = 8
+	// headerLimit exceeds the header that all ranks of a job read before they turn to their own parts.
+	headerLimit = 4 << 20
+)
+
+// A policy decides what to fetch for one kind of reader. It does no I/O and changes no state.
+type policy interface {
+	// lookahead returns what to fetch after a read has advanced a stream.
+	lookahead(position) lookahead
+	// payment tells whether the reader's waits pay for downloads of more than it has asked for.
+	payment(*reading) payment
+	// needsLayout reports whether the file's tensors or columns are worth parsing.
+	needsLayout(*reading) bool
+}
+
+// choosePolicy is called when a file is opened, and again at its first seek.
+func choosePolicy(r *reading) policy {
+	switch {
+	case r.kind.isWeights():
+		return modelPolicy{}
+	case r.kind == kindParquet && r.isSelective():
+		return tablePolicy{}
+	case r.seeked:
+		return randomPolicy{}
+	}
+	return streamPolicy{}
+}
+
+// A payment tells what becomes of a wait; see [purchase].
+type payment uint8
+
+const (
+	paysNow payment = iota
+	paysLater
+	paysNothing
+)
+
+// A reading is what the policies know about one open file.
+type reading struct {
+	detector
+	kind    kind
+	mode    Mode
+	meter   pace.Meter
+	layout  layout
+	carried int64 // see seriesHistory; as of the first read
+	waited  bool  // for the origin, so the cluster does not have the whole file
+}
+
+// speculates reports whether the mode allows fetching what the reader may never use.
+func (r *reading) speculates() bool { return r.mode == Auto || r.mode == Whole }
+
+// isSelective reports whether the reader may want only parts of the file.
+func (r *reading) isSelective() bool { return r.mode == Partial || r.mode == Auto && r.seeked }
+
+// A position describes a stream after one of its reads.
+type position struct {
+	*reading
+	stream stream
+	off    int64 // of the read
+	path   chunk.Conditions
+	limit  int64 // bytes of lookahead that the stream may have
+	spare  int64 // see seriesHistory.spareBytes
+}
+
+// A lookahead is a policy's decision.
+type lookahead struct {
+	local    span  // to fetch to this node; it may include the latest read, so that one request serves both
+	atOwners span  // to fetch only as far as its owners
+	end      int64 // offset that the two reach together
+	overrun  int64 // bytes to fetch of the following files
+	validFor int64 // bytes that the stream may advance before the next decision
+}
+
+// A guess bounds the lookahead of a stream, whose reader may stop at any time. All fields are in bytes.
+type guess struct {
+	likely   int64 // will probably be read, and so comes to this node
+	possible int64 // may be fetched by the owners
+	burst    int64 // see pace.Meter.Distance
+}
+
+// consumed returns the bytes of the stream and of the preceding files that it continues.
+func (p position) consumed() int64 {
+	mayBeHeader := p.kind.hasLayout() && p.stream.run < streamBytes
+	if !p.stream.fromStart() || mayBeHeader {
+		return p.stream.run
+	}
+	return p.stream.run + p.carried
+}
+
+// guessFromStart returns the guess for a stream that began at the start of its file.
+func (p position) guessFromStart() guess {
+	consumed := p.consumed()
+	switch {
+	case p.stream.reads == 1 && consumed < streamBytes:
+		return guess{} // one small read is not a stream
+	case consumed > p.stream.run:
+		return guess{likely: maxGrowth * consumed, possible: maxGrowth * p.stream.run}
+	}
+	return guess{likely: consumed / speculationShare, possible: maxGrowth * consumed}
+}
+
+// guessAfterSeek returns the guess for a stream that may be a record or a slice.
+func (p position) guessAfterSeek() guess {
+	s := p.stream
+	g := guess{likely: s.run / speculationShare}
+	if s.run >= streamBytes {
+		g.possible = min(maxGrowth*s.run, max(0, s.ahead-s.next)+p.spare)
+	}
+	return g
+}
+
+// guessByStart returns the guess that fits the place where the stream began.
+func (p position) guessByStart() guess {
+	if p.stream.fromStart() {
+		return p.guessFromStart()
+	}
+	return p.guessAfterSeek()
+}
+
+// isBroadcast reports whether many nodes are reading the whole file.
+func (p position) isBroadcast() bool {
+	s := p.stream
+	pastHeader := s.run > headerLimit || p.kind.isStreamed() && s.run >= streamBytes
+	return p.path.RelayedBytes > 0 && s.fromStart() && pastHeader
+}
+
+// paced returns the lookahead that the reader's speed calls for, within the bounds of g.
+func (p position) paced(g guess) lookahead {
+	s, c := p.stream, p.path
+	distance := p.meter.Distance(c, g.burst)
+	if p.isBroadcast() { // each chunk in flight uses another relay's uplink
+		distance = max(distance, c.RelayRequests*c.RequestBytes)
+		g.likely = p.size
+	}
+	g = p.bound(g)
+	if g.possible == 0 {
+		return lookahead{}
+	}
+	localDistance := min(distance, pace.Limit(c))
+	near := min(p.size, s.reach(localDistance, g.likely, c))
+	l := lookahead{end: near, validFor: min(distance, p.consumed()) / 16}
+	if near > s.next {
+		l.local = between(p.off, near)
+	}
+	if g.likely < min(g.possible, distance+c.RequestBytes) {
+		l.end = min(p.size, s.reach(distance, g.possible, c))
+	}
+	if l.end > near {
+		l.atOwners = between(max(s.ahead, s.next), l.end)
+	}
+	l.overrun = c.RequestEnd(max(0, s.next+min(localDistance, g.likely)-p.size))
+	return l
+}
+
+// bound applies the limits that hold under every policy. In its result, possible includes likely.
+func (p position) bound(g guess) guess {
+	if !p.speculates() {
+		g.likely = min(g.likely, p.stream.run/speculationShare)
+	}
+	if p.stream.gaps > p.stream.run/gapShare {
+		g.likely = 0
+	}
+	if !p.speculates() || !p.waited {
+		g.possible = 0
+	}
+	g.likely = min(g.likely, p.limit)
+	g.possible = min(max(g.likely, g.possible), p.limit)
+	if p.path.Owned {
+		g.likely = g.possible
+	}
+	return g
+}
+
+// reach returns the offset up to which to fetch for a distance, at most limit bytes after s. It is the end of
+// a request, unless the limit is too small for that.
+func (s *stream) reach(distance, limit int64, c chunk.Conditions) int64 {
+	last := s.next + limit
+	if limit >= 2*c.RequestBytes {
+		last -= last % c.RequestBytes
+	}
+	return min(c.RequestEnd(s.next+distance), last)
+}

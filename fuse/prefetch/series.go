@@ -1,0 +1,99 @@
+package prefetch
+
+import "github.com/shardwell/shardwell/fuse/prefetch/pace"
+
+const (
+	// lookBytes is how much of a file's start a look at its header can read. Python fills a buffer of 1 MiB,
+	// and the kernel reads ahead of that.
+	lookBytes = 2 << 20
+	// maxAbandonedBytes is the longest read from a file's start that counts as a look. After a longer one, a
+	// wasted request is a small part of the total.
+	maxAbandonedBytes = 4 * stepBytes
+	// firstTrials is the number of files of a new series that get a lookahead from their first read.
+	firstTrials = 4
+	// Streams that follow a seek may leave firstSpareBytes unread, and half of what they read. They can save
+	// up to maxSpareBytes, which is the lookahead of a reader at 3 GB/s.
+	firstSpareBytes = 64 << 20
+	maxSpareBytes   = 1 << 30
+)
+
+// A seriesHistory describes the reads of the files of a series; see seriesOf. It bounds what lookaheads can waste,
+// however many files there are. It never expires, so it does not matter how long a file takes.
+type seriesHistory struct {
+	meter   pace.Meter // of the latest reader, with which the next one starts
+	carried int64      // bytes of the latest files, if they were all read in full
+
+	abandoned      int   // number of the latest files that were closed near their start
+	abandonedBytes int64 // read from the last of them
+	trialsUsed     int   // see trial; negative if many streams have run at once
+	unread         int64 // fetched ahead of streams that follow a seek, less what reading has paid back
+}
+
+// A trial is the state of a lookahead at the start of a file, where a stream and a look at the header cannot be
+// told apart. Each stream that gets past the header allows one more trial. A loader thus soon has one for each of its
+// streams, and a scan of headers has none.
+type trial uint8
+
+const (
+	trialUnneeded trial = iota
+	trialGranted
+	trialRefused
+	trialPassed
+)
+
+// startTrial decides whether a reader gets a lookahead within the header.
+func (h *seriesHistory) startTrial() trial {
+	if h.trialsUsed >= firstTrials {
+		return trialRefused
+	}
+	h.trialsUsed++
+	return trialGranted
+}
+
+// passTrial records that a reader has gone on beyond the header, with or without a lookahead.
+func (h *seriesHistory) passTrial() { h.trialsUsed-- }
+
+// failTrial records that a lookahead was wasted, and halves the remaining trials.
+func (h *seriesHistory) failTrial() { h.trialsUsed = firstTrials - (firstTrials-h.trialsUsed)/2 }
+
+// headerBytes returns how far a reader must get in a file of size bytes to show that it wants more than a header.
+func (h *seriesHistory) headerBytes(size int64) int64 {
+	return min(max(lookBytes, 2*h.abandonedBytes), size-size/4)
+}
+
+// isSkimmed reports whether readers take only the start of each file. One such file is not enough, because
+// some libraries check a file's format before they open it again.
+func (h *seriesHistory) isSkimmed() bool { return h.abandoned >= 2 }
+
+// recordClose learns from a reader that has ended.
+func (h *seriesHistory) recordClose(r *reading) {
+	switch {
+	case r.kind.hasLayout() && r.total < streamBytes:
+		return // some libraries read the header through a descriptor of its own
+	case r.mostlyRead() || r.total > maxAbandonedBytes:
+		h.abandoned = 0
+		h.abandonedBytes = 0
+	case !r.seeked:
+		h.abandoned++
+		h.abandonedBytes = r.total
+	}
+	if r.carried > 0 && !r.mostlyRead() {
+		h.carried = 0
+	}
+}
+
+// spareBytes returns how much a stream that follows a seek may add to its lookahead.
+func (h *seriesHistory) spareBytes() int64 { return max(0, firstSpareBytes-h.unread) }
+
+// addUnread changes h.unread by n bytes. It keeps the balance small enough to follow a change of workload.
+func (h *seriesHistory) addUnread(n int64) {
+	h.unread = min(max(h.unread+n, firstSpareBytes-maxSpareBytes), 2*firstSpareBytes)
+}
+
+// repay accounts for what a stream that follows a seek has read since the previous call.
+func (h *seriesHistory) repay(s *stream) {
+	used := max(0, min(s.next, s.ahead)-s.repaid)
+	beyondRecord := max(0, s.next-max(s.repaid, s.start+streamBytes))
+	h.addUnread(-used - beyondRecord/2)
+	s.repaid = s.next
+}
