@@ -30,7 +30,10 @@ def prefetch(dataset, *, shuffle=False):
 
     A WebDataset without a nodesplitter is also split across ranks. If shuffle is
     true, all shards are permuted before they are split; call set_epoch(epoch) on
-    the result before each epoch, as with torch's DistributedSampler.
+    the result before each epoch, as with torch's DistributedSampler. If it is
+    "node", each node keeps its shards in every epoch, and they are permuted among
+    its ranks. The node is known from LOCAL_RANK and LOCAL_WORLD_SIZE, which torchrun
+    sets. Without them, each rank keeps its shards.
 
     An unseeded shuffle before a split raises ValueError. So does a missing or
     repeated split, when iteration starts.

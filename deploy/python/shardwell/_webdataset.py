@@ -2,6 +2,7 @@
 
 import functools
 import itertools
+import os
 import random
 
 import torch
@@ -14,6 +15,8 @@ def prefetch(dataset, shuffle):
     """Implement shardwell.prefetch."""
     if not isinstance(dataset, wds.DataPipeline) or isinstance(dataset, wds.WebLoader):
         raise TypeError(f"shardwell.prefetch needs a wds.WebDataset or wds.DataPipeline, not {type(dataset).__name__}")
+    if shuffle not in (False, True, "node"):
+        raise ValueError(f'shuffle must be False, True or "node", not {shuffle!r}')
     stages = dataset.pipeline
     if any(s is ahead or isinstance(s, _Shards) for s in stages):
         raise ValueError("the dataset already uses shardwell.prefetch or shardwell.ahead")
@@ -52,6 +55,28 @@ def _unseeded(stage):
     return _function(stage) is wds.filters._shuffle and getattr(stage, "kw", {}).get("seed") is None
 
 
+def _ranks_of_node(rank, ranks):
+    """Return the ranks that run on this node, as far as the environment tells."""
+    if ranks == 1 or "LOCAL_RANK" not in os.environ or "LOCAL_WORLD_SIZE" not in os.environ:
+        return range(rank, rank + 1)
+    first = rank - int(os.environ["LOCAL_RANK"])
+    node = range(first, first + int(os.environ["LOCAL_WORLD_SIZE"]))
+    if first < 0 or rank not in node or node.stop > ranks:
+        raise ValueError(f'shuffle="node" needs consecutive ranks on each node; check LOCAL_RANK of rank {rank}')
+    return node
+
+
+def _shuffle_within_node(order, epoch, rank, ranks):
+    """Deal the shards to the nodes as in every epoch, and permute the places of this node's ranks."""
+    random.Random(0).shuffle(order)
+    node = _ranks_of_node(rank, ranks)
+    places = [place for place in range(len(order)) if place % ranks in node]
+    shards = [order[place] for place in places]
+    random.Random(f"{epoch}/{node.start}").shuffle(shards)
+    for place, shard in zip(places, shards):
+        order[place] = shard
+
+
 class _Shards(torch.utils.data.IterableDataset):
     """The part of a pipeline that yields one worker's shard names."""
 
@@ -64,7 +89,9 @@ class _Shards(torch.utils.data.IterableDataset):
         self.epoch = torch.zeros((), dtype=torch.int64).share_memory_()
 
         if shuffle and not isinstance(source, wds.SimpleShardList):
-            raise ValueError(f"shuffle=True needs a fixed list of shards, not {type(source).__name__}")
+            raise ValueError(f"shuffle={shuffle!r} needs a fixed list of shards, not {type(source).__name__}")
+        if shuffle == "node" and self.stages[:1] != [wds.split_by_node]:
+            raise ValueError('shuffle="node" needs wds.split_by_node directly after the list of shards')
         if self.resampled:
             return
         for i, stage in enumerate(self.stages):
@@ -108,7 +135,10 @@ class _Shards(torch.utils.data.IterableDataset):
         shards = invoke(self.source)
         if self.shuffle:
             order = sorted(shards, key=lambda shard: shard["url"])
-            random.Random(int(self.epoch)).shuffle(order)
+            if self.shuffle == "node":
+                _shuffle_within_node(order, int(self.epoch), rank, ranks)
+            else:
+                random.Random(int(self.epoch)).shuffle(order)
             shards = iter(order)
         for stage in self.stages:
             shards = itertools.islice(shards, rank, None, ranks) if stage is wds.split_by_node else invoke(stage, shards)

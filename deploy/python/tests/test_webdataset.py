@@ -56,6 +56,29 @@ class WebDataset(unittest.TestCase):
                 for epoch in range(2):
                     self.assertCountEqual(seen[epoch], self.keys)
 
+    def test_nodes_keep_their_shards(self):
+        def read(epoch, sizes, node, local):
+            dataset = shardwell.prefetch(self.dataset(), shuffle="node")
+            dataset.set_epoch(epoch)
+            place = {"LOCAL_RANK": str(local), "LOCAL_WORLD_SIZE": str(sizes[node])} if max(sizes) > 1 else {}
+            with as_rank(sum(sizes[:node]) + local, sum(sizes)), mock.patch.dict(os.environ, place):
+                return keys(dataset)
+
+        for sizes in ([1], [1, 1, 1], [2, 2], [3, 1, 2]):
+            with self.subTest(sizes):
+                everything = []
+                for node, size in enumerate(sizes):
+                    first, second = ([read(epoch, sizes, node, local) for local in range(size)] for epoch in (0, 1))
+                    self.assertCountEqual(sum(first, []), sum(second, []))
+                    self.assertNotEqual(first, second)
+                    self.assertEqual(set(first[0]) == set(second[0]), size == 1)
+                    everything += sum(second, [])
+                self.assertCountEqual(everything, self.keys[:50])
+        with self.assertRaisesRegex(ValueError, "split_by_node"):
+            shardwell.prefetch(self.pipeline(wds.detshuffle(), wds.split_by_node), shuffle="node")
+        with self.assertRaisesRegex(ValueError, "must be"):
+            shardwell.prefetch(self.dataset(), shuffle="rank")
+
     def test_set_epoch_reaches_persistent_workers(self):
         seen = [[], []]
         for rank, method in enumerate(["fork", "spawn"]):
