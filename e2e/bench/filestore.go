@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
@@ -63,6 +64,28 @@ func (s *fileStore) add(key, path string, generate func(io.Writer) error) error 
 	if err != nil {
 		return err
 	}
+	return s.serve(key, path, m)
+}
+
+// addTree serves the files below dir under a prefix. Hard links share one mapping.
+func (s *fileStore) addTree(prefix, dir string) error {
+	byInode := make(map[uint64]*mappedFile)
+	return filepath.Walk(dir, func(path string, info os.FileInfo, err error) error {
+		if err != nil || info.IsDir() {
+			return err
+		}
+		inode := info.Sys().(*syscall.Stat_t).Ino
+		if byInode[inode] == nil {
+			byInode[inode], err = mapFile(path)
+		}
+		if err != nil {
+			return err
+		}
+		return s.serve(prefix+strings.TrimPrefix(path, dir), path, byInode[inode])
+	})
+}
+
+func (s *fileStore) serve(key, path string, m *mappedFile) error {
 	if err := s.store.PutReader(bucket, key, m, int64(len(m.data)), fmt.Sprintf("%032x", len(s.files)+1)); err != nil {
 		return err
 	}
@@ -114,6 +137,22 @@ func (s *fileStore) addShards(prefix string, count, mb int) error {
 		}
 	}
 	return nil
+}
+
+// addLinkedShards is like addShards, but the shards are hard links to a few files. It returns their directory.
+func (s *fileStore) addLinkedShards(prefix string, count, mb int) (dir string, _ error) {
+	const distinct = 4
+	dir = fmt.Sprint(s.shardDir(mb), "-links-", count)
+	if err := errors.Join(s.addShards("distinct", distinct, mb), os.MkdirAll(dir, 0o755)); err != nil {
+		return "", err
+	}
+	for i := range count {
+		err := os.Link(filepath.Join(s.shardDir(mb), shardName(i%distinct)), filepath.Join(dir, shardName(i)))
+		if err != nil && !errors.Is(err, os.ErrExist) {
+			return "", err
+		}
+	}
+	return dir, s.addTree(prefix, dir)
 }
 
 // writeShard writes a tar file of samples that each start with the CRC-32 of their other bytes.

@@ -53,6 +53,7 @@ var groups = []group{
 	{"trainingEpochs", (*bench).trainingEpochs},
 	{"trainingStart", (*bench).trainingStart},
 	{"trainingRestore", (*bench).trainingRestore},
+	{"trainingProportions", (*bench).trainingProportions},
 	{"trainingColumns", (*bench).trainingColumns},
 	{"compareTraining", (*bench).compareTraining},
 	{"compareRestore", (*bench).compareRestore},
