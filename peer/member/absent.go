@@ -83,7 +83,8 @@ func parseAbsent(b []byte) ([]absentMember, error) {
 	return list, nil
 }
 
-// mergeAbsent adds unknown absent members and marks known ones that have left permanently.
+// mergeAbsent adds unknown absent members and tells known ones that stopped from those that failed. The
+// news of a departure can overtake the record that announces it, and memberlist then drops that record.
 func (v *view) mergeAbsent(list []absentMember, now time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -99,7 +100,8 @@ func (v *view) mergeAbsent(list []absentMember, now time.Time) {
 		case e == nil && a.left > 0 && len(v.entries) < maxEntries:
 			v.entries[a.rec.ID] = &entry{holder: a.process, downSince: now.Add(min(a.left, v.grace) - v.grace)}
 			v.signal()
-		case e != nil && e.holder.name == a.name && a.rec.Leaving && !e.holder.rec.Leaving && len(e.live) == 0:
+		case e != nil && e.holder.name == a.name && len(e.live) == 0 && !e.holder.rec.Leaving &&
+			(a.rec.Leaving || a.rec.Restarting && !e.holder.rec.Restarting):
 			e.holder.rec = a.rec
 			v.signal()
 		}

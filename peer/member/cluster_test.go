@@ -229,6 +229,22 @@ func (c *cluster) allSee(id, state string) func() bool {
 	}
 }
 
+// awaitGossip waits until every other node sees member id in the given state. Gossip goes to random members, and
+// misses one in about one run of 1,000. One node may therefore exceed limit, until its next state exchange.
+func (c *cluster) awaitGossip(limit time.Duration, id, state string) {
+	c.t.Helper()
+	c.eventually(limit, state+" by gossip", func() bool {
+		missed := 0
+		for _, n := range c.nodes {
+			if n.cfg.ID != id && n.state(id) != state {
+				missed++
+			}
+		}
+		return missed <= 1
+	})
+	c.eventually(30*time.Second, state+" by state exchange", c.allSee(id, state))
+}
+
 // allKnow returns the condition that every node has count members.
 func (c *cluster) allKnow(count int) func() bool {
 	return func() bool {

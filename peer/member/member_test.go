@@ -68,11 +68,10 @@ func TestRestartKeepsRing(t *testing.T) {
 				}
 				c.restart(2, addr, func() {
 					// The announcement is faster than failure detection.
-					c.eventually(3*time.Second, "restart announcement", c.allSee("id-002", "restarting"))
+					c.awaitGossip(3*time.Second, "id-002", "restarting")
 					time.Sleep(20 * time.Second)
 				})
-				took := c.eventually(5*time.Second, "rejoin", c.allSee("id-002", "alive"))
-				t.Logf("back after %s", took)
+				c.awaitGossip(5*time.Second, "id-002", "alive")
 				c.agree(5)
 				for i, n := range c.nodes {
 					if _, _, count, _ := n.seen(); i != 2 && count != tables[i] {

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"net/netip"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -43,5 +44,20 @@ func TestCrashRestartAtSameAddress(t *testing.T) {
 				t.Errorf("join took %v", took)
 			}
 		}
+	})
+}
+
+func TestMissedRestartAnnouncementIsRepaired(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		defer c.stopAll()
+		c.addMany(3)
+		c.eventually(30*time.Second, "start", c.allKnow(3))
+		deaf := c.nodes[1].addr
+		c.net.Partition(func(_, to netip.AddrPort) bool { return to == deaf })
+		c.nodes[2].stop()
+		<-c.nodes[2].done
+		c.net.Partition(nil)
+		c.eventually(time.Minute, "state exchange", c.allSee("id-002", "restarting"))
 	})
 }

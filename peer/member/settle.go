@@ -14,6 +14,8 @@ const (
 	quietPerDoubling = 500 * time.Millisecond
 	// toleratedDivisor lets 2% of a set be new, because a large cluster is never quiet.
 	toleratedDivisor = 50
+	// secondRoundTime is how long after its first contact a node has asked the missing seeds again.
+	secondRoundTime = seedSettle*3/2 + quietPerDoubling
 )
 
 // SettledAt returns when a set that spreads by gossip is probably known to all members, unless more
@@ -37,8 +39,13 @@ func (g *Group) Settled() <-chan struct{} { return g.settled }
 // attempt to join.
 func (g *Group) isSettled(contact, now time.Time) bool {
 	arrivals := g.view.arrivals(contact)
-	size := 1 + max(len(arrivals), int(g.seedCount.Load())) // seeds that are not members yet may be starting
-	return now.Sub(contact) >= MaxSettleTime || !now.Before(SettledAt(arrivals, size))
+	seeds := int(g.seedCount.Load())
+	at := SettledAt(arrivals, 1+max(len(arrivals), seeds)) // seeds that are not members yet may be starting
+	if at.After(contact) && len(arrivals) < seeds && now.Sub(contact) < secondRoundTime {
+		// The first nodes of a new cluster may have found only each other. Gossip does not reach such a group.
+		return false
+	}
+	return now.Sub(contact) >= MaxSettleTime || !now.Before(at)
 }
 
 // arrivals returns when each other live member became known. Those that were known at first contact

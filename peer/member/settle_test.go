@@ -71,6 +71,26 @@ func TestNodesThatStartTogetherSettleOnTheWholeCluster(t *testing.T) {
 	})
 }
 
+// Two nodes find each other before the other seeds are up, and those do not happen to contact them.
+func TestEarlyNodesAskSeedsAgainBeforeSettling(t *testing.T) {
+	for range 10 { // the time of the second round is random
+		synctest.Test(t, func(t *testing.T) {
+			c := newCluster(t)
+			defer c.stopAll()
+			lateConfig := c.config("late")
+			lateAddr := c.net.Addr()
+			c.add("first")
+			cfg := c.config("second")
+			cfg.Join = append(cfg.Join, lateAddr.String())
+			second := c.start(cfg, c.net.Addr())
+			time.Sleep(quietPerDoubling)
+			c.nodes = append(c.nodes, second, c.start(lateConfig, lateAddr))
+			<-second.Settled()
+			c.agree(3, second)
+		})
+	}
+}
+
 // A node proceeds at the first answer of a seed, while its other contacts may still be pending.
 func TestPendingSeedsCountAsStarting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
