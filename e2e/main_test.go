@@ -73,6 +73,7 @@ func start(t *testing.T, opts cluster.Options) *cluster.Cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// A busy machine makes requests late. TestHedgesAddAtMostATenth in objstore bounds the hedges, in virtual time.
 	c.Origin.DelayHedges(time.Second)
 	if opts.Origin.Store == nil {
 		must(t, c.Origin.MakeBucket(t.Context(), bucket))

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"math/rand/v2"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -171,5 +173,62 @@ func TestStuckRequestIsRepeated(t *testing.T) {
 				})
 			}
 		}
+	}
+}
+
+// A jitteryStore answers in 30 to 100 ms, as S3 does, except that a share of its responses take up to 3 s more.
+type jitteryStore struct {
+	objstore.Store
+	lateShare float64
+
+	mu             sync.Mutex
+	random         *rand.Rand
+	requests, late int
+}
+
+func (s *jitteryStore) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
+	s.mu.Lock()
+	s.requests++
+	millis := 30 + s.random.IntN(70)
+	if s.random.Float64() < s.lateShare {
+		s.late++
+		millis += s.random.IntN(3000)
+	}
+	s.mu.Unlock()
+	if err := backoff.Sleep(ctx, time.Duration(millis)*time.Millisecond); err != nil {
+		return nil, err
+	}
+	return s.Store.Get(ctx, key, etag, off, n)
+}
+
+// Only late requests are repeated, and at most a tenth of all after a first burst. The tests with real nodes
+// delay hedges to count requests exactly, so this test bounds what the default hedging adds to their counts.
+func TestHedgesAddAtMostATenth(t *testing.T) {
+	const readers, reads, burst = 64, 30, 8
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	for _, lateShare := range []float64{0, 0.02, 0.3, 1} {
+		synctest.Test(t, func(t *testing.T) {
+			m, _, info, _ := object(100)
+			origin := &jitteryStore{Store: m, lateShare: lateShare, random: rand.New(rand.NewPCG(seed, 0))}
+			s := objstore.NewHedger(time.Minute).Wrap(origin, objstore.Bucket{})
+			var wg sync.WaitGroup
+			for range readers {
+				wg.Go(func() {
+					for range reads {
+						if _, err := readAll(t.Context(), s, info, 0, info.Size); err != nil {
+							t.Error(err)
+						}
+					}
+				})
+			}
+			wg.Wait()
+			hedges := origin.requests - readers*reads
+			limit := min(origin.late, burst+readers*reads/10)
+			t.Logf("%d late responses, %d hedges", origin.late, hedges)
+			if hedges > limit || hedges == 0 && limit > 0 {
+				t.Errorf("%d hedges, want some for late responses, and at most %d", hedges, limit)
+			}
+		})
 	}
 }

@@ -78,7 +78,7 @@ func TestAllFilesStayWithinSize(t *testing.T) {
 			newContent(fmt.Sprint(prefix, step), size).offerAll(t, d)
 			d.reclaimer.work(t.Context())
 		case n == 6:
-			err = d.WriteState("state", make([]byte, size/64))
+			err = d.WriteState("state", make([]byte, size/64)) // state files evict nothing, so they must fit in the 5%
 		case n == 7 && len(sizes) > 0:
 			last := len(sizes) - 1
 			err = os.Remove(filepath.Join(cfg.Path, fmt.Sprint("staged", last)))

@@ -121,7 +121,7 @@ func TestHeldObjectsLeaveRoomForOtherTenants(t *testing.T) {
 			}
 		}
 		space, err := OS{}.Statfs(cfg.Path)
-		if err != nil || space.UsedBytes > cfg.SizeBytes*105/100 {
+		if err != nil || space.UsedBytes > cfg.SizeBytes*105/100 { // the margin of guarantee C6
 			t.Errorf("the file system holds %d bytes, the size is %d: %v", space.UsedBytes, cfg.SizeBytes, err)
 		}
 		h.release(t)

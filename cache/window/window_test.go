@@ -94,6 +94,7 @@ func TestWindowFillsPath(t *testing.T) {
 		{"500 Mbit/s", nil, path{62.5e6, 80e6, 30 * ms}, 256, 0.98, 24},
 		{"10 Gbit/s", nil, path{1.25e9, 80e6, 60 * ms}, 2048, 0.95, 160},
 		{"100 Gbit/s", nil, path{12.5e9, 80e6, 100 * ms}, 16384, 0.9, 2048},
+		// Reaching 0.9 would take a jump to 32 requests at the first response, which floods a limited link.
 		{"slow streams, small object", nil, path{12.5e9, 4e6, 50 * ms}, 32, 0.75, 32},
 		{"slow streams, large object", nil, path{12.5e9, 4e6, 50 * ms}, 256, 0.75, 256},
 		{"very slow streams", nil, path{12.5e9, 0.4e6, 50 * ms}, 256, 0.75, 256},
@@ -223,6 +224,7 @@ func TestWindowStartsOnSlowLink(t *testing.T) {
 	}
 }
 
+// Two rounds would take a jump to 32 requests before the window can tell a fast link from a limited one.
 func TestWindowOpensQuicklyOnFastLink(t *testing.T) {
 	s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
 	const latency, chunkTime = 30 * time.Millisecond, 105 * time.Millisecond

@@ -42,7 +42,7 @@ func TestLimitsHold(t *testing.T) {
 	t.Logf("slowest read: %v during %s", result.SlowestRead, result.SlowestReadDuring)
 	peak := result.Peak()
 	t.Logf("peak %+v; %d operations of the ordinary tenant", peak, result.BystanderOps)
-	if peak.Memory > 1 || peak.Disk > 1.05 || peak.Inodes >= 1 {
+	if peak.Memory > 1 || peak.Disk > 1.05 || peak.Inodes >= 1 { // guarantee C6 gives the disk 5%
 		t.Errorf("a node exceeded a limit: peak use is %+v\n%s", peak, strings.Join(result.Excesses, "\n"))
 	}
 	if *soak > 0 {

@@ -216,7 +216,7 @@ func TestWarmUpSurvivesItsCoordinator(t *testing.T) {
 				expect(t, "running warm-ups", len(c.services[second].Running(t.Context())), 1)
 				if fault == "freeze" {
 					lost.Frozen.Store(true)
-					time.Sleep(15 * time.Second)
+					time.Sleep(15 * time.Second) // longer than targetTimeout
 				}
 				if fault == "restart" {
 					c.setState(member.Restarting, coordinator)
