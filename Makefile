@@ -121,16 +121,18 @@ e2e: e2e-setup ## Run the end-to-end tests (needs root)
 	SHARDWELL_BIN=$(CURDIR)/bin/shardwell ./e2e/run
 	$(E2E_GO) -C e2e/kubernetes test -count=1 -timeout 15m ./image ./chart
 
-# These packages share state between goroutines on the paths of reads and writes. Some others do too, such
-# as cache/disk and writeback, but their tests take many minutes with the race detector.
+# These packages share state between goroutines on the paths of reads and writes.
 CONCURRENT := ./objstore ./base/budget ./objstore/origin ./cache ./cache/mem ./cache/meta \
 	./peer ./peer/health ./peer/replicated ./peer/rpc ./peer/transfer \
 	./fuse ./fuse/handover ./fuse/kernel ./fuse/writable ./fuse/writable/staging \
 	./internal/auth ./internal/mount ./internal/dataset/pull \
 	./internal/write/direct ./internal/write/journal ./internal/write/notice ./internal/write/replica
+# So do these, but their full tests take many minutes with the race detector.
+CONCURRENT_SHORT := ./cache/disk ./internal/write/writeback
 
 race: ## Run the tests of the concurrent packages with the race detector; CONCURRENT=./... for all (needs gcc)
 	$(RACE) -timeout 60m $(CONCURRENT)
+	$(RACE) -short $(CONCURRENT_SHORT)
 
 SCHEDULES ?= 10
 simulate: ## Run broadcasts with slow links, and SCHEDULES=10 series of faults, in virtual time
