@@ -82,8 +82,7 @@ func object(origin *objstoretest.Mem, key string, data []byte) chunk.Object {
 	return chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: key, ETag: info.ETag, Size: info.Size}
 }
 
-// SEMANTICS B4: A corrupt cached block is a cache miss: the node quarantines it, counts it and
-// fetches it again.
+// SEMANTICS B4: A cached block that is corrupt, or that a killed daemon left unfinished, is a cache miss.
 func TestRealDisk(t *testing.T) {
 	g := chunk.DefaultGeometry()
 	data := make([]byte, 20<<20+12345)

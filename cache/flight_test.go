@@ -123,8 +123,8 @@ func TestOnlyTransientErrorsAreRetried(t *testing.T) {
 	}
 }
 
-// SEMANTICS I1: A read interrupted by a signal such as SIGINT returns promptly, regardless of the
-// origin.
+// SEMANTICS I1: A signal such as SIGINT interrupts a read promptly, regardless of the origin. Routine signals
+// (runtime preemption, profiling timers, SIGCHLD, SIGWINCH) interrupt no call.
 func TestInterruptedReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newFixture(t, 8, nil)

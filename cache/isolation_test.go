@@ -23,7 +23,7 @@ func TestFetchErrorAppliesOnlyToItsIdentity(t *testing.T) {
 	}
 }
 
-// SEMANTICS T14: A reader stops waiting for another identity's fetch once that has made no progress for 1.25 s.
+// A reader stops waiting for another identity's fetch once that has made no progress for 1.25 s.
 func TestReaderLeavesStalledFetchOfAnotherIdentity(t *testing.T) {
 	for hostile := 1; hostile <= 32; hostile *= 2 {
 		synctest.Test(t, func(t *testing.T) {

@@ -62,12 +62,9 @@ var awkward = map[string]string{
 	"deep/er/and/deeper/file.txt": "deep/er/and/deeper/file.txt",
 }
 
-// SEMANTICS N1: Keys map to paths by splitting at `/`. Every key that is a valid path is readable
-// under that path.
-//
-// SEMANTICS N2: A key is skipped, counted and reported by `shardwell status` if it is not a valid
-// path: an empty component, `.`, `..`, a NUL byte, a component over 255 bytes, a key over 4095
-// bytes, `a` alongside `a/b`, or invalid UTF-8 on S3. Other keys are unaffected.
+// SEMANTICS N1: Keys map to paths by splitting at `/`. Every key is readable unless it has an empty component,
+// `.`, `..`, a NUL byte, a component over 255 bytes, over 4095 bytes in all or invalid UTF-8 on S3, or is `a`
+// alongside `a/b`. `shardwell status` reports those.
 //
 // SEMANTICS N3: Lookups agree with a listing of the same age: every listed name can be opened and
 // no other name can.

@@ -180,8 +180,8 @@ func (c *callerProcess) wantResult(t *testing.T, want string, limit time.Duratio
 	}
 }
 
-// SEMANTICS I3: Routine signals (runtime preemption, profiling timers, SIGCHLD, SIGWINCH) do not
-// interrupt file system calls.
+// SEMANTICS I1: A signal such as SIGINT interrupts a read promptly, regardless of the origin. Routine signals
+// (runtime preemption, profiling timers, SIGCHLD, SIGWINCH) interrupt no call.
 func TestSignalStorm(t *testing.T) {
 	o := newOrigin()
 	for i := range 100 {

@@ -110,8 +110,8 @@ func TestStuckReads(t *testing.T) {
 	readers.Wait()
 }
 
-// SEMANTICS I1: A read interrupted by a signal such as SIGINT returns promptly, regardless of the
-// origin.
+// SEMANTICS I1: A signal such as SIGINT interrupts a read promptly, regardless of the origin. Routine signals
+// (runtime preemption, profiling timers, SIGCHLD, SIGWINCH) interrupt no call.
 func TestInterrupt(t *testing.T) {
 	o := newOrigin()
 	o.putSized("stuck", 1<<20)

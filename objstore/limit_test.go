@@ -16,8 +16,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// SEMANTICS O9: Requests to a stalled bucket cannot take all origin request slots from other
-// buckets.
+// SEMANTICS T13: The failing or stalled requests of one tenant or bucket cannot take all origin request slots from
+// other credentials or buckets.
 func TestLimiterIsolatesStalledBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := objstore.NewLimiter(64, 145)
@@ -102,8 +102,8 @@ func TestLimiterPacesBodies(t *testing.T) {
 	})
 }
 
-// SEMANTICS T13: A tenant's failing requests cannot take all origin request slots from tenants with other
-// credentials.
+// SEMANTICS T13: The failing or stalled requests of one tenant or bucket cannot take all origin request slots from
+// other credentials or buckets.
 func TestLimiterIsolatesTenants(t *testing.T) {
 	const slots = 64
 	for buckets := 1; buckets <= 4*slots; buckets *= 2 {

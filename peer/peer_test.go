@@ -178,8 +178,8 @@ func TestOriginErrorsAreFinal(t *testing.T) {
 	}
 }
 
-// SEMANTICS C3: A node rejects corrupt, truncated or unrequested blocks from a peer and fetches
-// them from another source.
+// SEMANTICS B3: A node never returns, forwards or stores a block with the wrong checksum, length, range or
+// version. If a peer sent it, the node uses another source.
 // See also TestFaultyResponses in package transfer.
 func TestCorruptPeer(t *testing.T) {
 	for name, corrupt := range map[string]func(*chunk.BlockRef){

@@ -60,7 +60,7 @@ func writeForever(dir string) {
 	}
 }
 
-// SEMANTICS I2: Killing the daemon at any point leaves each cached block either valid or absent.
+// SEMANTICS B4: A cached block that is corrupt, or that a killed daemon left unfinished, is a cache miss.
 //
 // The test repeatedly kills a writer process and checks data, accounting and the lock.
 func TestKill(t *testing.T) {

@@ -23,8 +23,8 @@ func eventually(t *testing.T, what string, cond func() bool) {
 	}
 }
 
-// SEMANTICS K6: A failed, full or unresponsive cache disk, including at startup, slows reads
-// through the daemon but never fails them.
+// SEMANTICS K6: A failed, full or unresponsive cache disk, including at startup, slows reads through the daemon
+// but never fails them. Once a node notices the failure, new opens do not use passthrough.
 //
 // Calls to a hung disk time out and leak bounded resources, and the disk recovers afterwards.
 func TestHangingDisk(t *testing.T) {

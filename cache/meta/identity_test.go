@@ -103,8 +103,8 @@ func (d *guardedOrigin) requests(identity chunk.Identity) (n int) {
 	return n
 }
 
-// SEMANTICS T4: A denial is cached cluster-wide for 5 s, so a newly granted permission takes effect
-// within 5 s.
+// SEMANTICS T3: A revoked permission takes effect at open within `--auth-ttl`, and a granted one within 5 s. After
+// a revocation, open files can still read cached data; uncached reads return EACCES.
 func TestDenialIsCachedBriefly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		origin := objstoretest.NewMem()

@@ -117,7 +117,9 @@ func TestRepublishCannotRedirectCredentials(t *testing.T) {
 	}
 }
 
-// SEMANTICS V6: Volumes in different namespaces never share a mount or its prefetch plans.
+// SEMANTICS V2: Volumes share a mount and its prefetch plans only if they have the same namespace, dataset,
+// credentials, owner, group, permissions and consistency. A changed Secret or token takes effect at the next
+// publish, without remounting.
 func TestNamespacesAreIsolated(t *testing.T) {
 	s, _ := fakeDriver(t, newFake(), tenant.Policy{})
 	limit := s.driver.volumes.maxNamespaceVolumes

@@ -77,8 +77,8 @@ func TestClaimLastsWhileAnyNodeHoldsIt(t *testing.T) {
 	})
 }
 
-// SEMANTICS K9: A tenant's quota and cache policy never reduce what is cached for another mount,
-// `get`, a warm-up or a pin.
+// SEMANTICS K9: A tenant's quota and cache policy never reduce what is cached for another mount, `get`, a warm-up
+// or a pin, and those of an administrator's mount override them. Every Kubernetes volume is a tenant.
 func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
 	for _, attack := range []dataset.Rule{{QuotaBytes: 1, Tenant: "x"}, {QuotaBytes: 1, Policy: evict.LRU, Tenant: "x"}, {Policy: evict.None, Tenant: "x"}} {
 		withCluster(t, 1, func(t *testing.T, c *cluster) {
@@ -107,8 +107,8 @@ func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
 	}
 }
 
-// SEMANTICS K10: The quota and cache policy of an administrator's mount override those of tenants
-// for the same cached data. Every Kubernetes volume is a tenant.
+// SEMANTICS K9: A tenant's quota and cache policy never reduce what is cached for another mount, `get`, a warm-up
+// or a pin, and those of an administrator's mount override them. Every Kubernetes volume is a tenant.
 func TestTenantCannotLiftAdministratorPolicy(t *testing.T) {
 	for _, attack := range []dataset.Rule{{}, {QuotaBytes: 1 << 40}, {Policy: evict.LRU}} {
 		withCluster(t, 2, func(t *testing.T, c *cluster) {
@@ -326,8 +326,8 @@ func TestStaleVersionsAreDroppedAfterLocalTTL(t *testing.T) {
 	})
 }
 
-// SEMANTICS F9: A member that does not respond to `refresh` does not make it fail. That member
-// applies the refresh when it reconnects, if it does so within an hour.
+// SEMANTICS F4: After `shardwell refresh URI`, the next open under URI queries the origin, on every node. A member
+// that does not respond applies the refresh if it reconnects within an hour.
 func TestFrozenMemberAppliesRefreshLater(t *testing.T) {
 	withCluster(t, 3, func(t *testing.T, c *cluster) {
 		var calls [3]atomic.Int64

@@ -243,8 +243,8 @@ func TestNonOwnerReadsThroughPeers(t *testing.T) {
 	}
 }
 
-// SEMANTICS F4: `shardwell refresh URI` invalidates the metadata under URI on every node. The next
-// open queries the origin.
+// SEMANTICS F4: After `shardwell refresh URI`, the next open under URI queries the origin, on every node. A member
+// that does not respond applies the refresh if it reconnects within an hour.
 func TestRefreshReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -317,8 +317,8 @@ func TestEndpointThatOnlyOneNodeReads(t *testing.T) {
 	}
 }
 
-// SEMANTICS C4: A node with a different chunk size, block size or incompatible protocol version
-// cannot join. Both sides log the reason.
+// SEMANTICS C4: Members reject a node, and log why, if it has another chunk or block size, an incompatible
+// protocol version, or the ID of an older running node (a copied cache directory).
 func TestGeometryMismatchIsRejected(t *testing.T) {
 	a := start(t, testConfig(t, "http://127.0.0.1:1"))
 	cfg := testConfig(t, "http://127.0.0.1:1")
@@ -340,8 +340,8 @@ func TestGeometryMismatchIsRejected(t *testing.T) {
 	}
 }
 
-// SEMANTICS C5: A node without a secret listens only on loopback unless `--insecure` is set. Every
-// peer request is authenticated.
+// SEMANTICS C5: Peers authenticate every request, and use mutual TLS 1.3 except for block responses between nodes
+// with `--peer-plaintext-data`. A node without a secret listens only on loopback unless `--insecure` is set.
 func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 	t.Parallel()
 	for _, change := range []func(*config.Config){

@@ -67,9 +67,8 @@ func TestNodeCannotReadTenantData(t *testing.T) {
 	}
 }
 
-// SEMANTICS T3: After the origin revokes a permission, open returns EACCES once the cached
-// authorization is older than `--auth-ttl`. Open files can still read cached data; uncached reads
-// return EACCES.
+// SEMANTICS T3: A revoked permission takes effect at open within `--auth-ttl`, and a granted one within 5 s. After
+// a revocation, open files can still read cached data; uncached reads return EACCES.
 func TestRevokedPermission(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -75,9 +75,8 @@ func (d *failingDisk) fail(file string) {
 	}
 }
 
-// SEMANTICS K7: A node probes disks that back passthrough files every 5 s, bypassing the page
-// cache. After a probe fails, new opens read through the daemon, even if other handles to the file
-// remain open.
+// SEMANTICS K6: A failed, full or unresponsive cache disk, including at startup, slows reads through the daemon
+// but never fails them. Once a node notices the failure, new opens do not use passthrough.
 //
 // One of two disks fails.
 func TestPassthroughOnAFailingDisk(t *testing.T) {
@@ -147,8 +146,8 @@ func dataFile(d *disk.Dir, id chunk.ObjectID) string {
 	return filepath.Join(d.Path(), "objects", id.String()[:2], id.String()+".data")
 }
 
-// SEMANTICS K6: A failed, full or unresponsive cache disk, including at startup, slows reads
-// through the daemon but never fails them.
+// SEMANTICS K6: A failed, full or unresponsive cache disk, including at startup, slows reads through the daemon
+// but never fails them. Once a node notices the failure, new opens do not use passthrough.
 //
 // The node starts and reports the disk's state.
 //

@@ -136,9 +136,9 @@ func TestQuotaWithLRUKeepsRecentFiles(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: Once the cluster sees a new version of an object, each node frees the old version
-// after its last reader closes it and the TTL of local mounts (at most ten minutes) has passed.
-// Open handles keep reading the old version until then.
+// SEMANTICS K5: Once the cluster sees a new version of an object, each node frees the old version after its last
+// reader closes it and the TTL of local mounts (at most ten minutes) has passed, unless a snapshot mount or
+// snapshot pin covers its key.
 func TestOverwrittenVersionIsFreed(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -211,8 +211,9 @@ func TestUnequalDisksFormOneCache(t *testing.T) {
 	}
 }
 
-// SEMANTICS S4: As an exception to K5, an overwritten version is not freed while a snapshot mount
-// or snapshot pin covers its key.
+// SEMANTICS K5: Once the cluster sees a new version of an object, each node frees the old version after its last
+// reader closes it and the TTL of local mounts (at most ten minutes) has passed, unless a snapshot mount or
+// snapshot pin covers its key.
 func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, map[string][]byte{"live": {1}, "mounted": {2}, "pinned": {3}}).URL()))

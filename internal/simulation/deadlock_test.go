@@ -14,7 +14,7 @@ import (
 	"github.com/shardwell/shardwell/peer"
 )
 
-// SEMANTICS C16: Nodes never wait for each other in a cycle, even if they disagree about membership.
+// Nodes never wait for each other in a cycle, even if they disagree about membership.
 //
 // Every node has its own changing view of members, racks and owners, few buffers and one origin
 // slot. All delays are microseconds, so the reads must end before the first timeout, retry or probe

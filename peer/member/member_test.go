@@ -275,8 +275,8 @@ func TestOverlappingProtocolRanges(t *testing.T) {
 	})
 }
 
-// SEMANTICS C8: If two running nodes have the same node ID (a copied cache directory), the older
-// one stays in the ring. Every member rejects the other and logs it.
+// SEMANTICS C4: Members reject a node, and log why, if it has another chunk or block size, an incompatible
+// protocol version, or the ID of an older running node (a copied cache directory).
 func TestDuplicateIDIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

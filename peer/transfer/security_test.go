@@ -90,9 +90,8 @@ func (w *capture) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return &duplexConn{Conn: c, r: io.TeeReader(c, &w.received), w: io.MultiWriter(&w.sent, c)}, err
 }
 
-// SEMANTICS C10: By default, peer connections use mutual TLS 1.3. With
-// `--peer-plaintext-data` on both nodes, only block responses are unencrypted; they contain no
-// credentials.
+// SEMANTICS C5: Peers authenticate every request, and use mutual TLS 1.3 except for block responses between nodes
+// with `--peer-plaintext-data`. A node without a secret listens only on loopback unless `--insecure` is set.
 func TestCapturedTraffic(t *testing.T) {
 	const message = "X-Amz-Security-Token=confidential"
 	for i := range 8 {

@@ -208,7 +208,8 @@ func TestFailureInTheMiddle(t *testing.T) {
 	}
 }
 
-// SEMANTICS B3: A node verifies a block's checksum before it returns, forwards or stores the block.
+// SEMANTICS B3: A node never returns, forwards or stores a block with the wrong checksum, length, range or
+// version. If a peer sent it, the node uses another source.
 func TestCorruptionIsReported(t *testing.T) {
 	r := start(t, newFakeStore(t, 512<<10, false), nil)
 	r.change = func(p *chunk.BlockRef) {
