@@ -41,8 +41,9 @@ func (g *Group) isSettled(contact, now time.Time) bool {
 	arrivals := g.view.arrivals(contact)
 	seeds := int(g.seedCount.Load())
 	at := SettledAt(arrivals, 1+max(len(arrivals), seeds)) // seeds that are not members yet may be starting
-	if at.After(contact) && len(arrivals) < seeds && now.Sub(contact) < secondRoundTime {
-		// The first nodes of a new cluster may have found only each other. Gossip does not reach such a group.
+	isNew := contact.Sub(at) < secondRoundTime
+	if isNew && len(arrivals) < seeds && now.Sub(contact) < secondRoundTime {
+		// The first nodes of a new cluster may be alone or have found only each other, which looks quiet.
 		return false
 	}
 	return now.Sub(contact) >= MaxSettleTime || !now.Before(at)

@@ -73,13 +73,14 @@ func TestNodesThatStartTogetherSettleOnTheWholeCluster(t *testing.T) {
 
 // Two nodes find each other before the other seeds are up, and those do not happen to contact them.
 func TestEarlyNodesAskSeedsAgainBeforeSettling(t *testing.T) {
-	for range 10 { // the time of the second round is random
+	for i := range 10 {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t)
 			defer c.stopAll()
 			lateConfig := c.config("late")
 			lateAddr := c.net.Addr()
 			c.add("first")
+			time.Sleep(time.Duration(i) * quietPerDoubling)
 			cfg := c.config("second")
 			cfg.Join = append(cfg.Join, lateAddr.String())
 			second := c.start(cfg, c.net.Addr())
