@@ -36,6 +36,9 @@ func (s *Store) Writer(cfg writer.Config) *Writer {
 
 func newWriter(r requests) *Writer {
 	bucket := writer.Bucket{Reader: r, Changer: r, URI: "s3://" + r.store.cfg.Bucket + "/", Begin: r.beginAndProbe}
+	if r.store.cfg.TrustETags {
+		bucket.Version = func(etag string) string { return chunk.Version{ETag: etag}.String() }
+	}
 	return &Writer{writer.New(r.cfg, bucket), r}
 }
 

@@ -159,3 +159,28 @@ func TestListTreeFollowsPositions(t *testing.T) {
 		t.Errorf("listed %q, want %q: %v", keys, want, errors.Join(markerErr, unmarkedErr, dataErr, err))
 	}
 }
+
+func TestPutWithTrustedETagIsOneRequest(t *testing.T) {
+	var requests atomic.Int64
+	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+		requests.Add(1)
+		if r.Method == http.MethodPut {
+			w.Header().Set("ETag", `"v1"`)
+			return
+		}
+		object(w, r, "v1", []byte("data"))
+	})
+	anonymous := s3.Credentials{Source: s3.SourceAnonymous}
+	s, err := s3.New(s3.Config{Endpoint: f.URL, Bucket: "data", Credentials: anonymous, TrustETags: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	put, err := s.Writer(retryFor(time.Minute)).Put(t.Context(), "k", io.NewSectionReader(strings.NewReader("data"), 0, 4), "")
+	if err != nil || requests.Load() != 1 {
+		t.Fatalf("%d requests: %v", requests.Load(), err)
+	}
+	if head, err := s.Head(t.Context(), "k"); head.ETag != put.ETag || head.Size != put.Size {
+		t.Errorf("Put returned %+v, and Head %+v, %v", put, head, err)
+	}
+}

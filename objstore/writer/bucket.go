@@ -17,6 +17,8 @@ type Bucket struct {
 	// Describe validates and completes what the Changer has returned for an object with the given marks. It is
 	// nil if that is at most an ETag, so that a Stat must follow each write.
 	Describe func(info objstore.Info, marks map[string]string) (objstore.Info, error)
+	// Version is set if an ETag alone identifies a version, and converts it. That saves the Stat.
+	Version func(etag string) string
 	// Begin starts an upload with the key and metadata of w. It is nil unless the service keeps track of
 	// uploads, in which case a Commit is one request and also frees the parts.
 	Begin func(ctx context.Context, w Write) (id string, err error)

@@ -132,6 +132,8 @@ func (w *Writer) create(
 		switch {
 		case err == nil && w.bucket.Describe != nil:
 			info, err = w.bucket.Describe(created, c.User)
+		case err == nil && w.bucket.Version != nil && created.ETag != "" && c.User[MadeMark] == "":
+			info = objstore.Info{Key: c.Key, Size: c.Size, ETag: w.bucket.Version(created.ETag), ModTime: time.Now()}
 		case err == nil || objstore.IsPermanent(err):
 			info, err = w.confirm(ctx, c, created.ETag, err)
 		}
