@@ -107,6 +107,7 @@ f.close()`))
 	w.ok(w.shell(`exec 3<>opened; printf first >&3; sh -c 'exec 3<>opened; printf F >&3; kill -KILL $$'; true`))
 	w.want("opened", "First")
 	w.ok(w.shell(`for rank in 1 2 3 4; do (for i in $(seq 50); do printf x; done >>ranks) & done; wait`))
+	w.wantSynced()
 	w.want("ranks", strings.Repeat("x", 200))
 
 	w.save(w.a+"checkpoint", "good")
@@ -140,9 +141,9 @@ assert [os.wait()[1] for _ in range(3)] == [0, 0, 0]`))
 assert sqlite3.connect(%q).execute("select sum(x) from t").fetchone() == (9,)`, w.b+"db")))
 }
 
-// SEMANTICS D32: A log is also stored every 10 s and when a writer is killed. A file is a log once a process
-// appends to it with O_APPEND, or writes text to it as its standard output or error. So is a text file that
-// replaces nothing, once its writers are killed.
+// SEMANTICS D32: A log is also stored once per interval, when a writer is killed, and by `shardwell sync` or an
+// unmount of its mount. A file is a log once a process appends to it with O_APPEND, or writes text to it as its
+// standard output or error. So is a text file that replaces nothing, once its writers are killed.
 func testLogsAtKill(w writeTest) {
 	for i, script := range []string{
 		`exec 3>>log; echo %d >&3; kill -KILL $$`,
@@ -216,6 +217,7 @@ func testPeriodicLog(w writeTest) {
 		w.Errorf("an open checkpoint was stored as %q", got)
 	}
 	w.ok(errors.Join(log.Close(), checkpoint.Close()))
+	eventually(w.T, time.Minute, "the timer stores the rest", func() (bool, string) { return w.stored("log") != "first", "" })
 	w.want("log", "first second")
 }
 
@@ -262,11 +264,11 @@ os.kill(os.getpid(), 9)`, func() {
 	if !strings.Contains(fmt.Sprint(err), "signal: killed") {
 		w.Errorf("the program ended with %v", err)
 	}
+	w.syncAfterLosses()
 	for _, name := range []string{"new", "log", "synced"} {
 		w.want(name, "before after")
 	}
 	w.want("checkpoint", "good")
-	w.wantSynced()
 	w.wantNoStagingFiles()
 }
 
@@ -315,8 +317,8 @@ func testStoreWithLostResponse(w writeTest) {
 	w.save(w.b+"log", "first")
 	_, err = log.WriteString(" second")
 	w.ok(errors.Join(err, log.Close()))
-	w.want("log", "first second")
 	w.wantSynced()
+	w.want("log", "first second")
 }
 
 // Without a keeper, open files end with the daemon.
@@ -361,6 +363,7 @@ for name in "shared/new", "shared/log":
     with open(name, "a") as f: f.write("text")
 for name in "private", "secret", "read-only", "explicit":
     assert os.path.exists(name) and not os.access(name, os.W_OK), name`))
+	w.wantSynced()
 	w.want("shared/new", "text")
 	w.want("shared/log", "text")
 }

@@ -58,7 +58,7 @@ var posixDifferences = []struct{ row, call, result string }{
 	{"fallocate", `fallocate(open("f", O_WRONLY), 100)`, "EOPNOTSUPP"},
 	{"Extended attributes", `setxattr("f", "user.a", b"")`, "EOPNOTSUPP"},
 	{"`RENAME_EXCHANGE`", `rename2("f", "d/x", EXCHANGE)`, "EINVAL"},
-	{"chown", `chown("f", 4711, 4711)`, "EPERM"},
+	{"chown", `chown("f", 4711, 4711), stat("f").st_uid`, "(None, 0)"},
 	{"A shared mapping", `mmap.mmap(open("f", O_RDWR), 4)[:]`, "ENODEV"},
 	{"A name that is not UTF-8", `mkdir(b"\xff")`, "EINVAL"},
 	{"A key of 1,024 bytes", `makedirs("/".join(["n"*250]*5))`, "ENAMETOOLONG"},

@@ -55,6 +55,7 @@ func (w writeTest) compareWithDisk(seed uint64) {
 		}
 	}
 	w.ok(err)
+	w.syncAfterLosses()
 	files := w.contents(disk)
 	for _, root := range []string{w.a, w.b} {
 		w.wantSameNames(w.contents(root), files)

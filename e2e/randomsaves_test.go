@@ -74,7 +74,7 @@ func (w writeTest) randomSaves(seed uint64) {
 				w.Errorf("job %s, step %d: %v", name, step, err)
 			}
 		}
-		w.wantSynced()
+		w.syncAfterLosses()
 		w.wantCheckpoints(safe)
 	}
 	w.wantNoStagingFiles()

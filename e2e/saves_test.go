@@ -75,8 +75,18 @@ func (w writeTest) wantSynced() {
 	w.ok(err)
 }
 
-// SEMANTICS D12: A daemon that is told to stop first waits up to 20 s for running uploads. Without a
-// keeper, it also stores logs and waits for other files with changes to be closed.
+// syncAfterLosses is like wantSynced for a mount that may have files to report, which it must do only once.
+func (w writeTest) syncAfterLosses() {
+	w.Helper()
+	r, err := w.c.Nodes[0].Command("sync", w.a)
+	if err != nil && !strings.Contains(fmt.Sprint(r, err), "files not saved") {
+		w.Fatal(err)
+	}
+	w.wantSynced()
+}
+
+// SEMANTICS D12: A daemon that is told to stop first stores logs and waits up to 20 s for running uploads.
+// Without a keeper, it also waits for other files with changes to be closed.
 func TestSaveCompletesDuringShutdown(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1, Keeper: true}))
 	n := w.c.Nodes[0]
@@ -241,7 +251,7 @@ os.%[1]s(fd)`, call))
 	}
 	w.c.Origin.SetFault(nil)
 	release()
-	w.wantSynced()
+	w.syncAfterLosses()
 	w.save(w.a+call, "again")
 	w.want(call, "again")
 }

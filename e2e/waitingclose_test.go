@@ -170,7 +170,7 @@ func testSignalsDuringClose(w writeTest) {
 			}
 		}
 		w.c.Origin.SetFault(nil)
-		w.wantSynced()
+		w.syncAfterLosses()
 		for i, c := range cases {
 			if c.want != absent {
 				w.ok(jobs[i].wait())
@@ -185,7 +185,7 @@ func testSignalsDuringClose(w writeTest) {
 func testKilledInAnyCall(w writeTest) {
 	calls := []string{
 		`os.rename("f", "new")`, `os.mkdir("new")`, `os.truncate("f", 1)`, `os.unlink("f")`, `os.rmdir("d")`,
-		`os.read(held, 1)`, `open("../busy")`, `open("../busy", "w")`,
+		`os.fsync(held)`, `open("../busy", "w")`,
 	}
 	w.save(w.a+"busy", "old")
 	ready := w.TempDir()
@@ -219,7 +219,7 @@ signal.alarm(1)
 	}
 	w.c.Origin.SetFault(nil)
 	w.ok(writer.wait())
-	w.wantSynced()
+	w.syncAfterLosses() // the truncation
 	w.want("busy", newData)
 	for i := range calls {
 		w.ok(w.shell(fmt.Sprint("cd ", i, `; [ "$(echo * $(<f))" = "d f old" ]`)))
@@ -270,8 +270,9 @@ func testCloseAfterFailedSync(w writeTest) {
 	w.want("f", "saved")
 }
 
-// SEMANTICS D34: The close of a log does not wait after a failed attempt, and that of an exiting process
-// waits for about 5 s more. The mount then keeps trying in the background.
+// SEMANTICS D34: A close leaves appends to the timer of D32, and succeeds, if the file was stored within the
+// interval or its store fails. No other log waits after a failed attempt either, and an exiting process waits
+// for about 5 s more. The mount keeps trying.
 func testBackgroundClose(w writeTest) {
 	w.ok(os.Mkdir(w.a+"d", 0o755))
 	w.faultWrites(func(_ int64, key string) *origin.Fault {
@@ -349,7 +350,8 @@ func testRetriesMakeNoReplicas(w writeTest) {
 
 // SEMANTICS D35: A file that is not stored because its writers were killed, or that lost a conflict, is copied
 // to `.shardwell-unsaved` at the mount's root in one attempt, if it has at most 1 GiB. Of a larger log, the end
-// is copied. The directory keeps the newest 256 files, up to 64 GiB.
+// is copied. The directory keeps the newest 256 files, up to 64 GiB. The next `shardwell sync` on that mount
+// names the files that were set aside or dropped, and fails once.
 func testUnsavedFiles(w writeTest) {
 	const limit = 256
 	for i := range limit {
@@ -370,6 +372,17 @@ func testUnsavedFiles(w writeTest) {
 		}
 		w.want(strings.TrimPrefix(names[0], w.b), want)
 	}
+	for _, args := range [][]string{{"sync", w.a}, {"status", w.a}, {"status"}} {
+		run := w.c.Nodes[0].Command
+		if len(args) == 1 {
+			run = w.c.Nodes[0].Run
+		}
+		r, err := run(args...)
+		if text := fmt.Sprint(r, err); !strings.Contains(text, "table.csv") {
+			w.Errorf("%q does not name the file: %s", args, text)
+		}
+	}
+	w.wantSynced()
 	w.want("table.csv", "good")
 	w.want("log", "winner\n")
 	kept, _ := filepath.Glob(w.a + unsavedDir + "*")

@@ -106,9 +106,9 @@ func (w writeTest) contents(root string) map[string]string {
 	return all
 }
 
-// SEMANTICS D1: When fsync or a writer's last close of a file succeeds, the origin holds the file's
-// whole content under its name. Rename, unlink, mkdir and rmdir also complete at the origin before
-// they return.
+// SEMANTICS D1: When fsync or a writer's last close of a file succeeds, the origin holds the file's whole
+// content under its name, except after appends (D34). Rename, unlink, mkdir and rmdir also complete at the
+// origin before they return.
 func testRandomOperations(w writeTest, stored func(name string) string) {
 	model := fileTree{root: w.TempDir() + "/", rng: rand.New(rand.NewPCG(seed, 0))}
 	mounted := fileTree{rng: rand.New(rand.NewPCG(seed, 0))}
@@ -124,6 +124,8 @@ func testRandomOperations(w writeTest, stored func(name string) string) {
 			history = append(history, want)
 		}
 		w.ok(errors.Join(model.close(), mounted.close()))
+		_, err := w.c.Nodes[0].Command("sync", mounted.root) // for appends
+		w.ok(err)
 		want := w.contents(model.root)
 		for _, root := range []string{w.a, w.b} {
 			if got := w.contents(root); !maps.Equal(got, want) {

@@ -278,6 +278,7 @@ func testWriteConflicts(w writeTest) {
 	w.ok(os.Remove(w.b + "small"))
 	w.fails(f.Close(), syscall.ESTALE)
 	w.want("small", absent)
+	w.syncAfterLosses()
 	for u := range w.s3.ListIncompleteUploads(w.Context(), bucket, w.prefix, true) {
 		w.Errorf("unfinished upload: %+v", u)
 	}
@@ -347,6 +348,9 @@ func testRenameDirectory(w writeTest) {
 	mu.Unlock()
 	w.ok(local.Close())
 	w.fails(remote.Close(), syscall.ESTALE)
+	if _, err := w.c.Nodes[0].Command("sync", w.b); err == nil {
+		w.Error("sync does not report the conflict")
+	}
 	w.want("1/sub/local", "open")
 	w.want("1/z", randomText(multipartBytes))
 	w.fails(unix.Access(w.b+"tmp", unix.F_OK), syscall.ENOENT)
@@ -355,22 +359,47 @@ func testRenameDirectory(w writeTest) {
 	w.ok(w.shell("rm -r without 1; [ -z $(ls -A) ]"))
 }
 
-// SEMANTICS D6: A written file is cached on its writer and its owners, space permitting, so reading
-// it needs no data from the origin.
+// SEMANTICS D6: A written file other than a log is cached on its writer and soon on its owners, space
+// permitting. Reading it then needs no data from the origin.
 func testWrittenDataIsCached(w writeTest) {
 	w.c.Origin.Reset()
+	w.ok(os.Mkdir(w.a+"final", 0o755))
+	files := make(map[string]string)
+	var total int64
 	for i, size := range []int{1, 2, 3, 4, 5, 300_001, multipartBytes} {
-		name, content := fmt.Sprint(i), randomText(size)
-		w.save(w.a+name, content)
+		name, content := fmt.Sprint("final/", i), randomText(size)
 		if i%2 == 1 {
-			w.ok(os.Rename(w.a+name, w.a+"renamed"))
-			name = "renamed"
+			w.save(w.a+"temp", content)
+			w.ok(os.Rename(w.a+"temp", w.a+name))
+		} else {
+			w.save(w.a+name, content)
 		}
+		files[name] = content
+		total += int64(size)
+	}
+	if !slices.Contains(w.flags, peerDurability) { // there, the replicas serve reads meanwhile
+		w.awaitCachedOnOwners("final/", total)
+	}
+	for name, content := range files {
 		if data, err := os.ReadFile(w.b + name); string(data) != content {
-			w.Errorf("file %d differs: %v", i, err)
+			w.Errorf("file %s differs: %v", name, err)
 		}
 	}
 	w.wantNoDownloads()
+}
+
+func (w writeTest) awaitCachedOnOwners(dir string, size int64) {
+	_, err := os.ReadDir(mountOn(w.T, w.c.Nodes[0], bucketURI+w.prefix+dir))
+	w.ok(err)
+	eventually(w.T, time.Minute, "the owners have the files", func() (bool, string) {
+		status, err := w.c.Nodes[0].Status()
+		for _, d := range status.Datasets {
+			if d.Bytes == size && d.CachedBytes == size {
+				return true, ""
+			}
+		}
+		return false, fmt.Sprint(status.Datasets, err)
+	})
 }
 
 func testWritableAttributes(w writeTest) {
@@ -386,7 +415,7 @@ func testWritableAttributes(w writeTest) {
 	w.fails(os.Link(name, w.a+"g"), syscall.EOPNOTSUPP)
 	w.fails(os.Symlink(name, w.a+"g"), syscall.EOPNOTSUPP)
 	w.fails(unix.Setxattr(name, "user.a", nil, 0), syscall.EOPNOTSUPP)
-	w.fails(os.Chown(name, 4711, 4711), syscall.EPERM)
+	w.ok(os.Chown(name, 4711, 4711)) // as tar does for root
 	w.fails(os.Mkdir(w.a+"\xff", 0o755), syscall.EINVAL)
 	w.fails(os.Mkdir(mountOn(w.T, w.c.Nodes[0], bucketURI)+"/d", 0o755), syscall.EROFS)
 }
@@ -504,5 +533,20 @@ for old in set(os.listdir()) - {step, "latest"}: shutil.rmtree(old)'`
 			acknowledged = fmt.Sprintf("%03d", step)
 		}
 		check()
+	}
+}
+
+func TestLogsAreNotSentToPeers(t *testing.T) {
+	w := newWriteTest(t, start(t, cluster.Options{Nodes: 2}))
+	w.ok(w.shell("for i in $(seq 24); do head -c 100k /dev/zero >>log$i; done; for i in $(seq 24); do head -c 1 /dev/zero >$i; done"))
+	var received float64
+	waitFor(t, "the peer has one of the later files", func() bool {
+		m, err := w.c.Nodes[1].Metrics()
+		w.ok(err)
+		received = m.Sum("shardwell_peer_received_bytes_total")
+		return received > 0
+	})
+	if received >= 100<<10 {
+		t.Errorf("the peer has received %v bytes", received)
 	}
 }

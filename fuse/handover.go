@@ -14,6 +14,7 @@ import (
 // mount it does nothing. If ctx is done first, the error wraps ctx.Err().
 func (s *Session) AwaitUploads(ctx context.Context) error {
 	if f, ok := s.fs.(*writableFS); ok {
+		f.AwaitLogs(ctx) // the machine may be shutting down
 		return f.AwaitUploads(ctx)
 	}
 	return nil

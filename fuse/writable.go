@@ -12,6 +12,7 @@ import (
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore"
@@ -35,6 +36,7 @@ func (s *Session) openWritable() (err error) {
 		Prune:       s.dropUnusedEntries,
 		Device:      s.DeviceNumber,
 		Context:     func(h *gofuse.InHeader) context.Context { return s.conn.Context(h) },
+		Fate:        func(h *gofuse.InHeader) process.Fate { return s.conn.Fate(h) },
 		Abandoned:   func() int { return s.conn.Abandoned() },
 		WithCaller: func(ctx context.Context, h *gofuse.InHeader) (context.Context, context.CancelFunc) {
 			return s.conn.WithCaller(ctx, h)
@@ -96,6 +98,14 @@ func (s *Session) Waiting() writable.Waiting {
 		return f.Waiting()
 	}
 	return writable.Waiting{}
+}
+
+// FailedSaves names the latest files that were not stored, with the causes, or returns "". It does not block.
+func (s *Session) FailedSaves() string {
+	if f, ok := s.fs.(*writableFS); ok {
+		return f.FailedSaves()
+	}
+	return ""
 }
 
 // dropUnusedEntries reconfigures the file system without a change, which empties its dentry cache.

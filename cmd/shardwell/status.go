@@ -183,6 +183,11 @@ func datasetTable(w io.Writer, st *report.Status) {
 }
 
 func backlogTable(w io.Writer, st *report.Status) {
+	for _, m := range st.Mounts {
+		if m.FailedSaves != "" {
+			fmt.Fprintf(w, "\nNot saved on %s: %s\n", printable.String(m.Dir), oneLine(m.FailedSaves))
+		}
+	}
 	if len(st.Backlogs) > 0 {
 		fmt.Fprintf(w, "\nUPLOADING\tCHANGES\tBYTES\tLOCAL\tAGE\tSTUCK\n")
 	}

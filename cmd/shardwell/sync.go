@@ -26,7 +26,8 @@ func newSync(s streams) *cobra.Command {
 		Long: `Wait until the origin has every change that any node made to the writable mount at DIR before this
 command. It needs only access to DIR, so it works in an unprivileged container. If the upload keeps
 failing for 30 seconds, the command prints the reason and fails; the nodes keep trying.
-A file whose close is waiting on this mount counts as such a change.
+A file whose close is waiting on this mount counts as such a change, and so do the logs of this mount.
+If the mount has set aside or dropped files since the last sync, the command names them and fails once.
 
 If the cause cannot be repaired, --discard drops the failing changes and all pending deletions, so
 the bucket keeps its last good checkpoint. Intact new files are still uploaded. Those that would
@@ -39,7 +40,7 @@ On a mount with --archive, the command also waits until the archive has every fi
 	}
 	discard := cmd.Flags().Bool("discard", false, "permanently drop the failing changes of a stuck upload")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		first, err := uploadProgress(args[0], 0)
+		first, err := uploadProgress(args[0], "")
 		if err != nil {
 			return err
 		}
@@ -55,11 +56,12 @@ On a mount with --archive, the command also waits until the archive has every fi
 	return cmd
 }
 
-func uploadProgress(dir string, end uint64) (p writable.Progress, err error) {
+// uploadProgress reads [writable.ProgressXattr] with a suffix.
+func uploadProgress(dir, suffix string) (p writable.Progress, err error) {
 	buf := make([]byte, 16<<10)
 	n, err := 0, error(unix.EINTR)
 	for errors.Is(err, unix.EINTR) {
-		n, err = unix.Getxattr(dir, fmt.Sprint(writable.ProgressXattr, ".", end), buf)
+		n, err = unix.Getxattr(dir, writable.ProgressXattr+suffix, buf)
 	}
 	switch {
 	case errors.Is(err, unix.ENODATA) || errors.Is(err, unix.ENOTSUP):
@@ -80,7 +82,7 @@ func awaitUpload(ctx context.Context, s streams, dir string, first writable.Prog
 	meter := newMeter(s.err, "uploaded")
 	defer meter.stop()
 	start := time.Now()
-	for p, healthy := first, start; err == nil; p, err = uploadProgress(dir, first.End) {
+	for p, healthy := first, start; err == nil; p, err = uploadProgress(dir, fmt.Sprint(".", first.End)) {
 		first.End = cmp.Or(first.End, p.End)
 		meter.set(max(0, first.Bytes-p.Bytes), first.Bytes)
 		switch {

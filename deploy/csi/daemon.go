@@ -15,7 +15,7 @@ type Daemon interface {
 	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
 	Release(ctx context.Context, dir string) error
 	Usage(ctx context.Context, dir string) (*controlpb.UsageReply, error)
-	Waits(ctx context.Context) (map[string]string, error)
+	Waits(ctx context.Context) (*controlpb.WaitsReply, error)
 	Version(ctx context.Context) (*controlpb.VersionReply, error)
 }
 
@@ -59,7 +59,7 @@ func (s Socket) Usage(ctx context.Context, dir string) (u *controlpb.UsageReply,
 }
 
 // Waits calls [control.Node.Waits]. The error matches [control.ErrNoNode] if the daemon is not running.
-func (s Socket) Waits(ctx context.Context) (waits map[string]string, err error) {
+func (s Socket) Waits(ctx context.Context) (waits *controlpb.WaitsReply, err error) {
 	err = s.call(ctx, probeTimeout, func(ctx context.Context, c *control.Client) (err error) {
 		waits, err = c.Waits(ctx)
 		return err

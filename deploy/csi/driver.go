@@ -158,8 +158,7 @@ func (d *Driver) Run(ctx context.Context) error {
 		group.Go(func() error { return d.followPolicy(run) })
 	}
 	if d.cfg.Warn != nil {
-		reporter := &healthReporter{volumes: d.volumes, node: d.cfg.NodeID, warn: d.cfg.Warn}
-		group.Go(func() error { return reporter.run(run) })
+		group.Go(func() error { return d.reporter().run(run) })
 	}
 	d.log.Info("csi: serving", "socket", d.socket, "node", d.cfg.NodeID, "version", d.cfg.Version)
 	err = group.Wait()

@@ -19,15 +19,16 @@ import (
 
 // A fakeMachine implements Daemon and host in memory.
 type fakeMachine struct {
-	mu        sync.Mutex
-	mounts    []fuse.MountEntry
-	dead      map[string]bool // disconnected devices
-	serial    int
-	requests  []mount.Request
-	down      error                                            // returned by every daemon call
-	onMount   func(ctx context.Context, r mount.Request) error // called before each mount
-	waits     map[string]string
-	attachErr error // returned by attach
+	mu          sync.Mutex
+	mounts      []fuse.MountEntry
+	dead        map[string]bool // disconnected devices
+	serial      int
+	requests    []mount.Request
+	down        error                                            // returned by every daemon call
+	onMount     func(ctx context.Context, r mount.Request) error // called before each mount
+	failedSaves map[string]string
+	waits       map[string]string
+	attachErr   error // returned by attach
 }
 
 func newFake() *fakeMachine { return &fakeMachine{dead: map[string]bool{}} }
@@ -70,7 +71,9 @@ func (f *fakeMachine) Usage(context.Context, string) (*controlpb.UsageReply, err
 	return &controlpb.UsageReply{}, f.down
 }
 
-func (f *fakeMachine) Waits(context.Context) (map[string]string, error) { return f.waits, f.down }
+func (f *fakeMachine) Waits(context.Context) (*controlpb.WaitsReply, error) {
+	return &controlpb.WaitsReply{ByDir: f.waits, FailedSaves: f.failedSaves}, f.down
+}
 
 func (f *fakeMachine) Version(context.Context) (*controlpb.VersionReply, error) {
 	return &controlpb.VersionReply{Version: "test"}, f.down

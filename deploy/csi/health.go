@@ -18,6 +18,8 @@ const (
 	remindInterval = 30 * time.Minute
 	// maxEventsPerCheck spares the API server when one cause affects all Pods. The rest wait for later checks.
 	maxEventsPerCheck = 8
+	// lastCheckTimeout bounds the delay of a Pod's end while the daemon or the API server is down.
+	lastCheckTimeout = 2 * time.Second
 )
 
 // A problem is a reason why a volume is not healthy.
@@ -90,7 +92,8 @@ func (r *healthReporter) check(ctx context.Context) {
 	waits, daemonErr := v.daemon.Waits(ctx)
 	history := make(map[string]*volumeHistory)
 	for _, s := range v.inUse() {
-		current := problems(s.ended.Load(), waits[s.dir], daemonErr) // a check of the mount could block
+		current := problems(s.ended.Load(), waits.GetByDir()[s.dir], daemonErr) // a check of the mount could block
+		r.reportFailedSaves(ctx, s, waits.GetFailedSaves()[s.dir])
 		for key, p := range v.publishedOf(s) {
 			at, mounted := tops[p.Target]
 			if !mounted || p.Pod == "" {
@@ -105,6 +108,35 @@ func (r *healthReporter) check(ctx context.Context) {
 		}
 	}
 	r.history = history
+}
+
+func (d *Driver) reporter() *healthReporter {
+	return &healthReporter{volumes: d.volumes, node: d.cfg.NodeID, warn: d.cfg.Warn}
+}
+
+// checkBeforeUnpublish reports the files that a Pod has lost as it ended.
+func (r *healthReporter) checkBeforeUnpublish(ctx context.Context, key string) {
+	s := r.volumes.find(key)
+	if s == nil || r.warn == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, lastCheckTimeout)
+	defer cancel()
+	waits, _ := r.volumes.daemon.Waits(ctx) // the node's log names the files too
+	r.reportFailedSaves(ctx, s, waits.GetFailedSaves()[s.dir])
+}
+
+// reportFailedSaves gives the Pods of s an event if the description of its failed saves is new.
+func (r *healthReporter) reportFailedSaves(ctx context.Context, s *sharedMount, failed string) {
+	if failed == "" || s.failedSaves.Load() == failed {
+		return
+	}
+	for _, p := range r.volumes.publishedOf(s) {
+		if p.Pod != "" && !r.report(ctx, s, p, problem{reason: "SaveFailed", message: failed}) {
+			return
+		}
+	}
+	s.failedSaves.Store(failed)
 }
 
 // update records the result of a check, and calls report for what is due. If report returns false, the next

@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/container-storage-interface/spec/lib/go/csi"
+
 	"github.com/shardwell/shardwell/deploy/kube"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/tenant"
@@ -130,4 +132,23 @@ func TestWaitingCloseEvent(t *testing.T) {
 	h.machine.waits[h.driver.volumes.inUse()[0].dir] = "close waits"
 	h.check()
 	h.want("while the volume waits", "CloseWaiting")
+}
+
+func TestFailedSaveEvent(t *testing.T) {
+	h := newHealthTest(t, 1)
+	dir := h.driver.volumes.inUse()[0].dir
+	h.machine.failedSaves = map[string]string{dir: "a"}
+	h.apiErr = errors.New("no API server")
+	h.want("without the API server")
+	h.apiErr = nil
+	h.want("after a loss", "SaveFailed")
+	h.want("already reported")
+
+	h.machine.failedSaves[dir] = "b; a"
+	h.driver.cfg.Warn = h.reporter.warn
+	req := &csi.NodeUnpublishVolumeRequest{VolumeId: "pod-0", TargetPath: h.at("pod-0")}
+	_, err := h.NodeUnpublishVolume(t.Context(), req)
+	if err != nil || len(h.events) != 1 {
+		t.Errorf("a Pod that ends between two checks has the events %q: %v", h.events, err)
+	}
 }

@@ -88,6 +88,7 @@ func (s *nodeService) NodeUnpublishVolume(
 	if err != nil {
 		return nil, ToStatus(err)
 	}
+	s.driver.reporter().checkBeforeUnpublish(ctx, keyOf(req.GetVolumeId(), target))
 	if err := s.driver.volumes.unpublish(ctx, req.GetVolumeId(), target); err != nil {
 		return nil, err
 	}
@@ -147,7 +148,7 @@ func (s *nodeService) NodeGetVolumeHealth(
 	}
 	health := &csi.VolumeHealth{VolumeId: req.GetVolumeId()}
 	waits, daemonErr := v.daemon.Waits(ctx)
-	for _, p := range problems(!v.served(shared), waits[shared.dir], daemonErr) {
+	for _, p := range problems(!v.served(shared), waits.GetByDir()[shared.dir], daemonErr) {
 		health.HealthStatuses = append(health.HealthStatuses, &csi.VolumeHealth_VolumeHealthEntry{
 			Status: p.status, Reason: p.reason, Message: p.message,
 		})

@@ -99,6 +99,7 @@ type sharedMount struct {
 	supplier    string            // volume that supplied credentials, or ""; guarded by mu
 	last        map[string]string // latest credentials digest by volume; guarded by mu
 	ended       atomic.Bool       // the mount was found disconnected and has not been recreated
+	failedSaves atomic.Value      // the string that the Pods got last
 }
 
 // publish mounts a volume at its target. Repeating the call renews its credentials.

@@ -97,12 +97,16 @@ def orbax(save, load, *_):
 
 
 def tensorboard(save, load, *_):
+    import glob
+    import subprocess
+
     from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
     from torch.utils.tensorboard import SummaryWriter
 
     with SummaryWriter(save) as writer:
         for step in range(50):
             writer.add_scalar("loss", step, step)
+    subprocess.run(["sync", *glob.glob(save + "/events.*")], check=True)  # the other node could lag
     assert [e.value for e in EventAccumulator(load).Reload().Scalars("loss")] == list(range(50))
 
 

@@ -3,8 +3,8 @@
 Usage: program.py SEED STEPS DIRECTORY [reference]
 
 Equal seeds give equal output on correct file systems. A controller sends each step to one of its
-workers, which fork, inherit descriptors, exit and are killed. The program avoids only the differences
-that docs/SEMANTICS.md lists; the comments name them.
+workers, which fork, inherit descriptors, use threads, handle signals, exit and are killed. The program
+avoids only the differences that docs/SEMANTICS.md lists; the comments name them.
 """
 
 import ctypes
@@ -17,8 +17,10 @@ import shutil
 import signal
 import socket
 import sys
+import threading
 import time
 import zlib
+from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.connection import Connection
 
 PR_SET_CHILD_SUBREAPER = 36
@@ -78,6 +80,19 @@ class Calls:
         self.write(fd, seed, size)
         ctypes.CDLL(None).close(fd)
 
+    def append(self, name, text, times):
+        """Like TensorBoard, opens the file for each record."""
+        for _ in range(times):
+            with open(name, "a") as f:
+                f.write(text)
+
+    def in_thread(self, name, *args):
+        with ThreadPoolExecutor(1) as pool:
+            return pool.submit(getattr(self, name), *args).result()
+
+    def start_close(self, fd):
+        threading.Thread(target=os.close, args=[fd]).start()
+
     def list(self, directory):
         return sorted(os.listdir(directory or "."))
 
@@ -114,6 +129,7 @@ def serve():
     """Runs a worker until the controller ends it."""
     calls = Calls()
     calls.close(1)
+    signal.signal(signal.SIGUSR1, lambda *_: None)
     connection = connect()
     while True:
         name, args = connection.recv()
@@ -146,10 +162,14 @@ class Worker:
         self.connection = connection
         self.pidfd = os.pidfd_open(connection.recv())
         self.descriptors = {}
+        self.random = random.Random(number)
 
     def call(self, name, *args):
         print(self.number, name, *args, end=" ", flush=True)
-        self.connection.send((name, args))
+        self.connection.send(self.random.choice([(name, args), ("in_thread", (name, *args))]))
+        if name in ("close", "fsync", "write") and self.random.random() < 0.3:  # a lookup could return EINTR
+            time.sleep(self.random.random() / 1000)
+            signal.pidfd_send_signal(self.pidfd, signal.SIGUSR1)
         result = self.connection.recv()
         opened = name in ("open", "redirect") and not isinstance(result, str)
         print("=", result[0] if opened else result, flush=True)
@@ -308,6 +328,25 @@ class Controller:
         victim.end(signal.SIGKILL)
         worker.call("read", name)
 
+    def step_part(self, worker):
+        """A writer of new text is killed, or a writer of data ends while one of its threads is in close."""
+        writer = self.spawn()
+        name = f"part{writer.number}"
+        how = self.random.choice(["exit", "exec", signal.SIGKILL, signal.SIGTERM])
+        fd, inode = writer.call("open", name, os.O_TRUNC)
+        writer.descriptors[fd] = Descriptor("data" if isinstance(how, str) else "out", inode)
+        for _ in range(self.random.randint(1, 3)):
+            if self.random.random() < 0.3:
+                writer.call("fsync", fd)
+            self.write(writer, fd)
+        if self.random.random() < 0.7:
+            writer.call("start_close", fd)
+        writer.end(how)
+        worker.call("read", name)
+
+    def step_append(self, worker):
+        worker.call("append", self.name("log"), "event;", self.random.randint(1, 3))
+
     def step_name(self, worker):
         action = self.random.choice("save save read read size list unlink rename rename mkdir mkdir rmdir move".split())
         directory = self.random.choice("ab")
@@ -338,6 +377,7 @@ class Controller:
         weights = {
             self.step_open: 16, self.step_descriptor: 40, self.step_name: 25, self.step_fork: 7,
             self.step_end: 5, self.step_burst: 3, self.step_torn_save: 2, self.step_rotate: 4,
+            self.step_part: 4, self.step_append: 4,
         }
         os.mkdir("runs")
         for _ in range(count):

@@ -19,14 +19,22 @@ const ExitGrace = 5 * time.Second
 // releaseKilled abandons the requests of threads that were killed ExitGrace ago, until ctx is done. The kernel holds
 // such a thread until the reply, and the handler may be waiting for a lock. An exiting thread causes no INTERRUPT.
 func (c *Conn) releaseKilled(ctx context.Context) {
+	limiter := make(process.Limiter, 1)
 	killedAt := make(map[uint32]time.Time)
 	for pause := checkInterval; backoff.Sleep(ctx, pause) == nil; {
 		now := time.Now()
 		maps.DeleteFunc(killedAt, func(thread uint32, _ time.Time) bool { return exited(thread) })
 		for _, r := range c.inflight.awaitedSince(now.Add(-checkInterval)) {
 			thread := r.header.Pid
+			fate := limiter.Fate(thread)
+			c.inflight.mu.Lock()
+			r.fate = fate
+			c.inflight.mu.Unlock()
 			switch {
-			case !process.Killed(thread):
+			case ctx.Err() != nil:
+				return
+			case fate != process.Killed && fate != process.Exiting:
+			case fate == process.Exiting && r.header.Opcode == opFlush: // the handler decides how long it waits
 			case killedAt[thread].IsZero():
 				killedAt[thread] = now
 			case now.Sub(killedAt[thread]) >= ExitGrace:
@@ -74,6 +82,16 @@ func (c *Conn) WithCaller(parent context.Context, h *gofuse.InHeader) (context.C
 		r.onAbandon = append(r.onAbandon, cancel)
 	}
 	return ctx, cancel
+}
+
+// Fate returns what the latest sweep has found out about the caller of a request. It does not read /proc.
+func (c *Conn) Fate(h *gofuse.InHeader) process.Fate {
+	c.inflight.mu.Lock()
+	defer c.inflight.mu.Unlock()
+	if r := c.inflight.all[RequestID(h)]; r != nil {
+		return r.fate
+	}
+	return process.Unknown
 }
 
 // Abandoned returns the number of handlers that have outlasted their killed callers.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/fuse/handover"
+	"github.com/shardwell/shardwell/fuse/process"
 )
 
 // Message sizes in bytes. Requests are small unless the mount is writable.
@@ -38,6 +39,7 @@ type request struct {
 	trace    activity.Trace
 
 	// Guarded by inflight.mu; see releaseKilled.
+	fate      process.Fate
 	abandoned bool
 	onAbandon []context.CancelFunc
 }

@@ -21,6 +21,7 @@ const (
 	opRelease     = 18
 	opGetxattr    = 22
 	opListxattr   = 23
+	opFlush       = 25
 	opInit        = 26
 	opOpendir     = 27
 	opReaddir     = 28

@@ -5,6 +5,7 @@
 package process
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -29,60 +30,46 @@ const (
 	descriptorBatch = 256     // names in memory at a time
 )
 
-// copyPrefix copies up to maxFileBytes of a thread's file to w.
-func copyPrefix(w io.Writer, thread uint32, name string) (int64, error) {
+// Read returns up to 1 MiB of a thread's file in /proc. It fails after the thread's exit, or if too many
+// reads are blocked.
+func Read(thread uint32, name string) (string, error) {
 	release, err := admit(thread, name)
 	if err != nil {
-		return 0, err
+		return "", err
 	}
 	defer release()
 	f, err := os.Open(procPath(thread, name))
 	if err != nil {
-		return 0, err
+		return "", err
 	}
 	defer f.Close()
-	return io.CopyBuffer(w, io.LimitReader(f, maxFileBytes), make([]byte, 4<<10))
-}
-
-// Read returns up to 1 MiB of a thread's file in /proc. It fails after the thread's exit, or if too many
-// reads are blocked.
-func Read(thread uint32, name string) (string, error) {
 	var text strings.Builder
-	_, err := copyPrefix(&text, thread, name)
+	_, err = io.CopyBuffer(&text, io.LimitReader(f, maxFileBytes), make([]byte, 4<<10))
 	return text.String(), err
 }
 
 // Gone reports whether err means that the thread does not exist.
 func Gone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESRCH) }
 
-// statusField returns a field of proc_pid_status(5), or "" if it is absent.
-func statusField(thread uint32, name string) (string, error) {
-	data, err := Read(thread, "status")
-	_, rest, _ := strings.Cut(data, "\n"+name+":\t")
-	value, _, _ := strings.Cut(rest, "\n")
-	return value, err
-}
-
-// ID returns the process ID of a thread. It fails if the thread's files in /proc cannot be read, as
-// after its exit.
+// ID returns the process ID of a thread. It does not block, and the process cannot make it costly. It fails
+// if the thread's files in /proc cannot be read, as after its exit.
 func ID(thread uint32) (uint32, error) {
-	text, err := statusField(thread, "Tgid")
+	dir, err := unix.Open(procPath(thread, "task"), unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return 0, err
 	}
-	id, err := strconv.ParseUint(text, 10, 32)
+	defer unix.Close(dir)
+	buf := make([]byte, 128) // for the dots and the first thread, whose ID is that of the process
+	var names []string
+	for len(names) == 0 {
+		n, err := unix.Getdents(dir, buf)
+		if n <= 0 {
+			return 0, cmp.Or(err, fs.ErrNotExist)
+		}
+		_, _, names = unix.ParseDirent(buf[:n], 1, nil)
+	}
+	id, err := strconv.ParseUint(names[0], 10, 32)
 	return uint32(id), err
-}
-
-// DataBytes returns the size of the private writable mappings of a thread's process. It fails if the
-// thread's files in /proc cannot be read, as after its exit.
-func DataBytes(thread uint32) (int64, error) {
-	text, err := statusField(thread, "VmData")
-	if err != nil {
-		return 0, err
-	}
-	kib, err := strconv.ParseInt(strings.TrimSpace(strings.TrimSuffix(text, "kB")), 10, 64)
-	return kib << 10, err
 }
 
 // CheckAccess returns an error unless this process may inspect a running thread. Without that
@@ -90,25 +77,6 @@ func DataBytes(thread uint32) (int64, error) {
 func CheckAccess(thread uint32) error {
 	_, err := os.Readlink(procPath(thread, "exe"))
 	return err
-}
-
-// Exit reports whether a thread is exiting, and whether a signal caused that. It fails if the
-// thread's files in /proc cannot be read, as after its exit.
-func Exit(thread uint32) (exiting, killed bool, err error) {
-	// An exiting thread releases its memory before its files. The stat file is read only then,
-	// because reading it blocks while the thread closes descriptors in execve.
-	if size, err := statusField(thread, "VmSize"); size != "" || err != nil {
-		return false, false, err
-	}
-	fields, err := statFields(thread)
-	if err != nil {
-		return false, false, err
-	}
-	if len(fields) <= exitCodeField {
-		return false, false, fmt.Errorf("thread %d has no exit code", thread)
-	}
-	code, err := strconv.ParseUint(fields[exitCodeField], 10, 32)
-	return true, unix.WaitStatus(code).Signaled(), err
 }
 
 // WriteDescriptors returns a thread's writable descriptors of the file with the given "major:minor"

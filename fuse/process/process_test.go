@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cespare/xxhash/v2"
 	"golang.org/x/sys/unix"
 )
 
@@ -34,10 +33,10 @@ func TestCommandLineIsReadUpToLimit(t *testing.T) {
 	}()
 	_, err = stdout.Read(make([]byte, 1)) // execve has finished
 	check(t, err)
-	program, err := ProgramOf(uint32(cmd.Process.Pid))
+	text, err := Read(uint32(cmd.Process.Pid), "cmdline")
 	check(t, err)
-	if program.Command != xxhash.Sum64String(strings.Join(cmd.Args, "\x00")[:maxFileBytes]) {
-		t.Errorf("the hash is not that of the first %d bytes", maxFileBytes)
+	if text != strings.Join(cmd.Args, "\x00")[:maxFileBytes] {
+		t.Errorf("the text is not the first %d bytes", maxFileBytes)
 	}
 }
 

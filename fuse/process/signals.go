@@ -1,6 +1,8 @@
 package process
 
 import (
+	"errors"
+	"io/fs"
 	"strconv"
 	"strings"
 
@@ -11,18 +13,27 @@ import (
 const harmlessSignals = (1<<unix.SIGCHLD | 1<<unix.SIGCONT | 1<<unix.SIGURG | 1<<unix.SIGWINCH |
 	1<<unix.SIGSTOP | 1<<unix.SIGTSTP | 1<<unix.SIGTTIN | 1<<unix.SIGTTOU) >> 1
 
-// Killed reports whether a signal has ended a thread, or will as soon as its system call returns. It
-// returns false if the thread's files in /proc cannot be read within InspectTimeout.
-//
-// The kernel turns most fatal signals into a pending SIGKILL. It does not if the signal dumps core, or if
-// the thread already has another signal pending.
-func Killed(thread uint32) bool {
-	status, _ := Read(thread, "status") // after an error, Exit fails too
-	if !strings.Contains(status, "\nVmSize:") {
-		return Within(func() bool {
-			_, killed, _ := Exit(thread)
-			return killed
-		})
+// A Fate says whether and how a thread ends.
+type Fate uint8
+
+// A thread counts as Exiting or Killed as soon as it cannot return from its system call.
+const (
+	Unknown Fate = iota // /proc cannot be read at the moment
+	Running
+	Exiting // because a thread of its process has called exit or execve
+	Killed  // by a signal
+	Vanished
+)
+
+// FateOf returns the fate of a thread. It can block, and takes tens of milliseconds for a process with many
+// groups, so callers need a [Limiter].
+func FateOf(thread uint32) Fate {
+	status, err := Read(thread, "status")
+	if err != nil {
+		return fateAfter(err)
+	}
+	if !strings.Contains(status, "\nVmSize:") { // a thread releases its memory before its files
+		return fateOfEnding(thread)
 	}
 	signals := func(name string) uint64 {
 		_, rest, _ := strings.Cut(status, "\n"+name+":\t")
@@ -30,7 +41,44 @@ func Killed(thread uint32) bool {
 		set, _ := strconv.ParseUint(text, 16, 64) // every kernel has these fields
 		return set
 	}
-	pending := signals("SigPnd") | signals("ShdPnd")
+	// However a process ends, the kernel sends each of its other threads a SIGKILL.
+	const kill = 1 << (unix.SIGKILL - 1)
+	pending := signals("SigPnd")&^kill | signals("ShdPnd")
 	survivable := signals("SigBlk") | signals("SigIgn") | signals("SigCgt") | harmlessSignals
-	return pending&^survivable != 0
+	switch {
+	case pending&^survivable != 0:
+		return Killed
+	case signals("SigPnd")&kill == 0:
+		return Running
+	}
+	id, err := ID(thread)
+	if err != nil {
+		return fateAfter(err)
+	}
+	return fateOfEnding(id)
+}
+
+// fateOfEnding reads an exit code. For a thread that is closing descriptors in execve, that would block.
+func fateOfEnding(thread uint32) Fate {
+	stat, err := Read(thread, "stat")
+	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
+	if err != nil || len(fields) <= exitCodeField {
+		return fateAfter(err)
+	}
+	code, _ := strconv.ParseUint(fields[exitCodeField], 10, 32) // the field is a number
+	if unix.WaitStatus(code).Signaled() {
+		return Killed
+	}
+	return Exiting
+}
+
+// fateAfter returns what a failed read of /proc says about a thread.
+func fateAfter(err error) Fate {
+	switch {
+	case Gone(err):
+		return Vanished
+	case errors.Is(err, fs.ErrPermission): // it has become another user, and no later read will tell more
+		return Running
+	}
+	return Unknown
 }

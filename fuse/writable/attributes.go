@@ -3,6 +3,7 @@ package writable
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"strconv"
 	"strings"
 	"syscall"
@@ -22,8 +23,11 @@ func (a attributes) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string,
 	if attr != ProgressXattr && (!ok || err != nil) {
 		return 0, gofuse.ENOTSUP
 	}
+	if attr == ProgressXattr {
+		a.requestSync()
+	}
 	waiting := a.Waiting()
-	unattended := int(a.unattended.Load()) + a.cfg.Abandoned()
+	unattended := a.countAwaited() + a.cfg.Abandoned() + int(a.unattended.Load()) // work moves in this order
 	p, err := a.cfg.deferred().Progress(a.cfg.Context(h), end)
 	if err != nil {
 		return 0, a.cfg.Status(err, "sync", a.cfg.Prefix)
@@ -33,10 +37,20 @@ func (a attributes) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string,
 		p.End = 0 // they have no position yet
 	}
 	p.Error = cmp.Or(waiting.String(), p.Error)
+	lost := a.nodes.state(a.root()).Losses
+	if p.Changes > 0 {
+		lost = 0
+	}
+	if lost > 0 {
+		p.Changes = 1
+		p.Fatal = fmt.Sprintf("files not saved since the last sync: %d; %s", lost,
+			cmp.Or(a.losses.describe(int(lost)), "see the node's log and "+UnsavedDir))
+	}
 	value, _ := json.Marshal(p) // cannot fail
 	if len(dest) < len(value) {
 		return uint32(len(value)), gofuse.ERANGE
 	}
+	a.nodes.update(a.root(), func(s *state) { s.Losses -= min(s.Losses, lost) })
 	return uint32(copy(dest, value)), gofuse.OK
 }
 
@@ -48,14 +62,9 @@ func (a attributes) SetXAttr(_ <-chan struct{}, in *gofuse.SetXAttrIn, attr stri
 	return a.cfg.Status(a.cfg.deferred().Discard(a.ctx), "discard", a.cfg.Prefix)
 }
 
-// SetAttr changes attributes. Permissions and times last only as long as the node.
+// SetAttr changes attributes. Permissions and times last only as long as the node. A change of owner that the
+// kernel permits has no effect, because tar and cp treat an error as a failed copy when they run as root.
 func (a attributes) SetAttr(_ <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse.AttrOut) gofuse.Status {
-	uid, setUID := in.GetUID()
-	gid, setGID := in.GetGID()
-	owner := a.ownerOf(a.nodes.state(a.nodes.get(in.NodeId)))
-	if setUID && uid != owner.Uid || setGID && gid != owner.Gid {
-		return gofuse.EPERM
-	}
 	defer a.lockNode(in.NodeId)()
 	return a.withFile(&in.InHeader, in.NodeId, "setattr", func(file file) error {
 		if _, ok := in.GetSize(); ok {

@@ -20,7 +20,7 @@ const (
 	// of a large job then send about as many requests as three S3 prefixes allow.
 	minClosePause = 250 * time.Millisecond
 	maxClosePause = 10 * time.Second
-	// killPoll is the time between two checks of a waiting caller. Most stores end before the first.
+	// killPoll is the time between two calls of Config.Fate. Most stores end before the first.
 	killPoll = 200 * time.Millisecond
 	// watchInterval is the time between two looks at a close from outside its attempts.
 	watchInterval = time.Second
@@ -52,7 +52,7 @@ func (c *core) unlessKilled(h *gofuse.InHeader, do func(context.Context) error) 
 	caller, done := c.cfg.WithCaller(context.Background(), h) // the thread may be gone before the next poll
 	defer done()
 	defer backoff.Every(ctx, killPoll, func(context.Context) {
-		if caller.Err() != nil || process.Killed(h.Pid) {
+		if caller.Err() != nil || c.cfg.Fate(h) == process.Killed {
 			cancel(errKilled)
 		}
 	})()
@@ -74,13 +74,29 @@ func (c *core) isEnding(thread uint32) bool {
 	return ok && time.Since(since) < time.Minute
 }
 
+// A closeState is the state of a closing. All states but the first two are final.
+//
+//	pausing <--> storing --> done, killed, exited, deferred, suspended or failed
+type closeState int
+
+const (
+	closeStoring   closeState = iota // an attempt runs under the file's lock
+	closePausing                     // an attempt has failed, and no lock is held
+	closeDone                        // the file needs nothing more from this writer
+	closeKilled                      // a signal has killed the writer
+	closeExited                      // the exiting writer cannot wait any longer, so the close goes on without it
+	closeDeferred                    // the timer repeats the failed store of a log
+	closeSuspended                   // the next daemon repeats the close
+	closeFailed                      // the changes are discarded, unless another writer remains
+)
+
 // A closing is a writer's last close of a file. See "Failed stores" in docs/design/writes.md.
 type closing struct {
 	fs     *core
 	node   *node
 	writer *writer
-	thread uint32 // waits for the result, or 0
-	cause  error  // why the file is not stored yet, or nil before the first failure
+	caller *gofuse.InHeader // of the request that waits for the result, or nil
+	cause  error            // why the file is not stored yet, or nil before the first failure
 }
 
 // run tries to store the file until the close has a result. It holds no lock between two attempts.
@@ -96,12 +112,12 @@ func (c closing) run(ctx context.Context) error {
 	defer cancel(nil)
 	defer c.watch(ctx, wait, cancel)()
 	for failures := 0; ; failures++ {
-		var retry bool
+		state := closeStoring
 		err := c.fs.store(c.node, func(f file) (err error) {
-			retry, err = c.attempt(ctx, f)
-			return err
+			state, err = c.attempt(ctx, f)
+			return c.enter(state, f, err, wait.describe().Err)
 		})
-		if !retry {
+		if state != closePausing {
 			return err
 		}
 		c.cause = err
@@ -112,7 +128,7 @@ func (c closing) run(ctx context.Context) error {
 }
 
 // watch logs a failing close, and cancels it with errExited when its caller must leave. It also ends a failing
-// attempt for an unlink, during which the kernel locks the whole directory.
+// attempt for an unlink, during which the kernel locks the whole directory, and for an appended file.
 func (c closing) watch(ctx context.Context, w *wait, cancel context.CancelCauseFunc) (stop func()) {
 	healthy := time.Now()
 	hasFailed := false
@@ -127,11 +143,12 @@ func (c closing) watch(ctx context.Context, w *wait, cancel context.CancelCauseF
 			return
 		}
 		w.log()
-		if endAttempt := c.node.endAttempt.Load(); endAttempt != nil && c.node.unlinks.Load() > 0 {
+		mustEnd := c.node.unlinks.Load() > 0 || c.fs.nodes.state(c.node).Appended
+		if endAttempt := c.node.endAttempt.Load(); endAttempt != nil && mustEnd {
 			(*endAttempt)()
 		}
 		isLasting := isOverdue || isFailure(*w.cause.Load()) || time.Since(healthy) > maxExitRetrying
-		if isLasting && c.mustLeave() {
+		if isLasting && c.caller != nil && c.mustLeave(c.fs.cfg.Fate(c.caller)) {
 			cancel(errExited)
 		}
 	})
@@ -145,56 +162,71 @@ func maxStoreTime(size int64) time.Duration {
 // isFailure reports whether the cause of a wait is a failed request.
 func isFailure(cause error) bool { return cause != nil && !errors.Is(cause, errRestarted) }
 
-// attempt tries once to store the file. Unless it asks for a retry, the close has ended.
-func (c closing) attempt(ctx context.Context, f file) (retry bool, err error) {
-	w := c.writer
+// attempt tries once to store the file, and returns the next state.
+func (c closing) attempt(ctx context.Context, f file) (closeState, error) {
 	switch {
 	case f.current().Failed:
-		return false, errDiscarded
-	case !slices.Contains(f.writers, w): // another request has completed the close
-		return false, nil
-	case errors.Is(context.Cause(ctx), errKilled) || process.Killed(c.thread):
-		return false, f.removeKilled([]*writer{w})
-	case c.fs.isEnding(c.thread) && c.mustLeave():
-		f.closeInBackground(w, cmp.Or(c.cause, errExited))
-		return false, nil
+		return closeFailed, errDiscarded
+	case !slices.Contains(f.writers, c.writer): // another request has completed the close
+		return closeDone, nil
+	case errors.Is(context.Cause(ctx), errKilled):
+		return closeKilled, nil
+	case c.caller != nil && c.fs.isEnding(c.caller.Pid) && c.mustLeave(c.fs.inspections.Fate(c.caller.Pid)):
+		return closeExited, nil // an earlier file has used up the grace
 	}
 	storeCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	f.endAttempt.Store(&cancel)
-	err = f.storeFor(storeCtx, w)
+	err := f.storeFor(storeCtx, c.writer)
 	switch {
-	case err != nil && c.fs.stopped():
-		return false, err // the next daemon repeats the close
-	case err == nil || f.current().Failed:
+	case err == nil:
+		return closeDone, nil
+	case c.fs.stopped():
+		return closeSuspended, err
+	case f.current().Failed, errors.Is(err, errSyncFailed), errors.Is(err, ErrUnusable):
+		return closeFailed, err
+	case f.current().Log:
+		return closeDeferred, err
 	case errors.Is(context.Cause(ctx), errKilled):
-		return false, f.removeKilled([]*writer{w})
+		return closeKilled, nil
 	case errors.Is(context.Cause(ctx), errExited):
-		f.closeInBackground(w, cmp.Or(c.cause, errExited))
-		return false, nil
+		return closeExited, nil
 	case ctx.Err() != nil:
-		err = fmt.Errorf("%w: %w", context.Cause(ctx), cmp.Or(c.cause, err))
-	case errors.Is(err, errKilled) || errors.Is(err, errSyncFailed) || errors.Is(err, ErrUnusable):
-	case f.current().Log && len(f.writers) > 1: // the periodic store tries again
-		f.overdue.CompareAndSwap(nil, c.fs.newWait(c.node, err))
-	case f.current().Log && w.Role != departed:
-		f.closeInBackground(w, err)
-		return false, err
-	default:
-		return true, err
+		return closeFailed, fmt.Errorf("%w: %w", context.Cause(ctx), cmp.Or(c.cause, err))
+	case errors.Is(err, errKilled): // the writer relied on another
+		return closeFailed, err
 	}
-	f.removeWriter(w)
-	return false, f.conclude(err)
+	return closePausing, err
+}
+
+// enter acts on the results of an attempt, and returns the error for the caller. waitErr is the reason why the
+// close has been waiting, or nil.
+func (c closing) enter(state closeState, f file, err, waitErr error) error {
+	switch state {
+	case closeStoring, closePausing, closeSuspended:
+	case closeKilled:
+		f.storeErr = waitErr
+		return f.removeKilled([]*writer{c.writer})
+	case closeExited:
+		f.closeInBackground(c.writer, cmp.Or(c.cause, errExited))
+	case closeDeferred:
+		f.deferStore(cmp.Or(waitErr, err))
+		f.removeWriter(c.writer)
+		_ = f.conclude(nil)
+		if f.current().Appended {
+			return nil
+		}
+	case closeDone, closeFailed:
+		f.removeWriter(c.writer)
+		return f.conclude(err)
+	}
+	return err
 }
 
 // mustLeave reports whether the caller is exiting and has used up its grace. The kernel drops the signals
 // of such a process, so nothing else could end its wait.
-func (c closing) mustLeave() bool {
-	exiting := process.Within(func() bool {
-		exiting, _, _ := process.Exit(c.thread) // an error means that nobody waits
-		return exiting
-	})
-	return exiting && c.fs.graceIsOver(c.thread)
+func (c closing) mustLeave(fate process.Fate) bool {
+	return fate == process.Exiting && c.fs.graceIsOver(c.caller.Pid)
 }
 
 // closeInBackground continues the close of w without its process. cause may be nil.
@@ -202,9 +234,11 @@ func (f file) closeInBackground(w *writer, cause error) {
 	if w.Role == departed {
 		return
 	}
-	f.update(func(s *state) { s.Lookups++ }) // the kernel may forget the node meanwhile
+	f.update(func(s *state) {
+		s.Lookups++   // the kernel may forget the node meanwhile
+		w.Process = 0 // under table.mu, for isWrittenBy
+	})
 	w.Role = departed
-	w.Process = 0
 	w.thread = 0
 	f.fs.nodes.updateWriter(w)
 	f.fs.finishClose(f.node, w, cause)

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -35,6 +36,15 @@ type core struct {
 	rescueBytes atomic.Int64   // of the running and queued rescues
 	background  sync.WaitGroup // work that can outlast its request
 	unattended  atomic.Int64   // running calls of goStore
+
+	inspections  process.Limiter
+	deferredLogs atomic.Int64  // nodes with state.Deferred
+	syncs        chan struct{} // wakes tendFiles
+	losses       losses
+
+	// rescueCtx outlasts ctx, because a Pod's volume is unmounted right after its processes are killed.
+	rescueCtx     context.Context
+	cancelRescues context.CancelFunc
 
 	// ctx governs modifications. Signals do not cancel them, because programs do not repeat close.
 	ctx    context.Context

@@ -13,7 +13,7 @@ import (
 // Extended attributes through which an unprivileged process controls the upload.
 const (
 	// ProgressXattr is a [Progress] in JSON. With the suffix ".END", it covers only the changes
-	// before the End of an earlier result.
+	// before the End of an earlier result. Without a suffix, a query also starts to store the mount's logs.
 	ProgressXattr = "user.shardwell.upload"
 	// DiscardXattr calls [Deferred.Discard] when it is set on the root directory.
 	DiscardXattr = "user.shardwell.discard"
@@ -26,6 +26,7 @@ type Progress struct {
 	Bytes   int64  `json:"bytes"`
 	Error   string `json:"error,omitempty"` // why the upload is stuck
 	// Fatal says why the mount cannot store or follow changes any more, and what to do. Changes is then 1.
+	// In place of the next result without changes, it also names the files that were not saved.
 	Fatal string `json:"fatal,omitempty"`
 	// Archive is the URI of the mount's archive, if it has one. The changes are then those that it lacks.
 	Archive string `json:"archive,omitempty"`

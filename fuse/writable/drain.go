@@ -62,9 +62,26 @@ func (f *FS) findUnfinished() *node {
 	return nil
 }
 
-// End drops the open files of a mount that no process will resume. No request may be running.
+// End makes a last attempt to store the logs and closed files of a mount that no process will resume, and drops
+// its other files. No request may be running.
 func (f *FS) End() {
 	f.background.Wait()
+	var size int64
+	for _, n := range f.nodes.beingWritten() {
+		size += f.nodes.state(n).Size
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), rescueTimeout+maxStoreTime(size))
+	defer cancel()
+	f.logs.forEachOpen(func(n *node) {
+		_ = f.store(n, func(file file) error { // the loss is recorded below
+			file.keepNewText(n.writers)
+			closed := file.findWriter(func(w *writer) bool { return w.Role == departed && w.Stake >= truncator })
+			if closed == nil && !file.current().Log {
+				return nil
+			}
+			return file.commit(ctx)
+		})
+	})
 	for _, n := range f.nodes.byID {
 		file := file{n, f.core}
 		if file.current().unsaved() {

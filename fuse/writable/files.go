@@ -3,12 +3,16 @@ package writable
 import (
 	"cmp"
 	"context"
+	"errors"
+	"io/fs"
 	"syscall"
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/tree"
 )
 
@@ -232,16 +236,15 @@ func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 	if n == nil {
 		return stale
 	}
-	c := closing{fs: f.core, node: n, thread: in.Pid}
+	c := closing{fs: f.core, node: n, caller: &in.InHeader}
 	if kernel.IsResent(&in.InHeader) {
 		c.cause = errRestarted
 	}
 	err := f.unlessKilled(&in.InHeader, func(ctx context.Context) error {
-		var leaving []*writer
-		err := f.store(n, func(file file) (err error) {
-			leaving, err = file.flush(in.Fh, c.thread)
-			return err
-		})
+		leaving, err := f.findLeaving(n, in)
+		for errors.Is(err, errUnknownFate) && backoff.Sleep(ctx, minClosePause) == nil {
+			leaving, err = f.findLeaving(n, in)
+		}
 		for _, w := range leaving {
 			c.writer = w
 			err = cmp.Or(err, c.run(ctx))
@@ -249,6 +252,25 @@ func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 		return err
 	})
 	return f.storeStatus(err, "close", f.nodes.state(n).key)
+}
+
+// findLeaving calls file.flush if the caller is a writer. A child that only inherited the descriptor takes no
+// lock, which an upload could be holding.
+func (f files) findLeaving(n *node, in *gofuse.FlushIn) (leaving []*writer, err error) {
+	id, err := process.ID(in.Pid)
+	switch {
+	case err != nil && !process.Gone(err) && !errors.Is(err, fs.ErrPermission):
+		return nil, errUnknownFate
+	case err == nil && f.nodes.isWrittenBy(n, id):
+		err = f.store(n, func(file file) (err error) {
+			leaving, err = file.flush(in.Fh, id, in.Pid)
+			return err
+		})
+		return leaving, err
+	case f.nodes.state(n).Failed:
+		return nil, errDiscarded
+	}
+	return nil, nil // Release handles a writer that is not visible any more
 }
 
 // Fsync stores the file.

@@ -3,6 +3,7 @@ package writable
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
 	"syscall"
 	"time"
@@ -12,19 +13,24 @@ import (
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 const (
-	// logInterval is the time between two stores of an open log. One log for each of 10,000 ranks
+	// logInterval is the least time between two stores of a log. One log for each of 10,000 ranks
 	// then takes 1,000 of the 3,500 writes per second that S3 allows a prefix.
 	logInterval = 10 * time.Second
-	// logBytesPerSecond limits the average upload rate of a log, which is stored whole each time.
-	logBytesPerSecond = 1 << 20
+	// logBytesPerSecond limits the average upload rate of a log, which is stored whole each time, to 8.6 GB a day.
+	logBytesPerSecond = 100_000
+	// retryBytesPerSecond is the same limit for failed stores, which rarely send the whole file.
+	retryBytesPerSecond = 1 << 20
+	// maxDeferredLogs bounds the staging files that stay open to save uploads. Further closes store at once.
+	maxDeferredLogs = 1024
 	// parallelLogs stores the logs of 1,000 processes within logInterval at a latency of 100 ms.
 	parallelLogs = 16
 )
 
-// An urgency says whether the store of a log observes logBytesPerSecond.
+// An urgency says whether an awaited log observes retryBytesPerSecond.
 type urgency int
 
 const (
@@ -35,13 +41,14 @@ const (
 // detectLog marks the file as a log if a write appends to it, or sends text to a standard stream.
 // Binary output, such as that of tar or dd, is of no use unless it is complete.
 func (f file) detectLog(w *writer, in *gofuse.WriteIn, data []byte) {
+	isAppend := in.Flags&syscall.O_APPEND != 0
 	isText := bytes.IndexByte(data, 0) < 0
-	f.update(func(s *state) { s.noteWrite(int64(in.Offset), isText) })
+	f.update(func(s *state) { s.noteWrite(int64(in.Offset), isText, isAppend) })
 	s := f.current()
 	if s.Log {
 		return
 	}
-	isLog := in.Flags&syscall.O_APPEND != 0
+	isLog := isAppend
 	isFirst := w.Stake != author || s.Size == 0
 	if !isLog && isFirst && isText {
 		isLog = s.Redirected || f.isStandardStream(in.Pid)
@@ -50,8 +57,9 @@ func (f file) detectLog(w *writer, in *gofuse.WriteIn, data []byte) {
 }
 
 // noteWrite updates what is known about the changes to a file, before a write at off.
-func (s *state) noteWrite(off int64, isText bool) {
+func (s *state) noteWrite(off int64, isText, isAppend bool) {
 	isFirst := s.Size == 0 && s.StoredSize == 0
+	s.Appended = (s.Appended || isFirst || !s.Dirty) && isAppend
 	s.NewText = (s.NewText || isFirst) && isText && s.isInUnstoredPart(off)
 }
 
@@ -68,7 +76,7 @@ func (f file) keepNewText(killed []*writer) {
 }
 
 func (f file) isStandardStream(thread uint32) bool {
-	held, _ := f.descriptors(thread) // the close reports an error
+	held, _ := f.descriptors(thread) // an error gives none
 	return onlyStandardStreams(held)
 }
 
@@ -79,16 +87,108 @@ func onlyStandardStreams(descriptors []int) bool {
 	return len(descriptors) > 0 && !slices.ContainsFunc(descriptors, isOther)
 }
 
-// A logUploader stores open logs without a request from their writers.
+// isDue reports whether another store of a log stays within logBytesPerSecond.
+func (s state) isDue(now time.Time) bool {
+	return s.sinceStore(now) >= time.Duration(min(s.Size, s.StoredSize)/logBytesPerSecond)*time.Second
+}
+
+// sinceStore returns the time since the last store. The clock may have been set back.
+func (s state) sinceStore(now time.Time) time.Duration {
+	return now.Sub(time.Unix(0, s.StoredAt)).Abs()
+}
+
+// isBetweenStores reports whether a close leaves the changes to the timer.
+func (s state) isBetweenStores(now time.Time) bool {
+	timerHasIt := s.Deferred || s.Attempt != attempt{}
+	return s.Log && s.Appended && s.unsaved() && (timerHasIt || s.sinceStore(now) < logInterval || !s.isDue(now))
+}
+
+// awaitsTimer reports whether the changes must be kept although the file may have no writer.
+func (s state) awaitsTimer() bool { return s.Deferred && s.Log && s.unsaved() }
+
+// isOrphan reports whether the file has only the data of killed writers, and has lost its name.
+func (s state) isOrphan() bool { return s.unsaved() && !s.Writing && !s.Attached && s.Size > 0 }
+
+// deferStore leaves the changes of a log to the timer. cause is the error of a store, or nil.
+func (f file) deferStore(cause error) {
+	if cause != nil {
+		f.overdue.CompareAndSwap(nil, f.fs.newWait(f.node, cause))
+	}
+	if f.current().Deferred {
+		return
+	}
+	f.fs.chargeDeferred()
+	f.update(func(s *state) {
+		s.Deferred = true
+		s.Lookups++
+	})
+}
+
+func (c *core) chargeDeferred() {
+	c.deferredLogs.Add(1)
+	c.cfg.Descriptors.Force(1)
+}
+
+func (f file) endDeferral() {
+	f.update(func(s *state) { s.Deferred = false })
+	_ = f.conclude(nil)
+	f.closeIfUnused()
+	f.fs.deferredLogs.Add(-1)
+	f.fs.cfg.Descriptors.Release(1)
+	f.fs.nodes.forget(f.current().ID, 1)
+}
+
+// needsTimer reports whether a sync must have the file stored or set aside, because no close may follow.
+func (s state) needsTimer() bool { return s.Log && s.unsaved() || s.isOrphan() }
+
+// requestSync makes the timer handle the current changes at once.
+func (c *core) requestSync() {
+	for _, n := range c.nodes.beingWritten() {
+		c.nodes.update(n, func(s *state) {
+			if s.needsTimer() {
+				s.Awaited = s.Changes
+			}
+		})
+	}
+	select {
+	case c.syncs <- struct{}{}:
+	default:
+	}
+}
+
+// countAwaited returns the number of files that requestSync has marked and the timer has yet to handle.
+func (c *core) countAwaited() (count int) {
+	for _, n := range c.nodes.beingWritten() {
+		if s := c.nodes.state(n); s.Awaited != 0 && s.needsTimer() {
+			count++
+		}
+	}
+	return count
+}
+
+// AwaitLogs has the timer store the logs. It returns when that is done, a store has failed or ctx is done.
+func (c *core) AwaitLogs(ctx context.Context) {
+	c.requestSync()
+	for c.countAwaited() > 0 && !isFailure(c.Waiting().Err) && ctx.Err() == nil {
+		_ = backoff.Sleep(ctx, drainPoll)
+	}
+}
+
+// A logUploader is the timer, which stores logs without a request from their writers.
 type logUploader struct{ *core }
 
 // tendFiles periodically stores logs and removes dead writers, until ctx is done.
 func (l logUploader) tendFiles(ctx context.Context) {
-	for backoff.Sleep(ctx, logInterval) == nil {
-		l.forEachOpen(func(n *node) {
-			l.removeDeadWriters(n)
-			l.storeLog(n, whenDue)
-		})
+	for {
+		u := whenDue
+		select {
+		case <-time.After(logInterval):
+		case <-l.syncs:
+			u = atOnce
+		case <-ctx.Done():
+			return
+		}
+		l.forEachOpen(func(n *node) { l.tidy(n, l.storeLog(n, u)) })
 	}
 }
 
@@ -105,28 +205,39 @@ func (l logUploader) forEachOpen(visit func(*node)) {
 	_ = group.Wait() // there are no errors
 }
 
-// removeDeadWriters finds the writers that will never close the file. The kernel drops the open of
-// a process that is killed during a restart, although the previous daemon may have served it.
-func (l logUploader) removeDeadWriters(n *node) {
+// tidy ends what no request will end. storeErr is the result of storeLog.
+func (l logUploader) tidy(n *node, storeErr error) {
 	defer l.lockNode(l.nodes.state(n).ID)()
 	if !n.content.TryLock() { // a long upload must not delay the logs
 		return
 	}
 	defer n.content.Unlock()
 	file := file{n, l.core}
-	killed := dead(n.writers)
-	if len(killed) == len(n.writers) && !file.current().isNew() {
-		_ = file.removeKilled(killed) // a loss is logged
+	s := file.current()
+	switch {
+	case s.awaitsTimer() && (errors.Is(storeErr, objstore.ErrChanged) || errors.Is(storeErr, ErrUnusable)):
+		_ = file.discard(storeErr)
+	case s.isOrphan(): // until a sync, a child that has inherited a descriptor can complete it
+		if s.Awaited != 0 {
+			_ = file.discard(errKilled)
+		}
+	case !s.isNew() && len(file.dead(n.writers)) == len(n.writers):
+		// The kernel drops the open of a process that is killed during a restart, although the previous
+		// daemon may have served it.
+		_ = file.removeKilled(slices.Clone(n.writers)) // a loss is logged
 		file.closeIfUnused()
+	}
+	if s.Deferred && !file.current().awaitsTimer() {
+		file.endDeferral()
 	}
 }
 
-// storeLog stores a copy of n if it is a log with changes. Writes continue during the upload.
-// A failure changes nothing, so the next call tries again.
-func (l logUploader) storeLog(n *node, u urgency) {
+// storeLog stores a copy of n if it is a log with changes that is due or awaited. Writes continue during the
+// upload. After a failure, a later call tries again.
+func (l logUploader) storeLog(n *node, u urgency) error {
 	s := l.nodes.state(n)
-	if !s.Log || !s.unsaved() || l.isClosing(n) && u == whenDue {
-		return
+	if !s.Log || !s.unsaved() || s.Awaited == 0 && (l.isClosing(n) || !s.isDue(time.Now())) {
+		return nil
 	}
 	l.storing.Add(1)
 	defer l.storing.Add(-1)
@@ -139,7 +250,11 @@ func (l logUploader) storeLog(n *node, u urgency) {
 	}
 	if err != nil && !l.stopped() {
 		l.cfg.Logger.Warn("cannot store a log; retrying later", "key", s.key, "error", err)
+		if w := n.overdue.Load(); w != nil {
+			w.cause.Store(&err)
+		}
 	}
+	return err
 }
 
 // beginUpload returns a copy of a log that is due, with its state, and locks n.upload. Otherwise the
@@ -149,10 +264,13 @@ func (l logUploader) beginUpload(n *node, u urgency) (*staging.File, state, erro
 	defer n.content.Unlock()
 	n.awaitUpload()
 	s := l.nodes.state(n)
-	if !s.Log || !s.unsaved() || u == whenDue && time.Now().Before(n.nextUpload) {
+	if !s.Log || !s.unsaved() || (u == whenDue || s.Awaited == 0) && time.Now().Before(n.nextUpload) {
 		return nil, s, nil
 	}
-	n.nextUpload = time.Now().Add(time.Duration(s.Size/logBytesPerSecond) * time.Second)
+	n.nextUpload = time.Now().Add(time.Duration(s.Size/retryBytesPerSecond) * time.Second)
+	if s.Deferred || s.Awaited != 0 {
+		n.overdue.CompareAndSwap(nil, l.newWait(n, nil))
+	}
 	if err := (file{n, l.core}).rememberAttempt(); err != nil {
 		return nil, s, err
 	}
@@ -162,8 +280,12 @@ func (l logUploader) beginUpload(n *node, u urgency) (*staging.File, state, erro
 	}
 	if err := content.CopyFrom(l.ctx, n.staged); err != nil {
 		content.Close()
+		if s.Deferred || s.Awaited != 0 { // there may never be room for a copy
+			err = file{n, l.core}.commit(l.ctx)
+		}
 		return nil, s, err
 	}
+	content.IsLog = true
 	n.upload.Lock()
 	return content, s, nil
 }
@@ -196,5 +318,6 @@ func (n *node) awaitUpload() {
 // modifications.
 func (l logUploader) storeAllLogs(ctx context.Context) {
 	defer context.AfterFunc(ctx, l.cancel)()
-	l.forEachOpen(func(n *node) { l.storeLog(n, atOnce) })
+	l.requestSync()
+	l.forEachOpen(func(n *node) { _ = l.storeLog(n, atOnce) }) // a failure is logged
 }

@@ -84,7 +84,7 @@ func (r resolver) query(h *gofuse.InHeader, key string, known state) (*entry, co
 	if err != nil {
 		return nil, confirmation{}, err
 	}
-	if known.Failed && known.version == "" && e.Kind == 0 && isUnlinking(h) {
+	if known.Failed && known.version == "" && e.Kind == 0 && r.isUnlinking(h) {
 		return nil, confirmation{}, nil // a program removes its temporary file after an error
 	}
 	if known.ID == 0 && e.Kind == tree.File && r.cfg.Bucket.IsObjectStore() && r.siblings.noteFound(key) {
@@ -97,14 +97,14 @@ func (r resolver) query(h *gofuse.InHeader, key string, known state) (*entry, co
 // first half of an unlink. Deleting a tree then takes one round trip per file instead of two. The
 // entry serves once, so the kernel's retry after a conflict reaches the origin.
 func (r resolver) listedForUnlink(h *gofuse.InHeader, name string) (tree.Entry, bool) {
-	if !r.listings.isOpen(h.NodeId) || !isUnlinking(h) {
+	if !r.listings.isOpen(h.NodeId) || !r.isUnlinking(h) {
 		return tree.Entry{}, false
 	}
 	return r.listings.take(h.NodeId, name)
 }
 
-func isUnlinking(h *gofuse.InHeader) bool {
-	return process.Within(func() bool { return process.IsUnlinking(h.Pid) })
+func (r resolver) isUnlinking(h *gofuse.InHeader) bool {
+	return process.Inspect(r.inspections, func() bool { return process.IsUnlinking(h.Pid) })
 }
 
 // statWithTime is origin.restat, and also searches for the time of a directory. On S3, where that

@@ -29,14 +29,15 @@ type node struct {
 	checked   time.Time
 	confirmed confirmation // of a directory
 
-	content    sync.RWMutex  // shared for reads; guards the fields below
+	content    contentLock   // shared for reads; guards the fields below
 	staged     *staging.File // the current content, or nil if that is the stored object
-	writers    []*writer
-	failure    error     // of the first failed modification
-	nextUpload time.Time // the earliest periodic store of a log
+	writers    []*writer     // changes also require table.mu
+	storeErr   error         // why the close of a killed writer was waiting
+	failure    error         // of the first failed modification
+	nextUpload time.Time     // the earliest repetition of a failed periodic store
 
 	upload sync.Mutex // held during the periodic store of a log; acquired under content
-	// overdue is a failed close that has left its lines of a log to the next store, or nil.
+	// overdue is the store of a log that a close or sync has left to the timer, or nil.
 	overdue atomic.Pointer[wait]
 
 	unlinks    atomic.Int32                       // that wait for content
@@ -46,6 +47,39 @@ type node struct {
 	readers  map[objstore.Info]Reader // by source
 	source   objstore.Info            // the one that was opened last
 	handles  map[uint64]bool          // rebuilt from requests after a restart
+}
+
+// A contentLock is a read-write lock whose holder can admit readers without admitting another writer.
+type contentLock struct {
+	writer  sync.Mutex
+	readers sync.RWMutex
+}
+
+func (l *contentLock) RLock()   { l.readers.RLock() }
+func (l *contentLock) RUnlock() { l.readers.RUnlock() }
+
+func (l *contentLock) Lock() {
+	l.writer.Lock()
+	l.readers.Lock()
+}
+
+func (l *contentLock) TryLock() bool {
+	locked := l.writer.TryLock()
+	if locked && !l.readers.TryLock() {
+		l.writer.Unlock()
+		return false
+	}
+	return locked
+}
+
+func (l *contentLock) Unlock() {
+	l.readers.Unlock()
+	l.writer.Unlock()
+}
+
+func (l *contentLock) admitReaders() (exclude func()) {
+	l.readers.Unlock()
+	return l.readers.Lock
 }
 
 func (n *node) closeReader() {
@@ -82,10 +116,10 @@ func (f file) addHandle(handle uint64) {
 
 // closeIfUnused frees the content of a file that has no handles.
 func (f file) closeIfUnused() {
-	if len(f.handles) > 0 || len(f.writers) > 0 {
+	s := f.current()
+	if len(f.handles) > 0 || len(f.writers) > 0 || s.awaitsTimer() {
 		return
 	}
-	s := f.current()
 	if s.unsaved() {
 		_ = f.discard(errKilled)
 		if f.current().unsaved() { // the file system is stopping
@@ -234,7 +268,10 @@ func (f file) truncate(w *writer, size uint64) error {
 		f.setAllStakes(noStake)
 		f.update(func(s *state) { s.Log = false })
 	}
-	f.update(func(s *state) { s.NewText = s.NewText && s.isInUnstoredPart(int64(size)) })
+	f.update(func(s *state) {
+		s.NewText = s.NewText && s.isInUnstoredPart(int64(size))
+		s.Appended = false
+	})
 	for _, other := range f.writers {
 		if other == w || w == nil { // without a handle, the caller leaves the store to the writers
 			f.setStake(other, max(other.Stake, truncator))
@@ -256,30 +293,6 @@ func (f file) discard(cause error) error {
 	}
 	f.invalidate()
 	return cause
-}
-
-// discardIfDirty is discard for a file with changes, and otherwise returns nil.
-func (f file) discardIfDirty(cause error) error {
-	if !f.current().Dirty {
-		return nil
-	}
-	return f.discard(cause)
-}
-
-// recordLoss reports that the changes to the file will not be stored under its name.
-func (f file) recordLoss(cause error) {
-	s := f.current()
-	if s.Attached {
-		f.fs.nodes.lost.Add(s.key, s.Writer)
-	}
-	f.fs.cfg.Backend.Stats().Discarded.Add(1)
-	f.fs.cfg.Logger.Warn("discarded the changes to a file", "key", s.key, "cause", cause)
-	switch {
-	case errors.Is(cause, objstore.ErrChanged):
-		f.rescue("conflict")
-	case errors.Is(cause, errKilled), errors.Is(cause, errMountEnded):
-		f.rescue("killed")
-	}
 }
 
 // invalidate makes the node permanently unusable.

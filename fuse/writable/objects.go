@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
@@ -22,6 +23,10 @@ func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objsto
 		s.Attached = true
 		s.Dirty = s.Changes != changes
 		s.Storing = false
+		s.StoredAt = time.Now().UnixNano()
+		if s.Awaited <= changes {
+			s.Awaited = 0
+		}
 	})
 	n.overdue.Store(nil)
 	o.nodes.lost.Remove(info.Key)

@@ -49,7 +49,8 @@ func (r renamer) renameDir(ctx context.Context, in *gofuse.RenameIn, dir *node, 
 	defer r.lockAll(below...)()
 	for _, n := range below {
 		// The program has closed this file, so the new name would publish a checkpoint without it.
-		if slices.ContainsFunc(n.writers, func(w *writer) bool { return w.Role == departed && w.Stake == author }) {
+		hasLeft := func(w *writer) bool { return w.Role == departed && w.Stake == author }
+		if slices.ContainsFunc(n.writers, hasLeft) || r.nodes.state(n).awaitsTimer() {
 			if err := (file{n, r.core}).commit(r.ctx); err != nil {
 				return err
 			}

@@ -8,10 +8,8 @@ import (
 	"math/rand/v2"
 	"net/url"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -39,7 +37,7 @@ const (
 
 // rescue takes the staging file of changes that are being discarded, and makes one attempt to put it in
 // UnsavedDir. Of a log that is too large, it keeps the end. reason becomes the extension.
-func (f file) rescue(reason string) {
+func (f file) rescue(lost *loss, reason string) {
 	s := f.current()
 	staged := f.staged
 	if staged == nil || !s.unsaved() || s.Size == 0 || s.Size > maxRescuedBytes && !s.Log {
@@ -47,12 +45,14 @@ func (f file) rescue(reason string) {
 	}
 	f.staged = nil
 	c := f.fs
-	path := url.PathEscape(strings.TrimPrefix(s.key, c.cfg.Prefix))
+	path := url.PathEscape(lost.path)
 	key := fmt.Sprintf("%s%s/%s-%s.%s", c.cfg.Prefix, UnsavedDir, time.Now().UTC().Format("20060102T150405.000000000Z"),
 		path[max(0, len(path)-maxRescuedPathBytes):], reason)
+	lost.setAside.Store(true)
 	c.goStore(func() {
 		defer staged.Close()
 		if err := c.putUnsaved(staged, key); err != nil {
+			lost.setAside.Store(false)
 			c.cfg.Logger.Warn("cannot keep a copy of a discarded file", "key", s.key, "error", err)
 			return
 		}
@@ -65,10 +65,8 @@ func (c *core) putUnsaved(staged *staging.File, key string) error {
 	size := min(staged.Size(), maxRescuedBytes)
 	queued := c.rescueBytes.Add(size)
 	defer c.rescueBytes.Add(-size)
-	// A Pod's volume is unmounted right after its processes are killed, so this outlasts c.ctx briefly.
-	ctx, cancel := context.WithTimeout(context.Background(), rescueTimeout+maxStoreTime(queued))
+	ctx, cancel := context.WithTimeout(c.rescueCtx, rescueTimeout+maxStoreTime(queued))
 	defer cancel()
-	defer context.AfterFunc(c.ctx, func() { time.AfterFunc(kernel.ExitGrace, cancel) })()
 	if err := c.rescues.Acquire(ctx, 1); err != nil {
 		return err
 	}
@@ -80,9 +78,11 @@ func (c *core) putUnsaved(staged *staging.File, key string) error {
 	}
 	dir := c.cfg.Prefix + UnsavedDir + "/"
 	if files, ok := w.(privateDirMaker); ok {
-		if err := files.MakePrivateDir(dir); err != nil {
+		private, err := files.MakePrivateDir(dir)
+		if err != nil {
 			return err
 		}
+		w = private
 	}
 	// Trimming first keeps the bounds if the origin refuses deletions.
 	if err := c.origin.trim(ctx, w, dir, maxUnsavedFiles-1, maxUnsavedBytes-size); err != nil {
@@ -96,7 +96,9 @@ func (c *core) putUnsaved(staged *staging.File, key string) error {
 }
 
 // A privateDirMaker writes to a file system, where a rescued file may come from a private directory.
-type privateDirMaker interface{ MakePrivateDir(dir string) error }
+type privateDirMaker interface {
+	MakePrivateDir(dir string) (objstore.Writer, error)
+}
 
 // trim deletes the files with the lowest names in dir until the others are within the bounds. If that
 // takes more than maxTrimmed deletions, it makes a random selection of them and fails.

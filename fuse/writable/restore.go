@@ -103,6 +103,7 @@ func (t *table) inherit(s *state) {
 		s.Mode = old.Mode
 		s.Creator = old.Creator
 		s.ModTime = old.ModTime
+		s.StoredAt = old.StoredAt
 	}
 }
 

@@ -3,6 +3,7 @@ package writable
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 )
 
 // writerOffset is the position of a writerState in its slot. It follows an empty record, so daemons
@@ -29,8 +30,8 @@ func (t *table) saveWriter(w *writer) error {
 	return err
 }
 
-// insertWriter saves w in a new slot.
-func (t *table) insertWriter(w *writer) error {
+// insertWriter adds w to n and saves it in a new slot.
+func (t *table) insertWriter(n *node, w *writer) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	w.slot = t.allocate()
@@ -38,6 +39,7 @@ func (t *table) insertWriter(w *writer) error {
 		t.free = append(t.free, w.slot)
 		return err
 	}
+	n.writers = append(n.writers, w)
 	t.cfg.Memory.Force(slotBytes) // counts against later opens, because a write must not fail
 	return nil
 }
@@ -46,12 +48,20 @@ func (t *table) updateWriter(w *writer) {
 	_ = t.saveWriter(w) // overwriting shared memory cannot fail
 }
 
-func (t *table) deleteWriter(w *writer) {
+func (t *table) deleteWriter(n *node, w *writer) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	n.writers = slices.DeleteFunc(n.writers, func(other *writer) bool { return other == w })
 	_ = t.save(w.slot, state{}) // likewise
 	t.free = append(t.free, w.slot)
 	t.cfg.Memory.Release(slotBytes)
+}
+
+// isWrittenBy reports whether a process is a writer of n. It does not need n.content.
+func (t *table) isWrittenBy(n *node, process uint32) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.ContainsFunc(n.writers, func(w *writer) bool { return w.Process == process })
 }
 
 // attachWriters gives loaded writers to their nodes.
@@ -60,7 +70,7 @@ func (t *table) attachWriters(writers []*writer) {
 		t.cfg.Memory.Force(slotBytes)
 		n := t.byID[w.Node]
 		if n == nil {
-			t.deleteWriter(w)
+			t.deleteWriter(new(node), w)
 			continue
 		}
 		n.writers = append(n.writers, w)
@@ -78,6 +88,9 @@ func (f *FS) resume() {
 			f.unfinished = append(f.unfinished, func() { f.finishClose(n, w, errRestarted) })
 		}
 		s := file.current()
+		if s.Deferred {
+			f.chargeDeferred()
+		}
 		if s.Failed && s.Attached {
 			f.nodes.lost.Add(s.key, s.Writer)
 		}

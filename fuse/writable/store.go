@@ -75,6 +75,8 @@ func (f file) sync(ctx context.Context, thread uint32) error {
 // be repeated until setStored is called, and requires core.paths.
 func (f file) putStaged(ctx context.Context, target objstore.Info) (objstore.Info, error) {
 	f.update(func(s *state) { s.Storing = true })
+	f.staged.IsLog = f.current().Log
+	defer f.content.admitReaders()()
 	return f.fs.objects.put(ctx, f.staged, target, f.current().Attempt)
 }
 
@@ -82,6 +84,7 @@ func (f file) putStaged(ctx context.Context, target objstore.Info) (objstore.Inf
 func (f file) setStored(info, replaced objstore.Info) {
 	f.closeReader()
 	f.fs.objects.recordStore(f.node, f.current().Changes, info, replaced)
+	f.storeErr = nil
 	f.setAllStakes(noStake)
 }
 

@@ -51,7 +51,12 @@ type attrs struct {
 // know it leave zeros there, so they can exchange a mount with this one. New fields go first, which
 // keeps the offsets of the others.
 type extension struct {
-	NewText bool // the writers have written only text, and have replaced no stored byte
+	Losses   uint64 // of the root: the failed saves that no sync has reported
+	StoredAt int64  // when this mount last stored the file, in Unix nanoseconds
+	Awaited  uint64 // the Changes for which a sync waits, or 0
+	Deferred bool   // a close has left changes to the timer, which holds one of the Lookups
+	Appended bool   // all changes that are not stored were made with O_APPEND
+	NewText  bool   // the writers have written only text, and have replaced no stored byte
 
 	Staging staging.ID // the file with the current content, if any
 	Changes uint64     // counts writes and truncations
@@ -189,7 +194,7 @@ func (t *table) index(n *node) {
 	if n.state.Attached {
 		t.byKey[n.state.key] = n
 	}
-	if n.state.Writing || n.state.unsaved() && n.state.Attached {
+	if n.state.Writing || n.state.Deferred || n.state.unsaved() {
 		t.writing[n] = true
 	} else {
 		delete(t.writing, n)
@@ -384,7 +389,7 @@ func (t *table) find(key string) *node {
 	return t.byKey[key]
 }
 
-// beingWritten returns the files that have writers, or visible changes that are not stored.
+// beingWritten returns the files that have writers, changes that are not stored or a deferred close.
 func (t *table) beingWritten() []*node {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -112,7 +112,7 @@ func (c *core) isClosing(n *node) bool {
 	return false
 }
 
-// Waiting describes the closes that wait, and those of shared logs that are overdue. It does not block.
+// Waiting describes the closes that wait, and the logs that the timer fails to store. It does not block.
 func (c *core) Waiting() (all Waiting) {
 	var waits []*wait
 	for w := range c.waits.Range {

@@ -11,6 +11,7 @@ import (
 	"context"
 	"io/fs"
 	"log/slog"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,6 +22,8 @@ import (
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
+	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
@@ -30,6 +33,8 @@ const (
 	// maxKeyBytes and maxFileBytes are the limits of S3.
 	maxKeyBytes  = 1024
 	maxFileBytes = 5 << 40
+	// coresPerInspection lets the processes of a mount spend about 3 % of a large node on reads of /proc.
+	coresPerInspection = 8
 	// abandonedAge is the age at which an unfinished upload is presumed to have no writer.
 	abandonedAge = 24 * time.Hour
 )
@@ -94,8 +99,9 @@ type Config struct {
 	// store of key. It ignores errors before the given time, and does not block.
 	Retrying func(key string, since time.Time) error
 
-	// WithCaller and Abandoned are the methods of kernel.Conn.
+	// WithCaller, Fate and Abandoned are the methods of kernel.Conn.
 	WithCaller func(context.Context, *gofuse.InHeader) (context.Context, context.CancelFunc)
+	Fate       func(*gofuse.InHeader) process.Fate
 	Abandoned  func() int
 
 	Owner             gofuse.Owner
@@ -134,7 +140,8 @@ type FS struct {
 // cfg.State. It fails if the saved node table is unreadable or damaged, or the root cannot be added
 // to it.
 func New(cfg Config) (*FS, error) {
-	c := &core{cfg: cfg, rescues: semaphore.NewWeighted(parallelRescues)}
+	c := &core{cfg: cfg, rescues: semaphore.NewWeighted(parallelRescues), syncs: make(chan struct{}, 1)}
+	c.inspections = make(process.Limiter, max(2, runtime.GOMAXPROCS(0)/coresPerInspection))
 	c.ending, _ = lru.New[uint32, time.Time](maxEnding) // the size is positive
 	var err error
 	c.nodes, err = loadTable(&c.cfg)
@@ -142,6 +149,7 @@ func New(cfg Config) (*FS, error) {
 		return nil, err
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
+	c.rescueCtx, c.cancelRescues = context.WithCancel(context.Background())
 	c.origin = origin{&c.cfg}
 	c.objects = objectWriter{c}
 	open := &listings{memory: cfg.Memory}
@@ -188,6 +196,7 @@ func (f *FS) Run(ctx context.Context) {
 // Close closes all files, and leaves them and Config.State to the next process. No request may be running.
 func (f *FS) Close() {
 	f.cancel()
+	defer time.AfterFunc(kernel.ExitGrace, f.cancelRescues).Stop()
 	f.background.Wait()
 	f.awaitCache()
 	f.cfg.Memory.Set(0)

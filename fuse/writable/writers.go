@@ -6,11 +6,15 @@ import (
 	"fmt"
 	"slices"
 	"syscall"
+	"time"
 
 	"github.com/shardwell/shardwell/fuse/process"
 )
 
-var errKilled = errors.New("the writing process was killed")
+var (
+	errKilled      = errors.New("the writing process was killed")
+	errUnknownFate = errors.New("cannot inspect the closing process")
+)
 
 // A role is the way in which a process got a write handle.
 type role uint8
@@ -81,13 +85,13 @@ func (f file) join(handle uint64, thread uint32, r role) (*writer, error) {
 		return w, nil
 	}
 	id, err := process.ID(thread)
-	if err := errors.Join(err, process.CheckAccess(thread)); err != nil {
-		f.fs.cfg.Logger.Error("refusing a writer that the node cannot inspect: "+
-			"run the node in the host's PID namespace with CAP_SYS_PTRACE", "error", err)
-		return nil, syscall.EOPNOTSUPP
-	}
-	w = f.findWriter(func(w *writer) bool { return w.Handle == handle && w.Process == id })
+	w = f.findWriter(func(w *writer) bool { return err == nil && w.Handle == handle && w.Process == id })
 	if w == nil {
+		if err := errors.Join(err, process.CheckAccess(thread)); err != nil {
+			f.fs.cfg.Logger.Error("refusing a writer that the node cannot inspect: "+
+				"run the node in the host's PID namespace with CAP_SYS_PTRACE", "error", err)
+			return nil, syscall.EOPNOTSUPP
+		}
 		w, err = f.addWriter(writerState{Node: f.current().ID, Handle: handle, Process: id, Role: r}, thread)
 		if err != nil {
 			return nil, err
@@ -107,24 +111,22 @@ func (f file) addWriter(saved writerState, thread uint32) (*writer, error) {
 		saved.Surplus = int32(max(0, len(held)-len(others)))
 	}
 	w := &writer{writerState: saved}
-	if err := f.fs.nodes.insertWriter(w); err != nil {
+	if err := f.fs.nodes.insertWriter(f.node, w); err != nil {
 		return nil, err
 	}
-	if len(f.writers) == 0 {
+	if len(f.writers) == 1 {
 		f.update(func(s *state) {
 			s.Writing = true
+			s.Log = s.awaitsTimer()
 			s.Writer = saved.Process
 		})
 	}
-	f.writers = append(f.writers, w)
 	return w, nil
 }
 
 func (f file) removeWriter(w *writer) {
-	i := slices.Index(f.writers, w)
-	if i >= 0 {
-		f.writers = slices.Delete(f.writers, i, i+1)
-		f.fs.nodes.deleteWriter(w)
+	if slices.Contains(f.writers, w) {
+		f.fs.nodes.deleteWriter(f.node, w)
 	}
 }
 
@@ -142,32 +144,21 @@ func (f file) setAllStakes(s stake) {
 	}
 }
 
-// flush handles the close of one descriptor, and returns the writers for which it is the last. It requires
-// core.paths.
-func (f file) flush(handle uint64, thread uint32) ([]*writer, error) {
+// flush handles the close of one descriptor by a thread of the process id, and returns the writers for which it
+// is the last. After errUnknownFate, nothing has changed. It requires core.paths.
+func (f file) flush(handle uint64, id, thread uint32) ([]*writer, error) {
 	if f.current().Failed {
 		return nil, errDiscarded
 	}
-	if thread == 0 || len(f.writers) == 0 {
-		return nil, nil
-	}
-	id, err := process.ID(thread)
-	if process.Gone(err) { // killed, and no longer waiting
-		return nil, f.removeKilled(dead(f.writers))
-	}
-	if err != nil {
-		return nil, f.discardIfDirty(err)
-	}
 	own := f.writersWhere(func(w *writer) bool { return w.Process == id })
-	if len(own) == 0 {
-		return nil, nil // a child that only inherited the descriptor
-	}
-	held, err := f.descriptors(thread)
-	if errors.Is(err, errKilled) || process.Gone(err) {
+	// In this order, a kill between the two calls is not mistaken for a close.
+	held, _ := f.descriptors(thread) // if they are unknown, the close counts as the last
+	switch f.fs.inspections.Fate(thread) {
+	case process.Unknown:
+		return nil, errUnknownFate
+	case process.Killed, process.Vanished:
 		return nil, f.removeKilled(own)
-	}
-	if err != nil {
-		return nil, f.discardIfDirty(err)
+	case process.Running, process.Exiting:
 	}
 	if onlyStandardStreams(held) {
 		f.update(func(s *state) { s.Redirected = true })
@@ -181,7 +172,7 @@ func (f file) flush(handle uint64, thread uint32) ([]*writer, error) {
 // storeFor stores the file if the last close of w calls for that. It requires core.paths.
 func (f file) storeFor(ctx context.Context, w *writer) error {
 	sameHandle := func(other *writer) bool { return other.Handle == w.Handle && other != w }
-	killed := dead(f.writersWhere(sameHandle)) // their own closes may not have arrived yet
+	killed := f.dead(f.writersWhere(sameHandle)) // their own closes may not have arrived yet
 	f.keepNewText(killed)
 	f.dropWriters(killed)
 	parent := f.findWriter(func(other *writer) bool { return sameHandle(other) && other.Role == opener })
@@ -191,6 +182,8 @@ func (f file) storeFor(ctx context.Context, w *writer) error {
 		f.setStake(parent, max(parent.Stake, w.Stake))
 	case w.SyncFailed && !s.Log && s.unsaved():
 		return errSyncFailed
+	case s.isBetweenStores(time.Now()) && (s.Deferred || f.fs.deferredLogs.Load() < maxDeferredLogs):
+		f.deferStore(nil)
 	case s.Log || f.wasChangedThrough(w.Handle):
 		return f.commit(ctx)
 	case w.Stake == bystander && s.unsaved() && len(f.writers) == 1:
@@ -217,12 +210,11 @@ func (f file) removeKilled(killed []*writer) error {
 	if err != nil && f.fs.stopped() {
 		return err
 	}
-	if err != nil && len(killed) == len(f.writers) { // no periodic store will follow
-		f.closeInBackground(killed[0], err)
-		killed = killed[1:]
+	if err != nil {
+		f.deferStore(err)
 	}
 	f.dropWriters(killed)
-	return f.conclude(err)
+	return f.conclude(nil)
 }
 
 // dropWriters removes killed writers. Their data stays in the staging file, as on a local disk, but
@@ -243,7 +235,7 @@ func (f file) dropWriters(killed []*writer) {
 // because the process duplicated the descriptor of another handle. It requires core.paths.
 func (f file) releaseWriters(handle uint64) error {
 	ofHandle := func(w *writer) bool { return w.Handle == handle }
-	err := f.removeKilled(dead(f.writersWhere(ofHandle)))
+	err := f.removeKilled(f.dead(f.writersWhere(ofHandle)))
 	for _, w := range f.writersWhere(ofHandle) {
 		f.closeInBackground(w, nil)
 	}
@@ -256,18 +248,21 @@ func (f file) conclude(cause error) error {
 	if len(f.writers) > 0 {
 		return cause
 	}
-	f.awaitUpload()
+	isDeferred := cause == nil && f.current().awaitsTimer()
+	if !isDeferred {
+		f.awaitUpload()
+	}
 	if cause != nil {
 		_ = f.discard(cause)
 	}
 	f.update(func(s *state) {
 		s.Writing = false
-		s.Log = false
+		s.Log = isDeferred
 		s.NewText = false
 		s.Redirected = false
-		// The remaining changes are those of killed writers. The name reverts to the stored object,
+		// Any other remaining changes are those of killed writers. The name reverts to the stored object,
 		// but a child that has inherited a descriptor can still complete the file.
-		s.Attached = s.Attached && !s.unsaved()
+		s.Attached = s.Attached && (isDeferred || !s.unsaved())
 	})
 	s := f.current()
 	if !s.Dirty && !s.Unlinked {
@@ -276,7 +271,7 @@ func (f file) conclude(cause error) error {
 	return cause
 }
 
-// descriptors returns a thread's writable descriptors of the file, or errKilled.
+// descriptors returns a thread's writable descriptors of the file.
 func (f file) descriptors(thread uint32) ([]int, error) {
 	type result struct {
 		held []int
@@ -284,8 +279,8 @@ func (f file) descriptors(thread uint32) ([]int, error) {
 	}
 	device := f.fs.cfg.Device()
 	inode := f.current().ID
-	r := process.Within(func() *result {
-		held, err := inspect(thread, device, inode)
+	r := process.Inspect(f.fs.inspections, func() *result {
+		held, err := process.WriteDescriptors(thread, device, inode)
 		return &result{held, err}
 	})
 	if r == nil {
@@ -297,36 +292,13 @@ func (f file) descriptors(thread uint32) ([]int, error) {
 	return r.held, nil
 }
 
-func inspect(thread uint32, device string, inode uint64) ([]int, error) {
-	// In this order, a kill between the two calls is not mistaken for a close.
-	held, listErr := process.WriteDescriptors(thread, device, inode)
-	switch exiting, killed, err := process.Exit(thread); {
-	case killed:
-		return nil, errKilled
-	case exiting || err != nil:
-		return nil, err
-	}
-	return held, listErr
-}
-
-// dead returns the writers that were killed or have vanished without a close.
-func dead(writers []*writer) []*writer {
-	if len(writers) == 0 {
-		return nil
-	}
-	ids := make(map[*writer]uint32) // the inspection may outlast the caller's lock
-	for _, w := range writers {
-		if w.Role != departed {
-			ids[w] = w.Process
+// dead returns the writers that are known to have been killed, or to have vanished without a close.
+func (f file) dead(writers []*writer) []*writer {
+	return slices.DeleteFunc(slices.Clone(writers), func(w *writer) bool {
+		if w.Role == departed {
+			return true
 		}
-	}
-	return process.Within(func() (found []*writer) {
-		for w, id := range ids {
-			_, killed, err := process.Exit(id)
-			if killed || process.Gone(err) {
-				found = append(found, w)
-			}
-		}
-		return found
+		fate := f.fs.inspections.Fate(w.Process)
+		return fate != process.Killed && fate != process.Vanished
 	})
 }

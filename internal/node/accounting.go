@@ -33,6 +33,7 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 	c.DiskFailed = len(n.disks.Faulty()) > 0 ||
 		slices.ContainsFunc(n.disks.Dirs(), func(d *disk.Dir) bool { return d.State() != disk.Normal })
 	c.LastWarmUp = time.Unix(n.pull.Stats().LastFetch.Load(), 0)
+	c.FailedSaves = m.Session.FailedSaves()
 	c.PeerDurability = m.Epoch != ""
 	c.ExceedsCache = func() bool {
 		_, bytes := m.Session.Listed()

@@ -338,7 +338,7 @@ func (n *Node) buildMounts(keeper *mount.Keeper) error {
 		Area:      n.staging,
 		Origins:   n.origins,
 		Metadata:  n.metadata,
-		Cache:     n.seeder,
+		Cache:     n.seeder.InBackground(),
 		Writeback: n.writeback,
 		Archives:  n.archives,
 		Logger:    n.log,

@@ -42,7 +42,7 @@ type controlPlane struct {
 func (n *Node) runControlPlane(ctx context.Context) {
 	var group sync.WaitGroup
 	for _, run := range []func(context.Context){
-		n.policy.Registry.Run, n.usage.Run, n.invalidator.Run, n.rateLimits.Run, n.rebalancer.Run,
+		n.policy.Registry.Run, n.usage.Run, n.invalidator.Run, n.rateLimits.Run, n.rebalancer.Run, n.seeder.Run,
 	} {
 		group.Go(func() { run(ctx) })
 	}

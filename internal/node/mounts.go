@@ -146,11 +146,14 @@ func (n *Node) backlogsAndWaits() []*report.Backlog {
 }
 
 // Waits implements [control.Node].
-func (n *Node) Waits(context.Context) (map[string]string, error) {
-	waits := make(map[string]string)
+func (n *Node) Waits(context.Context) (*controlpb.WaitsReply, error) {
+	waits := &controlpb.WaitsReply{ByDir: make(map[string]string), FailedSaves: make(map[string]string)}
 	for _, m := range n.mounts.All() {
+		if failed := m.Session.FailedSaves(); failed != "" {
+			waits.FailedSaves[m.Dir] = failed
+		}
 		if w := m.Session.Waiting(); w.Files > 0 {
-			waits[m.Dir] = strings.ToValidUTF8(w.String(), "?")
+			waits.ByDir[m.Dir] = strings.ToValidUTF8(w.String(), "?")
 		}
 	}
 	return waits, nil

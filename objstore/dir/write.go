@@ -31,9 +31,10 @@ type Writer struct {
 	Budget *budget.Budget // may be set before the first call
 	Pace   objstore.Pace  // likewise; limits the rate of content
 
-	store  *Store
-	stats  *objstore.WriteStats
-	tenant *tenant // see ForTenant
+	store   *Store
+	stats   *objstore.WriteStats
+	tenant  *tenant // see ForTenant
+	private bool    // see MakePrivateDir
 }
 
 // Writer returns a writer for the files of s.
@@ -48,7 +49,7 @@ type location struct {
 // at calls f with the location of key if w may modify it, and then syncs the parent directory.
 func (w *Writer) at(key string, f func(location) error) error {
 	return w.locate(key, func(l location) error {
-		if err := w.tenant.checkModify(l); err != nil {
+		if err := cmp.Or(w.tenant.checkModify(l), w.checkPrivate(l.dir)); err != nil {
 			return err
 		}
 		if err := f(l); err != nil {
@@ -292,7 +293,36 @@ func (w *Writer) Delete(_ context.Context, key, version string) error {
 func (w *Writer) MakeDir(_ context.Context, dir string) error { return w.makeDir(dir, 0o777) }
 
 // MakePrivateDir is like MakeDir, with the same errors, for a directory that only its owner may use.
-func (w *Writer) MakePrivateDir(dir string) error { return w.makeDir(dir, 0o700) }
+// It returns the writer for that directory. Each of its changes fails with [objstore.ErrPermission] if another
+// user has made the directory or may use it.
+func (w *Writer) MakePrivateDir(dir string) (objstore.Writer, error) {
+	private := *w
+	private.private = true
+	return &private, w.makeDir(dir, 0o700)
+}
+
+func (w *Writer) checkPrivate(dir int) error {
+	if !w.private {
+		return nil
+	}
+	probe := location{dir, objstore.TempPrefix + rand.Text()} // a file server may map the user of this process
+	f, err := probe.open(unix.O_WRONLY | unix.O_CREAT | unix.O_EXCL)
+	if err != nil {
+		return err
+	}
+	defer probe.remove()
+	defer f.Close()
+	var own, st unix.Stat_t
+	fd := int(f.Fd())
+	if err := errors.Join(w.tenant.adopt(fd, dir), unix.Fstat(fd, &own), unix.Fstat(dir, &st)); err != nil {
+		return err
+	}
+	if st.Uid != own.Uid && st.Uid != 0 || st.Mode&0o077 != 0 {
+		return fmt.Errorf("%w: the directory must have owner %d and mode 0700: remove it",
+			objstore.ErrPermission, own.Uid)
+	}
+	return nil
+}
 
 func (w *Writer) makeDir(dir string, mode uint32) error {
 	return w.at(dir, func(l location) error {

@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
@@ -29,13 +30,16 @@ type Observer interface {
 	Close(detached bool)
 }
 
-// A File is a staging file. Only ReadAt may be called concurrently with other methods, and not
-// with the first change or Keep that follows a Keep or a [Content.Link].
+// A File is a staging file. Only ReadAt may be called concurrently with other methods.
 type File struct {
 	Observer Observer // may be nil
 	// LazyChecksums is for a file whose checksums are rarely needed. They are then computed by reading
 	// the file, and not by each write.
 	LazyChecksums bool
+	// IsLog says that a longer version will probably follow, so other nodes should not cache this one.
+	IsLog bool
+
+	replacing sync.RWMutex // excludes ReadAt while a copy replaces file
 
 	area   *Area
 	disk   Disk
@@ -120,6 +124,8 @@ func (f *File) replaceWithCopy(ctx context.Context, size, n int64, mode copyMode
 		_ = clone.Close() // it is empty
 		return err
 	}
+	f.replacing.Lock()
+	defer f.replacing.Unlock()
 	old := f.file
 	defer f.space.release()
 	defer old.Close()
@@ -148,7 +154,11 @@ func (f *File) reserve(ctx context.Context, s *space, size, n int64) error {
 }
 
 // ReadAt implements [io.ReaderAt] for ranges within the size.
-func (f *File) ReadAt(p []byte, off int64) (int, error) { return f.file.ReadAt(p, off) }
+func (f *File) ReadAt(p []byte, off int64) (int, error) {
+	f.replacing.RLock()
+	defer f.replacing.RUnlock()
+	return f.file.ReadAt(p, off)
+}
 
 // Write writes p at off. Without space, it waits for running uploads before it returns ENOSPC or
 // EDQUOT. After an error the content is undefined.

@@ -132,9 +132,9 @@ func (c *Client) Usage(ctx context.Context, dir string) (*controlpb.UsageReply, 
 }
 
 // Waits calls [Node.Waits]. See [Client] for the errors.
-func (c *Client) Waits(ctx context.Context) (map[string]string, error) {
+func (c *Client) Waits(ctx context.Context) (*controlpb.WaitsReply, error) {
 	reply, err := c.rpc.Waits(ctx, &controlpb.WaitsRequest{})
-	return reply.GetByDir(), fromWire(err)
+	return reply, fromWire(err)
 }
 
 // Status calls [Node.Status].

@@ -29,8 +29,8 @@ type Node interface {
 	Release(ctx context.Context, dir string) error
 	// Usage returns the size of the dataset mounted on dir.
 	Usage(ctx context.Context, dir string) (*controlpb.UsageReply, error)
-	// Waits describes the closes that wait because a store has failed, by mount point.
-	Waits(ctx context.Context) (map[string]string, error)
+	// Waits describes the closes that wait because a store has failed, and the failed saves, by mount point.
+	Waits(ctx context.Context) (*controlpb.WaitsReply, error)
 	// Status describes the node and its view of the cluster.
 	Status(ctx context.Context) (*report.Status, error)
 	// Refresh invalidates the metadata under uri on all nodes. For S3 it covers the endpoints that

@@ -53,8 +53,8 @@ func (f *fakeNode) Release(context.Context, string) error  { return f.err }
 func (f *fakeNode) Usage(context.Context, string) (*controlpb.UsageReply, error) {
 	return &controlpb.UsageReply{Objects: 3, Bytes: 5, LocalBytes: 4}, f.err
 }
-func (f *fakeNode) Waits(context.Context) (map[string]string, error) { return nil, f.err }
-func (f *fakeNode) Status(context.Context) (*report.Status, error)   { return f.status, f.err }
+func (f *fakeNode) Waits(context.Context) (*controlpb.WaitsReply, error) { return nil, f.err }
+func (f *fakeNode) Status(context.Context) (*report.Status, error)       { return f.status, f.err }
 func (f *fakeNode) Refresh(context.Context, string, string) (objects.RefreshResult, error) {
 	return objects.RefreshResult{Invalidated: 42, Deferred: []string{"n1"}}, f.err
 }

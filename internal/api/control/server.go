@@ -162,7 +162,7 @@ func (h *handlers) Waits(ctx context.Context, _ *controlpb.WaitsRequest) (*contr
 		return nil, err
 	}
 	waits, err := h.server.node.Waits(ctx)
-	return &controlpb.WaitsReply{ByDir: waits}, toWire(err)
+	return waits, toWire(err)
 }
 
 func (h *handlers) Status(ctx context.Context, _ *controlpb.StatusRequest) (*controlpb.StatusReply, error) {

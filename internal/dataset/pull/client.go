@@ -69,7 +69,7 @@ func (s *Service) usable(member string, op Operation) bool {
 	if m == nil || !dataset.Alive(m) {
 		return false
 	}
-	if op == Seed { // a write would wait for a slow member; other work can afford to
+	if op == Seed { // later seeds would wait for a slow member; other work can afford to
 		return s.cfg.Health.Preferred(member, health.Receiver)
 	}
 	return s.cfg.Health.Available(member)

@@ -184,7 +184,7 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 	before := f.fetched.Load()
 	err := f.store(ctx, obj, index)
 	deadline := time.Now().Add(spaceTimeout)
-	mayWait := f.Op != Seed // a write is waiting
+	mayWait := f.Op != Seed // later seeds are waiting
 	for n := 0; mayWait && errors.Is(err, cache.ErrNoSpace) && time.Now().Before(deadline); n++ {
 		if err := backoff.Sleep(ctx, backoff.Exponential(spacePollInterval, spaceTimeout, n)); err != nil {
 			return err

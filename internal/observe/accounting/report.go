@@ -36,6 +36,7 @@ type Conditions struct {
 	DiskFailed      bool           // a cache directory of the node is not in its normal state
 	Upload          *report.Upload // may be nil
 	LastWarmUp      time.Time      // when the node last fetched data for any warm-up
+	FailedSaves     string         // the latest files that were not stored, or ""
 	PeerDurability  bool
 	// ExceedsCache, if set, reports whether the mount's known files are larger than the cluster may cache for it.
 	// It is a function because its cost grows with the cluster.
@@ -51,6 +52,9 @@ func (c Conditions) problems(recentErrors int64) (problems []string) {
 	}
 	if c.Upload.GetError() != "" {
 		problems = append(problems, "the upload is stuck: "+c.Upload.Error)
+	}
+	if c.FailedSaves != "" {
+		problems = append(problems, "not saved: "+c.FailedSaves)
 	}
 	if c.DiskFailed {
 		problems = append(problems, "a cache disk of this node is not working normally")

@@ -1210,6 +1210,7 @@ type Mount struct {
 	CachePolicy   string                 `protobuf:"bytes,5,opt,name=cache_policy,json=cachePolicy,proto3" json:"cache_policy,omitempty"`
 	QuotaBytes    int64                  `protobuf:"varint,6,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
 	Prefetch      string                 `protobuf:"bytes,7,opt,name=prefetch,proto3" json:"prefetch,omitempty"`
+	FailedSaves   string                 `protobuf:"bytes,8,opt,name=failed_saves,json=failedSaves,proto3" json:"failed_saves,omitempty"` // the latest files that were not stored, with the causes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1282,6 +1283,13 @@ func (x *Mount) GetQuotaBytes() int64 {
 func (x *Mount) GetPrefetch() string {
 	if x != nil {
 		return x.Prefetch
+	}
+	return ""
+}
+
+func (x *Mount) GetFailedSaves() string {
+	if x != nil {
+		return x.FailedSaves
 	}
 	return ""
 }
@@ -2413,7 +2421,7 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12*\n" +
-	"\x02at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"\xa7\x01\n" +
+	"\x02at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"\xca\x01\n" +
 	"\x05Mount\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12\x1a\n" +
@@ -2421,7 +2429,8 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\fcache_policy\x18\x05 \x01(\tR\vcachePolicy\x12\x1f\n" +
 	"\vquota_bytes\x18\x06 \x01(\x03R\n" +
 	"quotaBytes\x12\x1a\n" +
-	"\bprefetch\x18\a \x01(\tR\bprefetch\"\xce\x01\n" +
+	"\bprefetch\x18\a \x01(\tR\bprefetch\x12!\n" +
+	"\ffailed_saves\x18\b \x01(\tR\vfailedSaves\"\xce\x01\n" +
 	"\aDataset\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x18\n" +
 	"\aobjects\x18\x02 \x01(\x03R\aobjects\x12\x14\n" +

@@ -24,6 +24,7 @@ type Origins interface {
 
 // A Cache follows the changes to the origin on a best-effort basis.
 type Cache interface {
+	Insert(ctx context.Context, obj chunk.Object, content io.ReaderAt) // on this node only
 	Seed(ctx context.Context, obj chunk.Object, content io.ReaderAt)
 	Copy(ctx context.Context, from, to chunk.Object)
 	Drop(chunk.Object)
@@ -74,7 +75,9 @@ func (b *Backend) Store(ctx context.Context, f *staging.File, key, previous stri
 		early.abort()
 		info, err = writer.Put(ctx, key, content.SectionReader, previous)
 	}
-	if err == nil {
+	if err == nil && f.IsLog {
+		b.Cache.Insert(ctx, b.Bucket.Object(info), content)
+	} else if err == nil {
 		b.Cache.Seed(ctx, b.Bucket.Object(info), content)
 	}
 	return info, err

@@ -307,6 +307,8 @@ func (c *cluster) Copy(ctx context.Context, from, to chunk.Object) {
 	}
 }
 
+func (c *cluster) Insert(context.Context, chunk.Object, io.ReaderAt) {}
+
 func (c *cluster) Drop(chunk.Object) {}
 
 // settle waits until no running node has a backlog, and reports whether that happened.

@@ -11,6 +11,7 @@ import (
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
@@ -129,7 +130,7 @@ func (pw *prefixWorker) updateCache(ctx context.Context, l *link, v *journal.Vie
 		case op.Result == "":
 		case final:
 			content := &sharedReader{open: func() io.ReaderAt { return pw.content(ctx, op) }}
-			cache.Seed(ctx, result, pw.service.blobs.AsLocalFile(pw.id, op.Blob.ID, content))
+			pw.seed(ctx, result, pw.service.blobs.AsLocalFile(pw.id, op.Blob.ID, content))
 		case own && op.Kind == journal.Copy:
 			cache.Copy(ctx, l.Bucket.Object(objstore.Info{Key: op.From, ETag: op.FromVersion, Size: op.Size}), result)
 		}
@@ -139,6 +140,15 @@ func (pw *prefixWorker) updateCache(ctx context.Context, l *link, v *journal.Vie
 		if own && op.Previous != "" && op.Previous != op.Result && !journal.IsPending(op.Previous) {
 			cache.Drop(l.Bucket.Object(objstore.Info{Key: op.Key, ETag: op.Previous, Size: op.PreviousSize}))
 		}
+	}
+}
+
+// seed caches an uploaded object. A log stays on this node.
+func (pw *prefixWorker) seed(ctx context.Context, obj chunk.Object, content io.ReaderAt) {
+	if isLog, _ := pw.logs.Peek(obj.Key); isLog {
+		pw.service.cache.Insert(ctx, obj, content)
+	} else {
+		pw.service.cache.Seed(ctx, obj, content)
 	}
 }
 

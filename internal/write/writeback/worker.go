@@ -48,6 +48,8 @@ type prefixWorker struct {
 	// versions maps the IDs of the pending versions that mounts have seen to their stored versions,
 	// or to "" until they are applied. It outlasts the journal's record of them.
 	versions *lru.Cache[string, string]
+	// logs says, by key, whether the file that this node stored last was a log.
+	logs *lru.Cache[string, bool]
 	// forged is set once a journal was not authentic. It stays set, because versions outlasts it.
 	forged     atomic.Bool
 	largeWrite atomic.Pointer[time.Time] // the latest; see Client.Stream
@@ -83,6 +85,7 @@ func newPrefixWorker(s *Service, id, tenant string) *prefixWorker {
 	pw.links.release = func() {}
 	pw.uploads.byID = make(map[string]*upload)
 	pw.versions, _ = lru.New[string, string](maxVersions) // the size is positive
+	pw.logs, _ = lru.New[string, bool](maxLogs)
 	return pw
 }
 

@@ -29,6 +29,8 @@ const (
 	// maxAppendBytes is the file size up to which appends are recognized. It covers a TensorBoard
 	// file with 400,000 scalars.
 	maxAppendBytes = 16 << 20
+	// maxLogs bounds prefixWorker.logs. An entry matters until its file is uploaded.
+	maxLogs = 1024
 )
 
 var errNoReplica = errors.New("cannot make a replica")
@@ -49,6 +51,7 @@ func (c *Client) Create() (*staging.File, error) {
 // not have the version previous. Other errors come from the staging disk, the journal or the origin.
 func (c *Client) Store(ctx context.Context, f *staging.File, key, previous string) (info objstore.Info, err error) {
 	c.streak.reset()
+	c.worker.logs.Add(key, f.IsLog)
 	if f.Size() == 0 {
 		q := c.about(objstore.Info{Key: key, ETag: previous})
 		err = c.change(ctx, q, func(v *journal.View) ([]journal.Op, error) {
@@ -197,7 +200,7 @@ func (c *Client) spill(ctx context.Context, f *staging.File, key, previous strin
 	if err == nil && c.await(ctx) == nil { // the file is durable regardless
 		info.ETag = c.Resolve(info.ETag)
 		if !c.worker.forged.Load() && !journal.IsPending(info.ETag) {
-			c.worker.service.cache.Seed(ctx, c.link.Bucket.Object(info), content)
+			c.worker.seed(ctx, c.link.Bucket.Object(info), content)
 		}
 	}
 	return info, err

@@ -579,7 +579,8 @@ func (*WaitsRequest) Descriptor() ([]byte, []int) {
 
 type WaitsReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	ByDir         map[string]string      `protobuf:"bytes,1,rep,name=by_dir,json=byDir,proto3" json:"by_dir,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // the file, cause and remedy, by mount point
+	ByDir         map[string]string      `protobuf:"bytes,1,rep,name=by_dir,json=byDir,proto3" json:"by_dir,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`                   // the file, cause and remedy, by mount point
+	FailedSaves   map[string]string      `protobuf:"bytes,2,rep,name=failed_saves,json=failedSaves,proto3" json:"failed_saves,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // the latest files that were not stored, by mount point
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -617,6 +618,13 @@ func (*WaitsReply) Descriptor() ([]byte, []int) {
 func (x *WaitsReply) GetByDir() map[string]string {
 	if x != nil {
 		return x.ByDir
+	}
+	return nil
+}
+
+func (x *WaitsReply) GetFailedSaves() map[string]string {
+	if x != nil {
+		return x.FailedSaves
 	}
 	return nil
 }
@@ -1814,12 +1822,16 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vlocal_bytes\x18\x03 \x01(\x03R\n" +
 	"localBytes\"\x0e\n" +
-	"\fWaitsRequest\"\x8a\x01\n" +
+	"\fWaitsRequest\"\xa0\x02\n" +
 	"\n" +
 	"WaitsReply\x12B\n" +
-	"\x06by_dir\x18\x01 \x03(\v2+.shardwell.control.v1.WaitsReply.ByDirEntryR\x05byDir\x1a8\n" +
+	"\x06by_dir\x18\x01 \x03(\v2+.shardwell.control.v1.WaitsReply.ByDirEntryR\x05byDir\x12T\n" +
+	"\ffailed_saves\x18\x02 \x03(\v21.shardwell.control.v1.WaitsReply.FailedSavesEntryR\vfailedSaves\x1a8\n" +
 	"\n" +
 	"ByDirEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10FailedSavesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x0f\n" +
 	"\rStatusRequest\"B\n" +
@@ -1945,7 +1957,7 @@ func file_internal_api_control_controlpb_control_proto_rawDescGZIP() []byte {
 	return file_internal_api_control_controlpb_control_proto_rawDescData
 }
 
-var file_internal_api_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_internal_api_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_internal_api_control_controlpb_control_proto_goTypes = []any{
 	(*MountRequest)(nil),      // 0: shardwell.control.v1.MountRequest
 	(*Credentials)(nil),       // 1: shardwell.control.v1.Credentials
@@ -1981,66 +1993,68 @@ var file_internal_api_control_controlpb_control_proto_goTypes = []any{
 	(*RenewReply)(nil),        // 31: shardwell.control.v1.RenewReply
 	nil,                       // 32: shardwell.control.v1.MountRequest.OptionsEntry
 	nil,                       // 33: shardwell.control.v1.WaitsReply.ByDirEntry
-	nil,                       // 34: shardwell.control.v1.ListRequest.OptionsEntry
-	nil,                       // 35: shardwell.control.v1.ReadRequest.OptionsEntry
-	nil,                       // 36: shardwell.control.v1.DoctorRequest.OptionsEntry
-	nil,                       // 37: shardwell.control.v1.SettingsReply.OptionsEntry
-	nil,                       // 38: shardwell.control.v1.SettingsReply.CloudDigestsEntry
-	(*report.Status)(nil),     // 39: shardwell.report.v1.Status
-	(*report.Diagnosis)(nil),  // 40: shardwell.report.v1.Diagnosis
+	nil,                       // 34: shardwell.control.v1.WaitsReply.FailedSavesEntry
+	nil,                       // 35: shardwell.control.v1.ListRequest.OptionsEntry
+	nil,                       // 36: shardwell.control.v1.ReadRequest.OptionsEntry
+	nil,                       // 37: shardwell.control.v1.DoctorRequest.OptionsEntry
+	nil,                       // 38: shardwell.control.v1.SettingsReply.OptionsEntry
+	nil,                       // 39: shardwell.control.v1.SettingsReply.CloudDigestsEntry
+	(*report.Status)(nil),     // 40: shardwell.report.v1.Status
+	(*report.Diagnosis)(nil),  // 41: shardwell.report.v1.Diagnosis
 }
 var file_internal_api_control_controlpb_control_proto_depIdxs = []int32{
 	32, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
 	1,  // 1: shardwell.control.v1.MountRequest.credentials:type_name -> shardwell.control.v1.Credentials
 	33, // 2: shardwell.control.v1.WaitsReply.by_dir:type_name -> shardwell.control.v1.WaitsReply.ByDirEntry
-	39, // 3: shardwell.control.v1.StatusReply.status:type_name -> shardwell.report.v1.Status
-	34, // 4: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
-	1,  // 5: shardwell.control.v1.ListRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	17, // 6: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
-	35, // 7: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
-	1,  // 8: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	36, // 9: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
-	1,  // 10: shardwell.control.v1.DoctorRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	40, // 11: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.report.v1.Diagnosis
-	37, // 12: shardwell.control.v1.SettingsReply.options:type_name -> shardwell.control.v1.SettingsReply.OptionsEntry
-	38, // 13: shardwell.control.v1.SettingsReply.cloud_digests:type_name -> shardwell.control.v1.SettingsReply.CloudDigestsEntry
-	1,  // 14: shardwell.control.v1.RenewRequest.previous:type_name -> shardwell.control.v1.Credentials
-	1,  // 15: shardwell.control.v1.RenewRequest.next:type_name -> shardwell.control.v1.Credentials
-	0,  // 16: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
-	3,  // 17: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
-	5,  // 18: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
-	7,  // 19: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
-	9,  // 20: shardwell.control.v1.Control.Waits:input_type -> shardwell.control.v1.WaitsRequest
-	11, // 21: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
-	13, // 22: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
-	15, // 23: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
-	18, // 24: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
-	20, // 25: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
-	22, // 26: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
-	24, // 27: shardwell.control.v1.Control.SetLeaving:input_type -> shardwell.control.v1.SetLeavingRequest
-	26, // 28: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
-	28, // 29: shardwell.control.v1.Control.Settings:input_type -> shardwell.control.v1.SettingsRequest
-	30, // 30: shardwell.control.v1.Control.Renew:input_type -> shardwell.control.v1.RenewRequest
-	2,  // 31: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
-	4,  // 32: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
-	6,  // 33: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
-	8,  // 34: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
-	10, // 35: shardwell.control.v1.Control.Waits:output_type -> shardwell.control.v1.WaitsReply
-	12, // 36: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
-	14, // 37: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
-	16, // 38: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
-	19, // 39: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
-	21, // 40: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
-	23, // 41: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
-	25, // 42: shardwell.control.v1.Control.SetLeaving:output_type -> shardwell.control.v1.SetLeavingReply
-	27, // 43: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
-	29, // 44: shardwell.control.v1.Control.Settings:output_type -> shardwell.control.v1.SettingsReply
-	31, // 45: shardwell.control.v1.Control.Renew:output_type -> shardwell.control.v1.RenewReply
-	31, // [31:46] is the sub-list for method output_type
-	16, // [16:31] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	34, // 3: shardwell.control.v1.WaitsReply.failed_saves:type_name -> shardwell.control.v1.WaitsReply.FailedSavesEntry
+	40, // 4: shardwell.control.v1.StatusReply.status:type_name -> shardwell.report.v1.Status
+	35, // 5: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
+	1,  // 6: shardwell.control.v1.ListRequest.credentials:type_name -> shardwell.control.v1.Credentials
+	17, // 7: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
+	36, // 8: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
+	1,  // 9: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
+	37, // 10: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
+	1,  // 11: shardwell.control.v1.DoctorRequest.credentials:type_name -> shardwell.control.v1.Credentials
+	41, // 12: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.report.v1.Diagnosis
+	38, // 13: shardwell.control.v1.SettingsReply.options:type_name -> shardwell.control.v1.SettingsReply.OptionsEntry
+	39, // 14: shardwell.control.v1.SettingsReply.cloud_digests:type_name -> shardwell.control.v1.SettingsReply.CloudDigestsEntry
+	1,  // 15: shardwell.control.v1.RenewRequest.previous:type_name -> shardwell.control.v1.Credentials
+	1,  // 16: shardwell.control.v1.RenewRequest.next:type_name -> shardwell.control.v1.Credentials
+	0,  // 17: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
+	3,  // 18: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
+	5,  // 19: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
+	7,  // 20: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
+	9,  // 21: shardwell.control.v1.Control.Waits:input_type -> shardwell.control.v1.WaitsRequest
+	11, // 22: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
+	13, // 23: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
+	15, // 24: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
+	18, // 25: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
+	20, // 26: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
+	22, // 27: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
+	24, // 28: shardwell.control.v1.Control.SetLeaving:input_type -> shardwell.control.v1.SetLeavingRequest
+	26, // 29: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
+	28, // 30: shardwell.control.v1.Control.Settings:input_type -> shardwell.control.v1.SettingsRequest
+	30, // 31: shardwell.control.v1.Control.Renew:input_type -> shardwell.control.v1.RenewRequest
+	2,  // 32: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
+	4,  // 33: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
+	6,  // 34: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
+	8,  // 35: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
+	10, // 36: shardwell.control.v1.Control.Waits:output_type -> shardwell.control.v1.WaitsReply
+	12, // 37: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
+	14, // 38: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
+	16, // 39: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
+	19, // 40: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
+	21, // 41: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
+	23, // 42: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
+	25, // 43: shardwell.control.v1.Control.SetLeaving:output_type -> shardwell.control.v1.SetLeavingReply
+	27, // 44: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
+	29, // 45: shardwell.control.v1.Control.Settings:output_type -> shardwell.control.v1.SettingsReply
+	31, // 46: shardwell.control.v1.Control.Renew:output_type -> shardwell.control.v1.RenewReply
+	32, // [32:47] is the sub-list for method output_type
+	17, // [17:32] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_internal_api_control_controlpb_control_proto_init() }
@@ -2054,7 +2068,7 @@ func file_internal_api_control_controlpb_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_control_proto_rawDesc), len(file_internal_api_control_controlpb_control_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   39,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,0 +1,52 @@
+package process
+
+import (
+	"runtime"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// InspectTimeout bounds reads of /proc, which can wait for the very request that is being served.
+	InspectTimeout = 10 * time.Second
+	// freeCPUTime covers the inspection of an ordinary process, which should not wait.
+	freeCPUTime = time.Millisecond
+	// restFactor limits costlier inspections to about a quarter of a core for each slot.
+	restFactor = 3
+)
+
+// A Limiter bounds the CPU time of inspections, which a process controls through its number of groups and
+// descriptors. Its capacity is the number of slots. A slot runs one inspection, and then rests.
+type Limiter chan struct{}
+
+// Inspect waits for a slot of l. It returns the result of inspect, or the zero value after InspectTimeout.
+func Inspect[T any](l Limiter, inspect func() T) (result T) {
+	l <- struct{}{}
+	var found T
+	done := make(chan time.Duration, 1)
+	go func() {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		start := cpuTime()
+		found = inspect()
+		done <- cpuTime() - start
+	}()
+	select {
+	case cost := <-done:
+		time.AfterFunc(restFactor*(cost-freeCPUTime), func() { <-l })
+		return found
+	case <-time.After(InspectTimeout):
+		<-l // the read may be waiting for a request that needs the slot
+		return result
+	}
+}
+
+// Fate is [FateOf] within the limit.
+func (l Limiter) Fate(thread uint32) Fate { return Inspect(l, func() Fate { return FateOf(thread) }) }
+
+func cpuTime() time.Duration {
+	var t unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &t) // every kernel has this clock
+	return time.Duration(t.Nano())
+}

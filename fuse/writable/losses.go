@@ -1,0 +1,90 @@
+package writable
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+const (
+	// maxNamedLosses covers the ranks of a node. The log names all files.
+	maxNamedLosses = 16
+	// maxLossRunes keeps a [Progress] within 16 KiB, even if JSON escapes every character.
+	maxLossRunes = 2400
+)
+
+// A loss is a file whose changes were not stored under its name.
+type loss struct {
+	path     string
+	at       time.Time
+	cause    error
+	setAside atomic.Bool // UnsavedDir has a copy, or is about to get one
+}
+
+// losses holds the latest losses of a mount, newest first. Only their number survives a restart.
+type losses struct {
+	mu     sync.Mutex
+	latest []*loss
+}
+
+func (l *losses) add(lost *loss) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.latest = slices.Insert(l.latest[:min(len(l.latest), maxNamedLosses-1)], 0, lost)
+}
+
+// describe names up to n losses.
+func (l *losses) describe(n int) string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	var parts []string
+	for _, lost := range l.latest[:min(len(l.latest), n)] {
+		outcome := "dropped"
+		if lost.setAside.Load() {
+			outcome = "set aside in " + UnsavedDir
+		}
+		parts = append(parts,
+			fmt.Sprintf("%q was %s at %s (%v)", lost.path, outcome, lost.at.Format(time.RFC3339), lost.cause))
+	}
+	return strings.ToValidUTF8(fmt.Sprintf("%.*s", maxLossRunes, strings.Join(parts, "; ")), "?")
+}
+
+// FailedSaves names the latest files that were not stored, with the causes, or returns "". It does not block.
+func (c *core) FailedSaves() string { return c.losses.describe(maxNamedLosses) }
+
+func (c *core) root() *node { return c.nodes.get(gofuse.FUSE_ROOT_ID) }
+
+// recordLoss reports that the changes to the file will not be stored under its name.
+func (f file) recordLoss(cause error) {
+	s := f.current()
+	c := f.fs
+	if s.Attached {
+		c.nodes.lost.Add(s.key, s.Writer)
+	}
+	wasKilled := errors.Is(cause, errKilled) || errors.Is(cause, errMountEnded)
+	if wasKilled && f.storeErr != nil {
+		cause = fmt.Errorf("%w while close was waiting: %w", cause, f.storeErr)
+	}
+	c.cfg.Backend.Stats().Discarded.Add(1)
+	c.cfg.Logger.Warn("discarded the changes to a file", "key", s.key, "cause", cause)
+	if s.Unlinked || wasKilled && s.Size == 0 && f.storeErr == nil { // a temporary file or a lock file
+		return
+	}
+	lost := &loss{path: strings.TrimPrefix(s.key, c.cfg.Prefix), at: time.Now().UTC(), cause: cause}
+	switch {
+	case errors.Is(cause, objstore.ErrChanged):
+		f.rescue(lost, "conflict")
+	case wasKilled:
+		f.rescue(lost, "killed")
+	}
+	c.losses.add(lost)
+	c.nodes.update(c.root(), func(s *state) { s.Losses++ })
+}

@@ -1,0 +1,237 @@
+package writable_test
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/shorttest"
+	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+var (
+	seed     = flag.Uint64("seed", rand.Uint64N(1e9), "of the first random program")
+	programs = flag.Uint64("programs", 4, "number of random programs")
+)
+
+// Random programs with forks, threads and signals behave as on a local disk, while syncs drive the timer.
+func TestRandomPrograms(t *testing.T) {
+	shorttest.Skip(t)
+	program, err := os.ReadFile("../../e2e/py/program.py")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range *programs {
+		seed := fmt.Sprint(*seed + i)
+		t.Run("seed="+seed, func(t *testing.T) { newMount(t).compareWithDisk(string(program), seed) })
+	}
+}
+
+func (m *mount) compareWithDisk(program, seed string) {
+	disk := m.TempDir()
+	want, err := m.python(program, seed, "300", disk, "reference").Output()
+	m.ok(err)
+	m.setFault(func(ctx context.Context) error { return backoff.Sleep(ctx, rand.N(3*time.Millisecond)) })
+	stop := backoff.Every(m.Context(), 50*time.Millisecond, func(context.Context) { m.progress("") })
+	got, err := m.python(program, seed, "300", m.session.Dir()).Output()
+	stop()
+	gotLines := append(strings.Split(string(got), "\n"), "")
+	for i, line := range strings.Split(string(want), "\n") {
+		if gotLines[i] != line {
+			m.Fatalf("the mount gives\n%s\nand the disk\n%s", strings.Join(gotLines[max(0, i-40):i+1], "\n"), line)
+		}
+	}
+	m.ok(err)
+	m.sync() // the program kills writers
+	if got, want := m.files(m.origin), m.files(disk); !maps.Equal(got, want) {
+		m.Errorf("the origin has %.20q, want %.20q", got, want)
+	}
+	m.until("staging is empty", func() bool { return m.area.Stats.Bytes.Load() == 0 })
+}
+
+const killedWriter = `os.write(os.open("model", os.O_WRONLY|os.O_CREAT), bytes(1))
+os.write(os.open("part", os.O_WRONLY|os.O_CREAT), b"line")
+os.open("lock", os.O_WRONLY|os.O_CREAT)
+os.kill(os.getpid(), 15)`
+
+func TestSyncReportsLossOnce(t *testing.T) {
+	m := newMount(t)
+	_ = m.python(killedWriter).Run()
+	if got := m.sync(); !strings.Contains(got, `: 1; "model" was set aside`) {
+		t.Errorf("the first sync reports %q", got)
+	}
+	if got := m.sync(); got != "" {
+		t.Errorf("the second sync reports %q", got)
+	}
+	m.wantStored("part", "line")
+	m.wantStored("model", "")
+	if copies, _ := filepath.Glob(m.origin + writable.UnsavedDir + "/*"); len(copies) != 1 {
+		t.Errorf("copies = %q, want one", copies)
+	}
+}
+
+func TestHiddenDirectoryOfAnotherUserIsRefused(t *testing.T) {
+	for owner, mode := range map[int]os.FileMode{4711: 0o700, 0: 0o755} {
+		m := newMount(t)
+		hidden := m.origin + writable.UnsavedDir
+		m.ok(os.Mkdir(hidden, 0))
+		m.ok(os.Chmod(hidden, mode))
+		m.ok(os.Chown(hidden, owner, owner))
+		_ = m.python(killedWriter).Run()
+		if got := m.sync(); !strings.Contains(got, `"model" was dropped`) || len(m.files(hidden)) > 0 {
+			t.Errorf("owner %d: sync reports %q, and the directory has %q", owner, got, m.files(hidden))
+		}
+	}
+}
+
+func deny(context.Context) error { return objstore.ErrPermission }
+
+func TestCauseOutlastsKilledClose(t *testing.T) {
+	m := newMount(t)
+	m.setFault(deny)
+	job := m.python(`with open("model", "wb") as f: f.write(bytes(1))`)
+	m.ok(job.Start())
+	m.until("close waits", func() bool { return m.session.Waiting().Files == 1 })
+	m.ok(job.Process.Kill())
+	_ = job.Wait()
+	m.sync()
+	if got := m.session.FailedSaves(); !strings.Contains(got, objstore.ErrPermission.Error()) {
+		t.Errorf("failed saves = %q", got)
+	}
+}
+
+// A thread's close goes on when another thread ends the process normally.
+func TestExitDuringClose(t *testing.T) {
+	shorttest.Skip(t)
+	for _, end := range []string{`os._exit(0)`, `os.execlp("true", "true")`} {
+		m := newMount(t)
+		job := m.python(`fd = os.open("model", os.O_WRONLY|os.O_CREAT)
+os.write(fd, bytes(1))
+threading.Thread(target=os.close, args=[fd]).start()
+sys.stdin.read()
+` + end)
+		stdin, err := job.StdinPipe()
+		m.ok(err)
+		m.setFault(func(ctx context.Context) error {
+			_ = stdin.Close()
+			return backoff.Sleep(ctx, time.Second) // several sweeps
+		})
+		m.ok(job.Run())
+		m.wantStored("model", "\x00")
+	}
+}
+
+// The upload ends only after a child has closed its inherited descriptor and read the file.
+func TestOnlyWritersWait(t *testing.T) {
+	m := newMount(t)
+	job := m.python(`fd = os.open("model", os.O_WRONLY|os.O_CREAT)
+os.write(fd, b"data")
+if os.fork() == 0:
+    sys.stdin.read()
+    os.execlp("cat", "cat", "model")
+os.close(fd)
+os.wait()`)
+	stdin, err := job.StdinPipe()
+	m.ok(err)
+	out, err := os.Create(t.TempDir() + "/out")
+	m.ok(err)
+	defer out.Close()
+	job.Stdout = out
+	upload, finish := context.WithCancel(t.Context())
+	defer finish()
+	m.setFault(func(context.Context) error {
+		_ = stdin.Close()
+		<-upload.Done()
+		return nil
+	})
+	m.ok(job.Start())
+	m.until("the child has read the file", func() bool {
+		data, _ := os.ReadFile(out.Name())
+		return string(data) == "data"
+	})
+	finish()
+	m.ok(job.Wait())
+}
+
+const appendEvents = `for _ in range(100):
+    with open("events", "ab") as f: f.write(bytes(1))`
+
+func TestAppendsAreStoredTogether(t *testing.T) {
+	shorttest.Skip(t)
+	const size = 20 << 20 // gives an interval that outlasts the program
+	for name, flush := range map[string]func(*mount){
+		"sync":    func(m *mount) { m.sync() },
+		"stop":    func(m *mount) { m.ok(m.session.AwaitUploads(m.Context())) },
+		"unmount": func(m *mount) { m.unmount() },
+		"fsync":   func(m *mount) { m.ok(m.python(`os.fsync(os.open("events", os.O_RDONLY))`).Run()) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newMount(t)
+			m.ok(os.WriteFile(m.origin+"events", make([]byte, size), 0o644))
+			m.ok(m.python(appendEvents).Run())
+			m.wantStored("events", string(make([]byte, size+1)))
+			flush(m)
+			m.wantStored("events", string(make([]byte, size+100)))
+			if n := m.stores.Load(); n != 2 {
+				t.Errorf("%d stores, want 2", n)
+			}
+		})
+	}
+}
+
+func TestAppendsOutlastDeniedWrites(t *testing.T) {
+	m := newMount(t)
+	m.setFault(deny)
+	m.ok(m.python(appendEvents).Run())
+	if p := m.progress(""); p.Changes == 0 || !strings.Contains(p.Error, "events") {
+		t.Errorf("progress = %+v", p)
+	}
+	m.fault.Store(nil)
+	m.sync()
+	m.wantStored("events", string(make([]byte, 100)))
+}
+
+func TestDeferredAppendsThatLoseConflictAreSetAside(t *testing.T) {
+	m := newMount(t)
+	m.setFault(deny)
+	m.ok(m.python(appendEvents).Run())
+	m.ok(os.WriteFile(m.origin+"events", []byte("winner"), 0o644))
+	m.fault.Store(nil)
+	failure := m.sync()
+	copies := slices.Collect(maps.Values(m.files(m.origin + writable.UnsavedDir)))
+	if !strings.Contains(failure, "events") || len(copies) != 1 || len(copies[0]) != 100 {
+		t.Errorf("sync reports %q, and the copies are %q", failure, copies)
+	}
+	m.wantStored("events", "winner")
+}
+
+// Without descriptors, the mount cannot read /proc.
+func TestCloseOutlastsFailedInspection(t *testing.T) {
+	shorttest.Skip(t)
+	m := newMount(t)
+	job := m.python(`with open("model", "wb", buffering=0) as f:
+    f.write(bytes(1))
+    sys.stdin.read()`)
+	stdin, err := job.StdinPipe()
+	m.ok(err)
+	m.ok(job.Start())
+	m.until("the job has written", func() bool { return m.area.Stats.Bytes.Load() == 1 })
+	var limit syscall.Rlimit
+	m.ok(syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit))
+	m.ok(syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: 3, Max: limit.Max}))
+	time.AfterFunc(time.Second, func() { _ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit) })
+	m.ok(stdin.Close())
+	m.ok(job.Wait())
+	m.wantStored("model", "\x00")
+}
