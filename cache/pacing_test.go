@@ -167,3 +167,38 @@ func TestBulkWorkYieldsToAWaitingStream(t *testing.T) {
 		}
 	})
 }
+
+// A job's reader does not wait beside a warm-up, which gets a good part of the rest of the link.
+func TestBulkWorkYieldsBeforeAReaderWaits(t *testing.T) {
+	const chunks, chunkTime = 256, 80 * time.Millisecond
+	for _, demand := range []float64{0.2, 0.5, 0.8} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newFixture(t, 1024, nil)
+			defer r.shutdown(t)
+			obj, data := r.put("read", chunks*chunkBytes)
+			r.cfg.Peers = sharedLink(data, chunkTime*block/chunkBytes)
+			f := r.open(t, obj)
+			defer f.Close()
+			wantRead(t, f, data, 0, chunkBytes) // measures the idle link
+			other, _ := r.put("warm", chunks*chunkBytes)
+			warmed := r.open(t, other)
+			defer warmed.Close()
+			var bulk sync.WaitGroup
+			defer bulk.Wait()
+			bulk.Go(func() { _ = warmed.FetchAhead(t.Context(), 0, other.Size, chunk.Bulk) })
+			step := time.Duration(float64(chunkTime) / demand)
+			steps := int(chunks * demand)
+			start := time.Now()
+			for off := 0; off < steps*chunkBytes; off += chunkBytes {
+				f.Prefetch(int64(off), 3*chunkBytes)
+				wantRead(t, f, data, off, chunkBytes)
+				time.Sleep(step)
+			}
+			utilization := float64(steps) * float64(step) / float64(time.Since(start))
+			spareUsed := float64(warmed.CachedBytes()) / float64(other.Size) / (1 - demand)
+			if utilization < 0.97 || spareUsed < 0.25 {
+				t.Errorf("demand %v: utilization %.2f, and the warm-up got %.2f of the rest", demand, utilization, spareUsed)
+			}
+		})
+	}
+}

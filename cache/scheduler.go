@@ -18,10 +18,6 @@ const (
 	maxRequests = 1024
 	// maxLanes bounds the lanes whose window is remembered.
 	maxLanes = 1024
-	// Bulk work yields for yieldTime after a stream has waited for a slow response. That spans the gaps between
-	// the waits of a job. Meanwhile it runs one request at a time, with yieldPause between them.
-	yieldTime  = 3 * time.Second
-	yieldPause = time.Second
 	// Every block and every read may free space, and finding that no file has enough takes about
 	// 20 ns per file. After such a search of at least minPauseFiles, the next one waits pausePerFile
 	// for each, so that searches hold the lock for about 2% of the time however many files there are.
@@ -45,11 +41,6 @@ type laneKey struct {
 	identity       chunk.Identity
 }
 
-// A bucketState is shared by the lanes of one bucket. It is guarded by scheduler.mu.
-type bucketState struct {
-	yieldUntil time.Time // see yieldTime
-}
-
 // A lane is the window and the queues of one identity in one bucket, so that a stalled bucket or a
 // throttled tenant does not hold up others. Its fields are guarded by scheduler.mu.
 type lane struct {
@@ -61,8 +52,7 @@ type lane struct {
 	queue    []*permit // by priority, then oldest first
 	permits  int       // granted and not yet released
 
-	bucket     *bucketState
-	bulkPaused bool // see yieldPause
+	bulk *bulkPace
 }
 
 // charge counts a request for the given number of blocks against the window, and returns the argument of refund.
@@ -111,7 +101,7 @@ func (s *scheduler) laneFor(obj chunk.Object, id chunk.Identity) *lane {
 	defer s.mu.Unlock()
 	own := s.ensureLane(laneKey{obj.Origin, obj.Bucket, chunk.NodeIdentity})
 	l := s.ensureLane(laneKey{obj.Origin, obj.Bucket, id})
-	l.bucket = own.bucket
+	l.bulk = own.bulk
 	return l
 }
 
@@ -119,7 +109,7 @@ func (s *scheduler) laneFor(obj chunk.Object, id chunk.Identity) *lane {
 func (s *scheduler) ensureLane(key laneKey) *lane {
 	l, ok := s.lanes.Get(key)
 	if !ok {
-		l = &lane{window: window.New(s.geometry), bucket: new(bucketState)}
+		l = &lane{window: window.New(s.geometry), bulk: new(bulkPace)}
 		s.lanes.Add(key, l)
 	}
 	return l
@@ -326,7 +316,7 @@ func (s *scheduler) grant(l *lane) bool {
 		return false
 	}
 	p := l.queue[0]
-	if l.yields(p) && (l.permits > 0 || l.bulkPaused) {
+	if p.priority == chunk.Bulk && !s.admitBulk(l.bulk, p.blocks) {
 		return false
 	}
 	l.queue = l.queue[1:]
@@ -334,22 +324,6 @@ func (s *scheduler) grant(l *lane) bool {
 	p.charge = l.charge(p.blocks)
 	close(p.granted)
 	return true
-}
-
-// yields reports whether p has to give way to readers; see yieldTime.
-func (l *lane) yields(p *permit) bool {
-	return p.priority == chunk.Bulk && time.Now().Before(l.bucket.yieldUntil)
-}
-
-// pauseBulk starts a yieldPause. The caller holds s.mu.
-func (s *scheduler) pauseBulk(l *lane) {
-	l.bulkPaused = true
-	time.AfterFunc(yieldPause, func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		l.bulkPaused = false
-		s.dispatch()
-	})
 }
 
 // withPermit waits until the window of l has space for a request of some blocks, and then calls work.
@@ -383,9 +357,6 @@ func (s *scheduler) releasePermit(l *lane, p *permit) {
 	} else {
 		l.permits--
 		l.refund(p.charge)
-		if l.permits == 0 && l.yields(p) {
-			s.pauseBulk(l)
-		}
 	}
 	s.dispatch()
 }
@@ -411,19 +382,8 @@ func (s *scheduler) blockArrived(f *fetch, b chunk.Block, from Source) {
 	f.obj.fetched.Store(true)
 	f.stream.Direct = from == FromOrigin
 	l.window.Observe(&f.stream, now, b)
-	if l.window.Slow(now) && f.delaysStream() {
-		l.bucket.yieldUntil = now.Add(yieldTime)
-	}
+	f.paceBulk(now)
 	s.dispatch()
-}
-
-// delaysStream reports whether a sequential reader, on any node, has had to wait for f. Other readers often
-// wait for the very data that bulk work is downloading.
-func (f *fetch) delaysStream() bool {
-	g := f.obj.c.cfg.Geometry
-	expedited := f.req.Priority == chunk.Demand && f.req.Span.Count > g.BlocksPerChunk()/4 // exceeds any one read
-	readahead := f.req.Priority == chunk.Readahead || expedited
-	return readahead && f.obj.Size > g.ChunkBytes && f.ticket.Priority() == chunk.Demand
 }
 
 // fetchEnded queues the lost blocks of a prefetch again. If it failed permanently, it cancels

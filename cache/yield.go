@@ -1,0 +1,104 @@
+package cache
+
+import (
+	"math"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	// yieldTime is how long after the latest block of a stream bulk work is still paced. It spans the gaps between
+	// the requests of a job.
+	yieldTime = 3 * time.Second
+	// maxBulkGap keeps bulk work advancing beside a job that fills the link by itself.
+	maxBulkGap = 4 * time.Second
+	// bulkRecovery is the time in which the rate of bulk work doubles again. It is many horizons, so that a job's
+	// queue of batches refills between two episodes of a full link.
+	bulkRecovery = 5 * time.Second
+)
+
+// A bulkPace leaves a full link to the streams, before their readers have to wait. A stream that
+// finds the link full halves the rate of bulk work, which otherwise recovers slowly. LEDBAT (RFC 6817) also yields to
+// delay. The lanes of a bucket share one bulkPace, which scheduler.mu guards. The zero value sets no limit.
+type bulkPace struct {
+	gap      time.Duration // between the starts of two chunks, as of slowedAt
+	slowedAt time.Time
+	streamAt time.Time // of the latest block of a stream
+	next     time.Time // earliest start of a request
+	timed    bool      // a timer will start it
+}
+
+// gapAt returns the current gap between two chunks.
+func (b *bulkPace) gapAt(now time.Time) time.Duration {
+	if now.Sub(b.streamAt) >= yieldTime {
+		return 0
+	}
+	return time.Duration(float64(b.gap) / math.Exp2(now.Sub(b.slowedAt).Seconds()/bulkRecovery.Seconds()))
+}
+
+// slowDown halves the rate, which is initially about one window per horizon. It does nothing until the previous
+// call can have had its effect: the link's queue has drained, and the window has noticed.
+//
+// Two fast responses can fill a link for a moment without harm. So unless a reader is waiting, bulk work keeps one
+// request going for half of the time.
+func (b *bulkPace) slowDown(now time.Time, c chunk.Conditions, readerWaits bool) {
+	gap := b.gapAt(now)
+	limit := maxBulkGap
+	if !readerWaits {
+		limit = min(limit, 2*c.TransferTime)
+	}
+	if gap >= limit || now.Sub(b.slowedAt) < max(3*c.Horizon, gap) {
+		return
+	}
+	b.gap = min(limit, 2*max(gap, c.Horizon/time.Duration(c.Requests)))
+	b.slowedAt = now
+}
+
+// delay returns how long a request must wait. It may be negative.
+func (b *bulkPace) delay(now time.Time) time.Duration {
+	return min(b.next.Sub(now), yieldTime-now.Sub(b.streamAt))
+}
+
+// admitBulk reports whether a bulk request for some blocks may start. If not, it arranges another dispatch. The
+// caller holds s.mu.
+func (s *scheduler) admitBulk(b *bulkPace, blocks uint32) bool {
+	now := time.Now()
+	delay := b.delay(now)
+	if delay <= 0 {
+		b.next = now.Add(b.gapAt(now) * time.Duration(blocks) / time.Duration(s.geometry.BlocksPerChunk()))
+		return true
+	}
+	if !b.timed {
+		b.timed = true
+		time.AfterFunc(delay, func() {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			b.timed = false
+			s.dispatch()
+		})
+	}
+	return false
+}
+
+// paceBulk is called for each block of f. The caller holds scheduler.mu.
+func (f *fetch) paceBulk(now time.Time) {
+	if !f.servesStream() {
+		return
+	}
+	l := f.lane
+	l.bulk.streamAt = now
+	readerWaits := f.ticket.Priority() == chunk.Demand
+	// A link that has never been idle cannot be told from slow responses, so a waiting reader decides.
+	if l.window.Full(now) || l.window.Slow(now) && readerWaits {
+		l.bulk.slowDown(now, l.window.Conditions(now), readerWaits)
+	}
+}
+
+// servesStream reports whether f is for a sequential reader, on any node. Other readers often wait for the very
+// data that bulk work is downloading.
+func (f *fetch) servesStream() bool {
+	g := f.obj.c.cfg.Geometry
+	expedited := f.req.Priority == chunk.Demand && f.req.Span.Count > g.BlocksPerChunk()/4 // exceeds any one read
+	return (f.req.Priority == chunk.Readahead || expedited) && f.obj.Size > g.ChunkBytes
+}
