@@ -102,6 +102,8 @@ func (o *object) startAhead(ctx context.Context, l *lane, req chunk.Request) err
 		if o.disk == nil || !c.cfg.HasRoom(o.Object, o.id, pending) {
 			return ErrNoSpace
 		}
+		req.Charge(o.unrequestedBytes(req.Span)) // in advance, because the reply to a hint does not wait for the data
+		req.Cost = nil
 		started <- nil
 		_ = o.fetchAll(c.ctx, req, missing) // a reader that needs the blocks gets its own error
 		return nil
@@ -115,6 +117,20 @@ func (o *object) startAhead(ctx context.Context, l *lane, req chunk.Request) err
 		return ErrClosed
 	}
 	return <-started
+}
+
+// unrequestedBytes returns the size of the blocks of span, within one chunk, that are neither here nor on their way.
+func (o *object) unrequestedBytes(span chunk.Span) (n int64) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	blocks := o.missing(span)
+	if fl := o.flights[blocks.Base()]; fl != nil {
+		blocks = fl.uncovered(blocks, localLevel)
+	}
+	for b := range blocks.All() {
+		n += int64(o.c.cfg.Geometry.BlockLen(o.Size, b))
+	}
+	return n
 }
 
 // fetchAll returns when the given blocks of one chunk have arrived.

@@ -211,6 +211,9 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 	o, c := f.obj, f.obj.c
 	defer f.trace.Set(f.trace.Set(activity.Disk))
 	o.countFetched(b, from)
+	if from == FromOrigin {
+		f.req.Charge(int64(len(b.Data)))
+	}
 	pg := c.pages.add(o, b)
 	if pg == nil && o.disk != nil {
 		o.disk.write(b)

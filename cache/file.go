@@ -15,11 +15,12 @@ import (
 // A File is an open object version. Its methods are safe for concurrent use, except that no other
 // method may run during or after Close.
 type File struct {
-	obj      *object
-	version  chunk.Object // as opened; obj.Object may have another S3 version ID
-	identity func() chunk.Identity
-	lane     *lane                            // of the identity at the time of the open
-	onWait   func(off int64, since time.Time) // see OnOriginWait; may be nil
+	obj                    *object
+	version                chunk.Object // as opened; obj.Object may have another S3 version ID
+	identity               func() chunk.Identity
+	lane                   *lane                            // of the identity at the time of the open
+	readCost, downloadCost *atomic.Int64                    // see CountOriginBytes; may be nil
+	onWait                 func(off int64, since time.Time) // see OnOriginWait; may be nil
 
 	closed      atomic.Bool
 	passthrough atomic.Bool  // Backing has succeeded
@@ -34,11 +35,22 @@ type File struct {
 // Object returns the version that the file reads.
 func (f *File) Object() chunk.Object { return f.version }
 
+// CountOriginBytes has the bytes that the origin sends because of f, to any node, added to one of two counters:
+// reads for the priorities Demand and Readahead, and downloads for the others. Call it before any other method.
+func (f *File) CountOriginBytes(reads, downloads *atomic.Int64) {
+	f.readCost = reads
+	f.downloadCost = downloads
+}
+
 // request returns the template for fetches on behalf of f.
 func (f *File) request(priority chunk.Priority) chunk.Request {
+	cost := f.readCost
+	if priority > chunk.Readahead {
+		cost = f.downloadCost
+	}
 	return chunk.Request{
 		Level: localLevel, Priority: priority, Access: chunk.Access{Identity: f.identity()},
-		Object: f.version, ProgressTimeout: f.obj.c.cfg.ProgressTimeout,
+		Object: f.version, ProgressTimeout: f.obj.c.cfg.ProgressTimeout, Cost: cost,
 	}
 }
 

@@ -40,6 +40,7 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 	awaited := o.missing(req.Span)
 	w := o.addWaiter(&waiter{req: req, remote: true, refs: true}, chunk.NewBlockSet(o.c.cfg.Geometry, req.Span))
 	defer w.close()
+	var reported int64 // of req.Cost
 	for {
 		ready, upstream, err := w.next(ctx)
 		if ready.Empty() {
@@ -52,6 +53,10 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 		for b := range ready.All() {
 			from, ok, err := o.sendBlock(b, func(ref chunk.BlockRef) error {
 				ref.Hit = !awaited.Has(b)
+				ref.Charged = req.Cost != nil && req.Cost.Load() >= reported+int64(ref.Len)
+				if ref.Charged {
+					reported += int64(ref.Len)
+				}
 				return send(ref)
 			})
 			if err != nil {

@@ -21,9 +21,9 @@ const verdictWait = time.Minute
 
 type mountReport struct {
 	Recent, Total struct {
-		Bottleneck, Reason    string
-		Bytes                 map[string]int64
-		ReadBytes, SavedBytes int64
+		Bottleneck, Reason                 string
+		Bytes                              map[string]int64
+		ReadBytes, SavedBytes, OriginBytes int64
 	}
 }
 
@@ -114,6 +114,33 @@ func TestStatusNamesTheBottleneck(t *testing.T) {
 	text := statusOf(t, c, dirs["idle"])
 	if !strings.Contains(text, "Change:      nothing") || strings.Contains(text, "cold") {
 		t.Errorf("the status of the idle job is:\n%s", text)
+	}
+}
+
+// The mounts' reports add up to what the cluster has fetched, whether for reads or on speculation.
+func TestStatusShowsWhatTheOriginSent(t *testing.T) {
+	const files, size = 60, 200_000
+	c := start(t, cluster.Options{Nodes: 3})
+	objects := put(t, c, "data/", files, size)
+	c.Origin.SetProfile(origin.Profile{FirstByte: 50 * time.Millisecond})
+	dir := mountOn(t, c.Nodes[0], "s3://"+bucket+"/data/", "--allow-other", "--prefetch-shards", "0")
+	names, err := filepath.Glob(dir + "/*")
+	must(t, err)
+	for _, name := range names[:files/3] {
+		_, err := os.ReadFile(name)
+		must(t, err)
+	}
+	r := awaitReport(t, c, dir, "the download is counted", func(r mountReport) bool {
+		return r.Total.OriginBytes >= files*size
+	})
+	if r.Total.OriginBytes > files*size*11/10 || r.Total.SavedBytes != 0 {
+		t.Errorf("after a third of %d bytes: %+v", files*size, r.Total)
+	}
+	other := mountOn(t, c.Nodes[1], "s3://"+bucket+"/data/", "--allow-other", "--prefetch-shards", "0")
+	must(t, readAll(map[int]string{1: other}, "data/", objects))
+	r = awaitReport(t, c, other, "the reads are counted", func(r mountReport) bool { return r.Total.ReadBytes > 0 })
+	if r.Total.OriginBytes > files*size/10 {
+		t.Errorf("a mount that read cached data: %+v", r.Total)
 	}
 }
 

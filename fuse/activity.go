@@ -8,6 +8,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // StatusXattr is the extended attribute that holds the result of [Config.Status]. Every file and
@@ -64,6 +65,26 @@ func (s *Session) Sample() Sample {
 
 // Requests returns the live counters of the session's requests. They remain valid after Close.
 func (s *Session) Requests() *kernel.RequestStats { return &s.stats.RequestStats }
+
+// An OriginCounter is a [File] that knows what it costs.
+type OriginCounter interface {
+	// CountOriginBytes sets the counters for [kernel.RequestStats.FetchedBytes] and DownloadedBytes.
+	CountOriginBytes(reads, downloads *atomic.Int64)
+}
+
+// countedData charges the origin traffic of its files to a mount.
+type countedData struct {
+	Data
+	stats *Stats
+}
+
+func (d countedData) Open(obj chunk.Object) (File, error) {
+	file, err := d.Data.Open(obj)
+	if counter, ok := file.(OriginCounter); ok {
+		counter.CountOriginBytes(&d.stats.FetchedBytes, &d.stats.DownloadedBytes)
+	}
+	return file, err
+}
 
 // A PassthroughCounter is a [File] that knows which of its bytes were fetched for this reader.
 type PassthroughCounter interface {

@@ -302,6 +302,7 @@ func (t *handleTable) insert(h *handle) {
 	t.byFHMu.Unlock()
 	t.byRequest[openKey{h.Unique, h.NodeID}] = h
 	t.stats.OpenFiles.Add(1)
+	t.stats.OpenedBytes.Add(h.object.Size)
 }
 
 // release closes a handle. It ignores unknown handles, since RELEASE may be resent.

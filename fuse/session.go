@@ -65,6 +65,7 @@ func New(cfg Config) (*Session, error) {
 		started:   make(chan struct{}),
 		stopped:   make(chan struct{}),
 	}
+	s.cfg.Data = countedData{cfg.Data, &s.stats}
 	s.markReady = sync.OnceFunc(func() { close(s.ready) })
 	if err := s.open(); err != nil {
 		return nil, errors.Join(err, s.Close())

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
@@ -126,11 +127,12 @@ func (p *Peers) sendHint(ctx context.Context, id string, req chunk.Request, hops
 		return context.Cause(ctx)
 	}
 	return p.call(ctx, m, hintTimeout, func(ctx context.Context, c peerpb.PeerClient) error {
-		_, err := c.Hint(ctx, &peerpb.HintRequest{
+		reply, err := c.Hint(ctx, &peerpb.HintRequest{
 			Object: req.Object.AppendBinary(nil), FirstBlock: req.Span.First, Blocks: req.Span.Count,
 			Priority: uint32(req.Priority), Hops: hops + 1, Relay: relay,
 			Identity: string(req.Access.Identity), PresignedUrl: req.Access.Presigned.Secret(),
 		})
+		req.Charge(reply.GetOriginBytes())
 		return err
 	})
 }
@@ -142,6 +144,7 @@ func (s *metadataService) Hint(ctx context.Context, r *peerpb.HintRequest) (*pee
 	if err != nil {
 		return nil, err
 	}
+	req.Cost = new(atomic.Int64)
 	var calls errgroup.Group
 	if r.Relay && s.cfg.Peers != nil {
 		calls.Go(func() error { return s.cfg.Peers.passHint(ctx, req, r.Hops) })
@@ -152,7 +155,7 @@ func (s *metadataService) Hint(ctx context.Context, r *peerpb.HintRequest) (*pee
 	if err := errors.Join(err, calls.Wait()); err != nil {
 		return nil, rpcerr.Encode(err)
 	}
-	return &peerpb.HintReply{}, nil
+	return &peerpb.HintReply{OriginBytes: req.Cost.Load()}, nil
 }
 
 func parseHint(r *peerpb.HintRequest, g chunk.Geometry) (chunk.Request, error) {

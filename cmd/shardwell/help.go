@@ -20,7 +20,7 @@ var commonFlags = map[string]string{
 	"shardwell csi":    "config node-id kubelet-dir allow-node-identity allow-writable allow-endpoint",
 	"shardwell doctor": "writable config json endpoint region profile anonymous",
 	"shardwell get":    "snapshot consistency allow-stale cache-dir endpoint region profile anonymous",
-	"shardwell mount": "background cache-dir writable durability consistency snapshot cache-policy quota " +
+	"shardwell mount": "background cache-dir writable durability consistency snapshot prefetch cache-policy quota " +
 		"allow-other endpoint region profile anonymous",
 	"shardwell node": "config cache-dir memory join bind peer-bind advertise secret-file zone no-owner " +
 		"endpoint origin-dir allow-users metrics-bind",

@@ -91,8 +91,12 @@ func formatReport(dir string, r *report.MountStatus) string {
 	seconds := func(s float64) string { return fmt.Sprintf("%.1fs", s) }
 	line("Waited for", "%s", largestFirst(p.GetWaitSeconds(), seconds))
 	line("Read from", "%s", largestFirst(p.GetBytes(), size))
-	if p.GetReadBytes() > 0 {
+	if p.GetReadBytes() > 0 || p.GetOriginBytes() > 0 {
+		line("Origin sent", "%s for this mount, including what was fetched ahead", size(p.OriginBytes))
 		line("Hit ratio", "%.0f%% of %s", 100*p.HitRatio, size(p.ReadBytes))
+	}
+	if unseen := p.UnseenBytes(); unseen > 0 {
+		line("Unknown", "the kernel served files of %s by itself; they count as read in full", size(unseen))
 	}
 	if p.GetWrittenBytes() > 0 {
 		line("Written", "%s", size(p.WrittenBytes))

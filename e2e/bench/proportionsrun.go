@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -47,7 +48,7 @@ type stepResult struct {
 	OriginRequests                 string
 	WarmedMB                       int64 `json:",omitempty"`
 
-	// What `shardwell status DIR` says: sums over the mounts since they began, and the last one's advice.
+	// What `shardwell status DIR` says: sums over the mounts since they began, and the first one's advice.
 	ReportedOriginBytes, PeerBytes int64
 	Verdict                        string
 }
@@ -175,7 +176,7 @@ func (r *proportionRun) observe(job func(*stepResult) error) (result stepResult,
 		}
 		result.ReportedOriginBytes += status.Total.OriginBytes
 		result.PeerBytes += status.Total.Bytes["peer"]
-		result.Verdict = status.Total.Reason + "; change: " + status.Total.Advice
+		result.Verdict = cmp.Or(result.Verdict, status.Total.Reason+"; change: "+status.Total.Advice)
 	}
 	return result, nil
 }

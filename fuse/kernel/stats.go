@@ -75,6 +75,9 @@ type RequestStats struct {
 
 	Bytes        [activity.NumSources]atomic.Int64 // returned to readers
 	WrittenBytes atomic.Int64
+	OpenedBytes  atomic.Int64 // size of the files that were opened for reading
+	// The origin has sent these bytes to any node, for reads with their lookahead and for speculative downloads.
+	FetchedBytes, DownloadedBytes atomic.Int64
 
 	Interrupts   atomic.Int64 // INTERRUPT requests
 	SignalChecks atomic.Int64 // inspections of a caller's pending signals

@@ -35,6 +35,7 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 	c.LastWarmUp = time.Unix(n.pull.Stats().LastFetch.Load(), 0)
 	c.FailedSaves = m.Session.FailedSaves()
 	c.PeerDurability = m.Epoch != ""
+	c.Prefetch = m.Tuning().Prefetch
 	c.ExceedsCache = func() bool {
 		_, bytes := m.Session.Listed()
 		return bytes > n.downloadLimit(m.Tuning())

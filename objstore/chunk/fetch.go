@@ -3,6 +3,7 @@ package chunk
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 )
 
@@ -53,9 +54,20 @@ type Request struct {
 	// own timeout.
 	ProgressTimeout time.Duration
 
+	// Cost, if not nil, is increased by the bytes that the origin sends to any node because of this request.
+	// Joining the fetch of another request costs nothing.
+	Cost *atomic.Int64
+
 	// Access selects the credentials for an origin request. It does not restrict access to cached
 	// blocks; the requester has authorized the read.
 	Access Access
+}
+
+// Charge adds n bytes to r.Cost, if that is set.
+func (r *Request) Charge(n int64) {
+	if r.Cost != nil {
+		r.Cost.Add(n)
+	}
 }
 
 // MaxHops is how often a metadata request may be forwarded: to a relay or the owner, and once more

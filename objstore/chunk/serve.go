@@ -7,13 +7,14 @@ import (
 
 // A BlockRef refers to a stored block, either in a file or in memory.
 type BlockRef struct {
-	Index  uint32
-	CRC    uint32
-	Len    int
-	File   *os.File // nil if the block is in Data
-	Offset int64    // position of the block in File
-	Data   []byte
-	Hit    bool // the server had the block when the request arrived
+	Index   uint32
+	CRC     uint32
+	Len     int
+	File    *os.File // nil if the block is in Data
+	Offset  int64    // position of the block in File
+	Data    []byte
+	Hit     bool // the server had the block when the request arrived
+	Charged bool // its length counts toward the requester's Request.Cost
 }
 
 // A BlockServer provides blocks to peers.

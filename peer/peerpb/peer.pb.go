@@ -611,6 +611,7 @@ func (x *HintRequest) GetIdentity() string {
 
 type HintReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	OriginBytes   int64                  `protobuf:"varint,1,opt,name=origin_bytes,json=originBytes,proto3" json:"origin_bytes,omitempty"` // that the owners have requested because of the hint
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -643,6 +644,13 @@ func (x *HintReply) ProtoReflect() protoreflect.Message {
 // Deprecated: Use HintReply.ProtoReflect.Descriptor instead.
 func (*HintReply) Descriptor() ([]byte, []int) {
 	return file_peer_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *HintReply) GetOriginBytes() int64 {
+	if x != nil {
+		return x.OriginBytes
+	}
+	return 0
 }
 
 var File_peer_proto protoreflect.FileDescriptor
@@ -696,8 +704,9 @@ const file_peer_proto_rawDesc = "" +
 	"\x05relay\x18\x05 \x01(\bR\x05relay\x12\x12\n" +
 	"\x04hops\x18\x06 \x01(\rR\x04hops\x12#\n" +
 	"\rpresigned_url\x18\a \x01(\tR\fpresignedUrl\x12\x1a\n" +
-	"\bidentity\x18\b \x01(\tR\bidentity\"\v\n" +
-	"\tHintReply2\xe4\x01\n" +
+	"\bidentity\x18\b \x01(\tR\bidentity\".\n" +
+	"\tHintReply\x12!\n" +
+	"\forigin_bytes\x18\x01 \x01(\x03R\voriginBytes2\xe4\x01\n" +
 	"\x04Peer\x12D\n" +
 	"\x04Head\x12\x1e.shardwell.peer.v1.HeadRequest\x1a\x1c.shardwell.peer.v1.HeadReply\x12P\n" +
 	"\bListPage\x12\".shardwell.peer.v1.ListPageRequest\x1a .shardwell.peer.v1.ListPageReply\x12D\n" +

@@ -223,6 +223,9 @@ func (c *Client) receive(w *watchdog, body io.Reader, req Request, deliver chunk
 			trace.Set(activity.Origin) // also explains the wait for the first block
 		}
 		trace.Set(activity.Peers)
+		if h.Charged {
+			req.Charge(int64(h.Length))
+		}
 		if err := c.receiveBlock(w, frames, h, deliver); err != nil {
 			return err
 		}

@@ -17,22 +17,32 @@ var ErrMalformed = errors.New("malformed response from peer")
 
 // A FrameHeader precedes each block on the wire.
 type FrameHeader struct {
-	Block  uint32 // index within the object
-	Length uint32 // payload bytes
-	CRC    uint32 // CRC32C of the payload
-	Hit    bool   // see chunk.BlockRef
+	Block   uint32 // index within the object
+	Length  uint32 // payload bytes
+	CRC     uint32 // CRC32C of the payload
+	Hit     bool   // see chunk.BlockRef
+	Charged bool   // likewise
 }
+
+// The flags of a frame.
+const (
+	flagHit = 1 << iota
+	flagCharged
+)
 
 // Append appends the wire encoding of h to b.
 func (h FrameHeader) Append(b []byte) []byte {
 	b = binary.LittleEndian.AppendUint32(b, h.Block)
 	b = binary.LittleEndian.AppendUint32(b, h.Length)
 	b = binary.LittleEndian.AppendUint32(b, h.CRC)
-	var hit uint32
+	var flags uint32
 	if h.Hit {
-		hit = 1
+		flags |= flagHit
 	}
-	return binary.LittleEndian.AppendUint32(b, hit)
+	if h.Charged {
+		flags |= flagCharged
+	}
+	return binary.LittleEndian.AppendUint32(b, flags)
 }
 
 // ParseFrameHeader decodes the output of [FrameHeader.Append]. It returns [ErrMalformed] for a
@@ -41,15 +51,16 @@ func ParseFrameHeader(b []byte) (FrameHeader, error) {
 	if len(b) != FrameHeaderBytes {
 		return FrameHeader{}, fmt.Errorf("%w: frame header of %d bytes", ErrMalformed, len(b))
 	}
-	hit := binary.LittleEndian.Uint32(b[12:])
-	if hit > 1 {
+	flags := binary.LittleEndian.Uint32(b[12:])
+	if flags&^(flagHit|flagCharged) != 0 {
 		return FrameHeader{}, fmt.Errorf("%w: reserved bits of a frame are not zero", ErrMalformed)
 	}
 	return FrameHeader{
-		Block:  binary.LittleEndian.Uint32(b[0:]),
-		Length: binary.LittleEndian.Uint32(b[4:]),
-		CRC:    binary.LittleEndian.Uint32(b[8:]),
-		Hit:    hit == 1,
+		Block:   binary.LittleEndian.Uint32(b[0:]),
+		Length:  binary.LittleEndian.Uint32(b[4:]),
+		CRC:     binary.LittleEndian.Uint32(b[8:]),
+		Hit:     flags&flagHit != 0,
+		Charged: flags&flagCharged != 0,
 	}, nil
 }
 

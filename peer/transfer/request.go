@@ -8,6 +8,7 @@ import (
 	"path"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
@@ -25,6 +26,7 @@ const (
 	headerFlags        = "Shardwell-Flags"            // decimal bit set; see Request.flags
 	headerTimeout      = "Shardwell-Progress-Timeout" // milliseconds; 0 if unset
 	headerUnresponsive = "Shardwell-Unresponsive"     // comma-separated member IDs
+	headerCost         = "Shardwell-Cost"             // present if the client accepts flagCharged
 	headerIdentity     = "Shardwell-Identity"
 	headerPresignedURL = "Shardwell-Presigned-Url" // secret
 )
@@ -112,6 +114,9 @@ func (r Request) setHeaders(h http.Header, to string, g chunk.Geometry) {
 	if len(r.Unresponsive) > 0 {
 		h[headerUnresponsive] = []string{strings.Join(r.Unresponsive, ",")}
 	}
+	if r.Cost != nil {
+		h[headerCost] = []string{"1"}
+	}
 	if r.Access.Identity != "" {
 		h[headerIdentity] = []string{string(r.Access.Identity)}
 	}
@@ -174,6 +179,9 @@ func (r *Request) parseOptions(h http.Header) (err error) {
 	}
 	for bit, set := range r.flags() {
 		*set = flags&(1<<bit) != 0
+	}
+	if h.Get(headerCost) != "" {
+		r.Cost = new(atomic.Int64)
 	}
 	r.From = h.Get(headerFrom)
 	if !validMemberID(r.From) {

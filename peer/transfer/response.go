@@ -134,7 +134,7 @@ func (r *response) send(p chunk.BlockRef) error {
 			head = heartbeat.Append(head)
 		}
 	}
-	r.head = FrameHeader{Block: p.Index, Length: uint32(p.Len), CRC: p.CRC, Hit: p.Hit}.Append(head)
+	r.head = FrameHeader{Block: p.Index, Length: uint32(p.Len), CRC: p.CRC, Hit: p.Hit, Charged: p.Charged}.Append(head)
 	err := r.sendFrame(p)
 	r.wrote = time.Now()
 	return err

@@ -228,7 +228,7 @@ func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 	if c.Upload != nil {
 		c.Upload.Error = shorten(c.Upload.Error, maxErrorBytes)
 	}
-	lasting := Conditions{PeerDurability: c.PeerDurability, ExceedsCache: c.ExceedsCache}
+	lasting := Conditions{PeerDurability: c.PeerDurability, Prefetch: c.Prefetch, ExceedsCache: c.ExceedsCache}
 	return &report.MountStatus{
 		Uri: m.URI, Problems: c.problems(recent.Errors), Upload: c.Upload, Processes: int64(len(m.readers)),
 		Recent: newPeriod(recent, length, c),

@@ -248,7 +248,7 @@ func TestAdvice(t *testing.T) {
 		{origin, 2, 48, activity.FromOrigin, large, "waited 2.0s of 50.0s (4%): nothing: storage keeps up"},
 		{origin, 20, 30, activity.FromOrigin, Conditions{}, "nothing if the GPUs are busy; otherwise load"},
 		{origin, 30, 20, activity.FromOrigin, Conditions{}, "30.0s of 50.0s (60%), mainly for data from the origin: load"},
-		{origin, 30, 20, activity.FromOrigin, large, "origin: enlarge the cache"},
+		{origin, 30, 20, activity.FromOrigin, large, "origin: use more workers, because the dataset does not fit"},
 		{origin, 30, 20, activity.FromPeer, Conditions{}, "origin: nothing: the data now comes from the cache"},
 		{origin, 30, 0, activity.FromPeer, Conditions{}, "origin: load"},
 		{origin, 30, 62, activity.FromOrigin, Conditions{}, "(0%): nothing"},
@@ -271,6 +271,58 @@ func TestAdvice(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestAdviceExplainsExcessTraffic(t *testing.T) {
+	const read = 1 << 30
+	for _, tt := range []struct {
+		origin, downloaded, readSize int64
+		mode, want                   string
+	}{
+		{read * 3 / 2, 0, 1 << 20, "auto", "storage keeps up"},
+		{read * 3, 0, 110_000, "auto", "3.0 times the bytes read: read larger pieces"},
+		{read * 16, read * 14, 110_000, "auto", "being downloaded"},
+		{read * 8, 0, 1 << 20, "whole", "--prefetch auto"},
+		{read * 8, 0, 1 << 20, "auto", "fetch less ahead"},
+	} {
+		c := Counters{Active: time.Minute, OriginBytes: tt.origin, DownloadedBytes: tt.downloaded}
+		c.Bytes[activity.FromDisk] = read
+		c.Reads[0] = read / tt.readSize
+		p := newPeriod(c, time.Minute, Conditions{Prefetch: tt.mode})
+		if got := p.Reason + ": " + p.Advice; !strings.Contains(got, tt.want) || p.HitRatio != 0 {
+			t.Errorf("got %q with a hit ratio of %v, want %q and no hits", got, p.HitRatio, tt.want)
+		}
+	}
+}
+
+func TestOnlySmallFilesAreCalledSmall(t *testing.T) {
+	for size, small := range map[int64]bool{100 << 10: true, 100 << 20: false} {
+		c := Counters{Active: time.Minute, Opens: 400, OpenedBytes: 400 * size}
+		c.Waited[activity.Origin] = time.Minute
+		c.Bytes[activity.FromOrigin] = 400 * 100 << 10
+		if _, _, advice := judge(c, Conditions{}); strings.Contains(advice, "files of 100 KiB") != small {
+			t.Errorf("files of %d bytes: %s", size, advice)
+		}
+	}
+}
+
+func TestCostlyThreadsAreRarelyInspected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &scriptedSession{}
+		for thread := range uint32(1000) {
+			s.sample.Callers = append(s.sample.Callers, 1+thread)
+		}
+		l := NewLedger(func() []Mount { return []Mount{{Session: s, Conditions: noConditions}} })
+		inspections := 0
+		l.inspect = func(uint32) (threadState, bool) {
+			inspections++
+			return threadState{process: 1, costly: true}, true
+		}
+		advance(l, 6*costlyPause)
+		if inspections > 7 {
+			t.Errorf("%d inspections", inspections)
+		}
+	})
 }
 
 // Mounts come and go with arbitrary names. The groups stay few and valid, and lose no bytes.

@@ -15,8 +15,11 @@ type Counters struct {
 	Active time.Duration
 	Waited [activity.NumCauses]time.Duration
 
-	Bytes                       [activity.NumSources]int64
-	WrittenBytes, Opens, Errors int64
+	Bytes                                    [activity.NumSources]int64
+	WrittenBytes, OpenedBytes, Opens, Errors int64
+	// OriginBytes is what the origin has sent to any node because of the mounts. DownloadedBytes is the part of it
+	// for speculative downloads.
+	OriginBytes, DownloadedBytes int64
 
 	Reads    [kernel.NumBuckets]int64 // READ requests by duration; see [kernel.Histogram]
 	ReadTime time.Duration            // their sum
@@ -34,6 +37,9 @@ func (c *Counters) load(s *kernel.RequestStats) {
 		c.Bytes[from] = s.Bytes[from].Load()
 	}
 	c.WrittenBytes = s.WrittenBytes.Load()
+	c.DownloadedBytes = s.DownloadedBytes.Load()
+	c.OriginBytes = s.FetchedBytes.Load() + c.DownloadedBytes
+	c.OpenedBytes = s.OpenedBytes.Load()
 	c.Opens = s.Ops[kernel.OpOpen].Count.Load()
 	c.Errors = 0
 	for _, errno := range failures {
@@ -55,6 +61,9 @@ func (c *Counters) add(other Counters, sign int64) {
 		c.Bytes[from] += sign * other.Bytes[from]
 	}
 	c.WrittenBytes += sign * other.WrittenBytes
+	c.OriginBytes += sign * other.OriginBytes
+	c.DownloadedBytes += sign * other.DownloadedBytes
+	c.OpenedBytes += sign * other.OpenedBytes
 	c.Opens += sign * other.Opens
 	c.Errors += sign * other.Errors
 	for i := range c.Reads {
@@ -77,6 +86,12 @@ func (c *Counters) ReadBytes() (n int64) {
 		n += bytes
 	}
 	return n
+}
+
+// savedBytes returns how much less the origin has sent than was read, or 0. A block that was fetched ahead is no
+// saving, although its read hits the cache. Nor is one for which a reader waited on another mount's request.
+func (c *Counters) savedBytes() int64 {
+	return max(0, c.ReadBytes()-max(c.OriginBytes, c.Bytes[activity.FromOrigin]))
 }
 
 // TotalWait returns the time that was lost to any cause.

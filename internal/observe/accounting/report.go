@@ -15,7 +15,7 @@ func newPeriod(c Counters, length time.Duration, now Conditions) *report.Period 
 	p := &report.Period{
 		Seconds: length.Seconds(), ActiveSeconds: c.Active.Seconds(), WaitShare: c.waitShare(),
 		WaitSeconds: make(map[string]float64), Bytes: make(map[string]int64),
-		ReadBytes: c.ReadBytes(), SavedBytes: c.ReadBytes() - c.Bytes[activity.FromOrigin],
+		ReadBytes: c.ReadBytes(), SavedBytes: c.savedBytes(), OriginBytes: c.OriginBytes,
 		WrittenBytes: c.WrittenBytes, Opens: c.Opens, Reads: c.ReadCount(), Errors: c.Errors,
 		ReadMedianSeconds: c.readQuantile(0.5).Seconds(), ReadP99Seconds: c.readQuantile(0.99).Seconds(),
 	}
@@ -38,6 +38,7 @@ type Conditions struct {
 	LastWarmUp      time.Time      // when the node last fetched data for any warm-up
 	FailedSaves     string         // the latest files that were not stored, or ""
 	PeerDurability  bool
+	Prefetch        string // the mount's mode
 	// ExceedsCache, if set, reports whether the mount's known files are larger than the cluster may cache for it.
 	// It is a function because its cost grows with the cluster.
 	ExceedsCache func() bool

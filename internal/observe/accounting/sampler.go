@@ -70,7 +70,7 @@ type sampler struct {
 
 func newSampler(inspect func(uint32) (threadState, bool)) *sampler {
 	return &sampler{
-		inspect: inspect, readers: make(map[uint32]*reader), processes: make(map[uint32]uint32),
+		inspect: pauseAfterCostly(inspect), readers: make(map[uint32]*reader), processes: make(map[uint32]uint32),
 		unanswered: make(map[*activity.Trace]unanswered), pause: maxPause,
 	}
 }

@@ -9,10 +9,34 @@ import (
 	"github.com/shardwell/shardwell/fuse/process"
 )
 
+const (
+	// maxCheapStatusBytes allows for about a thousand groups. With the 65,536 that a process may have, a read of
+	// its status takes over 20 ms of CPU time.
+	maxCheapStatusBytes = 8 << 10
+	// costlyPause is how long a mount's threads count as invisible after such a read.
+	costlyPause = 10 * time.Second
+)
+
+// pauseAfterCostly bounds the CPU time that the threads of one mount can take from inspect.
+func pauseAfterCostly(inspect func(uint32) (threadState, bool)) func(uint32) (threadState, bool) {
+	var resume time.Time
+	return func(thread uint32) (threadState, bool) {
+		if time.Now().Before(resume) {
+			return threadState{}, false
+		}
+		t, ok := inspect(thread)
+		if t.costly {
+			resume = time.Now().Add(costlyPause)
+		}
+		return t, ok
+	}
+}
+
 // A threadState is what /proc says about a thread.
 type threadState struct {
 	process uint32
 	state   byte // R for running or runnable, D for a wait for I/O; see proc(5)
+	costly  bool // see maxCheapStatusBytes
 	inFUSE  bool // asleep until a FUSE request is answered
 	inWait  bool // asleep until a child exits
 	// ran and delayed are the thread's total times on a CPU and in the queue for one. They are set only in
@@ -28,6 +52,7 @@ func inspectThread(id uint32) (t threadState, ok bool) {
 		return text
 	}
 	status := read("status")
+	t.costly = len(status) > maxCheapStatusBytes
 	field := func(name string) string {
 		_, rest, _ := strings.Cut(status, "\n"+name+":\t")
 		value, _, _ := strings.Cut(rest, "\n")
@@ -38,7 +63,8 @@ func inspectThread(id uint32) (t threadState, ok bool) {
 	if err != nil || state == "" || state[0] == 'Z' || state[0] == 'X' {
 		return t, false
 	}
-	t = threadState{process: uint32(pid), state: state[0]}
+	t.process = uint32(pid)
+	t.state = state[0]
 	if t.state == 'R' {
 		_, _ = fmt.Sscan(read("schedstat"), &t.ran, &t.delayed)
 	} else {

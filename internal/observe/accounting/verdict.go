@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/activity"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // The bottlenecks: what limits the programs that use a mount.
@@ -33,6 +34,10 @@ const (
 	// manyFiles is the number of opens from which their mean size describes the job.
 	manyFiles = 20
 
+	// Traffic from the origin needs an explanation from twice the bytes read plus minExcessBytes, which covers the
+	// lookahead of a few streams.
+	minExcessBytes = 64 << 20
+
 	checkOrigin = "check the origin and the network"
 )
 
@@ -51,12 +56,41 @@ var explanations = []explanation{
 	{activity.CPU, CPU, "a CPU", "give the job and the Shardwell daemon more CPU time"},
 }
 
-// judge applies this rule to the counters of a period. If processes waited for at least half of the
+// judge explains the waits of a period. If the origin sent far more than was read, the advice concerns that, unless
+// something else holds up the job.
+func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
+	bottleneck, reason, advice = judgeWaits(c, now)
+	if c.ReadBytes() == 0 || c.OriginBytes < 2*c.ReadBytes()+minExcessBytes {
+		return bottleneck, reason, advice
+	}
+	reason += fmt.Sprintf("; the origin sent %.1f times the bytes read", float64(c.OriginBytes)/float64(c.ReadBytes()))
+	waitsForOther := c.waitShare() >= minWaitShare && 2*c.Waited[activity.Origin] < c.TotalWait()
+	if waitsForOther || advice == checkOrigin {
+		return bottleneck, reason, advice
+	}
+	return bottleneck, reason, adviseOnExcess(c, now)
+}
+
+// adviseOnExcess names the cause of traffic that no reader has used.
+func adviseOnExcess(c Counters, now Conditions) string {
+	switch {
+	case now.Prefetch == "whole":
+		return "mount with `--prefetch auto`, unless the job will read the rest of its files"
+	case 2*c.DownloadedBytes > c.OriginBytes:
+		return "nothing if the job will read most of the dataset, which is being downloaded; " +
+			"otherwise mount with `--prefetch partial`"
+	case c.ReadBytes()/max(1, c.ReadCount()) < chunk.DefaultBlockBytes || now.Prefetch == "random":
+		return "read larger pieces or use the loader's own S3 reader, because each scattered read fetches whole blocks"
+	}
+	return "nothing if the job has just started; otherwise mount with `--prefetch partial`, to fetch less ahead"
+}
+
+// judgeWaits applies this rule to the counters of a period. If processes waited for at least half of the
 // active time, the bottleneck is what they waited for longest. Otherwise it is the loader.
 //
 // The origin can also hold up a job that does not wait: if requests fail during an outage or a stuck upload,
 // or if the mount is idle and its saves still await upload.
-func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
+func judgeWaits(c Counters, now Conditions) (bottleneck, reason, advice string) {
 	switch {
 	case c.Errors > 0 && !now.OriginDownSince.IsZero():
 		return Origin, "requests failed because the origin does not respond", checkOrigin
@@ -91,14 +125,15 @@ func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
 
 // advise returns e.advice, unless the circumstances call for something else.
 func (e explanation) advise(c Counters, now Conditions) string {
-	meanBytes := c.ReadBytes() / max(1, c.Opens)
+	meanBytes := c.OpenedBytes / max(1, c.Opens)
 	switch {
 	case e.bottleneck == Origin && (!now.OriginDownSince.IsZero() || now.Upload.GetError() != ""):
 		return checkOrigin
 	case e.cause == activity.Upload && now.PeerDurability:
 		return "save in the background, and check the network and the staging disks"
 	case e.cause == activity.Origin && now.ExceedsCache != nil && now.ExceedsCache():
-		return "enlarge the cache, because the dataset does not fit; also check --quota and --cache-policy"
+		return "use more workers, because the dataset does not fit the cache; or enlarge that, " +
+			"and check --quota and --cache-policy"
 	case e.cause == activity.Origin && time.Since(now.LastWarmUp) < maxPause:
 		return "let the running warm-up finish first or, if it loads other data, limit its --max-origin-rate"
 	case e.cause != activity.Upload && c.Opens >= manyFiles && meanBytes < smallFileBytes:

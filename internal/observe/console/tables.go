@@ -78,11 +78,11 @@ func filter[T any](s []T, keep func(T) bool) (kept []T) {
 
 // A jobRow is one mount, or the mounts of a namespace and dataset that have the same bottleneck.
 type jobRow struct {
-	*report.Job       // of the mount that waits most
-	DatasetID, URI    string
-	NodeID, NodeName  string // of that mount
-	Mounts            int
-	ReadRate, HitRate int64 // bytes per second of all the mounts
+	*report.Job                   // of the mount that waits most
+	DatasetID, URI                string
+	NodeID, NodeName              string // of that mount
+	Mounts                        int
+	ReadRate, HitRate, OriginRate int64 // bytes per second of all the mounts
 }
 
 // perSecond returns the rate of an amount in the job's recent period.
@@ -101,6 +101,7 @@ func mountRows(nodes []nodeRow) (rows []jobRow) {
 			rows = append(rows, jobRow{
 				Job: m, DatasetID: datasetID(ds), URI: dataset.URI(ds), NodeID: n.Id, NodeName: n.Name, Mounts: 1,
 				ReadRate: perSecond(m, m.Recent.GetReadBytes()), HitRate: perSecond(m, m.Recent.GetSavedBytes()),
+				OriginRate: perSecond(m, m.Recent.GetOriginBytes()),
 			})
 		}
 	}
@@ -123,6 +124,7 @@ func groupJobs(mounts []jobRow) (jobs []jobRow) {
 		case m.Recent.GetBottleneck() == accounting.Idle && len(m.Problems) == 0 && m.ReadRate == 0:
 		case found:
 			jobs[i].Mounts++
+			jobs[i].OriginRate += m.OriginRate
 			jobs[i].ReadRate += m.ReadRate
 			jobs[i].HitRate += m.HitRate
 		default:

@@ -2021,7 +2021,7 @@ type Period struct {
 	WaitShare     float64                `protobuf:"fixed64,7,opt,name=wait_share,json=waitShare,proto3" json:"wait_share,omitempty"`                                                                                 // their sum, as a fraction of active_seconds
 	Bytes         map[string]int64       `protobuf:"bytes,8,rep,name=bytes,proto3" json:"bytes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`                                 // by source
 	ReadBytes     int64                  `protobuf:"varint,9,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
-	SavedBytes    int64                  `protobuf:"varint,10,opt,name=saved_bytes,json=savedBytes,proto3" json:"saved_bytes,omitempty"` // the part of read_bytes that did not come from the origin
+	SavedBytes    int64                  `protobuf:"varint,10,opt,name=saved_bytes,json=savedBytes,proto3" json:"saved_bytes,omitempty"` // read_bytes less what the origin sent for them or ahead of them, at least 0
 	HitRatio      float64                `protobuf:"fixed64,11,opt,name=hit_ratio,json=hitRatio,proto3" json:"hit_ratio,omitempty"`      // saved_bytes / read_bytes, or 0
 	WrittenBytes  int64                  `protobuf:"varint,12,opt,name=written_bytes,json=writtenBytes,proto3" json:"written_bytes,omitempty"`
 	Opens         int64                  `protobuf:"varint,13,opt,name=opens,proto3" json:"opens,omitempty"`
@@ -2030,6 +2030,7 @@ type Period struct {
 	// Quantiles of the duration of a read, rounded up to a power of two microseconds.
 	ReadMedianSeconds float64 `protobuf:"fixed64,16,opt,name=read_median_seconds,json=readMedianSeconds,proto3" json:"read_median_seconds,omitempty"`
 	ReadP99Seconds    float64 `protobuf:"fixed64,17,opt,name=read_p99_seconds,json=readP99Seconds,proto3" json:"read_p99_seconds,omitempty"`
+	OriginBytes       int64   `protobuf:"varint,18,opt,name=origin_bytes,json=originBytes,proto3" json:"origin_bytes,omitempty"` // that the origin sent to any node because of the mount, including speculation
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2179,6 +2180,13 @@ func (x *Period) GetReadMedianSeconds() float64 {
 func (x *Period) GetReadP99Seconds() float64 {
 	if x != nil {
 		return x.ReadP99Seconds
+	}
+	return 0
+}
+
+func (x *Period) GetOriginBytes() int64 {
+	if x != nil {
+		return x.OriginBytes
 	}
 	return 0
 }
@@ -2493,7 +2501,7 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vage_seconds\x18\x03 \x01(\x01R\n" +
 	"ageSeconds\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"\xe1\x05\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\"\x84\x06\n" +
 	"\x06Period\x12\x1e\n" +
 	"\n" +
 	"bottleneck\x18\x01 \x01(\tR\n" +
@@ -2517,7 +2525,8 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x05reads\x18\x0e \x01(\x03R\x05reads\x12\x16\n" +
 	"\x06errors\x18\x0f \x01(\x03R\x06errors\x12.\n" +
 	"\x13read_median_seconds\x18\x10 \x01(\x01R\x11readMedianSeconds\x12(\n" +
-	"\x10read_p99_seconds\x18\x11 \x01(\x01R\x0ereadP99Seconds\x1a>\n" +
+	"\x10read_p99_seconds\x18\x11 \x01(\x01R\x0ereadP99Seconds\x12!\n" +
+	"\forigin_bytes\x18\x12 \x01(\x03R\voriginBytes\x1a>\n" +
 	"\x10WaitSecondsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\x1a8\n" +
