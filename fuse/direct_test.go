@@ -120,6 +120,31 @@ func TestReadaheadIsNotTakenForLargeReads(t *testing.T) {
 	}
 }
 
+// Python reads a header with a buffer of 1 MiB, which the kernel's readahead would double.
+func TestScanOfHeadersGetsNoKernelReadahead(t *testing.T) {
+	const files, header = 6, 1 << 20
+	d := newDirectFixture(t)
+	for i := range files {
+		d.origin.put(fmt.Sprint("scan/", i), d.data[:6<<20])
+	}
+	var before int64
+	for i := range files {
+		before = d.origin.bytesRead.Load()
+		fd, err := unix.Open(d.mount.path(fmt.Sprint("scan/", i)), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+		if err == nil {
+			_, err = unix.Read(fd, make([]byte, header))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		unix.Close(fd)
+		until(t, "the file is released", func() bool { return d.origin.openFiles.Load() == 0 })
+	}
+	if got := d.origin.bytesRead.Load() - before; got != header {
+		t.Errorf("the last header took %d bytes", got)
+	}
+}
+
 func TestFurtherReadersSharePages(t *testing.T) {
 	d := newDirectFixture(t)
 	d.read(d.unread(""), 1<<20)

@@ -87,8 +87,10 @@ func (f *readPath) chooseDirect(h *handle, exact bool) bool {
 	switch {
 	case !f.conn.Features.DirectMmap.Load():
 		return false // a shared mapping would fail with ENODEV
-	case exact || h.object.Size < minDirectFileBytes:
-		return exact
+	case exact:
+		return true
+	case h.object.Size < minDirectFileBytes && !h.reads.FollowsSkimmedFiles():
+		return false // otherwise the kernel's readahead would double the cost of each header
 	case !f.handles.isOnlyHandle(h):
 		return false // further readers of a file, such as the ranks of a job, share its pages
 	}
