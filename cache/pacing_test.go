@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
+	"github.com/shardwell/shardwell/cache/window"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -158,7 +160,7 @@ func TestBulkWorkYieldsToAWaitingStream(t *testing.T) {
 			f.Prefetch(int64(off), 2*chunkBytes)
 			wantRead(t, f, data, off, chunkBytes)
 		}
-		if took := time.Since(start); took > linkTime*5/4 || done.Load() < chunks/8 {
+		if took := time.Since(start); took > linkTime*5/4 || done.Load() < window.MinRequests+int64(linkTime/maxBulkGap) {
 			t.Errorf("the stream took %v on a link that needs %v, beside %d bulk chunks", took, linkTime, done.Load())
 		}
 		bulk.Wait()
@@ -168,37 +170,64 @@ func TestBulkWorkYieldsToAWaitingStream(t *testing.T) {
 	})
 }
 
-// A job's reader does not wait beside a warm-up, which gets a good part of the rest of the link.
-func TestBulkWorkYieldsBeforeAReaderWaits(t *testing.T) {
-	const chunks, chunkTime = 256, 80 * time.Millisecond
-	for _, demand := range []float64{0.2, 0.5, 0.8} {
+// A synchronous job keeps its pace beside a warm-up on all its nodes, which share the origin's link.
+// Its queue is short, and it gets about 0.95 with the higher demand.
+func TestBulkWorkLeavesAJobItsRate(t *testing.T) {
+	shorttest.Skip(t)
+	const nodes, chunks, chunkTime = 4, 128, 80 * time.Millisecond
+	for _, demand := range []float64{0.2, 0.8} {
 		synctest.Test(t, func(t *testing.T) {
-			r := newFixture(t, 1024, nil)
-			defer r.shutdown(t)
-			obj, data := r.put("read", chunks*chunkBytes)
-			r.cfg.Peers = sharedLink(data, chunkTime*block/chunkBytes)
-			f := r.open(t, obj)
-			defer f.Close()
-			wantRead(t, f, data, 0, chunkBytes) // measures the idle link
-			other, _ := r.put("warm", chunks*chunkBytes)
-			warmed := r.open(t, other)
-			defer warmed.Close()
-			var bulk sync.WaitGroup
-			defer bulk.Wait()
-			bulk.Go(func() { _ = warmed.FetchAhead(t.Context(), 0, other.Size, chunk.Bulk) })
-			step := time.Duration(float64(chunkTime) / demand)
 			steps := int(chunks * demand)
-			start := time.Now()
-			for off := 0; off < steps*chunkBytes; off += chunkBytes {
-				f.Prefetch(int64(off), 3*chunkBytes)
-				wantRead(t, f, data, off, chunkBytes)
-				time.Sleep(step)
+			var link chunk.Fetcher
+			var queues []chan struct{}
+			var warmed []*File
+			var tasks sync.WaitGroup
+			ctx, cancel := context.WithCancel(t.Context())
+			for range nodes {
+				r := newFixture(t, 256, nil)
+				defer r.shutdown(t)
+				obj, data := r.put("read", chunks*chunkBytes)
+				if link == nil {
+					link = sharedLink(data, chunkTime*block/chunkBytes)
+				}
+				r.cfg.Peers = link
+				f := r.open(t, obj)
+				defer f.Close()
+				obj.Key = "warm"
+				other := r.open(t, obj)
+				defer other.Close()
+				queue := make(chan struct{}, 1) // the loader's batches
+				queues = append(queues, queue)
+				warmed = append(warmed, other)
+				tasks.Go(func() {
+					for off := 0; off <= steps*chunkBytes; off += chunkBytes {
+						f.Prefetch(int64(off), 2*chunkBytes)
+						wantRead(t, f, data, off, chunkBytes)
+						queue <- struct{}{}
+					}
+				})
+				<-queue // the node has measured the link
 			}
-			utilization := float64(steps) * float64(step) / float64(time.Since(start))
-			spareUsed := float64(warmed.CachedBytes()) / float64(other.Size) / (1 - demand)
-			if utilization < 0.97 || spareUsed < 0.25 {
+			for _, f := range warmed {
+				tasks.Go(func() { _ = f.FetchAhead(ctx, 0, chunks*chunkBytes, chunk.Bulk) })
+			}
+			start := time.Now()
+			for range steps {
+				for _, queue := range queues {
+					<-queue
+				}
+				time.Sleep(time.Duration(float64(nodes*chunkTime) / demand))
+			}
+			utilization := float64(steps) * float64(nodes*chunkTime) / demand / float64(time.Since(start))
+			var spareUsed float64
+			for _, f := range warmed {
+				spareUsed += float64(f.CachedBytes()) / (nodes * chunks * chunkBytes) / (1 - demand)
+			}
+			if utilization < 0.9 || spareUsed < 0.25 {
 				t.Errorf("demand %v: utilization %.2f, and the warm-up got %.2f of the rest", demand, utilization, spareUsed)
 			}
+			cancel()
+			tasks.Wait()
 		})
 	}
 }

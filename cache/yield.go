@@ -41,17 +41,19 @@ func (b *bulkPace) gapAt(now time.Time) time.Duration {
 // call can have had its effect: the link's queue has drained, and the window has noticed.
 //
 // Two fast responses can fill a link for a moment without harm. So unless a reader is waiting, bulk work keeps one
-// request going for half of the time.
+// request going for half of the time. If one is, the rate is halved twice.
 func (b *bulkPace) slowDown(now time.Time, c chunk.Conditions, readerWaits bool) {
 	gap := b.gapAt(now)
-	limit := maxBulkGap
-	if !readerWaits {
-		limit = min(limit, 2*c.TransferTime)
+	step := 2 * max(gap, c.Horizon/time.Duration(c.Requests))
+	limit := min(maxBulkGap, 2*c.TransferTime)
+	if readerWaits {
+		step *= 2
+		limit = maxBulkGap
 	}
-	if gap >= limit || now.Sub(b.slowedAt) < max(3*c.Horizon, gap) {
+	if gap >= limit || now.Sub(b.slowedAt) < 3*c.Horizon {
 		return
 	}
-	b.gap = min(limit, 2*max(gap, c.Horizon/time.Duration(c.Requests)))
+	b.gap = min(limit, step)
 	b.slowedAt = now
 }
 
