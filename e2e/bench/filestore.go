@@ -2,6 +2,7 @@ package main
 
 import (
 	"archive/tar"
+	"bufio"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -178,7 +179,10 @@ func writeShard(w io.Writer, index, samples int) error {
 func (s *fileStore) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	file, ok := s.files[strings.TrimPrefix(r.URL.Path, "/"+bucket+"/")]
 	if !ok || r.Method != http.MethodGet {
-		s.store.ServeHTTP(w, r)
+		// On a full link each write waits for its turn, so a listing must not be sent in many small pieces.
+		body := bufio.NewWriterSize(w, 256<<10)
+		s.store.ServeHTTP(bufferedResponse{w, body}, r)
+		_ = body.Flush() // the client has gone
 		return
 	}
 	f, err := os.Open(file.path)
@@ -202,3 +206,10 @@ func (w headerFlusher) ReadFrom(body io.Reader) (int64, error) {
 	}
 	return io.Copy(w.ResponseWriter, body)
 }
+
+type bufferedResponse struct {
+	http.ResponseWriter
+	body *bufio.Writer
+}
+
+func (w bufferedResponse) Write(p []byte) (int, error) { return w.body.Write(p) }
