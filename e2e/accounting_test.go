@@ -123,7 +123,7 @@ func TestStatusShowsWhatTheOriginSent(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 3})
 	objects := put(t, c, "data/", files, size)
 	c.Origin.SetProfile(origin.Profile{FirstByte: 50 * time.Millisecond})
-	dir := mountOn(t, c.Nodes[0], "s3://"+bucket+"/data/", "--allow-other", "--prefetch-shards", "0")
+	dir := mountOn(t, c.Nodes[0], "s3://"+bucket+"/data/", "--allow-other", "--prefetch-shards", "0", "--background-fill", "auto")
 	names, err := filepath.Glob(dir + "/*")
 	must(t, err)
 	for _, name := range names[:files/3] {

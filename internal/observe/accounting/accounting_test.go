@@ -296,11 +296,11 @@ func TestAdviceExplainsExcessTraffic(t *testing.T) {
 }
 
 func TestOnlySmallFilesAreCalledSmall(t *testing.T) {
-	for size, small := range map[int64]bool{100 << 10: true, 100 << 20: false} {
+	for size, want := range map[int64]string{100 << 10: "files of 100 KiB", 100 << 20: "the rest of its files"} {
 		c := Counters{Active: time.Minute, Opens: 400, OpenedBytes: 400 * size}
 		c.Waited[activity.Origin] = time.Minute
 		c.Bytes[activity.FromOrigin] = 400 * 100 << 10
-		if _, _, advice := judge(c, Conditions{}); strings.Contains(advice, "files of 100 KiB") != small {
+		if _, _, advice := judge(c, Conditions{}); !strings.Contains(advice, want) {
 			t.Errorf("files of %d bytes: %s", size, advice)
 		}
 	}
