@@ -37,7 +37,7 @@ type Namespace interface {
 	// RemoveDir undoes MakeDir. It never deletes the objects in dir.
 	RemoveDir(ctx context.Context, dir string) error
 	// MoveDir renames a directory to a missing or empty one. If it cannot do so atomically,
-	// likely completion markers appear last and then disappear from the source first. One of the two
+	// files appear in [CopyOrder] and then disappear from the source in reverse. One of the two
 	// directories is complete at all times, and repeating an interrupted call completes the move.
 	MoveDir(ctx context.Context, from, to string) ([]Moved, error)
 

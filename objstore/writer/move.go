@@ -18,9 +18,7 @@ const (
 	maxMovedObjects = 100_000
 	// ParallelRequests reaches 2,000 requests per second at 65 ms, within the rate of one S3 partition.
 	ParallelRequests = 128
-	// maxMarkerBytes and orderedMarkers describe the files that may mark a checkpoint as complete:
-	// small ones that were written last.
-	maxMarkerBytes = 64 << 10
+	// orderedMarkers is the limit for [objstore.CopyOrder]. A program waits for a copy and a deletion of each.
 	orderedMarkers = 8
 )
 
@@ -87,7 +85,7 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string) ([]objstore.Moved
 	}
 	rename := func(key string) string { return to + strings.TrimPrefix(key, from) }
 	moved := make([]objstore.Moved, len(sources))
-	stages := copyStages(sources)
+	stages := objstore.CopyOrder(infosOf(sources), orderedMarkers)
 	for _, stage := range stages {
 		err := ForEach(ctx, stage, func(ctx context.Context, i int) (err error) {
 			moved[i].From = sources[i].Info
@@ -121,10 +119,14 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string) ([]objstore.Moved
 // ListTree implements [objstore.TreeLister.ListTree].
 func (w *Writer) ListTree(ctx context.Context, dir string) (objects []objstore.Info, dirs []string, err error) {
 	sources, dirs, err := w.list(ctx, dir)
-	for _, src := range sources {
-		objects = append(objects, src.Info)
+	return infosOf(sources), dirs, err
+}
+
+func infosOf(objects []Object) (infos []objstore.Info) {
+	for _, o := range objects {
+		infos = append(infos, o.Info)
 	}
-	return objects, dirs, err
+	return infos
 }
 
 // ForEach calls do concurrently for the items, and stops at the first error.
@@ -157,26 +159,6 @@ func byDepth(dirs []string) (levels [][]string) {
 		levels[depth] = append(levels[depth], dir)
 	}
 	return levels
-}
-
-// copyStages divides the indexes of sources, which are oldest first, into groups that are copied one
-// after the other: the large files, the small files, and then each likely marker in the order of
-// writing. The newest file is a likely marker at any size.
-func copyStages(sources []Object) [][]int {
-	var large, small []int
-	for i, src := range sources {
-		if src.Size > maxMarkerBytes && i < len(sources)-1 {
-			large = append(large, i)
-		} else {
-			small = append(small, i)
-		}
-	}
-	unordered := max(0, len(small)-orderedMarkers)
-	stages := [][]int{large, small[:unordered]}
-	for _, i := range small[unordered:] {
-		stages = append(stages, []int{i})
-	}
-	return stages
 }
 
 // list returns the objects under dir, oldest first, and the sorted directory markers.

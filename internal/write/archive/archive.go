@@ -2,7 +2,8 @@
 // checkpoints that a job prunes.
 //
 // One mount of the directory, the copier, repeatedly compares the two trees and uploads what differs, data before
-// markers. The package takes no part in a save, so it works with either durability. See docs/design/archive.md.
+// markers. An object in the bucket lists the directories that are incomplete meanwhile. The package takes no part
+// in a save, so it works with either durability. See docs/design/archive.md.
 package archive
 
 import (

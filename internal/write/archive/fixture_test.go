@@ -2,6 +2,7 @@ package archive
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -40,14 +41,16 @@ var errLostResponse = errors.New("the response was lost")
 type bucket struct {
 	t *testing.T
 
-	mu       sync.Mutex
-	rng      *rand.Rand
-	objects  map[string]object // by name below bucketPrefix
-	versions int
-	uploaded int   // bytes
-	fault    error // of all requests
-	isLossy  bool
-	onChange func(content map[string]string) // called under mu
+	mu             sync.Mutex
+	rng            *rand.Rand
+	objects        map[string]object // by name below bucketPrefix
+	versions       int
+	uploaded       int   // bytes
+	fault          error // of all requests
+	isLossy        bool
+	deniesDeletion bool
+	requests       int
+	onChange       func(content map[string]string) // called under mu
 }
 
 type object struct {
@@ -66,11 +69,27 @@ func (b *bucket) fail(err error) { b.locked(func() { b.fault = err }) }
 func (b *bucket) contentLocked() map[string]string {
 	content := make(map[string]string)
 	for name, o := range b.objects {
-		if !strings.HasPrefix(name, objstore.TempPrefix) { // of a mount that is starting
+		if !isReserved(name) {
 			content[name] = o.data
 		}
 	}
 	return content
+}
+
+// incompleteLocked reads the list as the guide does.
+func (b *bucket) incompleteLocked() []string {
+	var l struct{ Directories []string }
+	if o, ok := b.objects[".shardwell-incomplete"]; ok {
+		if err := json.Unmarshal([]byte(o.data), &l); err != nil || l.Directories == nil {
+			b.t.Errorf("the list is %q: %v", o.data, err)
+		}
+	}
+	return l.Directories
+}
+
+func (b *bucket) incomplete() (dirs []string) {
+	b.locked(func() { dirs = b.incompleteLocked() })
+	return dirs
 }
 
 func (b *bucket) content() (content map[string]string) {
@@ -86,6 +105,7 @@ func (b *bucket) request(ctx context.Context, key string, f func(name string) er
 	}
 	var delay time.Duration
 	b.locked(func() {
+		b.requests++
 		delay = time.Duration(10+b.rng.IntN(90)) * time.Millisecond
 	})
 	err = backoff.Sleep(ctx, delay)
@@ -159,7 +179,7 @@ func (c connection) Put(
 	}
 	var info objstore.Info
 	err = c.request(ctx, key, func(name string) error {
-		if !strings.HasPrefix(name, objstore.TempPrefix) {
+		if !isReserved(name) {
 			c.uploaded += len(data)
 		}
 		err := c.store(name, string(data), previous)
@@ -169,8 +189,14 @@ func (c connection) Put(
 	return info, err
 }
 
-func (c connection) Delete(ctx context.Context, key, _ string) error {
+func (c connection) Delete(ctx context.Context, key, version string) error {
 	return c.request(ctx, key, func(name string) error {
+		if c.deniesDeletion {
+			return objstore.ErrPermission
+		}
+		if o, ok := c.objects[name]; ok && version != "" && o.ETag != version {
+			return objstore.ErrChanged
+		}
 		delete(c.objects, name)
 		c.changed()
 		return nil
@@ -186,18 +212,6 @@ func (c connection) Move(ctx context.Context, from objstore.Info, to, previous s
 		delete(c.objects, name)
 		return c.store(strings.TrimPrefix(to, bucketPrefix), source.data, previous)
 	})
-}
-
-func (c connection) List(ctx context.Context, req objstore.ListRequest) (page objstore.Page, err error) {
-	err = c.request(ctx, req.Prefix, func(prefix string) error {
-		for name, o := range c.objects {
-			if rest, ok := strings.CutPrefix(name, prefix); ok && !strings.Contains(rest, "/") {
-				page.Objects = append(page.Objects, o.Info)
-			}
-		}
-		return nil
-	})
-	return page, err
 }
 
 func (c connection) Get(ctx context.Context, key, _ string, off, n int64) (body io.ReadCloser, err error) {
@@ -319,7 +333,7 @@ func (n *node) Writer(b objstore.Bucket, _ chunk.Identity) (objstore.Publisher, 
 	return connection{bucket: n.bucket}, nil
 }
 
-var large = strings.Repeat("w", maxMarkerBytes+1)
+var large = strings.Repeat("w", objstore.MaxMarkerBytes+1)
 
 func withWorld(t *testing.T, f func(*world)) { withSeed(t, 1, f) }
 
@@ -352,7 +366,7 @@ func (w *world) save(name, data string) {
 
 func (w *world) rename(from, to string) { w.check(os.Rename(w.path(from), w.path(to))) }
 
-// wantArchived checks that the archive has every file of the directory.
+// wantArchived checks that the archive has every file of the directory, and lists none as incomplete.
 func (w *world) wantArchived() {
 	w.Helper()
 	content := w.bucket.content()
@@ -361,6 +375,9 @@ func (w *world) wantArchived() {
 			return fs.SkipDir
 		} else if err != nil || e.IsDir() {
 			return err
+		}
+		if listed := w.bucket.incomplete(); slices.Contains(listed, filepath.Dir(name)) {
+			w.Errorf("the directory of %s is among the incomplete ones, %q", name, listed)
 		}
 		data, err := os.ReadFile(w.path(name))
 		if object, ok := content[name]; !ok || object != string(data) {

@@ -9,16 +9,13 @@ import (
 	"maps"
 	"math"
 	"os"
-	"path"
 	"slices"
 	"strings"
 	"sync"
 	"time"
-	"unicode"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore"
@@ -26,28 +23,24 @@ import (
 )
 
 const (
-	// maxMarkerBytes is the size up to which a file may mark a checkpoint as complete. A rename on S3 uses the
-	// same limit.
-	maxMarkerBytes = 64 << 10
-	// maxIndexBytes is that size for a file whose name has no number, such as a manifest.
-	maxIndexBytes = 64 << 20
+	// orderedMarkers is the limit for [objstore.CopyOrder]. They take half a minute at 100 ms each.
+	orderedMarkers = 256
 	// parallelCopies is the number of files in flight. Each large one also sends several parts at once.
 	parallelCopies = 32
-	// quietTime and maxQuietTime bound the pause that is expected within the deletion of one checkpoint.
-	quietTime    = time.Second
-	maxQuietTime = time.Minute
 )
 
 // A mirror compares a directory with its archive and copies what is missing. It makes one pass at a time.
 type mirror struct {
-	access  *Access
-	origins writeback.Origins
-	tree    *os.Root
-	memory  *budget.Account
-	report  func(change func(*backlog)) // is called concurrently
+	access     *Access
+	origins    writeback.Origins
+	tree       *os.Root
+	memory     *budget.Account // for the scans
+	listMemory *budget.Account
+	report     func(change func(*backlog)) // is called concurrently
 
-	capabilities objstore.Capabilities
-	scanTime     time.Duration // of the last scan
+	capabilities  objstore.Capabilities
+	scanTime      time.Duration // of the last scan
+	isListCurrent bool          // the list names no directory that exists, so an idle pass need not read it
 
 	mu      sync.Mutex
 	objects map[string]objstore.Info // by name, as last seen in the archive
@@ -68,43 +61,46 @@ func (m *mirror) pass(ctx context.Context) (remainder, error) {
 		return remainder{}, err
 	}
 	before, err := m.scan(ctx)
-	if err != nil || !differs && len(m.lacking(before)) == 0 {
+	if err != nil {
 		return remainder{}, err
+	}
+	if !differs && len(m.lacking(before)) == 0 {
+		return remainder{}, m.unlistComplete(ctx, before)
 	}
 	snapshot, err := m.scan(ctx)
 	if err != nil {
 		return remainder{}, err
 	}
+	files := m.lacking(snapshot)
+	sortByAge(files)
+	markers := objstore.Markers(infosOf(files))
 	// The scan that first sees a marker may have missed its data.
-	files := postpone(m.lacking(snapshot), func(f file) bool { return f.mayBeMarker() && before[f.name] != f })
+	files = postpone(files, markers, func(f file) bool { return markers[f.name] && before[f.name] != f })
 	links := m.link(files)
 	defer func() { _ = m.tree.RemoveAll(links) }() // the next copier tries again
 	after, err := m.scan(ctx)
 	if err != nil {
 		return remainder{}, err
 	}
-	settled, err := m.awaitQuiet(ctx, after)
-	if err != nil {
-		return remainder{}, err
-	}
 	maps.Copy(before, snapshot)
 	left := remainder{names: make(map[string]bool)}
-	left.isOpen = slices.ContainsFunc(m.lacking(before), func(f file) bool { return settled[f.name] == file{} })
-	hasChanged := func(f file) bool { return after[f.name] != f || left.isOpen && settled[f.name] != f }
-	files = postpone(files, func(f file) bool { return hasChanged(f) && settled[f.name] != file{} })
-	files = slices.DeleteFunc(files, hasChanged)
-	if err := m.withdrawMarkers(ctx, files, after, links); err != nil {
-		return remainder{}, err
+	left.isOpen = slices.ContainsFunc(m.lacking(before), func(f file) bool { return after[f.name] == file{} })
+	hasChanged := func(f file) bool { return after[f.name] != f }
+	files = slices.DeleteFunc(postpone(files, markers, hasChanged), hasChanged)
+	if lacking := m.lacking(after); len(lacking) > 0 {
+		if err := m.listIncomplete(ctx, lacking); err != nil {
+			return remainder{}, err
+		}
 	}
-	for _, wave := range waves(files) {
-		if err := forEach(ctx, wave, func(f file) error { return m.copy(ctx, f, links) }); err != nil {
+	for _, stage := range objstore.CopyOrder(infosOf(files), orderedMarkers) {
+		if err := forEach(ctx, stage, func(i int) error { return m.copy(ctx, files[i], links) }); err != nil {
 			return remainder{}, err
 		}
 	}
 	for _, f := range m.lacking(before) {
 		left.names[f.name] = true
 	}
-	return left, nil
+	return left, m.unlistComplete(ctx, before)
 }
 
 // compare looks up the objects that are not known to be current, and reports whether any differs from its file.
@@ -115,7 +111,9 @@ func (m *mirror) compare(ctx context.Context) (differs bool, err error) {
 		return false, err
 	}
 	maps.DeleteFunc(m.objects, func(name string, _ objstore.Info) bool { return files[name] == file{} })
-	err = forEach(ctx, m.lacking(files), func(f file) error {
+	unknown := m.lacking(files)
+	m.isListCurrent = m.isListCurrent && len(unknown) == 0
+	err = forEach(ctx, unknown, func(f file) error {
 		store, err := m.store(ctx)
 		if err != nil {
 			return err
@@ -171,82 +169,18 @@ func (m *mirror) lacks(f file) bool {
 	return object.Size != f.size || !object.ModTime.Equal(f.stamp())
 }
 
-// mayBeMarker reports whether f must follow all older files.
-func (f file) mayBeMarker() bool {
-	return f.isSmallOrIndex() || !f.isNumbered() && f.size <= maxIndexBytes
-}
-
-// isSmallOrIndex knows the indexes of PyTorch's distributed checkpoints and of Hugging Face models, which grow with
-// the number of tensors.
-func (f file) isSmallOrIndex() bool {
-	isIndex := strings.HasSuffix(f.name, ".metadata") || strings.HasSuffix(f.name, ".index.json")
-	return isIndex || f.size <= maxMarkerBytes
-}
-
-func (f file) isNumbered() bool { return strings.ContainsFunc(path.Base(f.name), unicode.IsDigit) }
-
-// postpone removes the possible markers from the oldest unready file on, because that may be their data.
-func postpone(files []file, isUnready func(file) bool) []file {
+// postpone removes the markers from the oldest unready file on, because that may be their data.
+func postpone(files []file, markers map[string]bool, isUnready func(file) bool) []file {
 	cutoff := int64(math.MaxInt64)
 	for _, f := range files {
 		if isUnready(f) {
 			cutoff = min(cutoff, f.modTime)
 		}
 	}
-	return slices.DeleteFunc(files, func(f file) bool { return f.mayBeMarker() && f.modTime >= cutoff })
+	return slices.DeleteFunc(files, func(f file) bool { return markers[f.name] && f.modTime >= cutoff })
 }
 
-// awaitQuiet scans until none of files seems to be vanishing, and returns those that remain. A checkpoint that is
-// half deleted can still have its marker.
-func (m *mirror) awaitQuiet(ctx context.Context, files map[string]file) (map[string]file, error) {
-	start := time.Now()
-	for {
-		if err := backoff.Sleep(ctx, quietTime); err != nil {
-			return nil, err
-		}
-		remaining, err := m.scan(ctx)
-		isPaused := time.Since(start) < maxQuietTime && m.mayBePruning(remaining)
-		maps.DeleteFunc(remaining, func(name string, _ file) bool { return files[name] == file{} })
-		if err != nil || len(remaining) == len(files) && !isPaused {
-			return remaining, err
-		}
-		files = remaining
-	}
-}
-
-// mayBePruning reports whether a directory that the archive lacks may be half deleted: newer files exist elsewhere,
-// and it was changed after its last file was written. The suspicion lasts twice as long as that gap, which is
-// brief after a rename, and at least the time between two saves after a deletion.
-func (m *mirror) mayBePruning(files map[string]file) bool {
-	newest := make(map[string]int64) // at any depth, by directory
-	lacking := make(map[string]bool)
-	for _, f := range files {
-		for dir := f.name; dir != "."; {
-			dir = path.Dir(dir)
-			newest[dir] = max(newest[dir], f.modTime)
-			lacking[dir] = lacking[dir] || m.lacks(f)
-		}
-	}
-	for dir, written := range newest {
-		if !lacking[dir] || written == newest["."] {
-			continue
-		}
-		info, err := m.tree.Lstat(dir)
-		if err != nil {
-			return true
-		}
-		gap := info.ModTime().Sub(time.Unix(0, written))
-		if time.Since(info.ModTime()).Abs() < min(2*gap, maxQuietTime) {
-			return true
-		}
-	}
-	return false
-}
-
-// waves divides files into groups that are copied one after another. Data files come first, and then the newest
-// one of each directory, which may be an index of the others. Possible markers follow by age. They share a wave
-// only if their names differ in nothing but digits, like those of a job's ranks.
-func waves(files []file) [][]file {
+func sortByAge(files []file) {
 	slices.SortFunc(files, func(a, b file) int {
 		return cmp.Or(
 			cmp.Compare(a.modTime, b.modTime),
@@ -254,26 +188,13 @@ func waves(files []file) [][]file {
 			cmp.Compare(b.size, a.size),
 		)
 	})
-	var large []file
-	var small [][]file
-	var lastSeries []string
-	newest := make(map[string]file)
+}
+
+func infosOf(files []file) (infos []objstore.Info) {
 	for _, f := range files {
-		if !f.mayBeMarker() {
-			if older, ok := newest[path.Dir(f.name)]; ok {
-				large = append(large, older)
-			}
-			newest[path.Dir(f.name)] = f
-			continue
-		}
-		series := strings.FieldsFunc(f.name, unicode.IsDigit)
-		if small == nil || !slices.Equal(series, lastSeries) {
-			small = append(small, nil)
-		}
-		small[len(small)-1] = append(small[len(small)-1], f)
-		lastSeries = series
+		infos = append(infos, objstore.Info{Key: f.name, Size: f.size})
 	}
-	return append([][]file{large, slices.Collect(maps.Values(newest))}, small...)
+	return infos
 }
 
 // copy stores f over the object that compare has seen.
@@ -299,7 +220,7 @@ func (m *mirror) copy(ctx context.Context, f file, links string) error {
 	if errors.Is(err, errRewritten) {
 		return nil // it is not part of a complete checkpoint
 	} else if err != nil {
-		return err
+		return fmt.Errorf("%q: %w", f.name, err)
 	}
 	object.ModTime = f.stamp()
 	m.remember(f.name, object)
@@ -308,7 +229,7 @@ func (m *mirror) copy(ctx context.Context, f file, links string) error {
 }
 
 // forEach calls do for several files at a time, until one call fails.
-func forEach(ctx context.Context, files []file, do func(file) error) error {
+func forEach[T any](ctx context.Context, files []T, do func(T) error) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(parallelCopies)
 	for _, f := range files {
@@ -316,10 +237,7 @@ func forEach(ctx context.Context, files []file, do func(file) error) error {
 			if err := ctx.Err(); err != nil {
 				return err
 			}
-			if err := do(f); err != nil {
-				return fmt.Errorf("%q: %w", f.name, err)
-			}
-			return nil
+			return do(f)
 		})
 	}
 	return group.Wait()

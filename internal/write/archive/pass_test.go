@@ -6,12 +6,15 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"strconv"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore"
 )
 
 var histories = flag.Uint64("histories", 36, "number of generated jobs")
@@ -21,8 +24,9 @@ const steps, ranks = 8, 3
 // A job saves and prunes checkpoints, one system call at a time.
 type job struct {
 	*world
-	layout string // formats a step and a name
-	marker string // the file that completes a checkpoint; all but "done" are large
+	layout string       // formats a step and a name
+	marker string       // the file that completes a checkpoint; all but "done" are large
+	pruned atomic.Int64 // the last step whose deletion has started
 
 	mu    sync.Mutex
 	rng   *rand.Rand
@@ -33,7 +37,7 @@ func (j *job) name(step int, base any) string { return fmt.Sprintf(j.layout, ste
 
 // shard returns the content of a data file. Some are as small as a marker.
 func shard(step, rank int) string {
-	return strings.Repeat(fmt.Sprint(step, rank), []int{1, maxMarkerBytes / 2, 100}[(step+rank)%3])
+	return strings.Repeat(fmt.Sprint(step, rank), []int{1, objstore.MaxMarkerBytes / 2, 100}[(step+rank)%3])
 }
 
 func (j *job) add(call func()) {
@@ -43,7 +47,8 @@ func (j *job) add(call func()) {
 	})
 }
 
-// plan adds the calls of one step. The previous checkpoint is deleted in any order, as by rm -rf.
+// plan adds the calls of one step. The previous checkpoint is deleted in any order, as by rm -rf, if it
+// has its own directory. Otherwise its marker goes first.
 func (j *job) plan(step int, renamesDir bool) {
 	draft := step
 	if renamesDir {
@@ -63,6 +68,10 @@ func (j *job) plan(step int, renamesDir bool) {
 		j.add(func() { j.rename(j.name(draft, ""), j.name(step, "")) })
 	}
 	j.add(func() { j.save("latest", fmt.Sprint(step)) })
+	j.add(func() { j.pruned.Store(int64(step - 1)) })
+	if !strings.Contains(j.layout, "/") {
+		j.add(func() { _ = os.Remove(j.path(j.name(step-1, j.marker))) })
+	}
 	for _, i := range j.rng.Perm(ranks + 1) {
 		j.add(func() { _ = os.Remove(j.path(j.name(step-1, []any{0, 1, 2, j.marker}[i]))) })
 	}
@@ -99,8 +108,8 @@ func (j *job) race() {
 	}
 }
 
-// SEMANTICS D40: With `--archive`, a file of up to 64 KiB reaches the archive only after the files that were
-// written before it and outlast it. A marker therefore never names an incomplete checkpoint.
+// SEMANTICS D40: With `--archive`, a marker reaches the archive only after the older files that outlast it. A
+// marker is a file of up to 64 KiB, or the newest file of its directory.
 func TestMarkersNameCompleteCheckpoints(t *testing.T) {
 	markers := 0
 	for seed := range *histories {
@@ -118,9 +127,9 @@ func testMarkers(t *testing.T, seed uint64) int {
 	w := newWorld(t, seed)
 	layouts := []string{"step%d.%v", "step%d/%v", "all/%d/%v"}
 	j := &job{world: w, layout: layouts[seed%3], rng: rand.New(rand.NewPCG(seed, 0))}
-	j.marker = []string{"done", ".metadata", "model.index.json"}[seed/12%3]
-	if seed%3 > 0 && seed%5 < 2 {
-		j.marker = "manifest"
+	j.marker = "done"
+	if seed%3 > 0 && seed%5 < 3 {
+		j.marker = "manifest-1"
 	}
 	for step := 1; step <= steps; step++ {
 		j.plan(step, seed%3 > 0 && seed%2 == 0)
@@ -134,6 +143,10 @@ func testMarkers(t *testing.T, seed uint64) int {
 		latest = content["latest"]
 		for step := 1; step <= steps; step++ {
 			_, isDone := content[j.name(step, j.marker)]
+			isListed := slices.Contains(w.bucket.incompleteLocked(), strings.TrimSuffix(j.name(step, ""), "/"))
+			if isListed && int64(step) <= j.pruned.Load() { // its marker may have outlasted its data
+				isDone = false
+			}
 			if !isDone && latest != fmt.Sprint(step) {
 				continue
 			}
@@ -168,71 +181,71 @@ func (j *job) runWithCopiers(n uint64) {
 	j.wantArchived()
 }
 
-// A job saves under one name again and again. It deletes the marker first, or exchanges the directory.
-func TestMarkersOfReusedNames(t *testing.T) {
-	for seed := range *histories / 3 {
+// SEMANTICS D42: A directory is listed in the archive's `.shardwell-incomplete` before anything below it
+// changes there. It stays listed until the archive has all files that are below it in the source.
+//
+// The jobs write no marker. They use new names or one name, and prune in any order. Every state of the bucket is
+// one in which the cluster could be lost.
+func TestUnlistedDirectoriesAreComplete(t *testing.T) {
+	for seed := range *histories {
 		withSeed(t, seed, func(w *world) {
 			j := &job{world: w, rng: rand.New(rand.NewPCG(seed, 0))}
-			dir := []string{"last/", "next/"}[seed%2]
+			dirOf := func(step int) string {
+				return []string{"last", fmt.Sprint("checkpoint-", step), fmt.Sprint("all/", step)}[seed%3]
+			}
+			nameOf := func(step, rank int) string { return dirOf(step) + []string{"/a", "/b", "/c/d/e"}[rank] }
 			for step := range steps {
-				j.add(func() { _ = os.Remove(w.path(dir + "done")) })
 				for _, rank := range j.rng.Perm(ranks) {
-					j.add(func() { w.save(fmt.Sprint(dir, rank), shard(step, rank)) })
+					j.add(func() { w.save(nameOf(step, rank), shard(step, rank)) })
 				}
-				j.add(func() { w.save(dir+"done", fmt.Sprint(step)) })
-				if dir != "last/" {
-					j.add(func() { w.check(os.RemoveAll(w.path("last"))) })
-					j.add(func() { w.rename(dir, "last") })
+				for _, rank := range j.rng.Perm(ranks) {
+					if dirOf(step) != "last" {
+						j.add(func() { _ = os.Remove(w.path(nameOf(step-1, rank))) })
+					}
 				}
 				j.calls = append(j.calls, func() time.Duration { return time.Duration(j.rng.IntN(5)) * time.Second })
 			}
+			w.bucket.deniesDeletion = seed%5 == 0
 			w.bucket.onChange = func(content map[string]string) {
-				step, err := strconv.Atoi(content["last/done"])
-				for rank := 0; rank < ranks && err == nil; rank++ {
-					if content[fmt.Sprint("last/", rank)] != shard(step, rank) {
-						w.Errorf("seed %d: step %d is marked without rank %d: %s", seed, step, rank, describe(content))
+				listed := w.bucket.incompleteLocked()
+				for step := range steps {
+					present := 0
+					for rank := range ranks {
+						if content[nameOf(step, rank)] == shard(step, rank) {
+							present++
+						}
+					}
+					if present > 0 && present < ranks && !slices.Contains(listed, dirOf(step)) {
+						w.Errorf("seed %d: step %d is not in %q: %s", seed, step, listed, describe(content))
 					}
 				}
 			}
-			j.runWithCopiers(1)
+			j.runWithCopiers(1 + seed%2)
 		})
 	}
 }
 
-func TestMarkersStayBesideOtherChanges(t *testing.T) {
-	withWorld(t, func(w *world) {
-		n := w.mount()
-		for step := 1; step <= 2; step++ {
-			w.save("a/rank0.log", strings.Repeat("line\n", step))
-			w.save("b/best.pt", fmt.Sprint(large, step))
-			for _, marker := range []string{"a/checkpoint", "b/latest", "b/step1.done"} {
-				w.save(marker, fmt.Sprint(step))
+// A copier is lost at any time. The next one lists only what the job has pruned meanwhile, and then sends nothing.
+func TestListOutlastsItsCopier(t *testing.T) {
+	for lifetime := time.Duration(0); lifetime < 2*time.Second; lifetime += 70 * time.Millisecond {
+		withWorld(t, func(w *world) {
+			for _, name := range []string{"1/a", "1/b", "2/a", "2/b"} {
+				w.save(name, name)
 			}
-			n.wantSynced()
-		}
-		if content := w.bucket.content(); len(content) != 5 {
-			w.Errorf("the archive has %s", describe(content))
-		}
-	})
-}
-
-// The copier first sees a checkpoint when a part of it has been deleted.
-func TestPausedPrune(t *testing.T) {
-	for seed := range *histories / 4 {
-		withSeed(t, seed, func(w *world) {
-			for _, step := range []string{"1/", "2/"} {
-				time.Sleep(time.Duration(30+w.intN(3600)) * time.Second)
-				for _, name := range []string{"0", "1", "done"} {
-					w.save(step+name, name)
-				}
+			ctx, cancel := context.WithTimeout(w.Context(), lifetime)
+			defer cancel()
+			_, _ = w.newMirror().pass(ctx)
+			w.ok(os.RemoveAll(w.path("1")))
+			m := w.newMirror()
+			_, err := m.pass(w.Context())
+			w.ok(err)
+			w.wantArchived()
+			if listed := w.bucket.incomplete(); len(w.bucket.content()) == 3 && !slices.Equal(listed, []string{"1"}) {
+				w.Errorf("after %v, half of a checkpoint is archived, and the list is %q", lifetime, listed)
 			}
-			w.ok(os.Remove(w.path("1/0")))
-			w.ok(os.Chtimes(w.path("1"), time.Now(), time.Now())) // the kernel has another clock
-			pause := time.Duration(w.intN(59)) * time.Second
-			defer time.AfterFunc(pause, func() { w.check(os.RemoveAll(w.path("1"))) }).Stop()
-			_, err := w.newMirror().pass(w.Context())
-			if content := w.bucket.content(); err != nil || content["1/done"] != "" || content["2/done"] == "" {
-				w.Errorf("after a pause of %v, the archive has %s: %v", pause, describe(content), err)
+			w.bucket.requests = 0
+			if _, err := m.pass(w.Context()); err != nil || w.bucket.requests > 0 {
+				w.Errorf("an idle pass sent %d requests: %v", w.bucket.requests, err)
 			}
 		})
 	}
@@ -282,7 +295,7 @@ func TestSavesAtAnyTwoPointsOfAPass(t *testing.T) {
 	}
 }
 
-// A large marker with an unknown name still follows the large files of its directory.
+// A large marker follows the large files of its directory.
 func TestLargeMarkerFollowsLargeFiles(t *testing.T) {
 	withWorld(t, func(w *world) {
 		for i := range 20 {

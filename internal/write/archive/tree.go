@@ -116,7 +116,7 @@ func (m *mirror) scan(ctx context.Context) (map[string]file, error) {
 
 func isReserved(base string) bool {
 	return strings.HasPrefix(base, objstore.TempPrefix) || strings.HasPrefix(base, objstore.JournalName) ||
-		base == writable.UnsavedDir
+		base == writable.UnsavedDir || base == listName
 }
 
 // link makes hard links to files in a new directory and returns its path. They keep a checkpoint readable if the
