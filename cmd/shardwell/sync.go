@@ -30,9 +30,8 @@ A file whose close is waiting on this mount counts as such a change, and so do t
 If the mount has set aside or dropped files since the last sync, the command names them and fails once.
 
 If the cause cannot be repaired, --discard drops the failing changes and all pending deletions, so
-the bucket keeps its last good checkpoint. Intact new files are still uploaded. Those that would
-overwrite a file, or mark a damaged checkpoint as complete, go to lost+found. Every mount of the
-prefix must then be mounted again.
+the bucket keeps its last good checkpoint. All intact files that follow the failing change go to
+lost+found. Every mount of the prefix must then be mounted again.
 
 On a mount with --archive, the command also waits until the archive has every file of the directory.`,
 		Example: `  python train.py /ckpt && shardwell sync /ckpt`,

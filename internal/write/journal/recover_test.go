@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -15,7 +14,7 @@ import (
 )
 
 // A job saves steps of two shards and a marker, and deletes the previous step. Some files are lost.
-func TestDiscardKeepsCompleteCheckpoints(t *testing.T) {
+func TestDiscardSetsIntactFilesAside(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		layout := rapid.SampledFrom([]string{"step-%d/%s", "all/%d/%s"}).Draw(t, "layout")
 		names := []string{"shard0", "optimizer/shard1", "done"}
@@ -27,16 +26,17 @@ func TestDiscardKeepsCompleteCheckpoints(t *testing.T) {
 			s.Ops = append(s.Ops, op)
 			return op.ID
 		}
-		complete := make(map[int]bool)
+		want := map[string]string{"lost+found/new/latest": ""}
 		for step := 1; step <= 4; step++ {
-			complete[step] = true
 			for _, name := range names {
 				key := fmt.Sprintf(layout, step, name)
 				written := key + rapid.SampledFrom([]string{"", ".tmp"}).Draw(t, "suffix")
 				size := rapid.Int64Range(1, 100).Draw(t, "size")
 				id := add(Op{Key: written, Size: size, Blob: Blob{ID: key}})
 				lost[id] = rapid.IntRange(0, 5).Draw(t, "lost") == 0
-				complete[step] = complete[step] && !lost[id]
+				if !lost[id] {
+					want["lost+found/new/"+key] = key
+				}
 				if written != key {
 					add(Op{Kind: Copy, Key: key, From: written, Size: size})
 					add(Op{Kind: Delete, Key: written})
@@ -51,18 +51,13 @@ func TestDiscardKeepsCompleteCheckpoints(t *testing.T) {
 		s.Discard("new", "", lost)
 		created := make(map[string]string)
 		for i, op := range s.Ops {
-			if op.Kind != Put || op.Key == "latest" || strings.HasSuffix(op.Key, ".tmp") || op.After != uint64(i) {
+			if op.Kind != Put || op.Previous != "" || op.After != uint64(i) {
 				t.Errorf("kept %+v at position %d", op, i)
 			}
 			created[op.Key] = op.Blob.ID
 		}
-		for step, want := range complete {
-			for _, name := range names {
-				key := fmt.Sprintf(layout, step, name)
-				if want && created[key] != key || !want && name == "done" && created[key] != "" {
-					t.Errorf("wrong outcome for %s in %q", key, slices.Sorted(maps.Keys(created)))
-				}
-			}
+		if !maps.Equal(created, want) {
+			t.Errorf("created %q, want %q", created, want)
 		}
 	})
 }

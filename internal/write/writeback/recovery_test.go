@@ -46,7 +46,7 @@ func (c *cluster) wantRead(m mount, name, content string) {
 // SEMANTICS D15: With peer durability, opening a file for writing fails within a minute once the origin keeps
 // refusing a change, and works again after the repair.
 // `shardwell sync --discard` deletes and overwrites nothing at the origin, and uploads the
-// intact files that follow the failing change.
+// intact files that follow the failing change to `lost+found`.
 func TestBothCopiesAreLost(t *testing.T) {
 	shorttest.Skip(t)
 	for _, layout := range []string{"step-%d/shard", "step-%d.pt", "all/%d/rank0/shard"} {
@@ -74,8 +74,8 @@ func TestBothCopiesAreLost(t *testing.T) {
 			c.failsPromptly(c.mount(3), journal.ErrDiscarded)
 			m = c.remount(2)
 			c.ok(m.save(data(5), "next"))
-			c.want(data(1), large, "latest", "1", data(2), absent, marker(2), absent, data(3), large, data(5), "next",
-				journal.LostAndFound+c.epoch+"/latest", "3")
+			c.want(data(1), large, "latest", "1", data(2), absent, marker(2), absent, data(3), absent, data(5), "next",
+				journal.LostAndFound+c.epoch+"/"+data(3), large, journal.LostAndFound+c.epoch+"/latest", "3")
 		})
 	}
 }
