@@ -21,7 +21,7 @@ const copyRounds = 3
 
 // SetBudget makes the directory provide the disk space of b. The files that are charged to b must be
 // in the directory. They count against its size, and all cached data but pinned data gives way to
-// them. Call it before Run and before any object is opened.
+// them. They stop at [Floor.ForSaves]. Call it before Run and before any object is opened.
 func (d *Dir) SetBudget(b *budget.Budget) {
 	d.space.budget = b
 	b.SetDisk(budgetDisk{d})
@@ -44,7 +44,8 @@ type budgetDisk struct{ d *Dir }
 // Limit excludes the relay reserve, pinned data and loans. It lags behind new pins.
 func (b budgetDisk) Limit() (bytes, inodes int64) {
 	l := b.d.space.read()
-	limit := l.ownedLimit().Plus(l.charged).Minus(l.pinned).Minus(l.lent.total)
+	capacity := l.cached.total.Plus(l.freeForSaves).atLeast(Amount{})
+	limit := capacity.Minus(l.relayReserve).Plus(l.charged).Minus(l.pinned).Minus(l.lent.total)
 	return limit.Bytes, limit.Inodes
 }
 
@@ -120,7 +121,7 @@ func (d *Dir) admitWaiting(n Amount) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	l := g.readLocked()
-	if l.admit(n) != nil {
+	if !l.freeForSaves.Minus(l.reserved.total).fits(n) {
 		return false
 	}
 	g.waiting = g.waiting.Minus(n)

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -102,6 +103,49 @@ func TestAllFilesStayWithinSize(t *testing.T) {
 		t.Errorf("pinned data cached: %t, %d objects evicted", pinned.isCached(d), d.stats.EvictedObjects.Load())
 	}
 	checkAccounting(t, d)
+}
+
+// Other programs have filled the disk. Saves go on down to their own floor, and take nothing from pins.
+func TestSavesHaveALowerFloor(t *testing.T) {
+	const percent = 100 * testBlock
+	for _, tt := range []struct{ floor, free, saveFloor int64 }{
+		{20, 21, 16}, {20, 17, 16}, {20, 16, 16}, {20, 12, 16}, {50, 18, 16}, {10, 11, 5}, {10, 7, 5},
+	} {
+		var free atomic.Int64
+		free.Store(100 * percent)
+		cfg := testConfig(t.TempDir())
+		cfg.Floor = Floor{Percent: float64(tt.floor)}
+		cfg.Policy = &testPolicy{classes: map[string]evict.Class{"p": evict.Pinned}}
+		cfg.FS = &faultFS{FS: OS{}, space: func() (Space, error) {
+			return Space{TotalBytes: 100 * percent, FreeBytes: free.Load()}, nil
+		}}
+		d := openDir(t, cfg)
+		b := budget.New()
+		d.SetBudget(b)
+		pinned := newContent("p/own", testBlock)
+		pinned.store(t, d)
+		mounted := newContent("m/own", 8*testBlock)
+		mounted.store(t, d)
+		free.Store(tt.free * percent)
+		d.space.expire()
+		b.UpdateDiskLimit()
+
+		files := b.Open(budget.Admin).Files()
+		var saved int64
+		for files.Charge(t.Context(), testBlock, 0) == nil {
+			saved += testBlock
+			free.Add(-testBlock)
+			d.space.expire()
+		}
+		if room := max(0, tt.free-tt.saveFloor) * percent; saved > room || saved < room*3/4 {
+			t.Errorf("%+v: saved %d bytes, with room for %d", tt, saved, room)
+		}
+		d.reclaimer.overLimitAt = time.Now().Add(-pinGrace)
+		d.reclaimer.work(t.Context())
+		if mounted.isCached(d) || pinned.isCached(d) != (tt.free > tt.floor) {
+			t.Errorf("%+v: mounted data is cached: %t; pinned data: %t", tt, mounted.isCached(d), pinned.isCached(d))
+		}
+	}
 }
 
 // Mounted data gives way to a large file but not to a small one. Pinned data never does.

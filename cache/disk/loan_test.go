@@ -225,7 +225,12 @@ func newLender(t *testing.T, seed uint64, scarce string) *lender {
 func (l *lender) checkLimits() {
 	cfg := l.d.cfg
 	space, err := OS{}.Statfs(cfg.Path)
-	if err != nil || !space.Above(cfg.Floor).Covers(Amount{}) || cfg.SizeBytes > 0 && space.UsedBytes > cfg.SizeBytes {
+	withoutSaves := space.Above(cfg.Floor)
+	for _, size := range l.staged {
+		withoutSaves = withoutSaves.Plus(Amount{size, 1})
+	}
+	keepsFloors := withoutSaves.Covers(Amount{}) && space.Above(cfg.Floor.ForSaves()).Covers(Amount{})
+	if err != nil || !keepsFloors || cfg.SizeBytes > 0 && space.UsedBytes > cfg.SizeBytes {
 		l.Fatalf("the file system has %+v, with size %d and floor %+v: %v", space, cfg.SizeBytes, cfg.Floor, err)
 	}
 }

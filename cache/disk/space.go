@@ -81,6 +81,7 @@ type levels struct {
 	aboveFloor   Amount
 	free         Amount // below the size and above the floor; negative beyond either
 	freeForOwned Amount // once the copies are evicted
+	freeForSaves Amount // like free, with the floor for charged files
 	capacity     Amount
 	relayReserve Amount
 	slack        Amount // eviction starts when less is free, and ends when twice as much is
@@ -125,10 +126,13 @@ func (g *gauge) readLocked() levels {
 	l.aboveFloor = g.statfs.Above(g.cfg.Floor).Minus(g.sinceStatfs)
 	l.free = l.aboveFloor
 	floor := g.statfs.Above(Floor{}).Minus(g.statfs.Above(g.cfg.Floor))
-	l.overLimit = !l.aboveFloor.Plus(floor.divide(toleranceShare)).Covers(Amount{})
+	l.freeForSaves = g.statfs.Above(g.cfg.Floor.ForSaves()).Minus(g.sinceStatfs)
+	betweenFloors := l.charged.atLeast(Amount{}).atMost(l.freeForSaves.Minus(l.aboveFloor)) // displaces no pins
+	l.overLimit = !l.aboveFloor.Plus(betweenFloors).Plus(floor.divide(toleranceShare)).Covers(Amount{})
 	if size := g.cfg.SizeBytes; size > 0 {
 		belowSize := size - l.otherBytes - l.cached.total.Bytes
 		l.free.Bytes = min(l.free.Bytes, belowSize)
+		l.freeForSaves.Bytes = min(l.freeForSaves.Bytes, belowSize)
 		l.overLimit = l.overLimit || belowSize < -size/toleranceShare
 	}
 	l.capacity = l.cached.total.Plus(l.free).atLeast(Amount{})

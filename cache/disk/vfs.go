@@ -78,6 +78,25 @@ type Floor struct {
 	InodePercent float64 // of all inodes
 }
 
+// By default, a kubelet evicts Pods below 15% of free space or 5% of free inodes.
+const (
+	savePercent      = 16
+	saveInodePercent = 6
+)
+
+// ForSaves returns the lower floor for files that are not cached data. It is just above the kubelet's thresholds.
+// An f below those is not meant for a kubelet's disk, and is halved.
+func (f Floor) ForSaves() Floor {
+	lower := Floor{Bytes: f.Bytes / 2, Percent: f.Percent / 2, InodePercent: f.InodePercent / 2}
+	if f.Percent >= savePercent {
+		lower.Percent = savePercent
+	}
+	if f.InodePercent >= saveInodePercent {
+		lower.InodePercent = saveInodePercent
+	}
+	return lower
+}
+
 // Above returns the free space above a floor. It is negative below the floor.
 func (s Space) Above(f Floor) Amount {
 	free := Amount{s.FreeBytes - max(f.Bytes, int64(float64(s.TotalBytes)*f.Percent/100)), unlimitedInodes}

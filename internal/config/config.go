@@ -26,7 +26,7 @@ import (
 type Config struct {
 	CacheDirs    []CacheDir `name:"cache-dir" scope:"node" group:"Cache" arg:"DIR[=SIZE]" help:"cache directory and optional size limit; repeatable"`
 	Memory       Bytes      `name:"memory" scope:"node" help:"memory limit (default: the cgroup limit, or 25% of RAM)"`
-	MinFree      Floor      `name:"min-free" scope:"node" arg:"SIZE|N%" help:"space to leave free on each cache file system; a percentage also applies to inodes"`
+	MinFree      Floor      `name:"min-free" scope:"node" arg:"SIZE|N%" help:"space that cached data leaves free on each file system; a percentage also applies to inodes"`
 	StagingDir   string     `name:"staging-dir" scope:"node" arg:"DIR" help:"directory for files being written; by default all cache directories"`
 	StagingQuota Bytes      `name:"staging-quota" scope:"node" help:"staging space per tenant (default: about 40% of what is available)"`
 	RelayReserve Bytes      `name:"relay-reserve" scope:"node" help:"space per cache directory for relaying to peers (default: by its size)"`

@@ -55,8 +55,8 @@ func diskTier(disks *disk.Set) cache.Tier {
 func (n *Node) connectDiskBudget() {
 	dirs := n.disks.Dirs()
 	if len(dirs) == 0 {
-		n.budget.SetDisk(
-			disk.Plain{Path: os.TempDir(), Floor: diskFloor(n.cfg), Budget: n.budget, Reclaim: n.disks.Reclaim})
+		floor := diskFloor(n.cfg).ForSaves()
+		n.budget.SetDisk(disk.Plain{Path: os.TempDir(), Floor: floor, Budget: n.budget, Reclaim: n.disks.Reclaim})
 		return
 	}
 	dirs[0].SetBudget(n.budget)
@@ -70,18 +70,15 @@ func (n *Node) connectDiskBudget() {
 // stagingArea returns the area for files that are being written. By default it spans the cache
 // directories.
 //
-// A --staging-dir has its own budget, because it is not part of a cache directory's size. It may use
-// half of the floor, so that a cache on the same file system sees the pressure and shrinks.
+// A --staging-dir has its own budget, because it is not part of a cache directory's size. Its floor is
+// the lower one, so a cache on the same file system sees the pressure and shrinks.
 func (n *Node) stagingArea() *staging.Area {
 	area := &staging.Area{Dir: n.cfg.StagingDir, Quota: int64(n.cfg.StagingQuota), Budget: n.budget}
 	if area.Dir == "" {
 		n.stageInCache(area)
 		return area
 	}
-	floor := diskFloor(n.cfg)
-	floor.Bytes /= 2
-	floor.Percent /= 2
-	floor.InodePercent /= 2
+	floor := diskFloor(n.cfg).ForSaves()
 	area.Budget = budget.New()
 	area.Budget.SetDisk(disk.Plain{Path: area.Dir, Floor: floor, Budget: area.Budget, Reclaim: n.disks.Reclaim})
 	return area

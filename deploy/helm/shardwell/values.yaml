@@ -46,8 +46,9 @@ origin:
 
 # Additional options for `shardwell node`. See docs/reference/configuration.md.
 config:
-  # Space and inodes to leave free. By default the kubelet deletes images and evicts Pods below 15%
-  # of free space or 5% of free inodes. Lower this for a disk that holds only the cache.
+  # Space and inodes that cached data leaves free. Saves go on down to 16% and 6%, because by default
+  # the kubelet evicts Pods below 15% of free space or 5% of free inodes.
+  # Lower this for a disk that holds only the cache.
   minFree: 20%
   # If true, volumes with their own credentials can use data that `shardwell warm` loaded. Volumes
   # with the node's identity then send one HEAD per file and minute, and cannot open files during
