@@ -142,6 +142,13 @@ func TestBucketPolicies(t *testing.T) {
 			}
 			return nil
 		})
+		if durability == peerDurability {
+			_, err := c.Nodes[0].Mount(bucketURI+"run", "--writable", durability)
+			if err == nil || !strings.Contains(err.Error(), "s3:DeleteObject") {
+				t.Errorf("a mount with peer durability that may not delete returned %v", err)
+			}
+			continue
+		}
 		w = newWriteTest(t, c, durability)
 		w.save(w.a+"f", "kept")
 		w.fails(syscall.Unlink(w.a+"f"), syscall.EACCES)

@@ -84,7 +84,7 @@ func TestWarmSnapshotFileMustBeInOriginDir(t *testing.T) {
 }
 
 // No other node could upload the files of such a mount.
-func TestOwnCredentialsFileUsesBucketDurability(t *testing.T) {
+func TestOwnCredentialsFileRefusesPeerDurability(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	w := newTenants(t, nil, 1, nil)
@@ -95,12 +95,8 @@ func TestOwnCredentialsFileUsesBucketDurability(t *testing.T) {
 	dir := mountpoint(t)
 	_, err := w.nodes[0].Mount(t.Context(), mount.Request{URI: "s3://data/", Dir: dir,
 		Options: map[string]string{"writable": "true", "durability": config.DurabilityPeer, "credentialsFile": file}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	m, _ := w.nodes[0].mounts.Lookup(dir)
-	if m.Epoch != "" || !strings.Contains(m.Warning, "own credentials file") {
-		t.Errorf("epoch %q, warning %q; want bucket durability", m.Epoch, m.Warning)
+	if !strings.Contains(fmt.Sprint(err), "own credentials file") {
+		t.Errorf("mount returned %v, want a refusal", err)
 	}
 }
 

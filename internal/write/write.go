@@ -3,9 +3,8 @@
 // A mount has one of two kinds of durability. With bucket durability (package direct), close waits
 // for the origin. With peer durability (package writeback), it waits for a second node (package
 // replica) and for an entry in an ordered log at the origin (package journal). A mount that asks for
-// peer durability gets bucket durability, with a warning, if other nodes cannot act for it. It is refused
-// if its origin cannot protect that log. A mount of a directory can also have its changes copied to a
-// bucket (package archive).
+// peer durability is refused if other nodes cannot act for it, or if its origin cannot protect that log.
+// A mount of a directory can also have its changes copied to a bucket (package archive).
 package write
 
 import (
@@ -48,7 +47,7 @@ type Service struct {
 	Logger    *slog.Logger
 }
 
-// Prepare checks write access and selects the durability of a new mount. It does nothing for a
+// Prepare checks write access and the durability of a new mount. It does nothing for a
 // read-only mount. It fails if the origin refuses writes or does not support the durability, or if a
 // mount with bucket durability would hide changes that await upload.
 func (s *Service) Prepare(ctx context.Context, m *mount.Mount) error {
@@ -84,22 +83,14 @@ func (s *Service) prepare(ctx context.Context, m *mount.Mount) error {
 		return err
 	}
 	peer := m.Options.Durability == config.DurabilityPeer
-	if peer {
-		if err := s.admitPeer(m); err != nil {
-			peer = false
-			m.Warning = fmt.Sprint("using bucket durability: ", err)
-		}
-	}
 	if err := s.probe(ctx, m, writer, peer); err != nil {
 		return err
 	}
+	if peer {
+		return s.preparePeer(ctx, m, writer)
+	}
 	if m.Capabilities().DeniesDeletion() {
 		warn(m, "the credentials may not delete objects (s3:DeleteObject), so deletions and renames will fail")
-		if peer {
-			warn(m, "using bucket durability, so that programs see those errors")
-		}
-	} else if peer {
-		return s.preparePeer(ctx, m)
 	}
 	state, err := journal.Peek(ctx, writer, m.Prefix)
 	if err != nil {
@@ -134,11 +125,15 @@ func (s *Service) probe(ctx context.Context, m *mount.Mount, w objstore.Publishe
 	return nil
 }
 
-// admitPeer returns the reason why other nodes cannot act for m, or nil.
-func (s *Service) admitPeer(m *mount.Mount) error {
-	if m.Tenant != "" && !m.Bucket.IsObjectStore() {
-		// The origin must refuse a change before the mount acknowledges it.
-		return fmt.Errorf("a volume on a directory origin must obey file permissions: %w", errors.ErrUnsupported)
+// admitPeer returns the reason why m, whose writer is w, cannot have peer durability, or nil.
+func (s *Service) admitPeer(m *mount.Mount, w objstore.Publisher) error {
+	if m.Capabilities().DeniesDeletion() { // an acknowledged deletion would block the upload
+		return fmt.Errorf("%w: the credentials may not delete objects (s3:DeleteObject)", objstore.ErrPermission)
+	}
+	if directory, ok := w.(*dir.Writer); ok {
+		if err := directory.CheckPut(m.Prefix + objstore.JournalName); err != nil {
+			return err
+		}
 	}
 	if err := m.CheckSealable(s.Node); err != nil {
 		return err
@@ -146,7 +141,10 @@ func (s *Service) admitPeer(m *mount.Mount) error {
 	return s.Writeback.Admit(accessOf(m), tenantOf(m))
 }
 
-func (s *Service) preparePeer(ctx context.Context, m *mount.Mount) (err error) {
+func (s *Service) preparePeer(ctx context.Context, m *mount.Mount, w objstore.Publisher) (err error) {
+	if err := s.admitPeer(m, w); err != nil {
+		return fmt.Errorf("peer durability is not possible; remove the cause or use bucket durability: %w", err)
+	}
 	m.Epoch, err = s.Writeback.Format(ctx, accessOf(m))
 	if m.Bucket.Scheme() == chunk.SchemeGCS {
 		m.Warning = "GCS replaces the journal at most once per second, so changes with peer durability take seconds"
@@ -248,6 +246,7 @@ func accessOf(m *mount.Mount) writeback.Access {
 		Spec:         m.Sealed,
 		Capabilities: m.Capabilities(),
 		Encryption:   encryptionOf(m),
+		IsTenant:     m.Tenant != "",
 	}
 }
 

@@ -54,6 +54,15 @@ func (w *Writer) ForTenant() (*Writer, error) {
 	return &restricted, nil
 }
 
+// SharesWithTenants reports whether the process is root, and key is a file that tenants may replace.
+func (w *Writer) SharesWithTenants(key string) bool {
+	if _, err := w.store.root.Lstat(key); err != nil || unix.Geteuid() != 0 {
+		return false
+	}
+	restricted, err := w.ForTenant()
+	return err != nil || !errors.Is(restricted.CheckPut(key), objstore.ErrPermission)
+}
+
 func (t *tenant) owns(st *unix.Stat_t) bool {
 	return st.Uid == t.uid || st.Uid == t.dirOwner && st.Mode&unix.S_IFMT == unix.S_IFDIR
 }

@@ -1,6 +1,7 @@
 package writeback
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -15,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/dir"
 )
 
 // A Client is one mount's view of a prefix. It implements [objstore.Metadata],
@@ -177,6 +179,26 @@ func (c *Client) newOp(kind journal.Kind, old objstore.Info) journal.Op {
 	}
 }
 
+// checkPermission returns an error if a directory origin would refuse a change to key, which would block the upload.
+func (c *Client) checkPermission(ctx context.Context, key string) error {
+	if c.link.Bucket.IsObjectStore() {
+		return nil
+	}
+	w, err := c.link.writer()
+	directory, ok := w.(*dir.Writer)
+	if !ok {
+		return err
+	}
+	err = directory.CheckPut(key)
+	if errors.Is(err, objstore.ErrPermission) && c.await(ctx) == nil { // a pending change may remove the obstacle
+		err = directory.CheckPut(key)
+	}
+	if errors.Is(err, objstore.ErrNotExist) { // the creation of its parent is pending, and was checked
+		return nil
+	}
+	return err
+}
+
 // A builder derives operations from a view and from later reads of the origin.
 type builder func(*journal.View) ([]journal.Op, error)
 
@@ -224,7 +246,7 @@ func (c *Client) commit(ctx context.Context, q journal.Query, v *journal.View, b
 		visibleAt := time.Now().Add(v.Delay)
 		ops, err := build(v)
 		for i := 0; i < len(ops) && err == nil; i++ {
-			err = ops[i].Check(c.link.Prefix)
+			err = cmp.Or(ops[i].Check(c.link.Prefix), c.checkPermission(ctx, ops[i].Key))
 		}
 		if err == nil && len(ops) == 0 { // another node has made the change, but may not have acknowledged it
 			return backoff.Sleep(ctx, time.Until(visibleAt))

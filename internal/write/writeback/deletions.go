@@ -57,6 +57,9 @@ func dirOf(key string) string {
 // Unlink is like [Client.Delete]. In a long series of calls, it returns before the journal has the
 // change, and may spare another version of the file without an error.
 func (c *Client) Unlink(ctx context.Context, file objstore.Info) error {
+	if err := c.checkPermission(ctx, file.Key); err != nil {
+		return err
+	}
 	queued, err := c.queueDeletion(ctx, file)
 	if queued || err != nil {
 		return err

@@ -62,6 +62,9 @@ func (c *Client) Store(ctx context.Context, f *staging.File, key, previous strin
 		})
 		return info, err
 	}
+	if err := c.checkPermission(ctx, key); err != nil { // before any copy is kept
+		return info, err
+	}
 	if err := c.worker.saveSpec(c.link.Spec()); err != nil {
 		return info, err
 	}

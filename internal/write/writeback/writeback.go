@@ -31,6 +31,7 @@ import (
 	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/dir"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -57,10 +58,15 @@ type Access struct {
 	// Capabilities must include [objstore.AtomicSwap], unless they are empty.
 	Capabilities objstore.Capabilities
 	Encryption   objstore.Encryption
+	IsTenant     bool // see [dir.Writer.ForTenant]
 }
 
 func (a Access) writer(origins Origins) (objstore.Publisher, error) {
 	w, err := origins.Writer(a.Bucket, a.Identity())
+	// Any mount may apply the changes of all, so none may have more permissions than the journal's writers.
+	if d, ok := w.(*dir.Writer); ok && (a.IsTenant || d.SharesWithTenants(a.Prefix+objstore.JournalName)) {
+		w, err = d.ForTenant()
+	}
 	if err != nil {
 		return nil, err
 	}
