@@ -86,6 +86,51 @@ func TestThreeTiers(t *testing.T) {
 	checkArchive()
 }
 
+// The copy stops when the archive has a checkpoint's state file but not all of its ranks' files.
+func TestResumeFromArchiveAsInGuide(t *testing.T) {
+	shared := t.TempDir()
+	c := start(t, cluster.Options{Nodes: 1, Flags: []string{"--origin-dir", shared}})
+	client, err := c.Origin.Client()
+	must(t, err)
+	mount := mountOn(t, c.Nodes[0], "file://"+shared, "--writable", "--archive", bucketURI+"history") + "/"
+	w := writeTest{t, c, client, "history/", nil, mount, mount}
+	save := func(dir string) {
+		w.ok(os.Mkdir(mount+dir, 0o755))
+		for _, name := range []string{"model.safetensors", "trainer_state.json", "rng_state_1.pth"} {
+			w.save(mount+dir+name, name)
+		}
+	}
+	guide, err := os.ReadFile(c.Tools.Root + "/docs/guides/checkpoints.md")
+	w.ok(err)
+	_, example, _ := strings.Cut(string(guide), `archive = Path("/archive")`)
+	example, _, _ = strings.Cut(example, "```")
+
+	save("checkpoint-9/")
+	_, err = c.Nodes[0].Command("sync", mount)
+	w.ok(err)
+	if list := w.stored(".shardwell-incomplete"); list != absent {
+		t.Errorf("after sync, the list is %s", list)
+	}
+	c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if r.Method == "PUT" && strings.HasSuffix(r.Key, ".pth") {
+			return &origin.Fault{Status: 403}
+		}
+		return nil
+	})
+	save("checkpoint-10/")
+	eventually(t, time.Minute, "the archive has a part of the checkpoint", func() (bool, string) {
+		list := w.stored(".shardwell-incomplete")
+		return w.stored("checkpoint-10/trainer_state.json") != absent && list != absent, list
+	})
+	w.ok(w.python(fmt.Sprintf(`
+import json, unittest.mock
+from pathlib import Path
+trainer = unittest.mock.Mock()
+archive = Path(%q)%s
+trainer.train.assert_called_with(resume_from_checkpoint=str(archive / "checkpoint-9"))`,
+		mountOn(t, c.Nodes[0], bucketURI+"history"), example)))
+}
+
 func demandEncryption(r origin.Request) *origin.Fault {
 	if (r.Method == "PUT" || r.Method == "POST") && !r.Part && r.SSE != "AES256" {
 		return &origin.Fault{Status: 403}
