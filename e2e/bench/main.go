@@ -51,6 +51,7 @@ type group struct {
 // groups lists the benchmarks in run order.
 var groups = []group{
 	{"trainingEpochs", (*bench).trainingEpochs},
+	{"trainingSave", (*bench).trainingSave},
 	{"trainingStart", (*bench).trainingStart},
 	{"trainingRestore", (*bench).trainingRestore},
 	{"trainingProportions", (*bench).trainingProportions},

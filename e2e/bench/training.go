@@ -32,6 +32,7 @@ type trainingJob struct {
 	shardMB             int
 	shardsPerRank       int
 	saveBytes           int // per rank, in the middle of each epoch
+	asyncSave           bool
 }
 
 func (j trainingJob) shards() int { return j.nodes * j.ranksPerNode * j.shardsPerRank }

@@ -28,7 +28,7 @@ const (
 type epochOptions struct {
 	Ranks                              []rankOptions
 	Workers, Batch, Samples, SaveBytes int
-	Planned                            bool
+	Planned, AsyncSave                 bool
 }
 
 // rankOptions holds the paths or URLs of one rank.
@@ -49,6 +49,8 @@ type epochResult struct {
 	RestoreSeconds float64 `json:",omitempty"` // before this epoch
 	// What `shardwell status DIR` says on the first node after the epoch. Its minute includes earlier epochs.
 	Verdict, SaveVerdict string `json:",omitempty"`
+	// The duration of the slowest save, and all waiting from its start to the end of the epoch.
+	SaveSeconds, SaveLostSeconds float64 `json:",omitempty"`
 	usage
 }
 
@@ -269,7 +271,7 @@ func (r *trainingRun) deal(epoch int) []rankOptions {
 func (r *trainingRun) epoch(number int) (epochResult, error) {
 	job := loaderJob{Action: "epoch", Reader: trainingWorkload, Options: epochOptions{
 		Ranks: r.deal(number), Workers: r.workers, Batch: r.batch, Samples: r.shardsPerRank * r.shardMB * samplesPerMB,
-		SaveBytes: r.saveBytes, Planned: r.system == systemPlanned,
+		SaveBytes: r.saveBytes, AsyncSave: r.asyncSave, Planned: r.system == systemPlanned,
 	}}
 	r.cluster.Origin.Reset()
 	start := time.Now()

@@ -4,6 +4,7 @@ A step sleeps in place of the accelerator and ends at a barrier, so one rank's s
 job.options is the epochOptions of e2e/bench/trainingrun.go.
 """
 
+import concurrent.futures
 import multiprocessing
 import os
 import subprocess
@@ -12,6 +13,7 @@ import zlib
 
 import shardwell
 import torch
+import torch.distributed.checkpoint as dcp
 import webdataset as wds
 
 import workers  # noqa: F401 (imports what DataLoader needs)
@@ -40,7 +42,17 @@ def save(location, data):
         os.fsync(f.fileno())
 
 
-def run_rank(options, index, state, barrier, stalls):
+def start_save(options, location, data):
+    """Return a future, which is done unless the save is asynchronous."""
+    if options["AsyncSave"]:
+        state = {"weights": torch.frombuffer(data, dtype=torch.uint8)}
+        return dcp.async_save(state, checkpoint_id=location, no_dist=True)
+    done = concurrent.futures.Future()
+    done.set_result(save(location, data))
+    return done
+
+
+def run_rank(options, index, state, barrier, stalls, save_seconds):
     rank = options["Ranks"][index]
     enter_network(rank["NetNS"])
     os.environ["RANK"] = str(index)
@@ -52,13 +64,21 @@ def run_rank(options, index, state, barrier, stalls):
     dataset = wds.DataPipeline(*stages, wds.tarfile_to_samples(), wds.map(check))
     loader = torch.utils.data.DataLoader(dataset, batch_size=options["Batch"], num_workers=options["Workers"])
     samples = 0
+
+    def record_save(_):
+        save_seconds[index] = time.monotonic() - save_start
+
     barrier.wait()
     last = time.monotonic()
     for step, batch in enumerate(loader):
         samples += len(batch)
         time.sleep(STEP_SECONDS)
         if state and step == len(stalls) // 2:
-            save(rank["Checkpoint"], state)
+            save_start = time.monotonic()
+            saved = start_save(options, rank["Checkpoint"], state)
+            saved.add_done_callback(record_save)
+        if state and step == len(stalls) - 1:
+            saved.result()
         barrier.wait()
         now = time.monotonic()
         stalls[step] = now - last - STEP_SECONDS
@@ -74,8 +94,9 @@ def epoch(job):
     state = rng().bytes(options["SaveBytes"])
     barrier = multiprocessing.Barrier(len(options["Ranks"]), timeout=BARRIER_SECONDS)
     stalls = [multiprocessing.RawArray("d", steps) for _ in options["Ranks"]]
+    save_seconds = multiprocessing.RawArray("d", len(stalls))
     ranks = [
-        multiprocessing.Process(target=run_rank, args=(options, index, state, barrier, own))
+        multiprocessing.Process(target=run_rank, args=(options, index, state, barrier, own, save_seconds))
         for index, own in enumerate(stalls)
     ]
     for rank in ranks:
@@ -90,5 +111,7 @@ def epoch(job):
     return {
         "Utilization": round(compute / wall, 3),
         "Seconds": round(wall, 2),
+        "SaveSeconds": round(max(save_seconds), 2),
+        "SaveLostSeconds": round(sum(slowest[steps // 2 :]), 2) if state else 0,
         "Stalls": " ".join(f"{step}:{stall:.2f}" for step, stall in enumerate(slowest) if stall > STEP_SECONDS),
     }
