@@ -26,6 +26,10 @@ const (
 	minRefreshTTL = time.Second
 	// maxListingWait is the age of a listing after which lookups stop waiting for it.
 	maxListingWait = time.Second
+	// maxDiscoveryWait replaces maxListingWait in a directory's first listing while its pages keep arriving,
+	// because each lookup would cost another LIST. It covers 50 slow pages, and bounds the time that
+	// parallel readers lose in a larger directory.
+	maxDiscoveryWait = 15 * time.Second
 	// maxScheduled limits the directories that have a refresh scheduled.
 	maxScheduled = 8 << 10
 	// maxBackgroundListings limits concurrent listings that no reader waits for.
@@ -185,8 +189,13 @@ func (r *refresher) await(ctx context.Context, log *dirlog.Dir, name string, res
 	_, known := log.Find(name)
 	var l *listing
 	d.mu.Lock()
+	maxAge := maxListingWait
 	if !known {
-		r.earn(d, r.discoveryTokens(d)) // use counts known names
+		tokens := r.discoveryTokens(d)
+		r.earn(d, tokens) // use counts known names
+		if tokens == pageTokens && d.listed.IsZero() {
+			maxAge = maxDiscoveryWait
+		}
 	}
 	l = d.listing
 	if remaining(d.listed, r.src.maxAge.page) < 0 {
@@ -196,7 +205,6 @@ func (r *refresher) await(ctx context.Context, log *dirlog.Dir, name string, res
 	if l == nil {
 		return false
 	}
-	timeout := time.After(remaining(l.started, maxListingWait))
 	for {
 		d.mu.Lock()
 		progress := l.progress
@@ -207,7 +215,7 @@ func (r *refresher) await(ctx context.Context, log *dirlog.Dir, name string, res
 		}
 		select {
 		case <-progress:
-		case <-timeout:
+		case <-time.After(min(maxListingWait, remaining(l.started, maxAge))):
 			return false
 		case <-ctx.Done():
 			return false

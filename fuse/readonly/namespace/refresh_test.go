@@ -1,6 +1,7 @@
 package namespace
 
 import (
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -89,6 +90,29 @@ func TestRequestsAreProportionalToOpens(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// Opening files by name costs at most twice the LISTs of the directory, also if that takes 10 s to list.
+func TestSlowListingStillReplacesLookups(t *testing.T) {
+	const pages, opens = 50, 300
+	rng := newRand(t)
+	names := numbered("%05d", pages*pageNames)
+	for _, readers := range []int{1, 2 + rng.IntN(63)} {
+		run(t, ModeImmutable, names, func(f fixture) { // testTTL is shorter than the listing
+			f.origin.set(faults{latency: 10 * time.Second / pages})
+			var wg sync.WaitGroup
+			for share := range slices.Chunk(rng.Perm(len(names))[:opens], opens/readers) {
+				wg.Go(func() {
+					for _, i := range share {
+						f.wantOpen(f.lookup(RootID, names[i]).ID, nil)
+					}
+				})
+			}
+			wg.Wait()
+			f.Logf("%d readers: %d LISTs", readers, f.origin.lists.Load())
+			f.wantRequests(pages, 2*pages)
+		})
 	}
 }
 
