@@ -41,6 +41,18 @@ var impliedFlags = []string{
 	"nosuid", "nodev", "noatime", "relatime", "nodiratime", "allow-other", "allow_other", "default_permissions",
 }
 
+// mountpointOptions names what replaces the common options of Mountpoint's CSI driver.
+var mountpointOptions = map[string]string{
+	"allow-delete":     "writable",
+	"allow-overwrite":  "writable",
+	"endpoint-url":     "endpoint",
+	"force-path-style": "addressing=path",
+	"metadata-ttl":     "consistency",
+	"no-sign-request":  "anonymous",
+	"prefix":           "the volume attribute prefix",
+	"read-only":        "ro",
+}
+
 // split separates the driver's attributes from mount options.
 func split(attributes map[string]string) (own, options map[string]string, err error) {
 	own = map[string]string{}
@@ -79,7 +91,7 @@ func split(attributes map[string]string) (own, options map[string]string, err er
 }
 
 // addMountOptions adds options in mount(8) syntax, such as "uid=1000,file-mode=0440". It accepts
-// both flag and attribute spellings.
+// both flag and attribute spellings, and a space in place of "=".
 func addMountOptions(options map[string]string, flags []string) error {
 	for _, flag := range flags {
 		for one := range strings.SplitSeq(flag, ",") {
@@ -87,16 +99,21 @@ func addMountOptions(options map[string]string, flags []string) error {
 			if one == "" || slices.Contains(impliedFlags, one) {
 				continue
 			}
-			name, value, found := strings.Cut(one, "=")
-			if !found {
-				value = "true"
+			name, value := one, "true"
+			if i := strings.IndexAny(one, "= \t"); i >= 0 {
+				name = one[:i]
+				value = strings.TrimSpace(one[i+1:])
 			}
 			key := tenant.OptionName(name)
 			switch have, twice := options[key]; {
 			case name == "rw":
 				return invalidf("mount option %q: volumes are read-only unless the attribute writable is true", name)
+			case mountpointOptions[name] != "":
+				return invalidf("mount option %q is not supported: use %s", name, mountpointOptions[name])
 			case twice && have != value:
 				return invalidf("mount option %q is given twice, as %q and %q", name, have, value)
+			case !tenant.IsOption(key):
+				key = name // so that the refusal spells it as the volume does
 			}
 			options[key] = value
 		}

@@ -48,6 +48,11 @@ func HasControl(s string) bool { return strings.ContainsFunc(s, unicode.IsContro
 // IsS3 reports whether uri has the scheme s3.
 func IsS3(uri string) bool { return strings.HasPrefix(uri, "s3://") }
 
+// IsOption reports whether some kind of volume may set the option key.
+func IsOption(key string) bool {
+	return slices.Contains(mountOptions, key) || slices.Contains(S3Options, key)
+}
+
 // CheckOptions returns an *[Error] for an option that a volume of uri may not set.
 func CheckOptions(options map[string]string, uri string) error {
 	for _, key := range slices.Sorted(maps.Keys(options)) {
