@@ -44,6 +44,7 @@ type Session struct {
 	adopted   bool
 	ownsMount bool // Run or Close must unmount
 
+	served    atomic.Bool    // see Served
 	setup     sync.WaitGroup // started by onInit
 	markReady func()
 	ready     chan struct{}
@@ -165,6 +166,7 @@ func (s *Session) Run(ctx context.Context) error {
 	tasks.Go(func() { s.fs.run(taskCtx) })
 	tasks.Go(func() { s.reads.next.Run(taskCtx) })
 	err := conn.Serve(ctx)
+	s.served.Store(true)
 	cancel()
 	suspended := conn.Suspended() && err == nil && ctx.Err() == nil
 	if !suspended {
@@ -261,6 +263,9 @@ func (s *Session) Invalidate(ctx context.Context, prefix string) error {
 // Ready returns a channel that is closed once the mount is usable. This process
 // must not open files of the mount earlier.
 func (s *Session) Ready() <-chan struct{} { return s.ready }
+
+// Served reports whether the session has received its last request. Run may still be closing its files.
+func (s *Session) Served() bool { return s.served.Load() }
 
 // Dir returns the mount point, or "" before Mount.
 func (s *Session) Dir() string {

@@ -15,12 +15,23 @@ const drainPoll = time.Millisecond
 var errMountEnded = errors.New("the mount ended while the file was open")
 
 // AwaitUploads waits until no close, fsync or rename is running, so that the next process need not
-// repeat one. The mount must keep serving requests meanwhile. If ctx is done first, the error wraps
-// ctx.Err().
+// repeat one. The mount must keep serving requests meanwhile. It gives up, with an error that wraps the
+// cause, when ctx is done or a close is waiting after a failure.
 func (f *FS) AwaitUploads(ctx context.Context) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer backoff.Every(ctx, drainPoll, func(context.Context) {
+		if err := f.Waiting().Err; isFailure(err) {
+			cancel(err)
+		}
+	})()
+	return f.awaitStores(ctx)
+}
+
+func (f *FS) awaitStores(ctx context.Context) error {
 	for f.storing.Load() > 0 {
 		if err := backoff.Sleep(ctx, drainPoll); err != nil {
-			return fmt.Errorf("a close, fsync or rename is running: %w", err)
+			return fmt.Errorf("a close, fsync or rename is running: %w", context.Cause(ctx))
 		}
 	}
 	return nil
@@ -32,7 +43,7 @@ func (f *FS) AwaitUploads(ctx context.Context) error {
 func (f *FS) Drain(ctx context.Context) error {
 	f.logs.storeAllLogs(ctx) // the wait may use up ctx
 	for waited := false; ; waited = true {
-		if err := f.AwaitUploads(ctx); err != nil {
+		if err := f.awaitStores(ctx); err != nil {
 			return err
 		}
 		n := f.findUnfinished()

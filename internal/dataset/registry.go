@@ -168,10 +168,15 @@ func (r *Registry) Claim(ctx context.Context, claims ...Rule) (release func()) {
 	}
 	r.refresh()
 	r.mu.Unlock()
-	if len(held) > 0 {
-		r.tableOf(held[0]).Flush(ctx, claimFlushTimeout)
+	if len(held) == 0 {
+		return func() {}
 	}
-	return sync.OnceFunc(func() { r.release(held) })
+	table := r.tableOf(held[0])
+	table.Flush(ctx, claimFlushTimeout)
+	return sync.OnceFunc(func() {
+		r.release(held)
+		table.Flush(context.WithoutCancel(ctx), claimFlushTimeout) // the node may be about to stop
+	})
 }
 
 func (r *Registry) renew(claim Rule) error {

@@ -37,6 +37,10 @@ const suspendTimeout = 10 * time.Second
 // by force.
 const drainTimeout = 20 * time.Second
 
+// lateUploadTimeout limits the wait for uploads that began while Stop waited for other mounts. Those
+// mounts are unavailable meanwhile.
+const lateUploadTimeout = time.Second
+
 // A Backend connects mounts to the cache.
 type Backend interface {
 	// Prepare verifies write access for a new mount, before it has a session.
@@ -76,7 +80,6 @@ type Manager struct {
 
 	ready    chan struct{} // closed after one attempt to resume each inherited mount
 	resuming atomic.Int64  // inherited mounts that are not served yet
-	stopping atomic.Bool
 	warnHTTP sync.Once
 
 	ctx    context.Context // parent of all sessions
@@ -278,6 +281,7 @@ func (mgr *Manager) serve(m *Mount) {
 		if err := m.Session.Run(ctx); err != nil {
 			mgr.log.Error("mount failed", "dir", m.Dir, "uri", m.URI, "error", err)
 		}
+		mgr.endClaim(m) // while Stop still waits for m, so that the release is saved
 		mgr.table.finished(m)
 		if !m.handedOver.Load() {
 			mgr.cfg.Keeper.unregister(m)
@@ -349,28 +353,41 @@ func (mgr *Manager) survivesExit(m *Mount) bool {
 // need the cluster. It first waits up to drainTimeout for those saves. The others serve reads until Close.
 // Resume and all requests must have returned, and no new request may start.
 func (mgr *Manager) Stop() {
-	mgr.stopping.Store(true)
+	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
+	defer cancel()
+	// A mount is unavailable from its handover until the next process starts, so none goes before all are ready.
+	mgr.forEachRunning(func(m *Mount) {
+		if mgr.survivesExit(m) {
+			_ = m.Session.AwaitUploads(ctx) // reported below
+		} else {
+			mgr.end(ctx, m)
+		}
+	})
+	lateCtx, cancelLate := context.WithTimeout(ctx, lateUploadTimeout)
+	defer cancelLate()
+	mgr.forEachRunning(func(m *Mount) {
+		if err := m.Session.AwaitUploads(lateCtx); err != nil {
+			mgr.log.Warn("the next process will repeat an upload", "dir", m.Dir, "error", err)
+		}
+		if !mgr.survivesExit(m) { // the keeper has exited meanwhile
+			mgr.end(ctx, m)
+		} else if m.Options.Writable {
+			mgr.handOver(m)
+		}
+	})
+}
+
+// forEachRunning calls do for all running mounts in parallel, and waits for the calls.
+func (mgr *Manager) forEachRunning(do func(*Mount)) {
 	var wg sync.WaitGroup
 	for _, m := range mgr.table.running() {
-		wg.Go(func() { mgr.stop(m) })
+		wg.Go(func() { do(m) })
 	}
 	wg.Wait()
 }
 
-func (mgr *Manager) stop(m *Mount) {
-	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
-	defer cancel()
-	if mgr.survivesExit(m) {
-		if err := m.Session.AwaitUploads(ctx); err != nil {
-			mgr.log.Warn("the next process will repeat an upload", "dir", m.Dir, "error", err)
-		}
-	}
-	if mgr.survivesExit(m) { // the keeper may have exited meanwhile
-		if m.Options.Writable {
-			mgr.handOver(m)
-		}
-		return
-	}
+// end ends m once its files are stored or ctx is done.
+func (mgr *Manager) end(ctx context.Context, m *Mount) {
 	if err := m.Session.Drain(ctx); err != nil {
 		mgr.log.Error("ending a mount with unsaved changes", "dir", m.Dir, "error", err)
 	}
@@ -381,13 +398,11 @@ func (mgr *Manager) stop(m *Mount) {
 // Close hands the remaining mounts to the keeper and waits for all sessions to end.
 // It must be called after Stop.
 func (mgr *Manager) Close() {
-	var wg sync.WaitGroup
-	for _, m := range mgr.table.running() {
+	mgr.forEachRunning(func(m *Mount) {
 		if mgr.survivesExit(m) && !m.handedOver.Load() {
-			wg.Go(func() { mgr.handOver(m) })
+			mgr.handOver(m)
 		}
-	}
-	wg.Wait()
+	})
 	mgr.cancel()
 	mgr.wg.Wait()
 }

@@ -49,13 +49,13 @@ func (mgr *Manager) tune(ctx context.Context, m *Mount) {
 	m.unclaim = mgr.cfg.Backend.Claim(ctx, m)
 }
 
-// endClaim releases m's claim and prevents new ones. A restarting node keeps its claims so that
-// peers do not evict the dataset in the meantime.
+// endClaim releases m's claim and prevents new ones. A mount that the keeper holds keeps its claim, so
+// that peers do not evict the dataset during the restart.
 func (mgr *Manager) endClaim(m *Mount) {
 	m.claimMu.Lock()
 	defer m.claimMu.Unlock()
-	m.ended = true
-	if m.unclaim != nil && !mgr.stopping.Load() {
+	if m.unclaim != nil && !m.ended && !m.handedOver.Load() {
 		m.unclaim()
 	}
+	m.ended = true
 }

@@ -39,7 +39,20 @@ func (mgr *Manager) Unmount(ctx context.Context, dir string) error {
 	if err := m.Session.Unmount(false); err != nil {
 		return err
 	}
-	return await(ctx, m.done)
+	return mgr.awaitEnd(ctx, m)
+}
+
+// awaitEnd waits for the end of a mount that was just unmounted. If a copy of it remains, as in a
+// container, the mount instead continues like a released one.
+func (mgr *Manager) awaitEnd(ctx context.Context, m *Mount) error {
+	brief, cancel := context.WithTimeout(ctx, releaseWait)
+	defer cancel()
+	if await(brief, m.done) == nil || m.Session.Served() {
+		return await(ctx, m.done)
+	}
+	mgr.table.remove(m.Dir, m)
+	mgr.wg.Go(func() { m.stopWhenIdle(releasedIdleTimeout) })
+	return nil
 }
 
 // Release implements [control.Node.Release].

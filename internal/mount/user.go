@@ -104,7 +104,7 @@ func (mgr *Manager) UnmountFor(ctx context.Context, user *fuse.User, dir string)
 	}
 	for _, m := range running {
 		if m.Session.DeviceNumber() == entry.Device {
-			return await(ctx, m.done)
+			return mgr.awaitEnd(ctx, m)
 		}
 	}
 	return nil
