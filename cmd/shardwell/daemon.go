@@ -126,14 +126,14 @@ func (d *daemon) run(ctx context.Context, socket net.Listener) error {
 // idlePollInterval is how often a temporary node checks whether it is still in use.
 const idlePollInterval = time.Second
 
-// inUse reports whether the node has clients, mounts or uploads.
-func (d *daemon) inUse() bool {
-	return d.server.Connections() > 0 || d.node.Mounts() > 0 || d.node.Uploading()
+// retireIfIdle reports whether the node has no clients, mounts or uploads. It then accepts no more clients.
+func (d *daemon) retireIfIdle() bool {
+	return d.server.RefuseIfIdle(func() bool { return d.node.Mounts() > 0 || d.node.Uploading() })
 }
 
 // awaitOthers keeps the node running for other commands that have connected to it.
 func (d *daemon) awaitOthers(s streams) {
-	if d.inUse() {
+	if !d.retireIfIdle() {
 		fmt.Fprintln(s.err, "waiting for other commands that use this node; press Ctrl-C to stop")
 		d.awaitIdle()
 	}
@@ -143,7 +143,7 @@ func (d *daemon) awaitOthers(s streams) {
 func (d *daemon) awaitIdle() {
 	tick := time.NewTicker(idlePollInterval)
 	defer tick.Stop()
-	for d.inUse() {
+	for !d.retireIfIdle() {
 		select {
 		case <-d.stopped:
 			return

@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"os"
@@ -60,7 +61,6 @@ func TestTemporaryNodeWaitsForClients(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.awaitOthers(s) // returns immediately without clients
 	client, err := control.Dial(ctx, cfg.ControlSocket)
 	if err != nil {
 		t.Fatal(err)
@@ -81,6 +81,10 @@ func TestTemporaryNodeWaitsForClients(t *testing.T) {
 	}
 	_ = client.Close()
 	<-alone
+	d.awaitOthers(s) // returns immediately without clients
+	if _, err := dialRunning(ctx, cfg.ControlSocket); !errors.Is(err, control.ErrNoNode) {
+		t.Errorf("a client of a node that has decided to stop: %v, want ErrNoNode", err)
+	}
 	stop()
 	<-d.stopped
 	if d.err != nil {

@@ -82,6 +82,7 @@ var advice = [...]struct {
 	{objstore.ErrNotExist, "check the URI"},
 	{objstore.ErrThrottled, "try again later, or lower --max-origin-rate"},
 	{control.ErrUnreachable, "check --endpoint, --proxy and --ca-file, and that the origin is up"},
+	{control.ErrUnresponsive, "its process is frozen, overloaded or still starting; see its log, or restart it"},
 	{control.ErrNoNode, "start one with `shardwell node`, or set --control-socket"},
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/printable"
@@ -26,7 +27,12 @@ import (
 )
 
 const (
-	getConcurrency = 2 // each file already fetches many chunks in parallel
+	// maxGetBytes bounds the sizes of the files in flight, and so the node's buffers for them. A large file
+	// counts as half of it, because it already fetches many chunks in parallel.
+	maxGetBytes    = 64 << 20
+	maxGetFiles    = 256 // in flight; hides the latency of small files
+	maxGetListings = 32  // directories in flight
+
 	getProgress    = 2 * time.Second
 	maxGetFailures = 10 // reported individually
 	partSuffix     = ".shardwell-part"
@@ -42,8 +48,8 @@ data share one download. A file appears under its final name only when it is com
 URI may have braces and wildcards, as for warm. Files then keep their paths below the last directory
 before the pattern.
 
-The command uses the local node and waits up to two minutes if it restarts. If no node is running,
-the command runs a temporary one.
+The command uses the local node and waits up to two minutes if it restarts or freezes. If no node
+is running, the command runs a temporary one.
 
 The copy includes everything that was saved before the command started, so the command fails while
 the origin is down. Use --consistency to accept cached metadata, or --allow-stale to also copy what
@@ -113,6 +119,11 @@ type getter struct {
 	allowStale bool
 	notBefore  time.Time // of the metadata that the copy uses; zero leaves that to the options
 
+	work     *errgroup.Group     // an error ends the copy
+	inFlight *semaphore.Weighted // of maxGetBytes
+	listings *semaphore.Weighted // of maxGetListings
+
+	found        atomic.Int64 // selected objects
 	bytes, total atomic.Int64
 	files        atomic.Int64
 	space        spaceTracker
@@ -146,12 +157,7 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	}
 	stop := g.progress(begin)
 	defer stop()
-	var work errgroup.Group
-	work.SetLimit(getConcurrency)
-	found, err := g.under(ctx, &work, uri, "")
-	if waitErr := work.Wait(); err == nil {
-		err = waitErr
-	}
+	err = g.copyTree(ctx, uri)
 	// uri may be a single object. That needs no list permission, and may be known during an outage.
 	mayBeObject := !strings.HasSuffix(uri, "/") && strings.Count(uri, "/") > 2
 	outage := g.allowStale && errors.Is(control.Classify(err), control.ErrUnreachable)
@@ -160,7 +166,7 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 		for _, target := range g.selection.Unmatched() {
 			g.fail(fmt.Errorf("%s: %w", printable.String(target), objstore.ErrNotExist))
 		}
-	} else if found+g.failed == 0 && (err == nil || errors.Is(err, objstore.ErrNotExist) || unlistable) {
+	} else if g.found.Load() == 0 && g.failed == 0 && (err == nil || errors.Is(err, objstore.ErrNotExist) || unlistable) {
 		listErr := err
 		err = g.file(ctx, uri, "", path.Base(strings.TrimSuffix(uri, "/")))
 		if unlistable && errors.Is(err, objstore.ErrNotExist) {
@@ -238,9 +244,10 @@ func (g *getter) pin(ctx context.Context, uri string) (string, error) {
 }
 
 // readDir returns the entries that a mount shows in the directory prefix below uri. The selected keys that a
-// mount skips count as failures.
+// mount skips count as failures, except for an empty object that marks a directory of the same name.
 func (g *getter) readDir(ctx context.Context, uri, prefix string) ([]tree.Entry, error) {
 	var page objstore.Page
+	empty := make(map[string]bool) // by key
 	base := strings.TrimSuffix(uri, "/") + "/"
 	req := objects.ListRequest{URI: base + prefix, Options: g.requestOptions(), RefuseStale: !g.allowStale}
 	err := g.from.List(ctx, req, func(e objects.Entry) error {
@@ -248,6 +255,9 @@ func (g *getter) readDir(ctx context.Context, uri, prefix string) ([]tree.Entry,
 			page.Prefixes = append(page.Prefixes, prefix+e.Name)
 		} else {
 			page.Objects = append(page.Objects, objstore.Info{Key: prefix + e.Name, Size: e.Size})
+			if e.Size == 0 {
+				empty[prefix+e.Name] = true
+			}
 		}
 		return ctx.Err()
 	})
@@ -257,44 +267,81 @@ func (g *getter) readDir(ctx context.Context, uri, prefix string) ([]tree.Entry,
 	}
 	entries, skipped := tree.NewLister(prefix, tree.Rules{}).Add(page)
 	for _, skip := range skipped {
-		if g.selection.Match(skip.Key) {
+		isMarker := skip.Reason == tree.Shadowed && empty[skip.Key]
+		if g.match(skip.Key) && !isMarker {
 			g.fail(fmt.Errorf("%s: %v", printable.String(skip.Key), skip.Reason))
 		}
 	}
 	return entries, nil
 }
 
-// under schedules a recursive copy of prefix and returns the number of objects found.
-func (g *getter) under(ctx context.Context, work *errgroup.Group, uri, prefix string) (found int, err error) {
+// copyTree copies the selected objects below uri. It ends early if a listing fails or the node is down.
+func (g *getter) copyTree(ctx context.Context, uri string) error {
+	g.inFlight = semaphore.NewWeighted(maxGetBytes)
+	g.listings = semaphore.NewWeighted(maxGetListings)
+	g.work, ctx = errgroup.WithContext(ctx)
+	g.work.Go(func() error { return g.under(ctx, uri, "") })
+	return g.work.Wait()
+}
+
+// under schedules a recursive copy of prefix.
+func (g *getter) under(ctx context.Context, uri, prefix string) error {
 	entries, err := g.readDir(ctx, uri, prefix)
 	for _, e := range entries {
 		name := tree.Join(prefix, e.Name, e.Kind)
 		switch {
-		case ctx.Err() != nil:
-			return found, ctx.Err()
-		case !g.selection.Match(name):
+		case err != nil:
+			return err
+		case !g.match(name):
 		case e.Kind == tree.Dir:
-			n, err := g.under(ctx, work, uri, name)
-			found += n
-			if err != nil {
-				return found, err
-			}
+			err = g.startDir(ctx, uri, name)
 		case strings.HasSuffix(name, partSuffix):
 			g.fail(fmt.Errorf("%s: ends in %s, which is reserved for incomplete files: copy it separately",
 				printable.String(name), partSuffix))
 		default:
-			found++
-			g.total.Add(e.Size)
-			work.Go(func() error {
-				if err := g.file(ctx, uri, name, name); err != nil {
-					g.fail(err)
-					return ctx.Err()
-				}
-				return nil
-			})
+			err = g.startFile(ctx, uri, name, e.Size)
 		}
 	}
-	return found, err
+	return err
+}
+
+// startDir calls under, in the background unless maxGetListings are running.
+func (g *getter) startDir(ctx context.Context, uri, prefix string) error {
+	if !g.listings.TryAcquire(1) {
+		return g.under(ctx, uri, prefix)
+	}
+	g.work.Go(func() error {
+		defer g.listings.Release(1)
+		return g.under(ctx, uri, prefix)
+	})
+	return nil
+}
+
+// startFile waits until a file of size bytes fits among those in flight, and copies it in the background.
+func (g *getter) startFile(ctx context.Context, uri, name string, size int64) error {
+	g.found.Add(1)
+	g.total.Add(size)
+	weight := min(max(size, maxGetBytes/maxGetFiles), maxGetBytes/2)
+	if err := g.inFlight.Acquire(ctx, weight); err != nil {
+		return err
+	}
+	g.work.Go(func() error {
+		defer g.inFlight.Release(weight)
+		err := g.file(ctx, uri, name, name)
+		if err == nil || isNodeDown(err) {
+			return err
+		}
+		g.fail(err)
+		return ctx.Err()
+	})
+	return nil
+}
+
+// match serializes the calls of [pattern.Selection.Match], which records what has matched.
+func (g *getter) match(name string) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.selection.Match(name)
 }
 
 func (g *getter) fail(err error) {

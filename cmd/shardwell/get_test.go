@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -96,6 +97,53 @@ func TestGetRenamesOnlyCompleteFiles(t *testing.T) {
 	}
 	if data, _ := os.ReadFile(filepath.Join(one, "e")); string(data) != "other" {
 		t.Errorf("single object content = %q", data)
+	}
+}
+
+func TestGetSkipsOnlyEmptyDirectoryMarkers(t *testing.T) {
+	for _, marker := range []string{"", "data"} {
+		s := fakeSource{"d/sub": marker, "d/sub/deep": "", "d/sub/deep/a": "alpha"}
+		g := &getter{from: s, s: streams{err: io.Discard}}
+		err := g.all(t.Context(), "s3://b/d", t.TempDir())
+		if (err == nil) != (marker == "") || g.files.Load() != 1 {
+			t.Errorf("with the marker %q: %d files, %v", marker, g.files.Load(), err)
+		}
+	}
+}
+
+// A slowSource takes a second for each request, and lists every file with the given size.
+type slowSource struct {
+	fakeSource
+	size int64
+}
+
+func (s slowSource) List(ctx context.Context, req objects.ListRequest, yield func(objects.Entry) error) error {
+	time.Sleep(time.Second)
+	return s.fakeSource.List(ctx, req, func(e objects.Entry) error {
+		return yield(objects.Entry{Name: e.Name, Size: s.size})
+	})
+}
+
+func (s slowSource) Read(ctx context.Context, req objects.ReadRequest, begin func(objects.Entry) error, write func([]byte) error) error {
+	time.Sleep(time.Second)
+	return s.fakeSource.Read(ctx, req, begin, write)
+}
+
+func TestGetBoundsBytesInFlight(t *testing.T) {
+	const files, levels = 2 * maxGetFiles, 2
+	s := fakeSource{}
+	for i := range files {
+		s[fmt.Sprint("d/", i%20, "/", i)] = "x"
+	}
+	for size, parallel := range map[int64]int{1: maxGetFiles, maxGetBytes / 16: 16, 1 << 40: 2} {
+		synctest.Test(t, func(t *testing.T) {
+			start := time.Now()
+			err := (&getter{from: slowSource{s, size}, s: streams{err: io.Discard}}).all(t.Context(), "s3://b/d", t.TempDir())
+			want := time.Duration(levels+files/parallel) * time.Second
+			if took := time.Since(start); err != nil || took != want {
+				t.Errorf("files of %d bytes took %v, want %v: %v", size, took, want, err)
+			}
+		})
 	}
 }
 

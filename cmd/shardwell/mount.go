@@ -73,7 +73,7 @@ never starts one in place of the service that /etc/shardwell/node.yaml configure
 			return err
 		}
 		fmt.Fprintln(s.err, "no node is running; starting a temporary one")
-		return m.inForeground(ctx, nil)
+		return m.throughTemporaryNode(ctx)
 	}
 	return cmd
 }
@@ -158,7 +158,27 @@ func (m *mounter) inForeground(ctx context.Context, ready *os.File) error {
 	if err != nil {
 		return err
 	}
-	err = m.send(ctx, d, d.node.Mount)
+	return m.serve(ctx, stop, d, ready)
+}
+
+// throughTemporaryNode is like inForeground, but allows for another command's node that is starting or stopping.
+func (m *mounter) throughTemporaryNode(ctx context.Context) error {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	client, d, err := dialOrStart(ctx, m.s, m.cfg, m.uri)
+	if err != nil {
+		return err
+	}
+	if client == nil {
+		return m.serve(ctx, stop, d, nil)
+	}
+	defer client.Close()
+	return m.send(ctx, client, client.Mount)
+}
+
+// serve mounts through d, and ends d with stop when it is unused.
+func (m *mounter) serve(ctx context.Context, stop func(), d *daemon, ready *os.File) error {
+	err := m.send(ctx, d, d.node.Mount)
 	if err == nil {
 		doctor.LogWarnings(ctx, d.cfg, d.cfg.Logger(m.s.err))
 		if ready != nil {

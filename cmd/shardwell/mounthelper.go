@@ -158,6 +158,7 @@ func (m *mounter) mayWorkLater(err error) bool {
 	}
 	transient := []error{
 		errNotYet, errServiceDown, control.ErrUnreachable, objstore.ErrUnavailable, objstore.ErrThrottled,
+		control.ErrUnresponsive,
 	}
 	return slices.ContainsFunc(transient, func(class error) bool { return errors.Is(err, class) })
 }

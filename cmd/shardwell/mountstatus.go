@@ -17,6 +17,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/report"
 )
@@ -27,8 +28,14 @@ const maxXattrBytes = 64 << 10
 // mountStatus prints the report of the mount that contains dir, once or until ctx is done.
 func mountStatus(ctx context.Context, out io.Writer, dir string, asJSON, watch bool) error {
 	for {
-		r, err := readReport(dir)
+		var r *report.MountStatus
+		err := whileResponsive(ctx, dir, control.ResponseTimeout, func() (err error) {
+			r, err = readReport(dir)
+			return err
+		})
 		switch {
+		case watch && ctx.Err() != nil:
+			return nil
 		case err != nil:
 		case asJSON:
 			enc := json.NewEncoder(out)

@@ -44,7 +44,7 @@ Any user who can read the mount can submit a plan. A wrong plan only wastes pref
 	rank := cmd.Flags().String("rank", "", "`LABEL` that identifies the plan, at most 64 bytes")
 	list := cmd.Flags().StringP("file", "f", "", "read shards from `FILE`, one per line; - means standard input")
 	end := cmd.Flags().Bool("end", false, "remove the rank's plan")
-	cmd.RunE = func(_ *cobra.Command, args []string) error {
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		dir := args[0]
 		shards, err := expand(args[1:])
 		if err != nil {
@@ -63,7 +63,9 @@ Any user who can read the mount can submit a plan. A wrong plan only wastes pref
 		case *list != "" && len(shards) == 0:
 			return fmt.Errorf("%s: contains no shards", *list)
 		}
-		return runPlan(s, dir, *rank, shards, len(shards) > 0 || *end)
+		return whileResponsive(cmd.Context(), dir, reconnectTimeout, func() error {
+			return runPlan(s, dir, *rank, shards, len(shards) > 0 || *end)
+		})
 	}
 	return cmd
 }

@@ -7,6 +7,9 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/objects"
 )
@@ -56,11 +59,38 @@ func (p *reconnectingSource) Read(
 	})
 }
 
+// isNodeDown reports whether err means that the node has gone or is frozen.
+func isNodeDown(err error) bool {
+	return errors.Is(err, control.ErrNoNode) || errors.Is(err, control.ErrUnresponsive)
+}
+
+// whileResponsive returns the result of do, which makes system calls in the mount at dir. It abandons do if
+// ctx ends, or if the mount leaves a statfs unanswered for timeout.
+func whileResponsive(ctx context.Context, dir string, timeout time.Duration, do func() error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() {
+		for backoff.Sleep(ctx, reconnectInterval) == nil {
+			late := time.AfterFunc(timeout, func() { cancel(fmt.Errorf("%s: %w", dir, control.ErrUnresponsive)) })
+			_ = unix.Statfs(dir, new(unix.Statfs_t)) // an error is an answer too
+			late.Stop()
+		}
+	}()
+	result := make(chan error, 1)
+	go func() { result <- do() }()
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
 // retry repeats request while the node is unavailable, up to the reconnect timeout.
 func (p *reconnector) retry(ctx context.Context, request func() error) error {
 	for {
 		err := request()
-		if !errors.Is(err, control.ErrNoNode) || ctx.Err() != nil || p.downtime() > reconnectTimeout {
+		if !isNodeDown(err) || ctx.Err() != nil || p.downtime() > reconnectTimeout {
 			return err
 		}
 		select {

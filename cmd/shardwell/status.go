@@ -25,7 +25,8 @@ func newStatus(s streams) *cobra.Command {
 		Long: `Without DIR, show the local node's state and its view of the cluster.
 
 With DIR, show how long the programs on that mount waited in the last minute, for what, and what to
-change. This needs only read access to DIR, so it works in an unprivileged container.
+change. This needs only read access to DIR, so it works in an unprivileged container. The node
+that serves DIR answers, whichever control socket is set.
 
 Use --json in scripts; its field names are stable.`,
 		Example: `  shardwell status
@@ -41,9 +42,6 @@ Use --json in scripts; its field names are stable.`,
 	asJSON := cmd.Flags().Bool("json", false, "print JSON")
 	watch := cmd.Flags().BoolP("watch", "w", false, "update continuously and show throughput, until Ctrl-C")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if len(args) == 1 && (cmd.Flags().Changed("control-socket") || cmd.Flags().Changed("config")) {
-			return usagef("--control-socket and --config do not apply to DIR, which the mount itself answers for")
-		}
 		if len(args) == 1 && strings.Contains(args[0], "://") {
 			return usagef("give a mounted directory, or use `shardwell warm --check URI` to see what is cached")
 		}

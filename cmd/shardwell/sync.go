@@ -38,7 +38,7 @@ On a mount with --archive, the command also waits until the archive has every fi
 		Args:    exactArgs("DIR"),
 	}
 	discard := cmd.Flags().Bool("discard", false, "permanently drop the failing changes of a stuck upload")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+	run := func(cmd *cobra.Command, args []string) error {
 		first, err := uploadProgress(args[0], "")
 		if err != nil {
 			return err
@@ -51,6 +51,9 @@ On a mount with --archive, the command also waits until the archive has every fi
 		}
 		fmt.Fprintf(s.err, "%s has all changes to %s\n", cmp.Or(first.Archive, "the origin"), args[0])
 		return nil
+	}
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		return whileResponsive(cmd.Context(), args[0], reconnectTimeout, func() error { return run(cmd, args) })
 	}
 	return cmd
 }

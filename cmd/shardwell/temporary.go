@@ -52,7 +52,7 @@ func dialRunning(ctx context.Context, socket string) (*control.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := client.Version(ctx); errors.Is(err, control.ErrNoNode) { // the next call reports other errors
+	if _, err := client.Version(ctx); isNodeDown(err) { // the next call reports other errors
 		_ = client.Close()
 		return nil, err
 	}

@@ -22,7 +22,8 @@ func newUmount(s streams) *cobra.Command {
 		Use:   "umount DIR",
 		Short: "Unmount a dataset",
 		Long: `Unmount DIR. The command fails if the mount is in use. It also removes a stale mount whose node
-has died.`,
+has died. A copy of the mount, as in a container, works until the node stops or no file has been open
+for a minute.`,
 		Example: `  shardwell umount /data`,
 		Args:    exactArgs("DIR"),
 	}
@@ -67,7 +68,8 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 	stale := false
 	if err != nil && ctx.Err() == nil && !isFinal(err) {
 		// The mount may belong to another node, such as one that mount.shardwell started.
-		stale = !fuse.Connected(dir)
+		// Probing the mount of a frozen node would make it busy.
+		stale = !errors.Is(err, control.ErrUnresponsive) && !fuse.Connected(dir)
 		// A node that runs as root knows the cause of a failure better than fusermount3 does.
 		preferNode := os.Geteuid() != 0 && client != nil && !errors.Is(err, auth.ErrRefused)
 		if directErr := fuse.UnmountDir(dir, stale); directErr == nil || !preferNode {

@@ -66,8 +66,13 @@ runs, and exits 1 if data is missing. This form needs no privileges and takes no
 	o := &warmOptions{}
 	o.bind(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if slices.ContainsFunc(args, isLocalDir) {
-			return runWarmDir(cmd, s, opts, args)
+		for _, arg := range args {
+			switch isDir, err := isLocalDir(cmd.Context(), arg); {
+			case err != nil:
+				return err
+			case isDir:
+				return runWarmDir(cmd, s, opts, args)
+			}
 		}
 		cfg, err := opts.resolve()
 		if err != nil {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"strings"
@@ -14,12 +15,18 @@ import (
 )
 
 // isLocalDir reports whether an argument of the warm command is a directory rather than a URI.
-func isLocalDir(arg string) bool {
+// It fails like whileResponsive.
+func isLocalDir(ctx context.Context, arg string) (bool, error) {
 	if strings.Contains(arg, "://") {
-		return false
+		return false, nil
 	}
-	info, err := os.Stat(arg)
-	return err == nil && info.IsDir() || os.IsPermission(err)
+	var isDir bool
+	err := whileResponsive(ctx, arg, control.ResponseTimeout, func() error {
+		info, err := os.Stat(arg)
+		isDir = err == nil && info.IsDir() || os.IsPermission(err)
+		return nil
+	})
+	return err == nil && isDir, err
 }
 
 // runWarmDir implements "shardwell warm DIR".

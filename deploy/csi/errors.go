@@ -40,6 +40,7 @@ var codeOf = [...]struct {
 	hint  string
 }{
 	{control.ErrNoNode, codes.Unavailable, "the Shardwell daemon is unreachable; is its Pod running?"},
+	{control.ErrUnresponsive, codes.Unavailable, "check the Pod of the Shardwell daemon"},
 	{auth.ErrRefused, codes.FailedPrecondition, ""},
 	{control.ErrUsage, codes.InvalidArgument, ""},
 	{objstore.ErrNoBucket, codes.NotFound, "check bucketName and endpoint"},

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/keepalive"
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -26,17 +27,23 @@ import (
 // ErrNoNode indicates that no node is listening on the socket, or that it is stopping.
 var ErrNoNode = rpcerr.NewClass("NO_NODE", codes.Unavailable, "no node is running")
 
+// ErrUnresponsive indicates that a node holds the socket but has not answered for [ResponseTimeout].
+var ErrUnresponsive = errors.New("the node does not respond")
+
 const (
 	maxReplyBytes = 64 << 20 // fits the status of a large cluster
 	dialTimeout   = 5 * time.Second
-	// handshakeTimeout is gRPC's default. The kernel accepts a connection long before a busy node answers it.
-	handshakeTimeout = 20 * time.Second
+	// ResponseTimeout is how long a node may take to answer a new connection or a ping. It does not limit calls.
+	ResponseTimeout = 20 * time.Second
+	// pingInterval is the silence during a call after which a client pings. It is the least that gRPC allows.
+	pingInterval = 10 * time.Second
 )
 
 // A Client calls a [Node] through its control socket. It is safe for concurrent use.
 //
-// A node's error keeps its message and sentinels. A lost connection matches [ErrNoNode], and the node
-// may then have performed the call. An error from a callback ends the call and is returned unchanged.
+// A node's error keeps its message and sentinels. A lost connection matches [ErrNoNode] and a silent one
+// [ErrUnresponsive]. The node may then have performed the call.
+// An error from a callback ends the call and is returned unchanged.
 type Client struct {
 	conn *grpc.ClientConn
 	rpc  controlpb.ControlClient
@@ -60,6 +67,8 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 			text:  fmt.Sprintf("no node is running: cannot connect to %s", socket),
 			class: ErrNoNode,
 		}
+	case errors.Is(err, syscall.EAGAIN): // the backlog is full
+		return nil, ErrUnresponsive
 	case errors.Is(err, fs.ErrPermission):
 		return nil, refusal(fmt.Sprintf("control socket %s: permission denied: %s", socket, notAdmittedRemedy))
 	case err != nil:
@@ -74,6 +83,7 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 			return d.DialContext(ctx, "unix", socket)
 		}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxReplyBytes)),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: pingInterval, Timeout: ResponseTimeout}),
 		// Reconnect within a second of a node restart.
 		grpc.WithConnectParams(
 			grpc.ConnectParams{
@@ -82,7 +92,7 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 					Multiplier: 1.6,
 					MaxDelay:   time.Second,
 				},
-				MinConnectTimeout: handshakeTimeout,
+				MinConnectTimeout: ResponseTimeout,
 			},
 		),
 	)

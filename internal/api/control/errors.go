@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
+	"regexp"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -48,6 +49,11 @@ func isNetworkError(err error) bool {
 // toWire converts a handler's error to a gRPC status.
 func toWire(err error) error { return rpcerr.Encode(Classify(err)) }
 
+// silence matches the errors of a connection that the client has given up: after a ping, during the
+// handshake, or at a full backlog. gRPC reports these causes only as text.
+var silence = regexp.MustCompile(
+	"keepalive ping failed|preface: .*(use of closed|timeout)|deadline exceeded|temporarily unavailable")
+
 // fromWire restores an error converted by toWire, and explains the failures of gRPC itself. It
 // returns other errors unchanged.
 func fromWire(err error) error {
@@ -58,7 +64,10 @@ func fromWire(err error) error {
 	case codes.DeadlineExceeded:
 		return &classifiedError{text: "request to the node timed out", class: context.DeadlineExceeded}
 	case codes.Unavailable:
-		return &classifiedError{text: "lost connection to the node: " + err.Error(), class: ErrNoNode}
+		if silence.MatchString(err.Error()) {
+			return ErrUnresponsive
+		}
+		return &classifiedError{text: "lost connection to the node", class: ErrNoNode}
 	case codes.Unimplemented:
 		return errors.New("the node's version does not support this command")
 	case codes.OK, codes.Unknown:

@@ -8,7 +8,6 @@ import (
 	"net"
 	"os"
 	"sync"
-	"sync/atomic"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -21,7 +20,25 @@ import (
 
 // peerCredentials is a gRPC transport that identifies clients with SO_PEERCRED and counts open
 // connections. It does not encrypt.
-type peerCredentials struct{ open *atomic.Int64 }
+type peerCredentials struct{ open *connections }
+
+// connections counts the clients of a server.
+type connections struct {
+	mu       sync.Mutex
+	count    int
+	refusing bool // see Server.RefuseIfIdle; count is then 0
+}
+
+// add changes the count. It returns ErrNoNode if the server refuses connections.
+func (c *connections) add(n int) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.refusing {
+		return ErrNoNode
+	}
+	c.count += n
+	return nil
+}
 
 // callerInfo is the result of the handshake.
 type callerInfo struct {
@@ -34,12 +51,14 @@ func (callerInfo) AuthType() string { return "peercred" }
 
 func (p peerCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	info, err := identify(conn)
+	if err == nil {
+		err = p.open.add(1)
+	}
 	if err != nil {
 		_ = conn.Close()
 		return nil, nil, err
 	}
-	p.open.Add(1)
-	return countedConn{conn, sync.OnceFunc(func() { p.open.Add(-1) })}, info, nil
+	return countedConn{conn, sync.OnceFunc(func() { _ = p.open.add(-1) })}, info, nil
 }
 
 // A countedConn calls closed on Close.

@@ -7,10 +7,10 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
@@ -22,10 +22,13 @@ import (
 
 const (
 	maxRequestBytes      = 1 << 20
-	maxConcurrentStreams = 64  // per connection
+	maxConcurrentStreams = 512 // per connection; more than get uses
 	maxReplyEntries      = 256 // per List message
 	stopTimeout          = 3 * time.Second
 )
+
+var allowPings = grpc.KeepaliveEnforcementPolicy(
+	keepalive.EnforcementPolicy{MinTime: pingInterval / 2, PermitWithoutStream: true})
 
 // A Server exposes a [Node] on the control socket.
 type Server struct {
@@ -38,7 +41,7 @@ type Server struct {
 	version     string
 	log         *slog.Logger
 	gracePeriod time.Duration // time that in-flight requests have to finish at shutdown
-	open        atomic.Int64  // number of connections
+	open        connections
 }
 
 // NewServer returns a server that reports the given version. log may be nil.
@@ -49,14 +52,21 @@ func NewServer(node Node, version string, log *slog.Logger) *Server {
 	return &Server{node: node, version: version, log: log, gracePeriod: stopTimeout}
 }
 
-// Connections returns the number of connected clients.
-func (s *Server) Connections() int { return int(s.open.Load()) }
+// RefuseIfIdle makes the server refuse all further connections if it has none and busy returns false, and
+// reports whether it does. A client that has had an answer can therefore rely on the node until it disconnects.
+func (s *Server) RefuseIfIdle(busy func() bool) bool {
+	s.open.mu.Lock()
+	defer s.open.mu.Unlock()
+	s.open.refusing = s.open.refusing || s.open.count == 0 && !busy()
+	return s.open.refusing
+}
 
 // Run serves on l, which must come from [Listen], and closes it. When ctx is done, Run waits
 // briefly for in-flight requests and returns nil. It returns an error only if l fails.
 func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	g := grpc.NewServer(
 		grpc.Creds(peerCredentials{&s.open}),
+		allowPings,
 		grpc.MaxRecvMsgSize(maxRequestBytes),
 		grpc.MaxConcurrentStreams(maxConcurrentStreams),
 		grpc.WaitForHandlers(true),

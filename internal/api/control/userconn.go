@@ -42,6 +42,7 @@ func (s *Server) serveUsers() (stop func()) {
 	h := &userHandlers{Users: s.Users, server: s}
 	g := grpc.NewServer(
 		grpc.Creds(peerCredentials{&s.open}),
+		allowPings,
 		grpc.UnaryInterceptor(h.interceptUnary),
 		grpc.StreamInterceptor(h.interceptStream),
 		grpc.MaxConcurrentStreams(maxUserStreams),
