@@ -67,9 +67,6 @@ func (cl *cluster) shutdown(t *testing.T) {
 	}
 }
 
-// SEMANTICS O1: The cluster fetches each block from the origin once, regardless of the number of
-// readers. It fetches the block again only if the block was evicted, not admitted, or lost with a
-// node, or if a late request was repeated.
 func TestClusterReadsTheOriginOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t, 2, 2, 2, 2, 2)

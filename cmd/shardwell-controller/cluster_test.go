@@ -137,7 +137,7 @@ func datasetYAML(name, spec string) string {
 func (c *cluster) startController(args ...string) *exec.Cmd {
 	return c.start("controller", "shardwell-controller", append([]string{
 		"--config=" + c.path("csi.yaml"), "--nodes=" + c.peer, "--secret-file=" + c.path("secret"), "--label-nodes",
-		"--namespace-limit=team=100Mi", "--verify-interval=1s", "--health-bind=0", "--metrics-bind=0",
+		"--namespace-limit=team=80Mi", "--verify-interval=1s", "--health-bind=0", "--metrics-bind=0",
 	}, args...)...)
 }
 

@@ -44,7 +44,6 @@ func testAdmission(c *cluster) {
 		images + `, warm: {replicas: 0}`:                                     "spec.warm.replicas",
 		images + `, warm: {replicas: 6}`:                                     "spec.warm.replicas",
 		images + `, warm: {replicas: 2, everyNode: true}`:                    "only one of replicas",
-		images + `, warm: {nodeSelector: {}}`:                                "requires everyNode",
 		images + `, warm: {refreshInterval: 1s}`:                             "between 10s and 24h",
 		images + `, warm: {refreshInterval: 1d}`:                             "spec.warm.refreshInterval", // Go cannot decode it
 		selector + `{matchLabels: {"a b": c}}}`:                              "label names",
@@ -87,7 +86,7 @@ func testLifecycle(c *cluster) {
 	c.put("images/new", 1<<20)
 	c.eventually("alice", getDatasets, "images 31MiB 100 True")
 
-	c.mustRun("alice", datasetYAML("cosi", "source: {prefix: images}, credentials: {secretName: access}, warm: {replicas: 2}")+
+	c.mustRun("alice", datasetYAML("cosi", "source: {prefix: images}, credentials: {secretName: access}")+
 		datasetYAML("identity", `source: {uri: "s3://data/"}`)+
 		datasetYAML("token", `source: {uri: "s3://data/labels"}, credentials: {serviceAccountName: reader, roleArn: role}`), apply)
 	c.eventually("alice", getDatasets, "identity 0 False NotAllowed")
@@ -105,8 +104,8 @@ func testLifecycle(c *cluster) {
 	c.startController()
 	c.eventually("admin", labeled, "<>")
 	c.eventually("alice", getDatasets, "cosi 31MiB 100 True Cached")
-	if got := c.origin.Counter.Bytes.Load(); got < 31<<20 || got >= 62<<20 { // allows for hedged requests
-		c.Errorf("the origin sent %d bytes, want one copy of 31 MiB", got)
+	if got := c.origin.Counter.Bytes.Load(); got < 62<<20 || got >= 93<<20 { // allows for hedged requests
+		c.Errorf("the origin sent %d bytes, want one copy of 31 MiB for each zone", got)
 	}
 
 	c.put("labels/a", 1<<20)

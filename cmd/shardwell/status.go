@@ -102,8 +102,9 @@ func statusTables(out io.Writer, st *report.Status) error {
 	fmt.Fprintf(w, "\nBYTES READ\tORIGIN\tPEER\tDISK\tMEMORY\tPASSTHROUGH OPENS\n")
 	fmt.Fprintf(w, "\t%s\t%s\t%s\t%s\t%d\n", size(b.Origin), size(b.Peer), size(b.Disk), size(b.Memory),
 		b.PassthroughOpens)
-	fmt.Fprintf(w, "\nBYTES MOVED\tFROM ORIGIN\tFROM PEERS\tTO PEERS\n")
-	fmt.Fprintf(w, "\t%s\t%s\t%s\n", size(b.FetchedFromOrigin), size(b.FetchedFromPeers), size(b.SentToPeers))
+	fmt.Fprintf(w, "\nBYTES MOVED\tFROM ORIGIN\tFROM PEERS\tTO PEERS\tBETWEEN ZONES\n")
+	fmt.Fprintf(w, "\t%s\t%s\t%s\t%s\n", size(b.FetchedFromOrigin), size(b.FetchedFromPeers), size(b.SentToPeers),
+		size(b.CrossZone))
 	if len(st.Disks) > 0 {
 		fmt.Fprintf(w, "\nDISK\tSTATE\tUSED\tBUDGET\n")
 	}
@@ -168,7 +169,7 @@ func datasetTable(w io.Writer, st *report.Status) {
 		if p.Snapshot != "" {
 			uri += " in " + p.Snapshot[:max(0, strings.LastIndexByte(p.Snapshot, '@'))]
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\n", printable.String(uri), size(p.Bytes),
+		fmt.Fprintf(w, "%s\t%s\t%s\n", printable.String(uri)+inZones(p.Zones), size(p.Bytes),
 			p.Until.AsTime().Local().Format(time.DateTime))
 	}
 	if len(st.Broadcasts) > 0 {

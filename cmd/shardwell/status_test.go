@@ -53,8 +53,8 @@ s3://b/k   1     2          1.0 MiB/s  1.00           1.25
 BYTES READ  ORIGIN  PEER  DISK     MEMORY  PASSTHROUGH OPENS
             0 B     0 B   5.0 MiB  0 B     7
 
-BYTES MOVED  FROM ORIGIN  FROM PEERS  TO PEERS
-             1.0 KiB      0 B         0 B
+BYTES MOVED  FROM ORIGIN  FROM PEERS  TO PEERS  BETWEEN ZONES
+             1.0 KiB      0 B         0 B       0 B
 
 DISK   STATE   USED     BUDGET
 /nvme  normal  1.0 MiB  1.0 GiB

@@ -31,7 +31,7 @@ const (
 // warmOptions holds the flags of the warm command.
 type warmOptions struct {
 	lists                                  []string
-	nodes                                  []string
+	nodes, zones                           []string
 	pin, rate, interrupt                   string
 	attach, cancel, snapshot               string
 	parallel, replicas                     int
@@ -49,7 +49,8 @@ func newWarm(s streams) *cobra.Command {
 		Short: "Load datasets into the cache, pin them or verify them",
 		Long: `Warm has each node fetch its share of the objects, then verifies the result. It exits 0 if
 every byte is cached, and exits 3 with a list of what is missing otherwise. The warm-up survives
-the exit of this command and the failure of any other node.
+the exit of this command and the failure of any other node. It acts on the zone of the local node,
+unless --zones or --nodes selects others.
 
 A URI names an object or a directory. It may contain braces ({000..127}, {a,b}) and wildcards
 (*, ? and [a-z] within a name; ** across directories). A backslash escapes these characters.
@@ -107,12 +108,13 @@ func (o *warmOptions) bind(cmd *cobra.Command) {
 	f.StringVar(&o.snapshot, "snapshot", "", "use the object versions in this `SNAPSHOT`: s3://BUCKET/KEY or /PATH")
 	f.BoolVar(&o.dryRun, "dry-run", false, "show the size and placement, and whether the data fits")
 	f.BoolVar(&o.check, "check", false, "verify that the data is cached, without fetching")
-	f.BoolVar(&o.evict, "evict", false, "unpin the data and remove it from all caches")
+	f.BoolVar(&o.evict, "evict", false, "unpin the data and remove it from the caches")
 	f.BoolVar(&o.everyNode, "every-node", false, "store a full copy on each node")
 	f.StringSliceVar(&o.nodes, "nodes", nil, "warm only these `NODES` (comma-separated names or IDs)")
+	f.StringSliceVar(&o.zones, "zones", nil, "act on these `ZONES` (comma-separated; default: the local node's)")
 	f.StringVar(&o.pin, "pin", "", "protect the data from eviction for `DURATION`; 0 removes pins")
 	f.Lookup("pin").NoOptDefVal = defaultPin
-	f.IntVar(&o.replicas, "replicas", 1, "keep `N` copies of each chunk, in different racks where possible")
+	f.IntVar(&o.replicas, "replicas", 1, "keep `N` copies in each zone, in different racks where possible")
 	f.BoolVar(&o.force, "force", false, "cache what fits instead of refusing")
 	f.IntVarP(&o.parallel, "parallel", "p", 0, "fetch up to `N` chunks at once on each node (default 128)")
 	f.StringVar(&o.rate, "max-origin-rate", "", "limit this warm-up to `BYTES` per second from the origin")
@@ -175,6 +177,7 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 		Sources:   args,
 		EveryNode: o.everyNode,
 		Nodes:     o.nodes,
+		Zones:     o.zones,
 		Force:     o.force,
 		Parallel:  int64(o.parallel),
 		Replicas:  int64(o.replicas),
@@ -188,7 +191,7 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 
 // refuseUnusedFlags returns a usage error for a flag that the selected action would ignore.
 func (o *warmOptions) refuseUnusedFlags(cmd *cobra.Command) error {
-	placing := []string{"pin", "replicas", "every-node", "nodes", "snapshot"}
+	placing := []string{"pin", "replicas", "every-node", "nodes", "zones", "snapshot"}
 	fetching := []string{"force", "parallel", "max-origin-rate"}
 	waiting := []string{"wait", "on-interrupt", "per-node"}
 	var action string

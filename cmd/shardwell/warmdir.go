@@ -60,7 +60,7 @@ func runWarmDir(cmd *cobra.Command, s streams, opts *options, args []string) err
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(s.out, "%s, %s, cached on %s\n", count(int(last.Objects), "object"), size(last.Bytes),
-		count(int(last.Nodes), "node"))
+	fmt.Fprintf(s.out, "%s, %s, cached on %s%s\n", count(int(last.Objects), "object"), size(last.Bytes),
+		count(int(last.Nodes), "node"), zonesOf(last))
 	return nil
 }

@@ -1,10 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -69,9 +71,9 @@ func printLoaded(s streams, result *warm.Status, took time.Duration) error {
 	if total := countMissing(result); total > len(result.Missing) {
 		fmt.Fprintf(s.err, "showing %d of %d; --check lists all\n", len(result.Missing), total)
 	}
-	fmt.Fprintf(s.err, "%s: %s of %s cached, %s fetched in %v\n", count(int(result.Objects), "object"),
-		size(result.CachedBytes), size(result.WantedBytes), size(min(result.FetchedBytes, result.CachedBytes)),
-		took.Round(10*time.Millisecond))
+	fmt.Fprintf(s.err, "%s: %s of %s cached%s, %s fetched in %v\n", count(int(result.Objects), "object"),
+		size(result.CachedBytes), size(result.WantedBytes), zonesOf(result),
+		size(min(result.FetchedBytes, result.CachedBytes)), took.Round(10*time.Millisecond))
 	if result.Objects > 0 && len(result.Shares) == 0 {
 		fmt.Fprintln(s.err, "the selected nodes own none of the data")
 	}
@@ -83,7 +85,7 @@ func printLoaded(s streams, result *warm.Status, took time.Duration) error {
 
 // printApplied prints the result of an action that fetches nothing.
 func printApplied(s streams, result *warm.Status, action warm.Action) error {
-	fmt.Fprintf(s.err, "%s, %s", count(int(result.Objects), "object"), size(result.Bytes))
+	fmt.Fprintf(s.err, "%s, %s%s", count(int(result.Objects), "object"), size(result.Bytes), zonesOf(result))
 	switch action {
 	case warm.Check:
 		fmt.Fprintf(s.err, "; %s cached\n", size(result.CachedBytes))
@@ -96,6 +98,25 @@ func printApplied(s streams, result *warm.Status, action warm.Action) error {
 		return printPlan(s.out, result)
 	}
 	return nil
+}
+
+func zonesOf(result *warm.Status) string {
+	return inZones(slices.Sorted(maps.Keys(result.ZoneWantedBytes)))
+}
+
+// inZones returns a phrase such as " in zones a, b", or "" without zones.
+func inZones(zones []string) string {
+	var names []string
+	for _, zone := range zones {
+		names = append(names, cmp.Or(printable.String(zone), "(none)"))
+	}
+	switch len(names) {
+	case 0:
+		return ""
+	case 1:
+		return " in zone " + names[0]
+	}
+	return " in zones " + strings.Join(names, ", ")
 }
 
 const maxPinsShown = 3

@@ -138,8 +138,9 @@ func TestLimits(t *testing.T) {
 func TestStatusIsWrittenOnlyOnChange(t *testing.T) {
 	f := newFixture(t, nil)
 	f.status.ZoneBytes = map[string]int64{"b": 3072, "a": 1024}
+	f.status.ZoneWantedBytes = map[string]int64{"a": 4096, "b": 3072, "c": 1024}
 	ds := f.reconcile("True/Cached")
-	f.expect("status", []any{ds.Status.Size, ds.Status.CachedPercent, ds.Status.Zones}, "[2.0KiB 100 [{a 25} {b 75}]]")
+	f.expect("status", []any{ds.Status.Size, ds.Status.CachedPercent, ds.Status.Zones}, "[2.0KiB 100 [{a 25} {b 100} {c 0}]]")
 	f.expect("version", f.reconcile("True/Cached").ResourceVersion, ds.ResourceVersion)
 	f.status.Phase, f.status.CachedBytes = warm.PhaseDataLost, 4095
 	f.expect("percent", f.reconcile("False/DataLost").Status.CachedPercent, 99)

@@ -74,16 +74,17 @@ func wasReady(ds *v1alpha1.Dataset, s *warm.Status) bool {
 }
 
 func setVerified(ds *v1alpha1.Dataset, s *warm.Status) {
-	percent := func(bytes int64) int32 { return int32(100 * float64(bytes) / float64(max(1, s.WantedBytes))) }
+	percent := func(cached, wanted int64) int32 { return int32(100 * (float64(cached) / float64(max(1, wanted)))) }
 	ds.Status = v1alpha1.DatasetStatus{
 		Conditions: ds.Status.Conditions, Objects: s.Objects, Bytes: s.Bytes, Nodes: int32(s.Nodes),
-		CachedPercent: min(99, percent(s.CachedBytes)),
+		CachedPercent: min(99, percent(s.CachedBytes, s.WantedBytes)),
 	}
 	if s.Objects > 0 {
 		ds.Status.Size = strings.ReplaceAll(humanize.IBytes(uint64(s.Bytes)), " ", "")
 	}
-	for _, zone := range slices.Sorted(maps.Keys(s.ZoneBytes)) {
-		ds.Status.Zones = append(ds.Status.Zones, v1alpha1.Zone{Name: zone, Percent: percent(s.ZoneBytes[zone])})
+	for _, zone := range slices.Sorted(maps.Keys(s.ZoneWantedBytes)) {
+		cached := percent(s.ZoneBytes[zone], s.ZoneWantedBytes[zone])
+		ds.Status.Zones = append(ds.Status.Zones, v1alpha1.Zone{Name: zone, Percent: cached})
 	}
 	ready, message := metav1.ConditionFalse, phaseMessages[s.Phase]
 	switch {

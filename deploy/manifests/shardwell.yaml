@@ -277,8 +277,9 @@ spec:
                     description: EveryNode stores a full copy on each node.
                     type: boolean
                   nodeSelector:
-                    description: NodeSelector restricts everyNode to the nodes with
-                      matching labels.
+                    description: |-
+                      NodeSelector restricts the Dataset to the zones of the nodes with matching labels, and everyNode
+                      to those nodes.
                     properties:
                       matchExpressions:
                         description: MatchExpressions lists requirements that a node
@@ -346,8 +347,8 @@ spec:
                       rule: duration(self) >= duration('10s') && duration(self) <=
                         duration('24h')
                   replicas:
-                    description: Replicas is the number of copies, which are spread
-                      over all nodes. The default is 1.
+                    description: Replicas is the number of copies in each zone, which
+                      are spread over its nodes. The default is 1.
                     format: int32
                     maximum: 5
                     minimum: 1
@@ -356,8 +357,6 @@ spec:
                 x-kubernetes-validations:
                 - message: set only one of replicas and everyNode
                   rule: '!has(self.replicas) || !has(self.everyNode) || !self.everyNode'
-                - message: nodeSelector requires everyNode
-                  rule: '!has(self.nodeSelector) || has(self.everyNode) && self.everyNode'
             type: object
             x-kubernetes-validations:
             - message: source.uri is required unless credentials.secretName names
@@ -458,14 +457,14 @@ spec:
                 description: Size is the size of one copy, rounded for display.
                 type: string
               zones:
-                description: Zones lists the zones that hold some of the data.
+                description: Zones lists the zones that the Dataset covers.
                 items:
                   description: A Zone describes the cached data in one topology zone.
                   properties:
                     name:
                       type: string
                     percent:
-                      description: Percent is the zone's share of all requested copies,
+                      description: Percent is the cached share of the zone's copies,
                         rounded down.
                       format: int32
                       type: integer

@@ -177,3 +177,22 @@ tests:
           - exp_labels: {instance: bad, severity: warning}
             exp_annotations:
               summary: Programs get errors from a mount. The log of the node has the cause.
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_cross_zone_bytes_total{job="bad"}', values: '0+600000000x25'}
+      - {series: 'shardwell_peer_received_bytes_total{job="bad"}', values: '0+3000000000x25'}
+      - {series: 'shardwell_origin_bytes_total{job="bad"}', values: '0+3000000000x25'}
+      - {series: 'shardwell_cross_zone_bytes_total{job="good"}', values: '0+600000000x25'}
+      - {series: 'shardwell_peer_received_bytes_total{job="good"}', values: '0+30000000000x25'}
+      - {series: 'shardwell_origin_bytes_total{job="good"}', values: '0+30000000000x25'}
+      - {series: 'shardwell_cross_zone_bytes_total{job="idle"}', values: '0+600x25'}
+      - {series: 'shardwell_peer_received_bytes_total{job="idle"}', values: '0+600x25'}
+      - {series: 'shardwell_origin_bytes_total{job="idle"}', values: '0+600x25'}
+    alert_rule_test:
+      - {alertname: ShardwellCrossZoneTraffic, eval_time: 14m}
+      - alertname: ShardwellCrossZoneTraffic
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: bad, severity: warning}
+            exp_annotations:
+              summary: Over 5% of the data crosses zones, which clouds charge for. Check that each zone has owners that reach the origin.

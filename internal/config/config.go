@@ -44,7 +44,7 @@ type Config struct {
 	Name              string   `name:"name" scope:"node" arg:"NAME" help:"node name (default: the host name)"`
 	MaxUpload         Bytes    `name:"max-upload" scope:"node" arg:"RATE" help:"bytes per second this node may send to peers (default: unlimited)"`
 
-	Zone            string   `name:"zone" scope:"node" group:"Placement" arg:"NAME" help:"availability zone; transfers prefer peers in the same zone"`
+	Zone            string   `name:"zone" scope:"node" group:"Placement" arg:"NAME" help:"availability zone; each zone caches its own copy. Where traffic between zones is free, use only --rack"`
 	Rack            string   `name:"rack" scope:"node" arg:"NAME" help:"rack; transfers prefer peers in the same rack"`
 	Weight          int      `name:"weight" scope:"node" help:"this node's relative share of the data, 1 to 16"`
 	NoOwner         bool     `name:"no-owner" scope:"node" help:"read through the cluster without owning any data"`
@@ -79,7 +79,7 @@ type Config struct {
 	ShareWithTenants bool     `name:"share-with-tenants" scope:"node" help:"share the node's cached data with tenants; every mount then authorizes each file"`
 
 	CachePolicy    string      `name:"cache-policy" scope:"node,mount" group:"Mount" arg:"POLICY" help:"eviction: epoch (keep while mounted), lru or none (no disk cache)"`
-	Quota          Bytes       `name:"quota" scope:"node,mount" help:"cluster-wide cache limit for the dataset (default: unlimited)"`
+	Quota          Bytes       `name:"quota" scope:"node,mount" help:"cache limit for the dataset in each zone (default: unlimited)"`
 	Prefetch       string      `name:"prefetch" scope:"node,mount" arg:"MODE" help:"how files are read: auto, whole, partial or random"`
 	PrefetchShards int         `name:"prefetch-shards" scope:"node,mount" help:"files into which the prefetch of a reader may continue, or 64 MiB of small files for each; 0 disables it"`
 	BackgroundFill string      `name:"background-fill" scope:"node,mount" arg:"MODE" help:"cache unopened files: auto (directories in which readers wait) or off"`

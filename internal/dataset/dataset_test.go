@@ -48,7 +48,7 @@ func expectClass(t *testing.T, nodes []*datasettest.Node, key string, want evict
 }
 
 func pin(t *testing.T, n *datasettest.Node, p string, bytes int64) error {
-	return n.Policy.Registry.Pin(t.Context(), []dataset.Rule{{Dataset: prefix(p), Bytes: bytes}}, time.Hour, 100)
+	return n.Policy.Registry.Pin(t.Context(), []dataset.Rule{{Dataset: prefix(p), Bytes: bytes}}, time.Hour, map[dataset.Zones]int64{dataset.AllZones: 100})
 }
 
 func check(t *testing.T, err error) {
@@ -172,7 +172,7 @@ func TestPins(t *testing.T) {
 		if err, ok := errors.AsType[*dataset.PinError](pin(t, c.Nodes[1], "q/", 40)); !ok || err.NeedBytes != 40 || err.FreeBytes != 30 {
 			t.Errorf("oversized pin: %v", err)
 		}
-		c.Nodes[1].Policy.Registry.Unpin(t.Context(), []evict.Dataset{prefix("p/")}, "")
+		c.Nodes[1].Policy.Registry.Unpin(t.Context(), []evict.Dataset{prefix("p/")}, "", dataset.AllZones)
 		expectClass(t, c.Nodes, "p/x", evict.Idle)
 		check(t, pin(t, c.Nodes[0], "q/", 40))
 		time.Sleep(time.Hour + 2*time.Second)
@@ -184,7 +184,7 @@ func TestPinsOfOneDatasetReserveTheLargestSize(t *testing.T) {
 	withCluster(t, 1, func(t *testing.T, c *cluster) {
 		n := c.Nodes[0]
 		check(t, pin(t, n, "p/", 70))
-		check(t, n.Policy.Registry.Pin(t.Context(), []dataset.Rule{{Dataset: prefix("p/"), Bytes: 50, Snapshot: "v1"}}, 2*time.Hour, 100))
+		check(t, n.Policy.Registry.Pin(t.Context(), []dataset.Rule{{Dataset: prefix("p/"), Bytes: 50, Snapshot: "v1"}}, 2*time.Hour, map[dataset.Zones]int64{dataset.AllZones: 100}))
 		if pin(t, n, "q/", 31) == nil {
 			t.Error("a smaller snapshot reduced the reservation")
 		}
@@ -218,7 +218,7 @@ func TestOverlappingPinsReserveEachFileOnce(t *testing.T) {
 					total++
 				}
 			}
-			err := c.Nodes[0].Policy.Registry.Pin(t.Context(), []dataset.Rule{rule}, ttl, capacity)
+			err := c.Nodes[0].Policy.Registry.Pin(t.Context(), []dataset.Rule{rule}, ttl, map[dataset.Zones]int64{dataset.AllZones: capacity})
 			if (err == nil) != (total <= capacity) {
 				t.Fatalf("pinning %v, for %d files in total: %v", rule.Dataset, total, err)
 			}
@@ -252,13 +252,13 @@ func TestPinsAndReplicationsAreBounded(t *testing.T) {
 			pins = append(pins, dataset.Rule{Dataset: prefix(fmt.Sprint(i, "/"))})
 			rules = append(rules, dataset.Rule{Dataset: pins[i].Dataset, Replicas: 2})
 		}
-		check(t, registry.Pin(t.Context(), pins[1:], time.Hour, 1))
+		check(t, registry.Pin(t.Context(), pins[1:], time.Hour, map[dataset.Zones]int64{dataset.AllZones: 1}))
 		check(t, registry.Replicate(t.Context(), rules[1:], time.Hour))
 		if pin(t, c.Nodes[0], "0/", 0) == nil || registry.Replicate(t.Context(), rules[:1], time.Hour) == nil {
 			t.Error("a full table accepted another entry")
 		}
 		check(t, pin(t, c.Nodes[0], "1/", 0))
-		registry.Unpin(t.Context(), []evict.Dataset{prefix("1/")}, "")
+		registry.Unpin(t.Context(), []evict.Dataset{prefix("1/")}, "", dataset.AllZones)
 		check(t, pin(t, c.Nodes[0], "0/", 0))
 	})
 }

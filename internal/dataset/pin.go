@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -11,7 +12,7 @@ import (
 )
 
 // A Pin is an administrator's rule of rank [Pinned]. A dataset has a separate pin for the live bucket and
-// for each snapshot.
+// for each snapshot, in each zone.
 type Pin struct {
 	Rule
 	Until time.Time
@@ -20,38 +21,53 @@ type Pin struct {
 // A PinError reports that a pin exceeds the remaining capacity.
 type PinError struct {
 	NeedBytes, FreeBytes int64
+	Zones                Zones
 }
 
 func (e *PinError) Error() string {
-	return fmt.Sprintf("cannot pin %d bytes: %d bytes of the cluster's cache can still be pinned", e.NeedBytes,
-		e.FreeBytes)
+	cache := "the cluster's cache"
+	if e.Zones != AllZones {
+		cache = fmt.Sprintf("the cache in zone %q", e.Zones.Names()[0])
+	}
+	return fmt.Sprintf("cannot pin %d bytes: %d bytes of %s can still be pinned", e.NeedBytes, e.FreeBytes, cache)
 }
 
-// Pins returns the active pins, sorted by dataset and expiry. The caller must not modify them.
+// Pins returns the active pins of all zones, sorted by dataset and expiry. The caller must not modify them.
 func (r *Registry) Pins() []Pin { return r.view.Load().pins }
 
-// PinnedUntil returns the latest expiry of the pins that contain ds, and whether there is one.
-func (r *Registry) PinnedUntil(ds evict.Dataset) (until time.Time, ok bool) {
+// PinnedUntil returns the latest expiry of a zone's pins that contain ds, and whether there is one.
+func (r *Registry) PinnedUntil(ds evict.Dataset, zone string) (until time.Time, ok bool) {
 	for _, p := range r.Pins() {
-		if p.Dataset.Contains(ds) && p.Until.After(until) {
+		if p.Dataset.Contains(ds) && p.Zones.Contains(zone) && p.Until.After(until) {
 			until, ok = p.Until, true
 		}
 	}
 	return until, ok
 }
 
-// CheckPins returns a [*PinError] if these and the existing pins together would exceed capacityBytes.
-func (r *Registry) CheckPins(pins []Rule, capacityBytes int64) error {
+// CheckPins returns a [*PinError] if these and the existing pins together would exceed the capacity of a zone.
+// capacityBytes has an entry for the Zones of each pin.
+func (r *Registry) CheckPins(pins []Rule, capacityBytes map[Zones]int64) error {
+	for _, zone := range slices.Sorted(maps.Keys(capacityBytes)) {
+		inZone := slices.DeleteFunc(slices.Clone(pins), func(p Rule) bool { return p.Zones != zone })
+		if err := r.checkZone(zone, inZone, capacityBytes[zone]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *Registry) checkZone(zone Zones, pins []Rule, capacityBytes int64) error {
 	all := slices.Clone(pins)
 	need := reservedBytes(all)
 	for _, old := range r.Pins() {
 		replaces := func(p Rule) bool { return p.Dataset == old.Dataset && p.Snapshot == old.Snapshot }
-		if !slices.ContainsFunc(pins, replaces) {
+		if old.Zones.Overlaps(zone) && !slices.ContainsFunc(pins, replaces) {
 			all = append(all, old.Rule)
 		}
 	}
 	if excess := reservedBytes(all) - capacityBytes; excess > 0 {
-		return &PinError{NeedBytes: need, FreeBytes: max(0, need-excess)}
+		return &PinError{NeedBytes: need, FreeBytes: max(0, need-excess), Zones: zone}
 	}
 	return nil
 }
@@ -73,7 +89,7 @@ func reservedBytes(pins []Rule) (total int64) {
 
 // Pin gives all of the administrator's rules the rank [Pinned] for at least ttl, or none of them. It fails if
 // [Registry.CheckPins] does or the table is full. Concurrent calls on different members can overcommit.
-func (r *Registry) Pin(ctx context.Context, pins []Rule, ttl time.Duration, capacityBytes int64) error {
+func (r *Registry) Pin(ctx context.Context, pins []Rule, ttl time.Duration, capacityBytes map[Zones]int64) error {
 	defer r.commit(ctx)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -118,13 +134,17 @@ func (r *Registry) commit(ctx context.Context) {
 
 // Unpin removes one snapshot's pins of the datasets, or all their pins if snapshot is empty. It
 // also undoes [Registry.Replicate] for the datasets and for anything inside those that are
-// directories, except where a pin of the rule's dataset remains.
-func (r *Registry) Unpin(ctx context.Context, datasets []evict.Dataset, snapshot string) {
+// directories, except where a pin of the rule's dataset remains. It affects only the rules that
+// apply to one of the zones.
+func (r *Registry) Unpin(ctx context.Context, datasets []evict.Dataset, snapshot string, zones Zones) {
 	defer r.commit(ctx)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	stillPinned := make(map[evict.Dataset]bool)
 	for _, p := range r.Pins() {
+		if !p.Zones.Overlaps(zones) {
+			continue
+		}
 		if slices.Contains(datasets, p.Dataset) && (snapshot == "" || p.Snapshot == snapshot) {
 			r.remove(p.Rule)
 		} else {
@@ -132,9 +152,10 @@ func (r *Registry) Unpin(ctx context.Context, datasets []evict.Dataset, snapshot
 		}
 	}
 	for _, ds := range datasets {
-		r.remove(Rule{Dataset: ds, Snapshot: snapshot, Rank: Pinned}) // the pin may still be in transit
+		r.remove(Rule{Dataset: ds, Snapshot: snapshot, Zones: zones, Rank: Pinned}) // the pin may still be in transit
 		for _, rule := range r.view.Load().replications {
-			if !stillPinned[rule.Dataset] && (rule.Dataset == ds || ds.IsDir() && ds.Contains(rule.Dataset)) {
+			selected := rule.Dataset == ds || ds.IsDir() && ds.Contains(rule.Dataset)
+			if selected && rule.Zones.Overlaps(zones) && !stillPinned[rule.Dataset] {
 				r.remove(rule)
 			}
 		}

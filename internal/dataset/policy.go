@@ -40,7 +40,7 @@ func (p *Policy) isPrimary(obj chunk.Object, id chunk.ObjectID, index uint32) bo
 
 func (p *Policy) hasFullCopy(obj chunk.Object) bool {
 	for _, rule := range p.Registry.view.Load().replications {
-		if rule.Replicas != EveryMember || !rule.Dataset.MayCover(obj) {
+		if rule.Replicas != EveryMember || !rule.Dataset.MayCover(obj) || !rule.Zones.Contains(p.Layout.Zone) {
 			continue
 		}
 		for id := range strings.SplitSeq(rule.Members, ",") {
@@ -53,10 +53,13 @@ func (p *Policy) hasFullCopy(obj chunk.Object) bool {
 }
 
 // Replicas returns the number of copies that this node's zone should keep of each chunk of obj.
-func (p *Policy) Replicas(obj chunk.Object) int {
+func (p *Policy) Replicas(obj chunk.Object) int { return p.ReplicasIn(p.Layout.Zone, obj) }
+
+// ReplicasIn is like [Policy.Replicas] for any zone.
+func (p *Policy) ReplicasIn(zone string, obj chunk.Object) int {
 	n := 1
 	for _, rule := range p.Registry.view.Load().replications {
-		if rule.Replicas > n && rule.Dataset.MayCover(obj) {
+		if rule.Replicas > n && rule.Dataset.MayCover(obj) && rule.Zones.Contains(zone) {
 			n = min(rule.Replicas, MaxReplicas)
 		}
 	}
@@ -67,7 +70,7 @@ func (p *Policy) Replicas(obj chunk.Object) int {
 func (p *Policy) ReplicaCounts() (counts []int) {
 	for _, rule := range p.Registry.view.Load().replications {
 		n := min(rule.Replicas, MaxReplicas)
-		if n > 1 && !slices.Contains(counts, n) {
+		if n > 1 && rule.Zones.Contains(p.Layout.Zone) && !slices.Contains(counts, n) {
 			counts = append(counts, n)
 		}
 	}

@@ -43,8 +43,9 @@ const (
 	pinFlushTimeout = 2 * time.Second
 )
 
-// Config configures a [Registry]. All fields are required.
+// Config configures a [Registry]. All fields but Zone are required.
 type Config struct {
+	Zone    string // of this node
 	Overlay *replicated.Overlay
 	State   replicated.StateStore
 	Logger  *slog.Logger
@@ -131,7 +132,7 @@ func (r *Registry) refresh() {
 	for claim := range r.held {
 		_ = r.renew(claim) // Claim has reported a full table
 	}
-	next := newView(append(r.admin.Entries(), r.tenants.Entries()...), time.Now())
+	next := newView(append(r.admin.Entries(), r.tenants.Entries()...), r.cfg.Zone, time.Now())
 	previous := r.view.Swap(next)
 	if !next.equal(previous) {
 		r.onChange()

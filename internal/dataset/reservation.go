@@ -63,7 +63,9 @@ func (r *Registry) Unreserve(name string) {
 	}
 }
 
-func (r Rule) pins(obj chunk.Object) bool { return r.Rank == Pinned && r.Dataset.MayNeed(obj, r.Files) }
+func (r Rule) pins(obj chunk.Object, zone string) bool {
+	return r.Rank == Pinned && r.Dataset.MayNeed(obj, r.Files) && r.Zones.Contains(zone)
+}
 
 // pinUsage holds the bytes that each tenant's reservations pin on this node.
 //
@@ -75,7 +77,7 @@ type pinUsage map[string]int64
 // pinningTenants returns the distinct tenants that have pinned obj.
 func (v *view) pinningTenants(obj chunk.Object) (tenants []string) {
 	for _, res := range v.reservations {
-		if res.pins(obj) && !slices.Contains(tenants, res.Tenant) {
+		if res.pins(obj, v.zone) && !slices.Contains(tenants, res.Tenant) {
 			tenants = append(tenants, res.Tenant)
 		}
 	}
@@ -88,6 +90,6 @@ func (p *Policy) pinnedWithinLimit(rules *view, obj chunk.Object) bool {
 	used := p.pinned
 	p.mu.Unlock()
 	return slices.ContainsFunc(rules.reservations, func(res Rule) bool {
-		return res.pins(obj) && used[res.Tenant] <= res.LimitBytes
+		return res.pins(obj, rules.zone) && used[res.Tenant] <= res.LimitBytes
 	})
 }

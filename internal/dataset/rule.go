@@ -2,6 +2,8 @@ package dataset
 
 import (
 	"crypto/sha256"
+	"slices"
+	"strings"
 
 	"github.com/shardwell/shardwell/cache/evict"
 )
@@ -23,6 +25,7 @@ type Rule struct {
 	Name   string // of a reservation; unique in the cluster
 	Period int64  // distinguishes the renewal of a reservation from a repeated request
 
+	Zones      Zones // in which the rank and the copies apply; a pin names at most one
 	Rank       Rank
 	Policy     evict.Policy
 	QuotaBytes int64 // for each zone; zero means no quota
@@ -37,6 +40,41 @@ type Rule struct {
 
 // EveryMember is the value of Rule.Replicas that keeps a full copy on each member.
 const EveryMember = -1
+
+// Zones is a comparable set of zone names. Each ends with a zero byte, so that the set can hold the zone "".
+type Zones string
+
+// AllZones includes the zones that appear later. Claims use it, as do all rules of a cluster without zones.
+const AllZones Zones = ""
+
+// NewZones returns the set of the given names, or [AllZones] if there are none.
+func NewZones(names ...string) (z Zones) {
+	for _, name := range slices.Sorted(slices.Values(names)) {
+		z += Zones(name + "\x00")
+	}
+	return z
+}
+
+// Names is the inverse of [NewZones].
+func (z Zones) Names() []string {
+	names := strings.Split(string(z), "\x00")
+	return names[:len(names)-1]
+}
+
+// Contains reports whether z includes a zone.
+func (z Zones) Contains(zone string) bool {
+	for name := range strings.SplitSeq(strings.TrimSuffix(string(z), "\x00"), "\x00") {
+		if name == zone {
+			return true
+		}
+	}
+	return z == AllZones
+}
+
+// Overlaps reports whether two sets have a zone in common.
+func (z Zones) Overlaps(other Zones) bool {
+	return z == AllZones || slices.ContainsFunc(z.Names(), other.Contains)
+}
 
 // A Rank says how a rule protects data from eviction.
 type Rank uint8
@@ -66,7 +104,7 @@ func (r Rule) key() Rule {
 
 // replication returns the administrator's rule that only adds the copies of r.
 func (r Rule) replication() Rule {
-	return Rule{Dataset: r.Dataset, Rank: Unranked, Replicas: r.Replicas, Members: r.Members}
+	return Rule{Dataset: r.Dataset, Zones: r.Zones, Rank: Unranked, Replicas: r.Replicas, Members: r.Members}
 }
 
 func (r Rule) isAdmin() bool { return r.Tenant == "" && r.Name == "" }
@@ -86,7 +124,7 @@ const (
 // slots returns how often the rule counts against the limits. Tenants choose its length.
 func (r Rule) slots() int {
 	names := len(r.Dataset.Origin) + len(r.Dataset.Bucket) + len(r.Dataset.Prefix) + len(r.Snapshot)
-	return 1 + names/nameBytesPerSlot + (len(r.Members)+len(r.Files))/listBytesPerSlot
+	return 1 + names/nameBytesPerSlot + (len(r.Members)+len(r.Zones)+len(r.Files))/listBytesPerSlot
 }
 
 // tenantSlots returns the slots that the tenant of r would have in rules, with r added.

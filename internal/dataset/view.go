@@ -10,8 +10,10 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// A view is an immutable index of the live rules, read without locks on the data path.
+// A view is an immutable index of the live rules, read without locks on the data path. Its tables and
+// snapshots omit the rules of other zones.
 type view struct {
+	zone         string          // of this node
 	table        evict.Table     // all ranked rules, and the datasets that were in use
 	admin        evict.Table     // the administrator's ranked rules
 	quotas       []evict.Use     // the rules that have a quota
@@ -24,8 +26,8 @@ type view struct {
 	validUntil   time.Time // the first expiry, or the time to renew claims
 }
 
-func newView(entries []ruleEntry, now time.Time) *view {
-	v := &view{validUntil: now.Add(ClaimTTL / 10)}
+func newView(entries []ruleEntry, zone string, now time.Time) *view {
+	v := &view{zone: zone, validUntil: now.Add(ClaimTTL / 10)}
 	lastUsed := make(map[evict.Dataset]int64) // orders the eviction of idle datasets
 	var live []ruleEntry
 	for _, e := range entries {
@@ -38,8 +40,11 @@ func newView(entries []ruleEntry, now time.Time) *view {
 	slices.SortFunc(live, compareEntries)
 	for _, e := range live {
 		v.index(e)
-		if e.Value.Rank == Unranked {
+		if e.Value.Rank == Unranked || !e.Value.Zones.Contains(zone) {
 			continue
+		}
+		if e.Value.Snapshot != "" {
+			v.snapshots = append(v.snapshots, e.Value.Dataset)
 		}
 		v.table = append(v.table, e.Value.use())
 		if e.Value.isAdmin() {
@@ -57,7 +62,8 @@ func compareEntries(x, y ruleEntry) int {
 	a, b := &x.Value, &y.Value
 	return cmp.Or(cmp.Compare(a.Name, b.Name), Compare(a.Dataset, b.Dataset), cmp.Compare(a.Rank, b.Rank),
 		cmp.Compare(a.Policy, b.Policy), cmp.Compare(a.QuotaBytes, b.QuotaBytes),
-		cmp.Compare(a.Replicas, b.Replicas), cmp.Compare(a.Members, b.Members), x.Expires.Compare(y.Expires))
+		cmp.Compare(a.Replicas, b.Replicas), cmp.Compare(a.Members, b.Members), x.Expires.Compare(y.Expires),
+		cmp.Compare(a.Zones, b.Zones))
 }
 
 func (r Rule) use() evict.Use {
@@ -74,9 +80,6 @@ func (v *view) index(e ruleEntry) {
 	}
 	if rule.QuotaBytes > 0 {
 		v.quotas = append(v.quotas, rule.use())
-	}
-	if rule.Snapshot != "" {
-		v.snapshots = append(v.snapshots, rule.Dataset)
 	}
 	if rule.Replicas > 1 || rule.Replicas == EveryMember {
 		v.replications = append(v.replications, rule.replication())

@@ -180,7 +180,7 @@ func (n *Node) buildRetention() error {
 		Layout: dataset.Layout{
 			Geometry: n.geometry, StripeThreshold: int64(n.cfg.StripeThreshold), Ring: history, Zone: n.cfg.Zone,
 		},
-		Registry: dataset.NewRegistry(dataset.Config{Overlay: n.overlay, State: n.disks, Logger: n.log}),
+		Registry: dataset.NewRegistry(dataset.Config{Zone: n.cfg.Zone, Overlay: n.overlay, State: n.disks, Logger: n.log}),
 		Stale:    dataset.NewStaleVersions(n.overlay, n.heapLimit),
 	}
 	n.tunings = kubernetes.NewTunings(n.overlay, n.disks, n.log)
@@ -246,6 +246,7 @@ func (n *Node) buildWriteback() error {
 		Members:   n.cluster.Group.Members,
 		Health:    n.cluster.peers.Health(),
 		Push:      n.cluster.peers.Push,
+		OnRead:    n.cluster.peers.CountTransfer,
 		Origins:   n.origins,
 		Connect:   write.Connector(unsealer),
 		Keys:      n.cluster.storageKeys,

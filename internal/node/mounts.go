@@ -49,9 +49,8 @@ func (n *Node) downloadLimit(t config.Tuning) (bytes int64) {
 	if t.CachePolicy == evict.None.String() {
 		return 0
 	}
-	anyZone := n.cluster.Ring.History().Current().UsesOtherZones(n.cfg.Zone)
 	for _, m := range n.cluster.Group.Members() {
-		if !m.NoOwner && (anyZone || m.Zone == n.cfg.Zone) {
+		if !m.NoOwner && n.cluster.Ring.ReadsFrom(m.Zone) {
 			bytes += m.CapacityBytes
 		}
 	}

@@ -99,7 +99,7 @@ func TestRefusedMountLeavesNoClaim(t *testing.T) {
 	}
 }
 
-// SEMANTICS K3: A dataset with a `--quota` uses at most that much cache across the cluster, unless
+// SEMANTICS K3: A dataset with a `--quota` uses at most that much cache in each zone, unless
 // another reader or a pin allows more. Further reads succeed without being cached.
 func TestQuota(t *testing.T) {
 	t.Parallel()
@@ -220,7 +220,7 @@ func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	n.warmUp(t, &warm.Target{Sources: wholeBucket}, warm.PhaseCached)
 	prefix := func(p string) evict.Dataset { return evict.Dataset{Origin: n.cfg.Endpoint, Bucket: "data", Prefix: p} }
 	defer n.policy.Registry.Claim(t.Context(), dataset.Rule{Dataset: prefix("mounted"), Snapshot: "v1"})()
-	if err := n.policy.Registry.Pin(t.Context(), []dataset.Rule{{Dataset: prefix("pinned"), Snapshot: "v1"}}, time.Hour, 1); err != nil {
+	if err := n.policy.Registry.Pin(t.Context(), []dataset.Rule{{Dataset: prefix("pinned"), Snapshot: "v1"}}, time.Hour, map[dataset.Zones]int64{dataset.AllZones: 1}); err != nil {
 		t.Fatal(err)
 	}
 	var cached []chunk.Object

@@ -64,6 +64,7 @@ func (n *Node) WarmDir(ctx context.Context, user *fuse.User, dir string, report 
 		target := &warm.Target{
 			Name:            tenant + "/" + rand.Text(),
 			Tenant:          tenant,
+			Zones:           []string{n.cfg.Zone},
 			RefreshInterval: durationpb.New(time.Hour), // only extends the reservation; the first result ends the call
 			LimitBytes:      cmp.Or(m.Tuning().QuotaBytes, math.MaxInt64),
 		}

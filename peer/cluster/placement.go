@@ -42,6 +42,14 @@ func newPlacement(self, zone string, g chunk.Geometry, stripeThreshold int64, gr
 	}
 }
 
+// Zone returns this node's zone.
+func (p *Placement) Zone() string { return p.zone }
+
+// ReadsFrom reports whether the owners in a zone serve this node.
+func (p *Placement) ReadsFrom(zone string) bool {
+	return zone == p.zone || p.history.Current().UsesOtherZones(p.zone)
+}
+
 // History returns the current and recent ring tables.
 func (p *Placement) History() *ring.History { return p.history }
 

@@ -67,6 +67,11 @@ func TestZonesPlaceLikeSeparateClusters(t *testing.T) {
 			t.Fatalf("step %d: served by %q, with the warnings %q", step, serving, &warnings)
 		}
 		wasRemote = remote
+		for _, zone := range zones {
+			if got := view.Ring.ReadsFrom(zone); got != (remote || zone == home) {
+				t.Fatalf("step %d: served by %q, but ReadsFrom(%q) = %v", step, serving, zone, got)
+			}
+		}
 		for range 50 {
 			key := random.Uint64()
 			if got, want := view.Ring.NameOwners(key, nil), whole.NameOwners(key, nil); !slices.Equal(got, want) {

@@ -129,9 +129,8 @@ type Credentials struct {
 // WarmPolicy describes the cached copies of a Dataset.
 //
 // +kubebuilder:validation:XValidation:rule="!has(self.replicas) || !has(self.everyNode) || !self.everyNode",message="set only one of replicas and everyNode"
-// +kubebuilder:validation:XValidation:rule="!has(self.nodeSelector) || has(self.everyNode) && self.everyNode",message="nodeSelector requires everyNode"
 type WarmPolicy struct {
-	// Replicas is the number of copies, which are spread over all nodes. The default is 1.
+	// Replicas is the number of copies in each zone, which are spread over its nodes. The default is 1.
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=5
 	Replicas int32 `json:"replicas,omitempty"`
@@ -139,7 +138,8 @@ type WarmPolicy struct {
 	// EveryNode stores a full copy on each node.
 	EveryNode bool `json:"everyNode,omitempty"`
 
-	// NodeSelector restricts everyNode to the nodes with matching labels.
+	// NodeSelector restricts the Dataset to the zones of the nodes with matching labels, and everyNode
+	// to those nodes.
 	NodeSelector *NodeSelector `json:"nodeSelector,omitempty"`
 
 	// Pin gives the data the highest cache priority. Otherwise it has that of a mounted volume.
@@ -206,7 +206,7 @@ type DatasetStatus struct {
 
 	// Nodes is the number of nodes that hold some of the data.
 	Nodes int32 `json:"nodes,omitempty"`
-	// Zones lists the zones that hold some of the data.
+	// Zones lists the zones that the Dataset covers.
 	// +listType=map
 	// +listMapKey=name
 	Zones []Zone `json:"zones,omitempty"`
@@ -217,7 +217,7 @@ type DatasetStatus struct {
 // A Zone describes the cached data in one topology zone.
 type Zone struct {
 	Name string `json:"name"`
-	// Percent is the zone's share of all requested copies, rounded down.
+	// Percent is the cached share of the zone's copies, rounded down.
 	Percent int32 `json:"percent"`
 }
 

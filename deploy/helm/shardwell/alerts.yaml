@@ -48,6 +48,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The node does not see all running members, so data is fetched more than once. Run shardwell doctor.
+      - alert: ShardwellCrossZoneTraffic
+        # Less than 1 MB/s costs too little to matter.
+        expr: |
+          sum by (job) (rate(shardwell_cross_zone_bytes_total[5m])) > 1e6
+            > 0.05 * sum by (job) (rate(shardwell_peer_received_bytes_total[5m]) + rate(shardwell_origin_bytes_total[5m]))
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Over 5% of the data crosses zones, which clouds charge for. Check that each zone has owners that reach the origin.
       - alert: ShardwellDiskUnhealthy
         expr: shardwell_disk_state{state="normal"} == 0
         for: 10m

@@ -68,7 +68,7 @@ console:
   # config.consoleBind turns on. Metrics name namespaces and datasets only to scrapes that present it.
   passwordSecret: ""
 
-# Node labels for the zone and rack, used to keep traffic local. Empty disables a label. A StorageClass
+# Node labels for the zone and rack. Each zone caches its own copy. Empty disables a label. A StorageClass
 # can name zoneLabel in allowedTopologies.
 topology:
   zoneLabel: topology.kubernetes.io/zone

@@ -183,3 +183,37 @@ func TestControllerIsKilled(t *testing.T) {
 	wantOriginBytes(t, name, n*size)
 	remove(t, dataset, asUser)
 }
+
+// With the zones of their labels, the workers have separate caches. A Dataset covers the zones of the nodes that
+// it selects, each zone takes one copy from the origin, and no data passes between them.
+func TestZones(t *testing.T) {
+	t.Cleanup(func() { upgrade(t) })
+	upgrade(t, "--set-json", "'extraEnv=[]'")
+	first, second := env.kube.Workers[0], env.kube.Workers[1]
+	for _, node := range env.kube.Workers {
+		waitStatus(t, node, "the members have the zones of their labels", func(s status) bool {
+			return len(s.Members) == 2 && s.Members[0].Zone == first.Zone && s.Members[1].Zone == second.Zone
+		})
+	}
+	const name, n, size = "zones", 8, 1 << 20
+	const progress = readyStatus + " {.status.zones[*].name} {.status.zones[*].percent}"
+	f := put(t, name, n, size)
+	selector := fmt.Sprintf("warm: {nodeSelector: {matchLabels: {kubernetes.io/hostname: %s}}}", first.Name)
+	apply(t, datasetYAML(bucket, name, selector), asUser)
+	waitField(t, datasetURI(users, name), progress, "True "+first.Zone+" 100")
+	for i, reader := range onEachNode(pod{name: name, script: f.check("/data"), volume: datasetVolume(name, "")}) {
+		runPods(t, reader)
+		wantOriginBytes(t, name, int64(i+1)*n*size)
+	}
+
+	put(t, "all-zones", n, size)
+	apply(t, datasetYAML(bucket, "all-zones", ""), asUser)
+	waitField(t, datasetURI(users, "all-zones"), progress, "True "+first.Zone+" "+second.Zone+" 100 100")
+	wantOriginBytes(t, "all-zones", 2*n*size)
+	for _, node := range env.kube.Workers {
+		s := waitStatus(t, node, "the daemon responds", func(status) bool { return true })
+		if s.Bytes.CrossZone != 0 || s.Bytes.FetchedFromPeers != 0 {
+			t.Errorf("%s has fetched data from the other zone: %+v", node.Name, s.Bytes)
+		}
+	}
+}

@@ -39,6 +39,7 @@ type status struct {
 	Resuming        int
 	Members         []struct{ Name, Address, Zone, Rack, State string }
 	Mounts          []mountStatus
+	Bytes           struct{ CrossZone, FetchedFromPeers int64 }
 }
 
 type mountStatus struct {

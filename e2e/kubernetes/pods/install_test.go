@@ -31,6 +31,8 @@ controller:
   nodeSelector: {kubernetes.io/hostname: node-2}
 startupTaint: {enabled: true}
 topology: {rackLabel: example.com/rack}
+# The workers share one cache, so that data passes between them. TestZones removes this.
+extraEnv: [{name: SHARDWELL_ZONE, value: shared}]
 resources: {requests: {cpu: 50m, memory: 128Mi}, limits: {memory: 1Gi}}
 updateStrategy: {rollingUpdate: {maxUnavailable: 2}}
 `, env.origin.Endpoint(), origin.Region, env.origin.Host.IP, stsPort)

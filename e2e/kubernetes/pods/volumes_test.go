@@ -24,7 +24,7 @@ func TestInstalled(t *testing.T) {
 		s := waitStatus(t, n, "the keeper is connected", func(s status) bool { return s.Keeper == "connected" })
 		for i, m := range s.Members {
 			want := env.kube.Workers[i]
-			if m.Name != want.Name || m.Zone != want.Zone || m.Rack != want.Rack || !strings.HasPrefix(m.Address, want.Host.IP+":") {
+			if m.Name != want.Name || m.Rack != want.Rack || !strings.HasPrefix(m.Address, want.Host.IP+":") {
 				t.Errorf("%s reports member %+v, want %+v", n.Name, m, want)
 			}
 		}

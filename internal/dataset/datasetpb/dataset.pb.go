@@ -181,6 +181,7 @@ type Rule struct {
 	ReservedBytes int64                  `protobuf:"varint,13,opt,name=reserved_bytes,json=reservedBytes,proto3" json:"reserved_bytes,omitempty"`
 	LimitBytes    int64                  `protobuf:"varint,14,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
 	Manifest      *ManifestRef           `protobuf:"bytes,15,opt,name=manifest,proto3" json:"manifest,omitempty"`
+	Zones         []byte                 `protobuf:"bytes,16,opt,name=zones,proto3" json:"zones,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -320,6 +321,13 @@ func (x *Rule) GetManifest() *ManifestRef {
 	return nil
 }
 
+func (x *Rule) GetZones() []byte {
+	if x != nil {
+		return x.Zones
+	}
+	return nil
+}
+
 type ManifestRef struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Sha256        []byte                 `protobuf:"bytes,1,opt,name=sha256,proto3" json:"sha256,omitempty"`
@@ -383,7 +391,7 @@ const file_internal_dataset_datasetpb_dataset_proto_rawDesc = "" +
 	"\x0fdropped_entries\x18\x01 \x01(\x03R\x0edroppedEntries\"g\n" +
 	"\x14DeferredInvalidation\x125\n" +
 	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\x12\x18\n" +
-	"\amembers\x18\x02 \x03(\tR\amembers\"\xcf\x03\n" +
+	"\amembers\x18\x02 \x03(\tR\amembers\"\xe5\x03\n" +
 	"\x04Rule\x125\n" +
 	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\fR\bsnapshot\x12\x14\n" +
@@ -402,7 +410,8 @@ const file_internal_dataset_datasetpb_dataset_proto_rawDesc = "" +
 	"\x0ereserved_bytes\x18\r \x01(\x03R\rreservedBytes\x12\x1f\n" +
 	"\vlimit_bytes\x18\x0e \x01(\x03R\n" +
 	"limitBytes\x12=\n" +
-	"\bmanifest\x18\x0f \x01(\v2!.shardwell.dataset.v1.ManifestRefR\bmanifest\"D\n" +
+	"\bmanifest\x18\x0f \x01(\v2!.shardwell.dataset.v1.ManifestRefR\bmanifest\x12\x14\n" +
+	"\x05zones\x18\x10 \x01(\fR\x05zones\"D\n" +
 	"\vManifestRef\x12\x16\n" +
 	"\x06sha256\x18\x01 \x01(\fR\x06sha256\x12\x1d\n" +
 	"\n" +

@@ -53,14 +53,19 @@ type Node struct {
 	used    int64
 }
 
-// New starts a cluster. The caller must close it.
-func New(size int) *Cluster {
+// New starts a cluster whose first nodes are in the given zones. The caller must close it.
+func New(size int, zones ...string) *Cluster {
 	c := &Cluster{Cluster: rpctest.New(size), originError: func(chunk.Object) error { return nil }}
 	c.Layout = dataset.Layout{
 		Geometry:        chunk.Geometry{ChunkBytes: ChunkBytes, BlockBytes: ChunkBytes / 8},
 		StripeThreshold: 2 * ChunkBytes,
 		Ring:            c.History,
 	}
+	members := c.Members()
+	for i, zone := range zones {
+		members[i].Zone = zone
+	}
+	c.SetMembers(members)
 	for _, n := range c.Cluster.Nodes {
 		c.Nodes = append(c.Nodes, c.NewNode(n, new(State)))
 	}
@@ -80,11 +85,15 @@ func (c *Cluster) NewNode(member *rpctest.Node, state *State) *Node {
 		chunks:  make(map[chunk.Object][]uint32),
 	}
 	n.Capacity.Store(1 << 40)
+	layout := c.Layout
+	if m := c.History.Current().Member(n.ID); m != nil {
+		layout.Zone = m.Zone
+	}
 	n.Policy = &dataset.Policy{
 		Self:   n.ID,
-		Layout: c.Layout,
+		Layout: layout,
 		Registry: dataset.NewRegistry(
-			dataset.Config{Overlay: n.Overlay, State: state, Logger: slog.New(slog.DiscardHandler)}),
+			dataset.Config{Zone: layout.Zone, Overlay: n.Overlay, State: state, Logger: slog.New(slog.DiscardHandler)}),
 		Stale: dataset.NewStaleVersions(n.Overlay, HeapBytes),
 	}
 	n.Go(n.Policy.Registry.Run)

@@ -97,16 +97,18 @@ type shape struct {
 	owners, spares int // spares own nothing at first
 	objects        int // of one to four chunks
 	replicas       int
+	remote         int // owners in another zone, which must receive nothing
 }
 
 func withCluster(t *testing.T, s shape, test func(*testing.T, *testCluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &testCluster{Cluster: datasettest.New(s.owners + s.spares), t: t, replicas: s.replicas}
+		zones := append(make([]string, s.owners+s.spares), slices.Repeat([]string{"remote"}, s.remote)...)
+		c := &testCluster{Cluster: datasettest.New(len(zones), zones...), t: t, replicas: s.replicas}
 		defer c.Close()
 		members := c.Members()
 		for i := range members {
 			members[i].Rack = fmt.Sprint(i % 2)
-			members[i].NoOwner = i >= s.owners
+			members[i].NoOwner = i >= s.owners && zones[i] == ""
 		}
 		c.SetMembers(members)
 		rule := dataset.Rule{Dataset: evict.Dataset{Origin: "https://o", Bucket: "b"}, Replicas: s.replicas}
@@ -132,6 +134,11 @@ func withCluster(t *testing.T, s shape, test func(*testing.T, *testCluster)) {
 		}
 		test(t, c)
 		c.checkPlacement("at the end")
+		for _, n := range c.Nodes[s.owners+s.spares:] {
+			if n.Used() > 0 {
+				t.Errorf("%d bytes moved to %s, which is in another zone", n.Used(), n.ID)
+			}
+		}
 	})
 }
 
@@ -189,7 +196,7 @@ func (c *testCluster) eachChunk(visit func(chunk.Object, uint32)) {
 }
 
 func (c *testCluster) holders(table *ring.Table, obj chunk.Object, index uint32) []string {
-	return dataset.LiveHolders(table, c.Layout.Key(obj, obj.ID(), index), c.replicas)
+	return dataset.LiveHolders(table.Zone(""), c.Layout.Key(obj, obj.ID(), index), c.replicas)
 }
 
 // checkPlacement fails unless each chunk is on all members that should hold it.

@@ -54,7 +54,7 @@ func TestEarlierBuildIsRetriedAfterItsUpgrade(t *testing.T) {
 	})
 }
 
-// SEMANTICS W4: `warm --replicas N` stores each chunk on N nodes, in different racks where
+// SEMANTICS W4: `warm --replicas N` stores each chunk on N nodes of a zone, in different racks where
 // possible. After a node stops or fails, the cluster restores the copies at once from the remaining ones,
 // without the origin.
 func TestReplicasAreRepairedAfterEachStop(t *testing.T) {

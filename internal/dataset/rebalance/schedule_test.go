@@ -77,15 +77,15 @@ func (s *schedule) step() string {
 // the time that gossip and the link need. There is no origin, and nodes then evict all other copies.
 func TestGeneratedSchedules(t *testing.T) {
 	shorttest.Skip(t)
-	for _, replicas := range []int{1, 2, 2, 3} {
+	for i, replicas := range []int{1, 2, 2, 3} {
 		seed := rand.Uint64()
 		t.Logf("%d replicas, seed %d", replicas, seed)
-		withCluster(t, shape{owners: 5, spares: 6, objects: 24, replicas: replicas}, func(_ *testing.T, c *testCluster) {
+		withCluster(t, shape{owners: 5, spares: 6, objects: 24, replicas: replicas, remote: (i + 1) % 2}, func(_ *testing.T, c *testCluster) {
 			s := &schedule{testCluster: c, rand: rand.New(rand.NewPCG(seed, 0))}
 			for _, m := range c.Members() {
 				if m.NoOwner {
 					s.spare = append(s.spare, m.ID)
-				} else {
+				} else if m.Zone == "" {
 					s.live = append(s.live, m.ID)
 				}
 			}

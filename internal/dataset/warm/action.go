@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/cache/evict"
@@ -30,7 +32,7 @@ const (
 	Plan  Action = "plan"  // report the placement and whether it fits
 	Check Action = "check" // verify that the objects are cached
 	Unpin Action = "unpin" // remove pins and replication rules
-	Evict Action = "evict" // unpin, then remove the objects from all caches
+	Evict Action = "evict" // unpin, then remove the objects from the zones' caches
 )
 
 // missingPerStatus is the number of missing parts that an action collects before it reports them.
@@ -39,7 +41,7 @@ const missingPerStatus = 256
 // Apply performs an action and calls report with each status. If it returns nil, the last status is the result,
 // which also describes missing objects and a failed pass. An invalid target or placement yields a
 // [*config.Error]. Apply also returns the error of report or ctx, and fails if a named target is not running
-// or no coordinator responds for a minute.
+// or no coordinator responds for a minute. A target without zones or nodes applies to this node's zone.
 func (s *Service) Apply(ctx context.Context, action Action, t *Target, report func(*Status) error) error {
 	switch action {
 	case List:
@@ -62,8 +64,15 @@ func (s *Service) Apply(ctx context.Context, action Action, t *Target, report fu
 	if err := validateForAdmin(t); err != nil {
 		return err
 	}
+	t = proto.CloneOf(t)
+	if len(t.Zones) == 0 && len(t.Nodes) == 0 {
+		t.Zones = []string{s.cfg.Policy.Layout.Zone}
+	}
 	p := newPlan(s.cfg, t)
-	if err := p.checkPlacement(); err != nil {
+	if err := p.checkNodes(); err != nil {
+		return err
+	}
+	if err := p.checkZones(); err != nil && action != Unpin { // a pin can outlast the members of its zone
 		return err
 	}
 	if action == Load {
@@ -143,7 +152,7 @@ func (p *adminPass) perform(ctx context.Context, action Action, notFound []strin
 // since, the pins inside selected directories, and pins that are named by their own URI.
 // With a snapshot, it removes only the pins of that snapshot.
 func (p *adminPass) unpin(ctx context.Context, notFound []string) {
-	pins := p.registry.Pins()
+	pins := p.existingPins()
 	var pinned []evict.Dataset
 	for _, pin := range pins {
 		pinned = append(pinned, pin.Dataset)
@@ -175,5 +184,7 @@ func (p *adminPass) unpin(ctx context.Context, notFound []string) {
 			func(ds evict.Dataset) bool { return ds == objectDataset(p.snapshotManifest) })
 	}
 	p.status.OtherPins = slices.Compact(p.status.OtherPins)
-	p.registry.Unpin(ctx, remove, p.snapshot)
+	for _, zone := range p.zones {
+		p.registry.Unpin(ctx, remove, p.snapshot, p.zoneSet(zone))
+	}
 }

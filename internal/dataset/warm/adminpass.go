@@ -32,7 +32,7 @@ type adminPass struct{ pass }
 
 // run loads the target and leaves the result in p.status, unless it returns an error.
 func (p *adminPass) run(ctx context.Context) error {
-	if err := p.checkPlacement(); err != nil { // the members may have changed since the request
+	if err := cmp.Or(p.checkNodes(), p.checkZones()); err != nil { // the members may have changed since the request
 		return err
 	}
 	group := p.cfg.Budget.Open(budget.Admin)
@@ -138,7 +138,10 @@ func (p *adminPass) replicate(ctx context.Context) error {
 	}
 	var rules []dataset.Rule
 	for _, rule.Dataset = range p.datasets {
-		rules = append(rules, rule)
+		for _, zone := range p.zones {
+			rule.Zones = p.zoneSet(zone)
+			rules = append(rules, rule)
+		}
 	}
 	return p.registry.Replicate(ctx, rules, max(ttl, p.pinFor(), time.Until(p.pinnedUntil())))
 }
@@ -146,12 +149,14 @@ func (p *adminPass) replicate(ctx context.Context) error {
 // pinnedUntil returns the time until which all objects are pinned, or the zero time.
 func (p *adminPass) pinnedUntil() (first time.Time) {
 	for _, ds := range p.datasets {
-		until, ok := p.registry.PinnedUntil(ds)
-		if !ok {
-			return time.Time{}
-		}
-		if first.IsZero() || until.Before(first) {
-			first = until
+		for _, zone := range p.zones {
+			until, ok := p.registry.PinnedUntil(ds, zone)
+			if !ok {
+				return time.Time{}
+			}
+			if first.IsZero() || until.Before(first) {
+				first = until
+			}
 		}
 	}
 	return first

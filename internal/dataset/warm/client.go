@@ -8,8 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/peer/member"
@@ -77,9 +75,8 @@ func (s *Service) Targets() (names []string) {
 	return names
 }
 
-// load implements the action [Load].
+// load implements the action [Load]. It modifies t.
 func (s *Service) load(ctx context.Context, t *Target, report func(*Status) error) error {
-	t = proto.CloneOf(t)
 	if t.Snapshot != "" { // every coordinator must use the same snapshot
 		snap, err := s.cfg.OpenSnapshot(ctx, t.Snapshot)
 		if err != nil {

@@ -58,8 +58,13 @@ func numbered(format string, count int) map[string]int64 {
 }
 
 func withCluster(t *testing.T, size int, files map[string]int64, test func(*testing.T, *testCluster)) {
+	withZones(t, make([]string, size), files, test)
+}
+
+// withZones is like withCluster, with one node for each entry of zones.
+func withZones(t *testing.T, zones []string, files map[string]int64, test func(*testing.T, *testCluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &testCluster{Cluster: datasettest.New(size), t: t, files: files, fail: func(string, string) error { return nil }}
+		c := &testCluster{Cluster: datasettest.New(len(zones), zones...), t: t, files: files, fail: func(string, string) error { return nil }}
 		defer c.Close()
 		for _, n := range c.Nodes {
 			puller := pull.New(pull.Config{

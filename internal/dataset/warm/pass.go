@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/printable"
+	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
@@ -44,6 +45,12 @@ func (p *pass) track(a assignment) {
 	}
 	p.status.Objects = int64(p.objects.len())
 	p.status.Bytes = p.objects.bytes
+	p.status.ZoneWantedBytes = make(map[string]int64)
+	for _, zone := range p.zones {
+		if p.zoneSet(zone) != dataset.AllZones {
+			p.status.ZoneWantedBytes[protoconv.Text(zone)] = p.copiesIn(zone) * p.objects.bytes
+		}
+	}
 	p.sumShares()
 }
 
@@ -111,7 +118,7 @@ func (p *pass) locateCopies() {
 			continue
 		}
 		s.Nodes++
-		if m.Zone != "" {
+		if len(s.ZoneWantedBytes) > 0 {
 			s.ZoneBytes[protoconv.Text(m.Zone)] += share.CachedBytes
 		}
 		if p.target.EveryNode && share.FailedParts == 0 {
@@ -162,9 +169,12 @@ func (p *pass) mayRecord(n int) bool { return n == 0 || !p.forTenant() }
 // fetch has the members load their shares, and records the failures. It reports whether some may pass with time.
 func (p *pass) fetch(ctx context.Context, todo assignment) (transient bool, err error) {
 	req := pull.Request{Op: pull.Fetch, Parallel: int(p.target.Parallel), BytesPerSecond: p.target.OriginRate}
-	// With EveryNode, all members request the same bytes, which leave the origin once.
-	if req.BytesPerSecond > 0 && !p.target.EveryNode {
-		req.BytesPerSecond = max(1, req.BytesPerSecond/int64(max(1, len(todo))))
+	downloads := len(todo)
+	if p.target.EveryNode { // the members of a zone request the same bytes, which leave the origin once
+		downloads = len(p.zones)
+	}
+	if req.BytesPerSecond > 0 {
+		req.BytesPerSecond = max(1, req.BytesPerSecond/int64(max(1, downloads)))
 	}
 	for id, s := range todo {
 		p.shares[id].FailedParts = max(0, p.shares[id].FailedParts-int64(len(s.parts)))

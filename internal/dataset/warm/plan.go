@@ -54,6 +54,7 @@ type plan struct {
 	layout   dataset.Layout
 	registry *dataset.Registry
 	target   *Target
+	zones    []string // see findZones
 	objects  *objectList
 	dirs     []evict.Dataset                     // directories that were selected as a whole
 	datasets []evict.Dataset                     // prefixes that cover the objects
@@ -70,7 +71,9 @@ type plan struct {
 
 // newPlan returns a plan without objects.
 func newPlan(cfg *Config, t *Target) *plan {
-	return &plan{cfg: cfg, layout: cfg.Policy.Layout, registry: cfg.Policy.Registry, target: t}
+	p := &plan{cfg: cfg, layout: cfg.Policy.Layout, registry: cfg.Policy.Registry, target: t}
+	p.zones = p.findZones()
+	return p
 }
 
 func (p *plan) forTenant() bool { return p.target.Tenant != "" }
@@ -94,22 +97,9 @@ func (p *plan) members() []member.Member {
 		func(m member.Member) bool { return m.State != member.Alive && alive[m.Name] })
 }
 
-// checkPlacement returns an error if the cluster lacks the members that the target asks for.
-func (p *plan) checkPlacement() error {
+// checkNodes returns an error if the cluster lacks a member that the target names.
+func (p *plan) checkNodes() error {
 	members := p.members()
-	owners := 0
-	for _, m := range members {
-		if !m.NoOwner && !m.Draining {
-			owners++
-		}
-	}
-	if p.replicas() > max(1, owners) {
-		return &config.Error{
-			What: fmt.Sprintf("%d replicas need as many nodes that own data, but the cluster has %d", p.replicas(),
-				owners),
-			Where: "--replicas",
-		}
-	}
 	for _, name := range p.target.Nodes {
 		i := slices.IndexFunc(members, func(m member.Member) bool { return m.ID == name || m.Name == name })
 		switch {
@@ -157,15 +147,21 @@ func objectDataset(obj chunk.Object) evict.Dataset {
 	return evict.Dataset{Origin: obj.Origin, Bucket: obj.Bucket, Prefix: obj.Key}
 }
 
-// selected returns the sorted IDs of the members that the target applies to. It includes unavailable
+// candidates returns the members that Target.Nodes allows and that are not draining. It includes unavailable
 // members, because they return with their caches.
-func (p *plan) selected() (ids []string) {
+func (p *plan) candidates() []member.Member {
 	named := make(map[string]bool, len(p.target.Nodes))
 	for _, name := range p.target.Nodes {
 		named[name] = true
 	}
-	for _, m := range p.members() {
-		if !m.Draining && (len(named) == 0 || named[m.ID] || named[m.Name]) {
+	return slices.DeleteFunc(slices.Clone(p.members()),
+		func(m member.Member) bool { return m.Draining || len(named) > 0 && !named[m.ID] && !named[m.Name] })
+}
+
+// selected returns the sorted IDs of the members that the target applies to.
+func (p *plan) selected() (ids []string) {
+	for _, m := range p.candidates() {
+		if len(p.target.Nodes) > 0 || p.covers(m) {
 			ids = append(ids, m.ID)
 		}
 	}
@@ -201,7 +197,7 @@ func (p *plan) assign() (assignment, error) {
 			}
 		}
 	}
-	if len(p.target.Nodes) > 0 {
+	if len(p.target.Nodes) > 0 && !p.forTenant() {
 		selected := p.selected()
 		maps.DeleteFunc(a, func(id string, _ share) bool { return !slices.Contains(selected, id) })
 	}
@@ -210,7 +206,7 @@ func (p *plan) assign() (assignment, error) {
 
 // holders returns the members that should store the chunks of key, and unassigned for each zone that has too few.
 func (p *plan) holders(key ring.Key) (ids []string) {
-	for _, zone := range p.ring.Zones() {
+	for _, zone := range p.zones {
 		holders := dataset.LiveHolders(p.ring.Zone(zone), key, p.replicas())
 		ids = append(ids, holders...)
 		if len(holders) < p.replicas() {
@@ -239,24 +235,39 @@ func (p *plan) sizeOf(obj chunk.Object, index uint32) int64 {
 	return p.layout.SizeOf(obj, index)
 }
 
-// pins returns a pin for each dataset, and the cluster's capacity as the members advertise it.
-func (p *plan) pins() (pins []dataset.Rule, capacityBytes int64) {
-	copies := int64(p.replicas())
-	if p.target.EveryNode {
-		copies = int64(len(p.selected()))
+// copiesIn returns the number of copies that the target asks of a zone.
+func (p *plan) copiesIn(zone string) int64 {
+	if !p.target.EveryNode {
+		return int64(p.replicas())
 	}
+	return int64(len(slices.DeleteFunc(p.candidates(), func(m member.Member) bool { return m.Zone != zone })))
+}
+
+// pins returns a pin for each dataset and zone, and each zone's capacity as the members advertise it.
+func (p *plan) pins() (pins []dataset.Rule, capacityBytes map[dataset.Zones]int64) {
+	capacityBytes = make(map[dataset.Zones]int64)
+	for _, zone := range p.zones {
+		inZone, capacity := p.pinsIn(zone)
+		pins = append(pins, inZone...)
+		capacityBytes[p.zoneSet(zone)] = capacity
+	}
+	return pins, capacityBytes
+}
+
+func (p *plan) pinsIn(zone string) (pins []dataset.Rule, capacityBytes int64) {
+	copies := p.copiesIn(zone)
 	for _, ds := range p.datasets {
-		pins = append(pins, dataset.Rule{Dataset: ds, Snapshot: p.snapshot})
+		pins = append(pins, dataset.Rule{Dataset: ds, Snapshot: p.snapshot, Zones: p.zoneSet(zone)})
 	}
 	i := 0
 	for _, obj := range p.objects.all() {
 		if !p.datasets[i].Covers(obj) {
 			i = slices.IndexFunc(p.datasets, func(ds evict.Dataset) bool { return ds.Covers(obj) })
 		}
-		pins[i].Bytes = p.addCopies(pins[i].Bytes, obj, max(copies, int64(p.cfg.Policy.Replicas(obj))))
+		pins[i].Bytes = p.addCopies(pins[i].Bytes, obj, max(copies, int64(p.cfg.Policy.ReplicasIn(zone, obj))))
 	}
 	for _, m := range p.members() {
-		if !m.Draining && (!m.NoOwner || p.target.EveryNode) {
+		if m.Zone == zone && !m.Draining && (!m.NoOwner || p.target.EveryNode) {
 			capacityBytes += m.CapacityBytes
 		}
 	}

@@ -19,7 +19,18 @@ func (p *plan) restartingHolder(o outcome) string {
 	if !p.target.EveryNode {
 		obj := p.objects.at(int(o.part.object))
 		key := p.layout.Key(obj, obj.ID(), o.part.chunk)
-		holders = dataset.Holders(p.ring, key, p.replicas(), expected)
+		holders = nil
+		for _, zone := range p.zones {
+			table := p.ring.Zone(zone)
+			if o.member != unassigned && table.Member(o.member) == nil {
+				continue
+			}
+			inZone := dataset.Holders(table, key, p.replicas(), expected)
+			if o.member == unassigned && len(inZone) < p.replicas() {
+				return ""
+			}
+			holders = append(holders, inZone...)
+		}
 	}
 	if slices.Contains(holders, o.member) {
 		if o.reason == pull.NodeLost && p.expected[o.member] {

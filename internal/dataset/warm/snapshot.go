@@ -51,7 +51,7 @@ func (p *plan) excludePinned(ctx context.Context) error {
 	if p.snapshot == "" {
 		return nil
 	}
-	for _, pin := range p.registry.Pins() {
+	for _, pin := range p.existingPins() {
 		overlaps := func(ds evict.Dataset) bool { return ds.Contains(pin.Dataset) || pin.Dataset.Contains(ds) }
 		if !slices.ContainsFunc(p.datasets, overlaps) {
 			continue
@@ -92,7 +92,7 @@ func (p *plan) exclude(ctx context.Context, pin dataset.Pin) (err error) {
 
 // excludeShared removes the files that a pin of another commit needs from the plan.
 func (p *plan) excludeShared(ctx context.Context) error {
-	for _, pin := range p.registry.Pins() {
+	for _, pin := range p.existingPins() {
 		pinned := objstore.Bucket{Origin: pin.Dataset.Origin, Name: pin.Dataset.Bucket}
 		if !pinned.Traits().Commits {
 			continue

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shardwell/shardwell/internal/config"
@@ -40,9 +41,9 @@ type (
 // nameOf returns the name for an administrator's target. Requests for the same work get the same name.
 func nameOf(t *Target) string {
 	canonical := func(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
-	sum := sha256.Sum256(fmt.Appendf(nil, "%+q %x %+q %d %t %+q %d %t %d %d",
+	sum := sha256.Sum256(fmt.Appendf(nil, "%+q %x %+q %d %t %+q %d %t %d %d %s",
 		canonical(t.Sources), sha256.Sum256(t.List), t.Snapshot, max(1, t.Replicas), t.EveryNode, canonical(t.Nodes),
-		t.PinFor.AsDuration(), t.Force, t.Parallel, t.OriginRate))
+		t.PinFor.AsDuration(), t.Force, t.Parallel, t.OriginRate, strings.Join(canonical(t.Zones), "\x00")))
 	return hex.EncodeToString(sum[:8])
 }
 
@@ -63,7 +64,7 @@ func validForTenant(t *Target) bool {
 		t.Parallel != 0 || t.OriginRate != 0
 	// Without Access, the workers would use the node's identity.
 	return !privileged && t.Name != "" && t.Tenant != "" && len(t.Access) > 0 && t.RefreshInterval.AsDuration() > 0 &&
-		t.Replicas <= dataset.MaxReplicas && (t.EveryNode || len(t.Nodes) == 0)
+		t.Replicas <= dataset.MaxReplicas && (len(t.Zones) == 0 || len(t.Nodes) == 0)
 }
 
 // validateForAdmin returns a [*config.Error] unless t is a well-formed target of the administrator.
@@ -89,6 +90,8 @@ func validateForAdmin(t *Target) error {
 		return outOfRange("--replicas", t.Replicas, dataset.MaxReplicas)
 	case t.Replicas > 1 && (t.EveryNode || len(t.Nodes) > 0):
 		return &config.Error{What: "cannot be combined with --every-node or --nodes", Where: "--replicas"}
+	case len(t.Zones) > 0 && len(t.Nodes) > 0:
+		return &config.Error{What: "cannot be combined with --nodes", Where: "--zones"}
 	case t.OriginRate < 0:
 		return &config.Error{What: "the rate must not be negative", Where: "--max-origin-rate"}
 	}

@@ -186,12 +186,13 @@ func (p *tenantPass) reserve(ctx context.Context) error {
 	t := p.target
 	p.objects = p.listing
 	p.datasets = []evict.Dataset{p.dir}
-	copies := p.replicas()
+	copies := p.replicas() * len(p.zones)
 	res := dataset.Rule{
 		Dataset:    p.dir,
 		Name:       t.Name,
 		Tenant:     t.Tenant,
-		Replicas:   copies,
+		Zones:      p.zoneSet(p.zones...),
+		Replicas:   p.replicas(),
 		Period:     p.expiry().Truncate(renewalPeriod).Unix(),
 		LimitBytes: t.LimitBytes,
 	}
@@ -199,14 +200,15 @@ func (p *tenantPass) reserve(ctx context.Context) error {
 		selected := p.selected()
 		res.Replicas = dataset.EveryMember
 		copies = len(selected)
-		if copies == 0 {
-			p.registry.Unreserve(t.Name)
-			return p.discard(PhaseNoNodes, "no selected node is a member of the cluster")
-		}
-		if len(t.Nodes) > 0 { // the chunks' owners keep a copy too
+		if len(t.Nodes) > 0 && copies > 0 { // the chunks' owners keep a copy too
 			res.Members = strings.Join(selected, ",")
-			copies = min(copies+1, len(p.members()))
+			covered := slices.DeleteFunc(p.members(), func(m member.Member) bool { return !p.covers(m) })
+			copies = min(copies+len(p.zones), len(covered))
 		}
+	}
+	if copies == 0 {
+		p.registry.Unreserve(t.Name)
+		return p.discard(PhaseNoNodes, "no selected node is a member of the cluster")
 	}
 	for _, obj := range p.objects.all() {
 		res.Bytes = p.addCopies(res.Bytes, obj, int64(copies))

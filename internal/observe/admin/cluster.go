@@ -31,6 +31,7 @@ func (s *Sources) clusterStatus(ctx context.Context, mounts []*mount.Mount) (*re
 	for _, p := range s.Datasets.Pins() {
 		st.Pins = append(st.Pins, &report.Pin{
 			Uri: dataset.URI(p.Dataset), Until: timestamppb.New(p.Until), Bytes: p.Bytes, Snapshot: p.Snapshot,
+			Zones: protoconv.Slice(p.Zones.Names(), protoconv.Text),
 		})
 	}
 	datasets := s.addMountedDatasets(st, mounts)
@@ -45,7 +46,9 @@ func (s *Sources) clusterStatus(ctx context.Context, mounts []*mount.Mount) (*re
 		}
 		transfers = append(transfers, r.Transfers...)
 		for i, u := range r.Usage {
-			st.Datasets[i].CachedBytes += u.OwnedBytes
+			if s.Cluster.Ring.ReadsFrom(m.Zone) {
+				st.Datasets[i].CachedBytes += u.OwnedBytes
+			}
 			if m.Id == s.ID {
 				st.Datasets[i].LocalBytes = u.LocalBytes
 			}
@@ -66,7 +69,7 @@ func (s *Sources) addMountedDatasets(st *report.Status, mounts []*mount.Mount) (
 		objects, bytes := m.Session.Listed()
 		d.Objects = max(d.Objects, objects)
 		d.Bytes = max(d.Bytes, bytes)
-		if until, ok := s.Datasets.PinnedUntil(m.Dataset()); ok {
+		if until, ok := s.Datasets.PinnedUntil(m.Dataset(), s.Cluster.Ring.Zone()); ok {
 			d.PinnedUntil = timestamppb.New(until)
 		}
 	}

@@ -20,6 +20,7 @@ func (s *Sources) Run(ctx context.Context) {
 func totals(node *report.Bytes, mounts accounting.Counters) *report.Rates {
 	t := &report.Rates{
 		Origin: node.FetchedFromOrigin, Peers: node.FetchedFromPeers, Read: mounts.ReadBytes(),
+		CrossZone:    node.CrossZone,
 		Missed:       mounts.Bytes[activity.FromOrigin],
 		ActiveMillis: mounts.Active.Milliseconds(), WaitedMillis: mounts.TotalWait().Milliseconds(),
 	}

@@ -97,6 +97,8 @@ var peerMetrics = []Metric{
 		),
 	counter("peer_received_bytes_total", "Verified block bytes received from peers.").
 		from(func(s *scrape) { s.emit(s.Transfer.ReceivedBytes.Load()) }),
+	counter("cross_zone_bytes_total", "Bytes fetched from other zones, or sent there as the second copy of a save.").
+		from(func(s *scrape) { s.emit(s.Peers.CrossZoneBytes.Load()) }),
 	counter("peer_redirects_total", "Requests redirected to the relay tree (issued) or sent to a relay (followed).",
 		"direction").
 		from(

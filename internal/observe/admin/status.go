@@ -150,6 +150,7 @@ func (s *Sources) bytes() *report.Bytes {
 		Disk:              c.ReadBytes[cache.FromDisk].Load(),
 		Memory:            c.ReadBytes[cache.FromMemory].Load(),
 		PassthroughOpens:  s.Mounts.Stats().Passthrough[fuse.PassthroughUsed],
+		CrossZone:         s.Peers.CrossZoneBytes.Load(),
 		SentToPeers:       s.Transfer.SentBytes.Load(),
 		FetchedFromOrigin: c.FetchedBytes[cache.FromOrigin].Load(),
 		FetchedFromPeers:  c.FetchedBytes[cache.FromPeer].Load(),

@@ -109,7 +109,7 @@ type datasetRow struct {
 	key           evict.Dataset
 	ID, URI       string
 	Listed        int64 // size of the objects that a mount has listed
-	Cached        int64 // distinct bytes, at least: those on their owners, or on the node that has most
+	Cached        int64 // distinct bytes, at least: those in the zone or on the node that has most
 	Total         int64 // including all copies
 	ReadRate      int64 // bytes per second
 	Nodes, Mounts int
@@ -189,8 +189,11 @@ func findDatasets(reports map[string]*report.Report, pins []dataset.Pin) []datas
 // addNodes adds a row for each member and sums their usage of the datasets.
 func (s *snapshot) addNodes(reports map[string]*report.Report) {
 	var transfers []*report.Transfer
-	largest := make([]int64, len(s.Datasets))
+	owned := make(map[string][]int64) // by zone and dataset
 	for _, m := range s.Self.Members {
+		if owned[m.Zone] == nil {
+			owned[m.Zone] = make([]int64, len(s.Datasets))
+		}
 		r, ok := reports[m.Id]
 		n := nodeRow{Member: m, Report: r, Problem: problem(r), Rate: current(r.GetHistory())}
 		if !ok {
@@ -206,18 +209,15 @@ func (s *snapshot) addNodes(reports map[string]*report.Report) {
 		}
 		for i, u := range n.Usage {
 			if d := &s.Datasets[i]; u.LocalBytes > 0 {
-				d.Cached += u.OwnedBytes
+				owned[m.Zone][i] += u.OwnedBytes
+				d.Cached = max(d.Cached, owned[m.Zone][i], u.LocalBytes)
 				d.Total += u.LocalBytes
 				d.Nodes++
-				largest[i] = max(largest[i], u.LocalBytes)
 			}
 		}
 		transfers = append(transfers, n.Transfers...)
 		n.Transfers = nil
 		s.Nodes = append(s.Nodes, n)
-	}
-	for i := range s.Datasets {
-		s.Datasets[i].Cached = max(s.Datasets[i].Cached, largest[i])
 	}
 	s.Shared = sharedDownloads(transfers)
 	slices.SortFunc(s.Nodes, func(a, b nodeRow) int {

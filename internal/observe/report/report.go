@@ -33,7 +33,7 @@ func (x *Rates) Add(other *Rates, factor float64) {
 }
 
 func (x *Rates) fields() []*int64 {
-	return []*int64{&x.Origin, &x.Peers, &x.Read, &x.Local, &x.Missed, &x.ActiveMillis, &x.WaitedMillis}
+	return []*int64{&x.Origin, &x.Peers, &x.Read, &x.Local, &x.Missed, &x.ActiveMillis, &x.WaitedMillis, &x.CrossZone}
 }
 
 // UnseenBytes returns the part of ReadBytes that is only an upper bound: the size of the files that the kernel served

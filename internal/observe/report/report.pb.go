@@ -544,6 +544,7 @@ type Rates struct {
 	Missed        int64                  `protobuf:"varint,5,opt,name=missed,proto3" json:"missed,omitempty"`                                 // the part of read from the origin
 	ActiveMillis  int64                  `protobuf:"varint,6,opt,name=active_millis,json=activeMillis,proto3" json:"active_millis,omitempty"` // in which mounts were in use
 	WaitedMillis  int64                  `protobuf:"varint,7,opt,name=waited_millis,json=waitedMillis,proto3" json:"waited_millis,omitempty"` // the part of active_millis that their processes waited
+	CrossZone     int64                  `protobuf:"varint,8,opt,name=cross_zone,json=crossZone,proto3" json:"cross_zone,omitempty"`          // see Bytes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -623,6 +624,13 @@ func (x *Rates) GetActiveMillis() int64 {
 func (x *Rates) GetWaitedMillis() int64 {
 	if x != nil {
 		return x.WaitedMillis
+	}
+	return 0
+}
+
+func (x *Rates) GetCrossZone() int64 {
+	if x != nil {
+		return x.CrossZone
 	}
 	return 0
 }
@@ -910,7 +918,7 @@ type Member struct {
 	Zone          string                 `protobuf:"bytes,4,opt,name=zone,proto3" json:"zone,omitempty"`
 	Rack          string                 `protobuf:"bytes,5,opt,name=rack,proto3" json:"rack,omitempty"`
 	State         string                 `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`                               // alive, suspect, restarting, draining or dead
-	OwnedShare    float64                `protobuf:"fixed64,7,opt,name=owned_share,json=ownedShare,proto3" json:"owned_share,omitempty"` // fraction of the ring, 0 to 1
+	OwnedShare    float64                `protobuf:"fixed64,7,opt,name=owned_share,json=ownedShare,proto3" json:"owned_share,omitempty"` // fraction of its zone's ring, 0 to 1
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1300,7 +1308,7 @@ type Dataset struct {
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
 	Objects       int64                  `protobuf:"varint,2,opt,name=objects,proto3" json:"objects,omitempty"`
 	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	CachedBytes   int64                  `protobuf:"varint,4,opt,name=cached_bytes,json=cachedBytes,proto3" json:"cached_bytes,omitempty"` // on their owners, in the whole cluster
+	CachedBytes   int64                  `protobuf:"varint,4,opt,name=cached_bytes,json=cachedBytes,proto3" json:"cached_bytes,omitempty"` // on their owners, in the zones that this node reads from
 	LocalBytes    int64                  `protobuf:"varint,5,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`    // on this node
 	PinnedUntil   *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`  // absent if not pinned
 	unknownFields protoimpl.UnknownFields
@@ -1479,6 +1487,7 @@ type Pin struct {
 	Until         *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=until,proto3" json:"until,omitempty"`
 	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`      // reserved capacity
 	Snapshot      string                 `protobuf:"bytes,4,opt,name=snapshot,proto3" json:"snapshot,omitempty"` // location and ID, or empty
+	Zones         []string               `protobuf:"bytes,5,rep,name=zones,proto3" json:"zones,omitempty"`       // empty means all
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1539,6 +1548,13 @@ func (x *Pin) GetSnapshot() string {
 		return x.Snapshot
 	}
 	return ""
+}
+
+func (x *Pin) GetZones() []string {
+	if x != nil {
+		return x.Zones
+	}
+	return nil
 }
 
 // A Broadcast is an object that several nodes are receiving concurrently.
@@ -1642,6 +1658,7 @@ type Bytes struct {
 	SentToPeers       int64                  `protobuf:"varint,6,opt,name=sent_to_peers,json=sentToPeers,proto3" json:"sent_to_peers,omitempty"`
 	FetchedFromOrigin int64                  `protobuf:"varint,7,opt,name=fetched_from_origin,json=fetchedFromOrigin,proto3" json:"fetched_from_origin,omitempty"`
 	FetchedFromPeers  int64                  `protobuf:"varint,8,opt,name=fetched_from_peers,json=fetchedFromPeers,proto3" json:"fetched_from_peers,omitempty"`
+	CrossZone         int64                  `protobuf:"varint,9,opt,name=cross_zone,json=crossZone,proto3" json:"cross_zone,omitempty"` // fetched from other zones, or sent there as the second copy of a save
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -1728,6 +1745,13 @@ func (x *Bytes) GetFetchedFromOrigin() int64 {
 func (x *Bytes) GetFetchedFromPeers() int64 {
 	if x != nil {
 		return x.FetchedFromPeers
+	}
+	return 0
+}
+
+func (x *Bytes) GetCrossZone() int64 {
+	if x != nil {
+		return x.CrossZone
 	}
 	return 0
 }
@@ -2365,7 +2389,7 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"inProgress\x12!\n" +
 	"\fstaged_bytes\x18\x02 \x01(\x03R\vstagedBytes\x12\x16\n" +
 	"\x06stored\x18\x03 \x01(\x03R\x06stored\x12\x16\n" +
-	"\x06failed\x18\x04 \x01(\x03R\x06failed\"\xc1\x01\n" +
+	"\x06failed\x18\x04 \x01(\x03R\x06failed\"\xe0\x01\n" +
 	"\x05Rates\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\x03R\x06origin\x12\x14\n" +
 	"\x05peers\x18\x02 \x01(\x03R\x05peers\x12\x12\n" +
@@ -2373,7 +2397,9 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x05local\x18\x04 \x01(\x03R\x05local\x12\x16\n" +
 	"\x06missed\x18\x05 \x01(\x03R\x06missed\x12#\n" +
 	"\ractive_millis\x18\x06 \x01(\x03R\factiveMillis\x12#\n" +
-	"\rwaited_millis\x18\a \x01(\x03R\fwaitedMillis\"\x96\x01\n" +
+	"\rwaited_millis\x18\a \x01(\x03R\fwaitedMillis\x12\x1d\n" +
+	"\n" +
+	"cross_zone\x18\b \x01(\x03R\tcrossZone\"\x96\x01\n" +
 	"\x05Event\x12\x18\n" +
 	"\amessage\x18\x01 \x01(\tR\amessage\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x18\n" +
@@ -2456,12 +2482,13 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"localBytes\x12\x1f\n" +
 	"\vage_seconds\x18\x06 \x01(\x01R\n" +
 	"ageSeconds\x12\x14\n" +
-	"\x05error\x18\a \x01(\tR\x05error\"{\n" +
+	"\x05error\x18\a \x01(\tR\x05error\"\x91\x01\n" +
 	"\x03Pin\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x120\n" +
 	"\x05until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12\x1a\n" +
-	"\bsnapshot\x18\x04 \x01(\tR\bsnapshot\"\xe7\x01\n" +
+	"\bsnapshot\x18\x04 \x01(\tR\bsnapshot\x12\x14\n" +
+	"\x05zones\x18\x05 \x03(\tR\x05zones\"\xe7\x01\n" +
 	"\tBroadcast\x12\x16\n" +
 	"\x06object\x18\x01 \x01(\tR\x06object\x12\x1d\n" +
 	"\n" +
@@ -2469,7 +2496,7 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x0fnodes_receiving\x18\x03 \x01(\x03R\x0enodesReceiving\x12(\n" +
 	"\x10bytes_per_second\x18\x04 \x01(\x01R\x0ebytesPerSecond\x12#\n" +
 	"\rorigin_copies\x18\x05 \x01(\x01R\foriginCopies\x12+\n" +
-	"\x12max_over_mean_sent\x18\x06 \x01(\x01R\x0fmaxOverMeanSent\"\x8e\x02\n" +
+	"\x12max_over_mean_sent\x18\x06 \x01(\x01R\x0fmaxOverMeanSent\"\xad\x02\n" +
 	"\x05Bytes\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\x03R\x06origin\x12\x12\n" +
 	"\x04peer\x18\x02 \x01(\x03R\x04peer\x12\x12\n" +
@@ -2478,7 +2505,9 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x11passthrough_opens\x18\x05 \x01(\x03R\x10passthroughOpens\x12\"\n" +
 	"\rsent_to_peers\x18\x06 \x01(\x03R\vsentToPeers\x12.\n" +
 	"\x13fetched_from_origin\x18\a \x01(\x03R\x11fetchedFromOrigin\x12,\n" +
-	"\x12fetched_from_peers\x18\b \x01(\x03R\x10fetchedFromPeers\"r\n" +
+	"\x12fetched_from_peers\x18\b \x01(\x03R\x10fetchedFromPeers\x12\x1d\n" +
+	"\n" +
+	"cross_zone\x18\t \x01(\x03R\tcrossZone\"r\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x1d\n" +

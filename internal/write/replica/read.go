@@ -165,6 +165,9 @@ func (r *reader) fetch(index int64) error {
 			errs[i] = fmt.Errorf("member %s: %w", r.holders[0], chunk.ErrCorrupt)
 		default:
 			r.data = p.Data
+			if r.store.cfg.OnRead != nil {
+				r.store.cfg.OnRead(r.holders[0], int64(len(p.Data)))
+			}
 			return nil
 		}
 		if isLocal {

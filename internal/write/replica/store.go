@@ -69,6 +69,8 @@ type Config struct {
 	Endpoint *rpc.Endpoint
 	Members  func() []member.Member
 	Health   *health.Table
+	// OnRead, if not nil, is called for the data that this node reads from a holder.
+	OnRead func(member string, bytes int64)
 	// Push sends data to [Store.Receive] on a member.
 	Push   func(ctx context.Context, member string, p transfer.Push) error
 	Memory *budget.Budget // charged for the pushes that are being received

@@ -94,6 +94,8 @@ type Config struct {
 	Endpoint *rpc.Endpoint
 	Members  func() []member.Member
 	Health   *health.Table
+	// OnRead, if not nil, is called for the data that this node reads from a holder.
+	OnRead func(member string, bytes int64)
 	// Push sends data to [Service.Receive] on a member.
 	Push    func(ctx context.Context, member string, p transfer.Push) error
 	Origins Origins
@@ -141,6 +143,7 @@ func New(cfg Config) *Service {
 		Members:  cfg.Members,
 		Health:   cfg.Health,
 		Push:     cfg.Push,
+		OnRead:   cfg.OnRead,
 		Memory:   cfg.Memory,
 		Accept:   s.accept,
 	})

@@ -328,10 +328,12 @@ func (x *ReserveResponse) GetRefusal() string {
 type Target struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                             // unique in the cluster
-	Replicas  int64                  `protobuf:"varint,5,opt,name=replicas,proto3" json:"replicas,omitempty"`                    // copies of each chunk; zero means one
+	Replicas  int64                  `protobuf:"varint,5,opt,name=replicas,proto3" json:"replicas,omitempty"`                    // copies of each chunk in each zone; zero means one
 	EveryNode bool                   `protobuf:"varint,6,opt,name=every_node,json=everyNode,proto3" json:"every_node,omitempty"` // a full copy on each node
-	Nodes     []string               `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`                           // names or IDs of the nodes to warm; empty means all
-	Tenant    string                 `protobuf:"bytes,2,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	// The names or IDs of the nodes to warm. A tenant's target without every_node warms their whole zones.
+	Nodes  []string `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Zones  []string `protobuf:"bytes,18,rep,name=zones,proto3" json:"zones,omitempty"` // the zones to warm, in place of nodes; if both are empty, all zones
+	Tenant string   `protobuf:"bytes,2,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	// The revision identifies the source, credentials and placement. A new value discards the status
 	// and restarts the work. Other changes apply from the next pass.
 	Revision        string               `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -404,6 +406,13 @@ func (x *Target) GetEveryNode() bool {
 func (x *Target) GetNodes() []string {
 	if x != nil {
 		return x.Nodes
+	}
+	return nil
+}
+
+func (x *Target) GetZones() []string {
+	if x != nil {
+		return x.Zones
 	}
 	return nil
 }
@@ -502,34 +511,35 @@ func (x *Target) GetOriginRate() int64 {
 // A Status is the progress or the result of the work on a target. A part is one copy of an object, or
 // of a chunk of a striped object.
 type Status struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Phase         string                 `protobuf:"bytes,1,opt,name=phase,proto3" json:"phase,omitempty"`                          // one of the Phase constants of package warm
-	Error         string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`                          // set for failures
-	ListError     string                 `protobuf:"bytes,3,opt,name=list_error,json=listError,proto3" json:"list_error,omitempty"` // why the latest listing for a tenant failed, if it did
-	Objects       int64                  `protobuf:"varint,4,opt,name=objects,proto3" json:"objects,omitempty"`
-	Bytes         int64                  `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`                                                                                                    // of one copy
-	WantedBytes   int64                  `protobuf:"varint,6,opt,name=wanted_bytes,json=wantedBytes,proto3" json:"wanted_bytes,omitempty"`                                                                     // of all copies
-	CachedBytes   int64                  `protobuf:"varint,7,opt,name=cached_bytes,json=cachedBytes,proto3" json:"cached_bytes,omitempty"`                                                                     // of all copies; for an eviction, the bytes removed
-	Nodes         int64                  `protobuf:"varint,8,opt,name=nodes,proto3" json:"nodes,omitempty"`                                                                                                    // members that hold some data
-	ZoneBytes     map[string]int64       `protobuf:"bytes,9,rep,name=zone_bytes,json=zoneBytes,proto3" json:"zone_bytes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // cached_bytes by zone
-	FullCopies    []string               `protobuf:"bytes,10,rep,name=full_copies,json=fullCopies,proto3" json:"full_copies,omitempty"`                                                                        // with every_node, the names of the nodes that hold everything
-	NextSync      *durationpb.Duration   `protobuf:"bytes,11,opt,name=next_sync,json=nextSync,proto3" json:"next_sync,omitempty"`                                                                              // until a tenant's retry or listing is due; absent during a pass
-	FetchedBytes  int64                  `protobuf:"varint,12,opt,name=fetched_bytes,json=fetchedBytes,proto3" json:"fetched_bytes,omitempty"`                                                                 // transferred for this target
-	FailedParts   int64                  `protobuf:"varint,13,opt,name=failed_parts,json=failedParts,proto3" json:"failed_parts,omitempty"`
-	Verifying     bool                   `protobuf:"varint,14,opt,name=verifying,proto3" json:"verifying,omitempty"`
-	Name          string                 `protobuf:"bytes,15,opt,name=name,proto3" json:"name,omitempty"`
-	Description   string                 `protobuf:"bytes,16,opt,name=description,proto3" json:"description,omitempty"` // of the sources
-	Coordinator   string                 `protobuf:"bytes,17,opt,name=coordinator,proto3" json:"coordinator,omitempty"` // node name
-	Started       *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=started,proto3" json:"started,omitempty"`
-	Shares        []*Share               `protobuf:"bytes,19,rep,name=shares,proto3" json:"shares,omitempty"`                                                                                                               // sorted by node
-	Missing       []*Missing             `protobuf:"bytes,20,rep,name=missing,proto3" json:"missing,omitempty"`                                                                                                             // those that no earlier status has listed
-	MissingCounts map[string]int64       `protobuf:"bytes,21,rep,name=missing_counts,json=missingCounts,proto3" json:"missing_counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // by reason, including any that did not fit in missing
-	Shortfalls    []*Shortfall           `protobuf:"bytes,22,rep,name=shortfalls,proto3" json:"shortfalls,omitempty"`                                                                                                       // of a plan, worst first
-	PinnedUntil   *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`                                                                                  // absent unless all objects are pinned
-	Unpinned      int64                  `protobuf:"varint,24,opt,name=unpinned,proto3" json:"unpinned,omitempty"`                                                                                                          // number of pins removed
-	OtherPins     []string               `protobuf:"bytes,25,rep,name=other_pins,json=otherPins,proto3" json:"other_pins,omitempty"`                                                                                        // URIs of the pins that still cover some objects after that
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Phase           string                 `protobuf:"bytes,1,opt,name=phase,proto3" json:"phase,omitempty"`                          // one of the Phase constants of package warm
+	Error           string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`                          // set for failures
+	ListError       string                 `protobuf:"bytes,3,opt,name=list_error,json=listError,proto3" json:"list_error,omitempty"` // why the latest listing for a tenant failed, if it did
+	Objects         int64                  `protobuf:"varint,4,opt,name=objects,proto3" json:"objects,omitempty"`
+	Bytes           int64                  `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`                                                                                                                         // of one copy
+	WantedBytes     int64                  `protobuf:"varint,6,opt,name=wanted_bytes,json=wantedBytes,proto3" json:"wanted_bytes,omitempty"`                                                                                          // of all copies
+	CachedBytes     int64                  `protobuf:"varint,7,opt,name=cached_bytes,json=cachedBytes,proto3" json:"cached_bytes,omitempty"`                                                                                          // of all copies; for an eviction, the bytes removed
+	Nodes           int64                  `protobuf:"varint,8,opt,name=nodes,proto3" json:"nodes,omitempty"`                                                                                                                         // members that hold some data
+	ZoneBytes       map[string]int64       `protobuf:"bytes,9,rep,name=zone_bytes,json=zoneBytes,proto3" json:"zone_bytes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`                      // cached_bytes by zone
+	ZoneWantedBytes map[string]int64       `protobuf:"bytes,26,rep,name=zone_wanted_bytes,json=zoneWantedBytes,proto3" json:"zone_wanted_bytes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // wanted_bytes by zone; empty in a cluster without zones
+	FullCopies      []string               `protobuf:"bytes,10,rep,name=full_copies,json=fullCopies,proto3" json:"full_copies,omitempty"`                                                                                             // with every_node, the names of the nodes that hold everything
+	NextSync        *durationpb.Duration   `protobuf:"bytes,11,opt,name=next_sync,json=nextSync,proto3" json:"next_sync,omitempty"`                                                                                                   // until a tenant's retry or listing is due; absent during a pass
+	FetchedBytes    int64                  `protobuf:"varint,12,opt,name=fetched_bytes,json=fetchedBytes,proto3" json:"fetched_bytes,omitempty"`                                                                                      // transferred for this target
+	FailedParts     int64                  `protobuf:"varint,13,opt,name=failed_parts,json=failedParts,proto3" json:"failed_parts,omitempty"`
+	Verifying       bool                   `protobuf:"varint,14,opt,name=verifying,proto3" json:"verifying,omitempty"`
+	Name            string                 `protobuf:"bytes,15,opt,name=name,proto3" json:"name,omitempty"`
+	Description     string                 `protobuf:"bytes,16,opt,name=description,proto3" json:"description,omitempty"` // of the sources
+	Coordinator     string                 `protobuf:"bytes,17,opt,name=coordinator,proto3" json:"coordinator,omitempty"` // node name
+	Started         *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=started,proto3" json:"started,omitempty"`
+	Shares          []*Share               `protobuf:"bytes,19,rep,name=shares,proto3" json:"shares,omitempty"`                                                                                                               // sorted by node
+	Missing         []*Missing             `protobuf:"bytes,20,rep,name=missing,proto3" json:"missing,omitempty"`                                                                                                             // those that no earlier status has listed
+	MissingCounts   map[string]int64       `protobuf:"bytes,21,rep,name=missing_counts,json=missingCounts,proto3" json:"missing_counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // by reason, including any that did not fit in missing
+	Shortfalls      []*Shortfall           `protobuf:"bytes,22,rep,name=shortfalls,proto3" json:"shortfalls,omitempty"`                                                                                                       // of a plan, worst first
+	PinnedUntil     *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`                                                                                  // absent unless all objects are pinned
+	Unpinned        int64                  `protobuf:"varint,24,opt,name=unpinned,proto3" json:"unpinned,omitempty"`                                                                                                          // number of pins removed
+	OtherPins       []string               `protobuf:"bytes,25,rep,name=other_pins,json=otherPins,proto3" json:"other_pins,omitempty"`                                                                                        // URIs of the pins that still cover some objects after that
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Status) Reset() {
@@ -621,6 +631,13 @@ func (x *Status) GetNodes() int64 {
 func (x *Status) GetZoneBytes() map[string]int64 {
 	if x != nil {
 		return x.ZoneBytes
+	}
+	return nil
+}
+
+func (x *Status) GetZoneWantedBytes() map[string]int64 {
+	if x != nil {
+		return x.ZoneWantedBytes
 	}
 	return nil
 }
@@ -987,13 +1004,14 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\vreservation\x18\x01 \x01(\v2\x1a.shardwell.dataset.v1.RuleR\vreservation\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"+\n" +
 	"\x0fReserveResponse\x12\x18\n" +
-	"\arefusal\x18\x01 \x01(\tR\arefusal\"\x83\x04\n" +
+	"\arefusal\x18\x01 \x01(\tR\arefusal\"\x99\x04\n" +
 	"\x06Target\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\breplicas\x18\x05 \x01(\x03R\breplicas\x12\x1d\n" +
 	"\n" +
 	"every_node\x18\x06 \x01(\bR\teveryNode\x12\x14\n" +
-	"\x05nodes\x18\a \x03(\tR\x05nodes\x12\x16\n" +
+	"\x05nodes\x18\a \x03(\tR\x05nodes\x12\x14\n" +
+	"\x05zones\x18\x12 \x03(\tR\x05zones\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\tR\brevision\x12\x16\n" +
 	"\x06access\x18\x04 \x01(\fR\x06access\x12\x10\n" +
@@ -1009,7 +1027,8 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\x05force\x18\x0f \x01(\bR\x05force\x12\x1a\n" +
 	"\bparallel\x18\x10 \x01(\x03R\bparallel\x12\x1f\n" +
 	"\vorigin_rate\x18\x11 \x01(\x03R\n" +
-	"originRate\"\xea\b\n" +
+	"originRate\"\x8a\n" +
+	"\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05phase\x18\x01 \x01(\tR\x05phase\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1d\n" +
@@ -1021,7 +1040,8 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\fcached_bytes\x18\a \x01(\x03R\vcachedBytes\x12\x14\n" +
 	"\x05nodes\x18\b \x01(\x03R\x05nodes\x12G\n" +
 	"\n" +
-	"zone_bytes\x18\t \x03(\v2(.shardwell.warm.v1.Status.ZoneBytesEntryR\tzoneBytes\x12\x1f\n" +
+	"zone_bytes\x18\t \x03(\v2(.shardwell.warm.v1.Status.ZoneBytesEntryR\tzoneBytes\x12Z\n" +
+	"\x11zone_wanted_bytes\x18\x1a \x03(\v2..shardwell.warm.v1.Status.ZoneWantedBytesEntryR\x0fzoneWantedBytes\x12\x1f\n" +
 	"\vfull_copies\x18\n" +
 	" \x03(\tR\n" +
 	"fullCopies\x126\n" +
@@ -1044,6 +1064,9 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\n" +
 	"other_pins\x18\x19 \x03(\tR\totherPins\x1a<\n" +
 	"\x0eZoneBytesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\x1aB\n" +
+	"\x14ZoneWantedBytesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\x1a@\n" +
 	"\x12MissingCountsEntry\x12\x10\n" +
@@ -1090,7 +1113,7 @@ func file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP() []byte {
 	return file_internal_dataset_warm_warmpb_warm_proto_rawDescData
 }
 
-var file_internal_dataset_warm_warmpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_internal_dataset_warm_warmpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_internal_dataset_warm_warmpb_warm_proto_goTypes = []any{
 	(*GetRequest)(nil),            // 0: shardwell.warm.v1.GetRequest
 	(*ListRequest)(nil),           // 1: shardwell.warm.v1.ListRequest
@@ -1105,42 +1128,44 @@ var file_internal_dataset_warm_warmpb_warm_proto_goTypes = []any{
 	(*Missing)(nil),               // 10: shardwell.warm.v1.Missing
 	(*Shortfall)(nil),             // 11: shardwell.warm.v1.Shortfall
 	nil,                           // 12: shardwell.warm.v1.Status.ZoneBytesEntry
-	nil,                           // 13: shardwell.warm.v1.Status.MissingCountsEntry
-	(*datasetpb.Rule)(nil),        // 14: shardwell.dataset.v1.Rule
-	(*durationpb.Duration)(nil),   // 15: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	nil,                           // 13: shardwell.warm.v1.Status.ZoneWantedBytesEntry
+	nil,                           // 14: shardwell.warm.v1.Status.MissingCountsEntry
+	(*datasetpb.Rule)(nil),        // 15: shardwell.dataset.v1.Rule
+	(*durationpb.Duration)(nil),   // 16: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
 }
 var file_internal_dataset_warm_warmpb_warm_proto_depIdxs = []int32{
 	8,  // 0: shardwell.warm.v1.ListResponse.running:type_name -> shardwell.warm.v1.Status
-	14, // 1: shardwell.warm.v1.ReserveRequest.reservation:type_name -> shardwell.dataset.v1.Rule
-	15, // 2: shardwell.warm.v1.ReserveRequest.ttl:type_name -> google.protobuf.Duration
-	15, // 3: shardwell.warm.v1.Target.refresh_interval:type_name -> google.protobuf.Duration
-	15, // 4: shardwell.warm.v1.Target.pin_for:type_name -> google.protobuf.Duration
+	15, // 1: shardwell.warm.v1.ReserveRequest.reservation:type_name -> shardwell.dataset.v1.Rule
+	16, // 2: shardwell.warm.v1.ReserveRequest.ttl:type_name -> google.protobuf.Duration
+	16, // 3: shardwell.warm.v1.Target.refresh_interval:type_name -> google.protobuf.Duration
+	16, // 4: shardwell.warm.v1.Target.pin_for:type_name -> google.protobuf.Duration
 	12, // 5: shardwell.warm.v1.Status.zone_bytes:type_name -> shardwell.warm.v1.Status.ZoneBytesEntry
-	15, // 6: shardwell.warm.v1.Status.next_sync:type_name -> google.protobuf.Duration
-	16, // 7: shardwell.warm.v1.Status.started:type_name -> google.protobuf.Timestamp
-	9,  // 8: shardwell.warm.v1.Status.shares:type_name -> shardwell.warm.v1.Share
-	10, // 9: shardwell.warm.v1.Status.missing:type_name -> shardwell.warm.v1.Missing
-	13, // 10: shardwell.warm.v1.Status.missing_counts:type_name -> shardwell.warm.v1.Status.MissingCountsEntry
-	11, // 11: shardwell.warm.v1.Status.shortfalls:type_name -> shardwell.warm.v1.Shortfall
-	16, // 12: shardwell.warm.v1.Status.pinned_until:type_name -> google.protobuf.Timestamp
-	7,  // 13: shardwell.warm.v1.Targets.Sync:input_type -> shardwell.warm.v1.Target
-	7,  // 14: shardwell.warm.v1.Targets.Load:input_type -> shardwell.warm.v1.Target
-	0,  // 15: shardwell.warm.v1.Targets.Get:input_type -> shardwell.warm.v1.GetRequest
-	1,  // 16: shardwell.warm.v1.Targets.List:input_type -> shardwell.warm.v1.ListRequest
-	3,  // 17: shardwell.warm.v1.Targets.Release:input_type -> shardwell.warm.v1.ReleaseRequest
-	5,  // 18: shardwell.warm.v1.Targets.Reserve:input_type -> shardwell.warm.v1.ReserveRequest
-	8,  // 19: shardwell.warm.v1.Targets.Sync:output_type -> shardwell.warm.v1.Status
-	8,  // 20: shardwell.warm.v1.Targets.Load:output_type -> shardwell.warm.v1.Status
-	7,  // 21: shardwell.warm.v1.Targets.Get:output_type -> shardwell.warm.v1.Target
-	2,  // 22: shardwell.warm.v1.Targets.List:output_type -> shardwell.warm.v1.ListResponse
-	4,  // 23: shardwell.warm.v1.Targets.Release:output_type -> shardwell.warm.v1.ReleaseResponse
-	6,  // 24: shardwell.warm.v1.Targets.Reserve:output_type -> shardwell.warm.v1.ReserveResponse
-	19, // [19:25] is the sub-list for method output_type
-	13, // [13:19] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	13, // 6: shardwell.warm.v1.Status.zone_wanted_bytes:type_name -> shardwell.warm.v1.Status.ZoneWantedBytesEntry
+	16, // 7: shardwell.warm.v1.Status.next_sync:type_name -> google.protobuf.Duration
+	17, // 8: shardwell.warm.v1.Status.started:type_name -> google.protobuf.Timestamp
+	9,  // 9: shardwell.warm.v1.Status.shares:type_name -> shardwell.warm.v1.Share
+	10, // 10: shardwell.warm.v1.Status.missing:type_name -> shardwell.warm.v1.Missing
+	14, // 11: shardwell.warm.v1.Status.missing_counts:type_name -> shardwell.warm.v1.Status.MissingCountsEntry
+	11, // 12: shardwell.warm.v1.Status.shortfalls:type_name -> shardwell.warm.v1.Shortfall
+	17, // 13: shardwell.warm.v1.Status.pinned_until:type_name -> google.protobuf.Timestamp
+	7,  // 14: shardwell.warm.v1.Targets.Sync:input_type -> shardwell.warm.v1.Target
+	7,  // 15: shardwell.warm.v1.Targets.Load:input_type -> shardwell.warm.v1.Target
+	0,  // 16: shardwell.warm.v1.Targets.Get:input_type -> shardwell.warm.v1.GetRequest
+	1,  // 17: shardwell.warm.v1.Targets.List:input_type -> shardwell.warm.v1.ListRequest
+	3,  // 18: shardwell.warm.v1.Targets.Release:input_type -> shardwell.warm.v1.ReleaseRequest
+	5,  // 19: shardwell.warm.v1.Targets.Reserve:input_type -> shardwell.warm.v1.ReserveRequest
+	8,  // 20: shardwell.warm.v1.Targets.Sync:output_type -> shardwell.warm.v1.Status
+	8,  // 21: shardwell.warm.v1.Targets.Load:output_type -> shardwell.warm.v1.Status
+	7,  // 22: shardwell.warm.v1.Targets.Get:output_type -> shardwell.warm.v1.Target
+	2,  // 23: shardwell.warm.v1.Targets.List:output_type -> shardwell.warm.v1.ListResponse
+	4,  // 24: shardwell.warm.v1.Targets.Release:output_type -> shardwell.warm.v1.ReleaseResponse
+	6,  // 25: shardwell.warm.v1.Targets.Reserve:output_type -> shardwell.warm.v1.ReserveResponse
+	20, // [20:26] is the sub-list for method output_type
+	14, // [14:20] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_internal_dataset_warm_warmpb_warm_proto_init() }
@@ -1155,7 +1180,7 @@ func file_internal_dataset_warm_warmpb_warm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_dataset_warm_warmpb_warm_proto_rawDesc), len(file_internal_dataset_warm_warmpb_warm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
