@@ -4,6 +4,7 @@ package e2e_test
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"testing"
 
@@ -13,11 +14,7 @@ import (
 // A cluster of the commit in testdata/upgrade-from is upgraded one node at a time. In every mix of
 // versions, the mounts and the pin survive, peers serve the data, and each node can save files.
 func TestRollingUpgrade(t *testing.T) {
-	earlier := os.Getenv("E2E_EARLIER_BIN")
-	if earlier == "" {
-		t.Fatal("E2E_EARLIER_BIN is not set; run make e2e-upgrade")
-	}
-	c := start(t, cluster.Options{Nodes: 3, Keeper: true, Binary: earlier,
+	c := start(t, cluster.Options{Nodes: 3, Keeper: true, Binary: earlierBinary(t),
 		Env: []string{"SHARDWELL_NODE_SETTINGS=true"}}) // the earlier version may not report its settings
 	const steps = 3
 	var checks []func()
@@ -53,6 +50,61 @@ func TestRollingUpgrade(t *testing.T) {
 		}
 		wantPins(t, c, steps+(step+1)*len(c.Nodes))
 	}
+}
+
+func earlierBinary(t *testing.T) string {
+	earlier := os.Getenv("E2E_EARLIER_BIN")
+	if earlier == "" {
+		t.Fatal("E2E_EARLIER_BIN is not set; run make e2e-upgrade")
+	}
+	return earlier
+}
+
+// Version 0.1 ignores zones, so the versions disagree about most owners. In every mix of them, also while a
+// node is away, all nodes can read pinned, uncached and just saved files. Afterwards no read crosses zones.
+func TestRollingUpgradeWithZones(t *testing.T) {
+	zones := []string{"a", "b", "a", "c", "b"}
+	c := start(t, cluster.Options{Nodes: len(zones), Zones: zones, Keeper: true, Binary: earlierBinary(t)})
+	var reads []func(map[*cluster.Node]string) // each of files that no node has read
+	for i := range 2*len(zones) + 1 {
+		pinned := put(t, c, fmt.Sprintf("d/pinned/%d/", i), 6, 300<<10)
+		cold := put(t, c, fmt.Sprintf("d/cold/%d/", i), 1, 9<<20) // large enough to be relayed
+		reads = append(reads, func(dirs map[*cluster.Node]string) {
+			must(t, readAll(dirs, "d/", pinned))
+			must(t, readAll(dirs, "d/", cold))
+		})
+	}
+	_, err := c.Nodes[0].Run("warm", "--pin", bucketURI+"d/pinned/")
+	must(t, err)
+	dirs := mount(t, c, bucketURI+"d/")
+	outputs := mount(t, c, bucketURI+"out", "--writable", peerDurability)
+
+	for step, upgraded := range c.Nodes {
+		must(t, upgraded.Stop())
+		others := maps.Clone(dirs)
+		delete(others, upgraded)
+		reads[2*step](others)
+		upgraded.Binary = c.Tools.Shardwell
+		must(t, upgraded.Start())
+		must(t, c.WaitMembers(len(c.Nodes)))
+		reads[2*step+1](dirs)
+		for _, n := range []*cluster.Node{upgraded, c.Nodes[(step+1)%len(zones)]} {
+			saveAndReadEverywhere(t, n, outputs, fmt.Sprintf("%s-%d", n.Name, step))
+		}
+		wantPins(t, c, 1)
+	}
+
+	before, err := c.Bytes()
+	must(t, err)
+	reads[2*len(zones)](dirs)
+	after, err := c.Bytes()
+	must(t, err)
+	if after.CrossZone != before.CrossZone {
+		t.Errorf("%d bytes crossed zones after the upgrade", after.CrossZone-before.CrossZone)
+	}
+	_, err = c.Nodes[0].Run("warm", "--pin=0", bucketURI+"d/pinned/")
+	must(t, err)
+	wantPins(t, c, 0)
 }
 
 // saveAndReadEverywhere saves a file through one node, reads it through all, and awaits its upload.

@@ -75,6 +75,7 @@ var groups = []group{
 	{"loadersEpoch", (*bench).loadersEpoch},
 	{"scaleOverload", (*bench).scaleOverload},
 	{"scaleShrink", (*bench).scaleShrink},
+	{"scaleZones", (*bench).scaleZones},
 	{"scaleGrow", (*bench).scaleGrow},
 	{"scaleColdStart", (*bench).scaleColdStart},
 	{"controlRPCs", (*bench).controlRPCs},

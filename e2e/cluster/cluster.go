@@ -25,6 +25,7 @@ type Options struct {
 	CacheSize            string   // size of each cache directory, such as "4Gi"; "" for the default
 	CacheSizes           []string // overrides CacheSize by node index
 	Weights              []int    // by node index; the default weight if missing
+	Zones                []string // by node index; no zone if missing
 	Flags                []string // extra flags for every node
 	Env                  []string // extra environment variables for every node
 	Build                string   // replaces Tools.Shardwell, for nodes and commands; "" keeps it
@@ -174,6 +175,7 @@ func (c *Cluster) Bytes() (Bytes, error) {
 		sum.PassthroughOpens += s.Bytes.PassthroughOpens
 		sum.SentToPeers += s.Bytes.SentToPeers
 		sum.FetchedFromOrigin += s.Bytes.FetchedFromOrigin
+		sum.CrossZone += s.Bytes.CrossZone
 		sum.FetchedFromPeers += s.Bytes.FetchedFromPeers
 	}
 	return sum, nil

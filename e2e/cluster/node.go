@@ -177,6 +177,9 @@ func (n *Node) Launch() error {
 	if n.Keeper != nil {
 		args = append(args, "--keeper-socket", n.keeperSocket())
 	}
+	if n.index < len(c.opts.Zones) {
+		args = append(args, "--zone", c.opts.Zones[n.index])
+	}
 	args = append(append(args, c.opts.Flags...), n.flags...)
 	args = append(slices.Clone(n.wrapper), args...)
 	p, err := n.Host.Start(cage.Command{Name: "node", Args: args, Env: n.env(), Cgroup: c.opts.Cgroup})

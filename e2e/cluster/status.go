@@ -65,6 +65,7 @@ type Bytes struct {
 
 	FetchedFromOrigin int64 `json:"fetchedFromOrigin"`
 	FetchedFromPeers  int64 `json:"fetchedFromPeers"`
+	CrossZone         int64 `json:"crossZone"`
 }
 
 // Disk is a cache directory.
