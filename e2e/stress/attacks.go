@@ -48,6 +48,11 @@ var allAttacks = slices.Concat(nameAttacks, []attack{
 	{"mountTable", (*attacker).mountTable},
 	{"credentials", (*attacker).credentials},
 	{"listings", (*attacker).listings},
+	{"groupOpens", (*attacker).groupOpens},
+	{"groupCloses", (*attacker).groupCloses},
+	{"throttled", (*attacker).throttled},
+	{"encrypted", (*attacker).encrypted},
+	{"unsaved", (*attacker).unsaved},
 })
 
 // holdTime is how long an attack keeps what it has taken.

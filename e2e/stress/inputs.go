@@ -80,8 +80,11 @@ func (a *attacker) mountTable(context.Context) (err error) {
 
 // Parts of the names for which hostileOrigin misbehaves.
 const (
-	failingName = "failing"
-	bombName    = "bomb"
+	failingName   = "failing"
+	bombName      = "bomb"
+	refusedName   = "refused"   // cannot be stored
+	throttledName = "throttled" // cannot be read until the Unix millisecond that follows
+	encryptedName = "encrypted" // has a KMS key that only the ordinary tenant may use
 )
 
 // hostileOrigin returns a handler that fails the requests with the access key failingName, as if their token
@@ -89,7 +92,19 @@ const (
 func hostileOrigin(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, size, isBomb := strings.Cut(r.URL.Path, "/"+bombName+"-")
+		var throttledUntil int64
+		_, _ = fmt.Sscanf(filepath.Base(r.URL.Path), throttledName+"%d", &throttledUntil) // fails for other names
+		mayRead := true
+		if strings.Contains(r.URL.Path, encryptedName) {
+			w.Header().Set("X-Amz-Server-Side-Encryption", "aws:kms")
+			mayRead = strings.Contains(r.Header.Get("Authorization")+r.URL.RawQuery, "=ordinary")
+		}
+		isGet := r.Method == http.MethodGet
 		switch {
+		case isGet && time.Now().UnixMilli() < throttledUntil:
+			http.Error(w, "<Error><Code>SlowDown</Code></Error>", http.StatusServiceUnavailable)
+		case isGet && !mayRead, r.Method == http.MethodPut && strings.Contains(r.URL.Path, refusedName):
+			http.Error(w, "<Error><Code>AccessDenied</Code></Error>", http.StatusForbidden)
 		case strings.Contains(r.Header.Get("Authorization"), failingName):
 			w.WriteHeader(http.StatusInternalServerError)
 		case isBomb && strings.HasPrefix(r.URL.Path, "/storage/"):

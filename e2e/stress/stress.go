@@ -47,7 +47,7 @@ const (
 type Result struct {
 	Samples           []Sample        // in time order
 	AtRest            [nodes][]Sample // by node and rest; Disk and Inodes exclude cached objects
-	BystanderErrors   []string        // of the ordinary tenant, and of health checks
+	BystanderErrors   []string        // of the ordinary tenant and of health checks, and leaks of data
 	BystanderOps      int             // completed operations, including the failed ones
 	SlowestRead       time.Duration   // of the ordinary tenant, from open to the last byte
 	SlowestReadDuring string          // the attacks at that time
@@ -64,6 +64,9 @@ type run struct {
 	driver  *csi.Driver // of the first node
 	store   *s3server.Store
 	disks   []disk
+
+	ordinary  *tenant
+	sharedDir string // an origin directory
 
 	tenantOrigin *origin.Origin // an allowed endpoint that the hostile tenants run
 
@@ -135,6 +138,10 @@ func (r *run) start(dir string) (err error) {
 	if err != nil {
 		return err
 	}
+	r.sharedDir, err = os.MkdirTemp(dir, "shared")
+	if err != nil {
+		return err
+	}
 	r.cluster, err = cluster.Start(cluster.Options{
 		Origin:    origin.Options{Store: hostileOrigin(r.store)},
 		CacheSize: fmt.Sprint(cacheBytes),
@@ -150,7 +157,7 @@ func (r *run) start(dir string) (err error) {
 			return err
 		}
 		r.disks = append(r.disks, d)
-		if _, err := r.cluster.AddNode(); err != nil {
+		if _, err := r.cluster.AddNode("--origin-dir", r.sharedDir); err != nil {
 			return err
 		}
 	}
@@ -173,6 +180,7 @@ func (r *run) runTenants(seed uint64, schedule func(*run) error) (err error) {
 	if err != nil {
 		return err
 	}
+	r.ordinary = ordinary.tenant
 	r.order = rand.New(rand.NewPCG(seed, 0))
 	for i := range hostileTenants {
 		h := &attacker{
@@ -259,13 +267,21 @@ func (r *run) repeat(ctx context.Context, name string, op func() error) {
 		r.working.RUnlock()
 		r.mu.Lock()
 		r.result.BystanderOps++
-		if err != nil {
-			text := fmt.Sprintf("%s %s during %v: %v", time.Now().Format(time.TimeOnly), name, r.current, err)
-			r.result.BystanderErrors = append(r.result.BystanderErrors, text)
-		}
 		r.mu.Unlock()
+		if err != nil {
+			_ = r.recordHarm(fmt.Errorf("%s: %w", name, err))
+		}
 		pause(ctx, 250*time.Millisecond)
 	}
+}
+
+// recordHarm counts err as an error of the ordinary tenant, and returns it.
+func (r *run) recordHarm(err error) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	text := fmt.Sprintf("%s during %v: %v", time.Now().Format(time.TimeOnly), r.current, err)
+	r.result.BystanderErrors = append(r.result.BystanderErrors, text)
+	return err
 }
 
 func (r *run) checkHealth() error {

@@ -10,6 +10,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"sync"
 	"time"
@@ -40,6 +41,14 @@ func (t *tenant) publish(prefix string, attributes map[string]string) (string, e
 	ctx, cancel := context.WithTimeout(context.Background(), kubeletTimeout)
 	defer cancel()
 	return t.publishWith(ctx, all, nil)
+}
+
+// publishWithKeys is like publish for any prefix of the bucket, with the tenant's own credentials.
+func (t *tenant) publishWithKeys(prefix string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), kubeletTimeout)
+	defer cancel()
+	attributes := map[string]string{"bucketName": bucket, "prefix": prefix, "consistency": "open"}
+	return t.publishWith(ctx, attributes, secretWith(t.namespace))
 }
 
 // publishWith is like publish for any source. secrets may be nil.
@@ -121,6 +130,7 @@ type bystander struct {
 	objects  []dataset.Random
 	readDir  string
 	coldDir  string
+	keysDir  string // like coldDir, with the tenant's own credentials
 	writeDir string
 	saves    int
 }
@@ -146,6 +156,10 @@ func newBystander(r *run, seed uint64) (b *bystander, err error) {
 	if err != nil {
 		return b, err
 	}
+	b.keysDir, err = b.publishWithKeys(b.key("cold"))
+	if err != nil {
+		return b, err
+	}
 	b.writeDir, err = b.publish("write", map[string]string{"writable": "true"})
 	return b, err
 }
@@ -168,18 +182,18 @@ func (b *bystander) read() error {
 			return err
 		}
 	}
-	return b.readCold()
+	return errors.Join(b.readCold(b.coldDir), b.readCold(b.keysDir))
 }
 
 // readCold reads an object that no node has seen, and so needs the origin.
-func (b *bystander) readCold() error {
+func (b *bystander) readCold(dir string) error {
 	object := dataset.Random{Seed: b.rng.Uint64(), Size: 1 + b.rng.Int64N(256<<10)}
 	name := fmt.Sprint(object.Seed)
 	if err := b.put("cold/"+name, object, object.Size); err != nil {
 		return err
 	}
 	start := time.Now()
-	f, err := os.Open(filepath.Join(b.coldDir, name))
+	f, err := os.Open(filepath.Join(dir, name))
 	if err != nil {
 		return err
 	}
@@ -213,7 +227,8 @@ func (b *bystander) write() error {
 	b.saves++
 	path := filepath.Join(b.writeDir, fmt.Sprint("save", b.saves))
 	want := bytes.Repeat([]byte{byte(b.saves)}, bystanderWriteBytes)
-	if err := os.WriteFile(path, want, 0o644); err != nil {
+	save := []func(string, []byte, os.FileMode) error{os.WriteFile, writeAndExit}[b.saves%2]
+	if err := save(path, want, 0o644); err != nil {
 		return err
 	}
 	got, err := os.ReadFile(path)
@@ -224,6 +239,15 @@ func (b *bystander) write() error {
 		return fmt.Errorf("%s has the wrong content", path)
 	}
 	return os.Remove(path)
+}
+
+// writeAndExit is like [os.WriteFile] in a process that leaves the close to its exit. The node has to tell
+// that from a kill.
+func writeAndExit(path string, data []byte, _ os.FileMode) error {
+	const program = `import os, sys; f = open(sys.argv[1], "wb", 0); f.write(sys.stdin.buffer.read()); os._exit(0)`
+	cmd := exec.Command("python3", "-S", "-c", program, path)
+	cmd.Stdin = bytes.NewReader(data)
+	return cmd.Run()
 }
 
 // mount uses a new volume. Its uid keeps it from sharing the mount of read.
