@@ -169,7 +169,7 @@ e2e-upgrade: e2e-setup ## Upgrade a cluster of an earlier commit node by node (n
 	rm -rf $(EARLIER)/src $(EARLIER)/src.tar
 	E2E_EARLIER_BIN=$(EARLIER)/shardwell $(E2E_GO) -C e2e test -tags upgrade -count=1 -run TestRollingUpgrade .
 
-e2e-kernels: ## Test on old kernels and with 64 KiB pages under QEMU; KERNELS="5.10 6.1 64k" (needs root)
+e2e-kernels: ## Test old kernels, 64 KiB pages and arm64 under QEMU; KERNELS="5.10 6.1 64k arm64" (needs root)
 	./e2e/kernels/run $(KERNELS)
 
 e2e-frameworks: e2e-setup ## Test with current torch, transformers and pyarrow (needs micromamba)
