@@ -73,8 +73,8 @@ def pause():
 	return <-result
 }
 
-// SEMANTICS D5: Open files and their locks survive a kill, restart or upgrade of the daemon under a
-// keeper. Calls in progress block and then complete.
+// SEMANTICS D5: Open files and their locks survive a kill, restart or upgrade of the daemon under a keeper. Calls
+// in progress, including a directory rename, block and then complete.
 func TestOpenFiles(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2, Keeper: true})
 	for name, test := range map[string]func(writeTest){

@@ -153,7 +153,8 @@ func TestDiscardStuckUpload(t *testing.T) {
 	w.want("new", absent)
 }
 
-// SEMANTICS D10: If no peer accepts a replica, close and fsync wait until the origin has the data.
+// SEMANTICS D8: With peer durability, an acknowledged change survives killed daemons, power cuts and the loss of
+// one node. If no peer accepts a second copy, close and fsync wait until the origin has the data.
 func TestPeerDurabilityWithoutPeer(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1}), peerDurability)
 	for _, content := range []string{"", "small", randomText(multipartBytes)} {

@@ -26,8 +26,8 @@ func (w writeTest) saveMany(dir string, count int) {
 	w.sync()
 }
 
-// SEMANTICS D20: If the daemon is killed or restarted under a keeper during a directory rename, the
-// next daemon completes the rename.
+// SEMANTICS D5: Open files and their locks survive a kill, restart or upgrade of the daemon under a keeper. Calls
+// in progress, including a directory rename, block and then complete.
 func TestDirectoryRenameSurvivesKill(t *testing.T) {
 	const files = 12
 	c := start(t, cluster.Options{Nodes: 1, Keeper: true})

@@ -14,8 +14,8 @@ import (
 	"github.com/shardwell/shardwell/internal/tenant"
 )
 
-// SEMANTICS V5: A volume without its own credentials is refused unless the administrator has allowed
-// its namespace to read its URI.
+// SEMANTICS V5: A volume without its own credentials is refused unless the administrator has allowed its namespace
+// to read its URI or, if it is writable, to write there.
 func TestNodeIdentityRules(t *testing.T) {
 	rules := []string{"team=s3://data/team", "*=s3://public", "team=file:///lustre/team", "admin=*"}
 	const ok, denied, invalid = codes.OK, codes.PermissionDenied, codes.InvalidArgument

@@ -340,8 +340,8 @@ func (b *bucket) file(name string) string {
 	return absent
 }
 
-// SEMANTICS D8: With peer durability, an acknowledged change survives killed daemons, power cuts and
-// the loss of one node.
+// SEMANTICS D8: With peer durability, an acknowledged change survives killed daemons, power cuts and the loss of
+// one node. If no peer accepts a second copy, close and fsync wait until the origin has the data.
 //
 // SEMANTICS D9: With peer durability, a change reaches the origin only after every change to the
 // prefix that was acknowledged before it started, on any node. The exception is an append that
