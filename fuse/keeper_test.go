@@ -144,7 +144,7 @@ func serveKept(base string) error {
 	if err != nil {
 		return err
 	}
-	sessions, err := c.Claim(context.Background(), false)
+	sessions, err := c.Acquire(context.Background(), false)
 	if err != nil {
 		return err
 	}

@@ -324,7 +324,7 @@ func TestChargeFindsRoomBesideACopyThatIsOpenOnlyDuringWalks(t *testing.T) {
 	}
 }
 
-// Many new mounts claim space at once. If each searched for victims, a save would wait for all of them.
+// Many new mounts ask for space at once. If each searched for victims, a save would wait for all of them.
 func TestConcurrentChargesShareTheirWalks(t *testing.T) {
 	const charges = 60
 	d, policy := protectedDir(t, 128, 16)

@@ -113,7 +113,7 @@ func TestDamage(t *testing.T) {
 			if names, _ := filepath.Glob(d.store.path(quarantineName, "*")); len(names) == 0 && tt.want != LossNoData {
 				t.Error("nothing was quarantined")
 			}
-			// The clean marker still includes the damaged data.
+			// The clean-shutdown file still includes the damaged data.
 			if err := d.reclaimer.walk(context.Background(), nil); err != nil {
 				t.Fatal(err)
 			}

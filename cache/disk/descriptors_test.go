@@ -70,9 +70,9 @@ func TestObjectIsNotEvictedWhileItIsBeingClosed(t *testing.T) {
 	for idle() != nil {
 		runtime.Gosched()
 	}
-	if f, ok := d.claim(c.id); ok {
-		t.Error("an eviction can claim an object whose files are still open")
-		f.unclaim()
+	if f, ok := d.lockIdle(c.id); ok {
+		t.Error("an eviction can lock an object whose files are still open")
+		f.unlockIdle()
 	}
 	closing.mu.Unlock()
 	<-closed

@@ -335,7 +335,7 @@ func (d *Dir) Close() error {
 		f.closeFiles()
 	}
 	if err := d.markClean(inUse == 0); err != nil { // the next start recounts
-		d.log.Warn("cannot write clean-shutdown marker", "error", err)
+		d.log.Warn("cannot write clean-shutdown file", "error", err)
 	}
 	d.release()
 	if inUse > 0 {
@@ -358,9 +358,9 @@ func (d *Dir) Capacity() (owned, limit int64) {
 	return max(0, l.cached.owned().Bytes), l.ownedLimit().Bytes
 }
 
-// Plannable returns the total space that a warm-up may plan for owned blocks. It is below the limit
+// Warmable returns the total space that a warm-up may use for owned blocks. It is below the limit
 // by the copies that are on loan, and by a margin for state files, manifests and writes in progress.
-func (d *Dir) Plannable() Amount {
+func (d *Dir) Warmable() Amount {
 	l := d.space.read()
 	return l.ownedLimit().Minus(l.lent.copies).Minus(l.slack)
 }

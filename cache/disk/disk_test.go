@@ -183,7 +183,7 @@ func TestReopen(t *testing.T) {
 		t.Fatalf("node id %q became %q", id, d.NodeID())
 	}
 	if _, err := os.Stat(d.store.path(cleanName)); err == nil {
-		t.Fatal("clean-shutdown marker was not removed")
+		t.Fatal("clean-shutdown file was not removed")
 	}
 	f := c.acquire(t, d)
 	defer f.Release()

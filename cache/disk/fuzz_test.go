@@ -34,7 +34,7 @@ func FuzzSmallFiles(f *testing.F) {
 	f.Fuzz(func(t *testing.T, mark, layout, name string) {
 		if used, ok := parseClean(mark); ok {
 			if again, ok := parseClean(formatClean(used)); !ok || again != used {
-				t.Fatal("the clean marker does not round-trip")
+				t.Fatal("the clean-shutdown file does not round-trip")
 			}
 		}
 		if g, err := parseLayout(layout); err == nil && g.Validate() != nil {

@@ -24,7 +24,7 @@ func (d *Dir) shrinkOpenObjects(ctx context.Context, n Amount, try func() bool) 
 	}()
 	slices.SortFunc(files, func(a, b *File) int { return cmp.Compare(a.lastUse.Load(), b.lastUse.Load()) })
 	for _, f := range files {
-		f.mu.Lock() // waits for an eviction that has claimed the object
+		f.mu.Lock() // waits for an eviction that has locked the object
 		b := f.stored.Load()
 		f.mu.Unlock()
 		if b == nil || b.readOnly || f.discarded.Load() {

@@ -99,7 +99,7 @@ func afterKill(t *testing.T, dir string, objects []content) {
 		t.Fatal(err)
 	}
 	if d.space.read().counted {
-		t.Error("killed process left a clean-shutdown marker")
+		t.Error("killed process left a clean-shutdown file")
 	}
 	present := uint32(0)
 	for _, c := range objects {

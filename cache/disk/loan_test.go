@@ -262,7 +262,7 @@ func TestLoansFollowOwnership(t *testing.T) {
 	cfg.SizeBytes = 128 * testBlock
 	cfg.Policy = p
 	d := openDir(t, cfg)
-	plannable := d.Plannable().Bytes
+	plannable := d.Warmable().Bytes
 	f := newContent("m/moves", 32*testBlock).lendOpen(t, d)
 	want := d.space.read().freeForOwned.Bytes
 	for _, owns := range []bool{false, true, false} {
@@ -272,7 +272,7 @@ func TestLoansFollowOwnership(t *testing.T) {
 			t.Errorf("owned %t: %d bytes are free, want %d", owns, got, want)
 		}
 	}
-	if taken := plannable - d.Plannable().Bytes; taken < 31*testBlock {
+	if taken := plannable - d.Warmable().Bytes; taken < 31*testBlock {
 		t.Errorf("a lent copy of 32 blocks takes only %d bytes from warm-ups", taken)
 	}
 }

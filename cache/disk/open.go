@@ -187,10 +187,10 @@ func (d *Dir) readNodeID() error {
 	return explain("write node-id", d.store.writeSmall(nodeIDName, d.nodeID))
 }
 
-// cleanFormat is the format of the clean marker: the fields of the cached usage.
+// cleanFormat is the format of the clean-shutdown file: the fields of the cached usage.
 const cleanFormat = "%d bytes and %d inodes, of which copies have %d and %d."
 
-// loadUsage reads and removes the clean marker. Without one, all used space of the file system is
+// loadUsage reads and removes the clean-shutdown file. Without one, all used space of the file system is
 // attributed to the cache until Run has counted, so that the size holds meanwhile.
 func (d *Dir) loadUsage(fresh bool) error {
 	g := &d.space
@@ -200,7 +200,7 @@ func (d *Dir) loadUsage(fresh bool) error {
 	text, err := d.store.readSmall(cleanName)
 	if err == nil {
 		if err := d.fs.Remove(d.store.path(cleanName)); err != nil && d.State() != ReadOnly {
-			return explain("remove clean-shutdown marker", err)
+			return explain("remove clean-shutdown file", err)
 		}
 	}
 	u, ok := parseClean(text)
@@ -223,7 +223,7 @@ func formatClean(u usage) string {
 	return fmt.Sprintf(cleanFormat, u.total.Bytes, u.total.Inodes, copies.Bytes, copies.Inodes)
 }
 
-// markClean writes the clean marker if the usage is known.
+// markClean writes the clean-shutdown file if the usage is known.
 func (d *Dir) markClean(quiet bool) error {
 	l := d.space.read()
 	if !quiet || !l.counted {

@@ -95,7 +95,7 @@ func TestDamagedSmallFiles(t *testing.T) {
 		t.Errorf("node id %q", d.NodeID())
 	}
 	if d.space.read().counted {
-		t.Error("accepted an empty clean-shutdown marker")
+		t.Error("accepted an empty clean-shutdown file")
 	}
 	f := c.acquire(t, d)
 	defer f.Release()
@@ -106,14 +106,14 @@ func TestCleanMark(t *testing.T) {
 	used := usage{Amount{1 << 50, 1 << 30}, Amount{1 << 40, 123}}
 	text := formatClean(used)
 	if len(text) > maxSmallFileBytes/2 {
-		t.Errorf("clean-shutdown marker has unexpected size %d", len(text))
+		t.Errorf("clean-shutdown file has unexpected size %d", len(text))
 	}
 	if got, ok := parseClean(text); !ok || got != used {
 		t.Error("the mark does not round-trip")
 	}
 	for n := range text {
 		if _, ok := parseClean(text[:n]); ok {
-			t.Fatalf("accepted a clean-shutdown marker truncated to %d bytes", n)
+			t.Fatalf("accepted a clean-shutdown file truncated to %d bytes", n)
 		}
 	}
 }

@@ -144,7 +144,7 @@ func (g *gauge) endLoan(id chunk.ObjectID) {
 	delete(g.loans, id)
 }
 
-// settleLoan ends the loan of a claimed object if the kernel no longer uses its data file. It reports
+// settleLoan ends the loan of a locked object if the kernel no longer uses its data file. It reports
 // whether the object is free of loans.
 func (d *Dir) settleLoan(id chunk.ObjectID) bool {
 	if !d.space.isLent(id) {
@@ -190,10 +190,10 @@ func (r *reclaimer) reviewLoans(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		f, ok := d.claim(id)
+		f, ok := d.lockIdle(id)
 		if ok {
 			d.settleLoan(id)
-			f.unclaim()
+			f.unlockIdle()
 		}
 		pinned := d.isPinned(n.obj, id)
 		d.space.mu.Lock()

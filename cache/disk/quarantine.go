@@ -48,7 +48,7 @@ func (d *Dir) countQuarantined() {
 	d.quarantined.Store(int64(len(names)))
 }
 
-// roomToQuarantine claims a quarantine slot and reports success.
+// roomToQuarantine takes a quarantine slot and reports success.
 func (d *Dir) roomToQuarantine() bool {
 	blocks := d.space.read().capacity.Bytes / quarantineShare / d.cfg.Geometry.BlockBytes
 	return d.quarantined.Add(1) <= min(max(1, blocks), maxQuarantined)

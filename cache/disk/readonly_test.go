@@ -54,7 +54,7 @@ func TestReadOnlyRemount(t *testing.T) {
 			held.Release()
 			partial.store(t, d)
 			if _, err := os.Stat(d.store.path(cleanName)); err == nil {
-				t.Error("a stale clean marker remains")
+				t.Error("a stale clean-shutdown file remains")
 			}
 		})
 	}

@@ -318,7 +318,7 @@ func (b *blockFile) punchOne(block uint32) bool {
 	return true
 }
 
-// evictCopies removes the copies from a claimed, partly owned object. If the file may be mapped, it
+// evictCopies removes the copies from a locked, partly owned object. If the file may be mapped, it
 // moves the owned blocks to a new file instead. If no block is owned, it does nothing and returns false.
 func (f *File) evictCopies() (keeps bool, err error) {
 	if err := f.d.files.retryOnEMFILE(f.readFiles); err != nil {
@@ -350,7 +350,7 @@ func (f *File) evictCopies() (keeps bool, err error) {
 	return true, err
 }
 
-// rewrite replaces a claimed object's files with new ones holding only blocks. A crash loses the
+// rewrite replaces a locked object's files with new ones holding only blocks. A crash loses the
 // blocks not yet copied.
 func (f *File) rewrite(old *blockFile, blocks []uint32) error {
 	g := f.d.cfg.Geometry

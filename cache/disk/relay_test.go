@@ -374,7 +374,7 @@ func TestMixed(t *testing.T) {
 	}
 }
 
-// The clean marker and a walk both restore the count of copies.
+// The clean-shutdown file and a walk both restore the count of copies.
 func TestCopiesAfterRestart(t *testing.T) {
 	cfg := testConfig(memoryDir(t))
 	cfg.Policy = &testPolicy{classes: map[string]evict.Class{}}
@@ -391,7 +391,7 @@ func TestCopiesAfterRestart(t *testing.T) {
 	}
 	d = openDir(t, cfg)
 	if d.space.cached != want {
-		t.Errorf("usage from the clean-shutdown marker = %+v, want %+v", d.space.cached, want)
+		t.Errorf("usage from the clean-shutdown file = %+v, want %+v", d.space.cached, want)
 	}
 	if err := d.reclaimer.walk(t.Context(), nil); err != nil {
 		t.Fatal(err)

@@ -13,12 +13,12 @@ import (
 // evict removes an object, or only its copies if it is partly owned. It returns the bytes freed, or
 // -1 if the object is missing, in use or was used after selection.
 func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
-	used, _ := r.d.store.usedBy(c.ID) // measure first: claim may drop overflow blocks
-	f, ok := r.d.claim(c.ID)
+	used, _ := r.d.store.usedBy(c.ID) // measure first: lockIdle may drop overflow blocks
+	f, ok := r.d.lockIdle(c.ID)
 	if !ok {
 		return -1, nil
 	}
-	defer f.unclaim()
+	defer f.unlockIdle()
 	if f.lastUse.Load() > c.LastUse || !r.d.settleLoan(c.ID) {
 		return -1, nil
 	}
@@ -135,12 +135,12 @@ func (r *reclaimer) retryUnlinks() {
 	ids := slices.Collect(maps.Keys(r.unlinks))
 	r.mu.Unlock()
 	for _, id := range ids {
-		f, ok := r.d.claim(id)
+		f, ok := r.d.lockIdle(id)
 		if !ok {
 			continue
 		}
 		err := r.d.removeFiles(id, false)
-		f.unclaim()
+		f.unlockIdle()
 		if err != nil {
 			r.d.log.Debug("cannot unlink damaged object from cache", "object", id, "error", err)
 			continue

@@ -68,10 +68,10 @@ func (t *fileTable) closeOldestIf(unwanted func(*File) bool) bool {
 	if !closable {
 		return false
 	}
-	// The claim keeps an eviction from counting the object's space as free while a descriptor holds it.
-	f, ok := old.d.claim(old.id)
+	// The lock keeps an eviction from counting the object's space as free while a descriptor holds it.
+	f, ok := old.d.lockIdle(old.id)
 	if ok {
-		f.unclaim()
+		f.unlockIdle()
 	}
 	return ok
 }

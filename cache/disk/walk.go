@@ -225,11 +225,11 @@ func (r *reclaimer) sweep(dir FSFile, id chunk.ObjectID) error {
 	if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	f, ok := r.d.claim(id)
+	f, ok := r.d.lockIdle(id)
 	if !ok {
 		return nil
 	}
-	defer f.unclaim()
+	defer f.unlockIdle()
 	if _, err := dir.StatAt(id.String() + metaSuffix); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -241,9 +241,9 @@ func (r *reclaimer) sweep(dir FSFile, id chunk.ObjectID) error {
 	return nil
 }
 
-// claim closes an unreferenced object and locks it. Acquire blocks until unclaim, then reloads the
+// lockIdle closes an unreferenced object and locks it. Acquire blocks until unlockIdle, then reloads the
 // object.
-func (d *Dir) claim(id chunk.ObjectID) (*File, bool) {
+func (d *Dir) lockIdle(id chunk.ObjectID) (*File, bool) {
 	d.files.mu.Lock()
 	if d.files.closed {
 		d.files.mu.Unlock()
@@ -268,7 +268,7 @@ func (d *Dir) claim(id chunk.ObjectID) (*File, bool) {
 	return f, true
 }
 
-func (f *File) unclaim() {
+func (f *File) unlockIdle() {
 	f.mu.Unlock()
 	f.release(f.lastUse.Load())
 }

@@ -55,9 +55,9 @@ type Budget struct {
 	GoMemLimit int64 // for debug.SetMemoryLimit
 }
 
-// Plan divides limitBytes, of which fixedBytes are used outside the arena and the Go heap. If the
-// limit is too small, Plan returns a workable budget that exceeds it.
-func Plan(limitBytes, fixedBytes int64) Budget {
+// Divide apportions limitBytes, of which fixedBytes are used outside the arena and the Go heap. If the
+// limit is too small, Divide returns a workable budget that exceeds it.
+func Divide(limitBytes, fixedBytes int64) Budget {
 	rest := max(0, limitBytes-max(0, fixedBytes))
 	arena := min(rest/arenaShare, maxArenaBytes)
 	return Budget{ArenaBytes: arena, GoMemLimit: max(minGoBytes, (rest-arena)/100*heapPercent)}

@@ -47,7 +47,7 @@ func (r *reconciler) checkCount(ctx context.Context, ds *v1alpha1.Dataset) error
 	return nil
 }
 
-// trimSelector replaces an oversized node selector by a marker that [checkSelector] rejects.
+// trimSelector replaces an oversized node selector by a placeholder that [checkSelector] rejects.
 func trimSelector(ds *v1alpha1.Dataset) {
 	s := ds.Spec.Warm.NodeSelector
 	if s == nil {
@@ -64,8 +64,8 @@ func trimSelector(ds *v1alpha1.Dataset) {
 		}
 	}
 	if size > maxSelectorBytes {
-		marker := v1alpha1.Requirement{Key: oversizedKey, Operator: metav1.LabelSelectorOpExists}
-		ds.Spec.Warm.NodeSelector = &v1alpha1.NodeSelector{MatchExpressions: []v1alpha1.Requirement{marker}}
+		placeholder := v1alpha1.Requirement{Key: oversizedKey, Operator: metav1.LabelSelectorOpExists}
+		ds.Spec.Warm.NodeSelector = &v1alpha1.NodeSelector{MatchExpressions: []v1alpha1.Requirement{placeholder}}
 	}
 }
 

@@ -129,7 +129,7 @@ func (c *Client) match(m message) *request {
 	q := c.pending[0]
 	if q.left == 0 {
 		q.left = 1
-		if m.op == opDone && (q.op == opList || q.op == opClaim) {
+		if m.op == opDone && (q.op == opList || q.op == opAcquire) {
 			q.left += int(m.n)
 		}
 	}
@@ -170,7 +170,7 @@ func (c *Client) Yield() <-chan struct{} { return c.yield }
 // Gone returns a channel that is closed when the connection ends.
 func (c *Client) Gone() <-chan struct{} { return c.gone }
 
-// Close disconnects, which lets the next server claim the sessions. The caller must have stopped
+// Close disconnects, which lets the next server acquire the sessions. The caller must have stopped
 // serving them.
 func (c *Client) Close() {
 	c.closing.Do(func() {
@@ -218,10 +218,10 @@ func (c *Client) List() ([]Session, error) {
 	return c.sessions(ctx, message{op: opList}, false)
 }
 
-// Claim waits for the current server to disconnect and returns the keeper's sessions. If replace is
+// Acquire waits for the current server to disconnect and returns the keeper's sessions. If replace is
 // set, the keeper asks that server to exit. After an error, the caller must close the Client.
-func (c *Client) Claim(ctx context.Context, replace bool) ([]Session, error) {
-	m := message{op: opClaim}
+func (c *Client) Acquire(ctx context.Context, replace bool) ([]Session, error) {
+	m := message{op: opAcquire}
 	if replace {
 		m.n = 1
 	}

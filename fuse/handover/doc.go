@@ -2,7 +2,7 @@
 //
 // A mount exists as long as some process has its /dev/fuse descriptor open. A [Keeper] is a small
 // process that holds this descriptor and the mount's state, an [Area]; together they form a
-// [Session]. A server uses a [Client] to deposit and claim sessions.
+// [Session]. A server uses a [Client] to deposit and acquire sessions.
 //
 // The keeper passes sessions on only after the previous server has disconnected, so two servers
 // never read the same mount. It aborts a mount that stays unserved, so that readers do not block

@@ -43,7 +43,7 @@ func TestAbandonedRequests(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "keeper.sock")
 	k := startKeeper(t, socket)
 	c := dial(t, socket, "server")
-	claim(t, c)
+	acquire(t, c)
 	s := session(t, "a", true)
 	files, err := s.descriptors()
 	if err != nil {
@@ -81,7 +81,7 @@ func TestServerSurvivesProtocolErrors(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "keeper.sock")
 	k := startKeeper(t, socket)
 	c := dial(t, socket, "server")
-	claim(t, c)
+	acquire(t, c)
 	id, err := c.Deposit(session(t, "a", true))
 	if err != nil {
 		t.Fatal(err)
@@ -97,7 +97,7 @@ func TestServerSurvivesProtocolErrors(t *testing.T) {
 	}
 	for text, m := range map[string]message{
 		"did not arrive":    {op: opDeposit, files: many},
-		"claimed twice":     {op: opClaim},
+		"acquired twice":    {op: opAcquire},
 		"malformed message": {op: 99},
 	} {
 		if _, err := c.call(m); err == nil || !strings.Contains(err.Error(), text) {
@@ -105,11 +105,11 @@ func TestServerSurvivesProtocolErrors(t *testing.T) {
 		}
 	}
 	next := dial(t, socket, "next")
-	if _, err := next.start(message{op: opClaim}); err != nil {
+	if _, err := next.start(message{op: opAcquire}); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.Serving(id); err != nil || k.count() != 1 {
-		t.Errorf("server lost its claim: %v", err)
+		t.Errorf("server lost its sessions: %v", err)
 	}
 }
 

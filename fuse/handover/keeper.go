@@ -40,8 +40,8 @@ type Keeper struct {
 	next      uint64
 	sessions  map[uint64]*heldSession
 	conns     map[*conn]struct{}
-	server    *conn   // holder of the claim, or nil
-	queue     []*conn // pending claims
+	server    *conn   // serves the mounts, or nil
+	queue     []*conn // waiting servers
 	stopping  bool
 	lastCheck time.Time // time of the previous check
 	group     sync.WaitGroup
@@ -56,7 +56,7 @@ type heldSession struct {
 	rest            []int // area and listings
 	serving         bool
 	heartbeats      bool      // the server sends heartbeats
-	since, reported time.Time // last served; last claim or heartbeat
+	since, reported time.Time // last served; last grant or heartbeat
 }
 
 // A conn is a connection from a current or prospective server.
@@ -168,7 +168,7 @@ func (k *Keeper) admit(ctx context.Context, c *conn) bool {
 }
 
 // serve handles requests until the connection closes. It never disconnects the current server over
-// a protocol error, because a second server could then claim mounts that the first still serves.
+// a protocol error, because a second server could then acquire mounts that the first still serves.
 func (k *Keeper) serve(c *conn) {
 	defer k.disconnect(c)
 	for {
@@ -222,8 +222,8 @@ func (k *Keeper) handle(c *conn, m *message) error {
 		k.mu.Unlock()
 	case opList:
 		return k.list(c)
-	case opClaim:
-		return k.claim(c, m.n != 0)
+	case opAcquire:
+		return k.acquire(c, m.n != 0)
 	case opDeposit:
 		if len(m.files) < 2 || len(m.files) > maxFiles {
 			err = errMessage

@@ -53,11 +53,11 @@ func dial(t *testing.T, socket, name string) *Client {
 	return c
 }
 
-func claim(t *testing.T, c *Client) []Session {
+func acquire(t *testing.T, c *Client) []Session {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	all, err := c.Claim(ctx, false)
+	all, err := c.Acquire(ctx, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -103,7 +103,7 @@ func TestSessionHandover(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "dir", "keeper.sock")
 	run(t, socket)
 	first := dial(t, socket, "first")
-	if got := claim(t, first); len(got) != 0 {
+	if got := acquire(t, first); len(got) != 0 {
 		t.Errorf("a new keeper has %v", got)
 	}
 	var ids []uint64
@@ -129,11 +129,11 @@ func TestSessionHandover(t *testing.T) {
 		_ = s.Close()
 	}
 	if _, err := next.Deposit(session(t, "x", false)); err == nil || !strings.Contains(err.Error(), "another server") {
-		t.Errorf("Deposit without a claim: %v", err)
+		t.Errorf("Deposit before Acquire: %v", err)
 	}
 	waiting := make(chan []Session, 1)
 	go func() {
-		all, err := next.Claim(context.Background(), true)
+		all, err := next.Acquire(context.Background(), true)
 		if err != nil {
 			t.Error(err)
 		}
@@ -165,7 +165,7 @@ func TestKeeperRestart(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "keeper.sock")
 	stop := run(t, socket)
 	server := dial(t, socket, "server")
-	claim(t, server)
+	acquire(t, server)
 	s := session(t, "a", true)
 	if _, err := server.Deposit(s); err != nil {
 		t.Fatal(err)
@@ -183,7 +183,7 @@ func TestKeeperRestart(t *testing.T) {
 	}
 	run(t, socket)
 	server = dial(t, socket, "server")
-	if got := claim(t, server); len(got) != 0 {
+	if got := acquire(t, server); len(got) != 0 {
 		t.Errorf("the next keeper has %v", got)
 	}
 	if _, err := server.Deposit(s); err != nil {
@@ -191,7 +191,7 @@ func TestKeeperRestart(t *testing.T) {
 	}
 	next := dial(t, socket, "next")
 	server.Close()
-	if got := claim(t, next); len(got) != 1 || got[0].Dir != "/data/a" || recordOf(t, got[0]) != "a" {
+	if got := acquire(t, next); len(got) != 1 || got[0].Dir != "/data/a" || recordOf(t, got[0]) != "a" {
 		t.Errorf("got %v", got)
 	}
 }
@@ -212,7 +212,7 @@ func TestKeeperRejectsMalformedMessages(t *testing.T) {
 			t.Errorf("%+v: no error", m)
 		}
 	}
-	claim(t, c)
+	acquire(t, c)
 	if _, _, err := c.Mount("/nowhere/at/all", "shardwell#x", "rootmode=40000,user_id=0,group_id=0", 0, newArea(t, "").file, nil); err == nil {
 		t.Error("Mount succeeded on a missing directory")
 	}

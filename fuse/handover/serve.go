@@ -33,12 +33,12 @@ func (k *Keeper) send(c *conn, withDev bool) error {
 	return nil
 }
 
-// claim queues c to become the server.
-func (k *Keeper) claim(c *conn, replace bool) error {
+// acquire queues c to become the server.
+func (k *Keeper) acquire(c *conn, replace bool) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.server == c || slices.Contains(k.queue, c) {
-		return c.write(message{op: opFailed, texts: []string{"claimed twice"}})
+		return c.write(message{op: opFailed, texts: []string{"acquired twice"}})
 	}
 	k.queue = append(k.queue, c)
 	if k.server != nil {
@@ -52,7 +52,7 @@ func (k *Keeper) claim(c *conn, replace bool) error {
 	return nil
 }
 
-// grant passes the sessions to the first pending claim. The caller holds mu.
+// grant passes the sessions to the first waiting server. The caller holds mu.
 func (k *Keeper) grant() {
 	for k.server == nil && len(k.queue) > 0 {
 		c := k.queue[0]
@@ -70,12 +70,12 @@ func (k *Keeper) grant() {
 			continue
 		}
 		if n := len(k.sessions); n > 0 {
-			k.Logf("%s claimed %d mounts", c.name, n)
+			k.Logf("%s acquired %d mounts", c.name, n)
 		}
 	}
 }
 
-// disconnect removes a connection and, if it was the server, grants the next claim.
+// disconnect removes a connection and, if it was the server, passes the sessions on.
 func (k *Keeper) disconnect(c *conn) {
 	_ = c.f.Close()
 	k.mu.Lock()

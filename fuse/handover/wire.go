@@ -32,7 +32,7 @@ type operation uint8
 const (
 	opHello   operation = 1 + iota // texts: server name
 	opList                         // lists sessions without /dev/fuse
-	opClaim                        // n: 1 asks the current server to exit
+	opAcquire                      // n: 1 asks the current server to exit
 	_                              // reserved
 	opDeposit                      // texts: directory, device; files: /dev/fuse, area, listings
 	opServing                      // id: session

@@ -84,7 +84,7 @@ func (c *Conn) WithCaller(parent context.Context, h *gofuse.InHeader) (context.C
 	return ctx, cancel
 }
 
-// Fate returns what the latest sweep has found out about the caller of a request. It does not read /proc.
+// Fate returns what the latest scan has found out about the caller of a request. It does not read /proc.
 func (c *Conn) Fate(h *gofuse.InHeader) process.Fate {
 	c.inflight.mu.Lock()
 	defer c.inflight.mu.Unlock()

@@ -16,12 +16,12 @@ import (
 // The kernel sends INTERRUPT once, for any signal, and then waits for the reply. To tell signals
 // apart, the server polls the caller's pending set in /proc while the request is in flight.
 const (
-	// checkInterval is the polling interval for interrupted requests. It grows up to sweepInterval
+	// checkInterval is the polling interval for interrupted requests. It grows up to scanInterval
 	// to keep polling below 1/checkCPUDivisor of a core.
 	checkInterval   = 200 * time.Millisecond
 	checkCPUDivisor = 10
-	// sweepInterval is the polling interval for slow reads; see [watcher.interrupted].
-	sweepInterval = time.Second
+	// scanInterval is the polling interval for slow reads; see [watcher.interrupted].
+	scanInterval = time.Second
 	// signalGrace delays cancellation for slowSignals and for callers that are not visible in
 	// /proc.
 	signalGrace = time.Second
@@ -92,7 +92,7 @@ func (f *inflight) suspects(now time.Time, long bool) (all []*request, reported 
 		case r.reported.Load() != 0:
 			reported = true
 			all = append(all, r)
-		case long && now.Sub(r.start) >= sweepInterval && r.header.Opcode == opRead:
+		case long && now.Sub(r.start) >= scanInterval && r.header.Opcode == opRead:
 			all = append(all, r)
 		}
 	}
@@ -102,9 +102,9 @@ func (f *inflight) suspects(now time.Time, long bool) (all []*request, reported 
 // watchCallers cancels the requests of signaled callers until ctx is done.
 func (c *Conn) watchCallers(ctx context.Context) {
 	w := watcher{samePIDNamespace: !c.adopted && !c.cfg.ExternalMount}
-	timer := time.NewTimer(sweepInterval)
+	timer := time.NewTimer(scanInterval)
 	defer timer.Stop()
-	var swept time.Time
+	var scanned time.Time
 	idle := true // no interrupted request is in flight
 	for {
 		select {
@@ -118,16 +118,16 @@ func (c *Conn) watchCallers(ctx context.Context) {
 			}
 		case <-timer.C:
 			now := time.Now()
-			long := now.Sub(swept) >= sweepInterval
+			long := now.Sub(scanned) >= scanInterval
 			if long {
-				swept = now
+				scanned = now
 			}
 			all, reported := c.inflight.suspects(now, long)
 			c.checkCallers(&w, all)
-			pause := sweepInterval
+			pause := scanInterval
 			idle = !reported
 			if !idle {
-				pause = min(sweepInterval, max(checkInterval, checkCPUDivisor*time.Since(now)))
+				pause = min(scanInterval, max(checkInterval, checkCPUDivisor*time.Since(now)))
 			}
 			timer.Reset(pause)
 		}

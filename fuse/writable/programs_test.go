@@ -125,7 +125,7 @@ sys.stdin.read()
 		m.ok(err)
 		m.setFault(func(ctx context.Context) error {
 			_ = stdin.Close()
-			return backoff.Sleep(ctx, time.Second) // several sweeps
+			return backoff.Sleep(ctx, time.Second) // several scans
 		})
 		m.ok(job.Run())
 		m.wantStored("model", "\x00")

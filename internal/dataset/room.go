@@ -55,7 +55,7 @@ func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) []Room 
 			continue
 		}
 		ctx, cancel := context.WithTimeout(ctx, sampleTimeout/time.Duration(len(dirs)))
-		rooms[i].Free = d.Plannable().Minus(s.unavailableIn(ctx, d, rooms[i], datasets))
+		rooms[i].Free = d.Warmable().Minus(s.unavailableIn(ctx, d, rooms[i], datasets))
 		cancel()
 	}
 	return rooms

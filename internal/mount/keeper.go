@@ -21,8 +21,8 @@ const (
 	// heartbeatInterval lets the keeper detect a hung node well within its reconnect timeout.
 	heartbeatInterval = 15 * time.Second
 	maxCrashLogBytes  = 4 << 10
-	// idleClaimTimeout is ample for the keeper to grant a claim when no other process holds one.
-	idleClaimTimeout = 2 * time.Second
+	// idleAcquireTimeout is ample for the keeper to hand over mounts that no other process serves.
+	idleAcquireTimeout = 2 * time.Second
 )
 
 // A TakeOver selects what [Acquire] does while another process serves the keeper's mounts.
@@ -67,7 +67,7 @@ func Acquire(ctx context.Context, cfg config.Config, mode TakeOver, version stri
 		return nil, nil
 	}
 	k := &Keeper{socket: cfg.KeeperSocket, name: fmt.Sprintf("shardwell %s (pid %d)", version, os.Getpid()), log: log}
-	err := k.claim(ctx, cfg, mode)
+	err := k.acquire(ctx, cfg, mode)
 	if err != nil || mode == TakeOverCheck {
 		k.Close()
 		return nil, err
@@ -80,7 +80,7 @@ func Acquire(ctx context.Context, cfg config.Config, mode TakeOver, version stri
 	return k, nil
 }
 
-func (k *Keeper) claim(ctx context.Context, cfg config.Config, mode TakeOver) error {
+func (k *Keeper) acquire(ctx context.Context, cfg config.Config, mode TakeOver) error {
 	client, err := handover.Dial(k.socket, k.name)
 	if errors.Is(err, handover.ErrNoKeeper) && mode != TakeOverCheck {
 		k.log.Warn("keeper unreachable; mounts will not survive a restart until it starts", "socket", k.socket)
@@ -110,9 +110,9 @@ func (k *Keeper) claim(ctx context.Context, cfg config.Config, mode TakeOver) er
 		return problems[0]
 	case len(problems) > 0:
 		// Take the mounts only if no process serves them. Manager.Resume reports the bad ones.
-		ctx, cancel := context.WithTimeout(ctx, idleClaimTimeout)
+		ctx, cancel := context.WithTimeout(ctx, idleAcquireTimeout)
 		defer cancel()
-		k.inherited, err = client.Claim(ctx, false)
+		k.inherited, err = client.Acquire(ctx, false)
 		if err != nil {
 			return problems[0]
 		}
@@ -123,7 +123,7 @@ func (k *Keeper) claim(ctx context.Context, cfg config.Config, mode TakeOver) er
 	if len(sessions) > 0 {
 		k.log.Info("waiting to take over mounts", "socket", k.socket, "mounts", len(sessions))
 	}
-	k.inherited, err = client.Claim(ctx, mode == TakeOverNow)
+	k.inherited, err = client.Acquire(ctx, mode == TakeOverNow)
 	return err
 }
 
@@ -285,7 +285,7 @@ func (k *Keeper) reconnect(ctx context.Context, mounts *table) bool {
 		return false
 	}
 	// If only the connection was lost, the keeper still holds this node's sessions.
-	sessions, err := client.Claim(ctx, false)
+	sessions, err := client.Acquire(ctx, false)
 	defer closeSessions(sessions)
 	running := mounts.running()
 	for _, s := range sessions {

@@ -151,7 +151,7 @@ func TestAcquireRejectsIncompatibleMounts(t *testing.T) {
 	current, err := handover.Dial(cfg.KeeperSocket, "current process")
 	must(t, err)
 	defer current.Close()
-	_, err = current.Claim(t.Context(), false)
+	_, err = current.Acquire(t.Context(), false)
 	must(t, err)
 	dev, w, err := os.Pipe() // stands in for /dev/fuse
 	must(t, err)

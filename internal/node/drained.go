@@ -21,9 +21,9 @@ var ErrDrained = errors.New("this node was drained")
 // not respond is skipped, because it must not keep the node from starting.
 func CheckNotDrained(cfg config.Config) error {
 	for _, dir := range cfg.CacheDirs {
-		marker := filepath.Join(dir.Path, drainedFile)
-		if existsWithin(marker, time.Duration(cfg.DiskTimeout)) {
-			return fmt.Errorf("%w: to let it join the cluster again, delete %s", ErrDrained, marker)
+		path := filepath.Join(dir.Path, drainedFile)
+		if existsWithin(path, time.Duration(cfg.DiskTimeout)) {
+			return fmt.Errorf("%w: to let it join the cluster again, delete %s", ErrDrained, path)
 		}
 	}
 	return nil

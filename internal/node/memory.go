@@ -52,9 +52,9 @@ func (n *Node) allocateMemory() (err error) {
 		limit = available / machineShare
 	}
 	replies := min(kernel.MaxBufferBytes, limit/replyShare)
-	plan := mem.Plan(limit, replies+runtimeBytes)
-	n.heapLimit = plan.GoMemLimit
-	n.arena, err = mem.New(int(n.geometry.BlockBytes), plan.ArenaBytes)
+	shares := mem.Divide(limit, replies+runtimeBytes)
+	n.heapLimit = shares.GoMemLimit
+	n.arena, err = mem.New(int(n.geometry.BlockBytes), shares.ArenaBytes)
 	if err != nil {
 		return fmt.Errorf("memory of %d bytes: %w: raise --memory", limit, err)
 	}
@@ -62,7 +62,8 @@ func (n *Node) allocateMemory() (err error) {
 	n.budget.SetLimit(budget.Memory, n.heapLimit-n.heapLimit/garbageShare-n.metadataBytes)
 	n.budget.SetLimit(budget.Descriptors, descriptorLimit()/descriptorShare)
 	n.buffers = kernel.NewBuffers(replies)
-	n.log.Debug("memory allocated", "limit", limit, "arena", plan.ArenaBytes, "replies", replies, "go", plan.GoMemLimit)
+	n.log.Debug("memory allocated", "limit", limit, "arena", shares.ArenaBytes, "replies", replies,
+		"go", shares.GoMemLimit)
 	return nil
 }
 

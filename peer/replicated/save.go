@@ -24,7 +24,7 @@ type StateStore interface {
 }
 
 // Save writes changes to Config.State now, which [Map.Run] does within a second. It only logs a failure,
-// because other members have replicas.
+// because other members have copies.
 func (m *Map[K, V]) Save() {
 	m.saveMu.Lock()
 	defer m.saveMu.Unlock()

@@ -16,11 +16,11 @@ const DefaultHistoryTables = 8
 type History struct {
 	limit int
 	mu    sync.Mutex // serializes calls to Push
-	now   atomic.Pointer[epoch]
+	now   atomic.Pointer[historyState]
 }
 
-// An epoch is an immutable snapshot of a History.
-type epoch struct {
+// A historyState is an immutable snapshot of a History.
+type historyState struct {
 	table   *Table
 	earlier map[string][]earlier // by zone, most recent first
 }
@@ -39,7 +39,7 @@ func NewHistory(tables int) *History {
 	}
 	h := &History{limit: tables}
 	empty, _ := Build(nil, nil) // cannot fail without members
-	h.now.Store(&epoch{table: empty})
+	h.now.Store(&historyState{table: empty})
 	return h
 }
 
@@ -51,7 +51,7 @@ func (h *History) Push(t *Table) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	old := h.now.Load()
-	next := &epoch{table: t, earlier: make(map[string][]earlier)}
+	next := &historyState{table: t, earlier: make(map[string][]earlier)}
 	for _, zone := range t.Zones() {
 		next.earlier[zone] = old.placementsBefore(t.Zone(zone), zone, h.limit)
 	}
@@ -59,7 +59,7 @@ func (h *History) Push(t *Table) {
 }
 
 // placementsBefore returns up to limit placements that a zone has had and that differ from its next table, t.
-func (e *epoch) placementsBefore(t *Table, zone string, limit int) (list []earlier) {
+func (e *historyState) placementsBefore(t *Table, zone string, limit int) (list []earlier) {
 	var places []*placement
 	add := func(p *placement) {
 		if len(p.ids) > 0 && !p.equal(t.place) && !slices.ContainsFunc(places, p.equal) {

@@ -26,8 +26,8 @@ const (
 	kubeGroupName      = kubePrefix + "volumegroupsnapshot/name"
 )
 
-// A plan describes a volume to create.
-type plan struct {
+// A pendingVolume describes a volume to create.
+type pendingVolume struct {
 	volumeRecord
 	newDir   bool    // the volume gets its own directory
 	copyFrom *source // the snapshot that fills the directory, if any
@@ -48,8 +48,8 @@ func (s *Service) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequest
 		strconv.FormatBool(wantsWrites(req.GetVolumeCapabilities())))
 	v, err := s.loadVolume(ctx, id)
 	if isNotFound(err) {
-		p := &plan{volumeRecord: volumeRecord{ID: id, Name: req.GetName(), Request: request}}
-		err = s.plan(ctx, p, req)
+		p := &pendingVolume{volumeRecord: volumeRecord{ID: id, Name: req.GetName(), Request: request}}
+		err = s.describe(ctx, p, req)
 		if err == nil {
 			err = s.provision(ctx, p)
 		}
@@ -84,8 +84,8 @@ func checkCreate(req *csi.CreateVolumeRequest) error {
 	return checkCapabilities(req.GetVolumeCapabilities())
 }
 
-// plan combines the class, the claim and the data source. It changes nothing but p.
-func (s *Service) plan(ctx context.Context, p *plan, req *csi.CreateVolumeRequest) (err error) {
+// describe combines the class, the claim and the data source. It changes nothing but p.
+func (s *Service) describe(ctx context.Context, p *pendingVolume, req *csi.CreateVolumeRequest) (err error) {
 	dir := p.Name
 	snapshot := req.GetVolumeContentSource().GetSnapshot()
 	if snapshot != nil {
@@ -139,15 +139,17 @@ func (s *Service) plan(ctx context.Context, p *plan, req *csi.CreateVolumeReques
 	return nil
 }
 
-func (p *plan) hasLocation() bool {
+func (p *pendingVolume) hasLocation() bool {
 	return cmp.Or(p.Attributes["uri"], p.Attributes["bucketName"], p.Attributes["prefix"]) != ""
 }
 
 // sharesSecret reports whether the volume has credentials that its namespace does not own.
-func (p *plan) sharesSecret() bool { return p.Secret != (Ref{}) && p.Secret.Namespace != p.Namespace }
+func (p *pendingVolume) sharesSecret() bool {
+	return p.Secret != (Ref{}) && p.Secret.Namespace != p.Namespace
+}
 
 // setClass applies the parameters of a StorageClass. If it creates directories, dir names this one.
-func (p *plan) setClass(parameters map[string]string, dir string) (err error) {
+func (p *pendingVolume) setClass(parameters map[string]string, dir string) (err error) {
 	p.Namespace = parameters[kubeClaimNamespace]
 	p.Attributes = make(map[string]string)
 	for key, value := range parameters {
@@ -183,7 +185,7 @@ func (p *plan) setClass(parameters map[string]string, dir string) (err error) {
 }
 
 // setSource applies the attributes that a tenant chose.
-func (p *plan) setSource(attributes map[string]string, writes bool) error {
+func (p *pendingVolume) setSource(attributes map[string]string, writes bool) error {
 	if p.sharesSecret() {
 		return status.Error(codes.PermissionDenied,
 			"a claim cannot select data in a StorageClass whose Secret is in another namespace")
@@ -201,8 +203,8 @@ func (p *plan) setSource(attributes map[string]string, writes bool) error {
 	return nil
 }
 
-// setSnapshot plans a restore. The snapshot grants no access: the new volume's credentials read it.
-func (p *plan) setSnapshot(m member, writes bool) error {
+// setSnapshot prepares a restore. The snapshot grants no access: the new volume's credentials read it.
+func (p *pendingVolume) setSnapshot(m member, writes bool) error {
 	if p.sharesSecret() && p.Secret != m.Secret {
 		return status.Error(codes.PermissionDenied,
 			"the Secret of this StorageClass restores only the snapshots that it created")
@@ -226,7 +228,7 @@ func (p *plan) setSnapshot(m member, writes bool) error {
 }
 
 // provision authorizes p and prepares its directory.
-func (s *Service) provision(ctx context.Context, p *plan) error {
+func (s *Service) provision(ctx context.Context, p *pendingVolume) error {
 	access, err := s.authorize(ctx, p.source)
 	if errors.Is(err, driver.ErrPodIdentity) && !p.DeleteObjects && p.copyFrom == nil {
 		return nil // the node driver authorizes each Pod

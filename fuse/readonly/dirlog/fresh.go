@@ -24,7 +24,7 @@ func (s *Store) verificationFlags(verified uint32) uint8 {
 }
 
 // LongAgo returns the earliest verification time, more than a year in the past.
-func (s *Store) LongAgo() time.Time { return s.epoch }
+func (s *Store) LongAgo() time.Time { return s.firstTick }
 
 // ConfirmPath records that d, and hence each of its ancestors, existed at the given
 // time. It does not undo an invalidation.
@@ -53,7 +53,7 @@ func (d *Dir) Verified(index uint32) time.Time {
 	if !ok || d.verified[row] == 0 {
 		return time.Time{}
 	}
-	return d.store.epoch.Add(time.Duration(d.verified[row]-1) * tick)
+	return d.store.firstTick.Add(time.Duration(d.verified[row]-1) * tick)
 }
 
 // VerifiedNoEarlierThan is like Verified, but gives a closer bound for a loaded record whose time is
@@ -164,8 +164,8 @@ func (d *Dir) ticks(at time.Time, q Generation) uint32 {
 }
 
 func (s *Store) ticks(at time.Time) uint32 {
-	if at.Before(s.epoch) {
+	if at.Before(s.firstTick) {
 		return 0
 	}
-	return uint32(at.Sub(s.epoch)/tick) + 1
+	return uint32(at.Sub(s.firstTick)/tick) + 1
 }

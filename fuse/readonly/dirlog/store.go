@@ -33,9 +33,9 @@ const RootID = 1
 // rootSerial is the serial of the root, so entry IDs start at 1<<32.
 const rootSerial = 1
 
-// epochBefore is the greatest representable age when a store is opened. Ticks then last about seven
+// maxInitialAge is the greatest representable age when a store is opened. Ticks then last about seven
 // years.
-const epochBefore = 400 * 24 * time.Hour
+const maxInitialAge = 400 * 24 * time.Hour
 
 // ErrMismatch means that a log belongs to another mount or format version.
 var ErrMismatch = errors.New("directory log of another mount or version")
@@ -48,13 +48,13 @@ var errDropped = fmt.Errorf("directory was reclaimed: %w", objstore.ErrChanged)
 // A change takes writeMu and then mu, so either lock suffices for reading. Compaction holds only
 // writeMu while it copies.
 type Store struct {
-	path    string
-	spill   Spill
-	epoch   time.Time       // time of tick 1
-	created time.Time       // creation time of the log
-	onLost  func(error)     // called once if the log falls back to memory
-	memory  *budget.Account // for the heap and the spill
-	disk    *budget.Account
+	path      string
+	spill     Spill
+	firstTick time.Time       // time of tick 1
+	created   time.Time       // creation time of the log
+	onLost    func(error)     // called once if the log falls back to memory
+	memory    *budget.Account // for the heap and the spill
+	disk      *budget.Account
 
 	segments atomic.Pointer[[]*segment]
 	sweep    atomic.Pointer[Sweep] // in progress, or nil
@@ -184,8 +184,9 @@ func OpenFile(f *os.File, identity string, now time.Time, spill Spill, onLost fu
 
 func newStore(path string, f *os.File, now time.Time, spill Spill, onLost func(error)) *Store {
 	s := &Store{
-		path: path, file: f, spill: spill, onLost: onLost, epoch: now.Add(-epochBefore), nextInSpill: spill.Offset,
-		dirs: make(map[uint32]*Dir), byNode: make(map[uint64]*Dir),
+		path: path, file: f, spill: spill, onLost: onLost, firstTick: now.Add(-maxInitialAge),
+		nextInSpill: spill.Offset,
+		dirs:        make(map[uint32]*Dir), byNode: make(map[uint64]*Dir),
 		memory: spill.Accounts.Account(budget.Memory), disk: spill.Accounts.Account(budget.DiskBytes),
 	}
 	s.segments.Store(new([]*segment))

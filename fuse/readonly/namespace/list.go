@@ -221,12 +221,12 @@ func (ls *lister) prefetch(d *directory) {
 }
 
 // install records page as the complete listing of a directory, if it needs one. It
-// returns false on failure or if there has been an invalidation since epoch.
-func (ls *lister) install(log *dirlog.Dir, page objstore.Page, at time.Time, epoch int64) bool {
+// returns false on failure or if ls.invalidations differs from seen.
+func (ls *lister) install(log *dirlog.Dir, page objstore.Page, at time.Time, seen int64) bool {
 	d := ls.dir(log)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if ls.invalidations.Load() != epoch {
+	if ls.invalidations.Load() != seen {
 		return false
 	}
 	return !ls.needsListing(d) || ls.record(d, newListing(log, ls.src.Rules), page, at, log.Generation()) == nil

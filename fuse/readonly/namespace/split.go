@@ -12,7 +12,7 @@ import (
 // A splitter divides a sorted flat listing into directory listings.
 type splitter struct {
 	lister *lister
-	epoch  int64        // lister.invalidations at the start
+	seen   int64        // lister.invalidations at the start
 	last   string       // greatest key so far
 	open   []partialDir // the path from the root to last; each is charged listingBytes
 	prevAt time.Time    // time of the last page
@@ -63,7 +63,7 @@ func (s *splitter) pop() bool {
 	s.open = s.open[:len(s.open)-1]
 	s.closed++
 	defer src.Listings.Release(listingBytes)
-	return top.entries > pageNames || s.lister.install(top.log, top.page, top.at, s.epoch)
+	return top.entries > pageNames || s.lister.install(top.log, top.page, top.at, s.seen)
 }
 
 // release discards the open directories.
@@ -124,7 +124,7 @@ func (s *splitter) insert(o objstore.Info) bool {
 			return true
 		}
 		gen := top.log.Generation()
-		if s.lister.invalidations.Load() != s.epoch {
+		if s.lister.invalidations.Load() != s.seen {
 			return false
 		}
 		index, _, err := top.log.Put(tree.Entry{Name: name, Kind: tree.Dir}, s.at, gen)

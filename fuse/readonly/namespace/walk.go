@@ -252,7 +252,7 @@ func (w *walker) listSubdirs(ctx context.Context, wk *walk) error {
 // listFlat fills directories from a listing without a delimiter. It returns false
 // if the rest should be listed one directory at a time.
 func (w *walker) listFlat(ctx context.Context, wk *walk) bool {
-	split := splitter{lister: w.lister, epoch: w.lister.invalidations.Load(), prevAt: time.Now()}
+	split := splitter{lister: w.lister, seen: w.lister.invalidations.Load(), prevAt: time.Now()}
 	defer split.release()
 	if !split.push(wk.root, split.prevAt) {
 		return false

@@ -82,7 +82,7 @@ func (f *File) Restore(id ID, size int64) error {
 	if err != nil {
 		return err
 	}
-	frozen, err := claim(file, size)
+	frozen, err := lockNamed(file, size)
 	if err != nil {
 		return errors.Join(fmt.Errorf("restore %s: %w", file.Name(), err), file.Close())
 	}
@@ -115,9 +115,9 @@ func (a *Area) openByID(id ID) (Disk, *os.File, error) {
 	return Disk{}, nil, errors.Join(errs...)
 }
 
-// claim locks a persistent file and reports whether others may have it under another name. If not,
+// lockNamed locks a persistent file and reports whether others may have it under another name. If not,
 // it removes what an unfinished call has written beyond size.
-func claim(file *os.File, size int64) (frozen bool, err error) {
+func lockNamed(file *os.File, size int64) (frozen bool, err error) {
 	var st unix.Stat_t
 	fd := int(file.Fd())
 	if err := errors.Join(unix.Flock(fd, unix.LOCK_SH), unix.Fstat(fd, &st)); err != nil {

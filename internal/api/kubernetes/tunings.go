@@ -30,7 +30,7 @@ type Update struct {
 
 type tuningEntry = replicated.Entry[string, config.Tuning]
 
-// Tunings is a node's durable replica of the settings of all modified volumes. It is safe for
+// Tunings is a node's durable copy of the settings of all modified volumes. It is safe for
 // concurrent use.
 type Tunings struct {
 	entries *replicated.Map[string, config.Tuning]
