@@ -37,9 +37,9 @@ type Mount struct {
 	Session   *fuse.Session
 	User      *fuse.User // nil unless the tenant is a local user
 
-	// [Backend.Prepare] may set Epoch, which survives a restart, and Warning.
-	Epoch   string // of the volume's journal; "" without peer durability
-	Warning string // for the user
+	// [Backend.Prepare] may set Generation, which survives a restart, and Warning.
+	Generation string // of the volume's journal; "" without peer durability
+	Warning    string // for the user
 	// OnClose, if [Backend.Configure] sets it, is called after the session has ended. If the mount
 	// has an archive, the backend then calls ReleaseCredentials when it has finished with them.
 	OnClose func()

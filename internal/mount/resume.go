@@ -46,7 +46,7 @@ func encodeRecord(m *Mount, req Request) ([]byte, error) {
 		Dir:         []byte(m.Dir),
 		Bucket:      []byte(m.Bucket.Name),
 		Snapshot:    []byte(m.snapshot),
-		Epoch:       []byte(m.Epoch),
+		Epoch:       []byte(m.Generation),
 		CallerUid:   req.Caller.UID,
 		CallerGid:   req.Caller.GID,
 		CallerPid:   req.Caller.PID,
@@ -73,7 +73,7 @@ func decodeRecord(node config.Config, data []byte) (m *Mount, creds auth.Credent
 		return nil, creds, err
 	}
 	m.snapshot = string(r.Snapshot)
-	m.Epoch = string(r.Epoch)
+	m.Generation = string(r.Epoch)
 	m.SetCapabilities(r.GetRequest().GetCapabilities())
 	creds = decodeCredentials(r.Credentials)
 	m.sealer.setCredentials(creds)

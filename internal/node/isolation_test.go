@@ -76,7 +76,7 @@ func TestForgedJournalDoesNotReadCache(t *testing.T) {
 		t.Fatal(err)
 	}
 	secret := listing.Objects[0]
-	forged := journal.State{Epoch: m.Epoch, Revision: 100, Ops: []journal.Op{
+	forged := journal.State{Generation: m.Generation, Revision: 100, Ops: []journal.Op{
 		{Kind: journal.Copy, ID: "forged", Key: "mine", From: secret.Key, FromVersion: secret.ETag, Size: secret.Size}}}
 	_, version, err := writer.Load(t.Context(), objstore.JournalName, "", 1<<20)
 	if err == nil {

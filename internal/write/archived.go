@@ -29,7 +29,7 @@ func (s *Service) withArchive(m *mount.Mount, origin writable.Deferred) writable
 		return origin
 	}
 	client := s.Archives.Open(s.archiveAccess(m))
-	if m.Epoch == "" {
+	if m.Generation == "" {
 		m.Backlog = client.Backlog
 		m.OnClose = client.Close
 		return archived{origin, client}

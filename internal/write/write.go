@@ -145,7 +145,7 @@ func (s *Service) preparePeer(ctx context.Context, m *mount.Mount, w objstore.Pu
 	if err := s.admitPeer(m, w); err != nil {
 		return fmt.Errorf("peer durability is not possible; remove the cause or use bucket durability: %w", err)
 	}
-	m.Epoch, err = s.Writeback.Format(ctx, accessOf(m))
+	m.Generation, err = s.Writeback.Format(ctx, accessOf(m))
 	if m.Bucket.Scheme() == chunk.SchemeGCS {
 		m.Warning = "GCS replaces the journal at most once per second, so changes with peer durability take seconds"
 	}
@@ -165,8 +165,8 @@ func (s *Service) Configure(m *mount.Mount, c *fuse.Config) {
 		}
 	}
 	switch {
-	case m.Epoch != "":
-		client := s.Writeback.Open(accessOf(m), m.Principal.Metadata(s.Metadata), tenantOf(m), m.Epoch)
+	case m.Generation != "":
+		client := s.Writeback.Open(accessOf(m), m.Principal.Metadata(s.Metadata), tenantOf(m), m.Generation)
 		c.Metadata = client
 		m.Backlog = client.Backlog
 		m.OnClose = client.Close

@@ -54,7 +54,7 @@ func (op *Op) fields() ([]*string, []*int64) {
 // length-prefixed strings, an HMAC-SHA256 that is valid only if s is authentic, and a CRC-32C.
 func (s *State) Encode(cfg Config) []byte {
 	b := []byte(magic)
-	for _, text := range []string{s.Epoch, s.Leader, s.Error[:min(len(s.Error), MaxKeyBytes)]} {
+	for _, text := range []string{s.Generation, s.Leader, s.Error[:min(len(s.Error), MaxKeyBytes)]} {
 		b = varint.AppendText(b, text)
 	}
 	numbers := []uint64{
@@ -104,7 +104,7 @@ func Decode(data []byte, cfg Config) (*State, error) {
 	}
 	d := varint.NewDecoder(body)
 	text := func() string { return string(d.Text(MaxKeyBytes)) }
-	s := &State{Epoch: text(), Leader: text(), Error: text(), Revision: d.Number(), Heartbeat: d.Number(),
+	s := &State{Generation: text(), Leader: text(), Error: text(), Revision: d.Number(), Heartbeat: d.Number(),
 		Clock: time.Duration(d.AtMost(math.MaxInt64)), First: d.AtMost(math.MaxInt64)}
 	s.Ops = make([]Op, d.AtMost(uint64(min(MaxOps, len(body)))))
 	s.Applied = int(d.AtMost(uint64(len(s.Ops))))
@@ -122,7 +122,7 @@ func Decode(data []byte, cfg Config) (*State, error) {
 		if len(s.Pending()) > 0 {
 			return nil, errForeign
 		}
-		s = &State{Epoch: s.Epoch, Revision: s.Revision, Clock: s.Clock, First: s.End(), Ops: []Op{}}
+		s = &State{Generation: s.Generation, Revision: s.Revision, Clock: s.Clock, First: s.End(), Ops: []Op{}}
 	}
 	s.Authentic = len(s.Ops) == 0 || slices.ContainsFunc(cfg.keys(), func(key []byte) bool {
 		return hmac.Equal(signature, cfg.sign(key, data[:end-sha256.Size]))

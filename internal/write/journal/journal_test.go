@@ -27,7 +27,7 @@ func TestDecodeConfinesKeys(t *testing.T) {
 }
 
 func FuzzDecode(f *testing.F) {
-	data := (&State{Epoch: "e", Applied: 1, Ops: []Op{{Key: "a", Size: 1}, {Kind: Copy, Key: "b\xff", From: "a"}}}).Encode(Config{})
+	data := (&State{Generation: "e", Applied: 1, Ops: []Op{{Key: "a", Size: 1}, {Kind: Copy, Key: "b\xff", From: "a"}}}).Encode(Config{})
 	f.Add(data[:len(data)-crcBytes])
 	f.Fuzz(func(t *testing.T, data []byte) {
 		s, err := Decode(binary.BigEndian.AppendUint32(data[:len(data):len(data)], chunk.Checksum(data)), Config{})
@@ -50,7 +50,7 @@ func TestAppend(t *testing.T) {
 		{Change{Ops: []Op{{ID: "1", Key: "a"}}}, nil},
 		{Change{Ops: []Op{{ID: "2", Key: "b"}}}, ErrExpired},
 		{Change{Ops: []Op{{ID: "2", Key: "a/"}}, Deadline: 1}, ErrRaced},
-		{Change{Ops: []Op{{ID: "2", Key: "b"}}, Deadline: 1, Epoch: "old"}, ErrDiscarded},
+		{Change{Ops: []Op{{ID: "2", Key: "b"}}, Deadline: 1, Generation: "old"}, ErrDiscarded},
 		{Change{Ops: make([]Op, MaxOps), Deadline: 1}, ErrFull},
 	} {
 		if err := s.Append(tt.change); !errors.Is(err, tt.want) || len(s.Ops) != 1 {
@@ -93,7 +93,7 @@ func TestConcurrentUpdatesInDirectory(t *testing.T) {
 }
 
 func TestDecodeDetectsEachFlippedBit(t *testing.T) {
-	data := (&State{Epoch: "e", Ops: []Op{{Key: "a", Size: 1}}}).Encode(Config{})
+	data := (&State{Generation: "e", Ops: []Op{{Key: "a", Size: 1}}}).Encode(Config{})
 	for bit := range 8 * len(data) {
 		damaged := slices.Clone(data)
 		damaged[bit/8] ^= 1 << (bit % 8)

@@ -117,7 +117,7 @@ func (c *Cache) put(s *State, version string, visibleAt time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old := c.latest.state
-	if old == nil || s.Epoch != old.Epoch || s.Revision >= old.Revision {
+	if old == nil || s.Generation != old.Generation || s.Revision >= old.Revision {
 		c.latest = snapshot{s, version, time.Now(), visibleAt, sync.OnceValue(func() *index { return newIndex(s) })}
 	}
 }
@@ -241,7 +241,7 @@ func (l *Log) loadOnce(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if s.Epoch == newest.Epoch && s.Revision < newest.Revision {
+	if s.Generation == newest.Generation && s.Revision < newest.Revision {
 		return l.swap(ctx, afterRestore(s, known.state, newest), version, time.Time{})
 	}
 	if isNew {

@@ -35,7 +35,7 @@ func TestConflictsWithoutChangesEnd(t *testing.T) {
 		want         error
 	}{{false, true, ErrRefused}, {true, true, ErrContended}, {true, false, ErrContended}} {
 		synctest.Test(t, func(t *testing.T) {
-			l := unsignedLog(&refusingRegister{state: State{Epoch: "e"}, busy: c.busy}, "")
+			l := unsignedLog(&refusingRegister{state: State{Generation: "e"}, busy: c.busy}, "")
 			start := time.Now()
 			err := ErrContended
 			for i := 0; errors.Is(err, ErrContended) && time.Since(start) < 2*refusalTimeout; i++ {
@@ -99,7 +99,7 @@ func readLog(t *testing.T, r objstore.Register, node string) *Log {
 func TestReadLeasesHideNoAcknowledgedChange(t *testing.T) {
 	for _, leader := range []string{"", "writer", "reader"} {
 		synctest.Test(t, func(t *testing.T) {
-			r := &memoryRegister{data: (&State{Epoch: "e", Leader: leader}).Encode(Config{})}
+			r := &memoryRegister{data: (&State{Generation: "e", Leader: leader}).Encode(Config{})}
 			writer := readLog(t, r, "writer")
 			time.Sleep(time.Minute)
 			reader := readLog(t, r, "reader")
@@ -119,7 +119,7 @@ func TestReadLeasesHideNoAcknowledgedChange(t *testing.T) {
 }
 
 func TestUpdateDoesNotSignForgedOperations(t *testing.T) {
-	r := &memoryRegister{data: (&State{Epoch: "e", Ops: []Op{{Key: "forged"}}}).Encode(Config{})}
+	r := &memoryRegister{data: (&State{Generation: "e", Ops: []Op{{Key: "forged"}}}).Encode(Config{})}
 	if _, err := readLog(t, r, "writer").Update(t.Context(), func(*State) error { return nil }); err != nil {
 		t.Fatal(err)
 	}

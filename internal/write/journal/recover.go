@@ -13,21 +13,21 @@ import (
 const LostAndFound = "lost+found/"
 
 // afterRestore returns the state that replaces restored, which is older than the status newest. known
-// is the last state that this node has read, or nil. The result has a new epoch, because acknowledged
+// is the last state that this node has read, or nil. The result has a new generation, because acknowledged
 // changes may be missing. It never repeats an operation that this node knows to be applied.
 func afterRestore(restored, known *State, newest Status) *State {
 	best := restored
-	if known != nil && known.Epoch == newest.Epoch && known.Revision > restored.Revision {
+	if known != nil && known.Generation == newest.Generation && known.Revision > restored.Revision {
 		best = known
 	}
 	s := &State{
-		Epoch:     rand.Text(),
-		Revision:  newest.Revision + 1,
-		Clock:     newest.Clock,
-		Leader:    newest.Leader, // its requests may still be in flight
-		Heartbeat: newest.Heartbeat,
-		Authentic: true,
-		First:     newest.End,
+		Generation: rand.Text(),
+		Revision:   newest.Revision + 1,
+		Clock:      newest.Clock,
+		Leader:     newest.Leader, // its requests may still be in flight
+		Heartbeat:  newest.Heartbeat,
+		Authentic:  true,
+		First:      newest.End,
 	}
 	if best.End() > newest.Head {
 		s.First = max(best.Head(), newest.Head)
@@ -72,11 +72,11 @@ func (s *State) intactFiles(lost map[string]bool) map[string]Entry {
 	return files
 }
 
-// Discard starts a new epoch without the pending operations whose IDs are in lost. The other pending files go to
+// Discard starts a new generation without the pending operations whose IDs are in lost. The other pending files go to
 // [LostAndFound] under prefix, and nothing else changes, so the origin keeps its last good checkpoint.
-func (s *State) Discard(epoch, prefix string, lost map[string]bool) {
+func (s *State) Discard(generation, prefix string, lost map[string]bool) {
 	files := s.intactFiles(lost)
-	s.Epoch = epoch
+	s.Generation = generation
 	s.Health = Healthy
 	s.Error = ""
 	s.Ops = s.Ops[:s.Applied]
@@ -85,13 +85,13 @@ func (s *State) Discard(epoch, prefix string, lost map[string]bool) {
 	var oldPositions []uint64
 	for _, f := range slices.SortedFunc(maps.Values(files), byPosition) {
 		op := f.Op
-		op.Key = prefix + LostAndFound + epoch + "/" + strings.TrimPrefix(op.Key, prefix)
+		op.Key = prefix + LostAndFound + generation + "/" + strings.TrimPrefix(op.Key, prefix)
 		if op.Check(prefix) != nil {
 			continue
 		}
 		predecessors, _ := slices.BinarySearch(oldPositions, op.After)
 		op.After = s.Head() + uint64(predecessors)
-		op.ID = fmt.Sprint(epoch, len(oldPositions))
+		op.ID = fmt.Sprint(generation, len(oldPositions))
 		op.Previous = ""
 		op.PreviousSize = 0
 		op.IsAppend = false

@@ -63,11 +63,11 @@ func TestDiscardSetsIntactFilesAside(t *testing.T) {
 }
 
 func TestDecodeReadsPreviousFormat(t *testing.T) {
-	current := (&State{Epoch: "e", Revision: 7}).Encode(Config{})
+	current := (&State{Generation: "e", Revision: 7}).Encode(Config{})
 	header := current[len(magic) : len(current)-crcBytes-sha256.Size-1] // without Health
 	old := slices.Concat([]byte(oldMagic), header, make([]byte, sha256.Size))
 	s, err := Decode(binary.BigEndian.AppendUint32(old, chunk.Checksum(old)), Config{})
-	if err != nil || s.Epoch != "e" || s.Revision != 7 {
+	if err != nil || s.Generation != "e" || s.Revision != 7 {
 		t.Errorf("decoded %+v, %v", s, err)
 	}
 }

@@ -117,8 +117,8 @@ const (
 
 // A State is one version of a journal. Only the function passed to [Log.Update] may modify one.
 type State struct {
-	Epoch    string // changes when pending operations are discarded
-	Revision uint64 // counts updates
+	Generation string // changes when pending operations are discarded
+	Revision   uint64 // counts updates
 	// Clock advances with each update, and never faster than real time. Deadlines refer to it, so
 	// they do not depend on the clocks of the nodes.
 	Clock time.Duration
@@ -167,11 +167,11 @@ func (s *State) MemoryBytes() int64 {
 
 // A Change is a list of operations that become visible together.
 type Change struct {
-	Ops       []Op
-	Epoch     string
-	Base      uint64        // End of the view from which Ops were derived
-	Deadline  time.Duration // at most Window after the Clock of that view
-	Authentic bool          // of that view
+	Ops        []Op
+	Generation string
+	Base       uint64        // End of the view from which Ops were derived
+	Deadline   time.Duration // at most Window after the Clock of that view
+	Authentic  bool          // of that view
 }
 
 // conflicts lets Append take constant time for each operation.
@@ -196,7 +196,7 @@ func (s *State) Append(c Change) error {
 		}
 	}
 	switch {
-	case c.Epoch != s.Epoch:
+	case c.Generation != s.Generation:
 		return ErrDiscarded
 	case len(c.Ops) == 0 || s.conflicts.ids[c.Ops[0].ID]:
 		return nil

@@ -16,14 +16,14 @@ const (
 
 // A Status summarizes a [State], whose documentation describes the fields of the same names.
 type Status struct {
-	Epoch     string
-	Revision  uint64
-	Clock     time.Duration
-	Leader    string
-	Heartbeat uint64
-	Health    Health
-	Error     string
-	Authentic bool
+	Generation string
+	Revision   uint64
+	Clock      time.Duration
+	Leader     string
+	Heartbeat  uint64
+	Health     Health
+	Error      string
+	Authentic  bool
 
 	First, Head, End uint64
 	PendingBytes     int64 // of the files that are not uploaded
@@ -34,7 +34,9 @@ type Status struct {
 func (s Status) Pending() int { return int(s.End - s.Head) }
 
 // Supersedes reports whether s may be newer than old.
-func (s Status) Supersedes(old Status) bool { return s.Epoch != old.Epoch || s.Revision > old.Revision }
+func (s Status) Supersedes(old Status) bool {
+	return s.Generation != old.Generation || s.Revision > old.Revision
+}
 
 // PollInterval returns the time between reads of the whole journal. It grows with the journal, which
 // in turn grows with the number of nodes.
@@ -45,7 +47,7 @@ func (s Status) PollInterval() time.Duration {
 // Status returns the summary of s.
 func (s *State) Status() Status {
 	status := Status{
-		Epoch: s.Epoch, Revision: s.Revision, Clock: s.Clock, Leader: s.Leader, Heartbeat: s.Heartbeat,
+		Generation: s.Generation, Revision: s.Revision, Clock: s.Clock, Leader: s.Leader, Heartbeat: s.Heartbeat,
 		Health: s.Health, Error: s.Error, Authentic: s.Authentic, First: s.First, Head: s.Head(), End: s.End(),
 	}
 	pending := s.Pending()

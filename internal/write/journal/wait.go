@@ -29,7 +29,7 @@ func Create(ctx context.Context, r objstore.Register, prefix string) (*State, er
 		return s, err
 	}
 	// The clock starts at the current time, so that the deadlines of a deleted journal expire.
-	s = &State{Epoch: rand.Text(), Clock: time.Duration(time.Now().UnixNano())}
+	s = &State{Generation: rand.Text(), Clock: time.Duration(time.Now().UnixNano())}
 	err = l.swap(ctx, s, "", time.Time{})
 	if err != nil && !errors.Is(err, ErrContended) {
 		return nil, err
@@ -53,7 +53,7 @@ func Await(ctx context.Context, target Status, poll func() (Status, error)) erro
 	s := target
 	for attempt := 0; ; attempt++ {
 		switch {
-		case s.Epoch != target.Epoch:
+		case s.Generation != target.Generation:
 			return ErrDiscarded
 		case s.Head >= target.End:
 			return nil
@@ -79,14 +79,14 @@ func Wait(ctx context.Context, r objstore.Register, prefix string) error {
 
 func wait(ctx context.Context, r objstore.Register, prefix string) (target Status, err error) {
 	l := unsignedLog(r, prefix)
-	q := Query{Keys: []string{ClaimKey(prefix)}}
+	q := Query{Keys: []string{IntentKey(prefix)}}
 	v, err := l.View(ctx, q)
 	if errors.Is(err, ErrMissing) {
 		return Status{}, nil
 	} else if err != nil {
 		return Status{}, err
 	}
-	// The claim of a lost node lasts until an update advances the clock, which a reader cannot make.
+	// The intent of a lost node lasts until an update advances the clock, which a reader cannot make.
 	start := time.Now()
 	interval := v.PollInterval()
 	v, err = AwaitDeletions(v, prefix, func() (*View, error) {
@@ -94,7 +94,7 @@ func wait(ctx context.Context, r objstore.Register, prefix string) (target Statu
 			return nil, err
 		}
 		latest, err := l.View(ctx, q)
-		if err == nil && time.Since(start) > ClaimTime {
+		if err == nil && time.Since(start) > IntentTime {
 			latest.Entries = nil
 		}
 		return latest, err

@@ -58,8 +58,8 @@ func (l *link) view(ctx context.Context, q journal.Query) (*journal.View, error)
 		if err == nil {
 			v, err = decodeView(resp)
 		}
-		// A leader's lease can outlast its epoch, so only the origin can report a different one.
-		if err == nil && v.Epoch == s.Epoch {
+		// A leader's lease can outlast its generation, so only the origin can report a different one.
+		if err == nil && v.Generation == s.Generation {
 			pw.cache.Note(v.Status)
 			pw.observeView(v)
 			return v, nil

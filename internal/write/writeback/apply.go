@@ -82,7 +82,7 @@ func (ld *leader) apply(ctx context.Context, w objstore.Publisher, t task) (stri
 	op := t.last()
 	err := ld.checkLease()
 	switch {
-	case err != nil || op.Key == journal.ClaimKey(ld.link.Prefix):
+	case err != nil || op.Key == journal.IntentKey(ld.link.Prefix):
 	case op.Kind == journal.MakeDir:
 		err = objstore.MakeDirAt(ctx, w, op.Key, time.Unix(0, op.Time))
 	case op.Kind == journal.RemoveDir:

@@ -22,19 +22,19 @@ import (
 // A Client is one mount's view of a prefix. It implements [objstore.Metadata],
 // [objstore.Namespace], [writable.Unlinker] and [writable.Deferred]. It is safe for concurrent use.
 type Client struct {
-	worker   *prefixWorker
-	link     *link
-	metadata objstore.Metadata // the origin without the journal
-	tenant   string
-	epoch    string
-	warnings rate.Sometimes
-	streak   streak
+	worker     *prefixWorker
+	link       *link
+	metadata   objstore.Metadata // the origin without the journal
+	tenant     string
+	generation string
+	warnings   rate.Sometimes
+	streak     streak
 }
 
 var _ writable.Unlinker = (*Client)(nil)
 
-// Format creates the journal if necessary and returns its epoch. It fails like [journal.Create].
-func (s *Service) Format(ctx context.Context, a Access) (epoch string, err error) {
+// Format creates the journal if necessary and returns its generation. It fails like [journal.Create].
+func (s *Service) Format(ctx context.Context, a Access) (generation string, err error) {
 	w, err := a.writer(s.cfg.Origins)
 	if err != nil {
 		return "", err
@@ -43,24 +43,24 @@ func (s *Service) Format(ctx context.Context, a Access) (epoch string, err error
 	if err != nil {
 		return "", err
 	}
-	return state.Epoch, nil
+	return state.Generation, nil
 }
 
 // HasPeer reports whether another node can hold replicas.
 func (s *Service) HasPeer() bool { return s.blobs.Peer() != "" }
 
-// Open returns a client whose files are charged to tenant. The epoch comes from [Service.Format],
+// Open returns a client whose files are charged to tenant. The generation comes from [Service.Format],
 // possibly in an earlier process. Lookups reach the origin through metadata, which can merge those of
 // many nodes. The caller must close the client.
-func (s *Service) Open(a Access, metadata objstore.Metadata, tenant, epoch string) *Client {
+func (s *Service) Open(a Access, metadata objstore.Metadata, tenant, generation string) *Client {
 	pw := s.acquire(prefixID(a.Bucket, a.Prefix), tenant)
 	c := &Client{
-		worker:   pw,
-		link:     pw.newLink(a),
-		metadata: metadata,
-		tenant:   tenant,
-		epoch:    epoch,
-		warnings: rate.Sometimes{Interval: time.Minute},
+		worker:     pw,
+		link:       pw.newLink(a),
+		metadata:   metadata,
+		tenant:     tenant,
+		generation: generation,
+		warnings:   rate.Sometimes{Interval: time.Minute},
 	}
 	pw.modify(func() {
 		pw.links.mounts = append([]*link{c.link}, pw.links.mounts...)
@@ -86,7 +86,7 @@ func (c *Client) Close() {
 // viewToChange returns a view from which the mount may derive a change. It has all deletions that the
 // change must follow.
 func (c *Client) viewToChange(ctx context.Context, q journal.Query) (*journal.View, error) {
-	fetch := func() (*journal.View, error) { return c.viewInEpoch(ctx, q) }
+	fetch := func() (*journal.View, error) { return c.viewInGeneration(ctx, q) }
 	v, err := fetch()
 	if err != nil {
 		return nil, err
@@ -94,20 +94,20 @@ func (c *Client) viewToChange(ctx context.Context, q journal.Query) (*journal.Vi
 	return c.awaitDeletions(ctx, v, fetch)
 }
 
-// viewInEpoch returns the answer to q together with the claim, unless the mount's epoch has ended.
-func (c *Client) viewInEpoch(ctx context.Context, q journal.Query) (*journal.View, error) {
-	return c.checkEpoch(ctx, func() (*journal.View, error) { return c.link.view(ctx, c.withClaim(q)) })
+// viewInGeneration returns the answer to q together with the intent, unless the mount's generation has ended.
+func (c *Client) viewInGeneration(ctx context.Context, q journal.Query) (*journal.View, error) {
+	return c.checkGeneration(ctx, func() (*journal.View, error) { return c.link.view(ctx, c.withIntent(q)) })
 }
 
 // ownShare updates the worker's share and returns it. before is for [journal.Query.Before].
 func (c *Client) ownShare(ctx context.Context, before uint64) (*journal.View, error) {
-	return c.checkEpoch(ctx, func() (*journal.View, error) { return c.worker.updateShare(ctx, c.link, before) })
+	return c.checkGeneration(ctx, func() (*journal.View, error) { return c.worker.updateShare(ctx, c.link, before) })
 }
 
-// checkEpoch returns the result of fetch, or [journal.ErrDiscarded] if the mount's epoch has ended.
-func (c *Client) checkEpoch(ctx context.Context, fetch func() (*journal.View, error)) (*journal.View, error) {
+// checkGeneration returns the result of fetch, or [journal.ErrDiscarded] if the mount's generation has ended.
+func (c *Client) checkGeneration(ctx context.Context, fetch func() (*journal.View, error)) (*journal.View, error) {
 	v, err := fetch()
-	if err != nil || v.Epoch == c.epoch {
+	if err != nil || v.Generation == c.generation {
 		return v, err
 	}
 	// The view may come from a lease that is older than the mount.
@@ -115,11 +115,11 @@ func (c *Client) checkEpoch(ctx context.Context, fetch func() (*journal.View, er
 	if err != nil {
 		return nil, err
 	}
-	if s.Epoch != c.epoch {
+	if s.Generation != c.generation {
 		return nil, journal.ErrDiscarded
 	}
 	v, err = fetch()
-	if err == nil && v.Epoch != c.epoch {
+	if err == nil && v.Generation != c.generation {
 		return nil, journal.ErrDiscarded
 	}
 	return v, err
@@ -253,7 +253,9 @@ func (c *Client) commit(ctx context.Context, q journal.Query, v *journal.View, b
 		}
 		if err == nil {
 			_ = c.worker.saveSpec(c.link.Spec()) // without it, a restart leaves the work to other nodes
-			change := journal.Change{Ops: ops, Epoch: c.epoch, Base: v.End, Deadline: deadline, Authentic: v.Authentic}
+			change := journal.Change{
+				Ops: ops, Generation: c.generation, Base: v.End, Deadline: deadline, Authentic: v.Authentic,
+			}
 			err = c.link.append(ctx, change)
 		}
 		if !errors.Is(err, journal.ErrRaced) {

@@ -32,13 +32,13 @@ import (
 // A cluster runs services on a simulated clock, network, origin and disks.
 type cluster struct {
 	*testing.T
-	net    *rpctest.Cluster
-	bucket *bucket
-	disks  []*disk
-	epoch  string
-	faulty atomic.Bool            // the origin delays requests and loses responses
-	limits atomic.Pointer[limits] // if set, it replaces the random latency
-	seeded sync.Map               // content by chunk.Object
+	net        *rpctest.Cluster
+	bucket     *bucket
+	disks      []*disk
+	generation string
+	faulty     atomic.Bool            // the origin delays requests and loses responses
+	limits     atomic.Pointer[limits] // if set, it replaces the random latency
+	seeded     sync.Map               // content by chunk.Object
 
 	log logBuffer
 
@@ -213,11 +213,11 @@ func (c *cluster) start(i int, mount bool) *process {
 	})
 	p.SetCache(c)
 	p.Start()
-	if c.epoch == "" {
-		c.epoch = p.format(access("job", prefix))
+	if c.generation == "" {
+		c.generation = p.format(access("job", prefix))
 	}
 	if mount {
-		p.client = p.open(access("job", prefix), "tenant", c.epoch)
+		p.client = p.open(access("job", prefix), "tenant", c.generation)
 	}
 	if !p.isAlive(p.node.ID) {
 		c.net.Update(p.node.ID, func(m *member.Member) { m.State = member.Alive })
@@ -228,8 +228,8 @@ func (c *cluster) start(i int, mount bool) *process {
 	return p
 }
 
-func (p *process) open(a Access, tenant, epoch string) *Client {
-	return p.Service.Open(a, originMetadata{connection{bucket: p.c.bucket, p: p, id: a.Identity()}}, tenant, epoch)
+func (p *process) open(a Access, tenant, generation string) *Client {
+	return p.Service.Open(a, originMetadata{connection{bucket: p.c.bucket, p: p, id: a.Identity()}}, tenant, generation)
 }
 
 // originMetadata sends each lookup to the origin.
@@ -248,9 +248,9 @@ func (m originMetadata) List(
 }
 
 func (p *process) format(a Access) string {
-	epoch, err := p.Format(p.ctx, a)
+	generation, err := p.Format(p.ctx, a)
 	p.c.ok(err)
-	return epoch
+	return generation
 }
 
 // kill stops processes at the same instant. Gossip still lists them as alive.

@@ -16,12 +16,12 @@ import (
 
 const (
 	// streakLength is the number of deletions in a row that a mount appends one by one. They take two
-	// seconds, which is several times what a claim can cost the other nodes.
+	// seconds, which is several times what an intent can cost the other nodes.
 	streakLength = 16
 	// streakGap ends a streak. It covers the listing and removal of a directory at a slow origin.
 	streakGap = 5 * time.Second
-	// firstClaimPoll is well below a round trip to the origin, which a batch takes.
-	firstClaimPoll = 20 * time.Millisecond
+	// firstIntentPoll is well below a round trip to the origin, which a batch takes.
+	firstIntentPoll = 20 * time.Millisecond
 )
 
 // A streak counts the deletions of a mount since it last stored a file or paused.
@@ -67,27 +67,27 @@ func (c *Client) Unlink(ctx context.Context, file objstore.Info) error {
 	return c.Delete(ctx, file.Key, file.ETag)
 }
 
-// queueDeletion acknowledges a deletion through a [sweep] if it can. Otherwise the caller must append it.
+// queueDeletion acknowledges a deletion through a [purge] if it can. Otherwise the caller must append it.
 func (c *Client) queueDeletion(ctx context.Context, file objstore.Info) (queued bool, err error) {
 	key := file.Key
 	dir := dirOf(key)
-	sweeps := &c.worker.sweeps
-	if err := sweeps.takeLoss(func(lostDir string) bool { return lostDir == dir }); err != nil {
+	purges := &c.worker.purges
+	if err := purges.takeLoss(func(lostDir string) bool { return lostDir == dir }); err != nil {
 		return false, err
 	}
 	isLong := c.streak.extend()
-	s := sweeps.current()
+	s := purges.current()
 	if s == nil || !s.accepts(c, dir) {
 		if !isLong {
 			return false, nil
 		}
-		s, err = c.startSweep(ctx, dir)
+		s, err = c.startPurge(ctx, dir)
 		if s == nil {
-			c.streak.reset() // nodes that all delete at once must not compete for the claim each time
+			c.streak.reset() // nodes that all delete at once must not compete for the intent each time
 			return false, err
 		}
 	}
-	v, err := c.viewInEpoch(ctx, journal.Query{Keys: []string{key}})
+	v, err := c.viewInGeneration(ctx, journal.Query{Keys: []string{key}})
 	if err != nil {
 		return false, err
 	}
@@ -97,7 +97,7 @@ func (c *Client) queueDeletion(ctx context.Context, file objstore.Info) (queued 
 	if !ok || op.Check(c.link.Prefix) != nil || v.Health != journal.Healthy || !v.HasAmpleRoom(len(key)) {
 		return false, nil
 	}
-	return s.add(v.Claim(c.link.Prefix), op), nil
+	return s.add(v.Intent(c.link.Prefix), op), nil
 }
 
 // unchanged returns file with its current tag, unless v gives reason to doubt that its key still has
@@ -119,37 +119,37 @@ func (c *Client) unchanged(v *journal.View, file objstore.Info) (objstore.Info, 
 	return file, version == last.Version() || sameVersion(version, last.Result)
 }
 
-// startSweep claims dir. It returns nil if that is not possible now.
-func (c *Client) startSweep(ctx context.Context, dir string) (*sweep, error) {
+// startPurge announces an intent for dir. It returns nil if that is not possible now.
+func (c *Client) startPurge(ctx context.Context, dir string) (*purge, error) {
 	pw := c.worker
 	if !pw.service.HasPeer() || pw.saveSpec(c.link.Spec()) != nil {
 		return nil, nil
 	}
 	v, err := c.flush(ctx)
-	if err != nil || v.Claim(c.link.Prefix).ID != "" || v.Health != journal.Healthy || !v.HasAmpleRoom(len(dir)) {
+	if err != nil || v.Intent(c.link.Prefix).ID != "" || v.Health != journal.Healthy || !v.HasAmpleRoom(len(dir)) {
 		return nil, err
 	}
-	claim := journal.Claim{ID: rand.Text(), Dir: dir, Deadline: v.Clock + journal.ClaimTime}
-	op := claim.Op(c.link.Prefix, pw.service.self)
-	s := newSweep(pw, c.epoch, op)
+	intent := journal.Intent{ID: rand.Text(), Dir: dir, Deadline: v.Clock + journal.IntentTime}
+	op := intent.Op(c.link.Prefix, pw.service.self)
+	s := newPurge(pw, c.generation, op)
 	s.owner = c
-	if !pw.sweeps.begin(s) {
+	if !pw.purges.begin(s) {
 		return nil, nil
 	}
-	defer s.start() // also after an error, to release a claim whose response was lost
+	defer s.start() // also after an error, to release an intent whose response was lost
 	change := journal.Change{
-		Ops: []journal.Op{op}, Epoch: c.epoch, Base: v.End, Deadline: claim.Deadline, Authentic: v.Authentic,
+		Ops: []journal.Op{op}, Generation: c.generation, Base: v.End, Deadline: intent.Deadline, Authentic: v.Authentic,
 	}
 	if s.createFile() != nil || c.link.append(ctx, change) != nil { // the deletion itself reports a lasting error
-		s.setState(sweepClosing)
+		s.setState(purgeClosing)
 		return nil, nil
 	}
-	s.setState(sweepOpen)
+	s.setState(purgeOpen)
 	return s, nil
 }
 
-func (c *Client) withClaim(q journal.Query) journal.Query {
-	q.Keys = append(slices.Clip(q.Keys), journal.ClaimKey(c.link.Prefix))
+func (c *Client) withIntent(q journal.Query) journal.Query {
+	q.Keys = append(slices.Clip(q.Keys), journal.IntentKey(c.link.Prefix))
 	return q
 }
 
@@ -162,17 +162,17 @@ func (c *Client) awaitDeletions(
 	attempt := 0
 	return journal.AwaitDeletions(v, c.link.Prefix, func() (*journal.View, error) {
 		if time.Since(start) > journal.Window {
-			return nil, fmt.Errorf("wait for deletions in %q: %w", v.Claim(c.link.Prefix).Dir, journal.ErrExpired)
+			return nil, fmt.Errorf("wait for deletions in %q: %w", v.Intent(c.link.Prefix).Dir, journal.ErrExpired)
 		}
-		if time.Since(revisedAt) >= journal.MaxTick { // the claim of a lost node ends only if the clock runs
+		if time.Since(revisedAt) >= journal.MaxTick { // the intent of a lost node ends only if the clock runs
 			revisedAt = time.Now()
 			if err := c.link.tick(ctx); err != nil {
 				return nil, err
 			}
 		}
 		_, changed := c.worker.current()
-		c.worker.sweeps.hurry()
-		delay := backoff.Exponential(firstClaimPoll, max(minPoll, v.PollInterval()/leaderPollSpeedup), attempt)
+		c.worker.purges.hurry()
+		delay := backoff.Exponential(firstIntentPoll, max(minPoll, v.PollInterval()/leaderPollSpeedup), attempt)
 		attempt++
 		if err := backoff.SleepOrWake(ctx, delay, changed); err != nil {
 			return nil, err
@@ -191,9 +191,9 @@ func (c *Client) awaitDeletions(
 
 // viewOfDir is like viewToRead, and also waits for the acknowledged deletions in dir.
 func (c *Client) viewOfDir(ctx context.Context, q journal.Query, dir string) (*journal.View, error) {
-	fetch := func() (*journal.View, error) { return c.viewToRead(ctx, c.withClaim(q)) }
+	fetch := func() (*journal.View, error) { return c.viewToRead(ctx, c.withIntent(q)) }
 	v, err := fetch()
-	if err != nil || v.Claim(c.link.Prefix).Dir != dir {
+	if err != nil || v.Intent(c.link.Prefix).Dir != dir {
 		return v, err
 	}
 	return c.awaitDeletions(ctx, v, fetch)
@@ -203,10 +203,10 @@ func (c *Client) viewOfDir(ctx context.Context, q journal.Query, dir string) (*j
 // whether it has to wait, which matters to a program that examines each file before it deletes it.
 func (c *Client) viewOfKey(ctx context.Context, key string) (*journal.View, error) {
 	q := journal.Query{Keys: []string{key}}
-	s := c.worker.sweeps.current()
+	s := c.worker.purges.current()
 	if s != nil && !s.hasQueued(key) { // first, because a deletion moves from the queue to the journal
-		v, err := c.viewToRead(ctx, c.withClaim(q))
-		if err != nil || v.Claim(c.link.Prefix).ID == s.claim.ID {
+		v, err := c.viewToRead(ctx, c.withIntent(q))
+		if err != nil || v.Intent(c.link.Prefix).ID == s.intent.ID {
 			return v, err
 		}
 	}
@@ -214,14 +214,14 @@ func (c *Client) viewOfKey(ctx context.Context, key string) (*journal.View, erro
 }
 
 // flush waits until the journal has the acknowledged deletions of all nodes, and until this node's
-// sweep has ended if its claim has.
+// purge has ended if its intent has.
 func (c *Client) flush(ctx context.Context) (*journal.View, error) {
-	s := c.worker.sweeps.current()
+	s := c.worker.purges.current()
 	v, err := c.viewToChange(ctx, journal.Query{})
 	if err != nil {
 		return nil, err
 	}
-	return v, s.awaitEnd(ctx, v.Claim(c.link.Prefix))
+	return v, s.awaitEnd(ctx, v.Intent(c.link.Prefix))
 }
 
 // Flush waits until the journal has the acknowledged deletions of all nodes. It returns the errors of
@@ -230,5 +230,5 @@ func (c *Client) Flush(ctx context.Context) error {
 	if _, err := c.flush(ctx); err != nil {
 		return err
 	}
-	return c.worker.sweeps.takeLoss(func(string) bool { return true })
+	return c.worker.purges.takeLoss(func(string) bool { return true })
 }

@@ -175,7 +175,7 @@ func TestQueuedDeletions(t *testing.T) {
 					c.ok(c.mount(0).Unlink(c.Context(), info))
 				}
 				last := files[len(files)-1]
-				s := c.proc(0).client.worker.sweeps.current()
+				s := c.proc(0).client.worker.purges.current()
 				if s == nil || !s.hasQueued(last.Key) {
 					t.Fatal("the last deletion is not in the queue")
 				}

@@ -27,14 +27,14 @@ func (c *Client) Discard(ctx context.Context) error {
 		return ctx.Err()
 	}
 	lost[stuck.Pending()[0].ID] = true
-	epoch := rand.Text()
+	generation := rand.Text()
 	_, err = c.link.update(ctx, func(s *journal.State) error {
 		switch {
-		case s.Epoch == epoch:
-		case s.Epoch != stuck.Epoch || s.Head() != stuck.Head():
+		case s.Generation == generation:
+		case s.Generation != stuck.Generation || s.Head() != stuck.Head():
 			return syscall.EBUSY
 		default:
-			s.Discard(epoch, c.link.Prefix, lost)
+			s.Discard(generation, c.link.Prefix, lost)
 		}
 		return nil
 	})

@@ -25,7 +25,7 @@ func (c *cluster) openRestricted() mount {
 	})
 	a := access("restricted", prefix)
 	a.Bucket = a.Bucket.Shared()
-	return mount{c.proc(2).open(a, "restricted", c.epoch), c.Context()}
+	return mount{c.proc(2).open(a, "restricted", c.generation), c.Context()}
 }
 
 // The cache serves whatever Locate returns, without asking the origin.

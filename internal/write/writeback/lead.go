@@ -196,8 +196,8 @@ func needsRepair(err error) bool {
 // A leader applies the operations of a prefix during one lease.
 type leader struct {
 	*prefixWorker
-	link  *link
-	epoch string
+	link       *link
+	generation string
 
 	leaseMu sync.Mutex
 	expires time.Time
@@ -240,7 +240,7 @@ func (pw *prefixWorker) lead(ctx context.Context, seen journal.Status) error {
 	}
 	lease, cancel := context.WithCancel(ctx)
 	defer cancel()
-	ld := &leader{prefixWorker: pw, link: l, epoch: s.Epoch, expires: start.Add(leaseTime)}
+	ld := &leader{prefixWorker: pw, link: l, generation: s.Generation, expires: start.Add(leaseTime)}
 	ld.timer = time.AfterFunc(time.Until(ld.expires), cancel)
 	defer ld.timer.Stop()
 	tasks.Go(func() {
@@ -261,7 +261,7 @@ func (pw *prefixWorker) lead(ctx context.Context, seen journal.Status) error {
 func (ld *leader) renew(ctx context.Context, change func(*journal.State)) error {
 	expires := time.Now().Add(leaseTime)
 	_, err := ld.link.update(ctx, func(s *journal.State) error {
-		if s.Leader != ld.service.self || s.Epoch != ld.epoch {
+		if s.Leader != ld.service.self || s.Generation != ld.generation {
 			return errNotLeader
 		}
 		s.Heartbeat = s.Revision
@@ -292,17 +292,17 @@ func (ld *leader) applyAll(ctx context.Context) error {
 	for active := time.Now(); ctx.Err() == nil; {
 		status, changed := ld.current()
 		s := ld.link.log.Cached()
-		if status.Epoch != s.Epoch || status.Revision > s.Revision {
+		if status.Generation != s.Generation || status.Revision > s.Revision {
 			var err error
 			s, err = ld.link.log.Read(ctx)
 			if err != nil {
 				return err
 			}
 		}
-		if s.Leader != ld.service.self || s.Epoch != ld.epoch {
+		if s.Leader != ld.service.self || s.Generation != ld.generation {
 			return errNotLeader
 		}
-		groups, wait := plan(s, time.Now())
+		groups, wait := nextTasks(s, time.Now())
 		if len(s.Pending()) == 0 {
 			wait = lingerTime - time.Since(active)
 			if wait <= 0 {

@@ -29,7 +29,7 @@ func TestPlan(t *testing.T) {
 		{"a marker between appends", []journal.Op{add("a", 0), put("m", 1), add("a", 2)}, "[0] [1] []"},
 		{"a marker that follows a merged append", []journal.Op{add("a", 0), add("a", 1), put("m", 1)}, "[1] [2]"},
 	} {
-		groups, _ := plan(&journal.State{Ops: tt.ops}, time.Now())
+		groups, _ := nextTasks(&journal.State{Ops: tt.ops}, time.Now())
 		var got []string
 		for _, group := range groups {
 			var ends []uint64

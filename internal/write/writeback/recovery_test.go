@@ -18,8 +18,8 @@ import (
 func (c *cluster) remount(node int) mount {
 	p := c.proc(node)
 	p.client.Close()
-	c.epoch = p.format(access("job", prefix))
-	p.client = p.open(access("job", prefix), "tenant", c.epoch)
+	c.generation = p.format(access("job", prefix))
+	p.client = p.open(access("job", prefix), "tenant", c.generation)
 	return c.mount(node)
 }
 
@@ -75,7 +75,7 @@ func TestBothCopiesAreLost(t *testing.T) {
 			m = c.remount(2)
 			c.ok(m.save(data(5), "next"))
 			c.want(data(1), large, "latest", "1", data(2), absent, marker(2), absent, data(3), absent, data(5), "next",
-				journal.LostAndFound+c.epoch+"/"+data(3), large, journal.LostAndFound+c.epoch+"/latest", "3")
+				journal.LostAndFound+c.generation+"/"+data(3), large, journal.LostAndFound+c.generation+"/latest", "3")
 		})
 	}
 }

@@ -21,7 +21,7 @@ func (pw *prefixWorker) runSettle(ctx context.Context) {
 	revisedAt := time.Now()
 	for ctx.Err() == nil {
 		own, changed := pw.currentShare()
-		if own.Epoch == "" {
+		if own.Generation == "" {
 			_ = backoff.SleepOrWake(ctx, idlePoll, changed)
 			continue
 		}

@@ -33,13 +33,13 @@ func isLarge(op *journal.Op) bool { return op.Kind == journal.Put && op.Size > r
 
 // An upload is a file that this node transfers to the origin without making it visible.
 type upload struct {
-	entry  journal.Entry
-	epoch  string
-	cancel context.CancelFunc // nil until the upload starts; guarded by uploads.mu
-	sent   atomic.Int64       // bytes
-	done   chan struct{}
-	token  string // valid once done is closed
-	err    error
+	entry      journal.Entry
+	generation string
+	cancel     context.CancelFunc // nil until the upload starts; guarded by uploads.mu
+	sent       atomic.Int64       // bytes
+	done       chan struct{}
+	token      string // valid once done is closed
+	err        error
 }
 
 type uploads struct {
@@ -74,7 +74,7 @@ func (pw *prefixWorker) runUploads(ctx context.Context) {
 	for ctx.Err() == nil {
 		t.mu.Lock()
 		own, changed := pw.currentShare()
-		pw.planUploads(own)
+		pw.updateUploads(own)
 		for _, u := range t.byID {
 			if u.cancel == nil {
 				uploadCtx, cancel := context.WithCancel(ctx)
@@ -88,22 +88,22 @@ func (pw *prefixWorker) runUploads(ctx context.Context) {
 	}
 }
 
-// planUploads adds the uploads that should start and removes those that are no longer needed. It
+// updateUploads adds the uploads that should start and removes those that are no longer needed. It
 // requires pw.uploads.mu.
-func (pw *prefixWorker) planUploads(own *share) {
+func (pw *prefixWorker) updateUploads(own *share) {
 	t := &pw.uploads
 	status, _ := pw.current()
 	for id, u := range t.byID {
-		if u.epoch != status.Epoch || u.entry.Position < status.Head {
+		if u.generation != status.Generation || u.entry.Position < status.Head {
 			t.remove(id)
 		}
 	}
 	slots := parallelUploads - t.running.Load()
-	for i := 0; i < len(own.Entries) && slots > 0 && own.Epoch == status.Epoch; i++ {
+	for i := 0; i < len(own.Entries) && slots > 0 && own.Generation == status.Generation; i++ {
 		e := &own.Entries[i]
 		isDue := e.Position >= status.Head && !e.Done && isLarge(&e.Op) && !e.IsAppend
 		if isDue && t.byID[e.ID] == nil && pw.isPrimary(&e.Op) {
-			t.byID[e.ID] = &upload{entry: *e, epoch: own.Epoch, done: make(chan struct{})}
+			t.byID[e.ID] = &upload{entry: *e, generation: own.Generation, done: make(chan struct{})}
 			slots--
 		}
 	}
@@ -209,7 +209,7 @@ func (pw *prefixWorker) startUpload(ctx context.Context, id string) (*upload, er
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.byID[id] == nil {
-		t.byID[id] = &upload{entry: *e, epoch: v.Epoch, done: make(chan struct{})}
+		t.byID[id] = &upload{entry: *e, generation: v.Generation, done: make(chan struct{})}
 		pw.wake()
 	}
 	return t.byID[id], nil

@@ -41,7 +41,7 @@ func (c *Client) about(versions ...objstore.Info) journal.Query {
 // take a failed lookup to mean that their checkpoint does not exist.
 func (c *Client) viewToRead(ctx context.Context, q journal.Query) (*journal.View, error) {
 	v, err := c.link.view(ctx, q)
-	if err == nil && v.Epoch != c.epoch { // it may come from a lease that is older than the mount
+	if err == nil && v.Generation != c.generation { // it may come from a lease that is older than the mount
 		v, err = c.link.freshView(ctx, q)
 	}
 	if errors.Is(err, journal.ErrUnusable) {

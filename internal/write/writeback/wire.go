@@ -65,7 +65,7 @@ func decodeOp(m *writebackpb.Op) (journal.Op, error) {
 
 func encodeChange(c journal.Change) *writebackpb.Change {
 	m := &writebackpb.Change{
-		Epoch:     []byte(c.Epoch),
+		Epoch:     []byte(c.Generation),
 		Base:      c.Base,
 		Deadline:  durationpb.New(c.Deadline),
 		Authentic: c.Authentic,
@@ -78,10 +78,10 @@ func encodeChange(c journal.Change) *writebackpb.Change {
 
 func decodeChange(m *writebackpb.Change) (journal.Change, error) {
 	c := journal.Change{
-		Epoch:     string(m.GetEpoch()),
-		Base:      m.GetBase(),
-		Deadline:  m.GetDeadline().AsDuration(),
-		Authentic: m.GetAuthentic(),
+		Generation: string(m.GetEpoch()),
+		Base:       m.GetBase(),
+		Deadline:   m.GetDeadline().AsDuration(),
+		Authentic:  m.GetAuthentic(),
 	}
 	for _, encoded := range m.GetOps() {
 		op, err := decodeOp(encoded)
@@ -95,7 +95,7 @@ func decodeChange(m *writebackpb.Change) (journal.Change, error) {
 
 func encodeStatus(s journal.Status) *writebackpb.Status {
 	return &writebackpb.Status{
-		Epoch:               []byte(s.Epoch),
+		Epoch:               []byte(s.Generation),
 		Revision:            s.Revision,
 		Clock:               durationpb.New(s.Clock),
 		Leader:              []byte(s.Leader),
@@ -113,7 +113,7 @@ func encodeStatus(s journal.Status) *writebackpb.Status {
 
 func decodeStatus(m *writebackpb.Status) journal.Status {
 	return journal.Status{
-		Epoch:        string(m.GetEpoch()),
+		Generation:   string(m.GetEpoch()),
 		Revision:     m.GetRevision(),
 		Clock:        m.GetClock().AsDuration(),
 		Leader:       string(m.GetLeader()),

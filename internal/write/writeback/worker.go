@@ -44,7 +44,7 @@ type prefixWorker struct {
 	memory  *budget.Account
 	cache   journal.Cache // for all links, whose own copies would not be charged to memory
 	uploads uploads
-	sweeps  sweeps
+	purges  purges
 	// versions maps the IDs of the pending versions that mounts have seen to their stored versions,
 	// or to "" until they are applied. It outlasts the journal's record of them.
 	versions *lru.Cache[string, string]
@@ -271,7 +271,7 @@ func (pw *prefixWorker) phase() (phase, time.Duration) {
 		return phaseMissing, errorPoll
 	case pw.pollErr != nil:
 		return phaseFailing, errorPoll
-	case holdsData || s.Epoch == "" || pw.settled != s.End:
+	case holdsData || s.Generation == "" || pw.settled != s.End:
 		if pw.links.reachLeader(s) {
 			return phaseBusy, max(minPoll, s.PollInterval()/leaderPollSpeedup)
 		}
@@ -347,7 +347,7 @@ func (pw *prefixWorker) updateShare(ctx context.Context, l *link, before uint64)
 		return nil, err
 	}
 	pw.modify(func() {
-		if v.Epoch != pw.share.Epoch || v.Revision >= pw.share.Revision {
+		if v.Generation != pw.share.Generation || v.Revision >= pw.share.Revision {
 			pw.share = &share{v, blobs}
 		}
 	})

@@ -91,14 +91,14 @@ func (c *Client) Store(ctx context.Context, f *staging.File, key, previous strin
 // checkAppend returns an error if the journal takes no changes. The copies of a failed store stay until the
 // journal's clock has advanced, so a close that keeps trying would otherwise fill two disks.
 func (c *Client) checkAppend(ctx context.Context) error {
-	v, err := c.viewInEpoch(ctx, journal.Query{})
+	v, err := c.viewInGeneration(ctx, journal.Query{})
 	if err != nil {
 		return err
 	}
 	if v.Health == journal.Stuck {
 		return fmt.Errorf("%w: %s", journal.ErrStuck, v.Error)
 	}
-	return c.link.append(ctx, journal.Change{Epoch: c.epoch})
+	return c.link.append(ctx, journal.Change{Generation: c.generation})
 }
 
 // replicate makes one attempt to keep f on two nodes and add it to the journal.

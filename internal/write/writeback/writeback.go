@@ -161,7 +161,7 @@ func New(cfg Config) *Service {
 		}
 		pw := s.acquire(id, tenant)
 		pw.links.spec = spec
-		pw.resumeSweep()
+		pw.resumePurge()
 		pw.release()
 	}
 	writebackpb.RegisterWriteBackServer(cfg.Endpoint, server{Service: s})
@@ -297,7 +297,7 @@ func (s *Service) Drain(ctx context.Context, report func(remaining int64) error)
 			status, _ := pw.current()
 			b := pw.backlog()
 			remaining += b.LocalBytes
-			waiting = waiting || pw.sweeps.current() != nil // a draining node starts no further sweep
+			waiting = waiting || pw.purges.current() != nil // a draining node starts no further purge
 			waiting = waiting || b.Error == "" && status.Head < min(ends[pw], status.End)
 			if b.Error != "" && b.LocalBytes > 0 {
 				stuck = fmt.Errorf("%s: %w: %s", cmp.Or(b.Uri, b.Dir), journal.ErrStuck, b.Error)

@@ -306,7 +306,7 @@ func testExpiredCredentials(c *cluster, m mount) {
 		return nil
 	})
 	c.wantStuck(0, "no usable credentials")
-	c.proc(2).open(access("renewed", prefix), "tenant", c.epoch)
+	c.proc(2).open(access("renewed", prefix), "tenant", c.generation)
 	if !c.settle() {
 		c.Error("a new mount did not free the holders")
 	}

@@ -8,31 +8,31 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// ClaimTime is how long, on a journal's clock, a claim lasts without a renewal. It covers the restart
+// IntentTime is how long, on a journal's clock, an intent lasts without a renewal. It covers the restart
 // of a daemon, and bounds the wait of other nodes for one that is lost.
-const ClaimTime = 30 * time.Second
+const IntentTime = 30 * time.Second
 
-// A Claim announces that one node acknowledges deletions in a directory before it appends them. The
-// node appends them in batches, each of which renews or releases the claim. A journal has at most one
-// claim at a time. See "Deleting many files" in docs/design/writeback.md.
+// An Intent announces that one node acknowledges deletions in a directory before it appends them. The
+// node appends them in batches, each of which renews or releases the intent. A journal has at most one
+// intent at a time. See "Deleting many files" in docs/design/writeback.md.
 //
-// A claim is stored as the deletion of [ClaimKey], which builds that do not know claims pass on.
-type Claim struct {
+// An intent is stored as the deletion of [IntentKey], which builds that do not know intents pass on.
+type Intent struct {
 	ID       string        // random, without spaces
 	Dir      string        // empty, or ends in a slash
 	Batches  uint64        // number of batches so far
-	Deadline time.Duration // on the journal's clock; 0 releases the claim
+	Deadline time.Duration // on the journal's clock; 0 releases the intent
 }
 
-// ClaimKey returns the reserved key whose last operation is the claim on a prefix.
-func ClaimKey(prefix string) string { return prefix + objstore.JournalName + ".claim" }
+// IntentKey returns the reserved key whose last operation is the intent on a prefix.
+func IntentKey(prefix string) string { return prefix + objstore.JournalName + ".claim" }
 
 // Op returns the operation with which a node records c.
-func (c Claim) Op(prefix, node string) Op {
+func (c Intent) Op(prefix, node string) Op {
 	return Op{
 		Kind:        Delete,
 		ID:          rand.Text(),
-		Key:         ClaimKey(prefix),
+		Key:         IntentKey(prefix),
 		Node:        node,
 		Time:        time.Now().UnixNano(),
 		Sum:         c.Dir,
@@ -40,34 +40,34 @@ func (c Claim) Op(prefix, node string) Op {
 	}
 }
 
-// Claim is the inverse of [Claim.Op]. It returns the zero Claim for any other operation.
-func (op *Op) Claim() Claim {
-	c := Claim{Dir: op.Sum}
+// Intent is the inverse of [Intent.Op]. It returns the zero Intent for any other operation.
+func (op *Op) Intent() Intent {
+	c := Intent{Dir: op.Sum}
 	_, err := fmt.Sscanf(op.FromVersion, "%s %d %d", &c.ID, &c.Batches, &c.Deadline)
 	if err != nil || op.Kind != Delete {
-		return Claim{}
+		return Intent{}
 	}
 	return c
 }
 
-// Claim returns the claim that is in force, or the zero Claim. The query must select [ClaimKey].
-func (v *View) Claim(prefix string) Claim {
-	last := v.Last(ClaimKey(prefix))
+// Intent returns the intent that is in force, or the zero Intent. The query must select [IntentKey].
+func (v *View) Intent(prefix string) Intent {
+	last := v.Last(IntentKey(prefix))
 	if last == nil {
-		return Claim{}
+		return Intent{}
 	}
-	c := last.Claim()
-	if c.Deadline == 0 || c.Deadline < v.Clock || c.Deadline > v.Clock+ClaimTime {
-		return Claim{}
+	c := last.Intent()
+	if c.Deadline == 0 || c.Deadline < v.Clock || c.Deadline > v.Clock+IntentTime {
+		return Intent{}
 	}
 	return c
 }
 
 // AwaitDeletions returns a view that has all deletions that were acknowledged before v was requested,
 // except those that will never be appended. poll must wait for a moment and then repeat the query of
-// v, which must select [ClaimKey]. Its error ends the wait.
+// v, which must select [IntentKey]. Its error ends the wait.
 func AwaitDeletions(v *View, prefix string, poll func() (*View, error)) (*View, error) {
-	first := v.Claim(prefix)
+	first := v.Intent(prefix)
 	if first.ID == "" {
 		return v, nil
 	}
@@ -77,7 +77,7 @@ func AwaitDeletions(v *View, prefix string, poll func() (*View, error)) (*View, 
 			return nil, err
 		}
 		// The next batch may have been on its way already. The one after it has the whole queue.
-		c := latest.Claim(prefix)
+		c := latest.Intent(prefix)
 		if c.ID != first.ID || c.Batches >= first.Batches+2 {
 			return latest, nil
 		}

@@ -32,51 +32,51 @@ const (
 )
 
 var (
-	errClaimEnded = errors.New("the claim on the directory has ended")
-	errUndone     = errors.New("were undone, so repeat them")
+	errIntentEnded = errors.New("the intent on the directory has ended")
+	errUndone      = errors.New("were undone, so repeat them")
 )
 
-// A sweepState says whether a sweep takes further deletions.
-type sweepState int
+// A purgeState says whether a purge takes further deletions.
+type purgeState int
 
 const (
-	sweepClaiming sweepState = iota // some nodes may not see the claim yet
-	sweepOpen
-	sweepClosing // the next batch releases the claim
+	purgeAnnouncing purgeState = iota // some nodes may not see the intent yet
+	purgeOpen
+	purgeClosing // the next batch releases the intent
 )
 
-// A sweep holds a [journal.Claim] and the acknowledged deletions that are not in the journal yet.
+// A purge holds a [journal.Intent] and the acknowledged deletions that are not in the journal yet.
 // It is safe for concurrent use.
-type sweep struct {
-	worker  *prefixWorker
-	owner   *Client // nil after a restart
-	epoch   string
-	claimOp journal.Op // the first operation of the claim
-	claim   journal.Claim
-	wake    chan struct{} // ends the pause between two batches
-	done    chan struct{} // closed when the sweep has ended
+type purge struct {
+	worker     *prefixWorker
+	owner      *Client // nil after a restart
+	generation string
+	intentOp   journal.Op // the first operation of the intent
+	intent     journal.Intent
+	wake       chan struct{} // ends the pause between two batches
+	done       chan struct{} // closed when the purge has ended
 
 	mu    sync.Mutex
-	state sweepState
+	state purgeState
 	queue []journal.Op // After is the end of the journal when the deletion was made
-	file  *os.File     // has epoch, claimOp and queue; not synced, so it outlasts only the process
+	file  *os.File     // has generation, intentOp and queue; not synced, so it outlasts only the process
 }
 
-func newSweep(pw *prefixWorker, epoch string, claimOp journal.Op) *sweep {
-	return &sweep{
-		worker:  pw,
-		epoch:   epoch,
-		claimOp: claimOp,
-		claim:   claimOp.Claim(),
-		wake:    make(chan struct{}, 1),
-		done:    make(chan struct{}),
+func newPurge(pw *prefixWorker, generation string, intentOp journal.Op) *purge {
+	return &purge{
+		worker:     pw,
+		generation: generation,
+		intentOp:   intentOp,
+		intent:     intentOp.Intent(),
+		wake:       make(chan struct{}, 1),
+		done:       make(chan struct{}),
 	}
 }
 
 func queuePath(pw *prefixWorker) string { return filepath.Join(pw.service.blobs.Dir(pw.id), queueName) }
 
-// resumeSweep continues the sweep of the previous daemon, if there was one.
-func (pw *prefixWorker) resumeSweep() {
+// resumePurge continues the purge of the previous daemon, if there was one.
+func (pw *prefixWorker) resumePurge() {
 	data, _ := os.ReadFile(queuePath(pw)) // deletions that cannot be read are undone, as after a power cut
 	var saved journal.Change
 	for records := bytes.NewReader(data); ; {
@@ -86,22 +86,22 @@ func (pw *prefixWorker) resumeSweep() {
 		if readErr != nil || err != nil {
 			break
 		}
-		saved.Epoch += record.Epoch // only the first record has one
+		saved.Generation += record.Generation // only the first record has one
 		saved.Ops = append(saved.Ops, record.Ops...)
 	}
 	if len(saved.Ops) == 0 {
 		_ = os.Remove(queuePath(pw)) // there is usually none
 		return
 	}
-	s := newSweep(pw, saved.Epoch, saved.Ops[0])
-	s.state = sweepClosing
+	s := newPurge(pw, saved.Generation, saved.Ops[0])
+	s.state = purgeClosing
 	s.queue = saved.Ops[1:]
-	pw.sweeps.begin(s)
+	pw.purges.begin(s)
 	s.start()
 }
 
 // createFile creates the file of the queue.
-func (s *sweep) createFile() error {
+func (s *purge) createFile() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.worker.service.cfg.Area.Adopt(queuePath(s.worker), budget.System, queueBytes)
@@ -109,13 +109,13 @@ func (s *sweep) createFile() error {
 }
 
 // rewrite atomically replaces the file. It requires s.mu.
-func (s *sweep) rewrite() error {
+func (s *purge) rewrite() error {
 	name := queuePath(s.worker)
 	file, err := os.OpenFile(name+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	err = writeRecord(file, journal.Change{Epoch: s.epoch, Ops: append([]journal.Op{s.claimOp}, s.queue...)})
+	err = writeRecord(file, journal.Change{Generation: s.generation, Ops: append([]journal.Op{s.intentOp}, s.queue...)})
 	if err == nil {
 		err = os.Rename(file.Name(), name)
 	}
@@ -132,27 +132,27 @@ func writeRecord(file *os.File, record journal.Change) error {
 	return err
 }
 
-func (s *sweep) setState(state sweepState) {
+func (s *purge) setState(state purgeState) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.state = state
 }
 
-func (s *sweep) accepts(c *Client, dir string) bool {
+func (s *purge) accepts(c *Client, dir string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.state == sweepOpen && s.owner == c && s.claim.Dir == dir
+	return s.state == purgeOpen && s.owner == c && s.intent.Dir == dir
 }
 
-// add queues a deletion, given the claim that is in force. It reports whether it did.
-func (s *sweep) add(claim journal.Claim, op journal.Op) bool {
+// add queues a deletion, given the intent that is in force. It reports whether it did.
+func (s *purge) add(intent journal.Intent, op journal.Op) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.state != sweepOpen || claim.ID != s.claim.ID || len(s.queue) >= maxQueued {
+	if s.state != purgeOpen || intent.ID != s.intent.ID || len(s.queue) >= maxQueued {
 		return false
 	}
 	if writeRecord(s.file, journal.Change{Ops: []journal.Op{op}}) != nil {
-		s.state = sweepClosing // a partial record would hide later ones
+		s.state = purgeClosing // a partial record would hide later ones
 		return false
 	}
 	s.queue = append(s.queue, op)
@@ -160,41 +160,41 @@ func (s *sweep) add(claim journal.Claim, op journal.Op) bool {
 }
 
 // hasQueued reports whether the deletion of key is in the queue.
-func (s *sweep) hasQueued(key string) bool {
+func (s *purge) hasQueued(key string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.queue, func(op journal.Op) bool { return op.Key == key })
 }
 
 // take returns the next batch, which stays in the queue, and whether it is the last.
-func (s *sweep) take() (batch []journal.Op, isLast bool) {
+func (s *purge) take() (batch []journal.Op, isLast bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.queue) == 0 {
-		s.state = sweepClosing
+		s.state = purgeClosing
 	}
-	return slices.Clone(s.queue), s.state == sweepClosing
+	return slices.Clone(s.queue), s.state == purgeClosing
 }
 
 // remove drops the first n deletions, which are in the journal.
-func (s *sweep) remove(n int) {
+func (s *purge) remove(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.queue = s.queue[n:]
-	if s.state == sweepOpen && s.rewrite() != nil {
-		s.state = sweepClosing // the old file has all that remains
+	if s.state == purgeOpen && s.rewrite() != nil {
+		s.state = purgeClosing // the old file has all that remains
 	}
 }
 
 // removeAppended drops the deletions that v has, so that only the undone ones remain.
-func (s *sweep) removeAppended(v *journal.View) {
+func (s *purge) removeAppended(v *journal.View) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.queue = slices.DeleteFunc(s.queue, func(op journal.Op) bool { return v.Find(op.ID) != nil })
 }
 
 // start appends batches in the background. The caller must be a user of the worker.
-func (s *sweep) start() {
+func (s *purge) start() {
 	service := s.worker.service
 	pw := service.acquire(s.worker.id, "")
 	service.tasks.Go(func() {
@@ -208,30 +208,30 @@ func (s *sweep) start() {
 	})
 }
 
-// run appends batches until one has released the claim, or no more can be appended.
-func (s *sweep) run(ctx context.Context) error {
+// run appends batches until one has released the intent, or no more can be appended.
+func (s *purge) run(ctx context.Context) error {
 	succeeded := time.Now()
 	for backoff.SleepOrWake(ctx, batchInterval, s.wake) == nil {
 		released, err := s.appendBatch(ctx)
 		if err == nil {
 			succeeded = time.Now()
 		}
-		if released || errors.Is(err, errClaimEnded) || time.Since(succeeded) > journal.Window {
+		if released || errors.Is(err, errIntentEnded) || time.Since(succeeded) > journal.Window {
 			return err
 		}
 	}
 	return ctx.Err()
 }
 
-// appendBatch makes one attempt to append the queue, and to renew or release the claim.
-func (s *sweep) appendBatch(ctx context.Context) (released bool, err error) {
+// appendBatch makes one attempt to append the queue, and to renew or release the intent.
+func (s *purge) appendBatch(ctx context.Context) (released bool, err error) {
 	l, err := s.worker.connect(ctx)
 	if err != nil {
 		return false, err
 	}
 	// A batch counts only if it was taken after the previous one became visible, which a failed
 	// attempt leaves open. See [journal.AwaitDeletions].
-	q := journal.Query{Keys: []string{journal.ClaimKey(l.Prefix)}}
+	q := journal.Query{Keys: []string{journal.IntentKey(l.Prefix)}}
 	before, err := l.view(ctx, q)
 	if err != nil {
 		return false, err
@@ -247,26 +247,28 @@ func (s *sweep) appendBatch(ctx context.Context) (released bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	claim := v.Claim(l.Prefix)
-	if v.Epoch != s.epoch || claim.ID != s.claim.ID {
+	intent := v.Intent(l.Prefix)
+	if v.Generation != s.generation || intent.ID != s.intent.ID {
 		s.removeAppended(v)
-		return false, errClaimEnded
+		return false, errIntentEnded
 	}
-	if claim != before.Claim(l.Prefix) {
+	if intent != before.Intent(l.Prefix) {
 		return false, journal.ErrRaced
 	}
-	next := claim
+	next := intent
 	next.Batches++
-	next.Deadline = v.Clock + journal.ClaimTime
+	next.Deadline = v.Clock + journal.IntentTime
 	if isLast {
 		next.Deadline = 0
 	}
-	// The claim goes first, because its new ID keeps the batch from passing for an earlier attempt.
+	// The intent goes first, because its new ID keeps the batch from passing for an earlier attempt.
 	ops := append([]journal.Op{next.Op(l.Prefix, s.worker.service.self)}, outstanding(v, l.Prefix, batch)...)
-	if claim.Batches == 0 && len(ops) > 2 {
+	if intent.Batches == 0 && len(ops) > 2 {
 		ops[2].After = math.MaxUint64 // the first deletion in a directory may be that of its marker
 	}
-	change := journal.Change{Ops: ops, Epoch: s.epoch, Base: v.End, Deadline: claim.Deadline, Authentic: v.Authentic}
+	change := journal.Change{
+		Ops: ops, Generation: s.generation, Base: v.End, Deadline: intent.Deadline, Authentic: v.Authentic,
+	}
 	if err := l.append(ctx, change); err != nil {
 		return false, err
 	}
@@ -290,11 +292,11 @@ func outstanding(v *journal.View, prefix string, deletions []journal.Op) (ops []
 	return ops
 }
 
-// finish ends the sweep, for which run has returned cause. A stopping daemon leaves it to the next.
-func (s *sweep) finish(cause error) {
+// finish ends the purge, for which run has returned cause. A stopping daemon leaves it to the next.
+func (s *purge) finish(cause error) {
 	defer close(s.done)
 	s.mu.Lock()
-	s.state = sweepClosing
+	s.state = purgeClosing
 	undone := len(s.queue)
 	_ = s.file.Close() // it may be nil, and all writes have been checked
 	s.mu.Unlock()
@@ -302,18 +304,18 @@ func (s *sweep) finish(cause error) {
 	var loss error
 	if service.ctx.Err() == nil {
 		_ = os.Remove(queuePath(s.worker) + ".new")      // there is usually none
-		_ = service.cfg.Area.Remove(queuePath(s.worker)) // its claim has ended, so a leftover is harmless
+		_ = service.cfg.Area.Remove(queuePath(s.worker)) // its intent has ended, so a leftover is harmless
 		if undone > 0 {
-			loss = fmt.Errorf("%d deletions in %q %w: %w", undone, s.claim.Dir, errUndone, cause)
+			loss = fmt.Errorf("%d deletions in %q %w: %w", undone, s.intent.Dir, errUndone, cause)
 			service.cfg.Logger.Error("cannot add deletions to the journal", "error", loss)
 		}
 	}
-	s.worker.sweeps.end(s.claim.Dir, loss)
+	s.worker.purges.end(s.intent.Dir, loss)
 }
 
-// awaitEnd waits for the end of s, which may be nil, unless it holds the claim that is in force.
-func (s *sweep) awaitEnd(ctx context.Context, inForce journal.Claim) error {
-	if s == nil || s.claim.ID == inForce.ID {
+// awaitEnd waits for the end of s, which may be nil, unless it holds the intent that is in force.
+func (s *purge) awaitEnd(ctx context.Context, inForce journal.Intent) error {
+	if s == nil || s.intent.ID == inForce.ID {
 		return nil
 	}
 	select {
@@ -324,22 +326,22 @@ func (s *sweep) awaitEnd(ctx context.Context, inForce journal.Claim) error {
 	}
 }
 
-// sweeps holds the sweep of a prefix on this node, and the outcome of earlier ones.
-type sweeps struct {
+// purges holds the purge of a prefix on this node, and the outcome of earlier ones.
+type purges struct {
 	mu      sync.Mutex
-	active  *sweep // or nil
+	active  *purge // or nil
 	loss    error  // not reported yet
 	lostDir string
 }
 
-func (ss *sweeps) current() *sweep {
+func (ss *purges) current() *purge {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	return ss.active
 }
 
-// begin makes s the current sweep, unless there is another.
-func (ss *sweeps) begin(s *sweep) bool {
+// begin makes s the current purge, unless there is another.
+func (ss *purges) begin(s *purge) bool {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	if ss.active != nil {
@@ -349,7 +351,7 @@ func (ss *sweeps) begin(s *sweep) bool {
 	return true
 }
 
-func (ss *sweeps) end(dir string, loss error) {
+func (ss *purges) end(dir string, loss error) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	ss.active = nil
@@ -359,8 +361,8 @@ func (ss *sweeps) end(dir string, loss error) {
 	}
 }
 
-// hurry makes the current sweep append its next batch at once.
-func (ss *sweeps) hurry() {
+// hurry makes the current purge append its next batch at once.
+func (ss *purges) hurry() {
 	s := ss.current()
 	if s == nil {
 		return
@@ -372,7 +374,7 @@ func (ss *sweeps) hurry() {
 }
 
 // takeLoss returns, once, the error about undone deletions if their directory concerns the caller.
-func (ss *sweeps) takeLoss(concerns func(dir string) bool) error {
+func (ss *purges) takeLoss(concerns func(dir string) bool) error {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	if !concerns(ss.lostDir) {

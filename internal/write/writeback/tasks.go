@@ -47,12 +47,12 @@ func tasksOf(s *journal.State) (tasks []task, open int) {
 	return tasks, open
 }
 
-// plan returns the tasks to run before the next update of the journal. The groups run in order, and
+// nextTasks returns the tasks to run before the next update of the journal. The groups run in order, and
 // the tasks of a group concurrently. If there are none, wait is the time until there will be.
 //
 // No two tasks involve the same name. After a crash, the next leader can therefore tell from each
 // object alone whether its task has run.
-func plan(s *journal.State, now time.Time) (groups [][]task, wait time.Duration) {
+func nextTasks(s *journal.State, now time.Time) (groups [][]task, wait time.Duration) {
 	tasks, open := tasksOf(s)
 	if open < len(tasks) {
 		oldest := slices.MinFunc(tasks[open:], func(a, b task) int { return cmp.Compare(a.start, b.start) })
@@ -62,7 +62,7 @@ func plan(s *journal.State, now time.Time) (groups [][]task, wait time.Duration)
 			wait = appendDelay - age
 		}
 	}
-	p := planner{names: make(map[string]bool)}
+	p := taskGrouper{names: make(map[string]bool)}
 	for _, t := range tasks {
 		if !p.add(t) {
 			break
@@ -71,25 +71,25 @@ func plan(s *journal.State, now time.Time) (groups [][]task, wait time.Duration)
 	return p.groups, wait
 }
 
-// A groupState describes the last group of a plan.
+// A groupState describes the last group of a round.
 type groupState int
 
 const (
 	noGroup         groupState = iota
 	groupComplete              // it has every task that was offered
-	groupIncomplete            // a task has to wait for the next plan, and so do all later groups
+	groupIncomplete            // a task has to wait for the next round, and so do all later groups
 )
 
-// A planner divides tasks into groups.
-type planner struct {
+// A taskGrouper divides tasks into groups.
+type taskGrouper struct {
 	groups     [][]task
 	state      groupState
 	start, end uint64          // the least of each among the tasks of the last group
 	names      map[string]bool // of all tasks so far
 }
 
-// add offers the next task. It reports whether the plan can take more.
-func (p *planner) add(t task) bool {
+// add offers the next task. It reports whether the round can take more.
+func (p *taskGrouper) add(t task) bool {
 	op := t.last()
 	// Only an append may overtake the earlier operations of a task.
 	follows := op.After > p.end || op.After > p.start && !op.IsAppend
