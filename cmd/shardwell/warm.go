@@ -305,7 +305,7 @@ func (o *warmOptions) run(ctx context.Context, s streams, w control.Warmer) erro
 	case o.attach != "":
 		return o.load(ctx, s, w, warm.Attach)
 	case o.dryRun:
-		return o.apply(ctx, s, w, warm.Plan)
+		return o.apply(ctx, s, w, warm.DryRun)
 	case o.check:
 		return o.apply(ctx, s, w, warm.Check)
 	case o.evict:

@@ -108,7 +108,7 @@ func largestThatFits(t *testing.T, n *running, prefix string, count int) (_ *war
 	upTo := func(last int) *warm.Target {
 		return &warm.Target{Sources: []string{fmt.Sprintf("s3://data/%s{0000..%04d}", prefix, last)}}
 	}
-	fits = sort.Search(count, func(last int) bool { return len(n.apply(t, warm.Plan, upTo(last)).Shortfalls) > 0 })
+	fits = sort.Search(count, func(last int) bool { return len(n.apply(t, warm.DryRun, upTo(last)).Shortfalls) > 0 })
 	if fits == 0 {
 		t.Fatalf("no file under %s fits", prefix)
 	}

@@ -107,12 +107,12 @@ func TestWarmThatDoesNotFit(t *testing.T) {
 	nodes := startCluster(t, o.URL(), 2, func(_ int, cfg *config.Config) { cfg.CacheDirs[0].Budget = 16 << 20 })
 	pinned := &warm.Target{Sources: []string{"s3://data/d/{000..009}"}, EveryNode: true, PinFor: durationpb.New(time.Hour)}
 	nodes[0].warmUp(t, pinned, warm.PhaseCached)
-	if sum := nodes[0].apply(t, warm.Plan, pinned); len(sum.Shortfalls) != 0 {
+	if sum := nodes[0].apply(t, warm.DryRun, pinned); len(sum.Shortfalls) != 0 {
 		t.Errorf("data that is already cached does not fit: %+v", sum.Shortfalls)
 	}
 	more := &warm.Target{Sources: []string{"s3://data/d/{010..019}"}, EveryNode: true}
 	nodes[1].warmUp(t, more, warm.PhaseNoSpace)
-	if sum := nodes[1].apply(t, warm.Plan, more); len(sum.Shortfalls) != 2 || o.Counter.Bytes.Load() != 10<<20 {
+	if sum := nodes[1].apply(t, warm.DryRun, more); len(sum.Shortfalls) != 2 || o.Counter.Bytes.Load() != 10<<20 {
 		t.Errorf("shortfalls = %+v; origin sent %d bytes", sum.Shortfalls, o.Counter.Bytes.Load())
 	}
 	job := nodes[0].warmUp(t, &warm.Target{Sources: wholeBucket, Force: true}, warm.PhasePartial)

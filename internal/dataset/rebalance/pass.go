@@ -97,15 +97,15 @@ func (p *pass) walk(ctx context.Context, visit func(member string, item pull.Ite
 		})
 	}
 	return p.cfg.Store.Walk(ctx, want, func(obj chunk.Object) error {
-		for member, chunks := range p.plan(obj) {
+		for member, chunks := range p.destinations(obj) {
 			visit(member, pull.Item{Object: obj, Chunks: chunks})
 		}
 		return ctx.Err()
 	})
 }
 
-// plan returns the stored chunks of obj that other members should have, by member ID.
-func (p *pass) plan(obj chunk.Object) map[string][]uint32 {
+// destinations returns the stored chunks of obj that other members should have, by member ID.
+func (p *pass) destinations(obj chunk.Object) map[string][]uint32 {
 	replicas := p.cfg.Policy.Replicas(obj)
 	if !slices.Contains(p.counts, replicas) {
 		return nil
@@ -120,7 +120,7 @@ func (p *pass) plan(obj chunk.Object) map[string][]uint32 {
 		return nil
 	}
 	missing, _ := p.cfg.Store.Missing(obj, selected) // unreadable chunks count as missing
-	plan := make(map[string][]uint32)
+	destinations := make(map[string][]uint32)
 	for _, index := range selected {
 		if _, absent := slices.BinarySearch(missing, index); absent {
 			continue
@@ -130,11 +130,11 @@ func (p *pass) plan(obj chunk.Object) map[string][]uint32 {
 			holders = []string{nobody}
 		}
 		for _, member := range holders {
-			plan[member] = append(plan[member], index)
+			destinations[member] = append(destinations[member], index)
 		}
 	}
-	delete(plan, self)
-	return plan
+	delete(destinations, self)
+	return destinations
 }
 
 // measure returns the bytes that run would offer.

@@ -29,10 +29,10 @@ const (
 	Cancel Action = "cancel" // stop the running target that has the same name; its data stays cached
 	List   Action = "list"   // report each result of [Service.Running]; needs no target
 
-	Plan  Action = "plan"  // report the placement and whether it fits
-	Check Action = "check" // verify that the objects are cached
-	Unpin Action = "unpin" // remove pins and replication rules
-	Evict Action = "evict" // unpin, then remove the objects from the zones' caches
+	DryRun Action = "plan"  // report the placement and whether it fits
+	Check  Action = "check" // verify that the objects are cached
+	Unpin  Action = "unpin" // remove pins and replication rules
+	Evict  Action = "evict" // unpin, then remove the objects from the zones' caches
 )
 
 // missingPerStatus is the number of missing parts that an action collects before it reports them.
@@ -68,7 +68,7 @@ func (s *Service) Apply(ctx context.Context, action Action, t *Target, report fu
 	if len(t.Zones) == 0 && len(t.Nodes) == 0 {
 		t.Zones = []string{s.cfg.Policy.Layout.Zone}
 	}
-	p := newPlan(s.cfg, t)
+	p := newInventory(s.cfg, t)
 	if err := p.checkNodes(); err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (s *Service) Apply(ctx context.Context, action Action, t *Target, report fu
 	if action == Load {
 		return s.load(ctx, t, report)
 	}
-	local := adminPass{pass{plan: p, status: &Status{}}}
+	local := adminPass{pass{inventory: p, status: &Status{}}}
 	return local.apply(ctx, action, report)
 }
 
@@ -123,7 +123,7 @@ func (p *adminPass) perform(ctx context.Context, action Action, notFound []strin
 	}
 	p.track(all)
 	switch action {
-	case Plan:
+	case DryRun:
 		p.status.Shortfalls, err = p.shortfalls(ctx, all)
 		if err != nil || len(p.status.Shortfalls) > 0 || p.pinFor() == 0 {
 			return err

@@ -25,7 +25,7 @@ func compareShortfalls(a, b *warmpb.Shortfall) int {
 
 // shortfalls returns the members that lack space, worst first. It skips members that do not
 // respond; the final verification reports their shares.
-func (p *plan) shortfalls(ctx context.Context, a assignment) ([]*warmpb.Shortfall, error) {
+func (p *inventory) shortfalls(ctx context.Context, a assignment) ([]*warmpb.Shortfall, error) {
 	// A dataset that was just unmounted is protected for a few more seconds.
 	for retry := p.registry.Releasing(); ; retry = false {
 		available := p.cfg.Pull.Rooms(ctx, slices.Collect(maps.Keys(a)), p.datasets)
@@ -48,7 +48,7 @@ func (p *plan) shortfalls(ctx context.Context, a assignment) ([]*warmpb.Shortfal
 
 // fullCopyFits reports whether any one of the rooms could hold the share that all members have in
 // common. known remembers its size by kind of room, which saves a pass over the objects per member.
-func (p *plan) fullCopyFits(all share, rooms []dataset.Room, known map[dataset.Room]disk.Amount) bool {
+func (p *inventory) fullCopyFits(all share, rooms []dataset.Room, known map[dataset.Room]disk.Amount) bool {
 	for _, room := range rooms {
 		kind := dataset.Room{Allocation: room.Allocation, InMemory: room.InMemory}
 		if _, ok := known[kind]; !ok {
@@ -62,7 +62,7 @@ func (p *plan) fullCopyFits(all share, rooms []dataset.Room, known map[dataset.R
 }
 
 // needs returns the space that a member's share takes in each of its rooms.
-func (p *plan) needs(s share, rooms []dataset.Room) []disk.Amount {
+func (p *inventory) needs(s share, rooms []dataset.Room) []disk.Amount {
 	seeds := make([]uint64, len(rooms))
 	for i, room := range rooms {
 		seeds[i] = room.Seed
@@ -120,7 +120,7 @@ func describeShortfall(s *warmpb.Shortfall) string {
 }
 
 // checkSpace returns an error that names the worst shortfalls, if there are any.
-func (p *plan) checkSpace(ctx context.Context, a assignment) error {
+func (p *inventory) checkSpace(ctx context.Context, a assignment) error {
 	short, err := p.shortfalls(ctx, a)
 	if err != nil || len(short) == 0 {
 		return err
@@ -137,7 +137,7 @@ func (p *plan) checkSpace(ctx context.Context, a assignment) error {
 
 // addCopies returns total plus what copies of obj count against a pin or a tenant's limit. The result
 // stops at [disk.MaxBytes].
-func (p *plan) addCopies(total int64, obj chunk.Object, copies int64) int64 {
+func (p *inventory) addCopies(total int64, obj chunk.Object, copies int64) int64 {
 	bytes := disk.QuotaBytes(p.layout.Geometry, obj, obj.Size)
 	return total + min(bytes, (disk.MaxBytes-total)/max(1, copies))*copies
 }

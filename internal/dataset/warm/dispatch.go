@@ -25,7 +25,7 @@ type outcome struct {
 
 // A dispatcher has members apply one operation to their shares. It serializes the callbacks.
 type dispatcher struct {
-	plan      *plan
+	inventory *inventory
 	request   pull.Request // without items
 	onBytes   func(member string, cached, fetched int64)
 	onFailure func(outcome) // called at most once for each part
@@ -76,11 +76,11 @@ func (d *dispatcher) runShare(ctx context.Context, member string, parts []part, 
 // send sends one batch and returns the result of [pull.Service.Send].
 func (d *dispatcher) send(ctx context.Context, member string, groups [][]part) pull.Result {
 	req := d.request
-	if req.Op == pull.Fetch && d.plan.forTenant() {
-		req.Access = d.plan.access()
+	if req.Op == pull.Fetch && d.inventory.forTenant() {
+		req.Access = d.inventory.access()
 	}
 	for _, group := range groups {
-		item := pull.Item{Object: d.plan.objects.at(int(group[0].object))}
+		item := pull.Item{Object: d.inventory.objects.at(int(group[0].object))}
 		for _, p := range group {
 			if p.chunk != wholeObject {
 				item.Chunks = append(item.Chunks, p.chunk)
@@ -88,7 +88,7 @@ func (d *dispatcher) send(ctx context.Context, member string, groups [][]part) p
 		}
 		req.Items = append(req.Items, item)
 	}
-	return d.plan.cfg.Pull.Send(ctx, member, req, func(progress pull.Progress) {
+	return d.inventory.cfg.Pull.Send(ctx, member, req, func(progress pull.Progress) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		d.onBytes(member, progress.CachedBytes, progress.FetchedBytes)

@@ -17,9 +17,9 @@ import (
 // loadSchedule paces the rounds of a pass. Its delays add up to 22 s, which outlasts failure detection.
 var loadSchedule = pull.Schedule{Rounds: 5, FirstDelay: 2 * time.Second, MaxDelay: 8 * time.Second}
 
-// A pass compares a plan with what the members have cached, and has them fetch the difference.
+// A pass compares an inventory with what the members have cached, and has them fetch the difference.
 type pass struct {
-	*plan
+	*inventory
 	status  *Status
 	publish func(*Status) // makes a copy of the status visible before the pass ends
 
@@ -71,7 +71,7 @@ func (p *pass) sumShares() {
 func (p *pass) survey(ctx context.Context, op pull.Operation, a assignment, onFailure func(outcome)) error {
 	p.track(a)
 	defer p.sumShares()
-	d := dispatcher{plan: p.plan, request: pull.Request{Op: op}}
+	d := dispatcher{inventory: p.inventory, request: pull.Request{Op: op}}
 	d.onBytes = func(id string, cached, _ int64) {
 		share := p.shares[id]
 		share.CachedBytes = min(share.WantedBytes, share.CachedBytes+cached) // a retry reports some bytes again
@@ -184,7 +184,7 @@ func (p *pass) fetch(ctx context.Context, todo assignment) (transient bool, err 
 	}
 	var published time.Time
 	reported := make(map[string]int64) // includes bytes that an earlier verification has counted
-	d := dispatcher{plan: p.plan, request: req}
+	d := dispatcher{inventory: p.inventory, request: req}
 	d.onBytes = func(id string, cached, fetched int64) {
 		reported[id] += cached
 		share := p.shares[id]

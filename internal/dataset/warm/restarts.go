@@ -13,7 +13,7 @@ import (
 //
 // Either the member that should hold the part gave no answer and is not known to have failed, or the part
 // was assigned to a substitute for a member that has announced its restart.
-func (p *plan) restartingHolder(o outcome) string {
+func (p *inventory) restartingHolder(o outcome) string {
 	expected := func(m *ring.Member) bool { return p.expected[m.ID] }
 	holders := []string{o.member}
 	if !p.target.EveryNode {

@@ -45,9 +45,9 @@ func (s *Snapshot) contains(ctx context.Context, obj chunk.Object) (bool, error)
 	return obj.ID() == listed.ID() || obj.ID() == s.Object.ID(), nil
 }
 
-// excludePinned removes the objects that a pin needs from the plan of a snapshot, because
+// excludePinned removes the objects that a pin needs from the inventory of a snapshot, because
 // snapshots share their unchanged objects with each other and with the live bucket.
-func (p *plan) excludePinned(ctx context.Context) error {
+func (p *inventory) excludePinned(ctx context.Context) error {
 	if p.snapshot == "" {
 		return nil
 	}
@@ -64,7 +64,7 @@ func (p *plan) excludePinned(ctx context.Context) error {
 }
 
 // exclude removes the objects that pin needs. A pin of the live bucket may need any version.
-func (p *plan) exclude(ctx context.Context, pin dataset.Pin) (err error) {
+func (p *inventory) exclude(ctx context.Context, pin dataset.Pin) (err error) {
 	var snap *Snapshot
 	if pin.Snapshot != "" {
 		snap, err = p.cfg.OpenSnapshot(ctx, pin.Snapshot)
@@ -90,8 +90,8 @@ func (p *plan) exclude(ctx context.Context, pin dataset.Pin) (err error) {
 	return nil
 }
 
-// excludeShared removes the files that a pin of another commit needs from the plan.
-func (p *plan) excludeShared(ctx context.Context) error {
+// excludeShared removes the files that a pin of another commit needs from the inventory.
+func (p *inventory) excludeShared(ctx context.Context) error {
 	for _, pin := range p.existingPins() {
 		pinned := objstore.Bucket{Origin: pin.Dataset.Origin, Name: pin.Dataset.Bucket}
 		if !pinned.Traits().Commits {

@@ -270,7 +270,7 @@ func (t *table) start(e *entry, run func(context.Context, *entry, pass)) {
 	done := make(chan struct{})
 	e.cancel = cancel
 	e.done = done
-	p := pass{plan: newPlan(t.cfg, e.target), status: proto.CloneOf(e.status)}
+	p := pass{inventory: newInventory(t.cfg, e.target), status: proto.CloneOf(e.status)}
 	p.publish = func(status *Status) {
 		status = proto.CloneOf(status)
 		t.mu.Lock()

@@ -181,7 +181,7 @@ func (p *tenantPass) list(ctx context.Context) error {
 	return nil
 }
 
-// reserve completes the plan and charges its copies to the tenant.
+// reserve completes the inventory and charges its copies to the tenant.
 func (p *tenantPass) reserve(ctx context.Context) error {
 	t := p.target
 	p.objects = p.listing

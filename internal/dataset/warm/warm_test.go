@@ -312,7 +312,7 @@ func TestNoOwners(t *testing.T) {
 func TestCopiesLastAsLongAsTheirPin(t *testing.T) {
 	withCluster(t, 2, numbered("d/%d", 4), func(t *testing.T, c *testCluster) {
 		spec := &Target{Sources: []string{"s3://b/d/{0..2}"}, EveryNode: true, PinFor: durationpb.New(10 * time.Hour)}
-		c.apply(Plan, spec)
+		c.apply(DryRun, spec)
 		expect(t, "pins after a dry run", len(c.Nodes[0].Policy.Registry.Pins()), 0)
 		for _, pin := range []time.Duration{10 * time.Hour, 0, time.Minute} {
 			spec.PinFor = durationpb.New(pin)
@@ -373,7 +373,7 @@ func TestPinThatDoesNotFit(t *testing.T) {
 			c.Update(n.ID, func(m *member.Member) { m.CapacityBytes = 8 * mib })
 		}
 		spec := &Target{Sources: wholeBucket, PinFor: durationpb.New(time.Hour), Replicas: 2}
-		if _, err := c.try(0, Plan, spec); !errors.As(err, new(*dataset.PinError)) {
+		if _, err := c.try(0, DryRun, spec); !errors.As(err, new(*dataset.PinError)) {
 			t.Errorf("dry run: %v, want a PinError", err)
 		}
 		c.run(spec, PhaseFailed)

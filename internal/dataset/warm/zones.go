@@ -11,7 +11,7 @@ import (
 
 // findZones returns the sorted zones that store the target: those that it names, or those of its nodes.
 // A zone whose members own nothing reads from all zones that have owners, so those replace it.
-func (p *plan) findZones() []string {
+func (p *inventory) findZones() []string {
 	zones := slices.Clone(p.target.Zones)
 	if len(zones) == 0 {
 		for _, m := range p.candidates() {
@@ -28,12 +28,12 @@ func (p *plan) findZones() []string {
 }
 
 // covers reports whether m is in a zone that the target names or that stores it.
-func (p *plan) covers(m member.Member) bool {
+func (p *inventory) covers(m member.Member) bool {
 	return slices.Contains(p.zones, m.Zone) || slices.Contains(p.target.Zones, m.Zone)
 }
 
-// zoneSet returns the value of Rule.Zones for some of the plan's zones.
-func (p *plan) zoneSet(zones ...string) dataset.Zones {
+// zoneSet returns the value of Rule.Zones for some of the inventory's zones.
+func (p *inventory) zoneSet(zones ...string) dataset.Zones {
 	unlabeled := []string{""}
 	if slices.Equal(zones, unlabeled) && slices.Equal(p.layout.Ring.Current().Zones(), unlabeled) {
 		return dataset.AllZones
@@ -41,14 +41,14 @@ func (p *plan) zoneSet(zones ...string) dataset.Zones {
 	return dataset.NewZones(zones...)
 }
 
-// existingPins returns the active pins in the plan's zones.
-func (p *plan) existingPins() []dataset.Pin {
+// existingPins returns the active pins in the inventory's zones.
+func (p *inventory) existingPins() []dataset.Pin {
 	elsewhere := func(pin dataset.Pin) bool { return !p.zoneSet(p.zones...).Overlaps(pin.Zones) }
 	return slices.DeleteFunc(slices.Clone(p.registry.Pins()), elsewhere)
 }
 
 // checkZones returns a [*config.Error] if a zone has no members, or too few owners for the replicas.
-func (p *plan) checkZones() error {
+func (p *inventory) checkZones() error {
 	members := make(map[string]int)
 	owners := make(map[string]int)
 	for _, m := range p.members() {

@@ -30,7 +30,7 @@ const (
 
 // A part is the unit of assignment: an object, or one chunk of a striped object.
 type part struct {
-	object uint32 // index in plan.objects
+	object uint32 // index in inventory.objects
 	chunk  uint32
 }
 
@@ -48,8 +48,8 @@ func (a assignment) add(id string, p part, bytes int64) {
 	a[id] = share{append(s.parts, p), s.bytes + bytes}
 }
 
-// A plan is the resolved form of a target.
-type plan struct {
+// An inventory is the resolved form of a target.
+type inventory struct {
 	cfg      *Config
 	layout   dataset.Layout
 	registry *dataset.Registry
@@ -66,25 +66,25 @@ type plan struct {
 	access   func() []byte                       // returns the latest Target.Access of a tenant
 
 	snapshot         string       // Target.Snapshot with its complete ID
-	snapshotManifest chunk.Object // set if the plan uses a snapshot that is stored in a bucket
+	snapshotManifest chunk.Object // set if the inventory uses a snapshot that is stored in a bucket
 }
 
-// newPlan returns a plan without objects.
-func newPlan(cfg *Config, t *Target) *plan {
-	p := &plan{cfg: cfg, layout: cfg.Policy.Layout, registry: cfg.Policy.Registry, target: t}
+// newInventory returns an inventory without objects.
+func newInventory(cfg *Config, t *Target) *inventory {
+	p := &inventory{cfg: cfg, layout: cfg.Policy.Layout, registry: cfg.Policy.Registry, target: t}
 	p.zones = p.findZones()
 	return p
 }
 
-func (p *plan) forTenant() bool { return p.target.Tenant != "" }
+func (p *inventory) forTenant() bool { return p.target.Tenant != "" }
 
-func (p *plan) replicas() int { return max(1, int(p.target.Replicas)) }
+func (p *inventory) replicas() int { return max(1, int(p.target.Replicas)) }
 
-func (p *plan) pinFor() time.Duration { return p.target.PinFor.AsDuration() }
+func (p *inventory) pinFor() time.Duration { return p.target.PinFor.AsDuration() }
 
 // members returns the cluster's members. A tenant's target requires unique node names, so an unavailable member
 // whose name a live one has is omitted: that node has lost its cache directory and rejoined with a new ID.
-func (p *plan) members() []member.Member {
+func (p *inventory) members() []member.Member {
 	members := p.cfg.Members()
 	if !p.forTenant() {
 		return members
@@ -98,7 +98,7 @@ func (p *plan) members() []member.Member {
 }
 
 // checkNodes returns an error if the cluster lacks a member that the target names.
-func (p *plan) checkNodes() error {
+func (p *inventory) checkNodes() error {
 	members := p.members()
 	for _, name := range p.target.Nodes {
 		i := slices.IndexFunc(members, func(m member.Member) bool { return m.ID == name || m.Name == name })
@@ -116,7 +116,7 @@ func (p *plan) checkNodes() error {
 
 // resolve finds the objects of an administrator's target and charges them to group, which the caller closes
 // afterwards.
-func (p *plan) resolve(ctx context.Context, group *budget.Group, onMissing func(*Missing)) (err error) {
+func (p *inventory) resolve(ctx context.Context, group *budget.Group, onMissing func(*Missing)) (err error) {
 	r := newResolver(p.cfg, group.Account(budget.Memory), onMissing)
 	if p.target.Snapshot != "" {
 		r.snapshot, err = p.cfg.OpenSnapshot(ctx, p.target.Snapshot)
@@ -149,7 +149,7 @@ func objectDataset(obj chunk.Object) evict.Dataset {
 
 // candidates returns the members that Target.Nodes allows and that are not draining. It includes unavailable
 // members, because they return with their caches.
-func (p *plan) candidates() []member.Member {
+func (p *inventory) candidates() []member.Member {
 	named := make(map[string]bool, len(p.target.Nodes))
 	for _, name := range p.target.Nodes {
 		named[name] = true
@@ -159,7 +159,7 @@ func (p *plan) candidates() []member.Member {
 }
 
 // selected returns the sorted IDs of the members that the target applies to.
-func (p *plan) selected() (ids []string) {
+func (p *inventory) selected() (ids []string) {
 	for _, m := range p.candidates() {
 		if len(p.target.Nodes) > 0 || p.covers(m) {
 			ids = append(ids, m.ID)
@@ -170,7 +170,7 @@ func (p *plan) selected() (ids []string) {
 }
 
 // assign distributes the objects according to the current ring.
-func (p *plan) assign() (assignment, error) {
+func (p *inventory) assign() (assignment, error) {
 	members := p.members()
 	p.names = memberNames(members)
 	p.expected = make(map[string]bool, len(members))
@@ -205,7 +205,7 @@ func (p *plan) assign() (assignment, error) {
 }
 
 // holders returns the members that should store the chunks of key, and unassigned for each zone that has too few.
-func (p *plan) holders(key ring.Key) (ids []string) {
+func (p *inventory) holders(key ring.Key) (ids []string) {
 	for _, zone := range p.zones {
 		holders := dataset.LiveHolders(p.ring.Zone(zone), key, p.replicas())
 		ids = append(ids, holders...)
@@ -216,7 +216,7 @@ func (p *plan) holders(key ring.Key) (ids []string) {
 	return ids
 }
 
-func (p *plan) assignEverywhere() assignment {
+func (p *inventory) assignEverywhere() assignment {
 	all := share{make([]part, p.objects.len()), p.objects.bytes}
 	for i := range all.parts {
 		all.parts[i] = part{uint32(i), wholeObject}
@@ -228,7 +228,7 @@ func (p *plan) assignEverywhere() assignment {
 	return a
 }
 
-func (p *plan) sizeOf(obj chunk.Object, index uint32) int64 {
+func (p *inventory) sizeOf(obj chunk.Object, index uint32) int64 {
 	if index == wholeObject {
 		return obj.Size
 	}
@@ -236,7 +236,7 @@ func (p *plan) sizeOf(obj chunk.Object, index uint32) int64 {
 }
 
 // copiesIn returns the number of copies that the target asks of a zone.
-func (p *plan) copiesIn(zone string) int64 {
+func (p *inventory) copiesIn(zone string) int64 {
 	if !p.target.EveryNode {
 		return int64(p.replicas())
 	}
@@ -244,7 +244,7 @@ func (p *plan) copiesIn(zone string) int64 {
 }
 
 // pins returns a pin for each dataset and zone, and each zone's capacity as the members advertise it.
-func (p *plan) pins() (pins []dataset.Rule, capacityBytes map[dataset.Zones]int64) {
+func (p *inventory) pins() (pins []dataset.Rule, capacityBytes map[dataset.Zones]int64) {
 	capacityBytes = make(map[dataset.Zones]int64)
 	for _, zone := range p.zones {
 		inZone, capacity := p.pinsIn(zone)
@@ -254,7 +254,7 @@ func (p *plan) pins() (pins []dataset.Rule, capacityBytes map[dataset.Zones]int6
 	return pins, capacityBytes
 }
 
-func (p *plan) pinsIn(zone string) (pins []dataset.Rule, capacityBytes int64) {
+func (p *inventory) pinsIn(zone string) (pins []dataset.Rule, capacityBytes int64) {
 	copies := p.copiesIn(zone)
 	for _, ds := range p.datasets {
 		pins = append(pins, dataset.Rule{Dataset: ds, Snapshot: p.snapshot, Zones: p.zoneSet(zone)})
@@ -276,7 +276,7 @@ func (p *plan) pinsIn(zone string) (pins []dataset.Rule, capacityBytes int64) {
 
 // attachManifests stores the metadata that serves the pins during an outage. For a snapshot, that
 // is only the version of its manifest: live mounts must not see the snapshot's older objects.
-func (p *plan) attachManifests(ctx context.Context, pins []dataset.Rule) (err error) {
+func (p *inventory) attachManifests(ctx context.Context, pins []dataset.Rule) (err error) {
 	saved := make(map[objstore.Bucket]dataset.ManifestRef)
 	for i, pin := range pins {
 		if pin.Snapshot != "" && pin.Dataset != objectDataset(p.snapshotManifest) {
@@ -294,7 +294,7 @@ func (p *plan) attachManifests(ctx context.Context, pins []dataset.Rule) (err er
 	return nil
 }
 
-func (p *plan) saveManifest(ctx context.Context, b objstore.Bucket) (dataset.ManifestRef, error) {
+func (p *inventory) saveManifest(ctx context.Context, b objstore.Bucket) (dataset.ManifestRef, error) {
 	h := manifest.Header{Origin: b.Origin, Bucket: b.Name, Created: p.listed}
 	if obj := p.snapshotManifest; obj.Key != "" {
 		return p.cfg.SaveManifest(ctx, h,
@@ -315,7 +315,7 @@ func (p *plan) saveManifest(ctx context.Context, b objstore.Bucket) (dataset.Man
 }
 
 // describe converts a failed outcome to one entry per missing chunk, or one for the whole object.
-func (p *plan) describe(o outcome) (all []*Missing) {
+func (p *inventory) describe(o outcome) (all []*Missing) {
 	obj := p.objects.at(int(o.part.object))
 	m := &Missing{Uri: obj.URI(), Node: p.names.of(o.member), Reason: string(o.reason), Detail: o.detail}
 	if len(o.chunks) == 0 || len(o.chunks) == int(p.layout.Chunks(obj.Size)) {
