@@ -126,7 +126,7 @@ CONCURRENT := ./objstore ./base/budget ./objstore/origin ./cache ./cache/mem ./c
 	./peer ./peer/health ./peer/replicated ./peer/rpc ./peer/transfer \
 	./fuse ./fuse/handover ./fuse/kernel ./fuse/writable ./fuse/writable/staging \
 	./internal/auth ./internal/mount ./internal/dataset/pull \
-	./internal/write/direct ./internal/write/journal ./internal/write/notice ./internal/write/replica
+	./internal/write/direct ./internal/write/journal ./internal/write/notice ./internal/write/blobstore
 # So do these, but their full tests take many minutes with the race detector.
 CONCURRENT_SHORT := ./cache/disk ./internal/write/writeback
 

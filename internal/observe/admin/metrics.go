@@ -214,7 +214,7 @@ var writeMetrics = []Metric{
 	gauge("staging_bytes", "Total size of the files being written or awaiting upload.").
 		from(func(s *scrape) { s.emit(s.Staging.Bytes.Load()) }),
 	gauge("upload_backlog_bytes",
-		"Acknowledged data that awaits upload: this node's files and replicas, and what its archives lack.").
+		"Acknowledged data that awaits upload: this node's files and second copies, and what its archives lack.").
 		from(func(s *scrape) { s.emit(s.backlog().bytes) }),
 	gauge("upload_backlog_age_seconds",
 		"Age of the oldest change that has not reached the origin or archive, under the prefixes of this node.").
@@ -222,7 +222,7 @@ var writeMetrics = []Metric{
 	gauge("upload_stuck_prefixes", "Mounted prefixes whose upload keeps failing; shardwell status shows why.").
 		from(func(s *scrape) { s.emit(s.backlog().stuck) }),
 	counter("durability_fallbacks_total",
-		"Files with peer durability that waited for the origin because no peer took a replica.").
+		"Files with peer durability that waited for the origin because no peer took a second copy.").
 		from(func(s *scrape) { s.emit(s.Writeback.Fallbacks.Load()) }),
 	counter("discarded_files_total", "Files whose changes were dropped after an error, a killed writer or a restart.").
 		from(func(s *scrape) { s.emit(s.Staging.Discarded.Load()) }),

@@ -46,7 +46,7 @@ func (s *Service) Format(ctx context.Context, a Access) (generation string, err 
 	return state.Generation, nil
 }
 
-// HasPeer reports whether another node can hold replicas.
+// HasPeer reports whether another node can hold second copies.
 func (s *Service) HasPeer() bool { return s.blobs.Peer() != "" }
 
 // Open returns a client whose files are charged to tenant. The generation comes from [Service.Format],

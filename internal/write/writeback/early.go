@@ -33,7 +33,7 @@ func (c *Client) Stream(f *staging.File, _, _ string) {
 	}
 }
 
-// AbortStreams implements [writable.Streamer]. Unused replicas expire by themselves, so it returns nil.
+// AbortStreams implements [writable.Streamer]. Unused second copies expire by themselves, so it returns nil.
 func (c *Client) AbortStreams(context.Context) error { return nil }
 
 func (pw *prefixWorker) expectsChange() bool {

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/internal/write/blobstore"
 	"github.com/shardwell/shardwell/internal/write/journal"
-	"github.com/shardwell/shardwell/internal/write/replica"
 	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -101,7 +101,7 @@ func (l *link) authorize(ctx context.Context, info objstore.Info) error {
 // sum reads a stored object and returns its checksum. Only recovery needs it.
 func (l *link) sum(ctx context.Context, info objstore.Info) (string, error) {
 	if info.Size == 0 {
-		return replica.Sum(nil, 0)
+		return blobstore.Sum(nil, 0)
 	}
 	store, err := l.store(ctx)
 	if err != nil {
@@ -112,7 +112,7 @@ func (l *link) sum(ctx context.Context, info objstore.Info) (string, error) {
 		return "", err
 	}
 	defer body.Close()
-	return replica.Sum(body, info.Size)
+	return blobstore.Sum(body, info.Size)
 }
 
 // sameVersion compares tags as a conditional write does.

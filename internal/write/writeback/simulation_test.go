@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/base/shorttest"
+	"github.com/shardwell/shardwell/internal/write/blobstore"
 	"github.com/shardwell/shardwell/internal/write/journal"
-	"github.com/shardwell/shardwell/internal/write/replica"
 	"github.com/shardwell/shardwell/peer/member"
 )
 
@@ -116,7 +116,7 @@ func (j *job) churn(worker int) {
 // shard returns the content of a rank's file. Rank 0 needs a multipart upload.
 func shard(step string, rank int) string {
 	if rank == 0 {
-		return strings.Repeat(step, replica.PieceBytes/len(step)+1)
+		return strings.Repeat(step, blobstore.PieceBytes/len(step)+1)
 	}
 	return fmt.Sprint(step, rank)
 }

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/internal/write/blobstore"
 	"github.com/shardwell/shardwell/internal/write/journal"
-	"github.com/shardwell/shardwell/internal/write/replica"
 	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -29,7 +29,7 @@ const (
 var errNotPending = errors.New("the upload is not pending")
 
 // isLarge reports whether op is uploaded by a holder, as opposed to in one request by the leader.
-func isLarge(op *journal.Op) bool { return op.Kind == journal.Put && op.Size > replica.PieceBytes }
+func isLarge(op *journal.Op) bool { return op.Kind == journal.Put && op.Size > blobstore.PieceBytes }
 
 // An upload is a file that this node transfers to the origin without making it visible.
 type upload struct {

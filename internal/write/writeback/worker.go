@@ -15,8 +15,8 @@ import (
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/write/blobstore"
 	"github.com/shardwell/shardwell/internal/write/journal"
-	"github.com/shardwell/shardwell/internal/write/replica"
 )
 
 const (
@@ -39,7 +39,7 @@ type prefixWorker struct {
 	service *Service
 	id      string
 	users   int           // guarded by service.mu
-	tenant  string        // that last mounted the prefix or sent a replica; guarded by service.mu
+	tenant  string        // that last mounted the prefix or sent a second copy; guarded by service.mu
 	budget  *budget.Group // of the first tenant
 	memory  *budget.Account
 	cache   journal.Cache // for all links, whose own copies would not be charged to memory
@@ -70,7 +70,7 @@ type prefixWorker struct {
 // A share is the part of the journal that concerns this node.
 type share struct {
 	*journal.View
-	blobs []replica.Blob // the view has all operations that refer to them
+	blobs []blobstore.Blob // the view has all operations that refer to them
 }
 
 func newPrefixWorker(s *Service, id, tenant string) *prefixWorker {

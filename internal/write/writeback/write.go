@@ -14,14 +14,14 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/internal/write/blobstore"
 	"github.com/shardwell/shardwell/internal/write/journal"
-	"github.com/shardwell/shardwell/internal/write/replica"
 	"github.com/shardwell/shardwell/objstore"
 )
 
 const (
-	// replicaAttempts is the number of peers that a file tries before it is stored at the origin.
-	replicaAttempts = 3
+	// copyAttempts is the number of peers that a file tries before it is stored at the origin.
+	copyAttempts = 3
 	// spillPrefix starts the names of the objects that hold such files until their turn.
 	spillPrefix = objstore.JournalName + "-"
 	// maxMovedObjects keeps a directory rename within the journal's limits at any key length.
@@ -33,7 +33,7 @@ const (
 	maxLogs = 1024
 )
 
-var errNoReplica = errors.New("cannot make a replica")
+var errNoSecondCopy = errors.New("cannot make a second copy")
 
 // Create returns a staging file that is copied to a peer while it is written. Its errors are those
 // of [staging.Area.Create].
@@ -56,7 +56,7 @@ func (c *Client) Store(ctx context.Context, f *staging.File, key, previous strin
 		q := c.about(objstore.Info{Key: key, ETag: previous})
 		err = c.change(ctx, q, func(v *journal.View) ([]journal.Op, error) {
 			op, err := c.replace(ctx, v, journal.Put, key, previous)
-			op.Sum, _ = replica.Sum(nil, 0) // reads nothing
+			op.Sum, _ = blobstore.Sum(nil, 0) // reads nothing
 			info = c.track(&op)
 			return []journal.Op{op}, err
 		})
@@ -73,9 +73,9 @@ func (c *Client) Store(ctx context.Context, f *staging.File, key, previous strin
 			return info, err
 		}
 	}
-	for failures := 0; failures < replicaAttempts; {
-		info, err = c.replicate(ctx, f, key, previous)
-		if errors.Is(err, errNoReplica) {
+	for failures := 0; failures < copyAttempts; {
+		info, err = c.keepTwice(ctx, f, key, previous)
+		if errors.Is(err, errNoSecondCopy) {
 			failures++
 		} else if !errors.Is(err, errNoRoom) {
 			return info, err
@@ -101,8 +101,8 @@ func (c *Client) checkAppend(ctx context.Context) error {
 	return c.link.append(ctx, journal.Change{Generation: c.generation})
 }
 
-// replicate makes one attempt to keep f on two nodes and add it to the journal.
-func (c *Client) replicate(ctx context.Context, f *staging.File, key, previous string) (info objstore.Info, err error) {
+// keepTwice makes one attempt to keep f on two nodes and add it to the journal.
+func (c *Client) keepTwice(ctx context.Context, f *staging.File, key, previous string) (info objstore.Info, err error) {
 	// The sender is still busy with a large file, so requests to the origin cost no time here.
 	start := time.Now()
 	q := c.about(objstore.Info{Key: key, ETag: previous})
@@ -115,7 +115,7 @@ func (c *Client) replicate(ctx context.Context, f *staging.File, key, previous s
 		return info, err
 	}
 
-	sender := f.Observer.(*replica.Sender)
+	sender := f.Observer.(*blobstore.Sender)
 	base := checked
 	var readErr error
 	kept, err := sender.Keep(ctx, c.link.Spec(), func() (time.Duration, error) {
@@ -128,7 +128,7 @@ func (c *Client) replicate(ctx context.Context, f *staging.File, key, previous s
 		return base.Clock + journal.Window, nil
 	})
 	if err != nil {
-		return info, cmp.Or(readErr, ctx.Err(), fmt.Errorf("%w: %w", errNoReplica, err))
+		return info, cmp.Or(readErr, ctx.Err(), fmt.Errorf("%w: %w", errNoSecondCopy, err))
 	}
 
 	err = c.commit(ctx, q, base, func(v *journal.View) (_ []journal.Op, err error) {
@@ -159,7 +159,7 @@ func extends(v *journal.View, op *journal.Op, content io.ReaderAt) bool {
 	if old == nil || old.Size != op.PreviousSize {
 		return false
 	}
-	sum, err := replica.Sum(io.NewSectionReader(content, 0, old.Size), old.Size)
+	sum, err := blobstore.Sum(io.NewSectionReader(content, 0, old.Size), old.Size)
 	return err == nil && sum == old.Sum
 }
 

@@ -1,7 +1,7 @@
 // Package writeback implements peer durability: a change is acknowledged when its content is on
 // two nodes and its place in the order is in the origin, and the upload follows.
 //
-// Package journal orders the changes under a mounted prefix, and package replica holds their
+// Package journal orders the changes under a mounted prefix, and package blobstore holds their
 // content. A [Client] presents the origin with the journal laid over it. The nodes upload large
 // files in parallel but invisibly, and one leader makes the changes visible in journal order. See
 // docs/design/writeback.md.
@@ -25,9 +25,9 @@ import (
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/write/blobstore"
 	"github.com/shardwell/shardwell/internal/write/direct"
 	"github.com/shardwell/shardwell/internal/write/journal"
-	"github.com/shardwell/shardwell/internal/write/replica"
 	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -116,7 +116,7 @@ type Service struct {
 	cfg     Config
 	self    string
 	cache   direct.Cache
-	blobs   *replica.Store
+	blobs   *blobstore.Store
 	ctx     context.Context // of background work
 	cancel  context.CancelFunc
 	started chan struct{} // closed by Start
@@ -137,7 +137,7 @@ func New(cfg Config) *Service {
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	cfg.Area.Draining = s.draining
-	blobs, specs, err := replica.Open(replica.Config{
+	blobs, specs, err := blobstore.Open(blobstore.Config{
 		Area:     cfg.Area,
 		Endpoint: cfg.Endpoint,
 		Members:  cfg.Members,
@@ -172,7 +172,7 @@ func New(cfg Config) *Service {
 // [Service.WithBlobs], through which that cache reads.
 func (s *Service) SetCache(c direct.Cache) { s.cache = c }
 
-// Receive implements [transfer.Receiver] for replicas.
+// Receive implements [transfer.Receiver] for second copies.
 func (s *Service) Receive(ctx context.Context, description []byte, size int64, data io.Reader) error {
 	return s.blobs.Receive(ctx, description, size, data)
 }

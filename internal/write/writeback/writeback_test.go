@@ -13,13 +13,13 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/internal/write/blobstore"
 	"github.com/shardwell/shardwell/internal/write/journal"
-	"github.com/shardwell/shardwell/internal/write/replica"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-var large = strings.Repeat("weights", replica.PieceBytes/3)
+var large = strings.Repeat("weights", blobstore.PieceBytes/3)
 
 func (c *cluster) setFault(fault func(op, key string, id chunk.Identity) error) {
 	c.bucket.locked(func() { c.bucket.fault = fault })
@@ -180,7 +180,7 @@ func testDamagedCopies(c *cluster, m mount) {
 	c.block()
 	c.ok(m.save("old", large))
 	c.damage(0, 1)
-	c.damage(1, replica.PieceBytes+1)
+	c.damage(1, blobstore.PieceBytes+1)
 	c.want("old", large)
 	c.fails(m.Discard(m.ctx), syscall.EBUSY)
 

@@ -1,4 +1,4 @@
-package replica
+package blobstore
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
-	"github.com/shardwell/shardwell/internal/write/replica/replicapb"
+	"github.com/shardwell/shardwell/internal/write/blobstore/replicapb"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/transfer"
 )

@@ -1,4 +1,4 @@
-package replica
+package blobstore
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
-	"github.com/shardwell/shardwell/internal/write/replica/replicapb"
+	"github.com/shardwell/shardwell/internal/write/blobstore/replicapb"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -27,7 +27,7 @@ const (
 	maxEndedDrafts = 4096
 )
 
-// A draft is a replica that is being received.
+// A draft is a second copy that is being received.
 type draft struct {
 	tenant string
 	idle   *time.Timer
@@ -68,7 +68,7 @@ func (t *drafts) open(area *staging.Area, id, tenant string) (*draft, error) {
 		}
 	}
 	if count >= maxTenantDrafts {
-		return nil, errors.New("too many replicas in progress")
+		return nil, errors.New("too many second copies in progress")
 	}
 	file, err := area.Create(tenant)
 	if err != nil {
@@ -168,7 +168,7 @@ func (s server) Keep(ctx context.Context, req *replicapb.KeepRequest) (*replicap
 	return &replicapb.KeepResponse{}, s.withDraft(b.ID, b.Tenant, func(d *draft) error {
 		trailer, sum := encodeSums(d.sums, min(b.Size, d.file.Size()))
 		if sum != req.Sum {
-			return errors.New("the replica is incomplete")
+			return errors.New("the second copy is incomplete")
 		}
 		if err := d.file.Truncate(ctx, b.Size); err != nil {
 			return err

@@ -1,4 +1,4 @@
-package replica
+package blobstore
 
 import (
 	"errors"
@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
-	"github.com/shardwell/shardwell/internal/write/replica/replicapb"
+	"github.com/shardwell/shardwell/internal/write/blobstore/replicapb"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 

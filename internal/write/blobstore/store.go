@@ -1,4 +1,4 @@
-// Package replica keeps file content on two nodes until it is uploaded.
+// Package blobstore keeps file content on two nodes until it is uploaded.
 //
 // A [Sender] copies a staging file to a peer while it is being written, and then turns both copies
 // into a blob: an immutable, synced file with a checksum for each piece. Blobs are stored by prefix,
@@ -8,7 +8,7 @@
 //	pending/PREFIX_ID/ID.DEADLINE.TENANT   the content, followed by the checksums
 //
 // The spec is on the first disk of the staging area. A blob stays on the disk on which it was written.
-package replica
+package blobstore
 
 import (
 	"bytes"
@@ -29,7 +29,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
-	"github.com/shardwell/shardwell/internal/write/replica/replicapb"
+	"github.com/shardwell/shardwell/internal/write/blobstore/replicapb"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -74,7 +74,7 @@ type Config struct {
 	// Push sends data to [Store.Receive] on a member.
 	Push   func(ctx context.Context, member string, p transfer.Push) error
 	Memory *budget.Budget // charged for the pushes that are being received
-	// Accept is called before this node stores a replica, and release afterwards. It must ensure
+	// Accept is called before this node stores a second copy, and release afterwards. It must ensure
 	// that the prefix exists in the meantime; see [Store.SaveSpec].
 	Accept func(prefixID, tenant string, spec []byte) (release func(), err error)
 }
@@ -312,7 +312,7 @@ func (s *Store) isDraining() bool {
 	return s.draining
 }
 
-// Close drops the replicas that are being received. The endpoint must be closed first.
+// Close drops the second copies that are being received. The endpoint must be closed first.
 func (s *Store) Close() {
 	s.drafts.mu.Lock()
 	ids := slices.Collect(maps.Keys(s.drafts.byID))

@@ -2,7 +2,7 @@
 // versions:
 // 	protoc-gen-go v1.36.12
 // 	protoc        v3.21.12
-// source: internal/write/replica/replicapb/replica.proto
+// source: internal/write/blobstore/replicapb/replica.proto
 
 package replicapb
 
@@ -32,7 +32,7 @@ type Piece struct {
 
 func (x *Piece) Reset() {
 	*x = Piece{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[0]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -44,7 +44,7 @@ func (x *Piece) String() string {
 func (*Piece) ProtoMessage() {}
 
 func (x *Piece) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[0]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -57,7 +57,7 @@ func (x *Piece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Piece.ProtoReflect.Descriptor instead.
 func (*Piece) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{0}
+	return file_internal_write_blobstore_replicapb_replica_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *Piece) GetData() []byte {
@@ -87,7 +87,7 @@ type PushDescription struct {
 
 func (x *PushDescription) Reset() {
 	*x = PushDescription{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[1]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -99,7 +99,7 @@ func (x *PushDescription) String() string {
 func (*PushDescription) ProtoMessage() {}
 
 func (x *PushDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[1]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -112,7 +112,7 @@ func (x *PushDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PushDescription.ProtoReflect.Descriptor instead.
 func (*PushDescription) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{1}
+	return file_internal_write_blobstore_replicapb_replica_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *PushDescription) GetId() string {
@@ -151,7 +151,7 @@ type KeepRequest struct {
 
 func (x *KeepRequest) Reset() {
 	*x = KeepRequest{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[2]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -163,7 +163,7 @@ func (x *KeepRequest) String() string {
 func (*KeepRequest) ProtoMessage() {}
 
 func (x *KeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[2]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -176,7 +176,7 @@ func (x *KeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepRequest.ProtoReflect.Descriptor instead.
 func (*KeepRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{2}
+	return file_internal_write_blobstore_replicapb_replica_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *KeepRequest) GetPrefixId() string {
@@ -236,7 +236,7 @@ type KeepResponse struct {
 
 func (x *KeepResponse) Reset() {
 	*x = KeepResponse{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[3]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -248,7 +248,7 @@ func (x *KeepResponse) String() string {
 func (*KeepResponse) ProtoMessage() {}
 
 func (x *KeepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[3]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -261,7 +261,7 @@ func (x *KeepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepResponse.ProtoReflect.Descriptor instead.
 func (*KeepResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{3}
+	return file_internal_write_blobstore_replicapb_replica_proto_rawDescGZIP(), []int{3}
 }
 
 type DropRequest struct {
@@ -274,7 +274,7 @@ type DropRequest struct {
 
 func (x *DropRequest) Reset() {
 	*x = DropRequest{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[4]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -286,7 +286,7 @@ func (x *DropRequest) String() string {
 func (*DropRequest) ProtoMessage() {}
 
 func (x *DropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[4]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -299,7 +299,7 @@ func (x *DropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRequest.ProtoReflect.Descriptor instead.
 func (*DropRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{4}
+	return file_internal_write_blobstore_replicapb_replica_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *DropRequest) GetPrefixId() string {
@@ -324,7 +324,7 @@ type DropResponse struct {
 
 func (x *DropResponse) Reset() {
 	*x = DropResponse{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[5]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -336,7 +336,7 @@ func (x *DropResponse) String() string {
 func (*DropResponse) ProtoMessage() {}
 
 func (x *DropResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[5]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -349,7 +349,7 @@ func (x *DropResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropResponse.ProtoReflect.Descriptor instead.
 func (*DropResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{5}
+	return file_internal_write_blobstore_replicapb_replica_proto_rawDescGZIP(), []int{5}
 }
 
 type ReadRequest struct {
@@ -363,7 +363,7 @@ type ReadRequest struct {
 
 func (x *ReadRequest) Reset() {
 	*x = ReadRequest{}
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[6]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -375,7 +375,7 @@ func (x *ReadRequest) String() string {
 func (*ReadRequest) ProtoMessage() {}
 
 func (x *ReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_replica_replicapb_replica_proto_msgTypes[6]
+	mi := &file_internal_write_blobstore_replicapb_replica_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -388,7 +388,7 @@ func (x *ReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRequest.ProtoReflect.Descriptor instead.
 func (*ReadRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{6}
+	return file_internal_write_blobstore_replicapb_replica_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ReadRequest) GetPrefixId() string {
@@ -412,11 +412,11 @@ func (x *ReadRequest) GetIndex() int64 {
 	return 0
 }
 
-var File_internal_write_replica_replicapb_replica_proto protoreflect.FileDescriptor
+var File_internal_write_blobstore_replicapb_replica_proto protoreflect.FileDescriptor
 
-const file_internal_write_replica_replicapb_replica_proto_rawDesc = "" +
+const file_internal_write_blobstore_replicapb_replica_proto_rawDesc = "" +
 	"\n" +
-	".internal/write/replica/replicapb/replica.proto\x12\x14shardwell.replica.v1\x1a\x1egoogle/protobuf/duration.proto\"-\n" +
+	"0internal/write/blobstore/replicapb/replica.proto\x12\x14shardwell.replica.v1\x1a\x1egoogle/protobuf/duration.proto\"-\n" +
 	"\x05Piece\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x10\n" +
 	"\x03sum\x18\x02 \x01(\x06R\x03sum\"Z\n" +
@@ -446,22 +446,22 @@ const file_internal_write_replica_replicapb_replica_proto_rawDesc = "" +
 	"\bReplicas\x12M\n" +
 	"\x04Keep\x12!.shardwell.replica.v1.KeepRequest\x1a\".shardwell.replica.v1.KeepResponse\x12M\n" +
 	"\x04Drop\x12!.shardwell.replica.v1.DropRequest\x1a\".shardwell.replica.v1.DropResponse\x12F\n" +
-	"\x04Read\x12!.shardwell.replica.v1.ReadRequest\x1a\x1b.shardwell.replica.v1.PieceBAZ?github.com/shardwell/shardwell/internal/write/replica/replicapbb\x06proto3"
+	"\x04Read\x12!.shardwell.replica.v1.ReadRequest\x1a\x1b.shardwell.replica.v1.PieceBCZAgithub.com/shardwell/shardwell/internal/write/blobstore/replicapbb\x06proto3"
 
 var (
-	file_internal_write_replica_replicapb_replica_proto_rawDescOnce sync.Once
-	file_internal_write_replica_replicapb_replica_proto_rawDescData []byte
+	file_internal_write_blobstore_replicapb_replica_proto_rawDescOnce sync.Once
+	file_internal_write_blobstore_replicapb_replica_proto_rawDescData []byte
 )
 
-func file_internal_write_replica_replicapb_replica_proto_rawDescGZIP() []byte {
-	file_internal_write_replica_replicapb_replica_proto_rawDescOnce.Do(func() {
-		file_internal_write_replica_replicapb_replica_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_internal_write_replica_replicapb_replica_proto_rawDesc), len(file_internal_write_replica_replicapb_replica_proto_rawDesc)))
+func file_internal_write_blobstore_replicapb_replica_proto_rawDescGZIP() []byte {
+	file_internal_write_blobstore_replicapb_replica_proto_rawDescOnce.Do(func() {
+		file_internal_write_blobstore_replicapb_replica_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_internal_write_blobstore_replicapb_replica_proto_rawDesc), len(file_internal_write_blobstore_replicapb_replica_proto_rawDesc)))
 	})
-	return file_internal_write_replica_replicapb_replica_proto_rawDescData
+	return file_internal_write_blobstore_replicapb_replica_proto_rawDescData
 }
 
-var file_internal_write_replica_replicapb_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
-var file_internal_write_replica_replicapb_replica_proto_goTypes = []any{
+var file_internal_write_blobstore_replicapb_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_internal_write_blobstore_replicapb_replica_proto_goTypes = []any{
 	(*Piece)(nil),               // 0: shardwell.replica.v1.Piece
 	(*PushDescription)(nil),     // 1: shardwell.replica.v1.PushDescription
 	(*KeepRequest)(nil),         // 2: shardwell.replica.v1.KeepRequest
@@ -471,7 +471,7 @@ var file_internal_write_replica_replicapb_replica_proto_goTypes = []any{
 	(*ReadRequest)(nil),         // 6: shardwell.replica.v1.ReadRequest
 	(*durationpb.Duration)(nil), // 7: google.protobuf.Duration
 }
-var file_internal_write_replica_replicapb_replica_proto_depIdxs = []int32{
+var file_internal_write_blobstore_replicapb_replica_proto_depIdxs = []int32{
 	7, // 0: shardwell.replica.v1.KeepRequest.deadline:type_name -> google.protobuf.Duration
 	2, // 1: shardwell.replica.v1.Replicas.Keep:input_type -> shardwell.replica.v1.KeepRequest
 	4, // 2: shardwell.replica.v1.Replicas.Drop:input_type -> shardwell.replica.v1.DropRequest
@@ -486,26 +486,26 @@ var file_internal_write_replica_replicapb_replica_proto_depIdxs = []int32{
 	0, // [0:1] is the sub-list for field type_name
 }
 
-func init() { file_internal_write_replica_replicapb_replica_proto_init() }
-func file_internal_write_replica_replicapb_replica_proto_init() {
-	if File_internal_write_replica_replicapb_replica_proto != nil {
+func init() { file_internal_write_blobstore_replicapb_replica_proto_init() }
+func file_internal_write_blobstore_replicapb_replica_proto_init() {
+	if File_internal_write_blobstore_replicapb_replica_proto != nil {
 		return
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_write_replica_replicapb_replica_proto_rawDesc), len(file_internal_write_replica_replicapb_replica_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_write_blobstore_replicapb_replica_proto_rawDesc), len(file_internal_write_blobstore_replicapb_replica_proto_rawDesc)),
 			NumEnums:      0,
 			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
-		GoTypes:           file_internal_write_replica_replicapb_replica_proto_goTypes,
-		DependencyIndexes: file_internal_write_replica_replicapb_replica_proto_depIdxs,
-		MessageInfos:      file_internal_write_replica_replicapb_replica_proto_msgTypes,
+		GoTypes:           file_internal_write_blobstore_replicapb_replica_proto_goTypes,
+		DependencyIndexes: file_internal_write_blobstore_replicapb_replica_proto_depIdxs,
+		MessageInfos:      file_internal_write_blobstore_replicapb_replica_proto_msgTypes,
 	}.Build()
-	File_internal_write_replica_replicapb_replica_proto = out.File
-	file_internal_write_replica_replicapb_replica_proto_goTypes = nil
-	file_internal_write_replica_replicapb_replica_proto_depIdxs = nil
+	File_internal_write_blobstore_replicapb_replica_proto = out.File
+	file_internal_write_blobstore_replicapb_replica_proto_goTypes = nil
+	file_internal_write_blobstore_replicapb_replica_proto_depIdxs = nil
 }

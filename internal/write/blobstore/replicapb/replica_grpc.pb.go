@@ -2,7 +2,7 @@
 // versions:
 // - protoc-gen-go-grpc v1.6.2
 // - protoc             v3.21.12
-// source: internal/write/replica/replicapb/replica.proto
+// source: internal/write/blobstore/replicapb/replica.proto
 
 package replicapb
 
@@ -199,5 +199,5 @@ var Replicas_ServiceDesc = grpc.ServiceDesc{
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
-	Metadata: "internal/write/replica/replicapb/replica.proto",
+	Metadata: "internal/write/blobstore/replicapb/replica.proto",
 }

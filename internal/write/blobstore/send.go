@@ -1,4 +1,4 @@
-package replica
+package blobstore
 
 import (
 	"cmp"
@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
-	"github.com/shardwell/shardwell/internal/write/replica/replicapb"
+	"github.com/shardwell/shardwell/internal/write/blobstore/replicapb"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -25,10 +25,10 @@ const (
 	maxSending = 4 * parallelRuns
 )
 
-// ErrNoPeer reports that no other node can hold a replica.
-var ErrNoPeer = errors.New("no other node is available for a replica")
+// ErrNoPeer reports that no other node can hold a second copy.
+var ErrNoPeer = errors.New("no other node is available for a second copy")
 
-// Peer returns the member for the next replica, or "" if there is none. It prefers the same zone,
+// Peer returns the member for the next second copy, or "" if there is none. It prefers the same zone,
 // then another rack. Among equals it takes the next ID after this node's, which spreads the load.
 func (s *Store) Peer() (peer string) {
 	if s.isDraining() {

@@ -1,4 +1,0 @@
-// Package replicapb contains the messages and the service of package replica.
-package replicapb
-
-//go:generate protoc -I ../../../.. --go_out=../../../.. --go_opt=paths=source_relative --go-grpc_out=../../../.. --go-grpc_opt=paths=source_relative internal/write/replica/replicapb/replica.proto
