@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/readonly/namespace"
+	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/objstore"
 )
 

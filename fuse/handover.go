@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 )
 
 // AwaitUploads prepares a writable mount for Suspend; see [writable.FS.AwaitUploads]. For a read-only

@@ -17,7 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/fuse/readonly/namespace"
+	"github.com/shardwell/shardwell/fuse/namespace"
 )
 
 // routineSignals must not interrupt a call.

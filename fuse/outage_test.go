@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/shorttest"
-	"github.com/shardwell/shardwell/fuse/readonly/namespace"
+	"github.com/shardwell/shardwell/fuse/namespace"
 )
 
 // The kernel repeats a failed revalidation, but the caller waits for only one timeout.

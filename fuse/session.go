@@ -13,7 +13,7 @@ import (
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/fuse/readonly/namespace"
+	"github.com/shardwell/shardwell/fuse/namespace"
 )
 
 // A mountedFS is the file system of a Session: a [fileSystem] or a [writableFS].

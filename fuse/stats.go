@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/fuse/readonly/namespace"
+	"github.com/shardwell/shardwell/fuse/namespace"
 )
 
 // A PassthroughResult records whether an open used passthrough, or why not.

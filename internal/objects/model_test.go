@@ -21,8 +21,8 @@ import (
 
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/meta"
-	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
-	"github.com/shardwell/shardwell/fuse/readonly/namespace"
+	"github.com/shardwell/shardwell/fuse/dirlog"
+	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"

@@ -12,7 +12,7 @@ import (
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/budget/budgettest"
 	"github.com/shardwell/shardwell/base/shorttest"
-	"github.com/shardwell/shardwell/fuse/readonly/namespace"
+	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
-	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 )
 
 // replyGrace is how long the kernel may take to create the node that a reply names. If it takes

@@ -8,7 +8,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/budget/budgettest"
-	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 )
 
 func TestInterruptedListingsAreBounded(t *testing.T) {

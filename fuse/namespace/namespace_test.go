@@ -20,7 +20,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/budget/budgettest"
-	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/objstoretest"

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/budget"
-	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"

@@ -9,7 +9,7 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
-	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 )

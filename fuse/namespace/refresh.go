@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
-	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 )
 
 // A directory in use is revalidated by listing it, ahead of expiry, instead of
