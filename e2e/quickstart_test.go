@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // codeBlocks joins the code blocks of a Markdown page that are in the given language.
@@ -65,7 +65,7 @@ func TestReadme(t *testing.T) {
 	}
 
 	const sample = "one sample"
-	store, err := s3server.NewStore(t.TempDir(), "datasets", "checkpoints")
+	store, err := s3test.NewStore(t.TempDir(), "datasets", "checkpoints")
 	must(t, err)
 	must(t, store.PutReader("datasets", "imagenet/shard", strings.NewReader(sample), int64(len(sample)), "ab"))
 	server := httptest.NewServer(store)

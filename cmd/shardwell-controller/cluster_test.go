@@ -20,7 +20,7 @@ import (
 	ctrllog "sigs.k8s.io/controller-runtime/pkg/log"
 
 	"github.com/shardwell/shardwell/objstore/objstoretest"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 const (
@@ -45,7 +45,7 @@ rules:
 type cluster struct {
 	testing.TB
 	dir          string
-	origin       *s3server.Server
+	origin       *s3test.Server
 	guard        *objstoretest.Guard
 	gossip, peer string // addresses of the first daemon
 	daemons      []*exec.Cmd
@@ -65,7 +65,7 @@ func newCluster(t testing.TB) *cluster {
 	c.grant("keys", "get", "secrets")
 
 	var err error
-	c.origin, err = s3server.New(s3server.Config{Dir: t.TempDir(), Buckets: []string{"data"}, Wrap: func(h http.Handler) http.Handler {
+	c.origin, err = s3test.New(s3test.Config{Dir: t.TempDir(), Buckets: []string{"data"}, Wrap: func(h http.Handler) http.Handler {
 		c.guard = objstoretest.NewGuard("data", h)
 		return c.guard
 	}})

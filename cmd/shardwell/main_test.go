@@ -21,7 +21,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/handover"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 func TestMain(m *testing.M) {
@@ -136,7 +136,7 @@ func cmdOrigin(ts *testscript.TestScript, neg bool, args []string) {
 	dir, err := os.MkdirTemp(ts.MkAbs("."), "origin-files")
 	ts.Check(err)
 	var handler http.Handler
-	s, err := s3server.New(s3server.Config{Dir: dir, Buckets: []string{"data"}, Addr: ts.Getenv("ORIGIN_ADDR"),
+	s, err := s3test.New(s3test.Config{Dir: dir, Buckets: []string{"data"}, Addr: ts.Getenv("ORIGIN_ADDR"),
 		Wrap: func(next http.Handler) http.Handler {
 			handler = requireHeader(ts.MkAbs(ts.Getenv("ORIGIN_REQUIRES")), next)
 			return handler

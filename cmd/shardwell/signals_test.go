@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // TestSignals sends signal sequences to a command that never returns.
@@ -105,7 +105,7 @@ func TestRepeatedSignalsLeaveNoMount(t *testing.T) {
 	if ok, err := condition("mounts"); err != nil || !ok {
 		t.Skip("mounts need root and /dev/fuse")
 	}
-	origin, err := s3server.New(s3server.Config{Dir: t.TempDir(), Buckets: []string{"data"}})
+	origin, err := s3test.New(s3test.Config{Dir: t.TempDir(), Buckets: []string{"data"}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,7 +26,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/node"
 	"github.com/shardwell/shardwell/internal/tenant"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // leakTimeout gives memberlist's goroutines time to exit.
@@ -78,9 +78,9 @@ func (l *logBuffer) String() string {
 }
 
 // newOrigin starts an S3 server with the bucket "data".
-func newOrigin(t *testing.T, files map[string]string) *s3server.Server {
+func newOrigin(t *testing.T, files map[string]string) *s3test.Server {
 	t.Helper()
-	s, err := s3server.New(s3server.Config{Dir: t.TempDir(), Buckets: []string{"data"}})
+	s, err := s3test.New(s3test.Config{Dir: t.TempDir(), Buckets: []string{"data"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,7 +112,7 @@ func background(t *testing.T, run func(context.Context) error) (stop func()) {
 // A machine is a real daemon and a kubelet directory.
 type machine struct {
 	t       *testing.T
-	origin  *s3server.Server
+	origin  *s3test.Server
 	front   string // endpoint of the daemon: the origin or its proxy
 	log     *logBuffer
 	kubelet string

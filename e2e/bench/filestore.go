@@ -19,13 +19,13 @@ import (
 
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/dataset"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // A fileStore is an origin that takes little CPU time from the nodes: it sends generated files from the
 // page cache with sendfile. It keeps uploads in shared memory. Add all files before the first request.
 type fileStore struct {
-	store *s3server.Store
+	store *s3test.Store
 	dir   string                // keeps the generated files between runs
 	files map[string]storedFile // by key
 }
@@ -47,7 +47,7 @@ func withFileStore(f func(*fileStore) error) error {
 		return err
 	}
 	defer os.RemoveAll(uploads)
-	store, err := s3server.NewStore(uploads, bucket)
+	store, err := s3test.NewStore(uploads, bucket)
 	if err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // options configures run.
@@ -72,7 +72,7 @@ func run(ctx context.Context, o options) (warnings []string, err error) {
 
 // compareJobs runs the job with and without Shardwell at once, so that both see the same load on the machine.
 func (d *demo) compareJobs(ctx context.Context) (warnings []string, err error) {
-	counter := s3server.NewCounter(d.origin.Store)
+	counter := s3test.NewCounter(d.origin.Store)
 	secondLink := httptest.NewServer(simulateLink(counter, linkBytesPerSecond))
 	defer secondLink.Close()
 	direct := directJob(secondLink.URL, counter)
@@ -144,7 +144,7 @@ type demo struct {
 	options
 	dir     string // temporary directory for all files
 	source  *dataset
-	origin  *s3server.Server
+	origin  *s3test.Server
 	stop    context.CancelFunc // stops the origin
 	stopped chan struct{}      // closed when the origin has stopped
 	nodes   *cluster
@@ -173,7 +173,7 @@ func (d *demo) startOrigin(bytesPerSecond int) error {
 		return err
 	}
 	link := func(next http.Handler) http.Handler { return simulateLink(next, bytesPerSecond) }
-	s, err := s3server.New(s3server.Config{Dir: dir, Buckets: []string{bucketName}, Wrap: link})
+	s, err := s3test.New(s3test.Config{Dir: dir, Buckets: []string{bucketName}, Wrap: link})
 	if err != nil {
 		return err
 	}

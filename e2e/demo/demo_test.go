@@ -17,7 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // An epoch reads each shard once, and all accelerators wait for one late worker.
@@ -104,7 +104,7 @@ func TestCleanEnviron(t *testing.T) {
 func TestDownloadIsCountedBeforeItsHandlerReturns(t *testing.T) {
 	const size = 1 << 20
 	stalled, resume := io.Pipe()
-	counter := s3server.NewCounter(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	counter := s3test.NewCounter(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", strconv.Itoa(size))
 		_, _ = io.CopyN(w, io.MultiReader(bytes.NewReader(make([]byte, size)), stalled), size+1)
 	}))

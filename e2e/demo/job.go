@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // The job is small enough for all nodes to share one core. The shards divide evenly among the workers, before
@@ -57,13 +57,13 @@ type opener func(ctx context.Context, node int, f sourceFile) (io.ReadCloser, er
 type job struct {
 	name     string
 	open     opener
-	origin   *s3server.Counter
+	origin   *s3test.Counter
 	loseNode func() error // ends the last node
 	results  []result
 }
 
 // directJob returns a job that streams each file from the origin with one request.
-func directJob(url string, origin *s3server.Counter) *job {
+func directJob(url string, origin *s3test.Counter) *job {
 	return &job{
 		name: "no cache",
 		open: func(ctx context.Context, _ int, f sourceFile) (io.ReadCloser, error) {

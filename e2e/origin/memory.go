@@ -8,21 +8,21 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // memoryBucket holds all objects of a [Memory].
 const memoryBucket = "memory"
 
-// Memory is a read-only [s3server.Store] without files that serves the same objects under every
+// Memory is a read-only [s3test.Store] without files that serves the same objects under every
 // bucket name. It is safe for concurrent use.
 type Memory struct {
-	store *s3server.Store
+	store *s3test.Store
 }
 
 // NewMemory returns an empty store.
 func NewMemory() *Memory {
-	store, err := s3server.NewStore("", memoryBucket)
+	store, err := s3test.NewStore("", memoryBucket)
 	if err != nil {
 		panic(err) // only a directory or a repeated bucket can fail
 	}

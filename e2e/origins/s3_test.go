@@ -17,7 +17,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/cage"
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/origin"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // An s3Test is a cluster of two nodes whose origin has the bucket "data".
@@ -90,11 +90,11 @@ func TestS3StandIns(t *testing.T) {
 		"ceph":          {form: "If-Match: ETAG", gap: "when creating a file of over 16 MiB", peer: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			store, err := s3server.NewStore(t.TempDir(), "data")
+			store, err := s3test.NewStore(t.TempDir(), "data")
 			if err != nil {
 				t.Fatal(err)
 			}
-			s := newS3Test(t, store.Speaking(s3server.Dialects()[name]))
+			s := newS3Test(t, store.Speaking(s3test.Dialects()[name]))
 			s.stored = func(key string) []byte {
 				response := httptest.NewRecorder()
 				store.ServeHTTP(response, httptest.NewRequest(http.MethodGet, "/data/"+key, nil))
@@ -103,7 +103,7 @@ func TestS3StandIns(t *testing.T) {
 				}
 				return response.Body.Bytes()
 			}
-			s.addNodes("--endpoint", "http://"+s3server.Domain, "--proxy", s.c.Origin.Endpoint(), "--addressing", "auto")
+			s.addNodes("--endpoint", "http://"+s3test.Domain, "--proxy", s.c.Origin.Endpoint(), "--addressing", "auto")
 			if want.peer {
 				s.checkSaves("peer", want)
 			} else {

@@ -21,7 +21,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/csi"
 	"github.com/shardwell/shardwell/e2e/origin"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // The limits of each node. They are small, so that an attack reaches them in seconds.
@@ -62,7 +62,7 @@ type Result struct {
 type run struct {
 	cluster *cluster.Cluster
 	driver  *csi.Driver // of the first node
-	store   *s3server.Store
+	store   *s3test.Store
 	disks   []disk
 
 	ordinary  *tenant
@@ -134,7 +134,7 @@ func runCluster(seed uint64, schedule func(*run) error) (result Result, err erro
 }
 
 func (r *run) start(dir string) (err error) {
-	r.store, err = s3server.NewStore(dir, bucket)
+	r.store, err = s3test.NewStore(dir, bucket)
 	if err != nil {
 		return err
 	}

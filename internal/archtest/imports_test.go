@@ -21,22 +21,21 @@ var layers = map[string]int{
 
 // confined lists, by import path prefix, the only trees whose non-test code may use a package.
 var confined = map[string][]string{
-	modulePath + "/internal/api/":        {"internal/api", "internal/node", "deploy", "cmd"},
-	modulePath + "/internal/node":        {"cmd"},
-	modulePath + "/objstore/s3/s3server": {}, // a fake for tests and the demo, which no binary may link
-	"github.com/Azure/":                  {"objstore/azure"},
-	"golang.org/x/oauth2":                {"objstore/gcs"},
-	"github.com/aws/":                    {"objstore/s3"},
-	"github.com/buraksezer/consistent":   {"peer/ring"},
-	"github.com/container-storage-":      {"deploy"},
-	"github.com/hanwen/go-fuse":          {"fuse"},
-	"github.com/hashicorp/memberlist":    {"peer/member"},
-	"github.com/johannesboyne/gofakes3":  {"objstore/s3/s3server"},
-	"github.com/minio/minio-go":          {"objstore/s3", "objstore/objstoretest"},
-	"github.com/spf13/cobra":             {"cmd"},
-	"k8s.io/api/":                        {"deploy"},
-	"sigs.k8s.io/controller-runtime":     {"deploy", "cmd/shardwell-controller"},
-	"google.golang.org/grpc":             {"peer", "internal", "deploy"},
+	modulePath + "/internal/api/":       {"internal/api", "internal/node", "deploy", "cmd"},
+	modulePath + "/internal/node":       {"cmd"},
+	"github.com/Azure/":                 {"objstore/azure"},
+	"golang.org/x/oauth2":               {"objstore/gcs"},
+	"github.com/aws/":                   {"objstore/s3"},
+	"github.com/buraksezer/consistent":  {"peer/ring"},
+	"github.com/container-storage-":     {"deploy"},
+	"github.com/hanwen/go-fuse":         {"fuse"},
+	"github.com/hashicorp/memberlist":   {"peer/member"},
+	"github.com/johannesboyne/gofakes3": {"objstore/s3/s3test"},
+	"github.com/minio/minio-go":         {"objstore/s3", "objstore/objstoretest"},
+	"github.com/spf13/cobra":            {"cmd"},
+	"k8s.io/api/":                       {"deploy"},
+	"sigs.k8s.io/controller-runtime":    {"deploy", "cmd/shardwell-controller"},
+	"google.golang.org/grpc":            {"peer", "internal", "deploy"},
 }
 
 func topFolder(pkg string) string {

@@ -26,7 +26,7 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // leakTimeout allows for memberlist's goroutines, which outlive Shutdown by several seconds.
@@ -69,9 +69,9 @@ func needMounts(t *testing.T) {
 }
 
 // newOrigin starts an S3 server with files in the bucket "data".
-func newOrigin(t *testing.T, files map[string][]byte) *s3server.Server {
+func newOrigin(t *testing.T, files map[string][]byte) *s3test.Server {
 	t.Helper()
-	s, err := s3server.New(s3server.Config{Dir: t.TempDir(), Buckets: []string{"data"}, Wrap: delayHedges})
+	s, err := s3test.New(s3test.Config{Dir: t.TempDir(), Buckets: []string{"data"}, Wrap: delayHedges})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +101,7 @@ func delayHedges(next http.Handler) http.Handler {
 	})
 }
 
-func put(t *testing.T, s *s3server.Server, key string, data []byte) {
+func put(t *testing.T, s *s3test.Server, key string, data []byte) {
 	t.Helper()
 	if _, err := s.PutBytes("data", key, data); err != nil {
 		t.Fatal(err)
@@ -109,7 +109,7 @@ func put(t *testing.T, s *s3server.Server, key string, data []byte) {
 }
 
 // proxyTo returns a reverse proxy for s.
-func proxyTo(t *testing.T, s *s3server.Server) *httputil.ReverseProxy {
+func proxyTo(t *testing.T, s *s3test.Server) *httputil.ReverseProxy {
 	t.Helper()
 	u, err := url.Parse(s.URL())
 	if err != nil {

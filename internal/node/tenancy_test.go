@@ -19,13 +19,13 @@ import (
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // tenants is a cluster without permissions of its own, in front of an origin with access control.
 type tenants struct {
 	*objstoretest.Guard
-	origin *s3server.Server // behind the guard
+	origin *s3test.Server // behind the guard
 	url    string
 	nodes  []*running
 }

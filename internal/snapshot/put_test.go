@@ -10,20 +10,20 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/s3"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 func TestManifestsOnServersThatRefuseStandardConditions(t *testing.T) {
 	for _, name := range []string{"ceph", "oss"} {
-		origin, err := s3server.NewStore(t.TempDir(), "data")
+		origin, err := s3test.NewStore(t.TempDir(), "data")
 		if err != nil {
 			t.Fatal(err)
 		}
-		server := httptest.NewServer(origin.Speaking(s3server.Dialects()[name]))
+		server := httptest.NewServer(origin.Speaking(s3test.Dialects()[name]))
 		defer server.Close()
 		store, err := s3.New(s3.Config{
-			Endpoint: "http://" + s3server.Domain, Proxy: server.URL, Bucket: "data",
+			Endpoint: "http://" + s3test.Domain, Proxy: server.URL, Bucket: "data",
 			Credentials: s3.Credentials{Source: s3.SourceAnonymous},
 		})
 		if err != nil {

@@ -18,13 +18,13 @@ import (
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/s3"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 // A standIn is a client of a server with a dialect.
 type standIn struct {
-	origin *s3server.Store
+	origin *s3test.Store
 	store  *s3.Store
 	writer *s3.Writer // not probed
 }
@@ -33,8 +33,8 @@ type standIn struct {
 type interceptor func(w http.ResponseWriter, r *http.Request, next http.Handler)
 
 // newStandIn starts a server. intercept may be nil.
-func newStandIn(t *testing.T, d s3server.Dialect, intercept interceptor) standIn {
-	origin, err := s3server.NewStore(t.TempDir(), "data")
+func newStandIn(t *testing.T, d s3test.Dialect, intercept interceptor) standIn {
+	origin, err := s3test.NewStore(t.TempDir(), "data")
 	check(t, err)
 	next := origin.Speaking(d)
 	handler := next
@@ -43,7 +43,7 @@ func newStandIn(t *testing.T, d s3server.Dialect, intercept interceptor) standIn
 	}
 	server := httptest.NewServer(handler)
 	t.Cleanup(server.Close)
-	store := newStore(t, s3.Config{Endpoint: "http://" + s3server.Domain, Proxy: server.URL, StallTimeout: time.Minute})
+	store := newStore(t, s3.Config{Endpoint: "http://" + s3test.Domain, Proxy: server.URL, StallTimeout: time.Minute})
 	cfg := retryFor(time.Minute)
 	cfg.Gate = eagerGate{}
 	return standIn{origin, store, store.Writer(cfg)}
@@ -76,9 +76,9 @@ func (s standIn) probed(t *testing.T) objstore.Publisher {
 
 // randomHeaders returns the conditional headers of one kind of write, and the forms that a probe should
 // find for creating and replacing. r2 is the prefix of R2's headers for that kind.
-func randomHeaders(rng *rand.Rand, r2 string) (headers s3server.Headers, create, replace string) {
-	useless := []s3server.Handling{s3server.Ignored, s3server.NotImplemented}
-	headers = s3server.Headers{"if-none-match": useless[rng.IntN(2)], "if-match": useless[rng.IntN(2)]}
+func randomHeaders(rng *rand.Rand, r2 string) (headers s3test.Headers, create, replace string) {
+	useless := []s3test.Handling{s3test.Ignored, s3test.NotImplemented}
+	headers = s3test.Headers{"if-none-match": useless[rng.IntN(2)], "if-match": useless[rng.IntN(2)]}
 	creates := []string{
 		objstore.Unenforced, "If-None-Match: *", "If-None-Match: *", "x-oss-forbid-overwrite: true",
 		"x-cos-forbid-overwrite: true", "x-obs-forbid-overwrite: true", "x-amz-forbid-overwrite: true",
@@ -90,9 +90,9 @@ func randomHeaders(rng *rand.Rand, r2 string) (headers s3server.Headers, create,
 	}
 	create = creates[rng.IntN(len(creates))]
 	replace = replaces[rng.IntN(len(replaces))]
-	handlings := map[string]s3server.Handling{
-		"*": s3server.Enforced, "true": s3server.Enforced,
-		`"ETAG"`: s3server.QuotesRequired, "ETAG": s3server.QuotesCompared,
+	handlings := map[string]s3test.Handling{
+		"*": s3test.Enforced, "true": s3test.Enforced,
+		`"ETAG"`: s3test.QuotesRequired, "ETAG": s3test.QuotesCompared,
 	}
 	for _, form := range []string{create, replace} {
 		if name, value, ok := strings.Cut(form, ": "); ok {
@@ -103,8 +103,8 @@ func randomHeaders(rng *rand.Rand, r2 string) (headers s3server.Headers, create,
 }
 
 // randomDialect returns a dialect and its capabilities.
-func randomDialect(rng *rand.Rand) (s3server.Dialect, objstore.Capabilities) {
-	d := s3server.Dialect{
+func randomDialect(rng *rand.Rand) (s3test.Dialect, objstore.Capabilities) {
+	d := s3test.Dialect{
 		PathStyleCode:        []string{"", "SecondLevelDomainForbidden"}[rng.IntN(2)],
 		ExistsCode:           []string{"FileAlreadyExists", "ObjectAlreadyExists"}[rng.IntN(2)],
 		UpperCaseETags:       rng.IntN(2) == 0,
@@ -244,7 +244,7 @@ func TestProbeRecordsNoTransientFailure(t *testing.T) {
 }
 
 func TestProbeRefusesServerWithoutCopies(t *testing.T) {
-	s := newStandIn(t, s3server.Dialect{}, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	s := newStandIn(t, s3test.Dialect{}, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if r.Header.Get("X-Amz-Copy-Source") != "" {
 			writeError(w, 501, "NotImplemented", "")
 		} else {
@@ -261,7 +261,7 @@ func TestProbeRefusesServerWithoutCopies(t *testing.T) {
 func TestRetryRepeatsTheCheck(t *testing.T) {
 	var s standIn
 	var failed atomic.Bool
-	s = newStandIn(t, s3server.Dialects()["oss-versioned"], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	s = newStandIn(t, s3test.Dialects()["oss-versioned"], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if r.Method != http.MethodPut || r.URL.Path != "/key" || failed.Swap(true) {
 			next.ServeHTTP(w, r)
 			return
@@ -279,7 +279,7 @@ func TestRetryRepeatsTheCheck(t *testing.T) {
 
 // The rejected retry of a successful write is no conflict, even if the HEAD that would show so fails.
 func TestUnknownOutcomeIsNoConflict(t *testing.T) {
-	s := newStandIn(t, s3server.Dialects()["aws"], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	s := newStandIn(t, s3test.Dialects()["aws"], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if r.Method == http.MethodHead {
 			writeError(w, 500, "InternalError", "")
 			return
@@ -300,7 +300,7 @@ func TestCopyInPartsNeverMixesVersions(t *testing.T) {
 	var s standIn
 	var mu sync.Mutex // orders the parts
 	overwritten := false
-	s = newStandIn(t, s3server.Dialects()["ceph"], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	s = newStandIn(t, s3test.Dialects()["ceph"], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		mu.Lock()
 		defer mu.Unlock()
 		next.ServeHTTP(w, r)
@@ -324,7 +324,7 @@ func TestCopyInPartsNeverMixesVersions(t *testing.T) {
 
 // After a restart, a rename can be a node's first request to the bucket.
 func TestCopyFindsTheAddressingStyle(t *testing.T) {
-	s := newStandIn(t, s3server.Dialects()["cos"], nil)
+	s := newStandIn(t, s3test.Dialects()["cos"], nil)
 	etag, err := s.origin.PutBytes("data", "from", []byte("data"))
 	check(t, err)
 	_, err = s.writer.Copy(t.Context(), objstore.Info{Key: "from", ETag: etag}, "to", "")
@@ -334,7 +334,7 @@ func TestCopyFindsTheAddressingStyle(t *testing.T) {
 // The response to a HEAD cannot say that the credentials have expired.
 func TestProbeBlamesNoFormForFailedHead(t *testing.T) {
 	var afterDelete sync.Map
-	s := newStandIn(t, s3server.Dialects()["aws"], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	s := newStandIn(t, s3test.Dialects()["aws"], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		_, deleted := afterDelete.LoadAndDelete(r.URL.Path)
 		if r.Method == http.MethodHead && deleted {
 			writeError(w, 400, "ExpiredToken", "")

@@ -12,10 +12,10 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/s3"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
-func withPolicy(t *testing.T, d s3server.Dialect, denies func(*http.Request) bool) standIn {
+func withPolicy(t *testing.T, d s3test.Dialect, denies func(*http.Request) bool) standIn {
 	return newStandIn(t, d, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if denies(r) {
 			writeError(w, 403, "AccessDenied", "")
@@ -46,7 +46,7 @@ func TestPolicyDemandsEncryption(t *testing.T) {
 		{Algorithm: "aws:kms", KeyID: "alias/team"},
 		{Algorithm: "aws:kms:dsse", KeyID: "arn:aws:kms:us-east-1:111122223333:key/1234"},
 	} {
-		s := withPolicy(t, s3server.Dialects()["aws"], func(r *http.Request) bool {
+		s := withPolicy(t, s3test.Dialects()["aws"], func(r *http.Request) bool {
 			got := objstore.Encryption{
 				Algorithm: r.Header.Get("X-Amz-Server-Side-Encryption"),
 				KeyID:     r.Header.Get("X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id"),
@@ -137,7 +137,7 @@ func TestPolicyDeniesDeletion(t *testing.T) {
 		check(t, err)
 		wantDenied(t, w.Delete(t.Context(), "key", info.ETag), "grant s3:DeleteObject")
 	}
-	s := withPolicy(t, s3server.Dialects()["aws"], isDeletion)
+	s := withPolicy(t, s3test.Dialects()["aws"], isDeletion)
 	s.probed(t)
 	if n := s.countObjects(t); n != 2 {
 		t.Errorf("the probe has left %d objects, want 2", n)
@@ -147,7 +147,7 @@ func TestPolicyDeniesDeletion(t *testing.T) {
 func TestPolicyDeniesMultipartUploads(t *testing.T) {
 	for _, endpoint := range []string{"", "https://s3.example.com"} {
 		for _, parameter := range []string{"uploads", "partNumber"} {
-			s := withPolicy(t, s3server.Dialects()["aws"], func(r *http.Request) bool { return r.URL.Query().Has(parameter) })
+			s := withPolicy(t, s3test.Dialects()["aws"], func(r *http.Request) bool { return r.URL.Query().Has(parameter) })
 			named := newStore(t, s3.Config{Endpoint: endpoint}).Writer(retryFor(time.Minute))
 			_, err := objstore.Probe(t.Context(), withFormsOf{s.writer, named}, objstore.ProbeOptions{})
 			wantDenied(t, err, "multipart upload")

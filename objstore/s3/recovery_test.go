@@ -18,7 +18,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/s3"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // Ceph answers the completion of an upload that has ended with status 500, as it does during a fault.
@@ -32,7 +32,7 @@ func TestCompletionWithStatus500(t *testing.T) {
 				next.ServeHTTP(w, r)
 			}
 		}
-		w := newStandIn(t, s3server.Dialects()["ceph"], intercept).writer
+		w := newStandIn(t, s3test.Dialects()["ceph"], intercept).writer
 		open := func() io.ReaderAt { return strings.NewReader("x") }
 		token, err := w.Prepare(t.Context(), objstore.Upload{Key: "key", Size: 1, Open: open})
 		check(t, err)
@@ -112,7 +112,7 @@ func TestWritesOfProbe(t *testing.T) {
 	var results []objstore.Capabilities
 	for endpoint, want := range map[string]int64{"": 11, "https://s3.example.com": 37} {
 		var writes atomic.Int64
-		s := newStandIn(t, s3server.Dialects()["aws"], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		s := newStandIn(t, s3test.Dialects()["aws"], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if r.Method != http.MethodGet && r.Method != http.MethodHead {
 				writes.Add(1)
 			}

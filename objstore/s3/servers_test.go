@@ -28,7 +28,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 	"github.com/shardwell/shardwell/objstore/s3"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 	"github.com/shardwell/shardwell/objstore/writer"
 )
 
@@ -81,7 +81,7 @@ var writeDefects = map[string]writeDefect{
 
 // TestStandIns runs the tests of real servers against the stand-ins for other services.
 func TestStandIns(t *testing.T) {
-	for name, dialect := range s3server.Dialects() {
+	for name, dialect := range s3test.Dialects() {
 		t.Run(name, func(t *testing.T) {
 			newTarget := func(t *testing.T) objstoretest.Target {
 				s := newStandIn(t, dialect, nil)

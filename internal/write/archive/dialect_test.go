@@ -12,27 +12,27 @@ import (
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/s3"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 // An archive needs no conditional writes, and a second copier recognizes the objects of the first.
 func TestDialects(t *testing.T) {
 	shorttest.Skip(t)
 	var group sync.WaitGroup // the passes mostly wait, so they need not take turns
-	for name, dialect := range s3server.Dialects() {
+	for name, dialect := range s3test.Dialects() {
 		group.Go(func() { t.Run(name, func(t *testing.T) { testDialect(t, dialect) }) })
 	}
 	group.Wait()
 }
 
-func testDialect(t *testing.T, dialect s3server.Dialect) {
+func testDialect(t *testing.T, dialect s3test.Dialect) {
 	w := newWorld(t, 1)
-	objects, err := s3server.NewStore(tempDir(t), "bucket")
+	objects, err := s3test.NewStore(tempDir(t), "bucket")
 	w.ok(err)
 	server := httptest.NewServer(objects.Speaking(dialect))
 	t.Cleanup(server.Close)
 	w.server, err = s3.New(s3.Config{
-		Endpoint: "http://" + s3server.Domain, Proxy: server.URL, Bucket: "bucket", Region: "us-east-1",
+		Endpoint: "http://" + s3test.Domain, Proxy: server.URL, Bucket: "bucket", Region: "us-east-1",
 		Addressing: "virtual", Credentials: s3.Credentials{Source: s3.SourceAnonymous},
 	})
 	w.ok(err)

@@ -19,7 +19,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 	"github.com/shardwell/shardwell/objstore/s3"
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 	"github.com/shardwell/shardwell/objstore/writer"
 )
 
@@ -29,7 +29,7 @@ const partBytes = objstore.MinPartBytes
 type fixture struct {
 	*testing.T
 	*Backend
-	origin *s3server.Store
+	origin *s3test.Store
 	store  *s3.Store
 	parts  chan struct{} // receives a value after each part
 	file   *staging.File
@@ -54,7 +54,7 @@ func (noCache) Seed(context.Context, chunk.Object, io.ReaderAt) {}
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{T: t, parts: make(chan struct{}, 100)}
 	var err error
-	f.origin, err = s3server.NewStore(t.TempDir(), "data")
+	f.origin, err = s3test.NewStore(t.TempDir(), "data")
 	f.ok(err)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		f.origin.ServeHTTP(w, r)

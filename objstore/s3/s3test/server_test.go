@@ -1,4 +1,4 @@
-package s3server_test
+package s3test_test
 
 import (
 	"bytes"
@@ -17,14 +17,14 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 	"go.uber.org/goleak"
 
-	"github.com/shardwell/shardwell/objstore/s3/s3server"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func start(t *testing.T) *s3server.Server {
+func start(t *testing.T) *s3test.Server {
 	t.Helper()
-	s, err := s3server.New(s3server.Config{Dir: t.TempDir(), Buckets: []string{"data"}})
+	s, err := s3test.New(s3test.Config{Dir: t.TempDir(), Buckets: []string{"data"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -168,7 +168,7 @@ func TestOrdinaryClient(t *testing.T) {
 // An overwrite frees the old file without disturbing its readers.
 func TestVersionsAreFiles(t *testing.T) {
 	dir := t.TempDir()
-	s, err := s3server.New(s3server.Config{Dir: dir, Buckets: []string{"data"}})
+	s, err := s3test.New(s3test.Config{Dir: dir, Buckets: []string{"data"}})
 	if err != nil {
 		t.Fatal(err)
 	}

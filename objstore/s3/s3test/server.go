@@ -1,8 +1,8 @@
-// Package s3server is an S3 server for the demo and tests, built on gofakes3.
+// Package s3test is an S3 server for the demo and tests, built on gofakes3.
 //
 // It supports If-Match, paginates like S3, uses sendfile and counts requests. It does not check
 // signatures, and its objects do not survive a restart.
-package s3server
+package s3test
 
 import (
 	"context"
