@@ -166,7 +166,8 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 		for _, target := range g.selection.Unmatched() {
 			g.fail(fmt.Errorf("%s: %w", printable.String(target), objstore.ErrNotExist))
 		}
-	} else if g.found.Load() == 0 && g.failed == 0 && (err == nil || errors.Is(err, objstore.ErrNotExist) || unlistable) {
+	} else if g.found.Load() == 0 && g.failed == 0 &&
+		(err == nil || errors.Is(err, objstore.ErrNotExist) || unlistable) {
 		listErr := err
 		err = g.file(ctx, uri, "", path.Base(strings.TrimSuffix(uri, "/")))
 		if unlistable && errors.Is(err, objstore.ErrNotExist) {

@@ -180,8 +180,10 @@ func (n *Node) buildRetention() error {
 		Layout: dataset.Layout{
 			Geometry: n.geometry, StripeThreshold: int64(n.cfg.StripeThreshold), Ring: history, Zone: n.cfg.Zone,
 		},
-		Registry: dataset.NewRegistry(dataset.Config{Zone: n.cfg.Zone, Overlay: n.overlay, State: n.disks, Logger: n.log}),
-		Stale:    dataset.NewStaleVersions(n.overlay, n.heapLimit),
+		Registry: dataset.NewRegistry(dataset.Config{
+			Zone: n.cfg.Zone, Overlay: n.overlay, State: n.disks, Logger: n.log,
+		}),
+		Stale: dataset.NewStaleVersions(n.overlay, n.heapLimit),
 	}
 	n.tunings = kubernetes.NewTunings(n.overlay, n.disks, n.log)
 	manifests := pinstore.Config{

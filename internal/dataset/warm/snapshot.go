@@ -100,7 +100,8 @@ func (p *inventory) excludeShared(ctx context.Context) error {
 		rest := new(objectList)
 		for _, obj := range p.objects.all() {
 			if pin.Dataset.MayCover(obj) && !pin.Dataset.Covers(obj) {
-				info, _, err := p.cfg.Metadata.Head(ctx, objstore.Query{Bucket: pinned, MaxAge: objstore.CommitMaxAge}, obj.Key)
+				query := objstore.Query{Bucket: pinned, MaxAge: objstore.CommitMaxAge}
+				info, _, err := p.cfg.Metadata.Head(ctx, query, obj.Key)
 				if err != nil && !errors.Is(err, objstore.ErrNotExist) {
 					return fmt.Errorf("check which files the pin of %s needs: %w", dataset.URI(pin.Dataset), err)
 				}
