@@ -1,6 +1,7 @@
 package prefetch_test
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
 	"testing"
@@ -23,6 +24,12 @@ func (l *workload) bytes() (sum int64) {
 func inDirectories(r *rand.Rand, extension string) func(int) string {
 	directories := pick(r, 1, 2, 50)
 	return func(i int) string { return fmt.Sprintf("data/d%d/%06d%s", i%directories, i, extension) }
+}
+
+// inAnyLayout is like inDirectories, but may also give each file a directory that is named by a hash.
+func inAnyLayout(r *rand.Rand, extension string) func(int) string {
+	hashed := func(i int) string { return fmt.Sprintf("data/%x/file%s", sha256.Sum256(fmt.Append(nil, i)), extension) }
+	return pick(r, hashed, inDirectories(r, extension))
 }
 
 // sample has the workers read n bytes at random places in random files, count times in all.
@@ -83,7 +90,7 @@ func TestHeadersAndFootersBuyNothing(t *testing.T) {
 	for _, extension := range []string{".tar", ".jsonl", ".npy", ".parquet", ".safetensors", ".pt"} {
 		generate(func(seed uint64, r *rand.Rand) {
 			l := newWorkload(r, pick(r, 1, 4, 64))
-			keys := l.add(r, files, between(r, 4*mib, gib), inDirectories(r, extension))
+			keys := l.add(r, files, between(r, 4*mib, gib), inAnyLayout(r, extension))
 			header, footer := pick(r, 4*kib, 512*kib, mib, 5*mib/4), pick(r, 0, 64*kib)
 			l.visitAll(keys, func(size int64) [][2]int64 { return [][2]int64{{0, header}, {size - footer, footer}} })
 			w, _ := l.run(t, generateNetwork(r), prefetch.Auto, nil)
@@ -98,7 +105,7 @@ func TestAbandonedFilesGetLittleLookahead(t *testing.T) {
 	generate(func(seed uint64, r *rand.Rand) {
 		l := newWorkload(r, pick(r, 1, 4))
 		l.compute = 100e6
-		keys := l.add(r, 200, between(r, 64*mib, gib), inDirectories(r, pick(r, ".tar", ".jsonl")))
+		keys := l.add(r, 200, between(r, 64*mib, gib), inAnyLayout(r, pick(r, ".tar", ".jsonl")))
 		n := between(r, 3*mib, 12*mib)
 		l.visitAll(keys, func(int64) [][2]int64 { return [][2]int64{{0, n}} })
 		w, _ := l.run(t, generateNetwork(r), prefetch.Auto, nil)
@@ -112,7 +119,7 @@ func TestSlicesWasteABoundedShare(t *testing.T) {
 	generate(func(seed uint64, r *rand.Rand) {
 		l := newWorkload(r, pick(r, 1, 8))
 		l.compute = 100e6
-		keys := l.add(r, 2000, gib, inDirectories(r, pick(r, ".tar", ".h5")))
+		keys := l.add(r, 2000, gib, inAnyLayout(r, pick(r, ".tar", ".h5")))
 		l.sample(r, keys, between(r, 2*mib, 16*mib), 200)
 		w, _ := l.run(t, generateNetwork(r), prefetch.Auto, withCapacity(l.bytes()/20))
 		if got := w.owner.bytes(nil); got > w.neededBytes()*7/4 {

@@ -30,7 +30,7 @@ type detector struct {
 	seeked      bool  // the reads are not one pass from offset 0
 	sawStart    bool  // offset 0 was read
 	sawBody     bool  // a read went beyond the header and the footer
-	headerBytes int64 // see seriesHistory.headerBytes
+	headerBytes int64 // see wasteHistory.headerBytes
 	clock       uint32
 	streams     [maxStreams]stream
 }
@@ -42,7 +42,7 @@ type stream struct {
 	gaps   int64 // bytes skipped
 	due    int64 // value of next at which to extend the lookahead
 	ahead  int64 // end of the lookahead, on this node or at the owners
-	repaid int64 // see seriesHistory.repay
+	repaid int64 // see wasteHistory.repay
 	used   uint32
 	reads  uint32 // reads that advanced the stream
 	waited bool   // a read has waited for the origin

@@ -75,6 +75,7 @@ type scope uint8
 const (
 	scopeObject scope = iota // an objectHistory
 	scopeSeries              // a seriesHistory
+	scopeWaste               // a wasteHistory
 	scopeTree                // a treeHistory
 	scopeModel               // a modelHistory
 )

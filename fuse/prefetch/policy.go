@@ -70,7 +70,7 @@ type position struct {
 	off    int64 // of the read
 	path   chunk.Conditions
 	limit  int64 // bytes of lookahead that the stream may have
-	spare  int64 // see seriesHistory.spareBytes
+	spare  int64 // see wasteHistory.spareBytes
 }
 
 // A lookahead is a policy's decision.

@@ -9,7 +9,7 @@ const (
 	// maxAbandonedBytes is the longest read from a file's start that counts as a look. After a longer one, a
 	// wasted request is a small part of the total.
 	maxAbandonedBytes = 4 * stepBytes
-	// firstTrials is the number of files of a new series that get a lookahead from their first read.
+	// firstTrials is the number of files with a new extension that get a lookahead from their first read.
 	firstTrials = 4
 	// Streams that follow a seek may leave firstSpareBytes unread, and half of what they read. They can save
 	// up to maxSpareBytes, which is the lookahead of a reader at 3 GB/s.
@@ -17,12 +17,17 @@ const (
 	maxSpareBytes   = 1 << 30
 )
 
-// A seriesHistory describes the reads of the files of a series; see seriesOf. It bounds what lookaheads can waste,
-// however many files there are. It never expires, so it does not matter how long a file takes.
+// A seriesHistory describes the reads of the files of a series; see seriesOf. It never expires, so it does not
+// matter how long a file takes.
 type seriesHistory struct {
+	*wasteHistory
 	meter   pace.Meter // of the latest reader, with which the next one starts
 	carried int64      // bytes of the latest files, if they were all read in full
+}
 
+// A wasteHistory bounds what lookaheads can waste, however many files there are. All series with one extension
+// share it, because a dataset may have a directory for each file.
+type wasteHistory struct {
 	abandoned      int   // number of the latest files that were closed near their start
 	abandonedBytes int64 // read from the last of them
 	trialsUsed     int   // see trial; negative if many streams have run at once
@@ -42,7 +47,7 @@ const (
 )
 
 // startTrial decides whether a reader gets a lookahead within the header.
-func (h *seriesHistory) startTrial() trial {
+func (h *wasteHistory) startTrial() trial {
 	if h.trialsUsed >= firstTrials {
 		return trialRefused
 	}
@@ -51,19 +56,19 @@ func (h *seriesHistory) startTrial() trial {
 }
 
 // passTrial records that a reader has gone on beyond the header, with or without a lookahead.
-func (h *seriesHistory) passTrial() { h.trialsUsed-- }
+func (h *wasteHistory) passTrial() { h.trialsUsed-- }
 
 // failTrial records that a lookahead was wasted, and halves the remaining trials.
-func (h *seriesHistory) failTrial() { h.trialsUsed = firstTrials - (firstTrials-h.trialsUsed)/2 }
+func (h *wasteHistory) failTrial() { h.trialsUsed = firstTrials - (firstTrials-h.trialsUsed)/2 }
 
 // headerBytes returns how far a reader must get in a file of size bytes to show that it wants more than a header.
-func (h *seriesHistory) headerBytes(size int64) int64 {
+func (h *wasteHistory) headerBytes(size int64) int64 {
 	return min(max(lookBytes, 2*h.abandonedBytes), size-size/4)
 }
 
 // isSkimmed reports whether readers take only the start of each file. One such file is not enough, because
 // some libraries check a file's format before they open it again.
-func (h *seriesHistory) isSkimmed() bool { return h.abandoned >= 2 }
+func (h *wasteHistory) isSkimmed() bool { return h.abandoned >= 2 }
 
 // recordClose learns from a reader that has ended.
 func (h *seriesHistory) recordClose(r *reading) {
@@ -83,15 +88,15 @@ func (h *seriesHistory) recordClose(r *reading) {
 }
 
 // spareBytes returns how much a stream that follows a seek may add to its lookahead.
-func (h *seriesHistory) spareBytes() int64 { return max(0, firstSpareBytes-h.unread) }
+func (h *wasteHistory) spareBytes() int64 { return max(0, firstSpareBytes-h.unread) }
 
 // addUnread changes h.unread by n bytes. It keeps the balance small enough to follow a change of workload.
-func (h *seriesHistory) addUnread(n int64) {
+func (h *wasteHistory) addUnread(n int64) {
 	h.unread = min(max(h.unread+n, firstSpareBytes-maxSpareBytes), 2*firstSpareBytes)
 }
 
 // repay accounts for what a stream that follows a seek has read since the previous call.
-func (h *seriesHistory) repay(s *stream) {
+func (h *wasteHistory) repay(s *stream) {
 	used := max(0, min(s.next, s.ahead)-s.repaid)
 	beyondRecord := max(0, s.next-max(s.repaid, s.start+streamBytes))
 	h.addUnread(-used - beyondRecord/2)
