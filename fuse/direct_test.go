@@ -145,6 +145,19 @@ func TestScanOfHeadersGetsNoKernelReadahead(t *testing.T) {
 	}
 }
 
+func TestOnlyStreamedFormatsSuggestLargeBuffers(t *testing.T) {
+	d := newDirectFixture(t)
+	if _, err := os.ReadDir(d.mount.path("")); err != nil {
+		t.Fatal(err)
+	}
+	for extension, want := range map[string]int{".tar": 1 << 20, ".pt": 1 << 20, ".dat": 128 << 10} {
+		var stat unix.Stat_t
+		if err := unix.Stat(d.unread(extension), &stat); err != nil || int(stat.Blksize) != want {
+			t.Errorf("%s: st_blksize is %d, want %d; error %v", extension, stat.Blksize, want, err)
+		}
+	}
+}
+
 func TestFurtherReadersSharePages(t *testing.T) {
 	d := newDirectFixture(t)
 	d.read(d.unread(""), 1<<20)

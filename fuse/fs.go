@@ -33,6 +33,8 @@ const (
 	maxQueuedExpiries = 64
 	// maxLoadBytes is the size up to which the first read would fetch the whole file.
 	maxLoadBytes = 1 << 20
+	// recordBufferBytes is half a block, so that a buffer at any offset needs one or two blocks.
+	recordBufferBytes = chunk.DefaultBlockBytes / 2
 	// justVerified is how long after its lookup a larger file opens unchecked. Its reader may start anywhere, so
 	// the check can cost a round trip.
 	justVerified = time.Second
@@ -247,8 +249,21 @@ func (f *fileSystem) setAttr(n namespace.Node, out *gofuse.Attr) {
 	out.Nlink = 1 // for a directory, tells find(1) that the number of subdirectories is unknown
 	out.Size = uint64(n.Size)
 	out.Blocks = (out.Size + 511) / 512
-	out.Blksize = kernel.MaxReplyBytes
+	out.Blksize = f.bufferBytes(n)
 	out.SetTimes(&n.ModTime, &n.ModTime, &n.ModTime)
+}
+
+// bufferBytes returns st_blksize. Python fills a buffer of this size after each seek, however little it is asked for, so
+// only files that are likely to be read whole get the largest request.
+func (f *fileSystem) bufferBytes(n namespace.Node) uint32 {
+	if n.Size <= maxLoadBytes {
+		return kernel.MaxReplyBytes
+	}
+	obj, _ := f.ns.Object(n.ID) // an error gives no name
+	if prefetch.IsStreamed(obj.Key) {
+		return kernel.MaxReplyBytes
+	}
+	return recordBufferBytes
 }
 
 func (f *fileSystem) TryGetAttr(in *gofuse.GetAttrIn, out *gofuse.AttrOut) (gofuse.Status, bool) {

@@ -69,6 +69,7 @@ func TestOnlyADatasetThatFitsIsDownloaded(t *testing.T) {
 			l := newWorkload(r, pick(r, 1, 4, 8))
 			fill(l, r)
 			net := generateNetwork(r)
+			net.link = max(net.link, 1e9) // the job must outlast the download
 			size := l.bytes()
 			for _, extension := range []string{".lance", ".h5", ".tar", ".jpg"} {
 				l.sizes["unused/huge"+extension] = 1000 * size
