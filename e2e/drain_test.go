@@ -124,3 +124,24 @@ func TestReplacedNodesLoseNoReplicas(t *testing.T) {
 	must(t, readAll(map[*cluster.Node]string{c.Nodes[0]: mountOn(t, c.Nodes[0], uri)}, "d/", objects))
 	wantOriginAtMost(t, c.Origin, 0, "after replacing all nodes")
 }
+
+// The machine may be turned off as soon as one of these commands has succeeded.
+func TestDrainAndUmountKeepClosedLogs(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2})
+	w := newWriteTest(t, c)
+	w.refuse("log")
+	w.ok(w.shell("echo line >>log"))
+	for _, args := range [][]string{{"umount", w.a}, {"drain"}} {
+		if _, err := c.Nodes[0].Run(args...); err == nil || !strings.Contains(err.Error(), "unsaved logs") {
+			t.Fatalf("%s with a log that cannot be stored: %v", args[0], err)
+		}
+	}
+	c.Origin.SetFault(nil)
+	waitFor(t, "the drain succeeds", func() bool {
+		_, err := c.Nodes[0].Run("drain")
+		return err == nil
+	})
+	if got := w.stored("log"); got != "line\n" {
+		t.Errorf("the log has %q after the drain", got)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"time"
 
 	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/handover"
@@ -14,8 +15,17 @@ import (
 // mount it does nothing. If ctx is done first, the error wraps ctx.Err().
 func (s *Session) AwaitUploads(ctx context.Context) error {
 	if f, ok := s.fs.(*writableFS); ok {
-		f.AwaitLogs(ctx) // the machine may be shutting down
+		_ = f.AwaitLogs(ctx, 0) // the machine may be shutting down; otherwise the next process tries again
 		return f.AwaitUploads(ctx)
+	}
+	return nil
+}
+
+// AwaitLogs stores the logs of a writable mount, whose closes may have returned earlier. It fails if ctx is done,
+// or if a store is failing after grace. The mount then keeps trying.
+func (s *Session) AwaitLogs(ctx context.Context, grace time.Duration) error {
+	if f, ok := s.fs.(*writableFS); ok {
+		return f.AwaitLogs(ctx, grace)
 	}
 	return nil
 }

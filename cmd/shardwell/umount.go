@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
 )
 
 func newUmount(s streams) *cobra.Command {
@@ -59,6 +60,9 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 	if err == nil {
 		defer client.Close()
 		err = client.Umount(ctx, dir)
+		if errors.Is(err, mount.ErrUnsavedLogs) {
+			return err
+		}
 		if err == nil {
 			defer warnOfBacklog(ctx, s, client, m.URI())
 		}

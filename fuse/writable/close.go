@@ -85,7 +85,7 @@ const (
 	closeDone                        // the file needs nothing more from this writer
 	closeKilled                      // a signal has killed the writer
 	closeExited                      // the exiting writer cannot wait any longer, so the close goes on without it
-	closeDeferred                    // the timer repeats the failed store of a log
+	closeDeferred                    // the timer repeats the failed store of a log; only appends report success
 	closeSuspended                   // the next daemon repeats the close
 	closeFailed                      // the changes are discarded, unless another writer remains
 )

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // drainPoll is short so that a drain notices the pause between two files of a save.
@@ -73,8 +74,14 @@ func (f *FS) findUnfinished() *node {
 	return nil
 }
 
-// End makes a last attempt to store the logs and closed files of a mount that no process will resume, and drops
-// its other files. No request may be running.
+// isRetryable reports whether a store has failed in a way that another attempt can overcome.
+func isRetryable(err error) bool {
+	return err != nil && !errors.Is(err, objstore.ErrChanged) && !errors.Is(err, ErrUnusable) &&
+		!errors.Is(err, errDiscarded)
+}
+
+// End tries for a limited time to store the logs and closed files of a mount that no process will resume, and
+// drops its other files. No request may be running.
 func (f *FS) End() {
 	f.background.Wait()
 	var size int64
@@ -90,7 +97,11 @@ func (f *FS) End() {
 			if closed == nil && !file.current().Log {
 				return nil
 			}
-			return file.commit(ctx)
+			err := file.commit(ctx)
+			for file.current().Log && isRetryable(err) && backoff.Sleep(ctx, watchInterval) == nil {
+				err = file.commit(ctx)
+			}
+			return err
 		})
 	})
 	for _, n := range f.nodes.byID {

@@ -97,10 +97,11 @@ func (s state) sinceStore(now time.Time) time.Duration {
 	return now.Sub(time.Unix(0, s.StoredAt)).Abs()
 }
 
-// isBetweenStores reports whether a close leaves the changes to the timer.
+// isBetweenStores reports whether a close leaves the changes to the timer. The first close does not, because it
+// is the only one of a checkpoint or result that was written in append mode.
 func (s state) isBetweenStores(now time.Time) bool {
-	timerHasIt := s.Deferred || s.Attempt != attempt{}
-	return s.Log && s.Appended && s.unsaved() && (timerHasIt || s.sinceStore(now) < logInterval || !s.isDue(now))
+	isRecent := s.Attempt != attempt{} || s.sinceStore(now) < logInterval || !s.isDue(now)
+	return s.Log && s.Appended && s.unsaved() && (s.Deferred || s.Closed && isRecent)
 }
 
 // awaitsTimer reports whether the changes must be kept although the file may have no writer.
@@ -166,12 +167,18 @@ func (c *core) countAwaited() (count int) {
 	return count
 }
 
-// AwaitLogs has the timer store the logs. It returns when that is done, a store has failed or ctx is done.
-func (c *core) AwaitLogs(ctx context.Context) {
+// AwaitLogs waits for the timer to store the logs. It fails if ctx is done, or if a store is failing after grace.
+func (c *core) AwaitLogs(ctx context.Context, grace time.Duration) error {
 	c.requestSync()
-	for c.countAwaited() > 0 && !isFailure(c.Waiting().Err) && ctx.Err() == nil {
-		_ = backoff.Sleep(ctx, drainPoll)
+	for start := time.Now(); c.countAwaited() > 0 && !c.stopped(); {
+		if w := c.Waiting(); isFailure(w.Err) && time.Since(start) >= grace {
+			return errors.New(w.String())
+		}
+		if err := backoff.Sleep(ctx, drainPoll); err != nil {
+			return err
+		}
 	}
+	return nil
 }
 
 // A logUploader is the timer, which stores logs without a request from their writers.
@@ -236,7 +243,8 @@ func (l logUploader) tidy(n *node, storeErr error) {
 // upload. After a failure, a later call tries again.
 func (l logUploader) storeLog(n *node, u urgency) error {
 	s := l.nodes.state(n)
-	if !s.Log || !s.unsaved() || s.Awaited == 0 && (l.isClosing(n) || !s.isDue(time.Now())) {
+	isDue := s.isDue(time.Now()) || n.overdue.Load() != nil
+	if !s.Log || !s.unsaved() || s.Awaited == 0 && (l.isClosing(n) || !isDue) {
 		return nil
 	}
 	l.storing.Add(1)

@@ -190,6 +190,51 @@ func TestAppendsAreStoredTogether(t *testing.T) {
 	}
 }
 
+// Neither the creation of a file nor a store of its beginning lets its only close return early.
+func TestFirstCloseStoresAppends(t *testing.T) {
+	m := newMount(t)
+	for _, end := range []string{"first", "second"} {
+		m.ok(m.python(`open("model", "w").close()
+with open("model", "a") as f:
+    print("start", file=f, flush=True)
+    os.fsync(f)
+    f.write(sys.argv[1])`, end).Run())
+		m.wantStored("model", "start\n"+end)
+	}
+}
+
+func TestUnmountRepeatsStoreOfLog(t *testing.T) {
+	shorttest.Skip(t)
+	m := newMount(t)
+	m.setFault(deny)
+	m.ok(m.python(appendEvents).Run())
+	m.setFault(func(ctx context.Context) error {
+		m.fault.Store(nil)
+		return deny(ctx)
+	})
+	m.unmount()
+	m.wantStored("events", string(make([]byte, 100)))
+}
+
+func TestFailedCloseIsRepeatedWithinInterval(t *testing.T) {
+	shorttest.Skip(t)
+	m := newMount(t)
+	m.setFault(func(ctx context.Context) error {
+		if m.stores.Load() == 2 {
+			return deny(ctx)
+		}
+		return nil
+	})
+	m.ok(m.python(`with open("events", "ab", buffering=0) as f:
+    f.write(bytes(20 << 20))
+    os.fsync(f)
+    f.write(bytes(1))`).Run())
+	m.until("the log is stored", func() bool {
+		info, err := os.Stat(m.origin + "events")
+		return err == nil && info.Size() == 20<<20+1
+	})
+}
+
 func TestAppendsOutlastDeniedWrites(t *testing.T) {
 	m := newMount(t)
 	m.setFault(deny)

@@ -104,6 +104,7 @@ func (t *table) inherit(s *state) {
 		s.Creator = old.Creator
 		s.ModTime = old.ModTime
 		s.StoredAt = old.StoredAt
+		s.Closed = old.Closed
 	}
 }
 

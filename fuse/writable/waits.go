@@ -16,12 +16,13 @@ import (
 // waitLogInterval is the time between two log lines about one close.
 const waitLogInterval = time.Minute
 
-// Waiting describes the closes of a mount that wait because a store has failed.
+// Waiting describes the files of a mount whose store has failed and is being repeated.
 type Waiting struct {
 	Files int
 	Bytes int64
-	// The remaining fields describe the oldest close.
+	// The remaining fields describe the oldest.
 	Key   string
+	IsLog bool // the timer repeats the store, and no close waits
 	Since time.Time
 	Err   error
 }
@@ -43,17 +44,20 @@ func (w Waiting) Advice() (cause, remedy string) {
 	return "storage failing", "repair the origin, the connection to it or the staging disk"
 }
 
-// String names the file, the cause and the remedy. It is empty if no close waits.
+// String names the file, the cause and the remedy. It is empty if there is no file.
 func (w Waiting) String() string {
 	if w.Files == 0 {
 		return ""
 	}
 	_, remedy := w.Advice()
+	if w.IsLog {
+		return fmt.Sprintf("still trying to store the log %q (%s): %.1000v", w.Key, remedy, w.Err)
+	}
 	return fmt.Sprintf("close waits to store %q (%s, or kill the writer and lose the file): %.1000v",
 		w.Key, remedy, w.Err)
 }
 
-// A wait is a running close, as others see it.
+// A wait is a running close or the overdue store of a log, as others see it.
 type wait struct {
 	fs    *core
 	node  *node
@@ -99,7 +103,7 @@ func (w *wait) log() {
 func (w *wait) describe() Waiting {
 	s := w.fs.nodes.state(w.node)
 	cause := cmp.Or(w.fs.cfg.Retrying(s.key, w.since), *w.cause.Load())
-	return Waiting{Files: 1, Bytes: s.Size, Key: s.key, Since: w.since, Err: cause}
+	return Waiting{Files: 1, Bytes: s.Size, Key: s.key, IsLog: s.Log, Since: w.since, Err: cause}
 }
 
 // isClosing reports whether a close is trying to store n.
@@ -130,6 +134,7 @@ func (c *core) Waiting() (all Waiting) {
 		}
 		if all.Files == 0 || one.Since.Before(all.Since) {
 			all.Key = one.Key
+			all.IsLog = one.IsLog
 			all.Since = one.Since
 			all.Err = one.Err
 		}

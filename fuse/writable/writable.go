@@ -2,7 +2,8 @@
 //
 // Changes to a file collect in a staging file. Closing, syncing or renaming the file stores it
 // with one conditional write and waits for the [Backend]. Lookups reflect the changes of all nodes.
-// Together these give durability, ordering and close-to-open consistency. See docs/design/writes.md.
+// Together these give durability, ordering and close-to-open consistency. A timer stores logs, so their
+// closes can return earlier. See docs/design/writes.md.
 //
 // The lock order is core.paths, node.content (by ascending node ID), node.upload, then table.mu.
 package writable

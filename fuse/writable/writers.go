@@ -185,7 +185,10 @@ func (f file) storeFor(ctx context.Context, w *writer) error {
 	case s.isBetweenStores(time.Now()) && (s.Deferred || f.fs.deferredLogs.Load() < maxDeferredLogs):
 		f.deferStore(nil)
 	case s.Log || f.wasChangedThrough(w.Handle):
-		return f.commit(ctx)
+		if err := f.commit(ctx); err != nil {
+			return err
+		}
+		f.update(func(s *state) { s.Closed = s.Size > 0 })
 	case w.Stake == bystander && s.unsaved() && len(f.writers) == 1:
 		return errKilled
 	}

@@ -2,11 +2,15 @@ package mount
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 )
 
 const (
@@ -15,7 +19,12 @@ const (
 	// releasedIdleTimeout ends a released mount that has no open files. Without it, an unused copy
 	// in another mount namespace would keep the session running forever.
 	releasedIdleTimeout = time.Minute
+	// logGrace lets the store of a log outlast a failed request before an unmount or a drain is refused.
+	logGrace = 3 * time.Second
 )
+
+// ErrUnsavedLogs indicates that the end of a mount would lose changes to its logs.
+var ErrUnsavedLogs = rpcerr.NewClass("UNSAVED_LOGS", codes.FailedPrecondition, "unsaved logs")
 
 // Unmount implements [control.Node.Umount]. It also removes a mount left by a dead process.
 func (mgr *Manager) Unmount(ctx context.Context, dir string) error {
@@ -36,10 +45,21 @@ func (mgr *Manager) Unmount(ctx context.Context, dir string) error {
 		mgr.table.remove(dir, m)
 		return errNotMounted(dir)
 	}
+	if err := m.AwaitLogs(ctx); err != nil {
+		return err
+	}
 	if err := m.Session.Unmount(false); err != nil {
 		return err
 	}
 	return mgr.awaitEnd(ctx, m)
+}
+
+// AwaitLogs stores the logs of m. It fails if ctx is done or the end of m would lose one.
+func (m *Mount) AwaitLogs(ctx context.Context) error {
+	if err := m.Session.AwaitLogs(ctx, logGrace); err != nil {
+		return fmt.Errorf("%s has %w; try again, or drop them with umount(8): %w", m.Dir, ErrUnsavedLogs, err)
+	}
+	return nil
 }
 
 // awaitEnd waits for the end of a mount that was just unmounted. If a copy of it remains, as in a

@@ -99,15 +99,17 @@ func (mgr *Manager) UnmountFor(ctx context.Context, user *fuse.User, dir string)
 	}
 	entry.User = user
 	running := mgr.table.running()
+	i := slices.IndexFunc(running, func(m *Mount) bool { return m.Session.DeviceNumber() == entry.Device })
+	if i < 0 {
+		return entry.Unmount(false)
+	}
+	if err := running[i].AwaitLogs(ctx); err != nil {
+		return err
+	}
 	if err := entry.Unmount(false); err != nil {
 		return err
 	}
-	for _, m := range running {
-		if m.Session.DeviceNumber() == entry.Device {
-			return mgr.awaitEnd(ctx, m)
-		}
-	}
-	return nil
+	return mgr.awaitEnd(ctx, running[i])
 }
 
 // RenewFor implements [control.UserNode.RenewFor].

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"math"
 	"sync"
 	"time"
@@ -82,6 +83,10 @@ func (n *Node) SetLeaving(ctx context.Context, leaving bool) error {
 // Drain implements [control.Node]. The node stops when it succeeds.
 func (n *Node) Drain(ctx context.Context, report func(*controlpb.DrainReply) error) error {
 	leave := func(ctx context.Context) error {
+		var logsErr error // must not keep the other files from being uploaded
+		for _, m := range n.mounts.All() {
+			logsErr = errors.Join(logsErr, m.AwaitLogs(ctx))
+		}
 		if err := n.cluster.Group.Drain(ctx); err != nil {
 			return err
 		}
@@ -89,7 +94,7 @@ func (n *Node) Drain(ctx context.Context, report func(*controlpb.DrainReply) err
 		if err := n.writeback.Drain(ctx, reportUpload); err != nil {
 			return err
 		}
-		return n.archives.Drain(ctx, reportUpload)
+		return errors.Join(n.archives.Drain(ctx, reportUpload), logsErr)
 	}
 	err := n.requests.do(ctx, func(ctx context.Context) error {
 		return n.rebalancer.Drain(ctx, leave, func(p rebalance.Progress) error {

@@ -23,7 +23,7 @@ type Node interface {
 	// Mount mounts a URI and returns when the mount is readable. Repeating a request succeeds and
 	// replaces the mount's credentials.
 	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
-	// Umount unmounts dir. It fails if the mount is in use.
+	// Umount unmounts dir. It fails if the mount is in use, or with [mount.ErrUnsavedLogs].
 	Umount(ctx context.Context, dir string) error
 	// Release lazily unmounts dir; open files remain readable. It succeeds if dir is not mounted.
 	Release(ctx context.Context, dir string) error
