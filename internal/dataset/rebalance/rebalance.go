@@ -169,7 +169,8 @@ func (r *Rebalancer) work(ctx context.Context, b *backlog, kind passKind, delay 
 
 // Drain calls leave, which must mark the node as draining in the membership, and then migrates all chunks
 // that the node was responsible for. It calls report periodically and at the end, and stops if report fails.
-// Chunks that no member has confirmed count as FailedBytes and are not an error.
+// Chunks that no member has confirmed count as FailedBytes and are not an error. The last owner of a zone
+// migrates nothing, because the other zones have their own copies.
 func (r *Rebalancer) Drain(ctx context.Context, leave func(context.Context) error, report func(Progress) error) error {
 	r.observe()
 	r.drains.Add(1)
@@ -191,6 +192,9 @@ func (r *Rebalancer) Drain(ctx context.Context, leave func(context.Context) erro
 	var last *pass
 	err = pull.Reconcile(ctx, drainSchedule, func(int) (pull.Verdict, error) {
 		last = r.newPass(drain, held)
+		if r.zoneHasNoOwner() { // checked in each round, because the other owners may be draining too
+			return pull.Converged, nil
+		}
 		return last.runReporting(ctx, total, report)
 	})
 	if err != nil {
@@ -201,9 +205,16 @@ func (r *Rebalancer) Drain(ctx context.Context, leave func(context.Context) erro
 	return report(last.progress)
 }
 
-// awaitExclusion waits until this node owns nothing in its own ring, or is its zone's only member.
+// zoneHasNoOwner reports whether the cluster has zones and this node's has no owner, not even an absent one.
+func (r *Rebalancer) zoneHasNoOwner() bool {
+	hasZones := !slices.Equal(r.layout.Ring.Current().Zones(), []string{""})
+	return hasZones && r.layout.Table().Owner(0) == nil
+}
+
+// awaitExclusion waits until this node owns nothing in its own ring, or is the only member.
 func (r *Rebalancer) awaitExclusion(ctx context.Context) error {
-	for start := time.Now(); isOwner(r.layout.Table(), r.cfg.Policy.Self) && r.layout.Table().Len() > 1; {
+	history := r.layout.Ring
+	for start := time.Now(); isOwner(history.Current(), r.cfg.Policy.Self) && history.Current().Len() > 1; {
 		if time.Since(start) > leaveTimeout {
 			return fmt.Errorf("drain: the ring still includes this node after %v", leaveTimeout)
 		}

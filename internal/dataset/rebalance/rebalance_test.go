@@ -141,6 +141,17 @@ func TestCopyIsKeptUntilTheNewOwnerConfirms(t *testing.T) {
 	}
 }
 
+func TestZoneDrainsToNothing(t *testing.T) {
+	withCluster(t, shape{owners: 2, spares: 1, remote: 1, objects: 40, replicas: 1}, func(t *testing.T, c *testCluster) {
+		c.drain("n0")
+		c.checkPlacement("with one owner")
+		if last := c.drain("n1"); last != (Progress{}) {
+			t.Errorf("Drain of the last owner = %+v, want nothing to migrate", last)
+		}
+		c.objects = nil // they went with the zone
+	})
+}
+
 func TestDrainReportsUnconfirmedChunks(t *testing.T) {
 	faults := map[string]func(*testCluster){
 		"full":     func(c *testCluster) { c.nodes["n1"].Capacity.Store(0) },
