@@ -14,14 +14,21 @@ import (
 // Reservations returns the active reservations, sorted by name. The caller must not modify them.
 func (r *Registry) Reservations() []Rule { return r.view.Load().reservations }
 
+// Reservation returns the reservation with the given name, and whether it is active.
+func (r *Registry) Reservation(name string) (res Rule, active bool) {
+	entry := r.tenants.Get(Rule{Name: name})
+	return entry.Value, entry.Live(time.Now())
+}
+
 // Reserve creates or replaces a reservation: a tenant's rule that has a Name. It expires after ttl.
 // Repeating an identical reservation does not extend it.
 //
-// If the tenant's reservations would exceed res.LimitBytes, or the table is full, Reserve removes
-// the previous reservation and returns an error. The check is atomic only among calls on one member.
+// If the tenant's reservations would exceed res.LimitBytes, or the table is full, Reserve returns an error.
+// It then removes the previous reservation, unless that is for other zones. The check is atomic only among calls
+// on one member.
 func (r *Registry) Reserve(ctx context.Context, res Rule, ttl time.Duration) error {
 	err := r.reserve(res, ttl)
-	if err != nil {
+	if previous, _ := r.Reservation(res.Name); err != nil && previous.Zones == res.Zones {
 		r.Unreserve(res.Name)
 	}
 	r.tenants.Flush(ctx, pinFlushTimeout)

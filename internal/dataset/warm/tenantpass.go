@@ -183,35 +183,70 @@ func (p *tenantPass) list(ctx context.Context) error {
 
 // reserve completes the inventory and charges its copies to the tenant.
 func (p *tenantPass) reserve(ctx context.Context) error {
-	t := p.target
 	p.objects = p.listing
 	p.datasets = []evict.Dataset{p.dir}
-	copies := p.replicas() * len(p.zones)
-	res := dataset.Rule{
+	res, copies := p.reservationIn(p.zones)
+	if copies == 0 {
+		p.registry.Unreserve(res.Name)
+		return p.discard(PhaseNoNodes, "no selected node is a member of the cluster")
+	}
+	previous, active := p.registry.Reservation(res.Name)
+	refusal, err := p.requestReservation(ctx, res, p.expiry())
+	if refusal == "" {
+		return err
+	}
+	if active && previous.Zones != res.Zones {
+		refusal += p.keepZones(ctx, previous)
+	}
+	return p.discard(PhaseLimitExceeded, refusal)
+}
+
+// keepZones reserves the zones of the previous reservation again, so that a new zone that exceeds the limit does
+// not cost the others their data. It returns a clause that says what was kept, or "".
+func (p *tenantPass) keepZones(ctx context.Context, previous dataset.Rule) (clause string) {
+	res, copies := p.reservationIn(previous.Zones.Names())
+	until := p.expiry()
+	clause = fmt.Sprintf("; the copies in the zones %q stay reserved", previous.Zones.Names())
+	if previous.Zones == dataset.AllZones { // it predates the zones and pays for only one, so it is not renewed
+		res = previous
+		res.LimitBytes = p.target.LimitBytes
+		until = time.Unix(previous.Period, 0).UTC()
+		clause = "; each zone now needs its own, and the earlier reservation lasts until " + until.Format(time.RFC3339)
+	} else if copies == 0 {
+		p.registry.Unreserve(res.Name)
+		return ""
+	}
+	if refusal, err := p.requestReservation(ctx, res, until); refusal != "" || err != nil {
+		return ""
+	}
+	return clause
+}
+
+// reservationIn returns the reservation for the listing in some zones, and the number of copies that it pays for.
+func (p *tenantPass) reservationIn(zones []string) (res dataset.Rule, copies int64) {
+	t := p.target
+	for _, zone := range zones {
+		copies += p.copiesIn(zone)
+	}
+	res = dataset.Rule{
 		Dataset:    p.dir,
 		Name:       t.Name,
 		Tenant:     t.Tenant,
-		Zones:      p.zoneSet(p.zones...),
+		Zones:      p.zoneSet(zones...),
 		Replicas:   p.replicas(),
 		Period:     p.expiry().Truncate(renewalPeriod).Unix(),
 		LimitBytes: t.LimitBytes,
 	}
 	if t.EveryNode {
-		selected := p.selected()
 		res.Replicas = dataset.EveryMember
-		copies = len(selected)
 		if len(t.Nodes) > 0 && copies > 0 { // the chunks' owners keep a copy too
-			res.Members = strings.Join(selected, ",")
-			covered := slices.DeleteFunc(p.members(), func(m member.Member) bool { return !p.covers(m) })
-			copies = min(copies+len(p.zones), len(covered))
+			res.Members = strings.Join(p.selected(), ",")
+			covered := slices.DeleteFunc(p.members(), func(m member.Member) bool { return !res.Zones.Contains(m.Zone) })
+			copies = min(copies+int64(len(zones)), int64(len(covered)))
 		}
 	}
-	if copies == 0 {
-		p.registry.Unreserve(t.Name)
-		return p.discard(PhaseNoNodes, "no selected node is a member of the cluster")
-	}
 	for _, obj := range p.objects.all() {
-		res.Bytes = p.addCopies(res.Bytes, obj, int64(copies))
+		res.Bytes = p.addCopies(res.Bytes, obj, copies)
 	}
 	if t.Pin {
 		res.Rank = dataset.Pinned
@@ -219,21 +254,20 @@ func (p *tenantPass) reserve(ctx context.Context) error {
 	if objstore.TraitsOf(chunk.Scheme(p.dir.Origin)).Commits {
 		res.Files = evict.NewFileSet(p.objects.len(), p.objects.all())
 	}
-	req := &warmpb.ReserveRequest{
-		Reservation: dataset.EncodeRule(res),
-		Ttl:         durationpb.New(time.Until(p.expiry())),
-	}
-	resp, err := p.table.client(t.Tenant).Reserve(ctx, req, rpc.Timeout(targetTimeout))
-	switch {
-	case err != nil && !slices.Contains(p.registry.Reservations(), res):
-		return phaseError{PhaseNoNodes, fmt.Errorf("reserve space: %w", err)}
-	case resp.GetRefusal() != "":
-		return p.discard(PhaseLimitExceeded, resp.GetRefusal())
-	}
-	return nil
+	return res, copies
 }
 
-// discard frees the listing of a target that has no reservation, and returns the failure.
+// requestReservation sends res to the tenant's coordinator, and returns the reason if that refuses it.
+func (p *tenantPass) requestReservation(ctx context.Context, res dataset.Rule, until time.Time) (string, error) {
+	req := &warmpb.ReserveRequest{Reservation: dataset.EncodeRule(res), Ttl: durationpb.New(time.Until(until))}
+	resp, err := p.table.client(res.Tenant).Reserve(ctx, req, rpc.Timeout(targetTimeout))
+	if err != nil && !slices.Contains(p.registry.Reservations(), res) {
+		return "", phaseError{PhaseNoNodes, fmt.Errorf("reserve space: %w", err)}
+	}
+	return resp.GetRefusal(), nil
+}
+
+// discard frees the listing of a target whose copies are not all reserved, and returns the failure.
 func (p *tenantPass) discard(phase, message string) error {
 	p.listing = nil
 	p.status = &Status{Objects: p.status.Objects, Bytes: p.status.Bytes}

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -125,4 +126,33 @@ func TestTargetCoversTheZonesOfItsNodes(t *testing.T) {
 		target.Nodes = nil
 		c.syncUntil(target, PhaseLimitExceeded)
 	})
+}
+
+// A zone that exceeds the limit leaves the reservation of the others in force, as long as they fit.
+func TestNewZoneKeepsTheReservation(t *testing.T) {
+	for zone, test := range map[string]struct {
+		message string
+		renewed bool
+	}{"a": {`["a"] stay reserved`, true}, "": {"lasts until 2000-01-01T13:00:00Z", false}} {
+		withZones(t, []string{zone, zone, zone}, numbered("d/%d", zoneFiles), func(t *testing.T, c *testCluster) {
+			target := newTarget("a", "x")
+			target.Pin = true
+			target.LimitBytes = 3 * zoneFiles * mib / 2
+			c.syncUntil(target, PhaseCached)
+			before := c.Nodes[0].Policy.Registry.Reservations()[0]
+
+			c.Update("n1", func(m *member.Member) { m.Zone = "b" })
+			s := c.syncUntil(target, PhaseLimitExceeded)
+			expect(t, s.Error, strings.Contains(s.Error, test.message), true)
+			time.Sleep(renewalPeriod)
+			c.syncUntil(target, PhaseLimitExceeded)
+			expect(t, "class", c.class(), evict.Pinned)
+			after := c.Nodes[0].Policy.Registry.Reservations()
+			expect(t, "renewed", len(after) == 1 && after[0].Period > before.Period, test.renewed)
+
+			target.LimitBytes = mib
+			c.syncUntil(target, PhaseLimitExceeded)
+			expect(t, "pinned beyond the limit", c.class() == evict.Pinned, false)
+		})
+	}
 }
