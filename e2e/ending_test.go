@@ -83,6 +83,7 @@ func TestCommandsEndOnAFrozenNode(t *testing.T) {
 	for _, args := range [][]string{
 		{"status"}, {"status", dir}, {"drain"}, {"doctor"}, {"refresh", uri}, {"warm", uri}, {"warm", dir + "/sub"},
 		{"get", uri, t.TempDir()}, {"mount", uri, t.TempDir()}, {"mount", uri, t.TempDir(), "--background"},
+		{"mount", uri, dir + "/nested"}, {"umount", dir + "/other"},
 	} {
 		run(args...)
 	}

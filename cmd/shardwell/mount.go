@@ -49,7 +49,11 @@ never starts one in place of the service that /etc/shardwell/node.yaml configure
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx := cmd.Context()
 		role := os.Getenv(envRole)
-		m, err := newMounter(s, opts, args[0], args[1], os.Args[1:])
+		var m *mounter
+		err := whileResponsive(ctx, args[1], control.ResponseTimeout, func() (err error) { // DIR may be in a mount
+			m, err = newMounter(s, opts, args[0], args[1], os.Args[1:])
+			return err
+		})
 		switch {
 		case err != nil:
 			return err

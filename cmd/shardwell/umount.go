@@ -34,9 +34,16 @@ for a minute.`,
 		if err != nil {
 			return err
 		}
-		dir, err := fuse.Resolve(args[0])
+		var dir string
+		err = whileResponsive(cmd.Context(), args[0], control.ResponseTimeout, func() (err error) {
+			dir, err = fuse.Resolve(args[0]) // the path may lead through another mount
+			if err != nil {
+				return fmt.Errorf("unmount %s: %w", args[0], err)
+			}
+			return nil
+		})
 		if err != nil {
-			return fmt.Errorf("unmount %s: %w", args[0], err)
+			return err
 		}
 		return runUmount(cmd.Context(), s, cfg, dir)
 	}
