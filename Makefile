@@ -224,7 +224,7 @@ $(BUILDS)/%/shardwell:
 BASE_HASH = $(or $(shell git rev-parse -q --verify '$(BASE)^{commit}'),$(error BASE must name a commit))
 BASE_BIN = $(BUILDS)/$(BASE_HASH)/shardwell
 # These keep each measure near or below 30 s per build and round.
-COMPARE_FLAGS := -rows cap100 -epochs 2 -broadcast-mbit 150 -loader-cases 1:30:128 \
+COMPARE_FLAGS := -rows cap100 -epochs 2 -broadcast-mib 256 -loader-cases 1:30:128 \
 	-loaders 'get_tensor|image_folder|lmdb|memmap|parquet_table|sqlite|webdataset|zarr'
 
 bench-compare: e2e-setup ## The headline measures against BASE=COMMIT; MEASURE=restore selects one (needs micromamba)

@@ -152,7 +152,7 @@ func (b *bench) compareRestore() error {
 // compareBroadcast measures a restore on eight nodes that their links limit.
 func (b *bench) compareBroadcast() error {
 	if b.streamMBps > 0 || b.trace || len(b.flags) > 0 {
-		return errors.New("only -broadcast-mib and -broadcast-mbit apply; use the group broadcast8 for the others")
+		return errors.New("only -broadcast-mib and -broadcast-mbit apply; use the group broadcastFile for the others")
 	}
 	r := coldRestore{nodes: 8, bytes: b.broadcastMiB << 20, link: b.broadcastLink()}
 	return b.compare(func(t *trial) error {

@@ -63,9 +63,11 @@ var groups = []group{
 	{"compareSecondRead", (*bench).compareSecondRead},
 	{"compareSave", (*bench).compareSave},
 	{"compareJob", (*bench).compareJob},
-	{"broadcast8", (*bench).broadcast8},
+	{"broadcastFile", (*bench).broadcastFile},
+	{"broadcastModel", (*bench).broadcastModel},
+	{"broadcastStaggered", (*bench).broadcastStaggered},
 	{"broadcastKill", (*bench).broadcastKill},
-	{"broadcastSlow", (*bench).broadcastSlow},
+	{"broadcastStraggler", (*bench).broadcastStraggler},
 	{"securityCPU", (*bench).securityCPU},
 	{"securityMemory", (*bench).securityMemory},
 	{"securityLimits", (*bench).securityLimits},
@@ -87,9 +89,9 @@ func main() {
 	run := flag.String("run", ".", "run the groups whose names match this regular expression")
 	flag.IntVar(&b.rounds, "rounds", 5, "rounds of each measure")
 	flag.Int64Var(&b.mib, "mib", 2048, "size of the large file in MiB")
-	flag.Int64Var(&b.broadcastMiB, "broadcast-mib", 256, "size of the broadcast object in MiB")
+	flag.Int64Var(&b.broadcastMiB, "broadcast-mib", 1152, "size of a broadcast in MiB; rows with a disturbance use half")
 	flag.BoolVar(&b.trace, "broadcast-trace", false, "print link utilization every second")
-	flag.IntVar(&b.mbit, "broadcast-mbit", 50, "rate of each link of a broadcast in Mbit/s")
+	flag.IntVar(&b.mbit, "broadcast-mbit", 150, "rate of each link of a broadcast in Mbit/s")
 	flag.Int64Var(&b.checkpointMiB, "checkpoint-mib", 128, "size of a saved file in MiB")
 	flag.IntVar(&b.checkpointMbit, "checkpoint-mbit", 1000, "rate of the peer links for saves in Mbit/s; the origin has a tenth")
 	flag.IntVar(&b.checkpointKillCount, "checkpoint-kills", 100, "number of daemon kills during saves")
