@@ -170,6 +170,9 @@ func Open(cfg Config) (*Dir, error) {
 	if err := cfg.Geometry.Validate(); err != nil {
 		return nil, fmt.Errorf("cache directory %s: %w", cfg.Path, err)
 	}
+	if cfg.Geometry.BlockBytes < chunk.MinBlockBytes {
+		return nil, fmt.Errorf("cache directory %s: blocks need at least %d bytes", cfg.Path, chunk.MinBlockBytes)
+	}
 	if cfg.SizeBytes < 0 || cfg.Floor.Bytes < 0 || cfg.Floor.Percent < 0 || cfg.Floor.InodePercent < 0 ||
 		cfg.RelayBytes < 0 {
 		return nil, fmt.Errorf("cache directory %s: size and free-space limits must not be negative", cfg.Path)

@@ -19,7 +19,7 @@ type Conditions struct {
 	TransferTime time.Duration
 	// Requests is how many such requests the node may have in flight.
 	Requests int64
-	// RelayRequests is how many of them it takes to keep the relays of a broadcast busy.
+	// RelayRequests is the lookahead of a broadcast, in such requests. It is 0 unless relays are in use.
 	RelayRequests int64
 	// RelayedBytes is how many more of the object's recent bytes came through relays than directly.
 	// It is large while many nodes read the same data.

@@ -16,9 +16,12 @@ const (
 	DefaultChunkBytes = 8 << 20
 	DefaultBlockBytes = 256 << 10
 
-	MinBlockBytes = 64 << 10
-	MaxBlockBytes = 1 << 20 // a block must fit in one FUSE reply
+	MinBlockBytes = 64 << 10 // on a disk, whose pages can be that large
+	MaxBlockBytes = 1 << 20  // a block must fit in one FUSE reply
 	MaxChunkBytes = 64 << 20
+
+	// MinMemoryBlockBytes is the smallest block without a disk. Such blocks make simulations cheap.
+	MinMemoryBlockBytes = 4 << 10
 
 	// MaxObjectBytes exceeds the largest S3 object (50 TB) and keeps block numbers within uint32.
 	MaxObjectBytes = 1 << 46
@@ -37,18 +40,26 @@ func DefaultGeometry() Geometry {
 
 // Validate returns an error, suitable for users, if g is invalid.
 func (g Geometry) Validate() error {
+	maxChunk := min(MaxChunkBytes, MaxChunkBlocks*g.BlockBytes)
 	switch {
-	case g.BlockBytes < MinBlockBytes || g.BlockBytes > MaxBlockBytes:
-		return fmt.Errorf("block size %d: must be between %d and %d bytes", g.BlockBytes, MinBlockBytes, MaxBlockBytes)
+	case g.BlockBytes < MinMemoryBlockBytes || g.BlockBytes > MaxBlockBytes:
+		return fmt.Errorf("block size %d: must be between %d and %d bytes", g.BlockBytes, MinMemoryBlockBytes,
+			MaxBlockBytes)
 	case g.BlockBytes&(g.BlockBytes-1) != 0:
 		return fmt.Errorf("block size %d: must be a power of two", g.BlockBytes)
-	case g.ChunkBytes < g.BlockBytes || g.ChunkBytes > MaxChunkBytes:
+	case g.ChunkBytes < g.BlockBytes || g.ChunkBytes > maxChunk:
 		return fmt.Errorf("chunk size %d: must be between the block size (%d) and %d bytes", g.ChunkBytes, g.BlockBytes,
-			MaxChunkBytes)
+			maxChunk)
 	case g.ChunkBytes%g.BlockBytes != 0:
 		return fmt.Errorf("chunk size %d: must be a multiple of the block size (%d)", g.ChunkBytes, g.BlockBytes)
 	}
 	return nil
+}
+
+// Scale adapts a number of bytes that suits the default geometry. It shrinks with smaller chunks, so that a
+// scaled-down cluster behaves like a real one. It does not grow with larger ones.
+func (g Geometry) Scale(bytes int64) int64 {
+	return bytes * min(g.ChunkBytes, DefaultChunkBytes) / DefaultChunkBytes
 }
 
 // BlocksPerChunk returns the number of blocks in a full chunk.
