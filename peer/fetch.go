@@ -348,7 +348,7 @@ func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progr
 	err = f.p.cfg.Transfer.Fetch(ctx, src.target(), req, func(b chunk.Block) error {
 		m.step()
 		f.p.CountTransfer(src.ID, int64(len(b.Data)))
-		if src.upstream != "" || f.isRelaying() {
+		if src.isRelay() || f.isRelaying() {
 			b.Route = chunk.RouteRelay
 			b.Relays = f.p.cfg.Members.ZoneSize(f.p.cfg.Self) - 1
 		}

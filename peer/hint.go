@@ -50,10 +50,8 @@ func (p *Peers) Hint(ctx context.Context, req chunk.Request) error { return p.pa
 func (p *Peers) OwnsAll(obj chunk.Object, id chunk.ObjectID) bool {
 	access := chunk.Access{Identity: chunk.NoIdentity} // the request is never sent
 	first := chunk.Request{Object: obj, ID: id, Span: chunk.Span{Count: 1}, Access: access}
-	last := chunk.Span{First: max(1, p.cfg.Geometry.Blocks(obj.Size)) - 1, Count: 1}
 	owners := p.owners(first)
-	oneOwner := p.cfg.Ring.KeyOfBlocks(obj, id, first.Span) == p.cfg.Ring.KeyOfBlocks(obj, id, last)
-	return (oneOwner || len(owners) <= 1) && p.actsAsOwner(first, owners)
+	return (!p.isStriped(first) || len(owners) <= 1) && p.actsAsOwner(first, owners)
 }
 
 // passHint sends the new part of a hint to this node's relay or, if it has none, to the owners.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 
 	"github.com/shardwell/shardwell/base/hedge"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -32,7 +31,7 @@ type Peers struct {
 
 	blockLatency, metadataLatency hedge.Estimator
 
-	bypassMu sync.Mutex // makes bypassRelay atomic
+	slowRelays slowRelays
 }
 
 // New returns a Peers. The caller must close it. Its errors are those of [Config.Validate].

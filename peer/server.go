@@ -150,6 +150,10 @@ func (s *Server) stop(blocks *http.Server, calls *grpc.Server) {
 	wg.Wait()
 }
 
+// streamingCreditChunks keeps a relay in the tree until its next turn, even if it is ahead of the others. Its
+// requests would otherwise be the first for their chunks, and the owner would send those twice.
+const streamingCreditChunks = 64
+
 // admit tracks demand and redirects requests for hot chunks to the relay tree.
 func (s *Server) admit(ctx context.Context, req transfer.Request) (transfer.Admission, error) {
 	if s.cfg.Peers != nil {
@@ -168,7 +172,13 @@ func (s *Server) admit(ctx context.Context, req transfer.Request) (transfer.Admi
 	c := broadcast.Chunk{Object: req.ID, Index: s.cfg.Geometry.ChunkOf(req.Span.First)}
 	stream, repeated := s.demand.Admit(time.Now(), c, req.Span, req.From, req.Redirectable)
 	if repeated > 0 && s.cfg.Peers != nil {
-		s.cfg.Peers.routes.confirm(req.ID, repeated)
+		blocks := s.cfg.Geometry.BlocksPerChunk()
+		streaming := c.Index > 0 && req.Span.Count == blocks
+		credit := repeated
+		if streaming {
+			credit = max(credit, streamingCreditChunks*int(blocks))
+		}
+		s.cfg.Peers.routes.confirm(req.ID, credit, streaming)
 	}
 	if stream == nil {
 		s.cfg.Stats.RedirectsGiven.Add(1)

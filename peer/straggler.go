@@ -3,7 +3,6 @@ package peer
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -39,9 +38,9 @@ type monitor struct {
 	lastStep time.Time    // used only by the requesting goroutine
 	steps    atomic.Int32 // blocks or responses received
 
-	slow        bool               // the member has been bypassed as a relay during this request
-	baseline    *transfer.Progress // of the relay, when the request was first late
-	ownBaseline int64              // bytes that this node had received by then
+	baseline    transfer.Progress // of the member, when the request was first late
+	baselineAt  time.Time
+	ownBaseline int64 // bytes that this node had received by then
 }
 
 // startMonitor returns the context for a request to src and its monitor. The caller must call stop.
@@ -121,11 +120,13 @@ func (m *monitor) run(ctx context.Context) error {
 			continue
 		case <-timer.C:
 		}
-		allowed, measured := m.latency.Delay(int(m.steps.Load()) + 1)
-		m.slow = m.slow || m.p.health.Available(m.src.ID) && !m.p.health.Preferred(m.src.ID, health.Relay)
-		if m.slow {
-			allowed /= hedge.Factor // late as soon as it exceeds the median
+		if m.src.isRelay() {
+			if m.bypassed() {
+				return errSlowLink
+			}
+			m.recheckRelays(ctx)
 		}
+		allowed, measured := m.allowedTime()
 		interval, _ := m.latency.Delay(1)
 		due := max(allowed, nextProbe)
 		late := time.Since(m.start) >= due
@@ -134,7 +135,7 @@ func (m *monitor) run(ctx context.Context) error {
 			return transfer.ErrUnresponsive
 		}
 		if late {
-			if measured && (m.knownSlow() || m.relayIsSlow(ctx)) {
+			if measured && m.shouldLeave(ctx) {
 				return errSlowLink
 			}
 			elapsed := time.Since(m.start)
@@ -157,79 +158,96 @@ func (s source) minTimeout() time.Duration {
 	return health.MinTimeout
 }
 
-// knownSlow reports whether to abandon a late block request to a member that has proved slow as a
-// relay. Leaving an owner costs a second origin request, so it requires a working origin, a longer
-// wait, and that most of the response is still missing.
-func (m *monitor) knownSlow() bool {
-	isOwner := m.src.upstream == ""
-	if isOwner && (time.Since(m.start) < slowOwnerWait || 2*uint32(m.steps.Load()) >= m.req.Span.Count) {
-		return false
-	}
-	return m.req.Span.Count > 0 && m.slow &&
-		time.Since(m.start) >= health.MinTimeout && !m.p.originDegraded(objstore.BucketOf(m.req.Object))
+func (s source) isRelay() bool { return s.upstream != "" }
+
+// bypassed reports whether the source of a block request has proved slow as a relay.
+func (m *monitor) bypassed() bool {
+	table := m.p.health
+	return m.req.Span.Count > 0 && table.Available(m.src.ID) && !table.Preferred(m.src.ID, health.Relay)
 }
 
-// relayIsSlow reports whether the source is a relay that has a backlog for this request although its
-// link carries much less than this node's. It compares whole links because single TCP streams on a
-// congested link vary too much. The link must not have been fast recently either: it may be idle for lack
-// of data or demand. A needless switch costs the upstream node a second upload, which starves other
-// relays and makes them look slow in turn.
-func (m *monitor) relayIsSlow(ctx context.Context) bool {
-	client := m.p.cfg.Transfer
-	upstream, ok := m.p.cfg.Members.Lookup(m.src.upstream)
-	if !ok {
+// allowedTime returns the age at which the request is late, and whether that rests on measurements.
+//
+// Once a broadcast waits only for a straggler, the median is the straggler's own. A request to a possible one is
+// therefore also late if it gets less than half of an equal share of this node's link.
+func (m *monitor) allowedTime() (allowed time.Duration, measured bool) {
+	steps := int64(m.steps.Load()) + 1
+	allowed, measured = m.latency.Delay(int(steps))
+	stats := m.p.cfg.Transfer.Stats()
+	peak := stats.PeakReceived.BytesPerSecond()
+	if peak == 0 || !m.src.isRelay() && !m.bypassed() {
+		return allowed, measured
+	}
+	bytes := steps * m.p.cfg.Geometry.BlockBytes * stats.FetchesInUse.Load()
+	atEqualShare := time.Duration(float64(bytes) / float64(peak) * float64(time.Second))
+	return min(allowed, max(hedge.MinDelay, hedge.Factor*atEqualShare)), measured
+}
+
+// shouldLeave reports whether to abandon a late request. Leaving an owner costs a second origin request. It
+// requires that the owner was slow as a relay and still is, and that neither the cluster nor the origin is in trouble.
+func (m *monitor) shouldLeave(ctx context.Context) bool {
+	if m.src.isRelay() {
+		link := m.findSlowLink(ctx)
+		return link != neitherLink && m.p.bypassRelay(m.src.ID, link)
+	}
+	if !m.bypassed() || m.p.health.Busy() || m.p.originDegraded(objstore.BucketOf(m.req.Object)) {
 		return false
 	}
-	relay, err := client.Probe(ctx, m.src.target(), m.req)
+	return m.p.cfg.Transfer.Stats().PeakReceived.BytesPerSecond() > 0 && m.findSlowLink(ctx) != neitherLink
+}
+
+// findSlowLink returns the link of the source for which the request's blocks queue, if it carries much less than
+// this node's can. It compares whole links because single TCP streams on a congested link vary too much. The link
+// must not have been fast recently either: it may be idle for lack of data or demand. A needless switch costs
+// the upstream node a second upload, which starves other relays and makes them look slow in turn.
+func (m *monitor) findSlowLink(ctx context.Context) direction {
+	client := m.p.cfg.Transfer
+	link, err := client.Probe(ctx, m.src.target(), m.req)
 	if err != nil {
-		return false
+		return neitherLink
 	}
 	own := client.Stats().ReceivedBytes.Load()
-	if m.baseline == nil {
-		m.baseline = &relay
+	if m.baselineAt.IsZero() {
+		m.baseline = link
+		m.baselineAt = time.Now()
 		m.ownBaseline = own
-		return false
+		return neitherLink
 	}
-	ownPeak := client.Stats().PeakReceived.BytesPerSecond()
+	// This node's current rate is no measure once it waits for the source.
+	ownPeak := float64(client.Stats().PeakReceived.BytesPerSecond())
+	ownBytes := max(float64(own-m.ownBaseline), ownPeak*time.Since(m.baselineAt).Seconds())
 	slow := func(bytes, peak int64) bool {
-		return bytes*hedge.Factor <= own-m.ownBaseline && peak*hedge.Factor <= ownPeak
+		return float64(bytes) <= slowShare*ownBytes && float64(peak) <= slowShare*ownPeak
 	}
 	// A healthy relay trails by two blocks: one inbound and one outbound.
 	backlog := func(p transfer.Progress) bool { return p.CachedBlocks > int(m.steps.Load())+2 }
-	if !slow(relay.SentBytes-m.baseline.SentBytes, relay.PeakSent) {
-		return false
+	switch {
+	case !slow(link.SentBytes-m.baseline.SentBytes, link.PeakSent):
+		return neitherLink
+	case backlog(link):
+		return uplink
+	case !slow(link.ReceivedBytes-m.baseline.ReceivedBytes, link.PeakReceived):
+		return neitherLink
+	case link.PeakReceived == 0 && ownPeak > 0 && time.Since(m.start) < maxQuiet:
+		return neitherLink // it has only just started
+	case !m.src.isRelay():
+		return downlink // the origin has every block
 	}
-	if !backlog(relay) {
-		if !slow(relay.ReceivedBytes-m.baseline.ReceivedBytes, relay.PeakReceived) {
-			return false
-		}
-		if source, err := client.Probe(ctx, upstream.target(), m.req); err != nil || !backlog(source) {
-			return false
-		}
+	upstream, ok := m.p.cfg.Members.Lookup(m.src.upstream)
+	if !ok {
+		return neitherLink
 	}
-	return m.p.bypassRelay(m.src.ID)
+	above, err := client.Probe(ctx, upstream.target(), m.req)
+	if err != nil || !backlog(above) {
+		return neitherLink
+	}
+	return downlink
 }
 
 const (
 	// maxQuiet is the silence after which a member is checked even if its request is not late. A
 	// server that is waiting sends a heartbeat every second.
 	maxQuiet = 2 * time.Second
-	// slowOwnerWait outlasts a brief shortage of CPU, which also makes a member appear slow.
-	slowOwnerWait = 3 * time.Second
-	// maxSlowRelays is a quarter of a full relay group. If more relays appear slow, this node or the
-	// network is the likelier cause, and bypassing them would overload the rest.
-	maxSlowRelays = 8
+	// slowShare is the fraction of this node's throughput at which another member's link is slow.
+	slowShare = 2.0 / 3
 )
-
-// bypassRelay stops using a member as a relay unless too many others are bypassed, and reports
-// whether it did.
-func (p *Peers) bypassRelay(id string) bool {
-	p.bypassMu.Lock()
-	defer p.bypassMu.Unlock()
-	others := slices.DeleteFunc(p.health.Bypassed(health.Relay), func(other string) bool { return other == id })
-	if len(others) >= min(maxSlowRelays, (p.cfg.Members.ZoneSize(p.cfg.Self)+3)/4) {
-		return false
-	}
-	p.health.Bypass(id, health.Relay)
-	return true
-}

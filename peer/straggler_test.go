@@ -2,69 +2,75 @@ package peer
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
 )
 
-func TestSlowOwnerIsAbandonedLaterThanRelay(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		for _, tt := range []struct {
-			upstream string // empty for an owner
-			elapsed  time.Duration
-			blocks   int32 // received, of 32
-			want     bool
-		}{
-			{"owner", health.MinTimeout, 30, true},
-			{"", health.MinTimeout, 2, false},
-			{"", slowOwnerWait, 30, false},
-			{"", slowOwnerWait, 2, true},
-		} {
-			m := &monitor{p: new(Peers), slow: true, start: time.Now().Add(-tt.elapsed)}
-			m.src.ID, m.src.upstream, m.req.Span.Count = "slow", tt.upstream, 32
-			m.steps.Store(tt.blocks)
-			if got := m.knownSlow(); got != tt.want {
-				t.Errorf("%+v: knownSlow = %v", tt, got)
-			}
-		}
-	})
+const fastLink, slowLink = 100 << 20, 20 << 20 // bytes in a second
+
+// recordPeaks makes n2 a fast reader, and has n1 send and receive the given bytes in one second.
+func (c *cluster) recordPeaks(sent, received int64) {
+	source := c.nodes["n1"].peers.cfg.Transfer.Stats()
+	<-time.After(time.Second)
+	c.nodes["n2"].peers.cfg.Transfer.Stats().PeakReceived.Add(fastLink, 0)
+	source.PeakSent.Add(sent, 0)
+	source.PeakReceived.Add(received, 0)
+	<-time.After(time.Second)
 }
 
-// An idle link is not a slow one: a relay is left only if the direction that holds the request up has
-// not been fast recently.
-func TestRelayIsSlowOnlyWithALowPeak(t *testing.T) {
-	const fast, slow = 100 << 20, 20 << 20 // bytes in a second
+// An idle link is not a slow one: a source is left only if the direction that holds the request up has not been
+// fast recently. That holds also once the reader receives nothing else. An owner must have been a slow relay too.
+func TestSourceIsLeftOnlyWithALowPeak(t *testing.T) {
 	for _, tt := range []struct {
+		upstream       string // empty for an owner
 		holder         string // the member that has the blocks
-		sent, received int64  // by the relay, before the request
-		want           bool
+		sent, received int64  // by the source, before the request
+		bypassed, want bool
 	}{
-		{"n1", slow, fast, true},
-		{"n1", fast, fast, false},
-		{"n0", slow, slow, true},
-		{"n0", slow, fast, false},
+		{"n0", "n1", slowLink, fastLink, false, true},
+		{"n0", "n1", fastLink, fastLink, false, false},
+		{"n0", "n0", slowLink, slowLink, false, true},
+		{"n0", "n0", slowLink, fastLink, false, false},
+		{"", "n0", slowLink, slowLink, false, false},
+		{"", "n0", slowLink, slowLink, true, true},
+		{"", "n0", slowLink, fastLink, true, false},
 	} {
 		inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
 			c.readAll(tt.holder)
+			c.recordPeaks(tt.sent, tt.received)
 			reader := c.nodes["n2"].peers
-			own := reader.cfg.Transfer.Stats()
-			relay := c.nodes["n1"].peers.cfg.Transfer.Stats()
-			<-time.After(time.Second)
-			own.PeakReceived.Add(fast, 0)
-			relay.PeakSent.Add(tt.sent, 0)
-			relay.PeakReceived.Add(tt.received, 0)
-			<-time.After(time.Second)
-
+			if tt.bypassed {
+				reader.bypassRelay("n1", uplink)
+			}
 			member, _ := reader.acquire("n1")
-			req := chunk.Request{Object: c.object, ID: c.object.ID(), Span: small.ChunkSpan(c.object.Size, 0)}
-			m := &monitor{p: reader, src: source{Member: member, upstream: "n0"}, req: req}
-			m.relayIsSlow(t.Context()) // takes the baseline
-			own.ReceivedBytes.Add(fast)
-			if got := m.relayIsSlow(t.Context()); got != tt.want {
-				t.Errorf("%+v: relayIsSlow = %v", tt, got)
+			m := &monitor{p: reader, src: source{Member: member, upstream: tt.upstream}, req: c.request(0)}
+			m.shouldLeave(t.Context()) // takes the baseline
+			<-time.After(time.Second)
+			c.nodes["n1"].peers.cfg.Transfer.Stats().SentBytes.Add(slowLink)
+			if got := m.shouldLeave(t.Context()); got != tt.want {
+				t.Errorf("%+v: shouldLeave = %v", tt, got)
 			}
 		})
 	}
+}
+
+func TestBypassLastsWhileTheLinkIsSlow(t *testing.T) {
+	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
+		reader := c.nodes["n2"].peers
+		preferredAfter := func(received int64) bool {
+			c.recordPeaks(0, received)
+			reader.recheckRelay(t.Context(), "n1", downlink, c.request(0))
+			return reader.health.Preferred("n1", health.Relay)
+		}
+		reader.bypassRelay("n1", downlink)
+		for range 30 {
+			if preferredAfter(slowLink) {
+				t.Fatal("a relay is used again although it is still slow")
+			}
+		}
+		if !preferredAfter(fastLink) {
+			t.Error("a relay is bypassed although it has been fast")
+		}
+	})
 }

@@ -131,6 +131,18 @@ func TestRelayRevokesDirectStream(t *testing.T) {
 	}
 }
 
+// The owner may have seen only the relay's request, long before that of a slow reader.
+func TestSlowReaderIsRedirectedDuringBroadcast(t *testing.T) {
+	d := NewDemand(chunk.DefaultGeometry())
+	now := time.Now()
+	span := chunk.Span{Count: 32}
+	d.Admit(now, Chunk{}, span, "relay", false)
+	served, _ := d.Admit(now.Add(2*demandTTL), Chunk{}, span, "slow", true)
+	if served != nil {
+		t.Error("the owner sends a relayed chunk again")
+	}
+}
+
 func TestPredictor(t *testing.T) {
 	var p Predictor
 	toOwner, wrong := 0, 0

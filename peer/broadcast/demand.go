@@ -69,8 +69,8 @@ func (d *Demand) Admit(
 	active := d.streams[c.Object]
 	contended := len(active) > 1 || len(active) == 1 && active[member] == 0
 	state, ok := d.chunks.Get(c)
-	// A hot chunk does not expire during its broadcast, so that late readers use the relays too.
-	if !ok || now.Sub(state.last) > demandTTL && !(state.hot && contended) {
+	// A relayed chunk does not expire during its broadcast, so that late readers use the relays too.
+	if !ok || now.Sub(state.last) > demandTTL && !(contended && (state.hot || state.hasRelay)) {
 		state = new(chunkDemand)
 		d.chunks.Add(c, state)
 	}

@@ -198,17 +198,11 @@ func (t *Table) Bypass(id string, role Role) {
 	t.member(id).bypassedUntil[role] = time.Now().Add(bypassTime)
 }
 
-// Bypassed returns the members that are bypassed in a role. It takes time linear in the table's size.
-func (t *Table) Bypassed(role Role) (ids []string) {
+// EndBypass undoes Bypass.
+func (t *Table) EndBypass(id string, role Role) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := time.Now()
-	for _, m := range t.members.Values() {
-		if now.Before(m.bypassedUntil[role]) {
-			ids = append(ids, m.id)
-		}
-	}
-	return ids
+	t.member(id).bypassedUntil[role] = time.Time{}
 }
 
 // Report records the outcome of a request. Requests that end while the member is excluded began

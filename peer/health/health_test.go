@@ -265,11 +265,11 @@ func TestSuccessesDoNotHideCorruption(t *testing.T) {
 func TestBypassAffectsOneRoleForAWhile(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *cluster) {
 		c.Bypass("m", Replica)
-		if c.Preferred("m", Replica) || !c.Preferred("m", Relay) || !c.Available("m") || len(c.Bypassed(Replica)) != 1 {
+		if c.Preferred("m", Replica) || !c.Preferred("m", Relay) || !c.Available("m") {
 			t.Error("want only the role of replica to be bypassed")
 		}
 		time.Sleep(bypassTime)
-		if !c.Preferred("m", Replica) || len(c.Bypassed(Replica)) != 0 {
+		if !c.Preferred("m", Replica) {
 			t.Error("still bypassed")
 		}
 		c.Report("m", Faulty)
