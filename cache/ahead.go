@@ -37,6 +37,32 @@ func (f *File) FetchAhead(ctx context.Context, off, n int64, priority chunk.Prio
 	return cmp.Or(err, ctx.Err())
 }
 
+// hintWanted has the owners fetch the next wanted blocks of f while the disk is behind. Memory alone cannot
+// hold what a fast link carries during an origin request. The caller holds s.mu.
+func (s *scheduler) hintWanted(f *File) {
+	o := f.obj
+	if f.hinting || !o.c.diskIsBehind() {
+		return
+	}
+	next := f.wanted.front()
+	end := min(next.End(), next.First+uint32(2*f.lane.window.Blocks()))
+	if !f.hinted.Contains(next.First) {
+		f.hinted = chunk.Span{First: next.First}
+	}
+	span := between(f.hinted.End(), end)
+	if span.Count == 0 {
+		return
+	}
+	f.hinted.Count += span.Count
+	f.hinting = o.spawn(func() {
+		off, n := s.geometry.Bytes(o.Size, span)
+		_ = f.FetchAhead(o.c.ctx, off, n, chunk.Readahead) // the file fetches what is missing
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		f.hinting = false
+	})
+}
+
 // hint passes req to all its owners at once.
 func (c *Cache) hint(ctx context.Context, req chunk.Request) error {
 	var peers sync.WaitGroup
@@ -168,13 +194,16 @@ func (o *object) countRelayed(b chunk.Block, relayed bool) {
 }
 
 // AwaitComplete prefetches the whole object and returns when it is on disk. It returns [ErrNoSpace]
-// if the disk cannot hold it, and otherwise the errors of [File.EnsureCached].
+// if the disk cannot hold it or is behind, and otherwise the errors of [File.EnsureCached].
 func (f *File) AwaitComplete(ctx context.Context) error {
 	o, g := f.obj, f.obj.c.cfg.Geometry
 	if !o.disk.admits() || o.disk.capacity.Load()*g.BlockBytes < o.Size-f.CachedBytes() {
 		return ErrNoSpace
 	}
 	f.Prefetch(0, o.Size)
+	if o.c.diskIsBehind() {
+		return ErrNoSpace
+	}
 	for index := range g.Chunks(o.Size) {
 		if err := f.EnsureCached(ctx, index, chunk.Readahead); err != nil {
 			return err

@@ -121,7 +121,9 @@ func (o *object) prefetchSpace() (blocks int64, s space) {
 	c := o.c
 	var capacity [numSpaces]int64
 	// A reader must not come to depend on a disk that is behind.
-	if o.disk.admits() && (o.position.Load() < 0 || !o.disk.writes.lags(memoryLoad)) {
+	behind := c.diskIsBehind()
+	hasReader := o.position.Load() >= 0
+	if o.disk.admits() && !behind && (!hasReader || !o.disk.writes.lags(memoryLoad)) {
 		capacity[diskSpace] = min(o.disk.capacity.Load(), int64(c.cfg.Arena.Buffers())*refsPerBuffer)
 	}
 	capacity[memorySpace] = int64(c.pages.max - c.pages.maxOwned)
@@ -129,7 +131,11 @@ func (o *object) prefetchSpace() (blocks int64, s space) {
 	if free(memorySpace) > free(diskSpace) {
 		s = memorySpace
 	}
-	return max(0, (2*free(s)-o.unread.Load())/3), s
+	blocks = (2*free(s) - o.unread.Load()) / 3
+	if behind && !hasReader { // the memory is for the files that are being read
+		blocks = min(blocks, int64(c.cfg.Geometry.BlocksPerChunk())-o.unread.Load())
+	}
+	return max(0, blocks), s
 }
 
 // refUnread references a block until it is read. The caller holds o.mu.

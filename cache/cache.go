@@ -118,6 +118,7 @@ type Cache struct {
 	reserved     [numSpaces]atomic.Int64 // referenced blocks, by the space they are charged to
 	dirty        atomic.Int64            // blocks queued for writing
 	aheadBytes   atomic.Int64            // being fetched by FetchOwned
+	omittedAt    atomic.Int64            // Unix nanoseconds at which the disk was last too slow for a copy
 	diskRejected atomic.Bool             // the latest write of any object failed
 	diskDown     atomic.Bool             // the latest Tier.Acquire failed
 

@@ -206,6 +206,12 @@ func (f *fetch) receive(upstream chunk.Fetcher, span chunk.Span, from Source) er
 	return fmt.Errorf("fetch %v from %v: %w", span, from, err)
 }
 
+// A broadcaster is a [Config.Peers] that knows which objects many nodes are reading.
+type broadcaster interface {
+	// Relays returns the value of [chunk.Block.Relays] for such an object, and otherwise 0.
+	Relays(chunk.ObjectID) int
+}
+
 // deliver stores a block and publishes it. It may wait for the disk but never for a waiter.
 func (f *fetch) deliver(b chunk.Block, from Source) {
 	o, c := f.obj, f.obj.c
@@ -213,6 +219,12 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 	o.countFetched(b, from)
 	if from == FromOrigin {
 		f.req.Charge(int64(len(b.Data)))
+	}
+	if peers, ok := c.cfg.Peers.(broadcaster); ok && b.Route == chunk.RouteOrigin {
+		b.Relays = peers.Relays(o.id)
+		if b.Relays > 0 {
+			b.Route = chunk.RouteRelay // an owner must keep to the window of the other readers
+		}
 	}
 	pg := c.pages.add(o, b)
 	if pg == nil && o.disk != nil {

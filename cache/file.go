@@ -28,8 +28,10 @@ type File struct {
 	bytesRead   atomic.Int64 // by ReadAt and ReadLate
 
 	// Guarded by scheduler.mu.
-	wanted rangeQueue
-	entry  *list.Element // in lane.files; nil without wanted ranges
+	wanted  rangeQueue
+	hinted  chunk.Span    // latest range of hintWanted
+	hinting bool          // that hint is in progress
+	entry   *list.Element // in lane.files; nil without wanted ranges
 }
 
 // Object returns the version that the file reads.

@@ -246,6 +246,7 @@ func (s *scheduler) pick(l *lane) (best *File, span chunk.Span) {
 	}
 	for e := l.files.Front(); e != nil; e = e.Next() {
 		f := e.Value.(*File)
+		s.hintWanted(f)
 		if best != nil && best.obj.unread.Load() <= f.obj.unread.Load() {
 			continue
 		}

@@ -25,6 +25,9 @@ const (
 	// lagTime is how long a file's writers must have been busy before its backlog counts as a slow
 	// disk rather than a burst.
 	lagTime = 100 * time.Millisecond
+	// behindTime is how long the disk counts as too slow after a block was omitted. Omitting blocks empties the
+	// queue at once, and the next window of readahead must not rely on the disk because of that.
+	behindTime = time.Second
 )
 
 // Values of writeQueue.load at which the cache responds, before fetches have to wait at 1.
@@ -83,15 +86,18 @@ type writeQueue struct {
 // load returns how full the queue is. At 1, fetches must not add to it.
 func (q *writeQueue) load() float64 {
 	c := q.obj.c
-	file := float64(q.backlog.Load()*c.cfg.Geometry.BlockBytes) / maxBacklogBytes
+	file := float64(q.backlog.Load()*c.cfg.Geometry.BlockBytes) / float64(c.cfg.Geometry.Scale(maxBacklogBytes))
 	return max(file, float64(c.dirty.Load())/float64(c.pages.max/4+1))
 }
 
 // lags reports whether the disk has been too slow to bring the queue below the given load.
 func (q *writeQueue) lags(load float64) bool {
 	since := q.busySince.Load()
-	return since != 0 && q.load() >= load && time.Since(time.Unix(0, since)) >= lagTime
+	return since != 0 && q.load() >= load && (q.obj.c.diskIsBehind() || time.Since(time.Unix(0, since)) >= lagTime)
 }
+
+// diskIsBehind reports whether copies have recently arrived faster than the disk could store them.
+func (c *Cache) diskIsBehind() bool { return time.Since(time.Unix(0, c.omittedAt.Load())) < behindTime }
 
 // add takes over the caller's reference to p. The fetch that delivered p must call submit when it ends.
 func (q *writeQueue) add(p *page, mode writeMode) {
@@ -220,7 +226,11 @@ func (q *writeQueue) flush() {
 func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
 	o, c := f.obj, f.obj.c
 	once := f.file != nil && f.file.isReadOnce()
-	optional := (once && from == FromPeer || o.disk.writes.lags(omitLoad)) && !c.cfg.Owns(o.Object, o.id, block)
+	lags := o.disk.writes.lags(omitLoad)
+	optional := (once && from == FromPeer || lags) && !c.cfg.Owns(o.Object, o.id, block)
+	if optional && lags && o.position.Load() >= 0 {
+		c.omittedAt.Store(time.Now().UnixNano())
+	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	ref := o.blockRefs[block]

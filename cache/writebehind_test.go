@@ -72,6 +72,9 @@ func TestSlowDiskDelaysOnlyOwnedBlocks(t *testing.T) {
 				r := newFixture(t, 512, func(c *Config) {
 					c.Peers = sharedLink(data, interval)
 					c.Owns = func(chunk.Object, chunk.ObjectID, uint32) bool { return owned }
+					if !owned {
+						c.Level = func(chunk.Request) chunk.Level { return chunk.LevelOwner + 1 }
+					}
 				})
 				defer r.shutdown(t)
 				r.tier.writeDelay = 20 * directWriters * interval

@@ -40,7 +40,7 @@ func newReadPath(s *Session, resolve func(context.Context, string, namespace.Eff
 	f.next = nextfile.New(nextfile.Config{
 		Plans: s.accounts.Deferrable(budget.Memory), Sequences: s.accounts.Cache(budget.Memory),
 		Files: cfg.NextFiles, Bytes: cfg.PrefetchBytes, MissingTTL: cfg.Consistency.MissingTTL(),
-		Resolve: resolve, Started: &stats.NextFiles,
+		Resolve: resolve, Started: &stats.NextFiles, ModelIsBroadcast: group.ModelIsBroadcast,
 		Open: func(obj chunk.Object) (nextfile.File, error) {
 			file, err := cfg.Data.Open(obj)
 			if err == nil {

@@ -118,13 +118,31 @@ func TestWindowFillsPath(t *testing.T) {
 }
 
 func TestBroadcastKeepsEveryRelayBusy(t *testing.T) {
-	for relays, want := range map[int]int64{1: MinRequests, 2: 4, 4: 16, 1000: maxRelayRequests} {
+	for relays, want := range map[int]int64{1: MinRequests, 2: 4, 4: 16, 1000: maxTurns} {
 		w := New(geometry)
 		start := time.Unix(0, 0)
 		s := w.Open(start, true)
 		w.Observe(&s, start.Add(time.Second), chunk.Block{Data: data, Route: chunk.RouteRelay, Relays: relays})
 		if got := w.Conditions(start).Requests; got != want {
 			t.Errorf("%d relays: %d requests, want %d", relays, got, want)
+		}
+	}
+}
+
+// Nodes must agree on the window. While their links are the limit, it therefore depends on the group alone, however
+// slow the responses seem. A fast link gets what it carries during an origin request.
+func TestBroadcastChunks(t *testing.T) {
+	for relays := 2; relays <= 100; relays++ {
+		slow := broadcastPath{relays: relays, rate: 1, capacity: 1}
+		want, _ := broadcastChunks(slow)
+		for slow.originTime = time.Millisecond; slow.originTime < time.Hour; slow.originTime *= 2 {
+			if got, ahead := broadcastChunks(slow); got != want || ahead != want {
+				t.Fatalf("%+v: %d chunks and %d ahead, want %d", slow, got, ahead, want)
+			}
+		}
+		fast := broadcastPath{relays: relays, rate: 1500, capacity: 1500, originTime: time.Second / 2}
+		if got, ahead := broadcastChunks(fast); got != 750 || ahead != 1500 {
+			t.Fatalf("%+v: %d chunks and %d ahead, want 750 and 1500", fast, got, ahead)
 		}
 	}
 }

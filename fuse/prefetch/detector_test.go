@@ -93,7 +93,7 @@ func TestReach(t *testing.T) {
 }
 
 func TestBroadcastOpensTheWindow(t *testing.T) {
-	for relayed, wantMiB := range map[int64]int64{0: 20, mib: 272} {
+	for relayed, wantMiB := range map[int64]int64{0: 20, mib: 264} {
 		synctest.Test(t, func(t *testing.T) {
 			f := (&fakeFile{size: 1 << 30, relayed: relayed}).open(t, Auto, "x")
 			f.read(0, 16*mib)

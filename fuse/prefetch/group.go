@@ -50,9 +50,10 @@ type Group struct {
 	// bytes beyond the file's end, and with 0 when that reader is closed. It must not block.
 	OnOverrun func(key string, bytes int64)
 
-	mode     atomic.Uint32
-	streams  atomic.Int64
-	capacity atomic.Pointer[capacity]
+	mode             atomic.Uint32
+	streams          atomic.Int64
+	modelIsBroadcast atomic.Bool
+	capacity         atomic.Pointer[capacity]
 
 	setup     sync.Once // sets the next three fields
 	ctx       context.Context

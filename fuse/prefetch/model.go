@@ -11,8 +11,10 @@ func (modelPolicy) lookahead(p position) lookahead {
 	return p.clipUnlessOwned(p.paced(p.guessByStart()))
 }
 
+// payment leaves a broadcast to its lookahead. It takes a few requests to find out whether a stream is one.
 func (modelPolicy) payment(r *reading) payment {
-	if r.seeked || r.meter.Starved() {
+	alone := !r.broadcast && (r.total > 2*stepBytes || r.mostlyRead())
+	if r.seeked || alone && r.meter.Starved() {
 		return paysNow
 	}
 	return paysNothing

@@ -49,12 +49,13 @@ const (
 // A reading is what the policies know about one open file.
 type reading struct {
 	detector
-	kind    kind
-	mode    Mode
-	meter   pace.Meter
-	layout  layout
-	carried int64 // see seriesHistory; as of the first read
-	waited  bool  // for the origin, so the cluster does not have the whole file
+	kind      kind
+	mode      Mode
+	meter     pace.Meter
+	layout    layout
+	carried   int64 // see seriesHistory; as of the first read
+	broadcast bool  // the file holds weights, and position.isBroadcast was true of the latest lookahead
+	waited    bool  // for the origin, so the cluster does not have the whole file
 }
 
 // speculates reports whether the mode allows fetching what the reader may never use.
@@ -131,16 +132,19 @@ func (p position) guessByStart() guess {
 // isBroadcast reports whether many nodes are reading the whole file.
 func (p position) isBroadcast() bool {
 	s := p.stream
-	pastHeader := s.run > headerLimit || p.kind.isStreamed() && s.run >= streamBytes
-	return p.path.RelayedBytes > 0 && s.fromStart() && pastHeader
+	othersPastHeader := p.path.RelayedBytes > 2*headerLimit
+	pastHeader := p.consumed() > headerLimit || s.run >= streamBytes && (p.kind.isStreamed() || othersPastHeader)
+	return p.path.RelayedBytes > 0 && p.path.RelayRequests > 0 && s.fromStart() && pastHeader
 }
 
 // paced returns the lookahead that the reader's speed calls for, within the bounds of g.
 func (p position) paced(g guess) lookahead {
 	s, c := p.stream, p.path
 	distance := p.meter.Distance(c, g.burst)
-	if p.isBroadcast() { // each chunk in flight uses another relay's uplink
-		distance = max(distance, c.RelayRequests*c.RequestBytes)
+	if p.isBroadcast() {
+		// All nodes must want the same chunks. One that ran ahead would spend the origin's link, and those
+		// of its relays, on chunks for which the others have no room yet.
+		distance = (c.RelayRequests - 1) * c.RequestBytes // reach rounds up
 		g.likely = p.size
 	}
 	g = p.bound(g)

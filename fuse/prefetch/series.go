@@ -82,7 +82,7 @@ func (h *seriesHistory) recordClose(r *reading) {
 		h.abandoned++
 		h.abandonedBytes = r.total
 	}
-	if r.carried > 0 && !r.mostlyRead() {
+	if (r.carried > 0 || r.broadcast) && !r.mostlyRead() {
 		h.carried = 0
 	}
 }

@@ -27,7 +27,8 @@ func (r *Reader) recordWait(off int64, since time.Time) {
 		r.loadAtOwners(w.end)
 	}
 	switch payment := r.payment(); {
-	case c.Full && !r.seeked && r.size > streamBytes: // a download would take the link from this stream
+	case (c.Full || c.RelayedBytes > 0) && !r.seeked && r.size > streamBytes:
+		// A download would take the link from this stream.
 	case payment == paysNow:
 		r.charge(w, c)
 	case payment == paysLater && len(r.withheld) < maxWithheld:

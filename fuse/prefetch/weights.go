@@ -81,11 +81,15 @@ func (r *Reader) LoadsModel() bool {
 		r.mode = Whole
 	}
 	r.expected = signs.configured && r.mode != Whole
-	if r.mode == Whole && g.OnWait != nil {
+	if r.mode == Whole && g.OnWait != nil && !g.ModelIsBroadcast() {
 		g.OnWait(r.name, priceOf(r.size), g.Bytes) // the other shards will be needed too
 	}
 	return r.mode == Whole
 }
+
+// ModelIsBroadcast reports whether many nodes were reading the weights that were streamed last. The next shard then
+// continues that stream, because a download beside it would compete for the same links.
+func (g *Group) ModelIsBroadcast() bool { return g.modelIsBroadcast.Load() }
 
 // loadAtOwners has the owners load the file and the model's following shards. r.mu must be held.
 func (r *Reader) loadAtOwners(now time.Time) {

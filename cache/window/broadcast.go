@@ -1,0 +1,32 @@
+package window
+
+import "time"
+
+const (
+	// maxTurns is the size of the largest group of nodes that share a relay.
+	maxTurns = 32
+	// maxTurnsTime reduces the turns on a very slow link, so that their blocks arrive within the timeouts of peer
+	// requests.
+	maxTurnsTime = time.Minute
+	// maxOriginTime bounds the allowance for the origin. A broadcast fills the links, which slows every
+	// response. Without a bound, that would enlarge the window and slow them further.
+	maxOriginTime = 4 * time.Second
+)
+
+// A broadcastPath is what a node knows about the way of a broadcast's chunks.
+type broadcastPath struct {
+	relays     int           // other nodes that take turns
+	rate       float64       // chunks per second that arrive
+	capacity   float64       // chunks per second that the link could carry
+	originTime time.Duration // that a chunk may take to reach its owner
+}
+
+// broadcastChunks returns how many chunks of a broadcast a node keeps in flight, and how far ahead of its
+// reader they may be. docs/design/broadcast.md derives the rule.
+func broadcastChunks(p broadcastPath) (inFlight, ahead int64) {
+	turns := max(MinRequests, min(p.relays*p.relays, maxTurns, int(p.capacity*maxTurnsTime.Seconds())))
+	covering := func(d time.Duration) int64 {
+		return max(int64(turns), int64(p.rate*min(d, maxOriginTime).Seconds()))
+	}
+	return covering(p.originTime), covering(2 * p.originTime)
+}

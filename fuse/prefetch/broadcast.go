@@ -1,0 +1,32 @@
+package prefetch
+
+import "time"
+
+// The first node of a broadcast reads alone until the others start. Its read can then be blocked for as long as
+// their whole window takes, so it must not wait for its next read to request that window too.
+const (
+	broadcastCheckInterval = 250 * time.Millisecond
+	broadcastCheckTime     = 10 * time.Second // covers the skew between the ranks of a job
+)
+
+// watchForBroadcast extends s as soon as it turns out to be part of a broadcast. r.mu must be held.
+func (r *Reader) watchForBroadcast(s *stream) {
+	mayBeRestore := r.kind != kindShard && r.size > 4*stepBytes && s.fromStart() && s.run >= streamBytes
+	if r.broadcastCheck != nil || !mayBeRestore {
+		return
+	}
+	start := time.Now()
+	r.broadcastCheck = time.AfterFunc(broadcastCheckInterval, func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.closed || r.seeked || time.Since(start) > broadcastCheckTime {
+			return
+		}
+		p := position{reading: &r.reading, stream: *s, path: r.conditions()}
+		if p.isBroadcast() {
+			r.extend(s, s.next)
+			return
+		}
+		r.broadcastCheck.Reset(broadcastCheckInterval)
+	})
+}
