@@ -28,12 +28,6 @@ func (c *cluster) checkBroadcast(times []time.Duration, want, maxCopies float64,
 	}
 }
 
-// ownerLast returns the nodes with the owner of the object's first chunk at the end.
-func (c *cluster) ownerLast(o chunk.Object) []*node {
-	i := slices.IndexFunc(c.nodes, func(n *node) bool { return n.peers.Owned(chunk.Request{Object: o, ID: o.ID()}) })
-	return slices.Concat(c.nodes[i+1:], c.nodes[:i+1])
-}
-
 func TestBroadcast(t *testing.T) {
 	type link struct{ up, down float64 } // fractions of the normal rate
 	for _, tt := range []struct {

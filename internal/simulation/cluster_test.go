@@ -30,7 +30,7 @@ const (
 
 	// blockBytes is the size of a simulated block. A simulated chunk has only a few and stands for
 	// 8 MiB. Options, scenarios and results are all in real units.
-	blockBytes = chunk.MinBlockBytes
+	blockBytes = chunk.MinMemoryBlockBytes
 )
 
 func TestMain(m *testing.M) {
@@ -237,7 +237,7 @@ func (c *cluster) put(dir string, count int, bytes int64) (objects []chunk.Objec
 	defer c.origin.mu.Unlock()
 	for i := range count {
 		size := c.scaled(bytes) / blockBytes * blockBytes
-		info := objstore.Info{Key: fmt.Sprintf("%s/model-%05d-of-%05d.bin", dir, i+1, count), ETag: "e", Size: size}
+		info := objstore.Info{Key: fmt.Sprintf("%s/model-%05d-of-%05d.safetensors", dir, i+1, count), ETag: "e", Size: size}
 		c.origin.objects[info.Key] = info
 		objects = append(objects, bucket.Object(info))
 	}

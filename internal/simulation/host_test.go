@@ -16,31 +16,10 @@ const quantum = 50 * time.Microsecond
 // A resource serves its users in order at a fixed rate: one direction of a link, a disk or a set of
 // cores. Each connection queues one write at a time, so connections share a link in turn.
 type resource struct {
-	mu   sync.Mutex
-	rate float64   // units per second; 0 is unlimited
-	free time.Time // when the queue will be empty
-	used meter
-}
-
-// A meter finds the highest rate over periods as long as the rounds of the cache's window.
-type meter struct {
-	start       time.Time
-	units, peak float64 // since start; per second
-}
-
-func (m *meter) add(n float64) {
-	const period = 40 * time.Millisecond
-	if elapsed := time.Since(m.start); elapsed >= period {
-		*m = meter{start: time.Now(), peak: max(m.peak, m.units/elapsed.Seconds())}
-	}
-	m.units += n
-}
-
-// peakRate returns the most units per second that the resource has served.
-func (r *resource) peakRate() float64 {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return min(r.rate, r.used.peak)
+	mu     sync.Mutex
+	rate   float64   // units per second; 0 is unlimited
+	free   time.Time // when the queue will be empty
+	served float64   // units so far
 }
 
 func (r *resource) setRate(rate float64) {
@@ -52,7 +31,7 @@ func (r *resource) setRate(rate float64) {
 // use waits until the resource has served n units, of which the first arrived at since.
 func (r *resource) use(n float64, since time.Time) {
 	r.mu.Lock()
-	r.used.add(n)
+	r.served += n
 	if r.rate > 0 {
 		if r.free.Before(since) {
 			r.free = since

@@ -19,14 +19,13 @@ const (
 	// tick is the time step. Each hop delays a block by one tick, far more than a real network.
 	tick            = 10 * time.Millisecond
 	lookaheadChunks = fuse.DefaultPrefetchBytes / chunk.DefaultChunkBytes
-	chunkBlocks     = chunk.DefaultChunkBytes / chunk.DefaultBlockBytes
 )
 
 // modelEfficiency models a cold read of a series of shards by every node of a gpuCluster, for sizes
 // beyond the simulation.
 //
 // The window controller, the relay tree and the ring are the production code. Transfers are flows
-// that share each link fairly and are forwarded in whole blocks. A reader requests at most a mount's
+// that share each link fairly and are forwarded in whole blocks. A reader requests at most a broadcast's
 // lookahead beyond its first missing chunk. The model treats the series as one object, and omits
 // processors, disks, connections, metadata, hints to owners and the detection of hot chunks.
 func modelEfficiency(t *testing.T, nodes int, bytes int64) float64 {
@@ -133,11 +132,13 @@ func (m *flowModel) request(node, index int, charged bool) {
 func (m *flowModel) step() {
 	for i := range m.nodes {
 		n := &m.nodes[i]
-		limit := int(n.window.Conditions(m.now).Requests)
+		path := n.window.Conditions(m.now)
+		limit := int(path.Requests)
+		ahead := min(lookaheadChunks, max(limit, int(path.RelayRequests)))
 		for n.position < m.chunks && m.progress[n.position*len(m.nodes)+i] > chunkBlocks {
 			n.position++
 		}
-		for ; n.next < min(m.chunks, n.position+lookaheadChunks) && n.inFlight < limit; n.next++ {
+		for ; n.next < min(m.chunks, n.position+ahead) && n.inFlight < limit; n.next++ {
 			m.request(i, n.next, true)
 		}
 		m.setRates(n)

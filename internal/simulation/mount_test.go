@@ -38,7 +38,8 @@ func (n *node) readFiles(objects []chunk.Object) error {
 		Resolve: func(ctx context.Context, key string, _ namespace.Effort) (chunk.Object, error) {
 			return m.lookup(ctx, key)
 		},
-		Open: func(o chunk.Object) (nextfile.File, error) { return m.open(o) },
+		Open:             func(o chunk.Object) (nextfile.File, error) { return m.open(o) },
+		ModelIsBroadcast: m.reads.ModelIsBroadcast,
 	})
 	m.reads.OnWait = m.next.Waited
 	m.reads.OnOverrun = m.next.Overrun
@@ -79,7 +80,7 @@ func (m *mount) open(o chunk.Object) (scaledFile, error) {
 	c := m.node.c
 	o.Size = c.scaled(o.Size)
 	f, err := m.node.cache.OpenAs(o, nodeIdentity)
-	return scaledFile{file: f, scale: int64(c.network.scale), downlink: &m.node.host.down}, err
+	return scaledFile{file: f, scale: int64(c.network.scale)}, err
 }
 
 func (m *mount) readFile(ctx context.Context, key string) error {
@@ -138,9 +139,8 @@ func (n *node) verify(ctx context.Context, f *cache.File, before func(off int64)
 
 // A scaledFile converts the real offsets of the prefetchers to simulated ones.
 type scaledFile struct {
-	file     *cache.File
-	scale    int64
-	downlink *resource
+	file  *cache.File
+	scale int64
 }
 
 func (f scaledFile) Prefetch(off, n int64)       { f.file.Prefetch(off/f.scale, n/f.scale) }
@@ -156,13 +156,11 @@ func (f scaledFile) OnOriginWait(report func(int64, time.Time)) {
 	f.file.OnOriginWait(func(off int64, since time.Time) { report(off*f.scale, since) })
 }
 
-// Conditions measures the bandwidth at the link, because the window's initial guess is in real bytes and
-// would hide its measurements.
 func (f scaledFile) Conditions() chunk.Conditions {
 	c := f.file.Conditions()
 	c.RequestBytes *= f.scale
 	c.RelayedBytes *= f.scale
-	c.Bandwidth = max(c.Bandwidth, f.downlink.peakRate())
+	c.Bandwidth *= float64(f.scale)
 	return c
 }
 

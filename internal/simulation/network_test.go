@@ -21,7 +21,7 @@ const (
 	gossipPort = 7946
 
 	// windowBytes is how many simulated bytes a connection holds for a receiver that does not read.
-	windowBytes = 128 << 10
+	windowBytes = 2 * blockBytes
 	// payloadBytes is the shortest write that counts as block data. Shorter ones are messages, which
 	// are not scaled and do not queue for a link.
 	payloadBytes = 2 << 10

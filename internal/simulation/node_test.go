@@ -3,6 +3,7 @@ package simulation
 import (
 	"context"
 	"log/slog"
+	"os"
 	"sync"
 	"time"
 
@@ -80,7 +81,7 @@ func (n *node) join() {
 func (n *node) build() {
 	c, g := n.c, n.c.geometry
 	var err error
-	n.arena, err = mem.New(blockBytes, c.scaled(c.bufferBytes))
+	n.arena, err = mem.New(blockBytes, c.scaled(c.bufferBytes)/blockBytes*int64(os.Getpagesize())) // a page each
 	c.check(err)
 	n.origins = objstore.NewLimiter(c.originRequests, 0)
 	n.peers, err = peer.New(peer.Config{
@@ -99,6 +100,7 @@ func (n *node) build() {
 	cfg := cache.Config{
 		Geometry: g, Disk: &n.disk, Arena: n.arena, Peers: n.peers, Level: n.peers.Level, Logger: n.log,
 		Origin: &cache.OriginFetcher{Geometry: g, Origins: n, Arena: n.arena}, ProgressTimeout: originTimeout,
+		Owns: n.owns,
 	}
 	if n.membership != nil {
 		cfg.OwnsPart = n.membership.Ring.OwnsPartOf
@@ -110,6 +112,10 @@ func (n *node) build() {
 		Peers: n.peers, Stats: n.peers.Stats(), Transfer: &n.transfer, Logger: n.log,
 	})
 	c.check(err)
+}
+
+func (n *node) owns(o chunk.Object, id chunk.ObjectID, block uint32) bool {
+	return n.peers.Owned(chunk.Request{Object: o, ID: id, Span: chunk.Span{First: block, Count: 1}})
 }
 
 // start runs the node. As in the daemon, the peer server outlasts the announcement of a stop.

@@ -11,15 +11,17 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer"
 	"github.com/shardwell/shardwell/peer/member"
 )
 
 var (
 	scaleNodes  = flag.Int("nodes", 0, "nodes in the measures of TestScale; 0 for the default of each")
-	checkNodes  = flag.Int("check-nodes", 8, "nodes at which the flow model is compared with the simulation")
-	scaleShards = flag.Int("shards", 8, "number of 5 GB shards in a series")
+	scaleShards = flag.Int("shards", 28, "number of 5 GB shards in a series")
 )
+
+const shardBytes = 5e9
 
 type evidence map[string]any
 
@@ -51,7 +53,30 @@ func TestScale(t *testing.T) {
 	measure("cold_start_origin_copies", 64, func(t *testing.T, nodes int, _ evidence) float64 {
 		return coldStartScenario(t, nodes, 20)
 	})
-	measure("shard_series_efficiency", 1250, seriesEfficiency)
+	for name, r := range map[string]groupRestore{
+		"restore_long_efficiency":   {mbit: 50, shards: 1, shardMiB: 4096, striped: true},
+		"restore_shards_efficiency": {mbit: 150, shards: 4, shardMiB: 1152, striped: true},
+	} {
+		measure(name, groupNodes, func(t *testing.T, _ int, e evidence) (efficiency float64) {
+			e["nodes"] = groupNodes
+			efficiency, e["originCopies"] = r.run(t)
+			return efficiency
+		})
+	}
+	measure("restore_model_efficiency", 8, func(t *testing.T, nodes int, e evidence) float64 {
+		return seriesScenario(t, seriesCluster(nodes), e)
+	})
+	measure("restore_slow_disk_efficiency", 8, func(t *testing.T, nodes int, e evidence) float64 {
+		opts := gpuCluster(nodes)
+		opts.diskRate = 3e9
+		return seriesScenario(t, opts, e)
+	})
+	measure("restore_flow_model_efficiency", 1250, func(t *testing.T, nodes int, e evidence) float64 {
+		e["shards"] = *scaleShards
+		e["withEightNodes"] = modelEfficiency(t, 8, int64(*scaleShards)*shardBytes)
+		return modelEfficiency(t, nodes, int64(*scaleShards)*shardBytes)
+	})
+	measure("restore_by_rank_seconds", 100, byRankScenario)
 	measure("max_connections_10000", 10000, func(t *testing.T, nodes int, e evidence) float64 {
 		return float64(fanInScenario(t, nodes, e))
 	})
@@ -62,19 +87,6 @@ func TestScale(t *testing.T) {
 	})
 }
 
-// seriesEfficiency returns the flow model's result for a large cluster, reduced by as much as the model
-// overstates the simulation of a small one.
-func seriesEfficiency(t *testing.T, nodes int, e evidence) float64 {
-	const shardBytes = 5e9
-	simulated, copies := seriesScenario(t, *checkNodes, *scaleShards, shardBytes)
-	total := int64(*scaleShards) * shardBytes
-	small, large := modelEfficiency(t, *checkNodes, total), modelEfficiency(t, nodes, total)
-	e["shards"] = *scaleShards
-	e["model"] = large
-	e["check"] = evidence{"nodes": *checkNodes, "simulated": simulated, "model": small, "originCopies": copies}
-	return large * min(1, simulated/small)
-}
-
 // seriesCluster gives each node as many buffers as a real one has. The cache allows one stream for every
 // four buffers, so the same bytes in large simulated blocks would allow an eighth of the real window.
 func seriesCluster(nodes int) options {
@@ -83,15 +95,33 @@ func seriesCluster(nodes int) options {
 	return opts
 }
 
-// seriesScenario has all nodes read a series of shards, and returns the efficiency and the origin
-// copies.
-func seriesScenario(t *testing.T, nodes, shards int, shardBytes int64) (efficiency, copies float64) {
-	simulate(t, seriesCluster(nodes), func(c *cluster) {
-		series := c.put("model", shards, shardBytes)
+// seriesScenario has all nodes read a series of shards, and returns the efficiency.
+func seriesScenario(t *testing.T, opts options, e evidence) (efficiency float64) {
+	simulate(t, opts, func(c *cluster) {
+		series := c.put("model", *scaleShards, shardBytes)
 		efficiency = c.efficiency(c.read(c.nodes, series...), series...)
-		copies = c.originCopies(series...)
+		e["shards"] = *scaleShards
+		e["originCopies"] = c.originCopies(series...)
 	})
-	return efficiency, copies
+	return efficiency
+}
+
+// byRankScenario has each node read a file of its own, which is its share of 1 TB among 1,250 nodes. It returns
+// the seconds until the last has finished.
+func byRankScenario(t *testing.T, nodes int, e evidence) (seconds float64) {
+	simulate(t, gpuCluster(nodes), func(c *cluster) {
+		var files []chunk.Object
+		for _, n := range c.nodes {
+			files = append(files, c.put("checkpoint/"+n.id, 1, 1e12/1250)...)
+		}
+		times := c.run(c.nodes, func(n *node) error {
+			i := slices.Index(c.nodes, n)
+			return n.readFiles(files[i : i+1])
+		})
+		seconds = slices.Max(times).Seconds()
+		e["originCopies"] = c.originCopies(files...)
+	})
+	return seconds
 }
 
 // fanInScenario has all nodes open and read one small file. It returns the most connections that one

@@ -32,11 +32,17 @@ func blockOf(id chunk.ObjectID, index uint32) []byte {
 	return pattern[start : start+blockBytes]
 }
 
+type blockID struct {
+	object chunk.ObjectID
+	index  uint32
+}
+
 // An origin holds the objects and counts what it sends.
 type origin struct {
 	uplink resource
 	// sent counts blocks. redundant counts those among them that a live node already held.
 	sent, redundant atomic.Int64
+	blocks          sync.Map // set of the blockIDs sent
 
 	mu      sync.Mutex
 	objects map[string]objstore.Info
@@ -132,7 +138,8 @@ func (b *body) receiveBlock() error {
 		return io.ErrUnexpectedEOF
 	}
 	c.origin.sent.Add(1)
-	if c.isHeld(b.node, id, b.span.First) {
+	_, repeated := c.origin.blocks.LoadOrStore(blockID{id, b.span.First}, nil)
+	if repeated && c.isHeld(b.node, id, b.span.First) {
 		c.origin.redundant.Add(1)
 	}
 	b.node.disk.file(b.object, id).received[b.span.First].Store(true)

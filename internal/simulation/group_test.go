@@ -1,0 +1,124 @@
+package simulation
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/base/shorttest"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	groupNodes = 8
+	// chunkBlocks is that of the default geometry. The rule for slow relays counts blocks.
+	chunkBlocks = chunk.DefaultChunkBytes / chunk.DefaultBlockBytes
+)
+
+// A groupRestore is the scenario of the broadcast benchmarks in e2e/bench. All nodes read the same cold files
+// in order, and the origin has one link like theirs.
+type groupRestore struct {
+	mbit     float64
+	shards   int
+	shardMiB int64
+	striped  bool
+	stagger  time.Duration // between the first start and the last
+
+	slowShare float64 // of the link's rate, that one node has; 0 if none is slow
+	slowNode  int     // its index in ownerLast
+}
+
+// ownerLast returns the nodes with the owner of the object's first chunk at the end.
+func (c *cluster) ownerLast(o chunk.Object) []*node {
+	i := slices.IndexFunc(c.nodes, func(n *node) bool { return n.owns(o, o.ID(), 0) })
+	return slices.Concat(c.nodes[i+1:], c.nodes[:i+1])
+}
+
+// run returns the efficiency of the healthy nodes, timed from the last start, and the origin copies until then.
+func (r groupRestore) run(t *testing.T) (efficiency, copies float64) {
+	opts := gpuCluster(groupNodes)
+	opts.chunkBlocks = chunkBlocks
+	opts.linkRate = r.mbit * 1e6 / 8
+	opts.originRate = opts.linkRate
+	opts.originLatency = 2 * time.Millisecond
+	if r.striped {
+		opts.stripeThreshold = 0
+	}
+	simulate(t, opts, func(c *cluster) {
+		files := c.put("model", r.shards, r.shardMiB*mib)
+		healthy := c.ownerLast(files[0])
+		if r.slowShare > 0 {
+			slow := healthy[r.slowNode]
+			healthy = slices.Delete(healthy, r.slowNode, r.slowNode+1)
+			slow.host.up.setRate(r.slowShare * opts.linkRate)
+			slow.host.down.setRate(r.slowShare * opts.linkRate)
+			go c.read([]*node{slow}, files...) // until the cluster stops
+		}
+		times := c.run(healthy, func(n *node) error {
+			time.Sleep(r.stagger * time.Duration(slices.Index(healthy, n)) / time.Duration(len(healthy)-1))
+			return n.readFiles(files)
+		})
+		efficiency = c.efficiency([]time.Duration{slices.Max(times) - r.stagger}, files...)
+		copies = c.originCopies(files...)
+	})
+	return efficiency, copies
+}
+
+func (r groupRestore) check(t *testing.T, minEfficiency, maxCopies float64) {
+	t.Helper()
+	efficiency, copies := r.run(t)
+	t.Logf("%+v: efficiency %.3f, origin copies %.3f", r, efficiency, copies)
+	if efficiency < minEfficiency || copies > maxCopies {
+		t.Errorf("want an efficiency of at least %.2f and at most %.2f copies", minEfficiency, maxCopies)
+	}
+}
+
+func TestShardsContinueOneBroadcast(t *testing.T) {
+	shorttest.Skip(t)
+	groupRestore{mbit: 150, shards: 4, shardMiB: 288, striped: true}.check(t, 0.82, 1.02)
+	groupRestore{mbit: 150, shards: 4, shardMiB: 288}.check(t, 0.7, 1.02)
+}
+
+func TestLongBroadcastKeepsItsRate(t *testing.T) {
+	shorttest.Skip(t)
+	groupRestore{mbit: 50, shards: 1, shardMiB: 2048, striped: true}.check(t, 0.9, 1.02)
+}
+
+func TestRelaysThatStartLateAreUsed(t *testing.T) {
+	shorttest.Skip(t)
+	groupRestore{mbit: 150, shards: 1, shardMiB: 576, stagger: 5 * time.Second}.check(t, 0.78, 1)
+}
+
+func TestSlowNodeDelaysOnlyItself(t *testing.T) {
+	shorttest.Skip(t)
+	forSeeds(t, 8, func(t *testing.T, seed uint64) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		r := groupRestore{mbit: 150, shards: 1, shardMiB: 768, striped: seed%2 == 0, slowShare: 0.05 + 0.4*rng.Float64()}
+		if r.striped {
+			r.slowNode = rng.IntN(groupNodes)
+			r.check(t, 0.72, 1.25) // its own chunks may be read again
+		} else {
+			r.slowNode = rng.IntN(groupNodes - 1) // a file's only owner looks like a slow origin
+			r.check(t, 0.72, 1)
+		}
+	})
+}
+
+// The link carries more during an origin request than fits in memory, and more than the disk can write.
+func TestSlowDisksDoNotLimitARestore(t *testing.T) {
+	shorttest.Skip(t)
+	opts := gpuCluster(groupNodes)
+	opts.linkRate = 25e9 / 8
+	opts.diskRate = opts.linkRate / 4
+	opts.bufferBytes = 640 * mib
+	simulate(t, opts, func(c *cluster) {
+		files := c.put("model", 4, 3*gib)
+		efficiency := c.efficiency(c.read(c.nodes, files...), files...)
+		copies := c.originCopies(files...)
+		t.Logf("efficiency %.3f, origin copies %.3f", efficiency, copies)
+		if efficiency < 0.5 || copies > 1.02 {
+			t.Error("want twice the speed of a disk, with one copy")
+		}
+	})
+}
