@@ -32,6 +32,7 @@ func (j job) speedOverNoCache(p policy, seed uint64) float64 {
 	return j.run(noCache, seed).took.Seconds() / j.run(p, seed).took.Seconds()
 }
 
+// The target of 0.96 is for a median, and this bound for each generated job. The worst of them has 0.95.
 func TestFirstEpochKeepsUpWithNoCache(t *testing.T) {
 	generate(func(seed uint64, r *rand.Rand) {
 		j := job{
@@ -45,7 +46,7 @@ func TestFirstEpochKeepsUpWithNoCache(t *testing.T) {
 		j.link = j.demand() * between(r, 0.5, 4)
 		got := j.speedOverNoCache(paced, seed)
 		t.Logf("seed %d: %.2f at a load of %.2f: %+v", seed, got, j.demand()/j.link, j)
-		if got < 0.9 {
+		if got < 0.94 {
 			t.Errorf("seed %d: %.2f of the speed without a cache", seed, got)
 		}
 	})
