@@ -253,8 +253,8 @@ func (f *fileSystem) setAttr(n namespace.Node, out *gofuse.Attr) {
 	out.SetTimes(&n.ModTime, &n.ModTime, &n.ModTime)
 }
 
-// bufferBytes returns st_blksize. Python fills a buffer of this size after each seek, however little it is asked for, so
-// only files that are likely to be read whole get the largest request.
+// bufferBytes returns st_blksize. Python fills a buffer of this size after each seek, however little it is asked
+// for, so only files that are likely to be read whole get the largest request.
 func (f *fileSystem) bufferBytes(n namespace.Node) uint32 {
 	if n.Size <= maxLoadBytes {
 		return kernel.MaxReplyBytes
