@@ -44,6 +44,7 @@ func dup(t *testing.T, f *os.File) *os.File {
 // resumeConfig returns the configuration of a session that resumes s.
 func resumeConfig(t *testing.T, s *Session) Config {
 	cfg := s.cfg
+	cfg.Data = cfg.Data.(countedData).Data
 	cfg.Resume, cfg.LogFile = true, dup(t, s.LogFile())
 	return cfg
 }

@@ -18,6 +18,9 @@ func TestEarlierOwnersMatchModel(t *testing.T) {
 				rt.Fatal(err)
 			}
 			h.Push(table)
+			if table.Len() == 0 { // a zone without members is forgotten
+				tables = nil
+			}
 			tables = slices.DeleteFunc(tables, func(old *Table) bool { return old.Fingerprint() == table.Fingerprint() })
 			tables = append(tables, table)
 		}
@@ -58,7 +61,7 @@ func TestRestartAddsNoHistory(t *testing.T) {
 		next[1].State = State(i % 2)
 		h.Push(mustBuild(t, nil, next))
 	}
-	if n := len(h.now.Load().earlier); n != 1 {
+	if n := len(h.now.Load().earlier[""]); n != 1 {
 		t.Errorf("%d placements remembered, want 1", n)
 	}
 }
