@@ -148,6 +148,9 @@ func (s s3Test) checkSaves(durability string, want s3Expectation) {
 	s.ok(os.WriteFile(a+"step-2.tmp/weights", weights, 0o644))
 	s.ok(os.Rename(a+"step-2.tmp", a+"step-2"))
 	s.checkConflicts(a, b)
+	if _, err := s.c.Nodes[0].Command("sync", filepath.Clean(a)); err == nil || !strings.Contains(err.Error(), "contested") {
+		s.Errorf("the first sync after a lost conflict returned %v", err)
+	}
 	s.saveThroughOutage(b+"latest.tmp", []byte("2"))
 	s.sync(a)
 
