@@ -108,7 +108,7 @@ func TestResumeFromArchiveAsInGuide(t *testing.T) {
 	save("checkpoint-9/")
 	_, err = c.Nodes[0].Command("sync", mount)
 	w.ok(err)
-	if list := w.stored(".shardwell-incomplete"); list != absent {
+	if list := w.stored(".shardwell-incomplete"); !strings.Contains(list, `"directories":[]`) {
 		t.Errorf("after sync, the list is %s", list)
 	}
 	c.Origin.SetFault(func(r origin.Request) *origin.Fault {
@@ -120,7 +120,7 @@ func TestResumeFromArchiveAsInGuide(t *testing.T) {
 	save("checkpoint-10/")
 	eventually(t, time.Minute, "the archive has a part of the checkpoint", func() (bool, string) {
 		list := w.stored(".shardwell-incomplete")
-		return w.stored("checkpoint-10/trainer_state.json") != absent && list != absent, list
+		return w.stored("checkpoint-10/trainer_state.json") != absent && strings.Contains(list, "checkpoint-10"), list
 	})
 	w.ok(w.python(fmt.Sprintf(`
 import json, unittest.mock

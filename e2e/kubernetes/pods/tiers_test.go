@@ -2,7 +2,7 @@ package pods_test
 
 import (
 	"fmt"
-	"net/http"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -67,16 +67,17 @@ echo saved; exec sleep 3600`}
 
 	client, err := env.origin.Client()
 	must(t, err)
-	status := func(key string) int {
-		_, err := client.StatObject(t.Context(), checkpoints, name+"/"+key, minio.StatObjectOptions{})
-		if err != nil {
-			return minio.ToErrorResponse(err).StatusCode
-		}
-		return http.StatusOK
+	stored := func(key string) string {
+		object, err := client.GetObject(t.Context(), checkpoints, name+"/"+key, minio.GetObjectOptions{})
+		must(t, err)
+		defer object.Close()
+		data, _ := io.ReadAll(object) // a missing object gives no data
+		return string(data)
 	}
 	eventually(t, "the archive is complete", func() bool {
-		return status("latest") == http.StatusOK && status(".shardwell-incomplete") == http.StatusNotFound
+		return stored("latest") != "" && strings.Contains(stored(".shardwell-incomplete"), `"directories":[]`)
 	})
+	must(t, client.RemoveObject(t.Context(), checkpoints, name+"/.shardwell-incomplete", minio.RemoveObjectOptions{}))
 	wantObjects(t, checkpoints, name, writtenFiles(read))
 	var st syscall.Stat_t
 	if err := syscall.Stat(shared+"/weights", &st); err != nil || st.Uid != 65533 {

@@ -50,7 +50,9 @@ func testDialect(t *testing.T, dialect s3test.Dialect) {
 		t.Errorf("compare = %t, %v", differs, err)
 	}
 	want := map[string]string{"model0": large, "model1": large, "latest": "1"}
-	if got := w.serverContent(); !maps.Equal(got, want) {
+	got := w.serverContent()
+	delete(got, listName)
+	if !maps.Equal(got, want) {
 		t.Errorf("the archive has %s", describe(got))
 	}
 }

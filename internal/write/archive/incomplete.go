@@ -122,18 +122,14 @@ func (m *mirror) loadList(ctx context.Context) (list, error) {
 	return l, nil
 }
 
-// storeList replaces the version that was loaded. It deletes an empty list if the credentials allow that.
+// storeList replaces the version that was loaded. An empty list stays, because credentials may lack the right to
+// delete, and some servers refuse to create an object conditionally over a delete marker.
 func (m *mirror) storeList(ctx context.Context, l list) error {
 	w, err := m.writer()
 	if err != nil {
 		return err
 	}
 	key := m.access.Prefix + listName
-	if len(l.Directories) == 0 {
-		if err := w.Delete(ctx, key, l.etag); !errors.Is(err, objstore.ErrPermission) {
-			return err
-		}
-	}
 	l.ID = rand.Text()
 	data, _ := json.Marshal(l) // cannot fail
 	_, err = w.Put(ctx, key, io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), l.etag)
