@@ -256,6 +256,7 @@ func TestPrefetchIntoMemoryFetchesOnce(t *testing.T) {
 							const step = 2 * block
 							for off := 0; off < len(data); off += step {
 								wantRead(t, f, data, off, min(step, len(data)-off))
+								f.CachedBytes() // waits for the rejected writes, which hold memory and hide that the disk is full
 								f.Prefetch(int64(off+step), 512<<10)
 							}
 						})
