@@ -108,6 +108,25 @@ func TestBroadcasts(t *testing.T) {
 	}
 }
 
+func TestOnlyUnfinishedTransfersAreReceiving(t *testing.T) {
+	source := &report.Transfer{Size: 100, Cached: 100, Sent: 100}
+	for name, tt := range map[string]struct {
+		transfer        *report.Transfer
+		done, receiving int
+	}{
+		"in progress":          {&report.Transfer{Size: 100, Cached: 40, Received: 40, Rate: 8}, 1, 1},
+		"streaming":            {&report.Transfer{Size: 100, Received: 40, Rate: 8}, 1, 1},
+		"streamed to the end":  {&report.Transfer{Size: 100, Received: 100, Rate: 8}, 2, 0},
+		"read in part":         {&report.Transfer{Size: 100, Cached: 40, Received: 40, IdleSeconds: 6}, 1, 0},
+		"sending its own part": {&report.Transfer{Size: 100, Cached: 40, Sent: 40}, 1, 0},
+	} {
+		got := Broadcasts([]*report.Transfer{source, tt.transfer})
+		if len(got) != 1 || int(got[0].NodesDone) != tt.done || int(got[0].NodesReceiving) != tt.receiving {
+			t.Errorf("%s: Broadcasts = %+v, want %d done and %d receiving", name, got, tt.done, tt.receiving)
+		}
+	}
+}
+
 func TestFinishedBroadcastReportsAverageRate(t *testing.T) {
 	done := &report.Transfer{Id: "1", Size: 100, Cached: 100, Received: 100, Sent: 50, Seconds: 10, Rate: 1}
 	if got := Broadcasts([]*report.Transfer{done, done}); len(got) != 1 || got[0].BytesPerSecond != 20 {

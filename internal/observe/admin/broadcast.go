@@ -60,16 +60,17 @@ func summarize(transfers []*report.Transfer) (b *report.Broadcast, active bool) 
 		fromOrigin += t.FromOrigin
 		sent += t.Sent
 		maxSent = max(maxSent, t.Sent)
-		if t.Cached >= t.Size {
+		// A node that streams a shard keeps no copy, and an owner or a partial reader never gets all of it.
+		switch {
+		case max(t.Cached, t.Received) >= t.Size:
 			b.NodesDone++
+		case t.Rate > 0:
+			b.NodesReceiving++
 		}
 		if t.IdleSeconds >= activeWindow.Seconds() {
 			continue
 		}
 		active = true
-		if t.Cached < t.Size {
-			b.NodesReceiving++
-		}
 		b.BytesPerSecond += t.Rate
 		if t.Seconds > 0 {
 			averageRate += float64(t.Received) / t.Seconds

@@ -71,7 +71,7 @@ func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 			r.History = []*report.Rates{rates, rates, rates}
 			r.Transfers = []*report.Transfer{{Uri: "s3://models/" + sc.name, Size: 2, Received: 1, Sent: 1, Rate: 1 << 30}}
 			// Only n0 reads this shard. The other nodes own parts of it.
-			shard := &report.Transfer{Id: "shard", Uri: "s3://shard", Size: 1 << 20, Received: 2, FromOrigin: min(2, 2*int64(i)), Sent: 1}
+			shard := &report.Transfer{Id: "shard", Uri: "s3://shard", Size: 1 << 20, Received: 2, FromOrigin: min(2, 2*int64(i)), Sent: 1, Rate: 1}
 			r.Transfers = append(r.Transfers, shard)
 			r.Uploads = &report.Uploads{InProgress: 2, StagedBytes: int64(i) << 20, Stored: 7, Failed: 1}
 			warmUps = []*warm.Status{{Description: "s3://warm/" + sc.name, Phase: warm.PhaseWarming, Started: timestamppb.Now()}}
