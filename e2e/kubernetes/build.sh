@@ -68,7 +68,9 @@ build_controller_images() {
 
 # Volcano has a module of its own because it needs older Kubernetes libraries.
 build_volcano() {
-	go -C volcano build -ldflags '-s -w' -o "$out/bin/vc-controller-manager" volcano.sh/volcano/cmd/controller-manager
+	for name in controller-manager scheduler; do
+		go -C volcano build -ldflags '-s -w' -o "$out/bin/vc-$name" "volcano.sh/volcano/cmd/$name"
+	done
 }
 
 # Renders the upstream manifests with the changes in addons.yaml.

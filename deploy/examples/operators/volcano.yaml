@@ -6,6 +6,7 @@ metadata: {name: train-volcano, namespace: training}
 spec:
   schedulerName: volcano
   minAvailable: 2
+  maxRetry: 100 # each preemption counts, and the default is 3
   plugins:
     # Sets MASTER_ADDR, MASTER_PORT, WORLD_SIZE and RANK in each Pod.
     pytorch: [--master=master, --worker=worker, --port=23456]

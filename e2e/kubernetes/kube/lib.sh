@@ -71,6 +71,11 @@ start_vc-controller-manager() {
 	start vc-controller-manager "$build/bin/vc-controller-manager" --kubeconfig="$KUBECONFIG" --leader-elect=false
 }
 
+start_vc-scheduler() {
+	start vc-scheduler env DEBUG_SOCKET_DIR="$KUBE_DIR/run" "$build/bin/vc-scheduler" --kubeconfig="$KUBECONFIG" \
+		--leader-elect=false --scheduler-conf="$here/volcano.yaml"
+}
+
 start_containerd() {
 	start containerd containerd --config "$KUBE_DIR/state/containerd.toml"
 	wait_for ctr -n k8s.io version

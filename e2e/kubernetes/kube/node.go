@@ -34,7 +34,10 @@ const (
 	Containerd = "containerd"
 	APIServer  = "kube-apiserver"
 	Etcd       = "etcd"
-	Volcano    = "vc-controller-manager" // runs only once a test has started it
+
+	// These run only once a test has started them.
+	VolcanoController = "vc-controller-manager"
+	VolcanoScheduler  = "vc-scheduler"
 )
 
 // Start starts the node with its previous state and waits until it is ready.

@@ -1,17 +1,13 @@
 package pods_test
 
 import (
-	"context"
 	"crypto/sha256"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
-
-	"github.com/shardwell/shardwell/e2e/kubernetes/kube"
 )
 
 // training is the namespace of the examples in deploy/examples/operators.
@@ -24,22 +20,27 @@ func readExample(t *testing.T, name string) string {
 	return string(text)
 }
 
+// withHostPrograms adds a directory of the host and the host's libraries to the containers of an example.
+func withHostPrograms(example, dir string) string {
+	mounts, volumes := hostPaths("/lib", "/lib64", dir)
+	for key, items := range map[string]string{"volumeMounts": mounts, "volumes": volumes} {
+		lines := strings.NewReplacer("{name", "${1}  - {name", "},", "}\n").Replace(items)
+		example = regexp.MustCompile("( +)"+key+":\n").ReplaceAllString(example, "${0}"+lines)
+	}
+	return example
+}
+
 // trainingExample returns an example that prefers a zone of the test cluster and runs one process
 // per Pod on the CPU, with PyTorch from the host instead of an image.
 func trainingExample(t *testing.T, name, zone string) string {
 	t.Helper()
 	python, err := filepath.EvalSymlinks(filepath.Join(env.tools.Root, ".cache", "frameworks"))
 	must(t, err)
-	mounts, volumes := hostPaths("/lib", "/lib64", python)
-	text := readExample(t, "operators/"+name)
-	for key, items := range map[string]string{"volumeMounts": mounts, "volumes": volumes} {
-		lines := strings.NewReplacer("{name", "${1}  - {name", "},", "}\n").Replace(items)
-		text = regexp.MustCompile("( +)"+key+":\n").ReplaceAllString(text, "${0}"+lines)
-	}
+	text := withHostPrograms(readExample(t, "operators/"+name), python)
 	return strings.NewReplacer(
 		"datasets/imagenet", "datasets/"+unique("imagenet"), "run-42", unique("training"), "us-east-1a", zone,
 		"registry.example.com/team/pytorch:2", "busybox:1", "[torchrun]", "["+python+"/bin/python, -m, torch.distributed.run]",
-		"{nvidia.com/gpu: 8}", "{}", `nprocPerNode: "8"`, `nprocPerNode: "1"`, "per-node=8", "per-node=1",
+		`nprocPerNode: "8"`, `nprocPerNode: "1"`, "per-node=8", "per-node=1",
 	).Replace(text)
 }
 
@@ -64,11 +65,13 @@ func waitTrainingOperator(t *testing.T) {
 }
 
 // The training operator runs the PyTorchJob example. Its Pods start in the Dataset's zone, wait
-// until the Dataset is ready, read it and save checkpoints. The Volcano example then resumes.
+// until the Dataset is ready, read it and save checkpoints. The Volcano example then continues, and is preempted.
 func TestTrainingJobs(t *testing.T) {
 	t.Parallel()
 	const n, size = 5, 2 << 20
 	holder := env.kube.Workers[1] // has more Pods with requests, so the scheduler would avoid it
+	setGPUs(t, holder, 16)
+	setGPUs(t, env.node, 8)
 	f := put(t, "imagenet", n, size)
 	gate := blockReads(t, "imagenet/part-0002.bin")
 	waitTrainingOperator(t)
@@ -90,42 +93,8 @@ func TestTrainingJobs(t *testing.T) {
 	wantEpoch(t, 2, f, master.log()+worker.log())
 
 	waitField(t, "/api/v1/nodes?labelSelector=training.dataset.shardwell.io/imagenet", itemNames, holder.Name)
-	log := runVolcanoJob(t, holder)
-	if strings.Count(log, "resumed after epoch 2") != 2 {
-		t.Errorf("the Volcano Job did not resume:\n%s", log)
-	}
-	wantEpoch(t, 3, f, log)
+	preemptVolcanoJob(t, f, holder, env.node)
 	wantOriginBytes(t, "imagenet", n*size)
-}
-
-// runVolcanoJob runs the Volcano example under Volcano's controller and returns the output of its Pods. The test
-// takes the place of Volcano's scheduler in creating the queue and admitting the job. No zone matches, so the
-// Dataset's node label decides where the first Pod runs.
-func runVolcanoJob(t *testing.T, holder *kube.Node) (log string) {
-	t.Helper()
-	const job = "/apis/batch.volcano.sh/v1alpha1/namespaces/training/jobs/train-volcano"
-	apply(t, "{apiVersion: scheduling.volcano.sh/v1beta1, kind: Queue, metadata: {name: default}, spec: {weight: 1}}")
-	must(t, env.kube.Control.StartComponent(t.Context(), kube.Volcano))
-	t.Cleanup(func() { must(t, env.kube.Control.KillComponent(context.Background(), kube.Volcano)) })
-	example := trainingExample(t, "volcano.yaml", "none")
-	apply(t, strings.Replace(example, "schedulerName: volcano", "schedulerName: default-scheduler", 1))
-	group := "train-volcano-" + field(t, job, "{.metadata.uid}")
-	waitField(t, "/apis/scheduling.volcano.sh/v1beta1/namespaces/training/podgroups/"+group, "{.spec.minMember}", "2")
-	kubectl(t, "-n", training, "patch", "podgroups.scheduling.volcano.sh", group, "--type=merge", "-p", "status: {phase: Inqueue}")
-
-	var nodes []string
-	for _, task := range []string{"master", "worker"} {
-		p := pod{name: "train-volcano-" + task + "-0", ns: training}
-		waitField(t, p.uri(), "{.metadata.name}", p.name)
-		waitEnd(t, p)
-		log += p.log()
-		nodes = append(nodes, field(t, p.uri(), "{.spec.nodeName}"))
-	}
-	if !slices.Contains(nodes, holder.Name) {
-		t.Errorf("the Pods ran on %v, but %s holds the data", nodes, holder.Name)
-	}
-	waitField(t, job, "{.status.state.phase}", "Completed")
-	return log
 }
 
 // wantEpoch checks that an epoch read every file once and stored the latest checkpoint.
