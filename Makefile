@@ -172,13 +172,13 @@ e2e-upgrade: e2e-setup ## Upgrade a cluster of an earlier commit node by node (n
 e2e-kernels: ## Test old kernels, 64 KiB pages and arm64 under QEMU; KERNELS="5.10 6.1 64k arm64" (needs root)
 	./e2e/kernels/run $(KERNELS)
 
-e2e-frameworks: e2e-setup ## Test with current torch, transformers and pyarrow (needs micromamba)
-	./e2e/frameworks/setup
+e2e-frameworks: e2e-setup ## Test with current torch, transformers, pyarrow and llama.cpp (needs micromamba)
+	./e2e/frameworks/setup-serving
 	$(FRAMEWORKS) -v
 
 e2e-kubernetes: export ARCHES = $(shell go env GOARCH)
 e2e-kubernetes: e2e-setup ## Test in a two-node Kubernetes (needs micromamba); PODS_FLAGS="-run NAME" selects tests
-	./e2e/frameworks/setup
+	./e2e/frameworks/setup-serving
 	./e2e/kubernetes/build.sh
 	$(MAKE) image VERSION=$(VERSION)-next ARCHIVE=$(CURDIR)/bin/shardwell-image-next.tar
 	$(E2E_GO) -C e2e/kubernetes test ./pods -ldflags=-s -vet=off -v -count=1 -parallel 10 -timeout 90m $(PODS_FLAGS)

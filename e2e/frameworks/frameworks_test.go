@@ -19,7 +19,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// A rig is a cluster of one owner, whose origin serves a local directory.
+// A rig is a cluster whose origin serves a local directory.
 type rig struct {
 	*cluster.Cluster
 	local string
@@ -37,7 +37,9 @@ func env(name string) string {
 	return filepath.Join(cmp.Or(os.Getenv("CACHE"), "../../.cache"), "frameworks", name)
 }
 
-func start(t testing.TB, local string) rig {
+func start(t testing.TB, local string) rig { return startNodes(t, local, 1) }
+
+func startNodes(t testing.TB, local string, owners int) rig {
 	store := origin.NewMemory()
 	must(t, fs.WalkDir(os.DirFS(local), ".", func(key string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
@@ -51,7 +53,7 @@ func start(t testing.TB, local string) rig {
 		store.PutReader(key, f, info.Size(), "01")
 		return nil
 	}))
-	c, err := cluster.Start(cluster.Options{Nodes: 1, Origin: origin.Options{Store: store}})
+	c, err := cluster.Start(cluster.Options{Nodes: owners, Origin: origin.Options{Store: store}})
 	if c != nil {
 		t.Cleanup(func() { must(t, c.Close()) })
 	}

@@ -9,8 +9,10 @@ import io
 import json
 import os
 import re
+import subprocess
 import sys
 import tarfile
+import tempfile
 import time
 import zlib
 
@@ -96,6 +98,56 @@ def load_tensors(path, select):
 
 def whole_model(root):
     return load_tensors(f"{root}/model.safetensors", lambda _, t: t[:])
+
+
+def eager_model(root):
+    from safetensors.torch import load
+
+    result = Result()
+    with open(f"{root}/model.safetensors", "rb") as f:
+        tensors = load(f.read())
+    for name in sorted(tensors):
+        result.add(tensors[name])
+    return result
+
+
+def streamed_model(root):
+    from runai_model_streamer import SafetensorsStreamer
+
+    result = Result()
+    with SafetensorsStreamer() as streamer:
+        streamer.stream_file(f"{root}/model.safetensors")
+        tensors = {name: tensor.clone() for name, tensor in streamer.get_tensors()}
+    for name in sorted(tensors):
+        result.add(tensors[name])
+    return result
+
+
+def llama_server(root, *flags):
+    """Start llama.cpp's server and checksum its answer to one request."""
+    request = json.dumps({"prompt": "Monday, Tuesday, Wednesday,", "max_tokens": 8, "temperature": 0})
+    program = f"{sys.prefix}/../llama/bin/llama-server"
+    result = Result()
+    with tempfile.TemporaryDirectory() as scratch:
+        socket = f"{scratch}/server.sock"
+        curl = ["curl", "-fs", "--noproxy", "*", "--unix-socket", socket]
+        command = [program, "--model", f"{root}/model.gguf", "--host", socket, "--threads", "1", *flags]
+        with subprocess.Popen(command, stdout=sys.stderr) as server:
+            try:
+                while subprocess.run([*curl, "http://localhost/health"], capture_output=True).returncode:
+                    assert server.poll() is None, "the server has exited"
+                    time.sleep(0.2)
+                response = subprocess.check_output([*curl, "--data", request, "http://localhost/v1/completions"])
+            finally:
+                server.kill()
+    answer = json.loads(response)["choices"][0]["text"]
+    assert "Thursday" in answer, answer
+    result.add(answer)
+    return result
+
+
+def llama_server_read(root):
+    return llama_server(root, "--no-mmap")
 
 
 def tensor_parallel(root, rank, ranks):
