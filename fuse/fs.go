@@ -156,13 +156,13 @@ func (f *fileSystem) run(ctx context.Context) {
 }
 
 // stop ends background work and closes all files, without changing cfg.State.
-func (f *fileSystem) stop(bool) {
+func (f *fileSystem) stop() {
 	f.ns.Close()
 	f.handles.closeAll()
 }
 
 func (f *fileSystem) close() error {
-	f.stop(true)
+	f.stop()
 	return f.store.Close()
 }
 

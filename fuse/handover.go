@@ -33,7 +33,7 @@ func (s *Session) AwaitLogs(ctx context.Context, grace time.Duration) error {
 // Drain prepares a writable mount for its end; see [writable.FS.Drain]. For a read-only mount it does
 // nothing. If ctx is done first, the error names what is unfinished.
 func (s *Session) Drain(ctx context.Context) error {
-	if f, ok := s.fs.(*writableFS); ok {
+	if f, ok := s.fs.(*writableFS); ok && !s.Served() {
 		return f.Drain(ctx)
 	}
 	return nil

@@ -20,8 +20,8 @@ import (
 type mountedFS interface {
 	// run does the background work until ctx is done.
 	run(ctx context.Context)
-	// stop closes all files after the last request. If suspended is set, another process takes over.
-	stop(suspended bool)
+	// stop closes all files after the last request.
+	stop()
 	// close releases all resources, whether or not the file system has run.
 	close() error
 }
@@ -148,7 +148,8 @@ func (s *Session) onInit() {
 
 // Run serves the mount until it is unmounted, the session is suspended or ctx is
 // done, and then returns nil. Unless suspended, it removes the mount, and
-// remaining users get errors. Run waits for all goroutines that it starts. It fails if the session
+// remaining users get errors. It then stores what a writable mount has acknowledged; see writable.FS.End.
+// Run waits for all goroutines that it starts. It fails if the session
 // is not mounted or the device cannot be read.
 func (s *Session) Run(ctx context.Context) error {
 	if !s.ownsMount {
@@ -166,20 +167,25 @@ func (s *Session) Run(ctx context.Context) error {
 	tasks.Go(func() { s.fs.run(taskCtx) })
 	tasks.Go(func() { s.reads.next.Run(taskCtx) })
 	err := conn.Serve(ctx)
-	s.served.Store(true)
 	cancel()
 	suspended := conn.Suspended() && err == nil && ctx.Err() == nil
 	if !suspended {
+		s.served.Store(true)
 		_ = s.unmount(unix.MNT_FORCE) // aborts pending requests even if the mount is busy
 	}
 	conn.Wait()
 	tasks.Wait()
-	s.fs.stop(suspended)
 	if suspended {
+		s.fs.stop()
 		s.ownsMount = false
 		return nil
 	}
-	err = errors.Join(err, s.disconnect())
+	s.detach() // before a new mount can reuse the directory and the device number
+	if f, ok := s.fs.(*writableFS); ok {
+		f.End(ctx)
+	}
+	s.fs.stop()
+	err = errors.Join(err, s.conn.Close())
 	s.setup.Wait()
 	return err
 }
@@ -197,15 +203,14 @@ func (s *Session) unmount(flags int) error {
 	return m.unmount(flags)
 }
 
-// disconnect detaches the mount, if the session owns it, and closes the device.
-func (s *Session) disconnect() error {
+// detach lazily unmounts the directory if the session owns the mount.
+func (s *Session) detach() {
 	if s.ownsMount {
 		s.ownsMount = false
 		if err := s.unmount(unix.MNT_DETACH); err != nil {
 			s.cfg.Logger.Error("unmount failed", "directory", s.Dir(), "error", err)
 		}
 	}
-	return s.conn.Close()
 }
 
 // Unmount calls [UnmountDir] on the mount. Run returns once the last open file is closed. It fails
@@ -222,7 +227,8 @@ func (s *Session) Unmount(lazy bool) error {
 func (s *Session) Close() error {
 	var errs []error
 	if s.fs != nil {
-		errs = append(errs, s.disconnect(), s.fs.close())
+		s.detach()
+		errs = append(errs, s.conn.Close(), s.fs.close())
 	}
 	if s.ownsState {
 		errs = append(errs, s.cfg.State.Close())
@@ -264,7 +270,7 @@ func (s *Session) Invalidate(ctx context.Context, prefix string) error {
 // must not open files of the mount earlier.
 func (s *Session) Ready() <-chan struct{} { return s.ready }
 
-// Served reports whether the session has received its last request. Run may still be closing its files.
+// Served reports whether the mount has received its last request. Run may still be storing its files.
 func (s *Session) Served() bool { return s.served.Load() }
 
 // Dir returns the mount point, or "" before Mount.

@@ -79,16 +79,13 @@ func (s *Session) openWritable() (err error) {
 
 func (f *writableFS) run(ctx context.Context) { f.Run(ctx) }
 
-func (f *writableFS) stop(suspended bool) {
-	if !suspended {
-		f.End()
-	}
+func (f *writableFS) stop() {
 	f.Close()
 	f.handles.closeAll()
 }
 
 func (f *writableFS) close() error {
-	f.stop(true) // leaves the handover state as it is
+	f.stop() // leaves the handover state as it is
 	return nil
 }
 

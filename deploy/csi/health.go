@@ -114,16 +114,20 @@ func (d *Driver) reporter() *healthReporter {
 	return &healthReporter{volumes: d.volumes, node: d.cfg.NodeID, warn: d.cfg.Warn}
 }
 
-// checkBeforeUnpublish reports the files that a Pod has lost as it ended.
-func (r *healthReporter) checkBeforeUnpublish(ctx context.Context, key string) {
-	s := r.volumes.find(key)
-	if s == nil || r.warn == nil {
+// checkAfterUnpublish reports the files that the Pod of p has lost as it ended, or has left for the node to store.
+func (r *healthReporter) checkAfterUnpublish(ctx context.Context, s *sharedMount, p published) {
+	if p.Pod == "" || r.warn == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, lastCheckTimeout)
 	defer cancel()
 	waits, _ := r.volumes.daemon.Waits(ctx) // the node's log names the files too
-	r.reportFailedSaves(ctx, s, waits.GetFailedSaves()[s.dir])
+	for _, found := range problems(false, waits.GetByDir()[s.dir], nil) {
+		r.report(ctx, s, p, found)
+	}
+	if failed := waits.GetFailedSaves()[s.dir]; failed != "" && s.failedSaves.Load() != failed {
+		r.report(ctx, s, p, problem{reason: "SaveFailed", message: failed})
+	}
 }
 
 // reportFailedSaves gives the Pods of s an event if the description of its failed saves is new.

@@ -152,3 +152,14 @@ func TestFailedSaveEvent(t *testing.T) {
 		t.Errorf("a Pod that ends between two checks has the events %q: %v", h.events, err)
 	}
 }
+
+func TestEventForFilesThatOutlastPod(t *testing.T) {
+	h := newHealthTest(t, 1)
+	h.machine.waits = map[string]string{h.driver.volumes.inUse()[0].dir: "still trying"}
+	h.driver.cfg.Warn = h.reporter.warn
+	req := &csi.NodeUnpublishVolumeRequest{VolumeId: "pod-0", TargetPath: h.at("pod-0")}
+	_, err := h.NodeUnpublishVolume(t.Context(), req)
+	if err != nil || len(h.events) != 1 {
+		t.Errorf("the Pod has the events %q: %v", h.events, err)
+	}
+}

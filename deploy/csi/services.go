@@ -88,7 +88,11 @@ func (s *nodeService) NodeUnpublishVolume(
 	if err != nil {
 		return nil, ToStatus(err)
 	}
-	s.driver.reporter().checkBeforeUnpublish(ctx, keyOf(req.GetVolumeId(), target))
+	key := keyOf(req.GetVolumeId(), target)
+	if shared := s.driver.volumes.find(key); shared != nil {
+		volume := s.driver.volumes.publishedOf(shared)[key]
+		defer s.driver.reporter().checkAfterUnpublish(ctx, shared, volume)
+	}
 	if err := s.driver.volumes.unpublish(ctx, req.GetVolumeId(), target); err != nil {
 		return nil, err
 	}

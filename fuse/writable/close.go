@@ -122,9 +122,12 @@ func (c closing) run(ctx context.Context) error {
 		}
 		c.cause = err
 		wait.fail(err)
-		pause := backoff.Jitter(backoff.Exponential(minClosePause, maxClosePause, failures))
-		_ = backoff.Sleep(ctx, pause) // the next attempt handles the end of ctx
+		_ = backoff.Sleep(ctx, closePause(failures)) // the next attempt handles the end of ctx
 	}
+}
+
+func closePause(failures int) time.Duration {
+	return backoff.Jitter(backoff.Exponential(minClosePause, maxClosePause, failures))
 }
 
 // watch logs a failing close, and cancels it with errExited when its caller must leave. It also ends a failing
@@ -160,7 +163,9 @@ func maxStoreTime(size int64) time.Duration {
 }
 
 // isFailure reports whether the cause of a wait is a failed request.
-func isFailure(cause error) bool { return cause != nil && !errors.Is(cause, errRestarted) }
+func isFailure(cause error) bool {
+	return cause != nil && !errors.Is(cause, errRestarted) && !errors.Is(cause, errUnmounted)
+}
 
 // attempt tries once to store the file, and returns the next state.
 func (c closing) attempt(ctx context.Context, f file) (closeState, error) {

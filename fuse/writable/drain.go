@@ -13,7 +13,10 @@ import (
 // drainPoll is short so that a drain notices the pause between two files of a save.
 const drainPoll = time.Millisecond
 
-var errMountEnded = errors.New("the mount ended while the file was open")
+var (
+	errMountEnded = errors.New("the mount ended before the file was stored")
+	errUnmounted  = errors.New("the upload has outlasted its mount")
+)
 
 // AwaitUploads waits until no close, fsync or rename is running, so that the next process need not
 // repeat one. The mount must keep serving requests meanwhile. It gives up, with an error that wraps the
@@ -74,41 +77,54 @@ func (f *FS) findUnfinished() *node {
 	return nil
 }
 
-// isRetryable reports whether a store has failed in a way that another attempt can overcome.
-func isRetryable(err error) bool {
-	return err != nil && !errors.Is(err, objstore.ErrChanged) && !errors.Is(err, ErrUnusable) &&
-		!errors.Is(err, errDiscarded)
-}
-
-// End tries for a limited time to store the logs and closed files of a mount that no process will resume, and
-// drops its other files. No request may be running.
-func (f *FS) End() {
+// End stores the logs and closed files of a mount that no process will resume, and drops its other files. It
+// repeats failed stores until shortly after ctx is done, and at most for abandonedAge. No request may be running.
+func (f *FS) End(ctx context.Context) {
 	f.background.Wait()
 	var size int64
 	for _, n := range f.nodes.beingWritten() {
-		size += f.nodes.state(n).Size
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), rescueTimeout+maxStoreTime(size))
-	defer cancel()
-	f.logs.forEachOpen(func(n *node) {
-		_ = f.store(n, func(file file) error { // the loss is recorded below
-			file.keepNewText(n.writers)
-			closed := file.findWriter(func(w *writer) bool { return w.Role == departed && w.Stake >= truncator })
-			if closed == nil && !file.current().Log {
-				return nil
-			}
-			err := file.commit(ctx)
-			for file.current().Log && isRetryable(err) && backoff.Sleep(ctx, watchInterval) == nil {
-				err = file.commit(ctx)
-			}
-			return err
-		})
-	})
-	for _, n := range f.nodes.byID {
 		file := file{n, f.core}
-		if file.current().unsaved() {
-			file.recordLoss(errMountEnded)
+		file.keepNewText(n.writers)
+		closed := file.findWriter(func(w *writer) bool { return w.Role == departed && w.Stake >= truncator })
+		if closed != nil || file.current().Log {
+			file.update(func(s *state) { s.Log = true })
+			n.overdue.Store(f.newWait(n, errUnmounted))
+			size += file.current().Size
 		}
-		file.closeStaged()
 	}
+	storeCtx, cancel := context.WithTimeout(context.Background(), abandonedAge)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(rescueTimeout+maxStoreTime(size), cancel) })()
+	for failures := 0; ; failures++ {
+		f.logs.forEachOpen(func(n *node) {
+			f.logs.reportFailure(n, f.store(n, func(file file) error { return file.end(storeCtx) }))
+		})
+		if len(f.nodes.beingWritten()) == 0 {
+			break
+		}
+		_ = backoff.Sleep(storeCtx, closePause(failures)) // the next pass handles the end of storeCtx
+	}
+	f.background.Wait() // Close would cut the rescues short
+	for _, n := range f.nodes.byID {
+		file{n, f.core}.closeStaged()
+	}
+}
+
+// end stores the file if it is a log, and then drops it. After an error, the call must be repeated.
+func (f file) end(ctx context.Context) error {
+	cause := errMountEnded
+	if f.current().Log && f.current().unsaved() {
+		err := f.commit(ctx)
+		if errors.Is(err, objstore.ErrChanged) {
+			cause = err
+		} else if err != nil && ctx.Err() == nil && !errors.Is(err, ErrUnusable) {
+			return err
+		}
+	}
+	if f.current().unsaved() {
+		f.recordLoss(cause)
+	}
+	f.invalidate()
+	f.update(func(s *state) { s.Deferred = false })
+	return nil
 }

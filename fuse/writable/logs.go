@@ -167,10 +167,10 @@ func (c *core) countAwaited() (count int) {
 	return count
 }
 
-// AwaitLogs waits for the timer to store the logs. It fails if ctx is done, or if a store is failing after grace.
+// AwaitLogs waits until the logs are stored. It fails if ctx is done, or if a store is failing after grace.
 func (c *core) AwaitLogs(ctx context.Context, grace time.Duration) error {
 	c.requestSync()
-	for start := time.Now(); c.countAwaited() > 0 && !c.stopped(); {
+	for start := time.Now(); c.countAwaited() > 0; {
 		if w := c.Waiting(); isFailure(w.Err) && time.Since(start) >= grace {
 			return errors.New(w.String())
 		}
@@ -256,13 +256,21 @@ func (l logUploader) storeLog(n *node, u urgency) error {
 		content.Close()
 		n.upload.Unlock()
 	}
-	if err != nil && !l.stopped() {
-		l.cfg.Logger.Warn("cannot store a log; retrying later", "key", s.key, "error", err)
-		if w := n.overdue.Load(); w != nil {
-			w.cause.Store(&err)
-		}
+	if !l.stopped() {
+		l.reportFailure(n, err)
 	}
 	return err
+}
+
+// reportFailure logs the error of a store that will be repeated, if any, and passes it to [core.Waiting].
+func (l logUploader) reportFailure(n *node, err error) {
+	if err == nil {
+		return
+	}
+	l.cfg.Logger.Warn("cannot store a log; retrying later", "key", l.nodes.state(n).key, "error", err)
+	if w := n.overdue.Load(); w != nil {
+		w.cause.Store(&err)
+	}
 }
 
 // beginUpload returns a copy of a log that is due, with its state, and locks n.upload. Otherwise the

@@ -203,17 +203,31 @@ with open("model", "a") as f:
 	}
 }
 
-func TestUnmountRepeatsStoreOfLog(t *testing.T) {
+// After an unmount, a log is stored or reported whatever happens to the others.
+func TestUnmountRepeatsStoresOfLogs(t *testing.T) {
 	shorttest.Skip(t)
+	const logs = 20 // more than are stored at once
 	m := newMount(t)
 	m.setFault(deny)
-	m.ok(m.python(appendEvents).Run())
-	m.setFault(func(ctx context.Context) error {
-		m.fault.Store(nil)
-		return deny(ctx)
-	})
+	m.ok(m.python(`for i in range(int(sys.argv[1])):
+    with open(str(i), "a") as f: f.write("line")`, fmt.Sprint(logs)).Run())
+	m.ok(m.session.Unmount(true))
+	before := m.stores.Load()
+	m.until("the stores are repeated", func() bool { return m.stores.Load() > before+2*logs })
+	if err := m.session.AwaitLogs(t.Context(), 0); err == nil {
+		t.Error("the mount does not report its unsaved logs")
+	}
+	m.ok(os.WriteFile(m.origin+"0", []byte("winner"), 0o644))
+	m.fault.Store(nil)
 	m.unmount()
-	m.wantStored("events", string(make([]byte, 100)))
+	m.wantStored("0", "winner")
+	for i := 1; i < logs; i++ {
+		m.wantStored(fmt.Sprint(i), "line")
+	}
+	copies, _ := filepath.Glob(m.origin + writable.UnsavedDir + "/*.conflict")
+	if got := m.session.FailedSaves(); !strings.HasPrefix(got, `"0" was set aside`) || len(copies) != 1 {
+		t.Errorf("failed saves = %q, and the copies are %q", got, copies)
+	}
 }
 
 func TestFailedCloseIsRepeatedWithinInterval(t *testing.T) {

@@ -32,6 +32,8 @@ func (w Waiting) Advice() (cause, remedy string) {
 	switch {
 	case errors.Is(w.Err, errRestarted):
 		return "daemon restarted", "wait for the upload to be repeated"
+	case errors.Is(w.Err, errUnmounted):
+		return "unmounted", "keep the node running"
 	case errors.Is(w.Err, objstore.ErrPermission):
 		return "access denied", "allow the write in the origin's policy, permissions or quota"
 	case errors.Is(w.Err, objstore.ErrCredentials):
@@ -51,7 +53,7 @@ func (w Waiting) String() string {
 	}
 	_, remedy := w.Advice()
 	if w.IsLog {
-		return fmt.Sprintf("still trying to store the log %q (%s): %.1000v", w.Key, remedy, w.Err)
+		return fmt.Sprintf("still trying to store %q (%s): %.1000v", w.Key, remedy, w.Err)
 	}
 	return fmt.Sprintf("close waits to store %q (%s, or kill the writer and lose the file): %.1000v",
 		w.Key, remedy, w.Err)

@@ -103,6 +103,12 @@ func (mgr *Manager) Ready() bool { return isClosed(mgr.ready) && isClosed(mgr.cf
 // All returns the attached mounts, sorted by directory.
 func (mgr *Manager) All() []*Mount { return mgr.table.attached() }
 
+// Running returns the mounts in no order, including unmounted ones that still have open or unsaved files.
+func (mgr *Manager) Running() []*Mount { return mgr.table.running() }
+
+// FailedSaves returns [fuse.Session.FailedSaves] by directory, also for the mounts that have ended most recently.
+func (mgr *Manager) FailedSaves() map[string]string { return mgr.table.failedSaves() }
+
 // Lookup returns the mount on dir. It fails if this node has no mount there.
 func (mgr *Manager) Lookup(dir string) (*Mount, error) {
 	if m, _ := mgr.table.lookup(fuse.Canonical(dir)); m != nil {
@@ -346,7 +352,7 @@ func (mgr *Manager) LongestTTL(immutableTTL time.Duration) (ttl time.Duration) {
 
 // survivesExit reports whether the keeper will hold m after this process exits.
 func (mgr *Manager) survivesExit(m *Mount) bool {
-	return mgr.cfg.Keeper.holds(m) && !isClosed(mgr.cfg.Drained)
+	return mgr.cfg.Keeper.holds(m) && !isClosed(mgr.cfg.Drained) && !m.Session.Served()
 }
 
 // Stop ends the mounts that the keeper does not hold, and hands it the writable ones, whose saves
@@ -413,7 +419,7 @@ func (mgr *Manager) handOver(m *Mount) {
 	m.handedOver.Store(true)
 	if err := m.Session.Suspend(ctx); err != nil {
 		mgr.log.Error("cannot hand mount to the keeper", "dir", m.Dir, "error", err)
-	} else if !mgr.survivesExit(m) {
+	} else if !mgr.survivesExit(m) && !m.Session.Served() {
 		err := fuse.UnmountDir(m.Dir, true)
 		mgr.log.Error("keeper exited during handover; unmounting", "dir", m.Dir, "error", err)
 	}

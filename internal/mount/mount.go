@@ -257,6 +257,9 @@ func consistency(c config.Consistency) namespace.Consistency {
 // isAttached reports whether the kernel's mount table still lists m. It returns true if the table
 // cannot be read.
 func (m *Mount) isAttached() bool {
+	if m.Session.Served() { // the kernel reuses device numbers
+		return false
+	}
 	entries, err := fuse.Mounts()
 	return err != nil || slices.ContainsFunc(entries, func(e fuse.MountEntry) bool {
 		return e.Dir == m.Dir && e.HasURI(m.URI) && e.Device == m.Session.DeviceNumber()

@@ -18,6 +18,9 @@ import (
 // maxMounts limits the number of attached mounts per node.
 const maxMounts = 1024
 
+// maxLost bounds table.lost. It covers the Pods of a node that end at the same time.
+const maxLost = 128
+
 // reservationPoll is how often a request checks on a directory that another has reserved.
 const reservationPoll = 50 * time.Millisecond
 
@@ -27,8 +30,11 @@ type table struct {
 	mu    sync.Mutex
 	byDir map[string]*Mount // a nil value reserves the directory
 	live  map[*Mount]struct{}
-	past  Stats // counters of finished sessions
+	past  Stats       // counters of finished sessions
+	lost  []lostFiles // of finished sessions, oldest first
 }
+
+type lostFiles struct{ dir, description string }
 
 func newTable() table {
 	return table{byDir: make(map[string]*Mount), live: make(map[*Mount]struct{})}
@@ -109,9 +115,26 @@ func (t *table) started(m *Mount) {
 func (t *table) finished(m *Mount) {
 	t.mu.Lock()
 	t.past.add(m.Session.Stats())
+	if failed := m.Session.FailedSaves(); failed != "" {
+		t.lost = append(t.lost, lostFiles{m.Dir, failed})
+		t.lost = t.lost[max(0, len(t.lost)-maxLost):]
+	}
 	delete(t.live, m)
 	t.mu.Unlock()
 	t.remove(m.Dir, m)
+}
+
+func (t *table) failedSaves() map[string]string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	byDir := make(map[string]string)
+	for _, lost := range t.lost {
+		byDir[lost.dir] = lost.description
+	}
+	for m := range t.live {
+		byDir[m.Dir] = m.Session.FailedSaves()
+	}
+	return byDir
 }
 
 func (t *table) running() []*Mount {

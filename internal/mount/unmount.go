@@ -57,7 +57,7 @@ func (mgr *Manager) Unmount(ctx context.Context, dir string) error {
 // AwaitLogs stores the logs of m. It fails if ctx is done or the end of m would lose one.
 func (m *Mount) AwaitLogs(ctx context.Context) error {
 	if err := m.Session.AwaitLogs(ctx, logGrace); err != nil {
-		return fmt.Errorf("%s has %w; try again, or drop them with umount(8): %w", m.Dir, ErrUnsavedLogs, err)
+		return fmt.Errorf("%s has %w, which are lost if the node stops: %w", m.Dir, ErrUnsavedLogs, err)
 	}
 	return nil
 }
@@ -68,6 +68,9 @@ func (mgr *Manager) awaitEnd(ctx context.Context, m *Mount) error {
 	brief, cancel := context.WithTimeout(ctx, releaseWait)
 	defer cancel()
 	if await(brief, m.done) == nil || m.Session.Served() {
+		if err := m.AwaitLogs(ctx); err != nil {
+			return err
+		}
 		return await(ctx, m.done)
 	}
 	mgr.table.remove(m.Dir, m)
@@ -105,7 +108,7 @@ func (mgr *Manager) Release(ctx context.Context, dir string) error {
 	return nil
 }
 
-// stopWhenIdle ends m once it has had no open files for timeout. It returns when m has ended.
+// stopWhenIdle ends m once it has had no open or unsaved files for timeout. It returns when m has ended.
 func (m *Mount) stopWhenIdle(timeout time.Duration) {
 	const samples = 10
 	tick := time.NewTicker(timeout / samples)
@@ -117,13 +120,23 @@ func (m *Mount) stopWhenIdle(timeout time.Duration) {
 		case <-tick.C:
 		}
 		idle++
-		if m.Session.Stats().OpenFiles.Load() > 0 {
+		if m.isBusy() {
 			idle = 0
 		}
 		if idle == samples {
 			m.cancel()
 		}
 	}
+}
+
+// isBusy reports whether m has open or unsaved files. It starts to store the logs of an otherwise idle mount.
+func (m *Mount) isBusy() bool {
+	if m.Session.Served() || m.Session.Stats().OpenFiles.Load() > 0 || m.Session.Waiting().Files > 0 {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), releaseWait)
+	defer cancel()
+	return m.Session.AwaitUploads(ctx) != nil || ctx.Err() != nil
 }
 
 // Detach lazily unmounts every mount, including pending ones, that the keeper does not hold.

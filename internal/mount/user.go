@@ -99,7 +99,9 @@ func (mgr *Manager) UnmountFor(ctx context.Context, user *fuse.User, dir string)
 	}
 	entry.User = user
 	running := mgr.table.running()
-	i := slices.IndexFunc(running, func(m *Mount) bool { return m.Session.DeviceNumber() == entry.Device })
+	i := slices.IndexFunc(running, func(m *Mount) bool {
+		return m.Session.DeviceNumber() == entry.Device && !m.Session.Served()
+	})
 	if i < 0 {
 		return entry.Unmount(false)
 	}

@@ -84,7 +84,7 @@ func (n *Node) SetLeaving(ctx context.Context, leaving bool) error {
 func (n *Node) Drain(ctx context.Context, report func(*controlpb.DrainReply) error) error {
 	leave := func(ctx context.Context) error {
 		var logsErr error // must not keep the other files from being uploaded
-		for _, m := range n.mounts.All() {
+		for _, m := range n.mounts.Running() {
 			logsErr = errors.Join(logsErr, m.AwaitLogs(ctx))
 		}
 		if err := n.cluster.Group.Drain(ctx); err != nil {

@@ -123,6 +123,9 @@ func (n *Node) Mounts() int { return len(n.mounts.All()) }
 
 // Uploading reports whether the node is uploading changes that have been acknowledged.
 func (n *Node) Uploading() bool {
+	if slices.ContainsFunc(n.mounts.Running(), func(m *mount.Mount) bool { return m.Session.Waiting().Files > 0 }) {
+		return true
+	}
 	return slices.ContainsFunc(n.backlogs(), func(b *report.Backlog) bool { return b.Error == "" })
 }
 
@@ -133,7 +136,7 @@ func (n *Node) backlogs() []*report.Backlog {
 // backlogsAndWaits also lists the mounts with a waiting close, as uploads that are stuck.
 func (n *Node) backlogsAndWaits() []*report.Backlog {
 	list := n.backlogs()
-	for _, m := range n.mounts.All() {
+	for _, m := range n.mounts.Running() {
 		if w := m.Session.Waiting(); w.Files > 0 {
 			list = append(list, &report.Backlog{
 				Uri: strings.TrimSuffix(m.URI, "/"), Dir: m.Dir, Changes: int64(w.Files), Bytes: w.Bytes,
@@ -146,11 +149,8 @@ func (n *Node) backlogsAndWaits() []*report.Backlog {
 
 // Waits implements [control.Node].
 func (n *Node) Waits(context.Context) (*controlpb.WaitsReply, error) {
-	waits := &controlpb.WaitsReply{ByDir: make(map[string]string), FailedSaves: make(map[string]string)}
-	for _, m := range n.mounts.All() {
-		if failed := m.Session.FailedSaves(); failed != "" {
-			waits.FailedSaves[m.Dir] = failed
-		}
+	waits := &controlpb.WaitsReply{ByDir: make(map[string]string), FailedSaves: n.mounts.FailedSaves()}
+	for _, m := range n.mounts.Running() {
 		if w := m.Session.Waiting(); w.Files > 0 {
 			waits.ByDir[m.Dir] = strings.ToValidUTF8(w.String(), "?")
 		}
