@@ -272,7 +272,8 @@ func testCloseAfterFailedSync(w writeTest) {
 
 // SEMANTICS D34: A close leaves appends to the timer of D32, and succeeds, if its store fails, or if an earlier
 // close has stored data and the last store was within the interval. Other logs get an error after a failed attempt,
-// and an exiting process waits for about 5 s more. The mount keeps trying.
+// and an exiting process waits for about 5 s more. The mount keeps trying. The first close of a new binary file
+// waits even in append mode.
 func testBackgroundClose(w writeTest) {
 	w.ok(os.Mkdir(w.a+"d", 0o755))
 	w.faultWrites(func(_ int64, key string) *origin.Fault {

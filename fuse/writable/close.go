@@ -146,7 +146,8 @@ func (c closing) watch(ctx context.Context, w *wait, cancel context.CancelCauseF
 			return
 		}
 		w.log()
-		mustEnd := c.node.unlinks.Load() > 0 || c.fs.nodes.state(c.node).Appended
+		s := c.fs.nodes.state(c.node)
+		mustEnd := c.node.unlinks.Load() > 0 || s.Appended && s.defersFailedClose()
 		if endAttempt := c.node.endAttempt.Load(); endAttempt != nil && mustEnd {
 			(*endAttempt)()
 		}
@@ -190,7 +191,7 @@ func (c closing) attempt(ctx context.Context, f file) (closeState, error) {
 		return closeSuspended, err
 	case f.current().Failed, errors.Is(err, errSyncFailed), errors.Is(err, ErrUnusable):
 		return closeFailed, err
-	case f.current().Log:
+	case f.current().defersFailedClose():
 		return closeDeferred, err
 	case errors.Is(context.Cause(ctx), errKilled):
 		return closeKilled, nil

@@ -60,6 +60,7 @@ func (f file) detectLog(w *writer, in *gofuse.WriteIn, data []byte) {
 func (s *state) noteWrite(off int64, isText, isAppend bool) {
 	isFirst := s.Size == 0 && s.StoredSize == 0
 	s.Appended = (s.Appended || isFirst || !s.Dirty) && isAppend
+	s.NewFile = s.NewFile || isFirst
 	s.NewText = (s.NewText || isFirst) && isText && s.isInUnstoredPart(off)
 }
 
@@ -102,6 +103,13 @@ func (s state) sinceStore(now time.Time) time.Duration {
 func (s state) isBetweenStores(now time.Time) bool {
 	isRecent := s.Attempt != attempt{} || s.sinceStore(now) < logInterval || !s.isDue(now)
 	return s.Log && s.Appended && s.unsaved() && (s.Deferred || s.Closed && isRecent)
+}
+
+// defersFailedClose reports whether the timer repeats the failed store of a close. The close of a new binary file
+// waits instead, because that may be a checkpoint that was written in append mode.
+func (s state) defersFailedClose() bool {
+	mayBeCheckpoint := s.Appended && s.NewFile && !s.NewText && !s.Closed
+	return s.Log && !mayBeCheckpoint
 }
 
 // awaitsTimer reports whether the changes must be kept although the file may have no writer.

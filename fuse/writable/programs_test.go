@@ -203,6 +203,21 @@ with open("model", "a") as f:
 	}
 }
 
+// The job must not delete its previous checkpoint before the new one is stored.
+func TestCheckpointInAppendModeWaits(t *testing.T) {
+	m := newMount(t)
+	m.ok(os.WriteFile(m.origin+"old", []byte("old"), 0o644))
+	m.setFault(deny)
+	job := m.python(`with open("new", "ab") as f: f.write(bytes(1))
+os.unlink("old")`)
+	m.ok(job.Start())
+	m.until("the store is repeated", func() bool { return m.stores.Load() > 1 })
+	m.wantStored("old", "old")
+	m.fault.Store(nil)
+	m.ok(job.Wait())
+	m.wantStored("new", "\x00")
+}
+
 // After an unmount, a log is stored or reported whatever happens to the others.
 func TestUnmountRepeatsStoresOfLogs(t *testing.T) {
 	shorttest.Skip(t)
@@ -233,6 +248,7 @@ func TestUnmountRepeatsStoresOfLogs(t *testing.T) {
 func TestFailedCloseIsRepeatedWithinInterval(t *testing.T) {
 	shorttest.Skip(t)
 	m := newMount(t)
+	m.ok(os.WriteFile(m.origin+"events", make([]byte, 1), 0o644))
 	m.setFault(func(ctx context.Context) error {
 		if m.stores.Load() == 2 {
 			return deny(ctx)
@@ -245,12 +261,13 @@ func TestFailedCloseIsRepeatedWithinInterval(t *testing.T) {
     f.write(bytes(1))`).Run())
 	m.until("the log is stored", func() bool {
 		info, err := os.Stat(m.origin + "events")
-		return err == nil && info.Size() == 20<<20+1
+		return err == nil && info.Size() == 20<<20+2
 	})
 }
 
 func TestAppendsOutlastDeniedWrites(t *testing.T) {
 	m := newMount(t)
+	m.ok(os.WriteFile(m.origin+"events", make([]byte, 1), 0o644))
 	m.setFault(deny)
 	m.ok(m.python(appendEvents).Run())
 	if p := m.progress(""); p.Changes == 0 || !strings.Contains(p.Error, "events") {
@@ -258,18 +275,19 @@ func TestAppendsOutlastDeniedWrites(t *testing.T) {
 	}
 	m.fault.Store(nil)
 	m.sync()
-	m.wantStored("events", string(make([]byte, 100)))
+	m.wantStored("events", string(make([]byte, 101)))
 }
 
 func TestDeferredAppendsThatLoseConflictAreSetAside(t *testing.T) {
 	m := newMount(t)
+	m.ok(os.WriteFile(m.origin+"events", make([]byte, 1), 0o644))
 	m.setFault(deny)
 	m.ok(m.python(appendEvents).Run())
 	m.ok(os.WriteFile(m.origin+"events", []byte("winner"), 0o644))
 	m.fault.Store(nil)
 	failure := m.sync()
 	copies := slices.Collect(maps.Values(m.files(m.origin + writable.UnsavedDir)))
-	if !strings.Contains(failure, "events") || len(copies) != 1 || len(copies[0]) != 100 {
+	if !strings.Contains(failure, "events") || len(copies) != 1 || len(copies[0]) != 101 {
 		t.Errorf("sync reports %q, and the copies are %q", failure, copies)
 	}
 	m.wantStored("events", "winner")

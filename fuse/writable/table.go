@@ -51,6 +51,7 @@ type attrs struct {
 // know it leave zeros there, so they can exchange a mount with this one. New fields go first, which
 // keeps the offsets of the others.
 type extension struct {
+	NewFile  bool   // the file was empty before the current writers wrote to it
 	Closed   bool   // a close has stored data since the file was last empty
 	Losses   uint64 // of the root: the failed saves that no sync has reported
 	StoredAt int64  // when this mount last stored the file, in Unix nanoseconds

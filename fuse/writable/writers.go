@@ -261,6 +261,7 @@ func (f file) conclude(cause error) error {
 	f.update(func(s *state) {
 		s.Writing = false
 		s.Log = isDeferred
+		s.NewFile = false
 		s.NewText = false
 		s.Redirected = false
 		// Any other remaining changes are those of killed writers. The name reverts to the stored object,
