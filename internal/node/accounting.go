@@ -4,8 +4,10 @@ import (
 	"encoding/json"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
+	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
@@ -58,7 +60,23 @@ func (n *Node) mountStatus(m *mount.Mount) string {
 	if !ok {
 		return ""
 	}
+	st.Node = n.totals(m)
 	var text strings.Builder
 	_ = json.NewEncoder(&text).Encode(report.JSON(st)) // all its numbers are finite
 	return text.String()
+}
+
+func (n *Node) totals(m *mount.Mount) *report.NodeTotals {
+	var usage syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage) // fails only for invalid arguments
+	totals := &report.NodeTotals{
+		Id: n.id, Zone: n.cfg.Zone, CpuSeconds: time.Duration(usage.Utime.Nano() + usage.Stime.Nano()).Seconds(),
+		CrossZoneBytes: n.cluster.peers.Stats().CrossZoneBytes.Load(), ZoneCacheBytes: n.downloadLimit(m.Tuning()),
+		OriginBytes: n.cache.Stats().FetchedBytes[cache.FromOrigin].Load(),
+	}
+	for _, d := range n.disks.Dirs() {
+		owned, _ := d.Capacity()
+		totals.FreeCacheBytes += max(0, d.Warmable().Bytes-owned)
+	}
+	return totals
 }

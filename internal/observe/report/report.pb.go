@@ -1879,7 +1879,7 @@ func (x *SkippedKey) GetReason() string {
 }
 
 // MountStatus is the output of "shardwell status DIR --json". Any reader of the mount can see it, so it holds
-// nothing about other mounts.
+// nothing about other mounts, apart from sums over the node.
 type MountStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
@@ -1888,6 +1888,7 @@ type MountStatus struct {
 	Processes     int64                  `protobuf:"varint,4,opt,name=processes,proto3" json:"processes,omitempty"` // that have used the mount recently, as far as the daemon can see them
 	Recent        *Period                `protobuf:"bytes,5,opt,name=recent,proto3" json:"recent,omitempty"`        // the last minute
 	Total         *Period                `protobuf:"bytes,6,opt,name=total,proto3" json:"total,omitempty"`          // since the mount, or since the daemon restarted
+	Node          *NodeTotals            `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1964,6 +1965,106 @@ func (x *MountStatus) GetTotal() *Period {
 	return nil
 }
 
+func (x *MountStatus) GetNode() *NodeTotals {
+	if x != nil {
+		return x.Node
+	}
+	return nil
+}
+
+// NodeTotals lets a program in a container measure the node that serves it. Counters start with the daemon.
+type NodeTotals struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Id             string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Zone           string                 `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
+	CpuSeconds     float64                `protobuf:"fixed64,3,opt,name=cpu_seconds,json=cpuSeconds,proto3" json:"cpu_seconds,omitempty"`
+	CrossZoneBytes int64                  `protobuf:"varint,4,opt,name=cross_zone_bytes,json=crossZoneBytes,proto3" json:"cross_zone_bytes,omitempty"`
+	FreeCacheBytes int64                  `protobuf:"varint,5,opt,name=free_cache_bytes,json=freeCacheBytes,proto3" json:"free_cache_bytes,omitempty"` // the owned data that the node can add without evicting any
+	ZoneCacheBytes int64                  `protobuf:"varint,6,opt,name=zone_cache_bytes,json=zoneCacheBytes,proto3" json:"zone_cache_bytes,omitempty"` // the most that the nodes of its zone may cache for this mount
+	OriginBytes    int64                  `protobuf:"varint,7,opt,name=origin_bytes,json=originBytes,proto3" json:"origin_bytes,omitempty"`            // fetched by the node
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *NodeTotals) Reset() {
+	*x = NodeTotals{}
+	mi := &file_internal_observe_report_report_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeTotals) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeTotals) ProtoMessage() {}
+
+func (x *NodeTotals) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_observe_report_report_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeTotals.ProtoReflect.Descriptor instead.
+func (*NodeTotals) Descriptor() ([]byte, []int) {
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *NodeTotals) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *NodeTotals) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *NodeTotals) GetCpuSeconds() float64 {
+	if x != nil {
+		return x.CpuSeconds
+	}
+	return 0
+}
+
+func (x *NodeTotals) GetCrossZoneBytes() int64 {
+	if x != nil {
+		return x.CrossZoneBytes
+	}
+	return 0
+}
+
+func (x *NodeTotals) GetFreeCacheBytes() int64 {
+	if x != nil {
+		return x.FreeCacheBytes
+	}
+	return 0
+}
+
+func (x *NodeTotals) GetZoneCacheBytes() int64 {
+	if x != nil {
+		return x.ZoneCacheBytes
+	}
+	return 0
+}
+
+func (x *NodeTotals) GetOriginBytes() int64 {
+	if x != nil {
+		return x.OriginBytes
+	}
+	return 0
+}
+
 // An Upload is the part of a Backlog that the readers of a mount may see.
 type Upload struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1977,7 +2078,7 @@ type Upload struct {
 
 func (x *Upload) Reset() {
 	*x = Upload{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[22]
+	mi := &file_internal_observe_report_report_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1989,7 +2090,7 @@ func (x *Upload) String() string {
 func (*Upload) ProtoMessage() {}
 
 func (x *Upload) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[22]
+	mi := &file_internal_observe_report_report_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2002,7 +2103,7 @@ func (x *Upload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upload.ProtoReflect.Descriptor instead.
 func (*Upload) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{22}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Upload) GetChanges() int64 {
@@ -2061,7 +2162,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[23]
+	mi := &file_internal_observe_report_report_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2073,7 +2174,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[23]
+	mi := &file_internal_observe_report_report_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2086,7 +2187,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{23}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Period) GetBottleneck() string {
@@ -2226,7 +2327,7 @@ type Diagnosis struct {
 
 func (x *Diagnosis) Reset() {
 	*x = Diagnosis{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[24]
+	mi := &file_internal_observe_report_report_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2238,7 +2339,7 @@ func (x *Diagnosis) String() string {
 func (*Diagnosis) ProtoMessage() {}
 
 func (x *Diagnosis) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[24]
+	mi := &file_internal_observe_report_report_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2251,7 +2352,7 @@ func (x *Diagnosis) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Diagnosis.ProtoReflect.Descriptor instead.
 func (*Diagnosis) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{24}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Diagnosis) GetNode() string {
@@ -2281,7 +2382,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[25]
+	mi := &file_internal_observe_report_report_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2293,7 +2394,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[25]
+	mi := &file_internal_observe_report_report_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2306,7 +2407,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{25}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Finding) GetCheck() string {
@@ -2517,14 +2618,25 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\n" +
 	"SkippedKey\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xf6\x01\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xab\x02\n" +
 	"\vMountStatus\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x1a\n" +
 	"\bproblems\x18\x02 \x03(\tR\bproblems\x123\n" +
 	"\x06upload\x18\x03 \x01(\v2\x1b.shardwell.report.v1.UploadR\x06upload\x12\x1c\n" +
 	"\tprocesses\x18\x04 \x01(\x03R\tprocesses\x123\n" +
 	"\x06recent\x18\x05 \x01(\v2\x1b.shardwell.report.v1.PeriodR\x06recent\x121\n" +
-	"\x05total\x18\x06 \x01(\v2\x1b.shardwell.report.v1.PeriodR\x05total\"o\n" +
+	"\x05total\x18\x06 \x01(\v2\x1b.shardwell.report.v1.PeriodR\x05total\x123\n" +
+	"\x04node\x18\a \x01(\v2\x1f.shardwell.report.v1.NodeTotalsR\x04node\"\xf2\x01\n" +
+	"\n" +
+	"NodeTotals\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x1f\n" +
+	"\vcpu_seconds\x18\x03 \x01(\x01R\n" +
+	"cpuSeconds\x12(\n" +
+	"\x10cross_zone_bytes\x18\x04 \x01(\x03R\x0ecrossZoneBytes\x12(\n" +
+	"\x10free_cache_bytes\x18\x05 \x01(\x03R\x0efreeCacheBytes\x12(\n" +
+	"\x10zone_cache_bytes\x18\x06 \x01(\x03R\x0ezoneCacheBytes\x12!\n" +
+	"\forigin_bytes\x18\a \x01(\x03R\voriginBytes\"o\n" +
 	"\x06Upload\x12\x18\n" +
 	"\achanges\x18\x01 \x01(\x03R\achanges\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1f\n" +
@@ -2586,7 +2698,7 @@ func file_internal_observe_report_report_proto_rawDescGZIP() []byte {
 	return file_internal_observe_report_report_proto_rawDescData
 }
 
-var file_internal_observe_report_report_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_internal_observe_report_report_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_internal_observe_report_report_proto_goTypes = []any{
 	(*Request)(nil),               // 0: shardwell.report.v1.Request
 	(*Report)(nil),                // 1: shardwell.report.v1.Report
@@ -2610,31 +2722,32 @@ var file_internal_observe_report_report_proto_goTypes = []any{
 	(*Disk)(nil),                  // 19: shardwell.report.v1.Disk
 	(*SkippedKey)(nil),            // 20: shardwell.report.v1.SkippedKey
 	(*MountStatus)(nil),           // 21: shardwell.report.v1.MountStatus
-	(*Upload)(nil),                // 22: shardwell.report.v1.Upload
-	(*Period)(nil),                // 23: shardwell.report.v1.Period
-	(*Diagnosis)(nil),             // 24: shardwell.report.v1.Diagnosis
-	(*Finding)(nil),               // 25: shardwell.report.v1.Finding
-	nil,                           // 26: shardwell.report.v1.Period.WaitSecondsEntry
-	nil,                           // 27: shardwell.report.v1.Period.BytesEntry
-	(*evictpb.Dataset)(nil),       // 28: shardwell.evict.v1.Dataset
-	(*durationpb.Duration)(nil),   // 29: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 30: google.protobuf.Timestamp
+	(*NodeTotals)(nil),            // 22: shardwell.report.v1.NodeTotals
+	(*Upload)(nil),                // 23: shardwell.report.v1.Upload
+	(*Period)(nil),                // 24: shardwell.report.v1.Period
+	(*Diagnosis)(nil),             // 25: shardwell.report.v1.Diagnosis
+	(*Finding)(nil),               // 26: shardwell.report.v1.Finding
+	nil,                           // 27: shardwell.report.v1.Period.WaitSecondsEntry
+	nil,                           // 28: shardwell.report.v1.Period.BytesEntry
+	(*evictpb.Dataset)(nil),       // 29: shardwell.evict.v1.Dataset
+	(*durationpb.Duration)(nil),   // 30: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 31: google.protobuf.Timestamp
 }
 var file_internal_observe_report_report_proto_depIdxs = []int32{
-	28, // 0: shardwell.report.v1.Request.datasets:type_name -> shardwell.evict.v1.Dataset
+	29, // 0: shardwell.report.v1.Request.datasets:type_name -> shardwell.evict.v1.Dataset
 	2,  // 1: shardwell.report.v1.Report.usage:type_name -> shardwell.report.v1.Usage
 	3,  // 2: shardwell.report.v1.Report.transfers:type_name -> shardwell.report.v1.Transfer
 	19, // 3: shardwell.report.v1.Report.disks:type_name -> shardwell.report.v1.Disk
 	4,  // 4: shardwell.report.v1.Report.jobs:type_name -> shardwell.report.v1.Job
 	5,  // 5: shardwell.report.v1.Report.uploads:type_name -> shardwell.report.v1.Uploads
-	28, // 6: shardwell.report.v1.Report.cached:type_name -> shardwell.evict.v1.Dataset
+	29, // 6: shardwell.report.v1.Report.cached:type_name -> shardwell.evict.v1.Dataset
 	6,  // 7: shardwell.report.v1.Report.history:type_name -> shardwell.report.v1.Rates
 	10, // 8: shardwell.report.v1.Report.outages:type_name -> shardwell.report.v1.Outage
 	15, // 9: shardwell.report.v1.Report.backlogs:type_name -> shardwell.report.v1.Backlog
 	7,  // 10: shardwell.report.v1.Report.events:type_name -> shardwell.report.v1.Event
-	28, // 11: shardwell.report.v1.Job.dataset:type_name -> shardwell.evict.v1.Dataset
-	23, // 12: shardwell.report.v1.Job.recent:type_name -> shardwell.report.v1.Period
-	29, // 13: shardwell.report.v1.Event.age:type_name -> google.protobuf.Duration
+	29, // 11: shardwell.report.v1.Job.dataset:type_name -> shardwell.evict.v1.Dataset
+	24, // 12: shardwell.report.v1.Job.recent:type_name -> shardwell.report.v1.Period
+	30, // 13: shardwell.report.v1.Event.age:type_name -> google.protobuf.Duration
 	9,  // 14: shardwell.report.v1.Status.members:type_name -> shardwell.report.v1.Member
 	11, // 15: shardwell.report.v1.Status.seeds:type_name -> shardwell.report.v1.Seeds
 	12, // 16: shardwell.report.v1.Status.refused:type_name -> shardwell.report.v1.Refusal
@@ -2647,23 +2760,24 @@ var file_internal_observe_report_report_proto_depIdxs = []int32{
 	19, // 23: shardwell.report.v1.Status.disks:type_name -> shardwell.report.v1.Disk
 	20, // 24: shardwell.report.v1.Status.skipped_keys:type_name -> shardwell.report.v1.SkippedKey
 	10, // 25: shardwell.report.v1.Status.outages:type_name -> shardwell.report.v1.Outage
-	30, // 26: shardwell.report.v1.Outage.since:type_name -> google.protobuf.Timestamp
-	30, // 27: shardwell.report.v1.Refusal.at:type_name -> google.protobuf.Timestamp
-	30, // 28: shardwell.report.v1.Dataset.pinned_until:type_name -> google.protobuf.Timestamp
-	30, // 29: shardwell.report.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	22, // 30: shardwell.report.v1.MountStatus.upload:type_name -> shardwell.report.v1.Upload
-	23, // 31: shardwell.report.v1.MountStatus.recent:type_name -> shardwell.report.v1.Period
-	23, // 32: shardwell.report.v1.MountStatus.total:type_name -> shardwell.report.v1.Period
-	26, // 33: shardwell.report.v1.Period.wait_seconds:type_name -> shardwell.report.v1.Period.WaitSecondsEntry
-	27, // 34: shardwell.report.v1.Period.bytes:type_name -> shardwell.report.v1.Period.BytesEntry
-	25, // 35: shardwell.report.v1.Diagnosis.findings:type_name -> shardwell.report.v1.Finding
-	0,  // 36: shardwell.report.v1.Reporter.GetReport:input_type -> shardwell.report.v1.Request
-	1,  // 37: shardwell.report.v1.Reporter.GetReport:output_type -> shardwell.report.v1.Report
-	37, // [37:38] is the sub-list for method output_type
-	36, // [36:37] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	31, // 26: shardwell.report.v1.Outage.since:type_name -> google.protobuf.Timestamp
+	31, // 27: shardwell.report.v1.Refusal.at:type_name -> google.protobuf.Timestamp
+	31, // 28: shardwell.report.v1.Dataset.pinned_until:type_name -> google.protobuf.Timestamp
+	31, // 29: shardwell.report.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	23, // 30: shardwell.report.v1.MountStatus.upload:type_name -> shardwell.report.v1.Upload
+	24, // 31: shardwell.report.v1.MountStatus.recent:type_name -> shardwell.report.v1.Period
+	24, // 32: shardwell.report.v1.MountStatus.total:type_name -> shardwell.report.v1.Period
+	22, // 33: shardwell.report.v1.MountStatus.node:type_name -> shardwell.report.v1.NodeTotals
+	27, // 34: shardwell.report.v1.Period.wait_seconds:type_name -> shardwell.report.v1.Period.WaitSecondsEntry
+	28, // 35: shardwell.report.v1.Period.bytes:type_name -> shardwell.report.v1.Period.BytesEntry
+	26, // 36: shardwell.report.v1.Diagnosis.findings:type_name -> shardwell.report.v1.Finding
+	0,  // 37: shardwell.report.v1.Reporter.GetReport:input_type -> shardwell.report.v1.Request
+	1,  // 38: shardwell.report.v1.Reporter.GetReport:output_type -> shardwell.report.v1.Report
+	38, // [38:39] is the sub-list for method output_type
+	37, // [37:38] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_internal_observe_report_report_proto_init() }
@@ -2677,7 +2791,7 @@ func file_internal_observe_report_report_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_observe_report_report_proto_rawDesc), len(file_internal_observe_report_report_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
