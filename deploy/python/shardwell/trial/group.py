@@ -1,0 +1,186 @@
+"""Connects the ranks in a tree of TCP connections, which carry lines of JSON."""
+
+import contextlib
+import json
+import re
+import socket
+import time
+
+from . import TrialError
+
+FAN_OUT = 16  # a barrier of 4,000 ranks crosses three levels
+TIMEOUT_SECONDS = 600  # allows for Pods that wait for a node and an image
+GREETING_SECONDS = 5
+
+
+class Aborted(TrialError):
+    """Another rank has ended the trial."""
+
+
+def launch_settings(env):
+    """Return this rank, the number of ranks and the host of rank 0, from the variables of torchrun or srun."""
+    try:
+        if "RANK" in env:
+            return int(env["RANK"]), int(env["WORLD_SIZE"]), env["MASTER_ADDR"]
+        if "SLURM_STEP_NODELIST" in env:
+            hosts = re.sub(r"\[(\d+)[^]]*]", r"\1", env["SLURM_STEP_NODELIST"])
+            return int(env["SLURM_PROCID"]), int(env["SLURM_STEP_NUM_TASKS"]), hosts.split(",")[0]
+    except (KeyError, ValueError) as err:
+        raise TrialError(f"a variable of the launcher is missing or invalid ({err}); use torchrun or srun") from err
+    return 0, 1, ""
+
+
+class Link:
+    """A connection to another rank."""
+
+    def __init__(self, connection):
+        connection.settimeout(TIMEOUT_SECONDS)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.connection = connection
+        self.lines = connection.makefile("rb")
+
+    def send(self, value, error=None):
+        with contextlib.suppress(ConnectionError):  # the next receive finds the reason
+            self.connection.sendall(json.dumps([value, error]).encode() + b"\n")
+
+    def receive(self):
+        try:
+            value, error = json.loads(self.lines.readline())
+        except (OSError, ValueError, TypeError) as err:
+            raise Aborted("lost the connection to another rank; see its output") from err
+        if error:
+            raise Aborted(error)
+        return value
+
+    def close(self):
+        self.lines.close()
+        self.connection.close()
+
+
+def listen(port):
+    both = socket.has_dualstack_ipv6()
+    family = socket.AF_INET6 if both else socket.AF_INET
+    try:
+        server = socket.create_server(("", port), family=family, dualstack_ipv6=both, backlog=4096)
+    except OSError as err:
+        raise TrialError(f"cannot listen on port {port}: {err}; choose another with --port") from err
+    server.settimeout(TIMEOUT_SECONDS)
+    return server
+
+
+def connect(host, port):
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while True:
+        try:
+            return Link(socket.create_connection((host, port), GREETING_SECONDS))
+        except OSError as err:
+            if time.monotonic() > deadline:
+                raise TrialError(f"cannot reach {host}, port {port}: {err}; open it between the nodes") from err
+            time.sleep(0.1)
+
+
+def parent_of(rank):
+    return (rank - 1) // FAN_OUT
+
+
+class Group:
+    """The ranks of one trial. All must make the same calls in the same order."""
+
+    def __init__(self, rank, size):
+        self.rank = rank
+        self.size = size
+        self.parent = None
+        self.children = []
+
+    def join(self, host, port):
+        """Return once all ranks are connected. Rank 0 listens on port, and tells the others their parents."""
+        if self.size == 1:
+            return
+        with listen(0 if self.rank else port) as server:
+            if self.rank == 0:
+                self._introduce(server)
+            else:
+                self._find_parent(host, port, server.getsockname()[1])
+                missing = {rank for rank in range(self.size) if parent_of(rank) == self.rank}
+                while missing:
+                    link, rank, _ = self._accept(server, missing)
+                    missing.remove(rank)
+                    self.children.append(link)
+        self.barrier()
+
+    def _accept(self, server, missing):
+        """Return the link, the number and the listening address of one of the missing ranks."""
+        while True:
+            try:
+                connection, (host, *_) = server.accept()
+            except socket.timeout as err:
+                raise TrialError(f"rank {min(missing)} has not joined; check that it has started") from err
+            link = Link(connection)
+            connection.settimeout(GREETING_SECONDS)
+            with contextlib.suppress(Aborted, TypeError, ValueError):  # for example, a port scanner
+                rank, size, port = link.receive()
+                if rank in missing and size == self.size:
+                    connection.settimeout(TIMEOUT_SECONDS)
+                    return link, rank, (host.replace("::ffff:", ""), port)
+            link.close()
+
+    def _introduce(self, server):
+        addresses = {}
+        missing = set(range(1, self.size))
+        while missing:
+            link, rank, address = self._accept(server, missing)
+            addresses[rank] = address
+            if parent_of(rank) == 0:
+                self.children.append(link)
+                missing.remove(rank)
+                continue
+            link.send(addresses.get(parent_of(rank)))
+            link.close()
+            if parent_of(rank) in addresses:
+                missing.remove(rank)
+
+    def _find_parent(self, host, port, own_port):
+        greeting = [self.rank, self.size, own_port]
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while parent_of(self.rank) != 0:
+            with contextlib.closing(connect(host, port)) as link:
+                link.send(greeting)
+                address = link.receive()
+            if address:
+                parent_host, port = address
+                if not parent_host.startswith(("127.", "::1")):  # otherwise it shares the host of rank 0
+                    host = parent_host
+                break
+            if time.monotonic() > deadline:
+                raise TrialError(f"rank {parent_of(self.rank)} has not joined; check that it has started")
+            time.sleep(0.5)
+        self.parent = connect(host, port)
+        self.parent.send(greeting)
+
+    def agree(self, value, decide):
+        """Call decide on rank 0 with a list of all values but None, in any order. All ranks return its result."""
+        values = [] if value is None else [value]
+        for child in self.children:
+            values += child.receive()
+        if self.parent:
+            self.parent.send(values)
+            result = self.parent.receive()
+        else:
+            result = decide(values)
+        for child in self.children:
+            child.send(result)
+        return result
+
+    def on_first(self, function):
+        """Wait for all ranks, and call function on rank 0. All ranks return its result."""
+        return self.agree(None, lambda _: function())
+
+    def barrier(self):
+        self.on_first(lambda: None)
+
+    def close(self, error=None):
+        """Leave the group. With an error, the other ranks raise Aborted."""
+        for link in filter(None, [self.parent, *self.children]):
+            if error:
+                link.send(None, error)
+            link.close()

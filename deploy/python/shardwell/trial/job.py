@@ -1,0 +1,167 @@
+"""The load of a synchronous training job.
+
+As in PyTorch's DataLoader, each rank has worker processes, takes batches from them in turn, and lets each work two
+batches ahead. A step sleeps in place of the accelerator and ends at a barrier, so one rank's stall stalls all.
+"""
+
+import contextlib
+import heapq
+import math
+import multiprocessing
+import os
+import signal
+import time
+
+from . import TrialError
+
+STEP_SECONDS = 0.1
+BATCHES_AHEAD = 2
+STALL_SECONDS = 120  # a worker that is silent for longer has failed
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+def length_of(stream):
+    return sum(length for _, _, length in stream)
+
+
+def cut(stream, start, end):
+    """Return the parts that hold the bytes from start to end of a stream."""
+    parts = []
+    for name, offset, length in stream:
+        first = max(start, 0)
+        last = min(end, length)
+        if first < last:
+            parts.append((name, offset + first, last - first))
+        start -= length
+        end -= length
+    return parts
+
+
+def deal(files, count, want_bytes):
+    """Distribute whole files over count streams, until each has want_bytes or no file is left."""
+    streams = [[] for _ in range(count)]
+    shortest = [(0, index) for index in range(count)]
+    for name, size in files:
+        length, index = shortest[0]
+        if length >= want_bytes:
+            break
+        streams[index].append((name, 0, size))
+        heapq.heapreplace(shortest, (length + size, index))
+    return streams
+
+
+class Worker:
+    """A process that reads one stream as far as it is asked to."""
+
+    def __init__(self, store, stream):
+        self.pipe, other_end = multiprocessing.Pipe()
+        self.pid = os.fork()
+        if self.pid == 0:
+            try:
+                self.pipe.close()
+                self._serve(other_end, store.read_stream(stream))
+            finally:
+                os._exit(0)
+        other_end.close()
+
+    @staticmethod
+    def _serve(pipe, blocks):
+        done = 0
+        while True:
+            position, deadline = pipe.recv()
+            try:
+                while done < position and time.monotonic() < deadline:
+                    done += next(blocks)
+                pipe.send(done)
+            except Exception as err:
+                pipe.send(str(err))
+
+    def request(self, position, deadline=math.inf):
+        self.pipe.send((position, deadline))
+
+    def result(self):
+        """Wait for the oldest request, and return the bytes read since the start."""
+        if not self.pipe.poll(STALL_SECONDS):
+            raise TrialError(f"a read has stalled for {STALL_SECONDS} s; run `shardwell doctor` on this node")
+        reply = self.pipe.recv()
+        if isinstance(reply, str):
+            raise TrialError(f"a read failed: {reply}")
+        return reply
+
+
+@contextlib.contextmanager
+def started(group, store, streams):
+    """Yield a worker for each stream, once all ranks have theirs."""
+    store.disconnect()
+    workers = []
+    try:
+        # Workers inherit this mask, so that only the rank handles Ctrl-C.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+        try:
+            for stream in streams:
+                workers.append(Worker(store, stream))
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        group.barrier()
+        yield workers
+    finally:
+        for worker in workers:
+            os.kill(worker.pid, signal.SIGKILL)
+            worker.pipe.close()
+    for worker in workers:  # not after a failure, because a read of a stalled mount can outlast the signal
+        os.waitpid(worker.pid, 0)
+
+
+def epoch(group, store, streams, batches, on_step, limit_seconds=math.inf):
+    """Read each stream in that many batches, one batch per step, and call on_step(step) before each barrier.
+
+    Return the seconds that each step took, and the bytes that this rank consumed. All ranks stop early, at the
+    same step, after limit_seconds.
+    """
+    lengths = [length_of(stream) for stream in streams]
+    consumed = [0] * len(streams)
+    durations = []
+    with started(group, store, streams) as workers:
+
+        def request(step):
+            batch, index = divmod(step, len(workers))
+            if batch < batches:
+                workers[index].request(lengths[index] * (batch + 1) // batches)
+
+        last = time.monotonic()
+        deadline = last + limit_seconds
+        ahead = BATCHES_AHEAD * len(workers)
+        for step in range(ahead):
+            request(step)
+        for step in range(batches * len(workers)):
+            index = step % len(workers)
+            consumed[index] = workers[index].result()
+            computed = time.monotonic() + STEP_SECONDS
+            request(step + ahead)
+            time.sleep(max(0, computed - time.monotonic()))
+            on_step(step)
+            late = group.on_first(lambda: time.monotonic() > deadline)
+            now = time.monotonic()
+            durations.append(now - last)
+            last = now
+            if late:
+                break
+    return durations, sum(consumed)
+
+
+def utilization(durations):
+    """Return compute time over wall time, which MLPerf Storage calls accelerator utilization."""
+    return len(durations) * STEP_SECONDS / sum(durations)
+
+
+def read(group, store, streams, limit_seconds):
+    """Read the streams without pauses for at most limit_seconds. Return this rank's seconds and bytes."""
+    with started(group, store, streams) as workers:
+        start = time.monotonic()
+        deadline = start + limit_seconds
+        for worker, stream in zip(workers, streams):
+            worker.request(length_of(stream), deadline)
+        for worker in workers:
+            worker.pipe.poll(max(0, deadline - time.monotonic()))
+        done = sum(worker.result() for worker in workers)
+        return time.monotonic() - start, done

@@ -1,0 +1,159 @@
+"""The two ways to a file: through a directory, and directly from its bucket."""
+
+import contextlib
+import io
+import json
+import os
+
+from . import TrialError
+
+BLOCK_BYTES = 256 << 10
+READ_ATTEMPTS = 3  # of a response that breaks off; boto3 retries the others
+
+
+class Noise(io.RawIOBase):
+    """A stream of size random bytes, which repeat after a MiB."""
+
+    def __init__(self, size):
+        self.left = size
+        self.block = os.urandom(1 << 20)
+
+    def readable(self):
+        return True
+
+    def read(self, size=-1):
+        size = self.left if size < 0 else min(size, self.left)
+        self.left -= size
+        whole, rest = divmod(size, len(self.block))
+        return self.block * whole + self.block[:rest]
+
+
+class Store:
+    """Files by relative name. A part is (name, offset, length), and a stream is a list of parts."""
+
+    def read_stream(self, stream):
+        """Read the parts in order, and yield the size of each block."""
+        for name, offset, length in stream:
+            for size in self.read(name, offset, length):
+                length -= size
+                yield size
+            if length:
+                raise TrialError(f"{name} ends {length} bytes early; use files that do not change")
+
+    def disconnect(self):
+        """Close what a forked process must not share."""
+
+
+class Directory(Store):
+    def __init__(self, path):
+        self.path = path
+
+    def read(self, name, offset, length):
+        buffer = memoryview(bytearray(BLOCK_BYTES))
+        with open(os.path.join(self.path, name), "rb", buffering=0) as file:
+            file.seek(offset)
+            while length:
+                size = file.readinto(buffer[:length])
+                if not size:
+                    return
+                length -= size
+                yield size
+
+    def write(self, name, size):
+        source = Noise(size)
+        with open(os.path.join(self.path, name), "xb") as file:
+            try:
+                while source.left:
+                    file.write(source.read(1 << 20))
+                file.flush()
+                os.fsync(file.fileno())
+            except BaseException:
+                self.remove(name)  # or close would wait for the upload
+                raise
+
+    def remove(self, name):
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(os.path.join(self.path, name))
+
+    def status(self):
+        """Return what `shardwell status DIR --json` prints."""
+        try:
+            status = json.loads(os.getxattr(self.path, "user.shardwell.status"))
+        except (OSError, ValueError) as err:
+            raise TrialError(f"{self.path} is not in a Shardwell mount; mount the bucket on every node") from err
+        if "node" not in status:
+            raise TrialError(f"the node that serves {self.path} is too old; upgrade it to version 0.2")
+        return status
+
+    def uri(self):
+        """Return the URI of this directory, which must be in a mount."""
+        mount_uri = self.status()["uri"]
+        with contextlib.suppress(OSError):  # writable mounts lack this attribute
+            return os.getxattr(self.path, "user.shardwell.source").decode()
+        root = self.path
+        while not os.path.ismount(root):
+            root = os.path.dirname(root)
+        if os.stat(root).st_ino != 1:
+            raise TrialError(f"{root} shows only a part of a writable mount; mount it without a subPath")
+        return mount_uri.rstrip("/") + self.path[len(root) :]
+
+
+class Bucket(Store):
+    """A prefix in S3, with the credentials and the endpoint that the AWS CLI would use."""
+
+    def __init__(self, uri):
+        if not uri.startswith("s3://"):
+            raise TrialError(f"cannot read {uri} directly; the trial needs a mount of s3://")
+        try:
+            import boto3
+            import botocore.config
+        except ImportError as err:
+            raise TrialError("direct reads need boto3; run `pip install boto3`") from err
+        self.uri = uri.rstrip("/") + "/"
+        self.bucket, self.prefix = self.uri[len("s3://") :].split("/", 1)
+        endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL")  # for boto3 < 1.28
+        config = botocore.config.Config(connect_timeout=5, retries={"mode": "standard", "max_attempts": 5})
+        self.client = boto3.client("s3", endpoint_url=endpoint or None, config=config)
+
+    def disconnect(self):
+        self.client.close()
+
+    def _pages(self, operation, start=""):
+        return self.client.get_paginator(operation).paginate(Bucket=self.bucket, Prefix=self.prefix + start)
+
+    def files(self):
+        """Yield the name and the size of each file that is neither empty nor hidden."""
+        for page in self._pages("list_objects_v2"):
+            for item in page.get("Contents", []):
+                name = item["Key"][len(self.prefix) :]
+                if item["Size"] and all(part and not part.startswith(".") for part in name.split("/")):
+                    yield name, item["Size"]
+
+    def size(self, name):
+        return self.client.head_object(Bucket=self.bucket, Key=self.prefix + name)["ContentLength"]
+
+    def read(self, name, offset, length):
+        last = offset + length - 1
+        for attempts_left in reversed(range(READ_ATTEMPTS)):
+            reply = self.client.get_object(Bucket=self.bucket, Key=self.prefix + name, Range=f"bytes={offset}-{last}")
+            try:
+                for block in reply["Body"].iter_chunks(BLOCK_BYTES):
+                    offset += len(block)
+                    yield len(block)
+                return
+            except Exception:  # the types depend on the versions of botocore and urllib3
+                if not attempts_left:
+                    raise
+
+    def write(self, name, size):
+        self.client.upload_fileobj(Noise(size), self.bucket, self.prefix + name)
+
+    def remove(self, name):
+        """Delete an object, and return whether the bucket keeps its versions."""
+        return self.client.delete_object(Bucket=self.bucket, Key=self.prefix + name).get("DeleteMarker", False)
+
+    def remove_versions(self, start):
+        """Delete all versions of the names that begin with start."""
+        for page in list(self._pages("list_object_versions", start)):
+            for item in page.get("Versions", []) + page.get("DeleteMarkers", []):
+                self.client.delete_object(Bucket=self.bucket, Key=item["Key"], VersionId=item["VersionId"])

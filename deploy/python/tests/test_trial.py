@@ -1,0 +1,125 @@
+"""Tests of the trial that need no mount. The others are in e2e/trial_test.go."""
+
+import concurrent.futures
+import contextlib
+import io
+import random
+import tempfile
+import unittest
+from unittest import mock
+
+from shardwell.trial import TrialError, group, job, phases, report, stores
+from shardwell.trial.__main__ import parse
+
+
+class GroupTest(unittest.TestCase):
+    def test_first_slurm_host(self):
+        for hosts, want in {"a": "a", "b,a": "b", "gpu[07,09-12],x": "gpu07", "r[1-2]n[03,05]": "r1n03"}.items():
+            env = {"SLURM_STEP_NODELIST": hosts, "SLURM_PROCID": "3", "SLURM_STEP_NUM_TASKS": "4"}
+            self.assertEqual(group.launch_settings(env), (3, 4, want))
+
+    @mock.patch.object(group, "FAN_OUT", 3)
+    def test_values_and_errors_cross_four_levels(self):
+        size = 50
+        with group.listen(0) as server:
+            port = server.getsockname()[1]
+
+        def run(rank):
+            member = group.Group(rank, size)
+            if rank == size - 1:
+                with contextlib.closing(group.connect("127.0.0.1", port)) as stranger:
+                    stranger.connection.sendall(b"GET / HTTP/1.0\n")
+            member.join("127.0.0.1", port)
+            values = member.agree(rank, sorted)
+            error = "broken" if rank == size - 1 else None
+            try:
+                if not error:
+                    member.barrier()
+            except group.Aborted as err:
+                error = str(err)
+            member.close(error)
+            return values, error
+
+        with concurrent.futures.ThreadPoolExecutor(size) as pool:
+            for result in pool.map(run, reversed(range(size))):
+                self.assertEqual(result, (list(range(size)), "broken"))
+
+
+class JobTest(unittest.TestCase):
+    def test_cut_matches_a_slice(self):
+        def positions(stream):
+            return [(name, offset + i) for name, offset, length in stream for i in range(length)]
+
+        for seed in range(200):
+            draw = random.Random(seed).randrange
+            stream = [(name, draw(5), draw(9)) for name in range(draw(6))]
+            start, end = sorted([draw(30), draw(30)])
+            self.assertEqual(positions(job.cut(stream, start, end)), positions(stream)[start:end], f"seed {seed}")
+
+    def test_sample_does_not_grow_with_the_dataset(self):
+        streams = job.deal(((name, 1 + name % 7) for name in range(10**12)), 64, 100)
+        self.assertTrue(all(100 <= job.length_of(stream) < 107 for stream in streams))
+
+    def test_later_epoch_moves_every_shard_to_another_node(self):
+        zone = [{"ranks": [0, 3]}, {"ranks": [1, 4]}, {"ranks": [2]}]
+        earlier = [phases.reader_before(rank, zone, 1) for rank in range(5)]
+        self.assertCountEqual(earlier, range(5))
+        self.assertTrue(all(other % 3 != rank % 3 for rank, other in enumerate(earlier)))
+
+    def test_epoch_ends_at_its_limit_and_fails_on_a_short_file(self):
+        with tempfile.TemporaryDirectory() as path:
+            store = stores.Directory(path)
+            store.write("a", 100)
+            durations, _ = job.epoch(group.Group(0, 1), store, [[("a", 0, 100)]], 50, lambda _: None, 0)
+            self.assertEqual(len(durations), 1)
+            with self.assertRaisesRegex(TrialError, "a ends 1 bytes early"):
+                job.epoch(group.Group(0, 1), store, [[("a", 0, 101)]], 1, lambda _: None)
+
+    def test_bad_options(self):
+        for text in ("", "--data=", "--data d --save-mb 1", "--data d --demand nan", "--data d --workers 0"):
+            with self.subTest(text), contextlib.redirect_stderr(io.StringIO()), self.assertRaises(SystemExit):
+                parse(["--demand=1", *text.split()])
+
+
+def output(direct=0.5, first=0.5, later=0.99, restore=(10, 10), dataset=100, origin=100, busy=0, memory=1, share=1):
+    """Return the report of one rank that reads 100 bytes in each phase, with a cache of that size."""
+
+    def row(phase, path, **figures):
+        rank = dict(node=0, mount=0, seconds=1, clock=1, daemon=1, cross_zone=0, bytes=100, origin=origin)
+        return report.row(phase, path, [dict(rank, busy=busy, idle=1, fetched=0, **figures)])
+
+    rows = [
+        row(report.EPOCH, report.DIRECT, utilization=direct),
+        row(report.FIRST_EPOCH, report.MOUNT, utilization=first),
+        row(report.LATER_EPOCH, report.MOUNT, utilization=later),
+        row(report.RESTORE, report.DIRECT, seconds=restore[0], share=share),
+        row(report.RESTORE, report.MOUNT, seconds=restore[1]),
+    ]
+    result = dict(nodes=1, ranks=1, zones=1, demand_gb_per_s_per_node=1, sample_bytes=100, sample_is_short=False)
+    result.update(dataset_bytes=dataset, dataset_is_listed=True, zone_cache_bytes=100, node_memory_bytes=memory)
+    return report.text(report.conclude(dict(result, rows=rows)))
+
+
+class ReportTest(unittest.TestCase):
+    def test_ranks_of_a_node_count_its_counters_once(self):
+        rank = dict(seconds=2, clock=2, bytes=1e9, daemon=3, cross_zone=1e9, origin=0.5e9, fetched=1e9, busy=0, idle=1)
+        row = report.row(report.RESTORE, report.MOUNT, [dict(rank, node=n, mount=n) for n in "aabb"])
+        self.assertEqual([row[key] for _, key, _ in report.COLUMNS[1:]], [2, 1, 1.5, 1, 2])
+
+    def test_verdicts_and_notes(self):
+        self.assertNotIn("Note", output())
+        for want, figures in [
+            ("helps this job: later epochs reach 99% utilization instead of 50%.", {}),
+            ("needs no cache", dict(direct=0.97, restore=(3, 1))),
+            ("helps this job: a restore takes 10 s instead of 40 s.", dict(direct=0.97, share=0.25)),
+            ("but a restore takes 30 s instead of 10 s.", dict(restore=(10, 30))),
+            ("reach 66% utilization", dict(dataset=200)),
+            ("try a larger cache", dict(dataset=10_000)),
+            ("try a larger cache", dict(dataset=10_000, first=0.99, origin=0)),
+            ("already warm for the first epoch", dict(origin=50)),
+            ("short of CPU", dict(busy=9)),
+            ("uncertain", dict(busy=9)),
+            ("page cache", dict(memory=1000)),
+            ("extrapolated: restore (direct).", dict(share=0.5)),
+        ]:
+            self.assertIn(want, output(**figures))
