@@ -202,7 +202,7 @@ e2e-controller: ## Test Datasets against a real API server (needs micromamba)
 
 ##@ Benchmarks (one JSON line per measure; BENCH_FLAGS="-rounds 1" shortens most)
 
-bench-training: e2e-setup ## A WebDataset job, a capped restore and column queries (needs micromamba)
+bench-training: e2e-setup ## The trial's job, real loaders, a capped restore and column queries (needs micromamba)
 	./e2e/frameworks/setup && ./e2e/baselines/setup
 	$(E2E_GO) -C e2e run ./bench -rounds 3 -run '^training' $(BENCH_FLAGS)
 

@@ -1,16 +1,11 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
 	"sync"
 	"syscall"
 	"time"
-
-	"github.com/shardwell/shardwell/e2e/cage"
 )
 
 // readBytes is the size of sequential reads.
@@ -80,33 +75,3 @@ func atOnce(n int, f func(i int) error) (time.Duration, error) {
 	wg.Wait()
 	return time.Since(begin), errors.Join(errs...)
 }
-
-// clientOf returns an HTTP client that dials from h's network namespace.
-func clientOf(h *cage.Host) *http.Client {
-	return &http.Client{Transport: &http.Transport{
-		DialContext: h.Dial, DisableCompression: true, MaxIdleConnsPerHost: 128, ReadBufferSize: 256 << 10,
-	}}
-}
-
-// getWhole reads the body of a GET to its end.
-func getWhole(c *http.Client, url string, first, length int64) error {
-	req, err := http.NewRequestWithContext(context.Background(), http.MethodGet, url, nil)
-	if err != nil {
-		return err
-	}
-	req.Header.Set("Range", fmt.Sprintf("bytes=%d-%d", first, first+length-1))
-	resp, err := c.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	buf := bufs.Get().(*[]byte)
-	defer bufs.Put(buf)
-	n, err := io.CopyBuffer(struct{ io.Writer }{io.Discard}, resp.Body, *buf)
-	if err == nil && (n != length || resp.StatusCode != http.StatusPartialContent) {
-		err = fmt.Errorf("GET %s: %s, %d bytes, want %d", url, resp.Status, n, length)
-	}
-	return err
-}
-
-var bufs = sync.Pool{New: func() any { b := make([]byte, 256<<10); return &b }}

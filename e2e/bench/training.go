@@ -16,10 +16,10 @@ import (
 // The systems from which a job reads.
 const (
 	systemLocal     = "local"  // the dataset is on each node already
-	systemDirect    = "direct" // no cache: WebDataset's pipe:curl
+	systemDirect    = "direct" // no cache: boto3
 	systemRclone    = "rclone" // an independent mount and disk cache on each node
 	systemShardwell = "shardwell"
-	systemPlanned   = "plan" // Shardwell with shardwell.ahead
+	systemPlanned   = "plan" // Shardwell with shardwell.plan
 )
 
 var trainingSystems = []string{systemLocal, systemDirect, systemRclone, systemShardwell, systemPlanned}
@@ -211,12 +211,16 @@ func (b *bench) trainingEpochs() error {
 
 // trainingStart measures how long each system takes to restore the job's model on all nodes, in the row cap40.
 func (b *bench) trainingStart() error {
+	return withLoaderServer([]string{trainingWorkload}, b.restoreOnEachSystem)
+}
+
+func (b *bench) restoreOnEachSystem(s *loaderServer) error {
 	rows := trainingRows()
 	row := rows[slices.IndexFunc(rows, func(r trainingRow) bool { return r.name == "cap40" })]
 	for _, system := range []string{systemLocal, systemDirect, systemRclone, systemShardwell} {
 		var seconds []float64
 		for round := range b.rounds {
-			run := trainingRun{trainingCase: row.on(system), round: round}
+			run := trainingRun{trainingCase: row.on(system), round: round, server: s}
 			err := run.withNodes("", func() error {
 				took, err := run.restore()
 				seconds = append(seconds, took.Seconds())

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -26,23 +27,24 @@ const (
 
 // epochOptions is the input of e2e/loaders/workloads/training.py. Counts are per rank.
 type epochOptions struct {
-	Ranks                              []rankOptions
-	Workers, Batch, Samples, SaveBytes int
-	Planned, AsyncSave                 bool
+	Ranks                                []rankOptions
+	Workers, Steps, FileBytes, SaveBytes int
+	Planned, AsyncSave                   bool
 }
 
-// rankOptions holds the paths or URLs of one rank.
+// rankOptions holds the files of one rank.
 type rankOptions struct {
-	NetNS      string
-	Shards     []string
-	Checkpoint string
+	NetNS       string
+	Data, Saves string   // directories or URIs
+	Files       []string // in Data
+	Checkpoint  string   // in Saves
 }
 
 // An epochResult describes one epoch. An origin request counts in the epoch in which it ends.
 type epochResult struct {
 	Utilization    float64
 	Seconds        float64
-	Stalls         string  // STEP:SECONDS for each wait above 0.1 s; step 0 includes the start of the workers
+	Stalls         string  // STEP:SECONDS for each wait above 0.1 s
 	OriginCopies   float64 // of the job's dataset
 	OriginRequests string
 	WarmedMB       int64   `json:",omitempty"` // of the other dataset
@@ -70,7 +72,7 @@ type trainingRun struct {
 	members []trainingNode
 }
 
-// A trainingNode is a host with the directories or URLs that its ranks use.
+// A trainingNode is a host with the directories or URIs that its ranks use.
 type trainingNode struct {
 	*cluster.Node
 	data, saves string
@@ -173,7 +175,7 @@ func (r *trainingRun) addNode() error {
 	return err
 }
 
-// attach makes a prefix available on a node, and returns its directory or URL.
+// attach makes a prefix available on a node, and returns its directory or URI.
 func (r *trainingRun) attach(n *cluster.Node, prefix string) (string, error) {
 	writable := prefix == savePrefix
 	path := bucket + "/" + prefix
@@ -184,7 +186,7 @@ func (r *trainingRun) attach(n *cluster.Node, prefix string) (string, error) {
 		}
 		return r.store.shardDir(r.shardMB), nil
 	case systemDirect:
-		return r.cluster.Origin.Endpoint() + "/" + path, nil
+		return "s3://" + path, nil
 	case systemRclone:
 		dir, _, err := clientRun{Cluster: r.cluster, host: n.Host}.mountWith("bin/rclone", func(dir string) []string {
 			return []string{
@@ -241,17 +243,24 @@ func (r *trainingRun) replaceNode() (time.Duration, error) {
 
 // restore returns the time in which all nodes read the model.
 func (r *trainingRun) restore() (time.Duration, error) {
-	model := r.store.files[trainingPrefix+"/"+modelName]
-	return atOnce(r.nodes, func(i int) error {
-		location := r.members[i].data + "/" + modelName
-		switch r.system {
-		case systemLocal:
-			location = model.path
-		case systemDirect:
-			return getWhole(clientOf(r.members[i].Host), location, 0, modelBytes)
+	options := epochOptions{Workers: 1, FileBytes: modelBytes}
+	for _, n := range r.members {
+		dir, name := n.data, modelName
+		if r.system == systemLocal {
+			dir, name = filepath.Split(r.store.files[trainingPrefix+"/"+modelName].path)
 		}
-		return model.compare(location)
-	})
+		options.Ranks = append(options.Ranks, rankOptions{NetNS: n.Host.NS, Data: dir, Files: []string{name}})
+	}
+	result, err := r.call("restore", options)
+	return time.Duration(result.Seconds * float64(time.Second)), err
+}
+
+// call runs a phase of the trial's job.
+func (r *trainingRun) call(phase string, options epochOptions) (epochResult, error) {
+	job := loaderJob{Action: phase, Reader: trainingWorkload, Endpoint: r.cluster.Origin.Endpoint(), Options: options}
+	var reply struct{ Report epochResult }
+	err := r.server.call(job, loaderTimeout, &reply)
+	return reply.Report, err
 }
 
 // deal shuffles the shards and distributes them over the ranks. All systems get the same order.
@@ -260,26 +269,31 @@ func (r *trainingRun) deal(epoch int) []rankOptions {
 	order := rand.New(rand.NewPCG(seed, uint64(epoch))).Perm(r.shards())
 	for i := range ranks {
 		n := r.members[i/r.ranksPerNode]
-		ranks[i] = rankOptions{NetNS: n.Host.NS, Checkpoint: fmt.Sprintf("%s/epoch-%d-rank-%d.pt", n.saves, epoch, i)}
+		ranks[i] = rankOptions{
+			NetNS: n.Host.NS, Data: n.data, Saves: n.saves, Checkpoint: fmt.Sprintf("epoch-%d-rank-%d.pt", epoch, i),
+		}
 		for _, shard := range order[i*r.shardsPerRank:][:r.shardsPerRank] {
-			ranks[i].Shards = append(ranks[i].Shards, n.data+"/"+shardName(shard))
+			ranks[i].Files = append(ranks[i].Files, shardName(shard))
 		}
 	}
 	return ranks
 }
 
 func (r *trainingRun) epoch(number int) (epochResult, error) {
-	job := loaderJob{Action: "epoch", Reader: trainingWorkload, Options: epochOptions{
-		Ranks: r.deal(number), Workers: r.workers, Batch: r.batch, Samples: r.shardsPerRank * r.shardMB * samplesPerMB,
+	options := epochOptions{
+		Ranks: r.deal(number), Workers: r.workers, Steps: r.shardsPerRank * r.shardMB * samplesPerMB / r.batch,
+		FileBytes: len(r.store.files[trainingPrefix+"/"+shardName(0)].data),
 		SaveBytes: r.saveBytes, AsyncSave: r.asyncSave, Planned: r.system == systemPlanned,
-	}}
+	}
 	r.cluster.Origin.Reset()
 	start := time.Now()
-	var reply struct{ Report epochResult }
-	used, err := measureUsage(r.cluster, func() error { return r.server.call(job, loaderTimeout, &reply) })
+	var result epochResult
+	used, err := measureUsage(r.cluster, func() (err error) {
+		result, err = r.call("epoch", options)
+		return err
+	})
 	requests := r.cluster.Origin.Requests()
 	warmed := requests.Where(func(q origin.Request) bool { return strings.HasPrefix(q.Key, warmPrefix) }).Bytes()
-	result := reply.Report
 	result.usage = used
 	result.OriginCopies = float64(100*(requests.Bytes()-warmed)/int64(r.datasetBytes())) / 100
 	result.OriginRequests = requests.String()

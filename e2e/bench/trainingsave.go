@@ -29,7 +29,7 @@ type saveResult struct {
 	MachineCPU float64
 }
 
-// trainingSave compares the time that a job loses to a save in mid-epoch. The methods are an upload with curl,
+// trainingSave compares the time that a job loses to a save in mid-epoch. The methods are a single PUT,
 // write and fsync with each durability, and PyTorch's async_save with bucket durability.
 func (b *bench) trainingSave() error {
 	methods := []string{systemDirect, "bucket", "async", "peer"}

@@ -16,11 +16,12 @@ import zlib
 
 import torch
 import webdataset as wds
+from shardwell.trial.job import STEP_SECONDS
 
 import workers  # noqa: F401 (imports what DataLoader needs)
 from job import enter_network, rng
-from workloads.training import BARRIER_SECONDS, STEP_SECONDS
 
+BARRIER_SECONDS = 45
 RECORD_BYTES = 110_000
 FRAGMENT_RECORDS = 600
 MEMBER_BYTES = 100_864  # a sample in a shard, with its header and padding

@@ -1,117 +1,117 @@
-"""One epoch of a synchronous job over an unmodified WebDataset pipeline.
+"""Runs one phase of the trial's job, shardwell.trial.job, with each rank on its test host.
 
-A step sleeps in place of the accelerator and ends at a barrier, so one rank's stall stalls all.
-job.options is the epochOptions of e2e/bench/trainingrun.go.
+job.options is the epochOptions of e2e/bench/trainingrun.go, which changes the cluster between phases.
 """
 
 import concurrent.futures
+import contextlib
+import functools
 import multiprocessing
-import os
-import subprocess
 import time
-import zlib
 
+import boto3  # noqa: F401 (imported once for all ranks)
 import shardwell
 import torch
 import torch.distributed.checkpoint as dcp
-import webdataset as wds
+from shardwell.trial import job as trial
+from shardwell.trial.group import Group, listen
+from shardwell.trial.stores import Bucket, Directory
 
-import workers  # noqa: F401 (imports what DataLoader needs)
-from job import enter_network, rng
-
-STEP_SECONDS = 0.1
-BARRIER_SECONDS = 45
+from job import enter_network
 
 
-def check(sample):
-    data = sample["bin"]
-    if zlib.crc32(data[4:]) != int.from_bytes(data[:4], "big"):
-        raise ValueError(f"{sample['__url__']}: sample {sample['__key__']} is damaged")
-    return 1
+class PlannedDirectory(Directory):
+    """Tells the mount the order of each worker's shards."""
+
+    def read_stream(self, stream):
+        paths = [f"{self.path}/{name}" for name, _, _ in stream]
+        shardwell.plan(paths, rank=stream[0][0])
+        yield from super().read_stream(stream)
 
 
-def save(location, data):
-    if location.startswith("http:"):
-        header = "Content-Type: application/octet-stream"
-        command = ["curl", "-fsS", "-X", "PUT", "-H", header, "--data-binary", "@-", location]
-        subprocess.run(command, input=data, check=True)
-        return
-    with open(location, "wb") as f:
-        f.write(data)
-        f.flush()
-        os.fsync(f.fileno())
+class SinglePutBucket(Bucket):
+    """The test origin is slow to assemble multipart uploads, which would weaken the baseline."""
+
+    def write(self, name, size):
+        self.client.put_object(Bucket=self.bucket, Key=self.prefix + name, Body=bytes(size))
 
 
-def start_save(options, location, data):
-    """Return a future, which is done unless the save is asynchronous."""
-    if options["AsyncSave"]:
-        state = {"weights": torch.frombuffer(data, dtype=torch.uint8)}
-        return dcp.async_save(state, checkpoint_id=location, no_dist=True)
-    done = concurrent.futures.Future()
-    done.set_result(save(location, data))
-    return done
+def store_of(location, planned=False):
+    if location.startswith("s3://"):
+        return SinglePutBucket(location)
+    return PlannedDirectory(location) if planned else Directory(location)
 
 
-def run_rank(options, index, state, barrier, stalls, save_seconds):
-    rank = options["Ranks"][index]
-    enter_network(rank["NetNS"])
-    os.environ["RANK"] = str(index)
-    torch.set_num_threads(1)
-    urls = [f"pipe:curl -fsS {shard}" if shard.startswith("http:") else shard for shard in rank["Shards"]]
-    stages = [wds.SimpleShardList(urls), wds.split_by_worker]
-    if options["Planned"]:
-        stages.append(shardwell.ahead)
-    dataset = wds.DataPipeline(*stages, wds.tarfile_to_samples(), wds.map(check))
-    loader = torch.utils.data.DataLoader(dataset, batch_size=options["Batch"], num_workers=options["Workers"])
-    samples = 0
+class Save:
+    """Saves in the middle of an epoch. The last step waits for an asynchronous save."""
 
-    def record_save(_):
-        save_seconds[index] = time.monotonic() - save_start
+    def __init__(self, options, rank):
+        self.steps = options["Steps"]
+        self.size = options["SaveBytes"]
+        self.store = store_of(rank["Saves"])
+        self.name = rank["Checkpoint"]
+        self.state = {"weights": torch.ones(self.size, dtype=torch.uint8)} if options["AsyncSave"] else None
+        self.start = self.end = 0
 
-    barrier.wait()
-    last = time.monotonic()
-    for step, batch in enumerate(loader):
-        samples += len(batch)
-        time.sleep(STEP_SECONDS)
-        if state and step == len(stalls) // 2:
-            save_start = time.monotonic()
-            saved = start_save(options, rank["Checkpoint"], state)
-            saved.add_done_callback(record_save)
-        if state and step == len(stalls) - 1:
-            saved.result()
-        barrier.wait()
-        now = time.monotonic()
-        stalls[step] = now - last - STEP_SECONDS
-        last = now
-    if samples != options["Samples"]:
-        raise ValueError(f"rank {index} read {samples} samples, want {options['Samples']}")
+    def on_step(self, step):
+        if self.size and step == self.steps // 2:
+            self.start = time.monotonic()
+            if self.state:
+                self.pending = dcp.async_save(self.state, checkpoint_id=f"{self.store.path}/{self.name}", no_dist=True)
+                self.pending.add_done_callback(self.finish)
+            else:
+                self.store.write(self.name, self.size)
+                self.finish()
+        if self.state and step == self.steps - 1:
+            self.pending.result()
+
+    def finish(self, _=None):
+        self.end = time.monotonic()
 
 
-def epoch(job):
-    """Return the figures of the slowest rank."""
-    options = job.options
-    steps = options["Samples"] // options["Batch"]
-    state = rng().bytes(options["SaveBytes"])
-    barrier = multiprocessing.Barrier(len(options["Ranks"]), timeout=BARRIER_SECONDS)
-    stalls = [multiprocessing.RawArray("d", steps) for _ in options["Ranks"]]
-    save_seconds = multiprocessing.RawArray("d", len(stalls))
-    ranks = [
-        multiprocessing.Process(target=run_rank, args=(options, index, state, barrier, own, save_seconds))
-        for index, own in enumerate(stalls)
-    ]
-    for rank in ranks:
-        rank.start()
-    for index, rank in enumerate(ranks):
-        rank.join()
-        if rank.exitcode != 0:
-            raise RuntimeError(f"rank {index} ended with status {rank.exitcode}")
-    slowest = max(stalls, key=sum)
-    compute = steps * STEP_SECONDS
-    wall = compute + sum(slowest)
+def epoch_of_rank(options, rank, group, store, streams):
+    save = Save(options, rank)
+    durations, _ = trial.epoch(group, store, streams, options["Steps"] // len(streams), save.on_step)
+    stalls = [duration - trial.STEP_SECONDS for duration in durations]
     return {
-        "Utilization": round(compute / wall, 3),
-        "Seconds": round(wall, 2),
-        "SaveSeconds": round(max(save_seconds), 2),
-        "SaveLostSeconds": round(sum(slowest[steps // 2 :]), 2) if state else 0,
-        "Stalls": " ".join(f"{step}:{stall:.2f}" for step, stall in enumerate(slowest) if stall > STEP_SECONDS),
+        "Utilization": round(trial.utilization(durations), 3),
+        "Seconds": round(sum(durations), 2),
+        "SaveSeconds": round(group.agree(save.end - save.start, max), 2),
+        "SaveLostSeconds": round(sum(stalls[len(stalls) // 2 :]), 2) if save.size else 0,
+        "Stalls": " ".join(f"{step}:{stall:.2f}" for step, stall in enumerate(stalls) if stall > trial.STEP_SECONDS),
     }
+
+
+def restore_of_rank(options, rank, group, store, streams):
+    seconds, done = trial.read(group, store, streams, trial.STALL_SECONDS)
+    if done != options["FileBytes"]:
+        raise TimeoutError(f"rank {group.rank} restored only {done} bytes")
+    return {"Seconds": round(seconds, 3)}
+
+
+def run_rank(phase, options, port, index):
+    rank = options["Ranks"][index]
+    parts = [(name, 0, options["FileBytes"]) for name in rank["Files"]]
+    streams = [parts[worker :: options["Workers"]] for worker in range(options["Workers"])]
+    torch.set_num_threads(1)
+    with contextlib.closing(Group(index, len(options["Ranks"]))) as group:
+        group.join("127.0.0.1", port)  # like a GPU fabric, barriers do not share the links to the storage
+        enter_network(rank["NetNS"])
+        return phase(options, rank, group, store_of(rank["Data"], options["Planned"]), streams)
+
+
+def run(phase, job):
+    """Return the figures of the slowest rank."""
+    count = len(job.options["Ranks"])
+    with listen(0) as server:
+        port = server.getsockname()[1]
+    with concurrent.futures.ProcessPoolExecutor(count, multiprocessing.get_context("fork")) as pool:
+        ranks = [pool.submit(run_rank, phase, job.options, port, index) for index in range(count)]
+    errors = [rank.exception() for rank in ranks if rank.exception()]
+    if errors:
+        raise ExceptionGroup("ranks failed", errors)
+    return max((rank.result() for rank in ranks), key=lambda figures: figures["Seconds"])
+
+
+epoch = functools.partial(run, epoch_of_rank)
+restore = functools.partial(run, restore_of_rank)
