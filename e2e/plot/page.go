@@ -84,6 +84,20 @@ func (r *results) Row(row string) string {
 	return strings.Join(cells, " | ")
 }
 
+// Sizing returns table cells for a source of data: CPU seconds per GiB, CPU milliseconds per small file, and
+// the cores that large files would need at 1, 10 and 100 Gbit/s.
+func (r *results) Sizing(source string) string {
+	perGiB := r.Find(source+"_cpu_s_per_gib", "").Value
+	perFile := r.Find(source+"_cpu_s_per_small_file", "").Value
+	cores := perGiB * 1e9 / 8 / (1 << 30)
+	return fmt.Sprintf("%.2f | %.2f | %.2f, %.1f, %.0f", perGiB, 1000*perFile, cores, 10*cores, 100*cores)
+}
+
+// PeakMiB returns the larger of a daemon's peaks of resident memory with large and with small files.
+func (r *results) PeakMiB(source string) float64 {
+	return max(r.Find(source+"_peak_mib_train", "").Value, r.Find(source+"_peak_mib_images", "").Value)
+}
+
 // AtLeast returns two table cells: a measure, in bold if it is below the target, and the target.
 func (r *results) AtLeast(measure string, target float64) string {
 	l := r.Find(measure, "")
@@ -137,9 +151,9 @@ func (r *results) render() (map[string][]byte, error) {
 	files := map[string][]byte{
 		"benchmarks.md": page.Bytes(),
 		"images/results.svg": draw("A job on four nodes consumes 80 MB/s, and its bucket delivers 40 MB/s",
-			r.epochPanel("Accelerator utilization, first epoch", "cap40", 1),
+			r.restorePanel(),
 			r.epochPanel("Accelerator utilization, second epoch", "cap40", 2),
-			r.restorePanel()),
+			r.epochPanel("Accelerator utilization, first epoch", "cap40", 1)),
 		"images/first-epoch.svg": draw("Accelerator utilization in the first epoch, with empty caches",
 			r.epochPanel("A bucket without limits", "unlimited", 1),
 			r.epochPanel("5% of requests take 1.5 s longer", "tail", 1),

@@ -32,6 +32,17 @@ func TestMissingMeasureFails(t *testing.T) {
 	}
 }
 
+func TestSizingDerivesCores(t *testing.T) {
+	const gbitPerGiB = 8.589934592
+	r := results{lines: []line{
+		{Measure: "peer_cpu_s_per_gib", Value: gbitPerGiB}, {Measure: "peer_cpu_s_per_small_file", Value: 0.002},
+	}}
+	const want = "8.59 | 2.00 | 1.00, 10.0, 100"
+	if got := r.Sizing("peer"); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestMissedTargetIsBold(t *testing.T) {
 	r := results{lines: []line{{Measure: "m", Value: 1}}}
 	for got, want := range map[string]string{

@@ -182,10 +182,10 @@ startupTaint:
 leaveOnRemoval: true
 
 # Resources of the daemon, which sizes its buffers from the memory limit. The page cache of cached
-# files counts toward the limit but is reclaimable. Receiving takes about 0.35 cores per Gbit/s and
-# sending 0.25, or 0.2 and 0.1 with config.peerPlaintextData (measured on 0.1.0). This request
-# fits on any node and guarantees 1.4 Gbit/s; the daemon uses idle cores beyond it. To guarantee
-# receiving on a busy node, request 3.5 cores for 10 Gbit/s, 9 for 25 and 35 for 100.
+# files counts toward the limit but is reclaimable. Receiving from peers while sending as much takes
+# about 0.25 cores per Gbit/s; see Sizing in docs/benchmarks.md. This request fits on any node and
+# covers 2 Gbit/s; the daemon uses idle cores beyond it. On a busy node, request at least 2.5 cores
+# for 10 Gbit/s and 25 for 100. These are extrapolations; docs/guides/trial.md measures your nodes.
 resources:
   requests: {cpu: 500m, memory: 2Gi}
   limits: {memory: 4Gi}
