@@ -45,15 +45,12 @@ func (f *FS) awaitStores(ctx context.Context) error {
 // with changes are closed. The mount must keep serving requests meanwhile. If ctx is done first, the
 // error names what is unfinished, and the mount must end.
 func (f *FS) Drain(ctx context.Context) error {
-	f.logs.storeAllLogs(ctx) // the wait may use up ctx
-	for waited := false; ; waited = true {
+	_ = f.AwaitLogs(ctx, 0) // End tries again, but the wait below may leave it little time
+	for {
 		if err := f.awaitStores(ctx); err != nil {
 			return err
 		}
 		n := f.findUnfinished()
-		if n == nil && waited {
-			f.logs.storeAllLogs(ctx)
-		}
 		if n == nil {
 			return nil
 		}

@@ -337,11 +337,3 @@ func (n *node) awaitUpload() {
 	n.upload.Lock()
 	defer n.upload.Unlock()
 }
-
-// storeAllLogs stores the logs regardless of their turn. If ctx is done first, it cancels all
-// modifications.
-func (l logUploader) storeAllLogs(ctx context.Context) {
-	defer context.AfterFunc(ctx, l.cancel)()
-	l.requestSync()
-	l.forEachOpen(func(n *node) { _ = l.storeLog(n, atOnce) }) // a failure is logged
-}
