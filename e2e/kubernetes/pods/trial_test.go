@@ -10,8 +10,8 @@ import (
 )
 
 // The trial's manifest reaches a verdict under torchrun, and leaves no version behind in a versioned bucket.
+// It runs alone, because the trial counts all of a node's origin traffic, and TestExamples uses the same Job name.
 func TestTrial(t *testing.T) {
-	t.Parallel()
 	const ns = "default"
 	shards := put(t, "trial", 16, 2_000_000)
 	code := filepath.Join(env.tools.Root, "deploy/python/shardwell/trial")
