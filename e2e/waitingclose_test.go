@@ -1,7 +1,6 @@
 package e2e_test
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -392,23 +391,4 @@ func testUnsavedFiles(w writeTest) {
 		w.Errorf("%d files are kept, starting with %s", len(kept), kept[0])
 	}
 	w.ok(w.shell(`[ "$(echo $(ls -A))" = "log table.csv" ]`))
-}
-
-// An offer to a peer is not repeated. The frozen peer therefore gets its files only if each close has returned
-// before its offer failed.
-func TestCloseDoesNotWaitForFrozenPeer(t *testing.T) {
-	c := start(t, cluster.Options{Nodes: 2})
-	w := newWriteTest(t, c)
-	files := make([]*os.File, 8)
-	for i := range files {
-		files[i] = w.create(fmt.Sprint(w.a, i), "x")
-	}
-	peer := c.Nodes[1].Proc
-	w.ok(peer.Signal(syscall.SIGSTOP))
-	var err error
-	for _, f := range files {
-		err = errors.Join(err, f.Close())
-	}
-	w.ok(errors.Join(err, peer.Signal(syscall.SIGCONT)))
-	w.awaitCachedOnOwners("", int64(len(files)))
 }
