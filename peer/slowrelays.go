@@ -27,22 +27,39 @@ const (
 	downlink
 )
 
+// A bypass is the reason for which a relay is not used.
+type bypass struct {
+	link  direction
+	since time.Time
+}
+
 // slowRelays remembers why the health table bypasses relays. The zero value is empty.
 type slowRelays struct {
 	mu        sync.Mutex
-	links     map[string]direction // by member
+	links     map[string]bypass // by member
 	checkedAt time.Time
 }
 
 // prune forgets the members whose bypass has ended. The caller holds s.mu.
 func (s *slowRelays) prune(table *health.Table) {
-	maps.DeleteFunc(s.links, func(id string, _ direction) bool {
+	maps.DeleteFunc(s.links, func(id string, _ bypass) bool {
 		return table.Preferred(id, health.Relay) || !table.Available(id)
 	})
 }
 
+// slowFor returns how long a member has been bypassed, or 0.
+func (s *slowRelays) slowFor(id string) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	b, ok := s.links[id]
+	if !ok {
+		return 0
+	}
+	return time.Since(b.since)
+}
+
 // due returns the links to check again, at most once per recheckInterval.
-func (s *slowRelays) due(table *health.Table) map[string]direction {
+func (s *slowRelays) due(table *health.Table) map[string]bypass {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if time.Since(s.checkedAt) < recheckInterval {
@@ -60,22 +77,24 @@ func (p *Peers) bypassRelay(id string, link direction) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.prune(p.health)
-	delete(s.links, id)
+	if _, ok := s.links[id]; ok {
+		return true
+	}
 	if len(s.links) >= min(maxSlowRelays, (p.cfg.Members.ZoneSize(p.cfg.Self)+3)/4) {
 		return false
 	}
 	if s.links == nil {
-		s.links = make(map[string]direction)
+		s.links = make(map[string]bypass)
 	}
-	s.links[id] = link
+	s.links[id] = bypass{link: link, since: time.Now()}
 	p.health.Bypass(id, health.Relay)
 	return true
 }
 
 // recheckRelays probes the bypassed relays in the background, if that is due.
 func (m *monitor) recheckRelays(ctx context.Context) {
-	for id, link := range m.p.slowRelays.due(m.p.health) {
-		m.wg.Go(func() { m.p.recheckRelay(ctx, id, link, m.req) })
+	for id, b := range m.p.slowRelays.due(m.p.health) {
+		m.wg.Go(func() { m.p.recheckRelay(ctx, id, b.link, m.req) })
 	}
 }
 
@@ -83,7 +102,7 @@ func (m *monitor) recheckRelays(ctx context.Context) {
 // It extends that of a relay that still receives slowly, which saves another trial.
 func (p *Peers) recheckRelay(ctx context.Context, id string, link direction, req chunk.Request) {
 	relay, ok := p.acquire(id)
-	limit := int64(slowShare * float64(p.cfg.Transfer.Stats().PeakReceived.BytesPerSecond()))
+	limit := p.slowRate()
 	if !ok || limit == 0 {
 		return
 	}

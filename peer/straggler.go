@@ -38,9 +38,7 @@ type monitor struct {
 	lastStep time.Time    // used only by the requesting goroutine
 	steps    atomic.Int32 // blocks or responses received
 
-	baseline    transfer.Progress // of the member, when the request was first late
-	baselineAt  time.Time
-	ownBaseline int64 // bytes that this node had received by then
+	baseline linkSample // the start of the current measurement; zero until the request is late
 }
 
 // startMonitor returns the context for a request to src and its monitor. The caller must call stop.
@@ -184,64 +182,85 @@ func (m *monitor) allowedTime() (allowed time.Duration, measured bool) {
 }
 
 // shouldLeave reports whether to abandon a late request. Leaving an owner costs a second origin request. It
-// requires that the owner was slow as a relay and still is, and that neither the cluster nor the origin is in trouble.
+// requires that the owner has been a slow relay for a while and is still slow, and that neither the cluster nor the
+// origin is in trouble.
 func (m *monitor) shouldLeave(ctx context.Context) bool {
 	if m.src.isRelay() {
-		link := m.findSlowLink(ctx)
+		link := m.findSlowLink(ctx, minSampleTime)
 		return link != neitherLink && m.p.bypassRelay(m.src.ID, link)
 	}
-	if !m.bypassed() || m.p.health.Busy() || m.p.originDegraded(objstore.BucketOf(m.req.Object)) {
+	if !m.bypassed() || m.p.slowRelays.slowFor(m.src.ID) < slowOwnerTime {
 		return false
 	}
-	return m.p.cfg.Transfer.Stats().PeakReceived.BytesPerSecond() > 0 && m.findSlowLink(ctx) != neitherLink
+	if m.p.health.Busy() || m.p.originDegraded(objstore.BucketOf(m.req.Object)) {
+		return false
+	}
+	return m.p.slowRate() > 0 && m.findSlowLink(ctx, 0) != neitherLink
 }
 
-// findSlowLink returns the link of the source for which the request's blocks queue, if it carries much less than
-// this node's can. It compares whole links because single TCP streams on a congested link vary too much. The link
-// must not have been fast recently either: it may be idle for lack of data or demand. A needless switch costs
-// the upstream node a second upload, which starves other relays and makes them look slow in turn.
-func (m *monitor) findSlowLink(ctx context.Context) direction {
+// A linkSample holds the counters at both ends of a request.
+type linkSample struct {
+	at       time.Time
+	source   transfer.Progress
+	received int64 // bytes, by this node
+}
+
+// findSlowLink returns the link of the source for which the request's blocks queue, if it has carried much less than
+// this node's can since the previous sample, which must be at least minTime old.
+//
+// It compares whole links because single TCP streams on a congested link vary too much. The link must not have been
+// fast recently either: it may be idle for lack of data or demand. A needless switch costs the upstream node a second
+// upload, which starves other relays and makes them look slow in turn.
+func (m *monitor) findSlowLink(ctx context.Context, minTime time.Duration) direction {
+	before := m.baseline
+	if time.Since(before.at) < minTime {
+		return neitherLink
+	}
 	client := m.p.cfg.Transfer
 	link, err := client.Probe(ctx, m.src.target(), m.req)
 	if err != nil {
 		return neitherLink
 	}
-	own := client.Stats().ReceivedBytes.Load()
-	if m.baselineAt.IsZero() {
-		m.baseline = link
-		m.baselineAt = time.Now()
-		m.ownBaseline = own
-		return neitherLink
-	}
+	m.baseline = linkSample{at: time.Now(), source: link, received: client.Stats().ReceivedBytes.Load()}
 	// This node's current rate is no measure once it waits for the source.
-	ownPeak := float64(client.Stats().PeakReceived.BytesPerSecond())
-	ownBytes := max(float64(own-m.ownBaseline), ownPeak*time.Since(m.baselineAt).Seconds())
-	slow := func(bytes, peak int64) bool {
-		return float64(bytes) <= slowShare*ownBytes && float64(peak) <= slowShare*ownPeak
+	limit := m.p.slowRate()
+	if before.at.IsZero() {
+		return neitherLink
 	}
-	// A healthy relay trails by two blocks: one inbound and one outbound.
-	backlog := func(p transfer.Progress) bool { return p.CachedBlocks > int(m.steps.Load())+2 }
+	limitBytes := int64(float64(limit) * time.Since(before.at).Seconds())
+	sendsSlowly := link.SentBytes-before.source.SentBytes <= limitBytes && link.PeakSent <= limit
+	receivesSlowly := link.ReceivedBytes-before.source.ReceivedBytes <= limitBytes && link.PeakReceived <= limit
+	ownLinkIsFree := m.baseline.received-before.received <= limitBytes
 	switch {
-	case !slow(link.SentBytes-m.baseline.SentBytes, link.PeakSent):
+	case !sendsSlowly:
 		return neitherLink
-	case backlog(link):
+	case receivesSlowly && (m.trails(before.source) || m.trailsUpstream(ctx)):
+		return downlink
+	case ownLinkIsFree && m.trails(before.source): // otherwise the blocks may queue for this node's link
 		return uplink
-	case !slow(link.ReceivedBytes-m.baseline.ReceivedBytes, link.PeakReceived):
-		return neitherLink
-	case link.PeakReceived == 0 && ownPeak > 0 && time.Since(m.start) < maxQuiet:
-		return neitherLink // it has only just started
-	case !m.src.isRelay():
-		return downlink // the origin has every block
+	}
+	return neitherLink
+}
+
+// trails reports whether the request is behind a member. A healthy one trails by two blocks: one on each hop.
+func (m *monitor) trails(p transfer.Progress) bool { return p.CachedBlocks > int(m.steps.Load())+2 }
+
+// trailsUpstream is like trails for the member that the source fetches from.
+func (m *monitor) trailsUpstream(ctx context.Context) bool {
+	if !m.src.isRelay() {
+		return true // the origin has every block
 	}
 	upstream, ok := m.p.cfg.Members.Lookup(m.src.upstream)
 	if !ok {
-		return neitherLink
+		return false
 	}
-	above, err := client.Probe(ctx, upstream.target(), m.req)
-	if err != nil || !backlog(above) {
-		return neitherLink
-	}
-	return downlink
+	progress, err := m.p.cfg.Transfer.Probe(ctx, upstream.target(), m.req)
+	return err == nil && m.trails(progress)
+}
+
+// slowRate returns the bytes per second up to which another member's link is slow, or 0 if that is unknown.
+func (p *Peers) slowRate() int64 {
+	return int64(slowShare * float64(p.cfg.Transfer.Stats().PeakReceived.BytesPerSecond()))
 }
 
 const (
@@ -249,5 +268,9 @@ const (
 	// server that is waiting sends a heartbeat every second.
 	maxQuiet = 2 * time.Second
 	// slowShare is the fraction of this node's throughput at which another member's link is slow.
-	slowShare = 2.0 / 3
+	slowShare = 0.5
+	// minSampleTime is long enough that socket buffers and whole blocks do not distort a rate.
+	minSampleTime = 500 * time.Millisecond
+	// slowOwnerTime outlasts a brief shortage of CPU, which also makes a member appear slow.
+	slowOwnerTime = 3 * time.Second
 )

@@ -20,34 +20,41 @@ func (c *cluster) recordPeaks(sent, received int64) {
 }
 
 // An idle link is not a slow one: a source is left only if the direction that holds the request up has not been
-// fast recently. That holds also once the reader receives nothing else. An owner must have been a slow relay too.
+// fast recently, and the reader's own link is not the limit. An owner must have been a slow relay for a while.
 func TestSourceIsLeftOnlyWithALowPeak(t *testing.T) {
 	for _, tt := range []struct {
 		upstream       string // empty for an owner
 		holder         string // the member that has the blocks
 		sent, received int64  // by the source, before the request
-		bypassed, want bool
+		readerReceives int64  // during the request
+		bypassedFor    time.Duration
+		want           bool
 	}{
-		{"n0", "n1", slowLink, fastLink, false, true},
-		{"n0", "n1", fastLink, fastLink, false, false},
-		{"n0", "n0", slowLink, slowLink, false, true},
-		{"n0", "n0", slowLink, fastLink, false, false},
-		{"", "n0", slowLink, slowLink, false, false},
-		{"", "n0", slowLink, slowLink, true, true},
-		{"", "n0", slowLink, fastLink, true, false},
+		{"n0", "n1", slowLink, fastLink, 0, 0, true},
+		{"n0", "n1", slowLink, fastLink, fastLink, 0, false},
+		{"n0", "n1", fastLink, fastLink, 0, 0, false},
+		{"n0", "n0", slowLink, slowLink, 0, 0, true},
+		{"n0", "n0", slowLink, slowLink, fastLink, 0, true},
+		{"n0", "n0", slowLink, fastLink, 0, 0, false},
+		{"", "n0", slowLink, slowLink, 0, 0, false},
+		{"", "n0", slowLink, slowLink, 0, time.Second, false},
+		{"", "n0", slowLink, slowLink, 0, slowOwnerTime, true},
+		{"", "n0", slowLink, fastLink, 0, slowOwnerTime, false},
 	} {
 		inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
 			c.readAll(tt.holder)
 			c.recordPeaks(tt.sent, tt.received)
 			reader := c.nodes["n2"].peers
-			if tt.bypassed {
+			if tt.bypassedFor > 0 {
 				reader.bypassRelay("n1", uplink)
+				<-time.After(tt.bypassedFor)
 			}
 			member, _ := reader.acquire("n1")
 			m := &monitor{p: reader, src: source{Member: member, upstream: tt.upstream}, req: c.request(0)}
 			m.shouldLeave(t.Context()) // takes the baseline
 			<-time.After(time.Second)
 			c.nodes["n1"].peers.cfg.Transfer.Stats().SentBytes.Add(slowLink)
+			reader.cfg.Transfer.Stats().ReceivedBytes.Add(tt.readerReceives)
 			if got := m.shouldLeave(t.Context()); got != tt.want {
 				t.Errorf("%+v: shouldLeave = %v", tt, got)
 			}
