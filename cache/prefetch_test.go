@@ -237,37 +237,38 @@ func TestPrefetchSkipsBlocksAlreadyRead(t *testing.T) {
 }
 
 // With a full disk, prefetched blocks must stay in memory until they are read.
+//
+// Prefetching leaves an eighth of the buffers to the blocks that reads are waiting for. If more of those arrive at
+// once, they can take the page of a prefetched block. So each reader has 16 buffers, or too few to prefetch at all.
 func TestPrefetchIntoMemoryFetchesOnce(t *testing.T) {
-	for _, buffers := range []int{4, 16, 64} {
-		for _, readers := range []int{1, 4} {
-			t.Run(fmt.Sprintf("%d buffers, %d readers", buffers, readers), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
-					r := newFixture(t, buffers, nil)
-					defer r.shutdown(t)
-					r.tier.full = true
-					var wg sync.WaitGroup
-					var total int64
-					for i := range readers {
-						obj, data := r.put(fmt.Sprint(i), 6*512<<10-1000*i)
-						total += obj.Size
-						wg.Go(func() {
-							f := r.open(t, obj)
-							defer f.Close()
-							const step = 2 * block
-							for off := 0; off < len(data); off += step {
-								wantRead(t, f, data, off, min(step, len(data)-off))
-								f.CachedBytes() // waits for the rejected writes, which hold memory and hide that the disk is full
-								f.Prefetch(int64(off+step), 512<<10)
-							}
-						})
-					}
-					wg.Wait()
-					if got := r.origin.Bytes(); got != total {
-						t.Errorf("origin bytes: got %d, want %d", got, total)
-					}
-				})
+	for _, c := range []struct{ buffers, readers int }{{4, 1}, {4, 4}, {16, 1}, {32, 2}, {64, 1}, {64, 4}} {
+		t.Run(fmt.Sprintf("%d buffers, %d readers", c.buffers, c.readers), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newFixture(t, c.buffers, nil)
+				defer r.shutdown(t)
+				r.tier.full = true
+				var wg sync.WaitGroup
+				var total int64
+				for i := range c.readers {
+					obj, data := r.put(fmt.Sprint(i), 6*512<<10-1000*i)
+					total += obj.Size
+					wg.Go(func() {
+						f := r.open(t, obj)
+						defer f.Close()
+						const step = 2 * block
+						for off := 0; off < len(data); off += step {
+							wantRead(t, f, data, off, min(step, len(data)-off))
+							f.CachedBytes() // waits for the rejected writes, which hold memory and hide that the disk is full
+							f.Prefetch(int64(off+step), 512<<10)
+						}
+					})
+				}
+				wg.Wait()
+				if got := r.origin.Bytes(); got != total {
+					t.Errorf("origin bytes: got %d, want %d", got, total)
+				}
 			})
-		}
+		})
 	}
 }
 
