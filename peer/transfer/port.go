@@ -54,6 +54,7 @@ func NewPort(l net.Listener, security Security, stats *Stats) *Port {
 	if stats == nil {
 		stats = new(Stats)
 	}
+	avoidBBR(l)
 	return &Port{
 		listener: l, security: security, stats: stats, handshakes: connlimit.NewGate(maxHandshakes),
 		http1: newSubListener(l.Addr()), http2: newSubListener(l.Addr()),
@@ -194,6 +195,30 @@ func configureSocket(c net.Conn) syscall.RawConn {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsentBytes)
 	})
 	return raw
+}
+
+// avoidBBR has the connections of l use CUBIC or Reno if the host's default is BBR. It is best effort.
+//
+// BBR limits the data in flight to twice what an idle path holds, which is very little within a zone. In a broadcast,
+// the receiver's uplink is full too. Its acknowledgments then wait in a queue, and the sender idles meanwhile.
+func avoidBBR(l net.Listener) {
+	tcp, ok := l.(*net.TCPListener)
+	if !ok {
+		return
+	}
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return
+	}
+	_ = raw.Control(func(fd uintptr) {
+		current, _ := unix.GetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION)
+		if current != "bbr" {
+			return
+		}
+		if unix.SetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION, "cubic") != nil {
+			_ = unix.SetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION, "reno") // needs no privilege
+		}
+	})
 }
 
 // A subListener is the net.Listener for one protocol of a Port.
