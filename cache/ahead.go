@@ -134,8 +134,10 @@ func (o *object) startAhead(ctx context.Context, l *lane, req chunk.Request) err
 		_ = o.fetchAll(c.ctx, req, missing) // a reader that needs the blocks gets its own error
 		return nil
 	}
+	// Many nodes send the same hint. Only the blocks that are not on their way take space in the window.
+	blocks := int(c.cfg.Geometry.Blocks(o.unrequestedBytes(req.Span)))
 	spawned := o.spawn(func() {
-		if err := c.sched.withPermit(ctx, l, req.Priority, missing.Count(), fetch); err != nil {
+		if err := c.sched.withPermit(ctx, l, req.Priority, blocks, fetch); err != nil {
 			started <- err
 		}
 	})

@@ -87,6 +87,27 @@ func TestFetchAheadStops(t *testing.T) {
 	}
 }
 
+// All nodes of a restore send the owner the same hint.
+func TestRepeatedHintsLeaveTheWindowOpen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newFixture(t, 64, nil)
+		defer r.shutdown(t)
+		obj, _ := r.put("k", 2*chunkBytes)
+		f := r.open(t, obj)
+		defer f.Close()
+		gate := r.origin.Hold(objstore.OpGet)
+		defer gate.Open()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second/2)
+		defer cancel()
+		for _, index := range []int64{0, 0, 0, 0, 0, 0, 0, 1} {
+			if err := f.FetchAhead(ctx, index*chunkBytes, chunkBytes, chunk.Readahead); err != nil {
+				t.Fatalf("hint for chunk %d: %v", index, err)
+			}
+			synctest.Wait()
+		}
+	})
+}
+
 // A hint for readers on other nodes does not queue behind this node's own readahead.
 func TestHintGoesBeforeReadahead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -212,13 +212,9 @@ func (s *scheduler) conditions(f *File) chunk.Conditions {
 	return c
 }
 
-// requestBlocks returns the size of a request for readahead in f. The parts of a chunk would share one
-// relay, so a broadcast uses whole chunks. The caller holds s.mu.
+// requestBlocks returns the size of a request for readahead in f. The caller holds s.mu.
 func (s *scheduler) requestBlocks(f *File) uint32 {
-	switch {
-	case f.obj.relayed.Load() > 0:
-		return s.geometry.BlocksPerChunk()
-	case !f.obj.fetched.Load():
+	if !f.obj.fetched.Load() {
 		return f.lane.window.UncachedRequestBlocks()
 	}
 	return f.lane.window.RequestBlocks()

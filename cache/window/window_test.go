@@ -129,6 +129,22 @@ func TestBroadcastKeepsEveryRelayBusy(t *testing.T) {
 	}
 }
 
+// A broadcast slows every response. Small requests for the next shard would then fill the window with one relay's
+// chunk, and those that started earlier would fill a window that has shrunk with them.
+func TestSlowBroadcastKeepsWholeChunks(t *testing.T) {
+	s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
+	s.transfer(path{20e9, 4e6, 50 * time.Millisecond}, 16*chunkBytes)
+	relayed := s.Open(s.now, true)
+	s.Observe(&relayed, s.now, chunk.Block{Data: data, Route: chunk.RouteRelay, Relays: 7})
+	whole := geometry.BlocksPerChunk()
+	if got := s.UncachedRequestBlocks(); got != whole {
+		t.Errorf("requests of %d blocks, want %d", got, whole)
+	}
+	if got, want := s.Blocks(), int64(maxTurns*whole); got < want || s.Charge(whole) != int64(whole) {
+		t.Errorf("window of %d blocks, want at least %d; a chunk uses %d", got, want, s.Charge(whole))
+	}
+}
+
 // Nodes must agree on the window. While their links are the limit, it therefore depends on the group alone, however
 // slow the responses seem. A fast link gets what it carries during an origin request.
 func TestBroadcastChunks(t *testing.T) {

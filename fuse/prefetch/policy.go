@@ -145,7 +145,7 @@ func (p position) paced(g guess) lookahead {
 		// All nodes must want the same chunks. One that ran ahead would spend the origin's link, and those
 		// of its relays, on chunks for which the others have no room yet.
 		distance = (c.RelayRequests - 1) * c.RequestBytes // reach rounds up
-		g.likely = p.size
+		g.likely = max(p.size, distance)
 	}
 	g = p.bound(g)
 	if g.possible == 0 {
