@@ -229,7 +229,10 @@ func (m *monitor) findSlowLink(ctx context.Context, minTime time.Duration) direc
 	}
 	limitBytes := int64(float64(limit) * time.Since(before.at).Seconds())
 	sendsSlowly := link.SentBytes-before.source.SentBytes <= limitBytes && link.PeakSent <= limit
-	receivesSlowly := link.ReceivedBytes-before.source.ReceivedBytes <= limitBytes && link.PeakReceived <= limit
+	demand := m.relativeDemand(min(before.source.Fetches, link.Fetches))
+	receivedBytes := link.ReceivedBytes - before.source.ReceivedBytes
+	receivesSlowly := float64(receivedBytes) <= demand*float64(limitBytes) &&
+		float64(link.PeakReceived) <= demand*float64(limit)
 	ownLinkIsFree := m.baseline.received-before.received <= limitBytes
 	switch {
 	case !sendsSlowly:
@@ -240,6 +243,16 @@ func (m *monitor) findSlowLink(ctx context.Context, minTime time.Duration) direc
 		return uplink
 	}
 	return neitherLink
+}
+
+// relativeDemand compares a member's requests in progress with this node's, and returns at most 1. A member whose
+// reader starts late requests only what it relays, and so receives little over a healthy link.
+func (m *monitor) relativeDemand(fetches int64) float64 {
+	own := m.p.cfg.Transfer.Stats().FetchesInUse.Load()
+	if fetches == 0 || fetches >= own {
+		return 1
+	}
+	return float64(fetches) / float64(own)
 }
 
 // trails reports whether the request is behind a member. A healthy one trails by two blocks: one on each hop.

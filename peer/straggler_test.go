@@ -62,6 +62,27 @@ func TestSourceIsLeftOnlyWithALowPeak(t *testing.T) {
 	}
 }
 
+// Both relays receive a fifth of what the reader does. That is slow for a full window, but not for a few requests.
+func TestRelayThatRequestsLittleIsNotSlow(t *testing.T) {
+	const window = 32
+	for fetches, want := range map[int64]bool{4: false, window: true} {
+		inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
+			c.readAll("n0")
+			c.recordPeaks(slowLink, slowLink)
+			reader := c.nodes["n2"].peers
+			reader.cfg.Transfer.Stats().FetchesInUse.Add(window)
+			c.nodes["n1"].peers.cfg.Transfer.Stats().FetchesInUse.Add(fetches)
+			member, _ := reader.acquire("n1")
+			m := &monitor{p: reader, src: source{Member: member, upstream: "n0"}, req: c.request(0)}
+			m.shouldLeave(t.Context()) // takes the baseline
+			<-time.After(time.Second)
+			if got := m.shouldLeave(t.Context()); got != want {
+				t.Errorf("with %d requests: shouldLeave = %v", fetches, got)
+			}
+		})
+	}
+}
+
 func TestBypassLastsWhileTheLinkIsSlow(t *testing.T) {
 	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
 		reader := c.nodes["n2"].peers

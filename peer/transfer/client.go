@@ -338,6 +338,7 @@ type Progress struct {
 	CachedBlocks             int   // within the probed span
 	SentBytes, ReceivedBytes int64 // cumulative, for all objects and peers
 	PeakSent, PeakReceived   int64 // see [PeakRate]; zero if the member does not report them
+	Fetches                  int64 // its block requests in progress; likewise
 }
 
 // Probe returns a member's progress on the blocks of req. It fails like [Client.Promote], or with
@@ -353,6 +354,11 @@ func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (p Pro
 	if peaks := h.Get(headerPeaks); peaks != "" {
 		if _, err := fmt.Sscan(peaks, &p.PeakSent, &p.PeakReceived); err != nil {
 			return p, fmt.Errorf("%w: header %s: %w", ErrMalformed, headerPeaks, err)
+		}
+	}
+	if fetches := h.Get(headerFetches); fetches != "" {
+		if _, err := fmt.Sscan(fetches, &p.Fetches); err != nil {
+			return p, fmt.Errorf("%w: header %s: %w", ErrMalformed, headerFetches, err)
 		}
 	}
 	return p, nil

@@ -38,6 +38,7 @@ const (
 	headerBlockCount = "Shardwell-Block-Count"
 	headerProgress   = "Shardwell-Progress" // the counts of Progress, separated by spaces
 	headerPeaks      = "Shardwell-Peaks"    // its peak rates, likewise
+	headerFetches    = "Shardwell-Fetches"  // its block requests in progress, likewise
 )
 
 const (

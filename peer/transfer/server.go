@@ -130,6 +130,7 @@ func (s *Server) dispatch(resp *response, r *http.Request) error {
 		resp.w.Header().Set(headerProgress, fmt.Sprint(n, stats.SentBytes.Load(), stats.ReceivedBytes.Load()))
 		peaks := fmt.Sprint(stats.PeakSent.BytesPerSecond(), stats.PeakReceived.BytesPerSecond())
 		resp.w.Header().Set(headerPeaks, peaks)
+		resp.w.Header().Set(headerFetches, fmt.Sprint(stats.FetchesInUse.Load()))
 	case http.MethodPost + promotePath:
 		s.cfg.Blocks.Promote(req.ID, req.Span)
 	case http.MethodPost + suspectPath:
