@@ -159,7 +159,7 @@ func (s *Session) Run(ctx context.Context) error {
 	close(s.started)
 	conn := s.conn
 	if s.adopted {
-		conn.SweepBacking(s.reads.handles.backingIDs(), cmp.Or(s.LogFile(), s.cfg.State.File()))
+		conn.CloseLeakedBacking(s.reads.handles.backingIDs(), cmp.Or(s.LogFile(), s.cfg.State.File()))
 		conn.Recover()
 	}
 	taskCtx, cancel := context.WithCancel(ctx)

@@ -248,7 +248,7 @@ func TestKilledDuringHandshake(t *testing.T) {
 }
 
 // A resumed session releases leaked backing IDs and keeps those in use.
-func TestSweepBacking(t *testing.T) {
+func TestCloseLeakedBacking(t *testing.T) {
 	o := newOrigin()
 	o.backing = t.TempDir()
 	for _, key := range []string{"a", "b"} {

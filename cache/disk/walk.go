@@ -88,7 +88,7 @@ func (r *reclaimer) walkPrefix(ctx context.Context, p int, visit func(measured))
 			return nil // ignore unrelated files
 		}
 		if kind != metaSuffix {
-			if err := r.sweep(dir, id); err != nil {
+			if err := r.removeOrphans(dir, id); err != nil {
 				r.d.log.Warn("cannot remove partly created object", "object", id, "error", err)
 			}
 			return nil
@@ -219,8 +219,8 @@ func (r *reclaimer) ownsAny(obj chunk.Object, id chunk.ObjectID) bool {
 	return false
 }
 
-// sweep removes an orphaned data file and temporary sidecar unless the object is in use.
-func (r *reclaimer) sweep(dir FSFile, id chunk.ObjectID) error {
+// removeOrphans removes an orphaned data file and temporary sidecar unless the object is in use.
+func (r *reclaimer) removeOrphans(dir FSFile, id chunk.ObjectID) error {
 	_, err := dir.StatAt(id.String() + metaSuffix)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return err

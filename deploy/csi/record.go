@@ -82,7 +82,7 @@ func openVolumes(cfg volumesConfig) (*volumes, error) {
 		}
 		v.newShared(r)
 	}
-	v.sweep(context.Background())
+	v.removeLeftovers(context.Background())
 	return v, nil
 }
 
@@ -145,7 +145,7 @@ func (v *volumes) removeUnused(path string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if !v.used()[strings.TrimSuffix(path, ".tmp")] {
-		_ = os.Remove(path) // sweep retries
+		_ = os.Remove(path) // removeLeftovers retries
 	}
 }
 
@@ -167,7 +167,7 @@ func (v *volumes) removeRecord(name string) {
 func (v *volumes) Run(ctx context.Context) {
 	for backoff.Sleep(ctx, repairInterval) == nil {
 		v.repair(ctx)
-		v.sweep(ctx)
+		v.removeLeftovers(ctx)
 	}
 }
 
@@ -273,8 +273,8 @@ func (v *volumes) inUse() (all []*sharedMount) {
 	return all
 }
 
-// sweep removes mounts, records and CA files that no volume uses.
-func (v *volumes) sweep(ctx context.Context) {
+// removeLeftovers removes mounts, records and CA files that no volume uses.
+func (v *volumes) removeLeftovers(ctx context.Context) {
 	v.mu.Lock()
 	used := v.used()
 	v.mu.Unlock()

@@ -120,7 +120,7 @@ func TestCertificatesAreShared(t *testing.T) {
 					t.Error(err)
 					return
 				}
-				s.driver.volumes.sweep(t.Context())
+				s.driver.volumes.removeLeftovers(t.Context())
 			}
 		})
 	}

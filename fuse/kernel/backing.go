@@ -18,7 +18,7 @@ const (
 	iocBackingClose = IoctlWrite | 4<<16 | 229<<8 | 2
 )
 
-// maxLeakedBacking limits the IDs that SweepBacking probes in each direction.
+// maxLeakedBacking limits the IDs that CloseLeakedBacking probes in each direction.
 const maxLeakedBacking = 64
 
 // OpenBacking registers file for passthrough and returns its positive backing ID. It returns the
@@ -52,20 +52,20 @@ func (c *Conn) CloseBacking(id int32) error {
 	return nil
 }
 
-// SweepBacking unregisters backing IDs that a killed server leaked, except those
+// CloseLeakedBacking unregisters backing IDs that a killed server leaked, except those
 // in used. The kernel allocates IDs cyclically, so a leaked ID lies between the
 // last recorded one and the next, which is found by registering probe.
-func (c *Conn) SweepBacking(used map[int32]bool, probe *os.File) {
+func (c *Conn) CloseLeakedBacking(used map[int32]bool, probe *os.File) {
 	if !c.Features.Passthrough.Load() {
 		return
 	}
 	state := c.cfg.State
-	sweep := func(id int32) {
+	closeUnused := func(id int32) {
 		if id > 0 && !used[id] && c.CloseBacking(id) == nil {
 			c.cfg.Logger.Info("released a leaked passthrough file", "id", id)
 		}
 	}
-	sweep(state.BackingClosing())
+	closeUnused(state.BackingClosing())
 	defer state.ClosingBacking(0)
 	next, err := c.OpenBacking(probe)
 	if err != nil {
@@ -74,11 +74,11 @@ func (c *Conn) SweepBacking(used map[int32]bool, probe *os.File) {
 	_ = c.CloseBacking(next) // cannot fail for a new ID
 	last := state.LastBacking()
 	for i := int32(1); i <= maxLeakedBacking && (next <= last || next-i >= last); i++ {
-		sweep(next - i)
+		closeUnused(next - i)
 	}
 	if next <= last { // the IDs wrapped around
 		for i := range int32(maxLeakedBacking) {
-			sweep(last + i)
+			closeUnused(last + i)
 		}
 	}
 	state.BackingOpened(next)

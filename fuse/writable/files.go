@@ -26,7 +26,7 @@ const (
 	// maxOpenFiles bounds the readers and staging descriptors that one mount makes the node hold.
 	// Concurrent opens can exceed it by the number of requests in flight.
 	maxOpenFiles = 4096
-	// handleBytes approximates the memory of an open file with its reader and replica state.
+	// handleBytes approximates the memory of an open file with its reader and the state of its second copy.
 	handleBytes = 4 << 10
 
 	stale = gofuse.Status(syscall.ESTALE)

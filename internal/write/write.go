@@ -2,7 +2,7 @@
 //
 // A mount has one of two kinds of durability. With bucket durability (package direct), close waits
 // for the origin. With peer durability (package writeback), it waits for a second node (package
-// replica) and for an entry in an ordered log at the origin (package journal). A mount that asks for
+// blobstore) and for an entry in an ordered log at the origin (package journal). A mount that asks for
 // peer durability is refused if other nodes cannot act for it, or if its origin cannot protect that log.
 // A mount of a directory can also have its changes copied to a bucket (package archive).
 package write

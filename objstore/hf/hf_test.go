@@ -63,7 +63,7 @@ func TestDownloadURLIsReusedUntilItExpires(t *testing.T) {
 		t.Fatal(err)
 	}
 	for off := range int64(6) {
-		hub.URLEpoch.Store(off / 3)
+		hub.URLSerial.Store(off / 3)
 		body, err := s.Get(t.Context(), "f", info.ETag, off, 100)
 		if err != nil {
 			t.Fatal(err)

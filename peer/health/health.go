@@ -53,7 +53,7 @@ type Role int
 // The roles.
 const (
 	Relay    Role = iota // forwards a hot chunk
-	Replica              // holds a copy of a file that awaits upload
+	Holder               // holds a copy of a file that awaits upload
 	Receiver             // takes chunks that it should own
 	roles
 )

@@ -264,16 +264,16 @@ func TestSuccessesDoNotHideCorruption(t *testing.T) {
 
 func TestBypassAffectsOneRoleForAWhile(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *cluster) {
-		c.Bypass("m", Replica)
-		if c.Preferred("m", Replica) || !c.Preferred("m", Relay) || !c.Available("m") {
+		c.Bypass("m", Holder)
+		if c.Preferred("m", Holder) || !c.Preferred("m", Relay) || !c.Available("m") {
 			t.Error("want only the role of replica to be bypassed")
 		}
 		time.Sleep(bypassTime)
-		if !c.Preferred("m", Replica) {
+		if !c.Preferred("m", Holder) {
 			t.Error("still bypassed")
 		}
 		c.Report("m", Faulty)
-		if c.Preferred("m", Replica) {
+		if c.Preferred("m", Holder) {
 			t.Error("a failed member is preferred")
 		}
 	})

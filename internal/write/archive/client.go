@@ -185,7 +185,7 @@ func (c *Client) pollRequest(tree *os.Root) error {
 	return nil
 }
 
-// pollStatus follows the status, and writes it as the copier. Of several clients that claim that role, the last
+// pollStatus follows the status, and writes it as the copier. Of several clients that take that role, the last
 // one finds its ID there at its next poll, and starts.
 func (c *Client) pollStatus(ctx context.Context, tree *os.Root) error {
 	s := readStatus(tree, c.access.workDir())

@@ -116,7 +116,7 @@ type reader struct {
 // damaged or unavailable one from the other holder. It is efficient for one sequential stream.
 func (s *Store) Reader(ctx context.Context, prefixID, id string, size int64, holders [2]string) io.ReaderAt {
 	order := holders[:]
-	if !s.cfg.Health.Preferred(order[0], health.Replica) {
+	if !s.cfg.Health.Preferred(order[0], health.Holder) {
 		slices.Reverse(order)
 	}
 	// This node may hold the blob under an earlier ID, if it has lost its cache disk.
@@ -159,7 +159,7 @@ func (r *reader) fetch(index int64) error {
 		}
 		switch {
 		case errors.Is(errs[i], rpc.ErrNoResponse):
-			r.store.cfg.Health.Bypass(r.holders[0], health.Replica)
+			r.store.cfg.Health.Bypass(r.holders[0], health.Holder)
 		case errs[i] != nil:
 		case !isIntact(p) || int64(len(p.Data)) != pieceLen(r.size, index):
 			errs[i] = fmt.Errorf("member %s: %w", r.holders[0], chunk.ErrCorrupt)

@@ -48,7 +48,7 @@ func (s *Store) Peer() (peer string) {
 		}
 		rank := 0
 		for _, worse := range []bool{
-			!s.cfg.Health.Preferred(m.ID, health.Replica),
+			!s.cfg.Health.Preferred(m.ID, health.Holder),
 			m.Zone != self.Zone,
 			m.Rack != "" && m.Rack == self.Rack && m.Zone == self.Zone,
 			m.ID < self.ID,
@@ -105,7 +105,7 @@ func (s *Sender) Keep(ctx context.Context, spec []byte, deadline func() (time.Du
 	t := s.attempt()
 	defer func() {
 		if err != nil && t.peer != "" {
-			s.store.cfg.Health.Bypass(t.peer, health.Replica)
+			s.store.cfg.Health.Bypass(t.peer, health.Holder)
 		}
 		if err != nil {
 			s.Close(false)

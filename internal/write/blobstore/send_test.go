@@ -169,7 +169,7 @@ func TestDamagedPushIsNotKept(t *testing.T) {
 	if _, _, err := p.save(t); err == nil || len(p.holder.Blobs("prefix")) > 0 {
 		t.Errorf("the holder kept a damaged replica: %v", err)
 	}
-	if p.writer.cfg.Health.Preferred("n1", health.Replica) {
+	if p.writer.cfg.Health.Preferred("n1", health.Holder) {
 		t.Error("the holder is still preferred")
 	}
 }

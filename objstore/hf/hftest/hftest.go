@@ -34,7 +34,7 @@ type Hub struct {
 	Resolves  atomic.Int64 // requests for file contents to the Hub itself
 	Throttle  atomic.Int64 // if positive, those are refused with this time until the reset, in seconds
 	CDNBytes  atomic.Int64 // bytes requested from the CDN
-	URLEpoch  atomic.Int64 // changing it expires all CDN URLs
+	URLSerial atomic.Int64 // changing it expires all CDN URLs
 
 	mux    *http.ServeMux
 	cdnURL string
@@ -191,7 +191,7 @@ func (h *Hub) serveFile(repo *Repo, w http.ResponseWriter, r *http.Request) {
 		fail(w, http.StatusNotFound, "EntryNotFound")
 	case len(data) >= lfsBytes:
 		query := url.Values{
-			"repo": {repo.cfg.Repo}, "commit": {c.hash}, "path": {name}, "epoch": {fmt.Sprint(h.URLEpoch.Load())},
+			"repo": {repo.cfg.Repo}, "commit": {c.hash}, "path": {name}, "serial": {fmt.Sprint(h.URLSerial.Load())},
 		}
 		w.Header().Set("X-Linked-Etag", strconv.Quote(repo.lfsHash(data)))
 		w.Header().Set("X-Linked-Size", fmt.Sprint(len(data)))
@@ -207,7 +207,7 @@ func (h *Hub) serveFile(repo *Repo, w http.ResponseWriter, r *http.Request) {
 func (h *Hub) serveCDN(w http.ResponseWriter, r *http.Request) {
 	value, _ := h.repos.Load(r.FormValue("repo"))
 	repo, ok := value.(*Repo)
-	if !ok || r.FormValue("epoch") != fmt.Sprint(h.URLEpoch.Load()) {
+	if !ok || r.FormValue("serial") != fmt.Sprint(h.URLSerial.Load()) {
 		w.WriteHeader(http.StatusForbidden)
 		return
 	}
