@@ -46,11 +46,3 @@ func EncodeTime(t time.Time) *timestamppb.Timestamp {
 	}
 	return timestamppb.New(t)
 }
-
-// DecodeTime is the inverse of [EncodeTime]. The result is in the local time zone.
-func DecodeTime(m *timestamppb.Timestamp) time.Time {
-	if m == nil {
-		return time.Time{}
-	}
-	return m.AsTime().Local()
-}
