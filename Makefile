@@ -241,6 +241,6 @@ bench-scale: e2e-setup ## Large clusters in virtual time, then real ones; NODES=
 		-nodes $(or $(NODES),0) $(SCALE_FLAGS)
 	$(BENCH) '(?i)^scale$(firstword $(subst _, ,$(MEASURE)))' -scale-nodes $(or $(NODES),0)
 
-bench: e2e-setup ## Other groups of e2e/bench: RUN=broadcast, checkpoint, control, loaders or sizing (needs micromamba)
+bench: e2e-setup ## Other groups of e2e/bench: RUN=broadcast, checkpoint, loaders or sizing (needs micromamba)
 	./e2e/frameworks/setup && ./e2e/baselines/setup
 	$(BENCH) '^$(or $(RUN),$(error RUN must name a benchmark group, such as RUN=broadcast))'

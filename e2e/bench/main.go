@@ -80,7 +80,6 @@ var groups = []group{
 	{"scaleZones", (*bench).scaleZones},
 	{"scaleGrow", (*bench).scaleGrow},
 	{"scaleColdStart", (*bench).scaleColdStart},
-	{"controlRPCs", (*bench).controlRPCs},
 	{"sizing", (*bench).sizing},
 }
 

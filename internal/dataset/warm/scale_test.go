@@ -18,7 +18,7 @@ var (
 )
 
 // All nodes do the control-plane work of a mount within 100 ms: they claim a dataset.
-// The control_rpcs_per_node_growth benchmark parses this test's log.
+// For a large cluster, run it with -small-cluster=50 -large-cluster=1250.
 func TestMountStormCostPerNode(t *testing.T) {
 	shorttest.Skip(t)
 	for _, datasets := range []int{1, 8} {
