@@ -25,6 +25,8 @@ func TestDelayFollowsMedian(t *testing.T) {
 	}
 }
 
+// The throttle allows one hedge in ten after a first burst. One in twenty left a job waiting when 5% of the
+// requests were slow.
 func TestThrottleLimitsHedges(t *testing.T) {
 	var b Throttle
 	hedges := 0
