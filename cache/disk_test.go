@@ -82,7 +82,8 @@ func object(origin *objstoretest.Mem, key string, data []byte) chunk.Object {
 	return chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: key, ETag: info.ETag, Size: info.Size}
 }
 
-// SEMANTICS B4: A cached block that is corrupt, or that a killed daemon left unfinished, is a cache miss.
+// SEMANTICS B3: A node never returns, forwards or stores a block with the wrong checksum, length, range or version,
+// or one that a killed daemon left unfinished. If a peer or a disk supplied it, the node uses another source.
 func TestRealDisk(t *testing.T) {
 	g := chunk.DefaultGeometry()
 	data := make([]byte, 20<<20+12345)

@@ -80,8 +80,9 @@ func TestGetInAllNodes(t *testing.T) {
 	wantOrigin(t, c.Origin, 2*size, "three nodes download one object")
 }
 
-// SEMANTICS K8: Broadcast works with full caches: the origin sends one copy of an object that no
-// node has space for, provided that each node's relay reserve holds the chunks in flight.
+// SEMANTICS C7: When many nodes read one large object concurrently, the origin sends one copy and no node uploads
+// more than a few times what it received. One copy also suffices with full caches, if each node's relay reserve
+// holds the chunks in flight.
 func TestBroadcastWithFullCaches(t *testing.T) {
 	const (
 		keptBytes = 64 << 20 // per node, excluding the relay reserve

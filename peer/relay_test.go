@@ -35,8 +35,9 @@ func (n *node) sentBlocks() int64 {
 	return n.peers.cfg.Transfer.Stats().SentBlocks.Load()
 }
 
-// SEMANTICS C7: When many nodes read one large object concurrently, the origin sends one copy and
-// no node uploads more than a few times what it received.
+// SEMANTICS C7: When many nodes read one large object concurrently, the origin sends one copy and no node uploads
+// more than a few times what it received. One copy also suffices with full caches, if each node's relay reserve
+// holds the chunks in flight.
 func TestBroadcastSpreadsUploads(t *testing.T) {
 	shorttest.Skip(t)
 	const nodes, chunks, blocks = 36, 18, 18 * 8

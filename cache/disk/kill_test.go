@@ -60,7 +60,8 @@ func writeForever(dir string) {
 	}
 }
 
-// SEMANTICS B4: A cached block that is corrupt, or that a killed daemon left unfinished, is a cache miss.
+// SEMANTICS B3: A node never returns, forwards or stores a block with the wrong checksum, length, range or version,
+// or one that a killed daemon left unfinished. If a peer or a disk supplied it, the node uses another source.
 //
 // The test repeatedly kills a writer process and checks data, accounting and the lock.
 func TestKill(t *testing.T) {

@@ -136,7 +136,8 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 	}
 }
 
-// SEMANTICS C2: After a rolling restart of all nodes, the next epoch reads no data from the origin.
+// SEMANTICS C2: After a rolling restart of all nodes, or after `shardwell drain`, the next epoch reads no data from
+// the origin.
 func TestRollingRestartUnderReaders(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()

@@ -97,9 +97,10 @@ func TestWarmFetchesEachByteOnce(t *testing.T) {
 	}
 }
 
-// SEMANTICS W2: A warm-up that does not fit alongside mounted and pinned data is rejected before it
-// fetches anything. With `--force` it caches what fits, reports the rest, and does not evict its
-// own data.
+// SEMANTICS W2: A warm-up that does not fit alongside mounted and pinned data is rejected before it fetches
+// anything. With `--force` it caches what fits, reports the rest, and does not evict its own data. If `warm
+// --dry-run` says that the data fits, the warm-up succeeds and evicts nothing that is mounted or pinned, unless
+// other data is mounted, pinned or written in the meantime.
 func TestWarmThatDoesNotFit(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -141,8 +142,8 @@ func TestOriginRateAppliesToWarm(t *testing.T) {
 	}
 }
 
-// SEMANTICS K4: `shardwell drain` migrates a node's chunks to their new owners, so the next epoch
-// reads no data from the origin.
+// SEMANTICS C2: After a rolling restart of all nodes, or after `shardwell drain`, the next epoch reads no data from
+// the origin.
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	for name, disks := range map[string]int{"disk": 1, "memory": 0} {
