@@ -1,8 +1,11 @@
 package csi_test
 
 import (
+	"errors"
 	"io"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -13,8 +16,8 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// A Pod ends while the origin refuses its log. The node says so until it has stored the log.
-func TestLogOutlastsVolume(t *testing.T) {
+// endPodWithUnsavedLog returns a cluster whose origin has refused the log of a Pod that has ended.
+func endPodWithUnsavedLog(t *testing.T) *cluster.Cluster {
 	c := start(t, cluster.Options{Nodes: 2, Keeper: true})
 	d := startDriver(t, c, "--allow-writable", "team")
 	req, err := d.Request("job", params{"uri": "s3://data/run", "writable": "true"})
@@ -31,7 +34,38 @@ func TestLogOutlastsVolume(t *testing.T) {
 	})
 	must(t, exec.CommandContext(t.Context(), "sh", "-ec", `echo 1 >>"$0"; echo 2 >>"$0"`, req.TargetPath+"/log").Run())
 	unpublishAll(t, d, "job")
+	return c
+}
 
+// Whatever ends the daemon, the next one has the log on its disk and says so.
+func TestLogOutlastsDaemon(t *testing.T) {
+	for name, end := range map[string]func(*cluster.Node) error{
+		"stop": (*cluster.Node).Stop,
+		// If the keeper survives a crash, the next daemon repeats the upload instead.
+		"crash": func(n *cluster.Node) error { return errors.Join(n.Crash(), n.Keeper.Kill(), n.StartKeeper()) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			node := endPodWithUnsavedLog(t).Nodes[0]
+			must(t, end(node))
+			must(t, node.Start())
+			eventually(t, time.Minute, "status names the copy", func() bool {
+				result, _ := node.Run("status")
+				return strings.Contains(result.Stdout, "run%2Flog")
+			})
+			copies, _ := filepath.Glob(node.CacheDir + "/unsaved/*")
+			if len(copies) != 1 {
+				t.Fatalf("copies = %q, want one", copies)
+			}
+			if got, err := os.ReadFile(copies[0]); string(got) != "1\n2\n" {
+				t.Errorf("the copy has %q: %v", got, err)
+			}
+		})
+	}
+}
+
+// The node names the log until it has stored it.
+func TestLogOutlastsVolume(t *testing.T) {
+	c := endPodWithUnsavedLog(t)
 	node := c.Nodes[0]
 	if _, err := node.Run("drain"); err == nil || !strings.Contains(err.Error(), `"run/log"`) {
 		t.Fatalf("drain does not name the log: %v", err)

@@ -244,6 +244,7 @@ func (f file) closeInBackground(w *writer, cause error) {
 		s.Lookups++   // the kernel may forget the node meanwhile
 		w.Process = 0 // under table.mu, for isWrittenBy
 	})
+	f.acknowledge()
 	w.Role = departed
 	w.thread = 0
 	f.fs.nodes.updateWriter(w)

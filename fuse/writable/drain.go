@@ -75,7 +75,8 @@ func (f *FS) findUnfinished() *node {
 }
 
 // End stores the logs and closed files of a mount that no process will resume, and drops its other files. It
-// repeats failed stores until shortly after ctx is done, and at most for abandonedAge. No request may be running.
+// repeats failed stores until shortly after ctx is done, and at most for abandonedAge. What it cannot store
+// stays on the disk; see [file.acknowledge]. No request may be running.
 func (f *FS) End(ctx context.Context) {
 	f.background.Wait()
 	var size int64
@@ -85,6 +86,7 @@ func (f *FS) End(ctx context.Context) {
 		closed := file.findWriter(func(w *writer) bool { return w.Role == departed && w.Stake >= truncator })
 		if closed != nil || file.current().Log {
 			file.update(func(s *state) { s.Log = true })
+			file.acknowledge()
 			n.overdue.Store(f.newWait(n, errUnmounted))
 			size += file.current().Size
 		}

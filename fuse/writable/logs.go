@@ -126,6 +126,7 @@ func (f file) deferStore(cause error) {
 	if f.current().Deferred {
 		return
 	}
+	f.acknowledge()
 	f.fs.chargeDeferred()
 	f.update(func(s *state) {
 		s.Deferred = true

@@ -23,10 +23,10 @@ const (
 
 // A loss is a file whose changes were not stored under its name.
 type loss struct {
-	path     string
-	at       time.Time
-	cause    error
-	setAside atomic.Bool // UnsavedDir has a copy, or is about to get one
+	path  string
+	at    time.Time
+	cause error
+	place atomic.Value // UnsavedDir if that has a copy or is about to get one, a path on the node's disk, or ""
 }
 
 // losses holds the latest losses of a mount, newest first. Only their number survives a restart.
@@ -48,8 +48,8 @@ func (l *losses) describe(n int) string {
 	var parts []string
 	for _, lost := range l.latest[:min(len(l.latest), n)] {
 		outcome := "dropped"
-		if lost.setAside.Load() {
-			outcome = "set aside in " + UnsavedDir
+		if place, _ := lost.place.Load().(string); place != "" {
+			outcome = "set aside in " + place
 		}
 		parts = append(parts,
 			fmt.Sprintf("%q was %s at %s (%v)", lost.path, outcome, lost.at.Format(time.RFC3339), lost.cause))
@@ -84,6 +84,8 @@ func (f file) recordLoss(cause error) {
 		f.rescue(lost, "conflict")
 	case wasKilled:
 		f.rescue(lost, "killed")
+	case s.Deferred:
+		f.rescue(lost, "failed")
 	}
 	c.losses.add(lost)
 	c.nodes.update(c.root(), func(s *state) { s.Losses++ })

@@ -245,6 +245,24 @@ func TestUnmountRepeatsStoresOfLogs(t *testing.T) {
 	}
 }
 
+// The origin refuses the copy of the loser too.
+func TestAcknowledgedAppendsStayOnDisk(t *testing.T) {
+	m := newMount(t)
+	m.ok(os.WriteFile(m.origin+writable.UnsavedDir, nil, 0o644))
+	m.setFault(deny)
+	m.ok(m.python(`with open("log", "a") as f: f.write("line")`).Run())
+	m.ok(os.WriteFile(m.origin+"log", []byte("winner"), 0o644))
+	m.fault.Store(nil)
+	failure := m.sync()
+	kept, _ := m.area.TrimUnsaved()
+	if len(kept) != 1 || !strings.Contains(failure, kept[0].Path) {
+		t.Fatalf("sync reports %q, and the disk has %v", failure, kept)
+	}
+	if got, err := os.ReadFile(kept[0].Path); string(got) != "line" {
+		t.Errorf("the copy has %q: %v", got, err)
+	}
+}
+
 func TestFailedCloseIsRepeatedWithinInterval(t *testing.T) {
 	shorttest.Skip(t)
 	m := newMount(t)

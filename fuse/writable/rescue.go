@@ -35,6 +35,24 @@ const (
 	maxRescuedPathBytes = 200
 )
 
+// unsavedName returns a file name that has the current time and the end of path.
+func unsavedName(path string) string {
+	path = url.PathEscape(path)
+	return time.Now().UTC().Format("20060102T150405.000000000Z-") + path[max(0, len(path)-maxRescuedPathBytes):]
+}
+
+// acknowledge is called when the changes have no writer left to wait for their store. The node's disk then
+// keeps them if they reach neither their name nor UnsavedDir, even if the daemon is killed.
+func (f file) acknowledge() {
+	s := f.current()
+	if f.staged == nil || !s.unsaved() {
+		return
+	}
+	if err := f.staged.Label(unsavedName(f.fs.cfg.Bucket.Object(s.info()).URI())); err != nil {
+		f.fs.cfg.Logger.Error("cannot protect unsaved changes from the end of the daemon", "key", s.key, "error", err)
+	}
+}
+
 // rescue takes the staging file of changes that are being discarded, and makes one attempt to put it in
 // UnsavedDir. Of a log that is too large, it keeps the end. reason becomes the extension.
 func (f file) rescue(lost *loss, reason string) {
@@ -45,15 +63,15 @@ func (f file) rescue(lost *loss, reason string) {
 	}
 	f.staged = nil
 	c := f.fs
-	path := url.PathEscape(lost.path)
-	key := fmt.Sprintf("%s%s/%s-%s.%s", c.cfg.Prefix, UnsavedDir, time.Now().UTC().Format("20060102T150405.000000000Z"),
-		path[max(0, len(path)-maxRescuedPathBytes):], reason)
-	lost.setAside.Store(true)
+	key := fmt.Sprintf("%s%s/%s.%s", c.cfg.Prefix, UnsavedDir, unsavedName(lost.path), reason)
+	lost.place.Store(UnsavedDir)
 	c.goStore(func() {
 		defer staged.Close()
 		if err := c.putUnsaved(staged, key); err != nil {
-			lost.setAside.Store(false)
-			c.cfg.Logger.Warn("cannot keep a copy of a discarded file", "key", s.key, "error", err)
+			path, keepErr := staged.Abandon()
+			lost.place.Store(path)
+			c.cfg.Logger.Warn("cannot keep a copy of a discarded file at the origin", "key", s.key,
+				"local_copy", path, "error", errors.Join(err, keepErr))
 			return
 		}
 		c.cfg.Logger.Warn("kept a copy of a discarded file", "key", s.key, "copy", key)

@@ -57,7 +57,7 @@ func (mgr *Manager) Unmount(ctx context.Context, dir string) error {
 // AwaitLogs stores the logs of m. It fails if ctx is done or the end of m would lose one.
 func (m *Mount) AwaitLogs(ctx context.Context) error {
 	if err := m.Session.AwaitLogs(ctx, logGrace); err != nil {
-		return fmt.Errorf("%s has %w, which are lost if the node stops: %w", m.Dir, ErrUnsavedLogs, err)
+		return fmt.Errorf("%s has %w, which stay on its disk if the node stops: %w", m.Dir, ErrUnsavedLogs, err)
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"context"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -133,9 +134,39 @@ func (n *Node) backlogs() []*report.Backlog {
 	return append(n.writeback.Backlogs(), n.archives.Backlogs()...)
 }
 
-// backlogsAndWaits also lists the mounts with a waiting close, as uploads that are stuck.
+// unsavedInterval is the time between two calls of checkUnsaved. A status request must not wait for the disk.
+const unsavedInterval = 10 * time.Second
+
+// checkUnsaved bounds the acknowledged files that have reached only this node's disk, and updates n.unsaved.
+func (n *Node) checkUnsaved() {
+	kept, deleted := n.staging.TrimUnsaved()
+	for _, file := range deleted {
+		n.log.Error("deleted an unsaved file, because there are too many", "file", file.Path)
+	}
+	if len(kept) == 0 {
+		n.unsaved.Store(nil)
+		return
+	}
+	b := &report.Backlog{
+		Dir: filepath.Dir(kept[0].Path), Changes: int64(len(kept)),
+		AgeSeconds: time.Since(kept[len(kept)-1].ModTime()).Seconds(),
+		Error:      "not saved before the mount ended (copy and remove these files); the newest is " + kept[0].Name(),
+	}
+	for _, file := range kept {
+		b.Bytes += file.Size()
+	}
+	b.LocalBytes = b.Bytes
+	if previous := n.unsaved.Swap(b); previous.GetError() != b.Error {
+		n.log.Error("unsaved files are on this node's disk", "files", len(kept), "newest", kept[0].Path)
+	}
+}
+
+// backlogsAndWaits also lists the unsaved files and the mounts with a waiting close, as uploads that are stuck.
 func (n *Node) backlogsAndWaits() []*report.Backlog {
 	list := n.backlogs()
+	if b := n.unsaved.Load(); b != nil {
+		list = append(list, b)
+	}
 	for _, m := range n.mounts.Running() {
 		if w := m.Session.Waiting(); w.Files > 0 {
 			list = append(list, &report.Backlog{

@@ -11,9 +11,11 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
@@ -29,6 +31,7 @@ import (
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console"
+	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/internal/write"
 	"github.com/shardwell/shardwell/internal/write/archive"
@@ -51,7 +54,8 @@ type Node struct {
 	budget        *budget.Budget // the root of all resource accounts
 	disks         *disk.Set
 	staging       *staging.Area
-	moreDisks     []staging.Disk // the cache directories after the first
+	moreDisks     []staging.Disk                 // the cache directories after the first
+	unsaved       atomic.Pointer[report.Backlog] // see checkUnsaved
 	writeback     *writeback.Service
 	archives      *archive.Service
 	writes        *write.Service
@@ -101,7 +105,7 @@ func (n *Node) Run(ctx context.Context) error {
 	group.Go(func() error {
 		defer stopCluster()
 		n.mounts.Resume(mountCtx)
-		go n.removeOrphans(mountCtx) // an unresponsive disk must not delay the shutdown
+		go n.tendStaging(mountCtx) // an unresponsive disk must not delay the shutdown
 		<-mountCtx.Done()
 		n.requests.close()
 		n.mounts.Stop()
@@ -154,14 +158,19 @@ func (n *Node) Run(ctx context.Context) error {
 	return nil
 }
 
-// removeOrphans deletes the staging files of mounts that ended with a previous process.
-func (n *Node) removeOrphans(ctx context.Context) {
+// tendStaging deletes the staging files of mounts that ended with a previous process. It then watches the unsaved
+// files on the disk until ctx is done.
+func (n *Node) tendStaging(ctx context.Context) {
 	removed, err := n.staging.RemoveOrphans(ctx)
 	if removed > 0 {
 		n.log.Warn("removed files that were being written when their mount ended", "files", removed)
 	}
 	if err != nil && ctx.Err() == nil {
 		n.log.Warn("cannot remove unused staging files", "error", err)
+	}
+	for ctx.Err() == nil {
+		n.checkUnsaved()
+		_ = backoff.Sleep(ctx, unsavedInterval)
 	}
 }
 

@@ -312,7 +312,8 @@ func (f *File) close(detached bool) {
 	defer f.space.release()
 	f.space = nil
 	if f.id != 0 && !detached {
-		_ = os.Remove(f.disk.path(f.id)) // RemoveOrphans tries again
+		_ = os.Remove(labelOf(f.disk.path(f.id))) // most files have none
+		_ = os.Remove(f.disk.path(f.id))          // RemoveOrphans tries again
 	}
 	_ = f.file.Close() // the content is synced or no longer needed
 }

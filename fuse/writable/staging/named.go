@@ -132,16 +132,19 @@ func lockNamed(file *os.File, size int64) (frozen bool, err error) {
 	return false, file.Truncate(size)
 }
 
-// RemoveOrphans deletes the persistent files that no process uses, and returns their number. It also
-// deletes old notes. It must not start before all files that are still needed have been restored, and
-// ctx must be done before any is detached. It continues past a file that it cannot delete, and joins
-// the errors.
+// RemoveOrphans deletes the persistent files that no process uses, and returns their number. It keeps the
+// content of labeled files, and also deletes old notes. It must not start before all files that are still
+// needed have been restored, and ctx must be done before any is detached. It continues past a file that it
+// cannot delete, and joins the errors.
 func (a *Area) RemoveOrphans(ctx context.Context) (removed int, err error) {
 	if a.Dir == "" {
 		return 0, nil
 	}
 	for _, disk := range a.Disks() {
-		n, diskErr := removeUnused(ctx, filepath.Join(disk.Dir, openDirName), "", func(*os.File) error { return nil })
+		n, diskErr := removeUnused(ctx, filepath.Join(disk.Dir, openDirName), "", func(file *os.File) error {
+			_, err := disk.keepLabeled(file.Name())
+			return err
+		})
 		removed += n
 		err = errors.Join(err, diskErr)
 	}

@@ -1,0 +1,98 @@
+package staging
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+const (
+	// labelsDirName is the subdirectory of a disk with a symbolic link from the ID of each labeled file to its label.
+	labelsDirName = "labels"
+	// unsavedDirName is the subdirectory of a disk for labeled files that nothing will store.
+	unsavedDirName = "unsaved"
+	// maxUnsavedFiles and maxUnsavedBytes bound those of an area, for which no tenant is charged. They cover
+	// the logs of a mount, and 20 logs of 200 MB.
+	maxUnsavedFiles = 1024
+	maxUnsavedBytes = 4 << 30
+)
+
+// Label marks a persistent file as having acknowledged data. Unless [File.Close] is called, [File.Abandon] or
+// [Area.RemoveOrphans] then keeps it under the first name that it was given. Names must sort by age. Nothing is
+// synced. The errors are those of the file system.
+func (f *File) Label(name string) error {
+	label := labelOf(f.disk.path(f.id))
+	err := errors.Join(os.MkdirAll(filepath.Dir(label), 0o700), os.Symlink(name, label))
+	if errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	return err
+}
+
+// labelOf returns the path of a persistent file's label.
+func labelOf(name string) string {
+	return filepath.Join(name, "../..", labelsDirName, filepath.Base(name))
+}
+
+// Abandon is like Close, but keeps a labeled file and returns its new path. Otherwise the path is empty.
+// After an error, the file is left to [Area.RemoveOrphans].
+func (f *File) Abandon() (path string, err error) {
+	path, err = f.disk.keepLabeled(f.disk.path(f.id))
+	f.close(err != nil)
+	return path, err
+}
+
+// keepLabeled links a persistent file into unsavedDirName if it has a label, and returns the new path or "".
+func (d Disk) keepLabeled(name string) (string, error) {
+	label := labelOf(name)
+	target, err := os.Readlink(label)
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	if err != nil {
+		return "", err
+	}
+	path := filepath.Join(d.Dir, unsavedDirName, target)
+	err = errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.Link(name, path))
+	if err != nil && !errors.Is(err, fs.ErrExist) {
+		return "", err
+	}
+	return path, os.Remove(label)
+}
+
+// An Unsaved is a labeled file that was kept.
+type Unsaved struct {
+	fs.FileInfo
+	Path string
+}
+
+// TrimUnsaved deletes the oldest kept files beyond 1,024 files or 4 GiB, but never the newest. It returns the
+// remaining and the deleted files, newest first. It skips files that it cannot list, and keeps those that it
+// cannot delete.
+func (a *Area) TrimUnsaved() (kept, deleted []Unsaved) {
+	var all []Unsaved
+	for _, disk := range a.Disks() {
+		dir := filepath.Join(disk.Dir, unsavedDirName)
+		entries, _ := os.ReadDir(dir) // it rarely exists
+		for _, e := range entries {
+			if info, err := e.Info(); err == nil && disk.Dir != "" {
+				all = append(all, Unsaved{info, filepath.Join(dir, e.Name())})
+			}
+		}
+	}
+	slices.SortFunc(all, func(a, b Unsaved) int { return strings.Compare(b.Name(), a.Name()) })
+	var bytes int64
+	for i, file := range all {
+		bytes += file.Size()
+		isExcess := i >= maxUnsavedFiles || i > 0 && bytes > maxUnsavedBytes
+		if isExcess && os.Remove(file.Path) == nil {
+			deleted = append(deleted, file)
+		} else {
+			kept = append(kept, file)
+		}
+	}
+	return kept, deleted
+}

@@ -1,0 +1,45 @@
+package staging
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+)
+
+func TestOnlyLabeledOrphansAreKeptWithinBounds(t *testing.T) {
+	area := &Area{Dir: t.TempDir()}
+	for name, end := range map[string]func(*File){
+		"0-old": (*File).Detach, "1-large": (*File).Detach, "2-new": (*File).Detach, "3-stored": (*File).Close,
+		"": (*File).Detach,
+	} {
+		f, err := area.Create("")
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = f.Persist()
+		err = errors.Join(err, f.Truncate(t.Context(), maxUnsavedBytes/2))
+		if name != "" {
+			err = errors.Join(err, f.Label(name), f.Label("ignored"))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		end(f)
+	}
+	if _, err := area.RemoveOrphans(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	kept, deleted := area.TrimUnsaved()
+	var names []string
+	for _, file := range append(kept, deleted...) {
+		names = append(names, file.Name())
+	}
+	if !slices.Equal(names, []string{"2-new", "1-large", "0-old"}) || len(deleted) != 1 {
+		t.Errorf("files = %q, of which %d are deleted", names, len(deleted))
+	}
+	if labels, err := os.ReadDir(filepath.Join(area.Dir, labelsDirName)); len(labels) > 0 || err != nil {
+		t.Errorf("labels = %v, %v", labels, err)
+	}
+}
