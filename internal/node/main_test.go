@@ -174,13 +174,16 @@ type running struct {
 	stop func() error // stops the node and returns Run's error; idempotent
 }
 
-// start runs a node until the test ends, and then checks for leaked mounts and state.
-func start(t *testing.T, cfg config.Config) *running {
+// start runs a node until the test ends, and then checks for leaked mounts and state. It first calls prepare.
+func start(t *testing.T, cfg config.Config, prepare ...func(*Node)) *running {
 	t.Helper()
 	log := new(lines)
 	n, err := New(cfg, slog.New(slog.NewTextHandler(log, nil)), nil)
 	if err != nil {
 		t.Fatal(err)
+	}
+	for _, change := range prepare {
+		change(n)
 	}
 	r := &running{Node: n, cfg: cfg, log: log}
 	ctx, cancel := context.WithCancel(context.Background())
