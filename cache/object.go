@@ -30,6 +30,7 @@ type object struct {
 	lastActive  atomic.Int64 // Unix nanoseconds of the latest read, prefetch request or block
 	unread      atomic.Int64 // references with unread set; written under mu
 	relayed     atomic.Int64 // see chunk.Conditions.RelayedBytes; written under mu
+	peerCost    atomic.Int64 // origin bytes that peers have caused and no block has reported yet
 	attribution attribution
 
 	mu        sync.Mutex

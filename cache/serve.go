@@ -38,9 +38,11 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 		incomplete = chunk.ErrOriginUnreachable
 	}
 	awaited := o.missing(req.Span)
+	if req.Cost != nil {
+		req.Cost = &o.peerCost // a fetch outlives a request that is redirected or canceled
+	}
 	w := o.addWaiter(&waiter{req: req, remote: true, refs: true}, chunk.NewBlockSet(o.c.cfg.Geometry, req.Span))
 	defer w.close()
-	var reported int64 // of req.Cost
 	for {
 		ready, upstream, err := w.next(ctx)
 		if ready.Empty() {
@@ -53,11 +55,12 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 		for b := range ready.All() {
 			from, ok, err := o.sendBlock(b, func(ref chunk.BlockRef) error {
 				ref.Hit = !awaited.Has(b)
-				ref.Charged = req.Cost != nil && req.Cost.Load() >= reported+int64(ref.Len)
-				if ref.Charged {
-					reported += int64(ref.Len)
+				ref.Charged = req.Cost != nil && o.takePeerCost(int64(ref.Len))
+				err := send(ref)
+				if err != nil && ref.Charged {
+					o.peerCost.Add(int64(ref.Len))
 				}
-				return send(ref)
+				return err
 			})
 			if err != nil {
 				return err
@@ -77,6 +80,25 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 		if !progress {
 			_ = backoff.Sleep(ctx, minBackoff) // let other transfers free memory
 		}
+	}
+}
+
+// takePeerCost subtracts n bytes from o.peerCost, and reports whether it had that many.
+func (o *object) takePeerCost(n int64) bool {
+	for cost := o.peerCost.Load(); cost >= n; cost = o.peerCost.Load() {
+		if o.peerCost.CompareAndSwap(cost, cost-n) {
+			return true
+		}
+	}
+	return false
+}
+
+// DeferCost implements [chunk.OwnerFetcher].
+func (c *Cache) DeferCost(id chunk.ObjectID, n int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if o := c.objects[id]; o != nil {
+		o.peerCost.Add(n)
 	}
 }
 

@@ -147,10 +147,14 @@ func (s *metadataService) Hint(ctx context.Context, r *peerpb.HintRequest) (*pee
 	if r.Relay && s.cfg.Peers != nil {
 		calls.Go(func() error { return s.cfg.Peers.passHint(ctx, req, r.Hops) })
 	}
-	if owner, ok := s.cfg.Blocks.(chunk.OwnerFetcher); ok {
+	owner, ok := s.cfg.Blocks.(chunk.OwnerFetcher)
+	if ok {
 		err = owner.FetchOwned(ctx, req)
 	}
-	if err := errors.Join(err, calls.Wait()); err != nil {
+	if err := errors.Join(err, calls.Wait(), ctx.Err()); err != nil {
+		if ok {
+			owner.DeferCost(req.ID, req.Cost.Load())
+		}
 		return nil, rpcerr.Encode(err)
 	}
 	return &peerpb.HintReply{OriginBytes: req.Cost.Load()}, nil

@@ -3,10 +3,12 @@ package peer
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/peerpb"
 )
@@ -21,9 +23,13 @@ func (n *node) FetchOwned(ctx context.Context, req chunk.Request) error {
 		if _, err := n.get(ctx, req, b); err != nil {
 			return err
 		}
+		req.Charge(small.BlockBytes)
 	}
 	return nil
 }
+
+// DeferCost implements [chunk.OwnerFetcher].
+func (n *node) DeferCost(_ chunk.ObjectID, bytes int64) { n.deferredCost.Add(bytes) }
 
 func (c *cluster) hint(access chunk.Access, first, count uint32) chunk.Request {
 	span := chunk.Span{First: first, Count: count}
@@ -102,4 +108,24 @@ func TestMalformedHints(t *testing.T) {
 			t.Errorf("%q: %v", name, err)
 		}
 	}
+}
+
+// A canceled hint has no reply, so the owner must keep the cost of the fetches that it has started.
+func TestCanceledHintLeavesItsCostWithTheOwner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 2, int(small.ChunkBytes))
+		defer c.stop()
+		c.origin.delay = func(ctx context.Context) error { return backoff.Sleep(ctx, time.Second) }
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(1500*time.Millisecond, cancel)
+		req := c.hint(asNode, 0, small.BlocksPerChunk())
+		req.Cost = new(atomic.Int64)
+		err := c.nodes["n1"].peers.Hint(ctx, req)
+		time.Sleep(100 * time.Millisecond)
+		_, sent := c.origin.copies()
+		deferred := c.nodes["n0"].deferredCost.Load()
+		if err == nil || sent != 1 || req.Cost.Load() != 0 || deferred != small.BlockBytes {
+			t.Errorf("%v: the origin sent %d blocks; %d bytes were reported and %d deferred", err, sent, req.Cost.Load(), deferred)
+		}
+	})
 }

@@ -78,6 +78,8 @@ type flight struct {
 
 // A node is a minimal cache on top of Peers and Server. It never evicts.
 type node struct {
+	deferredCost atomic.Int64
+
 	id          string
 	health      *fakeHealth
 	origin      *origin

@@ -49,4 +49,7 @@ type OwnerFetcher interface {
 	// req.Access. The span may cross chunks. FetchOwned returns when the last fetch has started, when
 	// the node has no free space for more, or with the cause of ctx. Started fetches outlive ctx.
 	FetchOwned(ctx context.Context, req Request) error
+	// DeferCost charges n origin bytes, which a failed hint could not report, to the peers that next receive
+	// blocks of the object. They are forgotten once the object is not in use.
+	DeferCost(id ObjectID, n int64)
 }

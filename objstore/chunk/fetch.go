@@ -55,7 +55,7 @@ type Request struct {
 	ProgressTimeout time.Duration
 
 	// Cost, if not nil, is increased by the bytes that the origin sends to any node because of this request.
-	// Joining the fetch of another request costs nothing.
+	// Joining the fetch of another request costs nothing, unless that request has ended early.
 	Cost *atomic.Int64
 
 	// Access selects the credentials for an origin request. It does not restrict access to cached

@@ -223,10 +223,13 @@ func (c *Client) receive(w *watchdog, body io.Reader, req Request, deliver chunk
 			trace.Set(activity.Origin) // also explains the wait for the first block
 		}
 		trace.Set(activity.Peers)
-		if h.Charged {
-			req.Charge(int64(h.Length))
-		}
-		if err := c.receiveBlock(w, frames, h, deliver); err != nil {
+		err = c.receiveBlock(w, frames, h, func(b chunk.Block) error {
+			if h.Charged { // the server charges a block that it could not finish to another request
+				req.Charge(int64(h.Length))
+			}
+			return deliver(b)
+		})
+		if err != nil {
 			return err
 		}
 		if !h.Hit {

@@ -17,8 +17,8 @@
 // Shardwell-* headers carry the fields of [Request] and the class of an error.
 //
 // A frame is a 16-byte little-endian header {block, length, CRC32C, flags} followed by the block. Flag 1
-// is set if the server had the block when the request arrived. Flag 2 is set if the origin sent the block
-// because of this request, and only for a client that has sent Shardwell-Cost. Blocks may arrive in any order.
+// is set if the server had the block when the request arrived. Flag 2 charges the block's length to the
+// request as origin traffic, and is only for a client that has sent Shardwell-Cost. Blocks may arrive in any order.
 //
 // While the server waits for a block it sends a heartbeat every second: a
 // 102 response before the first block, and the empty frame {2³²−1, 0, 0, 0} after it. A server that
