@@ -169,7 +169,7 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	} else if g.found.Load() == 0 && g.failed == 0 &&
 		(err == nil || errors.Is(err, objstore.ErrNotExist) || unlistable) {
 		listErr := err
-		err = g.file(ctx, uri, "", path.Base(strings.TrimSuffix(uri, "/")))
+		err = g.file(ctx, uri, "", path.Base(strings.TrimSuffix(uri, "/")), objects.Entry{})
 		if unlistable && errors.Is(err, objstore.ErrNotExist) {
 			err = listErr
 		}
@@ -255,7 +255,7 @@ func (g *getter) readDir(ctx context.Context, uri, prefix string) ([]tree.Entry,
 		if strings.HasSuffix(e.Name, "/") {
 			page.Prefixes = append(page.Prefixes, prefix+e.Name)
 		} else {
-			page.Objects = append(page.Objects, objstore.Info{Key: prefix + e.Name, Size: e.Size})
+			page.Objects = append(page.Objects, objstore.Info{Key: prefix + e.Name, Size: e.Size, ETag: e.Version})
 			if e.Size == 0 {
 				empty[prefix+e.Name] = true
 			}
@@ -300,7 +300,7 @@ func (g *getter) under(ctx context.Context, uri, prefix string) error {
 			g.fail(fmt.Errorf("%s: ends in %s, which is reserved for incomplete files: copy it separately",
 				printable.String(name), partSuffix))
 		default:
-			err = g.startFile(ctx, uri, name, e.Size)
+			err = g.startFile(ctx, uri, name, objects.Entry{Size: e.Size, Version: e.ETag})
 		}
 	}
 	return err
@@ -318,17 +318,17 @@ func (g *getter) startDir(ctx context.Context, uri, prefix string) error {
 	return nil
 }
 
-// startFile waits until a file of size bytes fits among those in flight, and copies it in the background.
-func (g *getter) startFile(ctx context.Context, uri, name string, size int64) error {
+// startFile waits until a listed file fits among those in flight, and copies it in the background.
+func (g *getter) startFile(ctx context.Context, uri, name string, listed objects.Entry) error {
 	g.found.Add(1)
-	g.total.Add(size)
-	weight := min(max(size, maxGetBytes/maxGetFiles), maxGetBytes/2)
+	g.total.Add(listed.Size)
+	weight := min(max(listed.Size, maxGetBytes/maxGetFiles), maxGetBytes/2)
 	if err := g.inFlight.Acquire(ctx, weight); err != nil {
 		return err
 	}
 	g.work.Go(func() error {
 		defer g.inFlight.Release(weight)
-		err := g.file(ctx, uri, name, name)
+		err := g.file(ctx, uri, name, name, listed)
 		if err == nil || isNodeDown(err) {
 			return err
 		}
@@ -400,7 +400,7 @@ func (g *getter) isAt(f *os.File, name string) bool {
 }
 
 // file copies one object to a temporary file and renames it when complete.
-func (g *getter) file(ctx context.Context, uri, name, to string) (err error) {
+func (g *getter) file(ctx context.Context, uri, name, to string, listed objects.Entry) (err error) {
 	if dir := path.Dir(to); dir != "." {
 		if err := g.root.MkdirAll(dir, 0o755); err != nil {
 			return fmt.Errorf("%s: %w", to, err)
@@ -419,12 +419,18 @@ func (g *getter) file(ctx context.Context, uri, name, to string) (err error) {
 	}()
 	in := &download{File: f, g: g}
 	req := objects.ReadRequest{URI: uri, Name: name, Options: g.requestOptions(), RefuseStale: !g.allowStale}
-	err = g.from.Read(ctx, req, func(e objects.Entry) error {
+	req.Listed = listed
+	begin := func(e objects.Entry) error {
 		if name == "" {
 			g.total.Store(e.Size)
 		}
 		return in.begin(e)
-	}, in.write)
+	}
+	err = g.from.Read(ctx, req, begin, in.write)
+	if listed.Version != "" && errors.Is(err, objstore.ErrChanged) { // overwritten since the listing
+		req.Listed = objects.Entry{}
+		err = g.from.Read(ctx, req, begin, in.write)
+	}
 	in.end()
 	if closeErr := f.Close(); err == nil {
 		err = closeErr

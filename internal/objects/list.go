@@ -63,5 +63,6 @@ func (s *Service) List(ctx context.Context, req ListRequest, yield func(Entry) e
 }
 
 func entry(name string, info objstore.Info) Entry {
-	return Entry{Name: name, Size: info.Size, ModTime: info.ModTime, ETag: chunk.ParseVersion(info.ETag).ETag}
+	etag := chunk.ParseVersion(info.ETag).ETag
+	return Entry{Name: name, Size: info.Size, ModTime: info.ModTime, ETag: etag, Version: info.ETag}
 }

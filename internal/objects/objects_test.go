@@ -119,6 +119,18 @@ func TestCachedObjectRequiresAuthorization(t *testing.T) {
 	f.expectRead(t, auth.Credentials{AccessKey: "alice", SecretKey: "guess"}, objstore.ErrCredentials)
 }
 
+// A listing does not show that its reader may read the objects.
+func TestListedEntryGrantsNoAccess(t *testing.T) {
+	f := newFixture(t, time.Hour)
+	req := ReadRequest{URI: "s3://data/x.tar", Credentials: keys("alice")}
+	discard := func([]byte) error { return nil }
+	must(t, f.Read(t.Context(), req, func(e Entry) error { req.Listed = e; return nil }, discard))
+	req.Credentials = keys("carol")
+	if err := f.Read(t.Context(), req, func(Entry) error { return nil }, discard); !errors.Is(err, objstore.ErrPermission) {
+		t.Errorf("read of %+v = %v, want ErrPermission", req.Listed, err)
+	}
+}
+
 func TestImmutableConsistencyDoesNotExtendAuthorization(t *testing.T) {
 	f := newFixture(t, time.Nanosecond)
 	f.expectRead(t, keys("alice"), nil)

@@ -8,6 +8,7 @@ import (
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -29,7 +30,10 @@ func (s *Service) Read(
 	if req.Name != "" && key != "" && !strings.HasSuffix(key, "/") {
 		key += "/"
 	}
-	info, err := r.authorize(ctx, key+req.Name)
+	info := objstore.Info{Key: key + req.Name, Size: req.Listed.Size, ETag: req.Listed.Version}
+	if info.ETag == "" || info.Size <= 0 || info.Size > readStepBytes || r.principal.AuthTTL() > 0 {
+		info, err = r.authorize(ctx, info.Key)
+	}
 	if err != nil {
 		return withURI(r.uri, err)
 	}

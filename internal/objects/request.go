@@ -25,6 +25,9 @@ type ReadRequest struct {
 	// Credentials overrides the credentials selected by Options, which default to the node's.
 	Credentials auth.Credentials
 	RefuseStale bool // fail during an outage rather than use expired metadata
+	// Listed, if set, is the object's entry in a listing. It replaces the HEAD request for a small object, unless
+	// that request authorizes the read. The read then fails if that version is neither cached nor at the origin.
+	Listed Entry
 }
 
 // An Entry is an object or a common prefix.
@@ -33,6 +36,7 @@ type Entry struct {
 	Size    int64  // in bytes
 	ModTime time.Time
 	ETag    string
+	Version string // opaque; for ReadRequest.Listed
 }
 
 // A RefreshResult is the result of [Service.Refresh].

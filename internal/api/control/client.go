@@ -198,7 +198,7 @@ func (c *Client) Read(
 	defer cancel()
 	stream, err := c.rpc.Read(ctx, &controlpb.ReadRequest{
 		Uri: req.URI, Name: []byte(req.Name), Options: req.Options, Credentials: EncodeCredentials(req.Credentials),
-		RefuseStale: req.RefuseStale,
+		RefuseStale: req.RefuseStale, Listed: entryToWire(req.Listed),
 	})
 	if err != nil {
 		return fromWire(err)

@@ -239,6 +239,7 @@ func (h *handlers) Read(in *controlpb.ReadRequest, out grpc.ServerStreamingServe
 	req := objects.ReadRequest{
 		URI:         in.GetUri(),
 		Name:        string(in.GetName()),
+		Listed:      entryFromWire(in.GetListed()),
 		Options:     in.GetOptions(),
 		Caller:      caller,
 		Credentials: DecodeCredentials(in.GetCredentials()),
@@ -299,7 +300,7 @@ func DecodeCredentials(w *controlpb.Credentials) auth.Credentials {
 }
 
 func entryToWire(e objects.Entry) *controlpb.Entry {
-	w := &controlpb.Entry{Name: []byte(e.Name), Size: e.Size, Etag: e.ETag}
+	w := &controlpb.Entry{Name: []byte(e.Name), Size: e.Size, Etag: e.ETag, Version: e.Version}
 	if !e.ModTime.IsZero() {
 		w.ModTimeNs = e.ModTime.UnixNano()
 	}
@@ -307,7 +308,7 @@ func entryToWire(e objects.Entry) *controlpb.Entry {
 }
 
 func entryFromWire(w *controlpb.Entry) objects.Entry {
-	e := objects.Entry{Name: string(w.GetName()), Size: w.GetSize(), ETag: w.GetEtag()}
+	e := objects.Entry{Name: string(w.GetName()), Size: w.GetSize(), ETag: w.GetEtag(), Version: w.GetVersion()}
 	if w.GetModTimeNs() != 0 {
 		e.ModTime = time.Unix(0, w.GetModTimeNs())
 	}

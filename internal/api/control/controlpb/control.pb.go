@@ -932,6 +932,7 @@ type Entry struct {
 	Size          int64                  `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`                              // bytes
 	ModTimeNs     int64                  `protobuf:"varint,3,opt,name=mod_time_ns,json=modTimeNs,proto3" json:"mod_time_ns,omitempty"` // since 1970, 0 for a prefix
 	Etag          string                 `protobuf:"bytes,4,opt,name=etag,proto3" json:"etag,omitempty"`
+	Version       string                 `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"` // opaque; see ReadRequest.listed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -994,6 +995,13 @@ func (x *Entry) GetEtag() string {
 	return ""
 }
 
+func (x *Entry) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
 type ReadRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
@@ -1001,6 +1009,7 @@ type ReadRequest struct {
 	Options       map[string]string      `protobuf:"bytes,3,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // origin options, by YAML key
 	Credentials   *Credentials           `protobuf:"bytes,4,opt,name=credentials,proto3" json:"credentials,omitempty"`
 	RefuseStale   bool                   `protobuf:"varint,10,opt,name=refuse_stale,json=refuseStale,proto3" json:"refuse_stale,omitempty"` // as in ListRequest
+	Listed        *Entry                 `protobuf:"bytes,11,opt,name=listed,proto3" json:"listed,omitempty"`                               // optional: the object's entry in a listing, which may save a HEAD request
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1068,6 +1077,13 @@ func (x *ReadRequest) GetRefuseStale() bool {
 		return x.RefuseStale
 	}
 	return false
+}
+
+func (x *ReadRequest) GetListed() *Entry {
+	if x != nil {
+		return x.Listed
+	}
+	return nil
 }
 
 // ReadReply is a part of an object, in order, without gaps. The first one carries
@@ -1853,19 +1869,21 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"B\n" +
 	"\tListReply\x125\n" +
-	"\aentries\x18\x01 \x03(\v2\x1b.shardwell.control.v1.EntryR\aentries\"c\n" +
+	"\aentries\x18\x01 \x03(\v2\x1b.shardwell.control.v1.EntryR\aentries\"}\n" +
 	"\x05Entry\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x1e\n" +
 	"\vmod_time_ns\x18\x03 \x01(\x03R\tmodTimeNs\x12\x12\n" +
-	"\x04etag\x18\x04 \x01(\tR\x04etag\"\xa1\x02\n" +
+	"\x04etag\x18\x04 \x01(\tR\x04etag\x12\x18\n" +
+	"\aversion\x18\x05 \x01(\tR\aversion\"\xd6\x02\n" +
 	"\vReadRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12H\n" +
 	"\aoptions\x18\x03 \x03(\v2..shardwell.control.v1.ReadRequest.OptionsEntryR\aoptions\x12C\n" +
 	"\vcredentials\x18\x04 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x12!\n" +
 	"\frefuse_stale\x18\n" +
-	" \x01(\bR\vrefuseStale\x1a:\n" +
+	" \x01(\bR\vrefuseStale\x123\n" +
+	"\x06listed\x18\v \x01(\v2\x1b.shardwell.control.v1.EntryR\x06listed\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"G\n" +
@@ -2013,48 +2031,49 @@ var file_internal_api_control_controlpb_control_proto_depIdxs = []int32{
 	17, // 7: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
 	36, // 8: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
 	1,  // 9: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	37, // 10: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
-	1,  // 11: shardwell.control.v1.DoctorRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	41, // 12: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.report.v1.Diagnosis
-	38, // 13: shardwell.control.v1.SettingsReply.options:type_name -> shardwell.control.v1.SettingsReply.OptionsEntry
-	39, // 14: shardwell.control.v1.SettingsReply.cloud_digests:type_name -> shardwell.control.v1.SettingsReply.CloudDigestsEntry
-	1,  // 15: shardwell.control.v1.RenewRequest.previous:type_name -> shardwell.control.v1.Credentials
-	1,  // 16: shardwell.control.v1.RenewRequest.next:type_name -> shardwell.control.v1.Credentials
-	0,  // 17: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
-	3,  // 18: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
-	5,  // 19: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
-	7,  // 20: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
-	9,  // 21: shardwell.control.v1.Control.Waits:input_type -> shardwell.control.v1.WaitsRequest
-	11, // 22: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
-	13, // 23: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
-	15, // 24: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
-	18, // 25: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
-	20, // 26: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
-	22, // 27: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
-	24, // 28: shardwell.control.v1.Control.SetLeaving:input_type -> shardwell.control.v1.SetLeavingRequest
-	26, // 29: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
-	28, // 30: shardwell.control.v1.Control.Settings:input_type -> shardwell.control.v1.SettingsRequest
-	30, // 31: shardwell.control.v1.Control.Renew:input_type -> shardwell.control.v1.RenewRequest
-	2,  // 32: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
-	4,  // 33: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
-	6,  // 34: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
-	8,  // 35: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
-	10, // 36: shardwell.control.v1.Control.Waits:output_type -> shardwell.control.v1.WaitsReply
-	12, // 37: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
-	14, // 38: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
-	16, // 39: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
-	19, // 40: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
-	21, // 41: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
-	23, // 42: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
-	25, // 43: shardwell.control.v1.Control.SetLeaving:output_type -> shardwell.control.v1.SetLeavingReply
-	27, // 44: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
-	29, // 45: shardwell.control.v1.Control.Settings:output_type -> shardwell.control.v1.SettingsReply
-	31, // 46: shardwell.control.v1.Control.Renew:output_type -> shardwell.control.v1.RenewReply
-	32, // [32:47] is the sub-list for method output_type
-	17, // [17:32] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	17, // 10: shardwell.control.v1.ReadRequest.listed:type_name -> shardwell.control.v1.Entry
+	37, // 11: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
+	1,  // 12: shardwell.control.v1.DoctorRequest.credentials:type_name -> shardwell.control.v1.Credentials
+	41, // 13: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.report.v1.Diagnosis
+	38, // 14: shardwell.control.v1.SettingsReply.options:type_name -> shardwell.control.v1.SettingsReply.OptionsEntry
+	39, // 15: shardwell.control.v1.SettingsReply.cloud_digests:type_name -> shardwell.control.v1.SettingsReply.CloudDigestsEntry
+	1,  // 16: shardwell.control.v1.RenewRequest.previous:type_name -> shardwell.control.v1.Credentials
+	1,  // 17: shardwell.control.v1.RenewRequest.next:type_name -> shardwell.control.v1.Credentials
+	0,  // 18: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
+	3,  // 19: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
+	5,  // 20: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
+	7,  // 21: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
+	9,  // 22: shardwell.control.v1.Control.Waits:input_type -> shardwell.control.v1.WaitsRequest
+	11, // 23: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
+	13, // 24: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
+	15, // 25: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
+	18, // 26: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
+	20, // 27: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
+	22, // 28: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
+	24, // 29: shardwell.control.v1.Control.SetLeaving:input_type -> shardwell.control.v1.SetLeavingRequest
+	26, // 30: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
+	28, // 31: shardwell.control.v1.Control.Settings:input_type -> shardwell.control.v1.SettingsRequest
+	30, // 32: shardwell.control.v1.Control.Renew:input_type -> shardwell.control.v1.RenewRequest
+	2,  // 33: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
+	4,  // 34: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
+	6,  // 35: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
+	8,  // 36: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
+	10, // 37: shardwell.control.v1.Control.Waits:output_type -> shardwell.control.v1.WaitsReply
+	12, // 38: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
+	14, // 39: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
+	16, // 40: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
+	19, // 41: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
+	21, // 42: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
+	23, // 43: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
+	25, // 44: shardwell.control.v1.Control.SetLeaving:output_type -> shardwell.control.v1.SetLeavingReply
+	27, // 45: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
+	29, // 46: shardwell.control.v1.Control.Settings:output_type -> shardwell.control.v1.SettingsReply
+	31, // 47: shardwell.control.v1.Control.Renew:output_type -> shardwell.control.v1.RenewReply
+	33, // [33:48] is the sub-list for method output_type
+	18, // [18:33] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_internal_api_control_controlpb_control_proto_init() }
