@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"maps"
@@ -407,6 +408,9 @@ func (g *getter) file(ctx context.Context, uri, name, to string, listed objects.
 		}
 	}
 	part := to + partSuffix
+	if dir, base := path.Split(to); len(base+partSuffix) > tree.MaxNameBytes {
+		part = fmt.Sprintf("%s%x%s", dir, sha256.Sum256([]byte(base)), partSuffix)
+	}
 	f, unlock, err := g.part(part)
 	if err != nil {
 		return fmt.Errorf("%s: %w", printable.String(to), err)

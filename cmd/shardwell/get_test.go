@@ -129,6 +129,21 @@ func (s slowSource) Read(ctx context.Context, req objects.ReadRequest, begin fun
 	return s.fakeSource.Read(ctx, req, begin, write)
 }
 
+// The suffix of an incomplete file does not fit after these names.
+func TestGetCopiesLongNames(t *testing.T) {
+	long := "sub/" + strings.Repeat("n", 254)
+	s := fakeSource{"d/" + long + "a": "a", "d/" + long + "b": "b"}
+	dir := t.TempDir()
+	if err := (&getter{from: s, s: streams{err: io.Discard}}).all(t.Context(), "s3://b/d", dir); err != nil {
+		t.Fatal(err)
+	}
+	for _, last := range []string{"a", "b"} {
+		if data, err := os.ReadFile(filepath.Join(dir, long+last)); string(data) != last {
+			t.Errorf("the file that ends in %s has %q: %v", last, data, err)
+		}
+	}
+}
+
 func TestGetBoundsBytesInFlight(t *testing.T) {
 	const files, levels = 2 * maxGetFiles, 2
 	s := fakeSource{}
