@@ -12,7 +12,7 @@ import re
 import sys
 
 __all__ = ["prefetch", "plan", "ahead", "plans", "expand"]
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 # Must match the daemon's plan ioctl: _IOW('S', 0x50, char[8191]).
 _PLAN_BYTES = 8191
