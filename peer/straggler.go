@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/hedge"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -216,12 +217,11 @@ func (m *monitor) findSlowLink(ctx context.Context, minTime time.Duration) direc
 	if time.Since(before.at) < minTime {
 		return neitherLink
 	}
-	client := m.p.cfg.Transfer
-	link, err := client.Probe(ctx, m.src.target(), m.req)
+	link, err := m.probe(ctx, m.src.Member)
 	if err != nil {
 		return neitherLink
 	}
-	m.baseline = linkSample{at: time.Now(), source: link, received: client.Stats().ReceivedBytes.Load()}
+	m.baseline = linkSample{at: time.Now(), source: link, received: m.p.cfg.Transfer.Stats().ReceivedBytes.Load()}
 	// This node's current rate is no measure once it waits for the source.
 	limit := m.p.slowRate()
 	if before.at.IsZero() {
@@ -243,6 +243,20 @@ func (m *monitor) findSlowLink(ctx context.Context, minTime time.Duration) direc
 		return uplink
 	}
 	return neitherLink
+}
+
+// probe asks a member for its progress with the request. It fails once that member is unresponsive, because run
+// cannot notice a freeze meanwhile.
+func (m *monitor) probe(ctx context.Context, to Member) (transfer.Progress, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stop := backoff.Every(ctx, health.MinTimeout, func(ctx context.Context) {
+		if !m.p.health.Check(ctx, m.p.health.Member(to.ID), m.src.minTimeout()) {
+			cancel()
+		}
+	})
+	defer stop()
+	return m.p.cfg.Transfer.Probe(ctx, to.target(), m.req)
 }
 
 // relativeDemand compares a member's requests in progress with this node's, and returns at most 1. A member whose
@@ -267,7 +281,7 @@ func (m *monitor) trailsUpstream(ctx context.Context) bool {
 	if !ok {
 		return false
 	}
-	progress, err := m.p.cfg.Transfer.Probe(ctx, upstream.target(), m.req)
+	progress, err := m.probe(ctx, upstream)
 	return err == nil && m.trails(progress)
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/peer/health"
+	"github.com/shardwell/shardwell/peer/transfer"
 )
 
 const fastLink, slowLink = 100 << 20, 20 << 20 // bytes in a second
@@ -101,4 +102,26 @@ func TestBypassLastsWhileTheLinkIsSlow(t *testing.T) {
 			t.Error("a relay is bypassed although it has been fast")
 		}
 	})
+}
+
+// A monitor cannot check its source while it waits for a probe, so the probe must end when its member freezes.
+func TestProbeOfFrozenMemberEnds(t *testing.T) {
+	for _, frozen := range []string{"n1", "n0"} { // the relay and its upstream
+		inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
+			c.recordPeaks(slowLink, slowLink)
+			reader := c.nodes["n2"].peers
+			member, _ := reader.acquire(frozen)
+			c.net.sever("n2", member.Addr)
+			relay, _ := reader.acquire("n1")
+			m := &monitor{p: reader, src: source{Member: relay, upstream: "n0"}, req: c.request(0)}
+			for range 2 { // the second sample asks the upstream
+				<-time.After(time.Second)
+				start := time.Now()
+				if m.shouldLeave(t.Context()) || time.Since(start) > 3*health.MinTimeout {
+					t.Errorf("with %s frozen, the check took %v or blamed a link", frozen, time.Since(start))
+				}
+			}
+			<-time.After(2 * transfer.PeerTimeout) // the abandoned dials end
+		})
+	}
 }
