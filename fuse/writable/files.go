@@ -133,7 +133,13 @@ func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) g
 			return stale
 		}
 	}
-	if truncate := in.Flags&syscall.O_TRUNC != 0; truncate || in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY {
+	truncate := in.Flags&syscall.O_TRUNC != 0
+	if truncate && s.awaitsTimer() { // if this writer is killed, the name must revert to what was acknowledged
+		if status := f.sync(in.InHeader, "open"); !status.Ok() {
+			return status
+		}
+	}
+	if truncate || in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY {
 		return f.withFile(&in.InHeader, in.NodeId, "open",
 			func(file file) error { return file.openWrite(&in.InHeader, truncate, out) })
 	}

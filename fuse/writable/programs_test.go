@@ -330,3 +330,14 @@ func TestCloseOutlastsFailedInspection(t *testing.T) {
 	m.ok(job.Wait())
 	m.wantStored("model", "\x00")
 }
+
+// The previous content of a file includes the appends that a close has left to the timer.
+func TestKilledRewriteKeepsAcknowledgedAppends(t *testing.T) {
+	m := newMount(t)
+	_ = m.python(`for line in "ab":
+    with open("log", "a") as f: f.write(line)
+os.write(os.open("log", os.O_WRONLY|os.O_TRUNC), bytes(1))
+os.kill(os.getpid(), 9)`).Run()
+	m.sync()
+	m.wantStored("log", "ab")
+}
