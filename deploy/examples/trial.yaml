@@ -1,8 +1,4 @@
-# Measures whether a job gains from Shardwell; see docs/guides/trial.md. From the repository's root:
-#
-#   kubectl create configmap trial --from-file=deploy/python/shardwell/trial
-#   kubectl apply -f deploy/examples/trial.yaml
-#
+# Measures whether a job gains from Shardwell; see docs/guides/trial.md for the commands.
 # First set the image, the buckets, the demand, and the number of nodes in three places.
 apiVersion: v1
 kind: Service
@@ -54,6 +50,7 @@ spec:
             - --demand=150  # MB/s per rank
             - --data=/data  # remove this and its volume to generate shards
             - --scratch=/scratch  # remove this and its volume to write nothing
+            # - --checkpoint=/data/model  # restores your files instead of generated ones
           env:
             - {name: PYTHONPATH, value: /code}
             - name: NODE_RANK

@@ -111,6 +111,7 @@ class ReportTest(unittest.TestCase):
         for want, figures in [
             ("helps this job: later epochs reach 99% utilization instead of 50%.", {}),
             ("needs no cache", dict(direct=0.97, restore=(3, 1))),
+            ("from the bucket. With Shardwell a restore takes 23 s instead of 5 s", dict(direct=0.97, restore=(5, 23))),
             ("helps this job: a restore takes 10 s instead of 40 s.", dict(direct=0.97, share=0.25)),
             ("but a restore takes 30 s instead of 10 s.", dict(restore=(10, 30))),
             ("reach 66% utilization", dict(dataset=200)),

@@ -213,7 +213,7 @@ class Trial:
             if need > free and not self.options.allow_eviction:
                 raise TrialError(
                     f"the trial would cache {need / 1e9:.3g} GB per node, and one has {free / 1e9:.3g} GB free; "
-                    "use fewer --seconds or a smaller checkpoint, or add --allow-eviction"
+                    "use fewer --seconds, a smaller --save-mb or --checkpoint, or add --allow-eviction"
                 )
         return sample, checkpoint
 

@@ -123,11 +123,12 @@ def verdict(result, rows):
         return f"The result is mixed: with Shardwell {gains}, but {losses}."
     if gains:
         return f"Shardwell helps this job: {gains}."
+    cost = f" With Shardwell {losses}." if losses else ""
     if direct >= GOOD_UTILIZATION:
-        return f"This job needs no cache at this size: it reaches {direct:.0%} utilization from the bucket."
+        return f"This job needs no cache at this size: it reaches {direct:.0%} utilization from the bucket.{cost}"
     busy = rows[LATER_EPOCH, MOUNT]["cpu_bound"]
     advice = "more CPUs" if busy else "a larger cache" if share < 1 else "more --workers"
-    return f"Neither the bucket ({direct:.0%} utilization) nor Shardwell ({cached:.0%}) keeps up; try {advice}."
+    return f"Neither the bucket ({direct:.0%} utilization) nor Shardwell ({cached:.0%}) keeps up; try {advice}.{cost}"
 
 
 def conclude(result):
@@ -145,4 +146,4 @@ def text(result):
     for row in result["rows"]:
         cells = [(form.format(row[key]) if key in row else "-").rjust(len(title)) for title, key, form in COLUMNS]
         lines.append("  ".join([f"{row['phase']:14}{row['path']:6}", *cells]))
-    return "\n".join([*lines, "", *("Note: " + note for note in result["notes"]), result["verdict"]])
+    return "\n".join([*lines, "", *("Note: " + note for note in result["notes"]), "", result["verdict"]])
