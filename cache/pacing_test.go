@@ -133,7 +133,7 @@ func TestIdleCacheReleasesBlocks(t *testing.T) {
 // A stream keeps most of a full link, and a warm-up beside it neither stops nor stays slow afterwards.
 func TestBulkWorkYieldsToAWaitingStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const chunks, interval = 64, 20 * time.Millisecond
+		const chunks, interval = 64, 80 * time.Millisecond
 		const linkTime = chunks * chunkBytes / block * interval
 		r := newFixture(t, 1024, nil)
 		defer r.shutdown(t)

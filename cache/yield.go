@@ -11,8 +11,9 @@ const (
 	// yieldTime is how long after the latest block of a stream bulk work is still paced. It spans the gaps between
 	// the requests of a job.
 	yieldTime = 3 * time.Second
-	// maxBulkGap keeps bulk work advancing beside a job that fills the link by itself.
-	maxBulkGap = 4 * time.Second
+	// maxBulkGap keeps bulk work advancing beside a job that fills the link by itself. Each node takes that much,
+	// and each chunk can stall the whole job.
+	maxBulkGap = 16 * time.Second
 	// bulkRecovery is the time in which the rate of bulk work doubles again. It is many horizons, so that a job's
 	// queue of batches refills between two episodes of a full link.
 	bulkRecovery = 5 * time.Second
