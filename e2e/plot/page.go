@@ -98,15 +98,26 @@ func (r *results) PeakMiB(source string) float64 {
 	return max(r.Find(source+"_peak_mib_train", "").Value, r.Find(source+"_peak_mib_images", "").Value)
 }
 
+// Save returns table cells for a way to save: the seconds that the job loses, and those until the save is durable.
+func (r *results) Save(method string) string {
+	return r.Find("save_lost_s", method).cell(false) + " | " + r.Find("save_durable_s", method).cell(false)
+}
+
+// findByName is like Find for a name of the form "MEASURE" or "MEASURE PREFIX".
+func (r *results) findByName(name string) line {
+	measure, prefix, _ := strings.Cut(name, " ")
+	return r.Find(measure, prefix)
+}
+
 // AtLeast returns two table cells: a measure, in bold if it is below the target, and the target.
-func (r *results) AtLeast(measure string, target float64) string {
-	l := r.Find(measure, "")
+func (r *results) AtLeast(name string, target float64) string {
+	l := r.findByName(name)
 	return fmt.Sprintf("%s | ≥ %g", l.cell(l.Value < target), target)
 }
 
 // AtMost is like AtLeast for an upper bound.
-func (r *results) AtMost(measure string, target float64) string {
-	l := r.Find(measure, "")
+func (r *results) AtMost(name string, target float64) string {
+	l := r.findByName(name)
 	return fmt.Sprintf("%s | ≤ %g", l.cell(l.Value > target), target)
 }
 
