@@ -320,6 +320,13 @@ func (f file) resize(in *gofuse.SetAttrIn) error {
 	if f.current().Failed {
 		return errDiscarded
 	}
+	ctx, cancel := f.fs.cfg.WithCaller(f.fs.ctx, &in.InHeader)
+	defer cancel()
+	if in.Size == 0 && f.current().awaitsTimer() { // as in Open
+		if err := f.commit(ctx); err != nil {
+			return err
+		}
+	}
 	handle, isOpen := in.GetFh()
 	if isOpen {
 		f.addHandle(handle)
@@ -335,7 +342,5 @@ func (f file) resize(in *gofuse.SetAttrIn) error {
 	if err := f.truncate(nil, in.Size); err != nil {
 		return err
 	}
-	ctx, cancel := f.fs.cfg.WithCaller(f.fs.ctx, &in.InHeader)
-	defer cancel()
 	return f.conclude(f.commit(ctx)) // no close will follow
 }

@@ -333,11 +333,17 @@ func TestCloseOutlastsFailedInspection(t *testing.T) {
 
 // The previous content of a file includes the appends that a close has left to the timer.
 func TestKilledRewriteKeepsAcknowledgedAppends(t *testing.T) {
-	m := newMount(t)
-	_ = m.python(`for line in "ab":
+	for _, truncate := range []string{
+		`fd = os.open("log", os.O_WRONLY|os.O_TRUNC)`,
+		`fd = os.open("log", os.O_WRONLY); os.ftruncate(fd, 0)`,
+	} {
+		m := newMount(t)
+		_ = m.python(`for line in "ab":
     with open("log", "a") as f: f.write(line)
-os.write(os.open("log", os.O_WRONLY|os.O_TRUNC), bytes(1))
+` + truncate + `
+os.write(fd, bytes(1))
 os.kill(os.getpid(), 9)`).Run()
-	m.sync()
-	m.wantStored("log", "ab")
+		m.sync()
+		m.wantStored("log", "ab")
+	}
 }
