@@ -19,6 +19,7 @@ PROTOC_GEN_GO_GRPC := google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
 CONTROLLER_GEN := sigs.k8s.io/controller-tools/cmd/controller-gen@v0.23.0
 FAKE_GCS_SERVER := github.com/fsouza/fake-gcs-server@v1.56.1
 AZURITE := azurite@3.35.0
+PYTHON_LINT := $(CURDIR)/.cache/python-lint
 EMULATORS := $(CURDIR)/.cache/emulators
 S3_SERVERS := $(CURDIR)/.cache/s3-servers
 
@@ -87,10 +88,20 @@ help: ## List the targets
 
 ##@ Test
 
-check: ## Run the linters
+check: check-python ## Run the linters
 	$(LINT) run
 	go -C e2e vet ./...
 	go -C e2e/demo vet .
+
+$(PYTHON_LINT)/installed: deploy/python/requirements-lint.txt
+	python3 -m venv $(@D)
+	$(@D)/bin/pip install -q --disable-pip-version-check -r $<
+	touch $@
+
+check-python: $(PYTHON_LINT)/installed ## Lint the Python package and check its types (needs Python 3.10)
+	$(PYTHON_LINT)/bin/ruff check --no-cache deploy/python
+	$(PYTHON_LINT)/bin/ruff format --no-cache --diff deploy/python
+	cd deploy/python && $(PYTHON_LINT)/bin/mypy --cache-dir $(PYTHON_LINT)/cache
 
 check-release: ## Test the alert rules and lint the workflows (needs promtool)
 	promtool check rules deploy/helm/shardwell/alerts.yaml
@@ -114,11 +125,16 @@ unit: ## Run the package tests in full, except the simulations
 smoke: build ## Try each main feature with real nodes and mounts (needs FUSE)
 	cd e2e/demo && SHARDWELL_BIN=$(CURDIR)/bin/shardwell $(UNIT) .
 
+PYTHON ?= python3
+test-python: ## Run the Python package's tests with PYTHON=python3
+	cd deploy/python && $(PYTHON) -B -m unittest
+
 e2e-setup: build
 	./e2e/setup
 
 e2e: e2e-setup ## Run the end-to-end tests (needs root)
 	SHARDWELL_BIN=$(CURDIR)/bin/shardwell ./e2e/run
+	$(MAKE) test-python PYTHON=$(or $(CACHE),$(CURDIR)/.cache)/venv/bin/python
 	$(E2E_GO) -C e2e/kubernetes test -count=1 -timeout 15m ./image ./chart
 
 # These packages share state between goroutines on the paths of reads and writes.

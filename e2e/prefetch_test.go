@@ -110,14 +110,6 @@ func TestPlansOfDataLoaderWorkers(t *testing.T) {
 	wantOrigin(t, c.Origin, unique, "an epoch with plans")
 }
 
-// TestPythonModule runs the Python package's tests, including every README snippet.
-func TestPythonModule(t *testing.T) {
-	c := start(t, cluster.Options{})
-	t.Chdir(filepath.Join(c.Tools.Root, "deploy", "python"))
-	_, err := command(t, pythonWait, c.Tools.Python, "-B", "-m", "unittest", "discover", "-s", "tests")
-	must(t, err)
-}
-
 // `shardwell plan` accepts paths, URIs and list files, and reports the reader's position.
 func TestPlanCommand(t *testing.T) {
 	const shards = 6

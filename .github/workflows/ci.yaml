@@ -27,6 +27,22 @@ jobs:
             -v "$PWD:/src:ro" -v "$RUNNER_TEMP/tmp:/tmp" golang:1.26-bookworm \
             sh -c 'cp -r /src /tmp/src && /tmp/src/.ci/run ${{ matrix.targets }}'
 
+  python:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.9", "3.10", "3.11", "3.12", "3.13"]
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: pip install './deploy/python[test]'
+      - run: make test-python
+
   package:
     runs-on: ubuntu-24.04
     timeout-minutes: 30

@@ -4,12 +4,16 @@ Prefetching is a hint: paths outside a mount are ignored, and so are errors from
 the mount. Invalid arguments raise TypeError or ValueError.
 """
 
+from __future__ import annotations
+
 import collections
 import itertools
 import os
 import platform
 import re
 import sys
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Literal, TypeVar, Union, overload
 
 __all__ = ["prefetch", "plan", "ahead", "plans", "expand"]
 __version__ = "0.2.0"
@@ -24,8 +28,12 @@ _PLANS = "user.shardwell.plan"
 _MAX_NAMES = 1 << 17  # per plan
 _AHEAD = 256  # size of the sliding plan, in shards
 
+_Path = Union[str, bytes, os.PathLike[str], os.PathLike[bytes]]
+_Shard = Union[_Path, dict[str, Any]]  # a dict has its path under "url"
+_ShardT = TypeVar("_ShardT", bound=_Shard)
 
-def prefetch(dataset, *, shuffle=False):
+
+def prefetch(dataset: Any, *, shuffle: bool | Literal["node"] = False) -> Any:
     """Return a copy of a wds.WebDataset or wds.DataPipeline that prefetches its shards.
 
     A WebDataset without a nodesplitter is also split across ranks. If shuffle is
@@ -43,7 +51,11 @@ def prefetch(dataset, *, shuffle=False):
     return _webdataset.prefetch(dataset, shuffle)
 
 
-def plan(urls, rank=None):
+@overload
+def plan(urls: _Path, rank: int | str | None = None) -> list[str]: ...
+@overload
+def plan(urls: Iterable[_ShardT], rank: int | str | None = None) -> list[_ShardT]: ...
+def plan(urls: _Path | Iterable[_Shard], rank: int | str | None = None) -> list[Any]:
     """Submit the shards this process will read, in order, and return them as a list.
 
     urls is a brace pattern (see expand), or an iterable of paths or of dicts with
@@ -52,20 +64,21 @@ def plan(urls, rank=None):
     rank labels the plan, which replaces any earlier plan with that label on the
     same mount. It defaults to $RANK and the DataLoader worker ID.
     """
+    shards: list[Any]
     if isinstance(urls, (str, bytes, os.PathLike)):
-        urls = expand(urls)
+        shards = expand(urls)
     elif isinstance(urls, dict) or hasattr(urls, "pipeline"):
         raise TypeError("shardwell.plan needs shard paths; for a dataset, use shardwell.prefetch(dataset)")
     else:
-        urls = [_check_shard(url) for url in urls]
+        shards = [_check_shard(url) for url in urls]
     try:
-        _submit(urls, _label() if rank is None else str(rank))
+        _submit(shards, _label() if rank is None else str(rank))
     except Exception as err:  # a failed hint must not stop training
         _debug(err)
-    return urls
+    return shards
 
 
-def ahead(shards):
+def ahead(shards: Iterable[_ShardT]) -> Iterator[_ShardT]:
     """Yield shards unchanged, keeping the next 128 to 256 in the mount's plan.
 
     Place this pipeline stage after shards are shuffled and split, and before
@@ -74,7 +87,7 @@ def ahead(shards):
     return _ahead(shards, None)
 
 
-def _check_shard(shard):
+def _check_shard(shard: _ShardT) -> _ShardT:
     url = shard.get("url") if isinstance(shard, dict) and not shard.keys() & {"__key__", "stream"} else shard
     if not isinstance(url, (str, bytes, os.PathLike)):
         raise TypeError(
@@ -84,7 +97,7 @@ def _check_shard(shard):
     return shard
 
 
-def _ahead(shards, label):
+def _ahead(shards: Iterable[_ShardT], label: str | None) -> Iterator[_ShardT]:
     source = map(_check_shard, shards)
     waiting = collections.deque(itertools.islice(source, _AHEAD))
     plan(waiting, label)
@@ -97,7 +110,7 @@ def _ahead(shards, label):
                 plan(waiting, label)
 
 
-def plans(directory):
+def plans(directory: _Path) -> str:
     """Return the progress of each plan on the mount containing directory, one per line."""
     try:
         return os.getxattr(os.fspath(directory), _PLANS).decode("utf-8", "replace")
@@ -108,12 +121,12 @@ def plans(directory):
 _RANGE = re.compile(r"(-?[0-9]+|[A-Za-z])\.\.(-?[0-9]+|[A-Za-z])(?:\.\.-?([0-9]+))?\Z")
 
 
-def expand(template):
+def expand(template: _Path) -> list[str]:
     """Expand shell-style braces: {000..127}, {0..9..3}, {a..c}, {a,b}. "::" separates patterns."""
     return [name for part in os.fsdecode(template).split("::") for name in _expand(part)]
 
 
-def _expand(text):
+def _expand(text: str) -> Iterator[str]:
     begin = text.find("{")
     end = _closing(text, begin) if begin >= 0 else -1
     if end < 0:
@@ -130,7 +143,7 @@ def _expand(text):
                 yield text[:begin] + middle + tail
 
 
-def _closing(text, begin):
+def _closing(text: str, begin: int) -> int:
     """Return the index of the brace matching text[begin], or -1."""
     depth = 0
     for i in range(begin, len(text)):
@@ -140,7 +153,7 @@ def _closing(text, begin):
     return -1
 
 
-def _choices(body):
+def _choices(body: str) -> Iterable[str] | None:
     """Return the expansions of {body}, or None if it is literal text."""
     found = _RANGE.match(body)
     if found and found.group(1).isalpha() == found.group(2).isalpha():
@@ -155,30 +168,33 @@ def _choices(body):
     return parts if len(parts) > 1 else None
 
 
-def _range(first, last, step):
+def _range(first: str, last: str, step: int) -> Iterator[str]:
     """Return the numbers or letters from first to last, inclusive."""
-    read, write = (ord, chr) if first.isalpha() else (int, str)
+    read: Callable[[str], int] = ord if first.isalpha() else int
+    write: Callable[[int], str] = chr if first.isalpha() else str
     padded = any(len(n) > 1 and n.startswith("0") for n in (first.lstrip("-"), last.lstrip("-")))
     width = max(len(first), len(last)) if padded else 0
-    down = read(last) < read(first)
-    return (write(n).zfill(width) for n in range(read(first), read(last) + (-1 if down else 1), -step if down else step))
+    direction = -1 if read(last) < read(first) else 1
+    return (write(n).zfill(width) for n in range(read(first), read(last) + direction, step * direction))
 
 
-def _label(rank=None):
+def _label(rank: int | None = None) -> str:
     """Return the default plan label, "RANK" or "RANK.WORKER"."""
-    rank = os.environ.get("RANK", "") if rank is None else str(rank)
+    name = os.environ.get("RANK", "") if rank is None else str(rank)
     torch_data = sys.modules.get("torch.utils.data")  # avoid importing torch
     info = torch_data.get_worker_info() if torch_data is not None else None
-    return rank if info is None else "%s.%d" % (rank or "0", info.id)
+    return name if info is None else f"{name or 0}.{info.id}"
 
 
-def _submit(urls, label):
-    by_directory = {}
-    known = {}
+def _submit(urls: Iterable[_Shard], label: str) -> None:
+    by_directory: dict[str, list[bytes]] = {}
+    known: dict[str, str | None] = {}
     for url in itertools.islice(urls, _MAX_NAMES):
         try:
             path = _path(url)
-            top = _mount_root(os.path.dirname(path), known) if path else None
+            if path is None:
+                continue
+            top = _mount_root(os.path.dirname(path), known)
             if top is not None:
                 by_directory.setdefault(top, []).append(os.fsencode(os.path.relpath(path, top)))
         except (TypeError, ValueError):
@@ -187,13 +203,9 @@ def _submit(urls, label):
         _send(top, names, label)
 
 
-def _path(url):
+def _path(shard: _Shard) -> str | None:
     """Return a shard's absolute path, or None if it is not a local file."""
-    if isinstance(url, dict):
-        url = url.get("url")
-    url = os.fspath(url)
-    if isinstance(url, bytes):
-        url = os.fsdecode(url)
+    url = os.fsdecode(shard["url"] if isinstance(shard, dict) else shard)
     if url.startswith("file:"):
         url = url[len("file:") :]
         if url.startswith("//"):
@@ -203,7 +215,7 @@ def _path(url):
     return os.path.abspath(url) if url else None
 
 
-def _mount_root(directory, known):
+def _mount_root(directory: str, known: dict[str, str | None]) -> str | None:
     """Return the root of the Shardwell mount containing directory, or None."""
     if directory in known:
         return known[directory]
@@ -220,7 +232,7 @@ def _mount_root(directory, known):
     return top
 
 
-def _send(directory, names, label):
+def _send(directory: str, names: list[bytes], label: str) -> None:
     import fcntl  # unavailable on Windows
 
     fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -231,21 +243,22 @@ def _send(directory, names, label):
         os.close(fd)
 
 
-def _parts(names, label):
+def _parts(names: list[bytes], label: str) -> Iterator[bytes]:
     """Yield the ioctl payloads that encode a plan."""
-    label = "".join(c for c in label if c.isprintable()).encode("utf-8")[:64].decode("utf-8", "ignore").encode("utf-8")
-    text = b"new " + label + b"\n"
+    printable = "".join(c for c in label if c.isprintable())
+    encoded = printable.encode()[:64].decode(errors="ignore").encode()
+    text = b"new " + encoded + b"\n"
     for name in names:
         line = name + b"\n"
         if b"\0" in line or line.count(b"\n") > 1 or len(line) > _PLAN_BYTES // 2:
             continue  # cannot be encoded
         if len(text) + len(line) >= _PLAN_BYTES:
             yield text
-            text = b"more " + label + b"\n"
+            text = b"more " + encoded + b"\n"
         text += line
     yield text
 
 
-def _debug(err):
+def _debug(err: Exception) -> None:
     if os.environ.get("SHARDWELL_DEBUG"):
-        sys.stderr.write("shardwell: plan: %r\n" % (err,))
+        sys.stderr.write(f"shardwell: plan: {err!r}\n")

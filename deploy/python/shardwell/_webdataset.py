@@ -1,9 +1,13 @@
 """WebDataset integration. Importing this module requires torch and webdataset."""
 
+from __future__ import annotations
+
 import functools
 import itertools
 import os
 import random
+from collections.abc import Iterator
+from typing import Any
 
 import torch
 import webdataset as wds
@@ -11,7 +15,7 @@ import webdataset as wds
 from . import _ahead, _label, ahead
 
 
-def prefetch(dataset, shuffle):
+def prefetch(dataset: Any, shuffle: bool | str) -> wds.DataPipeline:
     """Implement shardwell.prefetch."""
     if not isinstance(dataset, wds.DataPipeline) or isinstance(dataset, wds.WebLoader):
         raise TypeError(f"shardwell.prefetch needs a wds.WebDataset or wds.DataPipeline, not {type(dataset).__name__}")
@@ -30,32 +34,37 @@ def prefetch(dataset, shuffle):
     return result
 
 
-def _function(stage):
+def _function(stage: Any) -> Any:
     """Return the function behind a curried stage such as wds.shuffle(100)."""
     if isinstance(stage, functools.partial):
         return stage.func
     return stage.f if isinstance(stage, wds.filters.FilterFunction) else stage
 
 
-def _opens_shards(stage):
+def _opens_shards(stage: object) -> bool:
     return isinstance(stage, (wds.cache.StreamingOpen, wds.cache.FileCache)) or _function(stage) in (
         wds.tariterators.tarfile_samples,
         wds.tariterators.url_opener,
     )
 
 
-def _shuffles(stage):
-    return _function(stage) is wds.filters._shuffle or isinstance(stage, wds.detshuffle)
+def _is_buffer_shuffle(stage: object) -> bool:
+    """Report whether stage was made by wds.shuffle."""
+    return _function(stage) is _function(wds.shuffle())
 
 
-def _unseeded(stage):
+def _shuffles(stage: object) -> bool:
+    return _is_buffer_shuffle(stage) or isinstance(stage, wds.detshuffle)
+
+
+def _unseeded(stage: object) -> bool:
     """Report whether stage may order shards differently in each process."""
     if isinstance(stage, wds.SimpleShardList):
         return isinstance(stage.seed, float)  # seed=True becomes the current time
-    return _function(stage) is wds.filters._shuffle and getattr(stage, "kw", {}).get("seed") is None
+    return _is_buffer_shuffle(stage) and getattr(stage, "kw", {}).get("seed") is None
 
 
-def _ranks_of_node(rank, ranks):
+def _ranks_of_node(rank: int, ranks: int) -> range:
     """Return the ranks that run on this node, as far as the environment tells."""
     if ranks == 1 or "LOCAL_RANK" not in os.environ or "LOCAL_WORLD_SIZE" not in os.environ:
         return range(rank, rank + 1)
@@ -66,7 +75,7 @@ def _ranks_of_node(rank, ranks):
     return node
 
 
-def _shuffle_within_node(order, epoch, rank, ranks):
+def _shuffle_within_node(order: list[dict[str, Any]], epoch: int, rank: int, ranks: int) -> None:
     """Deal the shards to the nodes as in every epoch, and permute the places of this node's ranks."""
     random.Random(0).shuffle(order)
     node = _ranks_of_node(rank, ranks)
@@ -80,7 +89,7 @@ def _shuffle_within_node(order, epoch, rank, ranks):
 class _Shards(torch.utils.data.IterableDataset):
     """The part of a pipeline that yields one worker's shard names."""
 
-    def __init__(self, source, stages, shuffle):
+    def __init__(self, source: object, stages: list[object], shuffle: bool | str) -> None:
         self.source, self.shuffle = source, shuffle
         self.resampled = isinstance(source, wds.ResampledShards)
         self.stages = [wds.split_by_node if s is wds.single_node_only else s for s in stages]
@@ -95,31 +104,32 @@ class _Shards(torch.utils.data.IterableDataset):
         if self.resampled:
             return
         for i, stage in enumerate(self.stages):
-            if _function(stage) in (wds.split_by_node, wds.split_by_worker) and any(map(_unseeded, [source, *stages[:i]])):
+            splits = _function(stage) in (wds.split_by_node, wds.split_by_worker)
+            if splits and any(map(_unseeded, [source, *stages[:i]])):
                 raise ValueError(
                     "shards are shuffled without a seed before they are split, so some would be skipped and "
                     "others repeated; remove that shuffle and pass shuffle=True to shardwell.prefetch"
                 )
 
-    def set_epoch(self, epoch):
+    def set_epoch(self, epoch: int) -> None:
         """Select the shard order. Every rank must pass the same epoch."""
         self.epoch.fill_(epoch)
 
-    def __getstate__(self):
+    def __getstate__(self) -> dict[str, Any]:
         # Spawned workers do not inherit the process group, so send them the rank.
         return {**self.__dict__, "parent_rank": self._rank()}
 
-    def __setstate__(self, state):
+    def __setstate__(self, state: dict[str, Any]) -> None:
         self.__dict__.update(state)
         self.epoch.share_memory_()
 
-    def _rank(self):
+    def _rank(self) -> tuple[int, int]:
         rank, ranks, _, _ = wds.utils.pytorch_worker_info()
         if ranks == 1 and torch.utils.data.get_worker_info() is not None:
             return self.parent_rank
         return rank, ranks
 
-    def _check_split(self, ranks, workers):
+    def _check_split(self, ranks: int, workers: int) -> None:
         splitters = {wds.split_by_node: ranks, wds.split_by_worker: workers}
         custom = any(s not in list(splitters) and not _shuffles(s) for s in self.stages)
         if custom or not isinstance(self.source, wds.SimpleShardList):
@@ -128,7 +138,7 @@ class _Shards(torch.utils.data.IterableDataset):
             if readers > 1 and self.stages.count(splitter) != 1:
                 raise ValueError(f"with {readers} readers, the pipeline needs exactly one wds.{splitter.__name__}")
 
-    def __iter__(self):
+    def __iter__(self) -> Iterator[dict[str, Any]]:
         rank, ranks = self._rank()
         self._check_split(ranks, wds.utils.pytorch_worker_info()[3])
         invoke = wds.DataPipeline().invoke
@@ -141,5 +151,8 @@ class _Shards(torch.utils.data.IterableDataset):
                 random.Random(int(self.epoch)).shuffle(order)
             shards = iter(order)
         for stage in self.stages:
-            shards = itertools.islice(shards, rank, None, ranks) if stage is wds.split_by_node else invoke(stage, shards)
+            if stage is wds.split_by_node:
+                shards = itertools.islice(shards, rank, None, ranks)
+            else:
+                shards = invoke(stage, shards)
         return _ahead(shards, _label(rank if ranks > 1 else None))

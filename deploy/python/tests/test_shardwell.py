@@ -1,4 +1,4 @@
-"""Tests that need no mount. Run: python3 -m unittest discover -s tests"""
+"""Tests of plans that need no mount."""
 
 import itertools
 import os
@@ -44,7 +44,13 @@ class Expand(unittest.TestCase):
 
 class WithoutAMount(unittest.TestCase):
     def test_returns_input(self):
-        for urls in ("/nowhere/a-{0..2}.tar", "pipe:curl x", ["https://x/y.tar", {"url": "file:/z"}], [b"/x", pathlib.Path("/y")], []):
+        for urls in (
+            "/nowhere/a-{0..2}.tar",
+            "pipe:curl x",
+            ["https://x/y.tar", {"url": "file:/z"}],
+            [b"/x", pathlib.Path("/y")],
+            [],
+        ):
             with self.subTest(urls):
                 want = shardwell.expand(urls) if isinstance(urls, str) else urls
                 self.assertEqual(shardwell.plan(urls), want)
@@ -66,7 +72,7 @@ class WithoutAMount(unittest.TestCase):
 
 class Ahead(unittest.TestCase):
     def test_yields_all_shards(self):
-        shards = [{"url": "/nowhere/%d.tar" % i} for i in range(1000)]
+        shards = [{"url": f"/nowhere/{i}.tar"} for i in range(1000)]
         self.assertEqual(list(shardwell.ahead(iter(shards))), shards)
 
     def test_endless(self):
@@ -89,7 +95,7 @@ class Submit(unittest.TestCase):
             raise OSError(95, "not supported")
 
         def ioctl(fd, request, arg):
-            self.calls.append((os.readlink("/proc/self/fd/%d" % fd), request, bytes(arg)))
+            self.calls.append((os.readlink(f"/proc/self/fd/{fd}"), request, bytes(arg)))
 
         for patch in (
             mock.patch.object(os, "getxattr", getxattr),
@@ -104,15 +110,22 @@ class Submit(unittest.TestCase):
 
     def test_path_forms(self):
         shardwell.plan(
-            [self.dir + "/a.tar", "file:" + self.dir + "/sub/b.tar", "file://" + self.dir + "/c.tar", "/elsewhere/d.tar",
-             {"url": self.dir + "/e.tar"}], rank=3)
+            [
+                self.dir + "/a.tar",
+                "file:" + self.dir + "/sub/b.tar",
+                "file://" + self.dir + "/c.tar",
+                "/elsewhere/d.tar",
+                {"url": self.dir + "/e.tar"},
+            ],
+            rank=3,
+        )
         self.assertEqual(len(self.calls), 1)
         where, request, arg = self.calls[0]
         self.assertEqual((where, request, len(arg)), (self.dir, 0x5FFF5350, 8191))
         self.assertEqual(self.text(), "new 3\na.tar\nsub/b.tar\nc.tar\ne.tar\n")
 
     def test_long_plan_is_split(self):
-        names = [self.dir + "/train-%06d.tar" % i for i in range(2000)]
+        names = [f"{self.dir}/train-{i:06}.tar" for i in range(2000)]
         shardwell.plan(names)
         got = []
         for i, (_, _, arg) in enumerate(self.calls):
@@ -140,7 +153,7 @@ class Submit(unittest.TestCase):
             self.assertEqual(shardwell.plan([self.dir + "/a"]), [self.dir + "/a"])
 
     def test_sliding_window(self):
-        names = ["s-%04d" % i for i in range(600)]
+        names = [f"s-{i:04}" for i in range(600)]
         for at, shard in enumerate(shardwell.ahead(self.dir + "/" + n for n in names)):
             self.assertEqual(shard, self.dir + "/" + names[at])
             given = self.text(-1).splitlines()[1:]

@@ -4,15 +4,21 @@ import collections
 import os
 import pathlib
 import re
+import sys
 import tarfile
 import tempfile
 import unittest
 from unittest import mock
 
-import webdataset as wds
-from torch.utils.data import DataLoader
-
 import shardwell
+
+try:
+    import webdataset as wds
+    from torch.utils.data import DataLoader
+except ModuleNotFoundError as err:
+    if os.environ.get("CI") == "true" and sys.version_info >= (3, 10):  # webdataset needs 3.10
+        raise
+    raise unittest.SkipTest(f"{err}; install the package with its 'test' extra") from err
 
 
 def as_rank(rank, ranks):
@@ -94,7 +100,11 @@ class WebDataset(unittest.TestCase):
             self.assertCountEqual(got, self.keys[:50])
 
     def test_plan_matches_read_order(self):
-        for dataset in (self.dataset(10), self.dataset(resampled=True).with_epoch(20), self.pipeline(wds.split_by_node)):
+        for dataset in (
+            self.dataset(10),
+            self.dataset(resampled=True).with_epoch(20),
+            self.pipeline(wds.split_by_node),
+        ):
             with as_rank(1, 2), mock.patch.object(shardwell, "_submit") as submit:
                 read = [sample["__url__"] for sample in shardwell.prefetch(dataset)][::2]
             planned, label = submit.call_args.args
@@ -115,6 +125,12 @@ class WebDataset(unittest.TestCase):
         ]:
             with self.subTest(message), as_rank(0, 2), self.assertRaisesRegex(error, message):
                 next(iter(shardwell.prefetch(dataset, shuffle=True)))
+
+    def test_shuffle_is_recognized_without_its_private_name(self):
+        dataset = self.pipeline(wds.shuffle(9), wds.split_by_node)
+        with mock.patch.dict(vars(wds.filters)), self.assertRaisesRegex(ValueError, "without a seed"):
+            vars(wds.filters).pop("_shuffle", None)
+            shardwell.prefetch(dataset)
 
     def test_samples_are_not_shards(self):
         with self.assertRaisesRegex(TypeError, "prefetch"):

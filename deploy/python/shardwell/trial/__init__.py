@@ -10,6 +10,13 @@
 The modules are not a stable API. They do not import the parent package, so that one ConfigMap can hold them.
 """
 
+from typing import Any
+
+File = tuple[str, int]  # a relative name, and a size in bytes
+Part = tuple[str, int, int]  # a file's name, and an offset and a length in bytes
+Stream = list[Part]  # what one worker reads, in order
+Record = dict[str, Any]  # a JSON object
+
 
 class TrialError(Exception):
     """A failure whose message tells the user what to do."""

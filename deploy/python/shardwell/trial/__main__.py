@@ -3,11 +3,15 @@
 Run one rank per accelerator, with torchrun or srun. All paths must be in Shardwell mounts of s3://.
 """
 
+from __future__ import annotations
+
 import argparse
 import json
 import os
 import signal
 import sys
+from collections.abc import Callable, Sequence
+from typing import NoReturn
 
 from . import TrialError, report
 from .group import Aborted, Group, launch_settings
@@ -18,7 +22,7 @@ DEFAULT_SAVE_MB = 500
 MAX_SAVE_MB = 80_000  # boto3 sends a stream in at most 10,000 parts of 8 MiB
 
 
-def parse(arguments):
+def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m shardwell.trial", description=__doc__, allow_abbrev=False)
     add = parser.add_argument
     add("--demand", type=float, required=True, metavar="MB_PER_S", help="what one rank consumes if it never waits")
@@ -40,27 +44,28 @@ def parse(arguments):
         options.save_mb = DEFAULT_SAVE_MB
     elif not options.scratch:
         parser.error("--save-mb needs --scratch")
-    for name, most in {"demand": 100_000, "save-mb": MAX_SAVE_MB, "workers": 256, "seconds": 300, "port": 65535}.items():
+    limits = {"demand": 100_000, "save-mb": MAX_SAVE_MB, "workers": 256, "seconds": 300, "port": 65535}
+    for name, most in limits.items():
         if not 0 < getattr(options, name.replace("-", "_")) <= most:
             parser.error(f"--{name} must be above 0 and at most {most}")
     return options
 
 
-def handle_signals(handler):
+def handle_signals(handler: Callable[..., None] | signal.Handlers) -> None:
     for number in STOP_SIGNALS:
         signal.signal(number, handler)
 
 
-def interrupt(*_):
+def interrupt(*_: object) -> NoReturn:
     handle_signals(signal.SIG_IGN)  # launchers repeat the signal, which must not stop the clean-up
     raise KeyboardInterrupt
 
 
-def complain(message):
+def complain(message: object) -> None:
     print("trial: error:", message, file=sys.stderr, flush=True)
 
 
-def run(options):
+def run(options: argparse.Namespace) -> int:
     """Run this rank, and return the exit status."""
     rank, size, host = launch_settings(os.environ)
     group = Group(rank, size)

@@ -1,10 +1,14 @@
 """Connects the ranks in a tree of TCP connections, which carry lines of JSON."""
 
+from __future__ import annotations
+
 import contextlib
 import json
 import re
 import socket
 import time
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
 
 from . import TrialError
 
@@ -12,12 +16,14 @@ FAN_OUT = 16  # a barrier of 4,000 ranks crosses three levels
 TIMEOUT_SECONDS = 600  # allows for Pods that wait for a node and an image
 GREETING_SECONDS = 5
 
+Result = TypeVar("Result")  # travels as JSON, so other ranks receive a tuple as a list
+
 
 class Aborted(TrialError):
     """Another rank has ended the trial."""
 
 
-def launch_settings(env):
+def launch_settings(env: Mapping[str, str]) -> tuple[int, int, str]:
     """Return this rank, the number of ranks and the host of rank 0, from the variables of torchrun or srun."""
     try:
         if "RANK" in env:
@@ -33,17 +39,17 @@ def launch_settings(env):
 class Link:
     """A connection to another rank."""
 
-    def __init__(self, connection):
+    def __init__(self, connection: socket.socket) -> None:
         connection.settimeout(TIMEOUT_SECONDS)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.connection = connection
         self.lines = connection.makefile("rb")
 
-    def send(self, value, error=None):
+    def send(self, value: object, error: str | None = None) -> None:
         with contextlib.suppress(ConnectionError):  # the next receive finds the reason
             self.connection.sendall(json.dumps([value, error]).encode() + b"\n")
 
-    def receive(self):
+    def receive(self) -> Any:
         try:
             value, error = json.loads(self.lines.readline())
         except (OSError, ValueError, TypeError) as err:
@@ -52,12 +58,12 @@ class Link:
             raise Aborted(error)
         return value
 
-    def close(self):
+    def close(self) -> None:
         self.lines.close()
         self.connection.close()
 
 
-def listen(port):
+def listen(port: int) -> socket.socket:
     both = socket.has_dualstack_ipv6()
     family = socket.AF_INET6 if both else socket.AF_INET
     try:
@@ -68,7 +74,7 @@ def listen(port):
     return server
 
 
-def connect(host, port):
+def connect(host: str, port: int) -> Link:
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:
         try:
@@ -79,20 +85,20 @@ def connect(host, port):
             time.sleep(0.1)
 
 
-def parent_of(rank):
+def parent_of(rank: int) -> int:
     return (rank - 1) // FAN_OUT
 
 
 class Group:
     """The ranks of one trial. All must make the same calls in the same order."""
 
-    def __init__(self, rank, size):
+    def __init__(self, rank: int, size: int) -> None:
         self.rank = rank
         self.size = size
-        self.parent = None
-        self.children = []
+        self.parent: Link | None = None
+        self.children: list[Link] = []
 
-    def join(self, host, port):
+    def join(self, host: str, port: int) -> None:
         """Return once all ranks are connected. Rank 0 listens on port, and tells the others their parents."""
         if self.size == 1:
             return
@@ -108,7 +114,7 @@ class Group:
                     self.children.append(link)
         self.barrier()
 
-    def _accept(self, server, missing):
+    def _accept(self, server: socket.socket, missing: set[int]) -> tuple[Link, int, tuple[str, int]]:
         """Return the link, the number and the listening address of one of the missing ranks."""
         while True:
             try:
@@ -124,7 +130,7 @@ class Group:
                     return link, rank, (host.replace("::ffff:", ""), port)
             link.close()
 
-    def _introduce(self, server):
+    def _introduce(self, server: socket.socket) -> None:
         addresses = {}
         missing = set(range(1, self.size))
         while missing:
@@ -139,7 +145,7 @@ class Group:
             if parent_of(rank) in addresses:
                 missing.remove(rank)
 
-    def _find_parent(self, host, port, own_port):
+    def _find_parent(self, host: str, port: int, own_port: int) -> None:
         greeting = [self.rank, self.size, own_port]
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while parent_of(self.rank) != 0:
@@ -157,28 +163,28 @@ class Group:
         self.parent = connect(host, port)
         self.parent.send(greeting)
 
-    def agree(self, value, decide):
+    def agree(self, value: object, decide: Callable[[list[Any]], Result]) -> Result:
         """Call decide on rank 0 with a list of all values but None, in any order. All ranks return its result."""
         values = [] if value is None else [value]
         for child in self.children:
             values += child.receive()
         if self.parent:
             self.parent.send(values)
-            result = self.parent.receive()
+            result: Result = self.parent.receive()
         else:
             result = decide(values)
         for child in self.children:
             child.send(result)
         return result
 
-    def on_first(self, function):
+    def on_first(self, function: Callable[[], Result]) -> Result:
         """Wait for all ranks, and call function on rank 0. All ranks return its result."""
         return self.agree(None, lambda _: function())
 
-    def barrier(self):
+    def barrier(self) -> None:
         self.on_first(lambda: None)
 
-    def close(self, error=None):
+    def close(self, error: str | None = None) -> None:
         """Leave the group. With an error, the other ranks raise Aborted."""
         for link in filter(None, [self.parent, *self.children]):
             if error:

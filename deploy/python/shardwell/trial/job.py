@@ -4,6 +4,8 @@ As in PyTorch's DataLoader, each rank has worker processes, takes batches from t
 batches ahead. A step sleeps in place of the accelerator and ends at a barrier, so one rank's stall stalls all.
 """
 
+from __future__ import annotations
+
 import contextlib
 import heapq
 import math
@@ -11,8 +13,13 @@ import multiprocessing
 import os
 import signal
 import time
+from collections.abc import Callable, Iterable, Iterator
+from multiprocessing.connection import Connection
+from typing import NoReturn
 
-from . import TrialError
+from . import File, Stream, TrialError
+from .group import Group
+from .stores import Store
 
 STEP_SECONDS = 0.1
 BATCHES_AHEAD = 2
@@ -20,11 +27,11 @@ STALL_SECONDS = 120  # a worker that is silent for longer has failed
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-def length_of(stream):
+def length_of(stream: Stream) -> int:
     return sum(length for _, _, length in stream)
 
 
-def cut(stream, start, end):
+def cut(stream: Stream, start: int, end: int) -> Stream:
     """Return the parts that hold the bytes from start to end of a stream."""
     parts = []
     for name, offset, length in stream:
@@ -37,9 +44,9 @@ def cut(stream, start, end):
     return parts
 
 
-def deal(files, count, want_bytes):
+def deal(files: Iterable[File], count: int, want_bytes: int) -> list[Stream]:
     """Distribute whole files over count streams, until each has want_bytes or no file is left."""
-    streams = [[] for _ in range(count)]
+    streams: list[Stream] = [[] for _ in range(count)]
     shortest = [(0, index) for index in range(count)]
     for name, size in files:
         length, index = shortest[0]
@@ -53,7 +60,7 @@ def deal(files, count, want_bytes):
 class Worker:
     """A process that reads one stream as far as it is asked to."""
 
-    def __init__(self, store, stream):
+    def __init__(self, store: Store, stream: Stream) -> None:
         self.pipe, other_end = multiprocessing.Pipe()
         self.pid = os.fork()
         if self.pid == 0:
@@ -65,7 +72,7 @@ class Worker:
         other_end.close()
 
     @staticmethod
-    def _serve(pipe, blocks):
+    def _serve(pipe: Connection, blocks: Iterator[int]) -> NoReturn:
         done = 0
         while True:
             position, deadline = pipe.recv()
@@ -76,21 +83,21 @@ class Worker:
             except Exception as err:
                 pipe.send(str(err))
 
-    def request(self, position, deadline=math.inf):
+    def request(self, position: int, deadline: float = math.inf) -> None:
         self.pipe.send((position, deadline))
 
-    def result(self):
+    def result(self) -> int:
         """Wait for the oldest request, and return the bytes read since the start."""
         if not self.pipe.poll(STALL_SECONDS):
             raise TrialError(f"a read has stalled for {STALL_SECONDS} s; run `shardwell doctor` on this node")
-        reply = self.pipe.recv()
+        reply: int | str = self.pipe.recv()
         if isinstance(reply, str):
             raise TrialError(f"a read failed: {reply}")
         return reply
 
 
 @contextlib.contextmanager
-def started(group, store, streams):
+def started(group: Group, store: Store, streams: list[Stream]) -> Iterator[list[Worker]]:
     """Yield a worker for each stream, once all ranks have theirs."""
     store.disconnect()
     workers = []
@@ -112,7 +119,14 @@ def started(group, store, streams):
         os.waitpid(worker.pid, 0)
 
 
-def epoch(group, store, streams, batches, on_step, limit_seconds=math.inf):
+def epoch(
+    group: Group,
+    store: Store,
+    streams: list[Stream],
+    batches: int,
+    on_step: Callable[[int], None],
+    limit_seconds: float = math.inf,
+) -> tuple[list[float], int]:
     """Read each stream in that many batches, one batch per step, and call on_step(step) before each barrier.
 
     Return the seconds that each step took, and the bytes that this rank consumed. All ranks stop early, at the
@@ -123,7 +137,7 @@ def epoch(group, store, streams, batches, on_step, limit_seconds=math.inf):
     durations = []
     with started(group, store, streams) as workers:
 
-        def request(step):
+        def request(step: int) -> None:
             batch, index = divmod(step, len(workers))
             if batch < batches:
                 workers[index].request(lengths[index] * (batch + 1) // batches)
@@ -149,12 +163,12 @@ def epoch(group, store, streams, batches, on_step, limit_seconds=math.inf):
     return durations, sum(consumed)
 
 
-def utilization(durations):
+def utilization(durations: list[float]) -> float:
     """Return compute time over wall time, which MLPerf Storage calls accelerator utilization."""
     return len(durations) * STEP_SECONDS / sum(durations)
 
 
-def read(group, store, streams, limit_seconds):
+def read(group: Group, store: Store, streams: list[Stream], limit_seconds: float) -> tuple[float, int]:
     """Read the streams without pauses for at most limit_seconds. Return this rank's seconds and bytes."""
     with started(group, store, streams) as workers:
         start = time.monotonic()

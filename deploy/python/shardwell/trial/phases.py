@@ -1,5 +1,8 @@
 """Checks the input, and runs each phase from the bucket and through the mount."""
 
+from __future__ import annotations
+
+import argparse
 import collections
 import contextlib
 import itertools
@@ -9,9 +12,11 @@ import random
 import socket
 import sys
 import time
+from collections.abc import Callable, Iterator
 
-from . import TrialError, job, report
-from .stores import Bucket, Directory
+from . import File, Record, Stream, TrialError, job, report
+from .group import Group
+from .stores import Bucket, Directory, Store
 
 MAX_FILES = 200_000  # S3 lists these in about half a minute
 SHARD_BYTES = 128_000_000  # of generated data
@@ -19,12 +24,13 @@ CHECKPOINT_FILES = 8  # of a generated checkpoint, at most
 OVERTIME_SECONDS = 60  # a slow phase ends this long after --seconds
 UNPACED_SECONDS = 30  # at most
 PROGRESS_SECONDS = 5
+CREDENTIALS_ADVICE = "give the trial credentials, and AWS_ENDPOINT_URL unless the bucket is on AWS"
 
 
 class Location:
     """A directory in a mount, or one file there, and the same place in its bucket."""
 
-    def __init__(self, option, path):
+    def __init__(self, option: str, path: str) -> None:
         self.label = f"--{option} {path}"
         path = os.path.realpath(path)
         if not os.path.exists(path):
@@ -38,13 +44,13 @@ class Location:
         self.bucket = Bucket(self.mount.uri())
 
     @contextlib.contextmanager
-    def checking(self, action, advice="give the trial credentials, and AWS_ENDPOINT_URL unless the bucket is on AWS"):
+    def checking(self, action: str, advice: str = CREDENTIALS_ADVICE) -> Iterator[None]:
         try:
             yield
         except Exception as err:
             raise TrialError(f"{self.label}: cannot {action}: {err}; {advice}") from err
 
-    def files(self, limit):
+    def files(self, limit: int) -> list[File]:
         with self.checking(f"read {self.bucket.uri} directly"):
             if self.file:
                 files = [(self.file, self.bucket.size(self.file))]
@@ -55,9 +61,14 @@ class Location:
         raise TrialError(f"{self.label} is empty; give a path with data")
 
 
-def cpu_counters():
+def first_given(*places: Location | None) -> Location:
+    """Return the first of the locations that the user has given. Parsing the options ensures that there is one."""
+    return next(place for place in places if place)
+
+
+def cpu_counters() -> dict[str, float]:
     """Return the busy and idle ticks of this process's CPUs, and the throttled and all periods of its container."""
-    counters = collections.Counter()
+    counters: dict[str, float] = collections.defaultdict(float)
     own = {f"cpu{number}" for number in os.sched_getaffinity(0)}
     with open("/proc/stat") as lines:
         for name, *fields in map(str.split, lines):
@@ -71,7 +82,7 @@ def cpu_counters():
     return counters
 
 
-def counters_of(mount):
+def counters_of(mount: Directory) -> dict[str, float]:
     status = mount.status()
     counters = cpu_counters()
     counters["clock"] = time.monotonic()
@@ -82,9 +93,9 @@ def counters_of(mount):
     return counters
 
 
-def arrange(members):
+def arrange(members: list[Record]) -> list[Record]:
     """Return the nodes with their ranks, from what each rank has found. It raises the first rank's error."""
-    nodes = {}
+    nodes: dict[str, Record] = {}
     members.sort(key=lambda member: member["rank"])
     for member in members:
         if "error" in member:
@@ -96,16 +107,16 @@ def arrange(members):
     return list(nodes.values())
 
 
-def by_zone(nodes):
+def by_zone(nodes: list[Record]) -> dict[str, list[Record]]:
     zones = collections.defaultdict(list)
     for node in nodes:
         zones[node["zone"]].append(node)
     return zones
 
 
-def reader_before(rank, zone, turns):
+def reader_before(rank: int, zone: list[Record], turns: int) -> int:
     """Return the rank that is that many nodes away in a zone. Reading its shards stands for a new shuffle."""
-    ranks = [other for node in zone for other in node["ranks"]]
+    ranks: list[int] = [other for node in zone for other in node["ranks"]]
     shift = turns * max(len(node["ranks"]) for node in zone)
     return ranks[(ranks.index(rank) + shift) % len(ranks)]
 
@@ -113,24 +124,26 @@ def reader_before(rank, zone, turns):
 class Trial:
     """One rank's part of a trial. Call clean_up after run, however that ends."""
 
-    def __init__(self, options, group):
+    def __init__(self, options: argparse.Namespace, group: Group) -> None:
         self.options = options
         self.group = group
         self.limit_seconds = options.seconds + OVERTIME_SECONDS
-        self.batch_bytes = math.ceil(options.demand * 1e6 * job.STEP_SECONDS)
+        self.batch_bytes: int = math.ceil(options.demand * 1e6 * job.STEP_SECONDS)
         self.batches = math.ceil(round(options.seconds / job.STEP_SECONDS, 6) / options.workers)  # per worker
         self.save_bytes = math.ceil(options.save_mb * 1e6)
-        self.data = self.checkpoint = self.scratch = None
-        self.created = []  # (store, name)
-        self.rows = []
-        self.last_progress = 0
+        self.data: Location | None = None
+        self.checkpoint: Location | None = None
+        self.scratch: Location | None = None
+        self.created: list[tuple[Store, str]] = []
+        self.rows: list[Record] = []
+        self.last_progress = 0.0
 
-    def say(self, text):
+    def say(self, text: str) -> None:
         self.last_progress = time.monotonic()
         if self.group.rank == 0:
             print("trial:", text, file=sys.stderr, flush=True)
 
-    def run(self):
+    def run(self) -> Record:
         """Return the input of report.conclude."""
         self.say("checking the input")
         self.name = self.group.on_first(lambda: "shardwell-trial-" + os.urandom(6).hex())
@@ -140,14 +153,14 @@ class Trial:
         sample, checkpoint = self.group.on_first(self.select)
         if self.scratch:
             self.say(f"temporary files are {self.scratch.bucket.uri}{self.name}-*")
-        sample = sample or self.generate_sample()
+        sample = sample or self.generate_sample(first_given(self.scratch))
         if self.scratch and not checkpoint:
-            checkpoint = self.generate_checkpoint()
+            checkpoint = self.generate_checkpoint(self.scratch)
         sample_bytes = self.read_sample(sample)
         if checkpoint:
             self.restore(checkpoint)
         if self.scratch:
-            self.save()
+            self.save(self.scratch)
         return {
             "nodes": len(self.nodes),
             "ranks": self.group.size,
@@ -162,7 +175,7 @@ class Trial:
             "rows": self.rows,
         }
 
-    def inspect(self):
+    def inspect(self) -> Record:
         """Check this rank's paths and permissions, and return its entry for arrange."""
         try:
             if self.options.data:
@@ -173,18 +186,17 @@ class Trial:
                 self.checkpoint.files(1)
             if self.options.scratch:
                 self.scratch = Location("scratch", self.options.scratch)
-                self.probe_scratch()
+                self.probe_scratch(self.scratch)
         except TrialError as err:
             return {"rank": self.group.rank, "error": f"on {socket.gethostname()}: {err}"}
         uris = [place and place.bucket.uri for place in (self.data, self.checkpoint, self.scratch)]
         return {
             "rank": self.group.rank,
-            "node": (self.data or self.scratch).mount.status()["node"],
+            "node": first_given(self.data, self.scratch).mount.status()["node"],
             "input": [*uris, self.batch_bytes, self.batches, self.options.workers, self.save_bytes],
         }
 
-    def probe_scratch(self):
-        scratch = self.scratch
+    def probe_scratch(self, scratch: Location) -> None:
         if not os.access(scratch.mount.path, os.W_OK):
             raise TrialError(f"{scratch.label} is not writable; give a directory in a writable mount")
         with scratch.checking(f"write and delete in {scratch.bucket.uri} directly"):
@@ -193,7 +205,7 @@ class Trial:
         with scratch.checking("save a file", "run `shardwell doctor --writable`"):
             self.create(scratch.mount, "mount-probe", 1)
 
-    def select(self):
+    def select(self) -> tuple[Record | None, list[File] | None]:
         """Return a sample of the user's data and the files of the user's checkpoint. Either may be None."""
         sample = checkpoint = None
         rank_bytes = self.options.workers * self.batches * self.batch_bytes
@@ -217,7 +229,7 @@ class Trial:
                 )
         return sample, checkpoint
 
-    def sample_of(self, files):
+    def sample_of(self, files: list[File]) -> Record:
         random.shuffle(files)  # so that another trial on a large dataset starts cold too
         count = self.group.size * self.options.workers
         streams = job.deal(files, count, self.batches * self.batch_bytes)
@@ -230,67 +242,66 @@ class Trial:
         listed_bytes = sum(size for _, size in files)
         return {"streams": streams, "batches": batches, "listed_files": len(files), "listed_bytes": listed_bytes}
 
-    def create(self, store, suffix, size):
+    def create(self, store: Store, suffix: str, size: int) -> File:
         name = self.own_prefix + suffix
         self.created.append((store, name))
         store.write(name, size)
-        return [name, size]
+        return name, size
 
-    def generate_sample(self):
+    def generate_sample(self, scratch: Location) -> Record:
         """Upload shards directly, which leaves the cache cold."""
         rounds = math.ceil(self.batches * self.batch_bytes / SHARD_BYTES)
         size = math.ceil(self.batches * self.batch_bytes / rounds)
         deadline = time.monotonic() + self.limit_seconds
-        files = []
+        files: list[File] = []
         for done in range(rounds):
             self.say(f"generating shards: {done / rounds:.0%}")
             for _ in range(self.options.workers):
-                files.append(self.create(self.scratch.bucket, f"{len(files)}.tar", size))
+                files.append(self.create(scratch.bucket, f"{len(files)}.tar", size))
             if self.group.on_first(lambda: time.monotonic() > deadline):
                 break
         return self.group.agree(files, lambda lists: self.sample_of(list(itertools.chain(*lists))))
 
-    def generate_checkpoint(self):
+    def generate_checkpoint(self, scratch: Location) -> list[File]:
         self.say("generating a checkpoint")
         file = None
         if self.group.rank < CHECKPOINT_FILES:
-            file = self.create(self.scratch.bucket, "model.pt", self.save_bytes)
-        return self.group.agree(file, sorted)
+            file = self.create(scratch.bucket, "model.pt", self.save_bytes)
+        return self.group.agree(file, lambda files: sorted(map(tuple, files)))
 
-    def measure(self, phase, place, path, load):
+    def measure(self, phase: str, place: Location, path: str, load: Callable[[Store], Record]) -> Record:
         """Add and return a row. load(store) returns this rank's figures; see report.row."""
         self.say(f"{phase}, {path}")
         before = counters_of(place.mount)
         self.group.barrier()
         figures = load(place.mount if path == report.MOUNT else place.bucket)
         self.group.barrier()
-        used = counters_of(place.mount)
-        used.subtract(before)
+        used = {name: value - before[name] for name, value in counters_of(place.mount).items()}
         figures.update(used, node=self.node["id"], mount=f"{self.node['id']}/{os.stat(place.mount.path).st_dev}")
         self.rows.append(self.group.agree(figures, lambda ranks: report.row(phase, path, ranks)))
         return self.rows[-1]
 
-    def read_sample(self, sample):
+    def read_sample(self, sample: Record) -> int:
         """Run the epochs and the unpaced reads, and return the bytes of the sample that are cached."""
-        place = self.data or self.scratch
-        workers = self.options.workers
+        place = first_given(self.data, self.scratch)
+        workers: int = self.options.workers
         zone = by_zone(self.nodes)[self.node["zone"]]
-        batches = sample["batches"]
+        batches: int = sample["batches"]
 
-        def streams(turns):
+        def streams(turns: int) -> list[Stream]:
             first = reader_before(self.group.rank, zone, turns) * workers
             return [job.cut(s, 0, batches * self.batch_bytes) for s in sample["streams"][first : first + workers]]
 
-        def progress(step):
+        def progress(step: int) -> None:
             if time.monotonic() > self.last_progress + PROGRESS_SECONDS:
                 self.say(f"  step {step + 1} of {batches * workers}")
 
-        def paced(store, turns=0):
+        def paced(store: Store, turns: int = 0) -> Record:
             durations, done = job.epoch(self.group, store, streams(turns), batches, progress, self.limit_seconds)
             share = len(durations) / (batches * workers)
             return {"seconds": sum(durations), "bytes": done, "share": share, "utilization": job.utilization(durations)}
 
-        def unpaced(store):
+        def unpaced(store: Store) -> Record:
             seconds, done = job.read(self.group, store, streams(2), UNPACED_SECONDS)
             return {"seconds": seconds, "bytes": done}
 
@@ -302,7 +313,7 @@ class Trial:
             self.measure(report.UNPACED, place, path, unpaced)
         return batches * self.batch_bytes * workers * self.group.size
 
-    def restore(self, files):
+    def restore(self, files: list[File]) -> None:
         """Read the whole checkpoint on every node, in one slice for each of its workers."""
         whole = [(name, 0, size) for name, size in files]
         workers = self.options.workers
@@ -311,25 +322,25 @@ class Trial:
         streams = [job.cut(whole, index * size, (index + 1) * size) for index in range(first, first + workers)]
         want = sum(map(job.length_of, streams))
 
-        def load(store):
+        def load(store: Store) -> Record:
             seconds, done = job.read(self.group, store, streams, self.limit_seconds)
             return {"seconds": seconds, "bytes": done, "share": max(1, done) / max(1, want)}
 
         for path in report.PATHS:
-            self.measure(report.RESTORE, self.checkpoint or self.scratch, path, load)
+            self.measure(report.RESTORE, first_given(self.checkpoint, self.scratch), path, load)
 
-    def save(self):
-        def load(store):
+    def save(self, scratch: Location) -> None:
+        def load(store: Store) -> Record:
             start = time.monotonic()
-            self.create(store, "mount.pt" if store is self.scratch.mount else "direct.pt", self.save_bytes)
+            self.create(store, "mount.pt" if store is scratch.mount else "direct.pt", self.save_bytes)
             return {"seconds": time.monotonic() - start, "bytes": self.save_bytes}
 
         for path in report.PATHS:
-            self.measure(report.SAVE, self.scratch, path, load)
+            self.measure(report.SAVE, scratch, path, load)
 
-    def clean_up(self):
+    def clean_up(self) -> None:
         """Delete what this rank has created. It needs no other rank."""
-        if not self.created:
+        if not self.scratch or not self.created:
             return
         bucket = self.scratch.bucket
         with self.scratch.checking(f"delete all versions of {bucket.uri}{self.own_prefix}*", "delete them yourself"):

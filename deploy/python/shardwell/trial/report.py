@@ -1,5 +1,13 @@
 """Turns the figures of the ranks into a table, notes and a verdict."""
 
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+
+from . import Record
+
+Rows = dict[tuple[str, str], Record]  # by phase and path
+
 DIRECT = "direct"
 MOUNT = "mount"
 PATHS = (DIRECT, MOUNT)
@@ -31,12 +39,12 @@ COLUMNS = (
 )
 
 
-def lacks_cpu(rank):
+def lacks_cpu(rank: Mapping[str, float]) -> bool:
     busy = rank["busy"] > BUSY_CPU * (rank["busy"] + rank["idle"])
     return busy or rank.get("nr_throttled", 0) > THROTTLED * rank.get("nr_periods", 0)
 
 
-def row(phase, path, ranks):
+def row(phase: str, path: str, ranks: list[Record]) -> Record:
     """Combine the ranks' figures: seconds, bytes, the share completed, and the growth of phases.counters_of."""
     nodes = {rank["node"]: rank for rank in ranks}.values()
     mounts = {rank["mount"]: rank for rank in ranks}.values()
@@ -64,20 +72,20 @@ def row(phase, path, ranks):
     return result
 
 
-def cached_share(result):
+def cached_share(result: Mapping[str, float]) -> float:
     return min(1, result["zone_cache_bytes"] / result["dataset_bytes"]) if result["dataset_bytes"] else 1
 
 
-def warm_phases(result, rows):
+def warm_phases(result: Record, rows: Rows) -> list[str]:
     """Return the phases that should have found an empty cache, but did not."""
     cold = {FIRST_EPOCH: COLD_COPIES, RESTORE: COLD_COPIES * result["zones"]}
     return [phase for phase in cold if (phase, MOUNT) in rows and rows[phase, MOUNT]["origin_copies"] < cold[phase]]
 
 
-def notes(result, rows):
+def notes(result: Record, rows: Rows) -> Iterator[str]:
     """Yield a sentence for each thing that distorts a figure."""
 
-    def names(condition):
+    def names(condition: Callable[[Record], bool]) -> str:
         return ", ".join(f"{phase} ({path})" for (phase, path), row in rows.items() if condition(row))
 
     for phase in warm_phases(result, rows):
@@ -101,7 +109,7 @@ def notes(result, rows):
         yield "No restore ran. Add --checkpoint or --scratch."
 
 
-def verdict(result, rows):
+def verdict(result: Record, rows: Rows) -> str:
     direct = rows[EPOCH, DIRECT]["utilization"]
     warm = warm_phases(result, rows)
     missed = direct if FIRST_EPOCH in warm else rows[FIRST_EPOCH, MOUNT]["utilization"]
@@ -131,7 +139,7 @@ def verdict(result, rows):
     return f"Neither the bucket ({direct:.0%} utilization) nor Shardwell ({cached:.0%}) keeps up; try {advice}.{cost}"
 
 
-def conclude(result):
+def conclude(result: Record) -> Record:
     """Return the result of a trial with its notes and its verdict."""
     rows = {(row["phase"], row["path"]): row for row in result["rows"]}
     sentence = verdict(result, rows)
@@ -140,7 +148,7 @@ def conclude(result):
     return dict(result, notes=list(notes(result, rows)), verdict=sentence)
 
 
-def text(result):
+def text(result: Record) -> str:
     heading = "Nodes: {nodes}, ranks: {ranks}, zones: {zones}, demand: {demand_gb_per_s_per_node:.3f} GB/s/node"
     lines = [heading.format(**result), "", "  ".join([" " * 20, *(title for title, _, _ in COLUMNS)])]
     for row in result["rows"]:

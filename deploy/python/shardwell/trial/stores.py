@@ -1,11 +1,15 @@
 """The two ways to a file: through a directory, and directly from its bucket."""
 
+from __future__ import annotations
+
+import abc
 import contextlib
 import io
 import json
 import os
+from collections.abc import Iterator
 
-from . import TrialError
+from . import File, Record, Stream, TrialError
 
 BLOCK_BYTES = 256 << 10
 READ_ATTEMPTS = 3  # of a response that breaks off; boto3 retries the others
@@ -14,24 +18,36 @@ READ_ATTEMPTS = 3  # of a response that breaks off; boto3 retries the others
 class Noise(io.RawIOBase):
     """A stream of size random bytes, which repeat after a MiB."""
 
-    def __init__(self, size):
+    def __init__(self, size: int) -> None:
         self.left = size
         self.block = os.urandom(1 << 20)
 
-    def readable(self):
+    def readable(self) -> bool:
         return True
 
-    def read(self, size=-1):
+    def read(self, size: int = -1) -> bytes:
         size = self.left if size < 0 else min(size, self.left)
         self.left -= size
         whole, rest = divmod(size, len(self.block))
         return self.block * whole + self.block[:rest]
 
 
-class Store:
-    """Files by relative name. A part is (name, offset, length), and a stream is a list of parts."""
+class Store(abc.ABC):
+    """Files by relative name."""
 
-    def read_stream(self, stream):
+    @abc.abstractmethod
+    def read(self, name: str, offset: int, length: int) -> Iterator[int]:
+        """Read a part of a file, and yield the size of each block."""
+
+    @abc.abstractmethod
+    def write(self, name: str, size: int) -> None:
+        """Store a new file of size random bytes."""
+
+    @abc.abstractmethod
+    def remove(self, name: str) -> bool:
+        """Delete a file if it exists, and return whether the store reports that it keeps old versions."""
+
+    def read_stream(self, stream: Stream) -> Iterator[int]:
         """Read the parts in order, and yield the size of each block."""
         for name, offset, length in stream:
             for size in self.read(name, offset, length):
@@ -40,15 +56,15 @@ class Store:
             if length:
                 raise TrialError(f"{name} ends {length} bytes early; use files that do not change")
 
-    def disconnect(self):
+    def disconnect(self) -> None:
         """Close what a forked process must not share."""
 
 
 class Directory(Store):
-    def __init__(self, path):
+    def __init__(self, path: str) -> None:
         self.path = path
 
-    def read(self, name, offset, length):
+    def read(self, name: str, offset: int, length: int) -> Iterator[int]:
         buffer = memoryview(bytearray(BLOCK_BYTES))
         with open(os.path.join(self.path, name), "rb", buffering=0) as file:
             file.seek(offset)
@@ -59,7 +75,7 @@ class Directory(Store):
                 length -= size
                 yield size
 
-    def write(self, name, size):
+    def write(self, name: str, size: int) -> None:
         source = Noise(size)
         with open(os.path.join(self.path, name), "xb") as file:
             try:
@@ -71,23 +87,24 @@ class Directory(Store):
                 self.remove(name)  # or close would wait for the upload
                 raise
 
-    def remove(self, name):
+    def remove(self, name: str) -> bool:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(os.path.join(self.path, name))
+        return False
 
-    def status(self):
+    def status(self) -> Record:
         """Return what `shardwell status DIR --json` prints."""
         try:
-            status = json.loads(os.getxattr(self.path, "user.shardwell.status"))
+            status: Record = json.loads(os.getxattr(self.path, "user.shardwell.status"))
         except (OSError, ValueError) as err:
             raise TrialError(f"{self.path} is not in a Shardwell mount; mount the bucket on every node") from err
         if "node" not in status:
             raise TrialError(f"the node that serves {self.path} is too old; upgrade it to version 0.2")
         return status
 
-    def uri(self):
+    def uri(self) -> str:
         """Return the URI of this directory, which must be in a mount."""
-        mount_uri = self.status()["uri"]
+        mount_uri: str = self.status()["uri"]
         with contextlib.suppress(OSError):  # writable mounts lack this attribute
             return os.getxattr(self.path, "user.shardwell.source").decode()
         root = self.path
@@ -101,7 +118,7 @@ class Directory(Store):
 class Bucket(Store):
     """A prefix in S3, with the credentials and the endpoint that the AWS CLI would use."""
 
-    def __init__(self, uri):
+    def __init__(self, uri: str) -> None:
         if not uri.startswith("s3://"):
             raise TrialError(f"cannot read {uri} directly; the trial needs a mount of s3://")
         try:
@@ -115,13 +132,13 @@ class Bucket(Store):
         config = botocore.config.Config(connect_timeout=5, retries={"mode": "standard", "max_attempts": 5})
         self.client = boto3.client("s3", endpoint_url=endpoint or None, config=config)
 
-    def disconnect(self):
+    def disconnect(self) -> None:
         self.client.close()
 
-    def _pages(self, operation, start=""):
-        return self.client.get_paginator(operation).paginate(Bucket=self.bucket, Prefix=self.prefix + start)
+    def _pages(self, operation: str, start: str = "") -> Iterator[Record]:
+        yield from self.client.get_paginator(operation).paginate(Bucket=self.bucket, Prefix=self.prefix + start)
 
-    def files(self):
+    def files(self) -> Iterator[File]:
         """Yield the name and the size of each file that is neither empty nor hidden."""
         for page in self._pages("list_objects_v2"):
             for item in page.get("Contents", []):
@@ -129,10 +146,10 @@ class Bucket(Store):
                 if item["Size"] and all(part and not part.startswith(".") for part in name.split("/")):
                     yield name, item["Size"]
 
-    def size(self, name):
-        return self.client.head_object(Bucket=self.bucket, Key=self.prefix + name)["ContentLength"]
+    def size(self, name: str) -> int:
+        return int(self.client.head_object(Bucket=self.bucket, Key=self.prefix + name)["ContentLength"])
 
-    def read(self, name, offset, length):
+    def read(self, name: str, offset: int, length: int) -> Iterator[int]:
         last = offset + length - 1
         for attempts_left in reversed(range(READ_ATTEMPTS)):
             reply = self.client.get_object(Bucket=self.bucket, Key=self.prefix + name, Range=f"bytes={offset}-{last}")
@@ -145,14 +162,14 @@ class Bucket(Store):
                 if not attempts_left:
                     raise
 
-    def write(self, name, size):
+    def write(self, name: str, size: int) -> None:
         self.client.upload_fileobj(Noise(size), self.bucket, self.prefix + name)
 
-    def remove(self, name):
-        """Delete an object, and return whether the bucket keeps its versions."""
-        return self.client.delete_object(Bucket=self.bucket, Key=self.prefix + name).get("DeleteMarker", False)
+    def remove(self, name: str) -> bool:
+        reply = self.client.delete_object(Bucket=self.bucket, Key=self.prefix + name)
+        return bool(reply.get("DeleteMarker"))
 
-    def remove_versions(self, start):
+    def remove_versions(self, start: str) -> None:
         """Delete all versions of the names that begin with start."""
         for page in list(self._pages("list_object_versions", start)):
             for item in page.get("Versions", []) + page.get("DeleteMarkers", []):
