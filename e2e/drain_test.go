@@ -128,7 +128,7 @@ func TestReplacedNodesLoseNoReplicas(t *testing.T) {
 // The machine may be turned off as soon as one of these commands has succeeded.
 func TestDrainAndUmountKeepClosedLogs(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2})
-	w := newWriteTest(t, c)
+	w := newWriteTest(t, c, "--lazy-appends=log")
 	w.refuse("log")
 	w.ok(w.shell("echo line >>log"))
 	for _, args := range [][]string{{"umount", w.a}, {"drain"}} {

@@ -107,7 +107,6 @@ f.close()`))
 	w.ok(w.shell(`exec 3<>opened; printf first >&3; sh -c 'exec 3<>opened; printf F >&3; kill -KILL $$'; true`))
 	w.want("opened", "First")
 	w.ok(w.shell(`for rank in 1 2 3 4; do (for i in $(seq 50); do printf x; done >>ranks) & done; wait`))
-	w.wantSynced()
 	w.want("ranks", strings.Repeat("x", 200))
 
 	w.save(w.a+"checkpoint", "good")
@@ -217,7 +216,6 @@ func testPeriodicLog(w writeTest) {
 		w.Errorf("an open checkpoint was stored as %q", got)
 	}
 	w.ok(errors.Join(log.Close(), checkpoint.Close()))
-	eventually(w.T, time.Minute, "the timer stores the rest", func() (bool, string) { return w.stored("log") != "first", "" })
 	w.want("log", "first second")
 }
 

@@ -270,18 +270,16 @@ func testCloseAfterFailedSync(w writeTest) {
 	w.want("f", "saved")
 }
 
-// SEMANTICS D34: A close leaves appends to the timer of D32, and succeeds, if its store fails, or if an earlier
-// close has stored data and the last store was within the interval. Other logs get an error after a failed attempt,
-// and an exiting process waits for about 5 s more. The mount keeps trying. The first close of a new binary file
-// waits even in append mode.
+// SEMANTICS D34: If a file's name matches `--lazy-appends`, a close after appends can succeed without storing the
+// file. The mount stores it as a log (D32), and keeps trying after a failure.
 func testBackgroundClose(w writeTest) {
 	w.ok(os.Mkdir(w.a+"d", 0o755))
 	w.faultWrites(func(_ int64, key string) *origin.Fault {
-		return map[string]*origin.Fault{"d/exited": {Status: 403}, "log": {Status: 403}, "killed": {Status: 503}}[key]
+		return map[string]*origin.Fault{"d/exited": {Status: 403}, "tfevents": {Status: 403}, "killed": {Status: 503}}[key]
 	})
 	exiting := w.startWriter("d/exited", "os._exit(0)")
 	killed := w.startJob("bash", "-c", "exec >"+w.a+"killed 2>&1; echo line; kill -TERM $$")
-	w.ok(w.shell("echo 1 >>log; echo 2 >>log; true"))
+	w.ok(w.shell("echo 1 >>tfevents; echo 2 >>tfevents; true"))
 	w.ok(exiting.wait())
 	if killed.wait() == nil {
 		w.Error("the writer was not killed")
@@ -292,7 +290,7 @@ func testBackgroundClose(w writeTest) {
 	w.c.Origin.SetFault(nil)
 	w.wantNoStagingFiles()
 	w.want("d/exited", newData)
-	w.want("log", "1\n2\n")
+	w.want("tfevents", "1\n2\n")
 	w.want("killed", "line\n")
 }
 
@@ -319,13 +317,13 @@ func testSyncWaitsForKilledLog(w writeTest) {
 
 // The lines of a writer that has left count as waiting while another writer keeps the log open.
 func testFailedCloseOfSharedLog(w writeTest) {
-	other := w.create(w.a+"log", "")
-	w.refuse("log")
-	w.ok(w.shell("echo line >>log; true"))
+	other := w.create(w.a+"tfevents", "")
+	w.refuse("tfevents")
+	w.ok(w.shell("echo line >>tfevents; true"))
 	w.wantSyncToWait()
 	w.c.Origin.SetFault(nil)
 	w.ok(other.Sync())
-	w.want("log", "line\n")
+	w.want("tfevents", "line\n")
 	w.awaitWaitingCloses(0)
 }
 

@@ -29,6 +29,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/fuse/writable/pattern"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -63,7 +64,8 @@ type Config struct {
 	Writable bool
 	Writes   writable.Backend
 	Cluster  writable.Cluster
-	// CloseTimeout and Retrying are those of [writable.Config].
+	// The following fields are those of [writable.Config].
+	LazyAppends  pattern.List
 	CloseTimeout time.Duration
 	Retrying     func(key string, since time.Time) error
 

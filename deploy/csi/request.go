@@ -98,6 +98,7 @@ func resolveWritable(req *csi.NodePublishVolumeRequest, options map[string]strin
 	} else if writable || readOnly || options["snapshot"] != "" {
 		delete(options, "durability")
 		delete(options, "closeTimeout")
+		delete(options, "lazyAppends")
 	}
 	return nil
 }

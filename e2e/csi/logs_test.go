@@ -20,7 +20,7 @@ import (
 func endPodWithUnsavedLog(t *testing.T) *cluster.Cluster {
 	c := start(t, cluster.Options{Nodes: 2, Keeper: true})
 	d := startDriver(t, c, "--allow-writable", "team")
-	req, err := d.Request("job", params{"uri": "s3://data/run", "writable": "true"})
+	req, err := d.Request("job", params{"uri": "s3://data/run", "writable": "true", "lazyAppends": "log"})
 	must(t, err)
 	req.Readonly = false
 	req.Secrets = params{"AWS_ACCESS_KEY_ID": c.Origin.AccessKey, "AWS_SECRET_ACCESS_KEY": c.Origin.SecretKey}

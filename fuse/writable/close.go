@@ -85,7 +85,7 @@ const (
 	closeDone                        // the file needs nothing more from this writer
 	closeKilled                      // a signal has killed the writer
 	closeExited                      // the exiting writer cannot wait any longer, so the close goes on without it
-	closeDeferred                    // the timer repeats the failed store of a log; only appends report success
+	closeDeferred                    // the timer repeats the failed store of a log; only lazy appends report success
 	closeSuspended                   // the next daemon repeats the close
 	closeFailed                      // the changes are discarded, unless another writer remains
 )
@@ -131,7 +131,7 @@ func closePause(failures int) time.Duration {
 }
 
 // watch logs a failing close, and cancels it with errExited when its caller must leave. It also ends a failing
-// attempt for an unlink, during which the kernel locks the whole directory, and for an appended file.
+// attempt for an unlink, during which the kernel locks the whole directory, and for lazy appends.
 func (c closing) watch(ctx context.Context, w *wait, cancel context.CancelCauseFunc) (stop func()) {
 	healthy := time.Now()
 	hasFailed := false
@@ -147,7 +147,7 @@ func (c closing) watch(ctx context.Context, w *wait, cancel context.CancelCauseF
 		}
 		w.log()
 		s := c.fs.nodes.state(c.node)
-		mustEnd := c.node.unlinks.Load() > 0 || s.Appended && s.defersFailedClose()
+		mustEnd := c.node.unlinks.Load() > 0 || c.fs.isLazy(s)
 		if endAttempt := c.node.endAttempt.Load(); endAttempt != nil && mustEnd {
 			(*endAttempt)()
 		}
@@ -191,7 +191,7 @@ func (c closing) attempt(ctx context.Context, f file) (closeState, error) {
 		return closeSuspended, err
 	case f.current().Failed, errors.Is(err, errSyncFailed), errors.Is(err, ErrUnusable):
 		return closeFailed, err
-	case f.current().defersFailedClose():
+	case c.fs.isLazy(f.current()), f.current().Log && errors.Is(context.Cause(ctx), errCloseTimeout):
 		return closeDeferred, err
 	case errors.Is(context.Cause(ctx), errKilled):
 		return closeKilled, nil
@@ -216,10 +216,11 @@ func (c closing) enter(state closeState, f file, err, waitErr error) error {
 	case closeExited:
 		f.closeInBackground(c.writer, cmp.Or(c.cause, errExited))
 	case closeDeferred:
+		isLazy := c.fs.isLazy(f.current())
 		f.deferStore(cmp.Or(waitErr, err))
 		f.removeWriter(c.writer)
 		_ = f.conclude(nil)
-		if f.current().Appended {
+		if isLazy {
 			return nil
 		}
 	case closeDone, closeFailed:

@@ -60,7 +60,6 @@ func (f file) detectLog(w *writer, in *gofuse.WriteIn, data []byte) {
 func (s *state) noteWrite(off int64, isText, isAppend bool) {
 	isFirst := s.Size == 0 && s.StoredSize == 0
 	s.Appended = (s.Appended || isFirst || !s.Dirty) && isAppend
-	s.NewFile = s.NewFile || isFirst
 	s.NewText = (s.NewText || isFirst) && isText && s.isInUnstoredPart(off)
 }
 
@@ -98,18 +97,14 @@ func (s state) sinceStore(now time.Time) time.Duration {
 	return now.Sub(time.Unix(0, s.StoredAt)).Abs()
 }
 
-// isBetweenStores reports whether a close leaves the changes to the timer. The first close does not, because it
-// is the only one of a checkpoint or result that was written in append mode.
+// isBetweenStores reports whether the interval since the last store of a log is still running.
 func (s state) isBetweenStores(now time.Time) bool {
-	isRecent := s.Attempt != attempt{} || s.sinceStore(now) < logInterval || !s.isDue(now)
-	return s.Log && s.Appended && s.unsaved() && (s.Deferred || s.Closed && isRecent)
+	return s.Deferred || s.Attempt != attempt{} || s.sinceStore(now) < logInterval || !s.isDue(now)
 }
 
-// defersFailedClose reports whether the timer repeats the failed store of a close. The close of a new binary file
-// waits instead, because that may be a checkpoint that was written in append mode.
-func (s state) defersFailedClose() bool {
-	mayBeCheckpoint := s.Appended && s.NewFile && !s.NewText && !s.Closed
-	return s.Log && !mayBeCheckpoint
+// isLazy reports whether a close may succeed and leave the changes of a file to the timer.
+func (c *core) isLazy(s state) bool {
+	return s.Log && s.Appended && s.unsaved() && c.cfg.LazyAppends.Match(s.key)
 }
 
 // awaitsTimer reports whether the changes must be kept although the file may have no writer.

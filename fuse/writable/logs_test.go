@@ -9,7 +9,6 @@ import (
 func TestDailyUploadOfLog(t *testing.T) {
 	for size := int64(1); size <= 1<<30; size *= 2 {
 		s := state{attrs: attrs{Size: size, StoredSize: size, Dirty: true}, extension: extension{Log: true, Appended: true}}
-		s.Closed = true
 		var stores int64
 		for second := range int64(24 * 60 * 60) {
 			now := time.Unix(1e9+second, 0)

@@ -50,7 +50,8 @@ func newMount(t *testing.T) *mount {
 	m.session, err = fuse.New(fuse.Config{
 		Bucket: objstore.Bucket{Origin: dir.Origin(m.origin)}, StateDir: t.TempDir(), Buffers: buffers,
 		Writable: true, Metadata: m, Data: m, Writes: m, Cluster: m,
-		Retrying: func(string, time.Time) error { return nil },
+		LazyAppends: "events *.lazy",
+		Retrying:    func(string, time.Time) error { return nil },
 	})
 	m.ok(err)
 	m.ok(m.session.Mount(t.TempDir()))

@@ -271,7 +271,6 @@ func (f file) truncate(w *writer, size uint64) error {
 	f.update(func(s *state) {
 		s.NewText = s.NewText && s.isInUnstoredPart(int64(size))
 		s.Appended = false
-		s.Closed = s.Closed && size > 0
 	})
 	for _, other := range f.writers {
 		if other == w || w == nil { // without a handle, the caller leaves the store to the writers

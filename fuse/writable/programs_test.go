@@ -190,32 +190,35 @@ func TestAppendsAreStoredTogether(t *testing.T) {
 	}
 }
 
-// Neither the creation of a file nor a store of its beginning lets its only close return early.
-func TestFirstCloseStoresAppends(t *testing.T) {
+// Neither the open mode, the content nor earlier closes let a close return before the file is stored.
+func TestEveryCloseStores(t *testing.T) {
 	m := newMount(t)
-	for _, end := range []string{"first", "second"} {
-		m.ok(m.python(`open("model", "w").close()
-with open("model", "a") as f:
-    print("start", file=f, flush=True)
-    os.fsync(f)
-    f.write(sys.argv[1])`, end).Run())
-		m.wantStored("model", "start\n"+end)
-	}
+	t.Log("seed", *seed)
+	m.ok(m.python(`import random
+random.seed(sys.argv[1])
+for step in range(200):
+    name, mode = random.choice("fg"), random.choice(["ab", "ab", "a+b", "wb"])
+    data = random.choice([b"", b"text", bytes(3)])
+    for root in ".", sys.argv[2]:
+        with open(f"{root}/{name}", mode) as f: f.write(data)
+    disk, origin = (open(f"{root}/{name}", "rb").read() for root in sys.argv[2:])
+    assert origin == disk, (step, mode, origin, disk)`, fmt.Sprint(*seed), t.TempDir(), m.origin).Run())
 }
 
-// The job must not delete its previous checkpoint before the new one is stored.
-func TestCheckpointInAppendModeWaits(t *testing.T) {
-	m := newMount(t)
-	m.ok(os.WriteFile(m.origin+"old", []byte("old"), 0o644))
-	m.setFault(deny)
-	job := m.python(`with open("new", "ab") as f: f.write(bytes(1))
-os.unlink("old")`)
-	m.ok(job.Start())
-	m.until("the store is repeated", func() bool { return m.stores.Load() > 1 })
-	m.wantStored("old", "old")
-	m.fault.Store(nil)
-	m.ok(job.Wait())
-	m.wantStored("new", "\x00")
+// The job must not delete its previous result before the new one is stored.
+func TestCloseOfLogWaits(t *testing.T) {
+	for _, save := range []string{`with open("new", "a") as f: print("line", file=f)`, `os.system("echo line >new")`} {
+		m := newMount(t)
+		m.ok(os.WriteFile(m.origin+"old", []byte("old"), 0o644))
+		m.setFault(deny)
+		job := m.python(save + "\nos.unlink('old')")
+		m.ok(job.Start())
+		m.until("the store is repeated", func() bool { return m.stores.Load() > 1 })
+		m.wantStored("old", "old")
+		m.fault.Store(nil)
+		m.ok(job.Wait())
+		m.wantStored("new", "line\n")
+	}
 }
 
 // After an unmount, a log is stored or reported whatever happens to the others.
@@ -225,22 +228,22 @@ func TestUnmountRepeatsStoresOfLogs(t *testing.T) {
 	m := newMount(t)
 	m.setFault(deny)
 	m.ok(m.python(`for i in range(int(sys.argv[1])):
-    with open(str(i), "a") as f: f.write("line")`, fmt.Sprint(logs)).Run())
+    with open(f"{i}.lazy", "a") as f: f.write("line")`, fmt.Sprint(logs)).Run())
 	m.ok(m.session.Unmount(true))
 	before := m.stores.Load()
 	m.until("the stores are repeated", func() bool { return m.stores.Load() > before+2*logs })
 	if err := m.session.AwaitLogs(t.Context(), 0); err == nil {
 		t.Error("the mount does not report its unsaved logs")
 	}
-	m.ok(os.WriteFile(m.origin+"0", []byte("winner"), 0o644))
+	m.ok(os.WriteFile(m.origin+"0.lazy", []byte("winner"), 0o644))
 	m.fault.Store(nil)
 	m.unmount()
-	m.wantStored("0", "winner")
+	m.wantStored("0.lazy", "winner")
 	for i := 1; i < logs; i++ {
-		m.wantStored(fmt.Sprint(i), "line")
+		m.wantStored(fmt.Sprint(i, ".lazy"), "line")
 	}
 	copies, _ := filepath.Glob(m.origin + writable.UnsavedDir + "/*.conflict")
-	if got := m.session.FailedSaves(); !strings.HasPrefix(got, `"0" was set aside`) || len(copies) != 1 {
+	if got := m.session.FailedSaves(); !strings.HasPrefix(got, `"0.lazy" was set aside`) || len(copies) != 1 {
 		t.Errorf("failed saves = %q, and the copies are %q", got, copies)
 	}
 }
@@ -250,8 +253,8 @@ func TestAcknowledgedAppendsStayOnDisk(t *testing.T) {
 	m := newMount(t)
 	m.ok(os.WriteFile(m.origin+writable.UnsavedDir, nil, 0o644))
 	m.setFault(deny)
-	m.ok(m.python(`with open("log", "a") as f: f.write("line")`).Run())
-	m.ok(os.WriteFile(m.origin+"log", []byte("winner"), 0o644))
+	m.ok(m.python(`with open("events", "a") as f: f.write("line")`).Run())
+	m.ok(os.WriteFile(m.origin+"events", []byte("winner"), 0o644))
 	m.fault.Store(nil)
 	failure := m.sync()
 	kept, _ := m.area.TrimUnsaved()
@@ -263,7 +266,7 @@ func TestAcknowledgedAppendsStayOnDisk(t *testing.T) {
 	}
 }
 
-func TestFailedCloseIsRepeatedWithinInterval(t *testing.T) {
+func TestFailedStoreIsRepeatedWithinInterval(t *testing.T) {
 	shorttest.Skip(t)
 	m := newMount(t)
 	m.ok(os.WriteFile(m.origin+"events", make([]byte, 1), 0o644))
@@ -273,10 +276,11 @@ func TestFailedCloseIsRepeatedWithinInterval(t *testing.T) {
 		}
 		return nil
 	})
-	m.ok(m.python(`with open("events", "ab", buffering=0) as f:
+	_ = m.python(`with open("events", "ab", buffering=0) as f:
     f.write(bytes(20 << 20))
     os.fsync(f)
-    f.write(bytes(1))`).Run())
+    f.write(bytes(1))
+    os.kill(os.getpid(), 9)`).Run()
 	m.until("the log is stored", func() bool {
 		info, err := os.Stat(m.origin + "events")
 		return err == nil && info.Size() == 20<<20+2
@@ -334,16 +338,16 @@ func TestCloseOutlastsFailedInspection(t *testing.T) {
 // The previous content of a file includes the appends that a close has left to the timer.
 func TestKilledRewriteKeepsAcknowledgedAppends(t *testing.T) {
 	for _, truncate := range []string{
-		`fd = os.open("log", os.O_WRONLY|os.O_TRUNC)`,
-		`fd = os.open("log", os.O_WRONLY); os.ftruncate(fd, 0)`,
+		`fd = os.open("events", os.O_WRONLY|os.O_TRUNC)`,
+		`fd = os.open("events", os.O_WRONLY); os.ftruncate(fd, 0)`,
 	} {
 		m := newMount(t)
 		_ = m.python(`for line in "ab":
-    with open("log", "a") as f: f.write(line)
+    with open("events", "a") as f: f.write(line)
 ` + truncate + `
 os.write(fd, bytes(1))
 os.kill(os.getpid(), 9)`).Run()
 		m.sync()
-		m.wantStored("log", "ab")
+		m.wantStored("events", "ab")
 	}
 }

@@ -104,7 +104,6 @@ func (t *table) inherit(s *state) {
 		s.Creator = old.Creator
 		s.ModTime = old.ModTime
 		s.StoredAt = old.StoredAt
-		s.Closed = old.Closed
 	}
 }
 

@@ -51,8 +51,8 @@ type attrs struct {
 // know it leave zeros there, so they can exchange a mount with this one. New fields go first, which
 // keeps the offsets of the others.
 type extension struct {
-	NewFile  bool   // the file was empty before the current writers wrote to it
-	Closed   bool   // a close has stored data since the file was last empty
+	_ [2]byte // used by version 0.2
+
 	Losses   uint64 // of the root: the failed saves that no sync has reported
 	StoredAt int64  // when this mount last stored the file, in Unix nanoseconds
 	Awaited  uint64 // the Changes for which a sync waits, or 0

@@ -105,7 +105,7 @@ func (w *wait) log() {
 func (w *wait) describe() Waiting {
 	s := w.fs.nodes.state(w.node)
 	cause := cmp.Or(w.fs.cfg.Retrying(s.key, w.since), *w.cause.Load())
-	isLog := s.defersFailedClose() || w == w.node.overdue.Load()
+	isLog := w.fs.isLazy(s) || w == w.node.overdue.Load()
 	return Waiting{Files: 1, Bytes: s.Size, Key: s.key, IsLog: isLog, Since: w.since, Err: cause}
 }
 

@@ -2,8 +2,8 @@
 //
 // Changes to a file collect in a staging file. Closing, syncing or renaming the file stores it
 // with one conditional write and waits for the [Backend]. Lookups reflect the changes of all nodes.
-// Together these give durability, ordering and close-to-open consistency. A timer stores logs, so their
-// closes can return earlier. See docs/design/writes.md.
+// Together these give durability, ordering and close-to-open consistency. A timer also stores logs while
+// they are open. See docs/design/writes.md.
 //
 // The lock order is core.paths, node.content (by ascending node ID), node.upload, then table.mu.
 package writable
@@ -26,6 +26,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/fuse/writable/pattern"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -94,6 +95,8 @@ type Config struct {
 	Cluster  Cluster
 	Open     func(name string, source objstore.Info) (Reader, error)
 
+	// LazyAppends names the files whose closes may leave appends to the timer.
+	LazyAppends pattern.List
 	// CloseTimeout, if not 0, is the time after which a close fails.
 	CloseTimeout time.Duration
 	// Retrying returns the error, if any, after which the origin's client is repeating a request for the

@@ -182,13 +182,10 @@ func (f file) storeFor(ctx context.Context, w *writer) error {
 		f.setStake(parent, max(parent.Stake, w.Stake))
 	case w.SyncFailed && !s.Log && s.unsaved():
 		return errSyncFailed
-	case s.isBetweenStores(time.Now()) && (s.Deferred || f.fs.deferredLogs.Load() < maxDeferredLogs):
+	case f.fs.isLazy(s) && s.isBetweenStores(time.Now()) && (s.Deferred || f.fs.deferredLogs.Load() < maxDeferredLogs):
 		f.deferStore(nil)
 	case s.Log || f.wasChangedThrough(w.Handle):
-		if err := f.commit(ctx); err != nil {
-			return err
-		}
-		f.update(func(s *state) { s.Closed = s.Size > 0 })
+		return f.commit(ctx)
 	case w.Stake == bystander && s.unsaved() && len(f.writers) == 1:
 		return errKilled
 	}
@@ -261,7 +258,6 @@ func (f file) conclude(cause error) error {
 	f.update(func(s *state) {
 		s.Writing = false
 		s.Log = isDeferred
-		s.NewFile = false
 		s.NewText = false
 		s.Redirected = false
 		// Any other remaining changes are those of killed writers. The name reverts to the stored object,

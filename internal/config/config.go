@@ -10,6 +10,7 @@ package config
 import (
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/writable/pattern"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -87,6 +88,7 @@ type Config struct {
 	Writable       bool        `name:"writable" scope:"mount" help:"allow changes"`
 	Durability     string      `name:"durability" scope:"mount" arg:"MODE" help:"what close and fsync wait for: bucket, or peer (a copy on another node)"`
 	CloseTimeout   Duration    `name:"close-timeout" scope:"mount" help:"time after which close fails and drops a file that is not stored, for programs that check its result; 0 waits"`
+	LazyAppends    Patterns    `name:"lazy-appends" scope:"mount" arg:"PATTERNS" help:"names of files whose appends are stored at intervals instead of at each close, such as *tfevents*:*.log, or none"`
 	Archive        string      `name:"archive" scope:"mount" arg:"URI" help:"bucket prefix that gets a copy of the files of a writable file:// mount, and keeps deleted ones"`
 	SSE            string      `name:"sse" scope:"mount,write" arg:"TYPE" help:"server-side encryption of new S3 objects: AES256, aws:kms or aws:kms:dsse (default: the bucket's)"`
 	SSEKMSKeyID    string      `name:"sse-kms-key-id" scope:"mount,write" arg:"KEY" help:"ID, ARN or alias of the KMS key for --sse"`
@@ -125,6 +127,9 @@ type Config struct {
 	// BlockSize is the unit of caching and checksums. It is not an option; tests make it smaller.
 	BlockSize Bytes
 }
+
+// Patterns is a list of patterns of file names.
+type Patterns = pattern.List
 
 // NoProxy is the value of [Config.Proxy] that disables the proxy variables.
 const NoProxy = "none"
@@ -170,6 +175,7 @@ func Default() Config {
 		FileMode:            0o444,
 		DirMode:             0o555,
 		Durability:          DurabilityBucket,
+		LazyAppends:         pattern.Events,
 		VerifyReads:         "auto",
 		CachePolicy:         "epoch",
 		Prefetch:            "auto",

@@ -371,21 +371,8 @@ func checkMount(c Config) *problem {
 			"use a value like 0444 or 0555, or mount with --writable",
 		}
 	}
-	if c.Durability != DurabilityBucket && c.Durability != DurabilityPeer {
-		return &problem{
-			[]string{"durability"},
-			fmt.Sprintf("%q is not a durability mode", c.Durability),
-			"use bucket or peer",
-		}
-	}
-	if c.CloseTimeout < 0 {
-		return &problem{[]string{"close-timeout"}, "the timeout is negative", "use a value such as 10m, or 0 to wait"}
-	}
-	if c.CloseTimeout != 0 && !c.Writable {
-		return &problem{[]string{"close-timeout"}, "a read-only mount stores no files", "mount with --writable"}
-	}
-	if c.Durability == DurabilityPeer && !c.Writable {
-		return &problem{[]string{"durability"}, "a read-only mount has no durability mode", "mount with --writable"}
+	if p := checkSaves(c); p != nil {
+		return p
 	}
 	if p := checkEncryption(c); p != nil {
 		return p

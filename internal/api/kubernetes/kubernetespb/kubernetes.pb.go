@@ -170,6 +170,7 @@ type Options struct {
 	Archive        *string                `protobuf:"bytes,29,opt,name=archive,proto3,oneof" json:"archive,omitempty"` // always a location in a bucket
 	Sse            *string                `protobuf:"bytes,40,opt,name=sse,proto3,oneof" json:"sse,omitempty"`
 	SseKmsKeyId    *string                `protobuf:"bytes,41,opt,name=sse_kms_key_id,json=sseKmsKeyId,proto3,oneof" json:"sse_kms_key_id,omitempty"`
+	LazyAppends    *string                `protobuf:"bytes,42,opt,name=lazy_appends,json=lazyAppends,proto3,oneof" json:"lazy_appends,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -403,6 +404,13 @@ func (x *Options) GetSse() string {
 func (x *Options) GetSseKmsKeyId() string {
 	if x != nil && x.SseKmsKeyId != nil {
 		return *x.SseKmsKeyId
+	}
+	return ""
+}
+
+func (x *Options) GetLazyAppends() string {
+	if x != nil && x.LazyAppends != nil {
+		return *x.LazyAppends
 	}
 	return ""
 }
@@ -1038,7 +1046,7 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\aoptions\x18\x02 \x01(\v2 .shardwell.kubernetes.v1.OptionsR\aoptions\x12C\n" +
 	"\vcredentials\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x127\n" +
 	"\x06tenant\x18\x04 \x01(\v2\x1f.shardwell.kubernetes.v1.TenantR\x06tenant\x12\x0e\n" +
-	"\x02ca\x18\x05 \x01(\fR\x02ca\"\xbc\v\n" +
+	"\x02ca\x18\x05 \x01(\fR\x02ca\"\xf5\v\n" +
 	"\aOptions\x12#\n" +
 	"\n" +
 	"addressing\x18\x01 \x01(\tH\x00R\n" +
@@ -1075,7 +1083,8 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\x0eazure_endpoint\x18\x1c \x01(\tH\x19R\razureEndpoint\x88\x01\x01\x12\x1d\n" +
 	"\aarchive\x18\x1d \x01(\tH\x1aR\aarchive\x88\x01\x01\x12\x15\n" +
 	"\x03sse\x18( \x01(\tH\x1bR\x03sse\x88\x01\x01\x12(\n" +
-	"\x0esse_kms_key_id\x18) \x01(\tH\x1cR\vsseKmsKeyId\x88\x01\x01B\r\n" +
+	"\x0esse_kms_key_id\x18) \x01(\tH\x1cR\vsseKmsKeyId\x88\x01\x01\x12&\n" +
+	"\flazy_appends\x18* \x01(\tH\x1dR\vlazyAppends\x88\x01\x01B\r\n" +
 	"\v_addressingB\x0e\n" +
 	"\f_allow_otherB\f\n" +
 	"\n" +
@@ -1107,7 +1116,8 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\n" +
 	"\b_archiveB\x06\n" +
 	"\x04_sseB\x11\n" +
-	"\x0f_sse_kms_key_id\"y\n" +
+	"\x0f_sse_kms_key_idB\x0f\n" +
+	"\r_lazy_appends\"y\n" +
 	"\vSyncRequest\x121\n" +
 	"\x06target\x18\x01 \x01(\v2\x19.shardwell.warm.v1.TargetR\x06target\x127\n" +
 	"\x06access\x18\x02 \x01(\v2\x1f.shardwell.kubernetes.v1.AccessR\x06access\"$\n" +

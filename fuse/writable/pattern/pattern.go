@@ -1,0 +1,52 @@
+// Package pattern matches file names against the lists of patterns in the options of a writable mount.
+package pattern
+
+import (
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"unicode"
+)
+
+// A List holds patterns in the syntax of [path.Match], separated by spaces. The empty List matches nothing.
+type List string
+
+const (
+	// None matches nothing. It exists because a volume attribute cannot be empty.
+	None List = "none"
+	// Events matches the files of TensorBoard, which reopens its file for each record. The name contains the host
+	// and the start time, so no second writer ever continues such a file.
+	Events List = "*tfevents*"
+)
+
+// UnmarshalText parses patterns that are separated by spaces, commas or colons. Only colons can be used in fstab.
+// An error leaves the value unchanged, and its text continues a sentence that starts with the input.
+func (l *List) UnmarshalText(text []byte) error {
+	patterns := strings.FieldsFunc(string(text), func(r rune) bool { return r == ',' || r == ':' || unicode.IsSpace(r) })
+	for _, p := range patterns {
+		_, err := path.Match(p, "")
+		switch {
+		case err != nil || strings.ContainsAny(p, `{}"'`) || strings.ContainsFunc(p, unicode.IsControl):
+			return fmt.Errorf("has the malformed pattern %q; use *, ? and [a-z], as in *.log:part-?", p)
+		case strings.Contains(p, "/"):
+			return fmt.Errorf("has a slash in %q; a pattern matches the file name without its directory", p)
+		case List(p) == None && len(patterns) > 1:
+			return errors.New("combines none with patterns; remove one")
+		}
+	}
+	*l = List(strings.Join(patterns, " "))
+	if len(patterns) == 0 {
+		*l = None
+	}
+	return nil
+}
+
+// Match reports whether a pattern matches the last element of key.
+func (l List) Match(key string) bool {
+	return l != None && slices.ContainsFunc(strings.Fields(string(l)), func(p string) bool {
+		matches, _ := path.Match(p, path.Base(key)) // UnmarshalText has checked the syntax
+		return matches
+	})
+}
