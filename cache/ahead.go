@@ -128,8 +128,13 @@ func (o *object) startAhead(ctx context.Context, l *lane, req chunk.Request) err
 		if o.disk == nil || !c.cfg.HasRoom(o.Object, o.id, pending) {
 			return ErrNoSpace
 		}
-		req.Charge(o.unrequestedBytes(req.Span)) // in advance, because the reply to a hint does not wait for the data
+		// The cost counts in advance, because the reply to a hint does not wait for the data.
+		if bytes := o.unrequestedBytes(req.Span); bytes > 0 {
+			req.Charge(bytes)
+			req.CountRequests(1)
+		}
 		req.Cost = nil
+		req.Requests = nil
 		started <- nil
 		_ = o.fetchAll(c.ctx, req, missing) // a reader that needs the blocks gets its own error
 		return nil

@@ -161,6 +161,7 @@ func (f *fetch) transfer() error {
 	}
 	f.trace.Set(activity.Origin)
 	for _, run := range f.switchToOrigin() {
+		f.req.CountRequests(1)
 		if err := f.receive(cfg.Origin, run, FromOrigin); err != nil {
 			return objstore.Unavailable(err)
 		}

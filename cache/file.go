@@ -19,7 +19,8 @@ type File struct {
 	version                chunk.Object // as opened; obj.Object may have another S3 version ID
 	identity               func() chunk.Identity
 	lane                   *lane                            // of the identity at the time of the open
-	readCost, downloadCost *atomic.Int64                    // see CountOriginBytes; may be nil
+	readCost, downloadCost *atomic.Int64                    // see CountOriginTraffic; may be nil
+	requests               *atomic.Int64                    // likewise
 	onWait                 func(off int64, since time.Time) // see OnOriginWait; may be nil
 
 	closed      atomic.Bool
@@ -37,9 +38,11 @@ type File struct {
 // Object returns the version that the file reads.
 func (f *File) Object() chunk.Object { return f.version }
 
-// CountOriginBytes has the bytes that the origin sends because of f, to any node, added to one of two counters:
-// reads for the priorities Demand and Readahead, and downloads for the others. Call it before any other method.
-func (f *File) CountOriginBytes(reads, downloads *atomic.Int64) {
+// CountOriginTraffic has the bytes that the origin sends because of f, to any node, added to one of two counters:
+// reads for the priorities Demand and Readahead, and downloads for the others. The GET requests are added to
+// requests. Call it before any other method.
+func (f *File) CountOriginTraffic(reads, downloads, requests *atomic.Int64) {
+	f.requests = requests
 	f.readCost = reads
 	f.downloadCost = downloads
 }
@@ -52,7 +55,7 @@ func (f *File) request(priority chunk.Priority) chunk.Request {
 	}
 	return chunk.Request{
 		Level: localLevel, Priority: priority, Access: chunk.Access{Identity: f.identity()},
-		Object: f.version, ProgressTimeout: f.obj.c.cfg.ProgressTimeout, Cost: cost,
+		Object: f.version, ProgressTimeout: f.obj.c.cfg.ProgressTimeout, Cost: cost, Requests: f.requests,
 	}
 }
 

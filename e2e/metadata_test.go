@@ -10,9 +10,9 @@ import (
 	"github.com/shardwell/shardwell/e2e/outage"
 )
 
-// SEMANTICS O10: After `warm --pin`, the dataset can be mounted, listed and read during an origin
-// outage, also after all nodes restart. This applies to `ttl` and `immutable` mounts that need no
-// per-object authorization, and to data that a full disk has not evicted (C6).
+// SEMANTICS O10: After `warm --pin`, the dataset can be mounted, listed and read during an origin outage, also after
+// all nodes restart. This applies to `auto`, `ttl` and `immutable` mounts that need no per-object authorization, and
+// to data that a full disk has not evicted (C6).
 func TestPinnedDatasetSurvivesOutage(t *testing.T) {
 	failures, err := outage.Run(start(t, outage.Options()), bucket)
 	for name, errs := range failures {

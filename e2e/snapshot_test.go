@@ -116,8 +116,8 @@ func TestSnapshotMountSurvivesRestart(t *testing.T) {
 	}
 }
 
-// SEMANTICS S2: A snapshot grants no access: a tenant needs permission to read the manifest and
-// each object.
+// SEMANTICS S2: A snapshot grants no access: a tenant needs permission to read the manifest and each object.
+// Permissions for small objects are remembered as on other mounts (T3).
 func TestSnapshotGrantsNoAccess(t *testing.T) {
 	const secret = "a-secret-key-0123456789"
 	users := map[string]string{"alice": secret, "bob": secret, "carol": secret}

@@ -3,11 +3,13 @@ package fuse
 import (
 	"context"
 	"sync/atomic"
+	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -68,8 +70,8 @@ func (s *Session) Requests() *kernel.RequestStats { return &s.stats.RequestStats
 
 // An OriginCounter is a [File] that knows what it costs.
 type OriginCounter interface {
-	// CountOriginBytes sets the counters for [kernel.RequestStats.FetchedBytes] and DownloadedBytes.
-	CountOriginBytes(reads, downloads *atomic.Int64)
+	// CountOriginTraffic sets the counters for [kernel.RequestStats.FetchedBytes], DownloadedBytes and GET requests.
+	CountOriginTraffic(reads, downloads, requests *atomic.Int64)
 }
 
 // countedData charges the origin traffic of its files to a mount.
@@ -81,9 +83,28 @@ type countedData struct {
 func (d countedData) Open(obj chunk.Object) (File, error) {
 	file, err := d.Data.Open(obj)
 	if counter, ok := file.(OriginCounter); ok {
-		counter.CountOriginBytes(&d.stats.FetchedBytes, &d.stats.DownloadedBytes)
+		gets := &d.stats.OriginRequests[objstore.OpGet]
+		counter.CountOriginTraffic(&d.stats.FetchedBytes, &d.stats.DownloadedBytes, gets)
 	}
 	return file, err
+}
+
+// countedMetadata charges the origin requests of its queries to a mount.
+type countedMetadata struct {
+	objstore.Metadata
+	stats *Stats
+}
+
+func (m countedMetadata) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
+	q.Requests = &m.stats.OriginRequests[objstore.OpHead]
+	return m.Metadata.Head(ctx, q, key)
+}
+
+func (m countedMetadata) List(
+	ctx context.Context, q objstore.Query, req objstore.ListRequest,
+) (objstore.Page, time.Duration, error) {
+	q.Requests = &m.stats.OriginRequests[objstore.OpList]
+	return m.Metadata.List(ctx, q, req)
 }
 
 // A PassthroughCounter is a [File] that knows which of its bytes were fetched for this reader.

@@ -4,35 +4,23 @@ import (
 	"context"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/fuse/prefetch"
-	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-const (
-	// treeListingAge lets the two passes over a directory tree share one listing. An object that has
-	// changed since then only fails to download.
-	treeListingAge = time.Minute
-	// maxModelWait covers a shard of 5 GB at 10 Gbit/s. On a slower link page faults are a small part
-	// of the load time.
-	maxModelWait = 5 * time.Second
-)
+// maxModelWait covers a shard of 5 GB at 10 Gbit/s. On a slower link page faults are a small part
+// of the load time.
+const maxModelWait = 5 * time.Second
 
 // A prefetchBucket implements [prefetch.Bucket] for a mount.
-type prefetchBucket struct{ cfg *Config }
+type prefetchBucket struct {
+	cfg *Config
+	ns  *namespace.Namespace
+}
 
 func (b prefetchBucket) List(ctx context.Context, prefix, token string) ([]chunk.Object, string, error) {
-	ctx, cancel := context.WithTimeout(ctx, b.cfg.MetadataTimeout)
-	defer cancel()
-	query := objstore.Query{Bucket: b.cfg.Bucket, MaxAge: treeListingAge}
-	page, _, err := b.cfg.Metadata.List(ctx, query, objstore.ListRequest{Prefix: prefix, Token: token})
-	var objects []chunk.Object
-	for _, info := range page.Objects {
-		if info.ETag != "" && info.Size > 0 {
-			objects = append(objects, b.cfg.Bucket.Object(info))
-		}
-	}
-	return objects, page.Next, err
+	return b.ns.ListTree(ctx, prefix, token)
 }
 
 func (b prefetchBucket) FetchAhead(ctx context.Context, obj chunk.Object) bool {

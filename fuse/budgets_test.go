@@ -132,7 +132,7 @@ func TestOpenFilesHoldOnlyTheirShareOfObjects(t *testing.T) {
 			}
 			t.Cleanup(func() { unix.Close(fd) })
 			last := make([]byte, 1)
-			if _, err := unix.Pread(fd, last, size-1); err != nil || last[0] != pattern(size-1) {
+			if _, err := unix.Pread(fd, last, size-1); err != nil || last[0] != byteAt(size-1) {
 				t.Fatalf("file %d of %s: read %v, %v", i/2, tenant, last, err)
 			}
 		}

@@ -338,8 +338,8 @@ func mapFile(path string) error {
 		return err
 	}
 	for i := len(b) - 1; i >= 0; i -= 997 {
-		if b[i] != pattern(int64(i)) {
-			return fmt.Errorf("byte %d is %d, want %d", i, b[i], pattern(int64(i)))
+		if b[i] != byteAt(int64(i)) {
+			return fmt.Errorf("byte %d is %d, want %d", i, b[i], byteAt(int64(i)))
 		}
 	}
 	return unix.Munmap(b)

@@ -32,8 +32,8 @@ func content(t *testing.T, path string) string {
 // where they are cached and ESTALE otherwise. A read never mixes versions, returns zeros, or ends
 // early.
 //
-// SEMANTICS F1: With `ttl=DURATION` (default 60s), open resolves a version that was current at most
-// that long ago, except during an origin outage (O5).
+// SEMANTICS F1: With `ttl=DURATION`, open resolves a version that was current at most that long ago, except during an
+// origin outage (O5).
 //
 // SEMANTICS F2: With `open`, open and stat resolve a version that was current after the call began,
 // or return ENOENT if the object was deleted by then.
@@ -183,8 +183,8 @@ func TestFileBecomesDirectory(t *testing.T) {
 	}
 }
 
-// SEMANTICS F1: With `ttl=DURATION` (default 60s), open resolves a version that was current at most
-// that long ago, except during an origin outage (O5).
+// SEMANTICS F1: With `ttl=DURATION`, open resolves a version that was current at most that long ago, except during an
+// origin outage (O5).
 func TestNoRequestsWithinTTL(t *testing.T) {
 	o := newOrigin()
 	const count = 2000

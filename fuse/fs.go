@@ -114,24 +114,29 @@ func (s *Session) openReadOnly() error {
 		missing: s.accounts.Cache(budget.Memory), hints: s.accounts.Cache(budget.Memory),
 	}
 	f.ns = namespace.New(namespace.Config{
-		Bucket:      cfg.Bucket,
-		Rules:       tree.Rules{UTF8: cfg.UTF8Keys},
-		Metadata:    cfg.Metadata,
-		Snapshot:    cfg.Snapshot,
-		Store:       store,
-		Consistency: cfg.Consistency,
-		AuthTTL:     cfg.AuthTTL,
-		Timeout:     cfg.MetadataTimeout,
-		Origin:      cfg.Origin,
-		MaxStale:    cfg.MaxStale,
-		StaleAuth:   cfg.StaleAuth,
-		Missing:     f.reclaimer.missing,
-		Hints:       f.reclaimer.hints,
-		Listings:    s.accounts.Deferrable(budget.Memory),
-		Stats:       &stats.Stats,
-		Logger:      cfg.Logger,
+		Bucket:        cfg.Bucket,
+		Rules:         tree.Rules{UTF8: cfg.UTF8Keys},
+		Metadata:      cfg.Metadata,
+		Snapshot:      cfg.Snapshot,
+		Store:         store,
+		Consistency:   cfg.Consistency,
+		AuthTTL:       cfg.AuthTTL,
+		Timeout:       cfg.MetadataTimeout,
+		Origin:        cfg.Origin,
+		MaxStale:      cfg.MaxStale,
+		OutageAuthTTL: cfg.OutageAuthTTL,
+		Grants:        cfg.Grants,
+		Identity:      cfg.Identity,
+		Missing:       f.reclaimer.missing,
+		Hints:         f.reclaimer.hints,
+		Listings:      s.accounts.Deferrable(budget.Memory),
+		Stats:         &stats.Stats,
+		Logger:        cfg.Logger,
 	})
 	f.readPath = newReadPath(s, f.ns.Resolve)
+	if cfg.FillTrees {
+		f.handles.prefetch.Bucket = prefetchBucket{cfg, f.ns}
+	}
 	f.handles.restore(f.ns.Object)
 	s.fs = f
 	s.reads = &f.readPath
@@ -331,9 +336,6 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.Open
 	}
 	obj, err := f.ns.Object(in.NodeId)
 	if err == nil {
-		err = f.ns.CheckOpen(f.conn.Context(&in.InHeader), in.NodeId)
-	}
-	if err == nil {
 		err = f.reclaimer.retry(f.conn.Context(&in.InHeader), func() error { return f.open(in, obj, out) })
 	}
 	if errors.Is(err, namespace.ErrStale) {
@@ -344,6 +346,11 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.Open
 
 func (f *fileSystem) open(in *gofuse.OpenIn, obj chunk.Object, out *gofuse.OpenOut) error {
 	h := f.handles.newHandle(&in.InHeader, obj)
+	// The handle enters the table only after the check, because a restarted daemon trusts the handles there.
+	if err := f.checkOpen(f.conn.Context(&in.InHeader), h); err != nil {
+		h.close()
+		return err
+	}
 	if err := f.handles.open(f.conn.Context(&in.InHeader), h); err != nil {
 		return err
 	}
@@ -370,14 +377,26 @@ func (f *fileSystem) open(in *gofuse.OpenIn, obj chunk.Object, out *gofuse.OpenO
 	return nil // reads report other errors
 }
 
+// checkOpen verifies that the object of h is current and readable. It may open and fetch the content.
+func (f *fileSystem) checkOpen(ctx context.Context, h *handle) error {
+	return f.ns.CheckOpen(ctx, h.NodeID, func(ctx context.Context) {
+		if f.mayLoad(h.object) && f.handles.load(h) == nil {
+			_ = load(ctx, h) // CheckOpen then asks the origin, and reports its error
+		}
+	})
+}
+
+// mayLoad reports whether an open may fetch data of obj. Random mode fetches only the blocks that are read.
+func (f *fileSystem) mayLoad(obj chunk.Object) bool {
+	return obj.Size > 0 && (obj.Size <= maxSmallFileBytes || f.handles.prefetch.Mode() != prefetch.Random)
+}
+
 // loadsOnOpen reports whether open fetches data that the first read is likely to need. If that finds the object
 // overwritten, open can still switch to the new version, which a read cannot.
 func (f *fileSystem) loadsOnOpen(id uint64, obj chunk.Object) bool {
 	switch {
-	case obj.Size == 0:
+	case !f.mayLoad(obj):
 		return false
-	case obj.Size > maxSmallFileBytes && f.handles.prefetch.Mode() == prefetch.Random:
-		return false // this mode fetches only the blocks that are read
 	case obj.Size > maxLoadBytes:
 		return f.ns.MayBeGone(id, justVerified)
 	}

@@ -88,12 +88,15 @@ type Config struct {
 	// AuthTTL is called on every open. If it returns a positive duration, the
 	// open requires a successful HEAD of at most that age.
 	AuthTTL func() time.Duration
+	// Grants and Identity, if set, replace that HEAD for small files; see [namespace.Config].
+	Grants   namespace.Grants
+	Identity func() chunk.Identity
 	// MetadataTimeout limits the metadata requests of one lookup, open or readdir.
 	MetadataTimeout time.Duration
-	// Origin, MaxStale and StaleAuth govern outages; see [namespace.Config].
-	Origin    objstore.OriginState
-	MaxStale  time.Duration
-	StaleAuth bool
+	// Origin, MaxStale and OutageAuthTTL govern outages; see [namespace.Config].
+	Origin        objstore.OriginState
+	MaxStale      time.Duration
+	OutageAuthTTL time.Duration
 
 	UID, GID          uint32
 	FileMode, DirMode fs.FileMode // default 0444 and 0555
@@ -130,7 +133,7 @@ func (c *Config) Validate() error {
 		return errors.New("fuse: Metadata, Data and Buffers are required")
 	case c.StateDir == "" && !c.Resume:
 		return errors.New("fuse: StateDir is required")
-	case c.Consistency.Mode < namespace.ModeTTL || c.Consistency.Mode > namespace.ModeImmutable:
+	case c.Consistency.Mode < namespace.ModeTTL || c.Consistency.Mode > namespace.ModeAuto:
 		return fmt.Errorf("unknown consistency mode %d", c.Consistency.Mode)
 	case c.Consistency.TTL < 0:
 		return fmt.Errorf("consistency ttl %v: must not be negative", c.Consistency.TTL)

@@ -235,6 +235,7 @@ func (t *handleTable) open(ctx context.Context, h *handle) error {
 	trace := activity.From(ctx)
 	defer trace.Set(trace.Set(activity.Disk))
 	if !t.memory.Charge(handleBytes) {
+		h.close()
 		return fmt.Errorf("%w: %w", syscall.ENFILE, budget.ErrExhausted)
 	}
 	if err := t.load(h); err != nil {

@@ -122,7 +122,7 @@ func TestHandOver(t *testing.T) {
 	collect(1 << 10)
 	var reader sync.WaitGroup
 	reader.Go(func() {
-		if b, err := os.ReadFile(m.path("stuck")); err != nil || len(b) != 1<<20 || b[4097] != pattern(4097) {
+		if b, err := os.ReadFile(m.path("stuck")); err != nil || len(b) != 1<<20 || b[4097] != byteAt(4097) {
 			t.Errorf("blocked read: %d bytes, %v", len(b), err)
 		}
 	})
@@ -132,7 +132,7 @@ func TestHandOver(t *testing.T) {
 	until(t, "the read waits again", func() bool { return o.waiting.Load() > 0 })
 	p := make([]byte, 100)
 	for _, f := range []*os.File{buffered, passing} {
-		if n, err := f.ReadAt(p, 2<<20); n != 100 || err != nil || p[7] != pattern(2<<20+7) {
+		if n, err := f.ReadAt(p, 2<<20); n != 100 || err != nil || p[7] != byteAt(2<<20+7) {
 			t.Errorf("%s: %d, %v", f.Name(), n, err)
 		}
 	}

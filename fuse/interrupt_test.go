@@ -72,7 +72,7 @@ func touch(path string) error {
 	if err == nil {
 		err = unix.Madvise(p, unix.MADV_RANDOM) // disables readahead, so the read is interruptible
 	}
-	if err == nil && p[4096] != pattern(4096) {
+	if err == nil && p[4096] != byteAt(4096) {
 		err = fmt.Errorf("byte %d", p[4096])
 	}
 	return err

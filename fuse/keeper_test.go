@@ -229,7 +229,7 @@ func checkRead(fd int, rnd *rand.Rand, size int) error {
 		return fmt.Errorf("read %d at %d: %d, %w", len(p), off, n, err)
 	}
 	for i, b := range p {
-		if b != pattern(int64(off+i)) {
+		if b != byteAt(int64(off+i)) {
 			return fmt.Errorf("byte %d is wrong", off+i)
 		}
 	}

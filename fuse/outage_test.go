@@ -33,11 +33,11 @@ func TestRepeatedLookupWaitsOnce(t *testing.T) {
 	}
 }
 
-// SEMANTICS O5: With `ttl` or `immutable`, a mount serves lookups, opens and complete listings from
-// expired metadata while the origin is down (O11), if that is younger than `--max-stale` (default 24 h)
-// or a pin covers it. Such answers are logged, counted and shown in `status`. A name that is missing
-// from expired metadata is unknown, not absent. Requests for such names, for uncached or refreshed
-// metadata, and all requests in `open` mode wait for the origin and fail with EIO (E1).
+// SEMANTICS O5: With `auto`, `ttl` or `immutable`, a mount serves lookups, opens and complete listings from expired
+// metadata while the origin is down (O11), if that is younger than `--max-stale` (default 24 h) or a pin covers it.
+// Such answers are logged, counted and shown in `status`. A name that is missing from expired metadata is unknown,
+// not absent. Requests for such names, for uncached or refreshed metadata, and all requests in `open` mode wait for
+// the origin and fail with EIO (E1).
 func TestMountServesCachedEntriesDuringOutage(t *testing.T) {
 	shorttest.Skip(t)
 	const timeout = time.Second

@@ -51,9 +51,6 @@ func newReadPath(s *Session, resolve func(context.Context, string, namespace.Eff
 	})
 	group.OnWait = func(key string, price, worth int64) { f.next.Waited(f.pathOf(key), price, worth) }
 	group.OnOverrun = func(key string, bytes int64) { f.next.Overrun(f.pathOf(key), bytes) }
-	if cfg.FillTrees {
-		group.Bucket = prefetchBucket{cfg}
-	}
 	return f
 }
 

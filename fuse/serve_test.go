@@ -171,7 +171,7 @@ func TestUnmount(t *testing.T) {
 		t.Error("still mounted")
 	}
 	p := make([]byte, 100)
-	if _, err := f.ReadAt(p, 2<<20); err != nil || p[0] != pattern(2<<20) {
+	if _, err := f.ReadAt(p, 2<<20); err != nil || p[0] != byteAt(2<<20) {
 		t.Errorf("a file that was open: %v", err)
 	}
 	select {

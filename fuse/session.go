@@ -67,6 +67,9 @@ func New(cfg Config) (*Session, error) {
 		stopped:   make(chan struct{}),
 	}
 	s.cfg.Data = countedData{cfg.Data, &s.stats}
+	if !cfg.Bucket.Traits().ListsWhole { // otherwise the store answers from memory
+		s.cfg.Metadata = countedMetadata{cfg.Metadata, &s.stats}
+	}
 	s.markReady = sync.OnceFunc(func() { close(s.ready) })
 	if err := s.open(); err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -264,6 +267,21 @@ func (s *Session) Invalidate(ctx context.Context, prefix string) error {
 			return errors.Join(err, ctx.Err())
 		}
 	}
+}
+
+// ExpireBulk calls [namespace.Namespace.ExpireBulk] on a read-only mount.
+func (s *Session) ExpireBulk() {
+	if f, ok := s.fs.(*fileSystem); ok {
+		f.ns.ExpireBulk()
+	}
+}
+
+// BulkFiles returns [namespace.Namespace.BulkFiles], or 0 for a writable mount.
+func (s *Session) BulkFiles() int64 {
+	if f, ok := s.fs.(*fileSystem); ok {
+		return f.ns.BulkFiles()
+	}
+	return 0
 }
 
 // Ready returns a channel that is closed once the mount is usable. This process

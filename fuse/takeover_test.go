@@ -40,7 +40,7 @@ func TestWaitingReadOutlivesItsServer(t *testing.T) {
 	go func() {
 		p := make([]byte, 8192)
 		n, err := unix.Pread(fd, p, 4096)
-		if err == nil && (n != len(p) || p[1] != pattern(4097)) {
+		if err == nil && (n != len(p) || p[1] != byteAt(4097)) {
 			err = errors.New("wrong bytes")
 		}
 		result <- err
@@ -290,7 +290,7 @@ func TestCloseLeakedBacking(t *testing.T) {
 	}
 	p := make([]byte, 100)
 	for _, f := range []*os.File{a, open(t, m.path("b")), open(t, m.path("a"))} {
-		if n, err := f.ReadAt(p, 4096); n != 100 || err != nil || p[1] != pattern(4097) {
+		if n, err := f.ReadAt(p, 4096); n != 100 || err != nil || p[1] != byteAt(4097) {
 			t.Errorf("%s: %d, %v", f.Name(), n, err)
 		}
 		f.Close()

@@ -3,6 +3,7 @@ package objstore
 import (
 	"context"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -93,8 +94,20 @@ type Query struct {
 	// AllowStale permits a response older than MaxAge while the origin is down; see [OriginState].
 	// Such a response never reports a key as missing, but a listing may lack newer keys.
 	AllowStale bool
+	// Direct makes this node send the origin request itself, instead of the owner of the name.
+	Direct bool
 	// Hops counts the nodes that have forwarded the query.
 	Hops int
+	// Requests, if not nil, is increased by the requests that any node sends to the origin because of the query.
+	// It excludes retries, and the requests of other queries that this one joins.
+	Requests *atomic.Int64
+}
+
+// CountRequests adds n to q.Requests, if that is set.
+func (q Query) CountRequests(n int64) {
+	if q.Requests != nil {
+		q.Requests.Add(n)
+	}
 }
 
 // Metadata serves object metadata to one requester. It returns the same error classes as [Store].

@@ -5,6 +5,9 @@ import (
 	"fmt"
 )
 
+// SmallObjectBytes is the size up to which the latency of a request to an object store exceeds its transfer time.
+const SmallObjectBytes = 1 << 20
+
 type sizeKey struct{}
 
 // WithSize returns a context that makes [Store.Get] fail with [ErrChanged] unless the whole object
@@ -13,9 +16,15 @@ func WithSize(ctx context.Context, size int64) context.Context {
 	return context.WithValue(ctx, sizeKey{}, size)
 }
 
+// ExpectedSize returns the size that [WithSize] has set, if any.
+func ExpectedSize(ctx context.Context) (size int64, ok bool) {
+	size, ok = ctx.Value(sizeKey{}).(int64)
+	return size, ok
+}
+
 // CheckSize implements [WithSize] for a store. A negative size means that the origin reported none.
 func CheckSize(ctx context.Context, size int64) error {
-	if want, ok := ctx.Value(sizeKey{}).(int64); ok && size >= 0 && size != want {
+	if want, ok := ExpectedSize(ctx); ok && size >= 0 && size != want {
 		return fmt.Errorf("%w: size is %d bytes, expected %d", ErrChanged, size, want)
 	}
 	return nil

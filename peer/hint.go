@@ -131,6 +131,7 @@ func (p *Peers) sendHint(ctx context.Context, id string, req chunk.Request, hops
 			Identity: string(req.Access.Identity), PresignedUrl: req.Access.Presigned.Secret(),
 		})
 		req.Charge(reply.GetOriginBytes())
+		req.CountRequests(reply.GetOriginRequests())
 		return err
 	})
 }
@@ -143,6 +144,7 @@ func (s *metadataService) Hint(ctx context.Context, r *peerpb.HintRequest) (*pee
 		return nil, err
 	}
 	req.Cost = new(atomic.Int64)
+	req.Requests = new(atomic.Int64)
 	var calls errgroup.Group
 	if r.Relay && s.cfg.Peers != nil {
 		calls.Go(func() error { return s.cfg.Peers.passHint(ctx, req, r.Hops) })
@@ -157,7 +159,7 @@ func (s *metadataService) Hint(ctx context.Context, r *peerpb.HintRequest) (*pee
 		}
 		return nil, rpcerr.Encode(err)
 	}
-	return &peerpb.HintReply{OriginBytes: req.Cost.Load()}, nil
+	return &peerpb.HintReply{OriginBytes: req.Cost.Load(), OriginRequests: req.Requests.Load()}, nil
 }
 
 func parseHint(r *peerpb.HintRequest, g chunk.Geometry) (chunk.Request, error) {

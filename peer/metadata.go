@@ -35,7 +35,7 @@ func (p *Peers) Head(
 		})
 		return err
 	})
-	age := ageOf(reply.GetAgeNanos(), err)
+	age := accountFor(q, reply, err)
 	if err != nil {
 		return objstore.Info{}, age, err
 	}
@@ -60,7 +60,7 @@ func (p *Peers) List(
 		})
 		return err
 	})
-	age := ageOf(reply.GetAgeNanos(), err)
+	age := accountFor(q, reply, err)
 	if err != nil {
 		return objstore.Page{}, age, err
 	}
@@ -172,7 +172,7 @@ func (p *Peers) callOwner(ctx context.Context, q objstore.Query, name string, do
 // An originError is an error that a peer received from the origin, possibly some time ago.
 type originError struct {
 	*transfer.RemoteError
-	age time.Duration
+	detail *peerpb.ErrorAge // may be nil
 }
 
 func (e originError) Unwrap() error { return e.RemoteError }
@@ -184,19 +184,25 @@ func newOriginError(member string, err error) originError {
 	for _, detail := range rpcerr.Details(err) {
 		age, ok := detail.(*peerpb.ErrorAge)
 		if ok {
-			return originError{RemoteError: remote, age: time.Duration(age.GetAgeNanos())}
+			return originError{RemoteError: remote, detail: age}
 		}
 	}
 	return originError{RemoteError: remote}
 }
 
-// ageOf returns the age of a peer's answer, which is either a response or an error.
-func ageOf(responseNanos int64, err error) time.Duration {
-	var origin originError
-	if errors.As(err, &origin) {
-		return max(0, origin.age)
+// An answer is a peer's response, or the detail of its error.
+type answer interface {
+	GetAgeNanos() int64
+	GetOriginRequests() int64
+}
+
+// accountFor adds the origin requests behind a peer's response or error to q, and returns its age.
+func accountFor(q objstore.Query, a answer, err error) time.Duration {
+	if origin, ok := errors.AsType[originError](err); ok {
+		a = origin.detail
 	}
-	return time.Duration(max(0, responseNanos))
+	q.CountRequests(a.GetOriginRequests())
+	return time.Duration(max(0, a.GetAgeNanos()))
 }
 
 // call performs an RPC on m and translates its error.

@@ -2,6 +2,7 @@ package peer
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -33,7 +34,9 @@ func parseQuery(
 		len(b.GetName()) > chunk.MaxBucketBytes {
 		return access, objstore.Query{}, errMalformed
 	}
-	return access, objstore.Query{Bucket: bucketIn(b), MaxAge: time.Duration(maxAge), Hops: int(hops)}, nil
+	return access, objstore.Query{
+		Bucket: bucketIn(b), MaxAge: time.Duration(maxAge), Hops: int(hops), Requests: new(atomic.Int64),
+	}, nil
 }
 
 // originUnreachable reports whether the requester should try another member.
@@ -43,11 +46,11 @@ func (s *metadataService) originUnreachable(q objstore.Query) bool {
 
 // encodeOriginError returns the status for an origin error of the given age. If the requester has
 // given up, the error says nothing about the origin.
-func encodeOriginError(ctx context.Context, err error, age time.Duration) error {
+func encodeOriginError(ctx context.Context, q objstore.Query, err error, age time.Duration) error {
 	if ctx.Err() != nil {
 		return status.FromContextError(ctx.Err()).Err()
 	}
-	return rpcerr.Encode(err, &peerpb.ErrorAge{AgeNanos: int64(age)})
+	return rpcerr.Encode(err, &peerpb.ErrorAge{AgeNanos: int64(age), OriginRequests: q.Requests.Load()})
 }
 
 // maxResponseMargin is the part of a request's deadline that is reserved for the response.
@@ -69,15 +72,15 @@ func (s *metadataService) Head(ctx context.Context, r *peerpb.HeadRequest) (*pee
 		return nil, errMalformed
 	}
 	if s.originUnreachable(q) {
-		return nil, encodeOriginError(ctx, chunk.ErrOriginUnreachable, 0)
+		return nil, encodeOriginError(ctx, q, chunk.ErrOriginUnreachable, 0)
 	}
 	originCtx, cancel := withResponseMargin(ctx)
 	defer cancel()
 	info, age, err := s.cfg.Metadata.Head(originCtx, access, q, string(r.Key))
 	if err != nil {
-		return nil, encodeOriginError(ctx, err, age)
+		return nil, encodeOriginError(ctx, q, err, age)
 	}
-	return &peerpb.HeadReply{Info: infoOut(info), AgeNanos: int64(age)}, nil
+	return &peerpb.HeadReply{Info: infoOut(info), AgeNanos: int64(age), OriginRequests: q.Requests.Load()}, nil
 }
 
 func (s *metadataService) ListPage(ctx context.Context, r *peerpb.ListPageRequest) (*peerpb.ListPageReply, error) {
@@ -87,16 +90,17 @@ func (s *metadataService) ListPage(ctx context.Context, r *peerpb.ListPageReques
 		return nil, errMalformed
 	}
 	if s.originUnreachable(q) {
-		return nil, encodeOriginError(ctx, chunk.ErrOriginUnreachable, 0)
+		return nil, encodeOriginError(ctx, q, chunk.ErrOriginUnreachable, 0)
 	}
 	originCtx, cancel := withResponseMargin(ctx)
 	defer cancel()
 	page, age, err := s.cfg.Metadata.List(originCtx, access, q, objstore.ListRequest{
 		Prefix: string(r.Prefix), Delimiter: r.Delimiter, Token: string(r.Token), Limit: int(r.Limit)})
 	if err != nil {
-		return nil, encodeOriginError(ctx, err, age)
+		return nil, encodeOriginError(ctx, q, err, age)
 	}
 	reply := pageOut(page)
 	reply.AgeNanos = int64(age)
+	reply.OriginRequests = q.Requests.Load()
 	return reply, nil
 }

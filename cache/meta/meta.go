@@ -202,8 +202,8 @@ func (c *Cache) fetch(
 	ctx context.Context, a chunk.Access, q objstore.Query, r request, notBefore time.Time,
 ) (*response, error) {
 	key := r.key()
-	if c.cfg.Peers == nil {
-		return c.wait(ctx, c.origin, key, notBefore, c.fromOrigin(r, a))
+	if c.cfg.Peers == nil || q.Direct {
+		return c.wait(ctx, c.origin, key, notBefore, c.fromOrigin(r, a, q))
 	}
 	return c.wait(
 		ctx,
@@ -317,7 +317,7 @@ func (c *Cache) fetchCluster(
 			return resp, nil
 		case errors.Is(err, chunk.ErrNotCached):
 			s.atOrigin.Store(true)
-			resp, _, err = c.origin.do(ctx, r.key(), notBefore, c.fromOrigin(r, a))
+			resp, _, err = c.origin.do(ctx, r.key(), notBefore, c.fromOrigin(r, a, q))
 			if err == nil || errors.Is(err, ErrClosed) {
 				return resp, err
 			}
@@ -388,13 +388,16 @@ func (c *Cache) fetchPeers(
 
 // fromOrigin returns a fetchFunc that queries the origin. Callers that share it have the same
 // identity.
-func (c *Cache) fromOrigin(r request, as chunk.Access) fetchFunc {
+func (c *Cache) fromOrigin(r request, as chunk.Access, q objstore.Query) fetchFunc {
 	return func(ctx context.Context, notBefore time.Time, s *progress) (*response, error) {
 		if resp := c.store.get(r); resp.satisfies(notBefore, time.Now()) {
 			return resp, nil // cached in the meantime
 		}
 		s.atOrigin.Store(true)
 		resp, err := c.fetchOrigin(ctx, r, as)
+		if err == nil {
+			q.CountRequests(1)
+		}
 		if err != nil && ctx.Err() != nil {
 			err = fmt.Errorf("%s %q: %w: %v", r.op(), r.name, errTimeout,
 				err) // %v hides the context error from other callers

@@ -288,9 +288,9 @@ func (p peers) List(ctx context.Context, a chunk.Access, q objstore.Query, req o
 	return c.List(ctx, a, q, req)
 }
 
-// SEMANTICS O2: The cluster sends each LIST page request and each HEAD request to the origin once
-// per TTL. Refreshing a directory ahead of expiry shortens that interval, to no less than a quarter
-// of the TTL.
+// SEMANTICS O2: The cluster sends each LIST page request and each HEAD request to the origin once per TTL. Refreshing
+// a directory ahead of expiry shortens that interval, to no less than a quarter of the TTL. Each mount sends its own
+// spot checks (F9, T3).
 func TestClusterFetchesOnce(t *testing.T) {
 	for _, tc := range []struct {
 		owner []int

@@ -105,6 +105,13 @@ func formatReport(dir string, r *report.MountStatus) string {
 	if unseen := p.UnseenBytes(); unseen > 0 {
 		line("Unknown", "the kernel served files of %s by itself; they count as read in full", size(unseen))
 	}
+	if p.GetOpens() > 0 && len(p.OriginRequests) > 0 {
+		line("Requests", "%s to the origin for %s", formatRequests(p), count(p.Opens, "open"))
+	}
+	if r.BulkFiles > 0 {
+		line("Freshness", "%d small files are revalidated hourly; run `shardwell refresh` after changing some",
+			r.BulkFiles)
+	}
 	if p.GetWrittenBytes() > 0 {
 		line("Written", "%s", size(p.WrittenBytes))
 	}
@@ -112,6 +119,16 @@ func formatReport(dir string, r *report.MountStatus) string {
 		line("Uploading", "%s, %s, the oldest for %.0fs", count(u.Changes, "change"), size(u.Bytes), u.AgeSeconds)
 	}
 	return text.String()
+}
+
+// formatRequests lists the origin requests of a period by kind. The period must have opens.
+func formatRequests(p *report.Period) string {
+	var parts []string
+	for _, op := range slices.Sorted(maps.Keys(p.OriginRequests)) {
+		n := p.OriginRequests[op]
+		parts = append(parts, fmt.Sprintf("%d %s (%.3f per open)", n, strings.ToUpper(op), float64(n)/float64(p.Opens)))
+	}
+	return strings.Join(parts, ", ")
 }
 
 // largestFirst lists the names with their amounts, except for those that look like zero.

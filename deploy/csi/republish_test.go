@@ -157,3 +157,15 @@ func TestUnpublishOnAReadOnlyDisk(t *testing.T) {
 		t.Errorf("unremovable directory: got %v, want %v", err, unix.EROFS)
 	}
 }
+
+// The kubelet republishes every minute, which must not expire the names of a large dataset.
+func TestOnlyNewPodsAreNewReaders(t *testing.T) {
+	f := newFake()
+	s, _ := fakeDriver(t, f, tenant.Policy{})
+	for i, id := range []string{"a", "a", "b", "b"} {
+		s.mustPublish(t, withKeys(id, s.at(id), "key", "secret"))
+		if got, want := f.requests[len(f.requests)-1].NewReader, i%2 == 0; got != want {
+			t.Errorf("publish %d: NewReader = %v, want %v", i, got, want)
+		}
+	}
+}

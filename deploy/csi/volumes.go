@@ -40,6 +40,7 @@ type volumeSpec struct {
 	options     map[string]string // input to config.Config.WithAttributes
 	fingerprint string            // hash of the immutable fields
 	dataset     map[string]string // attributes from the Dataset, if the volume names one
+	isNew       bool              // the volume was not published before
 	exclusive   bool              // ReadWriteOncePod
 	access      access
 }
@@ -113,6 +114,7 @@ func (v *volumes) publish(ctx context.Context, spec volumeSpec) error {
 	if err != nil {
 		return ToStatus(err)
 	}
+	spec.isNew = !existing
 	err = v.mountAndBind(ctx, s, spec)
 	switch {
 	case err == nil:
@@ -261,7 +263,7 @@ func (v *volumes) serve(ctx context.Context, s *sharedMount, spec *volumeSpec) e
 		return fmt.Errorf("mount directory %s: %w", s.dir, unwrapPath(err))
 	}
 	_, err := v.daemon.Mount(ctx, mount.Request{
-		URI: s.URI, Dir: s.dir, Options: s.Options, Credentials: s.credentials,
+		URI: s.URI, Dir: s.dir, Options: s.Options, Credentials: s.credentials, NewReader: spec != nil && spec.isNew,
 		Tenant: auth.Tenant{Name: tenantName(s.Namespace), Dir: s.AllowedDir, Volume: s.Provisioned},
 	})
 	if err == nil {

@@ -9,6 +9,13 @@ type Counts struct {
 	Bytes int64 // sum of file sizes
 }
 
+// Counts returns totals over the entries of d itself.
+func (d *Dir) Counts() Counts {
+	d.store.mu.RLock()
+	defer d.store.mu.RUnlock()
+	return d.counts
+}
+
 // add adds sign*o to c.
 func (c *Counts) add(o Counts, sign int64) {
 	c.Files += sign * o.Files

@@ -85,8 +85,8 @@ func (d *Dir) Generation() Generation {
 	return d.generation
 }
 
-// tick is the resolution of verification times, which are rounded down.
-const tick = time.Second / 16
+// TimeResolution is the length of a tick, the unit of verification times. They are rounded down.
+const TimeResolution = time.Second / 16
 
 // A View describes a record.
 type View struct {

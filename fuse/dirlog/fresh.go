@@ -53,7 +53,7 @@ func (d *Dir) Verified(index uint32) time.Time {
 	if !ok || d.verified[row] == 0 {
 		return time.Time{}
 	}
-	return d.store.firstTick.Add(time.Duration(d.verified[row]-1) * tick)
+	return d.store.firstTick.Add(time.Duration(d.verified[row]-1) * TimeResolution)
 }
 
 // VerifiedNoEarlierThan is like Verified, but gives a closer bound for a loaded record whose time is
@@ -167,5 +167,5 @@ func (s *Store) ticks(at time.Time) uint32 {
 	if at.Before(s.firstTick) {
 		return 0
 	}
-	return uint32(at.Sub(s.firstTick)/tick) + 1
+	return uint32(at.Sub(s.firstTick)/TimeResolution) + 1
 }

@@ -50,7 +50,7 @@ func TestVersions(t *testing.T) {
 	if j, changed := put(t, d, one, now.Add(time.Second)); j != i || changed {
 		t.Errorf("repeated insert: %d, %v", j, changed)
 	}
-	if at := d.Verified(i); at.After(now.Add(time.Second)) || at.Before(now.Add(time.Second-tick)) {
+	if at := d.Verified(i); at.After(now.Add(time.Second)) || at.Before(now.Add(time.Second-TimeResolution)) {
 		t.Errorf("verified %v after the start", at.Sub(now))
 	}
 	two := one
@@ -113,7 +113,7 @@ func TestRandomReopen(t *testing.T) {
 	for step := range 20000 {
 		id := ids[r.IntN(len(ids))]
 		model, d := models[id], s.Known(id)
-		now = now.Add(tick)
+		now = now.Add(TimeResolution)
 		e := tree.Entry{Name: fmt.Sprintf("%d%s", r.IntN(200), strings.Repeat("x", r.IntN(2)*r.IntN(240))), Kind: tree.File, Size: r.Int64N(3),
 			ETag: []string{"", "0123456789abcdef0123456789abcdef", "0123456789ABCDEF0123456789abcdef", "multi-3"}[r.IntN(4)]}
 		switch old, known := model.newest[e.Name]; {

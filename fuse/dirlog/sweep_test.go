@@ -62,7 +62,7 @@ func (c *churn) change() {
 	d := c.s.Root()
 	hold := c.rng.IntN(20) == 0
 	for range 3 {
-		c.now = c.now.Add(tick)
+		c.now = c.now.Add(TimeResolution)
 		e := tree.Entry{Name: fmt.Sprint(c.rng.IntN(30), strings.Repeat("x", 200)), Kind: tree.Dir}
 		switch c.rng.IntN(8) {
 		case 0:
@@ -249,7 +249,7 @@ func TestCompactionLeavesSpaceForOthers(t *testing.T) {
 	c := newChurn(t, budget.Unlimited)
 	for i := range 12_000 {
 		e := tree.Entry{Name: fmt.Sprint(i%3000, strings.Repeat("x", 200)), Kind: tree.File, Size: int64(i), ETag: "e"}
-		c.now = c.now.Add(tick)
+		c.now = c.now.Add(TimeResolution)
 		put(t, c.s.Root(), e, c.now)
 	}
 	c.sweep(0)

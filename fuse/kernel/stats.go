@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/activity"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // An Op is a request type in [RequestStats].
@@ -78,6 +79,7 @@ type RequestStats struct {
 	OpenedBytes  atomic.Int64 // size of the files that were opened for reading
 	// The origin has sent these bytes to any node, for reads with their lookahead and for speculative downloads.
 	FetchedBytes, DownloadedBytes atomic.Int64
+	OriginRequests                [objstore.NumOps]atomic.Int64 // from any node
 
 	Interrupts   atomic.Int64 // INTERRUPT requests
 	SignalChecks atomic.Int64 // inspections of a caller's pending signals

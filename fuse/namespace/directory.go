@@ -29,6 +29,10 @@ type directory struct {
 	time   atomic.Pointer[dirTime] // nil if unknown
 	readAt atomic.Int64            // when a program last began to read the directory, in Unix nanoseconds
 
+	// The census sets these.
+	hasBulk atomic.Bool              // there are bulk files in or below the directory
+	tree    atomic.Pointer[bulkTree] // that revalidates its bulk files; may be nil
+
 	mu      sync.Mutex
 	listed  time.Time // time of the last complete listing, or zero
 	listing *listing  // in progress, or nil
@@ -245,7 +249,7 @@ func (d *directory) complete(l *listing) error {
 			return err
 		}
 	}
-	if l.gen != d.log.Generation() {
+	if l.gen != d.log.Generation() || l.oldest.Before(d.listed) { // a recursive listing may have overtaken l
 		return nil
 	}
 	d.listed = l.oldest

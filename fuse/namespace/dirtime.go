@@ -51,8 +51,8 @@ func (s *source) observeTime(d *directory, page objstore.Page, at time.Time) boo
 // observeLookup updates the time of the directory r from the page that its lookup received.
 func (ls *lister) observeLookup(r ref, page objstore.Page, at time.Time) {
 	log, err := ls.src.subdir(r)
-	if err == nil && !ls.src.observeTime(ls.dir(log), page, at) {
-		ls.dir(log).time.Store(nil)
+	if err == nil && !ls.src.observeTime(stateOf(log), page, at) {
+		stateOf(log).time.Store(nil)
 	}
 }
 
@@ -60,12 +60,12 @@ func (ls *lister) observeLookup(r ref, page objstore.Page, at time.Time) {
 func (ls *lister) cachedTime(r ref) (modTime time.Time, needed bool) {
 	var t *dirTime
 	if log := ls.src.Store.Known(r.dir.NodeID(r.index)); log != nil {
-		t = ls.dir(log).time.Load()
+		t = stateOf(log).time.Load()
 	}
 	if t == nil {
 		return time.Time{}, !ls.src.Bucket.Traits().Commits
 	}
-	return t.modTime, ls.dir(r.dir).readAt.Load() > t.expires.UnixNano()
+	return t.modTime, stateOf(r.dir).readAt.Load() > t.expires.UnixNano()
 }
 
 // StatWithTime is like Stat, but first fetches the time of a directory that needs it. If that fails,
@@ -87,7 +87,7 @@ func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) 
 		defer requests.Wait()
 		for _, sibling := range ns.lister.nextTimeBatch(r) {
 			if log, err := ns.src.subdir(sibling); err == nil {
-				d := ns.lister.dir(log)
+				d := stateOf(log)
 				requests.Go(func() { ns.src.fetchTime(ctx, d) })
 			}
 		}
@@ -98,7 +98,7 @@ func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) 
 // nextTimeBatch returns r and the directories whose times to request with it. The batches double while a
 // program such as `ls -l` asks in the order of the listing.
 func (ls *lister) nextTimeBatch(r ref) []ref {
-	parent := ls.dir(r.dir)
+	parent := stateOf(r.dir)
 	parent.mu.Lock()
 	defer parent.mu.Unlock()
 	size := 1

@@ -27,7 +27,8 @@ func newLister(src *source) *lister {
 	}
 }
 
-func (ls *lister) dir(log *dirlog.Dir) *directory {
+// stateOf returns the listing state of a directory.
+func stateOf(log *dirlog.Dir) *directory {
 	if log.Listing.Load() == nil {
 		log.Listing.CompareAndSwap(nil, &directory{log: log, listed: log.Listed()})
 	}
@@ -37,7 +38,7 @@ func (ls *lister) dir(log *dirlog.Dir) *directory {
 // scan emits the visible entries from pos on until emit returns false. It returns
 // the position reached and whether it stopped for lack of further pages.
 func (ls *lister) scan(log *dirlog.Dir, pos uint32, emit func(result, uint32) bool) (_ uint32, pending bool) {
-	d := ls.dir(log)
+	d := stateOf(log)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for pos = log.Seek(pos); pos < log.Len(); pos = log.Seek(pos + 1) {
@@ -51,7 +52,7 @@ func (ls *lister) scan(log *dirlog.Dir, pos uint32, emit func(result, uint32) bo
 
 // wait implements Namespace.WaitDir for a key prefix.
 func (ls *lister) wait(ctx context.Context, log *dirlog.Dir, pos uint32) error {
-	d := ls.dir(log)
+	d := stateOf(log)
 	l, retry := ls.ensureListing(d, pos)
 	for ; retry != nil; l, retry = ls.ensureListing(d, pos) {
 		if ls.limit.exhausted() {
@@ -162,7 +163,7 @@ func (ls *lister) start(d *directory, maxAge time.Duration) *listing {
 	l := newListing(d.log, ls.src.Rules)
 	l.cancel = cancel
 	d.listing = l
-	d.usage.names = nil
+	d.usage.reset()
 	allowStale := !ls.src.usableInOutage(d.listed) // otherwise the previous listing is the fallback
 	ls.src.tasks.Go(func() {
 		err := catchFault(func() error { return ls.run(ctx, d, l, maxAge, allowStale) })
@@ -208,28 +209,18 @@ func (ls *lister) needsListing(d *directory) bool {
 const prefetchPages = 2
 
 // prefetch lists d in the background, if necessary, and waits for the listing to end.
-func (ls *lister) prefetch(d *directory) {
+func (ls *lister) prefetch(d *directory) error {
 	var l *listing
 	d.mu.Lock()
 	if ls.needsListing(d) && ls.limit.tryAcquire() == nil {
 		l = ls.startBackground(d, ls.src.maxAge.page/2, d.log.Records()+(prefetchPages-1)*pageNames)
 	}
 	d.mu.Unlock()
-	if l != nil {
-		<-l.done
+	if l == nil {
+		return nil
 	}
-}
-
-// install records page as the complete listing of a directory, if it needs one. It
-// returns false on failure or if ls.invalidations differs from seen.
-func (ls *lister) install(log *dirlog.Dir, page objstore.Page, at time.Time, seen int64) bool {
-	d := ls.dir(log)
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if ls.invalidations.Load() != seen {
-		return false
-	}
-	return !ls.needsListing(d) || ls.record(d, newListing(log, ls.src.Rules), page, at, log.Generation()) == nil
+	<-l.done
+	return l.err
 }
 
 func (ls *lister) run(ctx context.Context, d *directory, l *listing, maxAge time.Duration, allowStale bool) error {

@@ -3,7 +3,6 @@ package namespace
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
@@ -37,7 +36,8 @@ type missingKey struct {
 
 func newResolver(src *source, l *lister, w *walker) *resolver {
 	missing, _ := lru.New[missingKey, time.Time](maxMissing) // fails only for a size below 1
-	return &resolver{src: src, lister: l, refresher: &refresher{src: src, lister: l, walker: w}, missing: missing}
+	refresher := &refresher{src: src, lister: l, walker: w, census: &census{src: src, walker: w}}
+	return &resolver{src: src, lister: l, refresher: refresher, missing: missing}
 }
 
 // findDir returns the newest record of name if that is a directory.
@@ -53,10 +53,10 @@ func (r *resolver) last(d *dirlog.Dir, name string) (result, bool) {
 		return result{ttl: Forever}, true
 	}
 	// Read the listing time first: a listing that completes after Find may add the name.
-	verified := r.lister.dir(d).listedAt()
+	verified := stateOf(d).listedAt()
 	index, ok := d.Find(name)
 	if !ok {
-		verified = earlier(verified, r.lister.dir(d).listedAt()) // an eviction may have removed it
+		verified = earlier(verified, stateOf(d).listedAt()) // an eviction may have removed it
 		if at, _ := r.missing.Get(missingKey{d, d.Generation(), name}); at.After(verified) {
 			verified = at
 		}
@@ -76,7 +76,12 @@ func (s *source) result(r ref) result {
 	if r.view().Kind == tree.File {
 		maxAge = s.maxAge.file
 	}
-	return result{r, remaining(r.dir.Verified(r.index), maxAge)}
+	verified := r.dir.Verified(r.index)
+	ttl := remaining(verified, maxAge)
+	if ttl < 0 && s.bulk.isFresh(verified) && s.isBulk(r) {
+		ttl = bulkKernelTTL
+	}
+	return result{r, ttl}
 }
 
 // cached returns the result for name if no origin request is needed.
@@ -129,16 +134,21 @@ func (r *resolver) fetch(ctx context.Context, d *dirlog.Dir, name string, maxAge
 	return res, err
 }
 
-// fetchOnce is one attempt of fetch. A known file usually needs only a HEAD.
+// fetchOnce is one attempt of fetch. A file usually needs only a HEAD, if it is known or about to be listed.
 func (r *resolver) fetchOnce(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
-	if index, ok := d.Find(name); ok && d.View(index, false).Kind == tree.File {
+	index, known := d.Find(name)
+	isFile := known && d.View(index, false).Kind == tree.File
+	if isFile || !known && r.refresher.isListingFiles(d) {
 		gen := d.Generation()
 		start := time.Now()
 		info, at, err := r.src.head(ctx, d.Prefix+name, maxAge)
+		_, isDir := findDir(d, name)
 		switch {
+		case !isFile && (err != nil || isDir || info.Size == 0): // some tools mark a directory with an empty object
 		case err == nil:
 			return r.record(d, tree.FileEntry(name, info), at, gen, r.isExpired(start, at, maxAge))
 		case !errors.Is(err, objstore.ErrNotExist):
+			r.src.reportDenial(ctx, ref{d, index}, err)
 			return result{}, err
 		}
 	}
@@ -254,31 +264,4 @@ func (r *resolver) record(
 		return result{}, errOriginDown // the deletion has expired too
 	}
 	return result{}, nil // a newer response reported a deletion
-}
-
-// checkOpen implements Namespace.CheckOpen for an object.
-func (r *resolver) checkOpen(ctx context.Context, file ref) error {
-	if file.dir.Current(file.index) != file.index {
-		return ErrStale
-	}
-	name := string(file.view().Name)
-	var (
-		current result
-		err     error
-	)
-	if ttl := r.src.authTTL(); ttl > 0 {
-		// Neither a listing nor an expired entry shows that the object is readable.
-		current, err = r.fetch(ctx, file.dir, name, min(r.src.maxAge.file, ttl))
-	} else {
-		current, err = r.lookup(ctx, file.dir, name)
-	}
-	switch {
-	case err != nil:
-		return err
-	case current.missing():
-		return fmt.Errorf("open %q: %w", name, objstore.ErrNotExist)
-	case current.ref != file, file.view().NoETag:
-		return ErrStale
-	}
-	return nil
 }

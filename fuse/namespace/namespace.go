@@ -32,7 +32,7 @@ const RootID = dirlog.RootID
 // should repeat the lookup.
 var ErrStale = fmt.Errorf("stale node: %w", objstore.ErrChanged)
 
-// Config configures a Namespace. Only Origin, AuthTTL and the accounts may be nil.
+// Config configures a Namespace. Only Origin, AuthTTL, Grants, Identity and the accounts may be nil.
 type Config struct {
 	Bucket      objstore.Bucket
 	Rules       tree.Rules
@@ -44,8 +44,12 @@ type Config struct {
 	Origin objstore.OriginState
 	// MaxStale is the greatest age of the mount's own entries that are served during an outage.
 	MaxStale time.Duration
-	// StaleAuth lets Metadata authorize an open with an expired HEAD response during an outage.
-	StaleAuth bool
+	// OutageAuthTTL, if positive, replaces AuthTTL during an outage. Metadata must apply the same limit.
+	OutageAuthTTL time.Duration
+	// Grants authorize the open of a small file without a HEAD, except in ModeOpen, while a spot check by the
+	// current result of Identity has succeeded within AuthTTL.
+	Grants   Grants
+	Identity func() chunk.Identity
 	// AuthTTL, if it returns a positive duration, requires each open to be
 	// authorized by a HEAD of at most that age.
 	AuthTTL  func() time.Duration
@@ -96,6 +100,7 @@ type Namespace struct {
 	lister   *lister
 	resolver *resolver
 	walker   *walker
+	spot     *spotChecker
 }
 
 // New returns a Namespace. The caller must close it before closing cfg.Store.
@@ -104,7 +109,7 @@ func New(cfg Config) *Namespace {
 	l := newLister(src)
 	w := newWalker(src, l)
 	r := newResolver(src, l, w)
-	return &Namespace{src: src, lister: l, resolver: r, walker: w}
+	return &Namespace{src: src, lister: l, resolver: r, walker: w, spot: &spotChecker{src: src}}
 }
 
 // Close cancels background requests and waits for them.
@@ -258,7 +263,7 @@ func (ns *Namespace) WaitDir(ctx context.Context, id uint64, pos uint32) error {
 	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
 	if pos == 0 {
-		ns.lister.dir(d).readAt.Store(time.Now().UnixNano())
+		stateOf(d).readAt.Store(time.Now().UnixNano())
 		ns.walker.visit(d)
 	}
 	return ns.lister.wait(ctx, d, pos)
@@ -309,29 +314,7 @@ func (ns *Namespace) Object(id uint64) (chunk.Object, error) {
 	case r.view().Kind != tree.File:
 		return chunk.Object{}, syscall.EISDIR
 	}
-	return ns.src.object(r.dir.Prefix, r.dir.View(r.index, true)), nil
-}
-
-// CheckOpen verifies that a file is fresh enough to open and that the mount is
-// authorized to read it. It returns ErrStale if the file has been replaced.
-func (ns *Namespace) CheckOpen(ctx context.Context, id uint64) error {
-	r, err := ns.ref(id)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := ns.src.withTimeout(ctx)
-	defer cancel()
-	return ns.resolver.checkOpen(ctx, r)
-}
-
-// TryOpen reports whether CheckOpen would succeed without blocking.
-func (ns *Namespace) TryOpen(id uint64) bool {
-	r, err := ns.ref(id)
-	if err != nil || ns.src.authTTL() > 0 {
-		return false
-	}
-	e, ok := ns.TryLookup(r.dir.ID, string(r.view().Name))
-	return ok && e.ID == id
+	return ns.src.object(r), nil
 }
 
 // MayBeGone reports whether the origin may have replaced the version of a file before this node got its data.
@@ -345,10 +328,12 @@ func (ns *Namespace) MayBeGone(id uint64, minAge time.Duration) bool {
 	if remaining(r.dir.Verified(r.index), minAge) > 0 {
 		return false
 	}
-	d := ns.lister.dir(r.dir)
+	// A bulk entry outlasts the time for which the cache keeps an overwritten version.
+	outlastsData := remaining(r.dir.Verified(r.index), ns.src.maxAge.file) < 0
+	d := stateOf(r.dir)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return !d.fetched.has(r.index) && !ns.src.originDown()
+	return (outlastsData || !d.fetched.has(r.index)) && !ns.src.originDown()
 }
 
 // SetFetched records that this node has got data of a file. The record may be forgotten.
@@ -357,22 +342,13 @@ func (ns *Namespace) SetFetched(id uint64) {
 	if err != nil {
 		return
 	}
-	d := ns.lister.dir(r.dir)
+	d := stateOf(r.dir)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if len(d.fetched) > r.dir.Records() { // most belong to reclaimed records
 		d.fetched = nil
 	}
 	d.fetched.set(r.index)
-}
-
-// Authorize is like [Namespace.CheckOpen] but does nothing unless Config.AuthTTL applies. Its errors are
-// those of CheckOpen.
-func (ns *Namespace) Authorize(ctx context.Context, id uint64) error {
-	if ns.src.authTTL() == 0 {
-		return nil
-	}
-	return ns.CheckOpen(ctx, id)
 }
 
 // An Effort limits the origin requests that Resolve makes for unknown names.
@@ -423,7 +399,7 @@ func (ns *Namespace) Invalidate(prefix string) error {
 	var errs []error
 	for _, d := range ns.src.Store.AllDirs() {
 		if match, ok := namePrefix(d, prefix); ok {
-			errs = append(errs, ns.lister.dir(d).invalidate(match))
+			errs = append(errs, stateOf(d).invalidate(match))
 		}
 	}
 	return errors.Join(errs...)

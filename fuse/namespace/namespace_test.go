@@ -185,7 +185,7 @@ func (f fixture) wantLookupError(dir uint64, name string, want error) {
 
 func (f fixture) wantOpen(id uint64, want error) {
 	f.Helper()
-	if err := f.ns.CheckOpen(f.Context(), id); !errors.Is(err, want) {
+	if err := f.ns.CheckOpen(f.Context(), id, nil); !errors.Is(err, want) {
 		f.Errorf("CheckOpen error = %v, want %v", err, want)
 	}
 }

@@ -215,7 +215,7 @@ func TestFailureOfCredentialSourceIsAnOutage(t *testing.T) {
 func TestStaleAuthAdmitsStaleResponse(t *testing.T) {
 	run(t, ModeTTL, []string{"f"}, func(f fixture) {
 		f.ns.src.AuthTTL = func() time.Duration { return time.Minute }
-		f.ns.src.StaleAuth = true
+		f.ns.src.OutageAuthTTL = testMaxStale
 		file := f.lookup(RootID, "f").ID
 		f.origin.set(faults{latency: down.latency, stale: f.origin.Mem})
 		f.wantOpen(file, nil)

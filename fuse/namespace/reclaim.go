@@ -86,7 +86,7 @@ func (ns *Namespace) evict(sweep *dirlog.Sweep, log *dirlog.Dir, unheld []uint32
 	if len(unheld) == 0 {
 		return nil
 	}
-	d := ns.lister.dir(log)
+	d := stateOf(log)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	open, stamp := k.IsOpen(log.ID) // a later reader waits for d.mu

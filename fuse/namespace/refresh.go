@@ -9,19 +9,15 @@ import (
 	"github.com/shardwell/shardwell/fuse/dirlog"
 )
 
-// A directory in use is revalidated by listing it, ahead of expiry, instead of
-// with one HEAD per file. A token bucket keeps this cheaper than the HEADs: each
-// distinct name that is used earns the price of looking it up, and a listing costs
-// tokens in proportion to its size.
+// A directory in use is revalidated by listing it, ahead of expiry, instead of with one HEAD per file. To keep
+// this cheaper than the HEADs, requests are counted in tokens, where a token is the cost of one HEAD. A directory
+// is listed once the names that were used since its last listing would cost as many tokens as its pages.
 const (
 	// namesPerToken prices a page of 1,000 names at eight HEADs, about as S3 does.
 	namesPerToken = 125
 	// firstListingTokens is the cost of the first page of a directory or tree of unknown size. It
 	// takes about as long as one lookup, but a program that only probes a few names gains nothing.
 	firstListingTokens = 4
-	// maxSavedListings is the bucket's capacity. The last listing is reserved for
-	// a reader, so an idle directory is refreshed at most three times.
-	maxSavedListings = 4
 	// minRefreshTTL disables refreshing where a listing would expire before it is useful.
 	minRefreshTTL = time.Second
 	// maxListingWait is the age of a listing after which lookups stop waiting for it.
@@ -36,13 +32,18 @@ const (
 	maxBackgroundListings = 32
 )
 
-// usage is the token bucket of a directory. It is guarded by directory.mu.
+// usage describes the use of a directory since its last listing began. It is guarded by directory.mu.
 type usage struct {
 	tokens    int
 	names     bitset // records used since the last listing began
 	scheduled bool
 	duration  time.Duration // of the last listing
 	retryAt   time.Time     // set after a failed listing
+}
+
+func (u *usage) reset() {
+	u.tokens = 0
+	u.names = nil
 }
 
 // cost returns the price of listing d in tokens. d.mu must be held.
@@ -59,6 +60,7 @@ type refresher struct {
 	src       *source
 	lister    *lister
 	walker    *walker
+	census    *census
 	scheduled atomic.Int64
 }
 
@@ -66,12 +68,13 @@ func (r *refresher) enabled() bool {
 	return r.src.maxAge.file >= minRefreshTTL && r.src.maxAge.page >= minRefreshTTL
 }
 
-// use records a lookup or open of name and schedules a refresh if one is paid for.
+// use records a lookup or open of name and schedules a refresh if that has become worthwhile.
 func (r *refresher) use(log *dirlog.Dir, name string) {
 	if !r.enabled() {
 		return
 	}
-	d := r.lister.dir(log)
+	r.census.wake()
+	d := stateOf(log)
 	index, known := log.Find(name)
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -79,8 +82,15 @@ func (r *refresher) use(log *dirlog.Dir, name string) {
 		return
 	}
 	d.usage.names.set(index)
-	r.earn(d, 1)
-	r.schedule(d)
+	if !r.src.isBulk(ref{log, index}) {
+		d.usage.tokens++
+		r.schedule(d)
+	} else if t := d.tree.Load(); t != nil {
+		t.used.Add(1)
+	}
+	if d.listing != nil || !r.src.hasFreshBulk(log) || remaining(d.listed, r.src.maxAge.entry) >= 0 {
+		r.extendListings(d, 1)
+	}
 }
 
 // discoveryTokens returns what the lookup of an unknown name earns. At an object store it takes a LIST,
@@ -93,15 +103,25 @@ func (r *refresher) discoveryTokens(d *directory) int {
 	return pageTokens
 }
 
-// earn adds the tokens for one name and lets the running listings that include d proceed. d.mu must be
-// held.
-func (r *refresher) earn(d *directory, tokens int) {
+// extendListings lets the running listings that include d proceed after the use of a name. d.mu must be held.
+func (r *refresher) extendListings(d *directory, tokens int) {
 	r.walker.grant(d.log, 1)
-	d.usage.tokens = min(d.usage.tokens+tokens, maxSavedListings*d.cost())
 	if l := d.listing; l != nil {
 		l.window += tokens * namesPerToken
 		l.advance(0)
 	}
+}
+
+// isListingFiles reports whether a long listing is on its way to a directory that seems to hold only files.
+func (r *refresher) isListingFiles(log *dirlog.Dir) bool {
+	s := r.src
+	if s.Snapshot || !s.Bucket.IsObjectStore() || s.Store.Records() < pageNames || log.Counts().Dirs > 0 {
+		return false
+	}
+	d := stateOf(log)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return r.enabled() && d.listed.IsZero() && (d.listing != nil || r.walker.covers(log))
 }
 
 // refreshAge returns the age at which to refresh a listing so that the new one
@@ -111,17 +131,15 @@ func (r *refresher) refreshAge(d *directory) time.Duration {
 	return max(ttl/2, ttl*7/8-2*d.usage.duration)
 }
 
-// startWithinBudget starts a listing if d has credit for it plus reserve more. It returns the
-// listing in progress, if any. d.mu must be held.
-func (r *refresher) startWithinBudget(d *directory, reserve int) *listing {
-	if d.listing != nil || d.usage.tokens < (1+reserve)*d.cost() || time.Now().Before(d.usage.retryAt) ||
-		r.src.originDown() {
+// startIfUsed starts a listing if d has at least the given tokens. It returns the listing in progress, if any.
+// d.mu must be held.
+func (r *refresher) startIfUsed(d *directory, tokens int) *listing {
+	if d.listing != nil || d.usage.tokens < tokens || time.Now().Before(d.usage.retryAt) || r.src.originDown() {
 		return d.listing
 	}
 	if r.lister.limit.tryAcquire() != nil {
 		return nil
 	}
-	d.usage.tokens -= d.cost()
 	window := d.log.Records()
 	if d.listed.IsZero() {
 		window *= 2 // a listing that was abandoned starts over, so it must get further each time
@@ -144,62 +162,81 @@ func (r *refresher) schedule(d *directory) {
 	r.src.tasks.Go(func() {
 		defer r.scheduled.Add(-1)
 		defer r.src.Hints.Release(refreshBytes)
-		for r.refresh(r.src.tasks.ctx, d) {
-		}
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.usage.scheduled = false
+		r.refresh(r.src.tasks.ctx, d)
 	})
 }
 
-// refresh waits until d is due and lists it. It returns false to end the schedule.
-func (r *refresher) refresh(ctx context.Context, d *directory) bool {
+// refresh waits until d is due, and lists it unless another listing has come first.
+func (r *refresher) refresh(ctx context.Context, d *directory) {
 	d.mu.Lock()
 	listed := d.listed
 	age := r.refreshAge(d)
 	d.mu.Unlock()
 	if backoff.Sleep(ctx, remaining(listed, age)) != nil {
-		return false
+		return
+	}
+	if d.log.Records() < pageNames/minDirsPerPage && !d.hasBulk.Load() && d.listedAt().Equal(listed) {
+		// Its small siblings are due too, and a page of a recursive listing revalidates many of them.
+		r.walker.countWait(d.log, 1)
+		r.walker.grant(d.log, pageTokens)
+		if r.walker.covers(d.log) && backoff.Sleep(ctx, remaining(listed, r.src.maxAge.page)/2) != nil {
+			return
+		}
 	}
 	if !r.lister.acquire(ctx) {
-		return false
+		return
 	}
 	defer r.lister.release()
 	var l *listing
 	d.mu.Lock()
 	if d.listed.Equal(listed) {
-		l = r.startWithinBudget(d, 1)
+		l = r.startIfUsed(d, 2*d.cost())
 	}
 	d.mu.Unlock()
 	if l != nil {
 		<-l.done
 	}
-	return d.listedAt().After(listed)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.usage.scheduled = false
+	if d.listed.After(listed) {
+		r.schedule(d)
+	}
 }
 
-// await is called instead of a HEAD. If a listing is running or paid for, await
+// await is called instead of a HEAD. If a listing is running or worthwhile, await
 // waits briefly for it and reports whether resolved became true.
 func (r *refresher) await(ctx context.Context, log *dirlog.Dir, name string, resolved func() bool) bool {
 	if !r.enabled() {
 		return false
 	}
-	r.walker.descend(log)
-	r.walker.countWait(log, 1)
-	d := r.lister.dir(log)
-	_, known := log.Find(name)
+	if !r.src.hasFreshBulk(log) { // otherwise a few large or missing files would have the whole dataset listed
+		r.walker.descend(log)
+		r.walker.countWait(log, 1)
+	}
+	d := stateOf(log)
+	index, known := log.Find(name)
 	var l *listing
 	d.mu.Lock()
 	maxAge := maxListingWait
-	if !known {
-		tokens := r.discoveryTokens(d)
-		r.earn(d, tokens) // use counts known names
+	if !known || r.src.isBulk(ref{log, index}) { // use counts the other names
+		tokens := 1
+		if !known {
+			tokens = r.discoveryTokens(d)
+		}
+		d.usage.tokens += tokens
+		r.extendListings(d, tokens)
 		if tokens == pageTokens && d.listed.IsZero() {
 			maxAge = maxDiscoveryWait
 		}
 	}
 	l = d.listing
 	if remaining(d.listed, r.src.maxAge.page) < 0 {
-		l = r.startWithinBudget(d, 0)
+		cost := d.cost()
+		if d.hasBulk.Load() || r.walker.covers(log) { // a page for a few names would be wasted
+			cost = max(cost, 1+firstListingTokens)
+		}
+		l = r.startIfUsed(d, cost)
 	}
 	d.mu.Unlock()
 	if l == nil {

@@ -37,9 +37,11 @@ func TestDirectoryInUseIsRefreshedAheadOfExpiry(t *testing.T) {
 		f.wantRequests(firstListingTokens, firstListingTokens+2)
 		for size := range int64(5) {
 			f.origin.Put("d/0007", make([]byte, size))
-			time.Sleep(testTTL + time.Millisecond)
-			if wait := f.epoch(names); wait != 0 {
-				f.Errorf("epoch waited %v for the origin", wait)
+			for range 2 { // a directory that is unused for a whole TTL is not refreshed
+				time.Sleep(testTTL/2 + time.Millisecond)
+				if wait := f.epoch(names); wait != 0 {
+					f.Errorf("epoch waited %v for the origin", wait)
+				}
 			}
 			if got := f.lookup(f.lookup(RootID, "d").ID, "0007").Size; got != size {
 				f.Errorf("size one TTL after an overwrite = %d, want %d", got, size)
@@ -48,9 +50,9 @@ func TestDirectoryInUseIsRefreshedAheadOfExpiry(t *testing.T) {
 		f.wantRequests(0, 6*2)
 
 		time.Sleep(100 * testTTL)
-		f.wantRequests(0, (maxSavedListings-1)*2)
+		f.wantRequests(0, 2)
 		f.epoch(names)
-		f.wantRequests(0, 2+1)
+		f.wantRequests(2000/namesPerToken, 2+1)
 	})
 }
 

@@ -24,16 +24,22 @@ const (
 // A source gives the parts of a Namespace access to the bucket.
 type source struct {
 	Config
-	maxAge  policy
-	tasks   tasks
-	skipped skipSet
+	rootPrefix string
+	maxAge     policy
+	bulk       bulkState
+	tasks      tasks
+	skipped    skipSet
 }
 
 func newSource(cfg Config) *source {
-	s := &source{Config: cfg, maxAge: cfg.Consistency.policy()}
+	s := &source{Config: cfg, rootPrefix: cfg.Store.Root().Prefix, maxAge: cfg.Consistency.policy()}
+	s.bulk.expire()
 	s.tasks.ctx, s.tasks.cancel = context.WithCancel(context.Background())
 	if s.Origin == nil {
 		s.Origin = objstore.NeverDown{}
+	}
+	if s.Identity == nil {
+		s.Identity = func() chunk.Identity { return chunk.NoIdentity }
 	}
 	return s
 }
@@ -51,7 +57,9 @@ func (s *source) authTTL() time.Duration {
 }
 
 // acceptsStale reports whether Metadata may return expired responses to this mount during an outage.
-func (s *source) acceptsStale() bool { return s.maxAge.serveStale && (s.StaleAuth || s.authTTL() == 0) }
+func (s *source) acceptsStale() bool {
+	return s.maxAge.serveStale && (s.OutageAuthTTL > 0 || s.authTTL() == 0)
+}
 
 // query builds a metadata query. A maximum age of zero never admits a stale response.
 func (s *source) query(maxAge time.Duration, allowStale bool) objstore.Query {
@@ -114,15 +122,10 @@ func earlier(a, b time.Time) time.Time {
 	return a
 }
 
-// object returns the object version of a record in the directory prefix.
-func (s *source) object(prefix string, v dirlog.View) chunk.Object {
-	return chunk.Object{
-		Origin: s.Bucket.Origin,
-		Bucket: s.Bucket.Name,
-		Key:    prefix + string(v.Name),
-		ETag:   v.ETag,
-		Size:   v.Size,
-	}
+// object returns the object version of a file.
+func (s *source) object(file ref) chunk.Object {
+	v := file.dir.View(file.index, true)
+	return s.Bucket.Object(objstore.Info{Key: file.dir.Prefix + string(v.Name), ETag: v.ETag, Size: v.Size})
 }
 
 // subdir returns the directory that r names.

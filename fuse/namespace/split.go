@@ -9,61 +9,78 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// A splitter divides a sorted flat listing into directory listings.
+// A splitter divides a sorted recursive listing into directory listings.
 type splitter struct {
 	lister *lister
-	seen   int64        // lister.invalidations at the start
 	last   string       // greatest key so far
 	open   []partialDir // the path from the root to last; each is charged listingBytes
-	prevAt time.Time    // time of the last page
-	at     time.Time    // time for newly opened directories
 	closed int          // directories completed by the current page
+
+	// A directory that begins on the current page may have had keys in the range of the previous one.
+	current, previous pageStamp
 }
 
-// A partialDir collects the entries of a directory. One with more than a page of them is left to a
-// listing of its own.
+// A pageStamp says how recent a page is.
+type pageStamp struct {
+	at            time.Time
+	invalidations int64 // lister.invalidations before the request
+}
+
+// A partialDir is a directory that the listing has entered.
 type partialDir struct {
-	log     *dirlog.Dir
-	page    objstore.Page
-	entries int       // including those that page omits
-	at      time.Time // time of its oldest page
+	dir        *directory
+	listing    *listing      // not shared with readers
+	page       objstore.Page // the entries on the current page
+	lastPrefix string
 }
 
-func (p *partialDir) addFile(o objstore.Info) {
-	p.entries++
-	if p.entries <= pageNames {
-		p.page.Objects = append(p.page.Objects, o)
+// generation returns the generation in which to record the entries of a page in d. After an invalidation it is an
+// outdated one, so that the entries count as unverified while the listing goes on.
+func (s *splitter) generation(d *dirlog.Dir, page pageStamp) dirlog.Generation {
+	gen := d.Generation()
+	if s.lister.invalidations.Load() != page.invalidations {
+		gen--
 	}
-}
-
-func (p *partialDir) addPrefix(prefix string) {
-	if n := len(p.page.Prefixes); n > 0 && p.page.Prefixes[n-1] == prefix {
-		return
-	}
-	p.entries++
-	if p.entries <= pageNames {
-		p.page.Prefixes = append(p.page.Prefixes, prefix)
-	}
+	return gen
 }
 
 // push opens a directory. It returns false if the tenant is short of memory.
-func (s *splitter) push(log *dirlog.Dir, at time.Time) bool {
+func (s *splitter) push(log *dirlog.Dir) bool {
 	src := s.lister.src
 	if src.Store.ShouldShrink() || !src.Listings.Charge(listingBytes) {
 		return false
 	}
-	s.open = append(s.open, partialDir{log: log, at: at})
+	l := newListing(log, src.Rules)
+	l.gen = s.generation(log, s.previous)
+	l.oldest = s.previous.at
+	s.open = append(s.open, partialDir{dir: stateOf(log), listing: l})
 	return true
 }
 
-// pop records the innermost open directory, which is complete.
+// flush records the entries of p on the current page. next is empty if they are its last.
+func (s *splitter) flush(p *partialDir, next string) bool {
+	page := p.page
+	page.Next = next
+	p.page = objstore.Page{}
+	p.dir.mu.Lock()
+	defer p.dir.mu.Unlock()
+	gen := s.generation(p.dir.log, s.current)
+	if gen != p.dir.log.Generation() {
+		p.listing.gen = gen
+	}
+	if !p.listing.received {
+		p.dir.usage.reset()
+	}
+	return s.lister.record(p.dir, p.listing, page, s.current.at, gen) == nil
+}
+
+// pop completes the innermost open directory.
 func (s *splitter) pop() bool {
-	src := s.lister.src
 	top := s.open[len(s.open)-1]
 	s.open = s.open[:len(s.open)-1]
 	s.closed++
-	defer src.Listings.Release(listingBytes)
-	return top.entries > pageNames || s.lister.install(top.log, top.page, top.at, s.seen)
+	defer s.lister.src.Listings.Release(listingBytes)
+	return s.flush(&top, "")
 }
 
 // release discards the open directories.
@@ -71,20 +88,15 @@ func (s *splitter) release() { s.lister.src.Listings.Release(int64(len(s.open)) 
 
 // add processes a page and returns the number of directories that it completed.
 // It returns false if the listing is unusable.
-func (s *splitter) add(page objstore.Page, at time.Time) (dirs int, ok bool) {
+func (s *splitter) add(page objstore.Page, stamp pageStamp) (dirs int, ok bool) {
 	// Only in a sorted listing does a key show that earlier directories are complete.
 	for _, o := range page.Objects {
-		if o.Key <= s.last || o.ETag == "" || !strings.HasPrefix(o.Key, s.open[0].log.Prefix) {
+		if o.Key <= s.last || o.ETag == "" || !strings.HasPrefix(o.Key, s.open[0].dir.log.Prefix) {
 			return 0, false
 		}
 		s.last = o.Key
 	}
-	// A new directory may have had keys in the range of the previous page.
-	s.at = earlier(s.prevAt, at)
-	s.prevAt = at
-	for i := range s.open {
-		s.open[i].at = earlier(s.open[i].at, at)
-	}
+	s.current = stamp
 	s.closed = 0
 	for _, o := range page.Objects {
 		if !s.closeUntil(o.Key) || !s.insert(o) {
@@ -96,12 +108,18 @@ func (s *splitter) add(page objstore.Page, at time.Time) (dirs int, ok bool) {
 			return 0, false
 		}
 	}
+	for i := range s.open {
+		if !s.flush(&s.open[i], page.Next) {
+			return 0, false
+		}
+	}
+	s.previous = stamp
 	return s.closed, true
 }
 
-// closeUntil records the open directories that do not contain key.
+// closeUntil completes the open directories that do not contain key.
 func (s *splitter) closeUntil(key string) bool {
-	for !strings.HasPrefix(key, s.open[len(s.open)-1].log.Prefix) {
+	for !strings.HasPrefix(key, s.open[len(s.open)-1].dir.log.Prefix) {
 		if !s.pop() {
 			return false
 		}
@@ -114,27 +132,30 @@ func (s *splitter) insert(o objstore.Info) bool {
 	src := s.lister.src
 	for {
 		top := &s.open[len(s.open)-1]
-		name, _, nested := strings.Cut(o.Key[len(top.log.Prefix):], "/")
+		log := top.dir.log
+		name, _, nested := strings.Cut(o.Key[len(log.Prefix):], "/")
 		if !nested {
-			top.addFile(o)
+			top.page.Objects = append(top.page.Objects, o)
 			return true
 		}
-		top.addPrefix(tree.Join(top.log.Prefix, name, tree.Dir))
-		if src.Rules.Check(top.log.Prefix, name) != tree.OK {
+		if prefix := tree.Join(log.Prefix, name, tree.Dir); prefix != top.lastPrefix {
+			top.lastPrefix = prefix
+			top.page.Prefixes = append(top.page.Prefixes, prefix)
+		}
+		if src.Rules.Check(log.Prefix, name) != tree.OK {
 			return true
 		}
-		gen := top.log.Generation()
-		if s.lister.invalidations.Load() != s.seen {
-			return false
-		}
-		index, _, err := top.log.Put(tree.Entry{Name: name, Kind: tree.Dir}, s.at, gen)
+		index, _, err := log.Put(tree.Entry{Name: name, Kind: tree.Dir}, s.current.at, s.generation(log, s.current))
 		if err != nil {
 			return false
 		}
-		sub, err := src.subdir(ref{top.log, index})
-		if err != nil || !s.push(sub, s.at) {
+		sub, err := src.subdir(ref{log, index})
+		if err != nil || !s.push(sub) {
 			return false
 		}
-		src.observeTime(s.lister.dir(sub), objstore.Page{Objects: []objstore.Info{o}}, s.at)
+		if s.generation(sub, s.previous) == sub.Generation() {
+			first := objstore.Page{Objects: []objstore.Info{o}}
+			src.observeTime(stateOf(sub), first, earlier(s.previous.at, s.current.at))
+		}
 	}
 }

@@ -33,7 +33,7 @@ const (
 	// lose little.
 	maxWaitGap = time.Second
 	// minDirsPerPage is the yield below which a flat listing gives way to parallel ones.
-	minDirsPerPage = 8
+	minDirsPerPage = 4
 	// maxWalks limits concurrent walks.
 	maxWalks = 16
 	// maxWaitingTrees limits the trees whose waits are remembered.
@@ -61,9 +61,10 @@ func (t treeWaits) recent(now time.Time) bool { return now.Sub(t.at) <= maxWaitG
 
 // A walk lists the tree below root.
 type walk struct {
-	root    *dirlog.Dir
-	tokens  atomic.Int64  // increased under walker.mu, and decreased only by the walk
-	granted chan struct{} // signals an increase
+	root       *dirlog.Dir
+	tokens     atomic.Int64  // increased under walker.mu, and decreased only by the walk
+	granted    chan struct{} // signals an increase
+	forReadDir atomic.Bool   // a program reads the directories, so their listings need the normal TTL
 
 	// Guarded by walker.mu.
 	child  string // the subdirectory that was used last
@@ -99,6 +100,7 @@ func (w *walker) grant(d *dirlog.Dir, tokens int64) {
 		if ok && path != "" {
 			child, _, _ := strings.Cut(path, "/")
 			wk.earn(child, tokens)
+			wk.forReadDir.CompareAndSwap(false, tokens == readDirTokens)
 		}
 	}
 }
@@ -152,7 +154,7 @@ func (w *walker) countWait(d *dirlog.Dir, weight int) {
 		if last.recent(now) {
 			count += last.count
 		}
-		if count >= firstListingTokens && last.child != d.ID && w.start(parent) {
+		if count >= firstListingTokens && last.child != d.ID && w.start(parent, w.run) {
 			count = 0
 		}
 		w.waits.Add(parent.ID, treeWaits{count: count, child: d.ID, at: now})
@@ -182,21 +184,20 @@ func (w *walker) descend(d *dirlog.Dir) {
 		}
 	}
 	if waits+1 >= firstListingTokens {
-		w.start(d)
+		w.start(d, w.run)
 	}
 }
 
-// start begins a walk that has paid for its first page, unless root has one or too many are
-// running. w.mu must be held.
-func (w *walker) start(root *dirlog.Dir) bool {
+// start begins a walk, unless root has one or too many are running. Its first page needs no tokens.
+// w.mu must be held.
+func (w *walker) start(root *dirlog.Dir, run func(context.Context, *walk) error) bool {
 	if w.walks[root] != nil || len(w.walks) >= maxWalks {
 		return false
 	}
 	wk := &walk{root: root, granted: make(chan struct{}, 1)}
-	wk.tokens.Store(pageTokens)
 	w.walks[root] = wk
 	w.src.tasks.Go(func() {
-		if err := catchFault(func() error { return w.run(w.src.tasks.ctx, wk) }); err != nil {
+		if err := catchFault(func() error { return run(w.src.tasks.ctx, wk) }); err != nil {
 			w.src.Logger.Debug("listing ahead of readers failed", "prefix", root.Prefix, "error", err)
 		}
 		w.mu.Lock()
@@ -206,16 +207,70 @@ func (w *walker) start(root *dirlog.Dir) bool {
 	return true
 }
 
+// covers reports whether a running walk includes d.
+func (w *walker) covers(d *dirlog.Dir) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for root := range w.walks {
+		if strings.HasPrefix(d.Prefix, root.Prefix) {
+			return true
+		}
+	}
+	return false
+}
+
+// revalidate starts a walk that lists t at full speed, with pages no older than maxAge. It returns false if the
+// walk cannot start now.
+func (w *walker) revalidate(t *bulkTree, maxAge time.Duration) bool {
+	pagesLeft := 2 + 2*t.names/pageNames // the tree may have grown
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return !w.src.originDown() && w.start(t.root, func(ctx context.Context, _ *walk) error {
+		usable := w.listFlat(ctx, t.root, maxAge, func(int) bool {
+			pagesLeft--
+			return pagesLeft > 0
+		})
+		t.tooLarge.Store(pagesLeft == 0)
+		if usable {
+			return nil
+		}
+		return w.listEach(ctx, t.root)
+	})
+}
+
+// listEach lists d and the directories below it that lead to bulk files, one at a time. It stops at the first
+// listing that fails.
+func (w *walker) listEach(ctx context.Context, d *dirlog.Dir) error {
+	if err := w.lister.prefetch(stateOf(d)); err != nil {
+		return err
+	}
+	for i := range d.Indexes {
+		sub := w.src.Store.Known(d.NodeID(i))
+		if sub == nil || d.Current(i) != i || !stateOf(sub).hasBulk.Load() {
+			continue
+		}
+		if err := w.listEach(ctx, sub); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+// run lists a tree at the pace of its readers.
 func (w *walker) run(ctx context.Context, wk *walk) error {
-	// A flat listing omits the empty directories of a file system origin.
-	if w.src.Bucket.Name != "" && w.listFlat(ctx, wk) {
+	hasLargeDirs := false
+	proceed := func(dirs int) bool {
+		hasLargeDirs = dirs < minDirsPerPage
+		return !hasLargeDirs && wk.spend(ctx, 1)
+	}
+	if w.listFlat(ctx, wk.root, w.src.maxAge.page/2, proceed) && !hasLargeDirs {
 		return nil
 	}
 	if remaining(wk.root.Listed(), w.src.maxAge.entry) < 0 {
 		if !wk.spend(ctx, prefetchPages) {
 			return nil
 		}
-		w.lister.prefetch(w.lister.dir(wk.root))
+		_ = w.lister.prefetch(stateOf(wk.root)) // the known subdirectories are listed anyway
 	}
 	return w.listSubdirs(ctx, wk)
 }
@@ -235,7 +290,7 @@ func (w *walker) listSubdirs(ctx context.Context, wk *walk) error {
 		if err != nil {
 			return err
 		}
-		if remaining(log.Listed(), w.src.maxAge.entry) >= 0 {
+		if remaining(log.Listed(), w.src.maxAge.entry) >= 0 || w.src.hasFreshBulk(log) && !wk.forReadDir.Load() {
 			continue
 		}
 		if !wk.spend(ctx, prefetchPages) || !w.lister.acquire(ctx) {
@@ -243,30 +298,31 @@ func (w *walker) listSubdirs(ctx context.Context, wk *walk) error {
 		}
 		running.Go(func() {
 			defer w.lister.release()
-			w.lister.prefetch(w.lister.dir(log))
+			_ = w.lister.prefetch(stateOf(log)) // a reader gets its own error
 		})
 	}
 	return nil
 }
 
-// listFlat fills directories from a listing without a delimiter. It returns false
-// if the rest should be listed one directory at a time.
-func (w *walker) listFlat(ctx context.Context, wk *walk) bool {
-	split := splitter{lister: w.lister, seen: w.lister.invalidations.Load(), prevAt: time.Now()}
+// listFlat fills the directories below root from a recursive listing with pages no older than maxAge. Before each
+// further page, it calls proceed with the number of directories that the last one completed. It returns false if
+// the listing is unusable.
+func (w *walker) listFlat(ctx context.Context, root *dirlog.Dir, maxAge time.Duration, proceed func(int) bool) bool {
+	split := splitter{lister: w.lister, previous: pageStamp{time.Now(), w.lister.invalidations.Load()}}
 	defer split.release()
-	if !split.push(wk.root, split.prevAt) {
+	if w.src.Bucket.Name == "" || !split.push(root) { // it would omit the empty directories of a file system
 		return false
 	}
-	for req := (objstore.ListRequest{Prefix: wk.root.Prefix}); wk.spend(ctx, 1); {
-		page, at, err := w.src.list(ctx, req, w.src.maxAge.page/2, false)
+	for req := (objstore.ListRequest{Prefix: root.Prefix}); ; {
+		invalidations := w.lister.invalidations.Load()
+		page, at, err := w.src.list(ctx, req, maxAge, false)
 		if err != nil {
 			return false
 		}
-		dirs, ok := split.add(page, at)
-		if !ok || page.Next == "" || dirs < minDirsPerPage {
-			return ok && page.Next == ""
+		dirs, ok := split.add(page, pageStamp{at, invalidations})
+		if !ok || page.Next == "" || !proceed(dirs) {
+			return ok
 		}
 		req.Token = page.Next
 	}
-	return true
 }

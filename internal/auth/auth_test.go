@@ -167,7 +167,7 @@ func TestAuthorizeVersion(t *testing.T) {
 		{"alice", "forged", "", objstore.ErrChanged, 1},
 	} {
 		info := objstore.Info{Key: "k", Size: 4, ETag: chunk.Version{ETag: c.etag, ID: c.id}.String()}
-		_, err := f.principal(t, nil, keys(c.user)).AuthorizeVersion(t.Context(), f.pool.Metadata(), info)
+		_, err := f.principal(t, nil, keys(c.user)).AuthorizeVersion(t.Context(), f.pool.Metadata(), info, objstore.Query{})
 		gets := slices.DeleteFunc(f.Requests(), func(r objstoretest.Request) bool { return r.Op != objstore.OpGet })
 		if !errors.Is(err, c.want) || len(gets) != c.wantGets {
 			t.Errorf("%+v: %v after %d GETs", c, err, len(gets))
@@ -182,7 +182,7 @@ func TestAuthorizeVersionRejectsFalseSize(t *testing.T) {
 	for size, want := range map[int64]error{3: objstore.ErrChanged, 4: nil, 5: objstore.ErrChanged} {
 		for _, tag := range []string{"new", chunk.Version{ETag: "old", ID: "1"}.String()} {
 			info := objstore.Info{Key: "k", Size: size, ETag: tag}
-			if _, err := p.AuthorizeVersion(t.Context(), f.pool.Metadata(), info); !errors.Is(err, want) {
+			if _, err := p.AuthorizeVersion(t.Context(), f.pool.Metadata(), info, objstore.Query{}); !errors.Is(err, want) {
 				t.Errorf("%+v: error = %v, want %v", info, err, want)
 			}
 		}
@@ -252,12 +252,12 @@ func TestAuthorizationOfOldVersionExpires(t *testing.T) {
 	f.SetUser("alice", objstoretest.User{Secret: "s"})
 	p := f.principal(t, nil, keys("alice"))
 	info := objstore.Info{Key: "k", Size: 4, ETag: chunk.Version{ETag: "old", ID: "1"}.String()}
-	if _, err := p.AuthorizeVersion(t.Context(), f.pool.Metadata(), info); err != nil {
+	if _, err := p.AuthorizeVersion(t.Context(), f.pool.Metadata(), info, objstore.Query{}); err != nil {
 		t.Fatal(err)
 	}
 	f.SetUser("alice", objstoretest.User{Secret: "s", Allow: func(objstore.Op, string) bool { return false }})
 	f.versions.Add(f.versions.Keys()[0], time.Now().Add(-p.AuthTTL()))
-	if _, err := p.AuthorizeVersion(t.Context(), f.pool.Metadata(), info); !errors.Is(err, objstore.ErrPermission) {
+	if _, err := p.AuthorizeVersion(t.Context(), f.pool.Metadata(), info, objstore.Query{}); !errors.Is(err, objstore.ErrPermission) {
 		t.Errorf("error = %v, want ErrPermission", err)
 	}
 	if f.versions.Len() > 0 {

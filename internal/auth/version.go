@@ -19,13 +19,13 @@ type versionKey struct {
 // AuthorizeVersion checks that p may read the object version in info, which need not be current and
 // may come from an untrusted source such as a snapshot manifest. It returns the age of the
 // authorization, at most [Principal.AuthTTL] except as --outage-auth-ttl allows. It does nothing if
-// the former is zero.
+// the former is zero. Of q, it uses Requests and Direct, which also rules out cached authorizations.
 //
 // A current version is authorized by a HEAD through m, which the whole cluster shares. An older one
 // is authorized by a one-byte GET from this node. The error is [objstore.ErrChanged] if the origin
 // no longer has the version, or if the version has another size.
 func (p *Principal) AuthorizeVersion(
-	ctx context.Context, m objstore.MetadataSource, info objstore.Info,
+	ctx context.Context, m objstore.MetadataSource, info objstore.Info, q objstore.Query,
 ) (time.Duration, error) {
 	ttl := p.AuthTTL()
 	if ttl == 0 || info.Size == 0 {
@@ -34,6 +34,7 @@ func (p *Principal) AuthorizeVersion(
 	access := p.Access()
 	key := versionKey{access.Identity, p.bucket.Object(info).ID()}
 	at, known := p.auth.versions.Get(key)
+	known = known && !q.Direct
 	if known && time.Since(at) < ttl {
 		return time.Since(at), nil
 	}
@@ -42,7 +43,11 @@ func (p *Principal) AuthorizeVersion(
 		origin.CountStale()
 		return time.Since(at), nil
 	}
-	q := objstore.Query{Bucket: p.bucket, MaxAge: ttl, AllowStale: p.AcceptsStale()}
+	q = objstore.Query{Bucket: p.bucket, Direct: q.Direct, Requests: q.Requests}
+	if !q.Direct {
+		q.MaxAge = ttl
+		q.AllowStale = p.AcceptsStale()
+	}
 	current, age, err := m.Head(ctx, access, q, info.Key)
 	switch {
 	case err == nil && current.ETag == chunk.ContentTag(info.ETag):
@@ -58,6 +63,7 @@ func (p *Principal) AuthorizeVersion(
 		return 0, err
 	}
 	start := time.Now()
+	q.CountRequests(1)
 	body, err := store.Get(objstore.WithSize(ctx, info.Size), info.Key, info.ETag, 0, 1)
 	if err != nil {
 		if objstore.IsPermanent(err) {

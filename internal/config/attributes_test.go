@@ -33,7 +33,7 @@ func TestInvalidAttributes(t *testing.T) {
 		{"cacheDir", "/x", `option "cacheDir" applies to the whole node: set it when starting the node`},
 		{"insecure", "true", `option "insecure" applies to the whole node: set it when starting the node`},
 		{"consistancy", "open", `unknown option "consistancy": did you mean "consistency"?`},
-		{"consistency", "eventual", `"eventual" is not ttl=DURATION, open or immutable: consistency`},
+		{"consistency", "eventual", `"eventual" is not auto, ttl=DURATION, open or immutable: consistency`},
 		{"uid", "-2", `-2 is not a user or group ID: uid: use a numeric ID, or -1 for the mounting user`},
 	} {
 		_, err := Default().WithAttributes(map[string]string{c.key: c.value})

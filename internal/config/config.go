@@ -76,6 +76,7 @@ type Config struct {
 	RequesterPays    bool     `name:"requester-pays" scope:"node,origin" help:"accept the charges of requester-pays buckets"`
 	NodeSettings     bool     `name:"node-settings" scope:"request" help:"use the running node's endpoint and credentials instead of this shell's"`
 	AuthTTL          Duration `name:"auth-ttl" scope:"node" help:"time to cache a successful authorization check"`
+	StrictAuth       bool     `name:"strict-auth" scope:"node" help:"repeat the authorization check after --auth-ttl for small files too"`
 	OutageAuthTTL    Duration `name:"outage-auth-ttl" scope:"node" help:"greatest age of an authorization that is accepted while the origin is down (default: off)"`
 	ShareWithTenants bool     `name:"share-with-tenants" scope:"node" help:"share the node's cached data with tenants; every mount then authorizes each file"`
 
@@ -92,7 +93,7 @@ type Config struct {
 	Archive        string      `name:"archive" scope:"mount" arg:"URI" help:"bucket prefix that gets a copy of the files of a writable file:// mount, and keeps deleted ones"`
 	SSE            string      `name:"sse" scope:"mount,write" arg:"TYPE" help:"server-side encryption of new S3 objects: AES256, aws:kms or aws:kms:dsse (default: the bucket's)"`
 	SSEKMSKeyID    string      `name:"sse-kms-key-id" scope:"mount,write" arg:"KEY" help:"ID, ARN or alias of the KMS key for --sse"`
-	Consistency    Consistency `name:"consistency" scope:"node,mount" arg:"MODE" help:"metadata revalidation: ttl=DURATION, open or immutable"`
+	Consistency    Consistency `name:"consistency" scope:"node,mount" arg:"MODE" help:"metadata revalidation: auto, ttl=DURATION, open or immutable"`
 	UID            int         `name:"uid" scope:"node,mount" arg:"UID" help:"owner of the files; -1 means the mounting user"`
 	GID            int         `name:"gid" scope:"node,mount" arg:"GID" help:"group of the files; -1 means the mounting user's group"`
 	FileMode       Mode        `name:"file-mode" scope:"node,mount" help:"permissions of files"`
@@ -169,7 +170,7 @@ func Default() Config {
 		AuthTTL:             Duration(time.Minute),
 		OriginTimeout:       Duration(time.Minute),
 		MaxStale:            Duration(24 * time.Hour),
-		Consistency:         Consistency{Mode: ConsistencyTTL, TTL: time.Minute},
+		Consistency:         Consistency{Mode: ConsistencyAuto},
 		UID:                 -1,
 		GID:                 -1,
 		FileMode:            0o444,

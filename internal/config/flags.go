@@ -41,7 +41,7 @@ func Bind(fs *pflag.FlagSet, scopes ...Scope) *Flags {
 // Completions returns the shell completion values for each enumerated flag.
 func Completions() map[string][]string {
 	return map[string][]string{
-		"consistency":  {"ttl=60s", ConsistencyOpen, ConsistencyImmutable},
+		"consistency":  {ConsistencyAuto, "ttl=60s", ConsistencyOpen, ConsistencyImmutable},
 		"log-level":    logLevels,
 		"log-format":   logFormats,
 		"addressing":   addressings,

@@ -142,6 +142,7 @@ func (c CacheDir) String() string {
 
 // Values of [Consistency.Mode].
 const (
+	ConsistencyAuto      = "auto"
 	ConsistencyTTL       = "ttl"
 	ConsistencyOpen      = "open"
 	ConsistencyImmutable = "immutable"
@@ -153,7 +154,7 @@ type Consistency struct {
 	TTL  time.Duration // used with [ConsistencyTTL]
 }
 
-// UnmarshalText parses ttl=DURATION, open or immutable. An error leaves the value unchanged, and
+// UnmarshalText parses auto, ttl=DURATION, open or immutable. An error leaves the value unchanged, and
 // its text continues a sentence that starts with the input.
 func (c *Consistency) UnmarshalText(text []byte) error {
 	mode, ttl, found := strings.Cut(string(text), "=")
@@ -165,9 +166,9 @@ func (c *Consistency) UnmarshalText(text []byte) error {
 			return fmt.Errorf("has the TTL %q, which %w", ttl, err)
 		}
 		out.TTL = time.Duration(d)
-	case (mode == ConsistencyOpen || mode == ConsistencyImmutable) && !found:
+	case (mode == ConsistencyAuto || mode == ConsistencyOpen || mode == ConsistencyImmutable) && !found:
 	default:
-		return errors.New("is not ttl=DURATION, open or immutable")
+		return errors.New("is not auto, ttl=DURATION, open or immutable")
 	}
 	*c = out
 	return nil
@@ -183,11 +184,14 @@ func (c Consistency) String() string {
 	return c.Mode
 }
 
-// MaxAge returns the maximum age of metadata for a lookup and for an open.
+// MaxAge returns the maximum age of metadata for a lookup and for an open. In [ConsistencyAuto], a mount
+// keeps the bulk of a large dataset for longer.
 func (c Consistency) MaxAge() (lookup, open time.Duration) {
 	switch c.Mode {
 	case ConsistencyImmutable:
 		return math.MaxInt64, math.MaxInt64
+	case ConsistencyAuto:
+		return time.Minute, time.Minute
 	case ConsistencyOpen:
 		return time.Minute, 0
 	default:

@@ -140,6 +140,9 @@ func (mgr *Manager) Mount(ctx context.Context, req Request) (Reply, error) {
 		if err := mgr.renew(ctx, existing, m, req); err != nil {
 			return Reply{}, err
 		}
+		if req.NewReader {
+			existing.Session.ExpireBulk()
+		}
 		return Reply{Source: existing.URI, Existing: true}, nil
 	}
 	if err := mgr.create(ctx, m, req); err != nil {
@@ -164,7 +167,7 @@ func (mgr *Manager) renew(ctx context.Context, existing, m *Mount, req Request) 
 	if existing.Bucket.Shared() != m.Bucket.Shared() || existing.Prefix != m.Prefix {
 		return conflict("")
 	}
-	if !existing.sameOptions(m) {
+	if !existing.sameOptions(m, req.Options) {
 		return conflict(" with different options")
 	}
 	bucket, _ := m.credentialed()
@@ -341,8 +344,9 @@ func (mgr *Manager) Invalidate(ctx context.Context, b objstore.Bucket, prefix st
 func (mgr *Manager) LongestTTL(immutableTTL time.Duration) (ttl time.Duration) {
 	for _, m := range mgr.All() {
 		switch c := m.Options.Consistency; c.Mode {
-		case config.ConsistencyTTL:
-			ttl = max(ttl, c.TTL)
+		case config.ConsistencyTTL, config.ConsistencyAuto:
+			_, open := c.MaxAge() // the open of an older bulk entry notices a version that is gone
+			ttl = max(ttl, open)
 		case config.ConsistencyImmutable:
 			ttl = max(ttl, immutableTTL)
 		}

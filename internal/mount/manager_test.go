@@ -13,6 +13,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
 )
 
 func TestInvalidRequests(t *testing.T) {
@@ -71,6 +72,25 @@ func TestMountIsIdempotent(t *testing.T) {
 	wantError(t, f.Unmount(t.Context(), dir), "not mounted")
 	f.mount("test", link, nil)
 	wantFile(t, dir+"/a", "test/a")
+}
+
+func TestVolumeIsRenewedAfterDefaultsChange(t *testing.T) {
+	f := start(t, testConfig(t), nil)
+	dir := f.mountNew("train")
+	f.Manager.cfg.Node.Consistency = config.Consistency{Mode: config.ConsistencyImmutable}
+	req := Request{URI: f.uri("train"), Dir: dir}
+	req.Tenant.Name = "namespace/a"
+	_, err := f.Mount(t.Context(), req)
+	must(t, err)
+	req.Options = options{"consistency": "open"}
+	_, err = f.Mount(t.Context(), req)
+	wantError(t, err, "with different options")
+}
+
+func TestZeroTTLCachesNothing(t *testing.T) {
+	if got := consistency(config.Consistency{Mode: config.ConsistencyTTL}).MissingTTL(); got != 0 {
+		t.Errorf("ttl=0s caches names for %v", got)
+	}
 }
 
 func TestUnmountBusy(t *testing.T) {

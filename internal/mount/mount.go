@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -163,19 +162,14 @@ func newMount(node config.Config, req Request) (*Mount, error) {
 	return m, nil
 }
 
-// withSnapshotDefaults disables the features that follow the live bucket. It rejects a request
-// that asks for them.
+// withSnapshotDefaults makes the mount immutable. It rejects a request for another consistency.
 func withSnapshotDefaults(opts config.Config, requested map[string]string) (config.Config, error) {
-	implied := map[string]string{"consistency": "immutable", "backgroundFill": "off"}
-	for key, value := range implied {
-		if given, ok := requested[key]; ok && given != value {
-			return opts, &config.Error{
-				What: fmt.Sprintf("a snapshot mount does not support %s=%s", key, given), Do: "remove the option",
-			}
+	if given, ok := requested["consistency"]; ok && given != config.ConsistencyImmutable {
+		return opts, &config.Error{
+			What: "a snapshot mount does not support consistency=" + given, Do: "remove the option",
 		}
 	}
 	opts.Consistency = config.Consistency{Mode: config.ConsistencyImmutable}
-	opts.BackgroundFill = "off"
 	return opts, nil
 }
 
@@ -214,9 +208,18 @@ func (m *Mount) Dataset() evict.Dataset {
 	return evict.Dataset{Origin: m.Bucket.Origin, Bucket: m.Bucket.Name, Prefix: m.Prefix}
 }
 
-func (m *Mount) sameOptions(other *Mount) bool {
-	return auth.SameOrigin(m.Options, other.Options) &&
-		maps.Equal(m.Options.MountAttributes(), other.Options.MountAttributes())
+// sameOptions reports whether a request for other may reuse m. The kubelet repeats the request of a volume to
+// renew its credentials, so a volume keeps the defaults with which it was mounted, even if an upgrade changes them.
+func (m *Mount) sameOptions(other *Mount, requested map[string]string) bool {
+	isVolume := other.Tenant != "" && other.User == nil
+	wanted := other.Options.MountAttributes()
+	current := m.Options.MountAttributes()
+	for key, value := range wanted {
+		if _, named := requested[key]; value != current[key] && (named || !isVolume) {
+			return false
+		}
+	}
+	return auth.SameOrigin(m.Options, other.Options) && m.Options.Writable == other.Options.Writable
 }
 
 // baseConfig returns the session settings that follow from m's options.
@@ -247,10 +250,15 @@ func (m *Mount) baseConfig(log *slog.Logger) fuse.Config {
 
 func consistency(c config.Consistency) namespace.Consistency {
 	switch c.Mode {
+	case config.ConsistencyAuto:
+		return namespace.Consistency{Mode: namespace.ModeAuto}
 	case config.ConsistencyOpen:
 		return namespace.Consistency{Mode: namespace.ModeOpen}
 	case config.ConsistencyImmutable:
 		return namespace.Consistency{Mode: namespace.ModeImmutable}
+	}
+	if c.TTL == 0 { // which the namespace would take for its default
+		return namespace.Consistency{Mode: namespace.ModeOpen}
 	}
 	return namespace.Consistency{Mode: namespace.ModeTTL, TTL: c.TTL}
 }

@@ -38,6 +38,10 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 	c.FailedSaves = m.Session.FailedSaves()
 	c.PeerDurability = m.Generation != ""
 	c.Prefetch = m.Tuning().Prefetch
+	c.Names = accounting.Names{
+		Consistency: m.Options.Consistency.Mode, Writable: m.Options.Writable,
+		Authorizes: m.Principal.AuthTTL() > 0, StrictAuth: n.cfg.StrictAuth,
+	}
 	c.ExceedsCache = func() bool {
 		_, bytes := m.Session.Listed()
 		return bytes > n.downloadLimit(m.Tuning())
@@ -60,6 +64,7 @@ func (n *Node) mountStatus(m *mount.Mount) string {
 	if !ok {
 		return ""
 	}
+	st.BulkFiles = m.Session.BulkFiles()
 	st.Node = n.totals(m)
 	var text strings.Builder
 	_ = json.NewEncoder(&text).Encode(report.JSON(st)) // all its numbers are finite

@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/auth/grant"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pinstore"
@@ -94,6 +95,7 @@ func (n *Node) build(keeper *mount.Keeper) error {
 // connect makes the calls from earlier to later components possible. Nothing runs yet.
 func (n *Node) connect() {
 	n.disks.SetPolicy(n.policy)
+	n.origins.SetObserver(n.grants.Observe)
 	if n.cfg.MaxOriginRate > 0 {
 		n.origins.SetPace(func(endpoint string) objstore.Pace { return n.rateLimits.Origin(endpoint) })
 	}
@@ -220,6 +222,12 @@ func (n *Node) buildMetadata() (err error) {
 	if err != nil {
 		return fmt.Errorf("metadata cache: %w", err)
 	}
+	n.grants = grant.New(grant.Config{
+		Endpoint: n.rpc,
+		Owners:   n.cluster.peers.ZoneOwners,
+		Members:  n.cluster.memberIDs,
+		Memory:   n.budget.Open(budget.System).Cache(budget.Memory),
+	})
 	n.auth = auth.New(n.cfg, n.origins, n.log)
 	n.auth.Metadata = n.metadata
 	if n.cluster.keys != nil {
@@ -360,14 +368,15 @@ func (n *Node) buildMounts(keeper *mount.Keeper) error {
 		Logger:    n.log,
 	})
 	n.objects = &objects.Service{
-		Config:    n.cfg,
-		Auth:      n.auth,
-		Origins:   n.origins,
-		Metadata:  n.metadata,
-		Cache:     n.cache,
-		Exempt:    n.policy.Registry.Exempt,
-		Snapshots: n.snapshots,
-		Logger:    n.log,
+		Config:       n.cfg,
+		Auth:         n.auth,
+		Origins:      n.origins,
+		Metadata:     n.metadata,
+		Cache:        n.cache,
+		ForgetGrants: n.grants.Forget,
+		Exempt:       n.policy.Registry.Exempt,
+		Snapshots:    n.snapshots,
+		Logger:       n.log,
 		InvalidateMounts: func(ctx context.Context, b objstore.Bucket, prefix string) error {
 			return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.Invalidate(ctx, b, prefix) })
 		},

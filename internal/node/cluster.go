@@ -145,6 +145,13 @@ func (c *network) openServer(n *Node) (err error) {
 	return err
 }
 
+func (c *network) memberIDs() (ids []string) {
+	for _, m := range c.Group.Members() {
+		ids = append(ids, m.ID)
+	}
+	return ids
+}
+
 // addr returns the address of the peer port.
 func (c *network) addr() string { return c.listen.Addr().String() }
 

@@ -67,10 +67,10 @@ func TestNodeCannotReadTenantData(t *testing.T) {
 	}
 }
 
-// SEMANTICS T1: A mount with its own credentials returns an object's data, cached or not, only if the origin
-// allowed those credentials to read it at most `--auth-ttl` (default 60 s) before the open. List permission is not
-// sufficient. A granted permission takes effect within 5 s. After a revocation, open files can still read cached
-// data; uncached reads return EACCES.
+// SEMANTICS T1: A mount with its own credentials returns an object's data, cached or not, only if the origin allowed
+// those credentials to read that version. Except for small files (T3), the origin did so at most `--auth-ttl`
+// (default 60 s) before the open. List permission is not sufficient. A granted permission takes effect within 5 s.
+// After a revocation, open files can still read cached data; uncached reads return EACCES.
 func TestRevokedPermission(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -12,6 +12,7 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/auth/grant"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -34,7 +35,11 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	c.AuthTTL = m.Principal.AuthTTL
 	c.Origin = n.origins.Health().State(m.Bucket)
 	c.MaxStale = time.Duration(n.cfg.MaxStale)
-	c.StaleAuth = n.cfg.OutageAuthTTL > 0
+	c.OutageAuthTTL = time.Duration(n.cfg.OutageAuthTTL)
+	c.Identity = m.Principal.Identity
+	if grant.Covers(m.Principal.Bucket()) && !n.cfg.StrictAuth {
+		c.Grants = n.grants
+	}
 	c.Buffers = n.buffers
 	c.Budget = n.budget
 	c.Tenant = m.Tenant

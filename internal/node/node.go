@@ -25,6 +25,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/auth/grant"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
@@ -65,6 +66,7 @@ type Node struct {
 	metadataBytes int64
 	origins       *origin.Pool
 	auth          *auth.Authorizer
+	grants        *grant.Service
 	objects       *objects.Service
 	snapshots     *snapshot.Service
 	metadata      *meta.Cache
@@ -124,6 +126,7 @@ func (n *Node) Run(ctx context.Context) error {
 	for _, run := range []func(context.Context){
 		n.cache.Run,
 		n.metadata.Run,
+		n.grants.Run,
 		n.snapshots.Run,
 		n.runControlPlane,
 		n.ledger.Run,

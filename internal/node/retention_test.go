@@ -137,8 +137,8 @@ func TestQuotaWithLRUKeepsRecentFiles(t *testing.T) {
 }
 
 // SEMANTICS K5: Once the cluster sees a new version of an object, each node frees the old version after its last
-// reader closes it and the TTL of local mounts (at most ten minutes) has passed, unless a snapshot mount or
-// snapshot pin covers its key.
+// reader closes it and the TTL of local mounts (at most ten minutes) has passed, unless a snapshot mount or snapshot
+// pin covers its key. An `auto` mount counts as 60 s, although it can take an hour to see a new version (F8).
 func TestOverwrittenVersionIsFreed(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -212,8 +212,8 @@ func TestUnequalDisksFormOneCache(t *testing.T) {
 }
 
 // SEMANTICS K5: Once the cluster sees a new version of an object, each node frees the old version after its last
-// reader closes it and the TTL of local mounts (at most ten minutes) has passed, unless a snapshot mount or
-// snapshot pin covers its key.
+// reader closes it and the TTL of local mounts (at most ten minutes) has passed, unless a snapshot mount or snapshot
+// pin covers its key. An `auto` mount counts as 60 s, although it can take an hour to see a new version (F8).
 func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, map[string][]byte{"live": {1}, "mounted": {2}, "pinned": {3}}).URL()))

@@ -60,11 +60,11 @@ type tally struct {
 	needless                 []string // failures although the origin was at worst slow
 }
 
-// SEMANTICS O5: With `ttl` or `immutable`, a mount serves lookups, opens and complete listings from
-// expired metadata while the origin is down (O11), if that is younger than `--max-stale` (default 24 h)
-// or a pin covers it. Such answers are logged, counted and shown in `status`. A name that is missing
-// from expired metadata is unknown, not absent. Requests for such names, for uncached or refreshed
-// metadata, and all requests in `open` mode wait for the origin and fail with EIO (E1).
+// SEMANTICS O5: With `auto`, `ttl` or `immutable`, a mount serves lookups, opens and complete listings from expired
+// metadata while the origin is down (O11), if that is younger than `--max-stale` (default 24 h) or a pin covers it.
+// Such answers are logged, counted and shown in `status`. A name that is missing from expired metadata is unknown,
+// not absent. Requests for such names, for uncached or refreshed metadata, and all requests in `open` mode wait for
+// the origin and fail with EIO (E1).
 func TestRandomHistories(t *testing.T) {
 	count := *histories
 	if count == 0 {
@@ -198,7 +198,7 @@ func (h *history) start() {
 	cfg.Endpoint = modelBucket.Origin
 	cfg.TrustETags = true
 	cfg.OriginTimeout = config.Duration(modelTimeout)
-	cfg.Consistency.TTL = modelTTL
+	cfg.Consistency = config.Consistency{Mode: config.ConsistencyTTL, TTL: modelTTL}
 	poolConfig := origin.Config{S3: auth.S3Config(cfg), Timeout: modelTimeout}
 	poolConfig.S3.Dialer = h.world
 	poolConfig.S3.Credentials = s3.Credentials{Source: s3.SourceWebIdentity, Token: s3.NewToken("token"),

@@ -37,6 +37,8 @@ type Service struct {
 
 	// Exempt keeps the quotas of mounts from applying to an object until release is called.
 	Exempt func(context.Context, chunk.Object) (release func())
+	// ForgetGrants drops this node's records of the objects in a bucket that tenants were allowed to read.
+	ForgetGrants func(objstore.Bucket)
 	// InvalidateMounts drops the metadata under prefix from this node's mounts.
 	InvalidateMounts func(ctx context.Context, b objstore.Bucket, prefix string) error
 }
@@ -151,6 +153,7 @@ func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string
 // Invalidate drops this node's metadata under prefix and returns the number of entries dropped. It
 // continues past mounts that fail, and joins their errors.
 func (s *Service) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) (dropped int, err error) {
+	s.ForgetGrants(b)
 	for _, b := range s.Origins.WithGroups(b) {
 		dropped += s.Metadata.Invalidate(b, prefix)
 		err = errors.Join(err, s.InvalidateMounts(ctx, b, prefix))

@@ -80,6 +80,7 @@ func newFixture(t *testing.T, authTTL time.Duration) fixture {
 	return fixture{&Service{
 		Config: cfg, Auth: auth.New(authConfig, pool, log), Origins: pool, Metadata: metadata, Cache: blocks, Logger: log,
 		Exempt:           func(context.Context, chunk.Object) func() { return func() {} },
+		ForgetGrants:     func(objstore.Bucket) {},
 		InvalidateMounts: func(context.Context, objstore.Bucket, string) error { return nil },
 	}, guard}
 }

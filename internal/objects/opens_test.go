@@ -160,7 +160,7 @@ func (h *history) read(key string, pause time.Duration) (int64, error) {
 	time.Sleep(pause)
 	obj, err := h.mount.Object(e.ID)
 	if err == nil {
-		err = h.mount.CheckOpen(h.Context(), e.ID)
+		err = h.mount.CheckOpen(h.Context(), e.ID, nil)
 	}
 	if err != nil {
 		return 0, err

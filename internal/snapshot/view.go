@@ -127,7 +127,7 @@ func (v *View) Check(ctx context.Context, prefix string) (config.SnapshotRef, er
 }
 
 // Head implements [objstore.Metadata]. It also authorizes the principal to read the version.
-func (v *View) Head(ctx context.Context, _ objstore.Query, key string) (objstore.Info, time.Duration, error) {
+func (v *View) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
 	r, err := v.reader(ctx)
 	if err != nil {
 		return objstore.Info{}, 0, err
@@ -136,7 +136,7 @@ func (v *View) Head(ctx context.Context, _ objstore.Query, key string) (objstore
 	if err != nil {
 		return objstore.Info{}, 0, v.annotate(err)
 	}
-	age, err := v.principal.AuthorizeVersion(ctx, v.service.live, info)
+	age, err := v.principal.AuthorizeVersion(ctx, v.service.live, info, q)
 	return info, age, err
 }
 

@@ -57,6 +57,8 @@ type Request struct {
 	// Cost, if not nil, is increased by the bytes that the origin sends to any node because of this request.
 	// Joining the fetch of another request costs nothing, unless that request has ended early.
 	Cost *atomic.Int64
+	// Requests, if not nil, is increased by the origin requests for those bytes, without retries.
+	Requests *atomic.Int64
 
 	// Access selects the credentials for an origin request. It does not restrict access to cached
 	// blocks; the requester has authorized the read.
@@ -67,6 +69,13 @@ type Request struct {
 func (r *Request) Charge(n int64) {
 	if r.Cost != nil {
 		r.Cost.Add(n)
+	}
+}
+
+// CountRequests adds n to r.Requests, if that is set.
+func (r *Request) CountRequests(n int64) {
+	if r.Requests != nil {
+		r.Requests.Add(n)
 	}
 }
 

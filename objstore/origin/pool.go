@@ -77,6 +77,7 @@ type Pool struct {
 	health    *Health
 	hub       *hf.Client
 	pace      func(endpoint string) objstore.Pace // nil for no limit
+	observe   Observer                            // may be nil
 
 	mu         sync.Mutex
 	clients    map[clientKey]*client
@@ -137,6 +138,12 @@ func New(cfg Config) (*Pool, error) {
 // SetPace sets the source of each endpoint's byte rate limiter. Call it before the first request.
 func (p *Pool) SetPace(pace func(endpoint string) objstore.Pace) { p.pace = pace }
 
+// An Observer wraps a store that sends every request to the origin of b with the credentials of id.
+type Observer func(store objstore.Store, b objstore.Bucket, id chunk.Identity) objstore.Store
+
+// SetObserver applies observe to the stores that Open returns. Call it before the first request.
+func (p *Pool) SetObserver(observe Observer) { p.observe = observe }
+
 // Stats returns the counters for all origin requests.
 func (p *Pool) Stats() *objstore.Stats { return &p.stats }
 
@@ -154,6 +161,9 @@ func (p *Pool) Open(_ context.Context, b objstore.Bucket, a chunk.Access) (objst
 	}
 	if direct, ok := store.(*s3.Store); ok && b.IsShared() { // there, Head authorizes reads of cached data
 		store = direct.Authorizing()
+	}
+	if p.observe != nil {
+		store = p.observe(store, b, a.Identity)
 	}
 	return p.wrap(store, b, a.Identity), nil
 }

@@ -146,10 +146,11 @@ func (x *Info) GetModTimeUnixNano() int64 {
 
 // ErrorAge is a detail of an origin error, because "not found" is cached and has an age.
 type ErrorAge struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	AgeNanos      int64                  `protobuf:"varint,1,opt,name=age_nanos,json=ageNanos,proto3" json:"age_nanos,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	AgeNanos       int64                  `protobuf:"varint,1,opt,name=age_nanos,json=ageNanos,proto3" json:"age_nanos,omitempty"`
+	OriginRequests int64                  `protobuf:"varint,2,opt,name=origin_requests,json=originRequests,proto3" json:"origin_requests,omitempty"` // that the call has caused
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ErrorAge) Reset() {
@@ -185,6 +186,13 @@ func (*ErrorAge) Descriptor() ([]byte, []int) {
 func (x *ErrorAge) GetAgeNanos() int64 {
 	if x != nil {
 		return x.AgeNanos
+	}
+	return 0
+}
+
+func (x *ErrorAge) GetOriginRequests() int64 {
+	if x != nil {
+		return x.OriginRequests
 	}
 	return 0
 }
@@ -274,11 +282,12 @@ func (x *HeadRequest) GetIdentity() string {
 }
 
 type HeadReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Info          *Info                  `protobuf:"bytes,1,opt,name=info,proto3" json:"info,omitempty"`
-	AgeNanos      int64                  `protobuf:"varint,2,opt,name=age_nanos,json=ageNanos,proto3" json:"age_nanos,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Info           *Info                  `protobuf:"bytes,1,opt,name=info,proto3" json:"info,omitempty"`
+	AgeNanos       int64                  `protobuf:"varint,2,opt,name=age_nanos,json=ageNanos,proto3" json:"age_nanos,omitempty"`
+	OriginRequests int64                  `protobuf:"varint,3,opt,name=origin_requests,json=originRequests,proto3" json:"origin_requests,omitempty"` // that the call has caused
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *HeadReply) Reset() {
@@ -321,6 +330,13 @@ func (x *HeadReply) GetInfo() *Info {
 func (x *HeadReply) GetAgeNanos() int64 {
 	if x != nil {
 		return x.AgeNanos
+	}
+	return 0
+}
+
+func (x *HeadReply) GetOriginRequests() int64 {
+	if x != nil {
+		return x.OriginRequests
 	}
 	return 0
 }
@@ -434,14 +450,15 @@ func (x *ListPageRequest) GetIdentity() string {
 }
 
 type ListPageReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Objects       []*Info                `protobuf:"bytes,1,rep,name=objects,proto3" json:"objects,omitempty"`
-	Prefixes      [][]byte               `protobuf:"bytes,2,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
-	Next          []byte                 `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
-	AgeNanos      int64                  `protobuf:"varint,4,opt,name=age_nanos,json=ageNanos,proto3" json:"age_nanos,omitempty"`
-	Skipped       [][]byte               `protobuf:"bytes,5,rep,name=skipped,proto3" json:"skipped,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Objects        []*Info                `protobuf:"bytes,1,rep,name=objects,proto3" json:"objects,omitempty"`
+	Prefixes       [][]byte               `protobuf:"bytes,2,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
+	Next           []byte                 `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
+	AgeNanos       int64                  `protobuf:"varint,4,opt,name=age_nanos,json=ageNanos,proto3" json:"age_nanos,omitempty"`
+	Skipped        [][]byte               `protobuf:"bytes,5,rep,name=skipped,proto3" json:"skipped,omitempty"`
+	OriginRequests int64                  `protobuf:"varint,6,opt,name=origin_requests,json=originRequests,proto3" json:"origin_requests,omitempty"` // that the call has caused
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ListPageReply) Reset() {
@@ -507,6 +524,13 @@ func (x *ListPageReply) GetSkipped() [][]byte {
 		return x.Skipped
 	}
 	return nil
+}
+
+func (x *ListPageReply) GetOriginRequests() int64 {
+	if x != nil {
+		return x.OriginRequests
+	}
+	return 0
 }
 
 type HintRequest struct {
@@ -610,10 +634,11 @@ func (x *HintRequest) GetIdentity() string {
 }
 
 type HintReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	OriginBytes   int64                  `protobuf:"varint,1,opt,name=origin_bytes,json=originBytes,proto3" json:"origin_bytes,omitempty"` // that the owners have requested because of the hint
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	OriginBytes    int64                  `protobuf:"varint,1,opt,name=origin_bytes,json=originBytes,proto3" json:"origin_bytes,omitempty"`          // that the owners have requested because of the hint
+	OriginRequests int64                  `protobuf:"varint,2,opt,name=origin_requests,json=originRequests,proto3" json:"origin_requests,omitempty"` // for those bytes
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *HintReply) Reset() {
@@ -653,6 +678,13 @@ func (x *HintReply) GetOriginBytes() int64 {
 	return 0
 }
 
+func (x *HintReply) GetOriginRequests() int64 {
+	if x != nil {
+		return x.OriginRequests
+	}
+	return 0
+}
+
 var File_peer_proto protoreflect.FileDescriptor
 
 const file_peer_proto_rawDesc = "" +
@@ -666,19 +698,21 @@ const file_peer_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x12\n" +
 	"\x04etag\x18\x03 \x01(\fR\x04etag\x12+\n" +
-	"\x12mod_time_unix_nano\x18\x04 \x01(\x03R\x0fmodTimeUnixNano\"'\n" +
+	"\x12mod_time_unix_nano\x18\x04 \x01(\x03R\x0fmodTimeUnixNano\"P\n" +
 	"\bErrorAge\x12\x1b\n" +
-	"\tage_nanos\x18\x01 \x01(\x03R\bageNanos\"\xcb\x01\n" +
+	"\tage_nanos\x18\x01 \x01(\x03R\bageNanos\x12'\n" +
+	"\x0forigin_requests\x18\x02 \x01(\x03R\x0eoriginRequests\"\xcb\x01\n" +
 	"\vHeadRequest\x121\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x19.shardwell.peer.v1.BucketR\x06bucket\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\"\n" +
 	"\rmax_age_nanos\x18\x03 \x01(\x03R\vmaxAgeNanos\x12\x12\n" +
 	"\x04hops\x18\x04 \x01(\rR\x04hops\x12#\n" +
 	"\rpresigned_url\x18\x05 \x01(\tR\fpresignedUrl\x12\x1a\n" +
-	"\bidentity\x18\x06 \x01(\tR\bidentity\"U\n" +
+	"\bidentity\x18\x06 \x01(\tR\bidentity\"~\n" +
 	"\tHeadReply\x12+\n" +
 	"\x04info\x18\x01 \x01(\v2\x17.shardwell.peer.v1.InfoR\x04info\x12\x1b\n" +
-	"\tage_nanos\x18\x02 \x01(\x03R\bageNanos\"\x9f\x02\n" +
+	"\tage_nanos\x18\x02 \x01(\x03R\bageNanos\x12'\n" +
+	"\x0forigin_requests\x18\x03 \x01(\x03R\x0eoriginRequests\"\x9f\x02\n" +
 	"\x0fListPageRequest\x121\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x19.shardwell.peer.v1.BucketR\x06bucket\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x1c\n" +
@@ -688,13 +722,14 @@ const file_peer_proto_rawDesc = "" +
 	"\rmax_age_nanos\x18\x06 \x01(\x03R\vmaxAgeNanos\x12\x12\n" +
 	"\x04hops\x18\a \x01(\rR\x04hops\x12#\n" +
 	"\rpresigned_url\x18\b \x01(\tR\fpresignedUrl\x12\x1a\n" +
-	"\bidentity\x18\t \x01(\tR\bidentity\"\xa9\x01\n" +
+	"\bidentity\x18\t \x01(\tR\bidentity\"\xd2\x01\n" +
 	"\rListPageReply\x121\n" +
 	"\aobjects\x18\x01 \x03(\v2\x17.shardwell.peer.v1.InfoR\aobjects\x12\x1a\n" +
 	"\bprefixes\x18\x02 \x03(\fR\bprefixes\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\fR\x04next\x12\x1b\n" +
 	"\tage_nanos\x18\x04 \x01(\x03R\bageNanos\x12\x18\n" +
-	"\askipped\x18\x05 \x03(\fR\askipped\"\xe5\x01\n" +
+	"\askipped\x18\x05 \x03(\fR\askipped\x12'\n" +
+	"\x0forigin_requests\x18\x06 \x01(\x03R\x0eoriginRequests\"\xe5\x01\n" +
 	"\vHintRequest\x12\x16\n" +
 	"\x06object\x18\x01 \x01(\fR\x06object\x12\x1f\n" +
 	"\vfirst_block\x18\x02 \x01(\rR\n" +
@@ -704,9 +739,10 @@ const file_peer_proto_rawDesc = "" +
 	"\x05relay\x18\x05 \x01(\bR\x05relay\x12\x12\n" +
 	"\x04hops\x18\x06 \x01(\rR\x04hops\x12#\n" +
 	"\rpresigned_url\x18\a \x01(\tR\fpresignedUrl\x12\x1a\n" +
-	"\bidentity\x18\b \x01(\tR\bidentity\".\n" +
+	"\bidentity\x18\b \x01(\tR\bidentity\"W\n" +
 	"\tHintReply\x12!\n" +
-	"\forigin_bytes\x18\x01 \x01(\x03R\voriginBytes2\xe4\x01\n" +
+	"\forigin_bytes\x18\x01 \x01(\x03R\voriginBytes\x12'\n" +
+	"\x0forigin_requests\x18\x02 \x01(\x03R\x0eoriginRequests2\xe4\x01\n" +
 	"\x04Peer\x12D\n" +
 	"\x04Head\x12\x1e.shardwell.peer.v1.HeadRequest\x1a\x1c.shardwell.peer.v1.HeadReply\x12P\n" +
 	"\bListPage\x12\".shardwell.peer.v1.ListPageRequest\x1a .shardwell.peer.v1.ListPageReply\x12D\n" +

@@ -226,6 +226,8 @@ func (c *Client) receive(w *watchdog, body io.Reader, req Request, deliver chunk
 		err = c.receiveBlock(w, frames, h, func(b chunk.Block) error {
 			if h.Charged { // the server charges a block that it could not finish to another request
 				req.Charge(int64(h.Length))
+				req.CountRequests(1)
+				req.Requests = nil // the server fetches the blocks of one response together
 			}
 			return deliver(b)
 		})

@@ -59,7 +59,9 @@ config:
   # that time. 0s turns it off: such volumes then open no files a minute into an outage.
   outageAuthTtl: 0s
   # maxOriginRate: 2Gi
-  # consistency: ttl=60s
+  # consistency: auto
+  # Ask the origin about every small file that a volume opens, so that any revocation takes effect within a minute.
+  # strictAuth: true
   # A host directory for files that are being written, created if needed.
   # stagingDir: /nvme1/staging
 

@@ -32,6 +32,26 @@ func TestSecretOfAVolume(t *testing.T) {
 	runPods(t, pod{name: "with-secret", script: f.check("/data"), volume: withSecret("secret", "mine")})
 }
 
+// The second epoch runs on the other node, after the authorizations of the first have expired.
+func TestSmallFilesWithSecret(t *testing.T) {
+	t.Parallel()
+	f := put(t, "small", 1000, 3000)
+	apply(t, secret("small", env.origin.AccessKey, env.origin.SecretKey))
+	var gets, others int
+	for epoch, p := range onEachNode(pod{name: "small", script: "sleep 4; " + f.check("/data"), volume: withSecret("small", "small")}) {
+		runPods(t, p)
+		sent := requests("small").WithoutHedges()
+		newGets := len(sent.Of(origin.OpGet)) - gets
+		gets += newGets
+		newOthers := len(sent) - gets - others
+		others += newOthers
+		t.Logf("epoch %d of %d files: %d GET and %d other requests", epoch+1, len(f), newGets, newOthers)
+		if newGets > (1-epoch)*len(f) || newOthers > len(f)/10 {
+			t.Error("too many requests")
+		}
+	}
+}
+
 // Invalid keys produce an event. The Pod starts once they are fixed.
 func TestWrongSecret(t *testing.T) {
 	t.Parallel()

@@ -115,7 +115,7 @@ func (c *Client) Close() error { return c.conn.Close() }
 func (c *Client) Mount(ctx context.Context, req mount.Request) (mount.Reply, error) {
 	reply, err := c.rpc.Mount(ctx, &controlpb.MountRequest{
 		Uri: req.URI, Dir: req.Dir, Options: req.Options, Credentials: EncodeCredentials(req.Credentials),
-		Tenant: req.Tenant.Name, TenantDir: req.Tenant.Dir, TenantVolume: req.Tenant.Volume,
+		Tenant: req.Tenant.Name, TenantDir: req.Tenant.Dir, TenantVolume: req.Tenant.Volume, NewReader: req.NewReader,
 	})
 	if err != nil {
 		return mount.Reply{}, fromWire(err)

@@ -126,6 +126,7 @@ func (h *handlers) Mount(ctx context.Context, in *controlpb.MountRequest) (*cont
 		URI: in.GetUri(), Dir: in.GetDir(), Options: in.GetOptions(), Caller: caller,
 		Credentials: DecodeCredentials(in.GetCredentials()),
 		Tenant:      auth.Tenant{Name: in.GetTenant(), Dir: in.GetTenantDir(), Volume: in.GetTenantVolume()},
+		NewReader:   in.GetNewReader(),
 	})
 	if err != nil {
 		return nil, toWire(err)

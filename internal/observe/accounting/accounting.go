@@ -229,6 +229,7 @@ func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 		c.Upload.Error = shorten(c.Upload.Error, maxErrorBytes)
 	}
 	lasting := Conditions{PeerDurability: c.PeerDurability, Prefetch: c.Prefetch, ExceedsCache: c.ExceedsCache}
+	lasting.Names = c.Names
 	return &report.MountStatus{
 		Uri: m.URI, Problems: c.problems(recent.Errors), Upload: c.Upload, Processes: int64(len(m.readers)),
 		Recent: newPeriod(recent, length, c),

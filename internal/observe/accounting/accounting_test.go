@@ -18,6 +18,7 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // A job is a generated workload. At any instant, each of its processes is stalled on one cause with
@@ -416,5 +417,23 @@ func TestInspectThread(t *testing.T) {
 	}
 	if _, ok := inspectThread(firstThread); ok {
 		t.Error("found a thread that cannot exist")
+	}
+}
+
+func TestAdviceNamesTheCauseOfLookups(t *testing.T) {
+	c := Counters{Active: time.Minute, Opens: 1000, OpenedBytes: 1000 << 10}
+	c.Waited[activity.Metadata] = time.Minute
+	c.OriginRequests[objstore.OpHead] = c.Opens
+	for names, want := range map[Names]string{
+		{Consistency: "open", Writable: true}:                     "read-only mount",
+		{Consistency: "open", Authorizes: true}:                   "at every open",
+		{Consistency: "ttl"}:                                      "once an hour",
+		{Consistency: "auto", Authorizes: true}:                   "do not rotate",
+		{Consistency: "auto", Authorizes: true, StrictAuth: true}: "--strict-auth",
+		{Consistency: "auto"}:                                     "snapshot",
+	} {
+		if _, _, advice := judge(c, Conditions{Names: names}); !strings.Contains(advice, want) {
+			t.Errorf("%+v: advice %q lacks %q", names, advice, want)
+		}
 	}
 }

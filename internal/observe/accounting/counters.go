@@ -6,6 +6,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // Counters are the totals of one or more mounts. They never decrease.
@@ -20,6 +21,7 @@ type Counters struct {
 	// OriginBytes is what the origin has sent to any node because of the mounts. DownloadedBytes is the part of it
 	// for speculative downloads.
 	OriginBytes, DownloadedBytes int64
+	OriginRequests               [objstore.NumOps]int64 // from any node
 
 	Reads    [kernel.NumBuckets]int64 // READ requests by duration; see [kernel.Histogram]
 	ReadTime time.Duration            // their sum
@@ -41,6 +43,9 @@ func (c *Counters) load(s *kernel.RequestStats) {
 	c.OriginBytes = s.FetchedBytes.Load() + c.DownloadedBytes
 	c.OpenedBytes = s.OpenedBytes.Load()
 	c.Opens = s.Ops[kernel.OpOpen].Count.Load()
+	for op := range c.OriginRequests {
+		c.OriginRequests[op] = s.OriginRequests[op].Load()
+	}
 	c.Errors = 0
 	for _, errno := range failures {
 		c.Errors += s.Errors[errno].Load()
@@ -65,6 +70,9 @@ func (c *Counters) add(other Counters, sign int64) {
 	c.DownloadedBytes += sign * other.DownloadedBytes
 	c.OpenedBytes += sign * other.OpenedBytes
 	c.Opens += sign * other.Opens
+	for op := range c.OriginRequests {
+		c.OriginRequests[op] += sign * other.OriginRequests[op]
+	}
 	c.Errors += sign * other.Errors
 	for i := range c.Reads {
 		c.Reads[i] += sign * other.Reads[i]

@@ -6,6 +6,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // maxErrorBytes keeps a report far below the kernel's limit of 64 KiB for an extended attribute.
@@ -27,6 +28,12 @@ func newPeriod(c Counters, length time.Duration, now Conditions) *report.Period 
 	for from := range activity.NumSources {
 		p.Bytes[from.String()] = c.Bytes[from]
 	}
+	p.OriginRequests = make(map[string]int64)
+	for op := range objstore.NumOps {
+		if op == objstore.OpGet || !now.Names.Writable { // a writable mount sends its own lookups
+			p.OriginRequests[op.String()] = c.OriginRequests[op]
+		}
+	}
 	return p
 }
 
@@ -39,11 +46,20 @@ type Conditions struct {
 	FailedSaves     string         // the latest files that were not stored, or ""
 	PeerDurability  bool
 	Prefetch        string // the mount's mode
+	Names           Names
 	// ExceedsCache, if set, reports whether the mount's known files are larger than the cluster may cache for it.
 	// It is a function because its cost grows with the cluster.
 	ExceedsCache func() bool
 
 	onlyHits bool // the mount was read within the last maxPause, and needed no data from the origin
+}
+
+// Names describes how a mount revalidates and authorizes its names.
+type Names struct {
+	Consistency string // the mode, without a TTL
+	Writable    bool
+	Authorizes  bool // each file needs the origin's permission
+	StrictAuth  bool // again after each --auth-ttl, however small it is
 }
 
 func (c Conditions) problems(recentErrors int64) (problems []string) {

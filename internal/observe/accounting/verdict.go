@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/activity"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -129,6 +130,8 @@ func (e explanation) advise(c Counters, now Conditions) string {
 	switch {
 	case e.bottleneck == Origin && (!now.OriginDownSince.IsZero() || now.Upload.GetError() != ""):
 		return checkOrigin
+	case e.cause == activity.Metadata && c.Opens >= manyFiles:
+		return cmp.Or(now.Names.advise(c), e.advice)
 	case e.cause == activity.Upload && now.PeerDurability:
 		return "save in the background, and check the network and the staging disks"
 	case e.cause == activity.Origin && now.ExceedsCache != nil && now.ExceedsCache():
@@ -143,4 +146,24 @@ func (e explanation) advise(c Counters, now Conditions) string {
 			e.advice, meanBytes>>10)
 	}
 	return e.advice
+}
+
+// advise names the setting that makes opens wait for the origin's metadata, or returns "" if there is none.
+func (n Names) advise(c Counters) string {
+	checksMostOpens := n.Authorizes && 2*c.OriginRequests[objstore.OpHead] > c.Opens
+	switch {
+	case n.Writable:
+		return "read the dataset through a read-only mount, which caches names"
+	case n.Consistency == "open":
+		return "mount with `--consistency auto`, because `open` asks the origin at every open"
+	case checksMostOpens && (n.StrictAuth || c.OpenedBytes/c.Opens > objstore.SmallObjectBytes):
+		return "use more workers, because the origin must authorize each open of a large file, " +
+			"and of any file on a node with --strict-auth"
+	case checksMostOpens:
+		return "nothing in the first epoch, in which the origin authorizes each file once; " +
+			"if this goes on, use credentials that do not rotate, or raise the nodes' --memory"
+	case n.Consistency == "ttl":
+		return "mount with `--consistency auto`, which revalidates a large dataset only once an hour"
+	}
+	return ""
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // volumeMetrics describe the mounts with the same namespace and dataset. The ledger bounds their number.
@@ -40,6 +41,14 @@ var volumeMetrics = []Metric{
 		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.WrittenBytes, g.Namespace, g.Dataset) }),
 	counter("volume_opens_total", "Opens of existing files.", "namespace", "dataset").
 		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.Opens, g.Namespace, g.Dataset) }),
+	counter("volume_origin_requests_total",
+		"Origin requests of any node for reads, and for the lookups of read-only mounts, without retries.",
+		"namespace", "dataset", "op").
+		perVolume(func(s *scrape, g *accounting.Group) {
+			for op := range objstore.NumOps {
+				s.emit(g.OriginRequests[op], g.Namespace, g.Dataset, op.String())
+			}
+		}),
 	counter("volume_errors_total", "Requests that failed with EIO, EACCES, ENOSPC, EDQUOT, ENFILE or ENOMEM.",
 		"namespace", "dataset").
 		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.Errors, g.Namespace, g.Dataset) }),

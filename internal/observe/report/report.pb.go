@@ -1889,6 +1889,7 @@ type MountStatus struct {
 	Recent        *Period                `protobuf:"bytes,5,opt,name=recent,proto3" json:"recent,omitempty"`        // the last minute
 	Total         *Period                `protobuf:"bytes,6,opt,name=total,proto3" json:"total,omitempty"`          // since the mount, or since the daemon restarted
 	Node          *NodeTotals            `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`
+	BulkFiles     int64                  `protobuf:"varint,16,opt,name=bulk_files,json=bulkFiles,proto3" json:"bulk_files,omitempty"` // known files that --consistency auto revalidates hourly
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1970,6 +1971,13 @@ func (x *MountStatus) GetNode() *NodeTotals {
 		return x.Node
 	}
 	return nil
+}
+
+func (x *MountStatus) GetBulkFiles() int64 {
+	if x != nil {
+		return x.BulkFiles
+	}
+	return 0
 }
 
 // NodeTotals lets a program in a container measure the node that serves it. Counters start with the daemon.
@@ -2153,9 +2161,10 @@ type Period struct {
 	Reads         int64                  `protobuf:"varint,14,opt,name=reads,proto3" json:"reads,omitempty"`
 	Errors        int64                  `protobuf:"varint,15,opt,name=errors,proto3" json:"errors,omitempty"`
 	// Quantiles of the duration of a read, rounded up to a power of two microseconds.
-	ReadMedianSeconds float64 `protobuf:"fixed64,16,opt,name=read_median_seconds,json=readMedianSeconds,proto3" json:"read_median_seconds,omitempty"`
-	ReadP99Seconds    float64 `protobuf:"fixed64,17,opt,name=read_p99_seconds,json=readP99Seconds,proto3" json:"read_p99_seconds,omitempty"`
-	OriginBytes       int64   `protobuf:"varint,18,opt,name=origin_bytes,json=originBytes,proto3" json:"origin_bytes,omitempty"` // that the origin sent to any node because of the mount, including speculation
+	ReadMedianSeconds float64          `protobuf:"fixed64,16,opt,name=read_median_seconds,json=readMedianSeconds,proto3" json:"read_median_seconds,omitempty"`
+	ReadP99Seconds    float64          `protobuf:"fixed64,17,opt,name=read_p99_seconds,json=readP99Seconds,proto3" json:"read_p99_seconds,omitempty"`
+	OriginBytes       int64            `protobuf:"varint,18,opt,name=origin_bytes,json=originBytes,proto3" json:"origin_bytes,omitempty"`                                                                                    // that the origin sent to any node because of the mount, including speculation
+	OriginRequests    map[string]int64 `protobuf:"bytes,24,rep,name=origin_requests,json=originRequests,proto3" json:"origin_requests,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // that any node sent because of the mount, without retries: get, head, list
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2314,6 +2323,13 @@ func (x *Period) GetOriginBytes() int64 {
 		return x.OriginBytes
 	}
 	return 0
+}
+
+func (x *Period) GetOriginRequests() map[string]int64 {
+	if x != nil {
+		return x.OriginRequests
+	}
+	return nil
 }
 
 // A Diagnosis is the output of "shardwell doctor --json".
@@ -2618,7 +2634,7 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\n" +
 	"SkippedKey\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xab\x02\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xca\x02\n" +
 	"\vMountStatus\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x1a\n" +
 	"\bproblems\x18\x02 \x03(\tR\bproblems\x123\n" +
@@ -2626,7 +2642,9 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\tprocesses\x18\x04 \x01(\x03R\tprocesses\x123\n" +
 	"\x06recent\x18\x05 \x01(\v2\x1b.shardwell.report.v1.PeriodR\x06recent\x121\n" +
 	"\x05total\x18\x06 \x01(\v2\x1b.shardwell.report.v1.PeriodR\x05total\x123\n" +
-	"\x04node\x18\a \x01(\v2\x1f.shardwell.report.v1.NodeTotalsR\x04node\"\xf2\x01\n" +
+	"\x04node\x18\a \x01(\v2\x1f.shardwell.report.v1.NodeTotalsR\x04node\x12\x1d\n" +
+	"\n" +
+	"bulk_files\x18\x10 \x01(\x03R\tbulkFiles\"\xf2\x01\n" +
 	"\n" +
 	"NodeTotals\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -2642,7 +2660,7 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vage_seconds\x18\x03 \x01(\x01R\n" +
 	"ageSeconds\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"\x84\x06\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\"\xa1\a\n" +
 	"\x06Period\x12\x1e\n" +
 	"\n" +
 	"bottleneck\x18\x01 \x01(\tR\n" +
@@ -2667,12 +2685,16 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x06errors\x18\x0f \x01(\x03R\x06errors\x12.\n" +
 	"\x13read_median_seconds\x18\x10 \x01(\x01R\x11readMedianSeconds\x12(\n" +
 	"\x10read_p99_seconds\x18\x11 \x01(\x01R\x0ereadP99Seconds\x12!\n" +
-	"\forigin_bytes\x18\x12 \x01(\x03R\voriginBytes\x1a>\n" +
+	"\forigin_bytes\x18\x12 \x01(\x03R\voriginBytes\x12X\n" +
+	"\x0forigin_requests\x18\x18 \x03(\v2/.shardwell.report.v1.Period.OriginRequestsEntryR\x0eoriginRequests\x1a>\n" +
 	"\x10WaitSecondsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\x1a8\n" +
 	"\n" +
 	"BytesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\x1aA\n" +
+	"\x13OriginRequestsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"Y\n" +
 	"\tDiagnosis\x12\x12\n" +
@@ -2698,7 +2720,7 @@ func file_internal_observe_report_report_proto_rawDescGZIP() []byte {
 	return file_internal_observe_report_report_proto_rawDescData
 }
 
-var file_internal_observe_report_report_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_internal_observe_report_report_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_internal_observe_report_report_proto_goTypes = []any{
 	(*Request)(nil),               // 0: shardwell.report.v1.Request
 	(*Report)(nil),                // 1: shardwell.report.v1.Report
@@ -2729,25 +2751,26 @@ var file_internal_observe_report_report_proto_goTypes = []any{
 	(*Finding)(nil),               // 26: shardwell.report.v1.Finding
 	nil,                           // 27: shardwell.report.v1.Period.WaitSecondsEntry
 	nil,                           // 28: shardwell.report.v1.Period.BytesEntry
-	(*evictpb.Dataset)(nil),       // 29: shardwell.evict.v1.Dataset
-	(*durationpb.Duration)(nil),   // 30: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 31: google.protobuf.Timestamp
+	nil,                           // 29: shardwell.report.v1.Period.OriginRequestsEntry
+	(*evictpb.Dataset)(nil),       // 30: shardwell.evict.v1.Dataset
+	(*durationpb.Duration)(nil),   // 31: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 32: google.protobuf.Timestamp
 }
 var file_internal_observe_report_report_proto_depIdxs = []int32{
-	29, // 0: shardwell.report.v1.Request.datasets:type_name -> shardwell.evict.v1.Dataset
+	30, // 0: shardwell.report.v1.Request.datasets:type_name -> shardwell.evict.v1.Dataset
 	2,  // 1: shardwell.report.v1.Report.usage:type_name -> shardwell.report.v1.Usage
 	3,  // 2: shardwell.report.v1.Report.transfers:type_name -> shardwell.report.v1.Transfer
 	19, // 3: shardwell.report.v1.Report.disks:type_name -> shardwell.report.v1.Disk
 	4,  // 4: shardwell.report.v1.Report.jobs:type_name -> shardwell.report.v1.Job
 	5,  // 5: shardwell.report.v1.Report.uploads:type_name -> shardwell.report.v1.Uploads
-	29, // 6: shardwell.report.v1.Report.cached:type_name -> shardwell.evict.v1.Dataset
+	30, // 6: shardwell.report.v1.Report.cached:type_name -> shardwell.evict.v1.Dataset
 	6,  // 7: shardwell.report.v1.Report.history:type_name -> shardwell.report.v1.Rates
 	10, // 8: shardwell.report.v1.Report.outages:type_name -> shardwell.report.v1.Outage
 	15, // 9: shardwell.report.v1.Report.backlogs:type_name -> shardwell.report.v1.Backlog
 	7,  // 10: shardwell.report.v1.Report.events:type_name -> shardwell.report.v1.Event
-	29, // 11: shardwell.report.v1.Job.dataset:type_name -> shardwell.evict.v1.Dataset
+	30, // 11: shardwell.report.v1.Job.dataset:type_name -> shardwell.evict.v1.Dataset
 	24, // 12: shardwell.report.v1.Job.recent:type_name -> shardwell.report.v1.Period
-	30, // 13: shardwell.report.v1.Event.age:type_name -> google.protobuf.Duration
+	31, // 13: shardwell.report.v1.Event.age:type_name -> google.protobuf.Duration
 	9,  // 14: shardwell.report.v1.Status.members:type_name -> shardwell.report.v1.Member
 	11, // 15: shardwell.report.v1.Status.seeds:type_name -> shardwell.report.v1.Seeds
 	12, // 16: shardwell.report.v1.Status.refused:type_name -> shardwell.report.v1.Refusal
@@ -2760,24 +2783,25 @@ var file_internal_observe_report_report_proto_depIdxs = []int32{
 	19, // 23: shardwell.report.v1.Status.disks:type_name -> shardwell.report.v1.Disk
 	20, // 24: shardwell.report.v1.Status.skipped_keys:type_name -> shardwell.report.v1.SkippedKey
 	10, // 25: shardwell.report.v1.Status.outages:type_name -> shardwell.report.v1.Outage
-	31, // 26: shardwell.report.v1.Outage.since:type_name -> google.protobuf.Timestamp
-	31, // 27: shardwell.report.v1.Refusal.at:type_name -> google.protobuf.Timestamp
-	31, // 28: shardwell.report.v1.Dataset.pinned_until:type_name -> google.protobuf.Timestamp
-	31, // 29: shardwell.report.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	32, // 26: shardwell.report.v1.Outage.since:type_name -> google.protobuf.Timestamp
+	32, // 27: shardwell.report.v1.Refusal.at:type_name -> google.protobuf.Timestamp
+	32, // 28: shardwell.report.v1.Dataset.pinned_until:type_name -> google.protobuf.Timestamp
+	32, // 29: shardwell.report.v1.Pin.until:type_name -> google.protobuf.Timestamp
 	23, // 30: shardwell.report.v1.MountStatus.upload:type_name -> shardwell.report.v1.Upload
 	24, // 31: shardwell.report.v1.MountStatus.recent:type_name -> shardwell.report.v1.Period
 	24, // 32: shardwell.report.v1.MountStatus.total:type_name -> shardwell.report.v1.Period
 	22, // 33: shardwell.report.v1.MountStatus.node:type_name -> shardwell.report.v1.NodeTotals
 	27, // 34: shardwell.report.v1.Period.wait_seconds:type_name -> shardwell.report.v1.Period.WaitSecondsEntry
 	28, // 35: shardwell.report.v1.Period.bytes:type_name -> shardwell.report.v1.Period.BytesEntry
-	26, // 36: shardwell.report.v1.Diagnosis.findings:type_name -> shardwell.report.v1.Finding
-	0,  // 37: shardwell.report.v1.Reporter.GetReport:input_type -> shardwell.report.v1.Request
-	1,  // 38: shardwell.report.v1.Reporter.GetReport:output_type -> shardwell.report.v1.Report
-	38, // [38:39] is the sub-list for method output_type
-	37, // [37:38] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	29, // 36: shardwell.report.v1.Period.origin_requests:type_name -> shardwell.report.v1.Period.OriginRequestsEntry
+	26, // 37: shardwell.report.v1.Diagnosis.findings:type_name -> shardwell.report.v1.Finding
+	0,  // 38: shardwell.report.v1.Reporter.GetReport:input_type -> shardwell.report.v1.Request
+	1,  // 39: shardwell.report.v1.Reporter.GetReport:output_type -> shardwell.report.v1.Report
+	39, // [39:40] is the sub-list for method output_type
+	38, // [38:39] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_internal_observe_report_report_proto_init() }
@@ -2791,7 +2815,7 @@ func file_internal_observe_report_report_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_observe_report_report_proto_rawDesc), len(file_internal_observe_report_report_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   29,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -31,6 +31,7 @@ type MountRequest struct {
 	Tenant        string                 `protobuf:"bytes,5,opt,name=tenant,proto3" json:"tenant,omitempty"`                                                                             // empty for the administrator
 	TenantDir     string                 `protobuf:"bytes,6,opt,name=tenant_dir,json=tenantDir,proto3" json:"tenant_dir,omitempty"`                                                      // confines a file:// mount
 	TenantVolume  string                 `protobuf:"bytes,7,opt,name=tenant_volume,json=tenantVolume,proto3" json:"tenant_volume,omitempty"`                                             // ID of a provisioned volume
+	NewReader     bool                   `protobuf:"varint,8,opt,name=new_reader,json=newReader,proto3" json:"new_reader,omitempty"`                                                     // a job begins to use the mount, which may exist
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -112,6 +113,13 @@ func (x *MountRequest) GetTenantVolume() string {
 		return x.TenantVolume
 	}
 	return ""
+}
+
+func (x *MountRequest) GetNewReader() bool {
+	if x != nil {
+		return x.NewReader
+	}
+	return false
 }
 
 // Credentials holds a caller's origin credentials. Every field except
@@ -1795,7 +1803,7 @@ var File_internal_api_control_controlpb_control_proto protoreflect.FileDescripto
 
 const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\n" +
-	",internal/api/control/controlpb/control.proto\x12\x14shardwell.control.v1\x1a$internal/observe/report/report.proto\"\xda\x02\n" +
+	",internal/api/control/controlpb/control.proto\x12\x14shardwell.control.v1\x1a$internal/observe/report/report.proto\"\xf9\x02\n" +
 	"\fMountRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12I\n" +
@@ -1804,7 +1812,9 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\x06tenant\x18\x05 \x01(\tR\x06tenant\x12\x1d\n" +
 	"\n" +
 	"tenant_dir\x18\x06 \x01(\tR\ttenantDir\x12#\n" +
-	"\rtenant_volume\x18\a \x01(\tR\ftenantVolume\x1a:\n" +
+	"\rtenant_volume\x18\a \x01(\tR\ftenantVolume\x12\x1d\n" +
+	"\n" +
+	"new_reader\x18\b \x01(\bR\tnewReader\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x96\x02\n" +

@@ -1,0 +1,117 @@
+package namespace
+
+import (
+	"flag"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/base/shorttest"
+)
+
+var fullSize = flag.Bool("full-size", false, "run TestEpochBills with 1.28 million files, and print its measures")
+
+// A bill is the price of the origin's requests divided by that of one GET request per file. An epoch takes 36
+// minutes at either size, so the warm epochs span two revalidations.
+func TestEpochBills(t *testing.T) {
+	shorttest.Skip(t)
+	scale, workers := 1, 4
+	if *fullSize {
+		scale, workers = 50, 32
+	}
+	const warmEpochs = 3
+	for i, fanout := range [][]int{
+		{25_600 * scale}, {20 * scale, 1280}, {80 * scale, 320}, {2560 * scale, 10}, {2 * scale, 80, 16, 10},
+	} {
+		for j, walk := range []bool{false, true} {
+			tenant := (i+j)%2 == 0
+			name := fmt.Sprintf("%v,walk=%t,tenant=%t", fanout, walk, tenant)
+			t.Run(name, func(t *testing.T) {
+				keys := below("train/", grid(fanout...))
+				files := float64(len(keys))
+				check := func(measure string, value, limit float64) {
+					if *fullSize {
+						fmt.Printf("{\"measure\":%q,\"case\":%q,\"value\":%.4f}\n", measure, name, value)
+					}
+					if value > limit {
+						t.Errorf("%s = %.4f, want at most %v", measure, value, limit)
+					}
+				}
+				runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
+					if tenant {
+						f.becomeTenant(d)
+					}
+					if walk {
+						f.walk(RootID, "")
+					}
+					training := job{newRand(t), workers, 12 * scale}
+					training.epoch(f, d, keys)
+					check("files_cold_bill", d.bill()/files, 1.15)
+					var waits int64
+					for range warmEpochs {
+						waits += training.epoch(f, d, keys)
+					}
+					check("files_warm_bill", d.bill()/warmEpochs/files, 0.05)
+					check("files_warm_wait_share", float64(waits)/warmEpochs/files, 0.001)
+					time.Sleep(5 * time.Minute)
+					d.bill()
+					time.Sleep(24 * time.Hour)
+					check("files_idle_bill", d.bill(), 0)
+				})
+			})
+		}
+	}
+}
+
+// A listing of each directory would cost 300 requests a minute.
+func TestSmallDirectoriesAreRevalidatedTogether(t *testing.T) {
+	keys := grid(300, 10)
+	runDataset(t, ModeTTL, keys, func(f fixture, d *dataset) {
+		training := job{newRand(t), 4, 100}
+		training.epoch(f, d, keys)
+		d.bill()
+		var waits int64
+		const minutes = 10
+		for range 2 * minutes {
+			waits += training.epoch(f, d, keys)
+		}
+		if lists := d.lists.Load(); lists > 20*minutes || waits > 60 {
+			f.Errorf("%d LIST requests and %d waits in %d minutes", lists, waits, minutes)
+		}
+	})
+}
+
+// Large files keep the normal TTL. Their revalidation must not have the samples beside them listed.
+func TestLargeFilesAmongBulkCostOneHeadEach(t *testing.T) {
+	keys := grid(1200, 10)
+	runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
+		for group := range slices.Chunk(keys, 100) {
+			d.write(2<<20, group[1])
+		}
+		f.settle(d, keys[0])
+		training := job{newRand(t), 8, 150}
+		training.epoch(f, d, keys)
+		d.bill()
+		for range 10 {
+			training.epoch(f, d, keys)
+		}
+		if bill := d.bill() / 10 / float64(len(keys)); bill > 0.02 {
+			f.Errorf("bill = %.3f, although only 1%% of the files are large", bill)
+		}
+	})
+}
+
+func TestSparseReaderOfBulkPaysAboutOneLookupPerFile(t *testing.T) {
+	keys := grid(30_000)
+	runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
+		f.settle(d, keys[0])
+		for _, key := range keys[:100] {
+			time.Sleep(3 * time.Minute)
+			f.wantSize(d, key, 1)
+		}
+		if heads, lists := d.heads.Load(), d.lists.Load(); heads > 100 || lists > 0 {
+			f.Errorf("%d HEAD and %d LIST requests for 100 files", heads, lists)
+		}
+	})
+}

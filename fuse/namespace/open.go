@@ -1,0 +1,135 @@
+package namespace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// Grants knows which small objects the origin has already let an identity read. It is safe for concurrent use.
+type Grants interface {
+	// Has reports whether the origin has let identity read obj. If in doubt, it returns false.
+	Has(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool
+	// Denied reports that the origin has just refused obj to identity.
+	Denied(ctx context.Context, identity chunk.Identity, obj chunk.Object)
+}
+
+// CheckOpen verifies that a file is fresh enough to open and that the mount is authorized to read it. It returns
+// ErrStale if the file has been replaced.
+//
+// If fetch is not nil, CheckOpen may call it to fetch the data of a small file before the mount is authorized.
+// If that takes a GET request, the response authorizes the mount without a HEAD request.
+func (ns *Namespace) CheckOpen(ctx context.Context, id uint64, fetch func(context.Context)) error {
+	file, err := ns.ref(id)
+	if err != nil {
+		return err
+	}
+	if file.dir.Current(file.index) != file.index {
+		return ErrStale
+	}
+	ctx, cancel := ns.src.withTimeout(ctx)
+	defer cancel()
+	name := string(file.view().Name)
+	var current result
+	if ns.src.authTTL() == 0 || ns.isGranted(ctx, file, fetch) {
+		current, err = ns.resolver.lookup(ctx, file.dir, name)
+	} else {
+		current, err = ns.authorizeAtOrigin(ctx, file, name)
+	}
+	switch {
+	case err != nil:
+		return err
+	case current.missing():
+		return fmt.Errorf("open %q: %w", name, objstore.ErrNotExist)
+	case current.ref != file, file.view().NoETag:
+		return ErrStale
+	}
+	ns.spot.opened(file)
+	return nil
+}
+
+// TryOpen reports whether CheckOpen would succeed without blocking.
+func (ns *Namespace) TryOpen(id uint64) bool {
+	file, err := ns.ref(id)
+	if err != nil || ns.src.authTTL() > 0 {
+		return false
+	}
+	e, ok := ns.TryLookup(file.dir.ID, string(file.view().Name))
+	if !ok || e.ID != id {
+		return false
+	}
+	ns.spot.opened(file)
+	return true
+}
+
+// Authorize is like [Namespace.CheckOpen] but does nothing unless Config.AuthTTL applies. Its errors are
+// those of CheckOpen.
+func (ns *Namespace) Authorize(ctx context.Context, id uint64) error {
+	if ns.src.authTTL() == 0 {
+		return nil
+	}
+	return ns.CheckOpen(ctx, id, nil)
+}
+
+// acceptsGrant reports whether a grant can authorize the open of a file. A snapshot does not ask the origin about
+// an empty file, so a spot check of one would prove nothing.
+func (s *source) acceptsGrant(file ref) bool {
+	if s.Grants == nil || s.maxAge.file == 0 {
+		return false
+	}
+	v := file.view()
+	return v.Size <= objstore.SmallObjectBytes && !v.NoETag && (v.Size > 0 || !s.Snapshot)
+}
+
+// isGranted reports whether a grant authorizes the open of a file. See [Namespace.CheckOpen] for fetch.
+func (ns *Namespace) isGranted(ctx context.Context, file ref, fetch func(context.Context)) bool {
+	s := ns.src
+	if !s.acceptsGrant(file) {
+		return false
+	}
+	identity := s.Identity()
+	if !ns.spot.passedWithin(identity, s.authTTL()) {
+		return false
+	}
+	obj := s.object(file)
+	if s.Grants.Has(ctx, identity, obj) {
+		return true
+	}
+	if fetch == nil || obj.Size == 0 {
+		return false
+	}
+	fetch(ctx)
+	return s.Grants.Has(ctx, identity, obj)
+}
+
+// authorizeAtOrigin returns the result of a recent HEAD request for a file. Neither a listing nor an expired
+// entry shows that the object is readable.
+func (ns *Namespace) authorizeAtOrigin(ctx context.Context, file ref, name string) (result, error) {
+	s := ns.src
+	head := func(ctx context.Context) (result, error) {
+		return ns.resolver.fetch(ctx, file.dir, name, min(s.maxAge.file, s.authTTL()))
+	}
+	// A file that was opened with a grant has no HEAD response that Metadata could serve during an outage.
+	grantedInOutage := func(ctx context.Context) bool {
+		identity := s.Identity()
+		return ns.spot.passedWithin(identity, s.OutageAuthTTL) && s.Grants.Has(ctx, identity, s.object(file))
+	}
+	if !s.acceptsGrant(file) || !grantedInOutage(ctx) {
+		return head(ctx)
+	}
+	current, fresh, err := s.withFallback(ctx, grantedInOutage, head)
+	if !fresh {
+		return result{ref: file}, nil
+	}
+	return current, err
+}
+
+// reportDenial passes the error of a HEAD request for a file to Config.Grants, if it is a denial.
+func (s *source) reportDenial(ctx context.Context, file ref, err error) {
+	if s.Grants != nil && errors.Is(err, objstore.ErrPermission) {
+		s.Grants.Denied(ctx, s.Identity(), s.object(file))
+	}
+}

@@ -1,0 +1,146 @@
+package namespace
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	// spotCheckFiles is the sample size of a spot check. A mount that opens fewer different files between two
+	// checks makes none, because a check of each open is then cheaper.
+	spotCheckFiles = 3
+	// firstCheckOpens exceeds the small files of a model, whose HEAD requests all nodes of a job share.
+	firstCheckOpens = 10
+	// spotCheckRetry is the least time between two checks of a mount that needs one to use its grants.
+	spotCheckRetry = time.Second
+)
+
+// A spotChecker asks the origin about a random sample of the files that were opened without asking it.
+//
+// A check that passes shows that the mount's credentials still work, so that it may go on using its grants. A bulk
+// file that has changed suggests that the dataset was rewritten, so all bulk entries expire. Opens start the
+// checks, so an idle mount sends no request.
+type spotChecker struct {
+	src *source
+
+	mu      sync.Mutex
+	sample  []ref // a reservoir sample of the opens since the last check
+	opens   int
+	started time.Time // of the last check
+	running bool
+	needed  bool // an open has found no valid check
+
+	identity chunk.Identity // that made the last successful check
+	passed   time.Time      // the start of that check
+}
+
+// passedWithin reports whether a check by identity has succeeded, and began less than maxAge ago.
+func (c *spotChecker) passedWithin(identity chunk.Identity, maxAge time.Duration) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.needed = identity != c.identity || c.passed != c.started
+	return identity == c.identity && remaining(c.passed, maxAge) > 0
+}
+
+// interval returns the time between two checks. It leaves a slow check a third of the period that it renews.
+// c.mu must be held.
+func (c *spotChecker) interval() time.Duration {
+	period := DefaultTTL
+	if ttl := c.src.authTTL(); ttl > 0 {
+		period = min(period, ttl)
+	}
+	if c.needed {
+		period = min(period, spotCheckRetry)
+	}
+	return period * 2 / 3
+}
+
+// opened adds a file to the sample, and starts a check if one is due. It does not block.
+func (c *spotChecker) opened(file ref) {
+	isOldBulk := time.Since(file.dir.Verified(file.index)) > DefaultTTL/2 && c.src.isBulk(file)
+	if !c.src.acceptsGrant(file) && !isOldBulk {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.opens++
+	switch slot := rand.N(c.opens); {
+	case slices.Contains(c.sample, file):
+	case len(c.sample) < spotCheckFiles:
+		c.sample = append(c.sample, file)
+	case slot < spotCheckFiles:
+		c.sample[slot] = file
+	}
+	if c.started.IsZero() && c.opens < firstCheckOpens && !isOldBulk {
+		return
+	}
+	if c.running || len(c.sample) < spotCheckFiles || time.Since(c.started) < c.interval() || c.src.originDown() {
+		return
+	}
+	sample := c.sample
+	c.sample = nil
+	c.opens = 0
+	c.started = time.Now()
+	c.running = true
+	c.src.tasks.Go(func() { c.run(sample) })
+}
+
+// run checks a sample. The check passes if the origin allows a file and refuses none.
+func (c *spotChecker) run(sample []ref) {
+	ctx, cancel := c.src.withTimeout(c.src.tasks.ctx)
+	defer cancel()
+	identity := c.src.Identity()
+	results := make([]error, len(sample))
+	var requests sync.WaitGroup
+	for i, file := range sample {
+		requests.Go(func() {
+			results[i] = catchFault(func() error { return c.check(ctx, file) })
+		})
+	}
+	requests.Wait()
+	sameIdentity := identity == c.src.Identity()
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.running = false
+	switch {
+	case slices.ContainsFunc(results, isRefusal):
+		c.passed = time.Time{}
+	case slices.Contains(results, nil) && sameIdentity:
+		c.identity = identity
+		c.passed = c.started
+		c.needed = false
+	}
+}
+
+// isRefusal reports whether the origin has denied a request or rejected its credentials.
+func isRefusal(err error) bool {
+	return errors.Is(err, objstore.ErrPermission) ||
+		errors.Is(err, objstore.ErrCredentials) && !errors.Is(err, objstore.ErrNoVerdict)
+}
+
+// check sends a HEAD request from this node. Another node might answer with its own token for the same identity.
+func (c *spotChecker) check(ctx context.Context, file ref) error {
+	s := c.src
+	obj := s.object(file)
+	if obj.ETag == "" { // the name was reclaimed
+		return ErrStale
+	}
+	s.Stats.Heads.Add(1)
+	q := s.query(0, false)
+	q.Direct = true
+	info, _, err := s.Metadata.Head(ctx, q, obj.Key)
+	s.reportDenial(ctx, file, err)
+	changed := errors.Is(err, objstore.ErrNotExist) || err == nil && s.Bucket.Object(info) != obj
+	if changed && s.isBulk(file) {
+		s.bulk.expire()
+	}
+	return err
+}

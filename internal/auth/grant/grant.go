@@ -1,0 +1,276 @@
+// Package grant remembers which small objects the origin has let each identity read.
+//
+// A tenant must be authorized for each object that it opens. For a small file, that HEAD request takes as long
+// and costs as much as downloading the file, so a cache that repeated it in every epoch would save nothing.
+//
+// A grant names an identity and one version of an object. Only the origin's own response to a GET or HEAD of
+// that identity creates one; see [Service.Observe]. The grant is kept in memory on the member that owns the
+// object. A grant that is lost or cannot be reached costs another HEAD request.
+//
+// Grants do not expire. The caller must separately confirm that the identity's credentials still work, as the
+// spot check of package namespace does. See docs/design/small-files.md.
+package grant
+
+import (
+	"context"
+	"errors"
+	"io"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/internal/auth/grant/grantpb"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+const (
+	// findTimeout is about a slow HEAD request, which the caller can send instead.
+	findTimeout = 250 * time.Millisecond
+	// callTimeout limits the calls that add or revoke a grant.
+	callTimeout = 2 * time.Second
+	// maxTasks limits both the running and the queued tasks of each background queue. Further tasks are dropped.
+	maxTasks = 256
+	// A member that misses a revocation is called again for an hour, as it would be for a refresh.
+	revokeRetries    = 360
+	revokeRetryDelay = 10 * time.Second
+)
+
+// Config configures a [Service]. Only Memory may be nil.
+type Config struct {
+	Endpoint *rpc.Endpoint
+	// Owners returns the member that serves an object to this node, followed by its owner in each other zone.
+	Owners func(chunk.Object) []string
+	// Members returns the IDs of all members.
+	Members func() []string
+	// Memory is charged about 32 bytes for each grant. It should come from [budget.Group.Cache].
+	Memory *budget.Account
+}
+
+// A Service records and finds the grants of a cluster. It is safe for concurrent use.
+type Service struct {
+	cfg               Config
+	table             *table
+	forwards, retries queue
+}
+
+// New returns a Service that answers other members at cfg.Endpoint. The caller must start Run.
+func New(cfg Config) *Service {
+	s := &Service{
+		cfg: cfg, table: newTable(cfg.Memory), forwards: make(queue, maxTasks), retries: make(queue, maxTasks),
+	}
+	grantpb.RegisterGrantsServer(cfg.Endpoint, server{table: s.table})
+	return s
+}
+
+// Run sends grants to their owners, repeats missed revocations and releases memory on demand, until ctx is done.
+func (s *Service) Run(ctx context.Context) {
+	var queues sync.WaitGroup
+	defer queues.Wait()
+	queues.Go(func() { s.forwards.run(ctx) })
+	queues.Go(func() { s.retries.run(ctx) })
+	for {
+		select {
+		case <-s.cfg.Memory.Crowded():
+			s.table.shrink()
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// Has reports whether the origin has let identity read obj since the last revocation. It returns false if the
+// owner does not answer within 250 ms.
+func (s *Service) Has(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool {
+	k := keyOf(identity, obj)
+	if s.table.has(k) {
+		return true
+	}
+	owner := s.cfg.Owners(obj)[0]
+	if owner == s.cfg.Endpoint.Self() {
+		return false
+	}
+	start := time.Now()
+	resp, err := s.client(owner).Find(ctx, encode(identity, obj, 0), rpc.Timeout(findTimeout))
+	if err != nil || !resp.GetFound() {
+		return false
+	}
+	s.table.addCopy(k, start)
+	return true
+}
+
+// Denied reports that the origin has refused obj to identity. If it allowed that earlier, the permissions have
+// changed, and all members drop the identity's grants for the bucket. Denied waits a few seconds for them at most.
+func (s *Service) Denied(ctx context.Context, identity chunk.Identity, obj chunk.Object) {
+	ctx = context.WithoutCancel(ctx) // a tenant must not prevent this by interrupting its call
+	if obj.Size > objstore.SmallObjectBytes || !s.Has(ctx, identity, obj) {
+		return
+	}
+	s.table.revoke(keyOf(identity, obj).scope)
+	denied := encode(identity, obj, 0)
+	missed := s.revokeOn(ctx, s.cfg.Members(), denied)
+	s.retries.submit(func(ctx context.Context) {
+		for i := 0; i < revokeRetries && len(missed) > 0 && backoff.Sleep(ctx, revokeRetryDelay) == nil; i++ {
+			missed = s.revokeOn(ctx, missed, denied)
+		}
+	})
+}
+
+// revokeOn returns the members that did not confirm.
+func (s *Service) revokeOn(ctx context.Context, members []string, denied *grantpb.Grant) []string {
+	_, failures := rpc.GatherAll[grantpb.RevokeResponse](ctx, s.cfg.Endpoint, members,
+		grantpb.Grants_Revoke_FullMethodName, denied, rpc.Timeout(callTimeout))
+	return slices.Collect(maps.Keys(failures))
+}
+
+// Forget drops this node's grants of all identities for a bucket.
+func (s *Service) Forget(b objstore.Bucket) { s.table.revoke(scope{b.Shared(), allIdentities}) }
+
+// record stores a grant on the given members without waiting for them. Its origin request began at start.
+func (s *Service) record(owners []string, identity chunk.Identity, obj chunk.Object, start time.Time) {
+	k := keyOf(identity, obj)
+	s.table.addCopy(k, start)
+	for _, owner := range owners {
+		if owner == s.cfg.Endpoint.Self() {
+			s.table.add(k, start)
+			continue
+		}
+		s.forwards.submit(func(ctx context.Context) {
+			// A failure costs one more HEAD request.
+			_, _ = s.client(owner).Add(ctx, encode(identity, obj, time.Since(start)), rpc.Timeout(callTimeout))
+		})
+	}
+}
+
+func (s *Service) client(member string) grantpb.GrantsClient {
+	return grantpb.NewGrantsClient(s.cfg.Endpoint.Conn(member))
+}
+
+// Covers reports whether the objects of b can have grants. The Hub authorizes whole repositories instead.
+func Covers(b objstore.Bucket) bool { return b.IsShared() && b.IsObjectStore() }
+
+// Observe returns a store that records the grants in the responses of store. That must send every request to
+// the origin of b with the credentials of identity, and its Head must succeed only for a readable object.
+func (s *Service) Observe(store objstore.Store, b objstore.Bucket, identity chunk.Identity) objstore.Store {
+	if !Covers(b) {
+		return store
+	}
+	return observed{store, s, b, identity}
+}
+
+type observed struct {
+	objstore.Store
+	service  *Service
+	bucket   objstore.Bucket
+	identity chunk.Identity
+}
+
+func (o observed) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
+	start := time.Now()
+	body, err := o.Store.Get(ctx, key, etag, off, n)
+	size, known := objstore.ExpectedSize(ctx)
+	obj := o.bucket.Object(objstore.Info{Key: key, ETag: etag, Size: size})
+	switch {
+	case !known || size > objstore.SmallObjectBytes:
+	case err == nil:
+		o.service.record(o.service.cfg.Owners(obj)[:1], o.identity, obj, start) // each zone sends its own GET
+	case errors.Is(err, objstore.ErrPermission):
+		o.service.Denied(ctx, o.identity, obj)
+	}
+	return body, err
+}
+
+// Head leaves a denial to the mount, which knows the version that the response does not name.
+func (o observed) Head(ctx context.Context, key string) (objstore.Info, error) {
+	start := time.Now()
+	info, err := o.Store.Head(ctx, key)
+	if err == nil && info.Size <= objstore.SmallObjectBytes {
+		obj := o.bucket.Object(info)
+		o.service.record(o.service.cfg.Owners(obj), o.identity, obj, start) // all zones share one HEAD
+	}
+	return info, err
+}
+
+// A queue runs tasks in the background.
+type queue chan func(context.Context)
+
+// submit queues a task, unless the queue is full.
+func (q queue) submit(task func(context.Context)) {
+	select {
+	case q <- task:
+	default:
+	}
+}
+
+func (q queue) run(ctx context.Context) {
+	var running errgroup.Group
+	running.SetLimit(maxTasks)
+	for {
+		select {
+		case task := <-q:
+			running.Go(func() error {
+				task(ctx)
+				return nil
+			})
+		case <-ctx.Done():
+			_ = running.Wait() // tasks do not fail
+			return
+		}
+	}
+}
+
+func encode(identity chunk.Identity, obj chunk.Object, age time.Duration) *grantpb.Grant {
+	return &grantpb.Grant{Identity: string(identity), Object: obj.AppendBinary(nil), AgeNanos: int64(age)}
+}
+
+func decode(g *grantpb.Grant) (key, error) {
+	identity := chunk.Identity(g.GetIdentity())
+	obj, err := chunk.ParseObject(g.GetObject())
+	if err != nil || identity == allIdentities || !identity.Valid() || g.GetAgeNanos() < 0 {
+		return key{}, status.Error(codes.InvalidArgument, "malformed grant")
+	}
+	return keyOf(identity, obj), nil
+}
+
+// A server answers the calls of other members.
+type server struct {
+	grantpb.UnimplementedGrantsServer
+	table *table
+}
+
+func (s server) Add(_ context.Context, g *grantpb.Grant) (*grantpb.AddResponse, error) {
+	k, err := decode(g)
+	if err != nil {
+		return nil, err
+	}
+	s.table.add(k, time.Now().Add(-time.Duration(g.GetAgeNanos())))
+	return new(grantpb.AddResponse), nil
+}
+
+// Find ignores copies. Two members that took each other for the owner would otherwise renew one forever.
+func (s server) Find(_ context.Context, g *grantpb.Grant) (*grantpb.FindResponse, error) {
+	k, err := decode(g)
+	if err != nil {
+		return nil, err
+	}
+	s.table.mu.Lock()
+	defer s.table.mu.Unlock()
+	return &grantpb.FindResponse{Found: s.table.owns(k)}, nil
+}
+
+func (s server) Revoke(_ context.Context, g *grantpb.Grant) (*grantpb.RevokeResponse, error) {
+	k, err := decode(g)
+	if err != nil {
+		return nil, err
+	}
+	s.table.revoke(k.scope)
+	return new(grantpb.RevokeResponse), nil
+}
