@@ -36,6 +36,9 @@ const (
 	maxAttributeBytes = 64 << 10
 )
 
+// ownAttributes are the attributes that split separates from the mount options.
+var ownAttributes = []string{attrBucket, attrPrefix, attrURI, attrMountOptions, attrAuth, attrRole}
+
 // impliedFlags are mount(8) flags that already describe every volume.
 var impliedFlags = []string{
 	"nosuid", "nodev", "noatime", "relatime", "nodiratime", "allow-other", "allow_other", "default_permissions",
@@ -69,7 +72,7 @@ func split(attributes map[string]string) (own, options map[string]string, err er
 		value := attributes[key]
 		switch {
 		case strings.HasPrefix(key, kubePrefix), strings.HasPrefix(key, kubeProvisioner):
-		case slices.Contains([]string{attrBucket, attrPrefix, attrURI, attrMountOptions, attrAuth, attrRole}, key):
+		case slices.Contains(ownAttributes, key):
 			if tenant.HasControl(value) {
 				return nil, nil, invalidf("volume attribute %q contains a control character", key)
 			}

@@ -75,7 +75,8 @@ func parseAttributes(req *csi.NodePublishVolumeRequest) (spec volumeSpec, err er
 	if err := resolveWritable(req, options); err != nil {
 		return spec, err
 	}
-	return spec, tenant.CheckOptions(options, cmp.Or(options[tenant.OptionArchive], spec.uri))
+	known := slices.Concat(ownAttributes, []string{attrDataset, attrCacheSize})
+	return spec, tenant.CheckOptions(options, cmp.Or(options[tenant.OptionArchive], spec.uri), known...)
 }
 
 // resolveWritable sets the option writable to "true" or removes it. A request for read-only access

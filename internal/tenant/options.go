@@ -53,14 +53,15 @@ func IsOption(key string) bool {
 	return slices.Contains(mountOptions, key) || slices.Contains(S3Options, key)
 }
 
-// CheckOptions returns an *[Error] for an option that a volume of uri may not set.
-func CheckOptions(options map[string]string, uri string) error {
+// CheckOptions returns an *[Error] for an option that a volume of uri may not set. The error for an unknown
+// option lists the valid ones, starting with callerOptions, which the caller has already removed from options.
+func CheckOptions(options map[string]string, uri string, callerOptions ...string) error {
 	for _, key := range slices.Sorted(maps.Keys(options)) {
 		switch {
 		case slices.Contains(mountOptions, key):
 		case !slices.Contains(S3Options, key):
 			return invalidf("option %q is not supported for volumes: use %s",
-				key, strings.Join(slices.Concat(mountOptions, S3Options), ", "))
+				key, strings.Join(slices.Concat(callerOptions, mountOptions, S3Options), ", "))
 		case IsCloud(uri) && slices.Contains(cloudOptions, key):
 		case !IsS3(uri):
 			return invalidf("option %q applies only to s3:// volumes", key)
