@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -93,6 +94,58 @@ func TestHubModel(t *testing.T) {
 		t.Errorf("missing revision: %v", err)
 	} else {
 		t.Log(err)
+	}
+}
+
+// excerpt returns the first group of a regular expression in a file of the repository.
+func excerpt(t *testing.T, file, pattern string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join("../..", file))
+	must(t, err)
+	match := regexp.MustCompile(pattern).FindSubmatch(text)
+	if match == nil {
+		t.Fatalf("%s does not match %s", file, pattern)
+	}
+	return string(match[1])
+}
+
+// With the guide's commands, and with the directories of the example Pod, transformers finds a model by its Hub ID.
+// Both recipes set offline mode, so the files can come only from the mount.
+func TestModelKeepsItsHubID(t *testing.T) {
+	pod := func(pattern string) string {
+		return strings.ReplaceAll(excerpt(t, "deploy/examples/hub-id.yaml", pattern), "/hub", "$PWD/hub")
+	}
+	target := pod(`mountPath: (.*/snapshots/.*)`)
+	recipes := map[string]string{
+		"host": excerpt(t, "docs/guides/hugging-face.md", "(?s)## Keep the Hub ID.*?```sh\n(.*?)```"),
+		"pod": strings.Join([]string{
+			pod(`(?s)- \|\n(.*?)volumeMounts`),
+			"mkdir -p " + target,
+			"shardwell mount " + pod(`uri: "(.*)"`) + " " + target,
+			"export HF_HUB_CACHE=" + pod(`HF_HUB_CACHE, value: (.*)}`),
+			"export HF_HUB_OFFLINE=" + pod(`HF_HUB_OFFLINE, value: (.*)}`),
+		}, "\n"),
+	}
+	want := run(t, "from_pretrained", env("gpt2"))
+	root := t.TempDir()
+	n := startOnHost(t, 1)[0]
+	t.Setenv("PATH", filepath.Dir(n.bin)+":"+os.Getenv("PATH"))
+	t.Setenv("SHARDWELL_CONTROL_SOCKET", n.socket)
+	for name, recipe := range recipes {
+		t.Run(name, func(t *testing.T) {
+			cmd := exec.CommandContext(t.Context(), "sh", "-ec", "{\n"+recipe+"\n} >&2; printenv HF_HUB_CACHE HF_HUB_OFFLINE")
+			cmd.Dir = filepath.Join(root, name)
+			cmd.Stderr = t.Output()
+			must(t, os.Mkdir(cmd.Dir, 0o755))
+			out, err := cmd.Output()
+			must(t, err)
+			exported := strings.Split(string(out), "\n")
+			t.Setenv("HF_HUB_CACHE", exported[0])
+			t.Setenv("HF_HUB_OFFLINE", exported[1])
+			if got := run(t, "from_pretrained", "openai-community/gpt2"); got.Checksum != want.Checksum {
+				t.Errorf("loaded %+v by ID, want %+v", got, want)
+			}
+		})
 	}
 }
 
