@@ -1222,8 +1222,8 @@ metadata:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
     app.kubernetes.io/version: "0.2.0"
-    # The driver authorizes each inline volume, so restricted Pods may use them.
-    security.kubernetes.io/csi-ephemeral-volume-profile: restricted
+    # The driver authorizes each inline volume, so OpenShift may let restricted Pods use them.
+    security.openshift.io/csi-ephemeral-volume-profile: restricted
 spec:
   attachRequired: false
   # Required for authorization: the kubelet then overwrites any namespace that a Pod claims.

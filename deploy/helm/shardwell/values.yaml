@@ -12,6 +12,10 @@ imagePullSecrets: []
 # Cache directories on every node, created if needed. Without a size, the cache fills the file
 # system up to config.minFree. The size includes files that are being written, unless they are in
 # config.stagingDir.
+#
+# The chart mounts no disks, so the default is on the boot disk. For a path on another disk, add
+# "requireParent: true". The daemon's Pod then waits until the parent directory exists, instead of
+# creating it on the boot disk. See docs/guides/managed-kubernetes.md.
 cache:
   - path: /var/lib/shardwell/cache
     size: 100Gi
@@ -213,6 +217,9 @@ serviceAccount:
   name: ""
   # For example, eks.amazonaws.com/role-arn for the node's identity.
   annotations: {}
+
+# Lets the chart's service accounts use the security context constraints that OpenShift requires.
+openshift: false
 
 priorityClassName: system-node-critical
 updateStrategy:

@@ -181,6 +181,7 @@ func TestSchemaRefuses(t *testing.T) {
 		{`config: {stagingDir: staging}`, "stagingDir"},
 		{`config: {consolePasswordFile: /etc/password}`, "consolePasswordFile"},
 		{`origin: {dirs: [{path: /a, writeable: true}]}`, "dirs"},
+		{`serviceAccount: {annotations: {iam.gke.io/gcp-service-account: a}}`, "set hostNetwork to false"},
 		{`runDir: run`, "runDir"},
 		{`keeper: {mode: Always}`, "mode"},
 		{`keeper: {reconnectTimeout: soon}`, "reconnectTimeout"},
@@ -410,7 +411,11 @@ func TestArgumentsAreFlags(t *testing.T) {
 // The binary must accept the rendered configuration.
 func TestValuesOfArguments(t *testing.T) {
 	bin := binary(t)
-	for _, values := range []string{"", everything, least, pooled} {
+	cases := []string{"", everything, least, pooled}
+	for _, name := range providers {
+		cases = append(cases, providerFile(t, name))
+	}
+	for _, values := range cases {
 		r := render(t, values)
 		file := filepath.Join(t.TempDir(), "node.yaml")
 		for _, m := range r.Manifests {

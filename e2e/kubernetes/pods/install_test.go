@@ -15,7 +15,7 @@ import (
 func values() string {
 	return fmt.Sprintf(`
 origin: {endpoint: %q, region: %s}
-cache: [{path: /var/lib/shardwell/cache, size: 4Gi}]
+cache: [{path: /var/lib/shardwell/cache, size: 4Gi, requireParent: true}]
 # A short authTtl makes revocation fast. versitygw changes the times of noncurrent versions.
 config: {minFree: 64Mi, originTimeout: 20s, authTtl: 3s, trustEtags: true}
 csi:

@@ -102,7 +102,11 @@ seccompProfile: {type: RuntimeDefault}
     readOnlyRootFilesystem: true
   volumeMounts:
     {{- range $i, $dir := .Values.cache }}
+    {{- if get $dir "requireParent" }}
+    - {name: cache-{{ $i }}, mountPath: {{ $dir.path }}, subPath: {{ base $dir.path | quote }}}
+    {{- else }}
     - {name: cache-{{ $i }}, mountPath: {{ $dir.path }}}
+    {{- end }}
     {{- else }}
     # For the directory listings of mounts.
     - {name: tmp, mountPath: /tmp}

@@ -3,8 +3,8 @@ kind: CSIDriver
 metadata:
   name: csi.shardwell.io
   labels: {{- include "shardwell.labels" . | nindent 4 }}
-    # The driver authorizes each inline volume, so restricted Pods may use them.
-    security.kubernetes.io/csi-ephemeral-volume-profile: restricted
+    # The driver authorizes each inline volume, so OpenShift may let restricted Pods use them.
+    security.openshift.io/csi-ephemeral-volume-profile: restricted
 spec:
   attachRequired: false
   # Required for authorization: the kubelet then overwrites any namespace that a Pod claims.

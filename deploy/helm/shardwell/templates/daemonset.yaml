@@ -93,7 +93,11 @@ spec:
       volumes:
         {{- range $i, $dir := .Values.cache }}
         - name: cache-{{ $i }}
+          {{- if get $dir "requireParent" }}
+          hostPath: {path: {{ dir $dir.path }}, type: Directory}
+          {{- else }}
           hostPath: {path: {{ $dir.path }}, type: DirectoryOrCreate}
+          {{- end }}
         {{- else }}
         - name: tmp
           emptyDir: {}

@@ -1,3 +1,6 @@
+{{- if and .Values.hostNetwork (hasKey .Values.serviceAccount.annotations "iam.gke.io/gcp-service-account") }}
+{{- fail "serviceAccount.annotations: GKE ignores iam.gke.io/gcp-service-account on the host network: set hostNetwork to false, or remove the annotation to use the service account of the nodes" }}
+{{- end -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
