@@ -7,7 +7,10 @@ shift
 parent=$(< "$KUBE_DIR/run/unshare.pid")
 read -r init < "/proc/$parent/task/$parent/children"
 if [ "$(type -t "$1")" = function ]; then
-	while read -r cgroup; do echo $$ > "$cgroup/cgroup.procs"; done < "$KUBE_DIR/run/cgroups"
+	while read -r cgroup; do
+		[ ! -d "$cgroup/init" ] || cgroup+=/init # see start.sh
+		echo $$ > "$cgroup/cgroup.procs"
+	done < "$KUBE_DIR/run/cgroups"
 	exec nsenter -t "$init" -m -n -p -C --wd=/ -- bash -c ". '$here/lib.sh'; $*"
 fi
 exec nsenter -t "$init" -m -n -p --wd=/ -- "$@"

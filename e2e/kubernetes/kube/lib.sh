@@ -87,3 +87,8 @@ start_kubelet() {
 		--node-ip="$NODE_IP" --node-labels="$NODE_LABELS"
 	wait_for curl -fs http://127.0.0.1:10248/healthz
 }
+
+# enable_controllers gives all controllers of cgroup v2 to the children of /sys/fs/cgroup.
+enable_controllers() {
+	sed -E 's/[^ ]+/+&/g' /sys/fs/cgroup/cgroup.controllers > /sys/fs/cgroup/cgroup.subtree_control
+}

@@ -11,7 +11,8 @@ mkdir -p "$KUBE_DIR/run/log" "$KUBE_DIR/state"
 own_cgroups=$(cat /proc/self/cgroup) # read before any of it changes
 while IFS=: read -r _ names path; do
 	case $names in
-	"") dir=/sys/fs/cgroup/unified$path; [ -d "$dir" ] || dir=/sys/fs/cgroup$path ;;
+	# In cgroup v2, only the root can both have processes and give controllers to its children.
+	"") dir=/sys/fs/cgroup/unified$path; [ -d "$dir" ] || dir=/sys/fs/cgroup ;;
 	name=*) dir=/sys/fs/cgroup/${names#name=}$path ;;
 	*) dir=/sys/fs/cgroup/$names$path ;;
 	esac
@@ -25,4 +26,11 @@ while IFS=: read -r _ names path; do
 	echo $$ > "$own/cgroup.procs"
 done <<< "$own_cgroups"
 echo $$ > "$KUBE_DIR/run/unshare.pid"
-exec unshare --mount --pid --cgroup --fork --kill-child --mount-proc bash "$here/init.sh"
+boot=(unshare --mount --pid --fork --kill-child --mount-proc bash "$here/init.sh")
+if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
+	# Only cgroup v2 is mounted. The kubelet needs the namespace's root to be empty, so move on to a child of it.
+	enable_controllers
+	mkdir -p "$own/init"
+	boot=(bash -c 'echo $$ > "$0/init/cgroup.procs" && exec "$@"' "$own" "${boot[@]}")
+fi
+exec unshare --cgroup "${boot[@]}"

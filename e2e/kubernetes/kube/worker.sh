@@ -1,15 +1,21 @@
 # Configures and starts containerd, kube-proxy and the kubelet. init.sh sources this file.
 mapfile -t hierarchies < <(cut -d: -f2 /proc/self/cgroup)
+cgroup_type=$(stat -f -c %T /sys/fs/cgroup)
 umount -R /sys
 mount -t sysfs -o nosuid,nodev,noexec sysfs /sys
-mount -t tmpfs -o mode=755 tmpfs /sys/fs/cgroup
-for h in "${hierarchies[@]}"; do
-	case $h in
-	"") mkdir /sys/fs/cgroup/unified; mount -t cgroup2 cgroup2 /sys/fs/cgroup/unified ;;
-	name=*) mkdir "/sys/fs/cgroup/${h#name=}"; mount -t cgroup -o "none,$h" cgroup "/sys/fs/cgroup/${h#name=}" ;;
-	*) mkdir "/sys/fs/cgroup/$h"; mount -t cgroup -o "$h" cgroup "/sys/fs/cgroup/$h" ;;
-	esac
-done
+if [ "$cgroup_type" = cgroup2fs ]; then
+	mount -t cgroup2 cgroup2 /sys/fs/cgroup
+	enable_controllers
+else
+	mount -t tmpfs -o mode=755 tmpfs /sys/fs/cgroup
+	for h in "${hierarchies[@]}"; do
+		case $h in
+		"") mkdir /sys/fs/cgroup/unified; mount -t cgroup2 cgroup2 /sys/fs/cgroup/unified ;;
+		name=*) mkdir "/sys/fs/cgroup/${h#name=}"; mount -t cgroup -o "none,$h" cgroup "/sys/fs/cgroup/${h#name=}" ;;
+		*) mkdir "/sys/fs/cgroup/$h"; mount -t cgroup -o "$h" cgroup "/sys/fs/cgroup/$h" ;;
+		esac
+	done
+fi
 # Redirect writes in these directories to state/over.
 for d in /var/lib /var/log /opt /usr/libexec; do
 	o=$KUBE_DIR/state/over/$(echo "${d#/}" | tr / -)
