@@ -14,6 +14,7 @@ ARCHIVE := $(CURDIR)/bin/shardwell-image.tar
 
 LINT := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 ACTIONLINT := github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
+NFPM := github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0
 PROTOC_GEN_GO := google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 PROTOC_GEN_GO_GRPC := google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
 CONTROLLER_GEN := sigs.k8s.io/controller-tools/cmd/controller-gen@v0.23.0
@@ -59,9 +60,35 @@ image: bin/LICENSES ## Build an OCI image archive in bin/ for ARCHES="amd64 arm6
 		$(CURDIR)/bin/LICENSES=/usr/share/doc/shardwell/LICENSES \
 		$(foreach name,$(notdir $(wildcard cmd/*)),$(CURDIR)/bin/linux-{arch}/$(name)=/usr/bin/$(name))
 
-release: bin/LICENSES ## Build archives for ARCHES, the chart and the Python wheel in dist/ (needs pip)
+# Files get the time of the commit, so that packaging it again gives the same checksums. nFPM and pip read this too.
+release packages: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct)
+TAR = tar -cz --sort=name --mtime=@$(SOURCE_DATE_EPOCH) --owner=0 --group=0 --numeric-owner --mode=go=rX
+PACKAGE := go run $(NFPM) package --config deploy/packages/nfpm.yaml
+
+packages: bin/LICENSES ## Build deb and rpm packages for ARCHES in dist/
 	$(CROSS_BUILD)
-	deploy/package-release $(VERSION) $(ARCHES)
+	rm -rf dist && mkdir dist
+	for arch in $(ARCHES); do for format in deb rpm; do \
+		VERSION=$(VERSION) ARCH=$$arch $(PACKAGE) --packager $$format --target dist || exit; \
+	done; done
+
+check-version:
+	@grep -qxF 'appVersion: $(VERSION)' deploy/helm/shardwell/Chart.yaml || \
+		{ echo 'Chart.yaml does not have version $(VERSION): see Releasing in CONTRIBUTING.md' >&2; exit 1; }
+
+# pip builds in the source directory, so it gets a copy.
+release: check-version packages ## Build the packages, archives, the chart and the Python wheel in dist/ (needs pip)
+	for arch in $(ARCHES); do \
+		name=shardwell-$(VERSION)-linux-$$arch; \
+		$(TAR) -f dist/$$name.tar.gz --transform "s,^bin/,,;s,^linux-$$arch,bin,;s,^,$$name/," \
+			bin/linux-$$arch bin/LICENSES LICENSE NOTICE $(sort $(wildcard *.md)) docs \
+			$(addprefix deploy/,examples grafana providers slurm systemd) || exit; \
+	done
+	$(TAR) -f dist/shardwell-$(VERSION).tgz -C deploy/helm shardwell
+	cp -r deploy/python dist && cp LICENSE dist/python
+	python3 -m pip wheel --quiet --no-deps --wheel-dir dist dist/python
+	rm -r dist/python
+	cd dist && sha256sum shardwell* >checksums.txt
 
 demo: build ## Run a training job with and without Shardwell; DEMO_FLAGS=--keep leaves the nodes running
 	go -C e2e/demo run . --shardwell $(CURDIR)/bin/shardwell --check $(DEMO_FLAGS)
@@ -184,6 +211,17 @@ e2e-upgrade: e2e-setup ## Upgrade a cluster of an earlier commit node by node (n
 	go -C $(EARLIER)/src build -buildvcs=false -ldflags=-s -o $(EARLIER)/ ./cmd/shardwell
 	rm -rf $(EARLIER)/src $(EARLIER)/src.tar
 	E2E_EARLIER_BIN=$(EARLIER)/shardwell $(E2E_GO) -C e2e test -tags upgrade -count=1 -run TestRollingUpgrade .
+
+e2e-package: export ARCH = $(shell go env GOARCH)
+e2e-package: build ## Install, upgrade and remove the deb in a temporary container with systemd (needs root)
+	install -D -t bin/linux-$(ARCH) bin/shardwell bin/shardwell-keeper
+	VERSION=$(VERSION) $(PACKAGE) --target bin/old.deb
+	VERSION=$(VERSION)+next $(PACKAGE) --target bin/new.deb
+	./e2e/packages/run bin/old.deb bin/new.deb
+
+FUZZ_TIME ?= 1m
+fuzz: ## Run each fuzz target for FUZZ_TIME=1m; FUZZ_FLAGS="-parallel 1" uses one worker
+	./e2e/fuzz $(FUZZ_TIME) $(FUZZ_FLAGS)
 
 e2e-kernels: ## Test old kernels, 64 KiB pages and arm64 under QEMU; KERNELS="5.10 6.1 64k arm64" (needs root)
 	./e2e/kernels/run $(KERNELS)
