@@ -10,22 +10,14 @@ permissions:
   contents: read
 
 jobs:
-  # The tests need Debian's packages, /dev/fuse, network namespaces and a real file system in /tmp.
   test:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 40
     strategy:
       fail-fast: false
       matrix:
-        targets: [check, test, unit simulate, e2e, race]
-    steps:
-      - uses: actions/checkout@v5
-        with: {persist-credentials: false}
-      - run: |
-          install -d -m 1777 "$RUNNER_TEMP/tmp"
-          docker run --rm --init --privileged --cgroupns=host \
-            -v "$PWD:/src:ro" -v "$RUNNER_TEMP/tmp:/tmp" golang:1.26-bookworm \
-            sh -c 'cp -r /src /tmp/src && /tmp/src/.ci/run ${{ matrix.targets }}'
+        targets: [check, test, unit simulate, e2e, e2e-package, race]
+    uses: ./.github/workflows/suite.yaml
+    with:
+      targets: ${{ matrix.targets }}
 
   python:
     runs-on: ubuntu-24.04

@@ -1,0 +1,20 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "23 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        targets: [e2e-kubernetes, e2e-upgrade, conformance, e2e-kernels, e2e-frameworks, soak, fuzz]
+    uses: ./.github/workflows/suite.yaml
+    with:
+      targets: ${{ matrix.targets }}
+      slow: true
