@@ -208,7 +208,9 @@ func (f *File) closeFiles() {
 		return
 	}
 	b.dropOverflow()
-	b.updateUsage()
+	if !b.l.inline() { // the file system may have added extent blocks since the last write
+		b.updateUsage()
+	}
 	// The sidecar's mtime persists the access time.
 	if err := b.meta.SetTimes(time.Unix(0, f.lastUse.Load())); err != nil {
 		f.d.log.Debug("record access time", "object", f.id, "error", err)

@@ -30,9 +30,10 @@ func (d inlineData) Punch(off, n int64) error { return d.FSFile.Punch(d.offset+o
 
 func (d inlineData) Close() error { return nil }
 
-func (d inlineData) Stat() (FileStat, error) {
-	st, err := d.FSFile.Stat()
-	st.Size -= d.offset
-	st.Used = 0
-	return st, err
+// statData describes an object's data, given the description of its sidecar.
+func (l layout) statData(data FSFile, meta FileStat) (FileStat, error) {
+	if l.inline() {
+		return FileStat{Size: meta.Size - l.data, Inode: meta.Inode}, nil
+	}
+	return data.Stat()
 }

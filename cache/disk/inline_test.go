@@ -108,3 +108,21 @@ func heapBytes() int64 {
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc)
 }
+
+func TestCallsToReadAnInlineObject(t *testing.T) {
+	var calls []string
+	cfg := testConfig(t.TempDir())
+	cfg.FS = &faultFS{FS: OS{}, hang: func(_ int, op string) { calls = append(calls, op) }}
+	d := openDir(t, cfg)
+	c := newContent("k", 20_000)
+	c.store(t, d)
+	d.files.trim(0, 1)
+	calls = nil
+	f := c.acquire(t, d)
+	c.check(t, f)
+	f.Release()
+	d.files.trim(0, 1)
+	if len(calls) > 6 {
+		t.Errorf("got %v, want only open, stat, two reads, the access time and close", calls)
+	}
+}

@@ -155,14 +155,14 @@ func (f *File) openBlockFile(meta FSFile) error {
 	case err != nil:
 		return err
 	}
-	dataStat, err := data.Stat()
+	dataStat, err := l.statData(data, st)
 	if err == nil && dataStat.Size != obj.Size {
 		err = lost(LossTruncated, "data has %d bytes, want %d", dataStat.Size, obj.Size)
 	}
 	var b *blockFile
 	if err == nil {
 		b = newBlockFile(data, meta, dataStat.Inode, l, d.cfg.Geometry.Blocks(obj.Size))
-		err = b.readBits()
+		err = b.readBits(head)
 	}
 	if err != nil {
 		data.Close()
@@ -198,12 +198,16 @@ func newBlockFile(data, meta FSFile, inode uint64, l layout, blocks uint32) *blo
 }
 
 // readBits loads the presence bits. A block also needs a nonzero checksum to count as present,
-// which guards against a flipped bit.
-func (b *blockFile) readBits() error {
+// which guards against a flipped bit. head is the start of the sidecar, if that has been read.
+func (b *blockFile) readBits(head []byte) error {
+	var meta io.ReaderAt = b.meta
+	if int64(len(head)) >= b.l.sums+4*int64(b.blocks) {
+		meta = bytes.NewReader(head)
+	}
 	const readBytes = 64 << 10
 	const groupBlocks = readBytes / 4
 	size := bitmapBytes(b.blocks)
-	stored := bufio.NewReaderSize(io.NewSectionReader(b.meta, b.l.bits, size), int(min(size, readBytes)))
+	stored := bufio.NewReaderSize(io.NewSectionReader(meta, b.l.bits, size), int(min(size, readBytes)))
 	raw := make([]byte, min(size, groupBlocks/8))
 	sums := make([]byte, 4*min(b.blocks, groupBlocks))
 	for first := uint32(0); first < b.blocks; first += groupBlocks {
@@ -215,8 +219,11 @@ func (b *blockFile) readBits() error {
 		if bytes.Count(raw, []byte{0}) == len(raw) {
 			continue
 		}
-		if _, err := b.meta.ReadAt(sums[:4*n], b.l.sums+4*int64(first)); err != nil {
+		if _, err := meta.ReadAt(sums[:4*n], b.l.sums+4*int64(first)); err != nil {
 			return err
+		}
+		if b.l.inline() {
+			b.recentSums[0].Store(uint64(binary.LittleEndian.Uint32(sums)))
 		}
 		for i := range n {
 			if raw[i/8]&(1<<(i%8)) != 0 && binary.LittleEndian.Uint32(sums[4*i:]) != 0 {

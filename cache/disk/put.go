@@ -275,11 +275,11 @@ func (b *blockFile) updateUsage() {
 	if b.evicted || f.discarded.Load() {
 		return
 	}
-	data, err := b.data.Stat()
+	meta, err := b.meta.Stat()
 	if err != nil {
 		return
 	}
-	meta, err := b.meta.Stat()
+	data, err := b.l.statData(b.data, meta)
 	if err != nil {
 		return
 	}

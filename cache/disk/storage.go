@@ -128,7 +128,7 @@ func (s *storage) peek(id chunk.ObjectID) (chunk.Object, *blockFile, error) {
 	}
 	b := newBlockFile(nil, meta, 0, l, s.geometry.Blocks(obj.Size))
 	b.mode = mode
-	err = b.readBits()
+	err = b.readBits(nil)
 	b.meta = nil
 	return obj, b, err
 }

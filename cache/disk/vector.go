@@ -41,8 +41,12 @@ func (f *File) ReadRun(run []chunk.Block) error {
 	}
 	blockBytes := f.d.cfg.Geometry.BlockBytes
 	err := errors.ErrUnsupported
-	if vector, ok := b.data.(vectorFile); ok {
-		err = vector.readVector(dataOf(run), int64(run[0].Index)*blockBytes)
+	file := b.data
+	if b.l.inline() {
+		file = b.meta
+	}
+	if vector, ok := file.(vectorFile); ok {
+		err = vector.readVector(dataOf(run), b.l.data+int64(run[0].Index)*blockBytes)
 	}
 	separately := errors.Is(err, errors.ErrUnsupported)
 	for i, block := range run {

@@ -116,13 +116,18 @@ type OS struct{}
 
 type osFile struct{ f *os.File }
 
-// OpenFile implements [FS].
+// OpenFile implements [FS]. It avoids [os.OpenFile], which takes five more system calls to find out that the
+// runtime cannot poll a regular file.
 func (OS) OpenFile(name string, flag int, perm fs.FileMode) (FSFile, error) {
-	f, err := os.OpenFile(name, flag|unix.O_NOFOLLOW, perm)
-	if err != nil {
-		return nil, err
+	for {
+		fd, err := unix.Open(name, flag|unix.O_NOFOLLOW|unix.O_CLOEXEC, uint32(perm))
+		if err == nil {
+			return osFile{os.NewFile(uintptr(fd), name)}, nil
+		}
+		if err != unix.EINTR {
+			return nil, &fs.PathError{Op: "open", Path: name, Err: err}
+		}
 	}
-	return osFile{f}, nil
 }
 
 // Mkdir implements [FS].
