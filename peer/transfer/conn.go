@@ -39,6 +39,7 @@ type serverConn struct {
 	accepted  time.Time
 	slot      *connlimit.Slot
 	release   func() // frees slot; idempotent
+	held      []byte // if not nil, collects writes; see coalesce
 }
 
 type connKey struct{}
@@ -60,7 +61,23 @@ func prepareResponse(w http.ResponseWriter, r *http.Request) (plaintext bool) {
 
 func (c *serverConn) Write(p []byte) (int, error) {
 	c.slot.Touch()
+	if c.held != nil {
+		c.held = append(c.held, p...)
+		return len(p), nil
+	}
 	return c.w.Write(p)
+}
+
+// coalesce calls send, and joins what that writes before a fileFrame to the frame. Package net/http flushes
+// the response header on its own, which costs a small file another packet and another wakeup of the receiver.
+func (c *serverConn) coalesce(send func() error) error {
+	c.held = []byte{}
+	err := send()
+	if err == nil && len(c.held) > 0 {
+		_, err = c.w.Write(c.held)
+	}
+	c.held = nil
+	return err
 }
 
 func (c *serverConn) Close() error {
@@ -69,12 +86,20 @@ func (c *serverConn) Close() error {
 }
 
 // ReadFrom sends src, with sendfile if it is a *fileFrame and the connection allows it.
-func (c *serverConn) ReadFrom(src io.Reader) (int64, error) {
+func (c *serverConn) ReadFrom(src io.Reader) (n int64, err error) {
 	c.slot.Touch()
-	if f, ok := src.(*fileFrame); ok && c.raw != nil {
-		return c.sendFrame(f)
+	f, isFrame := src.(*fileFrame)
+	held := int64(len(c.held))
+	if isFrame && held > 0 {
+		f.head = append(c.held, f.head...)
+		c.held = nil
 	}
-	return tlsbatch.Copy(c.w, src)
+	if isFrame && c.raw != nil {
+		n, err = c.sendFrame(f)
+	} else {
+		n, err = tlsbatch.Copy(c.w, src)
+	}
+	return max(0, n-held), err
 }
 
 // A fileFrame is the unsent part of a frame: a header and a range of a file. It keeps its own
@@ -89,13 +114,14 @@ type fileFrame struct {
 
 // Read copies the frame when sendfile cannot be used.
 func (f *fileFrame) Read(p []byte) (int, error) {
-	if len(f.head) > 0 {
-		n := copy(p, f.head)
-		f.head = f.head[n:]
-		return n, nil
+	head := copy(p, f.head)
+	f.head = f.head[head:]
+	p = p[head:]
+	if head > 0 && int64(len(p)) < f.n { // a payload of several batches stays aligned
+		return head, nil
 	}
 	if f.n == 0 {
-		return 0, io.EOF
+		return head, io.EOF
 	}
 	if int64(len(p)) > f.n {
 		p = p[:f.n]
@@ -108,7 +134,7 @@ func (f *fileFrame) Read(p []byte) (int, error) {
 	} else if err == io.EOF {
 		err = nil
 	}
-	return n, err
+	return head + n, err
 }
 
 // sendFrame sends f with sendfile. It writes the header with MSG_MORE so that the header shares a

@@ -15,7 +15,8 @@ type response struct {
 	server    *Server
 	w         http.ResponseWriter
 	rc        *http.ResponseController
-	plaintext bool // see prepareResponse
+	conn      *serverConn // nil unless a Port admitted the connection
+	plaintext bool        // see prepareResponse
 
 	target string // request path
 	length int64  // body length
@@ -183,9 +184,15 @@ func (r *response) sendData(head, data []byte) error {
 // ReadFrom, which can use sendfile.
 func (r *response) sendFile() error {
 	want := r.frame.n + int64(len(r.frame.head))
-	n, err := io.Copy(r.w, &r.frame)
-	if err == nil && n != want {
-		err = io.ErrShortWrite
+	send := func() error {
+		n, err := io.Copy(r.w, &r.frame)
+		if err == nil && n != want {
+			err = io.ErrShortWrite
+		}
+		return err
 	}
-	return err
+	if r.conn == nil || r.span.Count > 1 {
+		return send()
+	}
+	return r.conn.coalesce(send)
 }

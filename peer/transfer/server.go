@@ -97,6 +97,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header()["Content-Type"] = []string{"application/octet-stream"}
 	resp := &response{server: s, w: w, plaintext: prepareResponse(w, r), rc: http.NewResponseController(w),
 		sem: make(chan struct{}, 1)}
+	resp.conn, _ = r.Context().Value(connKey{}).(*serverConn)
 	if err := s.dispatch(resp, r); err != nil {
 		s.cfg.Logger.Warn("rejected peer request", "peer", r.RemoteAddr, "path", r.URL.Path, "error", err)
 		resp.fail(err)

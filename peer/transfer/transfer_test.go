@@ -414,3 +414,33 @@ func TestPlaintextResponsesOmitErrorMessages(t *testing.T) {
 		t.Errorf("Fetch = %v, want ErrPermission without the message", err)
 	}
 }
+
+type countedWriter struct {
+	io.Writer
+	calls int
+}
+
+func (w *countedWriter) Write(p []byte) (int, error) {
+	w.calls++
+	return w.Writer.Write(p)
+}
+
+func TestSmallFileIsSentWithOneWrite(t *testing.T) {
+	for _, size := range []int{1, 511, 512, 3000, int(small.BlockBytes)} {
+		r := start(t, newFakeStore(t, size, true), func(_ *ServerConfig, c *ClientConfig) {
+			c.Security = testSecurity(t, 'a', false)
+		})
+		var counted countedWriter
+		r.before = func(ctx context.Context, _ int) error {
+			conn := ctx.Value(connKey{}).(*serverConn)
+			counted.Writer = conn.w
+			conn.w = &counted
+			return nil
+		}
+		_, err := r.fetch(t, r.request(0))
+		r.settle()
+		if err != nil || counted.calls != 1 {
+			t.Errorf("%d bytes took %d writes: %v", size, counted.calls, err)
+		}
+	}
+}
