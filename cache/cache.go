@@ -105,13 +105,14 @@ func (c *Config) setDefaults() {
 
 // A Cache is the read path of one node. Its methods are safe for concurrent use.
 type Cache struct {
-	cfg      Config
-	pages    *pageStore
-	sched    *scheduler
-	traffic  trafficTable
-	streamed streamedSet
-	stats    Stats
-	loading  *semaphore.Weighted // buffers into which views read blocks; see maxLoading
+	cfg           Config
+	pages         *pageStore
+	sched         *scheduler
+	traffic       trafficTable
+	streamed      streamedSet
+	streamedSmall streamedSet // separate, so that millions of small files do not displace the shards
+	stats         Stats
+	loading       *semaphore.Weighted // buffers into which views read blocks; see maxLoading
 
 	onChanged func(chunk.Object) // see SetOnChanged; may be nil
 
@@ -154,6 +155,7 @@ func New(cfg Config) (*Cache, error) {
 	c.pages = newPageStore(cfg.Arena, cfg.Memory, &c.stats.MemoryBlocks)
 	c.sched = newScheduler(cfg.Geometry, cfg.Arena.Buffers())
 	c.streamed.limit = streamedPerBuffer * cfg.Arena.Buffers()
+	c.streamedSmall.limit = c.streamed.limit
 	c.loading = semaphore.NewWeighted(c.maxLoading())
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c, nil

@@ -82,6 +82,15 @@ func (f *File) Prefetch(off, n int64) {
 // read the object in that way before, through any mount.
 func (f *File) ReadOnce() { f.once.Store(!f.obj.c.streamed.contains(f.obj.id)) }
 
+// StoreOnSecondRead announces a reader that is unlikely to return soon. If the object has at most 1 MiB and comes
+// from another node, it then passes through memory only, unless this node has recently read it in that way.
+func (f *File) StoreOnSecondRead() {
+	o := f.obj
+	if o.Size <= maxSmallBytes {
+		o.firstRead.Store(!o.c.streamedSmall.contains(o.id))
+	}
+}
+
 func (f *File) isReadOnce() bool { return f.once.Load() && !f.obj.rewound.Load() }
 
 // CancelPrefetch removes the bytes [off, off+n) from the queued ranges and lets the cache evict
@@ -186,10 +195,14 @@ func (f *File) Close() {
 	if f.once.Load() && n > min(o.c.cfg.Geometry.ChunkBytes/8, o.Size/2) { // more than a look at the header
 		o.c.streamed.add(o.id)
 	}
+	omitted := o.omitted.Load()
+	if omitted {
+		o.c.streamedSmall.add(o.id)
+	}
 	if o.files.Add(-1) == 0 {
 		o.cancelPrefetches()
 		o.releaseUnread(0, math.MaxUint32)
-		if f.once.Load() {
+		if f.once.Load() || omitted {
 			o.c.pages.dropTransient(o.id, 0, o.c.cfg.Geometry.Blocks(o.Size))
 		}
 	}

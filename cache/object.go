@@ -23,6 +23,8 @@ type object struct {
 
 	files       atomic.Int64 // open Files
 	consumed    atomic.Bool  // the latest reader read the whole object
+	firstRead   atomic.Bool  // see File.StoreOnSecondRead
+	omitted     atomic.Bool  // a block was not stored during that first read
 	fetched     atomic.Bool  // a block has arrived, so the window knows the object's route
 	suspended   atomic.Bool  // prefetching is paused because the readers became inactive
 	position    atomic.Int64 // block at which the latest read is or ended; -1 before the first

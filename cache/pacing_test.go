@@ -231,3 +231,39 @@ func TestBulkWorkLeavesAJobItsRate(t *testing.T) {
 		})
 	}
 }
+
+// Only a small file of another node is left out, and only on its first read.
+func TestSmallFileIsStoredOnItsSecondRead(t *testing.T) {
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	rng := rand.New(rand.NewPCG(seed, 0))
+	for _, size := range []int{1, 1 + rng.IntN(block), 1 + rng.IntN(maxSmallBytes), maxSmallBytes + 1} {
+		for _, owned := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				r := newFixture(t, 4096, func(c *Config) {
+					c.Owns = func(chunk.Object, chunk.ObjectID, uint32) bool { return owned }
+				})
+				defer r.shutdown(t)
+				obj, data := r.put("k", size)
+				r.cfg.Peers = sharedLink(data, time.Millisecond)
+				for pass := range 2 {
+					f := r.open(t, obj)
+					f.StoreOnSecondRead()
+					if err := f.Load(t.Context(), 0, obj.Size); err != nil {
+						t.Fatal(err)
+					}
+					wantRead(t, f, data, 0, size)
+					want := obj.Size
+					if pass == 0 && !owned && size <= maxSmallBytes {
+						want = 0
+					}
+					if got := f.CachedBytes(); got != want {
+						t.Errorf("%d bytes, owned %t, pass %d: stored %d bytes", size, owned, pass, got)
+					}
+					f.Close()
+					time.Sleep(time.Second)
+				}
+			})
+		}
+	}
+}

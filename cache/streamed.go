@@ -11,6 +11,9 @@ import (
 // 260,000 shards, which is more than its disks could keep.
 const streamedPerBuffer = 64
 
+// maxSmallBytes is the size of the largest object to which [File.StoreOnSecondRead] applies.
+const maxSmallBytes = 1 << 20
+
 // A streamedSet remembers the objects that this node has read without keeping them; see [File.ReadOnce]. It holds
 // at least the latest limit objects, for any length of time. It is safe for concurrent use.
 type streamedSet struct {

@@ -225,7 +225,8 @@ func (q *writeQueue) flush() {
 // the copy in memory, it charges the block's reference to memory, where it then stays until it is used.
 func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
 	o, c := f.obj, f.obj.c
-	once := f.file != nil && f.file.isReadOnce()
+	firstRead := from == FromPeer && o.firstRead.Load()
+	once := firstRead || f.file != nil && f.file.isReadOnce()
 	lags := o.disk.writes.lags(omitLoad)
 	optional := (once && from == FromPeer || lags) && !c.cfg.Owns(o.Object, o.id, block)
 	if optional && lags && o.position.Load() >= 0 {
@@ -245,6 +246,7 @@ func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
 		return writeBuffered
 	case optional && (streamed || awaited):
 		o.chargeRef(ref, memorySpace)
+		o.omitted.CompareAndSwap(false, firstRead)
 		return writeNever
 	case from == FromOrigin && !once && ref.peers == 0 && o.disk.writes.load() < eagerLoad:
 		return writeBuffered // a second read then finds the block in the page cache

@@ -78,5 +78,6 @@ func (d mountData) Open(obj chunk.Object) (fuse.File, error) {
 	if err != nil {
 		return nil, err
 	}
+	f.StoreOnSecondRead() // in a shuffled epoch, a file rarely returns to the same node
 	return f, nil
 }
