@@ -38,6 +38,7 @@ type bench struct {
 	training trainingOptions
 	loaders  loaderOptions
 	scale    scaleOptions
+	files    fileOptions
 
 	flags []string // extra node flags for broadcasts
 }
@@ -80,6 +81,9 @@ var groups = []group{
 	{"scaleZones", (*bench).scaleZones},
 	{"scaleGrow", (*bench).scaleGrow},
 	{"scaleColdStart", (*bench).scaleColdStart},
+	{"filesEpochs", (*bench).filesEpochs},
+	{"filesFullCache", (*bench).filesFullCache},
+	{"filesCPU", (*bench).filesCPU},
 	{"sizing", (*bench).sizing},
 }
 
@@ -100,6 +104,7 @@ func main() {
 	b.training.register()
 	b.loaders.register()
 	b.scale.register()
+	b.files.register()
 	flag.Parse()
 	b.flags = strings.Fields(*nodeFlags)
 	want, err := regexp.Compile(*run)

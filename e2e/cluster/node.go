@@ -25,13 +25,14 @@ const (
 
 // A Node is a `shardwell node` process in its own network namespace.
 type Node struct {
-	Name     string
-	Host     *cage.Host
-	CacheDir string
-	Socket   string
-	Binary   string        // the program for the next start; "" for Tools.Shardwell
-	Proc     *cage.Process // the most recently started process
-	Keeper   *cage.Process // nil unless Options.Keeper is set
+	Name      string
+	Host      *cage.Host
+	CacheDir  string
+	CacheSize string // for the next start; "" for that of the Options
+	Socket    string
+	Binary    string        // the program for the next start; "" for Tools.Shardwell
+	Proc      *cage.Process // the most recently started process
+	Keeper    *cage.Process // nil unless Options.Keeper is set
 
 	cluster *Cluster
 	index   int // in Cluster.Nodes
@@ -150,6 +151,9 @@ func (n *Node) Launch() error {
 	size := c.opts.CacheSize
 	if n.index < len(c.opts.CacheSizes) {
 		size = c.opts.CacheSizes[n.index]
+	}
+	if n.CacheSize != "" {
+		size = n.CacheSize
 	}
 	if size != "" {
 		cacheDir += "=" + size
