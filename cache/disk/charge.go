@@ -81,12 +81,13 @@ func (d *Dir) awaitCharge(ctx context.Context, n Amount) bool {
 }
 
 // evictForCharge evicts copies, then owned data and then open objects until a waiting charge is
-// admitted. It gives up only after a round that began with a new walk and no writes in progress has
+// admitted. It gives up only after a new search of the whole directory, with no writes in progress, has
 // freed nothing.
 func (d *Dir) evictForCharge(ctx context.Context, n Amount) bool {
 	r := &d.reclaimer
 	try := func() bool { return d.admitWaiting(n) }
 	defer r.urgent.Store(false)
+	var searched int64 // files, at least, since anything was freed
 	for round := 0; ctx.Err() == nil; round++ {
 		r.urgent.Store(round > 0)
 		before := d.removals()
@@ -98,7 +99,12 @@ func (d *Dir) evictForCharge(ctx context.Context, n Amount) bool {
 		if !onlyCopies && (r.await(ctx, evict.Pinned, n, try) || d.shrinkOpenObjects(ctx, n, try)) {
 			return true
 		}
-		if round > 0 && !onlyCopies && !l.reserved.total.positive() && d.removals() == before {
+		searched += sampleFiles
+		if d.removals() != before {
+			searched = 0
+		}
+		exhausted := searched > 0 && (!l.needsSampling() || searched > l.cached.total.Inodes)
+		if round > 0 && !onlyCopies && !l.reserved.total.positive() && exhausted {
 			// Copies that were open during the walk and closed since have escaped. Owned data gives way instead.
 			escaped := l.cached.copies.Minus(l.lent.copies).atLeast(Amount{})
 			return r.await(ctx, evict.Pinned, n.Plus(escaped), try)
@@ -146,6 +152,7 @@ func (d *Dir) MakeRoom(ctx context.Context, class evict.Class, n Amount) bool {
 }
 
 // await calls reclaim until try succeeds. It reports false if nothing more can be evicted or ctx is done.
+// It takes only one sample for copies alone, because they may be too rare to search for.
 func (r *reclaimer) await(ctx context.Context, incoming evict.Class, n Amount, try func() bool) bool {
 	for !try() {
 		if state := r.d.State(); state == Down || state == ReadOnly {
@@ -161,8 +168,9 @@ func (r *reclaimer) await(ctx context.Context, incoming evict.Class, n Amount, t
 				r.reviewLoans(ctx) // what the kernel has returned gives way before owned data
 				r.reclaim(ctx, incoming, n)
 			}
+			lastRound := r.sampled && incoming == evict.NoStore
 			<-r.turn
-			if r.d.stats.EvictedBytes.Load() == before {
+			if lastRound || r.d.stats.EvictedBytes.Load() == before {
 				return try()
 			}
 		}

@@ -325,7 +325,7 @@ func TestWalkAfterKill(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := d.reclaimer.walk(context.Background(), nil); err != nil {
+	if err := d.reclaimer.recount(context.Background()); err != nil {
 		t.Fatal(err)
 	}
 	if left, _ := filepath.Glob(d.store.path(subdir(half.id), half.id.String()+"*")); len(left) > 0 {

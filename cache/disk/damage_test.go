@@ -114,7 +114,7 @@ func TestDamage(t *testing.T) {
 				t.Error("nothing was quarantined")
 			}
 			// The clean-shutdown file still includes the damaged data.
-			if err := d.reclaimer.walk(context.Background(), nil); err != nil {
+			if err := d.reclaimer.recount(context.Background()); err != nil {
 				t.Fatal(err)
 			}
 			checkAccounting(t, d)

@@ -102,14 +102,13 @@ const (
 	statfsMaxAge  = 500 * time.Millisecond
 	walkNames     = 512 // names read from a directory at a time
 
-	// A walk keeps one eviction candidate for every 16 files, so that a batch needs few walks.
+	// A quota keeps one eviction candidate for every 16 files, so that a batch needs few walks.
 	victimShare     = 16
 	minSpareVictims = 4096
 	maxSpareVictims = 64 << 10 // 4 MiB of memory
 
 	measureEvery      = time.Second      // other programs also use space
 	pinGrace          = measureEvery / 2 // pins are evicted only if the next measurement confirms the excess
-	urgentWalkTime    = 3 * time.Second  // leaves time to evict within 10 s
 	probeEvery        = 5 * time.Second
 	idleTimeout       = 10 * time.Second // for an unused object; opening it again takes microseconds
 	countBackoff      = 10 * time.Second // after a failed count
@@ -154,6 +153,8 @@ type Dir struct {
 	files     fileTable
 	reclaimer reclaimer
 	toVerify  chan chunk.ObjectID // objects that lack only verification for passthrough
+
+	savedTotals string // see saveTotals; used by Run, and then by Close
 
 	quarantined atomic.Int64 // number of files in quarantine/
 
@@ -213,6 +214,7 @@ func Open(cfg Config) (*Dir, error) {
 	d.space = gauge{
 		fs:      d.fs,
 		cfg:     &d.cfg,
+		large:   make(largeSet),
 		subdirs: make(map[byte]bool),
 		loans:   make(map[chunk.ObjectID]*loan),
 	}
@@ -337,6 +339,7 @@ func (d *Dir) Close() error {
 	for _, f := range files {
 		f.closeFiles()
 	}
+	d.saveTotals()
 	if err := d.markClean(inUse == 0); err != nil { // the next start recounts
 		d.log.Warn("cannot write clean-shutdown file", "error", err)
 	}
@@ -353,6 +356,12 @@ func (d *Dir) Usage() (used, size int64) {
 	l := d.space.read()
 	return l.cached.total.Bytes, l.capacity.Bytes + l.otherBytes
 }
+
+// UsageKnown reports false while [Dir.Usage] has only an upper bound: after an unclean stop that left no totals.
+func (d *Dir) UsageKnown() bool { return d.space.read().counted }
+
+// Files returns the number of files that hold cached objects.
+func (d *Dir) Files() int64 { return d.space.read().cached.total.Inodes }
 
 // Capacity returns the bytes of owned blocks and their limit. The limit excludes the relay reserve
 // and the files that are not cached objects.
@@ -387,9 +396,17 @@ func (d *Dir) PolicyChanged() {
 // Run recounts usage after an unclean stop, evicts under pressure, verifies files for passthrough and
 // probes the disk until ctx is done.
 func (d *Dir) Run(ctx context.Context) {
-	var verifier sync.WaitGroup
-	defer verifier.Wait()
-	verifier.Go(func() { d.verifyQueued(ctx) })
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	workers.Go(func() { d.verifyQueued(ctx) })
+	rounds := make(chan struct{}, 1)
+	defer close(rounds)
+	workers.Go(func() {
+		for range rounds {
+			d.reclaimer.enforceQuotas(ctx) // reads the whole directory, and so must not hold the turn
+		}
+	})
+	d.saveTotals()
 	tick := time.NewTicker(probeEvery)
 	defer tick.Stop()
 	for {
@@ -398,6 +415,7 @@ func (d *Dir) Run(ctx context.Context) {
 			d.probe()
 		} else {
 			d.reclaimer.work(ctx)
+			notify(rounds)
 			measure = time.After(measureEvery)
 		}
 		select {
@@ -406,6 +424,7 @@ func (d *Dir) Run(ctx context.Context) {
 		case <-d.reclaimer.kick:
 		case <-measure:
 		case <-tick.C:
+			d.saveTotals()
 			d.probePassthrough()
 			d.files.closeIdleSince(time.Now().Add(-idleTimeout))
 		}

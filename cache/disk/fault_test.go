@@ -195,7 +195,7 @@ func workload(t *testing.T, cfg Config, objects []content) (failures int) {
 			f.Release()
 		}
 	}
-	note(d.reclaimer.walk(context.Background(), nil))
+	note(d.reclaimer.recount(context.Background()))
 	c := objects[0]
 	if f, err := d.Find(c.id); err == nil {
 		flipByte(t, d.store.dataPath(c.id), 100)
@@ -284,7 +284,7 @@ func afterFault(t *testing.T, path string, objects []content) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := d.reclaimer.walk(context.Background(), nil); err != nil {
+	if err := d.reclaimer.recount(context.Background()); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range objects {

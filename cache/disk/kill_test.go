@@ -119,7 +119,7 @@ func afterKill(t *testing.T, dir string, objects []content) {
 	if present == 0 {
 		t.Error("nothing survived")
 	}
-	if err := d.reclaimer.walk(t.Context(), nil); err != nil {
+	if err := d.reclaimer.recount(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	checkAccounting(t, d)

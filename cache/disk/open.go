@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -21,6 +23,7 @@ const (
 	layoutName     = "layout"
 	nodeIDName     = "node-id"
 	cleanName      = "clean"
+	totalsName     = "totals"
 	objectsName    = "objects"
 	quarantineName = "quarantine"
 	dataSuffix     = ".data"
@@ -28,6 +31,7 @@ const (
 	tempSuffix     = ".tmp"
 
 	maxSmallFileBytes = 1 << 10
+	maxTotalsBytes    = maxSmallFileBytes + 64*maxLarge
 )
 
 // prepare locks the directory and reads or creates its metadata files.
@@ -190,8 +194,9 @@ func (d *Dir) readNodeID() error {
 // cleanFormat is the format of the clean-shutdown file: the fields of the cached usage.
 const cleanFormat = "%d bytes and %d inodes, of which copies have %d and %d."
 
-// loadUsage reads and removes the clean-shutdown file. Without one, all used space of the file system is
-// attributed to the cache until Run has counted, so that the size holds meanwhile.
+// loadUsage reads and removes the clean-shutdown file. Without one, the saved totals apply until a walk in the
+// background has corrected them. Without those, all used space of the file system is attributed to the cache
+// until Run has counted, so that the size holds meanwhile.
 func (d *Dir) loadUsage(fresh bool) error {
 	g := &d.space
 	if err := g.refresh(); err != nil {
@@ -203,14 +208,72 @@ func (d *Dir) loadUsage(fresh bool) error {
 			return explain("remove clean-shutdown file", err)
 		}
 	}
-	u, ok := parseClean(text)
-	g.counted = fresh || ok
-	if ok {
+	u, clean := parseClean(text)
+	saved, hasSaved := d.loadTotals()
+	switch {
+	case clean:
 		g.cached = u
-	} else if !fresh {
+	case fresh:
+	case hasSaved:
+		g.cached = saved
+		g.estimated = true
+	default:
 		g.cached.total.Bytes = g.statfs.UsedBytes
 	}
+	g.counted = fresh || clean || hasSaved
+	if g.estimated || !hasSaved && g.read().needsSampling() { // the walk also finds the large objects
+		d.reclaimer.walksDue = 1
+	}
 	return nil
+}
+
+// saveTotals writes the usage in cleanFormat, and then a line for each member of the largeSet, if the usage has
+// changed. A directory that does not need sampling is quickly recounted, so its totals are removed instead.
+func (d *Dir) saveTotals() {
+	l := d.space.read()
+	totals := ""
+	if l.counted && l.needsSampling() {
+		totals = formatClean(l.cached)
+	}
+	if totals == d.savedTotals || d.State() == Down {
+		return
+	}
+	var err error
+	if totals == "" {
+		err = d.store.clearName(d.store.path(totalsName))
+	} else {
+		err = d.store.writeFile(totalsName, d.space.appendLarge([]byte(totals)))
+	}
+	if err != nil {
+		d.log.Debug("save totals", "error", err)
+		return
+	}
+	d.savedTotals = totals
+}
+
+func (g *gauge) appendLarge(text []byte) []byte {
+	g.mu.Lock()
+	large := maps.Clone(g.large)
+	g.mu.Unlock()
+	for id, bytes := range large {
+		text = fmt.Appendf(text, "\n%s %d", id, bytes)
+	}
+	return text
+}
+
+// loadTotals is the inverse of saveTotals. It reports false if the file is missing or damaged.
+func (d *Dir) loadTotals() (usage, bool) {
+	text, _ := d.store.readFile(totalsName, maxTotalsBytes)
+	lines := strings.Split(string(text), "\n")
+	for _, line := range lines[1:] {
+		name, size, _ := strings.Cut(line, " ")
+		bytes, _ := strconv.ParseInt(size, 10, 64) // update ignores 0
+		if id, err := chunk.ParseObjectID(name); err == nil {
+			d.space.large.update(id, bytes)
+		}
+	}
+	d.savedTotals = lines[0]
+	return parseClean(lines[0])
 }
 
 func parseClean(text string) (u usage, ok bool) {
@@ -226,7 +289,7 @@ func formatClean(u usage) string {
 // markClean writes the clean-shutdown file if the usage is known.
 func (d *Dir) markClean(quiet bool) error {
 	l := d.space.read()
-	if !quiet || !l.counted {
+	if !quiet || !l.counted || l.estimated {
 		return nil
 	}
 	return d.store.writeSmall(cleanName, formatClean(l.cached))

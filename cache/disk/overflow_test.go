@@ -53,7 +53,7 @@ func TestOverflow(t *testing.T) {
 		t.Errorf("after a restart: %d of %d blocks are overflow, want %d of %d", g, n, overflow, present)
 	}
 	f.Release()
-	if err := d.reclaimer.walk(t.Context(), nil); err != nil {
+	if err := d.reclaimer.recount(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	checkAccounting(t, d)

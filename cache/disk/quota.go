@@ -120,3 +120,9 @@ func (r *reclaimer) enforceQuota(ctx context.Context, ds evict.Dataset, want int
 	}
 	return done, nil
 }
+
+// newSelection returns an empty selection of a size that suits the number of cached files.
+func (r *reclaimer) newSelection() *evict.Selection {
+	files := r.d.space.read().cached.total.Inodes
+	return evict.NewSelection(int(min(max(files/victimShare, minSpareVictims), maxSpareVictims)))
+}

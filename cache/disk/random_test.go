@@ -67,7 +67,7 @@ func TestRandomAgainstModel(t *testing.T) {
 				clear(damaged[i])
 			}
 		case n < 95:
-			if err := d.reclaimer.walk(context.Background(), nil); err != nil {
+			if err := d.reclaimer.recount(context.Background()); err != nil {
 				t.Fatal(err)
 			}
 			checkAccounting(t, d)
@@ -177,7 +177,7 @@ func TestConcurrentOperations(t *testing.T) {
 	}
 	wg.Wait()
 	stop()
-	if err := d.reclaimer.walk(context.Background(), nil); err != nil {
+	if err := d.reclaimer.recount(context.Background()); err != nil {
 		t.Fatal(err)
 	}
 	checkAccounting(t, d)

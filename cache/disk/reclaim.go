@@ -29,12 +29,16 @@ type reclaimer struct {
 	// Guarded by turn.
 	copies, owned  victims
 	fresh          bool      // this round chose the victims, and has skipped none
+	sampled        bool      // the victims come from only a part of the directory
+	pinnedPrefixes int       // subdirectories that were walked in a row, over a limit, without an unpinned victim
+	walksDue       int       // walks to finish even if no victims are needed
 	overLimitAt    time.Time // when enforceLimits last left the directory over a limit; zero if it is not
 	enforceAfter   time.Time // earliest next attempt to restore the relay reserve
-	quotaWalkAfter time.Time // earliest next quota walk
 	countAfter     time.Time // earliest retry of a failed count
 	pinWalkAfter   time.Time // earliest next count of pinned data
 	reviewAfter    time.Time // earliest next review of loans
+
+	quotaWalkAfter time.Time // earliest next quota walk; only enforceQuotas uses it
 
 	mu      sync.Mutex
 	drops   map[chunk.ObjectID]struct{} // objects to remove once unreferenced
@@ -51,9 +55,11 @@ type victims struct {
 func (v *victims) has(upTo evict.Class) bool { return len(v.list) > 0 && v.list[0].Class <= upTo }
 
 // wake schedules a round of maintenance.
-func (r *reclaimer) wake() {
+func (r *reclaimer) wake() { notify(r.kick) }
+
+func notify(c chan<- struct{}) {
 	select {
-	case r.kick <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }
@@ -74,26 +80,36 @@ func (r *reclaimer) needSpace(class evict.Class) {
 	}
 }
 
-// work runs one round of maintenance.
+// work runs one round of maintenance. A round takes only a few samples, because saves wait for the turn.
+// It schedules another round if there may be more to do.
 func (r *reclaimer) work(ctx context.Context) {
 	r.turn <- struct{}{}
 	defer func() { <-r.turn }()
 	r.retryUnlinks()
 	r.reviewLoans(ctx)
 	r.dropUnused(ctx)
-	if r.emptied.Swap(false) && r.walk(ctx, nil) != nil {
+	if r.emptied.Swap(false) && r.recount(ctx) != nil {
 		r.emptied.Store(true)
 	}
 	if !r.count(ctx) {
 		return
 	}
 	oneBlock := r.d.Allocation().forWrite(r.d.cfg.Geometry.BlockBytes)
-	r.reclaim(ctx, evict.Class(r.incoming.Swap(0)), oneBlock)
+	incoming := evict.Class(r.incoming.Swap(0))
+	before := r.d.removals()
+	r.reclaim(ctx, incoming, oneBlock)
 	r.enforceLimits(ctx)
-	r.enforceQuotas(ctx)
-	r.countPinned(ctx)
+	if r.mayFreeMore(before) {
+		r.needSpace(incoming)
+		r.wake()
+	} else {
+		r.walkInBackground(ctx)
+	}
 	r.d.space.budget.UpdateDiskLimit()
 }
+
+// mayFreeMore reports whether samples have yielded victims since [Dir.removals] returned before.
+func (r *reclaimer) mayFreeMore(before int64) bool { return r.sampled && r.d.removals() != before }
 
 // A shortage returns how much remains to be evicted.
 type shortage func(levels) Amount
@@ -167,6 +183,7 @@ func (r *reclaimer) enforceLimits(ctx context.Context) {
 	lowest := Amount{}.Minus(margin)
 	if !l.overLimit {
 		r.overLimitAt = time.Time{}
+		r.pinnedPrefixes = 0
 		if belowOwnedLimit(l).Covers(lowest) || start.Before(r.enforceAfter) {
 			return
 		}
@@ -175,20 +192,25 @@ func (r *reclaimer) enforceLimits(ctx context.Context) {
 		return
 	}
 	r.refreshVictims(ctx)
+	removals := r.d.removals()
 	excess := func(l levels) Amount { return Amount{}.Minus(l.free) }
 	r.evictUntil(ctx, &r.copies, evict.Copy, excess)
 	l = r.d.space.read()
 	forReserve := watermarks(l, belowOwnedLimit, lowest, l.slack)
 	short := forReserve
-	if l.overLimit { // copies that are in use may fill more than the reserve
+	if l.overLimit && !r.mayFreeMore(removals) { // copies that are in use may fill more than the reserve
 		short = func(l levels) Amount { return forReserve(l).atLeast(excess(l)) }
 	}
-	if r.evictUntil(ctx, &r.owned, evict.Protected, short) {
+	if r.evictUntil(ctx, &r.owned, evict.Protected, short) || r.mayFreeMore(removals) {
 		return
 	}
 	r.enforceAfter = time.Now().Add(max(minWalkBackoff, walkBackoffFactor*time.Since(start)))
 	withinLimits := func() bool { return !excess(r.d.space.read()).positive() }
 	if !r.d.space.read().overLimit || r.d.shrinkOpenObjects(ctx, Amount{}, withinLimits) {
+		return
+	}
+	if r.mayHaveUnpinned() {
+		r.wake()
 		return
 	}
 	if !r.overLimitAt.IsZero() && r.d.space.read().overLimit {
@@ -199,17 +221,30 @@ func (r *reclaimer) enforceLimits(ctx context.Context) {
 				"bytes", bytes)
 		}
 	}
-	r.overLimitAt = time.Now()
+	if !r.mayFreeMore(removals) {
+		r.overLimitAt = time.Now()
+	}
 }
 
-// evictUntil evicts victims of classes up to upTo, and reports whether that ended the shortage.
+// evictUntil evicts victims of classes up to upTo, and reports whether that ended the shortage. It
+// takes at most one sample.
 func (r *reclaimer) evictUntil(ctx context.Context, v *victims, upTo evict.Class, short shortage) bool {
 	l := r.d.space.read()
+	searched := false
 	for need := short(l); need.positive(); need = need.atMost(short(l)) {
-		c, ok := r.nextVictim(ctx, v, upTo)
-		if !ok {
+		if !r.victimsCurrent.Swap(true) {
+			r.copies = victims{}
+			r.owned = victims{}
+		}
+		if !v.has(upTo) && !(searched && r.sampled) {
+			r.refill(ctx, v)
+			searched = true
+		}
+		if !v.has(upTo) || ctx.Err() != nil {
 			return false
 		}
+		c := v.list[0]
+		v.list = v.list[1:]
 		if l.overLimit || r.urgent.Load() {
 			c.LastUse = math.MaxInt64 // sparing it for a recent use would cost data of a higher class
 		}
@@ -222,29 +257,21 @@ func (r *reclaimer) evictUntil(ctx context.Context, v *victims, upTo evict.Class
 			v.walkAfter = time.Time{}
 			need = need.Minus(Amount{freed, 1}) // statfs may report it late
 		}
-		l = r.d.space.read()
+		if !r.sampled || len(v.list)%victimsPerStatfs == 0 {
+			l = r.d.space.read()
+		}
 	}
 	return true
 }
 
-// nextVictim dequeues a victim of a class up to upTo. It backs off between fruitless walks.
-func (r *reclaimer) nextVictim(ctx context.Context, v *victims, upTo evict.Class) (evict.Candidate, bool) {
-	if !r.victimsCurrent.Swap(true) {
-		r.copies = victims{}
-		r.owned = victims{}
-	}
+// refill searches for more victims for v. It backs off between fruitless searches.
+func (r *reclaimer) refill(ctx context.Context, v *victims) {
 	start := time.Now()
 	onlyHigher := r.fresh && len(v.list) > 0
-	if !v.has(upTo) && !onlyHigher && !start.Before(v.walkAfter) {
+	if !onlyHigher && !start.Before(v.walkAfter) {
 		r.findVictims(ctx)
 		v.walkAfter = time.Now().Add(max(minWalkBackoff, walkBackoffFactor*time.Since(start)))
 	}
-	if !v.has(upTo) || ctx.Err() != nil {
-		return evict.Candidate{}, false
-	}
-	c := v.list[0]
-	v.list = v.list[1:]
-	return c, true
 }
 
 // refreshVictims precedes the eviction of mounted data, because older queues may lack lower classes.
@@ -254,20 +281,31 @@ func (r *reclaimer) refreshVictims(ctx context.Context) {
 	}
 }
 
-// countPinned updates the amount of pinned data after a change of policy, if charges are large
-// enough for their limit to matter.
-func (r *reclaimer) countPinned(ctx context.Context) {
+// walkInBackground advances a walk that is due. A change of policy makes one due, to count pinned data, if
+// charges are large enough for their limit to matter.
+func (r *reclaimer) walkInBackground(ctx context.Context) {
 	l := r.d.space.read()
 	matters := !l.relayReserve.Covers(l.charged.Plus(l.lent.total)) || l.pinned.positive()
 	start := time.Now()
-	if !matters || start.Before(r.pinWalkAfter) || r.pinsCurrent.Swap(true) {
-		return
+	if r.walksDue == 0 {
+		if !matters || start.Before(r.pinWalkAfter) || r.pinsCurrent.Swap(true) {
+			return
+		}
+		r.pinWalkAfter = start
+		r.walksDue = 1
+		if r.d.space.walk != nil { // began under the previous policy
+			r.walksDue++
+		}
 	}
 	r.findVictims(ctx)
-	r.pinWalkAfter = time.Now().Add(walkBackoffFactor * time.Since(start))
+	r.pinWalkAfter = r.pinWalkAfter.Add(walkBackoffFactor * time.Since(start))
+	if r.walksDue > 0 {
+		r.wake()
+	}
 }
 
-// count measures usage after an unclean stop and reports whether it is known. It backs off after a failure.
+// count measures usage after an unclean stop that left no totals, and reports whether usage is known. It
+// backs off after a failure.
 func (r *reclaimer) count(ctx context.Context) bool {
 	if r.d.space.read().counted {
 		return true
@@ -276,7 +314,7 @@ func (r *reclaimer) count(ctx context.Context) bool {
 	if start.Before(r.countAfter) {
 		return false
 	}
-	if err := r.walk(ctx, nil); err != nil {
+	if err := r.recount(ctx); err != nil {
 		if ctx.Err() == nil {
 			r.d.log.Error("cannot count cached bytes", "error", err)
 		}

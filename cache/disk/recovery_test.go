@@ -54,7 +54,7 @@ func TestUnexpectedFileTypes(t *testing.T) {
 				if d.State() != Normal {
 					t.Errorf("the disk is %v", d.State())
 				}
-				if err := d.reclaimer.walk(t.Context(), nil); err != nil {
+				if err := d.reclaimer.recount(t.Context()); err != nil {
 					t.Error(err)
 				}
 				checkAccounting(t, d)

@@ -393,7 +393,7 @@ func TestCopiesAfterRestart(t *testing.T) {
 	if d.space.cached != want {
 		t.Errorf("usage from the clean-shutdown file = %+v, want %+v", d.space.cached, want)
 	}
-	if err := d.reclaimer.walk(t.Context(), nil); err != nil {
+	if err := d.reclaimer.recount(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if d.space.cached != want {

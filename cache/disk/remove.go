@@ -22,13 +22,12 @@ func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
 	if f.lastUse.Load() > c.LastUse || !r.d.settleLoan(c.ID) {
 		return -1, nil
 	}
-	_, modTime := r.d.store.usedBy(c.ID)
-	if modTime == 0 || modTime > c.LastUse {
+	meta, err := r.d.fs.Stat(r.d.store.metaPath(c.ID))
+	if err != nil || meta.ModTime > c.LastUse {
 		return -1, nil
 	}
-	f.lastUse.Store(max(f.lastUse.Load(), modTime)) // keep the access time
-	if meta, err := r.d.fs.Stat(r.d.store.metaPath(c.ID)); err == nil && c.Class == evict.Copy &&
-		(meta.Mode == modeMixed || meta.Mode == modeOwned) {
+	f.lastUse.Store(max(f.lastUse.Load(), meta.ModTime)) // keep the access time
+	if c.Class == evict.Copy && (meta.Mode == modeMixed || meta.Mode == modeOwned) {
 		// Closing may have turned overflow into owned blocks, so include modeOwned.
 		keeps, err := f.evictCopies()
 		if err != nil {

@@ -48,14 +48,16 @@ type gauge struct {
 	cfg    *Config
 	budget *budget.Budget // nil unless the directory holds charged files; see [Dir.SetBudget]
 
-	mu       sync.Mutex
-	cached   usage
-	counted  bool          // false after an unclean stop, while cached is only an upper bound
-	recount  *recount      // of the running walk, or nil
-	reserved usage         // admitted and not yet written
-	waiting  Amount        // charged to the budget and not yet admitted
-	pinned   Amount        // as of the latest search for victims
-	subdirs  map[byte]bool // the prefixes that this run has used
+	mu        sync.Mutex
+	cached    usage
+	counted   bool  // false while cached is only an upper bound; see loadUsage
+	estimated bool  // cached lacks the last changes before an unclean stop
+	walk      *walk // in progress, or nil; set only by the holder of reclaimer.turn
+	large     largeSet
+	reserved  usage         // admitted and not yet written
+	waiting   Amount        // charged to the budget and not yet admitted
+	pinned    Amount        // as of the latest walk
+	subdirs   map[byte]bool // the prefixes that this run has used
 
 	loans map[chunk.ObjectID]*loan
 	lent  usage // total of the loans that are not pinned
@@ -75,7 +77,8 @@ type gauge struct {
 type levels struct {
 	cached, reserved, lent usage
 	pinned, charged        Amount
-	counted                bool
+	waiting                Amount
+	counted, estimated     bool
 
 	otherBytes   int64 // state files and the quarantine are small, and left out
 	aboveFloor   Amount
@@ -120,6 +123,8 @@ func (g *gauge) readLocked() levels {
 		_ = g.refresh() // on error, use the previous value
 	}
 	l := levels{cached: g.cached, reserved: g.reserved, lent: g.lent, pinned: g.pinned, counted: g.counted}
+	l.waiting = g.waiting
+	l.estimated = g.estimated
 	l.charged = g.charged()
 	subdirBytes := max(int64(len(g.subdirs))*g.statfs.Allocation().UnitBytes, l.cached.total.Inodes*nameBytes)
 	l.otherBytes = subdirBytes + l.charged.Bytes
@@ -229,8 +234,9 @@ func (g *gauge) change(id chunk.ObjectID, now, before usage) {
 		g.subdirs[id[0]] = true
 		g.statfsAt = time.Time{}
 	}
-	if g.recount != nil {
-		g.recount.change(id, now, delta)
+	g.large.update(id, now.total.Bytes)
+	if g.walk != nil {
+		g.walk.change(id, now, delta)
 	}
 	if n := g.loans[id]; n != nil {
 		g.updateLoan(n, now, n.pinned)

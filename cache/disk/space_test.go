@@ -257,7 +257,7 @@ func TestRecountAfterUncleanShutdown(t *testing.T) {
 		}
 	})
 	for range 5 {
-		if err := d.reclaimer.walk(context.Background(), nil); err != nil {
+		if err := d.reclaimer.recount(context.Background()); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -265,7 +265,7 @@ func TestRecountAfterUncleanShutdown(t *testing.T) {
 	if !d.space.read().counted {
 		t.Fatal("not counted")
 	}
-	if err := d.reclaimer.walk(context.Background(), nil); err != nil {
+	if err := d.reclaimer.recount(context.Background()); err != nil {
 		t.Fatal(err)
 	}
 	checkAccounting(t, d)
@@ -368,7 +368,7 @@ func TestSmallFileSystem(t *testing.T) {
 			// counts them.
 			d.files.trim(0, admitted)
 			syncDisk(t, cfg.Path)
-			if err := d.reclaimer.walk(t.Context(), nil); err != nil {
+			if err := d.reclaimer.recount(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			checkAccounting(t, d)
@@ -410,7 +410,7 @@ func TestWalkPastBadObjects(t *testing.T) {
 		t.Error("one unreadable subdirectory marked the disk down")
 	}
 	bad = ""
-	if d.reclaimer.walk(t.Context(), nil) != nil {
+	if d.reclaimer.recount(t.Context()) != nil {
 		t.Error("usage was not recounted")
 	}
 	checkAccounting(t, d)

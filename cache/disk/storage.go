@@ -152,6 +152,11 @@ func (s *storage) header(meta FSFile) (chunk.Object, layout, fs.FileMode, error)
 
 // identity returns the object named in a sidecar.
 func (s *storage) identity(id chunk.ObjectID) (chunk.Object, error) {
+	if timeouts, ok := s.fs.(*timeoutFS); ok { // one goroutine for all four calls, because this paces eviction
+		direct := *s
+		direct.fs = timeouts.fs
+		return callWithResult(timeouts, "read", func() (chunk.Object, error) { return direct.identity(id) })
+	}
 	meta, err := s.fs.OpenFile(s.metaPath(id), os.O_RDONLY, 0)
 	if err != nil {
 		return chunk.Object{}, err

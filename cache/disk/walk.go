@@ -1,14 +1,11 @@
 package disk
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io/fs"
 	"maps"
-	"slices"
 	"strings"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -19,90 +16,136 @@ import (
 // prefixes is the number of subdirectories of objects/, one for each first byte of an ID.
 const prefixes = 256
 
-// A recount is the usage that a walk has found so far. gauge.mu guards it.
-type recount struct {
-	prefix  int                      // being read
-	done    usage                    // of the earlier prefixes
-	changed map[chunk.ObjectID]usage // objects of prefix that the walk may have seen before their change
+// A walk visits each object of a directory once. It recounts usage and pinned data, and removes partly
+// created objects. It can pause after any file, so that no caller has to wait for all of it.
+type walk struct {
+	first byte // the prefix at which the walk began
+
+	// Guarded by gauge.mu.
+	passed  int                      // prefixes that are finished
+	done    usage                    // of the finished prefixes
+	changed map[chunk.ObjectID]usage // objects of the current prefix that may have been seen before their change
+
+	// Guarded by reclaimer.turn.
+	names  []string                 // of the current prefix, not visited yet
+	seen   map[chunk.ObjectID]usage // of the current prefix
+	pinned Amount
+	unread []error // one for each unreadable subdirectory
 }
 
-func (c *recount) change(id chunk.ObjectID, now, delta usage) {
-	switch p := int(id[0]); {
-	case p < c.prefix:
-		c.done = c.done.plus(delta)
-	case p == c.prefix:
-		c.changed[id] = now
+func (w *walk) change(id chunk.ObjectID, now, delta usage) {
+	switch p := int(id[0] - w.first); {
+	case p < w.passed:
+		w.done = w.done.plus(delta)
+	case p == w.passed:
+		w.changed[id] = now
 	}
 }
 
-// advance adds the objects that were seen in the current prefix, and moves to the next.
-func (c *recount) advance(seen map[chunk.ObjectID]usage) {
-	maps.Copy(seen, c.changed)
-	for _, use := range seen {
-		c.done = c.done.plus(use)
+// recount does a whole new walk. The caller must have the turn.
+func (r *reclaimer) recount(ctx context.Context) error {
+	r.beginWalk()
+	for ctx.Err() == nil {
+		if ended, err := r.step(nil); ended {
+			return err
+		}
 	}
-	clear(c.changed)
-	c.prefix++
+	return ctx.Err()
 }
 
-// walk recounts usage, removes partly created objects and calls visit, if it is not nil, for the
-// others. It leaves out unreadable subdirectories, and fails if most are. The caller must have the turn.
-func (r *reclaimer) walk(ctx context.Context, visit func(measured)) error {
+// beginWalk replaces the current walk, if there is one.
+func (r *reclaimer) beginWalk() {
 	g := &r.d.space
+	w := &walk{changed: make(map[chunk.ObjectID]usage), seen: make(map[chunk.ObjectID]usage)}
+	if g.read().needsSampling() {
+		w.first = r.d.run[0] // otherwise each restart would evict from the same subdirectories
+	}
 	r.d.stats.Walks.Add(1)
-	count := &recount{changed: make(map[chunk.ObjectID]usage)}
 	g.mu.Lock()
-	g.recount = count
+	g.walk = w
 	g.mu.Unlock()
-	unread := 0
-	err := r.d.store.eachPrefix(ctx, func(p int) error {
-		seen, err := r.walkPrefix(ctx, p, visit)
-		if err != nil {
-			unread++
-		}
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		count.advance(seen)
-		return err
-	})
-	if err != nil && ctx.Err() == nil {
-		r.d.log.Warn("cannot read cache subdirectories", "subdirectories", unread, "error", err)
-		r.d.noteFailure()
-	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.recount = nil
-	if ctx.Err() != nil || unread > prefixes/2 {
-		return cmp.Or(ctx.Err(), err)
-	}
-	g.cached = count.done
-	g.counted = true
-	return nil
+	r.listPrefix(w)
 }
 
-func (r *reclaimer) walkPrefix(ctx context.Context, p int, visit func(measured)) (map[chunk.ObjectID]usage, error) {
-	seen := make(map[chunk.ObjectID]usage)
-	return seen, r.d.store.eachName(ctx, p, func(dir FSFile, name string) error {
-		id, kind, ok := parseName(name)
-		if !ok || int(id[0]) != p {
-			return nil // ignore unrelated files
-		}
-		if kind != metaSuffix {
-			if err := r.removeOrphans(dir, id); err != nil {
-				r.d.log.Warn("cannot remove partly created object", "object", id, "error", err)
-			}
-			return nil
-		}
-		m, err := r.d.measure(id)
-		seen[id] = m.use
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			r.d.log.Warn("cannot measure cached object", "object", id, "error", err)
-		}
-		if err == nil && visit != nil {
-			visit(m)
+// listPrefix reads the names in the walk's current subdirectory, and ignores unrelated files.
+func (r *reclaimer) listPrefix(w *walk) {
+	p := w.first + byte(w.passed)
+	err := r.d.store.eachName(context.Background(), int(p), func(_ FSFile, name string) error {
+		if id, _, ok := parseName(name); ok && id[0] == p {
+			w.names = append(w.names, name)
 		}
 		return nil
 	})
+	if err != nil {
+		w.unread = append(w.unread, err)
+	}
+}
+
+// step advances the current walk by one file or subdirectory, and reports whether the walk has ended. It
+// adds an object that it finds to s, unless s is nil. The error is that of endWalk.
+func (r *reclaimer) step(s *sample) (ended bool, _ error) {
+	g := &r.d.space
+	w := g.walk
+	if len(w.names) > 0 {
+		r.visit(w, w.names[0], s)
+		w.names = w.names[1:]
+		return false, nil
+	}
+	g.mu.Lock()
+	maps.Copy(w.seen, w.changed)
+	for id, use := range w.seen {
+		w.done = w.done.plus(use)
+		g.large.update(id, use.total.Bytes)
+	}
+	clear(w.seen)
+	clear(w.changed)
+	w.passed++
+	g.mu.Unlock()
+	r.pinnedPrefixes++
+	if w.passed == prefixes {
+		return true, r.endWalk(w)
+	}
+	r.listPrefix(w)
+	return false, nil
+}
+
+func (r *reclaimer) visit(w *walk, name string, s *sample) {
+	id, kind, _ := parseName(name)
+	if kind != metaSuffix {
+		if err := r.removeOrphans(id); err != nil {
+			r.d.log.Warn("cannot remove partly created object", "object", id, "error", err)
+		}
+		return
+	}
+	m, err := r.d.measure(id)
+	w.seen[id] = m.use
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		r.d.log.Warn("cannot measure cached object", "object", id, "error", err)
+	}
+	if err == nil && s != nil && r.offer(m, s) == evict.Pinned {
+		w.pinned = w.pinned.Plus(m.use.owned())
+	}
+}
+
+// endWalk replaces the running totals. It leaves out unreadable subdirectories, and fails if most are.
+func (r *reclaimer) endWalk(w *walk) error {
+	if len(w.unread) > 0 {
+		r.d.log.Warn("cannot read cache subdirectories", "subdirectories", len(w.unread), "error", w.unread[0])
+		r.d.noteFailure()
+	}
+	r.walksDue = max(0, r.walksDue-1)
+	g := &r.d.space
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.walk = nil
+	if len(w.unread) > prefixes/2 {
+		return w.unread[0]
+	}
+	g.cached = w.done
+	g.pinned = w.pinned
+	g.counted = true
+	g.estimated = false
+	return nil
 }
 
 // measured is a walk's result for one object.
@@ -140,88 +183,9 @@ func (d *Dir) measure(id chunk.ObjectID) (m measured, err error) {
 	return m, nil
 }
 
-// findVictims refills the eviction queues and counts pinned data. Over a limit, it settles for the
-// unpinned objects that it has found after urgentWalkTime. IDs are hashes, so those are a fair sample.
-func (r *reclaimer) findVictims(ctx context.Context) {
-	r.victimsCurrent.Store(true)
-	start := time.Now()
-	copies := r.newSelection()
-	owned := r.newSelection()
-	var pinned Amount
-	walkCtx, stop := context.WithCancel(ctx)
-	defer stop()
-	err := r.walk(walkCtx, func(m measured) {
-		m.InUse = m.InUse || r.d.space.isLent(m.ID)
-		if r.offer(m, copies, owned) == evict.Pinned {
-			pinned = pinned.Plus(m.use.owned())
-		} else if !m.InUse && time.Since(start) > urgentWalkTime && r.d.space.read().overLimit {
-			stop()
-		}
-	})
-	r.copies.list = copies.Victims()
-	r.owned.list = owned.Victims()
-	r.fresh = true
-	if ctx.Err() != nil {
-		r.victimsCurrent.Store(false) // the lists may lack the best victims
-	}
-	if err != nil {
-		r.owned.list = slices.DeleteFunc(r.owned.list, func(c evict.Candidate) bool { return c.Class == evict.Pinned })
-		return
-	}
-	r.d.space.mu.Lock()
-	defer r.d.space.mu.Unlock()
-	r.d.space.pinned = pinned
-}
-
-// newSelection returns an empty selection of a size that suits the number of cached files.
-func (r *reclaimer) newSelection() *evict.Selection {
-	files := r.d.space.read().cached.total.Inodes
-	return evict.NewSelection(int(min(max(files/victimShare, minSpareVictims), maxSpareVictims)))
-}
-
-// offer submits an object's copies and its owned part as eviction candidates, and returns its class.
-func (r *reclaimer) offer(m measured, copies, owned *evict.Selection) evict.Class {
-	c := m.Candidate
-	c.Class = evict.Copy
-	hasCopies := m.use.copies.positive()
-	if hasCopies {
-		copies.Offer(c)
-	}
-	if !m.use.owned().positive() {
-		return c.Class
-	}
-	c.Class = evict.Idle
-	if p := r.d.cfg.Policy; p != nil {
-		obj, err := r.d.store.identity(c.ID)
-		if err != nil {
-			return c.Class // removed or damaged
-		}
-		c.Class, c.Rank = p.Classify(obj, c.ID)
-		if c.Class > evict.Stale && !hasCopies && !r.ownsAny(obj, c.ID) {
-			c.Class = evict.Copy // ownership has moved, but the new owner may still need it
-		}
-	}
-	owned.Offer(c)
-	if c.Class <= evict.Stale { // counted as owned, so evicting it relieves either shortage
-		copies.Offer(c)
-	}
-	return c.Class
-}
-
-// ownsAny reports whether this node owns any chunk of an object.
-func (r *reclaimer) ownsAny(obj chunk.Object, id chunk.ObjectID) bool {
-	perChunk := r.d.cfg.Geometry.BlocksPerChunk()
-	for first := uint32(0); first < r.d.cfg.Geometry.Blocks(obj.Size); first += perChunk {
-		if r.d.cfg.Policy.Owns(obj, id, first) {
-			return true
-		}
-	}
-	return false
-}
-
 // removeOrphans removes an orphaned data file and temporary sidecar unless the object is in use.
-func (r *reclaimer) removeOrphans(dir FSFile, id chunk.ObjectID) error {
-	_, err := dir.StatAt(id.String() + metaSuffix)
+func (r *reclaimer) removeOrphans(id chunk.ObjectID) error {
+	_, err := r.d.fs.Stat(r.d.store.metaPath(id))
 	if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -230,7 +194,7 @@ func (r *reclaimer) removeOrphans(dir FSFile, id chunk.ObjectID) error {
 		return nil
 	}
 	defer f.unlockIdle()
-	if _, err := dir.StatAt(id.String() + metaSuffix); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := r.d.fs.Stat(r.d.store.metaPath(id)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	for _, name := range [...]string{r.d.store.metaPath(id) + tempSuffix, r.d.store.dataPath(id)} {

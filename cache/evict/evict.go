@@ -80,6 +80,25 @@ func (s *Selection) Victims() []Candidate {
 	return victims
 }
 
+// Shortlist returns the part of a sample's victims, which are in eviction order, to evict before taking
+// another sample. That is the older half of the lowest class and rank, and further victims until minBytes
+// are freed. Unless urgent is set, mounted data never follows a lower class: the next sample may have more
+// of the lower class.
+func Shortlist(victims []Candidate, minBytes int64, urgent bool) []Candidate {
+	lowest := 0
+	for lowest < len(victims) && victims[lowest].Class == victims[0].Class && victims[lowest].Rank == victims[0].Rank {
+		lowest++
+	}
+	for i, c := range victims {
+		enough := 2*i >= lowest && minBytes <= 0
+		if enough || !urgent && c.Class > max(Idle, victims[0].Class) {
+			return victims[:i]
+		}
+		minBytes -= c.Bytes
+	}
+	return victims
+}
+
 func (s *Selection) up(i int) {
 	for i > 0 {
 		parent := (i - 1) / 2

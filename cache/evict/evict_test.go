@@ -78,3 +78,19 @@ func TestOrder(t *testing.T) {
 		t.Errorf("order %v", order)
 	}
 }
+
+func TestShortlist(t *testing.T) {
+	var victims []Candidate
+	for _, class := range []Class{Idle, Idle, Idle, Idle, Recent, Protected} {
+		victims = append(victims, Candidate{Class: class, Bytes: 10})
+	}
+	for _, tt := range []struct {
+		minBytes int64
+		urgent   bool
+		want     int
+	}{{0, true, 2}, {25, false, 3}, {45, false, 4}, {45, true, 5}, {100, true, 6}} {
+		if got := Shortlist(victims, tt.minBytes, tt.urgent); len(got) != tt.want {
+			t.Errorf("%+v: got %d victims", tt, len(got))
+		}
+	}
+}

@@ -109,7 +109,8 @@ func statusTables(out io.Writer, st *report.Status) error {
 		fmt.Fprintf(w, "\nDISK\tSTATE\tUSED\tBUDGET\n")
 	}
 	for _, d := range st.Disks {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", printable.String(d.Path), d.State, size(d.UsedBytes), size(d.BudgetBytes))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", printable.String(d.Path), d.State, sizeOrUnknown(d.UsedBytes, d.UsedUnknown),
+			size(d.BudgetBytes))
 	}
 	if st.SkippedTotal > 0 { // keys can be long, so they come last
 		fmt.Fprintf(w, "\nSKIPPED (%d)\tKEY\n", st.SkippedTotal)
@@ -118,6 +119,13 @@ func statusTables(out io.Writer, st *report.Status) error {
 		fmt.Fprintf(w, "%s\t%s\n", k.Reason, printable.String(k.Key))
 	}
 	return w.Flush()
+}
+
+func sizeOrUnknown(bytes int64, unknown bool) string {
+	if unknown {
+		return "unknown"
+	}
+	return size(bytes)
 }
 
 func memberTable(w io.Writer, st *report.Status) {
@@ -158,8 +166,8 @@ func datasetTable(w io.Writer, st *report.Status) {
 		fmt.Fprintf(w, "\nDATASET\tOBJECTS\tBYTES\tCACHED\tLOCAL\n")
 	}
 	for _, d := range st.Datasets {
-		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\n", printable.String(d.Uri), d.Objects, size(d.Bytes), size(d.CachedBytes),
-			size(d.LocalBytes))
+		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\n", printable.String(d.Uri), d.Objects, size(d.Bytes),
+			sizeOrUnknown(d.CachedBytes, d.CachedUnknown), sizeOrUnknown(d.LocalBytes, d.LocalUnknown))
 	}
 	if len(st.Pins) > 0 {
 		fmt.Fprintf(w, "\nPINNED\tBYTES\tUNTIL\n")

@@ -22,6 +22,7 @@ func TestStatusTables(t *testing.T) {
 		Mounts:  []*report.Mount{{Uri: "s3://b/", Dir: "/data"}},
 		Datasets: []*report.Dataset{
 			{Uri: "s3://b/", Objects: 3, Bytes: 3 << 30, CachedBytes: 2 << 30, LocalBytes: 1 << 30},
+			{Uri: "s3://c/", CachedUnknown: true, LocalUnknown: true},
 		},
 		Broadcasts:   []*report.Broadcast{{Object: "s3://b/k", NodesDone: 1, NodesReceiving: 2, BytesPerSecond: 1 << 20, OriginCopies: 1, MaxOverMeanSent: 1.25}},
 		Bytes:        &report.Bytes{Disk: 5 << 20, PassthroughOpens: 7, FetchedFromOrigin: 1 << 10},
@@ -46,6 +47,7 @@ s3://b/  /data
 
 DATASET  OBJECTS  BYTES    CACHED   LOCAL
 s3://b/  3        3.0 GiB  2.0 GiB  1.0 GiB
+s3://c/  0        0 B      unknown  unknown
 
 BROADCAST  DONE  RECEIVING  RATE       ORIGIN COPIES  MAX/MEAN SENT
 s3://b/k   1     2          1.0 MiB/s  1.00           1.25

@@ -23,6 +23,8 @@ const (
 
 	// scanWait is how long a request waits for a scan before it gets the previous result.
 	scanWait = 3 * time.Second
+	// maxAwaitedFiles is the largest cache for whose scan a request waits at all. The scan takes about a second.
+	maxAwaitedFiles = 20_000
 	// quotaScanInterval is the period of scans while any dataset has a quota or a tenant's pin.
 	quotaScanInterval = time.Minute
 )
@@ -55,12 +57,14 @@ func (u Usage) Under(ds evict.Dataset) (localBytes, ownedBytes int64) {
 type Scanner struct {
 	scan       func(context.Context) Usage
 	needsScans func() bool
+	isLarge    func() bool // see maxAwaitedFiles
 	wake       chan struct{}
 
-	mu      sync.Mutex
-	usage   Usage
-	expires time.Time
-	done    chan struct{} // closed when the requested scan ends; nil if none is requested
+	mu       sync.Mutex
+	usage    Usage
+	expires  time.Time     // from then on, a request starts a scan
+	outdated time.Time     // from then on, usage no longer stands in for the result of that scan
+	done     chan struct{} // closed when the requested scan ends; nil if none is requested
 }
 
 // NewScanner returns a scanner for store.
@@ -70,23 +74,31 @@ func NewScanner(store *Store) *Scanner {
 		return len(rules.quotas) > 0 ||
 			slices.ContainsFunc(rules.reservations, func(r Rule) bool { return r.Rank == Pinned })
 	}
-	return &Scanner{scan: store.scan, needsScans: needsScans, wake: make(chan struct{}, 1)}
+	isLarge := func() bool {
+		var files int64
+		for _, d := range store.Disks.Dirs() {
+			files += d.Files()
+		}
+		return files > maxAwaitedFiles
+	}
+	return &Scanner{scan: store.scan, needsScans: needsScans, isLarge: isLarge, wake: make(chan struct{}, 1)}
 }
 
-// Usage returns a recent measurement, or the previous one if a scan takes more than three seconds.
-// It fails only if ctx is done. The caller must not modify the result.
-func (s *Scanner) Usage(ctx context.Context) (Usage, error) {
-	if done := s.request(); done != nil {
+// Usage returns the latest measurement, and whether there is one that is recent enough to show. If a new scan
+// is due, Usage starts it, and waits up to three seconds for it unless the cache has many files. It fails only if
+// ctx is done. The caller must not modify the result.
+func (s *Scanner) Usage(ctx context.Context) (_ Usage, known bool, _ error) {
+	if done := s.request(); done != nil && !s.isLarge() {
 		select {
 		case <-done:
 		case <-time.After(scanWait):
 		case <-ctx.Done():
-			return nil, ctx.Err()
+			return nil, false, ctx.Err()
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.usage, nil
+	return s.usage, time.Now().Before(s.outdated), nil
 }
 
 // request schedules a scan and returns its completion channel, or nil if the result is still fresh.
@@ -117,7 +129,9 @@ func (s *Scanner) Run(ctx context.Context) {
 			usage := s.scan(ctx)
 			s.mu.Lock()
 			s.usage = usage
-			s.expires = time.Now().Add(max(minUsageAge, scanIdleFactor*time.Since(start)))
+			lifetime := max(minUsageAge, scanIdleFactor*time.Since(start))
+			s.expires = time.Now().Add(lifetime)
+			s.outdated = s.expires.Add(lifetime)
 			close(s.done)
 			s.done = nil
 			s.mu.Unlock()

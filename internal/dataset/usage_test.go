@@ -49,6 +49,7 @@ func TestSlowScansAreSharedAndSpaced(t *testing.T) {
 			scans++
 			return make(Usage, scans)
 		}}
+		s.isLarge = func() bool { return false }
 		go s.Run(t.Context())
 		for i, step := range []struct {
 			idle, wait time.Duration
@@ -56,8 +57,29 @@ func TestSlowScansAreSharedAndSpaced(t *testing.T) {
 		}{{0, scanWait, 0}, {0, time.Second, 1}, {79 * time.Second, 0, 1}, {time.Second, scanWait, 1}, {0, time.Second, 2}} {
 			time.Sleep(step.idle)
 			start := time.Now()
-			if got, err := s.Usage(t.Context()); err != nil || len(got) != step.scan || time.Since(start) != step.wait {
+			if got, known, err := s.Usage(t.Context()); err != nil || known != (step.scan > 0) || len(got) != step.scan || time.Since(start) != step.wait {
 				t.Errorf("step %d: got scan %d, %v after %v; want %+v", i, len(got), err, time.Since(start), step)
+			}
+		}
+	})
+}
+
+func TestUsageOfALargeCacheIsUnknownUntilScanned(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &Scanner{wake: make(chan struct{}, 1), needsScans: func() bool { return false }, isLarge: func() bool { return true }}
+		s.scan = func(context.Context) Usage {
+			time.Sleep(time.Minute)
+			return nil
+		}
+		go s.Run(t.Context())
+		for _, step := range []struct {
+			idle  time.Duration
+			known bool
+		}{{0, false}, {time.Second, false}, {time.Minute, true}, {30 * time.Minute, true}, {time.Hour, false}, {2 * time.Minute, true}} {
+			time.Sleep(step.idle)
+			start := time.Now()
+			if _, known, err := s.Usage(t.Context()); err != nil || known != step.known || time.Since(start) > 0 {
+				t.Errorf("%+v: got %t, %v after %v", step, known, err, time.Since(start))
 			}
 		}
 	})

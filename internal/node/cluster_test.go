@@ -125,7 +125,7 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 		})
 	}
 	// The other node stores only the chunks that it owns.
-	usage, err := nodes[1].usage.Usage(t.Context())
+	usage, _, err := nodes[1].usage.Usage(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -115,7 +115,7 @@ func (n *Node) Usage(ctx context.Context, dir string) (u *controlpb.UsageReply, 
 		if err != nil {
 			return err
 		}
-		local, err := n.usage.Usage(ctx)
+		local, _, err := n.usage.Usage(ctx) // CSI cannot report a figure as unknown
 		u = new(controlpb.UsageReply)
 		u.Objects, u.Bytes = m.Session.Listed()
 		u.LocalBytes, _ = local.Under(m.Dataset())

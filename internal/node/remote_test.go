@@ -142,7 +142,7 @@ func TestTargetThatOutgrowsItsLimitLosesItsPin(t *testing.T) {
 		return s.GetPhase() == warm.PhaseCached
 	})
 	classes := func() (classes []evict.Class) {
-		if _, err := n.usage.Usage(t.Context()); err != nil {
+		if _, _, err := n.usage.Usage(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := n.store.Walk(t.Context(), func(ring.Key) bool { return true }, func(obj chunk.Object) error {

@@ -154,7 +154,7 @@ func TestDrain(t *testing.T) {
 			o := newOrigin(t, files)
 			nodes := startCluster(t, o.URL(), 3, func(_ int, cfg *config.Config) { cfg.CacheDirs = cfg.CacheDirs[:disks] })
 			nodes[0].warmUp(t, &warm.Target{Sources: wholeBucket, PinFor: durationpb.New(time.Hour)}, warm.PhaseCached)
-			usage, err := nodes[1].usage.Usage(t.Context())
+			usage, _, err := nodes[1].usage.Usage(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}

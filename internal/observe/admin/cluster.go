@@ -48,9 +48,11 @@ func (s *Sources) clusterStatus(ctx context.Context, mounts []*mount.Mount) (*re
 		for i, u := range r.Usage {
 			if s.Cluster.Ring.ReadsFrom(m.Zone) {
 				st.Datasets[i].CachedBytes += u.OwnedBytes
+				st.Datasets[i].CachedUnknown = st.Datasets[i].CachedUnknown || u.Unknown
 			}
 			if m.Id == s.ID {
 				st.Datasets[i].LocalBytes = u.LocalBytes
+				st.Datasets[i].LocalUnknown = u.Unknown
 			}
 		}
 	}

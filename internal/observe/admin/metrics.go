@@ -128,7 +128,9 @@ var diskMetrics = []Metric{
 	gauge("disk_used_bytes", "Bytes used by a cache directory.", "path").
 		from(func(s *scrape) {
 			for _, d := range s.disks() {
-				s.emit(d.UsedBytes, d.Path)
+				if !d.UsedUnknown {
+					s.emit(d.UsedBytes, d.Path)
+				}
 			}
 		}),
 	gauge("disk_budget_bytes", "Size limit of a cache directory.", "path").

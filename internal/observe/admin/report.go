@@ -42,10 +42,10 @@ func (s *Sources) GetReport(ctx context.Context, req *report.Request) (*report.R
 	if req.Brief && len(req.Datasets) == 0 { // no scan is needed
 		return report.ToValidUTF8(r), nil
 	}
-	usage, err := s.Usage.Usage(ctx)
+	usage, known, err := s.Usage.Usage(ctx)
 	for _, ds := range req.Datasets {
 		local, owned := usage.Under(evictpb.DecodeDataset(ds))
-		r.Usage = append(r.Usage, &report.Usage{LocalBytes: local, OwnedBytes: owned})
+		r.Usage = append(r.Usage, &report.Usage{LocalBytes: local, OwnedBytes: owned, Unknown: !known})
 	}
 	if !req.Brief {
 		r.Version = s.Version

@@ -132,8 +132,10 @@ func memberState(m member.Member) string {
 func (s *Sources) disks() (list []*report.Disk) {
 	for _, d := range s.Disks.Dirs() {
 		used, budget := d.Usage()
-		list = append(list,
-			&report.Disk{Path: d.Path(), State: d.State().String(), UsedBytes: used, BudgetBytes: budget})
+		list = append(list, &report.Disk{
+			Path: d.Path(), State: d.State().String(), UsedBytes: used, BudgetBytes: budget,
+			UsedUnknown: !d.UsageKnown(),
+		})
 	}
 	for _, path := range s.Disks.Faulty() {
 		list = append(list, &report.Disk{Path: path, State: disk.Down.String()})

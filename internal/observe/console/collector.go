@@ -109,6 +109,7 @@ type datasetRow struct {
 	key           evict.Dataset
 	ID, URI       string
 	Listed        int64 // size of the objects that a mount has listed
+	Unknown       bool  // a node is still measuring its part of Cached and Total
 	Cached        int64 // distinct bytes, at least: those in the zone or on the node that has most
 	Total         int64 // including all copies
 	ReadRate      int64 // bytes per second
@@ -208,7 +209,9 @@ func (s *snapshot) addNodes(reports map[string]*report.Report) {
 			s.Unhealthy++
 		}
 		for i, u := range n.Usage {
-			if d := &s.Datasets[i]; u.LocalBytes > 0 {
+			d := &s.Datasets[i]
+			d.Unknown = d.Unknown || u.Unknown
+			if u.LocalBytes > 0 {
 				owned[m.Zone][i] += u.OwnedBytes
 				d.Cached = max(d.Cached, owned[m.Zone][i], u.LocalBytes)
 				d.Total += u.LocalBytes

@@ -215,6 +215,7 @@ type Usage struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	LocalBytes    int64                  `protobuf:"varint,1,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`
 	OwnedBytes    int64                  `protobuf:"varint,2,opt,name=owned_bytes,json=ownedBytes,proto3" json:"owned_bytes,omitempty"` // the part for which the member is the primary owner
+	Unknown       bool                   `protobuf:"varint,3,opt,name=unknown,proto3" json:"unknown,omitempty"`                         // the member is still measuring its cache
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -261,6 +262,13 @@ func (x *Usage) GetOwnedBytes() int64 {
 		return x.OwnedBytes
 	}
 	return 0
+}
+
+func (x *Usage) GetUnknown() bool {
+	if x != nil {
+		return x.Unknown
+	}
+	return false
 }
 
 // A Transfer describes one node's recent traffic for one object. Sizes are in bytes.
@@ -1308,9 +1316,11 @@ type Dataset struct {
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
 	Objects       int64                  `protobuf:"varint,2,opt,name=objects,proto3" json:"objects,omitempty"`
 	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	CachedBytes   int64                  `protobuf:"varint,4,opt,name=cached_bytes,json=cachedBytes,proto3" json:"cached_bytes,omitempty"` // on their owners, in the zones that this node reads from
-	LocalBytes    int64                  `protobuf:"varint,5,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`    // on this node
-	PinnedUntil   *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`  // absent if not pinned
+	CachedBytes   int64                  `protobuf:"varint,4,opt,name=cached_bytes,json=cachedBytes,proto3" json:"cached_bytes,omitempty"`       // on their owners, in the zones that this node reads from
+	LocalBytes    int64                  `protobuf:"varint,5,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`          // on this node
+	PinnedUntil   *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`        // absent if not pinned
+	CachedUnknown bool                   `protobuf:"varint,7,opt,name=cached_unknown,json=cachedUnknown,proto3" json:"cached_unknown,omitempty"` // a member is still measuring its part of cached_bytes
+	LocalUnknown  bool                   `protobuf:"varint,8,opt,name=local_unknown,json=localUnknown,proto3" json:"local_unknown,omitempty"`    // this node is still measuring local_bytes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1385,6 +1395,20 @@ func (x *Dataset) GetPinnedUntil() *timestamppb.Timestamp {
 		return x.PinnedUntil
 	}
 	return nil
+}
+
+func (x *Dataset) GetCachedUnknown() bool {
+	if x != nil {
+		return x.CachedUnknown
+	}
+	return false
+}
+
+func (x *Dataset) GetLocalUnknown() bool {
+	if x != nil {
+		return x.LocalUnknown
+	}
+	return false
 }
 
 // A Backlog describes the acknowledged changes to a volume that have not reached the origin.
@@ -1763,6 +1787,7 @@ type Disk struct {
 	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"` // see disk.State
 	UsedBytes     int64                  `protobuf:"varint,3,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
 	BudgetBytes   int64                  `protobuf:"varint,4,opt,name=budget_bytes,json=budgetBytes,proto3" json:"budget_bytes,omitempty"`
+	UsedUnknown   bool                   `protobuf:"varint,5,opt,name=used_unknown,json=usedUnknown,proto3" json:"used_unknown,omitempty"` // used_bytes is only an upper bound until the directory has been recounted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1823,6 +1848,13 @@ func (x *Disk) GetBudgetBytes() int64 {
 		return x.BudgetBytes
 	}
 	return 0
+}
+
+func (x *Disk) GetUsedUnknown() bool {
+	if x != nil {
+		return x.UsedUnknown
+	}
+	return false
 }
 
 // A SkippedKey is an object key that a mount cannot represent as a path.
@@ -2475,12 +2507,13 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\rstale_answers\x18\n" +
 	" \x01(\x03R\fstaleAnswers\x128\n" +
 	"\bbacklogs\x18\v \x03(\v2\x1c.shardwell.report.v1.BacklogR\bbacklogs\x122\n" +
-	"\x06events\x18\f \x03(\v2\x1a.shardwell.report.v1.EventR\x06events\"I\n" +
+	"\x06events\x18\f \x03(\v2\x1a.shardwell.report.v1.EventR\x06events\"c\n" +
 	"\x05Usage\x12\x1f\n" +
 	"\vlocal_bytes\x18\x01 \x01(\x03R\n" +
 	"localBytes\x12\x1f\n" +
 	"\vowned_bytes\x18\x02 \x01(\x03R\n" +
-	"ownedBytes\"\xfa\x01\n" +
+	"ownedBytes\x12\x18\n" +
+	"\aunknown\x18\x03 \x01(\bR\aunknown\"\xfa\x01\n" +
 	"\bTransfer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03uri\x18\x02 \x01(\tR\x03uri\x12\x12\n" +
@@ -2581,7 +2614,7 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\vquota_bytes\x18\x06 \x01(\x03R\n" +
 	"quotaBytes\x12\x1a\n" +
 	"\bprefetch\x18\a \x01(\tR\bprefetch\x12!\n" +
-	"\ffailed_saves\x18\b \x01(\tR\vfailedSaves\"\xce\x01\n" +
+	"\ffailed_saves\x18\b \x01(\tR\vfailedSaves\"\x9a\x02\n" +
 	"\aDataset\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x18\n" +
 	"\aobjects\x18\x02 \x01(\x03R\aobjects\x12\x14\n" +
@@ -2589,7 +2622,9 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\fcached_bytes\x18\x04 \x01(\x03R\vcachedBytes\x12\x1f\n" +
 	"\vlocal_bytes\x18\x05 \x01(\x03R\n" +
 	"localBytes\x12=\n" +
-	"\fpinned_until\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\"\xb5\x01\n" +
+	"\fpinned_until\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\x12%\n" +
+	"\x0ecached_unknown\x18\a \x01(\bR\rcachedUnknown\x12#\n" +
+	"\rlocal_unknown\x18\b \x01(\bR\flocalUnknown\"\xb5\x01\n" +
 	"\aBacklog\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12\x18\n" +
@@ -2624,13 +2659,14 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x13fetched_from_origin\x18\a \x01(\x03R\x11fetchedFromOrigin\x12,\n" +
 	"\x12fetched_from_peers\x18\b \x01(\x03R\x10fetchedFromPeers\x12\x1d\n" +
 	"\n" +
-	"cross_zone\x18\t \x01(\x03R\tcrossZone\"r\n" +
+	"cross_zone\x18\t \x01(\x03R\tcrossZone\"\x95\x01\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x03 \x01(\x03R\tusedBytes\x12!\n" +
-	"\fbudget_bytes\x18\x04 \x01(\x03R\vbudgetBytes\"6\n" +
+	"\fbudget_bytes\x18\x04 \x01(\x03R\vbudgetBytes\x12!\n" +
+	"\fused_unknown\x18\x05 \x01(\bR\vusedUnknown\"6\n" +
 	"\n" +
 	"SkippedKey\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +

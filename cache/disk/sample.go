@@ -1,0 +1,182 @@
+package disk
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// Limits of a search for victims. Examining a file takes seven system calls.
+const (
+	maxExactFiles = 4096            // a directory with no more files is examined whole
+	sampleFiles   = 1024            // examined in a larger directory
+	maxSampleTime = 3 * time.Second // on a slow disk; leaves time to evict within 10 s
+	maxLarge      = 4096            // objects in a largeSet
+	sampleLarge   = 256             // drawn from the largeSet for each sample
+
+	victimsPerStatfs = 32 // of a sample; in between, the bytes that each victim freed are added up
+
+	// A sample should free 1/32 of its bytes, or 16 MiB if that is less. That bounds the search for each byte
+	// that a save writes.
+	yieldShare    = 32
+	maxYieldBytes = 16 << 20
+)
+
+// needsSampling reports whether the directory has too many files to examine all in one search.
+func (l levels) needsSampling() bool { return l.cached.total.Inodes > maxExactFiles }
+
+// A sample collects the eviction candidates of one search.
+type sample struct {
+	copies, owned *evict.Selection
+	bytes         int64 // of all examined objects
+}
+
+// findVictims refills the eviction queues from the next files of the walk. IDs are hashes, so these files
+// are a fair sample. The caller must have the turn.
+func (r *reclaimer) findVictims(ctx context.Context) {
+	r.victimsCurrent.Store(true)
+	l := r.d.space.read()
+	s := &sample{copies: evict.NewSelection(maxExactFiles), owned: evict.NewSelection(maxExactFiles)}
+	steps := 2 * maxExactFiles // allows for the subdirectories, and for files that arrive meanwhile
+	if l.needsSampling() {
+		steps = sampleFiles
+	}
+	whole, err := r.advance(ctx, s, steps)
+	r.sampled = !whole
+	yield := min(s.bytes/yieldShare, maxYieldBytes)
+	if r.sampled {
+		r.offerLarge(s)
+	}
+	r.copies.list = s.copies.Victims()
+	r.owned.list = s.owned.Victims()
+	r.fresh = true
+	if r.copies.has(evict.Copy) || r.owned.has(evict.Protected) {
+		r.pinnedPrefixes = 0
+	}
+	if err != nil || r.mayHaveUnpinned() {
+		r.owned.list = slices.DeleteFunc(r.owned.list, func(c evict.Candidate) bool { return c.Class == evict.Pinned })
+	}
+	if r.sampled {
+		urgent := l.overLimit || l.waiting.positive()
+		r.copies.list = evict.Shortlist(r.copies.list, yield, urgent)
+		r.owned.list = evict.Shortlist(r.owned.list, yield, urgent)
+	}
+	if ctx.Err() != nil {
+		r.victimsCurrent.Store(false) // the lists may lack the best victims
+	}
+}
+
+// mayHaveUnpinned reports whether the samples so far may have missed a victim that is not pinned.
+func (r *reclaimer) mayHaveUnpinned() bool { return r.sampled && r.pinnedPrefixes <= prefixes }
+
+// advance continues the walk, and then the next one, for up to the given number of steps. It reports whether
+// it did a whole walk, and returns the error of that walk.
+func (r *reclaimer) advance(ctx context.Context, s *sample, steps int) (whole bool, _ error) {
+	start := time.Now()
+	began := false
+	for ; steps > 0 && ctx.Err() == nil && time.Since(start) < maxSampleTime; steps-- {
+		if r.d.space.walk == nil {
+			r.beginWalk()
+			began = true
+		}
+		if ended, err := r.step(s); ended && began {
+			return true, err
+		}
+	}
+	return false, nil
+}
+
+// offerLarge adds random members of the largeSet to a sample.
+func (r *reclaimer) offerLarge(s *sample) {
+	g := &r.d.space
+	g.mu.Lock()
+	ids := g.large.draw(sampleLarge)
+	g.mu.Unlock()
+	for _, id := range ids {
+		m, err := r.d.measure(id)
+		if err == nil {
+			r.offer(m, s)
+			continue
+		}
+		g.mu.Lock()
+		delete(g.large, id)
+		g.mu.Unlock()
+	}
+}
+
+// offer submits an object's copies and its owned part as eviction candidates, and returns its class.
+func (r *reclaimer) offer(m measured, s *sample) evict.Class {
+	s.bytes += m.use.total.Bytes
+	c := m.Candidate
+	c.Bytes = m.use.total.Bytes
+	c.InUse = c.InUse || r.d.space.isLent(c.ID)
+	c.Class = evict.Copy
+	hasCopies := m.use.copies.positive()
+	if hasCopies {
+		s.copies.Offer(c)
+	}
+	if !m.use.owned().positive() {
+		return c.Class
+	}
+	c.Class = evict.Idle
+	if p := r.d.cfg.Policy; p != nil {
+		obj, err := r.d.store.identity(c.ID)
+		if err != nil {
+			return c.Class // removed or damaged
+		}
+		c.Class, c.Rank = p.Classify(obj, c.ID)
+		if c.Class > evict.Stale && !hasCopies && !r.ownsAny(obj, c.ID) {
+			c.Class = evict.Copy // ownership has moved, but the new owner may still need it
+		}
+	}
+	s.owned.Offer(c)
+	if c.Class <= evict.Stale { // counted as owned, so evicting it relieves either shortage
+		s.copies.Offer(c)
+	}
+	return c.Class
+}
+
+// ownsAny reports whether this node owns any chunk of an object.
+func (r *reclaimer) ownsAny(obj chunk.Object, id chunk.ObjectID) bool {
+	perChunk := r.d.cfg.Geometry.BlocksPerChunk()
+	for first := uint32(0); first < r.d.cfg.Geometry.Blocks(obj.Size); first += perChunk {
+		if r.d.cfg.Policy.Owns(obj, id, first) {
+			return true
+		}
+	}
+	return false
+}
+
+// A largeSet holds the sizes of roughly the largest maxLarge objects. A few checkpoints among millions of
+// images may take most of the space, and yet be in no sample.
+type largeSet map[chunk.ObjectID]int64
+
+// update records the allocated bytes of an object. In a full set, the object replaces a random smaller one.
+func (s largeSet) update(id chunk.ObjectID, bytes int64) {
+	if bytes <= maxInlineBytes {
+		delete(s, id)
+		return
+	}
+	s[id] = bytes
+	if len(s) <= maxLarge {
+		return
+	}
+	if other := s.draw(1)[0]; s[other] < bytes {
+		id = other
+	}
+	delete(s, id)
+}
+
+// draw returns up to n members. It relies on the random order of map iteration.
+func (s largeSet) draw(n int) (ids []chunk.ObjectID) {
+	for id := range s {
+		if len(ids) == n {
+			break
+		}
+		ids = append(ids, id)
+	}
+	return ids
+}
