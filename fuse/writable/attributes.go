@@ -28,7 +28,7 @@ func (a attributes) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string,
 	}
 	waiting := a.Waiting()
 	unattended := a.countAwaited() + a.cfg.Abandoned() + int(a.unattended.Load()) // work moves in this order
-	p, err := a.cfg.deferred().Progress(a.cfg.Context(h), end)
+	p, err := a.cfg.writeBehind().Progress(a.cfg.Context(h), end)
 	if err != nil {
 		return 0, a.cfg.Status(err, "sync", a.cfg.Prefix)
 	}
@@ -59,7 +59,7 @@ func (a attributes) SetXAttr(_ <-chan struct{}, in *gofuse.SetXAttrIn, attr stri
 	if attr != DiscardXattr || in.NodeId != gofuse.FUSE_ROOT_ID {
 		return gofuse.ENOTSUP
 	}
-	return a.cfg.Status(a.cfg.deferred().Discard(a.ctx), "discard", a.cfg.Prefix)
+	return a.cfg.Status(a.cfg.writeBehind().Discard(a.ctx), "discard", a.cfg.Prefix)
 }
 
 // SetAttr changes attributes. Permissions and times last only as long as the node. A change of owner that the

@@ -162,7 +162,7 @@ func (f file) openWrite(h *gofuse.InHeader, truncate bool, out *gofuse.OpenOut) 
 	if s.Failed || !s.Attached && s.unsaved() {
 		return syscall.ESTALE // its writers were killed after the lookup
 	}
-	if err := f.fs.cfg.deferred().CheckWritable(); err != nil {
+	if err := f.fs.cfg.writeBehind().CheckWritable(); err != nil {
 		return err
 	}
 	if f.fs.origin.forbids(s.key) {

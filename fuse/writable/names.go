@@ -93,7 +93,7 @@ func (d directories) ReleaseDir(in *gofuse.ReleaseIn) { d.listings.remove(in.Nod
 
 // FsyncDir waits for deletions, which are the only changes that a backend may acknowledge early.
 func (d directories) FsyncDir(_ <-chan struct{}, in *gofuse.FsyncIn) gofuse.Status {
-	return d.cfg.Status(d.cfg.deferred().Flush(d.ctx), "fsync", d.nodes.state(d.nodes.get(in.NodeId)).key)
+	return d.cfg.Status(d.cfg.writeBehind().Flush(d.ctx), "fsync", d.nodes.state(d.nodes.get(in.NodeId)).key)
 }
 
 // WaitDir lists a directory for ReadDir. An entry's offset is a hash of its name, so offsets stay

@@ -111,7 +111,7 @@ func (f file) resume() error {
 	if s.Staging == 0 && !s.Dirty {
 		return nil
 	}
-	err := f.restoreStaged(s)
+	err := f.reopenStaged(s)
 	if err != nil && !s.Dirty {
 		f.closeStaged() // the stored object has the same content
 		return nil
@@ -119,12 +119,12 @@ func (f file) resume() error {
 	return err
 }
 
-func (f file) restoreStaged(s state) error {
+func (f file) reopenStaged(s state) error {
 	staged, err := f.fs.cfg.Backend.Create()
 	if err != nil {
 		return err
 	}
-	if err := staged.Restore(s.Staging, s.Size); err != nil {
+	if err := staged.Reopen(s.Staging, s.Size); err != nil {
 		staged.Close()
 		return err
 	}

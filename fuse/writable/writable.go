@@ -42,7 +42,7 @@ const (
 )
 
 // A Backend stores the changes of a mount. It defines the mount's durability: the file system
-// acknowledges a change when the Backend does. See also [Deferred].
+// acknowledges a change when the Backend does. See also [WriteBehind].
 type Backend interface {
 	// Create returns an empty staging file.
 	Create() (*staging.File, error)
@@ -157,15 +157,15 @@ func New(cfg Config) (*FS, error) {
 	c.origin = origin{&c.cfg}
 	c.objects = objectWriter{c}
 	open := &listings{memory: cfg.Memory}
-	restored := new(siblings)
+	listed := new(siblings)
 	f := &FS{
 		core:        c,
-		resolver:    resolver{c, open, restored},
+		resolver:    resolver{c, open, listed},
 		directories: directories{c, open},
 		renamer:     renamer{c, open, semaphore.NewWeighted(1)},
 		files:       files{c},
 		attributes:  attributes{c},
-		sources:     sources{c, restored},
+		sources:     sources{c, listed},
 		unsupported: unsupported{gofuse.NewDefaultRawFileSystem()},
 		logs:        logUploader{c},
 	}

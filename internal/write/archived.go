@@ -24,7 +24,7 @@ func (s *Service) prepareArchive(ctx context.Context, m *mount.Mount) error {
 }
 
 // withArchive starts to follow the archive of m, if it has one, and extends the progress of origin to it.
-func (s *Service) withArchive(m *mount.Mount, origin writable.Deferred) writable.Deferred {
+func (s *Service) withArchive(m *mount.Mount, origin writable.WriteBehind) writable.WriteBehind {
 	if m.Archive == nil {
 		return origin
 	}
@@ -92,12 +92,12 @@ func ArchiveConnector(u mount.Unsealer) func(context.Context, []byte) (archive.A
 
 // archived reports the progress of an archive, which includes that of its directory.
 type archived struct {
-	writable.Deferred
+	writable.WriteBehind
 	client *archive.Client
 }
 
 func (a archived) Progress(ctx context.Context, end uint64) (writable.Progress, error) {
-	if p, err := a.Deferred.Progress(ctx, 0); err != nil || p.Fatal != "" {
+	if p, err := a.WriteBehind.Progress(ctx, 0); err != nil || p.Fatal != "" {
 		return p, err
 	}
 	return a.client.Progress(ctx, end)
@@ -106,5 +106,5 @@ func (a archived) Progress(ctx context.Context, end uint64) (writable.Progress, 
 // archivedBackend has bucket durability, and reports the progress of the archive.
 type archivedBackend struct {
 	*direct.Backend
-	writable.Deferred
+	writable.WriteBehind
 }

@@ -270,15 +270,15 @@ func tenantOf(m *mount.Mount) string {
 	return cmp.Or(m.Tenant, string(m.Principal.Identity()))
 }
 
-// peerBackend implements [writable.Backend] and [writable.Deferred]. The writeback service updates
+// peerBackend implements [writable.Backend] and [writable.WriteBehind]. The writeback service updates
 // the cache when a change reaches the origin.
 type peerBackend struct {
 	*writeback.Client
 	direct *direct.Backend
-	tiers  writable.Deferred // the client, followed by the archive if there is one
+	tiers  writable.WriteBehind // the client, followed by the archive if there is one
 }
 
-var _ writable.Deferred = peerBackend{}
+var _ writable.WriteBehind = peerBackend{}
 
 func (p peerBackend) Names() (objstore.Namespace, error) { return p.Client, nil }
 func (p peerBackend) Origin() (objstore.Writer, error)   { return p.direct.Origin() }

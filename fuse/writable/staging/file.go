@@ -47,7 +47,7 @@ type File struct {
 	file   *os.File
 	space  *space // of file; nil after Close
 	sums   *checksums
-	id     ID // set by Persist and Restore
+	id     ID // set by Persist and Reopen
 	size   int64
 	dirty  int64       // bytes written since the last writeback
 	frozen atomic.Bool // others may have file under another name, so changes require a copy

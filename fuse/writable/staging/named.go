@@ -25,7 +25,7 @@ func (d Disk) path(id ID) string {
 }
 
 // Persist makes the content, including later changes, outlast this process, though not a reboot.
-// The next process passes the ID to [File.Restore]. If the file cannot be linked, it returns the
+// The next process passes the ID to [File.Reopen]. If the file cannot be linked, it returns the
 // error and the file stays temporary.
 func (f *File) Persist() (ID, error) {
 	id := ID(rand.Uint64() | 1)
@@ -74,17 +74,17 @@ func (f *File) moveID() error {
 	return nil
 }
 
-// Restore replaces the content of a new file with the first size bytes of a persistent one, and
+// Reopen replaces the content of a new file with the first size bytes of a persistent one, and
 // takes over its ID. It ignores the quota, because the bytes are on the disk already. It fails if
 // that file is missing or too short, and then leaves f unchanged.
-func (f *File) Restore(id ID, size int64) error {
+func (f *File) Reopen(id ID, size int64) error {
 	disk, file, err := f.area.openByID(id)
 	if err != nil {
 		return err
 	}
 	frozen, err := lockNamed(file, size)
 	if err != nil {
-		return errors.Join(fmt.Errorf("restore %s: %w", file.Name(), err), file.Close())
+		return errors.Join(fmt.Errorf("reopen %s: %w", file.Name(), err), file.Close())
 	}
 	_ = f.file.Close() // it is empty
 	f.space.release()
@@ -134,7 +134,7 @@ func lockNamed(file *os.File, size int64) (frozen bool, err error) {
 
 // RemoveOrphans deletes the persistent files that no process uses, and returns their number. It keeps the
 // content of labeled files, and also deletes old notes. It must not start before all files that are still
-// needed have been restored, and ctx must be done before any is detached. It continues past a file that it
+// needed have been reopened, and ctx must be done before any is detached. It continues past a file that it
 // cannot delete, and joins the errors.
 func (a *Area) RemoveOrphans(ctx context.Context) (removed int, err error) {
 	if a.Dir == "" {

@@ -159,7 +159,7 @@ func TestRestore(t *testing.T) {
 			f.Detach()
 			f, err = area.Create("")
 			check(err)
-			check(f.Restore(id, int64(len(want))))
+			check(f.Reopen(id, int64(len(want))))
 		}
 		got, err := io.ReadAll(io.NewSectionReader(f, 0, f.Size()))
 		if err != nil || !bytes.Equal(got, want) || area.Stats.Bytes.Load() != f.Size() {
@@ -200,7 +200,7 @@ func TestRestoreChecksTheSize(t *testing.T) {
 			t.Fatal(err)
 		}
 		old.Detach()
-		err = f.Restore(id, size)
+		err = f.Reopen(id, size)
 		if err == nil {
 			err = f.Truncate(t.Context(), 4)
 		}

@@ -145,7 +145,7 @@ func TestRandomWrites(t *testing.T) {
 			f.Detach()
 			f, err = area.Create("")
 			must(t, err)
-			must(t, f.Restore(id, int64(len(want))))
+			must(t, f.Reopen(id, int64(len(want))))
 		}
 	}
 }

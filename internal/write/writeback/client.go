@@ -20,7 +20,7 @@ import (
 )
 
 // A Client is one mount's view of a prefix. It implements [objstore.Metadata],
-// [objstore.Namespace], [writable.Unlinker] and [writable.Deferred]. It is safe for concurrent use.
+// [objstore.Namespace], [writable.Unlinker] and [writable.WriteBehind]. It is safe for concurrent use.
 type Client struct {
 	worker     *prefixWorker
 	link       *link

@@ -15,7 +15,7 @@ const (
 	// ProgressXattr is a [Progress] in JSON. With the suffix ".END", it covers only the changes
 	// before the End of an earlier result. Without a suffix, a query also starts to store the mount's logs.
 	ProgressXattr = "user.shardwell.upload"
-	// DiscardXattr calls [Deferred.Discard] when it is set on the root directory.
+	// DiscardXattr calls [WriteBehind.Discard] when it is set on the root directory.
 	DiscardXattr = "user.shardwell.discard"
 )
 
@@ -32,9 +32,9 @@ type Progress struct {
 	Archive string `json:"archive,omitempty"`
 }
 
-// Deferred is implemented by a [Backend] that acknowledges changes before the origin, or its archive,
+// WriteBehind is implemented by a [Backend] that acknowledges changes before the origin, or its archive,
 // has them.
-type Deferred interface {
+type WriteBehind interface {
 	// Resolve returns the current tag of a version, which changes when the origin stores it.
 	Resolve(version string) string
 	// Locate returns the objects that may have the content of a version now, best first.
@@ -55,8 +55,8 @@ type Unlinker interface {
 	Unlink(context.Context, objstore.Info) error
 }
 
-// Immediate is the Deferred of the other backends.
-var Immediate Deferred = immediate{}
+// Immediate is the WriteBehind of the other backends.
+var Immediate WriteBehind = immediate{}
 
 type immediate struct{}
 
@@ -70,15 +70,15 @@ func (immediate) Locate(_ context.Context, info objstore.Info) ([]objstore.Info,
 	return []objstore.Info{info}, nil
 }
 
-func (c *Config) deferred() Deferred {
-	if d, ok := c.Backend.(Deferred); ok {
+func (c *Config) writeBehind() WriteBehind {
+	if d, ok := c.Backend.(WriteBehind); ok {
 		return d
 	}
 	return Immediate
 }
 
 func (c *Config) sameVersion(a, b string) bool {
-	d := c.deferred()
+	d := c.writeBehind()
 	return a == b || d.Resolve(a) == b || d.Resolve(b) == a
 }
 
@@ -110,7 +110,7 @@ func (f file) openReader(ctx context.Context, failed []objstore.Info) (Reader, o
 		return reader, source, nil
 	}
 	info := f.current().info()
-	sources, err := f.fs.cfg.deferred().Locate(ctx, info)
+	sources, err := f.fs.cfg.writeBehind().Locate(ctx, info)
 	i := slices.IndexFunc(sources, func(s objstore.Info) bool { return !slices.Contains(failed, s) })
 	if err != nil || i < 0 {
 		return nil, source, err

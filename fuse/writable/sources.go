@@ -51,7 +51,7 @@ func (ss sources) SourceOf(ctx context.Context, id uint64) (Source, bool) {
 	if n == nil || s.local() || s.Failed || s.version == "" {
 		return Source{}, false
 	}
-	objects, err := ss.cfg.deferred().Locate(ctx, s.info())
+	objects, err := ss.cfg.writeBehind().Locate(ctx, s.info())
 	if err != nil || len(objects) == 0 {
 		return Source{}, false
 	}
@@ -127,7 +127,7 @@ func (ss sources) Predict(ctx context.Context, key string, query bool) (objstore
 	if info.ETag == "" || s.isDir() || s.local() {
 		return objstore.Info{}, fmt.Errorf("predict %q: %w", key, objstore.ErrNotExist)
 	}
-	objects, err := ss.cfg.deferred().Locate(ctx, info)
+	objects, err := ss.cfg.writeBehind().Locate(ctx, info)
 	if len(objects) == 0 {
 		return objstore.Info{}, cmp.Or(err, objstore.ErrNotExist)
 	}
