@@ -79,7 +79,7 @@ func TestOpenFiles(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2, Keeper: true})
 	for name, test := range map[string]func(writeTest){
 		"shared": testSharedFiles, "locks": testLocks, "logs": testLogsAtKill, "sync": testSynchronousWrites,
-		"restart": testOpenFilesAtRestart,
+		"restart": testOpenFilesAtRestart, "killed": testFilesAtKill, "late": testLateUpload,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
 		t.Run(name+"-peer", func(t *testing.T) { test(newWriteTest(t, c, peerDurability)) })
@@ -109,6 +109,7 @@ f.close()`))
 	w.ok(w.shell(`for rank in 1 2 3 4; do (for i in $(seq 50); do printf x; done >>ranks) & done; wait`))
 	w.want("ranks", strings.Repeat("x", 200))
 
+	w = w.with("--atomic-files=checkpoint")
 	w.save(w.a+"checkpoint", "good")
 	if w.shell(`exec 3>checkpoint; printf partial >&3; touch checkpoint; kill -KILL $$`) == nil {
 		w.Error("the writer was not killed")
@@ -140,10 +141,10 @@ assert [os.wait()[1] for _ in range(3)] == [0, 0, 0]`))
 assert sqlite3.connect(%q).execute("select sum(x) from t").fetchone() == (9,)`, w.b+"db")))
 }
 
-// SEMANTICS D32: A log is also stored once per interval, when a writer is killed, and by `shardwell sync` or an
-// unmount of its mount. A file is a log once a process appends to it with O_APPEND, or writes text to it as its
-// standard output or error. So is a text file that replaces nothing, once its writers are killed.
+// SEMANTICS D32: A log is a file that a process writes with O_APPEND, or that gets text as its standard output or
+// error. It is also stored once per interval, when a writer is killed, and by `shardwell sync` or an unmount.
 func testLogsAtKill(w writeTest) {
+	w = w.with("--atomic-files=*")
 	for i, script := range []string{
 		`exec 3>>log; echo %d >&3; kill -KILL $$`,
 		`exec >log; echo %d; kill -KILL $$`,
@@ -163,9 +164,22 @@ with multiprocessing.get_context("fork").Pool(4) as pool: pool.map(work, range(8
 print("done")' >log`))
 	w.want("log", "xxxxxxxxdone\n")
 
+	if w.shell(`exec >log 3>>model.pt; head -c 10 /dev/zero; echo text >&3; kill -KILL $$`) == nil {
+		w.Error("the writer was not killed")
+	}
+	w.want("log", "xxxxxxxxdone\n")
+	w.want("model.pt", absent)
+}
+
+// SEMANTICS D36: What a killed writer wrote to any other file than those of D3 is stored under its name, before its
+// parent's wait returns if the origin is healthy. If that overwrites stored bytes, the previous version is first
+// copied to `.shardwell-unsaved`, and kept for at least a day. If the copy is impossible, or the kill ends a
+// failing close, the previous version stays (D35). A killed writer that wrote no byte changes nothing.
+func testFilesAtKill(w writeTest) {
+	w.save(w.a+"old", "previous")
 	w.ok(w.python(`inherited = open("inherited", "w")
 if os.fork() == 0:
-    part, synced, binary, sparse, old = (open(name, "w") for name in ("part", "synced", "binary", "sparse", "log"))
+    part, synced, binary, sparse, old = (open(name, "w") for name in ("part", "synced", "binary", "sparse", "old"))
     os.write(binary.fileno(), bytes(1))
     for _ in range(2):
         os.fsync(synced)
@@ -174,16 +188,49 @@ if os.fork() == 0:
     os.kill(os.getpid(), 15)
 os.wait()
 inherited.close()`))
-	for _, name := range []string{"part", "synced", "inherited"} {
+	for _, name := range []string{"part", "synced", "inherited", "old"} {
 		w.want(name, "line\nline\n")
 	}
-	w.want("binary", absent)
-	w.want("sparse", absent)
+	w.want("binary", "\x00line\nline\n")
+	w.want("sparse", "line\nline\n"+string(make([]byte, 90)))
+	w.wantPrevious("previous")
+	perMount, mountErr := w.c.Nodes[0].Command("status", w.a)
+	perNode, nodeErr := w.c.Nodes[0].Run("status")
+	w.ok(errors.Join(mountErr, nodeErr))
+	for _, status := range []string{perMount.Stdout, perNode.Stdout} {
+		if !strings.Contains(status, `"old" was stored`) {
+			w.Errorf("the status does not name the file:\n%s", status)
+		}
+	}
+	w.Log(perMount.Stdout)
+	w.wantSynced()
+}
 
-	if w.shell(`exec >log; head -c 10 /dev/zero; kill -KILL $$`) == nil { // binary output
+// wantPrevious checks that there is one copy of a replaced version.
+func (w writeTest) wantPrevious(content string) {
+	w.Helper()
+	names, _ := filepath.Glob(w.b + unsavedDir + "previous-*")
+	if len(names) != 1 {
+		w.Fatalf("copies = %q, want one", names)
+	}
+	w.want(strings.TrimPrefix(names[0], w.b), content)
+}
+
+// A job is killed during an outage. Its file arrives while its successor on another node is writing the same name.
+func testLateUpload(w writeTest) {
+	w.failStores(func() *origin.Fault { return &origin.Fault{Status: 503} })
+	if w.startWriter("f", "os.kill(os.getpid(), 9)").wait() == nil {
 		w.Error("the writer was not killed")
 	}
-	w.want("log", "xxxxxxxxdone\n")
+	successor := w.create(w.b+"f", "complete")
+	w.c.Origin.SetFault(nil)
+	w.wantSynced()
+	if got := w.stored("f"); got != newData {
+		w.Errorf("the late upload has stored %q", got)
+	}
+	w.ok(successor.Close())
+	w.want("f", "complete")
+	w.wantPrevious(newData)
 }
 
 // A log reaches the bucket while it is open, and its writer does not wait for the upload.
@@ -235,6 +282,7 @@ os.kill(os.getpid(), 9)`)
 }
 
 func testOpenFilesAtRestart(w writeTest) {
+	w = w.with("--atomic-files=checkpoint")
 	w.save(w.a+"checkpoint", "good")
 	err := w.pausedAt(`import fcntl, tempfile
 files = [open(name, mode, buffering=0) for name, mode in [("new", "wb"), ("log", "ab"), ("synced", "wb")]]

@@ -116,3 +116,32 @@ func (w writeTest) underFaults(seed uint64, run func()) {
 		}
 	}
 }
+
+// After a close, an exit or a kill, the next step of a program can run on any node.
+func TestRandomProgramsAcrossNodes(t *testing.T) {
+	const steps = "120"
+	c := start(t, cluster.Options{Nodes: 3})
+	for i := range uint64(*programs) {
+		for mode, flags := range map[string][]string{"bucket": nil, "peer": {peerDurability}} {
+			t.Run(fmt.Sprint(mode, "-", seed+i), func(t *testing.T) {
+				w := newWriteTest(t, c, flags...)
+				third := mountOn(t, c.Nodes[1], bucketURI+w.prefix, w.flags...)
+				disk := t.TempDir() + "/"
+				out, err := command(t, 5*time.Minute, "python3", "py/nodes.py", fmt.Sprint(seed+i), steps, disk, w.a, w.b, third)
+				if err != nil {
+					t.Fatalf("%s\n%v", tail(out, 2000), err)
+				}
+				files := w.contents(disk)
+				w.wantSameNames(w.contents(third+"/"), files)
+				for _, dir := range []string{w.a, w.b} {
+					_, _ = c.Nodes[0].Command("sync", dir) // reports the checkpoints that were set aside
+				}
+				for name, content := range files {
+					if !strings.HasSuffix(name, "/") {
+						w.want(name, content)
+					}
+				}
+			})
+		}
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
@@ -50,6 +51,46 @@ func TestRollingUpgrade(t *testing.T) {
 		}
 		wantPins(t, c, steps+(step+1)*len(c.Nodes))
 	}
+}
+
+// Files that are open during an upgrade follow the default patterns, and an earlier peer holds the second copies of
+// a mount that has its own.
+func TestRollingUpgradeOfOpenFiles(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2, Keeper: true, Binary: earlierBinary(t)})
+	w := newWriteTest(t, c, peerDurability)
+	w.save(w.a+"part", "good")
+	w.save(w.a+"model.pt", "good")
+	err := w.pausedAt(`def append():
+    for line in "12":
+        with open("log", "a") as f: f.write(line)
+append()
+for name in "part", "model.pt": os.write(os.open(name, os.O_WRONLY|os.O_TRUNC), bytes(1))
+pause()
+append()
+os.kill(os.getpid(), 9)`, func() {
+		c.Nodes[0].Binary = c.Tools.Shardwell
+		w.upgrade()
+		w.ok(c.WaitMembers(len(c.Nodes)))
+	})
+	if !strings.Contains(fmt.Sprint(err), "signal: killed") {
+		t.Errorf("the program ended with %v", err)
+	}
+	w.want("log", "1212")
+	w.want("part", "\x00")
+	w.want("model.pt", "good")
+	w.wantPrevious("good")
+
+	dir := mountOn(t, c.Nodes[0], bucketURI+"patterns", "--writable", peerDurability, "--atomic-files=*", "--lazy-appends=none")
+	fallbacks := func() float64 {
+		m, err := c.Nodes[0].Metrics()
+		w.ok(err)
+		return m.Sum("shardwell_durability_fallbacks_total")
+	}
+	waitFor(t, "the earlier peer accepts a second copy", func() bool {
+		before := fallbacks()
+		w.save(dir+"/f", randomText(600<<10))
+		return fallbacks() == before
+	})
 }
 
 func earlierBinary(t *testing.T) string {

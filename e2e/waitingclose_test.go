@@ -352,6 +352,7 @@ func testRetriesMakeNoReplicas(w writeTest) {
 // is copied. The directory keeps the newest 256 files, up to 64 GiB. The next `shardwell sync` on that mount
 // names the files that were set aside or dropped, and fails once.
 func testUnsavedFiles(w writeTest) {
+	w = w.with("--atomic-files=*.csv")
 	const limit = 256
 	for i := range limit {
 		key := fmt.Sprint(w.prefix, unsavedDir, 1000+i)

@@ -46,6 +46,12 @@ func newWriteTest(t *testing.T, c *cluster.Cluster, flags ...string) writeTest {
 	return writeTest{t, c, client, prefix, flags, on(c.Nodes[0]), on(c.Nodes[len(c.Nodes)-1])}
 }
 
+// with returns a test whose first mount is a new one with further flags.
+func (w writeTest) with(flags ...string) writeTest {
+	w.a = mountOn(w.T, w.c.Nodes[0], bucketURI+w.prefix, slices.Concat(w.flags, flags)...) + "/"
+	return w
+}
+
 func randomText(n int) string {
 	data := make([]byte, n)
 	_, _ = rand.NewChaCha8([32]byte{byte(seed), byte(n)}).Read(data)
@@ -204,10 +210,10 @@ func testCloseToOpen(w writeTest) {
 	w.want("latest", absent)
 }
 
-// SEMANTICS D3: Except for logs (D32), a failed write or upload, or the death of all processes that
-// wrote to a file, never stores a partial file. The object keeps the content of a close, fsync or
-// rename.
+// SEMANTICS D3: A killed writer never changes the stored version of a file that matches `--atomic-files`, and a
+// failed write never changes that of any file. Logs (D32) are the exception.
 func testKilledWriter(w writeTest) {
+	w = w.with("--atomic-files=*")
 	w.save(w.a+"f", "good")
 	for _, script := range []string{
 		`exec 3>f 4>new; kill -KILL $$`,

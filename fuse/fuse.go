@@ -66,6 +66,7 @@ type Config struct {
 	Cluster  writable.Cluster
 	// The following fields are those of [writable.Config].
 	LazyAppends  pattern.List
+	AtomicFiles  pattern.List
 	CloseTimeout time.Duration
 	Retrying     func(key string, since time.Time) error
 

@@ -28,8 +28,8 @@ func (s *Session) openWritable() (err error) {
 	f.FS, err = writable.New(writable.Config{
 		Bucket: c.Bucket, Prefix: tree.DirPrefix(c.Prefix), Rules: tree.Rules{UTF8: c.UTF8Keys},
 		Metadata: c.Metadata, Backend: c.Writes, Cluster: c.Cluster, CloseTimeout: c.CloseTimeout, Retrying: c.Retrying,
-		LazyAppends: c.LazyAppends,
-		State:       c.State, OpenFiles: &s.stats.OpenFiles, Logger: c.Logger,
+		LazyAppends: c.LazyAppends, AtomicFiles: c.AtomicFiles,
+		State: c.State, OpenFiles: &s.stats.OpenFiles, Logger: c.Logger,
 		Owner: gofuse.Owner{Uid: c.UID, Gid: c.GID}, FileMode: c.FileMode | ownerWrite, DirMode: c.DirMode | ownerWrite,
 		Memory:      s.accounts.Account(budget.Memory),
 		Descriptors: s.accounts.Account(budget.Descriptors),
@@ -62,6 +62,7 @@ func (s *Session) openWritable() (err error) {
 			FS: statusFS{f, c.Status}, State: c.State, Buffers: c.Buffers, Stats: &s.stats.RequestStats,
 			Logger: c.Logger,
 			OnInit: s.onInit, Writable: true, Crashed: c.Crashed, ExternalMount: c.Mounter != nil,
+			HoldsKilled:   f.HoldsKilled,
 			NoPassthrough: c.NoPassthrough,
 			Requests:      s.requests,
 			Readers:       s.accounts.Deferrable(budget.Memory),
@@ -104,6 +105,14 @@ func (s *Session) FailedSaves() string {
 		return f.FailedSaves()
 	}
 	return ""
+}
+
+// Notices returns sentences about killed writers, repeated uploads and refused calls. It does not block.
+func (s *Session) Notices() []string {
+	if f, ok := s.fs.(*writableFS); ok {
+		return f.Notices()
+	}
+	return nil
 }
 
 // dropUnusedEntries reconfigures the file system without a change, which empties its dentry cache.

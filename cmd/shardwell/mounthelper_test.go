@@ -16,6 +16,9 @@ func TestMountHelperArguments(t *testing.T) {
 		{"-s -o color=red", "", 0},
 		{"-o endpoint,anonymous", `"endpoint" requires a value`, 1},
 		{"-o quota=lots", `"quota" is not a size`, 1},
+		{"-o writable,atomic-files=*.a:*.b,lazy_appends=none", "", 0},
+		{"-o writable,lazy-appends=logs/*", "has a slash", 1},
+		{"-o atomic-files=*", "read-only mount stores no files", 1},
 		{"-o noexec,file_mode=0555", "noexec conflicts", 1},
 		{"-N 1", "unknown shorthand flag", 1},
 	} {

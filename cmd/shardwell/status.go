@@ -194,6 +194,9 @@ func backlogTable(w io.Writer, st *report.Status) {
 		if m.FailedSaves != "" {
 			fmt.Fprintf(w, "\nNot saved on %s: %s\n", printable.String(m.Dir), oneLine(m.FailedSaves))
 		}
+		for _, notice := range m.Notices {
+			fmt.Fprintf(w, "\nOn %s: %s\n", printable.String(m.Dir), oneLine(notice))
+		}
 	}
 	if len(st.Backlogs) > 0 {
 		fmt.Fprintf(w, "\nUPLOADING\tCHANGES\tBYTES\tLOCAL\tAGE\tSTUCK\n")

@@ -99,6 +99,7 @@ func resolveWritable(req *csi.NodePublishVolumeRequest, options map[string]strin
 	} else if writable || readOnly || options["snapshot"] != "" {
 		delete(options, "durability")
 		delete(options, "closeTimeout")
+		delete(options, "atomicFiles")
 		delete(options, "lazyAppends")
 	}
 	return nil

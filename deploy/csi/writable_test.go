@@ -70,3 +70,15 @@ func TestDurabilityAttribute(t *testing.T) {
 		}
 	}
 }
+
+func TestPatternAttributes(t *testing.T) {
+	for readOnly, want := range map[bool]string{false: "*.a, *.b|*.c:*.d", true: "|"} {
+		req := inline("a", "/a", map[string]string{"uri": "s3://data/run", "writable": "true",
+			"atomicFiles": "*.a, *.b", "mountOptions": "lazy-appends=*.c:*.d,uid=1"})
+		req.Readonly = readOnly
+		spec, err := parsePublish(req, "/a", tenant.Policy{NodeIdentity: []string{"*=*"}, NodeWrites: []string{"*=*"}})
+		if got := spec.options["atomicFiles"] + "|" + spec.options["lazyAppends"]; err != nil || got != want {
+			t.Errorf("readOnly = %t: got %q, %v; want %q", readOnly, got, err, want)
+		}
+	}
+}

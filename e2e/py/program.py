@@ -295,7 +295,10 @@ class Controller:
         for fd, descriptor in sorted(worker.descriptors.items()):
             if isinstance(how, str) or descriptor.kind != "data":
                 continue
-            # The changes of a killed writer last only if they are synced or another writer goes on.
+            if self.random.random() < 0.5:
+                self.write(worker, fd)
+                continue
+            # A truncation by a killed process lasts only if it is synced or data is written too.
             survivors = self.holders(descriptor.inode)
             if survivors:
                 self.write(*self.random.choice(survivors))
@@ -316,10 +319,12 @@ class Controller:
 
     def step_torn_save(self, worker):
         """A checkpoint writer is killed, which must leave no trace."""
-        name = self.name("data")
+        name = self.name("model") + ".pt"
         size = self.size()
+        if self.random.random() < 0.5:
+            worker.call("save", name, size, self.size())
         victim = self.spawn()
-        if not self.is_reference and not self.holders(self.inode(name)):
+        if not self.is_reference:
             victim.connection.send(("open", (name, os.O_TRUNC)))
             result = victim.connection.recv()
             if not isinstance(result, str):
@@ -329,17 +334,19 @@ class Controller:
         worker.call("read", name)
 
     def step_part(self, worker):
-        """A writer of new text is killed, or a writer of data ends while one of its threads is in close."""
+        """A writer of a new file exits or is killed, perhaps while one of its threads is in close."""
         writer = self.spawn()
         name = f"part{writer.number}"
         how = self.random.choice(["exit", "exec", signal.SIGKILL, signal.SIGTERM])
-        fd, inode = writer.call("open", name, os.O_TRUNC)
-        writer.descriptors[fd] = Descriptor("data" if isinstance(how, str) else "out", inode)
+        closes = self.random.random() < 0.7
+        is_log = closes and not isinstance(how, str)  # a kill that ends a failing close abandons other files
+        fd, inode = writer.call("open", name, os.O_APPEND if is_log else os.O_TRUNC)
+        writer.descriptors[fd] = Descriptor("log" if is_log else "data", inode)
         for _ in range(self.random.randint(1, 3)):
             if self.random.random() < 0.3:
                 writer.call("fsync", fd)
             self.write(writer, fd)
-        if self.random.random() < 0.7:
+        if closes:
             writer.call("start_close", fd)
         writer.end(how)
         worker.call("read", name)

@@ -114,7 +114,7 @@ func (a *attacker) unsaved(context.Context) error {
 		return err
 	}
 	const killed = `import os, sys; f = open(sys.argv[1], "wb", 0); f.write(b"\0"); os.kill(os.getpid(), 9)`
-	_ = exec.Command("python3", "-c", killed, dir+"/keys").Run() // always fails
+	_ = exec.Command("python3", "-c", killed, dir+"/keys.pt").Run() // always fails
 	time.Sleep(holdTime)
 	_, err = node.Run("umount", dir)
 	if copies, _ := filepath.Glob(hidden + "/*"); len(copies) > 0 {

@@ -35,11 +35,13 @@ func (c *Conn) releaseKilled(ctx context.Context) {
 				return
 			case fate != process.Killed && fate != process.Exiting:
 			case fate == process.Exiting && r.header.Opcode == opFlush: // the handler decides how long it waits
-			case killedAt[thread].IsZero():
-				killedAt[thread] = now
-			case now.Sub(killedAt[thread]) >= ExitGrace:
+			case !killedAt[thread].IsZero() && now.Sub(killedAt[thread]) >= ExitGrace:
 				c.inflight.abandon(r)
 				_ = c.replyStatus(r.header.Unique, syscall.EINTR) // the kernel ignores the handler's reply
+			case r.header.Opcode == opFlush && c.cfg.HoldsKilled != nil && c.cfg.HoldsKilled(r.header.NodeId, r.start):
+				delete(killedAt, thread)
+			case killedAt[thread].IsZero():
+				killedAt[thread] = now
 			}
 		}
 		pause = min(ExitGrace, max(checkInterval, checkCPUDivisor*time.Since(now)))

@@ -16,6 +16,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -64,6 +65,10 @@ type Config struct {
 
 	Requests *budget.Account // memory for requests in progress; see MemoryBytes
 	Readers  *budget.Account // memory for the buffers of concurrent large writes
+
+	// HoldsKilled, if set, reports whether the FLUSH of a node that started at the given time is making progress.
+	// The ExitGrace of a killed caller starts only when it is not. HoldsKilled must not block.
+	HoldsKilled func(node uint64, since time.Time) bool
 
 	NoPassthrough bool
 	Writable      bool // accept large writes, and call FS.Forget, which must not block

@@ -191,7 +191,7 @@ func (c closing) attempt(ctx context.Context, f file) (closeState, error) {
 		return closeSuspended, err
 	case f.current().Failed, errors.Is(err, errSyncFailed), errors.Is(err, ErrUnusable):
 		return closeFailed, err
-	case c.fs.isLazy(f.current()), f.current().Log && errors.Is(context.Cause(ctx), errCloseTimeout):
+	case c.fs.isLazy(f.current()), f.current().needsNoClose() && errors.Is(context.Cause(ctx), errCloseTimeout):
 		return closeDeferred, err
 	case errors.Is(context.Cause(ctx), errKilled):
 		return closeKilled, nil
@@ -212,7 +212,9 @@ func (c closing) enter(state closeState, f file, err, waitErr error) error {
 	case closeStoring, closePausing, closeSuspended:
 	case closeKilled:
 		f.storeErr = waitErr
-		return f.removeKilled([]*writer{c.writer})
+		ctx, cancel := c.fs.cfg.WithCaller(c.fs.ctx, c.caller)
+		defer cancel()
+		return f.removeKilled(ctx, []*writer{c.writer})
 	case closeExited:
 		f.closeInBackground(c.writer, cmp.Or(c.cause, errExited))
 	case closeDeferred:

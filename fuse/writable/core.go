@@ -41,6 +41,7 @@ type core struct {
 	deferredLogs atomic.Int64  // nodes with state.Deferred
 	syncs        chan struct{} // wakes tendFiles
 	losses       losses
+	notices      notices
 
 	// rescueCtx outlasts ctx, because a Pod's volume is unmounted right after its processes are killed.
 	rescueCtx     context.Context

@@ -74,18 +74,23 @@ func (f *FS) findUnfinished() *node {
 	return nil
 }
 
-// End stores the logs and closed files of a mount that no process will resume, and drops its other files. It
-// repeats failed stores until shortly after ctx is done, and at most for abandonedAge. What it cannot store
-// stays on the disk; see [file.acknowledge]. No request may be running.
+// End stores the logs and closed files of a mount that no process will resume, and treats its other writers as
+// killed. It repeats failed stores until shortly after ctx is done, and at most for abandonedAge.
+// What it cannot store stays on the disk; see [file.acknowledge]. No request may be running.
 func (f *FS) End(ctx context.Context) {
 	f.background.Wait()
 	var size int64
 	for _, n := range f.nodes.beingWritten() {
 		file := file{n, f.core}
-		file.keepNewText(n.writers)
 		closed := file.findWriter(func(w *writer) bool { return w.Role == departed && w.Stake >= truncator })
-		if closed != nil || file.current().Log {
-			file.update(func(s *state) { s.Log = true })
+		if closed == nil {
+			file.markKilled(n.writers)
+		}
+		if closed != nil || file.current().needsNoClose() {
+			file.update(func(s *state) {
+				s.Log = s.Log || !s.Killed
+				s.Deferred = true
+			})
 			file.acknowledge()
 			n.overdue.Store(f.newWait(n, errUnmounted))
 			size += file.current().Size
@@ -109,12 +114,12 @@ func (f *FS) End(ctx context.Context) {
 	}
 }
 
-// end stores the file if it is a log, and then drops it. After an error, the call must be repeated.
+// end stores the file if that needs no close, and then drops it. After an error, the call must be repeated.
 func (f file) end(ctx context.Context) error {
 	cause := errMountEnded
-	if f.current().Log && f.current().unsaved() {
+	if f.current().needsNoClose() {
 		err := f.commit(ctx)
-		if errors.Is(err, objstore.ErrChanged) {
+		if errors.Is(err, objstore.ErrChanged) || errors.Is(err, errNoCopy) {
 			cause = err
 		} else if err != nil && ctx.Err() == nil && !errors.Is(err, ErrUnusable) {
 			return err

@@ -74,7 +74,7 @@ func (f files) Create(_ <-chan struct{}, in *gofuse.CreateIn, name string, out *
 		}
 		id := f.nodes.state(n).ID
 		status := f.withFile(&in.InHeader, id, "create", func(file file) error {
-			err := file.openWrite(&in.InHeader, file.current().isNew(), &out.OpenOut)
+			err := file.openWrite(&in.InHeader, in.Flags, file.current().isNew(), &out.OpenOut)
 			if err != nil {
 				file.invalidate()
 			}
@@ -134,14 +134,14 @@ func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) g
 		}
 	}
 	truncate := in.Flags&syscall.O_TRUNC != 0
-	if truncate && s.awaitsTimer() { // if this writer is killed, the name must revert to what was acknowledged
+	if truncate && s.Log && s.awaitsTimer() { // the previous version must include what was acknowledged
 		if status := f.sync(in.InHeader, "open"); !status.Ok() {
 			return status
 		}
 	}
 	if truncate || in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY {
 		return f.withFile(&in.InHeader, in.NodeId, "open",
-			func(file file) error { return file.openWrite(&in.InHeader, truncate, out) })
+			func(file file) error { return file.openWrite(&in.InHeader, in.Flags, truncate, out) })
 	}
 	out.Fh = f.cfg.State.NextHandle() << 1
 	out.OpenFlags = gofuse.FOPEN_NOFLUSH
@@ -157,7 +157,7 @@ func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) g
 	return gofuse.OK
 }
 
-func (f file) openWrite(h *gofuse.InHeader, truncate bool, out *gofuse.OpenOut) error {
+func (f file) openWrite(h *gofuse.InHeader, flags uint32, truncate bool, out *gofuse.OpenOut) error {
 	s := f.current()
 	if s.Failed || !s.Attached && s.unsaved() {
 		return syscall.ESTALE // its writers were killed after the lookup
@@ -185,6 +185,7 @@ func (f file) openWrite(h *gofuse.InHeader, truncate bool, out *gofuse.OpenOut) 
 		return err
 	}
 	f.addHandle(out.Fh)
+	f.unaccessed.Store(flags&(syscall.O_ACCMODE|syscall.O_APPEND) == syscall.O_RDWR)
 	return nil
 }
 
@@ -203,6 +204,7 @@ func (f files) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(int) 
 	s := f.nodes.state(n)
 	off := int64(in.Offset)
 	file.addHandle(in.Fh)
+	n.unaccessed.Store(false)
 	size := int(min(int64(in.Size), max(0, s.Size-off)))
 	var buf []byte
 	var err error
@@ -268,8 +270,10 @@ func (f files) findLeaving(n *node, in *gofuse.FlushIn) (leaving []*writer, err 
 	case err != nil && !process.Gone(err) && !errors.Is(err, fs.ErrPermission):
 		return nil, errUnknownFate
 	case err == nil && f.nodes.isWrittenBy(n, id):
+		ctx, cancel := f.cfg.WithCaller(f.ctx, &in.InHeader)
+		defer cancel()
 		err = f.store(n, func(file file) (err error) {
-			leaving, err = file.flush(in.Fh, id, in.Pid)
+			leaving, err = file.flush(ctx, in.Fh, id, in.Pid)
 			return err
 		})
 		return leaving, err
@@ -289,6 +293,7 @@ func (f files) sync(h gofuse.InHeader, op string) gofuse.Status {
 	if n == nil {
 		return stale
 	}
+	n.unaccessed.Store(false)
 	err := f.unlessKilled(&h, func(ctx context.Context) error {
 		return f.store(n, func(file file) error { return file.sync(ctx, h.Pid) })
 	})
@@ -306,6 +311,7 @@ func (f files) Release(_ <-chan struct{}, in *gofuse.ReleaseIn) {
 		delete(file.handles, in.Fh)
 		file.readerMu.Unlock()
 		if wasOpen && in.Fh&writeHandle != 0 {
+			file.noteIfUnaccessed()
 			f.cfg.OpenFiles.Add(-1)
 			f.cfg.Memory.Release(handleBytes)
 			f.cfg.Descriptors.Release(1)
@@ -322,7 +328,7 @@ func (f file) resize(in *gofuse.SetAttrIn) error {
 	}
 	ctx, cancel := f.fs.cfg.WithCaller(f.fs.ctx, &in.InHeader)
 	defer cancel()
-	if in.Size == 0 && f.current().awaitsTimer() { // as in Open
+	if s := f.current(); in.Size == 0 && s.Log && s.awaitsTimer() { // as in Open
 		if err := f.commit(ctx); err != nil {
 			return err
 		}

@@ -41,37 +41,17 @@ const (
 // detectLog marks the file as a log if a write appends to it, or sends text to a standard stream.
 // Binary output, such as that of tar or dd, is of no use unless it is complete.
 func (f file) detectLog(w *writer, in *gofuse.WriteIn, data []byte) {
-	isAppend := in.Flags&syscall.O_APPEND != 0
-	isText := bytes.IndexByte(data, 0) < 0
-	f.update(func(s *state) { s.noteWrite(int64(in.Offset), isText, isAppend) })
 	s := f.current()
 	if s.Log {
 		return
 	}
-	isLog := isAppend
+	isLog := in.Flags&syscall.O_APPEND != 0
 	isFirst := w.Stake != author || s.Size == 0
-	if !isLog && isFirst && isText {
+	if !isLog && isFirst && bytes.IndexByte(data, 0) < 0 {
 		isLog = s.Redirected || f.isStandardStream(in.Pid)
 	}
-	f.update(func(s *state) { s.Log = isLog })
-}
-
-// noteWrite updates what is known about the changes to a file, before a write at off.
-func (s *state) noteWrite(off int64, isText, isAppend bool) {
-	isFirst := s.Size == 0 && s.StoredSize == 0
-	s.Appended = (s.Appended || isFirst || !s.Dirty) && isAppend
-	s.NewText = (s.NewText || isFirst) && isText && s.isInUnstoredPart(off)
-}
-
-// isInUnstoredPart reports whether a change at off neither replaces stored bytes nor leaves a hole.
-func (s state) isInUnstoredPart(off int64) bool { return s.StoredSize <= off && off <= s.Size }
-
-// keepNewText makes new text a log if its last authors were killed. A process pool ends its workers that way.
-func (f file) keepNewText(killed []*writer) {
-	authors := f.writersWhere(func(w *writer) bool { return w.Stake == author })
-	survives := func(w *writer) bool { return !slices.Contains(killed, w) }
-	if len(authors) > 0 && !slices.ContainsFunc(authors, survives) {
-		f.update(func(s *state) { s.Log = s.Log || s.NewText })
+	if isLog && f.fs.mayBeLog(s.key) {
+		f.update(func(s *state) { s.Log = true })
 	}
 }
 
@@ -108,12 +88,12 @@ func (c *core) isLazy(s state) bool {
 }
 
 // awaitsTimer reports whether the changes must be kept although the file may have no writer.
-func (s state) awaitsTimer() bool { return s.Deferred && s.Log && s.unsaved() }
+func (s state) awaitsTimer() bool { return s.Deferred && s.needsNoClose() }
 
 // isOrphan reports whether the file has only the data of killed writers, and has lost its name.
 func (s state) isOrphan() bool { return s.unsaved() && !s.Writing && !s.Attached && s.Size > 0 }
 
-// deferStore leaves the changes of a log to the timer. cause is the error of a store, or nil.
+// deferStore leaves the changes of a log or of killed writers to the timer. cause is the error of a store, or nil.
 func (f file) deferStore(cause error) {
 	if cause != nil {
 		f.overdue.CompareAndSwap(nil, f.fs.newWait(f.node, cause))
@@ -136,6 +116,9 @@ func (c *core) chargeDeferred() {
 
 func (f file) endDeferral() {
 	f.update(func(s *state) { s.Deferred = false })
+	if !f.current().needsNoClose() { // a new writer has taken over the changes
+		f.overdue.Store(nil)
+	}
 	_ = f.conclude(nil)
 	f.closeIfUnused()
 	f.fs.deferredLogs.Add(-1)
@@ -144,7 +127,7 @@ func (f file) endDeferral() {
 }
 
 // needsTimer reports whether a sync must have the file stored or set aside, because no close may follow.
-func (s state) needsTimer() bool { return s.Log && s.unsaved() || s.isOrphan() }
+func (s state) needsTimer() bool { return s.needsNoClose() || s.isOrphan() }
 
 // requestSync makes the timer handle the current changes at once.
 func (c *core) requestSync() {
@@ -185,7 +168,8 @@ func (c *core) AwaitLogs(ctx context.Context, grace time.Duration) error {
 	return nil
 }
 
-// A logUploader is the timer, which stores logs without a request from their writers.
+// A logUploader is the timer, which stores logs without a request from their writers. It treats the file of a
+// killed writer as a log once the first store has failed.
 type logUploader struct{ *core }
 
 // tendFiles periodically stores logs and removes dead writers, until ctx is done.
@@ -228,6 +212,8 @@ func (l logUploader) tidy(n *node, storeErr error) {
 	switch {
 	case s.awaitsTimer() && (errors.Is(storeErr, objstore.ErrChanged) || errors.Is(storeErr, ErrUnusable)):
 		_ = file.discard(storeErr)
+	case s.Killed && errors.Is(storeErr, errNoCopy):
+		_ = file.discard(storeErr)
 	case s.isOrphan(): // until a sync, a child that has inherited a descriptor can complete it
 		if s.Awaited != 0 {
 			_ = file.discard(errKilled)
@@ -235,7 +221,7 @@ func (l logUploader) tidy(n *node, storeErr error) {
 	case !s.isNew() && len(file.dead(n.writers)) == len(n.writers):
 		// The kernel drops the open of a process that is killed during a restart, although the previous
 		// daemon may have served it.
-		_ = file.removeKilled(slices.Clone(n.writers)) // a loss is logged
+		_ = file.removeVanished(slices.Clone(n.writers)) // a loss is logged
 		file.closeIfUnused()
 	}
 	if s.Deferred && !file.current().awaitsTimer() {
@@ -248,7 +234,7 @@ func (l logUploader) tidy(n *node, storeErr error) {
 func (l logUploader) storeLog(n *node, u urgency) error {
 	s := l.nodes.state(n)
 	isDue := s.isDue(time.Now()) || n.overdue.Load() != nil
-	if !s.Log || !s.unsaved() || s.Awaited == 0 && (l.isClosing(n) || !isDue) {
+	if !s.needsNoClose() || s.Awaited == 0 && (l.isClosing(n) || !isDue) {
 		return nil
 	}
 	l.storing.Add(1)
@@ -256,7 +242,7 @@ func (l logUploader) storeLog(n *node, u urgency) error {
 	defer l.lockNode(s.ID)()
 	content, s, err := l.beginUpload(n, u)
 	if content != nil {
-		err = l.uploadCopy(n, content, s.Changes)
+		err = l.uploadCopy(n, content, s)
 		content.Close()
 		n.upload.Unlock()
 	}
@@ -284,7 +270,7 @@ func (l logUploader) beginUpload(n *node, u urgency) (*staging.File, state, erro
 	defer n.content.Unlock()
 	n.awaitUpload()
 	s := l.nodes.state(n)
-	if !s.Log || !s.unsaved() || (u == whenDue || s.Awaited == 0) && time.Now().Before(n.nextUpload) {
+	if !s.needsNoClose() || (u == whenDue || s.Awaited == 0) && time.Now().Before(n.nextUpload) {
 		return nil, s, nil
 	}
 	n.nextUpload = time.Now().Add(time.Duration(s.Size/retryBytesPerSecond) * time.Second)
@@ -305,15 +291,20 @@ func (l logUploader) beginUpload(n *node, u urgency) (*staging.File, state, erro
 		}
 		return nil, s, err
 	}
-	content.IsLog = true
+	content.IsLog = s.Log
 	n.upload.Lock()
 	return content, s, nil
 }
 
-// uploadCopy stores the content that n had after the given number of changes. It requires n.upload.
-func (l logUploader) uploadCopy(n *node, content *staging.File, changes uint64) error {
+// uploadCopy stores the content that n had in the state copied. It requires n.upload.
+func (l logUploader) uploadCopy(n *node, content *staging.File, copied state) error {
 	if err := l.objects.checkAttempt(l.ctx, n); err != nil {
 		return err
+	}
+	if copied.Killed {
+		if err := l.objects.prepareKilled(l.ctx, n, content); err != nil {
+			return err
+		}
 	}
 	s := l.nodes.state(n)
 	sum, err := checksumOf(content)
@@ -323,7 +314,7 @@ func (l logUploader) uploadCopy(n *node, content *staging.File, changes uint64) 
 	l.nodes.update(n, func(s *state) { s.Attempt = attempt{content.Size(), sum} })
 	info, err := l.objects.put(l.ctx, content, s.info(), s.Attempt)
 	if err == nil {
-		l.objects.recordStore(n, changes, info, s.info())
+		l.objects.recordStore(n, copied.Changes, info, s.info())
 	}
 	return err
 }

@@ -78,7 +78,7 @@ func (f file) recordLoss(cause error) {
 	if s.Unlinked || wasKilled && s.Size == 0 && f.storeErr == nil { // a temporary file or a lock file
 		return
 	}
-	lost := &loss{path: strings.TrimPrefix(s.key, c.cfg.Prefix), at: time.Now().UTC(), cause: cause}
+	lost := &loss{path: c.pathOf(s.key), at: time.Now().UTC(), cause: cause}
 	switch {
 	case errors.Is(cause, objstore.ErrChanged):
 		f.rescue(lost, "conflict")

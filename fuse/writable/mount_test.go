@@ -18,6 +18,7 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/fuse/writable/pattern"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -38,11 +39,13 @@ type mount struct {
 	fault  atomic.Pointer[func(context.Context) error] // precedes each store
 }
 
-func newMount(t *testing.T) *mount {
+func newMount(t *testing.T) *mount { return mountOrigin(t, t.TempDir()+"/", "model") }
+
+func mountOrigin(t *testing.T, origin string, atomicFiles pattern.List) *mount {
 	if _, err := os.Stat("/dev/fuse"); (err != nil || os.Geteuid() != 0) && os.Getenv("CI") != "true" {
 		t.Skip("needs root and /dev/fuse")
 	}
-	m := &mount{T: t, origin: t.TempDir() + "/", area: staging.Area{Dir: t.TempDir()}}
+	m := &mount{T: t, origin: origin, area: staging.Area{Dir: t.TempDir()}}
 	var err error
 	m.store, err = dir.New(m.origin)
 	m.ok(err)
@@ -50,8 +53,8 @@ func newMount(t *testing.T) *mount {
 	m.session, err = fuse.New(fuse.Config{
 		Bucket: objstore.Bucket{Origin: dir.Origin(m.origin)}, StateDir: t.TempDir(), Buffers: buffers,
 		Writable: true, Metadata: m, Data: m, Writes: m, Cluster: m,
-		LazyAppends: "events *.lazy",
-		Retrying:    func(string, time.Time) error { return nil },
+		LazyAppends: "events *.lazy", AtomicFiles: atomicFiles,
+		Retrying: func(string, time.Time) error { return nil },
 	})
 	m.ok(err)
 	m.ok(m.session.Mount(t.TempDir()))

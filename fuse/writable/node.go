@@ -40,6 +40,8 @@ type node struct {
 	// overdue is the store of a log that a close or sync has left to the timer, or nil.
 	overdue atomic.Pointer[wait]
 
+	unaccessed atomic.Bool // opened with O_RDWR, and neither read nor written since; see noteIfUnaccessed
+
 	unlinks    atomic.Int32                       // that wait for content
 	endAttempt atomic.Pointer[context.CancelFunc] // cancels the latest attempt of a close, if any
 
@@ -236,12 +238,29 @@ func (f file) write(in *gofuse.WriteIn, data []byte) error {
 	if in.Offset+uint64(len(data)) > maxFileBytes {
 		return f.failChange(syscall.EFBIG)
 	}
+	if len(data) > 1 { // NumPy writes one byte to extend the file that it is about to map
+		f.unaccessed.Store(false)
+	}
 	f.detectLog(w, in, data)
 	f.setStake(w, author)
+	f.update(func(s *state) {
+		s.noteChange(int64(in.Offset))
+		s.Killed = false // the close or death of w stores the file
+	})
 	return f.modify(maxFileBytes, func(staged *staging.File) error {
 		f.stream(staged)
 		return staged.Write(f.fs.ctx, data, int64(in.Offset))
 	})
+}
+
+// noteChange updates Appended before a write at off, or a truncation to that size.
+func (s *state) noteChange(off int64) {
+	if off < s.Size {
+		s.Appended = false
+		s.rewrittenAt = s.Changes + 1
+	} else if !s.Dirty || s.isNew() {
+		s.Appended = true
+	}
 }
 
 // stream lets the backend send a file early. A log is stored from copies, and an unlinked file never.
@@ -266,12 +285,12 @@ func (f file) truncate(w *writer, size uint64) error {
 	}
 	if size == 0 && s.Size > 0 { // the new content owes nothing to earlier writers
 		f.setAllStakes(noStake)
-		f.update(func(s *state) { s.Log = false })
+		f.update(func(s *state) {
+			s.Log = false
+			s.Killed = false
+		})
 	}
-	f.update(func(s *state) {
-		s.NewText = s.NewText && s.isInUnstoredPart(int64(size))
-		s.Appended = false
-	})
+	f.update(func(s *state) { s.noteChange(int64(size)) })
 	for _, other := range f.writers {
 		if other == w || w == nil { // without a handle, the caller leaves the store to the writers
 			f.setStake(other, max(other.Stake, truncator))

@@ -17,11 +17,18 @@ type objectWriter struct{ *core }
 
 // recordStore records that info has the content of n after the given number of changes.
 func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objstore.Info) {
+	if s := o.nodes.state(n); s.Killed && s.Changes == changes {
+		o.noteTorn(s)
+	}
 	o.nodes.update(n, func(s *state) {
 		s.key = info.Key
+		s.Log = s.Log && o.mayBeLog(s.key) // it may have been renamed
 		s.adopt(info)
 		s.Attached = true
 		s.Dirty = s.Changes != changes
+		s.Killed = s.Killed && s.Dirty
+		s.Appended = s.rewrittenAt <= changes
+		s.copiedVersion = ""
 		s.Storing = false
 		s.StoredAt = time.Now().UnixNano()
 		if s.Awaited <= changes {
@@ -37,7 +44,7 @@ func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objsto
 }
 
 // put replaces target with content. An object that differs from target is no conflict if it has the
-// same content, or that of an earlier attempt.
+// same content or that of an earlier attempt, or if it is the late upload of a killed writer.
 func (o objectWriter) put(
 	ctx context.Context, content *staging.File, target objstore.Info, earlier attempt,
 ) (info objstore.Info, err error) {
@@ -74,18 +81,24 @@ func (o objectWriter) resolveConflict(
 	if found.ETag == "" && target.ETag == "" && o.cfg.Bucket.IsObjectStore() { // nobody has won
 		return objstore.Info{}, fmt.Errorf("the origin refuses to create %q: %w", target.Key, objstore.ErrInvalid)
 	}
-	if found.ETag == "" || found.Size != content.Size() {
+	if found.ETag == "" {
 		return objstore.Info{}, conflict
 	}
-	want, wantErr := checksumOf(content)
-	got, gotErr := found.checksum()
-	if err := errors.Join(wantErr, gotErr); err != nil {
+	if found.Size == content.Size() {
+		want, wantErr := checksumOf(content)
+		got, gotErr := found.checksum()
+		if err := errors.Join(wantErr, gotErr); err != nil || got == want {
+			return found.Info, err
+		}
+	}
+	isLate, err := o.displaceLate(ctx, found)
+	switch {
+	case isLate:
+		return o.cfg.Backend.Store(ctx, content, target.Key, found.ETag)
+	case isTemporary(ctx, err):
 		return objstore.Info{}, err
 	}
-	if got != want {
-		return objstore.Info{}, conflict
-	}
-	return found.Info, nil
+	return objstore.Info{}, conflict
 }
 
 func (o objectWriter) checkAttempt(ctx context.Context, n *node) error {
@@ -112,15 +125,20 @@ func (o objectWriter) findObject(ctx context.Context, key string) (foundObject, 
 	info.Key = key
 	read := func() (checksum, error) {
 		hash := sha256.New()
-		object := file{&node{state: state{key: key}}, o.core}
-		object.state.adopt(info)
-		err := object.copyStored(ctx, info.Size, func(data []byte, _ int64) error {
+		err := o.readObject(ctx, info, func(data []byte, _ int64) error {
 			_, err := hash.Write(data)
 			return err
 		})
 		return checksum(hash.Sum(nil)), err
 	}
 	return foundObject{info, sync.OnceValues(read)}, err
+}
+
+// readObject passes the content of a version to write, in order.
+func (o objectWriter) readObject(ctx context.Context, info objstore.Info, write func([]byte, int64) error) error {
+	object := file{&node{state: state{key: info.Key}}, o.core}
+	object.state.adopt(info)
+	return object.copyStored(ctx, info.Size, write)
 }
 
 // removeFrom makes a change that removes an entry from a directory. It first creates the

@@ -17,6 +17,7 @@ import (
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/fuse/writable/pattern"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -34,7 +35,9 @@ func TestRandomPrograms(t *testing.T) {
 	}
 	for i := range *programs {
 		seed := fmt.Sprint(*seed + i)
-		t.Run("seed="+seed, func(t *testing.T) { newMount(t).compareWithDisk(string(program), seed) })
+		t.Run("seed="+seed, func(t *testing.T) {
+			mountOrigin(t, t.TempDir()+"/", pattern.Checkpoints).compareWithDisk(string(program), seed)
+		})
 	}
 }
 
@@ -348,6 +351,7 @@ func TestKilledRewriteKeepsAcknowledgedAppends(t *testing.T) {
 os.write(fd, bytes(1))
 os.kill(os.getpid(), 9)`).Run()
 		m.sync()
-		m.wantStored("events", "ab")
+		m.wantStored("events", "\x00")
+		m.wantCopies("previous-*", "ab")
 	}
 }

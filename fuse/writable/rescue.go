@@ -8,14 +8,16 @@ import (
 	"math/rand/v2"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// UnsavedDir is the directory at the root of a mount that gets the files of killed writers and the losers
-// of conflicts. Listings omit it, because a job that resumes or prunes would take it for its own.
+// UnsavedDir is the directory at the root of a mount that gets the files of killed writers, the versions that they
+// replace, and the losers of conflicts. Listings omit it, because
+// a job that resumes or prunes would take it for its own.
 const UnsavedDir = ".shardwell-unsaved"
 
 const (
@@ -33,12 +35,14 @@ const (
 	parallelRescues = 16
 	// maxRescuedPathBytes leaves room in a name for the time and the reason.
 	maxRescuedPathBytes = 200
+	// unsavedTimeLayout makes names sort by age.
+	unsavedTimeLayout = "20060102T150405.000000000Z-"
 )
 
 // unsavedName returns a file name that has the current time and the end of path.
 func unsavedName(path string) string {
 	path = url.PathEscape(path)
-	return time.Now().UTC().Format("20060102T150405.000000000Z-") + path[max(0, len(path)-maxRescuedPathBytes):]
+	return time.Now().UTC().Format(unsavedTimeLayout) + path[max(0, len(path)-maxRescuedPathBytes):]
 }
 
 // acknowledge is called when the changes have no writer left to wait for their store. The node's disk then
@@ -58,12 +62,17 @@ func (f file) acknowledge() {
 func (f file) rescue(lost *loss, reason string) {
 	s := f.current()
 	staged := f.staged
-	if staged == nil || !s.unsaved() || s.Size == 0 || s.Size > maxRescuedBytes && !s.Log {
+	if staged == nil || !s.unsaved() || s.Size == 0 {
 		return
 	}
 	f.staged = nil
+	if s.Size > maxRescuedBytes && !s.Log {
+		path, _ := staged.Abandon() // keeps only what was acknowledged; after an error, the next daemon does
+		lost.place.Store(path)
+		return
+	}
 	c := f.fs
-	key := fmt.Sprintf("%s%s/%s.%s", c.cfg.Prefix, UnsavedDir, unsavedName(lost.path), reason)
+	key := fmt.Sprintf("%s%s.%s", c.unsavedDir(), unsavedName(lost.path), reason)
 	lost.place.Store(UnsavedDir)
 	c.goStore(func() {
 		defer staged.Close()
@@ -78,7 +87,6 @@ func (f file) rescue(lost *loss, reason string) {
 	})
 }
 
-// putUnsaved writes to the origin itself. With peer durability, a refusal would block all later changes.
 func (c *core) putUnsaved(staged *staging.File, key string) error {
 	size := min(staged.Size(), maxRescuedBytes)
 	queued := c.rescueBytes.Add(size)
@@ -90,27 +98,35 @@ func (c *core) putUnsaved(staged *staging.File, key string) error {
 	}
 	defer c.rescues.Release(1)
 	content, contentErr := staged.Content()
-	w, writerErr := c.cfg.Backend.Origin()
+	w, writerErr := c.unsavedWriter()
 	if err := errors.Join(contentErr, writerErr); err != nil {
 		return err
 	}
-	dir := c.cfg.Prefix + UnsavedDir + "/"
-	if files, ok := w.(privateDirMaker); ok {
-		private, err := files.MakePrivateDir(dir)
-		if err != nil {
-			return err
-		}
-		w = private
+	dir := c.unsavedDir()
+	isRescued := func(file objstore.Info) bool {
+		return !strings.HasPrefix(file.Key, dir+previousPrefix) && !strings.HasPrefix(file.Key, dir+latePrefix)
 	}
 	// Trimming first keeps the bounds if the origin refuses deletions.
-	if err := c.origin.trim(ctx, w, dir, maxUnsavedFiles-1, maxUnsavedBytes-size); err != nil {
+	if err := c.origin.trim(ctx, w, dir, maxUnsavedFiles-1, maxUnsavedBytes-size, isRescued); err != nil {
 		return err
 	}
 	if _, err := w.Put(ctx, key, io.NewSectionReader(content, content.Size()-size, size), ""); err != nil {
 		return err
 	}
-	_ = c.origin.trim(ctx, w, dir, maxUnsavedFiles, maxUnsavedBytes) // for concurrent rescues; the next one repeats it
+	_ = c.origin.trim(ctx, w, dir, maxUnsavedFiles, maxUnsavedBytes, isRescued) // for concurrent rescues
 	return nil
+}
+
+func (c *core) unsavedDir() string { return c.cfg.Prefix + UnsavedDir + "/" }
+
+// unsavedWriter returns the writer for UnsavedDir. It writes to the origin itself, because with peer durability a
+// refusal would block all later changes.
+func (c *core) unsavedWriter() (objstore.Writer, error) {
+	w, err := c.cfg.Backend.Origin()
+	if files, ok := w.(privateDirMaker); ok && err == nil {
+		return files.MakePrivateDir(c.unsavedDir())
+	}
+	return w, err
 }
 
 // A privateDirMaker writes to a file system, where a rescued file may come from a private directory.
@@ -118,15 +134,21 @@ type privateDirMaker interface {
 	MakePrivateDir(dir string) (objstore.Writer, error)
 }
 
-// trim deletes the files with the lowest names in dir until the others are within the bounds. If that
-// takes more than maxTrimmed deletions, it makes a random selection of them and fails.
-func (o origin) trim(ctx context.Context, w objstore.Namespace, dir string, files int, bytes int64) error {
-	page, _, err := o.Metadata.List(ctx, o.query(), objstore.ListRequest{Prefix: dir, Delimiter: "/"})
+// trim looks at the files that start with prefix and for which counts is true. It deletes those with the lowest names
+// until the others are within the bounds. If that takes more than maxTrimmed deletions, it makes a random selection
+// of them and fails.
+func (o origin) trim(
+	ctx context.Context, w objstore.Namespace, prefix string, files int, bytes int64, counts func(objstore.Info) bool,
+) error {
+	page, _, err := o.Metadata.List(ctx, o.query(), objstore.ListRequest{Prefix: prefix, Delimiter: "/"})
 	if err != nil {
 		return err
 	}
 	var excess []string
 	for _, object := range slices.Backward(page.Objects) {
+		if !counts(object) {
+			continue
+		}
 		files--
 		bytes -= object.Size
 		if files < 0 || bytes < 0 {
@@ -135,7 +157,7 @@ func (o origin) trim(ctx context.Context, w objstore.Namespace, dir string, file
 	}
 	for deleted, i := range rand.Perm(len(excess)) {
 		if deleted == maxTrimmed {
-			return fmt.Errorf("%s is full", dir)
+			return fmt.Errorf("%s is full", prefix)
 		}
 		if err := w.Delete(ctx, excess[i], ""); err != nil {
 			return err

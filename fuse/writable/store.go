@@ -28,8 +28,8 @@ func checksumOf(f *staging.File) (checksum, error) {
 	return checksum(hash.Sum(nil)), err
 }
 
-// commit stores the changes, if any. It discards them after a conflict, and keeps them after any other
-// error. It requires core.paths.
+// commit stores the changes, if any. It discards them after a conflict or errNoCopy, and keeps them after
+// any other error. It requires core.paths.
 func (f file) commit(ctx context.Context) error {
 	err := cmp.Or(f.settle(ctx), ctx.Err())
 	s := f.current()
@@ -39,6 +39,15 @@ func (f file) commit(ctx context.Context) error {
 	case !s.unsaved():
 		return nil
 	case err != nil:
+		return err
+	}
+	if s.Killed {
+		err = f.fs.objects.prepareKilled(ctx, f.node, f.staged)
+	}
+	if errors.Is(err, errNoCopy) {
+		return f.discard(err)
+	}
+	if err != nil {
 		return err
 	}
 	info, err := f.putStaged(ctx, s.info())
@@ -55,7 +64,7 @@ func (f file) commit(ctx context.Context) error {
 // at once. The changes stay for a log, and for writers that have not seen an error.
 func (f file) sync(ctx context.Context, thread uint32) error {
 	err := f.commit(ctx)
-	if err == nil || ctx.Err() != nil || f.current().Log {
+	if err == nil || ctx.Err() != nil || f.current().needsNoClose() {
 		return err
 	}
 	caller, _ := process.ID(thread) // 0 matches only departed writers

@@ -51,14 +51,15 @@ type attrs struct {
 // know it leave zeros there, so they can exchange a mount with this one. New fields go first, which
 // keeps the offsets of the others.
 type extension struct {
-	_ [2]byte // used by version 0.2
+	Killed bool    // the last authors were killed, and their changes are to be stored
+	_      [2]byte // used by version 0.2
 
 	Losses   uint64 // of the root: the failed saves that no sync has reported
 	StoredAt int64  // when this mount last stored the file, in Unix nanoseconds
 	Awaited  uint64 // the Changes for which a sync waits, or 0
-	Deferred bool   // a close has left changes to the timer, which holds one of the Lookups
-	Appended bool   // all changes that are not stored were made with O_APPEND
-	NewText  bool   // the writers have written only text, and have replaced no stored byte
+	Deferred bool   // a close or kill has left changes to the timer, which holds one of the Lookups
+	Appended bool   // the changes that are not stored have only added to the end
+	_        byte   // used by version 0.2
 
 	Staging staging.ID // the file with the current content, if any
 	Changes uint64     // counts writes and truncations
@@ -81,6 +82,11 @@ type state struct {
 	extension
 	key     string // without a trailing slash
 	version string // of the stored object, or "" if there is none
+
+	// These fields do not survive a restart, which at worst repeats a copy.
+	rewrittenAt   uint64 // the Changes after the latest one that did not add to the end
+	copyKey       string // the target of the latest call of keepPrevious
+	copiedVersion string // the version that keepPrevious has copied
 }
 
 func (s state) isDir() bool { return s.Mode&syscall.S_IFDIR != 0 }

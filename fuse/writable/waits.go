@@ -119,6 +119,20 @@ func (c *core) isClosing(n *node) bool {
 	return false
 }
 
+// closeFailure returns the error because of which a running close of n is waiting, or nil.
+func (c *core) closeFailure(n *node) error {
+	for key := range c.waits.Range {
+		w := key.(*wait)
+		if w.node != n {
+			continue
+		}
+		if err := w.describe().Err; isFailure(err) {
+			return err
+		}
+	}
+	return nil
+}
+
 // Waiting describes the closes that wait, and the logs that the timer fails to store. It does not block.
 func (c *core) Waiting() (all Waiting) {
 	var waits []*wait

@@ -97,6 +97,8 @@ type Config struct {
 
 	// LazyAppends names the files whose closes may leave appends to the timer.
 	LazyAppends pattern.List
+	// AtomicFiles names the files that keep their previous version if their writers are killed.
+	AtomicFiles pattern.List
 	// CloseTimeout, if not 0, is the time after which a close fails.
 	CloseTimeout time.Duration
 	// Retrying returns the error, if any, after which the origin's client is repeating a request for the
@@ -147,6 +149,8 @@ func New(cfg Config) (*FS, error) {
 	c := &core{cfg: cfg, rescues: semaphore.NewWeighted(parallelRescues), syncs: make(chan struct{}, 1)}
 	c.inspections = make(process.Limiter, max(2, runtime.GOMAXPROCS(0)/coresPerInspection))
 	c.ending, _ = lru.New[uint32, time.Time](maxEnding) // the size is positive
+	c.notices.reopened, _ = lru.New[string, reopenedFile](maxReopened)
+	c.notices.refused = make(map[string]string)
 	var err error
 	c.nodes, err = loadTable(&c.cfg)
 	if err != nil {
@@ -166,7 +170,7 @@ func New(cfg Config) (*FS, error) {
 		files:       files{c},
 		attributes:  attributes{c},
 		sources:     sources{c, listed},
-		unsupported: unsupported{gofuse.NewDefaultRawFileSystem()},
+		unsupported: unsupported{gofuse.NewDefaultRawFileSystem(), c},
 		logs:        logUploader{c},
 	}
 	f.resume()
@@ -214,19 +218,27 @@ func (f *FS) Close() {
 	}
 }
 
-// unsupported answers the requests that need no state.
-type unsupported struct{ gofuse.RawFileSystem }
+// unsupported answers the requests that a writable mount does not serve.
+type unsupported struct {
+	gofuse.RawFileSystem
+	fs *core
+}
 
-func (unsupported) Mknod(<-chan struct{}, *gofuse.MknodIn, string, *gofuse.EntryOut) gofuse.Status {
+func (u unsupported) refuse(call string, parent uint64, name string) gofuse.Status {
+	u.fs.noteRefused(call+" was refused", u.fs.keyOf(parent, name))
 	return gofuse.ENOTSUP
 }
 
-func (unsupported) Link(<-chan struct{}, *gofuse.LinkIn, string, *gofuse.EntryOut) gofuse.Status {
-	return gofuse.ENOTSUP
+func (u unsupported) Mknod(_ <-chan struct{}, in *gofuse.MknodIn, name string, _ *gofuse.EntryOut) gofuse.Status {
+	return u.refuse("mknod", in.NodeId, name)
 }
 
-func (unsupported) Symlink(<-chan struct{}, *gofuse.InHeader, string, string, *gofuse.EntryOut) gofuse.Status {
-	return gofuse.ENOTSUP
+func (u unsupported) Link(_ <-chan struct{}, in *gofuse.LinkIn, name string, _ *gofuse.EntryOut) gofuse.Status {
+	return u.refuse("link", in.NodeId, name)
+}
+
+func (u unsupported) Symlink(_ <-chan struct{}, h *gofuse.InHeader, _, name string, _ *gofuse.EntryOut) gofuse.Status {
+	return u.refuse("symlink", h.NodeId, name)
 }
 
 func (unsupported) TryLookup(uint64, string, *gofuse.EntryOut) (gofuse.Status, bool) {

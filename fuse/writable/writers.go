@@ -12,8 +12,9 @@ import (
 )
 
 var (
-	errKilled      = errors.New("the writing process was killed")
-	errUnknownFate = errors.New("cannot inspect the closing process")
+	errKilled          = errors.New("the writing process was killed")
+	errOutlastedWriter = errors.New("the origin did not accept the file before its killed writer had ended")
+	errUnknownFate     = errors.New("cannot inspect the closing process")
 )
 
 // A role is the way in which a process got a write handle.
@@ -117,7 +118,7 @@ func (f file) addWriter(saved writerState, thread uint32) (*writer, error) {
 	if len(f.writers) == 1 {
 		f.update(func(s *state) {
 			s.Writing = true
-			s.Log = s.awaitsTimer()
+			s.Log = s.Log && s.awaitsTimer()
 			s.Writer = saved.Process
 		})
 	}
@@ -146,7 +147,7 @@ func (f file) setAllStakes(s stake) {
 
 // flush handles the close of one descriptor by a thread of the process id, and returns the writers for which it
 // is the last. After errUnknownFate, nothing has changed. It requires core.paths.
-func (f file) flush(handle uint64, id, thread uint32) ([]*writer, error) {
+func (f file) flush(ctx context.Context, handle uint64, id, thread uint32) ([]*writer, error) {
 	if f.current().Failed {
 		return nil, errDiscarded
 	}
@@ -157,7 +158,7 @@ func (f file) flush(handle uint64, id, thread uint32) ([]*writer, error) {
 	case process.Unknown:
 		return nil, errUnknownFate
 	case process.Killed, process.Vanished:
-		return nil, f.removeKilled(own)
+		return nil, f.removeKilled(ctx, own)
 	case process.Running, process.Exiting:
 	}
 	if onlyStandardStreams(held) {
@@ -173,19 +174,25 @@ func (f file) flush(handle uint64, id, thread uint32) ([]*writer, error) {
 func (f file) storeFor(ctx context.Context, w *writer) error {
 	sameHandle := func(other *writer) bool { return other.Handle == w.Handle && other != w }
 	killed := f.dead(f.writersWhere(sameHandle)) // their own closes may not have arrived yet
-	f.keepNewText(killed)
-	f.dropWriters(killed)
+	if err := f.removeKilled(ctx, killed); err != nil {
+		return err
+	}
 	parent := f.findWriter(func(other *writer) bool { return sameHandle(other) && other.Role == opener })
 	s := f.current()
 	switch {
+	case s.Failed:
+		return errDiscarded
 	case parent != nil: // it decides whether the file is complete
 		f.setStake(parent, max(parent.Stake, w.Stake))
-	case w.SyncFailed && !s.Log && s.unsaved():
+	case w.SyncFailed && !s.needsNoClose() && s.unsaved():
 		return errSyncFailed
 	case f.fs.isLazy(s) && s.isBetweenStores(time.Now()) && (s.Deferred || f.fs.deferredLogs.Load() < maxDeferredLogs):
 		f.deferStore(nil)
-	case s.Log || f.wasChangedThrough(w.Handle):
-		return f.commit(ctx)
+	case s.needsNoClose() || f.wasChangedThrough(w.Handle):
+		if err := f.commit(ctx); err != nil {
+			return err
+		}
+		f.fs.noteClosed(s)
 	case w.Stake == bystander && s.unsaved() && len(f.writers) == 1:
 		return errKilled
 	}
@@ -196,46 +203,11 @@ func (f file) wasChangedThrough(handle uint64) bool {
 	return f.findWriter(func(w *writer) bool { return w.Handle == handle && w.Stake >= truncator }) != nil
 }
 
-// removeKilled handles the death of writers. It stores nothing but a log. It requires core.paths.
-func (f file) removeKilled(killed []*writer) error {
-	if len(killed) == 0 {
-		return nil
-	}
-	f.keepNewText(killed)
-	var err error
-	wrote := slices.ContainsFunc(killed, func(w *writer) bool { return w.Stake == author })
-	if f.current().Log && (wrote || len(killed) == len(f.writers)) {
-		err = f.commit(f.fs.ctx)
-	}
-	if err != nil && f.fs.stopped() {
-		return err
-	}
-	if err != nil {
-		f.deferStore(err)
-	}
-	f.dropWriters(killed)
-	return f.conclude(nil)
-}
-
-// dropWriters removes killed writers. Their data stays in the staging file, as on a local disk, but
-// only the close of another author stores it.
-func (f file) dropWriters(killed []*writer) {
-	for _, w := range killed {
-		for _, other := range f.writers {
-			relied := other.Stake == truncator || other.Stake == noStake && other.Handle == w.Handle
-			if w.Stake == author && relied {
-				f.setStake(other, bystander)
-			}
-		}
-		f.removeWriter(w)
-	}
-}
-
 // releaseWriters removes the writers of a handle whose last close was not recognized, for example
 // because the process duplicated the descriptor of another handle. It requires core.paths.
 func (f file) releaseWriters(handle uint64) error {
 	ofHandle := func(w *writer) bool { return w.Handle == handle }
-	err := f.removeKilled(f.dead(f.writersWhere(ofHandle)))
+	err := f.removeVanished(f.dead(f.writersWhere(ofHandle)))
 	for _, w := range f.writersWhere(ofHandle) {
 		f.closeInBackground(w, nil)
 	}
@@ -257,8 +229,7 @@ func (f file) conclude(cause error) error {
 	}
 	f.update(func(s *state) {
 		s.Writing = false
-		s.Log = isDeferred
-		s.NewText = false
+		s.Log = s.Log && isDeferred
 		s.Redirected = false
 		// Any other remaining changes are those of killed writers. The name reverts to the stored object,
 		// but a child that has inherited a descriptor can still complete the file.

@@ -14,7 +14,7 @@ import (
 var remoteOptions = []string{
 	"archive", // an archive is always in a bucket
 	"addressing", "allowOther", "anonymous", "backgroundFill", "cachePolicy", "closeTimeout", "consistency", "dirMode",
-	"durability", "endpoint", "fileMode", "gid", "lazyAppends", "originTimeout", "prefetch",
+	"durability", "endpoint", "fileMode", "gid", "lazyAppends", "atomicFiles", "originTimeout", "prefetch",
 	"prefetchShards", "quota", "refuseLocal", "region", "requesterPays", "uid", "verifyReads", "writable",
 	"azureEndpoint", "gcsEndpoint", "sse", "sseKmsKeyId",
 }

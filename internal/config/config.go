@@ -90,6 +90,7 @@ type Config struct {
 	Durability     string      `name:"durability" scope:"mount" arg:"MODE" help:"what close and fsync wait for: bucket, or peer (a copy on another node)"`
 	CloseTimeout   Duration    `name:"close-timeout" scope:"mount" help:"time after which close fails and drops a file that is not stored, for programs that check its result; 0 waits"`
 	LazyAppends    Patterns    `name:"lazy-appends" scope:"mount" arg:"PATTERNS" help:"names of files whose appends are stored at intervals instead of at each close, such as *tfevents*:*.log, or none"`
+	AtomicFiles    Patterns    `name:"atomic-files" scope:"mount" arg:"PATTERNS" help:"names of files that keep their previous version if their writer is killed; * means all but logs"`
 	Archive        string      `name:"archive" scope:"mount" arg:"URI" help:"bucket prefix that gets a copy of the files of a writable file:// mount, and keeps deleted ones"`
 	SSE            string      `name:"sse" scope:"mount,write" arg:"TYPE" help:"server-side encryption of new S3 objects: AES256, aws:kms or aws:kms:dsse (default: the bucket's)"`
 	SSEKMSKeyID    string      `name:"sse-kms-key-id" scope:"mount,write" arg:"KEY" help:"ID, ARN or alias of the KMS key for --sse"`
@@ -177,6 +178,7 @@ func Default() Config {
 		DirMode:             0o555,
 		Durability:          DurabilityBucket,
 		LazyAppends:         pattern.Events,
+		AtomicFiles:         pattern.Checkpoints,
 		VerifyReads:         "auto",
 		CachePolicy:         "epoch",
 		Prefetch:            "auto",

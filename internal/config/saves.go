@@ -23,5 +23,8 @@ func checkSaves(c Config) *problem {
 	if c.LazyAppends != Default().LazyAppends && !c.Writable {
 		return &problem{[]string{"lazy-appends"}, "a read-only mount stores no files", "mount with --writable"}
 	}
+	if c.AtomicFiles != Default().AtomicFiles && !c.Writable {
+		return &problem{[]string{"atomic-files"}, "a read-only mount stores no files", "mount with --writable"}
+	}
 	return nil
 }

@@ -84,6 +84,7 @@ func resolveOptions(node config.Config, req Request) (config.Config, error) {
 	node.FileMode = node.FileMode &^ 0o222
 	node.DirMode = node.DirMode &^ 0o222
 	node.CloseTimeout = 0
+	node.AtomicFiles = config.Default().AtomicFiles
 	node.LazyAppends = config.Default().LazyAppends
 	node.Durability = config.DurabilityBucket
 	node.Archive = ""

@@ -34,6 +34,7 @@ var errForeignMount = errors.New("each node needs its own keeper")
 // omitPatterns removes the options that a node of version 0.2 would refuse as unknown.
 func omitPatterns(options map[string]string) {
 	delete(options, "lazyAppends")
+	delete(options, "atomicFiles")
 }
 
 // encodeRecord includes defaulted options, because the next process may have different defaults.

@@ -96,7 +96,7 @@ func TestSealedRequestCarriesTenantCA(t *testing.T) {
 func TestSealedRequestOmitsPatterns(t *testing.T) {
 	var m Mount
 	m.sealer.keys = func() [][]byte { return nil }
-	m.sealer.request.Options = map[string]string{"writable": "true", "lazyAppends": "*"}
+	m.sealer.request.Options = map[string]string{"writable": "true", "lazyAppends": "*", "atomicFiles": "*"}
 	if req, err := unseal(m.Sealed(), nil); err != nil || len(req.Options) != 1 {
 		t.Errorf("options = %q, %v", req.Options, err)
 	}

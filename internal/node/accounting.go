@@ -36,6 +36,7 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 		slices.ContainsFunc(n.disks.Dirs(), func(d *disk.Dir) bool { return d.State() != disk.Normal })
 	c.LastWarmUp = time.Unix(n.pull.Stats().LastFetch.Load(), 0)
 	c.FailedSaves = m.Session.FailedSaves()
+	c.Notices = m.Session.Notices()
 	c.PeerDurability = m.Generation != ""
 	c.Prefetch = m.Tuning().Prefetch
 	c.Names = accounting.Names{

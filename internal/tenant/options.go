@@ -19,7 +19,7 @@ const OptionArchive = "archive"
 var (
 	mountOptions = []string{
 		"backgroundFill", "cachePolicy", "closeTimeout", "consistency", "dirMode", "durability", "fileMode", "gid",
-		"lazyAppends", "prefetch", "prefetchShards", "quota", "uid", "verifyReads", "writable",
+		"atomicFiles", "lazyAppends", "prefetch", "prefetchShards", "quota", "uid", "verifyReads", "writable",
 		OptionArchive,
 	}
 	S3Options = []string{

@@ -160,6 +160,7 @@ func (s *Service) Configure(m *mount.Mount, c *fuse.Config) {
 	if m.Options.Writable {
 		c.Cluster = s.Notices.Bucket(m.Bucket)
 		c.LazyAppends = m.Options.LazyAppends
+		c.AtomicFiles = m.Options.AtomicFiles
 		c.CloseTimeout = time.Duration(m.Options.CloseTimeout)
 		c.Retrying = func(key string, since time.Time) error {
 			return s.Origins.Retrying(m.Bucket, since, key, path.Dir(key)+"/", m.Prefix+objstore.JournalName)

@@ -19,12 +19,16 @@ const (
 	// Events matches the files of TensorBoard, which reopens its file for each record. The name contains the host
 	// and the start time, so no second writer ever continues such a file.
 	Events List = "*tfevents*"
+	// Checkpoints matches the common formats that cannot be read unless they are complete.
+	Checkpoints List = "*.pt *.pth *.pth.tar *.ckpt *.safetensors *.distcp .metadata *model*.bin optimizer*.bin " +
+		"*.weights.h5 *.keras *.nemo *.npz *.parquet"
 )
 
 // UnmarshalText parses patterns that are separated by spaces, commas or colons. Only colons can be used in fstab.
 // An error leaves the value unchanged, and its text continues a sentence that starts with the input.
 func (l *List) UnmarshalText(text []byte) error {
-	patterns := strings.FieldsFunc(string(text), func(r rune) bool { return r == ',' || r == ':' || unicode.IsSpace(r) })
+	isSeparator := func(r rune) bool { return r == ',' || r == ':' || unicode.IsSpace(r) }
+	patterns := strings.FieldsFunc(string(text), isSeparator)
 	for _, p := range patterns {
 		_, err := path.Match(p, "")
 		switch {
@@ -49,4 +53,10 @@ func (l List) Match(key string) bool {
 		matches, _ := path.Match(p, path.Base(key)) // UnmarshalText has checked the syntax
 		return matches
 	})
+}
+
+// Without returns the patterns of l other than the given one.
+func (l List) Without(pattern string) List {
+	others := slices.DeleteFunc(strings.Fields(string(l)), func(p string) bool { return p == pattern })
+	return List(strings.Join(others, " "))
 }

@@ -44,6 +44,7 @@ type Conditions struct {
 	Upload          *report.Upload // may be nil
 	LastWarmUp      time.Time      // when the node last fetched data for any warm-up
 	FailedSaves     string         // the latest files that were not stored, or ""
+	Notices         []string       // further problems of a writable mount
 	PeerDurability  bool
 	Prefetch        string // the mount's mode
 	Names           Names
@@ -79,5 +80,5 @@ func (c Conditions) problems(recentErrors int64) (problems []string) {
 	if recentErrors > 0 {
 		problems = append(problems, fmt.Sprintf("failed requests: %d; the node's log has the cause", recentErrors))
 	}
-	return problems
+	return append(problems, c.Notices...)
 }

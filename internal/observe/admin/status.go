@@ -93,7 +93,7 @@ func (s *Sources) Status() *report.Status {
 		t := m.Tuning()
 		entry := &report.Mount{
 			Uri: m.URI, Dir: m.Dir, CachePolicy: t.CachePolicy, QuotaBytes: t.QuotaBytes, Prefetch: t.Prefetch,
-			FailedSaves: m.Session.FailedSaves(),
+			FailedSaves: m.Session.FailedSaves(), Notices: m.Session.Notices(),
 		}
 		if !m.Principal.IsNode() {
 			entry.Identity = string(m.Principal.Identity())

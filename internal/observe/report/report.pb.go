@@ -1227,6 +1227,7 @@ type Mount struct {
 	QuotaBytes    int64                  `protobuf:"varint,6,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
 	Prefetch      string                 `protobuf:"bytes,7,opt,name=prefetch,proto3" json:"prefetch,omitempty"`
 	FailedSaves   string                 `protobuf:"bytes,8,opt,name=failed_saves,json=failedSaves,proto3" json:"failed_saves,omitempty"` // the latest files that were not stored, with the causes
+	Notices       []string               `protobuf:"bytes,12,rep,name=notices,proto3" json:"notices,omitempty"`                           // about killed writers, repeated uploads and refused calls
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1308,6 +1309,13 @@ func (x *Mount) GetFailedSaves() string {
 		return x.FailedSaves
 	}
 	return ""
+}
+
+func (x *Mount) GetNotices() []string {
+	if x != nil {
+		return x.Notices
+	}
+	return nil
 }
 
 // A Dataset describes the listed part of a mounted URI.
@@ -2605,7 +2613,7 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12*\n" +
-	"\x02at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"\xca\x01\n" +
+	"\x02at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"\xe4\x01\n" +
 	"\x05Mount\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12\x1a\n" +
@@ -2614,7 +2622,8 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\vquota_bytes\x18\x06 \x01(\x03R\n" +
 	"quotaBytes\x12\x1a\n" +
 	"\bprefetch\x18\a \x01(\tR\bprefetch\x12!\n" +
-	"\ffailed_saves\x18\b \x01(\tR\vfailedSaves\"\x9a\x02\n" +
+	"\ffailed_saves\x18\b \x01(\tR\vfailedSaves\x12\x18\n" +
+	"\anotices\x18\f \x03(\tR\anotices\"\x9a\x02\n" +
 	"\aDataset\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x18\n" +
 	"\aobjects\x18\x02 \x01(\x03R\aobjects\x12\x14\n" +

@@ -171,6 +171,7 @@ type Options struct {
 	Sse            *string                `protobuf:"bytes,40,opt,name=sse,proto3,oneof" json:"sse,omitempty"`
 	SseKmsKeyId    *string                `protobuf:"bytes,41,opt,name=sse_kms_key_id,json=sseKmsKeyId,proto3,oneof" json:"sse_kms_key_id,omitempty"`
 	LazyAppends    *string                `protobuf:"bytes,42,opt,name=lazy_appends,json=lazyAppends,proto3,oneof" json:"lazy_appends,omitempty"`
+	AtomicFiles    *string                `protobuf:"bytes,43,opt,name=atomic_files,json=atomicFiles,proto3,oneof" json:"atomic_files,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -411,6 +412,13 @@ func (x *Options) GetSseKmsKeyId() string {
 func (x *Options) GetLazyAppends() string {
 	if x != nil && x.LazyAppends != nil {
 		return *x.LazyAppends
+	}
+	return ""
+}
+
+func (x *Options) GetAtomicFiles() string {
+	if x != nil && x.AtomicFiles != nil {
+		return *x.AtomicFiles
 	}
 	return ""
 }
@@ -1046,7 +1054,7 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\aoptions\x18\x02 \x01(\v2 .shardwell.kubernetes.v1.OptionsR\aoptions\x12C\n" +
 	"\vcredentials\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x127\n" +
 	"\x06tenant\x18\x04 \x01(\v2\x1f.shardwell.kubernetes.v1.TenantR\x06tenant\x12\x0e\n" +
-	"\x02ca\x18\x05 \x01(\fR\x02ca\"\xf5\v\n" +
+	"\x02ca\x18\x05 \x01(\fR\x02ca\"\xae\f\n" +
 	"\aOptions\x12#\n" +
 	"\n" +
 	"addressing\x18\x01 \x01(\tH\x00R\n" +
@@ -1084,7 +1092,8 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\aarchive\x18\x1d \x01(\tH\x1aR\aarchive\x88\x01\x01\x12\x15\n" +
 	"\x03sse\x18( \x01(\tH\x1bR\x03sse\x88\x01\x01\x12(\n" +
 	"\x0esse_kms_key_id\x18) \x01(\tH\x1cR\vsseKmsKeyId\x88\x01\x01\x12&\n" +
-	"\flazy_appends\x18* \x01(\tH\x1dR\vlazyAppends\x88\x01\x01B\r\n" +
+	"\flazy_appends\x18* \x01(\tH\x1dR\vlazyAppends\x88\x01\x01\x12&\n" +
+	"\fatomic_files\x18+ \x01(\tH\x1eR\vatomicFiles\x88\x01\x01B\r\n" +
 	"\v_addressingB\x0e\n" +
 	"\f_allow_otherB\f\n" +
 	"\n" +
@@ -1117,7 +1126,8 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\b_archiveB\x06\n" +
 	"\x04_sseB\x11\n" +
 	"\x0f_sse_kms_key_idB\x0f\n" +
-	"\r_lazy_appends\"y\n" +
+	"\r_lazy_appendsB\x0f\n" +
+	"\r_atomic_files\"y\n" +
 	"\vSyncRequest\x121\n" +
 	"\x06target\x18\x01 \x01(\v2\x19.shardwell.warm.v1.TargetR\x06target\x127\n" +
 	"\x06access\x18\x02 \x01(\v2\x1f.shardwell.kubernetes.v1.AccessR\x06access\"$\n" +

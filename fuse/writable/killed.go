@@ -1,0 +1,103 @@
+package writable
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/writable/pattern"
+)
+
+// These bound the wait of a killed process for an origin that neither answers nor fails. The rate is what each of
+// 100 ranks gets of a 1 Gbit/s link, and maxKilledWait covers 70 GB on one stream to S3.
+const (
+	minKilledWait           = 2 * time.Second
+	maxKilledWait           = 15 * time.Minute
+	minKilledBytesPerSecond = 1 << 20
+)
+
+// mayBeLog reports whether the name of a file allows it to be stored while it is incomplete.
+func (c *core) mayBeLog(key string) bool {
+	return !pattern.Checkpoints.Match(key) && !c.cfg.AtomicFiles.Without("*").Match(key)
+}
+
+// survivesKill reports whether the changes to a file are stored if its writers are killed.
+func (c *core) survivesKill(s state) bool { return s.Log || !c.cfg.AtomicFiles.Match(s.key) }
+
+// needsNoClose reports whether the mount stores the changes even if no writer closes the file.
+func (s state) needsNoClose() bool { return (s.Log || s.Killed) && s.unsaved() }
+
+// HoldsKilled reports whether a killed process should go on waiting for the FLUSH of a node that started at the
+// given time, because the file is being stored and the origin seems healthy. It does not block.
+func (c *core) HoldsKilled(id uint64, since time.Time) bool {
+	s := c.nodes.state(c.nodes.get(id))
+	allowed := minKilledWait + time.Duration((s.Size+s.StoredSize)/minKilledBytesPerSecond)*time.Second
+	if !s.unsaved() || !c.survivesKill(s) || time.Since(since) > min(allowed, maxKilledWait) {
+		return false
+	}
+	return c.cfg.Retrying(s.key, since) == nil && (s.copyKey == "" || c.cfg.Retrying(s.copyKey, since) == nil)
+}
+
+// markKilled sets state.Killed if the file's last authors are among the killed writers, and their changes are to
+// be stored. A kill that ends a failing close abandons any file but a log.
+func (f file) markKilled(killed []*writer) {
+	authors := f.writersWhere(func(w *writer) bool { return w.Stake == author })
+	survives := func(w *writer) bool { return !slices.Contains(killed, w) }
+	s := f.current()
+	if len(authors) == 0 || slices.ContainsFunc(authors, survives) || !s.unsaved() {
+		return
+	}
+	f.storeErr = f.fs.closeFailure(f.node) // the timer can notice a kill before the close does
+	if s.Log || f.fs.survivesKill(s) && f.storeErr == nil {
+		f.update(func(s *state) { s.Killed = true })
+	}
+}
+
+// removeKilled handles the death of writers. If their changes are to be stored and that does not succeed before ctx
+// is done, the timer takes over. It fails only if the file system is stopping, and requires core.paths.
+func (f file) removeKilled(ctx context.Context, killed []*writer) error {
+	if len(killed) == 0 {
+		return nil
+	}
+	f.markKilled(killed)
+	var err error
+	wrote := slices.ContainsFunc(killed, func(w *writer) bool { return w.Stake == author })
+	if f.current().needsNoClose() && (wrote || len(killed) == len(f.writers)) {
+		f.acknowledge()
+		err = f.commit(ctx)
+	}
+	if err != nil && f.fs.stopped() {
+		return err
+	}
+	if err != nil && ctx.Err() != nil {
+		err = errOutlastedWriter
+	}
+	if err != nil && f.current().unsaved() {
+		f.deferStore(err)
+	}
+	f.dropWriters(killed)
+	return f.conclude(nil)
+}
+
+// removeVanished is removeKilled for processes that have ended already, and so may have a successor.
+func (f file) removeVanished(killed []*writer) error {
+	f.markKilled(killed)
+	if f.current().Killed && f.current().unsaved() {
+		f.deferStore(nil)
+	}
+	return f.removeKilled(f.fs.ctx, killed)
+}
+
+// dropWriters removes killed writers. Their data stays in the staging file, as on a local disk, but
+// only the close of another author stores it.
+func (f file) dropWriters(killed []*writer) {
+	for _, w := range killed {
+		for _, other := range f.writers {
+			relied := other.Stake == truncator || other.Stake == noStake && other.Handle == w.Handle
+			if w.Stake == author && relied {
+				f.setStake(other, bystander)
+			}
+		}
+		f.removeWriter(w)
+	}
+}

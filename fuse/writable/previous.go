@@ -1,0 +1,179 @@
+package writable
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// The store of a killed writer's file must harm neither the version before it nor the one after it. Two kinds of
+// files in UnsavedDir ensure that. See "Killed writers" in docs/design/writes.md.
+const (
+	previousPrefix = "previous-" // the copy of a replaced version
+	latePrefix     = "late-"     // an empty file whose name identifies the content of a late upload
+
+	// minRetention is the age below which those files do not count toward the bounds of UnsavedDir. The copies
+	// of one large job would otherwise displace each other.
+	minRetention = 24 * time.Hour
+)
+
+var errNoCopy = fmt.Errorf("%w, and the previous version cannot be copied", errKilled)
+
+// isTemporary reports whether a request that has failed is worth repeating.
+func isTemporary(ctx context.Context, err error) bool {
+	return err != nil && ctx.Err() != nil || errors.Is(err, objstore.ErrUnavailable) ||
+		errors.Is(err, objstore.ErrThrottled) || errors.Is(err, objstore.ErrCredentials)
+}
+
+// prepareKilled precedes each attempt to store content, which killed writers have left in n. After errNoCopy, the
+// content must not be stored. A log is stored even without a copy, as the timer would have done.
+func (o objectWriter) prepareKilled(ctx context.Context, n *node, content *staging.File) error {
+	err := o.keepPrevious(ctx, n)
+	s := o.nodes.state(n)
+	switch {
+	case isTemporary(ctx, err):
+		return err
+	case err != nil && !s.Log:
+		return fmt.Errorf("%w: %v", errNoCopy, err) // without its class, which is not that of a store
+	case !s.Deferred:
+		return nil
+	}
+	if err := o.announceLate(ctx, s.key, content); isTemporary(ctx, err) {
+		return err
+	}
+	return nil // without the announcement, a successor gets an ordinary conflict
+}
+
+// keepPrevious copies the stored version of n, once, if the changes overwrite any of its bytes.
+func (o objectWriter) keepPrevious(ctx context.Context, n *node) error {
+	s := o.nodes.state(n)
+	if s.Appended || s.StoredSize == 0 || s.copiedVersion == s.version {
+		return nil
+	}
+	to := o.previousKey(s.key)
+	o.nodes.update(n, func(s *state) { s.copyKey = to })
+	err := o.copyVersion(ctx, s.info(), to)
+	if err == nil {
+		o.nodes.update(n, func(s *state) { s.copiedVersion = s.version })
+	}
+	if err == nil || isTemporary(ctx, err) {
+		return err
+	}
+	found, findErr := o.findObject(ctx, s.key)
+	if findErr == nil && !o.cfg.sameVersion(found.ETag, s.version) {
+		return nil // the version is gone, which the conditional store handles
+	}
+	return errors.Join(err, findErr)
+}
+
+func (c *core) previousKey(key string) string {
+	return c.unsavedDir() + previousPrefix + unsavedName(c.pathOf(key))
+}
+
+// copyVersion copies a stored version to a result of previousKey, and then removes old copies.
+func (o objectWriter) copyVersion(ctx context.Context, version objstore.Info, to string) error {
+	if version.Size > maxUnsavedBytes {
+		return fmt.Errorf("the file has more than %d GiB", maxUnsavedBytes>>30)
+	}
+	w, err := o.unsavedWriter()
+	if err != nil {
+		return err
+	}
+	err = o.copyAtOrigin(ctx, w, version, to)
+	if err != nil && !isTemporary(ctx, err) {
+		err = o.copyThroughNode(ctx, w, version, to)
+	}
+	if err != nil {
+		return err
+	}
+	prefix := o.unsavedDir() + previousPrefix
+	// The name tells the age, because a hard link has the modification time of its source.
+	oldest := prefix + time.Now().Add(-minRetention).UTC().Format(unsavedTimeLayout)
+	isOld := func(file objstore.Info) bool { return file.Key < oldest }
+	_ = o.origin.trim(ctx, w, prefix, maxUnsavedFiles, maxUnsavedBytes, isOld) // the next copy repeats it
+	return nil
+}
+
+// copyAtOrigin transfers no content. It fails if the origin cannot copy, or has not received the version yet.
+func (o objectWriter) copyAtOrigin(ctx context.Context, w objstore.Writer, version objstore.Info, to string) error {
+	sources, err := o.cfg.writeBehind().Locate(ctx, version)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(sources, func(s objstore.Info) bool { return s.Key == version.Key })
+	publisher, ok := w.(objstore.Publisher)
+	if !ok || i < 0 {
+		return errors.ErrUnsupported
+	}
+	_, err = publisher.Copy(ctx, sources[i], to, "")
+	return err
+}
+
+func (o objectWriter) copyThroughNode(ctx context.Context, w objstore.Writer, version objstore.Info, to string) error {
+	staged, err := o.cfg.Backend.Create()
+	if err != nil {
+		return err
+	}
+	defer staged.Close()
+	err = o.readObject(ctx, version, func(data []byte, off int64) error { return staged.Write(ctx, data, off) })
+	if err != nil {
+		return err
+	}
+	content, err := staged.Content()
+	if err != nil {
+		return err
+	}
+	_, err = w.Put(ctx, to, content.SectionReader, "")
+	return err
+}
+
+// lateKeyPrefix returns the key that announces a late upload, without the checksum at its end. An ordinary conflict
+// thus needs no checksum.
+func (c *core) lateKeyPrefix(key string, size int64) string {
+	return fmt.Sprintf("%s%s%.16x-%d-", c.unsavedDir(), latePrefix, sha256.Sum256([]byte(key)), size)
+}
+
+// announceLate tells all nodes that content is about to be stored at key although its writers have ended.
+func (o objectWriter) announceLate(ctx context.Context, key string, content *staging.File) error {
+	sum, sumErr := checksumOf(content)
+	w, writerErr := o.unsavedWriter()
+	if err := errors.Join(sumErr, writerErr); err != nil {
+		return err
+	}
+	name := fmt.Sprintf("%s%x", o.lateKeyPrefix(key, content.Size()), sum)
+	if _, err := w.Put(ctx, name, io.NewSectionReader(strings.NewReader(""), 0, 0), ""); err != nil {
+		return err
+	}
+	isOld := func(file objstore.Info) bool { return time.Since(file.ModTime) > minRetention }
+	_ = o.origin.trim(ctx, w, o.unsavedDir()+latePrefix, maxUnsavedFiles, maxUnsavedBytes, isOld) // as for copies
+	return nil
+}
+
+// displaceLate reports whether found is a late upload, which the caller may then replace because it has been copied.
+func (o objectWriter) displaceLate(ctx context.Context, found foundObject) (bool, error) {
+	prefix := o.lateKeyPrefix(found.Key, found.Size)
+	page, _, err := o.cfg.Metadata.List(ctx, o.origin.query(), objstore.ListRequest{Prefix: prefix, Delimiter: "/"})
+	if err != nil || len(page.Objects) == 0 {
+		return false, err
+	}
+	sum, err := found.checksum()
+	announces := func(file objstore.Info) bool { return file.Key == fmt.Sprintf("%s%x", prefix, sum) }
+	if err != nil || !slices.ContainsFunc(page.Objects, announces) {
+		return false, err
+	}
+	to := o.previousKey(found.Key)
+	if err := o.copyVersion(ctx, found.Info, to); err != nil {
+		return false, err
+	}
+	o.noteKilled(fmt.Sprintf("%q replaces the late upload of a killed writer, which is in %q",
+		o.pathOf(found.Key), o.pathOf(to)))
+	return true, nil
+}
