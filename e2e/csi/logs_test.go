@@ -52,7 +52,7 @@ func TestLogOutlastsDaemon(t *testing.T) {
 				result, _ := node.Run("status")
 				return strings.Contains(result.Stdout, "run%2Flog")
 			})
-			copies, _ := filepath.Glob(node.CacheDir + "/unsaved/*")
+			copies, _ := filepath.Glob(node.CacheDir + "/unsaved/*/*")
 			if len(copies) != 1 {
 				t.Fatalf("copies = %q, want one", copies)
 			}

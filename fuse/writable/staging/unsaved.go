@@ -3,6 +3,7 @@ package staging
 import (
 	"errors"
 	"io/fs"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,9 +13,10 @@ import (
 const (
 	// labelsDirName is the subdirectory of a disk with a symbolic link from the ID of each labeled file to its label.
 	labelsDirName = "labels"
-	// unsavedDirName is the subdirectory of a disk for labeled files that nothing will store.
+	// unsavedDirName is the subdirectory of a disk for labeled files that nothing will store. It has a
+	// subdirectory for each tenant.
 	unsavedDirName = "unsaved"
-	// maxUnsavedFiles and maxUnsavedBytes bound those of an area, for which no tenant is charged. They cover
+	// maxUnsavedFiles and maxUnsavedBytes bound the files of one tenant, who is not charged for them. They cover
 	// the logs of a mount, and 20 logs of 200 MB.
 	maxUnsavedFiles = 1024
 	maxUnsavedBytes = 4 << 30
@@ -24,6 +26,9 @@ const (
 // [Area.RemoveOrphans] then keeps it under the first name that it was given. Names must sort by age. Nothing is
 // synced. The errors are those of the file system.
 func (f *File) Label(name string) error {
+	if f.tenant != "" {
+		name = filepath.Join("tenant-"+url.PathEscape(f.tenant), name)
+	}
 	label := labelOf(f.disk.path(f.id))
 	err := errors.Join(os.MkdirAll(filepath.Dir(label), 0o700), os.Symlink(name, label))
 	if errors.Is(err, fs.ErrExist) {
@@ -67,27 +72,28 @@ func (d Disk) keepLabeled(name string) (string, error) {
 type Unsaved struct {
 	fs.FileInfo
 	Path string
+
+	tenantDir string
 }
 
-// TrimUnsaved deletes the oldest kept files beyond 1,024 files or 4 GiB, but never the newest. It returns the
-// remaining and the deleted files, newest first. It skips files that it cannot list, and keeps those that it
+// TrimUnsaved deletes each tenant's oldest kept files beyond 1,024 files or 4 GiB, but never the newest. It returns
+// the remaining and the deleted files, newest first. It skips files that it cannot list, and keeps those that it
 // cannot delete.
 func (a *Area) TrimUnsaved() (kept, deleted []Unsaved) {
 	var all []Unsaved
 	for _, disk := range a.Disks() {
-		dir := filepath.Join(disk.Dir, unsavedDirName)
-		entries, _ := os.ReadDir(dir) // it rarely exists
-		for _, e := range entries {
-			if info, err := e.Info(); err == nil && disk.Dir != "" {
-				all = append(all, Unsaved{info, filepath.Join(dir, e.Name())})
-			}
+		if disk.Dir != "" {
+			all = append(all, disk.listUnsaved("")...)
 		}
 	}
 	slices.SortFunc(all, func(a, b Unsaved) int { return strings.Compare(b.Name(), a.Name()) })
-	var bytes int64
-	for i, file := range all {
-		bytes += file.Size()
-		isExcess := i >= maxUnsavedFiles || i > 0 && bytes > maxUnsavedBytes
+	files := make(map[string]int)
+	bytes := make(map[string]int64)
+	for _, file := range all {
+		tenant := file.tenantDir
+		files[tenant]++
+		bytes[tenant] += file.Size()
+		isExcess := files[tenant] > maxUnsavedFiles || files[tenant] > 1 && bytes[tenant] > maxUnsavedBytes
 		if isExcess && os.Remove(file.Path) == nil {
 			deleted = append(deleted, file)
 		} else {
@@ -95,4 +101,18 @@ func (a *Area) TrimUnsaved() (kept, deleted []Unsaved) {
 		}
 	}
 	return kept, deleted
+}
+
+// listUnsaved returns the kept files in a tenant's directory, or all of them if tenantDir is empty.
+func (d Disk) listUnsaved(tenantDir string) (all []Unsaved) {
+	dir := filepath.Join(d.Dir, unsavedDirName, tenantDir)
+	entries, _ := os.ReadDir(dir) // it rarely exists
+	for _, e := range entries {
+		if e.IsDir() {
+			all = append(all, d.listUnsaved(filepath.Join(tenantDir, e.Name()))...)
+		} else if info, err := e.Info(); err == nil {
+			all = append(all, Unsaved{info, filepath.Join(dir, e.Name()), tenantDir})
+		}
+	}
+	return all
 }

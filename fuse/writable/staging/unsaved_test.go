@@ -2,6 +2,7 @@ package staging
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -41,5 +42,29 @@ func TestOnlyLabeledOrphansAreKeptWithinBounds(t *testing.T) {
 	}
 	if labels, err := os.ReadDir(filepath.Join(area.Dir, labelsDirName)); len(labels) > 0 || err != nil {
 		t.Errorf("labels = %v, %v", labels, err)
+	}
+}
+
+func TestTenantDisplacesOnlyItsOwnFiles(t *testing.T) {
+	for files, size := range map[int]int64{maxUnsavedFiles + 2: 1, 3: maxUnsavedBytes} {
+		area := &Area{Dir: t.TempDir()}
+		var paths []string
+		for i, tenant := range append([]string{"", "namespace/a"}, slices.Repeat([]string{".."}, files)...) {
+			f, err := area.Create(tenant)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, err = f.Persist()
+			err = errors.Join(err, f.Label(fmt.Sprintf("%04d", i)))
+			path, keepErr := f.Abandon()
+			if err := errors.Join(err, keepErr, os.Truncate(path, size)); err != nil {
+				t.Fatal(err)
+			}
+			paths = append(paths, path)
+		}
+		_, deleted := area.TrimUnsaved()
+		if len(deleted) != 2 || deleted[0].Path != paths[3] || deleted[1].Path != paths[2] {
+			t.Errorf("deleted %v, want %q", deleted, paths[2:4])
+		}
 	}
 }
