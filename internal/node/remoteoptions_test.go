@@ -153,3 +153,25 @@ func TestTenantObeysPermissionsOfDirectoryOrigin(t *testing.T) {
 		t.Errorf("remove: %v, write: %v, content %q", removeErr, writeErr, data)
 	}
 }
+
+func TestJournalOfDirectoryHasOneOwner(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	cfg := testConfig(t, newOrigin(t, nil).URL())
+	cfg.OriginDirs = []string{t.TempDir(), t.TempDir()}
+	n := start(t, cfg)
+	for i, tenants := range [][]string{{"team", "", "team"}, {"", "team", ""}} {
+		for _, name := range tenants {
+			_, err := n.Mount(t.Context(), mount.Request{
+				URI: "file://" + cfg.OriginDirs[i], Dir: mountpoint(t), Tenant: auth.Tenant{Name: name},
+				Options: map[string]string{"writable": "true", "durability": config.DurabilityPeer},
+			})
+			if (err == nil) != (name == tenants[0]) {
+				t.Errorf("mount of %q after that of %q: %v", name, tenants[0], err)
+			}
+		}
+		if info, err := os.Stat(cfg.OriginDirs[i] + "/.shardwell-journal"); err != nil || info.Mode() != 0o600 {
+			t.Errorf("journal = %+v, %v; want mode 0600", info, err)
+		}
+	}
+}

@@ -146,6 +146,12 @@ func (s *Service) preparePeer(ctx context.Context, m *mount.Mount, w objstore.Pu
 		return fmt.Errorf("peer durability is not possible; remove the cause or use bucket durability: %w", err)
 	}
 	m.Generation, err = s.Writeback.Format(ctx, accessOf(m))
+	// The check follows Format, because a volume may create the journal at any time until then.
+	directory, isDir := w.(*dir.Writer)
+	if isDir && m.Tenant == "" && directory.SharesWithTenants(m.Prefix+objstore.JournalName) {
+		return fmt.Errorf("%w: its journal belongs to volumes, which could change the files of this mount: "+
+			"use another directory, or mount with --durability bucket", objstore.ErrPermission)
+	}
 	if m.Bucket.Scheme() == chunk.SchemeGCS {
 		m.Warning = "GCS replaces the journal at most once per second, so changes with peer durability take seconds"
 	}

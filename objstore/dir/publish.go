@@ -91,7 +91,8 @@ func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data
 func contentVersion(data []byte) string { return fmt.Sprintf("%.16x", sha256.Sum256(data)) }
 
 // Swap implements [objstore.Register] with a record lock on the file that it replaces. The error
-// wraps [errors.ErrUnsupported] if the lock might not exclude other machines.
+// wraps [errors.ErrUnsupported] if the lock might not exclude other machines. Only the owner may read the
+// file, because a journal has the names in private directories.
 func (w *Writer) Swap(ctx context.Context, key string, data []byte, previous string) (string, error) {
 	return contentVersion(data), w.at(key, func(dst location) error {
 		if err := checkCoherent(dst.dir); err != nil {
@@ -100,7 +101,7 @@ func (w *Writer) Swap(ctx context.Context, key string, data []byte, previous str
 		temp := location{dst.dir, objstore.TempPrefix + rand.Text()}
 		defer temp.remove()
 		if err := w.create(
-			ctx, temp, dst, io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), nil,
+			ctx, temp, dst, io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), privateMode, nil,
 		); err != nil {
 			return err
 		}
@@ -151,7 +152,7 @@ func (w *Writer) Prepare(ctx context.Context, u objstore.Upload) (token string, 
 			if path.Dir(token) == path.Dir(u.Key) {
 				old.name = path.Base(u.Key)
 			}
-			err := w.create(ctx, temp, old, io.NewSectionReader(u.Open(), 0, u.Size), u.Progress)
+			err := w.create(ctx, temp, old, io.NewSectionReader(u.Open(), 0, u.Size), sharedMode, u.Progress)
 			if err != nil {
 				temp.remove()
 			}

@@ -22,6 +22,12 @@ import (
 // copyStepBytes is the amount that Put copies between checks of its context.
 const copyStepBytes = 1 << 20
 
+// The permissions of new files, before the umask.
+const (
+	sharedMode  = 0o666
+	privateMode = 0o600
+)
+
 // A Writer implements [objstore.Writer] with temporary files and rename(2). It follows no symbolic
 // links, because one could lead out of the directory that a mount may modify.
 //
@@ -129,8 +135,10 @@ func (w *Writer) OpenDir(dir string) (*os.Root, error) {
 // remove deletes a temporary file if it still exists.
 func (l location) remove() { _ = unix.Unlinkat(l.dir, l.name, 0) }
 
-func (l location) open(flags int) (*os.File, error) {
-	fd, err := unix.Openat(l.dir, l.name, flags|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o666)
+func (l location) open(flags int) (*os.File, error) { return l.openWithMode(flags, sharedMode) }
+
+func (l location) openWithMode(flags int, mode uint32) (*os.File, error) {
+	fd, err := unix.Openat(l.dir, l.name, flags|unix.O_NOFOLLOW|unix.O_CLOEXEC, mode)
 	if err != nil {
 		return nil, err
 	}
@@ -179,7 +187,7 @@ func (w *Writer) Put(
 	err = w.at(key, func(dst location) error {
 		temp := location{dst.dir, objstore.TempPrefix + rand.Text()}
 		defer temp.remove()
-		if err := w.create(ctx, temp, dst, content, nil); err != nil {
+		if err := w.create(ctx, temp, dst, content, sharedMode, nil); err != nil {
 			return err
 		}
 		stat, err := w.store.root.Lstat(path.Join(path.Dir(key), temp.name))
@@ -200,17 +208,18 @@ func (w *Writer) CheckPut(key string) error {
 	})
 }
 
-// create writes and syncs the file temp, which will replace old. progress may be nil.
+// create writes and syncs the file temp, which will replace old. It has no permissions beyond mode, except that
+// it inherits those of old to execute. progress may be nil.
 func (w *Writer) create(
-	ctx context.Context, temp, old location, content *io.SectionReader, progress func(int64),
+	ctx context.Context, temp, old location, content *io.SectionReader, mode uint32, progress func(int64),
 ) error {
-	f, err := temp.open(unix.O_WRONLY | unix.O_CREAT | unix.O_EXCL)
+	f, err := temp.openWithMode(unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL, mode)
 	if err != nil {
 		return err
 	}
 	err = w.tenant.adopt(int(f.Fd()), temp.dir)
 	if err == nil {
-		err = copyPermissions(f, old)
+		err = copyPermissions(f, old, mode|0o111)
 	}
 	if err == nil {
 		err = w.fill(ctx, f, content, progress)
@@ -218,15 +227,15 @@ func (w *Writer) create(
 	return errors.Join(err, f.Close())
 }
 
-// copyPermissions gives f the permissions and, if possible, the owner of the file that it will
+// copyPermissions gives f the permissions within mask and, if possible, the owner of the file that it will
 // replace, so that a private file does not become readable by others.
-func copyPermissions(f *os.File, old location) error {
+func copyPermissions(f *os.File, old location, mask uint32) error {
 	var st unix.Stat_t
 	if err := unix.Fstatat(old.dir, old.name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil ||
 		st.Mode&unix.S_IFMT != unix.S_IFREG {
 		return ignoreMissing(err)
 	}
-	if err := f.Chmod(fs.FileMode(st.Mode).Perm()); err != nil {
+	if err := f.Chmod(fs.FileMode(st.Mode & mask)); err != nil {
 		return err
 	}
 	if f.Chown(int(st.Uid), int(st.Gid)) != nil { // requires privileges
