@@ -100,7 +100,7 @@ type Config struct {
 	OutageAuthTTL time.Duration
 
 	UID, GID          uint32
-	FileMode, DirMode fs.FileMode // default 0444 and 0555
+	FileMode, DirMode fs.FileMode // default 0644 and 0755
 	AllowOther        bool        // allow access by other users, subject to the modes
 
 	Prefetch      prefetch.Mode // also sets the kernel readahead
@@ -150,8 +150,8 @@ func (c *Config) Validate() error {
 
 func (c *Config) setDefaults() {
 	c.URI = cmp.Or(c.URI, c.keyURI(c.Prefix))
-	c.FileMode = cmp.Or(c.FileMode, 0o444)
-	c.DirMode = cmp.Or(c.DirMode, 0o555)
+	c.FileMode = cmp.Or(c.FileMode, 0o644)
+	c.DirMode = cmp.Or(c.DirMode, 0o755)
 	c.PrefetchBytes = cmp.Or(c.PrefetchBytes, DefaultPrefetchBytes)
 	c.NextFiles = cmp.Or(c.NextFiles, DefaultNextFiles)
 	c.MetadataTimeout = cmp.Or(c.MetadataTimeout, DefaultMetadataTimeout)

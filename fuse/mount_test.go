@@ -53,7 +53,7 @@ func TestReadListStat(t *testing.T) {
 		t.Errorf("data holds %q, want %q", got, want)
 	}
 	info, err := os.Stat(m.path("data/big.bin"))
-	if err != nil || info.Size() != int64(len(big)) || info.Mode() != 0o444 || info.ModTime().Unix() != 1700000000 {
+	if err != nil || info.Size() != int64(len(big)) || info.Mode() != 0o644 || info.ModTime().Unix() != 1700000000 {
 		t.Errorf("stat: %+v, %v", info, err)
 	}
 	got, err := os.ReadFile(m.path("data/big.bin"))

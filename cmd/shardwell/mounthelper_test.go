@@ -19,6 +19,7 @@ func TestMountHelperArguments(t *testing.T) {
 		{"-o writable,atomic-files=*.a:*.b,lazy_appends=none", "", 0},
 		{"-o writable,lazy-appends=logs/*", "has a slash", 1},
 		{"-o atomic-files=*", "read-only mount stores no files", 1},
+		{"-o ro,file_mode=0664", "", 0},
 		{"-o noexec,file_mode=0555", "noexec conflicts", 1},
 		{"-N 1", "unknown shorthand flag", 1},
 	} {

@@ -182,7 +182,6 @@ func TestErrorMessages(t *testing.T) {
 		{"same port", Inputs{Environ: []string{"SHARDWELL_PEER_BIND=127.0.0.1:7946"}}, `--bind and --peer-bind are both 127.0.0.1:7946: SHARDWELL_PEER_BIND: use different ports`},
 		{"overlap", Inputs{Environ: []string{"SHARDWELL_CACHE_DIR=/a,/a/b"}}, `cache directories /a and /a/b overlap: SHARDWELL_CACHE_DIR: use separate directories`},
 		{"geometry", Inputs{Environ: []string{"SHARDWELL_CHUNK_SIZE=300Ki"}}, `chunk size 307200: must be a multiple of the block size (262144): SHARDWELL_CHUNK_SIZE`},
-		{"writable", Inputs{Environ: []string{"SHARDWELL_FILE_MODE=0644"}}, `a mode has write bits, but the mount is read-only: SHARDWELL_FILE_MODE: use a value like 0444 or 0555, or mount with --writable`},
 		{"endpoint with a bucket", Inputs{Environ: []string{"SHARDWELL_ENDPOINT=https://s3.example.com/bucket"}}, `endpoint "https://s3.example.com/bucket" has a path or query: SHARDWELL_ENDPOINT: use only scheme, host and port; the bucket belongs in s3://BUCKET/PREFIX`},
 		{"password is masked", Inputs{Environ: []string{"SHARDWELL_ENDPOINT=https://u:hunter2@s3.example.com"}}, `endpoint "https://u:xxxxx@s3.example.com" contains credentials: SHARDWELL_ENDPOINT: use --credentials-file or the environment`},
 		{"no scheme", Inputs{Environ: []string{"SHARDWELL_ENDPOINT=s3.example.com"}}, `"s3.example.com" is not a URL: SHARDWELL_ENDPOINT: use a value like https://s3.example.com`},

@@ -363,14 +363,6 @@ func checkCredentials(c Config) *problem {
 }
 
 func checkMount(c Config) *problem {
-	modes := c.FileMode | c.DirMode
-	if modes&0o222 != 0 && !c.Writable {
-		return &problem{
-			[]string{"file-mode", "dir-mode"},
-			"a mode has write bits, but the mount is read-only",
-			"use a value like 0444 or 0555, or mount with --writable",
-		}
-	}
 	if p := checkSaves(c); p != nil {
 		return p
 	}

@@ -265,3 +265,15 @@ func TestTenantIsConfinedAcrossRestart(t *testing.T) {
 		}
 	}
 }
+
+// cp gives a copy the modes of its source, so they must let the owner edit and delete it.
+func TestReadOnlyMountHasOrdinaryModes(t *testing.T) {
+	dir := start(t, testConfig(t), nil).mountNew("train")
+	for name, want := range map[string]uint32{dir: 0o755, dir + "/a": 0o644} {
+		var st unix.Stat_t
+		must(t, unix.Stat(name, &st))
+		if err := unix.Access(name, unix.W_OK); st.Mode&0o777 != want || err != unix.EROFS {
+			t.Errorf("%s has mode %o, and write access gives %v", name, st.Mode, err)
+		}
+	}
+}

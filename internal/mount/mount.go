@@ -80,9 +80,11 @@ func Validate(node config.Config, uri string, options map[string]string, tenant 
 // resolveOptions returns the node's configuration with the options of req and their defaults applied.
 func resolveOptions(node config.Config, req Request) (config.Config, error) {
 	// Write access is never a default, even if the node's configuration has it.
+	if node.Writable {
+		node.FileMode &^= 0o022
+		node.DirMode &^= 0o022
+	}
 	node.Writable = false
-	node.FileMode = node.FileMode &^ 0o222
-	node.DirMode = node.DirMode &^ 0o222
 	node.CloseTimeout = 0
 	node.AtomicFiles = config.Default().AtomicFiles
 	node.LazyAppends = config.Default().LazyAppends

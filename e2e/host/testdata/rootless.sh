@@ -9,7 +9,7 @@ expect 0 "$uri +/tmp/m1" as_user shardwell status
 
 # A second mount shares the node but not the first mount's permissions.
 as_user shardwell mount $uri m2
-expect 0 '^444$' as_user stat -c %a m2/file
+expect 0 '^644$' as_user stat -c %a m2/file
 expect 1 user_allow_other as_user shardwell mount $uri m3 --allow-other
 expect 1 busy as_user sh -c 'shardwell umount m1 <m1/file'
 
