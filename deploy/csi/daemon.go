@@ -14,6 +14,7 @@ import (
 type Daemon interface {
 	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
 	Release(ctx context.Context, dir string) error
+	StoreLogs(ctx context.Context, dir string) error
 	Usage(ctx context.Context, dir string) (*controlpb.UsageReply, error)
 	Waits(ctx context.Context) (*controlpb.WaitsReply, error)
 	Version(ctx context.Context) (*controlpb.VersionReply, error)
@@ -46,6 +47,13 @@ func (s Socket) Mount(ctx context.Context, req mount.Request) (reply mount.Reply
 func (s Socket) Release(ctx context.Context, dir string) error {
 	return s.call(ctx, releaseTimeout,
 		func(ctx context.Context, c *control.Client) error { return c.Release(ctx, dir) })
+}
+
+// StoreLogs calls [control.Node.StoreLogs]. The error matches [control.ErrNoNode] if the daemon is not
+// running.
+func (s Socket) StoreLogs(ctx context.Context, dir string) error {
+	return s.call(ctx, releaseTimeout,
+		func(ctx context.Context, c *control.Client) error { return c.StoreLogs(ctx, dir) })
 }
 
 // Usage returns the size of the dataset mounted at dir. The error matches [control.ErrNoNode] if

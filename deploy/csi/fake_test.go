@@ -67,6 +67,8 @@ func (f *fakeMachine) Release(_ context.Context, dir string) error {
 	return nil
 }
 
+func (f *fakeMachine) StoreLogs(context.Context, string) error { return f.down }
+
 func (f *fakeMachine) Usage(context.Context, string) (*controlpb.UsageReply, error) {
 	return &controlpb.UsageReply{}, f.down
 }

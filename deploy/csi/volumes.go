@@ -383,10 +383,22 @@ func (v *volumes) unpublish(ctx context.Context, volumeID, target string) error 
 		return ToStatus(err)
 	}
 	if s := v.find(key); s != nil {
+		v.storeLogs(ctx, s)
 		v.leave(context.WithoutCancel(ctx), s, key)
 		v.log.Info("csi: volume unpublished", "volume", volumeID, "target", target, "uri", s.URI)
 	}
 	return nil
+}
+
+// storeLogs stores what a Pod has left to the mount's timer, because other Pods may keep the mount for a long time.
+// A failure must not keep the Pod from ending.
+func (v *volumes) storeLogs(ctx context.Context, s *sharedMount) {
+	if s.Options["writable"] != "true" {
+		return
+	}
+	if err := v.daemon.StoreLogs(ctx, s.dir); err != nil {
+		v.log.Warn("csi: the logs of a volume are not stored yet", "uri", s.URI, "error", err)
+	}
 }
 
 // find returns the mount of the volume with the given key, or nil.

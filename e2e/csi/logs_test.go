@@ -88,3 +88,34 @@ func TestLogOutlastsVolume(t *testing.T) {
 		t.Errorf("the log has %q: %v", got, err)
 	}
 }
+
+func TestUnpublishStoresAppendsOfSharedMount(t *testing.T) {
+	const size = 20 << 20 // gives an interval that outlasts the test
+	c := start(t, cluster.Options{Nodes: 1, Keeper: true})
+	d := startDriver(t, c, "--allow-writable", "team")
+	var target string
+	for _, name := range []string{"stays", "ends"} {
+		req, err := d.Request(name, params{"uri": "s3://data/run", "writable": "true"})
+		must(t, err)
+		req.Readonly = false
+		req.Secrets = params{"AWS_ACCESS_KEY_ID": c.Origin.AccessKey, "AWS_SECRET_ACCESS_KEY": c.Origin.SecretKey}
+		_, err = d.Node.NodePublishVolume(t.Context(), req)
+		must(t, err)
+		target = req.TargetPath
+	}
+	client, err := c.Origin.Client()
+	must(t, err)
+	wantStored := func(want int64) {
+		t.Helper()
+		info, err := client.StatObject(t.Context(), bucket, "run/tfevents", minio.StatObjectOptions{})
+		if err != nil || info.Size != want {
+			t.Errorf("the bucket has %d bytes, want %d: %v", info.Size, want, err)
+		}
+	}
+	must(t, os.WriteFile(target+"/tfevents", make([]byte, size), 0o644))
+	must(t, exec.CommandContext(t.Context(), "sh", "-ec", `echo >>"$0"`, target+"/tfevents").Run())
+	wantStored(size)
+	unpublishAll(t, d, "ends")
+	wantStored(size + 1)
+	unpublishAll(t, d, "stays")
+}

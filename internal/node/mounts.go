@@ -108,6 +108,17 @@ func (n *Node) Release(ctx context.Context, dir string) error {
 	return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.Release(ctx, dir) })
 }
 
+// StoreLogs implements [control.Node].
+func (n *Node) StoreLogs(ctx context.Context, dir string) error {
+	return n.requests.do(ctx, func(ctx context.Context) error {
+		m, err := n.mounts.Lookup(dir)
+		if err != nil {
+			return err
+		}
+		return m.AwaitLogs(ctx)
+	})
+}
+
 // Usage implements [control.Node].
 func (n *Node) Usage(ctx context.Context, dir string) (u *controlpb.UsageReply, err error) {
 	err = n.requests.do(ctx, func(ctx context.Context) error {

@@ -135,6 +135,12 @@ func (c *Client) Release(ctx context.Context, dir string) error {
 	return fromWire(err)
 }
 
+// StoreLogs calls [Node.StoreLogs].
+func (c *Client) StoreLogs(ctx context.Context, dir string) error {
+	_, err := c.rpc.StoreLogs(ctx, &controlpb.StoreLogsRequest{Dir: dir})
+	return fromWire(err)
+}
+
 // Usage calls [Node.Usage].
 func (c *Client) Usage(ctx context.Context, dir string) (*controlpb.UsageReply, error) {
 	reply, err := c.rpc.Usage(ctx, &controlpb.UsageRequest{Dir: dir})

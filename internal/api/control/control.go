@@ -25,6 +25,8 @@ type Node interface {
 	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
 	// Umount unmounts dir. It fails if the mount is in use, or with [mount.ErrUnsavedLogs].
 	Umount(ctx context.Context, dir string) error
+	// StoreLogs stores the logs and lazy appends of the mount at dir. After an error, the node keeps trying.
+	StoreLogs(ctx context.Context, dir string) error
 	// Release lazily unmounts dir; open files remain readable. It succeeds if dir is not mounted.
 	Release(ctx context.Context, dir string) error
 	// Usage returns the size of the dataset mounted on dir.

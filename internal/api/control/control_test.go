@@ -47,9 +47,10 @@ func (f *fakeNode) Mount(ctx context.Context, req mount.Request) (mount.Reply, e
 	}
 	return mount.Reply{Source: req.URI, Existing: true}, f.err
 }
-func (f *fakeNode) Umount(context.Context, string) error   { return f.err }
-func (f *fakeNode) SetLeaving(context.Context, bool) error { return f.err }
-func (f *fakeNode) Release(context.Context, string) error  { return f.err }
+func (f *fakeNode) Umount(context.Context, string) error    { return f.err }
+func (f *fakeNode) SetLeaving(context.Context, bool) error  { return f.err }
+func (f *fakeNode) StoreLogs(context.Context, string) error { return f.err }
+func (f *fakeNode) Release(context.Context, string) error   { return f.err }
 func (f *fakeNode) Usage(context.Context, string) (*controlpb.UsageReply, error) {
 	return &controlpb.UsageReply{Objects: 3, Bytes: 5, LocalBytes: 4}, f.err
 }

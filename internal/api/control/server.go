@@ -160,6 +160,19 @@ func (h *handlers) Release(ctx context.Context, in *controlpb.ReleaseRequest) (*
 	return &controlpb.ReleaseReply{}, nil
 }
 
+func (h *handlers) StoreLogs(ctx context.Context, in *controlpb.StoreLogsRequest) (*controlpb.StoreLogsReply, error) {
+	if _, err := h.admit(ctx, OpUmount, in.GetDir()); err != nil {
+		return nil, err
+	}
+	if err := checkDir(in.GetDir()); err != nil {
+		return nil, toWire(err)
+	}
+	if err := h.server.node.StoreLogs(ctx, in.GetDir()); err != nil {
+		return nil, toWire(err)
+	}
+	return &controlpb.StoreLogsReply{}, nil
+}
+
 func (h *handlers) Usage(ctx context.Context, in *controlpb.UsageRequest) (*controlpb.UsageReply, error) {
 	if _, err := h.admit(ctx, OpUsage, in.GetDir()); err != nil {
 		return nil, err

@@ -444,6 +444,86 @@ func (*ReleaseReply) Descriptor() ([]byte, []int) {
 	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{6}
 }
 
+type StoreLogsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Dir           string                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"` // absolute path
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreLogsRequest) Reset() {
+	*x = StoreLogsRequest{}
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreLogsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreLogsRequest) ProtoMessage() {}
+
+func (x *StoreLogsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreLogsRequest.ProtoReflect.Descriptor instead.
+func (*StoreLogsRequest) Descriptor() ([]byte, []int) {
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *StoreLogsRequest) GetDir() string {
+	if x != nil {
+		return x.Dir
+	}
+	return ""
+}
+
+type StoreLogsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreLogsReply) Reset() {
+	*x = StoreLogsReply{}
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreLogsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreLogsReply) ProtoMessage() {}
+
+func (x *StoreLogsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreLogsReply.ProtoReflect.Descriptor instead.
+func (*StoreLogsReply) Descriptor() ([]byte, []int) {
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{8}
+}
+
 type UsageRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Dir           string                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"` // absolute path
@@ -453,7 +533,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[7]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -465,7 +545,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[7]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -478,7 +558,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{7}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *UsageRequest) GetDir() string {
@@ -500,7 +580,7 @@ type UsageReply struct {
 
 func (x *UsageReply) Reset() {
 	*x = UsageReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[8]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -512,7 +592,7 @@ func (x *UsageReply) String() string {
 func (*UsageReply) ProtoMessage() {}
 
 func (x *UsageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[8]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -525,7 +605,7 @@ func (x *UsageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageReply.ProtoReflect.Descriptor instead.
 func (*UsageReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{8}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *UsageReply) GetObjects() int64 {
@@ -557,7 +637,7 @@ type WaitsRequest struct {
 
 func (x *WaitsRequest) Reset() {
 	*x = WaitsRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[9]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -569,7 +649,7 @@ func (x *WaitsRequest) String() string {
 func (*WaitsRequest) ProtoMessage() {}
 
 func (x *WaitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[9]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -582,7 +662,7 @@ func (x *WaitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitsRequest.ProtoReflect.Descriptor instead.
 func (*WaitsRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{9}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{11}
 }
 
 type WaitsReply struct {
@@ -595,7 +675,7 @@ type WaitsReply struct {
 
 func (x *WaitsReply) Reset() {
 	*x = WaitsReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[10]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -607,7 +687,7 @@ func (x *WaitsReply) String() string {
 func (*WaitsReply) ProtoMessage() {}
 
 func (x *WaitsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[10]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -620,7 +700,7 @@ func (x *WaitsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitsReply.ProtoReflect.Descriptor instead.
 func (*WaitsReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{10}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WaitsReply) GetByDir() map[string]string {
@@ -645,7 +725,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[11]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -657,7 +737,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[11]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -670,7 +750,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{11}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{13}
 }
 
 type StatusReply struct {
@@ -682,7 +762,7 @@ type StatusReply struct {
 
 func (x *StatusReply) Reset() {
 	*x = StatusReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[12]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -694,7 +774,7 @@ func (x *StatusReply) String() string {
 func (*StatusReply) ProtoMessage() {}
 
 func (x *StatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[12]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -707,7 +787,7 @@ func (x *StatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusReply.ProtoReflect.Descriptor instead.
 func (*StatusReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{12}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StatusReply) GetStatus() *report.Status {
@@ -727,7 +807,7 @@ type RefreshRequest struct {
 
 func (x *RefreshRequest) Reset() {
 	*x = RefreshRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[13]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -739,7 +819,7 @@ func (x *RefreshRequest) String() string {
 func (*RefreshRequest) ProtoMessage() {}
 
 func (x *RefreshRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[13]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -752,7 +832,7 @@ func (x *RefreshRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshRequest.ProtoReflect.Descriptor instead.
 func (*RefreshRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{13}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RefreshRequest) GetUri() string {
@@ -779,7 +859,7 @@ type RefreshReply struct {
 
 func (x *RefreshReply) Reset() {
 	*x = RefreshReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[14]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -791,7 +871,7 @@ func (x *RefreshReply) String() string {
 func (*RefreshReply) ProtoMessage() {}
 
 func (x *RefreshReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[14]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -804,7 +884,7 @@ func (x *RefreshReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshReply.ProtoReflect.Descriptor instead.
 func (*RefreshReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{14}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RefreshReply) GetInvalidated() int64 {
@@ -833,7 +913,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -845,7 +925,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -858,7 +938,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{15}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListRequest) GetUri() string {
@@ -899,7 +979,7 @@ type ListReply struct {
 
 func (x *ListReply) Reset() {
 	*x = ListReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -911,7 +991,7 @@ func (x *ListReply) String() string {
 func (*ListReply) ProtoMessage() {}
 
 func (x *ListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -924,7 +1004,7 @@ func (x *ListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReply.ProtoReflect.Descriptor instead.
 func (*ListReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{16}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListReply) GetEntries() []*Entry {
@@ -947,7 +1027,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -959,7 +1039,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -972,7 +1052,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{17}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Entry) GetName() []byte {
@@ -1024,7 +1104,7 @@ type ReadRequest struct {
 
 func (x *ReadRequest) Reset() {
 	*x = ReadRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1036,7 +1116,7 @@ func (x *ReadRequest) String() string {
 func (*ReadRequest) ProtoMessage() {}
 
 func (x *ReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1049,7 +1129,7 @@ func (x *ReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRequest.ProtoReflect.Descriptor instead.
 func (*ReadRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{18}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ReadRequest) GetUri() string {
@@ -1107,7 +1187,7 @@ type ReadReply struct {
 
 func (x *ReadReply) Reset() {
 	*x = ReadReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1119,7 +1199,7 @@ func (x *ReadReply) String() string {
 func (*ReadReply) ProtoMessage() {}
 
 func (x *ReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1132,7 +1212,7 @@ func (x *ReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadReply.ProtoReflect.Descriptor instead.
 func (*ReadReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{19}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ReadReply) GetSize() int64 {
@@ -1164,7 +1244,7 @@ type VersionRequest struct {
 
 func (x *VersionRequest) Reset() {
 	*x = VersionRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1176,7 +1256,7 @@ func (x *VersionRequest) String() string {
 func (*VersionRequest) ProtoMessage() {}
 
 func (x *VersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1189,7 +1269,7 @@ func (x *VersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionRequest.ProtoReflect.Descriptor instead.
 func (*VersionRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{20}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{22}
 }
 
 type VersionReply struct {
@@ -1202,7 +1282,7 @@ type VersionReply struct {
 
 func (x *VersionReply) Reset() {
 	*x = VersionReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1294,7 @@ func (x *VersionReply) String() string {
 func (*VersionReply) ProtoMessage() {}
 
 func (x *VersionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1307,7 @@ func (x *VersionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionReply.ProtoReflect.Descriptor instead.
 func (*VersionReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{21}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *VersionReply) GetVersion() string {
@@ -1252,7 +1332,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1264,7 +1344,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1277,7 +1357,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{22}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{24}
 }
 
 // DrainReply reports the progress of the migration.
@@ -1293,7 +1373,7 @@ type DrainReply struct {
 
 func (x *DrainReply) Reset() {
 	*x = DrainReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1305,7 +1385,7 @@ func (x *DrainReply) String() string {
 func (*DrainReply) ProtoMessage() {}
 
 func (x *DrainReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1318,7 +1398,7 @@ func (x *DrainReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainReply.ProtoReflect.Descriptor instead.
 func (*DrainReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{23}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DrainReply) GetDoneBytes() int64 {
@@ -1358,7 +1438,7 @@ type SetLeavingRequest struct {
 
 func (x *SetLeavingRequest) Reset() {
 	*x = SetLeavingRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1370,7 +1450,7 @@ func (x *SetLeavingRequest) String() string {
 func (*SetLeavingRequest) ProtoMessage() {}
 
 func (x *SetLeavingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1383,7 +1463,7 @@ func (x *SetLeavingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLeavingRequest.ProtoReflect.Descriptor instead.
 func (*SetLeavingRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{24}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SetLeavingRequest) GetLeaving() bool {
@@ -1401,7 +1481,7 @@ type SetLeavingReply struct {
 
 func (x *SetLeavingReply) Reset() {
 	*x = SetLeavingReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1413,7 +1493,7 @@ func (x *SetLeavingReply) String() string {
 func (*SetLeavingReply) ProtoMessage() {}
 
 func (x *SetLeavingReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1426,7 +1506,7 @@ func (x *SetLeavingReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLeavingReply.ProtoReflect.Descriptor instead.
 func (*SetLeavingReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{25}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{27}
 }
 
 type DoctorRequest struct {
@@ -1441,7 +1521,7 @@ type DoctorRequest struct {
 
 func (x *DoctorRequest) Reset() {
 	*x = DoctorRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1453,7 +1533,7 @@ func (x *DoctorRequest) String() string {
 func (*DoctorRequest) ProtoMessage() {}
 
 func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1466,7 +1546,7 @@ func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorRequest.ProtoReflect.Descriptor instead.
 func (*DoctorRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{26}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DoctorRequest) GetUri() string {
@@ -1506,7 +1586,7 @@ type DoctorReply struct {
 
 func (x *DoctorReply) Reset() {
 	*x = DoctorReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1518,7 +1598,7 @@ func (x *DoctorReply) String() string {
 func (*DoctorReply) ProtoMessage() {}
 
 func (x *DoctorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1531,7 +1611,7 @@ func (x *DoctorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorReply.ProtoReflect.Descriptor instead.
 func (*DoctorReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{27}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DoctorReply) GetDiagnosis() *report.Diagnosis {
@@ -1549,7 +1629,7 @@ type SettingsRequest struct {
 
 func (x *SettingsRequest) Reset() {
 	*x = SettingsRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[28]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1561,7 +1641,7 @@ func (x *SettingsRequest) String() string {
 func (*SettingsRequest) ProtoMessage() {}
 
 func (x *SettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[28]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1574,7 +1654,7 @@ func (x *SettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsRequest.ProtoReflect.Descriptor instead.
 func (*SettingsRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{28}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{30}
 }
 
 // SettingsReply lets a command compare its settings with the node's. The Go type
@@ -1598,7 +1678,7 @@ type SettingsReply struct {
 
 func (x *SettingsReply) Reset() {
 	*x = SettingsReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[29]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1610,7 +1690,7 @@ func (x *SettingsReply) String() string {
 func (*SettingsReply) ProtoMessage() {}
 
 func (x *SettingsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[29]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1623,7 +1703,7 @@ func (x *SettingsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsReply.ProtoReflect.Descriptor instead.
 func (*SettingsReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{29}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SettingsReply) GetOptions() map[string]string {
@@ -1714,7 +1794,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[30]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1726,7 +1806,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[30]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1739,7 +1819,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{30}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RenewRequest) GetDir() string {
@@ -1771,7 +1851,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[31]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1783,7 +1863,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[31]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1796,7 +1876,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{31}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{33}
 }
 
 var File_internal_api_control_controlpb_control_proto protoreflect.FileDescriptor
@@ -1839,7 +1919,10 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\vUmountReply\"\"\n" +
 	"\x0eReleaseRequest\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\tR\x03dir\"\x0e\n" +
-	"\fReleaseReply\" \n" +
+	"\fReleaseReply\"$\n" +
+	"\x10StoreLogsRequest\x12\x10\n" +
+	"\x03dir\x18\x01 \x01(\tR\x03dir\"\x10\n" +
+	"\x0eStoreLogsReply\" \n" +
 	"\fUsageRequest\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\tR\x03dir\"]\n" +
 	"\n" +
@@ -1954,11 +2037,13 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\bprevious\x18\x02 \x01(\v2!.shardwell.control.v1.CredentialsR\bprevious\x125\n" +
 	"\x04next\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\x04next\"\f\n" +
 	"\n" +
-	"RenewReply2\xdd\t\n" +
+	"RenewReply2\xb8\n" +
+	"\n" +
 	"\aControl\x12M\n" +
 	"\x05Mount\x12\".shardwell.control.v1.MountRequest\x1a .shardwell.control.v1.MountReply\x12P\n" +
 	"\x06Umount\x12#.shardwell.control.v1.UmountRequest\x1a!.shardwell.control.v1.UmountReply\x12S\n" +
-	"\aRelease\x12$.shardwell.control.v1.ReleaseRequest\x1a\".shardwell.control.v1.ReleaseReply\x12M\n" +
+	"\aRelease\x12$.shardwell.control.v1.ReleaseRequest\x1a\".shardwell.control.v1.ReleaseReply\x12Y\n" +
+	"\tStoreLogs\x12&.shardwell.control.v1.StoreLogsRequest\x1a$.shardwell.control.v1.StoreLogsReply\x12M\n" +
 	"\x05Usage\x12\".shardwell.control.v1.UsageRequest\x1a .shardwell.control.v1.UsageReply\x12M\n" +
 	"\x05Waits\x12\".shardwell.control.v1.WaitsRequest\x1a .shardwell.control.v1.WaitsReply\x12P\n" +
 	"\x06Status\x12#.shardwell.control.v1.StatusRequest\x1a!.shardwell.control.v1.StatusReply\x12S\n" +
@@ -1985,7 +2070,7 @@ func file_internal_api_control_controlpb_control_proto_rawDescGZIP() []byte {
 	return file_internal_api_control_controlpb_control_proto_rawDescData
 }
 
-var file_internal_api_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_internal_api_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_internal_api_control_controlpb_control_proto_goTypes = []any{
 	(*MountRequest)(nil),      // 0: shardwell.control.v1.MountRequest
 	(*Credentials)(nil),       // 1: shardwell.control.v1.Credentials
@@ -1994,93 +2079,97 @@ var file_internal_api_control_controlpb_control_proto_goTypes = []any{
 	(*UmountReply)(nil),       // 4: shardwell.control.v1.UmountReply
 	(*ReleaseRequest)(nil),    // 5: shardwell.control.v1.ReleaseRequest
 	(*ReleaseReply)(nil),      // 6: shardwell.control.v1.ReleaseReply
-	(*UsageRequest)(nil),      // 7: shardwell.control.v1.UsageRequest
-	(*UsageReply)(nil),        // 8: shardwell.control.v1.UsageReply
-	(*WaitsRequest)(nil),      // 9: shardwell.control.v1.WaitsRequest
-	(*WaitsReply)(nil),        // 10: shardwell.control.v1.WaitsReply
-	(*StatusRequest)(nil),     // 11: shardwell.control.v1.StatusRequest
-	(*StatusReply)(nil),       // 12: shardwell.control.v1.StatusReply
-	(*RefreshRequest)(nil),    // 13: shardwell.control.v1.RefreshRequest
-	(*RefreshReply)(nil),      // 14: shardwell.control.v1.RefreshReply
-	(*ListRequest)(nil),       // 15: shardwell.control.v1.ListRequest
-	(*ListReply)(nil),         // 16: shardwell.control.v1.ListReply
-	(*Entry)(nil),             // 17: shardwell.control.v1.Entry
-	(*ReadRequest)(nil),       // 18: shardwell.control.v1.ReadRequest
-	(*ReadReply)(nil),         // 19: shardwell.control.v1.ReadReply
-	(*VersionRequest)(nil),    // 20: shardwell.control.v1.VersionRequest
-	(*VersionReply)(nil),      // 21: shardwell.control.v1.VersionReply
-	(*DrainRequest)(nil),      // 22: shardwell.control.v1.DrainRequest
-	(*DrainReply)(nil),        // 23: shardwell.control.v1.DrainReply
-	(*SetLeavingRequest)(nil), // 24: shardwell.control.v1.SetLeavingRequest
-	(*SetLeavingReply)(nil),   // 25: shardwell.control.v1.SetLeavingReply
-	(*DoctorRequest)(nil),     // 26: shardwell.control.v1.DoctorRequest
-	(*DoctorReply)(nil),       // 27: shardwell.control.v1.DoctorReply
-	(*SettingsRequest)(nil),   // 28: shardwell.control.v1.SettingsRequest
-	(*SettingsReply)(nil),     // 29: shardwell.control.v1.SettingsReply
-	(*RenewRequest)(nil),      // 30: shardwell.control.v1.RenewRequest
-	(*RenewReply)(nil),        // 31: shardwell.control.v1.RenewReply
-	nil,                       // 32: shardwell.control.v1.MountRequest.OptionsEntry
-	nil,                       // 33: shardwell.control.v1.WaitsReply.ByDirEntry
-	nil,                       // 34: shardwell.control.v1.WaitsReply.FailedSavesEntry
-	nil,                       // 35: shardwell.control.v1.ListRequest.OptionsEntry
-	nil,                       // 36: shardwell.control.v1.ReadRequest.OptionsEntry
-	nil,                       // 37: shardwell.control.v1.DoctorRequest.OptionsEntry
-	nil,                       // 38: shardwell.control.v1.SettingsReply.OptionsEntry
-	nil,                       // 39: shardwell.control.v1.SettingsReply.CloudDigestsEntry
-	(*report.Status)(nil),     // 40: shardwell.report.v1.Status
-	(*report.Diagnosis)(nil),  // 41: shardwell.report.v1.Diagnosis
+	(*StoreLogsRequest)(nil),  // 7: shardwell.control.v1.StoreLogsRequest
+	(*StoreLogsReply)(nil),    // 8: shardwell.control.v1.StoreLogsReply
+	(*UsageRequest)(nil),      // 9: shardwell.control.v1.UsageRequest
+	(*UsageReply)(nil),        // 10: shardwell.control.v1.UsageReply
+	(*WaitsRequest)(nil),      // 11: shardwell.control.v1.WaitsRequest
+	(*WaitsReply)(nil),        // 12: shardwell.control.v1.WaitsReply
+	(*StatusRequest)(nil),     // 13: shardwell.control.v1.StatusRequest
+	(*StatusReply)(nil),       // 14: shardwell.control.v1.StatusReply
+	(*RefreshRequest)(nil),    // 15: shardwell.control.v1.RefreshRequest
+	(*RefreshReply)(nil),      // 16: shardwell.control.v1.RefreshReply
+	(*ListRequest)(nil),       // 17: shardwell.control.v1.ListRequest
+	(*ListReply)(nil),         // 18: shardwell.control.v1.ListReply
+	(*Entry)(nil),             // 19: shardwell.control.v1.Entry
+	(*ReadRequest)(nil),       // 20: shardwell.control.v1.ReadRequest
+	(*ReadReply)(nil),         // 21: shardwell.control.v1.ReadReply
+	(*VersionRequest)(nil),    // 22: shardwell.control.v1.VersionRequest
+	(*VersionReply)(nil),      // 23: shardwell.control.v1.VersionReply
+	(*DrainRequest)(nil),      // 24: shardwell.control.v1.DrainRequest
+	(*DrainReply)(nil),        // 25: shardwell.control.v1.DrainReply
+	(*SetLeavingRequest)(nil), // 26: shardwell.control.v1.SetLeavingRequest
+	(*SetLeavingReply)(nil),   // 27: shardwell.control.v1.SetLeavingReply
+	(*DoctorRequest)(nil),     // 28: shardwell.control.v1.DoctorRequest
+	(*DoctorReply)(nil),       // 29: shardwell.control.v1.DoctorReply
+	(*SettingsRequest)(nil),   // 30: shardwell.control.v1.SettingsRequest
+	(*SettingsReply)(nil),     // 31: shardwell.control.v1.SettingsReply
+	(*RenewRequest)(nil),      // 32: shardwell.control.v1.RenewRequest
+	(*RenewReply)(nil),        // 33: shardwell.control.v1.RenewReply
+	nil,                       // 34: shardwell.control.v1.MountRequest.OptionsEntry
+	nil,                       // 35: shardwell.control.v1.WaitsReply.ByDirEntry
+	nil,                       // 36: shardwell.control.v1.WaitsReply.FailedSavesEntry
+	nil,                       // 37: shardwell.control.v1.ListRequest.OptionsEntry
+	nil,                       // 38: shardwell.control.v1.ReadRequest.OptionsEntry
+	nil,                       // 39: shardwell.control.v1.DoctorRequest.OptionsEntry
+	nil,                       // 40: shardwell.control.v1.SettingsReply.OptionsEntry
+	nil,                       // 41: shardwell.control.v1.SettingsReply.CloudDigestsEntry
+	(*report.Status)(nil),     // 42: shardwell.report.v1.Status
+	(*report.Diagnosis)(nil),  // 43: shardwell.report.v1.Diagnosis
 }
 var file_internal_api_control_controlpb_control_proto_depIdxs = []int32{
-	32, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
+	34, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
 	1,  // 1: shardwell.control.v1.MountRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	33, // 2: shardwell.control.v1.WaitsReply.by_dir:type_name -> shardwell.control.v1.WaitsReply.ByDirEntry
-	34, // 3: shardwell.control.v1.WaitsReply.failed_saves:type_name -> shardwell.control.v1.WaitsReply.FailedSavesEntry
-	40, // 4: shardwell.control.v1.StatusReply.status:type_name -> shardwell.report.v1.Status
-	35, // 5: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
+	35, // 2: shardwell.control.v1.WaitsReply.by_dir:type_name -> shardwell.control.v1.WaitsReply.ByDirEntry
+	36, // 3: shardwell.control.v1.WaitsReply.failed_saves:type_name -> shardwell.control.v1.WaitsReply.FailedSavesEntry
+	42, // 4: shardwell.control.v1.StatusReply.status:type_name -> shardwell.report.v1.Status
+	37, // 5: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
 	1,  // 6: shardwell.control.v1.ListRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	17, // 7: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
-	36, // 8: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
+	19, // 7: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
+	38, // 8: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
 	1,  // 9: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	17, // 10: shardwell.control.v1.ReadRequest.listed:type_name -> shardwell.control.v1.Entry
-	37, // 11: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
+	19, // 10: shardwell.control.v1.ReadRequest.listed:type_name -> shardwell.control.v1.Entry
+	39, // 11: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
 	1,  // 12: shardwell.control.v1.DoctorRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	41, // 13: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.report.v1.Diagnosis
-	38, // 14: shardwell.control.v1.SettingsReply.options:type_name -> shardwell.control.v1.SettingsReply.OptionsEntry
-	39, // 15: shardwell.control.v1.SettingsReply.cloud_digests:type_name -> shardwell.control.v1.SettingsReply.CloudDigestsEntry
+	43, // 13: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.report.v1.Diagnosis
+	40, // 14: shardwell.control.v1.SettingsReply.options:type_name -> shardwell.control.v1.SettingsReply.OptionsEntry
+	41, // 15: shardwell.control.v1.SettingsReply.cloud_digests:type_name -> shardwell.control.v1.SettingsReply.CloudDigestsEntry
 	1,  // 16: shardwell.control.v1.RenewRequest.previous:type_name -> shardwell.control.v1.Credentials
 	1,  // 17: shardwell.control.v1.RenewRequest.next:type_name -> shardwell.control.v1.Credentials
 	0,  // 18: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
 	3,  // 19: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
 	5,  // 20: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
-	7,  // 21: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
-	9,  // 22: shardwell.control.v1.Control.Waits:input_type -> shardwell.control.v1.WaitsRequest
-	11, // 23: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
-	13, // 24: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
-	15, // 25: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
-	18, // 26: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
-	20, // 27: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
-	22, // 28: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
-	24, // 29: shardwell.control.v1.Control.SetLeaving:input_type -> shardwell.control.v1.SetLeavingRequest
-	26, // 30: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
-	28, // 31: shardwell.control.v1.Control.Settings:input_type -> shardwell.control.v1.SettingsRequest
-	30, // 32: shardwell.control.v1.Control.Renew:input_type -> shardwell.control.v1.RenewRequest
-	2,  // 33: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
-	4,  // 34: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
-	6,  // 35: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
-	8,  // 36: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
-	10, // 37: shardwell.control.v1.Control.Waits:output_type -> shardwell.control.v1.WaitsReply
-	12, // 38: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
-	14, // 39: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
-	16, // 40: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
-	19, // 41: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
-	21, // 42: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
-	23, // 43: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
-	25, // 44: shardwell.control.v1.Control.SetLeaving:output_type -> shardwell.control.v1.SetLeavingReply
-	27, // 45: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
-	29, // 46: shardwell.control.v1.Control.Settings:output_type -> shardwell.control.v1.SettingsReply
-	31, // 47: shardwell.control.v1.Control.Renew:output_type -> shardwell.control.v1.RenewReply
-	33, // [33:48] is the sub-list for method output_type
-	18, // [18:33] is the sub-list for method input_type
+	7,  // 21: shardwell.control.v1.Control.StoreLogs:input_type -> shardwell.control.v1.StoreLogsRequest
+	9,  // 22: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
+	11, // 23: shardwell.control.v1.Control.Waits:input_type -> shardwell.control.v1.WaitsRequest
+	13, // 24: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
+	15, // 25: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
+	17, // 26: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
+	20, // 27: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
+	22, // 28: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
+	24, // 29: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
+	26, // 30: shardwell.control.v1.Control.SetLeaving:input_type -> shardwell.control.v1.SetLeavingRequest
+	28, // 31: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
+	30, // 32: shardwell.control.v1.Control.Settings:input_type -> shardwell.control.v1.SettingsRequest
+	32, // 33: shardwell.control.v1.Control.Renew:input_type -> shardwell.control.v1.RenewRequest
+	2,  // 34: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
+	4,  // 35: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
+	6,  // 36: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
+	8,  // 37: shardwell.control.v1.Control.StoreLogs:output_type -> shardwell.control.v1.StoreLogsReply
+	10, // 38: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
+	12, // 39: shardwell.control.v1.Control.Waits:output_type -> shardwell.control.v1.WaitsReply
+	14, // 40: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
+	16, // 41: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
+	18, // 42: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
+	21, // 43: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
+	23, // 44: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
+	25, // 45: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
+	27, // 46: shardwell.control.v1.Control.SetLeaving:output_type -> shardwell.control.v1.SetLeavingReply
+	29, // 47: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
+	31, // 48: shardwell.control.v1.Control.Settings:output_type -> shardwell.control.v1.SettingsReply
+	33, // 49: shardwell.control.v1.Control.Renew:output_type -> shardwell.control.v1.RenewReply
+	34, // [34:50] is the sub-list for method output_type
+	18, // [18:34] is the sub-list for method input_type
 	18, // [18:18] is the sub-list for extension type_name
 	18, // [18:18] is the sub-list for extension extendee
 	0,  // [0:18] is the sub-list for field type_name
@@ -2097,7 +2186,7 @@ func file_internal_api_control_controlpb_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_control_proto_rawDesc), len(file_internal_api_control_controlpb_control_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   40,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

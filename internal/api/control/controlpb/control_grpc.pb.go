@@ -22,6 +22,7 @@ const (
 	Control_Mount_FullMethodName      = "/shardwell.control.v1.Control/Mount"
 	Control_Umount_FullMethodName     = "/shardwell.control.v1.Control/Umount"
 	Control_Release_FullMethodName    = "/shardwell.control.v1.Control/Release"
+	Control_StoreLogs_FullMethodName  = "/shardwell.control.v1.Control/StoreLogs"
 	Control_Usage_FullMethodName      = "/shardwell.control.v1.Control/Usage"
 	Control_Waits_FullMethodName      = "/shardwell.control.v1.Control/Waits"
 	Control_Status_FullMethodName     = "/shardwell.control.v1.Control/Status"
@@ -46,6 +47,7 @@ type ControlClient interface {
 	Mount(ctx context.Context, in *MountRequest, opts ...grpc.CallOption) (*MountReply, error)
 	Umount(ctx context.Context, in *UmountRequest, opts ...grpc.CallOption) (*UmountReply, error)
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseReply, error)
+	StoreLogs(ctx context.Context, in *StoreLogsRequest, opts ...grpc.CallOption) (*StoreLogsReply, error)
 	Usage(ctx context.Context, in *UsageRequest, opts ...grpc.CallOption) (*UsageReply, error)
 	// Waits describes the closes that wait because a store has failed.
 	Waits(ctx context.Context, in *WaitsRequest, opts ...grpc.CallOption) (*WaitsReply, error)
@@ -93,6 +95,16 @@ func (c *controlClient) Release(ctx context.Context, in *ReleaseRequest, opts ..
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReleaseReply)
 	err := c.cc.Invoke(ctx, Control_Release_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *controlClient) StoreLogs(ctx context.Context, in *StoreLogsRequest, opts ...grpc.CallOption) (*StoreLogsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StoreLogsReply)
+	err := c.cc.Invoke(ctx, Control_StoreLogs_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -256,6 +268,7 @@ type ControlServer interface {
 	Mount(context.Context, *MountRequest) (*MountReply, error)
 	Umount(context.Context, *UmountRequest) (*UmountReply, error)
 	Release(context.Context, *ReleaseRequest) (*ReleaseReply, error)
+	StoreLogs(context.Context, *StoreLogsRequest) (*StoreLogsReply, error)
 	Usage(context.Context, *UsageRequest) (*UsageReply, error)
 	// Waits describes the closes that wait because a store has failed.
 	Waits(context.Context, *WaitsRequest) (*WaitsReply, error)
@@ -287,6 +300,9 @@ func (UnimplementedControlServer) Umount(context.Context, *UmountRequest) (*Umou
 }
 func (UnimplementedControlServer) Release(context.Context, *ReleaseRequest) (*ReleaseReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Release not implemented")
+}
+func (UnimplementedControlServer) StoreLogs(context.Context, *StoreLogsRequest) (*StoreLogsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method StoreLogs not implemented")
 }
 func (UnimplementedControlServer) Usage(context.Context, *UsageRequest) (*UsageReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Usage not implemented")
@@ -395,6 +411,24 @@ func _Control_Release_Handler(srv interface{}, ctx context.Context, dec func(int
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ControlServer).Release(ctx, req.(*ReleaseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Control_StoreLogs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StoreLogsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlServer).StoreLogs(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Control_StoreLogs_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlServer).StoreLogs(ctx, req.(*StoreLogsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -612,6 +646,10 @@ var Control_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Release",
 			Handler:    _Control_Release_Handler,
+		},
+		{
+			MethodName: "StoreLogs",
+			Handler:    _Control_StoreLogs_Handler,
 		},
 		{
 			MethodName: "Usage",
