@@ -13,6 +13,10 @@ import (
 // drainPoll is short so that a drain notices the pause between two files of a save.
 const drainPoll = time.Millisecond
 
+// UnmountedRetryTime is how long a mount that has no users repeats failed stores. It outlasts a brief outage. A
+// longer time would let deleted Pods use up the mounts of their namespace, and keep their node from being drained.
+const UnmountedRetryTime = 3 * time.Minute
+
 var (
 	errMountEnded = errors.New("the mount ended before the file was stored")
 	errUnmounted  = errors.New("the upload has outlasted its mount")
@@ -75,8 +79,9 @@ func (f *FS) findUnfinished() *node {
 }
 
 // End stores the logs and closed files of a mount that no process will resume, and treats its other writers as
-// killed. It repeats failed stores until shortly after ctx is done, and at most for abandonedAge.
-// What it cannot store stays on the disk; see [file.acknowledge]. No request may be running.
+// killed. It repeats failed stores until shortly after ctx is done, and at most for UnmountedRetryTime
+// plus the time of the uploads. What it cannot store stays on the disk; see [file.acknowledge].
+// No request may be running.
 func (f *FS) End(ctx context.Context) {
 	f.background.Wait()
 	var size int64
@@ -96,7 +101,7 @@ func (f *FS) End(ctx context.Context) {
 			size += file.current().Size
 		}
 	}
-	storeCtx, cancel := context.WithTimeout(context.Background(), abandonedAge)
+	storeCtx, cancel := context.WithTimeout(context.Background(), UnmountedRetryTime+maxStoreTime(size))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(rescueTimeout+maxStoreTime(size), cancel) })()
 	for failures := 0; ; failures++ {

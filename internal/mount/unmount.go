@@ -10,6 +10,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 )
 
@@ -129,10 +130,14 @@ func (m *Mount) stopWhenIdle(timeout time.Duration) {
 	}
 }
 
-// isBusy reports whether m has open or unsaved files. It starts to store the logs of an otherwise idle mount.
+// isBusy reports whether m has open files, or unsaved files that are worth waiting for. It starts to store the logs
+// of an otherwise idle mount.
 func (m *Mount) isBusy() bool {
-	if m.Session.Served() || m.Session.Stats().OpenFiles.Load() > 0 || m.Session.Waiting().Files > 0 {
+	if m.Session.Served() || m.Session.Stats().OpenFiles.Load() > 0 {
 		return true
+	}
+	if w := m.Session.Waiting(); w.Files > 0 {
+		return time.Since(w.Since) < writable.UnmountedRetryTime
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), releaseWait)
 	defer cancel()
