@@ -61,3 +61,33 @@ func TestJobStaysInItsZone(t *testing.T) {
 		t.Errorf("the metric has %v bytes between zones and the status %d, want %d", got, status.Bytes.CrossZone, files*size)
 	}
 }
+
+// The commands say what is special about a zone, and a node without labels returns to its zone.
+func TestCommandsNameZones(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 3, Zones: []string{"a", "b"}})
+	first, second := c.Nodes[0], c.Nodes[1]
+	must(t, second.Stop())
+	second.SetFlags("--zone", "@last")
+	must(t, second.Start())
+	_, err := c.AddNode("--zone", "c", "--no-owner")
+	must(t, err)
+	must(t, c.WaitMembers(4))
+	run := func(n *cluster.Node, args []string, wants ...string) error {
+		result, err := n.Run(args...)
+		for _, want := range wants {
+			if output := result.Stdout + result.Stderr; !strings.Contains(output, want) {
+				t.Errorf("%q does not print %q:\n%s", args, want, output)
+			}
+		}
+		return err
+	}
+	run(first, []string{"doctor"}, "a zone of their own: "+c.Nodes[2].Name+"\n", `zone "c" has no live owner`)
+
+	const uri = bucketURI + "pinned/"
+	put(t, c, "pinned/", 2, 1<<20)
+	must(t, run(second, []string{"warm", "--pin", uri}, "cached in zone b,"))
+	must(t, run(first, []string{"warm", "--pin=0", uri}, "no matching pins; still pinned in zone b"))
+	if run(second, []string{"drain"}, "loses 2.0 MiB of pinned data ("+uri+")") == nil {
+		t.Error("drain of the last pinned copy exits 0")
+	}
+}

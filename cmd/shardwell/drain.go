@@ -50,6 +50,10 @@ The node does not start again until you delete the file "drained" in its cache d
 			return err
 		}
 		fmt.Fprintf(s.err, "migrated %s; the node is stopping\n", size(last.DoneBytes))
+		if len(last.LostPins) > 0 {
+			return partialError{fmt.Errorf("the zone has no other owner and loses %s of pinned data (%s): "+
+				"warm it again when the zone has a node, or unpin it", size(last.FailedBytes), somePins(last.LostPins))}
+		}
 		if last.FailedBytes > 0 {
 			return partialError{
 				fmt.Errorf("%s could not be migrated: the new owners are full or unavailable, or a disk is unreadable",

@@ -41,7 +41,7 @@ func newLabels(s streams) *cobra.Command {
 		Use:   "labels --node-id NAME --in FILE --out FILE [flags]",
 		Short: "Add zone and rack from Node labels to a configuration file",
 		Long: `Copy a configuration file and add the zone and rack from the labels of a Kubernetes Node. If the
-API request fails, the file is copied unchanged. The Helm chart runs this in an init container.`,
+API request fails, the node keeps its last zone. The Helm chart runs this in an init container.`,
 		Example: `  shardwell kubernetes labels --node-id "$NODE_NAME" --in common.yaml --out node.yaml`,
 		Args:    exactArgs(),
 	}

@@ -127,14 +127,21 @@ func pins(result *warm.Status) string {
 	if result.Unpinned > 0 {
 		text = "pins removed"
 	}
+	if len(result.OtherPinZones) > 0 {
+		text += "; still pinned" + inZones(result.OtherPinZones) + " (use --zones)"
+	}
 	if len(result.OtherPins) == 0 {
 		return text
 	}
-	names := slices.Clone(result.OtherPins[:min(len(result.OtherPins), maxPinsShown)])
-	if more := len(result.OtherPins) - len(names); more > 0 {
-		names = append(names, fmt.Sprintf("%d more", more))
+	return text + "; other pins remain on " + somePins(result.OtherPins)
+}
+
+// somePins lists the first few URIs and counts the rest.
+func somePins(uris []string) string {
+	if more := len(uris) - maxPinsShown; more > 0 {
+		return fmt.Sprintf("%s, %d more", strings.Join(uris[:maxPinsShown], ", "), more)
 	}
-	return text + "; other pins remain on " + strings.Join(names, ", ")
+	return strings.Join(uris, ", ")
 }
 
 func printPlan(out io.Writer, result *warm.Status) error {

@@ -22,6 +22,7 @@ import (
 	"github.com/shardwell/shardwell/deploy/api/v1alpha1"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/internal/tenant"
 )
 
@@ -154,6 +155,31 @@ func TestStatusIsWrittenOnlyOnChange(t *testing.T) {
 		recorded = append(recorded, strings.Fields(<-f.recorder.Events)[:2]...)
 	}
 	f.expect("events", recorded, "[Normal Cached Warning DataLost Warning AccessDenied]")
+}
+
+func TestRefusedZonesAreNamed(t *testing.T) {
+	f := newFixture(t, nil)
+	f.status.ZoneWantedBytes = map[string]int64{"a": 4096, "b": 4096, "": 4096}
+	f.reconcile("True/Cached")
+	<-f.recorder.Events
+	for zone, name := range map[string]string{"b": "zone b", "": "zone (none)"} {
+		refused := &warmpb.RefusedZone{Zone: zone, Phase: warm.PhaseNoSpace, Error: "1 MiB is free"}
+		f.status.RefusedZones = append(f.status.RefusedZones, refused)
+		ds := f.reconcile("True/Cached")
+		f.expect("refused", meta.IsStatusConditionFalse(ds.Status.Conditions, v1alpha1.ConditionZonesAdmitted), true)
+		refused.Error = "2 MiB are free"
+		f.expect("version after a retry", f.reconcile("True/Cached").ResourceVersion, ds.ResourceVersion)
+		if len(f.recorder.Events) != 1 {
+			t.Fatalf("%d events for %s, want 1", len(f.recorder.Events), name)
+		}
+		event := <-f.recorder.Events
+		for _, want := range []string{"Warning ZonesRefused", name + " (InsufficientSpace)", "nodeSelector", "1 MiB"} {
+			f.expect(event+" has "+want, strings.Contains(event, want), true)
+		}
+	}
+	f.status.RefusedZones = nil
+	ds := f.reconcile("True/Cached")
+	f.expect("admitted", meta.IsStatusConditionTrue(ds.Status.Conditions, v1alpha1.ConditionZonesAdmitted), true)
 }
 
 func TestReadyExpiresWithoutVerification(t *testing.T) {

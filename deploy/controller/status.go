@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -25,6 +26,8 @@ const (
 	reasonUnverified    = "VerificationFailed"
 	reasonListed        = "Listed"
 	reasonListFailed    = "ListFailed"
+	reasonAdmitted      = "Admitted"
+	reasonZonesRefused  = "ZonesRefused"
 )
 
 const (
@@ -54,6 +57,7 @@ func rejectf(reason, format string, args ...any) error {
 func setRejected(ds *v1alpha1.Dataset, r *rejection) {
 	ds.Status = v1alpha1.DatasetStatus{Conditions: ds.Status.Conditions}
 	meta.RemoveStatusCondition(&ds.Status.Conditions, v1alpha1.ConditionRefreshed)
+	meta.RemoveStatusCondition(&ds.Status.Conditions, v1alpha1.ConditionZonesAdmitted)
 	setCondition(ds, v1alpha1.ConditionReady, metav1.ConditionFalse, r.reason, r.message)
 }
 
@@ -91,12 +95,16 @@ func setVerified(ds *v1alpha1.Dataset, s *warm.Status) {
 	case s.Phase == warm.PhaseCached:
 		ready = metav1.ConditionTrue
 		ds.Status.CachedPercent = 100
+		if len(s.RefusedZones) > 0 {
+			message = "the admitted zones have all their copies; the condition ZonesAdmitted names the refused zones"
+		}
 	case s.Phase == warm.PhaseLimitExceeded:
 		message = s.Error
 	case s.Error != "":
 		message = firstMessage(ds, v1alpha1.ConditionReady, s.Phase, s.Error)
 	}
 	setCondition(ds, v1alpha1.ConditionReady, ready, s.Phase, message)
+	setZonesAdmitted(ds, s)
 	if s.ListError == "" {
 		setCondition(ds, v1alpha1.ConditionRefreshed, metav1.ConditionTrue, reasonListed,
 			"the latest listing of the source succeeded")
@@ -104,6 +112,33 @@ func setVerified(ds *v1alpha1.Dataset, s *warm.Status) {
 		message = firstMessage(ds, v1alpha1.ConditionRefreshed, reasonListFailed, s.ListError)
 		setCondition(ds, v1alpha1.ConditionRefreshed, metav1.ConditionFalse, reasonListFailed, message)
 	}
+}
+
+// setZonesAdmitted names the refused zones. The details contain free space, which keeps changing, so the message
+// changes only with the zones and their reasons.
+func setZonesAdmitted(ds *v1alpha1.Dataset, s *warm.Status) {
+	const condition = v1alpha1.ConditionZonesAdmitted
+	if len(s.ZoneWantedBytes) == 0 {
+		meta.RemoveStatusCondition(&ds.Status.Conditions, condition)
+		return
+	}
+	if len(s.RefusedZones) == 0 {
+		setCondition(ds, condition, metav1.ConditionTrue, reasonAdmitted, "every zone can hold its copies")
+		return
+	}
+	var zones []string
+	var details string
+	for _, z := range s.RefusedZones {
+		name := "zone " + cmp.Or(z.Zone, "(none)")
+		zones = append(zones, fmt.Sprintf("%s (%s)", name, z.Phase))
+		details += fmt.Sprintf(" In %s, %s.", name, z.Error)
+	}
+	summary := "not loading " + strings.Join(zones, ", ") + ": add capacity, or select zones with warm.nodeSelector."
+	message := firstMessage(ds, condition, reasonZonesRefused, "")
+	if !strings.HasPrefix(message, summary) {
+		message = summary + details
+	}
+	setCondition(ds, condition, metav1.ConditionFalse, reasonZonesRefused, message)
 }
 
 // firstMessage returns the condition's message if its reason is unchanged, and otherwise message.
@@ -125,7 +160,7 @@ func setCondition(ds *v1alpha1.Dataset, conditionType string, status metav1.Cond
 }
 
 // saveStatus writes the status of ds if it differs from that of stored, and records an event for
-// each new reason.
+// each new reason and each new set of refused zones.
 func (r *reconciler) saveStatus(ctx context.Context, stored, ds *v1alpha1.Dataset) error {
 	if equality.Semantic.DeepEqual(stored.Status, ds.Status) {
 		return nil
@@ -134,11 +169,12 @@ func (r *reconciler) saveStatus(ctx context.Context, stored, ds *v1alpha1.Datase
 		return err
 	}
 	for _, c := range ds.Status.Conditions {
-		if old := meta.FindStatusCondition(stored.Status.Conditions, c.Type); old != nil && old.Reason == c.Reason {
+		old := meta.FindStatusCondition(stored.Status.Conditions, c.Type)
+		if old != nil && old.Reason == c.Reason && (c.Reason != reasonZonesRefused || old.Message == c.Message) {
 			continue
 		}
 		switch c.Reason {
-		case reasonListed, warm.PhasePending:
+		case reasonListed, reasonAdmitted, warm.PhasePending:
 		case warm.PhaseWarming, warm.PhaseRestarting, warm.PhaseCached:
 			r.events.Eventf(ds, nil, corev1.EventTypeNormal, c.Reason, "Warm", "%s", c.Message)
 		default:

@@ -210,8 +210,9 @@ func TestWriteConfig(t *testing.T) {
 			"zone": "z", "topology.k8s.aws/network-node-layer-3": "nn-3", "topology.k8s.aws/network-node-layer-4": "nn-4",
 		}}},
 		{"none well-known", "", "", Topology{"", AutoLabel}, &fakeAPI{labels: labels}},
-		{"forbidden", "memory: 8Gi\n", "memory: 8Gi\n", Topology{"zone", "rack"}, &fakeAPI{status: http.StatusForbidden}},
-		{"unavailable", "a: b\n", "a: b\n", Topology{"zone", "rack"}, &fakeAPI{status: http.StatusServiceUnavailable}},
+		{"forbidden", "memory: 8Gi\n", "memory: 8Gi\nzone: '@last'\n", Topology{"zone", "rack"}, &fakeAPI{status: http.StatusForbidden}},
+		{"forbidden without zones", "", "", Topology{"", "rack"}, &fakeAPI{status: http.StatusForbidden}},
+		{"unavailable", "a: b\n", "a: b\nzone: '@last'\n", Topology{"zone", "rack"}, &fakeAPI{status: http.StatusServiceUnavailable}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/internal/config"
 )
 
 const maxConfigBytes = 1 << 20
@@ -55,7 +56,7 @@ const maxLabelBytes = 63
 
 // WriteConfig copies the configuration file in (at most 1 MiB) to out and appends the zone and rack
 // from the named node's labels. It retries transient API errors for up to wait. If the labels are
-// unavailable, it logs a warning and omits them, so that the daemon can still start. It fails if a
+// unavailable, it logs a warning and writes [config.LastZone], so that the daemon can still start. It fails if a
 // file cannot be read or written, a label is too long, or ctx is done.
 func (t Topology) WriteConfig(
 	ctx context.Context, c *Client, name, in, out string, wait time.Duration, log *slog.Logger,
@@ -69,7 +70,8 @@ func (t Topology) WriteConfig(
 		return context.Cause(ctx)
 	}
 	if err != nil {
-		log.Warn("kube: continuing without zone and rack", "node", name, "err", err)
+		log.Warn("kube: cannot read the labels; the node keeps its last zone and has no rack", "node", name, "err", err)
+		labels = map[string]string{t.ZoneLabel: config.LastZone}
 	}
 	if len(text) > 0 && !bytes.HasSuffix(text, []byte("\n")) {
 		text = append(text, '\n')

@@ -377,7 +377,7 @@ spec:
                 format: int32
                 type: integer
               conditions:
-                description: Conditions has the types Ready and Refreshed.
+                description: Conditions has the types Ready, Refreshed and ZonesAdmitted.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.

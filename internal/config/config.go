@@ -45,7 +45,7 @@ type Config struct {
 	Name              string   `name:"name" scope:"node" arg:"NAME" help:"node name (default: the host name)"`
 	MaxUpload         Bytes    `name:"max-upload" scope:"node" arg:"RATE" help:"bytes per second this node may send to peers (default: unlimited)"`
 
-	Zone            string   `name:"zone" scope:"node" group:"Placement" arg:"NAME" help:"availability zone; each zone caches its own copy. Where traffic between zones is free, use only --rack"`
+	Zone            string   `name:"zone" scope:"node" group:"Placement" arg:"NAME" help:"availability zone, or @last for that of the previous start; each zone caches its own copy. Where traffic between zones is free, use only --rack"`
 	Rack            string   `name:"rack" scope:"node" arg:"NAME" help:"rack; transfers prefer peers in the same rack"`
 	Weight          int      `name:"weight" scope:"node" help:"this node's relative share of the data, 1 to 16"`
 	NoOwner         bool     `name:"no-owner" scope:"node" help:"read through the cluster without owning any data"`
@@ -194,3 +194,7 @@ func Default() Config {
 func (c Config) Geometry() chunk.Geometry {
 	return chunk.Geometry{ChunkBytes: int64(c.ChunkSize), BlockBytes: int64(c.BlockSize)}
 }
+
+// LastZone is the value of Config.Zone that selects the zone of the node's previous start. No Kubernetes label can
+// have this value.
+const LastZone = "@last"

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // A Pin is an administrator's rule of rank [Pinned]. A dataset has a separate pin for the live bucket and
@@ -43,6 +44,16 @@ func (r *Registry) PinnedUntil(ds evict.Dataset, zone string) (until time.Time, 
 		}
 	}
 	return until, ok
+}
+
+// PinsOf returns the URIs of the pins and pinned reservations that cover obj in this node's zone.
+func (r *Registry) PinsOf(obj chunk.Object) (uris []string) {
+	for _, u := range r.view.Load().table {
+		if u.Pinned && u.MayNeed(obj, u.Files) {
+			uris = append(uris, URI(u.Dataset))
+		}
+	}
+	return uris
 }
 
 // CheckPins returns a [*PinError] if these and the existing pins together would exceed the capacity of a zone.

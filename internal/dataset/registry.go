@@ -14,6 +14,7 @@
 package dataset
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"path"
@@ -26,6 +27,7 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/replicated"
+	"github.com/shardwell/shardwell/peer/ring"
 )
 
 const (
@@ -45,7 +47,8 @@ const (
 
 // Config configures a [Registry]. All fields but Zone are required.
 type Config struct {
-	Zone    string // of this node
+	Zone    string             // of this node
+	Table   func() *ring.Table // returns the current table of the cluster
 	Overlay *replicated.Overlay
 	State   replicated.StateStore
 	Logger  *slog.Logger
@@ -65,8 +68,9 @@ type Registry struct {
 	view     atomic.Pointer[view]
 	onChange func()
 
-	mu   sync.Mutex   // makes a check, its change and the new view atomic; never held during I/O
-	held map[Rule]int // reference counts of this node's claims
+	mu      sync.Mutex   // makes a check, its change and the new view atomic; never held during I/O
+	held    map[Rule]int // reference counts of this node's claims
+	serving Zones        // the result of servingZones with which the claims were last renewed
 }
 
 // NewRegistry returns a registry with the rules that the previous process saved.
@@ -106,7 +110,7 @@ func (r *Registry) SetOnChange(f func()) { r.onChange = f }
 // Run replicates, renews, expires and saves the rules until ctx is done.
 func (r *Registry) Run(ctx context.Context) {
 	defer backoff.Every(ctx, time.Second, func(context.Context) {
-		if !time.Now().Before(r.view.Load().validUntil) {
+		if v := r.view.Load(); !time.Now().Before(v.validUntil) || v.serving != r.servingZones() {
 			r.update(nil)
 		}
 	})()
@@ -129,14 +133,35 @@ func (r *Registry) update(received []ruleEntry) {
 
 // refresh renews this node's claims and rebuilds the view. The caller holds r.mu.
 func (r *Registry) refresh() {
+	if serving := r.servingZones(); serving != r.serving {
+		for claim := range r.held {
+			_ = r.lease(claim, releaseGrace) // ends it in the earlier zones, unless another holder renews it
+		}
+		r.serving = serving
+	}
 	for claim := range r.held {
 		_ = r.renew(claim) // Claim has reported a full table
 	}
-	next := newView(append(r.admin.Entries(), r.tenants.Entries()...), r.cfg.Zone, time.Now())
+	next := newView(append(r.admin.Entries(), r.tenants.Entries()...), r.cfg.Zone, r.serving, time.Now())
 	previous := r.view.Swap(next)
 	if !next.equal(previous) {
 		r.onChange()
 	}
+}
+
+// servingZones returns the zones whose owners serve this node's reads.
+func (r *Registry) servingZones() Zones {
+	table := r.cfg.Table()
+	if table.UsesOtherZones(r.cfg.Zone) || r.cfg.Zone == "" && len(table.Zones()) <= 1 {
+		return AllZones
+	}
+	return NewZones(r.cfg.Zone)
+}
+
+// scoped returns a claim as the members see it. The caller holds r.mu.
+func (r *Registry) scoped(claim Rule) Rule {
+	claim.Zones = cmp.Or(claim.Zones, r.serving)
+	return claim
 }
 
 // newEntry returns an entry that overrides earlier ones for the rule's key. A ttl of zero removes the rule.
@@ -146,7 +171,8 @@ func newEntry(rule Rule, ttl time.Duration) ruleEntry {
 
 // Claim holds unnamed rules of rank [InUse] until release is called. They apply to this node at once and
 // reach the other members asynchronously. A claim that exceeds the limits is logged and has no effect,
-// so that one tenant cannot prevent another from mounting.
+// so that one tenant cannot prevent another from mounting. A claim that names no zones applies to those that
+// serve this node, and follows when they change.
 //
 // Identical claims share one entry, which any holder renews when it is half used. A release shortens
 // the entry, which prompts the remaining holders to renew it.
@@ -156,10 +182,10 @@ func (r *Registry) Claim(ctx context.Context, claims ...Rule) (release func()) {
 	live := slices.Clip(r.view.Load().claims)
 	for _, c := range claims {
 		err := replicated.ErrFull
-		if c.isAdmin() || c.tenantSlots(live) <= maxTenantClaims {
+		if c.isAdmin() || r.scoped(c).tenantSlots(live) <= maxTenantClaims {
 			r.held[c]++
 			held = append(held, c)
-			live = append(live, c)
+			live = append(live, r.scoped(c))
 			err = r.renew(c)
 		}
 		if err != nil {
@@ -181,7 +207,7 @@ func (r *Registry) Claim(ctx context.Context, claims ...Rule) (release func()) {
 }
 
 func (r *Registry) renew(claim Rule) error {
-	if time.Until(r.tableOf(claim).Get(claim.key()).Expires) > ClaimTTL/2 {
+	if time.Until(r.tableOf(claim).Get(r.scoped(claim).key()).Expires) > ClaimTTL/2 {
 		return nil
 	}
 	return r.lease(claim, ClaimTTL)
@@ -189,6 +215,7 @@ func (r *Registry) renew(claim Rule) error {
 
 // lease sets no version, so that the writes of all holders spread as one.
 func (r *Registry) lease(claim Rule, ttl time.Duration) error {
+	claim = r.scoped(claim)
 	return r.tableOf(claim).Set(ruleEntry{Key: claim.key(), Value: claim, TTL: ttl})
 }
 

@@ -35,9 +35,8 @@ func (r *Registry) Reserve(ctx context.Context, res Rule, ttl time.Duration) err
 	return err
 }
 
-func (r *Registry) reserve(res Rule, ttl time.Duration) error {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+// CheckLimit returns an error if res and the tenant's other reservations that this member knows exceed its limits.
+func (r *Registry) CheckLimit(res Rule) error {
 	free := res.LimitBytes
 	for _, other := range r.Reservations() {
 		if other.Tenant == res.Tenant && other.Name != res.Name {
@@ -45,13 +44,23 @@ func (r *Registry) reserve(res Rule, ttl time.Duration) error {
 		}
 	}
 	size := func(n int64) string { return humanize.IBytes(uint64(n)) }
-	switch old := r.tenants.Get(res.key()); {
+	switch {
 	case res.Bytes > free:
 		return fmt.Errorf("all copies need %s, but %s has %s left of its limit of %s",
 			size(res.Bytes), res.Tenant, size(free), size(res.LimitBytes))
 	case res.tenantSlots(r.Reservations()) > maxTenantReservations:
 		return fmt.Errorf("%s has reached its limit of %d datasets", res.Tenant, maxTenantReservations)
-	case old.Live(time.Now()) && old.Value == res:
+	}
+	return nil
+}
+
+func (r *Registry) reserve(res Rule, ttl time.Duration) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err := r.CheckLimit(res); err != nil {
+		return err
+	}
+	if old := r.tenants.Get(res.key()); old.Live(time.Now()) && old.Value == res {
 		return nil
 	}
 	if r.tenants.Set(newEntry(res, ttl)) != nil {

@@ -44,7 +44,7 @@ const EveryMember = -1
 // Zones is a comparable set of zone names. Each ends with a zero byte, so that the set can hold the zone "".
 type Zones string
 
-// AllZones includes the zones that appear later. Claims use it, as do all rules of a cluster without zones.
+// AllZones includes the zones that appear later. All rules of a cluster without zones use it.
 const AllZones Zones = ""
 
 // NewZones returns the set of the given names, or [AllZones] if there are none.

@@ -14,6 +14,7 @@ import (
 // snapshots omit the rules of other zones.
 type view struct {
 	zone         string          // of this node
+	serving      Zones           // that this node reads from; their claims apply here too
 	table        evict.Table     // all ranked rules, and the datasets that were in use
 	admin        evict.Table     // the administrator's ranked rules
 	quotas       []evict.Use     // the rules that have a quota
@@ -26,21 +27,22 @@ type view struct {
 	validUntil   time.Time // the first expiry, or the time to renew claims
 }
 
-func newView(entries []ruleEntry, zone string, now time.Time) *view {
-	v := &view{zone: zone, validUntil: now.Add(ClaimTTL / 10)}
+func newView(entries []ruleEntry, zone string, serving Zones, now time.Time) *view {
+	v := &view{zone: zone, serving: serving, validUntil: now.Add(ClaimTTL / 10)}
 	lastUsed := make(map[evict.Dataset]int64) // orders the eviction of idle datasets
+	applies := func(r Rule) bool { return r.Zones.Contains(zone) || r.isClaim() && serving.Overlaps(r.Zones) }
 	var live []ruleEntry
 	for _, e := range entries {
 		if e.Live(now) {
 			live = append(live, e)
-		} else if e.Value.isClaim() {
+		} else if e.Value.isClaim() && applies(e.Value) {
 			lastUsed[e.Value.Dataset] = max(lastUsed[e.Value.Dataset], e.Expires.UnixNano())
 		}
 	}
 	slices.SortFunc(live, compareEntries)
 	for _, e := range live {
 		v.index(e)
-		if e.Value.Rank == Unranked || !e.Value.Zones.Contains(zone) {
+		if e.Value.Rank == Unranked || !applies(e.Value) {
 			continue
 		}
 		if e.Value.Snapshot != "" {

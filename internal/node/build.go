@@ -140,6 +140,7 @@ func (n *Node) buildMembership() (err error) {
 			return fmt.Errorf("get host name: %w: set --name", err)
 		}
 	}
+	n.cfg.Zone = n.resolveZone()
 	capacity := func() int64 { return dataset.Capacity(n.disks, n.ownedMemoryBytes()) }
 	n.capacity = rebalance.NewCapacity(capacity, n.log)
 	n.cluster, err = openNetwork(n)
@@ -183,7 +184,7 @@ func (n *Node) buildRetention() error {
 			Geometry: n.geometry, StripeThreshold: int64(n.cfg.StripeThreshold), Ring: history, Zone: n.cfg.Zone,
 		},
 		Registry: dataset.NewRegistry(dataset.Config{
-			Zone: n.cfg.Zone, Overlay: n.overlay, State: n.disks, Logger: n.log,
+			Zone: n.cfg.Zone, Table: history.Current, Overlay: n.overlay, State: n.disks, Logger: n.log,
 		}),
 		Stale: dataset.NewStaleVersions(n.overlay, n.heapLimit),
 	}

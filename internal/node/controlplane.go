@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/dataset"
@@ -19,6 +20,7 @@ import (
 	"github.com/shardwell/shardwell/peer/ratelimit"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
 // controlPlane holds the components that coordinate with other members.
@@ -98,8 +100,10 @@ func (n *Node) Drain(ctx context.Context, report func(*controlpb.DrainReply) err
 	}
 	err := n.requests.do(ctx, func(ctx context.Context) error {
 		return n.rebalancer.Drain(ctx, leave, func(p rebalance.Progress) error {
-			return report(
-				&controlpb.DrainReply{DoneBytes: p.DoneBytes, TotalBytes: p.TotalBytes, FailedBytes: p.FailedBytes})
+			return report(&controlpb.DrainReply{
+				DoneBytes: p.DoneBytes, TotalBytes: p.TotalBytes, FailedBytes: p.FailedBytes,
+				LostPins: protoconv.Slice(p.LostPins, printable.String),
+			})
 		})
 	})
 	if err == nil {

@@ -68,8 +68,8 @@ func (r *running) bytesOnDisk(t *testing.T, match func(disk.Entry) bool) (sum in
 	return sum
 }
 
-// SEMANTICS K1: With the default `--cache-policy epoch`, owned chunks of a dataset that is mounted
-// anywhere in the cluster are not evicted for unpinned data.
+// SEMANTICS K1: With the default `--cache-policy epoch`, owned chunks of a mounted dataset are not evicted
+// for unpinned data in the zones that serve its mounts.
 func TestMountPolicyReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

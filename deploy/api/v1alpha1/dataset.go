@@ -9,10 +9,13 @@ import (
 // Condition types of a Dataset.
 const (
 	// ConditionReady is true if the latest verification found every requested copy in the cache.
-	// It stays true while nodes restart.
+	// It stays true while nodes restart, and ignores refused zones if some zone is admitted.
 	ConditionReady = "Ready"
 	// ConditionRefreshed is true if the latest attempt to list the source succeeded.
 	ConditionRefreshed = "Refreshed"
+	// ConditionZonesAdmitted is false, and names the zones, if some cannot hold their copies. A cluster without
+	// zones does not have it.
+	ConditionZonesAdmitted = "ZonesAdmitted"
 )
 
 // A Dataset is a directory in an object store that Shardwell loads into its cache and keeps there.
@@ -189,7 +192,7 @@ type DatasetStatus struct {
 	// ObservedGeneration is the generation of the spec that the status describes.
 	ObservedGeneration int64 `json:"observedGeneration,omitempty"`
 
-	// Conditions has the types Ready and Refreshed.
+	// Conditions has the types Ready, Refreshed and ZonesAdmitted.
 	// +listType=map
 	// +listMapKey=type
 	Conditions []metav1.Condition `json:"conditions,omitempty"`

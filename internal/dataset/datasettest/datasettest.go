@@ -92,8 +92,10 @@ func (c *Cluster) NewNode(member *rpctest.Node, state *State) *Node {
 	n.Policy = &dataset.Policy{
 		Self:   n.ID,
 		Layout: layout,
-		Registry: dataset.NewRegistry(
-			dataset.Config{Zone: layout.Zone, Overlay: n.Overlay, State: state, Logger: slog.New(slog.DiscardHandler)}),
+		Registry: dataset.NewRegistry(dataset.Config{
+			Zone: layout.Zone, Table: c.History.Current, Overlay: n.Overlay, State: state,
+			Logger: slog.New(slog.DiscardHandler),
+		}),
 		Stale: dataset.NewStaleVersions(n.Overlay, HeapBytes),
 	}
 	n.Go(n.Policy.Registry.Run)

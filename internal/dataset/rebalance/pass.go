@@ -2,6 +2,7 @@ package rebalance
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -141,6 +142,23 @@ func (p *pass) destinations(obj chunk.Object) map[string][]uint32 {
 func (p *pass) measure(ctx context.Context) (total int64, err error) {
 	_, err = p.walk(ctx, func(_ string, item pull.Item) { total += p.layout.SizeOf(item.Object, item.Chunks...) })
 	return total, err
+}
+
+// countLostPins records the pinned chunks as failed, in place of a run.
+func (p *pass) countLostPins(ctx context.Context) error {
+	lost := make(map[string]bool)
+	_, err := p.walk(ctx, func(_ string, item pull.Item) {
+		pins := p.cfg.Policy.Registry.PinsOf(item.Object)
+		for _, uri := range pins {
+			lost[uri] = true
+		}
+		if len(pins) > 0 {
+			p.progress.FailedBytes += p.layout.SizeOf(item.Object, item.Chunks...)
+		}
+	})
+	p.progress.TotalBytes = p.progress.FailedBytes
+	p.progress.LostPins = slices.Sorted(maps.Keys(lost))
+	return err
 }
 
 // run returns when every chunk has been confirmed or refused. It fails only if ctx is done.

@@ -59,6 +59,8 @@ type Config struct {
 // Progress counts the bytes of a drain. A chunk counts once for each member that should store it.
 type Progress struct {
 	DoneBytes, TotalBytes, FailedBytes int64
+	// LostPins holds the sorted URIs of the pins whose data leaves with the last owner of a zone.
+	LostPins []string
 }
 
 // A Rebalancer migrates the chunks of one node. It is safe for concurrent use.
@@ -170,7 +172,7 @@ func (r *Rebalancer) work(ctx context.Context, b *backlog, kind passKind, delay 
 // Drain calls leave, which must mark the node as draining in the membership, and then migrates all chunks
 // that the node was responsible for. It calls report periodically and at the end, and stops if report fails.
 // Chunks that no member has confirmed count as FailedBytes and are not an error. The last owner of a zone
-// migrates nothing, because the other zones have their own copies.
+// migrates nothing, because the other zones have their own copies. Only its pinned chunks count as failed.
 func (r *Rebalancer) Drain(ctx context.Context, leave func(context.Context) error, report func(Progress) error) error {
 	r.observe()
 	r.drains.Add(1)
@@ -193,7 +195,7 @@ func (r *Rebalancer) Drain(ctx context.Context, leave func(context.Context) erro
 	err = pull.Reconcile(ctx, drainSchedule, func(int) (pull.Verdict, error) {
 		last = r.newPass(drain, held)
 		if r.zoneHasNoOwner() { // checked in each round, because the other owners may be draining too
-			return pull.Converged, nil
+			return pull.Converged, last.countLostPins(ctx)
 		}
 		return last.runReporting(ctx, total, report)
 	})

@@ -3,12 +3,15 @@ package rebalance
 import (
 	"context"
 	"fmt"
+	"reflect"
 	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/datasettest"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/dataset/pull/pullpb"
@@ -101,7 +104,7 @@ func TestDrainKeepsTheLinkBusy(t *testing.T) {
 			start := time.Now()
 			last := c.drain("n0")
 			busy := time.Duration(held/datasettest.ChunkBytes) * linkTime
-			if last != (Progress{DoneBytes: held, TotalBytes: held}) || time.Since(start) > busy*10/7 {
+			if !reflect.DeepEqual(last, Progress{DoneBytes: held, TotalBytes: held}) || time.Since(start) > busy*10/7 {
 				t.Errorf("Drain = %+v after %v; want %d bytes, which take %v", last, time.Since(start), held, busy)
 			}
 			time.Sleep(5 * time.Minute) // a few partitions move between the others
@@ -145,8 +148,29 @@ func TestZoneDrainsToNothing(t *testing.T) {
 	withCluster(t, shape{owners: 2, spares: 1, remote: 1, objects: 40, replicas: 1}, func(t *testing.T, c *testCluster) {
 		c.drain("n0")
 		c.checkPlacement("with one owner")
-		if last := c.drain("n1"); last != (Progress{}) {
+		if last := c.drain("n1"); !reflect.DeepEqual(last, Progress{}) {
 			t.Errorf("Drain of the last owner = %+v, want nothing to migrate", last)
+		}
+		c.objects = nil // they went with the zone
+	})
+}
+
+func TestLastOwnerReportsItsZonesPins(t *testing.T) {
+	withCluster(t, shape{owners: 1, remote: 1, objects: 40, replicas: 1}, func(t *testing.T, c *testCluster) {
+		for prefix, zone := range map[string]string{"1": "", "2": "remote", "uncached": ""} {
+			pin := dataset.Rule{Dataset: evict.Dataset{Origin: "https://o", Bucket: "b", Prefix: prefix}, Zones: dataset.NewZones(zone)}
+			if err := c.Nodes[0].Policy.Registry.Pin(t.Context(), []dataset.Rule{pin}, time.Hour, nil); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var pinned int64
+		for _, obj := range c.objects {
+			if obj.Key[0] == '1' {
+				pinned += obj.Size
+			}
+		}
+		if last := c.drain("n0"); last.FailedBytes != pinned || !slices.Equal(last.LostPins, []string{"s3://b/1"}) {
+			t.Errorf("Drain = %+v, want %d failed bytes of s3://b/1", last, pinned)
 		}
 		c.objects = nil // they went with the zone
 	})
@@ -162,7 +186,7 @@ func TestDrainReportsUnconfirmedChunks(t *testing.T) {
 		withCluster(t, shape{owners: 2, objects: 40, replicas: 1}, func(t *testing.T, c *testCluster) {
 			held := c.nodes["n0"].Used()
 			fault(c)
-			if last := c.drain("n0"); last != (Progress{TotalBytes: held, FailedBytes: held}) {
+			if last := c.drain("n0"); !reflect.DeepEqual(last, Progress{TotalBytes: held, FailedBytes: held}) {
 				t.Errorf("%s: Drain = %+v, want %d failed bytes", name, last, held)
 			}
 			c.objects = nil // they are lost

@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
 // An Action is what the administrator does with a target.
@@ -74,6 +75,9 @@ func (s *Service) Apply(ctx context.Context, action Action, t *Target, report fu
 	}
 	if err := p.checkZones(); err != nil && action != Unpin { // a pin can outlast the members of its zone
 		return err
+	}
+	if action == Unpin { // a zone that has lost its owners may still have pins of its own
+		p.zones = slices.Compact(slices.Sorted(slices.Values(append(p.zones, t.Zones...))))
 	}
 	if action == Load {
 		return s.load(ctx, t, report)
@@ -152,7 +156,7 @@ func (p *adminPass) perform(ctx context.Context, action Action, notFound []strin
 // since, the pins inside selected directories, and pins that are named by their own URI.
 // With a snapshot, it removes only the pins of that snapshot.
 func (p *adminPass) unpin(ctx context.Context, notFound []string) {
-	pins := p.existingPins()
+	pins := p.registry.Pins()
 	var pinned []evict.Dataset
 	for _, pin := range pins {
 		pinned = append(pinned, pin.Dataset)
@@ -167,14 +171,19 @@ func (p *adminPass) unpin(ctx context.Context, notFound []string) {
 		inDir := slices.ContainsFunc(p.dirs, func(dir evict.Dataset) bool { return dir.Contains(ds) })
 		selected := named || inDir || slices.Contains(p.datasets, ds) || !ds.IsDir() && stem == ds.Prefix
 		sameSnapshot := pins[i].Snapshot == p.snapshot
+		overlaps := stem != "" || slices.ContainsFunc(p.datasets, ds.Contains)
 		switch {
+		case !p.zoneSet(p.zones...).Overlaps(pins[i].Zones):
+			if selected || overlaps {
+				p.status.OtherPinZones = append(p.status.OtherPinZones, protoconv.Text(pins[i].Zones.Names()[0]))
+			}
 		case sameSnapshot && ds == objectDataset(p.snapshotManifest):
 		case selected && (sameSnapshot || p.snapshot == ""):
 			remove = append(remove, ds)
 			p.status.Unpinned++
 		default:
 			keepManifest = keepManifest || sameSnapshot
-			if stem != "" || slices.ContainsFunc(p.datasets, ds.Contains) {
+			if overlaps {
 				p.status.OtherPins = append(p.status.OtherPins, printable.String(uri))
 			}
 		}
@@ -184,6 +193,7 @@ func (p *adminPass) unpin(ctx context.Context, notFound []string) {
 			func(ds evict.Dataset) bool { return ds == objectDataset(p.snapshotManifest) })
 	}
 	p.status.OtherPins = slices.Compact(p.status.OtherPins)
+	p.status.OtherPinZones = slices.Compact(slices.Sorted(slices.Values(p.status.OtherPinZones)))
 	for _, zone := range p.zones {
 		p.registry.Unpin(ctx, remove, p.snapshot, p.zoneSet(zone))
 	}

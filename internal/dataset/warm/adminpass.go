@@ -87,8 +87,9 @@ func (p *adminPass) retainAndLoad(ctx context.Context) ([]outcome, error) {
 	}
 	var claims []dataset.Rule
 	for _, ds := range p.datasets {
-		claims = append(claims,
-			dataset.Rule{Dataset: ds, Policy: evict.Epoch, Job: p.target.Name, Snapshot: p.snapshot})
+		claims = append(claims, dataset.Rule{
+			Dataset: ds, Zones: p.zoneSet(p.zones...), Policy: evict.Epoch, Job: p.target.Name, Snapshot: p.snapshot,
+		})
 	}
 	defer p.registry.Claim(ctx, claims...)()
 	defer backoff.Every(ctx, fullCopyTTL/4, func(ctx context.Context) {

@@ -51,6 +51,9 @@ func (s *Service) SyncUntilCached(
 		if status.Error != "" {
 			return errors.New(status.Error)
 		}
+		if refused := status.RefusedZones; len(refused) > 0 {
+			return fmt.Errorf("zone %q: %s", refused[0].Zone, refused[0].Error)
+		}
 		if err := report(status); err != nil || status.Phase == PhaseCached {
 			return err
 		}

@@ -161,7 +161,7 @@ func (p *inventory) candidates() []member.Member {
 // selected returns the sorted IDs of the members that the target applies to.
 func (p *inventory) selected() (ids []string) {
 	for _, m := range p.candidates() {
-		if len(p.target.Nodes) > 0 || p.covers(m) {
+		if p.covers(m) {
 			ids = append(ids, m.ID)
 		}
 	}

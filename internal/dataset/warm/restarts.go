@@ -13,33 +13,25 @@ import (
 //
 // Either the member that should hold the part gave no answer and is not known to have failed, or the part
 // was assigned to a substitute for a member that has announced its restart.
-func (p *inventory) restartingHolder(o outcome) string {
-	expected := func(m *ring.Member) bool { return p.expected[m.ID] }
+func (z *zonePass) restartingHolder(o outcome) string {
+	expected := func(m *ring.Member) bool { return z.expected[m.ID] }
 	holders := []string{o.member}
-	if !p.target.EveryNode {
-		obj := p.objects.at(int(o.part.object))
-		key := p.layout.Key(obj, obj.ID(), o.part.chunk)
-		holders = nil
-		for _, zone := range p.zones {
-			table := p.ring.Zone(zone)
-			if o.member != unassigned && table.Member(o.member) == nil {
-				continue
-			}
-			inZone := dataset.Holders(table, key, p.replicas(), expected)
-			if o.member == unassigned && len(inZone) < p.replicas() {
-				return ""
-			}
-			holders = append(holders, inZone...)
+	if !z.target.EveryNode {
+		obj := z.objects.at(int(o.part.object))
+		key := z.layout.Key(obj, obj.ID(), o.part.chunk)
+		holders = dataset.Holders(z.ring.Zone(z.zone), key, z.replicas(), expected)
+		if o.member == unassigned && len(holders) < z.replicas() {
+			return ""
 		}
 	}
 	if slices.Contains(holders, o.member) {
-		if o.reason == pull.NodeLost && p.expected[o.member] {
+		if o.reason == pull.NodeLost && z.expected[o.member] {
 			return o.member
 		}
 		return ""
 	}
 	for _, id := range holders {
-		if p.ring.Member(id).State == ring.Restarting {
+		if z.ring.Member(id).State == ring.Restarting {
 			return id
 		}
 	}

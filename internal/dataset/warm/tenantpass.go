@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/shardwell/shardwell/base/backoff"
@@ -49,17 +51,18 @@ type history struct {
 	listing  *objectList // nil if there is no usable one
 	listedAt time.Time   // when the listing was complete
 	listDue  time.Time
-	lost     time.Time // start of PhaseDataLost
-	retries  int       // consecutive failed passes
-	absent   absences  // the restarting members whose copies the latest verification lacked
+	retries  int // consecutive failed passes
+	byZone   map[string]*zoneHistory
 }
 
-// A tenantPass lists a target if that is due, reserves its space, verifies it and loads what is missing.
+// A tenantPass lists a target if that is due, verifies each zone, reserves space in the zones that can hold the
+// target, and loads what those lack. The zones share only the listing and the tenant's limit.
 type tenantPass struct {
 	pass
 	*history
-	table *table
-	entry *entry
+	table  *table
+	entry  *entry
+	passes []*zonePass // one for each zone
 }
 
 // run sets p.status and returns the earliest and the preferred time for the next pass.
@@ -82,41 +85,58 @@ func (p *tenantPass) run(ctx context.Context) (notBefore, due time.Time) {
 }
 
 func (p *tenantPass) converge(ctx context.Context) error {
-	wasLost := p.status.Phase == PhaseDataLost
-	postponed := wasLost && time.Since(p.lost) < restartWait &&
-		slices.ContainsFunc(p.members(), func(m member.Member) bool { return m.State != member.Alive })
+	p.splitByZone()
 	// A repair needs a new listing, because an overwrite also removes data from the cache.
+	repairs := func(z *zonePass) bool { return z.status.Phase == PhaseDataLost && !z.postponed }
 	changed := false
-	if previous := p.listing; previous == nil || !time.Now().Before(p.listDue) || wasLost && !postponed {
+	previous := p.listing
+	if previous == nil || !time.Now().Before(p.listDue) || slices.ContainsFunc(p.passes, repairs) {
 		if err := p.refresh(ctx); err != nil {
 			return err
 		}
 		changed = !p.listing.equal(previous)
 	}
+	if err := p.checkAnyZoneAllowed(); err != nil {
+		return err
+	}
+	p.inEachZone(func(z *zonePass) {
+		z.objects = p.listing
+		z.datasets = []evict.Dataset{p.dir}
+		z.fail(z.examine(ctx, changed, len(p.passes) > 1))
+	})
 	if err := p.reserve(ctx); err != nil {
 		return err
 	}
-	todo, onlyRestarts, err := p.findMissing(ctx)
-	switch {
-	case err != nil:
-		return err
-	case len(todo) == 0:
-		p.status.Phase = PhaseCached
-		return nil
-	case onlyRestarts && time.Since(p.absent.oldest()) < restartWait:
-		p.status.Phase = PhaseRestarting
-		return nil
-	case postponed:
-		return nil
-	case (p.status.Phase == PhaseCached || p.status.Phase == PhaseRestarting) && !changed:
-		p.status.Phase = PhaseDataLost
-		p.lost = p.absent.oldest()
-		return nil // the client sees the loss before the repair starts
-	case p.status.Error == "":
-		p.status.Phase = PhaseWarming
+	p.inEachZone(func(z *zonePass) { z.fail(z.repair(ctx)) })
+	for _, z := range p.passes {
+		p.verifyTime = max(p.verifyTime, z.verifyTime)
 	}
-	p.publish(p.status)
-	return p.repair(ctx, todo)
+	p.status = p.combine()
+	if p.status.Error != "" {
+		return phaseError{p.status.Phase, errors.New(p.status.Error)}
+	}
+	return nil
+}
+
+// inEachZone runs a step in all zones at once, and publishes their combined progress.
+func (p *tenantPass) inEachZone(step func(*zonePass)) {
+	var mu sync.Mutex // guards zoneHistory.latest
+	var group sync.WaitGroup
+	for _, z := range p.passes {
+		z.publish = func(status *Status) {
+			mu.Lock()
+			defer mu.Unlock()
+			z.latest = proto.CloneOf(status)
+			p.publish(p.combine())
+		}
+		group.Go(func() {
+			step(z)
+			mu.Lock()
+			defer mu.Unlock()
+			z.latest = proto.CloneOf(z.status)
+		})
+	}
+	group.Wait()
 }
 
 // expiry returns the end of the reservation. Only a listing extends it, so that a tenant cannot
@@ -141,6 +161,7 @@ func (p *tenantPass) refresh(ctx context.Context) error {
 		return nil
 	}
 	p.listing = nil
+	p.byZone = nil
 	p.status = &Status{ListError: pull.DetailFor(err)}
 	return err
 }
@@ -181,54 +202,55 @@ func (p *tenantPass) list(ctx context.Context) error {
 	return nil
 }
 
-// reserve completes the inventory and charges its copies to the tenant.
+// checkAnyZoneAllowed fails unless the tenant's limit allows some zone. It precedes the verification, whose
+// memory grows with the sizes that the tenant's origin reports.
+func (p *tenantPass) checkAnyZoneAllowed() error {
+	phase, message := PhaseNoNodes, "no selected node is a member of the cluster"
+	for _, z := range p.passes {
+		err := p.registry.CheckLimit(p.reservationIn([]string{z.zone}))
+		if err == nil {
+			return nil
+		}
+		phase = PhaseLimitExceeded
+		message = err.Error()
+	}
+	p.registry.Unreserve(p.target.Name)
+	return p.discard(phase, message)
+}
+
+// reserve counts as many zones against the tenant's limit as it allows, and refuses the rest. A zone that can no
+// longer hold all copies stays reserved while it has some, so that the loss of a node does not unpin them.
 func (p *tenantPass) reserve(ctx context.Context) error {
-	p.objects = p.listing
-	p.datasets = []evict.Dataset{p.dir}
-	res, copies := p.reservationIn(p.zones)
-	if copies == 0 {
-		p.registry.Unreserve(res.Name)
-		return p.discard(PhaseNoNodes, "no selected node is a member of the cluster")
+	slices.SortStableFunc(p.passes, compareZones)
+	var zones []string
+	for _, z := range p.passes {
+		if z.refusal != nil && (!z.reserved || z.status.CachedBytes == 0) {
+			continue
+		}
+		if err := p.registry.CheckLimit(p.reservationIn(append(zones, z.zone))); err != nil {
+			z.refusal = phaseError{PhaseLimitExceeded, err}
+			continue
+		}
+		zones = append(zones, z.zone)
 	}
-	previous, active := p.registry.Reservation(res.Name)
-	refusal, err := p.requestReservation(ctx, res, p.expiry())
-	if refusal == "" {
-		return err
+	if ctx.Err() != nil { // the verification is incomplete, and the reservation may be a successor's
+		return ctx.Err()
 	}
-	if active && previous.Zones != res.Zones {
-		refusal += p.keepZones(ctx, previous)
+	if len(zones) == 0 {
+		p.registry.Unreserve(p.target.Name)
+		return nil
 	}
-	return p.discard(PhaseLimitExceeded, refusal)
+	return p.requestReservation(ctx, p.reservationIn(zones))
 }
 
-// keepZones reserves the zones of the previous reservation again, so that a new zone that exceeds the limit does
-// not cost the others their data. It returns a clause that says what was kept, or "".
-func (p *tenantPass) keepZones(ctx context.Context, previous dataset.Rule) (clause string) {
-	res, copies := p.reservationIn(previous.Zones.Names())
-	until := p.expiry()
-	clause = fmt.Sprintf("; the copies in the zones %q stay reserved", previous.Zones.Names())
-	if previous.Zones == dataset.AllZones { // it predates the zones and pays for only one, so it is not renewed
-		res = previous
-		res.LimitBytes = p.target.LimitBytes
-		until = time.Unix(previous.Period, 0).UTC()
-		clause = "; each zone now needs its own, and the earlier reservation lasts until " + until.Format(time.RFC3339)
-	} else if copies == 0 {
-		p.registry.Unreserve(res.Name)
-		return ""
-	}
-	if refusal, err := p.requestReservation(ctx, res, until); refusal != "" || err != nil {
-		return ""
-	}
-	return clause
-}
-
-// reservationIn returns the reservation for the listing in some zones, and the number of copies that it pays for.
-func (p *tenantPass) reservationIn(zones []string) (res dataset.Rule, copies int64) {
+// reservationIn returns the reservation for the listing in some zones.
+func (p *tenantPass) reservationIn(zones []string) dataset.Rule {
+	var copies int64
 	t := p.target
 	for _, zone := range zones {
 		copies += p.copiesIn(zone)
 	}
-	res = dataset.Rule{
+	res := dataset.Rule{
 		Dataset:    p.dir,
 		Name:       t.Name,
 		Tenant:     t.Tenant,
@@ -239,76 +261,43 @@ func (p *tenantPass) reservationIn(zones []string) (res dataset.Rule, copies int
 	}
 	if t.EveryNode {
 		res.Replicas = dataset.EveryMember
-		if len(t.Nodes) > 0 && copies > 0 { // the chunks' owners keep a copy too
+		if len(t.Nodes) > 0 { // the chunks' owners keep a copy too
 			res.Members = strings.Join(p.selected(), ",")
 			covered := slices.DeleteFunc(p.members(), func(m member.Member) bool { return !res.Zones.Contains(m.Zone) })
 			copies = min(copies+int64(len(zones)), int64(len(covered)))
 		}
 	}
-	for _, obj := range p.objects.all() {
+	for _, obj := range p.listing.all() {
 		res.Bytes = p.addCopies(res.Bytes, obj, copies)
 	}
 	if t.Pin {
 		res.Rank = dataset.Pinned
 	}
 	if objstore.TraitsOf(chunk.Scheme(p.dir.Origin)).Commits {
-		res.Files = evict.NewFileSet(p.objects.len(), p.objects.all())
+		res.Files = evict.NewFileSet(p.listing.len(), p.listing.all())
 	}
-	return res, copies
+	return res
 }
 
-// requestReservation sends res to the tenant's coordinator, and returns the reason if that refuses it.
-func (p *tenantPass) requestReservation(ctx context.Context, res dataset.Rule, until time.Time) (string, error) {
-	req := &warmpb.ReserveRequest{Reservation: dataset.EncodeRule(res), Ttl: durationpb.New(time.Until(until))}
+// requestReservation sends res to the tenant's coordinator, which also knows of concurrent reservations.
+func (p *tenantPass) requestReservation(ctx context.Context, res dataset.Rule) error {
+	req := &warmpb.ReserveRequest{Reservation: dataset.EncodeRule(res), Ttl: durationpb.New(time.Until(p.expiry()))}
 	resp, err := p.table.client(res.Tenant).Reserve(ctx, req, rpc.Timeout(targetTimeout))
 	if err != nil && !slices.Contains(p.registry.Reservations(), res) {
-		return "", phaseError{PhaseNoNodes, fmt.Errorf("reserve space: %w", err)}
+		return phaseError{PhaseNoNodes, fmt.Errorf("reserve space: %w", err)}
 	}
-	return resp.GetRefusal(), nil
+	if resp.GetRefusal() != "" {
+		return p.discard(PhaseLimitExceeded, resp.GetRefusal())
+	}
+	return nil
 }
 
-// discard frees the listing of a target whose copies are not all reserved, and returns the failure.
+// discard frees the listing of a target that has no reservation for its copies, and returns the failure.
 func (p *tenantPass) discard(phase, message string) error {
 	p.listing = nil
+	p.byZone = nil
 	p.status = &Status{Objects: p.status.Objects, Bytes: p.status.Bytes}
 	return phaseError{phase, errors.New(message)}
-}
-
-// findMissing returns the shares that are incomplete, and whether restarts explain all that they lack.
-func (p *tenantPass) findMissing(ctx context.Context) (todo assignment, onlyRestarts bool, err error) {
-	start := time.Now()
-	absent := make(absences)
-	onlyRestarts = true
-	todo, err = p.verify(ctx, func(o outcome) bool {
-		if id := p.restartingHolder(o); id != "" {
-			absent[id] = cmp.Or(p.absent[id], start)
-		} else {
-			onlyRestarts = false
-		}
-		return true
-	})
-	p.absent = absent
-	return todo, onlyRestarts, err
-}
-
-// repair loads the incomplete shares, and fails unless everything is then cached.
-func (p *tenantPass) repair(ctx context.Context, todo assignment) error {
-	if err := p.checkSpace(ctx, todo); err != nil {
-		return err
-	}
-	missing, err := p.load(ctx, todo)
-	if err != nil {
-		return err
-	}
-	if len(missing) == 0 {
-		p.status.Phase = PhaseCached
-		p.absent = nil
-		return nil
-	}
-	for _, failure := range p.failures { // there is at most one
-		return errorFor(p.describe(failure)[0])
-	}
-	return errors.New("the nodes did not retain the data: check their cache policy and space")
 }
 
 func errorFor(m *Missing) error {

@@ -27,9 +27,10 @@ func (p *inventory) findZones() []string {
 	return slices.Compact(zones)
 }
 
-// covers reports whether m is in a zone that the target names or that stores it.
+// covers reports whether a candidate is in a zone that stores the target, or the administrator has selected it.
 func (p *inventory) covers(m member.Member) bool {
-	return slices.Contains(p.zones, m.Zone) || slices.Contains(p.target.Zones, m.Zone)
+	named := len(p.target.Nodes) > 0 || slices.Contains(p.target.Zones, m.Zone)
+	return slices.Contains(p.zones, m.Zone) || named && !p.forTenant()
 }
 
 // zoneSet returns the value of Rule.Zones for some of the inventory's zones.

@@ -5,12 +5,12 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/peer/member"
 )
@@ -68,6 +68,10 @@ func TestActionsStayInTheirZones(t *testing.T) {
 					replicas[zone] = 0
 				}
 			}
+			if action != Load {
+				elsewhere := slices.DeleteFunc([]string{"", "a", "b"}, func(zone string) bool { return !pinned[zone] })
+				expect(t, "zones with other pins", fmt.Sprintf("%q", s.OtherPinZones), fmt.Sprintf("%q", elsewhere))
+			}
 			c.wantZones(fmt.Sprintf("%s of %q", action, zones), copies, pinned)
 			for i, n := range c.Nodes {
 				expect(t, "replicas on "+n.ID, n.Policy.Replicas(object("b", "d/0", mib)), max(1, replicas[threeZones[i]]))
@@ -124,16 +128,22 @@ func TestTargetCoversTheZonesOfItsNodes(t *testing.T) {
 			c.Update(id, func(m *member.Member) { m.State = member.Alive })
 		}
 		target.Nodes = nil
-		c.syncUntil(target, PhaseLimitExceeded)
+		expect(t, "refused zones", refusals(c.syncUntil(target, PhaseCached)), map[string]string{"": PhaseLimitExceeded})
 	})
+}
+
+// refusals returns the phase of each refused zone.
+func refusals(s *Status) map[string]string {
+	phases := make(map[string]string)
+	for _, z := range s.RefusedZones {
+		phases[z.Zone] = z.Phase
+	}
+	return phases
 }
 
 // A zone that exceeds the limit leaves the reservation of the others in force, as long as they fit.
 func TestNewZoneKeepsTheReservation(t *testing.T) {
-	for zone, test := range map[string]struct {
-		message string
-		renewed bool
-	}{"a": {`["a"] stay reserved`, true}, "": {"lasts until 2000-01-01T13:00:00Z", false}} {
+	for _, zone := range []string{"c", ""} {
 		withZones(t, []string{zone, zone, zone}, numbered("d/%d", zoneFiles), func(t *testing.T, c *testCluster) {
 			target := newTarget("a", "x")
 			target.Pin = true
@@ -142,17 +152,129 @@ func TestNewZoneKeepsTheReservation(t *testing.T) {
 			before := c.Nodes[0].Policy.Registry.Reservations()[0]
 
 			c.Update("n1", func(m *member.Member) { m.Zone = "b" })
-			s := c.syncUntil(target, PhaseLimitExceeded)
-			expect(t, s.Error, strings.Contains(s.Error, test.message), true)
 			time.Sleep(renewalPeriod)
-			c.syncUntil(target, PhaseLimitExceeded)
+			expect(t, "refused zones", refusals(c.syncUntil(target, PhaseCached)), map[string]string{"b": PhaseLimitExceeded})
 			expect(t, "class", c.class(), evict.Pinned)
 			after := c.Nodes[0].Policy.Registry.Reservations()
-			expect(t, "renewed", len(after) == 1 && after[0].Period > before.Period, test.renewed)
+			expect(t, "renewed", len(after) == 1 && after[0].Period > before.Period, true)
 
 			target.LimitBytes = mib
 			c.syncUntil(target, PhaseLimitExceeded)
 			expect(t, "pinned beyond the limit", c.class() == evict.Pinned, false)
 		})
 	}
+}
+
+// evictIn removes a file from the nodes of one of threeZones.
+func (c *testCluster) evictIn(zone, key string) {
+	for i, n := range c.Nodes {
+		if threeZones[i] == zone {
+			n.Evict(object("b", key, mib))
+		}
+	}
+}
+
+// A zone is loaded and repaired if it has the nodes and the space, and larger zones have not used up the limit.
+func TestZonesAreAdmittedSeparately(t *testing.T) {
+	for range shorttest.Seeds(30) {
+		seed := rand.Uint64()
+		t.Log("seed", seed)
+		random := rand.New(rand.NewPCG(seed, 0))
+		withZones(t, threeZones, numbered("d/%d", zoneFiles), func(t *testing.T, c *testCluster) {
+			target := newTarget("a", "x")
+			target.Pin = true
+			target.Replicas = 1 + random.Int64N(3)
+			allowed := 1 + random.IntN(3)
+			target.LimitBytes = int64(allowed) * target.Replicas * (zoneFiles + 1) * mib
+			refused := make(map[string]string)
+			copies := make(map[string]int64)
+			pinned := make(map[string]bool)
+			for _, zone := range []string{"a", "", "b"} {
+				small := random.IntN(3) == 0
+				for i, n := range c.Nodes {
+					if small && threeZones[i] == zone {
+						n.Capacity.Store(mib)
+					}
+				}
+				switch {
+				case target.Replicas == 3 && zone != "a":
+					refused[zone] = PhaseNoNodes
+				case small:
+					refused[zone] = PhaseNoSpace
+				case len(copies) == allowed:
+					refused[zone] = PhaseLimitExceeded
+				default:
+					copies[zone] = target.Replicas
+					pinned[zone] = true
+				}
+			}
+			phase := PhaseCached
+			if len(copies) == 0 {
+				phase = refused[""]
+			}
+			expect(t, "refused zones", refusals(c.syncUntil(target, phase)), refused)
+			for zone := range copies {
+				c.evictIn(zone, "d/3")
+				c.syncUntil(target, PhaseDataLost)
+				c.syncUntil(target, PhaseCached)
+			}
+			c.wantZones("after the repairs", copies, pinned)
+
+			for _, n := range c.Nodes {
+				n.Capacity.Store(1 << 40)
+			}
+			target.LimitBytes = 1 << 40
+			maps.DeleteFunc(refused, func(_, phase string) bool { return phase != PhaseNoNodes })
+			s := c.syncUntil(target, PhaseCached)
+			expect(t, "refused zones with more space", refusals(s), refused)
+			expect(t, "cached bytes", s.CachedBytes, int64(3-len(refused))*target.Replicas*zoneFiles*mib)
+		})
+	}
+}
+
+func TestRepairIgnoresRestartsInOtherZones(t *testing.T) {
+	withZones(t, threeZones, numbered("d/%d", zoneFiles), func(t *testing.T, c *testCluster) {
+		target := c.coordinatedBy("n0")
+		c.syncUntil(target, PhaseCached)
+		c.Update("n3", func(m *member.Member) { m.State = member.Restarting })
+		c.evictIn("a", "d/3")
+		c.syncUntil(target, PhaseDataLost)
+		c.syncUntil(target, PhaseRestarting)
+		c.wantZones("during the restart", map[string]int64{"a": 1, "b": 1, "": 1}, nil)
+	})
+}
+
+func TestShrunkenZoneKeepsItsPin(t *testing.T) {
+	withZones(t, threeZones, numbered("d/%d", zoneFiles), func(t *testing.T, c *testCluster) {
+		target := c.coordinatedBy("n0")
+		target.Pin = true
+		target.Replicas = 2
+		c.syncUntil(target, PhaseCached)
+		c.Update("n5", func(m *member.Member) { m.NoOwner = true })
+		expect(t, "refused zones", refusals(c.syncUntil(target, PhaseCached)), map[string]string{"": PhaseNoNodes})
+		expect(t, "class on the remaining node", c.class(), evict.Pinned)
+	})
+}
+
+func TestRestartOfRefusedZoneChangesNothing(t *testing.T) {
+	withZones(t, []string{"a", "a", "b"}, numbered("d/%d", zoneFiles), func(t *testing.T, c *testCluster) {
+		c.Nodes[2].Capacity.Store(mib)
+		target := c.coordinatedBy("n2") // so that a coordinator without history takes over
+		c.syncUntil(target, PhaseCached)
+		for _, state := range []member.State{member.Restarting, member.Alive, member.Down} {
+			c.Update("n2", func(m *member.Member) { m.State = state })
+			time.Sleep(time.Minute)
+			s, err := c.services[0].Sync(t.Context(), target)
+			expect(t, state.String(), []any{s.GetPhase(), len(s.GetRefusedZones()), err}, "[Cached 1 <nil>]")
+		}
+	})
+}
+
+func TestUnpinInZoneWithoutOwners(t *testing.T) {
+	withZones(t, []string{"a", "b"}, numbered("d/%d", zoneFiles), func(t *testing.T, c *testCluster) {
+		target := &Target{Sources: wholeBucket, PinFor: durationpb.New(time.Hour)}
+		c.run(target, PhaseCached)
+		c.Update("n0", func(m *member.Member) { m.NoOwner = true })
+		expect(t, "removed pins", c.apply(Unpin, target).Unpinned, 1)
+	})
 }

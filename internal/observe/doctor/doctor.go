@@ -52,6 +52,7 @@ type Request struct {
 func Diagnose(ctx context.Context, n Node, req Request) (*report.Diagnosis, error) {
 	return n.diagnose(ctx, req,
 		check{"node", func(_ context.Context, r *checklist) { checkStatus(r, n.Status) }},
+		check{"zones", func(_ context.Context, r *checklist) { checkZones(r, n.Status.Members) }},
 		check{"peers", n.checkPeers},
 		check{"cluster", func(ctx context.Context, r *checklist) { n.checkMembers(ctx, r, req.URI) }})
 }

@@ -1367,6 +1367,7 @@ type DrainReply struct {
 	TotalBytes    int64                  `protobuf:"varint,2,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
 	FailedBytes   int64                  `protobuf:"varint,3,opt,name=failed_bytes,json=failedBytes,proto3" json:"failed_bytes,omitempty"` // not migrated
 	UploadBytes   int64                  `protobuf:"varint,4,opt,name=upload_bytes,json=uploadBytes,proto3" json:"upload_bytes,omitempty"` // written data that awaits upload
+	LostPins      []string               `protobuf:"bytes,5,rep,name=lost_pins,json=lostPins,proto3" json:"lost_pins,omitempty"`           // URIs of the pins whose data leaves with the last owner of a zone
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1427,6 +1428,13 @@ func (x *DrainReply) GetUploadBytes() int64 {
 		return x.UploadBytes
 	}
 	return 0
+}
+
+func (x *DrainReply) GetLostPins() []string {
+	if x != nil {
+		return x.LostPins
+	}
+	return nil
 }
 
 type SetLeavingRequest struct {
@@ -1988,7 +1996,7 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\fVersionReply\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x03R\x03pid\"\x0e\n" +
-	"\fDrainRequest\"\x92\x01\n" +
+	"\fDrainRequest\"\xaf\x01\n" +
 	"\n" +
 	"DrainReply\x12\x1d\n" +
 	"\n" +
@@ -1996,7 +2004,8 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\vtotal_bytes\x18\x02 \x01(\x03R\n" +
 	"totalBytes\x12!\n" +
 	"\ffailed_bytes\x18\x03 \x01(\x03R\vfailedBytes\x12!\n" +
-	"\fupload_bytes\x18\x04 \x01(\x03R\vuploadBytes\"-\n" +
+	"\fupload_bytes\x18\x04 \x01(\x03R\vuploadBytes\x12\x1b\n" +
+	"\tlost_pins\x18\x05 \x03(\tR\blostPins\"-\n" +
 	"\x11SetLeavingRequest\x12\x18\n" +
 	"\aleaving\x18\x01 \x01(\bR\aleaving\"\x11\n" +
 	"\x0fSetLeavingReply\"\x8a\x02\n" +

@@ -527,19 +527,23 @@ type Status struct {
 	FetchedBytes    int64                  `protobuf:"varint,12,opt,name=fetched_bytes,json=fetchedBytes,proto3" json:"fetched_bytes,omitempty"`                                                                                      // transferred for this target
 	FailedParts     int64                  `protobuf:"varint,13,opt,name=failed_parts,json=failedParts,proto3" json:"failed_parts,omitempty"`
 	Verifying       bool                   `protobuf:"varint,14,opt,name=verifying,proto3" json:"verifying,omitempty"`
-	Name            string                 `protobuf:"bytes,15,opt,name=name,proto3" json:"name,omitempty"`
-	Description     string                 `protobuf:"bytes,16,opt,name=description,proto3" json:"description,omitempty"` // of the sources
-	Coordinator     string                 `protobuf:"bytes,17,opt,name=coordinator,proto3" json:"coordinator,omitempty"` // node name
-	Started         *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=started,proto3" json:"started,omitempty"`
-	Shares          []*Share               `protobuf:"bytes,19,rep,name=shares,proto3" json:"shares,omitempty"`                                                                                                               // sorted by node
-	Missing         []*Missing             `protobuf:"bytes,20,rep,name=missing,proto3" json:"missing,omitempty"`                                                                                                             // those that no earlier status has listed
-	MissingCounts   map[string]int64       `protobuf:"bytes,21,rep,name=missing_counts,json=missingCounts,proto3" json:"missing_counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // by reason, including any that did not fit in missing
-	Shortfalls      []*Shortfall           `protobuf:"bytes,22,rep,name=shortfalls,proto3" json:"shortfalls,omitempty"`                                                                                                       // of a dry run, worst first
-	PinnedUntil     *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`                                                                                  // absent unless all objects are pinned
-	Unpinned        int64                  `protobuf:"varint,24,opt,name=unpinned,proto3" json:"unpinned,omitempty"`                                                                                                          // number of pins removed
-	OtherPins       []string               `protobuf:"bytes,25,rep,name=other_pins,json=otherPins,proto3" json:"other_pins,omitempty"`                                                                                        // URIs of the pins that still cover some objects after that
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The zones that cannot hold a tenant's target, sorted by name. The phase, wanted_bytes and cached_bytes
+	// omit them, unless all zones are refused.
+	RefusedZones  []*RefusedZone         `protobuf:"bytes,27,rep,name=refused_zones,json=refusedZones,proto3" json:"refused_zones,omitempty"`
+	Name          string                 `protobuf:"bytes,15,opt,name=name,proto3" json:"name,omitempty"`
+	Description   string                 `protobuf:"bytes,16,opt,name=description,proto3" json:"description,omitempty"` // of the sources
+	Coordinator   string                 `protobuf:"bytes,17,opt,name=coordinator,proto3" json:"coordinator,omitempty"` // node name
+	Started       *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=started,proto3" json:"started,omitempty"`
+	Shares        []*Share               `protobuf:"bytes,19,rep,name=shares,proto3" json:"shares,omitempty"`                                                                                                               // sorted by node
+	Missing       []*Missing             `protobuf:"bytes,20,rep,name=missing,proto3" json:"missing,omitempty"`                                                                                                             // those that no earlier status has listed
+	MissingCounts map[string]int64       `protobuf:"bytes,21,rep,name=missing_counts,json=missingCounts,proto3" json:"missing_counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // by reason, including any that did not fit in missing
+	Shortfalls    []*Shortfall           `protobuf:"bytes,22,rep,name=shortfalls,proto3" json:"shortfalls,omitempty"`                                                                                                       // of a dry run, worst first
+	PinnedUntil   *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`                                                                                  // absent unless all objects are pinned
+	Unpinned      int64                  `protobuf:"varint,24,opt,name=unpinned,proto3" json:"unpinned,omitempty"`                                                                                                          // number of pins removed
+	OtherPins     []string               `protobuf:"bytes,25,rep,name=other_pins,json=otherPins,proto3" json:"other_pins,omitempty"`                                                                                        // URIs of the pins that still cover some objects after that
+	OtherPinZones []string               `protobuf:"bytes,28,rep,name=other_pin_zones,json=otherPinZones,proto3" json:"other_pin_zones,omitempty"`                                                                          // the zones outside the target in which some objects are pinned
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Status) Reset() {
@@ -677,6 +681,13 @@ func (x *Status) GetVerifying() bool {
 	return false
 }
 
+func (x *Status) GetRefusedZones() []*RefusedZone {
+	if x != nil {
+		return x.RefusedZones
+	}
+	return nil
+}
+
 func (x *Status) GetName() string {
 	if x != nil {
 		return x.Name
@@ -754,6 +765,74 @@ func (x *Status) GetOtherPins() []string {
 	return nil
 }
 
+func (x *Status) GetOtherPinZones() []string {
+	if x != nil {
+		return x.OtherPinZones
+	}
+	return nil
+}
+
+// A RefusedZone says why a zone is not loaded.
+type RefusedZone struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Zone          string                 `protobuf:"bytes,1,opt,name=zone,proto3" json:"zone,omitempty"`
+	Phase         string                 `protobuf:"bytes,2,opt,name=phase,proto3" json:"phase,omitempty"` // LimitExceeded, InsufficientSpace or InsufficientNodes
+	Error         string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefusedZone) Reset() {
+	*x = RefusedZone{}
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefusedZone) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefusedZone) ProtoMessage() {}
+
+func (x *RefusedZone) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefusedZone.ProtoReflect.Descriptor instead.
+func (*RefusedZone) Descriptor() ([]byte, []int) {
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *RefusedZone) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *RefusedZone) GetPhase() string {
+	if x != nil {
+		return x.Phase
+	}
+	return ""
+}
+
+func (x *RefusedZone) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // A Share is one node's part of a Status.
 type Share struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -768,7 +847,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[9]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -780,7 +859,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[9]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -793,7 +872,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{9}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Share) GetNode() string {
@@ -845,7 +924,7 @@ type Missing struct {
 
 func (x *Missing) Reset() {
 	*x = Missing{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -857,7 +936,7 @@ func (x *Missing) String() string {
 func (*Missing) ProtoMessage() {}
 
 func (x *Missing) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -870,7 +949,7 @@ func (x *Missing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Missing.ProtoReflect.Descriptor instead.
 func (*Missing) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{10}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Missing) GetUri() string {
@@ -923,7 +1002,7 @@ type Shortfall struct {
 
 func (x *Shortfall) Reset() {
 	*x = Shortfall{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[11]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -935,7 +1014,7 @@ func (x *Shortfall) String() string {
 func (*Shortfall) ProtoMessage() {}
 
 func (x *Shortfall) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[11]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -948,7 +1027,7 @@ func (x *Shortfall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shortfall.ProtoReflect.Descriptor instead.
 func (*Shortfall) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{11}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Shortfall) GetNode() string {
@@ -1027,7 +1106,7 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\x05force\x18\x0f \x01(\bR\x05force\x12\x1a\n" +
 	"\bparallel\x18\x10 \x01(\x03R\bparallel\x12\x1f\n" +
 	"\vorigin_rate\x18\x11 \x01(\x03R\n" +
-	"originRate\"\x8a\n" +
+	"originRate\"\xf7\n" +
 	"\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05phase\x18\x01 \x01(\tR\x05phase\x12\x14\n" +
@@ -1048,7 +1127,8 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\tnext_sync\x18\v \x01(\v2\x19.google.protobuf.DurationR\bnextSync\x12#\n" +
 	"\rfetched_bytes\x18\f \x01(\x03R\ffetchedBytes\x12!\n" +
 	"\ffailed_parts\x18\r \x01(\x03R\vfailedParts\x12\x1c\n" +
-	"\tverifying\x18\x0e \x01(\bR\tverifying\x12\x12\n" +
+	"\tverifying\x18\x0e \x01(\bR\tverifying\x12C\n" +
+	"\rrefused_zones\x18\x1b \x03(\v2\x1e.shardwell.warm.v1.RefusedZoneR\frefusedZones\x12\x12\n" +
 	"\x04name\x18\x0f \x01(\tR\x04name\x12 \n" +
 	"\vdescription\x18\x10 \x01(\tR\vdescription\x12 \n" +
 	"\vcoordinator\x18\x11 \x01(\tR\vcoordinator\x124\n" +
@@ -1062,7 +1142,8 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\fpinned_until\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\x12\x1a\n" +
 	"\bunpinned\x18\x18 \x01(\x03R\bunpinned\x12\x1d\n" +
 	"\n" +
-	"other_pins\x18\x19 \x03(\tR\totherPins\x1a<\n" +
+	"other_pins\x18\x19 \x03(\tR\totherPins\x12&\n" +
+	"\x0fother_pin_zones\x18\x1c \x03(\tR\rotherPinZones\x1a<\n" +
 	"\x0eZoneBytesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\x1aB\n" +
@@ -1071,7 +1152,11 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\x1a@\n" +
 	"\x12MissingCountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\x9a\x01\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"M\n" +
+	"\vRefusedZone\x12\x12\n" +
+	"\x04zone\x18\x01 \x01(\tR\x04zone\x12\x14\n" +
+	"\x05phase\x18\x02 \x01(\tR\x05phase\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\x9a\x01\n" +
 	"\x05Share\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05parts\x18\x02 \x01(\x03R\x05parts\x12!\n" +
@@ -1113,7 +1198,7 @@ func file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP() []byte {
 	return file_internal_dataset_warm_warmpb_warm_proto_rawDescData
 }
 
-var file_internal_dataset_warm_warmpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_internal_dataset_warm_warmpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_internal_dataset_warm_warmpb_warm_proto_goTypes = []any{
 	(*GetRequest)(nil),            // 0: shardwell.warm.v1.GetRequest
 	(*ListRequest)(nil),           // 1: shardwell.warm.v1.ListRequest
@@ -1124,48 +1209,50 @@ var file_internal_dataset_warm_warmpb_warm_proto_goTypes = []any{
 	(*ReserveResponse)(nil),       // 6: shardwell.warm.v1.ReserveResponse
 	(*Target)(nil),                // 7: shardwell.warm.v1.Target
 	(*Status)(nil),                // 8: shardwell.warm.v1.Status
-	(*Share)(nil),                 // 9: shardwell.warm.v1.Share
-	(*Missing)(nil),               // 10: shardwell.warm.v1.Missing
-	(*Shortfall)(nil),             // 11: shardwell.warm.v1.Shortfall
-	nil,                           // 12: shardwell.warm.v1.Status.ZoneBytesEntry
-	nil,                           // 13: shardwell.warm.v1.Status.ZoneWantedBytesEntry
-	nil,                           // 14: shardwell.warm.v1.Status.MissingCountsEntry
-	(*datasetpb.Rule)(nil),        // 15: shardwell.dataset.v1.Rule
-	(*durationpb.Duration)(nil),   // 16: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
+	(*RefusedZone)(nil),           // 9: shardwell.warm.v1.RefusedZone
+	(*Share)(nil),                 // 10: shardwell.warm.v1.Share
+	(*Missing)(nil),               // 11: shardwell.warm.v1.Missing
+	(*Shortfall)(nil),             // 12: shardwell.warm.v1.Shortfall
+	nil,                           // 13: shardwell.warm.v1.Status.ZoneBytesEntry
+	nil,                           // 14: shardwell.warm.v1.Status.ZoneWantedBytesEntry
+	nil,                           // 15: shardwell.warm.v1.Status.MissingCountsEntry
+	(*datasetpb.Rule)(nil),        // 16: shardwell.dataset.v1.Rule
+	(*durationpb.Duration)(nil),   // 17: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
 }
 var file_internal_dataset_warm_warmpb_warm_proto_depIdxs = []int32{
 	8,  // 0: shardwell.warm.v1.ListResponse.running:type_name -> shardwell.warm.v1.Status
-	15, // 1: shardwell.warm.v1.ReserveRequest.reservation:type_name -> shardwell.dataset.v1.Rule
-	16, // 2: shardwell.warm.v1.ReserveRequest.ttl:type_name -> google.protobuf.Duration
-	16, // 3: shardwell.warm.v1.Target.refresh_interval:type_name -> google.protobuf.Duration
-	16, // 4: shardwell.warm.v1.Target.pin_for:type_name -> google.protobuf.Duration
-	12, // 5: shardwell.warm.v1.Status.zone_bytes:type_name -> shardwell.warm.v1.Status.ZoneBytesEntry
-	13, // 6: shardwell.warm.v1.Status.zone_wanted_bytes:type_name -> shardwell.warm.v1.Status.ZoneWantedBytesEntry
-	16, // 7: shardwell.warm.v1.Status.next_sync:type_name -> google.protobuf.Duration
-	17, // 8: shardwell.warm.v1.Status.started:type_name -> google.protobuf.Timestamp
-	9,  // 9: shardwell.warm.v1.Status.shares:type_name -> shardwell.warm.v1.Share
-	10, // 10: shardwell.warm.v1.Status.missing:type_name -> shardwell.warm.v1.Missing
-	14, // 11: shardwell.warm.v1.Status.missing_counts:type_name -> shardwell.warm.v1.Status.MissingCountsEntry
-	11, // 12: shardwell.warm.v1.Status.shortfalls:type_name -> shardwell.warm.v1.Shortfall
-	17, // 13: shardwell.warm.v1.Status.pinned_until:type_name -> google.protobuf.Timestamp
-	7,  // 14: shardwell.warm.v1.Targets.Sync:input_type -> shardwell.warm.v1.Target
-	7,  // 15: shardwell.warm.v1.Targets.Load:input_type -> shardwell.warm.v1.Target
-	0,  // 16: shardwell.warm.v1.Targets.Get:input_type -> shardwell.warm.v1.GetRequest
-	1,  // 17: shardwell.warm.v1.Targets.List:input_type -> shardwell.warm.v1.ListRequest
-	3,  // 18: shardwell.warm.v1.Targets.Release:input_type -> shardwell.warm.v1.ReleaseRequest
-	5,  // 19: shardwell.warm.v1.Targets.Reserve:input_type -> shardwell.warm.v1.ReserveRequest
-	8,  // 20: shardwell.warm.v1.Targets.Sync:output_type -> shardwell.warm.v1.Status
-	8,  // 21: shardwell.warm.v1.Targets.Load:output_type -> shardwell.warm.v1.Status
-	7,  // 22: shardwell.warm.v1.Targets.Get:output_type -> shardwell.warm.v1.Target
-	2,  // 23: shardwell.warm.v1.Targets.List:output_type -> shardwell.warm.v1.ListResponse
-	4,  // 24: shardwell.warm.v1.Targets.Release:output_type -> shardwell.warm.v1.ReleaseResponse
-	6,  // 25: shardwell.warm.v1.Targets.Reserve:output_type -> shardwell.warm.v1.ReserveResponse
-	20, // [20:26] is the sub-list for method output_type
-	14, // [14:20] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	16, // 1: shardwell.warm.v1.ReserveRequest.reservation:type_name -> shardwell.dataset.v1.Rule
+	17, // 2: shardwell.warm.v1.ReserveRequest.ttl:type_name -> google.protobuf.Duration
+	17, // 3: shardwell.warm.v1.Target.refresh_interval:type_name -> google.protobuf.Duration
+	17, // 4: shardwell.warm.v1.Target.pin_for:type_name -> google.protobuf.Duration
+	13, // 5: shardwell.warm.v1.Status.zone_bytes:type_name -> shardwell.warm.v1.Status.ZoneBytesEntry
+	14, // 6: shardwell.warm.v1.Status.zone_wanted_bytes:type_name -> shardwell.warm.v1.Status.ZoneWantedBytesEntry
+	17, // 7: shardwell.warm.v1.Status.next_sync:type_name -> google.protobuf.Duration
+	9,  // 8: shardwell.warm.v1.Status.refused_zones:type_name -> shardwell.warm.v1.RefusedZone
+	18, // 9: shardwell.warm.v1.Status.started:type_name -> google.protobuf.Timestamp
+	10, // 10: shardwell.warm.v1.Status.shares:type_name -> shardwell.warm.v1.Share
+	11, // 11: shardwell.warm.v1.Status.missing:type_name -> shardwell.warm.v1.Missing
+	15, // 12: shardwell.warm.v1.Status.missing_counts:type_name -> shardwell.warm.v1.Status.MissingCountsEntry
+	12, // 13: shardwell.warm.v1.Status.shortfalls:type_name -> shardwell.warm.v1.Shortfall
+	18, // 14: shardwell.warm.v1.Status.pinned_until:type_name -> google.protobuf.Timestamp
+	7,  // 15: shardwell.warm.v1.Targets.Sync:input_type -> shardwell.warm.v1.Target
+	7,  // 16: shardwell.warm.v1.Targets.Load:input_type -> shardwell.warm.v1.Target
+	0,  // 17: shardwell.warm.v1.Targets.Get:input_type -> shardwell.warm.v1.GetRequest
+	1,  // 18: shardwell.warm.v1.Targets.List:input_type -> shardwell.warm.v1.ListRequest
+	3,  // 19: shardwell.warm.v1.Targets.Release:input_type -> shardwell.warm.v1.ReleaseRequest
+	5,  // 20: shardwell.warm.v1.Targets.Reserve:input_type -> shardwell.warm.v1.ReserveRequest
+	8,  // 21: shardwell.warm.v1.Targets.Sync:output_type -> shardwell.warm.v1.Status
+	8,  // 22: shardwell.warm.v1.Targets.Load:output_type -> shardwell.warm.v1.Status
+	7,  // 23: shardwell.warm.v1.Targets.Get:output_type -> shardwell.warm.v1.Target
+	2,  // 24: shardwell.warm.v1.Targets.List:output_type -> shardwell.warm.v1.ListResponse
+	4,  // 25: shardwell.warm.v1.Targets.Release:output_type -> shardwell.warm.v1.ReleaseResponse
+	6,  // 26: shardwell.warm.v1.Targets.Reserve:output_type -> shardwell.warm.v1.ReserveResponse
+	21, // [21:27] is the sub-list for method output_type
+	15, // [15:21] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_internal_dataset_warm_warmpb_warm_proto_init() }
@@ -1173,14 +1260,14 @@ func file_internal_dataset_warm_warmpb_warm_proto_init() {
 	if File_internal_dataset_warm_warmpb_warm_proto != nil {
 		return
 	}
-	file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10].OneofWrappers = []any{}
+	file_internal_dataset_warm_warmpb_warm_proto_msgTypes[11].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_dataset_warm_warmpb_warm_proto_rawDesc), len(file_internal_dataset_warm_warmpb_warm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
