@@ -115,9 +115,10 @@ type PassthroughCounter interface {
 }
 
 // countPassthrough accounts for a handle whose reads the daemon will not see.
-func countPassthrough(ctx context.Context, h *handle) {
+func (t *handleTable) countPassthrough(ctx context.Context, h *handle) {
 	counter, ok := h.file.(PassthroughCounter)
 	if ok && h.Backing != 0 && !h.Direct {
+		t.stats.CachedOpens.Add(1)
 		counter.CountPassthrough(activity.From(ctx))
 	}
 }
@@ -138,6 +139,7 @@ func (u *pageCacheUse) noteRead() {
 func (t *handleTable) countPageCache(h *handle) {
 	use := &h.pageCache
 	if h.Backing == 0 && !use.read.Load() && (h.object.Size <= maxSmallFileBytes || use.onDisk.Load()) {
+		t.stats.CachedOpens.Add(1)
 		t.stats.Bytes[activity.FromPageCache].Add(h.object.Size)
 	}
 }

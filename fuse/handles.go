@@ -247,7 +247,7 @@ func (t *handleTable) open(ctx context.Context, h *handle) error {
 		t.release(h.FH)
 		return err
 	}
-	countPassthrough(ctx, h)
+	t.countPassthrough(ctx, h)
 	return nil
 }
 

@@ -112,7 +112,7 @@ func (d *Dir) failed(op string, id chunk.ObjectID, err error) {
 // noteFailure records a failure that the caller has logged.
 func (d *Dir) noteFailure() {
 	if d.health.fail() {
-		d.log.Error("cache disk disabled after repeated failures")
+		d.log.Error("cache disk disabled after repeated failures", "problem", "disk")
 		d.reclaimer.wake()
 	}
 }
@@ -129,7 +129,7 @@ func (d *Dir) noteHang(op string) {
 // noteReadOnly records an EROFS error.
 func (d *Dir) noteReadOnly() {
 	if !d.health.readOnly.Swap(true) {
-		d.log.Error("cache disk is read-only; serving cached data but storing nothing")
+		d.log.Error("cache disk is read-only; serving cached data but storing nothing", "problem", "disk")
 	}
 }
 

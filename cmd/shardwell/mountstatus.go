@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
@@ -97,13 +98,19 @@ func formatReport(dir string, r *report.MountStatus) string {
 	line("Mount", "%s on %s", printable.String(r.Uri), printable.String(dir))
 	seconds := func(s float64) string { return fmt.Sprintf("%.1fs", s) }
 	line("Waited for", "%s", largestFirst(p.GetWaitSeconds(), seconds))
-	line("Read from", "%s", largestFirst(p.GetBytes(), size))
-	if p.GetReadBytes() > 0 || p.GetOriginBytes() > 0 {
+	read := maps.Clone(p.GetBytes())
+	delete(read, activity.FromPassthrough.String())
+	delete(read, activity.FromPageCache.String())
+	line("Read from", "%s", largestFirst(read, size))
+	if p.GetReadBytes() > 0 || p.GetOriginBytes() > 0 || p.GetCachedOpens() > 0 {
 		line("Origin sent", "%s for this mount, including what was fetched ahead", size(p.OriginBytes))
+	}
+	if p.GetReadBytes() > 0 {
 		line("Hit ratio", "%.0f%% of %s", 100*p.HitRatio, size(p.ReadBytes))
 	}
-	if unseen := p.UnseenBytes(); unseen > 0 {
-		line("Unknown", "the kernel served files of %s by itself; they count as read in full", size(unseen))
+	if p.GetCachedOpens() > 0 {
+		line("Passthrough", "the kernel served %d of %s from this node's cache; those reads are not counted",
+			p.CachedOpens, count(max(p.Opens, p.CachedOpens), "open")) // the page cache's are counted at close
 	}
 	if p.GetOpens() > 0 && len(p.OriginRequests) > 0 {
 		line("Requests", "%s to the origin for %s", formatRequests(p), count(p.Opens, "open"))

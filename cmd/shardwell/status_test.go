@@ -98,7 +98,8 @@ func TestWatchStatus(t *testing.T) {
 func TestMountStatusBeginsWithTheVerdict(t *testing.T) {
 	got := formatReport("/data", &report.MountStatus{Uri: "s3://b/", Recent: &report.Period{
 		Reason: "processes waited", Advice: "warm", WaitSeconds: map[string]float64{"cpu": 1, "disk": 0.01, "origin": 9},
-		Bytes:     map[string]int64{"origin": 3 << 20, "passthrough": 1 << 20, "disk": 0},
+		Bytes: map[string]int64{"origin": 3 << 20, "peer": 1 << 20, "passthrough": 1 << 30, "disk": 0},
+		Opens: 9, CachedOpens: 8,
 		ReadBytes: 4 << 20, OriginBytes: 3 << 20, HitRatio: 0.25,
 	}})
 	want := `Last minute: processes waited
@@ -106,10 +107,10 @@ Change:      warm
 
 Mount:       s3://b/ on /data
 Waited for:  origin 9.0s, cpu 1.0s
-Read from:   origin 3.0 MiB, passthrough 1.0 MiB
+Read from:   origin 3.0 MiB, peer 1.0 MiB
 Origin sent: 3.0 MiB for this mount, including what was fetched ahead
 Hit ratio:   25% of 4.0 MiB
-Unknown:     the kernel served files of 1.0 MiB by itself; they count as read in full
+Passthrough: the kernel served 8 of 9 opens from this node's cache; those reads are not counted
 `
 	if got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)

@@ -83,7 +83,8 @@ func Acquire(ctx context.Context, cfg config.Config, mode TakeOver, version stri
 func (k *Keeper) acquire(ctx context.Context, cfg config.Config, mode TakeOver) error {
 	client, err := handover.Dial(k.socket, k.name)
 	if errors.Is(err, handover.ErrNoKeeper) && mode != TakeOverCheck {
-		k.log.Warn("keeper unreachable; mounts will not survive a restart until it starts", "socket", k.socket)
+		k.log.Warn("keeper unreachable; mounts will not survive a restart until it starts",
+			"socket", k.socket, "problem", "keeper")
 		return nil
 	}
 	if err != nil {
@@ -270,7 +271,8 @@ func (k *Keeper) monitor(ctx context.Context, client *handover.Client, mounts *t
 		case <-client.Gone():
 			client.Close()
 			k.client.Store(nil)
-			k.log.Warn("keeper disconnected; mounts will not survive a restart until it returns", "socket", k.socket)
+			k.log.Warn("keeper disconnected; mounts will not survive a restart until it returns",
+				"socket", k.socket, "problem", "keeper")
 			return
 		case <-ctx.Done():
 			return

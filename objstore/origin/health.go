@@ -263,7 +263,7 @@ func (b bucketState) CountStale() {
 	}
 	q.staleAnswers++
 	if q.staleAnswers == 1 {
-		b.h.log.Warn("serving expired metadata while the origin is down",
+		b.h.log.Warn("serving expired metadata while the origin is down", "problem", "origin",
 			"origin", objstore.Endpoint(b.bucket.Origin), "bucket", b.bucket.Name)
 	}
 }

@@ -181,9 +181,9 @@ func (h *Health) update(s *bucketHealth, q *inquiry, change func()) {
 	attrs := []any{"origin", objstore.Endpoint(s.bucket.Origin), "bucket", s.bucket.Name, "error", q.cause}
 	if next == Down {
 		h.outages.Add(1)
-		h.log.Warn("origin down", attrs...)
+		h.log.Warn("origin down", append(attrs, "problem", "origin")...)
 	} else {
-		h.log.Warn("origin unreachable from this node", attrs...)
+		h.log.Warn("origin unreachable from this node", append(attrs, "problem", "origin")...)
 	}
 	s.setPhase(next)
 }

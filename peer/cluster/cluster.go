@@ -69,6 +69,6 @@ func (v *View) update(members []member.Member) {
 	}
 	if zone := v.Ring.zone; after.UsesOtherZones(zone) && !before.UsesOtherZones(zone) {
 		v.log.Warn("no live node in this zone owns data; reads use other zones, which the cloud may charge for",
-			"zone", zone)
+			"zone", zone, "problem", "zone")
 	}
 }

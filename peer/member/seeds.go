@@ -160,9 +160,7 @@ func (g *Group) logSeedState(late bool) {
 		g.cfg.Logger.Warn(
 			fmt.Sprintf("joined none of %d seeds (unreachable, or another secret): running alone until one responds",
 				s.Asked),
-			"join",
-			g.cfg.Join,
-		)
+			"join", g.cfg.Join, "problem", "alone")
 	case !s.Alone() && g.alone:
 		g.alone = false
 		g.cfg.Logger.Info("seeds are reachable again", "seeds", s.Asked, "reachable", s.Answered)
@@ -224,7 +222,7 @@ func (g *Group) resolveSeeds(ctx context.Context) []seedName {
 		wait.Go(func() {
 			addrs, err := g.resolve(ctx, name)
 			if err != nil && ctx.Err() == nil {
-				g.cfg.Logger.Warn("cannot resolve seed", "name", name, "error", err)
+				g.cfg.Logger.Warn("cannot resolve seed", "name", name, "error", err, "problem", "seeds")
 			}
 			found[i].addrs = addrs[:min(len(addrs), maxSeedAddresses)]
 		})

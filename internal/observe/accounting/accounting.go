@@ -80,6 +80,10 @@ type meter struct {
 	group     *Group
 	started   time.Time
 	snapshots []snapshot // the first is the start of the recent period
+
+	lastMiss  snapshot // when the mount last read from the origin or waited for it
+	seenBytes int64    // Counters.maxReadBytes at the latest noteReads
+	onlyHits  bool
 }
 
 type snapshot struct {
@@ -91,6 +95,23 @@ func (m *meter) counters() Counters {
 	c := Counters{Active: m.active, Waited: m.waited}
 	c.load(m.Session.Requests())
 	return c
+}
+
+// noteReads updates onlyHits, which withdraws the advice to warm. A few hits after a miss prove nothing, so the
+// hits must continue for maxPause or amount to half of all earlier reads. The result lasts while the mount is idle.
+func (m *meter) noteReads(now time.Time) {
+	c := m.counters()
+	before := &m.lastMiss.counters
+	missed := c.Bytes[activity.FromOrigin] > before.Bytes[activity.FromOrigin] ||
+		c.Waited[activity.Origin] > before.Waited[activity.Origin]
+	if missed {
+		m.lastMiss = snapshot{now, c}
+		m.onlyHits = false
+	} else if c.maxReadBytes() > m.seenBytes {
+		earlier := before.maxReadBytes()
+		m.onlyHits = now.Sub(m.lastMiss.at) >= maxPause || earlier > 0 && c.maxReadBytes()-earlier >= earlier/2
+	}
+	m.seenBytes = c.maxReadBytes()
 }
 
 // since returns the growth of the counters since the last snapshot before t, or else since the first, and the
@@ -141,6 +162,7 @@ func (l *Ledger) sample(t tick) {
 	l.update(t.now)
 	for _, m := range l.meters {
 		m.add(t, m.Session.Sample())
+		m.noteReads(t.now)
 		if t.now.Sub(m.snapshots[len(m.snapshots)-1].at) >= snapshotInterval {
 			m.snapshots = append(m.snapshots, snapshot{t.now, m.counters()})
 		}
@@ -222,14 +244,15 @@ func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 		return nil, false
 	}
 	recent, length := m.since(now.Add(-window))
-	latest, _ := m.since(now.Add(-maxPause))
+	m.noteReads(now)
 	c := m.Conditions()
-	c.onlyHits = latest.ReadBytes() > 0 && latest.Bytes[activity.FromOrigin] == 0 && latest.Waited[activity.Origin] == 0
+	c.onlyHits = m.onlyHits
 	if c.Upload != nil {
 		c.Upload.Error = shorten(c.Upload.Error, maxErrorBytes)
 	}
 	lasting := Conditions{PeerDurability: c.PeerDurability, Prefetch: c.Prefetch, ExceedsCache: c.ExceedsCache}
 	lasting.Names = c.Names
+	lasting.onlyHits = m.onlyHits
 	return &report.MountStatus{
 		Uri: m.URI, Problems: c.problems(recent.Errors), Upload: c.Upload, Processes: int64(len(m.readers)),
 		Recent: newPeriod(recent, length, c),

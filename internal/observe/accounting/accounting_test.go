@@ -274,6 +274,51 @@ func TestAdvice(t *testing.T) {
 	}
 }
 
+// The advice to warm ends with the first cached epoch, however short, and returns with the next miss.
+func TestAdviceToWarmEnds(t *testing.T) {
+	for _, from := range []activity.Source{activity.FromPeer, activity.FromPageCache, activity.FromPassthrough} {
+		synctest.Test(t, func(t *testing.T) {
+			s := new(scriptedSession)
+			l := NewLedger(func() []Mount { return []Mount{{Session: s, Conditions: noConditions}} })
+			want := func(when string, warm bool) {
+				r, _ := l.Report(s)
+				if advice := r.Recent.Advice + "; " + r.Total.Advice; strings.Contains(advice, "warm") != warm {
+					t.Errorf("%v, %s: %s", from, when, advice)
+				}
+			}
+			for _, size := range []int64{1 << 30, 1 << 40} {
+				s.sample = waitingFor(activity.Origin)
+				s.stats.Bytes[activity.FromOrigin].Add(size)
+				advance(l, 20*time.Second)
+				s.sample = fuse.Sample{}
+				s.stats.Bytes[from].Add(size / 100)
+				want("after a cold epoch with a few hits", true)
+				s.stats.Bytes[from].Add(size)
+				want("after a cached epoch", false)
+				advance(l, 2*window)
+				want("while idle", false)
+			}
+		})
+	}
+}
+
+func TestOpensThatTheKernelServesAreNoHits(t *testing.T) {
+	for seed := range uint64(100) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		c := Counters{OriginBytes: random.Int64N(1 << 30)}
+		for from := range c.Bytes {
+			c.Bytes[from] = random.Int64N(1 << 30)
+		}
+		got := newPeriod(c, time.Minute, Conditions{})
+		c.Bytes[activity.FromPassthrough] = 0
+		c.Bytes[activity.FromPageCache] = 0
+		want := newPeriod(c, time.Minute, Conditions{})
+		if got.ReadBytes != want.ReadBytes || got.SavedBytes != want.SavedBytes || got.HitRatio != want.HitRatio {
+			t.Fatalf("seed %d: got %v, want the figures of %v", seed, got, want)
+		}
+	}
+}
+
 func TestAdviceExplainsExcessTraffic(t *testing.T) {
 	const read = 1 << 30
 	for _, tt := range []struct {

@@ -18,6 +18,7 @@ type Counters struct {
 
 	Bytes                                    [activity.NumSources]int64
 	WrittenBytes, OpenedBytes, Opens, Errors int64
+	CachedOpens                              int64 // the part of Opens that the kernel served by itself
 	// OriginBytes is what the origin has sent to any node because of the mounts. DownloadedBytes is the part of it
 	// for speculative downloads.
 	OriginBytes, DownloadedBytes int64
@@ -46,6 +47,7 @@ func (c *Counters) load(s *kernel.RequestStats) {
 	for op := range c.OriginRequests {
 		c.OriginRequests[op] = s.OriginRequests[op].Load()
 	}
+	c.CachedOpens = s.CachedOpens.Load()
 	c.Errors = 0
 	for _, errno := range failures {
 		c.Errors += s.Errors[errno].Load()
@@ -73,6 +75,7 @@ func (c *Counters) add(other Counters, sign int64) {
 	for op := range c.OriginRequests {
 		c.OriginRequests[op] += sign * other.OriginRequests[op]
 	}
+	c.CachedOpens += sign * other.CachedOpens
 	c.Errors += sign * other.Errors
 	for i := range c.Reads {
 		c.Reads[i] += sign * other.Reads[i]
@@ -88,8 +91,14 @@ func (c *Counters) ReadCount() (n int64) {
 	return n
 }
 
-// ReadBytes returns the bytes from all sources.
-func (c *Counters) ReadBytes() (n int64) {
+// ReadBytes returns the bytes that the daemon has delivered. It omits the files that the kernel served, because a
+// program may open a file many times and read little of it.
+func (c *Counters) ReadBytes() int64 {
+	return c.maxReadBytes() - c.Bytes[activity.FromPassthrough] - c.Bytes[activity.FromPageCache]
+}
+
+// maxReadBytes returns ReadBytes plus the size of the file for each open that the kernel served.
+func (c *Counters) maxReadBytes() (n int64) {
 	for _, bytes := range c.Bytes {
 		n += bytes
 	}

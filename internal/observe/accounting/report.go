@@ -18,6 +18,7 @@ func newPeriod(c Counters, length time.Duration, now Conditions) *report.Period 
 		WaitSeconds: make(map[string]float64), Bytes: make(map[string]int64),
 		ReadBytes: c.ReadBytes(), SavedBytes: c.savedBytes(), OriginBytes: c.OriginBytes,
 		WrittenBytes: c.WrittenBytes, Opens: c.Opens, Reads: c.ReadCount(), Errors: c.Errors,
+		CachedOpens:       c.CachedOpens,
 		ReadMedianSeconds: c.readQuantile(0.5).Seconds(), ReadP99Seconds: c.readQuantile(0.99).Seconds(),
 	}
 	p.Bottleneck, p.Reason, p.Advice = judge(c, now)
@@ -52,7 +53,7 @@ type Conditions struct {
 	// It is a function because its cost grows with the cluster.
 	ExceedsCache func() bool
 
-	onlyHits bool // the mount was read within the last maxPause, and needed no data from the origin
+	onlyHits bool // the latest reads needed no data from the origin; see meter.noteReads
 }
 
 // Names describes how a mount revalidates and authorizes its names.

@@ -61,10 +61,11 @@ var explanations = []explanation{
 // something else holds up the job.
 func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
 	bottleneck, reason, advice = judgeWaits(c, now)
-	if c.ReadBytes() == 0 || c.OriginBytes < 2*c.ReadBytes()+minExcessBytes {
+	read := c.maxReadBytes()
+	if read == 0 || c.OriginBytes < 2*read+minExcessBytes {
 		return bottleneck, reason, advice
 	}
-	reason += fmt.Sprintf("; the origin sent %.1f times the bytes read", float64(c.OriginBytes)/float64(c.ReadBytes()))
+	reason += fmt.Sprintf("; the origin sent %.1f times the bytes read", float64(c.OriginBytes)/float64(read))
 	waitsForOther := c.waitShare() >= minWaitShare && 2*c.Waited[activity.Origin] < c.TotalWait()
 	if waitsForOther || advice == checkOrigin {
 		return bottleneck, reason, advice
@@ -139,7 +140,7 @@ func (e explanation) advise(c Counters, now Conditions) string {
 			"and check --quota and --cache-policy"
 	case e.cause == activity.Origin && time.Since(now.LastWarmUp) < maxPause:
 		return "let the running warm-up finish first or, if it loads other data, limit its --max-origin-rate"
-	case e.cause == activity.Origin && c.Opens >= manyFiles && c.ReadBytes() < c.OpenedBytes/3:
+	case e.cause == activity.Origin && c.Opens >= manyFiles && c.maxReadBytes() < c.OpenedBytes/3:
 		return "use more workers; a warm-up pays only if the job will read the rest of its files"
 	case e.cause != activity.Upload && c.Opens >= manyFiles && meanBytes < smallFileBytes:
 		return fmt.Sprintf("%s; files of %d KiB are faster in tar shards, or with more workers",

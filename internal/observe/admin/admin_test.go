@@ -161,11 +161,13 @@ func TestHistoryHoldsRecentRates(t *testing.T) {
 			n := int64(c.Active.Seconds())
 			c.Waited[activity.Peers] = c.Active / 5
 			c.Bytes[activity.FromOrigin] = n
-			c.Bytes[activity.FromPassthrough] = 3 * n
+			c.Bytes[activity.FromDisk] = 3 * n
+			c.Bytes[activity.FromPassthrough] = 100 * n
+			c.CachedOpens = n
 			return totals(&report.Bytes{FetchedFromOrigin: n, FetchedFromPeers: 2 * n}, c)
 		})
 		time.Sleep(time.Hour)
-		want := &report.Rates{Origin: 1, Peers: 2, Read: 4, Local: 3, Missed: 1, ActiveMillis: 1000, WaitedMillis: 200}
+		want := &report.Rates{Origin: 1, Peers: 2, Read: 4, Local: 3, Missed: 1, ActiveMillis: 1000, WaitedMillis: 200, CachedOpensPerHour: 3600}
 		if got := h.list(); len(got) != report.HistorySamples || !proto.Equal(got[0], want) {
 			t.Errorf("got %v, want %d times %v", got, report.HistorySamples, want)
 		}

@@ -24,6 +24,8 @@ const (
 
 // Events keeps the recent messages of a node's log. It is safe for concurrent use, and its zero value is
 // empty.
+//
+// A message about a lasting condition names it in the attribute "problem", and is listed only until it ends.
 type Events struct {
 	mu     sync.Mutex
 	recent []loggedEvent // newest first
@@ -31,7 +33,8 @@ type Events struct {
 
 type loggedEvent struct {
 	*report.Event
-	at time.Time
+	at      time.Time
+	problem string // may be empty
 }
 
 // Record returns a handler that passes records to next and keeps those of level Info and above.
@@ -46,9 +49,14 @@ type recorder struct {
 func (r recorder) Handle(ctx context.Context, record slog.Record) error {
 	if record.Level >= slog.LevelInfo {
 		var detail strings.Builder
+		var problem string
 		describe := func(a slog.Attr) bool {
-			fmt.Fprintf(&detail, "%s=%v ", a.Key, a.Value.Resolve())
-			return detail.Len() < maxDetailBytes
+			if a.Key == "problem" {
+				problem = a.Value.String()
+			} else if detail.Len() < maxDetailBytes {
+				fmt.Fprintf(&detail, "%s=%v ", a.Key, a.Value.Resolve())
+			}
+			return true
 		}
 		for _, a := range r.attrs {
 			describe(a)
@@ -56,7 +64,7 @@ func (r recorder) Handle(ctx context.Context, record slog.Record) error {
 		record.Attrs(describe)
 		text := strings.TrimSpace(detail.String()[:min(detail.Len(), maxDetailBytes)])
 		warning := record.Level >= slog.LevelWarn
-		r.events.add(&report.Event{Message: record.Message, Detail: text, Warning: warning, Count: 1})
+		r.events.add(&report.Event{Message: record.Message, Detail: text, Warning: warning, Count: 1}, problem)
 	}
 	return r.Handler.Handle(ctx, record)
 }
@@ -69,22 +77,22 @@ func (r recorder) WithGroup(name string) slog.Handler {
 	return recorder{r.Handler.WithGroup(name), r.events, r.attrs}
 }
 
-func (e *Events) add(v *report.Event) {
+func (e *Events) add(v *report.Event, problem string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if i := slices.IndexFunc(e.recent, func(old loggedEvent) bool { return old.Message == v.Message }); i >= 0 {
 		v.Count += e.recent[i].Count
 		e.recent = slices.Delete(e.recent, i, i+1)
 	}
-	e.recent = first(slices.Insert(e.recent, 0, loggedEvent{v, time.Now()}), maxEvents)
+	e.recent = first(slices.Insert(e.recent, 0, loggedEvent{v, time.Now(), problem}), maxEvents)
 }
 
-// List returns the messages of the last hour, newest first.
-func (e *Events) List() (events []*report.Event) {
+// List returns the messages of the last hour, newest first, except those whose problem has ended.
+func (e *Events) List(ended map[string]bool) (events []*report.Event) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, v := range e.recent {
-		if age := time.Since(v.at); age < maxEventAge {
+		if age := time.Since(v.at); age < maxEventAge && !ended[v.problem] {
 			event := proto.CloneOf(v.Event)
 			event.Age = durationpb.New(age)
 			events = append(events, event)

@@ -20,9 +20,10 @@ func (s *Sources) Run(ctx context.Context) {
 func totals(node *report.Bytes, mounts accounting.Counters) *report.Rates {
 	t := &report.Rates{
 		Origin: node.FetchedFromOrigin, Peers: node.FetchedFromPeers, Read: mounts.ReadBytes(),
-		CrossZone:    node.CrossZone,
-		Missed:       mounts.Bytes[activity.FromOrigin],
-		ActiveMillis: mounts.Active.Milliseconds(), WaitedMillis: mounts.TotalWait().Milliseconds(),
+		CrossZone:          node.CrossZone,
+		CachedOpensPerHour: mounts.CachedOpens * int64(time.Hour/time.Second),
+		Missed:             mounts.Bytes[activity.FromOrigin],
+		ActiveMillis:       mounts.Active.Milliseconds(), WaitedMillis: mounts.TotalWait().Milliseconds(),
 	}
 	t.Local = t.Read - t.Missed - mounts.Bytes[activity.FromPeer]
 	return t

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/dataset"
@@ -60,9 +61,23 @@ func (s *Sources) GetReport(ctx context.Context, req *report.Request) (*report.R
 		r.Outages = s.outages()
 		r.StaleAnswers = s.Origins.Health().StaleAnswers()
 		r.Backlogs = s.Backlogs()
-		r.Events = s.Events.List()
+		r.Events = s.Events.List(s.endedProblems(r))
 	}
 	return report.ToValidUTF8(r), err
+}
+
+// endedProblems reports for each problem that a log message can name whether the node is now free of it.
+func (s *Sources) endedProblems(r *report.Report) map[string]bool {
+	seeds := s.seeds()
+	return map[string]bool{
+		"alone":  !seeds.Alone(),
+		"seeds":  seeds.Reachable == seeds.Configured,
+		"keeper": s.Mounts.KeeperState() != "absent",
+		"zone":   !s.Cluster.Ring.History().Current().UsesOtherZones(s.Cluster.Ring.Zone()),
+		"origin": len(r.Outages) == 0,
+		"disk":   !slices.ContainsFunc(r.Disks, func(d *report.Disk) bool { return d.State != disk.Normal.String() }),
+		"upload": !slices.ContainsFunc(r.Backlogs, func(b *report.Backlog) bool { return b.Error != "" }),
+	}
 }
 
 func (s *Sources) jobs() (list []*report.Job) {

@@ -25,7 +25,7 @@ var volumeMetrics = []Metric{
 			}
 		}),
 	counter("volume_read_bytes_total",
-		"Bytes read. All but origin are hits. page_cache and passthrough count the size of each opened file.",
+		"Bytes read. peer, disk and memory are hits. page_cache and passthrough are only the sizes of opened files.",
 		"namespace", "dataset", "source").
 		perVolume(func(s *scrape, g *accounting.Group) {
 			for from := range activity.NumSources {
@@ -49,6 +49,9 @@ var volumeMetrics = []Metric{
 				s.emit(g.OriginRequests[op], g.Namespace, g.Dataset, op.String())
 			}
 		}),
+	counter("volume_cached_opens_total", "Opens that the kernel served by passthrough or from its page cache.",
+		"namespace", "dataset").
+		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.CachedOpens, g.Namespace, g.Dataset) }),
 	counter("volume_errors_total", "Requests that failed with EIO, EACCES, ENOSPC, EDQUOT, ENFILE or ENOMEM.",
 		"namespace", "dataset").
 		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.Errors, g.Namespace, g.Dataset) }),

@@ -47,6 +47,7 @@ type scenario struct {
 	nodes    int
 	name     string // appears in every name; empty for a cluster without data
 	degraded bool   // n1 is frozen, n2 is restarting and n3 has a failed disk
+	cached   bool   // the kernel serves all reads
 	outage   bool   // the origin is down and an upload is stuck
 }
 
@@ -68,6 +69,10 @@ func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 			}
 			r.Jobs = []*report.Job{{Dataset: evictpb.EncodeDataset(ds), ListedBytes: int64(sc.nodes) << 31, Namespace: sc.name, Dir: "/" + sc.name, Recent: recent}}
 			rates := &report.Rates{Origin: 1 << 20, Peers: 2 << 20, Read: 4 << 20, Missed: 1 << 20, ActiveMillis: 1000, WaitedMillis: 200}
+			if sc.cached {
+				r.Jobs[0].Recent = &report.Period{Bottleneck: accounting.Idle, CachedOpens: 7}
+				rates = &report.Rates{CachedOpensPerHour: 719} // one in a sample that ended late
+			}
 			r.History = []*report.Rates{rates, rates, rates}
 			r.Transfers = []*report.Transfer{{Uri: "s3://models/" + sc.name, Size: 2, Received: 1, Sent: 1, Rate: 1 << 30}}
 			// Only n0 reads this shard. The other nodes own parts of it.
@@ -93,7 +98,7 @@ func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 			r.Disks[0].State = "down"
 		}
 		status.Members = append(status.Members, m)
-		r.Events = events.List()
+		r.Events = events.List(nil)
 		usage := &report.Usage{LocalBytes: int64(i+1) << 30, OwnedBytes: 1 << 30}
 		report.RegisterReporterServer(n.Endpoint, fakeMember{report: r, usage: usage})
 	}
@@ -113,13 +118,13 @@ var states = map[string]struct {
 	want []string
 }{
 	"empty":    {scenario{nodes: 1}, []string{"Nothing is cached yet", "No job is using a mount", "<svg"}},
-	"degraded": {scenario{5, "train", true, false}, []string{"Unhealthy nodes: 3", "omit the 1 ", "not responding", "restarting", "disk down", "5.0 GiB of 10 GiB"}},
-	"outage": {scenario{3, "train", false, true}, []string{
+	"degraded": {scenario{nodes: 5, name: "train", degraded: true}, []string{"Unhealthy nodes: 3", "omit the 1 ", "not responding", "restarting", "disk down", "5.0 GiB of 10 GiB"}},
+	"outage": {scenario{nodes: 3, name: "train", outage: true}, []string{
 		"Origin down:", "has not answered 3 nodes", "expired metadata: 9.", "Upload stuck:", "has 5.0 GiB to upload",
 		">origin down<", "fetch failed", "object=train", "of 3 nodes",
 	}},
 	"hostile": {
-		scenario{5, "\"><img src=x onerror=alert(1)>\u202e\xff数据" + strings.Repeat("w", 900), true, true},
+		scenario{nodes: 5, name: "\"><img src=x onerror=alert(1)>\u202e\xff数据" + strings.Repeat("w", 900), degraded: true, outage: true},
 		[]string{`&lt;img src=x onerror=alert(1)&gt;\u202e\xff数据`},
 	},
 	"large": {scenario{nodes: 1250, name: "train"}, []string{"1250 matching · page 1 of 25", "s3://models/train", "s3://warm/train"}},
@@ -167,6 +172,14 @@ func TestUploadsShowLargestBacklogs(t *testing.T) {
 		c, _ := scenario{nodes: 12, name: "train"}.start(t)
 		checkPage(t, get(Handler(c, ""), ""), "66 MiB staged in total; 5 of 12 nodes",
 			`<td>2</td><td>11 MiB</td><td>7</td><td class="bad">1</td>`)
+	})
+}
+
+func TestPassthroughLooksHealthy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := scenario{nodes: 2, name: "train", cached: true}.start(t)
+		checkPage(t, get(Handler(c, ""), ""), "Hit ratio</dt><dd>all cached<", "Passthrough opens</dt><dd>6<",
+			"<td>all cached</td><td>14</td>", "saved</dt><dd>0 B<")
 	})
 }
 

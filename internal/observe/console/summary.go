@@ -1,6 +1,11 @@
 package console
 
-import "github.com/shardwell/shardwell/internal/observe/report"
+import (
+	"math"
+	"time"
+
+	"github.com/shardwell/shardwell/internal/observe/report"
+)
 
 // currentSamples is the number of samples behind a current figure.
 const currentSamples = 2
@@ -25,6 +30,7 @@ func sumHistories(nodes []nodeRow) []*report.Rates {
 type summary struct {
 	Now               *report.Rates
 	Read, Saved       int64 // bytes in the whole history; Saved subtracts every download from the origin
+	CachedOpens       int64 // in the whole history
 	HitRatio, Waiting float64
 }
 
@@ -35,6 +41,7 @@ func summarize(history []*report.Rates) (s summary) {
 		total.Add(sample, report.SampleInterval.Seconds())
 	}
 	s.Read = total.Read
+	s.CachedOpens = int64(math.Round(float64(total.CachedOpensPerHour) / time.Hour.Seconds()))
 	s.Saved = max(0, total.Read-total.Origin)
 	s.HitRatio = 1 - float64(s.Now.Missed)/float64(max(1, s.Now.Read))
 	s.Waiting = min(1, float64(s.Now.WaitedMillis)/float64(max(1, s.Now.ActiveMillis)))

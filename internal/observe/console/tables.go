@@ -83,6 +83,7 @@ type jobRow struct {
 	NodeID, NodeName              string // of that mount
 	Mounts                        int
 	ReadRate, HitRate, OriginRate int64 // bytes per second of all the mounts
+	CachedOpens                   int64 // of all the mounts
 }
 
 // perSecond returns the rate of an amount in the job's recent period.
@@ -101,7 +102,7 @@ func mountRows(nodes []nodeRow) (rows []jobRow) {
 			rows = append(rows, jobRow{
 				Job: m, DatasetID: datasetID(ds), URI: dataset.URI(ds), NodeID: n.Id, NodeName: n.Name, Mounts: 1,
 				ReadRate: perSecond(m, m.Recent.GetReadBytes()), HitRate: perSecond(m, m.Recent.GetSavedBytes()),
-				OriginRate: perSecond(m, m.Recent.GetOriginBytes()),
+				OriginRate: perSecond(m, m.Recent.GetOriginBytes()), CachedOpens: m.Recent.GetCachedOpens(),
 			})
 		}
 	}
@@ -121,11 +122,12 @@ func groupJobs(mounts []jobRow) (jobs []jobRow) {
 		k := key{m.Namespace, m.DatasetID, m.Recent.GetBottleneck()}
 		i, found := index[k]
 		switch {
-		case m.Recent.GetBottleneck() == accounting.Idle && len(m.Problems) == 0 && m.ReadRate == 0:
+		case m.Recent.GetBottleneck() == accounting.Idle && len(m.Problems) == 0 && m.ReadRate+m.CachedOpens == 0:
 		case found:
 			jobs[i].Mounts++
 			jobs[i].OriginRate += m.OriginRate
 			jobs[i].ReadRate += m.ReadRate
+			jobs[i].CachedOpens += m.CachedOpens
 			jobs[i].HitRate += m.HitRate
 		default:
 			index[k] = len(jobs)

@@ -33,9 +33,8 @@ func (x *Rates) Add(other *Rates, factor float64) {
 }
 
 func (x *Rates) fields() []*int64 {
-	return []*int64{&x.Origin, &x.Peers, &x.Read, &x.Local, &x.Missed, &x.ActiveMillis, &x.WaitedMillis, &x.CrossZone}
+	return []*int64{
+		&x.Origin, &x.Peers, &x.Read, &x.Local, &x.Missed, &x.ActiveMillis, &x.WaitedMillis, &x.CrossZone,
+		&x.CachedOpensPerHour,
+	}
 }
-
-// UnseenBytes returns the part of ReadBytes that is only an upper bound: the size of the files that the kernel served
-// without the daemon. It accepts a nil receiver.
-func (x *Period) UnseenBytes() int64 { return x.GetBytes()["passthrough"] + x.GetBytes()["page_cache"] }

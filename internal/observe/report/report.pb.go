@@ -544,17 +544,18 @@ func (x *Uploads) GetFailed() int64 {
 
 // Rates holds amounts per second.
 type Rates struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Origin        int64                  `protobuf:"varint,1,opt,name=origin,proto3" json:"origin,omitempty"`                                 // bytes downloaded, including prefetching and warm-ups
-	Peers         int64                  `protobuf:"varint,2,opt,name=peers,proto3" json:"peers,omitempty"`                                   // the same from other nodes
-	Read          int64                  `protobuf:"varint,3,opt,name=read,proto3" json:"read,omitempty"`                                     // bytes that mounts returned to programs
-	Local         int64                  `protobuf:"varint,4,opt,name=local,proto3" json:"local,omitempty"`                                   // the part of read from this node's cache
-	Missed        int64                  `protobuf:"varint,5,opt,name=missed,proto3" json:"missed,omitempty"`                                 // the part of read from the origin
-	ActiveMillis  int64                  `protobuf:"varint,6,opt,name=active_millis,json=activeMillis,proto3" json:"active_millis,omitempty"` // in which mounts were in use
-	WaitedMillis  int64                  `protobuf:"varint,7,opt,name=waited_millis,json=waitedMillis,proto3" json:"waited_millis,omitempty"` // the part of active_millis that their processes waited
-	CrossZone     int64                  `protobuf:"varint,8,opt,name=cross_zone,json=crossZone,proto3" json:"cross_zone,omitempty"`          // see Bytes
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	Origin             int64                  `protobuf:"varint,1,opt,name=origin,proto3" json:"origin,omitempty"`                                                       // bytes downloaded, including prefetching and warm-ups
+	Peers              int64                  `protobuf:"varint,2,opt,name=peers,proto3" json:"peers,omitempty"`                                                         // the same from other nodes
+	Read               int64                  `protobuf:"varint,3,opt,name=read,proto3" json:"read,omitempty"`                                                           // bytes that mounts returned to programs, without the files that the kernel served
+	Local              int64                  `protobuf:"varint,4,opt,name=local,proto3" json:"local,omitempty"`                                                         // the part of read from this node's cache
+	Missed             int64                  `protobuf:"varint,5,opt,name=missed,proto3" json:"missed,omitempty"`                                                       // the part of read from the origin
+	ActiveMillis       int64                  `protobuf:"varint,6,opt,name=active_millis,json=activeMillis,proto3" json:"active_millis,omitempty"`                       // in which mounts were in use
+	WaitedMillis       int64                  `protobuf:"varint,7,opt,name=waited_millis,json=waitedMillis,proto3" json:"waited_millis,omitempty"`                       // the part of active_millis that their processes waited
+	CrossZone          int64                  `protobuf:"varint,8,opt,name=cross_zone,json=crossZone,proto3" json:"cross_zone,omitempty"`                                // see Bytes
+	CachedOpensPerHour int64                  `protobuf:"varint,9,opt,name=cached_opens_per_hour,json=cachedOpensPerHour,proto3" json:"cached_opens_per_hour,omitempty"` // see Period.cached_opens; per hour, so that slow rates do not round to zero
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Rates) Reset() {
@@ -639,6 +640,13 @@ func (x *Rates) GetWaitedMillis() int64 {
 func (x *Rates) GetCrossZone() int64 {
 	if x != nil {
 		return x.CrossZone
+	}
+	return 0
+}
+
+func (x *Rates) GetCachedOpensPerHour() int64 {
+	if x != nil {
+		return x.CachedOpensPerHour
 	}
 	return 0
 }
@@ -2192,12 +2200,13 @@ type Period struct {
 	ActiveSeconds float64                `protobuf:"fixed64,5,opt,name=active_seconds,json=activeSeconds,proto3" json:"active_seconds,omitempty"`
 	WaitSeconds   map[string]float64     `protobuf:"bytes,6,rep,name=wait_seconds,json=waitSeconds,proto3" json:"wait_seconds,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"` // of the average process, by cause
 	WaitShare     float64                `protobuf:"fixed64,7,opt,name=wait_share,json=waitShare,proto3" json:"wait_share,omitempty"`                                                                                 // their sum, as a fraction of active_seconds
-	Bytes         map[string]int64       `protobuf:"bytes,8,rep,name=bytes,proto3" json:"bytes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`                                 // by source
-	ReadBytes     int64                  `protobuf:"varint,9,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
-	SavedBytes    int64                  `protobuf:"varint,10,opt,name=saved_bytes,json=savedBytes,proto3" json:"saved_bytes,omitempty"` // read_bytes less what the origin sent for them or ahead of them, at least 0
-	HitRatio      float64                `protobuf:"fixed64,11,opt,name=hit_ratio,json=hitRatio,proto3" json:"hit_ratio,omitempty"`      // saved_bytes / read_bytes, or 0
+	Bytes         map[string]int64       `protobuf:"bytes,8,rep,name=bytes,proto3" json:"bytes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`                                 // by source; passthrough and page_cache are the sizes of the files of cached_opens
+	ReadBytes     int64                  `protobuf:"varint,9,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`                                                                                  // from the other sources
+	SavedBytes    int64                  `protobuf:"varint,10,opt,name=saved_bytes,json=savedBytes,proto3" json:"saved_bytes,omitempty"`                                                                              // read_bytes less what the origin sent for them or ahead of them, at least 0
+	HitRatio      float64                `protobuf:"fixed64,11,opt,name=hit_ratio,json=hitRatio,proto3" json:"hit_ratio,omitempty"`                                                                                   // saved_bytes / read_bytes, or 0
 	WrittenBytes  int64                  `protobuf:"varint,12,opt,name=written_bytes,json=writtenBytes,proto3" json:"written_bytes,omitempty"`
 	Opens         int64                  `protobuf:"varint,13,opt,name=opens,proto3" json:"opens,omitempty"`
+	CachedOpens   int64                  `protobuf:"varint,20,opt,name=cached_opens,json=cachedOpens,proto3" json:"cached_opens,omitempty"` // the part of opens that the kernel served by passthrough or from its page cache
 	Reads         int64                  `protobuf:"varint,14,opt,name=reads,proto3" json:"reads,omitempty"`
 	Errors        int64                  `protobuf:"varint,15,opt,name=errors,proto3" json:"errors,omitempty"`
 	// Quantiles of the duration of a read, rounded up to a power of two microseconds.
@@ -2326,6 +2335,13 @@ func (x *Period) GetWrittenBytes() int64 {
 func (x *Period) GetOpens() int64 {
 	if x != nil {
 		return x.Opens
+	}
+	return 0
+}
+
+func (x *Period) GetCachedOpens() int64 {
+	if x != nil {
+		return x.CachedOpens
 	}
 	return 0
 }
@@ -2547,7 +2563,7 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"inProgress\x12!\n" +
 	"\fstaged_bytes\x18\x02 \x01(\x03R\vstagedBytes\x12\x16\n" +
 	"\x06stored\x18\x03 \x01(\x03R\x06stored\x12\x16\n" +
-	"\x06failed\x18\x04 \x01(\x03R\x06failed\"\xe0\x01\n" +
+	"\x06failed\x18\x04 \x01(\x03R\x06failed\"\x93\x02\n" +
 	"\x05Rates\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\x03R\x06origin\x12\x14\n" +
 	"\x05peers\x18\x02 \x01(\x03R\x05peers\x12\x12\n" +
@@ -2557,7 +2573,8 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\ractive_millis\x18\x06 \x01(\x03R\factiveMillis\x12#\n" +
 	"\rwaited_millis\x18\a \x01(\x03R\fwaitedMillis\x12\x1d\n" +
 	"\n" +
-	"cross_zone\x18\b \x01(\x03R\tcrossZone\"\x96\x01\n" +
+	"cross_zone\x18\b \x01(\x03R\tcrossZone\x121\n" +
+	"\x15cached_opens_per_hour\x18\t \x01(\x03R\x12cachedOpensPerHour\"\x96\x01\n" +
 	"\x05Event\x12\x18\n" +
 	"\amessage\x18\x01 \x01(\tR\amessage\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x18\n" +
@@ -2705,7 +2722,7 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vage_seconds\x18\x03 \x01(\x01R\n" +
 	"ageSeconds\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"\xa1\a\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\"\xc4\a\n" +
 	"\x06Period\x12\x1e\n" +
 	"\n" +
 	"bottleneck\x18\x01 \x01(\tR\n" +
@@ -2725,7 +2742,8 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"savedBytes\x12\x1b\n" +
 	"\thit_ratio\x18\v \x01(\x01R\bhitRatio\x12#\n" +
 	"\rwritten_bytes\x18\f \x01(\x03R\fwrittenBytes\x12\x14\n" +
-	"\x05opens\x18\r \x01(\x03R\x05opens\x12\x14\n" +
+	"\x05opens\x18\r \x01(\x03R\x05opens\x12!\n" +
+	"\fcached_opens\x18\x14 \x01(\x03R\vcachedOpens\x12\x14\n" +
 	"\x05reads\x18\x0e \x01(\x03R\x05reads\x12\x16\n" +
 	"\x06errors\x18\x0f \x01(\x03R\x06errors\x12.\n" +
 	"\x13read_median_seconds\x18\x10 \x01(\x01R\x11readMedianSeconds\x12(\n" +

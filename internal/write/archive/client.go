@@ -213,7 +213,8 @@ func (c *Client) pollStatus(ctx context.Context, tree *os.Root) error {
 	c.stop()
 	c.stop = nil
 	c.retryAt = time.Now().Add(retryDelay)
-	c.service.cfg.Logger.Error("cannot copy to the archive; retrying", "archive", c.access.uri(), "error", err)
+	c.service.cfg.Logger.Error("cannot copy to the archive; retrying",
+		"archive", c.access.uri(), "error", err, "problem", "upload")
 	c.updateBacklog(func(b *backlog) { b.Error = err.Error() })
 	return c.publish(tree, "")
 }

@@ -167,7 +167,7 @@ func (pw *prefixWorker) report(ctx context.Context, cause error, first time.Time
 	if isRefused || !pw.failingSince.IsZero() && time.Since(pw.failingSince) >= limit {
 		health = journal.Stuck
 	}
-	pw.service.cfg.Logger.Error("the upload is stuck", "prefix", pw.uri, "error", cause)
+	pw.service.cfg.Logger.Error("the upload is stuck", "prefix", pw.uri, "error", cause, "problem", "upload")
 	pw.mu.Unlock()
 	l, err := pw.connect(ctx)
 	if err == nil {
