@@ -52,6 +52,30 @@ func TestEpochWaitsForTheSlowestWorker(t *testing.T) {
 	}
 }
 
+// The server responds only once a full window of requests has arrived.
+func TestDirectJobReadsParallelRanges(t *testing.T) {
+	for _, size := range []int64{parallelRanges * rangeBytes, 9*rangeBytes + 1} {
+		data, _ := io.ReadAll(io.LimitReader(noise(0), size))
+		var requests atomic.Int64
+		full := make(chan struct{})
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if requests.Add(1) == parallelRanges {
+				close(full)
+			}
+			select {
+			case <-full:
+				http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(data))
+			case <-time.After(time.Minute):
+				w.WriteHeader(http.StatusRequestTimeout)
+			}
+		}))
+		defer server.Close()
+		if _, err := restore(t.Context(), directJob(server.URL, nil).open, 1, sourceFile{data: data}); err != nil {
+			t.Errorf("%d bytes: %v", size, err)
+		}
+	}
+}
+
 func TestCompare(t *testing.T) {
 	want := bytes.Repeat([]byte("shardwell"), 300_000) // larger than one read
 	file := filepath.Join(t.TempDir(), "f")

@@ -62,12 +62,12 @@ type job struct {
 	results  []result
 }
 
-// directJob returns a job that streams each file from the origin with one request.
+// directJob returns a job that reads each file from the origin in parallel ranges.
 func directJob(url string, origin *s3test.Counter) *job {
 	return &job{
 		name: "no cache",
 		open: func(ctx context.Context, _ int, f sourceFile) (io.ReadCloser, error) {
-			return get(ctx, url+"/"+bucketName+"/"+f.key)
+			return openRanges(ctx, url+"/"+bucketName+"/"+f.key, len(f.data)), nil
 		},
 		origin:   origin,
 		loseNode: func() error { return nil },

@@ -55,17 +55,22 @@ func (w limitedWriter) Write(p []byte) (int, error) {
 	return w.ResponseWriter.Write(p)
 }
 
-// get returns the body of a successful response.
-func get(ctx context.Context, url string) (io.ReadCloser, error) {
+// get returns the body of a successful response. byteRange is the Range header, or empty for everything.
+func get(ctx context.Context, url, byteRange string) (io.ReadCloser, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return nil, err
+	}
+	want := http.StatusOK
+	if byteRange != "" {
+		req.Header.Set("Range", byteRange)
+		want = http.StatusPartialContent
 	}
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return nil, err
 	}
-	if resp.StatusCode != http.StatusOK {
+	if resp.StatusCode != want {
 		_ = resp.Body.Close()
 		return nil, fmt.Errorf("GET %s: %s", url, resp.Status)
 	}
@@ -73,7 +78,7 @@ func get(ctx context.Context, url string) (io.ReadCloser, error) {
 }
 
 func download(ctx context.Context, url string, w io.Writer) error {
-	body, err := get(ctx, url)
+	body, err := get(ctx, url, "")
 	if err != nil {
 		return err
 	}

@@ -236,7 +236,7 @@ func TestPeerSaveOutlivesItsWriter(t *testing.T) {
 	must(t, group.Wait())
 
 	d.shardwell(t, d.nodes.all[0], "sync", dirs[0])
-	stored, err := get(t.Context(), d.origin.URL()+"/"+bucketName+"/run/saved")
+	stored, err := get(t.Context(), d.origin.URL()+"/"+bucketName+"/run/saved", "")
 	must(t, err)
 	defer stored.Close()
 	must(t, newVerifier(stored, data).finish(t.Context()))

@@ -15,7 +15,8 @@ func printSetup(w io.Writer, source *dataset) {
 	fmt.Fprintf(w, "        Its simulated accelerators can use %.0f MB/s.\n", float64(stepBytes)/1e6/stepTime.Seconds())
 	fmt.Fprintf(w, "Origin: a local S3 server, slowed to %s/s in total and %v per request.\n",
 		megabytes(linkBytesPerSecond), linkLatency)
-	fmt.Fprint(w, "The job runs twice at once, on separate links: streaming with no cache, and on Shardwell.\n\n")
+	fmt.Fprint(w, "The job runs twice at once, on separate links: with no cache, and on Shardwell.\n")
+	fmt.Fprintf(w, "With no cache, each reader requests %d ranges in parallel.\n\n", parallelRanges)
 }
 
 // printResults compares the phases of the two jobs.
@@ -34,7 +35,7 @@ func printResults(out io.Writer, direct, cached []result) {
 	_ = w.Flush()
 	fmt.Fprintf(out, "\nIn each job the accelerators computed for %.1f s, and every byte matched the source.\n",
 		total(direct).computed.Seconds())
-	fmt.Fprintln(out, "The gain comes from the origin's limit. A job whose origin keeps up does not need a cache.")
+	fmt.Fprintln(out, "The gain comes from the origin's total limit. A job whose origin keeps up does not need a cache.")
 }
 
 func total(results []result) result {
