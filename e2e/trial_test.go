@@ -7,6 +7,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -25,13 +26,17 @@ type trialCluster struct {
 	mounts map[string]map[*cluster.Node]string
 	before map[string]string // see contents
 	ranks  int               // started so far
+	pace   string            // the options for the epochs
 }
 
-const trialFileBytes = 2_000_000
+const (
+	trialFileBytes = 2_000_000
+	trialPace      = "--demand 10 --seconds 0.4"
+)
 
 func startTrialCluster(t *testing.T, nodes int) *trialCluster {
 	t.Helper()
-	c := &trialCluster{Cluster: start(t, cluster.Options{Nodes: nodes, CacheSize: "1Gi"})}
+	c := &trialCluster{Cluster: start(t, cluster.Options{Nodes: nodes, CacheSize: "1Gi"}), pace: trialPace}
 	put(t, c.Cluster, "team/shards/", 8, trialFileBytes)
 	put(t, c.Cluster, "team/model/", 3, trialFileBytes)
 	put(t, c.Cluster, "scratch/sub/theirs", 1, 100)
@@ -77,7 +82,7 @@ func (c *trialCluster) startRank(t *testing.T, n *cluster.Node, options string, 
 	options = os.Expand(options, func(name string) string { return c.mounts[name][n] })
 	p, err := n.Host.Start(cage.Command{
 		Name: fmt.Sprint("trial-", c.ranks),
-		Args: append([]string{c.Tools.Python}, strings.Fields("-B -m shardwell.trial --demand 10 --seconds 0.4 --workers 2 "+options)...),
+		Args: append([]string{c.Tools.Python}, strings.Fields("-B -m shardwell.trial --workers 2 "+c.pace+" "+options)...),
 		Env: append([]string{
 			"PYTHONPATH=" + filepath.Join(c.Tools.Root, "deploy/python"), "no_proxy=*", "AWS_ENDPOINT_URL=" + c.Origin.Endpoint(),
 			"AWS_ACCESS_KEY_ID=" + c.Origin.AccessKey, "AWS_SECRET_ACCESS_KEY=" + c.Origin.SecretKey,
@@ -121,21 +126,25 @@ func TestTrialOnTeamData(t *testing.T) {
 			Phase, Path  string
 			Seconds      float64
 			OriginBytes  int64   `json:"origin_bytes"`
+			Requests     int     `json:"origin_requests"`
 			OriginCopies float64 `json:"origin_copies"`
 			DaemonCores  float64 `json:"daemon_cores_per_node"`
 		}
 	}
 	must(t, json.Unmarshal([]byte(out), &result))
-	if result.Nodes != 2 || len(result.Rows) != 9 || strings.Contains(out, "already warm") {
-		t.Errorf("want nine rows of two cold nodes: %s", out)
+	if result.Nodes != 2 || len(result.Rows) != 10 || strings.Contains(out, "already warm") {
+		t.Errorf("want ten rows of two cold nodes: %s", out)
 	}
 	copies := map[string]float64{
-		"epoch direct": 1, "first epoch mount": 1, "unpaced read direct": 1, "restore direct": 2, "restore mount": 1,
+		"epoch direct": 1, "epoch streamed": 1,
+		"first epoch mount": 1, "unpaced read direct": 1, "restore direct": 2, "restore mount": 1,
 	}
 	var reported int64
+	var requests int
 	var cpuSeconds float64
 	for _, row := range result.Rows {
 		reported += row.OriginBytes
+		requests += row.Requests
 		cpuSeconds += row.DaemonCores * row.Seconds * float64(result.Nodes)
 		if want := copies[row.Phase+" "+row.Path]; math.Abs(row.OriginCopies-want) > 1e-9 {
 			t.Errorf("%+v: want %v origin copies", row, want)
@@ -145,6 +154,10 @@ func TestTrialOnTeamData(t *testing.T) {
 	hedged := reads.Where(func(r origin.Request) bool { return r.Hedge }).Bytes()
 	if sent := reads.Bytes(); reported > sent || reported < sent-hedged {
 		t.Errorf("the trial reports %d bytes from the origin, which sent %d (%d hedged)", reported, sent, hedged)
+	}
+	gets := reads.Where(func(r origin.Request) bool { return r.Op == origin.OpGet && !r.Hedge })
+	if all := c.Origin.Requests(); requests < len(gets) || requests > len(all) {
+		t.Errorf("the trial reports %d requests, and the origin has seen %d reads among %v", requests, len(gets), all)
 	}
 	var allSeconds float64
 	for _, n := range c.Nodes {
@@ -162,6 +175,57 @@ func TestTrialOnTeamData(t *testing.T) {
 	t.Log(single.Output())
 	if strings.Count(single.Output(), "already warm") != 2 {
 		t.Error("the second trial did not notice that the shards and the checkpoint are cached")
+	}
+}
+
+// wantTrialOutput waits for the ranks to succeed, and matches the output of the first with regular expressions.
+func wantTrialOutput(t *testing.T, ranks []*cage.Process, patterns ...string) {
+	wantTrialExit(t, 0, ranks...)
+	t.Log(ranks[0].Output())
+	for _, pattern := range patterns {
+		if !regexp.MustCompile(pattern).MatchString(ranks[0].Output()) {
+			t.Errorf("the output lacks %q", pattern)
+		}
+	}
+}
+
+// The trial measures a model alone, small files, and a bucket without any daemon.
+func TestTrialUses(t *testing.T) {
+	c := startTrialCluster(t, 1)
+	put(t, c.Cluster, "team/large/", 1, 40<<20)
+	put(t, c.Cluster, "team/images/cats/", 40, 10_000)
+	c.before = c.contents(t)
+	c.pace = ""
+	wantTrialOutput(t, c.srun(t, 1, "--checkpoint $data/model"), `restore +mount .* 1\.00 `, `Reload on`,
+		`6 MB instead of 12 \(6 saved\); \d+ requests instead of 8 `)
+	c.pace = "--demand 1 --seconds 0.4"
+	wantTrialOutput(t, c.srun(t, 1, "--data $data/images"), `Files/s/node`, `epoch +streamed .* 40 `,
+		`First epoch: .* with one request per file`)
+
+	must(t, c.Nodes[0].Stop())
+	c.Origin.Reset()
+	options := fmt.Sprintf("--checkpoint %[1]steam/large/0000 --scratch %[1]sscratch --save-mb 1", bucketURI)
+	wantTrialOutput(t, c.srun(t, 1, options), `parallel ranges of 8 MiB`, `restore +direct .* 1\.00 +6\n`,
+		`bucket keeps up|is a bottleneck`)
+	ranges := c.Origin.Requests().Where(func(r origin.Request) bool { return r.Op == origin.OpGet && r.Key == "team/large/0000" })
+	if len(ranges) != 6 {
+		t.Errorf("the trial reports 6 requests for the restore, and the origin has seen %v", ranges)
+	}
+	c.wantUnchanged(t)
+}
+
+// The trial shuffles across zones, and every zone frees its copies of the generated files.
+func TestTrialInZones(t *testing.T) {
+	c := &trialCluster{Cluster: start(t, cluster.Options{Nodes: 2, Zones: []string{"a", "b"}, CacheSize: "1Gi"}), pace: trialPace}
+	c.mounts = map[string]map[*cluster.Node]string{
+		"scratch": mount(t, c.Cluster, bucketURI+"scratch", "--writable"),
+	}
+	wantTrialOutput(t, c.srun(t, 2, "--scratch $scratch --save-mb 2"), `across all ranks: \d+%, then \d+%`, `omit the lookups`)
+	for _, n := range c.Nodes {
+		eventually(t, pythonWait, "the cached copies are gone", func() (bool, string) {
+			path, err := n.CacheFile(trialFileBytes) // the size of the shards, the checkpoint's files and the saves
+			return err != nil, path
+		})
 	}
 }
 

@@ -58,7 +58,8 @@ spec:
                 fieldRef: {fieldPath: "metadata.annotations['batch.kubernetes.io/job-completion-index']"}
           envFrom:
             # AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, unless the bucket is on AWS, AWS_ENDPOINT_URL.
-            - secretRef: {name: trial, optional: true}
+            # With a workload identity, a random TRIAL_SECRET instead, by which the ranks recognize each other.
+            - secretRef: {name: trial}
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}

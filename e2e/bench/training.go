@@ -15,14 +15,15 @@ import (
 
 // The systems from which a job reads.
 const (
-	systemLocal     = "local"  // the dataset is on each node already
-	systemDirect    = "direct" // no cache: boto3
-	systemRclone    = "rclone" // an independent mount and disk cache on each node
+	systemLocal     = "local"    // the dataset is on each node already
+	systemDirect    = "direct"   // no cache: boto3 streams each file
+	systemParallel  = "parallel" // no cache: boto3 reads several ranges at once
+	systemRclone    = "rclone"   // an independent mount and disk cache on each node
 	systemShardwell = "shardwell"
 	systemPlanned   = "plan" // Shardwell with shardwell.plan
 )
 
-var trainingSystems = []string{systemLocal, systemDirect, systemRclone, systemShardwell, systemPlanned}
+var trainingSystems = []string{systemLocal, systemDirect, systemParallel, systemRclone, systemShardwell, systemPlanned}
 
 // A trainingJob describes what the ranks do.
 type trainingJob struct {
@@ -55,7 +56,7 @@ func (c trainingCase) on(system string) trainingCase {
 	switch system {
 	case systemLocal:
 		c = trainingCase{trainingJob: c.trainingJob, epochs: 1}
-	case systemDirect:
+	case systemDirect, systemParallel:
 		c = trainingCase{trainingJob: c.trainingJob, epochs: 1, profile: c.profile}
 	case systemRclone:
 		c.warm = false
@@ -217,7 +218,7 @@ func (b *bench) trainingStart() error {
 func (b *bench) restoreOnEachSystem(s *loaderServer) error {
 	rows := trainingRows()
 	row := rows[slices.IndexFunc(rows, func(r trainingRow) bool { return r.name == "cap40" })]
-	for _, system := range []string{systemLocal, systemDirect, systemRclone, systemShardwell} {
+	for _, system := range []string{systemLocal, systemDirect, systemParallel, systemRclone, systemShardwell} {
 		var seconds []float64
 		for round := range b.rounds {
 			run := trainingRun{trainingCase: row.on(system), round: round, server: s}
@@ -262,7 +263,7 @@ func (b *bench) emitTrainingRow(row trainingRow, systems []string, results train
 				rounds = append(rounds, round[epoch])
 			}
 			detail := fmt.Sprintf("%s, %s, epoch %d", row.name, system, epoch+1)
-			for _, baseline := range []string{systemDirect, systemShardwell} {
+			for _, baseline := range []string{systemDirect, systemParallel, systemShardwell} {
 				if ratio := results.over(row, epoch, system, baseline); ratio > 0 && system != baseline {
 					detail += fmt.Sprintf("; %.2f of %s", ratio, baseline)
 				}

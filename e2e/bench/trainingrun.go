@@ -23,12 +23,18 @@ const (
 	// All nodes restore this file after the loss of one.
 	modelName  = "model.pt"
 	modelBytes = 200_000_000
+
+	// The ranges of 8 MiB that a worker of systemParallel keeps in flight. In an epoch they carry over twice its
+	// demand at the slowest rate per response, and more would only delay the first batch. A restore requests all at once.
+	epochRanges   = 4
+	restoreRanges = 32
 )
 
 // epochOptions is the input of e2e/loaders/workloads/training.py. Counts are per rank.
 type epochOptions struct {
 	Ranks                                []rankOptions
 	Workers, Steps, FileBytes, SaveBytes int
+	Ranges                               int // that a worker without a cache requests at once
 	Planned, AsyncSave                   bool
 }
 
@@ -185,7 +191,7 @@ func (r *trainingRun) attach(n *cluster.Node, prefix string) (string, error) {
 			return n.CacheDir, nil
 		}
 		return r.store.shardDir(r.shardMB), nil
-	case systemDirect:
+	case systemDirect, systemParallel:
 		return "s3://" + path, nil
 	case systemRclone:
 		dir, _, err := clientRun{Cluster: r.cluster, host: n.Host}.mountWith("bin/rclone", func(dir string) []string {
@@ -243,7 +249,7 @@ func (r *trainingRun) replaceNode() (time.Duration, error) {
 
 // restore returns the time in which all nodes read the model.
 func (r *trainingRun) restore() (time.Duration, error) {
-	options := epochOptions{Workers: 1, FileBytes: modelBytes}
+	options := epochOptions{Workers: 1, FileBytes: modelBytes, Ranges: restoreRanges}
 	for _, n := range r.members {
 		dir, name := n.data, modelName
 		if r.system == systemLocal {
@@ -257,6 +263,9 @@ func (r *trainingRun) restore() (time.Duration, error) {
 
 // call runs a phase of the trial's job.
 func (r *trainingRun) call(phase string, options epochOptions) (epochResult, error) {
+	if r.system != systemParallel {
+		options.Ranges = 1
+	}
 	job := loaderJob{Action: phase, Reader: trainingWorkload, Endpoint: r.cluster.Origin.Endpoint(), Options: options}
 	var reply struct{ Report epochResult }
 	err := r.server.call(job, loaderTimeout, &reply)
@@ -283,7 +292,7 @@ func (r *trainingRun) epoch(number int) (epochResult, error) {
 	options := epochOptions{
 		Ranks: r.deal(number), Workers: r.workers, Steps: r.shardsPerRank * r.shardMB * samplesPerMB / r.batch,
 		FileBytes: len(r.store.files[trainingPrefix+"/"+shardName(0)].data),
-		SaveBytes: r.saveBytes, AsyncSave: r.asyncSave, Planned: r.system == systemPlanned,
+		SaveBytes: r.saveBytes, AsyncSave: r.asyncSave, Planned: r.system == systemPlanned, Ranges: epochRanges,
 	}
 	r.cluster.Origin.Reset()
 	start := time.Now()

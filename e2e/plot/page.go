@@ -16,9 +16,24 @@ import (
 //go:embed benchmarks.tmpl
 var pageTemplate string
 
-// systems holds the names that bench uses, and their labels.
-var systems = []struct{ name, label string }{
-	{"local", "Local disk"}, {"direct", "No cache"}, {"rclone", "rclone mount"}, {"shardwell", highlighted},
+// A system has a name that bench uses, and a label.
+type system struct {
+	name, label string
+	caches      bool
+}
+
+// systems returns the systems to show.
+func (r *results) systems() []system {
+	all := []system{
+		{"local", "Local disk", false}, {"direct", "S3, streamed", false}, {"parallel", "S3, parallel", false},
+		{"rclone", "rclone mount", true}, {"shardwell", highlighted, true},
+	}
+	return slices.DeleteFunc(all, func(s system) bool { return s.name == "parallel" && !r.hasParallel() })
+}
+
+// hasParallel reports whether the results include the parallel baseline, which those of version 0.2 lack.
+func (r *results) hasParallel() bool {
+	return slices.ContainsFunc(r.lines, func(l line) bool { return strings.Contains(l.Detail, ", parallel, epoch") })
 }
 
 // A line is one measure printed by bench.
@@ -78,8 +93,13 @@ func (r *results) Epochs(row, system string, n int) string {
 
 // Row returns a table cell for each system.
 func (r *results) Row(row string) string {
+	parallel := "not measured"
+	if r.hasParallel() {
+		parallel = r.Epochs(row, "parallel", 1)
+	}
 	cells := []string{
-		r.Epochs(row, "local", 1), r.Epochs(row, "direct", 1), r.Epochs(row, "rclone", 1), r.Epochs(row, "shardwell", 3),
+		r.Epochs(row, "local", 1), r.Epochs(row, "direct", 1), parallel,
+		r.Epochs(row, "rclone", 1), r.Epochs(row, "shardwell", 3),
 	}
 	return strings.Join(cells, " | ")
 }
@@ -135,9 +155,9 @@ func (l line) cell(missed bool) string {
 // epochPanel compares systems in one epoch. The only epoch of a system without a cache stands for all.
 func (r *results) epochPanel(title, row string, epoch int) panel {
 	p := panel{title: title, format: "%.0f%%", scale: 100}
-	for _, s := range systems {
+	for _, s := range r.systems() {
 		measured := epoch
-		if s.name == "local" || s.name == "direct" {
+		if !s.caches {
 			measured = 1
 		}
 		p.bars = append(p.bars, bar{s.label, 100 * r.utilization(row, s.name, measured)})
@@ -147,7 +167,7 @@ func (r *results) epochPanel(title, row string, epoch int) panel {
 
 func (r *results) restorePanel() panel {
 	p := panel{title: "Time to restore a checkpoint on all nodes", format: "%.1f s"}
-	for _, s := range systems {
+	for _, s := range r.systems() {
 		seconds := r.Find("restore_s", s.name).Value
 		p.bars = append(p.bars, bar{s.label, seconds})
 		p.scale = max(p.scale, seconds)

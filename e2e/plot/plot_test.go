@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -23,6 +24,19 @@ func TestPageMatchesResults(t *testing.T) {
 		if err != nil || !bytes.Equal(got, want) {
 			t.Errorf("docs/%s is out of date (%v); run make docs", name, err)
 		}
+	}
+}
+
+func TestParallelBaselineStandsBesideTheStreamedOne(t *testing.T) {
+	var r results
+	for system, value := range map[string]float64{"direct": 0.5, "parallel": 0.75} {
+		r.lines = append(r.lines, line{Measure: "utilization", Value: value, Detail: "slow, " + system + ", epoch 1"})
+	}
+	if row := r.Row("slow"); !strings.Contains(row, "| 0.50 | 0.75 |") {
+		t.Errorf("row = %q", row)
+	}
+	if got := r.epochPanel("", "slow", 2).bars[2]; got != (bar{"S3, parallel", 75}) {
+		t.Errorf("bar = %v", got)
 	}
 }
 

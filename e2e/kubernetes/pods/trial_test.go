@@ -33,8 +33,8 @@ func TestTrial(t *testing.T) {
 	log := p.log()
 	t.Log(log)
 	for _, want := range []string{
-		`Nodes: 2, ranks: 4`, `first epoch +mount .* 1\.00 +0\.00\n`, `later epoch +mount .* 0\.00 +0\.00\n`,
-		`restore +direct .* 2\.00 +-\n`, `restore +mount .* 1\.00 +0\.00\n`, `save +mount`,
+		`Nodes: 2, ranks: 4`, `first epoch +mount .* 1\.00 +\d+ +0\.00\n`, `second epoch +mount .* 0\.00 +\d+ +0\.00\n`,
+		`restore +direct .* 2\.00 +\d+ +-\n`, `restore +mount .* 1\.00 +\d+ +0\.00\n`, `save +mount`,
 		`needs no cache|Shardwell helps|keeps up|is mixed`,
 	} {
 		if !regexp.MustCompile(want).MatchString(log) {

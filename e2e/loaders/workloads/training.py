@@ -7,6 +7,7 @@ import concurrent.futures
 import contextlib
 import functools
 import multiprocessing
+import os
 import time
 
 import boto3  # noqa: F401 (imported once for all ranks)
@@ -18,6 +19,8 @@ from shardwell.trial.group import Group, listen
 from shardwell.trial.stores import Bucket, Directory
 
 from job import enter_network
+
+SECRET = os.urandom(16)  # the ranks inherit it
 
 
 class PlannedDirectory(Directory):
@@ -36,9 +39,9 @@ class SinglePutBucket(Bucket):
         self.client.put_object(Bucket=self.bucket, Key=self.prefix + name, Body=bytes(size))
 
 
-def store_of(location, planned=False):
+def store_of(location, planned=False, ranges=1):
     if location.startswith("s3://"):
-        return SinglePutBucket(location)
+        return SinglePutBucket(location, ranges)
     return PlannedDirectory(location) if planned else Directory(location)
 
 
@@ -95,9 +98,9 @@ def run_rank(phase, options, port, index):
     streams = [parts[worker :: options["Workers"]] for worker in range(options["Workers"])]
     torch.set_num_threads(1)
     with contextlib.closing(Group(index, len(options["Ranks"]))) as group:
-        group.join("127.0.0.1", port)  # like a GPU fabric, barriers do not share the links to the storage
+        group.join("127.0.0.1", port, SECRET)  # like a GPU fabric, barriers do not share the storage's links
         enter_network(rank["NetNS"])
-        return phase(options, rank, group, store_of(rank["Data"], options["Planned"]), streams)
+        return phase(options, rank, group, store_of(rank["Data"], options["Planned"], options["Ranges"]), streams)
 
 
 def run(phase, job):

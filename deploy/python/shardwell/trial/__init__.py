@@ -3,9 +3,10 @@
     __main__  options, signals and the exit status
     phases    checks the input, and runs each phase from the bucket and through the mount
     job       the load: paced epochs and unpaced reads
-    stores    the two ways to a file
+    stores    the ways to a file
     group     connects the ranks
-    report    the table, its notes and the verdict
+    report    the table and its notes
+    verdict   what the figures mean for the job
 
 The modules are not a stable API. They do not import the parent package, so that one ConfigMap can hold them.
 """

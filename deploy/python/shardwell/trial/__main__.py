@@ -1,6 +1,7 @@
 """Compare a bucket with its Shardwell mount under the load of a training job.
 
-Run one rank per accelerator, with torchrun or srun. All paths must be in Shardwell mounts of s3://.
+Run one rank per accelerator, with torchrun or srun. All paths must be in Shardwell mounts of s3://, or all must be
+s3:// URIs, which measures the bucket alone. Several ranks need the same TRIAL_SECRET or AWS_SECRET_ACCESS_KEY.
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import NoReturn
 
-from . import TrialError, report
-from .group import Aborted, Group, launch_settings
+from . import TrialError, report, verdict
+from .group import Aborted, Group, launch_settings, shared_secret
 from .job import STOP_SIGNALS
 from .phases import Trial
 
@@ -25,8 +26,8 @@ MAX_SAVE_MB = 80_000  # boto3 sends a stream in at most 10,000 parts of 8 MiB
 def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m shardwell.trial", description=__doc__, allow_abbrev=False)
     add = parser.add_argument
-    add("--demand", type=float, required=True, metavar="MB_PER_S", help="what one rank consumes if it never waits")
-    add("--data", metavar="DIR", help="shards to read; without it, they are generated in --scratch")
+    add("--demand", type=float, metavar="MB_PER_S", help="what one rank consumes if it never waits")
+    add("--data", metavar="DIR", help="shards or small files to read; without it, shards are generated in --scratch")
     add("--checkpoint", metavar="PATH", help="a file or directory that every node restores; likewise")
     add("--scratch", metavar="DIR", help="a writable directory for saves and generated data")
     add("--save-mb", type=float, metavar="MB", help=f"what each rank saves (default {DEFAULT_SAVE_MB})")
@@ -38,15 +39,24 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if "" in (options.data, options.checkpoint, options.scratch):
         parser.error("a path is empty")
-    if not options.data and not options.scratch:
-        parser.error("give --data, or --scratch to generate data")
+    if options.demand is None and (options.data or not options.checkpoint):
+        parser.error("give --demand to run epochs, or --checkpoint without --data to measure a restore")
+    if options.demand is not None and not options.data and not options.scratch:
+        parser.error("--demand needs --data, or --scratch to generate data")
+    kinds = {"://" in path for path in (options.data, options.checkpoint, options.scratch) if path}
+    if len(kinds) > 1:
+        parser.error("give only paths in mounts, or only s3:// URIs")
+    options.direct_only = kinds.pop()
+    if options.direct_only and options.allow_eviction:
+        parser.error("--allow-eviction needs paths in mounts")
     if options.save_mb is None:
         options.save_mb = DEFAULT_SAVE_MB
     elif not options.scratch:
         parser.error("--save-mb needs --scratch")
     limits = {"demand": 100_000, "save-mb": MAX_SAVE_MB, "workers": 256, "seconds": 300, "port": 65535}
     for name, most in limits.items():
-        if not 0 < getattr(options, name.replace("-", "_")) <= most:
+        value = getattr(options, name.replace("-", "_"))
+        if value is not None and not 0 < value <= most:
             parser.error(f"--{name} must be above 0 and at most {most}")
     return options
 
@@ -75,8 +85,9 @@ def run(options: argparse.Namespace) -> int:
         try:
             handle_signals(interrupt)
             trial.say(f"waiting for all ranks ({size})")
-            group.join(host, options.port)
-            result = report.conclude(trial.run())
+            if size > 1:
+                group.join(host, options.port, shared_secret(os.environ))
+            result = verdict.conclude(trial.run())
         finally:
             handle_signals(signal.SIG_IGN)
         if rank == 0:

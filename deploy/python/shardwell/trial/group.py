@@ -1,9 +1,15 @@
-"""Connects the ranks in a tree of TCP connections, which carry lines of JSON."""
+"""Connects the ranks in a tree of TCP connections, which carry lines of JSON.
+
+Ranks tell each other which files to read and what to name the files that they create. Each connection therefore
+starts with a challenge in both directions, which only a holder of the shared secret can answer.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import hmac
 import json
+import os
 import re
 import socket
 import time
@@ -15,6 +21,7 @@ from . import TrialError
 FAN_OUT = 16  # a barrier of 4,000 ranks crosses three levels
 TIMEOUT_SECONDS = 600  # allows for Pods that wait for a node and an image
 GREETING_SECONDS = 5
+TOKEN_BYTES = 32  # of a challenge, and of its answer by HMAC-SHA256
 
 Result = TypeVar("Result")  # travels as JSON, so other ranks receive a tuple as a list
 
@@ -36,6 +43,14 @@ def launch_settings(env: Mapping[str, str]) -> tuple[int, int, str]:
     return 0, 1, ""
 
 
+def shared_secret(env: Mapping[str, str]) -> bytes:
+    """Return the secret by which the ranks recognize each other. It never crosses the network."""
+    secret = env.get("TRIAL_SECRET") or env.get("AWS_SECRET_ACCESS_KEY")
+    if not secret:
+        raise TrialError("the ranks share no secret; give all the same TRIAL_SECRET, such as `openssl rand -hex 16`")
+    return os.fsencode(secret)
+
+
 class Link:
     """A connection to another rank."""
 
@@ -44,6 +59,36 @@ class Link:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.connection = connection
         self.lines = connection.makefile("rb")
+
+    def authenticate(self, secret: bytes, accepted: bool) -> bool:
+        """Return whether the other end knows the secret. The end that accepted the connection answers last."""
+        deadline = time.monotonic() + (GREETING_SECONDS if accepted else TIMEOUT_SECONDS)
+        challenge = os.urandom(TOKEN_BYTES)
+        try:
+            self.connection.sendall(challenge)
+            their_challenge = self._token(deadline)
+            answer = hmac.digest(secret, bytes([accepted]) + challenge + their_challenge, "sha256")
+            expected = hmac.digest(secret, bytes([not accepted]) + their_challenge + challenge, "sha256")
+            if not accepted:
+                self.connection.sendall(answer)
+            if not hmac.compare_digest(self._token(deadline), expected):
+                return False
+            if accepted:
+                self.connection.sendall(answer)
+        except OSError:
+            return False
+        self.connection.settimeout(TIMEOUT_SECONDS)
+        return True
+
+    def _token(self, deadline: float) -> bytes:
+        token = b""
+        while len(token) < TOKEN_BYTES:
+            self.connection.settimeout(max(0, deadline - time.monotonic()))
+            part = self.connection.recv(TOKEN_BYTES - len(token))
+            if not part:
+                raise ConnectionResetError
+            token += part
+        return token
 
     def send(self, value: object, error: str | None = None) -> None:
         with contextlib.suppress(ConnectionError):  # the next receive finds the reason
@@ -98,10 +143,9 @@ class Group:
         self.parent: Link | None = None
         self.children: list[Link] = []
 
-    def join(self, host: str, port: int) -> None:
+    def join(self, host: str, port: int, secret: bytes) -> None:
         """Return once all ranks are connected. Rank 0 listens on port, and tells the others their parents."""
-        if self.size == 1:
-            return
+        self.secret = secret
         with listen(0 if self.rank else port) as server:
             if self.rank == 0:
                 self._introduce(server)
@@ -114,6 +158,13 @@ class Group:
                     self.children.append(link)
         self.barrier()
 
+    def _connect(self, host: str, port: int) -> Link:
+        link = connect(host, port)
+        if not link.authenticate(self.secret, accepted=False):
+            link.close()
+            raise TrialError(f"{host}, port {port} is no rank of this trial; give all ranks the same TRIAL_SECRET")
+        return link
+
     def _accept(self, server: socket.socket, missing: set[int]) -> tuple[Link, int, tuple[str, int]]:
         """Return the link, the number and the listening address of one of the missing ranks."""
         while True:
@@ -122,11 +173,9 @@ class Group:
             except socket.timeout as err:
                 raise TrialError(f"rank {min(missing)} has not joined; check that it has started") from err
             link = Link(connection)
-            connection.settimeout(GREETING_SECONDS)
-            with contextlib.suppress(Aborted, TypeError, ValueError):  # for example, a port scanner
+            if link.authenticate(self.secret, accepted=True):
                 rank, size, port = link.receive()
                 if rank in missing and size == self.size:
-                    connection.settimeout(TIMEOUT_SECONDS)
                     return link, rank, (host.replace("::ffff:", ""), port)
             link.close()
 
@@ -149,7 +198,7 @@ class Group:
         greeting = [self.rank, self.size, own_port]
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while parent_of(self.rank) != 0:
-            with contextlib.closing(connect(host, port)) as link:
+            with contextlib.closing(self._connect(host, port)) as link:
                 link.send(greeting)
                 address = link.receive()
             if address:
@@ -160,7 +209,7 @@ class Group:
             if time.monotonic() > deadline:
                 raise TrialError(f"rank {parent_of(self.rank)} has not joined; check that it has started")
             time.sleep(0.5)
-        self.parent = connect(host, port)
+        self.parent = self._connect(host, port)
         self.parent.send(greeting)
 
     def agree(self, value: object, decide: Callable[[list[Any]], Result]) -> Result:

@@ -11,6 +11,7 @@ import heapq
 import math
 import multiprocessing
 import os
+import random
 import signal
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -55,6 +56,19 @@ def deal(files: Iterable[File], count: int, want_bytes: int) -> list[Stream]:
         streams[index].append((name, 0, size))
         heapq.heapreplace(shortest, (length + size, index))
     return streams
+
+
+def reshuffle(streams: list[Stream], seed: str) -> list[Stream]:
+    """Deal the files of all streams anew, as a job's global shuffle does. Each part must start at offset 0."""
+    shuffle = random.Random(seed).shuffle
+    files = [(name, length) for stream in streams for name, _, length in stream]
+    shuffle(files)
+    files.sort(key=lambda file: -file[1])  # dealing the largest first gives the streams similar lengths
+    dealt = deal(files, len(streams), sum(map(length_of, streams)))
+    for stream in dealt:
+        shuffle(stream)
+    shuffle(dealt)
+    return dealt
 
 
 class Worker:

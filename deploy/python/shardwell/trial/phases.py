@@ -11,6 +11,7 @@ import os
 import random
 import socket
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 
@@ -24,24 +25,42 @@ CHECKPOINT_FILES = 8  # of a generated checkpoint, at most
 OVERTIME_SECONDS = 60  # a slow phase ends this long after --seconds
 UNPACED_SECONDS = 30  # at most
 PROGRESS_SECONDS = 5
+RANGES_PER_RANK = 64  # at 80 MB/s each, these fill 40 Gbit/s
+MIN_RANGES = 8  # per worker
+SMALL_FILE_BYTES = 1 << 20  # below this mean size, a dataset has one sample in each file
+UNLINK_SECONDS = 10  # launchers allow 30 s for the clean-up
 CREDENTIALS_ADVICE = "give the trial credentials, and AWS_ENDPOINT_URL unless the bucket is on AWS"
 
 
 class Location:
-    """A directory in a mount, or one file there, and the same place in its bucket."""
+    """A directory or one file in a bucket, and the same place in a mount unless the user has given a URI."""
 
-    def __init__(self, option: str, path: str) -> None:
+    def __init__(self, option: str, path: str, ranges: int) -> None:
         self.label = f"--{option} {path}"
-        path = os.path.realpath(path)
-        if not os.path.exists(path):
-            raise TrialError(f"{self.label} does not exist; give a path in a Shardwell mount")
         self.file = None
-        if not os.path.isdir(path):
-            if option != "checkpoint":
-                raise TrialError(f"{self.label} is a file; give a directory")
-            path, self.file = os.path.split(path)
-        self.mount = Directory(path)
-        self.bucket = Bucket(self.mount.uri())
+        self.mount = None
+        if "://" not in path:
+            path = os.path.realpath(path)
+            if not os.path.exists(path):
+                raise TrialError(f"{self.label} does not exist; give a path in a Shardwell mount, or an s3:// URI")
+            if not os.path.isdir(path):
+                if option != "checkpoint":
+                    raise TrialError(f"{self.label} is a file; give a directory")
+                path, self.file = os.path.split(path)
+            self.mount = Directory(path)
+            path = self.mount.uri()
+        self.bucket = Bucket(path, ranges)
+        if option == "checkpoint" and not self.mount and self.bucket.prefix and not path.endswith("/"):
+            with self.checking(f"list {path}"):
+                if not any(self.bucket.files()):
+                    path, self.file = path.rsplit("/", 1)
+                    self.bucket = Bucket(path, ranges)
+
+    def store(self, path: str) -> Store:
+        """Return the store for one of the paths in module report."""
+        if path == report.MOUNT and self.mount:
+            return self.mount
+        return Bucket(self.bucket.uri) if path == report.STREAMED else self.bucket
 
     @contextlib.contextmanager
     def checking(self, action: str, advice: str = CREDENTIALS_ADVICE) -> Iterator[None]:
@@ -82,15 +101,43 @@ def cpu_counters() -> dict[str, float]:
     return counters
 
 
-def counters_of(mount: Directory) -> dict[str, float]:
-    status = mount.status()
+def counters_of(store: Store) -> dict[str, float]:
     counters = cpu_counters()
     counters["clock"] = time.monotonic()
+    if not isinstance(store, Directory):
+        return counters
+    status = store.status()
+    if "originRequests" in status["total"]:  # version 0.2 does not count them
+        counters["requests"] = sum(map(int, status["total"]["originRequests"].values()))
     counters["origin"] = int(status["total"]["originBytes"])
     counters["fetched"] = int(status["node"]["originBytes"])
     counters["daemon"] = status["node"]["cpuSeconds"]
     counters["cross_zone"] = int(status["node"]["crossZoneBytes"])
     return counters
+
+
+def traffic(store: Store, streams: list[Stream], done: int) -> Record:
+    """Return the figures of a rank that has read done bytes of its streams."""
+    share = done / max(1, sum(map(job.length_of, streams)))
+    figures = {"bytes": done, "files": share * sum(map(len, streams))}
+    if isinstance(store, Bucket):
+        figures["requests"] = share * sum(1 for stream in streams for _ in store.requests(stream))
+    return figures
+
+
+def unlink_in_time(mount: Directory, name: str) -> bool:
+    """Delete a file through a mount that may have failed or stalled, and return whether that succeeded."""
+    removed = threading.Event()
+
+    def remove() -> None:
+        with contextlib.suppress(OSError):
+            mount.remove(name)
+            removed.set()
+
+    thread = threading.Thread(target=remove, daemon=True)
+    thread.start()
+    thread.join(UNLINK_SECONDS)
+    return removed.is_set()
 
 
 def arrange(members: list[Record]) -> list[Record]:
@@ -114,10 +161,10 @@ def by_zone(nodes: list[Record]) -> dict[str, list[Record]]:
     return zones
 
 
-def reader_before(rank: int, zone: list[Record], turns: int) -> int:
-    """Return the rank that is that many nodes away in a zone. Reading its shards stands for a new shuffle."""
+def reader_before(rank: int, zone: list[Record]) -> int:
+    """Return a rank on the next node of a zone. Its shards are cached in the zone, but not by the given rank."""
     ranks: list[int] = [other for node in zone for other in node["ranks"]]
-    shift = turns * max(len(node["ranks"]) for node in zone)
+    shift = max(len(node["ranks"]) for node in zone)
     return ranks[(ranks.index(rank) + shift) % len(ranks)]
 
 
@@ -128,9 +175,11 @@ class Trial:
         self.options = options
         self.group = group
         self.limit_seconds = options.seconds + OVERTIME_SECONDS
-        self.batch_bytes: int = math.ceil(options.demand * 1e6 * job.STEP_SECONDS)
+        self.batch_bytes: int = math.ceil((options.demand or 0) * 1e6 * job.STEP_SECONDS)
         self.batches = math.ceil(round(options.seconds / job.STEP_SECONDS, 6) / options.workers)  # per worker
         self.save_bytes = math.ceil(options.save_mb * 1e6)
+        self.ranges = max(MIN_RANGES, RANGES_PER_RANK // options.workers)
+        self.paths = [report.DIRECT] if options.direct_only else [report.DIRECT, report.MOUNT]
         self.data: Location | None = None
         self.checkpoint: Location | None = None
         self.scratch: Location | None = None
@@ -144,34 +193,35 @@ class Trial:
             print("trial:", text, file=sys.stderr, flush=True)
 
     def run(self) -> Record:
-        """Return the input of report.conclude."""
+        """Return the input of verdict.conclude."""
         self.say("checking the input")
         self.name = self.group.on_first(lambda: "shardwell-trial-" + os.urandom(6).hex())
         self.own_prefix = f"{self.name}-{self.group.rank}-"
         self.nodes = self.group.agree(self.inspect(), arrange)
         self.node = next(node for node in self.nodes if self.group.rank in node["ranks"])
+        # A zone misses the shards that only other zones have read. A third epoch shows the trend.
+        self.later_epochs = report.LATER_EPOCHS[: len(by_zone(self.nodes))]
         sample, checkpoint = self.group.on_first(self.select)
         if self.scratch:
             self.say(f"temporary files are {self.scratch.bucket.uri}{self.name}-*")
-        sample = sample or self.generate_sample(first_given(self.scratch))
+        if self.options.demand and not sample:
+            sample = self.generate_sample(first_given(self.scratch))
         if self.scratch and not checkpoint:
             checkpoint = self.generate_checkpoint(self.scratch)
-        sample_bytes = self.read_sample(sample)
+        about_data = self.read_sample(sample) if sample else {}
         if checkpoint:
             self.restore(checkpoint)
         if self.scratch:
             self.save(self.scratch)
+        read = [(self.data or self.scratch) if sample else None, self.checkpoint or self.scratch]
         return {
             "nodes": len(self.nodes),
             "ranks": self.group.size,
             "zones": len(by_zone(self.nodes)),
-            "demand_gb_per_s_per_node": self.options.demand / 1000 * self.group.size / len(self.nodes),
-            "sample_bytes": sample_bytes,
-            "sample_is_short": sample["batches"] < self.batches,
-            "dataset_bytes": sample["listed_bytes"] if self.data else 0,
-            "dataset_is_listed": bool(self.data) and sample["listed_files"] < MAX_FILES,
-            "zone_cache_bytes": min(int(node["zoneCacheBytes"]) for node in self.nodes),
-            "node_memory_bytes": os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
+            "direct_only": self.options.direct_only,
+            "ranges_per_worker": self.ranges,
+            "reads_writable_mount": any(p and p.mount and os.access(p.mount.path, os.W_OK) for p in read),
+            **about_data,
             "rows": self.rows,
         }
 
@@ -179,31 +229,33 @@ class Trial:
         """Check this rank's paths and permissions, and return its entry for arrange."""
         try:
             if self.options.data:
-                self.data = Location("data", self.options.data)
+                self.data = Location("data", self.options.data, self.ranges)
                 self.data.files(1)
             if self.options.checkpoint:
-                self.checkpoint = Location("checkpoint", self.options.checkpoint)
+                self.checkpoint = Location("checkpoint", self.options.checkpoint, self.ranges)
                 self.checkpoint.files(1)
             if self.options.scratch:
-                self.scratch = Location("scratch", self.options.scratch)
+                self.scratch = Location("scratch", self.options.scratch, self.ranges)
                 self.probe_scratch(self.scratch)
         except TrialError as err:
             return {"rank": self.group.rank, "error": f"on {socket.gethostname()}: {err}"}
         uris = [place and place.bucket.uri for place in (self.data, self.checkpoint, self.scratch)]
+        mount = first_given(self.data, self.scratch, self.checkpoint).mount
         return {
             "rank": self.group.rank,
-            "node": first_given(self.data, self.scratch).mount.status()["node"],
-            "input": [*uris, self.batch_bytes, self.batches, self.options.workers, self.save_bytes],
+            "node": mount.status()["node"] if mount else {"id": socket.gethostname(), "zone": ""},
+            "input": [*uris, self.paths, self.batch_bytes, self.batches, self.options.workers, self.save_bytes],
         }
 
     def probe_scratch(self, scratch: Location) -> None:
-        if not os.access(scratch.mount.path, os.W_OK):
+        if scratch.mount and not os.access(scratch.mount.path, os.W_OK):
             raise TrialError(f"{scratch.label} is not writable; give a directory in a writable mount")
         with scratch.checking(f"write and delete in {scratch.bucket.uri} directly"):
             scratch.bucket.remove(self.own_prefix + "probe")  # create nothing that cannot be deleted
             self.create(scratch.bucket, "probe", 1)
-        with scratch.checking("save a file", "run `shardwell doctor --writable`"):
-            self.create(scratch.mount, "mount-probe", 1)
+        if scratch.mount:
+            with scratch.checking("save a file", "run `shardwell doctor --writable`"):
+                self.create(scratch.mount, "mount-probe", 1)
 
     def select(self) -> tuple[Record | None, list[File] | None]:
         """Return a sample of the user's data and the files of the user's checkpoint. Either may be None."""
@@ -214,13 +266,17 @@ class Trial:
             sample = self.sample_of(self.data.files(MAX_FILES))
             rank_bytes = sum(map(job.length_of, sample["streams"])) / self.group.size
         if self.scratch:
-            rank_bytes += 2 * self.save_bytes  # staged and cached
             checkpoint_bytes = min(CHECKPOINT_FILES, self.group.size) * self.save_bytes
         if self.checkpoint:
             checkpoint = self.checkpoint.files(MAX_FILES)
             checkpoint_bytes = sum(size for _, size in checkpoint)
+        if self.options.direct_only:
+            return sample, checkpoint
         for zone in by_zone(self.nodes).values():
-            need = (checkpoint_bytes + rank_bytes * sum(len(node["ranks"]) for node in zone)) / len(zone)
+            ranks = sum(len(node["ranks"]) for node in zone)
+            data_bytes = rank_bytes * min(self.group.size, ranks * (1 + len(self.later_epochs)))
+            saved_bytes = 2 * self.save_bytes * ranks if self.scratch else 0  # staged and cached
+            need = (checkpoint_bytes + data_bytes + saved_bytes) / len(zone)
             free = min(int(node["freeCacheBytes"]) for node in zone)
             if need > free and not self.options.allow_eviction:
                 raise TrialError(
@@ -272,46 +328,85 @@ class Trial:
     def measure(self, phase: str, place: Location, path: str, load: Callable[[Store], Record]) -> Record:
         """Add and return a row. load(store) returns this rank's figures; see report.row."""
         self.say(f"{phase}, {path}")
-        before = counters_of(place.mount)
+        store = place.store(path)
+        before = counters_of(store)
         self.group.barrier()
-        figures = load(place.mount if path == report.MOUNT else place.bucket)
+        figures = load(store)
         self.group.barrier()
-        used = {name: value - before[name] for name, value in counters_of(place.mount).items()}
-        figures.update(used, node=self.node["id"], mount=f"{self.node['id']}/{os.stat(place.mount.path).st_dev}")
+        used = {name: value - before[name] for name, value in counters_of(store).items()}
+        device = os.stat(place.mount.path).st_dev if place.mount else 0
+        figures.update(used, node=self.node["id"], mount=f"{self.node['id']}/{device}")
         self.rows.append(self.group.agree(figures, lambda ranks: report.row(phase, path, ranks)))
         return self.rows[-1]
 
-    def read_sample(self, sample: Record) -> int:
-        """Run the epochs and the unpaced reads, and return the bytes of the sample that are cached."""
+    def read_sample(self, sample: Record) -> Record:
+        """Run the epochs and the unpaced reads, and return what the result says about the data."""
         place = first_given(self.data, self.scratch)
-        workers: int = self.options.workers
-        zone = by_zone(self.nodes)[self.node["zone"]]
         batches: int = sample["batches"]
+        streams = [job.cut(stream, 0, batches * self.batch_bytes) for stream in sample["streams"]]
+        small_files = sample["listed_bytes"] < SMALL_FILE_BYTES * sample["listed_files"]
+        # Parallel ranges win if the bucket limits each response, but their read-ahead can lose if it limits the total.
+        direct_paths = [report.STREAMED] if small_files else [report.DIRECT, report.STREAMED]
+        for path in direct_paths:
+            self.epoch(report.EPOCH, path, streams, batches)
+        if place.mount:
+            if small_files and self.group.rank == self.node["ranks"][0]:
+                self.list_directories(place.mount, streams)
+            first_epoch = self.epoch(report.FIRST_EPOCH, report.MOUNT, streams, batches)
+            batches = max(1, int(batches * first_epoch["completed"]))  # the rest is not cached
+            streams = [job.cut(stream, 0, batches * self.batch_bytes) for stream in streams]
+            for phase in self.later_epochs:
+                streams = job.reshuffle(streams, self.name + phase)
+                self.epoch(phase, report.MOUNT, streams, batches)
+        own = self.streams_of(reader_before(self.group.rank, by_zone(self.nodes)[self.node["zone"]]), streams)
 
-        def streams(turns: int) -> list[Stream]:
-            first = reader_before(self.group.rank, zone, turns) * workers
-            return [job.cut(s, 0, batches * self.batch_bytes) for s in sample["streams"][first : first + workers]]
+        def unpaced(store: Store) -> Record:
+            seconds, done = job.read(self.group, store, own, UNPACED_SECONDS)
+            return dict(traffic(store, own, done), seconds=seconds)
+
+        self.measure(report.UNPACED, place, direct_paths[0], unpaced)
+        if place.mount:
+            self.measure(report.UNPACED, place, report.MOUNT, unpaced)
+        return {
+            "demand_gb_per_s_per_node": self.options.demand / 1000 * self.group.size / len(self.nodes),
+            "small_files": small_files,
+            "sample_bytes": sum(map(job.length_of, streams)),
+            "sample_is_short": sample["batches"] < self.batches,
+            "dataset_bytes": sample["listed_bytes"] if self.data else 0,
+            "dataset_is_listed": bool(self.data) and sample["listed_files"] < MAX_FILES,
+            "zone_cache_bytes": min(int(node.get("zoneCacheBytes", 0)) for node in self.nodes),
+            "node_memory_bytes": os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
+        }
+
+    def list_directories(self, mount: Directory, streams: list[Stream]) -> None:
+        """List the sample's directories, as a loader does to find its files. Neither side's listing is timed."""
+        self.say("listing the mount")
+        deadline = time.monotonic() + OVERTIME_SECONDS
+        for directory in sorted({os.path.dirname(name) for stream in streams for name, _, _ in stream}):
+            with os.scandir(os.path.join(mount.path, directory)) as entries:
+                for _ in itertools.islice(entries, MAX_FILES):
+                    if time.monotonic() > deadline:
+                        return
+
+    def streams_of(self, rank: int, streams: list[Stream]) -> list[Stream]:
+        return streams[rank * self.options.workers : (rank + 1) * self.options.workers]
+
+    def epoch(self, phase: str, path: str, streams: list[Stream], batches: int) -> Record:
+        """Measure a paced epoch over the streams of all ranks, and return its row."""
+        own = self.streams_of(self.group.rank, streams)
+        steps = batches * len(own)
 
         def progress(step: int) -> None:
             if time.monotonic() > self.last_progress + PROGRESS_SECONDS:
-                self.say(f"  step {step + 1} of {batches * workers}")
+                self.say(f"  step {step + 1} of {steps}")
 
-        def paced(store: Store, turns: int = 0) -> Record:
-            durations, done = job.epoch(self.group, store, streams(turns), batches, progress, self.limit_seconds)
-            share = len(durations) / (batches * workers)
-            return {"seconds": sum(durations), "bytes": done, "share": share, "utilization": job.utilization(durations)}
+        def load(store: Store) -> Record:
+            durations, done = job.epoch(self.group, store, own, batches, progress, self.limit_seconds)
+            figures = traffic(store, own, done)
+            figures.update(seconds=sum(durations), share=len(durations) / steps, utilization=job.utilization(durations))
+            return figures
 
-        def unpaced(store: Store) -> Record:
-            seconds, done = job.read(self.group, store, streams(2), UNPACED_SECONDS)
-            return {"seconds": seconds, "bytes": done}
-
-        self.measure(report.EPOCH, place, report.DIRECT, paced)
-        first_epoch = self.measure(report.FIRST_EPOCH, place, report.MOUNT, paced)
-        batches = max(1, int(batches * first_epoch["completed"]))  # the rest is not cached
-        self.measure(report.LATER_EPOCH, place, report.MOUNT, lambda store: paced(store, 1))
-        for path in report.PATHS:
-            self.measure(report.UNPACED, place, path, unpaced)
-        return batches * self.batch_bytes * workers * self.group.size
+        return self.measure(phase, first_given(self.data, self.scratch), path, load)
 
     def restore(self, files: list[File]) -> None:
         """Read the whole checkpoint on every node, in one slice for each of its workers."""
@@ -324,10 +419,13 @@ class Trial:
 
         def load(store: Store) -> Record:
             seconds, done = job.read(self.group, store, streams, self.limit_seconds)
-            return {"seconds": seconds, "bytes": done, "share": max(1, done) / max(1, want)}
+            return dict(traffic(store, streams, done), seconds=seconds, share=max(1, done) / max(1, want))
 
-        for path in report.PATHS:
-            self.measure(report.RESTORE, first_given(self.checkpoint, self.scratch), path, load)
+        place = first_given(self.checkpoint, self.scratch)
+        for path in self.paths:
+            self.measure(report.RESTORE, place, path, load)
+        if place.mount and not self.options.demand:  # a server loads its model again whenever it restarts
+            self.measure(report.RELOAD, place, report.MOUNT, load)
 
     def save(self, scratch: Location) -> None:
         def load(store: Store) -> Record:
@@ -335,7 +433,7 @@ class Trial:
             self.create(store, "mount.pt" if store is scratch.mount else "direct.pt", self.save_bytes)
             return {"seconds": time.monotonic() - start, "bytes": self.save_bytes}
 
-        for path in report.PATHS:
+        for path in self.paths:
             self.measure(report.SAVE, scratch, path, load)
 
     def clean_up(self) -> None:
@@ -343,6 +441,10 @@ class Trial:
         if not self.scratch or not self.created:
             return
         bucket = self.scratch.bucket
+        mount = self.scratch.mount
+        # Only a deletion through the mount tells the nodes to free their cached copies.
+        if mount and not all(unlink_in_time(mount, name) for store, name in self.created if store is bucket):
+            self.say("the mount does not delete files, so their cached copies stay until their space is needed")
         with self.scratch.checking(f"delete all versions of {bucket.uri}{self.own_prefix}*", "delete them yourself"):
             direct_first = sorted(self.created, key=lambda entry: entry[0] is not bucket)  # the mount may have failed
             versioned = [store.remove(name) for store, name in direct_first]

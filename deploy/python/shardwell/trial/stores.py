@@ -1,17 +1,22 @@
-"""The two ways to a file: through a directory, and directly from its bucket."""
+"""The ways to a file: through a directory, and directly from its bucket, streamed or in parallel ranges."""
 
 from __future__ import annotations
 
 import abc
+import collections
+import concurrent.futures
 import contextlib
 import io
+import itertools
 import json
 import os
+import queue
 from collections.abc import Iterator
 
-from . import File, Record, Stream, TrialError
+from . import File, Part, Record, Stream, TrialError
 
 BLOCK_BYTES = 256 << 10
+RANGE_BYTES = 8 << 20  # as in the AWS CLI and the AWS Common Runtime
 READ_ATTEMPTS = 3  # of a response that breaks off; boto3 retries the others
 
 
@@ -116,11 +121,15 @@ class Directory(Store):
 
 
 class Bucket(Store):
-    """A prefix in S3, with the credentials and the endpoint that the AWS CLI would use."""
+    """A prefix in S3, with the credentials and the endpoint that the AWS CLI would use.
 
-    def __init__(self, uri: str) -> None:
+    A stream keeps that many ranges in flight, also across files. With one, it reads each part in a single request.
+    """
+
+    def __init__(self, uri: str, ranges: int = 1) -> None:
+        self.ranges = ranges
         if not uri.startswith("s3://"):
-            raise TrialError(f"cannot read {uri} directly; the trial needs a mount of s3://")
+            raise TrialError(f"cannot read {uri} directly; the trial supports only s3://")
         try:
             import boto3
             import botocore.config
@@ -129,7 +138,9 @@ class Bucket(Store):
         self.uri = uri.rstrip("/") + "/"
         self.bucket, self.prefix = self.uri[len("s3://") :].split("/", 1)
         endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL")  # for boto3 < 1.28
-        config = botocore.config.Config(connect_timeout=5, retries={"mode": "standard", "max_attempts": 5})
+        config = botocore.config.Config(
+            connect_timeout=5, max_pool_connections=max(10, ranges), retries={"mode": "standard", "max_attempts": 5}
+        )
         self.client = boto3.client("s3", endpoint_url=endpoint or None, config=config)
 
     def disconnect(self) -> None:
@@ -161,6 +172,41 @@ class Bucket(Store):
             except Exception:  # the types depend on the versions of botocore and urllib3
                 if not attempts_left:
                     raise
+
+    def requests(self, stream: Stream) -> Iterator[Part]:
+        """Yield the ranges that read_stream requests."""
+        for name, offset, length in stream:
+            step = RANGE_BYTES if self.ranges > 1 else length
+            for start in range(0, length, step):
+                yield name, offset + start, min(step, length - start)
+
+    def read_stream(self, stream: Stream) -> Iterator[int]:
+        if self.ranges == 1:
+            yield from super().read_stream(stream)
+            return
+        with concurrent.futures.ThreadPoolExecutor(self.ranges) as pool:
+            downloads = (self._start(pool, part) for part in self.requests(stream))
+            window = collections.deque(itertools.islice(downloads, self.ranges))
+            while window:
+                download, blocks = window.popleft()
+                yield from iter(blocks.get, 0)
+                download.result()
+                window.extend(itertools.islice(downloads, 1))
+
+    def _start(
+        self, pool: concurrent.futures.Executor, part: Part
+    ) -> tuple[concurrent.futures.Future[None], queue.SimpleQueue[int]]:
+        """Start to download a range. The queue receives the size of each block as it arrives, and then 0."""
+        blocks: queue.SimpleQueue[int] = queue.SimpleQueue()
+
+        def download() -> None:
+            try:
+                for size in Store.read_stream(self, [part]):
+                    blocks.put(size)
+            finally:
+                blocks.put(0)
+
+        return pool.submit(download), blocks
 
     def write(self, name: str, size: int) -> None:
         self.client.upload_fileobj(Noise(size), self.bucket, self.prefix + name)
