@@ -115,7 +115,7 @@ func TestUnpublishStoresAppendsOfSharedMount(t *testing.T) {
 	must(t, os.WriteFile(target+"/tfevents", make([]byte, size), 0o644))
 	must(t, exec.CommandContext(t.Context(), "sh", "-ec", `echo >>"$0"`, target+"/tfevents").Run())
 	wantStored(size)
-	unpublishAll(t, d, "ends")
+	must(t, d.Unpublish(t.Context(), "ends"))
 	wantStored(size + 1)
 	unpublishAll(t, d, "stays")
 }
