@@ -265,6 +265,7 @@ func (c *conn) Read(p []byte) (int, error) {
 func (c *conn) Write(p []byte) (int, error) {
 	to := c.peer.host
 	c.spend(len(p))
+	time.Sleep(time.Duration(c.host.latency.Load()))
 	for {
 		err := c.await(&c.write, func() bool { return c.peer.unreadBytes < windowBytes || c.peer.closed })
 		if err == nil && c.peer.closed {

@@ -1,0 +1,97 @@
+package health
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+)
+
+const (
+	// Paces remembers maxPaceMembers members for each of maxPaceKinds kinds of request, for paceTTL. That
+	// outlasts the stall in which a job waits for one member and asks no other.
+	maxPaceMembers = 16
+	maxPaceKinds   = 1024
+	paceTTL        = time.Minute
+	// paceWeight is the inverse weight of a new sample, so that one late request among many changes little.
+	paceWeight = 4
+)
+
+// A Sample describes a request that has ended or is still in flight.
+type Sample struct {
+	Waited   time.Duration
+	Steps    int // blocks or responses received
+	InFlight bool
+}
+
+// Pace returns the time per step. For a request in flight, it assumes that the next step is about to arrive.
+func (s Sample) Pace() time.Duration {
+	if s.InFlight {
+		return s.Waited / time.Duration(s.Steps+1)
+	}
+	return s.Waited / time.Duration(max(1, s.Steps))
+}
+
+// Paces holds the time per step that members have recently taken, separately for each kind of request K.
+// It reads no clock and is safe for concurrent use. The zero value is empty.
+type Paces[K comparable] struct {
+	mu    sync.Mutex
+	kinds *simplelru.LRU[K, []memberPace] // oldest first
+}
+
+type memberPace struct {
+	id   string
+	pace time.Duration
+	at   time.Time
+}
+
+// recent returns the unexpired paces of a kind. The caller holds p.mu.
+func (p *Paces[K]) recent(now time.Time, kind K) []memberPace {
+	if p.kinds == nil {
+		p.kinds, _ = simplelru.NewLRU[K, []memberPace](maxPaceKinds, nil) // the size is positive
+	}
+	paces, _ := p.kinds.Get(kind)
+	for len(paces) > 0 && now.Sub(paces[0].at) > paceTTL {
+		paces = paces[1:]
+	}
+	return paces
+}
+
+// Observe records a sample of a request to a member.
+func (p *Paces[K]) Observe(now time.Time, kind K, id string, s Sample) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	paces := p.recent(now, kind)
+	pace := s.Pace()
+	if i := slices.IndexFunc(paces, func(m memberPace) bool { return m.id == id }); i >= 0 {
+		before := paces[i].pace
+		if s.Steps == 0 { // the sample is only a lower bound
+			pace = max(pace, before)
+		}
+		pace = before + (pace-before)/paceWeight
+		paces = slices.Delete(paces, i, i+1)
+	}
+	paces = paces[max(0, len(paces)+1-maxPaceMembers):]
+	p.kinds.Add(kind, append(paces, memberPace{id: id, pace: pace, at: now}))
+}
+
+// Compare returns the pace of a member and the lower median of the other members' paces. Each member counts
+// once, however many requests it has served. A result is zero if there is no recent sample for it.
+func (p *Paces[K]) Compare(now time.Time, kind K, id string) (own, usual time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	others := make([]time.Duration, 0, maxPaceMembers)
+	for _, m := range p.recent(now, kind) {
+		if m.id == id {
+			own = m.pace
+		} else {
+			others = append(others, max(1, m.pace))
+		}
+	}
+	if len(others) == 0 {
+		return own, 0
+	}
+	slices.Sort(others)
+	return own, others[(len(others)-1)/2]
+}
