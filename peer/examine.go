@@ -144,7 +144,8 @@ func (e *examination) judgeOwner(ctx context.Context) *health.Exclusion {
 			e.awaitSlowdown(ctx)
 			return nil
 		}
-		if usual < ownerFactor*e.sent {
+		// If the other member cannot even finish the smallest test, the whole cluster may be overloaded.
+		if usual < max(ownerFactor*e.sent, minTestBlocks/roundTime.Seconds()) {
 			return nil
 		}
 		rate, took := e.p.testLink(ctx, e.src.Member, ownerFactor*e.sent)
@@ -238,16 +239,17 @@ func (e *examination) successorTest(blind bool) chunk.Span {
 	return chunk.Span{First: whole.End() - blocks, Count: blocks}
 }
 
-// successor returns the first member that could replace the suspect and does not appear slow itself, or "".
-// It skips this node, which may have received the blocks of the test from the suspect.
-func (e *examination) successor() string {
+// successor returns the successor with the best pace, because the first may be slow too, or "". It skips this node,
+// which may have received the blocks of the test from the suspect.
+func (e *examination) successor() (best string) {
+	var bestPace time.Duration
 	for _, id := range e.p.owners(e.req) {
-		pace, usual := e.p.paces.Compare(time.Now(), e.kind(), id)
-		if id != e.src.ID && id != e.p.cfg.Self && e.p.available(id) && pace <= suspectFactor*usual {
-			return id
+		pace, _ := e.p.paces.Compare(time.Now(), e.kind(), id)
+		if id != e.src.ID && id != e.p.cfg.Self && e.p.available(id) && (best == "" || pace < bestPace) {
+			best, bestPace = id, pace
 		}
 	}
-	return ""
+	return best
 }
 
 func (e *examination) exclusion(cause string, scope health.Scope, rate, usual float64) *health.Exclusion {
