@@ -22,7 +22,7 @@ const (
 	ownerRounds   = 3
 	// roundTime is the length of one measurement. It outlasts a TCP retransmission.
 	roundTime = 250 * time.Millisecond
-	// A test of a link transfers at least minTestBlocks, so that it measures more than the latency, and at most
+	// A test transfers at least minTestBlocks, so that it measures more than the latency, and at most
 	// maxTestChunks, which takes 10 ms at 100 Gbit/s.
 	minTestBlocks = 4
 	maxTestChunks = 16
@@ -186,7 +186,7 @@ func (e *examination) reference() (Member, bool) {
 // the awaited blocks much faster.
 func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *health.Exclusion {
 	mayForward := e.src.standIn && e.src.level != levelStandIn // to an owner that it has not found unresponsive
-	if e.isLookup() || mayForward || !e.measure(ctx, roundTime) || !e.suspect.isLate() {
+	if e.isLookup() || mayForward || !e.measure(ctx, roundTime) || !e.isCached() && !e.suspect.isLate() {
 		return nil
 	}
 	pace, usual := e.compare()
@@ -227,16 +227,22 @@ func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *healt
 }
 
 // successorTest returns the blocks that a successor must deliver in successorTestTime: ownerFactor times what the
-// suspect sends to everyone, from the end of the awaited chunk. blind is set if no other member has a sample.
+// suspect sends to everyone, from the rest of the awaited chunk. blind is set if no other member has a sample.
 func (e *examination) successorTest(blind bool) chunk.Span {
 	g, size := e.p.cfg.Geometry, e.req.Object.Size
 	whole := g.ChunkSpan(size, g.ChunkOf(e.req.Span.First))
-	blocks := min(whole.Count, uint32(ownerFactor*e.sent*successorTestTime.Seconds())+1)
+	blocks := min(whole.Count, max(minTestBlocks, uint32(ownerFactor*e.sent*successorTestTime.Seconds())+1))
+	if blind && e.p.isStriped(e.req) {
+		return chunk.Span{} // the other owners will soon have samples
+	}
 	if blind {
 		readers := e.p.cfg.Members.ZoneSize(e.p.cfg.Self)
 		blocks = min(blocks, uint32(blindTestShare*float64(g.Blocks(size))/float64(readers)))
 	}
-	return chunk.Span{First: whole.End() - blocks, Count: blocks}
+	// The position is random, because the successor has the blocks of earlier tests in its cache.
+	last := whole.End() - blocks
+	first := min(last, e.req.Span.First+uint32(e.steps.Load()))
+	return chunk.Span{First: first + rand.N(last-first+1), Count: blocks}
 }
 
 // successor returns the successor with the best pace, because the first may be slow too, or "". It skips this node,
@@ -245,6 +251,7 @@ func (e *examination) successor() (best string) {
 	var bestPace time.Duration
 	for _, id := range e.p.owners(e.req) {
 		pace, _ := e.p.paces.Compare(time.Now(), e.kind(), id)
+		pace += rand.N(hedge.MinDelay) // repeated tests take turns among similar members
 		if id != e.src.ID && id != e.p.cfg.Self && e.p.available(id) && (best == "" || pace < bestPace) {
 			best, bestPace = id, pace
 		}
