@@ -20,6 +20,8 @@ const (
 	suspectFactor = 2
 	ownerFactor   = 2.5
 	ownerRounds   = 3
+	// maxAckSlowdown is how many times slower a healthy owner may send while its downlink is full.
+	maxAckSlowdown = 3
 	// roundTime is the length of one measurement. It outlasts a TCP retransmission.
 	roundTime = 250 * time.Millisecond
 	// A test transfers at least minTestBlocks, so that it measures more than the latency, and at most
@@ -103,7 +105,7 @@ func (e *examination) judgeRelay(ctx context.Context) *health.Exclusion {
 	if err != nil || !e.measure(ctx, 2*roundTime) {
 		return nil
 	}
-	rate := e.sent
+	rate := e.credited(e.sent, suspectFactor)
 	switch {
 	case e.trails(e.first):
 	case e.trails(available):
@@ -119,6 +121,12 @@ func (e *examination) judgeRelay(ctx context.Context) *health.Exclusion {
 		return nil
 	}
 	return e.exclusion(health.SlowRelay, health.Relaying, rate, usual)
+}
+
+// credited raises the suspect's rate of sending towards the rate at which it receives, by at most the given factor.
+// A full downlink delays and drops acknowledgments, so even a healthy member then sends slowly.
+func (e *examination) credited(sent, factor float64) float64 {
+	return max(sent, min(e.received, factor*sent))
 }
 
 // trails reports whether the request still lacks blocks that a member had at the start of the examination. A
@@ -154,7 +162,7 @@ func (e *examination) judgeOwner(ctx context.Context) *health.Exclusion {
 			return e.judgeStorage(ctx, usual)
 		}
 	}
-	if !e.measure(ctx, 0) || usual < ownerFactor*(e.sent+e.generated) {
+	if !e.measure(ctx, 0) || usual < ownerFactor*e.credited(e.sent+e.generated, maxAckSlowdown) {
 		return nil
 	}
 	return e.exclusion(health.SlowLink, health.AllReads, max(best, e.sent+e.generated), usual)

@@ -339,7 +339,7 @@ func (c *Client) Promote(ctx context.Context, to Target, req chunk.Request) erro
 // Progress is a member's response to a probe.
 type Progress struct {
 	CachedBlocks             int   // within the probed span
-	SentBytes, ReceivedBytes int64 // cumulative, for all objects and peers
+	SentBytes, ReceivedBytes int64 // cumulative, for all objects, peers and origins
 	GeneratedBytes           int64 // see [Stats]
 }
 

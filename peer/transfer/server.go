@@ -131,7 +131,11 @@ func (s *Server) dispatch(resp *response, r *http.Request) error {
 			n = s.cfg.Blocks.CachedBlocks(req.Object, req.ID, req.Span)
 		}
 		stats := s.cfg.Stats
-		resp.w.Header().Set(headerProgress, fmt.Sprint(n, stats.SentBytes.Load(), stats.ReceivedBytes.Load()))
+		received := stats.ReceivedBytes.Load()
+		if cache, ok := s.cfg.Blocks.(interface{ OriginBytes() int64 }); ok {
+			received += cache.OriginBytes()
+		}
+		resp.w.Header().Set(headerProgress, fmt.Sprint(n, stats.SentBytes.Load(), received))
 		resp.w.Header().Set(headerGenerated, fmt.Sprint(stats.GeneratedBytes.Load()))
 	case http.MethodPost + promotePath:
 		s.cfg.Blocks.Promote(req.ID, req.Span)
