@@ -227,7 +227,8 @@ func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 }
 
 // SEMANTICS F9: A bulk file (F8) is current within 60 s if a program lists its directory, a new mount or Pod starts
-// to use it, or the mount finds any bulk file changed. A mount that is in use checks three of them each minute.
+// to use it, or the mount finds any bulk file changed. A mount checks a sample each minute, once programs have opened
+// three different ones, or the same ones ten times.
 func TestBulkBecomesFreshEarly(t *testing.T) {
 	keys := grid(110, 100)
 	for name, trigger := range map[string]func(fixture, *dataset){

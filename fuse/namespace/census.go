@@ -81,7 +81,7 @@ func (c *census) round(ctx context.Context) error {
 	if records := c.src.Store.Records(); records != c.records || slices.ContainsFunc(c.trees, c.isDue) {
 		c.records = records
 		if c.count(ctx) {
-			c.count(ctx)
+			c.count(ctx) // finds the trees of the new classes
 		}
 	}
 	for _, t := range c.trees {

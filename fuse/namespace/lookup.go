@@ -81,7 +81,7 @@ func (s *source) result(r ref) result {
 	if ttl < 0 && s.bulk.isFresh(verified) && s.isBulk(r) {
 		ttl = bulkKernelTTL
 	}
-	return result{r, ttl}
+	return result{ref: r, ttl: ttl}
 }
 
 // cached returns the result for name if no origin request is needed.
@@ -94,7 +94,7 @@ func (r *resolver) cached(d *dirlog.Dir, name string) (result, bool) {
 		return result{}, false
 	}
 	r.src.Origin.CountStale()
-	return result{res.ref, staleTTL}, true
+	return result{ref: res.ref, ttl: staleTTL}, true
 }
 
 // lookup returns the cached result for name, revalidating it if necessary.
@@ -119,7 +119,7 @@ func (r *resolver) lookup(ctx context.Context, d *dirlog.Dir, name string) (resu
 	usable := func(context.Context) bool { return r.src.resultUsableInOutage(last) }
 	res, fresh, err := r.src.withFallback(ctx, usable, revalidate)
 	if !fresh {
-		return result{last.ref, staleTTL}, nil
+		return result{ref: last.ref, ttl: staleTTL}, nil
 	}
 	return res, err
 }
@@ -257,7 +257,10 @@ func (r *resolver) record(
 	case err != nil:
 		return result{}, err
 	case !d.View(index, false).Deleted:
-		return r.src.result(ref{d, index}), nil
+		v := d.View(index, true)
+		res := r.src.result(ref{d, index})
+		res.confirmed = tree.Entry{Kind: v.Kind, Size: v.Size, ETag: v.ETag}.SameVersion(e)
+		return res, nil
 	case d.View(index, false).Dropped:
 		return result{}, ErrStale
 	case remaining(d.Verified(index), r.src.maxAge.missing) < 0 && (expired || r.src.originDown()):

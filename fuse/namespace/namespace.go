@@ -131,6 +131,9 @@ func (r ref) view() dirlog.View { return r.dir.View(r.index, false) }
 type result struct {
 	ref
 	ttl time.Duration // negative if expired
+	// confirmed is set if the response that led to this result describes this very version. A cached response
+	// may describe an earlier one.
+	confirmed bool
 }
 
 func (r result) missing() bool { return r.dir == nil }

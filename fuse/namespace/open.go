@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -105,12 +106,18 @@ func (ns *Namespace) isGranted(ctx context.Context, file ref, fetch func(context
 	return s.Grants.Has(ctx, identity, obj)
 }
 
-// authorizeAtOrigin returns the result of a recent HEAD request for a file. Neither a listing nor an expired
-// entry shows that the object is readable.
+// authorizeAtOrigin returns the result of a recent HEAD request for a file. A listing, an expired entry
+// or a response about another version does not show that the object is readable.
 func (ns *Namespace) authorizeAtOrigin(ctx context.Context, file ref, name string) (result, error) {
 	s := ns.src
 	head := func(ctx context.Context) (result, error) {
-		return ns.resolver.fetch(ctx, file.dir, name, min(s.maxAge.file, s.authTTL()))
+		for _, maxAge := range []time.Duration{min(s.maxAge.file, s.authTTL()), 0} {
+			current, err := ns.resolver.fetch(ctx, file.dir, name, maxAge)
+			if err != nil || current.ref != file || current.confirmed {
+				return current, err
+			}
+		}
+		return result{}, ErrStale
 	}
 	// A file that was opened with a grant has no HEAD response that Metadata could serve during an outage.
 	grantedInOutage := func(ctx context.Context) bool {

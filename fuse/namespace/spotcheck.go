@@ -18,6 +18,8 @@ const (
 	spotCheckFiles = 3
 	// firstCheckOpens exceeds the small files of a model, whose HEAD requests all nodes of a job share.
 	firstCheckOpens = 10
+	// pollOpens is the number of opens after which fewer bulk files are checked too, since a program polls them.
+	pollOpens = 10
 	// spotCheckRetry is the least time between two checks of a mount that needs one to use its grants.
 	spotCheckRetry = time.Second
 )
@@ -81,7 +83,8 @@ func (c *spotChecker) opened(file ref) {
 	if c.started.IsZero() && c.opens < firstCheckOpens && !isOldBulk {
 		return
 	}
-	if c.running || len(c.sample) < spotCheckFiles || time.Since(c.started) < c.interval() || c.src.originDown() {
+	hasSample := len(c.sample) == spotCheckFiles || isOldBulk && c.opens >= pollOpens
+	if c.running || !hasSample || time.Since(c.started) < c.interval() || c.src.originDown() {
 		return
 	}
 	sample := c.sample

@@ -161,8 +161,8 @@ func (n Names) advise(c Counters) string {
 		return "use more workers, because the origin must authorize each open of a large file, " +
 			"and of any file on a node with --strict-auth"
 	case checksMostOpens:
-		return "nothing in the first epoch, in which the origin authorizes each file once; " +
-			"if this goes on, use credentials that do not rotate, or raise the nodes' --memory"
+		return "wait for the second epoch, because the origin authorizes each file once; if this goes on, " +
+			"check for denied opens, use credentials that do not rotate, or raise the nodes' --memory"
 	case n.Consistency == "ttl":
 		return "mount with `--consistency auto`, which revalidates a large dataset only once an hour"
 	}
