@@ -302,3 +302,4 @@ bench: e2e-setup ## Other groups of e2e/bench: RUN=broadcast, checkpoint, faults
 	$(if $(FILES_BASE),$(MAKE) $(FILES_BASE),./e2e/frameworks/setup && ./e2e/baselines/setup)
 	$(BENCH) '^$(or $(RUN),$(error RUN must name a benchmark group, such as RUN=broadcast))' \
 		$(addprefix -files-base=,$(FILES_BASE))
+	$(if $(filter files,$(RUN)),go -C fuse/namespace test -timeout 120m -run TestEpochBills -full-size)
