@@ -38,12 +38,15 @@ func (c *core) HoldsKilled(id uint64, since time.Time) bool {
 	return c.cfg.Retrying(s.key, since) == nil && (s.copyKey == "" || c.cfg.Retrying(s.copyKey, since) == nil)
 }
 
-// markKilled sets state.Killed if the file's last authors are among the killed writers, and their changes are to
-// be stored. A kill that ends a failing close abandons any file but a log.
+// markKilled sets state.Torn if an author is among the killed writers. It also sets state.Killed if no author
+// survives and the changes are to be stored. A kill that ends a failing close abandons any file but a log.
 func (f file) markKilled(killed []*writer) {
 	authors := f.writersWhere(func(w *writer) bool { return w.Stake == author })
 	survives := func(w *writer) bool { return !slices.Contains(killed, w) }
 	s := f.current()
+	if s.unsaved() && slices.ContainsFunc(killed, func(w *writer) bool { return w.Stake == author }) {
+		f.update(func(s *state) { s.Torn = true })
+	}
 	if len(authors) == 0 || slices.ContainsFunc(authors, survives) || !s.unsaved() {
 		return
 	}

@@ -62,6 +62,24 @@ for name in map(str, range(50)):
 	}
 }
 
+// A child is killed while its parent, which has written too, holds the file. The parent then dies or exits.
+func TestKillOfOneOfTwoAuthorsKeepsPreviousVersion(t *testing.T) {
+	for _, end := range []string{"os.kill(os.getpid(), 9)", "os.close(1)"} {
+		m := newMount(t)
+		m.ok(os.WriteFile(m.origin+"f", []byte("good"), 0o644))
+		_ = m.python(`os.close(1)
+assert os.open("f", os.O_WRONLY|os.O_TRUNC) == 1
+os.write(1, b"header ")
+if os.fork() == 0:
+    os.write(1, b"torn")
+    os.kill(os.getpid(), 9)
+os.wait()
+` + end).Run()
+		m.wantStored("f", "header torn")
+		m.wantCopies("previous-*", "good")
+	}
+}
+
 func TestOnlyOldCopiesAreTrimmed(t *testing.T) {
 	m := newMount(t)
 	hidden := m.origin + writable.UnsavedDir

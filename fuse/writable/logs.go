@@ -301,10 +301,8 @@ func (l logUploader) uploadCopy(n *node, content *staging.File, copied state) er
 	if err := l.objects.checkAttempt(l.ctx, n); err != nil {
 		return err
 	}
-	if copied.Killed {
-		if err := l.objects.prepareKilled(l.ctx, n, content); err != nil {
-			return err
-		}
+	if err := l.objects.prepareStore(l.ctx, n, content, copied); err != nil {
+		return err
 	}
 	s := l.nodes.state(n)
 	sum, err := checksumOf(content)

@@ -288,6 +288,7 @@ func (f file) truncate(w *writer, size uint64) error {
 		f.update(func(s *state) {
 			s.Log = false
 			s.Killed = false
+			s.Torn = false
 		})
 	}
 	f.update(func(s *state) { s.noteChange(int64(size)) })

@@ -17,7 +17,7 @@ type objectWriter struct{ *core }
 
 // recordStore records that info has the content of n after the given number of changes.
 func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objstore.Info) {
-	if s := o.nodes.state(n); s.Killed && s.Changes == changes {
+	if s := o.nodes.state(n); (s.Killed || s.Torn) && s.Changes == changes {
 		o.noteTorn(s)
 	}
 	o.nodes.update(n, func(s *state) {
@@ -27,6 +27,7 @@ func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objsto
 		s.Attached = true
 		s.Dirty = s.Changes != changes
 		s.Killed = s.Killed && s.Dirty
+		s.Torn = s.Torn && s.Dirty
 		s.Appended = s.rewrittenAt <= changes
 		s.copiedVersion = ""
 		s.Storing = false

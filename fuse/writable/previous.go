@@ -33,6 +33,20 @@ func isTemporary(ctx context.Context, err error) bool {
 		errors.Is(err, objstore.ErrThrottled) || errors.Is(err, objstore.ErrCredentials)
 }
 
+// prepareStore precedes each attempt to store the content that n had in state s. Its errors are those of
+// prepareKilled.
+func (o objectWriter) prepareStore(ctx context.Context, n *node, content *staging.File, s state) error {
+	switch {
+	case s.Killed:
+		return o.prepareKilled(ctx, n, content)
+	case s.Torn: // another author has survived so far, and its data must be stored even without a copy
+		if err := o.keepPrevious(ctx, n); isTemporary(ctx, err) {
+			return err
+		}
+	}
+	return nil
+}
+
 // prepareKilled precedes each attempt to store content, which killed writers have left in n. After errNoCopy, the
 // content must not be stored. A log is stored even without a copy, as the timer would have done.
 func (o objectWriter) prepareKilled(ctx context.Context, n *node, content *staging.File) error {

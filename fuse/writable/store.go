@@ -41,9 +41,7 @@ func (f file) commit(ctx context.Context) error {
 	case err != nil:
 		return err
 	}
-	if s.Killed {
-		err = f.fs.objects.prepareKilled(ctx, f.node, f.staged)
-	}
+	err = f.fs.objects.prepareStore(ctx, f.node, f.staged, s)
 	if errors.Is(err, errNoCopy) {
 		return f.discard(err)
 	}

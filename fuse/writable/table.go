@@ -51,6 +51,7 @@ type attrs struct {
 // know it leave zeros there, so they can exchange a mount with this one. New fields go first, which
 // keeps the offsets of the others.
 type extension struct {
+	Torn   bool    // the changes that are not stored include those of a killed author
 	Killed bool    // the last authors were killed, and their changes are to be stored
 	_      [2]byte // used by version 0.2
 
