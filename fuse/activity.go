@@ -124,7 +124,8 @@ func (t *handleTable) countPassthrough(ctx context.Context, h *handle) {
 }
 
 // A pageCacheUse infers that the kernel served a handle from its page cache: the handle was closed without
-// a READ request, although its file is small or on the local disk.
+// a READ request, although its file is small or on the local disk. A small file from another node is often in
+// the page cache only.
 type pageCacheUse struct {
 	onDisk, read atomic.Bool
 }
@@ -138,7 +139,7 @@ func (u *pageCacheUse) noteRead() {
 // countPageCache accounts for a handle that is being closed.
 func (t *handleTable) countPageCache(h *handle) {
 	use := &h.pageCache
-	if h.Backing == 0 && !use.read.Load() && (h.object.Size <= maxSmallFileBytes || use.onDisk.Load()) {
+	if h.Backing == 0 && !use.read.Load() && (h.object.Size <= objstore.SmallObjectBytes || use.onDisk.Load()) {
 		t.stats.CachedOpens.Add(1)
 		t.stats.Bytes[activity.FromPageCache].Add(h.object.Size)
 	}
