@@ -24,6 +24,9 @@ func TestOriginIsReadOnce(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	files := testFiles()
+	for key, data := range files { // a reader does not store another node's small file at once
+		files[key] = append(data, make([]byte, 512<<10)...)
+	}
 	o := newOrigin(t, files)
 	nodes := startCluster(t, o.URL(), 3, func(_ int, cfg *config.Config) { cfg.PrefetchShards = 0 }) // prefetching would add listings
 	var dirs []string
@@ -103,7 +106,7 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
-	files := map[string][]byte{"a/small": randomBytes(1<<20, 1), "a/big": randomBytes(8<<20, 2), "b/other": randomBytes(1<<20, 3)}
+	files := map[string][]byte{"a/small": randomBytes(2<<20, 1), "a/big": randomBytes(8<<20, 2), "b/other": randomBytes(2<<20, 3)}
 	o := newOrigin(t, files)
 	nodes := startCluster(t, o.URL(), 2, nil)
 	dir := nodes[0].mountOn(t, "s3://data/a")
@@ -114,7 +117,7 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 	if err := readAll(other, map[string][]byte{"other": files["b/other"]}); err != nil {
 		t.Fatal(err)
 	}
-	for i, want := range []struct{ bytes, objects int64 }{{9 << 20, 2}, {1 << 20, 1}} {
+	for i, want := range []struct{ bytes, objects int64 }{{10 << 20, 2}, {2 << 20, 1}} {
 		until(t, "status counts the blocks, which are written in the background", func() bool {
 			st, err := nodes[i].Status(t.Context())
 			if err != nil || len(st.Datasets) != 1 {

@@ -144,7 +144,7 @@ func TestOverwrittenVersionIsFreed(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	for _, refresh := range []bool{false, true} {
-		old, current := randomBytes(700<<10, 1), randomBytes(600<<10, 2)
+		old, current := randomBytes(1200<<10, 1), randomBytes(1100<<10, 2)
 		isOld := func(e disk.Entry) bool { return e.Object.Size == int64(len(old)) }
 		o := newOrigin(t, map[string][]byte{"k": old})
 		nodes := startCluster(t, o.URL(), 2, nil)
