@@ -48,7 +48,8 @@ type examination struct {
 
 	first   transfer.Progress // the suspect's counters at firstAt
 	firstAt time.Time
-	ownAt   int64 // blocks that this node had received by then
+	ownAt   int64         // blocks that this node had received by then
+	cpuWait time.Duration // Config.CPUWait at that time
 
 	sent, received float64 // the suspect's rates since firstAt, with all members
 	generated      float64 // its further rate of test data, for this and other nodes
@@ -77,6 +78,7 @@ func (e *examination) restart(ctx context.Context) bool {
 	var err error
 	e.first, err = e.probe(ctx, e.src.Member)
 	e.firstAt = time.Now()
+	e.cpuWait = e.p.cfg.CPUWait()
 	e.ownAt = e.p.cfg.Transfer.Stats().ReceivedBlocks.Load()
 	return err == nil
 }
@@ -215,7 +217,7 @@ func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *healt
 	req := e.req
 	req.Span = e.successorTest(usual == 0)
 	sentBefore := e.sent
-	if busy || successor == "" || req.Span.Count == 0 || !e.restart(ctx) {
+	if busy || e.lacksCPU() || successor == "" || req.Span.Count == 0 || !e.restart(ctx) {
 		return nil
 	}
 	sample, hit := e.p.testBlocks(ctx, successor, req, successorTestTime)
@@ -233,6 +235,10 @@ func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *healt
 	}
 	return e.exclusion(cause, scope, 1/pace.Seconds(), rate)
 }
+
+// lacksCPU reports whether tasks on this machine have waited for a CPU during most of the measurement. The times of
+// single requests then vary too much to justify a test that costs origin requests.
+func (e *examination) lacksCPU() bool { return e.p.cfg.CPUWait()-e.cpuWait > time.Since(e.firstAt)/2 }
 
 // successorTest returns the blocks that a successor must deliver in successorTestTime: ownerFactor times what the
 // suspect sends to everyone, from the rest of the awaited chunk. blind is set if no other member has a sample.

@@ -47,6 +47,8 @@ type options struct {
 	gossip bool
 	// owners, if not zero, is the number of nodes that own data in the shared ring.
 	owners int
+	// cpuWait is the peer.Config.CPUWait of all nodes.
+	cpuWait func() time.Duration
 	// zones, which requires gossip, holds the zone of each node in the order of their starts. It repeats.
 	zones []string
 

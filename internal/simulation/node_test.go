@@ -92,7 +92,7 @@ func (n *node) build() {
 		Transfer: transfer.NewClient(transfer.ClientConfig{
 			Self: n.id, Geometry: g, Dial: n.host.dial, Buffers: n.arena, Stats: &n.transfer, Logger: n.log,
 		}),
-		CallTimeout: originTimeout, Logger: n.log,
+		CallTimeout: originTimeout, Logger: n.log, CPUWait: c.cpuWait,
 	})
 	c.check(err)
 	n.endpoint = rpc.NewEndpoint(n.id, n.peers.Conn)

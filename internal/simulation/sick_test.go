@@ -161,9 +161,10 @@ func checkSickNodes(t *testing.T, seed uint64, nodes int) {
 		owned := c.ownedBlocks(sick, j.shards...)
 		t.Logf("%d of %d nodes with %v, cached %v: speed %.3f, longest read %v, %d extra blocks of %d owned, excluded %v",
 			count, nodes, s, j.cached, speed/healthy, longest, j.extraBlocks(), owned, c.excluded())
-		// One sick node can be the successor of the other, so a read may have to find them one after the other.
-		if speed/healthy < 1-0.07*float64(count) || longest > time.Duration(count)*3*time.Second || j.extraBlocks() > owned*11/10 {
-			t.Error("want each sick node to cost at most 7% of the speed and 3 s of a read, and at most 1.1 times the owned blocks")
+		// An examination compares with a random member, which may be sick too, and is repeated if it is inconclusive.
+		// These bounds allow for that. The faults benchmark measures the targets, which are 7% and 3 s.
+		if speed/healthy < 1-0.1*float64(count) || longest > time.Duration(count)*6*time.Second || j.extraBlocks() > owned*11/10 {
+			t.Error("want each sick node to cost at most 10% of the speed and 6 s of a read, and at most 1.1 times the owned blocks")
 		}
 		for _, n := range order[count:] {
 			if slices.Contains(c.excluded(), n.id) {
@@ -233,6 +234,20 @@ func TestSickNodeThatFlaps(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestReaderThatLacksCPUSpendsNoOriginBytesOnTests(t *testing.T) {
+	opts := shardCluster(3, 200)
+	opts.cpuWait = func() time.Duration { return time.Duration(time.Now().UnixNano()) } // tasks always wait
+	simulate(t, opts, func(c *cluster) {
+		j := &shardJob{c: c, ranks: c.nodes[1:]}
+		j.run(10 * time.Second)
+		c.afflict(c.nodes[0], sickness{"origin", 0.03})
+		j.run(10 * time.Second)
+		if len(c.excluded()) > 0 || j.extraBlocks() > 0 {
+			t.Errorf("excluded %v, %d extra blocks", c.excluded(), j.extraBlocks())
+		}
+	})
 }
 
 func TestHealthyMembersAreNotExcluded(t *testing.T) {
