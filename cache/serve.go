@@ -159,9 +159,6 @@ func (c *Cache) CachedBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Spa
 	return n
 }
 
-// OriginBytes returns the bytes that the cache has received from origins.
-func (c *Cache) OriginBytes() int64 { return c.stats.FetchedBytes[FromOrigin].Load() }
-
 // Suspect implements [chunk.BlockServer].
 func (c *Cache) Suspect(id chunk.ObjectID, block uint32) {
 	if p := c.pages.get(pageKey{id, block}); p != nil {

@@ -99,7 +99,7 @@ func (p *Peers) HeadFromPeers(ctx context.Context, a chunk.Access, b objstore.Bu
 		}
 		calls.Go(func() {
 			// The result is not reported: a slow origin must not count against the member.
-			err := p.monitoredCall(ctx, source{Member: m}, b, head)
+			err := p.monitoredCall(ctx, source{Member: m}, p.cfg.CallTimeout, head)
 			if err == nil || errors.Is(err, objstore.ErrNotExist) || errors.Is(err, objstore.ErrPermission) {
 				answered.Store(true)
 				cancel()
@@ -133,7 +133,7 @@ func (p *Peers) callOwner(ctx context.Context, q objstore.Query, name string, do
 	}
 	noRoute := false
 	key := p.cfg.Ring.KeyOfName(metadataKey(q.Bucket, name))
-	owners := p.withoutSlow(p.cfg.Ring.NameOwners(key, nil), lookupIn(q.Bucket))
+	owners := p.cfg.Ring.NameOwners(key, nil)
 	candidates := owners
 	relay := p.metadataRelay(q, name, key, owners)
 	if relay != "" {
@@ -154,7 +154,7 @@ func (p *Peers) callOwner(ctx context.Context, q objstore.Query, name string, do
 		if src.standIn {
 			p.stats.Failovers.Add(1)
 		}
-		err := p.monitoredCall(ctx, src, q.Bucket, do) // a forwarded request keeps its sender's deadline
+		err := p.monitoredCall(ctx, src, p.cfg.CallTimeout, do) // a forwarded request keeps its sender's deadline
 		p.report(ctx, id, err)
 		if err == nil || isFinal(ctx, err) {
 			return err

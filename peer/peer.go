@@ -103,17 +103,11 @@ type Config struct {
 
 	// OriginHealth may be nil, in which case all origins count as reachable.
 	OriginHealth OriginHealth
-
-	// CPUWait returns the total time for which tasks on this machine have waited for a CPU. It defaults to zero.
-	CPUWait func() time.Duration
 }
 
 func (c *Config) setDefaults() {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
-	}
-	if c.CPUWait == nil {
-		c.CPUWait = func() time.Duration { return 0 }
 	}
 	if c.CallTimeout == 0 {
 		c.CallTimeout = 20 * time.Second

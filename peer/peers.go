@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"slices"
 
-	"golang.org/x/time/rate"
-
 	"github.com/shardwell/shardwell/base/hedge"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
@@ -33,8 +31,7 @@ type Peers struct {
 
 	blockLatency, metadataLatency hedge.Estimator
 
-	paces    health.Paces[kind]
-	suspects suspects
+	slowRelays slowRelays
 }
 
 // New returns a Peers. The caller must close it. Its errors are those of [Config.Validate].
@@ -44,8 +41,6 @@ func New(cfg Config) (*Peers, error) {
 		return nil, err
 	}
 	p := &Peers{cfg: cfg, calls: newConnPool(cfg), routes: newObjectRoutes(), hints: newSentHints()}
-	p.suspects.tests = rate.NewLimiter(1, maxTestBurst)
-	p.suspects.current = make(map[suspectKey]*suspect)
 	p.health = health.New(health.Config{
 		Ping: p.ping, Witnesses: p.witnesses, MaxTimeout: cfg.CallTimeout / 3, Exclusions: &p.stats.BreakerOpens,
 	})
@@ -112,7 +107,7 @@ func outcomeOf(ctx context.Context, err error) health.Outcome {
 	switch {
 	case err == nil || errors.As(err, new(*transfer.RedirectError)):
 		return health.Succeeded
-	case errors.As(err, &deliver), errors.Is(err, errSlowMember), errors.Is(err, transfer.ErrUnresponsive):
+	case errors.As(err, &deliver), errors.Is(err, errSlowLink), errors.Is(err, transfer.ErrUnresponsive):
 		return health.Unknown // the monitor has recorded its verdict
 	case errors.Is(err, chunk.ErrCorrupt):
 		return health.Corrupt

@@ -10,7 +10,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/prometheus/procfs"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/internal/config"
@@ -87,22 +86,8 @@ func (c *network) openClient(n *Node) (err error) {
 		Self: n.id, Geometry: n.geometry, Ring: c.Ring, Members: &c.Directory, Transfer: c.blocks,
 		Security: c.security, Presigner: n.origins.Presigner, OriginHealth: n.origins.Health(), Logger: n.log,
 		CallTimeout: time.Duration(n.cfg.OriginTimeout), // the owner may be waiting for a slow origin
-		CPUWait:     cpuWait,
 	})
 	return err
-}
-
-// cpuWait returns the total of the line "some" in /proc/pressure/cpu, or 0 if the kernel does not provide it.
-func cpuWait() time.Duration {
-	proc, err := procfs.NewDefaultFS()
-	if err != nil {
-		return 0
-	}
-	pressure, err := proc.PSIStatsForResource("cpu")
-	if err != nil || pressure.Some == nil {
-		return 0
-	}
-	return time.Duration(pressure.Some.Total) * time.Microsecond
 }
 
 // storageKeys returns the keys for data that outlasts a process, or nil with --insecure.

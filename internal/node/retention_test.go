@@ -69,7 +69,7 @@ func (r *running) bytesOnDisk(t *testing.T, match func(disk.Entry) bool) (sum in
 }
 
 // SEMANTICS K1: With the default `--cache-policy epoch`, owned chunks of a mounted dataset are not evicted
-// for unpinned data in the zones that serve its mounts. The copies that replace a slow owner's chunks (C9) can be.
+// for unpinned data in the zones that serve its mounts.
 func TestMountPolicyReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -91,12 +91,3 @@ func TestLateReaders(t *testing.T) {
 		})
 	}
 }
-
-func TestSickNodesInLargerClusters(t *testing.T) {
-	forSeeds(t, 12, func(t *testing.T, seed uint64) { checkSickNodes(t, seed, []int{5, 8, 30, 100}[seed%4]) })
-}
-
-func TestSickNodeInAStripedRestore(t *testing.T) {
-	checkSickRestores(t, true, sickness{"link", 0.25}, sickness{"link", 0.1}, sickness{"link", 0.01},
-		sickness{"downlink", 0.1}, sickness{"disk", 0.03}, sickness{"origin", 0.03})
-}

@@ -47,8 +47,6 @@ type options struct {
 	gossip bool
 	// owners, if not zero, is the number of nodes that own data in the shared ring.
 	owners int
-	// cpuWait is the peer.Config.CPUWait of all nodes.
-	cpuWait func() time.Duration
 	// zones, which requires gossip, holds the zone of each node in the order of their starts. It repeats.
 	zones []string
 
@@ -108,7 +106,6 @@ type cluster struct {
 type view struct {
 	ring    peer.Ring
 	members peer.Members
-	history *ring.History
 }
 
 // simulate runs f in virtual time on a cluster that has had time to settle.
@@ -177,7 +174,7 @@ func (c *cluster) fixedView() view {
 	history.Push(table)
 	directory := new(peer.Directory)
 	directory.Set(members)
-	return view{ring: peer.RingOf(history, "", c.geometry, c.scaled(c.stripeThreshold)), members: directory, history: history}
+	return view{ring: peer.RingOf(history, "", c.geometry, c.scaled(c.stripeThreshold)), members: directory}
 }
 
 // add starts count nodes at once.

@@ -15,8 +15,6 @@ import (
 	"github.com/shardwell/shardwell/peer"
 	peercluster "github.com/shardwell/shardwell/peer/cluster"
 	"github.com/shardwell/shardwell/peer/member"
-	"github.com/shardwell/shardwell/peer/replicated"
-	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -44,7 +42,6 @@ type node struct {
 	metadata   *meta.Cache
 	cache      *cache.Cache
 	server     *peer.Server
-	endpoint   *rpc.Endpoint
 }
 
 func newNode(c *cluster, index int, v view) *node {
@@ -78,7 +75,7 @@ func (n *node) join() {
 		ProtocolMin: peer.ProtocolMin, ProtocolMax: peer.ProtocolMax, Logger: n.log,
 	})
 	c.check(err)
-	n.view = view{ring: n.membership.Ring, members: &n.membership.Directory, history: n.membership.Ring.History()}
+	n.view = view{ring: n.membership.Ring, members: &n.membership.Directory}
 }
 
 func (n *node) build() {
@@ -92,11 +89,9 @@ func (n *node) build() {
 		Transfer: transfer.NewClient(transfer.ClientConfig{
 			Self: n.id, Geometry: g, Dial: n.host.dial, Buffers: n.arena, Stats: &n.transfer, Logger: n.log,
 		}),
-		CallTimeout: originTimeout, Logger: n.log, CPUWait: c.cpuWait,
+		CallTimeout: originTimeout, Logger: n.log,
 	})
 	c.check(err)
-	n.endpoint = rpc.NewEndpoint(n.id, n.peers.Conn)
-	n.peers.Health().Slow.Share(replicated.NewOverlay(n.endpoint, n.view.history.Current), n.view.history.Current)
 	n.metadata, err = meta.New(meta.Config{
 		Origins: n, Peers: n.peers, Timeout: originTimeout, Logger: n.log,
 		MemoryBytes: mib, // the counters of the default size would not fit for thousands of nodes
@@ -114,7 +109,7 @@ func (n *node) build() {
 	c.check(err)
 	n.server, err = peer.NewServer(peer.ServerConfig{
 		Self: n.id, Geometry: g, Blocks: n.cache, Metadata: n.metadata, Members: n.view.members,
-		Peers: n.peers, Stats: n.peers.Stats(), Transfer: &n.transfer, Logger: n.log, Control: n.endpoint,
+		Peers: n.peers, Stats: n.peers.Stats(), Transfer: &n.transfer, Logger: n.log,
 	})
 	c.check(err)
 }
@@ -138,14 +133,12 @@ func (n *node) start() {
 	if n.membership != nil {
 		gossip.Go(func() { report(n.membership.Group.Run(ctx)) })
 	}
-	gossip.Go(func() { n.peers.Health().Slow.Run(ctx) })
 	server.Go(func() { report(n.server.Run(serve, n.host.listener)) })
 	n.stop = func() {
 		cancel()
 		gossip.Wait()
 		stopServing()
 		server.Wait()
-		n.endpoint.Close()
 		n.cache.Close()
 		n.metadata.Close()
 		report(n.peers.Close())

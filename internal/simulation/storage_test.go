@@ -133,7 +133,6 @@ func (b *body) receiveBlock() error {
 		return err
 	}
 	c.origin.uplink.use(size, start)
-	h.path.use(size, start)
 	h.down.use(size, start)
 	if h.is(crashed) {
 		return io.ErrUnexpectedEOF
@@ -223,7 +222,6 @@ func (f *diskFile) ReadRun(run []chunk.Block) error {
 }
 
 func (f *diskFile) Ref(b uint32) (chunk.BlockRef, bool) {
-	f.node.host.reads.use(blockBytes*f.node.c.network.scale, time.Now())
 	data := blockOf(f.id, b)
 	return chunk.BlockRef{Index: b, CRC: chunk.Checksum(data), Len: len(data), Data: data}, f.Has(b)
 }

@@ -36,8 +36,9 @@ const (
 	headerTarget     = "Shardwell-Target" // echoes the request path
 	headerError      = "Shardwell-Error"  // error class
 	headerBlockCount = "Shardwell-Block-Count"
-	headerProgress   = "Shardwell-Progress"  // the counts of Progress, separated by spaces
-	headerGenerated  = "Shardwell-Generated" // Progress.GeneratedBytes
+	headerProgress   = "Shardwell-Progress" // the counts of Progress, separated by spaces
+	headerPeaks      = "Shardwell-Peaks"    // its peak rates, likewise
+	headerFetches    = "Shardwell-Fetches"  // its block requests in progress, likewise
 )
 
 const (

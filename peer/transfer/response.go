@@ -18,10 +18,9 @@ type response struct {
 	conn      *serverConn // nil unless a Port admitted the connection
 	plaintext bool        // see prepareResponse
 
-	target    string // request path
-	length    int64  // body length
-	size      int64  // object size
-	generated bool   // see Client.FetchGenerated
+	target string // request path
+	length int64  // body length
+	size   int64  // object size
 
 	// sem guards w and the fields below against the heartbeat timer. It is a channel because it is
 	// held across network writes.
@@ -144,13 +143,10 @@ func (r *response) send(p chunk.BlockRef) error {
 
 func (r *response) sendFrame(p chunk.BlockRef) error {
 	st := r.server.cfg.Stats
+	start := time.Now()
 	if p.File == nil {
 		if err := r.sendData(r.head, p.Data); err != nil {
 			return err
-		}
-		if r.generated {
-			st.GeneratedBytes.Add(int64(p.Len))
-			return nil
 		}
 		st.CopiedBytes.Add(int64(p.Len))
 	} else {
@@ -166,6 +162,7 @@ func (r *response) sendFrame(p chunk.BlockRef) error {
 	}
 	st.SentBlocks.Add(1)
 	st.SentBytes.Add(int64(p.Len))
+	st.PeakSent.Add(int64(p.Len), time.Since(start))
 	return nil
 }
 

@@ -126,17 +126,12 @@ func (s *Server) dispatch(resp *response, r *http.Request) error {
 		s.serveBlocks(r.Context(), resp, req)
 		return nil
 	case http.MethodGet + probePath:
-		var n uint32
-		if req.Object.Origin != generatedOrigin {
-			n = s.cfg.Blocks.CachedBlocks(req.Object, req.ID, req.Span)
-		}
+		n := s.cfg.Blocks.CachedBlocks(req.Object, req.ID, req.Span)
 		stats := s.cfg.Stats
-		received := stats.ReceivedBytes.Load()
-		if cache, ok := s.cfg.Blocks.(interface{ OriginBytes() int64 }); ok {
-			received += cache.OriginBytes()
-		}
-		resp.w.Header().Set(headerProgress, fmt.Sprint(n, stats.SentBytes.Load(), received))
-		resp.w.Header().Set(headerGenerated, fmt.Sprint(stats.GeneratedBytes.Load()))
+		resp.w.Header().Set(headerProgress, fmt.Sprint(n, stats.SentBytes.Load(), stats.ReceivedBytes.Load()))
+		peaks := fmt.Sprint(stats.PeakSent.BytesPerSecond(), stats.PeakReceived.BytesPerSecond())
+		resp.w.Header().Set(headerPeaks, peaks)
+		resp.w.Header().Set(headerFetches, fmt.Sprint(stats.FetchesInUse.Load()))
 	case http.MethodPost + promotePath:
 		s.cfg.Blocks.Promote(req.ID, req.Span)
 	case http.MethodPost + suspectPath:
@@ -203,7 +198,6 @@ func (s *Server) sendBlocks(ctx context.Context, resp *response, req Request) (e
 	}
 	resp.target = req.target(blocksPath)
 	resp.size = req.Object.Size
-	resp.generated = req.Object.Origin == generatedOrigin
 	resp.span = req.Span
 	resp.unsent = chunk.NewBlockSet(s.cfg.Geometry, req.Span)
 	resp.length = bodyBytes(s.cfg.Geometry, req.Object.Size, req.Span)
