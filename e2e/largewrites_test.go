@@ -94,13 +94,13 @@ func (w writeTest) wantLinked() {
 // A killed writer's parts do not stay at the origin.
 func TestKilledWriterLeavesNoUpload(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1}))
-	w.save(w.a+"f", "good")
+	w.save(w.a+"f.pt", "good")
 	writer := exec.CommandContext(t.Context(), "python3", "-c", `import os, sys, time
-os.write(os.open(sys.argv[1], os.O_WRONLY|os.O_TRUNC), bytes(17<<20)); time.sleep(600)`, w.a+"f")
+os.write(os.open(sys.argv[1], os.O_WRONLY|os.O_TRUNC), bytes(17<<20)); time.sleep(600)`, w.a+"f.pt")
 	w.ok(writer.Start())
 	w.awaitUnfinishedUploads(1)
 	w.ok(writer.Process.Kill())
 	_ = writer.Wait() // reports the signal
 	w.awaitUnfinishedUploads(0)
-	w.want("f", "good")
+	w.want("f.pt", "good")
 }

@@ -24,9 +24,6 @@ func TestOriginIsReadOnce(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	files := testFiles()
-	for key, data := range files { // a reader does not store another node's small file at once
-		files[key] = append(data, make([]byte, 512<<10)...)
-	}
 	o := newOrigin(t, files)
 	nodes := startCluster(t, o.URL(), 3, func(_ int, cfg *config.Config) { cfg.PrefetchShards = 0 }) // prefetching would add listings
 	var dirs []string
@@ -60,6 +57,12 @@ func TestOriginIsReadOnce(t *testing.T) {
 // checkDatasets checks the status of nodes that have each read all files.
 func checkDatasets(t *testing.T, nodes []*running, files map[string][]byte) {
 	t.Helper()
+	var large int64 // a reader may have another node's small files only in its page cache
+	for _, data := range files {
+		if len(data) > 1<<20 {
+			large += int64(len(data))
+		}
+	}
 	var share float64
 	for _, n := range nodes {
 		// Status reuses recent scans and omits members that respond late.
@@ -67,20 +70,21 @@ func checkDatasets(t *testing.T, nodes []*running, files map[string][]byte) {
 		until(t, "status reports all bytes as cached", func() bool {
 			var err error
 			st, err = n.Status(t.Context())
-			return err == nil && len(st.Datasets) == 1 && min(st.Datasets[0].CachedBytes, st.Datasets[0].LocalBytes) >= sizeOf(files)
+			return err == nil && len(st.Datasets) == 1 && st.Datasets[0].CachedBytes >= sizeOf(files) && st.Datasets[0].LocalBytes >= large
 		})
 		if len(st.Mounts) != 1 || len(st.Disks) != 1 || len(st.Members) != len(nodes) {
 			t.Fatalf("status: %+v", st)
 		}
 		d, total := st.Datasets[0], sizeOf(files)
-		if d.Uri != "s3://data/" || d.Objects != int64(len(files)) || d.Bytes != total || d.CachedBytes != total || d.LocalBytes != total {
-			t.Errorf("%s: dataset %+v, want %d objects and %d bytes, all cached and here", st.Node, d, len(files), total)
+		if d.Uri != "s3://data/" || d.Objects != int64(len(files)) || d.Bytes != total || d.CachedBytes != total || d.LocalBytes > total {
+			t.Errorf("%s: dataset %+v, want %d objects and %d bytes, all cached", st.Node, d, len(files), total)
 		}
-		if b := st.Bytes; b.FetchedFromOrigin+b.FetchedFromPeers != total || b.PassthroughOpens == 0 {
-			t.Errorf("%s: bytes %+v, want %d fetched in all, and opens by passthrough", st.Node, b, total)
+		fetched := st.Bytes.FetchedFromOrigin + st.Bytes.FetchedFromPeers
+		if b := st.Bytes; fetched < total || fetched > 2*total-large || b.PassthroughOpens == 0 {
+			t.Errorf("%s: bytes %+v, want %d fetched, only small files twice, and opens by passthrough", st.Node, b, total)
 		}
-		if disk := st.Disks[0]; disk.State != "normal" || disk.UsedBytes < total {
-			t.Errorf("%s: disk %+v, want %d bytes and more", st.Node, disk, total)
+		if disk := st.Disks[0]; disk.State != "normal" || disk.UsedBytes < large {
+			t.Errorf("%s: disk %+v, want %d bytes and more", st.Node, disk, large)
 		}
 		for _, m := range st.Members {
 			if m.State != "alive" {
