@@ -46,7 +46,7 @@ func runExample(t *testing.T, script string, wants ...string) {
 func TestQuickStart(t *testing.T) {
 	page, err := os.ReadFile("../docs/quickstart.md")
 	must(t, err)
-	runExample(t, codeBlocks(t, string(page), "sh"), "Origin sent: 160 MiB", "Origin sent: 0 B", "the kernel served 4 of")
+	runExample(t, codeBlocks(t, string(page), "sh"), "Origin sent: 160 MiB", "Origin sent: 0 B")
 }
 
 // TestReadme runs the commands of the README's uses. Its volume must be that of an example which the

@@ -143,13 +143,16 @@ func TestVolumeWithThreeTiers(t *testing.T) {
 	must(t, c.Nodes[0].Start())
 	must(t, d.Unpublish(t.Context(), "run"))
 
-	// The administrator's mount could apply a volume's changes, so it writes as the same user.
-	admin, err := c.Nodes[1].Mount("file://"+dir, "--writable", "--durability=peer", "--archive=s3://data/run")
+	// Volumes could change the administrator's files through a shared journal.
+	_, err = c.Nodes[1].Mount("file://"+dir, "--writable", "--durability=peer", "--archive=s3://data/run")
+	if err == nil || !strings.Contains(err.Error(), "its journal belongs to volumes") {
+		t.Errorf("the administrator's mount of the volume's journal returned %v", err)
+	}
+	admin, err := c.Nodes[1].Mount("file://"+dir, "--writable", "--durability=bucket", "--archive=s3://data/run")
 	must(t, err)
-	must(t, os.WriteFile(admin+"/note", nil, 0o644))
 	_, err = c.Nodes[1].Command("sync", admin)
 	must(t, err)
-	for _, name := range []string{".shardwell-journal", "step", "step/weights", "latest", "note"} {
+	for _, name := range []string{".shardwell-journal", "step", "step/weights", "latest"} {
 		var st syscall.Stat_t
 		if err := syscall.Stat(dir+name, &st); err != nil || st.Uid != 65533 {
 			t.Errorf("%s belongs to user %d: %v", name, st.Uid, err)
