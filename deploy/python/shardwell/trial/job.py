@@ -59,7 +59,7 @@ def deal(files: Iterable[File], count: int, want_bytes: int) -> list[Stream]:
 
 
 def reshuffle(streams: list[Stream], seed: str) -> list[Stream]:
-    """Deal the files of all streams anew, as a job's global shuffle does. Each part must start at offset 0."""
+    """Redistribute the files of all streams, as a global shuffle does. Each part must start at offset 0."""
     shuffle = random.Random(seed).shuffle
     files = [(name, length) for stream in streams for name, _, length in stream]
     shuffle(files)
