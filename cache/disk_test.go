@@ -82,8 +82,9 @@ func object(origin *objstoretest.Mem, key string, data []byte) chunk.Object {
 	return chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: key, ETag: info.ETag, Size: info.Size}
 }
 
-// SEMANTICS B3: A node never returns, forwards or stores a block with the wrong checksum, length, range or version,
-// or one that a killed daemon left unfinished. If a peer or a disk supplied it, the node uses another source.
+// SEMANTICS B3: A node never returns, forwards or stores a block that has the wrong checksum, length, range or
+// version, or that a killed daemon left half written. If the bad block came from a peer or a disk, the node fetches
+// the block from another source.
 func TestRealDisk(t *testing.T) {
 	g := chunk.DefaultGeometry()
 	data := make([]byte, 20<<20+12345)

@@ -123,8 +123,8 @@ func TestOnlyTransientErrorsAreRetried(t *testing.T) {
 	}
 }
 
-// SEMANTICS I1: A signal such as SIGINT interrupts a read promptly, regardless of the origin. Routine signals
-// (runtime preemption, profiling timers, SIGCHLD, SIGWINCH) interrupt no call.
+// SEMANTICS I1: A signal such as SIGINT interrupts a read promptly, even if the origin does not respond. Routine
+// signals (a language runtime's preemption, profiling timers, SIGCHLD and SIGWINCH) do not interrupt any call.
 func TestInterruptedReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newFixture(t, 8, nil)

@@ -28,8 +28,8 @@ func throttledCluster(t *testing.T, pause time.Duration) (*cluster, chunk.Object
 	return cl, obj, data
 }
 
-// SEMANTICS H5: A read waits up to five minutes more than the origin timeout while the Hub's limit on
-// downloads is used up. A reader with another token does not wait for that limit.
+// SEMANTICS H5: If a token has reached the Hub's rate limit on downloads, a read with that token waits for the limit
+// to reset, for up to five minutes longer than `--origin-timeout`. Readers with a different token do not wait.
 func TestReadOutlastsHubRateLimit(t *testing.T) {
 	for node := range 2 {
 		for pause, want := range map[time.Duration]error{hf.RateLimitWindow: nil, time.Hour: objstore.ErrThrottled} {

@@ -31,9 +31,9 @@ func hang(ctx context.Context, _ chunk.Request, _ chunk.Deliver) error {
 	return ctx.Err()
 }
 
-// SEMANTICS E1: A missing object is ENOENT, denied access is EACCES, and an object that changes
-// while open is ESTALE. Transient failures are retried until the origin timeout (default 60 s per
-// call) and then return EIO.
+// SEMANTICS E1: A call fails with ENOENT if the object does not exist, with EACCES if access is denied, and with
+// ESTALE if the object changed while it was open. The daemon retries transient failures for `--origin-timeout`
+// (default 60 s per call), and then the call fails with EIO.
 func TestProgressTimeoutIncludesRetries(t *testing.T) {
 	for name, origin := range map[string]fetcherFunc{
 		"hang":    hang,

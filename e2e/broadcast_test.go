@@ -80,9 +80,9 @@ func TestGetInAllNodes(t *testing.T) {
 	wantOrigin(t, c.Origin, 2*size, "three nodes download one object")
 }
 
-// SEMANTICS C7: When many nodes read one large object concurrently, the origin sends one copy and no node uploads
-// more than a few times what it received. One copy also suffices with full caches, if each node's relay reserve
-// holds the chunks in flight.
+// SEMANTICS C7: When many nodes read one large object at the same time, the origin sends one copy, and no node
+// uploads more than a few times as much as it received. One copy is enough even if the caches are full, provided that
+// the chunks in transit fit into the space that each node sets aside for them (`--relay-reserve`).
 func TestBroadcastWithFullCaches(t *testing.T) {
 	const (
 		keptBytes = 64 << 20 // per node, excluding the relay reserve

@@ -96,8 +96,9 @@ func TestOriginBodyStalls(t *testing.T) {
 	wantOriginAtMost(t, c.Origin, sizeOf(objects)+2<<20, "one stalled body")
 }
 
-// SEMANTICS B3: A node never returns, forwards or stores a block with the wrong checksum, length, range or version,
-// or one that a killed daemon left unfinished. If a peer or a disk supplied it, the node uses another source.
+// SEMANTICS B3: A node never returns, forwards or stores a block that has the wrong checksum, length, range or
+// version, or that a killed daemon left half written. If the bad block came from a peer or a disk, the node fetches
+// the block from another source.
 func TestInvalidOriginResponses(t *testing.T) {
 	for _, violation := range []origin.Violation{origin.ViolationShort, origin.ViolationLong, origin.ViolationRange, origin.ViolationWhole, origin.ViolationBadRange} {
 		t.Run(string(violation), func(t *testing.T) {

@@ -41,9 +41,9 @@ func finish(t *testing.T, s *load.Scenario) {
 	t.Logf("%d calls over %d restarts", r.Ops, len(s.Kills))
 }
 
-// SEMANTICS I4: If the keeper holds a mount, calls block while the daemon is killed, restarted or upgraded, and
-// then succeed. File descriptors, mappings and directory offsets remain valid. The calls fail if no daemon returns
-// within the keeper's reconnect timeout.
+// SEMANTICS I4: If `shardwell-keeper` holds a mount, calls on the mount block while the daemon is killed, restarted
+// or upgraded, and succeed once the daemon is back. File descriptors, memory mappings and directory offsets remain
+// valid. The calls fail if no daemon returns within the keeper's `--reconnect-timeout`.
 func TestDaemonsAreKilledUnderReaders(t *testing.T) {
 	s := begin(t)
 	for i := range 30 {
@@ -69,9 +69,9 @@ func TestUpgradesUnderReaders(t *testing.T) {
 	finish(t, s)
 }
 
-// SEMANTICS I4: If the keeper holds a mount, calls block while the daemon is killed, restarted or upgraded, and
-// then succeed. File descriptors, mappings and directory offsets remain valid. The calls fail if no daemon returns
-// within the keeper's reconnect timeout.
+// SEMANTICS I4: If `shardwell-keeper` holds a mount, calls on the mount block while the daemon is killed, restarted
+// or upgraded, and succeed once the daemon is back. File descriptors, memory mappings and directory offsets remain
+// valid. The calls fail if no daemon returns within the keeper's `--reconnect-timeout`.
 func TestKeeperReconnectTimeout(t *testing.T) {
 	const giveUp = 2 * time.Second
 	c := start(t, cluster.Options{Nodes: 1, Keeper: true})

@@ -10,9 +10,10 @@ import (
 	"github.com/shardwell/shardwell/e2e/outage"
 )
 
-// SEMANTICS O10: After `warm --pin`, the dataset can be mounted, listed and read during an origin outage, also after
-// all nodes restart. This applies to `auto`, `ttl` and `immutable` mounts that need no per-object authorization, and
-// to data that a full disk has not evicted (C6).
+// SEMANTICS O10: After `shardwell warm --pin`, the dataset can be mounted, listed and read during an origin outage,
+// even after all nodes have restarted. The mount must have `auto`, `ttl` or `immutable` consistency, and must not
+// need the origin to authorize each object, as a mount with its own credentials does. Pinned data that a full disk
+// has evicted is not covered.
 func TestPinnedDatasetSurvivesOutage(t *testing.T) {
 	failures, err := outage.Run(start(t, outage.Options()), bucket)
 	for name, errs := range failures {

@@ -36,8 +36,8 @@ func newCertificate(t *testing.T) (ca, cert, key string) {
 		encode("PRIVATE KEY")(x509.MarshalPKCS8PrivateKey(k))
 }
 
-// SEMANTICS C11: Nodes reload their secrets and certificates while running. Rotating them in the
-// documented steps fails no read or peer connection, and the old keys are rejected afterwards.
+// SEMANTICS C11: Nodes reload their secrets and certificates while running. A key rotation that follows the
+// documented steps causes no read or peer connection to fail, and the nodes reject the old keys afterwards.
 func TestKeyRotationUnderLoad(t *testing.T) {
 	a, b := rand.Text()+rand.Text()+"\n", rand.Text()+rand.Text()+"\n"
 	t.Run("secret", func(t *testing.T) {
@@ -115,8 +115,8 @@ func testRotation(t *testing.T, steps []map[string]string) {
 	})
 }
 
-// SEMANTICS C12: Idle or unfinished connections that do not authenticate cannot close a port to
-// peers or health checks.
+// SEMANTICS C12: A client that has not authenticated cannot lock peers or health checks out of a port by holding idle
+// or half-established connections.
 func TestUnauthenticatedFlood(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1, Flags: []string{"--memory", "256Mi"}})
 	target := c.Nodes[0]

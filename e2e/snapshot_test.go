@@ -116,8 +116,8 @@ func TestSnapshotMountSurvivesRestart(t *testing.T) {
 	}
 }
 
-// SEMANTICS S2: A snapshot grants no access: a tenant needs permission to read the manifest and each object.
-// Permissions for small objects are remembered as on other mounts (T3).
+// SEMANTICS S2: A snapshot grants no access by itself: a tenant needs the origin's permission to read both the
+// manifest and each object. As on any mount, the cluster remembers permissions for objects of up to 1 MiB.
 func TestSnapshotGrantsNoAccess(t *testing.T) {
 	const secret = "a-secret-key-0123456789"
 	users := map[string]string{"alice": secret, "bob": secret, "carol": secret}
@@ -140,8 +140,8 @@ func TestSnapshotGrantsNoAccess(t *testing.T) {
 	runSnapshot(t, c, "delete", snapshotV1)
 }
 
-// SEMANTICS S3: Warming a snapshot fetches only versions that are not cached. A pinned snapshot can
-// be mounted and read during an origin outage.
+// SEMANTICS S3: Warming a snapshot downloads only the object versions that are not already cached. A pinned snapshot
+// can be mounted and read during an origin outage.
 func TestWarmSnapshot(t *testing.T) {
 	const size, snapshotV2 = 300_001, bucketURI + "snapshots/v2"
 	shared := t.TempDir()

@@ -91,9 +91,9 @@ func startSharedNodes(t *testing.T) sharedNodes {
 	return s
 }
 
-// SEMANTICS T12: A local user of a shared node reads and writes only with that user's credentials or under
-// a rule of the administrator, and mounts only on a directory that the user owns. No other user can access,
-// replace or unmount that mount.
+// SEMANTICS T12: On a node that several local users share, a user reads and writes only with the user's own
+// credentials, or where a rule of the administrator allows it. A user can mount only on a directory that the user
+// owns. No other user can access, replace or unmount that mount.
 func TestSharedNode(t *testing.T) {
 	s := startSharedNodes(t)
 	objects := put(t, s.Cluster, "alice/train/", 8, 1<<20+3)

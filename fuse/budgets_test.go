@@ -40,8 +40,8 @@ func holdFiles(t *testing.T, m *testMount) int {
 	}
 }
 
-// SEMANTICS C20: All mounts of a tenant draw on one share of the node's memory. A tenant that uses up
-// its share leaves other tenants a usable one, and the node stays within `--memory`.
+// SEMANTICS C20: All mounts of a tenant use one common share of the node's memory. If a tenant exhausts its share,
+// the remaining tenants still have enough memory to work, and the node stays within `--memory`.
 func TestMountsOfATenantHaveOneShare(t *testing.T) {
 	shorttest.Skip(t)
 	const limit = 8 << 20

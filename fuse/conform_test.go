@@ -62,12 +62,13 @@ var awkward = map[string]string{
 	"deep/er/and/deeper/file.txt": "deep/er/and/deeper/file.txt",
 }
 
-// SEMANTICS N1: Keys map to paths by splitting at `/`. Every key is readable unless it has an empty component,
-// `.`, `..`, a NUL byte, a component over 255 bytes, over 4095 bytes in all or invalid UTF-8 on S3, or is `a`
-// alongside `a/b`. `shardwell status` reports those.
+// SEMANTICS N1: An object's path is its key, split at each `/`. Every object is readable, with these exceptions,
+// which `shardwell status` reports: a key with a component that is empty, `.`, `..` or longer than 255 bytes; a key
+// that is longer than 4095 bytes or contains a NUL byte; an S3 key that is not valid UTF-8; and a key `a` if `a/b`
+// also exists.
 //
-// SEMANTICS N3: Lookups agree with a listing of the same age: every listed name can be opened and
-// no other name can.
+// SEMANTICS N3: Lookups agree with a directory listing of the same age: every name in the listing can be opened, and
+// a name that is not in the listing cannot.
 func TestUnusualKeys(t *testing.T) {
 	o := newOrigin()
 	o.pageSize = 3 // puts "red" and "red/" on different pages

@@ -25,18 +25,17 @@ func content(t *testing.T, path string) string {
 	return string(b)
 }
 
-// SEMANTICS B1: A file handle reads exactly one version of an object: the version that open
-// resolved.
+// SEMANTICS B1: A file handle reads exactly one version of an object: the version that `open` found.
 //
-// SEMANTICS B2: If an object is overwritten or deleted while it is open, reads return the old bytes
-// where they are cached and ESTALE otherwise. A read never mixes versions, returns zeros, or ends
-// early.
+// SEMANTICS B2: If an object is overwritten or deleted while a program has it open, reads return the old bytes where
+// those bytes are cached, and fail with ESTALE elsewhere. A read never mixes versions, substitutes zeros for missing
+// data, or ends early.
 //
-// SEMANTICS F1: With `ttl=DURATION`, open resolves a version that was current at most that long ago, except during an
-// origin outage (O5).
+// SEMANTICS F1: With `--consistency ttl=DURATION`, `open` finds a version that was current at most DURATION ago. The
+// version can be older only during an origin outage.
 //
-// SEMANTICS F2: With `open`, open and stat resolve a version that was current after the call began,
-// or return ENOENT if the object was deleted by then.
+// SEMANTICS F2: With `--consistency open`, `open` and `stat` find a version that was current after the call began.
+// They return ENOENT if the object had been deleted by then.
 func TestOverwrittenWhileOpen(t *testing.T) {
 	for mode, c := range map[string]namespace.Consistency{"open": {Mode: namespace.ModeOpen}, "ttl": {TTL: time.Millisecond}} {
 		t.Run(mode, func(t *testing.T) {
@@ -183,8 +182,8 @@ func TestFileBecomesDirectory(t *testing.T) {
 	}
 }
 
-// SEMANTICS F1: With `ttl=DURATION`, open resolves a version that was current at most that long ago, except during an
-// origin outage (O5).
+// SEMANTICS F1: With `--consistency ttl=DURATION`, `open` finds a version that was current at most DURATION ago. The
+// version can be older only during an origin outage.
 func TestNoRequestsWithinTTL(t *testing.T) {
 	o := newOrigin()
 	const count = 2000
@@ -219,8 +218,9 @@ func TestNoRequestsWithinTTL(t *testing.T) {
 	}
 }
 
-// SEMANTICS F3: With `immutable`, successful lookups and listings are cached until `refresh`,
-// except as in F5. Missing names are cached for 60 s.
+// SEMANTICS F3: With `--consistency immutable`, listings and successful lookups stay cached until `shardwell
+// refresh`. The one exception is that a file is looked up again after a read of it fails with ESTALE. The fact that a
+// name does not exist is cached for 60 s.
 func TestImmutable(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", []byte("one"))
@@ -341,9 +341,9 @@ func TestRelisting(t *testing.T) {
 	}
 }
 
-// SEMANTICS E1: A missing object is ENOENT, denied access is EACCES, and an object that changes
-// while open is ESTALE. Transient failures are retried until the origin timeout (default 60 s per
-// call) and then return EIO.
+// SEMANTICS E1: A call fails with ENOENT if the object does not exist, with EACCES if access is denied, and with
+// ESTALE if the object changed while it was open. The daemon retries transient failures for `--origin-timeout`
+// (default 60 s per call), and then the call fails with EIO.
 func TestErrors(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", []byte("x"))

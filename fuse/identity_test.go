@@ -40,8 +40,9 @@ func (m *testMount) invalidate(t *testing.T, prefix string) {
 	}
 }
 
-// SEMANTICS F6: A directory keeps its identity for as long as it exists in the bucket: `refresh`,
-// overwritten objects and origin errors do not affect mounts or working directories inside it.
+// SEMANTICS F6: A directory keeps its identity for as long as it exists in the bucket. A process's working directory
+// or a nested mount inside the directory is therefore unaffected by `shardwell refresh`, overwritten objects and
+// origin errors.
 func TestNestedMountSurvivesInvalidate(t *testing.T) {
 	for _, kernel := range []string{"current", "old"} {
 		t.Run(kernel, func(t *testing.T) {

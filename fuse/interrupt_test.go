@@ -180,8 +180,8 @@ func (c *callerProcess) wantResult(t *testing.T, want string, limit time.Duratio
 	}
 }
 
-// SEMANTICS I1: A signal such as SIGINT interrupts a read promptly, regardless of the origin. Routine signals
-// (runtime preemption, profiling timers, SIGCHLD, SIGWINCH) interrupt no call.
+// SEMANTICS I1: A signal such as SIGINT interrupts a read promptly, even if the origin does not respond. Routine
+// signals (a language runtime's preemption, profiling timers, SIGCHLD and SIGWINCH) do not interrupt any call.
 func TestSignalStorm(t *testing.T) {
 	o := newOrigin()
 	for i := range 100 {

@@ -43,9 +43,9 @@ func wantEntries(t *testing.T, dir string, want int) {
 	}
 }
 
-// SEMANTICS C21: A read-only mount frees the names that no process uses when its tenant needs the
-// space, so it can serve a changing dataset for any length of time. Nodes in use stay valid, also across
-// a restart.
+// SEMANTICS C21: When its tenant runs short of memory, a read-only mount forgets the file names that no process is
+// using. The mount can therefore serve a changing dataset for any length of time. Files and directories in use stay
+// valid, even across a restart of the daemon.
 func TestNamesFollowLiveState(t *testing.T) {
 	shorttest.Skip(t)
 	const dirs = 300

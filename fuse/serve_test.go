@@ -58,8 +58,7 @@ func until(t testing.TB, what string, ok func() bool) {
 	}
 }
 
-// SEMANTICS O4: An origin outage affects only reads of uncached data. Cached reads and stat remain
-// fast.
+// SEMANTICS O4: An origin outage affects only reads of uncached data. Reads of cached data and `stat` remain fast.
 func TestStuckReads(t *testing.T) {
 	o := newOrigin()
 	const count = 256
@@ -110,8 +109,8 @@ func TestStuckReads(t *testing.T) {
 	readers.Wait()
 }
 
-// SEMANTICS I1: A signal such as SIGINT interrupts a read promptly, regardless of the origin. Routine signals
-// (runtime preemption, profiling timers, SIGCHLD, SIGWINCH) interrupt no call.
+// SEMANTICS I1: A signal such as SIGINT interrupts a read promptly, even if the origin does not respond. Routine
+// signals (a language runtime's preemption, profiling timers, SIGCHLD and SIGWINCH) do not interrupt any call.
 func TestInterrupt(t *testing.T) {
 	o := newOrigin()
 	o.putSized("stuck", 1<<20)

@@ -154,8 +154,8 @@ func TestRetryEndsWithItsContext(t *testing.T) {
 	})
 }
 
-// SEMANTICS O12: Only the store's own response makes a name absent or access denied. Throttling, or an error from
-// a proxy, a resolver or a credential source, is never ENOENT, EACCES or ESTALE.
+// SEMANTICS O12: A name is reported as missing, or access as denied, only if the object store itself says so.
+// Throttling and errors from a proxy, a DNS resolver or a credential source never become ENOENT, EACCES or ESTALE.
 //
 // A third of the requests fail, half of them so, and the reader sees right bytes and no error.
 func TestRetryHidesAThirdOfFailures(t *testing.T) {

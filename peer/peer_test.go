@@ -178,8 +178,9 @@ func TestOriginErrorsAreFinal(t *testing.T) {
 	}
 }
 
-// SEMANTICS B3: A node never returns, forwards or stores a block with the wrong checksum, length, range or version,
-// or one that a killed daemon left unfinished. If a peer or a disk supplied it, the node uses another source.
+// SEMANTICS B3: A node never returns, forwards or stores a block that has the wrong checksum, length, range or
+// version, or that a killed daemon left half written. If the bad block came from a peer or a disk, the node fetches
+// the block from another source.
 // See also TestFaultyResponses in package transfer.
 func TestCorruptPeer(t *testing.T) {
 	for name, corrupt := range map[string]func(*chunk.BlockRef){

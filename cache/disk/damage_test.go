@@ -288,11 +288,11 @@ func TestFilesAreVerifiedOnceAfterEachStart(t *testing.T) {
 	})
 }
 
-// SEMANTICS B5: A file that is fully cached when it is opened uses FUSE passthrough, if the kernel
-// supports it and no open handle reads the file through the daemon. Passthrough reads are not
-// checksummed: the background scrubber detects later disk corruption, and `--verify-reads always`
-// disables passthrough. Passthrough files that are not pinned take at most 40% of a cache directory.
-// After each start of the daemon, a file is read through the daemon until it has been verified once.
+// SEMANTICS B5: If a file is fully cached when a program opens it, the kernel reads the cache file directly (FUSE
+// passthrough). This requires kernel support, and that no open handle is reading the file through the daemon.
+// Passthrough reads skip the checksums, so later disk corruption is found only by a background scan; `--verify-reads
+// always` disables passthrough. After each start of the daemon, a file is read through the daemon until its checksums
+// have been verified once. Unpinned files that use passthrough take at most 40% of a cache directory.
 func TestDamageWithPassthrough(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	d := openDir(t, cfg)

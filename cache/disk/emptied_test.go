@@ -30,8 +30,8 @@ func fillWith(t *testing.T, d *Dir, name string, most int) (whole int) {
 	return whole
 }
 
-// SEMANTICS W1: `shardwell warm` exits 0 only after verifying that every requested byte is cached
-// on the intended nodes. Otherwise it reports what is missing, where and why.
+// SEMANTICS W1: `shardwell warm` exits with status 0 only after verifying that every requested byte is cached on the
+// intended nodes. Otherwise the command reports what is missing, on which nodes and why.
 //
 // A full cache evicts nothing until a write needs space.
 func TestFullStaysFull(t *testing.T) {

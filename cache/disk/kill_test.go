@@ -60,8 +60,9 @@ func writeForever(dir string) {
 	}
 }
 
-// SEMANTICS B3: A node never returns, forwards or stores a block with the wrong checksum, length, range or version,
-// or one that a killed daemon left unfinished. If a peer or a disk supplied it, the node uses another source.
+// SEMANTICS B3: A node never returns, forwards or stores a block that has the wrong checksum, length, range or
+// version, or that a killed daemon left half written. If the bad block came from a peer or a disk, the node fetches
+// the block from another source.
 //
 // The test repeatedly kills a writer process and checks data, accounting and the lock.
 func TestKill(t *testing.T) {

@@ -14,10 +14,11 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
-// SEMANTICS C6: Within 10 s of crossing its size or the floor of free space or inodes, for whatever
-// reason, a cache directory evicts until it is within 5% of that limit or only saves and open files
-// remain. Unprotected data goes first, then mounted data, then pins. Files being written count against
-// the size, and displace cached data that is not pinned.
+// SEMANTICS C6: A cache directory has a maximum size, and must leave a minimum of free space and inodes on its disk.
+// Within 10 s of violating one of these limits, for whatever reason, the directory evicts data until it is within 5%
+// of the limit, or until only saves and open files remain. Unprotected data is evicted first, then mounted datasets,
+// and pinned datasets last. Files that programs are writing count toward the size, and displace cached data that is
+// not pinned.
 //
 // A directory holds generated objects of every class, and loses its space in steps of random size.
 func TestCacheGivesWayInOrder(t *testing.T) {

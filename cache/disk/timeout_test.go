@@ -23,8 +23,8 @@ func eventually(t *testing.T, what string, cond func() bool) {
 	}
 }
 
-// SEMANTICS K6: A failed, full or unresponsive cache disk, including at startup, slows reads through the daemon
-// but never fails them. Once a node notices the failure, new opens do not use passthrough.
+// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads through the daemon
+// become slower but never fail. Once the node has noticed the failure, newly opened files do not use passthrough.
 //
 // Calls to a hung disk time out and leak bounded resources, and the disk recovers afterwards.
 func TestHangingDisk(t *testing.T) {

@@ -103,10 +103,11 @@ func (d *guardedOrigin) requests(identity chunk.Identity) (n int) {
 	return n
 }
 
-// SEMANTICS T1: A mount with its own credentials returns an object's data, cached or not, only if the origin allowed
-// those credentials to read that version. Except for small files (T3), the origin did so at most `--auth-ttl`
-// (default 60 s) before the open. List permission is not sufficient. A granted permission takes effect within 5 s.
-// After a revocation, open files can still read cached data; uncached reads return EACCES.
+// SEMANTICS T1: A mount with its own credentials returns an object's data, cached or not, only if the origin has
+// allowed those credentials to read that version. Permission to list the object is not sufficient. For an object over
+// 1 MiB, the origin gave the permission at most `--auth-ttl` (default 60 s) before the `open`; for smaller objects,
+// see T3 below. A newly granted permission takes effect within 5 s. After a permission is revoked, files that are
+// already open can still read cached data, but reads of uncached data fail with EACCES.
 func TestDenialIsCachedBriefly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		origin := objstoretest.NewMem()

@@ -288,9 +288,10 @@ func (p peers) List(ctx context.Context, a chunk.Access, q objstore.Query, req o
 	return c.List(ctx, a, q, req)
 }
 
-// SEMANTICS O2: The cluster sends each LIST page request and each HEAD request to the origin once per TTL. Refreshing
-// a directory ahead of expiry shortens that interval, to no less than a quarter of the TTL. Each mount sends its own
-// spot checks (F9, T3).
+// SEMANTICS O2: The whole cluster sends each HEAD request, and the request for each page of a listing, to the origin
+// once per TTL. A directory that is listed again before its TTL ends can be requested more often, but at most four
+// times per TTL. In addition, each mount sends its own HEAD requests for the few small files that it samples to
+// detect changed data and revoked permissions.
 func TestClusterFetchesOnce(t *testing.T) {
 	for _, tc := range []struct {
 		owner []int

@@ -69,8 +69,8 @@ func (s fakeSource) Read(_ context.Context, req objects.ReadRequest, begin func(
 	return write([]byte(data[half:]))
 }
 
-// SEMANTICS G1: `shardwell get` gives a file its final name only after it has written and verified
-// all bytes of one version.
+// SEMANTICS G1: `shardwell get` gives a downloaded file its final name only after writing and verifying all bytes of
+// one version.
 func TestGetRenamesOnlyCompleteFiles(t *testing.T) {
 	s := fakeSource{"d/a": "alpha", "d/sub/deep/b": "beta", "d/bad": "broken", "d/../out": "no", "e": "other"}
 	dir := filepath.Join(t.TempDir(), "new", "dir")

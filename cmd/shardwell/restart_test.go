@@ -99,8 +99,8 @@ aws_access_key_id = alice
 aws_secret_access_key = s
 `
 
-// SEMANTICS X2: A mount survives a restart of its node, wherever the origin settings of either came
-// from.
+// SEMANTICS X2: A mount survives a restart of its node, no matter how the origin settings were given to the mount or
+// to the node, for example as flags, in the environment or in a file.
 func TestRestartWithEverySourceOfSettings(t *testing.T) {
 	dir := t.TempDir()
 	for _, setting := range originSettings {

@@ -54,9 +54,9 @@ func (s *nodeService) daemonMounts(t *testing.T) int {
 	return n
 }
 
-// SEMANTICS V2: Volumes share a mount and its prefetch plans only if they have the same namespace, dataset,
-// credentials, owner, group, permissions and consistency. A changed Secret or token takes effect at the next
-// publish, without remounting.
+// SEMANTICS V2: Two volumes share a mount, including its prefetch plans, only if they have the same namespace,
+// dataset, credentials, owner, group, permissions and consistency mode. A changed Secret or token takes effect the
+// next time that the kubelet publishes the volume, without a remount.
 func TestRotatedSecret(t *testing.T) {
 	f := newFake()
 	s, log := fakeDriver(t, f, tenant.Policy{})

@@ -14,8 +14,8 @@ import (
 	"github.com/shardwell/shardwell/internal/tenant"
 )
 
-// SEMANTICS V5: A volume without its own credentials is refused unless the administrator has allowed its namespace
-// to read its URI or, if it is writable, to write there.
+// SEMANTICS V5: A volume without its own credentials is refused unless the administrator has allowed the volume's
+// namespace to read the URI. A writable volume needs the administrator's permission to write there.
 func TestNodeIdentityRules(t *testing.T) {
 	rules := []string{"team=s3://data/team", "*=s3://public", "team=file:///lustre/team", "admin=*"}
 	const ok, denied, invalid = codes.OK, codes.PermissionDenied, codes.InvalidArgument
@@ -72,8 +72,8 @@ func TestInvalidPolicy(t *testing.T) {
 	}
 }
 
-// SEMANTICS V4: A volume, including its Secret, can name only the node's endpoint or one that the
-// administrator allows. Volumes use the node's credentials only at the node's endpoint.
+// SEMANTICS V4: A volume or its Secret can name only the origin endpoint that the node itself uses, or an endpoint
+// that the administrator has allowed. A volume can use the node's credentials only with the node's own endpoint.
 func TestEndpointAllowList(t *testing.T) {
 	policy := tenant.Policy{NodeIdentity: []string{"*=*"}, NodeEndpoint: "https://node.example",
 		AllowEndpoints: []string{"http://10.1.2.3:9000", "https://*.cloud.example"}}
@@ -117,9 +117,9 @@ func TestRepublishCannotRedirectCredentials(t *testing.T) {
 	}
 }
 
-// SEMANTICS V2: Volumes share a mount and its prefetch plans only if they have the same namespace, dataset,
-// credentials, owner, group, permissions and consistency. A changed Secret or token takes effect at the next
-// publish, without remounting.
+// SEMANTICS V2: Two volumes share a mount, including its prefetch plans, only if they have the same namespace,
+// dataset, credentials, owner, group, permissions and consistency mode. A changed Secret or token takes effect the
+// next time that the kubelet publishes the volume, without a remount.
 func TestNamespacesAreIsolated(t *testing.T) {
 	s, _ := fakeDriver(t, newFake(), tenant.Policy{})
 	limit := s.driver.volumes.maxNamespaceVolumes

@@ -12,8 +12,8 @@ import (
 	"github.com/shardwell/shardwell/internal/tenant"
 )
 
-// SEMANTICS V5: A volume without its own credentials is refused unless the administrator has allowed its namespace
-// to read its URI or, if it is writable, to write there.
+// SEMANTICS V5: A volume without its own credentials is refused unless the administrator has allowed the volume's
+// namespace to read the URI. A writable volume needs the administrator's permission to write there.
 func TestNodeWriteRules(t *testing.T) {
 	policy := tenant.Policy{NodeIdentity: []string{"*=*"}, NodeWrites: []string{"team=s3://data/run", "other=*"}}
 	for uri, want := range map[string]codes.Code{

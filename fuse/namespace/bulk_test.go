@@ -194,9 +194,11 @@ func (f fixture) wantSize(d *dataset, key string, want int64) {
 	}
 }
 
-// SEMANTICS F8: With `auto`, the default, F1 holds with 60 s, except that the limit is one hour for the bulk of a
-// large dataset. A file is bulk if it has at most 1 MiB and a digit in its path below the mount, and the mount knows
-// over 10,000 such files with its depth and extension. Names with and without a digit are counted separately.
+// SEMANTICS F8: With `--consistency auto`, the default, `open` finds a version that was current at most 60 s ago,
+// except during an origin outage. For the samples of a large dataset, called bulk files, the limit is one hour
+// instead. A bulk file is at most 1 MiB in size, has a digit in its path below the mount point, and is one of over
+// 10,000 such files that the mount knows with the same directory depth and extension. Files with and without a digit
+// in their own name are counted separately.
 func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	for format, control := range map[string]string{
 		"v2/a.zarr/0.%d":   "v2/a.zarr/latest",
@@ -226,9 +228,10 @@ func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	}
 }
 
-// SEMANTICS F9: A bulk file (F8) is current within 60 s if a program lists its directory, a new mount or Pod starts
-// to use it, or the mount finds any bulk file changed. A mount checks a sample each minute, once programs have opened
-// three different ones, or the same ones ten times.
+// SEMANTICS F9: A change to a bulk file appears within 60 s instead of an hour in three cases: a program lists the
+// file's directory, a new mount or Pod starts to use the file, or the mount finds that any bulk file has changed. To
+// find changes, a mount checks a few recently opened bulk files each minute, provided that programs have opened three
+// different ones, or the same ones ten times.
 func TestBulkBecomesFreshEarly(t *testing.T) {
 	keys := grid(110, 100)
 	for name, trigger := range map[string]func(fixture, *dataset){

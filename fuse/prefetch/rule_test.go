@@ -330,9 +330,10 @@ func TestLightSamplingDownloadsLittle(t *testing.T) {
 	}
 }
 
-// SEMANTICS W5: With `--background-fill auto`, the owners load a directory tree only after readers have
-// waited for several of its entries, and for a quarter of the time that its download takes. They skip other
-// extensions, checkpoints such as `step-100`, and trees that exceed the cache or the quota.
+// SEMANTICS W5: With `--background-fill auto`, the cluster downloads a directory tree in the background only after
+// readers have waited for several of the tree's files or subdirectories, and their waits add up to a quarter of the
+// tree's download time. The download leaves out files with a different extension than the files being read, and
+// checkpoints such as `step-100`. A tree that exceeds the cache or the quota is not downloaded.
 func TestSiblingsAreNotFetched(t *testing.T) {
 	for _, format := range []string{
 		"run/step-%d.pt", "run/%d.pt", "run/epoch=%d.ckpt", "run/model_%d.bin", "run/checkpoint-%d/part-#.bin",

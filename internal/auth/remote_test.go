@@ -45,8 +45,8 @@ func TestRemoteOptionsSelectNothingLocal(t *testing.T) {
 	}
 }
 
-// SEMANTICS T10: Nothing that a node receives from a peer or the controller selects a local file,
-// profile, program or proxy, or sends the node's credentials to another endpoint.
+// SEMANTICS T10: No message from a peer or from the Kubernetes controller can choose a local file, credential
+// profile, program or proxy for a node to use, or make the node send its credentials to a different endpoint.
 func TestRemoteKeepsNodeCredentialsAtNodeEndpoint(t *testing.T) {
 	values := map[string][]string{
 		"endpoint":        {"", "https://own.example", "https://evil.example", "http://own.example"},

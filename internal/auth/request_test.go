@@ -156,9 +156,10 @@ func serve(t *testing.T, node, caller process, temporary, sameUser bool) (endpoi
 	return objstore.Endpoint(p.Bucket().Origin), keys.AccessKey, nil
 }
 
-// SEMANTICS X1: A command reads and writes at the endpoint, and with the credentials, that its own
-// flags, environment, files and profile select, or it fails and says why. What it leaves unset comes
-// from a node that an administrator started, and never from an earlier command.
+// SEMANTICS X1: A command uses the endpoint and the credentials that its own flags, environment, configuration files
+// and profile select, for both reads and writes. If that is impossible, the command fails and says why. A setting
+// that the command leaves unset is taken from the node if an administrator started the node, and is never inherited
+// from an earlier command.
 func TestRequestsCarryTheCallersSettings(t *testing.T) {
 	seed := rand.Uint64()
 	t.Log("seed", seed)

@@ -203,8 +203,9 @@ func TestErrorMessages(t *testing.T) {
 	}
 }
 
-// SEMANTICS C5: Peers authenticate every request, and use mutual TLS 1.3 except for block responses between nodes
-// with `--peer-plaintext-data`. A node without a secret listens only on loopback unless `--insecure` is set.
+// SEMANTICS C5: Nodes authenticate every request from a peer, and communicate over mutual TLS 1.3. The exception is
+// that two nodes with `--peer-plaintext-data` do not encrypt the responses that carry blocks. A node without a
+// cluster secret listens only on the loopback interface, unless `--insecure` is set.
 // (The second half is proven in peer/transfer.)
 func TestNothingIsOpenToTheNetworkByDefault(t *testing.T) {
 	for _, addr := range []string{"0.0.0.0:7946", "[::]:7946", "10.0.0.5:7946", "127.0.0.1:7946", "[::1]:7946", "127.9.9.9:1"} {

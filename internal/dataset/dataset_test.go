@@ -77,8 +77,9 @@ func TestClaimLastsWhileAnyNodeHoldsIt(t *testing.T) {
 	})
 }
 
-// SEMANTICS K9: A tenant's quota and cache policy never reduce what is cached for another mount, `get`, a warm-up
-// or a pin, and those of an administrator's mount override them. Every Kubernetes volume is a tenant.
+// SEMANTICS K9: The quota and cache policy of a tenant's mount never reduce what is cached for another mount, for
+// `shardwell get`, for a warm-up or for a pin. If the administrator mounts the same data, the administrator's quota
+// and policy override the tenant's. Every Kubernetes volume counts as a tenant's mount.
 func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
 	for _, attack := range []dataset.Rule{{QuotaBytes: 1, Tenant: "x"}, {QuotaBytes: 1, Policy: evict.LRU, Tenant: "x"}, {Policy: evict.None, Tenant: "x"}} {
 		withCluster(t, 1, func(t *testing.T, c *cluster) {
@@ -107,8 +108,9 @@ func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
 	}
 }
 
-// SEMANTICS K9: A tenant's quota and cache policy never reduce what is cached for another mount, `get`, a warm-up
-// or a pin, and those of an administrator's mount override them. Every Kubernetes volume is a tenant.
+// SEMANTICS K9: The quota and cache policy of a tenant's mount never reduce what is cached for another mount, for
+// `shardwell get`, for a warm-up or for a pin. If the administrator mounts the same data, the administrator's quota
+// and policy override the tenant's. Every Kubernetes volume counts as a tenant's mount.
 func TestTenantCannotLiftAdministratorPolicy(t *testing.T) {
 	for _, attack := range []dataset.Rule{{}, {QuotaBytes: 1 << 40}, {Policy: evict.LRU}} {
 		withCluster(t, 2, func(t *testing.T, c *cluster) {
@@ -162,9 +164,9 @@ func TestTenantsCannotFillTheClaimTable(t *testing.T) {
 	})
 }
 
-// SEMANTICS K2: A pinned dataset has the highest retention priority until the pin expires. A pin that
-// does not fit alongside existing pins is rejected with the sizes involved. Pinned data that a full
-// disk evicts (C6) is reported as missing, and returns when there is room.
+// SEMANTICS K2: Until its pin expires, a pinned dataset is the last data to be evicted. A new pin that does not fit
+// alongside the existing pins is rejected, and the error gives the sizes involved. If a full disk forces a node to
+// evict pinned data, the data is reported as missing, and is loaded again when there is room.
 func TestPins(t *testing.T) {
 	withCluster(t, 2, func(t *testing.T, c *cluster) {
 		check(t, pin(t, c.Nodes[0], "p/", 70))
@@ -326,8 +328,9 @@ func TestStaleVersionsAreDroppedAfterLocalTTL(t *testing.T) {
 	})
 }
 
-// SEMANTICS F4: After `shardwell refresh URI`, the next open under URI queries the origin, on every node. A member
-// that does not respond applies the refresh if it reconnects within an hour.
+// SEMANTICS F4: After `shardwell refresh URI`, the next `open` of a file under URI queries the origin, on every node.
+// A node that does not respond to the command applies the refresh later, provided that the node reconnects within an
+// hour.
 func TestFrozenMemberAppliesRefreshLater(t *testing.T) {
 	withCluster(t, 3, func(t *testing.T, c *cluster) {
 		var calls [3]atomic.Int64

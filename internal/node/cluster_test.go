@@ -143,8 +143,8 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 	}
 }
 
-// SEMANTICS C2: After a rolling restart of all nodes, or after `shardwell drain`, the next epoch reads no data from
-// the origin.
+// SEMANTICS C2: Cached data survives a rolling restart of all nodes, and the removal of a node with `shardwell
+// drain`: the next epoch reads no data from the origin.
 func TestRollingRestartUnderReaders(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -251,8 +251,9 @@ func TestNonOwnerReadsThroughPeers(t *testing.T) {
 	}
 }
 
-// SEMANTICS F4: After `shardwell refresh URI`, the next open under URI queries the origin, on every node. A member
-// that does not respond applies the refresh if it reconnects within an hour.
+// SEMANTICS F4: After `shardwell refresh URI`, the next `open` of a file under URI queries the origin, on every node.
+// A node that does not respond to the command applies the refresh later, provided that the node reconnects within an
+// hour.
 func TestRefreshReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -325,8 +326,9 @@ func TestEndpointThatOnlyOneNodeReads(t *testing.T) {
 	}
 }
 
-// SEMANTICS C4: Members reject a node, and log why, if it has another chunk or block size, an incompatible
-// protocol version, or the ID of an older running node (a copied cache directory).
+// SEMANTICS C4: The cluster rejects a joining node, and logs the reason, if the node has a different chunk or block
+// size, an incompatible protocol version, or the same ID as an older running node. A duplicate ID results from
+// copying a cache directory.
 func TestGeometryMismatchIsRejected(t *testing.T) {
 	a := start(t, testConfig(t, "http://127.0.0.1:1"))
 	cfg := testConfig(t, "http://127.0.0.1:1")
@@ -348,8 +350,9 @@ func TestGeometryMismatchIsRejected(t *testing.T) {
 	}
 }
 
-// SEMANTICS C5: Peers authenticate every request, and use mutual TLS 1.3 except for block responses between nodes
-// with `--peer-plaintext-data`. A node without a secret listens only on loopback unless `--insecure` is set.
+// SEMANTICS C5: Nodes authenticate every request from a peer, and communicate over mutual TLS 1.3. The exception is
+// that two nodes with `--peer-plaintext-data` do not encrypt the responses that carry blocks. A node without a
+// cluster secret listens only on the loopback interface, unless `--insecure` is set.
 func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 	t.Parallel()
 	for _, change := range []func(*config.Config){

@@ -27,8 +27,8 @@ import (
 
 func onlyList(op objstore.Op, _ string) bool { return op == objstore.OpList }
 
-// SEMANTICS T5: A mount with the node's credentials never returns data that only a tenant may read.
-// This does not depend on other nodes or on their settings.
+// SEMANTICS T5: A mount that uses the node's credentials never returns data that only a tenant's credentials may
+// read. This holds regardless of the state and the settings of the other nodes.
 func TestNodeCannotReadTenantData(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -67,10 +67,11 @@ func TestNodeCannotReadTenantData(t *testing.T) {
 	}
 }
 
-// SEMANTICS T1: A mount with its own credentials returns an object's data, cached or not, only if the origin allowed
-// those credentials to read that version. Except for small files (T3), the origin did so at most `--auth-ttl`
-// (default 60 s) before the open. List permission is not sufficient. A granted permission takes effect within 5 s.
-// After a revocation, open files can still read cached data; uncached reads return EACCES.
+// SEMANTICS T1: A mount with its own credentials returns an object's data, cached or not, only if the origin has
+// allowed those credentials to read that version. Permission to list the object is not sufficient. For an object over
+// 1 MiB, the origin gave the permission at most `--auth-ttl` (default 60 s) before the `open`; for smaller objects,
+// see T3 below. A newly granted permission takes effect within 5 s. After a permission is revoked, files that are
+// already open can still read cached data, but reads of uncached data fail with EACCES.
 func TestRevokedPermission(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

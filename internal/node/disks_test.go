@@ -75,8 +75,8 @@ func (d *failingDisk) fail(file string) {
 	}
 }
 
-// SEMANTICS K6: A failed, full or unresponsive cache disk, including at startup, slows reads through the daemon
-// but never fails them. Once a node notices the failure, new opens do not use passthrough.
+// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads through the daemon
+// become slower but never fail. Once the node has noticed the failure, newly opened files do not use passthrough.
 //
 // One of two disks fails.
 func TestPassthroughOnAFailingDisk(t *testing.T) {
@@ -146,8 +146,8 @@ func dataFile(d *disk.Dir, id chunk.ObjectID) string {
 	return filepath.Join(d.Path(), "objects", id.String()[:2], id.String()+".data")
 }
 
-// SEMANTICS K6: A failed, full or unresponsive cache disk, including at startup, slows reads through the daemon
-// but never fails them. Once a node notices the failure, new opens do not use passthrough.
+// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads through the daemon
+// become slower but never fail. Once the node has noticed the failure, newly opened files do not use passthrough.
 //
 // The node starts and reports the disk's state.
 //

@@ -39,10 +39,11 @@ func (w *tenants) epoch(t *testing.T, dir string, files map[string][]byte) (coun
 	return counts
 }
 
-// SEMANTICS T3: The origin's permission to read an object of up to 1 MiB is remembered. A mount relies on it only if
-// the origin has let that mount's credentials read a sample of its files within `--auth-ttl`. All nodes forget an
-// identity's permissions in a bucket when the origin denies a remembered one, and at `refresh`. Mounts with
-// `--consistency open`, nodes with `--strict-auth` and `hf://` mounts do not use remembered permissions.
+// SEMANTICS T3: Once the origin has let a set of credentials read an object of up to 1 MiB, the cluster remembers
+// that permission. A mount relies on remembered permissions only if, within the last `--auth-ttl`, the origin has let
+// the mount's credentials read a sample of the mount's files. All nodes forget the credentials' permissions for a
+// bucket when the origin denies a read that it had allowed before, and on `shardwell refresh`. Remembered permissions
+// are not used by mounts with `--consistency open`, by `hf://` mounts, or on nodes with `--strict-auth`.
 func TestSmallFilesAreAuthorizedOnce(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -52,9 +52,9 @@ func (r *running) mustMountWithToken(t *testing.T, uri, token string) string {
 	return dir
 }
 
-// SEMANTICS H3: The cluster lists a Hub commit once for each token, and downloads a file once for all
-// commits of its repository that have it at the same path. Both hold while they stay cached, and the
-// first for commits of up to about 100,000 files.
+// SEMANTICS H3: The cluster lists a Hugging Face commit of up to about 100,000 files only once for each token. A file
+// that several commits of one repository have at the same path is downloaded only once. Both statements hold for as
+// long as the listing or file stays cached.
 func TestHubCommitIsListedOnce(t *testing.T) {
 	shorttest.Skip(t)
 	hub, nodes := startWithHub(t, hftest.Config{Repo: "datasets/org/data"}, 3, nil)
@@ -146,9 +146,9 @@ func TestHubDatasetPinsOnlyItsOwnFiles(t *testing.T) {
 	}
 }
 
-// SEMANTICS H4: A mount with its own Hub token opens a file only if the Hub let that token download from
-// the repository at most `--auth-ttl` earlier. Repositories never share cached data, whatever hashes
-// they claim.
+// SEMANTICS H4: A mount with its own Hugging Face token opens a file only if the Hub has confirmed, within the last
+// `--auth-ttl`, that the token may download from the repository. Two repositories never share cached data, even if
+// they report the same hash for a file.
 func TestHubTokens(t *testing.T) {
 	hub, nodes := startWithHub(t, hftest.Config{Repo: "org/gated", Token: "alice"}, 3, func(_ int, cfg *config.Config) {
 		cfg.AuthTTL = config.Duration(time.Second)

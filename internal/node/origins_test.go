@@ -47,8 +47,8 @@ func TestHubMount(t *testing.T) {
 	everyNodeReads(t, []string{nodes[1].mountWith(t, uri, map[string]string{"consistency": "open"})}, latest)
 }
 
-// SEMANTICS H2: Versions are never mixed on an S3 server with missing or constant ETags, provided
-// that an overwrite advances Last-Modified by two seconds or more.
+// SEMANTICS H2: Reads never mix versions even on an S3 server that sends no ETags, or always the same ETag, provided
+// that each overwrite advances Last-Modified by two seconds or more.
 func TestConstantETag(t *testing.T) {
 	needMounts(t)
 	versions := [][]byte{randomBytes(8<<20, 1), randomBytes(8<<20, 2)}

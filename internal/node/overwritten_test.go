@@ -15,8 +15,8 @@ import (
 	"github.com/shardwell/shardwell/internal/objects"
 )
 
-// SEMANTICS F5: After a read fails with ESTALE, the next open on that node resolves the current
-// version in every consistency mode. The cluster queries the origin once for it.
+// SEMANTICS F5: After a read fails with ESTALE, the next `open` of that file on the same node finds the current
+// version, in every consistency mode. The whole cluster queries the origin for the new version only once.
 func TestReopenAfterOverwrite(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -71,9 +71,10 @@ func TestReopenAfterOverwrite(t *testing.T) {
 	}
 }
 
-// SEMANTICS F7: If an uncached file was overwritten or deleted after its lookup, its first open
-// on a mount resolves the name again. Of files over 1 MiB, a mount checks eight in a row
-// and then one every 5 s, at the cost of one block each. An `immutable` mount checks nothing.
+// SEMANTICS F7: When an uncached file is first opened on a mount, the mount checks whether the object was overwritten
+// or deleted since its lookup, and if so looks the name up again. For a file over 1 MiB the check downloads one
+// block, so a mount checks eight such files in a row and then only one every 5 s. A mount with `--consistency
+// immutable` makes no such checks.
 func TestOpenAfterOverwrite(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -99,8 +99,8 @@ func TestRefusedMountLeavesNoClaim(t *testing.T) {
 	}
 }
 
-// SEMANTICS K3: A dataset with a `--quota` uses at most that much cache in each zone, unless
-// another reader or a pin allows more. Further reads succeed without being cached.
+// SEMANTICS K3: A dataset that is mounted with `--quota` uses at most that much cache space in each zone, unless
+// another reader of the dataset or a pin allows more. Reads beyond the quota succeed, but their data is not cached.
 func TestQuota(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -136,9 +136,10 @@ func TestQuotaWithLRUKeepsRecentFiles(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: Once the cluster sees a new version of an object, each node frees the old version after its last
-// reader closes it and the TTL of local mounts (at most ten minutes) has passed, unless a snapshot mount or snapshot
-// pin covers its key. An `auto` mount counts as 60 s, although it can take an hour to see a new version (F8).
+// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version. The node first
+// waits until the last reader has closed the old version, and for the TTL of the node's mounts, up to ten minutes.
+// For an `auto` mount that wait is 60 s, although such a mount can take an hour to notice a new version of a small
+// file. The old version is kept if a mounted or pinned snapshot covers its key.
 func TestOverwrittenVersionIsFreed(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -211,9 +212,10 @@ func TestUnequalDisksFormOneCache(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: Once the cluster sees a new version of an object, each node frees the old version after its last
-// reader closes it and the TTL of local mounts (at most ten minutes) has passed, unless a snapshot mount or snapshot
-// pin covers its key. An `auto` mount counts as 60 s, although it can take an hour to see a new version (F8).
+// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version. The node first
+// waits until the last reader has closed the old version, and for the TTL of the node's mounts, up to ten minutes.
+// For an `auto` mount that wait is 60 s, although such a mount can take an hour to notice a new version of a small
+// file. The old version is kept if a mounted or pinned snapshot covers its key.
 func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, map[string][]byte{"live": {1}, "mounted": {2}, "pinned": {3}}).URL()))

@@ -14,8 +14,8 @@ import (
 	"github.com/shardwell/shardwell/internal/objects"
 )
 
-// SEMANTICS O13: `get`, `warm` and `snapshot` fail rather than take a list of objects or a version from
-// expired metadata. `get --allow-stale` accepts what a mount would.
+// SEMANTICS O13: The commands `get`, `warm` and `snapshot` fail rather than use an expired listing or object version.
+// With `--allow-stale`, `get` accepts expired metadata in the same cases as a mount.
 func TestListWaitsForSlowOriginAndSurvivesOutage(t *testing.T) {
 	t.Parallel()
 	const listDelay = 3500 * time.Millisecond // long enough for a probe

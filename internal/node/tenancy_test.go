@@ -107,13 +107,14 @@ func namesIn(dir string) (found []string, err error) {
 	}
 }
 
-// SEMANTICS T1: A mount with its own credentials returns an object's data, cached or not, only if the origin allowed
-// those credentials to read that version. Except for small files (T3), the origin did so at most `--auth-ttl`
-// (default 60 s) before the open. List permission is not sufficient. A granted permission takes effect within 5 s.
-// After a revocation, open files can still read cached data; uncached reads return EACCES.
+// SEMANTICS T1: A mount with its own credentials returns an object's data, cached or not, only if the origin has
+// allowed those credentials to read that version. Permission to list the object is not sufficient. For an object over
+// 1 MiB, the origin gave the permission at most `--auth-ttl` (default 60 s) before the `open`; for smaller objects,
+// see T3 below. A newly granted permission takes effect within 5 s. After a permission is revoked, files that are
+// already open can still read cached data, but reads of uncached data fail with EACCES.
 //
-// SEMANTICS T2: A mount never reveals names or sizes that its credentials may not list, even if
-// another identity has cached them.
+// SEMANTICS T2: A mount never reveals names or sizes that its credentials may not list, even if a mount with
+// different credentials has cached the listing.
 func TestTenantIsolation(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -55,8 +55,8 @@ func (r *running) getAll(t *testing.T, files map[string][]byte) {
 	}
 }
 
-// SEMANTICS W1: `shardwell warm` exits 0 only after verifying that every requested byte is cached
-// on the intended nodes. Otherwise it reports what is missing, where and why.
+// SEMANTICS W1: `shardwell warm` exits with status 0 only after verifying that every requested byte is cached on the
+// intended nodes. Otherwise the command reports what is missing, on which nodes and why.
 func TestWarmFetchesEachByteOnce(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -97,10 +97,10 @@ func TestWarmFetchesEachByteOnce(t *testing.T) {
 	}
 }
 
-// SEMANTICS W2: A warm-up that does not fit alongside mounted and pinned data is rejected before it fetches
-// anything. With `--force` it caches what fits, reports the rest, and does not evict its own data. If `warm
-// --dry-run` says that the data fits, the warm-up succeeds and evicts nothing that is mounted or pinned, unless
-// other data is mounted, pinned or written in the meantime.
+// SEMANTICS W2: A warm-up that does not fit alongside the mounted and pinned data is rejected before anything is
+// downloaded. With `--force`, the warm-up caches as much as fits and reports the rest, without evicting what it has
+// just loaded. If `warm --dry-run` says that the data fits, the warm-up succeeds and evicts nothing that is mounted
+// or pinned, unless more data is mounted, pinned or written in the meantime.
 func TestWarmThatDoesNotFit(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -142,8 +142,8 @@ func TestOriginRateAppliesToWarm(t *testing.T) {
 	}
 }
 
-// SEMANTICS C2: After a rolling restart of all nodes, or after `shardwell drain`, the next epoch reads no data from
-// the origin.
+// SEMANTICS C2: Cached data survives a rolling restart of all nodes, and the removal of a node with `shardwell
+// drain`: the next epoch reads no data from the origin.
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	for name, disks := range map[string]int{"disk": 1, "memory": 0} {

@@ -60,11 +60,12 @@ type tally struct {
 	needless                 []string // failures although the origin was at worst slow
 }
 
-// SEMANTICS O5: With `auto`, `ttl` or `immutable`, a mount serves lookups, opens and complete listings from expired
-// metadata while the origin is down (O11), if that is younger than `--max-stale` (default 24 h) or a pin covers it.
-// Such answers are logged, counted and shown in `status`. A name that is missing from expired metadata is unknown,
-// not absent. Requests for such names, for uncached or refreshed metadata, and all requests in `open` mode wait for
-// the origin and fail with EIO (E1).
+// SEMANTICS O5: While the origin is down, a mount with `auto`, `ttl` or `immutable` consistency answers lookups,
+// opens and complete listings from expired metadata. The metadata must be younger than `--max-stale` (default 24 h)
+// or belong to a pinned dataset. The node logs and counts these answers, and `shardwell status` shows them. A call
+// waits for the origin and then fails with EIO if its metadata is not cached or was invalidated by `shardwell
+// refresh`, or if the mount has `open` consistency. So does the lookup of a name that the expired metadata lacks,
+// because the name may have been created since.
 func TestRandomHistories(t *testing.T) {
 	count := *histories
 	if count == 0 {

@@ -92,8 +92,8 @@ func coldStartScenario(t *testing.T, nodes, files int) (copies float64) {
 	return copies
 }
 
-// SEMANTICS C23: An overloaded cluster becomes slow, but fails no reads and does not multiply its
-// origin traffic. A read still fails if no block reaches it within the origin timeout (E1).
+// SEMANTICS C23: An overloaded cluster becomes slow, but its reads do not fail and its origin traffic does not
+// multiply. The usual timeout still applies: a read fails if it receives no block for `--origin-timeout`.
 func TestOverloadIsOnlySlow(t *testing.T) {
 	shorttest.Skip(t)
 	const nodes = 48

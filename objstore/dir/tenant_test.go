@@ -55,8 +55,8 @@ func kernelAllows(root, name string) bool {
 	return <-allowed
 }
 
-// SEMANTICS T11: A volume on a directory origin changes only the files that the owner of the origin
-// directory may change.
+// SEMANTICS T11: If a volume's origin is a directory (`--origin-dir`), the volume can change only the files that the
+// user who owns that directory may change.
 func TestTenantWritesMatchKernel(t *testing.T) {
 	needRoot(t)
 	w, root := tenantWriter(t, ownerID)

@@ -128,9 +128,9 @@ func detect(t *testing.T, h *Health) time.Duration {
 	return time.Since(start)
 }
 
-// SEMANTICS O11: A bucket is down if probes fail for a twelfth of the origin timeout, or get no
-// response for half of it, and those of other nodes get no answer either. An origin that is only slow
-// or throttling is not down, and neither is one that fails only some requests.
+// SEMANTICS O11: A node considers a bucket down if its test requests fail for a twelfth of `--origin-timeout` (5 s by
+// default) or get no response for half of that timeout (30 s), and other nodes get no answer from the bucket either.
+// An origin that is only slow, throttles requests, or fails only some requests is not considered down.
 func TestDetection(t *testing.T) {
 	const forever = 1000 * time.Hour
 	for _, timeout := range []time.Duration{8 * time.Second, time.Minute, 10 * time.Minute} {

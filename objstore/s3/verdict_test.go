@@ -12,8 +12,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// SEMANTICS O12: Only the store's own response makes a name absent or access denied. Throttling, or an error from
-// a proxy, a resolver or a credential source, is never ENOENT, EACCES or ESTALE.
+// SEMANTICS O12: A name is reported as missing, or access as denied, only if the object store itself says so.
+// Throttling and errors from a proxy, a DNS resolver or a credential source never become ENOENT, EACCES or ESTALE.
 func TestProxyResponseIsNoVerdict(t *testing.T) {
 	for _, status := range []int{401, 403, 404, 407, 410} {
 		for _, body := range []string{"", "not found", "<html><body>Blocked</body></html>"} {

@@ -275,8 +275,9 @@ func TestOverlappingProtocolRanges(t *testing.T) {
 	})
 }
 
-// SEMANTICS C4: Members reject a node, and log why, if it has another chunk or block size, an incompatible
-// protocol version, or the ID of an older running node (a copied cache directory).
+// SEMANTICS C4: The cluster rejects a joining node, and logs the reason, if the node has a different chunk or block
+// size, an incompatible protocol version, or the same ID as an older running node. A duplicate ID results from
+// copying a cache directory.
 func TestDuplicateIDIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

@@ -114,8 +114,9 @@ func (c *testCluster) expectRate(t *testing.T, phase string, least float64) {
 	}
 }
 
-// SEMANTICS O6: With `--max-origin-rate`, the cluster's origin traffic stays within 1.1 times that
-// rate over a few seconds, for any number of nodes and across a failure of the rate coordinator.
+// SEMANTICS O6: With `--max-origin-rate`, the whole cluster's origin traffic, averaged over a few seconds, is at most
+// 1.1 times that rate. This holds for any number of nodes, and also if the node that divides the rate among them
+// fails.
 func TestRateHoldsAcrossCoordinatorFailure(t *testing.T) {
 	withCluster(t, 50, func(t *testing.T, c *testCluster) {
 		for i := range c.Nodes {

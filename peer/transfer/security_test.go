@@ -90,8 +90,9 @@ func (w *capture) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return &duplexConn{Conn: c, r: io.TeeReader(c, &w.received), w: io.MultiWriter(&w.sent, c)}, err
 }
 
-// SEMANTICS C5: Peers authenticate every request, and use mutual TLS 1.3 except for block responses between nodes
-// with `--peer-plaintext-data`. A node without a secret listens only on loopback unless `--insecure` is set.
+// SEMANTICS C5: Nodes authenticate every request from a peer, and communicate over mutual TLS 1.3. The exception is
+// that two nodes with `--peer-plaintext-data` do not encrypt the responses that carry blocks. A node without a
+// cluster secret listens only on the loopback interface, unless `--insecure` is set.
 func TestCapturedTraffic(t *testing.T) {
 	const message = "X-Amz-Security-Token=confidential"
 	for i := range 8 {

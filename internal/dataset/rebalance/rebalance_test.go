@@ -57,9 +57,9 @@ func TestEarlierBuildIsRetriedAfterItsUpgrade(t *testing.T) {
 	})
 }
 
-// SEMANTICS W4: `warm --replicas N` stores each chunk on N nodes of a zone, in different racks where
-// possible. After a node stops or fails, the cluster restores the copies at once from the remaining ones,
-// without the origin.
+// SEMANTICS W4: `warm --replicas N` stores each chunk on N nodes of a zone, in different racks where possible. When a
+// node stops or fails, the cluster at once replaces that node's replicas by copying the remaining ones, without
+// reading the origin.
 func TestReplicasAreRepairedAfterEachStop(t *testing.T) {
 	withCluster(t, small(2), func(t *testing.T, c *testCluster) {
 		for i, state := range []member.State{member.Down, member.Restarting, member.Restarting} {

@@ -35,8 +35,8 @@ func (c *testCluster) pins() (all []string) {
 	return all
 }
 
-// SEMANTICS S5: Unpinning or evicting a snapshot keeps the pins and the pinned data of other
-// snapshots and of the live bucket.
+// SEMANTICS S5: Unpinning or evicting one snapshot does not remove the pins of other snapshots or of the live bucket,
+// or the data that those pins cover.
 func TestSnapshotsArePinnedSeparately(t *testing.T) {
 	files := numbered("d/%d", 5)
 	withCluster(t, 3, files, func(t *testing.T, c *testCluster) {

@@ -185,8 +185,8 @@ func TestRetriesSkipPermanentFailures(t *testing.T) {
 	})
 }
 
-// SEMANTICS W3: If the node that coordinates a warm-up fails, the node on which it was started resumes it
-// on another. Submitting an identical warm-up joins the running one.
+// SEMANTICS W3: If the node that coordinates a warm-up fails, the node on which the command was run resumes the
+// warm-up with a new coordinator. A second, identical `warm` command joins the running warm-up.
 func TestWarmUpSurvivesItsCoordinator(t *testing.T) {
 	seed := rand.Uint64()
 	t.Log("seed", seed)
