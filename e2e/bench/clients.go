@@ -21,11 +21,14 @@ type clientRun struct {
 	host *cage.Host // runs the clients; nil for that of the first node
 }
 
-// start runs an installed program.
+// start runs a program. A relative path with a directory names a program that e2e/baselines/setup has installed.
 func (r clientRun) start(program string, args ...string) (*cage.Process, error) {
+	if filepath.IsLocal(program) && filepath.Dir(program) != "." {
+		program = filepath.Join(r.Tools.Root, ".cache/baselines", program)
+	}
 	return cmp.Or(r.host, r.Nodes[0].Host).Start(cage.Command{
 		Name: filepath.Base(program),
-		Args: append([]string{filepath.Join(r.Tools.Root, ".cache/baselines", program)}, args...),
+		Args: append([]string{program}, args...),
 		Env: []string{
 			"AWS_ACCESS_KEY_ID=" + r.Origin.AccessKey, "AWS_SECRET_ACCESS_KEY=" + r.Origin.SecretKey,
 			"AWS_REGION=" + origin.Region, "AWS_ENDPOINT_URL=" + r.Origin.Endpoint(), "AWS_CA_BUNDLE=",
@@ -47,8 +50,8 @@ func (r clientRun) run(program string, args ...string) (string, error) {
 	return p.Output(), err
 }
 
-// mountWith mounts with an installed program. It returns the directory and a function that unmounts it.
-func (r clientRun) mountWith(program string, args func(dir string) []string) (string, func(), error) {
+// mountWith mounts with an installed program. It returns the directory and the process that serves it.
+func (r clientRun) mountWith(program string, args func(dir string) []string) (string, *cage.Process, error) {
 	dir, err := os.MkdirTemp(r.Cage.Dir, "mount")
 	if err != nil {
 		return "", nil, err
@@ -63,5 +66,5 @@ func (r clientRun) mountWith(program string, args func(dir string) []string) (st
 		}
 		return nil
 	})
-	return dir, func() { _, _ = p.Stop(untilWait) }, err
+	return dir, p, err
 }

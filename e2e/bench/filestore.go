@@ -47,7 +47,7 @@ func withFileStore(f func(*fileStore) error) error {
 		return err
 	}
 	defer os.RemoveAll(uploads)
-	store, err := s3test.NewStore(uploads, bucket)
+	store, err := s3test.NewStore(uploads, bucket, partBucket)
 	if err != nil {
 		return err
 	}
@@ -181,7 +181,7 @@ func (s *fileStore) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !ok || r.Method != http.MethodGet {
 		// On a full link each write waits for its turn, so a listing must not be sent in many small pieces.
 		body := bufio.NewWriterSize(w, 256<<10)
-		s.store.ServeHTTP(bufferedResponse{w, body}, r)
+		multipartStore{s.store}.ServeHTTP(bufferedResponse{w, body}, r)
 		_ = body.Flush() // the client has gone
 		return
 	}

@@ -36,6 +36,7 @@ type bench struct {
 	checkpointKillCount int
 
 	training trainingOptions
+	rival    rivalOptions
 	loaders  loaderOptions
 	scale    scaleOptions
 	files    fileOptions
@@ -59,6 +60,7 @@ var groups = []group{
 	{"trainingColumns", (*bench).trainingColumns},
 	{"compareTraining", (*bench).compareTraining},
 	{"compareRestore", (*bench).compareRestore},
+	{"compareRanks", (*bench).compareRanks},
 	{"compareBroadcast", (*bench).compareBroadcast},
 	{"compareLoaders", (*bench).compareLoaders},
 	{"compareSecondRead", (*bench).compareSecondRead},
@@ -75,6 +77,7 @@ var groups = []group{
 	{"checkpointSave", (*bench).checkpointSave},
 	{"checkpointMemory", (*bench).checkpointMemory},
 	{"checkpointKills", (*bench).checkpointKills},
+	{"rivals", (*bench).rivals},
 	{"loadersEpoch", (*bench).loadersEpoch},
 	{"scaleOverload", (*bench).scaleOverload},
 	{"scaleShrink", (*bench).scaleShrink},
@@ -101,14 +104,23 @@ func main() {
 	nodeFlags := flag.String("broadcast-flags", "", "flags for the nodes of a broadcast")
 	flag.Float64Var(&b.streamMBps, "broadcast-stream", 0, "broadcast from an S3-like origin with this many MB/s per response, instead of one shaped link")
 	flag.StringVar(&b.base, "base", "", "`path` of another build of shardwell, for the compare groups")
+	task := flag.String("reader", "", "act as the application of the rivals group, with the task in this `file`")
+	b.rival.register()
 	b.training.register()
 	b.loaders.register()
 	b.scale.register()
 	b.files.register()
 	flag.Parse()
+	if *task != "" {
+		if err := runReader(*task); err != nil {
+			say("%v", err)
+			os.Exit(1)
+		}
+		return
+	}
 	b.flags = strings.Fields(*nodeFlags)
 	want, err := regexp.Compile(*run)
-	if err != nil || b.rounds < 1 || b.mib < 64 || flag.NArg() > 0 {
+	if err != nil || b.rounds < 1 || min(b.mib, b.rival.mib, b.rival.restoreMiB) < 64 || flag.NArg() > 0 {
 		flag.Usage()
 		os.Exit(2)
 	}

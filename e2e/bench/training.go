@@ -131,6 +131,7 @@ func trainingRows() []trainingRow {
 type trainingOptions struct {
 	rows, systems string
 	proportions   string
+	saveMethods   string
 	epochs        int
 	shardsPerRank int
 	trace         bool
@@ -146,6 +147,7 @@ func (o *trainingOptions) register() {
 	flag.StringVar(&o.rows, "rows", strings.Join(rows, ","), "comma-separated rows of the training job")
 	flag.StringVar(&o.systems, "systems", strings.Join(trainingSystems, ","), "comma-separated systems of trainingEpochs")
 	flag.StringVar(&o.proportions, "proportions", strings.Join(proportionNames(), ","), "comma-separated rows of trainingProportions")
+	flag.StringVar(&o.saveMethods, "save-methods", strings.Join(saveMethods, ","), "comma-separated methods of trainingSave")
 	flag.IntVar(&o.epochs, "epochs", 3, "stop the training job after this epoch; the third follows the loss of a node")
 	flag.IntVar(&o.shardsPerRank, "shards-per-rank", 0, "length of a training epoch; 0 keeps that of each row")
 	flag.BoolVar(&o.trace, "training-trace", false, "print the origin requests of each training epoch")

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shardwell/shardwell/e2e/cage"
@@ -23,6 +24,8 @@ var saveCase = trainingCase{
 	cacheShare:  8, // for the checkpoint and its copies
 }
 
+var saveMethods = []string{systemDirect, "bucket", "async", "peer"}
+
 // A saveResult describes an epoch with a save.
 type saveResult struct {
 	epochResult
@@ -32,7 +35,12 @@ type saveResult struct {
 // trainingSave compares the time that a job loses to a save in mid-epoch. The methods are a single PUT,
 // write and fsync with each durability, and PyTorch's async_save with bucket durability.
 func (b *bench) trainingSave() error {
-	methods := []string{systemDirect, "bucket", "async", "peer"}
+	methods := strings.Split(b.training.saveMethods, ",")
+	for _, method := range methods {
+		if !slices.Contains(saveMethods, method) {
+			return fmt.Errorf("-save-methods: no method %q; -help lists them", method)
+		}
+	}
 	return withLoaderServer([]string{trainingWorkload}, func(s *loaderServer) error {
 		results := make(map[string][]saveResult)
 		for round := range b.rounds {
@@ -46,15 +54,19 @@ func (b *bench) trainingSave() error {
 			}
 		}
 		var cpu []float64
+		lost := make(map[string][]float64)
 		for _, method := range methods {
-			var lost, durable []float64
+			var durable []float64
 			for _, r := range results[method] {
-				lost = append(lost, r.SaveLostSeconds)
+				lost[method] = append(lost[method], r.SaveLostSeconds)
 				durable = append(durable, r.SaveSeconds)
 				cpu = append(cpu, r.MachineCPU)
 			}
-			b.emit("save_lost_s", lost, results[method], "%s; all waiting from the save to the end of the epoch", method)
+			b.emit("save_lost_s", lost[method], results[method], "%s; all waiting from the save to the end of the epoch", method)
 			b.emit("save_durable_s", durable, nil, "%s; until the slowest rank's save is acknowledged", method)
+		}
+		if lost["bucket"] != nil && lost[systemDirect] != nil {
+			b.emit("save_loss_over_put", ratios(lost["bucket"], lost[systemDirect]), nil, "bucket durability; target at most 1.2")
 		}
 		b.emit("save_machine_cpu", []float64{slices.Max(cpu)}, cpu, "busiest epoch; valid below %g", maxSaveCPU)
 		return nil

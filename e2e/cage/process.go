@@ -187,6 +187,12 @@ func (p *Process) CPU() (time.Duration, error) {
 	return time.Duration(user+system) * (time.Second / clockTicks), errors.Join(err1, err2)
 }
 
+// FinalCPU waits until the process has exited, and returns the CPU time that it has used.
+func (p *Process) FinalCPU() time.Duration {
+	<-p.done
+	return p.cmd.ProcessState.UserTime() + p.cmd.ProcessState.SystemTime()
+}
+
 // Memory returns the current and peak resident set size in bytes.
 func (p *Process) Memory() (now, peak int64, err error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Pid()))
