@@ -19,9 +19,9 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pinstore"
+	"github.com/shardwell/shardwell/internal/dataset/populate"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/dataset/rebalance"
-	"github.com/shardwell/shardwell/internal/dataset/seed"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
@@ -107,7 +107,7 @@ func (n *Node) connect() {
 		n.disks.PolicyChanged()
 		n.cache.PolicyChanged()
 	})
-	n.writeback.SetCache(n.seeder)
+	n.writeback.SetCache(n.populator)
 	n.cache.SetOnChanged(n.objects.Overwritten)
 }
 
@@ -311,7 +311,7 @@ func (n *Node) buildLoaders() error {
 		MaxOriginRate: int64(n.cfg.MaxOriginRate),
 		MoveRate:      int64(n.cfg.RebalanceRate),
 	})
-	n.seeder = seed.New(n.pull, n.store, n.log)
+	n.populator = populate.New(n.pull, n.store, n.log)
 	n.rebalancer = rebalance.New(rebalance.Config{
 		Pull:           n.pull,
 		Policy:         n.policy,
@@ -350,7 +350,7 @@ func (n *Node) buildMounts(keeper *mount.Keeper) error {
 		Area:      n.staging,
 		Origins:   n.origins,
 		Metadata:  n.metadata,
-		Cache:     n.seeder.InBackground(),
+		Cache:     n.populator.InBackground(),
 		Writeback: n.writeback,
 		Archives:  n.archives,
 		Logger:    n.log,

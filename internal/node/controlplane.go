@@ -12,9 +12,9 @@ import (
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pinstore"
+	"github.com/shardwell/shardwell/internal/dataset/populate"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/dataset/rebalance"
-	"github.com/shardwell/shardwell/internal/dataset/seed"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/peer/ratelimit"
@@ -36,7 +36,7 @@ type controlPlane struct {
 	rateLimits  *ratelimit.Manager
 	tunings     *kubernetes.Tunings
 	pull        *pull.Service
-	seeder      *seed.Seeder
+	populator   *populate.Populator
 	rebalancer  *rebalance.Rebalancer
 	warm        *warm.Service
 }
@@ -45,7 +45,7 @@ type controlPlane struct {
 func (n *Node) runControlPlane(ctx context.Context) {
 	var group sync.WaitGroup
 	for _, run := range []func(context.Context){
-		n.policy.Registry.Run, n.usage.Run, n.invalidator.Run, n.rateLimits.Run, n.rebalancer.Run, n.seeder.Run,
+		n.policy.Registry.Run, n.usage.Run, n.invalidator.Run, n.rateLimits.Run, n.rebalancer.Run, n.populator.Run,
 	} {
 		group.Go(func() { run(ctx) })
 	}

@@ -29,7 +29,7 @@ var errMemberUnavailable = errors.New("the member is unavailable")
 
 // Call has a member execute req once, and passes its reports to observe. It returns nil only if every item
 // got a result, and no item gets two.
-// After [rpc.ErrNoResponse], which may be the cause of ctx, seeds skip the member for a while.
+// After [rpc.ErrNoResponse], which may be the cause of ctx, Populate skips the member for a while.
 func (s *Service) Call(ctx context.Context, member string, req Request, observe func(Progress)) (err error) {
 	if !s.usable(member, req.Op) {
 		return errMemberUnavailable
@@ -69,7 +69,7 @@ func (s *Service) usable(member string, op Operation) bool {
 	if m == nil || !dataset.Alive(m) {
 		return false
 	}
-	if op == Seed { // later seeds would wait for a slow member; other work can afford to
+	if op == Populate { // later chunks would wait for a slow member; other work can afford to
 		return s.cfg.Health.Preferred(member, health.Receiver)
 	}
 	return s.cfg.Health.Available(member)

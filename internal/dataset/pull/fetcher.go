@@ -170,7 +170,7 @@ func (f *fetcher) admit(ctx context.Context, obj chunk.Object, index uint32, sta
 		return errSkipped
 	case f.full.Load(), !f.mayEvictFor(obj) && !f.cfg.Store.HasSpace(obj, f.inFlight.Load()+size):
 		return cache.ErrNoSpace
-	case f.Op != Seed && !f.holds(obj, obj.ID(), index): // a write offers each chunk only once
+	case f.Op != Populate && !f.holds(obj, obj.ID(), index): // a write offers each chunk only once
 		return errReassigned
 	case f.Op == Move && !f.Urgent:
 		if err := f.moveLimiter.WaitN(ctx, int(size)); err != nil {
@@ -184,7 +184,7 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 	before := f.fetched.Load()
 	err := f.store(ctx, obj, index)
 	deadline := time.Now().Add(spaceTimeout)
-	mayWait := f.Op != Seed // later seeds are waiting
+	mayWait := f.Op != Populate // later chunks are waiting
 	for n := 0; mayWait && errors.Is(err, cache.ErrNoSpace) && time.Now().Before(deadline); n++ {
 		if err := backoff.Sleep(ctx, backoff.Exponential(spacePollInterval, spaceTimeout, n)); err != nil {
 			return err
@@ -221,7 +221,7 @@ func (f *fetcher) store(ctx context.Context, obj chunk.Object, index uint32) err
 	switch f.Op {
 	case Move:
 		identity = objstore.BackgroundIdentity(obj)
-	case Seed:
+	case Populate:
 		identity = chunk.NoIdentity
 	}
 	return f.cfg.Store.Fetch(ctx, obj, index, chunk.Bulk, identity)

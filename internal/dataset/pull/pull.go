@@ -2,7 +2,7 @@
 //
 // A caller sends a [Request] with a batch of items. The member fetches their chunks in parallel through
 // its normal read path, below the priority of reads, and reports a [Result] for each item. Warm-ups,
-// rebalancing, repair, drains and seeding differ only in the [Operation]. They decide
+// rebalancing, repair, drains and saved files differ only in the [Operation]. They decide
 // what to send to whom, and repeat that with [Reconcile] until nothing is missing.
 //
 // See docs/design/control-plane.md.
@@ -37,7 +37,7 @@ const (
 // An Operation is what a member does with the items of a request.
 type Operation = pullpb.Operation
 
-// Operations. Except for Seed, a member fetches only chunks that its own view of the ring assigns to it.
+// Operations. Except for Populate, a member fetches only chunks that its own view of the ring assigns to it.
 const (
 	// Check reports which chunks are missing.
 	Check = pullpb.Operation_OPERATION_CHECK
@@ -48,8 +48,8 @@ const (
 	// Move copies chunks from the source. Only pinned chunks evict owned data. Success means that the
 	// member has the chunks and is responsible for them, so the source no longer needs its copy.
 	Move = pullpb.Operation_OPERATION_MOVE
-	// Seed copies chunks that the source has just written. It never reads the origin.
-	Seed = pullpb.Operation_OPERATION_SEED
+	// Populate copies chunks that the source has just written. It never reads the origin.
+	Populate = pullpb.Operation_OPERATION_SEED
 )
 
 // A Request is a batch of work for one member.

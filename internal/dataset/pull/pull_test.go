@@ -69,10 +69,10 @@ func TestMalformedRequests(t *testing.T) {
 	})
 }
 
-func TestSeedUsesItsSourceAndNoIdentity(t *testing.T) {
+func TestPopulateUsesItsSourceAndNoIdentity(t *testing.T) {
 	withPair(t, func(t *testing.T, s *Service, store *recordingStore) {
 		obj := object("k", 1)
-		req := Request{Op: Seed, Source: "n0", Items: []Item{{Object: obj}}}
+		req := Request{Op: Populate, Source: "n0", Items: []Item{{Object: obj}}}
 		if err := s.Call(t.Context(), "n1", req, func(Progress) {}); err != nil {
 			t.Fatal(err)
 		}
@@ -146,7 +146,7 @@ func TestReconcileFollowsItsSchedule(t *testing.T) {
 	})
 }
 
-func TestSeedsSkipAMemberAfterATimeout(t *testing.T) {
+func TestPopulateSkipsAMemberAfterATimeout(t *testing.T) {
 	withPair(t, func(t *testing.T, s *Service, store *recordingStore) {
 		call := func(op Operation) error {
 			ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, rpc.ErrNoResponse)
@@ -154,17 +154,17 @@ func TestSeedsSkipAMemberAfterATimeout(t *testing.T) {
 			return s.Call(ctx, "n1", Request{Op: op}, func(Progress) {})
 		}
 		store.Frozen.Store(true)
-		first := call(Seed)
+		first := call(Populate)
 		store.Frozen.Store(false)
-		if second := call(Seed); !errors.Is(first, rpc.ErrNoResponse) || second != errMemberUnavailable {
-			t.Errorf("seeds failed with %v and %v", first, second)
+		if second := call(Populate); !errors.Is(first, rpc.ErrNoResponse) || second != errMemberUnavailable {
+			t.Errorf("calls failed with %v and %v", first, second)
 		}
 		if err := call(Move); err != nil {
 			t.Errorf("move: %v", err)
 		}
 		time.Sleep(time.Minute)
-		if err := call(Seed); err != nil {
-			t.Errorf("later seed: %v", err)
+		if err := call(Populate); err != nil {
+			t.Errorf("later call: %v", err)
 		}
 	})
 }

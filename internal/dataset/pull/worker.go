@@ -46,7 +46,7 @@ type batch struct {
 }
 
 func (b *batch) serve(ctx context.Context, send func(Progress) error) error {
-	if b.Op < Check || b.Op > Seed || len(b.Items) > MaxItems ||
+	if b.Op < Check || b.Op > Populate || len(b.Items) > MaxItems ||
 		b.Parallel < 0 || b.Parallel > MaxParallel || b.BytesPerSecond < 0 {
 		return errors.New("malformed batch")
 	}
@@ -76,7 +76,7 @@ func (b *batch) serve(ctx context.Context, send func(Progress) error) error {
 			result, cached := b.check(i)
 			b.record(cached, 0, result)
 		}
-	case Fetch, Move, Seed:
+	case Fetch, Move, Populate:
 		b.fetch(ctx)
 	case Evict:
 		b.evict(ctx)

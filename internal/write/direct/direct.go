@@ -25,7 +25,7 @@ type Origins interface {
 // A Cache follows the changes to the origin on a best-effort basis.
 type Cache interface {
 	Insert(ctx context.Context, obj chunk.Object, content io.ReaderAt) // on this node only
-	Seed(ctx context.Context, obj chunk.Object, content io.ReaderAt)
+	Populate(ctx context.Context, obj chunk.Object, content io.ReaderAt)
 	Copy(ctx context.Context, from, to chunk.Object)
 	Drop(chunk.Object)
 }
@@ -78,7 +78,7 @@ func (b *Backend) Store(ctx context.Context, f *staging.File, key, previous stri
 	if err == nil && f.IsLog {
 		b.Cache.Insert(ctx, b.Bucket.Object(info), content)
 	} else if err == nil {
-		b.Cache.Seed(ctx, b.Bucket.Object(info), content)
+		b.Cache.Populate(ctx, b.Bucket.Object(info), content)
 	}
 	return info, err
 }

@@ -49,7 +49,7 @@ func (f *fixture) Writer(objstore.Bucket, chunk.Identity) (objstore.Publisher, e
 
 type noCache struct{ Cache }
 
-func (noCache) Seed(context.Context, chunk.Object, io.ReaderAt) {}
+func (noCache) Populate(context.Context, chunk.Object, io.ReaderAt) {}
 
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{T: t, parts: make(chan struct{}, 100)}

@@ -38,7 +38,7 @@ type cluster struct {
 	generation string
 	faulty     atomic.Bool            // the origin delays requests and loses responses
 	limits     atomic.Pointer[limits] // if set, it replaces the random latency
-	seeded     sync.Map               // content by chunk.Object
+	populated  sync.Map               // content by chunk.Object
 
 	log logBuffer
 
@@ -295,15 +295,15 @@ func (c *cluster) on(i int, f func(mount) error) error {
 
 func (c *cluster) mount(i int) mount { return mount{c.proc(i).client, c.Context()} }
 
-func (c *cluster) Seed(_ context.Context, obj chunk.Object, content io.ReaderAt) {
+func (c *cluster) Populate(_ context.Context, obj chunk.Object, content io.ReaderAt) {
 	if data, err := readAll(content, obj.Size); err == nil {
-		c.seeded.Store(obj, data)
+		c.populated.Store(obj, data)
 	}
 }
 
 func (c *cluster) Copy(ctx context.Context, from, to chunk.Object) {
-	if data, ok := c.seeded.Load(from); ok && backoff.Sleep(ctx, 5*time.Second) == nil {
-		c.seeded.Store(to, data)
+	if data, ok := c.populated.Load(from); ok && backoff.Sleep(ctx, 5*time.Second) == nil {
+		c.populated.Store(to, data)
 	}
 }
 

@@ -72,7 +72,7 @@ func TestForgedResultIsNotCachedAfterSpill(t *testing.T) {
 		time.Sleep(time.Second)
 		c.forge(prefix, func(s *journal.State) { s.First, s.Ops, s.Applied = s.End(), nil, 0 })
 		c.ok(<-done)
-		for obj := range c.seeded.Range {
+		for obj := range c.populated.Range {
 			c.Errorf("cached %+v", obj)
 		}
 	})

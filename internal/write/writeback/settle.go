@@ -130,7 +130,7 @@ func (pw *prefixWorker) updateCache(ctx context.Context, l *link, v *journal.Vie
 		case op.Result == "":
 		case final:
 			content := &sharedReader{open: func() io.ReaderAt { return pw.content(ctx, op) }}
-			pw.seed(ctx, result, pw.service.blobs.AsLocalFile(pw.id, op.Blob.ID, content))
+			pw.populate(ctx, result, pw.service.blobs.AsLocalFile(pw.id, op.Blob.ID, content))
 		case own && op.Kind == journal.Copy:
 			cache.Copy(ctx, l.Bucket.Object(objstore.Info{Key: op.From, ETag: op.FromVersion, Size: op.Size}), result)
 		}
@@ -143,12 +143,12 @@ func (pw *prefixWorker) updateCache(ctx context.Context, l *link, v *journal.Vie
 	}
 }
 
-// seed caches an uploaded object. A log stays on this node.
-func (pw *prefixWorker) seed(ctx context.Context, obj chunk.Object, content io.ReaderAt) {
+// populate caches an uploaded object. A log stays on this node.
+func (pw *prefixWorker) populate(ctx context.Context, obj chunk.Object, content io.ReaderAt) {
 	if isLog, _ := pw.logs.Peek(obj.Key); isLog {
 		pw.service.cache.Insert(ctx, obj, content)
 	} else {
-		pw.service.cache.Seed(ctx, obj, content)
+		pw.service.cache.Populate(ctx, obj, content)
 	}
 }
 

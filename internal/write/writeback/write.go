@@ -203,7 +203,7 @@ func (c *Client) spill(ctx context.Context, f *staging.File, key, previous strin
 	if err == nil && c.await(ctx) == nil { // the file is durable regardless
 		info.ETag = c.Resolve(info.ETag)
 		if !c.worker.forged.Load() && !journal.IsPending(info.ETag) {
-			c.worker.seed(ctx, c.link.Bucket.Object(info), content)
+			c.worker.populate(ctx, c.link.Bucket.Object(info), content)
 		}
 	}
 	return info, err

@@ -154,7 +154,7 @@ func testDeleteAndRename(c *cluster, m mount) {
 	}
 	c.want(files...)
 	info, err := m.lookup("c")
-	if cached, _ := c.seeded.Load(testBucket.Object(info)); cached != large {
+	if cached, _ := c.populated.Load(testBucket.Object(info)); cached != large {
 		c.Errorf("the renamed file is not cached: %v", err)
 	}
 }
@@ -169,7 +169,7 @@ func testReadAfterRename(c *cluster, m mount) {
 		info, lookupErr := reader.lookup("b")
 		sources, err := reader.Locate(reader.ctx, info)
 		c.ok(errors.Join(lookupErr, err))
-		if cached, _ := c.seeded.Load(testBucket.Object(sources[0])); cached != large {
+		if cached, _ := c.populated.Load(testBucket.Object(sources[0])); cached != large {
 			c.Fatalf("the first of %+v is not cached", sources)
 		}
 	}
@@ -374,7 +374,7 @@ func testForgedResult(c *cluster, m mount) {
 	c.forge(prefix, func(s *journal.State) { s.Advance(map[string]string{s.Ops[0].ID: "version-that-others-read"}) })
 	time.Sleep(time.Minute)
 	c.want()
-	for obj := range c.seeded.Range {
+	for obj := range c.populated.Range {
 		c.Errorf("cached %+v", obj)
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/shorttest"
+	"github.com/shardwell/shardwell/internal/dataset/populate"
 	"github.com/shardwell/shardwell/internal/dataset/rebalance"
-	"github.com/shardwell/shardwell/internal/dataset/seed"
 )
 
 // The writer's background offers are held back. The peer can then have data only if close has waited for it.
@@ -21,10 +21,10 @@ func TestCloseDoesNotWaitForPeers(t *testing.T) {
 	cfg := testConfig(t, origin.URL())
 	cfg.Name = "writer"
 	cfg.Join = []string{peer.cluster.Group.Addr().String()}
-	var held *seed.Seeder
+	var held *populate.Populator
 	writer := start(t, cfg, func(n *Node) {
-		held = n.seeder
-		n.seeder = seed.New(n.pull, n.store, n.log) // runs in its place, and gets no work
+		held = n.populator
+		n.populator = populate.New(n.pull, n.store, n.log) // runs in its place, and gets no work
 		// A migration after the join would also bring files to the peer.
 		n.rebalancer = rebalance.New(rebalance.Config{Pull: peer.pull, Policy: peer.policy, Store: peer.store, Logger: n.log})
 		n.staging.Fsync = func(*os.File) error { return nil }

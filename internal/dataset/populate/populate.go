@@ -1,0 +1,176 @@
+// Package populate adds newly written objects to the cluster's cache.
+//
+// The writing node inserts each chunk into its own cache and asks the chunk's holders to pull it
+// from there. That never reads the origin, and a failure costs only a later cache miss.
+package populate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/pull"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+const (
+	// parallelChunks bounds the insertions for one object, and the offers of the node, that are in progress.
+	parallelChunks = 16
+	// pullTimeout bounds the delay that one chunk adds to the offers behind it.
+	pullTimeout = 5 * time.Second
+	// maxQueuedChunks covers a node's part of a large checkpoint. Further chunks stay on this node only.
+	maxQueuedChunks = 1 << 16
+)
+
+// A Populator sends written chunks. It is safe for concurrent use.
+type Populator struct {
+	pull   *pull.Service
+	store  *dataset.Store
+	layout dataset.Layout
+	log    *slog.Logger
+	queue  chan *queuedChunk
+	send   sendFunc // offer or enqueue
+}
+
+type sendFunc func(ctx context.Context, obj chunk.Object, index uint32) error
+
+type queuedChunk struct {
+	obj   chunk.Object
+	index uint32
+}
+
+// New returns a populator for the objects that this node writes.
+func New(puller *pull.Service, store *dataset.Store, log *slog.Logger) *Populator {
+	queue := make(chan *queuedChunk, maxQueuedChunks)
+	p := &Populator{pull: puller, store: store, layout: store.Policy.Layout, log: log, queue: queue}
+	p.send = p.offer
+	return p
+}
+
+// InBackground returns a populator that waits for no other node. It leaves the offers to [Populator.Run].
+func (p *Populator) InBackground() *Populator {
+	background := *p
+	background.send = p.enqueue
+	return &background
+}
+
+func (p *Populator) enqueue(_ context.Context, obj chunk.Object, index uint32) error {
+	select {
+	case p.queue <- &queuedChunk{obj, index}:
+		return nil
+	default:
+		return errors.New("too many chunks await their holders")
+	}
+}
+
+// Run offers the queued chunks to their holders until ctx is done.
+func (p *Populator) Run(ctx context.Context) {
+	var group errgroup.Group
+	group.SetLimit(parallelChunks)
+	for {
+		select {
+		case c := <-p.queue:
+			group.Go(func() error {
+				p.logFailure(c.obj, p.offer(ctx, c.obj, c.index))
+				return nil
+			})
+		case <-ctx.Done():
+			_ = group.Wait() // there are no errors
+			return
+		}
+	}
+}
+
+func (p *Populator) open(obj chunk.Object) (*cache.File, error) {
+	return p.store.Cache.OpenAs(obj, func() chunk.Identity { return chunk.NoIdentity })
+}
+
+// Insert caches content, which must be the bytes of obj, on this node.
+func (p *Populator) Insert(ctx context.Context, obj chunk.Object, content io.ReaderAt) {
+	p.populate(ctx, obj, content, func(chunk.Span) bool { return true }, nil)
+}
+
+// Populate is like Insert, and also offers the chunks to their holders.
+func (p *Populator) Populate(ctx context.Context, obj chunk.Object, content io.ReaderAt) {
+	p.populate(ctx, obj, content, func(chunk.Span) bool { return true }, p.send)
+}
+
+// Copy caches the object to, using the chunks that this node holds of from, which has the same content.
+func (p *Populator) Copy(ctx context.Context, from, to chunk.Object) {
+	if f, err := p.open(from); err == nil {
+		defer f.Close()
+		p.populate(ctx, to, cachedContent{ctx, f}, f.Holds, p.send)
+	}
+}
+
+// Drop frees obj, which has been overwritten or deleted, on all members.
+func (p *Populator) Drop(obj chunk.Object) { p.store.Policy.Stale.Add([]chunk.Object{obj}) }
+
+type cachedContent struct {
+	ctx  context.Context
+	file *cache.File
+}
+
+func (c cachedContent) ReadAt(p []byte, off int64) (int, error) { return c.file.ReadAt(c.ctx, p, off) }
+
+// populate inserts the available chunks and passes them to send, which may be nil.
+func (p *Populator) populate(
+	ctx context.Context, obj chunk.Object, content io.ReaderAt, available func(chunk.Span) bool, send sendFunc,
+) {
+	f, err := p.open(obj)
+	if err != nil {
+		return // the cache is closed
+	}
+	defer f.Close()
+	var group errgroup.Group
+	group.SetLimit(parallelChunks)
+	for index := range p.layout.Chunks(obj.Size) {
+		group.Go(func() error {
+			if ctx.Err() != nil || !available(p.layout.ChunkSpan(obj.Size, index)) {
+				return nil
+			}
+			if err := f.Insert(index, content); err != nil || send == nil {
+				return err
+			}
+			return send(ctx, obj, index)
+		})
+	}
+	p.logFailure(obj, group.Wait())
+}
+
+func (p *Populator) logFailure(obj chunk.Object, err error) {
+	if err != nil {
+		p.log.Debug("a written object is not fully cached", "object", obj.URI(), "error", err)
+	}
+}
+
+// offer has each holder of a chunk pull it. It does not retry.
+func (p *Populator) offer(ctx context.Context, obj chunk.Object, index uint32) (err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, pullTimeout, rpc.ErrNoResponse)
+	defer cancel()
+	policy := p.store.Policy
+	items := []pull.Item{{Object: obj, Chunks: []uint32{index}}}
+	req := pull.Request{Op: pull.Populate, Source: policy.Self, Items: items}
+	key := p.layout.Key(obj, obj.ID(), index)
+	for _, holder := range dataset.LiveHolders(p.layout.Table(), key, policy.Replicas(obj)) {
+		if holder == policy.Self || ctx.Err() != nil {
+			continue
+		}
+		var refused error
+		failed := p.pull.Call(ctx, holder, req, func(progress pull.Progress) {
+			if len(progress.Results) > 0 && progress.Results[0].Reason != "" {
+				refused = fmt.Errorf("member %s: %s", holder, progress.Results[0].Detail)
+			}
+		})
+		err = errors.Join(err, failed, refused)
+	}
+	return err
+}
