@@ -11,7 +11,7 @@ const highlighted = "Shardwell"
 
 // Dimensions in pixels.
 const (
-	headerHeight = 64
+	headerHeight = 80
 	rowHeight    = 32
 	panelWidth   = 300
 	labelWidth   = 108
@@ -26,6 +26,7 @@ type bar struct {
 // A panel compares systems on a linear scale that starts at zero.
 type panel struct {
 	title  string
+	better string  // "Higher" or "Lower"
 	format string  // of a value
 	scale  float64 // the value of a bar of full length
 	bars   []bar
@@ -48,6 +49,7 @@ func draw(title string, panels ...panel) []byte {
 
 func (p panel) draw(b *bytes.Buffer, left int) {
 	fmt.Fprintf(b, `<text x="%d" y="52">%s</text>`+"\n", left+16, html.EscapeString(p.title))
+	fmt.Fprintf(b, `<text x="%d" y="69" fill="#555555" font-style="italic">%s is better</text>`+"\n", left+16, p.better)
 	x := left + labelWidth
 	for i, r := range p.bars {
 		y := headerHeight + i*rowHeight

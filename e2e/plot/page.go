@@ -38,10 +38,11 @@ func (r *results) hasParallel() bool {
 
 // A line is one measure printed by bench.
 type line struct {
-	Measure string
-	Value   float64
-	Samples []float64
-	Detail  string
+	Measure  string
+	Value    float64
+	Samples  []float64
+	Detail   string
+	Evidence json.RawMessage
 }
 
 // results holds the lines of one run. The template calls its exported methods.
@@ -67,10 +68,19 @@ func readResults(docs string) (*results, error) {
 	return r, nil
 }
 
+// Has reports whether Find would succeed.
+func (r *results) Has(measure, prefix string) bool {
+	return slices.ContainsFunc(r.lines, func(l line) bool { return l.matches(measure, prefix) })
+}
+
+func (l line) matches(measure, prefix string) bool {
+	return l.Measure == measure && strings.HasPrefix(l.Detail, prefix)
+}
+
 // Find returns the first line of a measure whose detail starts with prefix.
 func (r *results) Find(measure, prefix string) line {
 	for _, l := range r.lines {
-		if l.Measure == measure && strings.HasPrefix(l.Detail, prefix) {
+		if l.matches(measure, prefix) {
 			return l
 		}
 	}
@@ -79,7 +89,11 @@ func (r *results) Find(measure, prefix string) line {
 }
 
 func (r *results) utilization(row, system string, epoch int) float64 {
-	return r.Find("utilization", fmt.Sprintf("%s, %s, epoch %d", row, system, epoch)).Value
+	return r.epoch(row, system, epoch).Value
+}
+
+func (r *results) epoch(row, system string, epoch int) line {
+	return r.Find("utilization", fmt.Sprintf("%s, %s, epoch %d", row, system, epoch))
 }
 
 // Epochs lists the utilization in the first n epochs.
@@ -154,7 +168,7 @@ func (l line) cell(missed bool) string {
 
 // epochPanel compares systems in one epoch. The only epoch of a system without a cache stands for all.
 func (r *results) epochPanel(title, row string, epoch int) panel {
-	p := panel{title: title, format: "%.0f%%", scale: 100}
+	p := panel{title: title, better: "Higher", format: "%.0f%%", scale: 100}
 	for _, s := range r.systems() {
 		measured := epoch
 		if !s.caches {
@@ -166,7 +180,7 @@ func (r *results) epochPanel(title, row string, epoch int) panel {
 }
 
 func (r *results) restorePanel() panel {
-	p := panel{title: "Time to restore a checkpoint on all nodes", format: "%.1f s"}
+	p := panel{title: "Time to restore a checkpoint on all nodes", better: "Lower", format: "%.1f s"}
 	for _, s := range r.systems() {
 		seconds := r.Find("restore_s", s.name).Value
 		p.bars = append(p.bars, bar{s.label, seconds})

@@ -40,6 +40,20 @@ func TestParallelBaselineStandsBesideTheStreamedOne(t *testing.T) {
 	}
 }
 
+func TestRivalsGiveMediansAndMarkALoss(t *testing.T) {
+	evidence := []byte(`[{"CPUSeconds":9,"ReadMiB":512,"PeakMiB":10,"OriginMiB":512,"Requests":7},
+		{"CPUSeconds":1,"ReadMiB":512,"PeakMiB":30,"OriginMiB":600,"Requests":5},
+		{"CPUSeconds":2,"ReadMiB":512,"PeakMiB":20,"OriginMiB":520,"Requests":6}]`)
+	r := results{lines: []line{
+		{Measure: "rival_s", Value: 2, Detail: "large, epoch 1, shardwell", Evidence: evidence},
+		{Measure: "rival_s", Value: 1, Detail: "large, epoch 1, s5cmd", Evidence: evidence},
+	}}
+	const want = "| File (512 MiB read) | Shardwell | **2.000** | 4.00 | 20 | 520 | 6 |\n|  | s5cmd | 1.000 | 4.00 | 20 | 520 | 6 |"
+	if got := r.Rivals("File", "large", 1); got != want || r.missing != nil {
+		t.Errorf("got %q, %v; want %q", got, r.missing, want)
+	}
+}
+
 func TestMissingMeasureFails(t *testing.T) {
 	if _, err := (&results{}).render(); err == nil {
 		t.Error("a page without results was accepted")
