@@ -110,7 +110,7 @@ func TestOnlyTransientErrorsAreRetried(t *testing.T) {
 				if objstore.IsPermanent(class) && took != 0 {
 					t.Errorf("a permanent error took %v", took)
 				}
-				if !objstore.IsPermanent(class) && (took < DefaultProgressTimeout || took > DefaultProgressTimeout) {
+				if !objstore.IsPermanent(class) && took != time.Minute {
 					t.Errorf("gave up after %v, want about %v", took, DefaultProgressTimeout)
 				}
 				req := peerRequest(obj, "p")

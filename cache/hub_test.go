@@ -61,7 +61,7 @@ func TestHubRateLimitAffectsOneIdentity(t *testing.T) {
 			time.Sleep(time.Second)
 			start := time.Now()
 			wantRead(t, alice, data, 0, 1)
-			if took := time.Since(start); took > 10*maxBackoff {
+			if took := time.Since(start); took > 10*time.Second {
 				t.Errorf("placement %d: another token waited for %v", placement, took)
 			}
 			readers.Wait()

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/shorttest"
-	"github.com/shardwell/shardwell/cache/window"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -160,14 +159,28 @@ func TestBulkWorkYieldsToAWaitingStream(t *testing.T) {
 			f.Prefetch(int64(off), 2*chunkBytes)
 			wantRead(t, f, data, off, chunkBytes)
 		}
-		if took := time.Since(start); took > linkTime*5/4 || done.Load() < window.MinRequests+int64(linkTime/maxBulkGap) {
+		if took := time.Since(start); took > linkTime*5/4 || done.Load() < 5 {
 			t.Errorf("the stream took %v on a link that needs %v, beside %d bulk chunks", took, linkTime, done.Load())
 		}
 		bulk.Wait()
-		if took := time.Since(start); took > 2*linkTime+yieldTime {
+		if took := time.Since(start); took > 2*linkTime+3*time.Second {
 			t.Errorf("both took %v", took)
 		}
 	})
+}
+
+// However long readers wait on a full link, bulk work starts a chunk at least every 16 s.
+func TestBulkWorkIsNeverStarved(t *testing.T) {
+	var pace bulkPace
+	now := time.Now()
+	for range 3600 {
+		now = now.Add(time.Second)
+		pace.streamAt = now
+		pace.slowDown(now, chunk.Conditions{Horizon: 300 * time.Millisecond, Requests: 3}, true)
+		if gap := pace.gapAt(now); gap > 16*time.Second {
+			t.Fatalf("the gap between two chunks is %v", gap)
+		}
+	}
 }
 
 // A synchronous job keeps its pace beside a warm-up on all its nodes, which share the origin's link.

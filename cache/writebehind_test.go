@@ -209,7 +209,7 @@ func TestCrowdReadsInPlace(t *testing.T) {
 			}
 			running.Wait()
 			var want int64
-			if delay > loadingWait {
+			if delay == time.Minute {
 				want = readers - r.maxLoading()
 			}
 			if got := copies.Load(); got != want {

@@ -32,7 +32,7 @@ func TestUnresponsiveOriginTimesOutOnce(t *testing.T) {
 						time.Sleep(wait)
 						start := time.Now()
 						_, _, err := nodes[0].Head(t.Context(), asNode, maxAge(0), "k")
-						if took := time.Since(start); !errors.Is(err, objstore.ErrUnavailable) || objstore.IsPermanent(err) || took > timeout || took < timeout-minRetryTime {
+						if took := time.Since(start); !errors.Is(err, objstore.ErrUnavailable) || objstore.IsPermanent(err) || took > timeout || took < timeout-time.Second {
 							t.Errorf("%v after %v, want %v after %v or a little less", err, took, objstore.ErrUnavailable, timeout)
 						}
 					})

@@ -262,7 +262,7 @@ func TestWindowStartsOnSlowLink(t *testing.T) {
 func TestWindowOpensQuicklyOnFastLink(t *testing.T) {
 	s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
 	const latency, chunkTime = 30 * time.Millisecond, 105 * time.Millisecond
-	if took, _ := s.transfer(path{12.5e9, 80e6, latency}, 32*chunkBytes); took > 3*(latency+minRound/2)+chunkTime {
+	if took, _ := s.transfer(path{12.5e9, 80e6, latency}, 32*chunkBytes); took > 3*(latency+20*time.Millisecond)+chunkTime {
 		t.Errorf("32 chunks took %v, which is more than three rounds of requests", took)
 	}
 }

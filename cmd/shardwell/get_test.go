@@ -274,7 +274,7 @@ func TestGetWaitsForTheNode(t *testing.T) {
 		node.until = time.Now().Add(time.Hour)
 		began := time.Now()
 		err := g.all(t.Context(), "s3://b/d", dir)
-		if took := time.Since(began); !errors.Is(err, control.ErrNoNode) || took < reconnectTimeout || took > reconnectTimeout+2*reconnectInterval {
+		if took := time.Since(began); !errors.Is(err, control.ErrNoNode) || took < 120*time.Second || took > 122*time.Second {
 			t.Errorf("ended after %v with %v", took, err)
 		}
 	})

@@ -223,7 +223,7 @@ func (f fixture) takes(want time.Duration, op func()) {
 	f.Helper()
 	start := time.Now()
 	op()
-	if got := time.Since(start); got < want || got > want+timeoutGrace {
+	if got := time.Since(start); got < want || got > want+500*time.Millisecond {
 		f.Errorf("took %v, want %v", got, want)
 	}
 }

@@ -24,7 +24,7 @@ func TestOutageServesExpiredEntries(t *testing.T) {
 		f.takes(detectionTime, func() { f.lookup(d, "f") })
 		for range 3 {
 			f.takes(0, func() {
-				if got := f.lookup(d, "f"); got.ID != file || got.TTL > staleTTL {
+				if got := f.lookup(d, "f"); got.ID != file || got.TTL > time.Second {
 					f.Errorf("Lookup = %+v, want node %d with a short TTL", got, file)
 				}
 				f.wantOpen(file, nil)

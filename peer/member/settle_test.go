@@ -65,7 +65,7 @@ func TestNodesThatStartTogetherSettleOnTheWholeCluster(t *testing.T) {
 				t.Errorf("a node settled with %d of %d members", members, size)
 			}
 		}
-		if wait := time.Since(lastStart); wait > MaxSettleTime/2 {
+		if wait := time.Since(lastStart); wait > 15*time.Second {
 			t.Errorf("the last node settled %v after the last start", wait)
 		}
 	})
@@ -126,7 +126,7 @@ func TestSettlingIsBoundedWhileTheClusterGrows(t *testing.T) {
 			c.add(fmt.Sprint("late-", i))
 			time.Sleep(time.Second)
 		}
-		if wait := time.Since(start); wait < MaxSettleTime || wait > MaxSettleTime+3*time.Second {
+		if wait := time.Since(start); wait < 30*time.Second || wait > 33*time.Second {
 			t.Errorf("settled after %v, want about %v", wait, MaxSettleTime)
 		}
 	})

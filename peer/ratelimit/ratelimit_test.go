@@ -36,7 +36,7 @@ func TestLeasesStayWithinRate(t *testing.T) {
 					sum += a.rate
 				}
 			}
-			if g.BytesPerSecond > demand || g.TTL <= 0 || g.TTL > leaseTTL || sum > rate+1e-6 {
+			if g.BytesPerSecond > demand || g.TTL <= 0 || g.TTL > time.Second || sum > rate+1e-6 {
 				t.Fatalf("granted %+v for demand %f; leases sum to %f", g, demand, sum)
 			}
 		}

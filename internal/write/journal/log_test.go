@@ -45,7 +45,7 @@ func TestConflictsWithoutChangesEnd(t *testing.T) {
 				_, err = l.Update(t.Context(), func(*State) error { return nil })
 				time.Sleep(time.Second)
 			}
-			if !errors.Is(err, c.want) || time.Since(start) < refusalTimeout {
+			if !errors.Is(err, c.want) || time.Since(start) < 30*time.Second {
 				t.Errorf("%+v: %v after %v", c, err, time.Since(start))
 			}
 		})
