@@ -90,28 +90,38 @@ func (s *Service) Run(ctx context.Context) {
 // Has reports whether the origin has let identity read obj since the last revocation. It returns false if the
 // owner does not answer within 250 ms.
 func (s *Service) Has(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool {
+	found, _ := s.find(ctx, identity, obj)
+	return found
+}
+
+// find looks for a grant on this node and on the owner. It fails if the owner does not answer.
+func (s *Service) find(ctx context.Context, identity chunk.Identity, obj chunk.Object) (bool, error) {
 	k := keyOf(identity, obj)
 	if s.table.has(k) {
-		return true
+		return true, nil
 	}
 	owner := s.cfg.Owners(obj)[0]
 	if owner == s.cfg.Endpoint.Self() {
-		return false
+		return false, nil
 	}
 	start := time.Now()
 	resp, err := s.client(owner).Find(ctx, encode(identity, obj, 0), rpc.Timeout(findTimeout))
-	if err != nil || !resp.GetFound() {
-		return false
+	if resp.GetFound() {
+		s.table.addCopy(k, start)
 	}
-	s.table.addCopy(k, start)
-	return true
+	return resp.GetFound(), err
 }
 
 // Denied reports that the origin has refused obj to identity. If it allowed that earlier, the permissions have
-// changed, and all members drop the identity's grants for the bucket. Denied waits a few seconds for them at most.
+// changed, and all members drop the identity's grants for the bucket. They also do so if the owner of the grant
+// does not answer. Denied waits a few seconds for them at most.
 func (s *Service) Denied(ctx context.Context, identity chunk.Identity, obj chunk.Object) {
+	if obj.Size > objstore.SmallObjectBytes {
+		return
+	}
 	ctx = context.WithoutCancel(ctx) // a tenant must not prevent this by interrupting its call
-	if obj.Size > objstore.SmallObjectBytes || !s.Has(ctx, identity, obj) {
+	found, err := s.find(ctx, identity, obj)
+	if !found && (err == nil || keepsNoGrants(err)) {
 		return
 	}
 	s.table.revoke(keyOf(identity, obj).scope)
@@ -128,8 +138,12 @@ func (s *Service) Denied(ctx context.Context, identity chunk.Identity, obj chunk
 func (s *Service) revokeOn(ctx context.Context, members []string, denied *grantpb.Grant) []string {
 	_, failures := rpc.GatherAll[grantpb.RevokeResponse](ctx, s.cfg.Endpoint, members,
 		grantpb.Grants_Revoke_FullMethodName, denied, rpc.Timeout(callTimeout))
+	maps.DeleteFunc(failures, func(_ string, err error) bool { return keepsNoGrants(err) })
 	return slices.Collect(maps.Keys(failures))
 }
+
+// keepsNoGrants reports whether a call has failed because the member runs version 0.2.
+func keepsNoGrants(err error) bool { return status.Code(err) == codes.Unimplemented }
 
 // Forget drops this node's grants of all identities for a bucket.
 func (s *Service) Forget(b objstore.Bucket) { s.table.revoke(scope{b.Shared(), allIdentities}) }

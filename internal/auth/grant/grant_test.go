@@ -150,6 +150,19 @@ func TestFrozenMemberGetsRevocationLater(t *testing.T) {
 	})
 }
 
+func TestDenialRevokesAlthoughTheOwnerIsFrozen(t *testing.T) {
+	run(t, func(t *testing.T, c *rpctest.Cluster, services []*Service) {
+		for _, i := range []int{0, 2} {
+			response{obj: object("b", i)}.send(services[1], "alice", objstore.OpGet)
+		}
+		c.Nodes[1].Frozen.Store(true)
+		services[2].Denied(t.Context(), "alice", object("b", 2))
+		if services[0].Has(t.Context(), "alice", object("b", 0)) {
+			t.Error("another member still has a grant")
+		}
+	})
+}
+
 func TestLargeDatasetDisplacesItsOwnGrants(t *testing.T) {
 	const limit = 1 << 20
 	grants := newTable(budgettest.Memory(limit))
