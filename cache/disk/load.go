@@ -310,18 +310,20 @@ func (b *blockFile) createFiles(temp string) (err error) {
 	return b.meta.Truncate(b.l.end)
 }
 
-// removeFiles unlinks an object, sidecar first so that a crash leaves no valid object. If keep is
-// set, it quarantines the sidecar. The caller must hold File.mu or the only reference.
+// removeFiles unlinks an object. If keep is set, it quarantines the sidecar. The caller must hold File.mu or the
+// only reference.
 func (d *Dir) removeFiles(id chunk.ObjectID, keep bool) error {
-	meta, _ := d.fs.Stat(d.store.metaPath(id))
-	had := d.usageFromDisk(id, meta)
-	var err error
-	if !keep || !d.quarantineSidecar(id) {
-		err = d.store.clearName(d.store.metaPath(id))
+	files, _ := d.store.stat(id)
+	had := d.usageFromDisk(id, files)
+	if keep {
+		d.quarantineSidecar(id)
 	}
-	if err == nil {
-		err = d.store.clearName(d.store.dataPath(id))
-	}
+	return d.unlink(id, had)
+}
+
+// unlink is like removeFiles for an object whose usage is known.
+func (d *Dir) unlink(id chunk.ObjectID, had usage) error {
+	err := d.store.unlink(id)
 	if err == nil {
 		d.space.change(id, usage{}, had)
 	}

@@ -31,10 +31,12 @@ func (d *Dir) quarantineBlock(id chunk.ObjectID, block uint32, p []byte) {
 	}
 }
 
-// quarantineSidecar moves an object's sidecar to the quarantine and reports success.
-func (d *Dir) quarantineSidecar(id chunk.ObjectID) bool {
-	name := d.store.path(quarantineName, id.String()+metaSuffix)
-	return d.roomToQuarantine() && d.fs.Rename(d.store.metaPath(id), name) == nil
+// quarantineSidecar moves an object's sidecar to the quarantine, if that has room.
+func (d *Dir) quarantineSidecar(id chunk.ObjectID) {
+	if d.roomToQuarantine() {
+		name := d.store.path(quarantineName, id.String()+metaSuffix)
+		_ = d.fs.Rename(d.store.metaPath(id), name) // otherwise the caller unlinks it
+	}
 }
 
 // countQuarantined counts the files that earlier runs have left.

@@ -108,9 +108,9 @@ func (b *blockFile) modeOf(owned bool) fs.FileMode {
 }
 
 // usageFromDisk is splitUsage for a closed object. One whose sidecar is damaged counts as owned.
-func (d *Dir) usageFromDisk(id chunk.ObjectID, meta FileStat) usage {
-	data, _ := d.fs.Stat(d.store.dataPath(id)) // an inline object has none
-	used := meta.amount().Plus(data.amount())
+func (d *Dir) usageFromDisk(id chunk.ObjectID, files objectStat) usage {
+	meta := files.meta
+	used := meta.amount().Plus(files.data.amount())
 	if meta.Mode != modeMixed {
 		return usageOf(used, meta.Mode == modeCopy || meta.Mode == modeOverflow)
 	}

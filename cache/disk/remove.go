@@ -13,7 +13,10 @@ import (
 // evict removes an object, or only its copies if it is partly owned. It returns the bytes freed, or
 // -1 if the object is missing, in use or was used after selection.
 func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
-	used, _ := r.d.store.usedBy(c.ID) // measure first: lockIdle may drop overflow blocks
+	var used int64
+	if r.d.files.isOpen(c.ID) { // lockIdle may drop its overflow blocks
+		used, _ = r.d.store.usedBy(c.ID)
+	}
 	f, ok := r.d.lockIdle(c.ID)
 	if !ok {
 		return -1, nil
@@ -22,7 +25,9 @@ func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
 	if f.lastUse.Load() > c.LastUse || !r.d.settleLoan(c.ID) {
 		return -1, nil
 	}
-	meta, err := r.d.fs.Stat(r.d.store.metaPath(c.ID))
+	files, err := r.d.store.stat(c.ID)
+	meta := files.meta
+	used = max(used, files.used())
 	if err != nil || meta.ModTime > c.LastUse {
 		return -1, nil
 	}
@@ -38,8 +43,9 @@ func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
 			r.d.stats.EvictedBytes.Add(used - left)
 			return used - left, nil
 		}
+		files, _ = r.d.store.stat(c.ID)
 	}
-	if err := r.d.removeFiles(c.ID, false); err != nil {
+	if err := r.d.unlink(c.ID, r.d.usageFromDisk(c.ID, files)); err != nil {
 		return -1, err
 	}
 	r.d.stats.EvictedObjects.Add(1)

@@ -1,7 +1,10 @@
 package disk
 
 import (
+	"cmp"
 	"context"
+	"maps"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -93,9 +96,9 @@ func (r *reclaimer) advance(ctx context.Context, s *sample, steps int) (whole bo
 func (r *reclaimer) offerLarge(s *sample) {
 	g := &r.d.space
 	g.mu.Lock()
-	ids := g.large.draw(sampleLarge)
+	large := maps.Clone(g.large)
 	g.mu.Unlock()
-	for _, id := range ids {
+	for _, id := range large.draw(sampleLarge) {
 		m, err := r.d.measure(id)
 		if err == nil {
 			r.offer(m, s)
@@ -123,8 +126,8 @@ func (r *reclaimer) offer(m measured, s *sample) evict.Class {
 	}
 	c.Class = evict.Idle
 	if p := r.d.cfg.Policy; p != nil {
-		obj, err := r.d.store.identity(c.ID)
-		if err != nil {
+		obj := m.object
+		if obj == (chunk.Object{}) {
 			return c.Class // removed or damaged
 		}
 		c.Class, c.Rank = p.Classify(obj, c.ID)
@@ -164,19 +167,22 @@ func (s largeSet) update(id chunk.ObjectID, bytes int64) {
 	if len(s) <= maxLarge {
 		return
 	}
-	if other := s.draw(1)[0]; s[other] < bytes {
-		id = other
+	for other := range s { // a random member
+		if s[other] < bytes {
+			id = other
+		}
+		break
 	}
 	delete(s, id)
 }
 
-// draw returns up to n members. It relies on the random order of map iteration.
-func (s largeSet) draw(n int) (ids []chunk.ObjectID) {
-	for id := range s {
-		if len(ids) == n {
-			break
-		}
-		ids = append(ids, id)
+// draw returns up to n random members, each with a chance in proportion to its size. See Efraimidis and Spirakis,
+// "Weighted random sampling with a reservoir", 2006.
+func (s largeSet) draw(n int) []chunk.ObjectID {
+	keys := make(map[chunk.ObjectID]float64, len(s))
+	for id, bytes := range s {
+		keys[id] = rand.ExpFloat64() / float64(bytes)
 	}
-	return ids
+	ids := slices.SortedFunc(maps.Keys(s), func(a, b chunk.ObjectID) int { return cmp.Compare(keys[a], keys[b]) })
+	return ids[:min(n, len(ids))]
 }

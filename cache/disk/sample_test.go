@@ -188,4 +188,9 @@ func TestLargeSetKeepsTheLargest(t *testing.T) {
 	if len(s) != maxLarge || s[largest] == 0 {
 		t.Errorf("%d members; the largest has %d bytes", len(s), s[largest])
 	}
+	for range 10 {
+		if !slices.Contains(s.draw(sampleLarge), largest) {
+			t.Fatal("a sample lacks the object that takes nearly all the space")
+		}
+	}
 }

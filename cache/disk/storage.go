@@ -108,11 +108,47 @@ func (s *storage) clearName(name string) error {
 	return err
 }
 
+// inOneCall runs a few file system calls under one timeout. Handing each call to a goroutine of its own takes
+// longer than the calls themselves, and would limit the rate of eviction.
+func inOneCall[T any](s *storage, op string, calls func(*storage) (T, error)) (T, error) {
+	timeouts, ok := s.fs.(*timeoutFS)
+	if !ok {
+		return calls(s)
+	}
+	direct := *s
+	direct.fs = timeouts.fs
+	return callWithResult(timeouts, op, func() (T, error) { return calls(&direct) })
+}
+
+// An objectStat describes the files of an object. A file that is absent has a zero FileStat.
+type objectStat struct{ meta, data FileStat }
+
+func (o objectStat) used() int64 { return o.meta.Used + o.data.Used }
+
+// stat describes the files of an object. The error concerns the sidecar.
+func (s *storage) stat(id chunk.ObjectID) (objectStat, error) {
+	return inOneCall(s, "stat", func(s *storage) (objectStat, error) {
+		meta, err := s.fs.Stat(s.metaPath(id))
+		data, _ := s.fs.Stat(s.dataPath(id)) // an inline object has none
+		return objectStat{meta, data}, err
+	})
+}
+
 // usedBy returns an object's allocated size and sidecar mtime, or zeros if it is absent.
 func (s *storage) usedBy(id chunk.ObjectID) (used, modTime int64) {
-	meta, _ := s.fs.Stat(s.metaPath(id))
-	data, _ := s.fs.Stat(s.dataPath(id))
-	return meta.Used + data.Used, meta.ModTime
+	files, _ := s.stat(id)
+	return files.used(), files.meta.ModTime
+}
+
+// unlink removes an object's files, sidecar first so that a crash leaves no valid object.
+func (s *storage) unlink(id chunk.ObjectID) error {
+	_, err := inOneCall(s, "remove", func(s *storage) (none struct{}, _ error) {
+		if err := s.clearName(s.metaPath(id)); err != nil {
+			return none, err
+		}
+		return none, s.clearName(s.dataPath(id))
+	})
+	return err
 }
 
 // peek reads a sidecar without opening the object. The result has no open files.
@@ -152,11 +188,6 @@ func (s *storage) header(meta FSFile) (chunk.Object, layout, fs.FileMode, error)
 
 // identity returns the object named in a sidecar.
 func (s *storage) identity(id chunk.ObjectID) (chunk.Object, error) {
-	if timeouts, ok := s.fs.(*timeoutFS); ok { // one goroutine for all four calls, because this paces eviction
-		direct := *s
-		direct.fs = timeouts.fs
-		return callWithResult(timeouts, "read", func() (chunk.Object, error) { return direct.identity(id) })
-	}
 	meta, err := s.fs.OpenFile(s.metaPath(id), os.O_RDONLY, 0)
 	if err != nil {
 		return chunk.Object{}, err

@@ -128,3 +128,10 @@ func (l *fileList) remove(f *File) {
 	}
 	f.prev, f.next = nil, nil
 }
+
+// isOpen reports whether an object is in the table, with or without references.
+func (t *fileTable) isOpen(id chunk.ObjectID) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.open[id] != nil
+}

@@ -151,18 +151,24 @@ func (r *reclaimer) endWalk(w *walk) error {
 // measured is a walk's result for one object.
 type measured struct {
 	evict.Candidate
-	use usage
+	use    usage
+	files  objectStat
+	object chunk.Object // zero if the sidecar is damaged
 }
 
 // measure finds an object's usage and access time. For an open object it uses the last reported
 // usage, because later updates are relative to that.
 func (d *Dir) measure(id chunk.ObjectID) (m measured, err error) {
-	meta, err := d.fs.Stat(d.store.metaPath(id))
+	m, err = inOneCall(&d.store, "stat", func(s *storage) (measured, error) {
+		files, err := s.stat(id)
+		obj, _ := s.identity(id)
+		return measured{files: files, object: obj}, err
+	})
 	if err != nil {
 		return m, err
 	}
 	m.ID = id
-	m.LastUse = meta.ModTime
+	m.LastUse = m.files.meta.ModTime
 	var b *blockFile
 	d.files.mu.Lock()
 	if f := d.files.open[id]; f != nil {
@@ -174,7 +180,7 @@ func (d *Dir) measure(id chunk.ObjectID) (m measured, err error) {
 	}
 	d.files.mu.Unlock()
 	if b == nil {
-		m.use = d.usageFromDisk(id, meta)
+		m.use = d.usageFromDisk(id, m.files)
 		return m, nil
 	}
 	b.mu.Lock()

@@ -9,6 +9,8 @@
 package evict
 
 import (
+	"bytes"
+	"cmp"
 	"slices"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -25,25 +27,17 @@ type Candidate struct {
 	Object  *chunk.Object // for the caller's use; may be nil
 }
 
-// before reports whether a is evicted before b. The ID breaks ties.
-func (a Candidate) before(b Candidate) bool {
-	if a.Class != b.Class {
-		return a.Class < b.Class
-	}
-	if a.Rank != b.Rank {
-		return a.Rank < b.Rank
-	}
-	if a.LastUse != b.LastUse {
-		return a.LastUse < b.LastUse
-	}
-	return string(a.ID[:]) < string(b.ID[:])
+// compare orders candidates for eviction. The ID breaks ties.
+func compare(a, b Candidate) int {
+	return cmp.Or(cmp.Compare(a.Class, b.Class), cmp.Compare(a.Rank, b.Rank), cmp.Compare(a.LastUse, b.LastUse),
+		bytes.Compare(a.ID[:], b.ID[:]))
 }
 
 // Selection picks the objects to drop from a stream of candidates. The zero
 // value holds none; use [NewSelection]. It is not safe for concurrent use.
 type Selection struct {
 	limit int
-	heap  []Candidate // the root is the last to be evicted
+	best  []Candidate // at most twice the limit
 }
 
 // NewSelection returns a Selection that keeps the best limit victims.
@@ -53,31 +47,21 @@ func NewSelection(limit int) *Selection {
 
 // Offer considers one candidate.
 func (s *Selection) Offer(c Candidate) {
-	switch {
-	case c.InUse || c.Bytes < 0:
-	case len(s.heap) < s.limit:
-		s.heap = append(s.heap, c)
-		s.up(len(s.heap) - 1)
-	case c.before(s.heap[0]):
-		s.heap[0] = c
-		s.down(0)
+	if c.InUse || c.Bytes < 0 {
+		return
+	}
+	s.best = append(s.best, c)
+	if len(s.best) >= 2*s.limit {
+		s.best = s.Victims()
 	}
 }
 
 // Victims returns the candidates in eviction order and empties the selection.
 func (s *Selection) Victims() []Candidate {
-	victims := s.heap
-	s.heap = nil
-	slices.SortFunc(victims, func(a, b Candidate) int {
-		switch {
-		case a.before(b):
-			return -1
-		case b.before(a):
-			return 1
-		}
-		return 0
-	})
-	return victims
+	victims := s.best
+	s.best = nil
+	slices.SortFunc(victims, compare)
+	return victims[:min(len(victims), s.limit)]
 }
 
 // Shortlist returns the part of a sample's victims, which are in eviction order, to evict before taking
@@ -97,32 +81,4 @@ func Shortlist(victims []Candidate, minBytes int64, urgent bool) []Candidate {
 		minBytes -= c.Bytes
 	}
 	return victims
-}
-
-func (s *Selection) up(i int) {
-	for i > 0 {
-		parent := (i - 1) / 2
-		if !s.heap[parent].before(s.heap[i]) {
-			return
-		}
-		s.heap[parent], s.heap[i] = s.heap[i], s.heap[parent]
-		i = parent
-	}
-}
-
-func (s *Selection) down(i int) {
-	for {
-		child := 2*i + 1
-		if child >= len(s.heap) {
-			return
-		}
-		if r := child + 1; r < len(s.heap) && s.heap[child].before(s.heap[r]) {
-			child = r
-		}
-		if !s.heap[i].before(s.heap[child]) {
-			return
-		}
-		s.heap[i], s.heap[child] = s.heap[child], s.heap[i]
-		i = child
-	}
 }

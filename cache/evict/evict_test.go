@@ -7,16 +7,6 @@ import (
 	"time"
 )
 
-func compare(a, b Candidate) int {
-	switch {
-	case a.before(b):
-		return -1
-	case b.before(a):
-		return 1
-	}
-	return 0
-}
-
 // TestAgainstSorting compares Selection with a full sort on random input.
 func TestAgainstSorting(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
