@@ -12,6 +12,7 @@ import (
 	"io/fs"
 	"os"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -118,6 +119,27 @@ func writersAmong(fd int, names []string, device string, inode uint64) (descript
 		}
 	}
 	return descriptors
+}
+
+// MinOpens returns a lower bound for the number of open calls from which a thread's descriptors of one file stem.
+// Duplicates share their offset and flags, but separate opens can have equal ones too. The result is 0 if /proc
+// cannot be read or an offset is changing. kcmp(2) would be exact, but blocks while the thread is in execve.
+func MinOpens(thread uint32, descriptors []int) int {
+	type description struct{ offset, flags int64 }
+	byDescriptor := make(map[int]description)
+	distinct := make(map[description]bool)
+	for _, fd := range slices.Concat(descriptors, descriptors) { // the second pass detects a change
+		var d description
+		text, _ := Read(thread, fmt.Sprint("fdinfo/", fd)) // an error gives no fields
+		_, err := fmt.Sscanf(text, "pos: %d\nflags: %o", &d.offset, &d.flags)
+		d.flags &^= unix.O_CLOEXEC // belongs to the descriptor
+		if first, ok := byDescriptor[fd]; err != nil || ok && first != d {
+			return 0
+		}
+		byDescriptor[fd] = d
+		distinct[d] = true
+	}
+	return len(distinct)
 }
 
 // sysUnlink has the number of unlink(2). Newer architectures have only unlinkat.

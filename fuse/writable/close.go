@@ -97,6 +97,9 @@ type closing struct {
 	writer *writer
 	caller *gofuse.InHeader // of the request that waits for the result, or nil
 	cause  error            // why the file is not stored yet, or nil before the first failure
+	// staysOpen is set if the process has further descriptors of the file, which may belong to the same handle.
+	// The writer then remains until the handle is released or the process has closed them all.
+	staysOpen bool
 }
 
 // run tries to store the file until the close has a result. It holds no lock between two attempts.
@@ -226,6 +229,12 @@ func (c closing) enter(state closeState, f file, err, waitErr error) error {
 			return nil
 		}
 	case closeDone, closeFailed:
+		if state == closeDone && c.staysOpen && c.writer.Role != departed && slices.Contains(f.writers, c.writer) {
+			c.writer.Role = heir // a child must not leave its changes to this writer
+			f.setStake(c.writer, noStake)
+			c.fs.nodes.updateWriter(c.writer)
+			return nil
+		}
 		f.removeWriter(c.writer)
 		return f.conclude(err)
 	}

@@ -244,17 +244,16 @@ func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 	if n == nil {
 		return stale
 	}
-	c := closing{fs: f.core, node: n, caller: &in.InHeader}
-	if kernel.IsResent(&in.InHeader) {
-		c.cause = errRestarted
-	}
 	err := f.unlessKilled(&in.InHeader, func(ctx context.Context) error {
 		leaving, err := f.findLeaving(n, in)
 		for errors.Is(err, errUnknownFate) && backoff.Sleep(ctx, minClosePause) == nil {
 			leaving, err = f.findLeaving(n, in)
 		}
-		for _, w := range leaving {
-			c.writer = w
+		for _, c := range leaving {
+			c.caller = &in.InHeader
+			if kernel.IsResent(c.caller) {
+				c.cause = errRestarted
+			}
 			err = cmp.Or(err, c.run(ctx))
 		}
 		return err
@@ -264,7 +263,7 @@ func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 
 // findLeaving calls file.flush if the caller is a writer. A child that only inherited the descriptor takes no
 // lock, which an upload could be holding.
-func (f files) findLeaving(n *node, in *gofuse.FlushIn) (leaving []*writer, err error) {
+func (f files) findLeaving(n *node, in *gofuse.FlushIn) (leaving []closing, err error) {
 	id, err := process.ID(in.Pid)
 	switch {
 	case err != nil && !process.Gone(err) && !errors.Is(err, fs.ErrPermission):

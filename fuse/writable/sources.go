@@ -59,20 +59,20 @@ func (ss sources) SourceOf(ctx context.Context, id uint64) (Source, bool) {
 	return Source{
 		Key:        s.key,
 		Object:     objects[0],
-		Detachable: detachable && !n.hasWriteHandle(),
+		Detachable: detachable && n.writeHandles() == 0,
 		version:    s.version,
 	}, true
 }
 
-func (n *node) hasWriteHandle() bool {
+func (n *node) writeHandles() (count int) {
 	n.readerMu.Lock()
 	defer n.readerMu.Unlock()
 	for handle := range n.handles {
 		if handle&writeHandle != 0 {
-			return true
+			count++
 		}
 	}
-	return false
+	return count
 }
 
 // IsCurrent reports whether a result of SourceOf still has the content of its file.

@@ -22,7 +22,7 @@ type role uint8
 
 const (
 	opener   role = iota
-	heir          // inherited a descriptor and wrote to it
+	heir          // inherited a descriptor and wrote to it, or may have closed the handle
 	departed      // has closed the file, which is being stored in the background
 )
 
@@ -41,9 +41,7 @@ const (
 type writerState struct {
 	Node, Handle uint64
 	Process      uint32
-	// Surplus is the number of descriptors, beyond one per handle, that the process had for the file
-	// when it opened this handle. /proc does not show the handle of a descriptor, so they would
-	// otherwise look like duplicates that are yet to be closed.
+	// Surplus is an upper bound for the handles of the file that the process has inherited and is no writer of.
 	Surplus int32
 	Role    role
 	Stake   stake
@@ -102,14 +100,28 @@ func (f file) join(handle uint64, thread uint32, r role) (*writer, error) {
 	return w, nil
 }
 
-func (f file) addWriter(saved writerState, thread uint32) (*writer, error) {
-	if saved.Role == opener && !f.current().isNew() {
-		held, err := f.descriptors(thread)
-		if err != nil {
-			return nil, err
-		}
-		others := f.writersWhere(func(w *writer) bool { return w.Process == saved.Process })
-		saved.Surplus = int32(max(0, len(held)-len(others)))
+// surplusOf returns the Surplus of a writer that is about to be added.
+func (f file) surplusOf(w writerState, thread uint32) (int32, error) {
+	own := f.writersWhere(func(other *writer) bool { return other.Process == w.Process })
+	switch {
+	case f.current().isNew():
+		return 0, nil
+	case len(own) > 0 && w.Role == heir:
+		return max(0, own[len(own)-1].Surplus-1), nil
+	case len(own) > 0:
+		return own[len(own)-1].Surplus, nil
+	}
+	held, err := f.descriptors(thread)
+	if w.Role == heir { // it holds this handle already, and its write must not fail
+		return int32(max(0, min(len(held), f.writeHandles())-1)), nil
+	}
+	return int32(len(held)), err
+}
+
+func (f file) addWriter(saved writerState, thread uint32) (_ *writer, err error) {
+	saved.Surplus, err = f.surplusOf(saved, thread)
+	if err != nil {
+		return nil, err
 	}
 	w := &writer{writerState: saved}
 	if err := f.fs.nodes.insertWriter(f.node, w); err != nil {
@@ -145,15 +157,20 @@ func (f file) setAllStakes(s stake) {
 	}
 }
 
-// flush handles the close of one descriptor by a thread of the process id, and returns the writers for which it
-// is the last. After errUnknownFate, nothing has changed. It requires core.paths.
-func (f file) flush(ctx context.Context, handle uint64, id, thread uint32) ([]*writer, error) {
+// flush handles the close of one descriptor by a thread of the process id, and returns a closing for each writer for
+// which that may be the last. After errUnknownFate, nothing has changed. It requires core.paths.
+func (f file) flush(ctx context.Context, handle uint64, id, thread uint32) (closings []closing, err error) {
 	if f.current().Failed {
 		return nil, errDiscarded
 	}
 	own := f.writersWhere(func(w *writer) bool { return w.Process == id })
-	// In this order, a kill between the two calls is not mistaken for a close.
+	// The fate is read last, so that a kill during the other inspections is not mistaken for a close.
 	held, _ := f.descriptors(thread) // if they are unknown, the close counts as the last
+	for _, w := range own {
+		if len(held) == 0 || w.Handle == handle && !f.holdsAllHandles(thread, own, held) {
+			closings = append(closings, closing{fs: f.fs, node: f.node, writer: w, staysOpen: len(held) > 0})
+		}
+	}
 	switch f.fs.inspections.Fate(thread) {
 	case process.Unknown:
 		return nil, errUnknownFate
@@ -164,10 +181,15 @@ func (f file) flush(ctx context.Context, handle uint64, id, thread uint32) ([]*w
 	if onlyStandardStreams(held) {
 		f.update(func(s *state) { s.Redirected = true })
 	}
-	return f.writersWhere(func(w *writer) bool {
-		isLast := w.Handle == handle && len(held) < len(own)+int(w.Surplus)
-		return w.Process == id && (isLast || len(held) == 0)
-	}), nil
+	return closings, nil
+}
+
+// holdsAllHandles reports whether a process with the given writers and remaining descriptors has certainly closed only
+// a duplicate. /proc does not show the handle of a descriptor, so the handles can only be counted.
+func (f file) holdsAllHandles(thread uint32, own []*writer, held []int) bool {
+	handles := len(own) + int(own[len(own)-1].Surplus)
+	count := func() int { return process.MinOpens(thread, held) }
+	return len(held) >= handles && (handles == 1 || process.Inspect(f.fs.inspections, count) >= handles)
 }
 
 // storeFor stores the file if the last close of w calls for that. It requires core.paths.
@@ -203,13 +225,16 @@ func (f file) wasChangedThrough(handle uint64) bool {
 	return f.findWriter(func(w *writer) bool { return w.Handle == handle && w.Stake >= truncator }) != nil
 }
 
-// releaseWriters removes the writers of a handle whose last close was not recognized, for example
-// because the process duplicated the descriptor of another handle. It requires core.paths.
+// releaseWriters removes the writers of a handle that no process holds any more. It requires core.paths.
 func (f file) releaseWriters(handle uint64) error {
 	ofHandle := func(w *writer) bool { return w.Handle == handle }
 	err := f.removeVanished(f.dead(f.writersWhere(ofHandle)))
 	for _, w := range f.writersWhere(ofHandle) {
-		f.closeInBackground(w, nil)
+		if w.Stake == noStake && len(f.writers) > 1 {
+			f.removeWriter(w)
+		} else {
+			f.closeInBackground(w, nil)
+		}
 	}
 	return err
 }

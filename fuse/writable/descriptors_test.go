@@ -1,0 +1,67 @@
+package writable_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/base/backoff"
+)
+
+// A process opens, duplicates, inherits and closes descriptors of one file at random. The origin must have each
+// record when the last descriptor of the open call that wrote the record has been closed.
+func TestLastCloseOfEachOpenStores(t *testing.T) {
+	m := newMount(t)
+	t.Log("seed", *seed)
+	// The delay keeps a store in the background from passing the test.
+	m.setFault(func(ctx context.Context) error { return backoff.Sleep(ctx, 3*time.Millisecond) })
+	m.ok(m.python(`import random
+rng = random.Random(sys.argv[1])
+records = {}  # by descriptor; duplicates share a list
+open("f", "w").close()
+for step in range(1000):
+    action = rng.choice(4 * ["open", "dup", "dup2", "write", "write", "close", "close"] + ["fork"])
+    fd, target = rng.choices(list(records) or [None], k=2)
+    closed = []
+    if fd is None or action == "open" and len(records) < 5:
+        records[os.open("f", os.O_WRONLY | rng.choice([0, os.O_APPEND]))] = []
+    elif action == "dup" and len(records) < 5:
+        records[os.dup(fd)] = records[fd]
+    elif action == "dup2":
+        os.dup2(fd, target)
+        closed = records[target]
+        records[target] = records[fd]
+    elif action == "write":
+        records[fd].append(b"<%d>" % step)
+        if rng.random() < 0.5: os.lseek(fd, 0, os.SEEK_END)
+        os.pwrite(fd, records[fd][-1], os.fstat(fd).st_size)
+    elif action == "fork":  # the child goes on alone
+        wait, notify = os.pipe()
+        if os.fork():
+            for fd in *records, notify: os.close(fd)
+            os._exit(os.wait()[1] != 0)
+        os.close(notify)
+        os.read(wait, 1)
+    else:
+        os.close(fd)
+        closed = records.pop(fd)
+    if not any(closed is others for others in records.values()):
+        stored = open(sys.argv[2] + "f", "rb").read()
+        assert all(record in stored for record in closed), (step, action, closed)`, fmt.Sprint(*seed), m.origin).Run())
+}
+
+// NumPy closes a duplicate after each array, and a NamedTemporaryFile is often opened a second time.
+func TestCloseOfDuplicateStoresNoCheckpoint(t *testing.T) {
+	m := newMount(t)
+	m.ok(os.WriteFile(m.origin+"model", []byte("good"), 0o644))
+	_ = m.python(`os.open("model", os.O_WRONLY)
+fd = os.open("model", os.O_WRONLY)
+os.write(fd, b"torn")
+os.close(os.dup(fd))
+os.kill(os.getpid(), 9)`).Run()
+	m.sync()
+	m.wantStored("model", "good")
+	m.wantCopies("*.killed", "torn")
+}
