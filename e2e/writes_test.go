@@ -205,6 +205,8 @@ func testCloseToOpen(w writeTest) {
 	f := w.create(w.a+"latest", "synced")
 	w.ok(f.Sync())
 	w.want("latest", "synced")
+	w.ok(w.shell("printf 1 >>" + w.b + "latest && printf 2 >>latest")) // while f is open and idle
+	w.want("latest", "synced12")
 	w.ok(os.Remove(w.b + "latest"))
 	w.ok(f.Close())
 	w.want("latest", absent)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/fuse/writable/pattern"
 )
 
 // A process opens, duplicates, inherits and closes descriptors of one file at random. The origin must have each
@@ -64,4 +65,22 @@ os.kill(os.getpid(), 9)`).Run()
 	m.sync()
 	m.wantStored("model", "good")
 	m.wantCopies("*.killed", "torn")
+}
+
+func TestIdleDescriptorHidesNoChangeOfAnotherMount(t *testing.T) {
+	m := newMount(t)
+	other := mountOrigin(t, m.origin, pattern.None)
+	t.Log("seed", *seed)
+	m.ok(m.python(`import random
+random.seed(sys.argv[1])
+names, want = ["f", sys.argv[2] + "/f"], ""
+for step in range(40):
+    mode = random.choice("aaw")
+    with open(random.choice(names), mode) as f: f.write(f"{step:3}")
+    want = (want if mode == "a" else "") + f"{step:3}"
+    os.open(random.choice(names), os.O_WRONLY|os.O_APPEND)
+    assert open(random.choice(names)).read() == want, step
+os.open("f", os.O_WRONLY)
+os.unlink(names[1])
+assert os.listdir() == [] and not os.path.exists("f")`, fmt.Sprint(*seed), other.session.Dir()).Run())
 }

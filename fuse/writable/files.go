@@ -93,7 +93,7 @@ func (f files) Create(_ <-chan struct{}, in *gofuse.CreateIn, name string, out *
 // kernel locks the directory from its failed lookup until the reply, so no other can have the name.
 func (f files) createNode(in *gofuse.CreateIn, key string) (*node, error) {
 	n := f.nodes.find(key)
-	if kernel.IsResent(&in.InHeader) && f.nodes.state(n).local() {
+	if kernel.IsResent(&in.InHeader) && f.nodes.state(n).changing() {
 		return n, nil
 	}
 	n, err := f.nodes.create(key, tree.File)
@@ -126,7 +126,7 @@ func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) g
 	if n == nil || s.Failed {
 		return stale
 	}
-	if !s.local() && f.nodes.age(n) > lookupValidity {
+	if !s.changing() && f.nodes.age(n) > lookupValidity {
 		if e, err := f.origin.stat(f.cfg.Context(&in.InHeader), s.key); err != nil {
 			return f.cfg.Status(err, "open", s.key)
 		} else if !s.matches(e.Entry, &f.cfg) {

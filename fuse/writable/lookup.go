@@ -37,7 +37,9 @@ func (r resolver) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out
 		for {
 			before := r.nodes.state(r.nodes.find(key))
 			found, confirmed, err := r.query(h, key, before)
-			if err != nil && !before.isDir() { // an error would detach the mounts below a directory
+			// An error would detach the mounts below a directory, and stop a program that reopens its open log.
+			keepsNode := before.isDir() || before.changing() && r.cfg.Context(h).Err() == nil
+			if err != nil && !keepsNode {
 				return err
 			}
 			n, err := r.nodes.resolve(key, before, found)
@@ -60,7 +62,7 @@ func (r resolver) query(h *gofuse.InHeader, key string, known state) (*entry, co
 	}
 	listed, ok := r.listedForUnlink(h, path.Base(key))
 	if ok && !known.isDir() {
-		if known.Written && !known.Failed {
+		if (known.Written || known.Writing) && !known.Failed {
 			return nil, confirmation{}, nil // the node may be newer than the listing
 		}
 		return &entry{Entry: listed}, confirmation{}, nil

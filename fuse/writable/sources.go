@@ -48,7 +48,7 @@ type sources struct {
 func (ss sources) SourceOf(ctx context.Context, id uint64) (Source, bool) {
 	n := ss.nodes.get(id)
 	s := ss.nodes.state(n)
-	if n == nil || s.local() || s.Failed || s.version == "" {
+	if n == nil || s.changing() || s.Failed || s.version == "" {
 		return Source{}, false
 	}
 	objects, err := ss.cfg.writeBehind().Locate(ctx, s.info())
@@ -124,7 +124,7 @@ func (ss sources) Predict(ctx context.Context, key string, query bool) (objstore
 			info, _, _ = ss.cfg.Metadata.Head(ctx, ss.origin.query(), key) // an error leaves no version
 		}
 	}
-	if info.ETag == "" || s.isDir() || s.local() {
+	if info.ETag == "" || s.isDir() || s.changing() {
 		return objstore.Info{}, fmt.Errorf("predict %q: %w", key, objstore.ErrNotExist)
 	}
 	objects, err := ss.cfg.writeBehind().Locate(ctx, info)

@@ -93,7 +93,10 @@ type state struct {
 func (s state) isDir() bool { return s.Mode&syscall.S_IFDIR != 0 }
 
 // local reports whether this mount, and not the origin, has the current content.
-func (s state) local() bool { return (s.Writing || s.Dirty) && !s.Failed }
+func (s state) local() bool { return s.Dirty && !s.Failed }
+
+// changing reports whether the file is local, or has a writer that can make it so at any time.
+func (s state) changing() bool { return (s.Writing || s.Dirty) && !s.Failed }
 
 func (s state) isEmptyFile() bool { return !s.isDir() && !s.Failed && s.StoredSize == 0 }
 
@@ -301,7 +304,7 @@ func (t *table) add(key string, e entry) (*node, error) {
 func (t *table) create(key string, kind tree.Kind) (*node, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if old := t.byKey[key]; old != nil && old.state.local() {
+	if old := t.byKey[key]; old != nil && old.state.changing() {
 		return nil, syscall.EEXIST
 	}
 	return t.add(key, entry{Entry: tree.Entry{Kind: kind, ModTime: time.Now()}, marked: true})
@@ -331,6 +334,8 @@ func (t *table) resolve(key string, before state, e *entry) (*node, error) {
 			s.version = e.ETag
 			s.ModTime = e.ModTime.UnixNano()
 		})
+	case now.changing() && e.Kind == tree.File && e.Size == now.StoredSize && t.cfg.writeBehind() != Immediate:
+		// The new tag may only mean that the version has been uploaded. A second node would split the writers.
 	case e.Kind != 0:
 		return t.add(key, *e)
 	default:
