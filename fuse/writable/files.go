@@ -265,6 +265,7 @@ func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 // lock, which an upload could be holding.
 func (f files) findLeaving(n *node, in *gofuse.FlushIn) (leaving []closing, err error) {
 	id, err := process.ID(in.Pid)
+	before := f.nodes.state(n)
 	switch {
 	case err != nil && !process.Gone(err) && !errors.Is(err, fs.ErrPermission):
 		return nil, errUnknownFate
@@ -276,8 +277,10 @@ func (f files) findLeaving(n *node, in *gofuse.FlushIn) (leaving []closing, err 
 			return err
 		})
 		return leaving, err
-	case f.nodes.state(n).Failed:
+	case before.Failed:
 		return nil, errDiscarded
+	case before.isEmptied() && f.inspections.Fate(in.Pid) == process.Killed:
+		f.nodes.update(n, func(s *state) { s.childKilledAt = before.Changes })
 	}
 	return nil, nil // Release handles a writer that is not visible any more
 }

@@ -38,22 +38,45 @@ func (c *core) HoldsKilled(id uint64, since time.Time) bool {
 	return c.cfg.Retrying(s.key, since) == nil && (s.copyKey == "" || c.cfg.Retrying(s.copyKey, since) == nil)
 }
 
-// markKilled sets state.Torn if an author is among the killed writers. It also sets state.Killed if no author
-// survives and the changes are to be stored. A kill that ends a failing close abandons any file but a log.
+func isAuthor(w *writer) bool { return w.Stake == author }
+
+// markKilled sets state.Torn if a killed writer has written data or cut off stored bytes. It also sets state.Killed
+// if no author survives and the changes are to be stored. A kill that ends a failing close abandons any file but a log.
 func (f file) markKilled(killed []*writer) {
-	authors := f.writersWhere(func(w *writer) bool { return w.Stake == author })
-	survives := func(w *writer) bool { return !slices.Contains(killed, w) }
 	s := f.current()
-	if s.unsaved() && slices.ContainsFunc(killed, func(w *writer) bool { return w.Stake == author }) {
-		f.update(func(s *state) { s.Torn = true })
+	tears := func(w *writer) bool { return isAuthor(w) || w.Stake == truncator && s.StoredSize > 0 }
+	if !s.unsaved() || !slices.ContainsFunc(killed, tears) {
+		return
 	}
-	if len(authors) == 0 || slices.ContainsFunc(authors, survives) || !s.unsaved() {
+	f.update(func(s *state) { s.Torn = true })
+	survivor := f.findWriter(func(w *writer) bool { return isAuthor(w) && !slices.Contains(killed, w) })
+	if survivor != nil || !slices.ContainsFunc(killed, isAuthor) {
 		return
 	}
 	f.storeErr = f.fs.closeFailure(f.node) // the timer can notice a kill before the close does
 	if s.Log || f.fs.survivesKill(s) && f.storeErr == nil {
 		f.update(func(s *state) { s.Killed = true })
 	}
+}
+
+// prepareEmpty precedes the store of an empty file by a close. The closing process may have opened the file for a
+// child, as in "program >model.pt", which has been killed before its first byte or may yet be. A checkpoint whose
+// child is known to be dead gives errKilled. Otherwise the previous version is copied, if the origin allows that.
+func (f file) prepareEmpty(ctx context.Context) error {
+	if err := f.settle(ctx); err != nil {
+		return err
+	}
+	s := f.current()
+	childWasKilled := s.childKilledAt == s.Changes
+	if childWasKilled && !f.fs.mayBeLog(s.key) {
+		return errKilled
+	}
+	if childWasKilled && s.StoredSize > 0 {
+		f.update(func(s *state) { s.Torn = true })
+	} else if err := f.fs.objects.keepPrevious(ctx, f.node); isTemporary(ctx, err) {
+		return err
+	}
+	return nil
 }
 
 // removeKilled handles the death of writers. If their changes are to be stored and that does not succeed before ctx
@@ -64,8 +87,7 @@ func (f file) removeKilled(ctx context.Context, killed []*writer) error {
 	}
 	f.markKilled(killed)
 	var err error
-	wrote := slices.ContainsFunc(killed, func(w *writer) bool { return w.Stake == author })
-	if f.current().needsNoClose() && (wrote || len(killed) == len(f.writers)) {
+	if f.current().needsNoClose() && (slices.ContainsFunc(killed, isAuthor) || len(killed) == len(f.writers)) {
 		f.acknowledge()
 		err = f.commit(ctx)
 	}

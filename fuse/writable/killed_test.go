@@ -100,15 +100,108 @@ func TestOnlyOldCopiesAreTrimmed(t *testing.T) {
 }
 
 func TestPreviousVersionStaysWithoutCopy(t *testing.T) {
-	m := newMount(t)
-	m.ok(os.WriteFile(m.origin+writable.UnsavedDir, nil, 0o644))
-	m.ok(os.WriteFile(m.origin+"f", []byte("good"), 0o644))
-	_ = m.python(killedRewrite).Run()
-	failure := m.sync()
-	m.wantStored("f", "good")
-	if kept, _ := m.area.TrimUnsaved(); len(kept) != 1 || !strings.Contains(failure, kept[0].Path) {
-		t.Errorf("sync reports %q, and the disk has %v", failure, kept)
+	for name, program := range map[string]string{
+		"file": killedRewrite,
+		"log":  "os.close(1); " + killedRewrite,
+		"survivor": `fd = os.open("f", os.O_WRONLY)
+os.write(fd, b"G")
+if os.fork() == 0:
+    os.write(fd, b"torn")
+    os.kill(os.getpid(), 9)
+os.wait()`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newMount(t)
+			m.ok(os.WriteFile(m.origin+writable.UnsavedDir, nil, 0o644))
+			m.ok(os.WriteFile(m.origin+"f", []byte("good"), 0o644))
+			_ = m.python(program).Run()
+			failure := m.sync()
+			m.wantStored("f", "good")
+			if kept, _ := m.area.TrimUnsaved(); len(kept) != 1 || !strings.Contains(failure, kept[0].Path) {
+				t.Errorf("sync reports %q, and the disk has %v", failure, kept)
+			}
+		})
 	}
+}
+
+// A parent truncates a file for its child, which is killed before its first byte.
+func TestKillBeforeFirstByte(t *testing.T) {
+	for _, c := range []struct {
+		name, steps, want string
+		copies            []string
+		notices           int
+	}{
+		{"model", "kill()", "good", nil, 0},
+		{"model", "os.close(fd); kill()", "", []string{"good"}, 0},
+		{"model", "kill(); os.write(fd, b'new')", "new", nil, 0},
+		{"f", "kill()", "", []string{"good"}, 1},
+		{"f", "kill(); os.write(fd, b'new')", "new", nil, 0},
+	} {
+		t.Run(c.name+" "+c.steps, func(t *testing.T) {
+			m := newMount(t)
+			m.ok(os.WriteFile(m.origin+c.name, []byte("good"), 0o644))
+			m.ok(m.python(`fd = os.open(sys.argv[1], os.O_WRONLY|os.O_TRUNC)
+child = os.fork()
+if child == 0: threading.Event().wait()
+def kill():
+    os.kill(child, 9)
+    os.wait()
+`+c.steps, c.name).Run())
+			m.wantStored(c.name, c.want)
+			m.wantCopies("previous-*", c.copies...)
+			if got := m.session.Notices(); len(got) != c.notices {
+				t.Errorf("notices = %q, want %d", got, c.notices)
+			}
+		})
+	}
+}
+
+const killedTruncation = `os.open("f", os.O_WRONLY|os.O_TRUNC); os.kill(os.getpid(), 9)`
+
+func TestKilledTruncationOfSharedFile(t *testing.T) {
+	const start = `fd = os.open("f", os.O_WRONLY|os.O_APPEND)
+os.write(fd, b"erased")
+if os.fork() == 0: ` + killedTruncation + `
+os.wait()
+`
+	m := newMount(t)
+	m.ok(os.WriteFile(m.origin+"f", []byte("good"), 0o644))
+	m.ok(m.python(start + `try: os.close(fd)
+except OSError: sys.exit()
+sys.exit("the close has succeeded without storing the file")`).Run())
+	m.wantStored("f", "good")
+	m.ok(m.python(start + `os.write(fd, b"new")`).Run())
+	m.wantStored("f", "new")
+	m.wantCopies("previous-*", "good")
+}
+
+func TestRenameOfTornFileKeepsPreviousVersion(t *testing.T) {
+	m := newMount(t)
+	m.ok(os.WriteFile(m.origin+"f", []byte("good"), 0o644))
+	m.ok(m.python(`fd = os.open("f", os.O_WRONLY)
+os.write(fd, b"to")
+if os.fork() == 0:
+    os.write(fd, b"rn")
+    os.kill(os.getpid(), 9)
+os.wait()
+os.rename("f", "g")`).Run())
+	m.wantStored("g", "torn")
+	m.wantCopies("previous-*", "good")
+}
+
+// A job is killed during an outage, and its successor before its first byte.
+func TestTruncationSetsPendingUploadAside(t *testing.T) {
+	m := newMount(t)
+	m.ok(os.WriteFile(m.origin+"f", []byte("good"), 0o644))
+	m.setFault(deny)
+	_ = m.python(killedRewrite).Run()
+	_ = m.python(killedTruncation).Run()
+	m.fault.Store(nil)
+	if failure := m.sync(); !strings.Contains(failure, `"f" was set aside`) {
+		t.Errorf("sync reports %q", failure)
+	}
+	m.wantStored("f", "good")
+	m.wantCopies("*.killed", "torn")
 }
 
 func TestKilledWriterWaitsForSlowUpload(t *testing.T) {

@@ -210,9 +210,8 @@ func (l logUploader) tidy(n *node, storeErr error) {
 	file := file{n, l.core}
 	s := file.current()
 	switch {
-	case s.awaitsTimer() && (errors.Is(storeErr, objstore.ErrChanged) || errors.Is(storeErr, ErrUnusable)):
-		_ = file.discard(storeErr)
-	case s.Killed && errors.Is(storeErr, errNoCopy):
+	case s.awaitsTimer() && (errors.Is(storeErr, objstore.ErrChanged) || errors.Is(storeErr, ErrUnusable)),
+		s.Torn && errors.Is(storeErr, errNoCopy):
 		_ = file.discard(storeErr)
 	case s.isOrphan(): // until a sync, a child that has inherited a descriptor can complete it
 		if s.Awaited != 0 {

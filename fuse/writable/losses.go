@@ -78,6 +78,9 @@ func (f file) recordLoss(cause error) {
 	if s.Unlinked || wasKilled && s.Size == 0 && f.storeErr == nil { // a temporary file or a lock file
 		return
 	}
+	if errors.Is(cause, errNoCopy) { // the origin is likely to refuse the rescue too
+		f.acknowledge()
+	}
 	lost := &loss{path: c.pathOf(s.key), at: time.Now().UTC(), cause: cause}
 	switch {
 	case errors.Is(cause, objstore.ErrChanged):

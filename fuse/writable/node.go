@@ -283,13 +283,10 @@ func (f file) truncate(w *writer, size uint64) error {
 		f.update(func(s *state) { s.ModTime = time.Now().UnixNano() })
 		return nil
 	}
-	if size == 0 && s.Size > 0 { // the new content owes nothing to earlier writers
-		f.setAllStakes(noStake)
-		f.update(func(s *state) {
-			s.Log = false
-			s.Killed = false
-			s.Torn = false
-		})
+	if size == 0 && s.Size > 0 {
+		if err := f.startOver(); err != nil {
+			return f.failChange(err)
+		}
 	}
 	f.update(func(s *state) { s.noteChange(int64(size)) })
 	for _, other := range f.writers {
@@ -298,6 +295,27 @@ func (f file) truncate(w *writer, size uint64) error {
 		}
 	}
 	return f.modify(int64(size), func(s *staging.File) error { return s.Truncate(f.fs.ctx, int64(size)) })
+}
+
+// startOver precedes a truncation to zero, after which the content owes nothing to earlier writers. A killed writer's
+// data that awaits its upload is set aside, because the new content may never be stored.
+func (f file) startOver() error {
+	if s := f.current(); s.Killed && s.unsaved() {
+		if err := f.rememberAttempt(); err != nil { // needs the staging file, which recordLoss takes
+			return err
+		}
+		f.recordLoss(errKilled)
+	}
+	for _, w := range f.writers {
+		w.SyncFailed = false
+		f.setStake(w, min(w.Stake, bystander))
+	}
+	f.update(func(s *state) {
+		s.Log = false
+		s.Killed = false
+		s.Torn = false
+	})
+	return nil
 }
 
 // discard drops the changes that are not stored, makes the node unusable and returns cause. The

@@ -17,7 +17,7 @@ type objectWriter struct{ *core }
 
 // recordStore records that info has the content of n after the given number of changes.
 func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objstore.Info) {
-	if s := o.nodes.state(n); (s.Killed || s.Torn) && s.Changes == changes {
+	if s := o.nodes.state(n); s.Torn {
 		o.noteTorn(s)
 	}
 	o.nodes.update(n, func(s *state) {

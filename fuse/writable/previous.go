@@ -33,31 +33,19 @@ func isTemporary(ctx context.Context, err error) bool {
 		errors.Is(err, objstore.ErrThrottled) || errors.Is(err, objstore.ErrCredentials)
 }
 
-// prepareStore precedes each attempt to store the content that n had in state s. Its errors are those of
-// prepareKilled.
+// prepareStore precedes each attempt to store the content that n had in state s. After errNoCopy, the content must
+// not be stored.
 func (o objectWriter) prepareStore(ctx context.Context, n *node, content *staging.File, s state) error {
-	switch {
-	case s.Killed:
-		return o.prepareKilled(ctx, n, content)
-	case s.Torn: // another author has survived so far, and its data must be stored even without a copy
-		if err := o.keepPrevious(ctx, n); isTemporary(ctx, err) {
-			return err
-		}
+	if !s.Torn {
+		return nil
 	}
-	return nil
-}
-
-// prepareKilled precedes each attempt to store content, which killed writers have left in n. After errNoCopy, the
-// content must not be stored. A log is stored even without a copy, as the timer would have done.
-func (o objectWriter) prepareKilled(ctx context.Context, n *node, content *staging.File) error {
 	err := o.keepPrevious(ctx, n)
-	s := o.nodes.state(n)
 	switch {
 	case isTemporary(ctx, err):
 		return err
-	case err != nil && !s.Log:
+	case err != nil:
 		return fmt.Errorf("%w: %v", errNoCopy, err) // without its class, which is not that of a store
-	case !s.Deferred:
+	case !s.Killed || !s.Deferred:
 		return nil
 	}
 	if err := o.announceLate(ctx, s.key, content); isTemporary(ctx, err) {

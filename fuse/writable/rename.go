@@ -82,6 +82,9 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	case old.Failed || lost && writer == caller && !old.Dirty:
 		return errDiscarded // the object lacks data that the caller wrote
 	case old.Dirty:
+		if err := r.objects.prepareStore(ctx, src, src.staged, old); err != nil { // the stored version is deleted below
+			return err
+		}
 		info, err = r.replace(in, &target, func() (objstore.Info, error) { return file.putStaged(ctx, target) })
 	default:
 		info, err = r.replace(in, &target, func() (objstore.Info, error) {

@@ -92,7 +92,9 @@ func (f file) setStored(info, replaced objstore.Info) {
 	f.closeReader()
 	f.fs.objects.recordStore(f.node, f.current().Changes, info, replaced)
 	f.storeErr = nil
-	f.setAllStakes(noStake)
+	for _, w := range f.writers {
+		f.setStake(w, noStake)
+	}
 }
 
 // adopt makes info the version that the next store replaces.

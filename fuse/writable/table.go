@@ -51,8 +51,8 @@ type attrs struct {
 // know it leave zeros there, so they can exchange a mount with this one. New fields go first, which
 // keeps the offsets of the others.
 type extension struct {
-	Torn   bool    // the changes that are not stored include those of a killed author
-	Killed bool    // the last authors were killed, and their changes are to be stored
+	Torn   bool    // the changes that are not stored include those of a killed writer
+	Killed bool    // the last authors were killed, and their changes are to be stored; implies Torn
 	_      [2]byte // used by version 0.2
 
 	Losses   uint64 // of the root: the failed saves that no sync has reported
@@ -84,7 +84,8 @@ type state struct {
 	key     string // without a trailing slash
 	version string // of the stored object, or "" if there is none
 
-	// These fields do not survive a restart, which at worst repeats a copy.
+	// These fields do not survive a restart, which at worst causes a further copy.
+	childKilledAt uint64 // the Changes when a process that had only inherited the empty file was killed
 	rewrittenAt   uint64 // the Changes after the latest one that did not add to the end
 	copyKey       string // the target of the latest call of keepPrevious
 	copiedVersion string // the version that keepPrevious has copied
@@ -105,6 +106,9 @@ func (s state) isNew() bool { return s.Dirty && !s.Written }
 
 // unsaved reports whether the node has changes that are yet to be stored.
 func (s state) unsaved() bool { return s.Dirty && !s.Failed && !s.Unlinked }
+
+// isEmptied reports whether the file has been created or truncated, and has no data yet.
+func (s state) isEmptied() bool { return s.unsaved() && s.Size == 0 }
 
 func (s state) info() objstore.Info {
 	return objstore.Info{Key: s.key, Size: s.StoredSize, ETag: s.version}

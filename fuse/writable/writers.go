@@ -32,7 +32,7 @@ type stake uint8
 
 const (
 	noStake   stake = iota
-	bystander       // relied on an author that was killed
+	bystander       // relied on an author that was killed, or wrote data that another writer has erased
 	truncator       // only created the file or set its size
 	author          // wrote data
 )
@@ -151,12 +151,6 @@ func (f file) setStake(w *writer, s stake) {
 	}
 }
 
-func (f file) setAllStakes(s stake) {
-	for _, w := range f.writers {
-		f.setStake(w, s)
-	}
-}
-
 // flush handles the close of one descriptor by a thread of the process id, and returns a closing for each writer for
 // which that may be the last. After errUnknownFate, nothing has changed. It requires core.paths.
 func (f file) flush(ctx context.Context, handle uint64, id, thread uint32) (closings []closing, err error) {
@@ -211,6 +205,11 @@ func (f file) storeFor(ctx context.Context, w *writer) error {
 	case f.fs.isLazy(s) && s.isBetweenStores(time.Now()) && (s.Deferred || f.fs.deferredLogs.Load() < maxDeferredLogs):
 		f.deferStore(nil)
 	case s.needsNoClose() || f.wasChangedThrough(w.Handle):
+		if s.isEmptied() {
+			if err := f.prepareEmpty(ctx); err != nil {
+				return err
+			}
+		}
 		if err := f.commit(ctx); err != nil {
 			return err
 		}
