@@ -85,7 +85,7 @@ func TestOnlyOldCopiesAreTrimmed(t *testing.T) {
 	hidden := m.origin + writable.UnsavedDir
 	m.ok(os.Mkdir(hidden, 0o700))
 	for i := range 260 {
-		for name, age := range map[string]time.Duration{"old": 25 * time.Hour, "recent": 23 * time.Hour} {
+		for name, age := range map[string]time.Duration{"old": 49 * time.Hour, "recent": 23 * time.Hour} {
 			at := time.Now().Add(-age).UTC().Format("20060102T150405")
 			m.ok(os.WriteFile(fmt.Sprint(hidden, "/previous-", at, ".", i, name), nil, 0o600))
 		}
@@ -97,6 +97,22 @@ func TestOnlyOldCopiesAreTrimmed(t *testing.T) {
 	m.wantCopies("*-f", "good")
 	m.wantCopies("*old", make([]string, 256)...)
 	m.wantCopies("*recent", make([]string, 260)...)
+}
+
+func TestCrashLoopKeepsFirstAndLatestCopies(t *testing.T) {
+	m := newMount(t)
+	m.ok(os.WriteFile(m.origin+"f", []byte("good"), 0o644))
+	m.ok(m.python(`from pathlib import Path
+made = {}  # by day, because the test may run at midnight
+for run in range(20):
+    if os.fork() == 0:
+        os.write(os.open("f", os.O_WRONLY|os.O_TRUNC), b"run %d" % run)
+        os.kill(os.getpid(), 9)
+    os.wait()
+    copies = sorted(Path(sys.argv[1]).iterdir())
+    made.setdefault(copies[-1].name[:len("previous-20260101")], []).append(copies[-1])
+assert copies == [copy for day in made.values() for copy in day[:1] + day[1:][-7:]], copies
+assert (copies[0].read_text(), copies[-1].read_text()) == ("good", "run 18")`, m.origin+writable.UnsavedDir).Run())
 }
 
 func TestPreviousVersionStaysWithoutCopy(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -23,6 +24,11 @@ const (
 	// minRetention is the age below which those files do not count toward the bounds of UnsavedDir. The copies
 	// of one large job would otherwise displace each other.
 	minRetention = 24 * time.Hour
+	// maxDailyCopies bounds the copies of one file from one day, which a crash loop would multiply. The first is
+	// always among them, because the later ones may all be torn.
+	maxDailyCopies = 8
+	// dayLayout is the start of unsavedTimeLayout.
+	dayLayout = "20060102"
 )
 
 var errNoCopy = fmt.Errorf("%w, and the previous version cannot be copied", errKilled)
@@ -76,8 +82,11 @@ func (o objectWriter) keepPrevious(ctx context.Context, n *node) error {
 	return errors.Join(err, findErr)
 }
 
+// previousKey returns a key that ends in previous-DAY-HASH-TIME-PATH. One listing thus finds the oldest copies, and
+// another the copies of one file from one day.
 func (c *core) previousKey(key string) string {
-	return c.unsavedDir() + previousPrefix + unsavedName(c.pathOf(key))
+	day, rest, _ := strings.Cut(unsavedName(c.pathOf(key)), "T")
+	return fmt.Sprintf("%s%s%s-%.6x-T%s", c.unsavedDir(), previousPrefix, day, sha256.Sum256([]byte(key)), rest)
 }
 
 // copyVersion copies a stored version to a result of previousKey, and then removes old copies.
@@ -97,10 +106,13 @@ func (o objectWriter) copyVersion(ctx context.Context, version objstore.Info, to
 		return err
 	}
 	prefix := o.unsavedDir() + previousPrefix
+	dayAndHash, _, _ := strings.Cut(strings.TrimPrefix(to, prefix), "T")
+	isLater := func(i int, _ objstore.Info) bool { return i > 0 }
+	_ = o.origin.trim(ctx, w, prefix+dayAndHash, maxDailyCopies-1, math.MaxInt64, isLater) // the next copy repeats it
 	// The name tells the age, because a hard link has the modification time of its source.
-	oldest := prefix + time.Now().Add(-minRetention).UTC().Format(unsavedTimeLayout)
-	isOld := func(file objstore.Info) bool { return file.Key < oldest }
-	_ = o.origin.trim(ctx, w, prefix, maxUnsavedFiles, maxUnsavedBytes, isOld) // the next copy repeats it
+	oldest := prefix + time.Now().Add(-minRetention).UTC().Format(dayLayout)
+	isOld := func(_ int, file objstore.Info) bool { return file.Key < oldest }
+	_ = o.origin.trim(ctx, w, prefix, maxUnsavedFiles, maxUnsavedBytes, isOld) // likewise
 	return nil
 }
 
@@ -154,7 +166,7 @@ func (o objectWriter) announceLate(ctx context.Context, key string, content *sta
 	if _, err := w.Put(ctx, name, io.NewSectionReader(strings.NewReader(""), 0, 0), ""); err != nil {
 		return err
 	}
-	isOld := func(file objstore.Info) bool { return time.Since(file.ModTime) > minRetention }
+	isOld := func(_ int, file objstore.Info) bool { return time.Since(file.ModTime) > minRetention }
 	_ = o.origin.trim(ctx, w, o.unsavedDir()+latePrefix, maxUnsavedFiles, maxUnsavedBytes, isOld) // as for copies
 	return nil
 }

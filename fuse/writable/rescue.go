@@ -103,7 +103,7 @@ func (c *core) putUnsaved(staged *staging.File, key string) error {
 		return err
 	}
 	dir := c.unsavedDir()
-	isRescued := func(file objstore.Info) bool {
+	isRescued := func(_ int, file objstore.Info) bool {
 		return !strings.HasPrefix(file.Key, dir+previousPrefix) && !strings.HasPrefix(file.Key, dir+latePrefix)
 	}
 	// Trimming first keeps the bounds if the origin refuses deletions.
@@ -138,15 +138,16 @@ type privateDirMaker interface {
 // until the others are within the bounds. If that takes more than maxTrimmed deletions, it makes a random selection
 // of them and fails.
 func (o origin) trim(
-	ctx context.Context, w objstore.Namespace, prefix string, files int, bytes int64, counts func(objstore.Info) bool,
+	ctx context.Context, w objstore.Namespace, prefix string, files int, bytes int64,
+	counts func(index int, file objstore.Info) bool,
 ) error {
 	page, _, err := o.Metadata.List(ctx, o.query(), objstore.ListRequest{Prefix: prefix, Delimiter: "/"})
 	if err != nil {
 		return err
 	}
 	var excess []string
-	for _, object := range slices.Backward(page.Objects) {
-		if !counts(object) {
+	for i, object := range slices.Backward(page.Objects) {
+		if !counts(i, object) {
 			continue
 		}
 		files--

@@ -1,6 +1,7 @@
 package staging
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"net/url"
@@ -8,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 )
 
 const (
@@ -20,6 +22,8 @@ const (
 	// the logs of a mount, and 20 logs of 200 MB.
 	maxUnsavedFiles = 1024
 	maxUnsavedBytes = 4 << 30
+	// maxUnsavedShares is the number of tenants that can reach those bounds on one node.
+	maxUnsavedShares = 16
 )
 
 // Label marks a persistent file as having acknowledged data. Unless [File.Close] is called, [File.Abandon] or
@@ -76,9 +80,10 @@ type Unsaved struct {
 	tenantDir string
 }
 
-// TrimUnsaved deletes each tenant's oldest kept files beyond 1,024 files or 4 GiB, but never the newest. It returns
-// the remaining and the deleted files, newest first. It skips files that it cannot list, and keeps those that it
-// cannot delete.
+// TrimUnsaved deletes each tenant's oldest kept files beyond 1,024 files or 4 GiB, except for the newest. If all
+// tenants together have over 16 times as much, it deletes the files that arrived last, so that no tenant displaces
+// another. It returns the remaining files, newest first, and the deleted ones. It skips files that it cannot list,
+// and keeps those that it cannot delete.
 func (a *Area) TrimUnsaved() (kept, deleted []Unsaved) {
 	var all []Unsaved
 	for _, disk := range a.Disks() {
@@ -100,7 +105,22 @@ func (a *Area) TrimUnsaved() (kept, deleted []Unsaved) {
 			kept = append(kept, file)
 		}
 	}
+	var total int64
+	for i, file := range slices.SortedFunc(slices.Values(kept), compareArrivals) {
+		total += min(file.Size(), maxUnsavedBytes) // one huge file must not use up the shares of all tenants
+		isExcess := i >= maxUnsavedShares*maxUnsavedFiles || total > maxUnsavedShares*maxUnsavedBytes
+		if isExcess && os.Remove(file.Path) == nil {
+			deleted = append(deleted, file)
+			kept = slices.DeleteFunc(kept, func(other Unsaved) bool { return other.Path == file.Path })
+		}
+	}
 	return kept, deleted
+}
+
+// compareArrivals compares the change times of two files, which keepLabeled has set by linking them.
+func compareArrivals(a, b Unsaved) int {
+	arrival := func(file Unsaved) int64 { return file.Sys().(*syscall.Stat_t).Ctim.Nano() }
+	return cmp.Or(cmp.Compare(arrival(a), arrival(b)), strings.Compare(a.Name(), b.Name()))
 }
 
 // listUnsaved returns the kept files in a tenant's directory, or all of them if tenantDir is empty.

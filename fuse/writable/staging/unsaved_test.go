@@ -68,3 +68,17 @@ func TestTenantDisplacesOnlyItsOwnFiles(t *testing.T) {
 		}
 	}
 }
+
+func TestFullNodeKeepsEarlierFiles(t *testing.T) {
+	area := &Area{Dir: t.TempDir()}
+	for i := range 18 {
+		path := filepath.Join(area.Dir, unsavedDirName, fmt.Sprintf("tenant-%d/%02d", i, i))
+		err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, nil, 0o600), os.Truncate(path, 100<<30))
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if kept, deleted := area.TrimUnsaved(); len(kept) != 16 || kept[0].Name() != "15" || len(deleted) != 2 {
+		t.Errorf("kept %v and deleted %v, want the first 16 files kept", kept, deleted)
+	}
+}
