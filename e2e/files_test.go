@@ -73,8 +73,8 @@ def pause():
 	return <-result
 }
 
-// SEMANTICS D5: Open files and their locks survive a kill, restart or upgrade of the daemon under a keeper. Calls
-// in progress, including a directory rename, block and then complete.
+// SEMANTICS D5: If `shardwell-keeper` is running, open files and their locks survive a kill, restart or upgrade of
+// the daemon. Calls in progress, including a directory rename, block until the next daemon completes them.
 func TestOpenFiles(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2, Keeper: true})
 	for name, test := range map[string]func(writeTest){
@@ -92,8 +92,8 @@ func TestOpenFiles(t *testing.T) {
 	}
 }
 
-// SEMANTICS D31: The processes of one mount share a file and its flock and fcntl locks, as on a local
-// disk. A killed writer does not discard the data of one that goes on to close the file.
+// SEMANTICS D31: Processes on the same mount share a file's content and its `flock` and `fcntl` locks, as on a local
+// disk. If one writer is killed, a surviving writer can still finish and close the file.
 func testSharedFiles(w writeTest) {
 	w.ok(w.python(`f = open("inherited", "wb", buffering=0)
 f.write(b"parent ")
@@ -141,8 +141,9 @@ assert [os.wait()[1] for _ in range(3)] == [0, 0, 0]`))
 assert sqlite3.connect(%q).execute("select sum(x) from t").fetchone() == (9,)`, w.b+"db")))
 }
 
-// SEMANTICS D32: A log is a file that a process writes with O_APPEND, or that gets text as its standard output or
-// error. It is also stored once per interval, when a writer is killed, and by `shardwell sync` or an unmount.
+// SEMANTICS D32: A log is stored not only at `close`, but also periodically while it is open, when its writer is
+// killed, by `shardwell sync` and at an unmount. A log is a file that a process writes with O_APPEND, or that
+// receives text as a process's standard output or standard error.
 func testLogsAtKill(w writeTest) {
 	w = w.with("--atomic-files=*")
 	for i, script := range []string{
@@ -171,10 +172,11 @@ print("done")' >log`))
 	w.want("model.pt", absent)
 }
 
-// SEMANTICS D36: What a killed writer wrote to any other file than those of D3 is stored under its name, before its
-// parent's wait returns if the origin is healthy. If that overwrites stored bytes, the previous version is first
-// copied to `.shardwell-unsaved`, and kept for at least a day. If the copy is impossible, or the kill ends a
-// failing close, the previous version stays (D35). A killed writer that wrote no byte changes nothing.
+// SEMANTICS D36: If a file's name does not match `--atomic-files`, what a killed writer wrote is stored under that
+// name. With a healthy origin, this happens before the parent's `wait` returns. Before any stored byte is
+// overwritten, the previous version is copied to `.shardwell-unsaved`. If the copy is impossible, or the writer was
+// killed while its `close` was failing, the file keeps its previous version. A killed writer that wrote no byte
+// changes nothing.
 func testFilesAtKill(w writeTest) {
 	w.save(w.a+"old", "previous")
 	w.ok(w.python(`inherited = open("inherited", "w")
@@ -266,7 +268,7 @@ func testPeriodicLog(w writeTest) {
 	w.want("log", "first second")
 }
 
-// SEMANTICS D33: A write with O_SYNC, O_DSYNC or RWF_DSYNC stores the file before it returns.
+// SEMANTICS D33: A write with O_SYNC, O_DSYNC or RWF_DSYNC stores the file before the write returns.
 func testSynchronousWrites(w writeTest) {
 	err := w.python(`def create(name, flags): return os.open(name, os.O_WRONLY|os.O_CREAT|flags)
 os.write(create("sync", os.O_SYNC), b"data")

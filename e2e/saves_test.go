@@ -85,8 +85,8 @@ func (w writeTest) syncAfterLosses() {
 	w.wantSynced()
 }
 
-// SEMANTICS D12: A daemon that is told to stop first stores logs and waits up to 20 s for running uploads.
-// Without a keeper, it also waits for other files with changes to be closed.
+// SEMANTICS D12: Before an orderly stop, the daemon stores all logs and waits up to 20 s for running uploads. If no
+// keeper is running, the daemon also waits for programs to close the files that they have changed.
 func TestSaveCompletesDuringShutdown(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1, Keeper: true}))
 	n := w.c.Nodes[0]
@@ -103,9 +103,9 @@ func TestSaveCompletesDuringShutdown(t *testing.T) {
 	w.wantSynced()
 }
 
-// SEMANTICS D14: On every writable mount, a directory's modification time is the one in its marker
-// object, which mkdir and rename record, however late it is uploaded. Without a marker it is that of
-// the first file below it.
+// SEMANTICS D14: All writable mounts show the same modification time for a directory: the time that `mkdir` or
+// `rename` recorded in the directory's marker object, even if the upload came later. A directory without a marker
+// object has the time of the first file below it.
 func TestDirectoryTimes(t *testing.T) {
 	shared := t.TempDir()
 	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})

@@ -78,9 +78,10 @@ func (w writeTest) awaitWaitingCloses(n int) {
 	w.awaitMetric(w.c.Nodes[0], "shardwell_waiting_closes", float64(n))
 }
 
-// SEMANTICS D13: A close that cannot store its file keeps trying until it succeeds, a signal kills the
-// writer or `--close-timeout` passes. Meanwhile `shardwell status` names the file, and `shardwell sync` on
-// that mount does not succeed. A close fails at once after a conflict, a failed write or a failed fsync.
+// SEMANTICS D13: If a file cannot be stored, `close` blocks and retries until the file is stored, a signal kills the
+// writer or `--close-timeout` passes. Meanwhile `shardwell status` names the file, and `shardwell sync` on that mount
+// does not succeed. `close` fails at once if another mount has changed the file, or if an earlier write or `fsync`
+// has failed.
 func TestCloseWaits(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2, Keeper: true, Flags: []string{"--origin-timeout=10m"}})
 	for name, test := range map[string]func(writeTest){
@@ -270,8 +271,9 @@ func testCloseAfterFailedSync(w writeTest) {
 	w.want("f", "saved")
 }
 
-// SEMANTICS D34: If a file's name matches `--lazy-appends`, a close after appends can succeed without storing the
-// file. The mount stores it as a log (D32), and keeps trying after a failure.
+// SEMANTICS D34: If a file's name matches `--lazy-appends`, a `close` after appends can succeed before the file is
+// stored. The mount stores such a file periodically, on `shardwell sync` and at an unmount, and retries after a
+// failure.
 func testBackgroundClose(w writeTest) {
 	w.ok(os.Mkdir(w.a+"d", 0o755))
 	w.faultWrites(func(_ int64, key string) *origin.Fault {
@@ -347,10 +349,10 @@ func testRetriesMakeNoReplicas(w writeTest) {
 	w.sync()
 }
 
-// SEMANTICS D35: A file that is not stored because its writers were killed, or that lost a conflict, is copied
-// to `.shardwell-unsaved` at the mount's root in one attempt, if it has at most 1 GiB. Of a larger log, the end
-// is copied. The directory keeps the newest 256 files, up to 64 GiB. The next `shardwell sync` on that mount
-// names the files that were set aside or dropped, and fails once.
+// SEMANTICS D35: If new data is not stored because of a kill or a conflict with another mount, the mount tries once
+// to save the data in `.shardwell-unsaved` at the mount's root. This covers files of up to 1 GiB, and the last 1 GiB
+// of a larger log. The directory keeps the newest 256 such files, up to 64 GiB. The next `shardwell sync` on that
+// mount fails and names the affected files.
 func testUnsavedFiles(w writeTest) {
 	w = w.with("--atomic-files=*.csv")
 	const limit = 256

@@ -52,8 +52,8 @@ func (w writeTest) awaitMetric(n *cluster.Node, name string, want float64) {
 	})
 }
 
-// SEMANTICS D11: `shardwell sync` succeeds only when the origin has every change that was
-// acknowledged before it started. `shardwell drain` waits for the data that its node holds.
+// SEMANTICS D11: `shardwell sync` succeeds only when the origin has every change that was acknowledged before the
+// command started. `shardwell drain` waits for the upload of the data that its node holds.
 func TestSyncAndDrainWaitForUpload(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2, CacheSize: "64Mi"})
 	w := newWriteTest(t, c, peerDurability, "--allow-other")
@@ -153,8 +153,8 @@ func TestDiscardStuckUpload(t *testing.T) {
 	w.want("new", absent)
 }
 
-// SEMANTICS D8: With peer durability, an acknowledged change survives killed daemons, power cuts and the loss of
-// one node. If no peer accepts a second copy, close and fsync wait until the origin has the data.
+// SEMANTICS D8: With peer durability, an acknowledged change survives killed daemons, power cuts and the loss of one
+// node. If no peer accepts a second copy, `close` and `fsync` wait until the origin has the data.
 func TestPeerDurabilityWithoutPeer(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1}), peerDurability)
 	for _, content := range []string{"", "small", randomText(multipartBytes)} {

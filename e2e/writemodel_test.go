@@ -106,9 +106,9 @@ func (w writeTest) contents(root string) map[string]string {
 	return all
 }
 
-// SEMANTICS D1: When fsync or a writer's last close of a file succeeds, in any open mode, the origin holds the
-// file's whole content under its name. The one exception is D34. Rename, unlink, mkdir and rmdir also complete at
-// the origin before they return.
+// SEMANTICS D1: When `fsync` or a writer's last `close` succeeds, the whole file is stored under its name, in every
+// open mode. The one exception is a `close` after appends to a file that matches `--lazy-appends`. With the default
+// durability, `rename`, `unlink`, `mkdir` and `rmdir` also take effect at the origin before they return.
 func testRandomOperations(w writeTest, stored func(name string) string) {
 	model := fileTree{root: w.TempDir() + "/", rng: rand.New(rand.NewPCG(seed, 0))}
 	mounted := fileTree{rng: rand.New(rand.NewPCG(seed, 0))}

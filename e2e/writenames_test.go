@@ -26,8 +26,8 @@ func (w writeTest) saveMany(dir string, count int) {
 	w.sync()
 }
 
-// SEMANTICS D5: Open files and their locks survive a kill, restart or upgrade of the daemon under a keeper. Calls
-// in progress, including a directory rename, block and then complete.
+// SEMANTICS D5: If `shardwell-keeper` is running, open files and their locks survive a kill, restart or upgrade of
+// the daemon. Calls in progress, including a directory rename, block until the next daemon completes them.
 func TestDirectoryRenameSurvivesKill(t *testing.T) {
 	const files = 12
 	c := start(t, cluster.Options{Nodes: 1, Keeper: true})

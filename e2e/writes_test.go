@@ -195,7 +195,8 @@ func TestWritable(t *testing.T) {
 	})
 }
 
-// SEMANTICS D2: A lookup or listing reflects every change that returned earlier on any node.
+// SEMANTICS D2: Once a change is acknowledged on one node, every later lookup or directory listing on any node shows
+// the change.
 func testCloseToOpen(w writeTest) {
 	w.want("latest", absent)
 	for i, content := range []string{"", "1", "2", "longer", "3", ""} {
@@ -212,8 +213,9 @@ func testCloseToOpen(w writeTest) {
 	w.want("latest", absent)
 }
 
-// SEMANTICS D3: A killed writer never changes the stored version of a file that matches `--atomic-files`, and a
-// failed write never changes that of any file. Logs (D32) are the exception.
+// SEMANTICS D3: If a file's name matches `--atomic-files` and its writer is killed, the file keeps its previous
+// version. After a failed write, a file of any name keeps its previous version. Neither rule applies to logs, which
+// are useful even when incomplete.
 func testKilledWriter(w writeTest) {
 	w = w.with("--atomic-files=*")
 	w.save(w.a+"f", "good")
@@ -264,8 +266,8 @@ os.close(inherited); os.write(notify, b"x"); os.wait()'`))
 	w.want("f", "saved")
 }
 
-// SEMANTICS D4: Writers on different mounts never mix their data. The later close returns ESTALE,
-// unless its content equals the stored object.
+// SEMANTICS D4: If writers on two mounts change the same file at once, their data is never mixed. The first `close`
+// stores its version. The second `close` fails with ESTALE, unless both versions are equal.
 func testWriteConflicts(w writeTest) {
 	for name, content := range map[string]string{"small": "loser", "large": randomText(multipartBytes)} {
 		for _, winner := range []string{"created", "replaced"} {
@@ -367,8 +369,8 @@ func testRenameDirectory(w writeTest) {
 	w.ok(w.shell("rm -r without 1; [ -z $(ls -A) ]"))
 }
 
-// SEMANTICS D6: A written file other than a log is cached on its writer and soon on its owners, space
-// permitting. Reading it then needs no data from the origin.
+// SEMANTICS D6: A saved file is cached on the node that wrote it, and soon afterwards on the nodes that own its
+// chunks, if they have space. Reading the file then downloads nothing from the origin. This does not apply to logs.
 func testWrittenDataIsCached(w writeTest) {
 	w.c.Origin.Reset()
 	w.ok(os.Mkdir(w.a+"final", 0o755))

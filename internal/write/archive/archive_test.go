@@ -14,8 +14,9 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// SEMANTICS D41: `shardwell sync` succeeds only when the archive has every file that was in the directory or
-// acknowledged when it started, however that file was written. A failing archive fails no change.
+// SEMANTICS D41: `shardwell sync` succeeds only when the archive has every file that was in the shared directory, or
+// acknowledged, when the command started. This includes files that were written without Shardwell. A failure of the
+// archive never makes a program's write fail.
 func TestSyncComparesTheTrees(t *testing.T) {
 	for seed := range shorttest.Seeds(uint64(8)) {
 		withSeed(t, seed, func(w *world) {
@@ -130,8 +131,9 @@ func TestDrain(t *testing.T) {
 	})
 }
 
-// SEMANTICS D43: A volume with an archive needs a write rule for its directory, and the same permission
-// as a writable volume of the archive. The copy reaches nothing outside those two prefixes.
+// SEMANTICS D43: A Kubernetes volume with an archive needs two permissions: a rule that allows writes to the shared
+// directory, and the permission that a writable volume of the archive's URI would need. Archiving accesses nothing
+// outside these two locations.
 func TestLinksAreNotFollowed(t *testing.T) {
 	withWorld(t, func(w *world) {
 		n := w.start(tempDir(t))

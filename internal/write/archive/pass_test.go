@@ -108,8 +108,9 @@ func (j *job) race() {
 	}
 }
 
-// SEMANTICS D40: With `--archive`, a marker reaches the archive only after the older files that outlast it. A
-// marker is a file of up to 64 KiB, or the newest file of its directory.
+// SEMANTICS D40: A marker file, such as `latest`, reaches the archive only after all older files, except for files
+// that are deleted or replaced in the meantime. Every file of up to 64 KiB counts as a marker, and so does the newest
+// file of each directory.
 func TestMarkersNameCompleteCheckpoints(t *testing.T) {
 	markers := 0
 	for seed := range *histories {
@@ -181,8 +182,8 @@ func (j *job) runWithCopiers(n uint64) {
 	j.wantArchived()
 }
 
-// SEMANTICS D42: A directory is listed in the archive's `.shardwell-incomplete` before anything below it
-// changes there. It stays listed until the archive has all files that are below it in the source.
+// SEMANTICS D42: Before anything in a directory of the archive changes, the directory is listed in the archive's
+// `.shardwell-incomplete`. The directory stays on that list until all of its files have been copied.
 //
 // The jobs write no marker. They use new names or one name, and prune in any order. Every state of the bucket is
 // one in which the cluster could be lost.

@@ -43,10 +43,10 @@ func (c *cluster) wantRead(m mount, name, content string) {
 	}
 }
 
-// SEMANTICS D15: With peer durability, opening a file for writing fails within a minute once the origin keeps
-// refusing a change, and works again after the repair.
-// `shardwell sync --discard` deletes and overwrites nothing at the origin, and uploads the
-// intact files that follow the failing change to `lost+found`.
+// SEMANTICS D15: With peer durability, if the origin keeps refusing an upload, opening files for writing starts to
+// fail within a minute, and works again once the cause is repaired. `shardwell sync --discard` gives up the refused
+// change and uploads the intact files that were waiting behind it to `lost+found`. The command deletes and overwrites
+// nothing at the origin.
 func TestBothCopiesAreLost(t *testing.T) {
 	shorttest.Skip(t)
 	for _, layout := range []string{"step-%d/shard", "step-%d.pt", "all/%d/rank0/shard"} {
@@ -157,9 +157,9 @@ func (c *cluster) copyPrefix(to string) Access {
 	return access("job", to)
 }
 
-// SEMANTICS D16: A copy of a prefix whose upload has finished can be mounted in either mode. If a
-// journal is deleted, damaged or replaced with a backup, changes fail at once and uploaded files stay
-// readable.
+// SEMANTICS D16: Once all uploads have finished, a prefix can be copied elsewhere and the copy mounted with either
+// durability. If the journal of pending uploads is deleted, damaged or replaced with a backup, new changes fail at
+// once and uploaded files stay readable.
 func TestCopiedPrefix(t *testing.T) {
 	withCluster(t, 2, 1, func(c *cluster) {
 		p, m := c.proc(1), c.mount(0)

@@ -340,12 +340,12 @@ func (b *bucket) file(name string) string {
 	return absent
 }
 
-// SEMANTICS D8: With peer durability, an acknowledged change survives killed daemons, power cuts and the loss of
-// one node. If no peer accepts a second copy, close and fsync wait until the origin has the data.
+// SEMANTICS D8: With peer durability, an acknowledged change survives killed daemons, power cuts and the loss of one
+// node. If no peer accepts a second copy, `close` and `fsync` wait until the origin has the data.
 //
-// SEMANTICS D9: With peer durability, a change reaches the origin only after every change to the
-// prefix that was acknowledged before it started, on any node. The exception is an append that
-// another append to the same file supersedes: appends to other files may overtake it.
+// SEMANTICS D9: With peer durability, changes under one mounted prefix reach the origin in order: if change A was
+// acknowledged before change B started, on any nodes, A arrives first. As an exception, several appends to one file
+// can be uploaded together, so appends to different files can arrive out of order.
 func TestFaultSchedules(t *testing.T) {
 	var out outcome
 	for seed := *firstSeed; seed < *firstSeed+shorttest.Seeds(*schedules); seed++ {
