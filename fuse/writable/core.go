@@ -37,11 +37,11 @@ type core struct {
 	background  sync.WaitGroup // work that can outlast its request
 	unattended  atomic.Int64   // running calls of goStore
 
-	inspections  process.Limiter
-	deferredLogs atomic.Int64  // nodes with state.Deferred
-	syncs        chan struct{} // wakes tendFiles
-	losses       losses
-	notices      notices
+	inspections    process.Limiter
+	deferredStores atomic.Int64  // nodes with state.Deferred
+	syncs          chan struct{} // wakes tendFiles
+	losses         losses
+	notices        notices
 
 	// rescueCtx outlasts ctx, because a Pod's volume is unmounted right after its processes are killed.
 	rescueCtx     context.Context

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
@@ -54,10 +55,12 @@ func (f *FS) Drain(ctx context.Context) error {
 		if err := f.awaitStores(ctx); err != nil {
 			return err
 		}
-		n := f.findUnfinished()
-		if n == nil {
+		open := f.nodes.beingWritten()
+		i := slices.IndexFunc(open, func(n *node) bool { return f.nodes.state(n).unfinished() })
+		if i < 0 {
 			return nil
 		}
+		n := open[i]
 		for f.nodes.state(n).unfinished() {
 			if err := backoff.Sleep(ctx, drainPoll); err != nil {
 				return fmt.Errorf("%q is not stored: %w", f.nodes.state(n).key, err)
@@ -68,15 +71,6 @@ func (f *FS) Drain(ctx context.Context) error {
 
 // unfinished reports whether only a close can store the changes of the node.
 func (s state) unfinished() bool { return s.Writing && s.unsaved() && !s.Log }
-
-func (f *FS) findUnfinished() *node {
-	for _, n := range f.nodes.beingWritten() {
-		if f.nodes.state(n).unfinished() {
-			return n
-		}
-	}
-	return nil
-}
 
 // End stores the logs and closed files of a mount that no process will resume, and treats its other writers as
 // killed. It repeats failed stores until shortly after ctx is done, and at most for UnmountedRetryTime

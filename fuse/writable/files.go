@@ -245,11 +245,11 @@ func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 		return stale
 	}
 	err := f.unlessKilled(&in.InHeader, func(ctx context.Context) error {
-		leaving, err := f.findLeaving(n, in)
+		closings, err := f.findClosings(n, in)
 		for errors.Is(err, errUnknownFate) && backoff.Sleep(ctx, minClosePause) == nil {
-			leaving, err = f.findLeaving(n, in)
+			closings, err = f.findClosings(n, in)
 		}
-		for _, c := range leaving {
+		for _, c := range closings {
 			c.caller = &in.InHeader
 			if kernel.IsResent(c.caller) {
 				c.cause = errRestarted
@@ -261,9 +261,9 @@ func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 	return f.storeStatus(err, "close", f.nodes.state(n).key)
 }
 
-// findLeaving calls file.flush if the caller is a writer. A child that only inherited the descriptor takes no
+// findClosings calls file.flush if the caller is a writer. A child that only inherited the descriptor takes no
 // lock, which an upload could be holding.
-func (f files) findLeaving(n *node, in *gofuse.FlushIn) (leaving []closing, err error) {
+func (f files) findClosings(n *node, in *gofuse.FlushIn) (closings []closing, err error) {
 	id, err := process.ID(in.Pid)
 	before := f.nodes.state(n)
 	switch {
@@ -273,10 +273,10 @@ func (f files) findLeaving(n *node, in *gofuse.FlushIn) (leaving []closing, err 
 		ctx, cancel := f.cfg.WithCaller(f.ctx, &in.InHeader)
 		defer cancel()
 		err = f.store(n, func(file file) (err error) {
-			leaving, err = file.flush(ctx, in.Fh, id, in.Pid)
+			closings, err = file.flush(ctx, in.Fh, id, in.Pid)
 			return err
 		})
-		return leaving, err
+		return closings, err
 	case before.Failed:
 		return nil, errDiscarded
 	case before.isEmptied() && f.inspections.Fate(in.Pid) == process.Killed:
@@ -344,10 +344,7 @@ func (f file) resize(in *gofuse.SetAttrIn) error {
 		}
 		return f.truncate(w, in.Size)
 	}
-	if len(f.writers) > 0 {
-		return f.truncate(nil, in.Size)
-	}
-	if err := f.truncate(nil, in.Size); err != nil {
+	if err := f.truncate(nil, in.Size); err != nil || len(f.writers) > 0 {
 		return err
 	}
 	return f.conclude(f.commit(ctx)) // no close will follow

@@ -53,7 +53,7 @@ func (f file) markKilled(killed []*writer) {
 	if survivor != nil || !slices.ContainsFunc(killed, isAuthor) {
 		return
 	}
-	f.storeErr = f.fs.closeFailure(f.node) // the timer can notice a kill before the close does
+	_, f.storeErr = f.fs.closeStatus(f.node) // the timer can notice a kill before the close does
 	if s.Log || f.fs.survivesKill(s) && f.storeErr == nil {
 		f.update(func(s *state) { s.Killed = true })
 	}

@@ -24,8 +24,8 @@ const (
 	logBytesPerSecond = 100_000
 	// retryBytesPerSecond is the same limit for failed stores, which rarely send the whole file.
 	retryBytesPerSecond = 1 << 20
-	// maxDeferredLogs bounds the staging files that stay open to save uploads. Further closes store at once.
-	maxDeferredLogs = 1024
+	// maxDeferredStores bounds the staging files that stay open to save uploads. Further closes store at once.
+	maxDeferredStores = 1024
 	// parallelLogs stores the logs of 1,000 processes within logInterval at a latency of 100 ms.
 	parallelLogs = 16
 )
@@ -110,7 +110,7 @@ func (f file) deferStore(cause error) {
 }
 
 func (c *core) chargeDeferred() {
-	c.deferredLogs.Add(1)
+	c.deferredStores.Add(1)
 	c.cfg.Descriptors.Force(1)
 }
 
@@ -121,7 +121,7 @@ func (f file) endDeferral() {
 	}
 	_ = f.conclude(nil)
 	f.closeIfUnused()
-	f.fs.deferredLogs.Add(-1)
+	f.fs.deferredStores.Add(-1)
 	f.fs.cfg.Descriptors.Release(1)
 	f.fs.nodes.forget(f.current().ID, 1)
 }
@@ -233,7 +233,8 @@ func (l logUploader) tidy(n *node, storeErr error) {
 func (l logUploader) storeLog(n *node, u urgency) error {
 	s := l.nodes.state(n)
 	isDue := s.isDue(time.Now()) || n.overdue.Load() != nil
-	if !s.needsNoClose() || s.Awaited == 0 && (l.isClosing(n) || !isDue) {
+	isClosing, _ := l.closeStatus(n)
+	if !s.needsNoClose() || s.Awaited == 0 && (isClosing || !isDue) {
 		return nil
 	}
 	l.storing.Add(1)

@@ -109,28 +109,19 @@ func (w *wait) describe() Waiting {
 	return Waiting{Files: 1, Bytes: s.Size, Key: s.key, IsLog: isLog, Since: w.since, Err: cause}
 }
 
-// isClosing reports whether a close is trying to store n.
-func (c *core) isClosing(n *node) bool {
-	for w := range c.waits.Range {
-		if w.(*wait).node == n {
-			return true
-		}
-	}
-	return false
-}
-
-// closeFailure returns the error because of which a running close of n is waiting, or nil.
-func (c *core) closeFailure(n *node) error {
+// closeStatus reports whether a close is trying to store n, and the failure because of which it is waiting, if any.
+func (c *core) closeStatus(n *node) (isClosing bool, failure error) {
 	for key := range c.waits.Range {
 		w := key.(*wait)
 		if w.node != n {
 			continue
 		}
+		isClosing = true
 		if err := w.describe().Err; isFailure(err) {
-			return err
+			return true, err
 		}
 	}
-	return nil
+	return isClosing, nil
 }
 
 // Waiting describes the closes that wait, and the logs that the timer fails to store. It does not block.

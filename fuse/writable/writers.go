@@ -59,13 +59,7 @@ type writer struct {
 
 // writersWhere returns the writers that satisfy a condition.
 func (f file) writersWhere(match func(*writer) bool) []*writer {
-	var found []*writer
-	for _, w := range f.writers {
-		if match(w) {
-			found = append(found, w)
-		}
-	}
-	return found
+	return slices.DeleteFunc(slices.Clone(f.writers), func(w *writer) bool { return !match(w) })
 }
 
 // findWriter returns the first writer that satisfies a condition, or nil.
@@ -202,7 +196,8 @@ func (f file) storeFor(ctx context.Context, w *writer) error {
 		f.setStake(parent, max(parent.Stake, w.Stake))
 	case w.SyncFailed && !s.needsNoClose() && s.unsaved():
 		return errSyncFailed
-	case f.fs.isLazy(s) && s.isBetweenStores(time.Now()) && (s.Deferred || f.fs.deferredLogs.Load() < maxDeferredLogs):
+	case f.fs.isLazy(s) && s.isBetweenStores(time.Now()) &&
+		(s.Deferred || f.fs.deferredStores.Load() < maxDeferredStores):
 		f.deferStore(nil)
 	case s.needsNoClose() || f.wasChangedThrough(w.Handle):
 		if s.isEmptied() {
