@@ -155,18 +155,31 @@ func (f *fetch) run() {
 func (f *fetch) transfer() error {
 	cfg := &f.obj.c.cfg
 	if cfg.Peers != nil {
-		if err := f.receive(cfg.Peers, f.req.Span, FromPeer); !errors.Is(err, chunk.ErrNotCached) {
+		if err := f.receive(cfg.Peers.Fetch, f.req.Span, FromPeer); !errors.Is(err, chunk.ErrNotCached) {
 			return err
 		}
 	}
 	f.trace.Set(activity.Origin)
 	for _, run := range f.switchToOrigin() {
 		f.req.CountRequests(1)
-		if err := f.receive(cfg.Origin, run, FromOrigin); err != nil {
+		err := f.receive(cfg.Origin.Fetch, run, FromOrigin)
+		if err != nil && !f.receiveFromSlowPeers(run) {
 			return objstore.Unavailable(err)
 		}
 	}
 	return nil
+}
+
+// A slowPeerFetcher is a [Config.Peers] whose Fetch prefers the origin to slow members.
+type slowPeerFetcher interface {
+	// FetchFromSlow is like Fetch for the blocks that those members have cached.
+	FetchFromSlow(context.Context, chunk.Request, chunk.Deliver) error
+}
+
+// receiveFromSlowPeers reports whether slow members have sent span, of which they may hold the only copy.
+func (f *fetch) receiveFromSlowPeers(span chunk.Span) bool {
+	peers, ok := f.obj.c.cfg.Peers.(slowPeerFetcher)
+	return ok && f.ctx.Err() == nil && f.receive(peers.FetchFromSlow, span, FromPeer) == nil
 }
 
 // switchToOrigin lowers f's level and returns the pending blocks that no other fetch is reading
@@ -180,13 +193,15 @@ func (f *fetch) switchToOrigin() []chunk.Span {
 }
 
 // receive fetches span from one upstream.
-func (f *fetch) receive(upstream chunk.Fetcher, span chunk.Span, from Source) error {
+func (f *fetch) receive(
+	upstream func(context.Context, chunk.Request, chunk.Deliver) error, span chunk.Span, from Source,
+) error {
 	o, g := f.obj, f.obj.c.cfg.Geometry
 	req := f.req
 	req.Span = span
 	req.Priority = f.ticket.Priority()
 	expected := chunk.NewBlockSet(g, span)
-	err := upstream.Fetch(f.ctx, req, func(b chunk.Block) error {
+	err := upstream(f.ctx, req, func(b chunk.Block) error {
 		if !span.Contains(b.Index) || len(b.Data) != g.BlockLen(o.Size, b.Index) {
 			return fmt.Errorf("unexpected block %d of %d bytes", b.Index, len(b.Data))
 		}

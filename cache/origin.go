@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"sync/atomic"
 
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/objstore"
@@ -16,6 +17,8 @@ type OriginFetcher struct {
 	Geometry chunk.Geometry
 	Origins  objstore.Origins
 	Arena    *mem.Arena
+
+	responses atomic.Int64 // that have begun and not ended
 }
 
 var _ chunk.Fetcher = (*OriginFetcher)(nil)
@@ -36,6 +39,8 @@ func (f *OriginFetcher) Fetch(ctx context.Context, req chunk.Request, deliver ch
 		return err
 	}
 	defer body.Close()
+	f.responses.Add(1)
+	defer f.responses.Add(-1)
 	peek := make([]byte, peekBytes)
 	for b := req.Span.First; b < req.Span.End(); b++ {
 		if err := f.block(ctx, o, b, body, peek, deliver); err != nil {

@@ -159,6 +159,15 @@ func (c *Cache) CachedBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Spa
 	return n
 }
 
+// OriginProgress returns the bytes that the cache has received from origins, and the number of responses that it
+// is receiving now.
+func (c *Cache) OriginProgress() (bytes, responses int64) {
+	if origin, ok := c.cfg.Origin.(*OriginFetcher); ok {
+		responses = origin.responses.Load()
+	}
+	return c.stats.FetchedBytes[FromOrigin].Load(), responses
+}
+
 // Suspect implements [chunk.BlockServer].
 func (c *Cache) Suspect(id chunk.ObjectID, block uint32) {
 	if p := c.pages.get(pageKey{id, block}); p != nil {

@@ -45,8 +45,7 @@ func (p *Peers) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deli
 	if req.OnlyIfCached {
 		return chunk.ErrNotCached
 	}
-	f := &fetch{p: p, req: req, deliver: deliver, owners: p.owners(req),
-		have: make([]bool, req.Span.Count), lastBlock: time.Now()}
+	f := p.newFetch(req, deliver)
 	err := f.run(ctx)
 	if local, ok := errors.AsType[*transfer.DeliverError](err); ok {
 		return local.Err
@@ -67,6 +66,20 @@ type fetch struct {
 	lastBlock   time.Time    // or the start of the fetch
 	failed      []string     // members that failed as owner
 	triedRelays []string
+}
+
+func (p *Peers) newFetch(req chunk.Request, deliver chunk.Deliver) *fetch {
+	return &fetch{p: p, req: req, deliver: deliver, owners: p.owners(req),
+		have: make([]bool, req.Span.Count), lastBlock: time.Now()}
+}
+
+// ringOwner returns the chunk's owner, even if that is slow, or "".
+func (f *fetch) ringOwner() string {
+	owners := f.p.cfg.Ring.Owners(f.p.cfg.Ring.KeyOfBlocks(f.req.Object, f.req.ID, f.req.Span), nil)
+	if len(owners) == 0 {
+		return ""
+	}
+	return owners[0]
 }
 
 func (f *fetch) run(ctx context.Context) error {
@@ -170,6 +183,9 @@ func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 	if f.req.Level < levelRoot {
 		delegator = f.req.From
 	}
+	if e := f.p.slowOwner(f.ringOwner(), f.req); e != nil {
+		f.retest(e)
+	}
 	for _, id := range f.owners {
 		if id == f.p.cfg.Self && !f.p.originUnreachable(origin) {
 			break
@@ -180,7 +196,7 @@ func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 			continue
 		}
 		m, ok := f.p.acquire(id)
-		if !ok {
+		if !ok || f.p.slowOwner(id, f.req) != nil {
 			continue
 		}
 		if id != f.owners[0] {
@@ -191,10 +207,6 @@ func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 			return true, err
 		}
 		originUnreachable = originUnreachable || errors.Is(err, chunk.ErrOriginUnreachable)
-		if errors.Is(err, errSlowLink) {
-			// At this level the successor cannot forward the request to the slow owner.
-			f.req.Level = min(f.req.Level, chunk.LevelOwner+1)
-		}
 		f.failed = append(f.failed, id)
 		f.logFailure(id, err)
 	}
@@ -207,7 +219,11 @@ func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 // fromOwner requests the blocks from one owner and follows its redirect to the relay tree.
 func (f *fetch) fromOwner(ctx context.Context, m Member) error {
 	src := source{Member: m, level: min(f.req.Level, levelRoot), redirectable: f.route != nil}
-	src.standIn = m.ID != f.owners[0]
+	owner := f.ringOwner()
+	src.standIn = m.ID != owner
+	if f.p.slowOwner(owner, f.req) != nil {
+		src.level = levelStandIn
+	}
 	err := f.request(ctx, src)
 	if !src.redirectable {
 		return err
@@ -228,17 +244,17 @@ func (f *fetch) fromOwner(ctx context.Context, m Member) error {
 // fromCachedCopies requests the blocks from replicas and earlier owners, none of which may start a
 // fetch for them. It returns miss if blocks remain.
 func (f *fetch) fromCachedCopies(ctx context.Context, miss error) error {
-	var ids []string
-	if f.p.holders != nil {
-		ids = f.p.holders(f.req)
+	if f.req.From != "" && f.req.Level < levelStandIn {
+		f.failed = append(f.failed, f.ringOwner()) // the requester wants this node to replace the owner
 	}
+	ids := f.replicas()
 	attempts := len(ids) + maxEarlierOwners
 	key := f.p.cfg.Ring.KeyOfBlocks(f.req.Object, f.req.ID, f.req.Span)
 	for _, id := range slices.Concat(ids, f.p.cfg.Ring.EarlierOwners(key, nil)) {
 		if attempts == 0 || f.expired() {
 			break
 		}
-		if id == f.p.cfg.Self || id == f.req.From || slices.Contains(f.failed, id) {
+		if id == f.p.cfg.Self || id == f.req.From || slices.Contains(f.failed, id) || f.p.slowOwner(id, f.req) != nil {
 			continue
 		}
 		m, ok := f.p.acquire(id)
@@ -256,6 +272,13 @@ func (f *fetch) fromCachedCopies(ctx context.Context, miss error) error {
 		attempts = attempts - 1
 	}
 	return miss
+}
+
+func (f *fetch) replicas() []string {
+	if f.p.holders == nil {
+		return nil
+	}
+	return f.p.holders(f.req)
 }
 
 // A source is a member and the role in which it receives a request.
@@ -281,7 +304,7 @@ func (f *fetch) request(ctx context.Context, src source) (err error) {
 		start := time.Now()
 		progressed, err := f.attempt(ctx, src, span)
 		if errors.Is(err, transfer.ErrUnreachable) || errors.Is(err, transfer.ErrUnresponsive) ||
-			errors.Is(err, transfer.ErrBusy) || errors.Is(err, errSlowLink) {
+			errors.Is(err, transfer.ErrBusy) || errors.Is(err, errSlowMember) {
 			activity.From(ctx).Set(activity.Peers)
 		}
 		bad, isCorrupt := errors.AsType[*transfer.CorruptError](err)
@@ -347,12 +370,13 @@ func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progr
 	}
 	err = f.p.cfg.Transfer.Fetch(ctx, src.target(), req, func(b chunk.Block) error {
 		m.step()
+		m.noteCached(b.Route == chunk.RoutePeerCache)
 		f.p.CountTransfer(src.ID, int64(len(b.Data)))
 		if src.isRelay() || f.isRelaying() {
 			b.Route = chunk.RouteRelay
 			b.Relays = f.p.cfg.Members.ZoneSize(f.p.cfg.Self) - 1
 		}
-		if err := f.deliver(b); err != nil {
+		if err := m.deliver(b, f.deliver); err != nil {
 			return err
 		}
 		f.have[b.Index-f.req.Span.First] = true

@@ -27,7 +27,7 @@ func (p *Peers) Head(
 	var reply *peerpb.HeadReply
 	as := p.presign(ctx, q.Bucket, a,
 		func(by objstore.Presigner) (string, error) { return by.PresignHead(ctx, key, presignTTL) })
-	err := p.callOwner(ctx, q, key, func(ctx context.Context, c peerpb.PeerClient) error {
+	err := p.callOwner(ctx, a, q, key, func(ctx context.Context, c peerpb.PeerClient) error {
 		var err error
 		reply, err = c.Head(ctx, &peerpb.HeadRequest{
 			Bucket: bucketOut(q.Bucket), Key: []byte(key), MaxAgeNanos: int64(q.MaxAge), Hops: uint32(q.Hops + 1),
@@ -51,7 +51,7 @@ func (p *Peers) List(
 	var reply *peerpb.ListPageReply
 	as := p.presign(ctx, q.Bucket, a,
 		func(by objstore.Presigner) (string, error) { return by.PresignList(ctx, req, presignTTL) })
-	err := p.callOwner(ctx, q, req.Prefix+"\x00"+req.Token, func(ctx context.Context, c peerpb.PeerClient) error {
+	err := p.callOwner(ctx, a, q, req.Prefix+"\x00"+req.Token, func(ctx context.Context, c peerpb.PeerClient) error {
 		var err error
 		reply, err = c.ListPage(ctx, &peerpb.ListPageRequest{
 			Bucket: bucketOut(q.Bucket), Prefix: []byte(req.Prefix), Delimiter: req.Delimiter, Token: []byte(req.Token),
@@ -99,7 +99,7 @@ func (p *Peers) HeadFromPeers(ctx context.Context, a chunk.Access, b objstore.Bu
 		}
 		calls.Go(func() {
 			// The result is not reported: a slow origin must not count against the member.
-			err := p.monitoredCall(ctx, source{Member: m}, p.cfg.CallTimeout, head)
+			err := p.monitoredCall(ctx, source{Member: m}, lookupIn(b, a.Identity), head)
 			if err == nil || errors.Is(err, objstore.ErrNotExist) || errors.Is(err, objstore.ErrPermission) {
 				answered.Store(true)
 				cancel()
@@ -127,13 +127,14 @@ type call func(context.Context, peerpb.PeerClient) error
 
 // callOwner tries the relay for name, if there is one, and then the owner and its successors. A relay
 // treats the request like one for a name that it does not own: it uses its cache or forwards it.
-func (p *Peers) callOwner(ctx context.Context, q objstore.Query, name string, do call) error {
+func (p *Peers) callOwner(ctx context.Context, a chunk.Access, q objstore.Query, name string, do call) error {
 	if q.Hops >= chunk.MaxHops {
 		return chunk.ErrNotCached
 	}
 	noRoute := false
 	key := p.cfg.Ring.KeyOfName(metadataKey(q.Bucket, name))
-	owners := p.cfg.Ring.NameOwners(key, nil)
+	lookup := lookupIn(q.Bucket, a.Identity)
+	owners := p.withoutSlow(p.cfg.Ring.NameOwners(key, nil), lookup)
 	candidates := owners
 	relay := p.metadataRelay(q, name, key, owners)
 	if relay != "" {
@@ -154,7 +155,7 @@ func (p *Peers) callOwner(ctx context.Context, q objstore.Query, name string, do
 		if src.standIn {
 			p.stats.Failovers.Add(1)
 		}
-		err := p.monitoredCall(ctx, src, p.cfg.CallTimeout, do) // a forwarded request keeps its sender's deadline
+		err := p.monitoredCall(ctx, src, lookup, do) // a forwarded request keeps its sender's deadline
 		p.report(ctx, id, err)
 		if err == nil || isFinal(ctx, err) {
 			return err

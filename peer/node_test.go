@@ -17,6 +17,9 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/mtls"
+	"github.com/shardwell/shardwell/peer/replicated"
+	"github.com/shardwell/shardwell/peer/ring"
+	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -331,6 +334,7 @@ type cluster struct {
 	all      []*node          // including stopped nodes
 	nodes    map[string]*node // written under mu by the test goroutine
 	security transfer.Security
+	table    func() *ring.Table // of the initial members
 	logs     bytes.Buffer
 }
 
@@ -354,6 +358,14 @@ func newCluster(t *testing.T, n, size int) *cluster {
 		owners = append(owners, id)
 	}
 	c.members.Set(all)
+	c.table = sync.OnceValue(func() *ring.Table {
+		var members []ring.Member
+		for _, id := range owners {
+			members = append(members, ring.Member{ID: id})
+		}
+		table, _ := ring.Build(nil, members) // the IDs are distinct
+		return table
+	})
 	for _, id := range owners {
 		c.rings[id] = &fakeRing{owners: owners}
 		c.start(id)
@@ -375,8 +387,10 @@ func (c *cluster) start(id string) *node {
 		c.t.Fatal(err)
 	}
 	n.peers = peers
+	endpoint := rpc.NewEndpoint(id, peers.Conn)
+	peers.health.Slow.Share(replicated.NewOverlay(endpoint, c.table), c.table)
 	srv, err := NewServer(ServerConfig{Self: id, Geometry: small, Blocks: n, Metadata: n, Members: c.members, Stats: peers.Stats(),
-		Transfer: stats, Security: c.security, Logger: logger, Peers: peers, OriginHealth: n.health,
+		Transfer: stats, Security: c.security, Logger: logger, Peers: peers, OriginHealth: n.health, Control: endpoint,
 	})
 	if err != nil {
 		c.t.Fatal(err)
@@ -400,6 +414,13 @@ func (c *cluster) start(id string) *node {
 	c.nodes[id] = n
 	c.all = append(c.all, n)
 	return n
+}
+
+// shareSlowMembers has the nodes exchange their exclusions until the cluster stops.
+func (c *cluster) shareSlowMembers() {
+	for _, n := range c.nodes {
+		n.running.Go(func() { n.peers.health.Slow.Run(n.ctx) })
+	}
 }
 
 var logMu sync.Mutex

@@ -3,6 +3,7 @@ package peer
 import (
 	"slices"
 
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -10,11 +11,12 @@ import (
 // followed by that chunk's owner in each other zone. The result is never empty.
 func (p *Peers) ZoneOwners(obj chunk.Object) []string {
 	key := p.cfg.Ring.KeyOfBlocks(obj, obj.ID(), chunk.Span{Count: 1})
-	local := append(p.cfg.Ring.Owners(key, nil), p.cfg.Self)
+	anyTenant := lookupIn(objstore.BucketOf(obj), chunk.NoIdentity)
+	local := append(p.withoutSlow(p.cfg.Ring.Owners(key, nil), anyTenant), p.cfg.Self)
 	first := slices.IndexFunc(local, func(id string) bool { return id == p.cfg.Self || p.available(id) })
 	owners := []string{local[first]}
 	var zones []string
-	for _, id := range p.cfg.Ring.RemoteOwners(key, nil) {
+	for _, id := range p.withoutSlow(p.cfg.Ring.RemoteOwners(key, nil), anyTenant) {
 		if m, ok := p.acquire(id); ok && !slices.Contains(zones, m.Zone) {
 			zones = append(zones, m.Zone)
 			owners = append(owners, id)

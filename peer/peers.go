@@ -31,7 +31,8 @@ type Peers struct {
 
 	blockLatency, metadataLatency hedge.Estimator
 
-	slowRelays slowRelays
+	paces    health.Paces[kind]
+	suspects *suspects
 }
 
 // New returns a Peers. The caller must close it. Its errors are those of [Config.Validate].
@@ -41,6 +42,7 @@ func New(cfg Config) (*Peers, error) {
 		return nil, err
 	}
 	p := &Peers{cfg: cfg, calls: newConnPool(cfg), routes: newObjectRoutes(), hints: newSentHints()}
+	p.suspects = newSuspects()
 	p.health = health.New(health.Config{
 		Ping: p.ping, Witnesses: p.witnesses, MaxTimeout: cfg.CallTimeout / 3, Exclusions: &p.stats.BreakerOpens,
 	})
@@ -107,7 +109,7 @@ func outcomeOf(ctx context.Context, err error) health.Outcome {
 	switch {
 	case err == nil || errors.As(err, new(*transfer.RedirectError)):
 		return health.Succeeded
-	case errors.As(err, &deliver), errors.Is(err, errSlowLink), errors.Is(err, transfer.ErrUnresponsive):
+	case errors.As(err, &deliver), errors.Is(err, errSlowMember), errors.Is(err, transfer.ErrUnresponsive):
 		return health.Unknown // the monitor has recorded its verdict
 	case errors.Is(err, chunk.ErrCorrupt):
 		return health.Corrupt

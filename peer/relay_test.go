@@ -102,12 +102,12 @@ func TestDisjointRangesUseNoRelay(t *testing.T) {
 	})
 }
 
-// SEMANTICS C9: Readers bypass a relay that fails or is much slower than the others. Only chunks
-// that this node owns may be read from the origin again.
+// The replacement of a relay costs no origin request.
 func TestRelayIsReplaced(t *testing.T) {
 	for _, fault := range []string{"killed", "stalled"} {
 		inCluster(t, 8, 1<<20, func(t *testing.T, c *cluster) {
 			c.setOriginDelay(time.Millisecond)
+			c.shareSlowMembers()
 			relay := c.rootRelay(1)
 			c.nodes[relay].beforeSend = func(ctx context.Context, block uint32) error {
 				if block == 10 && fault == "killed" {

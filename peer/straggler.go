@@ -2,7 +2,6 @@ package peer
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -10,36 +9,36 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/hedge"
-	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-var errSlowLink = errors.New("peer has a slow link")
-
-// A monitor applies the straggler rule to one block or metadata request. When the request is late
-// by the definition of package hedge, the monitor sends a probe to find out whether the member is
-// the cause. If so, it cancels the request, and the caller continues with the next candidate.
+// A monitor watches one block or metadata request. When the request is late, it has the health table check
+// whether the member is alive, and an [examination] whether it is slow. If the member is excluded for either
+// reason, the monitor cancels the request, and the caller continues with the next candidate.
 //
-// The hedge is a probe rather than a second copy of the request because most late requests are
-// waiting for the origin. A copy would not help them and would add origin or uplink traffic.
+// A late request is not simply repeated, because most are waiting for the origin. A copy would not help them
+// and would add origin or uplink traffic.
 type monitor struct {
 	p       *Peers
 	latency *hedge.Estimator
 	src     source
-	req     chunk.Request // zero for metadata
+	req     chunk.Request // see lookupIn for metadata
 	member  *health.Member
 	cancel  context.CancelCauseFunc
 	wg      sync.WaitGroup
 
-	start    time.Time
-	lastStep time.Time    // used only by the requesting goroutine
-	steps    atomic.Int32 // blocks or responses received
+	start       time.Time
+	lastStep    time.Time    // used only by the requesting goroutine
+	steps       atomic.Int32 // blocks or responses received
+	hit, missed atomic.Bool  // the member had some of the blocks in its cache, or lacked some
+	available   atomic.Int32 // the requested blocks that the member had at its latest report
+	ended       atomic.Bool
 
-	baseline linkSample // the start of the current measurement; zero until the request is late
+	delivering   atomic.Bool  // this node is storing a block
+	deliveryTime atomic.Int64 // nanoseconds spent so, which do not count against the member
 }
 
 // startMonitor returns the context for a request to src and its monitor. The caller must call stop.
@@ -62,19 +61,23 @@ func (p *Peers) startMonitor(
 func (m *monitor) stop() {
 	m.cancel(nil)
 	m.wg.Wait()
+	m.ended.Store(true)
+	if m.steps.Load() > 0 {
+		m.observe()
+	}
 }
 
 // unresponsiveKey is the gRPC metadata key that corresponds to transfer.Request.Unresponsive.
 const unresponsiveKey = "shardwell-unresponsive"
 
 // monitoredCall makes a metadata RPC under the straggler rule.
-func (p *Peers) monitoredCall(ctx context.Context, to source, timeout time.Duration, do call) error {
+func (p *Peers) monitoredCall(ctx context.Context, to source, lookup chunk.Request, do call) error {
 	for _, id := range p.health.Unresponsive(transfer.MaxUnresponsive) {
 		ctx = metadata.AppendToOutgoingContext(ctx, unresponsiveKey, id)
 	}
-	ctx, m := p.startMonitor(ctx, &p.metadataLatency, to, chunk.Request{})
+	ctx, m := p.startMonitor(ctx, &p.metadataLatency, to, lookup)
 	defer m.stop()
-	err := p.call(ctx, to.Member, timeout, do)
+	err := p.call(ctx, to.Member, p.cfg.CallTimeout, do)
 	if err == nil {
 		m.step()
 	}
@@ -119,29 +122,49 @@ func (m *monitor) run(ctx context.Context) error {
 			continue
 		case <-timer.C:
 		}
-		if m.src.isRelay() {
-			if m.bypassed() {
-				return errSlowLink
-			}
-			m.recheckRelays(ctx)
+		if err := m.checkPace(); err != nil {
+			return err
 		}
-		allowed, measured := m.allowedTime()
+		allowed, _ := m.latency.Delay(int(m.steps.Load()) + 1)
 		interval, _ := m.latency.Delay(1)
 		due := max(allowed, nextProbe)
 		late := time.Since(m.start) >= due
 		suspect := late || min(m.member.Idle(), time.Since(m.start)) > maxQuiet
-		if suspect && !m.p.health.Check(ctx, m.member, max(m.src.minTimeout(), interval)) {
-			return transfer.ErrUnresponsive
+		if suspect {
+			if err := m.awaitSignOfLife(ctx, max(m.src.minTimeout(), interval)); err != nil {
+				return err
+			}
 		}
 		if late {
-			if measured && m.shouldLeave(ctx) {
-				return errSlowLink
-			}
 			elapsed := time.Since(m.start)
 			nextProbe = elapsed + max(interval, elapsed/4)
 			due = nextProbe
 		}
-		timer.Reset(min(due-time.Since(m.start), maxQuiet))
+		timer.Reset(min(due-time.Since(m.start), paceInterval))
+	}
+}
+
+// awaitSignOfLife returns nil once the member has been heard from or ctx ends. It fails if the member is silent
+// for too long, and at least for floor, or is found slow meanwhile.
+func (m *monitor) awaitSignOfLife(ctx context.Context, floor time.Duration) error {
+	for {
+		_, isMember := m.p.cfg.Members.Lookup(m.src.ID)
+		if !isMember && m.member.Idle() > maxQuiet { // a node that gossip has removed cannot be pinged
+			return transfer.ErrUnresponsive
+		}
+		limited, cancel := context.WithTimeout(ctx, paceInterval)
+		alive := m.p.health.Check(limited, m.member, floor)
+		decided := limited.Err() == nil
+		cancel()
+		if !alive {
+			return transfer.ErrUnresponsive
+		}
+		if decided || ctx.Err() != nil {
+			return nil
+		}
+		if err := m.checkPace(); err != nil {
+			return err
+		}
 	}
 }
 
@@ -159,145 +182,96 @@ func (s source) minTimeout() time.Duration {
 
 func (s source) isRelay() bool { return s.upstream != "" }
 
-// bypassed reports whether the source of a block request has proved slow as a relay.
-func (m *monitor) bypassed() bool {
-	table := m.p.health
-	return m.req.Span.Count > 0 && table.Available(m.src.ID) && !table.Preferred(m.src.ID, health.Relay)
+func (m *monitor) isLookup() bool { return m.req.Span.Count == 0 }
+
+func (m *monitor) isCached() bool { return m.hit.Load() && !m.missed.Load() }
+
+// noteCached records whether the member had some of the requested blocks.
+func (m *monitor) noteCached(cached bool) {
+	if cached {
+		m.hit.Store(true)
+	} else {
+		m.missed.Store(true)
+	}
 }
 
-// allowedTime returns the age at which the request is late, and whether that rests on measurements.
-//
-// Once a broadcast waits only for a straggler, the median is the straggler's own. A request to a possible one is
-// therefore also late if it gets less than half of an equal share of this node's link.
-func (m *monitor) allowedTime() (allowed time.Duration, measured bool) {
-	steps := int64(m.steps.Load()) + 1
-	allowed, measured = m.latency.Delay(int(steps))
-	stats := m.p.cfg.Transfer.Stats()
-	peak := stats.PeakReceived.BytesPerSecond()
-	if peak == 0 || !m.src.isRelay() && !m.bypassed() {
-		return allowed, measured
-	}
-	bytes := steps * m.p.cfg.Geometry.BlockBytes * stats.FetchesInUse.Load()
-	atEqualShare := time.Duration(float64(bytes) / float64(peak) * float64(time.Second))
-	return min(allowed, max(hedge.MinDelay, hedge.Factor*atEqualShare)), measured
+// trails reports whether the request still lacks some of the blocks that a member had a while ago. A healthy
+// request trails by two blocks: one on each hop.
+func (m *monitor) trails(available int) bool {
+	return !m.ended.Load() && (available > int(m.steps.Load())+2 || available == int(m.req.Span.Count))
 }
 
-// shouldLeave reports whether to abandon a late request. Leaving an owner costs a second origin request. It
-// requires that the owner has been a slow relay for a while and is still slow, and that neither the cluster nor the
-// origin is in trouble.
-func (m *monitor) shouldLeave(ctx context.Context) bool {
-	if m.src.isRelay() {
-		link := m.findSlowLink(ctx, minSampleTime)
-		return link != neitherLink && m.p.bypassRelay(m.src.ID, link)
+// isExcluded reports whether the member has been found too slow for the request. A request for cached blocks
+// continues if it is background work, or if the origin has failed to send them.
+func (m *monitor) isExcluded() bool {
+	if m.src.isRelay() && m.p.health.Slow.Find(m.src.ID, health.Relaying) != nil {
+		return true
 	}
-	if !m.bypassed() || m.p.slowRelays.slowFor(m.src.ID) < slowOwnerTime {
+	continues := m.src.onlyIfCached && (m.req.Priority > chunk.Readahead || m.src.level == chunk.LevelOrigin)
+	return !continues && m.p.slowOwner(m.src.ID, m.req) != nil
+}
+
+// deliver passes a block on, and keeps the time for that out of the member's pace.
+func (m *monitor) deliver(b chunk.Block, to chunk.Deliver) error {
+	m.delivering.Store(true)
+	defer m.delivering.Store(false)
+	err := to(b)
+	m.deliveryTime.Add(int64(time.Since(m.lastStep)))
+	return err
+}
+
+// kind returns the kind of the request. Blocks count as uncached until the member shows otherwise.
+func (m *monitor) kind() kind {
+	k := kindOfBlocks(m.req, m.isCached() && !m.src.isRelay() && !m.isLookup())
+	k.lookup = m.isLookup()
+	k.relayed = m.src.isRelay()
+	return k
+}
+
+// sample describes the request so far.
+func (m *monitor) sample() health.Sample {
+	waited := time.Since(m.start) - time.Duration(m.deliveryTime.Load())
+	return health.Sample{Waited: waited, Steps: int(m.steps.Load()), InFlight: !m.ended.Load()}
+}
+
+func (m *monitor) observe() { m.p.paces.Observe(time.Now(), m.kind(), m.src.ID, m.sample()) }
+
+// compare returns the paces of the member and of the others for requests like this one.
+func (m *monitor) compare() health.Comparison {
+	return m.p.paces.Compare(time.Now(), m.kind(), m.src.ID)
+}
+
+// isOutlier reports whether the member takes much longer than the others, or no other has served such a request.
+func (m *monitor) isOutlier() bool {
+	pace := m.compare()
+	if m.isLookup() && pace.Usual == 0 { // names are spread evenly, so other members will soon have samples
 		return false
 	}
-	if m.p.health.Busy() || m.p.originDegraded(objstore.BucketOf(m.req.Object)) {
-		return false
-	}
-	return m.p.slowRate() > 0 && m.findSlowLink(ctx, 0) != neitherLink
+	return pace.Own == 0 || pace.Own >= health.SuspectFactor*pace.Usual
 }
 
-// A linkSample holds the counters at both ends of a request.
-type linkSample struct {
-	at       time.Time
-	source   transfer.Progress
-	received int64 // bytes, by this node
-}
-
-// findSlowLink returns the link of the source for which the request's blocks queue, if it has carried much less than
-// this node's can since the previous sample, which must be at least minTime old.
-//
-// It compares whole links because single TCP streams on a congested link vary too much. The link must not have been
-// fast recently either: it may be idle for lack of data or demand. A needless switch costs the upstream node a second
-// upload, which starves other relays and makes them look slow in turn.
-func (m *monitor) findSlowLink(ctx context.Context, minTime time.Duration) direction {
-	before := m.baseline
-	if time.Since(before.at) < minTime {
-		return neitherLink
+// checkPace returns errSlowMember if the member is excluded, and has it examined if it may be slow.
+func (m *monitor) checkPace() error {
+	if m.isExcluded() {
+		return errSlowMember
 	}
-	link, err := m.probe(ctx, m.src.Member)
-	if err != nil {
-		return neitherLink
+	if m.delivering.Load() || m.sample().Waited < paceInterval {
+		return nil
 	}
-	m.baseline = linkSample{at: time.Now(), source: link, received: m.p.cfg.Transfer.Stats().ReceivedBytes.Load()}
-	// This node's current rate is no measure once it waits for the source.
-	limit := m.p.slowRate()
-	if before.at.IsZero() {
-		return neitherLink
+	m.observe()
+	// Background work may be waiting behind other requests, and another zone behind the link to it.
+	self, _ := m.p.cfg.Members.Lookup(m.p.cfg.Self)
+	if m.req.Priority <= chunk.Readahead && m.src.Zone == self.Zone && m.isOutlier() {
+		m.p.examine(m)
 	}
-	limitBytes := int64(float64(limit) * time.Since(before.at).Seconds())
-	sendsSlowly := link.SentBytes-before.source.SentBytes <= limitBytes && link.PeakSent <= limit
-	demand := m.relativeDemand(min(before.source.Fetches, link.Fetches))
-	receivedBytes := link.ReceivedBytes - before.source.ReceivedBytes
-	receivesSlowly := float64(receivedBytes) <= demand*float64(limitBytes) &&
-		float64(link.PeakReceived) <= demand*float64(limit)
-	ownLinkIsFree := m.baseline.received-before.received <= limitBytes
-	switch {
-	case !sendsSlowly:
-		return neitherLink
-	case receivesSlowly && (m.trails(before.source) || m.trailsUpstream(ctx)):
-		return downlink
-	case ownLinkIsFree && m.trails(before.source): // otherwise the blocks may queue for this node's link
-		return uplink
-	}
-	return neitherLink
-}
-
-// probe asks a member for its progress with the request. It fails once that member is unresponsive, because run
-// cannot notice a freeze meanwhile.
-func (m *monitor) probe(ctx context.Context, to Member) (transfer.Progress, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stop := backoff.Every(ctx, health.MinTimeout, func(ctx context.Context) {
-		if !m.p.health.Check(ctx, m.p.health.Member(to.ID), m.src.minTimeout()) {
-			cancel()
-		}
-	})
-	defer stop()
-	return m.p.cfg.Transfer.Probe(ctx, to.target(), m.req)
-}
-
-// relativeDemand compares a member's requests in progress with this node's, and returns at most 1. A member whose
-// reader starts late requests only what it relays, and so receives little over a healthy link.
-func (m *monitor) relativeDemand(fetches int64) float64 {
-	own := m.p.cfg.Transfer.Stats().FetchesInUse.Load()
-	if fetches == 0 || fetches >= own {
-		return 1
-	}
-	return float64(fetches) / float64(own)
-}
-
-// trails reports whether the request is behind a member. A healthy one trails by two blocks: one on each hop.
-func (m *monitor) trails(p transfer.Progress) bool { return p.CachedBlocks > int(m.steps.Load())+2 }
-
-// trailsUpstream is like trails for the member that the source fetches from.
-func (m *monitor) trailsUpstream(ctx context.Context) bool {
-	if !m.src.isRelay() {
-		return true // the origin has every block
-	}
-	upstream, ok := m.p.cfg.Members.Lookup(m.src.upstream)
-	if !ok {
-		return false
-	}
-	progress, err := m.probe(ctx, upstream)
-	return err == nil && m.trails(progress)
-}
-
-// slowRate returns the bytes per second up to which another member's link is slow, or 0 if that is unknown.
-func (p *Peers) slowRate() int64 {
-	return int64(slowShare * float64(p.cfg.Transfer.Stats().PeakReceived.BytesPerSecond()))
+	return nil
 }
 
 const (
 	// maxQuiet is the silence after which a member is checked even if its request is not late. A
 	// server that is waiting sends a heartbeat every second.
 	maxQuiet = 2 * time.Second
-	// slowShare is the fraction of this node's throughput at which another member's link is slow.
-	slowShare = 0.5
-	// minSampleTime is long enough that socket buffers and whole blocks do not distort a rate.
-	minSampleTime = 500 * time.Millisecond
-	// slowOwnerTime outlasts a brief shortage of CPU, which also makes a member appear slow.
-	slowOwnerTime = 3 * time.Second
+	// paceInterval is the time between two looks at a request. A shorter request never makes its member a
+	// suspect, however fast the others are.
+	paceInterval = 200 * time.Millisecond
 )

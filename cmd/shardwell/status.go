@@ -134,6 +134,11 @@ func memberTable(w io.Writer, st *report.Status) {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%.1f%%\n", printable.String(m.Name), m.Address, dash(m.Zone), dash(m.Rack),
 			m.State, 100*m.OwnedShare)
 	}
+	for _, m := range st.Members {
+		if m.SlowCause != "" {
+			fmt.Fprintf(w, "\n%s\n", oneLine(m.Slowness()))
+		}
+	}
 	if len(st.Refused) > 0 {
 		fmt.Fprintf(w, "\nREFUSED\tADDRESS\tREASON\n")
 	}

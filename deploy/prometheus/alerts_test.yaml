@@ -196,3 +196,16 @@ tests:
           - exp_labels: {job: bad, severity: warning}
             exp_annotations:
               summary: Over 5% of the data crosses zones, which clouds charge for. Check that each zone has owners that reach the origin.
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_peer_slow_factor{instance="a",member="sick",cause="link"}', values: '9x20'}
+      - {series: 'shardwell_peer_slow_factor{instance="b",member="sick",cause="link"}', values: '9x20'}
+      - {series: 'shardwell_peer_slow_factor{instance="a",member="recovered",cause="disk"}', values: '4x3 stale'}
+    alert_rule_test:
+      - {alertname: ShardwellMemberSlow, eval_time: 14m}
+      - alertname: ShardwellMemberSlow
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {member: sick, severity: warning}
+            exp_annotations:
+              summary: sick is 9 times slower than the other members. Run shardwell doctor.

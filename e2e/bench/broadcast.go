@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 )
 
@@ -58,7 +59,25 @@ func (b *bench) broadcastKill() error {
 
 // broadcastStraggler slows another node in each round, but never the file's only owner.
 func (b *bench) broadcastStraggler() error {
+	victims := rand.Perm(groupNodes)
+	victims = slices.DeleteFunc(victims, func(victim int) bool { return victim == 0 })
+	return b.stragglerRounds("broadcast_straggler_over_healthy", b.halfRestore(), victims, 0.9)
+}
+
+// broadcastStripedStraggler slows a node that owns a part of the file, as every node does.
+func (b *bench) broadcastStripedStraggler() error {
 	r := b.halfRestore()
+	r.striped = true
+	return b.stragglerRounds("broadcast_striped_straggler_over_healthy", r, rand.Perm(groupNodes), 0.8)
+}
+
+// broadcastOwnerStraggler slows the file's only owner.
+func (b *bench) broadcastOwnerStraggler() error {
+	return b.stragglerRounds("broadcast_owner_straggler_over_healthy", b.halfRestore(), []int{0}, 0.8)
+}
+
+// stragglerRounds compares a healthy restore with rounds in which the victims take turns at having a slow link.
+func (b *bench) stragglerRounds(measure string, r groupRestore, victims []int, target float64) error {
 	healthy, err := b.restoreOnGroup(r)
 	if err != nil {
 		return err
@@ -66,9 +85,8 @@ func (b *bench) broadcastStraggler() error {
 	var speeds []float64
 	var results []groupResult
 	r.fault = slowLink
-	victims := rand.Perm(groupNodes - 1)
 	for round := range b.rounds {
-		r.victim = 1 + victims[round%len(victims)]
+		r.victim = victims[round%len(victims)]
 		result, err := b.restoreOnGroup(r)
 		if err != nil {
 			return err
@@ -76,7 +94,8 @@ func (b *bench) broadcastStraggler() error {
 		results = append(results, result)
 		speeds = append(speeds, result.Efficiency/healthy.Efficiency)
 	}
-	b.emit("broadcast_straggler_over_healthy", speeds, map[string]any{"healthy": healthy, "rounds": results},
-		"%s; speed of the others when one link has a quarter of the rate; target 0.90 in each round", b.describe(r))
+	b.emit(measure, speeds, map[string]any{"healthy": healthy, "rounds": results},
+		"%s; speed of the others when one link has a quarter of the rate; target %.2f in each round",
+		b.describe(r), target)
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -48,7 +49,9 @@ type groupResult struct {
 	Efficiency   float64   // time of one copy over a link, divided by the largest of Seconds
 	Seconds      []float64 // from the last start until each node had everything
 	OriginCopies float64
+	HedgedCopies float64 // the part of OriginCopies that owners requested to replace late responses
 	VictimShare  float64 `json:",omitempty"` // of the data, that the node with the fault had read by then
+	Timeline     string  // path of the file that traceLinks wrote
 }
 
 // broadcastLink returns the link of every host.
@@ -87,10 +90,9 @@ func (b *bench) restoreOnGroup(r groupRestore) (result groupResult, err error) {
 		if err := run.prepare(c, b.mbit); err != nil {
 			return err
 		}
-		if b.trace {
-			defer traceLinks(c, b.mbit)()
-		}
+		stop := b.traceLinks(c, b.mbit)
 		result, err = run.measure(c, b.mbit)
+		result.Timeline = stop()
 		return err
 	})
 	say("%+v: %+v", r, result)
@@ -104,6 +106,8 @@ type groupRun struct {
 	mounts      []string      // of the nodes without a fault
 	victimNode  *cluster.Node
 	victimMount string
+	// killVictim ends the victim when the others have finished, because its current read could take minutes.
+	killVictim bool
 }
 
 func (r *groupRun) prepare(c *cluster.Cluster, mbit int) (err error) {
@@ -150,11 +154,17 @@ func (r *groupRun) measure(c *cluster.Cluster, mbit int) (groupResult, error) {
 		return err
 	})
 	finished.Store(true)
+	hedges := c.Origin.Requests().Where(func(r origin.Request) bool { return r.Hedge })
 	result := groupResult{
 		Efficiency:   transferSeconds(r.bytes(), mbit) / slices.Max(seconds),
 		Seconds:      seconds,
 		OriginCopies: float64(c.Origin.Requests().Bytes()) / float64(r.bytes()),
+		HedgedCopies: float64(hedges.Bytes()) / float64(r.bytes()),
 		VictimShare:  float64(victimBytes.Load()) / float64(r.bytes()),
+	}
+	if r.killVictim {
+		defer victim.Wait()
+		return result, errors.Join(err, r.victimNode.Kill())
 	}
 	victim.Wait()
 	return result, errors.Join(err, victimErr)
@@ -180,29 +190,52 @@ func (r *groupRun) read(mount string, stop func(total int64) bool) error {
 	return nil
 }
 
-// ownerOf returns the index of a node that owns a part of an object.
+// ownerOf returns the index of the node that owns most of an object.
 func ownerOf(c *cluster.Cluster, key string) (int, error) {
-	r, err := c.Nodes[0].Run("warm", "--dry-run", "--json", "s3://"+bucket+"/"+key)
+	shares, err := ownedShares(c, key)
 	if err != nil {
 		return 0, err
 	}
-	for line := range strings.Lines(r.Stdout) {
-		var e struct{ Shares []struct{ Node string } }
-		if err := json.Unmarshal([]byte(line), &e); err != nil {
-			return 0, fmt.Errorf("shardwell warm --dry-run --json: %w in %s", err, line)
-		}
-		for _, share := range e.Shares {
-			i := slices.IndexFunc(c.Nodes, func(n *cluster.Node) bool { return n.Name == share.Node })
-			if i >= 0 {
-				return i, nil
-			}
-		}
-	}
-	return 0, fmt.Errorf("no owner for %s: %s", key, r.Stdout)
+	return slices.Index(shares, slices.Max(shares)), nil
 }
 
-// traceLinks prints the utilization of every link once a second, starting with the origin's.
-func traceLinks(c *cluster.Cluster, mbit int) (stop func()) {
+// ownedShares returns the share of the bytes under a prefix that each node owns.
+func ownedShares(c *cluster.Cluster, prefix string) ([]float64, error) {
+	r, err := c.Nodes[0].Run("warm", "--dry-run", "--json", "s3://"+bucket+"/"+prefix)
+	if err != nil {
+		return nil, err
+	}
+	owned := map[string]float64{}
+	var total float64
+	for line := range strings.Lines(r.Stdout) {
+		var e struct {
+			Shares []struct {
+				Node        string
+				WantedBytes float64
+			}
+		}
+		if err := json.Unmarshal([]byte(line), &e); err != nil {
+			return nil, fmt.Errorf("shardwell warm --dry-run --json: %w in %s", err, line)
+		}
+		for _, share := range e.Shares {
+			owned[share.Node] += share.WantedBytes
+			total += share.WantedBytes
+		}
+	}
+	if total == 0 {
+		return nil, fmt.Errorf("no owner for %s: %s", prefix, r.Stdout)
+	}
+	var shares []float64
+	for _, n := range c.Nodes {
+		shares = append(shares, owned[n.Name]/total)
+	}
+	return shares, nil
+}
+
+// traceLinks records the utilization of every link once a second, starting with the origin's. stop writes that and
+// the nodes' findings about slow members to a temporary file, so that a poor run can be explained afterwards.
+func (b *bench) traceLinks(c *cluster.Cluster, mbit int) (stop func() (path string)) {
+	timeline := []string{"start at " + time.Now().Format(time.RFC3339Nano)}
 	hosts := []*cage.Host{c.Origin.Host}
 	for _, n := range c.Nodes {
 		hosts = append(hosts, n.Host)
@@ -221,7 +254,7 @@ func traceLinks(c *cluster.Cluster, mbit int) (stop func()) {
 				last[i].received = received
 				last[i].sent = sent
 			}
-			say("%s", line)
+			timeline = append(timeline, line)
 			select {
 			case <-ticks:
 			case <-done:
@@ -229,8 +262,24 @@ func traceLinks(c *cluster.Cluster, mbit int) (stop func()) {
 			}
 		}
 	})
-	return func() {
+	return func() string {
 		close(done)
 		wg.Wait()
+		for _, n := range c.Nodes {
+			for line := range strings.Lines(n.Proc.Output()) {
+				if strings.Contains(line, "slow member") {
+					timeline = append(timeline, n.Name+": "+strings.TrimSpace(line))
+				}
+			}
+		}
+		text := strings.Join(timeline, "\n") + "\n"
+		if b.trace {
+			say("%s", text)
+		}
+		path := filepath.Join(os.TempDir(), fmt.Sprintf("shardwell-timeline-%d.txt", time.Now().UnixNano()))
+		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
+			say("cannot keep the timeline: %v", err)
+		}
+		return path
 	}
 }

@@ -14,6 +14,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/shardwell/shardwell/e2e/faulty"
 )
 
 // bucket holds all benchmark data.
@@ -40,6 +42,7 @@ type bench struct {
 	loaders  loaderOptions
 	scale    scaleOptions
 	files    fileOptions
+	faults   faultOptions
 
 	flags []string // extra node flags for broadcasts
 }
@@ -71,6 +74,11 @@ var groups = []group{
 	{"broadcastStaggered", (*bench).broadcastStaggered},
 	{"broadcastKill", (*bench).broadcastKill},
 	{"broadcastStraggler", (*bench).broadcastStraggler},
+	{"broadcastStripedStraggler", (*bench).broadcastStripedStraggler},
+	{"broadcastOwnerStraggler", (*bench).broadcastOwnerStraggler},
+	{"faultsJob", (*bench).faultsJob},
+	{"faultsRestore", (*bench).faultsRestore},
+	{"faultsHealthy", (*bench).faultsHealthy},
 	{"securityCPU", (*bench).securityCPU},
 	{"securityMemory", (*bench).securityMemory},
 	{"securityLimits", (*bench).securityLimits},
@@ -91,12 +99,13 @@ var groups = []group{
 }
 
 func main() {
+	faulty.Main()
 	b := &bench{out: json.NewEncoder(os.Stdout)}
 	run := flag.String("run", ".", "run the groups whose names match this regular expression")
 	flag.IntVar(&b.rounds, "rounds", 5, "rounds of each measure")
 	flag.Int64Var(&b.mib, "mib", 2048, "size of the large file in MiB")
 	flag.Int64Var(&b.broadcastMiB, "broadcast-mib", 1152, "size of a broadcast in MiB; rows with a disturbance use half")
-	flag.BoolVar(&b.trace, "broadcast-trace", false, "print link utilization every second")
+	flag.BoolVar(&b.trace, "broadcast-trace", false, "also print the timeline of link utilization")
 	flag.IntVar(&b.mbit, "broadcast-mbit", 150, "rate of each link of a broadcast in Mbit/s")
 	flag.Int64Var(&b.checkpointMiB, "checkpoint-mib", 128, "size of a saved file in MiB")
 	flag.IntVar(&b.checkpointMbit, "checkpoint-mbit", 1000, "rate of the peer links for saves in Mbit/s; the origin has a tenth")
@@ -110,6 +119,7 @@ func main() {
 	b.loaders.register()
 	b.scale.register()
 	b.files.register()
+	b.faults.register()
 	flag.Parse()
 	if *task != "" {
 		if err := runReader(*task); err != nil {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"runtime"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -128,6 +129,21 @@ func (l Link) shape(ns, dev string) error {
 	return run("tc", "-n", ns, "qdisc", "replace", "dev", dev, "root", "tbf",
 		"rate", fmt.Sprintf("%dmbit", l.RateMbit), "burst", strconv.Itoa(burstBytes),
 		"latency", fmt.Sprintf("%dms", max(l.QueueMS, 1)))
+}
+
+// ShapeTo limits what an otherwise unlimited host sends to one other host.
+func (h *Host) ShapeTo(to *Host, kbit int) error {
+	for _, command := range []string{
+		"qdisc add dev eth0 root handle 1: htb",
+		"class add dev eth0 parent 1: classid 1:1 htb rate 10gbit quantum 65536",
+		fmt.Sprintf("qdisc add dev eth0 parent 1:1 tbf rate %dkbit burst %d latency 50ms", kbit, burstBytes),
+		"filter add dev eth0 parent 1: protocol ip u32 match ip dst " + to.IP + " flowid 1:1",
+	} {
+		if err := run("tc", append([]string{"-n", h.NS}, strings.Fields(command)...)...); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // SetLink connects or disconnects the host.

@@ -40,6 +40,8 @@ const (
 	ENOSPC = "enospc"
 	EDQUOT = "edquot"
 	Hang   = "hang"
+	// Slow fails nothing, and limits reads and writes together. The argument of Set is their bytes per second.
+	Slow = "slow"
 )
 
 // mapped names a file that the product maps writable, which rules out direct I/O.
@@ -58,6 +60,7 @@ type failing struct {
 	mode        string
 	every       int64
 	modeChanged chan struct{} // closed when the mode changes
+	busy        sync.Mutex    // held during a slow transfer
 	calls       atomic.Int64
 	injected    atomic.Int64
 }
@@ -73,12 +76,24 @@ func (f *failing) set(mode string, every int64) {
 	}
 }
 
+// throttle waits for the time that n bytes take in Slow mode.
+func (f *failing) throttle(n int) {
+	f.mu.Lock()
+	mode, rate := f.mode, f.every
+	f.mu.Unlock()
+	if mode == Slow {
+		f.busy.Lock()
+		defer f.busy.Unlock()
+		time.Sleep(time.Duration(n) * time.Second / time.Duration(rate))
+	}
+}
+
 // fault returns the status to inject into the current operation. In Hang mode it blocks.
 func (f *failing) fault() fuse.Status {
 	f.mu.Lock()
 	mode, every, modeChanged := f.mode, f.every, f.modeChanged
 	f.mu.Unlock()
-	if mode == None || every < 1 || f.calls.Add(1)%every != 0 {
+	if mode == None || mode == Slow || every < 1 || f.calls.Add(1)%every != 0 {
 		return fuse.OK
 	}
 	f.injected.Add(1)
@@ -160,6 +175,7 @@ func (f *failing) Read(c <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 	if s := f.fault(); s != fuse.OK {
 		return nil, s
 	}
+	f.throttle(int(in.Size))
 	return f.RawFileSystem.Read(c, in, buf)
 }
 
@@ -167,6 +183,7 @@ func (f *failing) Write(c <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 	if s := f.fault(); s != fuse.OK {
 		return 0, s
 	}
+	f.throttle(len(data))
 	return f.RawFileSystem.Write(c, in, data)
 }
 

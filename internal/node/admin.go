@@ -32,6 +32,7 @@ func (n *Node) openAdmin() (err error) {
 		Name: n.name, ID: n.id, Version: Version, Geometry: n.geometry,
 		Cache: n.cache, Disks: n.disks, Origins: n.origins, Mounts: n.mounts, Events: &n.events,
 		Cluster: n.cluster.View, Peers: n.cluster.peers.Stats(), Transfer: &n.cluster.bytes,
+		Slow: &n.cluster.peers.Health().Slow,
 		Keys: n.cluster.keys, Staging: &n.staging.Stats, Writeback: n.writeback, Backlogs: n.backlogsAndWaits,
 		Warm: n.warm.Stats(), Datasets: n.policy.Registry, Usage: n.usage, Endpoint: n.rpc, Ledger: n.ledger,
 	}

@@ -178,6 +178,7 @@ func (n *Node) buildOrigins() (err error) {
 func (n *Node) buildRetention() error {
 	history := n.cluster.Ring.History()
 	n.overlay = replicated.NewOverlay(n.rpc, history.Current)
+	n.cluster.peers.Health().Slow.Share(n.overlay, history.Current)
 	n.policy = &dataset.Policy{
 		Self: n.id,
 		Layout: dataset.Layout{

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -12,6 +13,8 @@ import (
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/peer/health"
 )
 
 // SEMANTICS O13: The commands `get`, `warm` and `snapshot` fail rather than use an expired listing or object version.
@@ -59,5 +62,27 @@ func TestListWaitsForSlowOriginAndSurvivesOutage(t *testing.T) {
 	st, err := n.Status(t.Context())
 	if err != nil || len(st.Outages) != 1 || st.Outages[0].State != "down" || st.StaleAnswers != 1 {
 		t.Errorf("Status: %+v, %d stale answers, %v", st.Outages, st.StaleAnswers, err)
+	}
+}
+
+func TestSlowMemberIsNamedOnOtherNodes(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	server := httptest.NewServer(proxyTo(t, newOrigin(t, map[string][]byte{"a": {1}})))
+	t.Cleanup(server.Close)
+	nodes := startCluster(t, server.URL, 3, func(_ int, cfg *config.Config) { cfg.MetricsBind = "127.0.0.1:0" })
+	n, sick := nodes[1], nodes[2]
+	n.mountOn(t, "s3://data")
+	nodes[0].admin.Slow.Exclude(&health.Exclusion{Member: sick.id, Scope: string(health.AllReads), Cause: health.SlowDisk, Factor: 7})
+	until(t, "status names the member", func() bool {
+		return slices.ContainsFunc(n.admin.Status().Members, func(m *report.Member) bool {
+			return m.Id == sick.id && m.SlowCause == "disk" && m.SlowFactor == 7
+		})
+	})
+	if got := n.mountStatus(n.mounts.All()[0]); !strings.Contains(got, sick.name+" is 7.0 times slower") {
+		t.Errorf("the status of the mount does not name the member: %s", got)
+	}
+	if got := value(scrape(t, n), "shardwell_peer_slow_factor", sick.name, sick.id, "disk"); got != 7 {
+		t.Errorf("the metric is %v, want 7", got)
 	}
 }

@@ -3,6 +3,7 @@
 package simulation
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"sync"
@@ -90,4 +91,14 @@ func TestLateReaders(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The soak repeats this test with -nodes 100, which takes several minutes.
+func TestSickNodesInLargerClusters(t *testing.T) {
+	forSeeds(t, 10, func(t *testing.T, seed uint64) { checkSickNodes(t, seed, cmp.Or(*scaleNodes, []int{5, 8}[seed%2])) })
+}
+
+func TestSickNodeInAStripedRestore(t *testing.T) {
+	checkSickRestores(t, true, sickness{"link", 0.25}, sickness{"link", 0.1}, sickness{"link", 0.01},
+		sickness{"downlink", 0.1}, sickness{"disk", 0.03}, sickness{"origin", 0.03})
 }

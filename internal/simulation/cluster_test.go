@@ -106,6 +106,7 @@ type cluster struct {
 type view struct {
 	ring    peer.Ring
 	members peer.Members
+	history *ring.History
 }
 
 // simulate runs f in virtual time on a cluster that has had time to settle.
@@ -174,7 +175,7 @@ func (c *cluster) fixedView() view {
 	history.Push(table)
 	directory := new(peer.Directory)
 	directory.Set(members)
-	return view{ring: peer.RingOf(history, "", c.geometry, c.scaled(c.stripeThreshold)), members: directory}
+	return view{ring: peer.RingOf(history, "", c.geometry, c.scaled(c.stripeThreshold)), members: directory, history: history}
 }
 
 // add starts count nodes at once.

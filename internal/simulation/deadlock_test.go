@@ -32,7 +32,7 @@ func TestNoDeadlockWithConflictingViews(t *testing.T) {
 			for range c.options.nodes {
 				v := &changingView{Ring: common.ring}
 				v.Set(common.members.All())
-				c.addWith(view{ring: v, members: v})
+				c.addWith(view{ring: v, members: v, history: common.history})
 				views = append(views, v)
 			}
 			objects := slices.Concat(c.put("a", 1, 48*mib), c.put("b", 1, 24*mib), c.put("c", 1, 8*mib))

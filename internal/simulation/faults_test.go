@@ -75,7 +75,7 @@ func TestRedundantBlocksAreCounted(t *testing.T) {
 		file := c.put("model", 1, 16*mib)
 		c.read(c.nodes, file...)
 		first := c.origin.sent.Load()
-		loner := c.addWith(view{ring: c.fixed.ring, members: new(peer.Directory)})
+		loner := c.addWith(view{ring: c.fixed.ring, members: new(peer.Directory), history: c.fixed.history})
 		c.read([]*node{loner}, file...)
 		if redundant := c.origin.redundant.Load(); redundant != first || first == 0 {
 			t.Errorf("%d blocks were redundant, want %d", redundant, first)

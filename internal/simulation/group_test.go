@@ -99,7 +99,7 @@ func TestSlowNodeDelaysOnlyItself(t *testing.T) {
 			r.slowNode = rng.IntN(groupNodes)
 			r.check(t, 0.72, 1.25) // its own chunks may be read again
 		} else {
-			r.slowNode = rng.IntN(groupNodes - 1) // a file's only owner looks like a slow origin
+			r.slowNode = rng.IntN(groupNodes - 1) // TestSickOwnerDoesNotSlowARestore covers the owner
 			r.check(t, 0.72, 1)
 		}
 	})

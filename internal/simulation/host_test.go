@@ -78,12 +78,17 @@ const (
 
 // A host is the hardware of one node.
 type host struct {
+	originDelay atomic.Int64 // nanoseconds that are added before each response of the origin
+
 	network  *network
 	ip       netip.Addr
 	up, down resource // bytes
 	disk     resource // bytes written
+	reads    resource // bytes read from the disk for peers; unlimited unless the disk is faulty
+	path     resource // bytes from the origin; likewise
 	cpu      resource // seconds, unless the host is on a shared machine
 	accepted atomic.Int64
+	latency  atomic.Int64 // nanoseconds that a fault adds to each write
 
 	mu       sync.Mutex
 	state    hostState

@@ -262,9 +262,19 @@ func (c *conn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
+// isGoAway reports whether p is the HTTP/2 frame that closes a connection. It must take no time: gRPC sends it
+// under a mutex, and virtual time stands still while another goroutine waits for a mutex.
+func isGoAway(p []byte) bool {
+	const headerBytes, goAway = 9, 7
+	return len(p) > headerBytes && int(p[2]) == len(p)-headerBytes && p[3] == goAway
+}
+
 func (c *conn) Write(p []byte) (int, error) {
 	to := c.peer.host
-	c.spend(len(p))
+	if !isGoAway(p) {
+		c.spend(len(p))
+		time.Sleep(time.Duration(c.host.latency.Load()))
+	}
 	for {
 		err := c.await(&c.write, func() bool { return c.peer.unreadBytes < windowBytes || c.peer.closed })
 		if err == nil && c.peer.closed {

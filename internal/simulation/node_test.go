@@ -15,6 +15,8 @@ import (
 	"github.com/shardwell/shardwell/peer"
 	peercluster "github.com/shardwell/shardwell/peer/cluster"
 	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/replicated"
+	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -42,6 +44,7 @@ type node struct {
 	metadata   *meta.Cache
 	cache      *cache.Cache
 	server     *peer.Server
+	endpoint   *rpc.Endpoint
 }
 
 func newNode(c *cluster, index int, v view) *node {
@@ -75,7 +78,7 @@ func (n *node) join() {
 		ProtocolMin: peer.ProtocolMin, ProtocolMax: peer.ProtocolMax, Logger: n.log,
 	})
 	c.check(err)
-	n.view = view{ring: n.membership.Ring, members: &n.membership.Directory}
+	n.view = view{ring: n.membership.Ring, members: &n.membership.Directory, history: n.membership.Ring.History()}
 }
 
 func (n *node) build() {
@@ -92,6 +95,8 @@ func (n *node) build() {
 		CallTimeout: originTimeout, Logger: n.log,
 	})
 	c.check(err)
+	n.endpoint = rpc.NewEndpoint(n.id, n.peers.Conn)
+	n.peers.Health().Slow.Share(replicated.NewOverlay(n.endpoint, n.view.history.Current), n.view.history.Current)
 	n.metadata, err = meta.New(meta.Config{
 		Origins: n, Peers: n.peers, Timeout: originTimeout, Logger: n.log,
 		MemoryBytes: mib, // the counters of the default size would not fit for thousands of nodes
@@ -109,7 +114,7 @@ func (n *node) build() {
 	c.check(err)
 	n.server, err = peer.NewServer(peer.ServerConfig{
 		Self: n.id, Geometry: g, Blocks: n.cache, Metadata: n.metadata, Members: n.view.members,
-		Peers: n.peers, Stats: n.peers.Stats(), Transfer: &n.transfer, Logger: n.log,
+		Peers: n.peers, Stats: n.peers.Stats(), Transfer: &n.transfer, Logger: n.log, Control: n.endpoint,
 	})
 	c.check(err)
 }
@@ -133,12 +138,14 @@ func (n *node) start() {
 	if n.membership != nil {
 		gossip.Go(func() { report(n.membership.Group.Run(ctx)) })
 	}
+	gossip.Go(func() { n.peers.Health().Slow.Run(ctx) })
 	server.Go(func() { report(n.server.Run(serve, n.host.listener)) })
 	n.stop = func() {
 		cancel()
 		gossip.Wait()
 		stopServing()
 		server.Wait()
+		n.endpoint.Close()
 		n.cache.Close()
 		n.metadata.Close()
 		report(n.peers.Close())

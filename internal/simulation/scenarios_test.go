@@ -27,11 +27,14 @@ func overloadScenario(t *testing.T, nodes, cores, slowdown int) (r overloadResul
 	simulate(t, opts, func(c *cluster) {
 		c.tolerant = true
 		files := c.put("model", 1, 32*mib)
+		time.Sleep(time.Second)
+		idle, _ := c.connections() // of the replicated tables
 		defer c.overload(cores, c.nodes...)()
 		r.seconds = slices.Max(c.read(c.nodes, files...)).Seconds()
 		r.failedReads = c.failedReads.Load()
 		r.originCopies = c.originCopies(files...)
 		r.connections, _ = c.connections()
+		r.connections -= idle
 	})
 	return r
 }

@@ -60,7 +60,7 @@ func (s store) respond(ctx context.Context) error {
 		return objstore.ErrUnavailable
 	}
 	h.compute(h.network.costs.message)
-	return backoff.Sleep(ctx, latency*3/10+rand.N(latency*7/10+1))
+	return backoff.Sleep(ctx, latency*3/10+rand.N(latency*7/10+1)+time.Duration(h.originDelay.Load()))
 }
 
 func (s store) Head(ctx context.Context, key string) (objstore.Info, error) {
@@ -133,6 +133,7 @@ func (b *body) receiveBlock() error {
 		return err
 	}
 	c.origin.uplink.use(size, start)
+	h.path.use(size, start)
 	h.down.use(size, start)
 	if h.is(crashed) {
 		return io.ErrUnexpectedEOF
@@ -222,6 +223,7 @@ func (f *diskFile) ReadRun(run []chunk.Block) error {
 }
 
 func (f *diskFile) Ref(b uint32) (chunk.BlockRef, bool) {
+	f.node.host.reads.use(blockBytes*f.node.c.network.scale, time.Now())
 	data := blockOf(f.id, b)
 	return chunk.BlockRef{Index: b, CRC: chunk.Checksum(data), Len: len(data), Data: data}, f.Has(b)
 }

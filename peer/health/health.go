@@ -8,7 +8,8 @@
 //	        ------------------>           <--------------------------------
 //	   backoff over, ping answered                   ping answered
 //
-// A healthy member can also be bypassed in one [Role], for which any other member would do.
+// A healthy member can also be bypassed in one [Role], for which any other member would do. One that
+// answers but is slow stands out in [Paces], and is then listed in [SlowMembers] on every node.
 //
 // Timeouts must not create work. A member has at most one ping outstanding, which stays open after
 // the member has been judged, and only pings test its recovery. See docs/design/health.md.
@@ -94,6 +95,9 @@ type Config struct {
 
 // A Table holds one node's opinion of the other members. It is safe for concurrent use.
 type Table struct {
+	// Slow holds the members that the cluster has found slow. They remain available.
+	Slow SlowMembers
+
 	cfg     Config
 	ctx     context.Context // canceled by Close
 	cancel  func()
@@ -156,6 +160,15 @@ func (t *Table) Close() {
 	t.workers.Wait()
 }
 
+// Go runs a test of a member in the background, unless the table is closed. Close cancels it and waits for it.
+func (t *Table) Go(test func(context.Context)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ctx.Err() == nil {
+		t.workers.Go(func() { test(t.ctx) })
+	}
+}
+
 // Member returns the entry for id, creating it if needed.
 func (t *Table) Member(id string) *Member {
 	t.mu.Lock()
@@ -182,8 +195,15 @@ func (t *Table) Available(id string) bool {
 	return !ok || m.state == healthy
 }
 
-// Preferred reports whether a member is available and not bypassed in the role.
+// Preferred reports whether a member is available, and neither bypassed in the role nor too slow for it.
 func (t *Table) Preferred(id string, role Role) bool {
+	scope := AllReads
+	if role == Relay {
+		scope = Relaying
+	}
+	if t.Slow.Find(id, scope) != nil {
+		return false
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m, ok := t.members.Peek(id)
@@ -196,13 +216,6 @@ func (t *Table) Bypass(id string, role Role) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.member(id).bypassedUntil[role] = time.Now().Add(bypassTime)
-}
-
-// EndBypass undoes Bypass.
-func (t *Table) EndBypass(id string, role Role) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.member(id).bypassedUntil[role] = time.Time{}
 }
 
 // Report records the outcome of a request. Requests that end while the member is excluded began

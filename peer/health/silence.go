@@ -45,6 +45,14 @@ func (t *Table) Timeout() time.Duration {
 // Busy reports whether recent pings were so slow that [Table.Timeout] exceeds its minimum.
 func (t *Table) Busy() bool { return t.Timeout() > MinTimeout }
 
+// SlowerThan reports whether most recent pings took longer than d. One or two slow members cannot cause that.
+func (t *Table) SlowerThan(d time.Duration) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	third := len(t.roundTrips) - 3
+	return third >= 0 && time.Since(t.roundTrips[third].at) < roundTripTTL && t.roundTrips.median() > d
+}
+
 func (t *Table) scale(delay time.Duration) time.Duration {
 	return min(t.cfg.MaxTimeout, busyFactor*delay)
 }
@@ -215,7 +223,7 @@ func (t *Table) pingEnded(m *Member, err error, took time.Duration, attempt int)
 		m.failures = 0
 		m.exclusions = 0
 		m.excludedUntil = time.Time{}
-	case err != nil && m.state == healthy: // its requests fail too, and are reported
+	case err != nil && m.state == healthy && m.judging == nil: // its requests fail too, and are reported
 	case err != nil:
 		return now.Add(backoff.Jitter(backoff.Exponential(minExclusion, maxPingBackoff, attempt))), true
 	case now.Before(m.excludedUntil):

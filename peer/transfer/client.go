@@ -136,8 +136,6 @@ func (c *Client) Close() {
 //
 // Fetch does not judge silence. The caller follows Request.OnActivity and cancels the context.
 func (c *Client) Fetch(parent context.Context, to Target, req Request, deliver chunk.Deliver) error {
-	c.cfg.Stats.FetchesInUse.Add(1)
-	defer c.cfg.Stats.FetchesInUse.Add(-1)
 	if req.OnActivity == nil {
 		req.OnActivity = func() {}
 	}
@@ -224,6 +222,10 @@ func (c *Client) receive(w *watchdog, body io.Reader, req Request, deliver chunk
 		}
 		trace.Set(activity.Peers)
 		err = c.receiveBlock(w, frames, h, func(b chunk.Block) error {
+			if req.Object.Origin != generatedOrigin {
+				c.cfg.Stats.ReceivedBlocks.Add(1)
+				c.cfg.Stats.ReceivedBytes.Add(int64(h.Length))
+			}
 			if h.Charged { // the server charges a block that it could not finish to another request
 				req.Charge(int64(h.Length))
 				req.CountRequests(1)
@@ -249,15 +251,11 @@ func (c *Client) receiveBlock(w *watchdog, frames *frameReader, h FrameHeader, d
 	}
 	defer c.cfg.Buffers.Put(buf)
 	w.resume()
-	start := time.Now()
 	b, err := frames.block(h, buf)
 	w.pause() // delivery time does not count against the peer
 	if err != nil {
 		return err
 	}
-	c.cfg.Stats.ReceivedBlocks.Add(1)
-	c.cfg.Stats.ReceivedBytes.Add(int64(len(b.Data)))
-	c.cfg.Stats.PeakReceived.Add(int64(len(b.Data)), time.Since(start))
 	if err := deliver(b); err != nil {
 		return &DeliverError{Err: err}
 	}
@@ -342,13 +340,17 @@ func (c *Client) Promote(ctx context.Context, to Target, req chunk.Request) erro
 type Progress struct {
 	CachedBlocks             int   // within the probed span
 	SentBytes, ReceivedBytes int64 // cumulative, for all objects and peers
-	PeakSent, PeakReceived   int64 // see [PeakRate]; zero if the member does not report them
-	Fetches                  int64 // its block requests in progress; likewise
+	GeneratedBytes           int64 // see [Stats]
+	OriginBytes              int64 // received from origins
+	OriginResponses          int64 // that the member is receiving now
 }
 
-// Probe returns a member's progress on the blocks of req. It fails like [Client.Promote], or with
+// Probe returns a member's progress on the blocks of req, if any. It fails like [Client.Promote], or with
 // [ErrMalformed] for an invalid response.
 func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (p Progress, err error) {
+	if req.Span.Count == 0 {
+		req = c.generated(1)
+	}
 	h, err := c.callForSpan(ctx, to, http.MethodGet, probePath, req)
 	if err != nil {
 		return p, err
@@ -356,16 +358,7 @@ func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (p Pro
 	if _, err := fmt.Sscan(h.Get(headerProgress), &p.CachedBlocks, &p.SentBytes, &p.ReceivedBytes); err != nil {
 		return p, fmt.Errorf("%w: header %s: %w", ErrMalformed, headerProgress, err)
 	}
-	if peaks := h.Get(headerPeaks); peaks != "" {
-		if _, err := fmt.Sscan(peaks, &p.PeakSent, &p.PeakReceived); err != nil {
-			return p, fmt.Errorf("%w: header %s: %w", ErrMalformed, headerPeaks, err)
-		}
-	}
-	if fetches := h.Get(headerFetches); fetches != "" {
-		if _, err := fmt.Sscan(fetches, &p.Fetches); err != nil {
-			return p, fmt.Errorf("%w: header %s: %w", ErrMalformed, headerFetches, err)
-		}
-	}
+	_, _ = fmt.Sscan(h.Get(headerLoad), &p.GeneratedBytes, &p.OriginBytes, &p.OriginResponses) // optional
 	return p, nil
 }
 

@@ -12,12 +12,15 @@ const generatedOrigin = "generated"
 // FetchGenerated requests size bytes, at most one chunk, that the member generates in memory. It exercises
 // the connections, framing, checksums and rate limit of [Client.Fetch], and fails in the same ways.
 func (c *Client) FetchGenerated(ctx context.Context, to Target, size int64, deliver chunk.Deliver) error {
+	return c.Fetch(ctx, to, Request{Request: c.generated(size)}, deliver)
+}
+
+func (c *Client) generated(size int64) chunk.Request {
 	obj := chunk.Object{Origin: generatedOrigin, Size: size}
-	req := chunk.Request{
+	return chunk.Request{
 		Object: obj, ID: obj.ID(), Span: c.cfg.Geometry.ChunkSpan(size, 0), OnlyIfCached: true,
 		Access: chunk.Access{Identity: chunk.NoIdentity},
 	}
-	return c.Fetch(ctx, to, Request{Request: req}, deliver)
 }
 
 // serveSpan is like [chunk.BlockServer.ServeBlocks], and also serves generated objects.

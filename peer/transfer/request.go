@@ -37,8 +37,7 @@ const (
 	headerError      = "Shardwell-Error"  // error class
 	headerBlockCount = "Shardwell-Block-Count"
 	headerProgress   = "Shardwell-Progress" // the counts of Progress, separated by spaces
-	headerPeaks      = "Shardwell-Peaks"    // its peak rates, likewise
-	headerFetches    = "Shardwell-Fetches"  // its block requests in progress, likewise
+	headerLoad       = "Shardwell-Load"     // the last three counts of Progress, which version 0.2 does not send
 )
 
 const (

@@ -18,9 +18,10 @@ type response struct {
 	conn      *serverConn // nil unless a Port admitted the connection
 	plaintext bool        // see prepareResponse
 
-	target string // request path
-	length int64  // body length
-	size   int64  // object size
+	target    string // request path
+	length    int64  // body length
+	size      int64  // object size
+	generated bool   // see Client.FetchGenerated
 
 	// sem guards w and the fields below against the heartbeat timer. It is a channel because it is
 	// held across network writes.
@@ -143,10 +144,13 @@ func (r *response) send(p chunk.BlockRef) error {
 
 func (r *response) sendFrame(p chunk.BlockRef) error {
 	st := r.server.cfg.Stats
-	start := time.Now()
 	if p.File == nil {
 		if err := r.sendData(r.head, p.Data); err != nil {
 			return err
+		}
+		if r.generated {
+			st.GeneratedBytes.Add(int64(p.Len))
+			return nil
 		}
 		st.CopiedBytes.Add(int64(p.Len))
 	} else {
@@ -162,7 +166,6 @@ func (r *response) sendFrame(p chunk.BlockRef) error {
 	}
 	st.SentBlocks.Add(1)
 	st.SentBytes.Add(int64(p.Len))
-	st.PeakSent.Add(int64(p.Len), time.Since(start))
 	return nil
 }
 

@@ -126,12 +126,7 @@ func (s *Server) dispatch(resp *response, r *http.Request) error {
 		s.serveBlocks(r.Context(), resp, req)
 		return nil
 	case http.MethodGet + probePath:
-		n := s.cfg.Blocks.CachedBlocks(req.Object, req.ID, req.Span)
-		stats := s.cfg.Stats
-		resp.w.Header().Set(headerProgress, fmt.Sprint(n, stats.SentBytes.Load(), stats.ReceivedBytes.Load()))
-		peaks := fmt.Sprint(stats.PeakSent.BytesPerSecond(), stats.PeakReceived.BytesPerSecond())
-		resp.w.Header().Set(headerPeaks, peaks)
-		resp.w.Header().Set(headerFetches, fmt.Sprint(stats.FetchesInUse.Load()))
+		s.reportProgress(resp.w.Header(), req)
 	case http.MethodPost + promotePath:
 		s.cfg.Blocks.Promote(req.ID, req.Span)
 	case http.MethodPost + suspectPath:
@@ -144,6 +139,21 @@ func (s *Server) dispatch(resp *response, r *http.Request) error {
 	}
 	resp.begin(http.StatusNoContent, nil)
 	return nil
+}
+
+// reportProgress sets the headers from which [Client.Probe] reads a [Progress].
+func (s *Server) reportProgress(h http.Header, req Request) {
+	var cached uint32
+	if req.Object.Origin != generatedOrigin {
+		cached = s.cfg.Blocks.CachedBlocks(req.Object, req.ID, req.Span)
+	}
+	var originBytes, responses int64
+	if cache, ok := s.cfg.Blocks.(interface{ OriginProgress() (int64, int64) }); ok {
+		originBytes, responses = cache.OriginProgress()
+	}
+	stats := s.cfg.Stats
+	h.Set(headerProgress, fmt.Sprint(cached, stats.SentBytes.Load(), stats.ReceivedBytes.Load()))
+	h.Set(headerLoad, fmt.Sprint(stats.GeneratedBytes.Load(), originBytes, responses))
 }
 
 func (s *Server) serveBlocks(ctx context.Context, resp *response, req Request) {
@@ -198,6 +208,7 @@ func (s *Server) sendBlocks(ctx context.Context, resp *response, req Request) (e
 	}
 	resp.target = req.target(blocksPath)
 	resp.size = req.Object.Size
+	resp.generated = req.Object.Origin == generatedOrigin
 	resp.span = req.Span
 	resp.unsent = chunk.NewBlockSet(s.cfg.Geometry, req.Span)
 	resp.length = bodyBytes(s.cfg.Geometry, req.Object.Size, req.Span)

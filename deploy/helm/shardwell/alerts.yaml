@@ -57,6 +57,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Over 5% of the data crosses zones, which clouds charge for. Check that each zone has owners that reach the origin.
+      - alert: ShardwellMemberSlow
+        expr: max by (job, member) (shardwell_peer_slow_factor)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} is {{ $value }} times slower than the other members. Run shardwell doctor."
       - alert: ShardwellDiskUnhealthy
         expr: shardwell_disk_state{state="normal"} == 0
         for: 10m

@@ -40,12 +40,13 @@ func newPeriod(c Counters, length time.Duration, now Conditions) *report.Period 
 
 // Conditions are the circumstances of a mount that its counters do not show.
 type Conditions struct {
-	OriginDownSince time.Time      // zero unless the mount's bucket has an outage
-	DiskFailed      bool           // a cache directory of the node is not in its normal state
-	Upload          *report.Upload // may be nil
-	LastWarmUp      time.Time      // when the node last fetched data for any warm-up
-	FailedSaves     string         // the latest files that were not stored, or ""
-	Notices         []string       // further problems of a writable mount
+	OriginDownSince time.Time        // zero unless the mount's bucket has an outage
+	DiskFailed      bool             // a cache directory of the node is not in its normal state
+	Upload          *report.Upload   // may be nil
+	LastWarmUp      time.Time        // when the node last fetched data for any warm-up
+	FailedSaves     string           // the latest files that were not stored, or ""
+	Notices         []string         // further problems of a writable mount
+	SlowMembers     []*report.Member // that the mount's reads avoid
 	PeerDurability  bool
 	Prefetch        string // the mount's mode
 	Names           Names
@@ -77,6 +78,9 @@ func (c Conditions) problems(recentErrors int64) (problems []string) {
 	}
 	if c.DiskFailed {
 		problems = append(problems, "a cache disk of this node is not working normally")
+	}
+	for _, m := range c.SlowMembers {
+		problems = append(problems, m.Slowness())
 	}
 	if recentErrors > 0 {
 		problems = append(problems, fmt.Sprintf("failed requests: %d; the node's log has the cause", recentErrors))

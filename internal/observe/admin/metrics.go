@@ -111,6 +111,13 @@ var peerMetrics = []Metric{
 		from(func(s *scrape) { s.emit(s.Peers.Stragglers.Load()) }),
 	counter("peer_breaker_opens_total", "Times that a failing or silent peer was excluded.").
 		from(func(s *scrape) { s.emit(s.Peers.BreakerOpens.Load()) }),
+	gauge("peer_slow_factor", "How many times slower than the others a member was when readers began to avoid it.",
+		"member", "id", "cause").
+		from(func(s *scrape) {
+			for _, m := range s.SlowMembers(s.Slow.Of) {
+				s.emit(int64(m.SlowFactor), m.Name, m.Id, m.SlowCause)
+			}
+		}),
 	gauge("ring_members", "Members of the ring, including those that are restarting.").
 		from(func(s *scrape) { s.emit(int64(s.Cluster.Ring.History().Current().Len())) }),
 	gauge("seeds", "Seed addresses, configured or reachable.", "state").

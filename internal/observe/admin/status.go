@@ -20,6 +20,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/peer"
 	"github.com/shardwell/shardwell/peer/cluster"
+	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/secret"
@@ -40,6 +41,7 @@ type Sources struct {
 	Origins   *origin.Pool
 	Cluster   *cluster.View
 	Peers     *peer.Stats
+	Slow      *health.SlowMembers
 	Transfer  *transfer.Stats
 	Keys      *secret.Keyring // nil without a cluster secret
 	Mounts    *mount.Manager
@@ -77,9 +79,11 @@ func (s *Sources) Status() *report.Status {
 	st.Outages = s.outages()
 	table := s.Cluster.Ring.History().Current()
 	for _, m := range s.Cluster.Group.Members() {
+		slow := s.Slow.Of(m.ID)
 		st.Members = append(st.Members, &report.Member{
 			Id: m.ID, Name: m.Name, Address: m.PeerAddr.String(), Zone: m.Zone, Rack: m.Rack,
 			State: memberState(m), OwnedShare: table.Zone(m.Zone).OwnedShare(m.ID),
+			SlowCause: slow.GetCause(), SlowFactor: slow.GetFactor(),
 		})
 	}
 	slices.SortFunc(st.Members, func(a, b *report.Member) int {
@@ -107,6 +111,22 @@ func (s *Sources) Status() *report.Status {
 		}
 	}
 	return st
+}
+
+// maxSlowMembers bounds the series of a metric and the problems of a mount.
+const maxSlowMembers = 8
+
+// SlowMembers returns the first few members for which find returns an exclusion.
+func (s *Sources) SlowMembers(find func(id string) *health.Exclusion) (list []*report.Member) {
+	if s.Slow.Empty() {
+		return nil
+	}
+	for _, m := range s.Cluster.Group.Members() {
+		if e := find(m.ID); e != nil && len(list) < maxSlowMembers {
+			list = append(list, &report.Member{Id: m.ID, Name: m.Name, SlowCause: e.Cause, SlowFactor: e.Factor})
+		}
+	}
+	return list
 }
 
 func (s *Sources) outages() (list []*report.Outage) {

@@ -159,3 +159,11 @@ func TestEndpointScheme(t *testing.T) {
 		expect(t, runChecks(t.Context(), check{"endpoint", target{options: cfg}.checkEndpoint}), want)
 	}
 }
+
+func TestSlowMemberIsNamed(t *testing.T) {
+	sick := &report.Member{Id: "n0", Name: "sick", SlowCause: "disk", SlowFactor: 7}
+	n := Node{Status: &report.Status{Id: "n0", Members: []*report.Member{sick}}, Gossip: &fakeNetwork{}}
+	var r checklist
+	n.checkMembers(t.Context(), &r, "")
+	expect(t, r, `^warn slow: member sick is 7.0 times slower .* cache disks`)
+}

@@ -141,6 +141,12 @@ func (n Node) checkMembers(ctx context.Context, r *checklist, uri string) {
 	members := slices.DeleteFunc(slices.Clone(n.Status.Members), func(m *report.Member) bool {
 		return m.State != "alive" && m.Id != n.Status.Id
 	})
+	for _, m := range members {
+		if m.SlowCause != "" {
+			r.warn("slow", "%s", m.Slowness()).
+				fix("repair or drain that node; it is used again once it has recovered")
+		}
+	}
 	if len(members) < 2 {
 		n.checkStrangers(ctx, r)
 		return

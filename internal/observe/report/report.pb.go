@@ -935,6 +935,8 @@ type Member struct {
 	Rack          string                 `protobuf:"bytes,5,opt,name=rack,proto3" json:"rack,omitempty"`
 	State         string                 `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`                               // alive, suspect, restarting, draining or dead
 	OwnedShare    float64                `protobuf:"fixed64,7,opt,name=owned_share,json=ownedShare,proto3" json:"owned_share,omitempty"` // fraction of its zone's ring, 0 to 1
+	SlowCause     string                 `protobuf:"bytes,8,opt,name=slow_cause,json=slowCause,proto3" json:"slow_cause,omitempty"`      // link, disk, origin or relay if readers avoid the member as slow
+	SlowFactor    float64                `protobuf:"fixed64,9,opt,name=slow_factor,json=slowFactor,proto3" json:"slow_factor,omitempty"` // how many times as long as the others it took
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1014,6 +1016,20 @@ func (x *Member) GetState() string {
 func (x *Member) GetOwnedShare() float64 {
 	if x != nil {
 		return x.OwnedShare
+	}
+	return 0
+}
+
+func (x *Member) GetSlowCause() string {
+	if x != nil {
+		return x.SlowCause
+	}
+	return ""
+}
+
+func (x *Member) GetSlowFactor() float64 {
+	if x != nil {
+		return x.SlowFactor
 	}
 	return 0
 }
@@ -2604,7 +2620,7 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\rskipped_total\x18\x11 \x01(\x03R\fskippedTotal\x12\"\n" +
 	"\funresponsive\x18\x12 \x03(\tR\funresponsive\x125\n" +
 	"\aoutages\x18\x1e \x03(\v2\x1b.shardwell.report.v1.OutageR\aoutages\x12#\n" +
-	"\rstale_answers\x18\x1f \x01(\x03R\fstaleAnswers\"\xa5\x01\n" +
+	"\rstale_answers\x18\x1f \x01(\x03R\fstaleAnswers\"\xe5\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -2613,7 +2629,11 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x04rack\x18\x05 \x01(\tR\x04rack\x12\x14\n" +
 	"\x05state\x18\x06 \x01(\tR\x05state\x12\x1f\n" +
 	"\vowned_share\x18\a \x01(\x01R\n" +
-	"ownedShare\"\xbb\x01\n" +
+	"ownedShare\x12\x1d\n" +
+	"\n" +
+	"slow_cause\x18\b \x01(\tR\tslowCause\x12\x1f\n" +
+	"\vslow_factor\x18\t \x01(\x01R\n" +
+	"slowFactor\"\xbb\x01\n" +
 	"\x06Outage\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\tR\x06origin\x12\x16\n" +
 	"\x06bucket\x18\x02 \x01(\tR\x06bucket\x12\x14\n" +

@@ -1,0 +1,17 @@
+package report
+
+import "fmt"
+
+// slowWork describes each value of Member.SlowCause.
+var slowWork = map[string]string{
+	"link":   "sending data (network or CPU)",
+	"disk":   "reading its cache disks",
+	"origin": "loading from an origin",
+	"relay":  "relaying a broadcast",
+}
+
+// Slowness describes a member that has a SlowCause.
+func (m *Member) Slowness() string {
+	return fmt.Sprintf("member %s is %.1f times slower than the others at %s, so readers avoid it",
+		m.Name, m.SlowFactor, slowWork[m.SlowCause])
+}

@@ -1,0 +1,377 @@
+package simulation
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/base/shorttest"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/health"
+)
+
+// A sickness leaves one part of a node with a share of the rate of a link, or of a third of a core.
+type sickness struct {
+	part  string
+	share float64
+}
+
+var sickParts = []string{"link", "uplink", "disk", "origin", "cpu"}
+
+// afflict makes a node sick until cure is called.
+func (c *cluster) afflict(n *node, s sickness) (cure func()) {
+	h := n.host
+	rate := s.share * c.linkRate
+	if s.part == "cpu" {
+		rate = s.share / 3
+	}
+	parts := map[string][]*resource{
+		"link": {&h.up, &h.down}, "uplink": {&h.up}, "downlink": {&h.down},
+		"disk": {&h.disk, &h.reads}, "origin": {&h.path}, "cpu": {&h.cpu},
+	}
+	for _, r := range parts[s.part] {
+		r.setRate(rate)
+	}
+	return func() {
+		h.up.setRate(c.linkRate)
+		h.down.setRate(c.linkRate)
+		h.disk.setRate(c.diskRate)
+		h.cpu.setRate(c.cores)
+		h.reads.setRate(0)
+		h.path.setRate(0)
+	}
+}
+
+// excluded returns the IDs of the members that any node avoids.
+func (c *cluster) excluded() (ids []string) {
+	for _, m := range c.nodes {
+		if slices.ContainsFunc(c.nodes, func(n *node) bool { return n.peers.Health().Slow.Of(m.id) != nil }) {
+			ids = append(ids, m.id)
+		}
+	}
+	return ids
+}
+
+// ownedBlocks counts the blocks of the objects that the ring assigns to the nodes.
+func (c *cluster) ownedBlocks(nodes []*node, objects ...chunk.Object) (blocks int64) {
+	for _, o := range objects {
+		for index := range c.geometry.Chunks(o.Size) {
+			span := c.geometry.ChunkSpan(o.Size, index)
+			owner := c.fixed.ring.Owners(c.fixed.ring.KeyOfBlocks(o, o.ID(), span), nil)[0]
+			if slices.ContainsFunc(nodes, func(n *node) bool { return n.id == owner }) {
+				blocks += int64(span.Count)
+			}
+		}
+	}
+	return blocks
+}
+
+func shardCluster(nodes int, mbit float64) options {
+	opts := gpuCluster(nodes)
+	opts.chunkBlocks = chunkBlocks
+	opts.linkRate = mbit * 1e6 / 8
+	opts.costs = smallMachine(nodes).costs
+	opts.bufferBytes = 128 * mib
+	return opts
+}
+
+const (
+	stepBytes = 6 * mib
+	// stepTime makes a rank read at a fifth of 200 Mbit/s.
+	stepTime = 1250 * time.Millisecond
+)
+
+// A shardJob is a synchronous job. In each step, every rank reads a new shard while it computes.
+type shardJob struct {
+	c      *cluster
+	ranks  []*node
+	cached bool
+	shards []chunk.Object // read so far
+}
+
+// run performs the steps that take d without waits. It returns their relative speed and the longest read.
+func (j *shardJob) run(d time.Duration) (speed float64, longest time.Duration) {
+	start := time.Now()
+	steps := d / stepTime
+	for range steps {
+		shards := j.c.put(fmt.Sprint("step", len(j.shards)), len(j.ranks), stepBytes)
+		j.shards = append(j.shards, shards...)
+		if j.cached {
+			j.c.preload(shards...)
+		}
+		took := slices.Max(j.c.run(j.ranks, func(n *node) error {
+			return n.readFiles(shards[slices.Index(j.ranks, n):][:1])
+		}))
+		longest = max(longest, took)
+		time.Sleep(stepTime - took)
+	}
+	return float64(steps*stepTime) / float64(time.Since(start)), longest
+}
+
+// extraBlocks returns what the origin has sent beyond the needs of a healthy cluster.
+func (j *shardJob) extraBlocks() int64 {
+	if j.cached {
+		return j.c.origin.sent.Load()
+	}
+	return j.c.origin.sent.Load() - j.c.ownedBlocks(j.c.nodes, j.shards...)
+}
+
+// preload puts unstriped objects on the disks of their owners.
+func (c *cluster) preload(objects ...chunk.Object) {
+	for _, o := range objects {
+		i := slices.IndexFunc(c.nodes, func(n *node) bool { return c.ownedBlocks([]*node{n}, o) > 0 })
+		f := c.nodes[i].disk.file(o, o.ID())
+		for b := range f.present {
+			f.present[b].Store(true)
+		}
+		f.cached.Store(o.Size)
+	}
+}
+
+// SEMANTICS C9: Readers bypass a relay that fails, and a member that is much slower than the others, within seconds.
+// Only chunks that this member owns may be read from the origin again. A slow member still serves cached data that the
+// origin cannot, and gets its chunks back when it has recovered.
+func TestSickNodesDoNotSlowAJob(t *testing.T) {
+	shorttest.Skip(t)
+	forSeeds(t, 5, func(t *testing.T, seed uint64) { checkSickNodes(t, seed, []int{3, 5}[seed%2]) })
+}
+
+// checkSickNodes runs a job beside one or two nodes with a generated fault.
+func checkSickNodes(t *testing.T, seed uint64, nodes int) {
+	rng := rand.New(rand.NewPCG(seed, 0))
+	s := sickness{part: sickParts[seed%5], share: []float64{0.1, 0.03, 0.01}[rng.IntN(3)]}
+	count := min(1+rng.IntN(2), (nodes-1)/2)
+	simulate(t, shardCluster(nodes, 200), func(c *cluster) {
+		order := slices.Clone(c.nodes)
+		rng.Shuffle(nodes, func(a, b int) { order[a], order[b] = order[b], order[a] })
+		sick := order[:count]
+		j := &shardJob{c: c, ranks: order[count:min(nodes, count+8)]}
+		j.cached = s.part == "disk" || s.part != "origin" && rng.IntN(2) == 0
+		healthy, _ := j.run(10 * time.Second)
+		if len(c.excluded()) > 0 || j.extraBlocks() > 0 {
+			t.Errorf("without a fault: excluded %v, %d extra blocks", c.excluded(), j.extraBlocks())
+		}
+		for _, n := range sick {
+			time.AfterFunc(time.Duration(rng.Int64N(int64(2*stepTime))), func() { c.afflict(n, s) })
+		}
+		speed, longest := j.run(time.Minute)
+		owned := c.ownedBlocks(sick, j.shards...)
+		t.Logf("%d of %d nodes with %v, cached %v: speed %.3f, longest read %v, %d extra blocks of %d owned, excluded %v",
+			count, nodes, s, j.cached, speed/healthy, longest, j.extraBlocks(), owned, c.excluded())
+		// One sick node can be the successor of the other, so a read may have to find them one after the other.
+		if speed/healthy < 1-0.07*float64(count) || longest > time.Duration(count)*3*time.Second || j.extraBlocks() > owned*11/10 {
+			t.Error("want each sick node to cost at most 7% of the speed and 3 s of a read, and at most 1.1 times the owned blocks")
+		}
+		for _, n := range order[count:] {
+			if slices.Contains(c.excluded(), n.id) {
+				t.Errorf("the healthy node %s is excluded", n.id)
+			}
+		}
+	})
+}
+
+// sickRestore has five nodes restore a file, of whose first chunk the sick node is the owner. It returns the time
+// of the others, and the extra origin bytes as a share of those that the sick node owns.
+func sickRestore(t *testing.T, s sickness, striped bool) (took time.Duration, extra float64) {
+	opts := shardCluster(5, 400)
+	opts.bufferBytes = gib
+	opts.stripeThreshold = 2 * gib
+	if striped {
+		opts.stripeThreshold = 0
+	}
+	simulate(t, opts, func(c *cluster) {
+		o := c.put("model", 1, 1536*mib)[0] // about 35 s; replacing the only owner costs up to 6 s at any size
+		nodes := c.ownerLast(o)
+		time.AfterFunc(2*time.Second, func() { c.afflict(nodes[4], s) })
+		go c.read(nodes[4:], o) // until the cluster stops
+		took = slices.Max(c.read(nodes[:4], o))
+		extra = float64(c.origin.sent.Load()-o.Size/blockBytes) / float64(c.ownedBlocks(nodes[4:], o))
+	})
+	return took, extra
+}
+
+func checkSickRestores(t *testing.T, striped bool, faults ...sickness) {
+	healthy, _ := sickRestore(t, sickness{}, striped)
+	for _, s := range faults {
+		took, extra := sickRestore(t, s, striped)
+		t.Logf("%v, striped %v: %.2f times the healthy time, extra origin bytes %.2f", s, striped, float64(took)/float64(healthy), extra)
+		if took > healthy*5/4 || extra > 1.1 {
+			t.Error("want at most 1.25 times the time, and 1.1 times the bytes that the node owns")
+		}
+	}
+}
+
+func TestSickOwnerDoesNotSlowARestore(t *testing.T) {
+	shorttest.Skip(t)
+	checkSickRestores(t, false, sickness{"link", 0.1})
+	checkSickRestores(t, true, sickness{"origin", 0.03})
+}
+
+func TestSickNodeThatFlaps(t *testing.T) {
+	shorttest.Skip(t)
+	for _, part := range []string{"link", "disk", "origin"} {
+		simulate(t, shardCluster(3, 200), func(c *cluster) {
+			j := &shardJob{c: c, ranks: c.nodes[1:], cached: part != "origin"}
+			j.run(10 * time.Second)
+			for relapses := range uint32(2) {
+				cure := c.afflict(c.nodes[0], sickness{part, 0.03})
+				j.run(10 * time.Second)
+				e := c.nodes[1].peers.Health().Slow.Of("n0")
+				if e.GetCause() != part || e.GetRelapses() != relapses {
+					t.Fatalf("slow %s after %d relapses: got the exclusion %v", part, relapses, e)
+				}
+				if _, longest := j.run(20 * time.Second); longest > stepTime {
+					t.Errorf("slow %s: a read took %v while the recovery was tested", part, longest)
+				}
+				cure()
+				j.run(30 * time.Second)
+				if len(c.excluded()) > 0 {
+					t.Fatalf("slow %s: %v are excluded after the recovery", part, c.excluded())
+				}
+			}
+		})
+	}
+}
+
+func TestHealthyMembersAreNotExcluded(t *testing.T) {
+	shorttest.Skip(t)
+	everywhere := func(s sickness) func(*cluster, *shardJob) {
+		return func(c *cluster, _ *shardJob) {
+			for _, n := range c.nodes {
+				c.afflict(n, s)
+			}
+		}
+	}
+	for name, disturb := range map[string]func(*cluster, *shardJob){
+		"slow origin":   everywhere(sickness{"origin", 0.05}),
+		"slow network":  everywhere(sickness{"link", 0.1}),
+		"overload":      everywhere(sickness{"cpu", 0.03}),
+		"capped origin": func(c *cluster, _ *shardJob) { c.origin.uplink.setRate(c.linkRate / 5) },
+		"slow reader":   func(c *cluster, _ *shardJob) { c.afflict(c.nodes[5], sickness{"link", 0.03}) },
+		"cold owner": func(c *cluster, j *shardJob) {
+			j.cached = true
+			j.run(5 * time.Second)
+			c.origin.uplink.setRate(c.linkRate / 30)
+			c.read(c.nodes[5:], c.put("cold", 1, stepBytes)...)
+		},
+		"owner in demand": func(c *cluster, j *shardJob) {
+			j.cached = true
+			j.run(5 * time.Second)
+			files := slices.DeleteFunc(c.put("hot", 100, 64*mib), func(o chunk.Object) bool { return c.ownedBlocks(c.nodes[:1], o) == 0 })
+			c.preload(files...)
+			c.run(j.ranks, func(n *node) error { return n.get(files[slices.Index(j.ranks, n)]) })
+		},
+	} {
+		opts := shardCluster(6, 200)
+		opts.owners = 5
+		simulate(t, opts, func(c *cluster) {
+			j := &shardJob{c: c, ranks: c.nodes[1:]}
+			j.run(5 * time.Second)
+			disturb(c, j)
+			for range 5 {
+				j.run(stepTime)
+				for _, id := range c.excluded() {
+					t.Errorf("%s: excluded %v", name, c.nodes[0].peers.Health().Slow.Of(id))
+					return
+				}
+			}
+		})
+	}
+}
+
+// One late response, as from an origin that throttles, costs no test. A member whose responses are all late is slow.
+func TestLateOriginResponses(t *testing.T) {
+	simulate(t, shardCluster(4, 200), func(c *cluster) {
+		files := c.put("small", 150, mib)
+		nodes := c.ownerLast(files[0])
+		reader, sick := nodes[0], nodes[3]
+		for _, o := range files[1:20] {
+			c.get(o, reader)
+		}
+		sick.host.originDelay.Store(int64(3 * time.Second))
+		c.get(files[0], reader)
+		if extra := c.origin.sent.Load() - c.ownedBlocks(nodes, files[:20]...); extra > 0 || len(c.excluded()) > 0 {
+			t.Errorf("after one late response: %d extra blocks, excluded %v", extra, c.excluded())
+		}
+		for _, o := range files[20:] {
+			c.get(o, reader)
+		}
+		if !slices.Equal(c.excluded(), []string{sick.id}) {
+			t.Errorf("excluded %v, want %s", c.excluded(), sick.id)
+		}
+	})
+}
+
+// A tenant can make its origin slow for one node. A cached first block must not make that look like a slow disk.
+func TestPartlyCachedChunkIsNotBlamedOnTheDisk(t *testing.T) {
+	simulate(t, shardCluster(4, 200), func(c *cluster) {
+		o := c.put("partial", 1, stepBytes)[0]
+		nodes := c.ownerLast(o)
+		j := &shardJob{c: c, ranks: nodes[:1], cached: true}
+		j.run(10 * time.Second)
+		nodes[3].disk.file(o, o.ID()).present[0].Store(true)
+		c.afflict(nodes[3], sickness{"origin", 0.003})
+		c.get(o, nodes[0])
+		if e := nodes[0].peers.Health().Slow.Find(nodes[3].id, health.AllReads); e != nil {
+			t.Errorf("the owner is excluded for all tenants: %v", e)
+		}
+	})
+}
+
+func TestSlowHolderServesWhatTheOriginHasLost(t *testing.T) {
+	simulate(t, shardCluster(4, 200), func(c *cluster) {
+		o := c.put("lost", 1, stepBytes)[0]
+		c.preload(o)
+		clear(c.origin.objects)
+		nodes := c.ownerLast(o)
+		nodes[0].peers.Health().Slow.Exclude(&health.Exclusion{Member: nodes[3].id, Scope: string(health.AllReads)})
+		time.Sleep(time.Second)
+		if nodes[3].owns(o, o.ID(), 0) {
+			t.Error("the exclusion has no effect")
+		}
+		c.get(o, nodes...)
+	})
+}
+
+// lookUp has a node resolve new names one after the other, and returns the time beyond the origin's latency.
+func (c *cluster) lookUp(n *node, dir string, count int) (stalled time.Duration) {
+	for _, o := range c.put(dir, count, stepBytes) {
+		start := time.Now()
+		_, _, err := objstore.MetadataAs(n.metadata, nodeIdentity).Head(n.ctx, objstore.Query{Bucket: bucket}, o.Key)
+		c.check(err)
+		stalled += max(0, time.Since(start)-c.originLatency)
+	}
+	return stalled
+}
+
+func TestLookupsAloneFindASlowMember(t *testing.T) {
+	simulate(t, shardCluster(4, 200), func(c *cluster) {
+		c.lookUp(c.nodes[1], "before", 20)
+		c.nodes[0].host.latency.Store(int64(300 * time.Millisecond))
+		c.lookUp(c.nodes[1], "during", 80)
+		if stalled := c.lookUp(c.nodes[2], "after", 40); stalled > 100*time.Millisecond {
+			t.Errorf("another node's lookups stalled for %v; excluded: %v", stalled, c.excluded())
+		}
+	})
+}
+
+// Names have one owner in the whole cluster, so lookups cross zones.
+func TestPartitionOfZonesStallsLookupsOnce(t *testing.T) {
+	opts := gpuCluster(6)
+	opts.gossip = true
+	opts.zones = []string{"a", "b"}
+	simulate(t, opts, func(c *cluster) {
+		c.lookUp(c.nodes[0], "before", 20)
+		for i, n := range c.nodes {
+			n.host.setSide(i % 2)
+		}
+		stalled := c.lookUp(c.nodes[0], "after", 400)
+		t.Logf("lookups stalled for %v", stalled)
+		if stalled > 8*time.Second {
+			t.Error("want at most 8 s in all")
+		}
+	})
+}

@@ -1,0 +1,428 @@
+package peer
+
+import (
+	"context"
+	"math"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/hedge"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/health"
+	"github.com/shardwell/shardwell/peer/transfer"
+)
+
+const (
+	// A relay is excluded if it is slower by health.SuspectFactor. Excluding an owner costs origin requests, so
+	// an owner must be slower by ownerFactor, in each of at least ownerRounds measurements.
+	ownerFactor = 2.5
+	ownerRounds = 3
+	// A full link does not explain stalledPace per block, if that is also stalledFactor times the usual pace.
+	stalledPace   = 2500 * time.Millisecond
+	stalledFactor = 6
+	// roundTime is the length of one measurement. It outlasts a TCP retransmission.
+	roundTime = 250 * time.Millisecond
+	// maxCounterWait is how long an owner has to show that it is slow only because it serves many readers.
+	maxCounterWait = 1500 * time.Millisecond
+	// A test transfers at least minTestBlocks, so that it measures more than the latency, and at most
+	// maxTestChunks, which takes 10 ms at 100 Gbit/s.
+	minTestBlocks = 4
+	maxTestChunks = 16
+	minTestRate   = minTestBlocks * float64(time.Second/roundTime)
+	// successorTestTime limits the test of a successor. It is several times the latency of an object store.
+	successorTestTime = 400 * time.Millisecond
+)
+
+// An examination finds out whether a member, the suspect, is the cause of late requests. A member also appears slow
+// if this node, the origin or the whole cluster is slow, or if the member is merely in demand. So another member must
+// do better now, and better than the suspect does for all its readers together. See docs/design/health.md.
+//
+// Rates are in blocks per second.
+type examination struct {
+	p       *Peers
+	suspect Member
+	start   time.Time
+	attempt int  // the number of recent examinations whose tests the suspect has passed
+	tested  bool // this examination has requested test data, or has found the reference slow
+
+	late    atomic.Pointer[monitor] // a late request, which may have ended
+	traffic atomic.Pointer[traffic] // never nil
+}
+
+// traffic is what the suspect has reported since the start of an examination.
+type traffic struct {
+	reports        int      // the rates need two
+	late           *monitor // the request to which the latest report refers
+	sent, received float64  // with all members and origins
+	fromOrigin     float64  // part of received
+	generated      float64  // test data, sent to this and other nodes
+	missed         bool     // in some report, the suspect lacked blocks of the late request
+	responses      int64    // the fewest that origins were sending to the suspect in any report
+}
+
+// run returns the exclusion that the suspect deserves, or nil.
+func (e *examination) run(ctx context.Context) *health.Exclusion {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	late := e.late.Load()
+	e.traffic.Store(&traffic{late: late})
+	reference, ok := e.p.cfg.Members.Lookup(late.src.upstream)
+	if !late.src.isRelay() {
+		reference, ok = e.p.reference(e.suspect.ID, e.attempt)
+		ok = ok && e.answersPromptly(ctx, reference)
+	}
+	if !ok {
+		return nil
+	}
+	e.start = time.Now()
+	e.p.health.Go(func(context.Context) { e.followCounters(ctx) })
+	if late.src.isRelay() {
+		return e.judgeRelay(ctx, reference)
+	}
+	return e.judgeOwner(ctx, reference)
+}
+
+// answersPromptly is the cheapest test of the reference. It keeps further tests away from an overloaded cluster.
+func (e *examination) answersPromptly(ctx context.Context, reference Member) bool {
+	ctx, cancel := context.WithTimeout(ctx, roundTime)
+	defer cancel()
+	e.tested = e.p.cfg.Transfer.Ping(ctx, reference.target()) != nil
+	return !e.tested
+}
+
+// followCounters updates e.traffic until ctx is done. The tests do not wait for it, because a suspect with a full
+// link or without CPU can take many seconds to report.
+func (e *examination) followCounters(ctx context.Context) {
+	var first transfer.Progress
+	var firstAt time.Time
+	rate := func(bytes int64) float64 {
+		return float64(bytes) / float64(e.p.cfg.Geometry.BlockBytes) / time.Since(firstAt).Seconds()
+	}
+	for {
+		late := e.late.Load()
+		now, err := e.p.cfg.Transfer.Probe(ctx, e.suspect.target(), late.req)
+		if err != nil {
+			return
+		}
+		late.noteCached(now.CachedBlocks == int(late.req.Span.Count))
+		late.available.Store(int32(now.CachedBlocks))
+		t := *e.traffic.Load()
+		t.reports++
+		t.missed = t.missed || !late.isCached()
+		t.late = late
+		if t.reports == 1 {
+			first = now
+			firstAt = time.Now()
+			t.responses = now.OriginResponses
+		} else {
+			unfinished := e.p.cfg.Geometry.BlockBytes // the counters advance by whole blocks
+			t.sent = rate(now.SentBytes - first.SentBytes + unfinished)
+			t.fromOrigin = rate(now.OriginBytes - first.OriginBytes)
+			t.received = t.fromOrigin + rate(now.ReceivedBytes-first.ReceivedBytes+unfinished)
+			t.responses = min(t.responses, now.OriginResponses)
+			t.generated = rate(now.GeneratedBytes - first.GeneratedBytes)
+		}
+		e.traffic.Store(&t)
+		_ = backoff.Sleep(ctx, paceInterval) // the next probe then fails
+	}
+}
+
+// remainsOutlier waits until the examination has the given age, and reports whether the member is still a suspect.
+func (e *examination) remainsOutlier(ctx context.Context, age time.Duration) bool {
+	return backoff.Sleep(ctx, age-time.Since(e.start)) == nil && e.traffic.Load().late.isOutlier()
+}
+
+// isWaiting reports whether a request to the suspect is late now, or all recent ones have been.
+func (e *examination) isWaiting() bool {
+	late := e.late.Load()
+	return !late.ended.Load() || late.compare().AlwaysSlow
+}
+
+// testReference returns the rate at which a healthy member sends test data, or 0 if no test is allowed now. While
+// this node or the suspect nearly fills a link, no member can do much better, and test data would displace real data.
+func (e *examination) testReference(ctx context.Context, reference Member, wanted, ownRate float64) float64 {
+	s := e.p.suspects
+	if s.fillsLink(max(ownRate, e.traffic.Load().sent)) || !e.tested && !s.linkTests.Allow() {
+		return 0
+	}
+	e.tested = true
+	meanwhile := e.p.measureReceiving()
+	rate, _ := e.p.testLink(ctx, reference, wanted)
+	if own := meanwhile(); rate < wanted && max(rate, own) >= minTestRate {
+		s.setLinkRate(rate + own)
+	}
+	return rate
+}
+
+// judgeRelay excludes a relay at which blocks queue, although it moves much less than this node can receive.
+func (e *examination) judgeRelay(ctx context.Context, upstream Member) *health.Exclusion {
+	late := e.late.Load()
+	ownRate := e.p.measureReceiving()
+	limited, cancel := context.WithTimeout(ctx, maxCounterWait)
+	defer cancel()
+	atUpstream, err := e.p.cfg.Transfer.Probe(limited, upstream.target(), late.req)
+	if err != nil || !e.remainsOutlier(ctx, time.Since(e.start)+roundTime) {
+		return nil
+	}
+	atRelay := int(late.available.Load())
+	if !e.remainsOutlier(ctx, time.Since(e.start)+roundTime) {
+		return nil
+	}
+	for e.traffic.Load().reports < 3 && limited.Err() == nil {
+		_ = backoff.Sleep(limited, hedge.MinDelay)
+	}
+	t := e.traffic.Load()
+	// A full downlink delays and drops acknowledgments, so even a healthy member then sends slowly.
+	rate := t.sent + t.generated
+	rate = max(rate, min(t.received, health.SuspectFactor*rate))
+	switch {
+	case late.trails(atRelay):
+	case late.trails(atUpstream.CachedBlocks):
+		rate = max(rate, t.received)
+	default:
+		return nil // the relay is waiting too
+	}
+	wanted := max(1, health.SuspectFactor*rate)
+	usual := ownRate()
+	if usual < wanted { // this node may be waiting for nothing else
+		usual = e.testReference(ctx, upstream, wanted, usual)
+	}
+	if usual < wanted {
+		return nil
+	}
+	return e.exclusion(health.SlowRelay, health.Relaying, rate, usual)
+}
+
+// judgeOwner compares the link of an owner with the link of another member. If they are alike, it goes on to the
+// owner's disk and path to the origin.
+func (e *examination) judgeOwner(ctx context.Context, reference Member) *health.Exclusion {
+	ownRate := e.p.measureReceiving()
+	if !e.remainsOutlier(ctx, roundTime) || !e.isWaiting() {
+		return nil
+	}
+	for round := 1; round <= 2*ownerRounds; round++ {
+		t := e.traffic.Load()
+		// If the other member cannot even finish the smallest test, the whole cluster may be overloaded.
+		wanted := max(ownerFactor*t.sent, minTestRate)
+		usual := e.testReference(ctx, reference, wanted, ownRate())
+		if !e.p.health.Preferred(e.suspect.ID, health.Relay) && ownRate() >= ownerFactor*t.received {
+			usual = max(usual, ownRate()) // a broadcast leaves no room for test data, but is a test itself
+		}
+		if usual < wanted {
+			return nil
+		}
+		rate, took := e.p.testLink(ctx, e.suspect, wanted)
+		if rate == 0 && took < roundTime { // the request has failed, as it does during a restart
+			return nil
+		}
+		t = e.traffic.Load()
+		receivesQuickly := usual < ownerFactor*t.received // which slows its sending too
+		if took < hedge.MinDelay || usual < ownerFactor*rate || receivesQuickly && t.late.isStalled() {
+			return e.judgeStorage(ctx, usual)
+		}
+		measured := round >= ownerRounds && (t.reports > 1 || time.Since(e.start) > maxCounterWait)
+		if measured && !receivesQuickly && usual >= ownerFactor*(t.sent+t.generated) {
+			return e.exclusion(health.SlowLink, health.AllReads, max(rate, t.sent+t.generated), usual)
+		}
+	}
+	return nil
+}
+
+// reference returns a healthy member of this node's zone with which to compare a suspect. It depends only on this
+// node and the attempt, so that most tests find an open connection, and a repeated test can use another member.
+func (p *Peers) reference(suspect string, attempt int) (found Member, ok bool) {
+	key := p.cfg.Ring.KeyOfName(p.cfg.Self + strings.Repeat("+", attempt%maxWitnesses))
+	for _, id := range p.cfg.Ring.Owners(key, nil) {
+		m, available := p.acquire(id)
+		if !available || id == suspect || id == p.cfg.Self || !p.health.Preferred(id, health.Relay) {
+			continue
+		}
+		if !p.suspects.isExamined(id) {
+			return m, true
+		}
+		found = m
+	}
+	return found, found.ID != ""
+}
+
+// judgeStorage excludes an owner whose link could carry linkRate, if its successor delivers the awaited blocks much
+// faster. That test costs an origin request, so everything else must already point to the owner.
+func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *health.Exclusion {
+	cause, rate := e.storageFault(ctx, ownerRounds*roundTime, linkRate)
+	late := e.traffic.Load().late
+	successor := late.successor()
+	if cause == "" || successor == "" || !e.p.suspects.originTests.Allow() {
+		return nil
+	}
+	pace := max(late.compare().Own, late.sample().Pace()) // the average lags behind
+	req := late.req
+	req.Span = late.testSpan(ownerFactor * rate)
+	sample, hits := e.p.testBlocks(ctx, successor, req, successorTestTime)
+	scope := health.AllReads
+	if cause == health.SlowOrigin {
+		scope = scopeOf(req)
+		sample.Steps -= hits
+	}
+	if sample.InFlight {
+		e.p.paces.Observe(time.Now(), late.kind(), successor, sample) // an equally slow successor ends the suspicion
+		e.p.suspects.originTests.Reserve()                            // the test counts twice, because the origin may be at its limit
+		return nil
+	}
+	if sample.Steps == 0 || pace.Seconds() < ownerFactor*sample.Pace().Seconds() {
+		return nil
+	}
+	// The origin may just have become faster for both.
+	if still, _ := e.storageFault(ctx, time.Since(e.start)+roundTime, math.Inf(1)); still != cause {
+		return nil
+	}
+	return e.exclusion(cause, scope, 1/pace.Seconds(), 1/max(1, sample.Pace()).Seconds())
+}
+
+// storageFault waits until the examination has the given age. It returns the part of an owner with a healthy link
+// for which requests wait, health.SlowDisk or health.SlowOrigin, and that part's rate for all readers together. The
+// cause is "" if the evidence does not suffice.
+func (e *examination) storageFault(ctx context.Context, age time.Duration, linkRate float64) (string, float64) {
+	if !e.remainsOutlier(ctx, age) {
+		return "", 0
+	}
+	if e.late.Load().ended.Load() {
+		_ = backoff.Sleep(ctx, roundTime) // the next request becomes late
+	}
+	t := e.traffic.Load()
+	if t.reports == 0 { // the report needs the disk, which may hang
+		t.late.noteCached(true)
+	}
+	pace := t.late.compare()
+	mayForward := t.late.src.standIn && t.late.src.level != levelStandIn // to an owner that is unresponsive
+	if t.late.isLookup() || mayForward || !e.isWaiting() || pace.Usual == 0 {
+		return "", 0
+	}
+	usual := 1 / pace.Usual.Seconds()
+	stalled := t.late.isStalled()
+	if linkRate < ownerFactor*t.sent || linkRate < ownerFactor*t.received && !stalled {
+		return "", 0 // the owner is merely busy
+	}
+	if t.late.isCached() {
+		isInDemand := usual < ownerFactor*t.sent && !stalled
+		if t.missed || isInDemand { // a miss may be the fault of one tenant's origin
+			return "", 0
+		}
+		return health.SlowDisk, t.sent
+	}
+	// An origin that throttles or delays single requests sends nothing meanwhile, and an owner that is in demand
+	// has a queue. Only a slow path makes every response slow.
+	isPersistent := t.responses > 0 || pace.AlwaysSlow
+	perResponse := t.fromOrigin / float64(max(1, t.responses))
+	if !isPersistent || usual < perResponse {
+		return "", 0
+	}
+	return health.SlowOrigin, t.fromOrigin
+}
+
+// isStalled reports whether the member has nearly stopped serving requests like this one, unlike the others.
+func (m *monitor) isStalled() bool {
+	pace := m.compare()
+	return pace.Usual > 0 && pace.Own > max(stalledPace, stalledFactor*pace.Usual)
+}
+
+// testSpan returns blocks from the rest of the awaited chunk, as many as arrive in successorTestTime at the given rate.
+func (m *monitor) testSpan(rate float64) chunk.Span {
+	g := m.p.cfg.Geometry
+	whole := g.ChunkSpan(m.req.Object.Size, g.ChunkOf(m.req.Span.First))
+	blocks := min(whole.Count, max(minTestBlocks, uint32(rate*successorTestTime.Seconds())+1))
+	// The position is random, because the successor has the blocks of earlier tests in its cache.
+	last := whole.End() - blocks
+	first := min(last, m.req.Span.First+uint32(m.steps.Load())+1)
+	return chunk.Span{First: first + rand.N(last-first+1), Count: blocks}
+}
+
+// successor returns the member with the best pace among those that could replace the request's owner, because the
+// first may be slow too, or "". It skips this node, which may have received the blocks of the test from the owner.
+func (m *monitor) successor() (best string) {
+	p := m.p
+	var bestPace time.Duration
+	for _, id := range p.owners(m.req) {
+		if id == p.cfg.Self || id == m.src.ID || !p.available(id) {
+			continue
+		}
+		pace := p.paces.Compare(time.Now(), m.kind(), id).Own
+		if best == "" || pace < bestPace {
+			best = id
+			bestPace = pace
+		}
+	}
+	return best
+}
+
+// exclusion returns the verdict, or nil if the suspect has been silent throughout. The health table deals with a
+// frozen or stopped member, and takes it back as soon as it answers.
+func (e *examination) exclusion(cause string, scope health.Scope, rate, usual float64) *health.Exclusion {
+	if e.traffic.Load().reports == 0 && e.late.Load().member.Idle() > time.Since(e.start) {
+		return nil
+	}
+	if rate == 0 { // less than one block has arrived
+		rate = 1 / time.Since(e.start).Seconds()
+	}
+	return &health.Exclusion{
+		Member: e.suspect.ID, Scope: string(scope), Cause: cause, Factor: usual / rate,
+		UsualPaceNanos: int64(float64(time.Second) / usual),
+	}
+}
+
+// measureReceiving returns a function that gives the rate at which this node has received blocks since the call.
+func (p *Peers) measureReceiving() func() float64 {
+	received := &p.cfg.Transfer.Stats().ReceivedBlocks
+	before := received.Load()
+	start := time.Now()
+	return func() float64 { return float64(received.Load()-before) / time.Since(start).Seconds() }
+}
+
+// testLink requests as many generated blocks as arrive in roundTime at the wanted rate. It returns their rate and
+// the time taken, which is at most roundTime.
+func (p *Peers) testLink(ctx context.Context, m Member, wanted float64) (rate float64, took time.Duration) {
+	start := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, roundTime)
+	defer cancel()
+	g := p.cfg.Geometry
+	size := max(minTestBlocks, int64(wanted*roundTime.Seconds())+1) * g.BlockBytes
+	var blocks atomic.Int64
+	var streams sync.WaitGroup
+	for left := min(size, maxTestChunks*g.ChunkBytes); left > 0; left -= g.ChunkBytes {
+		streams.Go(func() {
+			// A failure shows in the count.
+			_ = p.cfg.Transfer.FetchGenerated(ctx, m.target(), min(left, g.ChunkBytes), func(chunk.Block) error {
+				blocks.Add(1)
+				return nil
+			})
+		})
+	}
+	streams.Wait()
+	took = max(time.Microsecond, time.Since(start))
+	return float64(blocks.Load()) / took.Seconds(), took
+}
+
+// testBlocks has a member serve req as its owner, and discards the blocks. The sample is in flight if the request
+// failed or took longer than timeout. hits counts the blocks that the member had in its cache.
+func (p *Peers) testBlocks(
+	ctx context.Context, id string, req chunk.Request, timeout time.Duration,
+) (s health.Sample, hits int) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	m, _ := p.cfg.Members.Lookup(id) // the request fails if it has left
+	req.Level = levelStandIn
+	start := time.Now()
+	err := p.cfg.Transfer.Fetch(ctx, m.target(), transfer.Request{Request: req}, func(b chunk.Block) error {
+		s.Steps++
+		if b.Route == chunk.RoutePeerCache {
+			hits++
+		}
+		return nil
+	})
+	s.Waited = time.Since(start)
+	s.InFlight = err != nil
+	return s, hits
+}

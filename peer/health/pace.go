@@ -1,0 +1,130 @@
+package health
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+
+	"github.com/shardwell/shardwell/base/hedge"
+)
+
+// SuspectFactor is how many times as long as the others a member must take to count as slow.
+const SuspectFactor = 2
+
+const (
+	// Paces remembers maxPaceMembers members for each of maxPaceKinds kinds of request, for paceTTL. That
+	// outlasts the stall in which a job waits for one member and asks no other.
+	maxPaceMembers = 16
+	maxPaceKinds   = 1024
+	paceTTL        = time.Minute
+	// paceWeight is the inverse weight of a new sample, so that one late request among many changes little.
+	paceWeight = 4
+	// minSlowStreak slow requests in a row are unlikely to be chance, even if an origin delays a third of them.
+	minSlowStreak = 8
+)
+
+// A Sample describes a request that has ended or is still in flight.
+type Sample struct {
+	Waited   time.Duration
+	Steps    int // blocks or responses received
+	InFlight bool
+}
+
+// Pace returns the time per step. For a request in flight, it assumes that the next step is about to arrive.
+func (s Sample) Pace() time.Duration {
+	if s.InFlight {
+		return s.Waited / time.Duration(s.Steps+1)
+	}
+	return s.Waited / time.Duration(max(1, s.Steps))
+}
+
+// Paces holds the time per step that members have recently taken, separately for each kind of request K.
+// It reads no clock and is safe for concurrent use. The zero value is empty.
+type Paces[K comparable] struct {
+	mu    sync.Mutex
+	kinds *simplelru.LRU[K, []memberPace] // oldest first
+}
+
+type memberPace struct {
+	id         string
+	pace       time.Duration
+	at         time.Time
+	slowStreak int // how many of the latest completed requests were slow
+}
+
+// recent returns the unexpired paces of a kind. The caller holds p.mu.
+func (p *Paces[K]) recent(now time.Time, kind K) []memberPace {
+	if p.kinds == nil {
+		p.kinds, _ = simplelru.NewLRU[K, []memberPace](maxPaceKinds, nil) // the size is positive
+	}
+	paces, _ := p.kinds.Get(kind)
+	for len(paces) > 0 && now.Sub(paces[0].at) > paceTTL {
+		paces = paces[1:]
+	}
+	return paces
+}
+
+// Observe records a sample of a request to a member.
+func (p *Paces[K]) Observe(now time.Time, kind K, id string, s Sample) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	paces := p.recent(now, kind)
+	next := memberPace{id: id, pace: s.Pace(), at: now}
+	if i := slices.IndexFunc(paces, func(m memberPace) bool { return m.id == id }); i >= 0 {
+		before := paces[i]
+		if s.Steps == 0 { // the sample is only a lower bound
+			next.pace = max(next.pace, before.pace)
+		}
+		next.pace = before.pace + (next.pace-before.pace)/paceWeight
+		next.slowStreak = before.slowStreak
+		paces = slices.Delete(paces, i, i+1)
+	}
+	switch {
+	case s.InFlight:
+	case s.Waited > hedge.MinDelay && s.Pace() >= SuspectFactor*usualPace(paces, id):
+		next.slowStreak++
+	default:
+		next.slowStreak = 0
+	}
+	paces = paces[max(0, len(paces)+1-maxPaceMembers):]
+	p.kinds.Add(kind, append(paces, next))
+}
+
+// A Comparison sets a member against the others. A pace is zero if there is no recent sample for it.
+type Comparison struct {
+	Own time.Duration
+	// Usual is the lower median of the other members' paces. Each member counts once, however many requests
+	// it has served.
+	Usual time.Duration
+	// AlwaysSlow reports that each of the member's last eight requests was slower by [SuspectFactor].
+	AlwaysSlow bool
+}
+
+// Compare returns how a member compares with the others for one kind of request.
+func (p *Paces[K]) Compare(now time.Time, kind K, id string) Comparison {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	paces := p.recent(now, kind)
+	c := Comparison{Usual: usualPace(paces, id)}
+	if i := slices.IndexFunc(paces, func(m memberPace) bool { return m.id == id }); i >= 0 {
+		c.Own = paces[i].pace
+		c.AlwaysSlow = paces[i].slowStreak >= minSlowStreak
+	}
+	return c
+}
+
+func usualPace(paces []memberPace, except string) time.Duration {
+	others := make([]time.Duration, 0, maxPaceMembers)
+	for _, m := range paces {
+		if m.id != except {
+			others = append(others, max(1, m.pace))
+		}
+	}
+	if len(others) == 0 {
+		return 0
+	}
+	slices.Sort(others)
+	return others[(len(others)-1)/2]
+}

@@ -1,0 +1,223 @@
+package health
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/health/healthpb"
+	"github.com/shardwell/shardwell/peer/replicated"
+	"github.com/shardwell/shardwell/peer/ring"
+)
+
+const (
+	// An excluded member is tested every minRetest. Each relapse doubles that, up to maxRetest.
+	minRetest = 10 * time.Second
+	maxRetest = 5 * time.Minute
+	// slowTTL ends an exclusion that nobody tests, because nobody reads the member's chunks. A new exclusion
+	// within slowTTL of the end of the previous one is a relapse.
+	slowTTL = 10 * time.Minute
+	// maxSlowEntries bounds the table. Tenants can cause entries for an origin, so those may use only half.
+	maxSlowEntries = 2048
+)
+
+// A Scope is the work from which a slow member is excluded.
+type Scope string
+
+// The scopes that apply to all tenants.
+const (
+	AllReads Scope = "all"   // owning chunks and names, and every Role
+	Relaying Scope = "relay" // forwarding hot chunks
+)
+
+// OriginScope returns the scope of the chunks that one identity reads from one bucket. It reveals neither.
+func OriginScope(b objstore.Bucket, who chunk.Identity) Scope {
+	return Scope(fmt.Sprint(chunk.Object{Origin: b.Origin, Bucket: b.Name, Key: string(who)}.ID()))
+}
+
+// The causes of an [Exclusion].
+const (
+	SlowLink   = "link"   // the member is slow to send anything, for lack of bandwidth or CPU
+	SlowDisk   = "disk"   // it is slow to send cached blocks
+	SlowOrigin = "origin" // it is slow to fetch blocks from the origin
+	SlowRelay  = "relay"  // it is slow to forward blocks
+)
+
+// An Exclusion describes a slow member. It must not be modified once it is in a [SlowMembers].
+type Exclusion = healthpb.Exclusion
+
+type slowKey struct {
+	member string
+	scope  Scope
+}
+
+type slowEntry = replicated.Entry[slowKey, *Exclusion]
+
+func keyOf(e *Exclusion) slowKey { return slowKey{member: e.GetMember(), scope: Scope(e.GetScope())} }
+
+// SlowMembers is the cluster's table of slow members. All nodes share it, so that they agree on successors and
+// only the first reader waits for a slow member. It is safe for concurrent use. The zero value is empty and
+// accepts no exclusions.
+type SlowMembers struct {
+	shared *replicated.Map[slowKey, *Exclusion]
+	ring   func() *ring.Table
+
+	mu       sync.Mutex                  // serializes changes
+	inEffect atomic.Pointer[[]slowEntry] // those for AllReads first
+}
+
+// Share connects the table to those of the other members. Call it before any other method, and then call Run.
+func (s *SlowMembers) Share(overlay *replicated.Overlay, current func() *ring.Table) {
+	s.ring = current
+	s.shared = replicated.NewMap(overlay, replicated.Config[slowKey, *Exclusion]{
+		Name: "slowMembers", MaxEntries: maxSlowEntries,
+		Codec: replicated.NewCodec(
+			func(_ slowKey, e *Exclusion) *Exclusion { return e },
+			func(e *Exclusion) (slowKey, *Exclusion) { return keyOf(e), e }),
+		OnChange: func([]slowEntry) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			s.refresh()
+		},
+	})
+}
+
+// Run exchanges the table with other members until ctx is done.
+func (s *SlowMembers) Run(ctx context.Context) { s.shared.Run(ctx) }
+
+// maxSlow returns how many members of a zone may be excluded from the same work: a tenth or two, but always
+// fewer than half. If more appear slow, excluding them would overload the rest.
+func maxSlow(zoneSize int) int { return min((zoneSize-1)/2, max(2, zoneSize/10)) }
+
+// fits reports whether e stays within the limit of its zone. Only exclusions from the same work count, so a
+// tenant's origin cannot use up the limit for other tenants. An owner is counted among the owners alone.
+func (s *SlowMembers) fits(e *Exclusion, earlier []slowEntry) bool {
+	table := s.ring()
+	slow := table.Member(e.Member)
+	if slow == nil {
+		return false
+	}
+	excluded := map[string]bool{e.Member: true}
+	for _, other := range earlier {
+		if other.Key.scope == Scope(e.Scope) || other.Key.scope == AllReads {
+			excluded[other.Key.member] = true
+		}
+	}
+	var count, size int
+	for _, m := range table.Zone(slow.Zone).Members() {
+		if m.NoOwner && !slow.NoOwner && Scope(e.Scope) != Relaying {
+			continue
+		}
+		size++
+		if excluded[m.ID] {
+			count++
+		}
+	}
+	return count <= maxSlow(size)
+}
+
+// refresh selects the entries in effect. Concurrent writers can exceed the limit; all nodes then ignore the same
+// entries. The caller holds s.mu.
+func (s *SlowMembers) refresh() {
+	entries := s.shared.Entries()
+	slices.SortFunc(entries, func(a, b slowEntry) int {
+		return cmp.Or(cmp.Compare(a.Value.SinceUnixNano, b.Value.SinceUnixNano),
+			cmp.Compare(a.Key.member, b.Key.member), cmp.Compare(a.Key.scope, b.Key.scope))
+	})
+	var selected []slowEntry
+	for _, general := range []bool{true, false} {
+		for _, e := range entries {
+			if (e.Key.scope == AllReads) == general && e.Live(time.Now()) && s.fits(e.Value, selected) {
+				selected = append(selected, e)
+			}
+		}
+	}
+	s.inEffect.Store(&selected)
+}
+
+func (s *SlowMembers) entries() []slowEntry {
+	if entries := s.inEffect.Load(); entries != nil {
+		return *entries
+	}
+	return nil
+}
+
+// set stores e, or ends it if ttl is zero. The caller holds s.mu.
+func (s *SlowMembers) set(e *Exclusion, ttl time.Duration) bool {
+	err := s.shared.Set(slowEntry{Key: keyOf(e), Value: e, Version: time.Now().UnixNano(), TTL: ttl})
+	s.refresh()
+	return err == nil
+}
+
+// Exclude adds e, sets its start and its relapses, and reports whether it did. It refuses if the member is
+// already excluded or too many others are.
+func (s *SlowMembers) Exclude(e *Exclusion) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.shared == nil {
+		return false
+	}
+	s.refresh()
+	crowded := e.Cause == SlowOrigin && len(s.entries()) >= maxSlowEntries/2
+	if crowded || s.Find(e.Member, Scope(e.Scope)) != nil || !s.fits(e, s.entries()) {
+		return false
+	}
+	e.SinceUnixNano = time.Now().UnixNano()
+	if previous := s.shared.Get(keyOf(e)); time.Since(previous.Expires) < slowTTL {
+		e.Relapses = previous.Value.Relapses + 1
+	}
+	if e.Cause == SlowRelay { // only a broadcast can test a relay
+		return s.set(e, backoff.Exponential(bypassTime, slowTTL, int(e.Relapses)))
+	}
+	return s.set(e, slowTTL)
+}
+
+// Empty reports whether no member is excluded. It takes no lock.
+func (s *SlowMembers) Empty() bool {
+	return !slices.ContainsFunc(s.entries(), func(e slowEntry) bool { return e.Live(time.Now()) })
+}
+
+// Find returns the exclusion of a member from scope or from [AllReads], or nil. It takes no lock.
+func (s *SlowMembers) Find(id string, scope Scope) *Exclusion {
+	for _, e := range s.entries() {
+		if e.Key.member == id && (e.Key.scope == scope || e.Key.scope == AllReads) && e.Live(time.Now()) {
+			return e.Value
+		}
+	}
+	return nil
+}
+
+// Of returns any exclusion of a member, preferring one from [AllReads], or nil. It takes no lock.
+func (s *SlowMembers) Of(id string) *Exclusion {
+	for _, e := range s.entries() {
+		if e.Key.member == id && e.Live(time.Now()) {
+			return e.Value
+		}
+	}
+	return nil
+}
+
+// ClaimRetest reports whether the caller should test now whether the member of e has recovered. If so, it renews
+// e, which keeps other nodes from testing too.
+func (s *SlowMembers) ClaimRetest(e *Exclusion) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	current := s.shared.Get(keyOf(e))
+	age := current.TTL - time.Until(current.Expires)
+	due := age >= backoff.Exponential(minRetest, maxRetest, int(e.Relapses))
+	return due && current.Live(time.Now()) && s.set(current.Value, slowTTL)
+}
+
+// Readmit ends an exclusion.
+func (s *SlowMembers) Readmit(e *Exclusion) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.set(e, 0)
+}

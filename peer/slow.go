@@ -1,0 +1,261 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+	"golang.org/x/time/rate"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/health"
+)
+
+var errSlowMember = errors.New("peer is much slower than the others")
+
+const (
+	// A node runs at most maxExaminations at once, and remembers the results for maxAcquittals suspects.
+	maxExaminations = 16
+	maxAcquittals   = 256
+	// A node may start one examination with test data per second, and test one successor per originTestInterval,
+	// both in bursts of maxTestBurst.
+	originTestInterval = 30 * time.Second
+	maxTestBurst       = 4
+	// maxAcquittalTime bounds the time for which a member that has passed its tests is not examined again.
+	maxAcquittalTime = 8 * time.Second
+	// After maxStrictTime, the test of a recovery accepts weaker evidence, because the workload may never allow
+	// the original test to be repeated.
+	maxStrictTime = 5 * time.Minute
+)
+
+// A kind groups the requests whose times are comparable. The bucket and the identity are set only if the time
+// depends on the origin.
+type kind struct {
+	lookup, relayed bool
+	bucket          objstore.Bucket
+	identity        chunk.Identity
+}
+
+func kindOfBlocks(req chunk.Request, cached bool) kind {
+	if cached {
+		return kind{}
+	}
+	return kind{bucket: objstore.BucketOf(req.Object), identity: req.Access.Identity}
+}
+
+func scopeOf(req chunk.Request) health.Scope {
+	return health.OriginScope(objstore.BucketOf(req.Object), req.Access.Identity)
+}
+
+// suspects decides which members are examined, and limits the tests.
+type suspects struct {
+	linkTests, originTests *rate.Limiter
+
+	mu         sync.Mutex
+	examined   map[suspectKey]*examination
+	acquitted  *simplelru.LRU[suspectKey, acquittal]
+	linkRate   float64 // blocks per second that this node received when a test found its link full
+	linkRateAt time.Time
+}
+
+// A suspectKey is a member in one role. The zero flags stand for the owner of blocks.
+type suspectKey struct {
+	id              string
+	lookup, relayed bool
+}
+
+// An acquittal records that a suspect has passed its tests.
+type acquittal struct {
+	count int           // in a row
+	until time.Time     // of the pause before the next examination
+	pace  time.Duration // the pause ends early if the member becomes much slower than this
+}
+
+func newSuspects() *suspects {
+	acquitted, _ := simplelru.NewLRU[suspectKey, acquittal](maxAcquittals, nil) // the size is positive
+	return &suspects{
+		linkTests:   rate.NewLimiter(1, maxTestBurst),
+		originTests: rate.NewLimiter(rate.Every(originTestInterval), maxTestBurst),
+		examined:    make(map[suspectKey]*examination),
+		acquitted:   acquitted,
+	}
+}
+
+func (s *suspects) setLinkRate(blocksPerSecond float64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.linkRate = blocksPerSecond
+	s.linkRateAt = time.Now()
+}
+
+// fillsLink reports whether a recent test has shown that this node cannot receive much faster than the given rate.
+func (s *suspects) fillsLink(blocksPerSecond float64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return time.Since(s.linkRateAt) < maxAcquittalTime && health.SuspectFactor*blocksPerSecond > s.linkRate
+}
+
+// isExamined reports whether a member is under examination as an owner of blocks.
+func (s *suspects) isExamined(id string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.examined[suspectKey{id: id}] != nil
+}
+
+// begin returns a new examination for a late request, or nil if one is under way or none is due.
+func (s *suspects) begin(key suspectKey, late *monitor) *examination {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if e := s.examined[key]; e != nil {
+		// Cached blocks come first, or a tenant with a slow origin could hide a slow disk.
+		if current := e.late.Load(); current.ended.Load() || late.isCached() && !current.isCached() {
+			e.late.Store(late)
+		}
+		return nil
+	}
+	last, _ := s.acquitted.Get(key)
+	paused := time.Now().Before(last.until) && late.compare().Own < health.SuspectFactor*last.pace
+	if paused || len(s.examined) == maxExaminations {
+		return nil
+	}
+	e := &examination{p: late.p, suspect: late.src.Member, start: time.Now()}
+	if time.Since(last.until) < maxAcquittalTime {
+		e.attempt = last.count
+	}
+	e.late.Store(late)
+	s.examined[key] = e
+	return e
+}
+
+// end removes an examination. The pause doubles each time, because the only owner of a file is always a suspect.
+func (s *suspects) end(key suspectKey, e *examination) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.examined, key)
+	if e.tested {
+		pause := backoff.Exponential(paceInterval, maxAcquittalTime, e.attempt)
+		pace := e.late.Load().compare().Own
+		s.acquitted.Add(key, acquittal{count: e.attempt + 1, until: time.Now().Add(pause), pace: pace})
+	}
+}
+
+// examine has the member of a late request examined in the background, and excluded if it is slow.
+func (p *Peers) examine(late *monitor) {
+	if p.health.SlowerThan(roundTime / 2) { // the cluster is overloaded, and tests would only add load
+		return
+	}
+	key := suspectKey{id: late.src.ID, lookup: late.isLookup(), relayed: late.src.isRelay()}
+	e := p.suspects.begin(key, late)
+	if e == nil {
+		return
+	}
+	p.health.Go(func(ctx context.Context) {
+		defer p.suspects.end(key, e)
+		found := e.run(ctx)
+		if found != nil && p.health.Slow.Exclude(found) {
+			p.cfg.Logger.Warn("excluding a slow member", "peer", key.id, "address", e.suspect.Addr,
+				"cause", found.Cause, "factor", found.Factor)
+		}
+	})
+}
+
+// slowOwner returns the exclusion that keeps a member from serving req as an owner, or nil. Nobody is excluded
+// while the origin is in trouble, because a successor could not replace what the member has cached.
+func (p *Peers) slowOwner(id string, req chunk.Request) *health.Exclusion {
+	if p.health.Slow.Of(id) == nil || p.originDegraded(objstore.BucketOf(req.Object)) {
+		return nil
+	}
+	return p.health.Slow.Find(id, scopeOf(req))
+}
+
+// withoutSlow removes the members that are excluded for req from owners, unless none would remain.
+func (p *Peers) withoutSlow(owners []string, req chunk.Request) []string {
+	isSlow := func(id string) bool { return p.slowOwner(id, req) != nil }
+	if !slices.ContainsFunc(owners, func(id string) bool { return !isSlow(id) }) {
+		return owners
+	}
+	return slices.DeleteFunc(owners, isSlow)
+}
+
+// lookupIn returns the request that stands for a lookup in a bucket. It has no blocks and is never sent.
+func lookupIn(b objstore.Bucket, who chunk.Identity) chunk.Request {
+	return chunk.Request{Object: chunk.Object{Origin: b.Origin, Bucket: b.Name}, Access: chunk.Access{Identity: who}}
+}
+
+// retest finds out in the background whether the excluded owner of the fetch has recovered, if that is due.
+func (f *fetch) retest(e *health.Exclusion) {
+	p := f.p
+	m, ok := p.acquire(e.Member)
+	if !ok || m.ID == p.cfg.Self || !p.health.Slow.ClaimRetest(e) {
+		return
+	}
+	p.health.Go(func(ctx context.Context) {
+		if f.hasRecovered(ctx, m, e) {
+			p.health.Slow.Readmit(e)
+			p.cfg.Logger.Info("a slow member has recovered", "peer", m.ID, "address", m.Addr)
+		}
+	})
+}
+
+// hasRecovered repeats the test that a member has failed. A disk or a path to the origin is tested with a copy of
+// the fetch, because blocks from an earlier test would be in memory.
+func (f *fetch) hasRecovered(ctx context.Context, m Member, e *health.Exclusion) bool {
+	usual := time.Duration(max(1, e.UsualPaceNanos))
+	strict := time.Since(time.Unix(0, e.SinceUnixNano)) < maxStrictTime
+	if e.Cause == health.SlowLink {
+		return f.p.linkHasRecovered(ctx, m, 1/usual.Seconds(), strict)
+	}
+	g := f.p.cfg.Geometry
+	req := f.req
+	req.Span = g.ChunkSpan(req.Object.Size, g.ChunkOf(req.Span.First)) // a few blocks would show only the latency
+	req.Access = f.access(ctx)
+	req.OnlyIfCached = strict && e.Cause == health.SlowDisk
+	if current := f.p.paces.Compare(time.Now(), kindOfBlocks(req, false), m.ID).Usual; current > 0 && !strict {
+		usual = current
+	}
+	timeout := roundTime + health.SuspectFactor*usual*time.Duration(req.Span.Count)
+	sample, hits := f.p.testBlocks(ctx, m.ID, req, timeout)
+	if strict && hits > 0 && e.Cause == health.SlowOrigin {
+		return false
+	}
+	return !sample.InFlight
+}
+
+// linkHasRecovered reports whether a member repeatedly sends test data nearly as fast as the others did when it was
+// excluded. Unless strict is set, the rate that another member reaches now suffices.
+func (p *Peers) linkHasRecovered(ctx context.Context, m Member, usual float64, strict bool) bool {
+	if reference, ok := p.reference(m.ID, 0); ok && !strict {
+		usual, _ = p.testLink(ctx, reference, usual)
+	}
+	wanted := usual / health.SuspectFactor
+	passed := 0
+	for round := 0; round < 3*ownerRounds && passed < ownerRounds; round++ { // this node's own reads spoil some
+		if got, _ := p.testLink(ctx, m, wanted); got > wanted {
+			passed++
+		}
+	}
+	return passed == ownerRounds
+}
+
+// FetchFromSlow is like [Peers.Fetch] for blocks that the origin has failed to send. It asks only the members that
+// Fetch avoids as slow, for the blocks that they have cached, and returns chunk.ErrNotCached if blocks remain.
+func (p *Peers) FetchFromSlow(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
+	f := p.newFetch(req, deliver)
+	key := p.cfg.Ring.KeyOfBlocks(req.Object, req.ID, req.Span)
+	for _, id := range slices.Concat(p.cfg.Ring.Owners(key, nil), f.replicas(), p.cfg.Ring.EarlierOwners(key, nil)) {
+		m, ok := p.acquire(id)
+		if !ok || id == p.cfg.Self || p.health.Slow.Find(id, scopeOf(req)) == nil {
+			continue
+		}
+		// The caller's fetch is at the origin's level, so the request may not wait for any other fetch.
+		if f.request(ctx, source{Member: m, level: chunk.LevelOrigin, onlyIfCached: true}) == nil {
+			return nil
+		}
+	}
+	return chunk.ErrNotCached
+}
