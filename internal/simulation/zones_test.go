@@ -10,11 +10,10 @@ import (
 	"github.com/shardwell/shardwell/cache"
 )
 
-// SEMANTICS O1: Each zone fetches each block from the origin once, regardless of the number of readers.
-// It fetches the block again only if the block was evicted, not admitted, or lost with a node, or
-// if a late request was repeated or its owner is slow (C9).
-// A read crosses zones only if its zone has no live owner, its node
-// cannot reach the origin, or the file awaits upload. Nodes without `--zone` form one zone.
+// SEMANTICS O1: Each zone fetches each block from the origin once, regardless of the number of readers. It fetches
+// the block again only if the block was evicted, not admitted, or lost with a node, or if a late request was
+// repeated, or if the block's owner is much slower than the other nodes. A read crosses zones only if its zone has no
+// live owner, its node cannot reach the origin, or the file awaits upload. Nodes without `--zone` form one zone.
 //
 // Zones appear, shrink to nothing, lose their owners and are cut off, in random order. After each change, the
 // nodes of some zones read new files at once.
