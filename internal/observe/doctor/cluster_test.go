@@ -164,6 +164,6 @@ func TestSlowMemberIsNamed(t *testing.T) {
 	sick := &report.Member{Id: "n0", Name: "sick", SlowCause: "disk", SlowFactor: 7}
 	n := Node{Status: &report.Status{Id: "n0", Members: []*report.Member{sick}}, Gossip: &fakeNetwork{}}
 	var r checklist
-	n.checkMembers(t.Context(), &r, "")
+	n.checkMembers(t.Context(), &r, Request{})
 	expect(t, r, `^warn slow: member sick is 7.0 times slower .* cache disks`)
 }

@@ -54,7 +54,7 @@ func Diagnose(ctx context.Context, n Node, req Request) (*report.Diagnosis, erro
 		check{"node", func(_ context.Context, r *checklist) { checkStatus(r, n.Status) }},
 		check{"zones", func(_ context.Context, r *checklist) { checkZones(r, n.Status.Members) }},
 		check{"peers", n.checkPeers},
-		check{"cluster", func(ctx context.Context, r *checklist) { n.checkMembers(ctx, r, req.URI) }})
+		check{"cluster", func(ctx context.Context, r *checklist) { n.checkMembers(ctx, r, req) }})
 }
 
 // Preflight is like [Diagnose] for a node that is not running. Origin settings that would keep the node

@@ -71,6 +71,7 @@ func TestOriginFaults(t *testing.T) {
 		{403, "RequestTimeTooSkewed", "", "fail list: .*NTP"},
 		{404, "NoSuchBucket", "", "fail list: .*bucket name"},
 		{404, "NoSuchKey", " ", "fail list: found no objects"},
+		{404, "NoSuchKey", strings.Replace(object, "p/k", "p/.shardwell-upload-1", 1), "fail list: found no objects"},
 	} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if tt.listing != "" && r.URL.Query().Has("prefix") {

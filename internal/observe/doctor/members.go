@@ -136,8 +136,10 @@ type examination struct {
 	*doctorpb.ExamineResponse
 }
 
-// checkMembers has every live member examine itself, and compares the results. uri may be empty.
-func (n Node) checkMembers(ctx context.Context, r *checklist, uri string) {
+func foundNoObjects(f *report.Finding) bool { return f.GetDetail() == errNoObjects.Error() }
+
+// checkMembers has every live member examine itself, and compares the results.
+func (n Node) checkMembers(ctx context.Context, r *checklist, request Request) {
 	members := slices.DeleteFunc(slices.Clone(n.Status.Members), func(m *report.Member) bool {
 		return m.State != "alive" && m.Id != n.Status.Id
 	})
@@ -154,7 +156,11 @@ func (n Node) checkMembers(ctx context.Context, r *checklist, uri string) {
 	slices.SortFunc(members, func(a, b *report.Member) int { return strings.Compare(a.Name, b.Name) })
 	ids := protoconv.Slice(members, (*report.Member).GetId)
 	spread := min(time.Duration(len(ids))*spreadPerMember, maxSpread)
-	req := &doctorpb.ExamineRequest{Settings: n.sharedSettings(), Uri: []byte(uri), Spread: durationpb.New(spread)}
+	req := &doctorpb.ExamineRequest{
+		Settings: n.sharedSettings(),
+		Uri:      []byte(request.URI),
+		Spread:   durationpb.New(spread),
+	}
 	timeout := spread + examineTimeout + examineGrace
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -167,6 +173,9 @@ func (n Node) checkMembers(ctx context.Context, r *checklist, uri string) {
 	)
 	for _, m := range members {
 		if resp := responses[m.Id]; resp != nil {
+			if request.Writable { // the directory of a new job is empty
+				resp.Problems = slices.DeleteFunc(resp.Problems, foundNoObjects)
+			}
 			results = append(results, examination{m.Name, resp})
 		} else {
 			silent = append(silent, m.Name)

@@ -150,7 +150,10 @@ func (t target) withObjects(ctx context.Context, use func(objstore.Store, []objs
 			page.Objects = slices.DeleteFunc(page.Objects, func(o objstore.Info) bool { return o.Key != prefix })
 		}
 	}
-	objects := slices.DeleteFunc(page.Objects, func(o objstore.Info) bool { return o.Size == 0 })
+	// A temporary object, such as one from another member's test of writes, can vanish before it is read.
+	objects := slices.DeleteFunc(page.Objects, func(o objstore.Info) bool {
+		return o.Size == 0 || strings.Contains(o.Key, objstore.TempPrefix)
+	})
 	if err != nil || len(objects) == 0 {
 		return cmp.Or(err, errNoObjects)
 	}
