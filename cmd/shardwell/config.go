@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
@@ -42,15 +41,18 @@ profiles. Passwords in URLs are masked.`,
 
 // configYAML prints one option per line, with its source as a comment.
 func configYAML(out io.Writer, cfg config.Resolved) error {
-	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
+	const width = 40 // fixed, so that one long value does not push all comments off the screen
 	for _, o := range cfg.Settings() {
 		value, err := yamlValue(o)
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(w, "%s: %s\t# %s\n", o.Key, value, o.Source)
+		_, err = fmt.Fprintf(out, "%-*s  # %s\n", width, o.Key+": "+value, o.Source)
+		if err != nil {
+			return err
+		}
 	}
-	return w.Flush()
+	return nil
 }
 
 // yamlValue formats a value as a plain scalar if possible, and as JSON otherwise.
