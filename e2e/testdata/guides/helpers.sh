@@ -1,0 +1,89 @@
+# Functions for the "test:" comments of the guides, which prepare what an example assumes.
+
+# end_step marks the end of a command's output, and preserves the command's exit status.
+end_step() {
+	local status=$?
+	echo "@@@ $status"
+	return $status
+}
+
+# await PATTERN COMMAND... repeats the command until its output matches the pattern, for up to a minute.
+await() {
+	local deadline=$((SECONDS + 60))
+	until "${@:2}" 2>&1 | grep -q "$1"; do
+		if ((SECONDS > deadline)); then
+			"${@:2}"
+			tail /var/log/*
+			return 1
+		fi
+		sleep 0.1
+	done
+}
+
+# start_cluster runs three nodes. gpu-1 is the local node, and has a keeper.
+start_cluster() {
+	local n
+	mkdir -p /etc/shardwell /run/shardwell /nvme{0,2,3}/shardwell /lustre
+	[[ -e /etc/shardwell/secret ]] || (umask 077 && head -c 32 /dev/urandom | base64 >/etc/shardwell/secret)
+	cat >/etc/shardwell/node.yaml <<-END
+		cacheDir: [/nvme0/shardwell=1Gi]
+		bind: 192.0.2.1:7946
+		peerBind: 192.0.2.1:7947
+		join: [192.0.2.1, 192.0.2.2]
+		secretFile: /etc/shardwell/secret
+		originDir: [/lustre]
+	END
+	for n in 1 2 3; do
+		ip address add 192.0.2.$n/32 dev lo
+	done
+	shardwell-keeper --socket /run/shardwell/keeper.sock &>/var/log/keeper &
+	await keeper.sock ls /run/shardwell || return
+	shardwell node --config /etc/shardwell/node.yaml --keeper-socket /run/shardwell/keeper.sock &>/var/log/gpu-1 &
+	await alive shardwell status || return
+	for n in 2 3; do
+		shardwell node --config /etc/shardwell/node.yaml --name gpu-$n --cache-dir /nvme$n/shardwell=1Gi \
+			--bind 192.0.2.$n:7946 --peer-bind 192.0.2.$n:7947 --metrics-bind 127.0.0.$n:7948 \
+			--control-socket /run/shardwell/gpu-$n.sock &>/var/log/gpu-$n &
+	done
+	for n in 1 2 3; do
+		await '^shardwell_ring_members 3' curl -s http://127.0.0.$n:7948/metrics || return
+	done
+}
+
+mount_data() {
+	mkdir /data && shardwell mount s3://datasets/imagenet /data
+}
+
+# upload BUCKET/KEY creates an object without Shardwell.
+upload() {
+	curl -fsS -T /etc/hosts "$AWS_ENDPOINT_URL/$1"
+}
+
+# write_credentials FILE writes keys that differ from those of the nodes.
+write_credentials() {
+	printf '%s\n' '[default]' aws_access_key_id=team aws_secret_access_key=secret | install -D -m 600 /dev/stdin "$1"
+}
+
+# write_copying_program FILE writes a program that reads a dataset, and saves its first shard as a checkpoint.
+write_copying_program() {
+	cat >"$1" <<-END
+		import pathlib, sys
+		data, checkpoints = map(pathlib.Path, sys.argv[1:])
+		shards = [path.read_bytes() for path in sorted(data.iterdir())]
+		(checkpoints / "step").write_bytes(shards[0])
+	END
+}
+
+first_python_block() {
+	awk '/^```/ && inside {exit} inside {print} /^```python/ {inside = 1}' /opt/page.md
+}
+
+# become_user makes the later mkdir, ls and shardwell commands run without root.
+become_user() {
+	export HOME=/home/alice
+	chown 1001 $HOME && cd $HOME || return
+	as_user() { setpriv --reuid 1001 --regid 1001 --clear-groups "$@"; }
+	mkdir() { as_user mkdir "$@"; }
+	ls() { as_user ls "$@"; }
+	shardwell() { as_user shardwell "$@"; }
+}
