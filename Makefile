@@ -21,6 +21,7 @@ CONTROLLER_GEN := sigs.k8s.io/controller-tools/cmd/controller-gen@v0.23.0
 FAKE_GCS_SERVER := github.com/fsouza/fake-gcs-server@v1.56.1
 AZURITE := azurite@3.35.0
 PYTHON_LINT := $(CURDIR)/.cache/python-lint
+SITE_TOOLS := $(CURDIR)/.cache/site
 EMULATORS := $(CURDIR)/.cache/emulators
 S3_SERVERS := $(CURDIR)/.cache/s3-servers
 
@@ -96,6 +97,16 @@ demo: build ## Run a training job with and without Shardwell; DEMO_FLAGS=--keep 
 docs: ## Regenerate docs/reference from the code, and the benchmark page from its results
 	go test -count=1 -run TestReferenceDocs ./cmd/shardwell -update
 	go -C e2e run ./plot ../docs
+
+$(SITE_TOOLS)/installed: deploy/site/requirements.txt
+	python3 -m venv $(@D)
+	$(@D)/bin/pip install -q --disable-pip-version-check -r $<
+	touch $@
+
+site: $(SITE_TOOLS)/installed ## Build the documentation site in bin/site/html, and check its links (needs Python 3.11)
+	rm -rf bin/site
+	python3 deploy/site/prepare.py bin/site
+	cd bin/site && $(SITE_TOOLS)/bin/zensical build --strict
 
 manifests: ## Regenerate deploy/manifests from the chart
 	go -C e2e/kubernetes run ./manifests

@@ -15,7 +15,7 @@ updates:
     directory: /deploy
     schedule: {interval: monthly}
   - package-ecosystem: pip
-    directory: /deploy/python
+    directories: [/deploy/python, /deploy/site]
     schedule: {interval: monthly}
     versioning-strategy: increase-if-necessary
     groups:

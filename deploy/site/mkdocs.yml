@@ -1,0 +1,66 @@
+# Configures Zensical, which reads the format of MkDocs. "make site" builds the site.
+site_name: Shardwell
+site_description: A distributed dataset cache for GPU clusters
+site_url: https://shardwell.github.io/shardwell/
+site_dir: html
+repo_url: https://github.com/shardwell/shardwell
+edit_uri: edit/main/docs/
+
+theme:
+  font: false
+  features: [content.action.edit, content.code.copy, navigation.footer, navigation.sections, navigation.tabs]
+
+markdown_extensions:
+  - tables
+  - toc: {permalink: true}
+  - pymdownx.highlight
+  - pymdownx.superfences:
+      custom_fences:
+        - name: mermaid
+          class: mermaid
+          format: !!python/name:pymdownx.superfences.fence_code_format
+
+nav:
+  - Guides:
+      - Overview: README.md
+      - Get started:
+          - quickstart.md
+          - guides/trial.md
+          - guides/cluster.md
+          - guides/kubernetes.md
+      - Read and write data:
+          - guides/mounting.md
+          - guides/loading-data.md
+          - guides/small-files.md
+          - guides/serving.md
+          - guides/checkpoints.md
+          - guides/warm-up.md
+          - guides/snapshots.md
+          - guides/consistency.md
+      - Connect an origin:
+          - guides/credentials.md
+          - guides/gcs-and-azure.md
+          - guides/hugging-face.md
+      - Use Kubernetes:
+          - guides/managed-kubernetes.md
+          - guides/datasets.md
+          - guides/volumes.md
+          - guides/training-jobs.md
+      - Operate:
+          - guides/slurm.md
+          - guides/monitoring.md
+          - guides/peer-security.md
+          - troubleshooting.md
+  - Reference:
+      - Commands: reference/cli.md
+      - Configuration: reference/configuration.md
+      - Metrics: reference/metrics.md
+      - reference/status.md
+      - SEMANTICS.md
+      - reference/s3-compatibility.md
+      - reference/manifest-format.md
+  - Benchmarks: benchmarks.md
+  # prepare.py appends the design notes, so this section must be the last.
+  - Design:
+      - architecture.md
+      - tour.md
