@@ -270,6 +270,7 @@ func TestTrialRefusesBadInput(t *testing.T) {
 	}
 	refused("--data "+t.TempDir(), "not in a Shardwell mount")
 	refused("--data $data --checkpoint $data/typo", "typo does not exist")
+	refused("--data "+bucketURI+"team --checkpoint "+bucketURI+"typo", "check the spelling")
 	refused("--data $data --workers 12", "11 files cannot give each of 12 workers")
 	refused("--data $data", "give the trial credentials", "AWS_SECRET_ACCESS_KEY=wrong")
 	refused("--scratch $data", "not writable")

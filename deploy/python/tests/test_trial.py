@@ -234,6 +234,7 @@ class ReportTest(unittest.TestCase):
             ("try a larger cache", dict(dataset=10_000)),
             ("try a larger cache", dict(dataset=10_000, first=0.99, origin=0)),
             ("already warm for the first epoch", dict(origin=50)),
+            ("fetched 10.0 times the sample", dict(origin=1000)),
             ("short of CPU", dict(busy=9)),
             ("uncertain", dict(busy=9)),
             ("page cache", dict(memory=1000)),

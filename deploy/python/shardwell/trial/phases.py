@@ -67,10 +67,13 @@ class Location:
         try:
             yield
         except Exception as err:
+            response = getattr(err, "response", None) or {}  # of an error from boto3
+            if response.get("ResponseMetadata", {}).get("HTTPStatusCode") == 404:
+                advice = "check the spelling, and AWS_ENDPOINT_URL"
             raise TrialError(f"{self.label}: cannot {action}: {err}; {advice}") from err
 
     def files(self, limit: int) -> list[File]:
-        with self.checking(f"read {self.bucket.uri} directly"):
+        with self.checking(f"read {self.bucket.uri}{self.file or ''} directly"):
             if self.file:
                 files = [(self.file, self.bucket.size(self.file))]
             else:

@@ -24,6 +24,7 @@ SAVE = "save"
 BUSY_CPU = 0.8  # of the time of a rank's CPUs
 THROTTLED = 0.1  # of the periods of a container's CPU limit
 COLD_COPIES = 0.7  # per zone; mounts have counted as little as 0.76 of a cold restore
+PREFETCHED_COPIES = 1.5  # of a first epoch; more than this distorts the comparison
 
 COLUMNS = (
     ("Utilization", "utilization", "{:.0%}"),
@@ -104,6 +105,12 @@ def notes(result: Record, rows: Rows) -> Iterator[str]:
         yield "There was too little data for --seconds, so the wait for the first batch weighs more."
     if (FIRST_EPOCH, MOUNT) not in rows:
         return
+    copies = rows[FIRST_EPOCH, MOUNT]["origin_copies"]
+    if copies > PREFETCHED_COPIES:
+        yield (
+            f"The first epoch fetched {copies:.1f} times the sample, because Shardwell prefetches for a whole epoch. "
+            "To compare fairly, use more --seconds or a smaller --data directory."
+        )
     if result["sample_bytes"] / result["nodes"] < result["node_memory_bytes"]:
         yield "The sample fits in the page cache, so the later epochs and the unpaced read do not test the cache disks."
     if cached_share(result) < 1:
