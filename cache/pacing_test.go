@@ -2,6 +2,7 @@ package cache
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -167,6 +168,45 @@ func TestBulkWorkYieldsToAWaitingStream(t *testing.T) {
 			t.Errorf("both took %v", took)
 		}
 	})
+}
+
+// The copy of a saved file leaves the link to a reader of any bucket and file size, and still advances.
+func TestCopiesYieldToReadersOfOtherBuckets(t *testing.T) {
+	for _, fileBytes := range []int{chunkBytes / 2, 4 * chunkBytes} {
+		synctest.Test(t, func(t *testing.T) {
+			const chunks, interval = 64, 10 * time.Millisecond
+			const linkTime = chunks * chunkBytes / block * interval
+			r := newFixture(t, 1024, nil)
+			defer r.shutdown(t)
+			obj, data := r.put("saved", 2*chunks*chunkBytes)
+			r.cfg.Peers = sharedLink(data, interval)
+			saved, err := r.OpenAs(obj, func() chunk.Identity { return chunk.NoIdentity })
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer saved.Close()
+			var copies sync.WaitGroup
+			for i := range small.Chunks(obj.Size) {
+				copies.Go(func() { _ = saved.EnsureCached(t.Context(), i, chunk.Bulk) })
+			}
+			start := time.Now()
+			for i := range chunks * chunkBytes / fileBytes {
+				f := r.open(t, chunk.Object{Origin: obj.Origin, Bucket: "dataset", Key: fmt.Sprint(i), ETag: "e", Size: int64(fileBytes)})
+				stream(t, f, data[:fileBytes])
+				f.Close()
+			}
+			took := time.Since(start)
+			copied := saved.CachedBytes() / chunkBytes
+			t.Logf("files of %d bytes: %v on a link that needs %v, beside %d copied chunks", fileBytes, took, linkTime, copied)
+			if took > linkTime*3/2 || copied < 5 {
+				t.Error("want two thirds of the link for the reader, and at least 5 chunks")
+			}
+			copies.Wait()
+			if saved.CachedBytes() != obj.Size || time.Since(start) > 3*linkTime+3*time.Second {
+				t.Errorf("copied %d of %d bytes in %v", saved.CachedBytes(), obj.Size, time.Since(start))
+			}
+		})
+	}
 }
 
 // However long readers wait on a full link, bulk work starts a chunk at least every 16 s.

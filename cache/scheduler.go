@@ -34,6 +34,7 @@ type scheduler struct {
 	mu      sync.Mutex
 	lanes   *simplelru.LRU[laneKey, *lane]
 	backlog map[*lane]struct{} // lanes with queued work
+	copies  bulkPace           // of all lanes without an identity, which can only copy from other nodes
 }
 
 type laneKey struct {
@@ -102,6 +103,9 @@ func (s *scheduler) laneFor(obj chunk.Object, id chunk.Identity) *lane {
 	own := s.ensureLane(laneKey{obj.Origin, obj.Bucket, chunk.NodeIdentity})
 	l := s.ensureLane(laneKey{obj.Origin, obj.Bucket, id})
 	l.bulk = own.bulk
+	if id == chunk.NoIdentity {
+		l.bulk = &s.copies
+	}
 	return l
 }
 
@@ -313,7 +317,7 @@ func (s *scheduler) grant(l *lane) bool {
 		return false
 	}
 	p := l.queue[0]
-	if p.priority == chunk.Bulk && !s.admitBulk(l.bulk, p.blocks) {
+	if p.priority == chunk.Bulk && !s.admitBulk(l, p.blocks) {
 		return false
 	}
 	l.queue = l.queue[1:]

@@ -65,8 +65,13 @@ func (b *bulkPace) delay(now time.Time) time.Duration {
 
 // admitBulk reports whether a bulk request for some blocks may start. If not, it arranges another dispatch. The
 // caller holds s.mu.
-func (s *scheduler) admitBulk(b *bulkPace, blocks uint32) bool {
+func (s *scheduler) admitBulk(l *lane, blocks uint32) bool {
+	b := l.bulk
 	now := time.Now()
+	if b == &s.copies { // one request for half of the time, so that no reader can hold a saved file back for long
+		b.gap = min(maxBulkGap, 2*l.window.Conditions(now).TransferTime)
+		b.slowedAt = now
+	}
 	delay := b.delay(now)
 	if delay <= 0 {
 		b.next = now.Add(b.gapAt(now) * time.Duration(blocks) / time.Duration(s.geometry.BlocksPerChunk()))
@@ -86,12 +91,15 @@ func (s *scheduler) admitBulk(b *bulkPace, blocks uint32) bool {
 
 // paceBulk is called for each block of f. The caller holds scheduler.mu.
 func (f *fetch) paceBulk(now time.Time) {
+	l := f.lane
+	readerWaits := f.ticket.Priority() == chunk.Demand
+	if f.req.Priority <= chunk.Readahead && (readerWaits || l.window.Full(now)) {
+		f.obj.c.sched.copies.streamAt = now // copies share the node's link with the readers of every bucket
+	}
 	if !f.servesStream() {
 		return
 	}
-	l := f.lane
 	l.bulk.streamAt = now
-	readerWaits := f.ticket.Priority() == chunk.Demand
 	// A link that has never been idle cannot be told from slow responses, so a waiting reader decides.
 	if l.window.Full(now) || l.window.Slow(now) && readerWaits {
 		l.bulk.slowDown(now, l.window.Conditions(now), readerWaits)

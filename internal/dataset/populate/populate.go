@@ -24,7 +24,7 @@ import (
 const (
 	// parallelChunks bounds the insertions for one object, and the offers of the node, that are in progress.
 	parallelChunks = 16
-	// pullTimeout bounds the delay that one chunk adds to the offers behind it.
+	// pullTimeout bounds the wait of a caller for one chunk. Queued offers have no limit: holders yield to readers.
 	pullTimeout = 5 * time.Second
 	// maxQueuedChunks covers a node's part of a large checkpoint. Further chunks stay on this node only.
 	maxQueuedChunks = 1 << 16
@@ -37,7 +37,7 @@ type Populator struct {
 	layout dataset.Layout
 	log    *slog.Logger
 	queue  chan *queuedChunk
-	send   sendFunc // offer or enqueue
+	send   sendFunc // offerNow or enqueue
 }
 
 type sendFunc func(ctx context.Context, obj chunk.Object, index uint32) error
@@ -51,7 +51,7 @@ type queuedChunk struct {
 func New(puller *pull.Service, store *dataset.Store, log *slog.Logger) *Populator {
 	queue := make(chan *queuedChunk, maxQueuedChunks)
 	p := &Populator{pull: puller, store: store, layout: store.Policy.Layout, log: log, queue: queue}
-	p.send = p.offer
+	p.send = p.offerNow
 	return p
 }
 
@@ -79,7 +79,7 @@ func (p *Populator) Run(ctx context.Context) {
 		select {
 		case c := <-p.queue:
 			group.Go(func() error {
-				p.logFailure(c.obj, p.offer(ctx, c.obj, c.index))
+				p.logFailure(c.obj, p.offer(ctx, c.obj, c.index, false))
 				return nil
 			})
 		case <-ctx.Done():
@@ -152,25 +152,32 @@ func (p *Populator) logFailure(obj chunk.Object, err error) {
 	}
 }
 
-// offer has each holder of a chunk pull it. It does not retry.
-func (p *Populator) offer(ctx context.Context, obj chunk.Object, index uint32) (err error) {
+// offerNow waits until the holders have pulled a chunk. If a holder is busy, offerNow queues the chunk instead.
+func (p *Populator) offerNow(ctx context.Context, obj chunk.Object, index uint32) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, pullTimeout, rpc.ErrNoResponse)
 	defer cancel()
+	if p.offer(ctx, obj, index, true) == nil {
+		return nil
+	}
+	return p.enqueue(ctx, obj, index)
+}
+
+// offer has each holder of a chunk pull it. A holder's refusal is final, and only logged.
+func (p *Populator) offer(ctx context.Context, obj chunk.Object, index uint32, urgent bool) (err error) {
 	policy := p.store.Policy
 	items := []pull.Item{{Object: obj, Chunks: []uint32{index}}}
-	req := pull.Request{Op: pull.Populate, Source: policy.Self, Items: items}
+	req := pull.Request{Op: pull.Populate, Source: policy.Self, Items: items, Urgent: urgent}
 	key := p.layout.Key(obj, obj.ID(), index)
 	for _, holder := range dataset.LiveHolders(p.layout.Table(), key, policy.Replicas(obj)) {
 		if holder == policy.Self || ctx.Err() != nil {
 			continue
 		}
-		var refused error
 		failed := p.pull.Call(ctx, holder, req, func(progress pull.Progress) {
 			if len(progress.Results) > 0 && progress.Results[0].Reason != "" {
-				refused = fmt.Errorf("member %s: %s", holder, progress.Results[0].Detail)
+				p.logFailure(obj, fmt.Errorf("member %s: %s", holder, progress.Results[0].Detail))
 			}
 		})
-		err = errors.Join(err, failed, refused)
+		err = errors.Join(err, failed)
 	}
 	return err
 }

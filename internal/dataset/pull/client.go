@@ -29,9 +29,9 @@ var errMemberUnavailable = errors.New("the member is unavailable")
 
 // Call has a member execute req once, and passes its reports to observe. It returns nil only if every item
 // got a result, and no item gets two.
-// After [rpc.ErrNoResponse], which may be the cause of ctx, Populate skips the member for a while.
+// After [rpc.ErrNoResponse], which may be the cause of ctx, an urgent Populate skips the member for a while.
 func (s *Service) Call(ctx context.Context, member string, req Request, observe func(Progress)) (err error) {
-	if !s.usable(member, req.Op) {
+	if !s.usable(member, req) {
 		return errMemberUnavailable
 	}
 	defer func() {
@@ -64,12 +64,12 @@ func (s *Service) Call(ctx context.Context, member string, req Request, observe 
 	return err
 }
 
-func (s *Service) usable(member string, op Operation) bool {
+func (s *Service) usable(member string, req Request) bool {
 	m := s.layout.Ring.Current().Member(member)
 	if m == nil || !dataset.Alive(m) {
 		return false
 	}
-	if op == Populate { // later chunks would wait for a slow member; other work can afford to
+	if req.Op == Populate && req.Urgent {
 		return s.cfg.Health.Preferred(member, health.Receiver)
 	}
 	return s.cfg.Health.Available(member)

@@ -60,7 +60,7 @@ type Request struct {
 	BytesPerSecond int64  // for this request; zero means no limit
 	Access         []byte // a tenant's credentials for Fetch; empty for the node's identity
 	Source         string // ID of a member that has the chunks and is asked first; may be empty
-	Urgent         bool   // exempts a Move from Config.MoveRate
+	Urgent         bool   // exempts a Move from Config.MoveRate, and makes a Populate skip a slow member
 }
 
 // An Item selects chunks of an object.

@@ -146,12 +146,12 @@ func TestReconcileFollowsItsSchedule(t *testing.T) {
 	})
 }
 
-func TestPopulateSkipsAMemberAfterATimeout(t *testing.T) {
+func TestUrgentPopulateSkipsAMemberAfterATimeout(t *testing.T) {
 	withPair(t, func(t *testing.T, s *Service, store *recordingStore) {
 		call := func(op Operation) error {
 			ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, rpc.ErrNoResponse)
 			defer cancel()
-			return s.Call(ctx, "n1", Request{Op: op}, func(Progress) {})
+			return s.Call(ctx, "n1", Request{Op: op, Urgent: true}, func(Progress) {})
 		}
 		store.Frozen.Store(true)
 		first := call(Populate)

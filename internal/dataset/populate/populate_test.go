@@ -1,0 +1,60 @@
+package populate
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/datasettest"
+	"github.com/shardwell/shardwell/internal/dataset/pull"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/health"
+	"github.com/shardwell/shardwell/peer/member"
+)
+
+// A busyStore yields to readers for a minute before each fetch.
+type busyStore struct{ *datasettest.Node }
+
+func (s busyStore) Fetch(ctx context.Context, o chunk.Object, i uint32, p chunk.Priority, id chunk.Identity) error {
+	if err := backoff.Sleep(ctx, time.Minute); err != nil {
+		return err
+	}
+	return s.Node.Fetch(ctx, o, i, p, id)
+}
+
+// A holder that yields to its readers gets every chunk in the end, and delays the writer by one timeout at most.
+func TestBusyHolderGetsEveryChunk(t *testing.T) {
+	for _, background := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			c := datasettest.New(2)
+			defer c.Close()
+			c.Update("n0", func(m *member.Member) { m.NoOwner = true })
+			var services []*pull.Service
+			for _, n := range c.Nodes {
+				services = append(services, pull.New(pull.Config{Health: health.New(health.Config{}), Endpoint: n.Endpoint, Policy: n.Policy, Store: busyStore{n}}))
+			}
+			p := New(services[0], &dataset.Store{Policy: c.Nodes[0].Policy}, slog.New(slog.DiscardHandler))
+			if background {
+				p = p.InBackground()
+			}
+			go p.Run(t.Context())
+			const chunks = 20
+			obj := chunk.Object{Origin: "https://o", Bucket: "b", Key: "k", ETag: "e", Size: chunks * datasettest.ChunkBytes}
+			start := time.Now()
+			for i := range uint32(chunks) {
+				if err := p.send(t.Context(), obj, i); err != nil {
+					t.Error(err)
+				}
+			}
+			waited := time.Since(start)
+			time.Sleep(3 * time.Minute)
+			if got := c.Nodes[1].Used(); got != obj.Size || waited > 6*time.Second {
+				t.Errorf("background %v: the holder has %d of %d bytes, and the writer waited %v", background, got, obj.Size, waited)
+			}
+		})
+	}
+}
