@@ -122,8 +122,12 @@ func (f *File) finishRead(span chunk.Span, off int64, n int) {
 	}
 	o.position.Store(int64(end))
 	o.releaseUnread(span.First, end)
-	if f.isReadOnce() && end > reorderBlocks {
-		o.c.pages.dropTransient(o.id, max(span.First, reorderBlocks)-reorderBlocks, end-reorderBlocks)
+	keep := uint32(reorderBlocks)
+	if !f.once.Load() {
+		keep = max(keep, uint32(o.c.pages.max/16)) // the disk has omitted the blocks, and a slower peer may want them
+	}
+	if (f.once.Load() || o.c.diskIsBehind()) && !o.rewound.Load() && end > keep {
+		o.c.pages.dropTransient(o.id, max(span.First, keep)-keep, end-keep)
 	}
 }
 

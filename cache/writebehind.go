@@ -239,7 +239,8 @@ func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
 		return writeBuffered
 	}
 	position := o.position.Load()
-	streamed := ref.unread && f.req.Priority <= chunk.Readahead && (position >= 0 || once) && int64(block) >= position
+	skipped := int64(block) < position && !o.rewound.Load() // ranks that read slices have no common position
+	streamed := ref.unread && f.req.Priority <= chunk.Readahead && (position >= 0 || once) && !skipped
 	awaited := ref.readers > 0 || ref.peers > 0
 	switch {
 	case slices.ContainsFunc(f.flight.waiters, (*waiter).needsDisk):

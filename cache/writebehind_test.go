@@ -143,6 +143,55 @@ func TestOnlyStreamedBlocksAreWrittenDirectly(t *testing.T) {
 	}
 }
 
+// The blocks that a slow disk omits do not fill the memory behind the reader.
+func TestOmittedBlocksLeaveMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newFixture(t, 1024, func(c *Config) {
+			c.Owns = func(chunk.Object, chunk.ObjectID, uint32) bool { return false }
+		})
+		defer r.shutdown(t)
+		obj, data := r.put("k", 128*chunkBytes)
+		r.cfg.Peers = sharedLink(data, time.Millisecond)
+		r.tier.writeDelay = 100 * time.Millisecond
+		f := r.open(t, obj)
+		defer f.Close()
+		stream(t, f, data)
+		omitted := (obj.Size - f.CachedBytes()) / block
+		if n := r.Stats().MemoryBlocks.Load(); n > 64 || omitted < 256 {
+			t.Errorf("%d blocks are in memory, and %d were omitted", n, omitted)
+		}
+	})
+}
+
+// Ranks that each stream a slice of one file get their blocks from memory, like a single stream.
+func TestSlicesAreWrittenDirectly(t *testing.T) {
+	for _, ranks := range []int{2, 3, 8} {
+		synctest.Test(t, func(t *testing.T) {
+			const slice = 16 * chunkBytes
+			r := newFixture(t, 1024, nil)
+			defer r.shutdown(t)
+			obj, data := r.put("k", ranks*slice)
+			r.cfg.Peers = sharedLink(data, time.Millisecond)
+			var running sync.WaitGroup
+			for rank := range ranks {
+				f := r.open(t, obj)
+				defer f.Close()
+				running.Go(func() {
+					for off, end := rank*slice, (rank+1)*slice; off < end; off += block {
+						f.Prefetch(int64(off), int64(min(2*chunkBytes, end-off)))
+						wantRead(t, f, data, off, block)
+					}
+				})
+			}
+			running.Wait()
+			time.Sleep(time.Second)
+			if direct := r.tier.directBlocks.Load() * block; direct < obj.Size*9/10 {
+				t.Errorf("%d ranks: %d of %d bytes bypassed the page cache", ranks, direct, obj.Size)
+			}
+		})
+	}
+}
+
 // Reads of any range get the right bytes from any mixture of memory and disk without a copy, and fall
 // back to one only for a damaged block.
 func TestReadInPlace(t *testing.T) {

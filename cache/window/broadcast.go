@@ -21,12 +21,15 @@ type broadcastPath struct {
 	originTime time.Duration // that a chunk may take to reach its owner
 }
 
+// relayTurns returns how many chunks in flight keep the links of all relays busy.
+func relayTurns(relays int) int64 { return int64(max(MinRequests, min(relays*relays, maxTurns))) }
+
 // broadcastChunks returns how many chunks of a broadcast a node keeps in flight, and how far ahead of its
 // reader they may be. docs/design/broadcast.md derives the rule.
 func broadcastChunks(p broadcastPath) (inFlight, ahead int64) {
-	turns := max(MinRequests, min(p.relays*p.relays, maxTurns, int(p.capacity*maxTurnsTime.Seconds())))
+	turns := min(relayTurns(p.relays), max(MinRequests, int64(p.capacity*maxTurnsTime.Seconds())))
 	covering := func(d time.Duration) int64 {
-		return max(int64(turns), int64(p.rate*min(d, maxOriginTime).Seconds()))
+		return max(turns, int64(p.rate*min(d, maxOriginTime).Seconds()))
 	}
 	return covering(p.originTime), covering(2 * p.originTime)
 }

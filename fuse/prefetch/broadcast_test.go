@@ -22,6 +22,24 @@ func TestBlockedReaderJoinsABroadcast(t *testing.T) {
 	})
 }
 
+// The links could carry 128 requests ahead of the reader. A slow reader gets only the 32 that keep the relays busy.
+func TestBroadcastLookaheadFollowsTheReader(t *testing.T) {
+	for pause, wantMiB := range map[time.Duration]int64{0: 1024, 100 * time.Millisecond: 256} {
+		synctest.Test(t, func(t *testing.T) {
+			f := (&fakeFile{size: 4096 * mib, relayed: block, originAllowance: 96}).open(t, Auto, "model.pt")
+			f.reader.group.Bytes = f.size
+			const readMiB = 1280
+			for i := range int64(readMiB) {
+				f.read(i*mib, mib)
+				time.Sleep(pause)
+			}
+			if got := int64(len(f.fetched))*block/mib - readMiB; got > wantMiB || got < wantMiB*7/8 {
+				t.Errorf("%v per MiB: the lookahead is %d MiB, want about %d", pause, got, wantMiB)
+			}
+		})
+	}
+}
+
 // On a fast link, the window is larger than a shard.
 func TestBroadcastLooksBeyondTheNextShard(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -144,7 +144,9 @@ func (p position) paced(g guess) lookahead {
 	if p.isBroadcast() {
 		// All nodes must want the same chunks. One that ran ahead would spend the origin's link, and those
 		// of its relays, on chunks for which the others have no room yet.
-		distance = (c.RelayRequests - 1) * c.RequestBytes // reach rounds up
+		// A reader that is slower than the links needs less, and more would only wait in memory.
+		requests := min(max(distance/c.RequestBytes+1, c.RelayTurns), c.RelayRequests)
+		distance = (requests - 1) * c.RequestBytes // reach rounds up
 		g.likely = max(p.size, distance)
 	}
 	g = p.bound(g)

@@ -25,6 +25,8 @@ const (
 
 // fakeFile is a file of zeros between a head and a tail. Prefetches complete instantly.
 type fakeFile struct {
+	originAllowance int64 // by which RelayRequests exceeds RelayTurns
+
 	size            int64
 	head, tail      []byte
 	hang            bool           // ReadAt blocks until canceled
@@ -65,7 +67,7 @@ func (f *fakeFile) IsComplete() bool { return f.complete }
 // Conditions describes a file that other nodes have cached.
 func (f *fakeFile) Conditions() chunk.Conditions {
 	return chunk.Conditions{Bandwidth: 1e9, Horizon: 100 * time.Millisecond, RequestBytes: stepBytes, Requests: 64,
-		RelayRequests: 32, RelayedBytes: f.relayed, Owned: f.owned}
+		RelayRequests: 32 + f.originAllowance, RelayTurns: 32, RelayedBytes: f.relayed, Owned: f.owned}
 }
 
 func (f *fakeFile) open(t *testing.T, mode Mode, name string) *fakeFile {

@@ -19,8 +19,9 @@ type Conditions struct {
 	TransferTime time.Duration
 	// Requests is how many such requests the node may have in flight.
 	Requests int64
-	// RelayRequests is the lookahead of a broadcast, in such requests. It is 0 unless relays are in use.
-	RelayRequests int64
+	// RelayRequests is the longest lookahead of a broadcast, in such requests, and RelayTurns is the shortest.
+	// Both are 0 unless relays are in use.
+	RelayRequests, RelayTurns int64
 	// RelayedBytes is how many more of the object's recent bytes came through relays than directly.
 	// It is large while many nodes read the same data.
 	RelayedBytes int64
