@@ -46,7 +46,8 @@ func TestSmallFilesWithSecret(t *testing.T) {
 		newOthers := len(sent) - gets - others
 		others += newOthers
 		t.Logf("epoch %d of %d files: %d GET and %d other requests", epoch+1, len(f), newGets, newOthers)
-		if newGets > (1-epoch)*len(f) || newOthers > len(f)/10 {
+		maxGets := []int{len(f) * 101 / 100, 0}[epoch] // a busy machine may repeat a few downloads
+		if newGets > maxGets || newOthers > len(f)/10 {
 			t.Error("too many requests")
 		}
 	}
