@@ -163,7 +163,7 @@ func (f *fetch) transfer() error {
 	for _, run := range f.switchToOrigin() {
 		f.req.CountRequests(1)
 		err := f.receive(cfg.Origin.Fetch, run, FromOrigin)
-		if err != nil && !f.receiveFromSlowPeers(run) {
+		if err != nil && !f.receiveFromSlowPeers(run, err) {
 			return objstore.Unavailable(err)
 		}
 	}
@@ -177,7 +177,10 @@ type slowPeerFetcher interface {
 }
 
 // receiveFromSlowPeers reports whether slow members have sent span, of which they may hold the only copy.
-func (f *fetch) receiveFromSlowPeers(span chunk.Span) bool {
+func (f *fetch) receiveFromSlowPeers(span chunk.Span, originErr error) bool {
+	if f.req.From != "" && errors.Is(originErr, objstore.ErrCredentials) {
+		return false // the requester has the credentials, and reads the origin itself
+	}
 	peers, ok := f.obj.c.cfg.Peers.(slowPeerFetcher)
 	return ok && f.ctx.Err() == nil && f.receive(peers.FetchFromSlow, span, FromPeer) == nil
 }

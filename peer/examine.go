@@ -33,6 +33,8 @@ const (
 	minTestBlocks = 4
 	maxTestChunks = 16
 	minTestRate   = minTestBlocks * float64(time.Second/roundTime)
+	// minOnlyOwnerBlocks is the size of an object of which a test repeats under 2%.
+	minOnlyOwnerBlocks = 64 * minTestBlocks
 	// successorTestTime limits the test of a successor. It is several times the latency of an object store.
 	successorTestTime = 400 * time.Millisecond
 )
@@ -47,7 +49,7 @@ type examination struct {
 	suspect Member
 	start   time.Time
 	attempt int  // the number of recent examinations whose tests the suspect has passed
-	tested  bool // this examination has requested test data, or has found the reference slow
+	counts  bool // as an attempt, because it has tested the reference
 
 	late    atomic.Pointer[monitor] // a late request, which may have ended
 	traffic atomic.Pointer[traffic] // never nil
@@ -64,6 +66,19 @@ type traffic struct {
 	responses      int64    // the fewest that origins were sending to the suspect in any report
 }
 
+// isBusyReceiving reports whether a full downlink, which delays sending too, explains the suspect's pace. Outside a
+// broadcast it explains at most stalledFactor, or a sick member that runs a job would never be excluded.
+func (t *traffic) isBusyReceiving(linkRate float64) bool {
+	if linkRate >= ownerFactor*t.received {
+		return false
+	}
+	relayed := kindOfBlocks(t.late.req, false)
+	relayed.relayed = true
+	isBroadcast := t.late.p.paces.Compare(time.Now(), relayed, "").Usual > 0
+	pace := t.late.compare()
+	return isBroadcast || pace.Usual == 0 || pace.Own < max(paceInterval, stalledFactor*pace.Usual)
+}
+
 // run returns the exclusion that the suspect deserves, or nil.
 func (e *examination) run(ctx context.Context) *health.Exclusion {
 	ctx, cancel := context.WithCancel(ctx)
@@ -73,7 +88,10 @@ func (e *examination) run(ctx context.Context) *health.Exclusion {
 	reference, ok := e.p.cfg.Members.Lookup(late.src.upstream)
 	if !late.src.isRelay() {
 		reference, ok = e.p.reference(e.suspect.ID, e.attempt)
-		ok = ok && e.answersPromptly(ctx, reference)
+		if ok && !e.answersPromptly(ctx, reference) {
+			e.counts = true // the next attempt uses another reference
+			return nil
+		}
 	}
 	if !ok {
 		return nil
@@ -90,8 +108,7 @@ func (e *examination) run(ctx context.Context) *health.Exclusion {
 func (e *examination) answersPromptly(ctx context.Context, reference Member) bool {
 	ctx, cancel := context.WithTimeout(ctx, roundTime)
 	defer cancel()
-	e.tested = e.p.cfg.Transfer.Ping(ctx, reference.target()) != nil
-	return !e.tested
+	return e.p.cfg.Transfer.Ping(ctx, reference.target()) == nil
 }
 
 // followCounters updates e.traffic until ctx is done. The tests do not wait for it, because a suspect with a full
@@ -146,10 +163,10 @@ func (e *examination) isWaiting() bool {
 // this node or the suspect nearly fills a link, no member can do much better, and test data would displace real data.
 func (e *examination) testReference(ctx context.Context, reference Member, wanted, ownRate float64) float64 {
 	s := e.p.suspects
-	if s.fillsLink(max(ownRate, e.traffic.Load().sent)) || !e.tested && !s.linkTests.Allow() {
+	if s.fillsLink(max(ownRate, e.traffic.Load().sent)) || !e.counts && !s.linkTests.Allow() {
 		return 0
 	}
-	e.tested = true
+	e.counts = true
 	meanwhile := e.p.measureReceiving()
 	rate, _ := e.p.testLink(ctx, reference, wanted)
 	if own := meanwhile(); rate < wanted && max(rate, own) >= minTestRate {
@@ -220,7 +237,7 @@ func (e *examination) judgeOwner(ctx context.Context, reference Member) *health.
 			return nil
 		}
 		t = e.traffic.Load()
-		receivesQuickly := usual < ownerFactor*t.received // which slows its sending too
+		receivesQuickly := t.isBusyReceiving(usual)
 		if took < hedge.MinDelay || usual < ownerFactor*rate || receivesQuickly && t.late.isStalled() {
 			return e.judgeStorage(ctx, usual)
 		}
@@ -268,8 +285,11 @@ func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *healt
 		sample.Steps -= hits
 	}
 	if sample.InFlight {
-		e.p.paces.Observe(time.Now(), late.kind(), successor, sample) // an equally slow successor ends the suspicion
-		e.p.suspects.originTests.Reserve()                            // the test counts twice, because the origin may be at its limit
+		// An equally slow successor ends the suspicion. But a lower bound must not become the only comparison.
+		if late.compare().Usual > 0 {
+			e.p.paces.Observe(time.Now(), late.kind(), successor, sample)
+		}
+		e.p.suspects.originTests.Reserve() // the test counts twice, because the origin may be at its limit
 		return nil
 	}
 	if sample.Steps == 0 || pace.Seconds() < ownerFactor*sample.Pace().Seconds() {
@@ -298,12 +318,17 @@ func (e *examination) storageFault(ctx context.Context, age time.Duration, linkR
 	}
 	pace := t.late.compare()
 	mayForward := t.late.src.standIn && t.late.src.level != levelStandIn // to an owner that is unresponsive
-	if t.late.isLookup() || mayForward || !e.isWaiting() || pace.Usual == 0 {
+	if t.late.isLookup() || mayForward || !e.isWaiting() {
 		return "", 0
 	}
-	usual := 1 / pace.Usual.Seconds()
+	usual := minTestRate
+	if pace.Usual > 0 {
+		usual = 1 / pace.Usual.Seconds()
+	} else if !e.mayTestOnlyOwner(t) {
+		return "", 0
+	}
 	stalled := t.late.isStalled()
-	if linkRate < ownerFactor*t.sent || linkRate < ownerFactor*t.received && !stalled {
+	if linkRate < ownerFactor*t.sent || t.isBusyReceiving(linkRate) && !stalled {
 		return "", 0 // the owner is merely busy
 	}
 	if t.late.isCached() {
@@ -315,12 +340,20 @@ func (e *examination) storageFault(ctx context.Context, age time.Duration, linkR
 	}
 	// An origin that throttles or delays single requests sends nothing meanwhile, and an owner that is in demand
 	// has a queue. Only a slow path makes every response slow.
-	isPersistent := t.responses > 0 || pace.AlwaysSlow
+	isPersistent := t.responses > 0 || pace.AlwaysSlow && pace.Usual > 0
 	perResponse := t.fromOrigin / float64(max(1, t.responses))
 	if !isPersistent || usual < perResponse {
 		return "", 0
 	}
 	return health.SlowOrigin, t.fromOrigin
+}
+
+// mayTestOnlyOwner reports whether to test an owner that cannot be compared with another member. All its work must
+// be slower than the smallest test. Its path to the origin is tested only once, because the origin may be capped.
+func (e *examination) mayTestOnlyOwner(t *traffic) bool {
+	isLarge := e.p.cfg.Geometry.Blocks(t.late.req.Object.Size) >= minOnlyOwnerBlocks
+	isRepeated := t.missed && e.attempt > 0
+	return isLarge && !isRepeated && t.reports > 1 && minTestRate >= ownerFactor*t.fromOrigin
 }
 
 // isStalled reports whether the member has nearly stopped serving requests like this one, unlike the others.

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/hedge"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
@@ -137,7 +138,7 @@ func (s *suspects) end(key suspectKey, e *examination) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.examined, key)
-	if e.tested {
+	if e.counts {
 		pause := backoff.Exponential(paceInterval, maxAcquittalTime, e.attempt)
 		pace := e.late.Load().compare().Own
 		s.acquitted.Add(key, acquittal{count: e.attempt + 1, until: time.Now().Add(pause), pace: pace})
@@ -218,7 +219,7 @@ func (f *fetch) hasRecovered(ctx context.Context, m Member, e *health.Exclusion)
 	if current := f.p.paces.Compare(time.Now(), kindOfBlocks(req, false), m.ID).Usual; current > 0 && !strict {
 		usual = current
 	}
-	timeout := roundTime + health.SuspectFactor*usual*time.Duration(req.Span.Count)
+	timeout := hedge.MinDelay + health.SuspectFactor*usual*time.Duration(req.Span.Count)
 	sample, hits := f.p.testBlocks(ctx, m.ID, req, timeout)
 	if strict && hits > 0 && e.Cause == health.SlowOrigin {
 		return false

@@ -71,7 +71,6 @@ func (r *running) bytesOnDisk(t *testing.T, match func(disk.Entry) bool) (sum in
 // SEMANTICS K1: With the default `--cache-policy epoch`, a node does not evict the chunks that it owns of a mounted
 // dataset to make room for unpinned data. This protection applies in the zones that serve the dataset's mounts. It
 // does not cover the copies that a node keeps while it stands in for a slow owner.
-// The copies that replace a slow owner's chunks (C9) can be.
 func TestMountPolicyReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/shardwell/shardwell/cache"
@@ -45,6 +46,8 @@ type node struct {
 	cache      *cache.Cache
 	server     *peer.Server
 	endpoint   *rpc.Endpoint
+
+	lacksCredentials atomic.Bool // for the origin
 }
 
 func newNode(c *cluster, index int, v view) *node {
@@ -173,5 +176,8 @@ func (n *node) awaitMount() {
 
 // Open implements [objstore.Origins].
 func (n *node) Open(context.Context, objstore.Bucket, chunk.Access) (objstore.Store, error) {
+	if n.lacksCredentials.Load() {
+		return nil, objstore.ErrCredentials
+	}
 	return n.origins.Wrap(store{n}, bucket, "", nil), nil
 }

@@ -375,3 +375,78 @@ func TestPartitionOfZonesStallsLookupsOnce(t *testing.T) {
 		}
 	})
 }
+
+// The readers have no other member with which to compare the owner.
+func TestOnlyOwnerIsSickFromTheStart(t *testing.T) {
+	for _, part := range []string{"disk", "origin"} {
+		simulate(t, shardCluster(5, 200), func(c *cluster) {
+			o := c.put("model", 1, 64*mib)[0]
+			nodes := c.ownerLast(o)
+			if part == "disk" {
+				c.preload(o)
+			}
+			c.afflict(nodes[4], sickness{part, 0.03})
+			if took := slices.Max(c.read(nodes[:4], o)); took > 20*time.Second {
+				t.Errorf("slow %s: the restore took %v; excluded: %v", part, took, c.excluded())
+			}
+		})
+	}
+}
+
+func TestSickNodeThatFillsItsDownlink(t *testing.T) {
+	for _, part := range []string{"uplink", "disk"} {
+		simulate(t, shardCluster(5, 200), func(c *cluster) {
+			j := &shardJob{c: c, ranks: c.nodes[1:], cached: true}
+			j.run(5 * time.Second)
+			files := c.put("own", 12, 64*mib)
+			c.preload(files...)
+			go c.read(c.nodes[:1], files...) // until the cluster stops
+			c.afflict(c.nodes[0], sickness{part, 0.03})
+			if _, longest := j.run(10 * time.Second); longest > 6*time.Second {
+				t.Errorf("slow %s: a read took %v", part, longest)
+			}
+		})
+	}
+}
+
+func TestSmallFilesDoNotReadmitASlowDisk(t *testing.T) {
+	simulate(t, shardCluster(3, 200), func(c *cluster) {
+		j := &shardJob{c: c, ranks: c.nodes[1:], cached: true}
+		j.run(10 * time.Second)
+		c.afflict(c.nodes[0], sickness{"disk", 0.04})
+		j.run(10 * time.Second)
+		for _, o := range c.put("small", 30, mib/4) {
+			c.preload(o)
+			c.get(o, c.nodes[1])
+			time.Sleep(time.Second)
+			if len(c.excluded()) == 0 {
+				c.t.Fatal("the node with the slow disk is not excluded")
+			}
+		}
+	})
+}
+
+// A tenant that cannot presign requests must read the origin on its own node.
+func TestSuccessorWithoutCredentialsAvoidsTheSlowOwner(t *testing.T) {
+	opts := shardCluster(4, 200)
+	opts.owners = 3
+	simulate(t, opts, func(c *cluster) {
+		for _, n := range c.nodes[:3] {
+			n.lacksCredentials.Store(true)
+		}
+		c.afflict(c.nodes[0], sickness{"link", 0.03})
+		reader := c.nodes[3]
+		for _, o := range c.put("shard", 12, stepBytes) {
+			c.preload(o)
+			start := time.Now()
+			f, err := reader.cache.OpenAs(o, func() chunk.Identity { return "tenant" })
+			c.check(err)
+			f.Prefetch(0, o.Size)
+			c.check(reader.verify(reader.ctx, f, func(int64) {}))
+			f.Close()
+			if took := time.Since(start); took > 3*time.Second {
+				t.Errorf("a read took %v; excluded: %v", took, c.excluded())
+			}
+		}
+	})
+}
