@@ -63,7 +63,8 @@ type traffic struct {
 	fromOrigin     float64  // part of received
 	generated      float64  // test data, sent to this and other nodes
 	missed         bool     // in some report, the suspect lacked blocks of the late request
-	responses      int64    // the fewest that origins were sending to the suspect in any report
+	originSilent   bool     // in some report, no origin was sending to the suspect
+	responses      int64    // that origins were sending to the suspect, summed over the reports
 }
 
 // isBusyReceiving reports whether a full downlink, which delays sending too, explains the suspect's pace. Outside a
@@ -131,16 +132,16 @@ func (e *examination) followCounters(ctx context.Context) {
 		t.reports++
 		t.missed = t.missed || !late.isCached()
 		t.late = late
+		t.responses += now.OriginResponses
+		t.originSilent = t.originSilent || now.OriginResponses == 0
 		if t.reports == 1 {
 			first = now
 			firstAt = time.Now()
-			t.responses = now.OriginResponses
 		} else {
 			unfinished := e.p.cfg.Geometry.BlockBytes // the counters advance by whole blocks
 			t.sent = rate(now.SentBytes - first.SentBytes + unfinished)
 			t.fromOrigin = rate(now.OriginBytes - first.OriginBytes)
 			t.received = t.fromOrigin + rate(now.ReceivedBytes-first.ReceivedBytes+unfinished)
-			t.responses = min(t.responses, now.OriginResponses)
 			t.generated = rate(now.GeneratedBytes - first.GeneratedBytes)
 		}
 		e.traffic.Store(&t)
@@ -340,8 +341,8 @@ func (e *examination) storageFault(ctx context.Context, age time.Duration, linkR
 	}
 	// An origin that throttles or delays single requests sends nothing meanwhile, and an owner that is in demand
 	// has a queue. Only a slow path makes every response slow.
-	isPersistent := t.responses > 0 || pace.AlwaysSlow && pace.Usual > 0
-	perResponse := t.fromOrigin / float64(max(1, t.responses))
+	isPersistent := t.reports > 0 && !t.originSilent || pace.AlwaysSlow && pace.Usual > 0
+	perResponse := t.fromOrigin / max(1, float64(t.responses)/float64(max(1, t.reports)))
 	if !isPersistent || usual < perResponse {
 		return "", 0
 	}

@@ -51,7 +51,8 @@ type memberPace struct {
 	id         string
 	pace       time.Duration
 	at         time.Time
-	slowStreak int // how many of the latest completed requests were slow
+	slowStreak int       // how many of the latest completed requests were slow
+	streakAt   time.Time // when the last of those ended
 }
 
 // recent returns the unexpired paces of a kind. The caller holds p.mu.
@@ -79,14 +80,16 @@ func (p *Paces[K]) Observe(now time.Time, kind K, id string, s Sample) {
 		}
 		next.pace = before.pace + (next.pace-before.pace)/paceWeight
 		next.slowStreak = before.slowStreak
+		next.streakAt = before.streakAt
 		paces = slices.Delete(paces, i, i+1)
 	}
 	switch {
 	case s.InFlight:
-	case s.Waited > hedge.MinDelay && s.Pace() >= SuspectFactor*usualPace(paces, id):
-		next.slowStreak++
-	default:
+	case s.Waited <= hedge.MinDelay || s.Pace() < SuspectFactor*usualPace(paces, id):
 		next.slowStreak = 0
+	case now.Sub(next.streakAt) >= s.Waited: // concurrent requests count once, because one burst delays them all
+		next.slowStreak++
+		next.streakAt = now
 	}
 	paces = paces[max(0, len(paces)+1-maxPaceMembers):]
 	p.kinds.Add(kind, append(paces, next))
@@ -98,7 +101,7 @@ type Comparison struct {
 	// Usual is the lower median of the other members' paces. Each member counts once, however many requests
 	// it has served.
 	Usual time.Duration
-	// AlwaysSlow reports that each of the member's last eight requests was slower by [SuspectFactor].
+	// AlwaysSlow reports that all recent requests were slower by [SuspectFactor], at least eight one after another.
 	AlwaysSlow bool
 }
 

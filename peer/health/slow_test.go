@@ -37,6 +37,21 @@ func TestPacesCompareOneKind(t *testing.T) {
 	}
 }
 
+func TestOneSlowBurstIsNoStreak(t *testing.T) {
+	for _, gap := range []time.Duration{time.Millisecond, time.Second} {
+		var p Paces[string]
+		now := time.Unix(0, 0)
+		p.Observe(now, "kind", "other", Sample{Waited: time.Millisecond, Steps: 1})
+		for range 20 {
+			now = now.Add(gap)
+			p.Observe(now, "kind", "slow", Sample{Waited: time.Second, Steps: 1})
+		}
+		if got := p.Compare(now, "kind", "slow").AlwaysSlow; got != (gap == time.Second) {
+			t.Errorf("requests of 1 s that end %v apart: AlwaysSlow = %v", gap, got)
+		}
+	}
+}
+
 // withSlowMembers calls f with the tables of three nodes in a zone with the owners 0, 1, ... and 50 other members.
 func withSlowMembers(t *testing.T, owners int, f func([]SlowMembers)) {
 	synctest.Test(t, func(t *testing.T) {
