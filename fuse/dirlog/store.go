@@ -70,7 +70,7 @@ type Store struct {
 	touched     int64     // file offset of the end of the last page made writable
 	touchedAt   time.Time // when touched was set
 	lost        bool      // the log has fallen back to memory
-	copying     bool      // Compact has paid for new space
+	copying     bool      // Compact has reserved new space
 	noHoles     bool      // the file system cannot free a part of a file
 
 	mu     sync.RWMutex

@@ -93,8 +93,8 @@ func (r *refresher) use(log *dirlog.Dir, name string) {
 	}
 }
 
-// discoveryTokens returns what the lookup of an unknown name earns. At an object store it takes a LIST,
-// which costs as much as a page. The first few lookups earn less; see firstListingTokens. d.mu must be held.
+// discoveryTokens returns the tokens for the lookup of an unknown name. At an object store it takes a LIST,
+// which costs as much as a page. The first few lookups add fewer; see firstListingTokens. d.mu must be held.
 func (r *refresher) discoveryTokens(d *directory) int {
 	firstFew := d.listing == nil && d.log.Records() < namesPerToken
 	if firstFew || r.src.Snapshot || !r.src.Bucket.IsObjectStore() || r.src.Store.ShouldShrink() {

@@ -15,19 +15,19 @@ import (
 )
 
 // A tree is listed ahead of its readers once they have waited for the origin in several of its
-// subdirectories. As for a single directory, the names that they use earn tokens and each page costs
+// subdirectories. As for a single directory, the names that they use add tokens and each page takes
 // tokens, so a huge tree that is sampled lightly is not listed. Small directories are filled from
 // one flat listing; large ones are listed in parallel.
 const (
 	// pageTokens is the price of one LIST page.
 	pageTokens = pageNames / namesPerToken
-	// readDirTokens is what reading a directory earns. It buys several pages, so that parallel
+	// readDirTokens are added when a directory is read. They allow several pages, so that parallel
 	// listings get ahead of a program that reads one directory at a time.
 	readDirTokens = 8 * pageTokens
-	// maxStayTokens limits what a walk earns until its readers move to another subdirectory, so that
-	// a long job in one of them does not pay for listing the others.
+	// maxStayTokens limits the tokens that a walk gets until its readers move to another subdirectory, so that
+	// a long job in one of them does not have the others listed.
 	maxStayTokens = readDirTokens
-	// maxWalkTokens limits what a walk can save up, to two rounds of parallel listings.
+	// maxWalkTokens limits the unused tokens of a walk, to two rounds of parallel listings.
 	maxWalkTokens = 2 * maxBackgroundListings * prefetchPages * pageTokens
 	// maxWaitGap is the longest time between waits that add up. Readers who wait less often than this
 	// lose little.
@@ -67,8 +67,8 @@ type walk struct {
 	forReadDir atomic.Bool   // a program reads the directories, so their listings need the normal TTL
 
 	// Guarded by walker.mu.
-	child  string // the subdirectory that was used last
-	earned int64  // since the readers moved there
+	child string // the subdirectory that was used last
+	added int64  // since the readers moved there
 }
 
 func newWalker(src *source, l *lister) *walker {
@@ -76,8 +76,8 @@ func newWalker(src *source, l *lister) *walker {
 	return &walker{src: src, lister: l, waits: waits, walks: make(map[*dirlog.Dir]*walk)}
 }
 
-// spend waits until the walk can pay for some pages. It returns false if the readers have stopped.
-func (wk *walk) spend(ctx context.Context, pages int64) bool {
+// take waits until the walk has the tokens for some pages. It returns false if the readers have stopped.
+func (wk *walk) take(ctx context.Context, pages int64) bool {
 	for wk.tokens.Load() < pages*pageTokens {
 		select {
 		case <-wk.granted:
@@ -91,7 +91,7 @@ func (wk *walk) spend(ctx context.Context, pages int64) bool {
 	return true
 }
 
-// grant gives tokens that were earned in d to the walks that include it.
+// grant gives tokens for the use of d to the walks that include it.
 func (w *walker) grant(d *dirlog.Dir, tokens int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -99,23 +99,23 @@ func (w *walker) grant(d *dirlog.Dir, tokens int64) {
 		path, ok := strings.CutPrefix(d.Prefix, root.Prefix)
 		if ok && path != "" {
 			child, _, _ := strings.Cut(path, "/")
-			wk.earn(child, tokens)
+			wk.add(child, tokens)
 			wk.forReadDir.CompareAndSwap(false, tokens == readDirTokens)
 		}
 	}
 }
 
-// earn adds tokens from a subdirectory of the root. walker.mu must be held.
-func (wk *walk) earn(child string, tokens int64) {
+// add adds tokens from a subdirectory of the root. walker.mu must be held.
+func (wk *walk) add(child string, tokens int64) {
 	if child != wk.child {
 		wk.child = child
-		wk.earned = 0
+		wk.added = 0
 	}
-	tokens = min(tokens, maxStayTokens-wk.earned)
+	tokens = min(tokens, maxStayTokens-wk.added)
 	if tokens == 0 {
 		return
 	}
-	wk.earned += tokens
+	wk.added += tokens
 	wk.tokens.Add(min(tokens, maxWalkTokens-wk.tokens.Load()))
 	select {
 	case wk.granted <- struct{}{}:
@@ -134,8 +134,8 @@ func (w *walker) visit(d *dirlog.Dir) {
 	w.grant(d, readDirTokens)
 }
 
-// countWait records that a reader is about to wait for the origin in d, and starts the walks that this
-// pays for. Only a change of subdirectory starts a walk, so the trees above the readers' data are
+// countWait records that a reader is about to wait for the origin in d, and starts the walks that are then
+// due. Only a change of subdirectory starts a walk, so the trees above the readers' data are
 // left alone.
 func (w *walker) countWait(d *dirlog.Dir, weight int) {
 	if w.src.originDown() {
@@ -261,13 +261,13 @@ func (w *walker) run(ctx context.Context, wk *walk) error {
 	hasLargeDirs := false
 	proceed := func(dirs int) bool {
 		hasLargeDirs = dirs < minDirsPerPage
-		return !hasLargeDirs && wk.spend(ctx, 1)
+		return !hasLargeDirs && wk.take(ctx, 1)
 	}
 	if w.listFlat(ctx, wk.root, w.src.maxAge.page/2, proceed) && !hasLargeDirs {
 		return nil
 	}
 	if remaining(wk.root.Listed(), w.src.maxAge.entry) < 0 {
-		if !wk.spend(ctx, prefetchPages) {
+		if !wk.take(ctx, prefetchPages) {
 			return nil
 		}
 		_ = w.lister.prefetch(stateOf(wk.root)) // the known subdirectories are listed anyway
@@ -293,7 +293,7 @@ func (w *walker) listSubdirs(ctx context.Context, wk *walk) error {
 		if remaining(log.Listed(), w.src.maxAge.entry) >= 0 || w.src.hasFreshBulk(log) && !wk.forReadDir.Load() {
 			continue
 		}
-		if !wk.spend(ctx, prefetchPages) || !w.lister.acquire(ctx) {
+		if !wk.take(ctx, prefetchPages) || !w.lister.acquire(ctx) {
 			break
 		}
 		running.Go(func() {

@@ -144,7 +144,7 @@ func (s *Stream) Close() {
 // default block size.
 const maxCreditBlocks = 8192
 
-// A Predictor guesses whether a reader's next request for an object is hot. Each redirect earns
+// A Predictor guesses whether a reader's next request for an object is hot. Each redirect adds
 // credit for as many blocks as have been hot in a row. Owners therefore see a logarithmic share of
 // a broadcast's requests, and a wrong guess relays no more than right guesses did before it.
 //
@@ -169,7 +169,7 @@ func (p *Predictor) Hot(blocks int) bool {
 
 // Confirm records evidence that the object is hot: a redirected request for the given number of
 // blocks, or repeated requests to this node as a relay. The repeated count from [Demand.Admit]
-// grows with the number of readers, so members of a large job earn credit at once.
+// grows with the number of readers, so members of a large job get credit at once.
 func (p *Predictor) Confirm(blocks, repeated int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
