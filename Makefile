@@ -310,7 +310,7 @@ bench-scale: e2e-setup ## Large clusters in virtual time, then real ones; NODES=
 # The files groups need no frameworks, and compare CPU time with version 0.2.0.
 FILES_BASE = $(if $(filter files%,$(RUN)),$(abspath $(BASE_BIN)))
 bench: BASE ?= e5e8e858
-bench: e2e-setup ## Other groups: RUN=broadcast, checkpoint, faults, files, loaders, rivals or sizing (needs micromamba)
+bench: e2e-setup ## Other groups: RUN=broadcast, checkpoint, faults, files, loaders, records, rivals or sizing (needs micromamba)
 	$(if $(FILES_BASE),$(MAKE) $(FILES_BASE),./e2e/frameworks/setup && ./e2e/baselines/setup)
 	$(BENCH) '^$(or $(RUN),$(error RUN must name a benchmark group, such as RUN=broadcast))' \
 		$(addprefix -files-base=,$(FILES_BASE))

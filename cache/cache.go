@@ -61,6 +61,9 @@ type Config struct {
 	// OriginUnreachable reports whether peers should fetch from a bucket through another node.
 	OriginUnreachable func(objstore.Bucket) bool
 
+	// MayBypass reports whether [File.ReadExact] may read an object past its owners. The default is true.
+	MayBypass func(chunk.Object, chunk.ObjectID) bool
+
 	// OwnsPart reports whether this node owns any chunk of an object. The default is true.
 	OwnsPart func(chunk.Object, chunk.ObjectID) bool
 
@@ -91,6 +94,9 @@ func (c *Config) setDefaults() {
 	}
 	if c.OriginUnreachable == nil {
 		c.OriginUnreachable = func(objstore.Bucket) bool { return false }
+	}
+	if c.MayBypass == nil {
+		c.MayBypass = func(chunk.Object, chunk.ObjectID) bool { return true }
 	}
 	if c.Owns == nil {
 		c.Owns = func(chunk.Object, chunk.ObjectID, uint32) bool { return true }

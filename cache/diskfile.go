@@ -123,7 +123,7 @@ func (d *diskFile) writeRun(r *run) {
 // dropIfStored frees the page of a block that is on disk, unless a peer or a reader is about to use it.
 func (o *object) dropIfStored(block uint32) {
 	if o.moveRefToDisk(block) && !o.hot(block) {
-		o.c.pages.drop(pageKey{o.id, block})
+		o.c.pages.dropStored(pageKey{o.id, block})
 	}
 }
 

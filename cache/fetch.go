@@ -251,6 +251,9 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 		o.moveRefToDisk(b.Index)
 	}
 	if pg != nil && o.disk != nil {
+		if o.keepsPages.Load() {
+			pg.kept.Store(true)
+		}
 		if mode := f.chooseWriteMode(b.Index, from); mode == writeNever {
 			pg.transient.Store(true)
 			c.stats.NotStored.Add(1)

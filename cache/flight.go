@@ -306,7 +306,7 @@ func (w *waiter) unref(block uint32) {
 		p := w.obj.blockRefs[block]
 		*w.counter(p)--
 		if w.remote && p.peers == 0 && p.onDisk && !w.obj.hot(block) && w.obj.disk.has(block) {
-			w.obj.c.pages.drop(pageKey{w.obj.id, block})
+			w.obj.c.pages.dropStored(pageKey{w.obj.id, block})
 		}
 		w.obj.trimRef(block, p)
 	}

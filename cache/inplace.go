@@ -110,6 +110,7 @@ func (v *blockView) consume(trace *activity.Trace, off int64, n int) (parts [][]
 		}
 		o.countRead(trace, b.Index, len(parts[i]), atEnd, tier)
 		switch {
+		case tier == FromMemory && v.pages[i].kept.Load():
 		case tier == FromMemory && atEnd && o.disk.has(b.Index):
 			pages.drop(v.pages[i].key) // reuse the buffer while it is in the CPU cache
 		case tier == FromMemory && !atEnd && o.disk.admits():

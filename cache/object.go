@@ -25,6 +25,7 @@ type object struct {
 	consumed    atomic.Bool  // the latest reader read the whole object
 	firstRead   atomic.Bool  // see File.StoreOnSecondRead
 	omitted     atomic.Bool  // a block was not stored during that first read
+	keepsPages  atomic.Bool  // see File.LoadChunk
 	fetched     atomic.Bool  // a block has arrived, so the window knows the object's route
 	suspended   atomic.Bool  // prefetching is paused because the readers became inactive
 	position    atomic.Int64 // block at which the latest read is or ended; -1 before the first
@@ -33,6 +34,7 @@ type object struct {
 	unread      atomic.Int64 // references with unread set; written under mu
 	relayed     atomic.Int64 // see chunk.Conditions.RelayedBytes; written under mu
 	peerCost    atomic.Int64 // origin bytes that peers have caused and no block has reported yet
+	peerMisses  atomic.Int64 // calls of fetchCached since its latest hit
 	attribution attribution
 
 	mu        sync.Mutex

@@ -29,12 +29,8 @@ const peekBytes = 1 << 10
 // Fetch implements [chunk.Fetcher]. It holds a buffer only while a block is partly received.
 func (f *OriginFetcher) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
 	o := req.Object
-	store, err := f.Origins.Open(ctx, objstore.Bucket{Origin: o.Origin, Name: o.Bucket}, req.Access)
-	if err != nil {
-		return err
-	}
 	off, n := f.Geometry.Bytes(o.Size, req.Span)
-	body, err := store.Get(objstore.WithSize(ctx, o.Size), o.Key, o.ETag, off, n)
+	body, err := f.get(ctx, req, off, n)
 	if err != nil {
 		return err
 	}
@@ -48,6 +44,16 @@ func (f *OriginFetcher) Fetch(ctx context.Context, req chunk.Request, deliver ch
 		}
 	}
 	return nil
+}
+
+// get requests n bytes at off of the version that req names, with the credentials of req.
+func (f *OriginFetcher) get(ctx context.Context, req chunk.Request, off, n int64) (io.ReadCloser, error) {
+	o := req.Object
+	store, err := f.Origins.Open(ctx, objstore.BucketOf(o), req.Access)
+	if err != nil {
+		return nil, err
+	}
+	return store.Get(objstore.WithSize(ctx, o.Size), o.Key, o.ETag, off, n)
 }
 
 func (f *OriginFetcher) block(

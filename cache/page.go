@@ -28,6 +28,7 @@ type page struct {
 	relay     bool        // taken from the relay reserve; freed with its last reference
 	spare     atomic.Bool // see sparePagesPerCPU
 	transient atomic.Bool // another node stores the block, and this one will not
+	kept      atomic.Bool // the page stays although the disk has the block; see File.LoadChunk
 
 	// Guarded by pageStore.mu.
 	class      evict.Class
@@ -136,7 +137,7 @@ func (s *pageStore) add(o *object, b chunk.Block) *page {
 	return s.insert(&page{Block: b, key: key, obj: o.Object, class: class})
 }
 
-// addSpare stores b, which is also on disk, as a spare page.
+// addSpare stores b, which is also on disk or on a peer, as a spare page.
 func (s *pageStore) addSpare(o *object, b chunk.Block) {
 	p := s.add(o, b)
 	if p == nil {
@@ -221,6 +222,15 @@ func (s *pageStore) drop(key pageKey) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p := s.index[key]; p != nil {
+		s.remove(p)
+	}
+}
+
+// dropStored is like drop for a block that is on disk, but spares a kept page.
+func (s *pageStore) dropStored(key pageKey) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p := s.index[key]; p != nil && !p.kept.Load() {
 		s.remove(p)
 	}
 }

@@ -233,7 +233,7 @@ func (o *object) readBlock(trace *activity.Trace, buf []byte, off int64, block u
 	pages, g := o.c.pages, o.c.cfg.Geometry
 	if p := pages.get(pageKey{o.id, block}); p != nil {
 		if o.copyOut(trace, buf, off, p.Block, FromMemory) && o.disk.has(block) {
-			pages.drop(p.key) // reuse the buffer while it is in the CPU cache
+			pages.dropStored(p.key) // reuse the buffer while it is in the CPU cache
 		}
 		pages.unref(p)
 		return true

@@ -53,7 +53,8 @@ type lane struct {
 	queue    []*permit // by priority, then oldest first
 	permits  int       // granted and not yet released
 
-	bulk *bulkPace
+	bulk        *bulkPace
+	exactFailed time.Time // see exactPause
 }
 
 // charge counts a request for the given number of blocks against the window, and returns the argument of refund.

@@ -69,7 +69,7 @@ func TestAutomaticFillCoversOnlyTheSeries(t *testing.T) {
 	put(t, c, "d/ckpt-", 3, 5<<20)
 	shards := put(t, c, "d/train-", 8, 5<<20)
 	c.Origin.Reset()
-	// Only a stream that mostly waits pays for a download, and this latency ensures that on a busy machine too.
+	// Only a stream that mostly waits starts a download, and this latency ensures that on a busy machine too.
 	c.Origin.SetProfile(origin.Profile{FirstByte: time.Second})
 	dir := mountOn(t, c.Nodes[0], "s3://"+bucket+"/d", "--background-fill", "auto", "--prefetch-shards", "0")
 	for _, key := range []string{"d/train-0005", "d/train-0001", "d/train-0003", "d/train-0007", "d/train-0000"} {

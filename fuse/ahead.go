@@ -23,18 +23,21 @@ func (b prefetchBucket) List(ctx context.Context, prefix, token string) ([]chunk
 	return b.ns.ListTree(ctx, prefix, token)
 }
 
-func (b prefetchBucket) FetchAhead(ctx context.Context, obj chunk.Object) bool {
+func (b prefetchBucket) FetchAhead(ctx context.Context, obj chunk.Object, check bool) (cached bool, _ error) {
 	file, err := b.cfg.Data.Open(obj)
 	if err != nil {
-		return true
+		return false, err
 	}
 	defer file.Close()
 	owners, ok := file.(prefetch.Speculator)
 	if !ok || file.CachedBytes() == obj.Size {
-		return false
+		return true, nil
 	}
 	_ = owners.FetchAhead(ctx, 0, obj.Size, chunk.Bulk) // a reader fetches what is missing
-	return true
+	if loader, ok := file.(Loader); ok && check {
+		return false, loader.Load(ctx, 0, 1)
+	}
+	return false, nil
 }
 
 // A Completer is a [File] that can be downloaded in full.

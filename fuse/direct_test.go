@@ -83,7 +83,7 @@ func TestDirectIOFollowsReadSizes(t *testing.T) {
 		unit      int
 		direct    bool
 	}{
-		{".dat", small, false}, {".dat", small, false}, // small reads never pay for a guess
+		{".dat", small, false}, {".dat", small, false}, // small reads never suffer from a guess
 		{".dat", 64 << 10, false}, {".dat", large, false},
 		{".dat", large, true}, {".dat", 128 << 10, true},
 		{".x", large, false}, {".x", large, true}, // each type is judged separately

@@ -116,7 +116,7 @@ func newHandleTable(cfg *Config, g *budget.Group, conn *kernel.Conn, stats *Stat
 	return &handleTable{
 		data: cfg.Data, state: cfg.State, conn: conn, stats: stats, errs: errs,
 		prefetch: prefetch.Group{
-			Bytes: cfg.PrefetchBytes, Capacity: cfg.Capacity, Root: tree.DirPrefix(cfg.Prefix),
+			Bytes: cfg.PrefetchBytes, Capacity: cfg.Capacity, Root: tree.DirPrefix(cfg.Prefix), Snapshot: cfg.Snapshot,
 			Layouts: g.Deferrable(budget.Memory), Histories: g.Deferrable(budget.Memory),
 		},
 		memory:    g.Account(budget.Memory),

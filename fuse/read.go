@@ -40,7 +40,7 @@ func newReadPath(s *Session, resolve func(context.Context, string, namespace.Eff
 	f.next = nextfile.New(nextfile.Config{
 		Plans: s.accounts.Deferrable(budget.Memory), Sequences: s.accounts.Cache(budget.Memory),
 		Files: cfg.NextFiles, Bytes: cfg.PrefetchBytes, MissingTTL: cfg.Consistency.MissingTTL(),
-		Resolve: resolve, Started: &stats.NextFiles, ModelIsBroadcast: group.ModelIsBroadcast,
+		Resolve: resolve, Started: &stats.NextFiles,
 		Open: func(obj chunk.Object) (nextfile.File, error) {
 			file, err := cfg.Data.Open(obj)
 			if err == nil {
@@ -49,7 +49,7 @@ func newReadPath(s *Session, resolve func(context.Context, string, namespace.Eff
 			return file, err
 		},
 	})
-	group.OnWait = func(key string, price, worth int64) { f.next.Waited(f.pathOf(key), price, worth) }
+	group.OnWait = func(key string, cost, budget int64) { f.next.Waited(f.pathOf(key), cost, budget) }
 	group.OnOverrun = func(key string, bytes int64) { f.next.Overrun(f.pathOf(key), bytes) }
 	return f
 }
@@ -125,11 +125,17 @@ func (f *readPath) read(
 	if n == 0 {
 		return 0, nil
 	}
-	f.observeRead(h, off, n)
+	progress := h.reads.Read(off, n)
+	if progress.Consumed && h.thread != 0 {
+		f.next.Reading(f.pathOf(h.key), h.thread)
+	}
 	h.sizes.Load().observe(in)
 	sendInPlace := func(parts [][]byte) {
 		f.stats.ReadBytes.Add(n)
 		send(parts)
+	}
+	if h.reads.FetchRecord(ctx, progress, off, n, sendInPlace) {
+		return int(n), nil
 	}
 	data, err := readFull(ctx, h.file, off, int(n), alloc, sendInPlace)
 	if err != nil {
@@ -163,12 +169,4 @@ func readFull(
 		return nil, fmt.Errorf("read %d of %d bytes at offset %d: %w", got, n, off, io.ErrUnexpectedEOF)
 	}
 	return buf, nil
-}
-
-// observeRead starts the prefetch that the access pattern suggests.
-func (f *readPath) observeRead(h *handle, off, n int64) {
-	progress := h.reads.Read(off, n)
-	if progress.Consumed && h.thread != 0 {
-		f.next.Reading(f.pathOf(h.key), h.thread)
-	}
 }

@@ -38,13 +38,11 @@ var (
 // otherwise from the owner and then its successors. When that list reaches this node or ends, Fetch
 // tries members that may have a cached copy and then returns chunk.ErrNotCached: the caller reads
 // the undelivered blocks from the origin. No outgoing request has a level above req.Level.
+// With req.OnlyIfCached, Fetch only asks the owner and those members for a cached copy.
 //
 // Fetch returns errors of deliver, and origin errors reported by an owner, without trying other
 // members. It also stops once req.ProgressTimeout has passed without a block.
 func (p *Peers) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
-	if req.OnlyIfCached {
-		return chunk.ErrNotCached
-	}
 	f := p.newFetch(req, deliver)
 	err := f.run(ctx)
 	if local, ok := errors.AsType[*transfer.DeliverError](err); ok {
@@ -83,6 +81,9 @@ func (f *fetch) ringOwner() string {
 }
 
 func (f *fetch) run(ctx context.Context) error {
+	if f.req.OnlyIfCached {
+		return f.fromCachedCopies(ctx, chunk.ErrNotCached)
+	}
 	if done, err := f.fromSource(ctx); done {
 		return err
 	}
@@ -248,6 +249,9 @@ func (f *fetch) fromCachedCopies(ctx context.Context, miss error) error {
 		f.failed = append(f.failed, f.ringOwner()) // the requester wants this node to replace the owner
 	}
 	ids := f.replicas()
+	if f.req.OnlyIfCached && len(f.owners) > 0 {
+		ids = slices.Concat(f.owners[:1], ids)
+	}
 	attempts := len(ids) + maxEarlierOwners
 	key := f.p.cfg.Ring.KeyOfBlocks(f.req.Object, f.req.ID, f.req.Span)
 	for _, id := range slices.Concat(ids, f.p.cfg.Ring.EarlierOwners(key, nil)) {
@@ -262,7 +266,7 @@ func (f *fetch) fromCachedCopies(ctx context.Context, miss error) error {
 			continue
 		}
 		err := f.request(ctx, source{Member: m, level: chunk.LevelOwner, onlyIfCached: true})
-		if err == nil {
+		if err == nil && !f.req.OnlyIfCached {
 			f.p.stats.EarlierOwnerHits.Add(1)
 		}
 		if err == nil || isLocal(ctx, err) {

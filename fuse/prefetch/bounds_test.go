@@ -86,8 +86,8 @@ func TestOnlyADatasetThatFitsIsDownloaded(t *testing.T) {
 	}
 }
 
-func TestHeadersAndFootersBuyNothing(t *testing.T) {
-	const files, maxTrialBytes = 300, 4 * 40 * mib
+func TestHeadersAndFootersStartNoDownload(t *testing.T) {
+	const files, maxEarlyBytes = 300, 4 * 40 * mib
 	for _, extension := range []string{".tar", ".jsonl", ".npy", ".parquet", ".safetensors", ".pt"} {
 		generate(func(seed uint64, r *rand.Rand) {
 			l := newWorkload(r, pick(r, 1, 4, 64))
@@ -95,7 +95,7 @@ func TestHeadersAndFootersBuyNothing(t *testing.T) {
 			header, footer := pick(r, 4*kib, 512*kib, mib, 5*mib/4), pick(r, 0, 64*kib)
 			l.visitAll(keys, func(size int64) [][2]int64 { return [][2]int64{{0, header}, {size - footer, footer}} })
 			w, _ := l.run(t, generateNetwork(r), prefetch.Auto, nil)
-			if unread := w.owner.bytes(nil) - w.neededBytes(); unread > maxTrialBytes {
+			if unread := w.owner.bytes(nil) - w.neededBytes(); unread > maxEarlyBytes {
 				t.Errorf("%s, seed %d: fetched %d MiB in vain", extension, seed, unread/mib)
 			}
 		})

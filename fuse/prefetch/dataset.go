@@ -1,17 +1,37 @@
 package prefetch
 
-import "slices"
+import (
+	"math"
+	"math/bits"
+	"slices"
+)
 
-// A download pays only if it stays cached until it is read. That depends on everything that the job reads, which
+// A download helps only if it stays cached until it is read. That depends on everything that the job reads, which
 // this file estimates. A directory in which readers use minEntries different entries belongs to the dataset in full.
 // Of any other directory only the used entries do, so a small dataset in a large bucket still fits.
 
 // usedEntries describes the files and subdirectories of a tree in which readers have waited.
 type usedEntries struct {
-	count     int // up to minEntries
-	names     [minEntries]uint64
-	bytes     [minEntries]int64
-	fileBytes int64 // size of all files in which they have waited, at any depth
+	count int // up to minEntries
+	names [minEntries]uint64
+	bytes [minEntries]int64
+
+	files, fileBytes float64    // number and size of the different files in which readers have waited, at any depth
+	ranks            [128]uint8 // see addFile
+	filled           float64    // probability that a new file leaves ranks unchanged
+}
+
+// addFile counts the file whose key has the given hash, unless it was counted before. The totals are estimates with
+// an error of about 7%, from a HyperLogLog sketch (Ting, "Streamed approximate counting of distinct elements", 2014).
+func (u *usedEntries) addFile(hash uint64, size int64) {
+	slot := &u.ranks[hash%uint64(len(u.ranks))]
+	rank := uint8(bits.LeadingZeros64(hash) + 1)
+	if rank > *slot {
+		u.files += 1 / (1 - u.filled)
+		u.fileBytes += float64(size) / (1 - u.filled)
+		u.filled += (math.Exp2(-float64(*slot)) - math.Exp2(-float64(rank))) / float64(len(u.ranks))
+		*slot = rank
+	}
 }
 
 // set records how many bytes of the dataset lie in the entry whose name has the given hash.
@@ -36,7 +56,7 @@ func (h *treeHistory) datasetBytes() (bytes int64) {
 	case h.used.isWide() && h.listed:
 		return h.bytes
 	case h.used.isWide():
-		return max(h.bytes, h.used.fileBytes)
+		return max(h.bytes, int64(h.used.fileBytes))
 	}
 	for _, n := range h.used.bytes {
 		bytes += n
@@ -52,4 +72,12 @@ func (g *Group) admits(h *treeHistory) bool {
 		return false
 	}
 	return g.fits(h.datasetBytes())
+}
+
+// A tree of a snapshot is downloaded only after readers have waited for one in snapshotShare of its files.
+const snapshotShare = 32
+
+// isSampled reports whether readers have used too little of a snapshot's tree to download any other file in it.
+func (g *Group) isSampled(h *treeHistory) bool {
+	return g.Snapshot && h.used.isWide() && !h.started && h.used.files*snapshotShare < float64(h.files)
 }

@@ -30,22 +30,22 @@ type detector struct {
 	seeked      bool  // the reads are not one pass from offset 0
 	sawStart    bool  // offset 0 was read
 	sawBody     bool  // a read went beyond the header and the footer
-	headerBytes int64 // see wasteHistory.headerBytes
+	headerBytes int64 // see typeHistory.headerBytes
 	clock       uint32
 	streams     [maxStreams]stream
 }
 
 type stream struct {
-	start  int64 // of the first read
-	next   int64 // where the furthest read ended
-	run    int64 // consecutive bytes read
-	gaps   int64 // bytes skipped
-	due    int64 // value of next at which to extend the lookahead
-	ahead  int64 // end of the lookahead, on this node or at the owners
-	repaid int64 // see wasteHistory.repay
-	used   uint32
-	reads  uint32 // reads that advanced the stream
-	waited bool   // a read has waited for the origin
+	start    int64 // of the first read
+	next     int64 // where the furthest read ended
+	run      int64 // consecutive bytes read
+	gaps     int64 // bytes skipped
+	due      int64 // value of next at which to extend the lookahead
+	ahead    int64 // end of the lookahead, on this node or at the owners
+	recorded int64 // see typeHistory.recordUse
+	used     uint32
+	reads    uint32 // reads that advanced the stream
+	waited   bool   // a read has waited for the origin
 }
 
 // fromStart reports whether s began at the start of the file. The first pages may have been read
@@ -110,24 +110,16 @@ func (s *stream) continuedBy(off, n int64) bool {
 	return off >= s.next-behind && off <= s.next+ahead
 }
 
-// blame returns the cause of a wait for the block at off. The stream that waited, if any, extends its
-// lookahead on its next read.
-func (d *detector) blame(off int64) cause {
+// noteWait records a wait for the block at off, and reports whether it is the first of its stream. That stream
+// extends its lookahead on its next read.
+func (d *detector) noteWait(off int64) (first bool) {
 	for i := range d.streams {
-		s := &d.streams[i]
-		if s.reads == 0 || off <= s.start-blockBytes || off >= s.next {
-			continue
+		if s := &d.streams[i]; s.reads > 0 && off > s.start-blockBytes && off < s.next {
+			first = !s.waited
+			s.waited = true
+			s.due = 0
+			return first
 		}
-		first := !s.waited
-		s.waited = true
-		s.due = 0
-		switch {
-		case first:
-			return causeSeek
-		case s.run < streamBytes:
-			return causeShortRun
-		}
-		return causeRate
 	}
-	return causeSeek
+	return true
 }

@@ -2,6 +2,8 @@ package prefetch
 
 import (
 	"context"
+	"math"
+	"reflect"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,7 +23,7 @@ const (
 	maxHistories = 4096
 	// historyBytes is the memory of a history with its index entry and a continuation token.
 	historyBytes = 512
-	// historyTTL is how long an account of waits outlives its last use. By then the cache may have changed.
+	// historyTTL is how long a history of waits outlives its last use. By then the cache may have changed.
 	historyTTL = 10 * time.Minute
 
 	// capacityTTL is how long the result of Group.Capacity is used. Its cost grows with the cluster.
@@ -36,24 +38,25 @@ const (
 type Group struct {
 	Bytes     int64           // total lookahead, divided among sequential readers
 	Layouts   *budget.Account // memory for parsed layouts
-	Histories *budget.Account // memory for the accounts of objects and directories
+	Histories *budget.Account // memory for the histories of objects and directories
 
 	// Capacity, if set, returns the size in bytes of the largest download that the cluster could keep.
 	Capacity func() int64
 	// Bucket, if set, allows downloads of directory trees under the key prefix Root.
 	Bucket Bucket
 	Root   string
+	// Snapshot reports that Bucket lists a manifest; see snapshotShare.
+	Snapshot bool
 	// OnWait, if set, is called when a reader that is consuming a file has waited for the origin. It
-	// receives the file's key, its price and the bytes that the wait paid for, and must not block.
-	OnWait func(key string, price, worth int64)
+	// receives the file's key, its cost and the budget of the wait in bytes, and must not block.
+	OnWait func(key string, cost, budget int64)
 	// OnOverrun, if set, is called when the lookahead of a file's reader has grown to the given number of
 	// bytes beyond the file's end, and with 0 when that reader is closed. It must not block.
 	OnOverrun func(key string, bytes int64)
 
-	mode             atomic.Uint32
-	streams          atomic.Int64
-	modelIsBroadcast atomic.Bool
-	capacity         atomic.Pointer[capacity]
+	mode            atomic.Uint32
+	streams         atomic.Int64
+	sawLargeDataset atomic.Bool // until then, random reads need not take mu
 
 	setup     sync.Once // sets the next three fields
 	ctx       context.Context
@@ -61,25 +64,17 @@ type Group struct {
 	treeSlots chan struct{}
 	tasks     sync.WaitGroup
 
-	mu        sync.Mutex // acquired after Reader.mu; guards histories and their contents
-	histories *simplelru.LRU[historyKey, entry]
+	mu         sync.Mutex // acquired after Reader.mu; guards the following fields and all histories
+	histories  *simplelru.LRU[historyKey, entry]
+	capacity   int64 // result of Capacity at capacityAt
+	capacityAt time.Time
 }
 
 // A historyKey identifies a history. Names are hashed because they can be long.
 type historyKey struct {
-	scope scope
-	name  uint64
+	kind reflect.Type
+	name uint64
 }
-
-type scope uint8
-
-const (
-	scopeObject scope = iota // an objectHistory
-	scopeSeries              // a seriesHistory
-	scopeWaste               // a wasteHistory
-	scopeTree                // a treeHistory
-	scopeModel               // a modelHistory
-)
 
 type entry struct {
 	history any
@@ -88,11 +83,11 @@ type entry struct {
 
 // historyOf returns a history, which is empty if it is new or has expired. It does not expire if now is
 // always zero. g.mu must be held.
-func historyOf[T any](g *Group, s scope, name string, now time.Time) *T {
+func historyOf[T any](g *Group, name string, now time.Time) *T {
 	if g.histories == nil {
 		g.histories, _ = simplelru.NewLRU[historyKey, entry](maxHistories, nil) // the size is valid
 	}
-	key := historyKey{s, xxhash.Sum64String(name)}
+	key := historyKey{reflect.TypeFor[T](), xxhash.Sum64String(name)}
 	e, known := g.histories.Get(key)
 	if !known || now.Sub(e.used) > historyTTL {
 		e.history = new(T)
@@ -103,6 +98,11 @@ func historyOf[T any](g *Group, s scope, name string, now time.Time) *T {
 		g.histories.RemoveOldest()
 	}
 	return e.history.(*T)
+}
+
+// typeOf returns the history of the files with the extension of name. g.mu must be held.
+func (g *Group) typeOf(name string) *typeHistory {
+	return historyOf[typeHistory](g, extension(name), time.Time{})
 }
 
 // Mode returns the mode of new readers, initially Auto.
@@ -150,23 +150,18 @@ func (g *Group) ExpectStream(name string, size int64, file any) {
 	}
 }
 
-// A capacity is a result of Group.Capacity.
-type capacity struct {
-	bytes int64
-	at    time.Time
-}
+// fits reports whether the cluster could keep n bytes. g.mu must be held.
+func (g *Group) fits(n int64) bool { return n <= g.capacityBytes() }
 
-// fits reports whether the cluster could keep n bytes.
-func (g *Group) fits(n int64) bool {
+func (g *Group) capacityBytes() int64 {
 	if g.Capacity == nil {
-		return true
+		return math.MaxInt64
 	}
-	c := g.capacity.Load()
-	if c == nil || time.Since(c.at) >= capacityTTL {
-		c = &capacity{bytes: g.Capacity(), at: time.Now()}
-		g.capacity.Store(c)
+	if time.Since(g.capacityAt) >= capacityTTL {
+		g.capacity = g.Capacity()
+		g.capacityAt = time.Now()
 	}
-	return n <= c.bytes
+	return g.capacity
 }
 
 // A hintQueue sends ranges to their owners one at a time, which keeps them in order. It is guarded by

@@ -16,6 +16,12 @@ type layout struct {
 	predictor *predictor // nil unless the file's metadata was parsed
 }
 
+// needsLayout reports whether to parse the file's tensors or columns. A model of under two chunks takes too few
+// requests for that.
+func (r *reading) needsLayout() bool {
+	return r.isSelective() && (r.kind == kindParquet || r.kind == kindSafetensors && r.size >= 2*stepBytes)
+}
+
 // read records a read and returns the ranges that it predicts; see [predictor.read].
 func (l *layout) read(s span, limit int64) []span {
 	if l.predictor != nil {

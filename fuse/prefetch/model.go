@@ -1,7 +1,11 @@
 package prefetch
 
-// minLayoutFile is the size below which a model takes too few requests to be worth parsing.
-const minLayoutFile = 16 << 20
+import (
+	"path"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
 
 // A modelPolicy serves a reader of weights or of a checkpoint. It wants its data at full speed, but a rank may
 // need only some tensors, or slices of them.
@@ -11,33 +15,59 @@ func (modelPolicy) lookahead(p position) lookahead {
 	return p.clipUnlessOwned(p.paced(p.guessByStart()))
 }
 
-// payment leaves a broadcast to its lookahead. It takes a few requests to find out whether a stream is one.
-func (modelPolicy) payment(r *reading) payment {
-	alone := !r.broadcast && (r.total > 2*stepBytes || r.mostlyRead())
-	if r.seeked || alone && r.meter.Starved() {
-		return paysNow
+// waitUse leaves a sequential reader to its lookahead.
+func (modelPolicy) waitUse(r *reading) waitUse {
+	if r.seeked {
+		return countNow
 	}
-	return paysNothing
+	return countNever
 }
 
-func (modelPolicy) needsLayout(r *reading) bool {
-	return r.kind == kindSafetensors && r.size >= minLayoutFile && r.isSelective()
+// A modelHistory describes a directory that may hold a model.
+type modelHistory struct{ configRead time.Time }
+
+// noteConfig records the open of a model's configuration, which transformers reads before the weights.
+func (g *Group) noteConfig(name string) {
+	if path.Base(name) == "config.json" {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		historyOf[modelHistory](g, path.Dir(name), time.Time{}).configRead = time.Now()
+	}
 }
 
-// modelSigns are what is known about a file of weights before its first read.
-type modelSigns struct {
-	configured bool  // the model's configuration was just read, as from_pretrained does
-	carried    int64 // see seriesHistory
-	owned      bool  // by this node
-}
-
-// showFullLoad reports whether this node is about to read all of a file of size bytes.
+// LoadsModel reports whether the file holds weights that are about to be loaded in full, and if so
+// switches the Reader to [Whole]. Call it before the first read.
 //
-// A rank that needs only slices reads the configuration too, so one sign suffices only on the owner. After two
-// whole files, a wrong guess adds at most half to what this node receives.
-func (s modelSigns) showFullLoad(size int64) bool {
-	if s.owned {
-		return s.configured || s.carried > 0
+// The signs are the configuration and a preceding shard that was read in full. A rank that needs only slices reads
+// the configuration too, so one sign suffices only on the owner. After two whole shards, a wrong guess adds at most
+// half to what this node receives.
+func (r *Reader) LoadsModel() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.kind.isWeights() || !r.speculates() {
+		return false
 	}
-	return s.configured && s.carried > 0 || s.carried >= 2*size
+	owned := r.conditions().Owned
+	r.withSeries(func(h *seriesHistory) {
+		model := historyOf[modelHistory](r.group, path.Dir(r.name), time.Time{})
+		configured := time.Since(model.configRead) < historyTTL
+		follows := h.carried > 0
+		if owned && (configured || follows) || configured && follows || h.carried >= 2*r.size {
+			r.mode = Whole
+		}
+		r.expected = configured && r.mode != Whole
+	})
+	return r.mode == Whole
+}
+
+// loadAtOwners has the owners load the whole file, if it fits. r.mu must be held.
+func (r *Reader) loadAtOwners() {
+	g := r.group
+	r.expected = false
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if o := historyOf[objectHistory](g, r.name, time.Now()); g.fits(r.size) {
+		g.hint(g.context(), &o.hints, r.speculator, between(o.requested, r.size), chunk.Prefetch)
+		o.requested = r.size
+	}
 }

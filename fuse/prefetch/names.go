@@ -106,18 +106,15 @@ func isLetter(c byte) bool { return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z'
 // shardName matches the names that Hugging Face and llama.cpp give to the parts of one model.
 var shardName = regexp.MustCompile(`^(.*-)([0-9]{1,9})(-of-([0-9]{1,9})\.[a-z]+)$`)
 
-// IsWeights reports whether name is that of a model's weights, or of a checkpoint.
-func IsWeights(name string) bool { return kindOf(name).isWeights() }
-
 // IsStreamed reports whether files like name are usually read in order and in large pieces.
 func IsStreamed(name string) bool { return kindOf(name).isStreamed() }
 
-// IsModelShard reports whether name is like model-00001-of-00004.safetensors.
-func IsModelShard(name string) bool { return IsWeights(name) && shardName.MatchString(name) }
+// isModelShard reports whether name is like model-00001-of-00004.safetensors.
+func isModelShard(name string) bool { return kindOf(name).isWeights() && shardName.MatchString(name) }
 
 // FollowingShards returns the names of up to count further parts of the model that name belongs to.
 func FollowingShards(name string, count int) (next []string) {
-	if !IsModelShard(name) {
+	if !isModelShard(name) {
 		return nil
 	}
 	m := shardName.FindStringSubmatch(name)
@@ -129,7 +126,7 @@ func FollowingShards(name string, count int) (next []string) {
 
 // otherCheckpoint reports whether a and b, which differ in one number, belong to different checkpoints.
 func otherCheckpoint(a, b string) bool {
-	if path.Dir(a) == path.Dir(b) && IsModelShard(b) {
+	if path.Dir(a) == path.Dir(b) && isModelShard(b) {
 		return false
 	}
 	for path.Base(a) == path.Base(b) && a != b {

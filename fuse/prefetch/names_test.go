@@ -72,49 +72,8 @@ func TestOwnersLoadAModelOnceARankIsPastTheHeader(t *testing.T) {
 	}
 }
 
-func TestOwnersStayAheadOfARankThatNoLongerWaits(t *testing.T) {
-	const size = 16 * mib
-	net := network{latency: 30 * time.Millisecond, stream: 80e6, link: 1e9}
-	l := afterConfig(rand.New(rand.NewPCG(*firstSeed, 6)), 9, size, [][2]int64{{size / 2, kib}})
-	l.compute = 1e3                 // a second per shard
-	l.workers[0] = l.workers[0][:4] // the configuration and three shards
-	w, _ := l.run(t, net, prefetch.Auto, nil)
-	if got := w.owner.bytes(nil) / size; got != 3+4 {
-		t.Errorf("the owner fetched %d shards, want the three that were read and the next four", got)
-	}
-}
-
-func TestIndexStartsTheDownloadOfItsShards(t *testing.T) {
-	const index = "m/model.safetensors.index.json"
-	generate(func(seed uint64, r *rand.Rand) {
-		net, shards, size := generateNetwork(r), 2+r.IntN(7), between(r, 2*mib, 32*mib)
-		l := afterConfig(r, shards, size, nil)
-		l.workers = nil
-		for _, other := range []string{"m/model-1-of-2.bin", "m/model-0/model-1-of-2.safetensors", index} {
-			l.sizes[other] = kib
-		}
-		for _, c := range []struct {
-			mode  prefetch.Mode
-			first string
-			want  int // shards
-		}{
-			{prefetch.Auto, "m/config.json", min(shards, 1+4)},
-			{prefetch.Auto, "m/model-1-of-2.bin", 0},
-			{prefetch.Partial, "m/config.json", 0},
-		} {
-			w, _ := l.run(t, net, c.mode, func(w *world) {
-				w.open(0, c.first).close()
-				w.open(0, index).close()
-			})
-			if got := w.owner.bytes(nil); got != int64(c.want)*size || !net.owner && w.local.bytes(nil) > 0 {
-				t.Errorf("seed %d, %+v: the owner fetched %d bytes in shards of %d", seed, c, got, size)
-			}
-		}
-	})
-}
-
 // Several workers that wait in different files at once are evidence enough.
-func TestWorkersBuySmallTreeAtOnce(t *testing.T) {
+func TestWorkersDownloadSmallTreeAtOnce(t *testing.T) {
 	const maxRoundTrips = 5 // one wait, the listing and the download
 	generate(func(seed uint64, r *rand.Rand) {
 		l, net := newWorkload(r, pick(r, 4, 8, 16)), generateNetwork(r)

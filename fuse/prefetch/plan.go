@@ -1,6 +1,10 @@
 package prefetch
 
-import "slices"
+import (
+	"fmt"
+	"slices"
+	"strconv"
+)
 
 // Limits of a [Plan].
 const (
@@ -82,25 +86,17 @@ func (p *Plan) Opened(name string) bool {
 			p.reached = max(p.reached, at+1)
 		}
 	}
-	p.advance()
+	for p.at < len(p.names) && p.opened[p.at] {
+		p.at++
+	}
 	return true
 }
 
 // over reports whether reopening the name at place starts a new epoch.
 func (p *Plan) over(place int) bool {
 	n := len(p.names)
-	if p.at == n {
-		return true
-	}
-	missing, last := 0, 0
-	for i, opened := range p.opened {
-		if opened {
-			last = i
-		} else {
-			missing++
-		}
-	}
-	return missing <= max(1, n/leftPart) && last-place >= n/2
+	_, opened := p.Len()
+	return p.at == n || n-opened <= max(1, n/leftPart) && p.reached-place > n/2
 }
 
 // leftPart allows a new epoch while 1/8 of the plan is unopened.
@@ -117,13 +113,6 @@ func (p *Plan) restart() {
 	clear(p.opened)
 	p.at = 0
 	p.reached = 0
-}
-
-// advance moves at past opened names.
-func (p *Plan) advance() {
-	for p.at < len(p.names) && p.opened[p.at] {
-		p.at++
-	}
 }
 
 // Next returns up to count distinct unopened names, in order.
@@ -210,65 +199,37 @@ func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 // difference returns the index of the only number that differs between a and b, and the difference.
 // It fails if anything else differs, including zero padding.
 func difference(a, b string) (group int, by int64, ok bool) {
-	group = -1
-	for i, ai, bi := 0, 0, 0; ; i++ {
-		aBegin, aEnd, aOK := digits(a, ai)
-		bBegin, bEnd, bOK := digits(b, bi)
-		if a[ai:aBegin] != b[bi:bBegin] {
-			return 0, 0, false
+	for begin, end, more := digits(a, 0); more && begin <= len(b); begin, end, more = digits(a, end) {
+		bBegin, bEnd, _ := digits(b, begin)
+		if a[begin:end] != b[bBegin:bEnd] {
+			by = number(b[bBegin:bEnd]) - number(a[begin:end])
+			forward, _ := advance(a, group, by)
+			backward, _ := advance(b, group, -by)
+			return group, by, b != "" && forward == b || backward == a
 		}
-		if !aOK || !bOK {
-			return group, by, aOK == bOK && group >= 0
-		}
-		if x, y := a[aBegin:aEnd], b[bBegin:bEnd]; x != y {
-			padded := x[0] == '0' || y[0] == '0'
-			if group >= 0 || len(x) > maxDigits || len(y) > maxDigits || padded && len(x) != len(y) {
-				return 0, 0, false
-			}
-			group = i
-			by = number(y) - number(x)
-		}
-		ai, bi = aEnd, bEnd
+		group++
 	}
+	return 0, 0, false
 }
 
-func number(s string) (n int64) {
-	for _, c := range []byte(s) {
-		n = 10*n + int64(c-'0')
-	}
+func number(s string) int64 {
+	n, _ := strconv.ParseInt(s, 10, 64) // advance rejects a number that is too long
 	return n
 }
 
 // advance adds by to the group'th number in name, preserving zero padding.
 func advance(name string, group int, by int64) (string, bool) {
 	begin, end := 0, 0
-	for i := 0; i <= group; i++ {
-		var ok bool
-		begin, end, ok = digits(name, end)
-		if !ok {
-			return "", false
-		}
+	for range group + 1 {
+		begin, end, _ = digits(name, end)
 	}
 	n := number(name[begin:end]) + by
-	if n < 0 {
+	if begin == end || end-begin > maxDigits || n < 0 {
 		return "", false
 	}
-	var buf [maxDigits + 2]byte
-	at := len(buf)
-	for width := end - begin; n > 0 || len(buf)-at < width || at == len(buf); n /= 10 {
-		if at == 0 {
-			return "", false
-		}
-		at--
-		buf[at] = byte('0' + n%10)
+	width := 0
+	if name[begin] == '0' {
+		width = end - begin
 	}
-	if name[begin] == '0' && len(buf)-at > end-begin {
-		return "", false // overflows the padded width
-	}
-	if name[begin] != '0' && n == 0 { // not padded
-		for at < len(buf)-1 && buf[at] == '0' {
-			at++
-		}
-	}
-	return name[:begin] + string(buf[at:]) + name[end:], true
+	return fmt.Sprintf("%s%0*d%s", name[:begin], width, n, name[end:]), true
 }

@@ -18,14 +18,12 @@ const (
 type policy interface {
 	// lookahead returns what to fetch after a read has advanced a stream.
 	lookahead(position) lookahead
-	// payment tells whether the reader's waits pay for downloads of more than it has asked for.
-	payment(*reading) payment
-	// needsLayout reports whether the file's tensors or columns are worth parsing.
-	needsLayout(*reading) bool
+	// waitUse tells whether the reader's waits count toward downloads of more than it has asked for.
+	waitUse(*reading) waitUse
 }
 
-// choosePolicy is called when a file is opened, and again at its first seek.
-func choosePolicy(r *reading) policy {
+// policy returns the policy for the file's format. It can change once, at the first seek.
+func (r *reading) policy() policy {
 	switch {
 	case r.kind.isWeights():
 		return modelPolicy{}
@@ -37,13 +35,13 @@ func choosePolicy(r *reading) policy {
 	return streamPolicy{}
 }
 
-// A payment tells what becomes of a wait; see [purchase].
-type payment uint8
+// A waitUse tells what becomes of a wait; see [download].
+type waitUse uint8
 
 const (
-	paysNow payment = iota
-	paysLater
-	paysNothing
+	countNow waitUse = iota
+	countLater
+	countNever
 )
 
 // A reading is what the policies know about one open file.
@@ -71,7 +69,7 @@ type position struct {
 	off    int64 // of the read
 	path   chunk.Conditions
 	limit  int64 // bytes of lookahead that the stream may have
-	spare  int64 // see wasteHistory.spareBytes
+	spare  int64 // see typeHistory.spareBytes
 }
 
 // A lookahead is a policy's decision.
@@ -142,7 +140,7 @@ func (p position) paced(g guess) lookahead {
 	s, c := p.stream, p.path
 	distance := p.meter.Distance(c, g.burst)
 	if p.isBroadcast() {
-		// All nodes must want the same chunks. One that ran ahead would spend the origin's link, and those
+		// All nodes must want the same chunks. One that ran ahead would use the origin's link, and those
 		// of its relays, on chunks for which the others have no room yet.
 		// A reader that is slower than the links needs less, and more would only wait in memory.
 		requests := min(max(distance/c.RequestBytes+1, c.RelayTurns), c.RelayRequests)

@@ -53,8 +53,7 @@ type part struct {
 // Readers treat the extents of a class alike: a tensor-parallel rank takes the same slice from
 // every layer, and a query takes the same columns from every row group. The predictor replays each
 // class's pattern on the extent that the reader enters and on those that follow it. It requests
-// whole tensors if earlier ones were read in full, or if the reader opens many tensors without
-// reading them, as from_pretrained does.
+// whole tensors if the reader opens many tensors without reading them, as from_pretrained does.
 type predictor struct {
 	predictions                []span // of the current read
 	columnar                   bool   // extents are read in full or not at all
@@ -67,9 +66,6 @@ type predictor struct {
 
 	probed, deep int     // number of large extents with that flag
 	probes       []*part // probed since the load last looked lazy
-
-	current                  *part // most recently entered large extent
-	enteredSize, enteredRead int64 // totals over entered extents
 
 	size, selected int64 // bytes of all extents, and of the columns that have been read
 	columns        int   // number of those columns
@@ -117,11 +113,6 @@ func (p *predictor) read(s span, limit int64) []span {
 		p.record(e, s)
 		if !e.entered && (e.read >= min(overshootBytes, e.n) || e.requested > 0 && e.read >= e.requested/2) {
 			e.entered = true
-			p.enteredSize = p.enteredSize + e.n
-			p.enteredRead = p.enteredRead + e.read
-			if e.large() {
-				p.current = e
-			}
 			p.want(e, limit)
 		}
 	}
@@ -143,7 +134,7 @@ func (p *predictor) read(s span, limit int64) []span {
 	return p.predictions
 }
 
-func (p *predictor) submit(s span) { p.predictions = append(p.predictions, s) }
+func (p *predictor) submit(spans ...span) { p.predictions = append(p.predictions, spans...) }
 
 // requestHeads requests the start of every tensor, if that is cheap, and reports whether it did. A
 // lazy reader can then open its tensors without a round trip each, which reveals at once which of
@@ -162,9 +153,7 @@ func (p *predictor) requestHeads() bool {
 	if total > size/headsShare {
 		return false
 	}
-	for _, s := range heads {
-		p.submit(s)
-	}
+	p.submit(heads...)
 	return true
 }
 
@@ -173,9 +162,6 @@ func (p *predictor) record(e *part, s span) {
 	lo := max(s.off, e.off) - e.off
 	hi := min(s.end(), e.end()) - e.off
 	e.read += hi - lo
-	if e.entered {
-		p.enteredRead += hi - lo
-	}
 	if lo == 0 && !e.probed {
 		e.probed = true
 		p.probes = append(p.probes, e)
@@ -213,15 +199,6 @@ func (p *predictor) readsMostColumns() bool { return p.selected >= p.size-p.size
 // library touches the first page of each tensor that it returns.
 func (p *predictor) lazy() bool {
 	return p.allowLazy && p.probed >= lazyProbes && p.deep*4 < p.probed
-}
-
-// wholeTensors reports whether tensors should be requested in full.
-func (p *predictor) wholeTensors() bool {
-	size, read := p.enteredSize, p.enteredRead
-	if p.current != nil { // still being read
-		size, read = size-p.current.n, read-p.current.read
-	}
-	return p.lazy() || !p.columnar && size > 2*overshootBytes && read >= size-size/4
 }
 
 // want requests e and, within the speculation budget, the extents that follow it.
@@ -264,7 +241,7 @@ func (p *predictor) want(e *part, limit int64) {
 
 // predicted returns the number of bytes of e that the reader is expected to read.
 func (p *predictor) predicted(e *part) int64 {
-	if p.wholeTensors() {
+	if p.lazy() {
 		return e.n
 	}
 	return e.n * e.pattern.count / patternSlots

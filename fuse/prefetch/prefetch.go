@@ -1,12 +1,12 @@
 // Package prefetch predicts which bytes and files an application will read next.
 //
 // A [Reader] observes one open file and asks one of four policies what to fetch: stream, table, model or
-// random. Streams are paced; see package pace. The time that other readers wait for the origin pays for downloads,
-// which a [Group] accounts per object and directory tree and leaves to the owners of the data. [Plan] and
+// random. Streams are paced; see package pace. When other readers have waited long enough for the origin,
+// their [Group] has the owners download the whole object or directory tree. [Plan] and
 // [Sequence] predict the next files. The cache schedules and deduplicates the fetches.
 //
 // Three rules bound every guess. Only data that will stay cached is downloaded (dataset.go). A look at a header
-// or footer buys nothing (series.go). Nothing depends on the length of an epoch. See docs/design/prefetch.md.
+// or footer starts no download (series.go). Nothing depends on the length of an epoch. See docs/design/prefetch.md.
 package prefetch
 
 import (

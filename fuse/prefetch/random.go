@@ -22,6 +22,4 @@ func (randomPolicy) lookahead(p position) lookahead {
 	return p.paced(g)
 }
 
-func (randomPolicy) payment(*reading) payment { return paysNow }
-
-func (randomPolicy) needsLayout(*reading) bool { return false }
+func (randomPolicy) waitUse(*reading) waitUse { return countNow }

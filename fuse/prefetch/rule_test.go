@@ -36,6 +36,9 @@ type workload struct {
 	workers [][]visit
 	step    int64   // bytes per request
 	compute float64 // bytes per second at which a worker processes what it has read
+
+	capacity int64 // of the cache in bytes; 0 is unlimited
+	layout   prefetch.Trace
 }
 
 // between returns a number in [lo, hi] whose logarithm is uniform.
@@ -187,6 +190,10 @@ func (l *workload) run(t *testing.T, net network, mode prefetch.Mode, setup func
 	synctest.Test(t, func(*testing.T) {
 		w = newWorld(net, mode, l.sizes)
 		defer w.close()
+		w.layout = l.layout
+		if l.capacity > 0 {
+			withCapacity(l.capacity)(w)
+		}
 		start := time.Now()
 		if setup != nil {
 			setup(w)
@@ -196,6 +203,9 @@ func (l *workload) run(t *testing.T, net network, mode prefetch.Mode, setup func
 			workers.Go(func() {
 				for _, v := range visits {
 					l.visit(w.open(process, v.key), v.ranges)
+					if strings.HasSuffix(v.key, ".index.json") {
+						time.Sleep(time.Second / 2) // the loader builds the model
+					}
 				}
 			})
 		}
@@ -284,17 +294,22 @@ func TestNonOwnerReceivesWhatItReads(t *testing.T) {
 	}
 }
 
-// SEMANTICS O7: Small random reads fetch the blocks that contain them and at most 10% more, until they have
-// waited for a quarter of the time that the whole object takes to download. The owners then load the rest,
-// except with `--prefetch partial` or `random`. Other nodes still receive only what they read.
-func TestRandomReadsPayForTheObject(t *testing.T) {
+// SEMANTICS O7: A small random read normally fetches the blocks that contain it. With `--prefetch auto`, there are
+// three exceptions. If the dataset fits the cache, the owners download a whole object once its readers have waited
+// for a quarter of the download time; other nodes still receive only what they read. If the dataset does not fit,
+// files that are being read in full, a few at a time and in any order, are fetched in whole chunks. If the reads are
+// spread over more than four times the cache, each read fetches only the requested pages from the origin, and nothing
+// is stored. Such reads still use the cache for pinned or warmed data, for the Hugging Face Hub, with
+// `--max-origin-rate`, and while the origin fails or throttles. The last two exceptions do not apply to model weights
+// and Parquet files.
+func TestRandomReadsDownloadTheObject(t *testing.T) {
 	generate(func(seed uint64, r *rand.Rand) {
 		net, size := generateNetwork(r), between(r, gib, 2*gib)
 		net.owner = false
 		perRead := net.latency.Seconds() + float64(block)/net.stream
 		threshold := int(float64(size) / net.link / 4 / perRead)
 		for reads, whole := range map[int]bool{max(1, threshold-1): false, 3*threshold + 30: true} {
-			w, _ := oneObject(r, size, 1, true, randomRanges(r, size, 1, reads)).run(t, net, prefetch.Auto, nil)
+			w, _ := oneObject(r, size, 1, true, randomRanges(r, size, 1, reads)).run(t, net, prefetch.Auto, withCapacity(size))
 			want := w.neededBytes()
 			if whole {
 				want = size
@@ -333,7 +348,8 @@ func TestLightSamplingDownloadsLittle(t *testing.T) {
 // SEMANTICS W5: With `--background-fill auto`, the cluster downloads a directory tree in the background only after
 // readers have waited for several of the tree's files or subdirectories, and their waits add up to a quarter of the
 // tree's download time. The download leaves out files with a different extension than the files being read, and
-// checkpoints such as `step-100`. A tree that exceeds the cache or the quota is not downloaded.
+// checkpoints such as `step-100`. A tree that exceeds the cache or the quota is not downloaded. On a snapshot mount,
+// readers must also have waited for about 3% of the tree's files.
 func TestSiblingsAreNotFetched(t *testing.T) {
 	for _, format := range []string{
 		"run/step-%d.pt", "run/%d.pt", "run/epoch=%d.ckpt", "run/model_%d.bin", "run/checkpoint-%d/part-#.bin",

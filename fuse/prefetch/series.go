@@ -9,10 +9,10 @@ const (
 	// maxAbandonedBytes is the longest read from a file's start that counts as a look. After a longer one, a
 	// wasted request is a small part of the total.
 	maxAbandonedBytes = 4 * stepBytes
-	// firstTrials is the number of files with a new extension that get a lookahead from their first read.
-	firstTrials = 4
-	// Streams that follow a seek may leave firstSpareBytes unread, and half of what they read. They can save
-	// up to maxSpareBytes, which is the lookahead of a reader at 3 GB/s.
+	// firstEarlyFiles is the number of files with a new extension that get a lookahead from their first read.
+	firstEarlyFiles = 4
+	// Streams that follow a seek may leave firstSpareBytes unread, and half of what they read. That budget
+	// grows to maxSpareBytes, which is the lookahead of a reader at 3 GB/s.
 	firstSpareBytes = 64 << 20
 	maxSpareBytes   = 1 << 30
 )
@@ -20,55 +20,59 @@ const (
 // A seriesHistory describes the reads of the files of a series; see seriesOf. It never expires, so it does not
 // matter how long a file takes.
 type seriesHistory struct {
-	*wasteHistory
+	*typeHistory
 	meter   pace.Meter // of the latest reader, with which the next one starts
 	carried int64      // bytes of the latest files, if they were all read in full
 }
 
-// A wasteHistory bounds what lookaheads can waste, however many files there are. All series with one extension
+// A typeHistory bounds what lookaheads can waste, however many files there are. All series with one extension
 // share it, because a dataset may have a directory for each file.
-type wasteHistory struct {
+type typeHistory struct {
 	abandoned      int   // number of the latest files that were closed near their start
 	abandonedBytes int64 // read from the last of them
-	trialsUsed     int   // see trial; negative if many streams have run at once
-	unread         int64 // fetched ahead of streams that follow a seek, less what reading has paid back
+	earlyUsed      int   // see earlyLookahead; negative if many streams have run at once
+	unread         int64 // fetched ahead of streams that follow a seek, less what recordUse has subtracted
+
+	datasetBytes int64 // as of the latest wait; see dataset.go
+	records      int64 // random reads since the dataset was found not to fit
+	chunkWaste   int64 // bytes of the whole chunks fetched for those reads, less twice the bytes read from them
 }
 
-// A trial is the state of a lookahead at the start of a file, where a stream and a look at the header cannot be
-// told apart. Each stream that gets past the header allows one more trial. A loader thus soon has one for each of its
-// streams, and a scan of headers has none.
-type trial uint8
+// An earlyLookahead is the state of a lookahead at the start of a file, where a stream and a look at the header cannot
+// be told apart. Each stream that gets past the header allows such a lookahead in one more file. A loader thus soon has
+// one for each of its streams, and a scan of headers has none.
+type earlyLookahead uint8
 
 const (
-	trialUnneeded trial = iota
-	trialGranted
-	trialRefused
-	trialPassed
+	earlyUnneeded earlyLookahead = iota
+	earlyGranted
+	earlyRefused
+	earlyPassed
 )
 
-// startTrial decides whether a reader gets a lookahead within the header.
-func (h *wasteHistory) startTrial() trial {
-	if h.trialsUsed >= firstTrials {
-		return trialRefused
+// requestEarly decides whether a reader gets a lookahead within the header.
+func (h *typeHistory) requestEarly() earlyLookahead {
+	if h.earlyUsed >= firstEarlyFiles {
+		return earlyRefused
 	}
-	h.trialsUsed++
-	return trialGranted
+	h.earlyUsed++
+	return earlyGranted
 }
 
-// passTrial records that a reader has gone on beyond the header, with or without a lookahead.
-func (h *wasteHistory) passTrial() { h.trialsUsed-- }
+// passHeader records that a reader has gone on beyond the header, with or without a lookahead.
+func (h *typeHistory) passHeader() { h.earlyUsed-- }
 
-// failTrial records that a lookahead was wasted, and halves the remaining trials.
-func (h *wasteHistory) failTrial() { h.trialsUsed = firstTrials - (firstTrials-h.trialsUsed)/2 }
+// wasteEarly records that a lookahead was wasted, and halves the number of files that may still get one.
+func (h *typeHistory) wasteEarly() { h.earlyUsed = firstEarlyFiles - (firstEarlyFiles-h.earlyUsed)/2 }
 
 // headerBytes returns how far a reader must get in a file of size bytes to show that it wants more than a header.
-func (h *wasteHistory) headerBytes(size int64) int64 {
+func (h *typeHistory) headerBytes(size int64) int64 {
 	return min(max(lookBytes, 2*h.abandonedBytes), size-size/4)
 }
 
 // isSkimmed reports whether readers take only the start of each file. One such file is not enough, because
 // some libraries check a file's format before they open it again.
-func (h *wasteHistory) isSkimmed() bool { return h.abandoned >= 2 }
+func (h *typeHistory) isSkimmed() bool { return h.abandoned >= 2 }
 
 // recordClose learns from a reader that has ended.
 func (h *seriesHistory) recordClose(r *reading) {
@@ -88,17 +92,17 @@ func (h *seriesHistory) recordClose(r *reading) {
 }
 
 // spareBytes returns how much a stream that follows a seek may add to its lookahead.
-func (h *wasteHistory) spareBytes() int64 { return max(0, firstSpareBytes-h.unread) }
+func (h *typeHistory) spareBytes() int64 { return max(0, firstSpareBytes-h.unread) }
 
-// addUnread changes h.unread by n bytes. It keeps the balance small enough to follow a change of workload.
-func (h *wasteHistory) addUnread(n int64) {
+// addUnread changes h.unread by n bytes. It keeps the sum small enough to follow a change of workload.
+func (h *typeHistory) addUnread(n int64) {
 	h.unread = min(max(h.unread+n, firstSpareBytes-maxSpareBytes), 2*firstSpareBytes)
 }
 
-// repay accounts for what a stream that follows a seek has read since the previous call.
-func (h *wasteHistory) repay(s *stream) {
-	used := max(0, min(s.next, s.ahead)-s.repaid)
-	beyondRecord := max(0, s.next-max(s.repaid, s.start+streamBytes))
+// recordUse accounts for what a stream that follows a seek has read since the previous call.
+func (h *typeHistory) recordUse(s *stream) {
+	used := max(0, min(s.next, s.ahead)-s.recorded)
+	beyondRecord := max(0, s.next-max(s.recorded, s.start+streamBytes))
 	h.addUnread(-used - beyondRecord/2)
-	s.repaid = s.next
+	s.recorded = s.next
 }

@@ -17,20 +17,14 @@ func (streamPolicy) lookahead(p position) lookahead {
 	return p.paced(g)
 }
 
-// payment leaves a stream to its lookahead, unless it reads whole files and still waits for most of its time.
+// waitUse leaves a stream to its lookahead, unless it reads whole files and still waits for most of its time.
 // Those files are too short for a lookahead.
-func (streamPolicy) payment(r *reading) payment {
+func (streamPolicy) waitUse(r *reading) waitUse {
 	switch {
 	case !r.meter.Starved():
-		return paysNothing
-	case r.carried > 0:
-		return paysNow
-	case r.kind == kindShard:
-		return paysNothing // every loader waits while it first fills its queue
-	case r.mostlyRead():
-		return paysNow
+		return countNever
+	case r.carried > 0 || r.mostlyRead():
+		return countNow
 	}
-	return paysLater
+	return countLater
 }
-
-func (streamPolicy) needsLayout(*reading) bool { return false }

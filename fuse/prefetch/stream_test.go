@@ -123,27 +123,27 @@ func TestQueryFetchesOnlyItsColumns(t *testing.T) {
 	})
 }
 
-// A query's waits pay for downloads as soon as it has taken most columns, and not before.
+// A query's waits count toward downloads as soon as it has taken most columns, and not before.
 func TestWholeTableKeepsItsEarlyWaits(t *testing.T) {
 	withGroup(t, func(t *testing.T, g *Group, r *rand.Rand) {
-		var paid int64
-		g.OnWait = func(_ string, _, worth int64) { paid += worth }
+		var allowed int64
+		g.OnWait = func(_ string, _, budget int64) { allowed += budget }
 		n := 2*mib + r.Int64N(8*mib)
 		f := openCold(g, "t.parquet", table(n))
 		defer f.reader.Close()
 		f.read(f.size-8, 8)
 		f.read(4, 7*n)
-		if paid > 0 {
-			t.Errorf("seven columns of ten paid for %d bytes", paid)
+		if allowed > 0 {
+			t.Errorf("seven columns of ten allowed %d bytes", allowed)
 		}
 		f.reader.Read(4+7*n, n) // without another wait
-		if paid == 0 {
-			t.Error("eight columns of ten paid for nothing")
+		if allowed == 0 {
+			t.Error("eight columns of ten allowed nothing")
 		}
 	})
 }
 
-func TestWaitsOnAFullLinkPayForNothing(t *testing.T) {
+func TestWaitsOnAFullLinkStartNoDownload(t *testing.T) {
 	withGroup(t, func(t *testing.T, g *Group, r *rand.Rand) {
 		f := openCold(g, "tokens", &fakeFile{size: 1 << 30})
 		defer f.reader.Close()

@@ -7,7 +7,7 @@ import "github.com/shardwell/shardwell/fuse/prefetch/pace"
 const columnShare = 6
 
 // A tablePolicy serves a query of a Parquet file. While the query may be selecting columns, its streams end with
-// those columns and its waits buy nothing.
+// those columns and its waits start no download.
 type tablePolicy struct{}
 
 func (t tablePolicy) lookahead(p position) lookahead {
@@ -29,14 +29,12 @@ func (t tablePolicy) lookahead(p position) lookahead {
 	return l
 }
 
-func (t tablePolicy) payment(r *reading) payment {
+func (t tablePolicy) waitUse(r *reading) waitUse {
 	if t.readsAll(r) {
-		return paysNow
+		return countNow
 	}
-	return paysLater
+	return countLater
 }
-
-func (tablePolicy) needsLayout(*reading) bool { return true }
 
 // readsAll reports whether the query has read the preceding file in full, or most columns of this one.
 func (tablePolicy) readsAll(r *reading) bool {

@@ -8,18 +8,18 @@ import (
 	"testing/synctest"
 )
 
-// A trace holds the FUSE READ requests that a real loader caused on one descriptor of a cold file.
+// A Trace holds the FUSE READ requests that a real loader caused on one descriptor of a cold file.
 // The traces were recorded on Linux 7.3 in auto mode, from the workloads in e2e/frameworks and
 // variants with other shapes. They include kernel readahead, so a change to KernelReadahead needs
 // new ones: log the arguments of Reader.Read.
-type trace struct {
+type Trace struct {
 	Name         string
 	Size, Needed int64
 	Head, Tail   []byte     // the file's metadata
 	Reads        [][2]int64 // offset and length
 }
 
-func loadTraces(t *testing.T) (traces map[string]trace) {
+func LoadTraces(t *testing.T) (traces map[string]Trace) {
 	f, err := os.Open("testdata/traces.json.gz")
 	if err != nil {
 		t.Fatal(err)
@@ -36,14 +36,14 @@ func loadTraces(t *testing.T) (traces map[string]trace) {
 }
 
 func TestTraces(t *testing.T) {
-	traces := loadTraces(t)
+	traces := LoadTraces(t)
 	for name, want := range map[string]struct {
 		received float64 // relative to the bytes that the loader needed
 		misses   int     // reads of blocks that this node had not prefetched, which cost a round trip to a peer
 	}{
 		"from_pretrained":             {1.1, 6},
 		"tensor parallel, 1 of 4":     {1.45, 45},
-		"pipeline, 2 of 4":            {1.3, 32},
+		"pipeline, 2 of 4":            {1.3, 50}, // a rule for whole tensors reached 32, but saved under 3% of the time
 		"checkpoint, first quarter":   {1.15, 20},
 		"checkpoint, every 4th layer": {1.2, 45},
 		"checkpoint, whole":           {1.01, 130},

@@ -2,6 +2,7 @@ package prefetch
 
 import (
 	"context"
+	"errors"
 	"path"
 	"slices"
 	"strings"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -19,12 +21,14 @@ const (
 	// minSamples exceeds the small files of one type that a program reads from a checkpoint, such as its
 	// JSON files. A directory with this many holds samples.
 	minSamples = 8
-	// maxTreeDepth bounds the directories that one wait is charged to.
+	// maxTreeDepth bounds the directories that one wait counts for.
 	maxTreeDepth = 8
-	// pageBytes prices one page of a listing, which takes a round trip.
+	// pageBytes is the cost of one page of a listing, which takes a round trip.
 	pageBytes = 32 << 20
 	// treeParallel is the number of files of a mount that wait for their owners at one time.
 	treeParallel = 128
+	// Owners do not report the outcome of a hint, so one file in checkInterval is checked for denied access.
+	checkInterval = 64
 	// listRetryDelay follows a failed listing. It keeps the requests of a mount that may not list rare.
 	listRetryDelay = 30 * time.Second
 )
@@ -34,9 +38,9 @@ type Bucket interface {
 	// List returns one page of the objects under a key prefix, at any depth. The first token and the one
 	// after the last page are empty.
 	List(ctx context.Context, prefix, token string) (objects []chunk.Object, next string, err error)
-	// FetchAhead has the owners load an object, and returns once they have started. It reports false if
-	// this node holds the object already.
-	FetchAhead(ctx context.Context, obj chunk.Object) bool
+	// FetchAhead has the owners load an object, and returns once they have started. It reports whether this
+	// node holds the object already. If check is set, it also waits for the first byte and returns any error.
+	FetchAhead(ctx context.Context, obj chunk.Object, check bool) (cached bool, err error)
 }
 
 // A tree is the set of files under a directory that have one extension, other than checkpoints.
@@ -58,23 +62,24 @@ func inCheckpoint(name string, size int64) bool {
 
 // A treeHistory describes the waits in a tree and the progress of its download.
 //
-// The size of a tree is unknown until it has been listed, so a first pass lists as far as the waits
-// pay for. If it reaches the end and the dataset fits, a second pass spends the allowance on the files.
+// The size of a tree is unknown until it has been listed, so a first pass lists as far as the budget
+// allows. If it reaches the end and the dataset fits, a second pass downloads the files.
 type treeHistory struct {
-	purchase
+	download
 	entries     float64      // see minEntries
 	lastEntry   uint64       // hash of the name, directly below the prefix, that led to the latest file
 	waitedSmall int          // small files in lastEntry that readers have waited for
 	below       *treeHistory // of lastEntry; nil if that is a file
 
 	used     usedEntries
-	admitted bool // at the latest wait, the trees above this one were known to fit
+	admitted bool // at the latest wait, the trees above this one allowed its download
 
 	state  treeState
 	pages  int64  // of the first pass
 	listed bool   // the first pass has reached the end
-	price  int64  // of the pages of the first pass
+	cost   int64  // of the pages of the first pass
 	bytes  int64  // size of their files
+	files  int64  // their number
 	small  int    // number of those files that are small: at most one block
 	token  string // of the current page
 	offset int    // next object of that page, in the second pass
@@ -87,21 +92,21 @@ type treeState uint8
 const (
 	treeIdle    treeState = iota
 	treeRunning           // a goroutine is making a pass
-	treeDone              // downloaded or too large
+	treeDone              // downloaded, too large or denied
 )
 
-// priceOf returns the cost of downloading a file, in bytes.
-func priceOf(size int64) int64 { return size + fileOverheadBytes }
+// costOf returns the cost of downloading a file, in bytes.
+func costOf(size int64) int64 { return size + fileOverheadBytes }
 
-// chargeTrees records a wait in each tree that contains a file, and continues the passes that it pays for. It
+// countInTrees records a wait in each tree that contains a file, and continues the passes that it allows. It
 // reports whether the file's dataset is known to fit into the cache. g.mu must be held.
-func (g *Group) chargeTrees(key string, size int64, w wait, bandwidth float64) bool {
+func (g *Group) countInTrees(key string, size int64, w wait, bandwidth float64) bool {
 	trees := g.treesOf(key, size)
 	histories := make([]*treeHistory, len(trees))
 	var below *treeHistory
 	entryBytes := size
 	for i, t := range trees {
-		h := historyOf[treeHistory](g, scopeTree, t.prefix+"\x00"+t.extension, w.end)
+		h := historyOf[treeHistory](g, t.prefix+"\x00"+t.extension, w.end)
 		name, _, _ := strings.Cut(key[len(t.prefix):], "/")
 		entry := xxhash.Sum64String(name)
 		h.record(w, bandwidth)
@@ -109,7 +114,7 @@ func (g *Group) chargeTrees(key string, size int64, w wait, bandwidth float64) b
 		if w.firstInFile {
 			h.moveTo(entry, kindOf(key).isWeights() || below != nil && size > blockBytes)
 			h.below = below
-			h.used.fileBytes += size
+			h.used.addFile(xxhash.Sum64String(key), size)
 		}
 		if w.firstInFile && size <= blockBytes {
 			h.waitedSmall++
@@ -118,15 +123,21 @@ func (g *Group) chargeTrees(key string, size int64, w wait, bandwidth float64) b
 		histories[i] = h
 		below = h
 	}
+	if size > streamBytes {
+		g.typeOf(key).datasetBytes = entryBytes
+		g.sawLargeDataset.CompareAndSwap(false, !g.fits(entryBytes))
+	}
 	admitted := g.fits(size)
+	sampled := false
 	for i, h := range slices.Backward(histories) {
-		h.admitted = admitted
+		h.admitted = admitted && !sampled
 		canList := g.Bucket != nil && !w.end.Before(h.retryAt) && g.context().Err() == nil
-		if canList && h.state == treeIdle && h.funded() {
+		if canList && h.state == treeIdle && g.mayContinue(h) {
 			h.state = treeRunning
 			g.tasks.Go(func() { g.advance(trees[i], h) })
 		}
 		admitted = admitted && g.admits(h)
+		sampled = sampled || g.isSampled(h)
 	}
 	return admitted
 }
@@ -168,32 +179,34 @@ func (h *treeHistory) inSamples() bool {
 	return h.waitedSmall > 0 && h.below != nil && max(h.waitedSmall, h.below.small) >= minSamples
 }
 
-// funded reports whether the current pass may continue.
-func (h *treeHistory) funded() bool {
+// mayContinue reports whether the current pass may continue.
+func (g *Group) mayContinue(h *treeHistory) bool {
 	switch {
 	case !h.admitted:
 		return false
-	case h.open:
-		return h.allowance > 0
+	case h.started:
+		return h.budget > 0
+	case h.listed && g.isSampled(h):
+		return false
 	case h.used.isWide() && !h.listed && h.pages < h.rounds:
 		return true // every download below waits for the size
 	}
 	// After two small files, one page shows the tree above whether this is a directory of samples.
-	countsSamples := h.price == 0 && h.entries >= 2 && h.below == nil && h.waitedSmall > 0
-	return (h.entries >= minEntries || countsSamples) && h.credit > h.price
+	countsSamples := h.cost == 0 && h.entries >= 2 && h.below == nil && h.waitedSmall > 0
+	return (h.entries >= minEntries || countsSamples) && h.budget > h.cost
 }
 
-// advance continues the current pass for as long as it is funded.
+// advance continues the current pass for as long as it may.
 func (g *Group) advance(t tree, h *treeHistory) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for h.state == treeRunning {
-		if !h.funded() {
+		if !g.mayContinue(h) {
 			h.state = treeIdle
 			return
 		}
-		if !h.open && h.listed {
-			h.begin()
+		if !h.started && h.listed {
+			h.start()
 			continue
 		}
 		token := h.token
@@ -205,10 +218,10 @@ func (g *Group) advance(t tree, h *treeHistory) {
 		case err != nil || g.ctx.Err() != nil:
 			h.state = treeIdle
 			h.retryAt = time.Now().Add(listRetryDelay)
-		case h.open:
-			g.spend(h, files, next)
+		case h.started:
+			g.downloadPage(h, files, next)
 		default:
-			g.appraise(h, files, next)
+			g.measurePage(h, files, next)
 		}
 	}
 }
@@ -222,11 +235,11 @@ func (t tree) filter(page []chunk.Object) (files []chunk.Object) {
 	return files
 }
 
-// appraise adds a page to the price. g.mu must be held.
-func (g *Group) appraise(h *treeHistory, files []chunk.Object, next string) {
-	h.price += pageBytes
+// measurePage adds a page to the cost. g.mu must be held.
+func (g *Group) measurePage(h *treeHistory, files []chunk.Object, next string) {
+	h.cost += pageBytes
 	for _, obj := range files {
-		h.price += priceOf(obj.Size)
+		h.cost += costOf(obj.Size)
 		h.bytes += obj.Size
 		if obj.Size <= blockBytes {
 			h.small++
@@ -235,28 +248,35 @@ func (g *Group) appraise(h *treeHistory, files []chunk.Object, next string) {
 	h.pages++
 	h.token = next
 	h.listed = next == ""
-	if !g.fits(h.bytes) {
+	h.files += int64(len(files))
+	// Random reads of large files also depend on how many times the dataset exceeds the cache.
+	sizeKnown := h.listed || int64(h.small) > h.files/2 || !g.fits(h.bytes/sparseFactor)
+	if !g.fits(h.bytes) && sizeKnown {
 		h.state = treeDone
 	}
 }
 
-// spend starts to download the files of a page until the allowance runs out. g.mu must be held, and
+// downloadPage starts to download the files of a page until the budget runs out. g.mu must be held, and
 // is released while the owners are busy.
-func (g *Group) spend(h *treeHistory, files []chunk.Object, next string) {
+func (g *Group) downloadPage(h *treeHistory, files []chunk.Object, next string) {
 	for ; h.offset < len(files); h.offset++ {
-		if h.allowance <= 0 {
+		if h.budget <= 0 || h.state == treeDone {
 			return
 		}
 		obj := files[h.offset]
-		h.allowance -= priceOf(obj.Size)
+		check := h.offset%checkInterval == 0
+		h.budget -= costOf(obj.Size)
 		g.mu.Unlock()
 		g.treeSlots <- struct{}{}
 		g.tasks.Go(func() {
 			defer func() { <-g.treeSlots }()
-			if g.ctx.Err() == nil && !g.Bucket.FetchAhead(g.ctx, obj) {
-				g.mu.Lock()
-				defer g.mu.Unlock()
-				h.allowance += priceOf(obj.Size)
+			cached, err := g.Bucket.FetchAhead(g.ctx, obj, check)
+			g.mu.Lock()
+			defer g.mu.Unlock()
+			if cached {
+				h.budget += costOf(obj.Size)
+			} else if errors.Is(err, objstore.ErrPermission) || g.ctx.Err() != nil {
+				h.state = treeDone
 			}
 		})
 		g.mu.Lock()

@@ -2,7 +2,6 @@ package prefetch_test
 
 import (
 	"context"
-	"io"
 	"maps"
 	"slices"
 	"strconv"
@@ -51,6 +50,7 @@ type node struct {
 	blocks   map[blockKey]chan struct{} // closed on arrival
 	linkFree time.Time
 	received map[string]int64 // bytes
+	requests int64
 }
 
 func newNode(net network, upstream *node) *node {
@@ -88,6 +88,7 @@ func (n *node) fetch(obj chunk.Object, first, end int64, running *sync.WaitGroup
 			n.received[obj.Key] += min(block, obj.Size-last*block)
 		}
 		if from := first; last > from {
+			n.requests++
 			running.Go(func() { n.transfer(obj, from, last) })
 		}
 		first = last + 1
@@ -162,6 +163,8 @@ func (n *node) bytes(match func(key string) bool) (sum int64) {
 type world struct {
 	sizes        map[string]int64
 	keys         []string
+	layout       prefetch.Trace // whose metadata all files have
+	readBytes    atomic.Int64
 	local, owner *node
 	group        prefetch.Group
 	next         *nextfile.Prefetcher
@@ -238,10 +241,10 @@ func (w *world) List(_ context.Context, prefix, token string) (page []chunk.Obje
 	return page, "", nil
 }
 
-func (w *world) FetchAhead(ctx context.Context, obj chunk.Object) bool {
+func (w *world) FetchAhead(ctx context.Context, obj chunk.Object, _ bool) (bool, error) {
 	cached := w.openFile(obj.Key).CachedBytes() == obj.Size
 	w.owner.prefetch(ctx, obj, 0, obj.Size)
-	return !cached
+	return cached, nil
 }
 
 // A file is an open object of a world.
@@ -263,10 +266,48 @@ func (w *world) openFile(key string) *file {
 	return f
 }
 
-func (f *file) ReadAt(context.Context, []byte, int64) (int, error) { return 0, io.EOF }
-func (f *file) CancelPrefetch(int64, int64)                        {}
-func (f *file) Close()                                             { f.cancel() }
-func (f *file) OnOriginWait(report func(int64, time.Time))         { f.onWait = report }
+func (f *file) ReadAt(_ context.Context, p []byte, off int64) (int, error) {
+	head, tail := f.w.layout.Head, f.w.layout.Tail
+	if head != nil || tail != nil {
+		f.load(off, int64(len(p)))
+	}
+	if at := off - (f.obj.Size - int64(len(tail))); at >= 0 {
+		copy(p, tail[at:])
+	} else if off < int64(len(head)) {
+		copy(p, head[off:])
+	}
+	return len(p), nil
+}
+
+func (f *file) ReadExact(_ context.Context, off, n int64, _ func([][]byte)) bool {
+	owner, start := f.w.owner, time.Now()
+	if n > block || owner.has(f.obj.Key, off/block) {
+		return false
+	}
+	for _, node := range slices.Compact([]*node{owner, f.w.local}) { // the owner's counts stand for the origin's
+		node.mu.Lock()
+		node.requests++
+		node.received[f.obj.Key] += n
+		node.mu.Unlock()
+	}
+	time.Sleep(owner.latency + seconds(float64(n)/owner.stream))
+	f.onWait(off, start)
+	return true
+}
+
+func (f *file) LoadChunk(_ context.Context, off int64) int64 {
+	if f.w.local.arrival(f.obj.Key, off/block) != nil {
+		return 0
+	}
+	off -= off % (chunkBlocks * block)
+	n := min(chunkBlocks*block, f.obj.Size-off)
+	f.load(off, n)
+	return n
+}
+
+func (f *file) CancelPrefetch(int64, int64)                {}
+func (f *file) Close()                                     { f.cancel() }
+func (f *file) OnOriginWait(report func(int64, time.Time)) { f.onWait = report }
 
 func (f *file) CachedBytes() int64 {
 	if f.w.local.has(f.obj.Key, 0) && f.obj.Size <= block {
@@ -328,7 +369,9 @@ func (w *world) open(process int, key string) *descriptor {
 	f := w.openFile(key)
 	w.next.Opened(key)
 	reader := w.group.Open(key, f.obj.Size, f)
-	reader.LoadsModel()
+	if reader.LoadsModel() {
+		f.Prefetch(0, f.obj.Size)
+	}
 	return &descriptor{f, reader, uint32(noSuchThread + process)}
 }
 
@@ -345,10 +388,26 @@ func (d *descriptor) read(off, n, step int64) {
 }
 
 func (d *descriptor) request(off, n int64) {
-	w, key, start := d.w, d.obj.Key, time.Now()
-	if d.reader.Read(off, n).Consumed {
+	w, key := d.w, d.obj.Key
+	progress := d.reader.Read(off, n)
+	if progress.Consumed {
 		w.next.Reading(key, d.process)
 	}
+	time.Sleep(time.Nanosecond) // the prefetch starts first, as in the cache
+	if !d.reader.FetchRecord(d.ctx, progress, off, n, nil) {
+		d.load(off, n)
+	}
+	w.readBytes.Add(n)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for i := off / block; i*block < off+n; i++ {
+		w.needed[blockKey{key, i}] = min(block, d.obj.Size-i*block)
+	}
+}
+
+// load waits until the blocks of a range are on the reader's node.
+func (f *file) load(off, n int64) {
+	w, key, start := f.w, f.obj.Key, time.Now()
 	first, end := off/block, (off+n+block-1)/block
 	uncached := int64(-1)
 	for i := end - 1; i >= first; i-- {
@@ -356,14 +415,11 @@ func (d *descriptor) request(off, n int64) {
 			uncached = i
 		}
 	}
-	w.local.fetch(d.obj, first, end, &w.local.fetches)
+	w.local.fetch(f.obj, first, end, &w.local.fetches)
 	for i := first; i < end; i++ {
 		<-w.local.arrival(key, i)
-		w.mu.Lock()
-		w.needed[blockKey{key, i}] = min(block, d.obj.Size-i*block)
-		w.mu.Unlock()
 	}
 	if uncached >= 0 {
-		d.onWait(uncached*block, start)
+		f.onWait(uncached*block, start)
 	}
 }

@@ -287,6 +287,7 @@ func (n *Node) buildCache() (err error) {
 		MakeRoom: func(ctx context.Context, obj chunk.Object, id chunk.ObjectID, bytes int64) {
 			n.store.EvictIdle(ctx, obj, id, bytes)
 		},
+		MayBypass:         n.mayBypassCache,
 		OriginUnreachable: n.origins.Health().Unreachable,
 		ProgressTimeout:   time.Duration(n.cfg.OriginTimeout),
 		Logger:            n.log,

@@ -18,6 +18,8 @@ import (
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // prefetchDivisor limits a mount's prefetched bytes to this fraction of the disk capacity, so that
@@ -61,6 +63,15 @@ func (n *Node) downloadLimit(t config.Tuning) (bytes int64) {
 		}
 	}
 	return min(bytes, cmp.Or(t.QuotaBytes, bytes))
+}
+
+// mayBypassCache reports whether sparse reads of an object may go straight to the origin. They may not if the object
+// is pinned, or if the origin is so limited that every cache hit matters.
+func (n *Node) mayBypassCache(obj chunk.Object, id chunk.ObjectID) bool {
+	bucket := objstore.BucketOf(obj)
+	limited := n.cfg.MaxOriginRate > 0 || bucket.Traits().RateLimitWindow > 0 || n.origins.Health().Strained(bucket)
+	class, _ := n.policy.Classify(obj, id)
+	return !limited && class != evict.Pinned
 }
 
 func (b mountBackend) Prepare(ctx context.Context, m *mount.Mount) error {

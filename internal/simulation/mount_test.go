@@ -38,8 +38,7 @@ func (n *node) readFiles(objects []chunk.Object) error {
 		Resolve: func(ctx context.Context, key string, _ namespace.Effort) (chunk.Object, error) {
 			return m.lookup(ctx, key)
 		},
-		Open:             func(o chunk.Object) (nextfile.File, error) { return m.open(o) },
-		ModelIsBroadcast: m.reads.ModelIsBroadcast,
+		Open: func(o chunk.Object) (nextfile.File, error) { return m.open(o) },
 	})
 	m.reads.OnWait = m.next.Waited
 	m.reads.OnOverrun = m.next.Overrun

@@ -77,6 +77,7 @@ type bucketHealth struct {
 	latency     time.Duration // of the slowest recent answer
 	answeredAt  time.Time
 	throttled   error     // the answer to the latest request, if it was to slow down
+	throttledAt time.Time // of the latest such answer
 	recoveredAt time.Time // when CutOff or Down last ended
 	usedAt      time.Time
 }
@@ -216,7 +217,19 @@ func (h *Health) noteThrottling(b objstore.Bucket, answer error) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.use(b).throttled = answer
+	s := h.use(b)
+	s.throttled = answer
+	if answer != nil {
+		s.throttledAt = time.Now()
+	}
+}
+
+// Strained reports whether requests to b are failing, or one was throttled within the last minute.
+func (h *Health) Strained(b objstore.Bucket) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s := h.use(b)
+	return s.phase != Up || time.Since(s.throttledAt) < time.Minute
 }
 
 // State returns the state of the origin of b.

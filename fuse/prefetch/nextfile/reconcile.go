@@ -84,24 +84,19 @@ func (x *Prefetcher) reachOf(p *activePlan) *reach {
 
 // releaseExcept cancels the prefetches that are not wanted.
 func (x *Prefetcher) releaseExcept(wanted []candidate) {
-	keep := make(map[string]bool, len(wanted))
+	unwanted := maps.Clone(x.held)
 	for _, w := range wanted {
-		keep[w.path] = true
+		delete(unwanted, w.path)
 	}
-	for name := range x.held {
-		if !keep[name] {
-			x.release(name)
-		}
+	for name := range unwanted {
+		x.release(name)
 	}
 }
 
 // miss records that a candidate could not be fetched.
 func (x *Prefetcher) miss(w candidate, err error, now time.Time) {
 	if len(x.missing) >= maxMissing {
-		x.expire(now)
-		if len(x.missing) >= maxMissing {
-			clear(x.missing)
-		}
+		clear(x.missing)
 	}
 	until := now.Add(max(minMissingTTL, min(x.cfg.MissingTTL, idleTimeout)))
 	x.missing[xxhash.Sum64String(w.path)] = until

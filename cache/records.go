@@ -1,0 +1,142 @@
+package cache
+
+import (
+	"context"
+	"io"
+	"time"
+
+	"github.com/shardwell/shardwell/base/activity"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	// An exact read gets 1/exactTimeoutShare of the progress timeout, by default 2 s. That leaves time for a hedge,
+	// and adds little to the timeout of the normal read that follows a failure.
+	exactTimeoutShare = 30
+	// exactPause is how long an identity makes no exact reads in a bucket after one has failed.
+	exactPause = 10 * time.Second
+	// After probeInterval consecutive misses at an object's owners, only one exact read in probeInterval asks
+	// them first. A request to a peer takes almost as much CPU time as one to the origin.
+	probeInterval = 16
+)
+
+// ReadExact gets the bytes [off, off+n) with one origin request from this node, passes them to send, and stores
+// nothing. The range must lie within the object. send must not retain its argument.
+//
+// ReadExact returns false without calling send if the caller should use ReadAt instead: n exceeds a block, the
+// data is cached, the link is full, [Config.MayBypass] refuses, or the request fails. ReadAt reports any error.
+func (f *File) ReadExact(ctx context.Context, off, n int64, send func(parts [][]byte)) bool {
+	o, c := f.obj, f.obj.c
+	span, _ := splitChunk(c.cfg.Geometry, c.cfg.Geometry.SpanOf(o.Size, off, n))
+	origin, ok := c.cfg.Origin.(*OriginFetcher)
+	if !ok || n > c.cfg.Geometry.BlockBytes || o.unrequestedBytes(span) == 0 {
+		return false
+	}
+	if !c.cfg.MayBypass(f.version, o.id) || !c.sched.allowsExact(f.lane) {
+		return false
+	}
+	req := f.request(chunk.Demand)
+	req.ID = o.id
+	req.Span = span
+	req.ProgressTimeout /= exactTimeoutShare
+	if o.fetchCached(ctx, req) {
+		return false
+	}
+	start := time.Now()
+	buf, err := origin.readExact(ctx, req, off, n)
+	if err != nil {
+		if ctx.Err() == nil {
+			c.sched.pauseExact(f.lane)
+		}
+		return false
+	}
+	defer origin.Arena.Put(buf)
+	req.Charge(n)
+	o.traffic.addReceived(n, FromOrigin)
+	c.stats.FetchedBytes[FromOrigin].Add(n)
+	c.stats.ReadBytes[FromOrigin].Add(n)
+	c.stats.ReadOps[FromOrigin].Add(1)
+	activity.From(ctx).AddBytes(activity.FromOrigin, n)
+	if f.onWait != nil {
+		f.onWait(off, start)
+	}
+	send([][]byte{buf[:n]})
+	return true
+}
+
+// fetchCached brings the blocks of req into memory if a peer has them cached, and reports whether it did. A
+// finished warm-up leaves no record, so only the owners know of its data.
+func (o *object) fetchCached(ctx context.Context, req chunk.Request) bool {
+	c := o.c
+	misses := o.peerMisses.Load()
+	if c.cfg.Peers == nil || misses >= probeInterval && o.peerMisses.Add(1)%probeInterval != 0 {
+		return false
+	}
+	trace := activity.From(ctx)
+	defer trace.Set(trace.Set(activity.Peers))
+	req.OnlyIfCached = true
+	err := c.cfg.Peers.Fetch(ctx, req, func(b chunk.Block) error {
+		o.countFetched(b, FromPeer)
+		c.pages.addSpare(o, b)
+		return nil
+	})
+	if err == nil {
+		o.peerMisses.Store(0)
+	} else if misses < probeInterval {
+		o.peerMisses.Add(1)
+	}
+	return err == nil
+}
+
+// readExact returns an arena buffer that starts with the n bytes at off. The caller must release the buffer.
+func (f *OriginFetcher) readExact(ctx context.Context, req chunk.Request, off, n int64) ([]byte, error) {
+	trace := activity.From(ctx)
+	defer trace.Set(trace.Set(activity.Origin))
+	ctx, cancel := context.WithTimeout(ctx, req.ProgressTimeout)
+	defer cancel()
+	req.CountRequests(1)
+	body, err := f.get(ctx, req, off, n)
+	if err != nil {
+		return nil, err
+	}
+	defer body.Close()
+	buf, err := f.Arena.Get(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := io.ReadFull(body, buf[:n]); err != nil {
+		f.Arena.Put(buf)
+		return nil, err
+	}
+	return buf, nil
+}
+
+func (s *scheduler) allowsExact(l *lane) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return time.Since(l.exactFailed) >= exactPause && !l.window.Full(time.Now())
+}
+
+func (s *scheduler) pauseExact(l *lane) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	l.exactFailed = time.Now()
+}
+
+// LoadChunk is like Load for the whole chunk around offset off, but does nothing if the block at off is cached or
+// on its way. It returns how many bytes were missing. The read that follows reports any error.
+//
+// A full disk stores new blocks only briefly. They then also stay in memory until the memory is needed.
+func (f *File) LoadChunk(ctx context.Context, off int64) (missing int64) {
+	o, g := f.obj, f.obj.c.cfg.Geometry
+	if o.unrequestedBytes(g.SpanOf(o.Size, off, 1)) == 0 {
+		return 0
+	}
+	const marginChunks = 8 // for the chunks that other readers are fetching
+	needed := marginChunks*g.ChunkBytes + o.c.dirty.Load()*g.BlockBytes
+	o.keepsPages.Store(!o.c.cfg.HasRoom(o.Object, o.id, needed))
+	off -= off % g.ChunkBytes
+	missing = o.unrequestedBytes(g.SpanOf(o.Size, off, g.ChunkBytes))
+	_ = f.Load(ctx, off, g.ChunkBytes)
+	return missing
+}

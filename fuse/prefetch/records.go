@@ -1,0 +1,134 @@
+package prefetch
+
+import (
+	"context"
+	"time"
+)
+
+const (
+	// With a working set of over sparseFactor times the cache, under a quarter of the reads could be hits. Rounding
+	// the others up to blocks would fetch more than those hits save.
+	sparseFactor = 4
+	// minRecords is the number of reads of a file from which its working set is estimated, to within about 25%.
+	minRecords = 16
+	// maxRecordReads is how many consecutive reads still count as one record, such as a length and a payload.
+	maxRecordReads = 4
+)
+
+// A recordFile is a [File] that can fetch more or less than the blocks of a read. Both methods block.
+type recordFile interface {
+	// ReadExact passes a range from the origin to send without caching it, and reports whether it did.
+	ReadExact(ctx context.Context, off, n int64, send func([][]byte)) bool
+	// LoadChunk fetches the chunk around off unless that byte is cached, and returns the bytes that were missing.
+	LoadChunk(ctx context.Context, off int64) int64
+}
+
+// A unit is how much is fetched for a read that misses the cache.
+type unit uint8
+
+const (
+	unitBlocks unit = iota
+	unitExact
+	unitChunk
+)
+
+// A recordHistory estimates the working set from the random reads of one file. If a file of 64 MiB gets a tenth of
+// the mount's reads, then the mount reads 640 MiB in the time in which it would read that file once.
+type recordHistory struct {
+	reads      int64   // since start
+	start      int64   // a value of typeHistory.records
+	workingSet float64 // in bytes, according to the reads before start; 0 if unknown
+	unread     int64   // bytes that were fetched in whole chunks and not read yet
+	loaded     int64   // bytes that were fetched in whole chunks during this pass over the file
+}
+
+// isRecord reports whether the latest read of s is a short one at a random place. The first and the last block
+// of a file do not count, because they often hold an index that all readers need.
+func (r *reading) isRecord(s *stream) bool {
+	inBody := s.start >= blockBytes && s.next <= r.size-blockBytes && r.size > streamBytes
+	short := s.run < streamBytes && s.reads <= maxRecordReads
+	return r.mode == Auto && inBody && short && !r.kind.hasLayout() && !r.kind.isWeights()
+}
+
+// chooseUnit records a read of n bytes that has advanced s, and returns what to fetch if the read misses.
+func (r *Reader) chooseUnit(s *stream, n int64) unit {
+	g := r.group
+	if !g.sawLargeDataset.Load() || !r.isRecord(s) {
+		return unitBlocks
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	all, file := r.recordHistories()
+	capacity := g.capacityBytes()
+	if all.datasetBytes <= capacity {
+		return unitBlocks
+	}
+	// Reading counts twice, so that chunks continue for as long as half of their bytes are read.
+	used := min(n, file.unread)
+	file.unread -= used
+	maxWaste := min(capacity, g.Bytes)
+	all.chunkWaste = max(all.chunkWaste-2*used, -maxWaste)
+
+	workingSet := file.estimate(all, r.size, s.reads == 1)
+	// Chance alone does not give a file twice its share of the reads. A worker that waits for chunks loses its share
+	// to the other workers, so a file that has had one chunk goes on getting them.
+	consumed := file.loaded > 0 || workingSet <= min(capacity, all.datasetBytes/2)
+	switch {
+	case file.loaded < r.size && (all.chunkWaste < 0 || consumed && all.chunkWaste < maxWaste):
+		return unitChunk
+	case workingSet/sparseFactor > capacity:
+		return unitExact
+	}
+	return unitBlocks
+}
+
+// recordHistories returns the histories of the file's type and of the file. Group.mu must be held.
+func (r *Reader) recordHistories() (*typeHistory, *recordHistory) {
+	return r.group.typeOf(r.name), &historyOf[objectHistory](r.group, r.name, time.Now()).records
+}
+
+// estimate counts a read of a file of size bytes if it begins a record, and returns the working set in bytes.
+// That is the whole dataset until the file has had minRecords reads, and one for each of its chunks.
+func (h *recordHistory) estimate(all *typeHistory, size int64, beginsRecord bool) int64 {
+	if h.reads == 0 && h.workingSet == 0 {
+		h.start = all.records
+	}
+	if beginsRecord {
+		all.records++
+		h.reads++
+	}
+	needed := max(minRecords, size/stepBytes)
+	atLeast := float64(size) * float64(all.records-h.start) / float64(needed)
+	switch {
+	case atLeast > sparseFactor*float64(all.datasetBytes) && h.unread <= h.loaded/2:
+		*h = recordHistory{} // the readers had left the file, so a new pass begins
+	case h.reads >= needed:
+		h.reads = 0
+		h.start = all.records
+		h.workingSet = atLeast
+	}
+	if h.workingSet == 0 {
+		return all.datasetBytes
+	}
+	return int64(min(max(h.workingSet, atLeast), float64(all.datasetBytes)))
+}
+
+// FetchRecord fetches the read for which [Reader.Read] returned p, if that needs another unit than blocks. It may
+// block. It returns true if it has passed the data to send, and otherwise the caller reads the file as usual.
+func (r *Reader) FetchRecord(ctx context.Context, p Progress, off, n int64, send func([][]byte)) bool {
+	records, ok := r.file.(recordFile)
+	switch {
+	case !ok || p.unit == unitBlocks:
+		return false
+	case p.unit == unitExact:
+		return records.ReadExact(ctx, off, n, send)
+	}
+	fetched := records.LoadChunk(ctx, off) + records.LoadChunk(ctx, off+n-1)
+	r.group.mu.Lock()
+	defer r.group.mu.Unlock()
+	all, file := r.recordHistories()
+	all.chunkWaste += fetched
+	file.unread += fetched
+	file.loaded += fetched
+	return false
+}
