@@ -29,7 +29,8 @@ type object struct {
 	fetched     atomic.Bool  // a block has arrived, so the window knows the object's route
 	suspended   atomic.Bool  // prefetching is paused because the readers became inactive
 	position    atomic.Int64 // block at which the latest read is or ended; -1 before the first
-	rewound     atomic.Bool  // a read began more than reorderBlocks before position
+	lastStart   atomic.Int64 // the block at which the latest read began
+	rewound     atomic.Bool  // a read began more than reorderBlocks before position or lastStart
 	lastActive  atomic.Int64 // Unix nanoseconds of the latest read, prefetch request or block
 	unread      atomic.Int64 // references with unread set; written under mu
 	relayed     atomic.Int64 // see chunk.Conditions.RelayedBytes; written under mu

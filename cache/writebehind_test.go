@@ -182,6 +182,7 @@ func TestSlicesAreWrittenDirectly(t *testing.T) {
 						wantRead(t, f, data, off, block)
 					}
 				})
+				synctest.Wait() // the ranks start in ascending order, which looks like one reader that skips ahead
 			}
 			running.Wait()
 			time.Sleep(time.Second)
