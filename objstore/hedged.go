@@ -99,7 +99,7 @@ type outcome[T any] struct {
 // result. The caller must call cancel when it has finished with the result.
 func race[T any](ctx context.Context, s *hedgedStore, latency *hedge.Estimator,
 	request func(context.Context) (T, error), discard func(T)) (_ T, cancel context.CancelFunc, _ error) {
-	s.throttle.Earn()
+	s.throttle.Record()
 	ctx = WithStallTimeout(ctx, s.timeout)
 	firstCtx, cancelFirst := context.WithCancel(ctx)
 	secondCtx, cancelSecond := context.WithCancel(ctx)
@@ -112,7 +112,7 @@ func race[T any](ctx context.Context, s *hedgedStore, latency *hedge.Estimator,
 	delay = max(delay, minOriginHedge)
 	timer := time.AfterFunc(delay, func() {
 		defer close(duplicate)
-		if !s.throttle.Spend(1) && backoff.Sleep(secondCtx, s.stuckAfter(delay)-delay) != nil {
+		if !s.throttle.Allow(1) && backoff.Sleep(secondCtx, s.stuckAfter(delay)-delay) != nil {
 			return
 		}
 		result, ok := repeat(asHedge(secondCtx), s.stuckAfter(delay), request, discard)
@@ -259,7 +259,7 @@ func (b *hedgedBody) timedRead(p []byte) (int, error) {
 		lateAfter = max(delay, minBodyHedge) - b.stepTime
 	}
 	timer := time.AfterFunc(lateAfter, func() {
-		if !b.late.Load() && s.throttle.Spend(bodyHedgeCost) {
+		if !b.late.Load() && s.throttle.Allow(bodyHedgeCost) {
 			b.late.Store(true)
 			cancel()
 		}

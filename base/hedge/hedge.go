@@ -62,24 +62,24 @@ const (
 // A Throttle allows one hedge per 10 requests, in bursts of at most 8. The zero value allows a full
 // burst, and its methods are safe for concurrent use.
 type Throttle struct {
-	mu   sync.Mutex
-	debt int // requests needed to restore the full burst
+	mu      sync.Mutex
+	deficit int // requests needed to restore the full burst
 }
 
-// Earn records one ordinary request.
-func (t *Throttle) Earn() {
+// Record counts one ordinary request.
+func (t *Throttle) Record() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.debt = max(0, t.debt-1)
+	t.deficit = max(0, t.deficit-1)
 }
 
-// Spend reports whether n hedges are allowed and, if so, charges for them.
-func (t *Throttle) Spend(n int) bool {
+// Allow reports whether n hedges are allowed and, if so, counts them.
+func (t *Throttle) Allow(n int) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.debt > (burstHedges-n)*requestsPerHedge {
+	if t.deficit > (burstHedges-n)*requestsPerHedge {
 		return false
 	}
-	t.debt += n * requestsPerHedge
+	t.deficit += n * requestsPerHedge
 	return true
 }

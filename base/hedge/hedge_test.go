@@ -31,8 +31,8 @@ func TestThrottleLimitsHedges(t *testing.T) {
 	var b Throttle
 	hedges := 0
 	for range 1000 {
-		b.Earn()
-		if b.Spend(1) {
+		b.Record()
+		if b.Allow(1) {
 			hedges++
 		}
 	}

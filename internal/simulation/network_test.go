@@ -161,7 +161,7 @@ type conn struct {
 	unread      [][]byte // one element for each write
 	unreadBytes int
 	offset      int  // bytes of unread[0] that have been read
-	paid        bool // the receiver has spent the processor time for unread[0]
+	processed   bool // the receiver has spent the processor time for unread[0]
 	closed      bool
 	read, write deadline
 }
@@ -241,8 +241,8 @@ func (c *conn) Read(p []byte) (int, error) {
 	if len(c.unread) == 0 {
 		return 0, io.EOF
 	}
-	if !c.paid {
-		c.paid = true
+	if !c.processed {
+		c.processed = true
 		size := len(c.unread[0])
 		c.changed.L.Unlock()
 		c.spend(size)
@@ -256,7 +256,7 @@ func (c *conn) Read(p []byte) (int, error) {
 		c.offset = 0
 		c.unread[0] = nil
 		c.unread = c.unread[1:]
-		c.paid = false
+		c.processed = false
 		c.changed.Broadcast()
 	}
 	return n, nil

@@ -141,7 +141,7 @@ func (e explanation) advise(c Counters, now Conditions) string {
 	case e.cause == activity.Origin && time.Since(now.LastWarmUp) < maxPause:
 		return "let the running warm-up finish first or, if it loads other data, limit its --max-origin-rate"
 	case e.cause == activity.Origin && c.Opens >= manyFiles && c.maxReadBytes() < c.OpenedBytes/3:
-		return "use more workers; a warm-up pays only if the job will read the rest of its files"
+		return "use more workers; a warm-up helps only if the job will read the rest of its files"
 	case e.cause != activity.Upload && c.Opens >= manyFiles && meanBytes < smallFileBytes:
 		return fmt.Sprintf("%s; files of %d KiB are faster in tar shards, or with more workers",
 			e.advice, meanBytes>>10)

@@ -32,7 +32,7 @@ const (
 // errNoMemory is transient.
 var errNoMemory = fmt.Errorf("no memory for the response: %w", budget.ErrExhausted)
 
-// A Meter says who pays for the memory of documents. The zero value charges nobody.
+// A Meter names the budget and the tenant that account for the memory of documents. The zero value sets no limit.
 type Meter struct {
 	Budget *budget.Budget
 	Tenant string
@@ -52,9 +52,9 @@ func (t *Transport) WithMeter(m Meter) *Transport {
 // fails, the caller must call release after decoding, at least once. The error is [objstore.ErrInvalid] for
 // more than 16 MiB, 262,144 elements or the largest reservation, and transient if the memory is in use.
 func (t *Transport) ReadDocument(ctx context.Context, body io.Reader) (data []byte, release func(), err error) {
-	r := &documentReader{Meter: t.meter, ctx: ctx, body: body, paid: smallCost}
+	r := &documentReader{Meter: t.meter, ctx: ctx, body: body, covered: smallCost}
 	if r.Trusted {
-		r.paid = pageCost
+		r.covered = pageCost
 	}
 	data, err = io.ReadAll(r)
 	if err != nil {
@@ -70,7 +70,7 @@ type documentReader struct {
 	body io.Reader
 
 	size, elements int64 // read so far
-	paid           int64 // the cost up to which no further memory is needed
+	covered        int64 // the cost up to which no further memory is needed
 	memory         *budget.Reservation
 }
 
@@ -81,23 +81,23 @@ func (r *documentReader) Read(p []byte) (int, error) {
 	if r.size > maxDocumentBytes || r.elements > maxDocumentElements {
 		return 0, invalid("the response exceeds %d bytes or %d elements", maxDocumentBytes, maxDocumentElements)
 	}
-	if cost := r.size*costPerByte + r.elements*costPerElement; cost > r.paid {
-		if err := r.pay(cost); err != nil {
+	if cost := r.size*costPerByte + r.elements*costPerElement; cost > r.covered {
+		if err := r.reserve(cost); err != nil {
 			return 0, err
 		}
 	}
 	return n, err
 }
 
-// pay reserves at least cost. Only the first reservation waits, because readers that hold memory could
+// reserve obtains at least cost bytes. Only the first reservation waits, because readers that hold memory could
 // wait for each other. It is large enough for most documents.
-func (r *documentReader) pay(cost int64) (err error) {
+func (r *documentReader) reserve(cost int64) (err error) {
 	largest := r.Budget.MaxReservation()
 	if cost > largest {
 		return invalid("the response needs more than %d bytes of memory: raise the node's --memory", largest)
 	}
 	if r.memory != nil {
-		r.paid = cost
+		r.covered = cost
 		if !r.memory.Resize(cost) {
 			return errNoMemory
 		}
@@ -105,8 +105,8 @@ func (r *documentReader) pay(cost int64) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, memoryTimeout)
 	defer cancel()
-	r.paid = min(cost+pageCost, largest)
-	r.memory, err = r.Budget.Reserve(ctx, r.Tenant, r.paid)
+	r.covered = min(cost+pageCost, largest)
+	r.memory, err = r.Budget.Reserve(ctx, r.Tenant, r.covered)
 	if err != nil {
 		return Transient(r.ctx, errNoMemory)
 	}
