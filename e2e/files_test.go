@@ -141,9 +141,9 @@ assert [os.wait()[1] for _ in range(3)] == [0, 0, 0]`))
 assert sqlite3.connect(%q).execute("select sum(x) from t").fetchone() == (9,)`, w.b+"db")))
 }
 
-// SEMANTICS D32: A log is stored not only at `close`, but also periodically while it is open, when its writer is
-// killed, by `shardwell sync` and at an unmount. A log is a file that a process writes with O_APPEND, or that
-// receives text as a process's standard output or standard error.
+// SEMANTICS D32: A *log* is a file that a process writes with O_APPEND, or that receives text as a process's standard
+// output or standard error. Like any file, a log is stored at `close`. A log is also stored periodically while it is
+// open, when its writer is killed, by `shardwell sync` and at an unmount.
 func testLogsAtKill(w writeTest) {
 	w = w.with("--atomic-files=*")
 	for i, script := range []string{
@@ -173,10 +173,11 @@ print("done")' >log`))
 }
 
 // SEMANTICS D36: If a file's name does not match `--atomic-files`, what a killed writer wrote is stored under that
-// name. With a healthy origin, this happens before the parent's `wait` returns. Before any stored byte is
-// overwritten, the previous version is copied to `.shardwell-unsaved`. If the copy is impossible, or the writer was
-// killed while its `close` was failing, the file keeps its previous version. A killed writer that wrote no byte
-// changes nothing.
+// name. With a healthy origin, this happens before the parent's `wait` returns.
+//   - Before a killed writer's data overwrites any stored byte, the previous version is copied to
+//     `.shardwell-unsaved`. If that copy is impossible, the file keeps its previous version.
+//   - A writer that is killed while its `close` retries a failing upload leaves the previous version in place.
+//   - A killed writer that wrote no byte changes nothing.
 func testFilesAtKill(w writeTest) {
 	w.save(w.a+"old", "previous")
 	w.ok(w.python(`inherited = open("inherited", "w")

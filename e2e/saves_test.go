@@ -103,9 +103,9 @@ func TestSaveCompletesDuringShutdown(t *testing.T) {
 	w.wantSynced()
 }
 
-// SEMANTICS D14: All writable mounts show the same modification time for a directory: the time that `mkdir` or
-// `rename` recorded in the directory's marker object, even if the upload came later. A directory without a marker
-// object has the time of the first file below it.
+// SEMANTICS D14: All writable mounts show the same modification time for a directory. `mkdir` and `rename` record the
+// time of the call, not of the upload, in an object that represents the directory. A directory without such an object
+// has the time of the first file below it.
 func TestDirectoryTimes(t *testing.T) {
 	shared := t.TempDir()
 	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})

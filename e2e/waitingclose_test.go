@@ -350,9 +350,10 @@ func testRetriesMakeNoReplicas(w writeTest) {
 }
 
 // SEMANTICS D35: If new data is not stored because of a kill or a conflict with another mount, the mount tries once
-// to save the data in `.shardwell-unsaved` at the mount's root. This covers files of up to 1 GiB, and the last 1 GiB
-// of a larger log. The directory keeps the newest 256 such files, up to 64 GiB. The next `shardwell sync` on that
-// mount fails and names the affected files.
+// to save the data in `.shardwell-unsaved` at the mount's root. The next `shardwell sync` on that mount fails and
+// names the affected files.
+//   - `.shardwell-unsaved` accepts unsaved files of up to 1 GiB, and the last 1 GiB of a larger log. It keeps the
+//     newest 256 of these files, up to 64 GiB in total.
 func testUnsavedFiles(w writeTest) {
 	w = w.with("--atomic-files=*.csv")
 	const limit = 256

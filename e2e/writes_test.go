@@ -195,8 +195,8 @@ func TestWritable(t *testing.T) {
 	})
 }
 
-// SEMANTICS D2: Once a change is acknowledged on one node, every later lookup or directory listing on any node shows
-// the change.
+// SEMANTICS D2: Once a change is acknowledged on one node, every later lookup or directory listing on a writable
+// mount shows the change, on any node. A read-only mount can miss the change until its cached metadata expires.
 func testCloseToOpen(w writeTest) {
 	w.want("latest", absent)
 	for i, content := range []string{"", "1", "2", "longer", "3", ""} {

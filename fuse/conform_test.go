@@ -62,10 +62,11 @@ var awkward = map[string]string{
 	"deep/er/and/deeper/file.txt": "deep/er/and/deeper/file.txt",
 }
 
-// SEMANTICS N1: An object's path is its key, split at each `/`. Every object is readable, with these exceptions,
-// which `shardwell status` reports: a key with a component that is empty, `.`, `..` or longer than 255 bytes; a key
-// that is longer than 4095 bytes or contains a NUL byte; an S3 key that is not valid UTF-8; and a key `a` if `a/b`
-// also exists.
+// SEMANTICS N1: An object's path is its key, split at each `/`. Every object is readable unless its key cannot be a
+// path. `shardwell status` reports such keys:
+//   - A key with a component that is empty, `.`, `..` or longer than 255 bytes.
+//   - A key that is longer than 4095 bytes, contains a NUL byte or, on S3, is not valid UTF-8.
+//   - A key `a` if `a/b` also exists, because `a` is then a directory.
 //
 // SEMANTICS N3: Lookups agree with a directory listing of the same age: every name in the listing can be opened, and
 // a name that is not in the listing cannot.

@@ -58,7 +58,10 @@ func until(t testing.TB, what string, ok func() bool) {
 	}
 }
 
-// SEMANTICS O4: An origin outage affects only reads of uncached data. Reads of cached data and `stat` remain fast.
+// SEMANTICS O4: During an origin outage, reads that wait for uncached data do not delay reads of cached data or
+// `stat`. Opening a cached file can still fail on a mount that must ask the origin first: a writable mount, a mount
+// with `open` consistency, or a mount that needs the origin's permission for each file, as one with its own
+// credentials does.
 func TestStuckReads(t *testing.T) {
 	o := newOrigin()
 	const count = 256

@@ -35,9 +35,10 @@ func (n *node) sentBlocks() int64 {
 	return n.peers.cfg.Transfer.Stats().SentBlocks.Load()
 }
 
-// SEMANTICS C7: When many nodes read one large object at the same time, the origin sends one copy, and no node
-// uploads more than a few times as much as it received. One copy is enough even if the caches are full, provided that
-// the chunks in transit fit into the space that each node sets aside for them (`--relay-reserve`).
+// SEMANTICS C7: When many nodes read one large object at the same time, the origin sends the object once, and the
+// nodes forward it to each other. No node sends more than a few times as much as it received. One download is enough
+// even if the caches are full, provided that the chunks in transit fit into the space that each node sets aside for
+// them (`--relay-reserve`).
 func TestBroadcastSpreadsUploads(t *testing.T) {
 	shorttest.Skip(t)
 	const nodes, chunks, blocks = 36, 18, 18 * 8
@@ -145,8 +146,9 @@ func TestSlowOriginIsNotBlamedOnPeers(t *testing.T) {
 	})
 }
 
-// SEMANTICS C15: If a node stops responding, the reads and lookups of another node are delayed only once, by about a
-// second on a fast network. The unresponsive node receives requests again when it recovers.
+// SEMANTICS C15: If a node stops responding, each of its peers waits for it only once, for about a second on a fast
+// network, and then sends reads and lookups elsewhere. The unresponsive node receives requests again when it
+// recovers.
 func TestUnresponsiveOwner(t *testing.T) {
 	for _, metadataFirst := range []bool{false, true} {
 		inCluster(t, 3, 2<<20, func(t *testing.T, c *cluster) {

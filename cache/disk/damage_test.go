@@ -289,10 +289,12 @@ func TestFilesAreVerifiedOnceAfterEachStart(t *testing.T) {
 }
 
 // SEMANTICS B5: If a file is fully cached when a program opens it, the kernel reads the cache file directly (FUSE
-// passthrough). This requires kernel support, and that no open handle is reading the file through the daemon.
-// Passthrough reads skip the checksums, so later disk corruption is found only by a background scan; `--verify-reads
-// always` disables passthrough. After each start of the daemon, a file is read through the daemon until its checksums
-// have been verified once. Unpinned files that use passthrough take at most 40% of a cache directory.
+// passthrough).
+//   - Passthrough requires kernel support, and is not used while any program has the file open through the daemon.
+//   - Passthrough reads skip the checksums, so only a background scan finds later disk corruption. `--verify-reads
+//     always` disables passthrough.
+//   - After each start of the daemon, a file is read through the daemon until its checksums have been verified once.
+//   - Unpinned files that use passthrough take at most 40% of a cache directory.
 func TestDamageWithPassthrough(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	d := openDir(t, cfg)

@@ -15,10 +15,11 @@ import (
 )
 
 // SEMANTICS C6: A cache directory has a maximum size, and must leave a minimum of free space and inodes on its disk.
-// Within 10 s of violating one of these limits, for whatever reason, the directory evicts data until it is within 5%
-// of the limit, or until only saves and open files remain. Unprotected data is evicted first, then mounted datasets,
-// and pinned datasets last. Files that programs are writing count toward the size, and displace cached data that is
-// not pinned.
+//   - Within 10 s of exceeding a limit, for whatever reason, a cache directory evicts data until it is within 5% of
+//     the limit. Eviction stops earlier if only open files and files that are being saved remain.
+//   - Data that no mount or pin protects from eviction goes first, then mounted datasets, and pinned datasets last.
+//   - Files that programs are writing count toward a cache directory's size, and displace cached data that is not
+//     pinned.
 //
 // A directory holds generated objects of every class, and loses its space in steps of random size.
 func TestCacheGivesWayInOrder(t *testing.T) {

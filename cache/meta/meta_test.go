@@ -289,9 +289,11 @@ func (p peers) List(ctx context.Context, a chunk.Access, q objstore.Query, req o
 }
 
 // SEMANTICS O2: The whole cluster sends each HEAD request, and the request for each page of a listing, to the origin
-// once per TTL. A directory that is listed again before its TTL ends can be requested more often, but at most four
-// times per TTL. In addition, each mount sends its own HEAD requests for the few small files that it samples to
-// detect changed data and revoked permissions.
+// once per TTL.
+//   - If programs list a directory again before its TTL ends, the cluster can request that listing up to four times
+//     per TTL.
+//   - To detect changed data and revoked permissions, each mount also sends its own HEAD requests for a few small
+//     files.
 func TestClusterFetchesOnce(t *testing.T) {
 	for _, tc := range []struct {
 		owner []int

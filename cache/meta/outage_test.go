@@ -94,9 +94,9 @@ func TestPinnedCommitResolvesInOutage(t *testing.T) {
 	})
 }
 
-// SEMANTICS T6: With `--outage-auth-ttl=DURATION`, which is off by default, a tenant can open an object while the
-// origin is down if the origin authorized the read at most DURATION ago. The authorization counts only for the same
-// credentials and the same object, and no longer counts once the origin has refused that request.
+// SEMANTICS T6: With `--outage-auth-ttl=DURATION`, which is off by default, a mount with its own credentials can open
+// an object while the origin is down if the origin authorized the read at most DURATION ago. The authorization counts
+// only for the same credentials and the same object, and no longer counts once the origin has refused that request.
 func TestAuthorizationInOutage(t *testing.T) {
 	for _, ttl := range []time.Duration{0, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {

@@ -195,10 +195,11 @@ func (f fixture) wantSize(d *dataset, key string, want int64) {
 }
 
 // SEMANTICS F8: With `--consistency auto`, the default, `open` finds a version that was current at most 60 s ago,
-// except during an origin outage. For the samples of a large dataset, called bulk files, the limit is one hour
-// instead. A bulk file is at most 1 MiB in size, has a digit in its path below the mount point, and is one of over
-// 10,000 such files that the mount knows with the same directory depth and extension. Files with and without a digit
-// in their own name are counted separately.
+// except during an origin outage. The limit is one hour for *bulk files*: the samples of a large dataset, such as
+// `cats/000123.jpg`. A bulk file meets all of these conditions:
+//   - The file is at most 1 MiB in size, and its path below the mount point contains a digit.
+//   - The mount knows over 10,000 such files with the same directory depth and extension. Names with a digit and
+//     names without one are counted separately, so `train.txt` does not count among files such as `000123.txt`.
 func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	for format, control := range map[string]string{
 		"v2/a.zarr/0.%d":   "v2/a.zarr/latest",
@@ -228,10 +229,12 @@ func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	}
 }
 
-// SEMANTICS F9: A change to a bulk file appears within 60 s instead of an hour in three cases: a program lists the
-// file's directory, a new mount or Pod starts to use the file, or the mount finds that any bulk file has changed. To
-// find changes, a mount checks a few recently opened bulk files each minute, provided that programs have opened three
-// different ones, or the same ones ten times.
+// SEMANTICS F9: A change to a bulk file (a small sample of a large dataset) appears within 60 s instead of an hour in
+// three cases:
+//   - A program lists the file's directory.
+//   - A new mount or Pod starts to use the file.
+//   - The mount finds that any bulk file has changed. The mount checks a few recently opened bulk files each minute,
+//     provided that programs have opened three different ones, or the same ones ten times.
 func TestBulkBecomesFreshEarly(t *testing.T) {
 	keys := grid(110, 100)
 	for name, trigger := range map[string]func(fixture, *dataset){

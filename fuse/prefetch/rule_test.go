@@ -295,13 +295,14 @@ func TestNonOwnerReceivesWhatItReads(t *testing.T) {
 }
 
 // SEMANTICS O7: A small random read normally fetches the blocks that contain it. With `--prefetch auto`, there are
-// three exceptions. If the dataset fits the cache, the owners download a whole object once its readers have waited
-// for a quarter of the download time; other nodes still receive only what they read. If the dataset does not fit,
-// files that are being read in full, a few at a time and in any order, are fetched in whole chunks. If the reads are
-// spread over more than four times the cache, each read fetches only the requested pages from the origin, and nothing
-// is stored. Such reads still use the cache for pinned or warmed data, for the Hugging Face Hub, with
-// `--max-origin-rate`, and while the origin fails or throttles. The last two exceptions do not apply to model weights
-// and Parquet files.
+// three exceptions. Only the first applies to model weights and Parquet files.
+//   - If the dataset fits the cache, the owners download a whole object once its readers have waited for a quarter of
+//     the time that this download takes. The readers' nodes still receive only what they read.
+//   - If the dataset does not fit, and a job reads every part of a few files at a time, in any order, those files are
+//     fetched in whole chunks.
+//   - If the reads are spread over more than four times the cache's size, each read bypasses the cache and fetches
+//     only the requested pages from the origin. Reads never bypass the cache for pinned or warmed data, for the
+//     Hugging Face Hub, with `--max-origin-rate`, or while the origin fails or throttles.
 func TestRandomReadsDownloadTheObject(t *testing.T) {
 	generate(func(seed uint64, r *rand.Rand) {
 		net, size := generateNetwork(r), between(r, gib, 2*gib)
@@ -345,11 +346,14 @@ func TestLightSamplingDownloadsLittle(t *testing.T) {
 	}
 }
 
-// SEMANTICS W5: With `--background-fill auto`, the cluster downloads a directory tree in the background only after
-// readers have waited for several of the tree's files or subdirectories, and their waits add up to a quarter of the
-// tree's download time. The download leaves out files with a different extension than the files being read, and
-// checkpoints such as `step-100`. A tree that exceeds the cache or the quota is not downloaded. On a snapshot mount,
-// readers must also have waited for about 3% of the tree's files.
+// SEMANTICS W5: With `--background-fill auto`, the cluster downloads a directory tree in the background only if
+// reading on demand has proved slow. Readers must have waited for several of the tree's files or subdirectories, in
+// total for a quarter of the time that the download would take.
+//   - On a snapshot mount, a background download starts only after readers have also waited for about 3% of the
+//     tree's files.
+//   - A background download skips checkpoints such as `step-100`, and files whose extension differs from that of the
+//     files being read.
+//   - A tree that exceeds the cache or the mount's `--quota` is not downloaded in the background.
 func TestSiblingsAreNotFetched(t *testing.T) {
 	for _, format := range []string{
 		"run/step-%d.pt", "run/%d.pt", "run/epoch=%d.ckpt", "run/model_%d.bin", "run/checkpoint-%d/part-#.bin",

@@ -40,10 +40,13 @@ func (w *tenants) epoch(t *testing.T, dir string, files map[string][]byte) (coun
 }
 
 // SEMANTICS T3: Once the origin has let a set of credentials read an object of up to 1 MiB, the cluster remembers
-// that permission. A mount relies on remembered permissions only if, within the last `--auth-ttl`, the origin has let
-// the mount's credentials read a sample of the mount's files. All nodes forget the credentials' permissions for a
-// bucket when the origin denies a read that it had allowed before, and on `shardwell refresh`. Remembered permissions
-// are not used by mounts with `--consistency open`, by `hf://` mounts, or on nodes with `--strict-auth`.
+// that permission, even if the object was only prefetched.
+//   - To notice revoked credentials, a mount tests them on a few of its files. The mount uses remembered permissions
+//     only if such a test has succeeded within the last `--auth-ttl`.
+//   - If the origin denies a read that it had allowed before, all nodes forget the permissions of those credentials
+//     for that bucket. `shardwell refresh` also makes the nodes forget them.
+//   - Remembered permissions are not used by mounts with `--consistency open`, by `hf://` mounts, or on nodes with
+//     `--strict-auth`.
 func TestSmallFilesAreAuthorizedOnce(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

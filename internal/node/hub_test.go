@@ -53,8 +53,8 @@ func (r *running) mustMountWithToken(t *testing.T, uri, token string) string {
 }
 
 // SEMANTICS H3: The cluster lists a Hugging Face commit of up to about 100,000 files only once for each token. A file
-// that several commits of one repository have at the same path is downloaded only once. Both statements hold for as
-// long as the listing or file stays cached.
+// that has the same path and content in several commits of one repository is downloaded only once. Both statements
+// hold for as long as the listing or file stays cached.
 func TestHubCommitIsListedOnce(t *testing.T) {
 	shorttest.Skip(t)
 	hub, nodes := startWithHub(t, hftest.Config{Repo: "datasets/org/data"}, 3, nil)

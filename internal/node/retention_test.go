@@ -68,9 +68,9 @@ func (r *running) bytesOnDisk(t *testing.T, match func(disk.Entry) bool) (sum in
 	return sum
 }
 
-// SEMANTICS K1: With the default `--cache-policy epoch`, a node does not evict the chunks that it owns of a mounted
-// dataset to make room for unpinned data. This protection applies in the zones that serve the dataset's mounts. It
-// does not cover the copies that a node keeps while it stands in for a slow owner.
+// SEMANTICS K1: With the default `--cache-policy epoch`, a node does not evict its share of a mounted dataset (the
+// chunks that it owns) to make room for unpinned data. This applies in the zones that the dataset's mounts read from.
+// Chunks that a node caches only because their owner is slow can be evicted.
 func TestMountPolicyReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -137,10 +137,12 @@ func TestQuotaWithLRUKeepsRecentFiles(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version. The node first
-// waits until the last reader has closed the old version, and for the TTL of the node's mounts, up to ten minutes.
-// For an `auto` mount that wait is 60 s, although such a mount can take an hour to notice a new version of a small
-// file. The old version is kept if a mounted or pinned snapshot covers its key.
+// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version.
+//   - Before freeing an old version, a node waits until the last reader has closed it. The node also waits for the
+//     metadata TTL of its mounts, up to ten minutes, because a mount can open the old version until then.
+//   - For a mount with `auto` consistency, a node keeps an old version for 60 s, although the mount can take an hour
+//     to notice a new version of a small file.
+//   - An old version is kept if a mounted or pinned snapshot covers its key.
 func TestOverwrittenVersionIsFreed(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -213,10 +215,12 @@ func TestUnequalDisksFormOneCache(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version. The node first
-// waits until the last reader has closed the old version, and for the TTL of the node's mounts, up to ten minutes.
-// For an `auto` mount that wait is 60 s, although such a mount can take an hour to notice a new version of a small
-// file. The old version is kept if a mounted or pinned snapshot covers its key.
+// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version.
+//   - Before freeing an old version, a node waits until the last reader has closed it. The node also waits for the
+//     metadata TTL of its mounts, up to ten minutes, because a mount can open the old version until then.
+//   - For a mount with `auto` consistency, a node keeps an old version for 60 s, although the mount can take an hour
+//     to notice a new version of a small file.
+//   - An old version is kept if a mounted or pinned snapshot covers its key.
 func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, map[string][]byte{"live": {1}, "mounted": {2}, "pinned": {3}}).URL()))

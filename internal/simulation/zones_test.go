@@ -10,12 +10,15 @@ import (
 	"github.com/shardwell/shardwell/cache"
 )
 
-// SEMANTICS O1: Each zone fetches each block from the origin once, regardless of the number of readers. The zone
-// fetches a block again only if the block was evicted, found no space, or was lost with a node, if a late request was
-// repeated, or if the block's owner is much slower than the other nodes. Sparse random reads of a dataset of over
-// four times the cache are not cached, so each of them can reach the origin. A read crosses zones only if the
-// reader's zone has no live owner, the reader's node cannot reach the origin, or the file awaits upload. Nodes
-// without `--zone` form one zone.
+// SEMANTICS O1: Each zone fetches each block from the origin once, regardless of the number of readers. Nodes without
+// `--zone` form one zone.
+//   - A zone fetches a block again only if no node has the block (it was evicted, did not fit or was lost with a
+//     node), if a slow origin request was sent a second time, or if the block's owner is much slower than the other
+//     nodes.
+//   - If a dataset is over four times as large as the cache, small random reads are not cached, so each such read can
+//     reach the origin.
+//   - A read crosses zones only if the reader's zone has no live owner, the reader's node cannot reach the origin, or
+//     the file awaits upload.
 //
 // Zones appear, shrink to nothing, lose their owners and are cut off, in random order. After each change, the
 // nodes of some zones read new files at once.

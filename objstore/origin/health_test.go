@@ -128,9 +128,10 @@ func detect(t *testing.T, h *Health) time.Duration {
 	return time.Since(start)
 }
 
-// SEMANTICS O11: A node considers a bucket down if its test requests fail for a twelfth of `--origin-timeout` (5 s by
-// default) or get no response for half of that timeout (30 s), and other nodes get no answer from the bucket either.
-// An origin that is only slow, throttles requests, or fails only some requests is not considered down.
+// SEMANTICS O11: A node considers a bucket down when its own test requests keep failing and other nodes get no answer
+// from the bucket either. By default, that takes 5 s of errors or 30 s of silence (a twelfth and a half of
+// `--origin-timeout`). An origin that is only slow, throttles requests, or fails only some requests is not considered
+// down.
 func TestDetection(t *testing.T) {
 	const forever = 1000 * time.Hour
 	for _, timeout := range []time.Duration{8 * time.Second, time.Minute, 10 * time.Minute} {

@@ -131,9 +131,9 @@ func TestDrain(t *testing.T) {
 	})
 }
 
-// SEMANTICS D43: A Kubernetes volume with an archive needs two permissions: a rule that allows writes to the shared
-// directory, and the permission that a writable volume of the archive's URI would need. Archiving accesses nothing
-// outside these two locations.
+// SEMANTICS D43: A Kubernetes volume with an archive needs permission to write to both the shared directory and the
+// archive. A rule must allow writes to the directory, and the archive's URI is checked as for a writable volume.
+// Archiving accesses nothing outside these two locations.
 func TestLinksAreNotFollowed(t *testing.T) {
 	withWorld(t, func(w *world) {
 		n := w.start(tempDir(t))

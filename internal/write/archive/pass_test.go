@@ -108,9 +108,9 @@ func (j *job) race() {
 	}
 }
 
-// SEMANTICS D40: A marker file, such as `latest`, reaches the archive only after all older files, except for files
-// that are deleted or replaced in the meantime. Every file of up to 64 KiB counts as a marker, and so does the newest
-// file of each directory.
+// SEMANTICS D40: A *marker* is a file that may declare a checkpoint complete, such as `latest`. A marker reaches the
+// archive only after all older files, except for files that are deleted or replaced in the meantime. Shardwell treats
+// every file of up to 64 KiB as a marker, and also the newest file of each directory.
 func TestMarkersNameCompleteCheckpoints(t *testing.T) {
 	markers := 0
 	for seed := range *histories {
