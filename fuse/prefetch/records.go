@@ -13,6 +13,9 @@ const (
 	minRecords = 16
 	// maxRecordReads is how many consecutive reads still count as one record, such as a length and a payload.
 	maxRecordReads = 4
+	// Reads outside of whole chunks reduce the recorded waste by 1/retryShare of their size. A mount that has
+	// returned to blocks thus tries chunks again, which adds at most that fraction to its traffic.
+	retryShare = 8
 )
 
 // A recordFile is a [File] that can fetch more or less than the blocks of a read. Both methods block.
@@ -40,6 +43,7 @@ type recordHistory struct {
 	workingSet float64 // in bytes, according to the reads before start; 0 if unknown
 	unread     int64   // bytes that were fetched in whole chunks and not read yet
 	loaded     int64   // bytes that were fetched in whole chunks during this pass over the file
+	perOpen    int64   // bytes that were read through the latest descriptor
 }
 
 // isRecord reports whether the latest read of s is a short one at a random place. The first and the last block
@@ -63,11 +67,9 @@ func (r *Reader) chooseUnit(s *stream, n int64) unit {
 	if all.datasetBytes <= capacity {
 		return unitBlocks
 	}
-	// Reading counts twice, so that chunks continue for as long as half of their bytes are read.
-	used := min(n, file.unread)
-	file.unread -= used
-	maxWaste := min(capacity, g.Bytes)
-	all.chunkWaste = max(all.chunkWaste-2*used, -maxWaste)
+	maxWaste := g.maxChunkWaste()
+	file.perOpen = r.total
+	file.countUse(all, n, maxWaste)
 
 	workingSet := file.estimate(all, r.size, s.reads == 1)
 	// Chance alone does not give a file twice its share of the reads. A worker that waits for chunks loses its share
@@ -80,6 +82,33 @@ func (r *Reader) chooseUnit(s *stream, n int64) unit {
 		return unitExact
 	}
 	return unitBlocks
+}
+
+// maxChunkWaste returns the bound of typeHistory.chunkWaste in bytes. g.mu must be held.
+func (g *Group) maxChunkWaste() int64 { return min(g.capacityBytes(), g.Bytes) }
+
+// countUse reduces the waste of whole chunks after n bytes of the file were read.
+func (h *recordHistory) countUse(all *typeHistory, n, maxWaste int64) {
+	used := min(n, h.unread)
+	h.unread -= used
+	// Reading counts twice, so that chunks continue for as long as half of their bytes are read.
+	all.chunkWaste = max(all.chunkWaste-2*used, -maxWaste)
+	if all.chunkWaste > 0 {
+		all.chunkWaste = max(0, all.chunkWaste-(n-used)/retryShare)
+	}
+}
+
+// countUnseenUse assumes that a passthrough descriptor reads as much as the latest visible one. Chunks complete a
+// shard early, so a loader that opens the shard for each sample reads most of it through such descriptors.
+func (r *Reader) countUnseenUse() {
+	g := r.group
+	if !g.sawLargeDataset.Load() || r.size <= streamBytes {
+		return
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	all, file := r.recordHistories()
+	file.countUse(all, file.perOpen, g.maxChunkWaste())
 }
 
 // recordHistories returns the histories of the file's type and of the file. Group.mu must be held.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -50,7 +51,8 @@ func TestShuffledShardsAreFetchedInChunks(t *testing.T) {
 		l, atOnce, size := newWorkload(r, pick(r, 1, 2)), pick(r, 1, 2, 3), between(r, 16*mib, 64*mib)
 		keys := shuffled(r, l.add(r, pick(r, 24, 1000), size, inDirectories(r, ".mds")))
 		l.capacity = 12 * size
-		w, _ := l.shuffleWithin(r, keys[:24], atOnce, between(r, 60*kib, 200*kib)).run(t, generateNetwork(r), prefetch.Auto, nil)
+		l.shuffleWithin(r, keys[:24], atOnce, between(r, 60*kib, 200*kib))
+		w, _ := l.run(t, generateNetwork(r), prefetch.Auto, func(w *world) { w.passthrough = seed%2 == 0 })
 		chunks := w.neededBytes() / (chunkBlocks * block)
 		if got := w.owner.bytes(nil); w.owner.requests > 4*chunks || got > w.neededBytes()*11/10 {
 			t.Errorf("seed %d: %d requests and %d MiB for %d chunks", seed, w.owner.requests, got/mib, chunks)
@@ -68,6 +70,32 @@ func TestUnusedChunksAreBounded(t *testing.T) {
 		w, _ := l.run(t, generateNetwork(r), prefetch.Auto, nil)
 		if got := w.owner.bytes(nil); got > w.neededBytes()+2*l.capacity {
 			t.Errorf("seed %d: fetched %d MiB for blocks of %d", seed, got/mib, w.neededBytes()/mib)
+		}
+	})
+}
+
+// The waste of one job must not deny chunks to all later jobs on the mount.
+func TestChunksResumeAfterWaste(t *testing.T) {
+	generate(func(seed uint64, r *rand.Rand) {
+		const shards, size = 24, 32 * mib
+		l, net := newWorkload(r, 1), generateNetwork(r)
+		l.capacity = between(r, 200*mib, 400*mib)
+		keys := shuffled(r, l.add(r, 100, size, numbered("%d.mds")))
+		l.shuffleWithin(r, keys[shards:][:30], 1, 128*kib)
+		opens := make(map[string]int)
+		l.workers[0] = slices.DeleteFunc(l.workers[0], func(v visit) bool {
+			opens[v.key]++
+			return opens[v.key] > 40
+		})
+		withPassthrough := func(w *world) { w.passthrough = true }
+		first, _ := l.run(t, net, prefetch.Auto, withPassthrough)
+		if got := first.owner.bytes(nil); got > first.neededBytes()+l.capacity*3/2 {
+			t.Errorf("seed %d: fetched %d MiB for blocks of %d", seed, got/mib, first.neededBytes()/mib)
+		}
+		both, _ := l.shuffleWithin(r, keys[:shards], 2, 128*kib).run(t, net, prefetch.Auto, withPassthrough)
+		const chunks = shards * size / (chunkBlocks * block)
+		if got := both.owner.requests - first.owner.requests; got > 16*chunks { // blocks take about 35
+			t.Errorf("seed %d: the second job took %d requests for %d chunks", seed, got, chunks)
 		}
 	})
 }

@@ -164,6 +164,7 @@ type world struct {
 	sizes        map[string]int64
 	keys         []string
 	layout       prefetch.Trace // whose metadata all files have
+	passthrough  bool           // a file that is complete at its open is read without the Reader
 	readBytes    atomic.Int64
 	local, owner *node
 	group        prefetch.Group
@@ -362,6 +363,7 @@ type descriptor struct {
 	*file
 	reader  *prefetch.Reader
 	process uint32
+	unseen  bool // see world.passthrough
 }
 
 func (w *world) open(process int, key string) *descriptor {
@@ -372,7 +374,14 @@ func (w *world) open(process int, key string) *descriptor {
 	if reader.LoadsModel() {
 		f.Prefetch(0, f.obj.Size)
 	}
-	return &descriptor{f, reader, uint32(noSuchThread + process)}
+	unseen := w.passthrough
+	for i := int64(0); unseen && i*block < f.obj.Size; i++ {
+		unseen = w.local.has(key, i)
+	}
+	if unseen {
+		reader.ReadsUnseen()
+	}
+	return &descriptor{f, reader, uint32(noSuchThread + process), unseen}
 }
 
 func (d *descriptor) close() {
@@ -389,7 +398,10 @@ func (d *descriptor) read(off, n, step int64) {
 
 func (d *descriptor) request(off, n int64) {
 	w, key := d.w, d.obj.Key
-	progress := d.reader.Read(off, n)
+	var progress prefetch.Progress
+	if !d.unseen {
+		progress = d.reader.Read(off, n)
+	}
 	if progress.Consumed {
 		w.next.Reading(key, d.process)
 	}
