@@ -72,6 +72,32 @@ func TestExactReadYieldsToTheNormalPath(t *testing.T) {
 	}
 }
 
+func TestExactReadsPauseOnAFullLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newFixture(t, 64, nil)
+		defer r.shutdown(t)
+		obj, data := r.put("k", chunkBytes)
+		f := r.open(t, obj)
+		defer f.Close()
+		w := f.lane.window
+		response := w.Open(time.Now(), true)
+		for _, interval := range []time.Duration{time.Millisecond, 100 * time.Millisecond} {
+			for range 10 {
+				time.Sleep(interval)
+				w.Observe(&response, time.Now(), blockOf(data, 0))
+			}
+		}
+		w.Close(&response)
+		if readsExactly(t, f, data, 5, 100) {
+			t.Error("a read was exact although another response had become slow")
+		}
+		time.Sleep(time.Second)
+		if !readsExactly(t, f, data, 5, 100) {
+			t.Error("exact reads did not resume")
+		}
+	})
+}
+
 func TestExactReadsNoticeAWarmUp(t *testing.T) {
 	r := newFixture(t, 256, nil)
 	defer r.shutdown(t)
