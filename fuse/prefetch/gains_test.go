@@ -53,6 +53,7 @@ var rules = []rule{
 	{"Exact reads", "Lance", "records.go", "sparseFactor > capacity", andOn},
 	{"Whole chunks", "Mosaic", "records.go", "all.chunkWaste < maxWaste", andOn},
 	{"`config.json` announces a load", "from_pretrained, with config", "model.go", `== "config.json"`, andOn},
+	{"Owners load the next shard", "tensor parallel, 1 of 4, sharded", "reader.go", "r.loadsNext && r.seeked", andOn},
 	{"Tensors in the reader's pattern", "tensor parallel, 1 of 4, beyond the cache", "layoutload.go", "r.size >= 2*stepBytes", andOn},
 	{"Tensors in the order of their names", "8 of 32 layers, beyond the cache", "predictor.go", "> p.scores[0]", andOn},
 	{"Opened tensors are fetched whole", "from_pretrained", "predictor.go", "lazy() bool {", unless("return false")},

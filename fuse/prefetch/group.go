@@ -53,6 +53,8 @@ type Group struct {
 	// OnOverrun, if set, is called when the lookahead of a file's reader has grown to the given number of
 	// bytes beyond the file's end, and with 0 when that reader is closed. It must not block.
 	OnOverrun func(key string, bytes int64)
+	// LoadAtOwners, if set, has the owners load the file with the given key. It may block until ctx is done.
+	LoadAtOwners func(ctx context.Context, key string)
 
 	mode            atomic.Uint32
 	streams         atomic.Int64

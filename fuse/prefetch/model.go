@@ -24,7 +24,10 @@ func (modelPolicy) waitUse(r *reading) waitUse {
 }
 
 // A modelHistory describes a directory that may hold a model.
-type modelHistory struct{ configRead time.Time }
+type modelHistory struct {
+	configRead time.Time
+	waited     time.Time // when a reader of the weights last waited for the origin
+}
 
 // noteConfig records the open of a model's configuration, which transformers reads before the weights.
 func (g *Group) noteConfig(name string) {
@@ -55,6 +58,7 @@ func (r *Reader) LoadsModel() bool {
 		if owned && (configured || follows) || configured && follows || h.carried >= 2*r.size {
 			r.mode = Whole
 		}
+		r.loadsNext = configured && isModelShard(r.name)
 		r.expected = configured && r.mode != Whole
 	})
 	return r.mode == Whole
@@ -70,4 +74,35 @@ func (r *Reader) loadAtOwners() {
 		g.hint(g.context(), &o.hints, r.speculator, between(o.requested, r.size), chunk.Prefetch)
 		o.requested = r.size
 	}
+}
+
+// noteModelWait records that the cluster lacked a part of the file's model.
+func (r *Reader) noteModelWait() {
+	r.group.mu.Lock()
+	defer r.group.mu.Unlock()
+	historyOf[modelHistory](r.group, path.Dir(r.name), time.Time{}).waited = time.Now()
+}
+
+// loadNextShard has the owners load the rest of this shard and then the next one, unless the model seems to be
+// cached. A rank that reads slices would otherwise wait for the origin at the start of each shard. r.mu must be held.
+func (r *Reader) loadNextShard() {
+	g := r.group
+	r.loadsNext = false
+	next := FollowingShards(r.name, 1)
+	if len(next) == 0 || g.LoadAtOwners == nil || r.speculator == nil {
+		return
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	model := historyOf[modelHistory](g, path.Dir(r.name), time.Time{})
+	o := historyOf[objectHistory](g, r.name, time.Now())
+	if o.nextRequested || time.Since(model.waited) > historyTTL || !g.fits(2*r.size) || g.context().Err() != nil {
+		return
+	}
+	o.nextRequested = true
+	o.requested = r.size
+	g.tasks.Go(func() {
+		_ = r.speculator.FetchAhead(g.ctx, 0, r.size, chunk.Prefetch) // the reader fetches what is missing
+		g.LoadAtOwners(g.ctx, next[0])
+	})
 }

@@ -72,6 +72,19 @@ func TestOwnersLoadAModelOnceARankIsPastTheHeader(t *testing.T) {
 	}
 }
 
+func TestOwnersStayOneShardAheadOfARank(t *testing.T) {
+	generate(func(seed uint64, r *rand.Rand) {
+		size, read := between(r, 16*mib, 64*mib), between(r, 1, 6)
+		l := afterConfig(r, 9, size, [][2]int64{{0, kib}, {size / 2, kib}})
+		l.compute = 1e3 // so that only the first shard has waits
+		l.workers[0] = l.workers[0][:1+read]
+		w, _ := l.run(t, generateNetwork(r), prefetch.Auto, nil)
+		if got := w.owner.bytes(nil) / size; got != read+1 {
+			t.Errorf("seed %d: the owner fetched %d shards after %d were read", seed, got, read)
+		}
+	})
+}
+
 // Several workers that wait in different files at once are evidence enough.
 func TestWorkersDownloadSmallTreeAtOnce(t *testing.T) {
 	const maxRoundTrips = 5 // one wait, the listing and the download

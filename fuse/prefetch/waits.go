@@ -20,6 +20,9 @@ func (r *Reader) recordWait(off int64, since time.Time) {
 	w := wait{start: since, end: time.Now(), afterSeek: r.noteWait(off), fullLink: c.Full, firstInFile: !r.waited}
 	r.meter.Wait(w.start, w.end, c)
 	r.waited = true
+	if r.loadsNext {
+		r.noteModelWait()
+	}
 	if r.expected && off >= headerLimit {
 		r.loadAtOwners()
 	}
@@ -84,6 +87,8 @@ type objectHistory struct {
 	requested int64 // the download has reached this offset
 	hints     hintQueue
 	records   recordHistory
+
+	nextRequested bool // see Reader.loadNextShard
 }
 
 // nextRange returns the next range of an object of size bytes that the budget allows. It may be empty.
