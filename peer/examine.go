@@ -21,6 +21,9 @@ const (
 	// an owner must be slower by ownerFactor, in each of at least ownerRounds measurements.
 	ownerFactor = 2.5
 	ownerRounds = 3
+	// A disk is tested if all its requests together are slower by diskFactor than a single request elsewhere. The
+	// factor is small, because that single request has shared its link with the reader's other requests.
+	diskFactor = 1.5
 	// A full link does not explain stalledPace per block, if that is also stalledFactor times the usual pace.
 	stalledPace   = 2500 * time.Millisecond
 	stalledFactor = 6
@@ -333,7 +336,7 @@ func (e *examination) storageFault(ctx context.Context, age time.Duration, linkR
 		return "", 0 // the owner is merely busy
 	}
 	if t.late.isCached() {
-		isInDemand := usual < ownerFactor*t.sent && !stalled
+		isInDemand := usual < diskFactor*t.sent && !stalled
 		if t.missed || isInDemand { // a miss may be the fault of one tenant's origin
 			return "", 0
 		}
