@@ -172,12 +172,12 @@ print("done")' >log`))
 	w.want("model.pt", absent)
 }
 
-// SEMANTICS D36: If a file's name does not match `--atomic-files`, what a killed writer wrote is stored under that
-// name. With a healthy origin, this happens before the parent's `wait` returns.
-//   - Before a killed writer's data overwrites any stored byte, the previous version is copied to
-//     `.shardwell-unsaved`. If that copy is impossible, the file keeps its previous version.
-//   - A writer that is killed while its `close` retries a failing upload leaves the previous version in place.
-//   - A killed writer that wrote no byte changes nothing.
+// SEMANTICS D36: If a process is killed while writing a file that does not match `--atomic-files`, the file is stored
+// as the process left it. With a healthy origin, the file is stored before `wait` returns in the parent process. -
+// Before a killed writer's data overwrites any stored byte, the previous version is copied to `.shardwell-unsaved`.
+// If that copy is impossible, the file keeps its previous version. - A writer that is killed while its `close`
+// retries a failing upload leaves the previous version in place. - A killed writer that wrote no byte changes
+// nothing.
 func testFilesAtKill(w writeTest) {
 	w.save(w.a+"old", "previous")
 	w.ok(w.python(`inherited = open("inherited", "w")

@@ -16,8 +16,9 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// SEMANTICS T13: A node limits the number of its concurrent origin requests. The failing or stalled requests of one
-// tenant or bucket cannot use up that limit and so block the requests for different credentials or buckets.
+// SEMANTICS T13: A node can run only a limited number of origin requests at once. The failing or stalled requests of
+// one tenant or bucket cannot take all of these slots, so requests with other credentials or for other buckets still
+// proceed.
 func TestLimiterIsolatesStalledBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := objstore.NewLimiter(64, 145)
@@ -102,8 +103,9 @@ func TestLimiterPacesBodies(t *testing.T) {
 	})
 }
 
-// SEMANTICS T13: A node limits the number of its concurrent origin requests. The failing or stalled requests of one
-// tenant or bucket cannot use up that limit and so block the requests for different credentials or buckets.
+// SEMANTICS T13: A node can run only a limited number of origin requests at once. The failing or stalled requests of
+// one tenant or bucket cannot take all of these slots, so requests with other credentials or for other buckets still
+// proceed.
 func TestLimiterIsolatesTenants(t *testing.T) {
 	const slots = 64
 	for buckets := 1; buckets <= 4*slots; buckets *= 2 {

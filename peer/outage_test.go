@@ -49,7 +49,7 @@ func (c *cluster) heads(ctx context.Context, ids ...string) (by []string, err er
 }
 
 // SEMANTICS O8: If one node cannot reach the origin while other nodes can, reads still succeed on every node. Another
-// node downloads the chunks that the affected node owns, and downloads each only once.
+// node takes over the affected node's downloads, and fetches each chunk only once.
 func TestOwnerCannotReachOrigin(t *testing.T) {
 	for unreachable := 1; unreachable < 4; unreachable++ {
 		inCluster(t, 4, 2<<20+77, func(t *testing.T, c *cluster) {

@@ -24,7 +24,8 @@ func eventually(t *testing.T, what string, cond func() bool) {
 }
 
 // SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads through the daemon
-// become slower but never fail. Once the node has noticed the failure, newly opened files do not use passthrough.
+// become slower but never fail. Once the node has noticed the failure, newly opened files are read through the
+// daemon, rather than by the kernel directly from the disk (passthrough).
 //
 // Calls to a hung disk time out and leak bounded resources, and the disk recovers afterwards.
 func TestHangingDisk(t *testing.T) {

@@ -288,12 +288,10 @@ func (p peers) List(ctx context.Context, a chunk.Access, q objstore.Query, req o
 	return c.List(ctx, a, q, req)
 }
 
-// SEMANTICS O2: The whole cluster sends each HEAD request, and the request for each page of a listing, to the origin
-// once per TTL.
-//   - If programs list a directory again before its TTL ends, the cluster can request that listing up to four times
-//     per TTL.
-//   - To detect changed data and revoked permissions, each mount also sends its own HEAD requests for a few small
-//     files.
+// SEMANTICS O2: The nodes share the metadata that they fetch. The whole cluster therefore sends one HEAD request for
+// an object, and one request for each page of a listing, until that metadata expires (once per TTL). - A directory
+// that programs keep listing can be requested more often: up to four times per TTL. - To detect changed data and
+// revoked permissions, each mount also sends its own HEAD requests for a few small files.
 func TestClusterFetchesOnce(t *testing.T) {
 	for _, tc := range []struct {
 		owner []int

@@ -25,7 +25,7 @@ type broadcastPath struct {
 func relayTurns(relays int) int64 { return int64(max(MinRequests, min(relays*relays, maxTurns))) }
 
 // broadcastChunks returns how many chunks of a broadcast a node keeps in flight, and how far ahead of its
-// reader they may be. docs/design/broadcast.md derives the rule.
+// reader they may be. docs/design/broadcast.md explains the rule.
 func broadcastChunks(p broadcastPath) (inFlight, ahead int64) {
 	turns := min(relayTurns(p.relays), max(MinRequests, int64(p.capacity*maxTurnsTime.Seconds())))
 	covering := func(d time.Duration) int64 {

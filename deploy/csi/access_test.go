@@ -54,9 +54,9 @@ func (s *nodeService) daemonMounts(t *testing.T) int {
 	return n
 }
 
-// SEMANTICS V2: Two volumes share a mount, including its prefetch plans, only if they have the same namespace,
-// dataset, credentials, owner, group, permissions and consistency mode. A changed Secret or token takes effect the
-// next time that the kubelet publishes the volume, without a remount.
+// SEMANTICS V2: Two volumes share a mount, and the prefetch plans that jobs submit to it, only if their settings
+// match: namespace, dataset, credentials, consistency mode, and the files' owner, group and permissions. A changed
+// Secret or token takes effect without a remount, at the kubelet's next periodic call to publish the volume.
 func TestRotatedSecret(t *testing.T) {
 	f := newFake()
 	s, log := fakeDriver(t, f, tenant.Policy{})

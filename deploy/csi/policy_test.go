@@ -117,9 +117,9 @@ func TestRepublishCannotRedirectCredentials(t *testing.T) {
 	}
 }
 
-// SEMANTICS V2: Two volumes share a mount, including its prefetch plans, only if they have the same namespace,
-// dataset, credentials, owner, group, permissions and consistency mode. A changed Secret or token takes effect the
-// next time that the kubelet publishes the volume, without a remount.
+// SEMANTICS V2: Two volumes share a mount, and the prefetch plans that jobs submit to it, only if their settings
+// match: namespace, dataset, credentials, consistency mode, and the files' owner, group and permissions. A changed
+// Secret or token takes effect without a remount, at the kubelet's next periodic call to publish the volume.
 func TestNamespacesAreIsolated(t *testing.T) {
 	s, _ := fakeDriver(t, newFake(), tenant.Policy{})
 	limit := s.driver.volumes.maxNamespaceVolumes

@@ -196,10 +196,10 @@ func (f fixture) wantSize(d *dataset, key string, want int64) {
 
 // SEMANTICS F8: With `--consistency auto`, the default, `open` finds a version that was current at most 60 s ago,
 // except during an origin outage. The limit is one hour for *bulk files*: the samples of a large dataset, such as
-// `cats/000123.jpg`. A bulk file meets all of these conditions:
-//   - The file is at most 1 MiB in size, and its path below the mount point contains a digit.
-//   - The mount knows over 10,000 such files with the same directory depth and extension. Names with a digit and
-//     names without one are counted separately, so `train.txt` does not count among files such as `000123.txt`.
+// `cats/000123.jpg`. - A bulk file is at most 1 MiB in size, has a digit in its path below the mount point, and is
+// one of over 10,000 similar small files that the mount knows. - Two files are similar if they have the same
+// directory depth and extension, and both names or neither contain a digit. For example, `000123.txt` is similar to
+// `000124.txt`, but not to `train.txt`.
 func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	for format, control := range map[string]string{
 		"v2/a.zarr/0.%d":   "v2/a.zarr/latest",
@@ -229,12 +229,11 @@ func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	}
 }
 
-// SEMANTICS F9: A change to a bulk file (a small sample of a large dataset) appears within 60 s instead of an hour in
-// three cases:
-//   - A program lists the file's directory.
-//   - A new mount or Pod starts to use the file.
-//   - The mount finds that any bulk file has changed. The mount checks a few recently opened bulk files each minute,
-//     provided that programs have opened three different ones, or the same ones ten times.
+// SEMANTICS F9: A mount can take an hour to notice a change to a bulk file (a small sample of a large dataset). The
+// change appears within 60 s in three cases: - A program lists the file's directory. - A new mount or Pod starts to
+// use the file. - The mount finds that any other bulk file has changed. To find changes, it checks a few recently
+// opened bulk files each minute. These checks need some activity: at least ten opens, or opens of three different
+// bulk files.
 func TestBulkBecomesFreshEarly(t *testing.T) {
 	keys := grid(110, 100)
 	for name, trigger := range map[string]func(fixture, *dataset){

@@ -294,15 +294,14 @@ func TestNonOwnerReceivesWhatItReads(t *testing.T) {
 	}
 }
 
-// SEMANTICS O7: A small random read normally fetches the blocks that contain it. With `--prefetch auto`, there are
-// three exceptions. Only the first applies to model weights and Parquet files.
-//   - If the dataset fits the cache, the owners download a whole object once its readers have waited for a quarter of
-//     the time that this download takes. The readers' nodes still receive only what they read.
-//   - If the dataset does not fit, and a job reads every part of a few files at a time, in any order, those files are
-//     fetched in whole chunks.
-//   - If the reads are spread over more than four times the cache's size, each read bypasses the cache and fetches
-//     only the requested pages from the origin. Reads never bypass the cache for pinned or warmed data, for the
-//     Hugging Face Hub, with `--max-origin-rate`, or while the origin fails or throttles.
+// SEMANTICS O7: A small random read normally fetches the 256 KiB blocks that contain it. With `--prefetch auto`, the
+// amount depends on the size of the dataset: - If the dataset fits the cache, the cluster downloads a whole object
+// once cache misses have cost its readers a quarter of the download time: 1 s of waiting starts a 4 s download. The
+// readers' nodes still receive only what they read. - If the dataset does not fit, but a job reads a few files at a
+// time completely, in any order, those files are fetched in chunks of 8 MiB. Model weights and Parquet files are
+// exempt. - If the data being read is over four times as large as the cache, each read bypasses the cache and fetches
+// only the requested pages. Model weights, Parquet files, pinned or warmed data and the Hugging Face Hub are exempt.
+// No read bypasses the cache with `--max-origin-rate`, or while the origin fails or throttles.
 func TestRandomReadsDownloadTheObject(t *testing.T) {
 	generate(func(seed uint64, r *rand.Rand) {
 		net, size := generateNetwork(r), between(r, gib, 2*gib)

@@ -76,7 +76,8 @@ func (d *failingDisk) fail(file string) {
 }
 
 // SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads through the daemon
-// become slower but never fail. Once the node has noticed the failure, newly opened files do not use passthrough.
+// become slower but never fail. Once the node has noticed the failure, newly opened files are read through the
+// daemon, rather than by the kernel directly from the disk (passthrough).
 //
 // One of two disks fails.
 func TestPassthroughOnAFailingDisk(t *testing.T) {
@@ -147,7 +148,8 @@ func dataFile(d *disk.Dir, id chunk.ObjectID) string {
 }
 
 // SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads through the daemon
-// become slower but never fail. Once the node has noticed the failure, newly opened files do not use passthrough.
+// become slower but never fail. Once the node has noticed the failure, newly opened files are read through the
+// daemon, rather than by the kernel directly from the disk (passthrough).
 //
 // The node starts and reports the disk's state.
 //

@@ -71,11 +71,10 @@ func TestReopenAfterOverwrite(t *testing.T) {
 	}
 }
 
-// SEMANTICS F7: When an uncached file is first opened on a mount, the mount checks whether the object was overwritten
-// or deleted since its lookup, and if so looks the name up again.
-//   - For a file over 1 MiB, the check for an overwrite downloads one block. To limit that traffic, a mount checks
-//     eight such files in a row, and then only one every 5 s.
-//   - A mount with `--consistency immutable` does not check for an overwrite.
+// SEMANTICS F7: An object can be overwritten or deleted after a mount has cached its metadata. When an uncached file
+// is first opened, the mount checks for such a change, and fetches new metadata if it finds one. - Checking a file
+// over 1 MiB for an overwrite downloads one block, so these checks are limited to one every 5 s, with bursts of up to
+// eight. - A mount with `--consistency immutable` does not check for an overwrite.
 func TestOpenAfterOverwrite(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

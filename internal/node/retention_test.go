@@ -68,9 +68,9 @@ func (r *running) bytesOnDisk(t *testing.T, match func(disk.Entry) bool) (sum in
 	return sum
 }
 
-// SEMANTICS K1: With the default `--cache-policy epoch`, a node does not evict its share of a mounted dataset (the
-// chunks that it owns) to make room for unpinned data. This applies in the zones that the dataset's mounts read from.
-// Chunks that a node caches only because their owner is slow can be evicted.
+// SEMANTICS K1: With the default `--cache-policy epoch`, a mounted dataset is not evicted to make room for unpinned
+// data. One copy of each chunk is protected in each zone that the mounts read from: the copy on the node that the
+// chunk is assigned to. Extra copies that other nodes make while that node is slow can be evicted.
 func TestMountPolicyReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -100,8 +100,9 @@ func TestRefusedMountLeavesNoClaim(t *testing.T) {
 	}
 }
 
-// SEMANTICS K3: A dataset that is mounted with `--quota` uses at most that much cache space in each zone, unless
-// another reader of the dataset or a pin allows more. Reads beyond the quota succeed, but their data is not cached.
+// SEMANTICS K3: A dataset that is mounted with `--quota` uses at most that much cache space in each zone. Reads
+// beyond the quota succeed, but their data is not cached. The dataset can take more space if it is pinned, or if
+// another reader has a larger quota or none.
 func TestQuota(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -137,12 +138,11 @@ func TestQuotaWithLRUKeepsRecentFiles(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version.
-//   - Before freeing an old version, a node waits until the last reader has closed it. The node also waits for the
-//     metadata TTL of its mounts, up to ten minutes, because a mount can open the old version until then.
-//   - For a mount with `auto` consistency, a node keeps an old version for 60 s, although the mount can take an hour
-//     to notice a new version of a small file.
-//   - An old version is kept if a mounted or pinned snapshot covers its key.
+// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version. - A node first
+// waits until the last reader has closed the old version. - A mount can still open the old version until its cached
+// metadata expires, so the node also waits for the metadata TTL of its mounts, up to ten minutes. With `--consistency
+// auto`, that wait is 60 s for all files. - Old versions of an object are kept while a mounted or pinned snapshot
+// covers the object's name.
 func TestOverwrittenVersionIsFreed(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -215,12 +215,11 @@ func TestUnequalDisksFormOneCache(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version.
-//   - Before freeing an old version, a node waits until the last reader has closed it. The node also waits for the
-//     metadata TTL of its mounts, up to ten minutes, because a mount can open the old version until then.
-//   - For a mount with `auto` consistency, a node keeps an old version for 60 s, although the mount can take an hour
-//     to notice a new version of a small file.
-//   - An old version is kept if a mounted or pinned snapshot covers its key.
+// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version. - A node first
+// waits until the last reader has closed the old version. - A mount can still open the old version until its cached
+// metadata expires, so the node also waits for the metadata TTL of its mounts, up to ten minutes. With `--consistency
+// auto`, that wait is 60 s for all files. - Old versions of an object are kept while a mounted or pinned snapshot
+// covers the object's name.
 func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, map[string][]byte{"live": {1}, "mounted": {2}, "pinned": {3}}).URL()))

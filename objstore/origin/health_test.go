@@ -129,8 +129,8 @@ func detect(t *testing.T, h *Health) time.Duration {
 }
 
 // SEMANTICS O11: A node considers a bucket down when its own test requests keep failing and other nodes get no answer
-// from the bucket either. By default, that takes 5 s of errors or 30 s of silence (a twelfth and a half of
-// `--origin-timeout`). An origin that is only slow, throttles requests, or fails only some requests is not considered
+// from the bucket either. By default, that takes 5 s of errors or 30 s of silence. Both times are proportional to
+// `--origin-timeout`. An origin that is only slow, throttles requests, or fails only some requests is not considered
 // down.
 func TestDetection(t *testing.T) {
 	const forever = 1000 * time.Hour

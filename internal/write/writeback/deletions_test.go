@@ -115,10 +115,10 @@ func (j *job) checkRemovals() {
 	}
 }
 
-// SEMANTICS D17: With peer durability, a mount that has deleted 16 files in a row acknowledges further deletions at
-// once and writes them to the journal of pending changes in batches. Lookups, later changes and `shardwell sync` on
-// every node wait for those batches, so they never miss a deletion. The deletions survive a restart of the daemon
-// that takes less than 30 s.
+// SEMANTICS D17: With peer durability, a long series of deletions is recorded in batches: after 16 deletions in a
+// row, `unlink` returns before the deletion is in the journal of pending changes. Lookups, later changes and
+// `shardwell sync` on every node wait for the batches, so they never miss a deletion. The deletions survive a restart
+// of the daemon that takes less than 30 s.
 func TestQueuedDeletions(t *testing.T) {
 	// Node 0 has just deleted the files, and the last ones are in its queue.
 	for name, test := range map[string]func(c *cluster, files []objstore.Info, last string){

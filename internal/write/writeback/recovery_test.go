@@ -43,10 +43,10 @@ func (c *cluster) wantRead(m mount, name, content string) {
 	}
 }
 
-// SEMANTICS D15: With peer durability, if the origin keeps refusing an upload, opening files for writing starts to
-// fail within a minute, and works again once the cause is repaired. `shardwell sync --discard` gives up the refused
-// change and uploads the intact files that were waiting behind it to `lost+found`. The command deletes and overwrites
-// nothing at the origin.
+// SEMANTICS D15: With peer durability, an upload that the origin keeps refusing holds up all later uploads. Within a
+// minute, opening files for writing starts to fail, until the cause is repaired. `shardwell sync --discard` abandons
+// the refused change and uploads the intact waiting files to `lost+found`, without deleting or overwriting anything
+// at the origin.
 func TestBothCopiesAreLost(t *testing.T) {
 	shorttest.Skip(t)
 	for _, layout := range []string{"step-%d/shard", "step-%d.pt", "all/%d/rank0/shard"} {
@@ -157,9 +157,10 @@ func (c *cluster) copyPrefix(to string) Access {
 	return access("job", to)
 }
 
-// SEMANTICS D16: Once all uploads have finished, a prefix can be copied elsewhere and the copy mounted with either
-// durability. If the journal of pending uploads is deleted, damaged or replaced with a backup, new changes fail at
-// once and uploaded files stay readable.
+// SEMANTICS D16: Peer durability keeps a journal of pending uploads under the mounted prefix. If the journal is
+// deleted, damaged or replaced with a backup, new changes fail at once, but uploaded files stay readable. Once all
+// uploads have finished, the prefix can be copied elsewhere, and the copy can be mounted with or without peer
+// durability.
 func TestCopiedPrefix(t *testing.T) {
 	withCluster(t, 2, 1, func(c *cluster) {
 		p, m := c.proc(1), c.mount(0)
