@@ -35,7 +35,7 @@ func TestOnlyReadersRelay(t *testing.T) {
 	for _, n := range c.Nodes[:readers] {
 		dirs[n] = mountOn(t, n, "s3://"+bucket+"/d")
 	}
-	time.Sleep(8 * time.Second) // twice what the mounts need to spread and settle
+	time.Sleep(12 * time.Second) // twice what the mounts need to spread and settle
 	must(t, readAll(dirs, "d/", objects))
 	for _, n := range c.Nodes[readers:] {
 		s, err := n.Status()

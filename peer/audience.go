@@ -11,6 +11,10 @@ import (
 	"github.com/shardwell/shardwell/peer/ring"
 )
 
+// announcementDelay is the time that news of a mount can take besides gossip. The sender looks at its mounts once per
+// batch, and the receiver applies changes once per batch.
+const announcementDelay = 2 * member.DefaultBatch
+
 // DatasetHash returns the hash under which a member advertises that it uses the keys under prefix; see
 // [member.Datasets]. A prefix that does not end in a slash stands for its directory. The derivation is
 // part of the peer protocol. A collision only adds relays.
@@ -50,7 +54,7 @@ func (old audiences) next(members []Member, now time.Time) audiences {
 		}
 	}
 	for _, users := range a.byDataset {
-		users.settledAt = member.SettledAt(slices.Collect(maps.Values(users.since)), len(users.since))
+		users.settledAt = member.SettledAt(slices.Collect(maps.Values(users.since)), len(users.since)).Add(announcementDelay)
 	}
 	return a
 }

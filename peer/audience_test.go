@@ -66,7 +66,7 @@ func TestReadersMatchMounts(t *testing.T) {
 func TestReadersAreUsedOnceSettled(t *testing.T) {
 	now := time.Now()
 	members := []Member{mounting("self", "old/", "new/")}
-	a := audiences{}.next(members, now)
+	a := audiences{}.next(members, now.Add(-time.Minute))
 	restricted := func(key string) bool {
 		reads, _ := a.readers("self", someBucket, key, now)
 		return reads != nil
@@ -81,8 +81,18 @@ func TestReadersAreUsedOnceSettled(t *testing.T) {
 			t.Fatalf("%d members: restricted = %v and %v", len(members), restricted("new/file"), restricted("old/file"))
 		}
 	}
-	now = now.Add(5 * time.Second)
+	now = now.Add(7 * time.Second)
 	if !restricted("new/file") {
 		t.Error("the readers have not settled")
+	}
+}
+
+// A node hears of its own mount up to 2 s before the mounts that other nodes made at the same moment. If it took
+// itself for the only reader, it would request its whole window from the owner.
+func TestFirstMountIsNotTakenForTheOnlyOne(t *testing.T) {
+	now := time.Now()
+	a := audiences{}.next([]Member{mounting("self", "model/"), mounting("other")}, now)
+	if reads, _ := a.readers("self", someBucket, "model/file", now.Add(2200*time.Millisecond)); reads != nil {
+		t.Error("the readers have settled before news of the other mount could arrive")
 	}
 }
