@@ -31,6 +31,9 @@ const (
 	roundTime = 250 * time.Millisecond
 	// maxCounterWait is how long an owner has to show that it is slow only because it serves many readers.
 	maxCounterWait = 1500 * time.Millisecond
+	// The only owner of a broadcast gets maxOnlyOwnerWait instead. Its link is full in both directions, so its
+	// reports suffer repeated retransmissions, and replacing it can cost a second copy of the whole file.
+	maxOnlyOwnerWait = 5 * time.Second
 	// A test transfers at least minTestBlocks, so that it measures more than the latency, and at most
 	// maxTestChunks, which takes 10 ms at 100 Gbit/s.
 	minTestBlocks = 4
@@ -76,11 +79,8 @@ func (t *traffic) isBusyReceiving(linkRate float64) bool {
 	if linkRate >= ownerFactor*t.received {
 		return false
 	}
-	relayed := kindOfBlocks(t.late.req, false)
-	relayed.relayed = true
-	isBroadcast := t.late.p.paces.Compare(time.Now(), relayed, "").Usual > 0
 	pace := t.late.compare()
-	return isBroadcast || pace.Usual == 0 || pace.Own < max(paceInterval, stalledFactor*pace.Usual)
+	return t.late.isDuringBroadcast() || pace.Usual == 0 || pace.Own < max(paceInterval, stalledFactor*pace.Usual)
 }
 
 // run returns the exclusion that the suspect deserves, or nil.
@@ -152,6 +152,13 @@ func (e *examination) followCounters(ctx context.Context) {
 	}
 }
 
+// awaitReports waits until the suspect has sent count reports, or the examination has the given age.
+func (e *examination) awaitReports(ctx context.Context, count int, age time.Duration) {
+	for e.traffic.Load().reports < count && time.Since(e.start) < age && ctx.Err() == nil {
+		_ = backoff.Sleep(ctx, hedge.MinDelay)
+	}
+}
+
 // remainsOutlier waits until the examination has the given age, and reports whether the member is still a suspect.
 func (e *examination) remainsOutlier(ctx context.Context, age time.Duration) bool {
 	return backoff.Sleep(ctx, age-time.Since(e.start)) == nil && e.traffic.Load().late.isOutlier()
@@ -193,9 +200,7 @@ func (e *examination) judgeRelay(ctx context.Context, upstream Member) *health.E
 	if !e.remainsOutlier(ctx, time.Since(e.start)+roundTime) {
 		return nil
 	}
-	for e.traffic.Load().reports < 3 && limited.Err() == nil {
-		_ = backoff.Sleep(limited, hedge.MinDelay)
-	}
+	e.awaitReports(ctx, 3, maxCounterWait)
 	t := e.traffic.Load()
 	// A full downlink delays and drops acknowledgments, so even a healthy member then sends slowly.
 	rate := t.sent + t.generated
@@ -226,6 +231,9 @@ func (e *examination) judgeOwner(ctx context.Context, reference Member) *health.
 		return nil
 	}
 	for round := 1; round <= 2*ownerRounds; round++ {
+		if round > 1 && e.late.Load().mayBeOnlyOwnerOfBroadcast() {
+			e.awaitReports(ctx, 2, maxOnlyOwnerWait)
+		}
 		t := e.traffic.Load()
 		// If the other member cannot even finish the smallest test, the whole cluster may be overloaded.
 		wanted := max(ownerFactor*t.sent, minTestRate)
@@ -355,9 +363,25 @@ func (e *examination) storageFault(ctx context.Context, age time.Duration, linkR
 // mayTestOnlyOwner reports whether to test an owner that cannot be compared with another member. All its work must
 // be slower than the smallest test. Its path to the origin is tested only once, because the origin may be capped.
 func (e *examination) mayTestOnlyOwner(t *traffic) bool {
-	isLarge := e.p.cfg.Geometry.Blocks(t.late.req.Object.Size) >= minOnlyOwnerBlocks
 	isRepeated := t.missed && e.attempt > 0
-	return isLarge && !isRepeated && t.reports > 1 && minTestRate >= ownerFactor*t.fromOrigin
+	return t.late.isLarge() && !isRepeated && t.reports > 1 && minTestRate >= ownerFactor*t.fromOrigin
+}
+
+// isDuringBroadcast reports whether this node has recently asked relays for blocks of the same bucket.
+func (m *monitor) isDuringBroadcast() bool {
+	relayed := kindOfBlocks(m.req, false)
+	relayed.relayed = true
+	return m.p.paces.Compare(time.Now(), relayed, "").Usual > 0
+}
+
+// mayBeOnlyOwnerOfBroadcast reports whether the member owns all of a large object that many nodes may be reading. A
+// node that has read from no other member cannot tell yet.
+func (m *monitor) mayBeOnlyOwnerOfBroadcast() bool {
+	return m.isLarge() && !m.p.isStriped(m.req) && (m.isDuringBroadcast() || m.compare().Usual == 0)
+}
+
+func (m *monitor) isLarge() bool {
+	return m.p.cfg.Geometry.Blocks(m.req.Object.Size) >= minOnlyOwnerBlocks
 }
 
 // isStalled reports whether the member has nearly stopped serving requests like this one, unlike the others.

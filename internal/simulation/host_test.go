@@ -78,6 +78,7 @@ const (
 
 // A host is the hardware of one node.
 type host struct {
+	acceptDelay atomic.Int64 // nanoseconds that are added before each incoming connection
 	originDelay atomic.Int64 // nanoseconds that are added before each response of the origin
 
 	network  *network

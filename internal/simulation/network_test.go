@@ -69,6 +69,9 @@ func (h *host) connect(ctx context.Context, addr string, accept func(*host, *con
 			return fail(os.ErrDeadlineExceeded)
 		}
 	}
+	if delay := to.acceptDelay.Load(); delay > 0 && backoff.Sleep(ctx, time.Duration(delay)) != nil {
+		return fail(os.ErrDeadlineExceeded)
+	}
 	client, server := newConnection(h, to)
 	handshake := make(chan bool, 1)
 	go func() {

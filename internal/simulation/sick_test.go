@@ -394,6 +394,20 @@ func TestOnlyOwnerIsSickFromTheStart(t *testing.T) {
 	}
 }
 
+// At the start of a broadcast, retransmissions can delay new connections to a healthy owner for seconds.
+func TestOnlyOwnerIsNotJudgedWithoutItsReports(t *testing.T) {
+	simulate(t, shardCluster(5, 200), func(c *cluster) {
+		o := c.put("model", 1, 128*mib)[0]
+		nodes := c.ownerLast(o)
+		time.AfterFunc(100*time.Millisecond, func() { nodes[4].host.acceptDelay.Store(int64(2500 * time.Millisecond)) })
+		time.AfterFunc(2500*time.Millisecond, func() { nodes[4].host.acceptDelay.Store(0) })
+		c.read(nodes[:4], o)
+		if e := nodes[0].peers.Health().Slow.Find(nodes[4].id, health.AllReads); e != nil {
+			t.Errorf("the owner is excluded: %v", e)
+		}
+	})
+}
+
 func TestSickNodeThatFillsItsDownlink(t *testing.T) {
 	for _, part := range []string{"uplink", "disk"} {
 		simulate(t, shardCluster(5, 200), func(c *cluster) {
