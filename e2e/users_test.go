@@ -91,9 +91,9 @@ func startSharedNodes(t *testing.T) sharedNodes {
 	return s
 }
 
-// SEMANTICS T12: On a node that several local users share, a user reads and writes only with the user's own
-// credentials, or where a rule of the administrator allows it. A user can mount only on a directory that the user
-// owns. No other user can access, replace or unmount that mount.
+// SEMANTICS T12: Local users who share a node read and write with their own credentials. They can use the node's
+// credentials only for URIs that the administrator has allowed. A user must own the mount point, and no other user
+// can access, replace or unmount the mount.
 func TestSharedNode(t *testing.T) {
 	s := startSharedNodes(t)
 	objects := put(t, s.Cluster, "alice/train/", 8, 1<<20+3)

@@ -369,9 +369,9 @@ func testRenameDirectory(w writeTest) {
 	w.ok(w.shell("rm -r without 1; [ -z $(ls -A) ]"))
 }
 
-// SEMANTICS D6: A saved file other than a log is cached on the node that wrote it. Soon afterwards, each chunk is
-// also cached on the node that serves the chunk to the zone, if there is space. Reading the file then downloads
-// nothing from the origin.
+// SEMANTICS D6: A saved file other than a log is cached on the node that wrote it. Soon afterwards, its chunks are
+// also cached on the nodes from which the zone's readers will request them, if there is space. Reading the file then
+// downloads nothing from the origin.
 func testWrittenDataIsCached(w writeTest) {
 	w.c.Origin.Reset()
 	w.ok(os.Mkdir(w.a+"final", 0o755))

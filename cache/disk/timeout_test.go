@@ -23,9 +23,10 @@ func eventually(t *testing.T, what string, cond func() bool) {
 	}
 }
 
-// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads through the daemon
-// become slower but never fail. Once the node has noticed the failure, newly opened files are read through the
-// daemon, rather than by the kernel directly from the disk (passthrough).
+// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads that the daemon
+// serves become slower but never fail. The kernel normally reads fully cached files directly from the disk
+// (passthrough), without this protection. Once the node has noticed the failure, the daemon therefore serves all
+// newly opened files itself.
 //
 // Calls to a hung disk time out and leak bounded resources, and the disk recovers afterwards.
 func TestHangingDisk(t *testing.T) {

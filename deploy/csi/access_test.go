@@ -55,8 +55,8 @@ func (s *nodeService) daemonMounts(t *testing.T) int {
 }
 
 // SEMANTICS V2: Two volumes share a mount, and the prefetch plans that jobs submit to it, only if their settings
-// match: namespace, dataset, credentials, consistency mode, and the files' owner, group and permissions. A changed
-// Secret or token takes effect without a remount, at the kubelet's next periodic call to publish the volume.
+// match: namespace, dataset, credentials, consistency mode, and the files' owner, group and permissions. The kubelet
+// periodically sends each volume's Secret or token again, and a changed one then takes effect without a remount.
 func TestRotatedSecret(t *testing.T) {
 	f := newFake()
 	s, log := fakeDriver(t, f, tenant.Policy{})

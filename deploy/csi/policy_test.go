@@ -118,8 +118,8 @@ func TestRepublishCannotRedirectCredentials(t *testing.T) {
 }
 
 // SEMANTICS V2: Two volumes share a mount, and the prefetch plans that jobs submit to it, only if their settings
-// match: namespace, dataset, credentials, consistency mode, and the files' owner, group and permissions. A changed
-// Secret or token takes effect without a remount, at the kubelet's next periodic call to publish the volume.
+// match: namespace, dataset, credentials, consistency mode, and the files' owner, group and permissions. The kubelet
+// periodically sends each volume's Secret or token again, and a changed one then takes effect without a remount.
 func TestNamespacesAreIsolated(t *testing.T) {
 	s, _ := fakeDriver(t, newFake(), tenant.Policy{})
 	limit := s.driver.volumes.maxNamespaceVolumes

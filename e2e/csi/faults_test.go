@@ -120,8 +120,8 @@ func TestUnpublishWhileBusy(t *testing.T) {
 	unpublishAll(t, d, "next")
 }
 
-// SEMANTICS V3: If publishing a volume fails, no state is left behind. Unpublishing completes within 30 s, whatever
-// the daemon and the volume's readers are doing.
+// SEMANTICS V3: If mounting a volume in a Pod fails, no state is left behind. Unmounting a volume completes within 30
+// s, whatever the daemon and the volume's readers are doing.
 func TestUnpublishWhileDaemonHangs(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "a.txt", "hello")

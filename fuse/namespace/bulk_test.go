@@ -231,9 +231,9 @@ func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 
 // SEMANTICS F9: A mount can take an hour to notice a change to a bulk file (a small sample of a large dataset). The
 // change appears within 60 s in three cases: - A program lists the file's directory. - A new mount or Pod starts to
-// use the file. - The mount finds that any other bulk file has changed. To find changes, it checks a few recently
-// opened bulk files each minute. These checks need some activity: at least ten opens, or opens of three different
-// bulk files.
+// use the file. - The mount finds a change in another bulk file, and therefore stops trusting its metadata for all of
+// them. It checks a few recently opened bulk files each minute, once programs have opened bulk files ten times or
+// have opened three different ones.
 func TestBulkBecomesFreshEarly(t *testing.T) {
 	keys := grid(110, 100)
 	for name, trigger := range map[string]func(fixture, *dataset){

@@ -75,9 +75,10 @@ func (d *failingDisk) fail(file string) {
 	}
 }
 
-// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads through the daemon
-// become slower but never fail. Once the node has noticed the failure, newly opened files are read through the
-// daemon, rather than by the kernel directly from the disk (passthrough).
+// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads that the daemon
+// serves become slower but never fail. The kernel normally reads fully cached files directly from the disk
+// (passthrough), without this protection. Once the node has noticed the failure, the daemon therefore serves all
+// newly opened files itself.
 //
 // One of two disks fails.
 func TestPassthroughOnAFailingDisk(t *testing.T) {
@@ -147,9 +148,10 @@ func dataFile(d *disk.Dir, id chunk.ObjectID) string {
 	return filepath.Join(d.Path(), "objects", id.String()[:2], id.String()+".data")
 }
 
-// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads through the daemon
-// become slower but never fail. Once the node has noticed the failure, newly opened files are read through the
-// daemon, rather than by the kernel directly from the disk (passthrough).
+// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads that the daemon
+// serves become slower but never fail. The kernel normally reads fully cached files directly from the disk
+// (passthrough), without this protection. Once the node has noticed the failure, the daemon therefore serves all
+// newly opened files itself.
 //
 // The node starts and reports the disk's state.
 //

@@ -69,8 +69,9 @@ func (r *running) bytesOnDisk(t *testing.T, match func(disk.Entry) bool) (sum in
 }
 
 // SEMANTICS K1: With the default `--cache-policy epoch`, a mounted dataset is not evicted to make room for unpinned
-// data. One copy of each chunk is protected in each zone that the mounts read from: the copy on the node that the
-// chunk is assigned to. Extra copies that other nodes make while that node is slow can be evicted.
+// data. Only one copy of each chunk is protected in each zone that the mounts read from: the copy on the node that
+// normally serves the chunk. If that node is slow and other nodes cache the chunk in its place, their copies can be
+// evicted.
 func TestMountPolicyReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

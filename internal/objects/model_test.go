@@ -60,14 +60,13 @@ type tally struct {
 	needless                 []string // failures although the origin was at worst slow
 }
 
-// SEMANTICS O5: While the origin is down, a read-only mount with `auto`, `ttl` or `immutable` consistency answers
-// lookups, opens and complete listings from expired metadata. The metadata must be younger than `--max-stale`
-// (default 24 h) or belong to a pinned dataset. The node logs and counts these answers, and `shardwell status` shows
-// them. A call waits for the origin and then fails with EIO in these cases:
-//   - The metadata that the call needs is not cached, or was invalidated by `shardwell refresh`.
-//   - The mount has `open` consistency.
-//   - The call looks up a name that the expired metadata lacks. ENOENT could be wrong, because the file may have been
-//     created since.
+// SEMANTICS O5: While the origin is down, a read-only mount with `auto`, `ttl` or `immutable` consistency keeps using
+// its expired metadata. The metadata must be younger than `--max-stale` (default 24 h) or belong to a pinned dataset.
+// - Programs can look up and open files, and can list a directory whose whole listing is cached. The node logs and
+// counts these calls, and `shardwell status` shows them. - A call waits for the origin and then fails with EIO if its
+// metadata is not cached, if `shardwell refresh` has invalidated the metadata, or if the mount has `open`
+// consistency. - Looking up a name that the expired metadata lacks also fails with EIO. ENOENT could be wrong,
+// because the file may have been created since.
 func TestRandomHistories(t *testing.T) {
 	count := *histories
 	if count == 0 {
