@@ -204,8 +204,11 @@ func (m *monitor) trails(available int) bool {
 // isExcluded reports whether the member has been found too slow for the request. A request for cached blocks
 // continues if it is background work, or if the origin has failed to send them.
 func (m *monitor) isExcluded() bool {
-	if m.src.isRelay() && m.p.health.Slow.Find(m.src.ID, health.Relaying) != nil {
-		return true
+	if m.src.isRelay() {
+		_, successor := m.p.replacedOwner(m.req)
+		if m.src.ID == successor || m.p.health.Slow.Find(m.src.ID, health.Relaying) != nil {
+			return true
+		}
 	}
 	continues := m.src.onlyIfCached && (m.req.Priority > chunk.Readahead || m.src.level == chunk.LevelOrigin)
 	return !continues && m.p.slowOwner(m.src.ID, m.req) != nil

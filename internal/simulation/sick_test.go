@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/shorttest"
+	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
@@ -209,6 +210,26 @@ func TestSickOwnerDoesNotSlowARestore(t *testing.T) {
 	shorttest.Skip(t)
 	checkSickRestores(t, false, sickness{"link", 0.1})
 	checkSickRestores(t, true, sickness{"origin", 0.03})
+}
+
+// The file fits into one window, so the readers have chosen all their relays before the owner is replaced.
+func TestSuccessorOfTheOnlyOwnerStopsRelaying(t *testing.T) {
+	shorttest.Skip(t)
+	opts := shardCluster(8, 200)
+	opts.bufferBytes = gib
+	simulate(t, opts, func(c *cluster) {
+		o := c.put("model", 1, 256*mib)[0]
+		nodes := c.ownerLast(o)
+		time.AfterFunc(time.Second, func() { c.afflict(nodes[7], sickness{"link", 0.1}) })
+		took := slices.Max(c.read(nodes[:7], o))
+		successor := nodes[slices.IndexFunc(nodes, func(n *node) bool { return n.owns(o, o.ID(), 0) })]
+		fetched := successor.cache.Stats().FetchedBytes[cache.FromOrigin].Load()
+		copies := float64(successor.transfer.SentBytes.Load()) / float64(fetched)
+		t.Logf("the restore took %v, and the successor sent %.2f times what it fetched", took, copies)
+		if copies > 1.4 {
+			t.Error("want at most 1.4")
+		}
+	})
 }
 
 func TestSickNodeThatFlaps(t *testing.T) {
