@@ -31,9 +31,12 @@ const (
 	roundTime = 250 * time.Millisecond
 	// maxCounterWait is how long an owner has to show that it is slow only because it serves many readers.
 	maxCounterWait = 1500 * time.Millisecond
-	// The only owner of a broadcast gets maxOnlyOwnerWait instead. Its link is full in both directions, so its
-	// reports suffer repeated retransmissions, and replacing it can cost a second copy of the whole file.
-	maxOnlyOwnerWait = 5 * time.Second
+	// Two kinds of owner get maxBusyWait instead, because they report late even if they are healthy: the only owner
+	// of a broadcast, whose link is full in both directions, and one at which requests for small files are queuing.
+	maxBusyWait = 5 * time.Second
+	// Serving requestsPerBlock small requests counts as sending a block. Each takes about as much CPU time as a
+	// block, but a member with a slow link can serve many too.
+	requestsPerBlock = 4
 	// A test transfers at least minTestBlocks, so that it measures more than the latency, and at most
 	// maxTestChunks, which takes 10 ms at 100 Gbit/s.
 	minTestBlocks = 4
@@ -68,6 +71,7 @@ type traffic struct {
 	sent, received float64  // with all members and origins
 	fromOrigin     float64  // part of received
 	generated      float64  // test data, sent to this and other nodes
+	small          float64  // requests for small objects, converted to blocks
 	missed         bool     // in some report, the suspect lacked blocks of the late request
 	originSilent   bool     // in some report, no origin was sending to the suspect
 	responses      int64    // that origins were sending to the suspect, summed over the reports
@@ -143,6 +147,7 @@ func (e *examination) followCounters(ctx context.Context) {
 		} else {
 			unfinished := e.p.cfg.Geometry.BlockBytes // the counters advance by whole blocks
 			t.sent = rate(now.SentBytes - first.SentBytes + unfinished)
+			t.small = float64(now.SmallRequests-first.SmallRequests) / requestsPerBlock / time.Since(firstAt).Seconds()
 			t.fromOrigin = rate(now.OriginBytes - first.OriginBytes)
 			t.received = t.fromOrigin + rate(now.ReceivedBytes-first.ReceivedBytes+unfinished)
 			t.generated = rate(now.GeneratedBytes - first.GeneratedBytes)
@@ -231,12 +236,13 @@ func (e *examination) judgeOwner(ctx context.Context, reference Member) *health.
 		return nil
 	}
 	for round := 1; round <= 2*ownerRounds; round++ {
-		if round > 1 && e.late.Load().mayBeOnlyOwnerOfBroadcast() {
-			e.awaitReports(ctx, 2, maxOnlyOwnerWait)
+		late := e.late.Load()
+		if round > 1 && (late.mayBeOnlyOwnerOfBroadcast() || transfer.IsSmall(e.p.cfg.Geometry, late.req.Object)) {
+			e.awaitReports(ctx, 2, maxBusyWait)
 		}
 		t := e.traffic.Load()
 		// If the other member cannot even finish the smallest test, the whole cluster may be overloaded.
-		wanted := max(ownerFactor*t.sent, minTestRate)
+		wanted := max(ownerFactor*max(t.sent, t.small), minTestRate)
 		usual := e.testReference(ctx, reference, wanted, ownRate())
 		if !e.p.health.Preferred(e.suspect.ID, health.Relay) && ownRate() >= ownerFactor*t.received {
 			usual = max(usual, ownRate()) // a broadcast leaves no room for test data, but is a test itself
@@ -254,7 +260,7 @@ func (e *examination) judgeOwner(ctx context.Context, reference Member) *health.
 			return e.judgeStorage(ctx, usual)
 		}
 		measured := round >= ownerRounds && (t.reports > 1 || time.Since(e.start) > maxCounterWait)
-		if measured && !receivesQuickly && usual >= ownerFactor*(t.sent+t.generated) {
+		if measured && !receivesQuickly && usual >= ownerFactor*(max(t.sent, t.small)+t.generated) {
 			return e.exclusion(health.SlowLink, health.AllReads, max(rate, t.sent+t.generated), usual)
 		}
 	}
@@ -340,7 +346,7 @@ func (e *examination) storageFault(ctx context.Context, age time.Duration, linkR
 		return "", 0
 	}
 	stalled := t.late.isStalled()
-	if linkRate < ownerFactor*t.sent || t.isBusyReceiving(linkRate) && !stalled {
+	if linkRate < ownerFactor*max(t.sent, t.small) || t.isBusyReceiving(linkRate) && !stalled {
 		return "", 0 // the owner is merely busy
 	}
 	if t.late.isCached() {

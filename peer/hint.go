@@ -143,6 +143,7 @@ func (s *metadataService) Hint(ctx context.Context, r *peerpb.HintRequest) (*pee
 	if err != nil {
 		return nil, err
 	}
+	defer s.cfg.Transfer.CountSmall(s.cfg.Geometry, req.Object)
 	req.Cost = new(atomic.Int64)
 	req.Requests = new(atomic.Int64)
 	var calls errgroup.Group

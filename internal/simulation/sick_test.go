@@ -429,6 +429,33 @@ func TestOnlyOwnerIsNotJudgedWithoutItsReports(t *testing.T) {
 	})
 }
 
+// Requests for small files queue at a member whose CPU they fill, although it sends hardly any bytes.
+func TestOwnerOfManySmallRequestsIsNotExcluded(t *testing.T) {
+	opts := shardCluster(4, 200)
+	opts.costs.message = 2 * time.Millisecond
+	simulate(t, opts, func(c *cluster) {
+		o := c.put("small", 1, mib/4)[0]
+		nodes := c.ownerLast(o)
+		readers := nodes[:3]
+		nodes[3].host.cpu.setRate(1)
+		req := chunk.Request{
+			Object: o, ID: o.ID(), Span: chunk.Span{Count: 1}, OnlyIfCached: true,
+			Access: chunk.Access{Identity: chunk.NodeIdentity}, Level: chunk.LevelOwner + 2,
+		}
+		start := time.Now()
+		c.run(slices.Repeat(readers, 60), func(n *node) error {
+			for time.Since(start) < 6*time.Second && len(c.excluded()) == 0 {
+				_ = n.peers.Fetch(n.ctx, req, nil) // a miss stands for a response of a few bytes
+				time.Sleep(50 * time.Millisecond)
+			}
+			return nil
+		})
+		if ids := c.excluded(); len(ids) > 0 {
+			t.Errorf("excluded %v after %v", ids, time.Since(start))
+		}
+	})
+}
+
 func TestSickNodeThatFillsItsDownlink(t *testing.T) {
 	for _, part := range []string{"uplink", "disk"} {
 		simulate(t, shardCluster(5, 200), func(c *cluster) {

@@ -343,6 +343,7 @@ type Progress struct {
 	GeneratedBytes           int64 // see [Stats]
 	OriginBytes              int64 // received from origins
 	OriginResponses          int64 // that the member is receiving now
+	SmallRequests            int64 // see [Stats]
 }
 
 // Probe returns a member's progress on the blocks of req, if any. It fails like [Client.Promote], or with
@@ -358,7 +359,8 @@ func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (p Pro
 	if _, err := fmt.Sscan(h.Get(headerProgress), &p.CachedBlocks, &p.SentBytes, &p.ReceivedBytes); err != nil {
 		return p, fmt.Errorf("%w: header %s: %w", ErrMalformed, headerProgress, err)
 	}
-	_, _ = fmt.Sscan(h.Get(headerLoad), &p.GeneratedBytes, &p.OriginBytes, &p.OriginResponses) // optional
+	// This header is optional.
+	_, _ = fmt.Sscan(h.Get(headerLoad), &p.GeneratedBytes, &p.OriginBytes, &p.OriginResponses, &p.SmallRequests)
 	return p, nil
 }
 

@@ -153,11 +153,12 @@ func (s *Server) reportProgress(h http.Header, req Request) {
 	}
 	stats := s.cfg.Stats
 	h.Set(headerProgress, fmt.Sprint(cached, stats.SentBytes.Load(), stats.ReceivedBytes.Load()))
-	h.Set(headerLoad, fmt.Sprint(stats.GeneratedBytes.Load(), originBytes, responses))
+	h.Set(headerLoad, fmt.Sprint(stats.GeneratedBytes.Load(), originBytes, responses, stats.SmallRequests.Load()))
 }
 
 func (s *Server) serveBlocks(ctx context.Context, resp *response, req Request) {
 	err := s.sendBlocks(ctx, resp, req)
+	s.cfg.Stats.CountSmall(s.cfg.Geometry, req.Object)
 	begun := resp.stopHeartbeats()
 	if err == nil && !resp.unsent.Empty() {
 		err = fmt.Errorf("cache returned %d of %d blocks", int(req.Span.Count)-resp.unsent.Count(), req.Span.Count)

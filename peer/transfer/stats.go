@@ -1,6 +1,10 @@
 package transfer
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
 
 // Stats holds the counters of a [Server], [Client] and [Port]. Byte counts exclude frame and HTTP
 // headers. The InUse fields are gauges.
@@ -17,9 +21,23 @@ type Stats struct {
 	CorruptBlocks  atomic.Int64 // received with a wrong checksum
 
 	RequestsServed      atomic.Int64
+	SmallRequests       atomic.Int64 // requests and hints for objects that are small, with any result
 	CorruptionReports   atomic.Int64 // received from peers
 	ConnectionsRejected atomic.Int64 // failed or timed out before authenticating
 
 	StreamsInUse     atomic.Int64 // responses in progress
 	ConnectionsInUse atomic.Int64 // accepted connections
+}
+
+// maxSmallBlocks is 1 MiB with the default block size.
+const maxSmallBlocks = 4
+
+// IsSmall reports whether the number of requests for objects like o says more about a member's load than their bytes.
+func IsSmall(g chunk.Geometry, o chunk.Object) bool { return g.Blocks(o.Size) <= maxSmallBlocks }
+
+// CountSmall counts a request for o in SmallRequests if o is small, unless it is test data.
+func (s *Stats) CountSmall(g chunk.Geometry, o chunk.Object) {
+	if IsSmall(g, o) && o.Origin != generatedOrigin {
+		s.SmallRequests.Add(1)
+	}
 }
