@@ -24,16 +24,10 @@ type system struct {
 
 // systems returns the systems to show.
 func (r *results) systems() []system {
-	all := []system{
+	return []system{
 		{"local", "Local disk", false}, {"direct", "S3, streamed", false}, {"parallel", "S3, parallel", false},
 		{"rclone", "rclone mount", true}, {"shardwell", highlighted, true},
 	}
-	return slices.DeleteFunc(all, func(s system) bool { return s.name == "parallel" && !r.hasParallel() })
-}
-
-// hasParallel reports whether the results include the parallel baseline, which those of version 0.2 lack.
-func (r *results) hasParallel() bool {
-	return slices.ContainsFunc(r.lines, func(l line) bool { return strings.Contains(l.Detail, ", parallel, epoch") })
 }
 
 // A line is one measure printed by bench.
@@ -107,12 +101,8 @@ func (r *results) Epochs(row, system string, n int) string {
 
 // Row returns a table cell for each system.
 func (r *results) Row(row string) string {
-	parallel := "not measured"
-	if r.hasParallel() {
-		parallel = r.Epochs(row, "parallel", 1)
-	}
 	cells := []string{
-		r.Epochs(row, "local", 1), r.Epochs(row, "direct", 1), parallel,
+		r.Epochs(row, "local", 1), r.Epochs(row, "direct", 1), r.Epochs(row, "parallel", 1),
 		r.Epochs(row, "rclone", 1), r.Epochs(row, "shardwell", 3),
 	}
 	return strings.Join(cells, " | ")
