@@ -102,8 +102,9 @@ func TestOverloadIsOnlySlow(t *testing.T) {
 	const nodes = 48
 	r := overloadScenario(t, nodes, 1, 1)
 	t.Logf("%+v", r)
-	if r.failedReads > 0 || r.originCopies > 1.5 || r.connections > 25*nodes {
-		t.Errorf("%+v, want no failed reads, at most 1.5 copies and 25 connections per node", r)
+	// Runs open 19 to 27 connections per node, depending on the order of goroutines.
+	if r.failedReads > 0 || r.originCopies > 1.5 || r.connections > 32*nodes {
+		t.Errorf("%+v, want no failed reads, at most 1.5 copies and 32 connections per node", r)
 	}
 }
 
