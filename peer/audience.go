@@ -54,7 +54,8 @@ func (old audiences) next(members []Member, now time.Time) audiences {
 		}
 	}
 	for _, users := range a.byDataset {
-		users.settledAt = member.SettledAt(slices.Collect(maps.Values(users.since)), len(users.since)).Add(announcementDelay)
+		arrivals := slices.Collect(maps.Values(users.since))
+		users.settledAt = member.SettledAt(arrivals, len(arrivals)).Add(announcementDelay)
 	}
 	return a
 }
