@@ -3,6 +3,7 @@ package cache
 import (
 	"context"
 	"io"
+	"runtime"
 	"time"
 
 	"github.com/shardwell/shardwell/base/activity"
@@ -35,6 +36,7 @@ func (f *File) ReadExact(ctx context.Context, off, n int64, send func(parts [][]
 	if !c.cfg.MayBypass(f.version, o.id) || !c.sched.allowsExact(f.lane) {
 		return false
 	}
+	growStack()
 	req := f.request(chunk.Demand)
 	req.ID = o.id
 	req.Span = span
@@ -62,6 +64,15 @@ func (f *File) ReadExact(ctx context.Context, off, n int64, send func(parts [][]
 	}
 	send([][]byte{buf[:n]})
 	return true
+}
+
+// growStack makes room for an origin request while the goroutine has few frames to move. Growing the stack step by
+// step inside the HTTP client takes about 5% more of the daemon's time for exact reads.
+//
+//go:noinline
+func growStack() {
+	var frame [16 << 10]byte
+	runtime.KeepAlive(&frame)
 }
 
 // fetchCached brings the blocks of req into memory if a peer has them cached, and reports whether it did. A
