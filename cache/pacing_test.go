@@ -209,6 +209,47 @@ func TestCopiesYieldToReadersOfOtherBuckets(t *testing.T) {
 	}
 }
 
+// A job reads nothing while it saves, so the copies start on an idle link. Whenever the job reads again, at most the
+// rest of one chunk delays it.
+func TestCopiesLeaveRoomForAReaderThatReturns(t *testing.T) {
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	rng := rand.New(rand.NewPCG(seed, 0))
+	for range 20 {
+		synctest.Test(t, func(t *testing.T) {
+			const chunks = 16
+			chunkTime := time.Duration(100+rng.IntN(900)) * time.Millisecond
+			pause := time.Duration(rng.Float64() * chunks / 2 * float64(chunkTime))
+			r := newFixture(t, 1024, nil)
+			defer r.shutdown(t)
+			obj, data := r.put("saved", chunks*chunkBytes)
+			shard, _ := r.put("shard", chunkBytes)
+			r.cfg.Peers = sharedLink(data, chunkTime*block/chunkBytes)
+			saved, err := r.OpenAs(obj, func() chunk.Identity { return chunk.NoIdentity })
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer saved.Close()
+			start := time.Now()
+			var copies sync.WaitGroup
+			for i := range uint32(chunks) {
+				copies.Go(func() { _ = saved.EnsureCached(t.Context(), i, chunk.Bulk) })
+			}
+			time.Sleep(pause)
+			f := r.open(t, shard)
+			defer f.Close()
+			wantRead(t, f, data, 0, chunkBytes)
+			if took := time.Since(start) - pause; took > 2*chunkTime {
+				t.Errorf("after %v, a read took %v on a link that needs %v", pause, took, chunkTime)
+			}
+			copies.Wait()
+			if saved.CachedBytes() != obj.Size || time.Since(start) > (chunks+1)*chunkTime+3*time.Second {
+				t.Errorf("copied %d bytes in %v, at %v per chunk", saved.CachedBytes(), time.Since(start), chunkTime)
+			}
+		})
+	}
+}
+
 // However long readers wait on a full link, bulk work starts a chunk at least every 16 s.
 func TestBulkWorkIsNeverStarved(t *testing.T) {
 	var pace bulkPace

@@ -17,6 +17,8 @@ const (
 	// bulkRecovery is the time in which the rate of bulk work doubles again. It is many horizons, so that a job's
 	// queue of batches refills between two episodes of a full link.
 	bulkRecovery = 5 * time.Second
+	// maxCopyQueue bounds the transfer time of the copies in flight, and so the delay of a reader that arrives.
+	maxCopyQueue = 100 * time.Millisecond
 )
 
 // A bulkPace leaves a full link to the streams, before their readers have to wait. A stream that
@@ -68,9 +70,8 @@ func (b *bulkPace) delay(now time.Time) time.Duration {
 func (s *scheduler) admitBulk(l *lane, blocks uint32) bool {
 	b := l.bulk
 	now := time.Now()
-	if b == &s.copies { // one request for half of the time, so that no reader can hold a saved file back for long
-		b.gap = min(maxBulkGap, 2*l.window.Conditions(now).TransferTime)
-		b.slowedAt = now
+	if b == &s.copies && !s.hasRoomForCopy(l, blocks, now) {
+		return false // the end of a copy dispatches again
 	}
 	delay := b.delay(now)
 	if delay <= 0 {
@@ -89,12 +90,31 @@ func (s *scheduler) admitBulk(l *lane, blocks uint32) bool {
 	return false
 }
 
+// hasRoomForCopy reports whether the copies of l, with some more blocks, stay within maxCopyQueue or one chunk.
+// Beside readers, the bound is always one chunk.
+//
+// A bound also applies on an idle link: a job reads nothing while it saves, and a started copy cannot yield.
+func (s *scheduler) hasRoomForCopy(l *lane, blocks uint32, now time.Time) bool {
+	chunks := int64(1)
+	transfer := l.window.Conditions(now).TransferTime
+	if transfer > 0 && now.Sub(s.copies.streamAt) >= yieldTime {
+		chunks = max(1, int64(maxCopyQueue/transfer))
+	}
+	return l.permits == 0 || l.inFlight+l.window.Charge(blocks) <= chunks*l.window.Charge(s.geometry.BlocksPerChunk())
+}
+
 // paceBulk is called for each block of f. The caller holds scheduler.mu.
 func (f *fetch) paceBulk(now time.Time) {
 	l := f.lane
+	s := f.obj.c.sched
+	if l.bulk == &s.copies && f.req.Priority == chunk.Bulk {
+		// Beside readers, a pause as long as the transfer follows each copy. No reader can lengthen the pause.
+		blockTime := l.window.Conditions(now).TransferTime / time.Duration(l.window.RequestBlocks())
+		s.copies.next = now.Add(min(maxBulkGap, blockTime*time.Duration(f.req.Span.Count)))
+	}
 	readerWaits := f.ticket.Priority() == chunk.Demand
 	if f.req.Priority <= chunk.Readahead && (readerWaits || l.window.Full(now)) {
-		f.obj.c.sched.copies.streamAt = now // copies share the node's link with the readers of every bucket
+		s.copies.streamAt = now // copies share the node's link with the readers of every bucket
 	}
 	if !f.servesStream() {
 		return
