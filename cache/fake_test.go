@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -326,9 +325,7 @@ func (r *fixture) shutdown(t *testing.T) {
 
 // put creates an object with size pseudo-random bytes.
 func (r *fixture) put(key string, size int) (chunk.Object, []byte) {
-	data := make([]byte, size)
-	rng := rand.NewChaCha8([32]byte{byte(size), byte(len(key))})
-	rng.Read(data)
+	data := objstoretest.Bytes(uint64(size)<<16+uint64(len(key)), size)
 	return objectOf(r.origin.Put(key, data)), data
 }
 

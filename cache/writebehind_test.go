@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
 // sharedLink delivers data from the cache of a peer at one block per interval, however many fetches there are.
@@ -46,8 +47,7 @@ func stream(t *testing.T, f *File, data []byte) {
 func TestSlowDiskDelaysOnlyOwnedBlocks(t *testing.T) {
 	const chunks, interval = 256, time.Millisecond
 	const linkTime = chunks * chunkBytes / block * interval
-	data := make([]byte, chunks*chunkBytes)
-	rand.NewChaCha8([32]byte{}).Read(data)
+	data := objstoretest.Bytes(0, chunks*chunkBytes)
 	obj := chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: "k", ETag: "e", Size: int64(len(data))}
 	consumers := map[string]func(*testing.T, *fixture, *File){
 		"reader": func(t *testing.T, _ *fixture, f *File) { stream(t, f, data) },

@@ -22,9 +22,10 @@ type directFixture struct {
 
 func newDirectFixture(t *testing.T) *directFixture {
 	d := &directFixture{t: t, origin: newOrigin(), data: randomBytes(minDirectFileBytes, 3)}
+	d.origin.put("file0", d.data)
 	for i := range 20 {
 		for _, extension := range []string{"", ".dat", ".x", ".parquet", ".tar", ".pt"} {
-			d.origin.put(fmt.Sprint("file", i, extension), d.data)
+			d.origin.duplicate("file0", fmt.Sprint("file", i, extension))
 		}
 	}
 	d.mount = mount(t, d.origin, nil)

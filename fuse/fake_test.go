@@ -77,6 +77,16 @@ func (o *fakeOrigin) put(key string, data []byte) {
 		info: objstore.Info{Key: key, Size: int64(len(data)), ETag: hex.EncodeToString(sum[:]), ModTime: time.Unix(1700000000, 123)}}
 }
 
+// duplicate stores an existing object under a second key, without copying or hashing its data again.
+func (o *fakeOrigin) duplicate(from, to string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.keys = nil
+	obj := o.objects[from]
+	obj.info.Key = to
+	o.objects[to] = obj
+}
+
 // putSized adds an object whose byte at offset i is byteAt(i).
 func (o *fakeOrigin) putSized(key string, size int64) {
 	o.mu.Lock()

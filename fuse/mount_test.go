@@ -3,20 +3,16 @@ package fuse
 import (
 	"bytes"
 	"io"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"testing"
+
+	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
 // randomBytes returns n deterministic pseudo-random bytes.
 func randomBytes(n int, seed uint64) []byte {
-	r := rand.New(rand.NewPCG(seed, seed))
-	b := make([]byte, n)
-	for i := range b {
-		b[i] = byte(r.Uint32())
-	}
-	return b
+	return objstoretest.Bytes(seed, n)
 }
 
 func names(t testing.TB, dir string) []string {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"sync"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/objstoretest"
 	"github.com/shardwell/shardwell/peer/mtls"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/ring"
@@ -339,10 +339,7 @@ type cluster struct {
 }
 
 func newCluster(t *testing.T, n, size int) *cluster {
-	seed := uint64(size)
-	r := rand.NewChaCha8([32]byte{byte(seed)})
-	data := make([]byte, size)
-	_, _ = r.Read(data)
+	data := objstoretest.Bytes(uint64(size), size)
 	bundle, err := mtls.Derive(mtls.PeerName, [][]byte{[]byte("0123456789abcdef0123456789abcdef")})
 	if err != nil {
 		t.Fatal(err)

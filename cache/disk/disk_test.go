@@ -3,6 +3,7 @@ package disk
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
 // small is the smallest geometry, so that tests move few bytes.
@@ -47,8 +49,7 @@ type content struct {
 func newContent(key string, size int) content {
 	obj := chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: key, ETag: "e1", Size: int64(size)}
 	id := obj.ID()
-	data := make([]byte, size)
-	_, _ = rand.NewChaCha8([32]byte(append(id[:], id[:]...))).Read(data) // never fails
+	data := objstoretest.Bytes(binary.LittleEndian.Uint64(id[:]), size)
 	return content{obj, id, data}
 }
 

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -247,6 +248,7 @@ func threeContents() []content {
 
 // TestEveryCallFails makes the k-th call fail, for every k, once and from then on.
 func TestEveryCallFails(t *testing.T) {
+	shorttest.Skip(t)
 	objects := threeContents()
 	count := &faultFS{FS: OS{}}
 	cfg := testConfig(t.TempDir())

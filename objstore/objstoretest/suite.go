@@ -3,10 +3,11 @@ package objstoretest
 import (
 	"bytes"
 	"context"
+	"crypto/aes"
+	"crypto/cipher"
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -84,14 +85,16 @@ func read(ctx context.Context, s objstore.Store, info objstore.Info, off, n int6
 	return data, errors.Join(err, body.Close())
 }
 
-// Bytes returns n pseudo-random bytes determined by seed.
+// Bytes returns n pseudo-random bytes determined by seed. They are an AES key stream, because the race detector
+// instruments every byte that a generator from math/rand writes.
 func Bytes(seed uint64, n int) []byte {
 	var key [32]byte
 	for i := range 8 {
 		key[i] = byte(seed >> (8 * i))
 	}
 	data := make([]byte, n)
-	_, _ = rand.NewChaCha8(key).Read(data) // cannot fail
+	block, _ := aes.NewCipher(key[:]) // the key has a valid size
+	cipher.NewCTR(block, make([]byte, aes.BlockSize)).XORKeyStream(data, data)
 	return data
 }
 
