@@ -43,7 +43,7 @@ func TestScripts(t *testing.T) {
 // buildDemo builds the demo as dir/demo.
 func buildDemo(t *testing.T, dir string) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", "-C", "../demo", "build", "-o", filepath.Join(dir, "demo"), ".")
+	cmd := exec.CommandContext(t.Context(), "go", "-C", "../demo", "build", "-ldflags=-s", "-o", filepath.Join(dir, "demo"), ".")
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("build the demo: %v\n%s", err, out)

@@ -217,7 +217,7 @@ func (s *Scenario) Stalls(r Report) []Call {
 
 // BuildNext builds a binary that differs only in its version.
 func BuildNext(t cluster.Tools, to string) error {
-	cmd := exec.Command("go", "build", "-o", to, "-ldflags", "-X github.com/shardwell/shardwell/internal/node.Version=next", "./cmd/shardwell")
+	cmd := exec.Command("go", "build", "-o", to, "-ldflags", "-s -X github.com/shardwell/shardwell/internal/node.Version=next", "./cmd/shardwell")
 	cmd.Dir, cmd.Env = t.Root, append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build: %w\n%s", err, out)
