@@ -156,8 +156,12 @@ quick: ## Run the short package tests, unless their results are cached
 	$(TEST) -short -p 3 $$(go list ./... | grep -v /internal/node$$)
 	$(TEST) -short -parallel 6 ./internal/node
 
+unit: PACKAGES = ./...
 unit: ## Run the package tests in full, except the simulations
-	$(UNIT) -p 3 $$(go list ./... | grep -Ev '/internal/(node|simulation)$$')
+unit-long: PACKAGES = $(sort $(dir $(shell grep -rlE --include='*_test.go' 'shorttest\.|testing\.Short' ./*/)))
+unit-long: ## Like unit, but only the packages in which quick skips or reduces a test
+unit unit-long:
+	$(UNIT) -p 3 $$(go list $(PACKAGES) | grep -Ev '/internal/(node|simulation)$$')
 	$(UNIT) -parallel 6 ./internal/node
 
 smoke: build ## Try each main feature with real nodes and mounts (needs FUSE)
@@ -187,6 +191,11 @@ CONCURRENT_SHORT := ./cache/disk ./internal/write/writeback
 race: ## Run the tests of the concurrent packages with the race detector; CONCURRENT=./... for all (needs gcc)
 	$(RACE) -timeout 60m $(CONCURRENT)
 	$(RACE) -short $(CONCURRENT_SHORT)
+
+# .ci/run fills the build cache for the later parts of e2e and for race while earlier tests wait for timers.
+precompile:
+	go -C e2e/kubernetes test -exec true ./image ./chart >/dev/null
+	CGO_ENABLED=1 go build -race $(CONCURRENT) $(CONCURRENT_SHORT)
 
 SCHEDULES ?= 10
 simulate: ## Run broadcasts with slow links, and SCHEDULES=10 series of faults, in virtual time
