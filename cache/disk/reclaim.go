@@ -2,10 +2,13 @@ package disk
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -53,6 +56,16 @@ type victims struct {
 }
 
 func (v *victims) has(upTo evict.Class) bool { return len(v.list) > 0 && v.list[0].Class <= upTo }
+
+// take removes up to limit victims of classes up to upTo from the queue, and no more than could free need.
+func (v *victims) take(limit int, upTo evict.Class, need Amount) (batch []evict.Candidate) {
+	for len(batch) < limit && v.has(upTo) && need.positive() {
+		batch = append(batch, v.list[0])
+		need = need.Minus(Amount{v.list[0].Bytes, newObjectInodes})
+		v.list = v.list[1:]
+	}
+	return batch
+}
 
 // wake schedules a round of maintenance.
 func (r *reclaimer) wake() { notify(r.kick) }
@@ -243,25 +256,47 @@ func (r *reclaimer) evictUntil(ctx context.Context, v *victims, upTo evict.Class
 		if !v.has(upTo) || ctx.Err() != nil {
 			return false
 		}
-		c := v.list[0]
-		v.list = v.list[1:]
-		if l.overLimit || r.urgent.Load() {
-			c.LastUse = math.MaxInt64 // sparing it for a recent use would cost data of a higher class
+		size := 1
+		if r.sampled {
+			size = batchVictims
 		}
-		switch freed, err := r.evict(c); {
-		case err != nil:
-			r.d.log.Error("evict", "object", c.ID, "error", err)
-		case freed < 0:
-			r.fresh = false
-		case freed > 0:
-			v.walkAfter = time.Time{}
-			need = need.Minus(Amount{freed, 1}) // statfs may report it late
+		for _, freed := range r.evictAll(v.take(size, upTo, need), l.overLimit || r.urgent.Load()) {
+			switch {
+			case freed < 0:
+				r.fresh = false
+			case freed > 0:
+				v.walkAfter = time.Time{}
+				need = need.Minus(Amount{freed, 1}) // statfs may report it late
+			}
 		}
-		if !r.sampled || len(v.list)%victimsPerStatfs == 0 {
-			l = r.d.space.read()
-		}
+		l = r.d.space.read()
 	}
 	return true
+}
+
+// evictAll evicts several victims at a time, because a removal may wait for the disk. It returns the result of
+// [reclaimer.evict] for each victim, or 0 after an error.
+func (r *reclaimer) evictAll(batch []evict.Candidate, urgent bool) []int64 {
+	results := make([]int64, len(batch))
+	var group errgroup.Group
+	group.SetLimit(concurrentEvictions)
+	for i, c := range batch {
+		if urgent {
+			c.LastUse = math.MaxInt64 // sparing it for a recent use would cost data of a higher class
+		}
+		group.Go(func() error {
+			freed, err := r.evict(c)
+			if err != nil {
+				return fmt.Errorf("object %v: %w", c.ID, err)
+			}
+			results[i] = freed
+			return nil
+		})
+	}
+	if err := group.Wait(); err != nil {
+		r.d.log.Error("evict", "error", err)
+	}
+	return results
 }
 
 // refill searches for more victims for v. It backs off between fruitless searches.

@@ -20,7 +20,8 @@ const (
 	maxLarge      = 4096            // objects in a largeSet
 	sampleLarge   = 256             // drawn from the largeSet for each sample
 
-	victimsPerStatfs = 32 // of a sample; in between, the bytes that each victim freed are added up
+	batchVictims        = 64 // of a sample, evicted between two readings of the free space
+	concurrentEvictions = maxCalls / 4
 
 	// A sample should free 1/32 of its bytes, or 16 MiB if that is less. That bounds the search for each byte
 	// that a save writes.

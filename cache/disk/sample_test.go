@@ -104,6 +104,35 @@ func TestSavesEvictFromSamples(t *testing.T) {
 	}
 }
 
+// slowRemovalFS is like a file system that discards the blocks of each file that it removes.
+type slowRemovalFS struct{ OS }
+
+func (s slowRemovalFS) Remove(name string) error {
+	err := s.OS.Remove(name)
+	if err == nil {
+		time.Sleep(time.Millisecond)
+	}
+	return err
+}
+
+func TestRemovalsOverlap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCrowdedDir(t)
+		c.add("i/own", 5000, 100)
+		c.saveTotals()
+		c.cfg.FS = slowRemovalFS{}
+		c.crash(100)
+		start := time.Now()
+		if err := c.saves.Charge(t.Context(), 1<<20, 0); err != nil {
+			t.Fatal(err)
+		}
+		removed := c.stats.EvictedObjects.Load()
+		if took := time.Since(start); removed == 0 || took.Milliseconds() > removed/4 {
+			t.Errorf("%d removals of 1 ms took %v", removed, took)
+		}
+	})
+}
+
 // A save fails only when samples have covered the whole directory.
 func TestSaveFindsRareVictimsAmongPins(t *testing.T) {
 	c := newCrowdedDir(t)

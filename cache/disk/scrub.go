@@ -19,6 +19,8 @@ const (
 	scrubBusyBytes     = 32 << 20 // foreground I/O per check that pauses scrubbing
 	scrubCheckInterval = time.Second
 	scrubInterval      = time.Hour // minimum time between the starts of rounds
+	// A file counts as at least a quarter of a block. Otherwise small files would keep a core and the disk busy.
+	scrubFilesPerBlock = 4
 )
 
 // Scrub repeatedly verifies every block, at up to bytesPerSecond, until ctx is done. It drops
@@ -116,7 +118,8 @@ func (s *scrubber) block(ctx context.Context, f *File, b *blockFile, direct FSFi
 	length := s.d.cfg.Geometry.BlockLen(f.obj.Size, block)
 	err = s.compare(b, direct, buf, length, block)
 	s.d.stats.ScrubbedBytes.Add(int64(length))
-	s.due = s.due.Add(time.Duration(float64(length) / float64(s.rate) * float64(time.Second)))
+	counted := max(int64(length), s.d.cfg.Geometry.BlockBytes/scrubFilesPerBlock)
+	s.due = s.due.Add(time.Duration(float64(counted) / float64(s.rate) * float64(time.Second)))
 	if err == nil {
 		b.markVerified(block, length)
 		return nil

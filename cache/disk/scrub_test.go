@@ -2,8 +2,10 @@ package disk
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -66,4 +68,21 @@ func TestScrubRate(t *testing.T) {
 	if s.throttle(ctx) || d.stats.ScrubPauses.Load() != 1 {
 		t.Errorf("did not pause: %d pauses", d.stats.ScrubPauses.Load())
 	}
+}
+
+func TestScrubRateLimitsSmallFiles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := openDir(t, testConfig(memoryDir(t)))
+		for i := range 40 {
+			newContent(fmt.Sprint(i), 10).store(t, d)
+		}
+		s := scrubber{d: d, rate: testBlock}
+		began := time.Now()
+		if err := s.round(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if took := time.Since(began); took < 9*time.Second {
+			t.Errorf("40 files at one block per second took %v", took)
+		}
+	})
 }
