@@ -2,8 +2,6 @@ package peer
 
 import (
 	"context"
-	"math"
-	"math/rand/v2"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -21,9 +19,6 @@ const (
 	// an owner must be slower by ownerFactor, in each of at least ownerRounds measurements.
 	ownerFactor = 2.5
 	ownerRounds = 3
-	// A disk is tested if all its requests together are slower by diskFactor than a single request elsewhere. The
-	// factor is small, because that single request has shared its link with the reader's other requests.
-	diskFactor = 1.5
 	// A full link does not explain stalledPace per block, if that is also stalledFactor times the usual pace.
 	stalledPace   = 2500 * time.Millisecond
 	stalledFactor = 6
@@ -44,8 +39,6 @@ const (
 	minTestRate   = minTestBlocks * float64(time.Second/roundTime)
 	// minOnlyOwnerBlocks is the size of an object of which a test repeats under 2%.
 	minOnlyOwnerBlocks = 64 * minTestBlocks
-	// successorTestTime limits the test of a successor. It is several times the latency of an object store.
-	successorTestTime = 400 * time.Millisecond
 )
 
 // An examination finds out whether a member, the suspect, is the cause of late requests. A member also appears slow
@@ -73,7 +66,7 @@ type traffic struct {
 	generated      float64  // test data, sent to this and other nodes
 	small          float64  // requests for small objects, converted to blocks
 	missed         bool     // in some report, the suspect lacked blocks of the late request
-	originSilent   bool     // in some report, no origin was sending to the suspect
+	downloading    int      // the reports in which an origin was sending to the suspect
 	responses      int64    // that origins were sending to the suspect, summed over the reports
 }
 
@@ -140,7 +133,9 @@ func (e *examination) followCounters(ctx context.Context) {
 		t.missed = t.missed || !late.isCached()
 		t.late = late
 		t.responses += now.OriginResponses
-		t.originSilent = t.originSilent || now.OriginResponses == 0
+		if now.OriginResponses > 0 {
+			t.downloading++
+		}
 		if t.reports == 1 {
 			first = now
 			firstAt = time.Now()
@@ -222,7 +217,7 @@ func (e *examination) judgeRelay(ctx context.Context, upstream Member) *health.E
 	if usual < wanted { // this node may be waiting for nothing else
 		usual = e.testReference(ctx, upstream, wanted, usual)
 	}
-	if usual < wanted {
+	if usual < wanted || !e.isWaiting() {
 		return nil
 	}
 	return e.exclusion(health.SlowRelay, health.Relaying, rate, usual)
@@ -257,7 +252,7 @@ func (e *examination) judgeOwner(ctx context.Context, reference Member) *health.
 		t = e.traffic.Load()
 		receivesQuickly := t.isBusyReceiving(usual)
 		if took < hedge.MinDelay || usual < ownerFactor*rate || receivesQuickly && t.late.isStalled() {
-			return e.judgeStorage(ctx, usual)
+			return e.judgeStorage(ctx, max(usual, rate))
 		}
 		measured := round >= ownerRounds && (t.reports > 1 || time.Since(e.start) > maxCounterWait)
 		if measured && !receivesQuickly && usual >= ownerFactor*(max(t.sent, t.small)+t.generated) {
@@ -284,95 +279,6 @@ func (p *Peers) reference(suspect string, attempt int) (found Member, ok bool) {
 	return found, found.ID != ""
 }
 
-// judgeStorage excludes an owner whose link could carry linkRate, if its successor delivers the awaited blocks much
-// faster. That test costs an origin request, so everything else must already point to the owner.
-func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *health.Exclusion {
-	cause, rate := e.storageFault(ctx, ownerRounds*roundTime, linkRate)
-	late := e.traffic.Load().late
-	successor := late.successor()
-	if cause == "" || successor == "" || !e.p.suspects.originTests.Allow() {
-		return nil
-	}
-	pace := max(late.compare().Own, late.sample().Pace()) // the average lags behind
-	req := late.req
-	req.Span = late.testSpan(ownerFactor * rate)
-	sample, hits := e.p.testBlocks(ctx, successor, req, successorTestTime)
-	scope := health.AllReads
-	if cause == health.SlowOrigin {
-		scope = scopeOf(req)
-		sample.Steps -= hits
-	}
-	if sample.InFlight {
-		// An equally slow successor ends the suspicion. But a lower bound must not become the only comparison.
-		if late.compare().Usual > 0 {
-			e.p.paces.Observe(time.Now(), late.kind(), successor, sample)
-		}
-		e.p.suspects.originTests.Reserve() // the test counts twice, because the origin may be at its limit
-		return nil
-	}
-	if sample.Steps == 0 || pace.Seconds() < ownerFactor*sample.Pace().Seconds() {
-		return nil
-	}
-	// The origin may just have become faster for both.
-	if still, _ := e.storageFault(ctx, time.Since(e.start)+roundTime, math.Inf(1)); still != cause {
-		return nil
-	}
-	return e.exclusion(cause, scope, 1/pace.Seconds(), 1/max(1, sample.Pace()).Seconds())
-}
-
-// storageFault waits until the examination has the given age. It returns the part of an owner with a healthy link
-// for which requests wait, health.SlowDisk or health.SlowOrigin, and that part's rate for all readers together. The
-// cause is "" if the evidence does not suffice.
-func (e *examination) storageFault(ctx context.Context, age time.Duration, linkRate float64) (string, float64) {
-	if !e.remainsOutlier(ctx, age) {
-		return "", 0
-	}
-	if e.late.Load().ended.Load() {
-		_ = backoff.Sleep(ctx, roundTime) // the next request becomes late
-	}
-	t := e.traffic.Load()
-	if t.reports == 0 { // the report needs the disk, which may hang
-		t.late.noteCached(true)
-	}
-	pace := t.late.compare()
-	mayForward := t.late.src.standIn && t.late.src.level != levelStandIn // to an owner that is unresponsive
-	if t.late.isLookup() || mayForward || !e.isWaiting() {
-		return "", 0
-	}
-	usual := minTestRate
-	if pace.Usual > 0 {
-		usual = 1 / pace.Usual.Seconds()
-	} else if !e.mayTestOnlyOwner(t) {
-		return "", 0
-	}
-	stalled := t.late.isStalled()
-	if linkRate < ownerFactor*max(t.sent, t.small) || t.isBusyReceiving(linkRate) && !stalled {
-		return "", 0 // the owner is merely busy
-	}
-	if t.late.isCached() {
-		isInDemand := usual < diskFactor*t.sent && !stalled
-		if t.missed || isInDemand { // a miss may be the fault of one tenant's origin
-			return "", 0
-		}
-		return health.SlowDisk, t.sent
-	}
-	// An origin that throttles or delays single requests sends nothing meanwhile, and an owner that is in demand
-	// has a queue. Only a slow path makes every response slow.
-	isPersistent := t.reports > 0 && !t.originSilent || pace.AlwaysSlow && pace.Usual > 0
-	perResponse := t.fromOrigin / max(1, float64(t.responses)/float64(max(1, t.reports)))
-	if !isPersistent || usual < perResponse {
-		return "", 0
-	}
-	return health.SlowOrigin, t.fromOrigin
-}
-
-// mayTestOnlyOwner reports whether to test an owner that cannot be compared with another member. All its work must
-// be slower than the smallest test. Its path to the origin is tested only once, because the origin may be capped.
-func (e *examination) mayTestOnlyOwner(t *traffic) bool {
-	isRepeated := t.missed && e.attempt > 0
-	return t.late.isLarge() && !isRepeated && t.reports > 1 && minTestRate >= ownerFactor*t.fromOrigin
-}
-
 // isDuringBroadcast reports whether this node has recently asked relays for blocks of the same bucket.
 func (m *monitor) isDuringBroadcast() bool {
 	relayed := kindOfBlocks(m.req, false)
@@ -394,35 +300,6 @@ func (m *monitor) isLarge() bool {
 func (m *monitor) isStalled() bool {
 	pace := m.compare()
 	return pace.Usual > 0 && pace.Own > max(stalledPace, stalledFactor*pace.Usual)
-}
-
-// testSpan returns blocks from the rest of the awaited chunk, as many as arrive in successorTestTime at the given rate.
-func (m *monitor) testSpan(rate float64) chunk.Span {
-	g := m.p.cfg.Geometry
-	whole := g.ChunkSpan(m.req.Object.Size, g.ChunkOf(m.req.Span.First))
-	blocks := min(whole.Count, max(minTestBlocks, uint32(rate*successorTestTime.Seconds())+1))
-	// The position is random, because the successor has the blocks of earlier tests in its cache.
-	last := whole.End() - blocks
-	first := min(last, m.req.Span.First+uint32(m.steps.Load())+1)
-	return chunk.Span{First: first + rand.N(last-first+1), Count: blocks}
-}
-
-// successor returns the member with the best pace among those that could replace the request's owner, because the
-// first may be slow too, or "". It skips this node, which may have received the blocks of the test from the owner.
-func (m *monitor) successor() (best string) {
-	p := m.p
-	var bestPace time.Duration
-	for _, id := range p.owners(m.req) {
-		if id == p.cfg.Self || id == m.src.ID || !p.available(id) {
-			continue
-		}
-		pace := p.paces.Compare(time.Now(), m.kind(), id).Own
-		if best == "" || pace < bestPace {
-			best = id
-			bestPace = pace
-		}
-	}
-	return best
 }
 
 // exclusion returns the verdict, or nil if the suspect has been silent throughout. The health table deals with a
@@ -470,26 +347,4 @@ func (p *Peers) testLink(ctx context.Context, m Member, wanted float64) (rate fl
 	streams.Wait()
 	took = max(time.Microsecond, time.Since(start))
 	return float64(blocks.Load()) / took.Seconds(), took
-}
-
-// testBlocks has a member serve req as its owner, and discards the blocks. The sample is in flight if the request
-// failed or took longer than timeout. hits counts the blocks that the member had in its cache.
-func (p *Peers) testBlocks(
-	ctx context.Context, id string, req chunk.Request, timeout time.Duration,
-) (s health.Sample, hits int) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	m, _ := p.cfg.Members.Lookup(id) // the request fails if it has left
-	req.Level = levelStandIn
-	start := time.Now()
-	err := p.cfg.Transfer.Fetch(ctx, m.target(), transfer.Request{Request: req}, func(b chunk.Block) error {
-		s.Steps++
-		if b.Route == chunk.RoutePeerCache {
-			hits++
-		}
-		return nil
-	})
-	s.Waited = time.Since(start)
-	s.InFlight = err != nil
-	return s, hits
 }

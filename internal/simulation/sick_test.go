@@ -46,9 +46,6 @@ func checkSickNodes(t *testing.T, seed uint64, nodes int) {
 		// One sick node can be the successor of the other, so a read may have to find them one after the other.
 		// The order of goroutines varies between runs, so the bounds allow for one inconclusive examination.
 		minSpeed := 1 - 0.1*float64(count)
-		if s == (sickness{"origin", 0.1}) { // detected late; see the limits in docs/design/health.md
-			minSpeed = 0.7
-		}
 		if speed/healthy < minSpeed || longest > time.Duration(count)*5*time.Second || j.extraBlocks() > owned*11/10 {
 			t.Errorf("want a speed of %.1f, at most 5 s of a read per sick node, and at most 1.1 times the owned blocks", minSpeed)
 		}
@@ -187,6 +184,25 @@ func TestHealthyMembersAreNotExcluded(t *testing.T) {
 			}
 		})
 	}
+}
+
+// An origin at its limit may starve the connections of one owner. A test would add load, and might be lucky.
+func TestOwnersOfACappedOriginAreRarelyTested(t *testing.T) {
+	opts := shardCluster(5, 200)
+	opts.stripeThreshold = 0
+	simulate(t, opts, func(c *cluster) {
+		o := c.put("model", 1, 256*mib)[0]
+		c.origin.uplink.setRate(c.linkRate / 4)
+		time.AfterFunc(8*time.Second, func() {
+			cure := c.afflict(c.nodes[0], sickness{"origin", 0.005})
+			time.AfterFunc(3*time.Second, cure)
+		})
+		c.read(c.nodes, o)
+		// A successor that happens to be idle is still tested.
+		if extra := c.origin.sent.Load() - o.Size/blockBytes; extra > 20 {
+			t.Errorf("the origin sent %d extra blocks; excluded: %v", extra, c.excluded())
+		}
+	})
 }
 
 // One late response, as from an origin that throttles, costs no test. A member whose responses are all late is slow.

@@ -84,6 +84,8 @@ var peerMetrics = []Metric{
 		from(func(s *scrape) { s.emit(s.Transfer.SentBytes.Load()) }),
 	counter("peer_sendfile_bytes_total", "Block bytes sent to peers with sendfile.").
 		from(func(s *scrape) { s.emit(s.Transfer.SendfileBytes.Load()) }),
+	counter("peer_speed_test_bytes_total", "Test data sent to peers that are looking for a slow member.").
+		from(func(s *scrape) { s.emit(s.Transfer.GeneratedBytes.Load()) }),
 	counter("peer_rejected_connections_total", "Connections to the peer port that did not authenticate.").
 		from(func(s *scrape) { s.emit(s.Transfer.ConnectionsRejected.Load()) }),
 	gauge("cluster_secrets_info", "Always 1. The label lists the fingerprints of the loaded secrets in file order.",

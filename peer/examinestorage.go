@@ -1,0 +1,221 @@
+package peer
+
+import (
+	"context"
+	"math"
+	"math/rand/v2"
+	"time"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/health"
+	"github.com/shardwell/shardwell/peer/transfer"
+)
+
+const (
+	// A disk is tested if all its requests together are slower by diskFactor than a single request elsewhere. The
+	// factor is small, because that single request has shared its link with the reader's other requests.
+	diskFactor = 1.5
+	// successorTestTime limits the test of a successor. It is several times the latency of an object store.
+	successorTestTime = 400 * time.Millisecond
+	// minSuccessorRate is the rate that passes the smallest test of a successor.
+	minSuccessorRate = minTestBlocks * float64(time.Second) / float64(successorTestTime)
+)
+
+// judgeStorage excludes an owner whose link could carry linkRate, if its successor delivers the awaited blocks much
+// faster. That test costs an origin request, so everything else must already point to the owner.
+func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *health.Exclusion {
+	successorDownloads := e.p.measureDownloads(ctx, e.late.Load().successor())
+	cause, rate := e.storageFault(ctx, ownerRounds*roundTime, linkRate)
+	if cause == "" {
+		return nil
+	}
+	t := e.traffic.Load()
+	// An origin that is at its limit starves some connections, and a single test may be lucky.
+	if cause == health.SlowOrigin && <-successorDownloads < max(ownerFactor*t.perResponse(), minSuccessorRate) {
+		return nil
+	}
+	pace := max(t.late.compare().Own, t.late.sample().Pace()) // the average lags behind
+	successorPace, ok := e.testSuccessor(ctx, t.late, cause, ownerFactor*rate)
+	if !ok || pace.Seconds() < ownerFactor*successorPace.Seconds() {
+		return nil
+	}
+	// The origin may just have become faster for both.
+	laterCause, laterRate := e.storageFault(ctx, time.Since(e.start)+roundTime, math.Inf(1))
+	hasCaughtUp := !e.isWaiting() && laterRate >= health.SuspectFactor*rate
+	if laterCause != cause || hasCaughtUp {
+		return nil
+	}
+	scope := health.AllReads
+	if cause == health.SlowOrigin {
+		scope = scopeOf(t.late.req)
+	}
+	return e.exclusion(cause, scope, 1/pace.Seconds(), 1/successorPace.Seconds())
+}
+
+// testSuccessor returns the time per block in which the successor delivers some of the blocks of a late request.
+// It reports false if no test is allowed now, or the successor does not reach the wanted rate.
+func (e *examination) testSuccessor(
+	ctx context.Context, late *monitor, cause string, wanted float64,
+) (time.Duration, bool) {
+	successor := late.successor()
+	if successor == "" || !e.p.suspects.originTests.Allow() {
+		return 0, false
+	}
+	req := late.req
+	req.Span = late.testSpan(wanted)
+	sample, hits := e.p.testBlocks(ctx, successor, req, successorTestTime)
+	if cause == health.SlowOrigin {
+		sample.Steps -= hits
+		// Single responses are compared, so the successor need not exceed the total rate of the suspect.
+		sample.InFlight = sample.InFlight && sample.Steps < minTestBlocks
+	}
+	if sample.InFlight {
+		// An equally slow successor ends the suspicion. But a lower bound must not become the only comparison.
+		if late.compare().Usual > 0 {
+			e.p.paces.Observe(time.Now(), late.kind(), successor, sample)
+		}
+		e.p.suspects.originTests.Reserve() // the test counts twice, because the origin may be at its limit
+		return 0, false
+	}
+	return max(1, sample.Pace()), sample.Steps > 0
+}
+
+// measureDownloads watches a member for roundTime, in the background. The channel then receives the average rate of
+// the responses that origins are sending to the member: infinity if there are none, and 0 if it does not report.
+func (p *Peers) measureDownloads(ctx context.Context, id string) <-chan float64 {
+	result := make(chan float64, 1)
+	go func() {
+		ctx, cancel := context.WithTimeout(ctx, maxCounterWait)
+		defer cancel()
+		m, _ := p.cfg.Members.Lookup(id) // the requests fail if it has left
+		before, errBefore := p.cfg.Transfer.Probe(ctx, m.target(), chunk.Request{})
+		start := time.Now()
+		_ = backoff.Sleep(ctx, roundTime) // the next probe then fails
+		after, errAfter := p.cfg.Transfer.Probe(ctx, m.target(), chunk.Request{})
+		blocks := float64(after.OriginBytes-before.OriginBytes) / float64(p.cfg.Geometry.BlockBytes)
+		responses := min(before.OriginResponses, after.OriginResponses)
+		switch {
+		case errBefore != nil || errAfter != nil:
+			result <- 0
+		case responses == 0:
+			result <- math.Inf(1)
+		default:
+			result <- blocks / time.Since(start).Seconds() / float64(responses)
+		}
+	}()
+	return result
+}
+
+// perResponse returns the average rate of one origin response to the suspect, or 0 if no report has shown one.
+func (t *traffic) perResponse() float64 {
+	if t.responses == 0 {
+		return 0
+	}
+	return t.fromOrigin * float64(t.reports) / float64(t.responses)
+}
+
+// storageFault waits until the examination has the given age. It returns the part of an owner with a healthy link
+// for which requests wait, health.SlowDisk or health.SlowOrigin, and that part's rate for all readers together. The
+// cause is "" if the evidence does not suffice.
+func (e *examination) storageFault(ctx context.Context, age time.Duration, linkRate float64) (string, float64) {
+	if backoff.Sleep(ctx, age-time.Since(e.start)) != nil {
+		return "", 0
+	}
+	if late := e.late.Load(); late.ended.Load() && late.isCached() {
+		_ = backoff.Sleep(ctx, roundTime) // the next request becomes late
+	}
+	t := e.traffic.Load()
+	if t.reports == 0 { // the report needs the disk, which may hang
+		t.late.noteCached(true)
+	}
+	pace := t.late.compare()
+	mayForward := t.late.src.standIn && t.late.src.level != levelStandIn // to an owner that is unresponsive
+	if t.late.isLookup() || mayForward {
+		return "", 0
+	}
+	usual := minTestRate
+	if pace.Usual > 0 {
+		usual = 1 / pace.Usual.Seconds()
+	} else if !e.mayTestOnlyOwner(t) {
+		return "", 0
+	}
+	stalled := t.late.isStalled()
+	if linkRate < ownerFactor*max(t.sent, t.small) || t.isBusyReceiving(linkRate) && !stalled {
+		return "", 0 // the owner is merely busy
+	}
+	if t.late.isCached() {
+		isInDemand := usual < diskFactor*t.sent && !stalled
+		isLate := e.isWaiting() && t.late.isOutlier()
+		if t.missed || isInDemand || !isLate { // a miss may be the fault of one tenant's origin
+			return "", 0
+		}
+		return health.SlowDisk, t.sent
+	}
+	// An origin that throttles or delays single requests sends nothing meanwhile, and an owner that is in demand
+	// has a queue. Only a slow path makes every response slow.
+	isPersistent := 2*t.downloading > t.reports || pace.AlwaysSlow && pace.Usual > 0
+	healthyRate := max(usual, minTestRate) // the pace of short requests shows only the origin's latency
+	if !isPersistent || healthyRate < t.perResponse() {
+		return "", 0
+	}
+	return health.SlowOrigin, t.fromOrigin
+}
+
+// mayTestOnlyOwner reports whether to test an owner that cannot be compared with another member. All its work must
+// be slower than the smallest test. Its path to the origin is tested only once, because the origin may be capped.
+func (e *examination) mayTestOnlyOwner(t *traffic) bool {
+	isRepeated := t.missed && e.attempt > 0
+	return t.late.isLarge() && !isRepeated && t.reports > 1 && minTestRate >= ownerFactor*t.fromOrigin
+}
+
+// testSpan returns blocks from the rest of the awaited chunk, as many as arrive in successorTestTime at the given rate.
+func (m *monitor) testSpan(rate float64) chunk.Span {
+	g := m.p.cfg.Geometry
+	whole := g.ChunkSpan(m.req.Object.Size, g.ChunkOf(m.req.Span.First))
+	blocks := min(whole.Count, max(minTestBlocks, uint32(rate*successorTestTime.Seconds())+1))
+	// The position is random, because the successor has the blocks of earlier tests in its cache.
+	last := whole.End() - blocks
+	first := min(last, m.req.Span.First+uint32(m.steps.Load())+1)
+	return chunk.Span{First: first + rand.N(last-first+1), Count: blocks}
+}
+
+// successor returns the member with the best pace among those that could replace the request's owner, because the
+// first may be slow too, or "". It skips this node, which may have received the blocks of the test from the owner.
+func (m *monitor) successor() (best string) {
+	p := m.p
+	var bestPace time.Duration
+	for _, id := range p.owners(m.req) {
+		if id == p.cfg.Self || id == m.src.ID || !p.available(id) {
+			continue
+		}
+		pace := p.paces.Compare(time.Now(), m.kind(), id).Own
+		if best == "" || pace < bestPace {
+			best = id
+			bestPace = pace
+		}
+	}
+	return best
+}
+
+// testBlocks has a member serve req as its owner, and discards the blocks. The sample is in flight if the request
+// failed or took longer than timeout. hits counts the blocks that the member had in its cache.
+func (p *Peers) testBlocks(
+	ctx context.Context, id string, req chunk.Request, timeout time.Duration,
+) (s health.Sample, hits int) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	m, _ := p.cfg.Members.Lookup(id) // the request fails if it has left
+	req.Level = levelStandIn
+	start := time.Now()
+	err := p.cfg.Transfer.Fetch(ctx, m.target(), transfer.Request{Request: req}, func(b chunk.Block) error {
+		s.Steps++
+		if b.Route == chunk.RoutePeerCache {
+			hits++
+		}
+		return nil
+	})
+	s.Waited = time.Since(start)
+	s.InFlight = err != nil
+	return s, hits
+}
