@@ -38,7 +38,7 @@ func (ns *Namespace) ListTree(ctx context.Context, prefix, token string) ([]chun
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
-	page, _, err := s.Metadata.List(ctx, s.query(maxAge, false), objstore.ListRequest{Prefix: prefix, Token: token})
+	page, _, err := s.list(ctx, objstore.ListRequest{Prefix: prefix, Token: token}, maxAge, false)
 	var objects []chunk.Object
 	for _, info := range page.Objects {
 		if info.ETag != "" && info.Size > 0 {

@@ -36,7 +36,7 @@ const (
 // A Bucket gives a [Group] access to files that no reader has opened, under the mount's identity.
 type Bucket interface {
 	// List returns one page of the objects under a key prefix, at any depth. The first token and the one
-	// after the last page are empty.
+	// after the last page are empty. The caller may modify the page.
 	List(ctx context.Context, prefix, token string) (objects []chunk.Object, next string, err error)
 	// FetchAhead has the owners load an object, and returns once they have started. It reports whether this
 	// node holds the object already. If check is set, it also waits for the first byte and returns any error.
@@ -77,8 +77,7 @@ type treeHistory struct {
 	state  treeState
 	pages  int64  // of the first pass
 	listed bool   // the first pass has reached the end
-	cost   int64  // of the pages of the first pass
-	bytes  int64  // size of their files
+	bytes  int64  // size of the files on those pages
 	files  int64  // their number
 	small  int    // number of those files that are small: at most one block
 	token  string // of the current page
@@ -192,8 +191,9 @@ func (g *Group) mayContinue(h *treeHistory) bool {
 		return true // every download below waits for the size
 	}
 	// After two small files, one page shows the tree above whether this is a directory of samples.
-	countsSamples := h.cost == 0 && h.entries >= 2 && h.below == nil && h.waitedSmall > 0
-	return (h.entries >= minEntries || countsSamples) && h.budget > h.cost
+	countsSamples := h.pages == 0 && h.entries >= 2 && h.below == nil && h.waitedSmall > 0
+	cost := h.pages*pageBytes + h.files*fileOverheadBytes + h.bytes
+	return (h.entries >= minEntries || countsSamples) && h.budget > cost
 }
 
 // advance continues the current pass for as long as it may.
@@ -212,7 +212,7 @@ func (g *Group) advance(t tree, h *treeHistory) {
 		token := h.token
 		g.mu.Unlock()
 		page, next, err := g.Bucket.List(g.ctx, t.prefix, token)
-		files := t.filter(page)
+		files := slices.DeleteFunc(page, func(obj chunk.Object) bool { return !t.contains(obj) })
 		g.mu.Lock()
 		switch {
 		case err != nil || g.ctx.Err() != nil:
@@ -226,20 +226,9 @@ func (g *Group) advance(t tree, h *treeHistory) {
 	}
 }
 
-func (t tree) filter(page []chunk.Object) (files []chunk.Object) {
-	for _, obj := range page {
-		if t.contains(obj) {
-			files = append(files, obj)
-		}
-	}
-	return files
-}
-
-// measurePage adds a page to the cost. g.mu must be held.
+// measurePage adds a page to the totals. g.mu must be held.
 func (g *Group) measurePage(h *treeHistory, files []chunk.Object, next string) {
-	h.cost += pageBytes
 	for _, obj := range files {
-		h.cost += costOf(obj.Size)
 		h.bytes += obj.Size
 		if obj.Size <= blockBytes {
 			h.small++
