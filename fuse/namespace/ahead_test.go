@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -128,6 +129,27 @@ func TestLightSampleDoesNotListTree(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The recursive listing would take 15 s to reach these files.
+func TestWaitForLargeTreeIsBounded(t *testing.T) {
+	keys := grid(800, 2)
+	run(t, ModeImmutable, keys, func(f fixture) {
+		if _, err := f.readDir(RootID); err != nil {
+			f.Fatal(err)
+		}
+		f.origin.set(faults{latency: 200 * time.Millisecond, pageSize: 20})
+		start := time.Now()
+		var readers sync.WaitGroup
+		for _, key := range keys[len(keys)-100:] {
+			readers.Go(func() {
+				if f.lookupPath(key).ID == 0 || time.Since(start) > 4*time.Second {
+					f.Errorf("%s was not found within 4 s", key)
+				}
+			})
+		}
+		readers.Wait()
+	})
 }
 
 func TestTreesAboveTheReadersAreNotListed(t *testing.T) {

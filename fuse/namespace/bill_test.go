@@ -64,6 +64,24 @@ func TestEpochBills(t *testing.T) {
 	}
 }
 
+// Many fast readers enter most directories before a recursive listing gets there.
+func TestColdBillOfParallelReaders(t *testing.T) {
+	for _, fanout := range [][]int{{100, 128}, {1280, 10}, {10, 20, 64}} {
+		keys := grid(fanout...)
+		runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
+			d.statsDirs = true
+			f.becomeTenant(d)
+			job{newRand(t), 48, 10_000}.epoch(f, d, keys)
+			lists := d.lists.Load()
+			bill := d.bill() / float64(len(keys))
+			f.Logf("%v: bill %.3f with %d LIST requests", fanout, bill, lists)
+			if bill > 1.15 {
+				f.Error("want a bill of at most 1.15")
+			}
+		})
+	}
+}
+
 // A listing of each directory would cost 300 requests a minute.
 func TestSmallDirectoriesAreRevalidatedTogether(t *testing.T) {
 	keys := grid(300, 10)

@@ -22,6 +22,7 @@ type dataset struct {
 	keys               []string       // sorted
 	sizes              []atomic.Int64 // identify the versions; 0 for a deleted key
 	cached, granted    []atomic.Bool
+	statsDirs          bool // readers ask for the time of each directory on a path, as a permission check does
 	denies             atomic.Bool
 	gets, heads, lists atomic.Int64
 }
@@ -131,6 +132,11 @@ func (f fixture) read(d *dataset, key string) (size int64, err error) {
 			}
 			if next.ID == 0 {
 				return 0, nil
+			}
+			if next.NeedsTime && d.statsDirs {
+				if _, err := f.ns.StatWithTime(f.Context(), next.ID); err != nil {
+					return 0, err
+				}
 			}
 			e = next
 		}

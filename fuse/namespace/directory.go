@@ -120,6 +120,13 @@ func (d *directory) listedAt() time.Time {
 	return d.listed
 }
 
+// isUnlisted reports whether d has neither a complete listing nor one in progress.
+func (d *directory) isUnlisted() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.listed.IsZero() && d.listing == nil
+}
+
 func (d *directory) invalidate(namePrefix string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

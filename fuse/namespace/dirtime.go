@@ -88,7 +88,7 @@ func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) 
 		for _, sibling := range ns.lister.nextTimeBatch(r) {
 			if log, err := ns.src.subdir(sibling); err == nil {
 				d := stateOf(log)
-				requests.Go(func() { ns.src.fetchTime(ctx, d) })
+				requests.Go(func() { ns.fetchTime(ctx, d) })
 			}
 		}
 	})
@@ -125,16 +125,19 @@ func (ls *lister) nextTimeBatch(r ref) []ref {
 }
 
 // fetchTime requests and caches the time of d.
-func (s *source) fetchTime(ctx context.Context, d *directory) {
+func (ns *Namespace) fetchTime(ctx context.Context, d *directory) {
 	old := d.time.Load()
+	if d.isUnlisted() {
+		ns.walker.await(ctx, d.log, "", 0)
+	}
 	d.awaitFirstPage(ctx)
 	if d.time.Load() != old {
 		return
 	}
 	var t dirTime
 	var err error
-	t.modTime, err = s.requestTime(ctx, d.log.Prefix)
-	t.expires = time.Now().Add(s.maxAge.entry)
+	t.modTime, err = ns.src.requestTime(ctx, d.log.Prefix)
+	t.expires = time.Now().Add(ns.src.maxAge.entry)
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return // after a signal or an outage, the next caller asks again
 	}

@@ -93,16 +93,6 @@ func (r *refresher) use(log *dirlog.Dir, name string) {
 	}
 }
 
-// discoveryTokens returns the tokens for the lookup of an unknown name. At an object store it takes a LIST,
-// which costs as much as a page. The first few lookups add fewer; see firstListingTokens. d.mu must be held.
-func (r *refresher) discoveryTokens(d *directory) int {
-	firstFew := d.listing == nil && d.log.Records() < namesPerToken
-	if firstFew || r.src.Snapshot || !r.src.Bucket.IsObjectStore() || r.src.Store.ShouldShrink() {
-		return 1
-	}
-	return pageTokens
-}
-
 // extendListings lets the running listings that include d proceed after the use of a name. d.mu must be held.
 func (r *refresher) extendListings(d *directory, tokens int) {
 	r.walker.grant(d.log, 1)
@@ -114,8 +104,7 @@ func (r *refresher) extendListings(d *directory, tokens int) {
 
 // isListingFiles reports whether a long listing is on its way to a directory that seems to hold only files.
 func (r *refresher) isListingFiles(log *dirlog.Dir) bool {
-	s := r.src
-	if s.Snapshot || !s.Bucket.IsObjectStore() || s.Store.Records() < pageNames || log.Counts().Dirs > 0 {
+	if !r.src.lookupNeedsList() || r.src.Store.Records() < pageNames || log.Counts().Dirs > 0 {
 		return false
 	}
 	d := stateOf(log)
@@ -140,12 +129,7 @@ func (r *refresher) startIfUsed(d *directory, tokens int) *listing {
 	if r.lister.limit.tryAcquire() != nil {
 		return nil
 	}
-	window := d.log.Records()
-	if d.listed.IsZero() {
-		window *= 2 // a listing that was abandoned starts over, so it must get further each time
-	} else {
-		window += 2 * pageNames // it may have grown
-	}
+	window := 2 * d.log.Records() // the directory may have grown, or its last listing may have been abandoned
 	// This maximum age excludes the pages being replaced, but admits those that
 	// another node's refresh has just fetched.
 	return r.lister.startBackground(d, r.refreshAge(d)/2, window)
@@ -210,27 +194,33 @@ func (r *refresher) await(ctx context.Context, log *dirlog.Dir, name string, res
 	if !r.enabled() {
 		return false
 	}
+	d := stateOf(log)
+	index, known := log.Find(name)
+	if !known && d.isUnlisted() {
+		r.walker.await(ctx, log, name, pageTokens)
+		if resolved() {
+			return true
+		}
+	}
 	if !r.src.hasFreshBulk(log) { // otherwise a few large or missing files would have the whole dataset listed
 		r.walker.descend(log)
 		r.walker.countWait(log, 1)
 	}
-	d := stateOf(log)
-	index, known := log.Find(name)
-	var l *listing
 	d.mu.Lock()
+	l := d.listing
 	maxAge := maxListingWait
-	if !known || r.src.isBulk(ref{log, index}) { // use counts the other names
-		tokens := 1
-		if !known {
-			tokens = r.discoveryTokens(d)
-		}
-		d.usage.tokens += tokens
-		r.extendListings(d, tokens)
-		if tokens == pageTokens && d.listed.IsZero() {
+	firstFew := l == nil && log.Records() < namesPerToken // see firstListingTokens
+	switch {
+	case !known && !firstFew && r.src.lookupNeedsList() && !r.src.Store.ShouldShrink():
+		d.usage.tokens += pageTokens
+		r.extendListings(d, pageTokens)
+		if d.listed.IsZero() {
 			maxAge = maxDiscoveryWait
 		}
+	case !known || r.src.isBulk(ref{log, index}): // use counts the other names
+		d.usage.tokens++
+		r.extendListings(d, 1)
 	}
-	l = d.listing
 	if remaining(d.listed, r.src.maxAge.page) < 0 {
 		cost := d.cost()
 		if d.hasBulk.Load() || r.walker.covers(log) { // a page for a few names would be wasted

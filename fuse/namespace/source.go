@@ -61,6 +61,9 @@ func (s *source) acceptsStale() bool {
 	return s.maxAge.serveStale && (s.OutageAuthTTL > 0 || s.authTTL() == 0)
 }
 
+// lookupNeedsList reports whether the lookup of an unknown name sends a LIST request, which costs as much as a page.
+func (s *source) lookupNeedsList() bool { return !s.Snapshot && s.Bucket.IsObjectStore() }
+
 // query builds a metadata query. A maximum age of zero never admits a stale response.
 func (s *source) query(maxAge time.Duration, allowStale bool) objstore.Query {
 	return objstore.Query{Bucket: s.Bucket, MaxAge: maxAge, AllowStale: allowStale && maxAge > 0 && s.acceptsStale()}

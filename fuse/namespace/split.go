@@ -86,13 +86,12 @@ func (s *splitter) pop() bool {
 // release discards the open directories.
 func (s *splitter) release() { s.lister.src.Listings.Release(int64(len(s.open)) * listingBytes) }
 
-// add processes a page and returns the number of directories that it completed.
-// It returns false if the listing is unusable.
-func (s *splitter) add(page objstore.Page, stamp pageStamp) (dirs int, ok bool) {
+// add processes a page. It returns false if the listing is unusable.
+func (s *splitter) add(page objstore.Page, stamp pageStamp) bool {
 	// Only in a sorted listing does a key show that earlier directories are complete.
 	for _, o := range page.Objects {
 		if o.Key <= s.last || o.ETag == "" || !strings.HasPrefix(o.Key, s.open[0].dir.log.Prefix) {
-			return 0, false
+			return false
 		}
 		s.last = o.Key
 	}
@@ -100,21 +99,21 @@ func (s *splitter) add(page objstore.Page, stamp pageStamp) (dirs int, ok bool) 
 	s.closed = 0
 	for _, o := range page.Objects {
 		if !s.closeUntil(o.Key) || !s.insert(o) {
-			return 0, false
+			return false
 		}
 	}
 	for page.Next == "" && len(s.open) > 0 {
 		if !s.pop() {
-			return 0, false
+			return false
 		}
 	}
 	for i := range s.open {
 		if !s.flush(&s.open[i], page.Next) {
-			return 0, false
+			return false
 		}
 	}
 	s.previous = stamp
-	return s.closed, true
+	return true
 }
 
 // closeUntil completes the open directories that do not contain key.

@@ -32,6 +32,9 @@ const (
 	// maxWaitGap is the longest time between waits that add up. Readers who wait less often than this
 	// lose little.
 	maxWaitGap = time.Second
+	// maxWalkWait is the age of a walk after which readers stop waiting for it. It covers about 30 pages, and
+	// bounds the time and the pages that a few readers of a much larger tree lose.
+	maxWalkWait = 3 * time.Second
 	// minDirsPerPage is the yield below which a flat listing gives way to parallel ones.
 	minDirsPerPage = 4
 	// maxWalks limits concurrent walks.
@@ -62,13 +65,30 @@ func (t treeWaits) recent(now time.Time) bool { return now.Sub(t.at) <= maxWaitG
 // A walk lists the tree below root.
 type walk struct {
 	root       *dirlog.Dir
-	tokens     atomic.Int64  // increased under walker.mu, and decreased only by the walk
-	granted    chan struct{} // signals an increase
-	forReadDir atomic.Bool   // a program reads the directories, so their listings need the normal TTL
+	started    time.Time
+	tokens     atomic.Int64             // negative while the walk is paused; increased under walker.mu
+	granted    chan struct{}            // signals an increase
+	forReadDir atomic.Bool              // a program reads the directories, so their listings need the normal TTL
+	position   atomic.Pointer[position] // nil unless readers may wait for the flat listing
 
 	// Guarded by walker.mu.
 	child string // the subdirectory that was used last
 	added int64  // since the readers moved there
+}
+
+// A position says how far a flat listing has come.
+type position struct {
+	last string        // the greatest key so far
+	left chan struct{} // closed when the listing advances or ends
+}
+
+func newPosition(last string) *position { return &position{last, make(chan struct{})} }
+
+// moveTo sets the position and wakes the waiting readers.
+func (wk *walk) moveTo(p *position) {
+	if old := wk.position.Swap(p); old != nil {
+		close(old.left)
+	}
 }
 
 func newWalker(src *source, l *lister) *walker {
@@ -78,7 +98,13 @@ func newWalker(src *source, l *lister) *walker {
 
 // take waits until the walk has the tokens for some pages. It returns false if the readers have stopped.
 func (wk *walk) take(ctx context.Context, pages int64) bool {
-	for wk.tokens.Load() < pages*pageTokens {
+	wk.tokens.Add(-pages * pageTokens)
+	return wk.awaitTokens(ctx)
+}
+
+// awaitTokens waits while the walk is paused. It returns false if the readers have stopped.
+func (wk *walk) awaitTokens(ctx context.Context) bool {
+	for wk.tokens.Load() < 0 {
 		select {
 		case <-wk.granted:
 		case <-time.After(listIdleTimeout):
@@ -87,7 +113,6 @@ func (wk *walk) take(ctx context.Context, pages int64) bool {
 			return false
 		}
 	}
-	wk.tokens.Add(-pages * pageTokens)
 	return true
 }
 
@@ -96,30 +121,49 @@ func (w *walker) grant(d *dirlog.Dir, tokens int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for root, wk := range w.walks {
-		path, ok := strings.CutPrefix(d.Prefix, root.Prefix)
-		if ok && path != "" {
-			child, _, _ := strings.Cut(path, "/")
-			wk.add(child, tokens)
+		if d != root && strings.HasPrefix(d.Prefix, root.Prefix) {
+			wk.add(d, tokens)
 			wk.forReadDir.CompareAndSwap(false, tokens == readDirTokens)
 		}
 	}
 }
 
-// add adds tokens from a subdirectory of the root. walker.mu must be held.
-func (wk *walk) add(child string, tokens int64) {
+// add adds tokens from a directory in the tree. walker.mu must be held.
+func (wk *walk) add(d *dirlog.Dir, tokens int64) {
+	child, _, _ := strings.Cut(d.Prefix[len(wk.root.Prefix):], "/")
 	if child != wk.child {
 		wk.child = child
 		wk.added = 0
 	}
 	tokens = min(tokens, maxStayTokens-wk.added)
-	if tokens == 0 {
-		return
-	}
 	wk.added += tokens
 	wk.tokens.Add(min(tokens, maxWalkTokens-wk.tokens.Load()))
 	select {
 	case wk.granted <- struct{}{}:
 	default:
+	}
+}
+
+// await is called instead of a LIST request for a name in d, or for d itself if name is empty. If a recent flat
+// listing is on its way there, await gives it the tokens, and waits until it arrives, pauses or ends.
+func (w *walker) await(ctx context.Context, d *dirlog.Dir, name string, tokens int64) {
+	wk := w.innermost(d)
+	if wk == nil || wk.forReadDir.Load() || !w.src.lookupNeedsList() {
+		return
+	}
+	ctx, cancel := context.WithDeadline(ctx, wk.started.Add(min(maxWalkWait, w.src.Timeout/4)))
+	defer cancel()
+	isBehind := func(p *position) bool { return p != nil && p.last < d.Prefix+name && ctx.Err() == nil }
+	if isBehind(wk.position.Load()) {
+		w.mu.Lock()
+		wk.add(d, tokens)
+		w.mu.Unlock()
+	}
+	for p := wk.position.Load(); isBehind(p) && wk.tokens.Load() >= 0; p = wk.position.Load() {
+		select {
+		case <-p.left:
+		case <-ctx.Done():
+		}
 	}
 }
 
@@ -194,7 +238,8 @@ func (w *walker) start(root *dirlog.Dir, run func(context.Context, *walk) error)
 	if w.walks[root] != nil || len(w.walks) >= maxWalks {
 		return false
 	}
-	wk := &walk{root: root, granted: make(chan struct{}, 1)}
+	wk := &walk{root: root, started: time.Now(), granted: make(chan struct{}, 1)}
+	wk.moveTo(newPosition(""))
 	w.walks[root] = wk
 	w.src.tasks.Go(func() {
 		if err := catchFault(func() error { return run(w.src.tasks.ctx, wk) }); err != nil {
@@ -208,15 +253,18 @@ func (w *walker) start(root *dirlog.Dir, run func(context.Context, *walk) error)
 }
 
 // covers reports whether a running walk includes d.
-func (w *walker) covers(d *dirlog.Dir) bool {
+func (w *walker) covers(d *dirlog.Dir) bool { return w.innermost(d) != nil }
+
+// innermost returns the walk of the smallest tree that includes d, or nil.
+func (w *walker) innermost(d *dirlog.Dir) (found *walk) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for root := range w.walks {
-		if strings.HasPrefix(d.Prefix, root.Prefix) {
-			return true
+	for root, wk := range w.walks {
+		if strings.HasPrefix(d.Prefix, root.Prefix) && (found == nil || len(root.Prefix) > len(found.root.Prefix)) {
+			found = wk
 		}
 	}
-	return false
+	return found
 }
 
 // revalidate starts a walk that lists t at full speed, with pages no older than maxAge. It returns false if the
@@ -225,8 +273,9 @@ func (w *walker) revalidate(t *bulkTree, maxAge time.Duration) bool {
 	pagesLeft := 2 + 2*t.names/pageNames // the tree may have grown
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return !w.src.originDown() && w.start(t.root, func(ctx context.Context, _ *walk) error {
-		usable := w.listFlat(ctx, t.root, maxAge, func(int) bool {
+	return !w.src.originDown() && w.start(t.root, func(ctx context.Context, wk *walk) error {
+		wk.moveTo(nil) // the names are known, so a lookup has nothing to wait for
+		usable := w.listFlat(ctx, t.root, maxAge, func(*splitter) bool {
 			pagesLeft--
 			return pagesLeft > 0
 		})
@@ -259,11 +308,17 @@ func (w *walker) listEach(ctx context.Context, d *dirlog.Dir) error {
 // run lists a tree at the pace of its readers.
 func (w *walker) run(ctx context.Context, wk *walk) error {
 	hasLargeDirs := false
-	proceed := func(dirs int) bool {
-		hasLargeDirs = dirs < minDirsPerPage
-		return !hasLargeDirs && wk.take(ctx, 1)
-	}
-	if w.listFlat(ctx, wk.root, w.src.maxAge.page/2, proceed) && !hasLargeDirs {
+	usable := w.listFlat(ctx, wk.root, w.src.maxAge.page/2, func(split *splitter) bool {
+		hasLargeDirs = split.closed < minDirsPerPage
+		if hasLargeDirs {
+			return false
+		}
+		wk.tokens.Add(-pageTokens) // first, so that the waiting readers see a pause
+		wk.moveTo(newPosition(split.last))
+		return wk.awaitTokens(ctx)
+	})
+	wk.moveTo(nil)
+	if usable && !hasLargeDirs {
 		return nil
 	}
 	if remaining(wk.root.Listed(), w.src.maxAge.entry) < 0 {
@@ -305,9 +360,10 @@ func (w *walker) listSubdirs(ctx context.Context, wk *walk) error {
 }
 
 // listFlat fills the directories below root from a recursive listing with pages no older than maxAge. Before each
-// further page, it calls proceed with the number of directories that the last one completed. It returns false if
-// the listing is unusable.
-func (w *walker) listFlat(ctx context.Context, root *dirlog.Dir, maxAge time.Duration, proceed func(int) bool) bool {
+// further page, it asks proceed. It returns false if the listing is unusable.
+func (w *walker) listFlat(
+	ctx context.Context, root *dirlog.Dir, maxAge time.Duration, proceed func(*splitter) bool,
+) bool {
 	split := splitter{lister: w.lister, previous: pageStamp{time.Now(), w.lister.invalidations.Load()}}
 	defer split.release()
 	if w.src.Bucket.Name == "" || !split.push(root) { // it would omit the empty directories of a file system
@@ -319,8 +375,8 @@ func (w *walker) listFlat(ctx context.Context, root *dirlog.Dir, maxAge time.Dur
 		if err != nil {
 			return false
 		}
-		dirs, ok := split.add(page, pageStamp{at, invalidations})
-		if !ok || page.Next == "" || !proceed(dirs) {
+		ok := split.add(page, pageStamp{at, invalidations})
+		if !ok || page.Next == "" || !proceed(&split) {
 			return ok
 		}
 		req.Token = page.Next
