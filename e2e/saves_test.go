@@ -103,9 +103,9 @@ func TestSaveCompletesDuringShutdown(t *testing.T) {
 	w.wantSynced()
 }
 
-// SEMANTICS D14: All writable mounts show the same modification time for a directory. `mkdir` and `rename` create a
-// placeholder object for the directory, which has the time of that call even if it is uploaded later. A directory
-// without a placeholder object has the time of the first file below it.
+// SEMANTICS D14: All writable mounts show the same modification time for a directory. A directory created by `mkdir`
+// or `rename` shows when that call was made, even if the directory reaches the bucket later. A directory that exists
+// only as a prefix of object names shows the modification time of the first file listed under it.
 func TestDirectoryTimes(t *testing.T) {
 	shared := t.TempDir()
 	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})

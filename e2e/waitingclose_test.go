@@ -349,11 +349,11 @@ func testRetriesMakeNoReplicas(w writeTest) {
 	w.sync()
 }
 
-// SEMANTICS D35: If new data is not stored because of a kill or a conflict with another mount, the mount tries once
-// to save the data in `.shardwell-unsaved` at the mount's root. The next `shardwell sync` on that mount fails and
-// names the affected files.
-//   - `.shardwell-unsaved` accepts unsaved files of up to 1 GiB, and the last 1 GiB of a larger log. It keeps the
-//     newest 256 of these files, up to 64 GiB in total.
+// SEMANTICS D35: A save can fail because the writer is killed, or because it conflicts with another mount's change.
+// The mount then makes one attempt to keep the new data in the directory `.shardwell-unsaved` at the mount's root.
+// The next `shardwell sync` on that mount fails and names the affected files. - A file of over 1 GiB is not kept,
+// unless it is a log, in which case its last 1 GiB is kept. The directory holds the newest 256 unsaved files, up to
+// 64 GiB in total.
 func testUnsavedFiles(w writeTest) {
 	w = w.with("--atomic-files=*.csv")
 	const limit = 256

@@ -213,9 +213,9 @@ func testCloseToOpen(w writeTest) {
 	w.want("latest", absent)
 }
 
-// SEMANTICS D3: If a file's name matches `--atomic-files` and its writer is killed, the file keeps its previous
-// version. After a failed write, a file of any name keeps its previous version. Neither rule applies to logs, which
-// are useful even when incomplete.
+// SEMANTICS D3: A file keeps its previous version if a write to it fails. A file whose name matches `--atomic-files`
+// also keeps its previous version if its writer is killed. Neither rule applies to logs (defined in D32), which are
+// useful even when incomplete.
 func testKilledWriter(w writeTest) {
 	w = w.with("--atomic-files=*")
 	w.save(w.a+"f", "good")

@@ -59,9 +59,9 @@ func until(t testing.TB, what string, ok func() bool) {
 }
 
 // SEMANTICS O4: During an origin outage, reads that wait for uncached data do not delay reads of cached data or
-// `stat`. Opening a cached file can still fail on a mount that must ask the origin first: a writable mount, a mount
-// with `open` consistency, or a mount that needs the origin's permission for each file, as one with its own
-// credentials does.
+// `stat`. However, some mounts ask the origin before they open even a cached file, so their opens can fail. These are
+// writable mounts, mounts with `open` consistency, and mounts that check each file's permissions (for example, those
+// with their own credentials).
 func TestStuckReads(t *testing.T) {
 	o := newOrigin()
 	const count = 256

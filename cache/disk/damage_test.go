@@ -289,12 +289,11 @@ func TestFilesAreVerifiedOnceAfterEachStart(t *testing.T) {
 }
 
 // SEMANTICS B5: If a file is fully cached when a program opens it, the kernel reads the cache file directly (FUSE
-// passthrough).
-//   - Passthrough requires kernel support, and is not used while any program has the file open through the daemon.
-//   - Passthrough reads skip the checksums, so only a background scan finds later disk corruption. `--verify-reads
-//     always` disables passthrough.
-//   - After each start of the daemon, a file is read through the daemon until its checksums have been verified once.
-//   - Unpinned files that use passthrough take at most 40% of a cache directory.
+// passthrough). - The daemon serves the reads instead if the kernel lacks passthrough, or if the file is already open
+// without passthrough. - A file can use passthrough only after the running daemon has verified its checksums. - The
+// kernel does not verify checksums. If the disk corrupts the file later, only a background scan notices. To verify
+// every read, set `--verify-reads always`, which disables passthrough. - Unpinned files that use passthrough take at
+// most 40% of a cache directory.
 func TestDamageWithPassthrough(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	d := openDir(t, cfg)

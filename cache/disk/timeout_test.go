@@ -23,10 +23,10 @@ func eventually(t *testing.T, what string, cond func() bool) {
 	}
 }
 
-// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads that the daemon
-// serves become slower but never fail. The kernel normally reads fully cached files directly from the disk
-// (passthrough), without this protection. Once the node has noticed the failure, the daemon therefore serves all
-// newly opened files itself.
+// SEMANTICS K6: Reads through the daemon become slower but never fail when a cache disk is broken, full or
+// unresponsive, even at startup. Reads that bypass the daemon are not covered: the kernel normally reads fully cached
+// files straight from the disk (passthrough). Once the node notices the disk's failure, all newly opened files are
+// read through the daemon.
 //
 // Calls to a hung disk time out and leak bounded resources, and the disk recovers afterwards.
 func TestHangingDisk(t *testing.T) {

@@ -54,9 +54,10 @@ func (s *nodeService) daemonMounts(t *testing.T) int {
 	return n
 }
 
-// SEMANTICS V2: Two volumes share a mount, and the prefetch plans that jobs submit to it, only if their settings
-// match: namespace, dataset, credentials, consistency mode, and the files' owner, group and permissions. The kubelet
-// periodically sends each volume's Secret or token again, and a changed one then takes effect without a remount.
+// SEMANTICS V2: Two volumes share a mount only if they have the same namespace, dataset, credentials and consistency
+// mode. Their files must also have the same owner, group and permissions. - A job's prefetch plan, the list of what
+// it will read next, is shared only among the volumes of one mount. - A changed Secret or token takes effect without
+// a remount, at the kubelet's next periodic update of the volume.
 func TestRotatedSecret(t *testing.T) {
 	f := newFake()
 	s, log := fakeDriver(t, f, tenant.Policy{})

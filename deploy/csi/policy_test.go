@@ -72,8 +72,9 @@ func TestInvalidPolicy(t *testing.T) {
 	}
 }
 
-// SEMANTICS V4: A volume or its Secret can name only the origin endpoint that the node itself uses, or an endpoint
-// that the administrator has allowed. A volume can use the node's credentials only with the node's own endpoint.
+// SEMANTICS V4: A volume must use the same origin endpoint (the storage server's address) as the node, unless the
+// administrator has allowed another one. This rule also applies to an endpoint in the volume's Secret. A volume that
+// uses another endpoint cannot use the node's credentials.
 func TestEndpointAllowList(t *testing.T) {
 	policy := tenant.Policy{NodeIdentity: []string{"*=*"}, NodeEndpoint: "https://node.example",
 		AllowEndpoints: []string{"http://10.1.2.3:9000", "https://*.cloud.example"}}
@@ -117,9 +118,10 @@ func TestRepublishCannotRedirectCredentials(t *testing.T) {
 	}
 }
 
-// SEMANTICS V2: Two volumes share a mount, and the prefetch plans that jobs submit to it, only if their settings
-// match: namespace, dataset, credentials, consistency mode, and the files' owner, group and permissions. The kubelet
-// periodically sends each volume's Secret or token again, and a changed one then takes effect without a remount.
+// SEMANTICS V2: Two volumes share a mount only if they have the same namespace, dataset, credentials and consistency
+// mode. Their files must also have the same owner, group and permissions. - A job's prefetch plan, the list of what
+// it will read next, is shared only among the volumes of one mount. - A changed Secret or token takes effect without
+// a remount, at the kubelet's next periodic update of the volume.
 func TestNamespacesAreIsolated(t *testing.T) {
 	s, _ := fakeDriver(t, newFake(), tenant.Policy{})
 	limit := s.driver.volumes.maxNamespaceVolumes

@@ -16,8 +16,8 @@ import (
 	"github.com/shardwell/shardwell/internal/tenant"
 )
 
-// SEMANTICS V1: A Pod's volume is read-only by default. The kubelet periodically repeats its mount request for a
-// volume that is already mounted. The repeated request does not interrupt readers or contact the origin.
+// SEMANTICS V1: A Pod's volume is read-only by default. Mounting it again, as the kubelet does periodically, neither
+// interrupts readers nor contacts the origin.
 func TestPublishAndUnpublish(t *testing.T) {
 	m := newMachine(t, map[string]string{"train/a.txt": "hello", "train/sub/b.txt": "below"})
 	conn, _ := m.driver(nil)

@@ -202,10 +202,10 @@ func (f fixture) wantSize(d *dataset, key string, want int64) {
 
 // SEMANTICS F8: With `--consistency auto`, the default, `open` finds a version that was current at most 60 s ago,
 // except during an origin outage. The limit is one hour for *bulk files*: the samples of a large dataset, such as
-// `cats/000123.jpg`. - A bulk file is at most 1 MiB in size, has a digit in its path below the mount point, and is
-// one of over 10,000 similar small files that the mount knows. - Two files are similar if they have the same
-// directory depth and extension, and both names or neither contain a digit. For example, `000123.txt` is similar to
-// `000124.txt`, but not to `train.txt`.
+// `cats/000123.jpg`. - A bulk file is at most 1 MiB in size, and has a digit in its path below the mount point. - It
+// must also be one of over 10,000 similar small files that the mount knows. - Files are similar if they have the same
+// extension and directory depth. However, a name with a digit (`000123.txt`) is never similar to a name without one
+// (`train.txt`).
 func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	for format, control := range map[string]string{
 		"v2/a.zarr/0.%d":   "v2/a.zarr/latest",
@@ -237,9 +237,9 @@ func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 
 // SEMANTICS F9: A mount can take an hour to notice a change to a bulk file (a small sample of a large dataset). The
 // change appears within 60 s in three cases: - A program lists the file's directory. - A new mount or Pod starts to
-// use the file. - The mount finds a change in another bulk file, and therefore stops trusting its metadata for all of
-// them. It checks a few recently opened bulk files each minute, once programs have opened bulk files ten times or
-// have opened three different ones.
+// use the file. - The mount notices that any other bulk file has changed. To find such changes, it checks a few
+// recently opened bulk files each minute. These checks begin after ten opens of bulk files, or once three different
+// ones have been opened.
 func TestBulkBecomesFreshEarly(t *testing.T) {
 	keys := grid(110, 100)
 	for name, trigger := range map[string]func(fixture, *dataset){

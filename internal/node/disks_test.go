@@ -75,10 +75,10 @@ func (d *failingDisk) fail(file string) {
 	}
 }
 
-// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads that the daemon
-// serves become slower but never fail. The kernel normally reads fully cached files directly from the disk
-// (passthrough), without this protection. Once the node has noticed the failure, the daemon therefore serves all
-// newly opened files itself.
+// SEMANTICS K6: Reads through the daemon become slower but never fail when a cache disk is broken, full or
+// unresponsive, even at startup. Reads that bypass the daemon are not covered: the kernel normally reads fully cached
+// files straight from the disk (passthrough). Once the node notices the disk's failure, all newly opened files are
+// read through the daemon.
 //
 // One of two disks fails.
 func TestPassthroughOnAFailingDisk(t *testing.T) {
@@ -148,10 +148,10 @@ func dataFile(d *disk.Dir, id chunk.ObjectID) string {
 	return filepath.Join(d.Path(), "objects", id.String()[:2], id.String()+".data")
 }
 
-// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even when the node starts, reads that the daemon
-// serves become slower but never fail. The kernel normally reads fully cached files directly from the disk
-// (passthrough), without this protection. Once the node has noticed the failure, the daemon therefore serves all
-// newly opened files itself.
+// SEMANTICS K6: Reads through the daemon become slower but never fail when a cache disk is broken, full or
+// unresponsive, even at startup. Reads that bypass the daemon are not covered: the kernel normally reads fully cached
+// files straight from the disk (passthrough). Once the node notices the disk's failure, all newly opened files are
+// read through the daemon.
 //
 // The node starts and reports the disk's state.
 //

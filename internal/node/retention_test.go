@@ -69,9 +69,8 @@ func (r *running) bytesOnDisk(t *testing.T, match func(disk.Entry) bool) (sum in
 }
 
 // SEMANTICS K1: With the default `--cache-policy epoch`, a mounted dataset is not evicted to make room for unpinned
-// data. Only one copy of each chunk is protected in each zone that the mounts read from: the copy on the node that
-// normally serves the chunk. If that node is slow and other nodes cache the chunk in its place, their copies can be
-// evicted.
+// data. This protects one copy of the data in each zone that the mounts read from. A chunk is protected only on the
+// node that normally serves it. Extra copies, such as those made while that node is slow, can be evicted.
 func TestMountPolicyReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -139,11 +138,10 @@ func TestQuotaWithLRUKeepsRecentFiles(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version. - A node first
-// waits until the last reader has closed the old version. - A mount can still open the old version until its cached
-// metadata expires, so the node also waits for the metadata TTL of its mounts, up to ten minutes. With `--consistency
-// auto`, that wait is 60 s for all files. - Old versions of an object are kept while a mounted or pinned snapshot
-// covers the object's name.
+// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version. Three things
+// delay this: - A reader still has the old version open. - A mount may still have the old version's metadata cached.
+// The node waits for its mounts' metadata TTL, but at most ten minutes. With `--consistency auto`, it waits 60 s for
+// all files. - A mounted or pinned snapshot covers the object's name.
 func TestOverwrittenVersionIsFreed(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -216,11 +214,10 @@ func TestUnequalDisksFormOneCache(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version. - A node first
-// waits until the last reader has closed the old version. - A mount can still open the old version until its cached
-// metadata expires, so the node also waits for the metadata TTL of its mounts, up to ten minutes. With `--consistency
-// auto`, that wait is 60 s for all files. - Old versions of an object are kept while a mounted or pinned snapshot
-// covers the object's name.
+// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version. Three things
+// delay this: - A reader still has the old version open. - A mount may still have the old version's metadata cached.
+// The node waits for its mounts' metadata TTL, but at most ten minutes. With `--consistency auto`, it waits 60 s for
+// all files. - A mounted or pinned snapshot covers the object's name.
 func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, map[string][]byte{"live": {1}, "mounted": {2}, "pinned": {3}}).URL()))

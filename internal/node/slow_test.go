@@ -17,8 +17,9 @@ import (
 	"github.com/shardwell/shardwell/peer/health"
 )
 
-// SEMANTICS O13: The commands `get`, `warm` and `snapshot` fail rather than use an expired listing or object version.
-// With `--allow-stale`, `get` accepts expired metadata in the same cases as a mount.
+// SEMANTICS O13: The commands `get`, `warm` and `snapshot` fail if their cached metadata has expired and the origin
+// cannot refresh it. The exception is `get --allow-stale`, which uses expired metadata during an outage, within the
+// limits that O5 sets for mounts.
 func TestListWaitsForSlowOriginAndSurvivesOutage(t *testing.T) {
 	t.Parallel()
 	const listDelay = 3500 * time.Millisecond // long enough for a probe

@@ -128,10 +128,9 @@ func detect(t *testing.T, h *Health) time.Duration {
 	return time.Since(start)
 }
 
-// SEMANTICS O11: A node considers a bucket down when its own test requests keep failing and other nodes get no answer
-// from the bucket either. By default, that takes 5 s of errors or 30 s of silence. Both times are proportional to
-// `--origin-timeout`. An origin that is only slow, throttles requests, or fails only some requests is not considered
-// down.
+// SEMANTICS O11: A node considers a bucket down when its test requests get errors for 5 s or no answer for 30 s, and
+// other nodes get no answer either. A bucket is not considered down if it is only slow, throttles requests, or fails
+// some of them. The two times apply to the default `--origin-timeout`; doubling that setting doubles both.
 func TestDetection(t *testing.T) {
 	const forever = 1000 * time.Hour
 	for _, timeout := range []time.Duration{8 * time.Second, time.Minute, 10 * time.Minute} {
