@@ -2,13 +2,10 @@ package disk
 
 import (
 	"context"
-	"fmt"
 	"math"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -258,7 +255,7 @@ func (r *reclaimer) evictUntil(ctx context.Context, v *victims, upTo evict.Class
 		}
 		size := 1
 		if r.sampled {
-			size = batchVictims
+			size = batchFiles
 		}
 		for _, freed := range r.evictAll(v.take(size, upTo, need), l.overLimit || r.urgent.Load()) {
 			switch {
@@ -274,29 +271,19 @@ func (r *reclaimer) evictUntil(ctx context.Context, v *victims, upTo evict.Class
 	return true
 }
 
-// evictAll evicts several victims at a time, because a removal may wait for the disk. It returns the result of
-// [reclaimer.evict] for each victim, or 0 after an error.
+// evictAll returns the result of [reclaimer.evict] for each victim, or 0 after an error.
 func (r *reclaimer) evictAll(batch []evict.Candidate, urgent bool) []int64 {
-	results := make([]int64, len(batch))
-	var group errgroup.Group
-	group.SetLimit(concurrentEvictions)
-	for i, c := range batch {
+	return mapConcurrently(batch, func(c evict.Candidate) int64 {
 		if urgent {
 			c.LastUse = math.MaxInt64 // sparing it for a recent use would cost data of a higher class
 		}
-		group.Go(func() error {
-			freed, err := r.evict(c)
-			if err != nil {
-				return fmt.Errorf("object %v: %w", c.ID, err)
-			}
-			results[i] = freed
-			return nil
-		})
-	}
-	if err := group.Wait(); err != nil {
-		r.d.log.Error("evict", "error", err)
-	}
-	return results
+		freed, err := r.evict(c)
+		if err != nil {
+			r.d.log.Error("evict", "object", c.ID, "error", err)
+			return 0
+		}
+		return freed
+	})
 }
 
 // refill searches for more victims for v. It backs off between fruitless searches.

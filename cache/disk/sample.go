@@ -20,8 +20,9 @@ const (
 	maxLarge      = 4096            // objects in a largeSet
 	sampleLarge   = 256             // drawn from the largeSet for each sample
 
-	batchVictims        = 64 // of a sample, evicted between two readings of the free space
-	concurrentEvictions = maxCalls / 4
+	// Files are examined and evicted in batches. The workers of a batch take a quarter of maxCalls.
+	batchFiles     = 64
+	filesPerWorker = 8
 
 	// A sample should free 1/32 of its bytes, or 16 MiB if that is less. That bounds the search for each byte
 	// that a save writes.
@@ -81,14 +82,16 @@ func (r *reclaimer) mayHaveUnpinned() bool { return r.sampled && r.pinnedPrefixe
 func (r *reclaimer) advance(ctx context.Context, s *sample, steps int) (whole bool, _ error) {
 	start := time.Now()
 	began := false
-	for ; steps > 0 && ctx.Err() == nil && time.Since(start) < maxSampleTime; steps-- {
+	for steps > 0 && ctx.Err() == nil && time.Since(start) < maxSampleTime {
 		if r.d.space.walk == nil {
 			r.beginWalk()
 			began = true
 		}
-		if ended, err := r.step(s); ended && began {
+		taken, ended, err := r.step(s, min(steps, batchFiles))
+		if ended && began {
 			return true, err
 		}
+		steps -= taken
 	}
 	return false, nil
 }

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"maps"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -17,7 +18,7 @@ import (
 const prefixes = 256
 
 // A walk visits each object of a directory once. It recounts usage and pinned data, and removes partly
-// created objects. It can pause after any file, so that no caller has to wait for all of it.
+// created objects. It can pause after a few files, so that no caller has to wait for all of it.
 type walk struct {
 	first byte // the prefix at which the walk began
 
@@ -46,7 +47,7 @@ func (w *walk) change(id chunk.ObjectID, now, delta usage) {
 func (r *reclaimer) recount(ctx context.Context) error {
 	r.beginWalk()
 	for ctx.Err() == nil {
-		if ended, err := r.step(nil); ended {
+		if _, ended, err := r.step(nil, batchFiles); ended {
 			return err
 		}
 	}
@@ -81,15 +82,16 @@ func (r *reclaimer) listPrefix(w *walk) {
 	}
 }
 
-// step advances the current walk by one file or subdirectory, and reports whether the walk has ended. It
-// adds an object that it finds to s, unless s is nil. The error is that of endWalk.
-func (r *reclaimer) step(s *sample) (ended bool, _ error) {
+// step advances the current walk by up to limit files, or else by one subdirectory. It returns their number, and
+// whether the walk has ended. It adds the objects that it finds to s, unless s is nil. The error is that of endWalk.
+func (r *reclaimer) step(s *sample, limit int) (taken int, ended bool, _ error) {
 	g := &r.d.space
 	w := g.walk
 	if len(w.names) > 0 {
-		r.visit(w, w.names[0], s)
-		w.names = w.names[1:]
-		return false, nil
+		taken = min(limit, len(w.names))
+		r.visit(w, w.names[:taken], s)
+		w.names = w.names[taken:]
+		return taken, false, nil
 	}
 	g.mu.Lock()
 	maps.Copy(w.seen, w.changed)
@@ -103,28 +105,58 @@ func (r *reclaimer) step(s *sample) (ended bool, _ error) {
 	g.mu.Unlock()
 	r.pinnedPrefixes++
 	if w.passed == prefixes {
-		return true, r.endWalk(w)
+		return 1, true, r.endWalk(w)
 	}
 	r.listPrefix(w)
-	return false, nil
+	return 1, false, nil
 }
 
-func (r *reclaimer) visit(w *walk, name string, s *sample) {
+func (r *reclaimer) visit(w *walk, names []string, s *sample) {
+	for _, m := range mapConcurrently(names, r.examine) {
+		if m == nil {
+			continue
+		}
+		w.seen[m.ID] = m.use
+		if s != nil && r.offer(*m, s) == evict.Pinned {
+			w.pinned = w.pinned.Plus(m.use.owned())
+		}
+	}
+}
+
+// examine measures the object of a sidecar, and removes any other file that lacks a sidecar. It returns nil unless
+// it has measured an object.
+func (r *reclaimer) examine(name string) *measured {
 	id, kind, _ := parseName(name)
 	if kind != metaSuffix {
 		if err := r.removeOrphans(id); err != nil {
 			r.d.log.Warn("cannot remove partly created object", "object", id, "error", err)
 		}
-		return
+		return nil
 	}
 	m, err := r.d.measure(id)
-	w.seen[id] = m.use
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err == nil {
+		return &m
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
 		r.d.log.Warn("cannot measure cached object", "object", id, "error", err)
 	}
-	if err == nil && s != nil && r.offer(m, s) == evict.Pinned {
-		w.pinned = w.pinned.Plus(m.use.owned())
+	return nil
+}
+
+// mapConcurrently returns the result of f for each item. Long lists are divided among several goroutines, because
+// examining or removing a file may wait for the disk.
+func mapConcurrently[T, R any](items []T, f func(T) R) []R {
+	results := make([]R, len(items))
+	var workers sync.WaitGroup
+	for first := 0; first < len(items); first += filesPerWorker {
+		workers.Go(func() {
+			for i := first; i < min(first+filesPerWorker, len(items)); i++ {
+				results[i] = f(items[i])
+			}
+		})
 	}
+	workers.Wait()
+	return results
 }
 
 // endWalk replaces the running totals. It leaves out unreadable subdirectories, and fails if most are.
