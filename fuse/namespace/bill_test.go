@@ -66,10 +66,10 @@ func TestEpochBills(t *testing.T) {
 
 // Many fast readers enter most directories before a recursive listing gets there.
 func TestColdBillOfParallelReaders(t *testing.T) {
-	for _, fanout := range [][]int{{100, 128}, {1280, 10}, {10, 20, 64}} {
+	shorttest.Skip(t)
+	for _, fanout := range [][]int{{100, 128}, {1280, 10}, {10, 20, 64}, {12_800, 10}} {
 		keys := grid(fanout...)
 		runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
-			d.statsDirs = true
 			f.becomeTenant(d)
 			job{newRand(t), 48, 10_000}.epoch(f, d, keys)
 			lists := d.lists.Load()

@@ -22,7 +22,6 @@ type dataset struct {
 	keys               []string       // sorted
 	sizes              []atomic.Int64 // identify the versions; 0 for a deleted key
 	cached, granted    []atomic.Bool
-	statsDirs          bool // readers ask for the time of each directory on a path, as a permission check does
 	denies             atomic.Bool
 	gets, heads, lists atomic.Int64
 }
@@ -133,7 +132,7 @@ func (f fixture) read(d *dataset, key string) (size int64, err error) {
 			if next.ID == 0 {
 				return 0, nil
 			}
-			if next.NeedsTime && d.statsDirs {
+			if next.NeedsTime { // as in the permission check of the kernel
 				if _, err := f.ns.StatWithTime(f.Context(), next.ID); err != nil {
 					return 0, err
 				}

@@ -69,8 +69,8 @@ func (ls *lister) cachedTime(r ref) (modTime time.Time, needed bool) {
 }
 
 // StatWithTime is like Stat, but first fetches the time of a directory that needs it. If that fails,
-// or the origin is down, the directory keeps the time that it had. It returns [ErrStale] for an
-// unknown or deleted node.
+// the origin is down, or a running listing will bring the time, the directory keeps the time that it had. It
+// returns [ErrStale] for an unknown or deleted node.
 func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) {
 	n, err := ns.Stat(id)
 	if err != nil || !n.NeedsTime || ns.src.originDown() {
@@ -79,6 +79,11 @@ func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) 
 	r, err := ns.ref(id)
 	if err != nil {
 		return n, err
+	}
+	// Readers of a file list enter thousands of directories before the listing of their tree does. A program that
+	// compares the times of directories reads their parent first.
+	if ns.src.Store.Records() >= pageNames && stateOf(r.dir).readAt.Load() == 0 && ns.walker.covers(r.dir) {
+		return n, nil
 	}
 	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
