@@ -24,6 +24,8 @@ const (
 	// slowTTL ends an exclusion that nobody tests, because nobody reads the member's chunks. A new exclusion
 	// within slowTTL of the end of the previous one is a relapse.
 	slowTTL = 10 * time.Minute
+	// detectionTime is about the longest time for which a slow owner delays a broadcast before it is excluded.
+	detectionTime = 5 * time.Second
 	// maxSlowEntries bounds the table. Tenants can cause entries for an origin, so those may use only half.
 	maxSlowEntries = 2048
 )
@@ -176,7 +178,20 @@ func (s *SlowMembers) Exclude(e *Exclusion) bool {
 	if e.Cause == SlowRelay { // only a broadcast can test a relay
 		return s.set(e, backoff.Exponential(bypassTime, slowTTL, int(e.Relapses)))
 	}
+	if Scope(e.Scope) == AllReads {
+		s.readmitRecentRelays()
+	}
 	return s.set(e, slowTTL)
+}
+
+// readmitRecentRelays ends the exclusions of relays that may only have been waiting for a slow owner. The caller
+// holds s.mu.
+func (s *SlowMembers) readmitRecentRelays() {
+	for _, e := range s.shared.Entries() {
+		if e.Key.scope == Relaying && time.Since(time.Unix(0, e.Value.GetSinceUnixNano())) < detectionTime {
+			s.set(e.Value, 0)
+		}
+	}
 }
 
 // Empty reports whether no member is excluded. It takes no lock.

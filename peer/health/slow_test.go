@@ -129,3 +129,17 @@ func TestRelapsesDelayTheRetest(t *testing.T) {
 		}
 	})
 }
+
+func TestSlowOwnerClearsRecentRelays(t *testing.T) {
+	withSlowMembers(t, 10, func(tables []SlowMembers) {
+		tables[0].Exclude(&Exclusion{Member: "1", Scope: string(Relaying), Cause: SlowRelay})
+		time.Sleep(10 * time.Second)
+		tables[0].Exclude(&Exclusion{Member: "2", Scope: string(Relaying), Cause: SlowRelay})
+		time.Sleep(2 * time.Second)
+		tables[1].Exclude(&Exclusion{Member: "3", Scope: string(AllReads), Cause: SlowDisk})
+		time.Sleep(time.Second)
+		if old, recent := tables[2].Of("1"), tables[2].Of("2"); old == nil || recent != nil {
+			t.Errorf("the old exclusion is %v and the recent one is %v, want only the old one", old, recent)
+		}
+	})
+}
