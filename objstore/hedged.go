@@ -23,6 +23,9 @@ const (
 	minBodyHedge = 500 * time.Millisecond
 	// firstBodyHedge is the silence after which a body is late while the speed of bodies is unknown.
 	firstBodyHedge = 2 * time.Second
+	// A body that is silent for maxBodySilence while others advance is repeated even if the limit on hedges is
+	// reached. TCP doubles its pause after each lost retransmission, so a new connection is then much faster.
+	maxBodySilence = 2 * time.Second
 	// bodyHedgeCost is how many hedges a repeated body counts as, because of that load.
 	bodyHedgeCost = 4
 	// bodyStepBytes is the amount of a response body whose transfer time is one latency sample.
@@ -50,6 +53,7 @@ type bucketLatency struct {
 	body            hedge.Estimator // of whole steps
 	tail            hedge.Estimator // of shorter steps, which are all that a small body has
 	latest          atomic.Int64    // latency of the latest response of any kind, in nanoseconds
+	steppedAt       atomic.Int64    // when any body last completed a step, in Unix nanoseconds
 	throttle        hedge.Throttle
 }
 
@@ -201,6 +205,7 @@ type hedgedBody struct {
 	cancel    context.CancelFunc
 	late      atomic.Bool   // body was canceled for being late
 	stuck     *time.Timer   // cancels body if a Read blocks for too long
+	silent    *time.Timer   // cancels body earlier if other bodies advance meanwhile
 	stalls    int           // responses canceled since the last byte
 	stepBytes int           // read in the current step
 	stepTime  time.Duration // spent in Read in the current step
@@ -224,11 +229,18 @@ func (b *hedgedBody) open(ctx context.Context) error {
 	b.cancel = cancel
 	b.stepBytes = 0
 	b.stepTime = 0
-	b.stuck = time.AfterFunc(s.timeout, func() {
+	abandon := func() {
 		b.late.Store(true)
 		cancel()
-	})
+	}
+	b.stuck = time.AfterFunc(s.timeout, abandon)
 	b.stuck.Stop()
+	b.silent = time.AfterFunc(s.timeout, func() {
+		if time.Since(time.Unix(0, s.steppedAt.Load())) < maxBodySilence {
+			abandon()
+		}
+	})
+	b.silent.Stop()
 	return nil
 }
 
@@ -270,6 +282,10 @@ func (b *hedgedBody) timedRead(p []byte) (int, error) {
 		b.stuck.Reset(limit)
 		defer b.stuck.Stop()
 	}
+	if b.stalls == 0 {
+		b.silent.Reset(max(delay, maxBodySilence))
+		defer b.silent.Stop()
+	}
 	start := time.Now()
 	n, err := b.body.Read(p)
 	b.stepTime += time.Since(start)
@@ -281,6 +297,7 @@ func (b *hedgedBody) timedRead(p []byte) (int, error) {
 	b.stalls = 0
 	if b.stepBytes >= bodyStepBytes || b.off == b.end {
 		latency.Observe(b.stepTime)
+		s.steppedAt.Store(time.Now().UnixNano())
 		b.stepBytes = 0
 		b.stepTime = 0
 	}

@@ -176,6 +176,32 @@ func TestStuckRequestIsRepeated(t *testing.T) {
 	}
 }
 
+// On a congested link, more connections can stall at once than the limit on hedges covers.
+func TestSilentBodiesAreRepeatedWhileOthersAdvance(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _, info, data := object(3 << 20)
+		origin := &stallingStore{Store: m}
+		s := objstore.NewHedger(time.Minute).Wrap(origin, objstore.Bucket{})
+		read := func() {
+			if got, err := readAll(t.Context(), s, info, 0, info.Size); err != nil || !bytes.Equal(got, data) {
+				t.Errorf("wrong data, error %v", err)
+			}
+		}
+		start := time.Now()
+		origin.bodies.Store(8)
+		var readers sync.WaitGroup
+		for range 8 {
+			readers.Go(read)
+		}
+		time.Sleep(time.Second)
+		read()
+		readers.Wait()
+		if took := time.Since(start); took > 3*time.Second {
+			t.Errorf("the reads took %v", took)
+		}
+	})
+}
+
 // A jitteryStore answers in 30 to 100 ms, as S3 does, except that a share of its responses take up to 3 s more.
 type jitteryStore struct {
 	objstore.Store
