@@ -3,6 +3,7 @@ package disk
 import (
 	"context"
 	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -271,8 +272,11 @@ func (r *reclaimer) evictUntil(ctx context.Context, v *victims, upTo evict.Class
 	return true
 }
 
-// evictAll returns the result of [reclaimer.evict] for each victim, or 0 after an error.
+// evictAll returns the result of [reclaimer.evict] for each victim that it tries, or 0 after an error.
 func (r *reclaimer) evictAll(batch []evict.Candidate, urgent bool) []int64 {
+	if !r.victimsCurrent.Load() { // the policy has changed during the search
+		batch = slices.DeleteFunc(batch, r.isNewlyPinned)
+	}
 	return mapConcurrently(batch, func(c evict.Candidate) int64 {
 		if urgent {
 			c.LastUse = math.MaxInt64 // sparing it for a recent use would cost data of a higher class
@@ -284,6 +288,15 @@ func (r *reclaimer) evictAll(batch []evict.Candidate, urgent bool) []int64 {
 		}
 		return freed
 	})
+}
+
+func (r *reclaimer) isNewlyPinned(c evict.Candidate) bool {
+	obj, err := r.d.store.identity(c.ID)
+	if err != nil || c.Class == evict.Pinned || r.d.cfg.Policy == nil {
+		return false
+	}
+	class, _ := r.d.cfg.Policy.Classify(obj, c.ID)
+	return class == evict.Pinned
 }
 
 // refill searches for more victims for v. It backs off between fruitless searches.

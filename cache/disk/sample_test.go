@@ -104,6 +104,27 @@ func TestSavesEvictFromSamples(t *testing.T) {
 	}
 }
 
+func TestPinDuringASampleIsRespected(t *testing.T) {
+	c := newCrowdedDir(t)
+	objects := c.add("i/own", 2500, 100)
+	c.add("m/own", 2500, 100)
+	c.saveTotals()
+	policy := &testPolicy{classes: map[string]evict.Class{"i": evict.Idle}}
+	examined := 0
+	c.cfg.Policy = watchedPolicy{policy, func(chunk.ObjectID) {
+		examined++
+		if examined == 800 {
+			policy.set("i", evict.Pinned)
+			c.PolicyChanged()
+		}
+	}}
+	c.crash(100)
+	err := c.saves.Charge(t.Context(), 1<<20, 0)
+	if n := c.remaining(objects); err != nil || n < len(objects) {
+		t.Errorf("%d of %d pinned files remain: %v", n, len(objects), err)
+	}
+}
+
 // slowRemovalFS is like a file system that discards the blocks of each file that it removes.
 type slowRemovalFS struct{ OS }
 
