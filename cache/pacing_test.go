@@ -250,6 +250,45 @@ func TestCopiesLeaveRoomForAReaderThatReturns(t *testing.T) {
 	}
 }
 
+func TestSlowSenderDoesNotHoldUpOtherCopies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const chunks = 16
+		r := newFixture(t, 1024, nil)
+		defer r.shutdown(t)
+		fast, data := r.put("fast", chunks*chunkBytes)
+		slow, _ := r.put("slow", chunks*chunkBytes)
+		links := map[string]chunk.Fetcher{
+			"fast": sharedLink(data, 10*time.Millisecond*block/chunkBytes),
+			"slow": sharedLink(data, 4*time.Second*block/chunkBytes),
+		}
+		r.cfg.Peers = fetcherFunc(func(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
+			return links[req.Object.Key].Fetch(ctx, req, deliver)
+		})
+		copyAll := func(obj chunk.Object) {
+			f, err := r.OpenAs(obj, func() chunk.Identity { return chunk.NoIdentity })
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			defer f.Close()
+			for i := range uint32(chunks) {
+				if err := f.EnsureCached(t.Context(), i, chunk.Bulk); err != nil {
+					t.Error(err)
+				}
+			}
+		}
+		var background sync.WaitGroup
+		defer background.Wait()
+		background.Go(func() { copyAll(slow) })
+		time.Sleep(10 * time.Second)
+		start := time.Now()
+		copyAll(fast)
+		if took := time.Since(start); took > time.Second {
+			t.Errorf("the copy from the healthy sender took %v", took)
+		}
+	})
+}
+
 // However long readers wait on a full link, bulk work starts a chunk at least every 16 s.
 func TestBulkWorkIsNeverStarved(t *testing.T) {
 	var pace bulkPace

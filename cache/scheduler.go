@@ -18,6 +18,8 @@ const (
 	maxRequests = 1024
 	// maxLanes bounds the lanes whose window is remembered.
 	maxLanes = 1024
+	// Copies from other nodes are hashed into copyLanes lanes, so that a slow sender holds up few other objects.
+	copyLanes = 16
 	// Every block and every read may free space, and finding that no file has enough takes about
 	// 20 ns per file. After such a search of at least minPauseFiles, the next one waits pausePerFile
 	// for each, so that searches hold the lock for about 2% of the time however many files there are.
@@ -40,6 +42,7 @@ type scheduler struct {
 type laneKey struct {
 	origin, bucket string
 	identity       chunk.Identity
+	copyLane       byte
 }
 
 // A lane is the window and the queues of one identity in one bucket, so that a stalled bucket or a
@@ -101,12 +104,15 @@ func newScheduler(g chunk.Geometry, buffers int) *scheduler {
 func (s *scheduler) laneFor(obj chunk.Object, id chunk.Identity) *lane {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	own := s.ensureLane(laneKey{obj.Origin, obj.Bucket, chunk.NodeIdentity})
-	l := s.ensureLane(laneKey{obj.Origin, obj.Bucket, id})
-	l.bulk = own.bulk
+	key := laneKey{origin: obj.Origin, bucket: obj.Bucket, identity: chunk.NodeIdentity}
+	bulk := s.ensureLane(key).bulk
+	key.identity = id
 	if id == chunk.NoIdentity {
-		l.bulk = &s.copies
+		key.copyLane = obj.ID()[0] % copyLanes
+		bulk = &s.copies
 	}
+	l := s.ensureLane(key)
+	l.bulk = bulk
 	return l
 }
 
