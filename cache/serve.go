@@ -168,6 +168,15 @@ func (c *Cache) OriginProgress() (bytes, responses int64) {
 	return c.stats.FetchedBytes[FromOrigin].Load(), responses
 }
 
+// TestOrigin downloads the blocks of req even if they are cached or in flight, and discards them. It returns the
+// origin's error.
+func (c *Cache) TestOrigin(ctx context.Context, req chunk.Request) error {
+	return c.cfg.Origin.Fetch(ctx, req, func(b chunk.Block) error {
+		c.stats.FetchedBytes[FromOrigin].Add(int64(len(b.Data)))
+		return nil
+	})
+}
+
 // Suspect implements [chunk.BlockServer].
 func (c *Cache) Suspect(id chunk.ObjectID, block uint32) {
 	if p := c.pages.get(pageKey{id, block}); p != nil {

@@ -27,58 +27,63 @@ const (
 func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *health.Exclusion {
 	successorDownloads := e.p.measureDownloads(ctx, e.late.Load().successor())
 	cause, rate := e.storageFault(ctx, ownerRounds*roundTime, linkRate)
-	if cause == "" {
-		return nil
-	}
 	t := e.traffic.Load()
 	// An origin that is at its limit starves some connections, and a single test may be lucky.
 	if cause == health.SlowOrigin && <-successorDownloads < max(ownerFactor*t.perResponse(), minSuccessorRate) {
 		return nil
 	}
+	if cause == "" || t.late.successor() == "" || !e.p.suspects.originTests.Allow() {
+		return nil
+	}
+	req := t.late.req
+	req.Span = t.late.testSpan(ownerFactor * rate)
 	pace := max(t.late.compare().Own, t.late.sample().Pace()) // the average lags behind
-	successorPace, ok := e.testSuccessor(ctx, t.late, cause, ownerFactor*rate)
-	if !ok || pace.Seconds() < ownerFactor*successorPace.Seconds() {
-		return nil
-	}
-	// The origin may just have become faster for both.
-	laterCause, laterRate := e.storageFault(ctx, time.Since(e.start)+roundTime, math.Inf(1))
-	hasCaughtUp := !e.isWaiting() && laterRate >= health.SuspectFactor*rate
-	if laterCause != cause || hasCaughtUp {
-		return nil
-	}
-	scope := health.AllReads
 	if cause == health.SlowOrigin {
-		scope = scopeOf(t.late.req)
+		return e.judgePath(ctx, t.late, req, pace)
 	}
-	return e.exclusion(cause, scope, 1/pace.Seconds(), 1/successorPace.Seconds())
+	sample, _ := e.p.testBlocks(ctx, t.late.successor(), req, successorTestTime)
+	if !e.successorIsFaster(t.late, sample, pace) {
+		return nil
+	}
+	if still, _ := e.storageFault(ctx, time.Since(e.start)+roundTime, math.Inf(1)); still != cause {
+		return nil
+	}
+	return e.exclusion(cause, health.AllReads, 1/pace.Seconds(), 1/max(1, sample.Pace()).Seconds())
 }
 
-// testSuccessor returns the time per block in which the successor delivers some of the blocks of a late request.
-// It reports false if no test is allowed now, or the successor does not reach the wanted rate.
-func (e *examination) testSuccessor(
-	ctx context.Context, late *monitor, cause string, wanted float64,
-) (time.Duration, bool) {
-	successor := late.successor()
-	if successor == "" || !e.p.suspects.originTests.Allow() {
-		return 0, false
+// judgePath has the suspect and its successor download the blocks of req at the same time. The suspect sends a new
+// request, because an origin makes some responses slow for any node.
+func (e *examination) judgePath(
+	ctx context.Context, late *monitor, req chunk.Request, pace time.Duration,
+) *health.Exclusion {
+	suspectDone := make(chan error, 1)
+	go func() { suspectDone <- e.p.cfg.Transfer.TestOrigin(ctx, e.suspect.target(), req) }()
+	sample, hits := e.p.testBlocks(ctx, late.successor(), req, successorTestTime)
+	sample.Steps -= hits
+	// Single responses are compared, so the successor need not exceed the total rate of the suspect.
+	sample.InFlight = sample.InFlight && sample.Steps < minTestBlocks
+	if !e.successorIsFaster(late, sample, pace) {
+		return nil
 	}
-	req := late.req
-	req.Span = late.testSpan(wanted)
-	sample, hits := e.p.testBlocks(ctx, successor, req, successorTestTime)
-	if cause == health.SlowOrigin {
-		sample.Steps -= hits
-		// Single responses are compared, so the successor need not exceed the total rate of the suspect.
-		sample.InFlight = sample.InFlight && sample.Steps < minTestBlocks
+	select {
+	case <-suspectDone: // also if ctx is done
+		return nil
+	case <-time.After(max(roundTime, sample.Waited)):
 	}
-	if sample.InFlight {
-		// An equally slow successor ends the suspicion. But a lower bound must not become the only comparison.
-		if late.compare().Usual > 0 {
-			e.p.paces.Observe(time.Now(), late.kind(), successor, sample)
-		}
-		e.p.suspects.originTests.Reserve() // the test counts twice, because the origin may be at its limit
-		return 0, false
+	return e.exclusion(health.SlowOrigin, scopeOf(req), 1/pace.Seconds(), 1/max(1, sample.Pace()).Seconds())
+}
+
+// successorIsFaster evaluates the test of the successor, for a suspect that takes pace per block.
+func (e *examination) successorIsFaster(late *monitor, test health.Sample, pace time.Duration) bool {
+	if !test.InFlight {
+		return test.Steps > 0 && pace.Seconds() >= ownerFactor*test.Pace().Seconds()
 	}
-	return max(1, sample.Pace()), sample.Steps > 0
+	// An equally slow successor ends the suspicion. But a lower bound must not become the only comparison.
+	if late.compare().Usual > 0 {
+		e.p.paces.Observe(time.Now(), late.kind(), late.successor(), test)
+	}
+	e.p.suspects.originTests.Reserve() // the test counts twice, because the origin may be at its limit
+	return false
 }
 
 // measureDownloads watches a member for roundTime, in the background. The channel then receives the average rate of

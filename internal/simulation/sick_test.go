@@ -186,6 +186,22 @@ func TestHealthyMembersAreNotExcluded(t *testing.T) {
 	}
 }
 
+// S3 sends a few responses very slowly, whichever node has requested them.
+func TestSlowResponsesExcludeNoOwner(t *testing.T) {
+	simulate(t, shardCluster(4, 100_000), func(c *cluster) {
+		files := c.put("shard", 30, stepBytes)
+		for i, o := range files {
+			if i >= 20 {
+				c.origin.nextIsSlow.Store(true)
+			}
+			c.get(o, c.nodes[0])
+			if ids := c.excluded(); len(ids) > 0 {
+				c.t.Fatalf("excluded %v", ids)
+			}
+		}
+	})
+}
+
 // An origin at its limit may starve the connections of one owner. A test would add load, and might be lucky.
 func TestOwnersOfACappedOriginAreRarelyTested(t *testing.T) {
 	opts := shardCluster(5, 200)
@@ -199,7 +215,7 @@ func TestOwnersOfACappedOriginAreRarelyTested(t *testing.T) {
 		})
 		c.read(c.nodes, o)
 		// A successor that happens to be idle is still tested.
-		if extra := c.origin.sent.Load() - o.Size/blockBytes; extra > 20 {
+		if extra := c.origin.sent.Load() - o.Size/blockBytes; extra > 36 {
 			t.Errorf("the origin sent %d extra blocks; excluded: %v", extra, c.excluded())
 		}
 	})

@@ -42,7 +42,8 @@ type origin struct {
 	uplink resource
 	// sent counts blocks. redundant counts those among them that a live node already held.
 	sent, redundant atomic.Int64
-	blocks          sync.Map // set of the blockIDs sent
+	blocks          sync.Map    // set of the blockIDs sent
+	nextIsSlow      atomic.Bool // the next response has a fortieth of the usual rate
 
 	mu      sync.Mutex
 	objects map[string]objstore.Info
@@ -100,7 +101,11 @@ func (s store) Get(ctx context.Context, key, _ string, off, n int64) (io.ReadClo
 		return nil, err
 	}
 	span := s.node.c.geometry.SpanOf(info.Size, off, n)
-	return io.NopCloser(&body{ctx: ctx, node: s.node, object: bucket.Object(info), span: span}), nil
+	b := &body{ctx: ctx, node: s.node, object: bucket.Object(info), span: span, rate: s.node.c.streamRate}
+	if s.node.c.origin.nextIsSlow.Swap(false) {
+		b.rate /= 40
+	}
+	return io.NopCloser(b), nil
 }
 
 // A body is a response of whole blocks.
@@ -109,6 +114,7 @@ type body struct {
 	node   *node
 	object chunk.Object
 	span   chunk.Span // not yet sent
+	rate   float64    // bytes per second
 	rest   []byte     // of the current block
 }
 
@@ -129,7 +135,7 @@ func (b *body) Read(p []byte) (int, error) {
 func (b *body) receiveBlock() error {
 	c, h, id := b.node.c, b.node.host, b.object.ID()
 	size, start := blockBytes*c.network.scale, time.Now()
-	if err := backoff.Sleep(b.ctx, time.Duration(size/c.streamRate*float64(time.Second))); err != nil {
+	if err := backoff.Sleep(b.ctx, time.Duration(size/b.rate*float64(time.Second))); err != nil {
 		return err
 	}
 	c.origin.uplink.use(size, start)

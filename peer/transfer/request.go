@@ -43,6 +43,7 @@ const (
 const (
 	blocksPath  = "/v1/blocks/"
 	probePath   = "/v1/probe/"
+	originPath  = "/v1/origin/"
 	promotePath = "/v1/promote/"
 	suspectPath = "/v1/suspect/"
 	pingPath    = "/v1/ping"

@@ -127,6 +127,8 @@ func (s *Server) dispatch(resp *response, r *http.Request) error {
 		return nil
 	case http.MethodGet + probePath:
 		s.reportProgress(resp.w.Header(), req)
+	case http.MethodPost + originPath:
+		s.testOrigin(r.Context(), req.Request)
 	case http.MethodPost + promotePath:
 		s.cfg.Blocks.Promote(req.ID, req.Span)
 	case http.MethodPost + suspectPath:
@@ -148,7 +150,7 @@ func (s *Server) reportProgress(h http.Header, req Request) {
 		cached = s.cfg.Blocks.CachedBlocks(req.Object, req.ID, req.Span)
 	}
 	var originBytes, responses int64
-	if cache, ok := s.cfg.Blocks.(interface{ OriginProgress() (int64, int64) }); ok {
+	if cache, ok := s.cfg.Blocks.(originReader); ok {
 		originBytes, responses = cache.OriginProgress()
 	}
 	stats := s.cfg.Stats

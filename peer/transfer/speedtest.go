@@ -2,6 +2,8 @@ package transfer
 
 import (
 	"context"
+	"net/http"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -40,4 +42,29 @@ func (s *Server) serveSpan(ctx context.Context, req chunk.Request, send func(chu
 		}
 	}
 	return nil
+}
+
+// maxOriginTestTime limits the download for [Client.TestOrigin].
+const maxOriginTestTime = 2 * time.Second
+
+// TestOrigin has a member download the blocks of req with a new origin request, and discard them. It returns when
+// that download has ended or failed, which takes at most 2 s. It fails like [Client.Promote].
+func (c *Client) TestOrigin(ctx context.Context, to Target, req chunk.Request) error {
+	r := Request{Request: req}
+	_, err := c.call(ctx, to, http.MethodPost, r.target(originPath), c.headers(to, r))
+	return err
+}
+
+// An originReader is a [chunk.BlockServer] that reads origins.
+type originReader interface {
+	OriginProgress() (bytes, responses int64)
+	TestOrigin(context.Context, chunk.Request) error
+}
+
+func (s *Server) testOrigin(ctx context.Context, req chunk.Request) {
+	ctx, cancel := context.WithTimeout(ctx, maxOriginTestTime)
+	defer cancel()
+	if cache, ok := s.cfg.Blocks.(originReader); ok {
+		_ = cache.TestOrigin(ctx, req) // the caller needs only the time
+	}
 }
