@@ -26,8 +26,8 @@ const (
 	roundTime = 250 * time.Millisecond
 	// maxCounterWait is how long an owner has to show that it is slow only because it serves many readers.
 	maxCounterWait = 1500 * time.Millisecond
-	// Two kinds of owner get maxBusyWait instead, because they report late even if they are healthy: the only owner
-	// of a broadcast, whose link is full in both directions, and one at which requests for small files are queuing.
+	// Some members get maxBusyWait instead, because they report late even if they are healthy: the relays and the only
+	// owner of a broadcast, whose links are full, and an owner at which requests for small files are queuing.
 	maxBusyWait = 5 * time.Second
 	// Serving requestsPerBlock small requests counts as sending a block. Each takes about as much CPU time as a
 	// block, but a member with a slow link can serve many too.
@@ -201,6 +201,7 @@ func (e *examination) judgeRelay(ctx context.Context, upstream Member) *health.E
 		return nil
 	}
 	e.awaitReports(ctx, 3, maxCounterWait)
+	e.awaitReports(ctx, 2, maxBusyWait)
 	t := e.traffic.Load()
 	// A full downlink delays and drops acknowledgments, so even a healthy member then sends slowly.
 	rate := t.sent + t.generated
