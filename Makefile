@@ -281,7 +281,7 @@ bench-training: e2e-setup ## The trial's job, real loaders, a capped restore and
 	./e2e/frameworks/setup && ./e2e/baselines/setup
 	$(E2E_GO) -C e2e run ./bench -rounds 3 -run '^training' $(BENCH_FLAGS)
 
-bench-page: e2e-setup ## Measure for over an hour and regenerate docs/benchmarks.md (needs micromamba)
+bench-page: e2e-setup ## Measure for over two hours and regenerate docs/benchmarks.md (needs micromamba)
 	./e2e/frameworks/setup && ./e2e/baselines/setup
 	SHARDWELL_BIN=$(CURDIR)/bin/shardwell e2e/plot/measure >bin/results.jsonl
 	mv bin/results.jsonl docs/

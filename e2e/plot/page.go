@@ -145,6 +145,12 @@ func (r *results) AtMost(name string, target float64) string {
 	return fmt.Sprintf("%s | ≤ %g", l.cell(l.Value > target), target)
 }
 
+// Cell returns one table cell: a measure, in bold if it is outside the bounds.
+func (r *results) Cell(name string, low, high float64) string {
+	l := r.findByName(name)
+	return l.cell(l.Value < low || l.Value > high)
+}
+
 func (l line) cell(missed bool) string {
 	text := fmt.Sprintf("%.3f", l.Value)
 	if missed {
