@@ -18,6 +18,8 @@ const (
 	diskFactor = 1.5
 	// successorTestTime limits the test of a successor. It is several times the latency of an object store.
 	successorTestTime = 400 * time.Millisecond
+	// Up to maxChanceResponses responses to a healthy member may be slow at once by chance.
+	maxChanceResponses = 3
 	// minSuccessorRate is the rate that passes the smallest test of a successor.
 	minSuccessorRate = minTestBlocks * float64(time.Second) / float64(successorTestTime)
 )
@@ -39,7 +41,7 @@ func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *healt
 	req.Span = t.late.testSpan(ownerFactor * rate)
 	pace := max(t.late.compare().Own, t.late.sample().Pace()) // the average lags behind
 	if cause == health.SlowOrigin {
-		return e.judgePath(ctx, t.late, req, pace)
+		return e.judgePath(ctx, t, req, pace)
 	}
 	sample, _ := e.p.testBlocks(ctx, t.late.successor(), req, successorTestTime)
 	if !e.successorIsFaster(t.late, sample, pace) {
@@ -51,13 +53,20 @@ func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *healt
 	return e.exclusion(cause, health.AllReads, 1/pace.Seconds(), 1/max(1, sample.Pace()).Seconds())
 }
 
-// judgePath has the suspect and its successor download the blocks of req at the same time. The suspect sends a new
-// request, because an origin makes some responses slow for any node.
+// judgePath has the successor download the blocks of req. A suspect with only a few slow responses downloads them too,
+// because an origin makes some responses slow for any node. A suspect with many is not tested: its downloads may be
+// waiting for its disk, which the test does not use.
 func (e *examination) judgePath(
-	ctx context.Context, late *monitor, req chunk.Request, pace time.Duration,
+	ctx context.Context, t *traffic, req chunk.Request, pace time.Duration,
 ) *health.Exclusion {
-	suspectDone := make(chan error, 1)
-	go func() { suspectDone <- e.p.cfg.Transfer.TestOrigin(ctx, e.suspect.target(), req) }()
+	late := t.late
+	suspectDone := make(chan struct{})
+	if t.responses <= maxChanceResponses*int64(t.reports) {
+		go func() {
+			defer close(suspectDone)
+			_ = e.p.cfg.Transfer.TestOrigin(ctx, e.suspect.target(), req) // a failure is no evidence of slowness
+		}()
+	}
 	sample, hits := e.p.testBlocks(ctx, late.successor(), req, successorTestTime)
 	sample.Steps -= hits
 	// Single responses are compared, so the successor need not exceed the total rate of the suspect.
@@ -66,7 +75,9 @@ func (e *examination) judgePath(
 		return nil
 	}
 	select {
-	case <-suspectDone: // also if ctx is done
+	case <-ctx.Done():
+		return nil
+	case <-suspectDone:
 		return nil
 	case <-time.After(max(roundTime, sample.Waited)):
 	}
@@ -160,8 +171,9 @@ func (e *examination) storageFault(ctx context.Context, age time.Duration, linkR
 	// An origin that throttles or delays single requests sends nothing meanwhile, and an owner that is in demand
 	// has a queue. Only a slow path makes every response slow.
 	isPersistent := 2*t.downloading > t.reports || pace.AlwaysSlow && pace.Usual > 0
-	healthyRate := max(usual, minTestRate) // the pace of short requests shows only the origin's latency
-	if !isPersistent || healthyRate < t.perResponse() {
+	// The usual pace of short requests shows only the origin's latency, so a very low total rate counts too.
+	isSlow := t.perResponse() <= usual || max(t.fromOrigin, t.perResponse()) <= minTestRate
+	if !isPersistent || !isSlow {
 		return "", 0
 	}
 	return health.SlowOrigin, t.fromOrigin
