@@ -53,7 +53,7 @@ type bucketLatency struct {
 	body            hedge.Estimator // of whole steps
 	tail            hedge.Estimator // of shorter steps, which are all that a small body has
 	latest          atomic.Int64    // latency of the latest response of any kind, in nanoseconds
-	steppedAt       atomic.Int64    // when any body last completed a step, in Unix nanoseconds
+	steps           atomic.Int64    // completed by all bodies
 	throttle        hedge.Throttle
 }
 
@@ -206,6 +206,7 @@ type hedgedBody struct {
 	late      atomic.Bool   // body was canceled for being late
 	stuck     *time.Timer   // cancels body if a Read blocks for too long
 	silent    *time.Timer   // cancels body earlier if other bodies advance meanwhile
+	stepsSeen atomic.Int64  // store.steps when the current Read began
 	stalls    int           // responses canceled since the last byte
 	stepBytes int           // read in the current step
 	stepTime  time.Duration // spent in Read in the current step
@@ -236,7 +237,7 @@ func (b *hedgedBody) open(ctx context.Context) error {
 	b.stuck = time.AfterFunc(s.timeout, abandon)
 	b.stuck.Stop()
 	b.silent = time.AfterFunc(s.timeout, func() {
-		if time.Since(time.Unix(0, s.steppedAt.Load())) < maxBodySilence {
+		if s.steps.Load() > b.stepsSeen.Load() {
 			abandon()
 		}
 	})
@@ -283,6 +284,7 @@ func (b *hedgedBody) timedRead(p []byte) (int, error) {
 		defer b.stuck.Stop()
 	}
 	if b.stalls == 0 {
+		b.stepsSeen.Store(s.steps.Load())
 		b.silent.Reset(max(delay, maxBodySilence))
 		defer b.silent.Stop()
 	}
@@ -297,7 +299,7 @@ func (b *hedgedBody) timedRead(p []byte) (int, error) {
 	b.stalls = 0
 	if b.stepBytes >= bodyStepBytes || b.off == b.end {
 		latency.Observe(b.stepTime)
-		s.steppedAt.Store(time.Now().UnixNano())
+		s.steps.Add(1)
 		b.stepBytes = 0
 		b.stepTime = 0
 	}

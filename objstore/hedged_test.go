@@ -21,6 +21,7 @@ const stallTime = time.Minute
 type stallingStore struct {
 	objstore.Store
 	headers, bodies, requests atomic.Int64
+	bodyTime                  time.Duration // that every body takes
 }
 
 func stall(ctx context.Context, remaining *atomic.Int64) error {
@@ -49,18 +50,19 @@ func (s *stallingStore) Get(ctx context.Context, key, etag string, off, n int64)
 	return struct {
 		io.Reader
 		io.Closer
-	}{io.MultiReader(io.LimitReader(body, n/2), stallingReader{ctx, &s.bodies}, body), body}, err
+	}{io.MultiReader(io.LimitReader(body, n/2), stallingReader{ctx, s}, body), body}, err
 }
 
 type stallingReader struct {
-	ctx       context.Context
-	remaining *atomic.Int64
+	ctx   context.Context
+	store *stallingStore
 }
 
 func (r stallingReader) Read([]byte) (int, error) {
-	if err := stall(r.ctx, r.remaining); err != nil {
+	if err := stall(r.ctx, &r.store.bodies); err != nil {
 		return 0, err
 	}
+	time.Sleep(r.store.bodyTime)
 	return 0, io.EOF
 }
 
@@ -178,28 +180,36 @@ func TestStuckRequestIsRepeated(t *testing.T) {
 
 // On a congested link, more connections can stall at once than the limit on hedges covers.
 func TestSilentBodiesAreRepeatedWhileOthersAdvance(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m, _, info, data := object(3 << 20)
-		origin := &stallingStore{Store: m}
-		s := objstore.NewHedger(time.Minute).Wrap(origin, objstore.Bucket{})
-		read := func() {
-			if got, err := readAll(t.Context(), s, info, 0, info.Size); err != nil || !bytes.Equal(got, data) {
-				t.Errorf("wrong data, error %v", err)
+	for _, tt := range []struct{ bodyTime, want time.Duration }{
+		{200 * time.Millisecond, 3 * time.Second},
+		{1500 * time.Millisecond, 5 * time.Second}, // the other body ends long before the silent ones are late
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, _, info, data := object(1 << 20)
+			origin := &stallingStore{Store: m, bodyTime: tt.bodyTime}
+			s := objstore.NewHedger(time.Minute).Wrap(origin, objstore.Bucket{})
+			read := func() {
+				if got, err := readAll(t.Context(), s, info, 0, info.Size); err != nil || !bytes.Equal(got, data) {
+					t.Errorf("wrong data, error %v", err)
+				}
 			}
-		}
-		start := time.Now()
-		origin.bodies.Store(8)
-		var readers sync.WaitGroup
-		for range 8 {
+			for range 20 {
+				read()
+			}
+			var readers sync.WaitGroup
 			readers.Go(read)
-		}
-		time.Sleep(time.Second)
-		read()
-		readers.Wait()
-		if took := time.Since(start); took > 3*time.Second {
-			t.Errorf("the reads took %v", took)
-		}
-	})
+			time.Sleep(tt.bodyTime - 100*time.Millisecond)
+			start := time.Now()
+			origin.bodies.Store(8)
+			for range 8 {
+				readers.Go(read)
+			}
+			readers.Wait()
+			if took := time.Since(start); took > tt.want {
+				t.Errorf("with bodies of %v, the reads took %v", tt.bodyTime, took)
+			}
+		})
+	}
 }
 
 // A jitteryStore answers in 30 to 100 ms, as S3 does, except that a share of its responses take up to 3 s more.
