@@ -94,9 +94,9 @@ keyring:
 # The host network gives full link speed and stable addresses. Without it, containerd may mount /sys
 # read-only, which prevents the daemon from tuning the kernel's read-ahead.
 hostNetwork: true
-# Lets the daemon identify the processes that use a volume. Without it, the daemon cannot tell a killed
-# writer from one that has finished, next-file prefetching needs explicit plans, `status DIR` treats all
-# readers as one, and any signal interrupts a read that has waited for more than a second.
+# Lets the daemon identify the processes that use a volume. Without it, files cannot be opened for
+# writing, next-file prefetching needs explicit plans, `status DIR` treats all readers as one, and
+# any signal interrupts a read that has waited for more than a second.
 hostPID: true
 # Use "::" on IPv6 and dual-stack networks.
 listen: 0.0.0.0
@@ -197,7 +197,8 @@ resources:
   limits: {memory: 4Gi}
 csi:
   # Additional options for `shardwell csi`. By default, every volume needs its own credentials and
-  # must use origin.endpoint. The drivers reload these rules without a restart.
+  # must use origin.endpoint. The drivers reload these rules without a restart, but changing an
+  # exact host in allowEndpoint restarts the daemons.
   config: {}
     # What volumes may read with the node's identity, as NAMESPACE=URI. Either side may be *.
     # allowNodeIdentity: ["training=s3://datasets/imagenet/", "*=s3://public-models/"]
