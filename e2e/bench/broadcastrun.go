@@ -51,7 +51,7 @@ type groupResult struct {
 	OriginCopies float64
 	HedgedCopies float64 // the part of OriginCopies that owners requested to replace late responses
 	VictimShare  float64 `json:",omitempty"` // of the data, that the node with the fault had read by then
-	Timeline     string  // path of the file that traceLinks wrote
+	Timeline     string  `json:"-"`          // path of the file that traceLinks wrote; printed on stderr
 }
 
 // broadcastLink returns the link of every host.
