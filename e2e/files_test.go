@@ -141,9 +141,9 @@ assert [os.wait()[1] for _ in range(3)] == [0, 0, 0]`))
 assert sqlite3.connect(%q).execute("select sum(x) from t").fetchone() == (9,)`, w.b+"db")))
 }
 
-// SEMANTICS D32: A *log* is a file that a process writes with O_APPEND, or that receives text as a process's standard
-// output or standard error. Like any file, a log is stored at `close`. A log is also stored periodically while it is
-// open, when its writer is killed, by `shardwell sync` and at an unmount.
+// SEMANTICS D32: A job's logs are stored even if the job never closes them. A *log* is a file that a process writes
+// with O_APPEND, or that receives text as a process's standard output or standard error. A log is stored at `close`,
+// periodically while it is open, when its writer is killed, by `shardwell sync` and at an unmount.
 func testLogsAtKill(w writeTest) {
 	w = w.with("--atomic-files=*")
 	for i, script := range []string{
@@ -175,9 +175,9 @@ print("done")' >log`))
 // SEMANTICS D36: If a process is killed while writing a file that does not match `--atomic-files`, the file is stored
 // as the process left it. With a healthy origin, the file is stored before `wait` returns in the parent process. -
 // Before a killed writer's data overwrites any stored byte, the previous version is copied to `.shardwell-unsaved`.
-// If that copy is impossible, the file keeps its previous version. - A writer that is killed while its `close`
-// retries a failing upload leaves the previous version in place. - A killed writer that wrote no byte changes
-// nothing.
+// If that copy is impossible, for example because the file exceeds 64 GiB, the file keeps its previous version. - A
+// writer that is killed while its `close` retries a failing upload leaves the previous version in place. - A killed
+// writer that wrote no byte changes nothing.
 func testFilesAtKill(w writeTest) {
 	w.save(w.a+"old", "previous")
 	w.ok(w.python(`inherited = open("inherited", "w")

@@ -271,9 +271,10 @@ func testCloseAfterFailedSync(w writeTest) {
 	w.want("f", "saved")
 }
 
-// SEMANTICS D34: If a file's name matches `--lazy-appends`, a `close` after appends can succeed before the file is
-// stored. The mount stores such a file periodically, on `shardwell sync` and at an unmount, and retries after a
-// failure.
+// SEMANTICS D34: Some programs reopen a file for every append, which would cost an upload each time. If a file's name
+// matches `--lazy-appends` (by default, TensorBoard's event files), a `close` after appends can succeed before the
+// file is stored. The mount stores such a file periodically, on `shardwell sync` and at an unmount, and retries after
+// a failure.
 func testBackgroundClose(w writeTest) {
 	w.ok(os.Mkdir(w.a+"d", 0o755))
 	w.faultWrites(func(_ int64, key string) *origin.Fault {

@@ -214,8 +214,8 @@ func testCloseToOpen(w writeTest) {
 }
 
 // SEMANTICS D3: A file keeps its previous version if a write to it fails. A file whose name matches `--atomic-files`
-// also keeps its previous version if its writer is killed. Neither rule applies to logs (defined in D32), which are
-// useful even when incomplete.
+// (by default, formats such as `*.pt`) also keeps its previous version if its writer is killed. Neither rule applies
+// to logs, which are useful even when incomplete.
 func testKilledWriter(w writeTest) {
 	w = w.with("--atomic-files=*")
 	w.save(w.a+"f", "good")
@@ -369,9 +369,9 @@ func testRenameDirectory(w writeTest) {
 	w.ok(w.shell("rm -r without 1; [ -z $(ls -A) ]"))
 }
 
-// SEMANTICS D6: A saved file other than a log is cached on the node that wrote it. Soon afterwards, its chunks are
-// also cached on the nodes from which the zone's readers will request them, if there is space. Reading the file then
-// downloads nothing from the origin.
+// SEMANTICS D6: Saving a file also caches it, so reading it back downloads nothing from the origin. The file is
+// cached on the node that wrote it, and soon afterwards, if there is space, on the nodes that will serve it to the
+// rest of the zone. This does not apply to logs.
 func testWrittenDataIsCached(w writeTest) {
 	w.c.Origin.Reset()
 	w.ok(os.Mkdir(w.a+"final", 0o755))

@@ -40,8 +40,9 @@ func holdFiles(t *testing.T, m *testMount) int {
 	}
 }
 
-// SEMANTICS C20: All mounts of a tenant use one common share of the node's memory. If a tenant exhausts its share,
-// the remaining tenants still have enough memory to work, and the node stays within `--memory`.
+// SEMANTICS C20: One tenant, such as a Kubernetes namespace, cannot use up a node's memory. All of its mounts draw on
+// one limited share. If the tenant exhausts that share, the remaining tenants still have enough memory to work, and
+// the node stays within `--memory`.
 func TestMountsOfATenantHaveOneShare(t *testing.T) {
 	shorttest.Skip(t)
 	const limit = 8 << 20

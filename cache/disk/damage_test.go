@@ -288,12 +288,13 @@ func TestFilesAreVerifiedOnceAfterEachStart(t *testing.T) {
 	})
 }
 
-// SEMANTICS B5: If a file is fully cached when a program opens it, the kernel reads the cache file directly (FUSE
-// passthrough). - The daemon serves the reads instead if the kernel lacks passthrough, or if the file is already open
-// without passthrough. - A file can use passthrough only after the running daemon has verified its checksums. - The
-// kernel does not verify checksums. If the disk corrupts the file later, only a background scan notices. To verify
-// every read, set `--verify-reads always`, which disables passthrough. - Unpinned files that use passthrough take at
-// most 40% of a cache directory.
+// SEMANTICS B5: If a file of over 256 KiB is fully cached on the local disk when a program opens it, the kernel reads
+// the cache file directly (FUSE passthrough). - The daemon serves the reads instead if the kernel lacks passthrough,
+// or if the file is already open without passthrough. - A file can use passthrough only after the running daemon has
+// verified its checksums. - The kernel does not verify checksums. If the disk corrupts the file later, only a
+// background scan notices. To verify every read, set `--verify-reads always`, which disables passthrough. - An open
+// passthrough file cannot be evicted. To leave room for saves, unpinned files that use passthrough take at most 40%
+// of the space that pins leave in a cache directory.
 func TestDamageWithPassthrough(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	d := openDir(t, cfg)

@@ -94,9 +94,9 @@ func TestPinnedCommitResolvesInOutage(t *testing.T) {
 	})
 }
 
-// SEMANTICS T6: With `--outage-auth-ttl=DURATION`, which is off by default, a mount with its own credentials can open
-// an object while the origin is down if the origin authorized the read at most DURATION ago. The authorization counts
-// only for the same credentials and the same object, and no longer counts once the origin has refused that request.
+// SEMANTICS T6: While the origin is down, it cannot confirm the permissions of a mount with its own credentials. With
+// `--outage-auth-ttl=DURATION`, which is off by default, the mount can still open an object that the origin allowed
+// the same credentials to read at most DURATION ago, unless the origin has since refused that read.
 func TestAuthorizationInOutage(t *testing.T) {
 	for _, ttl := range []time.Duration{0, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {

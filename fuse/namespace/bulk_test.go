@@ -201,10 +201,10 @@ func (f fixture) wantSize(d *dataset, key string, want int64) {
 
 // SEMANTICS F8: With `--consistency auto`, the default, `open` finds a version that was current at most 60 s ago,
 // except during an origin outage. The limit is one hour for *bulk files*: the samples of a large dataset, such as
-// `cats/000123.jpg`. - A bulk file is at most 1 MiB in size, and has a digit in its path below the mount point. - It
-// must also be one of over 10,000 similar small files that the mount knows. - Files are similar if they have the same
-// extension and directory depth. However, a name with a digit (`000123.txt`) is never similar to a name without one
-// (`train.txt`).
+// `cats/000123.jpg`. - A bulk file is at most 1 MiB in size, and has a digit in its path below the mount point. - A
+// file counts as a bulk file only once the mount has seen over 10,000 similar small files. - Files are similar if
+// they have the same extension and directory depth. However, a name with a digit (`000123.txt`) is never similar to a
+// name without one (`train.txt`).
 func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	for format, control := range map[string]string{
 		"v2/a.zarr/0.%d":   "v2/a.zarr/latest",

@@ -27,8 +27,9 @@ import (
 
 func onlyList(op objstore.Op, _ string) bool { return op == objstore.OpList }
 
-// SEMANTICS T5: A mount that uses the node's credentials never returns data that only a tenant's credentials may
-// read. This holds regardless of the state and the settings of the other nodes.
+// SEMANTICS T5: A tenant's private data does not leak through the cache to mounts that use the node's credentials.
+// Such a mount never returns data that only a tenant's credentials may read. This holds regardless of the state and
+// the settings of the other nodes.
 func TestNodeCannotReadTenantData(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -17,9 +17,9 @@ import (
 	"github.com/shardwell/shardwell/peer/health"
 )
 
-// SEMANTICS O13: The commands `get`, `warm` and `snapshot` fail if their cached metadata has expired and the origin
-// cannot refresh it. The exception is `get --allow-stale`, which uses expired metadata during an outage, within the
-// limits that O5 sets for mounts.
+// SEMANTICS O13: During an origin outage, the commands `get`, `warm` and `snapshot` fail once their cached metadata
+// has expired. The exception is `get --allow-stale`, which uses expired metadata as a read-only mount does: if it is
+// younger than `--max-stale` or belongs to a pinned dataset.
 func TestListWaitsForSlowOriginAndSurvivesOutage(t *testing.T) {
 	t.Parallel()
 	const listDelay = 3500 * time.Millisecond // long enough for a probe

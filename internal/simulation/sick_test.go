@@ -14,8 +14,8 @@ import (
 )
 
 // SEMANTICS C9: Within seconds, readers stop using a node that fails to forward data or is much slower than the other
-// nodes. Only the chunks that this node owns may be read from the origin again. A slow node still serves cached data
-// that the origin cannot provide, and readers use the node again when it has recovered.
+// nodes. Only the data that this node caches for its zone may be read from the origin again. A slow node still serves
+// cached data that the origin cannot provide, and readers use the node again when it has recovered.
 func TestSickNodesDoNotSlowAJob(t *testing.T) {
 	shorttest.Skip(t)
 	forSeeds(t, 5, func(t *testing.T, seed uint64) { checkSickNodes(t, seed, []int{3, 5}[seed%2]) })

@@ -13,10 +13,10 @@ import (
 // SEMANTICS O1: Each zone fetches each block from the origin once, regardless of the number of readers. Nodes without
 // `--zone` form one zone. - A zone fetches a block again in only three cases: no node has the block cached, a slow
 // origin request is sent a second time, or the node that caches the block for the zone is much slower than the other
-// nodes. - Testing whether a node is slow can also repeat a download, of at most two chunks. - If a dataset is over
-// four times as large as the cache, small random reads are not cached, so each such read can reach the origin. - A
-// read goes to another zone in only three cases: the reader's zone has no running node that stores data, the reader's
-// node cannot reach the origin, or the file was saved but is not yet uploaded.
+// nodes. - To test whether a node is slow, the cluster can also repeat the download of up to two chunks. - If a
+// dataset is over four times as large as the cache, small random reads are not cached, so each such read can reach
+// the origin. - A read goes to another zone in only three cases: the reader's zone has no running node that stores
+// data, the reader's node cannot reach the origin, or the file was saved but is not yet uploaded.
 //
 // Zones appear, shrink to nothing, lose their owners and are cut off, in random order. After each change, the
 // nodes of some zones read new files at once.

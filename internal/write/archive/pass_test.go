@@ -183,8 +183,9 @@ func (j *job) runWithCopiers(n uint64) {
 	j.wantArchived()
 }
 
-// SEMANTICS D42: Before anything in a directory of the archive changes, the directory is listed in the archive's
-// `.shardwell-incomplete`. The directory stays on that list until all of its files have been copied.
+// SEMANTICS D42: The archive's `.shardwell-incomplete` lists the directories that are only partly copied. A directory
+// is added to the list before anything in its archived copy changes, and stays there until all of its files have been
+// copied.
 //
 // The jobs write no marker. They use new names or one name, and prune in any order. Every state of the bucket is
 // one in which the cluster could be lost.

@@ -43,10 +43,10 @@ func (c *cluster) wantRead(m mount, name, content string) {
 	}
 }
 
-// SEMANTICS D15: With peer durability, an upload that the origin keeps refusing holds up all later uploads. Within a
-// minute, opening files for writing starts to fail, until the cause is repaired. `shardwell sync --discard` abandons
-// the refused change. Files that were still waiting are then uploaded to `lost+found`, if their data is intact. The
-// command deletes and overwrites nothing at the origin.
+// SEMANTICS D15: With peer durability, files are uploaded in order, so an upload that the origin keeps refusing holds
+// up all later ones. Within a minute, opening files for writing starts to fail, until the cause is repaired. -
+// `shardwell sync --discard` abandons the refused change. Files that were still waiting are then uploaded to
+// `lost+found`, if their data is intact. The command deletes and overwrites nothing at the origin.
 func TestBothCopiesAreLost(t *testing.T) {
 	shorttest.Skip(t)
 	for _, layout := range []string{"step-%d/shard", "step-%d.pt", "all/%d/rank0/shard"} {
@@ -159,7 +159,7 @@ func (c *cluster) copyPrefix(to string) Access {
 
 // SEMANTICS D16: Peer durability records pending uploads in a journal, which it stores under the mounted prefix. If
 // the journal is deleted, damaged or replaced with a backup, you can still read uploaded files, but any attempt to
-// make a change fails at once. Copying the prefix elsewhere is safe once all uploads have finished: the copy can be
+// make a change fails at once. - Copying the prefix elsewhere is safe once all uploads have finished: the copy can be
 // mounted with or without peer durability.
 func TestCopiedPrefix(t *testing.T) {
 	withCluster(t, 2, 1, func(c *cluster) {
