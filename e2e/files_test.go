@@ -142,8 +142,9 @@ assert sqlite3.connect(%q).execute("select sum(x) from t").fetchone() == (9,)`, 
 }
 
 // SEMANTICS D32: A job's logs are stored even if the job never closes them. A *log* is a file that a process writes
-// with O_APPEND, or that receives text as a process's standard output or standard error. A log is stored at `close`,
-// periodically while it is open, when its writer is killed, by `shardwell sync` and at an unmount.
+// with O_APPEND, or that receives text as a process's standard output or standard error. A file with a checkpoint's
+// name, such as `model.pt`, is never a log. A log is stored at `close`, periodically while it is open, when its
+// writer is killed, by `shardwell sync` and at an unmount.
 func testLogsAtKill(w writeTest) {
 	w = w.with("--atomic-files=*")
 	for i, script := range []string{

@@ -85,8 +85,9 @@ func (w writeTest) syncAfterLosses() {
 	w.wantSynced()
 }
 
-// SEMANTICS D12: Before an orderly stop, the daemon stores all logs and waits up to 20 s for running uploads. If no
-// keeper is running, the daemon also waits for programs to close the files that they have changed.
+// SEMANTICS D12: Before an orderly stop, the daemon stores all log files that jobs are writing, and waits up to 20 s
+// for running uploads. If no `shardwell-keeper` is running to keep the mounts open, the daemon also waits for
+// programs to close the files that they have changed.
 func TestSaveCompletesDuringShutdown(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1, Keeper: true}))
 	n := w.c.Nodes[0]

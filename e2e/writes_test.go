@@ -267,7 +267,8 @@ os.close(inherited); os.write(notify, b"x"); os.wait()'`))
 }
 
 // SEMANTICS D4: If writers on two mounts change the same file at once, their data is never mixed. The first `close`
-// stores its version. The second `close` fails with ESTALE, unless both versions are equal.
+// stores its version. The second `close` fails with ESTALE, unless both versions are equal. For a file that matches
+// `--lazy-appends`, the conflict may be detected only after `close` has succeeded.
 func testWriteConflicts(w writeTest) {
 	for name, content := range map[string]string{"small": "loser", "large": randomText(multipartBytes)} {
 		for _, winner := range []string{"created", "replaced"} {

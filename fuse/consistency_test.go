@@ -35,7 +35,7 @@ func content(t *testing.T, path string) string {
 // version can be older only during an origin outage.
 //
 // SEMANTICS F2: With `--consistency open`, `open` and `stat` find a version that was current after the call began.
-// They return ENOENT if the object had been deleted by then.
+// They return ENOENT if the object had been deleted before the call began.
 func TestOverwrittenWhileOpen(t *testing.T) {
 	for mode, c := range map[string]namespace.Consistency{"open": {Mode: namespace.ModeOpen}, "ttl": {TTL: time.Millisecond}} {
 		t.Run(mode, func(t *testing.T) {

@@ -293,8 +293,8 @@ func TestFilesAreVerifiedOnceAfterEachStart(t *testing.T) {
 // or if the file is already open without passthrough. - A file can use passthrough only after the running daemon has
 // verified its checksums. - The kernel does not verify checksums. If the disk corrupts the file later, only a
 // background scan notices. To verify every read, set `--verify-reads always`, which disables passthrough. - An open
-// passthrough file cannot be evicted. To leave room for saves, unpinned files that use passthrough take at most 40%
-// of the space that pins leave in a cache directory.
+// passthrough file cannot be evicted to make room for a save. Unpinned files that use passthrough are therefore
+// limited to 40% of a cache directory's unpinned space.
 func TestDamageWithPassthrough(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	d := openDir(t, cfg)

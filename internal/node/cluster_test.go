@@ -143,8 +143,8 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 	}
 }
 
-// SEMANTICS C2: Cached data survives a rolling restart of all nodes, and the removal of a node with `shardwell
-// drain`: the next epoch reads no data from the origin.
+// SEMANTICS C2: Cached data survives a rolling restart of all nodes. It also survives the removal of a node, if
+// `shardwell drain` has succeeded on that node. In both cases, the next epoch reads no data from the origin.
 func TestRollingRestartUnderReaders(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()

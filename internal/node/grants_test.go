@@ -39,12 +39,12 @@ func (w *tenants) epoch(t *testing.T, dir string, files map[string][]byte) (coun
 	return counts
 }
 
-// SEMANTICS T3: A mount need not ask the origin for permission each time it opens a small object (up to 1 MiB). The
-// cluster remembers which credentials the origin has allowed to read or prefetch the object. - Credentials can be
-// revoked, so a mount relies on remembered permissions only if its credentials have passed a test on a few of its
-// files within the last `--auth-ttl`. - If the origin denies a read that it had allowed before, all nodes forget the
-// permissions of those credentials for that bucket. `shardwell refresh` also makes the nodes forget them. -
-// Remembered permissions are not used by mounts with `--consistency open`, by `hf://` mounts, or on nodes with
+// SEMANTICS T3: Permissions for small objects (up to 1 MiB) are remembered. Once the origin has let a set of
+// credentials read or prefetch such an object, any mount with those credentials can open it without asking again. -
+// To notice revoked credentials, a mount tests them on a few of its files. It uses remembered permissions only if a
+// test has passed within the last `--auth-ttl`. - If the origin denies a read that it had allowed before, all nodes
+// forget the permissions of those credentials for that bucket. `shardwell refresh` also makes the nodes forget them.
+// - Remembered permissions are not used by mounts with `--consistency open`, by `hf://` mounts, or on nodes with
 // `--strict-auth`.
 func TestSmallFilesAreAuthorizedOnce(t *testing.T) {
 	t.Parallel()

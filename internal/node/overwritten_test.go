@@ -73,9 +73,9 @@ func TestReopenAfterOverwrite(t *testing.T) {
 
 // SEMANTICS F7: An object can be overwritten or deleted after a mount has cached its metadata. When a program first
 // opens a file whose data is not cached, the mount checks for such a change, and fetches new metadata if it finds
-// one. - Checking a file over 1 MiB for an overwrite downloads one block, so these checks are limited to one every 5
-// s, with bursts of up to eight. - A mount with `--consistency immutable` does not check for an overwrite. A mount
-// with `--prefetch random` checks only files of up to 256 KiB.
+// one. - Files over 1 MiB are not always checked for an overwrite, because each check downloads a block. The mount
+// can check eight such files in quick succession, and then one every 5 s. - A mount with `--consistency immutable`
+// does not check for an overwrite. A mount with `--prefetch random` checks only files of up to 256 KiB.
 func TestOpenAfterOverwrite(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -138,10 +138,10 @@ func TestQuotaWithLRUKeepsRecentFiles(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version. Three things
-// delay this: - A reader still has the old version open. - A mount may still have the old version's metadata cached.
-// The node waits for its mounts' metadata TTL, but at most ten minutes. With `--consistency auto`, it waits 60 s for
-// all files. - A mounted or pinned snapshot covers the object's name.
+// SEMANTICS K5: When the cluster notices that an object was overwritten, the nodes remove the old version from their
+// caches. They wait as long as someone may still need that version: - A reader still has the old version open. - A
+// mount may not have noticed the overwrite yet. The nodes allow the mount's TTL for that: 60 s by default, and at
+// most ten minutes. - A snapshot that may include the object is mounted or pinned.
 func TestOverwrittenVersionIsFreed(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -214,10 +214,10 @@ func TestUnequalDisksFormOneCache(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: Once the cluster has seen a new version of an object, each node frees the old version. Three things
-// delay this: - A reader still has the old version open. - A mount may still have the old version's metadata cached.
-// The node waits for its mounts' metadata TTL, but at most ten minutes. With `--consistency auto`, it waits 60 s for
-// all files. - A mounted or pinned snapshot covers the object's name.
+// SEMANTICS K5: When the cluster notices that an object was overwritten, the nodes remove the old version from their
+// caches. They wait as long as someone may still need that version: - A reader still has the old version open. - A
+// mount may not have noticed the overwrite yet. The nodes allow the mount's TTL for that: 60 s by default, and at
+// most ten minutes. - A snapshot that may include the object is mounted or pinned.
 func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, map[string][]byte{"live": {1}, "mounted": {2}, "pinned": {3}}).URL()))

@@ -115,10 +115,10 @@ func (j *job) checkRemovals() {
 	}
 }
 
-// SEMANTICS D17: With peer durability, deleting many files finishes in the background. After 16 deletions in a row,
-// `unlink` returns without waiting for the deletion to be recorded in the bucket's list of pending changes. On every
-// node, lookups, later changes and `shardwell sync` wait until it is recorded, so they never miss it. Deletions that
-// are not yet recorded survive a daemon restart that takes less than 30 s.
+// SEMANTICS D17: With peer durability, `unlink` normally waits until the deletion is recorded in the journal. After
+// 16 deletions in a row, further ones are recorded in the background. No node can miss such a deletion, because
+// lookups, later changes and `shardwell sync` wait until it is recorded. An unrecorded deletion survives a daemon
+// restart that takes less than 30 s.
 func TestQueuedDeletions(t *testing.T) {
 	// Node 0 has just deleted the files, and the last ones are in its queue.
 	for name, test := range map[string]func(c *cluster, files []objstore.Info, last string){

@@ -43,10 +43,11 @@ func (c *cluster) wantRead(m mount, name, content string) {
 	}
 }
 
-// SEMANTICS D15: With peer durability, files are uploaded in order, so an upload that the origin keeps refusing holds
-// up all later ones. Within a minute, opening files for writing starts to fail, until the cause is repaired. -
-// `shardwell sync --discard` abandons the refused change. Files that were still waiting are then uploaded to
-// `lost+found`, if their data is intact. The command deletes and overwrites nothing at the origin.
+// SEMANTICS D15: With peer durability, files are uploaded one after another in the background. If the bucket keeps
+// rejecting one file, the files behind it must wait. Within a minute, programs get an error when they open a file for
+// writing. - If you cannot repair the cause, run `shardwell sync --discard` to give up on the rejected file. The
+// waiting files may depend on that file, so they are uploaded to the directory `lost+found` instead of their own
+// paths, if their data is intact. The command deletes and overwrites nothing in the bucket.
 func TestBothCopiesAreLost(t *testing.T) {
 	shorttest.Skip(t)
 	for _, layout := range []string{"step-%d/shard", "step-%d.pt", "all/%d/rank0/shard"} {
