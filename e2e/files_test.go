@@ -141,10 +141,10 @@ assert [os.wait()[1] for _ in range(3)] == [0, 0, 0]`))
 assert sqlite3.connect(%q).execute("select sum(x) from t").fetchone() == (9,)`, w.b+"db")))
 }
 
-// SEMANTICS D32: A job's logs are stored even if the job never closes them. A *log* is a file that a process writes
-// with O_APPEND, or that receives text as a process's standard output or standard error. A file with a checkpoint's
-// name, such as `model.pt`, is never a log. A log is stored at `close`, periodically while it is open, when its
-// writer is killed, by `shardwell sync` and at an unmount.
+// SEMANTICS D32: A job's logs are stored even if the job never closes them. The mount stores a log periodically while
+// it is open, and also at `close`, when its writer is killed, on `shardwell sync` and at an unmount. - A file counts
+// as a *log* if a process writes it with O_APPEND, or sends text to it as standard output or standard error. - A file
+// with a checkpoint's name, such as `model.pt`, is never a log.
 func testLogsAtKill(w writeTest) {
 	w = w.with("--atomic-files=*")
 	for i, script := range []string{
@@ -174,11 +174,11 @@ print("done")' >log`))
 }
 
 // SEMANTICS D36: If a process is killed while writing a file that does not match `--atomic-files`, the file is stored
-// as the process left it. With a healthy origin, the file is stored before `wait` returns in the parent process. -
-// Before a killed writer's data overwrites any stored byte, the previous version is copied to `.shardwell-unsaved`.
-// If that copy is impossible, for example because the file exceeds 64 GiB, the file keeps its previous version. - A
-// writer that is killed while its `close` retries a failing upload leaves the previous version in place. - A killed
-// writer that wrote no byte changes nothing.
+// as the process left it. With a healthy origin, the file is stored before `wait` returns in the parent process. - If
+// storing the file would overwrite any byte of the previous version, the mount first backs up that version in
+// `.shardwell-unsaved`. If the backup is impossible, for example because the file exceeds 64 GiB, the previous
+// version stays in place. - A writer that is killed while its `close` retries a failing upload leaves the previous
+// version in place. - A killed writer that wrote no byte changes nothing.
 func testFilesAtKill(w writeTest) {
 	w.save(w.a+"old", "previous")
 	w.ok(w.python(`inherited = open("inherited", "w")

@@ -292,9 +292,9 @@ func TestFilesAreVerifiedOnceAfterEachStart(t *testing.T) {
 // the cache file directly (FUSE passthrough). - The daemon serves the reads instead if the kernel lacks passthrough,
 // or if the file is already open without passthrough. - A file can use passthrough only after the running daemon has
 // verified its checksums. - The kernel does not verify checksums. If the disk corrupts the file later, only a
-// background scan notices. To verify every read, set `--verify-reads always`, which disables passthrough. - An open
-// passthrough file cannot be evicted to make room for a save. Unpinned files that use passthrough are therefore
-// limited to 40% of a cache directory's unpinned space.
+// background scan notices. To verify every read, set `--verify-reads always`, which disables passthrough. - A
+// passthrough file cannot be evicted while it is open. To leave room for saves, such files may fill at most 40% of
+// the space that pinned data leaves in a cache directory. Pinned files do not count toward this limit.
 func TestDamageWithPassthrough(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	d := openDir(t, cfg)

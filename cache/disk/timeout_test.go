@@ -23,10 +23,9 @@ func eventually(t *testing.T, what string, cond func() bool) {
 	}
 }
 
-// SEMANTICS K6: Reads through the daemon become slower but never fail when a cache disk is broken, full or
-// unresponsive, even at startup. Reads that bypass the daemon are not covered: the kernel normally reads fully cached
-// files straight from the disk (passthrough). Once the node notices the disk's failure, all newly opened files are
-// read through the daemon.
+// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even at startup, the daemon still serves every read,
+// only more slowly. This does not cover fully cached files that the kernel reads straight from the disk
+// (passthrough). Once the node notices the failure, it stops using passthrough for newly opened files.
 //
 // Calls to a hung disk time out and leak bounded resources, and the disk recovers afterwards.
 func TestHangingDisk(t *testing.T) {

@@ -94,9 +94,10 @@ func TestPinnedCommitResolvesInOutage(t *testing.T) {
 	})
 }
 
-// SEMANTICS T6: While the origin is down, it cannot confirm the permissions of a mount with its own credentials. With
-// `--outage-auth-ttl=DURATION`, which is off by default, the mount can still open an object that the origin allowed
-// the same credentials to read at most DURATION ago, unless the origin has since refused that read.
+// SEMANTICS T6: While the origin is down, it cannot confirm the permissions of a mount with its own credentials.
+// `--outage-auth-ttl` (off by default) lets the mount rely on earlier answers. With `6h`, for example, the mount can
+// open an object that the same credentials were allowed to read in the last six hours. A later refusal by the origin
+// cancels that permission.
 func TestAuthorizationInOutage(t *testing.T) {
 	for _, ttl := range []time.Duration{0, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {

@@ -202,8 +202,9 @@ func (f fixture) wantSize(d *dataset, key string, want int64) {
 // SEMANTICS F8: With `--consistency auto`, the default, `open` finds a version that was current at most 60 s ago,
 // except during an origin outage. The limit is one hour for *bulk files*: the samples of a large dataset, such as
 // `cats/000123.jpg`. - A bulk file is small and numbered: it is at most 1 MiB, and has a digit in its path below the
-// mount point. - It is also one of many: the mount has seen over 10,000 small files with the same extension and
-// directory depth. Names with a digit (`000123.txt`) and names without one (`train.txt`) are counted separately.
+// mount point. - It is also one of many: the mount has seen over 10,000 similar small files. Two files are similar if
+// they have the same extension and directory depth, and if both names or neither contain a digit. For example,
+// `train.txt` is not similar to `000123.txt`.
 func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	for format, control := range map[string]string{
 		"v2/a.zarr/0.%d":   "v2/a.zarr/latest",
@@ -235,9 +236,9 @@ func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 
 // SEMANTICS F9: A mount can take an hour to notice a change to a bulk file (one of the many small files of a large
 // dataset). The change appears within 60 s in three cases: - A program lists the file's directory. - A new mount or
-// Pod starts to use the file. - The mount notices that any other bulk file has changed. To find such changes, it
-// checks a few recently opened bulk files each minute. It starts checking once programs have opened three different
-// bulk files, or the same ones ten times in total.
+// Pod starts to use the file. - The mount notices that any other bulk file has changed. Each minute, it checks a few
+// recently opened bulk files for changes. These checks begin once programs have opened three different bulk files, or
+// have opened bulk files ten times.
 func TestBulkBecomesFreshEarly(t *testing.T) {
 	keys := grid(110, 100)
 	for name, trigger := range map[string]func(fixture, *dataset){

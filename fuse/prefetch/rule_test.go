@@ -295,14 +295,14 @@ func TestNonOwnerReceivesWhatItReads(t *testing.T) {
 }
 
 // SEMANTICS O7: A small random read normally fetches the 256 KiB blocks that contain it. With `--prefetch auto`, the
-// amount depends on the size of the dataset: - If the dataset fits the cache, the cluster switches from single blocks
-// to downloading the whole object. It switches once readers have waited, in total, a quarter of the time that the
-// whole download would take. Each reader's node still receives only what it reads. - If the dataset does not fit, but
-// a job reads all parts of a few files before it moves on, those files are fetched in chunks of 8 MiB. This rule does
-// not apply to model weights and Parquet files. - If the data being read is over four times as large as the cache,
-// each read bypasses the cache and fetches only the requested pages. This rule does not apply to model weights,
-// Parquet files, pinned or warmed data, or the Hugging Face Hub. No read bypasses the cache with `--max-origin-rate`,
-// or while the origin fails or throttles.
+// amount depends on the size of the dataset: - If the dataset fits the cache, repeated cache misses make the cluster
+// download the whole object. The download starts once the waits for single blocks add up to a quarter of the time
+// that it would take. Each reader's node still receives only what it reads. - If the dataset does not fit, but a job
+// reads all parts of a few files before it moves on, those files are fetched in chunks of 8 MiB. This rule does not
+// apply to model weights and Parquet files. - If the data being read is over four times as large as the cache, each
+// read bypasses the cache and fetches only the requested pages. This rule does not apply to model weights, Parquet
+// files, pinned or warmed data, or the Hugging Face Hub. No read bypasses the cache with `--max-origin-rate`, or
+// while the origin fails or throttles.
 func TestRandomReadsDownloadTheObject(t *testing.T) {
 	generate(func(seed uint64, r *rand.Rand) {
 		net, size := generateNetwork(r), between(r, gib, 2*gib)

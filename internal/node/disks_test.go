@@ -75,10 +75,9 @@ func (d *failingDisk) fail(file string) {
 	}
 }
 
-// SEMANTICS K6: Reads through the daemon become slower but never fail when a cache disk is broken, full or
-// unresponsive, even at startup. Reads that bypass the daemon are not covered: the kernel normally reads fully cached
-// files straight from the disk (passthrough). Once the node notices the disk's failure, all newly opened files are
-// read through the daemon.
+// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even at startup, the daemon still serves every read,
+// only more slowly. This does not cover fully cached files that the kernel reads straight from the disk
+// (passthrough). Once the node notices the failure, it stops using passthrough for newly opened files.
 //
 // One of two disks fails.
 func TestPassthroughOnAFailingDisk(t *testing.T) {
@@ -148,10 +147,9 @@ func dataFile(d *disk.Dir, id chunk.ObjectID) string {
 	return filepath.Join(d.Path(), "objects", id.String()[:2], id.String()+".data")
 }
 
-// SEMANTICS K6: Reads through the daemon become slower but never fail when a cache disk is broken, full or
-// unresponsive, even at startup. Reads that bypass the daemon are not covered: the kernel normally reads fully cached
-// files straight from the disk (passthrough). Once the node notices the disk's failure, all newly opened files are
-// read through the daemon.
+// SEMANTICS K6: If a cache disk is broken, full or unresponsive, even at startup, the daemon still serves every read,
+// only more slowly. This does not cover fully cached files that the kernel reads straight from the disk
+// (passthrough). Once the node notices the failure, it stops using passthrough for newly opened files.
 //
 // The node starts and reports the disk's state.
 //

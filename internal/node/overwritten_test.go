@@ -71,9 +71,9 @@ func TestReopenAfterOverwrite(t *testing.T) {
 	}
 }
 
-// SEMANTICS F7: An object can be overwritten or deleted after a mount has cached its metadata. When a program first
-// opens a file whose data is not cached, the mount checks for such a change, and fetches new metadata if it finds
-// one. - Files over 1 MiB are not always checked for an overwrite, because each check downloads a block. The mount
+// SEMANTICS F7: When a program first opens a file whose data is not cached, the mount checks whether the object has
+// been overwritten or deleted at the origin. If so, the mount updates its cached metadata. The check has these
+// limits: - Files over 1 MiB are not always checked for an overwrite, because each check downloads a block. The mount
 // can check eight such files in quick succession, and then one every 5 s. - A mount with `--consistency immutable`
 // does not check for an overwrite. A mount with `--prefetch random` checks only files of up to 256 KiB.
 func TestOpenAfterOverwrite(t *testing.T) {

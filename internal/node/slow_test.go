@@ -18,8 +18,8 @@ import (
 )
 
 // SEMANTICS O13: During an origin outage, the commands `get`, `warm` and `snapshot` fail once their cached metadata
-// has expired. The exception is `get --allow-stale`, which uses expired metadata as a read-only mount does: if it is
-// younger than `--max-stale` or belongs to a pinned dataset.
+// has expired. With `--allow-stale`, `get` keeps working as a read-only mount does. It accepts expired metadata that
+// is younger than `--max-stale` or that belongs to a pinned dataset.
 func TestListWaitsForSlowOriginAndSurvivesOutage(t *testing.T) {
 	t.Parallel()
 	const listDelay = 3500 * time.Millisecond // long enough for a probe

@@ -11,8 +11,8 @@ import (
 )
 
 // SEMANTICS O1: Each zone fetches each block from the origin once, regardless of the number of readers. Nodes without
-// `--zone` form one zone. - A zone fetches a block again in only three cases: no node has the block cached, a slow
-// origin request is sent a second time, or the node that caches the block for the zone is much slower than the other
+// `--zone` form one zone. - A zone fetches a block again only if no node has it cached, or to avoid a delay. The
+// delay can come from a slow origin request, or from a node that caches the block but is much slower than the other
 // nodes. - To test whether a node is slow, the cluster can also repeat the download of up to two chunks. - If a
 // dataset is over four times as large as the cache, small random reads are not cached, so each such read can reach
 // the origin. - A read goes to another zone in only three cases: the reader's zone has no running node that stores

@@ -108,10 +108,10 @@ func (j *job) race() {
 	}
 }
 
-// SEMANTICS D40: Jobs often announce a finished checkpoint by writing a *marker* file, such as `latest`. A marker
-// reaches the archive only after all files that are older than it, unless those files are deleted or replaced in the
-// meantime. Shardwell cannot know which files are markers, so it applies this rule to every file of up to 64 KiB and
-// to the newest file of each directory.
+// SEMANTICS D40: Jobs often announce a finished checkpoint by writing a *marker* file, such as `latest`. Before
+// Shardwell archives a marker, it archives all older files, except any that are deleted or replaced in the meantime.
+// Shardwell cannot recognize markers, so it treats two kinds of file as markers: every file of up to 64 KiB, and the
+// newest file of each directory.
 func TestMarkersNameCompleteCheckpoints(t *testing.T) {
 	markers := 0
 	for seed := range *histories {

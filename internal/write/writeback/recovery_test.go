@@ -44,10 +44,10 @@ func (c *cluster) wantRead(m mount, name, content string) {
 }
 
 // SEMANTICS D15: With peer durability, files are uploaded one after another in the background. If the bucket keeps
-// rejecting one file, the files behind it must wait. Within a minute, programs get an error when they open a file for
-// writing. - If you cannot repair the cause, run `shardwell sync --discard` to give up on the rejected file. The
-// waiting files may depend on that file, so they are uploaded to the directory `lost+found` instead of their own
-// paths, if their data is intact. The command deletes and overwrites nothing in the bucket.
+// rejecting one file, the files behind it must wait. So that jobs notice, opening a file for writing starts to fail
+// within a minute. - If you cannot repair the cause, run `shardwell sync --discard` to give up on the rejected file.
+// The intact files behind it are then uploaded to `lost+found` instead of their own paths, because they may refer to
+// the missing file. The command deletes and overwrites nothing in the bucket.
 func TestBothCopiesAreLost(t *testing.T) {
 	shorttest.Skip(t)
 	for _, layout := range []string{"step-%d/shard", "step-%d.pt", "all/%d/rank0/shard"} {
@@ -160,8 +160,8 @@ func (c *cluster) copyPrefix(to string) Access {
 
 // SEMANTICS D16: Peer durability records pending uploads in a journal, which it stores under the mounted prefix. If
 // the journal is deleted, damaged or replaced with a backup, you can still read uploaded files, but any attempt to
-// make a change fails at once. - Copying the prefix elsewhere is safe once all uploads have finished: the copy can be
-// mounted with or without peer durability.
+// make a change fails at once. - Although the prefix contains the journal, you can safely copy the prefix elsewhere
+// once all uploads have finished. The copy can be mounted with or without peer durability.
 func TestCopiedPrefix(t *testing.T) {
 	withCluster(t, 2, 1, func(c *cluster) {
 		p, m := c.proc(1), c.mount(0)
