@@ -139,9 +139,9 @@ func TestQuotaWithLRUKeepsRecentFiles(t *testing.T) {
 }
 
 // SEMANTICS K5: When the cluster notices that an object was overwritten, the nodes remove the old version from their
-// caches. They wait as long as someone may still need that version: - A reader still has the old version open. - A
-// mount may not have noticed the overwrite yet. The nodes allow the mount's TTL for that: 60 s by default, and at
-// most ten minutes. - A snapshot that may include the object is mounted or pinned.
+// caches. Three things delay the removal: - A reader still has the old version open. - A mount may not have noticed
+// the overwrite yet. Each node waits for the longest TTL of its own mounts: 60 s by default, and at most ten minutes.
+// - A snapshot that may include the object is mounted or pinned.
 func TestOverwrittenVersionIsFreed(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -215,9 +215,9 @@ func TestUnequalDisksFormOneCache(t *testing.T) {
 }
 
 // SEMANTICS K5: When the cluster notices that an object was overwritten, the nodes remove the old version from their
-// caches. They wait as long as someone may still need that version: - A reader still has the old version open. - A
-// mount may not have noticed the overwrite yet. The nodes allow the mount's TTL for that: 60 s by default, and at
-// most ten minutes. - A snapshot that may include the object is mounted or pinned.
+// caches. Three things delay the removal: - A reader still has the old version open. - A mount may not have noticed
+// the overwrite yet. Each node waits for the longest TTL of its own mounts: 60 s by default, and at most ten minutes.
+// - A snapshot that may include the object is mounted or pinned.
 func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, map[string][]byte{"live": {1}, "mounted": {2}, "pinned": {3}}).URL()))

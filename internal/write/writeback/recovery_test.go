@@ -43,11 +43,11 @@ func (c *cluster) wantRead(m mount, name, content string) {
 	}
 }
 
-// SEMANTICS D15: With peer durability, files are uploaded one after another in the background. If the bucket keeps
-// rejecting one file, the files behind it must wait. So that jobs notice, opening a file for writing starts to fail
-// within a minute. - If you cannot repair the cause, run `shardwell sync --discard` to give up on the rejected file.
-// The intact files behind it are then uploaded to `lost+found` instead of their own paths, because they may refer to
-// the missing file. The command deletes and overwrites nothing in the bucket.
+// SEMANTICS D15: With peer durability, files are uploaded in the background, and appear in the bucket in order. If
+// the bucket keeps rejecting one file, the files behind it must wait. So that jobs notice, opening a file for writing
+// starts to fail within a minute. - If you cannot repair the cause, run `shardwell sync --discard` to give up on the
+// rejected file. The intact files behind it are then uploaded to `lost+found` instead of their own paths, because
+// they may refer to the missing file. The command deletes and overwrites nothing in the bucket.
 func TestBothCopiesAreLost(t *testing.T) {
 	shorttest.Skip(t)
 	for _, layout := range []string{"step-%d/shard", "step-%d.pt", "all/%d/rank0/shard"} {
