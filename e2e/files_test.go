@@ -142,9 +142,7 @@ assert sqlite3.connect(%q).execute("select sum(x) from t").fetchone() == (9,)`, 
 }
 
 // SEMANTICS D32: A job's logs are stored even if the job never closes them. The mount stores a log periodically while
-// it is open, and also at `close`, when its writer is killed, on `shardwell sync` and at an unmount. - A file counts
-// as a *log* if a process writes it with O_APPEND, or sends text to it as standard output or standard error. - A file
-// with a checkpoint's name, such as `model.pt`, is never a log.
+// it is open, and also at `close`, when its writer is killed, on `shardwell sync` and at an unmount.
 func testLogsAtKill(w writeTest) {
 	w = w.with("--atomic-files=*")
 	for i, script := range []string{

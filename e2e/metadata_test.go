@@ -12,9 +12,6 @@ import (
 
 // SEMANTICS O10: After `shardwell warm --pin`, the dataset can be mounted, listed and read during an origin outage,
 // even after all nodes have restarted. Pinned data that a full disk has evicted is not covered.
-//   - To read through an outage, a mount must be read-only, with `auto`, `ttl` or `immutable` consistency.
-//   - A mount that needs the origin's permission for each object, such as a mount with its own credentials, is not
-//     covered.
 func TestPinnedDatasetSurvivesOutage(t *testing.T) {
 	failures, err := outage.Run(start(t, outage.Options()), bucket)
 	for name, errs := range failures {

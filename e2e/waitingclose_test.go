@@ -352,9 +352,7 @@ func testRetriesMakeNoReplicas(w writeTest) {
 
 // SEMANTICS D35: A save can fail because the writer is killed, or because it conflicts with another mount's change.
 // The mount then makes one attempt to keep the new data in the directory `.shardwell-unsaved` at the mount's root.
-// The next `shardwell sync` on that mount fails and names the affected files. - A file of over 1 GiB is not kept,
-// unless it is a log, in which case its last 1 GiB is kept. The directory holds the newest 256 unsaved files, up to
-// 64 GiB in total.
+// The next `shardwell sync` on that mount fails and names the affected files.
 func testUnsavedFiles(w writeTest) {
 	w = w.with("--atomic-files=*.csv")
 	const limit = 256

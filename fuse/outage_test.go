@@ -35,11 +35,6 @@ func TestRepeatedLookupWaitsOnce(t *testing.T) {
 
 // SEMANTICS O5: While the origin is down, a read-only mount with `auto`, `ttl` or `immutable` consistency keeps using
 // its expired metadata. The metadata must be younger than `--max-stale` (default 24 h) or belong to a pinned dataset.
-// - Programs can look up and open files, and can list a directory whose whole listing is cached. The node logs and
-// counts these calls, and `shardwell status` shows them. - A call waits for the origin and then fails with EIO if its
-// metadata is not cached, if `shardwell refresh` has invalidated the metadata, or if the mount has `open`
-// consistency. - Looking up a name that the expired metadata lacks also fails with EIO. ENOENT could be wrong,
-// because the file may have been created since.
 func TestMountServesCachedEntriesDuringOutage(t *testing.T) {
 	shorttest.Skip(t)
 	const timeout = time.Second

@@ -289,12 +289,7 @@ func TestFilesAreVerifiedOnceAfterEachStart(t *testing.T) {
 }
 
 // SEMANTICS B5: If a file of over 256 KiB is fully cached on the local disk when a program opens it, the kernel reads
-// the cache file directly (FUSE passthrough). - The daemon serves the reads instead if the kernel lacks passthrough,
-// or if the file is already open without passthrough. - A file can use passthrough only after the running daemon has
-// verified its checksums. - The kernel does not verify checksums. If the disk corrupts the file later, only a
-// background scan notices. To verify every read, set `--verify-reads always`, which disables passthrough. - A
-// passthrough file cannot be evicted while it is open. To leave room for saves, such files may fill at most 40% of
-// the space that pinned data leaves in a cache directory. Pinned files do not count toward this limit.
+// the cached copy directly, without the daemon. This Linux feature is called FUSE *passthrough*.
 func TestDamageWithPassthrough(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	d := openDir(t, cfg)

@@ -289,9 +289,7 @@ func (p peers) List(ctx context.Context, a chunk.Access, q objstore.Query, req o
 }
 
 // SEMANTICS O2: The nodes share the metadata that they fetch. The whole cluster therefore sends one HEAD request for
-// an object, and one request for each page of a listing, until that metadata expires (once per TTL). - A directory
-// that programs keep listing can be requested more often: up to four times per TTL. - To detect changed data and
-// revoked permissions, each mount also sends its own HEAD requests for a few small files.
+// an object, and one request for each page of a listing, until that metadata expires (once per TTL).
 func TestClusterFetchesOnce(t *testing.T) {
 	for _, tc := range []struct {
 		owner []int

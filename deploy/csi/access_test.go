@@ -55,9 +55,7 @@ func (s *nodeService) daemonMounts(t *testing.T) int {
 }
 
 // SEMANTICS V2: Two volumes share a mount only if they have the same namespace, dataset, credentials and consistency
-// mode. Their files must also have the same owner, group and permissions. - A job's prefetch plan, the list of what
-// it will read next, is shared only among the volumes of one mount. - A changed Secret or token takes effect without
-// a remount, at the kubelet's next periodic update of the volume.
+// mode. Their files must also have the same owner, group and permissions.
 func TestRotatedSecret(t *testing.T) {
 	f := newFake()
 	s, log := fakeDriver(t, f, tenant.Policy{})

@@ -119,9 +119,7 @@ func TestRepublishCannotRedirectCredentials(t *testing.T) {
 }
 
 // SEMANTICS V2: Two volumes share a mount only if they have the same namespace, dataset, credentials and consistency
-// mode. Their files must also have the same owner, group and permissions. - A job's prefetch plan, the list of what
-// it will read next, is shared only among the volumes of one mount. - A changed Secret or token takes effect without
-// a remount, at the kubelet's next periodic update of the volume.
+// mode. Their files must also have the same owner, group and permissions.
 func TestNamespacesAreIsolated(t *testing.T) {
 	s, _ := fakeDriver(t, newFake(), tenant.Policy{})
 	limit := s.driver.volumes.maxNamespaceVolumes

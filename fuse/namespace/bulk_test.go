@@ -199,12 +199,8 @@ func (f fixture) wantSize(d *dataset, key string, want int64) {
 	}
 }
 
-// SEMANTICS F8: With `--consistency auto`, the default, `open` finds a version that was current at most 60 s ago,
-// except during an origin outage. The limit is one hour for *bulk files*: the samples of a large dataset, such as
-// `cats/000123.jpg`. - A bulk file is small and numbered: it is at most 1 MiB, and has a digit in its path below the
-// mount point. - It is also one of many: the mount has seen over 10,000 similar small files. Two files are similar if
-// they have the same extension and directory depth, and if both names or neither contain a digit. For example,
-// `train.txt` is not similar to `000123.txt`.
+// SEMANTICS F8: With `--consistency auto`, the default, `open` notices a changed file within 60 s, unless the origin
+// is down. For the samples of a large dataset, such as `cats/000123.jpg`, it can take an hour.
 func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	for format, control := range map[string]string{
 		"v2/a.zarr/0.%d":   "v2/a.zarr/latest",
@@ -234,11 +230,9 @@ func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	}
 }
 
-// SEMANTICS F9: A mount can take an hour to notice a change to a bulk file (one of the many small files of a large
-// dataset). The change appears within 60 s in three cases: - A program lists the file's directory. - A new mount or
-// Pod starts to use the file. - The mount notices that any other bulk file has changed. Each minute, it checks a few
-// recently opened bulk files for changes. These checks begin once programs have opened three different bulk files, or
-// have opened bulk files ten times.
+// SEMANTICS F9: A change to a sample of a large dataset (a bulk file) appears within 60 s, instead of an hour, if a
+// program lists its directory or a new mount or Pod starts. The same is true once the mount has found any other
+// sample changed.
 func TestBulkBecomesFreshEarly(t *testing.T) {
 	keys := grid(110, 100)
 	for name, trigger := range map[string]func(fixture, *dataset){

@@ -294,15 +294,9 @@ func TestNonOwnerReceivesWhatItReads(t *testing.T) {
 	}
 }
 
-// SEMANTICS O7: A small random read normally fetches the 256 KiB blocks that contain it. With `--prefetch auto`, the
-// amount depends on the size of the dataset: - If the dataset fits the cache, repeated cache misses make the cluster
-// download the whole object. The download starts once the waits for single blocks add up to a quarter of the time
-// that it would take. Each reader's node still receives only what it reads. - If the dataset does not fit, but a job
-// reads all parts of a few files before it moves on, those files are fetched in chunks of 8 MiB. This rule does not
-// apply to model weights and Parquet files. - If the data being read is over four times as large as the cache, each
-// read bypasses the cache and fetches only the requested pages. This rule does not apply to model weights, Parquet
-// files, pinned or warmed data, or the Hugging Face Hub. No read bypasses the cache with `--max-origin-rate`, or
-// while the origin fails or throttles.
+// SEMANTICS O7: A small read at a random position normally downloads only the 256 KiB blocks that contain the
+// requested bytes. With `--prefetch auto`, the default, the mount adapts that amount to the dataset, as described
+// below.
 func TestRandomReadsDownloadTheObject(t *testing.T) {
 	generate(func(seed uint64, r *rand.Rand) {
 		net, size := generateNetwork(r), between(r, gib, 2*gib)
@@ -346,14 +340,8 @@ func TestLightSamplingDownloadsLittle(t *testing.T) {
 	}
 }
 
-// SEMANTICS W5: With `--background-fill auto`, the cluster downloads a directory tree in the background only if
-// reading on demand has proved slow. Readers must have waited for several of the tree's files or subdirectories, in
-// total for a quarter of the time that the download would take.
-//   - On a snapshot mount, a background download starts only after readers have also waited for about 3% of the
-//     tree's files.
-//   - A background download skips checkpoints such as `step-100`, and files whose extension differs from that of the
-//     files being read.
-//   - A tree that exceeds the cache or the mount's `--quota` is not downloaded in the background.
+// SEMANTICS W5: With `--background-fill auto`, the cluster downloads a whole directory tree in the background only
+// after readers have waited for several of its files or subdirectories.
 func TestSiblingsAreNotFetched(t *testing.T) {
 	for _, format := range []string{
 		"run/step-%d.pt", "run/%d.pt", "run/epoch=%d.ckpt", "run/model_%d.bin", "run/checkpoint-%d/part-#.bin",

@@ -71,11 +71,8 @@ func TestReopenAfterOverwrite(t *testing.T) {
 	}
 }
 
-// SEMANTICS F7: When a program first opens a file whose data is not cached, the mount checks whether the object has
-// been overwritten or deleted at the origin. If so, the mount updates its cached metadata. The check has these
-// limits: - Files over 1 MiB are not always checked for an overwrite, because each check downloads a block. The mount
-// can check eight such files in quick succession, and then one every 5 s. - A mount with `--consistency immutable`
-// does not check for an overwrite. A mount with `--prefetch random` checks only files of up to 256 KiB.
+// SEMANTICS F7: A program that opens an uncached file normally gets the current version, even if the object was
+// overwritten a moment ago. The first `open` of such a file checks whether the object has changed or been deleted.
 func TestOpenAfterOverwrite(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -69,8 +69,7 @@ func (r *running) bytesOnDisk(t *testing.T, match func(disk.Entry) bool) (sum in
 }
 
 // SEMANTICS K1: With the default `--cache-policy epoch`, a mounted dataset is not evicted to make room for unpinned
-// data. One copy is protected in each zone that the mounts read from: the copy on the node that normally serves the
-// data. Extra copies, such as those made while that node is slow, can be evicted.
+// data.
 func TestMountPolicyReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

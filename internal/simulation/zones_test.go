@@ -10,13 +10,8 @@ import (
 	"github.com/shardwell/shardwell/cache"
 )
 
-// SEMANTICS O1: Each zone fetches each block from the origin once, regardless of the number of readers. Nodes without
-// `--zone` form one zone. - A zone fetches a block again only if no node has it cached, or to avoid a delay. The
-// delay can come from a slow origin request, or from a node that caches the block but is much slower than the other
-// nodes. - To test whether a node is slow, the cluster can also repeat the download of up to two chunks. - If a
-// dataset is over four times as large as the cache, small random reads are not cached, so each such read can reach
-// the origin. - A read goes to another zone in only three cases: the reader's zone has no running node that stores
-// data, the reader's node cannot reach the origin, or the file was saved but is not yet uploaded.
+// SEMANTICS O1: Each zone downloads each block from the origin once, however many nodes read it, for as long as the
+// block stays cached. Nodes without `--zone` form one zone.
 //
 // Zones appear, shrink to nothing, lose their owners and are cut off, in random order. After each change, the
 // nodes of some zones read new files at once.

@@ -129,10 +129,7 @@ func detect(t *testing.T, h *Health) time.Duration {
 }
 
 // SEMANTICS O11: A node considers a bucket down only when its own test requests keep failing and other nodes get no
-// answer either. A bucket that is only slow, throttles requests, or fails some of them is not considered down. - The
-// test requests must get errors for 5 s, or no answer for 30 s. - If the bucket's recent answers were very slow, the
-// node waits longer for an answer, up to 50 s. - These times apply to the default `--origin-timeout`. Doubling that
-// setting doubles them.
+// answer either. A bucket that is only slow, throttles requests, or fails some of them is not considered down.
 func TestDetection(t *testing.T) {
 	const forever = 1000 * time.Hour
 	for _, timeout := range []time.Duration{8 * time.Second, time.Minute, 10 * time.Minute} {

@@ -45,9 +45,7 @@ func (c *cluster) wantRead(m mount, name, content string) {
 
 // SEMANTICS D15: With peer durability, files are uploaded in the background, and appear in the bucket in order. If
 // the bucket keeps rejecting one file, the files behind it must wait. So that jobs notice, opening a file for writing
-// starts to fail within a minute. - If you cannot repair the cause, run `shardwell sync --discard` to give up on the
-// rejected file. The intact files behind it are then uploaded to `lost+found` instead of their own paths, because
-// they may refer to the missing file. The command deletes and overwrites nothing in the bucket.
+// starts to fail within a minute.
 func TestBothCopiesAreLost(t *testing.T) {
 	shorttest.Skip(t)
 	for _, layout := range []string{"step-%d/shard", "step-%d.pt", "all/%d/rank0/shard"} {
@@ -160,8 +158,7 @@ func (c *cluster) copyPrefix(to string) Access {
 
 // SEMANTICS D16: Peer durability records pending uploads in a journal, which it stores under the mounted prefix. If
 // the journal is deleted, damaged or replaced with a backup, you can still read uploaded files, but any attempt to
-// make a change fails at once. - Although the prefix contains the journal, you can safely copy the prefix elsewhere
-// once all uploads have finished. The copy can be mounted with or without peer durability.
+// make a change fails at once.
 func TestCopiedPrefix(t *testing.T) {
 	withCluster(t, 2, 1, func(c *cluster) {
 		p, m := c.proc(1), c.mount(0)
