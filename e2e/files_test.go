@@ -172,11 +172,11 @@ print("done")' >log`))
 }
 
 // SEMANTICS D36: If a process is killed while writing a file that does not match `--atomic-files`, the file is stored
-// as the process left it. With a healthy origin, the file is stored before `wait` returns in the parent process. - If
-// storing the file would overwrite any byte of the previous version, the mount first backs up that version in
-// `.shardwell-unsaved`. If the backup is impossible, for example because the file exceeds 64 GiB, the previous
-// version stays in place. - A writer that is killed while its `close` retries a failing upload leaves the previous
-// version in place. - A killed writer that wrote no byte changes nothing.
+// as the process left it. With a healthy origin, the file is stored before `wait` returns in the parent process. -
+// Unless the process only appended to the file, the mount first backs up the previous version in
+// `.shardwell-unsaved`. If the backup is impossible, for example because that version exceeds 64 GiB, the mount does
+// not replace the stored file. - A writer that is killed while its `close` retries a failing upload leaves the
+// previous version in place. - A killed writer that wrote no byte changes nothing.
 func testFilesAtKill(w writeTest) {
 	w.save(w.a+"old", "previous")
 	w.ok(w.python(`inherited = open("inherited", "w")

@@ -106,11 +106,9 @@ func (w writeTest) contents(root string) map[string]string {
 	return all
 }
 
-// SEMANTICS D1: When `fsync` or a writer's last `close` succeeds, the whole file is stored under its name, in every
-// open mode. With the default durability, `rename`, `unlink`, `mkdir` and `rmdir` also take effect at the origin
-// before they return. A last `close` can succeed before the file is stored in two cases: - The process has appended
-// to a file that matches `--lazy-appends` (by default, TensorBoard's event files). - The process was already writing
-// the file when it was passed another descriptor for that file over a Unix socket (`SCM_RIGHTS`).
+// SEMANTICS D1: When `fsync` or a writer's last `close` succeeds, the whole file is stored under its name, whichever
+// flags it was opened with. With the default durability, `rename`, `unlink`, `mkdir` and `rmdir` also take effect at
+// the origin before they return.
 func testRandomOperations(w writeTest, stored func(name string) string) {
 	model := fileTree{root: w.TempDir() + "/", rng: rand.New(rand.NewPCG(seed, 0))}
 	mounted := fileTree{rng: rand.New(rand.NewPCG(seed, 0))}

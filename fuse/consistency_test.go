@@ -34,8 +34,8 @@ func content(t *testing.T, path string) string {
 // SEMANTICS F1: With `--consistency ttl=DURATION`, `open` finds a version that was current at most DURATION ago. The
 // version can be older only during an origin outage.
 //
-// SEMANTICS F2: With `--consistency open`, `open` and `stat` find a version that was current after the call began.
-// They return ENOENT if the object had been deleted before the call began.
+// SEMANTICS F2: With `--consistency open`, every `open` or `stat` call sees all changes made to the object before the
+// call began. If the object was deleted, the call returns ENOENT.
 func TestOverwrittenWhileOpen(t *testing.T) {
 	for mode, c := range map[string]namespace.Consistency{"open": {Mode: namespace.ModeOpen}, "ttl": {TTL: time.Millisecond}} {
 		t.Run(mode, func(t *testing.T) {

@@ -200,7 +200,7 @@ func (f fixture) wantSize(d *dataset, key string, want int64) {
 }
 
 // SEMANTICS F8: With `--consistency auto`, the default, `open` notices a changed file within 60 s, unless the origin
-// is down. For the samples of a large dataset, such as `cats/000123.jpg`, it can take an hour.
+// is down. For the small files that make up a large dataset, such as `cats/000123.jpg`, it can take an hour.
 func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	for format, control := range map[string]string{
 		"v2/a.zarr/0.%d":   "v2/a.zarr/latest",
@@ -230,9 +230,9 @@ func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	}
 }
 
-// SEMANTICS F9: A change to a sample of a large dataset (a bulk file) appears within 60 s, instead of an hour, if a
-// program lists its directory or a new mount or Pod starts. The same is true once the mount has found any other
-// sample changed.
+// SEMANTICS F9: A mount can take an hour to notice that a small file in a large dataset (a bulk file) has changed.
+// Any of these events cuts the delay to 60 s: - A program lists the file's directory. - A new mount or Pod starts to
+// use the dataset. - The mount finds that another bulk file has changed.
 func TestBulkBecomesFreshEarly(t *testing.T) {
 	keys := grid(110, 100)
 	for name, trigger := range map[string]func(fixture, *dataset){

@@ -341,7 +341,7 @@ func TestLightSamplingDownloadsLittle(t *testing.T) {
 }
 
 // SEMANTICS W5: With `--background-fill auto`, the cluster downloads a whole directory tree in the background only
-// after readers have waited for several of its files or subdirectories.
+// after readers have had cache misses in several of its files or subdirectories.
 func TestSiblingsAreNotFetched(t *testing.T) {
 	for _, format := range []string{
 		"run/step-%d.pt", "run/%d.pt", "run/epoch=%d.ckpt", "run/model_%d.bin", "run/checkpoint-%d/part-#.bin",

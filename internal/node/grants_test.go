@@ -39,13 +39,9 @@ func (w *tenants) epoch(t *testing.T, dir string, files map[string][]byte) (coun
 	return counts
 }
 
-// SEMANTICS T3: The nodes remember who may read a small object (up to 1 MiB). Once the origin has allowed a read or
-// prefetch of the object, any mount with the same credentials can open it without asking the origin for permission. -
-// Credentials can be revoked, so a mount checks that the origin still lets it read a few of its files. The mount uses
-// remembered permissions only if such a check has passed within the last `--auth-ttl`. - If the origin denies a read
-// that it had allowed before, all nodes forget the permissions of those credentials for that bucket. `shardwell
-// refresh` also makes the nodes forget them. - Remembered permissions are not used by mounts with `--consistency
-// open`, by `hf://` mounts, or on nodes with `--strict-auth`.
+// SEMANTICS T3: Asking the origin for permission at every `open` would make small objects (up to 1 MiB) slow to read.
+// Once the origin has allowed a read or prefetch of such an object, the nodes remember the permission for all mounts
+// with the same credentials.
 func TestSmallFilesAreAuthorizedOnce(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

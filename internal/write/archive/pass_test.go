@@ -108,10 +108,10 @@ func (j *job) race() {
 	}
 }
 
-// SEMANTICS D40: Jobs often announce a finished checkpoint by writing a *marker* file, such as `latest`. Before
-// Shardwell archives a marker, it archives all older files, except any that are deleted or replaced in the meantime.
-// Shardwell cannot recognize markers, so it treats two kinds of file as markers: every file of up to 64 KiB, and the
-// newest file of each directory.
+// SEMANTICS D40: A file that announces a finished checkpoint, such as `latest`, must not reach the archive before the
+// checkpoint does. Such files are usually small or written last. Shardwell therefore holds back every file of up to
+// 64 KiB, and the newest file of each directory, until all older files are archived. It does not wait for files that
+// are deleted or replaced in the meantime.
 func TestMarkersNameCompleteCheckpoints(t *testing.T) {
 	markers := 0
 	for seed := range *histories {

@@ -116,9 +116,8 @@ func (j *job) checkRemovals() {
 }
 
 // SEMANTICS D17: With peer durability, `unlink` normally waits until the deletion is recorded in the journal. After
-// 16 deletions in a row, `unlink` stops waiting, and further deletions are recorded in the background. Every node
-// still sees these deletions, because lookups, later changes and `shardwell sync` wait for them. They also survive a
-// daemon restart that takes less than 30 s, even if they are not yet recorded.
+// 16 deletions in a row, as in `rm -r`, `unlink` only queues the deletion and returns. Queued deletions survive a
+// daemon restart that takes less than 30 s.
 func TestQueuedDeletions(t *testing.T) {
 	// Node 0 has just deleted the files, and the last ones are in its queue.
 	for name, test := range map[string]func(c *cluster, files []objstore.Info, last string){

@@ -43,9 +43,9 @@ func (c *cluster) wantRead(m mount, name, content string) {
 	}
 }
 
-// SEMANTICS D15: With peer durability, files are uploaded in the background, and appear in the bucket in order. If
-// the bucket keeps rejecting one file, the files behind it must wait. So that jobs notice, opening a file for writing
-// starts to fail within a minute.
+// SEMANTICS D15: With peer durability, saved files wait in a queue and reach the bucket in order. If the bucket keeps
+// rejecting one file, that file blocks the queue. Within a minute, the mount starts refusing to open files for
+// writing, so that jobs notice the problem.
 func TestBothCopiesAreLost(t *testing.T) {
 	shorttest.Skip(t)
 	for _, layout := range []string{"step-%d/shard", "step-%d.pt", "all/%d/rank0/shard"} {
