@@ -104,9 +104,9 @@ func TestSaveCompletesDuringShutdown(t *testing.T) {
 	w.wantSynced()
 }
 
-// SEMANTICS D14: All writable mounts show the same modification time for a directory. A directory created by `mkdir`
-// or `rename` shows when that call was made, even if the directory reaches the bucket later. A directory that exists
-// only as a prefix of object names shows the modification time of the first file listed under it.
+// SEMANTICS D14: All writable mounts show the same modification time for a directory. For a directory that `mkdir` or
+// `rename` created, that is the time of the call. For a directory that exists only as a prefix of object names, it is
+// the modification time of the first file in the directory's listing.
 func TestDirectoryTimes(t *testing.T) {
 	shared := t.TempDir()
 	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})
