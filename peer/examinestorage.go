@@ -183,7 +183,9 @@ func (e *examination) storageFault(ctx context.Context, age time.Duration, linkR
 // be slower than the smallest test. Its path to the origin is tested only once, because the origin may be capped.
 func (e *examination) mayTestOnlyOwner(t *traffic) bool {
 	isRepeated := t.missed && e.attempt > 0
-	return t.late.isLarge() && !isRepeated && t.reports > 1 && minTestRate >= ownerFactor*t.fromOrigin
+	// A relay may have read nothing else, and its readers cannot judge the owner, whom they do not ask.
+	isWorthTest := t.late.isLarge() || t.late.req.From != ""
+	return isWorthTest && !isRepeated && t.reports > 1 && minTestRate >= ownerFactor*t.fromOrigin
 }
 
 // testSpan returns blocks from the rest of the awaited chunk, as many as arrive in successorTestTime at the given rate.
