@@ -29,6 +29,8 @@ const (
 	// Some members get maxBusyWait instead, because they report late even if they are healthy: the relays and the only
 	// owner of a broadcast, whose links are full, and an owner at which requests for small files are queuing.
 	maxBusyWait = 5 * time.Second
+	// maxBurstTime is how long a healthy relay may wait for blocks that its upstream member has cached.
+	maxBurstTime = 1500 * time.Millisecond
 	// Serving requestsPerBlock small requests counts as sending a block. Each takes about as much CPU time as a
 	// block, but a member with a slow link can serve many too.
 	requestsPerBlock = 4
@@ -202,6 +204,11 @@ func (e *examination) judgeRelay(ctx context.Context, upstream Member) *health.E
 	}
 	e.awaitReports(ctx, 3, maxCounterWait)
 	e.awaitReports(ctx, 2, maxBusyWait)
+	// Blocks also wait at the upstream member when a burst fills its link, but not for long.
+	waitsUpstream := !late.trails(atRelay) && late.trails(atUpstream.CachedBlocks)
+	if waitsUpstream && !e.remainsOutlier(ctx, maxBurstTime) {
+		return nil
+	}
 	t := e.traffic.Load()
 	// A full downlink delays and drops acknowledgments, so even a healthy member then sends slowly.
 	rate := t.sent + t.generated
