@@ -26,6 +26,8 @@ const (
 	// A body that is silent for maxBodySilence while others advance is repeated even if the limit on hedges is
 	// reached. TCP doubles its pause after each lost retransmission, so a new connection is then much faster.
 	maxBodySilence = 2 * time.Second
+	// maxSilentRepeats bounds those repeats for one body, in case the origin stalls in every response.
+	maxSilentRepeats = 2
 	// bodyHedgeCost is how many hedges a repeated body counts as, because of that load.
 	bodyHedgeCost = 4
 	// bodyStepBytes is the amount of a response body whose transfer time is one latency sample.
@@ -208,6 +210,7 @@ type hedgedBody struct {
 	silent    *time.Timer   // cancels body earlier if other bodies advance meanwhile
 	stepsSeen atomic.Int64  // store.steps when the current Read began
 	stalls    int           // responses canceled since the last byte
+	repeats   int           // responses canceled in all
 	stepBytes int           // read in the current step
 	stepTime  time.Duration // spent in Read in the current step
 }
@@ -252,6 +255,7 @@ func (b *hedgedBody) Read(p []byte) (int, error) {
 			return n, err
 		}
 		b.stalls++
+		b.repeats++
 		if err := b.open(asHedge(b.ctx)); n > 0 || err != nil {
 			return n, err
 		}
@@ -283,7 +287,7 @@ func (b *hedgedBody) timedRead(p []byte) (int, error) {
 		b.stuck.Reset(limit)
 		defer b.stuck.Stop()
 	}
-	if b.stalls == 0 {
+	if b.stalls == 0 && b.repeats < maxSilentRepeats {
 		b.stepsSeen.Store(s.steps.Load())
 		b.silent.Reset(max(delay, maxBodySilence))
 		defer b.silent.Stop()

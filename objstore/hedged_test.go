@@ -212,6 +212,29 @@ func TestSilentBodiesAreRepeatedWhileOthersAdvance(t *testing.T) {
 	}
 }
 
+func TestSilentBodiesAreNotRepeatedWithoutEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const bodies = 20
+		m, _, info, _ := object(1 << 16)
+		origin := &stallingStore{Store: m}
+		origin.bodies.Store(1000)
+		hedger := objstore.NewHedger(time.Minute)
+		ctx, cancel := context.WithTimeout(t.Context(), 11*time.Second)
+		defer cancel()
+		var readers sync.WaitGroup
+		for range bodies {
+			readers.Go(func() { _, _ = readAll(ctx, hedger.Wrap(origin, objstore.Bucket{}), info, 0, info.Size) })
+		}
+		for backoff.Sleep(ctx, 700*time.Millisecond) == nil { // another client of the bucket advances
+			_, _ = readAll(ctx, hedger.Wrap(m, objstore.Bucket{}), info, 0, 10)
+		}
+		readers.Wait()
+		if got := origin.requests.Load(); got > 3*bodies+8 {
+			t.Errorf("%d bodies took %d requests", bodies, got)
+		}
+	})
+}
+
 // A jitteryStore answers in 30 to 100 ms, as S3 does, except that a share of its responses take up to 3 s more.
 type jitteryStore struct {
 	objstore.Store
