@@ -222,18 +222,26 @@ func TestCopiesLeaveRoomForAReaderThatReturns(t *testing.T) {
 			pause := time.Duration(rng.Float64() * chunks / 2 * float64(chunkTime))
 			r := newFixture(t, 1024, nil)
 			defer r.shutdown(t)
-			obj, data := r.put("saved", chunks*chunkBytes)
+			files := 1 << rng.IntN(5)
+			_, data := r.put("content", chunks*chunkBytes)
 			shard, _ := r.put("shard", chunkBytes)
 			r.cfg.Peers = sharedLink(data, chunkTime*block/chunkBytes)
-			saved, err := r.OpenAs(obj, func() chunk.Identity { return chunk.NoIdentity })
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer saved.Close()
 			start := time.Now()
 			var copies sync.WaitGroup
-			for i := range uint32(chunks) {
-				copies.Go(func() { _ = saved.EnsureCached(t.Context(), i, chunk.Bulk) })
+			for file := range files {
+				obj, _ := r.put(fmt.Sprint("saved", file), chunks/files*chunkBytes)
+				saved, err := r.OpenAs(obj, func() chunk.Identity { return chunk.NoIdentity })
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer saved.Close()
+				for i := range uint32(chunks / files) {
+					copies.Go(func() {
+						if err := saved.EnsureCached(t.Context(), i, chunk.Bulk); err != nil {
+							t.Error(err)
+						}
+					})
+				}
 			}
 			time.Sleep(pause)
 			f := r.open(t, shard)
@@ -243,8 +251,8 @@ func TestCopiesLeaveRoomForAReaderThatReturns(t *testing.T) {
 				t.Errorf("after %v, a read took %v on a link that needs %v", pause, took, chunkTime)
 			}
 			copies.Wait()
-			if saved.CachedBytes() != obj.Size || time.Since(start) > (chunks+1)*chunkTime+3*time.Second {
-				t.Errorf("copied %d bytes in %v, at %v per chunk", saved.CachedBytes(), time.Since(start), chunkTime)
+			if time.Since(start) > (chunks+1)*chunkTime+3*time.Second {
+				t.Errorf("copied %d files in %v, at %v per chunk", files, time.Since(start), chunkTime)
 			}
 		})
 	}

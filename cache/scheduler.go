@@ -33,10 +33,11 @@ type scheduler struct {
 	geometry    chunk.Geometry
 	maxRequests int // per lane
 
-	mu      sync.Mutex
-	lanes   *simplelru.LRU[laneKey, *lane]
-	backlog map[*lane]struct{} // lanes with queued work
-	copies  bulkPace           // of all lanes without an identity, which can only copy from other nodes
+	mu       sync.Mutex
+	lanes    *simplelru.LRU[laneKey, *lane]
+	backlog  map[*lane]struct{} // lanes with queued work
+	copies   bulkPace           // of all lanes without an identity, which can only copy from other nodes
+	copyTurn copyTurn
 }
 
 type laneKey struct {

@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"cmp"
 	"math"
 	"time"
 
@@ -19,6 +20,9 @@ const (
 	bulkRecovery = 5 * time.Second
 	// maxCopyQueue bounds the transfer time of the copies in flight, and so the delay of a reader that arrives.
 	maxCopyQueue = 100 * time.Millisecond
+	// A copy holds up another lane for slowCopyFactor times as long as a chunk of that lane takes, up to maxCopyTurn.
+	slowCopyFactor = 3
+	maxCopyTurn    = 2 * time.Second
 )
 
 // A bulkPace leaves a full link to the streams, before their readers have to wait. A stream that
@@ -29,7 +33,7 @@ type bulkPace struct {
 	slowedAt time.Time
 	streamAt time.Time // of the latest block of a stream
 	next     time.Time // earliest start of a request
-	timed    bool      // a timer will start it
+	wakeAt   time.Time // when a timer will next dispatch, unless that is past
 }
 
 // gapAt returns the current gap between two chunks.
@@ -74,33 +78,68 @@ func (s *scheduler) admitBulk(l *lane, blocks uint32) bool {
 		return false // the end of a copy dispatches again
 	}
 	delay := b.delay(now)
+	takesTurns := b == &s.copies && s.maxCopies(l, now) == 1
+	if takesTurns {
+		delay = max(delay, s.turnDelay(l, now))
+	}
 	if delay <= 0 {
+		if takesTurns {
+			s.copyTurn = copyTurn{lane: l, start: now}
+		}
 		b.next = now.Add(b.gapAt(now) * time.Duration(blocks) / time.Duration(s.geometry.BlocksPerChunk()))
 		return true
 	}
-	if !b.timed {
-		b.timed = true
+	if due := now.Add(delay); !b.wakeAt.After(now) || due.Before(b.wakeAt) {
+		b.wakeAt = due
 		time.AfterFunc(delay, func() {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			b.timed = false
 			s.dispatch()
 		})
 	}
 	return false
 }
 
-// hasRoomForCopy reports whether the copies of l, with some more blocks, stay within maxCopyQueue or one chunk.
-// Beside readers, the bound is always one chunk.
+// chunkTime returns how long a chunk of l takes on an idle path, or 0 if that is unknown.
+func (s *scheduler) chunkTime(l *lane, now time.Time) time.Duration {
+	requests := s.geometry.BlocksPerChunk() / l.window.RequestBlocks()
+	return l.window.Conditions(now).TransferTime * time.Duration(requests)
+}
+
+// maxCopies returns how many chunks a lane of copies may have in flight: those that fit in maxCopyQueue, and at least
+// one. Beside readers, the bound is always one.
 //
 // A bound also applies on an idle link: a job reads nothing while it saves, and a started copy cannot yield.
-func (s *scheduler) hasRoomForCopy(l *lane, blocks uint32, now time.Time) bool {
-	chunks := int64(1)
-	transfer := l.window.Conditions(now).TransferTime
-	if transfer > 0 && now.Sub(s.copies.streamAt) >= yieldTime {
-		chunks = max(1, int64(maxCopyQueue/transfer))
+func (s *scheduler) maxCopies(l *lane, now time.Time) int64 {
+	chunkTime := s.chunkTime(l, now)
+	if chunkTime == 0 || now.Sub(s.copies.streamAt) < yieldTime {
+		return 1
 	}
-	return l.permits == 0 || l.inFlight+l.window.Charge(blocks) <= chunks*l.window.Charge(s.geometry.BlocksPerChunk())
+	return max(1, int64(maxCopyQueue/chunkTime))
+}
+
+// hasRoomForCopy reports whether the copies of l, with some more blocks, stay within maxCopies.
+func (s *scheduler) hasRoomForCopy(l *lane, blocks uint32, now time.Time) bool {
+	limit := s.maxCopies(l, now) * l.window.Charge(s.geometry.BlocksPerChunk())
+	return l.permits == 0 || l.inFlight+l.window.Charge(blocks) <= limit
+}
+
+// A copyTurn is the latest copy of a lane that may have only one chunk in flight. Such lanes take turns, because
+// they share the node's link.
+type copyTurn struct {
+	lane  *lane
+	start time.Time
+}
+
+// turnDelay returns how long l must wait for its turn. It may be negative. A copy that takes much longer than those
+// of l has a slow sender and leaves the link free, so l stops waiting for it.
+func (s *scheduler) turnDelay(l *lane, now time.Time) time.Duration {
+	turn := s.copyTurn
+	if turn.lane == nil || turn.lane == l || turn.lane.permits == 0 {
+		return 0
+	}
+	patience := cmp.Or(slowCopyFactor*s.chunkTime(l, now), maxCopyTurn)
+	return min(patience, maxCopyTurn) - now.Sub(turn.start)
 }
 
 // paceBulk is called for each block of f. The caller holds scheduler.mu.
