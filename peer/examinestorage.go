@@ -184,7 +184,8 @@ func (e *examination) storageFault(ctx context.Context, age time.Duration, linkR
 func (e *examination) mayTestOnlyOwner(t *traffic) bool {
 	isRepeated := t.missed && e.attempt > 0
 	// A relay may have read nothing else, and its readers cannot judge the owner, whom they do not ask.
-	isWorthTest := t.late.isLarge() || t.late.req.From != ""
+	isRelaying := t.late.req.From != "" && t.late.req.Level >= levelRoot
+	isWorthTest := t.late.isLarge() || isRelaying
 	return isWorthTest && !isRepeated && t.reports > 1 && minTestRate >= ownerFactor*t.fromOrigin
 }
 
