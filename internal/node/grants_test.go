@@ -3,6 +3,7 @@ package node
 import (
 	"errors"
 	"fmt"
+	"net/http"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -27,14 +28,17 @@ func samples(prefix string, count int) map[string][]byte {
 	return files
 }
 
-// epoch reads files, and returns the origin's requests by kind since the last call.
+// epoch reads files, and returns the origin's requests by kind since the last call. It omits denied requests,
+// because a spot check can draw a forbidden file, and a denied HEAD is followed by a GET of one byte.
 func (w *tenants) epoch(t *testing.T, dir string, files map[string][]byte) (counts [objstore.NumOps]int) {
 	t.Helper()
 	if err := readAll(dir, files); err != nil {
 		t.Fatal(err)
 	}
 	for _, r := range w.Requests() {
-		counts[r.Op]++
+		if r.Status != http.StatusForbidden {
+			counts[r.Op]++
+		}
 	}
 	return counts
 }
