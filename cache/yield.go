@@ -138,8 +138,8 @@ func (s *scheduler) turnDelay(l *lane, now time.Time) time.Duration {
 	if turn.lane == nil || turn.lane == l || turn.lane.permits == 0 {
 		return 0
 	}
-	patience := cmp.Or(slowCopyFactor*s.chunkTime(l, now), maxCopyTurn)
-	return min(patience, maxCopyTurn) - now.Sub(turn.start)
+	timeout := cmp.Or(slowCopyFactor*s.chunkTime(l, now), maxCopyTurn)
+	return min(timeout, maxCopyTurn) - now.Sub(turn.start)
 }
 
 // paceBulk is called for each block of f. The caller holds scheduler.mu.
