@@ -18,6 +18,13 @@ import (
 	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
+// storeAllCopies makes the write queues larger than a test's files. Otherwise a node whose disk stalls omits its
+// copies of the blocks that other nodes own.
+func storeAllCopies(_ int, cfg *config.Config) {
+	cfg.Memory = 512 << 20
+	cfg.ChunkSize = 2 << 20
+}
+
 // Three nodes concurrently read small objects and a striped one.
 func TestOriginIsReadOnce(t *testing.T) {
 	shorttest.Skip(t)
@@ -25,7 +32,10 @@ func TestOriginIsReadOnce(t *testing.T) {
 	needMounts(t)
 	files := testFiles()
 	o := newOrigin(t, files)
-	nodes := startCluster(t, o.URL(), 3, func(_ int, cfg *config.Config) { cfg.PrefetchShards = 0 }) // prefetching would add listings
+	nodes := startCluster(t, o.URL(), 3, func(i int, cfg *config.Config) {
+		storeAllCopies(i, cfg)
+		cfg.PrefetchShards = 0 // prefetching would add listings
+	})
 	var dirs []string
 	for _, n := range nodes {
 		dirs = append(dirs, n.mountOn(t, "s3://data/"))
@@ -112,7 +122,7 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 	needMounts(t)
 	files := map[string][]byte{"a/small": randomBytes(2<<20, 1), "a/big": randomBytes(8<<20, 2), "b/other": randomBytes(2<<20, 3)}
 	o := newOrigin(t, files)
-	nodes := startCluster(t, o.URL(), 2, nil)
+	nodes := startCluster(t, o.URL(), 2, storeAllCopies)
 	dir := nodes[0].mountOn(t, "s3://data/a")
 	if err := readAll(dir, map[string][]byte{"small": files["a/small"], "big": files["a/big"]}); err != nil {
 		t.Fatal(err)
