@@ -29,7 +29,7 @@ const (
 	// Some members get maxBusyWait instead, because they report late even if they are healthy: the relays and the only
 	// owner of a broadcast, whose links are full, and an owner at which requests for small files are queuing.
 	maxBusyWait = 5 * time.Second
-	// maxBurstTime is how long a healthy relay may wait for blocks that its upstream member has cached.
+	// maxBurstTime is how long a burst may keep blocks waiting at a healthy relay or at its upstream member.
 	maxBurstTime = 1500 * time.Millisecond
 	// Serving requestsPerBlock small requests counts as sending a block. Each takes about as much CPU time as a
 	// block, but a member with a slow link can serve many too.
@@ -204,9 +204,8 @@ func (e *examination) judgeRelay(ctx context.Context, upstream Member) *health.E
 	}
 	e.awaitReports(ctx, 3, maxCounterWait)
 	e.awaitReports(ctx, 2, maxBusyWait)
-	// Blocks also wait at the upstream member when a burst fills its link, but not for long.
-	waitsUpstream := !late.trails(atRelay) && late.trails(atUpstream.CachedBlocks)
-	if waitsUpstream && !e.remainsOutlier(ctx, maxBurstTime) {
+	isQueued := late.trails(atRelay) || late.trails(atUpstream.CachedBlocks)
+	if !isQueued || !e.remainsOutlier(ctx, maxBurstTime) {
 		return nil
 	}
 	t := e.traffic.Load()
