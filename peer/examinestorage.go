@@ -31,7 +31,7 @@ func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *healt
 	cause, rate := e.storageFault(ctx, ownerRounds*roundTime, linkRate)
 	t := e.traffic.Load()
 	// An origin that is at its limit starves some connections, and a single test may be lucky.
-	if cause == health.SlowOrigin && <-successorDownloads < max(ownerFactor*t.perResponse(), minSuccessorRate) {
+	if cause == health.SlowOrigin && <-successorDownloads < max(ownerFactor*rate, minSuccessorRate) {
 		return nil
 	}
 	if cause == "" || t.late.successor() == "" || !e.p.suspects.originTests.Allow() {
@@ -39,7 +39,7 @@ func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *healt
 	}
 	req := t.late.req
 	req.Span = t.late.testSpan(ownerFactor * rate)
-	pace := max(t.late.compare().Own, t.late.sample().Pace()) // the average lags behind
+	pace := t.late.currentPace()
 	if cause == health.SlowOrigin {
 		return e.judgePath(ctx, t, req, pace)
 	}
@@ -54,34 +54,37 @@ func (e *examination) judgeStorage(ctx context.Context, linkRate float64) *healt
 }
 
 // judgePath has the successor download the blocks of req. A suspect with only a few slow responses downloads them too,
-// because an origin makes some responses slow for any node. A suspect with many is not tested: its downloads may be
+// because an origin makes some responses slow for any node. A suspect with many is only watched: its downloads may be
 // waiting for its disk, which the test does not use.
 func (e *examination) judgePath(
 	ctx context.Context, t *traffic, req chunk.Request, pace time.Duration,
 ) *health.Exclusion {
 	late := t.late
 	suspectDone := make(chan struct{})
-	if t.responses <= maxChanceResponses*int64(t.reports) {
+	hasFewResponses := t.responses <= maxChanceResponses*int64(t.reports)
+	if hasFewResponses {
 		go func() {
 			defer close(suspectDone)
 			_ = e.p.cfg.Transfer.TestOrigin(ctx, e.suspect.target(), req) // a failure is no evidence of slowness
 		}()
 	}
-	sample, hits := e.p.testBlocks(ctx, late.successor(), req, successorTestTime)
-	sample.Steps -= hits
-	// Single responses are compared, so the successor need not exceed the total rate of the suspect.
-	sample.InFlight = sample.InFlight && sample.Steps < minTestBlocks
+	sample := e.p.testDownload(ctx, late.successor(), req)
 	if !e.successorIsFaster(late, sample, pace) {
 		return nil
 	}
-	select {
-	case <-ctx.Done():
-		return nil
-	case <-suspectDone:
-		return nil
-	case <-time.After(max(roundTime, sample.Waited)):
+	successorRate := 1 / max(1, sample.Pace()).Seconds()
+	if hasFewResponses {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-suspectDone:
+			return nil
+		case <-time.After(max(roundTime, sample.Waited)):
+		}
+	} else if <-e.p.measureDownloads(ctx, e.suspect.ID) > successorRate/health.SuspectFactor {
+		return nil // the origin has become faster for the suspect too
 	}
-	return e.exclusion(health.SlowOrigin, scopeOf(req), 1/pace.Seconds(), 1/max(1, sample.Pace()).Seconds())
+	return e.exclusion(health.SlowOrigin, scopeOf(req), 1/pace.Seconds(), successorRate)
 }
 
 // successorIsFaster evaluates the test of the successor, for a suspect that takes pace per block.
@@ -132,8 +135,8 @@ func (t *traffic) perResponse() float64 {
 }
 
 // storageFault waits until the examination has the given age. It returns the part of an owner with a healthy link
-// for which requests wait, health.SlowDisk or health.SlowOrigin, and that part's rate for all readers together. The
-// cause is "" if the evidence does not suffice.
+// for which requests wait, health.SlowDisk or health.SlowOrigin, or "" if the evidence does not suffice. It also
+// returns the rate that a successor must exceed: that of the whole disk, or that of one response from the origin.
 func (e *examination) storageFault(ctx context.Context, age time.Duration, linkRate float64) (string, float64) {
 	if backoff.Sleep(ctx, age-time.Since(e.start)) != nil {
 		return "", 0
@@ -173,10 +176,12 @@ func (e *examination) storageFault(ctx context.Context, age time.Duration, linkR
 	isPersistent := 2*t.downloading > t.reports || pace.AlwaysSlow && pace.Usual > 0
 	// The usual pace of short requests shows only the origin's latency, so a very low total rate counts too.
 	isSlow := t.perResponse() <= usual || max(t.fromOrigin, t.perResponse()) <= minTestRate
-	if !isPersistent || !isSlow {
+	// A capped origin may have slowed the other members too since the examination began.
+	isStillOutlier := t.late.currentPace() >= health.SuspectFactor*pace.Usual
+	if !isPersistent || !isSlow || !isStillOutlier {
 		return "", 0
 	}
-	return health.SlowOrigin, t.fromOrigin
+	return health.SlowOrigin, t.perResponse()
 }
 
 // mayTestOnlyOwner reports whether to test an owner that cannot be compared with another member. All its work must
@@ -188,6 +193,9 @@ func (e *examination) mayTestOnlyOwner(t *traffic) bool {
 	isWorthTest := t.late.isLarge() || isRelaying
 	return isWorthTest && !isRepeated && t.reports > 1 && minTestRate >= ownerFactor*t.fromOrigin
 }
+
+// currentPace returns the member's average pace, or the pace of this request if that is worse. The average lags behind.
+func (m *monitor) currentPace() time.Duration { return max(m.compare().Own, m.sample().Pace()) }
 
 // testSpan returns blocks from the rest of the awaited chunk, as many as arrive in successorTestTime at the given rate.
 func (m *monitor) testSpan(rate float64) chunk.Span {
@@ -216,6 +224,19 @@ func (m *monitor) successor() (best string) {
 		}
 	}
 	return best
+}
+
+// testDownload has a member download the blocks of req from the origin, even if it has cached them. The sample is in
+// flight if the download failed or took longer than successorTestTime.
+func (p *Peers) testDownload(ctx context.Context, id string, req chunk.Request) health.Sample {
+	ctx, cancel := context.WithTimeout(ctx, successorTestTime)
+	defer cancel()
+	m, _ := p.cfg.Members.Lookup(id) // the request fails if it has left
+	start := time.Now()
+	if p.cfg.Transfer.TestOrigin(ctx, m.target(), req) != nil {
+		return health.Sample{Waited: time.Since(start), InFlight: true}
+	}
+	return health.Sample{Waited: time.Since(start), Steps: int(req.Span.Count)}
 }
 
 // testBlocks has a member serve req as its owner, and discards the blocks. The sample is in flight if the request

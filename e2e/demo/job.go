@@ -29,13 +29,13 @@ type phase struct {
 	name    string
 	nodes   int
 	restore bool // every node reads the checkpoint; otherwise the nodes divide the shards
-	// maxCopies bounds how often the origin may send the phase's data to Shardwell. It includes half a copy
+	// maxCopies bounds how often the origin may send the phase's data to Shardwell. It includes a margin
 	// for the requests that nodes repeat when a response is late.
 	maxCopies float64
 }
 
 var phases = []phase{
-	{name: "epoch 1, empty cache", nodes: nodeCount, maxCopies: 1.5},
+	{name: "epoch 1, empty cache", nodes: nodeCount, maxCopies: 1.1},
 	{name: "epoch 2", nodes: nodeCount, maxCopies: 0.5},
 	{name: "node lost, restore", nodes: nodeCount - 1, restore: true, maxCopies: 1.5},
 	{name: "epoch 3", nodes: nodeCount - 1, maxCopies: 1.5},

@@ -128,7 +128,10 @@ func (s *Server) dispatch(resp *response, r *http.Request) error {
 	case http.MethodGet + probePath:
 		s.reportProgress(resp.w.Header(), req)
 	case http.MethodPost + originPath:
-		s.testOrigin(r.Context(), req.Request)
+		if err := s.testOrigin(r.Context(), req.Request); err != nil {
+			resp.fail(err)
+			return nil
+		}
 	case http.MethodPost + promotePath:
 		s.cfg.Blocks.Promote(req.ID, req.Span)
 	case http.MethodPost + suspectPath:

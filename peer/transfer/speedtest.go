@@ -48,7 +48,7 @@ func (s *Server) serveSpan(ctx context.Context, req chunk.Request, send func(chu
 const maxOriginTestTime = 2 * time.Second
 
 // TestOrigin has a member download the blocks of req with a new origin request, and discard them. It returns when
-// that download has ended or failed, which takes at most 2 s. It fails like [Client.Promote].
+// that download has ended. It fails like [Client.Promote], and also if the download fails or takes more than 2 s.
 func (c *Client) TestOrigin(ctx context.Context, to Target, req chunk.Request) error {
 	r := Request{Request: req}
 	_, err := c.call(ctx, to, http.MethodPost, r.target(originPath), c.headers(to, r))
@@ -61,10 +61,12 @@ type originReader interface {
 	TestOrigin(context.Context, chunk.Request) error
 }
 
-func (s *Server) testOrigin(ctx context.Context, req chunk.Request) {
+func (s *Server) testOrigin(ctx context.Context, req chunk.Request) error {
 	ctx, cancel := context.WithTimeout(ctx, maxOriginTestTime)
 	defer cancel()
-	if cache, ok := s.cfg.Blocks.(originReader); ok {
-		_ = cache.TestOrigin(ctx, req) // the caller needs only the time
+	cache, ok := s.cfg.Blocks.(originReader)
+	if !ok {
+		return chunk.ErrOriginUnreachable
 	}
+	return cache.TestOrigin(ctx, req)
 }
