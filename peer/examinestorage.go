@@ -2,11 +2,13 @@ package peer
 
 import (
 	"context"
+	"errors"
 	"math"
 	"math/rand/v2"
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/transfer"
@@ -202,7 +204,7 @@ func (m *monitor) testSpan(rate float64) chunk.Span {
 	g := m.p.cfg.Geometry
 	whole := g.ChunkSpan(m.req.Object.Size, g.ChunkOf(m.req.Span.First))
 	blocks := min(whole.Count, max(minTestBlocks, uint32(rate*successorTestTime.Seconds())+1))
-	// The position is random, because the successor has the blocks of earlier tests in its cache.
+	// The position is random, because the successor may have the blocks of earlier tests in its cache.
 	last := whole.End() - blocks
 	first := min(last, m.req.Span.First+uint32(m.steps.Load())+1)
 	return chunk.Span{First: first + rand.N(last-first+1), Count: blocks}
@@ -233,7 +235,14 @@ func (p *Peers) testDownload(ctx context.Context, id string, req chunk.Request) 
 	defer cancel()
 	m, _ := p.cfg.Members.Lookup(id) // the request fails if it has left
 	start := time.Now()
-	if p.cfg.Transfer.TestOrigin(ctx, m.target(), req) != nil {
+	err := p.cfg.Transfer.TestOrigin(ctx, m.target(), req)
+	if errors.Is(err, objstore.ErrInvalid) { // version 0.2 lacks the request
+		sample, hits := p.testBlocks(ctx, id, req, successorTestTime)
+		sample.Steps -= hits
+		return sample
+	}
+	if err != nil {
+		p.cfg.Logger.Debug("test download failed", "peer", id, "error", err)
 		return health.Sample{Waited: time.Since(start), InFlight: true}
 	}
 	return health.Sample{Waited: time.Since(start), Steps: int(req.Span.Count)}

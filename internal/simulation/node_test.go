@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -115,8 +116,12 @@ func (n *node) build() {
 	}
 	n.cache, err = cache.New(cfg)
 	c.check(err)
+	var blocks transfer.BlockStore = n.cache
+	if slices.Contains(c.oldNodes, n.id) {
+		blocks = struct{ transfer.BlockStore }{n.cache} // hides the optional methods
+	}
 	n.server, err = peer.NewServer(peer.ServerConfig{
-		Self: n.id, Geometry: g, Blocks: n.cache, Metadata: n.metadata, Members: n.view.members,
+		Self: n.id, Geometry: g, Blocks: blocks, Metadata: n.metadata, Members: n.view.members,
 		Peers: n.peers, Stats: n.peers.Stats(), Transfer: &n.transfer, Logger: n.log, Control: n.endpoint,
 	})
 	c.check(err)

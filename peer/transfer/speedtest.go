@@ -66,7 +66,7 @@ func (s *Server) testOrigin(ctx context.Context, req chunk.Request) error {
 	defer cancel()
 	cache, ok := s.cfg.Blocks.(originReader)
 	if !ok {
-		return chunk.ErrOriginUnreachable
+		return invalid("this node makes no test downloads")
 	}
 	return cache.TestOrigin(ctx, req)
 }
