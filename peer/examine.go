@@ -205,7 +205,9 @@ func (e *examination) judgeRelay(ctx context.Context, upstream Member) *health.E
 	e.awaitReports(ctx, 3, maxCounterWait)
 	e.awaitReports(ctx, 2, maxBusyWait)
 	isQueued := late.trails(atRelay) || late.trails(atUpstream.CachedBlocks)
-	if !isQueued || !e.remainsOutlier(ctx, maxBurstTime) {
+	// A burst does not explain a relay that has the blocks and sends almost nothing.
+	mayBeBurst := !late.trails(atRelay) || e.traffic.Load().sent >= minTestRate
+	if !isQueued || mayBeBurst && !e.remainsOutlier(ctx, maxBurstTime) {
 		return nil
 	}
 	t := e.traffic.Load()
