@@ -265,7 +265,7 @@ soak: e2e-setup ## Attack two nodes for SOAK=30m, run the generated tests at len
 	go -C internal/objects test -timeout 30m -run '^TestRandomHistories$$' -histories 1000
 	go -C internal/write/writeback test -timeout 60m -run FaultSchedules -schedules 1000
 	go -C internal/write/writeback test -timeout 60m -run ScaleOf -files 10000
-	$(E2E_GO) -C e2e test -count=1 -timeout 2h -run '^TestRandom(Programs|ProgramsAcrossNodes|Saves)$$' . -programs 100
+	$(E2E_GO) -C e2e test -count=1 -timeout 4h -run '^TestRandom(Programs|ProgramsAcrossNodes|Saves)$$' . -programs 100
 	$(BENCH) '^checkpoint(Kills|Memory)$$'
 
 e2e-controller: export KUBEBUILDER_ASSETS = $(CURDIR)/.cache/kubernetes/conda/bin

@@ -25,11 +25,17 @@ const (
 
 // Random programs must behave as on a local disk, while the daemon restarts and the origin fails.
 func TestRandomPrograms(t *testing.T) {
-	c := start(t, cluster.Options{Nodes: 2, Keeper: true})
+	forEachProgram(t, writeTest.compareWithDisk)
+}
+
+// forEachProgram calls run for each seed in both durability modes. Each seed has a new cluster, because the mounts
+// of earlier seeds would slow down every restart and count in the nodes' metrics.
+func forEachProgram(t *testing.T, run func(w writeTest, seed uint64)) {
 	for i := range uint64(*programs) {
-		t.Run(fmt.Sprint("bucket-", seed+i), func(t *testing.T) { newWriteTest(t, c).compareWithDisk(seed + i) })
-		t.Run(fmt.Sprint("peer-", seed+i), func(t *testing.T) {
-			newWriteTest(t, c, peerDurability).compareWithDisk(seed + i)
+		t.Run(fmt.Sprint(seed+i), func(t *testing.T) {
+			c := start(t, cluster.Options{Nodes: 2, Keeper: true})
+			t.Run("bucket", func(t *testing.T) { run(newWriteTest(t, c), seed+i) })
+			t.Run("peer", func(t *testing.T) { run(newWriteTest(t, c, peerDurability), seed+i) })
 		})
 	}
 }

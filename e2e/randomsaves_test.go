@@ -11,20 +11,13 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
-	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
 // Two jobs share a prefix on two nodes. Each save is a new process with other arguments, and meets a fault
 // that ends with a repair, a restart of the daemon or a kill of the job.
 func TestRandomSaves(t *testing.T) {
-	c := start(t, cluster.Options{Nodes: 2, Keeper: true})
-	for i := range uint64(*programs) {
-		t.Run(fmt.Sprint("bucket-", seed+i), func(t *testing.T) { newWriteTest(t, c).randomSaves(seed + i) })
-		t.Run(fmt.Sprint("peer-", seed+i), func(t *testing.T) {
-			newWriteTest(t, c, peerDurability).randomSaves(seed + i)
-		})
-	}
+	forEachProgram(t, writeTest.randomSaves)
 }
 
 func saveFault(kind string, r origin.Request) *origin.Fault {
