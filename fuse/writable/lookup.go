@@ -86,6 +86,9 @@ func (r resolver) query(h *gofuse.InHeader, key string, known state) (*entry, co
 	if err != nil {
 		return nil, confirmation{}, err
 	}
+	if err := r.followUpload(ctx, known, e); err != nil {
+		return nil, confirmation{}, err
+	}
 	if known.Failed && known.version == "" && e.Kind == 0 && r.isUnlinking(h) {
 		return nil, confirmation{}, nil // a program removes its temporary file after an error
 	}

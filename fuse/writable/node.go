@@ -23,6 +23,8 @@ var errDiscarded = errors.New("earlier changes to the file were discarded")
 // A node is a kernel inode. The content of a file node changes only through this mount: an object
 // that changes elsewhere gets a new node.
 type node struct {
+	inherited bool // from the previous process; constant
+
 	// Guarded by table.mu.
 	state     state
 	slot      int64
@@ -82,6 +84,13 @@ func (l *contentLock) Unlock() {
 func (l *contentLock) admitReaders() (exclude func()) {
 	l.readers.Unlock()
 	return l.readers.Lock
+}
+
+// mayBeOpen reports whether a program can have a descriptor of n. Handles from before a restart are unknown.
+func (n *node) mayBeOpen() bool {
+	n.readerMu.Lock()
+	defer n.readerMu.Unlock()
+	return n.inherited || len(n.handles) > 0
 }
 
 func (n *node) closeReader() {

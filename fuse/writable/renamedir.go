@@ -47,6 +47,9 @@ func (r renamer) renameDir(ctx context.Context, in *gofuse.RenameIn, dir *node, 
 	}
 	below := r.nodes.under(r.nodes.state(dir).key + "/")
 	defer r.lockAll(below...)()
+	if err := r.followUploads(ctx, below); err != nil {
+		return err
+	}
 	for _, n := range below {
 		// The program has closed this file, so the new name would publish a checkpoint without it.
 		hasLeft := func(w *writer) bool { return w.Role == departed && w.Stake == author }

@@ -170,7 +170,7 @@ func loadTable(cfg *Config) (*table, error) {
 		case err != nil:
 			return nil, err
 		case s.ID != 0:
-			t.index(&node{state: s, slot: t.end})
+			t.index(&node{state: s, slot: t.end, inherited: true})
 		case s.key == "" && decodeWriter(buf, t.end) != nil:
 			writers = append(writers, decodeWriter(buf, t.end))
 		default:
