@@ -173,10 +173,11 @@ print("done")' >log`))
 
 // SEMANTICS D36: If a process is killed while writing a file that does not match `--atomic-files`, the file is stored
 // as the process left it. With a healthy origin, the file is stored before `wait` returns in the parent process. -
-// Unless the process only appended to the file, the mount first backs up the previous version in
-// `.shardwell-unsaved`. If the backup is impossible, for example because that version exceeds 64 GiB, the mount does
-// not replace the stored file. - A writer that is killed while its `close` retries a failing upload leaves the
-// previous version in place. - A killed writer that wrote no byte changes nothing.
+// The file may be incomplete, so the mount first backs up the previous version in `.shardwell-unsaved`. If the backup
+// is impossible, for example because that version exceeds 64 GiB, the previous version stays in place. Appends
+// overwrite nothing and need no backup. - If `close` is blocked because the upload keeps failing, killing the process
+// cancels the upload, and the previous version stays in place. For a log, the mount keeps trying. - If the process is
+// killed before it has written any data, the stored file does not change.
 func testFilesAtKill(w writeTest) {
 	w.save(w.a+"old", "previous")
 	w.ok(w.python(`inherited = open("inherited", "w")

@@ -295,8 +295,8 @@ func TestNonOwnerReceivesWhatItReads(t *testing.T) {
 }
 
 // SEMANTICS O7: A small read at a random position normally downloads only the 256 KiB blocks that contain the
-// requested bytes. With `--prefetch auto`, the default, the mount adapts that amount to the dataset, as described
-// below.
+// requested bytes. With `--prefetch auto`, the default, the mount may download more or less than that, depending on
+// how the dataset's size compares with the cache's.
 func TestRandomReadsDownloadTheObject(t *testing.T) {
 	generate(func(seed uint64, r *rand.Rand) {
 		net, size := generateNetwork(r), between(r, gib, 2*gib)

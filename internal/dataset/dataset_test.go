@@ -77,9 +77,9 @@ func TestClaimLastsWhileAnyNodeHoldsIt(t *testing.T) {
 	})
 }
 
-// SEMANTICS K9: A tenant cannot use its quota or cache policy to keep data out of the cache when others need that
-// data. For example, if a Kubernetes volume sets a 1 GiB quota on a dataset, another mount can still cache the whole
-// dataset. So can `shardwell get` and `shardwell warm`, with or without `--pin`.
+// SEMANTICS K9: One tenant's quota or cache policy never limits what others can cache. For example, suppose that a
+// Kubernetes volume mounts a dataset with a 1 GiB quota. Another mount, `shardwell get` or `shardwell warm` (with or
+// without `--pin`) can still cache the whole dataset.
 func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
 	for _, attack := range []dataset.Rule{{QuotaBytes: 1, Tenant: "x"}, {QuotaBytes: 1, Policy: evict.LRU, Tenant: "x"}, {Policy: evict.None, Tenant: "x"}} {
 		withCluster(t, 1, func(t *testing.T, c *cluster) {
@@ -108,9 +108,9 @@ func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
 	}
 }
 
-// SEMANTICS K9: A tenant cannot use its quota or cache policy to keep data out of the cache when others need that
-// data. For example, if a Kubernetes volume sets a 1 GiB quota on a dataset, another mount can still cache the whole
-// dataset. So can `shardwell get` and `shardwell warm`, with or without `--pin`.
+// SEMANTICS K9: One tenant's quota or cache policy never limits what others can cache. For example, suppose that a
+// Kubernetes volume mounts a dataset with a 1 GiB quota. Another mount, `shardwell get` or `shardwell warm` (with or
+// without `--pin`) can still cache the whole dataset.
 func TestTenantCannotLiftAdministratorPolicy(t *testing.T) {
 	for _, attack := range []dataset.Rule{{}, {QuotaBytes: 1 << 40}, {Policy: evict.LRU}} {
 		withCluster(t, 2, func(t *testing.T, c *cluster) {

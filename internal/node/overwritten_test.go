@@ -72,7 +72,8 @@ func TestReopenAfterOverwrite(t *testing.T) {
 }
 
 // SEMANTICS F7: A program that opens an uncached file normally gets the current version, even if the object was
-// overwritten a moment ago. The first `open` of such a file checks whether the object has changed or been deleted.
+// overwritten a moment ago. `open` downloads the data that the program is likely to read first, and the origin's
+// response reveals whether the object has changed or been deleted.
 func TestOpenAfterOverwrite(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

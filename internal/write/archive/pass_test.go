@@ -109,9 +109,8 @@ func (j *job) race() {
 }
 
 // SEMANTICS D40: A file that announces a finished checkpoint, such as `latest`, must not reach the archive before the
-// checkpoint does. Such files are usually small or written last. Shardwell therefore holds back every file of up to
-// 64 KiB, and the newest file of each directory, until all older files are archived. It does not wait for files that
-// are deleted or replaced in the meantime.
+// checkpoint does. Shardwell assumes that a file may be such an announcement if it is at most 64 KiB, or if it is the
+// newest in its directory. It copies such a file only after all older files have been archived, deleted or replaced.
 func TestMarkersNameCompleteCheckpoints(t *testing.T) {
 	markers := 0
 	for seed := range *histories {
