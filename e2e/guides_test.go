@@ -53,7 +53,7 @@ func parseSteps(page string) (steps []step) {
 
 var (
 	// figure matches an ID, or a number with its unit.
-	figure = regexp.MustCompile(`\b[0-9a-f]{8,}\b|-?\d+(?:[.,hm]\d+)*(?: ?[KMGT]?i?B\b|[mµ]?s\b)?`)
+	figure = regexp.MustCompile(`\b[0-9a-fA-F]{8,}\b|-?\d+(?:[.,hm]\d+)*(?: ?[KMGT]?i?B\b|[mµ]?s\b)?`)
 	// variableLine matches the lines whose wording depends on the machine or its load. The group is the fixed part.
 	variableLine = regexp.MustCompile(`^(Last minute:|Change:|Read from:|Reading the bucket is a bottleneck).*`)
 	// conclusion matches each conclusion that the trial can draw from a slow bucket.
@@ -208,6 +208,9 @@ func TestGuideComparison(t *testing.T) {
 		if missing := missingLine(shown, output); (missing == "") != matches {
 			t.Errorf("%q: the missing line is %q, want a match: %v", output, missing, matches)
 		}
+	}
+	if missingLine("request 0000000000000007\n", "request 000000000000000C\n") != "" {
+		t.Error("a request ID in upper case does not match")
 	}
 }
 
