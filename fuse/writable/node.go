@@ -23,7 +23,7 @@ var errDiscarded = errors.New("earlier changes to the file were discarded")
 // A node is a kernel inode. The content of a file node changes only through this mount: an object
 // that changes elsewhere gets a new node.
 type node struct {
-	inherited bool // from the previous process; constant
+	inherited bool // the daemon loaded this node after a restart; never changes
 
 	// Guarded by table.mu.
 	state     state

@@ -17,10 +17,10 @@ const maxFollowedBytes = 16 << 20
 // the new tags of uploads, for example in a restart. The file would then look replaced and get a second node, which
 // would cut off the programs that have it open. The check may have to download the object.
 func (c *core) followUpload(ctx context.Context, known state, e entry) error {
-	if e.Kind != tree.File || e.Size != known.StoredSize || !c.isWorthFollowing(known) {
+	if e.Kind != tree.File || e.Size != known.StoredSize || known.matches(e.Entry, &c.cfg) {
 		return nil
 	}
-	if known.matches(e.Entry, &c.cfg) {
+	if !c.isWorthFollowing(known) {
 		return nil
 	}
 	objects, err := c.cfg.writeBehind().Locate(ctx, known.info())
