@@ -210,3 +210,23 @@ func TestOriginFetcherPassesIdentity(t *testing.T) {
 	}
 	wantRead(t, alice, data, 0, len(data))
 }
+
+// A suffixOrigin records the user agent suffix of the latest request, and delivers nothing.
+type suffixOrigin struct{ suffix string }
+
+func (o *suffixOrigin) Fetch(ctx context.Context, _ chunk.Request, _ chunk.Deliver) error {
+	o.suffix = objstore.UserAgentSuffix(ctx)
+	return nil
+}
+
+func TestTestDownloadsAreMarked(t *testing.T) {
+	origin := &suffixOrigin{}
+	r := newFixture(t, 32, func(c *Config) { c.Origin = origin })
+	defer r.shutdown(t)
+	if err := r.TestOrigin(t.Context(), chunk.Request{}); err != nil {
+		t.Fatal(err)
+	}
+	if origin.suffix != " (test)" {
+		t.Errorf("the user agent ends in %q", origin.suffix)
+	}
+}

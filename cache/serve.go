@@ -171,7 +171,7 @@ func (c *Cache) OriginProgress() (bytes, responses int64) {
 // TestOrigin downloads the blocks of req even if they are cached or in flight, and discards them. It returns the
 // origin's error.
 func (c *Cache) TestOrigin(ctx context.Context, req chunk.Request) error {
-	return c.cfg.Origin.Fetch(ctx, req, func(b chunk.Block) error {
+	return c.cfg.Origin.Fetch(objstore.AsTestDownload(ctx), req, func(b chunk.Block) error {
 		c.stats.FetchedBytes[FromOrigin].Add(int64(len(b.Data)))
 		return nil
 	})

@@ -15,7 +15,7 @@ import (
 // everything. A drain from a failed disk terminates and reports what it could not migrate.
 func TestDrainFailures(t *testing.T) {
 	const size = 5 << 20
-	c := start(t, cluster.Options{Nodes: 3, NodeLink: cage.Link{RateMbit: 50}})
+	c := start(t, cluster.Options{Nodes: 3})
 	objects := put(t, c, "d/", 18, size)
 	epoch := func(what string, most int64, nodes ...*cluster.Node) {
 		t.Helper()
@@ -34,6 +34,11 @@ func TestDrainFailures(t *testing.T) {
 	}
 	first, leaver, bad := c.Nodes[0], c.Nodes[1], c.Nodes[2]
 	epoch("the first epoch", sizeOf(objects), leaver) // the other nodes cache only what they own
+	// Slow links leave time to kill the drain. They would also drop packets of the first epoch, whose stalled downloads
+	// could get an owner excluded.
+	for _, n := range c.Nodes {
+		must(t, n.Host.Shape(cage.Link{RateMbit: 50}))
+	}
 
 	m, err := leaver.Metrics()
 	must(t, err)

@@ -75,10 +75,13 @@ func (rs Requests) Again() (sum int64) {
 	return sum
 }
 
-// WithoutHedges merges each hedged GET into the GET that it repeats, which is the nearest in time
+// WithoutHedgesOrTests removes the two kinds of duplicate that a healthy node requests when a busy machine stalls a
+// download. Simulations bound both kinds in virtual time. All other duplicates remain.
+//
+// Test downloads are dropped. Each hedged GET is merged into the GET that it repeats, which is the nearest in time
 // from the same client for a range with the same end. Bytes that both responses contain count once.
-// All other duplicates remain.
-func (rs Requests) WithoutHedges() Requests {
+func (rs Requests) WithoutHedgesOrTests() Requests {
+	rs = rs.Where(func(r Request) bool { return !r.Test })
 	isHedge := func(r Request) bool { return r.Hedge && r.Op == OpGet && r.Status < 300 }
 	merged, hedges := rs.Where(func(r Request) bool { return !isHedge(r) }), rs.Where(isHedge)
 	slices.SortFunc(hedges, func(a, b Request) int { return cmp.Compare(a.Offset, b.Offset) })
@@ -119,9 +122,9 @@ func (rs Requests) byKey() map[string]Requests {
 	return byKey
 }
 
-// Twice describes each GET that overlaps an earlier one, unless a hedge explains the overlap.
+// Twice describes each GET that overlaps an earlier one, unless a hedge or a test download explains the overlap.
 func (rs Requests) Twice() []string {
-	byKey := rs.WithoutHedges().byKey()
+	byKey := rs.WithoutHedgesOrTests().byKey()
 	var found []string
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		ranges := byKey[key]

@@ -53,10 +53,7 @@ var errTokenRenewed = errors.New("the access token was rejected and has been rep
 // timeout. A status is an error only if it shows that another token may work. No error contains the URL.
 func (t *Transport) Do(req *http.Request, tokens *Tokens) (*http.Response, error) {
 	ctx := req.Context()
-	req.Header.Set("User-Agent", httpio.UserAgent)
-	if objstore.IsHedge(ctx) {
-		req.Header.Set("User-Agent", httpio.UserAgent+" (hedge)")
-	}
+	req.Header.Set("User-Agent", httpio.UserAgent+objstore.UserAgentSuffix(ctx))
 	var token string
 	if tokens != nil {
 		var err error

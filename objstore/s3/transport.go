@@ -48,10 +48,10 @@ func (x *exchange) discard() {
 
 // roundTrip sends req once and follows no redirect. The body of the exchange has a stall timeout.
 func (s *Store) roundTrip(req *http.Request) *exchange {
-	if objstore.IsHedge(req.Context()) {
+	if suffix := objstore.UserAgentSuffix(req.Context()); suffix != "" {
 		// The user agent appears in access logs and is not signed.
 		req = req.Clone(req.Context())
-		req.Header.Set("User-Agent", req.UserAgent()+" (hedge)")
+		req.Header.Set("User-Agent", req.UserAgent()+suffix)
 	}
 	res, err := httpio.RoundTrip(s.transport, req)
 	if err != nil {

@@ -106,14 +106,14 @@ func requests(prefix string) origin.Requests {
 	return env.origin.Requests().Where(func(r origin.Request) bool { return strings.HasPrefix(r.Key, unique(prefix)+"/") })
 }
 
-// wantOriginBytes checks the total that the origin has sent for a prefix. Hedged requests, which
+// wantOriginBytes checks the total that the origin has sent for a prefix. Hedged requests and test downloads, which
 // a loaded machine provokes, may account for an excess.
 func wantOriginBytes(t *testing.T, prefix string, want int64) {
 	t.Helper()
 	all := requests(prefix)
-	hedged := all.Where(func(r origin.Request) bool { return r.Hedge }).Bytes()
-	if got := all.Bytes(); got < want || got > want+hedged {
-		t.Errorf("the origin sent %d bytes (%d hedged), want %d; repeated: %q", got, hedged, want, all.Twice())
+	extra := all.Where(func(r origin.Request) bool { return r.Hedge || r.Test }).Bytes()
+	if got := all.Bytes(); got < want || got > want+extra {
+		t.Errorf("the origin sent %d bytes (%d in hedges and tests), want %d; repeated: %q", got, extra, want, all.Twice())
 	}
 }
 

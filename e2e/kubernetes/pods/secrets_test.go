@@ -40,7 +40,7 @@ func TestSmallFilesWithSecret(t *testing.T) {
 	var gets, others int
 	for epoch, p := range onEachNode(pod{name: "small", script: "sleep 4; " + f.check("/data"), volume: withSecret("small", "small")}) {
 		runPods(t, p)
-		sent := requests("small").WithoutHedges()
+		sent := requests("small").WithoutHedgesOrTests()
 		newGets := len(sent.Of(origin.OpGet)) - gets
 		gets += newGets
 		newOthers := len(sent) - gets - others
