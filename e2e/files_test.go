@@ -171,13 +171,9 @@ print("done")' >log`))
 	w.want("model.pt", absent)
 }
 
-// SEMANTICS D36: If a process is killed while writing a file that does not match `--atomic-files`, the file is stored
-// as the process left it. With a healthy origin, the file is stored before `wait` returns in the parent process. -
-// The file may be incomplete, so the mount first backs up the previous version in `.shardwell-unsaved`. If the backup
-// is impossible, for example because that version exceeds 64 GiB, the previous version stays in place. Appends
-// overwrite nothing and need no backup. - If `close` is blocked because the upload keeps failing, killing the process
-// cancels the upload, and the previous version stays in place. For a log, the mount keeps trying. - If the process is
-// killed before it has written any data, the stored file does not change.
+// SEMANTICS D36: If a process is killed while writing an ordinary file, the mount stores what the process had written,
+// as a local disk would. With a healthy origin, that happens before `wait` returns in the parent process. The previous
+// version stays in place if the process had not written any data yet, or if the file is a checkpoint.
 func testFilesAtKill(w writeTest) {
 	w.save(w.a+"old", "previous")
 	w.ok(w.python(`inherited = open("inherited", "w")

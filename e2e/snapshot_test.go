@@ -116,9 +116,8 @@ func TestSnapshotMountSurvivesRestart(t *testing.T) {
 	}
 }
 
-// SEMANTICS S2: A snapshot grants no access by itself. A tenant needs the origin's permission to read both the
-// snapshot's manifest and each object that it lists. Permissions for these objects are checked and remembered as on
-// [any other mount](#tenants).
+// SEMANTICS S2: Mounting a snapshot gives a tenant no extra access. The tenant needs the origin's permission to read
+// both the manifest and each object in it. The [usual permission checks](#tenants) apply to these objects.
 func TestSnapshotGrantsNoAccess(t *testing.T) {
 	const secret = "a-secret-key-0123456789"
 	users := map[string]string{"alice": secret, "bob": secret, "carol": secret}

@@ -350,9 +350,10 @@ func testRetriesMakeNoReplicas(w writeTest) {
 	w.sync()
 }
 
-// SEMANTICS D35: A save can fail because the writer is killed, or because it conflicts with another mount's change.
-// The mount then makes one attempt to keep the new data in the directory `.shardwell-unsaved` at the mount's root.
-// The next `shardwell sync` on that mount fails and names the affected files.
+// SEMANTICS D35: If a save fails because the writer is killed or another mount has changed the file, the mount tries
+// to upload the new data to `.shardwell-unsaved`, a directory at the mount's root in the origin. It tries only once,
+// so the data can still be lost. The next `shardwell sync`, the command that waits for a mount's uploads, fails and
+// names the affected files.
 func testUnsavedFiles(w writeTest) {
 	w = w.with("--atomic-files=*.csv")
 	const limit = 256

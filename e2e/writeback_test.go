@@ -153,8 +153,9 @@ func TestDiscardStuckUpload(t *testing.T) {
 	w.want("new", absent)
 }
 
-// SEMANTICS D8: With peer durability, an acknowledged change survives killed daemons, power cuts and the loss of one
-// node. If no peer accepts a second copy, `close` and `fsync` wait until the origin has the data.
+// SEMANTICS D8: With peer durability, `close` and `fsync` return once a second node has a copy of the file, before the
+// upload. Any change that has been reported as stored survives killed daemons, power cuts and the loss of one node. If
+// no peer accepts a second copy, `close` and `fsync` wait until the origin has the data.
 func TestPeerDurabilityWithoutPeer(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1}), peerDurability)
 	for _, content := range []string{"", "small", randomText(multipartBytes)} {

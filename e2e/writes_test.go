@@ -195,8 +195,9 @@ func TestWritable(t *testing.T) {
 	})
 }
 
-// SEMANTICS D2: Once a change is acknowledged on one node, every later lookup or directory listing on a writable
-// mount shows the change, on any node. A read-only mount can miss the change until its cached metadata expires.
+// SEMANTICS D2: Once the call that stores a change, such as `close`, `fsync` or `rename`, has succeeded on one node,
+// writable mounts on all nodes show the change in every later lookup and directory listing. A read-only mount can miss
+// the change until its cached metadata expires.
 func testCloseToOpen(w writeTest) {
 	w.want("latest", absent)
 	for i, content := range []string{"", "1", "2", "longer", "3", ""} {
@@ -213,9 +214,10 @@ func testCloseToOpen(w writeTest) {
 	w.want("latest", absent)
 }
 
-// SEMANTICS D3: A file keeps its previous version if a write to it fails. A file whose name matches `--atomic-files`
-// (by default, formats such as `*.pt`) also keeps its previous version if its writer is killed. Neither rule applies
-// to logs, which are useful even when incomplete.
+// SEMANTICS D3: If a write to a file fails, the mount does not store the incomplete file, and the previous version
+// stays in place. Checkpoints (names that match `--atomic-files`, such as `*.pt`) also keep their previous version if
+// the writer is killed. Logs, the files that a job appends or prints to, are exempt from both rules, because a partial
+// log is still useful.
 func testKilledWriter(w writeTest) {
 	w = w.with("--atomic-files=*")
 	w.save(w.a+"f", "good")
@@ -267,8 +269,9 @@ os.close(inherited); os.write(notify, b"x"); os.wait()'`))
 }
 
 // SEMANTICS D4: If writers on two mounts change the same file at once, their data is never mixed. The first `close`
-// stores its version. The second `close` fails with ESTALE, unless both versions are equal. For a file that matches
-// `--lazy-appends`, the conflict may be detected only after `close` has succeeded.
+// stores its version. The second `close` fails with ESTALE, unless both versions are equal. If the file's appends are
+// uploaded in the background (`--lazy-appends`), the second `close` can succeed, and `shardwell sync` reports the
+// failed save later.
 func testWriteConflicts(w writeTest) {
 	for name, content := range map[string]string{"small": "loser", "large": randomText(multipartBytes)} {
 		for _, winner := range []string{"created", "replaced"} {
@@ -370,9 +373,9 @@ func testRenameDirectory(w writeTest) {
 	w.ok(w.shell("rm -r without 1; [ -z $(ls -A) ]"))
 }
 
-// SEMANTICS D6: Saving a file also caches it, so reading it back downloads nothing from the origin. The file is
-// cached on the node that wrote it, and soon afterwards, if there is space, on the nodes that will serve it to the
-// rest of the zone. This does not apply to logs.
+// SEMANTICS D6: Saving a file also caches it, so reading it back downloads nothing from the origin. The file is cached
+// on the node that wrote it, and soon afterwards, if there is space, on the nodes that will serve it to the rest of
+// the zone. Logs are not covered by this guarantee.
 func testWrittenDataIsCached(w writeTest) {
 	w.c.Origin.Reset()
 	w.ok(os.Mkdir(w.a+"final", 0o755))

@@ -218,9 +218,9 @@ func TestNoRequestsWithinTTL(t *testing.T) {
 	}
 }
 
-// SEMANTICS F3: With `--consistency immutable`, listings and successful lookups stay cached until `shardwell
-// refresh`. The one exception is that a file is looked up again after a read of it fails with ESTALE. The fact that a
-// name does not exist is cached for 60 s.
+// SEMANTICS F3: With `--consistency immutable`, directory listings and the metadata of existing files stay cached
+// until you run `shardwell refresh`. A file is looked up again sooner only if a read of it fails with ESTALE. A lookup
+// that finds no file is cached for just 60 s.
 func TestImmutable(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", []byte("one"))

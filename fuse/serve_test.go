@@ -58,10 +58,8 @@ func until(t testing.TB, what string, ok func() bool) {
 	}
 }
 
-// SEMANTICS O4: During an origin outage, reads that wait for uncached data do not delay reads of cached data or
-// `stat`. However, some mounts ask the origin before they open even a cached file, so their opens can fail. These are
-// writable mounts, mounts with `open` consistency, and mounts that check each file's permissions (for example, those
-// with their own credentials).
+// SEMANTICS O4: During an origin outage, reads of uncached data have to wait, but they do not delay reads of cached
+// data or `stat`.
 func TestStuckReads(t *testing.T) {
 	o := newOrigin()
 	const count = 256

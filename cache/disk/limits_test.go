@@ -14,12 +14,10 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
-// SEMANTICS C6: A cache directory has a maximum size, and must leave a minimum of free space and inodes on its disk.
-//   - Within 10 s of exceeding a limit, for whatever reason, a cache directory evicts data until it is within 5% of
-//     the limit. Eviction stops earlier if only open files and files that are being saved remain.
-//   - Data that no mount or pin protects from eviction goes first, then mounted datasets, and pinned datasets last.
-//   - Files that programs are writing count toward a cache directory's size, and displace cached data that is not
-//     pinned.
+// SEMANTICS C6: A cache directory is limited by its configured size, and by the space and inodes that it must leave
+// free on its disk. If it exceeds a limit, for whatever reason, it evicts enough data within 10 s to meet the limit,
+// with a tolerance of 5%. Data that no mount or pin needs is evicted first, then mounted datasets, and pinned datasets
+// last.
 //
 // A directory holds generated objects of every class, and loses its space in steps of random size.
 func TestCacheGivesWayInOrder(t *testing.T) {

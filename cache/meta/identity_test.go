@@ -104,11 +104,9 @@ func (d *guardedOrigin) requests(identity chunk.Identity) (n int) {
 }
 
 // SEMANTICS T1: A mount with its own credentials returns an object's data, cached or not, only if the origin has
-// allowed those credentials to read that version. Permission to list the object is not sufficient. - When a program
-// opens an object over 1 MiB, the mount asks the origin for permission, unless the origin gave it within the last
-// `--auth-ttl` (default 60 s). T3 covers smaller objects. - A newly granted permission takes effect within 5 s. -
-// After a permission is revoked, a program that already has the file open can still read cached data, but reads of
-// uncached data fail with EACCES.
+// allowed those credentials to read that version. Permission to list the object is not sufficient. For an object over
+// 1 MiB, the approval lasts for `--auth-ttl` (default 60 s), after which `open` asks again. Approvals for smaller
+// objects [last longer](#remembered-permissions-for-small-objects), to keep reads fast.
 func TestDenialIsCachedBriefly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		origin := objstoretest.NewMem()

@@ -54,8 +54,9 @@ func (s *nodeService) daemonMounts(t *testing.T) int {
 	return n
 }
 
-// SEMANTICS V2: Two volumes share a mount only if they have the same namespace, dataset, credentials and consistency
-// mode. Their files must also have the same owner, group and permissions.
+// SEMANTICS V2: Kubernetes volumes on one node can be served by a single FUSE mount, but only if they have the same
+// namespace, dataset, credentials and consistency mode. Their settings for file owner, group and permissions must
+// match too.
 func TestRotatedSecret(t *testing.T) {
 	f := newFake()
 	s, log := fakeDriver(t, f, tenant.Policy{})

@@ -118,8 +118,9 @@ func TestRepublishCannotRedirectCredentials(t *testing.T) {
 	}
 }
 
-// SEMANTICS V2: Two volumes share a mount only if they have the same namespace, dataset, credentials and consistency
-// mode. Their files must also have the same owner, group and permissions.
+// SEMANTICS V2: Kubernetes volumes on one node can be served by a single FUSE mount, but only if they have the same
+// namespace, dataset, credentials and consistency mode. Their settings for file owner, group and permissions must
+// match too.
 func TestNamespacesAreIsolated(t *testing.T) {
 	s, _ := fakeDriver(t, newFake(), tenant.Policy{})
 	limit := s.driver.volumes.maxNamespaceVolumes

@@ -230,9 +230,9 @@ func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	}
 }
 
-// SEMANTICS F9: A mount can take an hour to notice that a small file in a large dataset (a bulk file) has changed.
-// Any of these events cuts the delay to 60 s: - A program lists the file's directory. - A new mount or Pod starts to
-// use the dataset. - The mount finds that another bulk file has changed.
+// SEMANTICS F9: A mount can take an hour to notice a changed file in a dataset of over 10,000 small files. It notices
+// within 60 s if a program lists the file's directory, if a new mount or Pod starts to use the dataset, or if its own
+// spot checks show that the dataset is changing.
 func TestBulkBecomesFreshEarly(t *testing.T) {
 	keys := grid(110, 100)
 	for name, trigger := range map[string]func(fixture, *dataset){

@@ -157,9 +157,7 @@ func serve(t *testing.T, node, caller process, temporary, sameUser bool) (endpoi
 }
 
 // SEMANTICS X1: A command uses the endpoint and the credentials that its own flags, environment, configuration files
-// and profile select, for both reads and writes. If that is impossible, the command fails and says why. A setting
-// that the command leaves unset is taken from the node if an administrator started the node, and is never inherited
-// from an earlier command.
+// and profile select, for both reads and writes. If that is impossible, the command fails and says why.
 func TestRequestsCarryTheCallersSettings(t *testing.T) {
 	seed := rand.Uint64()
 	t.Log("seed", seed)

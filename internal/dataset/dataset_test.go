@@ -77,9 +77,9 @@ func TestClaimLastsWhileAnyNodeHoldsIt(t *testing.T) {
 	})
 }
 
-// SEMANTICS K9: One tenant's quota or cache policy never limits what others can cache. For example, suppose that a
-// Kubernetes volume mounts a dataset with a 1 GiB quota. Another mount, `shardwell get` or `shardwell warm` (with or
-// without `--pin`) can still cache the whole dataset.
+// SEMANTICS K9: One tenant's quota or cache policy never limits what others can cache. For example, suppose that one
+// team mounts a 100 GiB dataset as a Kubernetes volume with a 1 GiB quota. Someone else can still cache all 100 GiB,
+// with another mount, `shardwell get` or `shardwell warm` (with or without `--pin`).
 func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
 	for _, attack := range []dataset.Rule{{QuotaBytes: 1, Tenant: "x"}, {QuotaBytes: 1, Policy: evict.LRU, Tenant: "x"}, {Policy: evict.None, Tenant: "x"}} {
 		withCluster(t, 1, func(t *testing.T, c *cluster) {
@@ -108,9 +108,9 @@ func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
 	}
 }
 
-// SEMANTICS K9: One tenant's quota or cache policy never limits what others can cache. For example, suppose that a
-// Kubernetes volume mounts a dataset with a 1 GiB quota. Another mount, `shardwell get` or `shardwell warm` (with or
-// without `--pin`) can still cache the whole dataset.
+// SEMANTICS K9: One tenant's quota or cache policy never limits what others can cache. For example, suppose that one
+// team mounts a 100 GiB dataset as a Kubernetes volume with a 1 GiB quota. Someone else can still cache all 100 GiB,
+// with another mount, `shardwell get` or `shardwell warm` (with or without `--pin`).
 func TestTenantCannotLiftAdministratorPolicy(t *testing.T) {
 	for _, attack := range []dataset.Rule{{}, {QuotaBytes: 1 << 40}, {Policy: evict.LRU}} {
 		withCluster(t, 2, func(t *testing.T, c *cluster) {

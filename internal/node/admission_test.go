@@ -32,8 +32,7 @@ func generatedFiles(rng *rand.Rand, files map[string][]byte, prefix string, maxS
 
 // SEMANTICS W2: A warm-up that does not fit alongside the mounted and pinned data is rejected before anything is
 // downloaded. With `--force`, the warm-up caches as much as fits and reports the rest, without evicting what it has
-// just loaded. If `warm --dry-run` says that the data fits, the warm-up succeeds and evicts nothing that is mounted
-// or pinned, unless more data is mounted, pinned or written in the meantime.
+// just loaded.
 //
 // The test warms the most that the dry run accepts into caches that are full of idle data.
 func TestWhatFitsTheDryRunFitsTheCache(t *testing.T) {

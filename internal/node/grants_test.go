@@ -44,8 +44,8 @@ func (w *tenants) epoch(t *testing.T, dir string, files map[string][]byte) (coun
 }
 
 // SEMANTICS T3: Asking the origin for permission at every `open` would make small objects (up to 1 MiB) slow to read.
-// Once the origin has allowed a read or prefetch of such an object, the nodes remember the permission for all mounts
-// with the same credentials.
+// Once the origin has allowed a read or prefetch of a small object, the nodes therefore remember that permission for
+// all mounts with the same credentials.
 func TestSmallFilesAreAuthorizedOnce(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -52,9 +52,9 @@ func (r *running) mustMountWithToken(t *testing.T, uri, token string) string {
 	return dir
 }
 
-// SEMANTICS H3: The cluster lists a Hugging Face commit of up to about 100,000 files only once for each token. A file
-// that has the same path and content in several commits of one repository is downloaded only once. Both statements
-// hold for as long as the listing or file stays cached.
+// SEMANTICS H3: The cluster fetches the file list of a Hugging Face commit only once for each access token, as long as
+// the list stays cached. This holds for commits of up to about 100,000 files. A cached file is not downloaded again
+// for another commit of the same repository, if its path and content are unchanged.
 func TestHubCommitIsListedOnce(t *testing.T) {
 	shorttest.Skip(t)
 	hub, nodes := startWithHub(t, hftest.Config{Repo: "datasets/org/data"}, 3, nil)
@@ -146,9 +146,9 @@ func TestHubDatasetPinsOnlyItsOwnFiles(t *testing.T) {
 	}
 }
 
-// SEMANTICS H4: A mount with its own Hugging Face token opens a file only if the Hub has confirmed, within the last
-// `--auth-ttl`, that the token may download from the repository. Two repositories never share cached data, even if
-// they report the same hash for a file.
+// SEMANTICS H4: A mount with its own Hugging Face token opens a file only if Hugging Face has recently confirmed
+// (within `--auth-ttl`, default 60 s) that the token may download from the repository. Access to one repository never
+// exposes the files of another: two repositories share no cached data, even if they report the same hash for a file.
 func TestHubTokens(t *testing.T) {
 	hub, nodes := startWithHub(t, hftest.Config{Repo: "org/gated", Token: "alice"}, 3, func(_ int, cfg *config.Config) {
 		cfg.AuthTTL = config.Duration(time.Second)

@@ -99,9 +99,9 @@ func TestRefusedMountLeavesNoClaim(t *testing.T) {
 	}
 }
 
-// SEMANTICS K3: A dataset that is mounted with `--quota` uses at most that much cache space in each zone. Reads
-// beyond the quota succeed, but their data is not cached. The dataset can take more space if it is pinned, or if
-// another reader has a larger quota or none.
+// SEMANTICS K3: A mount with `--quota` caches at most that much of its dataset in each zone. Further reads succeed,
+// but their data is not cached. The quota does not bind anyone else: the dataset can take more space if it is pinned,
+// or if another reader has a larger quota or none.
 func TestQuota(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -138,9 +138,9 @@ func TestQuotaWithLRUKeepsRecentFiles(t *testing.T) {
 }
 
 // SEMANTICS K5: When the cluster notices that an object was overwritten, the nodes remove the old version from their
-// caches. Three things delay the removal: - A reader still has the old version open. - A mount may not have noticed
-// the overwrite yet. Each node waits for the longest TTL of its own mounts: 60 s by default, and at most ten minutes.
-// - A snapshot that may include the object is mounted or pinned.
+// caches. Each node first waits until its mounts' cached metadata has expired, which takes 60 s by default, but it
+// waits at most ten minutes. The old version is kept longer while a reader has it open, or while a mounted or pinned
+// snapshot may need it.
 func TestOverwrittenVersionIsFreed(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -214,9 +214,9 @@ func TestUnequalDisksFormOneCache(t *testing.T) {
 }
 
 // SEMANTICS K5: When the cluster notices that an object was overwritten, the nodes remove the old version from their
-// caches. Three things delay the removal: - A reader still has the old version open. - A mount may not have noticed
-// the overwrite yet. Each node waits for the longest TTL of its own mounts: 60 s by default, and at most ten minutes.
-// - A snapshot that may include the object is mounted or pinned.
+// caches. Each node first waits until its mounts' cached metadata has expired, which takes 60 s by default, but it
+// waits at most ten minutes. The old version is kept longer while a reader has it open, or while a mounted or pinned
+// snapshot may need it.
 func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, map[string][]byte{"live": {1}, "mounted": {2}, "pinned": {3}}).URL()))

@@ -17,9 +17,9 @@ import (
 	"github.com/shardwell/shardwell/peer/health"
 )
 
-// SEMANTICS O13: During an origin outage, the commands `get`, `warm` and `snapshot` fail once their cached metadata
-// has expired. With `--allow-stale`, `get` keeps working as a read-only mount does. It accepts expired metadata that
-// is younger than `--max-stale` or that belongs to a pinned dataset.
+// SEMANTICS O13: During an origin outage, `shardwell get`, `warm` and `snapshot` fail once their cached metadata has
+// expired. To copy cached files anyway, run `get --allow-stale`, which accepts expired metadata up to the age of
+// `--max-stale` (default 24 h). For a pinned dataset, there is no age limit.
 func TestListWaitsForSlowOriginAndSurvivesOutage(t *testing.T) {
 	t.Parallel()
 	const listDelay = 3500 * time.Millisecond // long enough for a probe

@@ -99,8 +99,7 @@ func TestWarmFetchesEachByteOnce(t *testing.T) {
 
 // SEMANTICS W2: A warm-up that does not fit alongside the mounted and pinned data is rejected before anything is
 // downloaded. With `--force`, the warm-up caches as much as fits and reports the rest, without evicting what it has
-// just loaded. If `warm --dry-run` says that the data fits, the warm-up succeeds and evicts nothing that is mounted
-// or pinned, unless more data is mounted, pinned or written in the meantime.
+// just loaded.
 func TestWarmThatDoesNotFit(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()

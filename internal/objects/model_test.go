@@ -60,8 +60,9 @@ type tally struct {
 	needless                 []string // failures although the origin was at worst slow
 }
 
-// SEMANTICS O5: While the origin is down, a read-only mount with `auto`, `ttl` or `immutable` consistency keeps using
-// its expired metadata. The metadata must be younger than `--max-stale` (default 24 h) or belong to a pinned dataset.
+// SEMANTICS O5: While the origin is down, a read-only mount keeps cached files readable by using expired metadata,
+// unless it was mounted with `--consistency open`. It accepts metadata that is younger than `--max-stale` (default 24
+// h). For a pinned dataset, there is no age limit.
 func TestRandomHistories(t *testing.T) {
 	count := *histories
 	if count == 0 {

@@ -13,9 +13,9 @@ import (
 	"github.com/shardwell/shardwell/peer/health"
 )
 
-// SEMANTICS C9: Within seconds, readers stop using a node that fails to forward data or is much slower than the other
-// nodes. Only the data that this node caches for its zone may be read from the origin again. A slow node still serves
-// cached data that the origin cannot provide, and readers use the node again when it has recovered.
+// SEMANTICS C9: If a node is much slower than the others or fails to forward data, readers avoid it within seconds,
+// until it has recovered. Only the data that this node was caching for them may have to be downloaded again. If the
+// origin cannot supply that data, for example during an outage, readers get it from the slow node after all.
 func TestSickNodesDoNotSlowAJob(t *testing.T) {
 	shorttest.Skip(t)
 	forSeeds(t, 5, func(t *testing.T, seed uint64) { checkSickNodes(t, seed, []int{3, 5}[seed%2]) })

@@ -55,8 +55,9 @@ func kernelAllows(root, name string) bool {
 	return <-allowed
 }
 
-// SEMANTICS T11: If a volume's origin is a directory (`--origin-dir`), the volume can change only the files that the
-// user who owns that directory may change.
+// SEMANTICS T11: A volume whose origin is a directory (`--origin-dir`) writes with at most the permissions of that
+// directory's owner. If `alice` owns the directory, a Pod can change only files that `alice` may change, whichever
+// user the Pod runs as.
 func TestTenantWritesMatchKernel(t *testing.T) {
 	needRoot(t)
 	w, root := tenantWriter(t, ownerID)

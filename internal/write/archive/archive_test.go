@@ -14,9 +14,9 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// SEMANTICS D41: `shardwell sync` succeeds only when the archive has every file that was saved before the command
-// started, whether through a mount or directly in the shared directory. A failure of the archive never makes a
-// program's write fail.
+// SEMANTICS D41: With `--archive`, `shardwell sync` succeeds only when the archive bucket has every file that was
+// saved before the command started, whether through a mount or directly in the shared directory. A failure of the
+// archive never makes a program's write fail.
 func TestSyncComparesTheTrees(t *testing.T) {
 	for seed := range shorttest.Seeds(uint64(8)) {
 		withSeed(t, seed, func(w *world) {
@@ -131,9 +131,9 @@ func TestDrain(t *testing.T) {
 	})
 }
 
-// SEMANTICS D43: A Kubernetes volume with an archive writes to two locations: a shared directory and the archive's
-// bucket. The administrator must allow writes to each location, as for any writable volume. Archiving accesses
-// nothing outside these two locations.
+// SEMANTICS D43: A Kubernetes volume can save files to a directory on a shared file system, and archive them from
+// there to a bucket. The administrator must allow writes to both the directory and the bucket, as for any writable
+// volume. Archiving accesses nothing outside these two locations.
 func TestLinksAreNotFollowed(t *testing.T) {
 	withWorld(t, func(w *world) {
 		n := w.start(tempDir(t))

@@ -108,9 +108,10 @@ func (j *job) race() {
 	}
 }
 
-// SEMANTICS D40: A file that announces a finished checkpoint, such as `latest`, must not reach the archive before the
-// checkpoint does. Shardwell assumes that a file may be such an announcement if it is at most 64 KiB, or if it is the
-// newest in its directory. It copies such a file only after all older files have been archived, deleted or replaced.
+// SEMANTICS D40: `--archive` does not copy a pointer file such as `latest` to the bucket before the checkpoint that it
+// names. Shardwell cannot tell which files are pointers, so it holds back every likely one: any file of at most 64
+// KiB, and the newest file in each directory. It copies such a file only after all files with an earlier modification
+// time have been archived, deleted or replaced.
 func TestMarkersNameCompleteCheckpoints(t *testing.T) {
 	markers := 0
 	for seed := range *histories {
@@ -182,9 +183,9 @@ func (j *job) runWithCopiers(n uint64) {
 	j.wantArchived()
 }
 
-// SEMANTICS D42: The archive's `.shardwell-incomplete` lists the directories that are only partly copied. A directory
-// is added to the list before anything in its archived copy changes, and stays there until all of its files have been
-// copied.
+// SEMANTICS D42: In the archive bucket, the file `.shardwell-incomplete` lists the directories that are only partly
+// copied. A directory is added to the list before anything in its archived copy changes, and stays there until all of
+// its files have been copied.
 //
 // The jobs write no marker. They use new names or one name, and prune in any order. Every state of the bucket is
 // one in which the cluster could be lost.

@@ -156,9 +156,9 @@ func (c *cluster) copyPrefix(to string) Access {
 	return access("job", to)
 }
 
-// SEMANTICS D16: Peer durability records pending uploads in a journal, which it stores under the mounted prefix. If
-// the journal is deleted, damaged or replaced with a backup, you can still read uploaded files, but any attempt to
-// make a change fails at once.
+// SEMANTICS D16: If someone deletes or damages the journal of a mount with `--durability peer`, or replaces it with a
+// backup, you can still read the files that were already uploaded. However, any attempt to change a file or directory
+// on the mount fails at once.
 func TestCopiedPrefix(t *testing.T) {
 	withCluster(t, 2, 1, func(c *cluster) {
 		p, m := c.proc(1), c.mount(0)

@@ -340,12 +340,14 @@ func (b *bucket) file(name string) string {
 	return absent
 }
 
-// SEMANTICS D8: With peer durability, an acknowledged change survives killed daemons, power cuts and the loss of one
-// node. If no peer accepts a second copy, `close` and `fsync` wait until the origin has the data.
+// SEMANTICS D8: With peer durability, `close` and `fsync` return once a second node has a copy of the file, before the
+// upload. Any change that has been reported as stored survives killed daemons, power cuts and the loss of one node. If
+// no peer accepts a second copy, `close` and `fsync` wait until the origin has the data.
 //
-// SEMANTICS D9: With peer durability, changes under one mounted prefix reach the origin in order: if change A was
-// acknowledged before change B started, on any nodes, A arrives first. As an exception, several appends to one file
-// can be uploaded together, so appends to different files can arrive out of order.
+// SEMANTICS D9: With `--durability peer`, changes reach the origin in the background, but keep their order. If a call
+// that saves, renames or deletes a file returns before the next change starts, its change arrives first. This holds
+// across all nodes that mount the same prefix. The exceptions are appends, and the order among the deletions of a
+// large `rm -r`.
 func TestFaultSchedules(t *testing.T) {
 	var out outcome
 	for seed := *firstSeed; seed < *firstSeed+shorttest.Seeds(*schedules); seed++ {
