@@ -125,7 +125,10 @@ func TestServers(t *testing.T) {
 				cfg.Bucket = fmt.Sprint("bucket", buckets)
 				target := remoteTarget(t, cfg, server.unsupported)
 				target.SkipListing = paginationDefects[server.name]
-				target.MixesVersions = server.name == "rclone"
+				if server.name == "rclone" {
+					target.MixesVersions = true
+					target.Put = withinOneSecond(target.Put)
+				}
 				return target
 			}
 			objstoretest.TestStore(t, newTarget)
@@ -254,6 +257,21 @@ func remoteTarget(t *testing.T, cfg s3.Config, unsupported string) objstoretest.
 		SupportsKey: func(key string) bool {
 			return fs.ValidPath(key) && key != "." && key != "a" && !strings.ContainsAny(key, unsupported)
 		},
+	}
+}
+
+// withinOneSecond repeats an upload that did not start and end in the same second. rclone reports the start as
+// Last-Modified and the end in listings, whereas the suite expects both to give the same version.
+func withinOneSecond(put func(key string, data []byte) error) func(string, []byte) error {
+	const maxAttempts = 5
+	return func(key string, data []byte) error {
+		for range maxAttempts {
+			start := time.Now().Unix()
+			if err := put(key, data); err != nil || time.Now().Unix() == start {
+				return err
+			}
+		}
+		return nil // the test fails if it compares the times
 	}
 }
 
