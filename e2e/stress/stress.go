@@ -13,6 +13,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -277,11 +278,25 @@ func (r *run) repeat(ctx context.Context, name string, op func() error) {
 
 // recordHarm counts err as an error of the ordinary tenant, and returns it.
 func (r *run) recordHarm(err error) error {
+	logged := r.recentCauses()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	text := fmt.Sprintf("%s during %v: %v", time.Now().Format(time.TimeOnly), r.current, err)
+	text := fmt.Sprintf("%s during %v: %v\n%s", time.Now().Format(time.TimeOnly), r.current, err, logged)
 	r.result.BystanderErrors = append(r.result.BystanderErrors, text)
 	return err
+}
+
+// recentCauses returns the latest log lines about the ordinary tenant or a disk. An error number does not show its
+// cause, and the attacks fill the logs long before the run ends.
+func (r *run) recentCauses() string {
+	const searchedLines = 1000 // of each process
+	var causes strings.Builder
+	for line := range strings.Lines(r.cluster.Logs(searchedLines)) {
+		if strings.Contains(line, "ordinary/") || strings.Contains(line, "cacheDir=") {
+			causes.WriteString(line)
+		}
+	}
+	return causes.String()
 }
 
 func (r *run) checkHealth() error {
