@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -87,10 +88,11 @@ func (d *Dir) evictForCharge(ctx context.Context, n Amount) bool {
 	r := &d.reclaimer
 	try := func() bool { return d.admitWaiting(n) }
 	defer r.urgent.Store(false)
-	var searched int64 // files, at least, since anything was freed
+	var searched int64 // files and subdirectories, since anything was freed
 	for round := 0; ctx.Err() == nil; round++ {
 		r.urgent.Store(round > 0)
 		before := d.removals()
+		walkedBefore := r.walked.Load()
 		if r.await(ctx, evict.NoStore, n, try) {
 			return true
 		}
@@ -99,11 +101,12 @@ func (d *Dir) evictForCharge(ctx context.Context, n Amount) bool {
 		if !onlyCopies && (r.await(ctx, evict.Pinned, n, try) || d.shrinkOpenObjects(ctx, n, try)) {
 			return true
 		}
-		searched += sampleFiles
+		// A slow disk ends a sample early. A round that had no reason to search counts too, so that the loop ends.
+		searched += cmp.Or(r.walked.Load()-walkedBefore, sampleFiles)
 		if d.removals() != before {
 			searched = 0
 		}
-		exhausted := searched > 0 && (!l.needsSampling() || searched > l.cached.total.Inodes)
+		exhausted := searched >= l.cached.total.Inodes+prefixes
 		if round > 0 && !onlyCopies && !l.reserved.total.positive() && exhausted {
 			// Copies that were open during the walk and closed since have escaped. Owned data gives way instead.
 			escaped := l.cached.copies.Minus(l.lent.copies).atLeast(Amount{})

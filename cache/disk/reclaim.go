@@ -26,6 +26,7 @@ type reclaimer struct {
 	noSpace        atomic.Bool   // an admitted write got ENOSPC or EDQUOT
 	emptied        atomic.Bool   // files were removed externally, so usage must be recounted
 	incoming       atomic.Uint32 // highest evict.Class that needed space since the last eviction
+	walked         atomic.Int64  // files and subdirectories that searches for victims have examined
 
 	// Guarded by turn.
 	copies, owned  victims

@@ -88,6 +88,7 @@ func (r *reclaimer) advance(ctx context.Context, s *sample, steps int) (whole bo
 			began = true
 		}
 		taken, ended, err := r.step(s, min(steps, batchFiles))
+		r.walked.Add(int64(taken))
 		if ended && began {
 			return true, err
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"slices"
 	"syscall"
 	"testing"
@@ -165,6 +166,35 @@ func TestSaveFindsRareVictimsAmongPins(t *testing.T) {
 	if !errors.Is(err, syscall.ENOSPC) || c.remaining(rare) > 0 || c.remaining(pinned) < len(pinned) {
 		t.Errorf("%d unpinned and %d pinned files remain: %v", c.remaining(rare), c.remaining(pinned), err)
 	}
+}
+
+// slowListingFS needs a second to open a subdirectory of objects, so a sample ends after a few of them.
+type slowListingFS struct{ OS }
+
+func (s slowListingFS) OpenFile(name string, flag int, perm os.FileMode) (FSFile, error) {
+	if filepath.Base(filepath.Dir(name)) == "objects" {
+		time.Sleep(time.Second)
+	}
+	return s.OS.OpenFile(name, flag, perm)
+}
+
+// A search that runs out of time has not shown that nothing can be evicted, however small the directory is.
+func TestSaveFindsRareVictimsOnASlowDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCrowdedDir(t)
+		victims := c.add("i/own", 10, 200<<10)
+		c.add("p/own", 100, 100)
+		c.saveTotals()
+		c.cfg.FS = slowListingFS{}
+		c.crash(100)
+		if err := c.saves.Charge(t.Context(), 1500<<10, 0); err != nil {
+			t.Errorf("%v; %d victims remain", err, c.remaining(victims))
+		}
+		c.saves.Force(1500<<10, 0) // Charge would refuse this without a search
+		if err := c.saves.MakeRoom(t.Context(), 1500<<10, 0); !errors.Is(err, syscall.ENOSPC) {
+			t.Errorf("a charge that needs the pinned files: %v", err)
+		}
+	})
 }
 
 func TestPinsGoLastInACrowdedDirectory(t *testing.T) {
