@@ -59,6 +59,12 @@ func TestLogOutlastsDaemon(t *testing.T) {
 			if got, err := os.ReadFile(copies[0]); string(got) != "1\n2\n" {
 				t.Errorf("the copy has %q: %v", got, err)
 			}
+			if _, err := node.Run("drain"); err == nil || !strings.Contains(err.Error(), copies[0]) {
+				t.Fatalf("drain does not name the only copy of the log: %v", err)
+			}
+			must(t, os.Remove(copies[0]))
+			_, err := node.Run("drain")
+			must(t, err)
 		})
 	}
 }

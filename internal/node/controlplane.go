@@ -96,7 +96,7 @@ func (n *Node) Drain(ctx context.Context, report func(*controlpb.DrainReply) err
 		if err := n.writeback.Drain(ctx, reportUpload); err != nil {
 			return err
 		}
-		return errors.Join(n.archives.Drain(ctx, reportUpload), logsErr)
+		return errors.Join(n.archives.Drain(ctx, reportUpload), logsErr, n.checkUnsaved())
 	}
 	err := n.requests.do(ctx, func(ctx context.Context) error {
 		return n.rebalancer.Drain(ctx, leave, func(p rebalance.Progress) error {

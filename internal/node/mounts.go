@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -164,15 +165,16 @@ func (n *Node) backlogs() []*report.Backlog {
 // unsavedInterval is the time between two calls of checkUnsaved. A status request must not wait for the disk.
 const unsavedInterval = 10 * time.Second
 
-// checkUnsaved bounds the acknowledged files that have reached only this node's disk, and updates n.unsaved.
-func (n *Node) checkUnsaved() {
+// checkUnsaved bounds the acknowledged files that have reached only this node's disk, and updates n.unsaved. If
+// any remain, it returns an error that says where they are.
+func (n *Node) checkUnsaved() error {
 	kept, deleted := n.staging.TrimUnsaved()
 	for _, file := range deleted {
 		n.log.Error("deleted an unsaved file, because there are too many", "file", file.Path)
 	}
 	if len(kept) == 0 {
 		n.unsaved.Store(nil)
-		return
+		return nil
 	}
 	b := &report.Backlog{
 		Dir: filepath.Dir(kept[0].Path), Changes: int64(len(kept)),
@@ -186,6 +188,8 @@ func (n *Node) checkUnsaved() {
 	if previous := n.unsaved.Swap(b); previous.GetError() != b.Error {
 		n.log.Error("unsaved files are on this node's disk", "files", len(kept), "newest", kept[0].Path)
 	}
+	return fmt.Errorf("this node has the only copy of files that could not be uploaded (%d in all, the newest is %q): "+
+		"move them to another machine or delete them", len(kept), kept[0].Path)
 }
 
 // backlogsAndWaits also lists the unsaved files and the mounts with a waiting close, as uploads that are stuck.
