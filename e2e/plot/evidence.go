@@ -80,7 +80,7 @@ func (r *results) Rivals(title, workload string, epoch int) string {
 	labels := map[string]string{"shardwell": highlighted, "parallel": "Parallel GETs", "mount-s3": "Mountpoint"}
 	prefix := fmt.Sprintf("%s, epoch %d, ", workload, epoch)
 	own := r.Find("rival_s", prefix+"shardwell")
-	clients := slices.DeleteFunc(slices.Clone(r.lines), func(l line) bool { return !l.matches("rival_s", prefix) })
+	clients := r.findAll("rival_s", prefix)
 	loses := slices.ContainsFunc(clients, func(l line) bool { return l.Value < own.Value })
 	title += fmt.Sprintf(" (%.0f MiB read)", r.median(own, func(e round) float64 { return e.ReadMiB }))
 	var rows []string

@@ -39,7 +39,7 @@ type line struct {
 	Evidence json.RawMessage
 }
 
-// results holds the lines of one run. The template calls its exported methods.
+// results holds the lines of one or more runs. The template calls its exported methods.
 type results struct {
 	lines   []line
 	missing error // the lookups that have failed
@@ -80,6 +80,20 @@ func (r *results) Find(measure, prefix string) line {
 	}
 	r.missing = errors.Join(r.missing, fmt.Errorf("the results lack %s %q; run make bench-page", measure, prefix))
 	return line{Samples: []float64{0}}
+}
+
+// findAll returns the matching lines of the first run that has any. Each run starts with a "setting" line.
+func (r *results) findAll(measure, prefix string) []line {
+	var found []line
+	for _, l := range r.lines {
+		if l.Measure == "setting" && len(found) > 0 {
+			break
+		}
+		if l.matches(measure, prefix) {
+			found = append(found, l)
+		}
+	}
+	return found
 }
 
 func (r *results) utilization(row, system string, epoch int) float64 {

@@ -47,6 +47,8 @@ func TestRivalsGiveMediansAndMarkALoss(t *testing.T) {
 	r := results{lines: []line{
 		{Measure: "rival_s", Value: 2, Detail: "large, epoch 1, shardwell", Evidence: evidence},
 		{Measure: "rival_s", Value: 1, Detail: "large, epoch 1, s5cmd", Evidence: evidence},
+		{Measure: "setting", Detail: "an earlier run"},
+		{Measure: "rival_s", Value: 3, Detail: "large, epoch 1, rclone", Evidence: evidence},
 	}}
 	const want = "| File (512 MiB read) | Shardwell | **2.000** | 4.00 | 20 | 520 | 6 |\n|  | s5cmd | 1.000 | 4.00 | 20 | 520 | 6 |"
 	if got := r.Rivals("File", "large", 1); got != want || r.missing != nil {
