@@ -150,3 +150,45 @@ func TestDrainAndUmountKeepClosedLogs(t *testing.T) {
 		t.Errorf("the log has %q after the drain", got)
 	}
 }
+
+// A job may go on writing for as long as the migration takes.
+func TestDrainWaitsForLogsWrittenMeanwhile(t *testing.T) {
+	for _, durability := range []string{"bucket", "peer"} {
+		t.Run(durability, func(t *testing.T) {
+			c := start(t, cluster.Options{Nodes: 2, Keeper: true})
+			leaver := c.Nodes[0]
+			w := newWriteTest(t, c, "--lazy-appends=log", "--durability="+durability)
+			// A log of this size is not due for its next periodic upload during the test.
+			w.ok(w.shell("head -c 8M /dev/zero >>log && sync log"))
+			put(t, c, "d/", 40, 1<<20)
+			_, err := leaver.Run("warm", bucketURI+"d/")
+			must(t, err)
+			must(t, leaver.Host.Shape(cage.Link{RateMbit: 8}))
+			sent := func() float64 {
+				m, err := leaver.Metrics()
+				must(t, err)
+				return m.Sum("shardwell_peer_sent_bytes_total")
+			}
+			before := sent()
+			drained := make(chan error, 1)
+			go func() {
+				_, err := leaver.Run("drain")
+				drained <- err
+			}()
+			waitFor(t, "the migration has begun", func() bool { return sent() > before })
+			w.ok(w.shell("echo line >>log"))
+			// The delay keeps an upload that starts after the command from overtaking the crash.
+			c.Origin.SetFault(func(origin.Request) *origin.Fault {
+				time.Sleep(time.Second / 2)
+				return nil
+			})
+			must(t, leaver.Host.Shape(cage.Link{RateMbit: 1000}))
+			must(t, <-drained)
+			must(t, leaver.Crash())
+			c.Origin.SetFault(nil)
+			if !strings.HasSuffix(w.stored("log"), "line\n") {
+				t.Error("the log lacks its last line after the drain")
+			}
+		})
+	}
+}

@@ -387,6 +387,18 @@ func (mgr *Manager) Stop() {
 	})
 }
 
+// EndWritable ends all writable mounts, including those that the keeper holds, and waits until they have stored or
+// given up their files. Programs get up to drainTimeout to close the files that they are writing.
+func (mgr *Manager) EndWritable() {
+	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
+	defer cancel()
+	mgr.forEachRunning(func(m *Mount) {
+		if m.Options.Writable {
+			mgr.end(ctx, m)
+		}
+	})
+}
+
 // forEachRunning calls do for all running mounts in parallel, and waits for the calls.
 func (mgr *Manager) forEachRunning(do func(*Mount)) {
 	var wg sync.WaitGroup

@@ -84,28 +84,7 @@ func (n *Node) SetLeaving(ctx context.Context, leaving bool) error {
 
 // Drain implements [control.Node]. The node stops when it succeeds.
 func (n *Node) Drain(ctx context.Context, report func(*controlpb.DrainReply) error) error {
-	leave := func(ctx context.Context) error {
-		var logsErr error // must not keep the other files from being uploaded
-		for _, m := range n.mounts.Running() {
-			logsErr = errors.Join(logsErr, m.AwaitLogs(ctx))
-		}
-		if err := n.cluster.Group.Drain(ctx); err != nil {
-			return err
-		}
-		reportUpload := func(remaining int64) error { return report(&controlpb.DrainReply{UploadBytes: remaining}) }
-		if err := n.writeback.Drain(ctx, reportUpload); err != nil {
-			return err
-		}
-		return errors.Join(n.archives.Drain(ctx, reportUpload), logsErr, n.checkUnsaved())
-	}
-	err := n.requests.do(ctx, func(ctx context.Context) error {
-		return n.rebalancer.Drain(ctx, leave, func(p rebalance.Progress) error {
-			return report(&controlpb.DrainReply{
-				DoneBytes: p.DoneBytes, TotalBytes: p.TotalBytes, FailedBytes: p.FailedBytes,
-				LostPins: protoconv.Slice(p.LostPins, printable.String),
-			})
-		})
-	})
+	err := n.requests.do(ctx, func(ctx context.Context) error { return n.drain(ctx, report) })
 	if err == nil {
 		n.drainOnce.Do(func() {
 			n.markDrained()
@@ -113,4 +92,43 @@ func (n *Node) Drain(ctx context.Context, report func(*controlpb.DrainReply) err
 		})
 	}
 	return err
+}
+
+// drain succeeds once the machine can be turned off without losing saved data.
+func (n *Node) drain(ctx context.Context, report func(*controlpb.DrainReply) error) error {
+	var migrated rebalance.Progress
+	reportProgress := func(uploadBytes int64) error {
+		return report(&controlpb.DrainReply{
+			DoneBytes: migrated.DoneBytes, TotalBytes: migrated.TotalBytes, FailedBytes: migrated.FailedBytes,
+			LostPins: protoconv.Slice(migrated.LostPins, printable.String), UploadBytes: uploadBytes,
+		})
+	}
+	leave := func(ctx context.Context) error {
+		if err := n.cluster.Group.Drain(ctx); err != nil {
+			return err
+		}
+		return n.awaitUploads(ctx, reportProgress)
+	}
+	err := n.rebalancer.Drain(ctx, leave, func(p rebalance.Progress) error {
+		migrated = p
+		return reportProgress(0)
+	})
+	if err != nil {
+		return err
+	}
+	// The migration can take hours, during which programs may have written more.
+	n.mounts.EndWritable()
+	return n.awaitUploads(ctx, reportProgress)
+}
+
+// awaitUploads waits for the upload of the saved data on this node, and fails if some of it cannot be uploaded.
+func (n *Node) awaitUploads(ctx context.Context, report func(remaining int64) error) error {
+	var logsErr error // must not keep the other files from being uploaded
+	for _, m := range n.mounts.Running() {
+		logsErr = errors.Join(logsErr, m.AwaitLogs(ctx))
+	}
+	if err := n.writeback.Drain(ctx, report); err != nil {
+		return err
+	}
+	return errors.Join(n.archives.Drain(ctx, report), logsErr, n.checkUnsaved())
 }
