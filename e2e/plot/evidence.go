@@ -67,11 +67,11 @@ func (r *results) LimitedSaveLoss(target float64) string {
 	return fmt.Sprintf("%.2f | %.2f | %s | ≤ %g", put, own, line{Value: own / put}.cell(own/put > target), target)
 }
 
-// UnlimitedSaveLoss is like LimitedSaveLoss for the first epoch of the training job, which has no target.
-func (r *results) UnlimitedSaveLoss() string {
+// UnlimitedSaveLoss is like LimitedSaveLoss for an epoch of the training job, which has no target.
+func (r *results) UnlimitedSaveLoss(epoch int) string {
 	lost := func(e round) float64 { return e.SaveLostSeconds }
 	put := r.median(r.epoch("save", "direct", 1), lost)
-	own := r.median(r.epoch("save", "shardwell", 1), lost)
+	own := r.median(r.epoch("save", "shardwell", epoch), lost)
 	return fmt.Sprintf("%.2f | %.2f | %.3f", put, own, own/put)
 }
 
