@@ -178,10 +178,7 @@ func TestDrainWaitsForLogsWrittenMeanwhile(t *testing.T) {
 			waitFor(t, "the migration has begun", func() bool { return sent() > before })
 			w.ok(w.shell("echo line >>log"))
 			// The delay keeps an upload that starts after the command from overtaking the crash.
-			c.Origin.SetFault(func(origin.Request) *origin.Fault {
-				time.Sleep(time.Second / 2)
-				return nil
-			})
+			c.Origin.SetFault(func(origin.Request) *origin.Fault { return &origin.Fault{Delay: time.Second / 2} })
 			must(t, leaver.Host.Shape(cage.Link{RateMbit: 1000}))
 			must(t, <-drained)
 			must(t, leaver.Crash())
@@ -190,5 +187,20 @@ func TestDrainWaitsForLogsWrittenMeanwhile(t *testing.T) {
 				t.Error("the log lacks its last line after the drain")
 			}
 		})
+	}
+}
+
+func TestDrainEndsOnAHungDisk(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2})
+	bad := c.Nodes[1]
+	must(t, bad.Stop())
+	disk := faultyCache(t, c, bad)
+	must(t, bad.Start())
+	must(t, c.WaitMembers(2))
+	must(t, disk.Set(faulty.Hang, 1))
+	r, err := bad.RunWithin(time.Minute, "drain")
+	must(t, disk.Set(faulty.None, 0))
+	if r.Code != 1 || !strings.Contains(r.Stderr, "cannot check for unsaved files") {
+		t.Errorf("drain: exit code %d, %v, %q", r.Code, err, r.Stderr)
 	}
 }

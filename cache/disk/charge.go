@@ -101,7 +101,8 @@ func (d *Dir) evictForCharge(ctx context.Context, n Amount) bool {
 		if !onlyCopies && (r.await(ctx, evict.Pinned, n, try) || d.shrinkOpenObjects(ctx, n, try)) {
 			return true
 		}
-		// A slow disk ends a sample early. A round that had no reason to search counts too, so that the loop ends.
+		// Count the files that were really examined, because a slow disk ends a sample early. A round that examined
+		// none counts as one full sample, so that the loop ends.
 		searched += cmp.Or(r.walked.Load()-walkedBefore, sampleFiles)
 		if d.removals() != before {
 			searched = 0

@@ -3,11 +3,13 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"sync"
 	"time"
 
 	"github.com/shardwell/shardwell/base/printable"
+	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/dataset"
@@ -118,7 +120,15 @@ func (n *Node) drain(ctx context.Context, report func(*controlpb.DrainReply) err
 	}
 	// The migration can take hours, during which programs may have written more.
 	n.mounts.EndWritable()
-	return n.awaitUploads(ctx, reportProgress)
+	if err := n.awaitUploads(ctx, reportProgress); err != nil {
+		return err
+	}
+	err = n.disks.WithTimeout("list unsaved files", n.checkUnsaved, func() {})
+	if errors.Is(err, disk.ErrHung) {
+		return fmt.Errorf("the migration has ended, but the node cannot check for unsaved files: %w: "+
+			"repair the disk and drain again, or stop the daemon to give up any such files", err)
+	}
+	return err
 }
 
 // awaitUploads waits for the upload of the saved data on this node, and fails if some of it cannot be uploaded.
@@ -130,5 +140,5 @@ func (n *Node) awaitUploads(ctx context.Context, report func(remaining int64) er
 	if err := n.writeback.Drain(ctx, report); err != nil {
 		return err
 	}
-	return errors.Join(n.archives.Drain(ctx, report), logsErr, n.checkUnsaved())
+	return errors.Join(n.archives.Drain(ctx, report), logsErr)
 }
