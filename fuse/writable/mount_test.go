@@ -83,6 +83,9 @@ func (m *mount) setFault(fault func(context.Context) error) { m.fault.Store(&fau
 
 // python returns a command that runs a program in the mount, and is killed after two minutes.
 func (m *mount) python(program string, args ...string) *exec.Cmd {
+	if _, err := exec.LookPath("python3"); err != nil && os.Getenv("CI") != "true" {
+		m.Skip("the test's program needs python3")
+	}
 	ctx, cancel := context.WithTimeout(m.Context(), 2*time.Minute)
 	m.Cleanup(cancel)
 	program = fmt.Sprintf("import os, sys, threading; os.chdir(%q)\n%s", m.session.Dir(), program)

@@ -16,6 +16,9 @@ func TestDefaultAddr(t *testing.T) {
 	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
 		t.Skip("a network namespace needs root")
 	}
+	if _, err := exec.LookPath("ip"); err != nil && os.Getenv("CI") != "true" {
+		t.Skip("creating interfaces needs ip, from iproute2")
+	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
