@@ -198,7 +198,7 @@ precompile:
 	CGO_ENABLED=1 go build -race $(CONCURRENT) $(CONCURRENT_SHORT)
 
 SCHEDULES ?= 10
-simulate: ## Run broadcasts with slow links, and SCHEDULES=10 series of faults, in virtual time
+simulate: ## Run broadcasts, a data center's rates and SCHEDULES=10 series of faults, in virtual time
 	$(UNIT) -tags simulation -timeout 60m -skip TestScale ./internal/simulation -schedules $(SCHEDULES)
 
 ##@ Slow suites

@@ -25,6 +25,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/internal/sizing"
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/internal/write"
 	"github.com/shardwell/shardwell/internal/write/archive"
@@ -154,9 +155,7 @@ func (n *Node) buildOrigins() (err error) {
 	}
 	cfg := auth.PoolConfig(n.cfg, n.log)
 	cfg.Budget = n.budget
-	// Stalled responses hold one buffer each, and the memory tier holds up to half. That leaves an
-	// eighth for peers and for buckets that start a request above the limit.
-	cfg.MaxTotalRequests = n.arena.Buffers() * 3 / 8
+	cfg.MaxTotalRequests = sizing.OriginRequests(n.arena.Buffers())
 	cfg.HasPeers = func() bool { return len(n.cluster.Directory.All()) > 1 }
 	cfg.Witness = func(ctx context.Context, b objstore.Bucket) error {
 		access, key := origin.ProbeTarget(b)

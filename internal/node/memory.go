@@ -10,14 +10,13 @@ import (
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/sizing"
 )
 
 const (
 	// machineShare divides the machine's memory to give the default limit outside a cgroup. The
 	// rest is left for training jobs.
 	machineShare = 4
-	// replyShare limits the FUSE reply buffers to this fraction of the limit.
-	replyShare = 8
 	// metadataShare limits the metadata cache to this fraction of the heap.
 	metadataShare = 8
 	// garbageShare keeps this fraction of the heap out of the budget, for garbage and for the
@@ -26,8 +25,6 @@ const (
 	// descriptorShare gives mounts this fraction of the descriptors. The cache disks take a
 	// quarter, and the rest is for connections.
 	descriptorShare = 4
-	// runtimeBytes estimates the memory for code, stacks and runtime metadata.
-	runtimeBytes = 32 << 20
 )
 
 // allocateMemory divides the memory limit among the arena, the reply buffers and the Go heap.
@@ -51,8 +48,7 @@ func (n *Node) allocateMemory() (err error) {
 	case limit == 0:
 		limit = available / machineShare
 	}
-	replies := min(kernel.MaxBufferBytes, limit/replyShare)
-	shares := mem.Divide(limit, replies+runtimeBytes)
+	shares := sizing.Divide(limit)
 	n.heapLimit = shares.GoMemLimit
 	n.arena, err = mem.New(int(n.geometry.BlockBytes), shares.ArenaBytes)
 	if err != nil {
@@ -61,8 +57,8 @@ func (n *Node) allocateMemory() (err error) {
 	n.metadataBytes = min(meta.DefaultMemoryBytes, n.heapLimit/metadataShare)
 	n.budget.SetLimit(budget.Memory, n.heapLimit-n.heapLimit/garbageShare-n.metadataBytes)
 	n.budget.SetLimit(budget.Descriptors, descriptorLimit()/descriptorShare)
-	n.buffers = kernel.NewBuffers(replies)
-	n.log.Debug("memory allocated", "limit", limit, "arena", shares.ArenaBytes, "replies", replies,
+	n.buffers = kernel.NewBuffers(shares.ReplyBytes)
+	n.log.Debug("memory allocated", "limit", limit, "arena", shares.ArenaBytes, "replies", shares.ReplyBytes,
 		"go", shares.GoMemLimit)
 	return nil
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // slowLinks has the blocks per chunk of the default geometry, which the rule for slow relays counts.
-var slowLinks = options{nodes: 8, chunkBlocks: 32, stripeThreshold: gib, bufferBytes: 64 * mib,
+var slowLinks = options{nodes: 8, chunkBlocks: 32, stripeThreshold: gib, memory: 256 * mib,
 	linkRate: slowRate, originRate: slowRate, streamRate: 80e6, originRequests: 256}
 
 const slowRate = 50e6 / 8

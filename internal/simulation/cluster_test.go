@@ -52,15 +52,20 @@ type options struct {
 
 	chunkBlocks     int64
 	stripeThreshold int64
-	bufferBytes     int64 // per node
+	memory          int64 // --memory
+	cachePolicyNone bool  // mounts have --cache-policy none
+	loaders         bool  // nodes can warm and rebalance; requires the shared ring
 
-	linkRate float64 // bytes per second in each direction
-	diskRate float64 // bytes per second
-	cores    float64 // per node
-	costs    costs
+	linkRate     float64 // bytes per second in each direction
+	drives       int     // per node; 0 means 1
+	diskRate     float64 // bytes per second that a drive writes
+	diskReadRate float64 // likewise for reads; 0 stands for the page cache
+	cores        float64 // per node
+	costs        costs
 
 	originRequests int           // concurrent, per node
 	originLatency  time.Duration // the first byte takes 30 to 100% of this
+	steadyOrigin   bool          // it always takes 100%
 	streamRate     float64       // bytes per second of one origin response
 	originRate     float64       // bytes per second of all; 0 is unlimited
 
@@ -70,7 +75,7 @@ type options struct {
 // gpuCluster returns the hardware that Shardwell is designed for. Its cost per byte is an assumption.
 func gpuCluster(nodes int) options {
 	return options{
-		nodes: nodes, chunkBlocks: 4, stripeThreshold: gib, bufferBytes: 1250 * mib,
+		nodes: nodes, chunkBlocks: 4, stripeThreshold: gib, memory: 4 * gib,
 		linkRate: 100e9 / 8, diskRate: 16e9, cores: 100,
 		costs:          costs{handshake: 1500 * time.Microsecond, message: 50 * time.Microsecond, perByte: 1},
 		originRequests: objstore.DefaultMaxRequests, originLatency: 100 * time.Millisecond, streamRate: 80e6,
@@ -82,7 +87,7 @@ func gpuCluster(nodes int) options {
 func smallMachine(nodes int) options {
 	opts := gpuCluster(nodes)
 	opts.chunkBlocks = 8
-	opts.bufferBytes = 128 * mib
+	opts.memory = 512 * mib
 	opts.cores = 2
 	opts.costs.perByte = 2.5
 	return opts
@@ -165,19 +170,24 @@ func nodeIP(index int) netip.Addr {
 }
 
 func (c *cluster) fixedView() view {
+	history := ring.NewHistory(0)
+	v := view{ring: peer.RingOf(history, "", c.geometry, c.scaled(c.stripeThreshold)), members: new(peer.Directory), history: history}
+	c.setMembers(v, c.options.nodes)
+	return v
+}
+
+// setMembers makes the first count nodes the members of a view from fixedView.
+func (c *cluster) setMembers(v view, count int) {
 	var owners []ring.Member
 	var members []peer.Member
-	for i := range c.options.nodes {
+	for i := range count {
 		owners = append(owners, ring.Member{ID: nodeID(i), NoOwner: c.owners > 0 && i >= c.owners})
 		members = append(members, peer.Member{ID: nodeID(i), Addr: netip.AddrPortFrom(nodeIP(i), peerPort).String()})
 	}
 	table, err := ring.Build(nil, owners)
 	c.check(err)
-	history := ring.NewHistory(0)
-	history.Push(table)
-	directory := new(peer.Directory)
-	directory.Set(members)
-	return view{ring: peer.RingOf(history, "", c.geometry, c.scaled(c.stripeThreshold)), members: directory, history: history}
+	v.members.(*peer.Directory).Set(members)
+	v.history.Push(table)
 }
 
 // add starts count nodes at once.
@@ -186,6 +196,13 @@ func (c *cluster) add(count int) (added []*node) {
 		added = append(added, c.addWith(c.fixed))
 	}
 	return added
+}
+
+// grow adds a node to the shared ring and starts it.
+func (c *cluster) grow() *node {
+	n := c.addWith(c.fixed)
+	c.setMembers(c.fixed, len(c.nodes))
+	return n
 }
 
 // addWith starts a node that has the given view, unless the cluster gossips.
@@ -234,13 +251,18 @@ func (c *cluster) overload(cores int, nodes ...*node) (undo func()) {
 	}
 }
 
-// put creates count numbered objects in a directory. Their size is rounded down to whole blocks.
-func (c *cluster) put(dir string, count int, bytes int64) (objects []chunk.Object) {
+// put creates the count numbered files of a model in a directory. Their size is rounded down to whole blocks.
+func (c *cluster) put(dir string, count int, bytes int64) []chunk.Object {
+	return c.putNamed(fmt.Sprintf("%s/model-%%05d-of-%05d.safetensors", dir, count), count, bytes)
+}
+
+// putNamed is like put for keys that have the given format.
+func (c *cluster) putNamed(format string, count int, bytes int64) (objects []chunk.Object) {
 	c.origin.mu.Lock()
 	defer c.origin.mu.Unlock()
 	for i := range count {
 		size := c.scaled(bytes) / blockBytes * blockBytes
-		info := objstore.Info{Key: fmt.Sprintf("%s/model-%05d-of-%05d.safetensors", dir, i+1, count), ETag: "e", Size: size}
+		info := objstore.Info{Key: fmt.Sprintf(format, i+1), ETag: "e", Size: size}
 		c.origin.objects[info.Key] = info
 		objects = append(objects, bucket.Object(info))
 	}

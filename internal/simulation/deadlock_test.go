@@ -23,7 +23,7 @@ func TestNoDeadlockWithConflictingViews(t *testing.T) {
 	const shortestTimer = 20 * time.Millisecond
 	forSeeds(t, shorttest.Seeds(25), func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		opts := options{chunkBlocks: 2, stripeThreshold: int64(rng.IntN(2)) * gib, bufferBytes: 64 * mib,
+		opts := options{chunkBlocks: 2, stripeThreshold: int64(rng.IntN(2)) * gib, memory: 256 * mib,
 			linkRate: 1e13, originRequests: 1, originLatency: 30 * time.Microsecond, streamRate: 1e13}
 		simulate(t, opts, func(c *cluster) {
 			c.options.nodes = 2 + rng.IntN(7)

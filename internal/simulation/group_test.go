@@ -111,7 +111,7 @@ func TestSlowDisksDoNotLimitARestore(t *testing.T) {
 	opts := gpuCluster(groupNodes)
 	opts.linkRate = 25e9 / 8
 	opts.diskRate = opts.linkRate / 4
-	opts.bufferBytes = 640 * mib
+	opts.memory = 2 * gib
 	simulate(t, opts, func(c *cluster) {
 		files := c.put("model", 4, 3*gib)
 		efficiency := c.efficiency(c.read(c.nodes, files...), files...)

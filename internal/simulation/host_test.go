@@ -76,6 +76,9 @@ const (
 	crashed
 )
 
+// A drive holds one cache directory. Its resources count bytes.
+type drive struct{ writes, reads resource }
+
 // A host is the hardware of one node.
 type host struct {
 	acceptDelay atomic.Int64 // nanoseconds that are added before each incoming connection
@@ -84,7 +87,7 @@ type host struct {
 	network  *network
 	ip       netip.Addr
 	up, down resource // bytes
-	disk     resource // bytes written
+	drives   []drive
 	reads    resource // bytes read from the disk for peers; unlimited unless the disk is faulty
 	path     resource // bytes from the origin; likewise
 	cpu      resource // seconds, unless the host is on a shared machine

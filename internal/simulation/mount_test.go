@@ -21,39 +21,68 @@ import (
 
 func nodeIdentity() chunk.Identity { return chunk.NodeIdentity }
 
-// A mount calls the metadata cache, the prefetchers and the cache as fuse.Session does for a process
-// that reads whole files. The prefetchers see real sizes.
+// A mount calls the metadata cache, the prefetchers and the cache as fuse.Session does for processes
+// that read sequentially. The prefetchers see real sizes.
 type mount struct {
 	node  *node
 	reads prefetch.Group
 	next  *nextfile.Prefetcher
+
+	ctx        context.Context
+	cancel     func()
+	background sync.WaitGroup
 }
 
-// readFiles mounts the bucket and reads and verifies the objects in order.
-func (n *node) readFiles(objects []chunk.Object) error {
+// mount mounts the bucket. The caller must close the result.
+func (n *node) mount() *mount {
 	n.awaitMount()
 	m := &mount{node: n, reads: prefetch.Group{Bytes: fuse.DefaultPrefetchBytes}}
+	if n.c.cachePolicyNone {
+		m.reads.Capacity = func() int64 { return 0 }
+	}
 	m.next = nextfile.New(nextfile.Config{
 		Files: fuse.DefaultNextFiles, Bytes: fuse.DefaultPrefetchBytes, Started: new(atomic.Int64),
 		Resolve: func(ctx context.Context, key string, _ namespace.Effort) (chunk.Object, error) {
 			return m.lookup(ctx, key)
 		},
-		Open: func(o chunk.Object) (nextfile.File, error) { return m.open(o) },
+		Open: func(o chunk.Object) (nextfile.File, error) {
+			f, err := m.open(o)
+			if err == nil {
+				m.reads.ExpectStream(o.Key, o.Size, f)
+			}
+			return f, err
+		},
 	})
 	m.reads.OnWait = m.next.Waited
 	m.reads.OnOverrun = m.next.Overrun
-	defer m.reads.Close()
-	ctx, cancel := context.WithCancel(n.ctx)
-	var background sync.WaitGroup
-	defer background.Wait()
-	defer cancel()
-	background.Go(func() { m.next.Run(ctx) })
+	m.ctx, m.cancel = context.WithCancel(n.ctx)
+	m.background.Go(func() { m.next.Run(m.ctx) })
+	return m
+}
+
+func (m *mount) close() {
+	m.cancel()
+	m.background.Wait()
+	m.reads.Close()
+}
+
+// readFiles mounts the bucket and reads and verifies the objects in order.
+func (n *node) readFiles(objects []chunk.Object) error {
+	m := n.mount()
+	defer m.close()
 	for _, o := range objects {
-		if err := m.readFile(ctx, o.Key); err != nil {
+		if err := m.readFile(o.Key, process{thread: 1, slices: 1, consume: func(int64) {}}); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// A process reads one of the equal slices of each file.
+type process struct {
+	thread        uint32
+	slice, slices int64
+	consume       func(bytes int64) // called before each read with its real size; it may wait
 }
 
 // lookup resolves a name from the listing of its directory.
@@ -82,8 +111,8 @@ func (m *mount) open(o chunk.Object) (scaledFile, error) {
 	return scaledFile{file: f, scale: int64(c.network.scale)}, err
 }
 
-func (m *mount) readFile(ctx context.Context, key string) error {
-	o, err := m.lookup(ctx, key)
+func (m *mount) readFile(key string, p process) error {
+	o, err := m.lookup(m.ctx, key)
 	if err != nil {
 		return fmt.Errorf("look up %s: %w", key, err)
 	}
@@ -98,10 +127,13 @@ func (m *mount) readFile(ctx context.Context, key string) error {
 		f.Prefetch(0, o.Size) // as on a mount without passthrough
 	}
 	m.next.Opened(key)
-	return m.node.verify(ctx, f.file, func(off int64) {
-		const thread = 1
+	blocks := f.file.Object().Size / blockBytes
+	first := blocks * p.slice / p.slices
+	end := blocks * (p.slice + 1) / p.slices
+	return m.node.verify(m.ctx, f.file, first, end, func(off int64) {
+		p.consume(blockBytes * f.scale)
 		if reader.Read(off*f.scale, blockBytes*f.scale).Consumed {
-			m.next.Reading(key, thread)
+			m.next.Reading(key, p.thread)
 		}
 	})
 }
@@ -114,15 +146,15 @@ func (n *node) get(o chunk.Object) error {
 	}
 	defer f.Close()
 	f.Prefetch(0, o.Size)
-	return n.verify(n.ctx, f, func(int64) {})
+	return n.verify(n.ctx, f, 0, o.Size/blockBytes, func(int64) {})
 }
 
-// verify reads a file block by block and compares it with the origin's. It calls before with the
-// offset of each read.
-func (n *node) verify(ctx context.Context, f *cache.File, before func(off int64)) error {
+// verify reads the blocks [first, end) of a file one by one, and compares them with the origin's. It calls
+// before with the offset of each read.
+func (n *node) verify(ctx context.Context, f *cache.File, first, end int64, before func(off int64)) error {
 	o, buf := f.Object(), make([]byte, blockBytes)
 	id := o.ID()
-	for off := int64(0); off < o.Size; off += blockBytes {
+	for off := first * blockBytes; off < end*blockBytes; off += blockBytes {
 		before(off)
 		got, err := f.ReadAt(ctx, buf, off)
 		if got < len(buf) {
@@ -145,6 +177,8 @@ type scaledFile struct {
 func (f scaledFile) Prefetch(off, n int64)       { f.file.Prefetch(off/f.scale, n/f.scale) }
 func (f scaledFile) CancelPrefetch(off, n int64) { f.file.CancelPrefetch(off/f.scale, n/f.scale) }
 func (f scaledFile) CachedBytes() int64          { return f.file.CachedBytes() * f.scale }
+func (f scaledFile) ReadOnce()                   { f.file.ReadOnce() }
+func (f scaledFile) StoreOnSecondRead()          { f.file.StoreOnSecondRead() }
 func (f scaledFile) Close()                      { f.file.Close() }
 
 func (f scaledFile) FetchAhead(ctx context.Context, off, n int64, priority chunk.Priority) error {

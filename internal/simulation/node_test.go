@@ -12,6 +12,7 @@ import (
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
+	"github.com/shardwell/shardwell/internal/sizing"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer"
@@ -47,6 +48,8 @@ type node struct {
 	cache      *cache.Cache
 	server     *peer.Server
 	endpoint   *rpc.Endpoint
+	overlay    *replicated.Overlay
+	loaders    *loaders // nil without options.loaders
 
 	lacksCredentials atomic.Bool // for the origin
 }
@@ -55,7 +58,11 @@ func newNode(c *cluster, index int, v view) *node {
 	h := &host{network: &c.network, ip: nodeIP(index), conns: map[*conn]struct{}{}}
 	h.up.rate = c.linkRate
 	h.down.rate = c.linkRate
-	h.disk.rate = c.diskRate
+	h.drives = make([]drive, max(1, c.drives))
+	for i := range h.drives {
+		h.drives[i].writes.rate = c.diskRate
+		h.drives[i].reads.rate = c.diskReadRate
+	}
 	h.cpu.rate = c.cores
 	h.listener = newListener(h)
 	c.network.hosts.Store(h.ip, h)
@@ -88,9 +95,10 @@ func (n *node) join() {
 func (n *node) build() {
 	c, g := n.c, n.c.geometry
 	var err error
-	n.arena, err = mem.New(blockBytes, c.scaled(c.bufferBytes)/blockBytes*int64(os.Getpagesize())) // a page each
+	arenaBytes := sizing.Divide(c.memory).ArenaBytes
+	n.arena, err = mem.New(blockBytes, c.scaled(arenaBytes)/blockBytes*int64(os.Getpagesize())) // a page each
 	c.check(err)
-	n.origins = objstore.NewLimiter(c.originRequests, 0)
+	n.origins = objstore.NewLimiter(c.originRequests, sizing.OriginRequests(int(arenaBytes/chunk.DefaultBlockBytes)))
 	n.peers, err = peer.New(peer.Config{
 		Self: n.id, Geometry: g, Ring: n.view.ring, Members: n.view.members, Dial: n.host.dial,
 		Transfer: transfer.NewClient(transfer.ClientConfig{
@@ -100,7 +108,8 @@ func (n *node) build() {
 	})
 	c.check(err)
 	n.endpoint = rpc.NewEndpoint(n.id, n.peers.Conn)
-	n.peers.Health().Slow.Share(replicated.NewOverlay(n.endpoint, n.view.history.Current), n.view.history.Current)
+	n.overlay = replicated.NewOverlay(n.endpoint, n.view.history.Current)
+	n.peers.Health().Slow.Share(n.overlay, n.view.history.Current)
 	n.metadata, err = meta.New(meta.Config{
 		Origins: n, Peers: n.peers, Timeout: originTimeout, Logger: n.log,
 		MemoryBytes: mib, // the counters of the default size would not fit for thousands of nodes
@@ -116,6 +125,9 @@ func (n *node) build() {
 	}
 	n.cache, err = cache.New(cfg)
 	c.check(err)
+	if c.loaders {
+		n.loaders = newLoaders(n)
+	}
 	var blocks transfer.BlockStore = n.cache
 	if slices.Contains(c.oldNodes, n.id) {
 		blocks = struct{ transfer.BlockStore }{n.cache} // hides the optional methods
@@ -147,6 +159,9 @@ func (n *node) start() {
 		gossip.Go(func() { report(n.membership.Group.Run(ctx)) })
 	}
 	gossip.Go(func() { n.peers.Health().Slow.Run(ctx) })
+	if n.loaders != nil {
+		gossip.Go(func() { n.loaders.run(ctx) })
+	}
 	server.Go(func() { report(n.server.Run(serve, n.host.listener)) })
 	n.stop = func() {
 		cancel()

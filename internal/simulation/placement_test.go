@@ -76,7 +76,7 @@ func TestCrowdDoesNotConvergeOnOneNode(t *testing.T) {
 	shorttest.Skip(t)
 	const nodes = 400
 	opts := gpuCluster(nodes)
-	opts.bufferBytes = 32 * mib
+	opts.memory = 160 * mib
 	simulate(t, opts, func(c *cluster) {
 		c.read(c.nodes, c.put("model", 1, 2*mib)...)
 		if _, most := c.connections(); most > nodes/2 {

@@ -63,9 +63,6 @@ func TestScale(t *testing.T) {
 			return efficiency
 		})
 	}
-	measure("restore_model_efficiency", 8, func(t *testing.T, nodes int, e evidence) float64 {
-		return seriesScenario(t, seriesCluster(nodes), e)
-	})
 	measure("restore_slow_disk_efficiency", 8, func(t *testing.T, nodes int, e evidence) float64 {
 		opts := gpuCluster(nodes)
 		opts.diskRate = 3e9
@@ -85,14 +82,6 @@ func TestScale(t *testing.T) {
 		e["copiesSentByNonReaders"] = copies
 		return share
 	})
-}
-
-// seriesCluster gives each node as many buffers as a real one has. The cache allows one stream for every
-// four buffers, so the same bytes in large simulated blocks would allow an eighth of the real window.
-func seriesCluster(nodes int) options {
-	opts := gpuCluster(nodes)
-	opts.bufferBytes *= chunkBlocks / opts.chunkBlocks
-	return opts
 }
 
 // seriesScenario has all nodes read a series of shards, and returns the efficiency.
@@ -128,7 +117,7 @@ func byRankScenario(t *testing.T, nodes int, e evidence) (seconds float64) {
 // node accepted. The file has one owner however large the ring is, so a small one saves its start-up.
 func fanInScenario(t *testing.T, nodes int, e evidence) (most int64) {
 	opts := gpuCluster(nodes)
-	opts.bufferBytes = 32 * mib
+	opts.memory = 160 * mib
 	opts.owners = 1000
 	simulate(t, opts, func(c *cluster) {
 		file := c.put("model", 1, 2*mib)

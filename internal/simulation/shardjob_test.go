@@ -25,7 +25,7 @@ func (c *cluster) afflict(n *node, s sickness) (cure func()) {
 	}
 	parts := map[string][]*resource{
 		"link": {&h.up, &h.down}, "uplink": {&h.up}, "downlink": {&h.down},
-		"disk": {&h.disk, &h.reads}, "origin": {&h.path}, "cpu": {&h.cpu},
+		"disk": {&h.drives[0].writes, &h.reads}, "origin": {&h.path}, "cpu": {&h.cpu},
 	}
 	for _, r := range parts[s.part] {
 		r.setRate(rate)
@@ -33,7 +33,7 @@ func (c *cluster) afflict(n *node, s sickness) (cure func()) {
 	return func() {
 		h.up.setRate(c.linkRate)
 		h.down.setRate(c.linkRate)
-		h.disk.setRate(c.diskRate)
+		h.drives[0].writes.setRate(c.diskRate)
 		h.cpu.setRate(c.cores)
 		h.reads.setRate(0)
 		h.path.setRate(0)
@@ -69,7 +69,7 @@ func shardCluster(nodes int, mbit float64) options {
 	opts.chunkBlocks = chunkBlocks
 	opts.linkRate = mbit * 1e6 / 8
 	opts.costs = smallMachine(nodes).costs
-	opts.bufferBytes = 128 * mib
+	opts.memory = 512 * mib
 	return opts
 }
 

@@ -61,7 +61,7 @@ func checkSickNodes(t *testing.T, seed uint64, nodes int) {
 // of the others, and the extra origin bytes as a share of those that the sick node owns.
 func sickRestore(t *testing.T, s sickness, striped bool) (took time.Duration, extra float64) {
 	opts := shardCluster(5, 400)
-	opts.bufferBytes = gib
+	opts.memory = 3 * gib
 	opts.stripeThreshold = 2 * gib
 	if striped {
 		opts.stripeThreshold = 0
@@ -98,7 +98,7 @@ func TestSickOwnerDoesNotSlowARestore(t *testing.T) {
 func TestSuccessorOfTheOnlyOwnerStopsRelaying(t *testing.T) {
 	shorttest.Skip(t)
 	opts := shardCluster(8, 200)
-	opts.bufferBytes = gib
+	opts.memory = 3 * gib
 	simulate(t, opts, func(c *cluster) {
 		o := c.put("model", 1, 256*mib)[0]
 		nodes := c.ownerLast(o)
@@ -422,7 +422,7 @@ func TestSuccessorWithoutCredentialsAvoidsTheSlowOwner(t *testing.T) {
 			f, err := reader.cache.OpenAs(o, func() chunk.Identity { return "tenant" })
 			c.check(err)
 			f.Prefetch(0, o.Size)
-			c.check(reader.verify(reader.ctx, f, func(int64) {}))
+			c.check(reader.verify(reader.ctx, f, 0, o.Size/blockBytes, func(int64) {}))
 			f.Close()
 			if took := time.Since(start); took > 3*time.Second {
 				t.Errorf("a read took %v; excluded: %v", took, c.excluded())

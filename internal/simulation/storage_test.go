@@ -15,6 +15,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/cache"
+	cachedisk "github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
@@ -61,7 +62,10 @@ func (s store) respond(ctx context.Context) error {
 		return objstore.ErrUnavailable
 	}
 	h.compute(h.network.costs.message)
-	return backoff.Sleep(ctx, latency*3/10+rand.N(latency*7/10+1)+time.Duration(h.originDelay.Load()))
+	if !s.node.c.steadyOrigin {
+		latency = latency*3/10 + rand.N(latency*7/10+1)
+	}
+	return backoff.Sleep(ctx, latency+time.Duration(h.originDelay.Load()))
 }
 
 func (s store) Head(ctx context.Context, key string) (objstore.Info, error) {
@@ -165,7 +169,7 @@ func (c *cluster) isHeld(reader *node, id chunk.ObjectID, block uint32) bool {
 	})
 }
 
-// A disk is a [cache.Tier] of unlimited size. Writes cost time, and reads come from the page cache.
+// A disk is a [cache.Tier] of unlimited size. As in the daemon, each file is on one of the host's drives.
 type disk struct {
 	node  *node
 	files sync.Map // chunk.ObjectID to *diskFile
@@ -173,6 +177,8 @@ type disk struct {
 
 type diskFile struct {
 	node     *node
+	object   chunk.Object
+	drive    *drive
 	id       chunk.ObjectID
 	present  []atomic.Bool
 	received []atomic.Bool // present, or on its way from the origin to the disk
@@ -184,10 +190,20 @@ func (d *disk) file(o chunk.Object, id chunk.ObjectID) *diskFile {
 	if !ok {
 		blocks := o.Size / blockBytes
 		f, _ = d.files.LoadOrStore(id, &diskFile{
-			node: d.node, id: id, present: make([]atomic.Bool, blocks), received: make([]atomic.Bool, blocks),
+			node: d.node, object: o, id: id, drive: d.driveFor(id),
+			present: make([]atomic.Bool, blocks), received: make([]atomic.Bool, blocks),
 		})
 	}
 	return f.(*diskFile)
+}
+
+func (d *disk) driveFor(id chunk.ObjectID) *drive {
+	drives := d.node.host.drives
+	seeds := make([]uint64, len(drives))
+	for i := range seeds {
+		seeds[i] = uint64(i)
+	}
+	return &drives[cachedisk.Pick(seeds, id)]
 }
 
 func (d *disk) Acquire(o chunk.Object, id chunk.ObjectID, _ bool) (cache.TierFile, error) {
@@ -203,9 +219,12 @@ func (d *disk) Find(id chunk.ObjectID) (cache.TierFile, error) {
 }
 
 func (f *diskFile) PutRun(run []chunk.Block) error {
+	if f.node.c.cachePolicyNone {
+		return cache.ErrNoSpace
+	}
 	h := f.node.host
 	h.handle(len(run) * blockBytes)
-	h.disk.use(float64(len(run))*blockBytes*h.network.scale, time.Now())
+	f.drive.writes.use(float64(len(run))*blockBytes*h.network.scale, time.Now())
 	for _, b := range run {
 		if !bytes.Equal(b.Data, blockOf(f.id, b.Index)) {
 			f.node.c.t.Errorf("%s stores wrong data in block %d", f.node.id, b.Index)
@@ -220,7 +239,11 @@ func (f *diskFile) PutRun(run []chunk.Block) error {
 
 func (f *diskFile) PutDirect(run []chunk.Block) error { return f.PutRun(run) }
 
+// awaitRead waits until the drive has read n simulated bytes.
+func (f *diskFile) awaitRead(n int) { f.drive.reads.use(float64(n)*f.node.c.network.scale, time.Now()) }
+
 func (f *diskFile) ReadRun(run []chunk.Block) error {
+	f.awaitRead(len(run) * blockBytes)
 	for i, b := range run {
 		copy(b.Data, blockOf(f.id, b.Index))
 		run[i].CRC = chunk.Checksum(b.Data)
@@ -230,11 +253,15 @@ func (f *diskFile) ReadRun(run []chunk.Block) error {
 
 func (f *diskFile) Ref(b uint32) (chunk.BlockRef, bool) {
 	f.node.host.reads.use(blockBytes*f.node.c.network.scale, time.Now())
+	if f.Has(b) {
+		f.awaitRead(blockBytes)
+	}
 	data := blockOf(f.id, b)
 	return chunk.BlockRef{Index: b, CRC: chunk.Checksum(data), Len: len(data), Data: data}, f.Has(b)
 }
 
 func (f *diskFile) ReadAt(p []byte, off int64) (n int, err error) {
+	f.awaitRead(len(p))
 	for n < len(p) {
 		at := off + int64(n)
 		n += copy(p[n:], blockOf(f.id, uint32(at/blockBytes))[at%blockBytes:])
