@@ -120,7 +120,8 @@ type Cache struct {
 	stats         Stats
 	loading       *semaphore.Weighted // buffers into which views read blocks; see maxLoading
 
-	onChanged func(chunk.Object) // see SetOnChanged; may be nil
+	onChanged func(chunk.Object)                 // see SetOnChanged; may be nil
+	onRefused func(chunk.Identity, chunk.Object) // see SetOnRefused; may be nil
 
 	reserved     [numSpaces]atomic.Int64 // referenced blocks, by the space they are charged to
 	dirty        atomic.Int64            // blocks queued for writing
@@ -143,6 +144,9 @@ var _ chunk.BlockServer = (*Cache)(nil)
 // SetOnChanged sets a function to call when a fetch finds that a version no longer exists at the
 // origin, before any waiter receives the error. The function may block. Call it before the first read.
 func (c *Cache) SetOnChanged(f func(chunk.Object)) { c.onChanged = f }
+
+// SetOnRefused is like SetOnChanged for a fetch that the origin refuses to an identity.
+func (c *Cache) SetOnRefused(f func(chunk.Identity, chunk.Object)) { c.onRefused = f }
 
 // New returns a Cache. The caller must close it. It fails if the geometry is invalid, Arena or
 // Origin is missing, or a block does not fit in a buffer.

@@ -145,6 +145,9 @@ func (f *fetch) run() {
 		if c.onChanged != nil && errors.Is(err, objstore.ErrChanged) {
 			c.onChanged(f.req.Object)
 		}
+		if c.onRefused != nil && objstore.IsRefusal(err) {
+			c.onRefused(f.req.Access.Identity, f.req.Object)
+		}
 	default:
 		f.backOff(err)
 		err = nil

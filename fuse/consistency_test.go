@@ -229,7 +229,7 @@ func TestImmutable(t *testing.T) {
 		t.Error(got)
 	}
 	before := o.requests()
-	m.fs.(*fileSystem).expireEntries(t.Context(), "")
+	m.fs.(*fileSystem).expireEntries(t.Context(), m.fs.(*fileSystem).ns.Links(""))
 	for range 3 {
 		if got := content(t, m.path("d/f")); got != "one" {
 			t.Error(got)

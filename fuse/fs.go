@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"sync"
 	"syscall"
 	"time"
@@ -67,10 +68,10 @@ type lookupKey struct {
 	thread uint32
 }
 
-// An expiry is a request to expire the kernel's entries under a key prefix.
+// An expiry is a request to expire the kernel's entries for some names.
 type expiry struct {
-	prefix string
-	done   chan struct{}
+	links iter.Seq[namespace.Link]
+	done  chan struct{}
 }
 
 // openDirLog creates or resumes the directory log of a read-only mount.
@@ -152,7 +153,7 @@ func (f *fileSystem) run(ctx context.Context) {
 	for {
 		select {
 		case e := <-f.expiries:
-			f.expireEntries(ctx, e.prefix)
+			f.expireEntries(ctx, e.links)
 			close(e.done)
 		case <-ctx.Done():
 			return
@@ -227,10 +228,10 @@ func (f *fileSystem) setEntry(e namespace.Entry, out *gofuse.EntryOut) gofuse.St
 	return gofuse.OK
 }
 
-// expireEntries expires the kernel's entries under a key prefix. It never drops a
+// expireEntries expires the kernel's entries for links. It never drops a
 // directory entry, which would detach the mounts below it and break getcwd.
-func (f *fileSystem) expireEntries(ctx context.Context, prefix string) {
-	for link := range f.ns.Links(prefix) {
+func (f *fileSystem) expireEntries(ctx context.Context, links iter.Seq[namespace.Link]) {
+	for link := range links {
 		if ctx.Err() != nil {
 			return
 		}

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -14,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/namespace"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // A mountedFS is the file system of a Session: a [fileSystem] or a [writableFS].
@@ -250,21 +253,39 @@ func (s *Session) Invalidate(ctx context.Context, prefix string) error {
 		return nil // nothing is cached
 	}
 	err := f.ns.Invalidate(prefix)
+	return errors.Join(err, s.expireInKernel(ctx, f, f.ns.Links(prefix)))
+}
+
+// ExpireFile is like Invalidate for the one file that has exactly the version obj, if there is one. It
+// fails only if ctx is done.
+func (s *Session) ExpireFile(ctx context.Context, obj chunk.Object) error {
+	f, ok := s.fs.(*fileSystem)
+	if !ok {
+		return nil // nothing is cached
+	}
+	link, ok := f.ns.ExpireFile(obj)
+	if !ok {
+		return nil
+	}
+	return s.expireInKernel(ctx, f, slices.Values([]namespace.Link{link}))
+}
+
+func (s *Session) expireInKernel(ctx context.Context, f *fileSystem, links iter.Seq[namespace.Link]) error {
 	select {
 	case <-s.ready:
 	default:
-		return err // the kernel has cached nothing yet
+		return nil // the kernel has cached nothing yet
 	}
-	e := expiry{prefix, make(chan struct{})}
+	e := expiry{links, make(chan struct{})}
 	for queue := f.expiries; ; queue = nil {
 		select {
 		case queue <- e:
 		case <-e.done:
-			return err
+			return nil
 		case <-s.stopped:
-			return err
+			return nil
 		case <-ctx.Done():
-			return errors.Join(err, ctx.Err())
+			return ctx.Err()
 		}
 	}
 }

@@ -51,6 +51,13 @@ func (b Bucket) SharedWith(group string) Bucket {
 // IsShared reports whether b is in a shared scope.
 func (b Bucket) IsShared() bool { return b.Name != "" && strings.Contains(b.Origin, sharedSuffix) }
 
+// SameName reports whether the same URI names b and other, and either both or neither are in a shared scope. A URI
+// does not name the endpoint.
+func (b Bucket) SameName(other Bucket) bool {
+	return b == other ||
+		b.Name != "" && b.Name == other.Name && b.Scheme() == other.Scheme() && b.IsShared() == other.IsShared()
+}
+
 // Endpoint returns the URL in a [Bucket.Origin], without the scope.
 func Endpoint(origin string) string {
 	if strings.HasPrefix(origin, "file:") { // a path may contain the suffix

@@ -92,6 +92,11 @@ func IsPermanent(err error) bool {
 	return false
 }
 
+// IsRefusal reports whether the origin has denied a request or rejected its credentials.
+func IsRefusal(err error) bool {
+	return errors.Is(err, ErrPermission) || errors.Is(err, ErrCredentials) && !errors.Is(err, ErrNoVerdict)
+}
+
 // Unavailable wraps a transient error in [ErrUnavailable]. It returns other errors unchanged.
 func Unavailable(err error) error {
 	if err == nil || IsPermanent(err) || errors.Is(err, ErrThrottled) || errors.Is(err, ErrUnavailable) {

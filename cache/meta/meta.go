@@ -234,7 +234,7 @@ func (c *Cache) wait(
 }
 
 // Invalidate prevents further use of the responses, cached or in flight, that concern keys under
-// prefix. It returns the number of cached responses affected.
+// prefix, in every bucket with the [objstore.Bucket.SameName]. It returns the number of cached responses affected.
 func (c *Cache) Invalidate(bucket objstore.Bucket, prefix string) int {
 	now := time.Now()
 	c.mu.Lock()
@@ -266,7 +266,7 @@ func (f invalidation) covers(r request) bool {
 	if f.all {
 		return true
 	}
-	return f.bucket == r.bucket &&
+	return f.bucket.SameName(r.bucket) &&
 		(strings.HasPrefix(r.name, f.prefix) || r.list && strings.HasPrefix(f.prefix, r.name))
 }
 

@@ -252,7 +252,7 @@ func TestOutageDoesNotReviveAReplacedVersion(t *testing.T) {
 		info := origin.Put("k", nil)
 		wantHead(t, c, allowStale, "k", nil)
 		time.Sleep(time.Hour)
-		c.MarkStale(bucket, "k", info.ETag, func() {})
+		c.MarkStale(bucket, "k", info.ETag)
 		defer stopOrigin(origin)()
 		wantHead(t, c, allowStale, "k", objstore.ErrUnavailable)
 	})

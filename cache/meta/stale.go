@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Limits of staleVersions.
@@ -24,34 +25,30 @@ type version struct {
 // ready to use.
 type staleVersions struct {
 	mu sync.Mutex
-	at map[version]*staleMark
-}
-
-// A staleMark records when a version was found stale.
-type staleMark struct {
-	at   time.Time
-	once sync.Once
+	at map[version]time.Time // when each was found stale
 }
 
 // MarkStale reports that the origin no longer has a version. Earlier responses that contain it are
-// fetched again on their next use. MarkStale calls then at most once per version and minute;
-// concurrent calls wait for it.
-func (c *Cache) MarkStale(b objstore.Bucket, key, etag string, then func()) {
-	c.stale.find(version{b, key, etag}, time.Now()).once.Do(then)
+// fetched again on their next use, at most once a minute.
+func (c *Cache) MarkStale(b objstore.Bucket, key, etag string) {
+	c.stale.mark(version{b, key, etag}, time.Now())
 }
 
-func (g *staleVersions) find(v version, now time.Time) *staleMark {
+// DropHead drops the response to one identity's HEAD request for a key, so that not even an outage uses it.
+func (c *Cache) DropHead(b objstore.Bucket, identity chunk.Identity, key string) {
+	c.store.drop(request{bucket: b, identity: identity, name: key})
+}
+
+func (g *staleVersions) mark(v version, now time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if f := g.at[v]; f != nil && now.Sub(f.at) < staleInterval {
-		return f
+	if now.Sub(g.at[v]) < staleInterval {
+		return
 	}
 	if g.at == nil || len(g.at) >= maxStale {
-		g.at = make(map[version]*staleMark) // affected responses still expire normally
+		g.at = make(map[version]time.Time) // affected responses still expire normally
 	}
-	f := &staleMark{at: now}
-	g.at[v] = f
-	return f
+	g.at[v] = now
 }
 
 // since returns the latest time after a response was fetched at which one of its versions was
@@ -63,24 +60,22 @@ func (g *staleVersions) since(resp *response) (last time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !resp.request.list {
-		if f := g.at[version{resp.request.bucket, resp.request.name, resp.info.ETag}]; f != nil &&
-			!f.at.Before(resp.fetched) {
-			last = f.at
+		if at := g.at[version{resp.request.bucket, resp.request.name, resp.info.ETag}]; !at.Before(resp.fetched) {
+			last = at
 		}
 		return last
 	}
 	var tags map[string]string // decoded lazily
-	for v, f := range g.at {
+	for v, at := range g.at {
 		if v.bucket != resp.request.bucket || !strings.HasPrefix(v.key, resp.request.name) ||
-			f.at.Before(resp.fetched) ||
-			!f.at.After(last) {
+			at.Before(resp.fetched) || !at.After(last) {
 			continue
 		}
 		if tags == nil {
 			tags = etags(resp.page)
 		}
 		if tags[v.key] == v.etag {
-			last = f.at
+			last = at
 		}
 	}
 	return last

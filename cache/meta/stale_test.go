@@ -35,15 +35,11 @@ func TestMarkStaleRefetchesOnce(t *testing.T) {
 			check(c, old)
 		}
 		fresh := origin.Put("d/k", []byte("fresh"))
-		calls := 0
 		for _, c := range all {
 			for range 3 {
-				c.MarkStale(bucket, "d/k", old.ETag, func() { calls++ })
+				c.MarkStale(bucket, "d/k", old.ETag)
 				check(c, fresh)
 			}
-		}
-		if calls != len(all) {
-			t.Errorf("%d callbacks, want %d", calls, len(all))
 		}
 		wantRequests(t, origin, objstore.OpHead, 2)
 		wantRequests(t, origin, objstore.OpList, 3)
@@ -60,7 +56,7 @@ func TestMarkStaleIsRateLimited(t *testing.T) {
 			if got, _, err := c.Head(t.Context(), asNode, maxAge(time.Hour), "k"); err != nil || got != info {
 				t.Error(got, err)
 			}
-			c.MarkStale(bucket, "k", info.ETag, func() {})
+			c.MarkStale(bucket, "k", info.ETag)
 			time.Sleep(time.Second)
 		}
 		wantRequests(t, origin, objstore.OpHead, 3)

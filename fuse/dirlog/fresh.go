@@ -81,6 +81,18 @@ func (d *Dir) Invalidate(prefix string) error {
 	return err
 }
 
+// Expire marks one record as unverified, and reports whether it was verified. It writes nothing to the log.
+func (d *Dir) Expire(index uint32) bool {
+	d.store.lock()
+	defer d.store.unlock()
+	row, ok := d.row(index)
+	if !ok || d.verified[row] == 0 {
+		return false
+	}
+	d.verified[row] = 0
+	return true
+}
+
 func (d *Dir) invalidateRecords(prefix string) {
 	d.generation++
 	if prefix == "" {

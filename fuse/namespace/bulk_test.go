@@ -104,6 +104,11 @@ func (d *dataset) Has(_ context.Context, _ chunk.Identity, obj chunk.Object) boo
 	return d.granted[d.index(obj.Key)].Load()
 }
 
+// Use leaves out the random checks, which add a HEAD request for one use in 1,000.
+func (d *dataset) Use(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool {
+	return d.Has(ctx, identity, obj)
+}
+
 // Denied keeps the grants, as a member that misses the revocation would.
 func (d *dataset) Denied(context.Context, chunk.Identity, chunk.Object) {}
 
@@ -321,7 +326,7 @@ func TestGrantsNeedRecentSpotCheck(t *testing.T) {
 			f.wantSize(d, keys[0], 1)
 			end(f, d)
 			for _, key := range keys {
-				if _, err := f.read(d, key); !isRefusal(err) {
+				if _, err := f.read(d, key); !objstore.IsRefusal(err) {
 					f.Errorf("%s: read %s: %v, want a denial", name, key, err)
 				}
 			}

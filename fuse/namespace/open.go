@@ -14,6 +14,8 @@ import (
 type Grants interface {
 	// Has reports whether the origin has let identity read obj. If in doubt, it returns false.
 	Has(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool
+	// Use is like Has for a caller that relies on the grant. It has some uses checked with the origin.
+	Use(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool
 	// Denied reports that the origin has just refused obj to identity.
 	Denied(ctx context.Context, identity chunk.Identity, obj chunk.Object)
 }
@@ -96,14 +98,14 @@ func (ns *Namespace) isGranted(ctx context.Context, file ref, fetch func(context
 		return false
 	}
 	obj := s.object(file)
-	if s.Grants.Has(ctx, identity, obj) {
+	if s.Grants.Use(ctx, identity, obj) {
 		return true
 	}
 	if fetch == nil || obj.Size == 0 {
 		return false
 	}
 	fetch(ctx)
-	return s.Grants.Has(ctx, identity, obj)
+	return s.Grants.Use(ctx, identity, obj)
 }
 
 // authorizeAtOrigin returns the result of a recent HEAD request for a file. A listing, an expired entry
@@ -138,5 +140,13 @@ func (ns *Namespace) authorizeAtOrigin(ctx context.Context, file ref, name strin
 func (s *source) reportDenial(ctx context.Context, file ref, err error) {
 	if s.Grants != nil && errors.Is(err, objstore.ErrPermission) {
 		s.Grants.Denied(ctx, s.Identity(), s.object(file))
+	}
+}
+
+// noteRejection voids the last spot check if err shows that the origin no longer accepts the credentials. The grants
+// stay, because other nodes may have valid tokens for the same identity.
+func (s *source) noteRejection(err error) {
+	if errors.Is(err, objstore.ErrCredentials) && objstore.IsRefusal(err) {
+		s.rejected.Store(new(time.Now()))
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"runtime/debug"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -29,6 +30,7 @@ type source struct {
 	bulk       bulkState
 	tasks      tasks
 	skipped    skipSet
+	rejected   atomic.Pointer[time.Time] // when the origin last rejected the credentials; may be nil
 }
 
 func newSource(cfg Config) *source {
@@ -75,6 +77,7 @@ func (s *source) head(ctx context.Context, key string, maxAge time.Duration) (ob
 	start := time.Now()
 	q := s.query(maxAge, true)
 	info, age, err := s.Metadata.Head(ctx, q, key)
+	s.noteRejection(err)
 	return info, s.responseTime(q, start, age), err
 }
 
@@ -86,6 +89,7 @@ func (s *source) list(
 	start := time.Now()
 	q := s.query(maxAge, allowStale)
 	page, age, err := s.Metadata.List(ctx, q, req)
+	s.noteRejection(err)
 	return page, s.responseTime(q, start, age), err
 }
 

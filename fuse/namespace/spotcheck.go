@@ -43,10 +43,14 @@ type spotChecker struct {
 	passed   time.Time      // the start of that check
 }
 
-// passedWithin reports whether a check by identity has succeeded, and began less than maxAge ago.
+// passedWithin reports whether a check by identity has succeeded, and began less than maxAge ago and
+// after the last rejection of the credentials.
 func (c *spotChecker) passedWithin(identity chunk.Identity, maxAge time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if rejected := c.src.rejected.Load(); rejected != nil && !c.passed.After(*rejected) {
+		c.passed = time.Time{}
+	}
 	c.needed = identity != c.identity || c.passed != c.started
 	return identity == c.identity && remaining(c.passed, maxAge) > 0
 }
@@ -114,19 +118,13 @@ func (c *spotChecker) run(sample []ref) {
 	defer c.mu.Unlock()
 	c.running = false
 	switch {
-	case slices.ContainsFunc(results, isRefusal):
+	case slices.ContainsFunc(results, objstore.IsRefusal):
 		c.passed = time.Time{}
 	case slices.Contains(results, nil) && sameIdentity:
 		c.identity = identity
 		c.passed = c.started
 		c.needed = false
 	}
-}
-
-// isRefusal reports whether the origin has denied a request or rejected its credentials.
-func isRefusal(err error) bool {
-	return errors.Is(err, objstore.ErrPermission) ||
-		errors.Is(err, objstore.ErrCredentials) && !errors.Is(err, objstore.ErrNoVerdict)
 }
 
 // check sends a HEAD request from this node. Another node might answer with its own token for the same identity.

@@ -241,7 +241,7 @@ func TestCustomTrustHasItsOwnScope(t *testing.T) {
 		if _, err := f.pool.Open(t.Context(), victim, p.Access()); !errors.Is(err, objstore.ErrCredentials) {
 			t.Errorf("%v: Open in the default scope: %v, want ErrCredentials", option, err)
 		}
-		if !slices.Contains(f.pool.WithGroups(victim), b) {
+		if !victim.SameName(b) {
 			t.Errorf("%v: a refresh would miss %v", option, b)
 		}
 	}
@@ -299,5 +299,28 @@ func TestNodeAndTenantDoNotAdoptEachOther(t *testing.T) {
 	tenant.Adopt(f.principal(t, nil, Credentials{}))
 	if !node.IsNode() || tenant.IsNode() {
 		t.Errorf("the node is now %q and the tenant %q", node.Identity(), tenant.Identity())
+	}
+}
+
+func TestAuthorizationOfOldVersionIsCanceled(t *testing.T) {
+	info := objstore.Info{Key: "k", Size: 4, ETag: chunk.Version{ETag: "old", ID: "1"}.String()}
+	for name, cancel := range map[string]func(fixture, *Principal){
+		"refresh":      func(f fixture, p *Principal) { f.ForgetVersions(p.Bucket()) },
+		"refused read": func(f fixture, p *Principal) { f.ForgetVersion(p.Identity(), p.Bucket().Object(info)) },
+		"deleted key": func(f fixture, p *Principal) {
+			f.RemoveUser("alice")
+			_, _ = p.AuthorizeVersion(t.Context(), f.pool.Metadata(), info, objstore.Query{Direct: true})
+		},
+	} {
+		f := newFixture(t)
+		f.SetUser("alice", objstoretest.User{Secret: "s"})
+		p := f.principal(t, nil, keys("alice"))
+		if _, err := p.AuthorizeVersion(t.Context(), f.pool.Metadata(), info, objstore.Query{}); err != nil || f.versions.Len() != 1 {
+			t.Fatal(err)
+		}
+		cancel(f, p)
+		if f.versions.Len() > 0 {
+			t.Errorf("%s: the authorization remains available for an outage", name)
+		}
 	}
 }

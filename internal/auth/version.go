@@ -13,7 +13,22 @@ import (
 
 type versionKey struct {
 	identity chunk.Identity
+	bucket   objstore.Bucket
 	object   chunk.ObjectID
+}
+
+// ForgetVersion drops the authorization of identity for an old version.
+func (a *Authorizer) ForgetVersion(identity chunk.Identity, obj chunk.Object) {
+	a.versions.Remove(versionKey{identity, objstore.BucketOf(obj), obj.ID()})
+}
+
+// ForgetVersions drops the authorizations of old versions in every bucket with the [objstore.Bucket.SameName] as b.
+func (a *Authorizer) ForgetVersions(b objstore.Bucket) {
+	for _, key := range a.versions.Keys() {
+		if key.bucket.SameName(b) {
+			a.versions.Remove(key)
+		}
+	}
 }
 
 // AuthorizeVersion checks that p may read the object version in info, which need not be current and
@@ -32,7 +47,7 @@ func (p *Principal) AuthorizeVersion(
 		return 0, nil
 	}
 	access := p.Access()
-	key := versionKey{access.Identity, p.bucket.Object(info).ID()}
+	key := versionKey{access.Identity, p.bucket, p.bucket.Object(info).ID()}
 	at, known := p.auth.versions.Get(key)
 	known = known && !q.Direct
 	if known && time.Since(at) < ttl {
@@ -56,6 +71,9 @@ func (p *Principal) AuthorizeVersion(
 		}
 		return age, nil
 	case err != nil && !errors.Is(err, objstore.ErrNotExist) && !errors.Is(err, objstore.ErrPermission):
+		if objstore.IsRefusal(err) {
+			p.auth.versions.Remove(key) // an outage must not undo it
+		}
 		return 0, err
 	}
 	store, err := p.auth.pool.Open(ctx, p.bucket, access)

@@ -27,6 +27,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // suspendTimeout limits the wait for a session's in-flight requests during a handover.
@@ -324,12 +325,12 @@ func (mgr *Manager) cleanUp(m *Mount) (err error) {
 	return err
 }
 
-// Invalidate discards the metadata that mounts of b have cached for keys under prefix. It continues
-// past a mount that fails, and joins the errors.
+// Invalidate discards the metadata that mounts have cached for keys under prefix, in every bucket with
+// the [objstore.Bucket.SameName] as b. It continues past a mount that fails, and joins the errors.
 func (mgr *Manager) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) error {
 	var errs []error
 	for _, m := range mgr.All() {
-		if m.Bucket != b {
+		if !m.Bucket.SameName(b) {
 			continue
 		}
 		if err := m.Session.Invalidate(ctx, prefix); err != nil {
@@ -337,6 +338,16 @@ func (mgr *Manager) Invalidate(ctx context.Context, b objstore.Bucket, prefix st
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// ExpireFile makes the mounts that show exactly the version obj look up its name again. It fails only if ctx is done.
+func (mgr *Manager) ExpireFile(ctx context.Context, obj chunk.Object) (err error) {
+	for _, m := range mgr.All() {
+		if m.Bucket == objstore.BucketOf(obj) {
+			err = errors.Join(err, m.Session.ExpireFile(ctx, obj))
+		}
+	}
+	return err
 }
 
 // LongestTTL returns the longest time for which a mount may still expose an overwritten version.

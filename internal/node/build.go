@@ -110,6 +110,7 @@ func (n *Node) connect() {
 	})
 	n.writeback.SetCache(n.populator)
 	n.cache.SetOnChanged(n.objects.Overwritten)
+	n.cache.SetOnRefused(n.objects.Refused)
 }
 
 // buildDisks opens the cache directories, which also store the node's ID.
@@ -227,6 +228,7 @@ func (n *Node) buildMetadata() (err error) {
 		Endpoint: n.rpc,
 		Owners:   n.cluster.peers.ZoneOwners,
 		Members:  n.cluster.memberIDs,
+		Origins:  n.origins,
 		Memory:   n.budget.Open(budget.System).Cache(budget.Memory),
 	})
 	n.auth = auth.New(n.cfg, n.origins, n.log)
@@ -381,6 +383,9 @@ func (n *Node) buildMounts(keeper *mount.Keeper) error {
 		Logger:       n.log,
 		InvalidateMounts: func(ctx context.Context, b objstore.Bucket, prefix string) error {
 			return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.Invalidate(ctx, b, prefix) })
+		},
+		ExpireFile: func(ctx context.Context, obj chunk.Object) error {
+			return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.ExpireFile(ctx, obj) })
 		},
 	}
 	n.invalidator = dataset.NewInvalidator(n.rpc, n.overlay, n.cluster.Group.Members, n.objects.Invalidate, n.log)

@@ -3,7 +3,9 @@ package node
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
+	"net/http/httptest"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -13,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
 // samples returns small files of one to four blocks.
@@ -108,12 +111,118 @@ func TestSpotCheckRevokesGrantsOnAllNodes(t *testing.T) {
 	w.user("alice", onlyList)
 	until(t, "the first node refuses a file", func() bool { return errors.Is(readAll(dirs[0], files), syscall.EACCES) })
 	until(t, "the second node refuses most files", func() bool {
-		refused := 0
-		for name, data := range files {
-			if errors.Is(readAll(dirs[1], map[string][]byte{name: data}), syscall.EACCES) {
-				refused++
-			}
-		}
-		return refused > len(files)/2 // it may reuse the HEAD responses for the first files for an hour
+		return countRefused(dirs[1], files) > len(files)/2 // it may reuse the HEAD responses for the first files for an hour
 	})
+}
+
+// countRefused returns how many of the files cannot be opened in dir for lack of permission.
+func countRefused(dir string, files map[string][]byte) (refused int) {
+	for name, data := range files {
+		if errors.Is(readAll(dir, map[string][]byte{name: data}), syscall.EACCES) {
+			refused++
+		}
+	}
+	return refused
+}
+
+// Only the second node knows the tenant's endpoint. The first merely keeps grants for it.
+func TestRefreshCoversEveryEndpoint(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	files := samples("s", 40)
+	w := newTenants(t, nil, 2, nil)
+	w.Guard = objstoretest.NewGuard("data", proxyTo(t, newOrigin(t, files)))
+	own := httptest.NewServer(w.Guard)
+	t.Cleanup(own.Close)
+	w.user("alice", nil)
+	dir := mountpoint(t)
+	req := mount.Request{URI: "s3://data/", Dir: dir, Credentials: keysOf("alice"), Options: map[string]string{"endpoint": own.URL}}
+	if _, err := w.nodes[1].Mount(t.Context(), req); err != nil {
+		t.Fatal(err)
+	}
+	w.epoch(t, dir, files)
+	w.user("alice", onlyList)
+	if _, err := w.nodes[0].Refresh(t.Context(), "s3://data/", ""); err != nil {
+		t.Fatal(err)
+	}
+	m := w.nodes[1].mounts.All()[0]
+	for key := range files {
+		page, _, err := m.Principal.Metadata(w.nodes[1].metadata).List(t.Context(), objstore.Query{Bucket: m.Bucket}, objstore.ListRequest{Prefix: key})
+		if err != nil || w.nodes[1].grants.Has(t.Context(), m.Principal.Identity(), m.Bucket.Object(page.Objects[0])) {
+			t.Errorf("%s still has a grant: %v", key, err)
+		}
+	}
+	if refused := countRefused(dir, files); refused != len(files) {
+		t.Errorf("%d of %d revoked files are refused", refused, len(files))
+	}
+}
+
+// A snapshot manifest can name any key, and the origin then reports that the version is gone.
+func TestMissingKeyCostsNeighborsNothing(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	files := samples("d/s", 100)
+	w := newTenants(t, files, 1, func(_ int, cfg *config.Config) {
+		cfg.Consistency = config.Consistency{Mode: config.ConsistencyImmutable}
+	})
+	w.user("alice", nil)
+	dir := w.mount(t, 0, "alice", "s3://data/")
+	w.epoch(t, dir, files)
+	m := w.nodes[0].mounts.All()[0]
+	for _, key := range []string{"d", "d/", "d/s", "d/s1"} {
+		w.nodes[0].objects.Overwritten(m.Bucket.Object(objstore.Info{Key: key, ETag: "forged", Size: 1}))
+	}
+	stats := m.Session.Stats()
+	before := stats.ListPages.Load() + stats.Heads.Load()
+	w.epoch(t, dir, files)
+	if lookups := stats.ListPages.Load() + stats.Heads.Load() - before; lookups > 3 { // a spot check
+		t.Errorf("a warm epoch took %d lookups", lookups)
+	}
+}
+
+// The small file is refused at an open, and the large one only at a read.
+func TestOutageDoesNotUndoRefusal(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	for name, revoke := range map[string]func(*tenants){
+		"deleted key":    func(w *tenants) { w.RemoveUser("alice") },
+		"removed policy": func(w *tenants) { w.user("alice", onlyList) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			small := samples("s", 20)
+			files := maps.Clone(small)
+			files["large"] = randomBytes(2<<20, 1)
+			proxies, useProxy := withProxies(t, 1)
+			w := newTenants(t, files, 1, func(i int, cfg *config.Config) {
+				useProxy(i, cfg)
+				shortTimers(i, cfg)
+				cfg.AuthTTL = config.Duration(time.Second)
+				cfg.OutageAuthTTL = config.Duration(time.Hour)
+				cfg.Prefetch = "random" // the large file stays uncached
+			})
+			w.user("alice", nil)
+			dir := w.mount(t, 0, "alice", "s3://data/")
+			w.epoch(t, dir, small)
+			large, err := openFile(filepath.Join(dir, "large"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer large.close()
+			revoke(w)
+			if _, err := syscall.Pread(large.fd, make([]byte, 1), 3<<19); err == nil {
+				t.Fatal("the read of uncached data has succeeded")
+			}
+			time.Sleep(time.Second) // the authorizations expire
+			denied(t, "before the outage", filepath.Join(dir, "s19"))
+			proxies[0].down.Store(true)
+			for _, name := range []string{"s19", "large"} {
+				f, err := openFile(filepath.Join(dir, name))
+				if err == nil {
+					f.close()
+					t.Errorf("%s can be opened again", name)
+				}
+			}
+		})
+	}
 }

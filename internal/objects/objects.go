@@ -41,6 +41,8 @@ type Service struct {
 	ForgetGrants func(objstore.Bucket)
 	// InvalidateMounts drops the metadata under prefix from this node's mounts.
 	InvalidateMounts func(ctx context.Context, b objstore.Bucket, prefix string) error
+	// ExpireFile expires one name in those of this node's mounts that show exactly the given version.
+	ExpireFile func(context.Context, chunk.Object) error
 }
 
 // A request is an authenticated request for a URI.
@@ -113,8 +115,8 @@ type Peers interface {
 	InvalidatePeers(ctx context.Context, b objstore.Bucket, prefix string) (int, []string, error)
 }
 
-// Refresh drops the cached metadata under uri on every node and returns the number of entries
-// dropped. Nodes that do not respond drop their entries when they reconnect. endpoint, if not
+// Refresh drops the cached metadata under uri on every node, for every endpoint, and returns the number of
+// entries dropped. Nodes that do not respond drop their entries when they reconnect. endpoint, if not
 // empty, is an endpoint to cover besides those that this node uses. After an error from some
 // nodes or mounts, the result still counts what was dropped.
 func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string) (
@@ -135,7 +137,7 @@ func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string
 		return result, err
 	}
 	var errs []error
-	for _, b := range s.Origins.BucketsNamed(bucket) { // a URI does not name the endpoint
+	for _, b := range s.Origins.BucketsNamed(bucket) { // a member of version 0.3 covers only the given endpoint
 		remote, deferred, remoteErr := peers.InvalidatePeers(ctx, b, prefix)
 		local, localErr := s.Invalidate(ctx, b, prefix)
 		result.Invalidated += remote + local
@@ -150,15 +152,14 @@ func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string
 	return result, nil
 }
 
-// Invalidate drops this node's metadata under prefix and returns the number of entries dropped. It
-// continues past mounts that fail, and joins their errors.
+// Invalidate drops this node's metadata under prefix in every bucket with the [objstore.Bucket.SameName] as b, and
+// the permissions that it remembers for them. It returns the number of entries dropped. It continues past mounts
+// that fail, and joins their errors.
 func (s *Service) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) (dropped int, err error) {
 	s.ForgetGrants(b)
-	for _, b := range s.Origins.WithGroups(b) {
-		dropped += s.Metadata.Invalidate(b, prefix)
-		err = errors.Join(err, s.InvalidateMounts(ctx, b, prefix))
-	}
-	return dropped, err
+	s.Auth.ForgetVersions(b)
+	dropped = s.Metadata.Invalidate(b, prefix)
+	return dropped, s.InvalidateMounts(ctx, b, prefix)
 }
 
 // invalidateTimeout bounds the wait for the kernel, because the process that holds the directory
@@ -166,16 +167,23 @@ func (s *Service) Invalidate(ctx context.Context, b objstore.Bucket, prefix stri
 const invalidateTimeout = time.Second
 
 // Overwritten records that the origin no longer has obj, so that the next open on this node looks
-// up the current version.
+// up the current version. A tenant can make up obj, so nothing else may expire.
 func (s *Service) Overwritten(obj chunk.Object) {
-	b := objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}
-	s.Metadata.MarkStale(b, obj.Key, obj.ETag, func() {
-		ctx, cancel := context.WithTimeout(context.Background(), invalidateTimeout)
-		defer cancel()
-		if err := s.InvalidateMounts(ctx, b, obj.Key); err != nil {
-			s.Logger.Debug("a mount may still show an overwritten version", "object", obj.URI(), "error", err)
-		}
-	})
+	s.Metadata.MarkStale(objstore.BucketOf(obj), obj.Key, obj.ETag)
+	ctx, cancel := context.WithTimeout(context.Background(), invalidateTimeout)
+	defer cancel()
+	if err := s.ExpireFile(ctx, obj); err != nil {
+		s.Logger.Debug("a mount may still show an overwritten version", "object", obj.URI(), "error", err)
+	}
+}
+
+// Refused records that the origin has refused the data of obj to identity, so that this node does not rely on an
+// earlier permission during an outage.
+func (s *Service) Refused(identity chunk.Identity, obj chunk.Object) {
+	if b := objstore.BucketOf(obj); b.IsShared() {
+		s.Metadata.DropHead(b, identity, obj.Key)
+		s.Auth.ForgetVersion(identity, obj)
+	}
 }
 
 // withURI adds u to the message of err unless it is already there.

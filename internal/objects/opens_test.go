@@ -92,7 +92,10 @@ func runOpens(t *testing.T, seed uint64) {
 	background.Go(func() { w.changeBucket(ctx, rand.New(rand.NewPCG(seed, 1))) })
 	h := &history{T: t, seed: seed, world: w, saved: savedState{}}
 	h.start()
-	h.service.InvalidateMounts = func(_ context.Context, _ objstore.Bucket, key string) error { return h.mount.Invalidate(key) }
+	h.service.ExpireFile = func(_ context.Context, obj chunk.Object) error {
+		h.mount.ExpireFile(obj)
+		return nil
+	}
 	for range 15 {
 		time.Sleep(randomDuration(rng) / 4)
 		if rng.IntN(3) == 0 {

@@ -311,18 +311,3 @@ func TenantGroup(node, cfg s3.Config) string {
 	sum := sha256.Sum256([]byte(ca + "\x00" + cfg.Proxy))
 	return hex.EncodeToString(sum[:16])
 }
-
-// WithGroups returns b and, if b is in the default shared scope, b in the scope of each group that
-// is registered for its endpoint.
-func (p *Pool) WithGroups(b objstore.Bucket) []objstore.Bucket {
-	all := []objstore.Bucket{b}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for key, c := range p.clients {
-		if c.group != "" && b == b.Shared() && key.endpoint == objstore.Endpoint(b.Origin) &&
-			!slices.Contains(all, b.SharedWith(c.group)) {
-			all = append(all, b.SharedWith(c.group))
-		}
-	}
-	return all
-}

@@ -7,8 +7,9 @@
 // that identity creates one; see [Service.Observe]. The grant is kept in memory on the member that owns the
 // object. A grant that is lost or cannot be reached costs another HEAD request.
 //
-// Grants do not expire. The caller must separately confirm that the identity's credentials still work, as the
-// spot check of package namespace does. See docs/design/small-files.md.
+// Grants do not expire. [Service.Use] has a random share of their uses checked with the origin. The caller must
+// separately confirm that the identity's credentials still work, as the spot check of package namespace does.
+// See docs/design/small-files.md.
 package grant
 
 import (
@@ -42,6 +43,8 @@ const (
 	// A member that misses a revocation is called again for an hour, as it would be for a refresh.
 	revokeRetries    = 360
 	revokeRetryDelay = 10 * time.Second
+	// An owner that does not answer about a denied object is asked again for a minute, until it has been replaced.
+	findRetries = 6
 )
 
 // Config configures a [Service]. Only Memory may be nil.
@@ -51,31 +54,39 @@ type Config struct {
 	Owners func(chunk.Object) []string
 	// Members returns the IDs of all members.
 	Members func() []string
+	// Origins sends the requests of random checks.
+	Origins objstore.Origins
 	// Memory is charged about 32 bytes for each grant. It should come from [budget.Group.Cache].
 	Memory *budget.Account
 }
 
 // A Service records and finds the grants of a cluster. It is safe for concurrent use.
 type Service struct {
-	cfg               Config
-	table             *table
-	forwards, retries queue
+	cfg    Config
+	table  *table
+	checks *checks
+	// Any tenant can fill denials, which therefore must not share the queue of missed revocations.
+	forwards, denials, retries queue
 }
 
 // New returns a Service that answers other members at cfg.Endpoint. The caller must start Run.
 func New(cfg Config) *Service {
 	s := &Service{
-		cfg: cfg, table: newTable(cfg.Memory), forwards: make(queue, maxTasks), retries: make(queue, maxTasks),
+		cfg: cfg, table: newTable(cfg.Memory), checks: newChecks(),
+		forwards: make(queue, maxTasks), denials: make(queue, maxTasks), retries: make(queue, maxTasks),
 	}
 	grantpb.RegisterGrantsServer(cfg.Endpoint, server{table: s.table})
 	return s
 }
 
-// Run sends grants to their owners, repeats missed revocations and releases memory on demand, until ctx is done.
+// Run sends grants to their owners, repeats missed calls and releases memory on demand, until ctx is done. It then
+// ends the random checks.
 func (s *Service) Run(ctx context.Context) {
 	var queues sync.WaitGroup
 	defer queues.Wait()
+	defer s.checks.stop()
 	queues.Go(func() { s.forwards.run(ctx) })
+	queues.Go(func() { s.denials.run(ctx) })
 	queues.Go(func() { s.retries.run(ctx) })
 	for {
 		select {
@@ -90,8 +101,24 @@ func (s *Service) Run(ctx context.Context) {
 // Has reports whether the origin has let identity read obj since the last revocation. It returns false if the
 // owner does not answer within 250 ms.
 func (s *Service) Has(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool {
-	found, _ := s.find(ctx, identity, obj)
+	_, found := s.findGranted(ctx, identity, obj)
 	return found
+}
+
+// findGranted returns the form in which the origin has let identity read the content of obj: with the version ID of
+// obj, or without one.
+func (s *Service) findGranted(ctx context.Context, identity chunk.Identity, obj chunk.Object) (chunk.Object, bool) {
+	found, err := s.find(ctx, identity, obj)
+	if found || err != nil || obj == withoutID(obj) {
+		return obj, found
+	}
+	found, _ = s.find(ctx, identity, withoutID(obj))
+	return withoutID(obj), found
+}
+
+func withoutID(obj chunk.Object) chunk.Object {
+	obj.ETag = chunk.ContentTag(obj.ETag)
+	return obj
 }
 
 // find looks for a grant on this node and on the owner. It fails if the owner does not answer.
@@ -112,18 +139,44 @@ func (s *Service) find(ctx context.Context, identity chunk.Identity, obj chunk.O
 	return resp.GetFound(), err
 }
 
-// Denied reports that the origin has refused obj to identity. If it allowed that earlier, the permissions have
-// changed, and all members drop the identity's grants for the bucket. They also do so if the owner of the grant
-// does not answer. Denied waits a few seconds for them at most.
+// Denied reports that the origin has refused obj to identity. If it allowed the same request earlier, the permissions
+// have changed, and all members drop the identity's grants for the bucket. Any other denial proves nothing, and a
+// tenant can cause it at will. Denied waits a few seconds for the members at most.
 func (s *Service) Denied(ctx context.Context, identity chunk.Identity, obj chunk.Object) {
 	if obj.Size > objstore.SmallObjectBytes {
 		return
 	}
 	ctx = context.WithoutCancel(ctx) // a tenant must not prevent this by interrupting its call
-	found, err := s.find(ctx, identity, obj)
-	if !found && (err == nil || keepsNoGrants(err)) {
+	s.revokeIfGranted(ctx, identity, obj)
+	if obj != withoutID(obj) && s.Has(ctx, identity, withoutID(obj)) {
+		s.checkNow(ctx, identity, withoutID(obj))
+	}
+}
+
+// revokeIfGranted revokes the grants of identity if it has one for exactly obj. If the owner of that does not answer,
+// it is asked again in the background.
+func (s *Service) revokeIfGranted(ctx context.Context, identity chunk.Identity, obj chunk.Object) {
+	settle := func(ctx context.Context) bool {
+		found, err := s.find(ctx, identity, obj)
+		if found {
+			s.revoke(ctx, identity, obj)
+		}
+		return err == nil || keepsNoGrants(err)
+	}
+	if settle(ctx) {
 		return
 	}
+	s.denials.submit(func(ctx context.Context) {
+		for range findRetries {
+			if backoff.Sleep(ctx, revokeRetryDelay) != nil || settle(ctx) {
+				return
+			}
+		}
+	})
+}
+
+// revoke makes all members drop the grants of identity for the bucket of obj.
+func (s *Service) revoke(ctx context.Context, identity chunk.Identity, obj chunk.Object) {
 	s.table.revoke(keyOf(identity, obj).scope)
 	denied := encode(identity, obj, 0)
 	missed := s.revokeOn(ctx, s.cfg.Members(), denied)
@@ -145,8 +198,8 @@ func (s *Service) revokeOn(ctx context.Context, members []string, denied *grantp
 // keepsNoGrants reports whether a call has failed because the member runs version 0.2.
 func keepsNoGrants(err error) bool { return status.Code(err) == codes.Unimplemented }
 
-// Forget drops this node's grants of all identities for a bucket.
-func (s *Service) Forget(b objstore.Bucket) { s.table.revoke(scope{b.Shared(), allIdentities}) }
+// Forget drops this node's grants of all identities for the buckets with the URI of b, at any endpoint.
+func (s *Service) Forget(b objstore.Bucket) { s.table.revoke(wholeBucket(b)) }
 
 // record stores a grant on the given members without waiting for them. Its origin request began at start.
 func (s *Service) record(owners []string, identity chunk.Identity, obj chunk.Object, start time.Time) {
@@ -197,7 +250,7 @@ func (o observed) Get(ctx context.Context, key, etag string, off, n int64) (io.R
 	case err == nil:
 		o.service.record(o.service.cfg.Owners(obj)[:1], o.identity, obj, start) // each zone sends its own GET
 	case errors.Is(err, objstore.ErrPermission):
-		o.service.Denied(ctx, o.identity, obj)
+		o.service.revokeIfGranted(context.WithoutCancel(ctx), o.identity, obj)
 	}
 	return body, err
 }

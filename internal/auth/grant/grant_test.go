@@ -56,7 +56,9 @@ func (r response) send(s *Service, identity chunk.Identity, op objstore.Op) {
 }
 
 // run starts three members. The key "0" belongs to the first, "1" to the second, and so on.
-func run(t *testing.T, test func(*testing.T, *rpctest.Cluster, []*Service)) {
+func run(t *testing.T, test func(*testing.T, *rpctest.Cluster, []*Service)) { runWith(t, nil, test) }
+
+func runWith(t *testing.T, origins objstore.Origins, test func(*testing.T, *rpctest.Cluster, []*Service)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := rpctest.New(3)
 		defer c.Close()
@@ -64,7 +66,7 @@ func run(t *testing.T, test func(*testing.T, *rpctest.Cluster, []*Service)) {
 		var services []*Service
 		for _, n := range c.Nodes {
 			s := New(Config{
-				Endpoint: n.Endpoint, Members: func() []string { return ids },
+				Endpoint: n.Endpoint, Origins: origins, Members: func() []string { return ids },
 				Owners: func(obj chunk.Object) []string { return []string{ids[obj.Key[0]%3]} },
 			})
 			n.Go(s.Run)
@@ -74,7 +76,8 @@ func run(t *testing.T, test func(*testing.T, *rpctest.Cluster, []*Service)) {
 	})
 }
 
-// Every member finds exactly the versions that the origin has allowed an identity since its last revocation.
+// Every member finds exactly the versions that the origin has allowed an identity since its last revocation. A
+// denial revokes only if the same request was allowed, with the same version ID.
 func TestGrantsMatchResponses(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -86,17 +89,18 @@ func TestGrantsMatchResponses(t *testing.T) {
 			s := services[rng.IntN(3)]
 			obj := object(fmt.Sprint("bucket", rng.IntN(2)), rng.IntN(8))
 			obj.Size = objstore.SmallObjectBytes + int64(rng.IntN(5)/4)
+			obj.ETag = chunk.Version{ETag: obj.ETag, ID: []string{"", "", "a", "b"}[rng.IntN(4)]}.String()
 			who := scope{objstore.BucketOf(obj), identities[rng.IntN(2)]}
 			if allowed[who] == nil {
 				allowed[who] = make(map[chunk.Object]bool)
 			}
-			if got := s.Has(t.Context(), who.identity, obj); got != allowed[who][obj] {
+			if got := s.Has(t.Context(), who.identity, obj); got != (allowed[who][obj] || allowed[who][withoutID(obj)]) {
 				t.Fatalf("Has(%s, %v) = %v", who.identity, obj, got)
 			}
 			switch action := rng.IntN(40); {
 			case action == 0:
 				for _, s := range services {
-					s.Forget(objstore.Bucket{Origin: "https://s3", Name: obj.Bucket})
+					s.Forget(objstore.Bucket{Origin: "https://other", Name: obj.Bucket})
 				}
 				for _, identity := range identities {
 					clear(allowed[scope{who.bucket, identity}])
@@ -150,17 +154,23 @@ func TestFrozenMemberGetsRevocationLater(t *testing.T) {
 	})
 }
 
-func TestDenialRevokesAlthoughTheOwnerIsFrozen(t *testing.T) {
-	run(t, func(t *testing.T, c *rpctest.Cluster, services []*Service) {
-		for _, i := range []int{0, 2} {
-			response{obj: object("b", i)}.send(services[1], "alice", objstore.OpGet)
-		}
-		c.Nodes[1].Frozen.Store(true)
-		services[2].Denied(t.Context(), "alice", object("b", 2))
-		if services[0].Has(t.Context(), "alice", object("b", 0)) {
-			t.Error("another member still has a grant")
-		}
-	})
+// A silent owner is no reason to revoke, because any tenant of a shared identity can have a forbidden object denied.
+func TestDenialAwaitsFrozenOwner(t *testing.T) {
+	for denied, wantKept := range map[int]bool{2: false, 3: true} {
+		run(t, func(t *testing.T, c *rpctest.Cluster, services []*Service) {
+			for _, i := range []int{0, 2} {
+				response{obj: object("b", i)}.send(services[1], "alice", objstore.OpGet)
+			}
+			c.Nodes[1].Frozen.Store(true)
+			services[2].Denied(t.Context(), "alice", object("b", denied))
+			time.Sleep(15 * time.Second)
+			c.Nodes[1].Frozen.Store(false)
+			time.Sleep(time.Minute)
+			if kept := services[0].Has(t.Context(), "alice", object("b", 0)); kept != wantKept {
+				t.Errorf("after a denial of object %d, another grant is kept: %v", denied, kept)
+			}
+		})
+	}
 }
 
 func TestLargeDatasetDisplacesItsOwnGrants(t *testing.T) {
@@ -180,7 +190,7 @@ func TestLargeDatasetDisplacesItsOwnGrants(t *testing.T) {
 	if kept > limit/32 || kept < limit/64 || !grants.has(small) {
 		t.Errorf("kept %d grants in %d bytes; kept the other identity's: %v", kept, limit, grants.has(small))
 	}
-	grants.revoke(scope{small.bucket, allIdentities})
+	grants.revoke(wholeBucket(small.bucket))
 	if used := grants.memory.Used(); used != 0 {
 		t.Errorf("%d bytes remain charged", used)
 	}

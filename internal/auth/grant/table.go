@@ -2,6 +2,7 @@ package grant
 
 import (
 	"math/rand/v2"
+	"net/url"
 	"sync"
 	"time"
 
@@ -40,13 +41,21 @@ type scope struct {
 
 const allIdentities chunk.Identity = ""
 
+// wholeBucket returns the scope that covers all identities in the buckets with the URI of b, at any endpoint.
+func wholeBucket(b objstore.Bucket) scope {
+	return scope{objstore.Bucket{Origin: b.Scheme(), Name: b.Name}, allIdentities}
+}
+
 // A key identifies a grant.
 type key struct {
 	scope
 	object chunk.ObjectID
 }
 
+// keyOf includes the version ID of obj, which [chunk.Object.ID] ignores. The origin can allow a read of the same
+// content without a version ID, and deny it with one.
 func keyOf(identity chunk.Identity, obj chunk.Object) key {
+	obj.ETag = url.QueryEscape(obj.ETag) // no longer parses as a tag with an ID
 	return key{scope{objstore.BucketOf(obj).Shared(), identity}, obj.ID()}
 }
 
@@ -84,8 +93,16 @@ func newTable(memory *budget.Account) *table {
 // isRevoked reports whether a request that began at the given time predates a revocation. t.mu must be held.
 func (t *table) isRevoked(s scope, at time.Time) bool {
 	identity, _ := t.revoked.Peek(s)
-	bucket, _ := t.revoked.Peek(scope{s.bucket, allIdentities})
+	bucket, _ := t.revoked.Peek(wholeBucket(s.bucket))
 	return !at.After(identity) || !at.After(bucket) || !at.After(t.forgotten)
+}
+
+// revokedSince reports whether the scope itself is known to have been revoked after the given time.
+func (t *table) revokedSince(s scope, at time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	revoked, _ := t.revoked.Peek(s)
+	return revoked.After(at)
 }
 
 // has reports whether the table holds a grant or a valid copy of it.
@@ -184,7 +201,7 @@ func (t *table) revoke(s scope) {
 	defer t.mu.Unlock()
 	t.revoked.Add(s, time.Now())
 	for _, held := range t.sets.Keys() {
-		if held == s || held.bucket == s.bucket && s.identity == allIdentities {
+		if held == s || wholeBucket(held.bucket) == s {
 			t.sets.Remove(held)
 		}
 	}

@@ -1,0 +1,36 @@
+package namespace
+
+import (
+	"strings"
+
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// ExpireFile expires the file that has exactly the version obj, and returns its name. It returns false if there is
+// no such file, or if it has been expired already. Unlike [Namespace.Invalidate], it leaves listings and all other
+// names valid, so obj may come from another tenant.
+func (ns *Namespace) ExpireFile(obj chunk.Object) (Link, bool) {
+	name, ok := strings.CutPrefix(obj.Key, ns.src.rootPrefix)
+	if !ok {
+		return Link{}, false
+	}
+	d := ns.src.Store.Root()
+	for strings.Contains(name, "/") {
+		dirName, rest, _ := strings.Cut(name, "/")
+		dir, ok := findDir(d, dirName)
+		if !ok {
+			return Link{}, false
+		}
+		d = ns.src.Store.Known(d.NodeID(dir.index))
+		if d == nil {
+			return Link{}, false
+		}
+		name = rest
+	}
+	index, ok := d.Find(name)
+	if !ok || d.View(index, false).Kind != tree.File || ns.src.object(ref{d, index}) != obj {
+		return Link{}, false
+	}
+	return Link{d.ID, name, tree.File}, d.Expire(index)
+}
