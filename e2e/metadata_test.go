@@ -1,8 +1,11 @@
 package e2e_test
 
 import (
+	"bytes"
 	"errors"
 	"os"
+	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -65,4 +68,38 @@ func TestNestedMountSurvivesOverwriteAndRefresh(t *testing.T) {
 	must(t, err)
 	_, err = os.Stat(dir + "/d/out/checkpoint")
 	must(t, err)
+}
+
+// zarr rewrites the last chunk of an array and then its shape. With the new shape and the old chunk, it would read
+// zeros without an error.
+func TestZarrSeesAppendWhole(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 1})
+	local := t.TempDir()
+	python := func(code, dir string) string {
+		out, err := command(t, pythonWait, c.Tools.Python, "-c", "import sys, zarr; d = sys.argv[1]; "+code, dir)
+		must(t, err)
+		return strings.TrimSpace(out)
+	}
+	upload := func(names ...string) {
+		for _, name := range names {
+			data, err := os.ReadFile(filepath.Join(local, name))
+			must(t, err)
+			_, err = c.Origin.Put(t.Context(), bucket, "array/"+name, bytes.NewReader(data), int64(len(data)))
+			must(t, err)
+		}
+	}
+	python("zarr.open(d, 'w', shape=2, chunks=4, dtype='i1')[:] = 1", local)
+	upload("0", ".zarray")
+	dir := mountOn(t, c.Nodes[0], "s3://"+bucket+"/array")
+	python("zarr.open(d, 'a').append([7, 7, 7, 7])", local)
+	const read = "print(*zarr.open(d, 'r')[:])"
+	if got := python(read, dir); got != "1 1" {
+		t.Fatalf("before the append, zarr read %q", got)
+	}
+	upload("0", "1", ".zarray")
+	_, err := c.Nodes[0].Run("refresh", "s3://"+bucket+"/array/.zarray") // as if only its TTL had passed
+	must(t, err)
+	if got := python(read, dir); got != "1 1 7 7 7 7" {
+		t.Errorf("after the append, zarr read %q", got)
+	}
 }

@@ -162,9 +162,7 @@ func TestLargeDirectoryIsListedOnce(t *testing.T) {
 		m.PutReader(fmt.Sprintf("many/%06d.tar", i), dataset.Random{Seed: seed, Size: 1000}, 1000, fmt.Sprintf("%032x", i))
 	}
 	c := start(t, cluster.Options{Nodes: 3, Origin: origin.Options{Store: m}})
-	// The default consistency lists the directory again if a shared page may be older than the mount. A busy machine
-	// causes that, because a page from a peer is dated earlier by the duration of its request.
-	dirs := mount(t, c, "s3://"+bucket+"/many", "--consistency", "ttl=1h")
+	dirs := mount(t, c, "s3://"+bucket+"/many")
 	c.Origin.Reset()
 	done := make(chan error, len(dirs))
 	for _, dir := range dirs {

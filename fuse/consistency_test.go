@@ -137,6 +137,38 @@ func TestOpenModeSeesCreation(t *testing.T) {
 	}
 }
 
+// The kernel answers stat from its own cache, for files and for directories.
+func TestKernelDoesNotGoBackInTime(t *testing.T) {
+	o := newOrigin()
+	for _, key := range []string{"data/chunk", "data/gone", "tmp/part", "meta/index"} {
+		o.put(key, []byte("old"))
+	}
+	m := mount(t, o, nil)
+	sizes := func() (found []int64) {
+		for _, name := range []string{"meta/index", "data/chunk", "data/gone", "data/new", "tmp"} {
+			size := int64(-1)
+			if info, err := os.Stat(m.path(name)); err == nil {
+				size = info.Size()
+			}
+			found = append(found, size)
+		}
+		return found
+	}
+	<-time.After(3 * time.Second) // a new mount does not let the kernel cache entries
+	sizes()
+	o.put("data/chunk", []byte("newer"))
+	o.put("data/new", []byte("x"))
+	o.delete("data/gone")
+	o.delete("tmp/part")
+	o.put("meta/index", []byte("newer"))
+	if err := m.Invalidate(t.Context(), "meta/index"); err != nil {
+		t.Fatal(err)
+	}
+	if got, want := fmt.Sprint(sizes()), "[5 5 -1 1 -1]"; got != want {
+		t.Errorf("sizes = %s, want %s", got, want)
+	}
+}
+
 // A response requested before Invalidate is not fresh.
 func TestInvalidateDuringLookup(t *testing.T) {
 	o := newOrigin()

@@ -203,6 +203,25 @@ func TestHandoverWithDifferentOptions(t *testing.T) {
 	}
 }
 
+// The next process does not know which changes programs have seen.
+func TestHandOverDoesNotGoBackInTime(t *testing.T) {
+	o := newOrigin()
+	o.put("data/chunk", []byte("old"))
+	o.put("meta/index", []byte("old"))
+	m := mount(t, o, nil)
+	names(t, m.path("data"))
+	names(t, m.path("meta"))
+	o.put("data/chunk", []byte("newer"))
+	o.put("meta/index", []byte("newer"))
+	if err := m.Invalidate(t.Context(), "meta/"); err != nil {
+		t.Fatal(err)
+	}
+	index := content(t, m.path("meta/index"))
+	if chunk := content(t, m.successor(t).path("data/chunk")); index != "newer" || chunk != index {
+		t.Errorf("the index is %q, and the chunk after the handover %q", index, chunk)
+	}
+}
+
 // A resumed session serves known entries without origin requests, including during an outage.
 func TestHandOverKeepsMetadata(t *testing.T) {
 	o := newOrigin()
@@ -234,7 +253,8 @@ func TestHandOverKeepsMetadata(t *testing.T) {
 	if got := content(t, next.path("many/0007")); got != "x" {
 		t.Error(got)
 	}
-	if pages, heads := next.Stats().ListPages.Load(), next.Stats().Heads.Load(); pages+heads != 0 {
+	// The log does not hold the time of the directory, which costs one request when the kernel looks it up again.
+	if pages, heads := next.Stats().ListPages.Load(), next.Stats().Heads.Load(); pages > 1 || heads > 0 {
 		t.Errorf("resumed session sent %d LISTs and %d HEADs", pages, heads)
 	}
 

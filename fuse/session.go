@@ -297,12 +297,12 @@ func (s *Session) ExpireBulk() {
 	}
 }
 
-// BulkFiles returns [namespace.Namespace.BulkFiles], or 0 for a writable mount.
-func (s *Session) BulkFiles() int64 {
+// Freshness returns [namespace.Namespace.Freshness], or the zero value for a writable mount.
+func (s *Session) Freshness() namespace.Freshness {
 	if f, ok := s.fs.(*fileSystem); ok {
-		return f.ns.BulkFiles()
+		return f.ns.Freshness()
 	}
-	return 0
+	return namespace.Freshness{}
 }
 
 // Ready returns a channel that is closed once the mount is usable. This process

@@ -64,6 +64,7 @@ type Page struct {
 	Prefixes []string // including the trailing delimiter
 	Skipped  []string // keys of a file system that cannot be read as objects, such as dangling links
 	Next     string   // token of the next page; "" on the last
+	Clock    Clock    // unknown if the origin does not report its time
 }
 
 // Error classes, for use with [errors.Is]. Any other error is transient. ErrUnavailable marks a

@@ -266,6 +266,9 @@ func infoIn(i *peerpb.Info) (objstore.Info, error) {
 
 func pageIn(r *peerpb.ListPageReply) (objstore.Page, error) {
 	page := objstore.Page{Next: string(r.Next)}
+	if r.OriginTimeUnixNano != 0 {
+		page.Clock = objstore.ClockAt(time.Unix(0, r.OriginTimeUnixNano))
+	}
 	for _, o := range r.Objects {
 		info, err := infoIn(o)
 		if err != nil {
@@ -284,6 +287,9 @@ func pageIn(r *peerpb.ListPageReply) (objstore.Page, error) {
 
 func pageOut(p objstore.Page) *peerpb.ListPageReply {
 	r := &peerpb.ListPageReply{Next: []byte(p.Next)}
+	if now := p.Clock.Now(); !now.IsZero() {
+		r.OriginTimeUnixNano = now.UnixNano()
+	}
 	for _, o := range p.Objects {
 		r.Objects = append(r.Objects, infoOut(o))
 	}

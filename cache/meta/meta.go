@@ -159,6 +159,7 @@ func (c *Cache) List(
 	if err != nil {
 		return objstore.Page{}, age, fmt.Errorf("list %q: %w", req.Prefix, err)
 	}
+	page.Clock = resp.clock
 	return page, age, nil
 }
 
@@ -368,6 +369,7 @@ func (c *Cache) fetchPeers(
 		var page objstore.Page
 		page, age, err = c.cfg.Peers.List(ctx, a, q, r.req)
 		resp.page = encodePage(page)
+		resp.clock = page.Clock
 	} else {
 		resp.info, age, err = c.cfg.Peers.Head(ctx, a, q, r.name)
 		if errors.Is(err, objstore.ErrNotExist) {
@@ -417,6 +419,7 @@ func (c *Cache) fetchOrigin(ctx context.Context, r request, as chunk.Access) (*r
 		var page objstore.Page
 		page, err = store.List(ctx, r.req)
 		resp.page = encodePage(page)
+		resp.clock = page.Clock
 	default:
 		resp.info, err = store.Head(ctx, r.name)
 		if errors.Is(err, objstore.ErrNotExist) {

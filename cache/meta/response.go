@@ -40,9 +40,10 @@ func (q request) key() string {
 type response struct {
 	request request
 	fetched time.Time
-	missing bool          // HEAD found no object
-	info    objstore.Info // result of a HEAD
-	page    []byte        // result of a LIST; see encodePage
+	missing bool           // HEAD found no object
+	info    objstore.Info  // result of a HEAD
+	page    []byte         // result of a LIST; see encodePage
+	clock   objstore.Clock // of a LIST
 
 	denied      error // access was denied; the fields above keep the previous result
 	restored    bool  // loaded from disk; may have missed an invalidation, so used only in outages

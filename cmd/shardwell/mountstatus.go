@@ -116,8 +116,12 @@ func formatReport(dir string, r *report.MountStatus) string {
 		line("Requests", "%s to the origin for %s", formatRequests(p), count(p.Opens, "open"))
 	}
 	if r.BulkFiles > 0 {
-		line("Freshness", "%d small files are revalidated hourly; run `shardwell refresh` after changing some",
-			r.BulkFiles)
+		line("Freshness", "%d samples may be %.0f s out of date; run `shardwell refresh` after changing some",
+			r.BulkFiles, r.BulkTtlSeconds)
+	}
+	if r.ChangingFile != "" {
+		line("Changing", "programs keep seeing changes, most recently to %s, and each expires the cached metadata; "+
+			"read such files through a separate mount", printable.String(r.ChangingFile))
 	}
 	if p.GetWrittenBytes() > 0 {
 		line("Written", "%s", size(p.WrittenBytes))

@@ -16,6 +16,21 @@ func (d *Dir) Counts() Counts {
 	return d.counts
 }
 
+// TreeFiles returns the number of known files in and below d. It takes time in proportion to the directories.
+func (d *Dir) TreeFiles() (files int64) {
+	d.store.mu.RLock()
+	defer d.store.mu.RUnlock()
+	for below := []*Dir{d}; len(below) > 0; {
+		d = below[len(below)-1]
+		below = below[:len(below)-1]
+		if !d.vanished {
+			files += d.counts.Files
+			below = append(below, d.children...)
+		}
+	}
+	return files
+}
+
 // add adds sign*o to c.
 func (c *Counts) add(o Counts, sign int64) {
 	c.Files += sign * o.Files

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+	"unsafe"
 )
 
 // The ticks of loaded records whose verification time is unknown. Both have expired in every mode.
@@ -25,6 +26,37 @@ func (s *Store) verificationFlags(verified uint32) uint8 {
 
 // LongAgo returns the earliest verification time, more than a year in the past.
 func (s *Store) LongAgo() time.Time { return s.firstTick }
+
+// RoundUp returns the earliest verification time that is not before t. Times are recorded rounded down, so a record
+// is known to be verified at t or later only if its time is at least the result.
+func (s *Store) RoundUp(t time.Time) time.Time {
+	return s.firstTick.Add((t.Sub(s.firstTick) + TimeResolution - 1).Truncate(TimeResolution))
+}
+
+// NoteChange tells the next process that a record describes a change that had happened by the given time.
+func (s *Store) NoteChange(by time.Time) {
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
+	seconds := uint32(by.Unix() + 1)
+	if seconds <= s.lastChange || s.lost {
+		return
+	}
+	s.lastChange = seconds
+	if s.touch(s.head, 0, headerBytes) == nil { // otherwise the log falls back to memory
+		atomic.StoreUint32((*uint32)(unsafe.Pointer(&s.head.mem[offSerial])), seconds)
+	}
+}
+
+// LastChange returns a time, no later than now, by which all changes from [Store.NoteChange] had happened.
+func (s *Store) LastChange(now time.Time) time.Time {
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
+	noted := time.Unix(int64(s.lastChange), 0)
+	if s.lost || noted.After(now) {
+		return now
+	}
+	return noted
+}
 
 // ConfirmPath records that d, and hence each of its ancestors, existed at the given
 // time. It does not undo an invalidation.
@@ -149,7 +181,7 @@ func (d *Dir) setListed(ns int64) {
 // listedAt returns the time field of the kindListed record at off.
 func (s *Store) listedAt(off int64) *int64 { return word(s.at(off), offTime) }
 
-// trustListings marks loaded records as verified at their directory's listing time. It discards
+// trustListings marks loaded records, and the path to them, as verified at their directory's listing time. It discards
 // times in the future, which result from clock changes.
 func (s *Store) trustListings(now time.Time) {
 	for _, d := range s.dirs {
@@ -163,6 +195,9 @@ func (s *Store) trustListings(now time.Time) {
 		t := s.ticks(at)
 		for i := range d.verified {
 			d.verified[i] = max(d.verified[i], t)
+		}
+		if d.counts != (Counts{}) {
+			d.ConfirmPath(at)
 		}
 	}
 }

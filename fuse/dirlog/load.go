@@ -48,6 +48,7 @@ func (s *Store) loadHead(identity string) (start int64, err error) {
 		return 0, err
 	}
 	s.created = time.Unix(0, r.time)
+	s.lastChange = r.serial
 	if r.size == 0 {
 		return head.position(), nil
 	}

@@ -32,7 +32,7 @@ const (
 	kindDeleted    = 3 // the name was deleted
 	kindSerial     = 4 // starts a directory; size is its node ID, name its key prefix, time its Dir.Evicted
 	kindSkip       = 5 // size is the index of the directory's next entry
-	kindIdentity   = 6 // first record; identifies the mount; size locates the log, see segment.position
+	kindIdentity   = 6 // first record; names the mount; size is a segment.position, serial the Store.LastChange
 	kindListed     = 7 // time of the last complete listing, or 0; updated in place
 	kindInvalidate = 8 // invalidates earlier records that match the name as a prefix
 	kindCopy       = 9 // starts a compacted copy of the log; size is the last serial assigned

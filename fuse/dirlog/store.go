@@ -71,6 +71,7 @@ type Store struct {
 	touchedAt   time.Time // when touched was set
 	lost        bool      // the log has fallen back to memory
 	copying     bool      // Compact has reserved new space
+	lastChange  uint32    // see NoteChange; in seconds since 1970
 	noHoles     bool      // the file system cannot free a part of a file
 
 	mu     sync.RWMutex

@@ -102,7 +102,7 @@ func TestDeepPathTakesFewRoundTrips(t *testing.T) {
 		}
 		run(t, ModeTTL, keys, func(f fixture) {
 			// The name in the root is not counted, and one more lookup can race with the listing.
-			if got, want := f.roundTrips(keys[:1]), 1+firstListingTokens+1; got > want {
+			if got, want := f.roundTrips(keys[:1]), 1+minProbes+1; got > want {
 				f.Errorf("%s took %d round trips, want at most %d", keys[0], got, want)
 			}
 		})
@@ -124,7 +124,7 @@ func TestLightSampleDoesNotListTree(t *testing.T) {
 			time.Sleep(time.Hour)
 			pages := int(f.origin.lists.Load() - f.origin.heads.Load())
 			f.Logf("%v: %d pages for %d waits", fanout, pages, waits)
-			if limit := len(fanout) * waits / firstListingTokens; pages > limit {
+			if limit := len(fanout) * waits / minProbes; pages > limit {
 				f.Errorf("%v: listed %d pages for %d waits, want at most %d", fanout, pages, waits, limit)
 			}
 		})
@@ -169,7 +169,7 @@ func TestLongJobDoesNotPayForSiblings(t *testing.T) {
 	run(t, ModeTTL, slices.Concat(paths, siblings), func(f fixture) {
 		f.roundTrips(slices.Concat(siblings[:2], paths))
 		time.Sleep(time.Hour)
-		const limit = (1 + maxStayTokens/pageTokens) * pageNames
+		const limit = (1 + readPages) * pageNames
 		if got := int(f.ns.src.Store.Counts().Files) - len(paths); got > limit {
 			f.Errorf("recorded %d other files, want at most %d", got, limit)
 		}

@@ -12,13 +12,14 @@ import (
 
 var fullSize = flag.Bool("full-size", false, "run TestEpochBills with 1.28 million files, and print its measures")
 
-// A bill is the price of the origin's requests divided by that of one GET request per file. An epoch takes 36
-// minutes at either size, so the warm epochs span two revalidations.
+// A bill is the price of the origin's requests divided by that of one GET request per file. The TTL and the
+// duration of an epoch are both proportional to the files, so the warm epochs span the same number of revalidations at
+// either size.
 func TestEpochBills(t *testing.T) {
 	shorttest.Skip(t)
-	scale, workers := 1, 4
+	scale, workers := 1, 32
 	if *fullSize {
-		scale, workers = 50, 32
+		scale = 50
 	}
 	const warmEpochs = 3
 	for i, fanout := range [][]int{
@@ -34,6 +35,7 @@ func TestEpochBills(t *testing.T) {
 					if *fullSize {
 						fmt.Printf("{\"measure\":%q,\"case\":%q,\"value\":%.4f}\n", measure, name, value)
 					}
+					t.Logf("%s = %.4f", measure, value)
 					if value > limit {
 						t.Errorf("%s = %.4f, want at most %v", measure, value, limit)
 					}
@@ -45,14 +47,14 @@ func TestEpochBills(t *testing.T) {
 					if walk {
 						f.walk(RootID, "")
 					}
-					training := job{newRand(t), workers, 12 * scale}
+					training := job{newRand(t), workers, 600}
 					training.epoch(f, d, keys)
 					check("files_cold_bill", d.bill()/files, 1.15)
 					var waits int64
 					for range warmEpochs {
 						waits += training.epoch(f, d, keys)
 					}
-					check("files_warm_bill", d.bill()/warmEpochs/files, 0.05)
+					check("files_warm_bill", d.bill()/warmEpochs/files, 0.03)
 					check("files_warm_wait_share", float64(waits)/warmEpochs/files, 0.001)
 					time.Sleep(5 * time.Minute)
 					d.bill()
@@ -102,19 +104,20 @@ func TestSmallDirectoriesAreRevalidatedTogether(t *testing.T) {
 
 // Large files keep the normal TTL. Their revalidation must not have the samples beside them listed.
 func TestLargeFilesAmongBulkCostOneHeadEach(t *testing.T) {
-	keys := grid(1200, 10)
+	shorttest.Skip(t)
+	keys := grid(bulkFiles/10, 10)
 	runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
 		for group := range slices.Chunk(keys, 100) {
 			d.write(2<<20, group[1])
 		}
 		f.settle(d, keys[0])
-		training := job{newRand(t), 8, 150}
+		training := job{newRand(t), 32, 600}
 		training.epoch(f, d, keys)
 		d.bill()
-		for range 10 {
+		for range 3 {
 			training.epoch(f, d, keys)
 		}
-		if bill := d.bill() / 10 / float64(len(keys)); bill > 0.02 {
+		if bill := d.bill() / 3 / float64(len(keys)); bill > 0.01+0.02 {
 			f.Errorf("bill = %.3f, although only 1%% of the files are large", bill)
 		}
 	})

@@ -9,7 +9,6 @@ import (
 // Estimated memory use.
 const (
 	listingBytes = 128 << 10 // a listing in progress, with one page of typical keys
-	refreshBytes = 4 << 10   // the goroutine of a scheduled refresh
 	skippedBytes = 40        // a skipped key without its name
 )
 

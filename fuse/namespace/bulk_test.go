@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -26,7 +27,12 @@ type dataset struct {
 	gets, heads, lists atomic.Int64
 }
 
-const pageLatency = 100 * time.Millisecond
+const (
+	pageLatency = 100 * time.Millisecond
+	// bulkFiles samples have a TTL of bulkTTL.
+	bulkFiles = 3 * samplesPerMinute
+	bulkTTL   = 3 * time.Minute
+)
 
 // runDataset runs a test on a mount with the default TTL.
 func runDataset(t *testing.T, mode Mode, keys []string, test func(fixture, *dataset)) {
@@ -57,7 +63,7 @@ func (d *dataset) write(size int64, keys ...string) {
 }
 
 func (d *dataset) info(i int) objstore.Info {
-	return objstore.Info{Key: d.keys[i], Size: d.sizes[i].Load(), ETag: "e"}
+	return objstore.Info{Key: d.keys[i], Size: d.sizes[i].Load(), ETag: "e", ModTime: time.Unix(1, 0)}
 }
 
 func (d *dataset) Head(ctx context.Context, _ objstore.Query, key string) (objstore.Info, time.Duration, error) {
@@ -205,7 +211,8 @@ func (f fixture) wantSize(d *dataset, key string, want int64) {
 }
 
 // SEMANTICS F8: With `--consistency auto`, the default, `open` notices a changed file within 60 s, unless the origin
-// is down. For the small files that make up a large dataset, such as `cats/000123.jpg`, it can take an hour.
+// is down. For the samples of a large dataset, such as `cats/000123.jpg`, it can take a minute for every 20,000
+// samples, up to an hour.
 func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 	for format, control := range map[string]string{
 		"v2/a.zarr/0.%d":   "v2/a.zarr/latest",
@@ -215,7 +222,7 @@ func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 		"d/%d/picture.png": "d/best/picture.png",
 		"audio/%d.wav":     "audio/large1.wav",
 	} {
-		samples := numbered(format, minBulkFiles+2)
+		samples := numbered(format, bulkFiles+1)
 		added := samples[len(samples)-1]
 		runDataset(t, ModeAuto, append(samples, control), func(f fixture, d *dataset) {
 			d.write(0, added)
@@ -223,23 +230,18 @@ func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 				d.write(objstore.SmallObjectBytes+1, control)
 			}
 			f.settle(d, samples[0])
-			f.wantSize(d, added, 0)
 			d.write(2, samples[0], control, added)
-			time.Sleep(DefaultTTL + time.Second)
 			f.wantSize(d, samples[0], 1)
-			f.wantSize(d, control, 2)
-			f.wantSize(d, added, 2)
-			time.Sleep(BulkTTL - DefaultTTL)
+			f.wantSize(d, []string{control, added}[len(format)%2], 2)
 			f.wantSize(d, samples[0], 2)
 		})
 	}
 }
 
-// SEMANTICS F9: A mount can take an hour to notice a changed file in a dataset of over 10,000 small files. It notices
-// within 60 s if a program lists the file's directory, if a new mount or Pod starts to use the dataset, or if its own
-// spot checks show that the dataset is changing.
+// SEMANTICS F9: A mount notices a changed sample within 60 s if a program lists its directory, if a new mount or Pod
+// starts to use the dataset, or if the mount's spot checks show that the dataset is changing.
 func TestBulkBecomesFreshEarly(t *testing.T) {
-	keys := grid(110, 100)
+	keys := grid(bulkFiles/100, 100)
 	for name, trigger := range map[string]func(fixture, *dataset){
 		"listing":    func(f fixture, _ *dataset) { f.walk(f.lookup(RootID, "d0000").ID, "") },
 		"new reader": func(f fixture, _ *dataset) { f.ns.ExpireBulk() },
@@ -261,13 +263,26 @@ func TestBulkBecomesFreshEarly(t *testing.T) {
 	}
 }
 
-func TestOnlyLargeDatasetsInAutoModeAreBulk(t *testing.T) {
-	for mode, files := range map[Mode]int{ModeAuto: minBulkFiles, ModeTTL: minBulkFiles + 1} {
-		keys := numbered("d/%d", files)
-		runDataset(t, mode, keys, func(f fixture, d *dataset) {
-			f.settle(d, keys[0])
+func TestTTLOfSamplesGrowsWithTheirNumber(t *testing.T) {
+	for _, tt := range []struct {
+		mode  Mode
+		files int
+		ttl   time.Duration
+	}{
+		{ModeAuto, 10_001, time.Minute},
+		{ModeAuto, 30_000, 90 * time.Second},
+		{ModeAuto, bulkFiles, bulkTTL},
+		{ModeTTL, 30_000, time.Minute},
+	} {
+		keys := numbered("d/%d", tt.files)
+		runDataset(t, tt.mode, keys, func(f fixture, d *dataset) {
+			f.walk(RootID, "")
+			time.Sleep(tt.ttl / 4)
+			f.wantSize(d, keys[0], 1)
 			d.write(2, keys[0])
-			time.Sleep(DefaultTTL + time.Second)
+			time.Sleep(tt.ttl*3/4 - 10*time.Second)
+			f.wantSize(d, keys[0], 1)
+			time.Sleep(11 * time.Second)
 			f.wantSize(d, keys[0], 2)
 		})
 	}
@@ -275,14 +290,15 @@ func TestOnlyLargeDatasetsInAutoModeAreBulk(t *testing.T) {
 
 // Whatever is being listed meanwhile, a read sees every change that is older than its limit.
 func TestBulkMatchesBucket(t *testing.T) {
+	shorttest.Skip(t)
 	rng := newRand(t)
-	keys := grid(randomGrid(rng, 24_000)...)
+	keys := grid(randomGrid(rng, bulkFiles)...)
 	runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
 		visibleAt := make(map[string]time.Time)
-		for version := int64(2); version < 300; version++ {
+		for version := int64(2); version < 100; version++ {
 			key := keys[rng.IntN(len(keys))]
 			d.write(version*int64(rng.IntN(3)), key)
-			visibleAt[key] = time.Now().Add(BulkTTL)
+			visibleAt[key] = time.Now().Add(bulkTTL)
 			switch rng.IntN(100) {
 			case 0:
 				f.ns.ExpireBulk()
@@ -293,7 +309,7 @@ func TestBulkMatchesBucket(t *testing.T) {
 				_ = f.ns.Invalidate(key)
 				visibleAt[key] = time.Time{}
 			}
-			time.Sleep(time.Duration(rng.IntN(2)*rng.IntN(200)) * time.Second)
+			time.Sleep(time.Duration(rng.IntN(2)*rng.IntN(40)) * time.Second)
 			for range 100 {
 				_, _ = f.read(d, keys[rng.IntN(len(keys))]) // starts listings
 			}

@@ -29,38 +29,35 @@ type directory struct {
 	time   atomic.Pointer[dirTime] // nil if unknown
 	readAt atomic.Int64            // when a program last began to read the directory, in Unix nanoseconds
 
-	// The census sets these.
-	hasBulk atomic.Bool              // there are bulk files in or below the directory
-	tree    atomic.Pointer[bulkTree] // that revalidates its bulk files; may be nil
+	bulkTTL atomic.Int64 // the longest TTL of a bulk file in or below the directory, in nanoseconds; 0 without any
 
-	mu      sync.Mutex
-	listed  time.Time // time of the last complete listing, or zero
-	listing *listing  // in progress, or nil
-	usage   usage
+	mu      sync.Mutex // also held to add a record
+	listed  time.Time  // time of the last complete listing, or zero
+	listing *listing   // that readers use; in progress, or nil
+	history history
+	demand  [scopeKinds]*demand // nil if there is none
 	batch   timeBatch
 	fetched bitset // see Namespace.SetFetched
 }
 
 // A listing is one pass over the pages of a directory. It is guarded by directory.mu.
 type listing struct {
-	pages  *tree.Lister
-	gen    dirlog.Generation // at the start
-	known  uint32            // the directory's Len at the start
-	oldest time.Time         // time of the oldest page
-	seen   bitset            // records that a page confirmed
-	count  int               // names so far
+	pages   *tree.Lister
+	gen     dirlog.Generation // at the start
+	known   uint32            // the directory's Len at the start
+	oldest  time.Time         // time of the oldest page
+	heldAt  time.Time         // of the oldest page that one of pages.Held came from
+	heldGen dirlog.Generation // of that page
+	seen    bitset            // records that a page confirmed
+	count   int               // names so far
 	// overDirs holds files that have the name of a known directory, by the
 	// directory's index. An unsorted origin may still list the directory, so
 	// they are recorded only after the last page.
 	overDirs map[uint32]tree.Entry
 
-	started    time.Time
 	cancel     context.CancelFunc
-	done       chan struct{}
 	received   bool          // a page has arrived
-	background bool          // no reader needs the listing yet
-	superseded bool          // ended early because its pages predate an invalidation
-	window     int           // names to list beyond readPos
+	superseded bool          // ended early because its pages predate an invalidation or the watermark
 	readPos    uint32        // furthest position read
 	waiters    int           // readers blocked on the next page
 	bypassed   bool          // readers use the previous listing instead of waiting
@@ -75,10 +72,7 @@ func newListing(d *dirlog.Dir, rules tree.Rules) *listing {
 		gen:      d.Generation(),
 		known:    d.Len(),
 		oldest:   time.Now(),
-		started:  time.Now(),
 		cancel:   func() {},
-		done:     make(chan struct{}),
-		window:   maxListAhead,
 		overDirs: make(map[uint32]tree.Entry),
 		progress: make(chan struct{}),
 		demand:   make(chan struct{}, 1),
@@ -86,9 +80,9 @@ func newListing(d *dirlog.Dir, rules tree.Rules) *listing {
 }
 
 // blocking reports whether readers must wait for l, which may be nil.
-func (l *listing) blocking() bool { return l != nil && !l.bypassed && !l.background }
+func (l *listing) blocking() bool { return l != nil && !l.bypassed }
 
-func (l *listing) paused() bool { return l.waiters == 0 && l.count > int(l.readPos)+l.window }
+func (l *listing) paused() bool { return l.waiters == 0 && l.count > int(l.readPos)+maxListAhead }
 
 // finish ends l unless it has already ended. d.mu must be held.
 func (d *directory) finish(l *listing, err error) {
@@ -98,7 +92,6 @@ func (d *directory) finish(l *listing, err error) {
 	l.err, d.listing = err, nil
 	l.cancel()
 	close(l.progress)
-	close(l.done)
 }
 
 func (l *listing) broadcast() {
@@ -164,12 +157,22 @@ func (d *directory) classify(pos uint32) (uint32, visibility) {
 		return current, visible
 	case l.overDirs[current].Kind == tree.File:
 	case l.pages.Passed(string(v.Name), tree.File) && l.pages.Passed(string(v.Name), tree.Dir):
-		if current >= l.known && !v.Deleted { // a lookup has recorded it during the listing
+		if d.isNewerThan(l, current) && !v.Deleted {
 			return current, visible
 		}
 		return current, hidden
 	}
 	return current, undecided
+}
+
+// isNewerThan reports whether a record was added during l, from a response that may be newer than its pages. d.mu must
+// be held.
+func (d *directory) isNewerThan(l *listing, index uint32) bool {
+	if index < l.known || !d.history.late.has(index) {
+		return index >= l.known
+	}
+	verified := d.log.Verified(index)
+	return verified.IsZero() || l.oldest.Sub(verified) < dirlog.TimeResolution
 }
 
 // subscribe skips hidden entries at *pos. It returns nil if the reader can
@@ -237,30 +240,31 @@ func (d *directory) keepETag(l *listing, e tree.Entry) bool {
 
 // complete finishes a listing by deleting the names that it did not contain,
 // unless they were verified more recently. d.mu must be held.
-func (d *directory) complete(l *listing) error {
+func (s *source) complete(d *directory, l *listing) error {
 	for i, e := range l.overDirs {
 		if l.seen.has(i) {
 			continue
 		}
-		index, _, err := d.log.Put(e, l.oldest, l.gen)
+		index, err := s.put(d, e, l.oldest, l.gen)
 		if err != nil {
 			return err
 		}
 		l.seen.set(index)
 	}
 	for i := range d.log.Indexes {
-		if i >= l.known || l.seen.has(i) || d.log.Current(i) != i || !d.log.Verified(i).Before(l.oldest) {
+		if l.seen.has(i) || d.isNewerThan(l, i) || d.log.Current(i) != i || !d.log.Verified(i).Before(l.oldest) {
 			continue
 		}
-		if err := d.log.Remove(string(d.log.View(i, false).Name), l.oldest, l.gen); err != nil {
+		if err := s.remove(d, string(d.log.View(i, false).Name), l.oldest, l.gen); err != nil {
 			return err
 		}
 	}
-	if l.gen != d.log.Generation() || l.oldest.Before(d.listed) { // a recursive listing may have overtaken l
+	d.history.allKnown = true
+	d.demand[oneDir] = nil
+	if l.gen != d.log.Generation() || l.oldest.Before(d.listed) { // another listing may have overtaken l
 		return nil
 	}
 	d.listed = l.oldest
-	d.usage.duration = time.Since(l.started)
 	return d.log.SetListed(l.oldest)
 }
 

@@ -82,7 +82,8 @@ func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) 
 	}
 	// Readers of a file list enter thousands of directories before the listing of their tree does. A program that
 	// compares the times of directories reads their parent first.
-	if ns.src.Store.Records() >= pageNames && stateOf(r.dir).readAt.Load() == 0 && ns.walker.covers(r.dir) {
+	onPath := stateOf(r.dir).readAt.Load() == 0
+	if onPath && ns.src.Store.Records() >= pageNames && ns.walker.covers(stateOf(r.dir)) {
 		return n, nil
 	}
 	ctx, cancel := ns.src.withTimeout(ctx)
@@ -93,7 +94,7 @@ func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) 
 		for _, sibling := range ns.lister.nextTimeBatch(r) {
 			if log, err := ns.src.subdir(sibling); err == nil {
 				d := stateOf(log)
-				requests.Go(func() { ns.fetchTime(ctx, d) })
+				requests.Go(func() { ns.fetchTime(ctx, d, onPath) })
 			}
 		}
 	})
@@ -108,7 +109,7 @@ func (ls *lister) nextTimeBatch(r ref) []ref {
 	defer parent.mu.Unlock()
 	size := 1
 	if last := parent.batch; last.size > 0 && last.next == r.index {
-		size = min(2*last.size, maxBackgroundListings)
+		size = min(2*last.size, maxParallelListings)
 	}
 	batch := []ref{r}
 	i := r.dir.Seek(r.index + 1)
@@ -129,11 +130,11 @@ func (ls *lister) nextTimeBatch(r ref) []ref {
 	return batch
 }
 
-// fetchTime requests and caches the time of d.
-func (ns *Namespace) fetchTime(ctx context.Context, d *directory) {
+// fetchTime requests and caches the time of d. onPath is set if a program is probably on its way to a name in d.
+func (ns *Namespace) fetchTime(ctx context.Context, d *directory, onPath bool) {
 	old := d.time.Load()
-	if d.isUnlisted() {
-		ns.walker.await(ctx, d.log, "", 0)
+	if onPath && d.isUnlisted() {
+		ns.walker.miss(ctx, d, result{}, true, func() bool { return d.time.Load() != old })
 	}
 	d.awaitFirstPage(ctx)
 	if d.time.Load() != old {

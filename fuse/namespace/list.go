@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -16,15 +17,11 @@ import (
 type lister struct {
 	src           *source
 	limit         listingLimit
-	slots         chan struct{} // semaphore of maxBackgroundListings
-	invalidations atomic.Int64  // calls to Namespace.Invalidate
+	invalidations atomic.Int64 // calls to Namespace.Invalidate
 }
 
 func newLister(src *source) *lister {
-	return &lister{
-		src: src, limit: listingLimit{memory: src.Listings},
-		slots: make(chan struct{}, maxBackgroundListings),
-	}
+	return &lister{src: src, limit: listingLimit{memory: src.Listings}}
 }
 
 // stateOf returns the listing state of a directory.
@@ -35,19 +32,37 @@ func stateOf(log *dirlog.Dir) *directory {
 	return log.Listing.Load().(*directory)
 }
 
-// scan emits the visible entries from pos on until emit returns false. It returns
-// the position reached and whether it stopped for lack of further pages.
-func (ls *lister) scan(log *dirlog.Dir, pos uint32, emit func(result, uint32) bool) (_ uint32, pending bool) {
-	d := stateOf(log)
+// A scanEnd is the reason why a scan has stopped.
+type scanEnd int
+
+const (
+	scanDone    scanEnd = iota // at the end of the directory, or because emit returned false
+	needsPage                  // the listing has not decided the next name yet
+	needsReveal                // going on would show a change; see source.reveal
+)
+
+// scan emits the visible entries from pos on until emit returns false. It returns the position reached.
+func (ls *lister) scan(d *directory, pos uint32, emit func(result, uint32) bool) (uint32, scanEnd) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for pos = log.Seek(pos); pos < log.Len(); pos = log.Seek(pos + 1) {
-		current, v := d.classify(pos)
-		if v == undecided || v == visible && !emit(ls.src.result(ref{log, current}), pos) {
-			return pos, v == undecided
+	if d.history.hidesRemoval() {
+		return pos, needsReveal
+	}
+	for pos = d.log.Seek(pos); pos < d.log.Len(); pos = d.log.Seek(pos + 1) {
+		switch current, v := d.classify(pos); {
+		case v == hidden:
+		case v == undecided:
+			return pos, needsPage
+		case d.history.hides(current):
+			return pos, needsReveal
+		case !emit(ls.src.result(ref{d.log, current}), pos):
+			return pos, scanDone
 		}
 	}
-	return pos, d.listing.blocking()
+	if d.listing.blocking() {
+		return pos, needsPage
+	}
+	return pos, scanDone
 }
 
 // wait implements Namespace.WaitDir for a key prefix.
@@ -128,8 +143,8 @@ func (ls *lister) bypass(d *directory, l *listing) bool {
 func (ls *lister) ensureListing(d *directory, pos uint32) (_ *listing, retry <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	expired := d.listed.IsZero() || pos == 0 && remaining(d.listed, ls.src.maxAge.entry) < 0
-	if l := d.listing; l != nil && pos == 0 && l.gen != d.log.Generation() {
+	expired := d.listed.IsZero() || pos == 0 && ls.src.validFor(d.listed, ls.src.maxAge.entry) < 0
+	if l := d.listing; l != nil && pos == 0 && ls.isOutdated(d, l) {
 		l.superseded = true
 		d.finish(l, nil)
 	}
@@ -137,97 +152,48 @@ func (ls *lister) ensureListing(d *directory, pos uint32) (_ *listing, retry <-c
 		l.bypassed = false // the outage may have ended, or the previous listing become too old
 	}
 	switch l := d.listing; {
-	case l != nil && !l.background:
+	case l != nil:
 		return l, nil
 	case !expired:
 		return nil, nil
 	case ls.src.usableInOutage(d.listed) && ls.src.originDown():
 		ls.src.Origin.CountStale()
 		return nil, nil
-	case l != nil:
-		l.background = false
-		l.window = max(l.window, maxListAhead)
-		return l, nil
 	}
 	retry = ls.limit.tryAcquire()
 	if retry != nil {
 		return nil, retry
 	}
-	return ls.start(d, ls.src.maxAge.page), nil
+	return ls.start(d), nil
 }
 
-// start begins a listing with pages no older than maxAge. The caller must hold d.mu and have
-// acquired ls.limit.
-func (ls *lister) start(d *directory, maxAge time.Duration) *listing {
+// isOutdated reports whether l has pages that a new reader must not see. d.mu must be held.
+func (ls *lister) isOutdated(d *directory, l *listing) bool {
+	return l.gen != d.log.Generation() || l.oldest.Before(ls.src.changes.current().at) && !ls.src.originDown()
+}
+
+// start begins a listing. The caller must hold d.mu and have acquired ls.limit.
+func (ls *lister) start(d *directory) *listing {
 	ctx, cancel := context.WithCancel(ls.src.tasks.ctx)
 	l := newListing(d.log, ls.src.Rules)
 	l.cancel = cancel
 	d.listing = l
-	d.usage.reset()
 	allowStale := !ls.src.usableInOutage(d.listed) // otherwise the previous listing is the fallback
 	ls.src.tasks.Go(func() {
-		err := catchFault(func() error { return ls.run(ctx, d, l, maxAge, allowStale) })
+		err := catchFault(func() error { return ls.run(ctx, d, l, allowStale) })
 		ls.limit.release()
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		if err != nil && !errors.Is(err, errListingIdle) && d.listing == l {
-			d.usage.retryAt = time.Now().Add(ls.src.maxAge.page)
-		}
 		d.finish(l, err)
 	})
 	return l
 }
 
-// startBackground begins a listing that readers ignore until they need it. Without demand, it pauses
-// after the page that exceeds window names. d.mu must be held.
-func (ls *lister) startBackground(d *directory, maxAge time.Duration, window int) *listing {
-	l := ls.start(d, maxAge)
-	l.background = true
-	l.window = window
-	return l
-}
-
-// acquire reserves one of maxBackgroundListings. It returns false if ctx is done.
-func (ls *lister) acquire(ctx context.Context) bool {
-	select {
-	case ls.slots <- struct{}{}:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
-func (ls *lister) release() { <-ls.slots }
-
-// needsListing reports whether d is neither fresh nor being listed. d.mu must be held.
-func (ls *lister) needsListing(d *directory) bool {
-	return d.listing == nil && remaining(d.listed, ls.src.maxAge.entry) < 0
-}
-
-// prefetchPages is how many pages of an unknown directory prefetch lists. It covers the class folders
-// of ImageNet, which have up to 1,300 files.
-const prefetchPages = 2
-
-// prefetch lists d in the background, if necessary, and waits for the listing to end.
-func (ls *lister) prefetch(d *directory) error {
-	var l *listing
-	d.mu.Lock()
-	if ls.needsListing(d) && ls.limit.tryAcquire() == nil {
-		l = ls.startBackground(d, ls.src.maxAge.page/2, d.log.Records()+(prefetchPages-1)*pageNames)
-	}
-	d.mu.Unlock()
-	if l == nil {
-		return nil
-	}
-	<-l.done
-	return l.err
-}
-
-func (ls *lister) run(ctx context.Context, d *directory, l *listing, maxAge time.Duration, allowStale bool) error {
+func (ls *lister) run(ctx context.Context, d *directory, l *listing, allowStale bool) error {
 	req := objstore.ListRequest{Prefix: d.log.Prefix, Delimiter: "/"}
 	for {
 		gen := d.log.Generation()
-		page, at, err := ls.src.list(ctx, req, maxAge, allowStale)
+		page, at, err := ls.src.list(ctx, req, ls.src.maxAge.page, allowStale)
 		if err != nil {
 			return fmt.Errorf("list %q: %w", req.Prefix, err)
 		}
@@ -260,6 +226,7 @@ func (ls *lister) record(d *directory, l *listing, page objstore.Page, at time.T
 	}
 	l.received = true
 	l.oldest = earlier(l.oldest, at)
+	held := l.pages.Held()
 	entries, skipped := l.pages.Add(page)
 	l.count += len(entries)
 	for _, k := range skipped {
@@ -269,16 +236,23 @@ func (ls *lister) record(d *directory, l *listing, page objstore.Page, at time.T
 		if e.Kind == tree.File && (e.ETag == "" && d.keepETag(l, e) || ls.deferToDir(d, l, e)) {
 			continue
 		}
-		index, _, err := d.log.Put(e, at, gen)
+		entryAt, entryGen := at, gen
+		if slices.Contains(held, e) { // it came with an earlier page
+			entryAt, entryGen = l.heldAt, l.heldGen
+		}
+		index, err := ls.src.put(d, e, entryAt, entryGen)
 		if err != nil {
 			return err
 		}
 		l.seen.set(index)
 	}
+	if !slices.ContainsFunc(l.pages.Held(), func(e tree.Entry) bool { return slices.Contains(held, e) }) {
+		l.heldAt, l.heldGen = at, gen
+	}
 	l.bypassed = false
 	l.broadcast()
 	if page.Next == "" {
-		return d.complete(l)
+		return ls.src.complete(d, l)
 	}
 	return nil
 }

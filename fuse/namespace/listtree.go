@@ -13,16 +13,20 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// maxKnownTreeNames is the size up to which ListTree answers from the known names. The pages of a larger tree are
-// nearly all full, so that listing it costs about 1% of reading it.
-const maxKnownTreeNames = 8 * pageNames
+const (
+	// maxKnownTreeNames is the size up to which ListTree answers from the known names. The pages of a larger tree are
+	// nearly all full, so that listing it costs about 1% of reading it.
+	maxKnownTreeNames = 8 * pageNames
+	// sharedPageAge lets all passes over a large tree, on all nodes, share one listing.
+	sharedPageAge = 10 * time.Minute
+)
 
 // ListTree returns one page of the non-empty objects below the directory with the given key prefix, for
 // prefetching. The first token and the one after the last page are empty. The result may be outdated, since an
 // object that has changed only fails to download. The errors are those of Metadata.
 func (ns *Namespace) ListTree(ctx context.Context, prefix, token string) ([]chunk.Object, string, error) {
 	s := ns.src
-	maxAge := sharedPageAge // all passes over a large tree, on all nodes, share one listing
+	maxAge := sharedPageAge
 	if token == "" {
 		maxAge = DefaultTTL
 		known := knownTree{src: s}
@@ -38,7 +42,9 @@ func (ns *Namespace) ListTree(ctx context.Context, prefix, token string) ([]chun
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
-	page, _, err := s.list(ctx, objstore.ListRequest{Prefix: prefix, Token: token}, maxAge, false)
+	s.Stats.ListPages.Add(1)
+	query := objstore.Query{Bucket: s.Bucket, MaxAge: maxAge} // no program sees the page, so it may predate a change
+	page, _, err := s.Metadata.List(ctx, query, objstore.ListRequest{Prefix: prefix, Token: token})
 	var objects []chunk.Object
 	for _, info := range page.Objects {
 		if info.ETag != "" && info.Size > 0 {
@@ -71,7 +77,7 @@ type knownTree struct {
 
 // add collects the objects below d, which may be nil. It returns false if some are unknown, or there are too many.
 func (t *knownTree) add(d *dirlog.Dir) bool {
-	if d == nil || time.Since(d.Listed()) > max(DefaultTTL, t.src.maxAge.entry) && !t.src.hasFreshBulk(d) {
+	if d == nil || time.Since(d.Listed()) > max(DefaultTTL, t.src.maxAge.entry, stateOf(d).longestTTL()) {
 		return false
 	}
 	t.names += d.Records()

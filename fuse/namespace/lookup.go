@@ -6,8 +6,6 @@ import (
 	"sync"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
-
 	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
@@ -21,10 +19,9 @@ const (
 
 // A resolver looks up and revalidates single names.
 type resolver struct {
-	src       *source
-	lister    *lister
-	refresher *refresher
-	missing   *lru.Cache[missingKey, time.Time] // when a name without a record was found missing
+	src    *source
+	lister *lister
+	walker *walker
 }
 
 // A missingKey includes the generation so that invalidation makes it unreachable.
@@ -32,12 +29,6 @@ type missingKey struct {
 	dir  *dirlog.Dir
 	gen  dirlog.Generation
 	name string
-}
-
-func newResolver(src *source, l *lister, w *walker) *resolver {
-	missing, _ := lru.New[missingKey, time.Time](maxMissing) // fails only for a size below 1
-	refresher := &refresher{src: src, lister: l, walker: w, census: &census{src: src, walker: w}}
-	return &resolver{src: src, lister: l, refresher: refresher, missing: missing}
 }
 
 // findDir returns the newest record of name if that is a directory.
@@ -57,31 +48,34 @@ func (r *resolver) last(d *dirlog.Dir, name string) (result, bool) {
 	index, ok := d.Find(name)
 	if !ok {
 		verified = earlier(verified, stateOf(d).listedAt()) // an eviction may have removed it
-		if at, _ := r.missing.Get(missingKey{d, d.Generation(), name}); at.After(verified) {
+		if at, _ := r.src.missing.Get(missingKey{d, d.Generation(), name}); at.After(verified) {
 			verified = at
 		}
-		return result{ttl: remaining(verified, r.src.maxAge.missing)}, !verified.IsZero()
+		return result{ttl: r.src.validFor(verified, r.src.maxAge.missing)}, !verified.IsZero()
 	}
 	verified = d.Verified(index)
 	v := d.View(index, false)
 	if v.Deleted {
-		return result{ttl: remaining(verified, r.src.maxAge.missing)}, !verified.IsZero()
+		return result{ttl: r.src.validFor(verified, r.src.maxAge.missing)}, !verified.IsZero()
 	}
 	return r.src.result(ref{d, index}), !v.NoETag && !verified.IsZero()
 }
 
 // result returns an existing record with its remaining lifetime.
 func (s *source) result(r ref) result {
-	maxAge := s.maxAge.entry
+	res := result{ref: r, maxAge: s.maxAge.entry}
 	if r.view().Kind == tree.File {
-		maxAge = s.maxAge.file
+		res.maxAge = s.maxAge.file
 	}
 	verified := r.dir.Verified(r.index)
-	ttl := remaining(verified, maxAge)
-	if ttl < 0 && s.bulk.isFresh(verified) && s.isBulk(r) {
-		ttl = bulkKernelTTL
+	if time.Since(verified) > res.maxAge/2 && s.bulk.appliesTo(verified) { // a younger record need not be classified
+		res.maxAge = max(res.maxAge, s.bulkTTL(r))
 	}
-	return result{ref: r, ttl: ttl}
+	res.ttl = remaining(verified, res.maxAge)
+	if verified.Before(s.changes.current().floor(r)) {
+		res.ttl = -1
+	}
+	return res
 }
 
 // cached returns the result for name if no origin request is needed.
@@ -99,19 +93,11 @@ func (r *resolver) cached(d *dirlog.Dir, name string) (result, bool) {
 
 // lookup returns the cached result for name, revalidating it if necessary.
 func (r *resolver) lookup(ctx context.Context, d *dirlog.Dir, name string) (result, error) {
-	r.refresher.use(d, name)
-	revalidate := func(ctx context.Context) (res result, err error) {
-		if r.refresher.await(ctx, d, name, func() (ok bool) {
-			res, ok = r.cached(d, name)
-			return ok
-		}) {
-			return res, nil
-		}
-		return r.fetch(ctx, d, name, min(r.src.maxAge.file, r.src.maxAge.page))
-	}
 	last, ok := r.last(d, name)
+	revalidate := func(ctx context.Context) (result, error) { return r.revalidate(ctx, d, name, last) }
 	switch {
 	case ok && last.ttl >= 0:
+		r.walker.hit(last)
 		return last, nil
 	case !ok || !r.src.resultUsableInOutage(last):
 		return revalidate(ctx)
@@ -122,6 +108,44 @@ func (r *resolver) lookup(ctx context.Context, d *dirlog.Dir, name string) (resu
 		return result{ref: last.ref, ttl: staleTTL}, nil
 	}
 	return res, err
+}
+
+// revalidate gets a new result for name in the cheapest way. last is the previous result.
+func (r *resolver) revalidate(ctx context.Context, d *dirlog.Dir, name string, last result) (res result, _ error) {
+	resolved := func() (ok bool) {
+		res, ok = r.cached(d, name)
+		return ok
+	}
+	isDir := !last.missing() && last.view().Kind == tree.Dir
+	// The LIST request for a directory also renews its time, which matters only after the normal TTL.
+	headSuffices := isDir && (r.src.isBulk(last.ref) || remaining(d.Verified(last.index), r.src.maxAge.entry) >= 0)
+	if r.walker.miss(ctx, stateOf(d), last, last.missing() || isDir && !headSuffices, resolved) {
+		return res, nil
+	}
+	if headSuffices && r.src.confirmDir(ctx, last.ref) && resolved() {
+		return res, nil
+	}
+	return r.fetch(ctx, d, name, min(r.src.maxAge.file, r.src.maxAge.page))
+}
+
+// confirmDir verifies a directory by a HEAD request for a known file below it, which costs a twelfth of a LIST
+// request. It returns false if that file does not show that the directory exists.
+func (s *source) confirmDir(ctx context.Context, r ref) bool {
+	for r.view().Kind == tree.Dir {
+		d := s.Store.Known(r.dir.NodeID(r.index))
+		if d == nil {
+			return false
+		}
+		r = ref{d, d.Current(d.Seek(0))}
+	}
+	if r.view().Kind != tree.File {
+		return false
+	}
+	_, at, err := s.head(ctx, s.object(r).Key, s.maxAge.page)
+	if err == nil {
+		r.dir.ConfirmPath(at)
+	}
+	return err == nil
 }
 
 // fetch queries and records name. If a listing without ETags has superseded the response, it asks the
@@ -138,7 +162,7 @@ func (r *resolver) fetch(ctx context.Context, d *dirlog.Dir, name string, maxAge
 func (r *resolver) fetchOnce(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
 	index, known := d.Find(name)
 	isFile := known && d.View(index, false).Kind == tree.File
-	if isFile || !known && r.refresher.isListingFiles(d) {
+	if isFile || !known && r.walker.isListingFiles(stateOf(d)) {
 		gen := d.Generation()
 		start := time.Now()
 		info, at, err := r.src.head(ctx, d.Prefix+name, maxAge)
@@ -181,15 +205,19 @@ func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, max
 	if expired {
 		return r.discover(ctx, d, name, 0) // an expired response cannot show that a name is missing
 	}
-	if err := d.Remove(name, at, gen); err != nil {
+	state := stateOf(d)
+	state.mu.Lock()
+	err = r.src.remove(state, name, at, gen)
+	state.mu.Unlock()
+	if err != nil {
 		return result{}, err
 	}
-	r.missing.Add(missingKey{d, gen, name}, at)
-	for n := r.missing.Len(); !r.src.Missing.Set(int64(n)*missingBytes) && n > 0; n = r.missing.Len() {
-		r.missing.RemoveOldest()
+	r.src.missing.Add(missingKey{d, gen, name}, at)
+	for n := r.src.missing.Len(); !r.src.Missing.Set(int64(n)*missingBytes) && n > 0; n = r.src.missing.Len() {
+		r.src.missing.RemoveOldest()
 	}
-	if dir, ok := findDir(d, name); ok { // Remove ignored an outdated response
-		return r.src.result(dir), nil
+	if index, ok := d.Find(name); ok && !d.View(index, false).Deleted { // another response was requested later
+		return r.src.result(ref{d, index}), nil
 	}
 	return result{ttl: remaining(at, r.src.maxAge.missing)}, nil
 }
@@ -252,7 +280,7 @@ func (r *resolver) isExpired(start, at time.Time, maxAge time.Duration) bool {
 func (r *resolver) record(
 	d *dirlog.Dir, e tree.Entry, at time.Time, gen dirlog.Generation, expired bool,
 ) (result, error) {
-	index, _, err := d.Put(e, at, gen)
+	index, err := r.src.putLocking(stateOf(d), e, at, gen)
 	switch {
 	case err != nil:
 		return result{}, err

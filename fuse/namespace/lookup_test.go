@@ -62,7 +62,7 @@ func TestOpenAfterListingWithoutETags(t *testing.T) {
 // A reader still sees a name whose record a HEAD has replaced after the listing passed it.
 func TestOpenDuringListingHidesNothing(t *testing.T) {
 	run(t, ModeTTL, []string{"a", "b", "c", "d"}, func(f fixture) {
-		f.origin.set(faults{latency: 2 * maxListingWait, pages: map[string]objstore.Page{
+		f.origin.set(faults{latency: 2 * maxHeadWait, pages: map[string]objstore.Page{
 			"":  {Objects: []objstore.Info{{Key: "a", Size: 1}, {Key: "b", Size: 1}}, Next: "2"},
 			"2": {Objects: []objstore.Info{{Key: "c", Size: 1}}, Next: "3"},
 			"3": {Objects: []objstore.Info{{Key: "d", Size: 1}}},

@@ -4,7 +4,8 @@
 // directory keeps its ID for as long as it exists, unless [Namespace.Reclaim] finds
 // that the kernel has forgotten it. The package records entries in
 // a [dirlog.Store], revalidates them according to a [Consistency] policy, and
-// serves expired entries during origin outages. It does not depend on FUSE.
+// serves expired entries during origin outages. Once it has shown a change, it never answers with an
+// earlier state of the bucket. It does not depend on FUSE.
 package namespace
 
 import (
@@ -55,7 +56,7 @@ type Config struct {
 	AuthTTL  func() time.Duration
 	Timeout  time.Duration   // for all metadata requests of one call
 	Missing  *budget.Account // memory for cached missing names
-	Hints    *budget.Account // memory for skipped keys and scheduled refreshes
+	Hints    *budget.Account // memory for skipped keys
 	Listings *budget.Account // memory for listings in progress
 	Stats    *Stats
 	Logger   *slog.Logger
@@ -108,7 +109,7 @@ func New(cfg Config) *Namespace {
 	src := newSource(cfg)
 	l := newLister(src)
 	w := newWalker(src, l)
-	r := newResolver(src, l, w)
+	r := &resolver{src: src, lister: l, walker: w}
 	return &Namespace{src: src, lister: l, resolver: r, walker: w, spot: &spotChecker{src: src}}
 }
 
@@ -130,7 +131,8 @@ func (r ref) view() dirlog.View { return r.dir.View(r.index, false) }
 // A result is the internal form of an Entry. Its dir is nil if the name does not exist.
 type result struct {
 	ref
-	ttl time.Duration // negative if expired
+	ttl    time.Duration // negative if expired
+	maxAge time.Duration // of an existing record
 	// confirmed is set if the response that led to this result describes this very version. A cached response
 	// may describe an earlier one.
 	confirmed bool
@@ -162,6 +164,7 @@ func (ns *Namespace) entry(r result) Entry {
 	if r.missing() {
 		return e
 	}
+	e.TTL = ns.src.changes.limitTTL(r.ref, e.TTL)
 	ns.src.Store.Use(r.dir.NodeID(r.index))
 	v := r.view()
 	e.Node = Node{ID: r.dir.NodeID(r.index), Kind: v.Kind, ModTime: time.Unix(0, v.ModTime)}
@@ -216,10 +219,11 @@ func (ns *Namespace) TryLookup(parent uint64, name string) (Entry, bool) {
 		return Entry{}, false
 	}
 	r, ok := ns.resolver.cached(d, name)
-	if ok {
-		ns.resolver.refresher.use(d, name)
+	if !ok || stateOf(d).hides(r) {
+		return Entry{}, false
 	}
-	return ns.entry(r), ok
+	ns.walker.hit(r)
+	return ns.entry(r), true
 }
 
 // Lookup resolves name in a directory.
@@ -236,10 +240,20 @@ func (ns *Namespace) Lookup(ctx context.Context, parent uint64, name string) (En
 	}
 	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
+	r, err := ns.lookup(ctx, d, name)
+	if err == nil {
+		err = ns.src.reveal(ctx, stateOf(d), r)
+	}
+	if err != nil {
+		return Entry{}, err
+	}
+	return ns.entry(r), nil
+}
+
+func (ns *Namespace) lookup(ctx context.Context, d *dirlog.Dir, name string) (result, error) {
 	last, ok := findDir(d, name)
 	if !ok {
-		r, err := ns.resolver.lookup(ctx, d, name)
-		return ns.entry(r), err
+		return ns.resolver.lookup(ctx, d, name)
 	}
 	// The fallback keeps each component of a path from using up a whole timeout.
 	always := func(context.Context) bool { return true }
@@ -248,11 +262,11 @@ func (ns *Namespace) Lookup(ctx context.Context, parent uint64, name string) (En
 	})
 	switch {
 	case errors.Is(err, objstore.ErrNotExist), errors.Is(err, objstore.ErrNoBucket), errors.Is(err, ErrStale):
-		return Entry{}, err
+		return result{}, err
 	case err != nil || !fresh:
-		r = result{ref: last}
+		return result{ref: last}, nil
 	}
-	return ns.entry(r), nil
+	return r, nil
 }
 
 // WaitDir blocks until ReadDir can return the entry at pos or the end of the
@@ -267,7 +281,7 @@ func (ns *Namespace) WaitDir(ctx context.Context, id uint64, pos uint32) error {
 	defer cancel()
 	if pos == 0 {
 		stateOf(d).readAt.Store(time.Now().UnixNano())
-		ns.walker.visit(d)
+		ns.walker.read(stateOf(d))
 	}
 	return ns.lister.wait(ctx, d, pos)
 }
@@ -292,16 +306,21 @@ func (ns *Namespace) ReadDir(ctx context.Context, id uint64, pos uint32, yield f
 		return yield(DirEntry{Entry: e, Name: name, Next: pos + 1})
 	}
 	for {
-		var pending bool
-		pos, pending = ns.lister.scan(d, pos, emit)
-		if stale && !yielded { // the name has a newer record
+		var end scanEnd
+		pos, end = ns.lister.scan(stateOf(d), pos, emit)
+		switch {
+		case yielded:
+			return nil
+		case stale: // the name has a newer record
 			stale = false
-			continue
-		}
-		if yielded || !pending {
+		case end == needsReveal:
+			err = ns.src.revealAll(ctx, stateOf(d))
+		case end == needsPage:
+			err = ns.WaitDir(ctx, id, pos)
+		default:
 			return nil
 		}
-		if err := ns.WaitDir(ctx, id, pos); err != nil {
+		if err != nil {
 			return err
 		}
 	}
@@ -352,6 +371,20 @@ func (ns *Namespace) SetFetched(id uint64) {
 		d.fetched = nil
 	}
 	d.fetched.set(r.index)
+}
+
+// Freshness describes the exceptions to the mount's TTL.
+type Freshness struct {
+	BulkFiles int64         // known samples with a longer TTL
+	BulkTTL   time.Duration // the longest of their TTLs
+	Changing  string        // while programs keep seeing changes, the path of the latest; otherwise empty
+}
+
+// Freshness returns the current state. It does not block.
+func (ns *Namespace) Freshness() Freshness {
+	census := ns.src.bulk.census.Load()
+	changing := strings.TrimPrefix(ns.src.changes.changingKey(), ns.src.rootPrefix)
+	return Freshness{BulkFiles: census.files, BulkTTL: census.longest, Changing: changing}
 }
 
 // An Effort limits the origin requests that Resolve makes for unknown names.

@@ -57,6 +57,7 @@ type fakeOrigin struct {
 	faults       atomic.Pointer[faults]
 	heads, lists atomic.Int64
 	state        objstoretest.OriginState
+	skew         time.Duration // of its clock
 }
 
 func (o *fakeOrigin) set(f faults) { o.faults.Store(&f) }
@@ -84,6 +85,7 @@ func (o *fakeOrigin) Head(ctx context.Context, q objstore.Query, key string) (ob
 		return objstore.Info{}, 0, err
 	}
 	info, err := o.Mem.Head(ctx, key)
+	info.ModTime = info.ModTime.Add(o.skew)
 	return info, f.age, err
 }
 
@@ -110,6 +112,10 @@ func (o *fakeOrigin) List(ctx context.Context, q objstore.Query, req objstore.Li
 	}
 	req.Limit = cmp.Or(req.Limit, f.pageSize)
 	page, err := o.Mem.List(ctx, req)
+	page.Clock = objstore.ClockAt(time.Now().Add(o.skew))
+	for i := range page.Objects {
+		page.Objects[i].ModTime = page.Objects[i].ModTime.Add(o.skew)
+	}
 	if f.unsorted {
 		slices.SortFunc(page.Objects, func(a, b objstore.Info) int { return cmp.Compare(filepath.Base(a.Key), filepath.Base(b.Key)) })
 	}
@@ -136,6 +142,7 @@ func runWithBudget(t *testing.T, g *budget.Group, mode Mode, keys []string, test
 		for _, key := range keys {
 			o.Put(key, []byte("x"))
 		}
+		time.Sleep(time.Hour) // the first sight of a new file counts as a change
 		store, err := dirlog.Create(t.TempDir(), "test", "", time.Now(), dirlog.Spill{Accounts: g}, func(err error) { t.Error(err) })
 		if err != nil {
 			t.Fatal(err)
@@ -231,8 +238,9 @@ func (f fixture) takes(want time.Duration, op func()) {
 func TestResponseAgeShortensTTL(t *testing.T) {
 	run(t, ModeTTL, []string{"f"}, func(f fixture) {
 		f.origin.set(faults{age: testTTL - time.Second})
-		if got := f.lookup(RootID, "f").TTL; got != time.Second {
-			f.Errorf("TTL = %v, want 1s", got)
+		f.lookup(RootID, "f")
+		if got, _ := f.ns.resolver.last(f.ns.src.Store.Root(), "f"); got.ttl != time.Second {
+			f.Errorf("TTL = %v, want 1s", got.ttl)
 		}
 	})
 }
@@ -312,7 +320,7 @@ func TestMissingNamesShareNodeBudget(t *testing.T) {
 					f.Fatal(err)
 				}
 			}
-			if got := f.ns.resolver.missing.Len(); got != 2 {
+			if got := f.ns.src.missing.Len(); got != 2 {
 				f.Errorf("cached %d missing names, want 2", got)
 			}
 		})

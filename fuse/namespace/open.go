@@ -46,6 +46,9 @@ func (ns *Namespace) CheckOpen(ctx context.Context, id uint64, fetch func(contex
 	case err != nil:
 		return err
 	case current.missing():
+		if err := ns.src.reveal(ctx, stateOf(file.dir), current); err != nil {
+			return err
+		}
 		return fmt.Errorf("open %q: %w", name, objstore.ErrNotExist)
 	case current.ref != file, file.view().NoETag:
 		return ErrStale

@@ -39,7 +39,7 @@ func TestHeadOfEarlierVersionDoesNotAuthorize(t *testing.T) {
 
 func TestPolledBulkFileIsChecked(t *testing.T) {
 	const polled = "d/manifest_v2.json"
-	runDataset(t, ModeAuto, append(numbered("d/%d.json", minBulkFiles+1), polled), func(f fixture, d *dataset) {
+	runDataset(t, ModeAuto, append(numbered("d/%d.json", bulkFiles), polled), func(f fixture, d *dataset) {
 		f.settle(d, polled)
 		d.write(2, polled)
 		f.wantSize(d, polled, 1)

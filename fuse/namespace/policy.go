@@ -10,7 +10,7 @@ const (
 	ModeTTL       Mode = iota // after Consistency.TTL
 	ModeOpen                  // on every lookup and open
 	ModeImmutable             // never, except that missing names expire after Consistency.TTL
-	ModeAuto                  // like ModeTTL, but the bulk of a large dataset after BulkTTL
+	ModeAuto                  // like ModeTTL, but the samples of a large dataset later; see bulk.go
 )
 
 // Consistency bounds the age of the metadata that a mount serves.

@@ -94,7 +94,9 @@ func (ns *Namespace) evict(sweep *dirlog.Sweep, log *dirlog.Dir, unheld []uint32
 		return nil
 	}
 	d.listed = time.Time{}
-	d.usage.names = nil
+	d.history.allKnown = false
+	d.history.late = nil
+	d.demand = [scopeKinds]*demand{}
 	return sweep.Evict(log, unheld, stamp)
 }
 
@@ -110,7 +112,7 @@ func (ns *Namespace) Evicted(id uint64) int64 {
 
 // DropHints forgets which names were missing and which keys have been counted as skipped.
 func (ns *Namespace) DropHints() {
-	ns.resolver.missing.Purge()
+	ns.src.missing.Purge()
 	ns.src.Missing.Set(0)
 	ns.src.skipped.forget(ns.src.Hints)
 }

@@ -34,25 +34,28 @@ func TestDirectoryInUseIsRefreshedAheadOfExpiry(t *testing.T) {
 	run(t, ModeTTL, numbered("d/%04d", len(names)), func(f fixture) {
 		f.origin.set(faults{latency: latency})
 		f.epoch(names) // never reads the directory
-		f.wantRequests(firstListingTokens, firstListingTokens+2)
-		for size := range int64(5) {
-			f.origin.Put("d/0007", make([]byte, size))
-			for range 2 { // a directory that is unused for a whole TTL is not refreshed
-				time.Sleep(testTTL/2 + time.Millisecond)
-				if wait := f.epoch(names); wait != 0 {
-					f.Errorf("epoch waited %v for the origin", wait)
-				}
-			}
-			if got := f.lookup(f.lookup(RootID, "d").ID, "0007").Size; got != size {
-				f.Errorf("size one TTL after an overwrite = %d, want %d", got, size)
+		f.wantRequests(minProbes, minProbes+2)
+		for range 15 {
+			time.Sleep(testTTL / 3)
+			if wait := f.epoch(names); wait != 0 {
+				f.Errorf("epoch waited %v for the origin", wait)
 			}
 		}
-		f.wantRequests(0, 6*2)
+		f.wantRequests(0, 8*2)
+		f.origin.Put("d/0007", nil)
+		for range 3 {
+			time.Sleep(testTTL / 3)
+			f.epoch(names[8:])
+		}
+		if got := f.lookup(f.lookup(RootID, "d").ID, "0007").Size; got != 0 {
+			f.Errorf("size one TTL after an overwrite = %d, want 0", got)
+		}
+		f.wantRequests(0, 2*2)
 
 		time.Sleep(100 * testTTL)
 		f.wantRequests(0, 2)
 		f.epoch(names)
-		f.wantRequests(2000/namesPerToken, 2+1)
+		f.wantRequests(3*pagePrice, 2+1)
 	})
 }
 
@@ -72,7 +75,7 @@ func TestSparseUseDoesNotListLargeDirectory(t *testing.T) {
 // looking up each name, or listing the directory.
 func TestRequestsAreProportionalToOpens(t *testing.T) {
 	rng := newRand(t)
-	for _, pause := range []time.Duration{0, time.Second, 2 * listIdleTimeout} {
+	for _, pause := range []time.Duration{0, time.Second, 20 * time.Second, 2 * DefaultTTL} {
 		for _, opens := range []int{1 + rng.IntN(10), 300} {
 			pages := 1 + rng.IntN(20)
 			names := numbered("%05d", pages*pageNames)
@@ -86,9 +89,9 @@ func TestRequestsAreProportionalToOpens(t *testing.T) {
 					opens, pause, pages, f.origin.heads.Load(), f.origin.lists.Load())
 				best := int64(min(opens, pages))
 				if pause < listIdleTimeout {
-					f.wantRequests(firstListingTokens+best, firstListingTokens+2*best)
+					f.wantRequests(minProbes+best, minProbes+2*best)
 				} else { // the listing starts over
-					f.wantRequests(firstListingTokens+2*best, firstListingTokens+5*best)
+					f.wantRequests(minProbes+2*best, minProbes+5*best)
 				}
 			})
 		}

@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
@@ -28,6 +30,8 @@ type source struct {
 	rootPrefix string
 	maxAge     policy
 	bulk       bulkState
+	changes    *changeTracker
+	missing    *lru.Cache[missingKey, time.Time] // when a name without a record was found missing
 	tasks      tasks
 	skipped    skipSet
 	rejected   atomic.Pointer[time.Time] // when the origin last rejected the credentials; may be nil
@@ -36,6 +40,9 @@ type source struct {
 func newSource(cfg Config) *source {
 	s := &source{Config: cfg, rootPrefix: cfg.Store.Root().Prefix, maxAge: cfg.Consistency.policy()}
 	s.bulk.expire()
+	s.bulk.census.Store(new(census))
+	s.changes = newChangeTracker(cfg)
+	s.missing, _ = lru.New[missingKey, time.Time](maxMissing) // fails only for a size below 1
 	s.tasks.ctx, s.tasks.cancel = context.WithCancel(context.Background())
 	if s.Origin == nil {
 		s.Origin = objstore.NeverDown{}
@@ -66,9 +73,20 @@ func (s *source) acceptsStale() bool {
 // lookupNeedsList reports whether the lookup of an unknown name sends a LIST request, which costs as much as a page.
 func (s *source) lookupNeedsList() bool { return !s.Snapshot && s.Bucket.IsObjectStore() }
 
-// query builds a metadata query. A maximum age of zero never admits a stale response.
+// query builds a query for metadata that is no older than maxAge or the watermark. A maximum age of zero never admits
+// a stale response.
 func (s *source) query(maxAge time.Duration, allowStale bool) objstore.Query {
-	return objstore.Query{Bucket: s.Bucket, MaxAge: maxAge, AllowStale: allowStale && maxAge > 0 && s.acceptsStale()}
+	q := objstore.Query{Bucket: s.Bucket, AllowStale: allowStale && maxAge > 0 && s.acceptsStale()}
+	q.MaxAge = min(maxAge, max(1, time.Since(s.changes.current().at)))
+	return q
+}
+
+// validFor is like [remaining], but metadata from before the watermark has expired too.
+func (s *source) validFor(verified time.Time, maxAge time.Duration) time.Duration {
+	if verified.Before(s.changes.current().at) {
+		return -1
+	}
+	return remaining(verified, maxAge)
 }
 
 // head returns an object's metadata and the time at which it was current.
@@ -90,6 +108,7 @@ func (s *source) list(
 	q := s.query(maxAge, allowStale)
 	page, age, err := s.Metadata.List(ctx, q, req)
 	s.noteRejection(err)
+	s.changes.setClock(page.Clock)
 	return page, s.responseTime(q, start, age), err
 }
 

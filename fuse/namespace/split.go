@@ -14,7 +14,7 @@ type splitter struct {
 	lister *lister
 	last   string       // greatest key so far
 	open   []partialDir // the path from the root to last; each is charged listingBytes
-	closed int          // directories completed by the current page
+	closed int          // subdirectories of the root that the current page has completed
 
 	// A directory that begins on the current page may have had keys in the range of the previous one.
 	current, previous pageStamp
@@ -68,8 +68,8 @@ func (s *splitter) flush(p *partialDir, next string) bool {
 	if gen != p.dir.log.Generation() {
 		p.listing.gen = gen
 	}
-	if !p.listing.received {
-		p.dir.usage.reset()
+	if next == "" {
+		p.dir.demand[wholeTree] = nil
 	}
 	return s.lister.record(p.dir, p.listing, page, s.current.at, gen) == nil
 }
@@ -78,7 +78,9 @@ func (s *splitter) flush(p *partialDir, next string) bool {
 func (s *splitter) pop() bool {
 	top := s.open[len(s.open)-1]
 	s.open = s.open[:len(s.open)-1]
-	s.closed++
+	if len(s.open) == 1 {
+		s.closed++
+	}
 	defer s.lister.src.Listings.Release(listingBytes)
 	return s.flush(&top, "")
 }
@@ -144,7 +146,8 @@ func (s *splitter) insert(o objstore.Info) bool {
 		if src.Rules.Check(log.Prefix, name) != tree.OK {
 			return true
 		}
-		index, _, err := log.Put(tree.Entry{Name: name, Kind: tree.Dir}, s.current.at, s.generation(log, s.current))
+		entry := tree.Entry{Name: name, Kind: tree.Dir}
+		index, err := src.putLocking(top.dir, entry, s.current.at, s.generation(log, s.current))
 		if err != nil {
 			return false
 		}

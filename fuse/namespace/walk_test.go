@@ -62,7 +62,7 @@ func TestAbandonedWalkStops(t *testing.T) {
 		f.walk(dirs[0].ID, "")
 		f.walk(dirs[1].ID, "")
 		time.Sleep(time.Hour)
-		f.wantRequests(0, 3+readDirTokens/pageTokens)
+		f.wantRequests(0, 3+readPages)
 	})
 }
 
@@ -81,7 +81,7 @@ func TestWalkMatchesSerialListing(t *testing.T) {
 			}
 		}
 		var paths [2][]string
-		for i, delay := range []time.Duration{latency, maxWaitGap + latency} { // the second is never detected
+		for i, delay := range []time.Duration{latency, maxGap + latency} { // the second is never detected
 			run(t, ModeImmutable, keys, func(f fixture) {
 				f.origin.set(faults{latency: delay, pageSize: 60, unsorted: round%4 == 0})
 				paths[i] = f.walk(RootID, "")

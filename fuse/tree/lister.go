@@ -35,6 +35,9 @@ func (l *Lister) Passed(name string, kind Kind) bool {
 	return kind == Dir || !slices.ContainsFunc(l.held, func(e Entry) bool { return e.Name == name })
 }
 
+// Held returns the files that Add has received but not returned yet. The next call of Add does not modify the result.
+func (l *Lister) Held() []Entry { return l.held }
+
 // Add processes the next page. The results share memory with it.
 func (l *Lister) Add(page objstore.Page) (entries []Entry, skipped []Skip) {
 	files := make([]Entry, 0, len(page.Objects)+len(l.held))

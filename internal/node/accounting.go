@@ -71,7 +71,10 @@ func (n *Node) mountStatus(m *mount.Mount) string {
 	if !ok {
 		return ""
 	}
-	st.BulkFiles = m.Session.BulkFiles()
+	freshness := m.Session.Freshness()
+	st.BulkFiles = freshness.BulkFiles
+	st.BulkTtlSeconds = freshness.BulkTTL.Seconds()
+	st.ChangingFile = strings.ToValidUTF8(freshness.Changing, "?")
 	st.Node = n.totals(m)
 	var text strings.Builder
 	_ = json.NewEncoder(&text).Encode(report.JSON(st)) // all its numbers are finite

@@ -226,11 +226,13 @@ func (b bucket) Stat(ctx context.Context, key string) (writer.Object, error) {
 }
 
 func (b bucket) List(ctx context.Context, req objstore.ListRequest) (page objstore.Page, err error) {
-	items, prefixes, next, err := b.listSegment(ctx, req)
+	var res *http.Response
+	items, prefixes, next, err := b.listSegment(policy.WithCaptureResponse(ctx, &res), req)
 	if err != nil {
 		return page, err
 	}
 	page.Next = next
+	page.Clock = objstore.ClockOf(res.Header)
 	for _, prefix := range prefixes {
 		page.Prefixes = append(page.Prefixes, value(prefix.Name))
 	}

@@ -126,6 +126,11 @@ func (b bucket) call(ctx context.Context, r request, result any) error {
 	if err != nil {
 		return err
 	}
+	return b.decode(ctx, res, result)
+}
+
+// decode reads a JSON response into result, and closes it.
+func (b bucket) decode(ctx context.Context, res *http.Response, result any) error {
 	defer res.Body.Close()
 	data, release, err := b.transport.ReadDocument(ctx, res.Body)
 	if err != nil {
@@ -283,13 +288,17 @@ func (b bucket) list(ctx context.Context, req objstore.ListRequest, start string
 		Prefixes            []string
 		Items               []object
 	}
-	if err := b.call(ctx, request{method: http.MethodGet, path: b.objectsPath(), query: query}, &result); err != nil {
+	res, err := b.send(ctx, request{method: http.MethodGet, path: b.objectsPath(), query: query})
+	if err != nil {
+		return objstore.Page{}, err
+	}
+	if err := b.decode(ctx, res, &result); err != nil {
 		return objstore.Page{}, err
 	}
 	if result.Kind != "storage#objects" {
 		return objstore.Page{}, cloud.ErrNotFromStore
 	}
-	page := objstore.Page{Prefixes: result.Prefixes, Next: result.NextPageToken}
+	page := objstore.Page{Prefixes: result.Prefixes, Next: result.NextPageToken, Clock: objstore.ClockOf(res.Header)}
 	for _, o := range result.Items {
 		page.Objects = append(page.Objects, o.info())
 	}

@@ -185,7 +185,7 @@ func (m *Mem) List(ctx context.Context, req objstore.ListRequest) (objstore.Page
 
 // page builds one page. The caller holds m.mu.
 func (m *Mem) page(req objstore.ListRequest, limit int) objstore.Page {
-	var page objstore.Page
+	page := objstore.Page{Clock: objstore.ClockAt(time.Now())}
 	last := ""
 	i, _ := slices.BinarySearch(m.keys, max(req.Prefix, req.Token))
 	for i < len(m.keys) && strings.HasPrefix(m.keys[i], req.Prefix) {

@@ -104,6 +104,7 @@ func (s *Store) useListV1(req objstore.ListRequest) (v1 bool, err error) {
 // readPage reads the page in a 2xx response.
 func (s *Store) readPage(ctx context.Context, x *exchange, req objstore.ListRequest) (objstore.Page, error) {
 	defer x.discard()
+	clock := objstore.ClockOf(x.header)
 	data, release, err := s.transport.ReadDocument(ctx, x.body)
 	if err != nil {
 		return objstore.Page{}, err
@@ -112,6 +113,7 @@ func (s *Store) readPage(ctx context.Context, x *exchange, req objstore.ListRequ
 	var first string
 	req.Token, first = splitToken(req.Token)
 	page, err := parsePage(data, req)
+	page.Clock = clock
 	if len(page.Prefixes) > 0 {
 		// rclone repeats the prefixes of the first page on later ones. If they fill a page, the
 		// listing never ends.

@@ -450,15 +450,16 @@ func (x *ListPageRequest) GetIdentity() string {
 }
 
 type ListPageReply struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Objects        []*Info                `protobuf:"bytes,1,rep,name=objects,proto3" json:"objects,omitempty"`
-	Prefixes       [][]byte               `protobuf:"bytes,2,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
-	Next           []byte                 `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
-	AgeNanos       int64                  `protobuf:"varint,4,opt,name=age_nanos,json=ageNanos,proto3" json:"age_nanos,omitempty"`
-	Skipped        [][]byte               `protobuf:"bytes,5,rep,name=skipped,proto3" json:"skipped,omitempty"`
-	OriginRequests int64                  `protobuf:"varint,6,opt,name=origin_requests,json=originRequests,proto3" json:"origin_requests,omitempty"` // that the call has caused
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	Objects            []*Info                `protobuf:"bytes,1,rep,name=objects,proto3" json:"objects,omitempty"`
+	Prefixes           [][]byte               `protobuf:"bytes,2,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
+	Next               []byte                 `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
+	AgeNanos           int64                  `protobuf:"varint,4,opt,name=age_nanos,json=ageNanos,proto3" json:"age_nanos,omitempty"`
+	Skipped            [][]byte               `protobuf:"bytes,5,rep,name=skipped,proto3" json:"skipped,omitempty"`
+	OriginRequests     int64                  `protobuf:"varint,6,opt,name=origin_requests,json=originRequests,proto3" json:"origin_requests,omitempty"`                 // that the call has caused
+	OriginTimeUnixNano int64                  `protobuf:"varint,7,opt,name=origin_time_unix_nano,json=originTimeUnixNano,proto3" json:"origin_time_unix_nano,omitempty"` // a time that the origin's clock has reached; 0 if unknown
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ListPageReply) Reset() {
@@ -529,6 +530,13 @@ func (x *ListPageReply) GetSkipped() [][]byte {
 func (x *ListPageReply) GetOriginRequests() int64 {
 	if x != nil {
 		return x.OriginRequests
+	}
+	return 0
+}
+
+func (x *ListPageReply) GetOriginTimeUnixNano() int64 {
+	if x != nil {
+		return x.OriginTimeUnixNano
 	}
 	return 0
 }
@@ -722,14 +730,15 @@ const file_peer_proto_rawDesc = "" +
 	"\rmax_age_nanos\x18\x06 \x01(\x03R\vmaxAgeNanos\x12\x12\n" +
 	"\x04hops\x18\a \x01(\rR\x04hops\x12#\n" +
 	"\rpresigned_url\x18\b \x01(\tR\fpresignedUrl\x12\x1a\n" +
-	"\bidentity\x18\t \x01(\tR\bidentity\"\xd2\x01\n" +
+	"\bidentity\x18\t \x01(\tR\bidentity\"\x85\x02\n" +
 	"\rListPageReply\x121\n" +
 	"\aobjects\x18\x01 \x03(\v2\x17.shardwell.peer.v1.InfoR\aobjects\x12\x1a\n" +
 	"\bprefixes\x18\x02 \x03(\fR\bprefixes\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\fR\x04next\x12\x1b\n" +
 	"\tage_nanos\x18\x04 \x01(\x03R\bageNanos\x12\x18\n" +
 	"\askipped\x18\x05 \x03(\fR\askipped\x12'\n" +
-	"\x0forigin_requests\x18\x06 \x01(\x03R\x0eoriginRequests\"\xe5\x01\n" +
+	"\x0forigin_requests\x18\x06 \x01(\x03R\x0eoriginRequests\x121\n" +
+	"\x15origin_time_unix_nano\x18\a \x01(\x03R\x12originTimeUnixNano\"\xe5\x01\n" +
 	"\vHintRequest\x12\x16\n" +
 	"\x06object\x18\x01 \x01(\fR\x06object\x12\x1f\n" +
 	"\vfirst_block\x18\x02 \x01(\rR\n" +

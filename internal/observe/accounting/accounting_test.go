@@ -472,7 +472,7 @@ func TestAdviceNamesTheCauseOfLookups(t *testing.T) {
 	for names, want := range map[Names]string{
 		{Consistency: "open", Writable: true}:                     "read-only mount",
 		{Consistency: "open", Authorizes: true}:                   "at every open",
-		{Consistency: "ttl"}:                                      "once an hour",
+		{Consistency: "ttl"}:                                      "less often",
 		{Consistency: "auto", Authorizes: true}:                   "do not rotate",
 		{Consistency: "auto", Authorizes: true, StrictAuth: true}: "--strict-auth",
 		{Consistency: "auto"}:                                     "snapshot",

@@ -120,7 +120,7 @@ func (c *Client) List(
 func overlayPage(v *journal.View, req objstore.ListRequest, stored objstore.Page) objstore.Page {
 	ops := v.PendingUnder(req.Prefix)
 	isFirst := req.Token == ""
-	page := objstore.Page{Next: stored.Next}
+	page := objstore.Page{Next: stored.Next, Clock: stored.Clock}
 	if v.LastKey != "" {
 		page.Next = restartToken
 	}

@@ -58,6 +58,7 @@ func (s *Store) PutBytes(bucket, key string, data []byte) (string, error) {
 }
 
 // PutReader adds an object of size bytes that is read from data on demand and needs no disk space.
+// The object is an hour old, like one of a dataset that was uploaded before the job began.
 // It fails unless etag is one or more pairs of lower-case hexadecimal digits, the only form that
 // gofakes3 can send.
 func (s *Store) PutReader(bucket, key string, data io.ReaderAt, size int64, etag string) error {
@@ -65,7 +66,8 @@ func (s *Store) PutReader(bucket, key string, data io.ReaderAt, size int64, etag
 	if err != nil || etag == "" || hex.EncodeToString(hash) != etag {
 		return fmt.Errorf("s3 server: ETag %q of %q: use pairs of lower-case hexadecimal digits", etag, key)
 	}
-	return s.backend.insert(bucket, key, &object{data: data, size: size, hash: hash, time: time.Now().UTC()}, nil)
+	modTime := time.Now().Add(-time.Hour).UTC()
+	return s.backend.insert(bucket, key, &object{data: data, size: size, hash: hash, time: modTime}, nil)
 }
 
 // Delete removes key. A missing bucket is an error.

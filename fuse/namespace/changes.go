@@ -1,0 +1,348 @@
+package namespace
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/fuse/dirlog"
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// A writer updates its data and then its index. A program that has seen the new index must not get the old data, so
+// a mount keeps a watermark: a time by which all changes that it has shown had happened. Metadata that was verified
+// before the watermark has expired.
+//
+// A change passes two steps. It is recorded in the history of its directory when a response arrives, which costs
+// nothing. It is revealed just before the first answer that shows it, which raises the watermark.
+const (
+	// maxKernelTTL is how long the kernel may cache an entry. Its entries cannot be expired while it waits for an
+	// answer, so the answer that reveals a change waits until they have timed out.
+	maxKernelTTL = 250 * time.Millisecond
+	// quietRatio limits the kernel's TTL, and hence that wait, to this fraction of the time since the last change.
+	quietRatio = 100
+	// minKernelTTL is the longest tick of the kernel's clock.
+	minKernelTTL = 10 * time.Millisecond
+	// maxClockSkew is assumed for an origin that does not report its time. S3 rejects requests beyond this skew.
+	maxClockSkew = 15 * time.Minute
+	// A mount reports that the bucket keeps changing after minRepeats changes that are at most repeatGap apart.
+	minRepeats = 3
+	repeatGap  = 5 * time.Minute
+)
+
+// A watermark is immutable. Its times are on this machine's clock.
+type watermark struct {
+	at time.Time // all changes that were shown had happened by then
+	// The record of the newest change is as new as that change, even though it was verified earlier. It only needs to
+	// be as new as all other changes. Without this exception, a polled file would expire itself at every poll.
+	newest ref
+	others time.Time
+
+	raised  time.Time     // when a recent change was last revealed, or else when the mount began
+	settles time.Time     // by then, the kernel has no entry from before this watermark
+	key     string        // of that change
+	repeats int           // see minRepeats
+	gap     time.Duration // the usual time between changes; those of one update count as one
+}
+
+// floor returns the earliest verification time at which a record is valid.
+func (w *watermark) floor(r ref) time.Time {
+	if r == w.newest {
+		return w.others
+	}
+	return w.at
+}
+
+// mayRiseSoon reports whether changes keep coming, and over half of the usual time until the next one has passed.
+func (w *watermark) mayRiseSoon() bool {
+	elapsed := time.Since(w.raised)
+	return w.repeats >= minRepeats && elapsed > w.gap/2 && elapsed < 2*w.gap
+}
+
+// kernelTTL returns how long the kernel may cache an entry that it gets now.
+func (w *watermark) kernelTTL() time.Duration {
+	ttl := min(maxKernelTTL, time.Since(w.raised)/quietRatio)
+	if ttl < minKernelTTL {
+		return 0
+	}
+	return ttl
+}
+
+// A changeTracker holds the watermark of a mount. It is safe for concurrent use.
+type changeTracker struct {
+	enabled bool
+	clock   atomic.Pointer[objstore.Clock] // nil until the origin has reported its time
+
+	mu   sync.Mutex // held to replace mark
+	mark atomic.Pointer[watermark]
+}
+
+func newChangeTracker(cfg Config) *changeTracker {
+	c := &changeTracker{enabled: cfg.Consistency.Mode != ModeImmutable && !cfg.Snapshot && !cfg.Bucket.Traits().Commits}
+	now := time.Now()
+	mark := &watermark{raised: now}
+	if c.enabled {
+		at := now.Add(-cfg.Consistency.policy().entry - dirlog.TimeResolution) // older metadata has expired anyway
+		if cfg.Store.Records() > 0 {                                           // a previous process may have shown any change that it recorded
+			at = later(at, cfg.Store.LastChange(now))
+			mark.settles = now.Add(maxKernelTTL)
+		}
+		mark.at = cfg.Store.RoundUp(at)
+	}
+	mark.others = mark.at
+	c.mark.Store(mark)
+	return c
+}
+
+func (c *changeTracker) current() *watermark { return c.mark.Load() }
+
+func (c *changeTracker) setClock(clock objstore.Clock) {
+	if !clock.Now().IsZero() {
+		c.clock.Store(&clock)
+	}
+}
+
+// writtenBy converts the modification time of an object to a local time by which the object existed.
+func (c *changeTracker) writtenBy(modTime time.Time) time.Time {
+	now := time.Now()
+	if modTime.IsZero() {
+		return now
+	}
+	originNow := now.Add(-maxClockSkew)
+	if clock := c.clock.Load(); clock != nil {
+		originNow = clock.Now()
+	}
+	age := originNow.Sub(modTime.Add(time.Second)) // origins round down to whole seconds
+	return now.Add(-max(0, age))
+}
+
+// limitTTL returns how long the kernel may cache a record that is valid for ttl.
+func (c *changeTracker) limitTTL(r ref, ttl time.Duration) time.Duration {
+	if !c.enabled || ttl == 0 {
+		return ttl
+	}
+	mark := c.current()
+	if r.dir.Verified(r.index).Before(mark.floor(r)) { // it may have risen since the lookup
+		return 0
+	}
+	return min(ttl, mark.kernelTTL())
+}
+
+// raise includes changes that had happened by the given time. only is their record if there is just one. key names
+// one of them, or is empty if they are older than all valid metadata. It returns the new watermark.
+func (c *changeTracker) raise(by time.Time, only ref, key string) *watermark {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old := c.current()
+	mark := *old
+	switch {
+	case !by.After(old.others), only == old.newest && only.dir != nil:
+		return old
+	case !by.After(old.at):
+		mark.others = by
+	default:
+		mark.at = by
+		mark.newest = only
+		mark.others = old.at
+		if only.dir == nil {
+			mark.others = by
+		}
+	}
+	if key != "" {
+		now := time.Now()
+		if ttl := old.kernelTTL(); ttl > 0 {
+			mark.settles = later(old.settles, now.Add(ttl+replyGrace))
+		}
+		mark.gap = max(now.Sub(old.raised), old.gap*3/4)
+		if now.Sub(old.raised) > repeatGap {
+			mark.repeats = 0
+			mark.gap = 0
+		}
+		mark.repeats++
+		mark.raised = now
+		mark.key = key
+	}
+	c.mark.Store(&mark)
+	return &mark
+}
+
+// changingKey returns the key of the latest change if programs keep seeing changes, or else "".
+func (c *changeTracker) changingKey() string {
+	mark := c.current()
+	if mark.repeats < minRepeats || time.Since(mark.raised) > repeatGap {
+		return ""
+	}
+	return mark.key
+}
+
+// A history describes the changes in one directory. It is guarded by directory.mu.
+type history struct {
+	// allKnown is set if the directory has been listed, so that a new name is a change.
+	allKnown bool
+	// late holds the records whose responses were older than the watermark when they arrived.
+	late bitset
+	// hidden describes the changes that no program has seen yet. It is nil if there are none.
+	hidden *hiddenChanges
+}
+
+// hiddenChanges are recorded but not revealed. Only records from the index first on count.
+type hiddenChanges struct {
+	records    bitset
+	count      int
+	first      uint32
+	last       uint32    // index of the last of the records
+	removalEnd uint32    // index after the last record of a removal, which may have been reclaimed since
+	key        string    // of the last record
+	by         time.Time // all the changes had happened by then
+}
+
+func (h *history) hides(index uint32) bool {
+	return h.hidden != nil && index >= h.hidden.first && h.hidden.records.has(index)
+}
+
+func (h *history) hidesRemoval() bool { return h.hidden != nil && h.hidden.removalEnd > h.hidden.first }
+
+// addChange records that the record at index is a change that had happened by the given time. d.mu must be held.
+func (s *source) addChange(d *directory, index uint32, name string, by time.Time) {
+	s.Store.NoteChange(by)
+	h := &d.history
+	if h.hidden == nil {
+		h.hidden = &hiddenChanges{first: index}
+	}
+	h.hidden.records.set(index)
+	h.hidden.count++
+	h.hidden.last = index
+	h.hidden.key = d.log.Prefix + name
+	h.hidden.by = later(h.hidden.by, by)
+}
+
+// hides reports whether the result of a lookup in d may show a change that is not revealed yet.
+func (d *directory) hides(r result) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if r.missing() {
+		return d.history.hidesRemoval()
+	}
+	return d.history.hides(r.index)
+}
+
+// put is like [dirlog.Dir.Put], but also records whether e is a change. d.mu must be held.
+func (s *source) put(d *directory, e tree.Entry, at time.Time, gen dirlog.Generation) (uint32, error) {
+	previous, differs := d.log.Find(e.Name)
+	index, added, err := d.log.Put(e, at, gen)
+	if !added || !s.changes.enabled {
+		return index, err
+	}
+	suppliesETag := false
+	if differs {
+		old := d.log.View(previous, false)
+		suppliesETag = old.NoETag && old.Size == e.Size
+		differs = !suppliesETag || d.history.hides(previous)
+	} else {
+		differs = d.history.allKnown || s.missing.Contains(missingKey{d.log, gen, e.Name})
+	}
+	mark := s.changes.current()
+	if at.Before(mark.at) && !suppliesETag { // a newer listing may show that the name is gone
+		d.history.late.set(index)
+		if !d.listed.Before(mark.at) {
+			d.listed = mark.at.Add(-1)
+		}
+	}
+	now := time.Now()
+	if differs {
+		s.addChange(d, index, e.Name, now)
+		return index, nil
+	}
+	// The mount sees this name for the first time, so only its modification time can tell.
+	by := s.changes.writtenBy(e.ModTime)
+	kernelLags := now.Before(mark.settles) && now.Sub(by) < s.longestTTL()
+	if e.Kind == tree.File && (by.After(mark.others) || kernelLags) {
+		s.addChange(d, index, e.Name, by)
+	}
+	return index, nil
+}
+
+// putLocking is like put, but takes d.mu.
+func (s *source) putLocking(d *directory, e tree.Entry, at time.Time, gen dirlog.Generation) (uint32, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return s.put(d, e, at, gen)
+}
+
+// remove is like [dirlog.Dir.Remove], but also records the change. d.mu must be held.
+func (s *source) remove(d *directory, name string, at time.Time, gen dirlog.Generation) error {
+	index := d.log.Len()
+	err := d.log.Remove(name, at, gen)
+	if d.log.Len() > index && s.changes.enabled {
+		s.addChange(d, index, name, time.Now())
+		d.history.hidden.removalEnd = index + 1
+	}
+	return err
+}
+
+// reveal must be called before a program gets the result of a lookup in d. It fails only if ctx is done.
+func (s *source) reveal(ctx context.Context, d *directory, r result) error {
+	if !d.hides(r) {
+		return nil
+	}
+	return s.revealAll(ctx, d)
+}
+
+// revealAll raises the watermark above the changes in d, and waits until the kernel has no older entry. That takes up
+// to about maxKernelTTL. It fails only if ctx is done.
+func (s *source) revealAll(ctx context.Context, d *directory) error {
+	d.mu.Lock()
+	var changes hiddenChanges
+	if d.history.hidden != nil {
+		changes = *d.history.hidden
+	}
+	d.mu.Unlock()
+	if changes.count == 0 {
+		return nil
+	}
+	var only ref
+	if changes.count == 1 {
+		only = ref{d.log, changes.last}
+	}
+	if time.Since(changes.by) > s.longestTTL() {
+		changes.key = ""
+	}
+	// With a watermark in the future, even a new response would be too old.
+	by := s.Store.RoundUp(changes.by)
+	if err := sleepUntil(ctx, by); err != nil {
+		return err
+	}
+	mark := s.changes.raise(by, only, changes.key)
+	if err := sleepUntil(ctx, mark.settles); err != nil {
+		return err
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch hidden := d.history.hidden; {
+	case hidden == nil:
+	case hidden.last == changes.last:
+		d.history.hidden = nil
+	default:
+		hidden.first = max(hidden.first, changes.last+1)
+	}
+	return nil
+}
+
+func (s *source) longestTTL() time.Duration { return max(s.maxAge.entry, s.bulk.census.Load().longest) }
+
+func sleepUntil(ctx context.Context, t time.Time) error {
+	if wait := time.Until(t); wait > 0 {
+		return backoff.Sleep(ctx, wait)
+	}
+	return nil
+}
+
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}

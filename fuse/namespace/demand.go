@@ -1,0 +1,319 @@
+package namespace
+
+import (
+	"context"
+	"time"
+)
+
+// One LIST page describes 1,000 files for the price of twelve HEAD requests. The walker lists a directory, or a whole
+// tree, once the requests that programs need there would cost as much as its listing. Further requests pay for further
+// pages. The cost of listing is therefore in proportion to the requests that it is meant to save.
+//
+// A request counts for the directory of its name. It counts for a tree only if the previous request was in another of
+// the tree's subdirectories, so that a job in one subdirectory does not have the others listed.
+const (
+	// pagePrice is the price of a LIST request, in HEAD requests. On S3 it is 12.5.
+	pagePrice = 12
+	// readPages is how many pages reading a directory pays for. It lets a walk get ahead of a program such as find.
+	readPages = 8
+	// minProbes lookups of unknown names start a walk. A program that probes fewer names would gain nothing.
+	minProbes = 4
+	// minReads directories that a program reads start a walk of their tree.
+	minReads = 2
+	// maxGap is the longest time between two probes or reads that add up in a tree. Slower programs lose little time.
+	maxGap = time.Second
+	// minListingTTL disables the walker where a listing would expire before it is useful.
+	minListingTTL = time.Second
+)
+
+// A lookup waits for a walk, instead of sending its own request, only while the walk is younger than these limits.
+const (
+	// maxHeadWait applies if the lookup needs only a HEAD request. It also limits the wait for any one page.
+	maxHeadWait = time.Second
+	// maxTreeWait covers about 30 pages, and bounds the time that the readers of a much larger tree lose.
+	maxTreeWait = 3 * time.Second
+	// maxDirWait covers 50 slow pages of one directory, whose unknown names would each cost a LIST request.
+	maxDirWait = 15 * time.Second
+)
+
+// A scopeKind says what a walk lists.
+type scopeKind int
+
+const (
+	oneDir scopeKind = iota
+	wholeTree
+	scopeKinds
+)
+
+// A scope is a directory or a tree.
+type scope struct {
+	dir  *directory
+	kind scopeKind
+}
+
+// pages returns the number of pages that the known names in the scope fill, at least 1.
+func (s scope) pages() int {
+	counts := s.dir.log.Counts()
+	names := counts.Files + counts.Dirs
+	if s.kind == wholeTree {
+		names = s.dir.log.TreeFiles()
+	}
+	return int(names/pageNames) + 1
+}
+
+// A needKind is a kind of origin request that a listing would save.
+type needKind int
+
+const (
+	needHead     needKind = iota // a known name has expired, or will soon
+	needBulkHead                 // the same with a longer TTL, so these add up for longer
+	needProbe                    // a lookup takes a LIST request
+	needRead                     // a program reads a directory
+	needKinds
+)
+
+// A need is one origin request that a listing would save.
+type need struct {
+	kind   needKind
+	maxAge time.Duration // the TTL of the name
+	waits  bool          // a program waits for the request, because its metadata has already expired
+}
+
+// price returns what the request pays for, in HEAD requests.
+func (n need) price() int {
+	return [needKinds]int{needHead: 1, needBulkHead: 1, needProbe: pagePrice, needRead: readPages * pagePrice}[n.kind]
+}
+
+// A demand counts the needs in a scope since its last listing. It is guarded by directory.mu.
+type demand struct {
+	counts [needKinds]int32
+	since  [needKinds]time.Time // of the first HEAD that counts, and of the last probe or read
+	pages  int                  // the last result of scope.pages
+
+	names   bitset     // in a directory, the records whose HEAD has been counted
+	child   *directory // in a tree, the subdirectory of the last need
+	retryAt time.Time  // after a failed walk
+}
+
+// demand returns the demand of a scope. s.dir.mu must be held.
+func (s scope) demand() *demand {
+	if s.dir.demand[s.kind] == nil {
+		s.dir.demand[s.kind] = new(demand)
+	}
+	return s.dir.demand[s.kind]
+}
+
+// lapse forgets the needs like n that one listing could not have saved together with it. s.dir.mu must be held.
+func (s scope) lapse(n need, watermark time.Time) {
+	d := s.demand()
+	now := time.Now()
+	since := d.since[n.kind]
+	if n.kind >= needProbe {
+		d.since[n.kind] = now
+		if s.kind == wholeTree && now.Sub(since) > maxGap { // a directory's names save probes even after they expire
+			d.counts[n.kind] = 0
+		}
+	} else if now.Sub(since) > n.maxAge || since.Before(watermark) {
+		d.since[n.kind] = now
+		d.counts[n.kind] = 0
+		d.names = nil
+	}
+}
+
+// count adds a need. It returns the pages that the needs have paid for, or 0 if they do not justify a walk yet.
+// s.dir.mu must be held.
+func (s scope) count(n need) (pages int) {
+	d := s.demand()
+	d.counts[n.kind]++
+	count := int(d.counts[n.kind])
+	isDue := func() bool {
+		if n.kind == needProbe {
+			return count >= minProbes+d.pages-1
+		}
+		return count >= pagePrice*d.pages
+	}
+	switch {
+	case time.Now().Before(d.retryAt), n.kind == needRead && count < minReads:
+		return 0
+	case n.kind == needRead:
+		return readPages
+	}
+	d.pages = max(d.pages, 1)
+	if isDue() {
+		d.pages = s.pages() // slow in a large tree
+	}
+	switch {
+	case !isDue():
+		return 0
+	case n.kind == needProbe: // if the last walk ended early, this one gets twice as far
+		return 2*d.pages - 1
+	}
+	return d.pages
+}
+
+// hit records the use of a valid result. The names in use are thus listed again before they expire.
+func (w *walker) hit(r result) {
+	w.src.updateCensus()
+	n := w.headNeed(r)
+	margin := r.maxAge / 2
+	if n.kind == needBulkHead { // the TTL is many times as long as a listing takes
+		margin = r.maxAge / 4
+	}
+	if !r.missing() && r.ttl < margin && w.src.maxAge.file >= minListingTTL {
+		w.record(stateOf(r.dir), r, n)
+	}
+}
+
+func (w *walker) headNeed(r result) need {
+	if r.maxAge > w.src.maxAge.entry {
+		return need{kind: needBulkHead, maxAge: r.maxAge}
+	}
+	return need{kind: needHead, maxAge: w.src.maxAge.page}
+}
+
+// miss records that a name in d needs an origin request, which is a LIST request if isProbe is set. last is the name's
+// previous result. If a walk may bring the name soon, miss waits for it. It returns true as soon as resolved does.
+func (w *walker) miss(ctx context.Context, d *directory, last result, isProbe bool, resolved func() bool) bool {
+	if w.src.maxAge.file < minListingTTL {
+		return false
+	}
+	w.src.updateCensus()
+	n := w.headNeed(last)
+	if isProbe && w.src.lookupNeedsList() {
+		n = need{kind: needProbe, maxAge: w.src.maxAge.page}
+	}
+	n.waits = true
+	w.record(d, last, n)
+	for {
+		wk, progress := w.activeWalk(d)
+		if ok := resolved(); ok || wk == nil {
+			return ok
+		}
+		limit := maxHeadWait
+		if n.kind == needProbe {
+			limit = [scopeKinds]time.Duration{oneDir: maxDirWait, wholeTree: maxTreeWait}[wk.kind]
+		}
+		select {
+		case <-progress:
+		case <-time.After(min(maxHeadWait, remaining(wk.started, min(limit, w.src.Timeout/4)))):
+			return false
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// read records that a program is starting to read d, which it lists itself if necessary.
+func (w *walker) read(d *directory) {
+	if w.src.maxAge.entry >= minListingTTL {
+		expired := w.src.validFor(d.listedAt(), w.src.maxAge.entry) < 0
+		w.record(d, result{}, need{kind: needRead, maxAge: w.src.maxAge.page, waits: expired})
+	}
+}
+
+// record adds the need of a name in d to each scope for which it counts, and starts the largest walk that is then due.
+// r is the name's record, if it has one.
+func (w *walker) record(d *directory, r result, n need) {
+	mark := w.src.changes.current()
+	if n.kind < needProbe && mark.mayRiseSoon() || !d.isNewNeed(r, n, mark.at) { // a listing would expire unused
+		return
+	}
+	var scopes []scope
+	if n.kind != needRead {
+		scopes = append(scopes, scope{d, oneDir})
+		w.pay(scope{d, wholeTree}, n)
+	}
+	child := d
+	for parent := w.parent(d); parent != nil; parent = w.parent(parent) {
+		if parent.moveTo(child) {
+			scopes = append(scopes, scope{parent, wholeTree})
+		}
+		child = parent
+	}
+	active, _ := w.activeWalk(d)
+	var due scope
+	var duePages int
+	for _, s := range scopes {
+		if w.pay(s, n) || active != nil || n.kind == needRead && !n.waits {
+			continue
+		}
+		s.dir.mu.Lock()
+		s.lapse(n, mark.at)
+		pages := s.count(n)
+		s.dir.mu.Unlock()
+		if pages > 0 {
+			due, duePages = s, pages
+		}
+	}
+	if duePages == 0 && n.kind == needProbe && w.isOnDeepPath(d) {
+		due, duePages = scope{d, wholeTree}, 1
+	}
+	if duePages > 0 {
+		w.start(due, duePages, n)
+	}
+}
+
+// isNewNeed reports whether n is another request. However often a record is used, one HEAD request verifies it.
+func (d *directory) isNewNeed(r result, n need, watermark time.Time) bool {
+	if r.missing() || n.kind >= needProbe {
+		return true
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	s := scope{d, oneDir}
+	s.lapse(n, watermark)
+	names := &s.demand().names
+	isNew := !names.has(r.index)
+	names.set(r.index)
+	return isNew
+}
+
+// moveTo records that a need is below a subdirectory of d, and reports whether the previous one was elsewhere.
+func (d *directory) moveTo(child *directory) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	tree := scope{d, wholeTree}.demand()
+	moved := tree.child != child
+	tree.child = child
+	return moved
+}
+
+// isOnDeepPath reports whether a program has just needed a probe in each of the directories above d. The kernel
+// reveals a path one name at a time, so only a recursive listing can save the round trips for the rest.
+func (w *walker) isOnDeepPath(d *directory) bool {
+	if d.log.Records() > 0 || w.covers(d) {
+		return false
+	}
+	for range minProbes - 1 {
+		d = w.parent(d)
+		if d == nil {
+			return false
+		}
+		d.mu.Lock()
+		own := d.demand[oneDir]
+		probed := own != nil && time.Since(own.since[needProbe]) <= maxGap
+		d.mu.Unlock()
+		if !probed {
+			return false
+		}
+	}
+	return true
+}
+
+// parent returns nil for the root.
+func (w *walker) parent(d *directory) *directory {
+
+	log, _ := w.src.Store.Owner(d.log.ID)
+	if log == nil {
+		return nil
+	}
+	return stateOf(log)
+}
+
+// isListingFiles reports whether a long listing is on its way to a directory that seems to hold only files.
+func (w *walker) isListingFiles(d *directory) bool {
+	if !w.src.lookupNeedsList() || w.src.Store.Records() < pageNames || d.log.Counts().Dirs > 0 {
+		return false
+	}
+	return w.src.maxAge.file >= minListingTTL && d.listedAt().IsZero() && (!d.isUnlisted() || w.covers(d))
+}

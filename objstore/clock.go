@@ -1,0 +1,36 @@
+package objstore
+
+import (
+	"net/http"
+	"time"
+)
+
+// A Clock is a reading of an origin's clock, which dates its objects and may differ from this machine's by any
+// amount. The zero value is an unknown clock.
+type Clock struct {
+	origin time.Time
+	local  time.Time // when the reading arrived
+}
+
+// ClockAt returns the Clock of an origin that has just reported the given time. The zero time gives an unknown clock.
+func ClockAt(origin time.Time) Clock {
+	if origin.IsZero() {
+		return Clock{}
+	}
+	return Clock{origin: origin, local: time.Now()}
+}
+
+// ClockOf returns the Clock in the Date header of a response that has just arrived, or else an unknown clock.
+func ClockOf(header http.Header) Clock {
+	date, _ := http.ParseTime(header.Get("Date")) // zero after an error
+	return ClockAt(date)
+}
+
+// Now returns a time that the origin's clock has reached, or the zero time if the clock is unknown. It lags by the
+// reading's time in transit, and by up to a second of rounding.
+func (c Clock) Now() time.Time {
+	if c.origin.IsZero() {
+		return time.Time{}
+	}
+	return c.origin.Add(time.Since(c.local))
+}
