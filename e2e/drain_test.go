@@ -12,7 +12,7 @@ import (
 )
 
 // A node that is killed during a drain rejoins with its data. A completed drain migrates
-// everything. A drain from a failed disk terminates and reports what it could not migrate.
+// everything. A drain from a failed disk terminates, and fails because the disk may have unsaved files.
 func TestDrainFailures(t *testing.T) {
 	const size = 5 << 20
 	c := start(t, cluster.Options{Nodes: 3})
@@ -94,12 +94,10 @@ func TestDrainFailures(t *testing.T) {
 	epoch("on a new disk", sizeOf(objects), bad)
 	must(t, disk.Set(faulty.EIO, 1))
 	r, err = bad.Run("drain")
-	if r.Code != 3 {
+	if r.Code != 1 || !strings.Contains(r.Stderr, "cannot check for unsaved files") {
 		t.Errorf("drain of a failing disk: %d, %v, %q", r.Code, err, r.Stderr)
 	}
-	if code, err := bad.Proc.Wait(60 * time.Second); err != nil || code != 0 {
-		t.Errorf("the node with the bad disk exited with %d, %v", code, err)
-	}
+	must(t, bad.Stop())
 	must(t, disk.Set(faulty.None, 0))
 	epoch("after draining a failing disk", sizeOf(objects), first)
 }

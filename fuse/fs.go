@@ -77,12 +77,31 @@ type expiry struct {
 // openDirLog creates or resumes the directory log of a read-only mount.
 func (c *Config) openDirLog(accounts *budget.Group) (*dirlog.Store, error) {
 	onLost := func(err error) { c.Logger.Warn("keeping directory entries in memory only", "error", err) }
-	spill := dirlog.Spill{GuardIO: c.GuardIO, Accounts: accounts}
+	spill := dirlog.Spill{GuardIO: c.GuardIO, Accounts: accounts, Move: c.State.MoveSpill}
 	spill.File, spill.Offset = c.State.Spill()
-	if c.Resume {
-		return dirlog.OpenFile(c.LogFile, c.logIdentity(), time.Now(), spill, onLost)
+	root := tree.DirPrefix(c.Prefix)
+	if !c.Resume {
+		return dirlog.Create(c.StateDir, c.logIdentity(), root, time.Now(), spill, onLost)
 	}
-	return dirlog.Create(c.StateDir, c.logIdentity(), tree.DirPrefix(c.Prefix), time.Now(), spill, onLost)
+	file := c.LogFile
+	if c.State.SpillMoved() {
+		_ = file.Close() // its disk has failed
+		file = nil
+	}
+	store, err := dirlog.OpenFile(file, c.logIdentity(), time.Now(), spill, onLost)
+	if err == nil || file == nil || errors.Is(err, dirlog.ErrMismatch) || errors.Is(err, syscall.ENOMEM) {
+		return store, err
+	}
+	c.Logger.Error("a mount has lost its directory entries; programs must open its files again", "uri", c.URI,
+		"error", err)
+	return dirlog.Replace(c.logIdentity(), root, time.Now(), monotonicNow(), spill, onLost)
+}
+
+// evacuateLog moves the directory log to memory if its disk has failed.
+func (f *fileSystem) evacuateLog() {
+	if err := f.store.Evacuate(); err != nil {
+		f.errs.warn("the mount's open files will not survive a restart", "uri", f.cfg.URI, "error", err)
+	}
 }
 
 // openReadOnly sets s.fs, s.conn and s.reads, and restores the handles in the handover state.

@@ -2,6 +2,7 @@ package fuse
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"time"
@@ -98,8 +99,11 @@ func (s *Session) Adopt(dev *os.File, dir, device string) error {
 func CheckResume(cfg Config, state *handover.Area, logFile *os.File) error {
 	cfg.setDefaults()
 	err := kernel.CheckResume(state, cfg.NoPassthrough, cfg.Writable)
-	if err == nil && logFile != nil {
-		err = dirlog.Readable(logFile, cfg.logIdentity())
+	if err == nil && logFile != nil && !state.SpillMoved() {
+		logErr := dirlog.Readable(logFile, cfg.logIdentity())
+		if errors.Is(logErr, dirlog.ErrMismatch) { // an unreadable log is replaced
+			err = logErr
+		}
 	}
 	if err != nil {
 		return fmt.Errorf("resume %s: %w", cfg.URI, err)

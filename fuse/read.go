@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"syscall"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
@@ -102,8 +103,11 @@ func (f *readPath) chooseDirect(h *handle, exact bool) bool {
 func (f *fileSystem) ReadData(ctx context.Context, in *gofuse.ReadIn, reply *kernel.ReadReply) (int, gofuse.Status) {
 	h := f.handles.get(in.Fh)
 	off := int64(in.Offset)
-	if h == nil || h.key == "" || off < 0 {
+	if h == nil || off < 0 {
 		return 0, gofuse.EBADF
+	}
+	if h.key == "" { // the file was opened before the directory log was replaced
+		return 0, gofuse.Status(syscall.ESTALE)
 	}
 	n, err := f.read(ctx, h, in, reply.Alloc, reply.Send)
 	if err != nil {

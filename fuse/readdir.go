@@ -24,7 +24,9 @@ func position(offset uint64) uint32 {
 
 // OpenDir only counts the reader, since an offset holds all of its state.
 func (f *fileSystem) OpenDir(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gofuse.Status {
-	f.store.Use(in.NodeId)
+	if parent, _ := f.store.Owner(in.NodeId); parent == nil && in.NodeId != namespace.RootID {
+		return gofuse.Status(syscall.ESTALE) // the log was replaced; the kernel repeats the lookup
+	}
 	out.Fh = f.reclaimer.openDir(in.NodeId)
 	return gofuse.OK
 }

@@ -47,6 +47,7 @@ func monotonicNow() int64 {
 }
 
 // run reclaims names when the tenant is short of space or obsolete ones pile up, until ctx is done.
+// It also watches the disk of the directory log.
 func (r *reclaimer) run(ctx context.Context) {
 	store := r.fs.store
 	memory, disk := store.Crowded()
@@ -56,6 +57,7 @@ func (r *reclaimer) run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
+			r.fs.evacuateLog() // for the next process
 			return
 		case <-r.missing.Crowded():
 			r.fs.ns.DropHints()
@@ -64,6 +66,7 @@ func (r *reclaimer) run(ctx context.Context) {
 		case <-memory:
 		case <-disk:
 		case <-tick.C:
+			r.fs.evacuateLog()
 			if r.obsolete() >= max(2*kept+minObsolete, store.Records()/2) {
 				r.sweep(ctx, false)
 				if r.obsolete() >= max(minObsolete, store.Records()/2) { // the kernel caches them

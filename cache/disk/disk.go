@@ -255,7 +255,7 @@ func defaultMaxOpen(dirs int) int {
 // Path returns the directory's path.
 func (d *Dir) Path() string { return d.cfg.Path }
 
-// NodeID returns the random ring identity stored in the directory, as 16 lower-case hex digits.
+// NodeID returns the directory's random ID, as 16 lower-case hex digits. See also [Set.Identify].
 func (d *Dir) NodeID() string { return d.nodeID }
 
 // Stats returns the live counters.

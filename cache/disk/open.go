@@ -172,13 +172,13 @@ func parseLayout(text string) (g chunk.Geometry, err error) {
 	return g, g.Validate()
 }
 
-// readNodeID loads the ring identity, or generates one if it is missing or invalid.
+// readNodeID loads the directory's ID, or generates one if it is missing or invalid.
 func (d *Dir) readNodeID() error {
 	text, err := d.store.readSmall(nodeIDName)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return explain("read node-id", err)
 	}
-	if raw, err := hex.DecodeString(text); err == nil && len(raw) == 8 && text == strings.ToLower(text) {
+	if isNodeID(text) {
 		d.nodeID = text
 		return nil
 	}
@@ -189,6 +189,11 @@ func (d *Dir) readNodeID() error {
 	rand.Read(raw[:])
 	d.nodeID = hex.EncodeToString(raw[:])
 	return explain("write node-id", d.store.writeSmall(nodeIDName, d.nodeID))
+}
+
+func isNodeID(text string) bool {
+	raw, err := hex.DecodeString(text)
+	return err == nil && len(raw) == 8 && text == strings.ToLower(text)
 }
 
 // cleanFormat is the format of the clean-shutdown file: the fields of the cached usage.

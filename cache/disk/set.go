@@ -21,8 +21,8 @@ const sessionsName = "sessions"
 // ErrNoDisk is returned by a [Set] that has no usable directory.
 var ErrNoDisk = errors.New("this node has no cache directory")
 
-// A Set spreads objects over a node's cache directories and stores the node's state files in the
-// first one. The zero value is an empty set. A Set is safe for concurrent use.
+// A Set spreads objects over a node's cache directories and stores the node's state files in
+// each one. The zero value is an empty set. A Set is safe for concurrent use.
 type Set struct {
 	dirs   []*Dir
 	seeds  []uint64 // hash of each directory's ID, so placement ignores order and path
@@ -53,13 +53,20 @@ func OpenSet(configs []Config, log *slog.Logger) (*Set, error) {
 		if d.timeouts != nil {
 			d.timeouts.sharers = len(configs)
 		}
-		h := fnv.New64a()
-		h.Write([]byte(d.NodeID()))
 		s.dirs = append(s.dirs, d)
-		s.seeds = append(s.seeds, h.Sum64())
 	}
+	s.seeds = seedsOf(s.dirs)
 	s.removeTempDirs() // left by a killed process
 	return s, nil
+}
+
+func seedsOf(dirs []*Dir) (seeds []uint64) {
+	for _, d := range dirs {
+		h := fnv.New64a()
+		h.Write([]byte(d.NodeID()))
+		seeds = append(seeds, h.Sum64())
+	}
+	return seeds
 }
 
 // Dirs returns the open directories. The caller must not modify the slice.
@@ -67,14 +74,6 @@ func (s *Set) Dirs() []*Dir { return s.dirs }
 
 // Faulty returns the paths that [OpenSet] skipped.
 func (s *Set) Faulty() []string { return s.faulty }
-
-// NodeID returns the first directory's [Dir.NodeID], or "" for an empty set.
-func (s *Set) NodeID() string {
-	if len(s.dirs) == 0 {
-		return ""
-	}
-	return s.dirs[0].NodeID()
-}
 
 // SetPolicy replaces [Config.Policy] in every directory. Call it before Run and before any object is opened.
 func (s *Set) SetPolicy(p Policy) {
@@ -151,11 +150,16 @@ func (s *Set) ReadState(name string, maxBytes int64) ([]byte, error) {
 	return s.dirs[0].ReadState(name, maxBytes)
 }
 
-// WriteState calls [Dir.WriteState] on the first directory and returns its error. An empty set discards
-// the data.
+// WriteState calls [Dir.WriteState] on all directories, so that any of them can become the first, and
+// returns the error of the first. An empty set discards the data.
 func (s *Set) WriteState(name string, data []byte) error {
 	if len(s.dirs) == 0 {
 		return nil
+	}
+	for _, d := range s.dirs[1:] {
+		if d.State() == Normal {
+			_ = d.WriteState(name, data) // only a spare copy
+		}
 	}
 	return s.dirs[0].WriteState(name, data)
 }
@@ -236,10 +240,10 @@ func (s *Set) RemoveTempDir(dir string) error {
 }
 
 func (s *Set) removeTempDirs() {
-	if len(s.dirs) == 0 {
-		return
-	}
-	if err := s.RemoveTempDir(filepath.Join(s.dirs[0].Path(), sessionsName)); err != nil {
-		s.dirs[0].log.Warn("cannot remove old mount state", "error", err)
+	for _, d := range s.dirs {
+		dir := filepath.Join(d.Path(), sessionsName)
+		if err := d.WithTimeout("remove", func() error { return os.RemoveAll(dir) }, noop); err != nil {
+			d.log.Warn("cannot remove old mount state", "error", err)
+		}
 	}
 }

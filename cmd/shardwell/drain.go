@@ -17,7 +17,7 @@ func newDrain(s streams) *cobra.Command {
 		Short: "Migrate owned chunks and remove this node from the cluster",
 		Long: `Remove the local node from the ring, copy the chunks it owned to their new owners, and stop it.
 It first waits for the upload of the saved files that the node holds, and fails if that is stuck.
-It also fails while the node keeps files that it gave up uploading.
+It also fails while any other saved data is only on the node, or if it cannot read a disk to check that.
 After a failure, the node stays out of the ring: run the command again, or restart the node to keep it.
 The exit code is 3 if some chunks could not be migrated; they will be read from the origin again.
 The node does not start again until you delete the file "drained" in its cache directory.`,

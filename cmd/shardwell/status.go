@@ -95,6 +95,12 @@ func statusTables(out io.Writer, st *report.Status) error {
 	case st.Keeper == "absent":
 		fmt.Fprintf(w, "\nkeeper unreachable: mounts will not survive a restart\n")
 	}
+	if len(st.Unresumed) > 0 {
+		fmt.Fprintf(w, "\nNOT RESUMED\tCAUSE\n")
+	}
+	for _, m := range st.Unresumed {
+		fmt.Fprintf(w, "%s\t%s\n", printable.String(m.Dir), printable.String(m.Cause))
+	}
 	outageTable(w, st)
 	datasetTable(w, st)
 	backlogTable(w, st)

@@ -15,6 +15,7 @@ import (
 // renaming a field fails a test.
 type Status struct {
 	Node        string       `json:"node"`
+	ID          string       `json:"id"`
 	Members     []Member     `json:"members"`
 	Pins        []Pin        `json:"pins"`
 	Datasets    []Dataset    `json:"datasets"`

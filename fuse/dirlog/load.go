@@ -26,7 +26,7 @@ func (s *Store) load(identity string, now time.Time) error {
 			return fmt.Errorf("at byte %d: %w", s.end, err)
 		}
 	}
-	if s.dirs[rootSerial] == nil {
+	if s.byNode[RootID] == nil {
 		return errDamaged
 	}
 	s.trustListings(now)

@@ -6,7 +6,8 @@
 //
 // All directories share one file, names.log. A change or deletion appends a record; only times and
 // the mark of a dropped record are updated in place. [Store.Compact] frees the space of dropped
-// records. If the disk is full or unresponsive, the log continues in a [Spill]. An unreadable page
+// records. If the disk is full or unresponsive, the log continues in a [Spill]. If it fails, the
+// whole log moves there ([Store.Evacuate]), or else starts again there ([Replace]). An unreadable page
 // raises a memory fault, so callers should use debug.SetPanicOnFault.
 package dirlog
 
@@ -30,9 +31,6 @@ import (
 // RootID is the FUSE node ID of the mount's root.
 const RootID = 1
 
-// rootSerial is the serial of the root, so entry IDs start at 1<<32.
-const rootSerial = 1
-
 // maxInitialAge is the greatest representable age when a store is opened. Ticks then last about seven
 // years.
 const maxInitialAge = 400 * 24 * time.Hour
@@ -55,6 +53,8 @@ type Store struct {
 	onLost    func(error)     // called once if the log falls back to memory
 	memory    *budget.Account // for the heap and the spill
 	disk      *budget.Account
+
+	evacuated atomic.Bool // Evacuate has made its attempt
 
 	segments atomic.Pointer[[]*segment]
 	sweep    atomic.Pointer[Sweep] // in progress, or nil
@@ -97,6 +97,9 @@ func (s *Store) unlock() {
 type Spill struct {
 	File   *os.File // memory-backed; not closed by the Store
 	Offset int64    // page-aligned start of the spill, initially the file size
+	// Move, if set, atomically records that the whole log is in File from offset on. The next process
+	// must use that as Offset, and ignore names.log.
+	Move func(offset int64)
 	// GuardIO, if set, runs a disk operation with a timeout. After a timeout it returns an error
 	// and calls late once call has finished.
 	GuardIO func(op string, call func() error, late func()) error
@@ -133,17 +136,22 @@ func Create(dir, identity, rootPrefix string, now time.Time, spill Spill, onLost
 	} else {
 		s.file = *made
 	}
-	s.created = time.Unix(0, now.UnixNano())
-	if _, err := s.append(
-		record{kind: kindIdentity, time: now.UnixNano(), name: layoutVersion + identity},
-	); err != nil {
-		return nil, errors.Join(err, s.Close())
-	}
-	s.head = s.segmentAt(0)
-	if _, err := s.newDir(RootID, rootPrefix); err != nil {
+	if err := s.begin(identity, rootPrefix, now); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
+}
+
+// begin writes the first records of an empty log.
+func (s *Store) begin(identity, rootPrefix string, now time.Time) error {
+	s.created = time.Unix(0, now.UnixNano())
+	_, err := s.append(record{kind: kindIdentity, time: now.UnixNano(), name: layoutVersion + identity})
+	if err != nil {
+		return err
+	}
+	s.head = s.segmentAt(0)
+	_, err = s.newDir(RootID, rootPrefix)
+	return err
 }
 
 // createFile unlinks rather than truncates an old log, which an exiting process may still have
@@ -177,7 +185,7 @@ func OpenFile(f *os.File, identity string, now time.Time, spill Spill, onLost fu
 		path = f.Name()
 	}
 	s := newStore(path, f, now, spill, onLost)
-	if err := s.load(identity, now); err != nil {
+	if err := catchFault(func() error { return s.load(identity, now) }); err != nil {
 		return nil, errors.Join(fmt.Errorf("open directory log %s: %w", path, err), s.Close())
 	}
 	return s, nil
@@ -236,7 +244,7 @@ func (s *Store) Counts() Counts {
 func (s *Store) Root() *Dir {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.dirs[rootSerial]
+	return s.byNode[RootID]
 }
 
 // Owner returns the parent directory and record index of a node, or nil for the root and unknown

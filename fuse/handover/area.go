@@ -40,6 +40,7 @@ const (
 	offIsolated    = 40 // u64 ID of the request being retried in isolation
 	offSmallSlots  = 48 // u32 high-water marks of request slots
 	offLargeSlots  = 52
+	offSpill       = 56 // u64 argument of MoveSpill, or 0
 
 	initOffset    = 4 << 10 // request and reply, maxInitBytes each
 	recordOffset  = initOffset + 2*maxInitBytes
@@ -127,7 +128,7 @@ func OpenArea(f *os.File) (*Area, error) {
 }
 
 // OpenAreaReadOnly is like [OpenArea] for an Area that another server may be using. Only Record,
-// Init and Close may be called. It returns [ErrVersion] if the layout differs, and closes f after any
+// Init, SpillMoved and Close may be called. It returns [ErrVersion] if the layout differs, and closes f after any
 // error.
 func OpenAreaReadOnly(f *os.File) (*Area, error) {
 	a := &Area{file: f}
@@ -229,7 +230,13 @@ func recordAt(word uint32) (at, n int) {
 
 // Spill returns a file and the offset from which it can store directory entries when the disk is
 // full.
-func (a *Area) Spill() (*os.File, int64) { return a.file, areaBytes }
+func (a *Area) Spill() (*os.File, int64) { return a.file, max(areaBytes, int64(a.load64(offSpill))) }
+
+// MoveSpill changes the offset that Spill returns, and records that no directory entries remain on the disk.
+func (a *Area) MoveSpill(offset int64) { a.store64(offSpill, uint64(offset)) }
+
+// SpillMoved reports whether any process has called MoveSpill.
+func (a *Area) SpillMoved() bool { return a.load64(offSpill) != 0 }
 
 // Close unmaps the Area and closes its file. The contents survive while another descriptor is open.
 // The Area is closed even after an error, and further calls return nil.

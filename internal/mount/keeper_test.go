@@ -210,8 +210,14 @@ func TestUnresumableMountIsDroppedOnceUnmounted(t *testing.T) {
 	if n := second.Resuming(); n != 1 {
 		t.Errorf("Resuming = %d, want 1", n)
 	}
+	if list := second.Unresumed(); len(list) != 1 || list[0].Dir != dir || list[0].Cause == "" {
+		t.Errorf("Unresumed = %v", list)
+	}
 	must(t, unix.Unmount(dir, unix.MNT_FORCE|unix.MNT_DETACH))
 	eventually(t, "the mount is dropped", func() bool { return second.Resuming() == 0 })
+	if list := second.Unresumed(); len(list) != 0 {
+		t.Errorf("Unresumed = %v after the unmount", list)
+	}
 	second.mount("train", dir, nil)
 }
 

@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"maps"
 	"os"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -19,6 +21,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount/mountpb"
+	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
 const (
@@ -124,6 +127,28 @@ func checkResumable(node config.Config, s *handover.Session, log *slog.Logger) e
 // Resuming returns the number of inherited mounts that are not served yet.
 func (mgr *Manager) Resuming() int { return int(mgr.resuming.Load()) }
 
+// An inheritedMount identifies a mount in the kernel's table.
+type inheritedMount struct{ dir, device string }
+
+// Unresumed returns the inherited mounts whose latest attempt to resume has failed, sorted by directory. It includes
+// abandoned ones until they are unmounted.
+func (mgr *Manager) Unresumed() (list []*report.UnresumedMount) {
+	for key, cause := range mgr.failed.Range {
+		m := key.(inheritedMount)
+		e, ok, err := fuse.MountOn(m.dir)
+		replacement, _ := mgr.table.lookup(m.dir) // the kernel reuses device numbers
+		if replacement != nil || err == nil && (!ok || m.device != "" && e.Device != m.device) {
+			mgr.failed.Delete(key)
+			continue
+		}
+		list = append(list, &report.UnresumedMount{
+			Dir: strings.ToValidUTF8(m.dir, "?"), Cause: strings.ToValidUTF8(fmt.Sprint(cause), "?"),
+		})
+	}
+	slices.SortFunc(list, func(a, b *report.UnresumedMount) int { return strings.Compare(a.Dir, b.Dir) })
+	return list
+}
+
 // Resume starts serving the mounts of the previous process. It unblocks requests after one attempt
 // per mount, and returns when every mount is served or abandoned, or ctx is done.
 func (mgr *Manager) Resume(ctx context.Context) {
@@ -156,12 +181,15 @@ func (mgr *Manager) Resume(ctx context.Context) {
 func (mgr *Manager) resumeWithRetry(ctx context.Context, s handover.Session, attempted func()) {
 	defer s.Close()
 	defer attempted()
+	key := inheritedMount{s.Dir, s.Device}
 	deadline := time.Now().Add(handover.DefaultServeTimeout)
 	for lastError := ""; ; {
 		err := mgr.resume(ctx, &s)
 		if err == nil {
+			mgr.failed.Delete(key)
 			break
 		}
+		mgr.failed.Store(key, err)
 		if s.Ended() || time.Now().After(deadline) {
 			mgr.log.Error("cannot resume mount; abandoning it", "dir", s.Dir, "error", err)
 			if k := mgr.cfg.Keeper; k.connection() == k.inheritedFrom {

@@ -115,12 +115,19 @@ func (n *Node) connect() {
 
 // buildDisks opens the cache directories, which also store the node's ID.
 func (n *Node) buildDisks() (err error) {
+	n.name = n.cfg.Name
+	if n.name == "" {
+		n.name, err = os.Hostname()
+		if err != nil {
+			return fmt.Errorf("get host name: %w: set --name", err)
+		}
+	}
 	n.disks, err = openDisks(n.cfg, n.arena, n.log)
 	if err != nil {
 		return err
 	}
+	n.id = n.disks.Identify(n.name)
 	n.connectDiskBudget()
-	n.id = n.disks.NodeID()
 	if n.id == "" {
 		var random [8]byte
 		_, _ = rand.Read(random[:]) // cannot fail
@@ -135,13 +142,6 @@ func (n *Node) ownedMemoryBytes() int64 {
 }
 
 func (n *Node) buildMembership() (err error) {
-	n.name = n.cfg.Name
-	if n.name == "" {
-		n.name, err = os.Hostname()
-		if err != nil {
-			return fmt.Errorf("get host name: %w: set --name", err)
-		}
-	}
 	n.cfg.Zone = n.resolveZone()
 	capacity := func() int64 { return dataset.Capacity(n.disks, n.ownedMemoryBytes()) }
 	n.capacity = rebalance.NewCapacity(capacity, n.log)
@@ -207,6 +207,7 @@ func (n *Node) buildRetention() error {
 
 // buildMetadata creates the metadata cache and the authorizer.
 func (n *Node) buildMetadata() (err error) {
+	state, stateBytes := metadataState(n.disks)
 	n.metadata, err = meta.New(meta.Config{
 		Pinned:        n.manifests.Readers,
 		Peers:         n.cluster.peers,
@@ -215,8 +216,8 @@ func (n *Node) buildMetadata() (err error) {
 		MaxStale:      time.Duration(n.cfg.MaxStale),
 		OutageAuthTTL: time.Duration(n.cfg.OutageAuthTTL),
 		Replaced:      n.policy.Stale.Replaced,
-		State:         n.disks,
-		StateBytes:    metadataStateBytes(n.disks),
+		State:         state,
+		StateBytes:    stateBytes,
 		MemoryBytes:   n.metadataBytes,
 		Timeout:       time.Duration(n.cfg.OriginTimeout),
 		Logger:        n.log,
@@ -264,7 +265,7 @@ func (n *Node) buildWriteback() error {
 		Connect:   write.Connector(unsealer),
 		Keys:      n.cluster.storageKeys,
 		Memory:    n.budget,
-		Ephemeral: n.disks.NodeID() == "",
+		Ephemeral: len(n.disks.Dirs()) == 0,
 		Logger:    n.log,
 	})
 	return nil

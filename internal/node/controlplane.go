@@ -98,6 +98,7 @@ func (n *Node) Drain(ctx context.Context, report func(*controlpb.DrainReply) err
 
 // drain succeeds once the machine can be turned off without losing saved data.
 func (n *Node) drain(ctx context.Context, report func(*controlpb.DrainReply) error) error {
+	n.draining.Store(true)
 	var migrated rebalance.Progress
 	reportProgress := func(uploadBytes int64) error {
 		return report(&controlpb.DrainReply{
@@ -123,12 +124,30 @@ func (n *Node) drain(ctx context.Context, report func(*controlpb.DrainReply) err
 	if err := n.awaitUploads(ctx, reportProgress); err != nil {
 		return err
 	}
-	err = n.disks.WithTimeout("list unsaved files", n.checkUnsaved, func() {})
+	err = n.disks.WithTimeout("list unsaved files", n.sealStaging, func() {})
 	if errors.Is(err, disk.ErrHung) {
-		return fmt.Errorf("the migration has ended, but the node cannot check for unsaved files: %w: "+
-			"repair the disk and drain again, or stop the daemon to give up any such files", err)
+		return errUnchecked(err)
 	}
 	return err
+}
+
+// sealStaging makes the staging area refuse new files, and fails unless its disks show that no acknowledged data is
+// left. The mounts cannot tell, because some may be starting or resuming.
+func (n *Node) sealStaging() error {
+	err := errors.Join(n.staging.Seal(), n.writeback.CheckDrained())
+	if unsaved := n.checkUnsaved(); unsaved != nil { // last, because files move there
+		return unsaved
+	}
+	if err != nil {
+		return fmt.Errorf("this node may have the only copy of saved data: %w: "+
+			"drain again when `shardwell status` shows no mount that is resuming and no upload", err)
+	}
+	return nil
+}
+
+func errUnchecked(cause error) error {
+	return fmt.Errorf("the node cannot check for unsaved files: %w: "+
+		"repair the disk and restart the daemon, or stop the daemon to give up any such files", cause)
 }
 
 // awaitUploads waits for the upload of the saved data on this node, and fails if some of it cannot be uploaded.

@@ -18,16 +18,15 @@ const (
 func (n *Node) firstJoin() time.Time {
 	saved := new(timestamppb.Timestamp)
 	data, err := n.disks.ReadState(firstJoinFile, maxFirstJoinBytes)
-	if err == nil && proto.Unmarshal(data, saved) == nil && saved.GetSeconds() > 0 {
-		return saved.AsTime()
+	if err != nil || proto.Unmarshal(data, saved) != nil || saved.GetSeconds() <= 0 {
+		saved = timestamppb.Now()
 	}
-	now := time.Now()
-	data, err = proto.Marshal(timestamppb.New(now))
+	data, err = proto.Marshal(saved)
 	if err == nil {
-		err = n.disks.WriteState(firstJoinFile, data)
+		err = n.disks.WriteState(firstJoinFile, data) // also if unchanged, for a new disk
 	}
 	if err != nil {
 		n.log.Warn("cannot save the time of the first join", "error", err)
 	}
-	return now
+	return saved.AsTime()
 }

@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -80,6 +81,10 @@ func (b mountBackend) Prepare(ctx context.Context, m *mount.Mount) error {
 }
 
 func (b mountBackend) Check(ctx context.Context, m *mount.Mount) error {
+	if m.Options.Writable && b.n.draining.Load() {
+		return errors.New("this node is being drained, so it accepts no writable mount: " +
+			"use another node, or restart the daemon to keep this one")
+	}
 	return b.n.origins.FailFast(ctx, m.Bucket, m.Session.Check)
 }
 
@@ -166,30 +171,49 @@ func (n *Node) backlogs() []*report.Backlog {
 const unsavedInterval = 10 * time.Second
 
 // checkUnsaved bounds the acknowledged files that have reached only this node's disk, and updates n.unsaved. If
-// any remain, it returns an error that says where they are.
+// any remain or a disk is unreadable, it returns an error that says where.
 func (n *Node) checkUnsaved() error {
 	kept, deleted := n.staging.TrimUnsaved()
 	for _, file := range deleted {
 		n.log.Error("deleted an unsaved file, because there are too many", "file", file.Path)
 	}
-	if len(kept) == 0 {
-		n.unsaved.Store(nil)
-		return nil
-	}
-	b := &report.Backlog{
-		Dir: filepath.Dir(kept[0].Path), Changes: int64(len(kept)),
-		AgeSeconds: time.Since(kept[len(kept)-1].ModTime()).Seconds(),
-		Error:      "not saved before the mount ended (copy and remove these files); the newest is " + kept[0].Name(),
+	b := &report.Backlog{Dir: n.staging.Dir}
+	var problems []string
+	var err error
+	if len(kept) > 0 {
+		b.Dir = filepath.Dir(kept[0].Path)
+		b.Changes = int64(len(kept))
+		b.AgeSeconds = time.Since(kept[len(kept)-1].ModTime()).Seconds()
+		problems = append(problems,
+			"not saved before the mount ended (copy and remove these files); the newest is "+kept[0].Name())
+		err = fmt.Errorf("this node has the only copy of files that could not be uploaded "+
+			"(%d in all, the newest is %q): move them to another machine or delete them", len(kept), kept[0].Path)
 	}
 	for _, file := range kept {
 		b.Bytes += file.Size()
 	}
 	b.LocalBytes = b.Bytes
-	if previous := n.unsaved.Swap(b); previous.GetError() != b.Error {
-		n.log.Error("unsaved files are on this node's disk", "files", len(kept), "newest", kept[0].Path)
+	if unreadable := n.checkStagingDisks(); unreadable != nil {
+		problems = append(problems, "any unsaved files on a failed disk are lost: "+unreadable.Error())
+		err = errors.Join(err, errUnchecked(unreadable))
 	}
-	return fmt.Errorf("this node has the only copy of files that could not be uploaded (%d in all, the newest is %q): "+
-		"move them to another machine or delete them", len(kept), kept[0].Path)
+	if err == nil {
+		n.unsaved.Store(nil)
+		return nil
+	}
+	b.Error = strings.ToValidUTF8(strings.Join(problems, "; "), "?")
+	if previous := n.unsaved.Swap(b); previous.GetError() != b.Error {
+		n.log.Error("this node's disk may have unsaved files", "error", err)
+	}
+	return err
+}
+
+// checkStagingDisks returns an error if a disk that can have unsaved files is unreadable.
+func (n *Node) checkStagingDisks() error {
+	if faulty := n.disks.Faulty(); len(faulty) > 0 && n.cfg.StagingDir == "" {
+		return fmt.Errorf("%s could not be opened", faulty[0])
+	}
+	return n.staging.CheckReadable()
 }
 
 // backlogsAndWaits also lists the unsaved files and the mounts with a waiting close, as uploads that are stuck.

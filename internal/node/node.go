@@ -78,6 +78,7 @@ type Node struct {
 
 	controlPlane
 
+	draining  atomic.Bool   // a drain has begun; only a restart undoes that
 	drained   chan struct{} // closed after a successful drain
 	drainOnce sync.Once
 
@@ -235,11 +236,12 @@ func (n *Node) close() {
 	}
 }
 
-// metadataStateBytes limits the saved metadata cache to 0.5% of the first cache directory.
-func metadataStateBytes(disks *disk.Set) int64 {
+// metadataState returns where the metadata cache is saved: in up to 0.5% of the first cache directory.
+func metadataState(disks *disk.Set) (store meta.StateStore, maxBytes int64) {
 	if len(disks.Dirs()) == 0 {
-		return 0
+		return nil, 0
 	}
-	_, size := disks.Dirs()[0].Usage()
-	return min(size/200, meta.DefaultMemoryBytes)
+	first := disks.Dirs()[0]
+	_, size := first.Usage()
+	return first, min(size/200, meta.DefaultMemoryBytes)
 }

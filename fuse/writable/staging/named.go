@@ -25,12 +25,15 @@ func (d Disk) path(id ID) string {
 }
 
 // Persist makes the content, including later changes, outlast this process, though not a reboot.
-// The next process passes the ID to [File.Reopen]. If the file cannot be linked, it returns the
-// error and the file stays temporary.
+// The next process passes the ID to [File.Reopen]. If the file cannot be linked or the area is
+// sealed, it returns an error and the file stays temporary.
 func (f *File) Persist() (ID, error) {
 	id := ID(rand.Uint64() | 1)
 	if err := linkLocked(f.file, f.disk.path(id)); err != nil {
 		return 0, err
+	}
+	if f.area.sealed.Load() { // in this order, Seal cannot miss the file
+		return 0, errors.Join(errSealed, os.Remove(f.disk.path(id)))
 	}
 	f.id = id
 	return id, nil

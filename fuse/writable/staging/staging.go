@@ -57,6 +57,7 @@ type Area struct {
 	Stats Stats
 
 	dirMu     sync.Mutex   // see makeDirs
+	sealed    atomic.Bool  // see Seal
 	leftNotes atomic.Int64 // left minus resolved by this process
 
 	mu    sync.Mutex

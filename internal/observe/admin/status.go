@@ -77,6 +77,7 @@ func (s *Sources) Status() *report.Status {
 	}
 	st.StaleAnswers = s.Origins.Health().StaleAnswers()
 	st.Outages = s.outages()
+	st.Unresumed = s.Mounts.Unresumed()
 	table := s.Cluster.Ring.History().Current()
 	for _, m := range s.Cluster.Group.Members() {
 		slow := s.Slow.Of(m.ID)

@@ -66,6 +66,10 @@ func checkStatus(r *checklist, st *report.Status) {
 				fix("check dmesg and the node's log, then repair or replace the disk")
 		}
 	}
+	for _, m := range st.Unresumed {
+		r.fail("mounts", "%s could not be resumed after a restart: %s", m.Dir, m.Cause).
+			fix("correct the cause and restart the daemon within five minutes, or else unmount it and mount it again")
+	}
 	switch st.Keeper {
 	case "absent":
 		r.warn("keeper", "the keeper is unreachable, so mounts will not survive a restart").fix(startKeeper)

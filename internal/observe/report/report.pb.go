@@ -751,6 +751,7 @@ type Status struct {
 	Unresponsive  []string               `protobuf:"bytes,18,rep,name=unresponsive,proto3" json:"unresponsive,omitempty"` // names of the members that datasets and broadcasts omit
 	Outages       []*Outage              `protobuf:"bytes,30,rep,name=outages,proto3" json:"outages,omitempty"`
 	StaleAnswers  int64                  `protobuf:"varint,31,opt,name=stale_answers,json=staleAnswers,proto3" json:"stale_answers,omitempty"` // lookups and listings served from expired metadata since start-up
+	Unresumed     []*UnresumedMount      `protobuf:"bytes,32,rep,name=unresumed,proto3" json:"unresumed,omitempty"`                            // by directory
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -925,6 +926,66 @@ func (x *Status) GetStaleAnswers() int64 {
 	return 0
 }
 
+func (x *Status) GetUnresumed() []*UnresumedMount {
+	if x != nil {
+		return x.Unresumed
+	}
+	return nil
+}
+
+// An UnresumedMount is a mount of the previous process that this one cannot serve.
+type UnresumedMount struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Dir           string                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"`
+	Cause         string                 `protobuf:"bytes,2,opt,name=cause,proto3" json:"cause,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnresumedMount) Reset() {
+	*x = UnresumedMount{}
+	mi := &file_internal_observe_report_report_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnresumedMount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnresumedMount) ProtoMessage() {}
+
+func (x *UnresumedMount) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_observe_report_report_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnresumedMount.ProtoReflect.Descriptor instead.
+func (*UnresumedMount) Descriptor() ([]byte, []int) {
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *UnresumedMount) GetDir() string {
+	if x != nil {
+		return x.Dir
+	}
+	return ""
+}
+
+func (x *UnresumedMount) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
 // A Member is one node of the cluster.
 type Member struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -943,7 +1004,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[9]
+	mi := &file_internal_observe_report_report_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -955,7 +1016,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[9]
+	mi := &file_internal_observe_report_report_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -968,7 +1029,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{9}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Member) GetId() string {
@@ -1049,7 +1110,7 @@ type Outage struct {
 
 func (x *Outage) Reset() {
 	*x = Outage{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[10]
+	mi := &file_internal_observe_report_report_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1061,7 +1122,7 @@ func (x *Outage) String() string {
 func (*Outage) ProtoMessage() {}
 
 func (x *Outage) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[10]
+	mi := &file_internal_observe_report_report_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1074,7 +1135,7 @@ func (x *Outage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outage.ProtoReflect.Descriptor instead.
 func (*Outage) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{10}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Outage) GetOrigin() string {
@@ -1130,7 +1191,7 @@ type Seeds struct {
 
 func (x *Seeds) Reset() {
 	*x = Seeds{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[11]
+	mi := &file_internal_observe_report_report_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1142,7 +1203,7 @@ func (x *Seeds) String() string {
 func (*Seeds) ProtoMessage() {}
 
 func (x *Seeds) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[11]
+	mi := &file_internal_observe_report_report_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1155,7 +1216,7 @@ func (x *Seeds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Seeds.ProtoReflect.Descriptor instead.
 func (*Seeds) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{11}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Seeds) GetConfigured() int64 {
@@ -1185,7 +1246,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[12]
+	mi := &file_internal_observe_report_report_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1197,7 +1258,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[12]
+	mi := &file_internal_observe_report_report_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1210,7 +1271,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{12}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Refusal) GetName() string {
@@ -1258,7 +1319,7 @@ type Mount struct {
 
 func (x *Mount) Reset() {
 	*x = Mount{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[13]
+	mi := &file_internal_observe_report_report_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1270,7 +1331,7 @@ func (x *Mount) String() string {
 func (*Mount) ProtoMessage() {}
 
 func (x *Mount) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[13]
+	mi := &file_internal_observe_report_report_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1283,7 +1344,7 @@ func (x *Mount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mount.ProtoReflect.Descriptor instead.
 func (*Mount) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{13}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Mount) GetUri() string {
@@ -1359,7 +1420,7 @@ type Dataset struct {
 
 func (x *Dataset) Reset() {
 	*x = Dataset{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[14]
+	mi := &file_internal_observe_report_report_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1371,7 +1432,7 @@ func (x *Dataset) String() string {
 func (*Dataset) ProtoMessage() {}
 
 func (x *Dataset) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[14]
+	mi := &file_internal_observe_report_report_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1384,7 +1445,7 @@ func (x *Dataset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dataset.ProtoReflect.Descriptor instead.
 func (*Dataset) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{14}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Dataset) GetUri() string {
@@ -1459,7 +1520,7 @@ type Backlog struct {
 
 func (x *Backlog) Reset() {
 	*x = Backlog{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[15]
+	mi := &file_internal_observe_report_report_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1471,7 +1532,7 @@ func (x *Backlog) String() string {
 func (*Backlog) ProtoMessage() {}
 
 func (x *Backlog) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[15]
+	mi := &file_internal_observe_report_report_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1484,7 +1545,7 @@ func (x *Backlog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backlog.ProtoReflect.Descriptor instead.
 func (*Backlog) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{15}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Backlog) GetUri() string {
@@ -1550,7 +1611,7 @@ type Pin struct {
 
 func (x *Pin) Reset() {
 	*x = Pin{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[16]
+	mi := &file_internal_observe_report_report_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1562,7 +1623,7 @@ func (x *Pin) String() string {
 func (*Pin) ProtoMessage() {}
 
 func (x *Pin) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[16]
+	mi := &file_internal_observe_report_report_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1575,7 +1636,7 @@ func (x *Pin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pin.ProtoReflect.Descriptor instead.
 func (*Pin) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{16}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Pin) GetUri() string {
@@ -1628,7 +1689,7 @@ type Broadcast struct {
 
 func (x *Broadcast) Reset() {
 	*x = Broadcast{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[17]
+	mi := &file_internal_observe_report_report_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1640,7 +1701,7 @@ func (x *Broadcast) String() string {
 func (*Broadcast) ProtoMessage() {}
 
 func (x *Broadcast) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[17]
+	mi := &file_internal_observe_report_report_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1653,7 +1714,7 @@ func (x *Broadcast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Broadcast.ProtoReflect.Descriptor instead.
 func (*Broadcast) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{17}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Broadcast) GetObject() string {
@@ -1721,7 +1782,7 @@ type Bytes struct {
 
 func (x *Bytes) Reset() {
 	*x = Bytes{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[18]
+	mi := &file_internal_observe_report_report_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1733,7 +1794,7 @@ func (x *Bytes) String() string {
 func (*Bytes) ProtoMessage() {}
 
 func (x *Bytes) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[18]
+	mi := &file_internal_observe_report_report_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1746,7 +1807,7 @@ func (x *Bytes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bytes.ProtoReflect.Descriptor instead.
 func (*Bytes) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{18}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Bytes) GetOrigin() int64 {
@@ -1826,7 +1887,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[19]
+	mi := &file_internal_observe_report_report_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1838,7 +1899,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[19]
+	mi := &file_internal_observe_report_report_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1851,7 +1912,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{19}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Disk) GetPath() string {
@@ -1900,7 +1961,7 @@ type SkippedKey struct {
 
 func (x *SkippedKey) Reset() {
 	*x = SkippedKey{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[20]
+	mi := &file_internal_observe_report_report_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1912,7 +1973,7 @@ func (x *SkippedKey) String() string {
 func (*SkippedKey) ProtoMessage() {}
 
 func (x *SkippedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[20]
+	mi := &file_internal_observe_report_report_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1925,7 +1986,7 @@ func (x *SkippedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkippedKey.ProtoReflect.Descriptor instead.
 func (*SkippedKey) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{20}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SkippedKey) GetKey() string {
@@ -1962,7 +2023,7 @@ type MountStatus struct {
 
 func (x *MountStatus) Reset() {
 	*x = MountStatus{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[21]
+	mi := &file_internal_observe_report_report_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1974,7 +2035,7 @@ func (x *MountStatus) String() string {
 func (*MountStatus) ProtoMessage() {}
 
 func (x *MountStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[21]
+	mi := &file_internal_observe_report_report_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1987,7 +2048,7 @@ func (x *MountStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountStatus.ProtoReflect.Descriptor instead.
 func (*MountStatus) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{21}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MountStatus) GetUri() string {
@@ -2076,7 +2137,7 @@ type NodeTotals struct {
 
 func (x *NodeTotals) Reset() {
 	*x = NodeTotals{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[22]
+	mi := &file_internal_observe_report_report_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2088,7 +2149,7 @@ func (x *NodeTotals) String() string {
 func (*NodeTotals) ProtoMessage() {}
 
 func (x *NodeTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[22]
+	mi := &file_internal_observe_report_report_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2101,7 +2162,7 @@ func (x *NodeTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeTotals.ProtoReflect.Descriptor instead.
 func (*NodeTotals) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{22}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *NodeTotals) GetId() string {
@@ -2166,7 +2227,7 @@ type Upload struct {
 
 func (x *Upload) Reset() {
 	*x = Upload{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[23]
+	mi := &file_internal_observe_report_report_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2178,7 +2239,7 @@ func (x *Upload) String() string {
 func (*Upload) ProtoMessage() {}
 
 func (x *Upload) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[23]
+	mi := &file_internal_observe_report_report_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2191,7 +2252,7 @@ func (x *Upload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upload.ProtoReflect.Descriptor instead.
 func (*Upload) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{23}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Upload) GetChanges() int64 {
@@ -2252,7 +2313,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[24]
+	mi := &file_internal_observe_report_report_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2264,7 +2325,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[24]
+	mi := &file_internal_observe_report_report_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2277,7 +2338,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{24}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Period) GetBottleneck() string {
@@ -2431,7 +2492,7 @@ type Diagnosis struct {
 
 func (x *Diagnosis) Reset() {
 	*x = Diagnosis{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[25]
+	mi := &file_internal_observe_report_report_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2443,7 +2504,7 @@ func (x *Diagnosis) String() string {
 func (*Diagnosis) ProtoMessage() {}
 
 func (x *Diagnosis) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[25]
+	mi := &file_internal_observe_report_report_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2456,7 +2517,7 @@ func (x *Diagnosis) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Diagnosis.ProtoReflect.Descriptor instead.
 func (*Diagnosis) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{25}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Diagnosis) GetNode() string {
@@ -2486,7 +2547,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[26]
+	mi := &file_internal_observe_report_report_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2498,7 +2559,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[26]
+	mi := &file_internal_observe_report_report_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2511,7 +2572,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{26}
+	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Finding) GetCheck() string {
@@ -2612,7 +2673,7 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x18\n" +
 	"\awarning\x18\x03 \x01(\bR\awarning\x12\x14\n" +
 	"\x05count\x18\x04 \x01(\x03R\x05count\x12+\n" +
-	"\x03age\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03age\"\xfd\x06\n" +
+	"\x03age\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03age\"\xc0\a\n" +
 	"\x06Status\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
@@ -2636,7 +2697,11 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\rskipped_total\x18\x11 \x01(\x03R\fskippedTotal\x12\"\n" +
 	"\funresponsive\x18\x12 \x03(\tR\funresponsive\x125\n" +
 	"\aoutages\x18\x1e \x03(\v2\x1b.shardwell.report.v1.OutageR\aoutages\x12#\n" +
-	"\rstale_answers\x18\x1f \x01(\x03R\fstaleAnswers\"\xe5\x01\n" +
+	"\rstale_answers\x18\x1f \x01(\x03R\fstaleAnswers\x12A\n" +
+	"\tunresumed\x18  \x03(\v2#.shardwell.report.v1.UnresumedMountR\tunresumed\"8\n" +
+	"\x0eUnresumedMount\x12\x10\n" +
+	"\x03dir\x18\x01 \x01(\tR\x03dir\x12\x14\n" +
+	"\x05cause\x18\x02 \x01(\tR\x05cause\"\xe5\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -2821,7 +2886,7 @@ func file_internal_observe_report_report_proto_rawDescGZIP() []byte {
 	return file_internal_observe_report_report_proto_rawDescData
 }
 
-var file_internal_observe_report_report_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_internal_observe_report_report_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_internal_observe_report_report_proto_goTypes = []any{
 	(*Request)(nil),               // 0: shardwell.report.v1.Request
 	(*Report)(nil),                // 1: shardwell.report.v1.Report
@@ -2832,77 +2897,79 @@ var file_internal_observe_report_report_proto_goTypes = []any{
 	(*Rates)(nil),                 // 6: shardwell.report.v1.Rates
 	(*Event)(nil),                 // 7: shardwell.report.v1.Event
 	(*Status)(nil),                // 8: shardwell.report.v1.Status
-	(*Member)(nil),                // 9: shardwell.report.v1.Member
-	(*Outage)(nil),                // 10: shardwell.report.v1.Outage
-	(*Seeds)(nil),                 // 11: shardwell.report.v1.Seeds
-	(*Refusal)(nil),               // 12: shardwell.report.v1.Refusal
-	(*Mount)(nil),                 // 13: shardwell.report.v1.Mount
-	(*Dataset)(nil),               // 14: shardwell.report.v1.Dataset
-	(*Backlog)(nil),               // 15: shardwell.report.v1.Backlog
-	(*Pin)(nil),                   // 16: shardwell.report.v1.Pin
-	(*Broadcast)(nil),             // 17: shardwell.report.v1.Broadcast
-	(*Bytes)(nil),                 // 18: shardwell.report.v1.Bytes
-	(*Disk)(nil),                  // 19: shardwell.report.v1.Disk
-	(*SkippedKey)(nil),            // 20: shardwell.report.v1.SkippedKey
-	(*MountStatus)(nil),           // 21: shardwell.report.v1.MountStatus
-	(*NodeTotals)(nil),            // 22: shardwell.report.v1.NodeTotals
-	(*Upload)(nil),                // 23: shardwell.report.v1.Upload
-	(*Period)(nil),                // 24: shardwell.report.v1.Period
-	(*Diagnosis)(nil),             // 25: shardwell.report.v1.Diagnosis
-	(*Finding)(nil),               // 26: shardwell.report.v1.Finding
-	nil,                           // 27: shardwell.report.v1.Period.WaitSecondsEntry
-	nil,                           // 28: shardwell.report.v1.Period.BytesEntry
-	nil,                           // 29: shardwell.report.v1.Period.OriginRequestsEntry
-	(*evictpb.Dataset)(nil),       // 30: shardwell.evict.v1.Dataset
-	(*durationpb.Duration)(nil),   // 31: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 32: google.protobuf.Timestamp
+	(*UnresumedMount)(nil),        // 9: shardwell.report.v1.UnresumedMount
+	(*Member)(nil),                // 10: shardwell.report.v1.Member
+	(*Outage)(nil),                // 11: shardwell.report.v1.Outage
+	(*Seeds)(nil),                 // 12: shardwell.report.v1.Seeds
+	(*Refusal)(nil),               // 13: shardwell.report.v1.Refusal
+	(*Mount)(nil),                 // 14: shardwell.report.v1.Mount
+	(*Dataset)(nil),               // 15: shardwell.report.v1.Dataset
+	(*Backlog)(nil),               // 16: shardwell.report.v1.Backlog
+	(*Pin)(nil),                   // 17: shardwell.report.v1.Pin
+	(*Broadcast)(nil),             // 18: shardwell.report.v1.Broadcast
+	(*Bytes)(nil),                 // 19: shardwell.report.v1.Bytes
+	(*Disk)(nil),                  // 20: shardwell.report.v1.Disk
+	(*SkippedKey)(nil),            // 21: shardwell.report.v1.SkippedKey
+	(*MountStatus)(nil),           // 22: shardwell.report.v1.MountStatus
+	(*NodeTotals)(nil),            // 23: shardwell.report.v1.NodeTotals
+	(*Upload)(nil),                // 24: shardwell.report.v1.Upload
+	(*Period)(nil),                // 25: shardwell.report.v1.Period
+	(*Diagnosis)(nil),             // 26: shardwell.report.v1.Diagnosis
+	(*Finding)(nil),               // 27: shardwell.report.v1.Finding
+	nil,                           // 28: shardwell.report.v1.Period.WaitSecondsEntry
+	nil,                           // 29: shardwell.report.v1.Period.BytesEntry
+	nil,                           // 30: shardwell.report.v1.Period.OriginRequestsEntry
+	(*evictpb.Dataset)(nil),       // 31: shardwell.evict.v1.Dataset
+	(*durationpb.Duration)(nil),   // 32: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 33: google.protobuf.Timestamp
 }
 var file_internal_observe_report_report_proto_depIdxs = []int32{
-	30, // 0: shardwell.report.v1.Request.datasets:type_name -> shardwell.evict.v1.Dataset
+	31, // 0: shardwell.report.v1.Request.datasets:type_name -> shardwell.evict.v1.Dataset
 	2,  // 1: shardwell.report.v1.Report.usage:type_name -> shardwell.report.v1.Usage
 	3,  // 2: shardwell.report.v1.Report.transfers:type_name -> shardwell.report.v1.Transfer
-	19, // 3: shardwell.report.v1.Report.disks:type_name -> shardwell.report.v1.Disk
+	20, // 3: shardwell.report.v1.Report.disks:type_name -> shardwell.report.v1.Disk
 	4,  // 4: shardwell.report.v1.Report.jobs:type_name -> shardwell.report.v1.Job
 	5,  // 5: shardwell.report.v1.Report.uploads:type_name -> shardwell.report.v1.Uploads
-	30, // 6: shardwell.report.v1.Report.cached:type_name -> shardwell.evict.v1.Dataset
+	31, // 6: shardwell.report.v1.Report.cached:type_name -> shardwell.evict.v1.Dataset
 	6,  // 7: shardwell.report.v1.Report.history:type_name -> shardwell.report.v1.Rates
-	10, // 8: shardwell.report.v1.Report.outages:type_name -> shardwell.report.v1.Outage
-	15, // 9: shardwell.report.v1.Report.backlogs:type_name -> shardwell.report.v1.Backlog
+	11, // 8: shardwell.report.v1.Report.outages:type_name -> shardwell.report.v1.Outage
+	16, // 9: shardwell.report.v1.Report.backlogs:type_name -> shardwell.report.v1.Backlog
 	7,  // 10: shardwell.report.v1.Report.events:type_name -> shardwell.report.v1.Event
-	30, // 11: shardwell.report.v1.Job.dataset:type_name -> shardwell.evict.v1.Dataset
-	24, // 12: shardwell.report.v1.Job.recent:type_name -> shardwell.report.v1.Period
-	31, // 13: shardwell.report.v1.Event.age:type_name -> google.protobuf.Duration
-	9,  // 14: shardwell.report.v1.Status.members:type_name -> shardwell.report.v1.Member
-	11, // 15: shardwell.report.v1.Status.seeds:type_name -> shardwell.report.v1.Seeds
-	12, // 16: shardwell.report.v1.Status.refused:type_name -> shardwell.report.v1.Refusal
-	13, // 17: shardwell.report.v1.Status.mounts:type_name -> shardwell.report.v1.Mount
-	14, // 18: shardwell.report.v1.Status.datasets:type_name -> shardwell.report.v1.Dataset
-	16, // 19: shardwell.report.v1.Status.pins:type_name -> shardwell.report.v1.Pin
-	17, // 20: shardwell.report.v1.Status.broadcasts:type_name -> shardwell.report.v1.Broadcast
-	15, // 21: shardwell.report.v1.Status.backlogs:type_name -> shardwell.report.v1.Backlog
-	18, // 22: shardwell.report.v1.Status.bytes:type_name -> shardwell.report.v1.Bytes
-	19, // 23: shardwell.report.v1.Status.disks:type_name -> shardwell.report.v1.Disk
-	20, // 24: shardwell.report.v1.Status.skipped_keys:type_name -> shardwell.report.v1.SkippedKey
-	10, // 25: shardwell.report.v1.Status.outages:type_name -> shardwell.report.v1.Outage
-	32, // 26: shardwell.report.v1.Outage.since:type_name -> google.protobuf.Timestamp
-	32, // 27: shardwell.report.v1.Refusal.at:type_name -> google.protobuf.Timestamp
-	32, // 28: shardwell.report.v1.Dataset.pinned_until:type_name -> google.protobuf.Timestamp
-	32, // 29: shardwell.report.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	23, // 30: shardwell.report.v1.MountStatus.upload:type_name -> shardwell.report.v1.Upload
-	24, // 31: shardwell.report.v1.MountStatus.recent:type_name -> shardwell.report.v1.Period
-	24, // 32: shardwell.report.v1.MountStatus.total:type_name -> shardwell.report.v1.Period
-	22, // 33: shardwell.report.v1.MountStatus.node:type_name -> shardwell.report.v1.NodeTotals
-	27, // 34: shardwell.report.v1.Period.wait_seconds:type_name -> shardwell.report.v1.Period.WaitSecondsEntry
-	28, // 35: shardwell.report.v1.Period.bytes:type_name -> shardwell.report.v1.Period.BytesEntry
-	29, // 36: shardwell.report.v1.Period.origin_requests:type_name -> shardwell.report.v1.Period.OriginRequestsEntry
-	26, // 37: shardwell.report.v1.Diagnosis.findings:type_name -> shardwell.report.v1.Finding
-	0,  // 38: shardwell.report.v1.Reporter.GetReport:input_type -> shardwell.report.v1.Request
-	1,  // 39: shardwell.report.v1.Reporter.GetReport:output_type -> shardwell.report.v1.Report
-	39, // [39:40] is the sub-list for method output_type
-	38, // [38:39] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	31, // 11: shardwell.report.v1.Job.dataset:type_name -> shardwell.evict.v1.Dataset
+	25, // 12: shardwell.report.v1.Job.recent:type_name -> shardwell.report.v1.Period
+	32, // 13: shardwell.report.v1.Event.age:type_name -> google.protobuf.Duration
+	10, // 14: shardwell.report.v1.Status.members:type_name -> shardwell.report.v1.Member
+	12, // 15: shardwell.report.v1.Status.seeds:type_name -> shardwell.report.v1.Seeds
+	13, // 16: shardwell.report.v1.Status.refused:type_name -> shardwell.report.v1.Refusal
+	14, // 17: shardwell.report.v1.Status.mounts:type_name -> shardwell.report.v1.Mount
+	15, // 18: shardwell.report.v1.Status.datasets:type_name -> shardwell.report.v1.Dataset
+	17, // 19: shardwell.report.v1.Status.pins:type_name -> shardwell.report.v1.Pin
+	18, // 20: shardwell.report.v1.Status.broadcasts:type_name -> shardwell.report.v1.Broadcast
+	16, // 21: shardwell.report.v1.Status.backlogs:type_name -> shardwell.report.v1.Backlog
+	19, // 22: shardwell.report.v1.Status.bytes:type_name -> shardwell.report.v1.Bytes
+	20, // 23: shardwell.report.v1.Status.disks:type_name -> shardwell.report.v1.Disk
+	21, // 24: shardwell.report.v1.Status.skipped_keys:type_name -> shardwell.report.v1.SkippedKey
+	11, // 25: shardwell.report.v1.Status.outages:type_name -> shardwell.report.v1.Outage
+	9,  // 26: shardwell.report.v1.Status.unresumed:type_name -> shardwell.report.v1.UnresumedMount
+	33, // 27: shardwell.report.v1.Outage.since:type_name -> google.protobuf.Timestamp
+	33, // 28: shardwell.report.v1.Refusal.at:type_name -> google.protobuf.Timestamp
+	33, // 29: shardwell.report.v1.Dataset.pinned_until:type_name -> google.protobuf.Timestamp
+	33, // 30: shardwell.report.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	24, // 31: shardwell.report.v1.MountStatus.upload:type_name -> shardwell.report.v1.Upload
+	25, // 32: shardwell.report.v1.MountStatus.recent:type_name -> shardwell.report.v1.Period
+	25, // 33: shardwell.report.v1.MountStatus.total:type_name -> shardwell.report.v1.Period
+	23, // 34: shardwell.report.v1.MountStatus.node:type_name -> shardwell.report.v1.NodeTotals
+	28, // 35: shardwell.report.v1.Period.wait_seconds:type_name -> shardwell.report.v1.Period.WaitSecondsEntry
+	29, // 36: shardwell.report.v1.Period.bytes:type_name -> shardwell.report.v1.Period.BytesEntry
+	30, // 37: shardwell.report.v1.Period.origin_requests:type_name -> shardwell.report.v1.Period.OriginRequestsEntry
+	27, // 38: shardwell.report.v1.Diagnosis.findings:type_name -> shardwell.report.v1.Finding
+	0,  // 39: shardwell.report.v1.Reporter.GetReport:input_type -> shardwell.report.v1.Request
+	1,  // 40: shardwell.report.v1.Reporter.GetReport:output_type -> shardwell.report.v1.Report
+	40, // [40:41] is the sub-list for method output_type
+	39, // [39:40] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_internal_observe_report_report_proto_init() }
@@ -2916,7 +2983,7 @@ func file_internal_observe_report_report_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_observe_report_report_proto_rawDesc), len(file_internal_observe_report_report_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   30,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

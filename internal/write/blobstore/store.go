@@ -120,7 +120,11 @@ func Open(cfg Config) (*Store, map[string][]byte, error) {
 		}
 		for _, v := range entries {
 			errs = append(errs, s.load(disk, v.Name()))
-			specs[v.Name()], _ = os.ReadFile(filepath.Join(s.dir, v.Name(), specName)) // a mount restores it
+			// The first disk may be new. Without this directory, the prefix would count as given up.
+			errs = append(errs, os.MkdirAll(s.Dir(v.Name()), 0o700))
+			if specs[v.Name()] == nil { // a mount restores a missing one
+				specs[v.Name()], _ = os.ReadFile(filepath.Join(disk.Dir, pendingName, v.Name(), specName))
+			}
 		}
 	}
 	return s, specs, errors.Join(errs...)
@@ -288,10 +292,11 @@ func (s *Store) RemovePrefix(prefixID string, unused func() bool) (removed bool,
 		return false, nil
 	}
 	// Blobs that Open could not load remain, and make the removal of their directory fail.
-	_ = s.cfg.Area.Remove(filepath.Join(s.Dir(prefixID), specName))
-	_ = os.Remove(filepath.Join(s.Dir(prefixID), specName+".new"))
 	for _, disk := range s.cfg.Area.Disks() {
-		diskErr := os.Remove(filepath.Join(disk.Dir, pendingName, prefixID))
+		dir := filepath.Join(disk.Dir, pendingName, prefixID)
+		_ = s.cfg.Area.Remove(filepath.Join(dir, specName))
+		_ = os.Remove(filepath.Join(dir, specName+".new"))
+		diskErr := os.Remove(dir)
 		if !errors.Is(diskErr, fs.ErrNotExist) {
 			err = errors.Join(err, diskErr)
 		}
@@ -304,6 +309,17 @@ func (s *Store) Drain() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.draining = true
+}
+
+// CheckEmpty returns an error if a disk has a blob with content, even one that Open could not load, or if it cannot
+// tell.
+func (s *Store) CheckEmpty() error {
+	return s.cfg.Area.Walk(pendingName, func(path string, info fs.FileInfo) error {
+		if strings.Count(info.Name(), ".") < 2 || info.Size() == 0 {
+			return nil
+		}
+		return fmt.Errorf("%s awaits its upload", path)
+	})
 }
 
 func (s *Store) isDraining() bool {

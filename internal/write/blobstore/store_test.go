@@ -3,6 +3,7 @@ package blobstore
 import (
 	"errors"
 	"fmt"
+	"os"
 	"testing"
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
@@ -70,4 +71,33 @@ func TestBlobStaysInItsPrefix(t *testing.T) {
 			t.Errorf("%+v: error = %v", c, err)
 		}
 	}
+}
+
+// The blobs and specs of the other disks stay usable if the first disk is a new one.
+func TestNewFirstDisk(t *testing.T) {
+	net := rpctest.New(2)
+	defer net.Close()
+	old := &staging.Area{Dir: t.TempDir()}
+	s, _, err := Open(Config{Area: old, Endpoint: net.Nodes[0].Endpoint})
+	must(t, err)
+	must(t, s.SaveSpec("prefixID", []byte("spec")))
+	f, err := old.Create("")
+	must(t, err)
+	must(t, f.Write(t.Context(), []byte("content"), 0))
+	must(t, s.keep(t.Context(), "prefixID", Blob{ID: "blob"}, f, nil))
+	f.Close()
+
+	area := &staging.Area{Dir: t.TempDir(), MoreDisks: old.Disks()}
+	s, specs, err := Open(Config{Area: area, Endpoint: net.Nodes[1].Endpoint})
+	must(t, err)
+	if _, err := os.Stat(s.Dir("prefixID")); err != nil || string(specs["prefixID"]) != "spec" {
+		t.Errorf("specs = %q, directory: %v", specs, err)
+	}
+	if s.CheckEmpty() == nil {
+		t.Error("CheckEmpty has missed the blob")
+	}
+	must(t, s.Remove("prefixID", "blob"))
+	must(t, s.CheckEmpty())
+	_, err = s.RemovePrefix("prefixID", func() bool { return true })
+	must(t, err)
 }

@@ -317,3 +317,6 @@ func (s *Service) Drain(ctx context.Context, report func(remaining int64) error)
 		}
 	}
 }
+
+// CheckDrained returns an error unless the disks show that no file awaits its upload.
+func (s *Service) CheckDrained() error { return s.blobs.CheckEmpty() }

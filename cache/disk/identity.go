@@ -1,0 +1,66 @@
+package disk
+
+import (
+	"cmp"
+	"encoding/json"
+	"slices"
+)
+
+const (
+	identityName     = "identity"
+	maxIdentityBytes = 64 << 10
+)
+
+// An identity is a node's record of itself. Each of its directories has a copy.
+type identity struct {
+	ID     string
+	Name   string   // tells the node's own disks from one that another node has used
+	Starts int      // tells the current copy from that of a disk that was absent
+	Dirs   []string // the result of Dir.NodeID for each directory, longest in use first
+}
+
+// readIdentity returns the directory's copy. It reports false if that is missing or damaged, or if the file node-id
+// was removed since.
+func (d *Dir) readIdentity() (saved identity, ok bool) {
+	data, _ := d.ReadState(identityName, maxIdentityBytes)
+	err := json.Unmarshal(data, &saved)
+	return saved, err == nil && isNodeID(saved.ID) && slices.Contains(saved.Dirs, d.NodeID())
+}
+
+// Identify returns the ID of the node with the given name, or "" for an empty set. The ID lasts as long as one
+// directory of the previous run remains. A node without such a record takes the ID of its first directory.
+//
+// Identify also puts the directories in the order in which the node first used them, so that the first one has the
+// node's state files. It must be called before any other method.
+func (s *Set) Identify(name string) string {
+	if len(s.dirs) == 0 {
+		return ""
+	}
+	previous := identity{ID: s.dirs[0].NodeID()}
+	for _, d := range s.dirs {
+		saved, ok := d.readIdentity()
+		isBetter := saved.Starts > previous.Starts
+		if (saved.Name == name) != (previous.Name == name) {
+			isBetter = saved.Name == name
+		}
+		if ok && isBetter {
+			previous = saved
+		}
+	}
+	rank := func(d *Dir) uint { return uint(slices.Index(previous.Dirs, d.NodeID())) } // new ones come last
+	slices.SortStableFunc(s.dirs, func(a, b *Dir) int { return cmp.Compare(rank(a), rank(b)) })
+	s.seeds = seedsOf(s.dirs)
+	current := identity{ID: previous.ID, Name: name, Starts: previous.Starts + 1}
+	for _, d := range s.dirs {
+		current.Dirs = append(current.Dirs, d.NodeID())
+	}
+	log := s.dirs[0].cfg.Logger
+	if slices.ContainsFunc(previous.Dirs, func(id string) bool { return !slices.Contains(current.Dirs, id) }) {
+		log.Error("a cache directory of the previous run is gone, along with any unsaved files in it")
+	}
+	data, _ := json.Marshal(current) // cannot fail for this type
+	if err := s.WriteState(identityName, data); err != nil {
+		log.Warn("cannot save the node's ID", "error", err)
+	}
+	return current.ID
+}
