@@ -28,6 +28,7 @@ type Principal struct {
 	cloud    cloud.Config        // replaces cfg for gs:// and az://
 	release  func()              // ends the registration
 	source   *s3.CredentialCache // of the selected profile; nil for other credentials
+	renewed  bool                // see Renewed
 	closed   bool
 }
 
@@ -49,6 +50,7 @@ func (p *Principal) use(id chunk.Identity, cfg s3.Config) error {
 // become replaces the registration of p with that of id. The caller holds p.mu, unless p is not shared yet.
 func (p *Principal) become(id chunk.Identity, release func()) {
 	p.release()
+	p.renewed = p.renewed || p.id != id && p.id != chunk.NodeIdentity
 	p.id = id
 	p.release = release
 	p.auth.pool.SetTenant(p.bucket, id, p.tenant)
@@ -109,6 +111,13 @@ func (p *Principal) IsNode() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.id == chunk.NodeIdentity
+}
+
+// Renewed reports whether new keys have given p another identity, which inherits no authorizations.
+func (p *Principal) Renewed() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.renewed
 }
 
 // AuthTTL returns the maximum age of the HEAD response that authorizes p to read an object. Zero

@@ -47,7 +47,7 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 	c.Prefetch = m.Tuning().Prefetch
 	c.Names = accounting.Names{
 		Consistency: m.Options.Consistency.Mode, Writable: m.Options.Writable,
-		Authorizes: m.Principal.AuthTTL() > 0, StrictAuth: n.cfg.StrictAuth,
+		Authorizes: m.Principal.AuthTTL() > 0, StrictAuth: n.cfg.StrictAuth, KeysRenewed: m.Principal.Renewed(),
 	}
 	c.ExceedsCache = func() bool {
 		_, bytes := m.Session.Listed()

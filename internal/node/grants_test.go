@@ -83,6 +83,11 @@ func TestSmallFilesAreAuthorizedOnce(t *testing.T) {
 	if got := w.epoch(t, dirs[0], files); got[objstore.OpHead] < len(files) || got[objstore.OpGet] > 0 {
 		t.Errorf("new keys: GET, HEAD and LIST requests = %v for %d files", got, len(files))
 	}
+	for node, want := range []bool{true, false} {
+		if got := w.nodes[node].conditionsOf(w.nodes[node].mounts.All()[0]).Names.KeysRenewed; got != want {
+			t.Errorf("node %d: KeysRenewed = %v", node, got)
+		}
+	}
 	denied(t, "new keys", filepath.Join(dirs[0], "s7"))
 
 	w.user("alice", allButOne)

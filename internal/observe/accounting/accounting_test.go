@@ -482,3 +482,26 @@ func TestAdviceNamesTheCauseOfLookups(t *testing.T) {
 		}
 	}
 }
+
+func TestAdviceAfterRenewalOfKeys(t *testing.T) {
+	for name, test := range map[string]struct {
+		change func(*Counters, *Names)
+		want   bool
+	}{
+		"no waits":       {func(*Counters, *Names) {}, true},
+		"waits for HEAD": {func(c *Counters, _ *Names) { c.Waited[activity.Metadata] = time.Minute }, true},
+		"waits for disk": {func(c *Counters, _ *Names) { c.Waited[activity.Disk] = time.Minute }, false},
+		"same keys":      {func(_ *Counters, n *Names) { n.KeysRenewed = false }, false},
+		"strict":         {func(_ *Counters, n *Names) { n.StrictAuth = true }, false},
+		"large files":    {func(c *Counters, _ *Names) { c.OpenedBytes <<= 11 }, false},
+		"remembered":     {func(c *Counters, _ *Names) { c.OriginRequests[objstore.OpHead] = 3 }, false},
+	} {
+		c := Counters{Active: time.Minute, Opens: 1000, OpenedBytes: 1000 << 10}
+		c.OriginRequests[objstore.OpHead] = c.Opens
+		names := Names{Consistency: "auto", Authorizes: true, KeysRenewed: true}
+		test.change(&c, &names)
+		if _, _, advice := judge(c, Conditions{Names: names}); strings.Contains(advice, "workload identity") != test.want {
+			t.Errorf("%s: advice = %q", name, advice)
+		}
+	}
+}

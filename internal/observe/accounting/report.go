@@ -63,6 +63,7 @@ type Names struct {
 	Writable    bool
 	Authorizes  bool // each file needs the origin's permission
 	StrictAuth  bool // again after each --auth-ttl, however small it is
+	KeysRenewed bool // and again after each renewal of the keys, which has happened
 }
 
 func (c Conditions) problems(recentErrors int64) (problems []string) {

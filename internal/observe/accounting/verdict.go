@@ -61,16 +61,24 @@ var explanations = []explanation{
 // something else holds up the job.
 func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
 	bottleneck, reason, advice = judgeWaits(c, now)
+	if now.Names.paysForRenewal(c) && advice != checkOrigin && !c.waitsForOtherThan(activity.Metadata) {
+		advice = "use a workload identity instead of temporary keys, " +
+			"because each renewal of the keys costs one HEAD request for each cached small file"
+	}
 	read := c.maxReadBytes()
 	if read == 0 || c.OriginBytes < 2*read+minExcessBytes {
 		return bottleneck, reason, advice
 	}
 	reason += fmt.Sprintf("; the origin sent %.1f times the bytes read", float64(c.OriginBytes)/float64(read))
-	waitsForOther := c.waitShare() >= minWaitShare && 2*c.Waited[activity.Origin] < c.TotalWait()
-	if waitsForOther || advice == checkOrigin {
+	if c.waitsForOtherThan(activity.Origin) || advice == checkOrigin {
 		return bottleneck, reason, advice
 	}
 	return bottleneck, reason, adviseOnExcess(c, now)
+}
+
+// waitsForOtherThan reports whether storage holds up the job, mostly for other causes than the given one.
+func (c Counters) waitsForOtherThan(cause activity.Cause) bool {
+	return c.waitShare() >= minWaitShare && 2*c.Waited[cause] < c.TotalWait()
 }
 
 // adviseOnExcess names the cause of traffic that no reader has used.
@@ -149,9 +157,22 @@ func (e explanation) advise(c Counters, now Conditions) string {
 	return e.advice
 }
 
+// checksMostOpens reports whether most opens have asked the origin for permission.
+func (n Names) checksMostOpens(c Counters) bool {
+	return n.Authorizes && 2*c.OriginRequests[objstore.OpHead] > c.Opens
+}
+
+// paysForRenewal reports whether small files are being authorized again because of new keys. The requests cost money
+// even if the job does not wait for them.
+func (n Names) paysForRenewal(c Counters) bool {
+	remembers := !n.StrictAuth && !n.Writable && n.Consistency != "open"
+	return n.KeysRenewed && remembers && c.Opens >= manyFiles && n.checksMostOpens(c) &&
+		c.OpenedBytes/c.Opens <= objstore.SmallObjectBytes
+}
+
 // advise names the setting that makes opens wait for the origin's metadata, or returns "" if there is none.
 func (n Names) advise(c Counters) string {
-	checksMostOpens := n.Authorizes && 2*c.OriginRequests[objstore.OpHead] > c.Opens
+	checksMostOpens := n.checksMostOpens(c)
 	switch {
 	case n.Writable:
 		return "read the dataset through a read-only mount, which caches names"
