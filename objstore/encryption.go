@@ -1,6 +1,9 @@
 package objstore
 
-import "fmt"
+import (
+	"context"
+	"fmt"
+)
 
 // Encryption selects server-side encryption. The zero value leaves that to the bucket.
 type Encryption struct {
@@ -19,4 +22,11 @@ func Encrypted(w Publisher, e Encryption) (Publisher, error) {
 		return nil, fmt.Errorf("%w: only s3:// has options for server-side encryption", ErrInvalid)
 	}
 	return encrypter.Encrypted(e), nil
+}
+
+// A KeyKeeper is a [Publisher] whose objects can each have a key that restricts their readers.
+type KeyKeeper interface {
+	// EncryptedLike returns a publisher that gives new objects the key of the given version, if that has one. The
+	// error is [ErrChanged] or [ErrNotExist] unless the version is current.
+	EncryptedLike(ctx context.Context, version Info) (Publisher, error)
 }

@@ -37,6 +37,7 @@ type mount struct {
 	area   staging.Area
 	stores atomic.Int64
 	fault  atomic.Pointer[func(context.Context) error] // precedes each store
+	keys   atomic.Pointer[keyedOrigin]                 // replaces the writer of copies
 }
 
 func newMount(t *testing.T) *mount { return mountOrigin(t, t.TempDir()+"/", "model") }
@@ -153,13 +154,19 @@ func (m *mount) wantStored(name, want string) {
 func (m *mount) writer() *dir.Writer                      { return m.store.Writer(new(objstore.WriteStats)) }
 func (m *mount) Create() (*staging.File, error)           { return m.area.Create("") }
 func (m *mount) Names() (objstore.Namespace, error)       { return m.writer(), nil }
-func (m *mount) Origin() (objstore.Writer, error)         { return m.writer(), nil }
 func (m *mount) Stats() *staging.Stats                    { return &m.area.Stats }
 func (m *mount) Moved(context.Context, objstore.Moved)    {}
 func (m *mount) Removed(objstore.Info)                    {}
 func (m *mount) Generation(context.Context) uint64        { return 0 }
 func (m *mount) Advance(context.Context)                  {}
 func (m *mount) Open(obj chunk.Object) (fuse.File, error) { return object{m.store, obj}, nil }
+
+func (m *mount) Origin() (objstore.Writer, error) {
+	if keyed := m.keys.Load(); keyed != nil {
+		return *keyed, nil
+	}
+	return m.writer(), nil
+}
 
 func (m *mount) Store(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error) {
 	m.stores.Add(1)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -98,7 +99,15 @@ func (o objectWriter) copyVersion(ctx context.Context, version objstore.Info, to
 	if err != nil {
 		return err
 	}
-	err = o.copyAtOrigin(ctx, w, version, to)
+	sources, err := o.cfg.writeBehind().Locate(ctx, version)
+	if err != nil {
+		return err
+	}
+	w, err = encryptedLike(ctx, w, sources)
+	if err != nil {
+		return err
+	}
+	err = copyAtOrigin(ctx, w, sources, version.Key, to)
 	if err != nil && !isTemporary(ctx, err) {
 		err = o.copyThroughNode(ctx, w, version, to)
 	}
@@ -116,18 +125,38 @@ func (o objectWriter) copyVersion(ctx context.Context, version objstore.Info, to
 	return nil
 }
 
-// copyAtOrigin transfers no content. It fails if the origin cannot copy, or has not received the version yet.
-func (o objectWriter) copyAtOrigin(ctx context.Context, w objstore.Writer, version objstore.Info, to string) error {
-	sources, err := o.cfg.writeBehind().Locate(ctx, version)
-	if err != nil {
-		return err
+// encryptedLike returns a writer that protects a copy like the version with the given sources. It fails if the origin
+// no longer tells how, although the cache may still have the content.
+func encryptedLike(ctx context.Context, w objstore.Writer, sources []objstore.Info) (objstore.Writer, error) {
+	keeper, ok := w.(objstore.KeyKeeper)
+	if !ok {
+		return w, nil
 	}
-	i := slices.IndexFunc(sources, func(s objstore.Info) bool { return s.Key == version.Key })
+	awaitsUpload := false
+	for _, source := range sources {
+		if path.Base(source.Key) == objstore.JournalName {
+			awaitsUpload = true
+			continue
+		}
+		encrypted, err := keeper.EncryptedLike(ctx, source)
+		if !errors.Is(err, objstore.ErrChanged) && !errors.Is(err, objstore.ErrNotExist) {
+			return encrypted, err
+		}
+	}
+	if !awaitsUpload {
+		return nil, objstore.ErrChanged
+	}
+	return w, nil // the upload gets the mount's encryption too
+}
+
+// copyAtOrigin transfers no content. It fails if the origin cannot copy, or has not received the version yet.
+func copyAtOrigin(ctx context.Context, w objstore.Writer, sources []objstore.Info, from, to string) error {
+	i := slices.IndexFunc(sources, func(s objstore.Info) bool { return s.Key == from })
 	publisher, ok := w.(objstore.Publisher)
 	if !ok || i < 0 {
 		return errors.ErrUnsupported
 	}
-	_, err = publisher.Copy(ctx, sources[i], to, "")
+	_, err := publisher.Copy(ctx, sources[i], to, "")
 	return err
 }
 

@@ -33,6 +33,9 @@ func (w *Writer) CopyFrom(ctx context.Context, bucket string, from objstore.Info
 	if err != nil {
 		return r.source.fail(objstore.OpHead, from.Key, err)
 	}
+	if r.source != r.store {
+		src.KMS = objstore.Encryption{} // the key may belong to another region
+	}
 	_, err = newWriter(r).CopyObject(ctx, src, to, "")
 	return err
 }

@@ -1,6 +1,7 @@
 package s3
 
 import (
+	"context"
 	"net/http"
 	"strings"
 
@@ -14,6 +15,30 @@ func (w *Writer) Encrypted(e objstore.Encryption) objstore.Publisher {
 	encrypted := w.requests
 	encrypted.encryption = encryption(e)
 	return newWriter(encrypted)
+}
+
+// EncryptedLike implements [objstore.KeyKeeper].
+func (w *Writer) EncryptedLike(ctx context.Context, version objstore.Info) (objstore.Publisher, error) {
+	src, err := w.requests.Stat(ctx, version.Key)
+	if err == nil && quotedETag(src.ETag) != quotedETag(version.ETag) {
+		err = objstore.ErrChanged
+	}
+	switch {
+	case err != nil:
+		return nil, w.requests.store.fail(objstore.OpHead, version.Key, err)
+	case src.KMS == objstore.Encryption{}:
+		return w, nil
+	}
+	return w.Encrypted(src.KMS), nil
+}
+
+// parseKMS returns the encryption in a response if that uses a KMS key, and otherwise the zero value.
+func parseKMS(h http.Header) objstore.Encryption {
+	e := encryption{Algorithm: h.Get(encrypt.SseGenericHeader), KeyID: h.Get(encrypt.SseKmsKeyID)}
+	if e.Type() != encrypt.KMS {
+		return objstore.Encryption{}
+	}
+	return objstore.Encryption(e)
 }
 
 // encryption implements [encrypt.ServerSide], whose own types lack aws:kms:dsse.

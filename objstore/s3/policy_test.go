@@ -157,3 +157,40 @@ func TestPolicyDeniesMultipartUploads(t *testing.T) {
 		}
 	}
 }
+
+// A copy must not be readable with fewer permissions than its source, unless the user has chosen its encryption.
+func TestCopyKeepsKMSKey(t *testing.T) {
+	const keyHeader = "X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id"
+	from := objstore.Info{Key: "from", ETag: "v1"}
+	ownKey := objstore.Encryption{Algorithm: "aws:kms", KeyID: "mount"}
+	for _, size := range []int{1, twoParts} {
+		f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("ETag", `"v1"`)
+			if r.Method == http.MethodHead {
+				w.Header().Set("Content-Length", fmt.Sprint(size))
+				w.Header().Set("X-Amz-Server-Side-Encryption", "aws:kms")
+				w.Header().Set(keyHeader, "source")
+				return
+			}
+			fmt.Fprint(w, "<Result><Bucket>data</Bucket><UploadId>u</UploadId><ETag>v1</ETag></Result>")
+		})
+		plain := newStore(t, s3.Config{Endpoint: f.URL}).Writer(retryFor(time.Minute))
+		like, err := plain.Encrypted(ownKey).(objstore.KeyKeeper).EncryptedLike(t.Context(), from)
+		check(t, err)
+		for _, w := range []objstore.Publisher{plain, plain.Encrypted(ownKey), like} {
+			_, err := w.Copy(t.Context(), from, "to", "")
+			check(t, err)
+		}
+		check(t, like.MakeDir(t.Context(), "dir/"))
+		var keys []string
+		for _, r := range f.requests() {
+			keys = append(keys, r.Header.Values(keyHeader)...)
+		}
+		if got := fmt.Sprint(keys); got != "[source mount source source]" {
+			t.Errorf("size %d: new objects have the keys %s", size, got)
+		}
+		if _, err := plain.EncryptedLike(t.Context(), objstore.Info{Key: "from", ETag: "v0"}); !errors.Is(err, objstore.ErrChanged) {
+			t.Errorf("EncryptedLike of a replaced version: %v", err)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package s3
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -138,7 +139,9 @@ func parseMetadata(h http.Header) writer.Metadata {
 			user[strings.ToLower(name)] = h.Get(header)
 		}
 	}
-	return writer.Metadata{ContentType: h.Get("Content-Type"), ContentEncoding: h.Get("Content-Encoding"), User: user}
+	return writer.Metadata{
+		ContentType: h.Get("Content-Type"), ContentEncoding: h.Get("Content-Encoding"), User: user, KMS: parseKMS(h),
+	}
 }
 
 // createOptions returns the options of a request that starts an object. S3 refuses them on parts and completions.
@@ -149,7 +152,7 @@ func (r requests) createOptions(m writer.Metadata) minio.PutObjectOptions {
 	}
 	return minio.PutObjectOptions{
 		ContentType: m.ContentType, ContentEncoding: m.ContentEncoding, UserMetadata: user,
-		ServerSideEncryption: r.encryption,
+		ServerSideEncryption: cmp.Or(r.encryption, encryption(m.KMS)),
 	}
 }
 

@@ -68,6 +68,8 @@ type Object struct {
 type Metadata struct {
 	ContentType, ContentEncoding string
 	User                         map[string]string
+	// KMS is set for an object that only the users of a KMS key can read. A writer's own encryption overrides it.
+	KMS objstore.Encryption
 }
 
 // A Write describes an object to create. It takes effect atomically, and fails with
