@@ -80,18 +80,20 @@ func (w writeTest) awaitWaitingCloses(n int) {
 
 // SEMANTICS D13: If a file cannot be stored, `close` blocks and retries until the file is stored, a signal kills the
 // writer or `--close-timeout` passes. Meanwhile `shardwell status` names the file, and `shardwell sync` on that mount
-// does not succeed. `close` fails at once if another mount has changed the file, or if an earlier write or `fsync`
-// has failed.
+// does not succeed. `close` fails at once if it loses a conflict with another mount (D4), or if an earlier write or
+// `fsync` has failed.
 func TestCloseWaits(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2, Keeper: true, Flags: []string{"--origin-timeout=10m"}})
 	for name, test := range map[string]func(writeTest){
 		"repair": testCloseWaitsForRepair, "signals": testSignalsDuringClose, "fsync": testCloseAfterFailedSync,
 		"background": testBackgroundClose, "unsaved": testUnsavedFiles, "shared-log": testFailedCloseOfSharedLog,
 		"killed-log": testSyncWaitsForKilledLog, "killed-calls": testKilledInAnyCall, "others": testWaitDelaysNoOthers,
+		"successor": testWaitingCloseKeepsSuccessor,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
 	}
 	t.Run("signals-peer", func(t *testing.T) { testSignalsDuringClose(newWriteTest(t, c, peerDurability)) })
+	t.Run("successor-peer", func(t *testing.T) { testWaitingCloseKeepsSuccessor(newWriteTest(t, c, peerDurability)) })
 	t.Run("unsaved-peer", func(t *testing.T) { testUnsavedFiles(newWriteTest(t, c, peerDurability)) })
 	t.Run("replicas", func(t *testing.T) { testRetriesMakeNoReplicas(newWriteTest(t, c, peerDurability)) })
 	t.Run("timeout", func(t *testing.T) {
@@ -135,6 +137,45 @@ func testCloseWaitsForRepair(w writeTest) {
 	_ = sync.wait() // on a slow machine, it has given up
 	w.wantSynced()
 	w.wantOnlyStep("step-2", "step-1")
+}
+
+// A node cannot write to the origin, and its job is restarted on another. With 503, the close makes only one attempt.
+func testWaitingCloseKeepsSuccessor(w writeTest) {
+	statuses := []int{403, 503}
+	if slices.Contains(w.flags, peerDurability) {
+		statuses = statuses[:1] // this successor bypasses the journal, which only a further attempt would notice
+	}
+	for _, status := range statuses {
+		name := fmt.Sprint(status)
+		f := w.create(w.a+name, "preempted")
+		w.failStores(func() *origin.Fault { return &origin.Fault{Status: status} })
+		result := make(chan error, 1)
+		go func() { result <- f.Close() }()
+		w.awaitWaitingCloses(1)
+		_, err := w.s3.PutObject(w.Context(), bucket, w.prefix+name, strings.NewReader("successor"), 9, minio.PutObjectOptions{})
+		w.ok(err)
+		time.Sleep(2 * time.Second) // a shorter failure is no outage
+		w.c.Origin.SetFault(nil)
+		w.fails(<-result, syscall.ESTALE)
+		w.syncAfterLosses()
+		w.want(name, "successor")
+	}
+	// A restart of the daemon before the close is no such delay.
+	ready := w.TempDir() + "/ready"
+	writer := w.startWriter("f", fmt.Sprintf(`signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+os.mkdir(%q)
+signal.sigwait([signal.SIGUSR1])
+os.close(fd)`, ready))
+	waitFor(w.T, "the writer has written", func() bool {
+		_, err := os.Stat(ready)
+		return err == nil
+	})
+	w.restart()
+	w.ok(w.c.WaitMembers(len(w.c.Nodes)))
+	w.save(w.b+"f", "earlier")
+	writer.signal(syscall.SIGUSR1)
+	w.ok(writer.wait())
+	w.want("f", newData)
 }
 
 // With 403 the signals arrive between attempts, and with 503 during the first.
@@ -350,10 +391,10 @@ func testRetriesMakeNoReplicas(w writeTest) {
 	w.sync()
 }
 
-// SEMANTICS D35: If a save fails because the writer is killed or another mount has changed the file, the mount tries
-// to upload the new data to `.shardwell-unsaved`, a directory at the mount's root in the origin. It tries only once,
-// so the data can still be lost. The next `shardwell sync`, the command that waits for a mount's uploads, fails and
-// names the affected files.
+// SEMANTICS D35: If a save fails because the writer is killed or loses a conflict with another mount (D4), the mount
+// tries to upload the new data to `.shardwell-unsaved`, a directory at the mount's root in the origin. It tries only
+// once, so the data can still be lost. The next `shardwell sync`, the command that waits for a mount's uploads, fails
+// and names the affected files.
 func testUnsavedFiles(w writeTest) {
 	w = w.with("--atomic-files=*.csv")
 	const limit = 256

@@ -70,7 +70,18 @@ func (w writeTest) fails(err error, want syscall.Errno) {
 // create writes a file and leaves it open.
 func (w writeTest) create(name, content string) *os.File {
 	w.Helper()
-	f, err := os.Create(name)
+	return w.write(name, content, os.O_TRUNC)
+}
+
+// edit is like create, but writes over the start of the previous content.
+func (w writeTest) edit(name, content string) *os.File {
+	w.Helper()
+	return w.write(name, content, 0)
+}
+
+func (w writeTest) write(name, content string, flags int) *os.File {
+	w.Helper()
+	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|flags, 0o666)
 	w.ok(err)
 	w.Cleanup(func() { f.Close() })
 	_, err = f.WriteString(content)
@@ -171,7 +182,7 @@ func TestWritable(t *testing.T) {
 		"close-to-open": testCloseToOpen, "killed": testKilledWriter, "conflicts": testWriteConflicts,
 		"failed-upload": testFailedUpload, "races": testUploadRaces, "rename-dir": testRenameDirectory,
 		"cached": testWrittenDataIsCached, "attributes": testWritableAttributes, "concurrent": testConcurrentWriters,
-		"inherited": testInheritedDescriptor, "read-only": testReadOnlyMountOfNewPrefix,
+		"simultaneous": testSimultaneousCloses, "inherited": testInheritedDescriptor, "read-only": testReadOnlyMountOfNewPrefix,
 		"random-s3": func(w writeTest) { testRandomOperations(w, w.stored) },
 		"random-dir": func(w writeTest) {
 			dirs := mount(w.T, c, "file://"+shared+"/"+w.prefix, w.flags...)
@@ -268,25 +279,40 @@ os.close(inherited); os.write(notify, b"x"); os.wait()'`))
 	w.want("f", "saved")
 }
 
-// SEMANTICS D4: If writers on two mounts change the same file at once, their data is never mixed. The first `close`
-// stores its version. The second `close` fails with ESTALE, unless both versions are equal. If the file's appends are
-// uploaded in the background (`--lazy-appends`), the second `close` can succeed, and `shardwell sync` reports the
-// failed save later.
+// SEMANTICS D4: If writers on two mounts change the same file at once, their data is never mixed. If the later writer
+// replaces the whole file (`O_TRUNC` without `O_EXCL` or `O_APPEND`) and closes it promptly, its version wins. After
+// any other change, the later `close` fails with ESTALE, unless both versions are equal. If the file's appends are
+// uploaded in the background (`--lazy-appends`), that `close` can succeed, and `shardwell sync` reports the failed
+// save later.
 func testWriteConflicts(w writeTest) {
-	for name, content := range map[string]string{"small": "loser", "large": randomText(multipartBytes)} {
-		for _, winner := range []string{"created", "replaced"} {
-			f := w.create(w.a+name, content)
-			w.save(w.b+name, winner)
+	replaced := func() float64 {
+		m, err := w.c.Nodes[0].Metrics()
+		w.ok(err)
+		return m.Sum("shardwell_replaced_files_total")
+	}
+	before := replaced()
+	for name, content := range map[string]string{"small": "later", "large": randomText(multipartBytes)} {
+		for _, earlier := range []string{"created", "replaced"} {
+			f := w.edit(w.a+name, content)
+			w.save(w.b+name, earlier)
 			w.fails(f.Close(), syscall.ESTALE)
-			w.want(name, winner)
+			w.want(name, earlier)
+
+			f = w.create(w.a+name+"-whole", content)
+			w.save(w.b+name+"-whole", earlier)
+			w.ok(f.Close())
+			w.want(name+"-whole", content)
 		}
-		same := w.create(w.a+name, content)
-		w.save(w.b+name, content)
+		same := w.edit(w.a+name, content+"....")
+		w.save(w.b+name, content+"....")
 		w.ok(same.Close())
-		sameSize := w.create(w.a+name, "1"+content)
-		w.save(w.b+name, "2"+content)
+		sameSize := w.edit(w.a+name, "1..."+content)
+		w.save(w.b+name, "2..."+content)
 		w.fails(sameSize.Close(), syscall.ESTALE)
-		w.want(name, "2"+content)
+		w.want(name, "2..."+content)
+	}
+	if got := replaced() - before; got != 4 {
+		w.Errorf("%v replacements were counted, want 4", got)
 	}
 	f := w.create(w.a+"small", "deleted elsewhere")
 	w.ok(os.Remove(w.b + "small"))
@@ -295,6 +321,35 @@ func testWriteConflicts(w writeTest) {
 	w.syncAfterLosses()
 	for u := range w.s3.ListIncompleteUploads(w.Context(), bucket, w.prefix, true) {
 		w.Errorf("unfinished upload: %+v", u)
+	}
+}
+
+// The workers of a pipeline write one file at the start of a stage.
+func testSimultaneousCloses(w writeTest) {
+	var mounts []string
+	for i := range 6 {
+		mounts = append(mounts, mountOn(w.T, w.c.Nodes[i%len(w.c.Nodes)], bucketURI+w.prefix, w.flags...))
+	}
+	for stage := range 3 {
+		var texts []string
+		var files []*os.File
+		for worker, mount := range mounts {
+			texts = append(texts, strings.Repeat(fmt.Sprint(stage, worker), 1+worker%2))
+			files = append(files, w.create(mount+"/settings.json", texts[worker]))
+		}
+		results := make(chan error, len(files))
+		for _, f := range files {
+			go func() { results <- f.Close() }()
+		}
+		for range files {
+			w.ok(<-results)
+		}
+		w.sync()
+		winner := w.stored("settings.json")
+		if !slices.Contains(texts, winner) {
+			w.Errorf("the file has %q, want one of %q", winner, texts)
+		}
+		w.want("settings.json", winner)
 	}
 }
 

@@ -238,12 +238,12 @@ func (s *site) testSave(t *testing.T, durability string) {
 	}
 }
 
-// Of two writers that start from the same version, the second to close fails and changes nothing.
+// An edit of a version that another writer has replaced fails and changes nothing.
 func (s *site) testConflict(t *testing.T, durability string) {
 	prefix := "conflict-" + durability + "/"
 	first, second := s.mountWritable(t, prefix, durability)
 	for round, size := range []int{10, 10, largeBytes} { // a creation and two overwrites
-		loser, err := os.Create(second + "/file")
+		loser, err := os.OpenFile(second+"/file", os.O_WRONLY|os.O_CREATE, 0o644)
 		must(t, err)
 		_, err = loser.Write(make([]byte, size))
 		must(t, err)

@@ -200,7 +200,7 @@ func (s s3Test) checkDoctor(uri string, want s3Expectation) {
 // checkConflicts lets the mount b create and then replace a file that is open in the mount a.
 func (s s3Test) checkConflicts(a, b string) {
 	for _, winner := range []string{"created", "replaced"} {
-		loser, err := os.Create(a + "contested")
+		loser, err := os.OpenFile(a+"contested", os.O_WRONLY|os.O_CREATE, 0o644) // with O_TRUNC, it would win
 		s.ok(err)
 		_, err = loser.WriteString("loser")
 		s.ok(errors.Join(err, os.WriteFile(b+"contested", []byte(winner), 0o644)))

@@ -97,6 +97,8 @@ type closing struct {
 	writer *writer
 	caller *gofuse.InHeader // of the request that waits for the result, or nil
 	cause  error            // why the file is not stored yet, or nil before the first failure
+	// started is when the caller's request arrived. It may then have waited for another close.
+	started time.Time
 	// staysOpen is set if the process has further descriptors of the file, which may belong to the same handle.
 	// The writer then remains until the handle is released or the process has closed them all.
 	staysOpen bool
@@ -186,7 +188,7 @@ func (c closing) attempt(ctx context.Context, f file) (closeState, error) {
 	storeCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	f.endAttempt.Store(&cancel)
-	err := f.storeFor(storeCtx, c.writer)
+	err := f.storeFor(storeCtx, c.writer, c.rule(storeCtx))
 	switch {
 	case err == nil:
 		return closeDone, nil

@@ -12,6 +12,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	"github.com/shardwell/shardwell/fuse/process"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // A silent origin fails a request after 12 s, and the next one much later.
@@ -39,6 +40,38 @@ func TestExitingWriterLeavesSilentOrigin(t *testing.T) {
 			time.Sleep(29 * time.Second)
 			if left := ctx.Err() != nil; left != c.leaves {
 				t.Errorf("%+v: the writer has left: %t", c, left)
+			}
+		})
+	}
+}
+
+func TestOnlyPromptCloseReplaces(t *testing.T) {
+	for _, c := range []struct {
+		open, queued, took time.Duration
+		size               int64
+		err                error
+		want               bool
+	}{
+		{open: 4 * time.Minute, took: 9 * time.Second, want: true},
+		{open: 6 * time.Minute},
+		{queued: 11 * time.Second},
+		{took: 11 * time.Second},
+		{took: time.Minute, size: 1 << 30, want: true},
+		{took: time.Second, err: objstore.ErrUnavailable, want: true},
+		{took: 3 * time.Second, size: 1 << 30, err: objstore.ErrUnavailable},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			fs := &core{nodes: new(table)}
+			fs.cfg.Retrying = func(string, time.Time) error { return c.err }
+			n := new(node)
+			n.state.Size = c.size
+			w := &writer{writerState: writerState{ReplacesUntil: time.Now().Add(maxReplaceAge).UnixNano()}}
+			time.Sleep(c.open)
+			last := closing{fs: fs, node: n, writer: w, caller: new(gofuse.InHeader), started: time.Now()}
+			time.Sleep(c.queued)
+			defer fs.beginWait(n, nil).end()
+			if got := last.rule(t.Context()) != nil && last.mayReplace(c.took); got != c.want {
+				t.Errorf("%+v: the close may replace: %t", c, got)
 			}
 		})
 	}

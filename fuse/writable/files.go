@@ -184,6 +184,7 @@ func (f file) openWrite(h *gofuse.InHeader, flags uint32, truncate bool, out *go
 		_ = f.conclude(nil)
 		return err
 	}
+	f.noteOpenFlags(w, flags)
 	f.addHandle(out.Fh)
 	f.unaccessed.Store(flags&(syscall.O_ACCMODE|syscall.O_APPEND) == syscall.O_RDWR)
 	return nil
@@ -244,6 +245,7 @@ func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 	if n == nil {
 		return stale
 	}
+	started := time.Now()
 	err := f.unlessKilled(&in.InHeader, func(ctx context.Context) error {
 		closings, err := f.findClosings(n, in)
 		for errors.Is(err, errUnknownFate) && backoff.Sleep(ctx, minClosePause) == nil {
@@ -251,6 +253,7 @@ func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 		}
 		for _, c := range closings {
 			c.caller = &in.InHeader
+			c.started = started
 			if kernel.IsResent(c.caller) {
 				c.cause = errRestarted
 			}

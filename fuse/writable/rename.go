@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"syscall"
+	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sync/semaphore"
@@ -74,6 +75,10 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	old := r.nodes.state(src)
 	target := r.nodes.state(dst).info()
 	target.Key = to
+	var rule replaceRule
+	if in.Flags&unix.RENAME_NOREPLACE == 0 {
+		rule = func(objstore.Info, time.Duration) bool { return true } // the last rename wins
+	}
 	var info objstore.Info
 	writer, lost := r.nodes.lost.Peek(old.key)
 	switch caller, _ := process.ID(h.Pid); {
@@ -85,9 +90,11 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 		if err := r.objects.prepareStore(ctx, src, src.staged, old); err != nil { // the stored version is deleted below
 			return err
 		}
-		info, err = r.replace(in, &target, func() (objstore.Info, error) { return file.putStaged(ctx, target) })
+		info, err = r.objects.replace(ctx, &target, rule, func() (objstore.Info, error) {
+			return file.putStaged(ctx, target)
+		})
 	default:
-		info, err = r.replace(in, &target, func() (objstore.Info, error) {
+		info, err = r.objects.replace(ctx, &target, rule, func() (objstore.Info, error) {
 			return r.moveObject(ctx, h, old.info(), target)
 		})
 	}
@@ -106,25 +113,6 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 		file.setStored(info, target)
 	}
 	return err
-}
-
-// replace calls store, which overwrites target. If another mount has changed that name first, it updates target
-// and tries again, so that the last rename wins.
-func (r renamer) replace(
-	in *gofuse.RenameIn, target *objstore.Info, store func() (objstore.Info, error),
-) (objstore.Info, error) {
-	for {
-		info, err := store()
-		if !errors.Is(err, objstore.ErrChanged) || in.Flags&unix.RENAME_NOREPLACE != 0 {
-			return info, err
-		}
-		current, findErr := r.objects.findObject(r.ctx, target.Key)
-		if findErr != nil || r.cfg.sameVersion(current.ETag, target.ETag) {
-			return info, cmp.Or(findErr, err)
-		}
-		current.Key = target.Key
-		*target = current.Info
-	}
 }
 
 // moveObject renames a stored object to replace target.

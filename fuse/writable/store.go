@@ -30,7 +30,10 @@ func checksumOf(f *staging.File) (checksum, error) {
 
 // commit stores the changes, if any. It discards them after a conflict or errNoCopy, and keeps them after
 // any other error. It requires core.paths.
-func (f file) commit(ctx context.Context) error {
+func (f file) commit(ctx context.Context) error { return f.commitWith(ctx, nil) }
+
+// commitWith is like commit, but resolves a conflict if rule allows that.
+func (f file) commitWith(ctx context.Context, rule replaceRule) error {
 	err := cmp.Or(f.settle(ctx), ctx.Err())
 	s := f.current()
 	switch {
@@ -48,14 +51,21 @@ func (f file) commit(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	info, err := f.putStaged(ctx, s.info())
+	target := s.info()
+	info, err := f.fs.objects.replace(ctx, &target, rule, func() (objstore.Info, error) {
+		return f.putStaged(ctx, target)
+	})
 	if errors.Is(err, objstore.ErrChanged) {
 		return f.discard(err)
 	}
-	if err == nil {
-		f.setStored(info, s.info())
+	if err != nil {
+		return err
 	}
-	return err
+	if target.ETag != s.version {
+		f.fs.noteReplaced(target)
+	}
+	f.setStored(info, target)
+	return nil
 }
 
 // sync is commit for a thread that looks at the result. After an error, the close of its process fails

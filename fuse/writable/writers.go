@@ -47,6 +47,9 @@ type writerState struct {
 	Stake   stake
 	// SyncFailed is set if an fsync has told the process that its changes are not stored.
 	SyncFailed bool
+	// ReplacesUntil is the time, in Unix nanoseconds, until which the writer's close may replace the version of
+	// another mount. Daemons that do not know it leave 0.
+	ReplacesUntil int64
 }
 
 // A writer is a process that uses a write handle, from its open or first write to its last close.
@@ -181,7 +184,7 @@ func (f file) holdsAllHandles(thread uint32, own []*writer, held []int) bool {
 }
 
 // storeFor stores the file if the last close of w calls for that. It requires core.paths.
-func (f file) storeFor(ctx context.Context, w *writer) error {
+func (f file) storeFor(ctx context.Context, w *writer, rule replaceRule) error {
 	sameHandle := func(other *writer) bool { return other.Handle == w.Handle && other != w }
 	killed := f.dead(f.writersWhere(sameHandle)) // their own closes may not have arrived yet
 	if err := f.removeKilled(ctx, killed); err != nil {
@@ -205,7 +208,7 @@ func (f file) storeFor(ctx context.Context, w *writer) error {
 				return err
 			}
 		}
-		if err := f.commit(ctx); err != nil {
+		if err := f.commitWith(ctx, rule); err != nil {
 			return err
 		}
 		f.fs.noteClosed(s)

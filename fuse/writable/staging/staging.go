@@ -35,6 +35,7 @@ type Stats struct {
 
 	Stored, Conflicts, Failed atomic.Int64 // finished uploads
 	Discarded                 atomic.Int64 // files whose changes were dropped; counted by the caller
+	Replaced                  atomic.Int64 // closes that overwrote a concurrent writer's version; likewise
 }
 
 // An Area holds staging files, each on one of its disks. All mounts of a node share one. Only Dir is required.

@@ -237,6 +237,8 @@ var writeMetrics = []Metric{
 		from(func(s *scrape) { s.emit(s.Writeback.Fallbacks.Load()) }),
 	counter("discarded_files_total", "Files whose changes were dropped after an error, a killed writer or a restart.").
 		from(func(s *scrape) { s.emit(s.Staging.Discarded.Load()) }),
+	counter("replaced_files_total", "Closes that overwrote a version that was stored while the file was open.").
+		from(func(s *scrape) { s.emit(s.Staging.Replaced.Load()) }),
 }
 
 func (s *scrape) backlog() (total struct{ bytes, seconds, stuck int64 }) {

@@ -1,0 +1,109 @@
+package writable
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"syscall"
+	"time"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/fuse/process"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// These limits tell a writer that races with another from one that has been cut off and has a successor by now. See
+// "The last writer wins" in docs/design/writes.md.
+const (
+	// maxReplaceAge limits the time since the open. By default, Kubernetes and Slurm wait this long before they
+	// restart the jobs of an unreachable node.
+	maxReplaceAge = 5 * time.Minute
+	// maxPromptStore limits a store, in addition to maxStoreTime. It is less than a silent origin takes to fail one.
+	maxPromptStore = 10 * time.Second
+	// maxPromptRetry limits a store that has had an error. S3 answers simultaneous writes of one key with errors.
+	maxPromptRetry = 2 * time.Second
+)
+
+// The pause of a writer that keeps losing grows from minRacePause, about one round trip, to maxRacePause. Without
+// it, the requests would grow with the square of the number of writers.
+const (
+	minRacePause = 50 * time.Millisecond
+	maxRacePause = 5 * time.Second
+)
+
+// A replaceRule reports whether a store that has lost to the version current may overwrite that. took is the time
+// that the store and the search for current have taken.
+type replaceRule func(current objstore.Info, took time.Duration) bool
+
+// replace calls store, which overwrites target. If another mount has changed that name first, and a rule that is
+// not nil allows it, replace updates target and tries again.
+func (o objectWriter) replace(
+	ctx context.Context, target *objstore.Info, rule replaceRule, store func() (objstore.Info, error),
+) (objstore.Info, error) {
+	for losses := 0; ; losses++ {
+		start := time.Now()
+		info, err := store()
+		if rule == nil || !errors.Is(err, objstore.ErrChanged) {
+			return info, err
+		}
+		var pause time.Duration
+		if losses > 0 {
+			pause = backoff.Jitter(backoff.Exponential(minRacePause, maxRacePause, losses-1))
+			_ = backoff.Sleep(ctx, pause) // the next request reports the end of ctx
+		}
+		current, findErr := o.findObject(ctx, target.Key)
+		current.Key = target.Key
+		if findErr != nil || o.cfg.sameVersion(current.ETag, target.ETag) {
+			return info, cmp.Or(findErr, err)
+		}
+		if !rule(current.Info, time.Since(start)-pause) {
+			return info, err
+		}
+		*target = current.Info
+	}
+}
+
+// noteOpenFlags lets the close of w replace the version of another mount, if w has opened the file to replace it.
+func (f file) noteOpenFlags(w *writer, flags uint32) {
+	if flags&(syscall.O_TRUNC|syscall.O_EXCL|syscall.O_APPEND) == syscall.O_TRUNC {
+		w.ReplacesUntil = time.Now().Add(maxReplaceAge).UnixNano()
+		f.fs.nodes.updateWriter(w)
+	}
+}
+
+// rule returns the rule for the attempt that is about to start, or nil if any conflict fails it.
+func (c closing) rule(ctx context.Context) replaceRule {
+	if c.caller == nil || c.cause != nil || !c.mayReplace(time.Since(c.started)) {
+		return nil
+	}
+	return func(current objstore.Info, took time.Duration) bool {
+		if current.ETag == "" || !c.mayReplace(took) || c.fs.inspections.Fate(c.caller.Pid) != process.Running {
+			return false
+		}
+		if c.fs.nodes.state(c.node).Size > 0 || current.Size == 0 {
+			return true
+		}
+		err := c.fs.objects.copyVersion(ctx, current, c.fs.previousKey(current.Key)) // as in prepareEmpty
+		return !isTemporary(ctx, err)
+	}
+}
+
+// mayReplace reports whether the close stores a whole new file, and is still prompt after a step that took so long.
+func (c closing) mayReplace(took time.Duration) bool {
+	s := c.fs.nodes.state(c.node)
+	if s.Log || s.Torn || time.Now().UnixNano() > c.writer.ReplacesUntil {
+		return false
+	}
+	if took <= maxPromptRetry {
+		return true
+	}
+	_, failure := c.fs.closeStatus(c.node)
+	return failure == nil && took <= maxPromptStore+maxStoreTime(s.Size)
+}
+
+// noteReplaced reports that a close has overwritten a version that its writer had not seen.
+func (c *core) noteReplaced(version objstore.Info) {
+	c.cfg.Backend.Stats().Replaced.Add(1)
+	c.cfg.Logger.Warn("replaced a version that another writer had stored while the file was open",
+		"key", version.Key, "replaced_bytes", version.Size)
+}
