@@ -182,7 +182,7 @@ func TestWritable(t *testing.T) {
 		"close-to-open": testCloseToOpen, "killed": testKilledWriter, "conflicts": testWriteConflicts,
 		"failed-upload": testFailedUpload, "races": testUploadRaces, "rename-dir": testRenameDirectory,
 		"cached": testWrittenDataIsCached, "attributes": testWritableAttributes, "concurrent": testConcurrentWriters,
-		"simultaneous": testSimultaneousCloses, "inherited": testInheritedDescriptor, "read-only": testReadOnlyMountOfNewPrefix,
+		"simultaneous": testSimultaneousCloses, "creation": testCreationSeesOtherNode, "inherited": testInheritedDescriptor, "read-only": testReadOnlyMountOfNewPrefix,
 		"random-s3": func(w writeTest) { testRandomOperations(w, w.stored) },
 		"random-dir": func(w writeTest) {
 			dirs := mount(w.T, c, "file://"+shared+"/"+w.prefix, w.flags...)

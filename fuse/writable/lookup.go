@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"path"
+	"strings"
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
@@ -75,14 +76,20 @@ func (r resolver) query(h *gofuse.InHeader, key string, known state) (*entry, co
 			return &e, confirmation{}, err
 		}
 	}
-	now := confirmation{at: time.Now()}
-	if r.cfg.Bucket.IsObjectStore() && (known.ID == 0 || known.isDir()) {
-		now.generation = r.cfg.Cluster.Generation(ctx) // first, so that a later removal changes it
-	}
+	now := r.beginConfirmation(ctx, known)
 	if known.isDir() && r.nodes.isConfirmed(known.ID, now.generation) {
 		return nil, confirmation{}, nil
 	}
-	e, err := r.statWithTime(ctx, key, known)
+	var e entry
+	var err error
+	if known.ID == 0 && r.cfg.Bucket.IsObjectStore() && r.isCreating(h) {
+		e, err = r.origin.statNew(ctx, key)
+	} else {
+		e, err = r.origin.restat(ctx, key, known)
+	}
+	if err == nil {
+		err = r.findDirTime(ctx, key, known, &e)
+	}
 	if err != nil {
 		return nil, confirmation{}, err
 	}
@@ -112,17 +119,52 @@ func (r resolver) isUnlinking(h *gofuse.InHeader) bool {
 	return process.Inspect(r.inspections, func() bool { return process.IsUnlinking(h.Pid) })
 }
 
-// statWithTime is origin.restat, and also searches for the time of a directory. On S3, where that
+func (r resolver) isCreating(h *gofuse.InHeader) bool {
+	return process.Inspect(r.inspections, func() bool { return process.IsCreating(h.Pid) })
+}
+
+// findDirTime searches for the time of e if it is a directory. On S3, where that
 // costs round trips, it does so only for a directory with a new marker or without a node.
-func (r resolver) statWithTime(ctx context.Context, key string, known state) (entry, error) {
-	e, err := r.origin.restat(ctx, key, known)
-	if err != nil || e.Kind != tree.Dir || !e.ModTime.IsZero() {
-		return e, err
+func (c *core) findDirTime(ctx context.Context, key string, known state, e *entry) (err error) {
+	if e.Kind == tree.Dir && e.ModTime.IsZero() && (e.marked || !known.isDir() || !c.cfg.Bucket.IsObjectStore()) {
+		e.ModTime, err = objstore.DirTime(ctx, c.cfg.Metadata, c.origin.query(), key+"/")
 	}
-	if e.marked || !known.isDir() || !r.cfg.Bucket.IsObjectStore() {
-		e.ModTime, err = objstore.DirTime(ctx, r.cfg.Metadata, r.origin.query(), key+"/")
+	return err
+}
+
+// beginConfirmation precedes a request for a name that may be a directory, so that a later removal changes the
+// generation.
+func (c *core) beginConfirmation(ctx context.Context, known state) confirmation {
+	now := confirmation{at: time.Now()}
+	if c.cfg.Bucket.IsObjectStore() && (known.ID == 0 || known.isDir()) {
+		now.generation = c.cfg.Cluster.Generation(ctx)
 	}
-	return e, err
+	return now
+}
+
+// checkParent returns [objstore.ErrChanged] if another node has removed or renamed the directory of key, as a lookup
+// would find. Storing the object would bring the directory back.
+func (c *core) checkParent(ctx context.Context, key string) error {
+	dir, _ := path.Split(key)
+	if dir == c.cfg.Prefix {
+		return nil
+	}
+	dir = strings.TrimSuffix(dir, "/")
+	n := c.nodes.find(dir)
+	known := c.nodes.state(n)
+	now := c.beginConfirmation(ctx, known)
+	if c.nodes.isConfirmed(known.ID, now.generation) {
+		return nil
+	}
+	e, err := c.origin.restat(ctx, dir, known)
+	if err == nil && e.Kind != tree.Dir {
+		return objstore.ErrChanged
+	}
+	if err == nil && known.isDir() && now.generation != 0 && c.findDirTime(ctx, dir, known, &e) == nil {
+		c.nodes.update(n, e.refreshDir) // the next lookup relies on the confirmation too
+		c.nodes.confirm(n, now)
+	}
+	return err
 }
 
 func (t *table) confirm(n *node, c confirmation) {

@@ -51,7 +51,7 @@ func (o objectWriter) put(
 ) (info objstore.Info, err error) {
 	err = content.Upload(func() error {
 		if target.ETag == "" {
-			if err := o.origin.checkParent(ctx, target.Key); err != nil {
+			if err := o.checkParent(ctx, target.Key); err != nil {
 				return fmt.Errorf("directory of %q: %w", target.Key, err)
 			}
 		}
@@ -140,6 +140,20 @@ func (o objectWriter) readObject(ctx context.Context, info objstore.Info, write 
 	object := file{&node{state: state{key: info.Key}}, o.core}
 	object.state.adopt(info)
 	return object.copyStored(ctx, info.Size, write)
+}
+
+// download returns a staging file with the content of a version, which the caller must close.
+func (o objectWriter) download(ctx context.Context, version objstore.Info) (*staging.File, error) {
+	staged, err := o.cfg.Backend.Create()
+	if err != nil {
+		return nil, err
+	}
+	err = o.readObject(ctx, version, func(data []byte, off int64) error { return staged.Write(ctx, data, off) })
+	if err != nil {
+		staged.Close()
+		return nil, err
+	}
+	return staged, nil
 }
 
 // removeFrom makes a change that removes an entry from a directory. It first creates the

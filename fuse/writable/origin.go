@@ -14,8 +14,12 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// maxDirEntries bounds the memory of an open directory.
-const maxDirEntries = 1 << 20
+const (
+	// maxDirEntries bounds the memory of an open directory.
+	maxDirEntries = 1 << 20
+	// maxLongerNames bounds the listing of statNew. Few names are the start of more names than this.
+	maxLongerNames = 100
+)
 
 // An origin queries the current state of the bucket. Each response is newer than the call.
 type origin struct{ *Config }
@@ -115,6 +119,26 @@ func (o origin) stat(ctx context.Context, key string) (entry, error) {
 	return resolveEntry(key, r)
 }
 
+// statNew is like stat, but needs only one request if key does not exist: a listing of the names that start with it
+// shows both a file and a directory. A name that exists takes a further round trip.
+func (o origin) statNew(ctx context.Context, key string) (entry, error) {
+	req := objstore.ListRequest{Prefix: key, Delimiter: "/", Limit: maxLongerNames}
+	page, _, err := o.Metadata.List(ctx, o.query(), req)
+	has := func(key string) bool {
+		return slices.Contains(page.Prefixes, key) ||
+			slices.ContainsFunc(page.Objects, func(info objstore.Info) bool { return info.Key == key })
+	}
+	switch {
+	case isTemporary(ctx, err):
+		return entry{}, err
+	case err != nil || page.Next != "" || has(key+"/"):
+		return o.stat(ctx, key)
+	case has(key):
+		return o.statFile(ctx, key) // a listing does not show whether the file may be read
+	}
+	return entry{}, nil
+}
+
 // restat is like stat, but needs only one request if the name is still of the same kind as known. It
 // misses a directory that another client of the bucket has created with the name of a known file.
 func (o origin) restat(ctx context.Context, key string, known state) (entry, error) {
@@ -159,20 +183,6 @@ func resolveEntry(key string, r tree.Responses) (entry, error) {
 		e.ModTime = time.Time{} // a listing lacks the time that the marker records
 	}
 	return e, err
-}
-
-// checkParent returns [objstore.ErrChanged] if another node has removed or renamed the directory
-// of key. Storing the object would bring the directory back.
-func (o origin) checkParent(ctx context.Context, key string) error {
-	dir, _ := path.Split(key)
-	if dir == o.Prefix {
-		return nil
-	}
-	page, err := o.firstPage(ctx, dir)
-	if err == nil && len(page.Objects)+len(page.Prefixes) == 0 {
-		return objstore.ErrChanged
-	}
-	return err
 }
 
 // list adds the entries of dir to byName. It returns ENFILE if they exceed the memory budget, which

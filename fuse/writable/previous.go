@@ -161,15 +161,11 @@ func copyAtOrigin(ctx context.Context, w objstore.Writer, sources []objstore.Inf
 }
 
 func (o objectWriter) copyThroughNode(ctx context.Context, w objstore.Writer, version objstore.Info, to string) error {
-	staged, err := o.cfg.Backend.Create()
+	staged, err := o.download(ctx, version)
 	if err != nil {
 		return err
 	}
 	defer staged.Close()
-	err = o.readObject(ctx, version, func(data []byte, off int64) error { return staged.Write(ctx, data, off) })
-	if err != nil {
-		return err
-	}
 	content, err := staged.Content()
 	if err != nil {
 		return err

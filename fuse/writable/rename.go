@@ -16,6 +16,9 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
+// maxResentBytes takes less than one round trip on one stream to S3.
+const maxResentBytes = 1 << 20
+
 // A renamer moves files and directories.
 type renamer struct {
 	*core
@@ -94,8 +97,13 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 			return file.putStaged(ctx, target)
 		})
 	default:
+		move := r.moveObject
+		if r.isWorthResending(old) && !kernel.IsResent(h) {
+			move = r.resendObject
+		}
 		info, err = r.objects.replace(ctx, &target, rule, func() (objstore.Info, error) {
-			return r.moveObject(ctx, h, old.info(), target)
+			defer func() { move = r.moveObject }() // after a conflict, the source may have changed too
+			return move(ctx, h, old.info(), target)
 		})
 	}
 	if err != nil {
@@ -113,6 +121,35 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 		file.setStored(info, target)
 	}
 	return err
+}
+
+// isWorthResending reports whether an upload of the file is cheaper than a copy at the origin, which must first fetch
+// the source's metadata. A file that this mount has written has none to preserve, and is probably in the cache.
+func (r renamer) isWorthResending(s state) bool {
+	return s.Written && s.StoredSize <= maxResentBytes && r.cfg.Bucket.IsObjectStore() &&
+		r.cfg.writeBehind() == Immediate
+}
+
+// resendObject is like moveObject, but uploads the content again if it can read it.
+func (r renamer) resendObject(
+	ctx context.Context, h *gofuse.InHeader, source, target objstore.Info,
+) (info objstore.Info, err error) {
+	content, err := r.objects.download(ctx, source)
+	if err != nil {
+		return r.moveObject(ctx, h, source, target)
+	}
+	defer content.Close()
+	err = r.objects.removeFrom(ctx, h.NodeId, func(w objstore.Namespace) error {
+		info, err = r.cfg.Backend.Store(ctx, content, target.Key, target.ETag)
+		if err != nil {
+			return err
+		}
+		return w.Delete(ctx, source.Key, source.ETag)
+	})
+	if err == nil {
+		r.cfg.Backend.Removed(source)
+	}
+	return info, err
 }
 
 // moveObject renames a stored object to replace target.
