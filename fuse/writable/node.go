@@ -31,6 +31,8 @@ type node struct {
 	checked   time.Time
 	confirmed confirmation // of a directory
 
+	saving sync.Mutex // held while the slot is written; acquired under table.mu, so that states are saved in order
+
 	content    contentLock   // shared for reads; guards the fields below
 	staged     *staging.File // the current content, or nil if that is the stored object
 	writers    []*writer     // changes also require table.mu
@@ -165,7 +167,7 @@ func (f file) modify(keep int64, change func(*staging.File) error) error {
 	if err != nil {
 		return f.failChange(err)
 	}
-	f.update(func(s *state) {
+	f.fs.nodes.updateContent(f.node, func(s *state) {
 		s.Staging = id
 		s.Size = min(keep, f.staged.Size())
 		s.Changes++
@@ -175,7 +177,7 @@ func (f file) modify(keep int64, change func(*staging.File) error) error {
 	if err := change(f.staged); err != nil {
 		return f.failChange(err)
 	}
-	f.update(func(s *state) {
+	f.fs.nodes.updateContent(f.node, func(s *state) {
 		s.Size = f.staged.Size()
 		s.ModTime = time.Now().UnixNano()
 	})
@@ -252,7 +254,7 @@ func (f file) write(in *gofuse.WriteIn, data []byte) error {
 	}
 	f.detectLog(w, in, data)
 	f.setStake(w, author)
-	f.update(func(s *state) {
+	f.fs.nodes.updateContent(f.node, func(s *state) {
 		s.noteChange(int64(in.Offset))
 		s.Killed = false // the close or death of w stores the file
 	})

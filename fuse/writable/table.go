@@ -203,7 +203,7 @@ func decodeSlot(buf []byte) (state, error) {
 	return s, err
 }
 
-// index, save, set, allocate, insert and add require t.mu.
+// index, set, allocate, insert and add require t.mu.
 
 func (t *table) index(n *node) {
 	t.byID[n.state.ID] = n
@@ -247,6 +247,8 @@ func (t *table) set(n *node, change func(*state)) {
 		t.set(other, detach)
 	}
 	t.index(n)
+	n.saving.Lock()
+	defer n.saving.Unlock()
 	if err := t.save(n.slot, n.state); err != nil {
 		n.state.Failed = true // the next process would not know about further changes
 	}
@@ -366,7 +368,9 @@ func (t *table) forget(id, count uint64) {
 		delete(t.byID, id)
 		delete(t.writing, n)
 		t.cfg.Inodes.Set(int64(len(t.byID)) * nodeBytes)
+		n.saving.Lock()
 		_ = t.save(n.slot, state{}) // a leftover record is harmless
+		n.saving.Unlock()
 		t.free = append(t.free, n.slot)
 	}
 }
@@ -375,6 +379,27 @@ func (t *table) update(n *node, change func(*state)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.set(n, change)
+}
+
+// updateContent is like update, but saves the state after releasing t.mu, so that writes to different files do not
+// wait for each other. change must leave the key and Attached alone, because those also concern other nodes.
+func (t *table) updateContent(n *node, change func(*state)) {
+	t.mu.Lock()
+	old := n.state
+	change(&n.state)
+	s := n.state
+	if t.byID[old.ID] != n || s == old {
+		t.mu.Unlock()
+		return
+	}
+	t.index(n)
+	n.saving.Lock()
+	t.mu.Unlock()
+	err := t.save(n.slot, s)
+	n.saving.Unlock()
+	if err != nil {
+		t.update(n, func(s *state) { s.Failed = true }) // as in set
+	}
 }
 
 func (t *table) state(n *node) (s state) {
