@@ -125,6 +125,7 @@ func (s *Session) openReadOnly() error {
 		OnInit:        s.onInit,
 		NoPassthrough: cfg.NoPassthrough, Crashed: cfg.Crashed, ExternalMount: cfg.Mounter != nil,
 		Requests: s.requests,
+		Readers:  s.accounts.Deferrable(budget.Memory),
 	})
 	if err != nil {
 		return errors.Join(fmt.Errorf("serve %s: %w", cfg.URI, err), store.Close())

@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 )
@@ -244,9 +245,9 @@ func openRaw(path string, flags int) (int, error) {
 	return fd, nil
 }
 
-// use starts read, open, stat and readdir workloads.
-func (m *keptMount) use() *reader {
-	r := &reader{m: m}
+// start starts read, open, stat and readdir workloads.
+func (r *reader) start() {
+	m := r.m
 	for _, kind := range []string{"data", "whole"} {
 		for _, flags := range []int{0, unix.O_DIRECT} {
 			if kind == "whole" && flags != 0 {
@@ -297,7 +298,6 @@ func (m *keptMount) use() *reader {
 			count += k
 		}
 	})
-	return r
 }
 
 // keptKills covers the common request states. The handover benchmark covers rare ones.
@@ -305,14 +305,28 @@ const keptKills = 25
 
 // Readers see no errors or wrong data while servers are killed repeatedly.
 func TestServerCrashIsTransparent(t *testing.T) {
+	killUnderLoad(t, 1, 20)
+}
+
+// The same holds for a server with many cores, whose backlog makes it read the device with several goroutines.
+func TestCrashOfBusyServerIsTransparent(t *testing.T) {
+	shorttest.Skip(t)
+	killUnderLoad(t, 8, 500, "GOMAXPROCS=32")
+}
+
+// killUnderLoad runs the given number of copies of each workload, and kills the server after each opsPerKill.
+func killUnderLoad(t *testing.T, copies int, opsPerKill int64, env ...string) {
 	m := keep(t, nil)
-	m.serve()
-	r := m.use()
+	m.serve(env...)
+	r := &reader{m: m}
+	for range copies {
+		r.start()
+	}
 	for range keptKills {
 		before := r.ops.Load()
-		until(t, "readers make progress", func() bool { return r.ops.Load() > before+20 || t.Failed() })
+		until(t, "readers make progress", func() bool { return r.ops.Load() > before+opsPerKill || t.Failed() })
 		m.kill()
-		m.serve()
+		m.serve(env...)
 	}
 	before := r.ops.Load()
 	until(t, "readers make progress at the end", func() bool { return r.ops.Load() > before+100 || t.Failed() })

@@ -38,7 +38,7 @@ const (
 
 // A FileSystem handles requests. Its go-fuse methods obtain their context from
 // [Conn.Context]. StatFs, OpenDir and ReleaseDir run on a read loop
-// and must not block. A writable mount may have several.
+// and must not block. A mount may have several.
 type FileSystem interface {
 	gofuse.RawFileSystem
 	// TryLookup is a non-blocking Lookup. If it returns false, Lookup is called.
@@ -64,7 +64,7 @@ type Config struct {
 	OnInit  func() // called on the read loop after the reply to INIT
 
 	Requests *budget.Account // memory for requests in progress; see MemoryBytes
-	Readers  *budget.Account // memory for the buffers of concurrent large writes
+	Readers  *budget.Account // memory for the buffers of the readers beyond the first
 
 	// HoldsKilled, if set, reports whether the FLUSH of a node that started at the given time is making progress.
 	// The ExitGrace of a killed caller starts only when it is not. HoldsKilled must not block.
@@ -116,7 +116,7 @@ func New(cfg Config) (*Conn, error) {
 	c := &Conn{
 		cfg:        cfg,
 		proto:      newProtocol(cfg.FS, cfg.NoPassthrough, cfg.Writable, cfg.Logger),
-		readers:    readers{poller: make(chan struct{}, 1), result: make(chan error, 1)},
+		readers:    newReaders(),
 		dev:        -1,
 		inflight:   inflight{all: make(map[uint64]*request), wake: make(chan struct{}, 1)},
 		slots:      make(chan struct{}, MaxInFlightRequests),

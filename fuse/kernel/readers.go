@@ -16,17 +16,21 @@ import (
 const (
 	// maxExtraReaders bounds the buffers of one mount. Each reader stages about 1 GiB/s.
 	maxExtraReaders = 64
-	// readerIdleTime is how long an extra reader lasts without a large WRITE. Its buffer is
-	// costly to populate.
+	// readerIdleTime is how long an extra reader lasts without being busy. Its buffer is costly to populate.
 	readerIdleTime = time.Second
+	// A reader is busy if it finds busyReads requests in a row, which is more than one program's readahead.
+	busyReads = 32
+	// Reading takes up to a fifth of the CPU time for small files, so one reader for coresPerReader is enough.
+	coresPerReader = 4
 )
 
 // readers coordinates the goroutines that read the device.
 //
 // The kernel copies the data of a WRITE during the read, so a single reader would limit a mount to
 // the speed of one core. A reader therefore serves a large WRITE itself, from its own buffer, and
-// starts another reader if it was the last. Readers without a request take turns to poll, as in the
-// Leader/Followers pattern (Schmidt et al., 2000).
+// starts another reader if it was the last. A reader that keeps finding requests also starts another
+// one. Readers without a request take turns to poll, as in the Leader/Followers pattern (Schmidt et
+// al., 2000).
 type readers struct {
 	// reading is shared from the start of a read until its request is answered or in Conn.inflight.
 	reading sync.RWMutex
@@ -35,7 +39,13 @@ type readers struct {
 	poller    chan struct{} // semaphore of one
 	available atomic.Int32  // readers that are not serving a WRITE; at least 1
 	extra     atomic.Int32  // readers beyond the first
+	maxBusy   int32         // limit of extra for a reader that is busy
 	result    chan error    // see finish
+}
+
+func newReaders() readers {
+	maxBusy := min(maxExtraReaders, runtime.GOMAXPROCS(0)/coresPerReader)
+	return readers{poller: make(chan struct{}, 1), result: make(chan error, 1), maxBusy: int32(maxBusy)}
 }
 
 // awaitReads waits until the requests that have left the kernel are answered or in Conn.inflight.
@@ -62,9 +72,9 @@ func (rs *readers) stop() {
 // A reader is one goroutine that reads the device.
 type reader struct {
 	*Conn
-	buf       handover.Slot // a request is in the handover state as soon as it leaves the kernel
-	isExtra   bool
-	lastWrite time.Time // the end of its latest large WRITE
+	buf      handover.Slot // a request is in the handover state as soon as it leaves the kernel
+	isExtra  bool
+	lastBusy time.Time // the end of its latest large WRITE, or of busyReads requests in a row
 }
 
 // A step says how a reader continues.
@@ -83,10 +93,10 @@ func (c *Conn) newReader() *reader {
 	return r
 }
 
-// startExtraReader starts another reader if the limits allow, and reports whether it did.
-func (c *Conn) startExtraReader(ctx context.Context) bool {
+// startExtraReader starts one of up to limit extra readers if the budget allows, and reports whether it did.
+func (c *Conn) startExtraReader(ctx context.Context, limit int32) bool {
 	size, _ := MemoryBytes(c.cfg.Writable)
-	if c.readers.extra.Add(1) <= maxExtraReaders && c.cfg.Readers.Charge(size) {
+	if c.readers.extra.Add(1) <= limit && c.cfg.Readers.Charge(size) {
 		r := c.newReader()
 		c.handlers.Go(func() { r.runExtra(ctx) })
 		return true
@@ -98,7 +108,7 @@ func (c *Conn) startExtraReader(ctx context.Context) bool {
 // runExtra runs an extra reader and then releases its share of the limits.
 func (r *reader) runExtra(ctx context.Context) {
 	r.isExtra = true
-	r.lastWrite = time.Now()
+	r.lastBusy = time.Now()
 	r.run(ctx)
 	r.cfg.Readers.Release(handover.SlotBytes(len(r.buf.Bytes)))
 	r.readers.extra.Add(-1)
@@ -107,9 +117,14 @@ func (r *reader) runExtra(ctx context.Context) {
 // run serves requests until the connection stops or the reader is no longer needed. It frees r.buf.
 func (r *reader) run(ctx context.Context) {
 	defer r.free(r.buf)
-	for {
+	for inRow := 1; ; inRow++ {
 		next, err := r.serveNext(ctx)
+		if next == readAgain && inRow%busyReads == 0 {
+			r.lastBusy = time.Now()
+			r.startExtraReader(ctx, r.readers.maxBusy)
+		}
 		if next == awaitRequest {
+			inRow = 0
 			if r.retire() {
 				return
 			}
@@ -171,7 +186,7 @@ func (r *reader) receive(ctx context.Context) (message []byte, pending *request,
 
 // leave makes the reader unavailable if another one is available or can be started.
 func (r *reader) leave(ctx context.Context) bool {
-	if r.readers.available.Add(-1) > 0 || r.startExtraReader(ctx) {
+	if r.readers.available.Add(-1) > 0 || r.startExtraReader(ctx, maxExtraReaders) {
 		return true
 	}
 	r.readers.available.Add(1)
@@ -187,13 +202,13 @@ func (r *reader) serveWrite(ctx context.Context, pending *request, message []byt
 	}
 	r.handle(pending, message)
 	r.release(handlerBytes)
-	r.lastWrite = time.Now()
+	r.lastBusy = time.Now()
 	return readAgain
 }
 
 // retire makes an idle extra reader unavailable if another one is available.
 func (r *reader) retire() bool {
-	if !r.isExtra || time.Since(r.lastWrite) < readerIdleTime {
+	if !r.isExtra || time.Since(r.lastBusy) < readerIdleTime {
 		return false
 	}
 	if r.readers.available.Add(-1) > 0 {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"log/slog"
+	"runtime"
 	"testing"
 	"time"
 
@@ -37,6 +38,13 @@ func (f *stalledFS) Writev(_ <-chan struct{}, in *gofuse.WriteIn, data [][]byte)
 		return 0, gofuse.EIO
 	}
 	return in.Size, gofuse.OK
+}
+
+// StatFs runs on a reader, which it holds until the test lets it go.
+func (f *stalledFS) StatFs(<-chan struct{}, *gofuse.InHeader, *gofuse.StatfsOut) gofuse.Status {
+	f.arrived <- struct{}{}
+	<-f.proceed
+	return gofuse.OK
 }
 
 func initRequest() []byte {
@@ -123,6 +131,46 @@ func TestConcurrentWrites(t *testing.T) {
 			if unique, errno := receiveReply(t, device); errno != 0 {
 				t.Errorf("request %d returned %v", unique, errno)
 			}
+		}
+		for account.Used() > 0 {
+			time.Sleep(10 * time.Millisecond)
+		}
+	}
+}
+
+// A backlog of requests gets as many readers as the cores and the budget allow. They answer each request once, and
+// end afterwards.
+func TestBusyConnectionGetsMoreReaders(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
+	bufferBytes, _ := MemoryBytes(true)
+	for _, c := range []struct{ cores, allowed, want int64 }{{2, 8, 0}, {12, 8, 3}, {12, 1, 1}} {
+		runtime.GOMAXPROCS(int(c.cores))
+		const backlog, total = 8, 40 * busyReads
+		account := budgettest.Group(budget.Memory, c.allowed*bufferBytes+1).Account(budget.Memory)
+		fs := &stalledFS{arrived: make(chan struct{}, total), proceed: make(chan struct{})}
+		device := serveSocket(t, fs, account)
+		defer close(fs.proceed)
+		answered := make(map[uint64]bool)
+		for i := range uint64(total + backlog) {
+			if i < total {
+				send(t, device, bytesOf(&gofuse.InHeader{Opcode: opStatfs, Unique: 10 + i}))
+			}
+			if i == total-1 {
+				if got := account.Used() / bufferBytes; got != c.want {
+					t.Fatalf("%+v: %d extra readers", c, got)
+				}
+				for len(fs.arrived) < len(answered)+1+int(c.want) { // each reader holds a request
+					time.Sleep(time.Millisecond)
+				}
+			}
+			if i >= backlog {
+				fs.proceed <- struct{}{}
+				unique, _ := receiveReply(t, device)
+				answered[unique] = true
+			}
+		}
+		if len(answered) != total {
+			t.Errorf("%+v: %d of %d requests were answered", c, len(answered), total)
 		}
 		for account.Used() > 0 {
 			time.Sleep(10 * time.Millisecond)
