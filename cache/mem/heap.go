@@ -2,6 +2,8 @@ package mem
 
 import (
 	"context"
+	"os"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
@@ -9,11 +11,39 @@ import (
 	"github.com/shardwell/shardwell/base/backoff"
 )
 
-// heapIdleTime is the time without a garbage collection after which the process counts as idle.
-const heapIdleTime = 30 * time.Second
+const (
+	// heapIdleTime is the time without a garbage collection after which the process counts as idle.
+	heapIdleTime = 30 * time.Second
+	// garbagePerCore keeps the rate of collections the same however many cores allocate.
+	garbagePerCore = 4 << 20
+	// minHeapBytes is the heap from which the runtime computes its goal if less is live.
+	minHeapBytes = 4 << 20
+)
+
+// SpaceCollections lets at least 4 MiB of garbage for each core accumulate between garbage collections, but no more
+// than maxBytes, until ctx is done. The runtime alone collects whenever the heap has doubled. Cached data is not in
+// the heap, so with many cores that would stop all of them about 100 times a second. A larger heap still only
+// doubles, and the memory limit still applies. The effect is process-wide, and none if GOGC is set.
+func SpaceCollections(ctx context.Context, maxBytes int64) {
+	if os.Getenv("GOGC") != "" {
+		return
+	}
+	for current := 100; ; {
+		garbageBytes := min(maxBytes, garbagePerCore*int64(runtime.GOMAXPROCS(0)))
+		scannedBytes := metric("/gc/heap/live:bytes") + metric("/gc/scan/stack:bytes")
+		percent := int(max(100, garbageBytes*100/max(minHeapBytes, int64(scannedBytes))))
+		if percent != current { // setting it stops the world
+			debug.SetGCPercent(percent)
+			current = percent
+		}
+		if backoff.Sleep(ctx, time.Second) != nil {
+			return
+		}
+	}
+}
 
 // TrimIdleHeap returns the free part of the Go heap to the system whenever the process is idle, until ctx is
-// done. The runtime alone keeps about twice the live heap. The effect is process-wide.
+// done. The runtime alone keeps the space of one collection's garbage. The effect is process-wide.
 func TrimIdleHeap(ctx context.Context) {
 	for {
 		before := collections()
@@ -27,8 +57,10 @@ func TrimIdleHeap(ctx context.Context) {
 }
 
 // collections returns the number of completed garbage collections.
-func collections() uint64 {
-	samples := []metrics.Sample{{Name: "/gc/cycles/total:gc-cycles"}}
+func collections() uint64 { return metric("/gc/cycles/total:gc-cycles") }
+
+func metric(name string) uint64 {
+	samples := []metrics.Sample{{Name: name}}
 	metrics.Read(samples)
 	return samples[0].Value.Uint64()
 }

@@ -116,6 +116,10 @@ func (d *daemon) run(ctx context.Context, socket net.Listener) error {
 		mem.TrimIdleHeap(ctx)
 		return nil
 	})
+	group.Go(func() error {
+		mem.SpaceCollections(ctx, d.node.GarbageBytes())
+		return nil
+	})
 	err := group.Wait()
 	if stoppedBy(ctx, err) {
 		return nil

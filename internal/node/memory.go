@@ -55,7 +55,7 @@ func (n *Node) allocateMemory() (err error) {
 		return fmt.Errorf("memory of %d bytes: %w: raise --memory", limit, err)
 	}
 	n.metadataBytes = min(meta.DefaultMemoryBytes, n.heapLimit/metadataShare)
-	n.budget.SetLimit(budget.Memory, n.heapLimit-n.heapLimit/garbageShare-n.metadataBytes)
+	n.budget.SetLimit(budget.Memory, n.heapLimit-n.GarbageBytes()-n.metadataBytes)
 	n.budget.SetLimit(budget.Descriptors, descriptorLimit()/descriptorShare)
 	n.buffers = kernel.NewBuffers(shares.ReplyBytes)
 	n.log.Debug("memory allocated", "limit", limit, "arena", shares.ArenaBytes, "replies", shares.ReplyBytes,
@@ -66,6 +66,9 @@ func (n *Node) allocateMemory() (err error) {
 // HeapLimit returns the Go heap's share of the memory limit, in bytes. The setting is process-wide,
 // so the program that owns the process passes it to [runtime/debug.SetMemoryLimit].
 func (n *Node) HeapLimit() int64 { return n.heapLimit }
+
+// GarbageBytes returns the part of [Node.HeapLimit] that no tenant can take.
+func (n *Node) GarbageBytes() int64 { return n.heapLimit / garbageShare }
 
 // descriptorLimit returns the number of files that the process may have open.
 func descriptorLimit() int64 {
