@@ -134,6 +134,33 @@ func (s *scheduler) pauseExact(l *lane) {
 	l.exactFailed = time.Now()
 }
 
+// Has reports whether the bytes [off, off+n) are on this node or on their way.
+func (f *File) Has(off, n int64) bool {
+	o, g := f.obj, f.obj.c.cfg.Geometry
+	for part, rest := splitChunk(g, g.SpanOf(o.Size, off, n)); part.Count > 0; part, rest = splitChunk(g, rest) {
+		if o.unrequestedBytes(part) > 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// TransientBytes reports whether this node has no room to retain more of the object. If so, it also returns how
+// much new data stays until newer data evicts it: three quarters of the memory tier, as for prefetching, or the half
+// of the disk's relay reserve that a batch of evictions spares.
+func (f *File) TransientBytes() (bytes int64, full bool) {
+	o, c := f.obj, f.obj.c
+	blockBytes := c.cfg.Geometry.BlockBytes
+	if c.cfg.HasRoom(o.Object, o.id, blockBytes) {
+		return 0, false
+	}
+	blocks := int64(c.pages.max-c.pages.maxOwned) * 3 / 4
+	if o.disk.admits() {
+		blocks = max(blocks, o.disk.capacity.Load()/2)
+	}
+	return blocks * blockBytes, true
+}
+
 // LoadChunk is like Load for the whole chunk around offset off, but does nothing if the block at off is cached or
 // on its way. It returns how many bytes were missing. The read that follows reports any error.
 //

@@ -64,6 +64,7 @@ var groups = []group{
 	{"trainingRequests", (*bench).trainingRequests},
 	{"recordsSparse", (*bench).recordsSparse},
 	{"recordsShuffle", (*bench).recordsShuffle},
+	{"recordsOpenShards", (*bench).recordsOpenShards},
 	{"compareTraining", (*bench).compareTraining},
 	{"compareRestore", (*bench).compareRestore},
 	{"compareRanks", (*bench).compareRanks},

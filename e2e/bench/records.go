@@ -38,8 +38,10 @@ type recordsRun struct {
 
 func recordKey(file int) string { return fmt.Sprintf("records/part-%03d.rec", file) }
 
-// withRecords calls f once in each round. Each node has a cache of cacheSize.
-func (b *bench) withRecords(nodes int, cacheSize string, fileBytes int64, f func(recordsRun) error) error {
+// withRecords calls f once in each round. Each node has a cache of cacheSize, and the given flags.
+func (b *bench) withRecords(
+	nodes int, cacheSize string, fileBytes int64, f func(recordsRun) error, flags ...string,
+) error {
 	return withFileStore(func(s *fileStore) error {
 		for i := range recordFiles {
 			if err := s.addCheckpoint(recordKey(i), fileBytes); err != nil {
@@ -48,6 +50,7 @@ func (b *bench) withRecords(nodes int, cacheSize string, fileBytes int64, f func
 		}
 		opts := loaderCluster(nodes, s)
 		opts.CacheSize = cacheSize
+		opts.Flags = append(opts.Flags, flags...)
 		for range b.rounds {
 			err := with(opts, func(c *cluster.Cluster) error {
 				c.Origin.SetProfile(recordsProfile)
@@ -204,6 +207,54 @@ func (b *bench) recordsShuffle() error {
 		b.emit("shard_shuffle_requests_per_chunk", samples, evidence, "target at most 4, at one origin copy")
 	}
 	return err
+}
+
+// recordsOpenShards has each worker keep two shards open and read all their samples in random order. The dataset has
+// almost three times the size of the cache. Once the cache is full, the open shards fit neither its relay reserve nor
+// the node's memory.
+func (b *bench) recordsOpenShards() error {
+	const workers, shardsAtOnce, shardBytes = 2, 2, 734 << 20 / recordFiles
+	var samples []float64
+	var evidence []string
+	err := b.withRecords(1, "256Mi", shardBytes, func(r recordsRun) error {
+		// Only bytes count, and a short latency saves minutes.
+		r.Origin.SetProfile(origin.Profile{Rate: recordsProfile.Rate, FirstByte: 5 * time.Millisecond})
+		took, err := atOnce(workers, func(worker int) (err error) {
+			rng := rand.New(rand.NewPCG(seed, uint64(worker)))
+			for first := worker * shardsAtOnce; err == nil && first < recordFiles; first += workers * shardsAtOnce {
+				err = r.readShuffled(rng, first, shardsAtOnce)
+			}
+			return err
+		})
+		gets := r.Origin.Requests().Of(origin.OpGet)
+		samples = append(samples, float64(gets.Bytes())/(recordFiles*shardBytes))
+		evidence = append(evidence, fmt.Sprintf("%.1f s: %v", took.Seconds(), gets))
+		return err
+	}, "--relay-reserve", "26Mi", "--memory", "512Mi")
+	if err == nil {
+		b.emit("shard_shuffle_copies", samples, evidence, "origin bytes over the dataset's size; target at most 1.2")
+	}
+	return err
+}
+
+// readShuffled opens count files, starting with the given one, and reads all their samples in random order.
+func (r recordsRun) readShuffled(rng *rand.Rand, first, count int) error {
+	var files []*os.File
+	for i := range count {
+		f, err := os.Open(filepath.Join(r.mounts[0], recordKey(first+i)))
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		files = append(files, f)
+	}
+	buf := make([]byte, sampleBytes)
+	for _, i := range rng.Perm(count * (len(r.data) / sampleBytes)) {
+		if err := r.check(files[i%count], buf, i/count*sampleBytes); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // trainingRequests counts the GET requests in the first epoch of the row cap40.

@@ -46,6 +46,7 @@ type stream struct {
 	used     uint32
 	reads    uint32 // reads that advanced the stream
 	waited   bool   // a read has waited for the origin
+	missed   bool   // a read of this record was not cached; see chooseUnit
 }
 
 // fromStart reports whether s began at the start of the file. The first pages may have been read

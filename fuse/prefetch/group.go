@@ -70,6 +70,7 @@ type Group struct {
 	histories  *simplelru.LRU[historyKey, entry]
 	capacity   int64 // result of Capacity at capacityAt
 	capacityAt time.Time
+	reserved   []*pass // see reserve
 }
 
 // A historyKey identifies a history. Names are hashed because they can be long.

@@ -2,6 +2,7 @@ package prefetch
 
 import (
 	"context"
+	"slices"
 	"time"
 )
 
@@ -16,10 +17,21 @@ const (
 	// Reads outside of whole chunks reduce the recorded waste by 1/retryShare of their size. A mount that has
 	// returned to blocks thus tries chunks again, which adds at most that fraction to its traffic.
 	retryShare = 8
+	// A pass over a file has ended after passIdleTime without a read. Its first and last 1/passShare count as its
+	// start and its end.
+	passIdleTime = 10 * time.Second
+	passShare    = 8
+	// One in storeInterval records is stored although the cache is full, because only a store evicts the data of
+	// a job that has ended.
+	storeInterval = 1024
 )
 
-// A recordFile is a [File] that can fetch more or less than the blocks of a read. Both methods block.
+// A recordFile is a [File] that can fetch more or less than the blocks of a read. ReadExact and LoadChunk block.
 type recordFile interface {
+	// Has reports whether a range is cached on this node, or on its way.
+	Has(off, n int64) bool
+	// TransientBytes reports whether the cache is full, and how much new data it then holds before evicting it.
+	TransientBytes() (bytes int64, full bool)
 	// ReadExact passes a range from the origin to send without caching it, and reports whether it did.
 	ReadExact(ctx context.Context, off, n int64, send func([][]byte)) bool
 	// LoadChunk fetches the chunk around off unless that byte is cached, and returns the bytes that were missing.
@@ -42,8 +54,47 @@ type recordHistory struct {
 	start      int64   // a value of typeHistory.records
 	workingSet float64 // in bytes, according to the reads before start; 0 if unknown
 	unread     int64   // bytes that were fetched in whole chunks and not read yet
-	loaded     int64   // bytes that were fetched in whole chunks during this pass over the file
+	loaded     int64   // bytes that were fetched in whole chunks since the readers came to the file
 	perOpen    int64   // bytes that were read through the latest descriptor
+	pass       pass
+}
+
+// A pass describes the random reads of a file since it was last idle.
+type pass struct {
+	size, read int64 // in bytes
+	lastRead   time.Time
+}
+
+// advance counts n bytes that were read from a file of size bytes.
+func (p *pass) advance(size, n int64) {
+	if time.Since(p.lastRead) > passIdleTime || p.read > 2*size { // the latter for a reader that never leaves
+		*p = pass{size: size}
+	}
+	p.read += n
+	p.lastRead = time.Now()
+}
+
+func (p *pass) isEnding() bool {
+	body := p.size - 2*blockBytes // see isRecord
+	return p.read >= body-body/passShare || time.Since(p.lastRead) > passIdleTime
+}
+
+// reserve reports whether the file of p has a place among the spaceBytes in which a full cache holds new data.
+// Every chunk of a shuffled file is needed until its pass ends, so more files would evict each other's chunks.
+// After the start of a pass, too much of a chunk has been read already. g.mu must be held.
+func (g *Group) reserve(p *pass, recordBytes, spaceBytes int64) bool {
+	g.reserved = slices.DeleteFunc(g.reserved, (*pass).isEnding)
+	for _, other := range g.reserved {
+		if other == p {
+			return true
+		}
+		spaceBytes -= other.size
+	}
+	if p.size > spaceBytes || p.isEnding() || p.read > p.size/passShare+minRecords*recordBytes {
+		return false
+	}
+	g.reserved = append(g.reserved, p)
+	return true
 }
 
 // isRecord reports whether the latest read of s is a short one at a random place. The first and the last block
@@ -57,9 +108,13 @@ func (r *reading) isRecord(s *stream) bool {
 // chooseUnit records a read of n bytes that has advanced s, and returns what to fetch if the read misses.
 func (r *Reader) chooseUnit(s *stream, n int64) unit {
 	g := r.group
-	if !g.sawLargeDataset.Load() || !r.isRecord(s) {
+	records, ok := r.file.(recordFile)
+	if !ok || !g.sawLargeDataset.Load() || !r.isRecord(s) {
 		return unitBlocks
 	}
+	hit := records.Has(s.next-n, n)
+	s.missed = s.missed || !hit // the rest of a record is in the block that its first read has fetched
+	spaceBytes, full := records.TransientBytes()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	all, file := r.recordHistories()
@@ -69,16 +124,18 @@ func (r *Reader) chooseUnit(s *stream, n int64) unit {
 	}
 	maxWaste := g.maxChunkWaste()
 	file.perOpen = r.total
-	file.countUse(all, n, maxWaste)
+	file.countRead(all, r.size, n, !s.missed, maxWaste)
 
 	workingSet := file.estimate(all, r.size, s.reads == 1)
 	// Chance alone does not give a file twice its share of the reads. A worker that waits for chunks loses its share
 	// to the other workers, so a file that has had one chunk goes on getting them.
 	consumed := file.loaded > 0 || workingSet <= min(capacity, all.datasetBytes/2)
+	wantsChunk := file.loaded < r.size && (all.chunkWaste < 0 || consumed && all.chunkWaste < maxWaste)
 	switch {
-	case file.loaded < r.size && (all.chunkWaste < 0 || consumed && all.chunkWaste < maxWaste):
+	case hit:
+	case wantsChunk && (!full || g.reserve(&file.pass, n, spaceBytes)):
 		return unitChunk
-	case workingSet/sparseFactor > capacity:
+	case workingSet/sparseFactor > capacity, full && all.records%storeInterval != 0:
 		return unitExact
 	}
 	return unitBlocks
@@ -87,10 +144,14 @@ func (r *Reader) chooseUnit(s *stream, n int64) unit {
 // maxChunkWaste returns the bound of typeHistory.chunkWaste in bytes. g.mu must be held.
 func (g *Group) maxChunkWaste() int64 { return min(g.capacityBytes(), g.Bytes) }
 
-// countUse reduces the waste of whole chunks after n bytes of the file were read.
-func (h *recordHistory) countUse(all *typeHistory, n, maxWaste int64) {
+// countRead counts n bytes that were read from a file of size bytes. Only a hit is a use of a whole chunk.
+func (h *recordHistory) countRead(all *typeHistory, size, n int64, hit bool, maxWaste int64) {
+	h.pass.advance(size, n)
 	used := min(n, h.unread)
 	h.unread -= used
+	if !hit {
+		used = 0
+	}
 	// Reading counts twice, so that chunks continue for as long as half of their bytes are read.
 	all.chunkWaste = max(all.chunkWaste-2*used, -maxWaste)
 	if all.chunkWaste > 0 {
@@ -108,7 +169,7 @@ func (r *Reader) countUnseenUse() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	all, file := r.recordHistories()
-	file.countUse(all, file.perOpen, g.maxChunkWaste())
+	file.countRead(all, r.size, file.perOpen, true, g.maxChunkWaste())
 }
 
 // recordHistories returns the histories of the file's type and of the file. Group.mu must be held.
@@ -130,7 +191,7 @@ func (h *recordHistory) estimate(all *typeHistory, size int64, beginsRecord bool
 	atLeast := float64(size) * float64(all.records-h.start) / float64(needed)
 	switch {
 	case atLeast > sparseFactor*float64(all.datasetBytes) && h.unread <= h.loaded/2:
-		*h = recordHistory{} // the readers had left the file, so a new pass begins
+		*h = recordHistory{pass: h.pass} // the readers had left the file, or are much slower than others
 	case h.reads >= needed:
 		h.reads = 0
 		h.start = all.records
@@ -145,11 +206,11 @@ func (h *recordHistory) estimate(all *typeHistory, size int64, beginsRecord bool
 // FetchRecord fetches the read for which [Reader.Read] returned p, if that needs another unit than blocks. It may
 // block. It returns true if it has passed the data to send, and otherwise the caller reads the file as usual.
 func (r *Reader) FetchRecord(ctx context.Context, p Progress, off, n int64, send func([][]byte)) bool {
-	records, ok := r.file.(recordFile)
-	switch {
-	case !ok || p.unit == unitBlocks:
+	records, _ := r.file.(recordFile) // other files have no unit but blocks
+	switch p.unit {
+	case unitBlocks:
 		return false
-	case p.unit == unitExact:
+	case unitExact:
 		return records.ReadExact(ctx, off, n, send)
 	}
 	fetched := records.LoadChunk(ctx, off) + records.LoadChunk(ctx, off+n-1)

@@ -60,6 +60,61 @@ func TestShuffledShardsAreFetchedInChunks(t *testing.T) {
 	})
 }
 
+// withEviction makes the reader's node retain roomBytes, and hold transientBytes of later data.
+func withEviction(roomBytes, transientBytes int64) func(*world) {
+	return func(w *world) {
+		w.local.roomBlocks = int(roomBytes / block)
+		w.local.transientBlocks = int(transientBytes / block)
+	}
+}
+
+func TestShuffledShardsAreFetchedOnceThroughAFullCache(t *testing.T) {
+	generate(func(seed uint64, r *rand.Rand) {
+		for _, ratio := range []float64{1.5, 3, 10} {
+			workers, atOnce, size := pick(r, 1, 2, 4), pick(r, 1, 2, 4), between(r, 16*mib, 40*mib)
+			l, net := newWorkload(r, workers), generateNetwork(r)
+			keys := shuffled(r, l.add(r, 24, size, numbered("%d.mds")))
+			l.shuffleWithin(r, keys, atOnce, between(r, 80*kib, 200*kib)).beyondCache(ratio)
+			transient := between(r, 16*mib, 160*mib)
+			w, _ := l.run(t, net, prefetch.Auto, withEviction(l.capacity, transient))
+			if got := w.local.bytes(nil); got > l.bytes()*12/10 {
+				t.Errorf("seed %d: fetched %d MiB of %d, with %d shards open and room for %d and %d MiB",
+					seed, got/mib, l.bytes()/mib, workers*atOnce, l.capacity/mib, transient/mib)
+			}
+		}
+	})
+}
+
+func TestShardsThatFitAFullCacheAreFetchedInChunks(t *testing.T) {
+	generate(func(seed uint64, r *rand.Rand) {
+		workers, atOnce, size := pick(r, 1, 2), pick(r, 1, 2), between(r, 16*mib, 64*mib)
+		l, net := newWorkload(r, workers), generateNetwork(r)
+		keys := shuffled(r, l.add(r, 24, size, numbered("%d.mds")))
+		l.shuffleWithin(r, keys, atOnce, between(r, 60*kib, 200*kib)).beyondCache(3)
+		w, _ := l.run(t, net, prefetch.Auto, withEviction(0, 2*int64(workers*atOnce)*size))
+		chunks := l.bytes() / (chunkBlocks * block)
+		if got := w.local.bytes(nil); w.local.requests > 4*chunks || got > l.bytes()*11/10 {
+			t.Errorf("seed %d: %d requests and %d MiB for %d chunks", seed, w.local.requests, got/mib, chunks)
+		}
+	})
+}
+
+// Chunks that are evicted before they are read must count as waste, although their files are read in full.
+func TestMissesAreNoUseOfAChunk(t *testing.T) {
+	generate(func(seed uint64, r *rand.Rand) {
+		l, net := newWorkload(r, 1), generateNetwork(r)
+		keys := shuffled(r, l.add(r, 32, 32*mib, numbered("%d.mds")))
+		l.shuffleWithin(r, keys, 2, block).beyondCache(12)
+		w, _ := l.run(t, net, prefetch.Auto, func(w *world) {
+			withEviction(0, chunkBlocks*block)(w)
+			w.hidesEviction = true
+		})
+		if got := w.local.bytes(nil); got > l.bytes()*14/10 {
+			t.Errorf("seed %d: fetched %d MiB of %d", seed, got/mib, l.bytes()/mib)
+		}
+	})
+}
+
 // A reader that takes a burst of records from each file looks at first like one that consumes the file.
 func TestUnusedChunksAreBounded(t *testing.T) {
 	generate(func(seed uint64, r *rand.Rand) {

@@ -51,6 +51,10 @@ type node struct {
 	linkFree time.Time
 	received map[string]int64 // bytes
 	requests int64
+
+	// If transientBlocks is set, the node retains roomBlocks more blocks. It evicts later ones, oldest first.
+	roomBlocks, transientBlocks int
+	transient                   []blockKey
 }
 
 func newNode(net network, upstream *node) *node {
@@ -114,7 +118,22 @@ func (n *node) transfer(obj chunk.Object, first, end int64) {
 		delay := max(time.Until(n.linkFree), seconds(bytes/rate))
 		n.mu.Unlock()
 		time.Sleep(delay)
-		close(n.arrival(obj.Key, i))
+		n.store(blockKey{obj.Key, i})
+	}
+}
+
+// store announces a block that has arrived.
+func (n *node) store(b blockKey) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	close(n.blocks[b])
+	n.roomBlocks--
+	if n.transientBlocks > 0 && n.roomBlocks < 0 {
+		n.transient = append(n.transient, b)
+	}
+	if len(n.transient) > n.transientBlocks {
+		delete(n.blocks, n.transient[0])
+		n.transient = n.transient[1:]
 	}
 }
 
@@ -161,16 +180,17 @@ func (n *node) bytes(match func(key string) bool) (sum int64) {
 
 // A world is a mount of a bucket, wired like package fuse.
 type world struct {
-	sizes        map[string]int64
-	keys         []string
-	layout       prefetch.Trace // whose metadata all files have
-	passthrough  bool           // a file that is complete at its open is read without the Reader
-	readBytes    atomic.Int64
-	local, owner *node
-	group        prefetch.Group
-	next         *nextfile.Prefetcher
-	tasks        sync.WaitGroup
-	stop         context.CancelFunc
+	sizes         map[string]int64
+	keys          []string
+	layout        prefetch.Trace // whose metadata all files have
+	passthrough   bool           // a file that is complete at its open is read without the Reader
+	hidesEviction bool           // other mounts take the space, so the files do not report a full cache
+	readBytes     atomic.Int64
+	local, owner  *node
+	group         prefetch.Group
+	next          *nextfile.Prefetcher
+	tasks         sync.WaitGroup
+	stop          context.CancelFunc
 
 	mu     sync.Mutex
 	needed map[blockKey]int64 // bytes of the blocks that were read
@@ -295,6 +315,22 @@ func (f *file) ReadExact(_ context.Context, off, n int64, _ func([][]byte)) bool
 	time.Sleep(owner.latency + seconds(float64(n)/owner.stream))
 	f.onWait(off, start)
 	return true
+}
+
+func (f *file) Has(off, n int64) bool {
+	for i := off / block; i*block < off+n; i++ {
+		if f.w.local.arrival(f.obj.Key, i) == nil {
+			return false
+		}
+	}
+	return true
+}
+
+func (f *file) TransientBytes() (int64, bool) {
+	n := f.w.local
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return int64(n.transientBlocks) * block * 3 / 4, n.transientBlocks > 0 && n.roomBlocks <= 0 && !f.w.hidesEviction
 }
 
 func (f *file) LoadChunk(_ context.Context, off int64) int64 {
@@ -430,7 +466,9 @@ func (f *file) load(off, n int64) {
 	}
 	w.local.fetch(f.obj, first, end, &w.local.fetches)
 	for i := first; i < end; i++ {
-		<-w.local.arrival(key, i)
+		if arrival := w.local.arrival(key, i); arrival != nil { // otherwise it has come and gone
+			<-arrival
+		}
 	}
 	if uncached >= 0 {
 		f.onWait(uncached*block, start)
