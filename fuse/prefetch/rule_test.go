@@ -296,7 +296,7 @@ func TestNonOwnerReceivesWhatItReads(t *testing.T) {
 
 // SEMANTICS O7: A small read at a random position normally downloads only the 256 KiB blocks that contain the
 // requested bytes. With `--prefetch auto`, the default, the mount may download more if the files that the job is
-// reading fit in the cache. It may download less if the dataset is far too large for the cache.
+// reading fit in the cache. It may download less if the dataset is too large for the cache.
 func TestRandomReadsDownloadTheObject(t *testing.T) {
 	generate(func(seed uint64, r *rand.Rand) {
 		net, size := generateNetwork(r), between(r, gib, 2*gib)
