@@ -2,6 +2,7 @@ package cache
 
 import (
 	"context"
+	"errors"
 	"io"
 	"runtime"
 	"time"
@@ -19,21 +20,25 @@ const (
 	// After probeInterval consecutive misses at an object's owners, only one exact read in probeInterval asks
 	// them first. A request to a peer takes almost as much CPU time as one to the origin.
 	probeInterval = 16
+	// maxExactBlocks allows for the kernel, which triples the read of a record whose predecessor it has cached.
+	maxExactBlocks = 2
 )
 
 // ReadExact gets the bytes [off, off+n) with one origin request from this node, passes them to send, and stores
 // nothing. The range must lie within the object. send must not retain its argument.
 //
-// ReadExact returns false without calling send if the caller should use ReadAt instead: n exceeds a block, the
-// data is cached, the link is full, [Config.MayBypass] refuses, or the request fails. ReadAt reports any error.
+// ReadExact returns false without calling send if the caller should use ReadAt instead: n exceeds two blocks, the
+// data is cached, the link is full and the cache is not, [Config.MayBypass] refuses, or the request fails. ReadAt
+// reports any error.
 func (f *File) ReadExact(ctx context.Context, off, n int64, send func(parts [][]byte)) bool {
 	o, c := f.obj, f.obj.c
 	span, _ := splitChunk(c.cfg.Geometry, c.cfg.Geometry.SpanOf(o.Size, off, n))
 	origin, ok := c.cfg.Origin.(*OriginFetcher)
-	if !ok || n > c.cfg.Geometry.BlockBytes || o.unrequestedBytes(span) == 0 {
+	if !ok || n > maxExactBlocks*c.cfg.Geometry.BlockBytes || o.unrequestedBytes(span) == 0 {
 		return false
 	}
-	if !c.cfg.MayBypass(f.version, o.id) || !c.sched.allowsExact(f.lane) {
+	paused, linkFull := c.sched.exactState(f.lane)
+	if paused || !c.cfg.MayBypass(f.version, o.id) || linkFull && c.cfg.HasRoom(o.Object, o.id, n) {
 		return false
 	}
 	growStack()
@@ -45,14 +50,18 @@ func (f *File) ReadExact(ctx context.Context, off, n int64, send func(parts [][]
 		return false
 	}
 	start := time.Now()
-	buf, err := origin.readExact(ctx, req, off, n)
+	parts, err := origin.readExact(ctx, req, off, n)
+	defer func() {
+		for _, part := range parts {
+			origin.Arena.Put(part)
+		}
+	}()
 	if err != nil {
 		if ctx.Err() == nil {
 			c.sched.pauseExact(f.lane)
 		}
 		return false
 	}
-	defer origin.Arena.Put(buf)
 	req.Charge(n)
 	o.traffic.addReceived(n, FromOrigin)
 	c.stats.FetchedBytes[FromOrigin].Add(n)
@@ -62,7 +71,7 @@ func (f *File) ReadExact(ctx context.Context, off, n int64, send func(parts [][]
 	if f.onWait != nil {
 		f.onWait(off, start)
 	}
-	send([][]byte{buf[:n]})
+	send(parts)
 	return true
 }
 
@@ -99,8 +108,8 @@ func (o *object) fetchCached(ctx context.Context, req chunk.Request) bool {
 	return err == nil
 }
 
-// readExact returns an arena buffer that starts with the n bytes at off. The caller must release the buffer.
-func (f *OriginFetcher) readExact(ctx context.Context, req chunk.Request, off, n int64) ([]byte, error) {
+// readExact returns the n bytes at off in arena buffers. The caller must release them, also after an error.
+func (f *OriginFetcher) readExact(ctx context.Context, req chunk.Request, off, n int64) (parts [][]byte, _ error) {
 	trace := activity.From(ctx)
 	defer trace.Set(trace.Set(activity.Origin))
 	ctx, cancel := context.WithTimeout(ctx, req.ProgressTimeout)
@@ -115,17 +124,22 @@ func (f *OriginFetcher) readExact(ctx context.Context, req chunk.Request, off, n
 	if err != nil {
 		return nil, err
 	}
-	if _, err := io.ReadFull(body, buf[:n]); err != nil {
-		f.Arena.Put(buf)
-		return nil, err
+	for buf != nil {
+		part := buf[:min(n, int64(len(buf)))]
+		parts = append(parts, part)
+		n -= int64(len(part))
+		if _, err := io.ReadFull(body, part); err != nil || n == 0 {
+			return parts, err
+		}
+		buf = f.Arena.TryGet() // reads that hold a buffer must not wait for each other
 	}
-	return buf, nil
+	return parts, errors.New("no free buffer")
 }
 
-func (s *scheduler) allowsExact(l *lane) bool {
+func (s *scheduler) exactState(l *lane) (paused, linkFull bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return time.Since(l.exactFailed) >= exactPause && !l.window.Full(time.Now())
+	return time.Since(l.exactFailed) < exactPause, l.window.Full(time.Now())
 }
 
 func (s *scheduler) pauseExact(l *lane) {

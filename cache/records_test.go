@@ -35,7 +35,7 @@ func TestExactReadsAreCountedAndNotStored(t *testing.T) {
 	f.CountOriginTraffic(&fetched, nil, &requests)
 	var want int64
 	for range 100 {
-		n := 1 + rng.Int64N(block)
+		n := 1 + rng.Int64N(maxExactBlocks*block)
 		readsExactly(t, f, data, rng.Int64N(obj.Size-n), n)
 		want += n
 	}
@@ -91,6 +91,12 @@ func TestExactReadsPauseOnAFullLink(t *testing.T) {
 		if readsExactly(t, f, data, 5, 100) {
 			t.Error("a read was exact although another response had become slow")
 		}
+		hasRoom := r.cfg.HasRoom
+		r.cfg.HasRoom = func(chunk.Object, chunk.ObjectID, int64) bool { return false }
+		if !readsExactly(t, f, data, 5, 100) {
+			t.Error("a read took a whole block from a full link, although the cache could not keep it")
+		}
+		r.cfg.HasRoom = hasRoom
 		time.Sleep(time.Second)
 		if !readsExactly(t, f, data, 5, 100) {
 			t.Error("exact reads did not resume")

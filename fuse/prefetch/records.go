@@ -114,7 +114,11 @@ func (r *Reader) chooseUnit(s *stream, n int64) unit {
 	}
 	hit := records.Has(s.next-n, n)
 	s.missed = s.missed || !hit // the rest of a record is in the block that its first read has fetched
-	spaceBytes, full := records.TransientBytes()
+	var spaceBytes int64
+	var full bool
+	if !hit {
+		spaceBytes, full = records.TransientBytes()
+	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	all, file := r.recordHistories()
