@@ -109,12 +109,12 @@ func (o *object) fitsOnDisk() bool {
 
 // freeMemory returns how many more blocks can be referenced in memory. It may be negative.
 func (c *Cache) freeMemory() int64 {
-	return int64(c.pages.max-c.pages.maxOwned) - c.reserved[memorySpace].Load()
+	return c.pages.max.Load() - int64(c.pages.maxOwned) - c.reserved[memorySpace].Load()
 }
 
 // prefetchSpace returns how many more unread blocks o may have, and where.
 //
-// Prefetching uses at most three quarters of a space. An object may hold twice as much as remains
+// Prefetching uses at most three quarters of a space, and all of a loan. An object may hold twice as much as remains
 // free, so that an early reader leaves a share for later ones (Choudhury and Hahne, "Dynamic queue
 // length thresholds for shared-memory packet switches", 1998).
 func (o *object) prefetchSpace() (blocks int64, s space) {
@@ -126,8 +126,9 @@ func (o *object) prefetchSpace() (blocks int64, s space) {
 	if o.disk.admits() && !behind && (!hasReader || !o.disk.writes.lags(memoryLoad)) {
 		capacity[diskSpace] = min(o.disk.capacity.Load(), int64(c.cfg.Arena.Buffers())*refsPerBuffer)
 	}
-	capacity[memorySpace] = int64(c.pages.max - c.pages.maxOwned)
-	free := func(s space) int64 { return capacity[s]*3/4 - c.reserved[s].Load() }
+	capacity[diskSpace] = capacity[diskSpace] * 3 / 4
+	capacity[memorySpace] = c.pages.max.Load() - int64(c.pages.maxOwned+(c.pages.fixed-c.pages.maxOwned+3)/4)
+	free := func(s space) int64 { return capacity[s] - c.reserved[s].Load() }
 	if free(memorySpace) > free(diskSpace) {
 		s = memorySpace
 	}

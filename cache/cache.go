@@ -49,6 +49,9 @@ type Config struct {
 	Disk     Tier         // nil keeps blocks only in memory
 	Memory   MemoryPolicy // used only if Disk is nil; nil evicts the least recently used block
 
+	// Lender, if not nil, lets the memory tier grow into the extra buffers of Arena. That needs [Cache.Run].
+	Lender Lender
+
 	// Peers is tried first. It returns [chunk.ErrNotCached] if this node should read the origin.
 	// It may also be a [chunk.Hinter].
 	Peers  chunk.Fetcher
@@ -113,6 +116,7 @@ func (c *Config) setDefaults() {
 type Cache struct {
 	cfg           Config
 	pages         *pageStore
+	loan          loan
 	sched         *scheduler
 	traffic       trafficTable
 	streamed      streamedSet

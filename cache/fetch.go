@@ -254,7 +254,8 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 		o.moveRefToDisk(b.Index)
 	}
 	if pg != nil && o.disk != nil {
-		if o.keepsPages.Load() {
+		// On a link that needs a loan, the disk is too busy to read a block back for the peers that are about to ask.
+		if o.keepsPages.Load() || from == FromOrigin && f.file == nil && c.pages.borrowed() > 0 {
 			pg.kept.Store(true)
 		}
 		if mode := f.chooseWriteMode(b.Index, from); mode == writeNever {

@@ -64,11 +64,27 @@ const trimInterval = 15 * time.Second
 
 // Run returns unused memory to the system until ctx is done. Only a node without disks keeps its blocks.
 func (c *Cache) Run(ctx context.Context) {
-	for backoff.Sleep(ctx, trimInterval) == nil {
-		if c.cfg.Disk != nil {
-			c.pages.dropIfIdle()
+	var crowded <-chan struct{}
+	if c.cfg.Lender != nil {
+		crowded = c.cfg.Lender.Crowded()
+	}
+	trim := time.NewTicker(trimInterval)
+	defer trim.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-crowded:
+			for c.cfg.Lender.ShouldShrink() && !c.repayNow() && ctx.Err() == nil {
+				_ = backoff.Sleep(ctx, loanRetryDelay) // until the disk or the peers have taken their blocks
+			}
+		case <-trim.C:
+			if c.cfg.Disk != nil {
+				c.pages.dropIfIdle()
+			}
+			c.repayUnneeded()
+			c.cfg.Arena.Trim()
 		}
-		c.cfg.Arena.Trim()
 	}
 }
 

@@ -79,8 +79,8 @@ func TestMemoryEvictionClasses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newMemoryFixture(t, 128)
 		defer r.shutdown(t)
-		if got := OwnedCapacity(r.arena); got != 48 || r.pages.max != 64 {
-			t.Fatalf("%d blocks of %d are kept", got, r.pages.max)
+		if got := OwnedCapacity(r.arena); got != 48 || r.pages.fixed != 64 {
+			t.Fatalf("%d blocks of %d are kept", got, r.pages.fixed)
 		}
 		for _, step := range []struct {
 			what     string

@@ -38,15 +38,16 @@ type page struct {
 
 // A pageStore is the memory tier. Its methods never block.
 //
-// Pages use at most half of the arena. Another quarter is a relay reserve for blocks that peers are
+// Pages use half of the arena, and any buffers of a loan. Another quarter is a relay reserve for blocks that peers are
 // waiting for, which local readers cannot exhaust. The last quarter is always available as receive
 // buffers.
 type pageStore struct {
 	arena    *mem.Arena
 	policy   MemoryPolicy // nil puts all pages in class evict.Copy
 	gauge    *atomic.Int64
-	max      int
-	maxOwned int // part of max for classes above evict.Copy
+	fixed    int
+	max      atomic.Int64 // fixed and borrowed pages; set under mu
+	maxOwned int          // part of fixed for classes above evict.Copy
 	maxRelay int
 
 	mu                   sync.Mutex
@@ -63,9 +64,10 @@ type pageStore struct {
 func newPageStore(arena *mem.Arena, policy MemoryPolicy, gauge *atomic.Int64) *pageStore {
 	s := &pageStore{
 		arena: arena, policy: policy, gauge: gauge, index: make(map[pageKey]*page),
-		max: arena.Buffers() / 2, maxRelay: arena.Buffers() / 4,
+		fixed: arena.Buffers() / 2, maxRelay: arena.Buffers() / 4,
 		spares: make([]*page, sparePagesPerCPU*runtime.GOMAXPROCS(0)),
 	}
+	s.max.Store(int64(s.fixed))
 	if policy != nil {
 		s.maxOwned = OwnedCapacity(arena)
 	}
@@ -176,7 +178,7 @@ func (s *pageStore) addRelay(o *object, b chunk.Block) *page {
 // makeSpace reports whether a page of the given class fits, evicting one if necessary.
 func (s *pageStore) makeSpace(class evict.Class) bool {
 	ownedFull := class > evict.Copy && s.owned >= s.maxOwned
-	if s.used < s.max && !ownedFull {
+	if int64(s.used) < s.max.Load() && !ownedFull {
 		return true
 	}
 	for i := range s.lru {

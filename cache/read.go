@@ -125,7 +125,7 @@ func (f *File) finishRead(span chunk.Span, off int64, n int) {
 	o.releaseUnread(span.First, end)
 	keep := uint32(reorderBlocks)
 	if !f.once.Load() {
-		keep = max(keep, uint32(o.c.pages.max/16)) // the disk has omitted the blocks, and a slower peer may want them
+		keep = max(keep, uint32(o.c.pages.fixed/16)) // the disk has omitted the blocks, and a slower peer may want them
 	}
 	if (f.once.Load() || o.c.diskIsBehind()) && !o.rewound.Load() && end > keep {
 		o.c.pages.dropTransient(o.id, max(span.First, keep)-keep, end-keep)

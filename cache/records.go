@@ -168,7 +168,7 @@ func (f *File) TransientBytes() (bytes int64, full bool) {
 	if c.cfg.HasRoom(o.Object, o.id, blockBytes) {
 		return 0, false
 	}
-	blocks := int64(c.pages.max-c.pages.maxOwned) * 3 / 4
+	blocks := int64(c.pages.fixed-c.pages.maxOwned) * 3 / 4
 	if o.disk.admits() {
 		blocks = max(blocks, o.disk.capacity.Load()/2)
 	}

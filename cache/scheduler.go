@@ -16,6 +16,8 @@ import (
 const (
 	// maxRequests fills 100 Gbit/s through a relay tree with a delay of 0.7 s.
 	maxRequests = 1024
+	// minLeadChunks are prefetched of a file that is not short of memory. A reader at 300 MB/s needs them for S3.
+	minLeadChunks = 8
 	// maxLanes bounds the lanes whose window is remembered.
 	maxLanes = 1024
 	// Copies from other nodes are hashed into copyLanes lanes, so that a slow sender holds up few other objects.
@@ -52,7 +54,7 @@ type lane struct {
 	window   *window.Window
 	inFlight int64     // blocks charged by fetches and permits
 	requests int       // number of those fetches and permits
-	files    list.List // of *File with wanted ranges, oldest first
+	files    list.List // of *File with wanted ranges, the longest waiting first
 	search   searchState
 	queue    []*permit // by priority, then oldest first
 	permits  int       // granted and not yet released
@@ -195,10 +197,14 @@ func (s *scheduler) dispatch() {
 		if l.permits == 0 {
 			s.grant(l) // even with a full window, so that readahead cannot starve a drain
 		}
+		if first := l.files.Front(); first != nil {
+			first.Value.(*File).obj.c.borrow(l.window.Blocks())
+		}
 		for l.inFlight < l.window.Blocks() && l.requests < s.maxRequests {
 			if l.urgent() {
 				s.grant(l)
 			} else if f, span := s.pick(l); f != nil {
+				l.files.MoveToBack(f.entry) // the ranks that read one object take turns
 				s.start(f, span, chunk.Readahead)
 			} else if !s.grant(l) {
 				break
@@ -276,11 +282,23 @@ func (s *scheduler) nextRange(f *File) chunk.Span {
 	}
 	head := s.firstRequest(f, f.wanted.front())
 	blocks, _ := o.prefetchSpace()
+	if s.isShortOfMemory(f) {
+		head, _ = splitEvery(max(1, s.requestBlocks(f)/2), head)
+	}
 	if blocks < min(int64(head.Count), o.unread.Load()/2+1) {
 		return chunk.Span{} // while the reader has data, wait for more space instead of sending tiny requests
 	}
 	head.Count = uint32(min(int64(head.Count), blocks))
 	return head
+}
+
+// isShortOfMemory reports whether memory, rather than the link or the reader, limits how fast f is prefetched. A
+// request holds its memory until it ends, so smaller requests then get more data through. The caller holds s.mu.
+func (s *scheduler) isShortOfMemory(f *File) bool {
+	o, w := f.obj, f.lane.window
+	tier := o.c.pages.max.Load()
+	hasLittle := o.unread.Load() < minLeadChunks*int64(s.geometry.BlocksPerChunk())
+	return o.c.pages.borrowed() > 0 && !o.disk.admits() && hasLittle && o.c.freeMemory() < tier/2 && w.Blocks() > tier
 }
 
 // pause suspends the search for files with space. The caller holds s.mu.

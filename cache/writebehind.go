@@ -87,7 +87,7 @@ type writeQueue struct {
 func (q *writeQueue) load() float64 {
 	c := q.obj.c
 	file := float64(q.backlog.Load()*c.cfg.Geometry.BlockBytes) / float64(c.cfg.Geometry.Scale(maxBacklogBytes))
-	return max(file, float64(c.dirty.Load())/float64(c.pages.max/4+1))
+	return max(file, float64(c.dirty.Load())/float64(int64(c.pages.fixed)/4+c.pages.borrowed()*3/4+1))
 }
 
 // lags reports whether the disk has been too slow to bring the queue below the given load.
@@ -235,7 +235,7 @@ func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	ref := o.blockRefs[block]
-	if ref == nil || ref.space != memorySpace && c.reserved[memorySpace].Load() >= int64(c.pages.max)*3/4 {
+	if ref == nil || ref.space != memorySpace && c.reserved[memorySpace].Load() >= c.pages.max.Load()*3/4 {
 		return writeBuffered
 	}
 	position := o.position.Load()

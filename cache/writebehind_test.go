@@ -124,7 +124,7 @@ func TestOnlyStreamedBlocksAreWrittenDirectly(t *testing.T) {
 			case "stalls":
 				wantRead(t, f, data, 0, block)
 				f.Prefetch(0, obj.Size)
-				least, most = int64(r.pages.max/2), int64(r.pages.max*3/4)
+				least, most = int64(r.pages.fixed/2), int64(r.pages.fixed*3/4)
 			default:
 				f.Prefetch(0, obj.Size)
 			}

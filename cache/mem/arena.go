@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"unsafe"
 
@@ -23,18 +24,19 @@ var ErrInUse = errors.New("buffers are still in use")
 // ErrClosed is returned by [Arena.Get] after Close.
 var ErrClosed = errors.New("arena is closed")
 
-// An Arena is a fixed set of reference-counted buffers of equal size. Its methods are safe for
-// concurrent use.
+// An Arena is a set of reference-counted buffers of equal size. Its methods are safe for concurrent use.
 type Arena struct {
 	bufBytes int
+	fixed    int // see Buffers
 	mapping  []byte
 	base     uintptr
 
-	mu      sync.Mutex
-	free    []uint32 // a stack, so that recently used memory is reused first
-	refs    []int32  // reference count of each buffer
-	waiters []*waiter
-	closed  bool
+	mu       sync.Mutex
+	free     []uint32 // a stack, so that recently used memory is reused first
+	withheld []uint32 // not resident, and not available before Grow
+	refs     []int32  // reference count of each buffer
+	waiters  []*waiter
+	closed   bool
 
 	// Counts of the buffers at the bottom of free.
 	unused  int // since the latest Trim
@@ -49,14 +51,18 @@ type waiter struct {
 // New maps an arena. It rounds bufBytes up to whole pages, and totalBytes down to whole buffers but
 // at least [MinBuffers]. Memory becomes resident on first use. It fails for a negative or zero
 // buffer size, a negative total, 2^31 or more buffers, or if mmap does.
-func New(bufBytes int, totalBytes int64) (*Arena, error) {
-	if bufBytes <= 0 || totalBytes < 0 {
+func New(bufBytes int, totalBytes int64) (*Arena, error) { return NewGrowable(bufBytes, totalBytes, 0) }
+
+// NewGrowable is like [New], but also maps extraBytes for [Arena.Grow].
+func NewGrowable(bufBytes int, totalBytes, extraBytes int64) (*Arena, error) {
+	if bufBytes <= 0 || totalBytes < 0 || extraBytes < 0 {
 		return nil, fmt.Errorf("memory arena of %d bytes in buffers of %d: sizes must be positive", totalBytes,
 			bufBytes)
 	}
 	page := unix.Getpagesize()
 	bufBytes = (bufBytes + page - 1) / page * page
-	n := max(MinBuffers, totalBytes/int64(bufBytes))
+	fixed := max(MinBuffers, totalBytes/int64(bufBytes))
+	n := fixed + extraBytes/int64(bufBytes)
 	if n > 1<<31-1 {
 		return nil, fmt.Errorf("memory arena of %d bytes in buffers of %d: too many buffers", totalBytes, bufBytes)
 	}
@@ -70,13 +76,17 @@ func New(bufBytes int, totalBytes int64) (*Arena, error) {
 		bufBytes: bufBytes,
 		mapping:  mapping,
 		base:     uintptr(unsafe.Pointer(unsafe.SliceData(mapping))),
-		free:     make([]uint32, n),
+		fixed:    int(fixed),
 		refs:     make([]int32, n),
-		unused:   int(n),
-		trimmed:  int(n),
+		unused:   int(fixed),
+		trimmed:  int(fixed),
 	}
-	for i := range a.free {
-		a.free[i] = uint32(int(n) - 1 - i)
+	for i := n - 1; i >= 0; i-- {
+		if i < fixed {
+			a.free = append(a.free, uint32(i))
+		} else {
+			a.withheld = append(a.withheld, uint32(i))
+		}
 	}
 	return a, nil
 }
@@ -93,15 +103,56 @@ func hugePageAdvice(pageBytes int) int {
 // BufBytes returns the length of each buffer.
 func (a *Arena) BufBytes() int { return a.bufBytes }
 
-// Buffers returns the number of buffers.
-func (a *Arena) Buffers() int { return len(a.refs) }
+// Buffers returns the number of buffers, apart from those of [Arena.Grow].
+func (a *Arena) Buffers() int { return a.fixed }
+
+// Grow adds n buffers, and reports whether the mapping had room for them. Callers that already wait in Get are served
+// by the next Put.
+func (a *Arena) Grow(n int) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	rest := len(a.withheld) - n
+	if rest < 0 {
+		return false
+	}
+	a.free = slices.Insert(a.free, 0, a.withheld[rest:]...)
+	a.withheld = a.withheld[:rest]
+	a.unused += n
+	a.trimmed += n
+	return true
+}
+
+// Shrink undoes [Arena.Grow] for up to n free buffers, and returns their memory to the system. It returns their number.
+func (a *Arena) Shrink(n int) (removed int) {
+	for removed < n && a.shrinkOne() {
+		removed++
+	}
+	return removed
+}
+
+// shrinkOne removes one buffer, so that allocations do not wait for all.
+func (a *Arena) shrinkOne() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.closed || len(a.free) == 0 || len(a.refs)-len(a.withheld) == a.fixed {
+		return false
+	}
+	_ = unix.Madvise(a.buf(a.free[0]), unix.MADV_DONTNEED) // otherwise the memory stays resident
+	a.withheld = append(a.withheld, a.free[0])
+	a.free = a.free[1:]
+	a.unused = max(0, a.unused-1)
+	a.trimmed = max(0, a.trimmed-1)
+	return true
+}
 
 // InUse returns the number of allocated buffers.
 func (a *Arena) InUse() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return len(a.refs) - len(a.free)
+	return a.inUse()
 }
+
+func (a *Arena) inUse() int { return len(a.refs) - len(a.withheld) - len(a.free) }
 
 // Get allocates a buffer with arbitrary contents. If none is free, callers wait in FIFO order. The
 // error is that of ctx or [ErrClosed].
@@ -244,7 +295,7 @@ func (a *Arena) Close() error {
 	if a.closed {
 		return nil
 	}
-	if n := len(a.refs) - len(a.free); n > 0 {
+	if n := a.inUse(); n > 0 {
 		return fmt.Errorf("close memory arena: %d %w", n, ErrInUse)
 	}
 	a.closed = true

@@ -44,7 +44,8 @@ func limitIn(root fs.FS) (bytes int64, ok bool) {
 
 const (
 	arenaShare    = 3        // the arena gets 1/arenaShare of the memory that is not fixed
-	maxArenaBytes = 4 << 30  // more buffers do not increase throughput
+	maxArenaBytes = 4 << 30  // beyond that, the arena grows only while a link needs it
+	maxExtraBytes = 8 << 30  // with the above, what 200 Gbit/s carry in half a second
 	heapPercent   = 90       // of the remainder; GOMEMLIMIT does not count kernel memory
 	minGoBytes    = 32 << 20 // a smaller heap is collected almost continuously
 )
@@ -52,6 +53,7 @@ const (
 // A Budget divides a memory limit, in bytes.
 type Budget struct {
 	ArenaBytes int64 // for [New]
+	ExtraBytes int64 // for [NewGrowable]; what the arena uses of them is taken from the Go heap
 	GoMemLimit int64 // for debug.SetMemoryLimit
 }
 
@@ -60,5 +62,6 @@ type Budget struct {
 func Divide(limitBytes, fixedBytes int64) Budget {
 	rest := max(0, limitBytes-max(0, fixedBytes))
 	arena := min(rest/arenaShare, maxArenaBytes)
-	return Budget{ArenaBytes: arena, GoMemLimit: max(minGoBytes, (rest-arena)/100*heapPercent)}
+	heap := max(minGoBytes, (rest-arena)/100*heapPercent)
+	return Budget{ArenaBytes: arena, ExtraBytes: min(heap/2, maxExtraBytes), GoMemLimit: heap}
 }

@@ -44,7 +44,7 @@ func startDaemon(ctx context.Context, s streams, cfg config.Config, settings aut
 		keeper.Close()
 		return nil, err
 	}
-	debug.SetMemoryLimit(n.HeapLimit())
+	n.FollowHeapLimit(func(bytes int64) { debug.SetMemoryLimit(bytes) })
 	d := &daemon{
 		cfg: cfg, settings: settings, node: n,
 		server: control.NewServer(n, node.Version, log), stopped: make(chan struct{}),

@@ -28,6 +28,7 @@ nav:
           - guides/trial.md
           - guides/cluster.md
           - guides/kubernetes.md
+          - guides/sizing.md
       - Read and write data:
           - guides/mounting.md
           - guides/loading-data.md

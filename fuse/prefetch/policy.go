@@ -10,6 +10,16 @@ const (
 	maxGrowth = 32
 	// The lookahead of a stream that skips more than 1/gapShare of what it reads stays at the owners.
 	gapShare = 8
+	// sliceBytes is the length from which a stream after a seek counts as a slice of the file rather than a record.
+	// If their data stays cached, slices may leave as much more unread as the link carries in about a second.
+	sliceBytes = 2 << 20
+	// A shard that continues the previous one starts with half of its distance, and gains startGrowth times what it
+	// reads. The readers of a synchronous job open their files together, and each needs its first chunks first.
+	startGrowth = 4
+	// If the owners load ahead, 1/localShare of the distance comes to this node, but at least minLocalBytes. That is
+	// about the ratio of the horizons of peers and of the origin.
+	localShare    = 3
+	minLocalBytes = 64 << 20
 	// headerLimit exceeds the header that all ranks of a job read before they turn to their own parts.
 	headerLimit = 4 << 20
 )
@@ -69,6 +79,7 @@ type position struct {
 	off    int64 // of the read
 	path   chunk.Conditions
 	limit  int64 // bytes of lookahead that the stream may have
+	fits   bool  // the cluster could cache the file, and what is known of its dataset
 	spare  int64 // see typeHistory.spareBytes
 }
 
@@ -113,8 +124,13 @@ func (p position) guessFromStart() guess {
 func (p position) guessAfterSeek() guess {
 	s := p.stream
 	g := guess{likely: s.run / speculationShare}
-	if s.run >= streamBytes {
-		g.possible = min(maxGrowth*s.run, max(0, s.ahead-s.next)+p.spare)
+	spare := p.spare
+	if s.run >= sliceBytes && p.fits {
+		spare += pace.Limit(p.path)
+	}
+	// A block of weights is rarely needed without the next, and each wait for the origin delays all ranks.
+	if s.run >= streamBytes || p.kind == kindWeights {
+		g.possible = min(maxGrowth*s.run, max(0, s.ahead-s.next)+max(0, spare))
 	}
 	return g
 }
@@ -135,10 +151,19 @@ func (p position) isBroadcast() bool {
 	return p.path.RelayedBytes > 0 && p.path.RelayRequests > 0 && s.fromStart() && pastHeader
 }
 
+// ownersHideLatency reports whether the stream is a slice of a cold file that its owners can load ahead. This node
+// then needs buffers only for the short trip between peers.
+func (p position) ownersHideLatency() bool {
+	return p.fits && p.waited && p.speculates() && !p.path.Owned && !p.stream.fromStart() && p.kind != kindShard
+}
+
 // paced returns the lookahead that the reader's speed calls for, within the bounds of g.
 func (p position) paced(g guess) lookahead {
 	s, c := p.stream, p.path
 	distance := p.meter.Distance(c, g.burst)
+	if p.kind == kindShard && p.carried > 0 {
+		distance = min(distance, max(2*c.RequestBytes, distance/2)+startGrowth*s.run)
+	}
 	if p.isBroadcast() {
 		// All nodes must want the same chunks. One that ran ahead would use the origin's link, and those
 		// of its relays, on chunks for which the others have no room yet.
@@ -152,12 +177,16 @@ func (p position) paced(g guess) lookahead {
 		return lookahead{}
 	}
 	localDistance := min(distance, pace.Limit(c))
+	viaOwners := p.ownersHideLatency() && distance > minLocalBytes
+	if viaOwners {
+		localDistance = min(localDistance, max(minLocalBytes, distance/localShare))
+	}
 	near := min(p.size, s.reach(localDistance, g.likely, c))
 	l := lookahead{end: near, validFor: min(distance, p.consumed()) / 16}
 	if near > s.next {
 		l.local = between(p.off, near)
 	}
-	if g.likely < min(g.possible, distance+c.RequestBytes) {
+	if viaOwners || g.likely < min(g.possible, distance+c.RequestBytes) {
 		l.end = min(p.size, s.reach(distance, g.possible, c))
 	}
 	if l.end > near {

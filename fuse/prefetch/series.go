@@ -91,13 +91,12 @@ func (h *seriesHistory) recordClose(r *reading) {
 	}
 }
 
-// spareBytes returns how much a stream that follows a seek may add to its lookahead.
-func (h *typeHistory) spareBytes() int64 { return max(0, firstSpareBytes-h.unread) }
+// spareBytes returns how much a stream that follows a seek may add to its lookahead. It is negative if slices, which
+// may add more, have used that up.
+func (h *typeHistory) spareBytes() int64 { return firstSpareBytes - h.unread }
 
-// addUnread changes h.unread by n bytes. It keeps the sum small enough to follow a change of workload.
-func (h *typeHistory) addUnread(n int64) {
-	h.unread = min(max(h.unread+n, firstSpareBytes-maxSpareBytes), 2*firstSpareBytes)
-}
+// addUnread changes h.unread by n bytes. It keeps the credit small enough to follow a change of workload.
+func (h *typeHistory) addUnread(n int64) { h.unread = max(h.unread+n, firstSpareBytes-maxSpareBytes) }
 
 // recordUse accounts for what a stream that follows a seek has read since the previous call.
 func (h *typeHistory) recordUse(s *stream) {

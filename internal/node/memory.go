@@ -7,7 +7,6 @@ import (
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache/mem"
-	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/sizing"
@@ -17,11 +16,6 @@ const (
 	// machineShare divides the machine's memory to give the default limit outside a cgroup. The
 	// rest is left for training jobs.
 	machineShare = 4
-	// metadataShare limits the metadata cache to this fraction of the heap.
-	metadataShare = 8
-	// garbageShare keeps this fraction of the heap out of the budget, for garbage and for the
-	// node's own tables.
-	garbageShare = 8
 	// descriptorShare gives mounts this fraction of the descriptors. The cache disks take a
 	// quarter, and the rest is for connections.
 	descriptorShare = 4
@@ -50,12 +44,13 @@ func (n *Node) allocateMemory() (err error) {
 	}
 	shares := sizing.Divide(limit)
 	n.heapLimit = shares.GoMemLimit
-	n.arena, err = mem.New(int(n.geometry.BlockBytes), shares.ArenaBytes)
+	n.arena, err = mem.NewGrowable(int(n.geometry.BlockBytes), shares.ArenaBytes, shares.ExtraBytes)
 	if err != nil {
 		return fmt.Errorf("memory of %d bytes: %w: raise --memory", limit, err)
 	}
-	n.metadataBytes = min(meta.DefaultMemoryBytes, n.heapLimit/metadataShare)
-	n.budget.SetLimit(budget.Memory, n.heapLimit-n.GarbageBytes()-n.metadataBytes)
+	n.garbageBytes = shares.GarbageBytes
+	n.metadataBytes = shares.MetadataBytes
+	n.budget.SetLimit(budget.Memory, shares.MountBytes)
 	n.budget.SetLimit(budget.Descriptors, descriptorLimit()/descriptorShare)
 	n.buffers = kernel.NewBuffers(shares.ReplyBytes)
 	n.log.Debug("memory allocated", "limit", limit, "arena", shares.ArenaBytes, "replies", shares.ReplyBytes,
@@ -63,12 +58,34 @@ func (n *Node) allocateMemory() (err error) {
 	return nil
 }
 
-// HeapLimit returns the Go heap's share of the memory limit, in bytes. The setting is process-wide,
-// so the program that owns the process passes it to [runtime/debug.SetMemoryLimit].
-func (n *Node) HeapLimit() int64 { return n.heapLimit }
+// FollowHeapLimit calls set with the Go heap's share of the memory limit, in bytes, now and whenever that changes. The
+// setting is process-wide, so the program that owns the process passes it to [runtime/debug.SetMemoryLimit].
+func (n *Node) FollowHeapLimit(set func(bytes int64)) {
+	n.setHeapLimit.Store(&set)
+	set(n.heapLimit)
+}
 
-// GarbageBytes returns the part of [Node.HeapLimit] that no tenant can take.
-func (n *Node) GarbageBytes() int64 { return n.heapLimit / garbageShare }
+// A heapLender lends the cache a part of the heap's memory that no mount uses.
+type heapLender struct {
+	*budget.Account
+	node *Node
+}
+
+func (l heapLender) Set(bytes int64) bool {
+	if bytes == l.Used() {
+		return true
+	}
+	if !l.Account.Set(bytes) {
+		return false
+	}
+	if set := l.node.setHeapLimit.Load(); set != nil {
+		(*set)(l.node.heapLimit - bytes)
+	}
+	return true
+}
+
+// GarbageBytes returns the part of the heap that no tenant can take.
+func (n *Node) GarbageBytes() int64 { return n.garbageBytes }
 
 // descriptorLimit returns the number of files that the process may have open.
 func descriptorLimit() int64 {

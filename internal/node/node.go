@@ -63,6 +63,8 @@ type Node struct {
 	arena         *mem.Arena
 	buffers       *kernel.Buffers // shared by all mounts
 	heapLimit     int64
+	garbageBytes  int64
+	setHeapLimit  atomic.Pointer[func(int64)] // see FollowHeapLimit
 	metadataBytes int64
 	origins       *origin.Pool
 	auth          *auth.Authorizer

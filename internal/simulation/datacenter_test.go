@@ -111,7 +111,7 @@ func TestDatacenter(t *testing.T) {
 // restoreScenario has the ranks of every node read one slice each of a cold file. It returns the efficiency.
 func restoreScenario(t *testing.T, opts options, bytes int64) (efficiency float64) {
 	simulateRow(t, opts, func(c *cluster) {
-		file := c.put("model", 1, bytes)[0]
+		file := c.putNamed("model/model-%d.bin", 1, bytes)[0]
 		var read atomic.Int64
 		shares := c.sampleLinkShare(len(c.nodes), read.Load)
 		times := c.run(c.nodes, func(n *node) error {

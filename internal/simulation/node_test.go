@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
@@ -95,9 +96,13 @@ func (n *node) join() {
 func (n *node) build() {
 	c, g := n.c, n.c.geometry
 	var err error
-	arenaBytes := sizing.Divide(c.memory).ArenaBytes
-	n.arena, err = mem.New(blockBytes, c.scaled(arenaBytes)/blockBytes*int64(os.Getpagesize())) // a page each
+	shares := sizing.Divide(c.memory)
+	arenaBytes := shares.ArenaBytes
+	mapped := func(bytes int64) int64 { return c.scaled(bytes) / blockBytes * int64(os.Getpagesize()) } // a page each
+	n.arena, err = mem.NewGrowable(blockBytes, mapped(arenaBytes), mapped(shares.ExtraBytes))
 	c.check(err)
+	mounts := budget.New()
+	mounts.SetLimit(budget.Memory, c.scaled(shares.MountBytes))
 	n.origins = objstore.NewLimiter(c.originRequests, sizing.OriginRequests(int(arenaBytes/chunk.DefaultBlockBytes)))
 	n.peers, err = peer.New(peer.Config{
 		Self: n.id, Geometry: g, Ring: n.view.ring, Members: n.view.members, Dial: n.host.dial,
@@ -118,7 +123,7 @@ func (n *node) build() {
 	cfg := cache.Config{
 		Geometry: g, Disk: &n.disk, Arena: n.arena, Peers: n.peers, Level: n.peers.Level, Logger: n.log,
 		Origin: &cache.OriginFetcher{Geometry: g, Origins: n, Arena: n.arena}, ProgressTimeout: originTimeout,
-		Owns: n.owns,
+		Owns: n.owns, Lender: mounts.Open(budget.Admin).Cache(budget.Memory),
 	}
 	if n.membership != nil {
 		cfg.OwnsPart = n.membership.Ring.OwnsPartOf

@@ -188,10 +188,8 @@ startupTaint:
 leaveOnRemoval: true
 
 # Resources of the daemon, which sizes its buffers from the memory limit. The page cache of cached
-# files counts toward the limit but is reclaimable. Receiving from peers while sending as much takes
-# about 0.3 cores per Gbit/s; see Sizing in docs/benchmarks.md. This request fits on any node and
-# covers 1.5 Gbit/s; the daemon uses idle cores beyond it. On a busy node, request at least 3 cores
-# for 10 Gbit/s and 30 for 100. These are extrapolations; docs/guides/trial.md measures your nodes.
+# files counts toward the limit but is reclaimable. These values fit on any node, and suit 25 Gbit/s
+# if it has idle cores. For busy nodes and faster links, see docs/guides/sizing.md.
 resources:
   requests: {cpu: 500m, memory: 2Gi}
   limits: {memory: 4Gi}

@@ -45,6 +45,14 @@ func objectsOf[T any](t *testing.T, r chart.Rendered, kind string) map[string]T 
 	return objects
 }
 
+func TestValuesFor100GbitCombineWithAProvider(t *testing.T) {
+	r := render(t, providerFile(t, "eks")+providerFile(t, "100-gbit"))
+	daemon := objectsOf[appsv1.DaemonSet](t, r, "DaemonSet")["shardwell"].Spec.Template.Spec.Containers[0]
+	if got := daemon.Resources.Limits.Memory().String(); got != "16Gi" {
+		t.Errorf("the memory limit is %s", got)
+	}
+}
+
 // No recipe may let the kubelet create the cache directory on the boot disk.
 func TestProvidersWaitForTheirDisks(t *testing.T) {
 	for _, name := range providers {
