@@ -230,6 +230,17 @@ func (s *scheduler) conditions(f *File) chunk.Conditions {
 	return c
 }
 
+// Concurrency returns how many calls of [File.EnsureCached] for chunks of obj and the given identity could transfer
+// data at once. It follows the measured rate and the memory, and is at least 1.
+func (c *Cache) Concurrency(obj chunk.Object, id chunk.Identity) int {
+	s := c.sched
+	l := s.laneFor(obj, id)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	blocks := max(1, s.geometry.ChunkSpan(obj.Size, 0).Count)
+	return max(1, min(s.maxRequests, int(l.window.Blocks()/l.window.Charge(blocks))))
+}
+
 // requestBlocks returns the size of a request for readahead in f. The caller holds s.mu.
 func (s *scheduler) requestBlocks(f *File) uint32 {
 	if !f.obj.fetched.Load() {

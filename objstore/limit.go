@@ -14,8 +14,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// DefaultMaxRequests is the default limit on a node's concurrent requests to one endpoint. Filling
-// 100 Gbit/s takes up to 300 S3 streams, and prefetching may use three quarters of the limit.
+// DefaultMaxRequests limits the concurrent requests to one endpoint, unless a node's memory allows more. Filling
+// 100 Gbit/s takes about 300 S3 streams, and prefetching may use three quarters of the limit.
 const DefaultMaxRequests = 400
 
 // A tenant or a bucket may start a request while it has fewer than this many times the free slots.

@@ -116,7 +116,8 @@ func (o *warmOptions) bind(cmd *cobra.Command) {
 	f.Lookup("pin").NoOptDefVal = defaultPin
 	f.IntVar(&o.replicas, "replicas", 1, "keep `N` copies in each zone, in different racks where possible")
 	f.BoolVar(&o.force, "force", false, "cache what fits instead of refusing")
-	f.IntVarP(&o.parallel, "parallel", "p", 0, "fetch up to `N` chunks at once on each node (default 128)")
+	f.IntVarP(&o.parallel, "parallel", "p", 0,
+		"fetch up to `N` chunks at once on each node (default: as many as fill its link)")
 	f.StringVar(&o.rate, "max-origin-rate", "", "limit this warm-up to `BYTES` per second from the origin")
 	f.BoolVar(&o.wait, "wait", true, "wait for the warm-up and show its progress")
 	f.StringVar(&o.interrupt, "on-interrupt", "detach", "`ACTION` on Ctrl-C: detach or cancel")

@@ -51,7 +51,7 @@ type Config struct {
 	NoOwner         bool     `name:"no-owner" scope:"node" help:"read through the cluster without owning any data"`
 	ChunkSize       Bytes    `name:"chunk-size" scope:"node" help:"unit of ownership; must match on all nodes"`
 	StripeThreshold Bytes    `name:"stripe-threshold" scope:"node" help:"size above which an object has many owners; must match on all nodes"`
-	RebalanceRate   Bytes    `name:"rebalance-rate" scope:"node" arg:"RATE" help:"bytes per second of unreplicated data each node migrates after a membership change"`
+	RebalanceRate   Bytes    `name:"rebalance-rate" scope:"node" arg:"RATE" help:"bytes per second of unreplicated data each node may send or receive after a membership change (default: up to half of a sender's link)"`
 	RestartGrace    Duration `name:"restart-grace" scope:"node" help:"time a stopped node keeps its share of the data"`
 
 	Endpoint          string   `name:"endpoint" scope:"node,origin" secret:"url" group:"Origin" arg:"URL" help:"S3 endpoint (default: AWS)"`
@@ -66,7 +66,7 @@ type Config struct {
 	TenantEndpoints   []string `name:"tenant-endpoint" scope:"node" arg:"URL" help:"further endpoints at which to fetch for tenants of other nodes"`
 	OriginDirs        []string `name:"origin-dir" scope:"node" arg:"DIR" help:"shared directory that file:// URIs may read; repeatable"`
 	MaxOriginRate     Bytes    `name:"max-origin-rate" scope:"node" arg:"RATE" help:"bytes per second the cluster may transfer from and to an origin (default: unlimited)"`
-	MaxOriginRequests int      `name:"max-origin-requests" scope:"node" help:"concurrent requests per origin endpoint, reduced if memory is small"`
+	MaxOriginRequests int      `name:"max-origin-requests" scope:"node" help:"concurrent requests per origin endpoint, reduced if memory is small (default: 400 to 4096, depending on memory)"`
 	OriginTimeout     Duration `name:"origin-timeout" scope:"node,origin" help:"time to retry a failing origin before a read returns an error"`
 	MaxStale          Duration `name:"max-stale" scope:"node" help:"greatest age of unpinned metadata that is served while the origin is down"`
 
@@ -158,7 +158,6 @@ func Default() Config {
 		BlockSize:           chunk.DefaultBlockBytes,
 		StripeThreshold:     1 << 30,
 		MinFree:             Floor{Percent: defaultFloorPercent},
-		RebalanceRate:       64 << 20,
 		DiskTimeout:         Duration(3 * time.Second),
 		ScrubRate:           16 << 20,
 		RestartGrace:        Duration(5 * time.Minute),
@@ -167,7 +166,6 @@ func Default() Config {
 		LogLevel:            "info",
 		LogFormat:           "text",
 		Addressing:          "auto",
-		MaxOriginRequests:   400,
 		AuthTTL:             Duration(time.Minute),
 		OriginTimeout:       Duration(time.Minute),
 		MaxStale:            Duration(24 * time.Hour),

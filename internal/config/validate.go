@@ -313,7 +313,7 @@ func checkOrigin(c Config) *problem {
 			"use auto, path or virtual",
 		}
 	}
-	if c.MaxOriginRequests < 1 || c.MaxOriginRequests > 4096 {
+	if c.MaxOriginRequests < 0 || c.MaxOriginRequests > 4096 {
 		return &problem{
 			[]string{"max-origin-requests"},
 			fmt.Sprintf("request limit %d is not between 1 and 4096", c.MaxOriginRequests),

@@ -99,6 +99,11 @@ func (s *Store) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
 	}), nil
 }
 
+// Concurrency returns how many calls of [Store.Fetch] for objects like obj could transfer data at once.
+func (s *Store) Concurrency(obj chunk.Object, id chunk.Identity) int {
+	return s.Cache.Concurrency(obj, id)
+}
+
 // Fetch stores a chunk, reading it from peers or, with the identity id, from the origin. It
 // returns [cache.ErrNoSpace] or [ErrDiskFailed] if the cache does not accept the chunk.
 func (s *Store) Fetch(

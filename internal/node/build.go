@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -156,7 +157,9 @@ func (n *Node) buildOrigins() (err error) {
 	}
 	cfg := auth.PoolConfig(n.cfg, n.log)
 	cfg.Budget = n.budget
-	cfg.MaxTotalRequests = sizing.OriginRequests(n.arena.Buffers())
+	perEndpoint, total := sizing.OriginRequests(n.arena.Buffers())
+	cfg.MaxRequests = cmp.Or(cfg.MaxRequests, perEndpoint)
+	cfg.MaxTotalRequests = total
 	cfg.HasPeers = func() bool { return len(n.cluster.Directory.All()) > 1 }
 	cfg.Witness = func(ctx context.Context, b objstore.Bucket) error {
 		access, key := origin.ProbeTarget(b)
@@ -316,7 +319,8 @@ func (n *Node) buildLoaders() error {
 		MaxOriginRate: int64(n.cfg.MaxOriginRate),
 		MoveRate:      int64(n.cfg.RebalanceRate),
 	})
-	n.populator = populate.New(n.pull, n.store, n.log)
+	offers := sizing.Offers(int64(n.arena.Buffers()) * n.geometry.BlockBytes)
+	n.populator = populate.New(n.pull, n.store, offers, n.log)
 	n.rebalancer = rebalance.New(rebalance.Config{
 		Pull:           n.pull,
 		Policy:         n.policy,

@@ -24,7 +24,7 @@ func TestCloseDoesNotWaitForPeers(t *testing.T) {
 	var held *populate.Populator
 	writer := start(t, cfg, func(n *Node) {
 		held = n.populator
-		n.populator = populate.New(n.pull, n.store, n.log) // runs in its place, and gets no work
+		n.populator = populate.New(n.pull, n.store, 16, n.log) // runs in its place, and gets no work
 		// A migration after the join would also bring files to the peer.
 		n.rebalancer = rebalance.New(rebalance.Config{Pull: peer.pull, Policy: peer.policy, Store: peer.store, Logger: n.log})
 		n.staging.Fsync = func(*os.File) error { return nil }

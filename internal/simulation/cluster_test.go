@@ -63,7 +63,7 @@ type options struct {
 	cores        float64 // per node
 	costs        costs
 
-	originRequests int           // concurrent, per node
+	originRequests int           // --max-origin-requests
 	originLatency  time.Duration // the first byte takes 30 to 100% of this
 	steadyOrigin   bool          // it always takes 100%
 	streamRate     float64       // bytes per second of one origin response
@@ -77,8 +77,8 @@ func gpuCluster(nodes int) options {
 	return options{
 		nodes: nodes, chunkBlocks: 4, stripeThreshold: gib, memory: 4 * gib,
 		linkRate: 100e9 / 8, diskRate: 16e9, cores: 100,
-		costs:          costs{handshake: 1500 * time.Microsecond, message: 50 * time.Microsecond, perByte: 1},
-		originRequests: objstore.DefaultMaxRequests, originLatency: 100 * time.Millisecond, streamRate: 80e6,
+		costs:         costs{handshake: 1500 * time.Microsecond, message: 50 * time.Microsecond, perByte: 1},
+		originLatency: 100 * time.Millisecond, streamRate: 80e6,
 	}
 }
 

@@ -13,11 +13,12 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/ring"
 )
 
 var (
 	rowMemory = flag.Int64("memory-mib", 0, "--memory in TestDatacenter; 0 for that of each row")
-	rowDrives = flag.Int("drives", 0, "drives per node in TestDatacenter; 0 for those of each row")
+	rowDrives = flag.Int("drives", 0, "drives per node in TestDatacenter, each with its own cache directory; 0 for those of each row")
 )
 
 const (
@@ -43,12 +44,13 @@ func chartNodes(nodes int) options {
 	return opts
 }
 
-// largeNodes returns nodes with 16 GiB, four drives and 100 Gbit/s.
+// largeNodes returns nodes with 16 GiB, four drives as RAID 0, and 100 Gbit/s.
 func largeNodes(nodes int) options {
 	opts := chartNodes(nodes)
 	opts.linkRate = 100e9 / 8
 	opts.memory = 16 * gib
-	opts.drives = 4
+	opts.diskRate *= 4
+	opts.diskReadRate *= 4
 	return opts
 }
 
@@ -62,8 +64,13 @@ func simulateRow(t *testing.T, opts options, f func(*cluster)) {
 	}
 	if *rowDrives > 0 {
 		opts.drives = *rowDrives
+		opts.diskRate = chartNodes(0).diskRate
+		opts.diskReadRate = chartNodes(0).diskReadRate
 	}
-	simulate(t, opts, f)
+	simulate(t, opts, func(c *cluster) {
+		time.Sleep(time.Second) // for the services to start
+		f(c)
+	})
 }
 
 // atLeast prints a figure and checks its bound.
@@ -84,7 +91,10 @@ func TestDatacenter(t *testing.T) {
 		atLeast(t, "dc_restore_efficiency", restoreScenario(t, largeNodes(4), 28*gib), 0.50) // target 0.80
 	})
 	t.Run("warm_100", func(t *testing.T) {
-		atLeast(t, "dc_warm_efficiency", warmScenario(t, largeNodes(2), 32*gib), 0.40) // target 0.80
+		efficiency, busiest := warmScenario(t, largeNodes(3), 32*gib)
+		atLeast(t, "dc_warm_efficiency", efficiency, 0.78) // 0.81, less a margin for the order of goroutines
+		// The ring gives a node up to ring.LoadBound times its share, and all wait for that node.
+		atLeast(t, "efficiency of the busiest node", efficiency*busiest, 0.88)
 	})
 	t.Run("first_epoch_100", func(t *testing.T) {
 		atLeast(t, "dc_first_epoch_utilization", firstEpochScenario(t, largeNodes(1)), 0.75) // target 0.95
@@ -101,10 +111,13 @@ func TestDatacenter(t *testing.T) {
 		atLeast(t, "dc_job_beside_warm_over_alone", beside/alone, 0.95)
 	})
 	t.Run("rebalance_idle", func(t *testing.T) {
-		atLeast(t, "dc_rebalance_link_share", idleRebalanceScenario(t, chartNodes(3), 8*gib), 0.02) // target 0.3
+		atLeast(t, "dc_rebalance_link_share", idleRebalanceScenario(t, chartNodes(3), 8*gib), 0.3)
 	})
 	t.Run("rebalance_job", func(t *testing.T) {
 		atLeast(t, "dc_rebalance_job_utilization", busyRebalanceScenario(t, chartNodes(3), 24*gib), 0.95)
+	})
+	t.Run("rebalance_job_100_senders", func(t *testing.T) {
+		atLeast(t, "dc_rebalance_job_utilization", busyRebalanceScenario(t, chartNodes(100), 24*gib), 0.95)
 	})
 }
 
@@ -187,17 +200,23 @@ func (c *cluster) storedBytes(nodes []*node, objects []chunk.Object) (sum int64)
 // fillRate returns how many bytes per second a node can receive and store.
 func (c *cluster) fillRate() float64 { return min(c.linkRate, float64(max(1, c.drives))*c.diskRate) }
 
-// warmScenario warms the given bytes for each node. It returns the rate as a share of fillRate.
-func warmScenario(t *testing.T, opts options, bytes int64) (efficiency float64) {
+// warmScenario warms the given bytes for each node. It returns the rate as a share of fillRate, and the
+// most that one node owns as a multiple of bytes.
+func warmScenario(t *testing.T, opts options, bytes int64) (efficiency, busiest float64) {
 	simulateRow(t, opts, func(c *cluster) {
 		shards := c.putShards("data", bytes*int64(len(c.nodes)))
 		shares := c.sampleLinkShare(len(c.nodes), func() int64 { return c.storedBytes(c.nodes, shards) })
 		start := time.Now()
 		c.report(c.nodes[0].loaders.warmUp(c.t.Context(), "data"))
+		var most int64
+		for _, n := range c.nodes {
+			most = max(most, c.storedBytes([]*node{n}, shards))
+		}
+		busiest = float64(most) / float64(bytes)
 		efficiency = float64(bytes) / c.fillRate() / time.Since(start).Seconds()
 		c.t.Logf("origin copies %.3f, share of the link %.2f", c.originCopies(shards...), shares())
 	})
-	return efficiency
+	return efficiency, busiest
 }
 
 // A trainingJob is a synchronous job. Each of its readers reads its share of the shuffled shards, at most two
@@ -311,9 +330,13 @@ func besideWarmScenario(t *testing.T, opts options, bytes int64) (utilization fl
 // the first data has reached it.
 func (c *cluster) growWarm(bytes int64) (added *node, moving []chunk.Object) {
 	shards := c.putShards("cached", bytes*int64(len(c.nodes)+1))
-	c.preload(shards...)
+	before := c.fixed.history.Current()
 	added = c.grow()
 	moving = slices.DeleteFunc(shards, func(o chunk.Object) bool { return !added.owns(o, o.ID(), 0) })
+	for _, o := range moving { // the other shards would only cost time
+		owner := before.Owner(ring.KeyOfObject(o.ID())).ID
+		c.nodes[slices.IndexFunc(c.nodes, func(n *node) bool { return n.id == owner })].disk.preload(o)
+	}
 	c.awaitStored(added, moving, 1)
 	return added, moving
 }

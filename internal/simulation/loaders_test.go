@@ -108,6 +108,10 @@ func (l *loaders) Missing(o chunk.Object, chunks []uint32) ([]uint32, error) {
 	}), nil
 }
 
+func (l *loaders) Concurrency(o chunk.Object, id chunk.Identity) int {
+	return l.node.cache.Concurrency(o, id)
+}
+
 func (l *loaders) Fetch(ctx context.Context, o chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity) error {
 	f, err := l.node.cache.OpenAs(o, func() chunk.Identity { return id })
 	if err != nil {

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"os"
@@ -103,7 +104,8 @@ func (n *node) build() {
 	c.check(err)
 	mounts := budget.New()
 	mounts.SetLimit(budget.Memory, c.scaled(shares.MountBytes))
-	n.origins = objstore.NewLimiter(c.originRequests, sizing.OriginRequests(int(arenaBytes/chunk.DefaultBlockBytes)))
+	perEndpoint, total := sizing.OriginRequests(int(arenaBytes / chunk.DefaultBlockBytes))
+	n.origins = objstore.NewLimiter(cmp.Or(c.originRequests, perEndpoint), total)
 	n.peers, err = peer.New(peer.Config{
 		Self: n.id, Geometry: g, Ring: n.view.ring, Members: n.view.members, Dial: n.host.dial,
 		Transfer: transfer.NewClient(transfer.ClientConfig{
@@ -200,8 +202,8 @@ func (n *node) awaitMount() {
 }
 
 // Open implements [objstore.Origins].
-func (n *node) Open(context.Context, objstore.Bucket, chunk.Access) (objstore.Store, error) {
-	if n.lacksCredentials.Load() {
+func (n *node) Open(_ context.Context, _ objstore.Bucket, a chunk.Access) (objstore.Store, error) {
+	if n.lacksCredentials.Load() || a.Identity == chunk.NoIdentity {
 		return nil, objstore.ErrCredentials
 	}
 	return n.origins.Wrap(store{n}, bucket, "", nil), nil

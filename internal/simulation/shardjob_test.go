@@ -118,10 +118,15 @@ func (j *shardJob) extraBlocks() int64 {
 func (c *cluster) preload(objects ...chunk.Object) {
 	for _, o := range objects {
 		i := slices.IndexFunc(c.nodes, func(n *node) bool { return c.ownedBlocks([]*node{n}, o) > 0 })
-		f := c.nodes[i].disk.file(o, o.ID())
-		for b := range f.present {
-			f.present[b].Store(true)
-		}
-		f.cached.Store(o.Size)
+		c.nodes[i].disk.preload(o)
 	}
+}
+
+// preload stores an object at no cost.
+func (d *disk) preload(o chunk.Object) {
+	f := d.file(o, o.ID())
+	for b := range f.present {
+		f.present[b].Store(true)
+	}
+	f.cached.Store(o.Size)
 }

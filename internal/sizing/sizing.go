@@ -6,6 +6,8 @@ import (
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const (
@@ -17,6 +19,10 @@ const (
 	garbageShare = 8
 	// runtimeBytes estimates the memory for code, stacks and runtime metadata.
 	runtimeBytes = 32 << 20
+	// maxEndpointRequests is the largest value of --max-origin-requests. It fills 400 Gbit/s several times.
+	maxEndpointRequests = 4096
+	// minOffers lets a few slow holders leave offers for the others.
+	minOffers = 16
 )
 
 // Memory holds the shares of a memory limit, in bytes.
@@ -41,6 +47,16 @@ func Divide(limitBytes int64) Memory {
 }
 
 // OriginRequests returns how many origin requests may run at once on a node whose arena has the given number
-// of buffers. Stalled responses hold one buffer each, and the memory tier holds up to half. That leaves an
-// eighth for peers and for buckets that start a request above the limit.
-func OriginRequests(buffers int) int { return buffers * 3 / 8 }
+// of buffers: the default for one endpoint, and the limit for all together.
+//
+// Stalled responses hold one buffer each, and the memory tier holds up to half. The total leaves an eighth for
+// peers and for buckets that start a request above the limit. One endpoint gets a third of it, for which idle
+// connections take a sixteenth of the arena's size.
+func OriginRequests(buffers int) (perEndpoint, total int) {
+	total = buffers * 3 / 8
+	return min(max(total/3, objstore.DefaultMaxRequests), maxEndpointRequests), total
+}
+
+// Offers returns how many chunks of saved files a node may offer to their holders at once. The holders pace the
+// transfers, so the limit only has to keep them busy. That many chunks would fill a quarter of the arena.
+func Offers(arenaBytes int64) int { return int(max(minOffers, arenaBytes/4/chunk.DefaultChunkBytes)) }

@@ -48,6 +48,9 @@ type Config struct {
 	Proxy       string // a URL or "none"; if empty, the proxy environment variables apply
 	RefuseLocal bool   // refuse private, loopback, link-local and cloud metadata addresses
 
+	// MaxIdleConns bounds the connections that are kept for reuse. Zero means [objstore.DefaultMaxRequests].
+	MaxIdleConns int
+
 	// With neither of these, the standard credential chain of this process applies.
 	Anonymous bool
 	Key       Key

@@ -26,6 +26,7 @@ type Transport struct{ base *httpio.Transport }
 func NewTransport(cfg Config) (*Transport, error) {
 	base, err := httpio.NewTransport(httpio.Config{
 		CAFile: cfg.CAFile, Proxy: cfg.Proxy, RefuseLocal: cfg.RefuseLocal, StallTimeout: httpio.DefaultStallTimeout,
+		MaxIdleConns: cfg.MaxIdleConns,
 	})
 	if err != nil {
 		return nil, err

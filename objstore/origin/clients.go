@@ -237,6 +237,7 @@ func (p *Pool) s3Store(b objstore.Bucket, id chunk.Identity) (store *s3.Store, e
 	if c.first == nil {
 		cfg := c.cfg
 		cfg.Bucket = b.Name
+		cfg.MaxIdleConns = p.limit.Slots()
 		c.first, err = s3.New(cfg)
 		if err != nil {
 			return nil, err

@@ -87,6 +87,7 @@ func (p *Pool) connect(cfg cloud.Config, meter httpio.Meter) (cloud.Client, erro
 	transport, ok := p.routes.Get(cfg.Route())
 	if !ok {
 		var err error
+		cfg.MaxIdleConns = p.limit.Slots()
 		transport, err = cloud.NewTransport(cfg)
 		if err != nil {
 			return nil, err

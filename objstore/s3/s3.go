@@ -71,6 +71,8 @@ type Config struct {
 	RequesterPays bool
 	// StallTimeout aborts a response that makes no progress for this long. Zero means 12 s.
 	StallTimeout time.Duration
+	// MaxIdleConns bounds the connections that are kept for reuse. Zero means [objstore.DefaultMaxRequests].
+	MaxIdleConns int
 	// TrustETags identifies object versions by ETag alone. It is implied for the large cloud
 	// providers. Otherwise the modification time is part of the version too.
 	TrustETags bool

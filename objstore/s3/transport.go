@@ -16,7 +16,7 @@ import (
 func newTransport(cfg Config) (*httpio.Transport, error) {
 	return httpio.NewTransport(httpio.Config{
 		CAFile: cfg.CAFile, Proxy: cfg.Proxy, StallTimeout: cfg.StallTimeout, RefuseLocal: cfg.RefuseLocal,
-		Dialer: cfg.Dialer,
+		Dialer: cfg.Dialer, MaxIdleConns: cfg.MaxIdleConns,
 	})
 }
 

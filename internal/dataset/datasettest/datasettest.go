@@ -141,6 +141,9 @@ func (n *Node) Available(context.Context, []evict.Dataset) []dataset.Room {
 // HasSpace is like [dataset.Store.HasSpace].
 func (n *Node) HasSpace(_ chunk.Object, bytes int64) bool { return n.Used()+bytes <= n.Capacity.Load() }
 
+// Concurrency is like [dataset.Store.Concurrency] on a slow link.
+func (n *Node) Concurrency(chunk.Object, chunk.Identity) int { return 1 }
+
 // Missing is like [dataset.Store.Missing].
 func (n *Node) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
 	n.cluster.mu.Lock()

@@ -22,7 +22,7 @@ import (
 )
 
 const (
-	// parallelChunks bounds the insertions for one object, and the offers of the node, that are in progress.
+	// parallelChunks bounds the insertions for one object that are in progress.
 	parallelChunks = 16
 	// pullTimeout bounds the wait of a caller for one chunk. Queued offers have no limit: holders yield to readers.
 	pullTimeout = 5 * time.Second
@@ -36,6 +36,7 @@ type Populator struct {
 	store  *dataset.Store
 	layout dataset.Layout
 	log    *slog.Logger
+	offers int
 	queue  chan *queuedChunk
 	send   sendFunc // offerNow or enqueue
 }
@@ -47,10 +48,11 @@ type queuedChunk struct {
 	index uint32
 }
 
-// New returns a populator for the objects that this node writes.
-func New(puller *pull.Service, store *dataset.Store, log *slog.Logger) *Populator {
+// New returns a populator for the objects that this node writes. [Populator.Run] has up to the given
+// number of offers in progress.
+func New(puller *pull.Service, store *dataset.Store, offers int, log *slog.Logger) *Populator {
 	queue := make(chan *queuedChunk, maxQueuedChunks)
-	p := &Populator{pull: puller, store: store, layout: store.Policy.Layout, log: log, queue: queue}
+	p := &Populator{pull: puller, store: store, layout: store.Policy.Layout, log: log, offers: offers, queue: queue}
 	p.send = p.offerNow
 	return p
 }
@@ -74,7 +76,7 @@ func (p *Populator) enqueue(_ context.Context, obj chunk.Object, index uint32) e
 // Run offers the queued chunks to their holders until ctx is done.
 func (p *Populator) Run(ctx context.Context) {
 	var group errgroup.Group
-	group.SetLimit(parallelChunks)
+	group.SetLimit(p.offers)
 	for {
 		select {
 		case c := <-p.queue:

@@ -37,7 +37,7 @@ func TestBusyHolderGetsEveryChunk(t *testing.T) {
 			for _, n := range c.Nodes {
 				services = append(services, pull.New(pull.Config{Health: health.New(health.Config{}), Endpoint: n.Endpoint, Policy: n.Policy, Store: busyStore{n}}))
 			}
-			p := New(services[0], &dataset.Store{Policy: c.Nodes[0].Policy}, slog.New(slog.DiscardHandler))
+			p := New(services[0], &dataset.Store{Policy: c.Nodes[0].Policy}, 16, slog.New(slog.DiscardHandler))
 			if background {
 				p = p.InBackground()
 			}
@@ -57,4 +57,27 @@ func TestBusyHolderGetsEveryChunk(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestOffersAreLimitedOnlyByTheirSetting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := datasettest.New(2)
+		defer c.Close()
+		c.Update("n0", func(m *member.Member) { m.NoOwner = true })
+		var services []*pull.Service
+		for _, n := range c.Nodes {
+			services = append(services, pull.New(pull.Config{Health: health.New(health.Config{}), Endpoint: n.Endpoint, Policy: n.Policy, Store: busyStore{n}}))
+		}
+		const offers = 40
+		p := New(services[0], &dataset.Store{Policy: c.Nodes[0].Policy}, offers, slog.New(slog.DiscardHandler))
+		go p.Run(t.Context())
+		obj := chunk.Object{Origin: "https://o", Bucket: "b", Key: "k", ETag: "e", Size: 2 * offers * datasettest.ChunkBytes}
+		for i := range uint32(2 * offers) {
+			p.enqueue(t.Context(), obj, i)
+		}
+		time.Sleep(90 * time.Second)
+		if got := c.Nodes[1].Used() / datasettest.ChunkBytes; got != offers {
+			t.Errorf("the holder has %d chunks after one round, want %d", got, offers)
+		}
+	})
 }

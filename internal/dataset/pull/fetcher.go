@@ -21,8 +21,14 @@ import (
 )
 
 const (
-	// The cache's fetch window paces the transfers. This limit only has to keep it full.
-	defaultParallel = 128
+	// The cache's fetch window paces the transfers. A batch requests twice as many chunks, and at least
+	// minParallel, so that the window stays full while it grows and while chunks wait for the disk.
+	minParallel = 128
+	// slotUnits is divided among the chunks that a batch may have in progress. It far exceeds their number.
+	slotUnits = 1 << 30
+	// maxMoves bounds the chunks of all moves that are not urgent, and so their open files, however many members
+	// send to this one. A slow sender takes only as many as its Request.Parallel.
+	maxMoves = 128
 	// Under a cluster-wide rate limit, a node starts only as many chunks as its equal share
 	// transfers in this time. More would make each stream look stalled.
 	rateLimitedSeconds = 4
@@ -45,7 +51,7 @@ var (
 type fetcher struct {
 	*batch
 	identity chunk.Identity
-	parallel int64
+	parallel int64 // the most chunks in progress, whatever the window
 	limiter  *rate.Limiter
 
 	inFlight   atomic.Int64 // bytes
@@ -67,7 +73,7 @@ func newFetcher(b *batch, identity chunk.Identity) *fetcher {
 	f := &fetcher{
 		batch:    b,
 		identity: identity,
-		parallel: int64(cmp.Or(b.Parallel, defaultParallel)),
+		parallel: int64(cmp.Or(b.Parallel, slotUnits)),
 		limiter:  rate.NewLimiter(rate.Inf, 0),
 	}
 	if limit := b.cfg.MaxOriginRate; limit > 0 && b.Source == "" {
@@ -87,7 +93,7 @@ func (f *fetcher) run(ctx context.Context) {
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(cancelGrace, cancel) })()
 	var running sync.WaitGroup
 	defer running.Wait()
-	slots := semaphore.NewWeighted(f.parallel)
+	slots := semaphore.NewWeighted(slotUnits)
 	for i, item := range f.Items {
 		obj := item.Object
 		if f.Op == Move && !f.holdsAll(i) {
@@ -109,10 +115,11 @@ func (f *fetcher) run(ctx context.Context) {
 			// Without free space, a fetch may be wasted. Start with one at a time, and add
 			// concurrency as eviction proves able to make space.
 			fits := f.cfg.Store.HasSpace(obj, f.inFlight.Load()+size)
-			weight := int64(1)
+			parallel := min(f.parallel, max(minParallel, 2*int64(f.cfg.Store.Concurrency(obj, f.identity))))
 			if !fits {
-				weight = max(1, f.parallel/(1+f.reclaimed.Load()))
+				parallel = min(parallel, 1+f.reclaimed.Load())
 			}
+			weight := slotUnits / parallel
 			if slots.Acquire(ctx, weight) != nil {
 				return
 			}
@@ -148,6 +155,9 @@ func (f *fetcher) holdsAll(item int) bool {
 	return !slices.ContainsFunc(f.chunksOf(item), func(index uint32) bool { return !f.holds(obj, id, index) })
 }
 
+// yields reports whether the batch is a move that can wait.
+func (f *fetcher) yields() bool { return f.Op == Move && !f.Urgent }
+
 // mayEvictFor reports whether obj is worth evicting owned data for.
 func (f *fetcher) mayEvictFor(obj chunk.Object) bool {
 	if f.Op == Move {
@@ -172,7 +182,7 @@ func (f *fetcher) admit(ctx context.Context, obj chunk.Object, index uint32, sta
 		return cache.ErrNoSpace
 	case f.Op != Populate && !f.holds(obj, obj.ID(), index): // a write offers each chunk only once
 		return errReassigned
-	case f.Op == Move && !f.Urgent:
+	case f.yields():
 		if err := f.moveLimiter.WaitN(ctx, int(size)); err != nil {
 			return err
 		}
@@ -181,6 +191,12 @@ func (f *fetcher) admit(ctx context.Context, obj chunk.Object, index uint32, sta
 }
 
 func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) error {
+	if f.yields() {
+		if err := f.moveSlots.Acquire(ctx, 1); err != nil {
+			return err
+		}
+		defer f.moveSlots.Release(1)
+	}
 	before := f.fetched.Load()
 	err := f.store(ctx, obj, index)
 	deadline := time.Now().Add(spaceTimeout)
@@ -216,6 +232,13 @@ func (f *fetcher) store(ctx context.Context, obj chunk.Object, index uint32) err
 		key := chunkKey{obj.ID(), index}
 		f.sources.Store(key, f.Source)
 		defer f.sources.CompareAndDelete(key, f.Source)
+	}
+	if f.yields() {
+		// Without an identity, the cache treats the fetch as a copy, which yields to the readers of all buckets.
+		err := f.cfg.Store.Fetch(ctx, obj, index, chunk.Bulk, chunk.NoIdentity)
+		if !errors.Is(err, objstore.ErrCredentials) { // otherwise no member has delivered the chunk
+			return err
+		}
 	}
 	identity := f.identity
 	switch f.Op {

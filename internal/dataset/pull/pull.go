@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/time/rate"
 
 	"github.com/shardwell/shardwell/cache/evict"
@@ -56,11 +57,11 @@ const (
 type Request struct {
 	Op             Operation
 	Items          []Item // at most MaxItems
-	Parallel       int    // concurrent chunks; zero means 128
+	Parallel       int    // concurrent chunks; zero follows the rate and the memory
 	BytesPerSecond int64  // for this request; zero means no limit
 	Access         []byte // a tenant's credentials for Fetch; empty for the node's identity
 	Source         string // ID of a member that has the chunks and is asked first; may be empty
-	Urgent         bool   // exempts a Move from Config.MoveRate, and makes a Populate skip a slow member
+	Urgent         bool   // exempts a Move from all limits for moves, and makes a Populate skip a slow member
 }
 
 // An Item selects chunks of an object.
@@ -89,6 +90,7 @@ type Store interface {
 	Available(ctx context.Context, datasets []evict.Dataset) []dataset.Room
 	HasSpace(obj chunk.Object, n int64) bool
 	Missing(obj chunk.Object, chunks []uint32) ([]uint32, error)
+	Concurrency(obj chunk.Object, id chunk.Identity) int
 	Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity) error
 	Evict(obj chunk.Object) (int64, error)
 }
@@ -121,7 +123,8 @@ type Service struct {
 	layout      dataset.Layout
 	stats       Stats
 	moveLimiter *rate.Limiter
-	sources     sync.Map // Request.Source by chunkKey, while the chunk is being fetched
+	moveSlots   *semaphore.Weighted // see maxMoves
+	sources     sync.Map            // Request.Source by chunkKey, while the chunk is being fetched
 }
 
 type chunkKey struct {
@@ -132,6 +135,7 @@ type chunkKey struct {
 // New returns a service and registers it with the endpoint.
 func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, layout: cfg.Policy.Layout, moveLimiter: rate.NewLimiter(rate.Inf, 0)}
+	s.moveSlots = semaphore.NewWeighted(maxMoves)
 	if cfg.MoveRate > 0 {
 		s.moveLimiter = rate.NewLimiter(rate.Limit(cfg.MoveRate), int(s.layout.ChunkBytes))
 	}

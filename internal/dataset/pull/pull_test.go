@@ -6,12 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/shardwell/shardwell/internal/dataset/datasettest"
 	"github.com/shardwell/shardwell/internal/dataset/pull/pullpb"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/member"
@@ -194,5 +196,92 @@ func TestMemberRefusesChunksThatItDoesNotOwn(t *testing.T) {
 				t.Errorf("%+v: Call = %v with %+v, and stored %d bytes", c, err, results, store.Used()-before)
 			}
 		})
+	}
+}
+
+// A countingStore has a given window, and takes a second for each chunk.
+type countingStore struct {
+	*datasettest.Node
+	window       int
+	peersLack    bool // a fetch without an identity fails
+	mu           sync.Mutex
+	active, peak int
+	identities   []chunk.Identity
+}
+
+func (s *countingStore) Concurrency(chunk.Object, chunk.Identity) int { return s.window }
+
+func (s *countingStore) Fetch(_ context.Context, _ chunk.Object, _ uint32, _ chunk.Priority, id chunk.Identity) error {
+	s.mu.Lock()
+	s.active++
+	s.peak = max(s.peak, s.active)
+	s.identities = append(s.identities, id)
+	s.mu.Unlock()
+	time.Sleep(time.Second)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.active--
+	if s.peersLack && id == chunk.NoIdentity {
+		return objstore.ErrCredentials
+	}
+	return nil
+}
+
+// execute has a member with the store execute the requests at once. They must succeed.
+func (s *countingStore) execute(t *testing.T, requests ...Request) {
+	synctest.Test(t, func(t *testing.T) {
+		c := datasettest.New(1)
+		defer c.Close()
+		s.Node = c.Nodes[0]
+		service := New(Config{Endpoint: s.Endpoint, Policy: s.Policy, Store: s})
+		var batches sync.WaitGroup
+		for _, req := range requests {
+			batches.Go(func() {
+				b := &batch{Request: req, Service: service}
+				b.fetch(t.Context())
+				if results := b.unsent.Results; len(results) != 1 || results[0].Reason != "" {
+					t.Errorf("results %+v, want one success", results)
+				}
+			})
+		}
+		batches.Wait()
+	})
+}
+
+func TestChunksInFlightFollowTheWindow(t *testing.T) {
+	items := []Item{{Object: object("k", 2000*datasettest.ChunkBytes)}}
+	for _, tt := range []struct{ window, parallel, want int }{{1, 0, 128}, {300, 0, 600}, {300, 7, 7}, {1, 500, 128}} {
+		store := &countingStore{window: tt.window}
+		store.execute(t, Request{Op: Fetch, Items: items, Parallel: tt.parallel})
+		if store.peak != tt.want {
+			t.Errorf("%+v: %d chunks were in flight", tt, store.peak)
+		}
+	}
+}
+
+func TestManySendersShareOneLimit(t *testing.T) {
+	req := Request{Op: Move, Source: "n9", Parallel: 32, Items: []Item{{Object: object("k", 32*datasettest.ChunkBytes)}}}
+	store := new(countingStore)
+	store.execute(t, slices.Repeat([]Request{req}, 100)...)
+	if store.peak != maxMoves {
+		t.Errorf("%d chunks were in flight, want %d", store.peak, maxMoves)
+	}
+}
+
+// A move that can wait is a copy, which yields to all readers. It still reads the origin as a last resort.
+func TestMoveUsesAnIdentityOnlyIfItMust(t *testing.T) {
+	for _, tt := range []struct {
+		urgent, peersLack bool
+		want              []chunk.Identity
+	}{
+		{false, false, []chunk.Identity{chunk.NoIdentity}},
+		{false, true, []chunk.Identity{chunk.NoIdentity, chunk.NodeIdentity}},
+		{true, false, []chunk.Identity{chunk.NodeIdentity}},
+	} {
+		store := &countingStore{peersLack: tt.peersLack}
+		store.execute(t, Request{Op: Move, Source: "n9", Urgent: tt.urgent, Items: []Item{{Object: object("k", 1)}}})
+		if !slices.Equal(store.identities, tt.want) {
+			t.Errorf("%+v: fetched as %q", tt, store.identities)
+		}
 	}
 }

@@ -97,7 +97,8 @@ type shape struct {
 	owners, spares int // spares own nothing at first
 	objects        int // of one to four chunks
 	replicas       int
-	remote         int // owners in another zone, which must receive nothing
+	noRate         bool // the default, in place of testRate
+	remote         int  // owners in another zone, which must receive nothing
 }
 
 func withCluster(t *testing.T, s shape, test func(*testing.T, *testCluster)) {
@@ -121,7 +122,7 @@ func withCluster(t *testing.T, s shape, test func(*testing.T, *testCluster)) {
 		}
 		c.nodes = make(map[string]*testNode)
 		for _, n := range c.Nodes {
-			c.nodes[n.ID] = c.newNode(n)
+			c.nodes[n.ID] = c.newNode(n, s.noRate)
 		}
 		c.eachChunk(func(obj chunk.Object, index uint32) {
 			for _, id := range c.holders(c.History.Current(), obj, index) {
@@ -142,12 +143,16 @@ func withCluster(t *testing.T, s shape, test func(*testing.T, *testCluster)) {
 	})
 }
 
-func (c *testCluster) newNode(base *datasettest.Node) *testNode {
+func (c *testCluster) newNode(base *datasettest.Node, noRate bool) *testNode {
+	rate := int64(testRate)
+	if noRate {
+		rate = 0
+	}
 	n := &testNode{Node: base, cluster: c, view: ring.NewHistory(0), link: make(chan struct{}, 1)}
 	n.view.Push(c.History.Current())
 	n.Policy.Layout.Ring = n.view
-	n.puller = pull.New(pull.Config{Health: health.New(health.Config{}), Endpoint: n.Endpoint, Policy: n.Policy, Store: n, MoveRate: testRate})
-	n.rebalancer = New(Config{Pull: n.puller, Policy: n.Policy, Store: n, BytesPerSecond: testRate, Logger: discard})
+	n.puller = pull.New(pull.Config{Health: health.New(health.Config{}), Endpoint: n.Endpoint, Policy: n.Policy, Store: n, MoveRate: rate})
+	n.rebalancer = New(Config{Pull: n.puller, Policy: n.Policy, Store: n, BytesPerSecond: rate, Logger: discard})
 	return n
 }
 

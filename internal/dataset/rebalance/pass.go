@@ -32,7 +32,7 @@ const (
 type passKind string
 
 const (
-	move   passKind = "move"   // unreplicated objects, at Config.BytesPerSecond
+	move   passKind = "move"   // unreplicated objects, limited by Config.BytesPerSecond
 	repair passKind = "repair" // replicated objects, at full speed
 	drain  passKind = "drain"  // all objects, at full speed
 )
@@ -80,9 +80,9 @@ func (r *Rebalancer) newPass(kind passKind, s scope) *pass {
 	if kind != move {
 		p.counts = append(p.counts, r.cfg.Policy.ReplicaCounts()...)
 	}
-	if kind == move && r.cfg.BytesPerSecond > 0 {
+	if kind == move {
 		p.request.BytesPerSecond = r.cfg.BytesPerSecond
-		p.batches.SetLimit(1) // the rate applies to each request
+		p.batches.SetLimit(1) // the rate, or the pause, applies to each request
 	} else {
 		p.batches.SetLimit(parallelBatches)
 	}
@@ -216,7 +216,12 @@ func (p *pass) flush(ctx context.Context, member string) {
 	items := p.unsent[member].items
 	delete(p.unsent, member)
 	p.batches.Go(func() error {
+		start := time.Now()
 		p.send(ctx, member, items)
+		if p.kind == move && p.cfg.BytesPerSecond == 0 {
+			// A receiver yields to its own readers, but knows nothing of the others that read from this node.
+			_ = backoff.Sleep(ctx, time.Since(start)) // run reports the end of ctx
+		}
 		return nil
 	})
 }

@@ -51,7 +51,8 @@ type Config struct {
 	Pull   *pull.Service
 	Policy *dataset.Policy
 	Store  Store
-	// BytesPerSecond limits the unreplicated data that this node sends, except in a drain. Zero means no limit.
+	// BytesPerSecond limits the unreplicated data that this node sends, except in a drain. With zero, the node
+	// sends for half of the time, and so uses at most half of its link and drives.
 	BytesPerSecond int64
 	Logger         *slog.Logger
 }

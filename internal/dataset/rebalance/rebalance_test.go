@@ -33,6 +33,23 @@ func TestNewOwnerReceivesAtLimitedRate(t *testing.T) {
 	})
 }
 
+// Without a rate, a sender leaves half of its link to the nodes that read from it, however many receive its data.
+func TestMovesUseUpToHalfOfTheSendersLink(t *testing.T) {
+	withCluster(t, shape{owners: 1, spares: 3, objects: 800, replicas: 1, noRate: true}, func(t *testing.T, c *testCluster) {
+		for _, id := range []string{"n1", "n2", "n3"} {
+			c.change(id, joins)
+		}
+		time.Sleep(settleTime + time.Second)
+		const period = 2 * time.Second
+		before := c.moved.Load()
+		time.Sleep(period)
+		if share := float64(c.moved.Load()-before) * float64(linkTime) / float64(period); share < 0.3 || share > 0.55 {
+			t.Errorf("the moves used %.2f of the link", share)
+		}
+		time.Sleep(time.Minute)
+	})
+}
+
 func TestUnresponsiveOwnerIsRetried(t *testing.T) {
 	withCluster(t, small(2), func(_ *testing.T, c *testCluster) {
 		c.nodes["n5"].Frozen.Store(true)

@@ -41,6 +41,9 @@ type Config struct {
 	RefuseLocal bool
 	// Dialer, if not nil, replaces the network. RefuseLocal then has no effect.
 	Dialer Dialer
+	// MaxIdleConns should be the limit on concurrent requests, so that no burst has to reconnect. Zero means
+	// [objstore.DefaultMaxRequests].
+	MaxIdleConns int
 }
 
 // A Dialer opens connections.
@@ -90,6 +93,7 @@ func NewTransport(cfg Config) (*Transport, error) {
 	if dialer == nil {
 		dialer = servers
 	}
+	idleConns := cmp.Or(cfg.MaxIdleConns, objstore.DefaultMaxRequests)
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
 	transport := &http.Transport{
@@ -99,8 +103,8 @@ func NewTransport(cfg Config) (*Transport, error) {
 		TLSHandshakeTimeout:    dialTimeout,
 		ExpectContinueTimeout:  time.Second,
 		IdleConnTimeout:        55 * time.Second, // most servers close after 60 s
-		MaxIdleConns:           objstore.DefaultMaxRequests,
-		MaxIdleConnsPerHost:    objstore.DefaultMaxRequests,
+		MaxIdleConns:           idleConns,
+		MaxIdleConnsPerHost:    idleConns,
 		MaxResponseHeaderBytes: maxHeaderBytes,
 		DisableCompression:     true, // ranges must refer to the stored bytes
 		Protocols:              &protocols,
