@@ -24,7 +24,7 @@ func Encrypted(w Publisher, e Encryption) (Publisher, error) {
 	return encrypter.Encrypted(e), nil
 }
 
-// A KeyKeeper is a [Publisher] whose objects can each have a key that restricts their readers.
+// A KeyKeeper is a [Publisher] whose objects can each have their own encryption key.
 type KeyKeeper interface {
 	// EncryptedLike returns a publisher that gives new objects the key of the given version, if that has one. The
 	// error is [ErrChanged] or [ErrNotExist] unless the version is current.

@@ -220,7 +220,7 @@ func (b bucket) Stat(ctx context.Context, key string) (writer.Object, error) {
 		Info: objstore.Info{Key: key, Size: *p.ContentLength, ETag: version(p.ETag), ModTime: value(p.LastModified)},
 		Metadata: writer.Metadata{
 			ContentType: value(p.ContentType), ContentEncoding: value(p.ContentEncoding),
-			User: userMetadata(p.Metadata),
+			User: userMetadata(p.Metadata), KMS: objstore.Encryption{KeyID: value(p.EncryptionScope)},
 		},
 	}, nil
 }

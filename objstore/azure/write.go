@@ -1,6 +1,7 @@
 package azure
 
 import (
+	"cmp"
 	"context"
 	"crypto/md5"
 	"crypto/rand"
@@ -28,10 +29,19 @@ const sourceTTL = 2 * maxClockSkew
 // A changer implements [writer.Changer].
 type changer struct {
 	bucket
-	gate objstore.Gate
+	gate            objstore.Gate
+	encryptionScope string // may be empty
 }
 
-func (b bucket) Changer(g objstore.Gate) writer.Changer { return changer{b, g} }
+func (b bucket) Changer(g objstore.Gate, keyID string) writer.Changer { return changer{b, g, keyID} }
+
+// scopeInfo returns the encryption option of every request that writes a blob or a block.
+func (b changer) scopeInfo() *blob.CPKScopeInfo {
+	if b.encryptionScope == "" {
+		return nil
+	}
+	return &blob.CPKScopeInfo{EncryptionScope: &b.encryptionScope}
+}
 
 // condition returns the condition with which w fails unless its key has the previous version.
 func condition(w writer.Write) *blob.AccessConditions {
@@ -120,7 +130,7 @@ func (b changer) Put(ctx context.Context, w writer.Write, file io.ReaderAt) (obj
 	}
 	options := &blockblob.UploadOptions{
 		Metadata: metadataOf(w), HTTPHeaders: headersOf(w), AccessConditions: condition(w),
-		TransactionalValidation: sum,
+		TransactionalValidation: sum, CPKScopeInfo: b.scopeInfo(),
 	}
 	return cloud.Send(ctx, b.gate, w.Key, func() (objstore.Info, error) {
 		res, err := b.container.NewBlockBlobClient(w.Key).Upload(ctx, b.newBody(ctx, content), options)
@@ -168,7 +178,7 @@ func (b changer) PutPart(ctx context.Context, u writer.Upload, _ int, p writer.C
 	if err != nil {
 		return "", err
 	}
-	options := &blockblob.StageBlockOptions{TransactionalValidation: sum}
+	options := &blockblob.StageBlockOptions{TransactionalValidation: sum, CPKScopeInfo: b.scopeInfo()}
 	return tag, b.gate.Do(ctx, u.Key, func() error {
 		_, err := b.container.NewBlockBlobClient(u.Key).StageBlock(ctx, blockID(tag), b.newBody(ctx, p), options)
 		return err
@@ -181,7 +191,7 @@ func (b changer) Commit(ctx context.Context, w writer.Write, u writer.Upload) (o
 		ids = append(ids, blockID(tag))
 	}
 	options := &blockblob.CommitBlockListOptions{
-		Metadata: metadataOf(w), HTTPHeaders: headersOf(w), AccessConditions: condition(w),
+		Metadata: metadataOf(w), HTTPHeaders: headersOf(w), AccessConditions: condition(w), CPKScopeInfo: b.scopeInfo(),
 	}
 	return cloud.Send(ctx, b.gate, w.Key, func() (objstore.Info, error) {
 		res, err := b.container.NewBlockBlobClient(w.Key).CommitBlockList(ctx, ids, options)
@@ -196,6 +206,7 @@ func (changer) Discard(context.Context, writer.Upload, time.Time) error { return
 // Copy uses only synchronous requests. The asynchronous Copy Blob would show an empty blob meanwhile.
 func (b changer) Copy(ctx context.Context, w writer.Write, from objstore.Info) (objstore.Info, error) {
 	ctx = writer.AsTransfer(ctx)
+	b.encryptionScope = cmp.Or(b.encryptionScope, w.KMS.KeyID)
 	if from.Size == 0 { // Copy Blob From URL is reported to refuse an empty source
 		return b.Put(ctx, w, strings.NewReader(""))
 	}
@@ -214,6 +225,7 @@ func (b changer) Copy(ctx context.Context, w writer.Write, from objstore.Info) (
 		res, err := b.container.NewBlobClient(w.Key).CopyFromURL(ctx, source, &blob.CopyFromURLOptions{
 			Metadata: metadataOf(w), BlobAccessConditions: condition(w), CopySourceAuthorization: authorization,
 			SourceModifiedAccessConditions: &blob.SourceModifiedAccessConditions{SourceIfMatch: quoted(from.ETag)},
+			CPKScopeInfo:                   b.scopeInfo(),
 		})
 		if err == nil && value(res.CopyStatus) != string(blob.CopyStatusTypeSuccess) {
 			err = errors.New("the copy has not finished")
@@ -234,6 +246,7 @@ func (b changer) copyBlocks(ctx context.Context, w writer.Write, from objstore.I
 			_, err = destination.StageBlockFromURL(ctx, blockID(tag), source, &blockblob.StageBlockFromURLOptions{
 				Range: blob.HTTPRange{Offset: p.Offset, Count: p.Size}, CopySourceAuthorization: authorization,
 				SourceModifiedAccessConditions: &blob.SourceModifiedAccessConditions{SourceIfMatch: quoted(from.ETag)},
+				CPKScopeInfo:                   b.scopeInfo(),
 			})
 			return err
 		})

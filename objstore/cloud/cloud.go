@@ -139,8 +139,10 @@ type Client interface {
 type Bucket interface {
 	Reader
 	Signer
-	// Changer returns the writes, which send each of their requests through g.
-	Changer(g objstore.Gate) writer.Changer
+	// Changer returns the writes, which send each of their requests through g. New objects and their parts get
+	// keyID, which is a Cloud KMS key or an encryption scope. If it is empty, a copy gets that of its source, and
+	// other objects get the bucket's default.
+	Changer(g objstore.Gate, keyID string) writer.Changer
 }
 
 // A Reader sends one request for each call.

@@ -1,6 +1,7 @@
 package cloud_test
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/json"
@@ -23,7 +24,8 @@ import (
 // A fakeGCS is the bucket "data" in the JSON API. Unlike fake-gcs-server, it enforces the preconditions
 // of every method, and their absence is an error wherever an object outside an upload is created.
 type fakeGCS struct {
-	loseResponses bool // to the first of each request that creates an object
+	loseResponses bool   // to the first of each request that creates an object
+	defaultKey    string // of the bucket
 
 	mu         sync.Mutex
 	objects    map[string]*gcsObject
@@ -40,6 +42,7 @@ type gcsObject struct {
 	ContentEncoding string            `json:"contentEncoding"`
 	Metadata        map[string]string `json:"metadata"`
 	CRC32C          string            `json:"crc32c"`
+	KMSKeyName      string            `json:"kmsKeyName,omitempty"`
 	data            []byte
 }
 
@@ -120,6 +123,17 @@ func (f *fakeGCS) create(w io.Writer, r *http.Request, o *gcsObject) int {
 	}
 	if !f.holds(r, "ifGenerationMatch", o.Name) {
 		return http.StatusPreconditionFailed
+	}
+	parameter := "kmsKeyName"
+	if strings.Contains(r.URL.Path, "/rewriteTo/") {
+		parameter = "destinationKmsKeyName"
+	}
+	key := cmp.Or(r.URL.Query().Get(parameter), o.KMSKeyName, f.defaultKey)
+	if strings.Contains(key, "/cryptoKeyVersions/") {
+		return http.StatusBadRequest
+	}
+	if key != "" {
+		o.KMSKeyName = key + "/cryptoKeyVersions/1"
 	}
 	f.generation++
 	o.Generation = f.generation

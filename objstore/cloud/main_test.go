@@ -85,7 +85,7 @@ func (gate) Do(_ context.Context, _ string, attempt func() error) error {
 
 func (gate) WaitN(context.Context, int) error { return nil }
 
-func newWriter(s *cloud.Store) *writer.Writer {
+func newWriter(s *cloud.Store) *cloud.Writer {
 	return s.Writer(writer.Config{Gate: gate{}, Timeout: time.Minute, Stats: new(objstore.WriteStats)})
 }
 

@@ -5,14 +5,36 @@ import (
 	"net/http"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 	"github.com/shardwell/shardwell/objstore/writer"
 )
 
+// A Writer is a [writer.Writer] that is also an [objstore.KeyKeeper].
+type Writer struct {
+	*writer.Writer
+	reader gatedReader
+}
+
 // Writer returns a writer for the bucket of s.
-func (s *Store) Writer(cfg writer.Config) *writer.Writer {
-	bucket := writer.Bucket{Reader: gatedReader{s, cfg}, Changer: s.bucket.Changer(cfg), URI: s.uri, Describe: complete}
-	return writer.New(cfg, bucket)
+func (s *Store) Writer(cfg writer.Config) *Writer { return s.writerWithKey(cfg, "") }
+
+func (s *Store) writerWithKey(cfg writer.Config, keyID string) *Writer {
+	reader := gatedReader{s, cfg}
+	bucket := writer.Bucket{Reader: reader, Changer: s.bucket.Changer(cfg, keyID), URI: s.uri, Describe: complete}
+	return &Writer{writer.New(cfg, bucket), reader}
+}
+
+// EncryptedLike implements [objstore.KeyKeeper].
+func (w *Writer) EncryptedLike(ctx context.Context, version objstore.Info) (objstore.Publisher, error) {
+	src, err := w.reader.Stat(ctx, version.Key)
+	if err == nil && src.ETag != chunk.ParseVersion(version.ETag).ETag {
+		err = objstore.ErrChanged
+	}
+	if err != nil {
+		return nil, w.reader.store.fail(objstore.OpHead, version.Key, err)
+	}
+	return w.reader.store.writerWithKey(w.reader.cfg, src.KMS.KeyID), nil
 }
 
 // A gatedReader implements [writer.Reader].

@@ -17,7 +17,6 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/cloud"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
-	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 func section(text string) *io.SectionReader {
@@ -41,7 +40,7 @@ func contents(t *testing.T, s objstore.Store) map[string]string {
 }
 
 // prepare uploads text in parts of one byte, and returns the token for Complete.
-func prepare(t *testing.T, w *writer.Writer, key, text string) string {
+func prepare(t *testing.T, w objstore.PartWriter, key, text string) string {
 	t.Helper()
 	token, err := w.Begin(t.Context(), key, "")
 	check(t, err)

@@ -162,6 +162,7 @@ type object struct {
 	ContentEncoding string            `json:"contentEncoding,omitempty"`
 	Metadata        map[string]string `json:"metadata,omitempty"`
 	CRC32C          string            `json:"crc32c,omitempty"`
+	KMSKeyName      string            `json:"kmsKeyName,omitempty"`
 }
 
 func (o object) info() objstore.Info {
@@ -234,6 +235,7 @@ func (b bucket) Stat(ctx context.Context, key string) (writer.Object, error) {
 		return writer.Object{}, cloud.ErrNotFromStore
 	}
 	metadata := writer.Metadata{ContentType: o.ContentType, ContentEncoding: o.ContentEncoding, User: o.Metadata}
+	metadata.KMS.KeyID, _, _ = strings.Cut(o.KMSKeyName, "/cryptoKeyVersions/") // a write cannot name a version
 	return writer.Object{Info: o.info(), Metadata: metadata}, nil
 }
 

@@ -49,10 +49,18 @@ func partKey(u writer.Upload, tag string) string { return u.TempDir + partsDir +
 // A changer implements [writer.Changer].
 type changer struct {
 	bucket
-	gate objstore.Gate
+	gate   objstore.Gate
+	kmsKey string // may be empty
 }
 
-func (b bucket) Changer(g objstore.Gate) writer.Changer { return changer{b, g} }
+func (b bucket) Changer(g objstore.Gate, keyID string) writer.Changer { return changer{b, g, keyID} }
+
+// setKey adds a parameter that names a KMS key, unless that is empty.
+func setKey(query url.Values, parameter, kmsKey string) {
+	if kmsKey != "" {
+		query.Set(parameter, kmsKey)
+	}
+}
 
 // condition returns the query with which w fails unless its key has the previous version.
 func condition(w writer.Write) url.Values {
@@ -89,6 +97,7 @@ func (b changer) insert(
 		boundary, metadata, o.ContentType)
 	tail := "\r\n--" + boundary + "--\r\n"
 	query.Set("uploadType", "multipart")
+	setKey(query, "kmsKeyName", b.kmsKey)
 	return cloud.Send(ctx, b.gate, o.Name, func() (objstore.Info, error) {
 		paced := objstore.Paced(ctx, content.Open(), b.gate)
 		var created object
@@ -109,6 +118,7 @@ func (b changer) Copy(ctx context.Context, w writer.Write, from objstore.Info) (
 	destination := resource(w.Key, w.Metadata)
 	query := condition(w)
 	query.Set("ifSourceGenerationMatch", generation(from.ETag))
+	setKey(query, "destinationKmsKeyName", cmp.Or(b.kmsKey, w.KMS.KeyID))
 	for {
 		var result struct {
 			Done         bool
@@ -162,7 +172,7 @@ func (b changer) Commit(ctx context.Context, w writer.Write, u writer.Upload) (o
 			parents = append(parents, parent)
 		}
 		err := writer.ForEach(ctx, level, func(ctx context.Context, n node) error {
-			_, err := b.compose(ctx, resource(partKey(u, n.tag), writer.Metadata{}), nil, u, n.children)
+			_, err := b.compose(ctx, resource(partKey(u, n.tag), writer.Metadata{}), url.Values{}, u, n.children)
 			return err
 		})
 		if err != nil {
@@ -183,6 +193,7 @@ func (b changer) compose(
 	for _, tag := range tags {
 		body.SourceObjects = append(body.SourceObjects, object{Name: partKey(u, tag)})
 	}
+	setKey(query, "kmsKeyName", b.kmsKey)
 	return cloud.Send(ctx, b.gate, destination.Name, func() (objstore.Info, error) {
 		var created object
 		err := b.post(ctx, b.objectPath(destination.Name)+"/compose", query, body, &created)

@@ -68,7 +68,7 @@ type Object struct {
 type Metadata struct {
 	ContentType, ContentEncoding string
 	User                         map[string]string
-	// KMS is set for an object that only the users of a KMS key can read. A writer's own encryption overrides it.
+	// KMS is set for an object with a KMS key or an Azure encryption scope. A writer's own encryption overrides it.
 	KMS objstore.Encryption
 }
 
