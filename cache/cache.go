@@ -64,6 +64,9 @@ type Config struct {
 	// OriginUnreachable reports whether peers should fetch from a bucket through another node.
 	OriginUnreachable func(objstore.Bucket) bool
 
+	// CountStall is called with 1 when a fetch or an open starts to wait for the disk of an object, and with -1 afterwards.
+	CountStall func(id chunk.ObjectID, delta int64)
+
 	// MayBypass reports whether [File.ReadExact] may read an object past its owners. The default is true.
 	MayBypass func(chunk.Object, chunk.ObjectID) bool
 
@@ -97,6 +100,9 @@ func (c *Config) setDefaults() {
 	}
 	if c.OriginUnreachable == nil {
 		c.OriginUnreachable = func(objstore.Bucket) bool { return false }
+	}
+	if c.CountStall == nil {
+		c.CountStall = func(chunk.ObjectID, int64) {}
 	}
 	if c.MayBypass == nil {
 		c.MayBypass = func(chunk.Object, chunk.ObjectID) bool { return true }

@@ -250,7 +250,9 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 	}
 	pg := c.pages.add(o, b)
 	if pg == nil && o.disk != nil {
+		c.cfg.CountStall(o.id, 1)
 		o.disk.write(b)
+		c.cfg.CountStall(o.id, -1)
 		o.moveRefToDisk(b.Index)
 	}
 	if pg != nil && o.disk != nil {

@@ -158,19 +158,29 @@ func (f *File) CachedBytes() int64 {
 // IsComplete reports whether the whole object is on disk. Unlike CachedBytes, it does not wait for writes.
 func (f *File) IsComplete() bool { return f.obj.disk.isComplete() }
 
-// Backing returns a local file with the object's complete contents, if there is one that the kernel
-// may read directly. Backing waits for pending writes if they complete the object.
-// The file is valid until Close.
-func (f *File) Backing() (*os.File, bool) {
-	d := f.obj.disk
+// IsCached is like IsComplete, but waits for pending writes if they complete the object. It does not wait for
+// prefetched blocks, which their reader can get from memory.
+func (f *File) IsCached() bool {
+	o, d := f.obj, f.obj.disk
 	if d == nil {
+		return false
+	}
+	unwritten := d.writes.unwritten.Load() * o.c.cfg.Geometry.BlockBytes
+	if unwritten > 0 && unwritten+d.file.CachedBytes() >= o.Size && o.unread.Load() == 0 {
+		o.c.cfg.CountStall(o.id, 1)
+		d.flush()
+		o.c.cfg.CountStall(o.id, -1)
+	}
+	return d.isComplete()
+}
+
+// Backing returns a local file with the object's complete contents, if there is one that the kernel
+// may read directly. It waits like IsCached. The file is valid until Close.
+func (f *File) Backing() (*os.File, bool) {
+	if !f.IsCached() {
 		return nil, false
 	}
-	unwritten := d.writes.unwritten.Load() * f.obj.c.cfg.Geometry.BlockBytes
-	if unwritten+d.file.CachedBytes() >= f.obj.Size {
-		d.flush()
-	}
-	file, ok := d.file.Backing()
+	file, ok := f.obj.disk.file.Backing()
 	if ok {
 		f.passthrough.Store(true)
 		f.obj.releaseUnread(0, math.MaxUint32) // the cache will not see the reads

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// maxBacklogBytes bounds the data that waits for the writers of one file, and so the time of a
-	// flush. All files together may leave a quarter of the memory tier unwritten.
-	maxBacklogBytes = 64 << 20
+	// fullBacklogBytes is the data that waits for the writers of one file at a load of 1. Fetches wait only when
+	// all files together leave a quarter of the memory tier unwritten.
+	fullBacklogBytes = 64 << 20
 	// A direct write waits until its run has minDirectBytes, because each call and sidecar update
 	// costs as much CPU time as receiving 100 KiB. No run grows beyond maxDirectBytes, which
 	// already gives the device a deep queue.
@@ -30,11 +30,12 @@ const (
 	behindTime = time.Second
 )
 
-// Values of writeQueue.load at which the cache responds, before fetches have to wait at 1.
+// Values of writeQueue.load at which the cache responds.
 const (
 	eagerLoad  = 0.5  // short runs are written at once
 	memoryLoad = 0.6  // if the disk lags, readahead is limited to what fits in memory
 	omitLoad   = 0.75 // if the disk lags, blocks that other nodes own are not stored
+	fullLoad   = 0.9  // of Cache.dirtyLoad; those blocks are omitted even in a burst, so that they never wait
 )
 
 // A writeMode is a way to store a block that is in memory.
@@ -83,11 +84,16 @@ type writeQueue struct {
 	progress sync.Cond // signaled when a run has been written
 }
 
-// load returns how full the queue is. At 1, fetches must not add to it.
+// load returns how full the queue is, or all queues together if they are fuller. It can exceed 1.
 func (q *writeQueue) load() float64 {
 	c := q.obj.c
-	file := float64(q.backlog.Load()*c.cfg.Geometry.BlockBytes) / float64(c.cfg.Geometry.Scale(maxBacklogBytes))
-	return max(file, float64(c.dirty.Load())/float64(int64(c.pages.fixed)/4+c.pages.borrowed()*3/4+1))
+	file := float64(q.backlog.Load()*c.cfg.Geometry.BlockBytes) / float64(c.cfg.Geometry.Scale(fullBacklogBytes))
+	return max(file, c.dirtyLoad())
+}
+
+// dirtyLoad returns the used share of the memory for unwritten blocks. At 1, fetches must not add to it.
+func (c *Cache) dirtyLoad() float64 {
+	return float64(c.dirty.Load()) / float64(int64(c.pages.fixed)/4+c.pages.borrowed()*3/4+1)
 }
 
 // lags reports whether the disk has been too slow to bring the queue below the given load.
@@ -194,14 +200,17 @@ func (q *writeQueue) drain() {
 	q.obj.c.sched.poll() // prefetching may use the disk again
 }
 
-// awaitSpace waits until the queue is not full or has nothing to write.
+// awaitSpace waits until there is memory for more unwritten blocks, or the queue has nothing to write.
 func (q *writeQueue) awaitSpace() {
-	if q.load() < 1 {
+	c := q.obj.c
+	if c.dirtyLoad() < 1 {
 		return
 	}
+	c.cfg.CountStall(q.obj.id, 1)
+	defer c.cfg.CountStall(q.obj.id, -1)
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for q.load() >= 1 && q.backlog.Load() > 0 {
+	for c.dirtyLoad() >= 1 && q.backlog.Load() > 0 {
 		q.progress.Wait()
 	}
 }
@@ -227,7 +236,7 @@ func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
 	o, c := f.obj, f.obj.c
 	firstRead := from == FromPeer && o.firstRead.Load()
 	once := firstRead || f.file != nil && f.file.isReadOnce()
-	lags := o.disk.writes.lags(omitLoad)
+	lags := o.disk.writes.lags(omitLoad) || c.dirtyLoad() >= fullLoad
 	optional := (once && from == FromPeer || lags) && !c.cfg.Owns(o.Object, o.id, block)
 	if optional && lags && o.position.Load() >= 0 {
 		c.omittedAt.Store(time.Now().UnixNano())
@@ -235,15 +244,19 @@ func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	ref := o.blockRefs[block]
+	position := o.position.Load()
+	needsDisk := slices.ContainsFunc(f.flight.waiters, (*waiter).needsDisk)
+	if ref == nil && optional && lags && position >= 0 && !needsDisk { // the reader may wait for the next block
+		return writeNever
+	}
 	if ref == nil || ref.space != memorySpace && c.reserved[memorySpace].Load() >= c.pages.max.Load()*3/4 {
 		return writeBuffered
 	}
-	position := o.position.Load()
 	skipped := int64(block) < position && !o.rewound.Load() // ranks that read slices have no common position
 	streamed := ref.unread && f.req.Priority <= chunk.Readahead && (position >= 0 || once) && !skipped
 	awaited := ref.readers > 0 || ref.peers > 0
 	switch {
-	case slices.ContainsFunc(f.flight.waiters, (*waiter).needsDisk):
+	case needsDisk:
 		return writeBuffered
 	case optional && (streamed || awaited):
 		o.chargeRef(ref, memorySpace)

@@ -100,6 +100,75 @@ func TestSlowDiskDelaysOnlyOwnedBlocks(t *testing.T) {
 	}
 }
 
+// A reader waits for the disk only for owned blocks, and only once they exceed the memory for unwritten ones.
+func TestBurstWaitsForNoDisk(t *testing.T) {
+	const buffers, interval = 2048, 10 * time.Microsecond
+	const fitting = buffers / 8 * block / chunkBytes // chunks
+	copyChunks := func(t *testing.T, f *File, data []byte) {
+		for off := 0; off < len(data); off += chunkBytes {
+			wantRead(t, f, data, off, chunkBytes)
+		}
+	}
+	readAhead := func(t *testing.T, f *File, data []byte) {
+		for off := 0; off < len(data); off += block {
+			wantRead(t, f, data, off, block)
+			f.Prefetch(int64(off), int64(min(fitting*chunkBytes, len(data)-off)))
+		}
+	}
+	for name, read := range map[string]func(*testing.T, *File, []byte){"stream": readAhead, "copy": copyChunks} {
+		for _, tt := range []struct {
+			chunks       int
+			owned, waits bool
+		}{{fitting - 1, true, false}, {4 * fitting, true, true}, {fitting - 1, false, false}, {4 * fitting, false, false}} {
+			synctest.Test(t, func(t *testing.T) {
+				var stalls atomic.Int64
+				r := newFixture(t, buffers, func(c *Config) {
+					c.Owns = func(chunk.Object, chunk.ObjectID, uint32) bool { return tt.owned }
+					if !tt.owned {
+						c.Level = func(chunk.Request) chunk.Level { return chunk.LevelOwner + 1 }
+					}
+					c.CountStall = func(_ chunk.ObjectID, delta int64) { stalls.Add(max(0, delta)) }
+				})
+				defer r.shutdown(t)
+				obj, data := r.put("k", tt.chunks*chunkBytes)
+				r.cfg.Peers = sharedLink(data, interval)
+				r.tier.writeDelay = time.Second
+				f := r.open(t, obj)
+				defer f.Close()
+				start := time.Now()
+				read(t, f, data[:len(data)-chunkBytes])
+				f.IsCached() // as a further open does
+				waited := time.Since(start) >= r.tier.writeDelay
+				if waited != tt.waits || stalls.Load() > 0 != tt.waits {
+					t.Errorf("%s %+v: took %v, with %d stalls", name, tt, time.Since(start), stalls.Load())
+				}
+				if stored := f.CachedBytes(); tt.owned && stored < obj.Size-chunkBytes {
+					t.Errorf("%s %+v: stored %d of %d bytes", name, tt, stored, obj.Size)
+				}
+			})
+		}
+	}
+}
+
+// The open of a prefetched file does not wait until that can be passed through.
+func TestPrefetchedFileOpensAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newFixture(t, 2048, nil)
+		defer r.shutdown(t)
+		obj, _ := r.put("k", 4*chunkBytes)
+		r.tier.writeDelay = time.Minute
+		f := r.open(t, obj)
+		defer f.Close()
+		f.Prefetch(0, obj.Size)
+		time.Sleep(time.Second)
+		start := time.Now()
+		f.Backing()
+		if fetched := r.Stats().FetchedBytes[FromOrigin].Load(); fetched != obj.Size || time.Since(start) > 0 {
+			t.Errorf("waited %v after fetching %d bytes", time.Since(start), fetched)
+		}
+	})
+}
+
 // Blocks that a reader takes from memory bypass the page cache, in whole runs. Blocks that will be read
 // from disk do not.
 func TestOnlyStreamedBlocksAreWrittenDirectly(t *testing.T) {

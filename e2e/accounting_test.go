@@ -13,6 +13,7 @@ import (
 
 	"github.com/shardwell/shardwell/e2e/cage"
 	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/faulty"
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
@@ -21,7 +22,7 @@ const verdictWait = time.Minute
 
 type mountReport struct {
 	Recent, Total struct {
-		Bottleneck, Reason                 string
+		Bottleneck, Reason, Advice         string
 		Bytes                              map[string]int64
 		ReadBytes, SavedBytes, OriginBytes int64
 		CachedOpens                        int64
@@ -71,6 +72,24 @@ func startJob(t *testing.T, dir, script string) {
 	cmd := exec.CommandContext(t.Context(), "sh", "-c", `cd "$0" && `+script, dir)
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() }) // it is killed
+}
+
+// An owner stores all that it downloads, so a slow cache drive slows a first epoch. The status names the drive.
+func TestStatusNamesASlowDrive(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 1, Flags: []string{"--memory", "256Mi"}})
+	n := c.Nodes[0]
+	put(t, c, "d/", 8, 16<<20)
+	must(t, n.Stop())
+	disk := faultyCache(t, c, n)
+	must(t, n.Start())
+	must(t, disk.Set(faulty.Slow, 4<<20))
+	dir := mountOn(t, n, bucketURI+"d", "--allow-other")
+	startJob(t, dir, "exec cat *")
+	r := awaitReport(t, c, dir, "the drive is named", func(r mountReport) bool {
+		return r.Recent.Bottleneck == "disk" && strings.Contains(r.Recent.Reason, n.CacheDir+", which transfers only") &&
+			strings.Contains(r.Recent.Advice, "RAID 0") && r.Recent.ReadBytes >= 96<<20
+	})
+	t.Log(r.Recent.Reason)
 }
 
 // Five jobs on one node are slow for different reasons. Each mount names its own.

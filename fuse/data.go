@@ -30,6 +30,15 @@ type File interface {
 	Close()
 }
 
+// isCached reports whether f, which has the given size, is completely on this node. It avoids CachedBytes if it
+// can, which waits for the writes of a download in progress.
+func isCached(f File, size int64) bool {
+	if quick, ok := f.(interface{ IsCached() bool }); ok {
+		return quick.IsCached()
+	}
+	return f.CachedBytes() == size
+}
+
 // A Loader is a File that can fetch its data before it is read.
 type Loader interface {
 	// Load waits until the bytes [off, off+n) are on this node. It fails like ReadAt.

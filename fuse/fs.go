@@ -380,7 +380,7 @@ func (f *fileSystem) open(in *gofuse.OpenIn, obj chunk.Object, out *gofuse.OpenO
 	if !f.loadsOnOpen(in.NodeId, obj) {
 		return nil
 	}
-	limited := obj.Size > maxLoadBytes && h.file.CachedBytes() < obj.Size
+	limited := obj.Size > maxLoadBytes && !isCached(h.file, obj.Size)
 	if limited && f.checks.Tokens() < 1 {
 		return nil
 	}

@@ -72,7 +72,7 @@ func (f *readPath) observeOpen(h *handle, out *gofuse.OpenOut) {
 	}
 	if h.Backing == 0 && h.object.Size > maxSmallFileBytes {
 		mode := f.handles.prefetch.Mode()
-		cached := h.file.CachedBytes() == h.object.Size
+		cached := isCached(h.file, h.object.Size)
 		h.pageCache.onDisk.Store(cached)
 		f.readahead.set(mode.KernelReadahead(h.key, cached || h.whole || h.reads.FollowsWholeFile()))
 		if f.chooseDirect(h, !cached && mode.ExactReads(h.key)) {

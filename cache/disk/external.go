@@ -10,6 +10,14 @@ func (d *Dir) WithTimeout(op string, call func() error, late func()) error {
 	return d.timeouts.do(op, call, late)
 }
 
+// Calls returns the number of file system calls in progress, or 0 without a [Config.CallTimeout].
+func (d *Dir) Calls() int {
+	if d.timeouts == nil {
+		return 0
+	}
+	return len(d.timeouts.slots)
+}
+
 // ReadState returns the contents of a state file. It fails if the file exceeds maxBytes.
 func (d *Dir) ReadState(name string, maxBytes int64) ([]byte, error) {
 	return d.store.readFile(name, maxBytes)

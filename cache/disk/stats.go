@@ -76,6 +76,7 @@ type Stats struct {
 	ScrubPauses        atomic.Int64 // seconds paused for a busy or unhealthy disk
 	DirectProbes       atomic.Int64 // O_DIRECT health probes
 	Hung               atomic.Int64 // calls that timed out
+	Stalled            atomic.Int64 // downloads and opens that now wait for earlier writes; counted by the caller
 }
 
 // A RejectError reports why a block was not stored. It matches [ErrNotAdmitted].

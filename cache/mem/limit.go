@@ -8,12 +8,36 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"golang.org/x/sys/unix"
 )
 
 // Limit returns the tightest cgroup (v1 or v2) memory limit of this process in bytes. It reports
 // false if there is none or it cannot be read. It expects the cgroups in /sys/fs/cgroup, and does not
 // depend on the mount table, which tenants influence.
 func Limit() (bytes int64, ok bool) { return limitIn(os.DirFS("/")) }
+
+// machineShare divides the machine's memory to give the default limit outside a cgroup. The rest is left for
+// training jobs.
+const machineShare = 4
+
+// DefaultLimit returns the memory limit in bytes of a daemon that was given none.
+func DefaultLimit() int64 {
+	machine := Physical()
+	if group, ok := Limit(); ok && group < machine {
+		return group
+	}
+	return machine / machineShare
+}
+
+// Physical returns the size of the machine's memory in bytes.
+func Physical() int64 {
+	var info unix.Sysinfo_t
+	if err := unix.Sysinfo(&info); err != nil {
+		return 1 << 30 // unreachable with a valid pointer
+	}
+	return int64(info.Totalram) * int64(info.Unit)
+}
 
 func limitIn(root fs.FS) (bytes int64, ok bool) {
 	const unlimited = math.MaxInt64 / 2 // version 1 reports almost twice this

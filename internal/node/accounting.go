@@ -28,6 +28,17 @@ func (n *Node) accountedMounts() (list []accounting.Mount) {
 	return list
 }
 
+// accountedDrives implements [accounting.Ledger.Drives].
+func (n *Node) accountedDrives() (list []accounting.Drive) {
+	for _, d := range n.disks.Dirs() {
+		list = append(list, accounting.Drive{
+			Path: strings.ToValidUTF8(d.Path(), "?"), Stalled: d.Stats().Stalled.Load(),
+			Calls: d.Calls(), Written: d.Stats().StoredBytes.Load(), Read: d.Stats().ReadBytes.Load(),
+		})
+	}
+	return list
+}
+
 func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 	for _, o := range n.origins.Health().Outages() {
 		if o.Phase == origin.Down && o.Bucket.Shared() == m.Bucket.Shared() {

@@ -28,6 +28,7 @@ func (e endpoint) run(ctx context.Context) error { return admin.Serve(ctx, e.lis
 // openAdmin opens the configured HTTP endpoints.
 func (n *Node) openAdmin() (err error) {
 	n.ledger = accounting.NewLedger(n.accountedMounts)
+	n.ledger.Drives = n.accountedDrives
 	n.admin = &admin.Sources{
 		Name: n.name, ID: n.id, Version: Version, Geometry: n.geometry,
 		Cache: n.cache, Disks: n.disks, Origins: n.origins, Mounts: n.mounts, Events: &n.events,

@@ -293,6 +293,7 @@ func (n *Node) buildCache() (err error) {
 		MakeRoom: func(ctx context.Context, obj chunk.Object, id chunk.ObjectID, bytes int64) {
 			n.store.EvictIdle(ctx, obj, id, bytes)
 		},
+		CountStall:        func(id chunk.ObjectID, delta int64) { n.disks.DirFor(id).Stats().Stalled.Add(delta) },
 		MayBypass:         n.mayBypassCache,
 		OriginUnreachable: n.origins.Health().Unreachable,
 		ProgressTimeout:   time.Duration(n.cfg.OriginTimeout),

@@ -13,9 +13,6 @@ import (
 )
 
 const (
-	// machineShare divides the machine's memory to give the default limit outside a cgroup. The
-	// rest is left for training jobs.
-	machineShare = 4
 	// descriptorShare gives mounts this fraction of the descriptors. The cache disks take a
 	// quarter, and the rest is for connections.
 	descriptorShare = 4
@@ -24,7 +21,7 @@ const (
 // allocateMemory divides the memory limit among the arena, the reply buffers and the Go heap.
 func (n *Node) allocateMemory() (err error) {
 	limit := int64(n.cfg.Memory)
-	available := machineMemory()
+	available := mem.Physical()
 	source := "this machine has"
 	group, inCgroup := mem.Limit()
 	inCgroup = inCgroup && group < available
@@ -37,10 +34,8 @@ func (n *Node) allocateMemory() (err error) {
 			What: fmt.Sprintf("memory of %s is more than %s (%s)", n.cfg.Memory, source, config.Bytes(available)),
 			Do:   "lower or omit --memory",
 		}
-	case limit == 0 && inCgroup:
-		limit = available
 	case limit == 0:
-		limit = available / machineShare
+		limit = mem.DefaultLimit()
 	}
 	shares := sizing.Divide(limit)
 	n.heapLimit = shares.GoMemLimit
@@ -94,13 +89,4 @@ func descriptorLimit() int64 {
 		return 1024 // unreachable with a valid pointer
 	}
 	return int64(min(limit.Cur, budget.Unlimited))
-}
-
-// machineMemory returns the size of physical memory in bytes.
-func machineMemory() int64 {
-	var info unix.Sysinfo_t
-	if err := unix.Sysinfo(&info); err != nil {
-		return 1 << 30 // unreachable with a valid pointer
-	}
-	return int64(info.Totalram) * int64(info.Unit)
 }

@@ -84,6 +84,9 @@ type meter struct {
 	lastMiss  snapshot // when the mount last read from the origin or waited for it
 	seenBytes int64    // Counters.maxReadBytes at the latest noteReads
 	onlyHits  bool
+
+	drive      string // see Conditions.drive
+	driveWaits DriveWaits
 }
 
 type snapshot struct {
@@ -92,7 +95,7 @@ type snapshot struct {
 }
 
 func (m *meter) counters() Counters {
-	c := Counters{Active: m.active, Waited: m.waited}
+	c := Counters{Active: m.active, Waited: m.waited, Drive: m.driveWaits}
 	c.load(m.Session.Requests())
 	return c
 }
@@ -126,12 +129,16 @@ func (m *meter) since(t time.Time) (Counters, time.Duration) {
 
 // A Ledger accounts for the mounts of a node. It is safe for concurrent use.
 type Ledger struct {
+	// Drives, if set before Run, returns the node's cache directories, always in the same order. It must not block.
+	Drives func() []Drive
+
 	mounts  func() []Mount
 	inspect func(thread uint32) (threadState, bool)
 
 	mu     sync.Mutex
 	meters map[Session]*meter
 	groups map[Labels]*Group // their counters cover only the mounts that have ended
+	drives []Drive           // at the latest sample
 	ended  Counters          // of all such mounts
 }
 
@@ -160,8 +167,11 @@ func (l *Ledger) sample(t tick) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.update(t.now)
+	drive := l.busiestDrive()
 	for _, m := range l.meters {
+		waited := m.waited
 		m.add(t, m.Session.Sample())
+		m.noteDrive(drive, waited, t.elapsed)
 		m.noteReads(t.now)
 		if t.now.Sub(m.snapshots[len(m.snapshots)-1].at) >= snapshotInterval {
 			m.snapshots = append(m.snapshots, snapshot{t.now, m.counters()})
@@ -247,12 +257,14 @@ func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 	m.noteReads(now)
 	c := m.Conditions()
 	c.onlyHits = m.onlyHits
+	c.drive = m.drive
 	if c.Upload != nil {
 		c.Upload.Error = shorten(c.Upload.Error, maxErrorBytes)
 	}
 	lasting := Conditions{PeerDurability: c.PeerDurability, Prefetch: c.Prefetch, ExceedsCache: c.ExceedsCache}
 	lasting.Names = c.Names
 	lasting.onlyHits = m.onlyHits
+	lasting.drive = m.drive
 	return &report.MountStatus{
 		Uri: m.URI, Problems: c.problems(recent.Errors), Upload: c.Upload, Processes: int64(len(m.readers)),
 		Recent: newPeriod(recent, length, c),

@@ -505,3 +505,45 @@ func TestAdviceAfterRenewalOfKeys(t *testing.T) {
 		}
 	}
 }
+
+// The status names the drive that a job waits for, with its rate, and blames no drive that is merely busy.
+func TestSlowDriveIsNamed(t *testing.T) {
+	const named, never = "the cache drive of /slow, which transfers only 100 MiB/s", math.MaxInt
+	for _, tt := range []struct {
+		cause        activity.Cause
+		stalledEvery int // samples
+		calls        int
+		want         string
+	}{
+		{activity.Disk, 1, 1, named},
+		{activity.Disk, never, 1, named},
+		{activity.Origin, 1, 1, named},
+		{activity.Origin, 5, 1, "data from the origin"},
+		{activity.Peers, never, 1, "data from other nodes"},
+		{activity.Metadata, 1, 1, "listings and lookups"},
+		{activity.Disk, never, 0, "this node's cache disks"}, // passthrough
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &scriptedSession{sample: waitingFor(tt.cause)}
+			l := NewLedger(func() []Mount { return []Mount{{Session: s, Conditions: noConditions}} })
+			samples := 0
+			l.Drives = func() []Drive {
+				samples++
+				drives := []Drive{{"/fast", 0, tt.calls, int64(samples) << 30, 0}, {"/slow", 0, 4 * tt.calls, int64(samples) * 10 << 20, 0}}
+				if samples%tt.stalledEvery == 0 {
+					drives[0].Stalled = 1
+					drives[1].Stalled = 8
+				}
+				return drives
+			}
+			advance(l, 20*time.Second)
+			r, _ := l.Report(s)
+			for _, p := range []*report.Period{r.Recent, r.Total} {
+				blamed := p.Bottleneck == Disk && strings.Contains(p.Advice, "RAID 0")
+				if !strings.Contains(p.Reason, tt.want) || blamed != (tt.want == named) {
+					t.Errorf("%+v: got %v", tt, p)
+				}
+			}
+		})
+	}
+}

@@ -15,6 +15,7 @@ type Counters struct {
 	// process lost to each cause.
 	Active time.Duration
 	Waited [activity.NumCauses]time.Duration
+	Drive  DriveWaits
 
 	Bytes                                    [activity.NumSources]int64
 	WrittenBytes, OpenedBytes, Opens, Errors int64
@@ -67,6 +68,9 @@ func (c *Counters) add(other Counters, sign int64) {
 	for from := range c.Bytes {
 		c.Bytes[from] += sign * other.Bytes[from]
 	}
+	c.Drive.Waited += time.Duration(sign) * other.Drive.Waited
+	c.Drive.Elapsed += time.Duration(sign) * other.Drive.Elapsed
+	c.Drive.Bytes += sign * other.Drive.Bytes
 	c.WrittenBytes += sign * other.WrittenBytes
 	c.OriginBytes += sign * other.OriginBytes
 	c.DownloadedBytes += sign * other.DownloadedBytes

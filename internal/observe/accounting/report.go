@@ -54,7 +54,8 @@ type Conditions struct {
 	// It is a function because its cost grows with the cluster.
 	ExceedsCache func() bool
 
-	onlyHits bool // the latest reads needed no data from the origin; see meter.noteReads
+	drive    string // the cache directory of the latest of Counters.Drive
+	onlyHits bool   // the latest reads needed no data from the origin; see meter.noteReads
 }
 
 // Names describes how a mount revalidates and authorizes its names.

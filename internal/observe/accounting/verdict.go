@@ -120,6 +120,9 @@ func judgeWaits(c Counters, now Conditions) (bottleneck, reason, advice string) 
 	worst := slices.MaxFunc(explanations, func(a, b explanation) int {
 		return cmp.Compare(c.Waited[a.cause], c.Waited[b.cause])
 	})
+	if 2*c.Drive.Waited >= c.TotalWait() {
+		worst = explainDrive(c, now.drive)
+	}
 	reason += ", mainly for " + worst.what
 	bottleneck = worst.bottleneck
 	advice = worst.advise(c, now)

@@ -87,7 +87,7 @@ func (n Node) diagnose(ctx context.Context, req Request, extra ...check) (*repor
 	if err != nil {
 		return d, err
 	}
-	checks := append(localChecks(n.Config), check{"clock", checkClock})
+	checks := append(localChecks(n.Config), check{"clock", checkClock}, check{"throughput", n.checkLink})
 	checks = append(append(checks, extra...), check{"endpoint", target.checkEndpoint}, check{"origin", target.check})
 	d.Findings = runChecks(ctx, checks...)
 	return d, ctx.Err()

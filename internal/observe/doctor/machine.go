@@ -48,18 +48,16 @@ func inspectMachine() machine {
 	var (
 		name  unix.Utsname
 		limit unix.Rlimit
-		info  unix.Sysinfo_t
 		caps  [2]unix.CapUserData
 	)
 	// These calls fail only for invalid arguments.
 	_ = unix.Uname(&name)
 	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &limit)
-	_ = unix.Sysinfo(&info)
 	_ = unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &caps[0])
 	m := machine{
 		release: unix.ByteSliceToString(name.Release[:]), root: os.Geteuid() == 0,
 		sysAdmin:  caps[0].Effective&(1<<unix.CAP_SYS_ADMIN) != 0,
-		openFiles: limit.Cur, memoryBytes: int64(info.Totalram) * int64(info.Unit),
+		openFiles: limit.Cur, memoryBytes: mem.Physical(),
 	}
 	if cgroup, ok := mem.Limit(); ok {
 		m.memoryBytes = min(m.memoryBytes, cgroup)

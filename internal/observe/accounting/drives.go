@@ -1,0 +1,74 @@
+package accounting
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/shardwell/shardwell/base/activity"
+)
+
+// A Drive is the state of a cache directory at one instant.
+type Drive struct {
+	Path    string
+	Stalled int64 // downloads and opens that wait until it has written earlier blocks
+	Calls   int   // system calls in progress
+	Written int64 // bytes; never decreases
+	Read    int64 // likewise
+}
+
+// DriveWaits are the waits of processes that a cache drive explains.
+type DriveWaits struct {
+	Waited  time.Duration // a part of Counters.Waited
+	Elapsed time.Duration // the length of the samples with such waits
+	Bytes   int64         // what the drive transferred in those samples
+}
+
+// busiestDrive returns the drive with the most stalls, or else the most calls. Its bytes are those since the previous
+// call. The caller holds l.mu.
+func (l *Ledger) busiestDrive() (busiest Drive) {
+	if l.Drives == nil {
+		return busiest
+	}
+	previous := l.drives
+	l.drives = l.Drives()
+	for i, before := range previous {
+		d := l.drives[i]
+		d.Written -= before.Written
+		d.Read -= before.Read
+		if cmp.Or(cmp.Compare(d.Stalled, busiest.Stalled), cmp.Compare(d.Calls, busiest.Calls)) > 0 {
+			busiest = d
+		}
+	}
+	return busiest
+}
+
+// noteDrive attributes the waits since before to the result of busiestDrive. While that stalls downloads, it also
+// explains waits for the origin and for peers, whose downloads stall alike if they have the same drives.
+func (m *meter) noteDrive(d Drive, before [activity.NumCauses]time.Duration, elapsed time.Duration) {
+	growth := func(cause activity.Cause) time.Duration { return m.waited[cause] - before[cause] }
+	waited := growth(activity.Disk)
+	if d.Stalled > 0 {
+		waited += growth(activity.Origin) + growth(activity.Peers)
+		d.Read = 0 // writing is the limit, and recent blocks are read from the page cache
+	}
+	if d.Path != "" && waited > 0 {
+		m.drive = d.Path
+		m.driveWaits.Waited += waited
+		m.driveWaits.Elapsed += elapsed
+		m.driveWaits.Bytes += d.Written + d.Read
+	}
+}
+
+// explainDrive describes a drive that limits a job.
+func explainDrive(c Counters, path string) explanation {
+	rate := humanize.IBytes(uint64(float64(c.Drive.Bytes) / c.Drive.Elapsed.Seconds()))
+	advice := "check the drive for other load, or use faster drives or several as RAID 0"
+	if c.Bytes[activity.FromOrigin] > 0 {
+		advice += "; a node stores its share of every download, unless the mount has `--cache-policy none`"
+	}
+	what := fmt.Sprintf("the cache drive of %s, which transfers only %s/s", path, rate)
+	return explanation{activity.Disk, Disk, what, advice}
+}
