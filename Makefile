@@ -33,7 +33,7 @@ UNIT := $(TEST) -count=1
 RACE := CGO_ENABLED=1 $(UNIT) -race -cpu 1
 E2E_GO := SHARDWELL_BIN=$(CURDIR)/bin/shardwell go
 FRAMEWORKS := $(E2E_GO) -C e2e test -tags frameworks -count=1 -timeout 30m ./frameworks
-BENCH := $(E2E_GO) -C e2e run ./bench -rounds 3 $(BENCH_FLAGS) -run
+BENCH = $(E2E_GO) -C e2e run ./bench -rounds $(if $(SLOWED),1,3) $(BENCH_FLAGS) -run
 
 # Every target with a plain name is a command.
 .PHONY: $(shell sed -n 's/^\([a-z0-9-]*\):.*/\1/p' Makefile)
@@ -318,9 +318,11 @@ bench-scale: e2e-setup ## Large clusters in virtual time, then real ones; NODES=
 
 # The files groups need no frameworks, and compare CPU time with version 0.2.0.
 FILES_BASE = $(if $(filter files%,$(RUN)),$(abspath $(BASE_BIN)))
+# Neither do the datacenter groups, of which one round takes about an hour.
+SLOWED = $(filter datacenter%,$(RUN))
 bench: BASE ?= e5e8e858
-bench: e2e-setup ## Other groups: RUN=broadcast, checkpoint, faults, files, loaders, records, rivals or sizing (needs micromamba)
-	$(if $(FILES_BASE),$(MAKE) $(FILES_BASE),./e2e/frameworks/setup && ./e2e/baselines/setup)
+bench: e2e-setup ## Other groups: RUN=broadcast, checkpoint, datacenter, faults, files, loaders, records, rivals or sizing (needs micromamba)
+	$(if $(FILES_BASE),$(MAKE) $(FILES_BASE),$(if $(SLOWED),,./e2e/frameworks/setup && ./e2e/baselines/setup))
 	$(BENCH) '^$(or $(RUN),$(error RUN must name a benchmark group, such as RUN=broadcast))' \
 		$(addprefix -files-base=,$(FILES_BASE))
 	$(if $(filter files,$(RUN)),go -C fuse/namespace test -timeout 120m -run TestEpochBills -full-size)

@@ -44,6 +44,8 @@ type bench struct {
 	files    fileOptions
 	faults   faultOptions
 
+	datacenter datacenterOptions
+
 	flags []string // extra node flags for broadcasts
 }
 
@@ -55,6 +57,15 @@ type group struct {
 
 // groups lists the benchmarks in run order.
 var groups = []group{
+	{"datacenterRestore25", datacenterRestore25},
+	{"datacenterRestore100", datacenterRestore100},
+	{"datacenterWarm", datacenterWarm},
+	{"datacenterEpochCached", datacenterEpochCached},
+	{"datacenterEpochUncached", datacenterEpochUncached},
+	{"datacenterBesideWarm", (*bench).datacenterBesideWarm},
+	{"datacenterRebalanceIdle", datacenterRebalanceIdle},
+	{"datacenterRebalanceJob", datacenterRebalanceJob},
+	{"datacenterSave", datacenterSave},
 	{"trainingEpochs", (*bench).trainingEpochs},
 	{"trainingSave", (*bench).trainingSave},
 	{"trainingStart", (*bench).trainingStart},
@@ -124,6 +135,7 @@ func main() {
 	b.scale.register()
 	b.files.register()
 	b.faults.register()
+	b.datacenter.register()
 	flag.Parse()
 	if *task != "" {
 		if err := runReader(*task); err != nil {

@@ -21,6 +21,9 @@ import (
 // prefix starts the name of every namespace and temporary directory.
 const prefix = "swe2e-"
 
+// Network holds the addresses of all hosts.
+const Network = "10.77.0.0/16"
+
 // netMTU is the MTU of every link.
 const netMTU = 1500
 
