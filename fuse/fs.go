@@ -56,6 +56,7 @@ type fileSystem struct {
 	reclaimer *reclaimer
 	expiries  chan expiry
 	checks    *rate.Limiter // see maxChecks
+	cursors   sync.Map      // *namespace.Cursor by cursorKey
 
 	// timedOut holds recent lookup timeouts. The kernel immediately repeats a
 	// failed revalidation, which would double the caller's wait.

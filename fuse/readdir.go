@@ -22,7 +22,7 @@ func position(offset uint64) uint32 {
 	return uint32(offset)
 }
 
-// OpenDir only counts the reader, since an offset holds all of its state.
+// OpenDir only counts the reader, since an offset holds the state that must survive a restart.
 func (f *fileSystem) OpenDir(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gofuse.Status {
 	if parent, _ := f.store.Owner(in.NodeId); parent == nil && in.NodeId != namespace.RootID {
 		return gofuse.Status(syscall.ESTALE) // the log was replaced; the kernel repeats the lookup
@@ -31,14 +31,25 @@ func (f *fileSystem) OpenDir(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.O
 	return gofuse.OK
 }
 
-func (f *fileSystem) ReleaseDir(in *gofuse.ReleaseIn) { f.reclaimer.releaseDir(in.NodeId, in.Fh) }
+func (f *fileSystem) ReleaseDir(in *gofuse.ReleaseIn) {
+	f.cursors.Delete(cursorKey{in.NodeId, in.Fh})
+	f.reclaimer.releaseDir(in.NodeId, in.Fh)
+}
+
+type cursorKey struct{ dir, handle uint64 }
+
+// cursor returns the cursor of an open directory.
+func (f *fileSystem) cursor(in *gofuse.ReadIn) *namespace.Cursor {
+	c, _ := f.cursors.LoadOrStore(cursorKey{in.NodeId, in.Fh}, new(namespace.Cursor))
+	return c.(*namespace.Cursor)
+}
 
 func (f *fileSystem) WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Status {
 	pos := position(in.Offset)
 	if pos > 0 && f.reclaimer.positionsChanged(in.NodeId, in.Fh) {
 		return f.dirStatus(namespace.ErrStale, "list", in.NodeId, "") // rather than repeat entries
 	}
-	err := f.reclaimer.retry(ctx, func() error { return f.ns.WaitDir(ctx, in.NodeId, pos) })
+	err := f.reclaimer.retry(ctx, func() error { return f.ns.WaitDir(ctx, f.cursor(in), in.NodeId, pos) })
 	return f.dirStatus(err, "list", in.NodeId, "")
 }
 
@@ -78,7 +89,7 @@ func (f *fileSystem) readDir(in *gofuse.ReadIn, add func(gofuse.DirEntry, namesp
 	ctx := f.conn.Context(&in.InHeader)
 	pos := position(in.Offset)
 	err := f.reclaimer.retry(ctx, func() error {
-		return f.ns.ReadDir(ctx, in.NodeId, pos, func(e namespace.DirEntry) bool {
+		return f.ns.ReadDir(ctx, f.cursor(in), in.NodeId, pos, func(e namespace.DirEntry) bool {
 			pos = e.Next
 			return emit(gofuse.DirEntry{Name: e.Name, Mode: f.mode(e.Kind), Ino: e.ID, Off: uint64(e.Next)}, e.Entry)
 		})

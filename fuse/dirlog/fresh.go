@@ -43,7 +43,7 @@ func (s *Store) NoteChange(by time.Time) {
 	}
 	s.lastChange = seconds
 	if s.touch(s.head, 0, headerBytes) == nil { // otherwise the log falls back to memory
-		atomic.StoreUint32((*uint32)(unsafe.Pointer(&s.head.mem[offSerial])), seconds)
+		atomic.StoreUint32((*uint32)(unsafe.Pointer(&s.head.mem[offChange])), seconds)
 	}
 }
 

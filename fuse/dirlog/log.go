@@ -19,6 +19,7 @@ const (
 
 	offLength = 0  // u32, padded record length; written last; 0 ends the segment
 	offSerial = 4  // u32, directory
+	offChange = 4  // u32, replaces offSerial in the identity record; see Store.NoteChange
 	offSize   = 8  // u64
 	offTime   = 16 // i64, nanoseconds since 1970; 0 = unknown
 	offKind   = 24 // u8
@@ -32,7 +33,7 @@ const (
 	kindDeleted    = 3 // the name was deleted
 	kindSerial     = 4 // starts a directory; size is its node ID, name its key prefix, time its Dir.Evicted
 	kindSkip       = 5 // size is the index of the directory's next entry
-	kindIdentity   = 6 // first record; names the mount; size is a segment.position, serial the Store.LastChange
+	kindIdentity   = 6 // first record; names the mount; size locates the log, see segment.position
 	kindListed     = 7 // time of the last complete listing, or 0; updated in place
 	kindInvalidate = 8 // invalidates earlier records that match the name as a prefix
 	kindCopy       = 9 // starts a compacted copy of the log; size is the last serial assigned

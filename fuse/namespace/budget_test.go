@@ -24,7 +24,7 @@ func TestInterruptedListingsAreBounded(t *testing.T) {
 			f.origin.lists.Store(0)
 			for _, id := range dirs {
 				ctx, cancel := context.WithTimeout(f.Context(), time.Millisecond)
-				_ = f.ns.WaitDir(ctx, id, 0)
+				_ = f.ns.WaitDir(ctx, new(Cursor), id, 0)
 				cancel()
 			}
 			if got := f.origin.lists.Load(); got != want {

@@ -26,8 +26,8 @@ const (
 	quietRatio = 100
 	// minKernelTTL is the longest tick of the kernel's clock.
 	minKernelTTL = 10 * time.Millisecond
-	// maxClockSkew is assumed for an origin that does not report its time. S3 rejects requests beyond this skew.
-	maxClockSkew = 15 * time.Minute
+	// maxClockSkew is assumed for an origin that does not report its time, such as a file server.
+	maxClockSkew = time.Minute
 	// A mount reports that the bucket keeps changing after minRepeats changes that are at most repeatGap apart.
 	minRepeats = 3
 	repeatGap  = 5 * time.Minute

@@ -253,13 +253,14 @@ func (k *modelKernel) list(dir string, keys []string) {
 		return
 	}
 	versions := make(map[string]int)
+	var c Cursor
 	for pos, more := uint32(0), true; more && err == nil; {
 		more = false
-		err = k.ns.WaitDir(k.Context(), n.ID, pos)
+		err = k.ns.WaitDir(k.Context(), &c, n.ID, pos)
 		if err != nil {
 			break
 		}
-		err = k.ns.ReadDir(k.Context(), n.ID, pos, func(e DirEntry) bool {
+		err = k.ns.ReadDir(k.Context(), &c, n.ID, pos, func(e DirEntry) bool {
 			k.cache(path.Join(dir, e.Name), e.Entry)
 			if e.Kind == tree.File {
 				versions[path.Join(dir, e.Name)] = int(e.Size)

@@ -9,8 +9,8 @@ import (
 // tree, once the requests that programs need there would cost as much as its listing. Further requests pay for further
 // pages. The cost of listing is therefore in proportion to the requests that it is meant to save.
 //
-// A request counts for the directory of its name. It counts for a tree only if the previous request was in another of
-// the tree's subdirectories, so that a job in one subdirectory does not have the others listed.
+// A request counts for the directory of its name. It starts or pays for the walk of a tree only if the previous request
+// was in another of the tree's subdirectories, so that a job in one subdirectory does not have the others listed.
 const (
 	// pagePrice is the price of a LIST request, in HEAD requests. On S3 it is 12.5.
 	pagePrice = 12
@@ -120,11 +120,18 @@ func (s scope) lapse(n need, watermark time.Time) {
 	}
 }
 
-// count adds a need. It returns the pages that the needs have paid for, or 0 if they do not justify a walk yet.
-// s.dir.mu must be held.
-func (s scope) count(n need) (pages int) {
+func (s scope) count(n need, watermark time.Time) {
+	s.dir.mu.Lock()
+	defer s.dir.mu.Unlock()
+	s.lapse(n, watermark)
+	s.demand().counts[n.kind]++
+}
+
+// duePages returns the pages that the needs like n have paid for, or 0 if they do not justify a walk yet.
+func (s scope) duePages(n need) int {
+	s.dir.mu.Lock()
+	defer s.dir.mu.Unlock()
 	d := s.demand()
-	d.counts[n.kind]++
 	count := int(d.counts[n.kind])
 	isDue := func() bool {
 		if n.kind == needProbe {
@@ -225,8 +232,11 @@ func (w *walker) record(d *directory, r result, n need) {
 	}
 	child := d
 	for parent := w.parent(d); parent != nil; parent = w.parent(parent) {
+		above := scope{parent, wholeTree}
 		if parent.moveTo(child) {
-			scopes = append(scopes, scope{parent, wholeTree})
+			scopes = append(scopes, above)
+		} else if n.kind == needProbe {
+			above.count(n, mark.at) // a reader in sorted order moves too rarely to start a walk by that alone
 		}
 		child = parent
 	}
@@ -237,11 +247,8 @@ func (w *walker) record(d *directory, r result, n need) {
 		if w.pay(s, n) || active != nil || n.kind == needRead && !n.waits {
 			continue
 		}
-		s.dir.mu.Lock()
-		s.lapse(n, mark.at)
-		pages := s.count(n)
-		s.dir.mu.Unlock()
-		if pages > 0 {
+		s.count(n, mark.at)
+		if pages := s.duePages(n); pages > 0 {
 			due, duePages = s, pages
 		}
 	}
@@ -302,7 +309,6 @@ func (w *walker) isOnDeepPath(d *directory) bool {
 
 // parent returns nil for the root.
 func (w *walker) parent(d *directory) *directory {
-
 	log, _ := w.src.Store.Owner(d.log.ID)
 	if log == nil {
 		return nil

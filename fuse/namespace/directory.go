@@ -29,7 +29,8 @@ type directory struct {
 	time   atomic.Pointer[dirTime] // nil if unknown
 	readAt atomic.Int64            // when a program last began to read the directory, in Unix nanoseconds
 
-	bulkTTL atomic.Int64 // the longest TTL of a bulk file in or below the directory, in nanoseconds; 0 without any
+	received atomic.Int64 // names that the listings for readers have brought
+	bulkTTL  atomic.Int64 // the longest TTL of a bulk file in or below the directory, in nanoseconds; 0 without any
 
 	mu      sync.Mutex // also held to add a record
 	listed  time.Time  // time of the last complete listing, or zero
@@ -38,6 +39,12 @@ type directory struct {
 	demand  [scopeKinds]*demand // nil if there is none
 	batch   timeBatch
 	fetched bitset // see Namespace.SetFetched
+}
+
+func newDirectory(log *dirlog.Dir) *directory {
+	d := &directory{log: log, listed: log.Listed()}
+	d.history.allKnown = !d.listed.IsZero()
+	return d
 }
 
 // A listing is one pass over the pages of a directory. It is guarded by directory.mu.
@@ -139,15 +146,15 @@ const (
 	undecided            // the listing has not reached the name
 )
 
-// classify returns the newest record of the name at pos and whether to show it
-// there. d.mu must be held.
-func (d *directory) classify(pos uint32) (uint32, visibility) {
+// classify returns the newest record of the name at pos and whether to show it there to a reader of l,
+// which may be nil. d.mu must be held.
+func (d *directory) classify(l *listing, pos uint32) (uint32, visibility) {
 	if d.log.View(pos, false).Replaces {
 		return pos, hidden
 	}
 	current := d.log.Current(pos)
 	v := d.log.View(current, false)
-	switch l := d.listing; {
+	switch {
 	case !l.blocking():
 		if v.Deleted {
 			return current, hidden
@@ -182,7 +189,7 @@ func (d *directory) subscribe(l *listing, pos *uint32) <-chan struct{} {
 	defer d.mu.Unlock()
 	v := hidden
 	for *pos = d.log.Seek(*pos); *pos < d.log.Len(); *pos = d.log.Seek(*pos + 1) {
-		_, v = d.classify(*pos)
+		_, v = d.classify(d.listing, *pos)
 		if v != hidden {
 			break
 		}
@@ -204,7 +211,6 @@ func (d *directory) unsubscribe(l *listing) (done bool, err error) {
 
 // throttle blocks while l is too far ahead of its readers.
 func (d *directory) throttle(ctx context.Context, l *listing) error {
-	idle := time.After(listIdleTimeout)
 	for {
 		d.mu.Lock()
 		ahead := l.paused()
@@ -214,7 +220,7 @@ func (d *directory) throttle(ctx context.Context, l *listing) error {
 		}
 		select {
 		case <-l.demand:
-		case <-idle:
+		case <-time.After(listIdleTimeout):
 			return errListingIdle
 		case <-ctx.Done():
 			return ctx.Err()

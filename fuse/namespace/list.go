@@ -27,10 +27,19 @@ func newLister(src *source) *lister {
 // stateOf returns the listing state of a directory.
 func stateOf(log *dirlog.Dir) *directory {
 	if log.Listing.Load() == nil {
-		log.Listing.CompareAndSwap(nil, &directory{log: log, listed: log.Listed()})
+		log.Listing.CompareAndSwap(nil, newDirectory(log))
 	}
 	return log.Listing.Load().(*directory)
 }
+
+// A reader is one pass of a program over a directory, which may take many calls and listings.
+type reader struct {
+	dir       *directory
+	notBefore time.Time // older pages would show a state from before the pass began
+}
+
+// hasListing reports whether the last complete listing is new enough. dir.mu must be held.
+func (r reader) hasListing() bool { return !r.dir.listed.IsZero() && !r.dir.listed.Before(r.notBefore) }
 
 // A scanEnd is the reason why a scan has stopped.
 type scanEnd int
@@ -42,14 +51,19 @@ const (
 )
 
 // scan emits the visible entries from pos on until emit returns false. It returns the position reached.
-func (ls *lister) scan(d *directory, pos uint32, emit func(result, uint32) bool) (uint32, scanEnd) {
+func (ls *lister) scan(r reader, pos uint32, emit func(result, uint32) bool) (uint32, scanEnd) {
+	d := r.dir
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.history.hidesRemoval() {
 		return pos, needsReveal
 	}
+	l := d.listing
+	if r.hasListing() {
+		l = nil // it is for later readers
+	}
 	for pos = d.log.Seek(pos); pos < d.log.Len(); pos = d.log.Seek(pos + 1) {
-		switch current, v := d.classify(pos); {
+		switch current, v := d.classify(l, pos); {
 		case v == hidden:
 		case v == undecided:
 			return pos, needsPage
@@ -59,17 +73,32 @@ func (ls *lister) scan(d *directory, pos uint32, emit func(result, uint32) bool)
 			return pos, scanDone
 		}
 	}
-	if d.listing.blocking() {
+	if l.blocking() {
 		return pos, needsPage
 	}
 	return pos, scanDone
 }
 
-// wait implements Namespace.WaitDir for a key prefix.
-func (ls *lister) wait(ctx context.Context, log *dirlog.Dir, pos uint32) error {
-	d := stateOf(log)
-	l, retry := ls.ensureListing(d, pos)
-	for ; retry != nil; l, retry = ls.ensureListing(d, pos) {
+// waitWhileListing is like wait with a timeout, which restarts as long as names arrive. A reader can have to wait for
+// all the pages before its position.
+func (ls *lister) waitWhileListing(ctx context.Context, r reader, pos uint32) error {
+	for {
+		before := r.dir.received.Load()
+		limited, cancel := ls.src.withTimeout(ctx)
+		err := ls.wait(limited, r, pos)
+		timedOut := err != nil && limited.Err() != nil && ctx.Err() == nil
+		cancel()
+		if !timedOut || r.dir.received.Load() == before {
+			return err
+		}
+	}
+}
+
+// wait blocks until scan can proceed at pos.
+func (ls *lister) wait(ctx context.Context, r reader, pos uint32) error {
+	d := r.dir
+	l, retry := ls.ensureListing(r, pos)
+	for ; retry != nil; l, retry = ls.ensureListing(r, pos) {
 		if ls.limit.exhausted() {
 			return dirlog.ErrNoMemory
 		}
@@ -94,14 +123,14 @@ func (ls *lister) wait(ctx context.Context, log *dirlog.Dir, pos uint32) error {
 			return nil
 		}
 		if ls.src.usableInOutage(d.listedAt()) && awaitsVerdict(ctx, err) {
-			return ls.wait(ctx, log, pos)
+			return ls.wait(ctx, r, pos)
 		}
 		err = errors.Join(ctx.Err(), err)
 		if err != nil || done && !l.superseded {
 			return err
 		}
 		if done {
-			return ls.wait(ctx, log, pos)
+			return ls.wait(ctx, r, pos)
 		}
 	}
 }
@@ -139,14 +168,24 @@ func (ls *lister) bypass(d *directory, l *listing) bool {
 
 // ensureListing returns the listing in progress, starting one if a reader at pos
 // needs it. It returns nil if the recorded entries suffice.
-// If too many listings are in progress, the caller must wait for retry and call it again.
-func (ls *lister) ensureListing(d *directory, pos uint32) (_ *listing, retry <-chan struct{}) {
+// If the listing cannot start yet, the caller must wait for retry and call it again.
+func (ls *lister) ensureListing(r reader, pos uint32) (_ *listing, retry <-chan struct{}) {
+	d := r.dir
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	expired := d.listed.IsZero() || pos == 0 && ls.src.validFor(d.listed, ls.src.maxAge.entry) < 0
-	if l := d.listing; l != nil && pos == 0 && ls.isOutdated(d, l) {
-		l.superseded = true
-		d.finish(l, nil)
+	down := ls.src.originDown()
+	if r.hasListing() || pos > 0 && down && d.listing == nil && !d.listed.IsZero() {
+		return nil, nil
+	}
+	if l := d.listing; l != nil && pos == 0 {
+		tooOld := l.oldest.Before(r.notBefore) && !down
+		switch {
+		case l.gen != d.log.Generation(), tooOld && l.paused():
+			l.superseded = true
+			d.finish(l, nil)
+		case tooOld: // if each new reader started over, no listing would end while changes keep coming
+			return nil, l.progress
+		}
 	}
 	if l := d.listing; l != nil && pos == 0 && l.bypassed {
 		l.bypassed = false // the outage may have ended, or the previous listing become too old
@@ -154,9 +193,7 @@ func (ls *lister) ensureListing(d *directory, pos uint32) (_ *listing, retry <-c
 	switch l := d.listing; {
 	case l != nil:
 		return l, nil
-	case !expired:
-		return nil, nil
-	case ls.src.usableInOutage(d.listed) && ls.src.originDown():
+	case ls.src.usableInOutage(d.listed) && down:
 		ls.src.Origin.CountStale()
 		return nil, nil
 	}
@@ -165,11 +202,6 @@ func (ls *lister) ensureListing(d *directory, pos uint32) (_ *listing, retry <-c
 		return nil, retry
 	}
 	return ls.start(d), nil
-}
-
-// isOutdated reports whether l has pages that a new reader must not see. d.mu must be held.
-func (ls *lister) isOutdated(d *directory, l *listing) bool {
-	return l.gen != d.log.Generation() || l.oldest.Before(ls.src.changes.current().at) && !ls.src.originDown()
 }
 
 // start begins a listing. The caller must hold d.mu and have acquired ls.limit.
@@ -213,6 +245,7 @@ func (ls *lister) addPage(d *directory, l *listing, page objstore.Page, at time.
 	if d.listing != l {
 		return context.Canceled
 	}
+	d.received.Add(int64(len(page.Objects) + len(page.Prefixes)))
 	return ls.record(d, l, page, at, gen)
 }
 

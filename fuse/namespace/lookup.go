@@ -117,33 +117,40 @@ func (r *resolver) revalidate(ctx context.Context, d *dirlog.Dir, name string, l
 		return ok
 	}
 	isDir := !last.missing() && last.view().Kind == tree.Dir
-	// The LIST request for a directory also renews its time, which matters only after the normal TTL.
-	headSuffices := isDir && (r.src.isBulk(last.ref) || remaining(d.Verified(last.index), r.src.maxAge.entry) >= 0)
-	if r.walker.miss(ctx, stateOf(d), last, last.missing() || isDir && !headSuffices, resolved) {
+	var witness ref // a file that shows that the directory exists
+	if isDir && !d.Verified(last.index).IsZero() {
+		witness = r.src.firstFile(last.ref)
+	}
+	if r.walker.miss(ctx, stateOf(d), last, last.missing() || isDir && witness.dir == nil, resolved) {
 		return res, nil
 	}
-	if headSuffices && r.src.confirmDir(ctx, last.ref) && resolved() {
+	if witness.dir != nil && r.src.confirmPath(ctx, witness) && resolved() {
 		return res, nil
 	}
 	return r.fetch(ctx, d, name, min(r.src.maxAge.file, r.src.maxAge.page))
 }
 
-// confirmDir verifies a directory by a HEAD request for a known file below it, which costs a twelfth of a LIST
-// request. It returns false if that file does not show that the directory exists.
-func (s *source) confirmDir(ctx context.Context, r ref) bool {
+// firstFile returns a known file below a directory, or the zero ref.
+func (s *source) firstFile(r ref) ref {
 	for r.view().Kind == tree.Dir {
 		d := s.Store.Known(r.dir.NodeID(r.index))
 		if d == nil {
-			return false
+			return ref{}
 		}
 		r = ref{d, d.Current(d.Seek(0))}
 	}
 	if r.view().Kind != tree.File {
-		return false
+		return ref{}
 	}
-	_, at, err := s.head(ctx, s.object(r).Key, s.maxAge.page)
+	return r
+}
+
+// confirmPath verifies the directories above a file by a HEAD request for it, which costs a twelfth of a LIST request.
+// It returns false if the origin does not show the file.
+func (s *source) confirmPath(ctx context.Context, file ref) bool {
+	_, at, err := s.head(ctx, s.object(file).Key, s.maxAge.page)
 	if err == nil {
-		r.dir.ConfirmPath(at)
+		file.dir.ConfirmPath(at)
 	}
 	return err == nil
 }

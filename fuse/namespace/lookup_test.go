@@ -67,7 +67,7 @@ func TestOpenDuringListingHidesNothing(t *testing.T) {
 			"2": {Objects: []objstore.Info{{Key: "c", Size: 1}}, Next: "3"},
 			"3": {Objects: []objstore.Info{{Key: "d", Size: 1}}},
 		}})
-		if err := f.ns.WaitDir(f.Context(), RootID, 0); err != nil {
+		if err := f.ns.WaitDir(f.Context(), new(Cursor), RootID, 0); err != nil {
 			f.Fatal(err)
 		}
 		f.wantOpen(f.lookup(RootID, "a").ID, nil)

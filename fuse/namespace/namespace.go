@@ -269,28 +269,49 @@ func (ns *Namespace) lookup(ctx context.Context, d *dirlog.Dir, name string) (re
 	return r, nil
 }
 
+// A Cursor holds the state of one pass over a directory, other than its position. The zero value is ready for any
+// position. It is safe for concurrent use.
+type Cursor struct {
+	notBefore atomic.Pointer[time.Time] // see reader
+}
+
+// readerOf returns the pass of c over a directory. If restart is set, it begins now.
+func (ns *Namespace) readerOf(c *Cursor, id uint64, restart bool) (reader, error) {
+	log, err := ns.dir(id)
+	if err != nil {
+		return reader{}, err
+	}
+	d := stateOf(log)
+	if restart || c.notBefore.Load() == nil {
+		notBefore := ns.src.changes.current().at
+		if listed := d.listedAt(); restart && !listed.IsZero() && remaining(listed, ns.src.maxAge.entry) < 0 {
+			notBefore = later(notBefore, listed.Add(1))
+		}
+		c.notBefore.Store(&notBefore)
+	}
+	return reader{d, *c.notBefore.Load()}, nil
+}
+
 // WaitDir blocks until ReadDir can return the entry at pos or the end of the
-// directory. At position 0 it revalidates an expired listing. It returns [ErrStale] for an unknown
-// or deleted node, and otherwise the error of the listing or of ctx.
-func (ns *Namespace) WaitDir(ctx context.Context, id uint64, pos uint32) error {
-	d, err := ns.dir(id)
+// directory. At position 0 it begins a new pass, and revalidates an expired listing. It returns [ErrStale] for an
+// unknown or deleted node, and otherwise the error of the listing or of ctx.
+func (ns *Namespace) WaitDir(ctx context.Context, c *Cursor, id uint64, pos uint32) error {
+	r, err := ns.readerOf(c, id, pos == 0)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := ns.src.withTimeout(ctx)
-	defer cancel()
 	if pos == 0 {
-		stateOf(d).readAt.Store(time.Now().UnixNano())
-		ns.walker.read(stateOf(d))
+		r.dir.readAt.Store(time.Now().UnixNano())
+		ns.walker.read(r.dir)
 	}
-	return ns.lister.wait(ctx, d, pos)
+	return ns.lister.waitWhileListing(ctx, r, pos)
 }
 
 // ReadDir calls yield for the available entries from pos on until it returns
 // false. It yields nothing only at the end of the directory. The caller must call
 // WaitDir first, and yield must not use the Namespace. Its errors are those of WaitDir.
-func (ns *Namespace) ReadDir(ctx context.Context, id uint64, pos uint32, yield func(DirEntry) bool) error {
-	d, err := ns.dir(id)
+func (ns *Namespace) ReadDir(ctx context.Context, c *Cursor, id uint64, pos uint32, yield func(DirEntry) bool) error {
+	pass, err := ns.readerOf(c, id, false)
 	if err != nil {
 		return err
 	}
@@ -307,16 +328,16 @@ func (ns *Namespace) ReadDir(ctx context.Context, id uint64, pos uint32, yield f
 	}
 	for {
 		var end scanEnd
-		pos, end = ns.lister.scan(stateOf(d), pos, emit)
+		pos, end = ns.lister.scan(pass, pos, emit)
 		switch {
 		case yielded:
 			return nil
 		case stale: // the name has a newer record
 			stale = false
 		case end == needsReveal:
-			err = ns.src.revealAll(ctx, stateOf(d))
+			err = ns.src.revealAll(ctx, pass.dir)
 		case end == needsPage:
-			err = ns.WaitDir(ctx, id, pos)
+			err = ns.lister.waitWhileListing(ctx, pass, pos)
 		default:
 			return nil
 		}

@@ -198,12 +198,13 @@ func (f fixture) wantOpen(id uint64, want error) {
 }
 
 func (f fixture) readDir(dir uint64) (all []DirEntry, err error) {
+	var c Cursor
 	for pos := uint32(0); ; pos = all[len(all)-1].Next {
-		if err := f.ns.WaitDir(f.Context(), dir, pos); err != nil {
+		if err := f.ns.WaitDir(f.Context(), &c, dir, pos); err != nil {
 			return all, err
 		}
 		n := len(all)
-		err := f.ns.ReadDir(f.Context(), dir, pos, func(e DirEntry) bool {
+		err := f.ns.ReadDir(f.Context(), &c, dir, pos, func(e DirEntry) bool {
 			all = append(all, e)
 			return true
 		})

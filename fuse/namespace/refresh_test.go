@@ -75,7 +75,7 @@ func TestSparseUseDoesNotListLargeDirectory(t *testing.T) {
 // looking up each name, or listing the directory.
 func TestRequestsAreProportionalToOpens(t *testing.T) {
 	rng := newRand(t)
-	for _, pause := range []time.Duration{0, time.Second, 20 * time.Second, 2 * DefaultTTL} {
+	for _, pause := range []time.Duration{0, time.Second, 20 * time.Second, 2 * walkIdleTimeout} {
 		for _, opens := range []int{1 + rng.IntN(10), 300} {
 			pages := 1 + rng.IntN(20)
 			names := numbered("%05d", pages*pageNames)
@@ -88,10 +88,10 @@ func TestRequestsAreProportionalToOpens(t *testing.T) {
 				f.Logf("%d opens %v apart, %d pages: %d HEADs, %d LISTs",
 					opens, pause, pages, f.origin.heads.Load(), f.origin.lists.Load())
 				best := int64(min(opens, pages))
-				if pause < listIdleTimeout {
-					f.wantRequests(minProbes+best, minProbes+2*best)
-				} else { // the listing starts over
-					f.wantRequests(minProbes+2*best, minProbes+5*best)
+				if pause < listIdleTimeout { // each page is paid for by one lookup, which needs a HEAD
+					f.wantRequests(minProbes+2*best, minProbes+2*best)
+				} else { // the listing starts over, and then gets twice as far
+					f.wantRequests(minProbes+5*best, minProbes+7*best)
 				}
 			})
 		}
@@ -116,7 +116,7 @@ func TestSlowListingStillReplacesLookups(t *testing.T) {
 			}
 			wg.Wait()
 			f.Logf("%d readers: %d LISTs", readers, f.origin.lists.Load())
-			f.wantRequests(pages, 2*pages)
+			f.wantRequests(minProbes+pages, 2*pages)
 		})
 	}
 }

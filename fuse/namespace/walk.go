@@ -14,6 +14,8 @@ import (
 )
 
 const (
+	// walkIdleTimeout ends a paused walk. Near its end, most names are known, so programs pay for pages only rarely.
+	walkIdleTimeout = time.Minute
 	// maxWalks limits concurrent walks.
 	maxWalks = 64
 	// maxParallelListings limits the subdirectories that all walks together list in parallel.
@@ -59,15 +61,6 @@ func newWalker(src *source, l *lister) *walker {
 // includes reports whether the walk lists d.
 func (wk *walk) includes(d *directory) bool {
 	return wk.dir == d || wk.kind == wholeTree && strings.HasPrefix(d.log.Prefix, wk.dir.log.Prefix)
-}
-
-// idleTimeout returns how long the walk may be paused. The walk of a directory waits longer, because it saves a LIST
-// request for each one that it sends: see [walker.isListingFiles].
-func (wk *walk) idleTimeout() time.Duration {
-	if wk.kind == oneDir {
-		return DefaultTTL
-	}
-	return listIdleTimeout
 }
 
 // covers reports whether a walk includes d, even if it is paused.
@@ -149,7 +142,7 @@ func (w *walker) start(s scope, pages int, n need) {
 func (w *walker) run(wk *walk) {
 	ctx, cancel := context.WithCancel(w.src.tasks.ctx)
 	defer cancel()
-	wk.idle = time.AfterFunc(wk.idleTimeout(), func() {
+	wk.idle = time.AfterFunc(walkIdleTimeout, func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if wk.pending == 0 {
@@ -185,7 +178,7 @@ func (w *walker) nextPage(ctx context.Context, wk *walk, fetch func() error) err
 		return ctx.Err()
 	}
 	err := catchFault(fetch)
-	wk.idle.Reset(wk.idleTimeout())
+	wk.idle.Reset(walkIdleTimeout)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	wk.pending--

@@ -302,12 +302,13 @@ func (h *history) readDir(dir string) (map[string]int64, error) {
 		return nil, objstore.ErrNotExist
 	}
 	sizes := noFiles(dir)
+	var cursor namespace.Cursor
 	for pos, more := uint32(0), true; more && err == nil; {
-		if err := h.mount.WaitDir(h.Context(), d.ID, pos); err != nil {
+		if err := h.mount.WaitDir(h.Context(), &cursor, d.ID, pos); err != nil {
 			return nil, err
 		}
 		more = false
-		err = h.mount.ReadDir(h.Context(), d.ID, pos, func(e namespace.DirEntry) bool {
+		err = h.mount.ReadDir(h.Context(), &cursor, d.ID, pos, func(e namespace.DirEntry) bool {
 			sizes[dir+"/"+e.Name] = e.Size
 			pos = e.Next
 			more = true

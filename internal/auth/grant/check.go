@@ -19,16 +19,16 @@ const (
 	// maxUsesDuringCheck limits what a tenant gains by delaying a check. It allows 20,000 opens a second on one node
 	// while the origin answers within 100 ms.
 	maxUsesDuringCheck = 2000
-	// A check that gets no answer is repeated for an hour. The mounts' spot checks have failed long before.
-	checkTimeout    = time.Hour
-	checkRetryDelay = time.Second
+	// A check that gets no answer is repeated after a delay that grows from minRetryDelay to maxRetryDelay.
+	minRetryDelay = time.Second
+	maxRetryDelay = time.Minute
 )
 
 // Use is like Has for a caller that opens obj because of the result. This node must have the credentials of identity.
 //
 // Each use has the same chance of being checked with the origin, whatever was used before. The check runs in the
-// background, independently of ctx and of the caller's mount. If the origin refuses it, all members drop the identity's
-// grants for the bucket. Until then, this node allows the identity at most 2,000 more uses in the bucket.
+// background, independently of ctx and of the caller's mount. Unless the origin allows it, all members drop the
+// identity's grants for the bucket. Until then, this node allows the identity at most 2,000 more uses in the bucket.
 func (s *Service) Use(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool {
 	start := time.Now()
 	granted, found := s.findGranted(ctx, identity, obj)
@@ -46,7 +46,8 @@ func (s *Service) Use(ctx context.Context, identity chunk.Identity, obj chunk.Ob
 	}
 	s.checks.start(who, func(ctx context.Context) {
 		err := askUntilAnswered(ctx, store, granted)
-		if objstore.IsRefusal(err) && !s.table.revokedSince(who, start) {
+		// A deleted or unreadable object counts too, or a tenant could spend all its checks on such objects.
+		if err != nil && ctx.Err() == nil && !s.table.revokedSince(who, start) {
 			s.revoke(ctx, identity, granted)
 		}
 	})
@@ -63,15 +64,14 @@ func (s *Service) checkNow(ctx context.Context, identity chunk.Identity, obj chu
 	}
 }
 
-// askUntilAnswered repeats ask until the origin gives a definite answer, or checkTimeout has passed.
+// askUntilAnswered repeats ask until the origin gives a definite answer, or ctx is done.
 func askUntilAnswered(ctx context.Context, store objstore.Store, obj chunk.Object) error {
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
-	defer cancel()
-	for {
+	for failures := 0; ; failures++ {
 		err := ask(ctx, store, obj)
-		answered := err == nil || objstore.IsRefusal(err) || errors.Is(err, objstore.ErrNotExist) ||
-			errors.Is(err, objstore.ErrNoBucket) || errors.Is(err, objstore.ErrChanged)
-		if answered || backoff.Sleep(ctx, checkRetryDelay) != nil {
+		unanswered := !objstore.IsPermanent(err) || errors.Is(err, objstore.ErrNoVerdict) ||
+			errors.Is(err, context.DeadlineExceeded)
+		delay := backoff.Exponential(minRetryDelay, maxRetryDelay, failures)
+		if err == nil || !unanswered || backoff.Sleep(ctx, delay) != nil {
 			return err
 		}
 	}

@@ -117,7 +117,7 @@ func TestDelayedCheckLimitsUses(t *testing.T) {
 		wantKept      bool
 	}{
 		{context.DeadlineExceeded, nil, true},
-		{objstore.ErrThrottled, objstore.ErrNotExist, true},
+		{objstore.ErrThrottled, objstore.ErrNotExist, false},
 		{objstore.ErrThrottled, objstore.ErrPermission, false},
 		{objstore.NoVerdict(objstore.ErrCredentials), objstore.ErrCredentials, false},
 	} {
@@ -147,7 +147,7 @@ func TestDelayedCheckLimitsUses(t *testing.T) {
 				t.Errorf("%+v: the check holds up another identity", c)
 			}
 			origin.err.Store(&c.answer)
-			time.Sleep(time.Minute)
+			time.Sleep(2 * maxRetryDelay)
 			if kept := services[1].Has(t.Context(), "alice", other); kept != c.wantKept || s.Use(t.Context(), "alice", private) != kept {
 				t.Errorf("%+v: another member has kept its grant: %v", c, kept)
 			}
@@ -178,4 +178,29 @@ func TestDeniedVersionIDRevokesNothing(t *testing.T) {
 			t.Error("the grants remain, although the object is now denied without the version ID too")
 		}
 	})
+}
+
+// A tenant could otherwise spend its checks on objects that are deleted or unreadable, or outwait them.
+func TestOnlySuccessEndsACheckWithoutRevocation(t *testing.T) {
+	for answer, revokes := range map[error]bool{
+		objstore.ErrThrottled: false, objstore.ErrInvalid: true, objstore.ErrNotExist: true,
+	} {
+		origin := new(policy)
+		origin.err.Store(&answer)
+		runWith(t, origin, func(t *testing.T, _ *rpctest.Cluster, services []*Service) {
+			s := services[0]
+			grantAll(s, private)
+			for origin.heads.Load() == 0 {
+				s.Use(t.Context(), "alice", private)
+				synctest.Wait()
+			}
+			for range maxUsesDuringCheck {
+				s.Use(t.Context(), "alice", private)
+			}
+			time.Sleep(2 * time.Hour)
+			if s.Use(t.Context(), "alice", private) || s.Has(t.Context(), "alice", private) == revokes {
+				t.Errorf("%v: the grant is still usable, or its revocation is not %t", answer, revokes)
+			}
+		})
+	}
 }
