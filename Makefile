@@ -248,6 +248,7 @@ e2e-kernels: ## Test old kernels, 64 KiB pages and arm64 under QEMU; KERNELS="5.
 
 e2e-frameworks: e2e-setup ## Test with current torch, transformers, pyarrow and llama.cpp (needs micromamba)
 	./e2e/frameworks/setup-serving
+	./e2e/frameworks/setup-composer
 	$(FRAMEWORKS) -v
 
 e2e-kubernetes: export ARCHES = $(shell go env GOARCH)

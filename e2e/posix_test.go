@@ -44,14 +44,24 @@ var posixCalls = []string{
 	`chmod("f", 0o640), stat("f").st_mode`, `chmod("missing", 0)`, `chown("f", -1, -1)`,
 	`utime("f", (1, 2)), stat("f").st_mtime`, `utime("d", (1, 2)), stat("d").st_mtime`,
 	`access("f", R_OK|W_OK), access("f", X_OK)`, `readlink("f")`, `listdir("f")`,
+	`symlink("f", "l"), readlink("l"), lstat("l").st_mode, lstat("l").st_size, stat("l").st_size`,
+	`symlink("x", "f")`, `symlink("x", "d")`, `symlink("x", "missing/l")`, `symlink("", "l")`, `symlink("x", "l/")`,
+	`symlink("../f", "d/l"), write(open("d/l", O_WRONLY|O_APPEND), b"more")`, `symlink("l", "l"), stat("l")`,
+	`symlink("new", "l"), open("l", O_CREAT|O_WRONLY)`, `symlink("new", "l"), open("l", O_CREAT|O_EXCL)`,
+	`symlink("f", "l"), open("l", O_NOFOLLOW)`, `symlink("f", "l"), truncate("l", 1)`, `symlink("f", "l"), unlink("l")`,
+	`symlink("d", "l"), rmdir("l")`, `symlink("d", "l"), rename("e", "l")`, `symlink("d", "l"), rename("l", "e")`,
+	`symlink("d/x", "l"), rename("l", "f"), readlink("f")`, `symlink("d/x", "l"), rename("f", "l"), lstat("l").st_mode`,
+	`symlink("x", "d/l"), rename("d", "new"), readlink("new/l")`, `symlink("x", "e/l"), rmdir("e")`,
+	`symlink("d", "l"), sorted((e.name, e.is_symlink(), e.is_dir()) for e in scandir())`,
+	`symlink("f", "l"), utime("l", (1, 2), follow_symlinks=False), lchown("l", 0, 0), lstat("l").st_mtime`,
 	`fcntl.flock(open("f", O_RDONLY), fcntl.LOCK_EX), fcntl.flock(open("f", O_RDWR), fcntl.LOCK_SH|fcntl.LOCK_NB)`,
 	`fcntl.lockf(open("f", O_RDONLY), fcntl.LOCK_EX)`, `fcntl.lockf(open("f", O_RDWR), fcntl.LOCK_EX)`,
 }
 
 // posixDifferences are the calls with another result on a mount. Each has a row in docs/SEMANTICS.md.
 var posixDifferences = []struct{ row, call, result string }{
-	{"link, symlink", `link("f", "new")`, "EOPNOTSUPP"},
-	{"link, symlink", `symlink("f", "new")`, "EOPNOTSUPP"},
+	{"link", `link("f", "new")`, "EOPNOTSUPP"},
+	{"symlink", `symlink("n"*1024, "new")`, "ENAMETOOLONG"},
 	{"mknod, mkfifo", `mkfifo("new")`, "EOPNOTSUPP"},
 	{"mknod, mkfifo", `mknod("new")`, "EOPNOTSUPP"},
 	{"`O_TMPFILE`", `open(".", O_TMPFILE|O_WRONLY)`, "EOPNOTSUPP"},

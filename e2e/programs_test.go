@@ -67,7 +67,9 @@ func (w writeTest) compareWithDisk(seed uint64) {
 		w.wantSameNames(w.contents(root), files)
 	}
 	for name, content := range files {
-		if !strings.HasSuffix(name, "/") {
+		if link, ok := strings.CutSuffix(name, "@"); ok {
+			w.wantLink(w.b+link, content)
+		} else if !strings.HasSuffix(name, "/") {
 			w.want(name, content)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -42,7 +43,7 @@ func (t *fileTree) step() string {
 	data := []byte(randomText(int(size)))
 	var err error
 	ops := []string{"open", "open", "save", "write", "pwrite", "ftruncate", "truncate", "fsync", "read", "pread",
-		"unlink", "rename", "rename", "mkdir", "rmdir", "rename-dir"}
+		"unlink", "rename", "rename", "mkdir", "rmdir", "rename-dir", "symlink", "symlink", "readlink"}
 	op := ops[t.rng.IntN(len(ops))]
 	switch op {
 	case "open":
@@ -74,6 +75,12 @@ func (t *fileTree) step() string {
 		err = syscall.Unlink(t.root + name)
 	case "rename":
 		err = syscall.Rename(t.root+name, t.root+other)
+	case "symlink": // any of these names can be a file, a directory, a link or missing
+		name = []string{name, name, t.dir()}[t.rng.IntN(3)]
+		other = []string{other, t.dir()}[t.rng.IntN(2)]
+		err = os.Symlink(other, t.root+name)
+	case "readlink":
+		other, err = os.Readlink(t.root + name)
 	case "mkdir":
 		name = t.dir()
 		err = os.Mkdir(t.root+name, 0o755)
@@ -91,12 +98,16 @@ func (t *fileTree) step() string {
 	return fmt.Sprint(op, " ", name, " ", other, " ", len(data), crc32.ChecksumIEEE(data), errno)
 }
 
-// contents returns the files under root. Directory names end in a slash.
+// contents returns the files under root. Directory names end in a slash, and those of links in "@".
 func (w writeTest) contents(root string) map[string]string {
 	all := make(map[string]string)
 	w.ok(fs.WalkDir(os.DirFS(root), ".", func(name string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			all[name+"/"] = ""
+			return err
+		}
+		if e.Type() == fs.ModeSymlink {
+			all[name+"@"], err = os.Readlink(root + name)
 			return err
 		}
 		data, err := os.ReadFile(root + name)
@@ -134,6 +145,10 @@ func testRandomOperations(w writeTest, stored func(name string) string) {
 		}
 		w.sync()
 		for name, content := range want {
+			name, isLink := strings.CutSuffix(name, "@")
+			if isLink {
+				content = linkContent(content)
+			}
 			if name[len(name)-1] != '/' && stored(name) != content {
 				w.Fatalf("round %d: %s differs at the origin after %q", round, name, history)
 			}

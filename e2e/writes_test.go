@@ -483,7 +483,6 @@ func testWritableAttributes(w writeTest) {
 		w.Errorf("stat = %+v, %v", info, err)
 	}
 	w.fails(os.Link(name, w.a+"g"), syscall.EOPNOTSUPP)
-	w.fails(os.Symlink(name, w.a+"g"), syscall.EOPNOTSUPP)
 	w.fails(unix.Setxattr(name, "user.a", nil, 0), syscall.EOPNOTSUPP)
 	w.ok(os.Chown(name, 4711, 4711)) // as tar does for root
 	w.fails(os.Mkdir(w.a+"\xff", 0o755), syscall.EINVAL)

@@ -204,7 +204,7 @@ func (f *fileSystem) dirStatus(err error, op string, dir uint64, name string) go
 
 func (f *fileSystem) TryLookup(parent uint64, name string, out *gofuse.EntryOut) (gofuse.Status, bool) {
 	e, ok := f.ns.TryLookup(parent, name)
-	return f.setEntry(e, out), ok
+	return f.setEntry(e, out), ok && !e.MayBeLink()
 }
 
 func (f *fileSystem) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out *gofuse.EntryOut) gofuse.Status {
@@ -214,13 +214,17 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, 
 	}
 	start := time.Now()
 	ctx := f.conn.Context(h)
-	var e namespace.Entry
-	err := f.reclaimer.retry(ctx, func() (err error) {
-		e, err = f.ns.Lookup(ctx, h.NodeId, name)
-		return err
+	var status gofuse.Status
+	err := f.reclaimer.retry(ctx, func() error {
+		e, err := f.ns.Lookup(ctx, h.NodeId, name)
+		if err != nil {
+			return err
+		}
+		status = f.setEntry(e, out)
+		return f.setLinkAttr(ctx, e.Node, &out.Attr)
 	})
 	if err == nil {
-		return f.setEntry(e, out)
+		return status
 	}
 	if namespace.IsTransient(err) && time.Since(start) >= lookupRetryWindow {
 		f.timedOut.Add(key, time.Now())
@@ -295,12 +299,16 @@ func (f *fileSystem) bufferBytes(n namespace.Node) uint32 {
 
 func (f *fileSystem) TryGetAttr(in *gofuse.GetAttrIn, out *gofuse.AttrOut) (gofuse.Status, bool) {
 	n, err := f.ns.Stat(in.NodeId)
-	return f.attrReply(n, err, out), !n.NeedsTime
+	return f.attrReply(n, err, out), !n.NeedsTime && !n.MayBeLink()
 }
 
 func (f *fileSystem) GetAttr(_ <-chan struct{}, in *gofuse.GetAttrIn, out *gofuse.AttrOut) gofuse.Status {
-	n, err := f.ns.StatWithTime(f.conn.Context(&in.InHeader), in.NodeId)
-	return f.attrReply(n, err, out)
+	ctx := f.conn.Context(&in.InHeader)
+	n, err := f.ns.StatWithTime(ctx, in.NodeId)
+	if status := f.attrReply(n, err, out); !status.Ok() {
+		return status
+	}
+	return gofuse.Status(toErrno(f.setLinkAttr(ctx, n, &out.Attr)))
 }
 
 func (f *fileSystem) attrReply(n namespace.Node, err error, out *gofuse.AttrOut) gofuse.Status {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -61,7 +62,15 @@ func isRootsLink(path, target string) bool {
 		}
 	}
 	now, err := os.Readlink(path)
-	return err == nil && now == target
+	return err == nil && now == target && !mayBeInMount(path)
+}
+
+// mayBeInMount reports whether path may be below a Shardwell mount. Any writer of the origin can put a link there,
+// which then seems to belong to the owner of the mount.
+func mayBeInMount(path string) bool {
+	all, err := Mounts()
+	isAbove := func(m MountEntry) bool { return m.Ours() && strings.HasPrefix(path, m.Dir+"/") }
+	return err != nil || slices.ContainsFunc(all, isAbove)
 }
 
 // Canonical is like [Resolve], but leaves the links in a path that cannot be resolved. No mount has such a

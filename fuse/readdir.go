@@ -91,7 +91,12 @@ func (f *fileSystem) readDir(in *gofuse.ReadIn, add func(gofuse.DirEntry, namesp
 	err := f.reclaimer.retry(ctx, func() error {
 		return f.ns.ReadDir(ctx, f.cursor(in), in.NodeId, pos, func(e namespace.DirEntry) bool {
 			pos = e.Next
-			return emit(gofuse.DirEntry{Name: e.Name, Mode: f.mode(e.Kind), Ino: e.ID, Off: uint64(e.Next)}, e.Entry)
+			d := gofuse.DirEntry{Name: e.Name, Ino: e.ID, Off: uint64(e.Next)}
+			if e.MayBeLink() {
+				return emit(d, namespace.Entry{}) // DT_UNKNOWN leaves the type to a lookup
+			}
+			d.Mode = f.mode(e.Kind)
+			return emit(d, e.Entry)
 		})
 	})
 	if full && empty {

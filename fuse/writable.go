@@ -107,10 +107,13 @@ func (s *Session) FailedSaves() string {
 	return ""
 }
 
-// Notices returns sentences about killed writers, repeated uploads and refused calls. It does not block.
+// Notices returns sentences about killed writers, repeated uploads and refused calls or links. It does not block.
 func (s *Session) Notices() []string {
 	if f, ok := s.fs.(*writableFS); ok {
 		return f.Notices()
+	}
+	if f, ok := s.fs.(*fileSystem); ok {
+		return f.linkNotices()
 	}
 	return nil
 }

@@ -46,6 +46,8 @@ type Info struct {
 	Size    int64  // in bytes
 	ETag    string // version tag, see [chunk.Version]; if a listing leaves it empty, use Head
 	ModTime time.Time
+	// LinkTarget is set if the object is a symbolic link. A listing may omit it; see [LinkBytes].
+	LinkTarget string
 }
 
 // A ListRequest selects one page of a listing.

@@ -26,6 +26,9 @@ type Writer interface {
 
 // A Namespace has the methods of a [Writer] that transfer no content.
 type Namespace interface {
+	// PutLink is like [Writer.Put] for a symbolic link, whose target must satisfy [IsLink]. Moves and copies of
+	// the result are links too, and no other object is.
+	PutLink(ctx context.Context, key, target, previous string) (Info, error)
 	// Move renames an object. After an error, both names may exist.
 	Move(ctx context.Context, from Info, to, previous string) (Info, error)
 	// Delete deletes key if it has the given version, or any version if that is "". Deleting a

@@ -244,7 +244,7 @@ func bucketIn(b *peerpb.Bucket) objstore.Bucket {
 }
 
 func infoOut(i objstore.Info) *peerpb.Info {
-	out := &peerpb.Info{Key: []byte(i.Key), Size: i.Size, Etag: []byte(i.ETag)}
+	out := &peerpb.Info{Key: []byte(i.Key), Size: i.Size, Etag: []byte(i.ETag), LinkTarget: []byte(i.LinkTarget)}
 	if !i.ModTime.IsZero() {
 		out.ModTimeUnixNano = i.ModTime.UnixNano()
 	}
@@ -254,10 +254,10 @@ func infoOut(i objstore.Info) *peerpb.Info {
 // infoIn decodes and validates object metadata.
 func infoIn(i *peerpb.Info) (objstore.Info, error) {
 	if i == nil || i.Size < 0 || i.Size > chunk.MaxObjectBytes || len(i.Key) > chunk.MaxKeyBytes ||
-		len(i.Etag) > chunk.MaxETagBytes {
+		len(i.Etag) > chunk.MaxETagBytes || len(i.LinkTarget) > objstore.MaxTargetBytes {
 		return objstore.Info{}, fmt.Errorf("%w: invalid object metadata", transfer.ErrMalformed)
 	}
-	out := objstore.Info{Key: string(i.Key), Size: i.Size, ETag: string(i.Etag)}
+	out := objstore.Info{Key: string(i.Key), Size: i.Size, ETag: string(i.Etag), LinkTarget: string(i.LinkTarget)}
 	if i.ModTimeUnixNano != 0 {
 		out.ModTime = time.Unix(0, i.ModTimeUnixNano)
 	}

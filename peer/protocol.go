@@ -4,5 +4,8 @@ package peer
 // reject each other when they join. Increment it for any change that older members would misread.
 const (
 	ProtocolMin = 8
-	ProtocolMax = 8
+	ProtocolMax = 9
 )
+
+// ProtocolLinks is the first version whose members can read a journal with symbolic links.
+const ProtocolLinks = 9

@@ -73,6 +73,9 @@ func (f *fallback) find(ctx context.Context, r request) *response {
 		pinned = f.newest(ctx, r, f.pinned(ctx, r.bucket), nil)
 	}
 	best := f.newest(ctx, r, f.listings(ctx, r), pinned)
+	if best != nil && best.info.Size == objstore.LinkBytes {
+		best = pinned // a listing does not tell a link from a file
+	}
 	// The pages after an expired page may not be cached, so a listing prefers manifests.
 	isPage := r.list && !r.isProbe()
 	if pinned == nil {

@@ -448,6 +448,7 @@ func TestPageEncoding(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	pages := []objstore.Page{
 		{}, {Next: "x"}, {Prefixes: []string{"a/", "ab/", "b/"}}, randomPage(rng, 1), randomPage(rng, 1000),
+		{Objects: []objstore.Info{{Key: "a", LinkTarget: "b"}, {Key: "c", LinkTarget: "d", ModTime: time.Unix(1, 2).UTC()}}},
 		{Objects: []objstore.Info{{Key: "\xff\x00"}, {Key: "", ETag: "ABCDEF00000000000000000000000000"}}},
 	}
 	for _, want := range pages {

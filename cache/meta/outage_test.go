@@ -45,6 +45,23 @@ func TestOnlyAPinLiftsTheAgeLimit(t *testing.T) {
 	})
 }
 
+func TestListingCannotTellALinkFromAFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, origin := newCache(t, func(*Config) {})
+		defer c.Close()
+		origin.Put("d/file", make([]byte, objstore.LinkBytes-1))
+		origin.Put("d/seen", make([]byte, objstore.LinkBytes))
+		origin.Put("d/unseen", make([]byte, objstore.LinkBytes))
+		wantHead(t, c, allowStale, "d/seen", nil)
+		wantList(t, c, "d/", "/", 3)
+		time.Sleep(time.Hour)
+		defer stopOrigin(origin)()
+		wantHead(t, c, allowStale, "d/file", nil)
+		wantHead(t, c, allowStale, "d/seen", nil)
+		wantHead(t, c, allowStale, "d/unseen", objstore.ErrUnavailable)
+	})
+}
+
 func TestFailedRequestIsNotAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var err error

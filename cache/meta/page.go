@@ -12,6 +12,13 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
+// The tags of the fields that follow an ETag.
+const (
+	tagNoTime = 0
+	tagTime   = 1
+	tagLink   = 2 // precedes one of the others
+)
+
 // encodePage compresses a page to about 30 bytes per key, using prefix-compressed keys, binary
 // ETags and S2.
 func encodePage(p objstore.Page) []byte {
@@ -22,10 +29,13 @@ func encodePage(p objstore.Page) []byte {
 		b = varint.AppendKey(b, before, o.Key)
 		b = varint.AppendSigned(b, o.Size)
 		b = appendETag(b, o.ETag)
+		if o.LinkTarget != "" {
+			b = varint.AppendText(append(b, tagLink), o.LinkTarget)
+		}
 		if o.ModTime.IsZero() {
-			b = append(b, 0)
+			b = append(b, tagNoTime)
 		} else {
-			b = append(b, 1)
+			b = append(b, tagTime)
 			b = varint.AppendSigned(b, o.ModTime.Unix()-last)
 			b = varint.Append(b, uint64(o.ModTime.Nanosecond()))
 			last = o.ModTime.Unix()
@@ -101,7 +111,12 @@ func decodePage(packed []byte) (objstore.Page, error) {
 	}
 	for range n {
 		o := objstore.Info{Key: d.Key(before), Size: d.Signed(), ETag: takeETag(&d)}
-		if d.Byte() == 1 {
+		tag := d.Byte()
+		if tag == tagLink {
+			o.LinkTarget = string(d.Text(objstore.MaxTargetBytes))
+			tag = d.Byte()
+		}
+		if tag == tagTime {
 			last += d.Signed()
 			o.ModTime = time.Unix(last, int64(d.Number()%1e9)).UTC()
 		}

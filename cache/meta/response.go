@@ -74,5 +74,6 @@ const responseBytes = 400
 
 func (resp *response) cost() int64 {
 	q := resp.request
-	return int64(responseBytes + 2*len(q.name) + 2*len(q.req.Token) + len(resp.info.ETag) + cap(resp.page))
+	result := len(resp.info.ETag) + len(resp.info.LinkTarget) + cap(resp.page)
+	return int64(responseBytes + 2*len(q.name) + 2*len(q.req.Token) + result)
 }

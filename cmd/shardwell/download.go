@@ -1,13 +1,17 @@
 package main
 
 import (
+	"crypto/rand"
+	"errors"
 	"fmt"
 	"io"
 	"os"
+	"path"
 	"sync"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/internal/objects"
 )
 
@@ -48,6 +52,7 @@ type download struct {
 	*os.File
 	g            *getter
 	size, copied int64
+	linkTarget   string // if the object is a symbolic link
 }
 
 // begin truncates the file and reserves space. It runs again if the node restarts.
@@ -64,6 +69,7 @@ func (i *download) begin(e objects.Entry) error {
 		return err
 	}
 	i.size = e.Size
+	i.linkTarget = e.LinkTarget
 	return nil
 }
 
@@ -73,6 +79,26 @@ func (i *download) write(p []byte) error {
 	i.g.bytes.Add(int64(n))
 	i.g.space.release(int64(n))
 	return err
+}
+
+// publish gives the complete download, which is in the file part, its final name. A link that points down cannot
+// lead a later reader or writer of the directory out of it.
+func (i *download) publish(part, to string) error {
+	root := i.g.root
+	if i.linkTarget == "" {
+		return root.Rename(part, to)
+	}
+	if !tree.PointsDown(i.linkTarget) {
+		return fmt.Errorf("%v (%q): copy it from a writable mount if you trust it", tree.OutwardLink, i.linkTarget)
+	}
+	temp := path.Join(path.Dir(part), rand.Text()+partSuffix) // another command would follow a link named part
+	if err := root.Symlink(i.linkTarget, temp); err != nil {
+		return err
+	}
+	if err := root.Rename(temp, to); err != nil {
+		return errors.Join(err, root.Remove(temp))
+	}
+	return root.Remove(part)
 }
 
 // end releases the unused part of the reservation.

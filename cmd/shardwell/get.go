@@ -44,7 +44,8 @@ func newGet(s streams) *cobra.Command {
 		Use:   "get URI DIR [flags]",
 		Short: "Copy objects into a directory through the cache",
 		Long: `Copy an object, or all objects under a prefix, into DIR without mounting. Nodes that copy the same
-data share one download. A file appears under its final name only when it is complete.
+data share one download. A file appears under its final name only when it is complete. Symbolic
+links from a writable mount are copied as links, unless their target is absolute or contains "..".
 
 URI may have braces and wildcards, as for warm. Files then keep their paths below the last directory
 before the pattern.
@@ -440,7 +441,7 @@ func (g *getter) file(ctx context.Context, uri, name, to string, listed objects.
 		err = closeErr
 	}
 	if err == nil {
-		err = g.root.Rename(part, to)
+		err = in.publish(part, to)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", printable.String(to), err)

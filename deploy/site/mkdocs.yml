@@ -60,6 +60,7 @@ nav:
       - SEMANTICS.md
       - reference/s3-compatibility.md
       - reference/manifest-format.md
+      - reference/link-format.md
   - Benchmarks: benchmarks.md
   # prepare.py appends the design notes, so this section must be the last.
   - Design:

@@ -78,10 +78,36 @@ def lightning(save, load, *_):
         def configure_optimizers(self):
             return torch.optim.SGD(self.parameters())
 
-    model, callback = Model(), L.pytorch.callbacks.ModelCheckpoint(save, save_last=True)
+    model, callback = Model(), L.pytorch.callbacks.ModelCheckpoint(save, save_last="link", save_top_k=-1)
     L.Trainer(max_epochs=3, callbacks=[callback], logger=False).fit(model, torch.utils.data.DataLoader(torch.randn(4, 8)))
-    assert len(os.listdir(load)) == 2
+    assert len(os.listdir(load)) == 4 and os.path.islink(f"{load}/last.ckpt")
     assert torch.equal(Model.load_from_checkpoint(f"{load}/last.ckpt").layer.weight, model.layer.weight)
+
+
+def composer(save, load, *_):
+    import torch
+    from composer import Trainer
+    from composer.models import ComposerClassifier
+
+    def fit(directory, batches):
+        torch.manual_seed(0)
+        data = torch.utils.data.TensorDataset(torch.randn(8, 4), torch.randint(2, (8,)))
+        model = ComposerClassifier(torch.nn.Linear(4, 2), num_classes=2)
+        trainer = Trainer(
+            model=model, train_dataloader=torch.utils.data.DataLoader(data), max_duration="8ba", progress_bar=False,
+            optimizers=torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.9), run_name="run", autoresume=True,
+            save_folder=directory, save_interval="2ba", save_num_checkpoints_to_keep=1,
+        )
+        assert trainer.state.timestamp.batch == (4 if directory == load else 0)
+        trainer.fit(duration=f"{batches}ba")
+        trainer.close()
+        return model.state_dict()
+
+    with tempfile.TemporaryDirectory() as local:
+        want = fit(local, 8)
+    fit(save, 4)
+    torch.testing.assert_close(fit(load, 4), want, rtol=0, atol=0)
+    assert os.readlink(f"{save}/latest-rank0.pt").endswith("-ba8-rank0.pt")
 
 
 def orbax(save, load, *_):

@@ -48,10 +48,17 @@ func inBothModes(t *testing.T, test func(t *testing.T, durability string)) {
 func TestWriters(t *testing.T) { inBothModes(t, testWriters) }
 
 func testWriters(t *testing.T, durability string) {
-	for name, nodes := range map[string]int{"arrays": 2, "trainer": 2, "distributed": 4, "lightning": 2, "orbax": 2, "tensorboard": 2} {
+	for name, nodes := range map[string]int{
+		"arrays": 2, "trainer": 2, "distributed": 4, "lightning": 2, "composer": 2, "orbax": 2, "tensorboard": 2,
+	} {
 		t.Run(name, func(t *testing.T) {
 			c, dirs := mountWritable(t, nodes, durability)
-			if out, err := python(t, append([]string{"writers.py", name}, dirs...)...).CombinedOutput(); err != nil {
+			cmd := python(t, append([]string{"writers.py", name}, dirs...)...)
+			if name == "composer" { // it has its own environment
+				cmd.Path = env("../composer/bin/python")
+				cmd.Args[0] = cmd.Path
+			}
+			if out, err := cmd.CombinedOutput(); err != nil {
 				t.Errorf("%v\n%s", err, out)
 			}
 			_, err := c.Nodes[0].Command("sync", dirs[0])

@@ -33,6 +33,12 @@ def fallocate(fd, size):
     check(libc.fallocate(fd, 0, ctypes.c_int64(0), ctypes.c_int64(size)))
 
 
+def describe(path):
+    if path.is_symlink():
+        return os.readlink(path)
+    return zlib.crc32(path.read_bytes()) if path.is_file() else None
+
+
 def evaluate(directory, expression):
     os.umask(0o022)
     for name in directory, directory / "d", directory / "e":
@@ -46,7 +52,7 @@ def evaluate(directory, expression):
     except OSError as e:
         result = "EOPNOTSUPP" if e.errno == errno.EOPNOTSUPP else errno.errorcode[e.errno]
     os.closerange(3, 100)
-    files = {str(p): zlib.crc32(p.read_bytes()) if p.is_file() else None for p in sorted(Path().rglob("*"))}
+    files = {str(p): describe(p) for p in sorted(Path().rglob("*"))}
     return {"Result": result, "Files": ascii(files)}
 
 

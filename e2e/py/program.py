@@ -111,9 +111,11 @@ class Calls:
     ftruncate = staticmethod(os.ftruncate)
     lockf = staticmethod(fcntl.lockf)
     mkdir = staticmethod(os.mkdir)
+    readlink = staticmethod(os.readlink)
     rename = staticmethod(os.rename)
     rmdir = staticmethod(os.rmdir)
     size = staticmethod(os.path.getsize)
+    symlink = staticmethod(os.symlink)
     unlink = staticmethod(os.unlink)
 
 
@@ -377,6 +379,16 @@ class Controller:
         else:
             worker.call(action, directory)
 
+    def step_link(self, worker):
+        name = self.name("link")
+        target = self.random.choice([self.name("data"), self.name("link")])
+        if self.random.random() < 0.5:
+            worker.call("symlink", target, name)
+        else:
+            worker.call("symlink", target, "new-link")
+            worker.call("rename", "new-link", name)
+        worker.call(self.random.choice(["readlink", "readlink", "read", "read", "unlink"]), self.name("link"))
+
     def step_rotate(self, worker):
         worker.call("rotate", f"{self.random.randrange(1 << 30):x}")
 
@@ -384,7 +396,7 @@ class Controller:
         weights = {
             self.step_open: 16, self.step_descriptor: 40, self.step_name: 25, self.step_fork: 7,
             self.step_end: 5, self.step_burst: 3, self.step_torn_save: 2, self.step_rotate: 4,
-            self.step_part: 4, self.step_append: 4,
+            self.step_part: 4, self.step_append: 4, self.step_link: 6,
         }
         os.mkdir("runs")
         for _ in range(count):

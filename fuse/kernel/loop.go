@@ -24,7 +24,7 @@ const (
 	maxWriteBytes     = 4 << 10 // the kernel's minimum
 	largeWriteBytes   = handover.MaxWriteBytes
 	requestBytes      = handover.MaxRequestBytes
-	scratchReplyBytes = 1 << 10 // fixed-size replies are below 300 bytes
+	scratchReplyBytes = replyHeaderBytes + 1<<10 // fits the target of a link; other replies are below 300 bytes
 )
 
 // A request is being served by a goroutine that may block.

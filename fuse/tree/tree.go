@@ -57,12 +57,14 @@ const (
 	LongKey       // no room for a slash within chunk.MaxKeyBytes
 	NotUTF8       // see [Rules]
 	NotAFile      // see [objstore.Page.Skipped]
+	OutwardLink   // see [PointsDown]; it is listed, but cannot be followed
 )
 
 var reasons = [...]string{"", "has an empty part", "has a part that is . or ..", "holds a NUL byte",
 	"has a part longer than 255 bytes", "is also a directory", "is not under the prefix that was listed",
 	fmt.Sprintf("is longer than %d bytes", chunk.MaxKeyBytes-1), "is not UTF-8, which the origin needs",
-	"is a special file, or a link that is dangling or leaves the origin directory"}
+	"is a special file, or a link that is dangling or leaves the origin directory",
+	"is a link whose target is absolute or contains .."}
 
 func (r Reason) String() string { return reasons[r] }
 
@@ -94,6 +96,12 @@ func (r Rules) Check(dirPrefix, name string) Reason {
 		return NotUTF8
 	}
 	return OK
+}
+
+// PointsDown reports whether the target of a symbolic link is relative and has no ".." element. No chain of
+// such links leaves the directory of the first, wherever that is mounted.
+func PointsDown(target string) bool {
+	return !strings.HasPrefix(target, "/") && !strings.Contains("/"+target+"/", "/../")
 }
 
 // DirPrefix appends a slash to prefix unless it is empty or ends in one.

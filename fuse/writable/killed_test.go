@@ -295,7 +295,7 @@ func TestNotices(t *testing.T) {
 	m.ok(m.python(`import contextlib, mmap
 for name, mode in 12 * [("metrics.jsonl", "a"), ("events", "a"), ("latest", "w+")]:
     with open(name, mode) as f: f.write("0123456789")
-with contextlib.suppress(OSError): os.symlink("latest", "soft")
+with contextlib.suppress(OSError): os.mkfifo("fifo")
 with contextlib.suppress(OSError): os.link("latest", "hard")
 with contextlib.suppress(OSError), open("array", "w+b") as f:
     f.truncate(100)
@@ -303,7 +303,7 @@ with contextlib.suppress(OSError), open("array", "w+b") as f:
 	want := []string{
 		`"metrics.jsonl" was reopened and uploaded again 11 times, 770 bytes in all: keep it open, or add`,
 		`a shared writable mapping (mmap) may have been refused for "array": see https://`,
-		`link was refused for "hard": see https://`, `symlink was refused for "soft": see https://`,
+		`link was refused for "hard": see https://`, `mknod was refused for "fifo": see https://`,
 	}
 	m.until("the handles are released", func() bool { return m.session.Stats().OpenFiles.Load() == 0 })
 	if got := m.session.Notices(); !slices.EqualFunc(got, want, strings.HasPrefix) {

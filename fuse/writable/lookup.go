@@ -62,7 +62,7 @@ func (r resolver) query(h *gofuse.InHeader, key string, known state) (*entry, co
 		return nil, confirmation{}, nil
 	}
 	listed, ok := r.listedForUnlink(h, path.Base(key))
-	if ok && !known.isDir() {
+	if ok && !known.isDir() && listed.Size != objstore.LinkBytes { // the lookup may lead through a link
 		if (known.Written || known.Writing) && !known.Failed {
 			return nil, confirmation{}, nil // the node may be newer than the listing
 		}
@@ -161,7 +161,7 @@ func (c *core) checkParent(ctx context.Context, key string) error {
 		return objstore.ErrChanged
 	}
 	if err == nil && known.isDir() && now.generation != 0 && c.findDirTime(ctx, dir, known, &e) == nil {
-		c.nodes.update(n, e.refreshDir) // the next lookup relies on the confirmation too
+		c.nodes.update(n, e.refresh) // the next lookup relies on the confirmation too
 		c.nodes.confirm(n, now)
 	}
 	return err

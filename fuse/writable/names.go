@@ -130,6 +130,8 @@ func (d directories) ReadDir(_ <-chan struct{}, in *gofuse.ReadIn, out *gofuse.D
 		e := gofuse.DirEntry{Name: list[i].Name, Mode: syscall.S_IFREG, Off: list[i].offset}
 		if list[i].Kind == tree.Dir {
 			e.Mode = syscall.S_IFDIR
+		} else if list[i].Size == objstore.LinkBytes {
+			e.Mode = 0 // DT_UNKNOWN, because only a lookup tells a link from a file
 		}
 		if !out.AddDirEntry(e) {
 			break

@@ -85,7 +85,7 @@ func (o objectWriter) resolveConflict(
 	if found.ETag == "" {
 		return objstore.Info{}, conflict
 	}
-	if found.Size == content.Size() {
+	if found.Size == content.Size() && found.LinkTarget == "" {
 		want, wantErr := checksumOf(content)
 		got, gotErr := found.checksum()
 		if err := errors.Join(wantErr, gotErr); err != nil || got == want {

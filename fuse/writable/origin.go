@@ -96,11 +96,14 @@ func (o origin) firstPage(ctx context.Context, dir string) (first objstore.Page,
 // that of [objstore.DirTime].
 type entry struct {
 	tree.Entry
-	marked bool // the directory has a marker
+	marked     bool   // the directory has a marker
+	linkTarget string // if the file is a symbolic link
 }
 
-// refreshDir updates a directory's node, which outlives a removal and re-creation on another mount.
-func (e entry) refreshDir(s *state) {
+// refresh updates a node that matches e. That of a link loses its target in a restart, and that of a directory
+// outlives a removal and re-creation on another mount.
+func (e entry) refresh(s *state) {
+	s.linkTarget = e.linkTarget
 	if e.Kind != tree.Dir || e.ModTime.IsZero() || e.ModTime.UnixNano() == s.OriginTime {
 		return
 	}
@@ -175,6 +178,9 @@ func (o origin) statFile(ctx context.Context, key string) (entry, error) {
 func resolveEntry(key string, r tree.Responses) (entry, error) {
 	resolved, _, _, err := tree.Resolve(path.Base(key), r)
 	e := entry{Entry: resolved}
+	if e.Kind == tree.File {
+		e.linkTarget = r.Head.LinkTarget
+	}
 	if e.Kind == tree.Dir && len(r.Below.Objects) > 0 {
 		e.ModTime = r.Below.Objects[0].ModTime
 		e.marked = r.Below.Objects[0].Key == key+"/"

@@ -84,6 +84,8 @@ type state struct {
 	key     string // without a trailing slash
 	version string // of the stored object, or "" if there is none
 
+	linkTarget string // of a symbolic link; after a restart, the next lookup restores it
+
 	// These fields do not survive a restart, which at worst causes a further copy.
 	childKilledAt uint64 // the Changes when a process that had only inherited the empty file was killed
 	rewrittenAt   uint64 // the Changes after the latest one that did not add to the end
@@ -303,6 +305,11 @@ func (t *table) add(key string, e entry) (*node, error) {
 	}
 	s.OriginTime = s.ModTime
 	t.inherit(&s)
+	if e.linkTarget != "" {
+		s.Mode = syscall.S_IFLNK | 0o777
+		s.Size = int64(len(e.linkTarget))
+		s.linkTarget = e.linkTarget
+	}
 	return t.insert(s)
 }
 
@@ -333,13 +340,15 @@ func (t *table) resolve(key string, before state, e *entry) (*node, error) {
 	case now.ID != before.ID || now.version != before.version || now.Failed != before.Failed:
 		return nil, errRaced
 	case e == nil:
-	case n != nil && now.matches(e.Entry, t.cfg):
-		t.set(n, e.refreshDir)
+	case n != nil && now.matches(e.Entry, t.cfg) && now.isLink() == (e.linkTarget != ""):
+		t.set(n, e.refresh)
 	case n != nil && now.isEmptyFile() && e.Kind == tree.File && e.Size == 0: // a lock file keeps its locks
 		t.set(n, func(s *state) {
 			s.version = e.ETag
 			s.ModTime = e.ModTime.UnixNano()
 		})
+	case e.linkTarget != "":
+		return t.add(key, *e)
 	case now.changing() && e.Kind == tree.File && e.Size == now.StoredSize && t.cfg.writeBehind() != Immediate:
 		// The new tag may only mean that the version has been uploaded. A second node would split the writers.
 	case e.Kind != 0:

@@ -134,6 +134,7 @@ type FS struct {
 	directories
 	renamer
 	files
+	links
 	attributes
 	sources
 	unsupported
@@ -168,6 +169,7 @@ func New(cfg Config) (*FS, error) {
 		directories: directories{c, open},
 		renamer:     renamer{c, open, semaphore.NewWeighted(1)},
 		files:       files{c},
+		links:       links{c},
 		attributes:  attributes{c},
 		sources:     sources{c, listed},
 		unsupported: unsupported{gofuse.NewDefaultRawFileSystem(), c},
@@ -235,10 +237,6 @@ func (u unsupported) Mknod(_ <-chan struct{}, in *gofuse.MknodIn, name string, _
 
 func (u unsupported) Link(_ <-chan struct{}, in *gofuse.LinkIn, name string, _ *gofuse.EntryOut) gofuse.Status {
 	return u.refuse("link", in.NodeId, name)
-}
-
-func (u unsupported) Symlink(_ <-chan struct{}, h *gofuse.InHeader, _, name string, _ *gofuse.EntryOut) gofuse.Status {
-	return u.refuse("symlink", h.NodeId, name)
 }
 
 func (unsupported) TryLookup(uint64, string, *gofuse.EntryOut) (gofuse.Status, bool) {

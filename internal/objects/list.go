@@ -64,5 +64,7 @@ func (s *Service) List(ctx context.Context, req ListRequest, yield func(Entry) e
 
 func entry(name string, info objstore.Info) Entry {
 	etag := chunk.ParseVersion(info.ETag).ETag
-	return Entry{Name: name, Size: info.Size, ModTime: info.ModTime, ETag: etag, Version: info.ETag}
+	return Entry{
+		Name: name, Size: info.Size, ModTime: info.ModTime, ETag: etag, Version: info.ETag, LinkTarget: info.LinkTarget,
+	}
 }

@@ -31,7 +31,8 @@ func (s *Service) Read(
 		key += "/"
 	}
 	info := objstore.Info{Key: key + req.Name, Size: req.Listed.Size, ETag: req.Listed.Version}
-	if info.ETag == "" || info.Size <= 0 || info.Size > readStepBytes || r.principal.AuthTTL() > 0 {
+	isSmallFile := info.Size > 0 && info.Size <= readStepBytes && info.Size != objstore.LinkBytes
+	if info.ETag == "" || !isSmallFile || r.principal.AuthTTL() > 0 {
 		info, err = r.authorize(ctx, info.Key)
 	}
 	if err != nil {

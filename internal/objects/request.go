@@ -37,6 +37,8 @@ type Entry struct {
 	ModTime time.Time
 	ETag    string
 	Version string // opaque; for ReadRequest.Listed
+	// LinkTarget is set if the object of a read is a symbolic link.
+	LinkTarget string
 }
 
 // A RefreshResult is the result of [Service.Refresh].

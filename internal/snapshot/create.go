@@ -223,8 +223,8 @@ func (s *scanner) scan(ctx context.Context) manifest.Entries {
 				if err == nil && strings.HasPrefix(filepath.Base(e.Key), objstore.JournalName) {
 					continue
 				}
-				if err == nil && e.ETag == "" {
-					e, err = s.store.Head(ctx, e.Key)
+				if err == nil {
+					e, err = s.complete(ctx, e)
 				}
 				if id := chunk.ParseVersion(e.ETag).ID; id == "" || id == "null" {
 					s.unversioned++
@@ -241,6 +241,20 @@ func (s *scanner) scan(ctx context.Context) manifest.Entries {
 			}
 		}
 	}, s.Scratch)
+}
+
+// complete adds what a listing may lack: the version, or the target of a link. If the object has changed since
+// the listing, [Draft.Verify] finds that.
+func (s *scanner) complete(ctx context.Context, listed objstore.Info) (objstore.Info, error) {
+	if listed.ETag != "" && listed.Size != objstore.LinkBytes {
+		return listed, nil
+	}
+	current, err := s.store.Head(ctx, listed.Key)
+	if listed.ETag == "" {
+		return current, err
+	}
+	listed.LinkTarget = current.LinkTarget
+	return listed, err
 }
 
 // createFile durably creates path, or fails with [os.ErrExist]: it writes and syncs a temporary

@@ -93,6 +93,7 @@ func (e *emulator) run(t *testing.T) {
 		"Conditions": func(t *testing.T, s *cloud.Store) { testConditions(t, s, e.defects, 60) },
 		"Register":   testRegister,
 		"MoveDir":    testMoveDir,
+		"Links":      testLinks,
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, _ := e.newBucket(t)

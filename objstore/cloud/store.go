@@ -125,12 +125,13 @@ func (s *Store) stat(ctx context.Context, key string) (writer.Object, error) {
 	return object, err
 }
 
-// complete validates the description of an object, and sets its time from its marks.
+// complete validates the description of an object, and sets its time and link target from its marks.
 func complete(info objstore.Info, marks map[string]string) (objstore.Info, error) {
 	if info.ETag == "" || len(info.ETag) > chunk.MaxETagBytes || strings.Contains(info.ETag, `"`) ||
 		info.Size < 0 || info.Size > chunk.MaxObjectBytes || len(info.Key) > chunk.MaxKeyBytes {
 		return objstore.Info{}, fmt.Errorf("%w (invalid name, version or size of an object)", ErrNotFromStore)
 	}
+	info.LinkTarget = writer.LinkTarget(info.Size, marks[writer.LinkMark])
 	made, err := time.Parse(time.RFC3339Nano, marks[writer.MadeMark])
 	if err == nil {
 		info.ModTime = made.UTC()

@@ -184,11 +184,28 @@ func testMoveDir(t *testing.T, s *cloud.Store) {
 	}
 }
 
+func testLinks(t *testing.T, s *cloud.Store) {
+	const target = "../a b\n\xff"
+	w := newWriter(s)
+	link, err := w.PutLink(t.Context(), "link", target, "")
+	check(t, err)
+	_, err = w.Move(t.Context(), link, "moved", "")
+	check(t, err)
+	_, err = w.Put(t.Context(), "file", io.NewSectionReader(objstore.LinkContent(target), 0, objstore.LinkBytes), "")
+	check(t, err)
+	for key, want := range map[string]string{"moved": target, "file": ""} {
+		if info, err := s.Head(t.Context(), key); err != nil || info.LinkTarget != want {
+			t.Errorf("%s = %+v, %v; want the target %q", key, info, err, want)
+		}
+	}
+}
+
 func TestGCSWrites(t *testing.T) {
 	for _, lossy := range []bool{false, true} {
 		for name, test := range map[string]func(*testing.T, *cloud.Store){
 			"Conditions": func(t *testing.T, s *cloud.Store) { testConditions(t, s, defects{}, 100) },
 			"MoveDir":    testMoveDir,
+			"Links":      testLinks,
 		} {
 			t.Run(fmt.Sprint(name, "/lossy=", lossy), func(t *testing.T) {
 				f := newFakeGCS()

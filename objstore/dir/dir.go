@@ -3,6 +3,7 @@
 //
 // A key is a path below the root, without empty, "." or ".." elements. Symbolic links are followed
 // only within the root. Listings report other links and special files in [objstore.Page.Skipped].
+// The links that a mount makes are regular files with a mark, which this package never follows.
 //
 // The ETag consists of the size, modification time and inode number, and is checked before and
 // after each read. An in-place write that preserves the size and the timestamp is not detected, so
@@ -164,6 +165,9 @@ func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	}
 	if !info.Mode().IsRegular() {
 		return objstore.Info{}, fail(objstore.OpHead, key, fmt.Errorf("%w: not a regular file", objstore.ErrNotExist))
+	}
+	if hasLinkMark(info) {
+		return s.headLink(key)
 	}
 	return infoOf(key, info), nil
 }

@@ -183,11 +183,17 @@ func (w *Writer) replace(src, dst location, key, previous string) (err error) {
 // Put implements [objstore.Writer].
 func (w *Writer) Put(
 	ctx context.Context, key string, content *io.SectionReader, previous string,
+) (objstore.Info, error) {
+	return w.put(ctx, key, content, sharedMode, previous)
+}
+
+func (w *Writer) put(
+	ctx context.Context, key string, content *io.SectionReader, mode uint32, previous string,
 ) (info objstore.Info, err error) {
 	err = w.at(key, func(dst location) error {
 		temp := location{dst.dir, objstore.TempPrefix + rand.Text()}
 		defer temp.remove()
-		if err := w.create(ctx, temp, dst, content, sharedMode, nil); err != nil {
+		if err := w.create(ctx, temp, dst, content, mode, nil); err != nil {
 			return err
 		}
 		stat, err := w.store.root.Lstat(path.Join(path.Dir(key), temp.name))
@@ -219,7 +225,10 @@ func (w *Writer) create(
 	}
 	err = w.tenant.adopt(int(f.Fd()), temp.dir)
 	if err == nil {
-		err = copyPermissions(f, old, mode|0o111)
+		err = copyPermissions(f, old, mode&0o777|0o111)
+	}
+	if err == nil && mode&unix.S_ISVTX != 0 {
+		err = markLink(f)
 	}
 	if err == nil {
 		err = w.fill(ctx, f, content, progress)

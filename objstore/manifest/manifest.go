@@ -38,6 +38,10 @@ const (
 	// an empty prefix or entry takes up to ten times its encoded size.
 	maxHeaderBytes  = 1 << 20
 	maxBlockEntries = 1024
+
+	// linkOffset is added to the nanoseconds of an entry that ends with a link target. A reader that does not know
+	// links rejects such an entry, and can read any manifest without them.
+	linkOffset = uint64(time.Second)
 )
 
 // Header describes a manifest. All of its objects are in one bucket.
@@ -71,7 +75,11 @@ func appendEntry(b []byte, e objstore.Info) []byte {
 	b = varint.AppendText(b, e.ETag)
 	b = binary.AppendUvarint(b, uint64(e.Size))
 	b = binary.AppendUvarint(b, uint64(e.ModTime.Unix()))
-	return binary.AppendUvarint(b, uint64(e.ModTime.Nanosecond()))
+	if e.LinkTarget == "" {
+		return binary.AppendUvarint(b, uint64(e.ModTime.Nanosecond()))
+	}
+	b = binary.AppendUvarint(b, uint64(e.ModTime.Nanosecond())+linkOffset)
+	return varint.AppendText(b, e.LinkTarget)
 }
 
 // parseBlock decodes an uncompressed block. Its keys must ascend from after (exclusive) to last.
@@ -85,7 +93,14 @@ func parseBlock(b []byte, after, last string) ([]objstore.Info, bool) {
 			Size: int64(d.AtMost(chunk.MaxObjectBytes)),
 		}
 		seconds := int64(d.AtMost(math.MaxUint64))
-		e.ModTime = time.Unix(seconds, int64(d.AtMost(uint64(time.Second)-1))).UTC()
+		nanoseconds := d.AtMost(2*linkOffset - 1)
+		e.ModTime = time.Unix(seconds, int64(nanoseconds%linkOffset)).UTC()
+		if nanoseconds >= linkOffset {
+			e.LinkTarget = string(d.Text(objstore.MaxTargetBytes))
+			if !objstore.IsLink(e.Size, e.LinkTarget) {
+				return nil, false
+			}
+		}
 		if e.Key <= after || len(entries) == maxBlockEntries { // keys are empty after a decoding error
 			return nil, false
 		}

@@ -109,6 +109,7 @@ func (s *Store) parseInfo(key string, x *exchange) (objstore.Info, error) {
 		return objstore.Info{}, invalid("%w", errNoValidator)
 	}
 	info := objstore.Info{Key: key, Size: object.Size, ETag: tag, ModTime: object.LastModified.UTC()}
+	info.LinkTarget = writer.LinkTarget(info.Size, x.header.Get(metadataPrefix+writer.LinkMark))
 	made, err := time.Parse(time.RFC3339Nano, x.header.Get(metadataPrefix+writer.MadeMark))
 	if err == nil {
 		info.ModTime = made.UTC()

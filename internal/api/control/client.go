@@ -221,7 +221,8 @@ func (c *Client) Read(
 			return fromWire(err)
 		case first:
 			size = reply.GetSize()
-			err = begin(objects.Entry{Name: req.Name, Size: size, ETag: reply.GetEtag()})
+			target := string(reply.GetLinkTarget())
+			err = begin(objects.Entry{Name: req.Name, Size: size, ETag: reply.GetEtag(), LinkTarget: target})
 		default:
 			got += int64(len(reply.GetData()))
 			err = write(reply.GetData())

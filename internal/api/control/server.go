@@ -261,7 +261,9 @@ func (h *handlers) Read(in *controlpb.ReadRequest, out grpc.ServerStreamingServe
 	req.RefuseStale = in.GetRefuseStale()
 	// Send encodes the message before it returns, so it does not retain p.
 	return toWire(h.server.node.Read(out.Context(), req,
-		func(e objects.Entry) error { return out.Send(&controlpb.ReadReply{Size: e.Size, Etag: e.ETag}) },
+		func(e objects.Entry) error {
+			return out.Send(&controlpb.ReadReply{Size: e.Size, Etag: e.ETag, LinkTarget: []byte(e.LinkTarget)})
+		},
 		func(p []byte) error { return out.Send(&controlpb.ReadReply{Data: p}) }))
 }
 

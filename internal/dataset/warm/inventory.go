@@ -137,7 +137,7 @@ func (p *inventory) resolve(ctx context.Context, group *budget.Group, onMissing 
 	p.listed = r.notBefore
 	p.commits = r.commits
 	if obj := p.snapshotManifest; obj.Key != "" { // mounts need the manifest as well as the data
-		p.objects.add(obj, time.Time{})
+		p.objects.add(obj, time.Time{}, "")
 		p.datasets = append(p.datasets, objectDataset(obj))
 	}
 	return nil

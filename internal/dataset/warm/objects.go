@@ -34,7 +34,7 @@ type objectList struct {
 func (l *objectList) rejectDuplicates() { l.seen = make(map[chunk.ObjectID]struct{}) }
 
 // add appends o and reports whether it was new.
-func (l *objectList) add(o chunk.Object, modTime time.Time) bool {
+func (l *objectList) add(o chunk.Object, modTime time.Time, linkTarget string) bool {
 	if l.seen != nil {
 		id := o.ID()
 		if _, ok := l.seen[id]; ok {
@@ -59,6 +59,9 @@ func (l *objectList) add(o chunk.Object, modTime time.Time) bool {
 	l.data = varint.AppendText(l.data, o.ETag)
 	l.data = varint.AppendSigned(l.data, o.Size)
 	l.data = varint.AppendSigned(l.data, nanos)
+	if o.Size == objstore.LinkBytes {
+		l.data = varint.AppendText(l.data, linkTarget)
+	}
 	l.count++
 	l.bytes += min(o.Size, math.MaxInt64-l.bytes)
 	l.lastKey = o.Key
@@ -130,5 +133,8 @@ func (c *cursor) next() {
 	c.info = objstore.Info{Key: d.Key(c.info.Key), ETag: string(d.Text(math.MaxInt)), Size: d.Signed()}
 	if nanos := d.Signed(); nanos != 0 {
 		c.info.ModTime = time.Unix(0, nanos)
+	}
+	if c.info.Size == objstore.LinkBytes {
+		c.info.LinkTarget = string(d.Text(objstore.MaxTargetBytes))
 	}
 }

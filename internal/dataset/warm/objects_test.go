@@ -31,7 +31,7 @@ func TestObjectListRoundTrip(t *testing.T) {
 		seen := map[chunk.Object]bool{}
 		for i, k := range keys {
 			o := object([]string{"", "b", "c"}[i%3], k, int64(len(k))<<30)
-			if added := m.add(o, time.Time{}); added == seen[o] {
+			if added := m.add(o, time.Time{}, ""); added == seen[o] {
 				t.Fatalf("%+v: added is %v", o, added)
 			}
 			if !seen[o] {
@@ -59,7 +59,7 @@ func TestObjectListEncodingIsCompact(t *testing.T) {
 	for i := range count {
 		o := object("b", fmt.Sprintf("imagenet/train/shard-%06d.tar", i), 1<<20)
 		o.ETag = fmt.Sprintf("%032x", i)
-		m.add(o, time.Time{})
+		m.add(o, time.Time{}, "")
 	}
 	m.seal()
 	if per := (len(m.data) + 8*len(m.restarts)) / count; per > 48 {
@@ -98,7 +98,7 @@ func TestCover(t *testing.T) {
 		for range 3 {
 			var m objectList
 			for _, i := range rand.Perm(len(tt.keys)) {
-				m.add(object("b", tt.keys[i], 1), time.Time{})
+				m.add(object("b", tt.keys[i], 1), time.Time{}, "")
 			}
 			got := cover(&m, dirs)
 			if want == nil {
@@ -123,10 +123,10 @@ func TestStems(t *testing.T) {
 	var m objectList
 	for i := range 100 {
 		if i != 13 && i != 50 {
-			m.add(object("b", fmt.Sprintf("t/%04d", i), 1), time.Time{})
+			m.add(object("b", fmt.Sprintf("t/%04d", i), 1), time.Time{}, "")
 		}
 	}
-	m.add(object("b", "x", 1), time.Time{})
+	m.add(object("b", "x", 1), time.Time{}, "")
 	sets := []evict.Dataset{{Origin: "https://o", Bucket: "b", Prefix: "t/00"}, {Origin: "https://o", Bucket: "b", Prefix: "t/001"}, {Origin: "https://o", Bucket: "b", Prefix: "t/"}, {Origin: "https://o", Bucket: "b", Prefix: "x"}, {Origin: "https://o", Bucket: "b", Prefix: ""}, {Origin: "https://o", Bucket: "c", Prefix: "t/00"}}
 	if got, want := stems(&m, sets), []string{"t/00", "t/001", "t/00", "x", "", ""}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
@@ -138,7 +138,7 @@ func TestCoverOfManyDirectories(t *testing.T) {
 	var dirs []evict.Dataset
 	for i := range 20_000 {
 		dirs = append(dirs, evict.Dataset{Origin: "https://o", Bucket: "b", Prefix: fmt.Sprintf("run/%x/", i*7919)})
-		m.add(object("b", dirs[i].Prefix+"x", 1), time.Time{})
+		m.add(object("b", dirs[i].Prefix+"x", 1), time.Time{}, "")
 	}
 	got := cover(&m, dirs)
 	if len(got) > maxCover {

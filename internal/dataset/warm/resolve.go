@@ -242,7 +242,8 @@ func (r *resolver) charge() error {
 }
 
 func (r *resolver) add(ctx context.Context, b objstore.Bucket, info objstore.Info) (err error) {
-	if key := info.Key; info.ETag == "" { // some servers omit the version from listings
+	// Some servers omit the version from listings, and all omit the target of a link, which a pin must keep.
+	if key := info.Key; info.ETag == "" || info.Size == objstore.LinkBytes {
 		info, _, err = r.metadata.Head(ctx, r.query(b), key)
 		if err != nil {
 			return r.handleError(ctx, b, key, err)
@@ -253,7 +254,7 @@ func (r *resolver) add(ctx context.Context, b objstore.Bucket, info objstore.Inf
 	if r.objects.len() >= maxObjects {
 		return errObjectCount
 	}
-	r.objects.add(b.Object(info), info.ModTime)
+	r.objects.add(b.Object(info), info.ModTime, info.LinkTarget)
 	return r.charge()
 }
 

@@ -83,7 +83,7 @@ func (p *inventory) exclude(ctx context.Context, pin dataset.Pin) (err error) {
 			}
 		}
 		if !needed {
-			rest.add(obj, time.Time{})
+			rest.add(obj, time.Time{}, "")
 		}
 	}
 	p.objects = rest
@@ -109,7 +109,7 @@ func (p *inventory) excludeShared(ctx context.Context) error {
 					continue
 				}
 			}
-			rest.add(obj, time.Time{})
+			rest.add(obj, time.Time{}, "")
 		}
 		p.objects = rest
 	}

@@ -45,7 +45,7 @@ type Conditions struct {
 	Upload          *report.Upload   // may be nil
 	LastWarmUp      time.Time        // when the node last fetched data for any warm-up
 	FailedSaves     string           // the latest files that were not stored, or ""
-	Notices         []string         // further problems of a writable mount
+	Notices         []string         // further problems
 	SlowMembers     []*report.Member // that the mount's reads avoid
 	PeerDurability  bool
 	Prefetch        string // the mount's mode

@@ -20,6 +20,7 @@ import (
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/dir"
 )
 
 const (
@@ -213,8 +214,11 @@ func (m *mirror) copy(ctx context.Context, f file, links string) error {
 	defer source.Close()
 	previous := m.object(f.name).ETag
 	var object objstore.Info
-	err = source.check()
-	if err == nil {
+	target, err := dir.LinkTarget(source.File)
+	err = cmp.Or(source.check(), err)
+	if err == nil && target != "" {
+		object, err = w.PutLink(ctx, m.access.Prefix+f.name, target, previous)
+	} else if err == nil {
 		object, err = w.Put(ctx, m.access.Prefix+f.name, io.NewSectionReader(source, 0, f.size), previous)
 	}
 	if errors.Is(err, errRewritten) {

@@ -30,6 +30,7 @@ const (
 	// The flags of an operation share a byte with its Kind.
 	doneFlag   = 0x80
 	appendFlag = 0x40
+	linkFlag   = 0x20 // the operation ends with its LinkTarget
 )
 
 // ErrUnusable matches the errors for a journal that only an administrator can repair.
@@ -73,6 +74,9 @@ func (s *State) Encode(cfg Config) []byte {
 		if op.IsAppend {
 			kind |= appendFlag
 		}
+		if op.LinkTarget != "" {
+			kind |= linkFlag
+		}
 		b = varint.Append(append(b, kind), op.After)
 		texts, numbers := op.fields()
 		for _, text := range texts {
@@ -80,6 +84,9 @@ func (s *State) Encode(cfg Config) []byte {
 		}
 		for _, n := range numbers {
 			b = varint.AppendSigned(b, *n)
+		}
+		if op.LinkTarget != "" {
+			b = varint.AppendText(b, op.LinkTarget)
 		}
 	}
 	if s.Authentic {
@@ -132,7 +139,7 @@ func Decode(data []byte, cfg Config) (*State, error) {
 
 func (op *Op) decode(d *varint.Decoder) {
 	kind := d.Byte()
-	op.Kind = Kind(kind &^ (doneFlag | appendFlag))
+	op.Kind = Kind(kind &^ (doneFlag | appendFlag | linkFlag))
 	op.Done = kind&doneFlag != 0
 	op.IsAppend = kind&appendFlag != 0
 	op.After = d.Number()
@@ -142,6 +149,9 @@ func (op *Op) decode(d *varint.Decoder) {
 	}
 	for _, field := range numbers {
 		*field = d.Signed()
+	}
+	if kind&linkFlag != 0 {
+		op.LinkTarget = string(d.Text(objstore.MaxTargetBytes))
 	}
 }
 
@@ -164,6 +174,7 @@ func (c Config) sign(key, data []byte) []byte {
 func (op *Op) Check(prefix string) error {
 	isDir := op.Kind == MakeDir || op.Kind == RemoveDir
 	if op.Kind > RemoveDir || isDir != strings.HasSuffix(op.Key, "/") || op.IsAppend && op.Kind != Put ||
+		op.LinkTarget != "" && !objstore.IsLink(op.Size, op.LinkTarget) ||
 		uint64(op.Size) > chunk.MaxObjectBytes || uint64(op.PreviousSize) > chunk.MaxObjectBytes ||
 		!within(prefix, op.Name()) || (op.Kind == Copy || op.From != "") && !within(prefix, op.From) {
 		return fmt.Errorf("%w: operation on %.200q", objstore.ErrInvalid, op.Key)

@@ -27,7 +27,8 @@ func TestDecodeConfinesKeys(t *testing.T) {
 }
 
 func FuzzDecode(f *testing.F) {
-	data := (&State{Generation: "e", Applied: 1, Ops: []Op{{Key: "a", Size: 1}, {Kind: Copy, Key: "b\xff", From: "a"}}}).Encode(Config{})
+	data := (&State{Generation: "e", Applied: 1, Ops: []Op{{Key: "a", Size: 1}, {Kind: Copy, Key: "b\xff", From: "a"},
+		{Key: "link", Size: objstore.LinkBytes, LinkTarget: "a"}}}).Encode(Config{})
 	f.Add(data[:len(data)-crcBytes])
 	f.Fuzz(func(t *testing.T, data []byte) {
 		s, err := Decode(binary.BigEndian.AppendUint32(data[:len(data):len(data)], chunk.Checksum(data)), Config{})

@@ -21,7 +21,7 @@ const (
 	Window = 2 * time.Minute
 	// MaxOps allows three files each from 10,000 nodes.
 	MaxOps = 1 << 15
-	// maxKeyBytesTotal bounds the keys of all operations.
+	// maxKeyBytesTotal bounds the keys and link targets of all operations.
 	maxKeyBytesTotal = 4 << 20
 )
 
@@ -68,6 +68,8 @@ type Op struct {
 	Size int64
 	Sum  string // checksum of the content, if known
 	Blob Blob
+
+	LinkTarget string // if the result is a symbolic link, which has no Blob
 
 	IsAppend bool // a Put of a small file whose content starts with that of Previous
 
@@ -157,6 +159,7 @@ func (s *State) Since(position uint64) []Op {
 func (s *State) MemoryBytes() int64 {
 	n := len(s.Ops) * (int(unsafe.Sizeof(Op{})) + indexBytesPerOp)
 	for i := range s.Ops {
+		n += len(s.Ops[i].LinkTarget)
 		texts, _ := s.Ops[i].fields()
 		for _, text := range texts {
 			n += len(*text)
@@ -184,7 +187,7 @@ type conflicts struct {
 func (c *conflicts) add(op *Op, position uint64) {
 	c.ids[op.ID] = true
 	c.ends[op.Name()] = position + 1
-	c.keyBytes += len(op.Key) + len(op.From)
+	c.keyBytes += len(op.Key) + len(op.From) + len(op.LinkTarget)
 }
 
 // Append adds c, or leaves s unchanged and returns an error. It ignores a duplicate.
@@ -220,7 +223,7 @@ func (s *State) Append(c Change) error {
 
 func keyBytes(ops []Op) (n int) {
 	for i := range ops {
-		n += len(ops[i].Key) + len(ops[i].From)
+		n += len(ops[i].Key) + len(ops[i].From) + len(ops[i].LinkTarget)
 	}
 	return n
 }

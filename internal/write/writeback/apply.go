@@ -129,7 +129,8 @@ func (ld *leader) inspect(ctx context.Context, t task) (current objstore.Info, d
 	if err != nil || current.ETag == "" || sameVersion(current.ETag, t.first().Previous) {
 		return current, false, err
 	}
-	if !slices.ContainsFunc(t.ops, func(op *journal.Op) bool { return op.Size == current.Size }) {
+	mayBeResult := func(op *journal.Op) bool { return op.Size == current.Size && op.LinkTarget == current.LinkTarget }
+	if !slices.ContainsFunc(t.ops, mayBeResult) {
 		return current, false, errConflict
 	}
 	want := op.Sum
@@ -158,7 +159,7 @@ func (ld *leader) write(
 		return ld.complete(ctx, w, op, previous)
 	}
 	var data []byte
-	if op.Kind == journal.Put {
+	if op.Kind == journal.Put && op.LinkTarget == "" {
 		data = make([]byte, op.Size)
 	}
 	_, err := ld.content(ctx, op).ReadAt(data, 0)
@@ -168,6 +169,8 @@ func (ld *leader) write(
 		return objstore.Info{}, err
 	case op.Kind == journal.Copy:
 		return w.Copy(ctx, source(op), op.Key, previous)
+	case op.LinkTarget != "":
+		return w.PutLink(ctx, op.Key, op.LinkTarget, previous)
 	}
 	return w.Put(ctx, op.Key, io.NewSectionReader(bytes.NewReader(data), 0, op.Size), previous)
 }

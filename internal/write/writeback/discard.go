@@ -57,7 +57,7 @@ func (pw *prefixWorker) unreadable(ctx context.Context, ops []journal.Op) map[st
 	var group errgroup.Group
 	group.SetLimit(parallelTasks)
 	for _, op := range ops {
-		if op.Kind != journal.Put || op.Done || op.Size == 0 {
+		if op.Kind != journal.Put || op.Done || op.Size == 0 || op.LinkTarget != "" {
 			continue
 		}
 		group.Go(func() error {

@@ -33,6 +33,7 @@ type bucket struct {
 
 	mu           sync.Mutex
 	content      map[string]string
+	targets      sync.Map          // of the links, by key
 	uploads      map[string]string // by token
 	position     map[string]uint64 // of the last write, by key
 	history      []string          // keys of the changed files
@@ -68,6 +69,7 @@ func (b *bucket) put(key, data, previous string) (objstore.Info, error) {
 		return objstore.Info{}, objstore.ErrChanged
 	}
 	b.content[key] = data
+	b.targets.Delete(key)
 	defer b.changed(key)
 	return b.mem.Put(key, []byte(data)), nil
 }
@@ -122,7 +124,24 @@ func request[T any](ctx context.Context, c connection, op, key string, f func() 
 }
 
 func (c connection) Head(ctx context.Context, key string) (objstore.Info, error) {
-	return request(ctx, c, "read", key, func() (objstore.Info, error) { return c.mem.Head(ctx, key) })
+	return request(ctx, c, "read", key, func() (objstore.Info, error) {
+		info, err := c.mem.Head(ctx, key)
+		if target, ok := c.targets.Load(key); ok && err == nil {
+			info.LinkTarget = target.(string)
+		}
+		return info, err
+	})
+}
+
+func (c connection) PutLink(ctx context.Context, key, target, previous string) (objstore.Info, error) {
+	data, _ := readAll(objstore.LinkContent(target), objstore.LinkBytes)
+	return request(ctx, c, "write", key, func() (objstore.Info, error) {
+		info, err := c.put(key, data, previous)
+		if err == nil {
+			c.targets.Store(key, target)
+		}
+		return info, err
+	})
 }
 
 func (c connection) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
@@ -202,7 +221,11 @@ func (c connection) Copy(ctx context.Context, from objstore.Info, to, previous s
 			return from, objstore.ErrChanged
 		}
 		c.position[to] = c.at
-		return c.put(to, c.content[from.Key], previous)
+		info, err := c.put(to, c.content[from.Key], previous)
+		if target, ok := c.targets.Load(from.Key); ok && err == nil {
+			c.targets.Store(to, target)
+		}
+		return info, err
 	})
 }
 

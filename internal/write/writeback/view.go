@@ -21,7 +21,9 @@ func infoOf(op *journal.Op) objstore.Info {
 	if op.Removes() {
 		return objstore.Info{Key: op.Key}
 	}
-	return objstore.Info{Key: op.Key, Size: op.Size, ETag: op.Version(), ModTime: time.Unix(0, op.Time)}
+	return objstore.Info{
+		Key: op.Key, Size: op.Size, ETag: op.Version(), ModTime: time.Unix(0, op.Time), LinkTarget: op.LinkTarget,
+	}
 }
 
 // about returns the query that [Client.stat] and [Client.expect] need for the given versions.

@@ -156,7 +156,7 @@ func extends(v *journal.View, op *journal.Op, content io.ReaderAt) bool {
 		return false
 	}
 	old := v.Last(op.Key)
-	if old == nil || old.Size != op.PreviousSize {
+	if old == nil || old.Size != op.PreviousSize || old.LinkTarget != "" {
 		return false
 	}
 	sum, err := blobstore.Sum(io.NewSectionReader(content, 0, old.Size), old.Size)
@@ -214,6 +214,7 @@ func copyFrom(op *journal.Op, src objstore.Info, pending *journal.Op) {
 	op.From = src.Key
 	op.FromVersion = src.ETag
 	op.Size = src.Size
+	op.LinkTarget = src.LinkTarget
 	if pending != nil {
 		op.Sum = pending.Sum
 		op.Blob = pending.Blob

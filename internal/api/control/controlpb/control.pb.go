@@ -1175,12 +1175,13 @@ func (x *ReadRequest) GetListed() *Entry {
 }
 
 // ReadReply is a part of an object, in order, without gaps. The first one carries
-// only the size and ETag.
+// only the size, ETag and link target.
 type ReadReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Size          int64                  `protobuf:"varint,1,opt,name=size,proto3" json:"size,omitempty"` // object size in bytes
 	Etag          string                 `protobuf:"bytes,2,opt,name=etag,proto3" json:"etag,omitempty"`
 	Data          []byte                 `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
+	LinkTarget    []byte                 `protobuf:"bytes,4,opt,name=link_target,json=linkTarget,proto3" json:"link_target,omitempty"` // if the object is a symbolic link
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1232,6 +1233,13 @@ func (x *ReadReply) GetEtag() string {
 func (x *ReadReply) GetData() []byte {
 	if x != nil {
 		return x.Data
+	}
+	return nil
+}
+
+func (x *ReadReply) GetLinkTarget() []byte {
+	if x != nil {
+		return x.LinkTarget
 	}
 	return nil
 }
@@ -1987,11 +1995,13 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\x06listed\x18\v \x01(\v2\x1b.shardwell.control.v1.EntryR\x06listed\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"G\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"h\n" +
 	"\tReadReply\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\x03R\x04size\x12\x12\n" +
 	"\x04etag\x18\x02 \x01(\tR\x04etag\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data\"\x10\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\x12\x1f\n" +
+	"\vlink_target\x18\x04 \x01(\fR\n" +
+	"linkTarget\"\x10\n" +
 	"\x0eVersionRequest\":\n" +
 	"\fVersionReply\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x10\n" +

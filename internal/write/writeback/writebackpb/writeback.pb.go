@@ -784,6 +784,7 @@ type Op struct {
 	Done              bool                   `protobuf:"varint,17,opt,name=done,proto3" json:"done,omitempty"`
 	Result            []byte                 `protobuf:"bytes,18,opt,name=result,proto3" json:"result,omitempty"`
 	Expires           *durationpb.Duration   `protobuf:"bytes,19,opt,name=expires,proto3" json:"expires,omitempty"`
+	LinkTarget        []byte                 `protobuf:"bytes,20,opt,name=link_target,json=linkTarget,proto3" json:"link_target,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -947,6 +948,13 @@ func (x *Op) GetResult() []byte {
 func (x *Op) GetExpires() *durationpb.Duration {
 	if x != nil {
 		return x.Expires
+	}
+	return nil
+}
+
+func (x *Op) GetLinkTarget() []byte {
+	if x != nil {
+		return x.LinkTarget
 	}
 	return nil
 }
@@ -1352,7 +1360,7 @@ const file_internal_write_writeback_writebackpb_writeback_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\fR\x05epoch\x12\x12\n" +
 	"\x04base\x18\x03 \x01(\x04R\x04base\x125\n" +
 	"\bdeadline\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\bdeadline\x12\x1c\n" +
-	"\tauthentic\x18\x05 \x01(\bR\tauthentic\"\x94\x05\n" +
+	"\tauthentic\x18\x05 \x01(\bR\tauthentic\"\xb5\x05\n" +
 	"\x02Op\x123\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1f.shardwell.writeback.v1.Op.KindR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\fR\x02id\x12\x10\n" +
@@ -1375,7 +1383,9 @@ const file_internal_write_writeback_writebackpb_writeback_proto_rawDesc = "" +
 	"\x05after\x18\x10 \x01(\x04R\x05after\x12\x12\n" +
 	"\x04done\x18\x11 \x01(\bR\x04done\x12\x16\n" +
 	"\x06result\x18\x12 \x01(\fR\x06result\x123\n" +
-	"\aexpires\x18\x13 \x01(\v2\x19.google.protobuf.DurationR\aexpires\"\\\n" +
+	"\aexpires\x18\x13 \x01(\v2\x19.google.protobuf.DurationR\aexpires\x12\x1f\n" +
+	"\vlink_target\x18\x14 \x01(\fR\n" +
+	"linkTarget\"\\\n" +
 	"\x04Kind\x12\f\n" +
 	"\bKIND_PUT\x10\x00\x12\r\n" +
 	"\tKIND_COPY\x10\x01\x12\x0f\n" +

@@ -1,0 +1,58 @@
+package namespace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// MayBeLink reports whether it takes [Namespace.LinkTarget] to tell if n is a symbolic link.
+func (n Node) MayBeLink() bool { return n.Kind == tree.File && n.Size == objstore.LinkBytes }
+
+// LinkTarget returns the target of a file that is a symbolic link, and otherwise "". It reports a link that
+// [tree.PointsDown] refuses as skipped. It returns [ErrStale] if the file has been replaced, and the errors of
+// the origin.
+//
+// A version never changes, so a HEAD response of any age will do if it describes that version.
+func (ns *Namespace) LinkTarget(ctx context.Context, id uint64) (string, error) {
+	file, err := ns.ref(id)
+	if err != nil {
+		return "", err
+	}
+	ctx, cancel := ns.src.withTimeout(ctx)
+	defer cancel()
+	obj := ns.src.object(file)
+	info, _, err := ns.src.head(ctx, obj.Key, Forever)
+	if isOtherVersion(info, err, obj.ETag) {
+		info, err = ns.headAgain(ctx, file)
+	}
+	if err != nil {
+		return "", fmt.Errorf("check whether %q is a link: %w", obj.Key, err)
+	}
+	if info.LinkTarget != "" && !tree.PointsDown(info.LinkTarget) {
+		ns.src.skip(obj.Key, tree.OutwardLink)
+	}
+	return info.LinkTarget, nil
+}
+
+func isOtherVersion(info objstore.Info, err error, version string) bool {
+	return errors.Is(err, objstore.ErrNotExist) || err == nil && info.ETag != version
+}
+
+// headAgain asks the origin whether a file or the cached response for its name is outdated. It returns the new
+// response, or ErrStale.
+func (ns *Namespace) headAgain(ctx context.Context, file ref) (objstore.Info, error) {
+	name := string(file.view().Name)
+	current, err := ns.resolver.fetch(ctx, file.dir, name, 0)
+	if err != nil {
+		return objstore.Info{}, err
+	}
+	if current.ref != file {
+		return objstore.Info{}, ErrStale
+	}
+	info, _, err := ns.src.head(ctx, file.dir.Prefix+name, 0)
+	return info, err
+}

@@ -1,0 +1,80 @@
+package dir
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// The links of a [Writer] are regular files with the sticky bit, which means nothing to Linux and which no other
+// write sets. Real links would let a tenant redirect the daemon, and every program that uses the directory.
+
+func hasLinkMark(info fs.FileInfo) bool {
+	return info.Mode().IsRegular() && info.Mode()&fs.ModeSticky != 0 && info.Size() == objstore.LinkBytes
+}
+
+// LinkTarget returns the [objstore.Info.LinkTarget] of an open file. Its errors are those of the file.
+func LinkTarget(f *os.File) (string, error) {
+	info, err := f.Stat()
+	if err != nil || !hasLinkMark(info) {
+		return "", err
+	}
+	content := make([]byte, objstore.LinkBytes)
+	if _, err := f.ReadAt(content, 0); err != nil {
+		return "", err
+	}
+	target := strings.TrimRight(string(content), "\x00")
+	if !objstore.IsLink(info.Size(), target) {
+		return "", nil
+	}
+	return target, nil
+}
+
+// headLink is Head for a file that had the mark of a link. It may have been replaced since.
+func (s *Store) headLink(key string) (objstore.Info, error) {
+	f, err := s.open(key, 0)
+	if err != nil {
+		return objstore.Info{}, fail(objstore.OpHead, key, err)
+	}
+	defer f.Close()
+	var info objstore.Info
+	stat, err := f.Stat()
+	if err == nil {
+		info = infoOf(key, stat)
+		info.LinkTarget, err = LinkTarget(f)
+	}
+	if err != nil {
+		return objstore.Info{}, fail(objstore.OpHead, key, err)
+	}
+	return info, nil
+}
+
+// PutLink implements [objstore.Namespace].
+func (w *Writer) PutLink(ctx context.Context, key, target, previous string) (objstore.Info, error) {
+	content := io.NewSectionReader(objstore.LinkContent(target), 0, objstore.LinkBytes)
+	info, err := w.put(ctx, key, content, sharedMode|unix.S_ISVTX, previous)
+	info.LinkTarget = target
+	return info, err
+}
+
+// markLink sets the sticky bit of f. Some file systems ignore it without an error.
+func markLink(f *os.File) error {
+	info, err := f.Stat()
+	if err == nil {
+		err = f.Chmod(info.Mode() | fs.ModeSticky)
+	}
+	if err == nil {
+		info, err = f.Stat()
+	}
+	if err == nil && info.Mode()&fs.ModeSticky == 0 {
+		return fmt.Errorf("%w: a link needs the sticky bit, which the file system does not keep", objstore.ErrInvalid)
+	}
+	return err
+}
