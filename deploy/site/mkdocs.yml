@@ -35,6 +35,9 @@ nav:
           - guides/small-files.md
           - guides/serving.md
           - guides/checkpoints.md
+          - guides/killed-writers.md
+          - guides/peer-durability.md
+          - guides/archives.md
           - guides/warm-up.md
           - guides/snapshots.md
           - guides/consistency.md
