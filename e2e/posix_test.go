@@ -58,7 +58,7 @@ var posixCalls = []string{
 	`fcntl.lockf(open("f", O_RDONLY), fcntl.LOCK_EX)`, `fcntl.lockf(open("f", O_RDWR), fcntl.LOCK_EX)`,
 }
 
-// posixDifferences are the calls with another result on a mount. Each has a row in docs/SEMANTICS.md.
+// posixDifferences are the calls with another result on a mount. Each has a row in docs/limitations.md.
 var posixDifferences = []struct{ row, call, result string }{
 	{"link", `link("f", "new")`, "EOPNOTSUPP"},
 	{"symlink", `symlink("n"*1024, "new")`, "ENAMETOOLONG"},
@@ -97,7 +97,7 @@ func TestPOSIXCalls(t *testing.T) {
 			t.Errorf("%s = %+v, want %+v", call, got[i], want[i])
 		}
 	}
-	semantics, err := os.ReadFile("../docs/SEMANTICS.md")
+	semantics, err := os.ReadFile("../docs/limitations.md")
 	w.ok(err)
 	for i, d := range posixDifferences {
 		i += len(posixCalls)
@@ -105,7 +105,7 @@ func TestPOSIXCalls(t *testing.T) {
 			t.Errorf("%s = %s, want %s (on a disk: %s)", d.call, got[i].Result, d.result, want[i].Result)
 		}
 		if !strings.Contains(string(semantics), "| "+d.row) {
-			t.Errorf("docs/SEMANTICS.md has no row for %s", d.row)
+			t.Errorf("docs/limitations.md has no row for %s", d.row)
 		}
 	}
 }

@@ -61,6 +61,7 @@ nav:
       - Metrics: reference/metrics.md
       - reference/status.md
       - SEMANTICS.md
+      - limitations.md
       - reference/s3-compatibility.md
       - reference/manifest-format.md
       - reference/link-format.md

@@ -4,7 +4,7 @@ Usage: program.py SEED STEPS DIRECTORY [reference]
 
 Equal seeds give equal output on correct file systems. A controller sends each step to one of its
 workers, which fork, inherit descriptors, use threads, handle signals, exit and are killed. The program
-avoids only the differences that docs/SEMANTICS.md lists; the comments name them.
+avoids only the differences that docs/limitations.md lists; the comments name them.
 """
 
 import ctypes
