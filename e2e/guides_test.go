@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -89,7 +90,8 @@ func missingLine(shown, output string) string {
 	return ""
 }
 
-// startGuideOrigin serves the buckets that the examples name. It refuses the upload of locked/model.pt.
+// startGuideOrigin serves the buckets that the examples name. It refuses the upload of locked/model.pt,
+// and all access to photos/ once a page has uploaded the key revoke-photos.
 func startGuideOrigin(t *testing.T) *cluster.Cluster {
 	t.Helper()
 	store, err := s3test.NewStore(t.TempDir(), "datasets", "models", "checkpoints")
@@ -110,8 +112,14 @@ func startGuideOrigin(t *testing.T) *cluster.Cluster {
 	server.Handle("/", store.Speaking(s3test.Dialects()["aws"]))
 	c := start(t, cluster.Options{Origin: origin.Options{Store: server}})
 	c.Origin.SetProfile(origin.Profile{TotalRate: 20_000_000, FirstByte: 5 * time.Millisecond})
+	var revoked atomic.Bool
 	c.Origin.SetFault(func(r origin.Request) *origin.Fault {
-		if r.Method == http.MethodPut && r.Key == "locked/model.pt" {
+		if r.Key == "revoke-photos" {
+			revoked.Store(true)
+		}
+		isLocked := r.Method == http.MethodPut && r.Key == "locked/model.pt"
+		isRevoked := revoked.Load() && strings.HasPrefix(r.Key, "photos/")
+		if isLocked || isRevoked {
 			return &origin.Fault{Status: http.StatusForbidden, Code: "AccessDenied"}
 		}
 		return nil

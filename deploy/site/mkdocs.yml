@@ -41,6 +41,7 @@ nav:
           - guides/warm-up.md
           - guides/snapshots.md
           - guides/consistency.md
+          - guides/outages.md
       - Connect an origin:
           - guides/credentials.md
           - guides/gcs-and-azure.md
@@ -51,6 +52,10 @@ nav:
           - guides/volumes.md
           - guides/training-jobs.md
       - Operate:
+          - guides/slow-job.md
+          - guides/nodes.md
+          - guides/replace-disk.md
+          - guides/revoke-access.md
           - guides/slurm.md
           - guides/monitoring.md
           - guides/peer-security.md

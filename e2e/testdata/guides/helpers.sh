@@ -20,34 +20,61 @@ await() {
 	done
 }
 
-# start_cluster runs three nodes. gpu-1 is the local node, and has a keeper.
+# start_cluster [DIRS] runs three nodes. gpu-1 is the local node, has a keeper, and caches in DIRS.
 start_cluster() {
 	local n
-	mkdir -p /etc/shardwell /run/shardwell /nvme{0,2,3}/shardwell /lustre
+	mkdir -p /etc/shardwell /run/shardwell /nvme0/shardwell /lustre
 	[[ -e /etc/shardwell/secret ]] || (umask 077 && head -c 32 /dev/urandom | base64 >/etc/shardwell/secret)
 	cat >/etc/shardwell/node.yaml <<-END
-		cacheDir: [/nvme0/shardwell=1Gi]
+		cacheDir: [${1:-/nvme0/shardwell=1Gi}]
 		bind: 192.0.2.1:7946
 		peerBind: 192.0.2.1:7947
 		join: [192.0.2.1, 192.0.2.2]
 		secretFile: /etc/shardwell/secret
 		originDir: [/lustre]
 	END
-	for n in 1 2 3; do
-		ip address add 192.0.2.$n/32 dev lo
-	done
+	ip address add 192.0.2.1/32 dev lo
 	shardwell-keeper --socket /run/shardwell/keeper.sock &>/var/log/keeper &
 	await keeper.sock ls /run/shardwell || return
-	shardwell node --config /etc/shardwell/node.yaml --keeper-socket /run/shardwell/keeper.sock &>/var/log/gpu-1 &
-	await alive shardwell status || return
-	for n in 2 3; do
-		shardwell node --config /etc/shardwell/node.yaml --name gpu-$n --cache-dir /nvme$n/shardwell=1Gi \
-			--bind 192.0.2.$n:7946 --peer-bind 192.0.2.$n:7947 --metrics-bind 127.0.0.$n:7948 \
-			--control-socket /run/shardwell/gpu-$n.sock &>/var/log/gpu-$n &
-	done
+	start_daemon || return
+	start_peer 2
+	start_peer 3
 	for n in 1 2 3; do
 		await '^shardwell_ring_members 3' curl -s http://127.0.0.$n:7948/metrics || return
 	done
+}
+
+# start_daemon and stop_daemon do for gpu-1 what systemctl does.
+start_daemon() {
+	shardwell node --config /etc/shardwell/node.yaml --keeper-socket /run/shardwell/keeper.sock &>>/var/log/gpu-1 &
+	daemon_pid=$!
+	await alive shardwell status
+}
+
+stop_daemon() {
+	kill "$daemon_pid" && wait "$daemon_pid"
+}
+
+# start_peer N starts the node gpu-N, and does not wait for it.
+start_peer() {
+	mkdir -p "/nvme$1/shardwell"
+	ip address add "192.0.2.$1/32" dev lo
+	shardwell node --config /etc/shardwell/node.yaml --name "gpu-$1" --cache-dir "/nvme$1/shardwell=1Gi" \
+		--bind "192.0.2.$1:7946" --peer-bind "192.0.2.$1:7947" --metrics-bind "127.0.0.$1:7948" \
+		--control-socket "/run/shardwell/gpu-$1.sock" &>"/var/log/gpu-$1" &
+}
+
+# new_disk DIR mounts an empty ext4 file system, and creates a cache directory on it.
+new_disk() {
+	local image
+	image=$(mktemp) && truncate -s 256M "$image" && mkfs.ext4 -q "$image" &&
+		mkdir -p "$1" && mount -o loop "$image" "$1" && mkdir "$1/shardwell"
+}
+
+# fail_disk DIR makes the file system fail like one whose drive is gone (EXT4_IOC_SHUTDOWN, without flushing the log).
+fail_disk() {
+	python3 -c 'import fcntl, os, struct, sys
+fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack("I", 2))' "$1"
 }
 
 mount_data() {
