@@ -20,8 +20,10 @@ PROTOC_GEN_GO_GRPC := google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
 CONTROLLER_GEN := sigs.k8s.io/controller-tools/cmd/controller-gen@v0.23.0
 FAKE_GCS_SERVER := github.com/fsouza/fake-gcs-server@v1.56.1
 AZURITE := azurite@3.35.0
+MERMAID_VERSION := 12.4.1
 PYTHON_LINT := $(CURDIR)/.cache/python-lint
 SITE_TOOLS := $(CURDIR)/.cache/site
+SITE_MERMAID := $(CURDIR)/.cache/mermaid-$(MERMAID_VERSION)/mermaid.min.js
 EMULATORS := $(CURDIR)/.cache/emulators
 S3_SERVERS := $(CURDIR)/.cache/s3-servers
 
@@ -103,9 +105,14 @@ $(SITE_TOOLS)/installed: deploy/site/requirements.txt
 	$(@D)/bin/pip install -q --disable-pip-version-check -r $<
 	touch $@
 
-site: $(SITE_TOOLS)/installed ## Build the documentation site in bin/site/html, and check its links (needs Python 3.11)
+$(SITE_MERMAID):
+	mkdir -p $(@D)
+	cd $(@D) && npm pack --silent mermaid@$(MERMAID_VERSION)
+	tar -xzf $(@D)/mermaid-$(MERMAID_VERSION).tgz -C $(@D) --strip-components=2 package/dist/mermaid.min.js
+
+site: $(SITE_TOOLS)/installed $(SITE_MERMAID) ## Build the documentation site in bin/site/html, and check its links (needs Python 3.11 and npm)
 	rm -rf bin/site
-	python3 deploy/site/prepare.py bin/site
+	python3 deploy/site/prepare.py bin/site $(SITE_MERMAID)
 	cd bin/site && $(SITE_TOOLS)/bin/zensical build --strict
 
 manifests: ## Regenerate deploy/manifests from the chart

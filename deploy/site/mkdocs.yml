@@ -10,6 +10,8 @@ theme:
   font: false
   features: [content.action.edit, content.code.copy, navigation.footer, navigation.sections, navigation.tabs]
 
+extra_css: [site.css]
+
 markdown_extensions:
   - tables
   - toc: {permalink: true}
@@ -31,6 +33,7 @@ nav:
           - guides/sizing.md
       - Read and write data:
           - guides/mounting.md
+          - Train with WebDataset: guides/webdataset.md
           - guides/loading-data.md
           - guides/small-files.md
           - guides/serving.md
