@@ -85,10 +85,10 @@ func atLeast(t testing.TB, measure string, value, bound float64) {
 // TestDatacenter guards the rows of make bench RUN=datacenter. A bound that is below its target says so.
 func TestDatacenter(t *testing.T) {
 	t.Run("restore_25", func(t *testing.T) {
-		atLeast(t, "dc_restore_efficiency", restoreScenario(t, chartNodes(4), 12*gib), 0.85) // target 0.90
+		atLeast(t, "dc_restore_efficiency", restoreScenario(t, chartNodes(4), 12*gib), 0.90)
 	})
 	t.Run("restore_100", func(t *testing.T) {
-		atLeast(t, "dc_restore_efficiency", restoreScenario(t, largeNodes(4), 28*gib), 0.50) // target 0.80
+		atLeast(t, "dc_restore_efficiency", restoreScenario(t, largeNodes(4), 28*gib), 0.80)
 	})
 	t.Run("warm_100", func(t *testing.T) {
 		efficiency, busiest := warmScenario(t, largeNodes(3), 32*gib)
@@ -97,13 +97,13 @@ func TestDatacenter(t *testing.T) {
 		atLeast(t, "efficiency of the busiest node", efficiency*busiest, 0.88)
 	})
 	t.Run("first_epoch_100", func(t *testing.T) {
-		atLeast(t, "dc_first_epoch_utilization", firstEpochScenario(t, largeNodes(1)), 0.75) // target 0.95
+		atLeast(t, "dc_first_epoch_utilization", firstEpochScenario(t, largeNodes(1)), 0.95)
 	})
 	t.Run("first_epoch_uncached", func(t *testing.T) {
 		opts := largeNodes(1)
 		opts.memory = chartNodes(1).memory
 		opts.cachePolicyNone = true
-		atLeast(t, "dc_first_epoch_utilization", firstEpochScenario(t, opts), 0.45) // target 0.95
+		atLeast(t, "dc_first_epoch_utilization", firstEpochScenario(t, opts), 0.95)
 	})
 	t.Run("job_beside_warm", func(t *testing.T) {
 		alone := besideWarmScenario(t, chartNodes(4), 0)
