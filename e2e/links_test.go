@@ -208,6 +208,12 @@ func testHostileLinks(w writeTest, uri string) {
 			w.Errorf("get has followed the link in %s", through)
 		}
 	}
+	elsewhere := w.TempDir() + "/"
+	w.ok(os.Symlink(elsewhere, w.a+"destination"))
+	if _, err := n.Run("get", uri+"d", w.a+"destination"); err == nil {
+		w.Error("get has followed a link to its destination")
+	}
+	w.wantTree(elsewhere, map[string]string{"./": ""})
 }
 
 func testCopiesKeepLinks(w writeTest, uri string) {

@@ -19,6 +19,17 @@ const maxLinks = 40
 // Root mounts and unmounts in the directories of users, as in a Slurm epilog. For root, Resolve therefore
 // fails at a link that another user could have placed. It also fails at a loop of links.
 func Resolve(dir string) (string, error) {
+	return resolve(dir, func(path, target string) bool { return os.Geteuid() != 0 || isRootsLink(path, target) })
+}
+
+// CheckNoStoredLink fails if the path to dir has a symbolic link in a Shardwell mount, or a loop of links.
+func CheckNoStoredLink(dir string) error {
+	_, err := resolve(dir, func(path, _ string) bool { return !mayBeInMount(path) })
+	return err
+}
+
+// resolve follows the links in dir, and fails at the first that is not trusted.
+func resolve(dir string, isTrusted func(path, target string) bool) (string, error) {
 	rest, err := filepath.Abs(dir)
 	if err != nil {
 		return "", err
@@ -35,7 +46,7 @@ func Resolve(dir string) (string, error) {
 			continue
 		case links == maxLinks:
 			return "", unix.ELOOP
-		case os.Geteuid() == 0 && !isRootsLink(path, target):
+		case !isTrusted(path, target):
 			return "", fmt.Errorf("%s is a symbolic link that another user controls: name the directory itself", path)
 		case filepath.IsAbs(target):
 			resolved = "/"

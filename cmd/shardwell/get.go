@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/printable"
+	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
@@ -145,10 +146,7 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return fmt.Errorf("directory %s: %w", dir, errors.Unwrap(err))
-	}
-	g.root, err = os.OpenRoot(dir)
+	g.root, err = openDestination(dir)
 	if err != nil {
 		return fmt.Errorf("directory %s: %w", dir, err)
 	}
@@ -193,6 +191,17 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 		return partialError{err}
 	}
 	return err
+}
+
+// openDestination creates and opens dir. A link in a mount could lead anywhere, so it follows none.
+func openDestination(dir string) (*os.Root, error) {
+	if err := fuse.CheckNoStoredLink(dir); err != nil {
+		return nil, err
+	}
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return nil, errors.Unwrap(err)
+	}
+	return os.OpenRoot(dir)
 }
 
 // parsePattern sets g.selection if uri is a pattern, and returns the literal URI to copy from.
@@ -296,6 +305,9 @@ func (g *getter) under(ctx context.Context, uri, prefix string) error {
 		case err != nil:
 			return err
 		case !g.match(name):
+		case e.Kind == tree.Dir && g.isLink(name): // an earlier copy may have made it
+			g.fail(fmt.Errorf("%s: is a directory at the origin, but a symbolic link here: remove the link",
+				printable.String(name)))
 		case e.Kind == tree.Dir:
 			err = g.startDir(ctx, uri, name)
 		case strings.HasSuffix(name, partSuffix):
@@ -306,6 +318,12 @@ func (g *getter) under(ctx context.Context, uri, prefix string) error {
 		}
 	}
 	return err
+}
+
+// isLink reports whether the destination has a symbolic link in place of the directory prefix.
+func (g *getter) isLink(prefix string) bool {
+	info, err := g.root.Lstat(strings.TrimSuffix(prefix, "/"))
+	return err == nil && info.Mode()&os.ModeSymlink != 0
 }
 
 // startDir calls under, in the background unless maxGetListings are running.

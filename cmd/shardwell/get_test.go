@@ -100,6 +100,20 @@ func TestGetRenamesOnlyCompleteFiles(t *testing.T) {
 	}
 }
 
+func TestGetDoesNotWriteThroughAnEarlierLink(t *testing.T) {
+	dir := t.TempDir()
+	if err := errors.Join(os.Mkdir(dir+"/step", 0o755), os.Symlink("step", dir+"/last")); err != nil {
+		t.Fatal(err)
+	}
+	g := &getter{from: fakeSource{"d/last/model": "new"}, s: streams{err: io.Discard}}
+	if err := g.all(t.Context(), "s3://b/d", dir); !strings.Contains(fmt.Sprint(err), "remove the link") {
+		t.Errorf("error = %v", err)
+	}
+	if entries, _ := os.ReadDir(dir + "/step"); len(entries) > 0 {
+		t.Errorf("the link's target has %v", entries)
+	}
+}
+
 func TestGetSkipsOnlyEmptyDirectoryMarkers(t *testing.T) {
 	for _, marker := range []string{"", "data"} {
 		s := fakeSource{"d/sub": marker, "d/sub/deep": "", "d/sub/deep/a": "alpha"}
