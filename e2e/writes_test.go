@@ -182,7 +182,8 @@ func TestWritable(t *testing.T) {
 		"close-to-open": testCloseToOpen, "killed": testKilledWriter, "conflicts": testWriteConflicts,
 		"failed-upload": testFailedUpload, "races": testUploadRaces, "rename-dir": testRenameDirectory,
 		"cached": testWrittenDataIsCached, "attributes": testWritableAttributes, "concurrent": testConcurrentWriters,
-		"simultaneous": testSimultaneousCloses, "creation": testCreationSeesOtherNode, "inherited": testInheritedDescriptor, "read-only": testReadOnlyMountOfNewPrefix,
+		"simultaneous": testSimultaneousCloses, "successor": testSlowCloseKeepsSuccessor,
+		"creation": testCreationSeesOtherNode, "inherited": testInheritedDescriptor, "read-only": testReadOnlyMountOfNewPrefix,
 		"random-s3": func(w writeTest) { testRandomOperations(w, w.stored) },
 		"random-dir": func(w writeTest) {
 			dirs := mount(w.T, c, "file://"+shared+"/"+w.prefix, w.flags...)
@@ -322,6 +323,16 @@ func testWriteConflicts(w writeTest) {
 	for u := range w.s3.ListIncompleteUploads(w.Context(), bucket, w.prefix, true) {
 		w.Errorf("unfinished upload: %+v", u)
 	}
+}
+
+// A preempted program that handles SIGTERM closes its file in the ordinary way.
+func testSlowCloseKeepsSuccessor(w writeTest) {
+	f := w.create(w.a+"f", "half")
+	w.save(w.b+"f", "successor")
+	time.Sleep(2100 * time.Millisecond) // longer than a race
+	w.ok(f.Close())
+	w.want("f", "half")
+	w.wantPrevious("successor")
 }
 
 // The workers of a pipeline write one file at the start of a stage.

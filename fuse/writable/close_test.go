@@ -52,8 +52,9 @@ func TestOnlyPromptCloseReplaces(t *testing.T) {
 		err                error
 		want               bool
 	}{
-		{open: 4 * time.Minute, took: 9 * time.Second, want: true},
-		{open: 6 * time.Minute},
+		{open: 29 * time.Second, took: 9 * time.Second, want: true},
+		{open: 31 * time.Second},
+		{open: 2 * time.Minute, size: 1 << 30, want: true},
 		{queued: 11 * time.Second},
 		{took: 11 * time.Second},
 		{took: time.Minute, size: 1 << 30, want: true},
@@ -65,7 +66,7 @@ func TestOnlyPromptCloseReplaces(t *testing.T) {
 			fs.cfg.Retrying = func(string, time.Time) error { return c.err }
 			n := new(node)
 			n.state.Size = c.size
-			w := &writer{writerState: writerState{ReplacesUntil: time.Now().Add(maxReplaceAge).UnixNano()}}
+			w := &writer{writerState: writerState{TruncatedAt: time.Now().UnixNano()}}
 			time.Sleep(c.open)
 			last := closing{fs: fs, node: n, writer: w, caller: new(gofuse.InHeader), started: time.Now()}
 			time.Sleep(c.queued)

@@ -15,9 +15,11 @@ import (
 // These limits tell a writer that races with another from one that has been cut off and has a successor by now. See
 // "The last writer wins" in docs/design/writes.md.
 const (
-	// maxReplaceAge limits the time since the open. By default, Kubernetes and Slurm wait this long before they
-	// restart the jobs of an unreachable node.
-	maxReplaceAge = 5 * time.Minute
+	// maxReplaceAge limits the time from the open to the close, in addition to maxStoreTime.
+	maxReplaceAge = 30 * time.Second
+	// maxRaceAge limits that time for a close that keeps no copy of what it replaces. With a slightly later open,
+	// its writer would have overwritten the same version without any conflict.
+	maxRaceAge = 2 * time.Second
 	// maxPromptStore limits a store, in addition to maxStoreTime. It is less than a silent origin takes to fail one.
 	maxPromptStore = 10 * time.Second
 	// maxPromptRetry limits a store that has had an error. S3 answers simultaneous writes of one key with errors.
@@ -66,7 +68,7 @@ func (o objectWriter) replace(
 // noteOpenFlags lets the close of w replace the version of another mount, if w has opened the file to replace it.
 func (f file) noteOpenFlags(w *writer, flags uint32) {
 	if flags&(syscall.O_TRUNC|syscall.O_EXCL|syscall.O_APPEND) == syscall.O_TRUNC {
-		w.ReplacesUntil = time.Now().Add(maxReplaceAge).UnixNano()
+		w.TruncatedAt = time.Now().UnixNano()
 		f.fs.nodes.updateWriter(w)
 	}
 }
@@ -80,18 +82,23 @@ func (c closing) rule(ctx context.Context) replaceRule {
 		if current.ETag == "" || !c.mayReplace(took) || c.fs.inspections.Fate(c.caller.Pid) != process.Running {
 			return false
 		}
-		if c.fs.nodes.state(c.node).Size > 0 || current.Size == 0 {
+		isRace := c.age() <= maxRaceAge && c.fs.nodes.state(c.node).Size > 0
+		if isRace || current.Size == 0 {
 			return true
 		}
-		err := c.fs.objects.copyVersion(ctx, current, c.fs.previousKey(current.Key)) // as in prepareEmpty
-		return !isTemporary(ctx, err)
+		// The writer may be closing half a file after a signal, or an empty one as in prepareEmpty.
+		err := c.fs.objects.copyVersion(ctx, current, c.fs.previousKey(current.Key))
+		return err == nil || errors.Is(err, objstore.ErrChanged) // the next store finds the newer version
 	}
 }
+
+// age returns the time from the open to the close. It is decades if the writer has not opened the file to replace it.
+func (c closing) age() time.Duration { return c.started.Sub(time.Unix(0, c.writer.TruncatedAt)) }
 
 // mayReplace reports whether the close stores a whole new file, and is still prompt after a step that took so long.
 func (c closing) mayReplace(took time.Duration) bool {
 	s := c.fs.nodes.state(c.node)
-	if s.Log || s.Torn || time.Now().UnixNano() > c.writer.ReplacesUntil {
+	if s.Log || s.Torn || c.age() > maxReplaceAge+maxStoreTime(s.Size) {
 		return false
 	}
 	if took <= maxPromptRetry {

@@ -47,9 +47,9 @@ type writerState struct {
 	Stake   stake
 	// SyncFailed is set if an fsync has told the process that its changes are not stored.
 	SyncFailed bool
-	// ReplacesUntil is the time, in Unix nanoseconds, until which the writer's close may replace the version of
-	// another mount. Daemons that do not know it leave 0.
-	ReplacesUntil int64
+	// TruncatedAt is the time, in Unix nanoseconds, at which the writer opened the file to replace it. It is 0 after
+	// any other open, and from daemons that do not know it.
+	TruncatedAt int64
 }
 
 // A writer is a process that uses a write handle, from its open or first write to its last close.
