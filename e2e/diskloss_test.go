@@ -125,6 +125,35 @@ func TestUnsavedDataOnLostDisk(t *testing.T) {
 	}
 }
 
+// A disk that is missing at boot leaves an empty directory on the boot disk.
+func TestDrainWithUnmountedDisk(t *testing.T) {
+	c, _, second := twoDiskNode(t, "")
+	n := c.Nodes[0]
+	must(t, n.Stop())
+	must(t, unix.Unmount(second, unix.MNT_DETACH))
+	must(t, n.Start())
+	want := second + " is on a new disk, or its disk is not mounted"
+	waitFor(t, "the status names the disk", func() bool {
+		r, _ := n.Run("status")
+		return strings.Contains(r.Stdout, want)
+	})
+	if _, err := n.Run("drain"); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("drain: %v", err)
+	}
+}
+
+// No read tells this node that a disk has failed.
+func TestSavesAvoidFailedDisk(t *testing.T) {
+	c, first, second := twoDiskNode(t, "")
+	w := newWriteTest(t, c)
+	must(t, os.WriteFile(first+"/ballast", make([]byte, 8<<20), 0o600)) // so that the second disk is preferred
+	failDisk(t, second)
+	w.save(w.a+"f", "data")
+	if got := w.stored("f"); got != "data" {
+		t.Errorf("the bucket has %q", got)
+	}
+}
+
 // A writable mount that cannot resume is reported, and its closed appends keep the node from being drained.
 func TestDrainWithUnresumedMount(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1, Keeper: true})
@@ -153,6 +182,7 @@ func TestDrainWithUnresumedMount(t *testing.T) {
 		t.Errorf("a new writable mount: %v", err)
 	}
 	must(t, os.Rename(keys+".away", keys))
+	w.ok(w.shell("mkdir later && echo line >>later/log")) // waits for the mount to resume
 	waitFor(t, "the drain succeeds", func() bool {
 		r, _ := n.Run("drain")
 		return strings.Contains(r.Stderr, "the node is stopping") // the only node cannot migrate its cache

@@ -37,13 +37,10 @@ func (s *Set) Identify(name string) string {
 		return ""
 	}
 	previous := identity{ID: s.dirs[0].NodeID()}
-	for _, d := range s.dirs {
+	for i, d := range s.dirs {
 		saved, ok := d.readIdentity()
-		isBetter := saved.Starts > previous.Starts
-		if (saved.Name == name) != (previous.Name == name) {
-			isBetter = saved.Name == name
-		}
-		if ok && isBetter {
+		isBetter := saved.Name == name && (previous.Name != name || saved.Starts > previous.Starts)
+		if ok && (i == 0 || isBetter) { // the node may have a new name
 			previous = saved
 		}
 	}
@@ -57,6 +54,9 @@ func (s *Set) Identify(name string) string {
 	log := s.dirs[0].cfg.Logger
 	if slices.ContainsFunc(previous.Dirs, func(id string) bool { return !slices.Contains(current.Dirs, id) }) {
 		log.Error("a cache directory of the previous run is gone, along with any unsaved files in it")
+		if last := s.dirs[len(s.dirs)-1]; !slices.Contains(previous.Dirs, last.NodeID()) {
+			s.replacement = last.Path()
+		}
 	}
 	data, _ := json.Marshal(current) // cannot fail for this type
 	if err := s.WriteState(identityName, data); err != nil {
@@ -64,3 +64,7 @@ func (s *Set) Identify(name string) string {
 	}
 	return current.ID
 }
+
+// Replacement returns the path of a new directory that has taken the place of one of the previous run, or "". That
+// also happens if a disk is not mounted.
+func (s *Set) Replacement() string { return s.replacement }

@@ -85,6 +85,9 @@ func TestSourcesOfTheNodeID(t *testing.T) {
 			t.Errorf("%s has the ID %s, want that of its first directory among %v", name, id, ids)
 		}
 	}
+	if id, _ := runNode(t, "newcomer", "", t.TempDir(), paths[1]); id == ids[0] {
+		t.Error("a node has taken the ID of another along with a disk")
+	}
 	if err := os.Remove(filepath.Join(paths[0], nodeIDName)); err != nil {
 		t.Fatal(err)
 	}

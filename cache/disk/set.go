@@ -28,6 +28,8 @@ type Set struct {
 	seeds  []uint64 // hash of each directory's ID, so placement ignores order and path
 	faulty []string
 
+	replacement string // see Replacement
+
 	mu       sync.Mutex
 	fallback string // parent of temporary directories when no disk is writable
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -135,14 +136,15 @@ func (n *Node) drain(ctx context.Context, report func(*controlpb.DrainReply) err
 // left. The mounts cannot tell, because some may be starting or resuming.
 func (n *Node) sealStaging() error {
 	err := errors.Join(n.staging.Seal(), n.writeback.CheckDrained())
-	if unsaved := n.checkUnsaved(); unsaved != nil { // last, because files move there
-		return unsaved
-	}
 	if err != nil {
-		return fmt.Errorf("this node may have the only copy of saved data: %w: "+
+		err = fmt.Errorf("this node may have the only copy of saved data: %w: "+
 			"drain again when `shardwell status` shows no mount that is resuming and no upload", err)
 	}
-	return nil
+	err = cmp.Or(n.checkUnsaved(), err) // last, because files move there
+	if err != nil {
+		n.staging.Unseal() // for a mount that resumes later
+	}
+	return err
 }
 
 func errUnchecked(cause error) error {

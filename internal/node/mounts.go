@@ -213,6 +213,9 @@ func (n *Node) checkStagingDisks() error {
 	if faulty := n.disks.Faulty(); len(faulty) > 0 && n.cfg.StagingDir == "" {
 		return fmt.Errorf("%s could not be opened", faulty[0])
 	}
+	if dir := n.disks.Replacement(); dir != "" && n.cfg.StagingDir == "" {
+		return fmt.Errorf("%s is on a new disk, or its disk is not mounted (a restart clears this message)", dir)
+	}
 	return n.staging.CheckReadable()
 }
 

@@ -63,8 +63,7 @@ func (a *Area) usableDisks() []Disk {
 // pickDisk returns the disk on which a new file can expect the most space, if the open files share
 // what is free. Concurrent saves thus spread over the disks. The open files may also be small logs, so
 // it passes over a disk with less than half the free space of another. It counts the file as open.
-func (a *Area) pickDisk() Disk {
-	disks := a.usableDisks()
+func (a *Area) pickDisk(disks []Disk) Disk {
 	free := make([]int64, len(disks))
 	for i, d := range disks {
 		if len(disks) > 1 {

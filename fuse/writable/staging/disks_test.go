@@ -33,7 +33,7 @@ func TestSmallDiskDoesNotLimitFiles(t *testing.T) {
 func TestFullDiskIsPreferredToUnusableOne(t *testing.T) {
 	area := twoDisks(t, 100<<20, 0)
 	area.Usable = func(dir string) bool { return dir != area.Dir }
-	if area.pickDisk().Dir == area.Dir {
+	if area.pickDisk(area.usableDisks()).Dir == area.Dir {
 		t.Error("picked the unusable disk")
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -62,13 +63,20 @@ func (a *Area) Create(tenant string) (*File, error) {
 	if a.Dir == "" {
 		return nil, errors.New("this node has no disk for files being written: set --staging-dir or --cache-dir")
 	}
-	disk := a.pickDisk()
-	file, s, err := a.createOn(disk, tenant)
-	if err != nil {
+	for disks := a.usableDisks(); ; {
+		disk := a.pickDisk(disks)
+		file, s, err := a.createOn(disk, tenant)
+		if err == nil {
+			return &File{area: a, disk: disk, tenant: tenant, file: file, space: s, sums: new(checksums)}, nil
+		}
 		a.countOpen(disk, -1)
-		return nil, err
+		// Only the cache's own calls mark a disk as failed, and a node that just saves makes none.
+		hasFailed := errors.Is(err, unix.EROFS) || errors.Is(err, unix.EIO)
+		if !hasFailed || len(disks) == 1 {
+			return nil, err
+		}
+		disks = slices.DeleteFunc(disks, func(d Disk) bool { return d == disk })
 	}
-	return &File{area: a, disk: disk, tenant: tenant, file: file, space: s, sums: new(checksums)}, nil
 }
 
 // createOn returns an empty file without a name, and its charge.

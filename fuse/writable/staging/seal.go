@@ -19,6 +19,9 @@ func (a *Area) Seal() error {
 	})
 }
 
+// Unseal undoes [Area.Seal].
+func (a *Area) Unseal() { a.sealed.Store(false) }
+
 // CheckReadable returns an error if a directory that can have acknowledged files is unreadable.
 func (a *Area) CheckReadable() error {
 	skip := func(string, fs.FileInfo) error { return nil }
