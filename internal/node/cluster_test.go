@@ -267,11 +267,9 @@ func TestNonOwnerReadsThroughPeers(t *testing.T) {
 func TestRefreshReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
-	o := newOrigin(t, map[string][]byte{"a/k": []byte("old"), "b/k": []byte("old")})
 	for _, mode := range []string{config.ConsistencyTTL, config.ConsistencyImmutable} {
+		o := newOrigin(t, map[string][]byte{"a/k": []byte("old"), "b/k": []byte("old")})
 		nodes := startCluster(t, o.URL(), 3, func(_ int, cfg *config.Config) { cfg.Consistency.Mode = mode })
-		put(t, o, "a/k", []byte("old"))
-		put(t, o, "b/k", []byte("old"))
 		var dirs []string
 		for _, n := range nodes {
 			dir := n.mountOn(t, "s3://data/")
@@ -283,12 +281,16 @@ func TestRefreshReachesEveryNode(t *testing.T) {
 		put(t, o, "a/k", []byte("new and longer"))
 		put(t, o, "b/k", []byte("new and longer"))
 		put(t, o, "a/another", []byte("x"))
-		defer o.Delete("data", "a/another")
 		if n, err := nodes[1].Refresh(t.Context(), "s3://data/a/", ""); err != nil || n.Invalidated == 0 {
 			t.Errorf("refresh: %d entries invalidated, %v", n.Invalidated, err)
 		}
 		for i, dir := range dirs {
-			if err := readAll(dir, map[string][]byte{"a/k": []byte("new and longer"), "a/another": []byte("x"), "b/k": []byte("old")}); err != nil {
+			if err := readAll(dir, map[string][]byte{"b/k": []byte("old")}); err != nil { // before any change is seen
+				t.Errorf("%s: node %d outside the refreshed prefix: %v", mode, i, err)
+			}
+		}
+		for i, dir := range dirs {
+			if err := readAll(dir, map[string][]byte{"a/k": []byte("new and longer"), "a/another": []byte("x")}); err != nil {
 				t.Errorf("%s: node %d after the refresh: %v", mode, i, err)
 			}
 		}

@@ -3,6 +3,7 @@ package node
 import (
 	"bytes"
 	"context"
+	"crypto/md5"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -84,8 +85,11 @@ func newOrigin(t *testing.T, files map[string][]byte) *s3test.Server {
 			t.Errorf("origin: %v", err)
 		}
 	})
-	for key, data := range files {
-		put(t, s, key, data)
+	for key, data := range files { // old ones, because a mount checks its metadata again when it meets a new file
+		err := s.PutReader("data", key, bytes.NewReader(data), int64(len(data)), fmt.Sprintf("%x", md5.Sum(data)))
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
 	return s
 }
