@@ -135,11 +135,27 @@ func (m *mount) files(root string) map[string]string {
 		if err != nil || e.IsDir() {
 			return err
 		}
-		data, err := os.ReadFile(root + "/" + name)
-		all[name] = string(data)
+		all[name], err = contentOf(root + "/" + name)
 		return err
 	}))
 	return all
+}
+
+// contentOf returns the bytes of a file, or "-> TARGET" for a symbolic link on a disk or in a directory origin.
+func contentOf(path string) (string, error) {
+	if target, err := os.Readlink(path); err == nil {
+		return "-> " + target, nil
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	if target, err := dir.LinkTarget(f); target != "" || err != nil {
+		return "-> " + target, err
+	}
+	data, err := io.ReadAll(f)
+	return string(data), err
 }
 
 func (m *mount) wantStored(name, want string) {
