@@ -42,22 +42,23 @@ func TestReopenAfterOverwrite(t *testing.T) {
 			}
 		}
 	}
-	put(t, o, "d/k", now)
-	if err := o.Delete("data", "d/deleted"); err != nil {
-		t.Fatal(err)
-	}
-	heads := o.Counter.Heads.Load()
-	for i, dir := range dirs {
-		for name, files := range opened {
-			if _, err := unix.Pread(files[i].fd, make([]byte, 1000), 20<<20); err != unix.ESTALE {
+	// The changes come one after the other, because a mount that sees one checks its other files again.
+	reopen := func(name string, maxHeads int64, check func(node int, dir string)) {
+		heads := o.Counter.Heads.Load()
+		for i, dir := range dirs {
+			if _, err := unix.Pread(opened[name][i].fd, make([]byte, 1000), 20<<20); err != unix.ESTALE {
 				t.Fatalf("%s on node %d: %v", name, i, err)
 			}
+			check(i, dir)
 		}
+		if got := o.Counter.Heads.Load() - heads; got > maxHeads {
+			t.Errorf("%d HEAD requests for %s, want at most %d", got, name, maxHeads)
+		}
+	}
+	put(t, o, "d/k", now)
+	reopen("k", 1, func(i int, dir string) {
 		if err := readAll(dir, map[string][]byte{"k": now}); err != nil {
 			t.Errorf("node %d: %v", i, err)
-		}
-		if _, err := openFile(filepath.Join(dir, "deleted")); !errors.Is(err, unix.ENOENT) {
-			t.Errorf("node %d: open of a deleted object: %v", i, err)
 		}
 		var got bytes.Buffer
 		err := nodes[i].Read(t.Context(), objects.ReadRequest{URI: "s3://data/d/k"}, func(objects.Entry) error { return nil },
@@ -65,10 +66,15 @@ func TestReopenAfterOverwrite(t *testing.T) {
 		if err != nil || !bytes.Equal(got.Bytes(), now) {
 			t.Errorf("get on node %d: %d bytes, %v", i, got.Len(), err)
 		}
+	})
+	if err := o.Delete("data", "d/deleted"); err != nil {
+		t.Fatal(err)
 	}
-	if got := o.Counter.Heads.Load() - heads; got > 4 {
-		t.Errorf("%d HEAD requests for two objects, want at most 4", got)
-	}
+	reopen("deleted", 3, func(i int, dir string) {
+		if _, err := openFile(filepath.Join(dir, "deleted")); !errors.Is(err, unix.ENOENT) {
+			t.Errorf("node %d: open of a deleted object: %v", i, err)
+		}
+	})
 }
 
 // SEMANTICS F7: A program that opens an uncached file normally gets the current version, even if the mount's cached
