@@ -40,17 +40,27 @@ func (ns *Namespace) checkRoot(ctx context.Context, uri string, maxAge time.Dura
 	if s.Bucket.Name != "" {
 		return rootError{fmt.Sprintf("%s: nothing in the bucket begins with %q", uri, prefix), objstore.ErrNotExist}
 	}
-	// A file system origin can have empty directories, which only their parent lists.
-	for req := (objstore.ListRequest{Prefix: key, Delimiter: "/"}); ; req.Token = page.Next {
-		page, _, err = s.list(ctx, req, maxAge, true)
-		switch {
-		case err != nil:
-			return fmt.Errorf("%s: %w", uri, err)
-		case slices.Contains(page.Prefixes, prefix):
-			return nil
-		case page.Next == "":
-			return rootError{uri + ": no such directory", objstore.ErrNotExist}
+	found, _, err := s.parentLists(ctx, key, maxAge)
+	switch {
+	case err != nil:
+		return fmt.Errorf("%s: %w", uri, err)
+	case !found:
+		return rootError{uri + ": no such directory", objstore.ErrNotExist}
+	}
+	return nil
+}
+
+// parentLists reports whether the listing of its parent shows key as a directory, and when that was current. Nothing
+// else shows a directory without files in a file system origin.
+func (s *source) parentLists(ctx context.Context, key string, maxAge time.Duration) (bool, time.Time, error) {
+	req := objstore.ListRequest{Prefix: key, Delimiter: "/"}
+	for {
+		page, at, err := s.list(ctx, req, maxAge, true)
+		found := slices.Contains(page.Prefixes, key+"/")
+		if err != nil || found || page.Next == "" {
+			return found, at, err
 		}
+		req.Token = page.Next
 	}
 }
 

@@ -212,6 +212,15 @@ func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, max
 	if expired {
 		return r.discover(ctx, d, name, 0) // an expired response cannot show that a name is missing
 	}
+	if wasDir && r.src.Bucket.Name == "" {
+		found, listed, err := r.src.parentLists(ctx, key, maxAge)
+		if err != nil {
+			return result{}, err
+		}
+		if found {
+			return r.record(d, tree.Entry{Name: name, Kind: tree.Dir}, listed, gen, r.isExpired(start, listed, maxAge))
+		}
+	}
 	state := stateOf(d)
 	state.mu.Lock()
 	err = r.src.remove(state, name, at, gen)
