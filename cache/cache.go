@@ -64,7 +64,7 @@ type Config struct {
 	// OriginUnreachable reports whether peers should fetch from a bucket through another node.
 	OriginUnreachable func(objstore.Bucket) bool
 
-	// CountStall is called with 1 when a fetch or an open starts to wait for the disk of an object, and with -1 afterwards.
+	// CountStall is called with 1 when a fetch or an open starts to wait for an object's disk, and then with -1.
 	CountStall func(id chunk.ObjectID, delta int64)
 
 	// MayBypass reports whether [File.ReadExact] may read an object past its owners. The default is true.

@@ -86,7 +86,8 @@ func newChangeTracker(cfg Config) *changeTracker {
 	mark := &watermark{raised: now}
 	if c.enabled {
 		at := now.Add(-cfg.Consistency.policy().entry - dirlog.TimeResolution) // older metadata has expired anyway
-		if cfg.Store.Records() > 0 {                                           // a previous process may have shown any change that it recorded
+		// A previous process may have shown any change that it recorded.
+		if cfg.Store.Records() > 0 {
 			at = later(at, cfg.Store.LastChange(now))
 			mark.settles = now.Add(maxKernelTTL)
 		}

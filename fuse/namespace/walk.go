@@ -123,8 +123,8 @@ func (w *walker) start(s scope, pages int, n need) {
 	if w.walks[s] != nil || len(w.walks) >= maxWalks {
 		return
 	}
-	// Names are due after at least half of their TTL. This age excludes the pages that they came from, but admits those of
-	// another node's walk.
+	// Names are due after at least half of their TTL. This age excludes the pages that they came from, but admits
+	// those of another node's walk.
 	wk := &walk{
 		scope: s, started: time.Now(), maxAge: n.maxAge / 4,
 		permits: make(chan struct{}, max(pages, maxUnusedPages)), progress: make(chan struct{}),

@@ -48,7 +48,7 @@ type Backend interface {
 	Prepare(ctx context.Context, m *Mount) error
 	// Configure sets the data and metadata sources of m's session.
 	Configure(m *Mount, cfg *fuse.Config)
-	// Check verifies that m's session can list its dataset, and that the node accepts m. It runs before the kernel mount.
+	// Check verifies, before the kernel mount, that m's session can list its dataset and that the node accepts m.
 	Check(ctx context.Context, m *Mount) error
 	// Claim marks m's dataset as in use until release is called. It runs after Check, so that a
 	// refused mount leaves no state in the cluster, and again when [Mount.Tuning] changes.

@@ -198,13 +198,6 @@ func (c *cluster) add(count int) (added []*node) {
 	return added
 }
 
-// grow adds a node to the shared ring and starts it.
-func (c *cluster) grow() *node {
-	n := c.addWith(c.fixed)
-	c.setMembers(c.fixed, len(c.nodes))
-	return n
-}
-
 // addWith starts a node that has the given view, unless the cluster gossips.
 func (c *cluster) addWith(v view) *node {
 	n := newNode(c, len(c.nodes), v)

@@ -5,6 +5,7 @@ package simulation
 import (
 	"context"
 	"flag"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/ring"
 )
@@ -377,4 +379,25 @@ func busyRebalanceScenario(t *testing.T, opts options, bytes int64) (utilization
 		c.t.Logf("the move's share of the link %.2f", shares())
 	})
 	return utilization
+}
+
+// grow adds a node to the shared ring and starts it.
+func (c *cluster) grow() *node {
+	n := c.addWith(c.fixed)
+	c.setMembers(c.fixed, len(c.nodes))
+	return n
+}
+
+// warmUp loads a directory as the command warm does.
+func (l *loaders) warmUp(ctx context.Context, dir string) error {
+	var last *warm.Status
+	target := &warm.Target{Sources: []string{"s3://" + bucket.Name + "/" + dir + "/"}}
+	err := l.warm.Apply(ctx, warm.Load, target, func(s *warm.Status) error {
+		last = s
+		return nil
+	})
+	if err == nil && last.GetPhase() != warm.PhaseCached {
+		return fmt.Errorf("warm %s: %v", dir, last)
+	}
+	return err
 }

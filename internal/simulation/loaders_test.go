@@ -2,7 +2,6 @@ package simulation
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"sync"
 
@@ -65,20 +64,6 @@ func (l *loaders) run(ctx context.Context) {
 	services.Go(func() { l.rebalancer.Run(ctx) })
 	services.Go(func() { l.warm.Run(ctx) })
 	services.Wait()
-}
-
-// warmUp loads a directory as the command warm does.
-func (l *loaders) warmUp(ctx context.Context, dir string) error {
-	var last *warm.Status
-	target := &warm.Target{Sources: []string{"s3://" + bucket.Name + "/" + dir + "/"}}
-	err := l.warm.Apply(ctx, warm.Load, target, func(s *warm.Status) error {
-		last = s
-		return nil
-	})
-	if err == nil && last.GetPhase() != warm.PhaseCached {
-		return fmt.Errorf("warm %s: %v", dir, last)
-	}
-	return err
 }
 
 func (l *loaders) members() (members []member.Member) {
