@@ -4,6 +4,7 @@ import concurrent.futures
 import contextlib
 import io
 import random
+import socket
 import tempfile
 import threading
 import unittest
@@ -22,8 +23,12 @@ class GroupTest(unittest.TestCase):
     @mock.patch.object(group, "FAN_OUT", 3)
     def test_values_and_errors_cross_four_levels(self):
         size = 50
-        with group.listen(0) as server:
-            port = server.getsockname()[1]
+        # Rank 0 can listen on a reserved port, but the kernel does not give it to one of the others.
+        reservation = socket.socket()
+        self.addCleanup(reservation.close)
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind(("", 0))
+        port = reservation.getsockname()[1]
 
         def run(rank):
             member = group.Group(rank, size)
