@@ -28,9 +28,8 @@ func throttledCluster(t *testing.T, pause time.Duration) (*cluster, chunk.Object
 	return cl, obj, data
 }
 
-// SEMANTICS H5: If a Hugging Face token has reached its rate limit on downloads, a read with that token waits for the
-// limit to reset. The longest wait is `--origin-timeout` plus five minutes. Readers with a different token do not
-// wait.
+// SEMANTICS H5: If a Hugging Face token has reached its rate limit on downloads, its reads wait for the limit to
+// reset, for at most `--origin-timeout` plus five minutes. Readers with a different token do not wait.
 func TestReadOutlastsHubRateLimit(t *testing.T) {
 	for node := range 2 {
 		for pause, want := range map[time.Duration]error{hf.RateLimitWindow: nil, time.Hour: objstore.ErrThrottled} {

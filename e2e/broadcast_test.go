@@ -80,10 +80,9 @@ func TestGetInAllNodes(t *testing.T) {
 	wantOrigin(t, c.Origin, 2*size, "three nodes download one object")
 }
 
-// SEMANTICS C7: When many nodes read one large object at the same time, the origin sends the object once, and the
-// nodes forward it to each other. No node sends more than a few times as much as it received. One download is enough
-// even if the caches are full, provided that the chunks in transit fit into the space that each node sets aside for
-// them (`--relay-reserve`).
+// SEMANTICS C7: When many nodes read one large object at the same time, the origin sends it once, and no node sends
+// more than a few times as much as it received. This holds even if the caches are full, provided that the chunks in
+// transit fit in `--relay-reserve`.
 func TestBroadcastWithFullCaches(t *testing.T) {
 	const (
 		keptBytes = 64 << 20 // per node, excluding the relay reserve

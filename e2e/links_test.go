@@ -136,8 +136,8 @@ func testWritableLinks(w writeTest, _ string) {
 }
 
 // SEMANTICS N6: A read-only mount follows a symbolic link only if its target is relative and has no `..` component.
-// Any other link is listed, but reading or following it fails with EACCES, and `shardwell status` reports it.
-// `shardwell get` refuses to copy such a link.
+// Any other link is listed and reported by `shardwell status`, but reading or following it fails with EACCES, and
+// `shardwell get` refuses to copy it.
 func testHostileLinks(w writeTest, uri string) {
 	outside := w.TempDir()
 	w.ok(os.WriteFile(outside+"/secret", []byte("secret"), 0o644))

@@ -85,8 +85,8 @@ func (w writeTest) syncAfterLosses() {
 	w.wantSynced()
 }
 
-// SEMANTICS D12: Before an orderly stop, the daemon waits up to 20 s for running uploads. It also stores the logs that
-// jobs are still appending or printing to, because a job may never close its log.
+// SEMANTICS D12: Before an orderly stop, the daemon waits up to 20 s for running uploads, and stores the logs that are
+// still open.
 func TestSaveCompletesDuringShutdown(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1, Keeper: true}))
 	n := w.c.Nodes[0]
@@ -103,9 +103,9 @@ func TestSaveCompletesDuringShutdown(t *testing.T) {
 	w.wantSynced()
 }
 
-// SEMANTICS D14: Although object stores keep no times for directories, all writable mounts show the same modification
-// time for a directory. If `mkdir` or `rename` created the directory, that is the time of the call. If it exists only
-// as a prefix of object names, it takes the time of the first file in its listing.
+// SEMANTICS D14: All writable mounts show the same modification time for a directory: the time of the `mkdir` or
+// `rename` that created it, or, if it exists only as a prefix of object names, the time of the first file in its
+// listing.
 func TestDirectoryTimes(t *testing.T) {
 	shared := t.TempDir()
 	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})

@@ -116,8 +116,8 @@ func TestSnapshotMountSurvivesRestart(t *testing.T) {
 	}
 }
 
-// SEMANTICS S2: Mounting a snapshot gives a tenant no extra access. The tenant needs the origin's permission to read
-// both the manifest and each object in it. The [usual permission checks](#tenants) apply to these objects.
+// SEMANTICS S2: Mounting a snapshot gives a tenant no extra access. The [usual permission checks](#tenants) apply to
+// the manifest and to each object in it.
 func TestSnapshotGrantsNoAccess(t *testing.T) {
 	const secret = "a-secret-key-0123456789"
 	users := map[string]string{"alice": secret, "bob": secret, "carol": secret}

@@ -312,10 +312,9 @@ func testCloseAfterFailedSync(w writeTest) {
 	w.want("f", "saved")
 }
 
-// SEMANTICS D34: Some programs reopen a file for every append, which would cost an upload each time. If a file's name
-// matches `--lazy-appends` (by default, TensorBoard's event files), a `close` after appends can succeed before the
-// file is stored. The mount stores such a file periodically, on `shardwell sync` and at an unmount, and retries after
-// a failure.
+// SEMANTICS D34: If a file's name matches `--lazy-appends` (by default, TensorBoard's event files), a `close` after
+// appends can succeed before the file is stored. The mount stores such a file periodically, on `shardwell sync` and at
+// an unmount, and retries after a failure.
 func testBackgroundClose(w writeTest) {
 	w.ok(os.Mkdir(w.a+"d", 0o755))
 	w.faultWrites(func(_ int64, key string) *origin.Fault {
@@ -392,9 +391,8 @@ func testRetriesMakeNoReplicas(w writeTest) {
 }
 
 // SEMANTICS D35: If a save fails because the writer is killed or loses a conflict with another mount (D4), the mount
-// tries to upload the new data to `.shardwell-unsaved`, a directory at the mount's root in the origin. It tries only
-// once, so the data can still be lost. The next `shardwell sync`, the command that waits for a mount's uploads, fails
-// and names the affected files.
+// tries once to upload the new data to `.shardwell-unsaved`, so the data can still be lost. The next `shardwell sync`
+// fails and names the affected files.
 func testUnsavedFiles(w writeTest) {
 	w = w.with("--atomic-files=*.csv")
 	const limit = 256

@@ -207,9 +207,8 @@ func TestWritable(t *testing.T) {
 	})
 }
 
-// SEMANTICS D2: Once the call that stores a change, such as `close`, `fsync` or `rename`, has succeeded on one node,
-// writable mounts on all nodes show the change in every later lookup and directory listing. A read-only mount can miss
-// the change until its cached metadata expires.
+// SEMANTICS D2: Once a change is acknowledged on one node, writable mounts on all nodes show it in every later lookup
+// and directory listing. A read-only mount can miss the change until its cached metadata expires.
 func testCloseToOpen(w writeTest) {
 	w.want("latest", absent)
 	for i, content := range []string{"", "1", "2", "longer", "3", ""} {
@@ -228,8 +227,7 @@ func testCloseToOpen(w writeTest) {
 
 // SEMANTICS D3: If a write to a file fails, the mount does not store the incomplete file, and the previous version
 // stays in place. Checkpoints (names that match `--atomic-files`, such as `*.pt`) also keep their previous version if
-// the writer is killed. Logs, the files that a job appends or prints to, are exempt from both rules, because a partial
-// log is still useful.
+// the writer is killed. Logs are exempt from both rules.
 func testKilledWriter(w writeTest) {
 	w = w.with("--atomic-files=*")
 	w.save(w.a+"f", "good")
@@ -439,9 +437,9 @@ func testRenameDirectory(w writeTest) {
 	w.ok(w.shell("rm -r without 1; [ -z $(ls -A) ]"))
 }
 
-// SEMANTICS D6: Saving a file also caches it, so reading it back downloads nothing from the origin. The file is cached
-// on the node that wrote it, and soon afterwards, if there is space, on the nodes that will serve it to the rest of
-// the zone. Logs are not covered by this guarantee.
+// SEMANTICS D6: Saving a file, other than a log, also caches it, so reading it back downloads nothing from the origin.
+// It is cached on the node that wrote it, and soon afterwards, if there is space, on the nodes that will serve it to
+// the zone.
 func testWrittenDataIsCached(w writeTest) {
 	w.c.Origin.Reset()
 	w.ok(os.Mkdir(w.a+"final", 0o755))

@@ -40,9 +40,8 @@ func holdFiles(t *testing.T, m *testMount) int {
 	}
 }
 
-// SEMANTICS C20: One tenant, such as a Kubernetes namespace, cannot use up a node's memory. All of its mounts draw on
-// one limited share. If the tenant exhausts that share, the remaining tenants still have enough memory to work, and
-// the node stays within `--memory`.
+// SEMANTICS C20: One tenant cannot use up a node's memory, because all of its mounts draw on one limited share. The
+// other tenants keep enough memory to work, and the node stays within `--memory`.
 func TestMountsOfATenantHaveOneShare(t *testing.T) {
 	shorttest.Skip(t)
 	const limit = 8 << 20

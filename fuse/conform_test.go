@@ -68,9 +68,8 @@ var awkward = map[string]string{
 //   - A key that is longer than 4095 bytes, contains a NUL byte or, on S3, is not valid UTF-8.
 //   - A key `a` if `a/b` also exists, because `a` is then a directory.
 //
-// SEMANTICS N3: `ls` and `open` agree about which files exist: every name in a directory listing can be opened, and a
-// name that is not in the listing cannot. They can disagree only if the bucket has changed, and one of them still
-// answers from metadata that was cached before the change.
+// SEMANTICS N3: Every name in a directory listing can be opened, and a name that is not in the listing cannot, unless
+// the bucket has changed and one of the two answers comes from older cached metadata.
 func TestUnusualKeys(t *testing.T) {
 	o := newOrigin()
 	o.pageSize = 3 // puts "red" and "red/" on different pages

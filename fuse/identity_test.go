@@ -40,9 +40,9 @@ func (m *testMount) invalidate(t *testing.T, prefix string) {
 	}
 }
 
-// SEMANTICS F6: A directory in a mount stays usable for as long as it exists in the bucket. For example, a process
-// does not lose its working directory because of `shardwell refresh`, an overwritten object or an origin error. A
-// file system that is mounted inside the directory stays mounted too.
+// SEMANTICS F6: A directory stays usable for as long as it exists in the bucket. For example, a working directory, or
+// a file system that is mounted inside the directory, survives `shardwell refresh`, an overwritten object and an
+// origin error.
 func TestNestedMountSurvivesInvalidate(t *testing.T) {
 	for _, kernel := range []string{"current", "old"} {
 		t.Run(kernel, func(t *testing.T) {

@@ -34,8 +34,8 @@ func TestRepeatedLookupWaitsOnce(t *testing.T) {
 }
 
 // SEMANTICS O5: While the origin is down, a read-only mount keeps cached files readable by using expired metadata,
-// unless it was mounted with `--consistency open`. It accepts metadata that is younger than `--max-stale` (default 24
-// h). For a pinned dataset, there is no age limit.
+// unless it has `--consistency open`. The metadata must be younger than `--max-stale` (default 24 h), unless the
+// dataset is pinned.
 func TestMountServesCachedEntriesDuringOutage(t *testing.T) {
 	shorttest.Skip(t)
 	const timeout = time.Second

@@ -43,9 +43,8 @@ func wantEntries(t *testing.T, dir string, want int) {
 	}
 }
 
-// SEMANTICS C21: A long-running read-only mount does not run out of memory as files come and go in its dataset. When
-// memory runs short, the mount forgets the file names that no process is using. Files and directories in use stay
-// valid, even across a restart of the daemon.
+// SEMANTICS C21: A read-only mount does not run out of memory as files come and go in its dataset. Files and
+// directories in use stay valid, even across a restart of the daemon.
 func TestNamesFollowLiveState(t *testing.T) {
 	shorttest.Skip(t)
 	const dirs = 300

@@ -16,9 +16,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// SEMANTICS T13: A node can run only a limited number of origin requests at once. The failing or stalled requests of
-// one tenant or bucket cannot take all of these slots, so requests with other credentials or for other buckets still
-// proceed.
+// SEMANTICS T13: The failing or stalled origin requests of one tenant or bucket cannot take all of a node's request
+// slots, so requests with other credentials or for other buckets still proceed.
 func TestLimiterIsolatesStalledBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := objstore.NewLimiter(64, 145)
@@ -103,9 +102,8 @@ func TestLimiterPacesBodies(t *testing.T) {
 	})
 }
 
-// SEMANTICS T13: A node can run only a limited number of origin requests at once. The failing or stalled requests of
-// one tenant or bucket cannot take all of these slots, so requests with other credentials or for other buckets still
-// proceed.
+// SEMANTICS T13: The failing or stalled origin requests of one tenant or bucket cannot take all of a node's request
+// slots, so requests with other credentials or for other buckets still proceed.
 func TestLimiterIsolatesTenants(t *testing.T) {
 	const slots = 64
 	for buckets := 1; buckets <= 4*slots; buckets *= 2 {

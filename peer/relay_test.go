@@ -35,10 +35,9 @@ func (n *node) sentBlocks() int64 {
 	return n.peers.cfg.Transfer.Stats().SentBlocks.Load()
 }
 
-// SEMANTICS C7: When many nodes read one large object at the same time, the origin sends the object once, and the
-// nodes forward it to each other. No node sends more than a few times as much as it received. One download is enough
-// even if the caches are full, provided that the chunks in transit fit into the space that each node sets aside for
-// them (`--relay-reserve`).
+// SEMANTICS C7: When many nodes read one large object at the same time, the origin sends it once, and no node sends
+// more than a few times as much as it received. This holds even if the caches are full, provided that the chunks in
+// transit fit in `--relay-reserve`.
 func TestBroadcastSpreadsUploads(t *testing.T) {
 	shorttest.Skip(t)
 	const nodes, chunks, blocks = 36, 18, 18 * 8

@@ -289,7 +289,7 @@ func TestFilesAreVerifiedOnceAfterEachStart(t *testing.T) {
 }
 
 // SEMANTICS B5: If a file of over 256 KiB is fully cached on the local disk when a program opens it, the kernel reads
-// the cached copy directly, without the daemon. This Linux feature is called FUSE *passthrough*.
+// the cached copy directly (FUSE *passthrough*).
 func TestDamageWithPassthrough(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	d := openDir(t, cfg)

@@ -14,10 +14,9 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
-// SEMANTICS C6: A cache directory is limited by its configured size, and by the space and inodes that it must leave
-// free on its disk. If it exceeds a limit, for whatever reason, it evicts enough data within 10 s to meet the limit,
-// with a tolerance of 5%. Data that no mount or pin needs is evicted first, then mounted datasets, and pinned datasets
-// last.
+// SEMANTICS C6: If a cache directory exceeds its configured size, or leaves too little space or too few inodes free on
+// its disk, it evicts enough data within 10 s to meet the limit, with a tolerance of 5%. Data that no mount or pin
+// needs is evicted first, then mounted datasets, and pinned datasets last.
 //
 // A directory holds generated objects of every class, and loses its space in steps of random size.
 func TestCacheGivesWayInOrder(t *testing.T) {

@@ -24,8 +24,8 @@ func eventually(t *testing.T, what string, cond func() bool) {
 }
 
 // SEMANTICS K6: If a cache disk is broken, full or unresponsive, even at startup, the daemon still serves every read,
-// only more slowly. However, the kernel reads fully cached files straight from the disk (passthrough), and those reads
-// can fail or hang. Once the node notices the failure, it stops using passthrough for newly opened files.
+// only more slowly. Passthrough reads (B5) can fail or hang, but once the node notices the failure, newly opened files
+// no longer use passthrough.
 //
 // Calls to a hung disk time out and leak bounded resources, and the disk recovers afterwards.
 func TestHangingDisk(t *testing.T) {

@@ -288,8 +288,8 @@ func (p peers) List(ctx context.Context, a chunk.Access, q objstore.Query, req o
 	return c.List(ctx, a, q, req)
 }
 
-// SEMANTICS O2: The nodes share the metadata that they fetch. The whole cluster therefore sends one HEAD request for
-// an object, and one request for each page of a listing, until that metadata expires (once per TTL).
+// SEMANTICS O2: The whole cluster sends one HEAD request for an object, and one request for each page of a listing,
+// once per TTL.
 func TestClusterFetchesOnce(t *testing.T) {
 	for _, tc := range []struct {
 		owner []int

@@ -111,10 +111,9 @@ func TestPinnedCommitResolvesInOutage(t *testing.T) {
 	})
 }
 
-// SEMANTICS T6: A mount that brings its own credentials needs the origin's permission to open a file, so its opens can
-// fail during an outage. `--outage-auth-ttl` (off by default) lets the mount rely on earlier answers while the origin
-// is down. With `6h`, for example, it can open an object that the same credentials were allowed to read in the last
-// six hours. A later refusal by the origin cancels that permission.
+// SEMANTICS T6: A mount with its own credentials needs the origin's permission to open a file, so its opens can fail
+// during an outage. With `--outage-auth-ttl DURATION` (off by default), it can then open an object that the same
+// credentials were allowed to read within DURATION, unless the origin has refused them since.
 func TestAuthorizationInOutage(t *testing.T) {
 	for _, ttl := range []time.Duration{0, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {

@@ -99,9 +99,8 @@ aws_access_key_id = alice
 aws_secret_access_key = s
 `
 
-// SEMANTICS X2: A mount survives a restart of the daemon with its origin settings, such as the endpoint and the
-// credentials, intact. It does not matter whether you gave them to the mount or to the daemon, or whether they came
-// from flags, the environment or a file.
+// SEMANTICS X2: A mount keeps its origin settings, such as the endpoint and the credentials, when the daemon restarts,
+// whether they were given to the mount or to the daemon, and by flags, the environment or a file.
 func TestRestartWithEverySourceOfSettings(t *testing.T) {
 	dir := t.TempDir()
 	for _, setting := range originSettings {

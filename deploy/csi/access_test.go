@@ -54,9 +54,8 @@ func (s *nodeService) daemonMounts(t *testing.T) int {
 	return n
 }
 
-// SEMANTICS V2: Kubernetes volumes on one node can be served by a single FUSE mount, but only if they have the same
-// namespace, dataset, credentials and consistency mode. Their settings for file owner, group and permissions must
-// match too.
+// SEMANTICS V2: Volumes on one node share a FUSE mount only if they have the same namespace, dataset, credentials,
+// consistency mode, file owner, group and permissions.
 func TestRotatedSecret(t *testing.T) {
 	f := newFake()
 	s, log := fakeDriver(t, f, tenant.Policy{})

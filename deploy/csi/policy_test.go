@@ -72,9 +72,8 @@ func TestInvalidPolicy(t *testing.T) {
 	}
 }
 
-// SEMANTICS V4: A volume must use the same origin endpoint (the storage server's address) as the node, unless the
-// administrator has allowed another one. This rule also applies to an endpoint in the volume's Secret. A volume that
-// uses another endpoint cannot use the node's credentials.
+// SEMANTICS V4: A volume, including its Secret, must use the node's origin endpoint, unless the administrator has
+// allowed another one. A volume that uses another endpoint cannot use the node's credentials.
 func TestEndpointAllowList(t *testing.T) {
 	policy := tenant.Policy{NodeIdentity: []string{"*=*"}, NodeEndpoint: "https://node.example",
 		AllowEndpoints: []string{"http://10.1.2.3:9000", "https://*.cloud.example"}}
@@ -118,9 +117,8 @@ func TestRepublishCannotRedirectCredentials(t *testing.T) {
 	}
 }
 
-// SEMANTICS V2: Kubernetes volumes on one node can be served by a single FUSE mount, but only if they have the same
-// namespace, dataset, credentials and consistency mode. Their settings for file owner, group and permissions must
-// match too.
+// SEMANTICS V2: Volumes on one node share a FUSE mount only if they have the same namespace, dataset, credentials,
+// consistency mode, file owner, group and permissions.
 func TestNamespacesAreIsolated(t *testing.T) {
 	s, _ := fakeDriver(t, newFake(), tenant.Policy{})
 	limit := s.driver.volumes.maxNamespaceVolumes

@@ -295,8 +295,7 @@ func TestNonOwnerReceivesWhatItReads(t *testing.T) {
 }
 
 // SEMANTICS O7: A small read at a random position normally downloads only the 256 KiB blocks that contain the
-// requested bytes. With `--prefetch auto`, the default, the mount may download more if the files that the job is
-// reading fit in the cache. It may download less if the dataset is too large for the cache.
+// requested bytes. With `--prefetch auto`, the default, the amount also depends on the size of the dataset.
 func TestRandomReadsDownloadTheObject(t *testing.T) {
 	generate(func(seed uint64, r *rand.Rand) {
 		net, size := generateNetwork(r), between(r, gib, 2*gib)
@@ -341,8 +340,7 @@ func TestLightSamplingDownloadsLittle(t *testing.T) {
 }
 
 // SEMANTICS W5: With `--background-fill auto`, the default, the cluster can download the rest of a directory tree that
-// a job is reading, so that later reads hit the cache. One file is not enough to start the download: readers must have
-// had cache misses in several of the tree's files or subdirectories.
+// a job is reading, but only after cache misses in several of the tree's files or subdirectories.
 func TestSiblingsAreNotFetched(t *testing.T) {
 	for _, format := range []string{
 		"run/step-%d.pt", "run/%d.pt", "run/epoch=%d.ckpt", "run/model_%d.bin", "run/checkpoint-%d/part-#.bin",

@@ -77,9 +77,8 @@ func TestClaimLastsWhileAnyNodeHoldsIt(t *testing.T) {
 	})
 }
 
-// SEMANTICS K9: One tenant's quota or cache policy never limits what others can cache. For example, suppose that one
-// team mounts a 100 GiB dataset as a Kubernetes volume with a 1 GiB quota. Someone else can still cache all 100 GiB,
-// with another mount, `shardwell get` or `shardwell warm` (with or without `--pin`).
+// SEMANTICS K9: One tenant's quota or cache policy never limits what others can cache with another mount, `shardwell
+// get` or `shardwell warm`.
 func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
 	for _, attack := range []dataset.Rule{{QuotaBytes: 1, Tenant: "x"}, {QuotaBytes: 1, Policy: evict.LRU, Tenant: "x"}, {Policy: evict.None, Tenant: "x"}} {
 		withCluster(t, 1, func(t *testing.T, c *cluster) {
@@ -108,9 +107,8 @@ func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
 	}
 }
 
-// SEMANTICS K9: One tenant's quota or cache policy never limits what others can cache. For example, suppose that one
-// team mounts a 100 GiB dataset as a Kubernetes volume with a 1 GiB quota. Someone else can still cache all 100 GiB,
-// with another mount, `shardwell get` or `shardwell warm` (with or without `--pin`).
+// SEMANTICS K9: One tenant's quota or cache policy never limits what others can cache with another mount, `shardwell
+// get` or `shardwell warm`.
 func TestTenantCannotLiftAdministratorPolicy(t *testing.T) {
 	for _, attack := range []dataset.Rule{{}, {QuotaBytes: 1 << 40}, {Policy: evict.LRU}} {
 		withCluster(t, 2, func(t *testing.T, c *cluster) {
@@ -328,9 +326,8 @@ func TestStaleVersionsAreDroppedAfterLocalTTL(t *testing.T) {
 	})
 }
 
-// SEMANTICS F4: After `shardwell refresh URI`, the next `open` of a file under URI queries the origin, on every node.
-// A node that does not respond to the command applies the refresh later, provided that the node reconnects within an
-// hour.
+// SEMANTICS F4: After `shardwell refresh URI`, the next `open` of a file under URI queries the origin, on every node
+// and for every endpoint. A node that misses the command applies it later, if it reconnects within an hour.
 func TestFrozenMemberAppliesRefreshLater(t *testing.T) {
 	withCluster(t, 3, func(t *testing.T, c *cluster) {
 		var calls [3]atomic.Int64

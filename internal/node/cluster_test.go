@@ -153,8 +153,8 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 	}
 }
 
-// SEMANTICS C2: Cached data survives a rolling restart of all nodes. It also survives the removal of a node, if
-// `shardwell drain` has succeeded on that node. In both cases, the next epoch reads no data from the origin.
+// SEMANTICS C2: Cached data survives a rolling restart of all nodes, and the removal of a node on which `shardwell
+// drain` has succeeded. The next epoch then reads no data from the origin.
 func TestRollingRestartUnderReaders(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -261,9 +261,8 @@ func TestNonOwnerReadsThroughPeers(t *testing.T) {
 	}
 }
 
-// SEMANTICS F4: After `shardwell refresh URI`, the next `open` of a file under URI queries the origin, on every node.
-// A node that does not respond to the command applies the refresh later, provided that the node reconnects within an
-// hour.
+// SEMANTICS F4: After `shardwell refresh URI`, the next `open` of a file under URI queries the origin, on every node
+// and for every endpoint. A node that misses the command applies it later, if it reconnects within an hour.
 func TestRefreshReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -339,8 +338,7 @@ func TestEndpointThatOnlyOneNodeReads(t *testing.T) {
 }
 
 // SEMANTICS C4: The cluster rejects a joining node, and logs the reason, if the node has a different chunk or block
-// size, an incompatible protocol version, or the same ID as an older running node. A duplicate ID results from
-// copying a cache directory.
+// size, an incompatible protocol version, or the same ID as an older running node.
 func TestGeometryMismatchIsRejected(t *testing.T) {
 	a := start(t, testConfig(t, "http://127.0.0.1:1"))
 	cfg := testConfig(t, "http://127.0.0.1:1")

@@ -27,9 +27,8 @@ import (
 
 func onlyList(op objstore.Op, _ string) bool { return op == objstore.OpList }
 
-// SEMANTICS T5: A tenant's private data does not leak through the cache to mounts that use the node's credentials.
-// Such a mount never returns data that only a tenant's credentials may read. This holds regardless of the state and
-// the settings of the other nodes.
+// SEMANTICS T5: A mount that uses the node's credentials never returns data that only a tenant's credentials may read,
+// whatever the state and the settings of the other nodes.
 func TestNodeCannotReadTenantData(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -70,8 +69,8 @@ func TestNodeCannotReadTenantData(t *testing.T) {
 
 // SEMANTICS T1: A mount with its own credentials returns an object's data, cached or not, only if the origin has
 // allowed those credentials to read that version. Permission to list the object is not sufficient. For an object over
-// 1 MiB, the approval lasts for `--auth-ttl` (default 60 s), after which `open` asks again. Approvals for smaller
-// objects [last longer](#remembered-permissions-for-small-objects), to keep reads fast.
+// 1 MiB, the approval lasts for `--auth-ttl` (default 60 s), after which `open` asks again. For smaller objects, see
+// T3.
 func TestRevokedPermission(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -76,8 +76,8 @@ func (d *failingDisk) fail(file string) {
 }
 
 // SEMANTICS K6: If a cache disk is broken, full or unresponsive, even at startup, the daemon still serves every read,
-// only more slowly. However, the kernel reads fully cached files straight from the disk (passthrough), and those reads
-// can fail or hang. Once the node notices the failure, it stops using passthrough for newly opened files.
+// only more slowly. Passthrough reads (B5) can fail or hang, but once the node notices the failure, newly opened files
+// no longer use passthrough.
 //
 // One of two disks fails.
 func TestPassthroughOnAFailingDisk(t *testing.T) {
@@ -148,8 +148,8 @@ func dataFile(d *disk.Dir, id chunk.ObjectID) string {
 }
 
 // SEMANTICS K6: If a cache disk is broken, full or unresponsive, even at startup, the daemon still serves every read,
-// only more slowly. However, the kernel reads fully cached files straight from the disk (passthrough), and those reads
-// can fail or hang. Once the node notices the failure, it stops using passthrough for newly opened files.
+// only more slowly. Passthrough reads (B5) can fail or hang, but once the node notices the failure, newly opened files
+// no longer use passthrough.
 //
 // The node starts and reports the disk's state.
 //

@@ -46,9 +46,8 @@ func (w *tenants) epoch(t *testing.T, dir string, files map[string][]byte) (coun
 	return counts
 }
 
-// SEMANTICS T3: Asking the origin for permission at every `open` would make small objects (up to 1 MiB) slow to read.
-// Once the origin has allowed a read or prefetch of a small object, the nodes therefore remember that permission for
-// all mounts with the same credentials.
+// SEMANTICS T3: Once the origin has allowed a read or prefetch of an object of up to 1 MiB, the nodes remember that
+// permission for all mounts with the same credentials.
 func TestSmallFilesAreAuthorizedOnce(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

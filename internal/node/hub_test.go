@@ -146,9 +146,9 @@ func TestHubDatasetPinsOnlyItsOwnFiles(t *testing.T) {
 	}
 }
 
-// SEMANTICS H4: A mount with its own Hugging Face token opens a file only if Hugging Face has recently confirmed
-// (within `--auth-ttl`, default 60 s) that the token may download from the repository. Access to one repository never
-// exposes the files of another: two repositories share no cached data, even if they report the same hash for a file.
+// SEMANTICS H4: A mount with its own Hugging Face token opens a file only if Hugging Face has confirmed within
+// `--auth-ttl` (default 60 s) that the token may download from the repository. Two repositories share no cached data,
+// even if they report the same hash for a file.
 func TestHubTokens(t *testing.T) {
 	hub, nodes := startWithHub(t, hftest.Config{Repo: "org/gated", Token: "alice"}, 3, func(_ int, cfg *config.Config) {
 		cfg.AuthTTL = config.Duration(time.Second)

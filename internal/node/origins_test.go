@@ -47,9 +47,8 @@ func TestHubMount(t *testing.T) {
 	everyNodeReads(t, []string{nodes[1].mountWith(t, uri, map[string]string{"consistency": "open"})}, latest)
 }
 
-// SEMANTICS H2: Some S3 servers send no ETags, or always the same ETag, so only Last-Modified reveals an overwrite.
-// Reads from such a server never mix versions, provided that each overwrite advances Last-Modified by two seconds or
-// more.
+// SEMANTICS H2: If an S3 server sends no ETags, or always the same ETag, reads never mix versions, provided that each
+// overwrite advances Last-Modified by two seconds or more.
 func TestConstantETag(t *testing.T) {
 	needMounts(t)
 	versions := [][]byte{randomBytes(8<<20, 1), randomBytes(8<<20, 2)}

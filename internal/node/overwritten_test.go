@@ -78,9 +78,7 @@ func TestReopenAfterOverwrite(t *testing.T) {
 }
 
 // SEMANTICS F7: A program that opens an uncached file normally gets the current version, even if the mount's cached
-// metadata still describes an older one. `open` downloads the data that the program is likely to read first. If the
-// origin's response shows that the object was overwritten or deleted, the mount corrects its metadata before `open`
-// returns.
+// metadata still describes an older one.
 func TestOpenAfterOverwrite(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -100,8 +100,8 @@ func TestRefusedMountLeavesNoClaim(t *testing.T) {
 }
 
 // SEMANTICS K3: A mount with `--quota` caches at most that much of its dataset in each zone. Further reads succeed,
-// but their data is not cached. The quota does not bind anyone else: the dataset can take more space if it is pinned,
-// or if another reader has a larger quota or none.
+// but their data is not cached. The dataset can take more space if it is pinned, or if another reader has a larger
+// quota or none.
 func TestQuota(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -137,10 +137,9 @@ func TestQuotaWithLRUKeepsRecentFiles(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: When the cluster notices that an object was overwritten, the nodes remove the old version from their
-// caches. Each node first waits until its mounts' cached metadata has expired, which takes 60 s by default, but it
-// waits at most ten minutes. The old version is kept longer while a reader has it open, or while a mounted or pinned
-// snapshot may need it.
+// SEMANTICS K5: When the cluster notices an overwrite, each node removes the old version from its cache once its
+// mounts' metadata has expired: after 60 s by default, and after ten minutes at most. The old version is kept longer
+// while a reader has it open, or while a mounted or pinned snapshot may need it.
 func TestOverwrittenVersionIsFreed(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -213,10 +212,9 @@ func TestUnequalDisksFormOneCache(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: When the cluster notices that an object was overwritten, the nodes remove the old version from their
-// caches. Each node first waits until its mounts' cached metadata has expired, which takes 60 s by default, but it
-// waits at most ten minutes. The old version is kept longer while a reader has it open, or while a mounted or pinned
-// snapshot may need it.
+// SEMANTICS K5: When the cluster notices an overwrite, each node removes the old version from its cache once its
+// mounts' metadata has expired: after 60 s by default, and after ten minutes at most. The old version is kept longer
+// while a reader has it open, or while a mounted or pinned snapshot may need it.
 func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, map[string][]byte{"live": {1}, "mounted": {2}, "pinned": {3}}).URL()))

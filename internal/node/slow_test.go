@@ -18,8 +18,7 @@ import (
 )
 
 // SEMANTICS O13: During an origin outage, `shardwell get`, `warm` and `snapshot` fail once their cached metadata has
-// expired. To copy cached files anyway, run `get --allow-stale`, which accepts expired metadata up to the age of
-// `--max-stale` (default 24 h). For a pinned dataset, there is no age limit.
+// expired. `get --allow-stale` accepts expired metadata within the age limits of O5.
 func TestListWaitsForSlowOriginAndSurvivesOutage(t *testing.T) {
 	t.Parallel()
 	const listDelay = 3500 * time.Millisecond // long enough for a probe

@@ -141,8 +141,8 @@ func TestOriginRateAppliesToWarm(t *testing.T) {
 	}
 }
 
-// SEMANTICS C2: Cached data survives a rolling restart of all nodes. It also survives the removal of a node, if
-// `shardwell drain` has succeeded on that node. In both cases, the next epoch reads no data from the origin.
+// SEMANTICS C2: Cached data survives a rolling restart of all nodes, and the removal of a node on which `shardwell
+// drain` has succeeded. The next epoch then reads no data from the origin.
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	for name, disks := range map[string]int{"disk": 1, "memory": 0} {

@@ -61,8 +61,8 @@ type tally struct {
 }
 
 // SEMANTICS O5: While the origin is down, a read-only mount keeps cached files readable by using expired metadata,
-// unless it was mounted with `--consistency open`. It accepts metadata that is younger than `--max-stale` (default 24
-// h). For a pinned dataset, there is no age limit.
+// unless it has `--consistency open`. The metadata must be younger than `--max-stale` (default 24 h), unless the
+// dataset is pinned.
 func TestRandomHistories(t *testing.T) {
 	count := *histories
 	if count == 0 {

@@ -56,8 +56,7 @@ func kernelAllows(root, name string) bool {
 }
 
 // SEMANTICS T11: A volume whose origin is a directory (`--origin-dir`) writes with at most the permissions of that
-// directory's owner. If `alice` owns the directory, a Pod can change only files that `alice` may change, whichever
-// user the Pod runs as.
+// directory's owner, whichever user the Pod runs as.
 func TestTenantWritesMatchKernel(t *testing.T) {
 	needRoot(t)
 	w, root := tenantWriter(t, ownerID)

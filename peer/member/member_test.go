@@ -276,8 +276,7 @@ func TestOverlappingProtocolRanges(t *testing.T) {
 }
 
 // SEMANTICS C4: The cluster rejects a joining node, and logs the reason, if the node has a different chunk or block
-// size, an incompatible protocol version, or the same ID as an older running node. A duplicate ID results from
-// copying a cache directory.
+// size, an incompatible protocol version, or the same ID as an older running node.
 func TestDuplicateIDIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

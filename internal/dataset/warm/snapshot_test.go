@@ -35,9 +35,9 @@ func (c *testCluster) pins() (all []string) {
 	return all
 }
 
-// SEMANTICS S5: Snapshots of one bucket share cached data with each other and with ordinary mounts of the bucket.
-// Unpinning or evicting one snapshot does not remove a pin on another snapshot or on the bucket itself, and the data
-// that such a pin covers stays cached.
+// SEMANTICS S5: Snapshots of one bucket share cached data with each other and with ordinary mounts. Unpinning or
+// evicting one snapshot removes neither a pin on another snapshot or on the bucket, nor the data that such a pin
+// covers.
 func TestSnapshotsArePinnedSeparately(t *testing.T) {
 	files := numbered("d/%d", 5)
 	withCluster(t, 3, files, func(t *testing.T, c *testCluster) {

@@ -131,9 +131,8 @@ func TestDrain(t *testing.T) {
 	})
 }
 
-// SEMANTICS D43: A Kubernetes volume can save files to a directory on a shared file system, and archive them from
-// there to a bucket. The administrator must allow writes to both the directory and the bucket, as for any writable
-// volume. Archiving accesses nothing outside these two locations.
+// SEMANTICS D43: A Kubernetes volume can archive a directory only if the administrator allows writes to both the
+// directory and the bucket. Archiving accesses nothing outside these two locations.
 func TestLinksAreNotFollowed(t *testing.T) {
 	withWorld(t, func(w *world) {
 		n := w.start(tempDir(t))

@@ -109,9 +109,8 @@ func (j *job) race() {
 }
 
 // SEMANTICS D40: `--archive` does not copy a pointer file such as `latest` to the bucket before the checkpoint that it
-// names. Shardwell cannot tell which files are pointers, so it holds back every likely one: any file of at most 64
-// KiB, and the newest file in each directory. It copies such a file only after all files with an earlier modification
-// time have been archived, deleted or replaced.
+// names. Any file of at most 64 KiB, and the newest file in each directory, is copied only after all files with an
+// earlier modification time have been archived, deleted or replaced.
 func TestMarkersNameCompleteCheckpoints(t *testing.T) {
 	markers := 0
 	for seed := range *histories {
@@ -183,9 +182,8 @@ func (j *job) runWithCopiers(n uint64) {
 	j.wantArchived()
 }
 
-// SEMANTICS D42: In the archive bucket, the file `.shardwell-incomplete` lists the directories that are only partly
-// copied. A directory is added to the list before anything in its archived copy changes, and stays there until all of
-// its files have been copied.
+// SEMANTICS D42: The archive's file `.shardwell-incomplete` lists a directory from before anything in its archived
+// copy changes until all of its files have been copied.
 //
 // The jobs write no marker. They use new names or one name, and prune in any order. Every state of the bucket is
 // one in which the cluster could be lost.

@@ -115,10 +115,9 @@ func (j *job) checkRemovals() {
 	}
 }
 
-// SEMANTICS D17: With `--durability peer`, `unlink` normally waits until the deletion is recorded in the bucket. To
-// speed up `rm -r`, after 16 deletions in a row the node queues further ones on its own disk, and records them in
-// batches. Queued deletions survive a daemon restart of less than 30 s. After that, the other nodes stop waiting for
-// them, and the files can reappear.
+// SEMANTICS D17: With `--durability peer`, `unlink` normally waits until the deletion is recorded in the bucket. After
+// 16 deletions in a row, as in `rm -r`, the node queues further ones on its own disk. Queued deletions survive a
+// daemon restart of less than 30 s. After a longer one, the files can reappear.
 func TestQueuedDeletions(t *testing.T) {
 	// Node 0 has just deleted the files, and the last ones are in its queue.
 	for name, test := range map[string]func(c *cluster, files []objstore.Info, last string){

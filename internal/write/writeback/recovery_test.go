@@ -43,9 +43,8 @@ func (c *cluster) wantRead(m mount, name, content string) {
 	}
 }
 
-// SEMANTICS D15: With peer durability, saved files wait in a queue and reach the bucket in order. If the bucket keeps
-// rejecting one file, that file blocks the queue. Within a minute, the mount starts refusing to open files for
-// writing, so that jobs notice the problem.
+// SEMANTICS D15: With peer durability, a file that the bucket keeps rejecting blocks all later uploads. Within a
+// minute, the mount starts refusing to open files for writing, so that jobs notice the problem.
 func TestBothCopiesAreLost(t *testing.T) {
 	shorttest.Skip(t)
 	for _, layout := range []string{"step-%d/shard", "step-%d.pt", "all/%d/rank0/shard"} {
@@ -156,9 +155,8 @@ func (c *cluster) copyPrefix(to string) Access {
 	return access("job", to)
 }
 
-// SEMANTICS D16: If someone deletes or damages the journal of a mount with `--durability peer`, or replaces it with a
-// backup, you can still read the files that were already uploaded. However, any attempt to change a file or directory
-// on the mount fails at once.
+// SEMANTICS D16: If the journal is deleted, damaged or replaced with a backup, the files that were already uploaded
+// stay readable, but every change on the mount fails at once.
 func TestCopiedPrefix(t *testing.T) {
 	withCluster(t, 2, 1, func(c *cluster) {
 		p, m := c.proc(1), c.mount(0)
