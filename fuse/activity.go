@@ -13,8 +13,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// StatusXattr is the extended attribute that holds the result of [Config.Status]. Every file and
-// directory has it, and none lists it.
+// StatusXattr is the extended attribute that holds the result of [Config.Status]. Every file and directory has it, but
+// listxattr omits it.
 const StatusXattr = "user.shardwell.status"
 
 // A statusFS adds StatusXattr to a file system.
@@ -68,7 +68,7 @@ func (s *Session) Sample() Sample {
 // Requests returns the live counters of the session's requests. They remain valid after Close.
 func (s *Session) Requests() *kernel.RequestStats { return &s.stats.RequestStats }
 
-// An OriginCounter is a [File] that knows what it costs.
+// An OriginCounter is a [File] that can count the origin traffic that it causes.
 type OriginCounter interface {
 	// CountOriginTraffic sets the counters for [kernel.RequestStats.FetchedBytes], DownloadedBytes and GET requests.
 	CountOriginTraffic(reads, downloads, requests *atomic.Int64)

@@ -9,8 +9,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// maxModelWait covers a shard of 5 GB at 10 Gbit/s. On a slower link page faults are a small part
-// of the load time.
+// maxModelWait limits the wait in awaitModel. It is enough for a shard of 5 GB at 10 Gbit/s. On a slower link, page
+// faults are only a small part of the load time.
 const maxModelWait = 5 * time.Second
 
 // A prefetchBucket implements [prefetch.Bucket] for a mount.
@@ -47,9 +47,9 @@ type Completer interface {
 	AwaitComplete(ctx context.Context) error
 }
 
-// awaitModel delays the open of a model that is about to be loaded in full until it is on disk. The
-// handle then gets passthrough, and its mapping takes no page faults through FUSE. After a timeout or an
-// error the download continues, and reads report their own errors.
+// awaitModel delays the open of a model file until the file is on disk, if it is about to be loaded in full. The handle
+// then gets passthrough, and its mapping takes no page faults through FUSE. After a timeout or an error the download
+// continues, and reads report their own errors.
 func (t *handleTable) awaitModel(ctx context.Context, h *handle) {
 	file, ok := h.file.(Completer)
 	if !ok || h.object.Size <= maxSmallFileBytes || !h.reads.LoadsModel() {

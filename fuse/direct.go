@@ -13,30 +13,29 @@ import (
 const (
 	// minDirectFileBytes excludes files whose reads are too few to judge, or to matter.
 	minDirectFileBytes = 8 << 20
-	// largeRequestBytes is the READ at offset 0 of a buffered handle that indicates large reads. The
-	// kernel extends a first read to at most four times its size, and only twice from 64 KiB.
+	// A buffered reader counts as making large reads if its READ at offset 0 has at least largeRequestBytes. Readahead
+	// enlarges a first read at most fourfold, and at most twofold if the read has 64 KiB or more.
 	largeRequestBytes = 256 << 10
 	// smallReadBytes is the mean read size below which a request per read costs more than the page cache.
 	smallReadBytes = 64 << 10
 	// judgedReads is the number of direct reads whose mean is taken. It allows for a header.
 	judgedReads = 64
-	// avoidTime is how long a file type stays buffered after direct I/O did not suit a reader. It
-	// limits a program with both kinds of reads to one bad guess in this time.
+	// avoidTime is how long a file type stays buffered after direct I/O did not suit a reader. A program that mixes
+	// large and small reads thus suffers at most one wrong prediction in this time.
 	avoidTime = 10 * time.Minute
 	// maxHabits bounds the memory of a directPolicy. Forgetting a habit costs one buffered file.
 	maxHabits = 256
 )
 
-// A directPolicy predicts which opens of a mount gain from direct I/O. That saves the page cache's
-// cost per byte but needs a request per read, and the choice must be made before the first read. So
-// a file is judged by how an earlier one of its type was read, or else by its format.
-// The zero value is ready to use.
+// A directPolicy predicts which opens of a mount gain from direct I/O. Direct I/O avoids the per-byte cost of the page
+// cache, but needs a request for each read. The choice must be made before the first read. So a file is judged by how
+// an earlier one of its type was read, or else by its format. The zero value is ready to use.
 type directPolicy struct {
 	mu     sync.Mutex
 	habits map[string]habit // by typeOf
 }
 
-// A habit is how one type of file is read.
+// A habit records how programs have read one type of file.
 type habit struct {
 	large      bool      // the latest buffered handle began with a large read
 	avoidUntil time.Time // a direct handle had small reads or was mapped
@@ -54,8 +53,8 @@ func typeOf(name string) string {
 	return strings.Clone(ext[:min(len(ext), maxBytes)])
 }
 
-// prefersDirect reports whether a file of the given type should use direct I/O. It returns
-// streamed if the type has no habit.
+// prefersDirect reports whether a file of the given type should use direct I/O. For a type that has not been read yet,
+// it returns the value of streamed.
 func (p *directPolicy) prefersDirect(fileType string, streamed bool) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

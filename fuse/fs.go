@@ -36,8 +36,8 @@ const (
 	maxLoadBytes = 1 << 20
 	// recordBufferBytes is half a block, so that a buffer at any offset needs one or two blocks.
 	recordBufferBytes = chunk.DefaultBlockBytes / 2
-	// justVerified is how long after its lookup a larger file opens unchecked. Its reader may start anywhere, so
-	// the check can cost a round trip.
+	// For justVerified after its lookup, a file larger than maxLoadBytes is opened without checking that its version
+	// still exists. Its reader may start anywhere, so the check can cost an extra round trip.
 	justVerified = time.Second
 	// A program may open hundreds of larger files before it reads. So a mount checks only maxChecks of them in a row,
 	// and then one per checkInterval. Checks that find a change do not count.
@@ -339,7 +339,8 @@ func (f *fileSystem) StatFs(_ <-chan struct{}, _ *gofuse.InHeader, out *gofuse.S
 }
 
 func (f *fileSystem) TryOpen(in *gofuse.OpenIn, out *gofuse.OpenOut) bool {
-	// A running prefetch must pass to a handle whose content is open, or it would be canceled.
+	// While prefetches are running, use the slow path. It opens the content, which keeps a prefetch of this file from
+	// being canceled.
 	if in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY || f.next.Active() || !f.ns.TryOpen(in.NodeId) {
 		return false
 	}

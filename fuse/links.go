@@ -30,7 +30,7 @@ func (f *fileSystem) setLinkAttr(ctx context.Context, n namespace.Node, out *gof
 }
 
 // Readlink serves both readlink(2) and the kernel's path walk. It refuses a target that could leave the link's
-// directory, because the author of a dataset must not choose among the files of its reader.
+// directory, because a dataset must not be able to redirect a program to the program's own files.
 func (f *fileSystem) Readlink(_ <-chan struct{}, h *gofuse.InHeader) ([]byte, gofuse.Status) {
 	target, err := f.ns.LinkTarget(f.conn.Context(h), h.NodeId)
 	switch {

@@ -112,7 +112,8 @@ func (r *reclaimer) retry(ctx context.Context, op func() error) error {
 	defer done()
 	first := r.edges.Load()
 	for waited := time.Duration(0); errors.Is(err, budget.ErrExhausted); waited += roomRetryInterval {
-		// A sweep of many names may take longer. One that was running began too early to count.
+		// Wait past the timeout while a sweep is running, since one of many names takes long. This applies up to the
+		// first sweep that began after the refusal.
 		edges := r.edges.Load()
 		sweeping := edges%2 == 1 && edges-first <= 2
 		if waited >= roomTimeout && !sweeping {

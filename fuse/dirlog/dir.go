@@ -181,8 +181,8 @@ func (s *Store) view(off uint32, etag bool) View {
 	return v
 }
 
-// resembles reports whether v is a file with the size of e and, if both have one, its time. It compares
-// whole seconds, as a HEAD response has no more.
+// resembles reports whether v is a file with the size of e and, if both have one, its time. It compares whole seconds,
+// which is the precision of a HEAD response.
 func (v View) resembles(e tree.Entry) bool {
 	sameTime := v.ModTime == 0 || e.ModTime.IsZero() || time.Unix(0, v.ModTime).Unix() == e.ModTime.Unix()
 	return v.Kind == tree.File && v.Size == e.Size && sameTime

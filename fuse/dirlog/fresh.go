@@ -13,7 +13,7 @@ const (
 	sinceCreation = 2 // the time is no earlier than the creation of the log
 )
 
-// verificationFlags returns the record flags that preserve what a restart can know of a tick.
+// verificationFlags returns the record flags from which the next process can estimate a verification time.
 func (s *Store) verificationFlags(verified uint32) uint8 {
 	switch {
 	case verified == 0:
@@ -27,8 +27,8 @@ func (s *Store) verificationFlags(verified uint32) uint8 {
 // LongAgo returns the earliest verification time, more than a year in the past.
 func (s *Store) LongAgo() time.Time { return s.firstTick }
 
-// RoundUp returns the earliest verification time that is not before t. Times are recorded rounded down, so a record
-// is known to be verified at t or later only if its time is at least the result.
+// RoundUp rounds t up to a multiple of [TimeResolution] on the store's clock. Verification times are rounded down, so
+// compare them with RoundUp(t) to tell whether a record was certainly verified at t or later.
 func (s *Store) RoundUp(t time.Time) time.Time {
 	return s.firstTick.Add((t.Sub(s.firstTick) + TimeResolution - 1).Truncate(TimeResolution))
 }
@@ -88,8 +88,8 @@ func (d *Dir) Verified(index uint32) time.Time {
 	return d.store.firstTick.Add(time.Duration(d.verified[row]-1) * TimeResolution)
 }
 
-// VerifiedNoEarlierThan is like Verified, but gives a closer bound for a loaded record whose time is
-// unknown. It limits the age of a record and does not make it fresh.
+// VerifiedNoEarlierThan is like Verified, but returns the log's creation time for a record that a previous process
+// verified at an unknown time. Use it to bound the age of a record, not to decide whether the record is fresh.
 func (d *Dir) VerifiedNoEarlierThan(index uint32) time.Time {
 	at := d.Verified(index)
 	if d.store.ticks(at) == sinceCreation {

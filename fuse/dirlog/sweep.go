@@ -32,8 +32,8 @@ func (s *Store) BeginSweep(held func(id uint64) bool) *Sweep {
 // End ends the sweep.
 func (w *Sweep) End() { w.s.sweep.Store(nil) }
 
-// Use protects a node from the Sweep in progress, if any. It must precede the reading of a record
-// whose ID is about to be given to the kernel.
+// Use protects a node from the Sweep in progress, if any. Call it before reading a record whose ID will be given to the
+// kernel.
 func (s *Store) Use(id uint64) {
 	w := s.sweep.Load()
 	if w == nil {
@@ -127,8 +127,8 @@ func (d *Dir) forgetDroppedChildren() {
 	d.children = slices.Clone(slices.DeleteFunc(d.children, func(c *Dir) bool { return c.dropped }))
 }
 
-// Unheld returns the indexes of d's records that the kernel does not hold: of all of them, or only
-// of those that are superseded or record a deletion.
+// Unheld returns the indexes of d's records that the kernel does not hold. Unless all is set, it considers only
+// superseded records and deletions. It returns nil if ctx is done.
 func (w *Sweep) Unheld(ctx context.Context, d *Dir, all bool) (indexes []uint32) {
 	if !all && !d.hasReplacements() {
 		return nil
@@ -194,8 +194,8 @@ func (d *Dir) Evicted() int64 {
 	return atomic.LoadInt64(word(d.store.at(d.offset), offTime))
 }
 
-// choose returns, by row, whether to drop a record. The first record of a name gives its position
-// and the newest its state, so they go only together with all others. The store must be locked.
+// choose returns, by row, whether to drop a record. The first record of a name gives its position and the newest its
+// state, so these two are dropped only if all records of the name are. The store must be locked.
 func (w *Sweep) choose(d *Dir, unheld []uint32) []bool {
 	drop := make([]bool, len(d.offsets))
 	for _, i := range unheld {

@@ -102,7 +102,7 @@ func (r *Requests) Inherit() (left []Slot) {
 	return left
 }
 
-// SlotBytes returns the most memory that a slot for n bytes can occupy.
+// SlotBytes returns the maximum memory, in bytes, of a slot that holds a request of n bytes.
 func SlotBytes(n int) int64 {
 	if n+slotHeaderBytes <= smallSlotBytes {
 		return smallSlotBytes

@@ -12,8 +12,8 @@ import (
 	"github.com/shardwell/shardwell/fuse/process"
 )
 
-// ExitGrace is how long a writable mount holds up a thread that is ending, for all of its requests together. It
-// lets a healthy change finish, and is well below the 30 s in which Kubernetes expects a Pod to stop.
+// ExitGrace is the total time for which the requests of a writable mount may delay a thread's exit. It lets a healthy
+// change finish, and is well below the 30 s in which Kubernetes expects a Pod to stop.
 const ExitGrace = 5 * time.Second
 
 // releaseKilled abandons the requests of threads that were killed ExitGrace ago, until ctx is done. The kernel holds
@@ -70,8 +70,8 @@ func (f *inflight) abandon(r *request) {
 	}
 }
 
-// WithCaller is like [context.WithCancel], and also cancels the result before the killed caller of a request is
-// released. Unlike [Conn.Context], it ignores the signals that a caller survives.
+// WithCaller is like [context.WithCancel], but also cancels the context when the request h is abandoned because its
+// caller was killed; see [ExitGrace]. Unlike [Conn.Context], it ignores signals that the caller survives.
 func (c *Conn) WithCaller(parent context.Context, h *gofuse.InHeader) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(parent)
 	c.inflight.mu.Lock()
@@ -96,7 +96,7 @@ func (c *Conn) Fate(h *gofuse.InHeader) process.Fate {
 	return process.Unknown
 }
 
-// Abandoned returns the number of handlers that have outlasted their killed callers.
+// Abandoned returns the number of handlers that are still running for abandoned requests; see [ExitGrace].
 func (c *Conn) Abandoned() (n int) {
 	c.inflight.mu.Lock()
 	defer c.inflight.mu.Unlock()

@@ -66,8 +66,8 @@ type Config struct {
 	Requests *budget.Account // memory for requests in progress; see MemoryBytes
 	Readers  *budget.Account // memory for the buffers of the readers beyond the first
 
-	// HoldsKilled, if set, reports whether the FLUSH of a node that started at the given time is making progress.
-	// The ExitGrace of a killed caller starts only when it is not. HoldsKilled must not block.
+	// HoldsKilled, if set, reports whether the FLUSH of a node that started at the given time is making progress. While
+	// it returns true, the ExitGrace of a killed caller does not start. HoldsKilled must not block.
 	HoldsKilled func(node uint64, since time.Time) bool
 
 	NoPassthrough bool
@@ -223,8 +223,8 @@ func (c *Conn) ExpireEntry(parent uint64, name string) {
 	_ = c.notify(gofuse.NOTIFY_INVAL_ENTRY, b) // ENOENT if the entry is not cached
 }
 
-// Holds reports whether the kernel has an inode for a node. Unlike a count of lookups, the answer
-// needs no state that must survive this process. The kernel then asks for the attributes again.
+// Holds reports whether the kernel has an inode for a node. It finds out by invalidating the node's attributes, so the
+// kernel will request them again. Unlike counting lookups, this needs no state that must survive a restart.
 func (c *Conn) Holds(node uint64) bool {
 	b := make([]byte, 24) // struct fuse_notify_inval_inode_out
 	binary.NativeEndian.PutUint64(b[0:], node)

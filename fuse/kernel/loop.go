@@ -190,8 +190,8 @@ func (c *Conn) serveInline(req []byte) (served bool) {
 // handlerBytes approximates the stack and context of a request's goroutine.
 const handlerBytes = 8 << 10
 
-// MemoryBytes returns the size of a connection's read buffer, and the charge for its largest
-// request. If Config.Requests has prepaid the latter, the connection never waits for other mounts.
+// MemoryBytes returns the memory of a connection's read buffer and of its largest request, in bytes. If that request is
+// prepaid in Config.Requests, the connection never waits for other mounts to free memory.
 func MemoryBytes(writable bool) (buffer, request int64) {
 	buffer = handover.SlotBytes(maxRequestBytes(writable))
 	return buffer, handlerBytes + buffer

@@ -20,7 +20,8 @@ const (
 	readerIdleTime = time.Second
 	// A reader is busy if it finds busyReads requests in a row, which is more than one program's readahead.
 	busyReads = 32
-	// Reading takes up to a fifth of the CPU time for small files, so one reader for coresPerReader is enough.
+	// A mount needs one reader for every coresPerReader cores, because reading the device takes at most a fifth of the
+	// CPU time for small files.
 	coresPerReader = 4
 )
 
@@ -32,7 +33,8 @@ const (
 // one. Readers without a request take turns to poll, as in the Leader/Followers pattern (Schmidt et
 // al., 2000).
 type readers struct {
-	// reading is shared from the start of a read until its request is answered or in Conn.inflight.
+	// A reader holds this lock in shared mode from the start of read(2) until the request is answered or in
+	// Conn.inflight.
 	reading sync.RWMutex
 	stopped bool // guarded by reading
 

@@ -78,7 +78,8 @@ type RequestStats struct {
 	WrittenBytes atomic.Int64
 	OpenedBytes  atomic.Int64 // size of the files that were opened for reading
 	CachedOpens  atomic.Int64 // opens that the kernel served by passthrough or from its page cache
-	// The origin has sent these bytes to any node, for reads with their lookahead and for speculative downloads.
+	// FetchedBytes is what the origin has sent to any node for this mount's reads, including their lookahead.
+	// DownloadedBytes is the same for speculative downloads.
 	FetchedBytes, DownloadedBytes atomic.Int64
 	OriginRequests                [objstore.NumOps]atomic.Int64 // from any node
 

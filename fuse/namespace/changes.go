@@ -36,8 +36,8 @@ const (
 // A watermark is immutable. Its times are on this machine's clock.
 type watermark struct {
 	at time.Time // all changes that were shown had happened by then
-	// The record of the newest change is as new as that change, even though it was verified earlier. It only needs to
-	// be as new as all other changes. Without this exception, a polled file would expire itself at every poll.
+	// newest is the record of the latest change. It shows that change, so it is valid if it was verified after all
+	// other changes, which had happened by others. Otherwise a polled file would expire itself at every poll.
 	newest ref
 	others time.Time
 
@@ -56,7 +56,8 @@ func (w *watermark) floor(r ref) time.Time {
 	return w.at
 }
 
-// mayRiseSoon reports whether changes keep coming, and over half of the usual time until the next one has passed.
+// mayRiseSoon reports whether changes arrive regularly and the next is due: the last one is between half and twice the
+// usual interval old.
 func (w *watermark) mayRiseSoon() bool {
 	elapsed := time.Since(w.raised)
 	return w.repeats >= minRepeats && elapsed > w.gap/2 && elapsed < 2*w.gap
@@ -132,8 +133,8 @@ func (c *changeTracker) limitTTL(r ref, ttl time.Duration) time.Duration {
 	return min(ttl, mark.kernelTTL())
 }
 
-// raise includes changes that had happened by the given time. only is their record if there is just one. key names
-// one of them, or is empty if they are older than all valid metadata. It returns the new watermark.
+// raise moves the watermark to cover changes that had happened by the given time, and returns it. If there is just one
+// change, only is its record. key names one of the changes, or is empty if they are older than all valid metadata.
 func (c *changeTracker) raise(by time.Time, only ref, key string) *watermark {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -14,11 +14,12 @@ import (
 const (
 	// pagePrice is the price of a LIST request, in HEAD requests. On S3 it is 12.5.
 	pagePrice = 12
-	// readPages is how many pages reading a directory pays for. It lets a walk get ahead of a program such as find.
+	// readPages is how many LIST pages a walk may request for each directory that a program reads. It lets the walk get
+	// ahead of a program such as find.
 	readPages = 8
 	// minProbes lookups of unknown names start a walk. A program that probes fewer names would gain nothing.
 	minProbes = 4
-	// minReads directories that a program reads start a walk of their tree.
+	// A walk of a tree starts once a program has read minReads of its directories.
 	minReads = 2
 	// maxGap is the longest time between two probes or reads that add up in a tree. Slower programs lose little time.
 	maxGap = time.Second
@@ -103,7 +104,8 @@ func (s scope) demand() *demand {
 	return s.dir.demand[s.kind]
 }
 
-// lapse forgets the needs like n that one listing could not have saved together with it. s.dir.mu must be held.
+// lapse resets the count of needs of n's kind if they are too old for one listing to have served both them and n.
+// s.dir.mu must be held.
 func (s scope) lapse(n need, watermark time.Time) {
 	d := s.demand()
 	now := time.Now()
@@ -127,7 +129,7 @@ func (s scope) count(n need, watermark time.Time) {
 	s.demand().counts[n.kind]++
 }
 
-// duePages returns the pages that the needs like n have paid for, or 0 if they do not justify a walk yet.
+// duePages returns the pages that the needs of n's kind have paid for, or 0 if they do not justify a walk yet.
 func (s scope) duePages(n need) int {
 	s.dir.mu.Lock()
 	defer s.dir.mu.Unlock()
@@ -260,7 +262,8 @@ func (w *walker) record(d *directory, r result, n need) {
 	}
 }
 
-// isNewNeed reports whether n is another request. However often a record is used, one HEAD request verifies it.
+// isNewNeed reports whether n would cost an additional request. Repeated uses of one record count once, because one
+// HEAD request verifies it.
 func (d *directory) isNewNeed(r result, n need, watermark time.Time) bool {
 	if r.missing() || n.kind >= needProbe {
 		return true
@@ -316,7 +319,7 @@ func (w *walker) parent(d *directory) *directory {
 	return stateOf(log)
 }
 
-// isListingFiles reports whether a long listing is on its way to a directory that seems to hold only files.
+// isListingFiles reports whether d seems to hold only files, and a long listing that includes it is in progress.
 func (w *walker) isListingFiles(d *directory) bool {
 	if !w.src.lookupNeedsList() || w.src.Store.Records() < pageNames || d.log.Counts().Dirs > 0 {
 		return false

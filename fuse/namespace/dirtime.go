@@ -28,8 +28,8 @@ type timeBatch struct {
 	next uint32 // the first subdirectory after them that needed its time
 }
 
-// firstFileTime returns the time of the first key in the first page of a directory. It returns false if that
-// is not the directory's time: a marker or a file system has one that listings do not show.
+// firstFileTime returns the time of the first key in the first page of a directory. It returns false if that may not be
+// the directory's time: listings do not show the time of a directory marker, or of a directory in a file system.
 func (s *source) firstFileTime(page objstore.Page) (time.Time, bool) {
 	if len(page.Objects) == 0 || !s.Bucket.IsObjectStore() {
 		return time.Time{}, false
@@ -80,8 +80,8 @@ func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) 
 	if err != nil {
 		return n, err
 	}
-	// Readers of a file list enter thousands of directories before the listing of their tree does. A program that
-	// compares the times of directories reads their parent first.
+	// Programs that open files from a list pass through thousands of directories before the walk lists them. Skip the
+	// request for those: a program that compares the times of directories reads their parent first.
 	onPath := stateOf(r.dir).readAt.Load() == 0
 	if onPath && ns.src.Store.Records() >= pageNames && ns.walker.covers(stateOf(r.dir)) {
 		return n, nil

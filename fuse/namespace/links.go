@@ -9,7 +9,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// MayBeLink reports whether it takes [Namespace.LinkTarget] to tell if n is a symbolic link.
+// MayBeLink reports whether n could be a symbolic link. Only [Namespace.LinkTarget] can tell for certain.
 func (n Node) MayBeLink() bool { return n.Kind == tree.File && n.Size == objstore.LinkBytes }
 
 // LinkTarget returns the target of a file that is a symbolic link, and otherwise "". It reports a link that
@@ -42,8 +42,8 @@ func isOtherVersion(info objstore.Info, err error, version string) bool {
 	return errors.Is(err, objstore.ErrNotExist) || err == nil && info.ETag != version
 }
 
-// headAgain asks the origin whether a file or the cached response for its name is outdated. It returns the new
-// response, or ErrStale.
+// headAgain revalidates a file whose cached HEAD response describes another version. It returns a new response, or
+// ErrStale if the file has been replaced.
 func (ns *Namespace) headAgain(ctx context.Context, file ref) (objstore.Info, error) {
 	name := string(file.view().Name)
 	current, err := ns.resolver.fetch(ctx, file.dir, name, 0)

@@ -360,8 +360,8 @@ func (ns *Namespace) Object(id uint64) (chunk.Object, error) {
 	return ns.src.object(r), nil
 }
 
-// MayBeGone reports whether the origin may have replaced the version of a file before this node got its data.
-// It is false if the version was verified less than minAge ago, and while the origin is down.
+// MayBeGone reports whether a read of the file could fail because the origin has replaced its version and the data is
+// not cached. It returns false if the version was verified less than minAge ago, or if the origin is down.
 func (ns *Namespace) MayBeGone(id uint64, minAge time.Duration) bool {
 	r, err := ns.ref(id)
 	immutable := ns.src.maxAge.file == Forever || ns.src.Snapshot || ns.src.Bucket.Traits().Commits
@@ -371,7 +371,7 @@ func (ns *Namespace) MayBeGone(id uint64, minAge time.Duration) bool {
 	if remaining(r.dir.Verified(r.index), minAge) > 0 {
 		return false
 	}
-	// A bulk entry outlasts the time for which the cache keeps an overwritten version.
+	// The TTL of a bulk file is longer than the time for which the cache keeps an overwritten version.
 	outlastsData := remaining(r.dir.Verified(r.index), ns.src.maxAge.file) < 0
 	d := stateOf(r.dir)
 	d.mu.Lock()
@@ -379,7 +379,7 @@ func (ns *Namespace) MayBeGone(id uint64, minAge time.Duration) bool {
 	return (outlastsData || !d.fetched.has(r.index)) && !ns.src.originDown()
 }
 
-// SetFetched records that this node has got data of a file. The record may be forgotten.
+// SetFetched records that this node has fetched data of a file, as a hint for [Namespace.MayBeGone].
 func (ns *Namespace) SetFetched(id uint64) {
 	r, err := ns.ref(id)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 type Grants interface {
 	// Has reports whether the origin has let identity read obj. If in doubt, it returns false.
 	Has(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool
-	// Use is like Has for a caller that relies on the grant. It has some uses checked with the origin.
+	// Use is like Has for a caller that relies on the grant. It also verifies a sample of these uses with the origin.
 	Use(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool
 	// Denied reports that the origin has just refused obj to identity.
 	Denied(ctx context.Context, identity chunk.Identity, obj chunk.Object)

@@ -59,8 +59,8 @@ func (s *source) withFallback(ctx context.Context, usable func(context.Context) 
 	return fresh, true, err
 }
 
-// awaitsVerdict pauses and returns true if a request should be repeated after err. Metadata reports
-// an error such as that of a credential helper at once, before it can be known to be an outage.
+// awaitsVerdict reports whether to retry after err, and if so pauses first. Metadata returns some errors, such as those
+// of a credential helper, before it knows whether they are an outage.
 func awaitsVerdict(ctx context.Context, err error) bool {
 	return errors.Is(err, objstore.ErrNoVerdict) && backoff.Sleep(ctx, staleTTL) == nil
 }

@@ -16,9 +16,11 @@ const (
 	// spotCheckFiles is the sample size of a spot check. A mount that opens fewer different files between two
 	// checks makes none, because a check of each open is then cheaper.
 	spotCheckFiles = 3
-	// firstCheckOpens exceeds the small files of a model, whose HEAD requests all nodes of a job share.
+	// firstCheckOpens is the number of opens before the first check. It exceeds the number of small files in a model,
+	// for which all nodes of a job share their HEAD requests.
 	firstCheckOpens = 10
-	// pollOpens is the number of opens after which fewer bulk files are checked too, since a program polls them.
+	// After pollOpens opens, bulk files are checked even if they are fewer than spotCheckFiles, because a program is
+	// polling them.
 	pollOpens = 10
 	// spotCheckRetry is the least time between two checks of a mount that needs one to use its grants.
 	spotCheckRetry = time.Second
@@ -55,8 +57,8 @@ func (c *spotChecker) passedWithin(identity chunk.Identity, maxAge time.Duration
 	return identity == c.identity && remaining(c.passed, maxAge) > 0
 }
 
-// interval returns the time between two checks. It leaves a slow check a third of the period that it renews.
-// c.mu must be held.
+// interval returns the time between two checks. That is two thirds of the time for which a check is valid, so a slow
+// check still finishes in time. c.mu must be held.
 func (c *spotChecker) interval() time.Duration {
 	period := DefaultTTL
 	if ttl := c.src.authTTL(); ttl > 0 {

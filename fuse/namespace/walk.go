@@ -123,8 +123,8 @@ func (w *walker) start(s scope, pages int, n need) {
 	if w.walks[s] != nil || len(w.walks) >= maxWalks {
 		return
 	}
-	// Names are due after at least half of their TTL. This age excludes the pages that they came from, but admits
-	// those of another node's walk.
+	// A walk starts when names have used at least half of their TTL. maxAge is short enough to reject the cached pages
+	// that those names came from, and long enough to accept the pages of another node's walk.
 	wk := &walk{
 		scope: s, started: time.Now(), maxAge: n.maxAge / 4,
 		permits: make(chan struct{}, max(pages, maxUnusedPages)), progress: make(chan struct{}),

@@ -2,8 +2,9 @@ package prefetch
 
 import "time"
 
-// The first node of a broadcast reads alone until the others start. Its read can then be blocked for as long as
-// their whole window takes, so it must not wait for its next read to request that window too.
+// The first node of a broadcast looks like a lone reader until the others start. Its read can then block until they
+// have fetched their whole lookahead. It therefore polls for the broadcast, and extends its own lookahead without
+// waiting for its next read.
 const (
 	broadcastCheckInterval = 250 * time.Millisecond
 	broadcastCheckTime     = 10 * time.Second // covers the skew between the ranks of a job

@@ -6,9 +6,9 @@ import (
 	"slices"
 )
 
-// A download helps only if it stays cached until it is read. That depends on everything that the job reads, which
-// this file estimates. A directory in which readers use minEntries different entries belongs to the dataset in full.
-// Of any other directory only the used entries do, so a small dataset in a large bucket still fits.
+// A download helps only if the data stays cached until it is read, so this file estimates the size of the job's
+// dataset. Once readers have used minEntries different entries of a directory, the whole directory counts as part of
+// the dataset. Until then only the used entries count, so a small dataset in a large bucket still fits in the cache.
 
 // usedEntries describes the files and subdirectories of a tree in which readers have waited.
 type usedEntries struct {
@@ -21,8 +21,9 @@ type usedEntries struct {
 	filled           float64    // probability that a new file leaves ranks unchanged
 }
 
-// addFile counts the file whose key has the given hash, unless it was counted before. The totals are estimates with
-// an error of about 7%, from a HyperLogLog sketch (Ting, "Streamed approximate counting of distinct elements", 2014).
+// addFile adds a file to u.files and u.fileBytes, unless it was added before. hash is the hash of its key. To use
+// constant memory, it detects new files with a HyperLogLog sketch, in which u.ranks holds the registers. The totals are
+// therefore estimates, with an error of about 7% (Ting, "Streamed approximate counting of distinct elements", 2014).
 func (u *usedEntries) addFile(hash uint64, size int64) {
 	slot := &u.ranks[hash%uint64(len(u.ranks))]
 	rank := uint8(bits.LeadingZeros64(hash) + 1)
@@ -64,8 +65,8 @@ func (h *treeHistory) datasetBytes() (bytes int64) {
 	return bytes
 }
 
-// admits reports whether the part of the dataset that lies in a tree is known to fit. A mount that cannot list
-// goes by the files that it has seen.
+// admits reports whether the part of the dataset in a tree is known to fit in the cache. A mount that cannot list the
+// tree judges by the files that it has seen.
 func (g *Group) admits(h *treeHistory) bool {
 	canList := g.Bucket != nil && (h.pages > 0 || h.retryAt.IsZero())
 	if h.used.isWide() && canList && !h.listed {
@@ -77,7 +78,7 @@ func (g *Group) admits(h *treeHistory) bool {
 // A tree of a snapshot is downloaded only after readers have waited for one in snapshotShare of its files.
 const snapshotShare = 32
 
-// isSampled reports whether readers have used too little of a snapshot's tree to download any other file in it.
+// isSampled reports whether readers have used too few files of a snapshot's tree to justify downloading the others.
 func (g *Group) isSampled(h *treeHistory) bool {
 	return g.Snapshot && h.used.isWide() && !h.started && h.used.files*snapshotShare < float64(h.files)
 }

@@ -53,7 +53,7 @@ type stream struct {
 // through another descriptor.
 func (s *stream) fromStart() bool { return s.start <= skipBytes }
 
-// footerBytes returns how much of the file's end a look at its footer can read.
+// footerBytes returns how many bytes at the end of the file count as its footer.
 func (d *detector) footerBytes() int64 { return min(streamBytes, d.size/8) }
 
 // isPastHeader reports whether s has gone from the start of the file into its body.

@@ -13,8 +13,8 @@ const (
 	// maxRoundBytes limits the budget that one round trip adds, so that a very fast link does not download a
 	// huge object for a few hundred reads.
 	maxRoundBytes = 256 << 20
-	// maxAdvanceBytes is released when a download starts. Later bytes are released only when a wait ends,
-	// and this keeps the link busy in between.
+	// maxAdvanceBytes is how much a download may fetch as soon as it starts. It may fetch more only when a reader's
+	// wait ends, so this advance keeps the link busy between waits.
 	maxAdvanceBytes = 1 << 30
 	// minRounds exceeds the round trips of a program that reads the header, footer and index of an object.
 	minRounds = 4

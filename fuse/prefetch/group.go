@@ -53,7 +53,7 @@ type Group struct {
 	// OnOverrun, if set, is called when the lookahead of a file's reader has grown to the given number of
 	// bytes beyond the file's end, and with 0 when that reader is closed. It must not block.
 	OnOverrun func(key string, bytes int64)
-	// LoadAtOwners, if set, has the owners load the file with the given key. It may block until ctx is done.
+	// LoadAtOwners, if set, asks the owners of a file's chunks to cache them. It may block until ctx is done.
 	LoadAtOwners func(ctx context.Context, key string)
 
 	mode            atomic.Uint32
@@ -139,13 +139,13 @@ func (g *Group) share() int64 {
 	return min(g.Bytes, max(minStreamBytes, g.Bytes/max(1, g.streams.Load())))
 }
 
-// A onceFile can leave the storage of its blocks to their owners.
+// A onceFile can be read without caching its blocks on this node. Their owners still cache them.
 type onceFile interface {
 	ReadOnce()
 }
 
-// ExpectStream prepares a file that is about to be read from its start. A shuffled shard rarely returns to
-// the same node, so this node keeps a copy only from the second time.
+// ExpectStream prepares a file that is about to be read from its start. Shuffled shards are rarely read twice on the
+// same node, so this node caches a shard only when it reads it for the second time.
 func (g *Group) ExpectStream(name string, size int64, file any) {
 	once, ok := file.(onceFile)
 	if ok && size > streamBytes && kindOf(name) == kindShard && g.Mode() == Auto {
@@ -174,7 +174,8 @@ type hintQueue struct {
 	running bool
 }
 
-// hint has the owners of s fetch it, unless ctx ends first. g.mu must be held.
+// hint queues a request that the owners of s fetch it. The request is dropped if the queue is full or ctx ends. g.mu
+// must be held.
 func (g *Group) hint(ctx context.Context, q *hintQueue, file Speculator, s span, priority chunk.Priority) {
 	last := len(q.spans) - 1
 	switch {

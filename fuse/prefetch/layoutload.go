@@ -33,7 +33,7 @@ func (l *layout) read(s span, limit int64) []span {
 	return nil
 }
 
-// clip limits what comes to this node to the extent that the stream is in.
+// clip limits the local part of l to the tensor or column chunk that the stream is reading.
 func (p position) clip(l lookahead) lookahead {
 	switch {
 	case p.layout.loading:

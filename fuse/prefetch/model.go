@@ -15,7 +15,7 @@ func (modelPolicy) lookahead(p position) lookahead {
 	return p.clipUnlessOwned(p.paced(p.guessByStart()))
 }
 
-// waitUse leaves a sequential reader to its lookahead.
+// waitUse counts waits only after a seek. A sequential reader is served by its lookahead.
 func (modelPolicy) waitUse(r *reading) waitUse {
 	if r.seeked {
 		return countNow
@@ -41,9 +41,9 @@ func (g *Group) noteConfig(name string) {
 // LoadsModel reports whether the file holds weights that are about to be loaded in full, and if so
 // switches the Reader to [Whole]. Call it before the first read.
 //
-// The signs are the configuration and a preceding shard that was read in full. A rank that needs only slices reads
-// the configuration too, so one sign suffices only on the owner. After two whole shards, a wrong guess adds at most
-// half to what this node receives.
+// There are two signs of a full load: the model's configuration was read, and the preceding shard was read in full. A
+// rank that needs only slices also reads the configuration, so both signs are required, except on the owner. Two whole
+// preceding shards also suffice: a wrong guess then adds at most 50% to this node's traffic.
 func (r *Reader) LoadsModel() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -76,7 +76,7 @@ func (r *Reader) loadAtOwners() {
 	}
 }
 
-// noteModelWait records that the cluster lacked a part of the file's model.
+// noteModelWait records that a reader of this file's model had to wait for the origin.
 func (r *Reader) noteModelWait() {
 	r.group.mu.Lock()
 	defer r.group.mu.Unlock()

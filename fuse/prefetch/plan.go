@@ -146,8 +146,8 @@ type Sequence struct {
 	times  int // consecutive opens with this stride
 }
 
-// Opened records an open. If the last three names have a constant stride, it returns the next count
-// names, or as many as the stride has lasted if that is more, up to most. Checkpoints form no sequence.
+// Opened records an open. If the last three names have a constant stride, it predicts and returns the following names.
+// It returns count names, or more as the stride persists, up to most. The names of checkpoints are never extrapolated.
 func (s *Sequence) Opened(name string, count, most int) (next []string) {
 	count = max(count, min(most, s.times))
 	if name == s.last {

@@ -8,13 +8,14 @@ import (
 const (
 	// maxGrowth limits the lookahead to this multiple of what a stream has consumed.
 	maxGrowth = 32
-	// The lookahead of a stream that skips more than 1/gapShare of what it reads stays at the owners.
+	// If a stream skips more than 1/gapShare of what it reads, only the owners fetch ahead for it, and not this node.
 	gapShare = 8
-	// sliceBytes is the length from which a stream after a seek counts as a slice of the file rather than a record.
-	// If their data stays cached, slices may leave as much more unread as the link carries in about a second.
+	// sliceBytes is the length from which a stream after a seek counts as a slice of the file rather than a record. If
+	// the data stays cached, the limit on unread lookahead is higher for slices, by about one second of link bandwidth.
 	sliceBytes = 2 << 20
-	// A shard that continues the previous one starts with half of its distance, and gains startGrowth times what it
-	// reads. The readers of a synchronous job open their files together, and each needs its first chunks first.
+	// A shard that continues the previous one starts with half of the previous lookahead, which then grows by
+	// startGrowth bytes for each byte read. The readers of a synchronous job open their files together, and full
+	// lookaheads would delay each other's first chunks.
 	startGrowth = 4
 	// If the owners load ahead, 1/localShare of the distance comes to this node, but at least minLocalBytes. That is
 	// about the ratio of the horizons of peers and of the origin.
@@ -45,7 +46,7 @@ func (r *reading) policy() policy {
 	return streamPolicy{}
 }
 
-// A waitUse tells what becomes of a wait; see [download].
+// A waitUse says whether a reader's wait counts toward starting a [download].
 type waitUse uint8
 
 const (
@@ -165,9 +166,9 @@ func (p position) paced(g guess) lookahead {
 		distance = min(distance, max(2*c.RequestBytes, distance/2)+startGrowth*s.run)
 	}
 	if p.isBroadcast() {
-		// All nodes must want the same chunks. One that ran ahead would use the origin's link, and those
-		// of its relays, on chunks for which the others have no room yet.
-		// A reader that is slower than the links needs less, and more would only wait in memory.
+		// All nodes of a broadcast must request the same chunks. A node that ran ahead would spend the bandwidth of the
+		// origin and the relays on chunks that the others cannot accept yet. A reader that is slower than the network
+		// gets a shorter lookahead, because more data would only occupy memory.
 		requests := min(max(distance/c.RequestBytes+1, c.RelayTurns), c.RelayRequests)
 		distance = (requests - 1) * c.RequestBytes // reach rounds up
 		g.likely = max(p.size, distance)

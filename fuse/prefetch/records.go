@@ -47,8 +47,8 @@ const (
 	unitChunk
 )
 
-// A recordHistory estimates the working set from the random reads of one file. If a file of 64 MiB gets a tenth of
-// the mount's reads, then the mount reads 640 MiB in the time in which it would read that file once.
+// A recordHistory estimates the working set from the random reads of one file. For example, if a file of 64 MiB gets a
+// tenth of the mount's reads, the working set is 640 MiB.
 type recordHistory struct {
 	reads      int64   // since start
 	start      int64   // a value of typeHistory.records
@@ -79,9 +79,10 @@ func (p *pass) isEnding() bool {
 	return p.read >= body-body/passShare || time.Since(p.lastRead) > passIdleTime
 }
 
-// reserve reports whether the file of p has a place among the spaceBytes in which a full cache holds new data.
-// Every chunk of a shuffled file is needed until its pass ends, so more files would evict each other's chunks.
-// After the start of a pass, too much of a chunk has been read already. g.mu must be held.
+// reserve reserves cache space for the file of p, and reports whether the file has a reservation. A full cache has only
+// spaceBytes for new data. Every chunk of a shuffled file is needed until its pass ends, so files without a reservation
+// would evict each other's chunks. Only a pass that has just started gets a new reservation, because later too much of
+// each chunk has been read already. g.mu must be held.
 func (g *Group) reserve(p *pass, recordBytes, spaceBytes int64) bool {
 	g.reserved = slices.DeleteFunc(g.reserved, (*pass).isEnding)
 	for _, other := range g.reserved {
@@ -131,8 +132,8 @@ func (r *Reader) chooseUnit(s *stream, n int64) unit {
 	file.countRead(all, r.size, n, !s.missed, maxWaste)
 
 	workingSet := file.estimate(all, r.size, s.reads == 1)
-	// Chance alone does not give a file twice its share of the reads. A worker that waits for chunks loses its share
-	// to the other workers, so a file that has had one chunk goes on getting them.
+	// A file that gets twice its share of the reads is being read in full. Once a chunk of it was fetched, it keeps
+	// that status, because its share drops while its worker waits for chunks.
 	consumed := file.loaded > 0 || workingSet <= min(capacity, all.datasetBytes/2)
 	wantsChunk := file.loaded < r.size && (all.chunkWaste < 0 || consumed && all.chunkWaste < maxWaste)
 	switch {
@@ -163,8 +164,9 @@ func (h *recordHistory) countRead(all *typeHistory, size, n int64, hit bool, max
 	}
 }
 
-// countUnseenUse assumes that a passthrough descriptor reads as much as the latest visible one. Chunks complete a
-// shard early, so a loader that opens the shard for each sample reads most of it through such descriptors.
+// countUnseenUse estimates the reads of a passthrough descriptor as those of the last descriptor without passthrough.
+// Fetching whole chunks caches a shard early, so a loader that opens the shard for each sample reads most of it with
+// passthrough.
 func (r *Reader) countUnseenUse() {
 	g := r.group
 	if !g.sawLargeDataset.Load() || r.size <= streamBytes {

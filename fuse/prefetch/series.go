@@ -3,11 +3,11 @@ package prefetch
 import "github.com/shardwell/shardwell/fuse/prefetch/pace"
 
 const (
-	// lookBytes is how much of a file's start a look at its header can read. Python fills a buffer of 1 MiB,
-	// and the kernel reads ahead of that.
+	// lookBytes is how much of a file's start is read by a program that only wants the header. Python fills a buffer of
+	// 1 MiB, and the kernel reads ahead of that.
 	lookBytes = 2 << 20
-	// maxAbandonedBytes is the longest read from a file's start that counts as a look. After a longer one, a
-	// wasted request is a small part of the total.
+	// A reader that stops within maxAbandonedBytes of a file's start counts as having wanted only the header. After a
+	// longer read, a wasted request is a small part of the total.
 	maxAbandonedBytes = 4 * stepBytes
 	// firstEarlyFiles is the number of files with a new extension that get a lookahead from their first read.
 	firstEarlyFiles = 4
@@ -39,8 +39,8 @@ type typeHistory struct {
 }
 
 // An earlyLookahead is the state of a lookahead at the start of a file, where a stream and a look at the header cannot
-// be told apart. Each stream that gets past the header allows such a lookahead in one more file. A loader thus soon has
-// one for each of its streams, and a scan of headers has none.
+// be told apart. Each stream that gets past the header allows an early lookahead in one more file. A data loader thus
+// soon gets one in every file, and a program that scans headers gets none.
 type earlyLookahead uint8
 
 const (
@@ -91,8 +91,8 @@ func (h *seriesHistory) recordClose(r *reading) {
 	}
 }
 
-// spareBytes returns how much a stream that follows a seek may add to its lookahead. It is negative if slices, which
-// may add more, have used that up.
+// spareBytes returns how much a stream that follows a seek may add to its lookahead. Slices have a higher limit, so the
+// result can be negative.
 func (h *typeHistory) spareBytes() int64 { return firstSpareBytes - h.unread }
 
 // addUnread changes h.unread by n bytes. It keeps the credit small enough to follow a change of workload.

@@ -17,8 +17,8 @@ func (streamPolicy) lookahead(p position) lookahead {
 	return p.paced(g)
 }
 
-// waitUse leaves a stream to its lookahead, unless it reads whole files and still waits for most of its time.
-// Those files are too short for a lookahead.
+// waitUse counts a stream's waits only if it reads whole files and still waits most of the time. Such files are too
+// short for a lookahead to help.
 func (streamPolicy) waitUse(r *reading) waitUse {
 	switch {
 	case !r.meter.Starved():

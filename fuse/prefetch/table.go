@@ -2,8 +2,8 @@ package prefetch
 
 import "github.com/shardwell/shardwell/fuse/prefetch/pace"
 
-// A reader that takes the first columns of a table one after another may want all of them. It gets
-// up to 1/columnShare of the size of the columns that it has begun.
+// A reader that takes the first columns of a table one after another may want all of them. Its lookahead is at most
+// 1/columnShare of the size of the columns that it has started to read.
 const columnShare = 6
 
 // A tablePolicy serves a query of a Parquet file. While the query may be selecting columns, its streams end with

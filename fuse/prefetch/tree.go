@@ -155,8 +155,8 @@ func (g *Group) treesOf(key string, size int64) (trees []tree) {
 
 // moveTo records that readers are in an entry, which is a file or a subdirectory.
 //
-// Programs compare a few checkpoints without wanting the others, so a move to an entry that may be one
-// counts half. A move out of a directory of samples shows a walk, and suffices by itself.
+// Programs compare a few checkpoints without wanting the others, so a move to an entry that may be one counts half.
+// Leaving a directory of samples shows that the program is traversing the tree, so it counts as minEntries moves.
 func (h *treeHistory) moveTo(entry uint64, mayBeCheckpoint bool) {
 	switch {
 	case entry == h.lastEntry:
@@ -172,8 +172,8 @@ func (h *treeHistory) moveTo(entry uint64, mayBeCheckpoint bool) {
 	h.waitedSmall = 0
 }
 
-// inSamples reports whether lastEntry is a directory of samples; see minSamples. Readers may have waited for
-// few of them, if they share the files with other nodes or follow numbers. The listing counts them all.
+// inSamples reports whether lastEntry is a directory of samples; see minSamples. It also uses the listing's count,
+// because readers wait for few of the samples if other nodes or the prefetcher have fetched them.
 func (h *treeHistory) inSamples() bool {
 	return h.waitedSmall > 0 && h.below != nil && max(h.waitedSmall, h.below.small) >= minSamples
 }

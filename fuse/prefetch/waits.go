@@ -28,7 +28,7 @@ func (r *Reader) recordWait(off int64, since time.Time) {
 	}
 	switch use := r.waitUse(); {
 	case (c.Full || c.RelayedBytes > 0) && !r.seeked && r.size > streamBytes:
-		// A download would take the link from this stream.
+		// Ignore the wait: a download would compete with this stream for bandwidth.
 	case use == countNow:
 		r.count(w, c)
 	case use == countLater && len(r.withheld) < maxWithheld:
@@ -36,7 +36,8 @@ func (r *Reader) recordWait(off int64, since time.Time) {
 	}
 }
 
-// waitUse tells what becomes of the reader's waits. A look at a header or footer says nothing about the rest.
+// waitUse says whether the reader's waits count toward a download. That stays undecided while the reader has read only
+// the header or footer of a large file.
 func (r *Reader) waitUse() waitUse {
 	switch {
 	case r.size <= streamBytes:

@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// A process can make a read of its files block for as long as it likes, for example by staying in execve.
-// Such a read cannot be canceled and occupies a thread, and Go ends a program that has 10,000. Reads
-// therefore take a slot: a shared one, or else one of those that the process's cgroup hashes to. A container
-// that blocks all it can thus delays only one in cgroupClasses of the others.
+// A process can make a read of its files block for as long as it likes, for example by staying in execve. Such a read
+// cannot be canceled and occupies a thread, and Go ends a program that has 10,000. Each read therefore needs a slot. It
+// takes a shared one if possible, and otherwise one of the class to which the process's cgroup hashes. A hostile
+// container can thus delay only 1/cgroupClasses of the others.
 const (
 	sharedSlots   = 128
 	cgroupClasses = 256

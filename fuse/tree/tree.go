@@ -98,8 +98,8 @@ func (r Rules) Check(dirPrefix, name string) Reason {
 	return OK
 }
 
-// PointsDown reports whether the target of a symbolic link is relative and has no ".." element. No chain of
-// such links leaves the directory of the first, wherever that is mounted.
+// PointsDown reports whether the target of a symbolic link is relative and has no ".." element. Following such links
+// never leaves the directory of the first one, wherever it is mounted.
 func PointsDown(target string) bool {
 	return !strings.HasPrefix(target, "/") && !strings.Contains("/"+target+"/", "/../")
 }

@@ -22,7 +22,7 @@ const (
 	maxClosePause = 10 * time.Second
 	// killPoll is the time between two calls of Config.Fate. Most stores end before the first.
 	killPoll = 200 * time.Millisecond
-	// watchInterval is the time between two looks at a close from outside its attempts.
+	// watchInterval is how often closing.watch checks on a running close.
 	watchInterval = time.Second
 	// maxExitRetrying is how long the requests of a first attempt must keep failing before kernel.ExitGrace
 	// starts. Config.Retrying reports a single failure for less than this.
@@ -90,7 +90,7 @@ const (
 	closeFailed                      // the changes are discarded, unless another writer remains
 )
 
-// A closing is a writer's last close of a file. See "Failed stores" in docs/design/writes.md.
+// A closing tracks a writer's last close of a file. See "Failed stores" in docs/design/writes.md.
 type closing struct {
 	fs     *core
 	node   *node
@@ -135,15 +135,16 @@ func closePause(failures int) time.Duration {
 	return backoff.Jitter(backoff.Exponential(minClosePause, maxClosePause, failures))
 }
 
-// watch logs a failing close, and cancels it with errExited when its caller must leave. It also ends a failing
-// attempt for an unlink, during which the kernel locks the whole directory, and for lazy appends.
+// watch logs a failing close, and cancels it with errExited when its caller must leave. It also cancels a failing
+// attempt if the file has lazy appends, or if an unlink is waiting, because the kernel locks the whole directory during
+// an unlink.
 func (c closing) watch(ctx context.Context, w *wait, cancel context.CancelCauseFunc) (stop func()) {
 	healthy := time.Now()
 	hasFailed := false
 	return backoff.Every(ctx, watchInterval, func(context.Context) {
 		d := w.describe()
 		hasFailed = hasFailed || isFailure(d.Err)
-		// The requests to a silent origin fail too rarely to show that the failure lasts.
+		// If the origin does not respond, requests fail only at long intervals. So the total time counts too.
 		allowed := maxExitRetrying + maxStoreTime(d.Bytes)
 		isOverdue := hasFailed && time.Since(w.since) > allowed
 		if !isFailure(d.Err) && !isOverdue {

@@ -67,8 +67,8 @@ func (c *core) childKey(parent uint64, name string) (string, error) {
 	return dir + name, nil
 }
 
-// isRefused reports whether servers are known to refuse a name, for which a close would wait in vain. Some
-// treat a backslash as a separator, and ignore the spaces around dots.
+// isRefused reports whether servers are known to reject a name, in which case a close would retry forever. Some servers
+// treat a backslash as a separator, and ignore the spaces around "." and "..".
 func (c *core) isRefused(name string) bool {
 	for part := range strings.SplitSeq(name, `\`) {
 		part = strings.TrimSpace(part)

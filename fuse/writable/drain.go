@@ -11,11 +11,13 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// drainPoll is short so that a drain notices the pause between two files of a save.
+// drainPoll is how often a drain checks for running stores. It is short enough to catch the pause between two files of
+// a save.
 const drainPoll = time.Millisecond
 
-// UnmountedRetryTime is how long a mount that has no users repeats failed stores. It outlasts a brief outage. A
-// longer time would let deleted Pods use up the mounts of their namespace, and keep their node from being drained.
+// UnmountedRetryTime is how long a mount keeps retrying failed stores after its last user has gone. It is long enough
+// for a brief outage. It is no longer than that, because the mount of a deleted Pod still counts toward its namespace's
+// limit on mounts, and delays the drain of its node.
 const UnmountedRetryTime = 3 * time.Minute
 
 var (
@@ -23,9 +25,9 @@ var (
 	errUnmounted  = errors.New("the upload has outlasted its mount")
 )
 
-// AwaitUploads waits until no close, fsync or rename is running, so that the next process need not
-// repeat one. The mount must keep serving requests meanwhile. It gives up, with an error that wraps the
-// cause, when ctx is done or a close is waiting after a failure.
+// AwaitUploads waits until no close, fsync or rename is running, so that the next daemon need not repeat one after a
+// handover. The mount must keep serving requests meanwhile. AwaitUploads fails if ctx is done, or if a close is
+// retrying a failed store. The error wraps the cause.
 func (f *FS) AwaitUploads(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -69,12 +71,12 @@ func (f *FS) Drain(ctx context.Context) error {
 	}
 }
 
-// unfinished reports whether only a close can store the changes of the node.
+// unfinished reports whether the node has changes that will not be stored until a writer closes it.
 func (s state) unfinished() bool { return s.Writing && s.unsaved() && !s.Log }
 
-// End stores the logs and closed files of a mount that no process will resume, and treats its other writers as
-// killed. It repeats failed stores until shortly after ctx is done, and at most for UnmountedRetryTime
-// plus the time of the uploads. What it cannot store stays on the disk; see [file.acknowledge].
+// End finishes a mount that no process will resume. It stores the logs and the closed files, and treats the writers of
+// all other files as killed. It retries failed stores until shortly after ctx is done, and at most for
+// UnmountedRetryTime plus the upload time. Files that it cannot store stay on the local disk; see [file.acknowledge].
 // No request may be running.
 func (f *FS) End(ctx context.Context) {
 	f.background.Wait()
@@ -113,7 +115,8 @@ func (f *FS) End(ctx context.Context) {
 	}
 }
 
-// end stores the file if that needs no close, and then drops it. After an error, the call must be repeated.
+// end stores the file if it can be stored without a close, and then invalidates its node. After an error, the call must
+// be repeated.
 func (f file) end(ctx context.Context) error {
 	cause := errMountEnded
 	if f.current().needsNoClose() {

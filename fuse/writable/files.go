@@ -103,9 +103,9 @@ func (f files) createNode(in *gofuse.CreateIn, key string) (*node, error) {
 	return n, err
 }
 
-// createMode returns the permissions of a new node. If the mount's default mode lets the group or
-// others write, the umask does not take that from those who may read: they could write through any
-// other mount, which does not know the mode. Private and read-only nodes stay so.
+// createMode returns the permissions of a new node. If the mount's default mode lets the group or others write, those
+// who may read the node may also write it, despite the umask. They could do so anyway through any other mount, which
+// does not know the mode. Private and read-only nodes keep their mode.
 func createMode(masked, umask, defaultMode uint32) uint32 {
 	const ownerWrite, sharedRead = 0o200, 0o044
 	mode := masked & 0o777

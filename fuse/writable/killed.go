@@ -8,8 +8,8 @@ import (
 	"github.com/shardwell/shardwell/fuse/writable/pattern"
 )
 
-// These bound the wait of a killed process for an origin that neither answers nor fails. The rate is what each of
-// 100 ranks gets of a 1 Gbit/s link, and maxKilledWait covers 70 GB on one stream to S3.
+// These constants limit how long a killed process waits for an origin that neither responds nor fails. The rate is one
+// rank's share of a 1 Gbit/s link among 100 ranks. maxKilledWait is enough for 70 GB on one stream to S3.
 const (
 	minKilledWait           = 2 * time.Second
 	maxKilledWait           = 15 * time.Minute
@@ -40,8 +40,9 @@ func (c *core) HoldsKilled(id uint64, since time.Time) bool {
 
 func isAuthor(w *writer) bool { return w.Stake == author }
 
-// markKilled sets state.Torn if a killed writer has written data or cut off stored bytes. It also sets state.Killed
-// if no author survives and the changes are to be stored. A kill that ends a failing close abandons any file but a log.
+// markKilled records the effect of a kill on the file. It sets state.Torn if a killed writer has written data or
+// truncated stored bytes. It also sets state.Killed, so that the changes are stored, if all authors are dead and the
+// file survives kills. If a close was already failing, it sets state.Killed only for a log.
 func (f file) markKilled(killed []*writer) {
 	s := f.current()
 	tears := func(w *writer) bool { return isAuthor(w) || w.Stake == truncator && s.StoredSize > 0 }
@@ -59,9 +60,10 @@ func (f file) markKilled(killed []*writer) {
 	}
 }
 
-// prepareEmpty precedes the store of an empty file by a close. The closing process may have opened the file for a
-// child, as in "program >model.pt", which has been killed before its first byte or may yet be. A checkpoint whose
-// child is known to be dead gives errKilled. Otherwise the previous version is copied, if the origin allows that.
+// prepareEmpty is called before a close stores an empty file. The closing process may have opened the file for a child,
+// as in "program >model.pt", and the child may be killed before it writes. If the child is known to be dead and the
+// file is a checkpoint, prepareEmpty returns errKilled. Otherwise it keeps a copy of the previous version, if the
+// origin allows that.
 func (f file) prepareEmpty(ctx context.Context) error {
 	if err := f.settle(ctx); err != nil {
 		return err
@@ -104,7 +106,8 @@ func (f file) removeKilled(ctx context.Context, killed []*writer) error {
 	return f.conclude(nil)
 }
 
-// removeVanished is removeKilled for processes that have ended already, and so may have a successor.
+// removeVanished is like removeKilled for processes that have already exited. A restarted job may be writing the same
+// file by now, so their changes are stored as a late upload.
 func (f file) removeVanished(killed []*writer) error {
 	f.markKilled(killed)
 	if f.current().Killed && f.current().unsaved() {

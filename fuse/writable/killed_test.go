@@ -34,7 +34,8 @@ func (m *mount) wantCopies(glob string, want ...string) {
 	}
 }
 
-// After random changes and a kill, the origin equals a disk, and the stored bytes are in the file or in a copy.
+// After random changes and a kill, the origin must have the same content as a local file would. The previous version
+// must survive, either as the start of the file or in a copy.
 func TestKillDestroysNoStoredByte(t *testing.T) {
 	m := newMount(t)
 	t.Log("seed", *seed)
@@ -205,7 +206,8 @@ os.rename("f", "g")`).Run())
 	m.wantCopies("previous-*", "good")
 }
 
-// A job is killed during an outage, and its successor before its first byte.
+// A job is killed during an outage. The restarted job truncates the file and is killed before it writes. The stored
+// version must stay, and the first job's data must be set aside.
 func TestTruncationSetsPendingUploadAside(t *testing.T) {
 	m := newMount(t)
 	m.ok(os.WriteFile(m.origin+"f", []byte("good"), 0o644))
@@ -244,7 +246,7 @@ func TestKillDuringHealthyCloseStores(t *testing.T) {
 	m.wantStored("f", "\x00")
 }
 
-// The syncs make the timer notice the kill before the close does.
+// Frequent progress queries make the log timer notice the kill before the close does.
 func TestKillDuringFailingCloseAbandons(t *testing.T) {
 	m := newMount(t)
 	m.setFault(deny)
@@ -261,7 +263,8 @@ func TestKillDuringFailingCloseAbandons(t *testing.T) {
 	m.wantCopies("*.killed", "\x00")
 }
 
-// The successor opens the file before the late upload, on the same mount or on another, and closes it afterwards.
+// A restarted job opens the file before the killed job's data is uploaded, on the same mount or on another one. It
+// closes the file afterwards, and its version must win.
 func TestSuccessorReplacesLateUpload(t *testing.T) {
 	for _, isElsewhere := range []bool{false, true} {
 		m := newMount(t)

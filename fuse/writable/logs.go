@@ -30,7 +30,7 @@ const (
 	parallelLogs = 16
 )
 
-// An urgency says whether an awaited log observes retryBytesPerSecond.
+// An urgency says whether the retries of a log that a caller is waiting for are limited by retryBytesPerSecond.
 type urgency int
 
 const (
@@ -126,7 +126,8 @@ func (f file) endDeferral() {
 	f.fs.nodes.forget(f.current().ID, 1)
 }
 
-// needsTimer reports whether a sync must have the file stored or set aside, because no close may follow.
+// needsTimer reports whether a sync must ask the timer to store the file or set it aside, because it may never be
+// closed.
 func (s state) needsTimer() bool { return s.needsNoClose() || s.isOrphan() }
 
 // requestSync makes the timer handle the current changes at once.
@@ -168,8 +169,8 @@ func (c *core) AwaitLogs(ctx context.Context, grace time.Duration) error {
 	return nil
 }
 
-// A logUploader is the timer, which stores logs without a request from their writers. It treats the file of a
-// killed writer as a log once the first store has failed.
+// A logUploader stores logs periodically, without a request from their writers. Other comments call it the timer. It
+// also retries the store of a killed writer's file after the first attempt has failed.
 type logUploader struct{ *core }
 
 // tendFiles periodically stores logs and removes dead writers, until ctx is done.
@@ -200,7 +201,8 @@ func (l logUploader) forEachOpen(visit func(*node)) {
 	_ = group.Wait() // there are no errors
 }
 
-// tidy ends what no request will end. storeErr is the result of storeLog.
+// tidy cleans up what no request will: it discards changes that can never be stored, and removes dead writers. storeErr
+// is the result of storeLog.
 func (l logUploader) tidy(n *node, storeErr error) {
 	defer l.lockNode(l.nodes.state(n).ID)()
 	if !n.content.TryLock() { // a long upload must not delay the logs

@@ -56,7 +56,7 @@ func (r resolver) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out
 	})
 }
 
-// query returns the current entry of key, or nil if the known node can stand for it.
+// query returns the current entry of key, or nil if the known node is still valid.
 func (r resolver) query(h *gofuse.InHeader, key string, known state) (*entry, confirmation, error) {
 	if known.local() {
 		return nil, confirmation{}, nil
@@ -132,8 +132,8 @@ func (c *core) findDirTime(ctx context.Context, key string, known state, e *entr
 	return err
 }
 
-// beginConfirmation precedes a request for a name that may be a directory, so that a later removal changes the
-// generation.
+// beginConfirmation records the time and the cluster's generation. Call it before looking up a name that may be a
+// directory, so that a concurrent removal invalidates the result.
 func (c *core) beginConfirmation(ctx context.Context, known state) confirmation {
 	now := confirmation{at: time.Now()}
 	if c.cfg.Bucket.IsObjectStore() && (known.ID == 0 || known.isDir()) {

@@ -308,8 +308,8 @@ func (f file) truncate(w *writer, size uint64) error {
 	return f.modify(int64(size), func(s *staging.File) error { return s.Truncate(f.fs.ctx, int64(size)) })
 }
 
-// startOver precedes a truncation to zero, after which the content owes nothing to earlier writers. A killed writer's
-// data that awaits its upload is set aside, because the new content may never be stored.
+// startOver is called before a truncation to zero, and resets the state that earlier writers have left. If a killed
+// writer's data is still waiting for upload, it is set aside, because the new content may never be stored.
 func (f file) startOver() error {
 	if s := f.current(); s.Killed && s.unsaved() {
 		if err := f.rememberAttempt(); err != nil { // needs the staging file, which recordLoss takes

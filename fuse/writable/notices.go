@@ -15,7 +15,8 @@ import (
 const (
 	// maxReopened bounds notices.reopened. It covers several files for each process of a node.
 	maxReopened = 1024
-	// minRepeatedUploads is more than a script makes that builds a file in a few steps.
+	// minRepeatedUploads is how often a file must be uploaded to get a notice. A script that builds a file in a few
+	// steps stays below it.
 	minRepeatedUploads = 10
 	// maxNamedReopened is enough to show the pattern of the names.
 	maxNamedReopened = 3
@@ -64,7 +65,8 @@ func (c *core) noteKilled(text string) {
 	n.killed = slices.Insert(n.killed[:min(len(n.killed), maxNamedLosses-1)], 0, text)
 }
 
-// noteClosed counts the upload by a close of a file whose state was s before. It requires the file's content lock.
+// noteClosed counts a close that uploaded a whole file because of an append. s is the state before the upload. It
+// requires the file's content lock.
 func (c *core) noteClosed(s state) {
 	if !s.unsaved() || !s.Appended || s.StoredSize == 0 || c.isLazy(s) {
 		return

@@ -44,8 +44,8 @@ func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objsto
 	}
 }
 
-// put replaces target with content. An object that differs from target is no conflict if it has the
-// same content or that of an earlier attempt, or if it is the late upload of a killed writer.
+// put replaces target with content. Finding another version at the key is a conflict, unless that version has the same
+// content, has the content of the earlier attempt, or is the late upload of a killed writer.
 func (o objectWriter) put(
 	ctx context.Context, content *staging.File, target objstore.Info, earlier attempt,
 ) (info objstore.Info, err error) {

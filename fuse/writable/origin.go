@@ -17,7 +17,7 @@ import (
 const (
 	// maxDirEntries bounds the memory of an open directory.
 	maxDirEntries = 1 << 20
-	// maxLongerNames bounds the listing of statNew. Few names are the start of more names than this.
+	// maxLongerNames bounds the listing of statNew. A name is rarely a prefix of more names than this.
 	maxLongerNames = 100
 )
 
@@ -100,8 +100,8 @@ type entry struct {
 	linkTarget string // if the file is a symbolic link
 }
 
-// refresh updates a node that matches e. That of a link loses its target in a restart, and that of a directory
-// outlives a removal and re-creation on another mount.
+// refresh updates a node that matches e. This restores a link's target after a restart, and updates the time of a
+// directory that another mount has removed and created again.
 func (e entry) refresh(s *state) {
 	s.linkTarget = e.linkTarget
 	if e.Kind != tree.Dir || e.ModTime.IsZero() || e.ModTime.UnixNano() == s.OriginTime {

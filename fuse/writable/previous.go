@@ -16,7 +16,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// The store of a killed writer's file must harm neither the version before it nor the one after it. Two kinds of
+// Storing a killed writer's file must neither destroy the previous version nor make the next writer fail. Two kinds of
 // files in UnsavedDir ensure that. See "Killed writers" in docs/design/writes.md.
 const (
 	previousPrefix = "previous-" // the copy of a replaced version
@@ -196,7 +196,8 @@ func (o objectWriter) announceLate(ctx context.Context, key string, content *sta
 	return nil
 }
 
-// displaceLate reports whether found is a late upload, which the caller may then replace because it has been copied.
+// displaceLate reports whether found is the late upload of a killed writer. If so, it copies found to UnsavedDir, and
+// the caller may overwrite it.
 func (o objectWriter) displaceLate(ctx context.Context, found foundObject) (bool, error) {
 	prefix := o.lateKeyPrefix(found.Key, found.Size)
 	page, _, err := o.cfg.Metadata.List(ctx, o.origin.query(), objstore.ListRequest{Prefix: prefix, Delimiter: "/"})

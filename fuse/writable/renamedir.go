@@ -110,8 +110,8 @@ func (r renamer) finishRename(dir *node, to string, moves []objstore.Moved, move
 	return nil
 }
 
-// updateCache moves the cached content of a directory. After maxCacheWait it leaves the rest to the
-// background, unless an earlier rename is still there.
+// updateCache moves the cached content of a directory. After maxCacheWait it continues in the background, unless the
+// update for an earlier rename is still running there.
 func (r renamer) updateCache(moves []objstore.Moved) {
 	update := func() {
 		var updates errgroup.Group

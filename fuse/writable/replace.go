@@ -12,15 +12,16 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// These limits tell a writer that races with another from one that has been cut off and has a successor by now. See
-// "The last writer wins" in docs/design/writes.md.
+// These limits distinguish a writer that races with another one from a stalled writer whose job has been restarted.
+// Only the former may overwrite the other's version. See "The last writer wins" in docs/design/writes.md.
 const (
 	// maxReplaceAge limits the time from the open to the close, in addition to maxStoreTime.
 	maxReplaceAge = 30 * time.Second
 	// maxRaceAge limits that time for a close that keeps no copy of what it replaces. With a slightly later open,
 	// its writer would have overwritten the same version without any conflict.
 	maxRaceAge = 2 * time.Second
-	// maxPromptStore limits a store, in addition to maxStoreTime. It is less than a silent origin takes to fail one.
+	// maxPromptStore limits the duration of a store, in addition to maxStoreTime. It is shorter than the timeout for an
+	// origin that does not respond.
 	maxPromptStore = 10 * time.Second
 	// maxPromptRetry limits a store that has had an error. S3 answers simultaneous writes of one key with errors.
 	maxPromptRetry = 2 * time.Second
@@ -33,8 +34,8 @@ const (
 	maxRacePause = 5 * time.Second
 )
 
-// A replaceRule reports whether a store that has lost to the version current may overwrite that. took is the time
-// that the store and the search for current have taken.
+// A replaceRule reports whether a store that conflicted with the version current may overwrite it. took is the time
+// spent on the store and on looking up current.
 type replaceRule func(current objstore.Info, took time.Duration) bool
 
 // replace calls store, which overwrites target. If another mount has changed that name first, and a rule that is
@@ -95,7 +96,8 @@ func (c closing) rule(ctx context.Context) replaceRule {
 // age returns the time from the open to the close. It is decades if the writer has not opened the file to replace it.
 func (c closing) age() time.Duration { return c.started.Sub(time.Unix(0, c.writer.TruncatedAt)) }
 
-// mayReplace reports whether the close stores a whole new file, and is still prompt after a step that took so long.
+// mayReplace reports whether the close may overwrite another mount's version. It must store a complete new file, and
+// neither the file's age nor took, the duration of the last step, may exceed the limits above.
 func (c closing) mayReplace(took time.Duration) bool {
 	s := c.fs.nodes.state(c.node)
 	if s.Log || s.Torn || c.age() > maxReplaceAge+maxStoreTime(s.Size) {

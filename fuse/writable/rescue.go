@@ -15,13 +15,14 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// UnsavedDir is the directory at the root of a mount that gets the files of killed writers, the versions that they
-// replace, and the losers of conflicts. Listings omit it, because
-// a job that resumes or prunes would take it for its own.
+// UnsavedDir is a directory at the root of a mount. It receives the files of killed writers, the versions that those
+// files replace, and the losing versions of conflicts. Listings omit it, so that a job does not mistake it for a
+// checkpoint to resume from or delete.
 const UnsavedDir = ".shardwell-unsaved"
 
 const (
-	// maxRescuedBytes covers tables and shards. A larger file is likely half a checkpoint, and of no use.
+	// maxRescuedBytes is the largest file that is copied to UnsavedDir. It is enough for tables and shards. A larger
+	// file is probably an incomplete checkpoint, which is useless.
 	maxRescuedBytes = 1 << 30
 	// maxUnsavedFiles and maxUnsavedBytes bound UnsavedDir. One page lists it.
 	maxUnsavedFiles = 256
@@ -45,8 +46,8 @@ func unsavedName(path string) string {
 	return time.Now().UTC().Format(unsavedTimeLayout) + path[max(0, len(path)-maxRescuedPathBytes):]
 }
 
-// acknowledge is called when the changes have no writer left to wait for their store. The node's disk then
-// keeps them if they reach neither their name nor UnsavedDir, even if the daemon is killed.
+// acknowledge marks changes that no writer is waiting for any more. If they can be stored neither under their name nor
+// in UnsavedDir, they stay on the node's disk, even if the daemon is killed.
 func (f file) acknowledge() {
 	s := f.current()
 	if f.staged == nil || !s.unsaved() {
@@ -134,9 +135,9 @@ type privateDirMaker interface {
 	MakePrivateDir(dir string) (objstore.Writer, error)
 }
 
-// trim looks at the files that start with prefix and for which counts is true. It deletes those with the lowest names
-// until the others are within the bounds. If that takes more than maxTrimmed deletions, it makes a random selection
-// of them and fails.
+// trim deletes files, lowest names first, until the rest are within the bounds files and bytes. It considers only the
+// files that start with prefix and for which counts is true. If that needs more than maxTrimmed deletions, it makes a
+// random selection of them and returns an error.
 func (o origin) trim(
 	ctx context.Context, w objstore.Namespace, prefix string, files int, bytes int64,
 	counts func(index int, file objstore.Info) bool,

@@ -31,7 +31,7 @@ const (
 type Source struct {
 	Key    string        // of the file
 	Object objstore.Info // may have another key
-	// Detachable is set if a reader may bypass this file system and miss later changes.
+	// Detachable is set if the file may be read with passthrough. Such a reader does not see later changes.
 	Detachable bool
 
 	version string
@@ -81,8 +81,8 @@ func (ss sources) IsCurrent(id uint64, source Source) bool {
 	return source.version != "" && s.version == source.version && s.key == source.Key && !s.Dirty && !s.Failed
 }
 
-// Replace makes the next lookup of a file return a new node, which is not detachable until it has
-// been stored. The old node keeps its content.
+// Replace detaches a node from its name, so that the next lookup creates a new node. The old node keeps its content.
+// The new one is not [Source.Detachable] until it has been stored.
 func (ss sources) Replace(id uint64) {
 	n := ss.nodes.get(id)
 	if n == nil {
@@ -96,7 +96,7 @@ func (ss sources) Replace(id uint64) {
 	})
 }
 
-// inherit copies the attributes that exist only in a node from the one that s replaces.
+// inherit copies to s the attributes that the origin does not store, from the node that s replaces.
 func (t *table) inherit(s *state) {
 	old, ok := t.replaced.Peek(s.key)
 	if ok && !s.isDir() && t.cfg.sameVersion(old.version, s.version) {

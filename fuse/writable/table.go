@@ -350,7 +350,7 @@ func (t *table) resolve(key string, before state, e *entry) (*node, error) {
 	case e.linkTarget != "":
 		return t.add(key, *e)
 	case now.changing() && e.Kind == tree.File && e.Size == now.StoredSize && t.cfg.writeBehind() != Immediate:
-		// The new tag may only mean that the version has been uploaded. A second node would split the writers.
+		// The new tag may only mean that the version has been uploaded. Keep the node, so that all writers share one.
 	case e.Kind != 0:
 		return t.add(key, *e)
 	default:

@@ -10,7 +10,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// maxFollowedBytes bounds what followUpload downloads of a file without writers: 0.2 s on one stream from S3.
+// maxFollowedBytes is the largest file without writers that followUpload downloads. That takes 0.2 s from S3.
 const maxFollowedBytes = 16 << 20
 
 // followUpload gives a node the tag of e if e is the uploaded form of the node's version. A [WriteBehind] forgets

@@ -95,7 +95,7 @@ type Config struct {
 	Cluster  Cluster
 	Open     func(name string, source objstore.Info) (Reader, error)
 
-	// LazyAppends names the files whose closes may leave appends to the timer.
+	// LazyAppends matches the files whose close may return before appended data is stored. A timer stores it later.
 	LazyAppends pattern.List
 	// AtomicFiles names the files that keep their previous version if their writers are killed.
 	AtomicFiles pattern.List

@@ -25,8 +25,8 @@ type Progress struct {
 	Changes int    `json:"changes"`
 	Bytes   int64  `json:"bytes"`
 	Error   string `json:"error,omitempty"` // why the upload is stuck
-	// Fatal says why the mount cannot store or follow changes any more, and what to do. Changes is then 1.
-	// In place of the next result without changes, it also names the files that were not saved.
+	// Fatal says why the mount cannot store or follow changes any more, and what to do. Changes is then 1. If files
+	// were not saved, the next result that would report no changes names them here instead.
 	Fatal string `json:"fatal,omitempty"`
 	// Archive is the URI of the mount's archive, if it has one. The changes are then those that it lacks.
 	Archive string `json:"archive,omitempty"`
@@ -55,7 +55,7 @@ type Unlinker interface {
 	Unlink(context.Context, objstore.Info) error
 }
 
-// Immediate is the WriteBehind of the other backends.
+// Immediate is the WriteBehind of a [Backend] that acknowledges a change only once the origin has it.
 var Immediate WriteBehind = immediate{}
 
 type immediate struct{}

@@ -26,8 +26,8 @@ const (
 	departed      // has closed the file, which is being stored in the background
 )
 
-// A stake is a writer's part in the changes that are not stored. An opener takes over the stake of
-// an heir that leaves, if that is greater.
+// A stake says how much a writer has contributed to the changes that are not stored yet. When an heir closes the file,
+// the opener of its handle gets the greater of their two stakes.
 type stake uint8
 
 const (
@@ -41,7 +41,7 @@ const (
 type writerState struct {
 	Node, Handle uint64
 	Process      uint32
-	// Surplus is an upper bound for the handles of the file that the process has inherited and is no writer of.
+	// Surplus is an upper bound on the file's handles that the process has inherited without being their writer.
 	Surplus int32
 	Role    role
 	Stake   stake
@@ -175,8 +175,9 @@ func (f file) flush(ctx context.Context, handle uint64, id, thread uint32) (clos
 	return closings, nil
 }
 
-// holdsAllHandles reports whether a process with the given writers and remaining descriptors has certainly closed only
-// a duplicate. /proc does not show the handle of a descriptor, so the handles can only be counted.
+// holdsAllHandles reports whether a process certainly still holds all its handles, and so has closed only a duplicate
+// descriptor. own lists its writers and held its remaining descriptors. /proc does not show the handle of a descriptor,
+// so the handles can only be counted.
 func (f file) holdsAllHandles(thread uint32, own []*writer, held []int) bool {
 	handles := len(own) + int(own[len(own)-1].Surplus)
 	count := func() int { return process.MinOpens(thread, held) }

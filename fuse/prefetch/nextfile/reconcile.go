@@ -47,8 +47,7 @@ func (x *Prefetcher) reconcile(ctx context.Context, now time.Time) {
 	}
 }
 
-// A reach holds the overruns that continue in one list of files, in bytes. The workers that share a plan
-// have one each.
+// A reach holds, for each reader of one list of files, how many bytes its lookahead extends past its current file.
 type reach []int64
 
 // take returns how many bytes to fetch of the next file in the list.

@@ -17,8 +17,8 @@ import (
 const (
 	// MinBytes is the distance of a reader that has consumed nothing. It covers the largest read.
 	MinBytes = 1 << 20
-	// LoaderBurst is the burstBytes of a data loader. It reads at full speed whenever its queue has room,
-	// although its steady rate may be far below that of one response.
+	// LoaderBurst is the burstBytes argument of [Meter.Distance] for a data loader. A loader reads in bursts whenever
+	// its queue has room, although its average rate may be far below that of one response.
 	LoaderBurst = 4 << 20
 	// maxSpeedup bounds how much faster a reader is assumed to be if it no longer has to wait.
 	maxSpeedup = 32
@@ -71,11 +71,10 @@ func (m *Meter) Wait(start, now time.Time, c chunk.Conditions) {
 // Starved reports whether the reader has recently spent most of its time in waits that count.
 func (m *Meter) Starved() bool { return m.waiting > m.elapsed/2 }
 
-// Distance returns how many bytes to request ahead of the reader: what it consumed in the last horizon. A
-// reader that is faster than one response would catch up with it, and so gets a head start.
-//
-// A starved reader gets what it would have consumed without waiting. Both additions leave out the first
-// burstBytes; see [LoaderBurst].
+// Distance returns how many bytes to request ahead of the reader. The base is what it consumed in the last horizon. A
+// reader that is faster than a single response gets more, so that it does not catch up with that response. A starved
+// reader gets what it would have consumed without waiting. These two increases ignore the first burstBytes that were
+// consumed; see [LoaderBurst].
 func (m *Meter) Distance(c chunk.Conditions, burstBytes int64) int64 {
 	sustained := m.bytes - float64(burstBytes)
 	duringTransfer := int64(sustained * float64(c.TransferTime) / float64(c.Horizon))
@@ -87,6 +86,6 @@ func (m *Meter) Distance(c chunk.Conditions, burstBytes int64) int64 {
 	return MinBytes + distance
 }
 
-// Limit returns the largest useful distance: twice what the node may have in flight. The reader then
-// continues through a response that takes several times as long as usual.
+// Limit returns the largest useful distance in bytes, which is twice what the node may have in flight. It is enough to
+// keep the reader busy while one response takes several times as long as usual.
 func Limit(c chunk.Conditions) int64 { return 2 * c.Requests * c.RequestBytes }

@@ -27,7 +27,8 @@ type Observer interface {
 	Changing(off, end int64)
 	// Wrote is called after the bytes [off, end) were written to a file that now has the given size.
 	Wrote(off, end, size int64)
-	// Close is called before the file is closed. If it is detached, the next process is waiting.
+	// Close is called before the file is closed. detached is set if the file is being handed over to the next process,
+	// which is waiting for it.
 	Close(detached bool)
 }
 
@@ -82,8 +83,8 @@ func (a *Area) Create(tenant string) (*File, error) {
 // createOn returns an empty file without a name, and its charge.
 func (a *Area) createOn(disk Disk, tenant string) (*os.File, *space, error) {
 	s := a.newSpace(disk, tenant)
-	// Only the first change waits: callers of Create may hold a lock that other tenants need, and restoring
-	// a file must not depend on eviction.
+	// Do not wait for space here; the first change does that. Callers of Create may hold a lock that other tenants
+	// need, and restoring a file must not depend on eviction.
 	if err := s.explain(s.files.ChargeShare(0, 1)); err != nil {
 		s.release()
 		return nil, nil, fmt.Errorf("create staging file: %w", err)
@@ -109,7 +110,7 @@ func (f *File) prepare(ctx context.Context, size, n int64) error {
 	}
 	err := f.replaceWithCopy(ctx, size, n, concurrently)
 	if f.frozen.Load() && (errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.ENOSPC)) {
-		// Other copies may have had the space, and each frees as much when it is complete.
+		// Concurrent copies may have taken the space. They free it when they finish, so retry alone.
 		return f.replaceWithCopy(ctx, size, n, alone)
 	}
 	return err

@@ -118,8 +118,8 @@ func (a *Area) openByID(id ID) (Disk, *os.File, error) {
 	return Disk{}, nil, errors.Join(errs...)
 }
 
-// lockNamed locks a persistent file and reports whether others may have it under another name. If not,
-// it removes what an unfinished call has written beyond size.
+// lockNamed locks a persistent file and reports whether it may have another hard link. If not, it removes what an
+// unfinished call has written beyond size.
 func lockNamed(file *os.File, size int64) (frozen bool, err error) {
 	var st unix.Stat_t
 	fd := int(file.Fd())

@@ -26,9 +26,9 @@ const (
 	maxUnsavedShares = 16
 )
 
-// Label marks a persistent file as having acknowledged data. Unless [File.Close] is called, [File.Abandon] or
-// [Area.RemoveOrphans] then keeps it under the first name that it was given. Names must sort by age. Nothing is
-// synced. The errors are those of the file system.
+// Label marks a persistent file as holding acknowledged data. [File.Abandon] and [Area.RemoveOrphans] keep such a file
+// under name instead of deleting it; [File.Close] still deletes it. Only the first call has an effect. Names must sort
+// by age. Nothing is synced. The errors are those of the file system.
 func (f *File) Label(name string) error {
 	if f.tenant != "" {
 		name = filepath.Join("tenant-"+url.PathEscape(f.tenant), name)
