@@ -18,7 +18,7 @@ import (
 // startPollInterval is how often a command checks on a node that another command is starting.
 const startPollInterval = 100 * time.Millisecond
 
-// A background node writes one of these to its parent, or nothing after any other failure.
+// A background node writes one of these bytes to its parent. After any other failure, it writes nothing.
 const (
 	outcomeMounted byte = iota + 1
 	outcomeNotYet       // see mounter.mayWorkLater

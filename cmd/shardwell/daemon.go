@@ -85,14 +85,14 @@ func listenControl(cfg config.Config) (net.Listener, *control.Users, error) {
 	return socket, &control.Users{Listener: users, Allows: cfg.AllowsUser, Admit: policy.AdmitUser}, nil
 }
 
-// describe returns the settings of a node in this process. If its profile is unreadable, its identity
-// matches that of no command.
+// describe returns the settings of a node in this process. If the node's AWS profile is unreadable, the identity in the
+// result matches no command's identity.
 func describe(cfg config.Config) auth.Settings {
 	settings, _ := auth.Describe(cfg)
 	return settings
 }
 
-// currentSettings identifies the credentials again, because the node follows changes to their files.
+// currentSettings returns the start-up settings with the current identity, which changes with the credential files.
 func (d *daemon) currentSettings() auth.Settings {
 	settings := d.settings
 	settings.Identity = describe(d.cfg).Identity
@@ -130,7 +130,7 @@ func (d *daemon) run(ctx context.Context, socket net.Listener) error {
 // idlePollInterval is how often a temporary node checks whether it is still in use.
 const idlePollInterval = time.Second
 
-// retireIfIdle reports whether the node has no clients, mounts or uploads. It then accepts no more clients.
+// retireIfIdle makes the node refuse new clients if it has no clients, mounts or uploads, and reports whether it did.
 func (d *daemon) retireIfIdle() bool {
 	return d.server.RefuseIfIdle(func() bool { return d.node.Mounts() > 0 || d.node.Uploading() })
 }

@@ -100,8 +100,8 @@ func diagnose(ctx context.Context, opts *options, req doctor.Request) (*report.D
 	return preflight(ctx, opts, req)
 }
 
-// diagnoseNode has the running node perform the checks. If it cannot act with this command's
-// settings, that is a finding, and the node checks only itself.
+// diagnoseNode asks the running node to perform the checks. If the node cannot use this command's settings,
+// diagnoseNode adds a finding that says so, and the node checks its own settings instead.
 func diagnoseNode(ctx context.Context, client *control.Client, opts *options, req doctor.Request) (
 	*report.Diagnosis, error) {
 	var request auth.Request
@@ -111,7 +111,7 @@ func diagnoseNode(ctx context.Context, client *control.Client, opts *options, re
 	}
 	if problem == nil {
 		req.Options = request.Options
-		req.Options["sse"] = cfg.SSE // as for a mount, the node's setting is no default
+		req.Options["sse"] = cfg.SSE // as for a mount, the request does not inherit the node's setting
 		req.Options["sseKmsKeyId"] = cfg.SSEKMSKeyID
 		req.Credentials, problem = request.Credentials(ctx)
 	}

@@ -81,8 +81,8 @@ func (i *download) write(p []byte) error {
 	return err
 }
 
-// publish gives the complete download, which is in the file part, its final name. A link that points down cannot
-// lead a later reader or writer of the directory out of it.
+// publish renames the completed temporary file part to its final name. If the object is a symbolic link, publish
+// creates the link instead. It refuses a link that could lead out of the destination directory.
 func (i *download) publish(part, to string) error {
 	root := i.g.root
 	if i.linkTarget == "" {

@@ -29,8 +29,8 @@ import (
 )
 
 const (
-	// maxGetBytes bounds the sizes of the files in flight, and so the node's buffers for them. A large file
-	// counts as half of it, because it already fetches many chunks in parallel.
+	// maxGetBytes limits the total size of the files in flight, which bounds the node's buffers. A file counts as at
+	// most half of the limit, because a large file already fetches many chunks in parallel.
 	maxGetBytes    = 64 << 20
 	maxGetFiles    = 256 // in flight; hides the latency of small files
 	maxGetListings = 32  // directories in flight
@@ -120,7 +120,7 @@ type getter struct {
 	selection  *pattern.Selection // nil without a pattern
 	root       *os.Root
 	allowStale bool
-	notBefore  time.Time // of the metadata that the copy uses; zero leaves that to the options
+	notBefore  time.Time // cached metadata must be this recent; if zero, the options decide
 
 	work     *errgroup.Group     // an error ends the copy
 	inFlight *semaphore.Weighted // of maxGetBytes
@@ -158,7 +158,8 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	stop := g.progress(begin)
 	defer stop()
 	err = g.copyTree(ctx, uri)
-	// uri may be a single object. That needs no list permission, and may be known during an outage.
+	// If the listing failed, uri may still name a single object. Reading one needs no list permission, and its metadata
+	// may be cached during an outage.
 	mayBeObject := !strings.HasSuffix(uri, "/") && strings.Count(uri, "/") > 2
 	outage := g.allowStale && errors.Is(control.Classify(err), control.ErrUnreachable)
 	unlistable := mayBeObject && (outage || errors.Is(err, objstore.ErrPermission))
@@ -193,7 +194,8 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	return err
 }
 
-// openDestination creates and opens dir. A link in a mount could lead anywhere, so it follows none.
+// openDestination creates and opens dir. It refuses a path through a symbolic link that is stored in a mount, because
+// such a link could lead anywhere.
 func openDestination(dir string) (*os.Root, error) {
 	if err := fuse.CheckNoStoredLink(dir); err != nil {
 		return nil, err
@@ -229,8 +231,8 @@ func (g *getter) needsCurrentMetadata(uri string) bool {
 	return !acceptsCached && !fixed
 }
 
-// requestOptions returns the options of a request that is about to be sent. Commands that run at the
-// same time on many nodes still share the responses that arrive after they have started.
+// requestOptions returns the options for the next request, which accept only metadata fetched after g.notBefore.
+// Commands that start at the same time on many nodes can therefore share that metadata.
 func (g *getter) requestOptions() map[string]string {
 	if g.notBefore.IsZero() {
 		return g.options
@@ -255,8 +257,8 @@ func (g *getter) pin(ctx context.Context, uri string) (string, error) {
 	return u.String(), err
 }
 
-// readDir returns the entries that a mount shows in the directory prefix below uri. The selected keys that a
-// mount skips count as failures, except for an empty object that marks a directory of the same name.
+// readDir lists the directory prefix below uri, and returns the entries that a mount would show. If a mount would hide
+// a selected key, readDir records a failure, unless the key is an empty object that marks a directory.
 func (g *getter) readDir(ctx context.Context, uri, prefix string) ([]tree.Entry, error) {
 	var page objstore.Page
 	empty := make(map[string]bool) // by key

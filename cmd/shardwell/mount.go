@@ -102,7 +102,7 @@ func newMounter(s streams, opts *options, uri, dir string, args []string) (*moun
 		return nil, usagef("DIR is empty")
 	}
 	dir = fuse.Canonical(dir)
-	// The node decides about existing Shardwell mounts, including one that has only just appeared.
+	// If dir already has a Shardwell mount, even one that has only just appeared, the node accepts or refuses it.
 	if err := fuse.CheckMountPoint(dir); err != nil && !isMountedOn(dir) {
 		return nil, err
 	}
@@ -122,7 +122,7 @@ func (m *mounter) throughNode(ctx context.Context) error {
 // send asks node to mount with this command's settings, and reports the result.
 func (m *mounter) send(ctx context.Context, node describedNode,
 	call func(context.Context, mount.Request) (mount.Reply, error)) error {
-	// A directory has no endpoint or credentials, so those of the command are for its archive.
+	// A directory origin needs no endpoint or credentials, so the command's settings apply to the archive, if any.
 	request, err := newRequest(ctx, node, m.cfg, cmp.Or(m.cfg.Archive, m.uri))
 	if err != nil {
 		return err
@@ -165,7 +165,7 @@ func (m *mounter) inForeground(ctx context.Context, ready *os.File) error {
 	return m.serve(ctx, stop, d, ready)
 }
 
-// throughTemporaryNode is like inForeground, but allows for another command's node that is starting or stopping.
+// throughTemporaryNode is like inForeground, but uses another command's temporary node if that one starts first.
 func (m *mounter) throughTemporaryNode(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -180,7 +180,7 @@ func (m *mounter) throughTemporaryNode(ctx context.Context) error {
 	return m.send(ctx, client, client.Mount)
 }
 
-// serve mounts through d, and ends d with stop when it is unused.
+// serve mounts through d and waits until d is idle. It then calls stop and waits for d to exit.
 func (m *mounter) serve(ctx context.Context, stop func(), d *daemon, ready *os.File) error {
 	err := m.send(ctx, d, d.node.Mount)
 	if err == nil {

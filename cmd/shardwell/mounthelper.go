@@ -148,11 +148,11 @@ func (m *mounter) retryFromFstab(ctx context.Context, limit time.Duration) error
 	}
 }
 
-// mayWorkLater reports whether err is what a mount meets before the network or the service is up.
+// mayWorkLater reports whether err is typical of a machine whose network or Shardwell service has not started yet.
 func (m *mounter) mayWorkLater(err error) bool {
 	err = control.Classify(err)
 	if errors.Is(err, objstore.ErrCredentials) {
-		// Without a network, instance metadata seems not to exist.
+		// Without a network, the instance metadata service is unreachable, which looks like missing credentials.
 		identity, err := s3.Identify(auth.S3Config(m.cfg.Config).Credentials)
 		return err == nil && identity.Kind == s3.IdentityMachine && os.Getenv("AWS_EC2_METADATA_DISABLED") != "true"
 	}

@@ -25,8 +25,8 @@ import (
 // costs a request.
 const renewInterval = time.Second
 
-// renewerLog returns the log of the renewer that starts with the keys first. The renewer holds a lock
-// on it, so repeating a command does not add a process.
+// renewerLog returns the path of the log file for a renewer whose initial keys are first. The renewer locks that file,
+// so repeating a mount command does not start a second renewer.
 func (m *mounter) renewerLog(first auth.Credentials) (path string, err error) {
 	socket := m.cfg.ControlSocket
 	if unix.Access(filepath.Dir(socket), unix.W_OK) != nil { // a shared node
@@ -36,8 +36,8 @@ func (m *mounter) renewerLog(first auth.Credentials) (path string, err error) {
 	return fmt.Sprintf("%s.renew-%.6x.log", socket, id), err
 }
 
-// startRenewer leaves a process of this user behind that keeps the mount's keys current. The node
-// cannot do that, because it must not read the caller's profiles or run the caller's programs.
+// startRenewer starts a renewer: a background process of this user that keeps the mount's keys current. The node cannot
+// do that, because it must not read the caller's profiles or run the caller's programs.
 func (m *mounter) startRenewer(current auth.Credentials) error {
 	path, err := m.renewerLog(current)
 	if err != nil {

@@ -96,8 +96,8 @@ func (o *warmOptions) addOrigin(uri string) {
 	}
 }
 
-// compareSettings sets o.options, which the node refuses if they select another origin. It refuses
-// another identity itself. A warm-up outlives the command and runs on nodes that never see its keys.
+// compareSettings sets o.options, which the node later refuses if they select another origin. It fails if the command
+// has other credentials than the node, because a warm-up runs on nodes that never see the command's keys.
 func (o *warmOptions) compareSettings(ctx context.Context, node describedNode, cfg config.Resolved) error {
 	o.options = make(map[string]string)
 	for _, scheme := range o.origins {

@@ -155,8 +155,8 @@ func (o *options) load() (config.Resolved, error) {
 	return cfg, err
 }
 
-// resolve is like load, but also applies the AWS variables and profiles and makes paths absolute.
-// Nothing completes the result later.
+// resolve is like load, but also applies the AWS variables and profiles and makes paths absolute. The result is final:
+// no later step fills in settings.
 func (o *options) resolve() (config.Resolved, error) {
 	cfg, err := o.load()
 	if err != nil {

@@ -8,8 +8,8 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 )
 
-// serviceConfigFile is the configuration of shardwell.service. If it exists, the service's socket is
-// the default of all commands, and none of them takes the service's place while it is down.
+// serviceConfigFile is the configuration of shardwell.service. If the file exists, all commands use the service's
+// socket by default, and they do not start a temporary node on it while the service is down.
 const serviceConfigFile = "/etc/shardwell/node.yaml"
 
 var errServiceDown = errors.New("the service that " + serviceConfigFile + " configures is not running")

@@ -70,7 +70,7 @@ func startTemporaryNode(ctx context.Context, s streams, r config.Resolved, uri s
 	settings := describe(r.Config)
 	settings.Temporary = true
 	isSet := func(name string) bool { return r.Source(name).Kind != "default" }
-	cfg := r.WithoutMountOptions()  // they travel with the request, so that later ones do not inherit them
+	cfg := r.WithoutMountOptions()  // each request carries its own, so later mounts do not inherit these
 	cfg.VerifyReads = r.VerifyReads // also configures the disks
 	if len(cfg.CacheDirs) == 0 {
 		dir, err := defaultCacheDir("shardwell")
@@ -120,9 +120,9 @@ func defaultCacheDir(name string) (config.CacheDir, error) {
 	}, nil
 }
 
-// defaultSocket returns the system-wide control socket if the machine has a node there or this user can
-// create one, and a per-user socket otherwise. A user whom the machine's node refuses thus gets an error,
-// and not a private node outside the cluster.
+// defaultSocket returns the system-wide control socket if it exists, a service is configured, or this user may create
+// it. Otherwise it returns a per-user socket. A user whom the machine's node refuses therefore gets an error instead of
+// a private node outside the cluster.
 func defaultSocket() (string, error) {
 	system, configured := serviceSocket()
 	_, err := os.Lstat(system)

@@ -61,7 +61,7 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 	if !m.Ours() {
 		return fmt.Errorf("%s: a file system of type %s is mounted there: use umount(8)", dir, m.Type)
 	}
-	// The kernel lets users remove their own mounts, whatever a node says.
+	// A refusal by the node is final only for another user's mount, because the kernel lets users remove their own.
 	isFinal := func(err error) bool { return errors.Is(err, auth.ErrRefused) && !m.MountedBy(uint32(os.Getuid())) }
 	client, err := control.Dial(ctx, cfg.ControlSocket)
 	if err == nil {

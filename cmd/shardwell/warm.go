@@ -336,7 +336,7 @@ func (o *warmOptions) load(ctx context.Context, s streams, w control.Warmer, act
 		} else {
 			o.showProgress(progress, status)
 		}
-		// A pending warm-up can still be refused, and its result is not kept for a later command.
+		// Detach only once the warm-up is running. A pending one can still be refused, and nobody would see that error.
 		if err == nil && !o.wait && status.Phase == warm.PhaseWarming && status.Objects > 0 {
 			return errDetached
 		}

@@ -13,11 +13,11 @@ import (
 )
 
 const (
-	// maxNamespaceDatasets equals the number that one node coordinates for a namespace, so the nodes
-	// accept every Dataset that the controller does.
+	// maxNamespaceDatasets equals a node's limit on the targets of one namespace, so the nodes accept every Dataset
+	// that the controller accepts.
 	maxNamespaceDatasets = 512
-	// maxSelectorBytes bounds the cached copy of a node selector. It fits a list of 128 node names of
-	// the greatest length. The schema alone allows over 250 KiB.
+	// maxSelectorBytes bounds the cached copy of a node selector. It fits 128 label values of 63 bytes each. The schema
+	// alone allows over 250 KiB.
 	maxSelectorBytes = 12 << 10
 	// stringHeaderBytes is the memory that a string needs besides its content.
 	stringHeaderBytes = 16

@@ -37,10 +37,10 @@ const (
 	pollInterval = 2 * time.Second
 	// jitter spreads the verifications of Datasets that were loaded together.
 	jitter = 0.1
-	// unreachableGrace is how long Ready outlasts failed calls. It covers the restart of the node that was called.
+	// unreachableGrace is how long a Dataset stays Ready while calls to the nodes fail. It covers a node's restart.
 	unreachableGrace = time.Minute
-	// pendingGrace is how long Ready outlasts the change of a Dataset's coordinator, whose successor lists
-	// the source again. That takes about this long for 20 million objects.
+	// pendingGrace is how long a Dataset stays Ready while a new coordinator has no result yet. The new coordinator
+	// must list the source again, which takes about this long for 20 million objects.
 	pendingGrace = 30 * time.Minute
 )
 

@@ -114,8 +114,8 @@ func setVerified(ds *v1alpha1.Dataset, s *warm.Status) {
 	}
 }
 
-// setZonesAdmitted names the refused zones. The details contain free space, which keeps changing, so the message
-// changes only with the zones and their reasons.
+// setZonesAdmitted sets the condition that names the refused zones. It rewrites the message only if those zones or
+// their reasons change, because the details include the free space, which changes constantly.
 func setZonesAdmitted(ds *v1alpha1.Dataset, s *warm.Status) {
 	const condition = v1alpha1.ConditionZonesAdmitted
 	if len(s.ZoneWantedBytes) == 0 {

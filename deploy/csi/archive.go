@@ -7,8 +7,8 @@ import (
 	"github.com/shardwell/shardwell/internal/tenant"
 )
 
-// resolveArchive validates the archive of a volume and makes its URI canonical. It must run before
-// resolveWritable, which hides whether the volume is writable for other Pods.
+// resolveArchive validates the archive of a volume and makes its URI canonical. It must run before resolveWritable,
+// which removes the option writable for a Pod that mounts the volume read-only.
 func resolveArchive(options map[string]string, uri string) (err error) {
 	writable, _ := strconv.ParseBool(options["writable"])
 	switch {
@@ -26,8 +26,8 @@ func resolveArchive(options map[string]string, uri string) (err error) {
 // admit authorizes a volume and sets spec.access. It adds the settings in the Secret to spec.options.
 // context holds all volume attributes, including the kubelet's.
 //
-// A volume with an archive must be allowed both as a volume of its directory, which only the node can
-// reach, and as a writable volume of the archive, to which its credentials and origin options apply.
+// A writable volume with an archive is authorized twice. Its directory is checked with the node's identity. Its archive
+// is checked as a writable volume with the volume's credentials and origin options.
 func admit(p tenant.Policy, spec *volumeSpec, context, secrets map[string]string) error {
 	if spec.options[tenant.OptionArchive] == "" {
 		return admitURI(p, spec, context, secrets)
@@ -48,8 +48,8 @@ func admit(p tenant.Policy, spec *volumeSpec, context, secrets map[string]string
 	return nil
 }
 
-// admitDirectory authorizes a use of spec that does not involve its archive, and removes the options for
-// that.
+// admitDirectory authorizes only the directory of a volume that has an archive. It removes the archive and
+// the S3 options from spec.
 func admitDirectory(p tenant.Policy, spec *volumeSpec) error {
 	delete(spec.options, tenant.OptionArchive)
 	for _, key := range tenant.S3Options {

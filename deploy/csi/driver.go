@@ -1,7 +1,7 @@
 // Package csi implements the CSI Identity and Node services for Shardwell volumes.
 //
-// The driver checks each volume against the administrator's [tenant.Policy], asks the node daemon to mount
-// the dataset, and bind-mounts it read-only into the Pod. Volumes share a daemon mount if they have
+// The driver checks each volume against the administrator's [tenant.Policy], asks the node daemon to mount the dataset,
+// and bind-mounts it into the Pod, read-only unless the volume is writable. Volumes share a daemon mount if they have
 // the same namespace, dataset, credentials and options.
 //
 // Publishing is idempotent, and a failed publish leaves no state. Unpublishing completes within 30

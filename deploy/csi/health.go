@@ -29,7 +29,8 @@ type problem struct {
 	message string
 }
 
-// mountRecreated is no state of the volume, which works again, but of the containers that have the old mount.
+// mountRecreated is reported after a lost mount was recreated. The volume works again, but running containers may
+// still have the old mount.
 var mountRecreated = problem{
 	reason: "MountRecreated",
 	message: "the mount was lost and has been recreated: " +
@@ -53,8 +54,8 @@ func problems(mountEnded bool, wait string, daemonErr error) (all []problem) {
 	return all
 }
 
-// A healthReporter turns the problems of volumes into events of their Pods, because kubelets do not call
-// NodeGetVolumeHealth by default. A problem must last for two checks, so a restart of the daemon causes none.
+// A healthReporter reports the problems of volumes as Pod events, because kubelets do not call NodeGetVolumeHealth by
+// default. It reports only problems that two consecutive checks find, so a daemon restart causes no event.
 type healthReporter struct {
 	volumes *volumes
 	node    string
@@ -114,7 +115,7 @@ func (d *Driver) reporter() *healthReporter {
 	return &healthReporter{volumes: d.volumes, node: d.cfg.NodeID, warn: d.cfg.Warn}
 }
 
-// checkAfterUnpublish reports the files that the Pod of p has lost as it ended, or has left for the node to store.
+// checkAfterUnpublish creates events for the Pod of p if some of its saves have failed or are still waiting.
 func (r *healthReporter) checkAfterUnpublish(ctx context.Context, s *sharedMount, p published) {
 	if p.Pod == "" || r.warn == nil {
 		return
@@ -130,7 +131,7 @@ func (r *healthReporter) checkAfterUnpublish(ctx context.Context, s *sharedMount
 	}
 }
 
-// reportFailedSaves gives the Pods of s an event if the description of its failed saves is new.
+// reportFailedSaves creates an event with the message failed for each Pod of s, unless it was already reported.
 func (r *healthReporter) reportFailedSaves(ctx context.Context, s *sharedMount, failed string) {
 	if failed == "" || s.failedSaves.Load() == failed {
 		return

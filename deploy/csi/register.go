@@ -11,7 +11,7 @@ import (
 	registerapi "k8s.io/kubelet/pkg/apis/pluginregistration/v1"
 )
 
-// reregisterDelay spaces the attempts to register, each of which makes several requests to the API server.
+// reregisterDelay is the time between registration attempts. Each makes several requests to the API server.
 const reregisterDelay = 30 * time.Second
 
 // registrationSocket returns the driver's socket in the kubelet's plugin registry.

@@ -12,7 +12,7 @@ import (
 	"github.com/shardwell/shardwell/internal/tenant"
 )
 
-// reloadInterval is small beside the minute that the kubelet takes to update a mounted ConfigMap.
+// reloadInterval is how often the policy is read. The kubelet takes about a minute to update a mounted ConfigMap.
 const reloadInterval = 5 * time.Second
 
 // errPolicyInvalid becomes an event of a tenant's Pod. It omits the cause, which may quote another tenant's rule.

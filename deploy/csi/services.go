@@ -16,8 +16,8 @@ type nodeService struct {
 	driver *Driver
 }
 
-// NodeGetInfo reads the labels for each registration, because the kubelet refuses a segment that differs from
-// the Node's label. After an error, the driver registers again.
+// NodeGetInfo returns the node's ID, volume limit and topology. It reads the Node's labels on every call, because the
+// kubelet refuses a topology that differs from them. After an error, the driver registers again.
 func (s *nodeService) NodeGetInfo(ctx context.Context, _ *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
 	cfg := &s.driver.cfg
 	topology := Topology()

@@ -100,7 +100,7 @@ type sharedMount struct {
 	supplier    string            // volume that supplied credentials, or ""; guarded by mu
 	last        map[string]string // latest credentials digest by volume; guarded by mu
 	ended       atomic.Bool       // the mount was found disconnected and has not been recreated
-	failedSaves atomic.Value      // the string that the Pods got last
+	failedSaves atomic.Value      // the last such message that was reported to the Pods
 }
 
 // publish mounts a volume at its target. Repeating the call renews its credentials.
@@ -390,8 +390,8 @@ func (v *volumes) unpublish(ctx context.Context, volumeID, target string) error 
 	return nil
 }
 
-// storeLogs stores what a Pod has left to the mount's timer, because other Pods may keep the mount for a long time.
-// A failure must not keep the Pod from ending.
+// storeLogs asks the daemon to upload the mount's log files when a Pod ends, instead of at the next periodic upload.
+// Other Pods may keep the mount for a long time. A failure is only logged, so that the Pod can end.
 func (v *volumes) storeLogs(ctx context.Context, s *sharedMount) {
 	if s.Options["writable"] != "true" {
 		return
@@ -454,8 +454,8 @@ func (v *volumes) leave(ctx context.Context, s *sharedMount, key string) {
 	}
 }
 
-// drop removes an unused mount. If the daemon fails to, drop aborts the connection to release
-// blocked readers, unless the mount is still bound elsewhere.
+// drop removes an unused mount. If the daemon does not unmount it, drop aborts the FUSE connection to release blocked
+// readers. If the mount is still bound elsewhere, drop only detaches it.
 func (v *volumes) drop(ctx context.Context, dir string) error {
 	err := v.daemon.Release(ctx, dir)
 	if err != nil && ctx.Err() == nil {

@@ -43,8 +43,8 @@ type Client struct {
 	watches *dynamic.DynamicClient // without a timeout
 }
 
-// InCluster returns a client that uses the Pod's service account. Each request but a watch times out
-// after 10 seconds. Errors wrap [ErrNotInCluster].
+// InCluster returns a client that uses the Pod's service account. Requests time out after 10 seconds, except for
+// watches. Errors wrap [ErrNotInCluster].
 func InCluster() (*Client, error) {
 	cfg, err := rest.InClusterConfig()
 	if err != nil {

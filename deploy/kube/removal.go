@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// watchLifetime replaces a connection that has died silently. Each renewal costs two small requests.
+	// watchLifetime limits each watch, so that a silently dead connection is replaced. A new watch costs two requests.
 	watchLifetime = 10 * time.Minute
 	// remindInterval is how soon a daemon that has restarted or missed a call learns the Node's state.
 	remindInterval = 5 * time.Second
@@ -33,9 +33,10 @@ var removalTaints = []string{
 	"karpenter.sh/disruption", // before
 }
 
-// FollowRemoval calls setLeaving with whether the named Node is being removed, as soon as that is known and
-// whenever it changes. It repeats the call while the answer is true or the call fails. Errors of the API server
-// are logged and retried, and leave the answer as it was. FollowRemoval returns the cause of ctx.
+// FollowRemoval watches the named Node, and calls setLeaving with true if the Node is being removed and
+// false otherwise. It calls it for the initial state and for each change, and repeats the call every 5 s
+// while the state is true or the call fails. API errors are logged and retried. FollowRemoval runs until ctx
+// is done and returns its cause.
 func FollowRemoval(
 	ctx context.Context, c *Client, name string, setLeaving func(context.Context, bool) error, log *slog.Logger,
 ) error {

@@ -22,8 +22,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// The kubelet presents the token of a volume again on every republish, so tokens that STS accepted
-// are remembered: one per possible mount, for the shortest lifetime that Kubernetes allows.
+// The kubelet resends a volume's token on every republish, so the authorizer caches the tokens that STS has accepted.
+// The cache holds one token per possible mount, for the shortest token lifetime that Kubernetes allows.
 const (
 	maxVerifiedTokens = 1024
 	verifiedTokenTTL  = 10 * time.Minute
@@ -63,19 +63,18 @@ func New(node config.Config, pool *origin.Pool, log *slog.Logger) *Authorizer {
 // same identity from the same credentials, and so share metadata and authorizations.
 func (a *Authorizer) SetSecret(secret []byte) { a.secret.Store(&secret) }
 
-// Authenticate returns the principal of a request for bucket b. It uses creds if they are given,
-// and otherwise the credentials that cfg selects. cfg comes from [Options] and b from [Locate].
-// The principal's bucket names a commit; see [Principal.Resolve]. The caller must close the
-// principal. Incomplete or conflicting credentials and options yield a [config.Error]. Other errors
-// come from the credential source, the token exchange or the Hub.
+// Authenticate returns the principal of a request for bucket b. It uses creds if they are given, and otherwise the
+// credentials that cfg selects. cfg comes from [Options] and b from [Locate]. For the Hub, the principal's bucket names
+// the commit that b's revision resolves to. The caller must close the principal. Incomplete or conflicting credentials
+// and options yield a [config.Error]. Other errors come from the credential source, the token exchange or the Hub.
 func (a *Authorizer) Authenticate(
 	ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket,
 ) (*Principal, error) {
 	return a.authenticate(ctx, cfg, creds, b, true)
 }
 
-// AuthenticateCurrent is like [Authorizer.Authenticate], but fails in an outage of the Hub rather than
-// choose a commit that a branch may have left.
+// AuthenticateCurrent is like [Authorizer.Authenticate], but during a Hub outage it fails instead of using the last
+// known commit of a branch.
 func (a *Authorizer) AuthenticateCurrent(
 	ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket,
 ) (*Principal, error) {
@@ -142,8 +141,8 @@ func (a *Authorizer) Restore(
 	return p, nil
 }
 
-// Scope returns b in the cache scope through which a request with cfg and creds reads on node. It
-// is the bucket of the request's principal, and needs no credential source.
+// Scope returns the [Principal.Bucket] that a request for b with cfg and creds would get on a node with the
+// configuration node. Unlike [Authorizer.Authenticate], it does not contact a credential source.
 func Scope(node, cfg config.Config, creds Credentials, b objstore.Bucket) objstore.Bucket {
 	if !creds.Given() && usesNodeClient(node, cfg, b) {
 		return b
@@ -151,9 +150,11 @@ func Scope(node, cfg config.Config, creds Credentials, b objstore.Bucket) objsto
 	return b.SharedWith(origin.TenantGroup(S3Config(node), S3Config(cfg)))
 }
 
-// usesNodeClient reports whether a request without credentials has the node's identity. Peers use their own
-// options for that identity, so a request that must be signed differently has the node's keys as a tenant.
-// Another CA file or proxy never makes it one, because those decide who receives the signed requests.
+// usesNodeClient reports whether a request without credentials has the node's identity.
+//
+// Peers sign requests for that identity with their own options. A request that must be signed differently is therefore
+// treated as a tenant that has the node's keys. A request with another CA file or proxy is never treated that way,
+// because those settings decide who receives the signed requests.
 func usesNodeClient(node, cfg config.Config, b objstore.Bucket) bool {
 	if S3Config(cfg).Credentials != S3Config(node).Credentials {
 		return false

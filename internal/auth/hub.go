@@ -40,9 +40,9 @@ func (p *Principal) useHubToken(token string) error {
 	return nil
 }
 
-// resolve returns the commit of a Hub bucket name, in the cache scope of p and as recently as
-// cfg.Consistency requires. p must read from the Hub. The errors are those of [objstore.ResolveCommit], or report
-// an outage of the Hub. If staleBranch is set, a branch may have its last known commit in an outage.
+// resolve returns the bucket of the commit that a Hub bucket name refers to, in p's cache scope. p must read from the
+// Hub. cfg.Consistency limits the age of the answer. If staleBranch is set, a branch resolves to its last known commit
+// during an outage. Errors come from [objstore.ResolveCommit] or report an outage.
 func (p *Principal) resolve(
 	ctx context.Context, cfg config.Config, name string, staleBranch bool,
 ) (resolved objstore.Bucket, err error) {
@@ -56,8 +56,8 @@ func (p *Principal) resolve(
 	return resolved, err
 }
 
-// hubMetadata serves the metadata of Hub commits, which needs no revalidation: every response has the age
-// zero. Only the permission expires.
+// hubMetadata serves the metadata of Hub commits. A commit never changes, so every response has age zero, and only the
+// permission to read it expires.
 type hubMetadata struct {
 	source  objstore.Metadata
 	authTTL time.Duration // see Principal.AuthTTL

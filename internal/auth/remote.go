@@ -19,8 +19,8 @@ var remoteOptions = []string{
 	"azureEndpoint", "gcsEndpoint", "sse", "sseKmsKeyId",
 }
 
-// A Remote is all that a peer or the controller can say about how to reach an origin. No field can
-// name a file, a profile, a program or a proxy. The zero value selects the node's settings.
+// A Remote holds the origin settings that a node accepts from a peer or the controller. No field can name a file, a
+// profile, a program or a proxy. The zero value selects the node's settings.
 type Remote struct {
 	Endpoint, Region, Addressing          *string
 	GCSEndpoint, AzureEndpoint            *string
@@ -86,8 +86,8 @@ func override[T any](setting, value *T) {
 // regionPattern keeps a region from changing the host name that it becomes part of.
 var regionPattern = regexp.MustCompile(`^[A-Za-z0-9_-]{0,64}$`)
 
-// Check returns a [config.Error] if a request with r and creds could send the node's own credentials
-// anywhere but to the node's endpoint, or could make an anonymous node use any.
+// Check returns a [config.Error] if the region is malformed, or if a request with r and creds would misuse the node's
+// own credentials. Those may be used only with the node's endpoint and CA, and not on an anonymous node.
 func (r Remote) Check(node config.Config, creds Credentials) error {
 	if r.Region != nil && !regionPattern.MatchString(*r.Region) {
 		return &config.Error{What: fmt.Sprintf("%q is not a region", *r.Region), Do: "use letters, digits, - and _"}

@@ -19,8 +19,8 @@ import (
 type Request struct {
 	// Options is the argument of [Options] on the node.
 	Options map[string]string
-	// MissesWarmData is set if the request carries keys, and the node does not share the data of its
-	// own identity with tenants.
+	// MissesWarmData is true if the request cannot use data that was cached with the node's identity: it carries its
+	// own credentials, and the node does not share its data with tenants.
 	MissesWarmData bool
 
 	hubToken      string
@@ -71,8 +71,9 @@ func NewRequest(cfg config.Resolved, node Settings, u config.URI) (Request, erro
 	return r, nil
 }
 
-// chooseHubToken adds the command's token unless the node has the same. It refuses another Hub, because
-// a node has only one, and a command without a token that would borrow that of another command.
+// chooseHubToken adds the command's Hugging Face token to r unless the node has the same one. It fails if the command
+// selects another Hub, because a node uses only one. It also fails if the command has no token and a temporary node has
+// one, because that token belongs to another command.
 func (r *Request) chooseHubToken(caller, node Settings) error {
 	differs := func(mine, theirs string) bool { return mine != theirs && (mine != "" || node.Temporary) }
 	var what string

@@ -50,8 +50,8 @@ type Settings struct {
 	SameUser bool
 }
 
-// Describe returns the settings of this process, whose resolved configuration is cfg. The error
-// concerns only the Identity field.
+// Describe returns the settings of this process, whose resolved configuration is cfg. After an error, all fields except
+// Identity are still valid.
 func Describe(cfg config.Config) (Settings, error) {
 	hub := hf.ConfigFromEnv()
 	s := Settings{
@@ -74,8 +74,8 @@ var publicOptions = []string{
 	"shareWithTenants",
 }
 
-// Public returns the part of s that a tenant may know. It matches no identity, so a command sends
-// whatever credentials it has.
+// Public returns the part of s that a tenant may know. The result has no identity, so a command that compares itself
+// with it always sends its own credentials.
 func (s Settings) Public() Settings {
 	public := Settings{Options: make(map[string]string), HubEndpoint: s.HubEndpoint}
 	for _, key := range publicOptions {

@@ -22,7 +22,8 @@ func (a *Authorizer) ForgetVersion(identity chunk.Identity, obj chunk.Object) {
 	a.versions.Remove(versionKey{identity, objstore.BucketOf(obj), obj.ID()})
 }
 
-// ForgetVersions drops the authorizations of old versions in every bucket with the [objstore.Bucket.SameName] as b.
+// ForgetVersions drops the authorizations of old versions in all buckets that
+// [objstore.Bucket.SameName] matches with b.
 func (a *Authorizer) ForgetVersions(b objstore.Bucket) {
 	for _, key := range a.versions.Keys() {
 		if key.bucket.SameName(b) {
@@ -31,10 +32,10 @@ func (a *Authorizer) ForgetVersions(b objstore.Bucket) {
 	}
 }
 
-// AuthorizeVersion checks that p may read the object version in info, which need not be current and
-// may come from an untrusted source such as a snapshot manifest. It returns the age of the
-// authorization, at most [Principal.AuthTTL] except as --outage-auth-ttl allows. It does nothing if
-// the former is zero. Of q, it uses Requests and Direct, which also rules out cached authorizations.
+// AuthorizeVersion checks that p may read the object version in info, which need not be current and may come from an
+// untrusted source such as a snapshot manifest. It returns the age of the authorization, which exceeds
+// [Principal.AuthTTL] only during an outage, up to --outage-auth-ttl. It checks nothing if AuthTTL is zero or the
+// object is empty. It uses only q.Requests and q.Direct; Direct bypasses cached authorizations.
 //
 // A current version is authorized by a HEAD through m, which the whole cluster shares. An older one
 // is authorized by a one-byte GET from this node. The error is [objstore.ErrChanged] if the origin

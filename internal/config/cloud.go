@@ -33,9 +33,9 @@ func EndpointKey(scheme string) string { return endpointField(scheme).key() }
 // EndpointOf returns the endpoint for the scheme of an object store.
 func (c Config) EndpointOf(scheme string) string { return endpointField(scheme).value(&c).String() }
 
-// AttributesFor is like [Resolved.Attributes] for a request about u. If u is in an object store, it omits
-// the options of the others, which a file or the environment may set for all commands. A flag for another
-// store yields an *[Error].
+// AttributesFor is like [Resolved.Attributes] for a request about u. If u is in an object store, it omits the options
+// that apply only to other stores, because a file or the environment may set those for all commands. If a flag sets
+// such an option, it returns an *[Error].
 func (r Resolved) AttributesFor(u URI) (map[string]string, error) {
 	attributes := r.Attributes()
 	own := schemeOptions[u.Scheme()]

@@ -114,8 +114,8 @@ func (f field) isBool() bool {
 	return reflect.TypeFor[Config]().Field(f.index).Type.Kind() == reflect.Bool
 }
 
-// set parses texts, which has one element unless the option is a list. Error messages are
-// predicates that the caller appends to the value, such as "is not a size".
+// set parses texts and stores the value in c. texts has one element unless the option is a list. An error message is a
+// phrase such as "is not a size", which the caller appends to the value.
 func (f field) set(c *Config, texts []string) error {
 	v := f.value(c)
 	if !f.isList() {

@@ -16,8 +16,8 @@ import (
 // Bytes is a size in Kubernetes quantity notation, such as 512Mi, 5G or 1024.
 type Bytes int64
 
-// UnmarshalText parses a quantity, which must be a non-negative integer that fits in an int64. An
-// error leaves the value unchanged, and its text continues a sentence that starts with the input.
+// UnmarshalText parses a quantity, which must be a non-negative integer that fits in an int64. An error leaves b
+// unchanged. Its message is a phrase to append to the input, such as "is not a size".
 func (b *Bytes) UnmarshalText(text []byte) error {
 	if !quantity.Match(text) {
 		return errors.New("is not a size; use a value like 512Mi, 100Gi or 5G")
@@ -101,8 +101,8 @@ type CacheDir struct {
 	Budget Bytes // 0 means the available space
 }
 
-// UnmarshalText parses DIR or DIR=SIZE. DIR may contain "=" only if SIZE is present. An error
-// leaves the value unchanged, and its text continues a sentence that starts with the input.
+// UnmarshalText parses DIR or DIR=SIZE. DIR may contain "=" only if SIZE is present. Errors behave like those
+// of [Bytes.UnmarshalText].
 func (c *CacheDir) UnmarshalText(text []byte) error {
 	path, size, found := string(text), "", false
 	if i := strings.LastIndexByte(path, '='); i >= 0 {
@@ -154,8 +154,7 @@ type Consistency struct {
 	TTL  time.Duration // used with [ConsistencyTTL]
 }
 
-// UnmarshalText parses auto, ttl=DURATION, open or immutable. An error leaves the value unchanged, and
-// its text continues a sentence that starts with the input.
+// UnmarshalText parses auto, ttl=DURATION, open or immutable. Errors behave like those of [Bytes.UnmarshalText].
 func (c *Consistency) UnmarshalText(text []byte) error {
 	mode, ttl, found := strings.Cut(string(text), "=")
 	out := Consistency{Mode: mode}
@@ -184,8 +183,8 @@ func (c Consistency) String() string {
 	return c.Mode
 }
 
-// MaxAge returns the maximum age of metadata for a lookup and for an open. In [ConsistencyAuto], a mount
-// keeps the bulk of a large dataset for longer.
+// MaxAge returns the maximum age of metadata for a lookup and for an open. With [ConsistencyAuto], a mount keeps most
+// metadata of a large dataset for longer than this.
 func (c Consistency) MaxAge() (lookup, open time.Duration) {
 	switch c.Mode {
 	case ConsistencyImmutable:
@@ -202,8 +201,7 @@ func (c Consistency) MaxAge() (lookup, open time.Duration) {
 // Mode holds permission bits. Its text form is octal.
 type Mode uint32
 
-// UnmarshalText parses an octal mode. An error leaves the value unchanged, and its text continues a
-// sentence that starts with the input.
+// UnmarshalText parses an octal mode. Errors behave like those of [Bytes.UnmarshalText].
 func (m *Mode) UnmarshalText(text []byte) error {
 	v, err := strconv.ParseUint(strings.TrimPrefix(string(text), "0o"), 8, 32)
 	if err != nil || v > 0o777 {

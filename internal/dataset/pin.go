@@ -83,8 +83,8 @@ func (r *Registry) checkZone(zone Zones, pins []Rule, capacityBytes int64) error
 	return nil
 }
 
-// reservedBytes sorts pins and returns the capacity that they take. A pin shares its data with the pins
-// inside its dataset, including those of other snapshots, so only the larger of the two sizes counts.
+// reservedBytes sorts pins and returns the capacity that they take. A pin shares data with the pins nested in its
+// dataset, even those of other snapshots. It therefore counts its own size or their total, whichever is larger.
 func reservedBytes(pins []Rule) (total int64) {
 	slices.SortFunc(pins, func(a, b Rule) int { return Compare(a.Dataset, b.Dataset) })
 	for len(pins) > 0 {
@@ -98,8 +98,9 @@ func reservedBytes(pins []Rule) (total int64) {
 	return total
 }
 
-// Pin gives all of the administrator's rules the rank [Pinned] for at least ttl, or none of them. It fails if
-// [Registry.CheckPins] does or the table is full. Concurrent calls on different members can overcommit.
+// Pin stores pins as administrator's rules of rank [Pinned] that last at least ttl. It stores all of them or
+// none. It fails if [Registry.CheckPins] fails or the table is full. Concurrent calls on different members can
+// together exceed the capacity.
 func (r *Registry) Pin(ctx context.Context, pins []Rule, ttl time.Duration, capacityBytes map[Zones]int64) error {
 	defer r.commit(ctx)
 	r.mu.Lock()
@@ -110,7 +111,7 @@ func (r *Registry) Pin(ctx context.Context, pins []Rule, ttl time.Duration, capa
 	return r.extend(pins, Pinned, ttl)
 }
 
-// Replicate is like [Registry.Pin] for the rank [Unranked], which takes no capacity.
+// Replicate is like [Registry.Pin], but stores rules of rank [Unranked]. They only add copies and take no capacity.
 func (r *Registry) Replicate(ctx context.Context, rules []Rule, ttl time.Duration) error {
 	defer r.commit(ctx)
 	r.mu.Lock()
@@ -143,10 +144,9 @@ func (r *Registry) commit(ctx context.Context) {
 	r.admin.Flush(ctx, pinFlushTimeout)
 }
 
-// Unpin removes one snapshot's pins of the datasets, or all their pins if snapshot is empty. It
-// also undoes [Registry.Replicate] for the datasets and for anything inside those that are
-// directories, except where a pin of the rule's dataset remains. It affects only the rules that
-// apply to one of the zones.
+// Unpin removes the pins of the datasets that belong to snapshot, or all their pins if snapshot is empty. It also
+// removes the rules of [Registry.Replicate] for each dataset and, if the dataset is a directory, for everything below
+// it. A dataset that is still pinned keeps that rule. Unpin affects only rules that apply to one of the zones.
 func (r *Registry) Unpin(ctx context.Context, datasets []evict.Dataset, snapshot string, zones Zones) {
 	defer r.commit(ctx)
 	r.mu.Lock()

@@ -71,8 +71,8 @@ func (l Layout) CheckChunks(obj chunk.Object, chunks []uint32) error {
 // Alive reports whether m is reachable. It is the usual filter for [Holders].
 func Alive(m *ring.Member) bool { return m.State == ring.Alive }
 
-// LiveHolders returns the IDs of up to n live members that should store the chunks of key. A single copy
-// belongs to the member that readers ask.
+// LiveHolders returns the IDs of up to n live members that should store the chunks of key. If n is 1, that is the
+// acting owner, to which readers send their requests.
 func LiveHolders(t *ring.Table, key ring.Key, n int) []string {
 	if n > 1 {
 		return Holders(t, key, n, Alive)
@@ -83,8 +83,9 @@ func LiveHolders(t *ring.Table, key ring.Key, n int) []string {
 	return nil
 }
 
-// MayHold yields samples of the keys for which a member may be among n [LiveHolders]. Every key that the
-// member holds has a sample with the same holders as the key, in t and in any other table.
+// MayHold yields sample keys that stand for all keys for which the member id is one of n [LiveHolders]. For each such
+// key, some sample has the same holders as the key, both in t and in any other table. Comparing the samples' holders in
+// two tables therefore shows whether a ring change affects the member.
 func MayHold(t *ring.Table, id string, n int) iter.Seq[ring.Key] {
 	return func(yield func(ring.Key) bool) {
 		var buf [2 * MaxReplicas]*ring.Member
@@ -104,8 +105,8 @@ func MayHold(t *ring.Table, id string, n int) iter.Seq[ring.Key] {
 	}
 }
 
-// yieldProbing samples the keys of which some probe falls into the partition that starts at first. The
-// holders of consecutive keys differ only where one of their probes enters another partition.
+// yieldProbing yields samples of the keys that have a replica probe in the partition that starts at first. The holders
+// of adjacent keys differ only where a probe crosses a partition boundary, so it yields one key per crossing.
 func yieldProbing(first ring.Key, yield func(ring.Key) bool) bool {
 	for probe := range ring.Key(replicaProbes) {
 		start := first - probe*probeStride

@@ -55,7 +55,7 @@ func (p *Policy) quotas(obj chunk.Object) (quotas []quota) {
 	return quotas
 }
 
-// replaces reports whether q always retains at least as much of the common objects as other would.
+// replaces reports whether q makes other redundant, because q retains at least as much of the objects they share.
 func (q quota) replaces(other quota) bool {
 	return q.policy == other.policy && q.limit >= other.limit &&
 		(q.limit == math.MaxInt64 || other.dataset.Contains(q.dataset))
@@ -105,8 +105,8 @@ func (l ledger) add(quotas []quota, id chunk.ObjectID, n int64) {
 	}
 }
 
-// protects reports whether an epoch quota covers the object. If other claims have cached more than
-// the quota, it covers the objects without an LRU claim and then those with the lowest IDs. That
+// protects reports whether q is an epoch quota that has room for the object. Overlapping claims can cache more
+// than q allows. q then protects the objects without an LRU claim first, and the rest in order of ID, which
 // needs no state per object.
 func (l ledger) protects(q quota, id chunk.ObjectID) bool {
 	var lower int64

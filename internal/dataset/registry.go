@@ -120,8 +120,8 @@ func (r *Registry) Run(ctx context.Context) {
 	group.Wait()
 }
 
-// update applies the entries that another member has sent, if any. Rules that nobody renews are on disk
-// before it returns.
+// update rebuilds the view after the tables have changed. received holds the entries from another member, if any. If
+// they include an administrator's pin or replication rule, update saves it to disk, because nobody renews those.
 func (r *Registry) update(received []ruleEntry) {
 	r.mu.Lock()
 	r.refresh()
@@ -158,7 +158,7 @@ func (r *Registry) servingZones() Zones {
 	return NewZones(r.cfg.Zone)
 }
 
-// scoped returns a claim as the members see it. The caller holds r.mu.
+// scoped returns claim with its Zones defaulted to the zones that serve this node. The caller holds r.mu.
 func (r *Registry) scoped(claim Rule) Rule {
 	claim.Zones = cmp.Or(claim.Zones, r.serving)
 	return claim
@@ -169,13 +169,13 @@ func newEntry(rule Rule, ttl time.Duration) ruleEntry {
 	return ruleEntry{Key: rule.key(), Value: rule, Version: time.Now().UnixNano(), TTL: ttl}
 }
 
-// Claim holds unnamed rules of rank [InUse] until release is called. They apply to this node at once and
-// reach the other members asynchronously. A claim that exceeds the limits is logged and has no effect,
-// so that one tenant cannot prevent another from mounting. A claim that names no zones applies to those that
-// serve this node, and follows when they change.
+// Claim marks datasets as in use until release is called. Each claim is a rule of rank [InUse] without a Name. It
+// applies to this node at once, and reaches the other members asynchronously. A claim that exceeds the limits is logged
+// and ignored, so that one tenant cannot prevent another from mounting. A claim without Zones applies to whichever
+// zones currently serve this node.
 //
-// Identical claims share one entry, which any holder renews when it is half used. A release shortens
-// the entry, which prompts the remaining holders to renew it.
+// Identical claims share one replicated entry, which any claimant renews after half of its TTL. A release shortens the
+// TTL, which prompts the remaining claimants to renew the entry.
 func (r *Registry) Claim(ctx context.Context, claims ...Rule) (release func()) {
 	var held []Rule
 	r.mu.Lock()
@@ -213,7 +213,8 @@ func (r *Registry) renew(claim Rule) error {
 	return r.lease(claim, ClaimTTL)
 }
 
-// lease sets no version, so that the writes of all holders spread as one.
+// lease writes the entry of claim with the given TTL. The entry has no version, so the writes of all
+// claimants replicate as one.
 func (r *Registry) lease(claim Rule, ttl time.Duration) error {
 	claim = r.scoped(claim)
 	return r.tableOf(claim).Set(ruleEntry{Key: claim.key(), Value: claim, TTL: ttl})

@@ -85,9 +85,9 @@ func (r Rule) pins(obj chunk.Object, zone string) bool {
 
 // pinUsage holds the bytes that each tenant's reservations pin on this node.
 //
-// A reservation covers a prefix but is measured only when it is listed, so a tenant could add objects
-// afterwards and read them. A node therefore ignores the pins of a tenant that has more than its
-// whole limit on that node alone.
+// A reservation covers a prefix, but its size is measured only when the prefix is listed. A tenant could pin more by
+// adding objects afterwards and reading them. A node therefore ignores a tenant's pins if their data on that node alone
+// exceeds the tenant's whole limit.
 type pinUsage map[string]int64
 
 // pinningTenants returns the distinct tenants that have pinned obj.

@@ -35,8 +35,9 @@ func (r Room) Footprint(g chunk.Geometry, obj chunk.Object, dataBytes int64) dis
 	return r.Allocation.Footprint(g, obj, dataBytes)
 }
 
-// Available returns the space that mounted and pinned data outside the given datasets leaves in each
-// cache directory. It extrapolates from a sample if the cache is too large to scan in ten seconds.
+// Available returns the space that a warm-up of the given datasets may use in each cache directory. Mounted and
+// pinned data of other datasets is not available. If the scan takes over ten seconds, Available extrapolates from the
+// part that it has scanned.
 func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) []Room {
 	layout := s.Policy.Layout
 	if s.diskless() {
@@ -61,7 +62,7 @@ func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) []Room 
 	return rooms
 }
 
-// unavailableIn returns the sum of unavailable over a directory.
+// unavailableIn sums [Store.unavailable] over the objects in d. It extrapolates if the scan ends early.
 func (s *Store) unavailableIn(ctx context.Context, d *disk.Dir, room Room, datasets []evict.Dataset) disk.Amount {
 	var total disk.Amount
 	var scanned int64

@@ -17,7 +17,7 @@ type Rule struct {
 	Dataset evict.Dataset
 	// Snapshot, a location and ID, keeps overwritten versions in the dataset from being freed.
 	Snapshot string
-	// Files may be set for a commit, so that the files that it has replaced are not retained.
+	// Files, if set, restricts the rule of a commit to that commit's files, so that replaced files are not retained.
 	Files evict.FileSet
 
 	Tenant string // a namespace or an identity; empty for the administrator
@@ -121,7 +121,7 @@ const (
 	listBytesPerSlot = 2048
 )
 
-// slots returns how often the rule counts against the limits. Tenants choose its length.
+// slots returns how many table slots the rule counts as. Long names take more, because tenants choose them.
 func (r Rule) slots() int {
 	names := len(r.Dataset.Origin) + len(r.Dataset.Bucket) + len(r.Dataset.Prefix) + len(r.Snapshot)
 	return 1 + names/nameBytesPerSlot + (len(r.Members)+len(r.Zones)+len(r.Files))/listBytesPerSlot

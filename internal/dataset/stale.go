@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// The table has one entry for each heapPerStaleVersion of the node's heap, up to maxStaleVersions.
-	// An entry takes at most 1 KiB. Further versions leave by normal eviction.
+	// The table may have one entry per heapPerStaleVersion bytes of heap, up to maxStaleVersions. An entry takes at
+	// most 1 KiB. Versions that do not fit are left to normal eviction.
 	heapPerStaleVersion = 32 << 10
 	maxStaleVersions    = 32 << 10
 	// staleTTL is finite because an overwritten object can be restored with the same ETag.

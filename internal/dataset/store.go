@@ -182,9 +182,9 @@ func (s *Store) DropStale(obj chunk.Object) {
 	}
 }
 
-// Walk calls visit for each at least partly stored object that has a wanted ring key, until visit fails or
-// ctx is done. It also visits every striped object, because those have many keys. Of most other objects, it
-// reads only the file names. It skips unreadable directories and returns the owned bytes in them.
+// Walk calls visit for each fully or partly stored object whose ring key satisfies want, until visit fails or ctx is
+// done. It also visits every striped object, because such an object has many keys. It rejects most other objects by
+// file name, without opening them. It skips unreadable directories and returns the owned bytes in them.
 func (s *Store) Walk(
 	ctx context.Context, want func(ring.Key) bool, visit func(chunk.Object) error,
 ) (unreadable int64, err error) {

@@ -63,7 +63,7 @@ type Scanner struct {
 	mu       sync.Mutex
 	usage    Usage
 	expires  time.Time     // from then on, a request starts a scan
-	outdated time.Time     // from then on, usage no longer stands in for the result of that scan
+	outdated time.Time     // from then on, usage is too old to show while that scan runs
 	done     chan struct{} // closed when the requested scan ends; nil if none is requested
 }
 

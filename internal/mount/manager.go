@@ -33,9 +33,8 @@ import (
 // suspendTimeout limits the wait for a session's in-flight requests during a handover.
 const suspendTimeout = 10 * time.Second
 
-// drainTimeout limits the wait at shutdown for running uploads and, if a mount ends, for its open
-// files. It leaves the node time to leave the cluster within the 30 s after which the process exits
-// by force.
+// drainTimeout limits the wait at shutdown for running uploads, and for the open files of a mount that ends. The
+// process is forced to exit after 30 s, and needs the remaining time to leave the cluster.
 const drainTimeout = 20 * time.Second
 
 // lateUploadTimeout limits the wait for uploads that began while Stop waited for other mounts. Those
@@ -326,8 +325,8 @@ func (mgr *Manager) cleanUp(m *Mount) (err error) {
 	return err
 }
 
-// Invalidate discards the metadata that mounts have cached for keys under prefix, in every bucket with
-// the [objstore.Bucket.SameName] as b. It continues past a mount that fails, and joins the errors.
+// Invalidate discards the metadata that mounts have cached for keys under prefix, in all buckets that
+// [objstore.Bucket.SameName] matches with b. It continues past a mount that fails, and joins the errors.
 func (mgr *Manager) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) error {
 	var errs []error
 	for _, m := range mgr.All() {
@@ -357,7 +356,7 @@ func (mgr *Manager) LongestTTL(immutableTTL time.Duration) (ttl time.Duration) {
 	for _, m := range mgr.All() {
 		switch c := m.Options.Consistency; c.Mode {
 		case config.ConsistencyTTL, config.ConsistencyAuto:
-			_, open := c.MaxAge() // the open of an older bulk entry notices a version that is gone
+			_, open := c.MaxAge() // auto keeps some entries longer, but opening one detects that its version is gone
 			ttl = max(ttl, open)
 		case config.ConsistencyImmutable:
 			ttl = max(ttl, immutableTTL)
@@ -371,13 +370,13 @@ func (mgr *Manager) survivesExit(m *Mount) bool {
 	return mgr.cfg.Keeper.holds(m) && !isClosed(mgr.cfg.Drained) && !m.Session.Served()
 }
 
-// Stop ends the mounts that the keeper does not hold, and hands it the writable ones, whose saves
-// need the cluster. It first waits up to drainTimeout for those saves. The others serve reads until Close.
-// Resume and all requests must have returned, and no new request may start.
+// Stop waits up to drainTimeout for running uploads, and ends the mounts that the keeper does not hold. It hands the
+// other writable mounts to the keeper now, because their saves need the cluster. The other read-only mounts serve reads
+// until Close. Resume and all requests must have returned, and no new request may start.
 func (mgr *Manager) Stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 	defer cancel()
-	// A mount is unavailable from its handover until the next process starts, so none goes before all are ready.
+	// A mount is unavailable from its handover until the next process starts, so wait for all uploads first.
 	mgr.forEachRunning(func(m *Mount) {
 		if mgr.survivesExit(m) {
 			_ = m.Session.AwaitUploads(ctx) // reported below

@@ -23,7 +23,7 @@ func (mgr *Manager) Renew(ctx context.Context, dir string, previous, next auth.C
 // errCannotRenew returns the result of a renewal whose mount was not found.
 func (mgr *Manager) errCannotRenew(notFound error) error {
 	if mgr.Resuming() > 0 {
-		return notFound // it may return
+		return notFound // the mount may still be resuming
 	}
 	return fmt.Errorf("%w: %w", ErrSuperseded, notFound)
 }

@@ -19,7 +19,7 @@ type Request struct {
 	Tenant auth.Tenant
 	// Groups holds the caller's supplementary groups if Tenant is a user. It is set by the server.
 	Groups []int
-	// NewReader is set for a job that begins to use the mount. If the mount exists, it becomes as fresh as a new one.
+	// NewReader is set when a new job starts to use the mount. An existing mount then becomes as fresh as a new one.
 	NewReader bool
 }
 

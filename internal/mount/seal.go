@@ -40,8 +40,8 @@ func (m *Mount) Capabilities() objstore.Capabilities {
 	return m.sealer.capabilities
 }
 
-// SetCapabilities is for [Backend.Prepare]. The value survives a restart and is part of [Mount.Sealed],
-// so that every process that writes for m uses the same conditions.
+// SetCapabilities records the result of the origin probe in [Backend.Prepare]. The value survives a restart and is part
+// of [Mount.Sealed], so that every process that writes for m uses the same conditions.
 func (m *Mount) SetCapabilities(c objstore.Capabilities) {
 	m.sealer.mu.Lock()
 	defer m.sealer.mu.Unlock()
@@ -57,8 +57,8 @@ func (s *sealer) setCredentials(c auth.Credentials) {
 	}
 }
 
-// portable returns the options of the request and its CA, with the path of a tenant's CA replaced by
-// the content. The caller holds s.mu.
+// portable returns the request's options in a form that works on another node. If the request has a tenant's CA file,
+// portable removes the option caFile and returns the file's content as ca. The caller holds s.mu.
 func (s *sealer) portable() (options map[string]string, ca string) {
 	if s.ca == "" {
 		s.ca = auth.TenantCA(s.request.Options["caFile"]) // the driver may remove the file later
@@ -165,9 +165,9 @@ type Unsealer struct {
 	Keys func() [][]byte
 }
 
-// Unseal returns the mount that [Mount.Sealed] describes, without a directory or session. The
-// caller must release its credentials. data may come from a peer, so only an archive and what an
-// [auth.Remote] can carry take effect.
+// Unseal returns the mount that [Mount.Sealed] describes, without a directory or session. The caller must
+// release its credentials. data may come from a peer, so Unseal ignores all options except the archive and
+// the fields of [auth.Remote].
 //
 // It fails if data is malformed, none of the node's keys decrypts it, or its options or credentials are
 // refused.

@@ -20,7 +20,7 @@ const (
 	// releasedIdleTimeout ends a released mount that has no open files. Without it, an unused copy
 	// in another mount namespace would keep the session running forever.
 	releasedIdleTimeout = time.Minute
-	// logGrace lets the store of a log outlast a failed request before an unmount or a drain is refused.
+	// logGrace is how long a failing log upload is retried before an unmount or a drain is refused.
 	logGrace = 3 * time.Second
 )
 
@@ -55,7 +55,7 @@ func (mgr *Manager) Unmount(ctx context.Context, dir string) error {
 	return mgr.awaitEnd(ctx, m)
 }
 
-// AwaitLogs stores the logs of m. It fails if ctx is done or the end of m would lose one.
+// AwaitLogs uploads the log files of m. It fails if ctx is done or a log cannot be stored.
 func (m *Mount) AwaitLogs(ctx context.Context) error {
 	if err := m.Session.AwaitLogs(ctx, logGrace); err != nil {
 		return fmt.Errorf("%s has %w, which stay on its disk if the node stops: %w", m.Dir, ErrUnsavedLogs, err)

@@ -18,8 +18,8 @@ import (
 // maxUserMounts keeps a few users from filling the table of maxMounts.
 const maxUserMounts = 64
 
-// checkUser refuses the mount of a local user that may not be made. It runs before the directory is
-// reserved, so that a user cannot hold up requests for the directories of others.
+// checkUser returns an error if a local user may not mount on m.Dir. It runs before the directory is reserved, so that
+// a user cannot hold up requests for other users' directories.
 func (mgr *Manager) checkUser(m *Mount) error {
 	if m.User == nil {
 		return nil

@@ -94,7 +94,7 @@ func (n *Node) build(keeper *mount.Keeper) error {
 	return nil
 }
 
-// connect makes the calls from earlier to later components possible. Nothing runs yet.
+// connect registers the callbacks with which components call those that were built after them. Nothing runs yet.
 func (n *Node) connect() {
 	n.disks.SetPolicy(n.policy)
 	n.origins.SetObserver(n.grants.Observe)

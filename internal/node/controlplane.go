@@ -132,8 +132,8 @@ func (n *Node) drain(ctx context.Context, report func(*controlpb.DrainReply) err
 	return err
 }
 
-// sealStaging makes the staging area refuse new files, and fails unless its disks show that no acknowledged data is
-// left. The mounts cannot tell, because some may be starting or resuming.
+// sealStaging makes the staging area refuse new files. It fails if the disks may still hold acknowledged data. It
+// checks the disks instead of the mounts, because some mounts may be starting or resuming.
 func (n *Node) sealStaging() error {
 	err := errors.Join(n.staging.Seal(), n.writeback.CheckDrained())
 	if err != nil {

@@ -48,10 +48,9 @@ func diskTier(disks *disk.Set) cache.Tier {
 	return cache.TierOf(disks)
 }
 
-// connectDiskBudget makes the first cache directory provide the budget's disk space. It holds all
-// files that are not cached objects. A node without one keeps them in the temporary directory.
-//
-// Each further directory gets a budget of its own, for staged files.
+// connectDiskBudget charges the node's disk budget to the first cache directory, which holds all files other than
+// cached objects. A node without cache directories uses the temporary directory instead. Each further cache directory
+// gets its own budget, for staged files.
 func (n *Node) connectDiskBudget() {
 	dirs := n.disks.Dirs()
 	if len(dirs) == 0 {
@@ -70,8 +69,8 @@ func (n *Node) connectDiskBudget() {
 // stagingArea returns the area for files that are being written. By default it spans the cache
 // directories.
 //
-// A --staging-dir has its own budget, because it is not part of a cache directory's size. Its floor is
-// the lower one, so a cache on the same file system sees the pressure and shrinks.
+// A --staging-dir has its own budget, because it is not part of a cache directory's size. It may leave less free space
+// than the cache does, so a cache on the same file system shrinks to make room for it.
 func (n *Node) stagingArea() *staging.Area {
 	area := &staging.Area{Dir: n.cfg.StagingDir, Quota: int64(n.cfg.StagingQuota), Budget: n.budget}
 	if area.Dir == "" {
@@ -84,8 +83,8 @@ func (n *Node) stagingArea() *staging.Area {
 	return area
 }
 
-// stageInCache makes area span the cache directories. It puts new files into the healthy ones that suit
-// them, or else into the first.
+// stageInCache makes area span the cache directories. New files go to the healthy directories that pass
+// [staging.CheckDir], or to the first directory if there are none.
 func (n *Node) stageInCache(area *staging.Area) {
 	dirs := n.disks.Dirs()
 	if len(dirs) == 0 {

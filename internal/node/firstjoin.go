@@ -13,8 +13,8 @@ const (
 	maxFirstJoinBytes = 64
 )
 
-// firstJoin returns the saved time of the node's first start. If there is none, it saves the current time.
-// Losing that time only hides from newcomers what the node owned before it restarted.
+// firstJoin returns the saved time of the node's first start. If there is none, it saves the current time. If the saved
+// time is lost, new members merely cannot tell which chunks this node owned before it restarted.
 func (n *Node) firstJoin() time.Time {
 	saved := new(timestamppb.Timestamp)
 	data, err := n.disks.ReadState(firstJoinFile, maxFirstJoinBytes)

@@ -13,8 +13,7 @@ import (
 )
 
 const (
-	// descriptorShare gives mounts this fraction of the descriptors. The cache disks take a
-	// quarter, and the rest is for connections.
+	// Mounts get 1/descriptorShare of the file descriptors. The cache disks take a quarter, and connections the rest.
 	descriptorShare = 4
 )
 
@@ -79,7 +78,7 @@ func (l heapLender) Set(bytes int64) bool {
 	return true
 }
 
-// GarbageBytes returns the part of the heap that no tenant can take.
+// GarbageBytes returns the heap memory that is kept out of the tenants' budget, for garbage and the node's tables.
 func (n *Node) GarbageBytes() int64 { return n.garbageBytes }
 
 // descriptorLimit returns the number of files that the process may have open.

@@ -170,8 +170,8 @@ func (n *Node) backlogs() []*report.Backlog {
 // unsavedInterval is the time between two calls of checkUnsaved. A status request must not wait for the disk.
 const unsavedInterval = 10 * time.Second
 
-// checkUnsaved bounds the acknowledged files that have reached only this node's disk, and updates n.unsaved. If
-// any remain or a disk is unreadable, it returns an error that says where.
+// checkUnsaved looks for acknowledged files that exist only on this node's disk, deletes those beyond the staging
+// area's limit, and updates n.unsaved. If any remain or a disk is unreadable, it returns an error that says where.
 func (n *Node) checkUnsaved() error {
 	kept, deleted := n.staging.TrimUnsaved()
 	for _, file := range deleted {
@@ -219,7 +219,8 @@ func (n *Node) checkStagingDisks() error {
 	return n.staging.CheckReadable()
 }
 
-// backlogsAndWaits also lists the unsaved files and the mounts with a waiting close, as uploads that are stuck.
+// backlogsAndWaits returns the upload backlogs. It adds one for the unsaved files, and one for each mount on
+// which a close is waiting.
 func (n *Node) backlogsAndWaits() []*report.Backlog {
 	list := n.backlogs()
 	if b := n.unsaved.Load(); b != nil {

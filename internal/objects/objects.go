@@ -152,9 +152,9 @@ func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string
 	return result, nil
 }
 
-// Invalidate drops this node's metadata under prefix in every bucket with the [objstore.Bucket.SameName] as b, and
-// the permissions that it remembers for them. It returns the number of entries dropped. It continues past mounts
-// that fail, and joins their errors.
+// Invalidate drops this node's metadata under prefix and its cached permissions, in all buckets that
+// [objstore.Bucket.SameName] matches with b. It returns the number of entries dropped. It continues past mounts that
+// fail, and joins their errors.
 func (s *Service) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) (dropped int, err error) {
 	s.ForgetGrants(b)
 	s.Auth.ForgetVersions(b)
@@ -166,8 +166,8 @@ func (s *Service) Invalidate(ctx context.Context, b objstore.Bucket, prefix stri
 // lock may itself be waiting for the object. The invalidation completes regardless.
 const invalidateTimeout = time.Second
 
-// Overwritten records that the origin no longer has obj, so that the next open on this node looks
-// up the current version. A tenant can make up obj, so nothing else may expire.
+// Overwritten records that the origin no longer has obj, so that the next open on this node looks up the current
+// version. It expires only that exact version, because a tenant can forge obj.
 func (s *Service) Overwritten(obj chunk.Object) {
 	s.Metadata.MarkStale(objstore.BucketOf(obj), obj.Key, obj.ETag)
 	ctx, cancel := context.WithTimeout(context.Background(), invalidateTimeout)

@@ -25,8 +25,8 @@ type ReadRequest struct {
 	// Credentials overrides the credentials selected by Options, which default to the node's.
 	Credentials auth.Credentials
 	RefuseStale bool // fail during an outage rather than use expired metadata
-	// Listed, if set, is the object's entry in a listing. It replaces the HEAD request for a small object, unless
-	// that request authorizes the read. The read then fails if that version is neither cached nor at the origin.
+	// Listed, if set, is the object's entry from a listing. For a small object, it saves the HEAD request unless that
+	// is needed for authorization. The read then fails if the listed version is neither cached nor at the origin.
 	Listed Entry
 }
 

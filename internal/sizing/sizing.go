@@ -11,17 +11,17 @@ import (
 )
 
 const (
-	// replyShare limits the FUSE reply buffers to this fraction of the limit.
+	// The FUSE reply buffers get at most 1/replyShare of the memory limit.
 	replyShare = 8
-	// metadataShare limits the metadata cache to this fraction of the heap.
+	// The metadata cache gets at most 1/metadataShare of the heap.
 	metadataShare = 8
-	// garbageShare keeps this fraction of the heap out of the budget, for garbage and for the node's own tables.
+	// 1/garbageShare of the heap stays out of the budget, for garbage and for the node's own tables.
 	garbageShare = 8
 	// runtimeBytes estimates the memory for code, stacks and runtime metadata.
 	runtimeBytes = 32 << 20
 	// maxEndpointRequests is the largest value of --max-origin-requests. It fills 400 Gbit/s several times.
 	maxEndpointRequests = 4096
-	// minOffers lets a few slow holders leave offers for the others.
+	// minOffers is the least result of Offers. It keeps a few slow holders from occupying all offers.
 	minOffers = 16
 )
 
@@ -49,9 +49,9 @@ func Divide(limitBytes int64) Memory {
 // OriginRequests returns how many origin requests may run at once on a node whose arena has the given number
 // of buffers: the default for one endpoint, and the limit for all together.
 //
-// Stalled responses hold one buffer each, and the memory tier holds up to half. The total leaves an eighth for
-// peers and for buckets that start a request above the limit. One endpoint gets a third of it, for which idle
-// connections take a sixteenth of the arena's size.
+// The total is 3/8 of the buffers, because each stalled response holds one. The memory tier holds up to half, which
+// leaves an eighth for peers and for buckets that start a request above the limit. One endpoint gets a third of the
+// total. Its idle connections then take a sixteenth as much memory as the arena.
 func OriginRequests(buffers int) (perEndpoint, total int) {
 	total = buffers * 3 / 8
 	return min(max(total/3, objstore.DefaultMaxRequests), maxEndpointRequests), total

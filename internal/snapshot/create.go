@@ -116,8 +116,8 @@ func (d *Draft) Verify(ctx context.Context) error {
 	return nil
 }
 
-// Store writes the manifest to dest, or returns [ErrExists]. In a bucket, it replaces the object
-// whose [Client.Version] is previous.
+// Store writes the manifest to dest. If dest exists, Store returns [ErrExists], unless dest is an object whose
+// [Client.Version] is previous, which Store replaces.
 func (d *Draft) Store(ctx context.Context, dest config.URI, previous string) (err error) {
 	if dest.Dir != "" && d.client.cfg.SSE != "" {
 		return fmt.Errorf("%w: %s has no server-side encryption: remove --sse", objstore.ErrInvalid, dest)
@@ -136,8 +136,8 @@ func (d *Draft) Store(ctx context.Context, dest config.URI, previous string) (er
 	return err
 }
 
-// putManifest is like [objstore.Writer.Put]. A probe needs the permission to delete, so it runs only if
-// the origin may have refused the form of the condition.
+// putManifest is like [objstore.Writer.Put]. If the origin may have rejected the form of the write condition, it probes
+// the origin and retries. It does not probe first, because a probe needs the permission to delete.
 func putManifest(
 	ctx context.Context, w objstore.Publisher, key string, content *io.SectionReader, previous string,
 ) error {

@@ -58,7 +58,7 @@ func (s *Service) OpenForWarm(
 	return snap, nil
 }
 
-// originDirOf returns the one of roots within which path can be opened, or "" if there is none.
+// originDirOf returns the first root in which path can be opened without leaving that root, or "" if there is none.
 func originDirOf(roots []string, path string) string {
 	for _, root := range roots {
 		f, err := localFile{path: path, root: root}.open()

@@ -50,7 +50,7 @@ type Policy struct {
 	NodeEndpoint string
 	// NodePays reports that the node accepts requester-pays charges. Only then may a tenant cause them.
 	NodePays bool
-	// NodeCloudEndpoints has the same for gs:// and az://, by scheme.
+	// NodeCloudEndpoints is like NodeEndpoint for gs:// and az://, by scheme.
 	NodeCloudEndpoints map[string]string
 	// AllowEndpoints lists other endpoints that volumes may use, as SCHEME://HOST[:PORT]. A host
 	// of the form *.example.com matches all subdomains. The node's credentials are never used there.

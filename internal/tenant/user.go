@@ -13,8 +13,8 @@ import (
 	"github.com/shardwell/shardwell/internal/mount"
 )
 
-// userOptions lists the options of volumes that a local user may set. With an archive, the user's
-// credentials would apply to it, and the directory would be written without any.
+// userOptions lists the volume options that a local user may set. It excludes the archive options: the user's
+// credentials would apply to the archive, so the directory would be written without any.
 var userOptions = slices.DeleteFunc(slices.Concat(mountOptions, S3Options), func(key string) bool {
 	return strings.HasPrefix(key, OptionArchive)
 })

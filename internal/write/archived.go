@@ -35,7 +35,7 @@ func (s *Service) withArchive(m *mount.Mount, origin writable.WriteBehind) writa
 		return archived{origin, client}
 	}
 	originBacklog := m.Backlog
-	m.Backlog = func() *report.Backlog { // that of a failing tier, or else of the first that is behind
+	m.Backlog = func() *report.Backlog { // prefers a failing backlog, then the directory's if it has changes
 		first := originBacklog()
 		last := client.Backlog()
 		if first.Error != "" || first.Changes > 0 && last.Error == "" {

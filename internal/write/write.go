@@ -220,8 +220,8 @@ func (o probedOrigins) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Pu
 	return objstore.Encrypted(objstore.Using(w, o.mount.Capabilities()), encryptionOf(o.mount))
 }
 
-// tenantOrigins gives writers the request slots of their tenant. It also restricts the writers of directories,
-// which have no credentials to do so.
+// tenantOrigins makes writers count against their tenant's request limit. It also applies the tenant's restrictions to
+// writers of directory origins, where no credentials limit access.
 type tenantOrigins struct {
 	pool   *origin.Pool
 	tenant string

@@ -89,7 +89,7 @@ func (s *Service) describe(ctx context.Context, p *pendingVolume, req *csi.Creat
 	dir := p.Name
 	snapshot := req.GetVolumeContentSource().GetSnapshot()
 	if snapshot != nil {
-		// A pending claim outlives a VolumeSnapshot that is recreated. It must not resume the old copy.
+		// If the VolumeSnapshot is recreated while the claim is pending, the copy must start in a new directory.
 		dir += "-" + digest(snapshot.GetSnapshotId())[:8]
 	}
 	if err := p.setClass(req.GetParameters(), dir); err != nil {

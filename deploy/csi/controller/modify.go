@@ -15,8 +15,8 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 )
 
-// resyncInterval bounds the time for which volumes have their original settings after every node
-// was replaced, for example when a node pool scales up from zero.
+// resyncInterval is how often the settings of modified volumes are resent to the nodes. The settings are lost if every
+// node is replaced, for example when a node pool scales up from zero.
 const resyncInterval = time.Minute
 
 // ControllerModifyVolume implements [csi.ControllerServer]. Absent parameters keep their values.
@@ -72,8 +72,8 @@ func (s *Service) update(ctx context.Context, id string, f func(*volumeRecord) e
 	return s.save(ctx, id, v)
 }
 
-// tune sets the settings of v and sends them to the nodes. The version follows the clock, so that
-// it also exceeds that of an earlier update whose record was not saved.
+// tune sets the settings of v and sends them to the nodes. The new version is at least the current time, so it also
+// supersedes an earlier update that reached the nodes but was not saved in the record.
 func (s *Service) tune(ctx context.Context, v *volumeRecord, t config.Tuning) error {
 	v.Tuning = t
 	v.Version = max(v.Version+1, time.Now().UnixNano())

@@ -20,8 +20,8 @@ const (
 	OpWarm     Operation = "warm"
 )
 
-// Authorize returns nil if caller administers a node that runs as user self, which root and self do.
-// Otherwise the error matches [auth.ErrRefused].
+// Authorize returns nil if caller is root or the user self, as whom the node runs. Otherwise the error
+// matches [auth.ErrRefused].
 func Authorize(caller auth.Caller, self uint32) error {
 	if caller.UID == 0 || caller.UID == self {
 		return nil

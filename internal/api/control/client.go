@@ -35,7 +35,7 @@ const (
 	dialTimeout   = 5 * time.Second
 	// ResponseTimeout is how long a node may take to answer a new connection or a ping. It does not limit calls.
 	ResponseTimeout = 20 * time.Second
-	// pingInterval is the silence during a call after which a client pings. It is the least that gRPC allows.
+	// pingInterval is how long a call may be silent before the client pings. gRPC allows no shorter interval.
 	pingInterval = 10 * time.Second
 )
 
@@ -50,8 +50,8 @@ type Client struct {
 	warm controlpb.WarmClient
 }
 
-// Dial connects to socket or, if it may not, to the same node's socket for users. If no node is listening,
-// the error matches [ErrNoNode].
+// Dial connects to a node's control socket. If permission is denied, it tries the node's socket for users. If no node
+// is listening, the error matches [ErrNoNode].
 func Dial(ctx context.Context, socket string) (*Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()

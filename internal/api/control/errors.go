@@ -49,8 +49,8 @@ func isNetworkError(err error) bool {
 // toWire converts a handler's error to a gRPC status.
 func toWire(err error) error { return rpcerr.Encode(Classify(err)) }
 
-// silence matches the errors of a connection that the client has given up: after a ping, during the
-// handshake, or at a full backlog. gRPC reports these causes only as text.
+// silence matches gRPC's errors for an unresponsive node: an unanswered ping, a handshake timeout or a full listen
+// backlog. gRPC reports these causes only as text.
 var silence = regexp.MustCompile(
 	"keepalive ping failed|preface: .*(use of closed|timeout)|deadline exceeded|temporarily unavailable")
 

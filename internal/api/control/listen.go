@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// usersSuffix makes the path of the users' socket from that of the control socket. The two are separate
-// because anyone who can connect to a socket can fill its backlog.
+// usersSuffix is appended to the control socket's path to name the socket for users. Users get a separate socket
+// because anyone who can connect to a socket can fill its listen backlog.
 const usersSuffix = ".users"
 
 // Listen creates the control socket with mode 0600, and its directory if necessary. It replaces a

@@ -52,8 +52,9 @@ func NewServer(node Node, version string, log *slog.Logger) *Server {
 	return &Server{node: node, version: version, log: log, gracePeriod: stopTimeout}
 }
 
-// RefuseIfIdle makes the server refuse all further connections if it has none and busy returns false, and
-// reports whether it does. A client that has had an answer can therefore rely on the node until it disconnects.
+// RefuseIfIdle makes the server refuse all further connections, provided that none is open and busy returns false. It
+// reports whether the server now refuses connections. A temporary node that calls it before stopping therefore never
+// stops under a client that has received a response.
 func (s *Server) RefuseIfIdle(busy func() bool) bool {
 	s.open.mu.Lock()
 	defer s.open.mu.Unlock()

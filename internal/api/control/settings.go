@@ -14,8 +14,8 @@ var errNoSettings = errors.New("the node does not report its settings: add --nod
 
 // A Renewer is a [Node] that can replace the credentials of a mount.
 type Renewer interface {
-	// Renew gives the mount on dir the credentials next, if it has previous or already has next.
-	// Otherwise the error is [mount.ErrSuperseded].
+	// Renew replaces the credentials of the mount on dir with next. It returns [mount.ErrSuperseded] if the mount's
+	// current credentials are neither previous nor next.
 	Renew(ctx context.Context, dir string, previous, next auth.Credentials) error
 }
 

@@ -37,7 +37,7 @@ type UserNode interface {
 	DirWarmer
 	// Mount is [Node.Mount].
 	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
-	// UmountFor is like [Node.Umount] for a mount of user. Otherwise the error is [auth.ErrRefused].
+	// UmountFor is like [Node.Umount], but returns [auth.ErrRefused] unless the mount belongs to user.
 	UmountFor(ctx context.Context, user *fuse.User, dir string) error
 	// RenewFor is like [Renewer.Renew] for a mount of the user uid.
 	RenewFor(ctx context.Context, uid uint32, dir string, previous, next auth.Credentials) error
@@ -45,7 +45,7 @@ type UserNode interface {
 	StatusFor(ctx context.Context, uid uint32) (*report.Status, error)
 }
 
-// userMethods lists all that a user may call. The others have no handler in userHandlers either.
+// userMethods lists the methods that a user may call. userHandlers implements no others.
 var userMethods = []string{
 	controlpb.Control_Mount_FullMethodName,
 	controlpb.Control_Renew_FullMethodName,

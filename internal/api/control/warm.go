@@ -32,9 +32,9 @@ type Warmer interface {
 
 // A DirWarmer is a [Node] that can warm the directories of its mounts.
 type DirWarmer interface {
-	// WarmDir caches the objects under dir with the credentials of the mount that contains it, and reports
-	// its progress. It returns nil once all of them are verified. user, unless nil, must be able to read
-	// the mount.
+	// WarmDir caches the objects under dir with the credentials of the mount that contains it, and
+	// reports its progress. It returns nil once all of them are verified. If user is not nil, that user
+	// must be able to read the mount.
 	WarmDir(ctx context.Context, user *fuse.User, dir string, report func(*warm.Status) error) error
 }
 

@@ -20,8 +20,8 @@ import (
 // targetTimeout exceeds the timeout with which a node forwards the call.
 const targetTimeout = 15 * time.Second
 
-// Sync calls [warm.Service.Sync] for a target whose Access and Tenant it takes from a. See [Client]
-// for the errors.
+// Sync calls [warm.Service.Sync] for t. The node sets the target's Access and Tenant from a.
+// See [Client] for the errors.
 func (c *Client) Sync(ctx context.Context, t *warm.Target, a Access) (*warm.Status, error) {
 	access, err := encodeAccess(a)
 	if err != nil {

@@ -152,8 +152,8 @@ func (d directory) removeDir(ctx context.Context, dir string) error {
 // maxDirs bounds the memory for the directory markers of one volume to 100 MiB.
 const maxDirs = 100_000
 
-// eachFile calls f concurrently for the entries under prefix, except directory markers. It returns
-// those and prefix itself, sorted. The entries are not trusted.
+// eachFile calls f concurrently for each entry under prefix that is not a directory marker. It returns the sorted keys
+// of the directory markers, including prefix. It fails for a key with a ".." element.
 func eachFile(
 	ctx context.Context, entries manifest.Entries, prefix string, f func(context.Context, objstore.Info) error,
 ) ([]string, error) {

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// usesPerCheck is the mean number of uses for each random check, which adds 0.1% to the cost of uncached reads.
+	// usesPerCheck is the mean number of grant uses per random check. The checks cost 0.1% as much as uncached reads.
 	usesPerCheck = 1000
 	// maxUsesDuringCheck limits what a tenant gains by delaying a check. It allows 20,000 opens a second on one node
 	// while the origin answers within 100 ms.
@@ -24,11 +24,12 @@ const (
 	maxRetryDelay = time.Minute
 )
 
-// Use is like Has for a caller that opens obj because of the result. This node must have the credentials of identity.
+// Use is like [Service.Has], but for a caller that will open obj if the result is true. This node must have
+// the credentials of identity.
 //
-// Each use has the same chance of being checked with the origin, whatever was used before. The check runs in the
-// background, independently of ctx and of the caller's mount. Unless the origin allows it, all members drop the
-// identity's grants for the bucket. Until then, this node allows the identity at most 2,000 more uses in the bucket.
+// One use in 1,000, chosen at random, is checked with the origin. The check runs in the background, independently of
+// ctx and of the caller's mount. If it fails, all members drop the identity's grants for the bucket. While it runs,
+// this node allows the identity at most 2,000 more uses in the bucket.
 func (s *Service) Use(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool {
 	start := time.Now()
 	granted, found := s.findGranted(ctx, identity, obj)
@@ -46,7 +47,7 @@ func (s *Service) Use(ctx context.Context, identity chunk.Identity, obj chunk.Ob
 	}
 	s.checks.start(who, func(ctx context.Context) {
 		err := askUntilAnswered(ctx, store, granted)
-		// A deleted or unreadable object counts too, or a tenant could spend all its checks on such objects.
+		// Any error revokes, even for a deleted object. Otherwise a tenant could spend its checks on such objects.
 		if err != nil && ctx.Err() == nil && !s.table.revokedSince(who, start) {
 			s.revoke(ctx, identity, granted)
 		}
@@ -54,7 +55,7 @@ func (s *Service) Use(ctx context.Context, identity chunk.Identity, obj chunk.Ob
 	return true
 }
 
-// checkNow revokes the grants of identity if the origin now denies obj, which it has allowed.
+// checkNow asks the origin again about obj, for which identity has a grant. A denial revokes the identity's grants.
 func (s *Service) checkNow(ctx context.Context, identity chunk.Identity, obj chunk.Object) {
 	asking, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -102,7 +103,7 @@ type checks struct {
 
 // pendingChecks describes the running checks of one scope.
 type pendingChecks struct {
-	uses    int   // since the start of a check, while one has been running without a gap
+	uses    int   // counts the uses for as long as at least one check is running
 	startAt []int // the value of uses at the start of each, oldest first
 }
 

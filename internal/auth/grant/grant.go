@@ -7,9 +7,9 @@
 // that identity creates one; see [Service.Observe]. The grant is kept in memory on the member that owns the
 // object. A grant that is lost or cannot be reached costs another HEAD request.
 //
-// Grants do not expire. [Service.Use] has a random share of their uses checked with the origin. The caller must
-// separately confirm that the identity's credentials still work, as the spot check of package namespace does.
-// See docs/design/small-files.md.
+// Grants do not expire. Instead, [Service.Use] checks a random sample of their uses with the origin. The caller must
+// separately confirm that the identity's credentials still work, as the spot check of package namespace does. See
+// docs/design/small-files.md.
 package grant
 
 import (
@@ -34,16 +34,16 @@ import (
 )
 
 const (
-	// findTimeout is about a slow HEAD request, which the caller can send instead.
+	// findTimeout limits the lookup of a grant. It equals a slow HEAD request, which the caller can send instead.
 	findTimeout = 250 * time.Millisecond
 	// callTimeout limits the calls that add or revoke a grant.
 	callTimeout = 2 * time.Second
 	// maxTasks limits both the running and the queued tasks of each background queue. Further tasks are dropped.
 	maxTasks = 256
-	// A member that misses a revocation is called again for an hour, as it would be for a refresh.
+	// A revocation is retried for an hour on a member that missed it, like a metadata refresh.
 	revokeRetries    = 360
 	revokeRetryDelay = 10 * time.Second
-	// An owner that does not answer about a denied object is asked again for a minute, until it has been replaced.
+	// findRetries repeats the lookup of a denied object's grant for a minute, by when a failed owner is replaced.
 	findRetries = 6
 )
 
@@ -65,7 +65,7 @@ type Service struct {
 	cfg    Config
 	table  *table
 	checks *checks
-	// Any tenant can fill denials, which therefore must not share the queue of missed revocations.
+	// Denials and retried revocations have separate queues, because any tenant can fill the queue of denials.
 	forwards, denials, retries queue
 }
 
@@ -105,8 +105,8 @@ func (s *Service) Has(ctx context.Context, identity chunk.Identity, obj chunk.Ob
 	return found
 }
 
-// findGranted returns the form in which the origin has let identity read the content of obj: with the version ID of
-// obj, or without one.
+// findGranted looks for a grant for obj, first with its version ID and then without. It returns the form of obj that
+// has the grant, and whether there is one.
 func (s *Service) findGranted(ctx context.Context, identity chunk.Identity, obj chunk.Object) (chunk.Object, bool) {
 	found, err := s.find(ctx, identity, obj)
 	if found || err != nil || obj == withoutID(obj) {
@@ -139,9 +139,9 @@ func (s *Service) find(ctx context.Context, identity chunk.Identity, obj chunk.O
 	return resp.GetFound(), err
 }
 
-// Denied reports that the origin has refused obj to identity. If it allowed the same request earlier, the permissions
-// have changed, and all members drop the identity's grants for the bucket. Any other denial proves nothing, and a
-// tenant can cause it at will. Denied waits a few seconds for the members at most.
+// Denied tells the service that the origin has denied identity access to obj. If identity has a grant for the same
+// request, its permissions have changed, and all members drop its grants for the bucket. Other denials revoke nothing,
+// because a tenant can cause them at will. Denied blocks for a few seconds at most.
 func (s *Service) Denied(ctx context.Context, identity chunk.Identity, obj chunk.Object) {
 	if obj.Size > objstore.SmallObjectBytes {
 		return
@@ -153,8 +153,8 @@ func (s *Service) Denied(ctx context.Context, identity chunk.Identity, obj chunk
 	}
 }
 
-// revokeIfGranted revokes the grants of identity if it has one for exactly obj. If the owner of that does not answer,
-// it is asked again in the background.
+// revokeIfGranted revokes the grants of identity if it has one for exactly obj. If the grant's owner does not answer,
+// the lookup is retried in the background.
 func (s *Service) revokeIfGranted(ctx context.Context, identity chunk.Identity, obj chunk.Object) {
 	settle := func(ctx context.Context) bool {
 		found, err := s.find(ctx, identity, obj)
@@ -224,8 +224,8 @@ func (s *Service) client(member string) grantpb.GrantsClient {
 // Covers reports whether the objects of b can have grants. The Hub authorizes whole repositories instead.
 func Covers(b objstore.Bucket) bool { return b.IsShared() && b.IsObjectStore() }
 
-// Observe returns a store that records the grants in the responses of store. That must send every request to
-// the origin of b with the credentials of identity, and its Head must succeed only for a readable object.
+// Observe wraps store so that its successful responses create grants. store must send every request to the origin of b
+// with the credentials of identity, and its Head must succeed only for a readable object.
 func (s *Service) Observe(store objstore.Store, b objstore.Bucket, identity chunk.Identity) objstore.Store {
 	if !Covers(b) {
 		return store
@@ -255,7 +255,7 @@ func (o observed) Get(ctx context.Context, key, etag string, off, n int64) (io.R
 	return body, err
 }
 
-// Head leaves a denial to the mount, which knows the version that the response does not name.
+// Head records a grant on success. The mount reports denials, because a denied HEAD does not name a version.
 func (o observed) Head(ctx context.Context, key string) (objstore.Info, error) {
 	start := time.Now()
 	info, err := o.Store.Head(ctx, key)
@@ -322,7 +322,8 @@ func (s server) Add(_ context.Context, g *grantpb.Grant) (*grantpb.AddResponse, 
 	return new(grantpb.AddResponse), nil
 }
 
-// Find ignores copies. Two members that took each other for the owner would otherwise renew one forever.
+// Find reports only the grants that this node owns. If it reported cached copies, two members that each took the other
+// for the owner could keep a copy alive forever.
 func (s server) Find(_ context.Context, g *grantpb.Grant) (*grantpb.FindResponse, error) {
 	k, err := decode(g)
 	if err != nil {

@@ -22,7 +22,7 @@ const (
 	setBytes = 16 << 10
 	// maxSets bounds the search for a set to evict from.
 	maxSets = 4096
-	// abandonedAfter is the idle time from which a set is evicted first. Rotated keys leave such sets behind.
+	// A set that has been unused for abandonedAfter is evicted first. Rotated keys leave such sets behind.
 	abandonedAfter = time.Hour
 
 	// A node keeps copies of the grants that other members own, so that a file that is opened again and again
@@ -77,7 +77,8 @@ type table struct {
 	sets    *simplelru.LRU[scope, *set]
 	copies  *simplelru.LRU[key, time.Time]
 	revoked *simplelru.LRU[scope, time.Time]
-	// forgotten is the time of the latest entry that revoked has evicted. It applies to every scope.
+	// forgotten is the time of the newest revocation that was evicted from revoked. Every scope is
+	// treated as revoked at that time.
 	forgotten time.Time
 }
 

@@ -126,8 +126,8 @@ func (s *Store) Readers(ctx context.Context, b objstore.Bucket) (readers []*mani
 	return readers
 }
 
-// describes reports whether a pin of the named bucket may describe b. A branch or tag may be that
-// of any pinned commit of its repository.
+// describes reports whether a pin of the bucket named pinned may apply to b. If b names a branch or tag, any pinned
+// commit of the same repository matches.
 func describes(pinned string, b objstore.Bucket) bool {
 	if b.Traits().Commits && !objstore.IsCommit(b) {
 		return pinned == objstore.AtCommit(b.Name, objstore.Revision(pinned))
@@ -157,8 +157,8 @@ func (s *Store) holders(r ref) []string {
 		dataset.Alive)
 }
 
-// source reads a manifest from the member that last succeeded, initially first, and fails over to
-// the holders in random order.
+// source returns a reader for a manifest. Each read goes to the member that served the previous one, or initially to
+// the member first. After a failure, it tries the holders in random order.
 func (s *Store) source(r ref, first string) manifest.Source {
 	var preferred atomic.Pointer[string]
 	preferred.Store(&first)

@@ -23,14 +23,14 @@ const (
 	evictedName     = "pins-evicted"  // state file; not empty while pinned data has to be fetched again
 )
 
-// A Restorer fetches the pinned data that a full disk has cost this member, once there is room.
+// A Restorer fetches pinned data again that this member evicted because its disk was full.
 type Restorer struct {
 	Manifests *Store
 	Cache     *dataset.Store
 	Pull      *pull.Service
 }
 
-// Run compares the manifests with the cache after each eviction of pinned data, until ctx is done.
+// Run restores the missing data after each eviction of pinned data, once there is room, until ctx is done.
 func (r Restorer) Run(ctx context.Context) {
 	disks := r.Cache.Disks
 	mark, _ := disks.ReadState(evictedName, 1) // usually absent

@@ -24,7 +24,8 @@ import (
 const (
 	// parallelChunks bounds the insertions for one object that are in progress.
 	parallelChunks = 16
-	// pullTimeout bounds the wait of a caller for one chunk. Queued offers have no limit: holders yield to readers.
+	// pullTimeout bounds a caller's wait for one chunk. Queued offers have no timeout, because
+	// holders serve reads first.
 	pullTimeout = 5 * time.Second
 	// maxQueuedChunks covers a node's part of a large checkpoint. Further chunks stay on this node only.
 	maxQueuedChunks = 1 << 16
@@ -48,8 +49,8 @@ type queuedChunk struct {
 	index uint32
 }
 
-// New returns a populator for the objects that this node writes. [Populator.Run] has up to the given
-// number of offers in progress.
+// New returns a populator for the objects that this node writes. An offer asks a chunk's holders to pull it; offers
+// limits how many of them [Populator.Run] sends at once.
 func New(puller *pull.Service, store *dataset.Store, offers int, log *slog.Logger) *Populator {
 	queue := make(chan *queuedChunk, maxQueuedChunks)
 	p := &Populator{pull: puller, store: store, layout: store.Policy.Layout, log: log, offers: offers, queue: queue}
@@ -105,7 +106,7 @@ func (p *Populator) Populate(ctx context.Context, obj chunk.Object, content io.R
 	p.populate(ctx, obj, content, func(chunk.Span) bool { return true }, p.send)
 }
 
-// Copy caches the object to, using the chunks that this node holds of from, which has the same content.
+// Copy caches a copied or renamed object under its new name to. It uses the chunks of from that this node has cached.
 func (p *Populator) Copy(ctx context.Context, from, to chunk.Object) {
 	if f, err := p.open(from); err == nil {
 		defer f.Close()

@@ -27,9 +27,9 @@ var sendSchedule = Schedule{Rounds: 3, FirstDelay: time.Second, MaxDelay: time.S
 
 var errMemberUnavailable = errors.New("the member is unavailable")
 
-// Call has a member execute req once, and passes its reports to observe. It returns nil only if every item
-// got a result, and no item gets two.
-// After [rpc.ErrNoResponse], which may be the cause of ctx, an urgent Populate skips the member for a while.
+// Call sends req to a member once, and passes the member's progress reports to observe. No item gets more than one
+// result, and Call returns nil only if every item got one. If Call fails with [rpc.ErrNoResponse], even as the cause of
+// ctx, urgent Populate requests skip the member for a while.
 func (s *Service) Call(ctx context.Context, member string, req Request, observe func(Progress)) (err error) {
 	if !s.usable(member, req) {
 		return errMemberUnavailable
@@ -79,7 +79,8 @@ func (s *Service) usable(member string, req Request) bool {
 // exactly one result for each item.
 //
 // If the member or its origin is unavailable, further requests would wait for the same timeouts. Send then
-// returns the result that the caller should assume for them. Otherwise it returns the zero value.
+// returns a failure, which the caller should record for its remaining items instead of sending them. Otherwise
+// it returns the zero value.
 func (s *Service) Send(ctx context.Context, member string, req Request, observe func(Progress)) (abandon Result) {
 	b := &sentBatch{items: req.Items, finished: make([]bool, len(req.Items))}
 	_ = Reconcile(ctx, sendSchedule, func(int) (Verdict, error) { // abandon covers the end of ctx

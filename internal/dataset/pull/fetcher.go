@@ -24,10 +24,10 @@ const (
 	// The cache's fetch window paces the transfers. A batch requests twice as many chunks, and at least
 	// minParallel, so that the window stays full while it grows and while chunks wait for the disk.
 	minParallel = 128
-	// slotUnits is divided among the chunks that a batch may have in progress. It far exceeds their number.
+	// slotUnits is the size of a batch's semaphore. Each chunk takes slotUnits divided by the allowed concurrency.
 	slotUnits = 1 << 30
-	// maxMoves bounds the chunks of all moves that are not urgent, and so their open files, however many members
-	// send to this one. A slow sender takes only as many as its Request.Parallel.
+	// maxMoves bounds the chunks in progress, and so the open files, of all non-urgent moves to this member. A slow
+	// sender occupies at most its Request.Parallel of them.
 	maxMoves = 128
 	// Under a cluster-wide rate limit, a node starts only as many chunks as its equal share
 	// transfers in this time. More would make each stream look stalled.
@@ -97,7 +97,7 @@ func (f *fetcher) run(ctx context.Context) {
 	for i, item := range f.Items {
 		obj := item.Object
 		if f.Op == Move && !f.holdsAll(i) {
-			// A copy that is only present may be evicted, so it must not count as a confirmation.
+			// This member may evict a copy that it is not responsible for, so it must not confirm the move.
 			f.record(0, 0, failure(i, errReassigned))
 			continue
 		}
@@ -210,7 +210,7 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 		}
 	}
 	if err == nil && f.Op == Move && !f.holds(obj, obj.ID(), index) {
-		// This member may have passed on its chunks before this one arrived.
+		// The ring changed during the fetch, and this member may already have migrated its other chunks.
 		return errReassigned
 	}
 	reason := ReasonFor(err)

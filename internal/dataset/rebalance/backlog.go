@@ -11,8 +11,8 @@ import (
 const (
 	// maxTables bounds the tables in a scope. Each takes about a megabyte, and a lookup for every cached object.
 	maxTables = 8
-	// maxSampledShare is the share of the ring above which a member assumes that a change affects its
-	// replicas. That is nearly always true for it, and the samples would take longer than a list of its files.
+	// A member whose share of the ring exceeds maxSampledShare assumes that every change affects its replicas. That is
+	// nearly always true, and sampling its keys would take longer than listing its files.
 	maxSampledShare = 1.0 / 256
 )
 
@@ -35,8 +35,8 @@ func (s scope) selects(now *ring.Table, self string, key ring.Key, replicas int)
 	})
 }
 
-// plus returns the union of two scopes. Beyond maxTables it keeps the oldest, under which most data was
-// stored, and the newest. An audit then covers the replicas of the others.
+// plus returns the union of two scopes. If that has more than maxTables tables, plus keeps the newest ones and the
+// oldest, under which most data was stored. It then sets audit to cover the replicas of the dropped tables.
 func (s scope) plus(later scope) scope {
 	sum := scope{since: slices.Concat(s.since, later.since), audit: s.audit || later.audit}
 	if excess := len(sum.since) - maxTables; excess > 0 {
@@ -46,7 +46,7 @@ func (s scope) plus(later scope) scope {
 	return sum
 }
 
-// reassigned reports whether self was a holder of key and has ceased to be one or been joined by another.
+// reassigned reports whether self held key before, and either no longer holds it or shares it with a new holder.
 func reassigned(before, after *ring.Table, self string, key ring.Key, replicas int) bool {
 	old := dataset.LiveHolders(before, key, replicas)
 	if !slices.Contains(old, self) {

@@ -144,7 +144,7 @@ func (p *pass) measure(ctx context.Context) (total int64, err error) {
 	return total, err
 }
 
-// countLostPins records the pinned chunks as failed, in place of a run.
+// countLostPins replaces run if the chunks have nowhere to go. It counts the pinned ones as failed.
 func (p *pass) countLostPins(ctx context.Context) error {
 	lost := make(map[string]bool)
 	_, err := p.walk(ctx, func(_ string, item pull.Item) {
@@ -174,7 +174,7 @@ func (p *pass) run(ctx context.Context) (pull.Verdict, error) {
 	defer p.mu.Unlock()
 	p.progress.DoneBytes = p.progress.TotalBytes - p.progress.FailedBytes
 	p.progress.FailedBytes += unreadable
-	// A receiver may have handled a later change before the chunks arrived, and then does not pass them on.
+	// If the ring has changed again, a receiver may have rebalanced before these chunks arrived. Repeat the pass.
 	if p.movedBytes > 0 && !sameOwners(table, p.layout.Table()) {
 		p.verdict = max(p.verdict, pull.Repeat)
 	}
@@ -219,7 +219,7 @@ func (p *pass) flush(ctx context.Context, member string) {
 		start := time.Now()
 		p.send(ctx, member, items)
 		if p.kind == move && p.cfg.BytesPerSecond == 0 {
-			// A receiver yields to its own readers, but knows nothing of the others that read from this node.
+			// Pause for as long as the batch took, to leave bandwidth for the nodes that read from this one.
 			_ = backoff.Sleep(ctx, time.Since(start)) // run reports the end of ctx
 		}
 		return nil
@@ -269,7 +269,7 @@ func (p *pass) record(item pull.Item, result pull.Result) {
 		failed = result.Missing
 	}
 	p.progress.FailedBytes += p.layout.SizeOf(obj, failed...)
-	// A full member stays full, unless the data is pinned and it evicts for it.
+	// Retrying on a full member helps only for pinned data, for which the member evicts other data.
 	class, _ := p.cfg.Policy.Classify(obj, obj.ID())
 	if result.Reason != pull.NoSpace || class == evict.Pinned {
 		p.verdict = pull.RetryLater

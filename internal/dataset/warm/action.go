@@ -152,9 +152,9 @@ func (p *adminPass) perform(ctx context.Context, action Action, notFound []strin
 	return &config.Error{What: fmt.Sprintf("unknown action %q", action)}
 }
 
-// unpin removes the pins that the same sources created, even if some objects have been deleted
-// since, the pins inside selected directories, and pins that are named by their own URI.
-// With a snapshot, it removes only the pins of that snapshot.
+// unpin removes three kinds of pins: those that the same sources created, even if some objects have since been deleted;
+// those inside a selected directory; and those that a source names by their URI. If the target has a snapshot, unpin
+// removes only that snapshot's pins.
 func (p *adminPass) unpin(ctx context.Context, notFound []string) {
 	pins := p.registry.Pins()
 	var pinned []evict.Dataset

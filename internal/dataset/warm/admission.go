@@ -46,8 +46,8 @@ func (p *inventory) shortfalls(ctx context.Context, a assignment) ([]*warmpb.Sho
 	}
 }
 
-// fullCopyFits reports whether any one of the rooms could hold the share that all members have in
-// common. known remembers its size by kind of room, which saves a pass over the objects per member.
+// fullCopyFits reports whether each of the rooms could by itself hold all, the share that every member stores. known
+// caches the size of that share by kind of room, which saves a pass over the objects for each member.
 func (p *inventory) fullCopyFits(all share, rooms []dataset.Room, known map[dataset.Room]disk.Amount) bool {
 	for _, room := range rooms {
 		kind := dataset.Room{Allocation: room.Allocation, InMemory: room.InMemory}

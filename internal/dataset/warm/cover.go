@@ -186,8 +186,7 @@ func branches(group []evict.Dataset) [][]evict.Dataset {
 	return split(group, func(d evict.Dataset) evict.Dataset { return evict.Dataset{Prefix: d.Prefix[:n]} })
 }
 
-// isFullRange reports whether a group has a single entry, or has every number that starts with some
-// digits.
+// isFullRange reports whether a group has a single entry or is a complete decimal range, such as x10 to x19.
 func isFullRange(group []evict.Dataset) bool {
 	if len(group) == 1 {
 		return true

@@ -82,8 +82,9 @@ func (p *inventory) replicas() int { return max(1, int(p.target.Replicas)) }
 
 func (p *inventory) pinFor() time.Duration { return p.target.PinFor.AsDuration() }
 
-// members returns the cluster's members. A tenant's target requires unique node names, so an unavailable member
-// whose name a live one has is omitted: that node has lost its cache directory and rejoined with a new ID.
+// members returns the cluster's members. A tenant's target requires unique node names, so for a tenant it
+// omits an unavailable member that has the same name as a live one. Such a node has lost its cache directory
+// and rejoined with a new ID.
 func (p *inventory) members() []member.Member {
 	members := p.cfg.Members()
 	if !p.forTenant() {
@@ -204,7 +205,8 @@ func (p *inventory) assign() (assignment, error) {
 	return a, nil
 }
 
-// holders returns the members that should store the chunks of key, and unassigned for each zone that has too few.
+// holders returns the IDs of the members that should store the chunks of key. It adds the placeholder unassigned for
+// each zone that has too few live members.
 func (p *inventory) holders(key ring.Key) (ids []string) {
 	for _, zone := range p.zones {
 		holders := dataset.LiveHolders(p.ring.Zone(zone), key, p.replicas())

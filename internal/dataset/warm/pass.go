@@ -83,8 +83,8 @@ func (p *pass) survey(ctx context.Context, op pull.Operation, a assignment, onFa
 	return d.run(ctx, a)
 }
 
-// verify checks all parts against the current ring and updates the status. It returns the missing parts for
-// which wanted is true or, for a tenant, the whole shares that contain them.
+// verify checks all parts against the current ring and updates the status. It returns the missing parts for which
+// wanted is true. For a tenant, it returns each whole share that has such a part.
 func (p *pass) verify(ctx context.Context, wanted func(outcome) bool) (todo assignment, err error) {
 	start := time.Now()
 	all, err := p.assign()
@@ -127,8 +127,8 @@ func (p *pass) locateCopies() {
 	}
 }
 
-// load alternates between fetching and verifying until no missing part is worth a retry, and returns the
-// missing parts. For a tenant, it returns only one and stops after a failed fetch, which the next pass retries.
+// load alternates between fetching and verifying until no missing part is worth a retry, and returns the missing parts.
+// For a tenant, it returns at most one missing part, and stops after a failed fetch, which the next pass retries.
 func (p *pass) load(ctx context.Context, todo assignment) (missing []outcome, err error) {
 	p.failures = make(map[location]outcome)
 	err = pull.Reconcile(ctx, loadSchedule, func(round int) (pull.Verdict, error) {
@@ -166,7 +166,7 @@ func (p *pass) load(ctx context.Context, todo assignment) (missing []outcome, er
 // pass keeps no state for each.
 func (p *pass) mayRecord(n int) bool { return n == 0 || !p.forTenant() }
 
-// fetch has the members load their shares, and records the failures. It reports whether some may pass with time.
+// fetch asks the members to load their shares and records the failures. It reports whether any may be transient.
 func (p *pass) fetch(ctx context.Context, todo assignment) (transient bool, err error) {
 	req := pull.Request{Op: pull.Fetch, Parallel: int(p.target.Parallel), BytesPerSecond: p.target.OriginRate}
 	downloads := len(todo)

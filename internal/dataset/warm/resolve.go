@@ -111,6 +111,8 @@ func (r *resolver) resolve(ctx context.Context, sources []string, list []byte) e
 	return nil
 }
 
+// addSource expands the braces in src and resolves each result. It lists wildcard patterns and directories at once, and
+// reports those without objects as missing. It only collects exact keys, which resolve looks up in bulk.
 func (r *resolver) addSource(ctx context.Context, src pattern.Source) error {
 	for target := range src.Targets() {
 		bucket, key, err := r.locate(src.Base(), target.Name+target.Glob)
@@ -341,8 +343,8 @@ func (r *resolver) addByListing(
 	return nil, nil
 }
 
-// addKey adds the object or directory with the given name. With preferDir, which costs a LIST, a directory
-// hides an object of the same name, as it does on a mount.
+// addKey adds the object or directory with the given name. If both exist, preferDir selects the directory, as a mount
+// would. That costs an extra LIST request.
 func (r *resolver) addKey(ctx context.Context, b objstore.Bucket, key string, preferDir bool) error {
 	info, _, err := r.metadata.Head(ctx, r.query(b), key)
 	if err == nil && preferDir {

@@ -9,10 +9,11 @@ import (
 	"github.com/shardwell/shardwell/peer/ring"
 )
 
-// restartingHolder returns the member whose restart explains the failed check o, or "" if a copy is missing.
+// restartingHolder returns the ID of a restarting member that explains the failed check o, or "" if
+// the copy is really missing.
 //
-// Either the member that should hold the part gave no answer and is not known to have failed, or the part
-// was assigned to a substitute for a member that has announced its restart.
+// A restart explains the failure in two cases. Either the part's holder did not answer and is not known to have failed,
+// or the part was assigned to a substitute because its holder has announced a restart.
 func (z *zonePass) restartingHolder(o outcome) string {
 	expected := func(m *ring.Member) bool { return z.expected[m.ID] }
 	holders := []string{o.member}

@@ -45,8 +45,8 @@ func (s *Snapshot) contains(ctx context.Context, obj chunk.Object) (bool, error)
 	return obj.ID() == listed.ID() || obj.ID() == s.Object.ID(), nil
 }
 
-// excludePinned removes the objects that a pin needs from the inventory of a snapshot, because
-// snapshots share their unchanged objects with each other and with the live bucket.
+// excludePinned removes from a snapshot's inventory the objects that some pin still needs. Snapshots share their
+// unchanged objects with each other and with the live bucket.
 func (p *inventory) excludePinned(ctx context.Context) error {
 	if p.snapshot == "" {
 		return nil

@@ -134,8 +134,8 @@ func (t *table) Load(target *Target, out warmpb.Targets_LoadServer) error {
 	}
 }
 
-// join returns the entry of an administrator's target and starts its pass, unless that is running. It returns
-// nil if the target does not fit. The entry is removed when the pass ends, so no caller sees an earlier result.
+// join returns the entry of an administrator's target, and starts its pass unless one is running. It returns nil if the
+// target exceeds the limits. The entry is removed when the pass ends, so no caller sees an earlier result.
 func (t *table) join(target *Target) (*entry, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -218,8 +218,8 @@ func (p *tenantPass) checkAnyZoneAllowed() error {
 	return p.discard(phase, message)
 }
 
-// reserve counts as many zones against the tenant's limit as it allows, and refuses the rest. A zone that can no
-// longer hold all copies stays reserved while it has some, so that the loss of a node does not unpin them.
+// reserve reserves the target in as many zones as the tenant's limit allows, and refuses the other zones. A zone that
+// can no longer hold all copies stays reserved while it has any data, so that losing a node does not unpin the rest.
 func (p *tenantPass) reserve(ctx context.Context) error {
 	slices.SortStableFunc(p.passes, compareZones)
 	var zones []string

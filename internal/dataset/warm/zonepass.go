@@ -76,8 +76,9 @@ func compareZones(a, b *zonePass) int {
 	return 1
 }
 
-// examine verifies the zone, and sets its phase, its refusal and the shares to load. changed says that the listing
-// differs from the previous one. A target's only zone is not refused for too few nodes, and loads the copies it can.
+// examine verifies the zone and sets z.status.Phase, z.refusal and z.todo. changed means that the listing differs from
+// the previous one. A zone with fewer nodes than replicas is refused only if hasOtherZones is set. Otherwise it loads
+// as many copies as it can.
 func (z *zonePass) examine(ctx context.Context, changed, hasOtherZones bool) error {
 	start := time.Now()
 	todo, onlyRestarts, err := z.findMissing(ctx)

@@ -9,8 +9,8 @@ import (
 	"github.com/shardwell/shardwell/peer/member"
 )
 
-// findZones returns the sorted zones that store the target: those that it names, or those of its nodes.
-// A zone whose members own nothing reads from all zones that have owners, so those replace it.
+// findZones returns the sorted zones that store the target: those in Target.Zones, or else those of its nodes. A zone
+// whose members own no chunks is replaced by all zones that have owners, because it reads from those.
 func (p *inventory) findZones() []string {
 	zones := slices.Clone(p.target.Zones)
 	if len(zones) == 0 {

@@ -100,8 +100,9 @@ func (m *meter) counters() Counters {
 	return c
 }
 
-// noteReads updates onlyHits, which withdraws the advice to warm. A few hits after a miss prove nothing, so the
-// hits must continue for maxPause or amount to half of all earlier reads. The result lasts while the mount is idle.
+// noteReads updates m.onlyHits, which suppresses the advice to warm the cache. It sets the flag once reads
+// have only hit the cache for maxPause, or for half as many bytes as were read before the last miss. An
+// idle mount keeps its flag.
 func (m *meter) noteReads(now time.Time) {
 	c := m.counters()
 	before := &m.lastMiss.counters
@@ -117,8 +118,8 @@ func (m *meter) noteReads(now time.Time) {
 	m.seenBytes = c.maxReadBytes()
 }
 
-// since returns the growth of the counters since the last snapshot before t, or else since the first, and the
-// age of that snapshot.
+// since returns how much the counters have grown since the last snapshot before t, and the age of that snapshot. If no
+// snapshot is that old, it uses the first.
 func (m *meter) since(t time.Time) (Counters, time.Duration) {
 	next, _ := slices.BinarySearchFunc(m.snapshots, t, func(s snapshot, t time.Time) int { return s.at.Compare(t) })
 	start := m.snapshots[max(0, next-1)]

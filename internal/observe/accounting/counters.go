@@ -109,8 +109,8 @@ func (c *Counters) maxReadBytes() (n int64) {
 	return n
 }
 
-// savedBytes returns how much less the origin has sent than was read, or 0. A block that was fetched ahead is no
-// saving, although its read hits the cache. Nor is one for which a reader waited on another mount's request.
+// savedBytes returns the bytes read minus the bytes from the origin, or 0 if that is negative. Prefetched blocks count
+// as from the origin, and so do blocks for which a reader waited on another mount's request.
 func (c *Counters) savedBytes() int64 {
 	return max(0, c.ReadBytes()-max(c.OriginBytes, c.Bytes[activity.FromOrigin]))
 }

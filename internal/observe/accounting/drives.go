@@ -45,8 +45,8 @@ func (l *Ledger) busiestDrive() (busiest Drive) {
 	return busiest
 }
 
-// noteDrive attributes the waits since before to the result of busiestDrive. While that stalls downloads, it also
-// explains waits for the origin and for peers, whose downloads stall alike if they have the same drives.
+// noteDrive attributes the disk waits since before to d, the busiest drive. If d is stalling downloads, the waits for
+// the origin and for peers count too, because peers with the same drives stall in the same way.
 func (m *meter) noteDrive(d Drive, before [activity.NumCauses]time.Duration, elapsed time.Duration) {
 	growth := func(cause activity.Cause) time.Duration { return m.waited[cause] - before[cause] }
 	waited := growth(activity.Disk)

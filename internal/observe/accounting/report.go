@@ -54,7 +54,7 @@ type Conditions struct {
 	// It is a function because its cost grows with the cluster.
 	ExceedsCache func() bool
 
-	drive    string // the cache directory of the latest of Counters.Drive
+	drive    string // the cache directory to which the latest drive wait was attributed
 	onlyHits bool   // the latest reads needed no data from the origin; see meter.noteReads
 }
 
@@ -63,8 +63,8 @@ type Names struct {
 	Consistency string // the mode, without a TTL
 	Writable    bool
 	Authorizes  bool // each file needs the origin's permission
-	StrictAuth  bool // again after each --auth-ttl, however small it is
-	KeysRenewed bool // and again after each renewal of the keys, which has happened
+	StrictAuth  bool // the permission expires after --auth-ttl, even for a small file
+	KeysRenewed bool // the keys have been renewed, so each file needs permission again
 }
 
 func (c Conditions) problems(recentErrors int64) (problems []string) {

@@ -16,8 +16,8 @@ const (
 	// These limits keep a sample of one mount below about a millisecond of reads from /proc.
 	maxNewThreads = 32
 	maxInspected  = 4
-	// maxUnanswered is how long a wait for a peer's first block stays unattributed. By then, a peer that is
-	// silent has been abandoned, so this one is waiting for the origin.
+	// maxUnanswered is how long a wait for a peer's first block stays unattributed. An unresponsive peer is abandoned
+	// sooner, so a longer wait means that the peer is waiting for the origin.
 	maxUnanswered = 3 * time.Second
 	// minStarvedDelay exceeds a time slice of the kernel's scheduler.
 	minStarvedDelay = 10 * time.Millisecond

@@ -17,7 +17,8 @@ const (
 	costlyPause = 10 * time.Second
 )
 
-// pauseAfterCostly bounds the CPU time that the threads of one mount can take from inspect.
+// pauseAfterCostly wraps inspect so that it reports all threads as invisible for costlyPause after a costly call. That
+// bounds the CPU time that one mount's threads can cause.
 func pauseAfterCostly(inspect func(uint32) (threadState, bool)) func(uint32) (threadState, bool) {
 	var resume time.Time
 	return func(thread uint32) (threadState, bool) {

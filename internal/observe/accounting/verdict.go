@@ -24,19 +24,19 @@ const (
 const (
 	// minActive is the activity that a verdict needs: about ten samples.
 	minActive = time.Second
-	// minWaitShare is the waiting from which storage is the bottleneck. In the training benchmark, loader
-	// workers that wait for a third of their time still keep the accelerators busy.
+	// Storage is the bottleneck if processes wait for at least minWaitShare of the active time. In the training
+	// benchmark, loader workers that wait for a third of their time still keep the accelerators busy.
 	minWaitShare = 0.5
-	// negligibleShare is the waiting below which no change is worthwhile. Between this and minWaitShare, a
-	// loader's queue of batches usually hides the waits, but the mount cannot see that.
+	// negligibleShare is the share of time spent waiting below which no change is worthwhile. Between this and
+	// minWaitShare, a loader's queue of batches usually hides the waits, but the mount cannot see that.
 	negligibleShare = 0.1
 	// smallFileBytes is the mean file size below which a request to S3 takes longer than its data.
 	smallFileBytes = 1 << 20
-	// manyFiles is the number of opens from which their mean size describes the job.
+	// manyFiles is the minimum number of opens for which the mean file size is meaningful.
 	manyFiles = 20
 
-	// Traffic from the origin needs an explanation from twice the bytes read plus minExcessBytes, which covers the
-	// lookahead of a few streams.
+	// Origin traffic is excessive once it reaches twice the bytes read plus minExcessBytes. The margin covers the
+	// read-ahead of a few streams.
 	minExcessBytes = 64 << 20
 
 	checkOrigin = "check the origin and the network"
@@ -57,8 +57,8 @@ var explanations = []explanation{
 	{activity.CPU, CPU, "a CPU", "give the job and the Shardwell daemon more CPU time"},
 }
 
-// judge explains the waits of a period. If the origin sent far more than was read, the advice concerns that, unless
-// something else holds up the job.
+// judge returns the bottleneck of a period, with a reason and advice. If the origin sent far more than was read, the
+// advice addresses that excess, unless the job mostly waits for something else.
 func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
 	bottleneck, reason, advice = judgeWaits(c, now)
 	if now.Names.paysForRenewal(c) && advice != checkOrigin && !c.waitsForOtherThan(activity.Metadata) {

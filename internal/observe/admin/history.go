@@ -16,7 +16,7 @@ func (s *Sources) Run(ctx context.Context) {
 	s.history.record(ctx, func() *report.Rates { return totals(s.bytes(), s.Ledger.Total()) })
 }
 
-// totals returns the amounts since the start, whose growth per second is a sample.
+// totals returns the cumulative counts since the node started. A sample is their growth per second.
 func totals(node *report.Bytes, mounts accounting.Counters) *report.Rates {
 	t := &report.Rates{
 		Origin: node.FetchedFromOrigin, Peers: node.FetchedFromPeers, Read: mounts.ReadBytes(),

@@ -66,7 +66,7 @@ func (s *Sources) GetReport(ctx context.Context, req *report.Request) (*report.R
 	return report.ToValidUTF8(r), err
 }
 
-// endedProblems reports for each problem that a log message can name whether the node is now free of it.
+// endedProblems maps each value of the log attribute "problem" to whether that problem has ended.
 func (s *Sources) endedProblems(r *report.Report) map[string]bool {
 	seeds := s.seeds()
 	return map[string]bool{

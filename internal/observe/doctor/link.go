@@ -59,8 +59,8 @@ func (n Node) checkLink(_ context.Context, r *checklist) {
 	}
 }
 
-// memoryToFill returns the memory limit that fills a link of the given Gbit/s, or 0 if limitBytes gives the daemon
-// about as many buffers.
+// memoryToFill returns the memory limit in bytes that is needed to saturate a link of linkGbits Gbit/s. It returns 0 if
+// the current limit, limitBytes, already provides nearly as many buffers.
 func memoryToFill(linkGbits float64, limitBytes int64) int64 {
 	want := int64(linkGbits * memoryPerGbit)
 	buffers := func(limit int64) float64 {
@@ -127,7 +127,8 @@ func measureDrives(cfg config.Config) (drives []drive, err error) {
 	return drives, nil
 }
 
-// measureDrive returns the rate in Gbit/s at which up to the given number of runs reach an unnamed file in dir.
+// measureDrive writes up to runs pieces of driveTestRun bytes to an unnamed file in dir, and
+// returns the rate in Gbit/s.
 func measureDrive(dir string, runs int64) (gbits float64, err error) {
 	if runs < driveTestWriters {
 		return 0, errors.New(dir + " has too little free space")
@@ -182,8 +183,8 @@ func (n Node) interfaceName() string {
 	return ""
 }
 
-// linkGbits returns the speed of an interface, or of that with the default route if name is empty. It returns 0 if
-// the driver does not tell, or if no hardware is behind the interface: a veth device always claims 10 Gbit/s.
+// linkGbits returns the speed of the named interface in Gbit/s. An empty name selects the default route's interface. It
+// returns 0 if the speed is unknown or the interface is virtual: a veth device always claims 10 Gbit/s.
 func linkGbits(root fs.FS, name string) float64 {
 	routes, _ := fs.ReadFile(root, "proc/net/route") // an error gives no routes
 	for line := range strings.Lines(string(routes)) {

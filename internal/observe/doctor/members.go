@@ -244,8 +244,8 @@ func reportProblems(r *checklist, results []examination) {
 		p := first[check]
 		affected := slices.Compact(names[check])
 		result := report.Fail
-		// What holds for all members either fails the local checks too, or is intended: nodes may have no
-		// permissions of their own.
+		// A failure on every member is only a warning. Either the local checks report it too, or it is intended, as
+		// when nodes have no permissions of their own.
 		if p.Result == report.Warn || len(affected) == len(results) {
 			result = report.Warn
 		}

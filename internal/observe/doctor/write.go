@@ -50,7 +50,7 @@ func (t target) probe(ctx context.Context) (found objstore.Capabilities, err err
 	return found, err
 }
 
-// recordedCapabilities returns those of a writable mount of the target, or nil if there is none.
+// recordedCapabilities returns the probe results of an existing writable mount of the target, or nil.
 func (t target) recordedCapabilities() objstore.Capabilities {
 	bucket, _, err := auth.Locate(t.options, *t.uri)
 	if err != nil {

@@ -1,9 +1,10 @@
 // Package archive mirrors a writable directory origin to a bucket. It deletes nothing, so the bucket keeps the
 // checkpoints that a job prunes.
 //
-// One mount of the directory, the copier, repeatedly compares the two trees and uploads what differs, data before
-// markers. An object in the bucket lists the directories that are incomplete meanwhile. The package takes no part
-// in a save, so it works with either durability. See docs/design/archive.md.
+// One mount of the directory acts as the copier. It repeatedly compares the two trees and uploads the differences. It
+// uploads data before marker files, such as "latest", that declare a checkpoint complete. An object in the bucket
+// lists the directories that are still incomplete. Saves do not wait for the archive, so it works with either
+// durability. See docs/design/archive.md.
 package archive
 
 import (
@@ -113,7 +114,7 @@ func (a *Access) probe(ctx context.Context, origins writeback.Origins) (objstore
 // Config configures a [Service]. All fields except StateDir and Memory are required.
 type Config struct {
 	Origins writeback.Origins
-	// StateDir holds the specs from which the next process resumes. Without it, only a mount does.
+	// StateDir stores the specs from which the next process resumes copying. If empty, only a new mount resumes it.
 	StateDir string
 	// Connect restores the Access of a mount that ended with an earlier process.
 	Connect func(ctx context.Context, spec []byte) (Access, error)
@@ -139,8 +140,9 @@ func New(cfg Config) *Service {
 	return s
 }
 
-// Prepare probes the archive and sets a.Capabilities. It fails if the archive refuses a directory's first mount.
-// Other failures of the archive only yield a warning, so that a job can restart during an outage.
+// Prepare probes the archive and sets a.Capabilities. A permanent error, such as a denial, fails the first
+// mount of a directory with this archive. Other errors of the archive only yield a warning, so that a job can
+// restart during an outage.
 func (s *Service) Prepare(ctx context.Context, a *Access) (warning string, err error) {
 	tree, err := a.openTree(s.cfg.Origins)
 	if err != nil {
@@ -185,8 +187,8 @@ func (s *Service) Open(a Access) *Client {
 	return c
 }
 
-// retain reports whether c may outlast its mount, and saves its spec if so. The file is not synced: without it,
-// the archive only waits for a mount.
+// retain reports whether c may keep copying after its mount has ended, and saves its spec if so. The file is not
+// synced, because losing it only delays the copy until the next mount.
 func (s *Service) retain(c *Client) bool {
 	s.mu.Lock()
 	siblings := 0
@@ -217,7 +219,7 @@ func (s *Service) isRetained(c *Client) bool {
 	return s.clients[c]
 }
 
-// Resume continues for the mounts that ended with an earlier process. It logs those that it cannot.
+// Resume restarts the copying for mounts that ended with an earlier process. It logs failures.
 func (s *Service) Resume(ctx context.Context) {
 	entries, _ := os.ReadDir(s.cfg.StateDir) // there is usually none
 	for _, e := range entries {
@@ -262,9 +264,9 @@ func (s *Service) Backlogs() (list []*report.Backlog) {
 	return slices.CompactFunc(list, func(a, b *report.Backlog) bool { return a.Dir == b.Dir })
 }
 
-// Drain waits until the archives have the present files, because no other node may be left to copy them. It does
-// not wait for a failing archive, whose directory outlasts the node. It reports the remaining bytes periodically,
-// and returns the error of progress or of ctx.
+// Drain waits until the archives have all files that exist now, because no other node may be left to copy them. It does
+// not wait for a failing archive, because the files remain in the shared directory. It reports the remaining bytes
+// periodically, and returns the error of progress or of ctx.
 func (s *Service) Drain(ctx context.Context, progress func(remaining int64) error) error {
 	ends := make(map[*Client]uint64)
 	for _, c := range s.all() {

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// busyPoll and idlePoll are how often a client reads the status while it copies or waits, and otherwise.
+	// A client reads the status every busyPoll while it copies or waits for the copier, and otherwise every idlePoll.
 	busyPoll = 500 * time.Millisecond
 	idlePoll = 5 * time.Second
 	// takeoverTime is how long the copier may be silent.
@@ -53,7 +53,8 @@ type Client struct {
 	result    chan error         // of runPasses
 }
 
-// want asks for the files that existed at the time end, or now if that is 0. It returns that time.
+// want requests that the files that existed at the time end be archived, and returns that time. The time is in Unix
+// microseconds, and 0 means now.
 func (c *Client) want(end uint64) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -75,9 +76,9 @@ func (c *Client) has(end uint64) bool {
 	return c.archived >= end
 }
 
-// Progress reports whether the archive has the files that existed at the End of an earlier result. If end is 0, it
-// starts a comparison and waits up to three seconds for it. Changes and Bytes may include later files. The only
-// error is that of ctx.
+// Progress reports whether the archive has the files that existed at end, which is the End of an earlier result. If end
+// is 0, Progress starts a comparison and waits up to three seconds for it. Changes and Bytes may include later files.
+// The only error is that of ctx.
 func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, error) {
 	p := writable.Progress{Archive: c.access.uri(), End: c.want(end)}
 	for start := time.Now(); end == 0 && !c.has(p.End) && time.Since(start) < answerTime; {
@@ -133,7 +134,7 @@ func (c *Client) Close() {
 	c.isClosed = true
 }
 
-// run polls until ctx is done, or the client is closed and has no more work. It reports whether the latter is so.
+// run polls until the client is closed and has no more work, and then returns true. It returns false if ctx is done.
 func (c *Client) run(ctx context.Context) (isFinished bool) {
 	defer c.resign()
 	for ctx.Err() == nil {
@@ -185,8 +186,8 @@ func (c *Client) pollRequest(tree *os.Root) error {
 	return nil
 }
 
-// pollStatus follows the status, and writes it as the copier. Of several clients that take that role, the last
-// one finds its ID there at its next poll, and starts.
+// pollStatus reads the status file, and updates it if this client is the copier. If the role is vacant, the client
+// writes its ID there. Of several such clients, the last writer finds its ID at its next poll and starts copying.
 func (c *Client) pollStatus(ctx context.Context, tree *os.Root) error {
 	s := readStatus(tree, c.access.workDir())
 	if s != c.seen {

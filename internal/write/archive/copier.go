@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// A copier rests for restTime after a pass, or for restFactor scans if that is longer.
+	// After a pass, a copier pauses for restTime or for restFactor times the duration of a scan, whichever is longer.
 	restTime   = 5 * time.Second
 	restFactor = 10
 	// maxRequests bounds the requests that are served together. Each mount has one at a time.
@@ -91,7 +91,7 @@ func (m *mirror) workFiles(prefix string) (paths []string) {
 	return paths
 }
 
-// serve answers requests once the archive has each present file, in its present or a later version.
+// serve runs passes until the archive has the current or a later version of every file, and then answers requests.
 func (m *mirror) serve(ctx context.Context, requests []string) error {
 	directory, err := m.origins.Writer(m.access.Dir, chunk.NodeIdentity)
 	if err != nil {

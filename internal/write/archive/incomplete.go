@@ -61,8 +61,8 @@ func (m *mirror) listIncomplete(ctx context.Context, files []file) error {
 	return m.storeList(ctx, l)
 }
 
-// unlistComplete removes the directories whose files are all archived, and are the same as in the scan before.
-// A directory that has vanished stays listed, because it may have had more files.
+// unlistComplete removes a directory from the list if all its files are archived and unchanged since the scan whose
+// result is before. A directory that has vanished stays listed, because it may have had more files.
 func (m *mirror) unlistComplete(ctx context.Context, before map[string]file) error {
 	if m.isListCurrent {
 		return nil

@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	// orderedMarkers is the limit for [objstore.CopyOrder]. They take half a minute at 100 ms each.
+	// orderedMarkers is the limit for [objstore.CopyOrder]. Copying that many markers in turn takes about 30 s.
 	orderedMarkers = 256
 	// parallelCopies is the number of files in flight. Each large one also sends several parts at once.
 	parallelCopies = 32
@@ -50,7 +50,7 @@ type mirror struct {
 // A remainder is what a pass has left to the next one, because the job was changing it.
 type remainder struct {
 	names map[string]bool
-	// isOpen is set if a file vanished before it was copied. It may have a name that the pass has not seen.
+	// isOpen is set if a file vanished before it was copied. It may have been renamed, so names may be incomplete.
 	isOpen bool
 }
 
@@ -104,8 +104,9 @@ func (m *mirror) pass(ctx context.Context) (remainder, error) {
 	return left, m.unlistComplete(ctx, before)
 }
 
-// compare looks up the objects that are not known to be current, and reports whether any differs from its file.
-// It precedes the choice of versions, so that a conditional write never replaces another copier's newer one.
+// compare looks up the archive's objects that are not known to be current, and reports whether any differs from its
+// file. It must run before the pass chooses the file versions to copy, so that a conditional write never replaces a
+// newer version from another copier.
 func (m *mirror) compare(ctx context.Context) (differs bool, err error) {
 	files, err := m.scan(ctx)
 	if err != nil {
@@ -170,7 +171,8 @@ func (m *mirror) lacks(f file) bool {
 	return object.Size != f.size || !object.ModTime.Equal(f.stamp())
 }
 
-// postpone removes the markers from the oldest unready file on, because that may be their data.
+// postpone removes from files each marker that is not older than the oldest unready file, because that file may be part
+// of the marker's checkpoint.
 func postpone(files []file, markers map[string]bool, isUnready func(file) bool) []file {
 	cutoff := int64(math.MaxInt64)
 	for _, f := range files {

@@ -41,8 +41,8 @@ func fileOf(name string, info fs.FileInfo) file {
 	return file{name, info.Size(), info.ModTime().UnixNano(), info.Sys().(*syscall.Stat_t).Ino}
 }
 
-// stamp returns the time that the archive records for f. It is the file's time to the second. The fraction
-// identifies the version, because Lustre keeps only seconds.
+// stamp returns the modification time that the archive records for f. The seconds are those of the file. The fraction
+// is a hash of its inode and time, which tells versions apart on Lustre, where times have only seconds.
 func (f file) stamp() time.Time {
 	hash := fnv.New64a()
 	_, _ = fmt.Fprint(hash, f.inode, f.modTime) // cannot fail

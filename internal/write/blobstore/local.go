@@ -12,13 +12,13 @@ import (
 // A localCopy holds what is known about a blob that this process has written.
 type localCopy struct {
 	*staging.Kept
-	trailer []byte      // the file loses it when a cache links it
+	trailer []byte      // the checksums, which are cut from the file when the cache links it
 	damaged atomic.Bool // a piece was unreadable or failed its checksum
 }
 
-// AsLocalFile returns content, which must read the given blob, as a [chunk.LocalFile] if this process
-// has written the blob. Otherwise it returns content unchanged. Only a blob that no operation needs any
-// more may be linked, because another process could not load it afterwards.
+// AsLocalFile wraps content, which must read the given blob, as a [chunk.LocalFile] that the cache can link. It returns
+// content unchanged unless this process wrote the blob. Link a blob only if no operation needs it any more, because a
+// later process cannot load a linked blob.
 func (s *Store) AsLocalFile(prefixID, id string, content io.ReaderAt) io.ReaderAt {
 	b, _ := s.Lookup(prefixID, id)
 	if b.local == nil {

@@ -28,8 +28,9 @@ const (
 // ErrNoPeer reports that no other node can hold a second copy.
 var ErrNoPeer = errors.New("no other node is available for a second copy")
 
-// Peer returns the member for the next second copy, or "" if there is none. It prefers the same zone,
-// then another rack. Among equals it takes the next ID after this node's, which spreads the load.
+// Peer returns the ID of the member that should hold the next file's second copy, or "" if there is none. It
+// prefers healthy members, then the same zone, then another rack. Among equals it takes the next ID after this
+// node's, which spreads the load.
 func (s *Store) Peer() (peer string) {
 	if s.isDraining() {
 		return ""

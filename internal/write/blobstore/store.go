@@ -85,7 +85,7 @@ type Store struct {
 	dir       string
 	drafts    *drafts
 	receiving *budget.Account
-	sending   chan struct{} // semaphore for outgoing pieces
+	sending   chan struct{} // semaphore for outgoing runs
 	specMu    sync.Mutex    // serializes SaveSpec and RemovePrefix
 
 	mu       sync.Mutex
@@ -283,8 +283,8 @@ func (s *Store) SaveSpec(prefixID string, spec []byte) error {
 	return err
 }
 
-// RemovePrefix deletes the directory of a prefix if unused, which runs before any later SaveSpec,
-// returns true. It returns true and an error if the directory still holds files.
+// RemovePrefix calls unused and, if that returns true, deletes the prefix's directory. No SaveSpec runs between the two
+// steps. removed is the result of unused, even if the directory cannot be deleted because it still has files.
 func (s *Store) RemovePrefix(prefixID string, unused func() bool) (removed bool, err error) {
 	s.specMu.Lock()
 	defer s.specMu.Unlock()

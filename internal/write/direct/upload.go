@@ -87,13 +87,14 @@ func takeUpload(f *staging.File) *upload {
 	return u
 }
 
-// storeParts stores content with a multipart upload. It continues early, which may be nil, if that
-// suits. An early upload is only an optimization: after its failure, another one starts.
+// storeParts stores content with a multipart upload. early is the upload that started while the file was written, or
+// nil. storeParts completes it if it has the same key, previous version and part size. Otherwise, or if early has
+// failed, it starts a new upload.
 func (b *Backend) storeParts(
 	ctx context.Context, content staging.Content, t target, early *upload,
 ) (objstore.Info, error) {
 	partBytes := objstore.PartBytes(content.Size())
-	// S3 orders versions by the start of their uploads, so it must have started after the previous one.
+	// S3 orders versions by the start of their uploads, so early must have started after the previous version.
 	suits := early != nil && early.key == t.key && early.previous == t.previous && early.partBytes == partBytes
 	if suits && early.stream.Err() == nil {
 		info, err := early.complete(ctx, content.Size())
@@ -166,7 +167,7 @@ func (u *upload) send(ctx context.Context, index, n int64) error {
 
 // start begins the upload at the origin, and notes it for the next process.
 func (u *upload) start(ctx context.Context, w objstore.PartWriter) {
-	// Only the response tells what to abort, so the request outlasts ctx for a moment.
+	// An abort needs the upload ID from the response, so let the request run for a moment after ctx is done.
 	lasting, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(cleanupTimeout, cancel) })()
@@ -242,7 +243,8 @@ func (b *Backend) abort(ctx context.Context, key, token string) error {
 	return w.Abort(ctx, key, token)
 }
 
-// topic names the notes of the mounts that may abort each other's uploads.
+// topic returns the name under which uploads are noted on disk. Mounts of the same bucket and prefix share it, and may
+// abort each other's interrupted uploads.
 func (b *Backend) topic() string {
 	id := fmt.Appendf(nil, "%q %q %q", b.Bucket.Origin, b.Bucket.Name, b.Prefix)
 	return fmt.Sprintf("%.16x", sha256.Sum256(id))

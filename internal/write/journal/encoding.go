@@ -97,8 +97,8 @@ func (s *State) Encode(cfg Config) []byte {
 	return binary.BigEndian.AppendUint32(b, chunk.Checksum(b))
 }
 
-// Decode is the inverse of [State.Encode]. The journal of another prefix, which comes with a copy of
-// that prefix, counts as empty if all its operations are applied. Errors match [ErrUnusable].
+// Decode is the inverse of [State.Encode]. A journal that was copied from another prefix decodes as empty if all its
+// operations are applied, and is an error otherwise. Errors match [ErrUnusable].
 func Decode(data []byte, cfg Config) (*State, error) {
 	end := max(0, len(data)-crcBytes)
 	body, ok := bytes.CutPrefix(data[:end], []byte(magic))

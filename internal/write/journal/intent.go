@@ -12,11 +12,11 @@ import (
 // of a daemon, and bounds the wait of other nodes for one that is lost.
 const IntentTime = 30 * time.Second
 
-// An Intent announces that one node acknowledges deletions in a directory before it appends them. The
-// node appends them in batches, each of which renews or releases the intent. A journal has at most one
-// intent at a time. See "Deleting many files" in docs/design/writeback.md.
+// An Intent announces that one node is acknowledging deletions in a directory before they are in the journal. The node
+// appends the deletions in batches, and each batch renews or releases the intent. A journal has at most one intent at a
+// time. See "Deleting many files" in docs/design/writeback.md.
 //
-// An intent is stored as the deletion of [IntentKey], which builds that do not know intents pass on.
+// An intent is stored as a deletion of [IntentKey], so builds that do not know intents preserve it.
 type Intent struct {
 	ID       string        // random, without spaces
 	Dir      string        // empty, or ends in a slash
@@ -63,9 +63,9 @@ func (v *View) Intent(prefix string) Intent {
 	return c
 }
 
-// AwaitDeletions returns a view that has all deletions that were acknowledged before v was requested,
-// except those that will never be appended. poll must wait for a moment and then repeat the query of
-// v, which must select [IntentKey]. Its error ends the wait.
+// AwaitDeletions polls until the journal has all deletions that were acknowledged before v was requested, and returns
+// that view. It does not wait for deletions whose intent has expired. The query of v must select [IntentKey]. poll must
+// pause briefly and then repeat that query. An error from poll ends the wait.
 func AwaitDeletions(v *View, prefix string, poll func() (*View, error)) (*View, error) {
 	first := v.Intent(prefix)
 	if first.ID == "" {
@@ -84,7 +84,7 @@ func AwaitDeletions(v *View, prefix string, poll func() (*View, error)) (*View, 
 	}
 }
 
-// HasAmpleRoom reports whether a quarter of the journal is free, if all its keys have the given length.
+// HasAmpleRoom reports whether over a quarter of the journal is free, assuming that each key takes keyBytes.
 func (s Status) HasAmpleRoom(keyBytes int) bool {
 	ops := int(s.End - s.First)
 	return ops < MaxOps/4*3 && ops*keyBytes < maxKeyBytesTotal/4*3

@@ -17,9 +17,9 @@ const (
 	// MaxTick is the most that one update advances the clock. Without the limit, the first update
 	// of an idle journal would expire the changes that are in progress.
 	MaxTick = 10 * time.Second
-	// ReadLease is how long a node may answer from memory after it started to read or write a state
-	// that names it as the leader, or names none. It trades the journal requests of busy readers
-	// against the pause of the first change to an idle journal.
+	// ReadLease is how long a node may answer queries from its cached state, counted from the start of the request that
+	// read or wrote the state. It applies only if the state names this node as the leader or has no leader. A longer
+	// lease saves requests for busy readers, but delays the first change to an idle journal.
 	ReadLease = 500 * time.Millisecond
 	// leaseWait is how long a writer waits for the read leases of other nodes, whose clocks may be slower.
 	leaseWait = ReadLease + ReadLease/10
@@ -166,7 +166,8 @@ func (l *Log) AwaitVisible(ctx context.Context) error {
 	return backoff.Sleep(ctx, time.Until(l.cached().visibleAt))
 }
 
-// refresh returns the outcome of a load that starts after the call, or nil as soon as leased is true.
+// refresh loads the journal, or shares the result of a concurrent load that started after this call. It returns nil
+// without loading if leased returns true.
 func (l *Log) refresh(ctx context.Context, leased func() bool) error {
 	if leased() {
 		return nil
@@ -264,8 +265,8 @@ func (l *Log) extendLease(s *State, start time.Time) {
 	}
 }
 
-// swap replaces the version previous with s. visibleAt is zero if other nodes may hold read leases on
-// that version.
+// swap replaces the journal's version previous with s. visibleAt is the time from which all nodes see the update. If it
+// is zero, other nodes may hold read leases, and swap sets it to the time when those end.
 func (l *Log) swap(ctx context.Context, s *State, previous string, visibleAt time.Time) error {
 	r, err := l.cfg.Open()
 	if err != nil {
@@ -291,9 +292,9 @@ func (l *Log) swap(ctx context.Context, s *State, previous string, visibleAt tim
 	return nil
 }
 
-// explainConflict returns the error for a failed attempt to replace a version. Callers retry after
-// [ErrContended] without a limit, because each conflict means that another update has succeeded. It
-// returns [ErrRefused] once that has been untrue for refusalTimeout.
+// explainConflict returns the error for a failed attempt to replace version. That is normally [ErrContended], which
+// callers retry without a limit because another update has succeeded. If conflicts continue for refusalTimeout while
+// the version does not change, the error is [ErrRefused].
 func (l *Log) explainConflict(ctx context.Context, r objstore.Register, version string) error {
 	l.mu.Lock()
 	if version != l.conflictVersion {

@@ -12,9 +12,10 @@ import (
 // LostAndFound is the directory in which [State.Discard] stores the intact files.
 const LostAndFound = "lost+found/"
 
-// afterRestore returns the state that replaces restored, which is older than the status newest. known
-// is the last state that this node has read, or nil. The result has a new generation, because acknowledged
-// changes may be missing. It never repeats an operation that this node knows to be applied.
+// afterRestore repairs a journal that was restored from a backup. restored is the backup's state, and newest is
+// the latest status that this node has seen. known is the last state that this node has read, or nil. The result
+// has a new generation, because acknowledged changes may be missing. It never repeats an operation that this
+// node knows to be applied.
 func afterRestore(restored, known *State, newest Status) *State {
 	best := restored
 	if known != nil && known.Generation == newest.Generation && known.Revision > restored.Revision {
@@ -40,8 +41,9 @@ func afterRestore(restored, known *State, newest Status) *State {
 	return s
 }
 
-// intactFiles returns the last intact version of each pending file, as an entry that needs no other. It includes
-// deleted files, which may belong to the last good checkpoint. lost holds the IDs of unusable operations.
+// intactFiles returns the last intact version of each pending file, as an entry that does not depend on
+// other operations. It includes deleted files, which may belong to the last good checkpoint. lost holds the
+// IDs of unusable operations.
 func (s *State) intactFiles(lost map[string]bool) map[string]Entry {
 	files := make(map[string]Entry)
 	isLost := make(map[string]bool)    // by key, for its current version
@@ -72,8 +74,9 @@ func (s *State) intactFiles(lost map[string]bool) map[string]Entry {
 	return files
 }
 
-// Discard starts a new generation without the pending operations whose IDs are in lost. The other pending files go to
-// [LostAndFound] under prefix, and nothing else changes, so the origin keeps its last good checkpoint.
+// Discard starts a new generation and drops the pending operations whose IDs are in lost. It redirects the other
+// pending files to [LostAndFound] under prefix, and drops all other pending changes, such as deletions. The origin
+// therefore keeps its last good checkpoint.
 func (s *State) Discard(generation, prefix string, lost map[string]bool) {
 	files := s.intactFiles(lost)
 	s.Generation = generation

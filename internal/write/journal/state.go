@@ -19,7 +19,7 @@ const (
 	// Window is the time, on a journal's clock, within which a change must be appended. Applied
 	// operations stay in the journal for as long, so that Append sees all duplicates and conflicts.
 	Window = 2 * time.Minute
-	// MaxOps allows three files each from 10,000 nodes.
+	// MaxOps limits the operations in a journal. It allows three files from each of 10,000 nodes.
 	MaxOps = 1 << 15
 	// maxKeyBytesTotal bounds the keys and link targets of all operations.
 	maxKeyBytesTotal = 4 << 20
@@ -75,9 +75,9 @@ type Op struct {
 
 	From, FromVersion string // source of a Copy
 
-	// After is a position in the journal. The operation must follow all operations before it, and
-	// later ones only if they involve the same name. [State.Append] limits it to the range from
-	// Change.Base to the operation's own position.
+	// After is a position in the journal. This operation must be applied after all operations before that position.
+	// Between that position and its own, it waits only for operations on the same name. [State.Append] clamps After to
+	// the range from Change.Base to the operation's own position.
 	After uint64
 
 	Done    bool          // has reached the origin; it is applied once all earlier ones have too
@@ -228,8 +228,8 @@ func keyBytes(ops []Op) (n int) {
 	return n
 }
 
-// Advance marks the pending operations in results, which maps IDs to versions at the origin, as
-// done. It then marks operations as applied, up to the first one that is not done.
+// Advance marks pending operations as done. results maps their IDs to their versions at the origin. Advance then marks
+// operations as applied, up to the first one that is not done.
 func (s *State) Advance(results map[string]string) {
 	for i := s.Applied; i < len(s.Ops); i++ {
 		op := &s.Ops[i]

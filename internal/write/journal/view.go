@@ -73,8 +73,8 @@ type Scope uint8
 // The scopes of a query.
 const (
 	NoEntries Scope = iota
-	// AllEntries selects what a listing needs: the last pending operation on each key that has no
-	// further slash, and for each subdirectory that on its marker and one that shows it to exist.
+	// AllEntries selects what a listing needs. For each key directly in the directory, that is the last pending
+	// operation. For each subdirectory, it is the last one on its marker, and one that proves that it exists.
 	AllEntries
 	// FirstEntries is like AllEntries, but stops after a few keys.
 	FirstEntries

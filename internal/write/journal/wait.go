@@ -86,7 +86,7 @@ func wait(ctx context.Context, r objstore.Register, prefix string) (target Statu
 	} else if err != nil {
 		return Status{}, err
 	}
-	// The intent of a lost node lasts until an update advances the clock, which a reader cannot make.
+	// The intent of a lost node expires only when an update advances the clock, and a reader cannot update.
 	start := time.Now()
 	interval := v.PollInterval()
 	v, err = AwaitDeletions(v, prefix, func() (*View, error) {

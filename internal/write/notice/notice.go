@@ -1,8 +1,8 @@
 // Package notice tells the writable mounts on all nodes that a directory was removed.
 //
-// A mount would otherwise ask the origin about every directory of every path. The first members at a
-// bucket's ring position each hold a number for it, the generation. A node advances it before rmdir or
-// rename returns, and a lookup reads it. See "Lookups" in docs/design/writes.md.
+// Without this, a mount would have to ask the origin about every directory of every path. Each bucket has a counter,
+// the generation, on each of the first three members at its ring position. A node advances the counters before rmdir or
+// rename returns, and a lookup reads one to detect removals. See "Lookups" in docs/design/writes.md.
 package notice
 
 import (
@@ -61,7 +61,7 @@ type Bucket struct {
 	key     ring.Key
 }
 
-// Bucket returns the view of the mounts of b.
+// Bucket returns the handle with which the mounts of b read and advance its generation.
 func (s *Service) Bucket(b objstore.Bucket) Bucket {
 	return Bucket{s, ring.KeyOfName(objstore.Endpoint(b.Origin), b.Name)}
 }
@@ -90,7 +90,7 @@ func (b Bucket) Generation(ctx context.Context) uint64 {
 
 // Advance changes the generation at the holders that respond.
 func (b Bucket) Advance(ctx context.Context) {
-	// Mounts resume before the node has joined, when it would take itself for the only holder.
+	// Mounts resume before the node joins the cluster. Until then, the node would consider itself the only holder.
 	_ = backoff.SleepOrWake(ctx, time.Until(b.service.joinDeadline), b.service.cfg.Joined)
 	req := &noticepb.GenerationRequest{Bucket: uint64(b.key), Advance: true}
 	var calls sync.WaitGroup

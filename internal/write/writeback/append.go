@@ -22,7 +22,7 @@ import (
 const (
 	// leaderAckTimeout detects a frozen leader. It allows for the handshakes of all nodes at once.
 	leaderAckTimeout = 5 * time.Second
-	// leaderTimeout is longer, because an origin that slows the leader would be slower still for all.
+	// leaderTimeout is longer, because bypassing the leader would only add load to an origin that is already slow.
 	leaderTimeout = takeoverTime
 )
 
@@ -58,7 +58,7 @@ func (l *link) view(ctx context.Context, q journal.Query) (*journal.View, error)
 		if err == nil {
 			v, err = decodeView(resp)
 		}
-		// A leader's lease can outlast its generation, so only the origin can report a different one.
+		// A leader's read lease can outlast its generation, so accept a different generation only from the origin.
 		if err == nil && v.Generation == s.Generation {
 			pw.cache.Note(v.Status)
 			pw.observeView(v)

@@ -83,8 +83,8 @@ func (c *Client) Close() {
 	pw.release()
 }
 
-// viewToChange returns a view from which the mount may derive a change. It has all deletions that the
-// change must follow.
+// viewToChange returns the answer to q as the basis for a change. It first waits until the journal has all acknowledged
+// deletions, because the change must be ordered after them.
 func (c *Client) viewToChange(ctx context.Context, q journal.Query) (*journal.View, error) {
 	fetch := func() (*journal.View, error) { return c.viewInGeneration(ctx, q) }
 	v, err := fetch()
@@ -94,12 +94,12 @@ func (c *Client) viewToChange(ctx context.Context, q journal.Query) (*journal.Vi
 	return c.awaitDeletions(ctx, v, fetch)
 }
 
-// viewInGeneration returns the answer to q together with the intent, unless the mount's generation has ended.
+// viewInGeneration returns the answer to q and the current intent. It fails if the mount's generation has ended.
 func (c *Client) viewInGeneration(ctx context.Context, q journal.Query) (*journal.View, error) {
 	return c.checkGeneration(ctx, func() (*journal.View, error) { return c.link.view(ctx, c.withIntent(q)) })
 }
 
-// ownShare updates the worker's share and returns it. before is for [journal.Query.Before].
+// ownShare fetches and returns the part of the journal that concerns this node. before is [journal.Query.Before].
 func (c *Client) ownShare(ctx context.Context, before uint64) (*journal.View, error) {
 	return c.checkGeneration(ctx, func() (*journal.View, error) { return c.worker.updateShare(ctx, c.link, before) })
 }
@@ -202,8 +202,8 @@ func (c *Client) checkPermission(ctx context.Context, key string) error {
 // A builder derives operations from a view and from later reads of the origin.
 type builder func(*journal.View) ([]journal.Op, error)
 
-// change commits the operations that build derives from the answer to q. Without a peer it also waits
-// for them.
+// change commits the operations that build derives from the answer to q. If the node has no peer, change also waits
+// until they have reached the origin.
 func (c *Client) change(ctx context.Context, q journal.Query, build builder) error {
 	for {
 		v, err := c.viewToChange(ctx, q)

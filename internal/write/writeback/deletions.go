@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// streakLength is the number of deletions in a row that a mount appends one by one. They take two
-	// seconds, which is several times what an intent can cost the other nodes.
+	// streakLength is the number of consecutive deletions that a mount appends one by one before it starts to batch
+	// them. They take about two seconds, several times the delay that an intent can cause on other nodes.
 	streakLength = 16
 	// streakGap ends a streak. It covers the listing and removal of a directory at a slow origin.
 	streakGap = 5 * time.Second
@@ -54,8 +54,8 @@ func dirOf(key string) string {
 	return dir
 }
 
-// Unlink is like [Client.Delete]. In a long series of calls, it returns before the journal has the
-// change, and may spare another version of the file without an error.
+// Unlink is like [Client.Delete], but faster for a long series of calls, in which it returns before the journal has the
+// deletion. If the key then has another version than file, that version is kept and no error is returned.
 func (c *Client) Unlink(ctx context.Context, file objstore.Info) error {
 	if err := c.checkPermission(ctx, file.Key); err != nil {
 		return err
@@ -100,9 +100,9 @@ func (c *Client) queueDeletion(ctx context.Context, file objstore.Info) (queued 
 	return s.add(v.Intent(c.link.Prefix), op), nil
 }
 
-// unchanged returns file with its current tag, unless v gives reason to doubt that its key still has
-// that version. It does not ask the origin, so it misses older changes and those of other clients. The
-// deletion is conditional and spares those.
+// unchanged returns file with its current tag, and reports whether its key still has that version according to v. It
+// does not ask the origin, so it misses older changes and those of other clients. That is safe, because the deletion is
+// conditional on the version.
 func (c *Client) unchanged(v *journal.View, file objstore.Info) (objstore.Info, bool) {
 	version := c.Resolve(file.ETag)
 	file.ETag = version
@@ -199,8 +199,8 @@ func (c *Client) viewOfDir(ctx context.Context, q journal.Query, dir string) (*j
 	return c.awaitDeletions(ctx, v, fetch)
 }
 
-// viewOfKey returns a view for the lookup of key. The node that deletes the files around it knows
-// whether it has to wait, which matters to a program that examines each file before it deletes it.
+// viewOfKey returns a view for the lookup of key. If this node holds the intent and key is not in its queue, the lookup
+// does not wait for the queued deletions. That speeds up programs that stat each file before deleting it.
 func (c *Client) viewOfKey(ctx context.Context, key string) (*journal.View, error) {
 	q := journal.Query{Keys: []string{key}}
 	s := c.worker.purges.current()
@@ -213,8 +213,8 @@ func (c *Client) viewOfKey(ctx context.Context, key string) (*journal.View, erro
 	return c.viewOfDir(ctx, q, dirOf(key))
 }
 
-// flush waits until the journal has the acknowledged deletions of all nodes, and until this node's
-// purge has ended if its intent has.
+// flush waits until the journal has the acknowledged deletions of all nodes. If the intent of this node's purge has
+// ended, flush also waits for that purge to finish.
 func (c *Client) flush(ctx context.Context) (*journal.View, error) {
 	s := c.worker.purges.current()
 	v, err := c.viewToChange(ctx, journal.Query{})
@@ -224,8 +224,8 @@ func (c *Client) flush(ctx context.Context) (*journal.View, error) {
 	return v, s.awaitEnd(ctx, v.Intent(c.link.Prefix))
 }
 
-// Flush waits until the journal has the acknowledged deletions of all nodes. It returns the errors of
-// the journal, and reports once that this node has had to undo some.
+// Flush waits until the journal has the acknowledged deletions of all nodes. It returns the errors of the journal. If
+// this node had to undo acknowledged deletions, one call returns an error that says so.
 func (c *Client) Flush(ctx context.Context) error {
 	if _, err := c.flush(ctx); err != nil {
 		return err

@@ -11,9 +11,9 @@ import (
 	"github.com/shardwell/shardwell/internal/write/journal"
 )
 
-// Discard gives up the failing changes of a stuck upload; see [journal.State.Discard] for the others.
-// Existing clients then fail, so that a job cannot delete a checkpoint because it has saved a newer
-// one. The error is EBUSY if the upload is not failing.
+// Discard drops the failing changes of a stuck upload. See [journal.State.Discard] for what happens to the other
+// pending changes. Existing clients then fail, so that a job does not delete an old checkpoint in the belief that it
+// has saved a newer one. The error is EBUSY if the upload is not failing.
 func (c *Client) Discard(ctx context.Context) error {
 	stuck, err := c.link.log.Read(ctx)
 	if err != nil {

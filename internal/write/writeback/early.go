@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// earlyLeadBytes is the size from which writing a file may hide a useful part of the wait for leases.
+	// earlyLeadBytes is the file size from which the node takes the leadership while the file is still being written.
 	earlyLeadBytes = 8 << 20
 	// expectTime covers the transfer and the syncs that follow the last write.
 	expectTime = 10 * time.Second
@@ -18,8 +18,8 @@ const (
 
 var _ writable.Streamer = (*Client)(nil)
 
-// Stream implements [writable.Streamer]. The first change to an idle journal waits for the read leases of
-// other nodes. For a large file, this node becomes the leader now, so that they end during the transfer.
+// Stream implements [writable.Streamer]. The first change to an idle journal waits for the read leases of other nodes.
+// For a large file, this node becomes the leader now, so that the leases expire while the file is being written.
 func (c *Client) Stream(f *staging.File, _, _ string) {
 	if f.Size() < earlyLeadBytes {
 		return

@@ -103,8 +103,9 @@ func (pw *prefixWorker) campaign(ctx context.Context) {
 	}
 }
 
-// servesQueries reports whether a resting leader should stay. While the journal has operations, each
-// reader would otherwise download them all. It also stays for a file that is being written.
+// servesQueries reports whether a leader without pending operations should keep its role. A node without a mount gives
+// it up. Others keep it while the journal retains applied operations, because each reader would otherwise download them
+// all. They also keep it while a file is being written.
 func (pw *prefixWorker) servesQueries(s journal.Status) bool {
 	return (s.End > s.First || pw.expectsChange()) && pw.isMounted()
 }
@@ -155,7 +156,7 @@ func (pw *prefixWorker) noteFailure(ctx context.Context, failures *failureCount,
 	return backoff.Exponential(time.Second, maxRetryDelay, failures.count-1)
 }
 
-// report publishes why the first pending operation fails, which it has done on this node since first.
+// report records in the journal why the first pending operation fails. first is when it began to fail on this node.
 func (pw *prefixWorker) report(ctx context.Context, cause error, first time.Time) {
 	limit := stuckAfter
 	if needsRepair(cause) {
@@ -204,8 +205,8 @@ type leader struct {
 	timer   *time.Timer // cancels the requests in progress
 }
 
-// lead takes the lease unless it has been renewed since seen, and applies operations until none
-// are left or one fails.
+// lead takes the leader's lease, unless another node has renewed it since the status seen. It then applies operations
+// until none are left or one fails.
 func (pw *prefixWorker) lead(ctx context.Context, seen journal.Status) error {
 	self := pw.service.self
 	l, err := pw.connect(ctx)

@@ -52,7 +52,7 @@ func (pw *prefixWorker) newLink(a Access) *link {
 
 func (l *link) writer() (objstore.Publisher, error) { return l.Access.writer(l.origins) }
 
-// at returns a writer for op, which is at a position in the journal.
+// at returns w with the journal position and time of op attached, if w is an [objstore.TreeLister].
 func at(w objstore.Publisher, position uint64, op *journal.Op) objstore.Publisher {
 	if lister, ok := w.(objstore.TreeLister); ok {
 		return lister.At(position, time.Unix(0, op.Time))
@@ -153,7 +153,7 @@ type links struct {
 	failures int    // selects the credentials for background work
 }
 
-// reachLeader reports whether a poll is likely to be answered from memory.
+// reachLeader reports whether s has a leader that has not failed a request of these links since its last renewal.
 func (ls *links) reachLeader(s journal.Status) bool {
 	failed := func(l *link) bool { return l != nil && l.failedHeartbeat.Load() == s.Heartbeat }
 	return s.Leader != "" && !failed(ls.restored) && !slices.ContainsFunc(ls.mounts, failed)

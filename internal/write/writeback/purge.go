@@ -229,8 +229,8 @@ func (s *purge) appendBatch(ctx context.Context) (released bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	// A batch counts only if it was taken after the previous one became visible, which a failed
-	// attempt leaves open. See [journal.AwaitDeletions].
+	// Each batch must be taken after the previous one became visible; see [journal.AwaitDeletions]. After a failed
+	// attempt that is uncertain, so read the journal first.
 	q := journal.Query{Keys: []string{journal.IntentKey(l.Prefix)}}
 	before, err := l.view(ctx, q)
 	if err != nil {
@@ -261,7 +261,7 @@ func (s *purge) appendBatch(ctx context.Context) (released bool, err error) {
 	if isLast {
 		next.Deadline = 0
 	}
-	// The intent goes first, because its new ID keeps the batch from passing for an earlier attempt.
+	// The intent's operation goes first. Its new ID keeps Append from ignoring the batch as a duplicate.
 	ops := append([]journal.Op{next.Op(l.Prefix, s.worker.service.self)}, outstanding(v, l.Prefix, batch)...)
 	if intent.Batches == 0 && len(ops) > 2 {
 		ops[2].After = math.MaxUint64 // the first deletion in a directory may be that of its marker
@@ -313,7 +313,7 @@ func (s *purge) finish(cause error) {
 	s.worker.purges.end(s.intent.Dir, loss)
 }
 
-// awaitEnd waits for the end of s, which may be nil, unless it holds the intent that is in force.
+// awaitEnd waits until s has ended. It returns at once if s is nil or still holds the intent that is in force.
 func (s *purge) awaitEnd(ctx context.Context, inForce journal.Intent) error {
 	if s == nil || s.intent.ID == inForce.ID {
 		return nil
@@ -373,7 +373,7 @@ func (ss *purges) hurry() {
 	}
 }
 
-// takeLoss returns, once, the error about undone deletions if their directory concerns the caller.
+// takeLoss returns and clears the error about undone deletions, if concerns returns true for their directory.
 func (ss *purges) takeLoss(concerns func(dir string) bool) error {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()

@@ -81,8 +81,9 @@ func lastUses(v *journal.View) map[string]uint64 {
 	return last
 }
 
-// collect removes the blobs that no operation needs now or can need later. That is permanent, so
-// own may be outdated. It reports whether blobs remain that the journal does not mention.
+// collect removes the blobs that no operation needs now or can need later. Such a blob never becomes needed
+// again, so own may be outdated. collect reports whether it removed any, and whether blobs remain that the
+// journal does not mention.
 func (pw *prefixWorker) collect(own *share) (removed, orphans bool) {
 	last := lastUses(own.View)
 	var errs []error

@@ -20,8 +20,8 @@ type task struct {
 func (t task) first() *journal.Op { return t.ops[0] }
 func (t task) last() *journal.Op  { return t.ops[len(t.ops)-1] }
 
-// tasksOf returns the remaining work, ordered by each task's last operation. Appends to a file are
-// merged if only appends lie between them. The tasks from index open on may still grow.
+// tasksOf returns the remaining work, ordered by each task's last operation. Appends to a file are merged if only
+// appends lie between them. Later appends may still be merged into tasks[open:].
 func tasksOf(s *journal.State) (tasks []task, open int) {
 	appends := make(map[string]int) // index of the open task, by key
 	for position := s.Head(); position < s.End(); position++ {
@@ -47,8 +47,8 @@ func tasksOf(s *journal.State) (tasks []task, open int) {
 	return tasks, open
 }
 
-// nextTasks returns the tasks to run before the next update of the journal. The groups run in order, and
-// the tasks of a group concurrently. If there are none, wait is the time until there will be.
+// nextTasks returns the tasks to run before the next update of the journal. The groups run in order, and the tasks of a
+// group concurrently. If appends are being held back for appendDelay, wait is the remaining delay.
 //
 // No two tasks involve the same name. After a crash, the next leader can therefore tell from each
 // object alone whether its task has run.

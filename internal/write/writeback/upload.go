@@ -118,7 +118,7 @@ func (t *uploads) remove(id string) {
 	delete(t.byID, id)
 }
 
-// upload prepares u and keeps the result at the origin until ctx is done.
+// upload sends the content of u to the origin without publishing it. When ctx is done, it aborts the upload.
 func (pw *prefixWorker) upload(ctx context.Context, u *upload) {
 	op := &u.entry.Op
 	var w objstore.Publisher

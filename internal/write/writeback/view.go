@@ -164,14 +164,14 @@ func (c *Client) Resolve(version string) string { return c.worker.resolve(versio
 // errStale is an [objstore.ErrChanged] that implies that a change has not entered the journal.
 var errStale = fmt.Errorf("%w", objstore.ErrChanged)
 
-// expect returns the current object at key, or errStale if that is not the version. v must
-// answer [Client.about] for that version.
+// expect returns the current object at key, and errStale if it is not the given version. v must answer the query that
+// [Client.about] returns for that version.
 func (c *Client) expect(ctx context.Context, v *journal.View, key, version string) (objstore.Info, error) {
 	current, err := c.stat(ctx, v, key)
 	if err != nil || version == current.ETag || sameVersion(c.Resolve(version), c.Resolve(current.ETag)) {
 		return current, err
 	}
-	// After a restart, this node may not know what became of a version. Its content tells.
+	// After a restart, this node may not know the stored tag of a pending version. Compare the content instead.
 	id, want, _ := journal.ParseVersion(c.Resolve(version))
 	if want != "" && v.Find(id) == nil && current.ETag != "" && !journal.IsPending(current.ETag) {
 		sum, err := c.link.sum(ctx, current)
@@ -182,9 +182,9 @@ func (c *Client) expect(ctx context.Context, v *journal.View, key, version strin
 	return current, fmt.Errorf("%q: %w", key, errStale)
 }
 
-// Locate returns the objects from which the cache may be able to read a version, best first. If
-// they all fail, the version may have moved, and Locate may return others. After a forged journal,
-// Locate returns the origin's error if the origin allows none of them.
+// Locate returns the objects from which the cache may be able to read a version, best first. If they all fail, the
+// version may have moved, and Locate may return others. If a journal has ever failed authentication, Locate omits the
+// objects that the origin does not let this mount read, and returns the origin's error if none is left.
 func (c *Client) Locate(ctx context.Context, info objstore.Info) ([]objstore.Info, error) {
 	sources, err := c.locate(ctx, info)
 	if err != nil || !c.worker.forged.Load() {

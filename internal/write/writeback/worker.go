@@ -50,7 +50,7 @@ type prefixWorker struct {
 	versions *lru.Cache[string, string]
 	// logs says, by key, whether the file that this node stored last was a log.
 	logs *lru.Cache[string, bool]
-	// forged is set once a journal was not authentic. It stays set, because versions outlasts it.
+	// forged is set once a journal has failed authentication. It stays set, because versions may keep its entries.
 	forged     atomic.Bool
 	largeWrite atomic.Pointer[time.Time] // the latest; see Client.Stream
 
@@ -174,8 +174,8 @@ func (pw *prefixWorker) observeView(v *journal.View) {
 	}
 }
 
-// resolve returns the stored version that a pending one has become, or tag itself. Later polls follow
-// that version.
+// resolve returns the stored version that the pending version tag has become, or tag itself if there is none yet. It
+// also makes later polls track that version.
 func (pw *prefixWorker) resolve(tag string) string {
 	id, _, ok := journal.ParseVersion(tag)
 	if !ok {

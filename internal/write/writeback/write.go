@@ -22,7 +22,7 @@ import (
 const (
 	// copyAttempts is the number of peers that a file tries before it is stored at the origin.
 	copyAttempts = 3
-	// spillPrefix starts the names of the objects that hold such files until their turn.
+	// spillPrefix starts the temporary names of such files at the origin. The leader renames them in journal order.
 	spillPrefix = objstore.JournalName + "-"
 	// maxMovedObjects keeps a directory rename within the journal's limits at any key length.
 	maxMovedObjects = 1024
@@ -88,8 +88,8 @@ func (c *Client) Store(ctx context.Context, f *staging.File, key, previous strin
 	return c.spill(ctx, f, key, previous)
 }
 
-// checkAppend returns an error if the journal takes no changes. The copies of a failed store stay until the
-// journal's clock has advanced, so a close that keeps trying would otherwise fill two disks.
+// checkAppend returns an error if the journal does not accept changes. Without this check, a close that keeps retrying
+// would fill two disks, because the copies from each failed attempt stay until the journal's clock advances.
 func (c *Client) checkAppend(ctx context.Context) error {
 	v, err := c.viewInGeneration(ctx, journal.Query{})
 	if err != nil {
@@ -163,7 +163,7 @@ func extends(v *journal.View, op *journal.Op, content io.ReaderAt) bool {
 	return err == nil && sum == old.Sum
 }
 
-// track returns the result of op and makes the worker remember what becomes of it.
+// track returns the object that op produces, and makes the worker record its stored version once op is applied.
 func (c *Client) track(op *journal.Op) objstore.Info {
 	c.worker.versions.ContainsOrAdd(op.ID, "")
 	return infoOf(op)

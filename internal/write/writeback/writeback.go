@@ -1,5 +1,5 @@
-// Package writeback implements peer durability: a change is acknowledged when its content is on
-// two nodes and its place in the order is in the origin, and the upload follows.
+// Package writeback implements peer durability. A change is acknowledged once two nodes have its content and a journal
+// at the origin records it. The upload follows in the background.
 //
 // Package journal orders the changes under a mounted prefix, and package blobstore holds their
 // content. A [Client] presents the origin with the journal laid over it. The nodes upload large
@@ -191,8 +191,8 @@ func (s *Service) Close() {
 	s.blobs.Close()
 }
 
-// acquire returns a worker that keeps running at least until it is released. It counts against
-// tenant from then on, unless that is "".
+// acquire returns the worker of a prefix, which keeps running at least until it is released. If tenant is not "", the
+// prefix counts against that tenant's limit from then on.
 func (s *Service) acquire(id, tenant string) *prefixWorker {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -207,8 +207,8 @@ func (s *Service) acquire(id, tenant string) *prefixWorker {
 	return pw
 }
 
-// Admit returns an error that wraps [errors.ErrUnsupported] if a is new to this node and tenant has
-// left too many other prefixes on it. The tenant "" has no limit.
+// Admit returns an error that wraps [errors.ErrUnsupported] if the prefix of a is new to this node and tenant already
+// has too many unmounted prefixes here. The tenant "" has no limit.
 func (s *Service) Admit(a Access, tenant string) error {
 	return s.admit(prefixID(a.Bucket, a.Prefix), tenant)
 }
@@ -280,9 +280,9 @@ func (s *Service) Backlogs() (list []*report.Backlog) {
 	return list
 }
 
-// Drain makes the node refuse further data and waits until it holds none and the changes that it
-// knows of are applied. It reports the remaining bytes periodically. The error is
-// [journal.ErrStuck] if the upload of data on this node has failed for [StuckTimeout].
+// Drain makes the node refuse further data. It waits until the node holds no blobs and the changes that it knows of are
+// applied. It reports the remaining bytes periodically. The error is [journal.ErrStuck] if the upload of data on this
+// node has failed for [StuckTimeout].
 func (s *Service) Drain(ctx context.Context, report func(remaining int64) error) error {
 	s.blobs.Drain()
 	ends := make(map[*prefixWorker]uint64)
