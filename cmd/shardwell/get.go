@@ -328,7 +328,7 @@ func (g *getter) isLink(prefix string) bool {
 	return err == nil && info.Mode()&os.ModeSymlink != 0
 }
 
-// startDir calls under, in the background unless maxGetListings are running.
+// startDir copies the directory prefix: in the background if fewer than maxGetListings are running, otherwise inline.
 func (g *getter) startDir(ctx context.Context, uri, prefix string) error {
 	if !g.listings.TryAcquire(1) {
 		return g.under(ctx, uri, prefix)

@@ -101,7 +101,7 @@ func (m *mounter) runRenewer(ctx context.Context) error {
 	return nil
 }
 
-// renew connects only for one request, because a temporary node stays up while it has clients.
+// renew sends new keys to the node. It disconnects afterwards, because a temporary node stays up while it has clients.
 func (m *mounter) renew(ctx context.Context, current, next auth.Credentials) error {
 	client, err := control.Dial(ctx, m.cfg.ControlSocket)
 	if err != nil {

@@ -74,12 +74,12 @@ func admitURI(p tenant.Policy, spec *volumeSpec, context, secrets map[string]str
 	}
 	anonymous, err := strconv.ParseBool(cmp.Or(spec.options["anonymous"], "false"))
 	if !anonymous {
-		delete(spec.options, "anonymous") // must not enable credentials on an anonymous node
+		delete(spec.options, "anonymous") // an explicit false would enable credentials on an anonymous node
 	}
 	switch {
 	case err != nil:
 		return invalidf(`volume attribute "anonymous" must be true or false`)
-	case source == tenant.SourceDriver: // it has no credentials
+	case source == tenant.SourceDriver: // the volume has no credentials of its own
 	case source == tenant.SourceSecret && tenant.IsHub(spec.uri):
 		spec.access, err = hubTokenFrom(secrets)
 	case source == tenant.SourceSecret && tenant.IsCloud(spec.uri) && !anonymous:

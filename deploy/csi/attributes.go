@@ -44,7 +44,7 @@ var impliedFlags = []string{
 	"nosuid", "nodev", "noatime", "relatime", "nodiratime", "allow-other", "allow_other", "default_permissions",
 }
 
-// mountpointOptions names what replaces the common options of Mountpoint's CSI driver.
+// mountpointOptions maps common options of Mountpoint's CSI driver to their Shardwell equivalents.
 var mountpointOptions = map[string]string{
 	"allow-delete":     "writable",
 	"allow-overwrite":  "writable",

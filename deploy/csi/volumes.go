@@ -272,9 +272,9 @@ func (v *volumes) serve(ctx context.Context, s *sharedMount, spec *volumeSpec) e
 	return err
 }
 
-// renew adopts a volume's credentials if they changed since its last publish. Unchanged credentials
-// may be older than another volume's, because the kubelet updates Pods one at a time, and switching
-// tokens costs an STS call. The caller holds s.lock.
+// renew adopts a volume's credentials if they changed since its last publish, or if no volume has the mount's
+// credentials any more. It otherwise keeps those of the mount, which may be newer because the kubelet updates Pods one
+// at a time. Switching tokens also costs an STS call. The caller holds s.lock.
 func (v *volumes) renew(s *sharedMount, spec *volumeSpec) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -16,9 +16,9 @@ import (
 
 // identify returns the identity of the credentials in c. token is their web identity token, if any.
 //
-// An identity covers the secret key, so knowing an access key ID is not enough to obtain it. It
-// also covers the connection options, so one tenant's options never apply to another's requests.
-// All tokens of one service account and role map to the same identity.
+// An identity is a hash that includes the secret key, so an access key ID is not enough to obtain it. It also includes
+// the connection options, so one tenant's options never apply to another's requests. All tokens of one service account
+// and role map to the same identity.
 func (a *Authorizer) identify(c s3.Config, token string) chunk.Identity {
 	creds := c.Credentials
 	options := fmt.Sprintf("%q %t", []string{c.Region, c.Addressing, c.CAFile}, c.RequesterPays)

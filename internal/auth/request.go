@@ -151,7 +151,8 @@ func (r *Request) chooseConnection(caller, node Settings) error {
 	return r.chooseRoute(endpoint, []string{"addressing", "caFile", "requesterPays"}, caller, node)
 }
 
-// chooseEndpoint sends the caller's value of an endpoint option, or gives the caller the node's.
+// chooseEndpoint adds the caller's value of an endpoint option to r. If the caller has none and the node is not
+// temporary, it instead copies the node's value into caller.
 func (r *Request) chooseEndpoint(key string, caller, node Settings) {
 	_, explicit := r.Options[key]
 	if caller.Options[key] == "" && !explicit && !node.Temporary {
@@ -161,7 +162,7 @@ func (r *Request) chooseEndpoint(key string, caller, node Settings) {
 	}
 }
 
-// chooseRoute adds the given options and the proxy, where the caller's differ for endpoint.
+// chooseRoute adds to r the options in keys, and the proxy for endpoint, where the caller's differ from the node's.
 func (r *Request) chooseRoute(endpoint string, keys []string, caller, node Settings) error {
 	defaults := config.Default().Values()
 	if strings.HasPrefix(endpoint, "http://") {

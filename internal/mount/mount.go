@@ -211,8 +211,9 @@ func (m *Mount) Dataset() evict.Dataset {
 	return evict.Dataset{Origin: m.Bucket.Origin, Bucket: m.Bucket.Name, Prefix: m.Prefix}
 }
 
-// sameOptions reports whether a request for other may reuse m. The kubelet repeats the request of a volume to
-// renew its credentials, so a volume keeps the defaults with which it was mounted, even if an upgrade changes them.
+// sameOptions reports whether the request that produced other may reuse m. For a volume, it ignores defaulted mount
+// options. The kubelet repeats a volume's request to renew its credentials, and that must still succeed after an
+// upgrade has changed a default.
 func (m *Mount) sameOptions(other *Mount, requested map[string]string) bool {
 	isVolume := other.Tenant != "" && other.User == nil
 	wanted := other.Options.MountAttributes()

@@ -63,8 +63,8 @@ func (m *Mount) AwaitLogs(ctx context.Context) error {
 	return nil
 }
 
-// awaitEnd waits for the end of a mount that was just unmounted. If a copy of it remains, as in a
-// container, the mount instead continues like a released one.
+// awaitEnd waits for the end of a mount that was just unmounted. If a copy of the mount remains, for example in a
+// container, awaitEnd returns early and the mount ends once it is idle, as after Release.
 func (mgr *Manager) awaitEnd(ctx context.Context, m *Mount) error {
 	brief, cancel := context.WithTimeout(ctx, releaseWait)
 	defer cancel()

@@ -55,9 +55,9 @@ type Policy struct {
 	// AllowEndpoints lists other endpoints that volumes may use, as SCHEME://HOST[:PORT]. A host
 	// of the form *.example.com matches all subdomains. The node's credentials are never used there.
 	AllowEndpoints []string
-	// TokenAudience selects the service account token. Empty means the only one, or that for AWS.
+	// TokenAudience selects among a Pod's service account tokens. If empty, the only token or that for AWS is used.
 	TokenAudience string
-	// STSEndpoint exchanges service account tokens. Empty means AWS in the volume's region.
+	// STSEndpoint is where service account tokens are exchanged for keys. Empty means AWS in the volume's region.
 	STSEndpoint string
 	// CADir holds the CA bundles from Secrets. The CSI driver sets it.
 	CADir string

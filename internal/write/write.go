@@ -206,7 +206,7 @@ func (s *Service) origins(m *mount.Mount) direct.Origins {
 	return probedOrigins{tenantOrigins{s.Origins, m.Tenant}, m}
 }
 
-// probedOrigins gives the writers of a mount's bucket its encryption and the conditions that its origin enforces.
+// probedOrigins configures the writers of a mount's bucket with the mount's encryption and probed capabilities.
 type probedOrigins struct {
 	origins direct.Origins
 	mount   *mount.Mount

@@ -94,7 +94,8 @@ func (s *Service) ControllerGetCapabilities(
 	return &resp, nil
 }
 
-// lock excludes other operations on id. Across replicas, the sidecars' leader election does that.
+// lock excludes other operations on id in this process, or fails with Aborted if one is running. The sidecars' leader
+// election excludes other replicas.
 func (s *Service) lock(id string) (unlock func(), err error) {
 	if _, busy := s.busy.LoadOrStore(id, true); busy {
 		return nil, status.Errorf(codes.Aborted, "another operation on %s is in progress", id)

@@ -101,7 +101,7 @@ func (r snapshotRecord) volumeIDs() (ids []string) {
 	return ids
 }
 
-// snapshot omits the size, which would force a restored claim to have a cache quota that large.
+// snapshot describes member i. It omits the size, which would become the minimum cache quota of a restored claim.
 func (r snapshotRecord) snapshot(i int) *csi.Snapshot {
 	s := &csi.Snapshot{SnapshotId: r.memberID(i), SourceVolumeId: r.Members[i].VolumeID,
 		CreationTime: timestamppb.New(r.Created), ReadyToUse: true}

@@ -102,8 +102,8 @@ func (h *userHandlers) interceptStream(
 	return h.call(stream.Context(), info.FullMethod, func() error { return handler(service, stream) })
 }
 
-// checkUserCredentials refuses a web identity token, which names a server for the node to call. Commands
-// exchange their tokens themselves.
+// checkUserCredentials refuses web identity credentials, with which a user could make the node call any server.
+// Commands exchange such tokens for keys themselves.
 func checkUserCredentials(c auth.Credentials) error {
 	if c.WebIdentityToken != "" || c.RoleARN != "" || c.STSEndpoint != "" {
 		return refusal("a shared node accepts keys, but no web identity token")

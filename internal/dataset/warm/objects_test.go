@@ -151,7 +151,7 @@ func TestCoverOfManyDirectories(t *testing.T) {
 	}
 }
 
-// A request joins a running pass only if that ignores none of its options.
+// A request joins a running pass only if both have the same options, so the name must depend on every option.
 func TestNames(t *testing.T) {
 	a := &Target{Sources: []string{"s3://b/x", "s3://b/y"}, Nodes: []string{"n1", "n2"}}
 	b := &Target{Sources: []string{"s3://b/y", "s3://b/x", "s3://b/x"}, Nodes: []string{"n2", "n1"}, Replicas: 1}

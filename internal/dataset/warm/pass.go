@@ -162,8 +162,8 @@ func (p *pass) load(ctx context.Context, todo assignment) (missing []outcome, er
 	return missing, err
 }
 
-// mayRecord reports whether a list of n outcomes may grow. A tenant controls the number of its parts, so its
-// pass keeps no state for each.
+// mayRecord reports whether a list of n outcomes may grow. A tenant's pass records only one outcome, because the tenant
+// controls the number of parts.
 func (p *pass) mayRecord(n int) bool { return n == 0 || !p.forTenant() }
 
 // fetch asks the members to load their shares and records the failures. It reports whether any may be transient.

@@ -124,7 +124,7 @@ func (open SourceOpener) Authenticate(ctx context.Context, access []byte) (chunk
 	return src.Identity, src.Close, nil
 }
 
-// Values of Status.Phase. Those from PhaseAccessDenied on are failures, which set Status.Error.
+// Values of Status.Phase. PhaseAccessDenied and all later ones are failures, which also set Status.Error.
 const (
 	PhasePending  = "Pending" // the coordinator has no result yet
 	PhaseWarming  = "Warming"

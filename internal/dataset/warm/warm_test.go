@@ -49,7 +49,7 @@ func TestInvalidTargets(t *testing.T) {
 	})
 }
 
-// A tenant's target cannot use what is the administrator's, and the administrator's calls do not reveal it.
+// A tenant's target cannot use the administrator's options, and the administrator's calls do not reveal it.
 func TestKindsOfTargetsDoNotMix(t *testing.T) {
 	withCluster(t, 2, numbered("d/%d", 2), func(t *testing.T, c *testCluster) {
 		for _, extra := range []*Target{

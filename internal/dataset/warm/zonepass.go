@@ -64,8 +64,8 @@ func (p *tenantPass) splitByZone() {
 	}
 }
 
-// compareZones orders zones for a limit that does not allow all: first those that are reserved, so that a new zone
-// displaces none, then those with the most data, and then the largest.
+// compareZones orders zones by priority, for when the tenant's limit does not allow all of them. Reserved zones come
+// first, so that a new zone displaces none. Ties go to the zone with more cached data, then with more nodes.
 func compareZones(a, b *zonePass) int {
 	switch {
 	case a.reserved == b.reserved:

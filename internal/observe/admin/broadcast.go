@@ -60,7 +60,7 @@ func summarize(transfers []*report.Transfer) (b *report.Broadcast, active bool) 
 		fromOrigin += t.FromOrigin
 		sent += t.Sent
 		maxSent = max(maxSent, t.Sent)
-		// A node that streams a shard keeps no copy, and an owner or a partial reader never gets all of it.
+		// Received bytes count, because a streaming node keeps no copy. An owner or a partial reader is never done.
 		switch {
 		case max(t.Cached, t.Received) >= t.Size:
 			b.NodesDone++

@@ -96,8 +96,8 @@ func (n Node) mtu() string {
 	return ""
 }
 
-// Examine runs the checks that another member cannot run for this one. The request selects no option or
-// credentials, only a location that the node's own settings allow.
+// Examine runs this node's checks at the request of another member. The request cannot set options or credentials. It
+// can only name a URI, which this node checks with its own settings.
 func (s probeServer) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*doctorpb.ExamineResponse, error) {
 	spread := min(req.GetSpread().AsDuration(), maxSpread)
 	if err := backoff.Sleep(ctx, rand.N(max(spread, 1))); err != nil {

@@ -61,7 +61,7 @@ func (a *Access) uri() string {
 	return strings.TrimSuffix(a.Bucket.Object(objstore.Info{Key: a.Prefix}).URI(), "/")
 }
 
-// workDir is the same for all credentials and cache scopes of an archive.
+// workDir returns the name of the archive's work directory, which is the same for all credentials and cache scopes.
 func (a *Access) workDir() string {
 	return workPrefix + digest(objstore.Endpoint(a.Bucket.Origin), a.Bucket.Name, a.Prefix)
 }

@@ -21,7 +21,7 @@ const (
 	// A client reads the status every busyPoll while it copies or waits for the copier, and otherwise every idlePoll.
 	busyPoll = 500 * time.Millisecond
 	idlePoll = 5 * time.Second
-	// takeoverTime is how long the copier may be silent.
+	// takeoverTime is how long the status may stay unchanged before another client becomes the copier.
 	takeoverTime = 3 * idlePoll
 	// retryDelay follows a failed pass. It exceeds idlePoll, so that a mount with other credentials gets its turn.
 	retryDelay = idlePoll + time.Second
@@ -29,8 +29,7 @@ const (
 	answerTime = 3 * time.Second
 )
 
-// A Client follows the archive of one mount, and becomes the copier when there is none. It is safe for concurrent
-// use.
+// A Client tracks the archive of one mount, and becomes the copier if there is none. It is safe for concurrent use.
 type Client struct {
 	service *Service
 	access  Access

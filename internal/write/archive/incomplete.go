@@ -122,8 +122,8 @@ func (m *mirror) loadList(ctx context.Context) (list, error) {
 	return l, nil
 }
 
-// storeList replaces the version that was loaded. An empty list stays, because credentials may lack the right to
-// delete, and some servers refuse to create an object conditionally over a delete marker.
+// storeList writes l if the list is unchanged since l was loaded. It never deletes an empty list, because credentials
+// may lack the right to delete, and some servers refuse to create an object conditionally over a delete marker.
 func (m *mirror) storeList(ctx context.Context, l list) error {
 	w, err := m.writer()
 	if err != nil {

@@ -32,7 +32,8 @@ const (
 // maxStatusBytes allows for an error that quotes the longest key several times.
 const maxStatusBytes = 12 << 10
 
-// A status tells the mounts which of them copies. It only saves work, so it needs neither a lock nor a sync.
+// A status is the content of the status file, which tells the mounts which of them is the copier. It only avoids
+// duplicate work, so the file needs neither a lock nor a sync.
 type status struct {
 	Copier    string // the ID of a client, or "" if any may take over
 	Heartbeat int64  // changes at least every idlePoll

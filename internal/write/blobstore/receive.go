@@ -143,7 +143,7 @@ func (s *Store) Receive(ctx context.Context, description []byte, size int64, dat
 	if err := proto.Unmarshal(description, &push); err != nil {
 		return err
 	}
-	// Each request gives its memory back without waiting for another node.
+	// This wait cannot deadlock, because each request releases its memory without waiting for another node.
 	if err := s.receiving.Wait(ctx, PieceBytes); err != nil {
 		return err
 	}

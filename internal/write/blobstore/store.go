@@ -56,7 +56,7 @@ var (
 type Blob struct {
 	ID       string
 	Tenant   string
-	Deadline time.Duration // chosen by the writer
+	Deadline time.Duration // on the journal's clock; after it, the blob may be removed if it is unused
 	Size     int64         // of the content, in bytes
 
 	path  string

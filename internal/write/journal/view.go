@@ -33,7 +33,7 @@ type Status struct {
 // Pending returns the number of operations that may not have reached the origin.
 func (s Status) Pending() int { return int(s.End - s.Head) }
 
-// Supersedes reports whether s may be newer than old.
+// Supersedes reports whether s may be newer than old: it has a higher revision or another generation.
 func (s Status) Supersedes(old Status) bool {
 	return s.Generation != old.Generation || s.Revision > old.Revision
 }

@@ -18,9 +18,10 @@ const (
 	// streakLength is the number of consecutive deletions that a mount appends one by one before it starts to batch
 	// them. They take about two seconds, several times the delay that an intent can cause on other nodes.
 	streakLength = 16
-	// streakGap ends a streak. It covers the listing and removal of a directory at a slow origin.
+	// streakGap is the pause that ends a streak. It allows for listing and removing a directory at a slow origin.
 	streakGap = 5 * time.Second
-	// firstIntentPoll is well below a round trip to the origin, which a batch takes.
+	// firstIntentPoll is the first delay while waiting for a batch. It is well below a batch's
+	// round trip to the origin.
 	firstIntentPoll = 20 * time.Millisecond
 )
 
@@ -67,7 +68,7 @@ func (c *Client) Unlink(ctx context.Context, file objstore.Info) error {
 	return c.Delete(ctx, file.Key, file.ETag)
 }
 
-// queueDeletion acknowledges a deletion through a [purge] if it can. Otherwise the caller must append it.
+// queueDeletion tries to add a deletion to this node's [purge]. If queued is false, the caller must append it itself.
 func (c *Client) queueDeletion(ctx context.Context, file objstore.Info) (queued bool, err error) {
 	key := file.Key
 	dir := dirOf(key)

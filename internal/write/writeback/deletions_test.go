@@ -95,8 +95,8 @@ func (j *job) noteSurvivors() {
 	}
 }
 
-// checkRemovals checks that each deletion was made in order or not at all, and the latter only with a
-// reason. It requires the bucket's lock.
+// checkRemovals checks that each deletion was either applied in order, or undone with a log message, a lost node or a
+// power cut to explain it. It requires the bucket's lock.
 func (j *job) checkRemovals() {
 	for _, r := range j.removals {
 		wasReported := j.log.contains(r.dir + `\" were undone`)
@@ -193,7 +193,7 @@ func (c *cluster) wantDeleted(node int, name string) {
 	}
 }
 
-// A job that has found a file must keep it, even if a node returns with its deletion.
+// Once a job has seen a file, the file must stay, even if a node restarts with a queued deletion of it.
 func testLateReturn(c *cluster, _ []objstore.Info, last string) {
 	c.kill(0)
 	got, err := c.mount(2).read(last)

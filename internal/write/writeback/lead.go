@@ -278,7 +278,8 @@ func (ld *leader) renew(ctx context.Context, change func(*journal.State)) error 
 	return err
 }
 
-// checkLease precedes each change to the origin, because the timer is late in a paused process.
+// checkLease fails if the lease has expired. Call it before each change to the origin, because ld.timer fires late in
+// a process that was paused.
 func (ld *leader) checkLease() error {
 	ld.leaseMu.Lock()
 	defer ld.leaseMu.Unlock()

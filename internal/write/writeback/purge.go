@@ -276,8 +276,8 @@ func (s *purge) appendBatch(ctx context.Context) (released bool, err error) {
 	return isLast, nil
 }
 
-// outstanding returns the deletions whose keys have had no operation since they were made. Such an
-// operation is either the deletion itself, or a concurrent change that must not be destroyed.
+// outstanding returns the deletions that still need appending: those whose key has had no operation since they were
+// queued. A later operation is either the deletion itself, or a concurrent change that must survive.
 func outstanding(v *journal.View, prefix string, deletions []journal.Op) (ops []journal.Op) {
 	ends := make(map[string]uint64, len(v.Entries))
 	for i := range v.Entries {

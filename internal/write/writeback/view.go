@@ -91,9 +91,9 @@ func (c *Client) Head(ctx context.Context, _ objstore.Query, key string) (objsto
 // restartToken continues a listing whose first page had only some of the pending entries.
 const restartToken = "\x00restart"
 
-// List implements [objstore.Metadata] for the delimiter "/". One page includes all pending entries,
-// so it can exceed the limit, and an entry can appear twice. A request with a limit gets a few of them
-// first, so that a test for the existence of a large directory stays cheap.
+// List implements [objstore.Metadata] for the delimiter "/". All pending entries arrive in one page, so a page can
+// exceed the limit, and an entry can appear twice. If the request has a limit, the first page has only a few pending
+// entries, which keeps it cheap to test whether a large directory exists.
 func (c *Client) List(
 	ctx context.Context, _ objstore.Query, req objstore.ListRequest,
 ) (objstore.Page, time.Duration, error) {
