@@ -34,8 +34,8 @@ func (c Cause) String() string {
 // A Source is where the bytes of a read came from.
 type Source uint8
 
-// The sources. The daemon does not see the reads of the last two, so they count the size of each file
-// that is opened.
+// The sources. The daemon does not see reads from the page cache or with passthrough, so those two count the whole size
+// of each opened file.
 const (
 	FromOrigin Source = iota // directly or through the owner
 	FromPeer                 // a peer that had the data, or a relay

@@ -9,8 +9,8 @@ import (
 // It outlasts the pause between the retries of a caller.
 const reliefTime = time.Second
 
-// shareTimeout is how long a charge waits for others to release what they have borrowed. Caches and
-// compactions do so at once, but other tenants need not, and a system call is waiting.
+// shareTimeout is how long a charge waits for others to release shared space. Caches and compactions release it at
+// once. Other tenants may never do so, and a system call is waiting.
 const shareTimeout = 3 * time.Second
 
 // A kind says how an account competes with others.
@@ -197,8 +197,8 @@ func (a *Account) Crowded() <-chan struct{} {
 	return a.crowded
 }
 
-// ShouldShrink reports whether others need what the account holds: its tenant is near the end of
-// its share or has just been refused, or it is a cache that is in the way.
+// ShouldShrink reports whether the account's owner should release what it can. That is so if its tenant is near the end
+// of its share or has just been refused, or if the account is a cache whose space others need.
 func (a *Account) ShouldShrink() bool {
 	if a == nil {
 		return false
@@ -270,8 +270,8 @@ func (a *Account) fits(n int64) bool {
 	return p.fitsFirm(a.group.tenant, n)
 }
 
-// requestRoom asks accounts to shrink after a charge of n has failed. A charge beyond the tenant's
-// share does not disturb the caches of others, and one that can never fit disturbs nobody.
+// requestRoom asks accounts to shrink after a charge of n has failed. If the charge exceeds the tenant's share, other
+// tenants' caches are not asked. If it can never fit, no account is.
 func (a *Account) requestRoom(n int64) {
 	p := a.pool
 	t := a.group.tenant

@@ -146,7 +146,8 @@ func (g *Group) Budget() *Budget {
 	return g.budget
 }
 
-// Account returns a new, empty account for something that cannot be given up at any time.
+// Account returns a new, empty account for usage that cannot be released on demand, such as open files. Such usage is
+// called firm.
 func (g *Group) Account(r Resource) *Account {
 	if g == nil {
 		return nil
@@ -154,9 +155,9 @@ func (g *Group) Account(r Resource) *Account {
 	return &Account{group: g, pool: &g.budget.pools[r]}
 }
 
-// Deferrable returns a new, empty account for work that can wait or be left out, such as one more
-// concurrent request. A tenant's deferrable accounts leave as much of its share free as they use,
-// so that they do not make its other charges fail.
+// Deferrable returns a new, empty account for work that can wait or be left out, such as one more concurrent request. A
+// charge succeeds only if as much of the tenant's share stays free as its deferrable accounts then use. They therefore
+// do not make its other charges fail.
 func (g *Group) Deferrable(r Resource) *Account {
 	if g == nil {
 		return nil
@@ -164,8 +165,8 @@ func (g *Group) Deferrable(r Resource) *Account {
 	return &Account{group: g, pool: &g.budget.pools[r], kind: deferrable}
 }
 
-// Cache returns a new, empty account for something whose loss only costs time. Its charges do not
-// reduce any tenant's share. An owner that keeps them for long must watch [Account.Crowded].
+// Cache returns a new, empty account for data that can be dropped and fetched again. Its charges do not reduce any
+// tenant's share. An owner that keeps them for long must watch [Account.Crowded].
 func (g *Group) Cache(r Resource) *Account {
 	if g == nil {
 		return nil

@@ -14,8 +14,8 @@ const (
 )
 
 const (
-	// crowdedDivisor calls a tenant crowded if it could not grow by this fraction of its usage,
-	// which gives its accounts time to shrink before a charge fails.
+	// A tenant counts as crowded if its usage could not grow by 1/crowdedDivisor. That gives its accounts time to
+	// shrink before a charge fails.
 	crowdedDivisor = 8
 	// signalInterval limits how often successful charges search for crowded accounts.
 	signalInterval = 10 * time.Millisecond
@@ -72,9 +72,9 @@ func (p *pool) fitsFirm(t *tenant, n int64) bool {
 	return p.withinShare(t, n) && (growth == 0 || growth <= p.sharedFree()-p.total.cached)
 }
 
-// fitsCached reports whether t's caches can have n more. All caches together get half of the free
-// shared space, so a tenant can take its whole share before they have shrunk. An untrusted tenant's
-// caches leave as much of that half as they use, and a trusted tenant's a quarter as much.
+// fitsCached reports whether t's caches can have n more. All caches together get half of the free shared space, so a
+// tenant can take its whole share before they have shrunk. Of that half, an untrusted tenant's caches must leave as
+// much free as they use, and a trusted tenant's caches a quarter of what they use.
 func (p *pool) fitsCached(t *tenant, n int64) bool {
 	left := p.sharedFree()/2 - p.total.cached - n
 	own := t.usage[p.resource].cached + n

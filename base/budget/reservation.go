@@ -12,8 +12,8 @@ type Reservation struct {
 	account *Account
 }
 
-// Reserve waits until the named tenant can have n bytes of memory. The tenant's first reservation
-// makes its other accounts shrink; concurrent ones are deferrable. The error is [ErrExhausted] if n
+// Reserve waits until the named tenant can have n bytes of memory. The tenant's first reservation makes its other
+// accounts shrink. Further concurrent ones are charged as in [Group.Deferrable]. The error is [ErrExhausted] if n
 // exceeds [Budget.MaxReservation], or that of ctx. The caller must close the result.
 func (b *Budget) Reserve(ctx context.Context, tenant string, n int64) (*Reservation, error) {
 	if b == nil {
