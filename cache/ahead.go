@@ -16,9 +16,9 @@ const maxHintChunks = 32
 
 var _ chunk.OwnerFetcher = (*Cache)(nil)
 
-// FetchAhead has the owners of the bytes [off, off+n) load them from the origin, under the file's
-// identity. This node receives only the chunks that it owns. Owners use only space that is free or
-// that [Config.MakeRoom] frees, within the dataset's quota, and skip what does not fit.
+// FetchAhead asks the owners of the bytes [off, off+n) to load them from the origin, with the file's identity. This
+// node receives only the chunks that it owns. Owners use only space that is free or that [Config.MakeRoom] frees,
+// within the dataset's quota, and skip what does not fit.
 //
 // FetchAhead returns when the last fetch has started, so consecutive calls are served in order. An
 // error means that some owner did not get all of the request. It may be called after Close.
@@ -37,8 +37,8 @@ func (f *File) FetchAhead(ctx context.Context, off, n int64, priority chunk.Prio
 	return cmp.Or(err, ctx.Err())
 }
 
-// hintWanted has the owners fetch the next wanted blocks of f while the disk is behind. Memory alone cannot
-// hold what a fast link carries during an origin request. The caller holds s.mu.
+// hintWanted asks the owners to fetch the next wanted blocks of f while this node's disk is too slow. Memory alone
+// cannot hold what a fast link carries during an origin request. The caller holds s.mu.
 func (s *scheduler) hintWanted(f *File) {
 	o := f.obj
 	if f.hinting || !o.c.diskIsBehind() {

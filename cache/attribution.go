@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// An attribution remembers the source of each fetched block until it is read, so that reading a
-// prefetched block counts as a miss. A mark lasts for at most as many bytes as the block has, and
-// ends when the block's last byte is read.
+// An attribution remembers the source of each fetched block until it is read, so that reading a prefetched block counts
+// as a miss. Such a record is called a mark. A mark is removed when the block's last byte, or as many bytes as the
+// block has, have been read.
 //
 // Marks take 4 bytes per block, in groups that are allocated on demand and freed once empty.
 // Readers do not lock. The zero value is ready to use.

@@ -114,9 +114,9 @@ func (c *Cache) freeMemory() int64 {
 
 // prefetchSpace returns how many more unread blocks o may have, and where.
 //
-// Prefetching uses at most three quarters of a space, and all of a loan. An object may hold twice as much as remains
-// free, so that an early reader leaves a share for later ones (Choudhury and Hahne, "Dynamic queue
-// length thresholds for shared-memory packet switches", 1998).
+// Prefetching uses at most three quarters of a space, and all borrowed memory. An object may hold twice as much as
+// remains free, so that an early reader leaves a share for later ones (Choudhury and Hahne, "Dynamic queue length
+// thresholds for shared-memory packet switches", 1998).
 func (o *object) prefetchSpace() (blocks int64, s space) {
 	c := o.c
 	var capacity [numSpaces]int64

@@ -49,7 +49,8 @@ type Config struct {
 	Disk     Tier         // nil keeps blocks only in memory
 	Memory   MemoryPolicy // used only if Disk is nil; nil evicts the least recently used block
 
-	// Lender, if not nil, lets the memory tier grow into the extra buffers of Arena. That needs [Cache.Run].
+	// Lender, if not nil, lets the memory tier borrow memory for the extra buffers of Arena. [Cache.Run] must then be
+	// running, to return it.
 	Lender Lender
 
 	// Peers is tried first. It returns [chunk.ErrNotCached] if this node should read the origin.
@@ -80,7 +81,7 @@ type Config struct {
 	// HasRoom reports whether n more bytes of an object fit into free space and into its quotas. It
 	// limits [Cache.FetchOwned]. The default is true.
 	HasRoom func(obj chunk.Object, id chunk.ObjectID, n int64) bool
-	// MakeRoom, if not nil, evicts data that nobody uses so that HasRoom becomes true. It may fail to.
+	// MakeRoom, if not nil, evicts data that nobody uses so that HasRoom becomes true. It may not free enough.
 	MakeRoom func(ctx context.Context, obj chunk.Object, id chunk.ObjectID, n int64)
 
 	// ProgressTimeout is the maximum time a read waits for its next block, including retries.

@@ -256,7 +256,8 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 		o.moveRefToDisk(b.Index)
 	}
 	if pg != nil && o.disk != nil {
-		// On a link that needs a loan, the disk is too busy to read a block back for the peers that are about to ask.
+		// If the link is fast enough to need borrowed memory, the disk is too busy to read the block back for the peers
+		// that are about to ask for it. Keep it in memory.
 		if o.keepsPages.Load() || from == FromOrigin && f.file == nil && c.pages.borrowed() > 0 {
 			pg.kept.Store(true)
 		}

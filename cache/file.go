@@ -38,9 +38,9 @@ type File struct {
 // Object returns the version that the file reads.
 func (f *File) Object() chunk.Object { return f.version }
 
-// CountOriginTraffic has the bytes that the origin sends because of f, to any node, added to one of two counters:
-// reads for the priorities Demand and Readahead, and downloads for the others. The GET requests are added to
-// requests. Call it before any other method.
+// CountOriginTraffic sets the counters for the origin traffic that f causes on any node. Bytes go to reads for the
+// priorities Demand and Readahead, and to downloads for the others. GET requests are added to requests. Call it before
+// any other method.
 func (f *File) CountOriginTraffic(reads, downloads, requests *atomic.Int64) {
 	f.requests = requests
 	f.readCost = reads
@@ -76,14 +76,14 @@ func (f *File) Prefetch(off, n int64) {
 	}
 }
 
-// ReadOnce announces that the file will be read once, in order. Prefetched blocks that other nodes own
-// then pass through memory only, if it has room for them. That ends when any reader of the object goes
-// back, as in a second pass or when one rank follows another. ReadOnce does nothing if this node has
-// read the object in that way before, through any mount.
+// ReadOnce announces that the file will be read once, in order. Prefetched blocks that other nodes own are then not
+// written to disk, provided that they fit in memory. That ends when any reader of the object goes back, as in a second
+// pass or when one rank follows another. ReadOnce does nothing if this node has read the object in that way before,
+// through any mount.
 func (f *File) ReadOnce() { f.once.Store(!f.obj.c.streamed.contains(f.obj.id)) }
 
-// StoreOnSecondRead announces a reader that is unlikely to return soon. If the object has at most 1 MiB and comes
-// from another node, it then passes through memory only, unless this node has recently read it in that way.
+// StoreOnSecondRead announces that the file is unlikely to be read again soon. If the object has at most 1 MiB and
+// comes from another node, it is then not written to disk, unless this node has recently read it in the same way.
 func (f *File) StoreOnSecondRead() {
 	o := f.obj
 	if o.Size <= maxSmallBytes {

@@ -16,8 +16,8 @@ const loadingWait = 200 * time.Millisecond
 // the quarter that is kept for receiving.
 func (c *Cache) maxLoading() int64 { return int64(c.cfg.Arena.Buffers() / 16) }
 
-// reserveLoading takes n of maxLoading and reports whether it did. It prefers waiting to failing,
-// because a read that copies would wait for the same disk and then cost more.
+// reserveLoading reserves n of the maxLoading buffers and reports whether it did. It waits up to loadingWait, because
+// the fallback, a copying read, would wait for the same disk and cost more.
 func (c *Cache) reserveLoading(ctx context.Context, n int64) bool {
 	if n > c.maxLoading() {
 		return false

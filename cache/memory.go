@@ -62,7 +62,8 @@ func (c *Cache) PolicyChanged() {
 // trimInterval outlasts the pauses of a running job, for which using memory again would cost page faults.
 const trimInterval = 15 * time.Second
 
-// Run returns unused memory to the system until ctx is done. Only a node without disks keeps its blocks.
+// Run returns unused and borrowed memory to the system until ctx is done. An idle node with disks also drops the blocks
+// in memory. A node without disks keeps them.
 func (c *Cache) Run(ctx context.Context) {
 	var crowded <-chan struct{}
 	if c.cfg.Lender != nil {

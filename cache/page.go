@@ -10,9 +10,9 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// sparePagesPerCPU bounds the partly read blocks that the disk stores too, and that stay in memory for the
-// next small read. A sequential reader needs one, for a moment. Random reads would fill the whole memory tier
-// with them, and memory that is used for the first time costs more than reading a block again.
+// sparePagesPerCPU bounds the spare pages: partly read blocks that are on disk, but stay in memory for the next small
+// read. A sequential reader needs only one at a time. Without a bound, random reads would fill the memory tier with
+// them, and touching new memory costs more than reading a block again.
 const sparePagesPerCPU = 64
 
 type pageKey struct {

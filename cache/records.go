@@ -20,7 +20,8 @@ const (
 	// After probeInterval consecutive misses at an object's owners, only one exact read in probeInterval asks
 	// them first. A request to a peer takes almost as much CPU time as one to the origin.
 	probeInterval = 16
-	// maxExactBlocks allows for the kernel, which triples the read of a record whose predecessor it has cached.
+	// maxExactBlocks is the largest exact read. It allows for kernel readahead, which triples the read of a record if
+	// the preceding record is in the page cache.
 	maxExactBlocks = 2
 )
 
@@ -159,9 +160,9 @@ func (f *File) Has(off, n int64) bool {
 	return true
 }
 
-// TransientBytes reports whether this node has no room to retain more of the object. If so, it also returns how
-// much new data stays until newer data evicts it: three quarters of the memory tier, as for prefetching, or the half
-// of the disk's relay reserve that a batch of evictions spares.
+// TransientBytes reports in full whether this node has no room to retain more of the object. If so, bytes is how much
+// new data the node holds before newer data evicts it. That is the larger of three quarters of the memory tier and half
+// of the disk's relay reserve.
 func (f *File) TransientBytes() (bytes int64, full bool) {
 	o, c := f.obj, f.obj.c
 	blockBytes := c.cfg.Geometry.BlockBytes

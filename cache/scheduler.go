@@ -16,15 +16,16 @@ import (
 const (
 	// maxRequests fills 100 Gbit/s through a relay tree with a delay of 0.7 s.
 	maxRequests = 1024
-	// minLeadChunks are prefetched of a file that is not short of memory. A reader at 300 MB/s needs them for S3.
+	// A file with minLeadChunks prefetched chunks does not count as short of memory. A reader at 300 MB/s needs that
+	// many to hide the latency of S3.
 	minLeadChunks = 8
 	// maxLanes bounds the lanes whose window is remembered.
 	maxLanes = 1024
 	// Copies from other nodes are hashed into copyLanes lanes, so that a slow sender holds up few other objects.
 	copyLanes = 16
-	// Every block and every read may free space, and finding that no file has enough takes about
-	// 20 ns per file. After such a search of at least minPauseFiles, the next one waits pausePerFile
-	// for each, so that searches hold the lock for about 2% of the time however many files there are.
+	// The scheduler searches for a file with space whenever a block or a read may have freed some, at about 20 ns per
+	// file. After a fruitless search of at least minPauseFiles files, it pauses for pausePerFile per file. Searches
+	// thus hold the lock for about 2% of the time, however many files there are.
 	pausePerFile  = time.Microsecond
 	minPauseFiles = 32
 )

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// fullBacklogBytes is the data that waits for the writers of one file at a load of 1. Fetches wait only when
-	// all files together leave a quarter of the memory tier unwritten.
+	// fullBacklogBytes is the unwritten data of one file at which writeQueue.load is 1. Fetches wait only when the
+	// unwritten data of all files fills a quarter of the memory tier.
 	fullBacklogBytes = 64 << 20
 	// A direct write waits until its run has minDirectBytes, because each call and sidecar update
 	// costs as much CPU time as receiving 100 KiB. No run grows beyond maxDirectBytes, which

@@ -12,22 +12,23 @@ const (
 	// yieldTime is how long after the latest block of a stream bulk work is still paced. It spans the gaps between
 	// the requests of a job.
 	yieldTime = 3 * time.Second
-	// maxBulkGap keeps bulk work advancing beside a job that fills the link by itself. Each node takes that much,
-	// and each chunk can stall the whole job.
+	// maxBulkGap is the longest pause between two chunks of bulk work, so that it advances even while a job fills the
+	// link. It is long because every node takes that share, and each chunk can stall the whole job.
 	maxBulkGap = 16 * time.Second
 	// bulkRecovery is the time in which the rate of bulk work doubles again. It is many horizons, so that a job's
 	// queue of batches refills between two episodes of a full link.
 	bulkRecovery = 5 * time.Second
 	// maxCopyQueue bounds the transfer time of the copies in flight, and so the delay of a reader that arrives.
 	maxCopyQueue = 100 * time.Millisecond
-	// A copy holds up another lane for slowCopyFactor times as long as a chunk of that lane takes, up to maxCopyTurn.
+	// A copy delays another lane by at most slowCopyFactor times the time of one chunk in that lane, and at most
+	// maxCopyTurn.
 	slowCopyFactor = 3
 	maxCopyTurn    = 2 * time.Second
 )
 
-// A bulkPace leaves a full link to the streams, before their readers have to wait. A stream that
-// finds the link full halves the rate of bulk work, which otherwise recovers slowly. LEDBAT (RFC 6817) also yields to
-// delay. The lanes of a bucket share one bulkPace, which scheduler.mu guards. The zero value sets no limit.
+// A bulkPace slows bulk work on a full link before sequential readers (streams) have to wait. A stream that finds the
+// link full halves the rate of bulk work, which then recovers slowly, much as in LEDBAT (RFC 6817). The lanes of a
+// bucket share one bulkPace, which scheduler.mu guards. The zero value sets no limit.
 type bulkPace struct {
 	gap      time.Duration // between the starts of two chunks, as of slowedAt
 	slowedAt time.Time
@@ -47,8 +48,8 @@ func (b *bulkPace) gapAt(now time.Time) time.Duration {
 // slowDown halves the rate, which is initially about one window per horizon. It does nothing until the previous
 // call can have had its effect: the link's queue has drained, and the window has noticed.
 //
-// Two fast responses can fill a link for a moment without harm. So unless a reader is waiting, bulk work keeps one
-// request going for half of the time. If one is, the rate is halved twice.
+// Two fast responses can fill a link for a moment without harm. So unless a reader is waiting, the rate does not fall
+// below one request in progress for half of the time. If a reader is waiting, the rate is quartered instead of halved.
 func (b *bulkPace) slowDown(now time.Time, c chunk.Conditions, readerWaits bool) {
 	gap := b.gapAt(now)
 	step := 2 * max(gap, c.Horizon/time.Duration(c.Requests))
@@ -107,7 +108,7 @@ func (s *scheduler) chunkTime(l *lane, now time.Time) time.Duration {
 }
 
 // maxCopies returns how many chunks a lane of copies may have in flight: those that fit in maxCopyQueue, and at least
-// one. Beside readers, the bound is always one.
+// one. While readers are active, the bound is one.
 //
 // A bound also applies on an idle link: a job reads nothing while it saves, and a started copy cannot yield.
 func (s *scheduler) maxCopies(l *lane, now time.Time) int64 {
@@ -159,7 +160,8 @@ func (f *fetch) paceBulk(now time.Time) {
 		return
 	}
 	l.bulk.streamAt = now
-	// A link that has never been idle cannot be told from slow responses, so a waiting reader decides.
+	// On a link that has never been idle, slow responses may or may not mean that it is full. Assume so if a reader
+	// waits.
 	if l.window.Full(now) || l.window.Slow(now) && readerWaits {
 		l.bulk.slowDown(now, l.window.Conditions(now), readerWaits)
 	}

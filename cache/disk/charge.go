@@ -16,13 +16,13 @@ import (
 // roomPoll is how often a caller that waits for a running eviction checks whether enough is free.
 const roomPoll = 10 * time.Millisecond
 
-// copyRounds is how often a charge that needs only the space of copies looks for them before it
-// displaces owned data. The latest walk may have found them in use.
+// copyRounds is how often a charge that could be met by evicting copies searches for them before it evicts owned data.
+// One search is not enough, because the copies may have been in use.
 const copyRounds = 3
 
-// SetBudget makes the directory provide the disk space of b. The files that are charged to b must be
-// in the directory. They count against its size, and all cached data but pinned data gives way to
-// them. They stop at [Floor.ForSaves]. Call it before Run and before any object is opened.
+// SetBudget makes the directory provide the disk space of b. The files that are charged to b must be in the directory.
+// They count against its size, and any cached data that is not pinned is evicted for them. They may use free space down
+// to [Floor.ForSaves]. Call it before Run and before any object is opened.
 func (d *Dir) SetBudget(b *budget.Budget) {
 	d.space.budget = b
 	b.SetDisk(budgetDisk{d})
@@ -42,7 +42,7 @@ func (g *gauge) charged() Amount {
 // budgetDisk implements [budget.Disk].
 type budgetDisk struct{ d *Dir }
 
-// Limit excludes the relay reserve, pinned data and loans. It lags behind new pins.
+// Limit excludes the relay reserve, pinned data and passthrough files. New pins reduce it only after a delay.
 func (b budgetDisk) Limit() (bytes, inodes int64) {
 	l := b.d.space.read()
 	capacity := l.cached.total.Plus(l.freeForSaves).atLeast(Amount{})
@@ -109,7 +109,7 @@ func (d *Dir) evictForCharge(ctx context.Context, n Amount) bool {
 		}
 		exhausted := searched >= l.cached.total.Inodes+prefixes
 		if round > 0 && !onlyCopies && !l.reserved.total.positive() && exhausted {
-			// Copies that were open during the walk and closed since have escaped. Owned data gives way instead.
+			// The walk missed the copies that were open at the time. Evict that much more owned data instead.
 			escaped := l.cached.copies.Minus(l.lent.copies).atLeast(Amount{})
 			return r.await(ctx, evict.Pinned, n.Plus(escaped), try)
 		}
@@ -145,8 +145,8 @@ func (d *Dir) admitWaiting(n Amount) bool {
 // removals returns a number that grows whenever cached data is evicted.
 func (d *Dir) removals() int64 { return d.stats.EvictedBytes.Load() + d.stats.PunchedBlocks.Load() }
 
-// MakeRoom evicts data that gives way to the given class until n more owned data fits. It reports
-// whether it does. It reserves nothing.
+// MakeRoom evicts data that the given class may displace, until n more owned data fits. It reports whether it
+// succeeded. It does not reserve the space.
 func (d *Dir) MakeRoom(ctx context.Context, class evict.Class, n Amount) bool {
 	n = n.Plus(d.Allocation().forWrite(0))
 	return d.reclaimer.await(ctx, class, n, func() bool {

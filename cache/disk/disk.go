@@ -370,8 +370,8 @@ func (d *Dir) Capacity() (owned, limit int64) {
 	return max(0, l.cached.owned().Bytes), l.ownedLimit().Bytes
 }
 
-// Warmable returns the total space that a warm-up may use for owned blocks. It is below the limit
-// by the copies that are on loan, and by a margin for state files, manifests and writes in progress.
+// Warmable returns the total space that a warm-up may use for owned blocks. That is the limit on owned blocks, minus
+// the copies that are in use for passthrough, and minus a margin for state files, manifests and writes in progress.
 func (d *Dir) Warmable() Amount {
 	l := d.space.read()
 	return l.ownedLimit().Minus(l.lent.copies).Minus(l.slack)

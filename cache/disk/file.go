@@ -12,8 +12,8 @@ import (
 // stripeCount is how many chunks of one object can be written or dropped at once.
 const stripeCount = 8
 
-// A File is a reference-counted handle to a cached object. It is safe for concurrent use. Until it is
-// released, it loses blocks only as a last resort, to charged files or to the limits.
+// A File is a reference-counted handle to a cached object. It is safe for concurrent use. Until it is released, its
+// blocks are evicted only as a last resort: to make room for charged files, or to keep the directory within its limits.
 type File struct {
 	d  *Dir
 	id chunk.ObjectID
@@ -143,8 +143,9 @@ func (f *File) Release() { f.release(time.Now().UnixNano()) }
 // order.
 const spentAgo = 20 * 365 * 24 * time.Hour
 
-// ReleaseConsumed is Release for a reader that has consumed the whole object. If the file holds only
-// copies, it is evicted before copies that are still unread. Overflow is not, because peers may yet ask for it.
+// ReleaseConsumed is Release for a reader that has consumed the whole object. If the file holds only copies of other
+// nodes' blocks, it is evicted before copies that are still unread. That does not apply if [File.Overflows], because
+// peers may still ask for those blocks.
 func (f *File) ReleaseConsumed() {
 	if b := f.stored.Load(); b == nil || !b.onlyCopies() || b.hasOverflow() {
 		f.Release()

@@ -43,7 +43,8 @@ var NominalAllocation = Allocation{UnitBytes: 4096}
 // nameBytes is the directory space of an object's file name: 48 bytes in a block that is half full.
 const nameBytes = 96
 
-// MaxBytes exceeds any disk. Footprints stop near it, so that adding one to it cannot overflow.
+// MaxBytes exceeds the size of any disk. Footprints are capped near it, so that adding a footprint to it cannot
+// overflow.
 const MaxBytes = 1 << 61
 
 // Round returns the space that n bytes of a file take.

@@ -65,6 +65,6 @@ func (s *Set) Identify(name string) string {
 	return current.ID
 }
 
-// Replacement returns the path of a new directory that has taken the place of one of the previous run, or "". That
-// also happens if a disk is not mounted.
+// Replacement returns the path of a new directory that has replaced one from the previous run, or "". A disk that
+// failed to mount also causes this.
 func (s *Set) Replacement() string { return s.replacement }

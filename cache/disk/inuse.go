@@ -8,9 +8,8 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
-// shrinkOpenObjects takes space from objects that are in use until try, which asks for n, succeeds.
-// It reports whether it did. It spares pinned blocks and objects that are on loan to the kernel.
-// Readers fetch what they have lost again.
+// shrinkOpenObjects evicts blocks of objects that are in use until try succeeds, and reports whether it did. n is the
+// space that try needs. It spares pinned blocks and passthrough files. Readers fetch the evicted blocks again.
 func (d *Dir) shrinkOpenObjects(ctx context.Context, n Amount, try func() bool) bool {
 	state := d.State()
 	if state == Down || state == ReadOnly || !d.space.read().counted {

@@ -13,10 +13,10 @@ import (
 
 var errNotLinkable = errors.New("the file cannot become a data file")
 
-// Link makes src, which must have the bytes of the object, its data file. All blocks are then
-// present, and the file is never modified. It does nothing if that is so already. It fails if the
-// object has some blocks or is inline, if src is charged to another directory, or if the policy
-// refuses the object. The caller may then store the blocks one by one.
+// Link hard-links src as the object's data file. src must have exactly the object's bytes. All blocks are then present,
+// and the file is never modified. Link does nothing if all blocks are present already. It fails if the object has some
+// blocks or is inline, if src is charged to another directory, or if the policy refuses the object. The caller may then
+// store the blocks one by one.
 //
 // Link allocates no data blocks, and the charge for src has made room for them. They count twice
 // until that charge ends.

@@ -14,14 +14,15 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Limits of a directory's loans. Further files are read through the daemon, which can give their space back.
+// Limits on a directory's passthrough files; see loan. Further files are read through the daemon, so they can be
+// evicted.
 const (
 	lentPercent = 40       // of the capacity that is not pinned; the rest stays available for saves
 	maxLoans    = 16 << 10 // about 6 MiB of memory
 )
 
-// A loan records that the kernel may read an object's data file directly. Unlinking such a file
-// would free nothing, so it is not evicted. A loan outlasts the last close, because a mapping does.
+// A loan records that the kernel may read an object's data file directly. Unlinking such a file would free nothing, so
+// it is not evicted. A loan can last beyond the last close, because a memory mapping can.
 type loan struct {
 	obj    chunk.Object
 	use    usage
@@ -63,8 +64,8 @@ func (f *File) Backing() (*os.File, bool) {
 	return file, b.share()
 }
 
-// lend records a loan of the object if it may have one. That precedes verification, because the
-// kernel may still have the file from the previous run.
+// lend records a loan of the object if the limits allow it. It is called before the file is verified, because the
+// kernel may still be using the file from the previous run.
 func (b *blockFile) lend() bool {
 	f := b.f
 	b.mu.Lock() // so that the loan misses no change of usage
@@ -175,8 +176,8 @@ func (d *Dir) isOpenElsewhere(name string) bool {
 	return err == nil && errors.Is(leaseErr, unix.EAGAIN)
 }
 
-// reviewLoans ends the loans that the kernel has returned, and notes which of the others are pinned.
-// It backs off in proportion to the time that this takes.
+// reviewLoans ends the loans of files that the kernel no longer uses, and notes which of the others are pinned. It
+// backs off in proportion to the time that this takes.
 func (r *reclaimer) reviewLoans(ctx context.Context) {
 	start := time.Now()
 	if start.Before(r.reviewAfter) {

@@ -120,13 +120,15 @@ func (r *reclaimer) work(ctx context.Context) {
 	r.d.space.budget.UpdateDiskLimit()
 }
 
-// mayFreeMore reports whether samples have yielded victims since [Dir.removals] returned before.
+// mayFreeMore reports whether another sample is worth taking: the search was a sample, and something was evicted since
+// [Dir.removals] returned before.
 func (r *reclaimer) mayFreeMore(before int64) bool { return r.sampled && r.d.removals() != before }
 
 // A shortage returns how much remains to be evicted.
 type shortage func(levels) Amount
 
-// watermarks returns the shortage that raises a level to high, for each resource that is now below low.
+// watermarks returns a shortage that evicts until level reaches high. For a resource that is not below low now, the
+// target is only low.
 func watermarks(now levels, level func(levels) Amount, low, high Amount) shortage {
 	if level(now).Bytes >= low.Bytes {
 		high.Bytes = low.Bytes
@@ -142,8 +144,8 @@ func freeNow(l levels) Amount         { return l.free.Minus(l.reserved.total) }
 func freeForOwnedNow(l levels) Amount { return l.freeForOwned.Minus(l.reserved.owned()) }
 func belowOwnedLimit(l levels) Amount { return l.ownedLimit().Minus(l.cached.owned()) }
 
-// reclaim makes room for wanted, and evicts a batch ahead of further writes. incoming is the highest
-// class that needs space. If it is [evict.NoStore], only copies give way, so a full cache stays full.
+// reclaim makes room for wanted, and evicts a batch ahead of further writes. incoming is the highest class that needs
+// space. If it is [evict.NoStore], only copies are evicted, so a full cache stays full.
 func (r *reclaimer) reclaim(ctx context.Context, incoming evict.Class, wanted Amount) {
 	r.fresh = false
 	r.d.space.expire()
@@ -185,9 +187,9 @@ func (r *reclaimer) reclaim(ctx context.Context, incoming evict.Class, wanted Am
 	}
 }
 
-// enforceLimits shrinks the cache after something else has taken its space: charged files, another
-// program or a smaller size. Mounted data gives way once half of the relay reserve is lost. Beyond
-// the tolerance, open objects follow, and then pins.
+// enforceLimits shrinks the cache after something else has taken its space: charged files, another program or a smaller
+// size. Data of mounted datasets is evicted once half of the relay reserve is lost. If usage exceeds the tolerance too,
+// open objects are evicted next, and then pinned data.
 func (r *reclaimer) enforceLimits(ctx context.Context) {
 	start := time.Now()
 	l := r.d.space.read()
@@ -310,15 +312,16 @@ func (r *reclaimer) refill(ctx context.Context, v *victims) {
 	}
 }
 
-// refreshVictims precedes the eviction of mounted data, because older queues may lack lower classes.
+// refreshVictims refills the eviction queues, unless this round already has. Call it before evicting data of mounted
+// datasets, because old queues may lack victims of lower classes.
 func (r *reclaimer) refreshVictims(ctx context.Context) {
 	if !r.fresh {
 		r.findVictims(ctx)
 	}
 }
 
-// walkInBackground advances a walk that is due. A change of policy makes one due, to count pinned data, if
-// charges are large enough for their limit to matter.
+// walkInBackground advances the current walk, if one is due. After a policy change, a walk is due in order to recount
+// pinned data. It is skipped if nothing is pinned and charged and passthrough files take little space.
 func (r *reclaimer) walkInBackground(ctx context.Context) {
 	l := r.d.space.read()
 	matters := !l.relayReserve.Covers(l.charged.Plus(l.lent.total)) || l.pinned.positive()

@@ -24,8 +24,8 @@ const (
 	batchFiles     = 64
 	filesPerWorker = 8
 
-	// A sample should free 1/32 of its bytes, or 16 MiB if that is less. That bounds the search for each byte
-	// that a save writes.
+	// Each sample should free 1/yieldShare of its bytes, or maxYieldBytes if that is less. This bounds the search time
+	// per byte that a save writes.
 	yieldShare    = 32
 	maxYieldBytes = 16 << 20
 )

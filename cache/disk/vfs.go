@@ -84,8 +84,8 @@ const (
 	saveInodePercent = 6
 )
 
-// ForSaves returns the lower floor for files that are not cached data. It is just above the kubelet's thresholds.
-// An f below those is not meant for a kubelet's disk, and is halved.
+// ForSaves returns the lower floor for files that are not cached data. It is just above the kubelet's thresholds. If f
+// is below those thresholds, it is not meant for a kubelet's disk, and the result is half of f.
 func (f Floor) ForSaves() Floor {
 	lower := Floor{Bytes: f.Bytes / 2, Percent: f.Percent / 2, InodePercent: f.InodePercent / 2}
 	if f.Percent >= savePercent {

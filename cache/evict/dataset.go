@@ -17,14 +17,15 @@ func (d Dataset) Covers(o chunk.Object) bool {
 	return strings.HasPrefix(o.Key, d.Prefix) && o.Bucket == d.Bucket && o.Origin == d.Origin
 }
 
-// MayCover is like Covers for a cached object, whose name may be out of date. A repository's file is stored
-// under the first commit at which it was read, and any other commit of its repository may share it.
+// MayCover is like Covers, but ignores the commit of a Hub repository. A file is cached under the first commit at which
+// it was read, and any other commit of the repository may contain it too.
 func (d Dataset) MayCover(o chunk.Object) bool {
 	return strings.HasPrefix(o.Key, d.Prefix) && o.Origin == d.Origin &&
 		chunk.ContentBucket(o.Origin, o.Bucket) == chunk.ContentBucket(d.Origin, d.Bucket)
 }
 
-// MayNeed is like MayCover if the files of d are known. It excludes most that d does not share.
+// MayNeed is like MayCover, but for an object that is cached under another commit it also checks files, the set of d's
+// files. It has a few false positives.
 func (d Dataset) MayNeed(o chunk.Object, files FileSet) bool {
 	return d.MayCover(o) && (o.Bucket == d.Bucket || files.MayContain(o))
 }

@@ -64,10 +64,9 @@ func (s *Selection) Victims() []Candidate {
 	return victims[:min(len(victims), s.limit)]
 }
 
-// Shortlist returns the part of a sample's victims, which are in eviction order, to evict before taking
-// another sample. That is the older half of the lowest class and rank, and further victims until minBytes
-// are freed. Unless urgent is set, mounted data never follows a lower class: the next sample may have more
-// of the lower class.
+// Shortlist returns the victims to evict before taking another sample. victims must be in eviction order. The result is
+// the older half of the lowest class and rank, extended until it frees minBytes. Unless urgent is set, it does not go
+// on from a lower class to the data of mounted datasets, because the next sample may find more of the lower class.
 func Shortlist(victims []Candidate, minBytes int64, urgent bool) []Candidate {
 	lowest := 0
 	for lowest < len(victims) && victims[lowest].Class == victims[0].Class && victims[lowest].Rank == victims[0].Rank {

@@ -7,8 +7,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// With four probes and 16 bits for each file, a set contains 0.24% of other files. At its largest size
-// and 100,000 files, the most that the Hub recommends for a repository, it contains 8%.
+// With four probes and 16 bits per file, the false positive rate is 0.24%. At the largest size, it is 8% for 100,000
+// files, the most that the Hub recommends for a repository.
 const (
 	fileSetProbes   = 4
 	bytesPerFile    = 2

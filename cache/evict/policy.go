@@ -79,8 +79,8 @@ type Table []Use
 // the class. Idle objects rank by their dataset's last use, so whole datasets are evicted oldest
 // first. Objects in no dataset have rank 0.
 //
-// A use without Files cannot tell the files that its commit shares from those that it has replaced. A
-// pin then applies to all of them, and a mount makes them only [Recent].
+// A Hub file may be cached under another commit than that of a use. Without [Use.Files], it is unknown whether the use
+// needs such a file. A pin then keeps it, but a mount makes it only [Recent].
 func (t Table) Classify(o chunk.Object) (Class, int64) {
 	class, rank := Idle, int64(0)
 	noStore, kept := false, false

@@ -91,8 +91,8 @@ func NewGrowable(bufBytes int, totalBytes, extraBytes int64) (*Arena, error) {
 	return a, nil
 }
 
-// hugePageAdvice asks for huge pages of 2 MiB, which avoid 64 page faults per new buffer. With larger base
-// pages they have up to 512 MiB, all of which one buffer would make resident.
+// hugePageAdvice asks for huge pages of 2 MiB, which avoid 64 page faults per new buffer. It refuses them if base pages
+// exceed 4 KiB: a huge page then has up to 512 MiB, and one buffer would make all of it resident.
 func hugePageAdvice(pageBytes int) int {
 	if pageBytes > 4<<10 {
 		return unix.MADV_NOHUGEPAGE

@@ -20,10 +20,11 @@ const (
 	minHeapBytes = 4 << 20
 )
 
-// SpaceCollections lets at least 4 MiB of garbage for each core accumulate between garbage collections, but no more
-// than maxBytes, until ctx is done. The runtime alone collects whenever the heap has doubled. Cached data is not in
-// the heap, so with many cores that would stop all of them about 100 times a second. A larger heap still only
-// doubles, and the memory limit still applies. The effect is process-wide, and none if GOGC is set.
+// SpaceCollections makes garbage collections less frequent, until ctx is done. It lets at least 4 MiB of garbage per
+// core accumulate between two collections, up to maxBytes in total. By default the runtime collects whenever the heap
+// has doubled. Cached data is not in the heap, so the heap is small, and with many cores that would mean about 100
+// collections a second. A large heap is still collected when it doubles, and the memory limit still applies. The
+// setting is process-wide. SpaceCollections does nothing if GOGC is set.
 func SpaceCollections(ctx context.Context, maxBytes int64) {
 	if os.Getenv("GOGC") != "" {
 		return

@@ -218,8 +218,8 @@ func (f *fallback) index(ctx context.Context, r request) *manifest.Reader {
 	return m
 }
 
-// isCurrent reports whether the page that x lacks is still missing, or else whether its oldest page
-// has not been replaced.
+// isCurrent reports whether x still matches the cache. If x is incomplete, the page that it lacks must still be
+// missing. Otherwise its oldest page must not have been replaced.
 func (f *fallback) isCurrent(x listingIndex) bool {
 	if x.reader == nil {
 		return f.store.get(x.missing) == nil

@@ -5,8 +5,8 @@ import "time"
 const (
 	// maxTurns is the size of the largest group of nodes that share a relay.
 	maxTurns = 32
-	// maxTurnsTime reduces the turns on a very slow link, so that their blocks arrive within the timeouts of peer
-	// requests.
+	// maxTurnsTime limits the transfer time of the chunks in flight, so that on a very slow link they still arrive
+	// within the timeouts of peer requests.
 	maxTurnsTime = time.Minute
 	// maxOriginTime bounds the allowance for the origin. A broadcast fills the links, which slows every
 	// response. Without a bound, that would enlarge the window and slow them further.

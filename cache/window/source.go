@@ -8,9 +8,8 @@ const (
 	maxBodyTime = 300 * time.Millisecond
 	// maxSplit bounds the requests per chunk, which an origin bills.
 	maxSplit = 8
-	// maxChunkTime is the transfer time of a chunk from which requests become that small. A busy link slows
-	// responses too, and there more requests would do harm, so a moderate delay is accepted. They grow
-	// again at half of this time.
+	// If a chunk takes maxChunkTime to transfer, requests shrink to fit maxBodyTime. They grow again at half of this
+	// time. The threshold is high because a busy link also slows responses, and more requests would then do harm.
 	maxChunkTime = time.Second
 	// minOriginHorizon covers a hedged request, and minPeerHorizon the scheduling delays of two busy nodes.
 	minOriginHorizon = 300 * time.Millisecond
@@ -24,9 +23,9 @@ const (
 
 // A source estimates how one kind of server responds while the path is idle.
 //
-// The window's own queue delays a request by up to queueTime. Taking that for the source's speed would
-// lengthen queueTime, and so the queue. A slow sample is therefore credible only if few requests were open,
-// or if that queue cannot explain it.
+// The window's own queue delays a request by up to queueTime. Mistaking that delay for a slow source would raise
+// queueTime, and so lengthen the queue further. A slow sample therefore counts only if few requests were open, or if
+// the queue cannot explain it.
 type source struct {
 	minBlocks, maxBlocks uint32 // per request
 	minHorizon           time.Duration
