@@ -11,13 +11,13 @@ import (
 	"github.com/shardwell/shardwell/peer/ring"
 )
 
-// announcementDelay is the time that news of a mount can take besides gossip. The sender looks at its mounts once per
-// batch, and the receiver applies changes once per batch.
+// announcementDelay is how long a new mount can take to become known, in addition to the gossip itself. The sender and
+// the receiver each process changes once per batch.
 const announcementDelay = 2 * member.DefaultBatch
 
-// DatasetHash returns the hash under which a member advertises that it uses the keys under prefix; see
-// [member.Datasets]. A prefix that does not end in a slash stands for its directory. The derivation is
-// part of the peer protocol. A collision only adds relays.
+// DatasetHash returns the hash that a member advertises for the dataset under prefix; see [member.Datasets]. If prefix
+// does not end in a slash, its directory is hashed. The hash is part of the peer protocol. A collision is harmless: it
+// only adds relays.
 func DatasetHash(b objstore.Bucket, prefix string) uint32 {
 	return uint32(ring.KeyOfName(b.Origin, b.Name, prefix[:strings.LastIndexByte(prefix, '/')+1]))
 }
@@ -34,7 +34,8 @@ type audience struct {
 	settledAt time.Time
 }
 
-// next returns the audiences of members, which this node learned of at time now.
+// next returns the audiences for a new member list, which this node received at time now. It records since when each
+// member has been known to use each dataset: members that are already in old keep their time, and the others get now.
 func (old audiences) next(members []Member, now time.Time) audiences {
 	a := audiences{byDataset: make(map[uint32]*audience), unlisted: make(map[string]bool)}
 	for _, m := range members {
@@ -69,10 +70,11 @@ func (a *audience) contains(id string) bool {
 	return ok
 }
 
-// readers returns a test for the members that use a key, and an upper bound of their number.
+// readers returns a function that reports whether a member uses a dataset that contains key, and an upper bound on the
+// number of such members.
 //
-// It returns nil if the result is not to be trusted. While gossip still brings news, nodes would choose
-// different relays. If self does not advertise the key, other readers probably do not either.
+// It returns nil if the set is unreliable. That is so while the set is still changing, because nodes would then choose
+// different relays. It is also so if self does not advertise the key, because other readers probably do not either.
 func (a audiences) readers(
 	self string, b objstore.Bucket, key string, now time.Time,
 ) (reads func(id string) bool, count int) {

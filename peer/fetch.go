@@ -178,8 +178,8 @@ func (f *fetch) fromRelays(ctx context.Context) error {
 func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 	origin := objstore.BucketOf(f.req.Object)
 	originUnreachable := false
-	// A member that chose this node as an owner cannot serve the blocks. One that chose it as a
-	// relay may be the successor that all other members use.
+	// If the requester chose this node as an owner, do not send the request back to it. If it chose this node as a
+	// relay, it may be the successor that all other members use, and so may be asked.
 	var delegator string
 	if f.req.Level < levelRoot {
 		delegator = f.req.From
@@ -331,7 +331,8 @@ func (f *fetch) request(ctx context.Context, src source) (err error) {
 			busy++
 		case progressed && errors.Is(err, transfer.ErrUnreachable),
 			progressed && errors.Is(err, transfer.ErrNoProgress) && f.req.ProgressTimeout > 0:
-			// A response that has begun cannot carry an error or a redirect; a new one can.
+			// A response that has begun can report a failure only by closing the connection. Ask again to get the error
+			// or redirect.
 		case stalls < maxStallRetries && f.p.timedOutUnderLoad(ctx, err, time.Since(start)):
 			stalls++
 		default:
@@ -391,8 +392,8 @@ func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progr
 	return progressed, err
 }
 
-// isRelaying reports whether this node fetches as another member's relay. That may be its first sign of a
-// broadcast, because the relay of the first chunk reads that chunk from the owner.
+// isRelaying reports whether this node fetches as another member's relay. That may be the only sign of a broadcast for
+// the relay of the first chunk, whose own request the owner serves without a redirect.
 func (f *fetch) isRelaying() bool { return f.req.From != "" && f.req.Level >= levelRoot }
 
 // access returns the request's identity, with a fresh presigned URL if this node can sign one.

@@ -20,9 +20,9 @@ import (
 	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 )
 
-// A hint travels up the relay tree of the object's first chunk. Each relay drops what it has passed
-// on recently, and the outermost one calls the owners. However many nodes read an object, a member
-// therefore hears only from its children, and an owner only from the outermost relays.
+// A hint travels up the relay tree of the object's first chunk. Each relay drops the hints that it has recently
+// forwarded, and the outermost relay sends the rest to the owners. However many nodes read an object, a member
+// therefore gets hints only from its children, and an owner only from the outermost relays.
 const (
 	// maxHintHops covers the depth of a relay tree, and ends loops while members disagree about it.
 	maxHintHops = 4
@@ -46,7 +46,7 @@ var _ chunk.Hinter = (*Peers)(nil)
 // Hint implements [chunk.Hinter].
 func (p *Peers) Hint(ctx context.Context, req chunk.Request) error { return p.passHint(ctx, req, 0) }
 
-// OwnsAll implements [chunk.Hinter]. An object with many owners counts as owned only in a cluster of one.
+// OwnsAll implements [chunk.Hinter]. A striped object counts as owned only if this node is the sole owner in its zone.
 func (p *Peers) OwnsAll(obj chunk.Object, id chunk.ObjectID) bool {
 	access := chunk.Access{Identity: chunk.NoIdentity} // the request is never sent
 	first := chunk.Request{Object: obj, ID: id, Span: chunk.Span{Count: 1}, Access: access}

@@ -51,7 +51,7 @@ type Member struct {
 	Addr string // host:port of the peer port
 	Zone string
 	Rack string
-	// Datasets selects the objects that the member relays.
+	// Datasets lists the datasets that the member uses. It relays only their objects.
 	Datasets member.Datasets
 }
 
@@ -72,7 +72,8 @@ type Members interface {
 // OriginHealth reports whether this node can reach origins. If it cannot, its successors fetch the
 // chunks that it owns. The methods must be safe for concurrent use.
 type OriginHealth interface {
-	// Unreachable reports whether a bucket gives this node no answers and other members exist.
+	// Unreachable reports whether this node gets no responses from a bucket's origin, and has peers that could fetch
+	// instead.
 	Unreachable(objstore.Bucket) bool
 	// Degraded reports whether the origin is or recently was unreachable. A degraded node does not
 	// take over from owners that report the origin unreachable; otherwise all nodes would at the
@@ -93,8 +94,8 @@ type Config struct {
 	// Dial opens RPC connections. It defaults to TCP.
 	Dial transfer.DialFunc
 
-	// CallTimeout limits one RPC. A member of a busy cluster may be silent for a third of it, which
-	// leaves time for others. The default is 20 s.
+	// CallTimeout limits one RPC. The default is 20 s. Even in a busy cluster, a request waits at most a third of this
+	// time for a silent member, which leaves time to try others.
 	CallTimeout time.Duration
 
 	// Presigner, if not nil, returns a signer for an identity whose credentials this node has.

@@ -12,7 +12,7 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// maxWitnesses is the number of members whose response times show whether the cluster is busy. With
+// maxWitnesses is the number of witnesses: members whose response times show whether the whole cluster is busy. With
 // only one, a second failed member would look like a fault of this node.
 const maxWitnesses = 3
 
@@ -94,8 +94,8 @@ func (p *Peers) CountTransfer(id string, bytes int64) {
 	}
 }
 
-// witnesses returns other members that depend only on this node's ID, so that each member is a
-// witness for a few nodes and they can keep their connections.
+// witnesses returns up to maxWitnesses other members. The choice depends only on this node's ID, so each member is a
+// witness for only a few nodes, and their connections can stay open.
 func (p *Peers) witnesses() []string {
 	ids := p.cfg.Ring.NameOwners(p.cfg.Ring.KeyOfName(p.cfg.Self), nil)
 	ids = slices.DeleteFunc(ids, func(id string) bool { return id == p.cfg.Self })

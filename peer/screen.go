@@ -33,9 +33,9 @@ func (p *Peers) metadataRelay(q objstore.Query, name string, key Key, owners []s
 	return p.screener(q.Bucket, name, object, owners[0])
 }
 
-// screenedHot asks the screener whether its other readers want the blocks too. The question is a request
-// for cached blocks that may be redirected.
-// Any failure counts as no, and recurs at the owner if it is not the screener's.
+// screenedHot asks the screener whether other readers want the same blocks. It sends an only-if-cached request, and a
+// redirect means yes. Any failure counts as no. If the screener did not cause the failure, the request to the owner
+// reports it again.
 func (f *fetch) screenedHot(ctx context.Context) bool {
 	obj := f.req.Object
 	m, ok := f.p.acquire(f.p.screener(objstore.BucketOf(obj), obj.Key, f.req.ID, f.owners[0]))

@@ -150,8 +150,9 @@ func (s *Server) stop(blocks *http.Server, calls *grpc.Server) {
 	wg.Wait()
 }
 
-// streamingCreditChunks keeps a relay in the tree until its next turn, even if it is ahead of the others. Its
-// requests would otherwise be the first for their chunks, and the owner would send those twice.
+// streamingCreditChunks is how many chunks a streaming relay goes on predicting as hot. That keeps it in the tree until
+// its next turn, even if it is ahead of the other readers. Otherwise its requests would be the first for their chunks,
+// and the owner would send those chunks twice.
 const streamingCreditChunks = 64
 
 // admit tracks demand and redirects requests for hot chunks to the relay tree.

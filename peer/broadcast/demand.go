@@ -23,8 +23,8 @@ const (
 // Demand records the recent requests to a node and detects hot chunks. It is safe for concurrent
 // use.
 //
-// A chunk becomes hot when members have repeated each other's requests for half a chunk of blocks
-// and compete for the owner's uplink, that is, while another member is receiving the same object.
+// A chunk becomes hot when two conditions hold. Different members have requested the same blocks, for a total of half a
+// chunk. And they compete for the owner's uplink: a request arrives while another member is receiving the same object.
 // Disjoint ranges, small shared ranges and consecutive readers are served directly.
 type Demand struct {
 	threshold int // repeated blocks
@@ -58,9 +58,9 @@ func NewDemand(g chunk.Geometry) *Demand {
 	}
 }
 
-// Admit records a request. It returns a nil Stream if the member should use its relay; otherwise the
-// caller serves the request and closes the Stream. The count of repeated blocks is zero unless the
-// request is hot.
+// Admit records a request. It returns a nil Stream if the member should use its relay; otherwise the caller serves the
+// request and closes the Stream. For a hot request, repeated is the number of the chunk's blocks that members have
+// requested repeatedly. Otherwise it is zero.
 func (d *Demand) Admit(
 	now time.Time, c Chunk, span chunk.Span, member string, redirectable bool,
 ) (s *Stream, repeated int) {
@@ -144,9 +144,9 @@ func (s *Stream) Close() {
 // default block size.
 const maxCreditBlocks = 8192
 
-// A Predictor guesses whether a reader's next request for an object is hot. Each redirect adds
-// credit for as many blocks as have been hot in a row. Owners therefore see a logarithmic share of
-// a broadcast's requests, and a wrong guess relays no more than right guesses did before it.
+// A Predictor guesses whether a reader's next request for an object is hot. After a redirect, it predicts as many
+// further hot blocks as have been hot in a row. The number of requests that reach the owners thus grows only
+// logarithmically during a broadcast, and a wrong guess at most doubles the relayed blocks.
 //
 // The zero value predicts that nothing is hot. A Predictor is safe for concurrent use.
 type Predictor struct {
@@ -167,9 +167,9 @@ func (p *Predictor) Hot(blocks int) bool {
 	return true
 }
 
-// Confirm records evidence that the object is hot: a redirected request for the given number of
-// blocks, or repeated requests to this node as a relay. The repeated count from [Demand.Admit]
-// grows with the number of readers, so members of a large job get credit at once.
+// Confirm records evidence that the object is hot: a redirected request for the given number of blocks, or repeated
+// requests to this node as a relay. The repeated count from [Demand.Admit] grows with the number of readers, so in a
+// large job the first redirect already predicts many hot blocks.
 func (p *Predictor) Confirm(blocks, repeated int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

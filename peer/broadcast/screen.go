@@ -13,17 +13,18 @@ const (
 	// maxDirectReaders is the number of readers that may all contact one owner. Each opens about three
 	// connections for a file, and a node should accept fewer than 1,000.
 	maxDirectReaders = 256
-	// maxScreeners limits the scopes that each let a reader through to the owner, for the same reason.
-	// It admits the groups of 10,000 unlabeled nodes.
+	// maxScreeners limits the number of screeners for the same reason, since each lets one reader through to the owner.
+	// It is enough for the groups of 10,000 nodes without rack labels.
 	maxScreeners = 400
-	// maxScreenCredit limits the requests that are relayed on the evidence of earlier ones, to a full
-	// read window.
+	// maxScreenCredit limits how many requests are treated as hot only because earlier ones were. It is one full read
+	// window.
 	maxScreenCredit = 256
 )
 
-// Screener returns the member that stands between reader and the owners of an object or a name, or ""
-// if reader should contact them directly. It is the nearest relay for the first chunk, so all readers
-// in a group use the same one. Small racks share the screener of their section.
+// Screener returns the member that reader asks whether an object or name is hot before it contacts the owners. That
+// keeps the first requests of a large job from all reaching one owner. It returns "" if reader should contact the
+// owners directly. The screener is the reader's nearest relay for the first chunk, so all readers in a group use the
+// same one. Small racks share the screener of their section.
 func (t *Topology) Screener(object chunk.ObjectID, reader string, skip func(id string) bool) string {
 	if t.readers <= maxDirectReaders {
 		return ""

@@ -59,7 +59,7 @@ func (c *Conn) stage() stage {
 	return unanswered
 }
 
-// class returns a number below 2*stages.
+// class returns the index of c's eviction class, which is below 2*stages; see [Gate].
 func (c *Conn) class() int {
 	if c.known {
 		return int(stages + c.stage())

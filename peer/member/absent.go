@@ -83,8 +83,8 @@ func parseAbsent(b []byte) ([]absentMember, error) {
 	return list, nil
 }
 
-// mergeAbsent adds unknown absent members and tells known ones that stopped from those that failed. The
-// news of a departure can overtake the record that announces it, and memberlist then drops that record.
+// mergeAbsent adds the absent members that are unknown. It also corrects known members that seemed to have failed but
+// had announced their stop. That announcement can arrive after the news of the departure, and memberlist then drops it.
 func (v *view) mergeAbsent(list []absentMember, now time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

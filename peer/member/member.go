@@ -102,7 +102,8 @@ type Group struct {
 	self      netip.AddrPort
 	stats     Stats
 	settled   chan struct{} // closed by changeLoop
-	// seedCount is [SeedState].Asked of the round in progress. The node proceeds before the first round ends.
+	// seedCount is [SeedState].Asked for the round in progress, because the node starts to serve before the first round
+	// ends.
 	seedCount atomic.Int64
 
 	mu      sync.Mutex

@@ -12,15 +12,16 @@ const (
 	// quietPerDoubling is how long news takes to reach twice as many members: a gossip round of
 	// 200 ms, with a margin for lost packets and busy nodes.
 	quietPerDoubling = 500 * time.Millisecond
-	// toleratedDivisor lets 2% of a set be new, because a large cluster is never quiet.
+	// A set counts as settled although 1/toleratedDivisor of it is new, because a large cluster always has some
+	// changes.
 	toleratedDivisor = 50
-	// secondRoundTime is how long after its first contact a node has asked the missing seeds again.
+	// secondRoundTime is the time after the first contact by which a node has retried the seeds that did not respond.
 	secondRoundTime = seedSettle*3/2 + quietPerDoubling
 )
 
-// SettledAt returns when a set that spreads by gossip is probably known to all members, unless more
-// arrives: when at most 2% of its elements have arrived within the time that gossip takes to reach size
-// members. It returns the zero time for an empty set. It reorders arrivals.
+// SettledAt estimates when all members know a set that spreads by gossip, provided that nothing more is added. arrivals
+// holds the time at which each element became known here, and is reordered. The result is the latest arrival, ignoring
+// the newest 2%, plus the time that gossip takes to reach size members. It is the zero time for an empty set.
 func SettledAt(arrivals []time.Time, size int) time.Time {
 	if len(arrivals) == 0 {
 		return time.Time{}

@@ -298,7 +298,7 @@ func (e *entry) steadyAt() time.Time {
 
 // member converts p to a Member in state Alive.
 func (p process) member(selfName string) Member {
-	// A first join after the start was saved under a wrong clock, and would make the member a newcomer forever.
+	// A first join later than the start was recorded with a wrong clock. It would make the member look new forever.
 	firstJoin := min(cmp.Or(p.rec.FirstJoin, p.rec.Start), p.rec.Start)
 	return Member{
 		ID: p.rec.ID, Name: displayName(p.name),

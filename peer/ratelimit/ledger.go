@@ -12,7 +12,8 @@ const (
 	shortTTL = leaseTTL / 10
 	// demandTTL is how long a request counts toward the fair share.
 	demandTTL = 2 * leaseTTL
-	// settleTime outlasts every lease that a new coordinator does not know of, including fallbacks.
+	// settleTime is how long a new coordinator must assume that leases unknown to it, including fallback shares, are
+	// still in use.
 	settleTime = 3 * leaseTTL
 	// maxAccounts bounds a ledger well above the largest cluster.
 	maxAccounts = 100_000

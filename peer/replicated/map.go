@@ -56,8 +56,8 @@ type Config[K comparable, V any] struct {
 	// so that a member returning from a partition cannot revive a deleted key.
 	MaxEntries int
 
-	// Weight, if set, returns how often a value counts against MaxEntries. It bounds the memory of a map
-	// whose entries contain names that tenants choose.
+	// Weight, if set, returns the number of entries that a value counts as toward MaxEntries. It bounds the memory of a
+	// map whose entries contain names that tenants choose.
 	Weight func(V) int
 
 	// State, if set, keeps the map across restarts in the file Name. Its failures go to Logger.
@@ -150,7 +150,7 @@ func (m *Map[K, V]) Set(entries ...Entry[K, V]) error {
 	return nil
 }
 
-// weight returns how often e counts against Config.MaxEntries. That is 0 for the zero Entry.
+// weight returns the number of entries that e counts as toward Config.MaxEntries, or 0 for the zero Entry.
 func (m *Map[K, V]) weight(e Entry[K, V]) int {
 	switch {
 	case e.item == nil:

@@ -21,8 +21,8 @@ const (
 	// rankShift divides the weight of each further rank by 32.
 	rankShift = 5
 
-	// retentionFactor is how much longer than its ownership lasted a member may hold data that the
-	// new owner lacks. A node fills its cache up to 100 times as fast as it rebalances by default.
+	// A former owner is assumed to hold data that the new owner lacks for retentionFactor times as long as it was the
+	// owner. A node fills its cache up to 100 times as fast as it rebalances by default.
 	retentionFactor = 100
 	// minRetention covers the delay before rebalancing starts.
 	minRetention = time.Minute

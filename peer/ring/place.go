@@ -17,8 +17,9 @@ const (
 	// data on a membership change, but the time of consistent.New grows with their number.
 	replicationFactor = 20
 
-	// These decide between updating a ring and building a new one. Up to smallRing virtual members,
-	// consistent.New takes about as long as one Add or Remove. Every 20 to 50 further ones add as much again.
+	// smallRing and virtualPerChange decide between updating a ring and building a new one. With up to smallRing
+	// virtual members, consistent.New takes about as long as one Add or Remove. Every 20 to 50 further members add the
+	// time of one more.
 	smallRing        = 200
 	virtualPerChange = 32
 )

@@ -54,8 +54,9 @@ func (t *Table) UsesOtherZones(zone string) bool {
 	return t.Zone(zone).standby != nil && t.standby == nil
 }
 
-// Serving returns the table that places the chunks of k for the readers in a zone. That is the zone's own,
-// unless it [Table.UsesOtherZones]. Those then divide the keys in proportion to their weights.
+// Serving returns the table that places the chunks of k for the readers in a zone. That is normally the zone's own
+// table. If [Table.UsesOtherZones] is true of the zone, its keys are divided among the other zones in proportion to
+// their weights.
 func (t *Table) Serving(zone string, k Key) *Table {
 	if t.UsesOtherZones(zone) {
 		zone = t.Acting(k).Zone

@@ -215,8 +215,8 @@ func (c *Client) receive(w *watchdog, body io.Reader, req Request, deliver chunk
 		if err != nil {
 			return err
 		}
-		// A peer sends only complete blocks. So the time within a block is spent on the way from the peer,
-		// and after a block that it did not have, the time until the next one is spent on the way to it.
+		// A peer sends only complete blocks, so the time within a block counts as waiting for the peer. After a block
+		// that the peer did not have cached, the time until the next block counts as waiting for the origin.
 		if !h.Hit {
 			trace.Set(activity.Origin) // also explains the wait for the first block
 		}

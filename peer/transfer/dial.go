@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// PeerTimeout bounds each step that the other process answers without waiting for anything: a
-// handshake, a ping or a keepalive. It only frees resources, because requests leave a silent member
-// much earlier. A short timeout would discard the work of a busy member and make it start again.
+// PeerTimeout limits each step that a peer can answer at once: a handshake, a ping or a keepalive. Its only purpose is
+// to free resources, because requests fail over from a silent member much earlier. A short timeout would make a busy
+// member discard its work and start again.
 const PeerTimeout = 30 * time.Second
 
 const (
@@ -26,10 +26,10 @@ func DialTCP(ctx context.Context, addr string) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp", addr)
 }
 
-// A dialQueue paces new connections to each address. A TLS handshake costs more CPU than a small
-// request, and in a burst most requests can instead reuse a connection that another has released.
-// A burst starts with one dial, and each success allows one more at a time, so a peer that is behind
-// gets no further handshakes from this node. The zero value is ready to use.
+// A dialQueue paces new connections to each address. A TLS handshake costs more CPU than a small request, and in a
+// burst most requests can instead reuse a connection that another has released. A burst starts with one dial, and each
+// success raises the limit on concurrent dials by one. An overloaded peer therefore gets no further handshakes from
+// this node. The zero value is ready to use.
 type dialQueue struct {
 	mu    sync.Mutex
 	addrs map[string]*dialSlots // only those with dials

@@ -32,7 +32,8 @@ type Stats struct {
 // maxSmallBlocks is 1 MiB with the default block size.
 const maxSmallBlocks = 4
 
-// IsSmall reports whether the number of requests for objects like o says more about a member's load than their bytes.
+// IsSmall reports whether o has at most four blocks. For such objects, the number of requests measures a member's load
+// better than their bytes do.
 func IsSmall(g chunk.Geometry, o chunk.Object) bool { return g.Blocks(o.Size) <= maxSmallBlocks }
 
 // CountSmall counts a request for o in SmallRequests if o is small, unless it is test data.
