@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// The conditions of writes. Servers support each of them separately.
+// The conditions that a write can have. A server may support some and not others.
 const (
 	PutCreate       = "put-create"       // [Writer.Put] of a key that must not exist
 	PutReplace      = "put-replace"      // [Writer.Put] over a given version
@@ -17,15 +17,16 @@ const (
 	AtomicSwap      = "atomic-swap"      // at most one of several concurrent [Register.Swap] calls succeeds
 )
 
-// The forms of a condition that do not depend on the protocol.
+// A form is the way in which a request expresses a condition, such as an HTTP header. These forms do not depend on the
+// protocol.
 const (
-	// Native is the form of a publisher that has only one.
+	// Native is the form of a publisher that has only one way to express a condition.
 	Native = "native"
 	// Unenforced means that the server has no form that works. The writer instead reads the version
 	// before each attempt, and misses a change that comes between the two requests.
 	Unenforced = "unenforced"
-	// Denied marks the conditions of deletions and renames if the credentials may not delete. Should that change,
-	// the writer treats them as Unenforced.
+	// Denied marks the conditions of deletions and renames if the credentials may not delete. If they gain that
+	// permission later, the writer treats these conditions as Unenforced.
 	Denied = "denied"
 )
 
@@ -43,7 +44,7 @@ type FormSelector interface {
 	Using(c Capabilities) Publisher
 }
 
-// Using returns w with the forms in c, if it has a choice.
+// Using returns w with the forms in c if w is a [FormSelector], and otherwise w itself.
 func Using(w Publisher, c Capabilities) Publisher {
 	selector, ok := w.(FormSelector)
 	if !ok {

@@ -34,8 +34,8 @@ const (
 	bodyStepBytes = 1 << 20
 	// maxHedgedBuckets bounds the buckets whose latencies are remembered.
 	maxHedgedBuckets = 1024
-	// stuckDivisor gives the fraction of the timeout after which a request may be stuck. A fifth
-	// leaves time for two more attempts, the second twice as long as the first.
+	// A request may be stuck after 1/stuckDivisor of the timeout. A fifth leaves time for two more attempts, the second
+	// twice as long as the first.
 	stuckDivisor = 5
 )
 
@@ -66,7 +66,8 @@ func NewHedger(timeout time.Duration) *Hedger {
 	return &Hedger{timeout, buckets}
 }
 
-// Wrap returns store with hedging. It belongs below a [Limiter], whose delays are not the origin's.
+// Wrap returns store with hedging. Apply a [Limiter] outside of it, so that time in the queue does not count as origin
+// latency.
 func (h *Hedger) Wrap(store Store, bucket Bucket) Store {
 	latency, ok := h.buckets.Get(bucket)
 	if !ok {
@@ -100,9 +101,9 @@ type outcome[T any] struct {
 	err   error
 }
 
-// race calls request, and calls it again concurrently if it is late. It returns the result of a
-// duplicate if that is conclusive first, and of the original otherwise. Discard receives an unused
-// result. The caller must call cancel when it has finished with the result.
+// race calls request, and calls it again concurrently if it is late. It returns the duplicate's result if that arrives
+// first and is conclusive, and otherwise the original's. Discard receives an unused result. The caller must call cancel
+// when it has finished with the result.
 func race[T any](ctx context.Context, s *hedgedStore, latency *hedge.Estimator,
 	request func(context.Context) (T, error), discard func(T)) (_ T, cancel context.CancelFunc, _ error) {
 	s.throttle.Record()

@@ -18,8 +18,8 @@ import (
 // 100 Gbit/s takes about 300 S3 streams, and prefetching may use three quarters of the limit.
 const DefaultMaxRequests = 400
 
-// A tenant or a bucket may start a request while it has fewer than this many times the free slots.
-// It thus gets at most 7/8 of the slots, or 3/4 for requests that no reader waits for.
+// A tenant or a bucket may start a request while its active requests are fewer than the free slots times one of these
+// factors. It thus gets at most 7/8 of the slots, or 3/4 for requests that no reader waits for.
 const (
 	demandShare     = 7
 	backgroundShare = 3

@@ -6,10 +6,12 @@ import "strings"
 // store, and a permission bit in a directory. Listings lack the mark, so the size selects the few objects that need
 // a Head. See docs/reference/link-format.md.
 const (
-	// LinkBytes is a prime, because datasets of equal files have round sizes. It is below [MaxMarkerBytes], so
-	// copies of a directory keep a link behind the files that it declares complete.
+	// LinkBytes is the size of every link object. It is a prime, because datasets with files of equal size use round
+	// sizes. It is below [MaxMarkerBytes], so a directory copy treats a link as a marker and copies it after older
+	// files.
 	LinkBytes = 6007
-	// MaxTargetBytes is the limit of XFS. In Base64, it leaves room for other marks in the 2 KB that S3 allows.
+	// MaxTargetBytes is the longest link target, as on XFS. In Base64, it leaves room for other marks in the 2 KB that
+	// S3 allows.
 	MaxTargetBytes = 1023
 )
 

@@ -16,9 +16,9 @@ const smallLoadBytes = 64 << 10
 // loadTenant is charged for loads, since a Writer does not know whom it serves.
 const loadTenant = "(registers)"
 
-// ReadAll implements the download of [Register.Load]. It waits for memory from b, which may be nil,
-// and reads r, which has size bytes, or an unknown number if size is negative. The error is
-// [ErrInvalid] if r has more than limit bytes or than the node can hold.
+// ReadAll reads all of r for an implementation of [Register.Load], after waiting for memory from b, which may be nil.
+// size is the length of r, or negative if unknown. The error is [ErrInvalid] if r has more than limit bytes, or more
+// than the node can hold.
 func ReadAll(ctx context.Context, b *budget.Budget, r io.Reader, size, limit int64) ([]byte, error) {
 	limit = min(limit, b.MaxReservation())
 	if size > limit {

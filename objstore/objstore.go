@@ -1,8 +1,8 @@
 // Package objstore defines how Shardwell reads immutable object versions from an origin.
 //
-// A [Store] returns the bytes of the requested version or an error, never other bytes. Packages s3
-// and dir implement it, and package objstoretest checks implementations. The wrappers in this
-// package add retries, limits and metrics. Caching and checksums belong to the callers.
+// A [Store] returns the bytes of the requested version or an error, never other bytes. Packages s3, cloud, hf and dir
+// implement it, and package objstoretest checks implementations. The wrappers in this package add retries, limits and
+// metrics. Caching and checksums belong to the callers.
 package objstore
 
 import (

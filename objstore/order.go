@@ -5,11 +5,11 @@ import (
 	"slices"
 )
 
-// MaxMarkerBytes is the size up to which every file is a marker.
+// MaxMarkerBytes is the size up to which every file counts as a marker; see [Markers].
 const MaxMarkerBytes = 64 << 10
 
-// Markers returns the keys of the files with which a job can declare older ones complete: those of up to
-// [MaxMarkerBytes], and the newest of each directory. files must be sorted oldest first.
+// Markers returns the keys of the files that a job may use to declare older files complete, such as "latest". These are
+// the files of up to [MaxMarkerBytes], and the newest file of each directory. files must be sorted oldest first.
 func Markers(files []Info) map[string]bool {
 	markers := make(map[string]bool)
 	hasNewer := make(map[string]bool) // by directory
@@ -23,9 +23,10 @@ func Markers(files []Info) map[string]bool {
 	return markers
 }
 
-// CopyOrder divides the indexes of files, which must be sorted oldest first, into stages that are copied one
-// after another. Each of the newest limit [Markers] follows all older files, at the cost of a stage. Older markers
-// follow the files that are not markers, and small ones also follow all older large files.
+// CopyOrder divides files into stages that must be copied one after another, so that [Markers] follow the files that
+// they declare complete. files must be sorted oldest first, and the result holds their indexes. The first three stages
+// have the files that are not markers, the older large markers, and the older small markers. Each of the newest limit
+// markers then has a stage of its own.
 func CopyOrder(files []Info, limit int) [][]int {
 	markers := Markers(files)
 	remaining := len(markers)

@@ -31,11 +31,11 @@ type ProbeOptions struct {
 	Register bool   // also test [AtomicSwap]
 }
 
-// Probe finds the form in which the origin enforces each condition. A form works if a write succeeds
-// while its condition holds, and fails with [ErrChanged] when it does not. A publisher that is not a
-// [FormSelector] has no alternative, so Probe only verifies the conditions of Put. For the same reason,
-// it accepts the only form of any other condition without a test, except that it makes one upload in parts,
-// which can need other permissions. If it may not delete, it reports [Denied] and usually leaves two objects.
+// Probe finds the form in which the origin enforces each condition. A form works if a write succeeds while its
+// condition holds, and fails with [ErrChanged] when it does not. If w is not a [FormSelector], there is no form to
+// choose, and Probe only verifies the conditions of Put. Any other condition that has a single form is also accepted
+// without a test. Probe still makes one upload in parts, which can need other permissions. If it may not delete, it
+// reports [Denied] and usually leaves two objects behind.
 //
 // Only the origin's own response rules a form out. After any other failure, such as an outage or
 // expired credentials, Probe returns that error and no capabilities. It returns [ErrInvalid] if a kind

@@ -88,8 +88,8 @@ type Part struct {
 type TreeLister interface {
 	// ListTree returns the objects under dir, oldest first, and its directory markers.
 	ListTree(ctx context.Context, dir string) (objects []Info, dirs []string, err error)
-	// At returns a publisher that marks the objects it writes with a position. ListTree and MoveDir
-	// order marked objects by position, because an object's time can be that of its Prepare. A Head
-	// of such an object returns made as its time.
+	// At returns a publisher that marks the objects it writes with a position. ListTree and MoveDir order such objects
+	// by position and not by time, because an object's time can be the start of its upload. A Head of such an object
+	// returns made as its time.
 	At(position uint64, made time.Time) Publisher
 }

@@ -97,8 +97,9 @@ func (b changer) newBody(ctx context.Context, content writer.Content) pacedBody 
 	return pacedBody{objstore.Paced(ctx, r, b.gate), r}
 }
 
-// checkFlat refuses an account with a hierarchical namespace, whose directories are not markers. A mount
-// finds that out with its first write. An identity that may not ask gets the errors of the writes instead.
+// checkFlat refuses an account with a hierarchical namespace, whose directories are not markers. The check runs on a
+// mount's first write. If the identity may not query the account, the check passes and the writes report their own
+// errors.
 func (b changer) checkFlat(ctx context.Context) error {
 	if b.isFlat.Load() {
 		return nil
@@ -154,8 +155,8 @@ func (b changer) Delete(ctx context.Context, key, version string) error {
 	})
 }
 
-// deleteFolder deletes the blob with the given name if it has a folderMark. It is hidden, so nothing else
-// would delete it, and it would keep the parent directory in listings and the name from becoming a file.
+// deleteFolder deletes the blob with the given name if it has a folderMark. Listings hide such a blob, so nothing else
+// would delete it. It would keep its parent directory in listings, and prevent a file of that name.
 func (b changer) deleteFolder(ctx context.Context, name string) error {
 	p, err := cloud.Send(ctx, b.gate, name, func() (blob.GetPropertiesResponse, error) {
 		return b.container.NewBlobClient(name).GetProperties(ctx, nil)

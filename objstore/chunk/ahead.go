@@ -19,11 +19,11 @@ type Conditions struct {
 	TransferTime time.Duration
 	// Requests is how many such requests the node may have in flight.
 	Requests int64
-	// RelayRequests is the longest lookahead of a broadcast, in such requests, and RelayTurns is the shortest.
-	// Both are 0 unless relays are in use.
+	// RelayRequests and RelayTurns are the longest and the shortest lookahead of a broadcast, counted in requests of
+	// RequestBytes. Both are 0 unless relays are in use.
 	RelayRequests, RelayTurns int64
-	// RelayedBytes is how many more of the object's recent bytes came through relays than directly.
-	// It is large while many nodes read the same data.
+	// RelayedBytes is the object's recent bytes that came through relays, minus those that came directly. It is never
+	// negative, and is large while many nodes read the same data.
 	RelayedBytes int64
 	// Owned reports that this node fetches every chunk of the object from the origin itself.
 	Owned bool
@@ -50,7 +50,8 @@ type OwnerFetcher interface {
 	// req.Access. The span may cross chunks. FetchOwned returns when the last fetch has started, when
 	// the node has no free space for more, or with the cause of ctx. Started fetches outlive ctx.
 	FetchOwned(ctx context.Context, req Request) error
-	// DeferCost charges n origin bytes, which a failed hint could not report, to the peers that next receive
-	// blocks of the object. They are forgotten once the object is not in use.
+	// DeferCost records n origin bytes that could not be charged to a hint's [Request.Cost] because the hint failed.
+	// They are charged to the next peers that receive blocks of the object, and forgotten once the object is not in
+	// use.
 	DeferCost(id ObjectID, n int64)
 }

@@ -13,7 +13,7 @@ type Block struct {
 	CRC   uint32 // CRC-32C of Data, computed by the node that read the origin
 	Data  []byte
 	Route Route
-	// Relays is, with RouteRelay, an upper bound of the nodes that take turns at relaying.
+	// Relays is an upper bound on the number of nodes that take turns as relay. It applies only to RouteRelay.
 	Relays int
 }
 

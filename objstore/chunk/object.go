@@ -143,9 +143,9 @@ func IsHubOrigin(origin string) bool {
 	return ok && (scope == "" || scope[0] == '#')
 }
 
-// ContentBucket returns the part of a bucket's name that identifies content. A Hub commit only locates
-// a file, whose ETag is a hash, so the commits of a repository share their unchanged files. The
-// repository remains, because it decides who may read a file and because any other could claim its hash.
+// ContentBucket returns the part of a bucket's name that identifies content. A Hub commit only locates a file, whose
+// ETag is a hash, so the commits of a repository share their unchanged files. The repository is kept in the result,
+// because it decides who may read a file, and because another repository could forge the same hash.
 func ContentBucket(origin, bucket string) string {
 	if !IsHubOrigin(origin) {
 		return bucket

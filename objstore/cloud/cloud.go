@@ -139,9 +139,9 @@ type Client interface {
 type Bucket interface {
 	Reader
 	Signer
-	// Changer returns the writes, which send each of their requests through g. New objects and their parts get
-	// keyID, which is a Cloud KMS key or an encryption scope. If it is empty, a copy gets that of its source, and
-	// other objects get the bucket's default.
+	// Changer returns the bucket's write operations, which send each request through g. keyID is the Cloud KMS key or
+	// encryption scope for new objects and their parts. If it is empty, a copy gets the key of its source, and other
+	// objects get the bucket's default.
 	Changer(g objstore.Gate, keyID string) writer.Changer
 }
 

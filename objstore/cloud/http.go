@@ -50,8 +50,9 @@ type Tokens = credcache.Cache[string]
 
 var errTokenRenewed = errors.New("the access token was rejected and has been replaced")
 
-// Do sends req once, with a token unless tokens is nil, and follows no redirect. The response has a stall
-// timeout. A status is an error only if it shows that another token may work. No error contains the URL.
+// Do sends req once, with a token unless tokens is nil, and follows no redirect. The response has a stall timeout. An
+// HTTP status is not an error, except for a 401 after which the token was renewed or its renewal failed. No error
+// contains the URL.
 func (t *Transport) Do(req *http.Request, tokens *Tokens) (*http.Response, error) {
 	ctx := req.Context()
 	req.Header.Set("User-Agent", httpio.UserAgent+objstore.UserAgentSuffix(ctx))

@@ -199,8 +199,8 @@ func (s *Store) sign(method, key, version string, ttl time.Duration) (string, er
 	return s.bucket.Sign(method, key, version, ttl)
 }
 
-// WithPresignedURL returns a store that can make only the request that a peer has signed. Whatever keeps
-// it from that yields [objstore.ErrCredentials], so that the peer asks the origin itself.
+// WithPresignedURL returns a store that can make only the request that a peer has signed. If the URL is unusable or
+// refused, the error is [objstore.ErrCredentials], so that the peer asks the origin itself.
 func (s *Store) WithPresignedURL(signed chunk.PresignedURL) objstore.Store {
 	return &Store{bucket: s.bucket, reader: delegated{s.bucket, signed}, uri: s.uri}
 }
@@ -233,7 +233,8 @@ func (delegated) List(context.Context, objstore.ListRequest) (objstore.Page, err
 	return objstore.Page{}, BadCredentials("a listing cannot be presigned")
 }
 
-// asUnusable turns a refusal into one of the URL. It may have expired, or be limited to other addresses.
+// asUnusable converts a refusal to [objstore.ErrCredentials], which blames the presigned URL and not the object. The
+// URL may have expired, or be limited to other addresses.
 func asUnusable(err error) error {
 	for _, class := range []error{objstore.ErrPermission, objstore.ErrInvalid, ErrNotFromStore} {
 		if errors.Is(err, class) {

@@ -13,8 +13,8 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// The links of a [Writer] are regular files with the sticky bit, which means nothing to Linux and which no other
-// write sets. Real links would let a tenant redirect the daemon, and every program that uses the directory.
+// A [Writer] stores a symbolic link as a regular file with the sticky bit. Linux ignores that bit on files, and no
+// other write sets it. Real links would let a tenant redirect the daemon, and every program that uses the directory.
 
 func hasLinkMark(info fs.FileInfo) bool {
 	return info.Mode().IsRegular() && info.Mode()&fs.ModeSticky != 0 && info.Size() == objstore.LinkBytes

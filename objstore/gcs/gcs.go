@@ -239,8 +239,8 @@ func (b bucket) Stat(ctx context.Context, key string) (writer.Object, error) {
 	return writer.Object{Info: o.info(), Metadata: metadata}, nil
 }
 
-// List omits the parts of uploads. They sort before most names, so a caller that asks for the first
-// entry of a directory would get none; List then continues with the next page.
+// List omits the parts of uploads. Parts sort before most names, so the first page may have nothing else. List then
+// returns the next page, so that a caller who wants one entry of a directory gets one.
 func (b bucket) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	page, err := b.listVisible(ctx, req)
 	if err == nil && len(page.Objects)+len(page.Prefixes) == 0 && page.Next != "" {
@@ -250,9 +250,9 @@ func (b bucket) List(ctx context.Context, req objstore.ListRequest) (objstore.Pa
 	return page, err
 }
 
-// listVisible returns one page without parts. If it ends among them, its token starts a new listing after
-// their directory, which can have thousands. Such a token has the first name of that listing and a line
-// break before the token of GCS.
+// listVisible returns one page without the parts of uploads. If the page ends among parts, of which there can be
+// thousands, its token starts a new listing after their directory. Such a token is the first name of the new listing, a
+// line break, and the GCS token.
 func (b bucket) listVisible(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	var start string
 	if name, token, ok := strings.Cut(req.Token, "\n"); ok {

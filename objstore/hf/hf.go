@@ -200,9 +200,9 @@ func (s *Store) resolve(ctx context.Context) (objstore.Info, error) {
 	return objstore.Info{Key: objstore.CommitKey, ETag: info.SHA, ModTime: info.modTime()}, nil
 }
 
-// mainExists reports whether the revision is another branch or a tag, and the main branch can be resolved.
-// That tells a mirror that sends a bare 404 from a proxy that has no route to the Hub. A commit is excluded,
-// because a wrong answer would make the files of a mount disappear.
+// mainExists reports whether the main branch can be resolved. That distinguishes a mirror that sends a bare 404 for a
+// missing revision from a proxy that has no route to the Hub. It returns false if the revision is main itself. It also
+// does so for a commit, because a wrong answer would make the files of a mount disappear.
 func (s *Store) mainExists(ctx context.Context) bool {
 	if s.revision == "main" || objstore.IsCommitHash(s.revision) {
 		return false

@@ -75,8 +75,8 @@ func Open(ctx context.Context, source Source, size int64) (*Reader, error) {
 	return OpenWithin(ctx, source, size, func(int64) error { return nil })
 }
 
-// OpenWithin is like Open but first passes the bytes of memory that it needs to reserve, and returns
-// the error of that.
+// OpenWithin is like Open, but calls reserve with the bytes of memory that it needs before it reads the index. It fails
+// if reserve does.
 func OpenWithin(ctx context.Context, source Source, size int64, reserve func(int64) error) (*Reader, error) {
 	end := size - int64(footerBytes)
 	if end < 0 {

@@ -107,9 +107,9 @@ func (p *Pool) Register(id chunk.Identity, cfg s3.Config) (release func(), err e
 	return p.retain(c), nil
 }
 
-// SetTenant makes the requests of a registered identity at the endpoint of b count against the request slots
-// and memory of tenant. Call it before the first request. Credentials that several tenants present stay with
-// the first. The node's identity and the anonymous one belong to no tenant.
+// SetTenant makes the requests of a registered identity at the endpoint of b count against the request slots and memory
+// of tenant. Call it before the first request. If several tenants present the same credentials, the first is charged.
+// The node's identity and the anonymous one belong to no tenant.
 func (p *Pool) SetTenant(b objstore.Bucket, id chunk.Identity, tenant string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

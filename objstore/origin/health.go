@@ -33,7 +33,7 @@ type Phase int
 const (
 	Up      Phase = iota
 	Suspect       // being probed; callers keep waiting
-	CutOff        // only from this node; peers fetch in its place
+	CutOff        // only this node gets no answers; peers fetch in its place
 	Down          // an outage; expired metadata may be served
 )
 

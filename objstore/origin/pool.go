@@ -59,8 +59,8 @@ type Config struct {
 	Timeout time.Duration
 	// HasPeers reports whether another node could fetch in place of this one. Nil means no.
 	HasPeers func() bool
-	// Witness sends the request of [ProbeTarget] from other nodes. It returns an answer if any of them
-	// gets one. Nil means that there are none.
+	// Witness sends the request of [ProbeTarget] from other nodes. It reports an answer from the origin if any of them
+	// gets one. Nil means that there are no other nodes.
 	Witness func(context.Context, objstore.Bucket) error
 	// Logger may be nil.
 	Logger *slog.Logger

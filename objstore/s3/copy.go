@@ -93,8 +93,8 @@ func (r requests) copyInParts(ctx context.Context, w writer.Write, from objstore
 	return info, err
 }
 
-// pinsCopiedParts reports whether the server is trusted to check the source of each copied part. Those
-// with other conditions on copies than Amazon S3 may ignore that header or refuse it.
+// pinsCopiedParts reports whether the server is trusted to check the source of each copied part. A server whose copy
+// conditions differ from those of Amazon S3 may ignore or refuse the header for that.
 func (r requests) pinsCopiedParts() bool { return r.form(objstore.CopyReplace) == ifMatch }
 
 // checkUnchanged returns an error if from has been replaced, so that copied parts may be of two versions.

@@ -54,9 +54,9 @@ type requests struct {
 	sourceVersion string // a version ID, or "" for the current version
 }
 
-// do calls attempt through the gate. The first attempt has the store's stall timeout, which soon replaces
-// a dead connection. The server may only be slow, for example to consume what the socket buffers have
-// absorbed, so an attempt after one stall has half of the writer's timeout, and after two all of it.
+// do calls attempt through the gate. The first attempt has the store's stall timeout, which soon replaces a dead
+// connection. However, the server may just be slow, for example while it drains the socket buffers. After one stall the
+// timeout is therefore half of the writer's timeout, and after two it is the whole.
 func (r requests) do(ctx context.Context, key string, attempt func(context.Context) error) error {
 	stall := r.store.cfg.StallTimeout
 	stalls := 0

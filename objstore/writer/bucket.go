@@ -14,10 +14,11 @@ type Bucket struct {
 	Reader
 	Changer
 	URI string // with a trailing slash, for errors
-	// Describe validates and completes what the Changer has returned for an object with the given marks. It is
-	// nil if that is at most an ETag, so that a Stat must follow each write.
+	// Describe validates and completes the result of a write by the Changer, given the object's marks. It is nil if the
+	// Changer returns at most an ETag, in which case a Stat follows each write.
 	Describe func(info objstore.Info, marks map[string]string) (objstore.Info, error)
-	// Version is set if an ETag alone identifies a version, and converts it. That saves the Stat.
+	// Version converts an ETag to a version tag, which saves that Stat. It is nil unless an ETag alone identifies a
+	// version.
 	Version func(etag string) string
 	// Begin starts an upload with the key and metadata of w. It is nil unless the service keeps track of
 	// uploads, in which case a Commit is one request and also frees the parts.

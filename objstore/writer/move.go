@@ -16,9 +16,11 @@ import (
 const (
 	// maxMovedObjects bounds the memory and duration of MoveDir.
 	maxMovedObjects = 100_000
-	// ParallelRequests reaches 2,000 requests per second at 65 ms, within the rate of one S3 partition.
+	// ParallelRequests limits the concurrent requests of one copy or rename. It allows 2,000 requests per second at 65
+	// ms, within the rate of one S3 partition.
 	ParallelRequests = 128
-	// orderedMarkers is the limit for [objstore.CopyOrder]. A program waits for a copy and a deletion of each.
+	// orderedMarkers is the limit argument of [objstore.CopyOrder]. It is small because each of these markers adds a
+	// sequential copy and deletion to the rename.
 	orderedMarkers = 8
 )
 
@@ -200,8 +202,8 @@ func (w *Writer) list(ctx context.Context, dir string) (sources []Object, dirs [
 	return sources, dirs, err
 }
 
-// sortByAge sorts objects by time, and then exchanges those that have a position to follow it. The
-// time of an object can be the start of its upload, which can precede the writes that it waited for.
+// sortByAge sorts objects by time, and then reorders those that have a position mark among themselves by position. An
+// object's time can be the start of its upload, which can precede the writes that it had to wait for.
 func sortByAge(sources []Object) {
 	slices.SortFunc(sources, func(a, b Object) int {
 		return cmp.Or(a.ModTime.Compare(b.ModTime), cmp.Compare(a.User[writeIDMark], b.User[writeIDMark]))

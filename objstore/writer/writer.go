@@ -162,7 +162,8 @@ func (w *Writer) confirm(ctx context.Context, c Write, etag string, err error) (
 
 func sameETag(a, b string) bool { return chunk.ParseVersion(a).ETag == chunk.ParseVersion(b).ETag }
 
-// asConflict returns the error of a write, or [objstore.ErrChanged] if an object that it needs has been deleted.
+// asConflict converts [objstore.ErrNotExist] from a write to [objstore.ErrChanged], because an object that the write
+// needs has been deleted. It returns other errors unchanged.
 func asConflict(err error) error {
 	if errors.Is(err, objstore.ErrNotExist) {
 		return objstore.ErrChanged

@@ -36,8 +36,8 @@ var errNoMemory = fmt.Errorf("no memory for the response: %w", budget.ErrExhaust
 type Meter struct {
 	Budget *budget.Budget
 	Tenant string
-	// Trusted marks the node's own endpoint. It does not withhold the end of a response, so a typical
-	// page is short-lived and is not charged.
+	// Trusted marks the node's own endpoint. That endpoint is trusted not to stall a response, so a page of typical
+	// size is held only briefly and is not charged.
 	Trusted bool
 }
 
