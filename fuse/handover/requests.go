@@ -53,7 +53,7 @@ type Slot struct {
 // A History is what servers have noted about an inherited request.
 type History struct {
 	Attempts uint32
-	Penalty  uint32 // for the deaths of servers
+	Penalty  uint32 // grows each time a server dies while running the request in isolation
 }
 
 // Requests maps the request slots. Every server of a mount must pass the same value. The result must be

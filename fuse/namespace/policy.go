@@ -10,7 +10,7 @@ const (
 	ModeTTL       Mode = iota // after Consistency.TTL
 	ModeOpen                  // on every lookup and open
 	ModeImmutable             // never, except that missing names expire after Consistency.TTL
-	ModeAuto                  // like ModeTTL, but the samples of a large dataset later; see bulk.go
+	ModeAuto                  // like ModeTTL, but with a longer TTL for the samples of a large dataset
 )
 
 // Consistency bounds the age of the metadata that a mount serves.
