@@ -22,9 +22,9 @@ func newUmount(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "umount DIR",
 		Short: "Unmount a dataset",
-		Long: `Unmount DIR. The command fails if the mount is in use. It also removes a stale mount whose node
-has died. A copy of the mount, as in a container, works until the node stops or no file has been open
-for a minute.`,
+		Long: `Unmount DIR. The command fails if the mount is in use. It also removes a mount whose node has died
+or cannot resume it. A copy of the mount, as in a container, works until the node stops or no file has
+been open for a minute.`,
 		Example: `  shardwell umount /data`,
 		Args:    exactArgs("DIR"),
 	}

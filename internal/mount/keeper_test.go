@@ -221,6 +221,35 @@ func TestUnresumableMountIsDroppedOnceUnmounted(t *testing.T) {
 	second.mount("train", dir, nil)
 }
 
+// A mount that cannot resume can be unmounted although it is in use. It is listed until its users have left.
+func TestUnmountOfUnresumableMount(t *testing.T) {
+	cfg := keeperConfig(t)
+	startKeeper(t, cfg)
+	first := takeOver(t, cfg)
+	dir := first.mountNew("train")
+	user, err := unix.Open(dir, unix.O_PATH|unix.O_CLOEXEC, 0)
+	must(t, err)
+	must(t, first.All()[0].state.SetRecord([]byte("nonsense")))
+	first.stop()
+	second := takeOver(t, cfg)
+	err = second.Unmount(t.Context(), dir)
+	if err != nil {
+		t.Errorf("Unmount: %v", err)
+		must(t, unix.Unmount(dir, unix.MNT_DETACH))
+	}
+	if list := second.Unresumed(); len(list) != 1 || second.Resuming() != 1 {
+		t.Errorf("Unresumed = %v while %d mounts are resuming", list, second.Resuming())
+	}
+	second.mount("train", dir, nil)
+	wantFile(t, dir+"/a", "train/a")
+	must(t, unix.Close(user))
+	eventually(t, "the old mount is dropped", func() bool { return second.Resuming() == 0 })
+	if list := second.Unresumed(); len(list) != 0 {
+		t.Errorf("Unresumed = %v after the last user has left", list)
+	}
+	must(t, second.Unmount(t.Context(), dir))
+}
+
 func TestNodeDoesNotClaimAnotherNodesMounts(t *testing.T) {
 	cfg := keeperConfig(t)
 	startKeeper(t, cfg)

@@ -80,7 +80,7 @@ type Manager struct {
 
 	ready    chan struct{} // closed after one attempt to resume each inherited mount
 	resuming atomic.Int64  // inherited mounts that are not served yet
-	failed   sync.Map      // the latest error of those that could not be resumed, by inheritedMount
+	failed   sync.Map      // a resumeFailure by inheritedMount
 	warnHTTP sync.Once
 
 	ctx    context.Context // parent of all sessions

@@ -130,23 +130,38 @@ func (mgr *Manager) Resuming() int { return int(mgr.resuming.Load()) }
 // An inheritedMount identifies a mount in the kernel's table.
 type inheritedMount struct{ dir, device string }
 
+// A resumeFailure is the result of the latest attempt to resume a mount.
+type resumeFailure struct {
+	err       error
+	abandoned bool // no further attempt follows
+}
+
 // Unresumed returns the inherited mounts whose latest attempt to resume has failed, sorted by directory. It includes
 // abandoned ones until they are unmounted.
 func (mgr *Manager) Unresumed() (list []*report.UnresumedMount) {
-	for key, cause := range mgr.failed.Range {
+	for key, value := range mgr.failed.Range {
 		m := key.(inheritedMount)
+		failure := value.(resumeFailure)
 		e, ok, err := fuse.MountOn(m.dir)
 		replacement, _ := mgr.table.lookup(m.dir) // the kernel reuses device numbers
-		if replacement != nil || err == nil && (!ok || m.device != "" && e.Device != m.device) {
+		unmounted := replacement != nil || err == nil && (!ok || m.device != "" && e.Device != m.device)
+		if unmounted && failure.abandoned { // until then, programs may still wait on a detached mount
 			mgr.failed.Delete(key)
 			continue
 		}
 		list = append(list, &report.UnresumedMount{
-			Dir: strings.ToValidUTF8(m.dir, "?"), Cause: strings.ToValidUTF8(fmt.Sprint(cause), "?"),
+			Dir: strings.ToValidUTF8(m.dir, "?"), Cause: strings.ToValidUTF8(failure.err.Error(), "?"),
 		})
 	}
 	slices.SortFunc(list, func(a, b *report.UnresumedMount) int { return strings.Compare(a.Dir, b.Dir) })
 	return list
+}
+
+// isRetrying reports whether the mount on dir is an inherited one that the manager is still trying to resume.
+func (mgr *Manager) isRetrying(dir string) bool {
+	e, _, _ := fuse.MountOn(dir) // after an error, the device matches no mount
+	value, ok := mgr.failed.Load(inheritedMount{dir, e.Device})
+	return ok && !value.(resumeFailure).abandoned
 }
 
 // Resume starts serving the mounts of the previous process. It unblocks requests after one attempt
@@ -189,8 +204,9 @@ func (mgr *Manager) resumeWithRetry(ctx context.Context, s handover.Session, att
 			mgr.failed.Delete(key)
 			break
 		}
-		mgr.failed.Store(key, err)
-		if s.Ended() || time.Now().After(deadline) {
+		abandoned := s.Ended() || time.Now().After(deadline)
+		mgr.failed.Store(key, resumeFailure{err, abandoned})
+		if abandoned {
 			mgr.log.Error("cannot resume mount; abandoning it", "dir", s.Dir, "error", err)
 			if k := mgr.cfg.Keeper; k.connection() == k.inheritedFrom {
 				_ = k.inheritedFrom.Drop(s.ID) // on failure the keeper's own timeout applies

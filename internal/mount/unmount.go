@@ -35,6 +35,9 @@ func (mgr *Manager) Unmount(ctx context.Context, dir string) error {
 	dir = fuse.Canonical(dir)
 	m, ok := mgr.table.lookup(dir)
 	switch {
+	case !ok && mgr.isRetrying(dir):
+		// Every call on it blocks and keeps it busy, including the probe in removeStale.
+		return fuse.UnmountDir(dir, true)
 	case !ok && removeStale(dir):
 		mgr.log.Info("removed stale mount", "dir", dir)
 		return nil

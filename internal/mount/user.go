@@ -103,7 +103,7 @@ func (mgr *Manager) UnmountFor(ctx context.Context, user *fuse.User, dir string)
 		return m.Session.DeviceNumber() == entry.Device && !m.Session.Served()
 	})
 	if i < 0 {
-		return entry.Unmount(false)
+		return entry.Unmount(mgr.isRetrying(dir))
 	}
 	if err := running[i].AwaitLogs(ctx); err != nil {
 		return err

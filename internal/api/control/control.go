@@ -23,7 +23,7 @@ type Node interface {
 	// Mount mounts a URI and returns when the mount is readable. Repeating a request succeeds and
 	// replaces the mount's credentials.
 	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
-	// Umount unmounts dir. It fails if the mount is in use, or with [mount.ErrUnsavedLogs].
+	// Umount unmounts dir. It fails if the node serves a mount that is in use, or with [mount.ErrUnsavedLogs].
 	Umount(ctx context.Context, dir string) error
 	// StoreLogs stores the logs and lazy appends of the mount at dir. After an error, the node keeps trying.
 	StoreLogs(ctx context.Context, dir string) error
