@@ -357,6 +357,16 @@ func (d *Dir) Usage() (used, size int64) {
 	return l.cached.total.Bytes, l.capacity.Bytes + l.otherBytes
 }
 
+// ShrunkFrom returns the directory's intended size in bytes if other files on its file system have taken more than a
+// quarter of that, and otherwise 0. Without [Config.SizeBytes], the intended size is the one at startup.
+func (d *Dir) ShrunkFrom() int64 {
+	l := d.space.read()
+	if l.capacity.Bytes+l.otherBytes < l.intendedBytes/4*3 {
+		return l.intendedBytes
+	}
+	return 0
+}
+
 // UsageKnown reports false while [Dir.Usage] has only an upper bound: after an unclean stop that left no totals.
 func (d *Dir) UsageKnown() bool { return d.space.read().counted }
 

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"math"
 	"sync"
 	"time"
@@ -57,6 +58,7 @@ type gauge struct {
 	reserved  usage         // admitted and not yet written
 	waiting   Amount        // charged to the budget and not yet admitted
 	pinned    Amount        // as of the latest walk
+	intended  int64         // bytes; see [Dir.ShrunkFrom]
 	subdirs   map[byte]bool // the prefixes that this run has used
 
 	loans map[chunk.ObjectID]*loan
@@ -80,15 +82,16 @@ type levels struct {
 	waiting                Amount
 	counted, estimated     bool
 
-	otherBytes   int64 // state files and the quarantine are small, and left out
-	aboveFloor   Amount
-	free         Amount // below the size and above the floor; negative beyond either
-	freeForOwned Amount // once the copies are evicted
-	freeForSaves Amount // like free, with the floor for charged files
-	capacity     Amount
-	relayReserve Amount
-	slack        Amount // eviction starts when less is free, and ends when twice as much is
-	overLimit    bool   // by more than the tolerance
+	otherBytes    int64 // state files and the quarantine are small, and left out
+	intendedBytes int64
+	aboveFloor    Amount
+	free          Amount // below the size and above the floor; negative beyond either
+	freeForOwned  Amount // once the copies are evicted
+	freeForSaves  Amount // like free, with the floor for charged files
+	capacity      Amount
+	relayReserve  Amount
+	slack         Amount // eviction starts when less is free, and ends when twice as much is
+	overLimit     bool   // by more than the tolerance
 }
 
 // ownedLimit returns the space that owned blocks may use.
@@ -141,6 +144,10 @@ func (g *gauge) readLocked() levels {
 		l.overLimit = l.overLimit || belowSize < -size/toleranceShare
 	}
 	l.capacity = l.cached.total.Plus(l.free).atLeast(Amount{})
+	if g.intended == 0 && g.counted {
+		g.intended = cmp.Or(g.cfg.SizeBytes, l.capacity.Bytes+l.otherBytes)
+	}
+	l.intendedBytes = g.intended
 
 	room := l.capacity.Plus(l.charged) // charged files do not reduce the relay reserve
 	l.relayReserve = Amount{RelayBytes(room.Bytes), room.Inodes / relayShare}

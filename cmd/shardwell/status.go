@@ -111,13 +111,7 @@ func statusTables(out io.Writer, st *report.Status) error {
 	fmt.Fprintf(w, "\nBYTES MOVED\tFROM ORIGIN\tFROM PEERS\tTO PEERS\tBETWEEN ZONES\n")
 	fmt.Fprintf(w, "\t%s\t%s\t%s\t%s\n", size(b.FetchedFromOrigin), size(b.FetchedFromPeers), size(b.SentToPeers),
 		size(b.CrossZone))
-	if len(st.Disks) > 0 {
-		fmt.Fprintf(w, "\nDISK\tSTATE\tUSED\tBUDGET\n")
-	}
-	for _, d := range st.Disks {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", printable.String(d.Path), d.State, sizeOrUnknown(d.UsedBytes, d.UsedUnknown),
-			size(d.BudgetBytes))
-	}
+	diskTable(w, st)
 	if st.SkippedTotal > 0 { // keys can be long, so they come last
 		fmt.Fprintf(w, "\nSKIPPED (%d)\tKEY\n", st.SkippedTotal)
 	}
@@ -125,6 +119,23 @@ func statusTables(out io.Writer, st *report.Status) error {
 		fmt.Fprintf(w, "%s\t%s\n", k.Reason, printable.String(k.Key))
 	}
 	return w.Flush()
+}
+
+func diskTable(w io.Writer, st *report.Status) {
+	if len(st.Disks) > 0 {
+		fmt.Fprintf(w, "\nDISK\tSTATE\tUSED\tBUDGET\n")
+	}
+	var notes strings.Builder
+	for _, d := range st.Disks {
+		state := d.State
+		if d.ShrunkFromBytes > 0 {
+			state = strings.TrimPrefix(state+", shrunk", "normal, ")
+			fmt.Fprintf(&notes, "\n%s\n", d.Shrinkage())
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", printable.String(d.Path), state, sizeOrUnknown(d.UsedBytes, d.UsedUnknown),
+			size(d.BudgetBytes))
+	}
+	fmt.Fprint(w, notes.String())
 }
 
 func sizeOrUnknown(bytes int64, unknown bool) string {

@@ -10,6 +10,8 @@ import (
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/report"
@@ -57,12 +59,16 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 	c.PeerDurability = m.Generation != ""
 	c.Prefetch = m.Tuning().Prefetch
 	c.Names = accounting.Names{
-		Consistency: m.Options.Consistency.Mode, Writable: m.Options.Writable,
+		Consistency: m.Options.Consistency.Mode, TTL: m.Options.Consistency.TTL,
+		Snapshot: m.Options.Snapshot != "", Writable: m.Options.Writable,
 		Authorizes: m.Principal.AuthTTL() > 0, StrictAuth: n.cfg.StrictAuth, KeysRenewed: m.Principal.Renewed(),
 	}
-	c.ExceedsCache = func() bool {
-		_, bytes := m.Session.Listed()
-		return bytes > n.downloadLimit(m.Tuning())
+	c.Sizes = func() accounting.Sizes {
+		_, listed := m.Session.Listed()
+		return accounting.Sizes{
+			Listed: listed, Cache: n.downloadLimit(config.Tuning{}), Quota: m.Tuning().QuotaBytes,
+			CachesNothing: m.Tuning().CachePolicy == evict.None.String(),
+		}
 	}
 	c.Upload = new(report.Upload)
 	if m.Backlog != nil {
@@ -71,7 +77,10 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 	}
 	if w := m.Session.Waiting(); w.Files > 0 {
 		c.Upload.Changes += int64(w.Files)
+		c.Upload.Bytes += w.Bytes
+		c.Upload.AgeSeconds = max(c.Upload.AgeSeconds, time.Since(w.Since).Seconds())
 		c.Upload.Error = w.String()
+		_, c.UploadRemedy = w.Advice()
 	}
 	return c
 }
@@ -86,6 +95,11 @@ func (n *Node) mountStatus(m *mount.Mount) string {
 	st.BulkFiles = freshness.BulkFiles
 	st.BulkTtlSeconds = freshness.BulkTTL.Seconds()
 	st.ChangingFile = strings.ToValidUTF8(freshness.Changing, "?")
+	for _, d := range n.admin.DiskReports() { // not in conditionsOf, because it can wait for a disk
+		if d.ShrunkFromBytes > 0 {
+			st.Problems = append(st.Problems, d.Shrinkage())
+		}
+	}
 	st.Node = n.totals(m)
 	var text strings.Builder
 	_ = json.NewEncoder(&text).Encode(report.JSON(st)) // all its numbers are finite

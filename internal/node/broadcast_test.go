@@ -7,16 +7,17 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
+// The small file reaches the same nodes, and is not listed.
 func TestBroadcastsAreCountedFromAnEviction(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
-	o := newOrigin(t, map[string][]byte{"large": randomBytes(4<<20, 1)})
-	nodes := startCluster(t, o.URL(), 2, nil)
+	o := newOrigin(t, map[string][]byte{"large": randomBytes(4<<20, 1), "small": randomBytes(20_000, 2)})
+	nodes := startCluster(t, o.URL(), 3, nil)
 	spec := &warm.Target{Sources: wholeBucket, EveryNode: true}
 	for round := range 3 {
 		nodes[0].warmUp(t, spec, warm.PhaseCached)
 		st, err := nodes[1].Status(t.Context())
-		if err != nil || len(st.Broadcasts) != 1 || st.Broadcasts[0].OriginCopies != 1 || st.Broadcasts[0].NodesDone != 2 {
+		if err != nil || len(st.Broadcasts) != 1 || st.Broadcasts[0].OriginCopies != 1 || st.Broadcasts[0].NodesDone != 3 {
 			t.Errorf("round %d: %+v, %v", round, st.Broadcasts, err)
 		}
 		nodes[1].apply(t, warm.Evict, spec)

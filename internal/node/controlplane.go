@@ -136,9 +136,10 @@ func (n *Node) drain(ctx context.Context, report func(*controlpb.DrainReply) err
 // checks the disks instead of the mounts, because some mounts may be starting or resuming.
 func (n *Node) sealStaging() error {
 	err := errors.Join(n.staging.Seal(), n.writeback.CheckDrained())
-	if err != nil {
+	if err != nil { // a failed disk may still list files that the node cannot upload or remove
 		err = fmt.Errorf("this node may have the only copy of saved data: %w: "+
-			"drain again when `shardwell status` shows no mount that is resuming and no upload", err)
+			"if that disk has failed, repair it and restart the daemon, or stop the daemon to give up the data; "+
+			"otherwise drain again when `shardwell status` shows no mount that is resuming and no upload", err)
 	}
 	err = cmp.Or(n.checkUnsaved(), err) // last, because files move there
 	if err != nil {

@@ -226,7 +226,7 @@ func TestStatusFieldNames(t *testing.T) {
 		`"datasets":[{"uri":"","objects":0,"bytes":0,"cachedBytes":0,"localBytes":0,"pinnedUntil":null,"cachedUnknown":false,"localUnknown":false}]`,
 		`"seeds":{"configured":0,"reachable":0}`, `"broadcasts":[{"object":"","nodesDone":0,"nodesReceiving":0,"bytesPerSecond":0,"originCopies":0,"maxOverMeanSent":0}]`,
 		`"bytes":{"origin":0,"peer":0,"disk":0,"memory":0,"passthroughOpens":0,"sentToPeers":0,"fetchedFromOrigin":0,"fetchedFromPeers":0,"crossZone":0}`,
-		`"disks":[{"path":"","state":"","usedBytes":0,"budgetBytes":0,"usedUnknown":false}]`, `"skippedKeys":[]`,
+		`"disks":[{"path":"","state":"","usedBytes":0,"budgetBytes":0,"usedUnknown":false,"shrunkFromBytes":0}]`, `"skippedKeys":[]`,
 	} {
 		if !strings.Contains(string(doc), want) {
 			t.Errorf("status lacks %s: %s", want, doc)

@@ -115,6 +115,10 @@ func describeShortfall(s *warmpb.Shortfall) string {
 		return fmt.Sprintf("%s needs %d inodes and has %d", s.Node, s.NeedInodes, s.AvailableInodes)
 	}
 	const mebibyte = 1 << 20
+	if s.AvailableBytes == 0 { // objects do not move to the node's other disks
+		return fmt.Sprintf("%s needs %.1f MiB, but its cache is full or one of its disks has failed",
+			s.Node, float64(s.NeedBytes)/mebibyte)
+	}
 	return fmt.Sprintf("%s needs %.1f MiB and has %.1f MiB",
 		s.Node, float64(s.NeedBytes)/mebibyte, float64(s.AvailableBytes)/mebibyte)
 }

@@ -262,7 +262,7 @@ func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 	if c.Upload != nil {
 		c.Upload.Error = shorten(c.Upload.Error, maxErrorBytes)
 	}
-	lasting := Conditions{PeerDurability: c.PeerDurability, Prefetch: c.Prefetch, ExceedsCache: c.ExceedsCache}
+	lasting := Conditions{PeerDurability: c.PeerDurability, Prefetch: c.Prefetch, Sizes: c.Sizes}
 	lasting.Names = c.Names
 	lasting.onlyHits = m.onlyHits
 	lasting.drive = m.drive

@@ -238,7 +238,7 @@ func TestSpecialSituations(t *testing.T) {
 func TestAdvice(t *testing.T) {
 	const origin, upload = activity.Origin, activity.Upload
 	warming := Conditions{LastWarmUp: time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)} // when synctest's clock starts
-	large := Conditions{ExceedsCache: func() bool { return true }}
+	large := Conditions{Sizes: func() Sizes { return Sizes{Listed: 360 << 20, Cache: 240 << 20} }}
 	for _, tt := range []struct {
 		cause        activity.Cause
 		waits, works int             // in seconds, one after the other
@@ -249,8 +249,9 @@ func TestAdvice(t *testing.T) {
 		{origin, 2, 48, activity.FromOrigin, large, "waited 2.0s of 50.0s (4%): nothing: storage keeps up"},
 		{origin, 20, 30, activity.FromOrigin, Conditions{}, "nothing if the GPUs are busy; otherwise load"},
 		{origin, 30, 20, activity.FromOrigin, Conditions{}, "30.0s of 50.0s (60%), mainly for data from the origin: load"},
-		{origin, 30, 20, activity.FromOrigin, large, "origin: use more workers, because the dataset does not fit"},
+		{origin, 30, 20, activity.FromOrigin, large, "origin: enlarge the cache, which holds only 240 MiB of the dataset's 360 MiB"},
 		{origin, 30, 20, activity.FromPeer, Conditions{}, "origin: nothing: the data now comes from the cache"},
+		{origin, 30, 20, activity.FromPeer, large, "origin: enlarge the cache"}, // the misses return in each epoch
 		{origin, 30, 0, activity.FromPeer, Conditions{}, "origin: load"},
 		{origin, 30, 62, activity.FromOrigin, Conditions{}, "(0%): nothing"},
 		{origin, 30, 0, activity.FromOrigin, Conditions{OriginDownSince: time.Now()}, checkOrigin},
@@ -330,6 +331,7 @@ func TestAdviceExplainsExcessTraffic(t *testing.T) {
 		{read * 16, read * 14, 110_000, "auto", "being downloaded"},
 		{read * 8, 0, 1 << 20, "whole", "--prefetch auto"},
 		{read * 8, 0, 1 << 20, "auto", "fetch less ahead"},
+		{read * 8, 0, 1 << 20, "partial", "--prefetch random"},
 	} {
 		c := Counters{Active: time.Minute, OriginBytes: tt.origin, DownloadedBytes: tt.downloaded}
 		c.Bytes[activity.FromDisk] = read

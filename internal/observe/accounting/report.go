@@ -43,6 +43,7 @@ type Conditions struct {
 	OriginDownSince time.Time        // zero unless the mount's bucket has an outage
 	DiskFailed      bool             // a cache directory of the node is not in its normal state
 	Upload          *report.Upload   // may be nil
+	UploadRemedy    string           // for Upload.Error, if one is known
 	LastWarmUp      time.Time        // when the node last fetched data for any warm-up
 	FailedSaves     string           // the latest files that were not stored, or ""
 	Notices         []string         // further problems
@@ -50,17 +51,25 @@ type Conditions struct {
 	PeerDurability  bool
 	Prefetch        string // the mount's mode
 	Names           Names
-	// ExceedsCache, if set, reports whether the mount's known files are larger than the cluster may cache for it.
-	// It is a function because its cost grows with the cluster.
-	ExceedsCache func() bool
+	Sizes           func() Sizes // may be nil; a function because its cost grows with the cluster
 
 	drive    string // the cache directory to which the latest drive wait was attributed
 	onlyHits bool   // the latest reads needed no data from the origin; see meter.noteReads
 }
 
+// Sizes compares a mount's dataset with the space for it, in bytes.
+type Sizes struct {
+	Listed        int64 // the files that the mount has listed so far
+	Cache         int64 // the nodes that the mount reads from
+	Quota         int64 // 0 means none
+	CachesNothing bool  // the mount's cache policy is none
+}
+
 // Names describes how a mount revalidates and authorizes its names.
 type Names struct {
-	Consistency string // the mode, without a TTL
+	Consistency string        // the mode
+	TTL         time.Duration // of the mode ttl
+	Snapshot    bool
 	Writable    bool
 	Authorizes  bool // each file needs the origin's permission
 	StrictAuth  bool // the permission expires after --auth-ttl, even for a small file

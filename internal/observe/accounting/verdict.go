@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -38,6 +40,8 @@ const (
 	// Origin traffic is excessive once it reaches twice the bytes read plus minExcessBytes. The margin covers the
 	// read-ahead of a few streams.
 	minExcessBytes = 64 << 20
+	// longTTL is the longest TTL that the consistency mode auto chooses.
+	longTTL = time.Hour
 
 	checkOrigin = "check the origin and the network"
 )
@@ -50,8 +54,9 @@ type explanation struct {
 
 var explanations = []explanation{
 	{activity.Origin, Origin, "data from the origin", "load the dataset before the job with `shardwell warm`"},
-	{activity.Metadata, Origin, "listings and lookups", "open fewer names, or mount a snapshot"},
-	{activity.Upload, Origin, "saves to be uploaded", "save in the background, or mount with `--durability peer`"},
+	{activity.Metadata, Origin, "listings and lookups", ""}, // see Names.adviseOnLookups
+	{activity.Upload, Origin, "saves to be uploaded", "save in the background or, if the other nodes are faster to " +
+		"reach than the bucket, mount with `--durability peer`"},
 	{activity.Peers, Peers, "data from other nodes", "check the network, and the disks and load of the other nodes"},
 	{activity.Disk, Disk, "this node's cache disks", "check the disks for other load, or use more or faster ones"},
 	{activity.CPU, CPU, "a CPU", "give the job and the Shardwell daemon more CPU time"},
@@ -61,7 +66,11 @@ var explanations = []explanation{
 // advice addresses that excess, unless the job mostly waits for something else.
 func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
 	bottleneck, reason, advice = judgeWaits(c, now)
-	if now.Names.paysForRenewal(c) && advice != checkOrigin && !c.waitsForOtherThan(activity.Metadata) {
+	if remedy := now.uploadRemedy(); remedy != "" && !c.waitsForOtherThan(activity.Upload) {
+		return bottleneck, reason, remedy
+	}
+	isDown := !now.OriginDownSince.IsZero()
+	if now.Names.paysForRenewal(c) && !isDown && !c.waitsForOtherThan(activity.Metadata) {
 		advice = "use a workload identity instead of temporary keys, " +
 			"because each renewal of the keys costs one HEAD request for each cached small file"
 	}
@@ -70,7 +79,7 @@ func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
 		return bottleneck, reason, advice
 	}
 	reason += fmt.Sprintf("; the origin sent %.1f times the bytes read", float64(c.OriginBytes)/float64(read))
-	if c.waitsForOtherThan(activity.Origin) || advice == checkOrigin {
+	if c.waitsForOtherThan(activity.Origin) || isDown {
 		return bottleneck, reason, advice
 	}
 	return bottleneck, reason, adviseOnExcess(c, now)
@@ -91,6 +100,8 @@ func adviseOnExcess(c Counters, now Conditions) string {
 			"otherwise mount with `--prefetch partial`"
 	case c.ReadBytes()/max(1, c.ReadCount()) < chunk.DefaultBlockBytes || now.Prefetch == "random":
 		return "read larger pieces or use the loader's own S3 reader, because each scattered read fetches whole blocks"
+	case now.Prefetch == "partial":
+		return "nothing if the job has just started; otherwise mount with `--prefetch random`, to fetch nothing ahead"
 	}
 	return "nothing if the job has just started; otherwise mount with `--prefetch partial`, to fetch less ahead"
 }
@@ -105,9 +116,10 @@ func judgeWaits(c Counters, now Conditions) (bottleneck, reason, advice string) 
 	case c.Errors > 0 && !now.OriginDownSince.IsZero():
 		return Origin, "requests failed because the origin does not respond", checkOrigin
 	case c.Errors > 0 && now.Upload.GetError() != "":
-		return Origin, "saves failed because the upload is stuck", checkOrigin
+		return Origin, "saves failed because the upload is stuck", now.uploadRemedy()
 	case c.Active < minActive && now.Upload.GetAgeSeconds() > maxPause.Seconds():
-		return Origin, fmt.Sprintf("saves have awaited upload for %.0fs", now.Upload.AgeSeconds), checkOrigin
+		return Origin, fmt.Sprintf("saves have awaited upload for %.0fs", now.Upload.AgeSeconds),
+			cmp.Or(now.uploadRemedy(), "keep the nodes running; if the upload is too slow, "+checkOrigin)
 	case c.Active < minActive:
 		return Idle, "the mount was hardly used", "nothing"
 	}
@@ -126,11 +138,14 @@ func judgeWaits(c Counters, now Conditions) (bottleneck, reason, advice string) 
 	reason += ", mainly for " + worst.what
 	bottleneck = worst.bottleneck
 	advice = worst.advise(c, now)
+	if now.DiskFailed && (worst.cause == activity.Origin || worst.cause == activity.Disk) {
+		advice = "repair this node's cache disk; if that is not enough, " + advice
+	}
 	if share < minWaitShare {
 		bottleneck = Loader
 		advice = "nothing if the GPUs are busy; otherwise " + advice
 	}
-	if worst.cause == activity.Origin && now.onlyHits {
+	if worst.cause == activity.Origin && now.onlyHits && now.adviseOnSize() == "" {
 		advice = "nothing: the data now comes from the cache"
 	}
 	return bottleneck, reason, advice
@@ -138,26 +153,64 @@ func judgeWaits(c Counters, now Conditions) (bottleneck, reason, advice string) 
 
 // advise returns e.advice, unless the circumstances call for something else.
 func (e explanation) advise(c Counters, now Conditions) string {
+	if e.cause == activity.Origin && now.OriginDownSince.IsZero() {
+		if advice := now.adviseOnSize(); advice != "" {
+			return advice
+		}
+	}
 	meanBytes := c.OpenedBytes / max(1, c.Opens)
+	readsManyFiles := c.Opens >= manyFiles && c.OpenedBytes > c.WrittenBytes
 	switch {
-	case e.bottleneck == Origin && (!now.OriginDownSince.IsZero() || now.Upload.GetError() != ""):
+	case e.bottleneck == Origin && !now.OriginDownSince.IsZero():
 		return checkOrigin
-	case e.cause == activity.Metadata && c.Opens >= manyFiles:
-		return cmp.Or(now.Names.advise(c), e.advice)
+	case e.cause == activity.Metadata && readsManyFiles:
+		return cmp.Or(now.Names.advise(c), now.Names.adviseOnLookups())
+	case e.cause == activity.Metadata:
+		return now.Names.adviseOnLookups()
 	case e.cause == activity.Upload && now.PeerDurability:
 		return "save in the background, and check the network and the staging disks"
-	case e.cause == activity.Origin && now.ExceedsCache != nil && now.ExceedsCache():
-		return "use more workers, because the dataset does not fit the cache; or enlarge that, " +
-			"and check --quota and --cache-policy"
 	case e.cause == activity.Origin && time.Since(now.LastWarmUp) < maxPause:
 		return "let the running warm-up finish first or, if it loads other data, limit its --max-origin-rate"
-	case e.cause == activity.Origin && c.Opens >= manyFiles && c.maxReadBytes() < c.OpenedBytes/3:
-		return "use more workers; a warm-up helps only if the job will read the rest of its files"
-	case e.cause != activity.Upload && c.Opens >= manyFiles && meanBytes < smallFileBytes:
-		return fmt.Sprintf("%s; files of %d KiB are faster in tar shards, or with more workers",
-			e.advice, meanBytes>>10)
+	case e.cause == activity.Origin && readsManyFiles && c.maxReadBytes() < c.OpenedBytes/3:
+		return "run `shardwell warm` if the job will read the rest of its files; " +
+			"otherwise use more workers, unless the origin is at its limit"
+	case e.cause != activity.Upload && readsManyFiles && meanBytes < smallFileBytes:
+		advice := fmt.Sprintf("%s; files of %s are faster in tar shards", e.advice, humanize.IBytes(uint64(meanBytes)))
+		if e.bottleneck == Origin || e.bottleneck == Peers { // workers hide latency, but add no CPU or disk
+			advice += ", or with more workers"
+		}
+		return advice
 	}
 	return e.advice
+}
+
+// adviseOnSize names the limit that keeps the mount's files from being cached, or returns "" if they fit.
+func (c Conditions) adviseOnSize() string {
+	if c.Sizes == nil {
+		return ""
+	}
+	s := c.Sizes()
+	exceeds := func(change string, limit int64) string {
+		return fmt.Sprintf("%s, which holds only %s of the dataset's %s; if the job reads only a part, warm that part",
+			change, humanize.IBytes(uint64(limit)), humanize.IBytes(uint64(s.Listed)))
+	}
+	switch {
+	case s.CachesNothing:
+		return "mount without `--cache-policy none` if the data is read more than once"
+	case s.Listed > s.Cache:
+		return exceeds("enlarge the cache", s.Cache)
+	case s.Listed > s.Quota && s.Quota > 0:
+		return exceeds("raise the mount's --quota", s.Quota)
+	}
+	return ""
+}
+
+// uploadRemedy returns what to do about a stuck upload, or "" if there is none.
+func (c Conditions) uploadRemedy() string {
+	if c.Upload.GetError() == "" {
+		return ""
+	}
+	return cmp.Or(c.UploadRemedy, "correct the error that the stuck upload reports")
 }
 
 // checksMostOpens reports whether most opens have asked the origin for permission.
@@ -187,8 +240,16 @@ func (n Names) advise(c Counters) string {
 	case checksMostOpens:
 		return "wait for the second epoch, because the origin authorizes each file once; if this goes on, " +
 			"check for denied opens, use credentials that do not rotate, or raise the nodes' --memory"
-	case n.Consistency == "ttl":
-		return "mount with `--consistency auto`, which revalidates a large dataset less often"
+	case n.Consistency == "ttl" && n.TTL < longTTL && !n.Snapshot:
+		return "mount a snapshot, or with `--consistency auto`, which revalidates a large dataset less often"
 	}
 	return ""
+}
+
+// adviseOnLookups returns the advice for metadata waits that no setting explains.
+func (n Names) adviseOnLookups() string {
+	if n.Writable || n.Snapshot {
+		return "list and look up fewer names"
+	}
+	return "list and look up fewer names, or mount a snapshot"
 }

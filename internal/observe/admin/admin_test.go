@@ -93,9 +93,11 @@ func TestDashboardUsesExistingMetrics(t *testing.T) {
 
 func TestBroadcasts(t *testing.T) {
 	got := Broadcasts([]*report.Transfer{
-		{Id: "1", Uri: "s3://b/a", Size: 100, Cached: 100, Received: 100, FromOrigin: 100, Sent: 100, Seconds: 10, Rate: 1},
+		{Id: "1", Uri: "s3://b/a", Size: 100, Cached: 100, Received: 100, FromOrigin: 80, Sent: 100, Seconds: 10, Rate: 1},
+		{Id: "one reader", Size: 100, Cached: 100, Received: 100, FromOrigin: 100, Sent: 100},
+		{Id: "one reader", Size: 100, Received: 100, Rate: 1},
 		{Id: "one node", Size: 100, Cached: 50, Received: 50, FromOrigin: 50},
-		{Id: "1", Uri: "s3://b/a", Size: 100, Cached: 40, Received: 40, Sent: 20, Seconds: 10, Rate: 2},
+		{Id: "1", Uri: "s3://b/a", Size: 100, Cached: 40, Received: 40, FromOrigin: 20, Sent: 20, Seconds: 10, Rate: 2},
 		{Id: "idle", Size: 100, Cached: 100, Received: 100, Sent: 100, IdleSeconds: 60},
 		{Id: "1", Uri: "s3://b/a", Size: 100},
 		{Id: "idle", Size: 100, Cached: 100, Received: 100, IdleSeconds: 60},
@@ -109,7 +111,7 @@ func TestBroadcasts(t *testing.T) {
 }
 
 func TestOnlyUnfinishedTransfersAreReceiving(t *testing.T) {
-	source := &report.Transfer{Size: 100, Cached: 100, Sent: 100}
+	source := &report.Transfer{Size: 100, Cached: 100, Received: 100, Sent: 100}
 	for name, tt := range map[string]struct {
 		transfer        *report.Transfer
 		done, receiving int
@@ -118,7 +120,7 @@ func TestOnlyUnfinishedTransfersAreReceiving(t *testing.T) {
 		"streaming":            {&report.Transfer{Size: 100, Received: 40, Rate: 8}, 1, 1},
 		"streamed to the end":  {&report.Transfer{Size: 100, Received: 100, Rate: 8}, 2, 0},
 		"read in part":         {&report.Transfer{Size: 100, Cached: 40, Received: 40, IdleSeconds: 6}, 1, 0},
-		"sending its own part": {&report.Transfer{Size: 100, Cached: 40, Sent: 40}, 1, 0},
+		"sending its own part": {&report.Transfer{Size: 100, Cached: 40, Received: 40, Sent: 40}, 1, 0},
 	} {
 		got := Broadcasts([]*report.Transfer{source, tt.transfer})
 		if len(got) != 1 || int(got[0].NodesDone) != tt.done || int(got[0].NodesReceiving) != tt.receiving {

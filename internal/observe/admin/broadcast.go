@@ -15,10 +15,14 @@ const (
 	activeWindow = 30 * time.Second
 )
 
-// transfers returns the node's most recent transfers, newest first.
+// transfers returns the node's most recent transfers, newest first. It omits objects of a single chunk, which are
+// too brief to watch, and numerous enough to displace the others.
 func (s *Sources) transfers() (list []*report.Transfer) {
 	now := time.Now()
 	for id, t := range s.Cache.Traffic() {
+		if t.Object.Size <= s.Geometry.ChunkBytes {
+			continue
+		}
 		list = append(list, &report.Transfer{
 			Id: id.String(), Uri: t.Object.URI(), Size: t.Object.Size,
 			Cached: t.Cached, Received: t.Received, FromOrigin: t.FromOrigin, Sent: t.Sent,
@@ -31,8 +35,8 @@ func (s *Sources) transfers() (list []*report.Transfer) {
 	return first(list, maxTransfers)
 }
 
-// Broadcasts merges the transfers of several nodes and returns the active
-// broadcasts sorted by URI. A broadcast involves at least two nodes and some peer traffic.
+// Broadcasts merges the transfers of several nodes and returns the active broadcasts, sorted by URI. In a broadcast,
+// at least two nodes receive an object from peers. A shard that one node reads from its owners is therefore none.
 func Broadcasts(all []*report.Transfer) []*report.Broadcast {
 	byObject := make(map[string][]*report.Transfer)
 	for _, t := range all {
@@ -54,12 +58,15 @@ func Broadcasts(all []*report.Transfer) []*report.Broadcast {
 // receiving, and the average rate afterwards.
 func summarize(transfers []*report.Transfer) (b *report.Broadcast, active bool) {
 	b = new(report.Broadcast)
-	var fromOrigin, sent, maxSent int64
+	var fromOrigin, sent, maxSent, receivers int64
 	var averageRate float64
 	for _, t := range transfers {
 		fromOrigin += t.FromOrigin
 		sent += t.Sent
 		maxSent = max(maxSent, t.Sent)
+		if t.Received > t.FromOrigin {
+			receivers++
+		}
 		// Received bytes count, because a streaming node keeps no copy. An owner or a partial reader is never done.
 		switch {
 		case max(t.Cached, t.Received) >= t.Size:
@@ -76,7 +83,7 @@ func summarize(transfers []*report.Transfer) (b *report.Broadcast, active bool) 
 			averageRate += float64(t.Received) / t.Seconds
 		}
 	}
-	if len(transfers) < 2 || sent == 0 {
+	if receivers < 2 || sent == 0 {
 		return b, false
 	}
 	if b.NodesReceiving == 0 {

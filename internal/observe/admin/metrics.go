@@ -136,7 +136,7 @@ var peerMetrics = []Metric{
 var diskMetrics = []Metric{
 	gauge("disk_used_bytes", "Bytes used by a cache directory.", "path").
 		from(func(s *scrape) {
-			for _, d := range s.disks() {
+			for _, d := range s.DiskReports() {
 				if !d.UsedUnknown {
 					s.emit(d.UsedBytes, d.Path)
 				}
@@ -144,13 +144,13 @@ var diskMetrics = []Metric{
 		}),
 	gauge("disk_budget_bytes", "Size limit of a cache directory.", "path").
 		from(func(s *scrape) {
-			for _, d := range s.disks() {
+			for _, d := range s.DiskReports() {
 				s.emit(d.BudgetBytes, d.Path)
 			}
 		}),
 	gauge("disk_state", "1 for a cache directory's current state, otherwise 0.", "path", "state").
 		from(func(s *scrape) {
-			for _, d := range s.disks() {
+			for _, d := range s.DiskReports() {
 				for _, state := range []disk.State{disk.Normal, disk.Unstable, disk.ReadOnly, disk.Down} {
 					s.emitBool(d.State == state.String(), d.Path, state.String())
 				}

@@ -50,7 +50,7 @@ func (s *Sources) GetReport(ctx context.Context, req *report.Request) (*report.R
 	}
 	if !req.Brief {
 		r.Version = s.Version
-		r.Disks = s.disks()
+		r.Disks = s.DiskReports()
 		r.Jobs = s.jobs()
 		r.Uploads = &report.Uploads{
 			InProgress: s.Staging.Uploading.Load(), StagedBytes: s.Staging.Bytes.Load(),

@@ -72,7 +72,7 @@ func (s *Sources) seeds() *report.Seeds {
 // Datasets, Pins and Broadcasts empty.
 func (s *Sources) Status() *report.Status {
 	st := &report.Status{
-		Node: s.Name, Id: s.ID, Version: s.Version, Bytes: s.bytes(), Seeds: s.seeds(), Disks: s.disks(),
+		Node: s.Name, Id: s.ID, Version: s.Version, Bytes: s.bytes(), Seeds: s.seeds(), Disks: s.DiskReports(),
 		Keeper: s.Mounts.KeeperState(), Resuming: int64(s.Mounts.Resuming()), Backlogs: s.Backlogs(),
 	}
 	st.StaleAnswers = s.Origins.Health().StaleAnswers()
@@ -150,12 +150,13 @@ func memberState(m member.Member) string {
 	return m.State.String()
 }
 
-func (s *Sources) disks() (list []*report.Disk) {
+// DiskReports describes each cache directory. It can wait for a disk until the disk timeout.
+func (s *Sources) DiskReports() (list []*report.Disk) {
 	for _, d := range s.Disks.Dirs() {
 		used, budget := d.Usage()
 		list = append(list, &report.Disk{
 			Path: d.Path(), State: d.State().String(), UsedBytes: used, BudgetBytes: budget,
-			UsedUnknown: !d.UsageKnown(),
+			UsedUnknown: !d.UsageKnown(), ShrunkFromBytes: d.ShrunkFrom(),
 		})
 	}
 	for _, path := range s.Disks.Faulty() {

@@ -217,17 +217,10 @@ func mergeEvents(nodes []nodeRow) []eventRow {
 	})
 }
 
-// sharedDownloads returns the objects that several nodes are receiving from peers, fastest first. A shard that
-// one node reads from its owners is not among them.
+// sharedDownloads returns the broadcasts that are in progress, fastest first.
 func sharedDownloads(transfers []*report.Transfer) []*report.Broadcast {
-	receivers := make(map[string]int)
-	for _, t := range transfers {
-		if t.Received > t.FromOrigin {
-			receivers[t.Uri]++
-		}
-	}
 	list := slices.DeleteFunc(admin.Broadcasts(transfers), func(b *report.Broadcast) bool {
-		return receivers[b.Object] < 2 || b.NodesReceiving == 0
+		return b.NodesReceiving == 0
 	})
 	slices.SortStableFunc(list,
 		func(a, b *report.Broadcast) int { return cmp.Compare(b.BytesPerSecond, a.BytesPerSecond) })

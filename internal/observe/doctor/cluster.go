@@ -65,10 +65,15 @@ func checkStatus(r *checklist, st *report.Status) {
 			r.fail("disk", "%s is %s", d.Path, d.State).
 				fix("check dmesg and the node's log, then repair or replace the disk")
 		}
+		if d.ShrunkFromBytes > 0 {
+			r.warn("disk-space", "%s", d.Shrinkage()).
+				fix("remove other files from that file system, or give --cache-dir a size that fits")
+		}
 	}
 	for _, m := range st.Unresumed {
 		r.fail("mounts", "%s could not be resumed after a restart: %s", m.Dir, m.Cause).
-			fix("correct the cause and restart the daemon within five minutes, or else unmount it and mount it again")
+			fix("correct the cause within five minutes; or stop its jobs, run shardwell umount and mount it again, " +
+				"which gives up any unsaved changes")
 	}
 	switch st.Keeper {
 	case "absent":

@@ -123,7 +123,7 @@ func (s probeServer) Examine(ctx context.Context, req *doctorpb.ExamineRequest) 
 	}
 	for _, f := range runChecksWithin(ctx, examineTimeout, checks...) {
 		// Other warnings, such as of an old kernel, usually hold for all members and would only repeat.
-		if f.Result == report.Fail || f.Check == "strangers" {
+		if f.Result == report.Fail || f.Check == "strangers" || f.Check == "disk-space" {
 			resp.Problems = append(resp.Problems, report.ToValidUTF8(f))
 		}
 	}

@@ -2,7 +2,14 @@
 // components fill them in, the commands print them, and the console renders them.
 package report
 
-import "time"
+import (
+	"fmt"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/shardwell/shardwell/base/printable"
+)
 
 //go:generate protoc -I ../../.. --go_out=../../.. --go_opt=paths=source_relative --go-grpc_out=../../.. --go-grpc_opt=paths=source_relative internal/observe/report/report.proto
 
@@ -23,6 +30,12 @@ const (
 // Alone reports whether seeds are configured but none is reachable. A seed with a different secret
 // counts as unreachable.
 func (x *Seeds) Alone() bool { return x.GetConfigured() > 0 && x.GetReachable() == 0 }
+
+// Shrinkage describes a disk that has a ShrunkFromBytes.
+func (x *Disk) Shrinkage() string {
+	return fmt.Sprintf("the cache in %s has shrunk from %s to %s, because its file system lacks free space",
+		printable.String(x.Path), humanize.IBytes(uint64(x.ShrunkFromBytes)), humanize.IBytes(uint64(x.BudgetBytes)))
+}
 
 // Add adds other, multiplied by factor.
 func (x *Rates) Add(other *Rates, factor float64) {

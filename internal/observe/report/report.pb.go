@@ -1875,14 +1875,15 @@ func (x *Bytes) GetCrossZone() int64 {
 
 // A Disk describes one cache directory.
 type Disk struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
-	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"` // see disk.State
-	UsedBytes     int64                  `protobuf:"varint,3,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
-	BudgetBytes   int64                  `protobuf:"varint,4,opt,name=budget_bytes,json=budgetBytes,proto3" json:"budget_bytes,omitempty"`
-	UsedUnknown   bool                   `protobuf:"varint,5,opt,name=used_unknown,json=usedUnknown,proto3" json:"used_unknown,omitempty"` // used_bytes is only an upper bound until the directory has been recounted
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Path            string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	State           string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"` // see disk.State
+	UsedBytes       int64                  `protobuf:"varint,3,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	BudgetBytes     int64                  `protobuf:"varint,4,opt,name=budget_bytes,json=budgetBytes,proto3" json:"budget_bytes,omitempty"`
+	UsedUnknown     bool                   `protobuf:"varint,5,opt,name=used_unknown,json=usedUnknown,proto3" json:"used_unknown,omitempty"`               // used_bytes is only an upper bound until the directory has been recounted
+	ShrunkFromBytes int64                  `protobuf:"varint,6,opt,name=shrunk_from_bytes,json=shrunkFromBytes,proto3" json:"shrunk_from_bytes,omitempty"` // the intended size if budget_bytes is far below it for lack of free space, or 0
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Disk) Reset() {
@@ -1948,6 +1949,13 @@ func (x *Disk) GetUsedUnknown() bool {
 		return x.UsedUnknown
 	}
 	return false
+}
+
+func (x *Disk) GetShrunkFromBytes() int64 {
+	if x != nil {
+		return x.ShrunkFromBytes
+	}
+	return 0
 }
 
 // A SkippedKey is an object key that a mount cannot represent as a path.
@@ -2786,14 +2794,15 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x13fetched_from_origin\x18\a \x01(\x03R\x11fetchedFromOrigin\x12,\n" +
 	"\x12fetched_from_peers\x18\b \x01(\x03R\x10fetchedFromPeers\x12\x1d\n" +
 	"\n" +
-	"cross_zone\x18\t \x01(\x03R\tcrossZone\"\x95\x01\n" +
+	"cross_zone\x18\t \x01(\x03R\tcrossZone\"\xc1\x01\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x03 \x01(\x03R\tusedBytes\x12!\n" +
 	"\fbudget_bytes\x18\x04 \x01(\x03R\vbudgetBytes\x12!\n" +
-	"\fused_unknown\x18\x05 \x01(\bR\vusedUnknown\"6\n" +
+	"\fused_unknown\x18\x05 \x01(\bR\vusedUnknown\x12*\n" +
+	"\x11shrunk_from_bytes\x18\x06 \x01(\x03R\x0fshrunkFromBytes\"6\n" +
 	"\n" +
 	"SkippedKey\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +

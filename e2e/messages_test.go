@@ -1,0 +1,75 @@
+package e2e_test
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/origin"
+)
+
+// awaitOutput repeats a command until its output matches pattern, whatever its exit code.
+func awaitOutput(t *testing.T, n *cluster.Node, pattern string, args ...string) {
+	t.Helper()
+	eventually(t, verdictWait, strings.Join(args, " ")+" prints "+pattern, func() (bool, string) {
+		r, _ := n.Run(args...)
+		return regexp.MustCompile(pattern).MatchString(r.Stdout + r.Stderr), r.Stdout + r.Stderr
+	})
+}
+
+func TestMessagesOfASmallCache(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 1, CacheSize: "24Mi", Flags: []string{"--min-free", "1Mi"}})
+	n := c.Nodes[0]
+	must(t, n.Stop())
+	smallDisk(t, n.CacheDir, 48)
+	must(t, n.Start())
+	put(t, c, "d/", 9, 4<<20)
+	dir := mountOn(t, n, bucketURI+"d")
+	release := make(chan struct{})
+	defer close(release)
+	c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if r.Op == origin.OpGet {
+			return &origin.Fault{Hang: release}
+		}
+		return nil
+	})
+	startJob(t, dir, "exec cat *")
+	awaitOutput(t, n, `Change: +enlarge the cache, which holds only 2\d MiB of the dataset's 36 MiB`, "status", dir)
+
+	const shrunk = `has shrunk from 24 MiB to [\d.]+ MiB`
+	must(t, os.WriteFile(filepath.Join(n.CacheDir, "of-others"), make([]byte, 28<<20), 0o600))
+	awaitOutput(t, n, `(?s) shrunk +\d.*`+shrunk, "status")
+	awaitOutput(t, n, `Problem: .*`+shrunk, "status", dir)
+	awaitOutput(t, n, `WARN +disk-space .*`+shrunk, "doctor")
+}
+
+func TestMessagesOfDeniedCloses(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 1})
+	n := c.Nodes[0]
+	w := newWriteTest(t, c, "--allow-other")
+	w.faultWrites(func(int64, string) *origin.Fault { return &origin.Fault{Status: 403} })
+	startJob(t, w.a, "exec dd if=/dev/zero of=a bs=1M count=2")
+	startJob(t, w.a, "exec dd if=/dev/zero of=b bs=1M count=1")
+	awaitOutput(t, n, `(?s)UPLOADING.* 2 +3.0 MiB `, "status")
+	awaitOutput(t, n, `(?s)Change: +allow the write.*permissions.*2 changes, 3.0 MiB, the oldest for [1-9]`, "status", w.a)
+}
+
+// The disk fails while the daemon runs.
+func TestMessagesOfADeadDisk(t *testing.T) {
+	c, _, second := twoDiskNode(t, "")
+	n := c.Nodes[0]
+	objects := put(t, c, "d/", 40, 300<<10)
+	dir := mountOn(t, n, bucketURI+"d")
+	must(t, os.MkdirAll(second+"/open", 0o700))
+	must(t, os.WriteFile(second+"/open/log", []byte("line"), 0o600)) // as a writable mount would stage it
+	failDisk(t, second)
+	must(t, readAll(map[int]string{0: dir}, "d/", objects))
+	awaitOutput(t, n, `one of its disks has failed`, "warm", "--every-node", bucketURI+"d/")
+	r, err := n.Run("drain")
+	if err == nil || !strings.Contains(r.Stderr, "restart the daemon") {
+		t.Errorf("drain: %v", err)
+	}
+}

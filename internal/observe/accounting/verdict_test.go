@@ -1,0 +1,75 @@
+package accounting
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/base/activity"
+	"github.com/shardwell/shardwell/internal/observe/report"
+)
+
+// Each case is a situation in which the usual advice for the cause would not help.
+func TestAdviceFitsTheSituation(t *testing.T) {
+	sizes := func(s Sizes) Conditions { return Conditions{Sizes: func() Sizes { return s }} }
+	stuck := Conditions{Upload: &report.Upload{Error: "403"}, UploadRemedy: "allow the write"}
+	for name, tt := range map[string]struct {
+		cause        activity.Cause
+		waited       time.Duration // of a minute
+		fileBytes    int64         // of 100 opens
+		now          Conditions
+		want, absent string
+	}{
+		"small cache": {activity.Origin, time.Minute, 1 << 10, sizes(Sizes{Listed: 3 << 30, Cache: 2 << 30, Quota: 1 << 30}),
+			"enlarge the cache, which holds only 2.0 GiB of the dataset's 3.0 GiB", "workers"},
+		"small quota": {activity.Origin, time.Minute, 0, sizes(Sizes{Listed: 2 << 30, Cache: 3 << 30, Quota: 1 << 30}),
+			"--quota, which holds only 1.0 GiB of the dataset's 2.0 GiB", "enlarge"},
+		"no caching":                       {activity.Origin, time.Minute, 0, sizes(Sizes{CachesNothing: true}), "without `--cache-policy none`", "warm"},
+		"exact fit":                        {activity.Origin, time.Minute, 0, sizes(Sizes{Listed: 9, Cache: 9}), "shardwell warm", "enlarge"},
+		"failed disk":                      {activity.Origin, time.Minute, 0, Conditions{DiskFailed: true}, "repair this node's cache disk", "nothing"},
+		"denied saves":                     {activity.Upload, time.Minute, 0, stuck, "allow the write", "network"},
+		"one of many workers is denied":    {activity.Upload, 3 * time.Second, 0, stuck, "allow the write", "nothing"},
+		"stuck backlog":                    {activity.Upload, time.Minute, 0, Conditions{Upload: stuck.Upload}, "correct the error", "network"},
+		"slow reads beside a stuck upload": {activity.Origin, time.Minute, 0, stuck, "shardwell warm", "write"},
+		"small files, slow origin":         {activity.Origin, time.Minute, 500, Conditions{}, "500 B are faster in tar shards, or with more workers", "KiB"},
+		"small files, no CPU":              {activity.CPU, time.Minute, 1 << 10, Conditions{}, "tar shards", "workers"},
+		"empty files":                      {activity.Disk, time.Minute, 0, Conditions{}, "check the disks", "tar shards"},
+		"lookups of a writer":              {activity.Metadata, time.Minute, 0, Conditions{Names: Names{Writable: true}}, "fewer names", "mount"},
+		"lookups in a snapshot":            {activity.Metadata, time.Minute, 1 << 10, Conditions{Names: Names{Snapshot: true}}, "fewer names", "snapshot"},
+		"long TTL":                         {activity.Metadata, time.Minute, 1 << 10, Conditions{Names: Names{Consistency: "ttl", TTL: 24 * time.Hour}}, "snapshot", "auto"},
+	} {
+		c := Counters{Active: time.Minute, Opens: 100, OpenedBytes: 100 * tt.fileBytes}
+		c.Waited[tt.cause] = tt.waited
+		c.Bytes[activity.FromOrigin] = c.OpenedBytes
+		_, _, advice := judge(c, tt.now)
+		if !strings.Contains(advice, tt.want) || strings.Contains(advice, tt.absent) {
+			t.Errorf("%s: got %q, want %q and no %q", name, advice, tt.want, tt.absent)
+		}
+	}
+}
+
+func TestHitRatioMatchesTheReference(t *testing.T) {
+	page, err := os.ReadFile("../../../docs/reference/status.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	row := regexp.MustCompile("`Hit ratio` .* (\\d+) MiB were read, (\\d+) MiB .* (\\d+) MiB .* the ratio is (\\d+)%")
+	example := row.FindStringSubmatch(string(page))
+	if example == nil {
+		t.Fatal("the definition of the hit ratio has no example")
+	}
+	figure := func(i int) int64 {
+		n, _ := strconv.ParseInt(example[i], 10, 64) // the pattern matches only digits
+		return n
+	}
+	c := Counters{OriginBytes: figure(3)}
+	c.Bytes[activity.FromOrigin] = figure(2)
+	c.Bytes[activity.FromPeer] = figure(1) - figure(2)
+	if got := fmt.Sprintf("%.0f", 100*newPeriod(c, time.Minute, Conditions{}).HitRatio); got != example[4] {
+		t.Errorf("the status prints %s%% for the example %q", got, example[0])
+	}
+}
