@@ -53,14 +53,14 @@ type attrs struct {
 type extension struct {
 	Torn   bool    // the changes that are not stored include those of a killed writer
 	Killed bool    // the last authors were killed, and their changes are to be stored; implies Torn
-	_      [2]byte // used by version 0.2
+	_      [2]byte // unused; keeps the offsets
 
 	Losses   uint64 // of the root: the failed saves that no sync has reported
 	StoredAt int64  // when this mount last stored the file, in Unix nanoseconds
 	Awaited  uint64 // the Changes for which a sync waits, or 0
 	Deferred bool   // a close or kill has left changes to the timer, which holds one of the Lookups
 	Appended bool   // the changes that are not stored have only added to the end
-	_        byte   // used by version 0.2
+	_        byte   // unused; keeps the offsets
 
 	Staging staging.ID // the file with the current content, if any
 	Changes uint64     // counts writes and truncations

@@ -34,16 +34,13 @@ const (
 
 var errForeignMount = errors.New("each node needs its own keeper")
 
-// omitPatterns removes the options that a node of version 0.2 would refuse as unknown.
-func omitPatterns(options map[string]string) {
-	delete(options, "lazyAppends")
-	delete(options, "atomicFiles")
-}
-
 // encodeRecord includes defaulted options, because the next process may have different defaults.
 func encodeRecord(m *Mount, req Request) ([]byte, error) {
 	options := m.Options.MountAttributes()
-	omitPatterns(options) // unless they were requested, so that an upgrade can be undone
+	if !m.Options.Writable { // a read-only mount accepts only the current defaults of these
+		delete(options, "lazyAppends")
+		delete(options, "atomicFiles")
+	}
 	maps.Copy(options, req.Options)
 	req.Options = options
 	request := encodeRequest(req)

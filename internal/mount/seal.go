@@ -64,7 +64,6 @@ func (s *sealer) portable() (options map[string]string, ca string) {
 		s.ca = auth.TenantCA(s.request.Options["caFile"]) // the driver may remove the file later
 	}
 	options = maps.Clone(s.request.Options)
-	omitPatterns(options) // an upload does not depend on them
 	if s.ca != "" {
 		delete(options, "caFile")
 	}

@@ -91,13 +91,3 @@ func TestSealedRequestCarriesTenantCA(t *testing.T) {
 		t.Errorf("unseal = CA %q, options %q, %v", req.ca, req.Options, err)
 	}
 }
-
-// A peer of version 0.2 refuses to hold the second copy for a request with unknown options.
-func TestSealedRequestOmitsPatterns(t *testing.T) {
-	var m Mount
-	m.sealer.keys = func() [][]byte { return nil }
-	m.sealer.request.Options = map[string]string{"writable": "true", "lazyAppends": "*", "atomicFiles": "*"}
-	if req, err := unseal(m.Sealed(), nil); err != nil || len(req.Options) != 1 {
-		t.Errorf("options = %q, %v", req.Options, err)
-	}
-}

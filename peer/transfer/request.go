@@ -37,7 +37,7 @@ const (
 	headerError      = "Shardwell-Error"  // error class
 	headerBlockCount = "Shardwell-Block-Count"
 	headerProgress   = "Shardwell-Progress" // the counts of Progress, separated by spaces
-	headerLoad       = "Shardwell-Load"     // the last four counts of Progress, which version 0.2 does not send
+	headerLoad       = "Shardwell-Load"     // the last four counts of Progress
 )
 
 const (

@@ -161,7 +161,7 @@ func (s *Service) revokeIfGranted(ctx context.Context, identity chunk.Identity, 
 		if found {
 			s.revoke(ctx, identity, obj)
 		}
-		return err == nil || keepsNoGrants(err)
+		return err == nil
 	}
 	if settle(ctx) {
 		return
@@ -191,12 +191,8 @@ func (s *Service) revoke(ctx context.Context, identity chunk.Identity, obj chunk
 func (s *Service) revokeOn(ctx context.Context, members []string, denied *grantpb.Grant) []string {
 	_, failures := rpc.GatherAll[grantpb.RevokeResponse](ctx, s.cfg.Endpoint, members,
 		grantpb.Grants_Revoke_FullMethodName, denied, rpc.Timeout(callTimeout))
-	maps.DeleteFunc(failures, func(_ string, err error) bool { return keepsNoGrants(err) })
 	return slices.Collect(maps.Keys(failures))
 }
-
-// keepsNoGrants reports whether a call has failed because the member runs version 0.2.
-func keepsNoGrants(err error) bool { return status.Code(err) == codes.Unimplemented }
 
 // Forget drops this node's grants of all identities for the buckets with the URI of b, at any endpoint.
 func (s *Service) Forget(b objstore.Bucket) { s.table.revoke(wholeBucket(b)) }

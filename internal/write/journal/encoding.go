@@ -19,9 +19,6 @@ import (
 
 const (
 	magic = "shardwell journal 3\n"
-	// oldMagic starts a journal without the field Health. The programs that wrote it do not wait for
-	// read leases, so they must not be able to read the current format.
-	oldMagic = "shardwell journal 2\n"
 	// maxBytes leaves about 380 bytes for the other fields of each operation in a full journal.
 	maxBytes = 16 << 20
 	// MaxKeyBytes is the limit of S3.
@@ -39,7 +36,7 @@ var ErrUnusable = errors.New("cannot use the journal")
 var (
 	// ErrMissing reports that a prefix has no journal.
 	ErrMissing = fmt.Errorf("%w: it does not exist: check the latest checkpoint, then mount again", ErrUnusable)
-	errDamaged = fmt.Errorf("%w: it is damaged or from a newer version: upgrade this node, or delete the object, "+
+	errDamaged = fmt.Errorf("%w: it is damaged or from another version: use that version, or delete the object, "+
 		"which gives up the changes that are not uploaded, and mount again", ErrUnusable)
 	errForeign = fmt.Errorf("%w: it was copied from another prefix before the upload had finished: "+
 		"run `shardwell sync` there and copy again, or delete the object to use the incomplete copy", ErrUnusable)
@@ -102,10 +99,6 @@ func (s *State) Encode(cfg Config) []byte {
 func Decode(data []byte, cfg Config) (*State, error) {
 	end := max(0, len(data)-crcBytes)
 	body, ok := bytes.CutPrefix(data[:end], []byte(magic))
-	isOld := !ok
-	if isOld {
-		body, ok = bytes.CutPrefix(data[:end], []byte(oldMagic))
-	}
 	if !ok || binary.BigEndian.Uint32(data[end:]) != chunk.Checksum(data[:end]) {
 		return nil, errDamaged
 	}
@@ -115,9 +108,7 @@ func Decode(data []byte, cfg Config) (*State, error) {
 		Clock: time.Duration(d.AtMost(math.MaxInt64)), First: d.AtMost(math.MaxInt64)}
 	s.Ops = make([]Op, d.AtMost(uint64(min(MaxOps, len(body)))))
 	s.Applied = int(d.AtMost(uint64(len(s.Ops))))
-	if !isOld {
-		s.Health = Health(d.AtMost(uint64(Stuck)))
-	}
+	s.Health = Health(d.AtMost(uint64(Stuck)))
 	for i := range s.Ops {
 		s.Ops[i].decode(&d)
 	}

@@ -1,8 +1,8 @@
 package journal
 
 import (
-	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -62,12 +62,13 @@ func TestDiscardSetsIntactFilesAside(t *testing.T) {
 	})
 }
 
-func TestDecodeReadsPreviousFormat(t *testing.T) {
+func TestDecodeRefusesOtherFormats(t *testing.T) {
 	current := (&State{Generation: "e", Revision: 7}).Encode(Config{})
-	header := current[len(magic) : len(current)-crcBytes-sha256.Size-1] // without Health
-	old := slices.Concat([]byte(oldMagic), header, make([]byte, sha256.Size))
-	s, err := Decode(binary.BigEndian.AppendUint32(old, chunk.Checksum(old)), Config{})
-	if err != nil || s.Generation != "e" || s.Revision != 7 {
-		t.Errorf("decoded %+v, %v", s, err)
+	for _, header := range []string{"shardwell journal 2\n", "shardwell journal 4\n"} {
+		other := slices.Concat([]byte(header), current[len(magic):len(current)-crcBytes])
+		s, err := Decode(binary.BigEndian.AppendUint32(other, chunk.Checksum(other)), Config{})
+		if !errors.Is(err, errDamaged) {
+			t.Errorf("%q: decoded %+v, %v", header, s, err)
+		}
 	}
 }

@@ -64,7 +64,7 @@ type Access struct {
 func (a Access) writer(origins Origins) (objstore.Publisher, error) {
 	w, err := origins.Writer(a.Bucket, a.Identity())
 	// Any mount may apply the changes of all, so none may have more permissions than the journal's writers.
-	// A new mount of the administrator is refused a tenant's journal, but one that version 0.2 made can have it.
+	// A new mount of the administrator is refused a tenant's journal, but the permissions can change afterwards.
 	if d, ok := w.(*dir.Writer); ok && (a.IsTenant || d.SharesWithTenants(a.Prefix+objstore.JournalName)) {
 		w, err = d.ForTenant()
 	}

@@ -110,8 +110,7 @@ def counters_of(store: Store) -> dict[str, float]:
     if not isinstance(store, Directory):
         return counters
     status = store.status()
-    if "originRequests" in status["total"]:  # version 0.2 does not count them
-        counters["requests"] = sum(map(int, status["total"]["originRequests"].values()))
+    counters["requests"] = sum(map(int, status["total"]["originRequests"].values()))
     counters["origin"] = int(status["total"]["originBytes"])
     counters["fetched"] = int(status["node"]["originBytes"])
     counters["daemon"] = status["node"]["cpuSeconds"]

@@ -103,8 +103,6 @@ class Directory(Store):
             status: Record = json.loads(os.getxattr(self.path, "user.shardwell.status"))
         except (OSError, ValueError) as err:
             raise TrialError(f"{self.path} is not in a Shardwell mount; mount the bucket on every node") from err
-        if "node" not in status:
-            raise TrialError(f"the node that serves {self.path} is too old; upgrade it to version 0.2")
         return status
 
     def uri(self) -> str:

@@ -84,9 +84,6 @@ def savings(rows: Rows) -> str:
     ]
     clauses = []
     for key, scale, unit in (("origin_bytes", 1e6, "MB"), ("origin_requests", 1, "requests")):
-        if any(key not in mount for mount, _ in pairs):
-            clauses.append(f"nodes of version 0.2 do not count {unit}")
-            continue
         after = round(sum(mount[key] for mount, _ in pairs) / scale)
         # A phase that reached its time limit has read less than its counterpart.
         before = round(sum(direct[key] * mount["bytes"] / max(1, direct["bytes"]) for mount, direct in pairs) / scale)
