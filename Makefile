@@ -324,11 +324,11 @@ bench-scale: e2e-setup ## Large clusters in virtual time, then real ones; NODES=
 		-nodes $(or $(NODES),0) $(SCALE_FLAGS)
 	$(BENCH) '(?i)^scale$(firstword $(subst _, ,$(MEASURE)))' -scale-nodes $(or $(NODES),0)
 
-# The files groups need no frameworks, and compare CPU time with version 0.2.0.
+# The files groups need no frameworks, and compare CPU time with version 0.3.0.
 FILES_BASE = $(if $(filter files%,$(RUN)),$(abspath $(BASE_BIN)))
 # Neither do the datacenter groups, of which one round takes about an hour.
 SLOWED = $(filter datacenter%,$(RUN))
-bench: BASE ?= e5e8e858
+bench: BASE ?= 5099318b
 bench: e2e-setup ## Other groups: RUN=broadcast, checkpoint, datacenter, faults, files, loaders, records, rivals or sizing (needs micromamba)
 	$(if $(FILES_BASE),$(MAKE) $(FILES_BASE),$(if $(SLOWED),,./e2e/frameworks/setup && ./e2e/baselines/setup))
 	$(BENCH) '^$(or $(RUN),$(error RUN must name a benchmark group, such as RUN=broadcast))' \

@@ -15,8 +15,7 @@ import (
 // A cluster of the commit in testdata/upgrade-from is upgraded one node at a time. In every mix of
 // versions, the mounts and the pin survive, peers serve the data, and each node can save files.
 func TestRollingUpgrade(t *testing.T) {
-	c := start(t, cluster.Options{Nodes: 3, Keeper: true, Binary: earlierBinary(t),
-		Env: []string{"SHARDWELL_NODE_SETTINGS=true"}}) // the earlier version may not report its settings
+	c := start(t, cluster.Options{Nodes: 3, Keeper: true, Binary: earlierBinary(t)})
 	const steps = 3
 	var checks []func()
 	for step := range steps {
@@ -101,8 +100,8 @@ func earlierBinary(t *testing.T) string {
 	return earlier
 }
 
-// Version 0.1 ignores zones, so the versions disagree about most owners. In every mix of them, also while a
-// node is away, all nodes can read pinned, uncached and just saved files. Afterwards no read crosses zones.
+// In every mix of versions across zones, also while a node is away, all nodes can read pinned, uncached and just
+// saved files. Afterwards no read crosses zones.
 func TestRollingUpgradeWithZones(t *testing.T) {
 	zones := []string{"a", "b", "a", "c", "b"}
 	c := start(t, cluster.Options{Nodes: len(zones), Zones: zones, Keeper: true, Binary: earlierBinary(t)})
