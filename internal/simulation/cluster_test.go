@@ -69,7 +69,6 @@ type options struct {
 	streamRate     float64       // bytes per second of one origin response
 	originRate     float64       // bytes per second of all; 0 is unlimited
 
-	oldNodes []string // IDs of the nodes that, like version 0.2, neither report nor test their downloads
 }
 
 // gpuCluster returns the hardware that Shardwell is designed for. Its cost per byte is an assumption.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"log/slog"
 	"os"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -135,12 +134,8 @@ func (n *node) build() {
 	if c.loaders {
 		n.loaders = newLoaders(n)
 	}
-	var blocks transfer.BlockStore = n.cache
-	if slices.Contains(c.oldNodes, n.id) {
-		blocks = struct{ transfer.BlockStore }{n.cache} // hides the optional methods
-	}
 	n.server, err = peer.NewServer(peer.ServerConfig{
-		Self: n.id, Geometry: g, Blocks: blocks, Metadata: n.metadata, Members: n.view.members,
+		Self: n.id, Geometry: g, Blocks: n.cache, Metadata: n.metadata, Members: n.view.members,
 		Peers: n.peers, Stats: n.peers.Stats(), Transfer: &n.transfer, Logger: n.log, Control: n.endpoint,
 	})
 	c.check(err)

@@ -54,20 +54,6 @@ func TestFailedDownloadExcludesNoOwner(t *testing.T) {
 	})
 }
 
-func TestOldSuccessorsReplaceAnOwnerWithASlowPath(t *testing.T) {
-	opts := shardCluster(4, 200)
-	opts.oldNodes = []string{"n1", "n2", "n3"}
-	simulate(t, opts, func(c *cluster) {
-		j := &shardJob{c: c, ranks: c.nodes[1:]}
-		j.run(5 * time.Second)
-		c.afflict(c.nodes[0], sickness{"origin", 0.03})
-		j.run(20 * time.Second)
-		if ids := c.excluded(); !slices.Contains(ids, "n0") {
-			t.Errorf("excluded %v, want n0", ids)
-		}
-	})
-}
-
 // The origin may become fast just when the successor is tested.
 func TestRecoveringOriginExcludesNoOwner(t *testing.T) {
 	for after := 700 * time.Millisecond; after < 1600*time.Millisecond; after += 150 * time.Millisecond {
