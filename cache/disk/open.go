@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/reword"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -131,13 +132,13 @@ func explain(what string, err error) error {
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
 		return fmt.Errorf("not writable by uid %d: %w", os.Geteuid(), err)
 	case errors.Is(err, unix.EROFS):
-		return messageError{"on a read-only file system", err}
+		return reword.Error(err, "on a read-only file system")
 	case errors.Is(err, unix.ENOSPC), errors.Is(err, unix.EDQUOT):
 		return fmt.Errorf("no space: free some, or use another directory: %w", err)
 	case errors.Is(err, unix.ENOENT):
-		return messageError{"parent directory does not exist: create it first", err}
+		return reword.Error(err, "parent directory does not exist: create it first")
 	case errors.Is(err, unix.ENOTDIR):
-		return messageError{"not a directory", err}
+		return reword.Error(err, "not a directory")
 	}
 	return fmt.Errorf("%s: %w", what, err)
 }
@@ -146,15 +147,6 @@ func explain(what string, err error) error {
 type faultyError struct{ error }
 
 func (e faultyError) Unwrap() []error { return []error{e.error, ErrFaulty} }
-
-// A messageError replaces the text of the error it wraps.
-type messageError struct {
-	text string
-	error
-}
-
-func (e messageError) Error() string { return e.text }
-func (e messageError) Unwrap() error { return e.error }
 
 // layoutFormat is the format of the layout file: version, chunk size and block size.
 const layoutFormat = "shardwell cache, layout %d, chunk %d, block %d"

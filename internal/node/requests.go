@@ -4,11 +4,12 @@ import (
 	"context"
 	"sync"
 
+	"github.com/shardwell/shardwell/base/reword"
 	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 // ErrStopping indicates that the node is shutting down. It matches [control.ErrNoNode].
-var ErrStopping error = rewordedError{"the node is stopping", control.ErrNoNode}
+var ErrStopping = reword.Error(control.ErrNoNode, "the node is stopping")
 
 // requests tracks in-flight calls, so that shutdown can cancel and await them before it closes the
 // components that they use.

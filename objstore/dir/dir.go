@@ -24,6 +24,7 @@ import (
 	"sync"
 	"syscall"
 
+	"github.com/shardwell/shardwell/base/reword"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -47,7 +48,7 @@ func New(path string) (*Store, error) {
 	root, err := os.OpenRoot(path)
 	if err != nil {
 		if class := classOf(err); class == objstore.ErrNotExist {
-			err = errNoDirectory{}
+			err = reword.Error(objstore.ErrNoBucket, "no such directory")
 		} else if class != nil {
 			err = fmt.Errorf("%w: %w", class, err)
 		}
@@ -59,12 +60,6 @@ func New(path string) (*Store, error) {
 	}
 	return &Store{root: root, path: path, realPath: realPath, scan: scanner{maxNames: maxWindowNames}}, nil
 }
-
-// errNoDirectory is [objstore.ErrNoBucket] with a message suited to directories.
-type errNoDirectory struct{}
-
-func (errNoDirectory) Error() string { return "no such directory" }
-func (errNoDirectory) Unwrap() error { return objstore.ErrNoBucket }
 
 // Close closes the directory. Open bodies remain readable. It returns the error of [os.Root.Close].
 func (s *Store) Close() error { return s.root.Close() }

@@ -27,6 +27,7 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
+	"github.com/shardwell/shardwell/base/reword"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
@@ -223,8 +224,8 @@ func (s *Store) checkGate(ctx context.Context) error {
 	case !errors.Is(err, objstore.ErrNoBucket) && !errors.Is(err, errUnknownPath):
 		return err
 	case s.tenant: // the answer would let it read what others have cached
-		return hubError{objstore.ErrPermission,
-			"the repository may be gated, and the mirror cannot check tokens: use the node's identity"}
+		return reword.Error(objstore.ErrPermission,
+			"the repository may be gated, and the mirror cannot check tokens: use the node's identity")
 	}
 	return nil // a mirror lacks the endpoint, and refuses the downloads instead
 }

@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"strings"
 
+	"github.com/shardwell/shardwell/base/reword"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
@@ -23,7 +24,7 @@ var errNotHub = objstore.NoVerdict(
 // errUnknownPath is transient, because a proxy cannot tell that a repository or a file is missing.
 var errUnknownPath = errors.New("status 404, but not from a Hugging Face Hub: check HF_ENDPOINT and the proxy")
 
-var errNoRevision = hubError{objstore.ErrNoBucket, "no such branch, tag or commit"}
+var errNoRevision = reword.Error(objstore.ErrNoBucket, "no such branch, tag or commit")
 
 // A response is a successful response at the end of a chain of redirects.
 type response struct {
@@ -144,25 +145,16 @@ func (s *Store) getJSON(ctx context.Context, rawURL string, v any) (http.Header,
 	return res.Header, nil
 }
 
-// A hubError has an objstore class, but a message in the Hub's terms.
-type hubError struct {
-	class   error
-	message string
-}
-
-func (e hubError) Error() string { return e.message }
-func (e hubError) Unwrap() error { return e.class }
-
 // denial returns the class and the remedy of a refusal. A node without a token reports ErrCredentials,
 // so that a requesting peer that has one sends the request itself.
 func (s *Store) denial(problem string) error {
 	switch {
 	case s.tenant:
-		return hubError{objstore.ErrPermission, problem + " check that the HF_TOKEN is valid and has access"}
+		return reword.Error(objstore.ErrPermission, problem+" check that the HF_TOKEN is valid and has access")
 	case s.token == "":
-		return hubError{objstore.ErrCredentials, problem + " set HF_TOKEN"}
+		return reword.Error(objstore.ErrCredentials, problem+" set HF_TOKEN")
 	}
-	return hubError{objstore.ErrPermission, problem + " check that the node's HF_TOKEN is valid and has access"}
+	return reword.Error(objstore.ErrPermission, problem+" check that the node's HF_TOKEN is valid and has access")
 }
 
 const gatedProblem = "the repository is gated: request access on its Hub page and"
@@ -191,10 +183,8 @@ func (s *Store) statusError(res response) error {
 	case code == "RevisionNotFound":
 		return errNoRevision
 	case status == http.StatusNotFound:
-		return hubError{
-			objstore.ErrNoBucket,
-			"no such repository or revision: check the name (datasets start with hf://datasets/)",
-		}
+		return reword.Error(objstore.ErrNoBucket,
+			"no such repository or revision: check the name (datasets start with hf://datasets/)")
 	case status == http.StatusUnauthorized, status == http.StatusForbidden:
 		return s.denial(fmt.Sprintf("the repository is private or does not exist (%s): check the name, or", detail))
 	}

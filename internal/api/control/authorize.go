@@ -1,6 +1,9 @@
 package control
 
-import "github.com/shardwell/shardwell/internal/auth"
+import (
+	"github.com/shardwell/shardwell/base/reword"
+	"github.com/shardwell/shardwell/internal/auth"
+)
 
 // An Operation is a kind of request, for logging.
 type Operation string
@@ -29,8 +32,5 @@ func Authorize(caller auth.Caller, self uint32) error {
 	return refusal("only root and the node's user may do this")
 }
 
-// A refusal is an error message that matches [auth.ErrRefused].
-type refusal string
-
-func (r refusal) Error() string { return string(r) }
-func (r refusal) Unwrap() error { return auth.ErrRefused }
+// refusal returns an error with the given message that matches [auth.ErrRefused].
+func refusal(text string) error { return reword.Error(auth.ErrRefused, text) }

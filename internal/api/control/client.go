@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 
+	"github.com/shardwell/shardwell/base/reword"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
@@ -63,10 +64,7 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
-		return nil, &classifiedError{
-			text:  fmt.Sprintf("no node is running: cannot connect to %s", socket),
-			class: ErrNoNode,
-		}
+		return nil, reword.Error(ErrNoNode, fmt.Sprintf("no node is running: cannot connect to %s", socket))
 	case errors.Is(err, syscall.EAGAIN): // the backlog is full
 		return nil, ErrUnresponsive
 	case errors.Is(err, fs.ErrPermission):

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/shardwell/shardwell/base/reword"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/origin"
@@ -28,11 +29,11 @@ var (
 func Classify(err error) error {
 	switch {
 	case errors.As(err, new(*config.Error)):
-		return &classifiedError{text: err.Error(), class: ErrUsage}
+		return reword.Error(ErrUsage, err.Error())
 	case errors.Is(err, objstore.ErrCredentials), errors.Is(err, objstore.ErrUnavailable):
 		return err // these say more than the network error that they may wrap
 	case isNetworkError(err):
-		return &classifiedError{text: err.Error(), class: errors.Join(ErrUnreachable, err)}
+		return reword.Error(errors.Join(ErrUnreachable, err), err.Error())
 	}
 	return err
 }
@@ -60,14 +61,14 @@ func fromWire(err error) error {
 	err = rpcerr.Decode(err)
 	switch status.Code(err) {
 	case codes.Canceled:
-		return &classifiedError{text: "canceled", class: context.Canceled}
+		return reword.Error(context.Canceled, "canceled")
 	case codes.DeadlineExceeded:
-		return &classifiedError{text: "request to the node timed out", class: context.DeadlineExceeded}
+		return reword.Error(context.DeadlineExceeded, "request to the node timed out")
 	case codes.Unavailable:
 		if silence.MatchString(err.Error()) {
 			return ErrUnresponsive
 		}
-		return &classifiedError{text: "lost connection to the node", class: ErrNoNode}
+		return reword.Error(ErrNoNode, "lost connection to the node")
 	case codes.Unimplemented:
 		return errors.New("the node's version does not support this command")
 	case codes.OK, codes.Unknown:
@@ -76,12 +77,3 @@ func fromWire(err error) error {
 		return errors.New(err.Error()) // the CSI driver must not pass the code on as its own
 	}
 }
-
-// A classifiedError has its own message and matches a sentinel.
-type classifiedError struct {
-	text  string
-	class error
-}
-
-func (e *classifiedError) Error() string { return e.text }
-func (e *classifiedError) Unwrap() error { return e.class }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
+	"github.com/shardwell/shardwell/base/reword"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -294,7 +295,7 @@ func (h *handlers) Version(ctx context.Context, _ *controlpb.VersionRequest) (*c
 // checkDir requires a clean absolute path.
 func checkDir(dir string) error {
 	if !filepath.IsAbs(dir) || filepath.Clean(dir) != dir {
-		return &classifiedError{text: fmt.Sprintf("%q is not a clean absolute path", dir), class: ErrUsage}
+		return reword.Error(ErrUsage, fmt.Sprintf("%q is not a clean absolute path", dir))
 	}
 	return nil
 }

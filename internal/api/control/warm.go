@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/shardwell/shardwell/base/reword"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
@@ -18,7 +19,7 @@ import (
 // listPartBytes keeps a message below maxRequestBytes.
 const listPartBytes = 512 << 10
 
-var errNoWarmer = &classifiedError{text: "this node does not support warm-ups", class: ErrUsage}
+var errNoWarmer = reword.Error(ErrUsage, "this node does not support warm-ups")
 
 // A Warmer is a [Node] that supports the administrator's warm-ups.
 type Warmer interface {
@@ -98,7 +99,7 @@ func receiveWarmRequest(stream controlpb.Warm_ApplyServer) (*controlpb.WarmReque
 		return nil, err
 	}
 	if req.Target == nil {
-		return nil, &classifiedError{text: "the request has no target", class: ErrUsage}
+		return nil, reword.Error(ErrUsage, "the request has no target")
 	}
 	for len(req.Target.List) <= warm.MaxListBytes {
 		part, err := stream.Recv()
@@ -110,10 +111,7 @@ func receiveWarmRequest(stream controlpb.Warm_ApplyServer) (*controlpb.WarmReque
 		}
 		req.Target.List = append(req.Target.List, part.GetTarget().GetList()...)
 	}
-	return nil, &classifiedError{
-		text:  fmt.Sprintf("the list exceeds %d bytes when compressed; split it", warm.MaxListBytes),
-		class: ErrUsage,
-	}
+	return nil, reword.Error(ErrUsage, fmt.Sprintf("the list exceeds %d bytes when compressed; split it", warm.MaxListBytes))
 }
 
 func (h *warmHandlers) Dir(in *controlpb.WarmDirRequest, out controlpb.Warm_DirServer) error {
