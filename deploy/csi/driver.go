@@ -23,9 +23,9 @@ import (
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/grpc"
 
 	"github.com/shardwell/shardwell/deploy/kube"
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/tenant"
 )
@@ -178,22 +178,5 @@ func (d *Driver) serve(ctx context.Context, l net.Listener) error {
 		return err == nil
 	})
 	csi.RegisterNodeServer(g, &nodeService{driver: d})
-	return serveGRPC(ctx, g, l)
-}
-
-// serveGRPC serves until the listener fails, or until ctx ends and g has stopped.
-func serveGRPC(ctx context.Context, g *grpc.Server, l net.Listener) error {
-	served := make(chan error, 1)
-	go func() { served <- g.Serve(l) }()
-	select {
-	case err := <-served:
-		g.Stop()
-		return fmt.Errorf("socket %s: %w", l.Addr(), err)
-	case <-ctx.Done():
-	}
-	cut := time.AfterFunc(stopTimeout, g.Stop)
-	g.GracefulStop()
-	cut.Stop()
-	<-served //nolint:errcheck // the server was stopped on purpose
-	return nil
+	return control.Serve(ctx, g, l, stopTimeout)
 }

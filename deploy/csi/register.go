@@ -9,6 +9,8 @@ import (
 
 	"google.golang.org/grpc"
 	registerapi "k8s.io/kubelet/pkg/apis/pluginregistration/v1"
+
+	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 // reregisterDelay is the time between registration attempts. Each makes several requests to the API server.
@@ -48,7 +50,7 @@ func (d *Driver) serveRegistration(ctx context.Context, retryDelay time.Duration
 	}
 	g := grpc.NewServer(grpc.WaitForHandlers(true))
 	registerapi.RegisterRegistrationServer(g, &registrar{driver: d, retry: retry})
-	return serveGRPC(ctx, g, l)
+	return control.Serve(ctx, g, l, stopTimeout)
 }
 
 type registrar struct {

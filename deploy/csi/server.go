@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 // Topology returns the topology segment that contains all nodes that run the driver. Each of them can
@@ -39,7 +41,7 @@ func ServeController(ctx context.Context, endpoint, version string, c Controller
 	g := newServer(log, version, func(context.Context) bool { return true }, rejectSecrets)
 	csi.RegisterControllerServer(g, c)
 	csi.RegisterGroupControllerServer(g, c)
-	return serveGRPC(ctx, g, l)
+	return control.Serve(ctx, g, l, stopTimeout)
 }
 
 // rejectSecrets reports a class that names a Secret for a controller call, which would be ignored.

@@ -8,7 +8,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 )
 
-// Renew implements [control.Renewer].
+// Renew implements [control.Node.Renew].
 func (mgr *Manager) Renew(ctx context.Context, dir string, previous, next auth.Credentials) error {
 	if err := await(ctx, mgr.ready); err != nil {
 		return err

@@ -110,7 +110,7 @@ func (n *Node) Mount(ctx context.Context, req mount.Request) (reply mount.Reply,
 	return reply, err
 }
 
-// Renew implements [control.Renewer].
+// Renew implements [control.Node].
 func (n *Node) Renew(ctx context.Context, dir string, previous, next auth.Credentials) error {
 	return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.Renew(ctx, dir, previous, next) })
 }

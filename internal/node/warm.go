@@ -4,14 +4,11 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/objstore/s3"
 )
-
-var _ control.Warmer = (*Node)(nil)
 
 // Warm implements [control.Warmer]. It waits until the node has tried to join the cluster. It refuses options
 // that select another origin or identity, because these warm-ups always use the node's.

@@ -10,7 +10,6 @@ import (
 type ListRequest struct {
 	URI     string
 	Options map[string]string // see config.Config.WithAttributes
-	Caller  auth.Caller       // set by the server
 	// Credentials overrides the credentials selected by Options, which default to the node's.
 	Credentials auth.Credentials
 	RefuseStale bool // fail during an outage rather than use expired metadata
@@ -21,7 +20,6 @@ type ReadRequest struct {
 	URI     string
 	Name    string            // relative to URI; empty if URI is the object
 	Options map[string]string // see config.Config.WithAttributes
-	Caller  auth.Caller       // set by the server
 	// Credentials overrides the credentials selected by Options, which default to the node's.
 	Credentials auth.Credentials
 	RefuseStale bool // fail during an outage rather than use expired metadata

@@ -5,24 +5,6 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 )
 
-// An Operation is a kind of request, for logging.
-type Operation string
-
-// Operations.
-const (
-	OpMount    Operation = "mount"
-	OpUmount   Operation = "umount"
-	OpUsage    Operation = "usage"
-	OpStatus   Operation = "status"
-	OpRefresh  Operation = "refresh"
-	OpRead     Operation = "get"
-	OpVersion  Operation = "version"
-	OpDrain    Operation = "drain"
-	OpDoctor   Operation = "doctor"
-	OpSettings Operation = "settings"
-	OpWarm     Operation = "warm"
-)
-
 // Authorize returns nil if caller is root or the user self, as whom the node runs. Otherwise the error
 // matches [auth.ErrRefused].
 func Authorize(caller auth.Caller, self uint32) error {

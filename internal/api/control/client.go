@@ -22,6 +22,7 @@ import (
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 )
 
@@ -177,20 +178,14 @@ func (c *Client) List(ctx context.Context, req objects.ListRequest, yield func(o
 	if err != nil {
 		return fromWire(err)
 	}
-	for {
-		reply, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return fromWire(err)
-		}
+	return fromWire(rpc.ForEach(stream, func(reply *controlpb.ListReply) error {
 		for _, w := range reply.GetEntries() {
 			if err := yield(entryFromWire(w)); err != nil {
 				return err
 			}
 		}
-	}
+		return nil
+	}))
 }
 
 // Read calls [Node.Read]. It also fails if the stream ends early. See [Client] for the other
@@ -239,18 +234,7 @@ func (c *Client) Drain(ctx context.Context, report func(*controlpb.DrainReply) e
 	if err != nil {
 		return fromWire(err)
 	}
-	for {
-		reply, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return fromWire(err)
-		}
-		if err := report(reply); err != nil {
-			return err
-		}
-	}
+	return fromWire(rpc.ForEach(stream, report))
 }
 
 // SetLeaving calls [Node.SetLeaving].

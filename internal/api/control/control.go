@@ -10,6 +10,7 @@ import (
 	"context"
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/internal/observe/doctor"
@@ -20,9 +21,14 @@ import (
 // when ctx is done. Errors are one line and suitable for users. An error from a callback stops the
 // method, which returns it.
 type Node interface {
+	Warmer
+	DirWarmer
 	// Mount mounts a URI and returns when the mount is readable. Repeating a request succeeds and
 	// replaces the mount's credentials.
 	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
+	// Renew replaces the credentials of the mount on dir with next. It returns [mount.ErrSuperseded] if the mount's
+	// current credentials are neither previous nor next.
+	Renew(ctx context.Context, dir string, previous, next auth.Credentials) error
 	// Umount unmounts dir. It fails if the node serves a mount that is in use, or with [mount.ErrUnsavedLogs].
 	Umount(ctx context.Context, dir string) error
 	// StoreLogs stores the logs and lazy appends of the mount at dir. After an error, the node keeps trying.

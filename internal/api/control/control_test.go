@@ -30,6 +30,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fakeNode returns canned responses.
 type fakeNode struct {
+	Node // nil; supplies the methods that no test calls
+
 	status  *report.Status
 	entries []objects.Entry
 	err     error

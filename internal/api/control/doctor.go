@@ -18,7 +18,7 @@ func (c *Client) Doctor(ctx context.Context, req doctor.Request) (*report.Diagno
 }
 
 func (h *handlers) Doctor(ctx context.Context, in *controlpb.DoctorRequest) (*controlpb.DoctorReply, error) {
-	if _, err := h.admit(ctx, OpDoctor, in.GetUri()); err != nil {
+	if _, err := h.admit(ctx, in.GetUri()); err != nil {
 		return nil, err
 	}
 	d, err := h.server.node.Doctor(ctx, doctor.Request{

@@ -80,15 +80,21 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 		stopUsers := s.serveUsers()
 		defer stopUsers()
 	}
+	return Serve(ctx, g, l, s.gracePeriod)
+}
+
+// Serve runs g on l, and returns an error if l fails. When ctx is done, it gives the calls in progress
+// gracePeriod to finish, and returns nil once g has stopped.
+func Serve(ctx context.Context, g *grpc.Server, l net.Listener, gracePeriod time.Duration) error {
 	served := make(chan error, 1)
 	go func() { served <- g.Serve(l) }()
 	select {
 	case err := <-served:
 		g.Stop()
-		return fmt.Errorf("control socket %s: %w", l.Addr(), err)
+		return fmt.Errorf("socket %s: %w", l.Addr(), err)
 	case <-ctx.Done():
 	}
-	cut := time.AfterFunc(s.gracePeriod, g.Stop)
+	cut := time.AfterFunc(gracePeriod, g.Stop)
 	g.GracefulStop()
 	cut.Stop()
 	<-served //nolint:errcheck // the server was stopped on purpose
@@ -102,22 +108,35 @@ type handlers struct {
 }
 
 // admit authorizes and logs a request.
-func (h *handlers) admit(ctx context.Context, op Operation, object string) (auth.Caller, error) {
+func (h *handlers) admit(ctx context.Context, object string) (auth.Caller, error) {
 	caller, ok := callerFrom(ctx)
 	if !ok {
 		return caller, toWire(refusal("cannot identify the caller"))
 	}
+	method, _ := grpc.Method(ctx)
+	attrs := []any{"method", method, "object", object, "uid", caller.UID, "pid", caller.PID}
 	err := Authorize(caller, uint32(os.Geteuid()))
 	if err != nil {
-		h.server.log.Warn("control request refused", "op", op, "object", object, "uid", caller.UID, "pid", caller.PID)
+		h.server.log.Warn("control request refused", attrs...)
 		return caller, toWire(err)
 	}
-	h.server.log.Debug("control", "op", op, "object", object, "uid", caller.UID, "pid", caller.PID)
+	h.server.log.Debug("control", attrs...)
 	return caller, nil
 }
 
+// onDir admits a request about dir, which must be a clean absolute path, and passes it to the node's method do.
+func (h *handlers) onDir(ctx context.Context, dir string, do func(context.Context, string) error) error {
+	if _, err := h.admit(ctx, dir); err != nil {
+		return err
+	}
+	if err := checkDir(dir); err != nil {
+		return toWire(err)
+	}
+	return toWire(do(ctx, dir))
+}
+
 func (h *handlers) Mount(ctx context.Context, in *controlpb.MountRequest) (*controlpb.MountReply, error) {
-	caller, err := h.admit(ctx, OpMount, in.GetDir())
+	caller, err := h.admit(ctx, in.GetDir())
 	if err != nil {
 		return nil, err
 	}
@@ -137,46 +156,19 @@ func (h *handlers) Mount(ctx context.Context, in *controlpb.MountRequest) (*cont
 }
 
 func (h *handlers) Umount(ctx context.Context, in *controlpb.UmountRequest) (*controlpb.UmountReply, error) {
-	if _, err := h.admit(ctx, OpUmount, in.GetDir()); err != nil {
-		return nil, err
-	}
-	if err := checkDir(in.GetDir()); err != nil {
-		return nil, toWire(err)
-	}
-	if err := h.server.node.Umount(ctx, in.GetDir()); err != nil {
-		return nil, toWire(err)
-	}
-	return &controlpb.UmountReply{}, nil
+	return &controlpb.UmountReply{}, h.onDir(ctx, in.GetDir(), h.server.node.Umount)
 }
 
 func (h *handlers) Release(ctx context.Context, in *controlpb.ReleaseRequest) (*controlpb.ReleaseReply, error) {
-	if _, err := h.admit(ctx, OpUmount, in.GetDir()); err != nil {
-		return nil, err
-	}
-	if err := checkDir(in.GetDir()); err != nil {
-		return nil, toWire(err)
-	}
-	if err := h.server.node.Release(ctx, in.GetDir()); err != nil {
-		return nil, toWire(err)
-	}
-	return &controlpb.ReleaseReply{}, nil
+	return &controlpb.ReleaseReply{}, h.onDir(ctx, in.GetDir(), h.server.node.Release)
 }
 
 func (h *handlers) StoreLogs(ctx context.Context, in *controlpb.StoreLogsRequest) (*controlpb.StoreLogsReply, error) {
-	if _, err := h.admit(ctx, OpUmount, in.GetDir()); err != nil {
-		return nil, err
-	}
-	if err := checkDir(in.GetDir()); err != nil {
-		return nil, toWire(err)
-	}
-	if err := h.server.node.StoreLogs(ctx, in.GetDir()); err != nil {
-		return nil, toWire(err)
-	}
-	return &controlpb.StoreLogsReply{}, nil
+	return &controlpb.StoreLogsReply{}, h.onDir(ctx, in.GetDir(), h.server.node.StoreLogs)
 }
 
 func (h *handlers) Usage(ctx context.Context, in *controlpb.UsageRequest) (*controlpb.UsageReply, error) {
-	if _, err := h.admit(ctx, OpUsage, in.GetDir()); err != nil {
+	if _, err := h.admit(ctx, in.GetDir()); err != nil {
 		return nil, err
 	}
 	u, err := h.server.node.Usage(ctx, in.GetDir())
@@ -184,7 +176,7 @@ func (h *handlers) Usage(ctx context.Context, in *controlpb.UsageRequest) (*cont
 }
 
 func (h *handlers) Waits(ctx context.Context, _ *controlpb.WaitsRequest) (*controlpb.WaitsReply, error) {
-	if _, err := h.admit(ctx, OpUsage, ""); err != nil {
+	if _, err := h.admit(ctx, ""); err != nil {
 		return nil, err
 	}
 	waits, err := h.server.node.Waits(ctx)
@@ -192,7 +184,7 @@ func (h *handlers) Waits(ctx context.Context, _ *controlpb.WaitsRequest) (*contr
 }
 
 func (h *handlers) Status(ctx context.Context, _ *controlpb.StatusRequest) (*controlpb.StatusReply, error) {
-	if _, err := h.admit(ctx, OpStatus, ""); err != nil {
+	if _, err := h.admit(ctx, ""); err != nil {
 		return nil, err
 	}
 	st, err := h.server.node.Status(ctx)
@@ -203,7 +195,7 @@ func (h *handlers) Status(ctx context.Context, _ *controlpb.StatusRequest) (*con
 }
 
 func (h *handlers) Refresh(ctx context.Context, in *controlpb.RefreshRequest) (*controlpb.RefreshReply, error) {
-	if _, err := h.admit(ctx, OpRefresh, in.GetUri()); err != nil {
+	if _, err := h.admit(ctx, in.GetUri()); err != nil {
 		return nil, err
 	}
 	result, err := h.server.node.Refresh(ctx, in.GetUri(), in.GetEndpoint())
@@ -214,8 +206,7 @@ func (h *handlers) Refresh(ctx context.Context, in *controlpb.RefreshRequest) (*
 }
 
 func (h *handlers) List(in *controlpb.ListRequest, out grpc.ServerStreamingServer[controlpb.ListReply]) error {
-	caller, err := h.admit(out.Context(), OpRead, in.GetUri())
-	if err != nil {
+	if _, err := h.admit(out.Context(), in.GetUri()); err != nil {
 		return err
 	}
 	batch := make([]*controlpb.Entry, 0, maxReplyEntries)
@@ -230,11 +221,10 @@ func (h *handlers) List(in *controlpb.ListRequest, out grpc.ServerStreamingServe
 	req := objects.ListRequest{
 		URI:         in.GetUri(),
 		Options:     in.GetOptions(),
-		Caller:      caller,
 		Credentials: DecodeCredentials(in.GetCredentials()),
 	}
 	req.RefuseStale = in.GetRefuseStale()
-	err = h.server.node.List(out.Context(), req, func(e objects.Entry) error {
+	err := h.server.node.List(out.Context(), req, func(e objects.Entry) error {
 		batch = append(batch, entryToWire(e))
 		if len(batch) < maxReplyEntries {
 			return nil
@@ -248,8 +238,7 @@ func (h *handlers) List(in *controlpb.ListRequest, out grpc.ServerStreamingServe
 }
 
 func (h *handlers) Read(in *controlpb.ReadRequest, out grpc.ServerStreamingServer[controlpb.ReadReply]) error {
-	caller, err := h.admit(out.Context(), OpRead, in.GetUri())
-	if err != nil {
+	if _, err := h.admit(out.Context(), in.GetUri()); err != nil {
 		return err
 	}
 	req := objects.ReadRequest{
@@ -257,7 +246,6 @@ func (h *handlers) Read(in *controlpb.ReadRequest, out grpc.ServerStreamingServe
 		Name:        string(in.GetName()),
 		Listed:      entryFromWire(in.GetListed()),
 		Options:     in.GetOptions(),
-		Caller:      caller,
 		Credentials: DecodeCredentials(in.GetCredentials()),
 	}
 	req.RefuseStale = in.GetRefuseStale()
@@ -272,21 +260,21 @@ func (h *handlers) Read(in *controlpb.ReadRequest, out grpc.ServerStreamingServe
 func (h *handlers) SetLeaving(
 	ctx context.Context, in *controlpb.SetLeavingRequest,
 ) (*controlpb.SetLeavingReply, error) {
-	if _, err := h.admit(ctx, OpDrain, ""); err != nil {
+	if _, err := h.admit(ctx, ""); err != nil {
 		return nil, err
 	}
 	return &controlpb.SetLeavingReply{}, toWire(h.server.node.SetLeaving(ctx, in.GetLeaving()))
 }
 
 func (h *handlers) Drain(_ *controlpb.DrainRequest, out grpc.ServerStreamingServer[controlpb.DrainReply]) error {
-	if _, err := h.admit(out.Context(), OpDrain, ""); err != nil {
+	if _, err := h.admit(out.Context(), ""); err != nil {
 		return err
 	}
 	return toWire(h.server.node.Drain(out.Context(), out.Send))
 }
 
 func (h *handlers) Version(ctx context.Context, _ *controlpb.VersionRequest) (*controlpb.VersionReply, error) {
-	if _, err := h.admit(ctx, OpVersion, ""); err != nil {
+	if _, err := h.admit(ctx, ""); err != nil {
 		return nil, err
 	}
 	return &controlpb.VersionReply{Version: h.server.version, Pid: int64(os.Getpid())}, nil

@@ -3,7 +3,6 @@ package control
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
@@ -11,13 +10,6 @@ import (
 )
 
 var errNoSettings = errors.New("the node does not report its settings: add --node-settings")
-
-// A Renewer is a [Node] that can replace the credentials of a mount.
-type Renewer interface {
-	// Renew replaces the credentials of the mount on dir with next. It returns [mount.ErrSuperseded] if the mount's
-	// current credentials are neither previous nor next.
-	Renew(ctx context.Context, dir string, previous, next auth.Credentials) error
-}
 
 // Settings returns the result of the node's [Server.Settings].
 func (c *Client) Settings(ctx context.Context) (auth.Settings, error) {
@@ -39,7 +31,7 @@ func (c *Client) Settings(ctx context.Context) (auth.Settings, error) {
 }
 
 func (h *handlers) Settings(ctx context.Context, _ *controlpb.SettingsRequest) (*controlpb.SettingsReply, error) {
-	caller, err := h.admit(ctx, OpSettings, "")
+	caller, err := h.admit(ctx, "")
 	if err != nil {
 		return nil, err
 	}
@@ -66,7 +58,7 @@ func encodeSettings(s auth.Settings) *controlpb.SettingsReply {
 	}
 }
 
-// Renew calls [Renewer.Renew].
+// Renew calls [Node.Renew].
 func (c *Client) Renew(ctx context.Context, dir string, previous, next auth.Credentials) error {
 	_, err := c.rpc.Renew(ctx, &controlpb.RenewRequest{
 		Dir: dir, Previous: EncodeCredentials(previous), Next: EncodeCredentials(next),
@@ -75,14 +67,10 @@ func (c *Client) Renew(ctx context.Context, dir string, previous, next auth.Cred
 }
 
 func (h *handlers) Renew(ctx context.Context, in *controlpb.RenewRequest) (*controlpb.RenewReply, error) {
-	if _, err := h.admit(ctx, OpMount, in.GetDir()); err != nil {
+	if _, err := h.admit(ctx, in.GetDir()); err != nil {
 		return nil, err
 	}
-	renewer, ok := h.server.node.(Renewer)
-	if !ok {
-		return nil, toWire(fmt.Errorf("renew credentials: %w", errors.ErrUnsupported))
-	}
-	err := renewer.Renew(ctx, in.GetDir(), DecodeCredentials(in.GetPrevious()), DecodeCredentials(in.GetNext()))
+	err := h.server.node.Renew(ctx, in.GetDir(), DecodeCredentials(in.GetPrevious()), DecodeCredentials(in.GetNext()))
 	if err != nil {
 		return nil, toWire(err)
 	}

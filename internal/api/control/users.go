@@ -39,7 +39,7 @@ type UserNode interface {
 	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
 	// UmountFor is like [Node.Umount], but returns [auth.ErrRefused] unless the mount belongs to user.
 	UmountFor(ctx context.Context, user *fuse.User, dir string) error
-	// RenewFor is like [Renewer.Renew] for a mount of the user uid.
+	// RenewFor is like [Node.Renew] for a mount of the user uid.
 	RenewFor(ctx context.Context, uid uint32, dir string, previous, next auth.Credentials) error
 	// StatusFor is like [Node.Status] without the data of other tenants.
 	StatusFor(ctx context.Context, uid uint32) (*report.Status, error)

@@ -19,9 +19,7 @@ import (
 // listPartBytes keeps a message below maxRequestBytes.
 const listPartBytes = 512 << 10
 
-var errNoWarmer = reword.Error(ErrUsage, "this node does not support warm-ups")
-
-// A Warmer is a [Node] that supports the administrator's warm-ups.
+// A Warmer is the part of a [Node] that supports the administrator's warm-ups.
 type Warmer interface {
 	// Warm calls [warm.Service.Apply]. options holds those that the caller has set, by YAML name. The node
 	// refuses origin options that differ from its own.
@@ -31,7 +29,7 @@ type Warmer interface {
 	) error
 }
 
-// A DirWarmer is a [Node] that can warm the directories of its mounts.
+// A DirWarmer is the part of a [Node] that can warm the directories of its mounts.
 type DirWarmer interface {
 	// WarmDir caches the objects under dir with the credentials of the mount that contains it, and
 	// reports its progress. It returns nil once all of them are verified. If user is not nil, that user
@@ -78,18 +76,14 @@ type warmHandlers struct {
 }
 
 func (h *warmHandlers) Apply(stream controlpb.Warm_ApplyServer) error {
-	if _, err := h.admit(stream.Context(), OpWarm, ""); err != nil {
+	if _, err := h.admit(stream.Context(), ""); err != nil {
 		return err
-	}
-	node, ok := h.server.node.(Warmer)
-	if !ok {
-		return toWire(errNoWarmer)
 	}
 	req, err := receiveWarmRequest(stream)
 	if err != nil {
 		return toWire(err)
 	}
-	return toWire(node.Warm(stream.Context(), warm.Action(req.Action), req.Target, req.Options, stream.Send))
+	return toWire(h.server.node.Warm(stream.Context(), warm.Action(req.Action), req.Target, req.Options, stream.Send))
 }
 
 // receiveWarmRequest assembles a request from its messages.
@@ -111,18 +105,15 @@ func receiveWarmRequest(stream controlpb.Warm_ApplyServer) (*controlpb.WarmReque
 		}
 		req.Target.List = append(req.Target.List, part.GetTarget().GetList()...)
 	}
-	return nil, reword.Error(ErrUsage, fmt.Sprintf("the list exceeds %d bytes when compressed; split it", warm.MaxListBytes))
+	return nil, reword.Error(ErrUsage,
+		fmt.Sprintf("the list exceeds %d bytes when compressed; split it", warm.MaxListBytes))
 }
 
 func (h *warmHandlers) Dir(in *controlpb.WarmDirRequest, out controlpb.Warm_DirServer) error {
-	if _, err := h.admit(out.Context(), OpWarm, in.GetDir()); err != nil {
+	if _, err := h.admit(out.Context(), in.GetDir()); err != nil {
 		return err
 	}
-	node, ok := h.server.node.(DirWarmer)
-	if !ok {
-		return toWire(errNoWarmer)
-	}
-	return serveWarmDir(node, nil, in.GetDir(), out)
+	return serveWarmDir(h.server.node, nil, in.GetDir(), out)
 }
 
 func serveWarmDir(node DirWarmer, user *fuse.User, dir string, out controlpb.Warm_DirServer) error {

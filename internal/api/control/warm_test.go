@@ -47,10 +47,3 @@ func TestWarmUpRoundTrip(t *testing.T) {
 		t.Errorf("with a list that is too long: %v", err)
 	}
 }
-
-func TestWarmUpUnsupported(t *testing.T) {
-	c := serve(t, &fakeNode{})
-	if err := c.Warm(t.Context(), warm.Load, &warm.Target{}, nil, nil); !errors.Is(err, ErrUsage) {
-		t.Errorf("%v", err)
-	}
-}
