@@ -45,7 +45,7 @@ func Completions() map[string][]string {
 		"log-level":    logLevels,
 		"log-format":   logFormats,
 		"addressing":   addressings,
-		"durability":   {DurabilityBucket, DurabilityPeer},
+		"durability":   durabilities,
 		"verify-reads": verifyReads,
 
 		"prefetch":        prefetch.ModeNames,

@@ -35,9 +35,6 @@ func (f *Floor) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// MarshalText implements [encoding.TextMarshaler].
-func (f Floor) MarshalText() ([]byte, error) { return []byte(f.String()), nil }
-
 func (f Floor) String() string {
 	if f.Percent > 0 {
 		return strconv.FormatFloat(f.Percent, 'f', -1, 64) + "%"

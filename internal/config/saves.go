@@ -1,16 +1,7 @@
 package config
 
-import "fmt"
-
 // checkSaves checks the options that decide when a writable mount stores a file.
 func checkSaves(c Config) *problem {
-	if c.Durability != DurabilityBucket && c.Durability != DurabilityPeer {
-		return &problem{
-			[]string{"durability"},
-			fmt.Sprintf("%q is not a durability mode", c.Durability),
-			"use bucket or peer",
-		}
-	}
 	if c.CloseTimeout < 0 {
 		return &problem{[]string{"close-timeout"}, "the timeout is negative", "use a value such as 10m, or 0 to wait"}
 	}

@@ -21,6 +21,7 @@ var (
 	addressings = []string{"auto", "path", "virtual"}
 	verifyReads = []string{"auto", "always"}
 
+	durabilities    = []string{DurabilityBucket, DurabilityPeer}
 	backgroundFills = []string{FillAuto, FillOff}
 )
 
@@ -40,11 +41,34 @@ func (p *problem) Error() string { return (&Error{What: p.what, Do: p.do}).Error
 // Validate returns an error for the first invalid value or combination. It performs no I/O.
 func (c Config) Validate() error {
 	for _, check := range [...]func(Config) *problem{
-		checkGeometry, checkCacheDirs, checkAddresses, checkExposure, checkConsole, checkMember, checkNode,
-		checkOrigin, checkCredentials, checkMount, checkUsers, checkCSI,
+		checkChoices, checkGeometry, checkCacheDirs, checkAddresses, checkExposure, checkConsole, checkMember,
+		checkNode, checkOrigin, checkCredentials, checkMount, checkUsers, checkCSI,
 	} {
 		if p := check(c); p != nil {
 			return p
+		}
+	}
+	return nil
+}
+
+// checkChoices checks the options that take one of a few words.
+func checkChoices(c Config) *problem {
+	for _, o := range [...]struct {
+		name, value string
+		valid       []string
+		noun, do    string
+	}{
+		{"log-level", c.LogLevel, logLevels, "a log level", "use debug, info, warn or error"},
+		{"log-format", c.LogFormat, logFormats, "a log format", "use text or json"},
+		{"addressing", c.Addressing, addressings, "an addressing style", "use auto, path or virtual"},
+		{"durability", c.Durability, durabilities, "a durability mode", "use bucket or peer"},
+		{"cache-policy", c.CachePolicy, []string{"epoch", "lru", "none"}, "a cache policy", "use epoch, lru or none"},
+		{"verify-reads", c.VerifyReads, verifyReads, "a verification mode", "use auto or always"},
+		{"background-fill", c.BackgroundFill, backgroundFills, "a background fill mode",
+			"use auto or off; shardwell warm loads a whole dataset"},
+	} {
+		if !slices.Contains(o.valid, o.value) {
+			return &problem{[]string{o.name}, fmt.Sprintf("%q is not %s", o.value, o.noun), o.do}
 		}
 	}
 	return nil
@@ -235,16 +259,6 @@ func checkNode(c Config) *problem {
 	if c.Memory != 0 && c.Memory < minMemoryBytes {
 		return &problem{[]string{"memory"}, fmt.Sprintf("memory of %s is too small", c.Memory), "use at least 64Mi"}
 	}
-	if !slices.Contains(logLevels, c.LogLevel) {
-		return &problem{
-			[]string{"log-level"},
-			fmt.Sprintf("%q is not a log level", c.LogLevel),
-			"use debug, info, warn or error",
-		}
-	}
-	if !slices.Contains(logFormats, c.LogFormat) {
-		return &problem{[]string{"log-format"}, fmt.Sprintf("%q is not a log format", c.LogFormat), "use text or json"}
-	}
 	// A socket address holds 108 bytes, some of which a temporary suffix needs.
 	const maxSocketBytes = 96
 	if len(c.KeeperSocket) > maxSocketBytes {
@@ -305,13 +319,6 @@ func checkOrigin(c Config) *problem {
 	}
 	if p := checkClouds(c); p != nil {
 		return p
-	}
-	if !slices.Contains(addressings, c.Addressing) {
-		return &problem{
-			[]string{"addressing"},
-			fmt.Sprintf("%q is not an addressing style", c.Addressing),
-			"use auto, path or virtual",
-		}
 	}
 	if c.MaxOriginRequests < 0 || c.MaxOriginRequests > 4096 {
 		return &problem{
@@ -385,13 +392,6 @@ func checkMount(c Config) *problem {
 			}
 		}
 	}
-	if !slices.Contains([]string{"epoch", "lru", "none"}, c.CachePolicy) {
-		return &problem{
-			[]string{"cache-policy"},
-			fmt.Sprintf("%q is not a cache policy", c.CachePolicy),
-			"use epoch, lru or none",
-		}
-	}
 	if _, err := prefetch.ParseMode(c.Prefetch); err != nil {
 		return &problem{[]string{"prefetch"}, err.Error(), ""}
 	}
@@ -400,20 +400,6 @@ func checkMount(c Config) *problem {
 			[]string{"prefetch-shards"},
 			fmt.Sprintf("shard count %d is not between 0 and %d", c.PrefetchShards, maxPrefetchShards),
 			"",
-		}
-	}
-	if !slices.Contains(backgroundFills, c.BackgroundFill) {
-		return &problem{
-			[]string{"background-fill"},
-			fmt.Sprintf("%q is not a background fill mode", c.BackgroundFill),
-			"use auto or off; shardwell warm loads a whole dataset",
-		}
-	}
-	if !slices.Contains(verifyReads, c.VerifyReads) {
-		return &problem{
-			[]string{"verify-reads"},
-			fmt.Sprintf("%q is not a verification mode", c.VerifyReads),
-			"use auto or always",
 		}
 	}
 	return nil

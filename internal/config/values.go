@@ -39,9 +39,6 @@ func (b *Bytes) UnmarshalText(text []byte) error {
 // quantity limits the input to ParseQuantity, which would take hours on 1e999999999.
 var quantity = regexp.MustCompile(`^[+-]?[0-9]{1,19}(\.[0-9]{0,9})?([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,2})?$`)
 
-// MarshalText formats b with a binary suffix.
-func (b Bytes) MarshalText() ([]byte, error) { return []byte(b.String()), nil }
-
 func (b Bytes) String() string {
 	return resource.NewQuantity(int64(b), resource.BinarySI).String()
 }
@@ -77,9 +74,6 @@ func parseDuration(text string) (d time.Duration, ok bool) {
 	d, err := time.ParseDuration(text)
 	return d, err == nil
 }
-
-// MarshalText implements [encoding.TextMarshaler].
-func (d Duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
 
 func (d Duration) String() string { return shortDuration(time.Duration(d)) }
 
@@ -127,9 +121,6 @@ func (c *CacheDir) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// MarshalText implements [encoding.TextMarshaler].
-func (c CacheDir) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
-
 func (c CacheDir) String() string {
 	if c.Budget == 0 {
 		if strings.Contains(c.Path, "=") { // would otherwise parse as DIR=SIZE
@@ -173,9 +164,6 @@ func (c *Consistency) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// MarshalText implements [encoding.TextMarshaler].
-func (c Consistency) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
-
 func (c Consistency) String() string {
 	if c.Mode == ConsistencyTTL {
 		return c.Mode + "=" + shortDuration(c.TTL)
@@ -210,8 +198,5 @@ func (m *Mode) UnmarshalText(text []byte) error {
 	*m = Mode(v)
 	return nil
 }
-
-// MarshalText implements [encoding.TextMarshaler].
-func (m Mode) MarshalText() ([]byte, error) { return []byte(m.String()), nil }
 
 func (m Mode) String() string { return fmt.Sprintf("%04o", uint32(m)) }
