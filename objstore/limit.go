@@ -281,10 +281,8 @@ func (b *limitedBody) Read(p []byte) (int, error) {
 		return 0, err
 	}
 	b.bucket.lastData.Store(time.Now().UnixNano())
-	if b.pace != nil {
-		if err := b.pace.WaitN(b.ctx, n); err != nil {
-			return 0, fmt.Errorf("wait for the origin rate limit: %w", err)
-		}
+	if err := WaitFor(b.ctx, b.pace, int64(n)); err != nil {
+		return 0, err
 	}
 	return n, err
 }

@@ -113,30 +113,23 @@ func (r *Retry) Get(ctx context.Context, key, etag string, off, n int64) (io.Rea
 
 // Head implements [Store].
 func (r *Retry) Head(ctx context.Context, key string) (Info, error) {
-	t := r.newState(OpHead, key)
-	for {
-		info, err := r.store.Head(ctx, key)
-		if err == nil {
-			return info, nil
-		}
-		err = t.backOff(ctx, err)
-		if err != nil {
-			return Info{}, err
-		}
-	}
+	return retry(ctx, r.newState(OpHead, key), func() (Info, error) { return r.store.Head(ctx, key) })
 }
 
 // List implements [Store].
 func (r *Retry) List(ctx context.Context, req ListRequest) (Page, error) {
-	t := r.newState(OpList, req.Prefix)
+	return retry(ctx, r.newState(OpList, req.Prefix), func() (Page, error) { return r.store.List(ctx, req) })
+}
+
+// retry calls request until it succeeds or t gives up. After an error, the result is zero.
+func retry[T any](ctx context.Context, t *retryState, request func() (T, error)) (none T, _ error) {
 	for {
-		page, err := r.store.List(ctx, req)
+		result, err := request()
 		if err == nil {
-			return page, nil
+			return result, nil
 		}
-		err = t.backOff(ctx, err)
-		if err != nil {
-			return Page{}, err
+		if err := t.backOff(ctx, err); err != nil {
+			return none, err
 		}
 	}
 }
@@ -153,18 +146,11 @@ type retryBody struct {
 }
 
 // open requests the remaining range, with retries.
-func (b *retryBody) open() error {
-	for {
-		body, err := b.state.r.store.Get(b.ctx, b.state.key, b.etag, b.off, b.left)
-		if err == nil {
-			b.body = body
-			return nil
-		}
-		err = b.state.backOff(b.ctx, err)
-		if err != nil {
-			return err
-		}
-	}
+func (b *retryBody) open() (err error) {
+	b.body, err = retry(b.ctx, b.state, func() (io.ReadCloser, error) {
+		return b.state.r.store.Get(b.ctx, b.state.key, b.etag, b.off, b.left)
+	})
+	return err
 }
 
 func (b *retryBody) Read(p []byte) (int, error) {

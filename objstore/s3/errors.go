@@ -290,8 +290,11 @@ func failure(op objstore.Op, x *exchange) error {
 	return fmt.Errorf("%w: %w", class, r)
 }
 
-// fail adds the operation and the object to err.
+// fail adds the operation and the object to err, which may be nil.
 func (s *Store) fail(op objstore.Op, key string, err error) error {
+	if err == nil {
+		return nil
+	}
 	return fmt.Errorf("%s s3://%s/%s: %w", op, s.cfg.Bucket, key, err)
 }
 

@@ -24,10 +24,7 @@ func (s *Store) Get(ctx context.Context, key, etag string, off, n int64) (io.Rea
 			body, err = old, oldErr
 		}
 	}
-	if err != nil {
-		return nil, s.fail(objstore.OpGet, key, err)
-	}
-	return body, nil
+	return body, s.fail(objstore.OpGet, key, err)
 }
 
 func (s *Store) get(ctx context.Context, key, tag string, off, n int64) (io.ReadCloser, error) {

@@ -19,10 +19,7 @@ import (
 // Head implements [objstore.Store].
 func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	info, err := s.head(ctx, key)
-	if err != nil {
-		return objstore.Info{}, s.fail(objstore.OpHead, key, err)
-	}
-	return info, nil
+	return info, s.fail(objstore.OpHead, key, err)
 }
 
 // Authorizing returns s with a Head that succeeds only if the credentials may also read the object. That
@@ -33,10 +30,7 @@ type authorizingStore struct{ *Store }
 
 func (s authorizingStore) Head(ctx context.Context, key string) (objstore.Info, error) {
 	info, err := s.stat(ctx, key, true)
-	if err != nil {
-		return objstore.Info{}, s.fail(objstore.OpHead, key, err)
-	}
-	return info, nil
+	return info, s.fail(objstore.OpHead, key, err)
 }
 
 // needsDecrypt reports whether a response describes an object whose data only a KMS key can decrypt.

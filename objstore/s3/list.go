@@ -32,10 +32,7 @@ const (
 // List implements [objstore.Store].
 func (s *Store) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	page, err := s.list(ctx, req)
-	if err != nil {
-		return objstore.Page{}, s.fail(objstore.OpList, req.Prefix, err)
-	}
-	return page, nil
+	return page, s.fail(objstore.OpList, req.Prefix, err)
 }
 
 func (s *Store) list(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {

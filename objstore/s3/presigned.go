@@ -44,10 +44,7 @@ func (g presignedStore) Get(ctx context.Context, key, etag string, off, n int64)
 	if errors.Is(err, objstore.ErrChanged) && withoutNullID(etag) != etag {
 		err = badURL("the null version is no longer current")
 	}
-	if err != nil {
-		return nil, g.s.fail(objstore.OpGet, key, err)
-	}
-	return body, nil
+	return body, g.s.fail(objstore.OpGet, key, err)
 }
 
 func (g presignedStore) get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
@@ -76,10 +73,7 @@ func (g presignedStore) get(ctx context.Context, key, etag string, off, n int64)
 // Head implements [objstore.Store].
 func (g presignedStore) Head(ctx context.Context, key string) (objstore.Info, error) {
 	info, err := g.head(ctx, key)
-	if err != nil {
-		return objstore.Info{}, g.s.fail(objstore.OpHead, key, err)
-	}
-	return info, nil
+	return info, g.s.fail(objstore.OpHead, key, err)
 }
 
 func (g presignedStore) head(ctx context.Context, key string) (objstore.Info, error) {
@@ -105,10 +99,7 @@ func (g presignedStore) head(ctx context.Context, key string) (objstore.Info, er
 // List implements [objstore.Store].
 func (g presignedStore) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	page, err := g.list(ctx, req)
-	if err != nil {
-		return objstore.Page{}, g.s.fail(objstore.OpList, req.Prefix, err)
-	}
-	return page, nil
+	return page, g.s.fail(objstore.OpList, req.Prefix, err)
 }
 
 func (g presignedStore) list(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
