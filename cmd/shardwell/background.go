@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/internal/api/control"
 )
 
@@ -64,9 +65,7 @@ func (m *mounter) inBackground(ctx context.Context) error {
 		if !errors.Is(err, unix.EWOULDBLOCK) {
 			return fmt.Errorf("create log file: %w: set --control-socket to a writable location", err)
 		}
-		select {
-		case <-time.After(startPollInterval):
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, startPollInterval) != nil {
 			return ctx.Err()
 		}
 	}

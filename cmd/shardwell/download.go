@@ -22,8 +22,8 @@ type spaceTracker struct {
 	reserved int64 // in bytes
 }
 
-// reserve reserves size bytes on f's file system. It succeeds if the free space is unknown.
-func (r *spaceTracker) reserve(f *os.File, size int64) error {
+// reserve reserves n bytes on f's file system. It succeeds if the free space is unknown.
+func (r *spaceTracker) reserve(f *os.File, n int64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var fs unix.Statfs_t
@@ -32,11 +32,11 @@ func (r *spaceTracker) reserve(f *os.File, size int64) error {
 		if os.Geteuid() == 0 {
 			blocks = fs.Bfree // includes the blocks reserved for root
 		}
-		if free := int64(blocks)*fs.Frsize - r.reserved; size > free {
-			return fmt.Errorf("needs %s, but the free space is %s", sizeOf(size), sizeOf(max(0, free)))
+		if free := int64(blocks)*fs.Frsize - r.reserved; n > free {
+			return fmt.Errorf("needs %s, but the free space is %s", size(n), size(free))
 		}
 	}
-	r.reserved += size
+	r.reserved += n
 	return nil
 }
 

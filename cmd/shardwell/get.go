@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/tree"
@@ -35,8 +36,8 @@ const (
 	maxGetFiles    = 256 // in flight; hides the latency of small files
 	maxGetListings = 32  // directories in flight
 
-	getProgress    = 2 * time.Second
-	maxGetFailures = 10 // reported individually
+	getProgress    = time.Second // between updates of the meter
+	maxGetFailures = 10          // reported individually
 	partSuffix     = ".shardwell-part"
 )
 
@@ -155,7 +156,7 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	if g.needsCurrentMetadata(uri) {
 		g.notBefore = begin
 	}
-	stop := g.progress(begin)
+	stop := g.progress(ctx)
 	defer stop()
 	err = g.copyTree(ctx, uri)
 	// If the listing failed, uri may still name a single object. Reading one needs no list permission, and its metadata
@@ -180,7 +181,7 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	case err != nil:
 		return err
 	case g.failed == 0:
-		fmt.Fprintf(g.s.err, "%s, %s in %v\n", count(int(g.files.Load()), "file"), sizeOf(g.bytes.Load()),
+		fmt.Fprintf(g.s.err, "%s, %s in %v\n", count(int(g.files.Load()), "file"), size(g.bytes.Load()),
 			time.Since(begin).Round(10*time.Millisecond))
 		return nil
 	}
@@ -470,45 +471,12 @@ func (g *getter) file(ctx context.Context, uri, name, to string, listed objects.
 	return nil
 }
 
-// progress prints progress periodically until stop is called.
-func (g *getter) progress(begin time.Time) (stop func()) {
-	done := make(chan struct{})
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		tick := time.NewTicker(getProgress)
-		defer tick.Stop()
-		for {
-			select {
-			case <-tick.C:
-			case <-done:
-				return
-			}
-			bytes := g.bytes.Load()
-			total := g.total.Load()
-			rate := float64(bytes) / time.Since(begin).Seconds()
-			left := "?"
-			if rate > 0 {
-				left = time.Duration(float64(total-bytes) / rate * float64(time.Second)).Round(time.Second).String()
-			}
-			fmt.Fprintf(g.s.err, "%s of %s, %s/s, %s left\n", sizeOf(bytes), sizeOf(total), sizeOf(int64(rate)), left)
-		}
-	})
+// progress shows the progress until stop is called, which may be repeated.
+func (g *getter) progress(ctx context.Context) (stop func()) {
+	m := newMeter(g.s.err, "copied")
+	stopUpdates := backoff.Every(ctx, getProgress, func(context.Context) { m.set(g.bytes.Load(), g.total.Load()) })
 	return sync.OnceFunc(func() {
-		close(done)
-		wg.Wait()
+		stopUpdates()
+		m.stop()
 	})
-}
-
-// sizeOf formats a byte count with one decimal place.
-func sizeOf(n int64) string {
-	const units = "KMGTP"
-	if n < 1<<10 {
-		return fmt.Sprintf("%d B", n)
-	}
-	f, i := float64(n)/(1<<10), 0
-	for f >= 1<<10 && i < len(units)-1 {
-		f = f / (1 << 10)
-		i = i + 1
-	}
-	return fmt.Sprintf("%.1f %ciB", f, units[i])
 }

@@ -309,7 +309,7 @@ func (h huge) Read(ctx context.Context, req objects.ReadRequest, begin func(obje
 func TestGetSkipsFilesLargerThanFreeSpace(t *testing.T) {
 	g := &getter{from: huge{fakeSource{"d/a": "alpha", "d/huge": "much"}}, s: streams{err: new(bytes.Buffer)}}
 	err := g.all(t.Context(), "s3://b/d", t.TempDir())
-	if !errors.As(err, new(partialError)) || !strings.HasPrefix(err.Error(), "huge: needs 1024.0 PiB, but the free space is ") {
+	if !errors.As(err, new(partialError)) || !strings.HasPrefix(err.Error(), "huge: needs 1.0 EiB, but the free space is ") {
 		t.Errorf("error = %v", err)
 	}
 	if g.files.Load() != 1 || g.bytes.Load() != 5 || g.space.reserved != 0 {

@@ -93,9 +93,7 @@ func (p *reconnector) retry(ctx context.Context, request func() error) error {
 		if !isNodeDown(err) || ctx.Err() != nil || p.downtime() > reconnectTimeout {
 			return err
 		}
-		select {
-		case <-time.After(reconnectInterval):
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, reconnectInterval) != nil {
 			return context.Cause(ctx)
 		}
 	}

@@ -118,7 +118,7 @@ func (c *snapshotCommand) create(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(c.err, "recorded %s, %s\n", count(int(summary.Objects), "object"), sizeOf(summary.Bytes))
+	fmt.Fprintf(c.err, "recorded %s, %s\n", count(int(summary.Objects), "object"), size(summary.Bytes))
 	if summary.Unversioned > 0 {
 		fmt.Fprintln(c.err, "warning: objects without a version ID become unreadable (ESTALE) if they change;"+
 			" to avoid that, enable bucket versioning and allow s3:ListBucketVersions")
@@ -164,7 +164,7 @@ func (c *snapshotCommand) list(ctx context.Context, args []string) error {
 				r.ID,
 				h.Created.Format(time.DateTime),
 				h.Objects,
-				sizeOf(h.Bytes),
+				size(h.Bytes),
 				printable.String(strings.Join(snapshot.Sources(h), " ")),
 			)
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/internal/write/writeback"
@@ -95,9 +96,7 @@ func awaitUpload(ctx context.Context, s streams, dir string, first writable.Prog
 		case time.Since(healthy) > writeback.StuckTimeout:
 			return fmt.Errorf("the upload of %s is stuck: %s", count(p.Changes, "change"), printable.String(p.Error))
 		}
-		select {
-		case <-time.After(min(10*time.Millisecond+time.Since(start)/50, maxSyncPoll)): // adds at most 2%
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, min(10*time.Millisecond+time.Since(start)/50, maxSyncPoll)) != nil { // adds at most 2%
 			return ctx.Err()
 		}
 	}

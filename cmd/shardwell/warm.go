@@ -220,11 +220,8 @@ func (o *warmOptions) refuseUnusedFlags(cmd *cobra.Command) error {
 func (o *warmOptions) parseQuantities(pinned bool) error {
 	if pinned {
 		var d config.Duration
-		if err := d.UnmarshalText([]byte(o.pin)); err != nil && o.pin != "0" {
+		if err := d.UnmarshalText([]byte(o.pin)); err != nil {
 			return usagef("--pin: %q %v", o.pin, err)
-		}
-		if time.Duration(d) < 0 {
-			return usagef("--pin: %v is negative", d)
 		}
 		o.target.PinFor = durationpb.New(time.Duration(d))
 		o.unpin = d == 0
