@@ -16,8 +16,8 @@ import (
 // replacementSerial is the first serial of a log that replaces a lost one. Old node IDs are far below it.
 const replacementSerial = 1 << 31
 
-// catchFault runs f and converts a panic, such as a fault on an unreadable page of the log, to an error.
-func catchFault(f func() error) (err error) {
+// CatchFault runs f and converts a panic, such as a fault on an unreadable page of the log, to an error.
+func CatchFault(f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
@@ -59,7 +59,7 @@ func (s *Store) Evacuate() error {
 	s.fallBack(cause)
 	loan := s.spill.Accounts.Account(budget.Memory)
 	defer loan.Set(0)
-	err := catchFault(func() error { return s.copyToSpill(loan) })
+	err := CatchFault(func() error { return s.copyToSpill(loan) })
 	s.copying = false
 	if err != nil {
 		return fmt.Errorf("move directory log %s to memory: %w", s.path, err)

@@ -185,7 +185,7 @@ func OpenFile(f *os.File, identity string, now time.Time, spill Spill, onLost fu
 		path = f.Name()
 	}
 	s := newStore(path, f, now, spill, onLost)
-	if err := catchFault(func() error { return s.load(identity, now) }); err != nil {
+	if err := CatchFault(func() error { return s.load(identity, now) }); err != nil {
 		return nil, errors.Join(fmt.Errorf("open directory log %s: %w", path, err), s.Close())
 	}
 	return s, nil

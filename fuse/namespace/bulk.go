@@ -117,7 +117,7 @@ func (s *source) updateCensus() {
 	s.tasks.Go(func() {
 		defer s.bulk.counting.Store(false)
 		start := time.Now()
-		if err := catchFault(func() error { return s.takeCensus(s.tasks.ctx, last) }); err != nil {
+		if err := dirlog.CatchFault(func() error { return s.takeCensus(s.tasks.ctx, last) }); err != nil {
 			s.Logger.Debug("cannot count the files of the dataset", "error", err)
 		}
 		_ = backoff.Sleep(s.tasks.ctx, max(s.maxAge.file/8, censusPause*time.Since(start))) // ends with the mount

@@ -212,7 +212,7 @@ func (ls *lister) start(d *directory) *listing {
 	d.listing = l
 	allowStale := !ls.src.usableInOutage(d.listed) // otherwise the previous listing is the fallback
 	ls.src.tasks.Go(func() {
-		err := catchFault(func() error { return ls.run(ctx, d, l, allowStale) })
+		err := dirlog.CatchFault(func() error { return ls.run(ctx, d, l, allowStale) })
 		ls.limit.release()
 		d.mu.Lock()
 		defer d.mu.Unlock()

@@ -31,7 +31,7 @@ func (ns *Namespace) ListTree(ctx context.Context, prefix, token string) ([]chun
 		maxAge = DefaultTTL
 		known := knownTree{src: s}
 		complete := false
-		_ = catchFault(func() error { // after a fault, the origin has the names
+		_ = dirlog.CatchFault(func() error { // after a fault, the origin has the names
 			complete = known.add(s.knownDir(prefix))
 			return nil
 		})

@@ -46,7 +46,7 @@ func (ns *Namespace) Reclaim(ctx context.Context, k Kernel, prune bool) error {
 		},
 		func() error { return ns.evictEntries(ctx, sweep, k) },
 	}
-	return catchFault(func() (err error) {
+	return dirlog.CatchFault(func() (err error) {
 		for _, step := range steps {
 			err = errors.Join(step(), store.Compact(ctx))
 			if !store.ShouldShrink() {

@@ -3,7 +3,6 @@ package namespace
 import (
 	"context"
 	"fmt"
-	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -179,16 +178,4 @@ type tasks struct {
 func (t *tasks) stop() {
 	t.cancel()
 	t.Wait()
-}
-
-// catchFault runs f and converts a panic, such as a fault on an unreadable page
-// of the directory log, to an error.
-func catchFault(f func() error) (err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
-	defer func() {
-		if p := recover(); p != nil {
-			err = fmt.Errorf("panic: %v", p)
-		}
-	}()
-	return f()
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -110,7 +111,7 @@ func (c *spotChecker) run(sample []ref) {
 	var requests sync.WaitGroup
 	for i, file := range sample {
 		requests.Go(func() {
-			results[i] = catchFault(func() error { return c.check(ctx, file) })
+			results[i] = dirlog.CatchFault(func() error { return c.check(ctx, file) })
 		})
 	}
 	requests.Wait()

@@ -154,7 +154,7 @@ func (w *walker) run(wk *walk) {
 	if wk.kind == wholeTree {
 		list = w.listTree
 	}
-	err := catchFault(func() error { return list(ctx, wk, wk.dir) })
+	err := dirlog.CatchFault(func() error { return list(ctx, wk, wk.dir) })
 
 	wk.dir.mu.Lock()
 	wk.dir.demand[wk.kind] = nil
@@ -177,7 +177,7 @@ func (w *walker) nextPage(ctx context.Context, wk *walk, fetch func() error) err
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	err := catchFault(fetch)
+	err := dirlog.CatchFault(fetch)
 	wk.idle.Reset(walkIdleTimeout)
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -243,7 +243,8 @@ func (w *walker) listTree(ctx context.Context, wk *walk, d *directory) error {
 			continue
 		}
 		listSubtree := func() {
-			_ = catchFault(func() error { return w.listTree(ctx, wk, stateOf(log)) }) // a reader gets its own error
+			// A reader gets its own error.
+			_ = dirlog.CatchFault(func() error { return w.listTree(ctx, wk, stateOf(log)) })
 		}
 		select {
 		case w.parallel <- struct{}{}:
