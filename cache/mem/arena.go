@@ -32,20 +32,15 @@ type Arena struct {
 	base     uintptr
 
 	mu       sync.Mutex
-	free     []uint32 // a stack, so that recently used memory is reused first
-	withheld []uint32 // not resident, and not available before Grow
-	refs     []int32  // reference count of each buffer
-	waiters  []*waiter
+	free     []uint32      // a stack, so that recently used memory is reused first
+	withheld []uint32      // not resident, and not available before Grow
+	refs     []int32       // reference count of each buffer
+	waiters  []chan []byte // of blocked calls of Get; buffered, so that Put does not block
 	closed   bool
 
 	// Counts of the buffers at the bottom of free.
 	unused  int // since the latest Trim
 	trimmed int // released to the system
-}
-
-// A waiter is a blocked Get. Its channel is buffered so that Put does not block.
-type waiter struct {
-	got chan []byte
 }
 
 // New maps an arena. It rounds bufBytes up to whole pages, and totalBytes down to whole buffers but
@@ -166,12 +161,12 @@ func (a *Arena) Get(ctx context.Context) ([]byte, error) {
 		a.mu.Unlock()
 		return nil, ErrClosed
 	}
-	w := &waiter{got: make(chan []byte, 1)}
+	w := make(chan []byte, 1)
 	a.waiters = append(a.waiters, w)
 	a.mu.Unlock()
 
 	select {
-	case b := <-w.got:
+	case b := <-w:
 		return b, nil
 	case <-ctx.Done():
 		a.leave(w)
@@ -241,7 +236,7 @@ func (a *Arena) Put(b []byte) {
 		w := a.waiters[0]
 		a.waiters[0] = nil
 		a.waiters = a.waiters[1:]
-		w.got <- a.buf(i)
+		w <- a.buf(i)
 		return
 	}
 	a.refs[i] = 0
@@ -274,17 +269,15 @@ func (a *Arena) trimOne() bool {
 }
 
 // leave removes w from the queue, or releases the buffer that w has just received.
-func (a *Arena) leave(w *waiter) {
+func (a *Arena) leave(w chan []byte) {
 	a.mu.Lock()
-	for i, other := range a.waiters {
-		if other == w {
-			a.waiters = append(a.waiters[:i], a.waiters[i+1:]...)
-			a.mu.Unlock()
-			return
-		}
+	if i := slices.Index(a.waiters, w); i >= 0 {
+		a.waiters = slices.Delete(a.waiters, i, i+1)
+		a.mu.Unlock()
+		return
 	}
 	a.mu.Unlock()
-	a.Put(<-w.got)
+	a.Put(<-w)
 }
 
 // Close unmaps the arena. It fails with [ErrInUse] while any buffer is allocated. Further calls

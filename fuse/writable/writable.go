@@ -21,6 +21,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/sync/semaphore"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
@@ -196,10 +197,7 @@ func (f *FS) Run(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			f.cfg.Logger.Warn("cannot remove abandoned uploads", "error", err)
 		}
-		select {
-		case <-time.After(abandonedAge):
-		case <-ctx.Done():
-		}
+		_ = backoff.Sleep(ctx, abandonedAge) // the loop checks ctx
 	}
 }
 

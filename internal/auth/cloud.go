@@ -145,7 +145,10 @@ func NewKeySource(cfg config.Config, scheme string, log *slog.Logger) (KeySource
 		c := S3Config(cfg)
 		c.Logger = log
 		cache := s3.NewCredentialCache(c)
-		return func(ctx context.Context) (Credentials, error) { return CurrentKeys(ctx, cache) }, nil
+		return func(ctx context.Context) (Credentials, error) {
+			k, err := cache.Keys(ctx)
+			return Credentials{AccessKey: k.AccessKey, SecretKey: k.SecretKey, SessionToken: k.SessionToken}, err
+		}, nil
 	}
 	id, err := provider.Identify()
 	if err != nil {

@@ -215,10 +215,3 @@ func (r Request) Credentials(ctx context.Context) (Credentials, error) {
 	}
 	return r.keys(ctx)
 }
-
-// CurrentKeys returns the keys in source as credentials for a node. Its errors are those of
-// [s3.CredentialCache.Keys].
-func CurrentKeys(ctx context.Context, source *s3.CredentialCache) (Credentials, error) {
-	keys, err := source.Keys(ctx)
-	return Credentials{AccessKey: keys.AccessKey, SecretKey: keys.SecretKey, SessionToken: keys.SessionToken}, err
-}

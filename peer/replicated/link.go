@@ -131,10 +131,7 @@ func (m *Map[K, V]) send(ctx context.Context, neighbor string, l *link[K]) {
 	m.delivered = make(chan struct{})
 	m.mu.Unlock()
 
-	select {
-	case <-time.After(delay):
-	case <-ctx.Done():
-	}
+	_ = backoff.Sleep(ctx, delay) // Run checks ctx
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	l.busy = false
