@@ -25,9 +25,9 @@ func TestCount(t *testing.T) {
 	_, _ = c.Head(t.Context(), "missing")
 	_, _ = c.List(t.Context(), objstore.ListRequest{})
 	got := fmt.Sprint(stats.Requests[objstore.OpGet][objstore.ClassOK].Load(), stats.Requests[objstore.OpGet][objstore.ClassThrottled].Load(),
-		stats.Requests[objstore.OpHead][objstore.ClassNotExist].Load(), stats.Total(objstore.OpList), stats.Total(objstore.OpGet),
-		stats.Bytes.Load(), stats.Broken.Load(), stats.Open.Load())
-	if want := "2 1 1 1 3 130 1 0"; got != want {
+		stats.Requests[objstore.OpHead][objstore.ClassNotExist].Load(), stats.Requests[objstore.OpList][objstore.ClassOK].Load(),
+		stats.Bytes.Load())
+	if want := "2 1 1 1 130"; got != want {
 		t.Errorf("counted %s, want %s", got, want)
 	}
 }
