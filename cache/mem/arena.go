@@ -41,6 +41,8 @@ type Arena struct {
 	// Counts of the buffers at the bottom of free.
 	unused  int // since the latest Trim
 	trimmed int // released to the system
+
+	untouched int // count of the buffers at the bottom of withheld that Grow has never added
 }
 
 // New maps an arena. It rounds bufBytes up to whole pages, and totalBytes down to whole buffers but
@@ -83,6 +85,7 @@ func NewGrowable(bufBytes int, totalBytes, extraBytes int64) (*Arena, error) {
 			a.withheld = append(a.withheld, uint32(i))
 		}
 	}
+	a.untouched = len(a.withheld)
 	return a, nil
 }
 
@@ -112,6 +115,7 @@ func (a *Arena) Grow(n int) bool {
 	}
 	a.free = slices.Insert(a.free, 0, a.withheld[rest:]...)
 	a.withheld = a.withheld[:rest]
+	a.untouched = min(a.untouched, rest)
 	a.unused += n
 	a.trimmed += n
 	return true
@@ -253,6 +257,22 @@ func (a *Arena) Trim() {
 	for more := true; more; {
 		more = a.trimOne()
 	}
+	for i := 0; a.trimWithheld(i); {
+		i++
+	}
+}
+
+// trimWithheld releases the ith buffer from [Arena.Shrink] again, and reports whether there is one. Such buffers lie
+// between those in use, so the kernel makes them resident when it restores the huge pages around them.
+func (a *Arena) trimWithheld(i int) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	removed := a.withheld[a.untouched:]
+	if a.closed || i >= len(removed) {
+		return false
+	}
+	_ = unix.Madvise(a.buf(removed[i]), unix.MADV_DONTNEED) // otherwise the memory stays resident
+	return true
 }
 
 // trimOne releases one buffer, so that allocations do not wait for all. It reports false if none was left.

@@ -54,3 +54,25 @@ func TestTrimReleasesNeighbors(t *testing.T) {
 		t.Error("a buffer that was never allocated is still resident")
 	}
 }
+
+// The same holds for the buffers that Shrink has removed, whose memory others now count on.
+func TestTrimReleasesRemovedBuffers(t *testing.T) {
+	a, err := NewGrowable(64<<10, 1<<20, 1<<20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	a.Grow(8)
+	a.Shrink(8)
+	for range a.Buffers() {
+		a.TryGet()
+	}
+	for i := range uint32(a.Buffers() + 8) {
+		a.buf(i)[0] = 1
+	}
+	a.Trim()
+	for i := range uint32(a.Buffers() + 8) {
+		if resident, used := a.buf(i)[0] == 1, a.refs[i] > 0; resident != used {
+			t.Errorf("buffer %d: resident is %t, but in use is %t", i, resident, used)
+		}
+	}
+}
