@@ -66,7 +66,7 @@ type Config struct {
 	TenantEndpoints   []string `name:"tenant-endpoint" scope:"node" arg:"URL" help:"further endpoints at which to fetch for tenants of other nodes"`
 	OriginDirs        []string `name:"origin-dir" scope:"node" arg:"DIR" help:"shared directory that file:// URIs may read; repeatable"`
 	MaxOriginRate     Bytes    `name:"max-origin-rate" scope:"node" arg:"RATE" help:"bytes per second the cluster may transfer from and to an origin (default: unlimited)"`
-	MaxOriginRequests int      `name:"max-origin-requests" scope:"node" help:"concurrent requests per origin endpoint, reduced if memory is small (default: 400 to 4096, depending on memory)"`
+	MaxOriginRequests int      `name:"max-origin-requests" scope:"node" help:"concurrent requests per origin endpoint, reduced if memory is small (default: 400 or more, depending on memory)"`
 	OriginTimeout     Duration `name:"origin-timeout" scope:"node,origin" help:"time to retry a failing origin before a read returns an error"`
 	MaxStale          Duration `name:"max-stale" scope:"node" help:"greatest age of unpinned metadata that is served while the origin is down"`
 

@@ -51,6 +51,9 @@ func (n Node) checkLink(_ context.Context, r *checklist) {
 		r.warn("throughput", "a memory limit of %s holds this node below its link's %g Gbit/s", size(limit), link).
 			fix("raise --memory or the container's limit to " + size(want))
 	}
+	if link == 0 { // as on most virtual machines
+		r.ok("throughput", "a memory limit of %s suits a link of up to %.0f Gbit/s", size(limit), float64(limit)/memoryPerGbit)
+	}
 	drives, err := measureDrives(n.Config)
 	if err != nil {
 		r.skip("throughput", "cannot measure the cache drives: %v", err)
