@@ -41,6 +41,7 @@ type scheduler struct {
 	backlog  map[*lane]struct{} // lanes with queued work
 	copies   bulkPace           // of all lanes without an identity, which can only copy from other nodes
 	copyTurn copyTurn
+	streams  streamState // of all buckets
 }
 
 type laneKey struct {

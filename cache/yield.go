@@ -70,11 +70,33 @@ func (b *bulkPace) delay(now time.Time) time.Duration {
 	return min(b.next.Sub(now), yieldTime-now.Sub(b.streamAt))
 }
 
+// A streamState describes the sequential readers of all buckets, with which bulk work shares the node's link.
+type streamState struct {
+	blockAt time.Time // of the latest block
+	fullAt  time.Time // of the latest block that found the link full
+	waitAt  time.Time // of the latest such block for which a reader was waiting
+}
+
+// yieldToStreams slows the bulk work of l if it finds the link full, and so does a stream of any bucket. A stream alone
+// does not suffice, or one tenant's slow bucket could stop the work in all others. The caller holds s.mu.
+func (s *scheduler) yieldToStreams(l *lane, now time.Time) {
+	if !l.window.Full(now) {
+		return
+	}
+	c := l.window.Conditions(now)
+	if now.Sub(s.streams.fullAt) < c.Horizon {
+		l.bulk.slowDown(now, c, now.Sub(s.streams.waitAt) < c.Horizon)
+	}
+}
+
 // admitBulk reports whether a bulk request for some blocks may start. If not, it arranges another dispatch. The
 // caller holds s.mu.
 func (s *scheduler) admitBulk(l *lane, blocks uint32) bool {
 	b := l.bulk
 	now := time.Now()
+	if b != &s.copies {
+		b.streamAt = s.streams.blockAt
+	}
 	if b == &s.copies && !s.hasRoomForCopy(l, blocks, now) {
 		return false // the end of a copy dispatches again
 	}
@@ -152,6 +174,9 @@ func (f *fetch) paceBulk(now time.Time) {
 		blockTime := l.window.Conditions(now).TransferTime / time.Duration(l.window.RequestBlocks())
 		s.copies.next = now.Add(min(maxBulkGap, blockTime*time.Duration(f.req.Span.Count)))
 	}
+	if l.bulk != &s.copies && f.req.Priority == chunk.Bulk {
+		s.yieldToStreams(l, now)
+	}
 	readerWaits := f.ticket.Priority() == chunk.Demand
 	if f.req.Priority <= chunk.Readahead && (readerWaits || l.window.Full(now)) {
 		s.copies.streamAt = now // copies share the node's link with the readers of every bucket
@@ -160,10 +185,15 @@ func (f *fetch) paceBulk(now time.Time) {
 		return
 	}
 	l.bulk.streamAt = now
+	s.streams.blockAt = now
 	// On a link that has never been idle, slow responses may or may not mean that it is full. Assume so if a reader
 	// waits.
 	if l.window.Full(now) || l.window.Slow(now) && readerWaits {
 		l.bulk.slowDown(now, l.window.Conditions(now), readerWaits)
+		s.streams.fullAt = now
+		if readerWaits {
+			s.streams.waitAt = now
+		}
 	}
 }
 
