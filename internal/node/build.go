@@ -190,7 +190,7 @@ func (n *Node) buildRetention() error {
 		Registry: dataset.NewRegistry(dataset.Config{
 			Zone: n.cfg.Zone, Table: history.Current, Overlay: n.overlay, State: n.disks, Logger: n.log,
 		}),
-		Stale: dataset.NewStaleVersions(n.overlay, n.heapLimit),
+		Stale: dataset.NewStaleVersions(n.overlay, n.shares.GoMemLimit),
 	}
 	n.tunings = kubernetes.NewTunings(n.overlay, n.disks, n.log)
 	manifests := pinstore.Config{

@@ -37,7 +37,7 @@ func (n *Node) allocateMemory() (err error) {
 		limit = mem.DefaultLimit()
 	}
 	shares := sizing.Divide(limit)
-	n.heapLimit = shares.GoMemLimit
+	n.shares = shares
 	n.arena, err = mem.NewGrowable(int(n.geometry.BlockBytes), shares.ArenaBytes, shares.ExtraBytes)
 	if err != nil {
 		return fmt.Errorf("memory of %d bytes: %w: raise --memory", limit, err)
@@ -56,7 +56,7 @@ func (n *Node) allocateMemory() (err error) {
 // setting is process-wide, so the program that owns the process passes it to [runtime/debug.SetMemoryLimit].
 func (n *Node) FollowHeapLimit(set func(bytes int64)) {
 	n.setHeapLimit.Store(&set)
-	set(n.heapLimit)
+	set(n.shares.GoMemLimit)
 }
 
 // A heapLender lends the cache a part of the heap's memory that no mount uses.
@@ -73,7 +73,7 @@ func (l heapLender) Set(bytes int64) bool {
 		return false
 	}
 	if set := l.node.setHeapLimit.Load(); set != nil {
-		(*set)(l.node.heapLimit - bytes)
+		(*set)(l.node.shares.GoMemLimit - bytes)
 	}
 	return true
 }

@@ -24,10 +24,6 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// prefetchDivisor limits a mount's prefetched bytes to this fraction of the disk capacity, so that
-// prefetching does not evict its own data before it is read.
-const prefetchDivisor = 8
-
 // mountBackend implements [mount.Backend].
 type mountBackend struct{ n *Node }
 
@@ -48,7 +44,7 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	c.Budget = n.budget
 	c.Tenant = m.Tenant
 	c.Status = func() string { return n.mountStatus(m) }
-	available := max(int64(n.arena.Buffers())*n.geometry.BlockBytes/2, n.store.Capacity()/prefetchDivisor)
+	available := n.shares.PrefetchBytes(n.store.Capacity())
 	c.PrefetchBytes = max(n.geometry.ChunkBytes, min(fuse.DefaultPrefetchBytes, available))
 	c.Capacity = func() int64 { return n.downloadLimit(m.Tuning()) }
 }

@@ -33,6 +33,7 @@ import (
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console"
 	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/sizing"
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/internal/write"
 	"github.com/shardwell/shardwell/internal/write/archive"
@@ -62,7 +63,7 @@ type Node struct {
 	writes        *write.Service
 	arena         *mem.Arena
 	buffers       *kernel.Buffers // shared by all mounts
-	heapLimit     int64
+	shares        sizing.Memory   // of the memory limit
 	garbageBytes  int64
 	setHeapLimit  atomic.Pointer[func(int64)] // see FollowHeapLimit
 	metadataBytes int64

@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/prefetch/nextfile"
+	"github.com/shardwell/shardwell/internal/sizing"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -36,12 +37,17 @@ type mount struct {
 // mount mounts the bucket. The caller must close the result.
 func (n *node) mount() *mount {
 	n.awaitMount()
-	m := &mount{node: n, reads: prefetch.Group{Bytes: fuse.DefaultPrefetchBytes}}
+	diskBytes := int64(4096 * gib)
+	if n.c.cachePolicyNone {
+		diskBytes = 0 // the harder case
+	}
+	prefetchBytes := min(fuse.DefaultPrefetchBytes, sizing.Divide(n.c.memory).PrefetchBytes(diskBytes))
+	m := &mount{node: n, reads: prefetch.Group{Bytes: prefetchBytes}}
 	if n.c.cachePolicyNone {
 		m.reads.Capacity = func() int64 { return 0 }
 	}
 	m.next = nextfile.New(nextfile.Config{
-		Files: fuse.DefaultNextFiles, Bytes: fuse.DefaultPrefetchBytes, Started: new(atomic.Int64),
+		Files: fuse.DefaultNextFiles, Bytes: prefetchBytes, Started: new(atomic.Int64),
 		Resolve: func(ctx context.Context, key string, _ namespace.Effort) (chunk.Object, error) {
 			return m.lookup(ctx, key)
 		},

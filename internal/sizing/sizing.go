@@ -17,6 +17,8 @@ const (
 	metadataShare = 8
 	// 1/garbageShare of the heap stays out of the budget, for garbage and for the node's own tables.
 	garbageShare = 8
+	// A mount prefetches at most 1/prefetchShare of the disks, so that its data is not evicted before it is read.
+	prefetchShare = 8
 	// runtimeBytes estimates the memory for code, stacks and runtime metadata.
 	runtimeBytes = 32 << 20
 	// maxEndpointRequests is the largest value of --max-origin-requests. It fills 400 Gbit/s several times.
@@ -44,6 +46,15 @@ func Divide(limitBytes int64) Memory {
 	m.GarbageBytes = m.GoMemLimit / garbageShare
 	m.MountBytes = m.GoMemLimit - m.MetadataBytes - m.GarbageBytes
 	return m
+}
+
+// PrefetchBytes returns how much a mount can fetch ahead of its readers, on a node whose disks hold diskBytes. Without
+// disks, that includes the memory that the arena can borrow.
+func (m Memory) PrefetchBytes(diskBytes int64) int64 {
+	if diskBytes == 0 {
+		return m.ArenaBytes/2 + m.ExtraBytes
+	}
+	return max(m.ArenaBytes/2, diskBytes/prefetchShare)
 }
 
 // OriginRequests returns how many origin requests may run at once on a node whose arena has the given number
