@@ -223,7 +223,7 @@ func TestTestDownloadsAreMarked(t *testing.T) {
 	origin := &suffixOrigin{}
 	r := newFixture(t, 32, func(c *Config) { c.Origin = origin })
 	defer r.shutdown(t)
-	if err := r.TestOrigin(t.Context(), chunk.Request{}); err != nil {
+	if err := r.TestOrigin(t.Context(), chunk.Request{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	if origin.suffix != " (test)" {

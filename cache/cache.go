@@ -26,6 +26,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/shardwell/shardwell/base/meter"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -139,7 +140,10 @@ type Cache struct {
 	aheadBytes   atomic.Int64            // being fetched by FetchOwned
 	omittedAt    atomic.Int64            // Unix nanoseconds at which the disk was last too slow for a copy
 	diskRejected atomic.Bool             // the latest write of any object failed
-	diskDown     atomic.Bool             // the latest Tier.Acquire failed
+
+	diskReads, diskWrites meter.Meter // see DiskProgress
+
+	diskDown atomic.Bool // the latest Tier.Acquire failed
 
 	ctx     context.Context // parent of all fetches
 	cancel  context.CancelFunc

@@ -61,7 +61,9 @@ func (d *diskFile) admits() bool { return d != nil && !d.rejected.Load() }
 
 // read fills p from offset off, which is within block. It reports false on a miss.
 func (d *diskFile) read(p []byte, off int64, block uint32) bool {
+	d.obj.c.diskReads.Begin()
 	_, err := d.file.ReadAt(p, off)
+	d.obj.c.diskReads.End(1)
 	switch c := d.obj.c; {
 	case err == nil:
 		return true
@@ -77,6 +79,23 @@ func (d *diskFile) read(p []byte, off int64, block uint32) bool {
 	return false
 }
 
+// readRun is like [TierFile.ReadRun].
+func (d *diskFile) readRun(run []chunk.Block) error {
+	d.obj.c.diskReads.Begin()
+	defer d.obj.c.diskReads.End(len(run))
+	return d.file.ReadRun(run)
+}
+
+// ref is like [TierFile.Ref], and arranges for the reads of the block to be timed.
+func (d *diskFile) ref(block uint32) (chunk.BlockRef, bool) {
+	reads := &d.obj.c.diskReads
+	reads.Begin()
+	defer reads.End(1)
+	ref, ok := d.file.Ref(block)
+	ref.Reads = reads
+	return ref, ok
+}
+
 func (d *diskFile) markUnreadable(block uint32) {
 	d.obj.c.stats.DiskErrors.Add(1)
 	if _, known := d.unreadable.LoadOrStore(block, nil); !known {
@@ -85,11 +104,14 @@ func (d *diskFile) markUnreadable(block uint32) {
 }
 
 // write stores consecutive blocks.
-func (d *diskFile) write(run ...chunk.Block) { d.recordWrite(run, d.file.PutRun(run)) }
+func (d *diskFile) write(run ...chunk.Block) { d.writeWith(d.file.PutRun, run) }
 
-// recordWrite updates the state of the file after a write with the result err.
-func (d *diskFile) recordWrite(run []chunk.Block, err error) {
+// writeWith stores consecutive blocks with put, and updates the state of the file.
+func (d *diskFile) writeWith(put func([]chunk.Block) error, run []chunk.Block) {
 	o, c := d.obj, d.obj.c
+	c.diskWrites.Begin()
+	err := put(run)
+	c.diskWrites.End(len(run))
 	d.rejected.Store(err != nil)
 	c.diskRejected.Store(err != nil)
 	d.capacity.Store(d.file.Window() / c.cfg.Geometry.BlockBytes)
@@ -110,7 +132,7 @@ func (d *diskFile) writeRun(r *run) {
 		blocks[i] = p.Block
 	}
 	if r.mode == writeDirect {
-		d.recordWrite(blocks, d.file.PutDirect(blocks))
+		d.writeWith(d.file.PutDirect, blocks)
 	} else {
 		d.write(blocks...)
 	}

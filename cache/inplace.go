@@ -87,7 +87,7 @@ func (v *blockView) load() bool {
 		for end < len(v.blocks) && v.pages[end] == nil {
 			end++
 		}
-		if end > first && o.disk.file.ReadRun(v.blocks[first:end]) != nil {
+		if end > first && o.disk.readRun(v.blocks[first:end]) != nil {
 			return false // a read that copies will find the cause and handle it
 		}
 		first = end + 1

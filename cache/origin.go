@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"sync/atomic"
+	"time"
 
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/objstore"
@@ -19,6 +20,7 @@ type OriginFetcher struct {
 	Arena    *mem.Arena
 
 	responses atomic.Int64 // that have begun and not ended
+	blockTime atomic.Int64 // nanoseconds per block of a response's body, as a moving average
 }
 
 var _ chunk.Fetcher = (*OriginFetcher)(nil)
@@ -37,12 +39,15 @@ func (f *OriginFetcher) Fetch(ctx context.Context, req chunk.Request, deliver ch
 	defer body.Close()
 	f.responses.Add(1)
 	defer f.responses.Add(-1)
+	start := time.Now()
 	peek := make([]byte, peekBytes)
 	for b := req.Span.First; b < req.Span.End(); b++ {
 		if err := f.block(ctx, o, b, body, peek, deliver); err != nil {
 			return fmt.Errorf("read %s, block %d: %w", o.URI(), b, err)
 		}
 	}
+	latest := int64(time.Since(start)) / int64(max(1, req.Span.Count))
+	f.blockTime.Store((3*f.blockTime.Load() + latest) / 4) // a concurrent update may be lost
 	return nil
 }
 

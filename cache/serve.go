@@ -4,8 +4,11 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"sync/atomic"
+	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/meter"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -113,7 +116,7 @@ func (o *object) sendBlock(block uint32, send func(chunk.BlockRef) error) (from 
 		return 0, false, nil
 	}
 	defer o.disk.file.Unref(block)
-	ref, ok := o.disk.file.Ref(block)
+	ref, ok := o.disk.ref(block)
 	if !ok {
 		if o.disk.has(block) {
 			o.disk.markUnreadable(block)
@@ -159,20 +162,29 @@ func (c *Cache) CachedBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Spa
 	return n
 }
 
-// OriginProgress returns the bytes that the cache has received from origins, and the number of responses that it
-// is receiving now.
-func (c *Cache) OriginProgress() (bytes, responses int64) {
+// OriginProgress returns the bytes that the cache has received from origins, the number of responses that it is
+// receiving now, and the blocks per second of each recent response, which is 0 before the first.
+func (c *Cache) OriginProgress() (bytes, responses int64, recentRate float64) {
 	if origin, ok := c.cfg.Origin.(*OriginFetcher); ok {
 		responses = origin.responses.Load()
+		if blockTime := time.Duration(origin.blockTime.Load()); blockTime > 0 {
+			recentRate = 1 / blockTime.Seconds()
+		}
 	}
-	return c.stats.FetchedBytes[FromOrigin].Load(), responses
+	return c.stats.FetchedBytes[FromOrigin].Load(), responses, recentRate
 }
 
-// TestOrigin downloads the blocks of req even if they are cached or in flight, and discards them. It returns the
-// origin's error.
-func (c *Cache) TestOrigin(ctx context.Context, req chunk.Request) error {
+// DiskProgress returns the work of the disks. The reads include the time to open files, but no passthrough.
+func (c *Cache) DiskProgress() (reads, writes meter.Reading) {
+	return c.diskReads.Read(), c.diskWrites.Read()
+}
+
+// TestOrigin downloads the blocks of req even if they are cached or in flight, adds their number to blocks, and
+// discards them. It returns the origin's error.
+func (c *Cache) TestOrigin(ctx context.Context, req chunk.Request, blocks *atomic.Int64) error {
 	return c.cfg.Origin.Fetch(objstore.AsTestDownload(ctx), req, func(b chunk.Block) error {
 		c.stats.FetchedBytes[FromOrigin].Add(int64(len(b.Data)))
+		blocks.Add(1)
 		return nil
 	})
 }

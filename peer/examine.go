@@ -1,359 +1,331 @@
 package peer
 
 import (
+	"cmp"
 	"context"
+	"math"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
-	"github.com/shardwell/shardwell/base/hedge"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
 const (
-	// A relay is excluded if it is slower by health.SuspectFactor. Excluding an owner costs origin requests, so
-	// an owner must be slower by ownerFactor, in each of at least ownerRounds measurements.
+	// A relay is excluded if it is slower by health.SuspectFactor. Excluding an owner costs origin requests, so its
+	// link or its downloads must be slower by ownerFactor, and its disks by diskFactor.
 	ownerFactor = 2.5
-	ownerRounds = 3
-	// A full link does not explain stalledPace per block, if that is also stalledFactor times the usual pace.
-	stalledPace   = 2500 * time.Millisecond
-	stalledFactor = 6
+	diskFactor  = 5
+	// A test of downloads costs origin requests too, so each must already be slower by downloadFactor.
+	downloadFactor = 4
+
 	// roundTime is the length of one measurement. It outlasts a TCP retransmission.
 	roundTime = 250 * time.Millisecond
-	// maxCounterWait is how long an owner has to show that it is slow only because it serves many readers.
-	maxCounterWait = 1500 * time.Millisecond
-	// Some members get maxBusyWait instead, because they report late even if they are healthy: the relays and the only
-	// owner of a broadcast, whose links are full, and an owner at which requests for small files are queuing.
-	maxBusyWait = 5 * time.Second
-	// maxBurstTime is how long a burst may keep blocks waiting at a healthy relay or at its upstream member.
-	maxBurstTime = 1500 * time.Millisecond
+	// A link must be slow in linkRounds, a disk in diskRounds and a relay in relayRounds, so that one burst or pause
+	// excludes nobody. An examination waits up to maxRounds for that.
+	linkRounds  = 2
+	diskRounds  = 3
+	relayRounds = 3
+	maxRounds   = 8
+
 	// Serving requestsPerBlock small requests counts as sending a block. Each takes about as much CPU time as a
 	// block, but a member with a slow link can serve many too.
 	requestsPerBlock = 4
-	// A test transfers at least minTestBlocks, so that it measures more than the latency, and at most
-	// maxTestChunks, which takes 10 ms at 100 Gbit/s.
+	// Receiving uses the same processors as sending, and delays acknowledgments. It can explain that a member sends
+	// up to maxReceivingFactor times less than it could.
+	maxReceivingFactor = 4
+
+	// A test transfers at least minTestBlocks, so that it measures more than the latency.
 	minTestBlocks = 4
-	maxTestChunks = 16
 	minTestRate   = minTestBlocks * float64(time.Second/roundTime)
-	// minOnlyOwnerBlocks is the size of an object of which a test repeats under 2%.
-	minOnlyOwnerBlocks = 64 * minTestBlocks
+	// Most of minOriginStreams responses are rarely slow by chance.
+	minOriginStreams = 5
+	// maxLinkStreams is the number of connections that fills any link.
+	maxLinkStreams = 16
 )
 
 // An examination finds out whether a member, the suspect, is the cause of late requests. A member also appears slow
-// if this node, the origin or the whole cluster is slow, or if the member is merely in demand. So another member must
-// do better now, and better than the suspect does for all its readers together. See docs/design/health.md.
+// if this node, the origin or the whole cluster is slow, or if the member is merely in demand. So another member, the
+// reference, must do the same work much faster than the suspect does it for all its readers together.
+// docs/design/health.md shows the decision as a table.
 //
 // Rates are in blocks per second.
 type examination struct {
-	p       *Peers
-	suspect Member
-	start   time.Time
-	attempt int  // the number of recent examinations whose tests the suspect has passed
-	counts  bool // as an attempt, because it has tested the reference
+	p                  *Peers
+	suspect, reference Member
+	attempt            int  // the number of recent examinations whose tests the suspect has passed
+	tested             bool // test data has been requested
 
-	late    atomic.Pointer[monitor] // a late request, which may have ended
-	traffic atomic.Pointer[traffic] // never nil
-}
-
-// traffic is what the suspect has reported since the start of an examination.
-type traffic struct {
-	reports        int      // the rates need two
-	late           *monitor // the request to which the latest report refers
-	sent, received float64  // with all members and origins
-	fromOrigin     float64  // part of received
-	generated      float64  // test data, sent to this and other nodes
-	small          float64  // requests for small objects, converted to blocks
-	missed         bool     // in some report, the suspect lacked blocks of the late request
-	downloading    int      // the reports in which an origin was sending to the suspect
-	responses      int64    // that origins were sending to the suspect, summed over the reports
-}
-
-// isBusyReceiving reports whether a full downlink, which delays sending too, explains the suspect's pace. Outside a
-// broadcast it explains at most stalledFactor, or a sick member that runs a job would never be excluded.
-func (t *traffic) isBusyReceiving(linkRate float64) bool {
-	if linkRate >= ownerFactor*t.received {
-		return false
-	}
-	pace := t.late.compare()
-	return t.late.isDuringBroadcast() || pace.Usual == 0 || pace.Own < max(paceInterval, stalledFactor*pace.Usual)
+	late atomic.Pointer[monitor] // a request to the suspect, which may have ended
 }
 
 // run returns the exclusion that the suspect deserves, or nil.
 func (e *examination) run(ctx context.Context) *health.Exclusion {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	late := e.late.Load()
-	e.traffic.Store(&traffic{late: late})
-	reference, ok := e.p.cfg.Members.Lookup(late.src.upstream)
-	if !late.src.isRelay() {
-		reference, ok = e.p.reference(e.suspect.ID, e.attempt)
-		if ok && !e.answersPromptly(ctx, reference) {
-			e.counts = true // the next attempt uses another reference
-			return nil
+	if src := e.late.Load().src; src.isRelay() {
+		e.reference, _ = e.p.cfg.Members.Lookup(src.upstream) // the requests fail if it has left
+		return e.judgeRelay(ctx)
+	}
+	return e.judgeOwner(ctx)
+}
+
+// judgeOwner watches the suspect for a round. If that explains the delay, it tests the link, and then looks at the
+// disks and the downloads. The link comes first, because a slow link also slows the downloads.
+func (e *examination) judgeOwner(ctx context.Context) *health.Exclusion {
+	var others []*watch
+	for _, m := range e.p.references(e.suspect.ID, e.attempt) {
+		if w := e.p.watch(ctx, m); w.err == nil {
+			others = append(others, w)
 		}
 	}
-	if !ok {
+	if len(others) == 0 {
 		return nil
 	}
-	e.start = time.Now()
-	e.p.health.Go(func(context.Context) { e.followCounters(ctx) })
-	if late.src.isRelay() {
-		return e.judgeRelay(ctx, reference)
-	}
-	return e.judgeOwner(ctx, reference)
-}
-
-// answersPromptly is the cheapest test of the reference. It keeps further tests away from an overloaded cluster.
-func (e *examination) answersPromptly(ctx context.Context, reference Member) bool {
-	ctx, cancel := context.WithTimeout(ctx, roundTime)
-	defer cancel()
-	return e.p.cfg.Transfer.Ping(ctx, reference.target()) == nil
-}
-
-// followCounters updates e.traffic until ctx is done. The tests do not wait for it, because a suspect with a full
-// link or without CPU can take many seconds to report.
-func (e *examination) followCounters(ctx context.Context) {
-	var first transfer.Progress
-	var firstAt time.Time
-	rate := func(bytes int64) float64 {
-		return float64(bytes) / float64(e.p.cfg.Geometry.BlockBytes) / time.Since(firstAt).Seconds()
-	}
-	for {
-		late := e.late.Load()
-		now, err := e.p.cfg.Transfer.Probe(ctx, e.suspect.target(), late.req)
-		if err != nil {
-			return
-		}
-		late.noteCached(now.CachedBlocks == int(late.req.Span.Count))
-		late.available.Store(int32(now.CachedBlocks))
-		t := *e.traffic.Load()
-		t.reports++
-		t.missed = t.missed || !late.isCached()
-		t.late = late
-		t.responses += now.OriginResponses
-		if now.OriginResponses > 0 {
-			t.downloading++
-		}
-		if t.reports == 1 {
-			first = now
-			firstAt = time.Now()
-		} else {
-			unfinished := e.p.cfg.Geometry.BlockBytes // the counters advance by whole blocks
-			t.sent = rate(now.SentBytes - first.SentBytes + unfinished)
-			t.small = float64(now.SmallRequests-first.SmallRequests) / requestsPerBlock / time.Since(firstAt).Seconds()
-			t.fromOrigin = rate(now.OriginBytes - first.OriginBytes)
-			t.received = t.fromOrigin + rate(now.ReceivedBytes-first.ReceivedBytes+unfinished)
-			t.generated = rate(now.GeneratedBytes - first.GeneratedBytes)
-		}
-		e.traffic.Store(&t)
-		_ = backoff.Sleep(ctx, paceInterval) // the next probe then fails
-	}
-}
-
-// awaitReports waits until the suspect has sent count reports, or the examination has the given age.
-func (e *examination) awaitReports(ctx context.Context, count int, age time.Duration) {
-	for e.traffic.Load().reports < count && time.Since(e.start) < age && ctx.Err() == nil {
-		_ = backoff.Sleep(ctx, hedge.MinDelay)
-	}
-}
-
-// remainsOutlier waits until the examination has the given age, and reports whether the member is still a suspect.
-func (e *examination) remainsOutlier(ctx context.Context, age time.Duration) bool {
-	return backoff.Sleep(ctx, age-time.Since(e.start)) == nil && e.traffic.Load().late.isOutlier()
-}
-
-// isWaiting reports whether a request to the suspect is late now, or all recent ones have been.
-func (e *examination) isWaiting() bool {
-	late := e.late.Load()
-	return !late.ended.Load() || late.compare().AlwaysSlow
-}
-
-// testReference returns the rate at which a healthy member sends test data, or 0 if no test is allowed now. While
-// this node or the suspect nearly fills a link, no member can do much better, and test data would displace real data.
-func (e *examination) testReference(ctx context.Context, reference Member, wanted, ownRate float64) float64 {
-	s := e.p.suspects
-	if s.fillsLink(max(ownRate, e.traffic.Load().sent)) || !e.counts && !s.linkTests.Allow() {
-		return 0
-	}
-	e.counts = true
-	meanwhile := e.p.measureReceiving()
-	rate, _ := e.p.testLink(ctx, reference, wanted)
-	if own := meanwhile(); rate < wanted && max(rate, own) >= minTestRate {
-		s.setLinkRate(rate + own)
-	}
-	return rate
-}
-
-// judgeRelay excludes a relay at which blocks queue, although it moves much less than this node can receive.
-func (e *examination) judgeRelay(ctx context.Context, upstream Member) *health.Exclusion {
-	late := e.late.Load()
-	ownRate := e.p.measureReceiving()
-	limited, cancel := context.WithTimeout(ctx, maxCounterWait)
-	defer cancel()
-	atUpstream, err := e.p.cfg.Transfer.Probe(limited, upstream.target(), late.req)
-	if err != nil || !e.remainsOutlier(ctx, time.Since(e.start)+roundTime) {
+	reference := others[0]
+	e.reference = reference.member
+	suspect := e.p.watch(ctx, e.suspect)
+	_ = backoff.Sleep(ctx, roundTime) // the updates then fail
+	if !suspect.update(ctx) || !reference.update(ctx) || !e.late.Load().isOutlier() {
 		return nil
 	}
-	atRelay := int(late.available.Load())
-	if !e.remainsOutlier(ctx, time.Since(e.start)+roundTime) {
-		return nil
-	}
-	e.awaitReports(ctx, 3, maxCounterWait)
-	e.awaitReports(ctx, 2, maxBusyWait)
-	isQueued := late.trails(atRelay) || late.trails(atUpstream.CachedBlocks)
-	// A burst does not explain a relay that has the blocks and sends almost nothing.
-	mayBeBurst := !late.trails(atRelay) || e.traffic.Load().sent >= minTestRate
-	if !isQueued || mayBeBurst && !e.remainsOutlier(ctx, maxBurstTime) {
-		return nil
-	}
-	t := e.traffic.Load()
-	// A full downlink delays and drops acknowledgments, so even a healthy member then sends slowly.
-	rate := t.sent + t.generated
-	rate = max(rate, min(t.received, health.SuspectFactor*rate))
+	slowDisk, _ := suspect.slowDisk(reference)
+	fastDownloader := e.findFastDownloader(ctx, suspect, others)
+	slowDownloads := fastDownloader != nil
+	unexplained := !e.late.Load().ended.Load() && suspect.ratePerDownload() == 0
+	var needed float64 // the rate of test data without which no verdict is possible
 	switch {
-	case late.trails(atRelay):
-	case late.trails(atUpstream.CachedBlocks):
-		rate = max(rate, t.received)
+	case slowDisk > 0 || slowDownloads || e.isSlowRelay():
+	case suspect.hasSendBacklog() || unexplained:
+		needed = ownerFactor * e.linkLoad(suspect)
 	default:
-		return nil // the relay is waiting too
-	}
-	wanted := max(1, health.SuspectFactor*rate)
-	usual := ownRate()
-	if usual < wanted { // this node may be waiting for nothing else
-		usual = e.testReference(ctx, upstream, wanted, usual)
-	}
-	if usual < wanted || !e.isWaiting() {
 		return nil
 	}
-	return e.exclusion(health.SlowRelay, health.Relaying, rate, usual)
-}
-
-// judgeOwner compares the link of an owner with the link of another member. If they are alike, it goes on to the
-// owner's disk and path to the origin.
-func (e *examination) judgeOwner(ctx context.Context, reference Member) *health.Exclusion {
-	ownRate := e.p.measureReceiving()
-	if !e.remainsOutlier(ctx, roundTime) || !e.isWaiting() {
+	if !e.p.suspects.mayTest(needed) {
 		return nil
 	}
-	for round := 1; round <= 2*ownerRounds; round++ {
-		late := e.late.Load()
-		if round > 1 && (late.mayBeOnlyOwnerOfBroadcast() || transfer.IsSmall(e.p.cfg.Geometry, late.req.Object)) {
-			e.awaitReports(ctx, 2, maxBusyWait)
-		}
-		t := e.traffic.Load()
-		// If the other member cannot even finish the smallest test, the whole cluster may be overloaded.
-		wanted := max(ownerFactor*max(t.sent, t.small), minTestRate)
-		usual := e.testReference(ctx, reference, wanted, ownRate())
-		if !e.p.health.Preferred(e.suspect.ID, health.Relay) && ownRate() >= ownerFactor*t.received {
-			usual = max(usual, ownRate()) // a broadcast leaves no room for test data, but is a test itself
-		}
-		if usual < wanted {
-			return nil
-		}
-		rate, took := e.p.testLink(ctx, e.suspect, wanted)
-		if rate == 0 && took < roundTime { // the request has failed, as it does during a restart
-			return nil
-		}
-		t = e.traffic.Load()
-		receivesQuickly := t.isBusyReceiving(usual)
-		if took < hedge.MinDelay || usual < ownerFactor*rate || receivesQuickly && t.late.isStalled() {
-			return e.judgeStorage(ctx, max(usual, rate))
-		}
-		measured := round >= ownerRounds && (t.reports > 1 || time.Since(e.start) > maxCounterWait)
-		if measured && !receivesQuickly && usual >= ownerFactor*(max(t.sent, t.small)+t.generated) {
-			return e.exclusion(health.SlowLink, health.AllReads, max(rate, t.sent+t.generated), usual)
-		}
+	usual, capacity := e.testReference(ctx, ownerFactor*e.linkLoad(suspect))
+	if capacity < minTestRate { // this node is slow, or the whole cluster is
+		return nil
+	}
+	if rate, slow := e.isLinkSlow(ctx, suspect, usual); slow {
+		return e.exclusion(health.SlowLink, health.AllReads, rate, usual)
+	}
+	switch {
+	case slowDisk > 0 && usual >= ownerFactor*slowDisk:
+		return e.judgeDisk(ctx, suspect, reference, usual)
+	case slowDownloads && capacity >= health.SuspectFactor*suspect.received():
+		return e.judgeDownloads(ctx, suspect, fastDownloader.member)
 	}
 	return nil
 }
 
-// reference returns a healthy member of this node's zone with which to compare a suspect. It depends only on this
-// node and the attempt, so that most tests find an open connection, and a repeated test can use another member.
-func (p *Peers) reference(suspect string, attempt int) (found Member, ok bool) {
-	key := p.cfg.Ring.KeyOfName(p.cfg.Self + strings.Repeat("+", attempt%maxWitnesses))
-	for _, id := range p.cfg.Ring.Owners(key, nil) {
-		m, available := p.acquire(id)
-		if !available || id == suspect || id == p.cfg.Self || !p.health.Preferred(id, health.Relay) {
+// isSlowRelay reports whether the suspect has already been found slow in a broadcast. That leaves little room for test
+// data, but is a test itself, so this node's real traffic then counts as well.
+func (e *examination) isSlowRelay() bool {
+	return e.p.health.Slow.Find(e.suspect.ID, health.Relaying) != nil
+}
+
+// linkLoad returns the rate of sending that is equivalent to all the suspect's traffic.
+func (e *examination) linkLoad(suspect *watch) float64 {
+	if e.isSlowRelay() {
+		return max(suspect.sent(), suspect.received())
+	}
+	blocks := min(suspect.sent()+suspect.received(), maxReceivingFactor*suspect.sent())
+	return max(blocks, suspect.smallRequests()/requestsPerBlock)
+}
+
+// isLinkSlow reports whether the suspect sends much less than usual although it is asked for more, and its rate. The
+// reference is tested again between the rounds, because the whole network may have just slowed down.
+func (e *examination) isLinkSlow(ctx context.Context, suspect *watch, usual float64) (rate float64, slow bool) {
+	for round := range linkRounds {
+		wanted := ownerFactor * e.linkLoad(suspect)
+		if round > 0 {
+			usual, _ = e.testReference(ctx, wanted)
+		}
+		if usual < max(wanted, minTestRate) {
+			return 0, false
+		}
+		tested, timedOut := e.p.testLink(ctx, e.suspect, wanted)
+		if !timedOut || !suspect.update(ctx) || usual < ownerFactor*max(tested, e.linkLoad(suspect)) {
+			return 0, false
+		}
+		rate = max(tested, suspect.sent())
+	}
+	return rate, true
+}
+
+// judgeDisk excludes an owner whose disks remain slow until they have been busy for diskRounds.
+func (e *examination) judgeDisk(ctx context.Context, suspect, reference *watch, linkRate float64) *health.Exclusion {
+	for range maxRounds {
+		_ = backoff.Sleep(ctx, roundTime) // the updates then fail
+		if !suspect.update(ctx) || !reference.update(ctx) {
+			return nil
+		}
+		if work, _ := suspect.disks(); work.Busy < diskRounds*roundTime {
 			continue
 		}
-		if !p.suspects.isExamined(id) {
-			return m, true
+		rate, usual := suspect.slowDisk(reference)
+		if rate == 0 {
+			return nil
 		}
-		found = m
+		return e.exclusion(health.SlowDisk, health.AllReads, rate, min(usual, linkRate))
 	}
-	return found, found.ID != ""
+	return nil
 }
 
-// isDuringBroadcast reports whether this node has recently asked relays for blocks of the same bucket.
-func (m *monitor) isDuringBroadcast() bool {
-	relayed := kindOfBlocks(m.req, false)
-	relayed.relayed = true
-	return m.p.paces.Compare(time.Now(), relayed, "").Usual > 0
-}
-
-// mayBeOnlyOwnerOfBroadcast reports whether the member owns all of a large object that many nodes may be reading. A
-// node that has read from no other member cannot tell yet.
-func (m *monitor) mayBeOnlyOwnerOfBroadcast() bool {
-	return m.isLarge() && !m.p.isStriped(m.req) && (m.isDuringBroadcast() || m.compare().Usual == 0)
-}
-
-func (m *monitor) isLarge() bool {
-	return m.p.cfg.Geometry.Blocks(m.req.Object.Size) >= minOnlyOwnerBlocks
-}
-
-// isStalled reports whether the member has nearly stopped serving requests like this one, unlike the others.
-func (m *monitor) isStalled() bool {
-	pace := m.compare()
-	return pace.Usual > 0 && pace.Own > max(stalledPace, stalledFactor*pace.Usual)
-}
-
-// exclusion returns the verdict, or nil if the suspect has been silent throughout. The health table deals with a
-// frozen or stopped member, and takes it back as soon as it answers.
-func (e *examination) exclusion(cause string, scope health.Scope, rate, usual float64) *health.Exclusion {
-	if e.traffic.Load().reports == 0 && e.late.Load().member.Idle() > time.Since(e.start) {
+// findFastDownloader returns a reference with which to compare the suspect's downloads, or nil if they are not worth a
+// test. The suspect's average download must be slower than a whole request usually is, and slower by downloadFactor
+// than the current or latest downloads of most references.
+func (e *examination) findFastDownloader(ctx context.Context, suspect *watch, references []*watch) *watch {
+	late := e.late.Load()
+	own := suspect.ratePerDownload()
+	usual := late.compare().Usual
+	if own == 0 || usual == 0 || late.isCached() || late.isLookup() || own > 1/usual.Seconds() {
 		return nil
 	}
-	if rate == 0 { // less than one block has arrived
-		rate = 1 / time.Since(e.start).Seconds()
+	fast := slices.DeleteFunc(slices.Clone(references), func(w *watch) bool {
+		if !w.update(ctx) {
+			return true
+		}
+		rate := cmp.Or(w.ratePerDownload(), w.last.RatePerDownload, math.Inf(1))
+		return rate < downloadFactor*own
+	})
+	if 2*len(fast) <= len(references) {
+		return nil
 	}
+	return fast[0]
+}
+
+// judgeDownloads has the suspect and then the reference make the same new downloads. An origin limits the rate of each
+// response, so the test consists of as many as it takes to exceed the suspect's total.
+func (e *examination) judgeDownloads(ctx context.Context, suspect *watch, reference Member) *health.Exclusion {
+	const margin = 1.25 // for the origin's latency, and for a few slow responses
+	blocks := max(minTestBlocks, margin*ownerFactor*suspect.downloaded()*transfer.OriginTestTime.Seconds())
+	g := e.p.cfg.Geometry
+	req := e.late.Load().req
+	req.Span = g.ChunkSpan(req.Object.Size, g.ChunkOf(req.Span.First))
+	req.Span.Count = min(req.Span.Count, uint32(math.Ceil(blocks/minOriginStreams)))
+	streams := int(math.Ceil(blocks / float64(req.Span.Count)))
+	streams = min(max(streams, minOriginStreams), transfer.MaxOriginTestStreams)
+
+	own, err := e.p.cfg.Transfer.TestOrigin(ctx, e.suspect.target(), req, streams, true)
+	if err != nil || 2*own*transfer.OriginTestTime.Seconds() >= float64(streams)*float64(req.Span.Count) {
+		return nil
+	}
+	usual, err := e.p.cfg.Transfer.TestOrigin(ctx, reference.target(), req, streams, false)
+	if err != nil || !suspect.update(ctx) {
+		return nil
+	}
+	rate := max(own, suspect.downloaded())
+	if usual < ownerFactor*rate {
+		return nil
+	}
+	return e.exclusion(health.SlowOrigin, scopeOf(req), rate, usual)
+}
+
+// judgeRelay excludes a relay that keeps lagging behind the member before it, although it moves much less than this
+// node can receive.
+func (e *examination) judgeRelay(ctx context.Context) *health.Exclusion {
+	suspect := e.p.watch(ctx, e.suspect)
+	for round, lagging := 0, 0; lagging < relayRounds; round++ {
+		late := e.late.Load()
+		upstream, err := e.p.cfg.Transfer.Probe(ctx, e.reference.target(), late.req)
+		if err != nil || backoff.Sleep(ctx, roundTime) != nil || !late.isOutlier() || round == maxRounds {
+			return nil
+		}
+		if late.trails(upstream.CachedBlocks) {
+			lagging++
+		}
+	}
+	if !suspect.update(ctx) {
+		return nil
+	}
+	rate := max(suspect.sent(), suspect.received())
+	if suspect.hasSendBacklog() { // a full downlink delays acknowledgments, but explains only a part of that
+		rate = min(rate, health.SuspectFactor*suspect.sent())
+	}
+	if !e.p.suspects.mayTest(health.SuspectFactor * rate) {
+		return nil
+	}
+	_, capacity := e.testReference(ctx, health.SuspectFactor*rate)
+	if capacity < health.SuspectFactor*rate {
+		return nil
+	}
+	return e.exclusion(health.SlowRelay, health.Relaying, rate, capacity)
+}
+
+func (e *examination) exclusion(cause string, scope health.Scope, rate, usual float64) *health.Exclusion {
 	return &health.Exclusion{
 		Member: e.suspect.ID, Scope: string(scope), Cause: cause, Factor: usual / rate,
 		UsualPaceNanos: int64(float64(time.Second) / usual),
 	}
 }
 
-// measureReceiving returns a function that gives the rate at which this node has received blocks since the call.
-func (p *Peers) measureReceiving() func() float64 {
-	received := &p.cfg.Transfer.Stats().ReceivedBlocks
+// testReference returns the rate of test data from the reference, and the total rate at which this node has received
+// blocks meanwhile.
+func (e *examination) testReference(ctx context.Context, wanted float64) (rate, total float64) {
+	e.tested = true
+	received := &e.p.cfg.Transfer.Stats().ReceivedBlocks
 	before := received.Load()
 	start := time.Now()
-	return func() float64 { return float64(received.Load()-before) / time.Since(start).Seconds() }
+	rate, _ = e.p.testLink(ctx, e.reference, wanted)
+	total = rate + float64(received.Load()-before)/max(time.Microsecond, time.Since(start)).Seconds()
+	e.p.suspects.noteLinkRate(total)
+	if e.isSlowRelay() {
+		return total, total
+	}
+	return rate, total
 }
 
-// testLink requests as many generated blocks as arrive in roundTime at the wanted rate. It returns their rate and
-// the time taken, which is at most roundTime.
-func (p *Peers) testLink(ctx context.Context, m Member, wanted float64) (rate float64, took time.Duration) {
+// testLink requests as many generated blocks as arrive in roundTime at the wanted rate. It returns their rate, and
+// whether roundTime was too short for them.
+func (p *Peers) testLink(ctx context.Context, m Member, wanted float64) (rate float64, timedOut bool) {
 	start := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, roundTime)
 	defer cancel()
 	g := p.cfg.Geometry
-	size := max(minTestBlocks, int64(wanted*roundTime.Seconds())+1) * g.BlockBytes
-	var blocks atomic.Int64
+	var left, arrived atomic.Int64
+	left.Store(max(minTestBlocks, int64(wanted*roundTime.Seconds())+1) * g.BlockBytes)
+	count := func(chunk.Block) error {
+		arrived.Add(1)
+		return nil
+	}
 	var streams sync.WaitGroup
-	for left := min(size, maxTestChunks*g.ChunkBytes); left > 0; left -= g.ChunkBytes {
+	for range maxLinkStreams {
 		streams.Go(func() {
-			// A failure shows in the count.
-			_ = p.cfg.Transfer.FetchGenerated(ctx, m.target(), min(left, g.ChunkBytes), func(chunk.Block) error {
-				blocks.Add(1)
-				return nil
-			})
+			for {
+				size := min(g.ChunkBytes, left.Add(-g.ChunkBytes)+g.ChunkBytes)
+				if size <= 0 || p.cfg.Transfer.FetchGenerated(ctx, m.target(), size, count) != nil {
+					return // a failure shows in the rate
+				}
+			}
 		})
 	}
 	streams.Wait()
-	took = max(time.Microsecond, time.Since(start))
-	return float64(blocks.Load()) / took.Seconds(), took
+	return float64(arrived.Load()) / max(time.Microsecond, time.Since(start)).Seconds(), ctx.Err() != nil
+}
+
+// references returns a few healthy members of this node's zone with which to compare a suspect. They depend only on
+// this node and the attempt, so that most tests find an open connection, and a repeated test can use another member.
+func (p *Peers) references(suspect string, attempt int) []Member {
+	var trusted, examined []Member
+	key := p.cfg.Ring.KeyOfName(p.cfg.Self + strings.Repeat("+", attempt%maxWitnesses))
+	for _, id := range p.cfg.Ring.Owners(key, nil) {
+		m, available := p.acquire(id)
+		switch {
+		case !available || id == suspect || id == p.cfg.Self || p.health.Slow.Of(id) != nil:
+		case p.suspects.isExamined(id):
+			examined = append(examined, m)
+		default:
+			trusted = append(trusted, m)
+		}
+	}
+	if len(trusted) == 0 {
+		return examined
+	}
+	return trusted
 }

@@ -184,9 +184,6 @@ func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 	if f.req.Level < levelRoot {
 		delegator = f.req.From
 	}
-	if e := f.p.slowOwner(f.ringOwner(), f.req); e != nil {
-		f.retest(e)
-	}
 	for _, id := range f.owners {
 		if id == f.p.cfg.Self && !f.p.originUnreachable(origin) {
 			break

@@ -14,6 +14,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/peerpb"
 	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 	"github.com/shardwell/shardwell/peer/transfer"
@@ -140,7 +141,7 @@ func (p *Peers) callOwner(ctx context.Context, a chunk.Access, q objstore.Query,
 	if relay != "" {
 		candidates = slices.Concat([]string{relay}, owners)
 	}
-	for _, id := range candidates {
+	for i, id := range candidates {
 		if id == p.cfg.Self {
 			if p.originUnreachable(q.Bucket) {
 				continue
@@ -155,7 +156,9 @@ func (p *Peers) callOwner(ctx context.Context, a chunk.Access, q objstore.Query,
 		if src.standIn {
 			p.stats.Failovers.Add(1)
 		}
+		silence := time.AfterFunc(health.MinTimeout, func() { p.prepareFailover(id, candidates[i+1:]) })
 		err := p.monitoredCall(ctx, src, lookup, do) // a forwarded request keeps its sender's deadline
+		silence.Stop()
 		p.report(ctx, id, err)
 		if err == nil || isFinal(ctx, err) {
 			return err
@@ -168,6 +171,14 @@ func (p *Peers) callOwner(ctx context.Context, a chunk.Access, q objstore.Query,
 		return errOriginOutage
 	}
 	return chunk.ErrNotCached
+}
+
+// prepareFailover starts to check the successors of a member if that is silent. Names have owners in all zones, so a
+// partition cuts off several of them at once.
+func (p *Peers) prepareFailover(id string, successors []string) {
+	if p.health.Member(id).Idle() >= health.MinTimeout {
+		p.health.Prepare(successors, standInTimeout)
+	}
 }
 
 // An originError is an error that a peer received from the origin, possibly some time ago.

@@ -11,7 +11,6 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/shardwell/shardwell/base/backoff"
-	"github.com/shardwell/shardwell/base/hedge"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
@@ -23,15 +22,12 @@ const (
 	// A node runs at most maxExaminations at once, and remembers the results for maxAcquittals suspects.
 	maxExaminations = 16
 	maxAcquittals   = 256
-	// A node may start one examination with test data per second, and test one successor per originTestInterval,
-	// both in bursts of maxTestBurst.
-	originTestInterval = 30 * time.Second
+	// A node may start one examination with test data per second, in bursts of maxTestBurst. A test that needs a
+	// higher rate than the node has ever received is probably futile, and may start only once per futileTestInterval.
+	futileTestInterval = 30 * time.Second
 	maxTestBurst       = 4
 	// maxAcquittalTime bounds the time for which a member that has passed its tests is not examined again.
 	maxAcquittalTime = 8 * time.Second
-	// After maxStrictTime, the test of a recovery accepts weaker evidence, because the workload may never allow
-	// the original test to be repeated.
-	maxStrictTime = 5 * time.Minute
 )
 
 // A kind groups the requests whose times are comparable. The bucket and the identity are set only if the time
@@ -55,13 +51,12 @@ func scopeOf(req chunk.Request) health.Scope {
 
 // suspects decides which members are examined, and limits the tests.
 type suspects struct {
-	linkTests, originTests *rate.Limiter
+	linkTests, futileTests *rate.Limiter
 
-	mu         sync.Mutex
-	examined   map[suspectKey]*examination
-	acquitted  *simplelru.LRU[suspectKey, acquittal]
-	linkRate   float64 // blocks per second that this node received when a test found its link full
-	linkRateAt time.Time
+	mu        sync.Mutex
+	examined  map[suspectKey]*examination
+	acquitted *simplelru.LRU[suspectKey, acquittal]
+	linkRate  float64 // the most blocks per second that this node has received in a test
 }
 
 // A suspectKey is a member in one role. The zero flags stand for the owner of blocks.
@@ -81,24 +76,26 @@ func newSuspects() *suspects {
 	acquitted, _ := simplelru.NewLRU[suspectKey, acquittal](maxAcquittals, nil) // the size is positive
 	return &suspects{
 		linkTests:   rate.NewLimiter(1, maxTestBurst),
-		originTests: rate.NewLimiter(rate.Every(originTestInterval), maxTestBurst),
+		futileTests: rate.NewLimiter(rate.Every(futileTestInterval), maxTestBurst/2),
 		examined:    make(map[suspectKey]*examination),
 		acquitted:   acquitted,
 	}
 }
 
-func (s *suspects) setLinkRate(blocksPerSecond float64) {
+func (s *suspects) noteLinkRate(blocksPerSecond float64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.linkRate = blocksPerSecond
-	s.linkRateAt = time.Now()
+	s.linkRate = max(s.linkRate, blocksPerSecond)
 }
 
-// fillsLink reports whether a recent test has shown that this node cannot receive much faster than the given rate.
-func (s *suspects) fillsLink(blocksPerSecond float64) bool {
+// mayTest reports whether to start a test that has to reach the given rate.
+func (s *suspects) mayTest(blocksPerSecond float64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return time.Since(s.linkRateAt) < maxAcquittalTime && health.SuspectFactor*blocksPerSecond > s.linkRate
+	if blocksPerSecond > s.linkRate {
+		return s.futileTests.Allow()
+	}
+	return s.linkTests.Allow()
 }
 
 // isExamined reports whether a member is under examination as an owner of blocks.
@@ -124,7 +121,7 @@ func (s *suspects) begin(key suspectKey, late *monitor) *examination {
 	if paused || len(s.examined) == maxExaminations {
 		return nil
 	}
-	e := &examination{p: late.p, suspect: late.src.Member, start: time.Now()}
+	e := &examination{p: late.p, suspect: late.src.Member}
 	if time.Since(last.until) < maxAcquittalTime {
 		e.attempt = last.count
 	}
@@ -138,7 +135,7 @@ func (s *suspects) end(key suspectKey, e *examination) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.examined, key)
-	if e.counts {
+	if e.tested {
 		pause := backoff.Exponential(paceInterval, maxAcquittalTime, e.attempt)
 		pace := e.late.Load().compare().Own
 		s.acquitted.Add(key, acquittal{count: e.attempt + 1, until: time.Now().Add(pause), pace: pace})
@@ -147,6 +144,11 @@ func (s *suspects) end(key suspectKey, e *examination) {
 
 // examine has the member of a late request examined in the background, and excluded if it is slow.
 func (p *Peers) examine(late *monitor) {
+	// Background work may be waiting behind other requests, and another zone behind the link to it.
+	self, _ := p.cfg.Members.Lookup(p.cfg.Self)
+	if late.req.Priority > chunk.Readahead || late.src.Zone != self.Zone {
+		return
+	}
 	if p.health.SlowerThan(roundTime / 2) { // the cluster is overloaded, and tests would only add load
 		return
 	}
@@ -186,61 +188,6 @@ func (p *Peers) withoutSlow(owners []string, req chunk.Request) []string {
 // lookupIn returns the request that stands for a lookup in a bucket. It has no blocks and is never sent.
 func lookupIn(b objstore.Bucket, who chunk.Identity) chunk.Request {
 	return chunk.Request{Object: chunk.Object{Origin: b.Origin, Bucket: b.Name}, Access: chunk.Access{Identity: who}}
-}
-
-// retest finds out in the background whether the excluded owner of the fetch has recovered, if that is due.
-func (f *fetch) retest(e *health.Exclusion) {
-	p := f.p
-	m, ok := p.acquire(e.Member)
-	if !ok || m.ID == p.cfg.Self || !p.health.Slow.ClaimRetest(e) {
-		return
-	}
-	p.health.Go(func(ctx context.Context) {
-		if f.hasRecovered(ctx, m, e) {
-			p.health.Slow.Readmit(e)
-			p.cfg.Logger.Info("a slow member has recovered", "peer", m.ID, "address", m.Addr)
-		}
-	})
-}
-
-// hasRecovered repeats the test that a member has failed. A disk or a path to the origin is tested with a copy of
-// the fetch, because blocks from an earlier test would be in memory.
-func (f *fetch) hasRecovered(ctx context.Context, m Member, e *health.Exclusion) bool {
-	usual := time.Duration(max(1, e.UsualPaceNanos))
-	strict := time.Since(time.Unix(0, e.SinceUnixNano)) < maxStrictTime
-	if e.Cause == health.SlowLink {
-		return f.p.linkHasRecovered(ctx, m, 1/usual.Seconds(), strict)
-	}
-	g := f.p.cfg.Geometry
-	req := f.req
-	req.Span = g.ChunkSpan(req.Object.Size, g.ChunkOf(req.Span.First)) // a few blocks would show only the latency
-	req.Access = f.access(ctx)
-	req.OnlyIfCached = strict && e.Cause == health.SlowDisk
-	if current := f.p.paces.Compare(time.Now(), kindOfBlocks(req, false), m.ID).Usual; current > 0 && !strict {
-		usual = current
-	}
-	timeout := hedge.MinDelay + health.SuspectFactor*usual*time.Duration(req.Span.Count)
-	sample, hits := f.p.testBlocks(ctx, m.ID, req, timeout)
-	if strict && hits > 0 && e.Cause == health.SlowOrigin {
-		return false
-	}
-	return !sample.InFlight
-}
-
-// linkHasRecovered reports whether a member repeatedly sends test data nearly as fast as the others did when it was
-// excluded. Unless strict is set, the rate that another member reaches now suffices.
-func (p *Peers) linkHasRecovered(ctx context.Context, m Member, usual float64, strict bool) bool {
-	if reference, ok := p.reference(m.ID, 0); ok && !strict {
-		usual, _ = p.testLink(ctx, reference, usual)
-	}
-	wanted := usual / health.SuspectFactor
-	passed := 0
-	for round := 0; round < 3*ownerRounds && passed < ownerRounds; round++ { // this node's own reads spoil some
-		if got, _ := p.testLink(ctx, m, wanted); got > wanted {
-			passed++
-		}
-	}
-	return passed == ownerRounds
 }
 
 // FetchFromSlow is like [Peers.Fetch] for blocks that the origin has failed to send. It asks only the members that

@@ -34,7 +34,6 @@ type monitor struct {
 	lastStep    time.Time    // used only by the requesting goroutine
 	steps       atomic.Int32 // blocks or responses received
 	hit, missed atomic.Bool  // the member had some of the blocks in its cache, or lacked some
-	available   atomic.Int32 // the requested blocks that the member had at its latest report
 	ended       atomic.Bool
 
 	delivering   atomic.Bool  // this node is storing a block
@@ -237,7 +236,12 @@ func (m *monitor) sample() health.Sample {
 	return health.Sample{Waited: waited, Steps: int(m.steps.Load()), InFlight: !m.ended.Load()}
 }
 
-func (m *monitor) observe() { m.p.paces.Observe(time.Now(), m.kind(), m.src.ID, m.sample()) }
+// observe records the request's pace, and has the member examined if it has been an outlier for long enough.
+func (m *monitor) observe() {
+	if m.p.paces.Observe(time.Now(), m.kind(), m.src.ID, m.sample()) >= paceInterval && m.isOutlier() {
+		m.p.examine(m)
+	}
+}
 
 // compare returns the paces of the member and of the others for requests like this one.
 func (m *monitor) compare() health.Comparison {
@@ -258,14 +262,8 @@ func (m *monitor) checkPace() error {
 	if m.isExcluded() {
 		return errSlowMember
 	}
-	if m.delivering.Load() || m.sample().Waited < paceInterval {
-		return nil
-	}
-	m.observe()
-	// Background work may be waiting behind other requests, and another zone behind the link to it.
-	self, _ := m.p.cfg.Members.Lookup(m.p.cfg.Self)
-	if m.req.Priority <= chunk.Readahead && m.src.Zone == self.Zone && m.isOutlier() {
-		m.p.examine(m)
+	if !m.delivering.Load() && m.sample().Waited >= hedge.MinDelay {
+		m.observe()
 	}
 	return nil
 }
@@ -274,7 +272,7 @@ const (
 	// maxQuiet is the silence after which a member is checked even if its request is not late. A
 	// server that is waiting sends a heartbeat every second.
 	maxQuiet = 2 * time.Second
-	// paceInterval is the time between two looks at a request. A shorter request never makes its member a
-	// suspect, however fast the others are.
+	// paceInterval is the time between two looks at a request. It is also how long an outlier's requests must have
+	// taken in all, however short each of them is, before the member is examined.
 	paceInterval = 200 * time.Millisecond
 )

@@ -136,6 +136,7 @@ func (c *network) openServer(n *Node) (err error) {
 		Limits: transfer.ServerConfig{
 			MaxSentBytesPerSecond: int64(n.cfg.MaxUpload),
 			Receive:               n.writeback.Receive,
+			UploadedBytes:         n.origins.WriteStats().Bytes.Load,
 		},
 		Peers:        c.peers,
 		OriginHealth: n.origins.Health(),

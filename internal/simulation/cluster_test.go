@@ -63,12 +63,12 @@ type options struct {
 	cores        float64 // per node
 	costs        costs
 
-	originRequests int           // --max-origin-requests
-	originLatency  time.Duration // the first byte takes 30 to 100% of this
-	steadyOrigin   bool          // it always takes 100%
-	streamRate     float64       // bytes per second of one origin response
-	originRate     float64       // bytes per second of all; 0 is unlimited
-
+	originRequests    int           // --max-origin-requests
+	originLatency     time.Duration // the first byte takes 30 to 100% of this
+	steadyOrigin      bool          // it always takes 100%
+	slowResponseShare float64       // of the responses have a fortieth of streamRate
+	streamRate        float64       // bytes per second of one origin response
+	originRate        float64       // bytes per second of all; 0 is unlimited
 }
 
 // gpuCluster returns the hardware that Shardwell is designed for. Its cost per byte is an assumption.
@@ -256,7 +256,7 @@ func (c *cluster) putNamed(format string, count int, bytes int64) (objects []chu
 		size := c.scaled(bytes) / blockBytes * blockBytes
 		info := objstore.Info{Key: fmt.Sprintf(format, i+1), ETag: "e", Size: size}
 		c.origin.objects[info.Key] = info
-		objects = append(objects, bucket.Object(info))
+		objects = append(objects, bucketOf(info.Key).Object(info))
 	}
 	return objects
 }

@@ -108,9 +108,11 @@ func TestDatacenter(t *testing.T) {
 		atLeast(t, "dc_first_epoch_utilization", firstEpochScenario(t, opts), 0.95)
 	})
 	t.Run("job_beside_warm", func(t *testing.T) {
-		alone := besideWarmScenario(t, chartNodes(4), 0)
-		beside := besideWarmScenario(t, chartNodes(4), 16*gib)
-		atLeast(t, "dc_job_beside_warm_over_alone", beside/alone, 0.95)
+		alone := besideWarmScenario(t, chartNodes(4), "other", 0)
+		for _, dir := range []string{"other", secondBucketDir} {
+			beside := besideWarmScenario(t, chartNodes(4), dir, 16*gib)
+			atLeast(t, "dc_job_beside_warm_over_alone, "+dir, beside/alone, 0.95)
+		}
 	})
 	t.Run("rebalance_idle", func(t *testing.T) {
 		atLeast(t, "dc_rebalance_link_share", idleRebalanceScenario(t, chartNodes(3), 8*gib), 0.3)
@@ -307,16 +309,16 @@ func firstEpochScenario(t *testing.T, opts options) (utilization float64) {
 	return utilization
 }
 
-// besideWarmScenario returns the utilization of modestJob in its first epoch, while other data is warmed. bytes is
-// the size of that data for each node.
-func besideWarmScenario(t *testing.T, opts options, bytes int64) (utilization float64) {
+// besideWarmScenario returns the utilization of modestJob in its first epoch, while dir is warmed. bytes is
+// the size of its data for each node.
+func besideWarmScenario(t *testing.T, opts options, dir string, bytes int64) (utilization float64) {
 	simulateRow(t, opts, func(c *cluster) {
 		shards := c.putShards("data", modestJob.datasetBytes(len(c.nodes)))
-		other := c.putShards("other", bytes*int64(len(c.nodes)))
+		other := c.putShards(dir, bytes*int64(len(c.nodes)))
 		ctx, cancel := context.WithCancel(c.t.Context())
 		defer cancel()
 		if bytes > 0 {
-			go c.nodes[0].loaders.warmUp(ctx, "other") // the result is checked below
+			go c.nodes[0].loaders.warmUp(ctx, dir) // the result is checked below
 		}
 		shares := c.sampleLinkShare(len(c.nodes), func() int64 { return c.storedBytes(c.nodes, other) })
 		utilization = modestJob.run(c, c.nodes, shards)
@@ -391,7 +393,7 @@ func (c *cluster) grow() *node {
 // warmUp loads a directory as the command warm does.
 func (l *loaders) warmUp(ctx context.Context, dir string) error {
 	var last *warm.Status
-	target := &warm.Target{Sources: []string{"s3://" + bucket.Name + "/" + dir + "/"}}
+	target := &warm.Target{Sources: []string{"s3://" + bucketOf(dir).Name + "/" + dir + "/"}}
 	err := l.warm.Apply(ctx, warm.Load, target, func(s *warm.Status) error {
 		last = s
 		return nil

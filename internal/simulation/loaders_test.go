@@ -53,7 +53,7 @@ func newLoaders(n *node) *loaders {
 	l.warm = warm.New(warm.Config{
 		Endpoint: n.endpoint, Members: l.members, Policy: l.policy, Pull: puller, Logger: n.log,
 		Metadata: objstore.MetadataAs(n.metadata, nodeIdentity),
-		Locate:   func(u config.URI) (objstore.Bucket, string, error) { return bucket, u.Prefix, nil },
+		Locate:   func(u config.URI) (objstore.Bucket, string, error) { return bucketOf(u.Prefix), u.Prefix, nil },
 	})
 	return l
 }

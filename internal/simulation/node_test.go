@@ -52,7 +52,8 @@ type node struct {
 	overlay    *replicated.Overlay
 	loaders    *loaders // nil without options.loaders
 
-	lacksCredentials atomic.Bool // for the origin
+	lacksCredentials atomic.Bool  // for the origin
+	uploaded         atomic.Int64 // simulated bytes
 }
 
 func newNode(c *cluster, index int, v view) *node {
@@ -137,6 +138,7 @@ func (n *node) build() {
 	n.server, err = peer.NewServer(peer.ServerConfig{
 		Self: n.id, Geometry: g, Blocks: n.cache, Metadata: n.metadata, Members: n.view.members,
 		Peers: n.peers, Stats: n.peers.Stats(), Transfer: &n.transfer, Logger: n.log, Control: n.endpoint,
+		Limits: transfer.ServerConfig{UploadedBytes: n.uploaded.Load},
 	})
 	c.check(err)
 }
@@ -197,9 +199,9 @@ func (n *node) awaitMount() {
 }
 
 // Open implements [objstore.Origins].
-func (n *node) Open(_ context.Context, _ objstore.Bucket, a chunk.Access) (objstore.Store, error) {
+func (n *node) Open(_ context.Context, b objstore.Bucket, a chunk.Access) (objstore.Store, error) {
 	if n.lacksCredentials.Load() || a.Identity == chunk.NoIdentity {
 		return nil, objstore.ErrCredentials
 	}
-	return n.origins.Wrap(store{n}, bucket, "", nil), nil
+	return n.origins.Wrap(store{n}, b, "", nil), nil
 }

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -84,15 +85,26 @@ type shardJob struct {
 	c      *cluster
 	ranks  []*node
 	cached bool
+	bytes  int64          // of a shard; 0 for stepBytes at 200 Mbit/s
 	shards []chunk.Object // read so far
+}
+
+func (j *shardJob) shardBytes() int64 { return cmp.Or(j.bytes, stepBytes) }
+
+// stepTime makes a rank read at a fifth of its link.
+func (j *shardJob) stepTime() time.Duration {
+	if j.bytes == 0 {
+		return stepTime
+	}
+	return time.Duration(5 * float64(j.bytes) / j.c.linkRate * float64(time.Second))
 }
 
 // run performs the steps that take d without waits. It returns their relative speed and the longest read.
 func (j *shardJob) run(d time.Duration) (speed float64, longest time.Duration) {
 	start := time.Now()
-	steps := d / stepTime
+	steps := d / j.stepTime()
 	for range steps {
-		shards := j.c.put(fmt.Sprint("step", len(j.shards)), len(j.ranks), stepBytes)
+		shards := j.c.put(fmt.Sprint("step", len(j.shards)), len(j.ranks), j.shardBytes())
 		j.shards = append(j.shards, shards...)
 		if j.cached {
 			j.c.preload(shards...)
@@ -101,9 +113,9 @@ func (j *shardJob) run(d time.Duration) (speed float64, longest time.Duration) {
 			return n.readFiles(shards[slices.Index(j.ranks, n):][:1])
 		}))
 		longest = max(longest, took)
-		time.Sleep(stepTime - took)
+		time.Sleep(j.stepTime() - took)
 	}
-	return float64(steps*stepTime) / float64(time.Since(start)), longest
+	return float64(steps*j.stepTime()) / float64(time.Since(start)), longest
 }
 
 // extraBlocks returns what the origin has sent beyond the needs of a healthy cluster.

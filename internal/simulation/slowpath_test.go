@@ -35,8 +35,8 @@ func TestBusyOwnerCausesFewExtraDownloads(t *testing.T) {
 		simulate(t, shardCluster(4, 10_000), func(c *cluster) { copies += readBurstFromOneOwner(c, func() {}) / runs })
 	}
 	t.Logf("the origin sent %.3f copies on average", copies)
-	if copies > 1.03 {
-		t.Error("want at most 1.03")
+	if copies > 1.04 { // the run lasts 8 s, of which one pair of tests takes 3%
+		t.Error("want at most 1.04")
 	}
 }
 

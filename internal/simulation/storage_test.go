@@ -23,6 +23,16 @@ import (
 
 var bucket = objstore.Bucket{Origin: "https://s3.example.com", Name: "b"}
 
+// secondBucketDir is the only directory that is not in bucket.
+const secondBucketDir = "second"
+
+func bucketOf(key string) objstore.Bucket {
+	if strings.HasPrefix(key, secondBucketDir) {
+		return objstore.Bucket{Origin: bucket.Origin, Name: "second"}
+	}
+	return bucket
+}
+
 // pattern supplies the contents of all objects, which therefore take no memory.
 var pattern = objstoretest.Bytes(1, 1<<20+blockBytes)
 
@@ -43,8 +53,7 @@ type origin struct {
 	uplink resource
 	// sent counts blocks. redundant counts those among them that a live node already held.
 	sent, redundant atomic.Int64
-	blocks          sync.Map    // set of the blockIDs sent
-	nextIsSlow      atomic.Bool // the next response has a fortieth of the usual rate
+	blocks          sync.Map // set of the blockIDs sent
 
 	mu      sync.Mutex
 	objects map[string]objstore.Info
@@ -105,8 +114,8 @@ func (s store) Get(ctx context.Context, key, _ string, off, n int64) (io.ReadClo
 		return nil, err
 	}
 	span := s.node.c.geometry.SpanOf(info.Size, off, n)
-	b := &body{ctx: ctx, node: s.node, object: bucket.Object(info), span: span, rate: s.node.c.streamRate}
-	if s.node.c.origin.nextIsSlow.Swap(false) {
+	b := &body{ctx: ctx, node: s.node, object: bucketOf(key).Object(info), span: span, rate: s.node.c.streamRate}
+	if rand.Float64() < s.node.c.slowResponseShare {
 		b.rate /= 40
 	}
 	return io.NopCloser(b), nil
@@ -127,13 +136,28 @@ func (b *body) Read(p []byte) (int, error) {
 		if b.span.Count == 0 {
 			return 0, io.EOF
 		}
-		if err := b.receiveBlock(); err != nil {
+		if err := b.awaitBlock(); err != nil {
 			return 0, err
 		}
 	}
 	n := copy(p, b.rest)
 	b.rest = b.rest[n:]
 	return n, nil
+}
+
+// awaitBlock ends at the request's deadline, as a real connection would, although the block still uses the links.
+func (b *body) awaitBlock() error {
+	if _, ok := b.ctx.Deadline(); !ok {
+		return b.receiveBlock()
+	}
+	result := make(chan error, 1)
+	go func() { result <- b.receiveBlock() }()
+	select {
+	case err := <-result:
+		return err
+	case <-b.ctx.Done():
+		return b.ctx.Err()
+	}
 }
 
 func (b *body) receiveBlock() error {

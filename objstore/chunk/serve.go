@@ -3,6 +3,8 @@ package chunk
 import (
 	"context"
 	"os"
+
+	"github.com/shardwell/shardwell/base/meter"
 )
 
 // A BlockRef refers to a stored block, either in a file or in memory.
@@ -10,8 +12,9 @@ type BlockRef struct {
 	Index   uint32
 	CRC     uint32
 	Len     int
-	File    *os.File // nil if the block is in Data
-	Offset  int64    // position of the block in File
+	File    *os.File     // nil if the block is in Data
+	Offset  int64        // position of the block in File
+	Reads   *meter.Meter // times the reads of File; may be nil
 	Data    []byte
 	Hit     bool // the server had the block when the request arrived
 	Charged bool // its length counts toward the requester's Request.Cost

@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/golang-lru/v2/simplelru"
-
-	"github.com/shardwell/shardwell/base/hedge"
 )
 
 // SuspectFactor is how many times as long as the others a member must take to count as slow.
@@ -21,8 +19,6 @@ const (
 	paceTTL        = time.Minute
 	// paceWeight is the inverse weight of a new sample, so that one late request among many changes little.
 	paceWeight = 4
-	// minSlowStreak slow requests in a row are unlikely to be chance, even if an origin delays a third of them.
-	minSlowStreak = 8
 )
 
 // A Sample describes a request that has ended or is still in flight.
@@ -48,11 +44,10 @@ type Paces[K comparable] struct {
 }
 
 type memberPace struct {
-	id         string
-	pace       time.Duration
-	at         time.Time
-	slowStreak int       // how many of the latest completed requests were slow
-	streakAt   time.Time // when the last of those ended
+	id      string
+	pace    time.Duration
+	at      time.Time
+	slowFor time.Duration // sum over the completed requests since the member became an outlier
 }
 
 // recent returns the unexpired paces of a kind. The caller holds p.mu.
@@ -67,8 +62,9 @@ func (p *Paces[K]) recent(now time.Time, kind K) []memberPace {
 	return paces
 }
 
-// Observe records a sample of a request to a member.
-func (p *Paces[K]) Observe(now time.Time, kind K, id string, s Sample) {
+// Observe records a sample of a request to a member. It returns the sum of the member's request times since its pace
+// became [SuspectFactor] times the usual one, or 0 if it is not that slow.
+func (p *Paces[K]) Observe(now time.Time, kind K, id string, s Sample) (slowFor time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	paces := p.recent(now, kind)
@@ -79,20 +75,21 @@ func (p *Paces[K]) Observe(now time.Time, kind K, id string, s Sample) {
 			next.pace = max(next.pace, before.pace)
 		}
 		next.pace = before.pace + (next.pace-before.pace)/paceWeight
-		next.slowStreak = before.slowStreak
-		next.streakAt = before.streakAt
+		next.slowFor = before.slowFor
 		paces = slices.Delete(paces, i, i+1)
 	}
 	switch {
+	case next.pace < SuspectFactor*usualPace(paces, id):
+		next.slowFor = 0
 	case s.InFlight:
-	case s.Waited <= hedge.MinDelay || s.Pace() < SuspectFactor*usualPace(paces, id):
-		next.slowStreak = 0
-	case now.Sub(next.streakAt) >= s.Waited: // concurrent requests count once, because one burst delays them all
-		next.slowStreak++
-		next.streakAt = now
+		slowFor = next.slowFor + s.Waited
+	default:
+		next.slowFor += s.Waited
+		slowFor = next.slowFor
 	}
 	paces = paces[max(0, len(paces)+1-maxPaceMembers):]
 	p.kinds.Add(kind, append(paces, next))
+	return slowFor
 }
 
 // A Comparison sets a member against the others. A pace is zero if there is no recent sample for it.
@@ -101,8 +98,6 @@ type Comparison struct {
 	// Usual is the lower median of the other members' paces. Each member counts once, however many requests
 	// it has served.
 	Usual time.Duration
-	// AlwaysSlow reports that all recent requests were slower by [SuspectFactor], at least eight one after another.
-	AlwaysSlow bool
 }
 
 // Compare returns how a member compares with the others for one kind of request.
@@ -113,7 +108,6 @@ func (p *Paces[K]) Compare(now time.Time, kind K, id string) Comparison {
 	c := Comparison{Usual: usualPace(paces, id)}
 	if i := slices.IndexFunc(paces, func(m memberPace) bool { return m.id == id }); i >= 0 {
 		c.Own = paces[i].pace
-		c.AlwaysSlow = paces[i].slowStreak >= minSlowStreak
 	}
 	return c
 }

@@ -105,6 +105,20 @@ func (t *Table) Confirm(ctx context.Context, ids []string) {
 	}
 }
 
+// Prepare starts the checks of members that the caller may need next, and does not wait for them. If they are
+// unresponsive too, their timeouts then run at the same time. In a busy cluster it does nothing.
+func (t *Table) Prepare(ids []string, floor time.Duration) {
+	if t.Busy() {
+		return
+	}
+	for _, id := range ids {
+		m := t.Member(id)
+		if m.Idle() >= MinTimeout {
+			t.startJudge(m, floor)
+		}
+	}
+}
+
 // startJudge returns a channel that is closed when m has been heard from or is unresponsive.
 func (t *Table) startJudge(m *Member, floor time.Duration) <-chan struct{} {
 	t.mu.Lock()

@@ -18,12 +18,11 @@ import (
 )
 
 const (
-	// An excluded member is tested every minRetest. Each relapse doubles that, up to maxRetest.
-	minRetest = 10 * time.Second
-	maxRetest = 5 * time.Minute
-	// slowTTL ends an exclusion that nobody tests, because nobody reads the member's chunks. A new exclusion
-	// within slowTTL of the end of the previous one is a relapse.
-	slowTTL = 10 * time.Minute
+	// An exclusion lasts minSlowTime, and each relapse quadruples that, up to maxSlowTime. A new exclusion within
+	// relapseTime of the end of the previous one is a relapse.
+	minSlowTime = 20 * time.Second
+	maxSlowTime = 10 * time.Minute
+	relapseTime = time.Minute
 	// detectionTime is about the longest time for which a slow owner delays a broadcast before it is excluded.
 	detectionTime = 5 * time.Second
 	// maxSlowEntries bounds the table. Tenants can cause entries for an origin, so those may use only half.
@@ -47,7 +46,7 @@ func OriginScope(b objstore.Bucket, who chunk.Identity) Scope {
 // The causes of an [Exclusion].
 const (
 	SlowLink   = "link"   // the member is slow to send anything, for lack of bandwidth or CPU
-	SlowDisk   = "disk"   // it is slow to send cached blocks
+	SlowDisk   = "disk"   // it is slow to read or write cached blocks
 	SlowOrigin = "origin" // it is slow to fetch blocks from the origin
 	SlowRelay  = "relay"  // it is slow to forward blocks
 )
@@ -172,16 +171,13 @@ func (s *SlowMembers) Exclude(e *Exclusion) bool {
 		return false
 	}
 	e.SinceUnixNano = time.Now().UnixNano()
-	if previous := s.shared.Get(keyOf(e)); time.Since(previous.Expires) < slowTTL {
+	if previous := s.shared.Get(keyOf(e)); time.Since(previous.Expires) < relapseTime {
 		e.Relapses = previous.Value.Relapses + 1
-	}
-	if e.Cause == SlowRelay { // only a broadcast can test a relay
-		return s.set(e, backoff.Exponential(bypassTime, slowTTL, int(e.Relapses)))
 	}
 	if Scope(e.Scope) == AllReads {
 		s.readmitRecentRelays()
 	}
-	return s.set(e, slowTTL)
+	return s.set(e, backoff.Exponential(minSlowTime, maxSlowTime, 2*int(e.Relapses)))
 }
 
 // readmitRecentRelays ends the exclusions of relays that may only have been waiting for a slow owner. The caller
@@ -217,22 +213,4 @@ func (s *SlowMembers) Of(id string) *Exclusion {
 		}
 	}
 	return nil
-}
-
-// ClaimRetest reports whether the caller should test now whether the member of e has recovered. If so, it renews
-// e, which keeps other nodes from testing too.
-func (s *SlowMembers) ClaimRetest(e *Exclusion) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	current := s.shared.Get(keyOf(e))
-	age := current.TTL - time.Until(current.Expires)
-	due := age >= backoff.Exponential(minRetest, maxRetest, int(e.Relapses))
-	return due && current.Live(time.Now()) && s.set(current.Value, slowTTL)
-}
-
-// Readmit ends an exclusion.
-func (s *SlowMembers) Readmit(e *Exclusion) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.set(e, 0)
 }

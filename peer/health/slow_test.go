@@ -37,18 +37,22 @@ func TestPacesCompareOneKind(t *testing.T) {
 	}
 }
 
-func TestOneSlowBurstIsNoStreak(t *testing.T) {
-	for _, gap := range []time.Duration{time.Millisecond, time.Second} {
-		var p Paces[string]
-		now := time.Unix(0, 0)
-		p.Observe(now, "kind", "other", Sample{Waited: time.Millisecond, Steps: 1})
-		for range 20 {
-			now = now.Add(gap)
-			p.Observe(now, "kind", "slow", Sample{Waited: time.Second, Steps: 1})
+// On a fast link no single request is late, so their times add up.
+func TestShortRequestsOfAnOutlierAddUp(t *testing.T) {
+	var p Paces[string]
+	now := time.Unix(0, 0)
+	observe := func(id string, count int, waited time.Duration) (slowFor time.Duration) {
+		for range count {
+			slowFor = p.Observe(now, "kind", id, Sample{Waited: waited, Steps: 32})
 		}
-		if got := p.Compare(now, "kind", "slow").AlwaysSlow; got != (gap == time.Second) {
-			t.Errorf("requests of 1 s that end %v apart: AlwaysSlow = %v", gap, got)
-		}
+		return slowFor
+	}
+	observe("other", 1, time.Millisecond)
+	if got := observe("slow", 30, 10*time.Millisecond); got != 300*time.Millisecond {
+		t.Errorf("slow for %v, want 300ms", got)
+	}
+	if got := observe("slow", 30, time.Millisecond); got != 0 {
+		t.Errorf("slow for %v after the recovery", got)
 	}
 }
 
@@ -113,19 +117,16 @@ func TestOneTenantExcludesNobodyForOthers(t *testing.T) {
 	})
 }
 
-func TestRelapsesDelayTheRetest(t *testing.T) {
+func TestRelapsesLengthenTheExclusion(t *testing.T) {
 	withSlowMembers(t, 3, func(tables []SlowMembers) {
-		for relapses := range 4 {
-			e := &Exclusion{Member: "0", Scope: string(AllReads)}
-			tables[0].Exclude(e)
-			for i, wait := range []time.Duration{minRetest<<relapses - time.Second, 2 * time.Second, time.Second} {
-				time.Sleep(wait)
-				if got := tables[i].ClaimRetest(e); got != (i == 1) {
-					t.Errorf("after %d relapses, claim %d = %v", relapses, i, got)
-				}
+		for _, seconds := range []time.Duration{20, 80, 320, 600, 600} {
+			tables[0].Exclude(&Exclusion{Member: "0", Scope: string(AllReads)})
+			time.Sleep(seconds*time.Second - time.Second)
+			before := tables[1].Of("0")
+			time.Sleep(2 * time.Second)
+			if after := tables[1].Of("0"); before == nil || after != nil {
+				t.Errorf("got %v and then %v, want an exclusion of %d s", before, after, seconds)
 			}
-			tables[1].Readmit(e)
-			time.Sleep(time.Second)
 		}
 	})
 }

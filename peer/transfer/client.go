@@ -336,34 +336,6 @@ func (c *Client) Promote(ctx context.Context, to Target, req chunk.Request) erro
 	return err
 }
 
-// Progress is a member's response to a probe.
-type Progress struct {
-	CachedBlocks             int   // within the probed span
-	SentBytes, ReceivedBytes int64 // cumulative, for all objects and peers
-	GeneratedBytes           int64 // see [Stats]
-	OriginBytes              int64 // received from origins
-	OriginResponses          int64 // that the member is receiving now
-	SmallRequests            int64 // see [Stats]
-}
-
-// Probe returns a member's progress on the blocks of req, if any. It fails like [Client.Promote], or with
-// [ErrMalformed] for an invalid response.
-func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (p Progress, err error) {
-	if req.Span.Count == 0 {
-		req = c.generated(1)
-	}
-	h, err := c.callForSpan(ctx, to, http.MethodGet, probePath, req)
-	if err != nil {
-		return p, err
-	}
-	if _, err := fmt.Sscan(h.Get(headerProgress), &p.CachedBlocks, &p.SentBytes, &p.ReceivedBytes); err != nil {
-		return p, fmt.Errorf("%w: header %s: %w", ErrMalformed, headerProgress, err)
-	}
-	// This header is optional.
-	_, _ = fmt.Sscan(h.Get(headerLoad), &p.GeneratedBytes, &p.OriginBytes, &p.OriginResponses, &p.SmallRequests)
-	return p, nil
-}
-
 func (c *Client) callForSpan(
 	ctx context.Context, to Target, method, prefix string, req chunk.Request,
 ) (http.Header, error) {

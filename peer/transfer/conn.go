@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/meter"
 	"github.com/shardwell/shardwell/base/tlsbatch"
 	"github.com/shardwell/shardwell/peer/connlimit"
 )
@@ -109,7 +110,8 @@ type fileFrame struct {
 	file  *os.File
 	off   int64
 	n     int64
-	bySys int64 // payload bytes sent with sendfile
+	reads *meter.Meter // see chunk.BlockRef
+	bySys int64        // payload bytes sent with sendfile
 }
 
 // Read copies the frame when sendfile cannot be used.
@@ -126,7 +128,9 @@ func (f *fileFrame) Read(p []byte) (int, error) {
 	if int64(len(p)) > f.n {
 		p = p[:f.n]
 	}
+	f.reads.Begin()
 	n, err := f.file.ReadAt(p, f.off)
+	f.reads.End(0)
 	f.off += int64(n)
 	f.n -= int64(n)
 	if err == io.EOF && n < len(p) {
@@ -157,7 +161,7 @@ func (c *serverConn) sendFrame(f *fileFrame) (written int64, err error) {
 	err = file.Control(func(fd uintptr) {
 		for f.n > 0 && sendErr == nil {
 			var n int
-			n, sendErr = c.sendFile(int(fd), &f.off, f.n)
+			n, sendErr = c.sendFile(int(fd), f)
 			f.n -= int64(n)
 			f.bySys += int64(n)
 			written += int64(n)
@@ -197,13 +201,15 @@ func (c *serverConn) writeMore(p []byte) (n int, err error) {
 	return max(n, 0), err
 }
 
-// sendFile sends up to n bytes of file from *off and advances *off. It waits for socket buffer
-// space until the write deadline.
-func (c *serverConn) sendFile(file int, off *int64, n int64) (sent int, err error) {
+// sendFile sends a part of the payload of f from the descriptor of its file, and advances f.off. It waits for socket
+// buffer space until the write deadline.
+func (c *serverConn) sendFile(file int, f *fileFrame) (sent int, err error) {
 	const maxCall = 1 << 30 // sendfile transfers less than 2 GiB per call
 	werr := c.raw.Write(func(fd uintptr) bool {
 		for {
-			sent, err = unix.Sendfile(int(fd), file, off, int(min(n, maxCall)))
+			f.reads.Begin() // the socket does not block, so the call waits only for the disk
+			sent, err = unix.Sendfile(int(fd), file, &f.off, int(min(f.n, maxCall)))
+			f.reads.End(0)
 			if err != unix.EINTR {
 				return err != unix.EAGAIN
 			}

@@ -8,8 +8,8 @@
 // # Protocol
 //
 //	GET  /v1/blocks/{object}/{first}-{last}   200 with frames, or 421 to redirect to the relay tree
-//	GET  /v1/probe/{object}/{first}-{last}    204 with the server's Progress in a header
-//	POST /v1/origin/{object}/{first}-{last}   204 after a test download of these blocks
+//	GET  /v1/probe/{object}/{first}-{last}    204 with the server's Report in a header
+//	POST /v1/origin/{object}/{first}-{last}   204 with the rate of test downloads in a header
 //	POST /v1/promote/{object}/{first}-{last}  204; a reader is now waiting for these blocks
 //	POST /v1/suspect/{object}/{block}-{block} 204; the block failed its checksum on arrival
 //	GET  /v1/ping                             204

@@ -27,6 +27,8 @@ const (
 	headerTimeout      = "Shardwell-Progress-Timeout" // milliseconds; 0 if unset
 	headerUnresponsive = "Shardwell-Unresponsive"     // comma-separated member IDs
 	headerCost         = "Shardwell-Cost"             // present if the client accepts flagCharged
+	headerStreams      = "Shardwell-Streams"          // downloads in a test of the origin; 1 if absent
+	headerSuspect      = "Shardwell-Suspect"          // present if that test counts toward the server's limit
 	headerIdentity     = "Shardwell-Identity"
 	headerPresignedURL = "Shardwell-Presigned-Url" // secret
 )
@@ -36,8 +38,9 @@ const (
 	headerTarget     = "Shardwell-Target" // echoes the request path
 	headerError      = "Shardwell-Error"  // error class
 	headerBlockCount = "Shardwell-Block-Count"
-	headerProgress   = "Shardwell-Progress" // the counts of Progress, separated by spaces
-	headerLoad       = "Shardwell-Load"     // the last four counts of Progress
+	headerProgress   = "Shardwell-Progress" // the parts of a Report that version 0.3 reads
+	headerLoad       = "Shardwell-Load"     // likewise
+	headerResult     = "Shardwell-Result"   // a Report, or the rate of a test, as JSON
 )
 
 const (

@@ -154,7 +154,7 @@ func (r *response) sendFrame(p chunk.BlockRef) error {
 		}
 		st.CopiedBytes.Add(int64(p.Len))
 	} else {
-		r.frame = fileFrame{head: r.head, file: p.File, off: p.Offset, n: int64(p.Len)}
+		r.frame = fileFrame{head: r.head, file: p.File, off: p.Offset, n: int64(p.Len), reads: p.Reads}
 		if err := r.sendFile(); err != nil {
 			return err
 		}

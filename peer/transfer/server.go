@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/shardwell/shardwell/base/meter"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -48,6 +49,9 @@ type ServerConfig struct {
 	// Receive, if not nil, is called for each push.
 	Receive Receiver
 
+	// UploadedBytes, if not nil, returns the bytes that the node has sent to origins.
+	UploadedBytes func() int64
+
 	// MaxStreams limits concurrent block responses; further requests fail with [ErrBusy]. The
 	// default is three quarters of the port's connections, which leaves room for probes.
 	MaxStreams int
@@ -65,6 +69,10 @@ type Server struct {
 	cfg     ServerConfig
 	streams chan struct{} // semaphore for MaxStreams
 	rate    *rate.Limiter // nil if unlimited
+
+	started     time.Time
+	sending     meter.Meter
+	originTests *rate.Limiter
 }
 
 // NewServer returns a Server for cfg.
@@ -73,7 +81,8 @@ func NewServer(cfg ServerConfig) *Server {
 	cfg.HeartbeatInterval = cmp.Or(cfg.HeartbeatInterval, time.Second)
 	cfg.Stats = cmp.Or(cfg.Stats, new(Stats))
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	s := &Server{cfg: cfg, streams: make(chan struct{}, cfg.MaxStreams)}
+	s := &Server{cfg: cfg, streams: make(chan struct{}, cfg.MaxStreams), started: time.Now()}
+	s.originTests = rate.NewLimiter(rate.Every(originTestInterval), 1)
 	if cfg.MaxSentBytesPerSecond > 0 {
 		s.rate = rate.NewLimiter(rate.Limit(cfg.MaxSentBytesPerSecond), int(cfg.Geometry.BlockBytes))
 	}
@@ -126,9 +135,9 @@ func (s *Server) dispatch(resp *response, r *http.Request) error {
 		s.serveBlocks(r.Context(), resp, req)
 		return nil
 	case http.MethodGet + probePath:
-		s.reportProgress(resp.w.Header(), req)
+		s.report(resp.w.Header(), req.Request)
 	case http.MethodPost + originPath:
-		if err := s.testOrigin(r.Context(), req.Request); err != nil {
+		if err := s.testOrigin(r, req.Request, resp.w.Header()); err != nil {
 			resp.fail(err)
 			return nil
 		}
@@ -144,21 +153,6 @@ func (s *Server) dispatch(resp *response, r *http.Request) error {
 	}
 	resp.begin(http.StatusNoContent, nil)
 	return nil
-}
-
-// reportProgress sets the headers from which [Client.Probe] reads a [Progress].
-func (s *Server) reportProgress(h http.Header, req Request) {
-	var cached uint32
-	if req.Object.Origin != generatedOrigin {
-		cached = s.cfg.Blocks.CachedBlocks(req.Object, req.ID, req.Span)
-	}
-	var originBytes, responses int64
-	if cache, ok := s.cfg.Blocks.(originReader); ok {
-		originBytes, responses = cache.OriginProgress()
-	}
-	stats := s.cfg.Stats
-	h.Set(headerProgress, fmt.Sprint(cached, stats.SentBytes.Load(), stats.ReceivedBytes.Load()))
-	h.Set(headerLoad, fmt.Sprint(stats.GeneratedBytes.Load(), originBytes, responses, stats.SmallRequests.Load()))
 }
 
 func (s *Server) serveBlocks(ctx context.Context, resp *response, req Request) {
@@ -230,6 +224,8 @@ func (s *Server) sendBlocks(ctx context.Context, resp *response, req Request) (e
 		if admission != nil && admission.Revoked() {
 			return new(RedirectError)
 		}
+		s.sending.Begin()
+		defer s.sending.End(1)
 		if s.rate != nil {
 			if err := s.rate.WaitN(ctx, b.Len); err != nil {
 				return fmt.Errorf("wait for upload rate limit: %w", err)

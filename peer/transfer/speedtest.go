@@ -2,9 +2,16 @@ package transfer
 
 import (
 	"context"
+	"encoding/json"
+	"fmt"
 	"net/http"
+	"strconv"
+	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/base/meter"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -44,29 +51,126 @@ func (s *Server) serveSpan(ctx context.Context, req chunk.Request, send func(chu
 	return nil
 }
 
-// maxOriginTestTime limits the download for [Client.TestOrigin].
-const maxOriginTestTime = 2 * time.Second
+// A Report holds a member's totals since its start.
+type Report struct {
+	Uptime          time.Duration
+	CachedBlocks    int     // within the probed span
+	SentBytes       int64   // with test data and uploads
+	ReceivedBytes   int64   // from members and origins
+	OriginBytes     int64   // part of ReceivedBytes
+	OriginResponses int64   // that the member is receiving now
+	RatePerDownload float64 // blocks per second of its recently completed responses; 0 if there were none
+	SmallRequests   int64   // see [Stats]
 
-// TestOrigin has a member download the blocks of req with a new origin request, and discard them. It returns when
-// that download has ended. It fails like [Client.Promote], and also if the download fails or takes more than 2 s.
-func (c *Client) TestOrigin(ctx context.Context, to Target, req chunk.Request) error {
-	r := Request{Request: req}
-	_, err := c.call(ctx, to, http.MethodPost, r.target(originPath), c.headers(to, r))
-	return err
+	Sending, DiskReads, DiskWrites meter.Reading
 }
 
-// An originReader is a [chunk.BlockServer] that reads origins.
-type originReader interface {
-	OriginProgress() (bytes, responses int64)
-	TestOrigin(context.Context, chunk.Request) error
-}
-
-func (s *Server) testOrigin(ctx context.Context, req chunk.Request) error {
-	ctx, cancel := context.WithTimeout(ctx, maxOriginTestTime)
-	defer cancel()
-	cache, ok := s.cfg.Blocks.(originReader)
-	if !ok {
-		return invalid("this node makes no test downloads")
+// Probe returns a member's report, which refers to the blocks of req if there are any. It fails like [Client.Promote],
+// or with [ErrMalformed] if the response has no report, as in version 0.3.
+func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (r Report, err error) {
+	if req.Span.Count == 0 {
+		req = c.generated(1)
 	}
-	return cache.TestOrigin(ctx, req)
+	h, err := c.callForSpan(ctx, to, http.MethodGet, probePath, req)
+	if err != nil {
+		return r, err
+	}
+	err = parseResult(h, &r)
+	return r, err
+}
+
+// An originReader is a [chunk.BlockServer] that reads origins and disks.
+type originReader interface {
+	OriginProgress() (bytes, responses int64, recentRate float64)
+	DiskProgress() (reads, writes meter.Reading)
+	TestOrigin(ctx context.Context, req chunk.Request, blocks *atomic.Int64) error
+}
+
+func (s *Server) report(h http.Header, req chunk.Request) {
+	stats := s.cfg.Stats
+	r := Report{
+		Uptime: time.Since(s.started), SentBytes: stats.SentBytes.Load() + stats.GeneratedBytes.Load(),
+		SmallRequests: stats.SmallRequests.Load(), Sending: s.sending.Read(),
+	}
+	if cache, ok := s.cfg.Blocks.(originReader); ok {
+		r.OriginBytes, r.OriginResponses, r.RatePerDownload = cache.OriginProgress()
+		r.DiskReads, r.DiskWrites = cache.DiskProgress()
+	}
+	if s.cfg.UploadedBytes != nil {
+		r.SentBytes += s.cfg.UploadedBytes()
+	}
+	r.ReceivedBytes = stats.ReceivedBytes.Load() + r.OriginBytes
+	if req.Object.Origin != generatedOrigin {
+		r.CachedBlocks = int(s.cfg.Blocks.CachedBlocks(req.Object, req.ID, req.Span))
+	}
+	h.Set(headerProgress, fmt.Sprint(r.CachedBlocks, stats.SentBytes.Load(), stats.ReceivedBytes.Load()))
+	h.Set(headerLoad, fmt.Sprint(stats.GeneratedBytes.Load(), r.OriginBytes, r.OriginResponses, r.SmallRequests))
+	setResult(h, r)
+}
+
+const (
+	// OriginTestTime limits a test of the origin. It is several times the latency of an object store.
+	OriginTestTime = 400 * time.Millisecond
+	// MaxOriginTestStreams downloads fill 100 Gbit/s.
+	MaxOriginTestStreams = 256
+	// A suspect runs at most one test per originTestInterval, however many readers ask.
+	originTestInterval = 15 * time.Second
+)
+
+// TestOrigin has a member download the blocks of req several times at once, and discard them. It returns their total
+// rate in blocks per second. It fails like [Client.Probe], with the origin's error, or with [ErrBusy] if isSuspect is set
+// and the member has recently been tested as a suspect.
+func (c *Client) TestOrigin(
+	ctx context.Context, to Target, req chunk.Request, streams int, isSuspect bool,
+) (rate float64, err error) {
+	r := Request{Request: req}
+	h := c.headers(to, r)
+	h.Set(headerStreams, strconv.Itoa(streams))
+	if isSuspect {
+		h.Set(headerSuspect, "1")
+	}
+	h, err = c.call(ctx, to, http.MethodPost, r.target(originPath), h)
+	if err != nil {
+		return 0, err
+	}
+	err = parseResult(h, &rate)
+	return rate, err
+}
+
+func (s *Server) testOrigin(r *http.Request, req chunk.Request, result http.Header) error {
+	cache, ok := s.cfg.Blocks.(originReader)
+	if !ok || r.Header.Get(headerSuspect) != "" && !s.originTests.Allow() {
+		return ErrBusy
+	}
+	streams, ok := parseNumber(r.Header.Get(headerStreams), MaxOriginTestStreams)
+	if !ok {
+		streams = 1
+	}
+	start := time.Now()
+	ctx, cancel := context.WithTimeout(r.Context(), OriginTestTime)
+	defer cancel()
+	var blocks atomic.Int64
+	var downloads errgroup.Group
+	for range streams {
+		downloads.Go(func() error { return cache.TestOrigin(ctx, req, &blocks) })
+	}
+	err := downloads.Wait()
+	if err != nil && ctx.Err() == nil {
+		return err
+	}
+	rate := float64(blocks.Load()) / max(time.Microsecond, time.Since(start)).Seconds()
+	setResult(result, rate)
+	return nil
+}
+
+func setResult(h http.Header, result any) {
+	encoded, _ := json.Marshal(result) // all numbers are finite
+	h.Set(headerResult, string(encoded))
+}
+
+func parseResult(h http.Header, result any) error {
+	if err := json.Unmarshal([]byte(h.Get(headerResult)), result); err != nil {
+		return fmt.Errorf("%w: header %s: %w", ErrMalformed, headerResult, err)
+	}
+	return nil
 }

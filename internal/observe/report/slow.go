@@ -5,7 +5,7 @@ import "fmt"
 // slowWork describes each value of Member.SlowCause.
 var slowWork = map[string]string{
 	"link":   "sending data (network or CPU)",
-	"disk":   "reading its cache disks",
+	"disk":   "reading or writing its cache disks",
 	"origin": "loading from an origin",
 	"relay":  "relaying a broadcast",
 }

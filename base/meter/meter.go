@@ -1,0 +1,77 @@
+// Package meter measures how fast a resource, such as a disk, works while it has something to do. Idle time does not
+// count, so the result shows what the resource can do, and not how much was asked of it.
+package meter
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	// period is the busy time over which [Reading.Slowest] is measured.
+	period = 250 * time.Millisecond
+	// recovery is the factor by which Reading.Slowest can rise in each period.
+	recovery = 1.1
+)
+
+// A Reading holds the totals of a [Meter].
+type Reading struct {
+	Blocks int64
+	Busy   time.Duration // in which at least one operation was running
+	// Slowest is the lowest rate of a recent period, in blocks per second of busy time. A cache in front of the
+	// resource makes the other periods faster. It is the average until a period has ended, and 0 before any block.
+	Slowest float64
+}
+
+// A Meter times the operations on one resource. It is safe for concurrent use. The zero value is ready, and a nil
+// Meter ignores Begin and End.
+type Meter struct {
+	mu          sync.Mutex
+	running     int
+	counted     time.Time // total.Busy is correct up to this time
+	total       Reading   // Slowest is 0 until a period has ended
+	periodStart Reading
+}
+
+// Begin records the start of an operation.
+func (m *Meter) Begin() { m.add(1, 0) }
+
+// End records the end of an operation that has completed the given number of blocks.
+func (m *Meter) End(blocks int) { m.add(-1, blocks) }
+
+func (m *Meter) add(running, blocks int) {
+	if m == nil {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now := time.Now()
+	if m.running > 0 {
+		m.total.Busy += now.Sub(m.counted)
+	}
+	m.counted = now
+	m.running += running
+	m.total.Blocks += int64(blocks)
+	busy := m.total.Busy - m.periodStart.Busy
+	if busy < period {
+		return
+	}
+	rate := float64(m.total.Blocks-m.periodStart.Blocks+1) / busy.Seconds() // one block is unfinished
+	if m.total.Slowest > 0 {
+		rate = min(rate, recovery*m.total.Slowest)
+	}
+	m.total.Slowest = rate
+	m.periodStart = m.total
+}
+
+// Read returns the totals, which include the time of running operations.
+func (m *Meter) Read() Reading {
+	m.add(0, 0)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	r := m.total
+	if r.Slowest == 0 {
+		r.Slowest = float64(r.Blocks) / max(r.Busy, time.Microsecond).Seconds()
+	}
+	return r
+}

@@ -1,0 +1,105 @@
+package peer
+
+import (
+	"context"
+	"time"
+
+	"github.com/shardwell/shardwell/base/meter"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/transfer"
+)
+
+// A watch describes what a member has done between two of its reports. The times are from the member's own clock, so
+// a late report does not distort the rates. Those are in blocks per second, and valid after a successful update.
+type watch struct {
+	p           *Peers
+	member      Member
+	first, last transfer.Report
+	err         error
+}
+
+// watch requests the first report of a member.
+func (p *Peers) watch(ctx context.Context, m Member) *watch {
+	w := &watch{p: p, member: m}
+	w.first, w.err = p.cfg.Transfer.Probe(ctx, m.target(), chunk.Request{})
+	return w
+}
+
+// update requests another report. It returns false if the member has failed to report, or has restarted.
+func (w *watch) update(ctx context.Context) bool {
+	if w.err == nil {
+		w.last, w.err = w.p.cfg.Transfer.Probe(ctx, w.member.target(), chunk.Request{})
+	}
+	return w.err == nil && w.elapsed() > 0
+}
+
+func (w *watch) elapsed() time.Duration { return w.last.Uptime - w.first.Uptime }
+
+// rate converts the growth of a counter of bytes. That advances by whole blocks, so one more may be under way.
+func (w *watch) rate(bytes int64) float64 {
+	return (float64(bytes)/float64(w.p.cfg.Geometry.BlockBytes) + 1) / w.elapsed().Seconds()
+}
+
+// sent includes test data.
+func (w *watch) sent() float64 { return w.rate(w.last.SentBytes - w.first.SentBytes) }
+
+// received includes downloads.
+func (w *watch) received() float64 { return w.rate(w.last.ReceivedBytes - w.first.ReceivedBytes) }
+
+func (w *watch) downloaded() float64 { return w.rate(w.last.OriginBytes - w.first.OriginBytes) }
+
+// smallRequests returns the requests for small objects per second.
+func (w *watch) smallRequests() float64 {
+	return float64(w.last.SmallRequests-w.first.SmallRequests) / w.elapsed().Seconds()
+}
+
+// ratePerDownload returns the average rate of one origin response, or 0 unless both reports show one.
+func (w *watch) ratePerDownload() float64 {
+	responses := min(w.first.OriginResponses, w.last.OriginResponses)
+	if responses == 0 {
+		return 0
+	}
+	return w.downloaded() / float64(responses)
+}
+
+// hasSendBacklog reports whether blocks were ready to be sent for most of the time.
+func (w *watch) hasSendBacklog() bool {
+	return 2*since(w.first.Sending, w.last.Sending).Busy > w.elapsed()
+}
+
+func since(first, last meter.Reading) meter.Reading {
+	return meter.Reading{Blocks: last.Blocks - first.Blocks, Busy: last.Busy - first.Busy}
+}
+
+// disks returns the blocks that the member's disks have read and written, and the time for the longer of the two.
+func (w *watch) disks() (work meter.Reading, mostlyReads bool) {
+	reads := since(w.first.DiskReads, w.last.DiskReads)
+	writes := since(w.first.DiskWrites, w.last.DiskWrites)
+	return meter.Reading{Blocks: reads.Blocks + writes.Blocks, Busy: max(reads.Busy, writes.Busy)}, reads.Busy > writes.Busy
+}
+
+// diskRate returns the rate of the member's disks while they were busy, or 0 if that was less than half a round.
+func (w *watch) diskRate() float64 {
+	work, _ := w.disks()
+	if 2*work.Busy < roundTime {
+		return 0
+	}
+	return float64(work.Blocks+1) / work.Busy.Seconds()
+}
+
+// slowDisk returns the rates of the member's disks and of the reference's, if the former are slower by diskFactor.
+// Otherwise it returns zeros.
+func (w *watch) slowDisk(reference *watch) (rate, usual float64) {
+	usual = reference.last.DiskWrites.Slowest
+	if _, mostlyReads := w.disks(); mostlyReads && reference.last.DiskReads.Blocks > 0 {
+		usual = reference.last.DiskReads.Slowest
+	}
+	if current := reference.diskRate(); current > 0 {
+		usual = min(usual, current)
+	}
+	rate = w.diskRate()
+	if rate == 0 || usual < diskFactor*rate {
+		return 0, 0
+	}
+	return rate, usual
+}
