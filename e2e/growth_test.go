@@ -22,7 +22,7 @@ func TestNewcomerFindsDataAfterManyJoins(t *testing.T) {
 	newcomer := c.Nodes[all-1]
 	dir := mountOn(t, newcomer, "s3://"+bucket+"/d")
 	must(t, readAll(map[*cluster.Node]string{newcomer: dir}, "d/", objects))
-	t.Logf("%d of %d bytes came from the origin", c.Origin.Requests().WithoutHedgesOrTests().Bytes(), sizeOf(objects))
+	t.Logf("%d of %d bytes came from the origin", c.Origin.Requests().WithoutHedges().Bytes(), sizeOf(objects))
 	wantOriginAtMost(t, c.Origin, sizeOf(objects)/50, "a newcomer")
 }
 

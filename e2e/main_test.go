@@ -168,10 +168,10 @@ func sizeOf(objects map[string]dataset.Random) (sum int64) {
 }
 
 // wantOrigin fails the test unless the origin sent exactly want body bytes since the last Reset.
-// Bytes that a hedged request or a test download repeated count once.
+// Bytes that a hedged request repeated count once.
 func wantOrigin(t *testing.T, o *origin.Origin, want int64, when string) {
 	t.Helper()
-	rs := o.Requests().WithoutHedgesOrTests()
+	rs := o.Requests().WithoutHedges()
 	if got := rs.Bytes(); got != want {
 		t.Errorf("%s: the origin sent %d bytes, want %d (%.3f copies); %v; sent again: %q",
 			when, got, want, float64(got)/float64(max(want, 1)), rs, head(rs.Twice(), 5))
@@ -181,9 +181,9 @@ func wantOrigin(t *testing.T, o *origin.Origin, want int64, when string) {
 // wantOriginAtMost is like wantOrigin with an upper bound.
 func wantOriginAtMost(t *testing.T, o *origin.Origin, most int64, when string) {
 	t.Helper()
-	rs := o.Requests().WithoutHedgesOrTests()
+	rs := o.Requests().WithoutHedges()
 	got := rs.Bytes()
-	t.Logf("%s: the origin sent %d bytes, at most %d allowed; with hedges and tests: %v", when, got, most, o.Requests())
+	t.Logf("%s: the origin sent %d bytes, at most %d allowed; with hedges: %v", when, got, most, o.Requests())
 	if got > most {
 		t.Errorf("%s: the origin sent %d bytes, want at most %d; sent again: %q", when, got, most, head(rs.Twice(), 5))
 	}

@@ -52,11 +52,8 @@ func checkBytes(t *testing.T, c *cluster.Cluster) {
 	t.Helper()
 	sum, err := c.Bytes()
 	must(t, err)
-	requests := c.Origin.Requests()
-	got := requests.WithoutHedgesOrTests().Bytes()
-	tests := requests.Where(func(r origin.Request) bool { return r.Test }).Bytes() // a test may end early
-	if sum.FetchedFromOrigin < got || sum.FetchedFromOrigin > got+tests {
-		t.Errorf("nodes report %d origin bytes, origin reports %d and %d for tests", sum.FetchedFromOrigin, got, tests)
+	if got := c.Origin.Requests().WithoutHedges().Bytes(); sum.FetchedFromOrigin != got {
+		t.Errorf("nodes report %d origin bytes, origin reports %d", sum.FetchedFromOrigin, got)
 	}
 }
 

@@ -127,7 +127,7 @@ func TestWarmUpReportsForbiddenObjects(t *testing.T) {
 		t.Errorf("%s without %q, want %q", last.Phase, got, want)
 	}
 	gets := c.Origin.Requests().Of(origin.OpGet)
-	for key, n := range gets.WithoutHedgesOrTests().PerKey() {
+	for key, n := range gets.WithoutHedges().PerKey() {
 		if n > 3*size {
 			t.Errorf("%s: %d bytes", key, n)
 		}

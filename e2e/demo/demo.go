@@ -84,13 +84,8 @@ func (d *demo) compareJobs(ctx context.Context) (warnings []string, err error) {
 		return nil, err
 	}
 	printResults(d.Result, direct.results, cached.results)
-	warnings = violations(cached.results)
-	slowPeer, err := d.sawSlowPeer(ctx)
-	if slowPeer && len(warnings) > 0 {
-		fmt.Fprintln(d.Result, "A node was too slow, so its peers read some data from the origin again.")
-		return nil, nil
-	}
-	return warnings, err
+	excluded, err := d.exclusions(ctx)
+	return append(violations(cached.results), excluded...), err
 }
 
 // awaitReaders waits for group, whose context is ctx. After an error or cancellation, it stops the nodes if a
@@ -112,22 +107,19 @@ func (d *demo) awaitReaders(ctx context.Context, group *errgroup.Group) error {
 	}
 }
 
-// sawSlowPeer reports whether any node has abandoned a request to a slow peer.
-func (d *demo) sawSlowPeer(ctx context.Context) (bool, error) {
-	const metric = "shardwell_peer_stragglers_total"
-	for _, m := range d.nodes.all {
-		var page strings.Builder
-		if err := download(ctx, "http://"+m.metrics+"/metrics", &page); err != nil {
-			return false, m.wrapError(ctx, "metrics", err)
-		}
-		switch _, value, found := strings.Cut(page.String(), "\n"+metric+" "); {
-		case !found:
-			return false, fmt.Errorf("%s does not export %s", m.name, metric)
-		case !strings.HasPrefix(value, "0\n"):
-			return true, nil
+// exclusions returns a warning for each member that the first node avoids as slow. All nodes of the demo are healthy.
+func (d *demo) exclusions(ctx context.Context) (warnings []string, _ error) {
+	m := d.nodes.all[0]
+	var page strings.Builder
+	if err := download(ctx, "http://"+m.metrics+"/metrics", &page); err != nil {
+		return nil, m.wrapError(ctx, "metrics", err)
+	}
+	for line := range strings.Lines(page.String()) {
+		if strings.HasPrefix(line, "shardwell_peer_slow_factor{") {
+			warnings = append(warnings, "a healthy node was excluded as slow: "+strings.TrimSpace(line))
 		}
 	}
-	return false, nil
+	return warnings, nil
 }
 
 // checkMounts returns an error if this user cannot mount FUSE file systems.

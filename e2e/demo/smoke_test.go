@@ -112,7 +112,7 @@ func (d *demo) mountOn(t *testing.T, m *member, uri string, flags ...string) str
 }
 
 // readEverywhere verifies files on every node. The origin may send the given number of copies of them, and
-// less than half a copy more for hedged requests. A node that bypasses a slow peer lifts that limit.
+// less than half a copy more for hedged requests. No node may be excluded as slow.
 func (d *demo) readEverywhere(t *testing.T, copies int64, files ...sourceFile) {
 	t.Helper()
 	size := totalBytes(files)
@@ -132,11 +132,10 @@ func (d *demo) readEverywhere(t *testing.T, copies int64, files ...sourceFile) {
 	}
 	must(t, d.awaitReaders(ctx, group))
 	sent := d.origin.Counter.Bytes.Load() - before
-	slowPeer, err := d.sawSlowPeer(t.Context())
+	excluded, err := d.exclusions(t.Context())
 	must(t, err)
-	t.Logf("the origin sent %d bytes for %d; slow peer: %t", sent, size, slowPeer)
-	if sent >= copies*size+size/2 && !slowPeer {
-		t.Errorf("the origin sent more than %d copies", copies)
+	if sent >= copies*size+size/2 || len(excluded) > 0 {
+		t.Errorf("the origin sent %d bytes, want %d copies of %d; warnings: %q", sent, copies, size, excluded)
 	}
 }
 

@@ -75,13 +75,10 @@ func (rs Requests) Again() (sum int64) {
 	return sum
 }
 
-// WithoutHedgesOrTests removes the two kinds of duplicate that a healthy node requests when a busy machine stalls a
-// download. Simulations bound both kinds in virtual time. All other duplicates remain.
-//
-// Test downloads are dropped. Each hedged GET is merged into the GET that it repeats, which is the nearest in time
-// from the same client for a range with the same end. Bytes that both responses contain count once.
-func (rs Requests) WithoutHedgesOrTests() Requests {
-	rs = rs.Where(func(r Request) bool { return !r.Test })
+// WithoutHedges merges each hedged GET, which a healthy node sends when a busy machine stalls a download, into the GET
+// that it repeats. That is the nearest in time from the same client for a range with the same end. Bytes that both
+// responses contain count once. All other duplicates remain.
+func (rs Requests) WithoutHedges() Requests {
 	isHedge := func(r Request) bool { return r.Hedge && r.Op == OpGet && r.Status < 300 }
 	merged, hedges := rs.Where(func(r Request) bool { return !isHedge(r) }), rs.Where(isHedge)
 	slices.SortFunc(hedges, func(a, b Request) int { return cmp.Compare(a.Offset, b.Offset) })
@@ -124,7 +121,7 @@ func (rs Requests) byKey() map[string]Requests {
 
 // Twice describes each GET that overlaps an earlier one, unless a hedge or a test download explains the overlap.
 func (rs Requests) Twice() []string {
-	byKey := rs.WithoutHedgesOrTests().byKey()
+	byKey := rs.WithoutHedges().byKey()
 	var found []string
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		ranges := byKey[key]

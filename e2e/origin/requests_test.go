@@ -2,7 +2,7 @@ package origin
 
 import "testing"
 
-func TestWithoutHedgesOrTests(t *testing.T) {
+func TestWithoutHedges(t *testing.T) {
 	get := func(client string, off, sent int64, hedge bool) Request {
 		return Request{Op: OpGet, Status: 206, Client: client, Offset: off, Length: 100 - off, Bytes: sent, Hedge: hedge}
 	}
@@ -17,10 +17,9 @@ func TestWithoutHedgesOrTests(t *testing.T) {
 		"no original":         {Requests{rest}, 60},
 		"unmarked repetition": {Requests{part, get("a", 40, 60, false)}, 120},
 		"other client":        {Requests{part, get("b", 40, 60, true)}, 120},
-		"test download":       {Requests{whole, {Op: OpGet, Status: 206, Length: 10, Bytes: 10, Test: true}}, 100},
 		"hedge and duplicate": {Requests{part, rest, whole}, 200},
 	} {
-		if got := tt.requests.WithoutHedgesOrTests().Bytes(); got != tt.want {
+		if got := tt.requests.WithoutHedges().Bytes(); got != tt.want {
 			t.Errorf("%s: %d bytes, want %d", name, got, tt.want)
 		}
 	}

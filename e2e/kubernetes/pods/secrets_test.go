@@ -40,7 +40,7 @@ func TestSmallFilesWithSecret(t *testing.T) {
 	var gets, others int
 	for epoch, p := range onEachNode(pod{name: "small", script: "sleep 4; " + f.check("/data"), volume: withSecret("small", "small")}) {
 		runPods(t, p)
-		sent := requests("small").WithoutHedgesOrTests()
+		sent := requests("small").WithoutHedges()
 		newGets := len(sent.Of(origin.OpGet)) - gets
 		gets += newGets
 		newOthers := len(sent) - gets - others
