@@ -270,6 +270,7 @@ soak: e2e-setup ## Attack two nodes for SOAK=30m, run the generated tests at len
 	$(E2E_GO) -C e2e test -count=1 -timeout 0 -v ./stress -soak $(SOAK)
 	go test -count=1 -run TestRefusedPublishes ./deploy/csi -publishes 2400
 	go -C internal/simulation test -tags simulation -timeout 60m -run SickNodesInLarger -nodes 100
+	go -C internal/simulation test -tags simulation -timeout 60m -run "EachLinkRate|HealthyMembers" -all-rates
 	go -C internal/objects test -timeout 30m -run '^TestRandomHistories$$' -histories 1000
 	go -C internal/write/writeback test -timeout 60m -run FaultSchedules -schedules 1000
 	go -C internal/write/writeback test -timeout 60m -run ScaleOf -files 10000
@@ -327,9 +328,9 @@ bench-scale: e2e-setup ## Large clusters in virtual time, then real ones; NODES=
 # The files groups need no frameworks, and compare CPU time with version 0.3.0.
 FILES_BASE = $(if $(filter files%,$(RUN)),$(abspath $(BASE_BIN)))
 # Neither do the datacenter groups, of which one round takes about an hour.
-SLOWED = $(filter datacenter%,$(RUN))
+SLOWED = $(filter datacenter% slowed%,$(RUN))
 bench: BASE ?= 5099318b
-bench: e2e-setup ## Other groups: RUN=broadcast, checkpoint, datacenter, faults, files, loaders, records, rivals or sizing (needs micromamba)
+bench: e2e-setup ## Other groups: RUN=broadcast, checkpoint, datacenter, faults, files, loaders, records, rivals, sizing or slowedFaults (needs micromamba)
 	$(if $(FILES_BASE),$(MAKE) $(FILES_BASE),$(if $(SLOWED),,./e2e/frameworks/setup && ./e2e/baselines/setup))
 	$(BENCH) '^$(or $(RUN),$(error RUN must name a benchmark group, such as RUN=broadcast))' \
 		$(addprefix -files-base=,$(FILES_BASE))

@@ -44,8 +44,9 @@ func readRange(path string, off, n int64, buf []byte, consume func(bytes int)) e
 // A siteJob is a synchronous job. Each of its readers reads its share of the shuffled shards, at most two batches
 // ahead, as a DataLoader's worker does.
 type siteJob struct {
-	readers int     // per node
-	rate    float64 // bytes per second that each node wants
+	readers int           // per node
+	rate    float64       // bytes per second that each node wants
+	from    time.Duration // earlier steps are not measured
 
 	mounts []string
 	shards []string // keys in the order of reading
@@ -83,16 +84,20 @@ func (j *siteJob) run(s *site) (utilization float64, err error) {
 		err = errors.New("the job has fewer than two steps: raise -dc-gib")
 	}
 	var start time.Duration
-	for step := range steps {
+	measured := 0
+	for range steps {
 		for _, queue := range queues {
 			<-queue
 		}
-		if step == 0 {
+		if measured == 0 {
 			start = s.clock.Now()
+		}
+		if start+siteStep > j.from {
+			measured++
 		}
 		time.Sleep(s.clock.Real(siteStep))
 	}
-	utilization = float64(steps) * siteStep.Seconds() / (s.clock.Now() - start).Seconds()
+	utilization = float64(measured) * siteStep.Seconds() / (s.clock.Now() - start).Seconds()
 	return utilization, errors.Join(err, <-loaded)
 }
 

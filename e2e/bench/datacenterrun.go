@@ -20,8 +20,10 @@ const (
 	siteStreamRate = 80e6                  // bytes per second of one origin request
 	// siteInterval is the resolution of a run's timeline.
 	siteInterval = 200 * time.Millisecond
+	// exclusionIntervals is how many of those pass between two looks at the slow members.
+	exclusionIntervals = 25
 	// frameOverhead is the size of a full Ethernet frame divided by that of its TCP payload.
-	frameOverhead = 1514.0 / 1448
+	frameOverhead = (cage.JumboMTU + 14.0) / (cage.JumboMTU - 52)
 )
 
 // A siteShape describes the cluster and the amount of data of a datacenter row.
@@ -32,7 +34,8 @@ type siteShape struct {
 	slow          int
 	gib           float64 // for each node
 
-	preload bool // the setup reads that much data
+	preload   bool // the setup reads that much data
+	sickDrive bool // from faultStart, the drive of the last node has a tenth of the link's rate
 }
 
 // linkRate returns the payload bytes per second of each link.
@@ -87,12 +90,19 @@ func (o *datacenterOptions) withSite(
 	if shape.preload {
 		setup += joinLead + time.Duration(shape.gib*8)*time.Second
 	}
+	if shape.preload && shape.sickDrive { // the data of all nodes
+		setup += time.Duration(shape.gib*8) * time.Second
+	}
 	s.clock = slowed.Clock{From: time.Now().Add(setup), Factor: shape.slow}
 	opts := cluster.Options{
 		Origin: origin.Options{Store: s.store}, Binary: binary, Env: slowed.Env(s.clock, shape.drive()),
 		Flags: []string{"--memory", shape.memory, "--background-fill", "auto"}, // the default, unlike in tests
 	}
 	opts.Flags = append(opts.Flags, o.flags...)
+	if shape.sickDrive {
+		last := fmt.Sprint("n", shape.nodes)
+		opts.Env = append(opts.Env, slowed.DriveFault(last, s.clock.From.Add(faultStart), shape.linkRate()/10))
+	}
 	var value float64
 	err = with(opts, func(c *cluster.Cluster) (err error) {
 		s.Cluster = c
@@ -124,6 +134,14 @@ func (s *site) putShards(dir string, count int) (keys []string, err error) {
 	return keys, nil
 }
 
+// link returns the real limits of a healthy link.
+func (s *site) link() cage.Link {
+	return cage.Link{
+		RateMbit: int(math.Round(s.gbit * 1000 * frameOverhead / float64(s.slow))),
+		QueueMS:  int(s.clock.Real(time.Millisecond).Milliseconds()),
+	}
+}
+
 // shape slows the links and the origin as much as the clock, unless it has already done so.
 func (s *site) shape() error {
 	if s.shaped {
@@ -133,20 +151,19 @@ func (s *site) shape() error {
 	s.Origin.SetProfile(origin.Profile{
 		Rate: int64(siteStreamRate) / int64(s.slow), FirstByte: s.clock.Real(siteLatency),
 	})
-	link := cage.Link{
-		RateMbit: int(math.Round(s.gbit * 1000 * frameOverhead / float64(s.slow))),
-		QueueMS:  int(s.clock.Real(time.Millisecond).Milliseconds()),
-	}
 	hosts := []*cage.Host{s.Origin.Host}
 	for _, n := range s.Nodes {
 		hosts = append(hosts, n.Host)
-		if err := n.Host.Shape(link); err != nil {
+		if err := n.Host.Shape(s.link()); err != nil {
 			return err
 		}
 	}
 	for _, h := range hosts { // BBR, which may be the default, depends on the kernel's clock more than CUBIC does
 		route := exec.Command("ip", "-n", h.NS, "route", "replace", cage.Network, "dev", "eth0",
 			"congctl", "cubic")
+		if err := h.UseLargePackets(); err != nil {
+			return err
+		}
 		if text, err := route.CombinedOutput(); err != nil {
 			return fmt.Errorf("select CUBIC on %s: %w: %s", h.Name, err, text)
 		}
@@ -197,6 +214,9 @@ func (s *site) sample(done <-chan struct{}) error {
 			return nil
 		})
 		after, err := receivedBytes(s.Nodes...)
+		if len(shares)%exclusionIntervals == 0 || ended {
+			err = errors.Join(err, s.recordExclusions())
+		}
 		if err := errors.Join(busyErr, err); err != nil {
 			return err
 		}

@@ -42,7 +42,7 @@ type faultOptions struct {
 
 func (o *faultOptions) register() {
 	o.rows = regexp.MustCompile("")
-	flag.Func("faults-rows", "`regexp` that selects among tenth, hundredth, disk, path, cpu and owner",
+	flag.Func("faults-rows", "`regexp` that selects among tenth, hundredth, disk, reads, path, cpu and owner",
 		func(text string) (err error) {
 			o.rows, err = regexp.Compile(text)
 			return err

@@ -94,6 +94,7 @@ var groups = []group{
 	{"faultsJob", (*bench).faultsJob},
 	{"faultsRestore", (*bench).faultsRestore},
 	{"faultsHealthy", (*bench).faultsHealthy},
+	{"slowedFaults", (*bench).slowedFaults},
 	{"securityCPU", (*bench).securityCPU},
 	{"securityMemory", (*bench).securityMemory},
 	{"securityLimits", (*bench).securityLimits},

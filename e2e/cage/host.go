@@ -146,6 +146,20 @@ func (h *Host) ShapeTo(to *Host, kbit int) error {
 	return nil
 }
 
+// JumboMTU is the MTU after [Host.UseLargePackets].
+const JumboMTU = 9000
+
+// UseLargePackets makes the host's new connections behave as on a fast link: they use jumbo frames, and pass 60 KiB at
+// a time to the interface. A slow link would otherwise cost several times as much CPU time for each byte.
+func (h *Host) UseLargePackets() error {
+	mtu := strconv.Itoa(JumboMTU)
+	return errors.Join(
+		ip("-n", h.NS, "link", "set", "eth0", "mtu", mtu),
+		ip("-n", h.cage.bridge.NS, "link", "set", "p-"+h.Name, "mtu", mtu),
+		h.Do(func() error { return os.WriteFile("/proc/sys/net/ipv4/tcp_min_tso_segs", []byte("7"), 0) }),
+	)
+}
+
 // SetLink connects or disconnects the host.
 func (h *Host) SetLink(up bool) error {
 	state := "down"

@@ -31,6 +31,7 @@ type Status struct {
 type Member struct {
 	ID         string  `json:"id"`
 	Name       string  `json:"name"`
+	SlowCause  string  `json:"slowCause"`
 	Address    string  `json:"address"`
 	Zone       string  `json:"zone"`
 	Rack       string  `json:"rack"`

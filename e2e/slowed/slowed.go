@@ -43,6 +43,12 @@ func Env(c Clock, d Drive) []string {
 	}
 }
 
+// DriveFault returns an environment variable that limits the drives of one node to rate, from a time on the slowed
+// clock. The node's name must be a component of the paths of its cache directories.
+func DriveFault(node string, from time.Time, rate float64) string {
+	return fmt.Sprintf("SLOWED_DRIVE_FAULT=%s %d %g", node, from.UnixNano(), rate)
+}
+
 // An edit replaces all occurrences of a text in a file. There must be at least one.
 type edit struct{ path, old, new string }
 
@@ -60,6 +66,7 @@ func edits(std, root string) []edit {
 		{root + "/cache/disk/vfs.go", "osFile{os.NewFile(uintptr(fd), name)}",
 			"modelOf(osFile{os.NewFile(uintptr(fd), name)})"},
 		{root + "/cache/disk/vfs.go", "unit := int64(s.Bsize)", "modelSpace(&s)\nunit := int64(s.Bsize)"},
+		{root + "/cache/disk/read.go", "b.data.OS(),", "modelRead(b.data.OS(), f.d.cfg.Geometry.BlockBytes),"},
 		{root + "/fuse/writable/staging/file.go", "_, err := f.file.WriteAt(p, off)", "err := f.file.Truncate(f.size)"},
 		{root + "/fuse/writable/staging/file.go", "return f.file.ReadAt(p, off)", "clear(p)\nreturn len(p), nil"},
 	}

@@ -22,23 +22,33 @@ func modelSpace(s *unix.Statfs_t) {
 
 // A driveQueue serves transfers in order at a fixed rate.
 type driveQueue struct {
-	rate float64 // bytes per second
+	rate      float64 // bytes per second
+	faultFrom int64   // Unix nanoseconds from which faultRate applies, unless that is 0
+	faultRate float64
 
 	mu   sync.Mutex
 	free time.Time
 }
 
-func (q *driveQueue) wait(latency time.Duration, bufs ...[]byte) {
+func (q *driveQueue) wait(latency time.Duration, bytes int64) {
 	q.mu.Lock()
 	if q.free.Before(time.Now()) {
 		q.free = time.Now()
 	}
-	for _, buf := range bufs {
-		q.free = q.free.Add(time.Duration(float64(len(buf)) / q.rate * float64(time.Second)))
+	if q.faultRate > 0 && q.free.UnixNano() >= q.faultFrom {
+		q.rate = q.faultRate
 	}
+	q.free = q.free.Add(time.Duration(float64(bytes) / q.rate * float64(time.Second)))
 	end := q.free.Add(latency)
 	q.mu.Unlock()
 	time.Sleep(time.Until(end))
+}
+
+func sizeOf(bufs [][]byte) (bytes int64) {
+	for _, buf := range bufs {
+		bytes += int64(len(buf))
+	}
+	return bytes
 }
 
 type modelDrive struct{ writes, reads driveQueue }
@@ -56,13 +66,33 @@ func modelOf(f osFile) FSFile {
 	if !strings.HasSuffix(f.f.Name(), dataSuffix) {
 		return f
 	}
+	return modelFile{f, driveOf(f.f)}
+}
+
+func driveOf(f *os.File) *modelDrive {
+	dir, _, _ := strings.Cut(f.Name(), "/objects/")
+	if drive, ok := modelDrives.Load(dir); ok {
+		return drive.(*modelDrive)
+	}
 	fresh := new(modelDrive)
 	if _, err := fmt.Sscan(os.Getenv("SLOWED_DRIVE"), &fresh.writes.rate, &fresh.reads.rate); err != nil {
 		panic("SLOWED_DRIVE: " + err.Error())
 	}
-	dir, _, _ := strings.Cut(f.f.Name(), "/objects/")
+	for _, q := range []*driveQueue{&fresh.writes, &fresh.reads} {
+		var node string
+		_, err := fmt.Sscan(os.Getenv("SLOWED_DRIVE_FAULT"), &node, &q.faultFrom, &q.faultRate)
+		if err != nil || !strings.Contains(dir, "/"+node+"/") {
+			q.faultRate = 0
+		}
+	}
 	drive, _ := modelDrives.LoadOrStore(dir, fresh)
-	return modelFile{f, drive.(*modelDrive)}
+	return drive.(*modelDrive)
+}
+
+// modelRead waits for the drive and returns f. Blocks for peers are read from the file itself, past a modelFile.
+func modelRead(f *os.File, bytes int64) *os.File {
+	driveOf(f).reads.wait(driveLatency, bytes)
+	return f
 }
 
 var _ vectorFile = modelFile{}
@@ -75,16 +105,16 @@ func (f modelFile) readVector(bufs [][]byte, _ int64) error {
 	for _, buf := range bufs {
 		clear(buf)
 	}
-	f.drive.reads.wait(driveLatency, bufs...)
+	f.drive.reads.wait(driveLatency, sizeOf(bufs))
 	return nil
 }
 
 func (f modelFile) WriteAt(p []byte, _ int64) (int, error) {
-	f.drive.writes.wait(0, p)
+	f.drive.writes.wait(0, int64(len(p)))
 	return len(p), nil
 }
 
 func (f modelFile) writeDirect(bufs [][]byte, _ int64) error {
-	f.drive.writes.wait(driveLatency, bufs...)
+	f.drive.writes.wait(driveLatency, sizeOf(bufs))
 	return nil
 }
