@@ -3,6 +3,7 @@ package peer
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"strings"
@@ -32,6 +33,9 @@ const (
 	diskRounds  = 3
 	relayRounds = 3
 	maxRounds   = 8
+	// A report is late after reportTimeout. See mayReportLate for minBroadcastChunks.
+	reportTimeout      = time.Second
+	minBroadcastChunks = 8
 
 	// Serving requestsPerBlock small requests counts as sending a block. Each takes about as much CPU time as a
 	// block, but a member with a slow link can serve many too.
@@ -73,22 +77,64 @@ func (e *examination) run(ctx context.Context) *health.Exclusion {
 	return e.judgeOwner(ctx)
 }
 
-// judgeOwner watches the suspect for a round. If that explains the delay, it tests the link, and then looks at the
-// disks and the downloads. The link comes first, because a slow link also slows the downloads.
+// judgeOwner judges the suspect by its reports, or by tests alone if those are late.
 func (e *examination) judgeOwner(ctx context.Context) *health.Exclusion {
 	var others []*watch
 	for _, m := range e.p.references(e.suspect.ID, e.attempt) {
-		if w := e.p.watch(ctx, m); w.err == nil {
+		if w := e.p.watch(ctx, m, reportTimeout); w.err == nil {
 			others = append(others, w)
 		}
 	}
 	if len(others) == 0 {
 		return nil
 	}
+	e.reference = others[0].member
+	if e.mayReportLate() {
+		return e.judgeReports(ctx, e.p.watch(ctx, e.suspect, transfer.PeerTimeout), others)
+	}
+	suspect := e.p.watch(ctx, e.suspect, reportTimeout)
+	found := e.judgeReports(ctx, suspect, others)
+	if found == nil && errors.Is(suspect.err, context.DeadlineExceeded) {
+		return e.judgeWithoutReports(ctx)
+	}
+	return found
+}
+
+// mayReportLate reports whether the suspect can be too busy to answer although it is healthy. Requests for small files
+// queue for its processors, and a large file that it owns as a whole may be the subject of a broadcast.
+func (e *examination) mayReportLate() bool {
+	g, req := e.p.cfg.Geometry, e.late.Load().req
+	return transfer.IsSmall(g, req.Object) || g.Chunks(req.Object.Size) >= minBroadcastChunks && !e.p.isStriped(req)
+}
+
+// judgeWithoutReports excludes an owner that keeps failing even the smallest test of its link. One that sends nothing
+// at all is left to the timeout, which takes it back as soon as it answers.
+func (e *examination) judgeWithoutReports(ctx context.Context) *health.Exclusion {
+	if !e.p.suspects.mayTest(0) {
+		return nil
+	}
+	start := time.Now()
+	var usual float64
+	for range linkRounds + 1 {
+		usual, _ = e.testReference(ctx, minTestRate)
+		rate, timedOut := e.p.testLink(ctx, e.suspect, minTestRate)
+		if !timedOut || usual < max(minTestRate, ownerFactor*rate) {
+			return nil
+		}
+	}
+	if e.late.Load().member.Idle() > time.Since(start) {
+		return nil
+	}
+	return e.exclusion(health.SlowLink, health.AllReads, 1/time.Since(start).Seconds(), usual)
+}
+
+// judgeReports watches the suspect for a round. If that explains the delay, it tests the link, and then looks at the
+// disks and the downloads. The link comes first, because a slow link also slows the downloads.
+func (e *examination) judgeReports(ctx context.Context, suspect *watch, others []*watch) *health.Exclusion {
 	reference := others[0]
-	e.reference = reference.member
-	suspect := e.p.watch(ctx, e.suspect)
-	_ = backoff.Sleep(ctx, roundTime) // the updates then fail
+	if suspect.err != nil || backoff.Sleep(ctx, roundTime) != nil {
+		return nil
+	}
 	if !suspect.update(ctx) || !reference.update(ctx) || !e.late.Load().isOutlier() {
 		return nil
 	}
@@ -230,7 +276,7 @@ func (e *examination) judgeDownloads(ctx context.Context, suspect *watch, refere
 // judgeRelay excludes a relay that keeps lagging behind the member before it, although it moves much less than this
 // node can receive.
 func (e *examination) judgeRelay(ctx context.Context) *health.Exclusion {
-	suspect := e.p.watch(ctx, e.suspect)
+	suspect := e.p.watch(ctx, e.suspect, transfer.PeerTimeout)
 	for round, lagging := 0, 0; lagging < relayRounds; round++ {
 		late := e.late.Load()
 		upstream, err := e.p.cfg.Transfer.Probe(ctx, e.reference.target(), late.req)

@@ -14,19 +14,23 @@ import (
 type watch struct {
 	p           *Peers
 	member      Member
+	timeout     time.Duration // for each report
 	first, last transfer.Report
 	err         error
 }
 
 // watch requests the first report of a member.
-func (p *Peers) watch(ctx context.Context, m Member) *watch {
-	w := &watch{p: p, member: m}
-	w.first, w.err = p.cfg.Transfer.Probe(ctx, m.target(), chunk.Request{})
+func (p *Peers) watch(ctx context.Context, m Member, timeout time.Duration) *watch {
+	w := &watch{p: p, member: m, timeout: timeout}
+	w.update(ctx)
+	w.first = w.last
 	return w
 }
 
 // update requests another report. It returns false if the member has failed to report, or has restarted.
 func (w *watch) update(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, w.timeout)
+	defer cancel()
 	if w.err == nil {
 		w.last, w.err = w.p.cfg.Transfer.Probe(ctx, w.member.target(), chunk.Request{})
 	}

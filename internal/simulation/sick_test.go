@@ -310,6 +310,19 @@ func TestOnlyOwnerIsNotJudgedWithoutItsReports(t *testing.T) {
 	})
 }
 
+// On a very slow link, reports wait in the same queue as blocks.
+func TestMemberWithLateReportsIsExcluded(t *testing.T) {
+	simulate(t, shardCluster(4, 200), func(c *cluster) {
+		j := &shardJob{c: c, ranks: c.nodes[1:], cached: true}
+		j.run(10 * time.Second)
+		c.afflict(c.nodes[0], sickness{"link", 0.03})
+		c.nodes[0].host.acceptDelay.Store(int64(time.Minute))
+		if _, longest := j.run(10 * time.Second); longest > 4*time.Second {
+			t.Errorf("a read took %v; excluded: %v", longest, c.excluded())
+		}
+	})
+}
+
 // Requests for small files queue at a member whose CPU they fill, although it sends hardly any bytes.
 func TestOwnerOfManySmallRequestsIsNotExcluded(t *testing.T) {
 	opts := shardCluster(4, 200)
