@@ -141,7 +141,7 @@ type Cache struct {
 	omittedAt    atomic.Int64            // Unix nanoseconds at which the disk was last too slow for a copy
 	diskRejected atomic.Bool             // the latest write of any object failed
 
-	diskReads, diskWrites meter.Meter // see DiskProgress
+	diskOpens, diskReads, diskWrites meter.Meter // see DiskProgress
 
 	diskDown atomic.Bool // the latest Tier.Acquire failed
 

@@ -71,9 +71,9 @@ func (o *object) open() {
 	if c.cfg.Disk == nil {
 		return
 	}
-	c.diskReads.Begin()
+	c.diskOpens.Begin()
 	f, err := c.cfg.Disk.Acquire(o.Object, o.id, c.cfg.OwnsPart(o.Object, o.id))
-	c.diskReads.End(0)
+	c.diskOpens.End(1)
 	wasDown := c.diskDown.Swap(err != nil)
 	if err == nil {
 		o.disk = newDiskFile(o, f)

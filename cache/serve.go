@@ -174,9 +174,9 @@ func (c *Cache) OriginProgress() (bytes, responses int64, recentRate float64) {
 	return c.stats.FetchedBytes[FromOrigin].Load(), responses, recentRate
 }
 
-// DiskProgress returns the work of the disks. The reads include the time to open files, but no passthrough.
-func (c *Cache) DiskProgress() (reads, writes meter.Reading) {
-	return c.diskReads.Read(), c.diskWrites.Read()
+// DiskProgress returns the work of the disks. Each open counts as a block. The reads omit those by passthrough.
+func (c *Cache) DiskProgress() (opens, reads, writes meter.Reading) {
+	return c.diskOpens.Read(), c.diskReads.Read(), c.diskWrites.Read()
 }
 
 // TestOrigin downloads the blocks of req even if they are cached or in flight, adds their number to blocks, and

@@ -79,7 +79,11 @@ func since(first, last meter.Reading) meter.Reading {
 func (w *watch) disks() (work meter.Reading, mostlyReads bool) {
 	reads := since(w.first.DiskReads, w.last.DiskReads)
 	writes := since(w.first.DiskWrites, w.last.DiskWrites)
-	return meter.Reading{Blocks: reads.Blocks + writes.Blocks, Busy: max(reads.Busy, writes.Busy)}, reads.Busy > writes.Busy
+	if opens := since(w.first.DiskOpens, w.last.DiskOpens); opens.Blocks == 0 { // a disk that hangs gets no further
+		reads.Busy = max(reads.Busy, opens.Busy)
+	}
+	work = meter.Reading{Blocks: reads.Blocks + writes.Blocks, Busy: max(reads.Busy, writes.Busy)}
+	return work, reads.Busy > writes.Busy
 }
 
 // diskRate returns the rate of the member's disks while they were busy, or 0 if that was less than half a round.

@@ -10,8 +10,8 @@ import (
 const (
 	// period is the busy time over which [Reading.Slowest] is measured.
 	period = 250 * time.Millisecond
-	// recovery is the factor by which Reading.Slowest can rise in each period.
-	recovery = 1.1
+	// memory is how long the slowest period is remembered.
+	memory = time.Minute
 )
 
 // A Reading holds the totals of a [Meter].
@@ -19,7 +19,7 @@ type Reading struct {
 	Blocks int64
 	Busy   time.Duration // in which at least one operation was running
 	// Slowest is the lowest rate of a recent period, in blocks per second of busy time. A cache in front of the
-	// resource makes the other periods faster. It is the average until a period has ended, and 0 before any block.
+	// resource makes the other periods faster. Without such a period it is the average, or 0 before any block.
 	Slowest float64
 }
 
@@ -29,7 +29,8 @@ type Meter struct {
 	mu          sync.Mutex
 	running     int
 	counted     time.Time // total.Busy is correct up to this time
-	total       Reading   // Slowest is 0 until a period has ended
+	total       Reading
+	slowestAt   time.Time // the end of the period that total.Slowest describes
 	periodStart Reading
 }
 
@@ -57,10 +58,10 @@ func (m *Meter) add(running, blocks int) {
 		return
 	}
 	rate := float64(m.total.Blocks-m.periodStart.Blocks+1) / busy.Seconds() // one block is unfinished
-	if m.total.Slowest > 0 {
-		rate = min(rate, recovery*m.total.Slowest)
+	if rate < m.total.Slowest || now.Sub(m.slowestAt) > memory {
+		m.total.Slowest = rate
+		m.slowestAt = now
 	}
-	m.total.Slowest = rate
 	m.periodStart = m.total
 }
 
@@ -70,7 +71,7 @@ func (m *Meter) Read() Reading {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	r := m.total
-	if r.Slowest == 0 {
+	if time.Since(m.slowestAt) > memory {
 		r.Slowest = float64(r.Blocks) / max(r.Busy, time.Microsecond).Seconds()
 	}
 	return r

@@ -33,7 +33,7 @@ func TestOverlappingAndIdleTimeDoNotCount(t *testing.T) {
 	})
 }
 
-func TestSlowestPeriodIsForgottenGradually(t *testing.T) {
+func TestSlowestPeriodIsRememberedForAMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var m Meter
 		wantSlowest := func(want float64) {
@@ -44,8 +44,10 @@ func TestSlowestPeriodIsForgottenGradually(t *testing.T) {
 		}
 		work(&m, 50, 10*time.Millisecond)
 		work(&m, 500, time.Millisecond)
-		wantSlowest(120)
+		wantSlowest(100)
 		work(&m, 10_000, time.Millisecond)
+		wantSlowest(100)
+		time.Sleep(time.Minute)
 		wantSlowest(1000)
 		m.Begin() // hangs
 		time.Sleep(time.Second)

@@ -310,6 +310,27 @@ func TestOnlyOwnerIsNotJudgedWithoutItsReports(t *testing.T) {
 	})
 }
 
+// Creating files takes time but moves no blocks. That must not make a healthy disk look as slow as a sick one.
+func TestSlowOpensHideNoSlowDisk(t *testing.T) {
+	simulate(t, shardCluster(4, 200), func(c *cluster) {
+		for _, n := range c.nodes {
+			n.disk.openTime.Store(int64(100 * time.Millisecond))
+			for _, o := range c.put("new", 10, mib) {
+				f, err := n.cache.OpenAs(o, nodeIdentity)
+				c.check(err)
+				f.Close()
+			}
+			n.disk.openTime.Store(0)
+		}
+		j := &shardJob{c: c, ranks: c.nodes[1:], cached: true}
+		j.run(5 * time.Second)
+		c.afflict(c.nodes[0], sickness{"disk", 0.03})
+		if _, longest := j.run(10 * time.Second); longest > 3*time.Second {
+			t.Errorf("a read took %v; excluded: %v", longest, c.excluded())
+		}
+	})
+}
+
 // On a very slow link, reports wait in the same queue as blocks.
 func TestMemberWithLateReportsIsExcluded(t *testing.T) {
 	simulate(t, shardCluster(4, 200), func(c *cluster) {

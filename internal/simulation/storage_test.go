@@ -195,8 +195,9 @@ func (c *cluster) isHeld(reader *node, id chunk.ObjectID, block uint32) bool {
 
 // A disk is a [cache.Tier] of unlimited size. As in the daemon, each file is on one of the host's drives.
 type disk struct {
-	node  *node
-	files sync.Map // chunk.ObjectID to *diskFile
+	node     *node
+	files    sync.Map     // chunk.ObjectID to *diskFile
+	openTime atomic.Int64 // nanoseconds; only for files that one goroutine opens at a time
 }
 
 type diskFile struct {
@@ -231,6 +232,7 @@ func (d *disk) driveFor(id chunk.ObjectID) *drive {
 }
 
 func (d *disk) Acquire(o chunk.Object, id chunk.ObjectID, _ bool) (cache.TierFile, error) {
+	time.Sleep(time.Duration(d.openTime.Load()))
 	return d.file(o, id), nil
 }
 

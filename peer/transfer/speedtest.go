@@ -62,7 +62,7 @@ type Report struct {
 	RatePerDownload float64 // blocks per second of its recently completed responses; 0 if there were none
 	SmallRequests   int64   // see [Stats]
 
-	Sending, DiskReads, DiskWrites meter.Reading
+	Sending, DiskOpens, DiskReads, DiskWrites meter.Reading
 }
 
 // Probe returns a member's report, which refers to the blocks of req if there are any. It fails like [Client.Promote],
@@ -82,7 +82,7 @@ func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (r Rep
 // An originReader is a [chunk.BlockServer] that reads origins and disks.
 type originReader interface {
 	OriginProgress() (bytes, responses int64, recentRate float64)
-	DiskProgress() (reads, writes meter.Reading)
+	DiskProgress() (opens, reads, writes meter.Reading)
 	TestOrigin(ctx context.Context, req chunk.Request, blocks *atomic.Int64) error
 }
 
@@ -94,7 +94,7 @@ func (s *Server) report(h http.Header, req chunk.Request) {
 	}
 	if cache, ok := s.cfg.Blocks.(originReader); ok {
 		r.OriginBytes, r.OriginResponses, r.RatePerDownload = cache.OriginProgress()
-		r.DiskReads, r.DiskWrites = cache.DiskProgress()
+		r.DiskOpens, r.DiskReads, r.DiskWrites = cache.DiskProgress()
 	}
 	if s.cfg.UploadedBytes != nil {
 		r.SentBytes += s.cfg.UploadedBytes()
