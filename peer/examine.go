@@ -33,8 +33,8 @@ const (
 	diskRounds  = 3
 	relayRounds = 3
 	maxRounds   = 8
-	// A report is late after reportTimeout. See mayReportLate for minBroadcastChunks.
-	reportTimeout      = time.Second
+	// A member's reports are late once they have taken reportTimeout in all. See mayReportLate for minBroadcastChunks.
+	reportTimeout      = 2 * roundTime
 	minBroadcastChunks = 8
 
 	// Serving requestsPerBlock small requests counts as sending a block. Each takes about as much CPU time as a

@@ -14,12 +14,12 @@ import (
 type watch struct {
 	p           *Peers
 	member      Member
-	timeout     time.Duration // for each report
+	timeout     time.Duration // that remains for all further reports
 	first, last transfer.Report
 	err         error
 }
 
-// watch requests the first report of a member.
+// watch requests the first report of a member. timeout limits the total wait for its reports.
 func (p *Peers) watch(ctx context.Context, m Member, timeout time.Duration) *watch {
 	w := &watch{p: p, member: m, timeout: timeout}
 	w.update(ctx)
@@ -31,9 +31,11 @@ func (p *Peers) watch(ctx context.Context, m Member, timeout time.Duration) *wat
 func (w *watch) update(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, w.timeout)
 	defer cancel()
+	start := time.Now()
 	if w.err == nil {
 		w.last, w.err = w.p.cfg.Transfer.Probe(ctx, w.member.target(), chunk.Request{})
 	}
+	w.timeout -= time.Since(start)
 	return w.err == nil && w.elapsed() > 0
 }
 
