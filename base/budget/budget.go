@@ -155,9 +155,9 @@ func (g *Group) Account(r Resource) *Account {
 	return &Account{group: g, pool: &g.budget.pools[r]}
 }
 
-// Deferrable returns a new, empty account for work that can wait or be left out, such as one more concurrent request. A
-// charge succeeds only if as much of the tenant's share stays free as its deferrable accounts then use. They therefore
-// do not make its other charges fail.
+// Deferrable returns a new, empty account for optional work, such as one more concurrent request. All such accounts of a
+// tenant together may use only half of what its other accounts leave free. Optional work thus always leaves room for
+// the charges that cannot wait.
 func (g *Group) Deferrable(r Resource) *Account {
 	if g == nil {
 		return nil

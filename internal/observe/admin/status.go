@@ -117,7 +117,7 @@ func (s *Sources) Status() *report.Status {
 // maxSlowMembers bounds the series of a metric and the problems of a mount.
 const maxSlowMembers = 8
 
-// SlowMembers returns the first few members for which find returns an exclusion.
+// SlowMembers returns up to eight excluded members. find returns the exclusion of the member with an ID, or nil.
 func (s *Sources) SlowMembers(find func(id string) *health.Exclusion) (list []*report.Member) {
 	if s.Slow.Empty() {
 		return nil

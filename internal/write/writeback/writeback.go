@@ -207,8 +207,8 @@ func (s *Service) acquire(id, tenant string) *prefixWorker {
 	return pw
 }
 
-// Admit returns an error that wraps [errors.ErrUnsupported] if the prefix of a is new to this node and tenant already
-// has too many unmounted prefixes here. The tenant "" has no limit.
+// Admit checks whether tenant may mount the prefix of a. It refuses a new prefix, with [errors.ErrUnsupported], while too
+// many of the tenant's earlier prefixes are still uploading on this node after their unmount. The tenant "" has no limit.
 func (s *Service) Admit(a Access, tenant string) error {
 	return s.admit(prefixID(a.Bucket, a.Prefix), tenant)
 }
