@@ -77,14 +77,14 @@ func since(first, last meter.Reading) meter.Reading {
 	return meter.Reading{Blocks: last.Blocks - first.Blocks, Busy: last.Busy - first.Busy}
 }
 
-// disks returns the blocks that the member's disks have read and written, and the time for the longer of the two.
+// disks returns the larger of the disks' reads and writes, both in blocks and in time. Either can hold up the other.
 func (w *watch) disks() (work meter.Reading, mostlyReads bool) {
 	reads := since(w.first.DiskReads, w.last.DiskReads)
 	writes := since(w.first.DiskWrites, w.last.DiskWrites)
 	if opens := since(w.first.DiskOpens, w.last.DiskOpens); opens.Blocks == 0 { // a disk that hangs gets no further
 		reads.Busy = max(reads.Busy, opens.Busy)
 	}
-	work = meter.Reading{Blocks: reads.Blocks + writes.Blocks, Busy: max(reads.Busy, writes.Busy)}
+	work = meter.Reading{Blocks: max(reads.Blocks, writes.Blocks), Busy: max(reads.Busy, writes.Busy)}
 	return work, reads.Busy > writes.Busy
 }
 

@@ -155,8 +155,8 @@ func (g *Group) Account(r Resource) *Account {
 	return &Account{group: g, pool: &g.budget.pools[r]}
 }
 
-// Deferrable returns a new, empty account for optional work, such as one more concurrent request. All such accounts of a
-// tenant together may use only half of what its other accounts leave free. Optional work thus always leaves room for
+// Deferrable returns a new, empty account for optional work, such as one more concurrent request. All such accounts of
+// a tenant together may use only half of what its other accounts leave free. Optional work thus always leaves room for
 // the charges that cannot wait.
 func (g *Group) Deferrable(r Resource) *Account {
 	if g == nil {

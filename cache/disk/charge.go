@@ -20,9 +20,9 @@ const roomPoll = 10 * time.Millisecond
 // One search is not enough, because the copies may have been in use.
 const copyRounds = 3
 
-// SetBudget lets b allocate this directory's space to files outside the cache, such as unsaved checkpoints, which must be
-// stored in the directory. Such files count against its size, displace any data that is not pinned, and may use free
-// space down to [Floor.ForSaves]. Call SetBudget before Run and before any object is opened.
+// SetBudget lets b allocate this directory's space to files outside the cache, such as unsaved checkpoints. Such files
+// must be in the directory. They count against its size, displace any data that is not pinned, and may use free space
+// down to [Floor.ForSaves]. Call SetBudget before Run and before any object is opened.
 func (d *Dir) SetBudget(b *budget.Budget) {
 	d.space.budget = b
 	b.SetDisk(budgetDisk{d})

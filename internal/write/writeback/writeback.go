@@ -207,8 +207,8 @@ func (s *Service) acquire(id, tenant string) *prefixWorker {
 	return pw
 }
 
-// Admit checks whether tenant may mount the prefix of a. It refuses a new prefix, with [errors.ErrUnsupported], while too
-// many of the tenant's earlier prefixes are still uploading on this node after their unmount. The tenant "" has no limit.
+// Admit checks whether tenant may mount the prefix of a. It refuses a new prefix with [errors.ErrUnsupported] while
+// this node still keeps too many of the tenant's unmounted prefixes. The tenant "" has no limit.
 func (s *Service) Admit(a Access, tenant string) error {
 	return s.admit(prefixID(a.Bucket, a.Prefix), tenant)
 }
