@@ -118,8 +118,8 @@ const (
 )
 
 // TestOrigin has a member download the blocks of req several times at once, and discard them. It returns their total
-// rate in blocks per second. It fails like [Client.Probe], with the origin's error, or with [ErrBusy] if isSuspect is set
-// and the member has recently been tested as a suspect.
+// rate in blocks per second. It fails like [Client.Probe], with the origin's error, or with [ErrBusy] if isSuspect is
+// set and the member has recently been tested as a suspect.
 func (c *Client) TestOrigin(
 	ctx context.Context, to Target, req chunk.Request, streams int, isSuspect bool,
 ) (rate float64, err error) {

@@ -52,7 +52,8 @@ func (n Node) checkLink(_ context.Context, r *checklist) {
 			fix("raise --memory or the container's limit to " + size(want))
 	}
 	if link == 0 { // as on most virtual machines
-		r.ok("throughput", "a memory limit of %s suits a link of up to %.0f Gbit/s", size(limit), float64(limit)/memoryPerGbit)
+		gbits := float64(limit) / memoryPerGbit
+		r.ok("throughput", "a memory limit of %s suits a link of up to %.0f Gbit/s", size(limit), gbits)
 	}
 	drives, err := measureDrives(n.Config)
 	if err != nil {
