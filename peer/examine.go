@@ -21,7 +21,7 @@ const (
 	// A relay is excluded if it is slower by health.SuspectFactor. Excluding an owner costs origin requests, so its
 	// link or its downloads must be slower by ownerFactor, and its disks by diskFactor.
 	ownerFactor = 2.5
-	diskFactor  = 5
+	diskFactor  = 4
 	// A test of downloads costs origin requests too, so each must already be slower by downloadFactor.
 	downloadFactor = 4
 

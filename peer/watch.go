@@ -100,9 +100,9 @@ func (w *watch) diskRate() float64 {
 // slowDisk returns the rates of the member's disks and of the reference's, if the former are slower by diskFactor.
 // Otherwise it returns zeros.
 func (w *watch) slowDisk(reference *watch) (rate, usual float64) {
-	usual = reference.last.DiskWrites.Slowest
+	usual = reference.last.DiskWrites.Average()
 	if _, mostlyReads := w.disks(); mostlyReads && reference.last.DiskReads.Blocks > 0 {
-		usual = reference.last.DiskReads.Slowest
+		usual = reference.last.DiskReads.Slowest // the page cache may have served the other periods
 	}
 	if current := reference.diskRate(); current > 0 {
 		usual = min(usual, current)

@@ -23,6 +23,9 @@ type Reading struct {
 	Slowest float64
 }
 
+// Average returns the blocks per second of busy time.
+func (r Reading) Average() float64 { return float64(r.Blocks) / max(r.Busy, time.Microsecond).Seconds() }
+
 // A Meter times the operations on one resource. It is safe for concurrent use. The zero value is ready, and a nil
 // Meter ignores Begin and End.
 type Meter struct {
@@ -72,7 +75,7 @@ func (m *Meter) Read() Reading {
 	defer m.mu.Unlock()
 	r := m.total
 	if time.Since(m.slowestAt) > memory {
-		r.Slowest = float64(r.Blocks) / max(r.Busy, time.Microsecond).Seconds()
+		r.Slowest = r.Average()
 	}
 	return r
 }
