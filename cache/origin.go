@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -47,7 +48,8 @@ func (f *OriginFetcher) Fetch(ctx context.Context, req chunk.Request, deliver ch
 		}
 	}
 	latest := int64(time.Since(start)) / int64(max(1, req.Span.Count))
-	f.blockTime.Store((3*f.blockTime.Load() + latest) / 4) // a concurrent update may be lost
+	average := cmp.Or(f.blockTime.Load(), latest)
+	f.blockTime.Store((3*average + latest) / 4) // a concurrent update may be lost
 	return nil
 }
 

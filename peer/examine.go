@@ -1,7 +1,6 @@
 package peer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/hedge"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/transfer"
@@ -103,7 +103,8 @@ func (e *examination) judgeOwner(ctx context.Context) *health.Exclusion {
 // mayReportLate reports whether the suspect can be too busy to answer although it is healthy. Requests for small files
 // queue for its processors, and a large file that it owns as a whole may be the subject of a broadcast.
 func (e *examination) mayReportLate() bool {
-	g, req := e.p.cfg.Geometry, e.late.Load().req
+	g := e.p.cfg.Geometry
+	req := e.late.Load().req
 	return transfer.IsSmall(g, req.Object) || g.Chunks(req.Object.Size) >= minBroadcastChunks && !e.p.isStriped(req)
 }
 
@@ -138,7 +139,7 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 	if !suspect.update(ctx) || !reference.update(ctx) || !e.late.Load().isOutlier() {
 		return nil
 	}
-	slowDisk, _ := suspect.slowDisk(reference)
+	slowDisk, _ := suspect.slowDisk(reference, e.late.Load().isCached())
 	fastDownloader := e.findFastDownloader(ctx, suspect, others)
 	slowDownloads := fastDownloader != nil
 	unexplained := !e.late.Load().ended.Load() && suspect.ratePerDownload() == 0
@@ -214,7 +215,7 @@ func (e *examination) judgeDisk(ctx context.Context, suspect, reference *watch, 
 		if work, _ := suspect.disks(); work.Busy < diskRounds*roundTime {
 			continue
 		}
-		rate, usual := suspect.slowDisk(reference)
+		rate, usual := suspect.slowDisk(reference, e.late.Load().isCached())
 		if rate == 0 {
 			return nil
 		}
@@ -234,11 +235,7 @@ func (e *examination) findFastDownloader(ctx context.Context, suspect *watch, re
 		return nil
 	}
 	fast := slices.DeleteFunc(slices.Clone(references), func(w *watch) bool {
-		if !w.update(ctx) {
-			return true
-		}
-		rate := cmp.Or(w.ratePerDownload(), w.last.RatePerDownload, math.Inf(1))
-		return rate < downloadFactor*own
+		return !w.update(ctx) || w.leastRatePerDownload() < downloadFactor*own
 	})
 	if 2*len(fast) <= len(references) {
 		return nil
@@ -246,8 +243,8 @@ func (e *examination) findFastDownloader(ctx context.Context, suspect *watch, re
 	return fast[0]
 }
 
-// judgeDownloads has the suspect and then the reference make the same new downloads. An origin limits the rate of each
-// response, so the test consists of as many as it takes to exceed the suspect's total.
+// judgeDownloads has the suspect and the reference make the same new downloads at the same time, so that a limit of the
+// origin affects both alike. An origin also limits each response, so it takes many to exceed the suspect's total.
 func (e *examination) judgeDownloads(ctx context.Context, suspect *watch, reference Member) *health.Exclusion {
 	const margin = 1.25 // for the origin's latency, and for a few slow responses
 	blocks := max(minTestBlocks, margin*ownerFactor*suspect.downloaded()*transfer.OriginTestTime.Seconds())
@@ -258,12 +255,22 @@ func (e *examination) judgeDownloads(ctx context.Context, suspect *watch, refere
 	streams := int(math.Ceil(blocks / float64(req.Span.Count)))
 	streams = min(max(streams, minOriginStreams), transfer.MaxOriginTestStreams)
 
-	own, err := e.p.cfg.Transfer.TestOrigin(ctx, e.suspect.target(), req, streams, true)
-	if err != nil || 2*own*transfer.OriginTestTime.Seconds() >= float64(streams)*float64(req.Span.Count) {
+	var own float64
+	var ownErr error
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		own, ownErr = e.p.cfg.Transfer.TestOrigin(ctx, e.suspect.target(), req, streams, true)
+	}()
+	select {
+	case <-ended: // the suspect has refused the test, or has passed it
 		return nil
+	case <-time.After(hedge.MinDelay):
 	}
 	usual, err := e.p.cfg.Transfer.TestOrigin(ctx, reference.target(), req, streams, false)
-	if err != nil || !suspect.update(ctx) {
+	<-ended
+	mostArrived := 2*own*transfer.OriginTestTime.Seconds() >= float64(streams)*float64(req.Span.Count)
+	if err != nil || ownErr != nil || mostArrived || !suspect.update(ctx) {
 		return nil
 	}
 	rate := max(own, suspect.downloaded())

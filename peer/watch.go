@@ -1,7 +1,9 @@
 package peer
 
 import (
+	"cmp"
 	"context"
+	"math"
 	"time"
 
 	"github.com/shardwell/shardwell/base/meter"
@@ -68,6 +70,16 @@ func (w *watch) ratePerDownload() float64 {
 	return w.downloaded() / float64(responses)
 }
 
+// leastRatePerDownload is like ratePerDownload without the unfinished block. If no response is under way, it describes
+// the latest ones, and it is infinite if there were none.
+func (w *watch) leastRatePerDownload() float64 {
+	responses := max(w.first.OriginResponses, w.last.OriginResponses)
+	if w.ratePerDownload() == 0 {
+		return cmp.Or(w.last.RatePerDownload, math.Inf(1))
+	}
+	return (w.downloaded() - w.rate(0)) / float64(responses)
+}
+
 // hasSendBacklog reports whether blocks were ready to be sent for most of the time.
 func (w *watch) hasSendBacklog() bool {
 	return 2*since(w.first.Sending, w.last.Sending).Busy > w.elapsed()
@@ -98,10 +110,10 @@ func (w *watch) diskRate() float64 {
 }
 
 // slowDisk returns the rates of the member's disks and of the reference's, if the former are slower by diskFactor.
-// Otherwise it returns zeros.
-func (w *watch) slowDisk(reference *watch) (rate, usual float64) {
+// Otherwise it returns zeros. cached says that the late request needs no write.
+func (w *watch) slowDisk(reference *watch, cached bool) (rate, usual float64) {
 	usual = reference.last.DiskWrites.Average()
-	if _, mostlyReads := w.disks(); mostlyReads && reference.last.DiskReads.Blocks > 0 {
+	if _, mostlyReads := w.disks(); (mostlyReads || cached) && reference.last.DiskReads.Blocks > 0 {
 		usual = reference.last.DiskReads.Slowest // the page cache may have served the other periods
 	}
 	if current := reference.diskRate(); current > 0 {

@@ -217,7 +217,7 @@ func TestHealthyMembersAreNotExcluded(t *testing.T) {
 					}
 					copies := 1 + float64(j.extraBlocks())/float64(c.ownedBlocks(c.nodes, j.shards...))
 					c.t.Logf("healthy_origin_copies %.3f", copies)
-					if copies > 1.06 { // target 1.03; runs with a limit for each node have 1.02 to 1.04
+					if copies > 1.06 { // target 1.03; the shortest runs have up to 1.04
 						c.t.Error("want at most 1.06")
 					}
 				})
