@@ -206,7 +206,15 @@ precompile:
 
 SCHEDULES ?= 10
 simulate: ## Run broadcasts, a data center's rates and SCHEDULES=10 series of faults, in virtual time
-	$(UNIT) -tags simulation -timeout 60m -skip TestScale ./internal/simulation -schedules $(SCHEDULES)
+	$(MAKE) -j 2 simulate-rates simulate-faults
+
+# Virtual time keeps only about one core busy, so the two halves run at once.
+SIMULATE := $(UNIT) -tags simulation -timeout 60m ./internal/simulation
+RATE_TESTS := TestDatacenter|TestSickNodeAtEachLinkRate|TestHealthyMembersAreNotExcluded
+simulate-rates:
+	$(SIMULATE) -run '$(RATE_TESTS)'
+simulate-faults:
+	$(SIMULATE) -skip 'TestScale|$(RATE_TESTS)' -schedules $(SCHEDULES)
 
 ##@ Slow suites
 

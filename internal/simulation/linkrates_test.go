@@ -13,7 +13,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-var allRates = flag.Bool("all-rates", false, "test slow members at 25 and 100 Gbit/s too, which takes minutes")
+var allRates = flag.Bool("all-rates", false, "test slow members at 25 and 100 Gbit/s too, and with worse faults, which takes minutes")
 
 // A linkRate is a link's speed with a size of shards that suits it. Fast links have fewer and larger simulated blocks,
 // to save time.
@@ -88,9 +88,14 @@ func TestSickNodeAtEachLinkRate(t *testing.T) {
 				healthy = c.runLoaders(c.nodes[1:], r.jobTime, cached, func() {})
 				c.wantExcluded("")
 			})
-			faults := []sickness{{"link", 0.1}, {"link", 0.01}, {"disk", 0.1}, {"disk", 0.01}}
+			faults := []sickness{{"link", 0.1}, {"disk", 0.1}}
 			if !cached {
-				faults = append(faults, sickness{"origin", 0.1}, sickness{"origin", 0.01})
+				faults = append(faults, sickness{"origin", 0.1})
+			}
+			if *allRates {
+				for _, s := range slices.Clone(faults) {
+					faults = append(faults, sickness{s.part, 0.01})
+				}
 			}
 			for _, s := range faults {
 				t.Run(fmt.Sprint(s.part, "=", s.share, ",cached=", cached), func(t *testing.T) {
