@@ -24,7 +24,9 @@ type Reading struct {
 }
 
 // Average returns the blocks per second of busy time.
-func (r Reading) Average() float64 { return float64(r.Blocks) / max(r.Busy, time.Microsecond).Seconds() }
+func (r Reading) Average() float64 {
+	return float64(r.Blocks) / max(r.Busy, time.Microsecond).Seconds()
+}
 
 // A Meter times the operations on one resource. It is safe for concurrent use. The zero value is ready, and a nil
 // Meter ignores Begin and End.
