@@ -54,7 +54,8 @@ func TestFewInodes(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2, Origin: origin.Options{Store: m}})
 	for _, n := range c.Nodes {
 		must(t, n.Stop())
-		must(t, unix.Mount("tmpfs", n.CacheDir, "tmpfs", 0, fmt.Sprintf("size=256m,nr_inodes=%d", inodes)))
+		// The relay reserve holds the whole model, so it does not matter how far one node gets ahead of the other.
+		must(t, unix.Mount("tmpfs", n.CacheDir, "tmpfs", 0, fmt.Sprintf("size=2g,nr_inodes=%d", inodes)))
 		t.Cleanup(func() {
 			_ = n.Kill()
 			_ = unix.Unmount(n.CacheDir, unix.MNT_DETACH)
