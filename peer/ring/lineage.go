@@ -26,7 +26,7 @@ const (
 	retentionFactor = 100
 	// minRetention covers the delay before rebalancing starts.
 	minRetention = time.Minute
-	// maxRetention lets a node hand over 5 TB at the default rate.
+	// maxRetention lets a node hand over 5 TB at 64 MiB/s.
 	maxRetention = 24 * time.Hour
 )
 
