@@ -153,6 +153,7 @@ func (w *walker) run(wk *walk) {
 	list := w.listDir
 	if wk.kind == wholeTree {
 		list = w.listTree
+		<-wk.permits // start has added at least one
 	}
 	err := dirlog.CatchFault(func() error { return list(ctx, wk, wk.dir) })
 
@@ -170,13 +171,18 @@ func (w *walker) run(wk *walk) {
 	close(wk.progress)
 }
 
-// nextPage waits until a page is paid for, and then calls fetch, which must request and record it.
-func (w *walker) nextPage(ctx context.Context, wk *walk, fetch func() error) error {
+// takePermit waits until a page is paid for.
+func (wk *walk) takePermit(ctx context.Context) error {
 	select {
 	case <-wk.permits:
+		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+}
+
+// usePermit calls fetch, which must request and record one page. The caller must have taken a permit.
+func (w *walker) usePermit(wk *walk, fetch func() error) error {
 	err := dirlog.CatchFault(fetch)
 	wk.idle.Reset(walkIdleTimeout)
 	w.mu.Lock()
@@ -196,7 +202,10 @@ func (w *walker) listDir(ctx context.Context, wk *walk, d *directory) error {
 	l := newListing(d.log, w.src.Rules)
 	req := objstore.ListRequest{Prefix: d.log.Prefix, Delimiter: "/"}
 	for {
-		err := w.nextPage(ctx, wk, func() error {
+		if err := wk.takePermit(ctx); err != nil {
+			return err
+		}
+		err := w.usePermit(wk, func() error {
 			gen := d.log.Generation()
 			page, at, err := w.src.list(ctx, req, wk.maxAge, false)
 			if err != nil {
@@ -215,6 +224,7 @@ func (w *walker) listDir(ctx context.Context, wk *walk, d *directory) error {
 
 // listTree lists everything below d. One recursive listing has full pages, however small the directories are, but its
 // pages must be requested one by one. If programs are waiting, large subdirectories are therefore listed in parallel.
+// The caller must have taken the permit for the first page.
 func (w *walker) listTree(ctx context.Context, wk *walk, d *directory) error {
 	reached, err := w.listFlat(ctx, wk, d)
 	if !errors.Is(err, errListEach) {
@@ -239,8 +249,13 @@ func (w *walker) listTree(ctx context.Context, wk *walk, d *directory) error {
 			return err
 		}
 		passed := log.Prefix < reached && !strings.HasPrefix(reached, log.Prefix)
-		if passed || log.Counts().Dirs == 0 && w.isCurrent(wk, stateOf(log)) {
+		counts := log.Counts() // both are zero until the first page of a program's own listing has arrived
+		if passed || counts.Files > 0 && counts.Dirs == 0 && w.isCurrent(wk, stateOf(log)) {
 			continue
+		}
+		// If the subdirectories competed for permits, the one that a program reads next could be left without.
+		if err := wk.takePermit(ctx); err != nil {
+			return err
 		}
 		listSubtree := func() {
 			// A reader gets its own error.
@@ -270,16 +285,17 @@ func (w *walker) isCurrent(wk *walk, d *directory) bool {
 var errListEach = errors.New("recursive listing abandoned")
 
 // listFlat fills the directories below d from one recursive listing. If it returns errListEach, the subdirectories
-// before the key reached are complete.
+// before the key reached are complete. The caller must have taken the permit for the first page.
 func (w *walker) listFlat(ctx context.Context, wk *walk, d *directory) (reached string, _ error) {
 	split := splitter{lister: w.lister, previous: pageStamp{time.Now(), w.lister.invalidations.Load()}}
 	defer split.release()
 	if wk.unsorted.Load() || !split.push(d.log) {
+		wk.permits <- struct{}{} // unused
 		return "", errListEach
 	}
 	req := objstore.ListRequest{Prefix: d.log.Prefix}
 	for {
-		err := w.nextPage(ctx, wk, func() error {
+		err := w.usePermit(wk, func() error {
 			invalidations := w.lister.invalidations.Load()
 			page, at, err := w.src.list(ctx, req, wk.maxAge, false)
 			req.Token = page.Next
@@ -299,6 +315,9 @@ func (w *walker) listFlat(ctx context.Context, wk *walk, d *directory) (reached 
 		// Each unknown subdirectory would cost its first reader a LIST request, long before this listing gets there.
 		if inSubdir && d.isUnlisted() && !w.isListing(d) {
 			err = w.listDir(ctx, wk, d)
+		}
+		if err == nil {
+			err = wk.takePermit(ctx)
 		}
 		if err != nil {
 			return "", err

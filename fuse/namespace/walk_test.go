@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/fuse/tree"
 )
 
@@ -51,6 +52,23 @@ func TestWalkRoundTrips(t *testing.T) {
 			}
 			if got, want := int(time.Since(start)/latency), 2*len(keys)/pageNames; got > want {
 				f.Errorf("%v: walk took %d round trips, want at most %d", fanout, got, want)
+			}
+		})
+	}
+}
+
+// A walk must list the subtree that the program reads next, whichever goroutine runs first. A miss costs eight round
+// trips.
+func TestWalkStaysAheadOfTheProgram(t *testing.T) {
+	shorttest.Skip(t)
+	keys := grid(10, 10, 10, 10)
+	for range 50 {
+		run(t, ModeTTL, keys, func(f fixture) {
+			f.origin.set(faults{latency: latency})
+			start := time.Now()
+			f.walk(RootID, "")
+			if got := time.Since(start) / latency; got > 15 {
+				f.Errorf("walk took %d round trips, want at most 15", got)
 			}
 		})
 	}
