@@ -354,7 +354,8 @@ func (m mount) overwrite(old objstore.Info, content string) (objstore.Info, erro
 func (m mount) save(name, content string) error {
 	old, err := m.lookup(name)
 	if err == nil && content == absent {
-		err = m.Unlink(m.ctx, old)
+		// Unlink would queue the deletion during another program's rm -r on the node, and a power cut may undo that.
+		err = m.Delete(m.ctx, old.Key, old.ETag)
 	} else if err == nil {
 		_, err = m.overwrite(old, content)
 	}
