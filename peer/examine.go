@@ -22,6 +22,9 @@ const (
 	// link or its downloads must be slower by ownerFactor, and its disks by diskFactor.
 	ownerFactor = 2.5
 	diskFactor  = 4
+	// Its disks must also be slower than a link by linkOverDisk. Without spare CPU time, a healthy node stores only a
+	// third to a quarter of what it could send, because it also receives, reads and sends each block.
+	linkOverDisk = 5
 	// A test of downloads costs origin requests too, so each must already be slower by downloadFactor.
 	downloadFactor = 4
 
@@ -40,8 +43,9 @@ const (
 	// Serving requestsPerBlock small requests counts as sending a block. Each takes about as much CPU time as a
 	// block, but a member with a slow link can serve many too.
 	requestsPerBlock = 4
-	// Receiving uses the same processors as sending, and delays acknowledgments. It can explain that a member sends
-	// up to maxReceivingFactor times less than it could.
+	// Receiving uses the same processors as sending, and delays acknowledgments. Data from peers can explain that a
+	// member sends up to maxReceivingFactor times less than it could. Downloads count in full, since they come before
+	// the sending that readers wait for.
 	maxReceivingFactor = 4
 
 	// A test transfers at least minTestBlocks, so that it measures more than the latency.
@@ -147,14 +151,14 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 	switch {
 	case slowDisk > 0 || slowDownloads || e.isSlowRelay():
 	case suspect.hasSendBacklog() || unexplained:
-		needed = ownerFactor * e.linkLoad(suspect)
+		needed = e.linkFactor() * e.linkLoad(suspect)
 	default:
 		return nil
 	}
 	if !e.p.suspects.mayTest(needed) {
 		return nil
 	}
-	usual, capacity := e.testReference(ctx, ownerFactor*e.linkLoad(suspect))
+	usual, capacity := e.testReference(ctx, max(e.linkFactor()*e.linkLoad(suspect), linkOverDisk*slowDisk))
 	if capacity < minTestRate { // this node is slow, or the whole cluster is
 		return nil
 	}
@@ -162,8 +166,8 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 		return e.exclusion(health.SlowLink, health.AllReads, rate, usual)
 	}
 	switch {
-	case slowDisk > 0 && usual >= ownerFactor*slowDisk:
-		return e.judgeDisk(ctx, suspect, reference, usual)
+	case slowDisk > 0:
+		return e.judgeDisk(ctx, suspect, reference, capacity)
 	case slowDownloads && capacity >= health.SuspectFactor*suspect.received():
 		return e.judgeDownloads(ctx, suspect, fastDownloader.member)
 	}
@@ -176,20 +180,29 @@ func (e *examination) isSlowRelay() bool {
 	return e.p.health.Slow.Find(e.suspect.ID, health.Relaying) != nil
 }
 
+// linkFactor returns how many times as fast as the suspect the reference must send. Every reader of a striped file
+// waits for the slowest owner, so less suffices there if the suspect is already a slow relay.
+func (e *examination) linkFactor() float64 {
+	if e.isSlowRelay() && e.p.isStriped(e.late.Load().req) {
+		return health.SuspectFactor
+	}
+	return ownerFactor
+}
+
 // linkLoad returns the rate of sending that is equivalent to all the suspect's traffic.
 func (e *examination) linkLoad(suspect *watch) float64 {
 	if e.isSlowRelay() {
 		return max(suspect.sent(), suspect.received())
 	}
 	blocks := min(suspect.sent()+suspect.received(), maxReceivingFactor*suspect.sent())
-	return max(blocks, suspect.smallRequests()/requestsPerBlock)
+	return max(blocks, suspect.sent()+suspect.downloaded(), suspect.smallRequests()/requestsPerBlock)
 }
 
 // isLinkSlow reports whether the suspect sends much less than usual although it is asked for more, and its rate. The
 // reference is tested again between the rounds, because the whole network may have just slowed down.
 func (e *examination) isLinkSlow(ctx context.Context, suspect *watch, usual float64) (rate float64, slow bool) {
 	for round := range linkRounds {
-		wanted := ownerFactor * e.linkLoad(suspect)
+		wanted := e.linkFactor() * e.linkLoad(suspect)
 		if round > 0 {
 			usual, _ = e.testReference(ctx, wanted)
 		}
@@ -197,7 +210,7 @@ func (e *examination) isLinkSlow(ctx context.Context, suspect *watch, usual floa
 			return 0, false
 		}
 		tested, timedOut := e.p.testLink(ctx, e.suspect, wanted)
-		if !timedOut || !suspect.update(ctx) || usual < ownerFactor*max(tested, e.linkLoad(suspect)) {
+		if !timedOut || !suspect.update(ctx) || usual < e.linkFactor()*max(tested, e.linkLoad(suspect)) {
 			return 0, false
 		}
 		rate = max(tested, suspect.sent())
@@ -205,7 +218,8 @@ func (e *examination) isLinkSlow(ctx context.Context, suspect *watch, usual floa
 	return rate, true
 }
 
-// judgeDisk excludes an owner whose disks remain slow until they have been busy for diskRounds.
+// judgeDisk excludes an owner whose disks remain much slower than both the reference's disks and linkRate until they
+// have been busy for diskRounds.
 func (e *examination) judgeDisk(ctx context.Context, suspect, reference *watch, linkRate float64) *health.Exclusion {
 	for range maxRounds {
 		_ = backoff.Sleep(ctx, roundTime) // the updates then fail
@@ -216,7 +230,7 @@ func (e *examination) judgeDisk(ctx context.Context, suspect, reference *watch, 
 			continue
 		}
 		rate, usual := suspect.slowDisk(reference, e.late.Load().isCached())
-		if rate == 0 {
+		if rate == 0 || linkRate < linkOverDisk*rate {
 			return nil
 		}
 		return e.exclusion(health.SlowDisk, health.AllReads, rate, min(usual, linkRate))

@@ -96,7 +96,6 @@ func TestSlowNodeDelaysOnlyItself(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		r := groupRestore{mbit: 150, shards: 1, shardMiB: 768, striped: seed%2 == 0, slowShare: 0.05 + 0.4*rng.Float64()}
 		if r.striped {
-			r.slowShare *= 2.0 / 3 // an owner with more than a third of the link's rate is not reliably excluded
 			r.slowNode = rng.IntN(groupNodes)
 			r.check(t, 0.72, 1.25) // its own chunks may be read again
 		} else {

@@ -24,11 +24,16 @@ type linkRate struct {
 	jobTime     time.Duration
 }
 
-func forLinkRates(t *testing.T, f func(*testing.T, linkRate)) {
+// linkRates returns the rates to test, of which the first is a scaled-down one.
+func linkRates() []linkRate {
 	rates := []linkRate{{200, stepBytes, chunkBlocks, time.Minute}, {10_000, 64 * mib, 8, 20 * time.Second}}
 	if *allRates {
 		rates = append(rates, linkRate{25_000, 256 * mib, 8, 20 * time.Second}, linkRate{100_000, gib, 4, 20 * time.Second})
 	}
+	return rates
+}
+
+func forLinkRates(t *testing.T, rates []linkRate, f func(*testing.T, linkRate)) {
 	for _, r := range rates {
 		t.Run(fmt.Sprint(r.mbit/1000, "G"), func(t *testing.T) { f(t, r) })
 	}
@@ -78,10 +83,8 @@ func (c *cluster) runLoaders(nodes []*node, d time.Duration, cached bool, meanwh
 }
 
 func TestSickNodeAtEachLinkRate(t *testing.T) {
-	forLinkRates(t, func(t *testing.T, r linkRate) {
-		if r.mbit <= 1000 {
-			return // see TestSickNodesDoNotSlowAJob
-		}
+	fast := linkRates()[1:] // TestSickNodesDoNotSlowAJob covers the scaled-down rate
+	forLinkRates(t, fast, func(t *testing.T, r linkRate) {
 		for _, cached := range []bool{false, true} {
 			var healthy float64
 			simulate(t, r.cluster(5), func(c *cluster) {
@@ -207,7 +210,7 @@ var disturbances = []disturbance{
 }
 
 func TestHealthyMembersAreNotExcluded(t *testing.T) {
-	forLinkRates(t, func(t *testing.T, r linkRate) {
+	forLinkRates(t, linkRates(), func(t *testing.T, r linkRate) {
 		for _, d := range disturbances {
 			t.Run(d.name, func(t *testing.T) {
 				opts := r.cluster(6)
