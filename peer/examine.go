@@ -165,10 +165,12 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 	if rate, slow := e.isLinkSlow(ctx, suspect, usual); slow {
 		return e.exclusion(health.SlowLink, health.AllReads, rate, usual)
 	}
-	switch {
-	case slowDisk > 0:
-		return e.judgeDisk(ctx, suspect, reference, capacity)
-	case slowDownloads && capacity >= health.SuspectFactor*suspect.received():
+	if slowDisk > 0 {
+		if found := e.judgeDisk(ctx, suspect, reference, capacity); found != nil {
+			return found
+		}
+	}
+	if slowDownloads && capacity >= health.SuspectFactor*suspect.received() {
 		return e.judgeDownloads(ctx, suspect, fastDownloader.member)
 	}
 	return nil
