@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/tools/events"
 	"k8s.io/client-go/util/workqueue"
@@ -118,6 +119,9 @@ func (r *reconciler) findOrphans(ctx context.Context, enqueue func(reconcile.Req
 	for _, name := range slices.Concat(reserved, labeled) {
 		var req reconcile.Request
 		req.Namespace, req.Name, _ = strings.Cut(name, "/")
+		if len(validation.IsDNS1123Subdomain(req.Name)) > 0 { // a running `shardwell warm DIR`, which is no Dataset
+			continue
+		}
 		if apierrors.IsNotFound(r.api.Get(ctx, req.NamespacedName, &v1alpha1.Dataset{})) {
 			enqueue(req)
 		}

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"maps"
@@ -259,6 +260,7 @@ func TestDeletedDatasetIsCleanedUp(t *testing.T) {
 		return node.Labels
 	}
 	f.expect("labels", labels(), "map[pool:gpu team.dataset.shardwell.io/images:true]")
+	f.targets["team/"+rand.Text()] = &warm.Target{} // named as for shardwell warm DIR
 	f.findOrphans(t.Context(), func(req reconcile.Request) { t.Errorf("%v is not an orphan", req) })
 
 	f.expect("Delete", f.api.Delete(t.Context(), ds), nil)

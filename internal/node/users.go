@@ -62,7 +62,7 @@ func (n *Node) WarmDir(ctx context.Context, user *fuse.User, dir string, report 
 		}
 		// The target retains no more than the mount does: it has no pin, and ends with this call.
 		target := &warm.Target{
-			Name:            tenant + "/" + rand.Text(),
+			Name:            tenant + "/" + rand.Text(), // upper case, unlike the name of any Dataset
 			Tenant:          tenant,
 			Zones:           []string{n.cfg.Zone},
 			RefreshInterval: durationpb.New(time.Hour), // only extends the reservation; the first result ends the call
