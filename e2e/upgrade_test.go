@@ -52,6 +52,33 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 }
 
+// A node that has run this version goes back to the earlier one, and keeps its mounts, its cache and the pin.
+func TestRollingUpgradeCanBeUndone(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2, Keeper: true, Binary: earlierBinary(t)})
+	replaceDaemons := func(binary string) {
+		for _, n := range c.Nodes {
+			must(t, n.Stop())
+			n.Binary = binary
+			must(t, n.Start())
+			must(t, c.WaitMembers(len(c.Nodes)))
+		}
+	}
+	replaceDaemons(c.Tools.Shardwell)
+	objects := put(t, c, "d/", 12, 300<<10)
+	_, err := c.Nodes[0].Run("warm", "--pin", "--replicas", "2", bucketURI+"d/")
+	must(t, err)
+	dirs := mount(t, c, bucketURI+"d/")
+	outputs := mount(t, c, bucketURI+"out", "--writable", peerDurability)
+	saveAndReadEverywhere(t, c.Nodes[0], outputs, "before")
+
+	replaceDaemons(earlierBinary(t))
+	c.Origin.Reset()
+	must(t, readAll(dirs, "d/", objects))
+	writeTest{T: t, c: c}.wantNoDownloads()
+	saveAndReadEverywhere(t, c.Nodes[0], outputs, "after")
+	wantPins(t, c, 1)
+}
+
 // Files that are open during an upgrade follow the default patterns, and an earlier peer holds the second copies of
 // a mount that has its own.
 func TestRollingUpgradeOfOpenFiles(t *testing.T) {
