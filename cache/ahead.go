@@ -16,12 +16,12 @@ const maxHintChunks = 32
 
 var _ chunk.OwnerFetcher = (*Cache)(nil)
 
-// FetchAhead asks the owners of the bytes [off, off+n) to load them from the origin, with the file's identity. This
-// node receives only the chunks that it owns. Owners use only space that is free or that [Config.MakeRoom] frees,
-// within the dataset's quota, and skip what does not fit.
+// FetchAhead asks the nodes that own the bytes [off, off+n) to download them from the origin, using the file's
+// identity. This node receives only the chunks that it owns. An owner stays within the dataset's quota, and uses only
+// free space and space that [Config.MakeRoom] frees. It skips data that does not fit.
 //
-// FetchAhead returns when the last fetch has started, so consecutive calls are served in order. An
-// error means that some owner did not get all of the request. It may be called after Close.
+// FetchAhead returns when the last fetch has started, so consecutive calls are served in order. An error means that
+// some owner did not receive its whole part of the request. FetchAhead may be called after Close.
 func (f *File) FetchAhead(ctx context.Context, off, n int64, priority chunk.Priority) (err error) {
 	c := f.obj.c
 	req := f.request(priority)
@@ -37,8 +37,9 @@ func (f *File) FetchAhead(ctx context.Context, off, n int64, priority chunk.Prio
 	return cmp.Or(err, ctx.Err())
 }
 
-// hintWanted asks the owners to fetch the next wanted blocks of f while this node's disk is too slow. Memory alone
-// cannot hold what a fast link carries during an origin request. The caller holds s.mu.
+// hintWanted asks the owners to fetch the next wanted blocks of f while this node's disk is too slow. This node cannot
+// prefetch far enough by itself, because its memory holds less than a fast link delivers during one origin request. The
+// caller holds s.mu.
 func (s *scheduler) hintWanted(f *File) {
 	o := f.obj
 	if f.hinting || !o.c.diskIsBehind() {
@@ -186,9 +187,9 @@ func (f *File) Conditions() chunk.Conditions {
 	return c
 }
 
-// OnOriginWait sets a function to call after a read has waited for blocks that no node had cached.
-// It receives the offset of the first such block and the start of the wait, on the goroutine of the
-// read. Call OnOriginWait before the first read.
+// OnOriginWait sets a function to call after a read has waited for blocks that no node had cached. The function runs on
+// the reader's goroutine. It receives the offset of the first such block and the time when the wait began. Call
+// OnOriginWait before the first read.
 func (f *File) OnOriginWait(report func(off int64, since time.Time)) { f.onWait = report }
 
 // countRelayed updates o.relayed for a block that has arrived. The caller holds o.mu.
@@ -200,8 +201,8 @@ func (o *object) countRelayed(b chunk.Block, relayed bool) {
 	o.relayed.Store(max(0, o.relayed.Load()+n))
 }
 
-// AwaitComplete prefetches the whole object and returns when it is on disk. It returns [ErrNoSpace]
-// if the disk cannot hold it or is behind, and otherwise the errors of [File.EnsureCached].
+// AwaitComplete prefetches the whole object and returns when it is on disk. It returns [ErrNoSpace] if the disk cannot
+// hold the object, or cannot keep up with the arriving data. Other errors come from [File.EnsureCached].
 func (f *File) AwaitComplete(ctx context.Context) error {
 	o, g := f.obj, f.obj.c.cfg.Geometry
 	if !o.disk.admits() || o.disk.capacity.Load()*g.BlockBytes < o.Size-f.CachedBytes() {

@@ -6,9 +6,9 @@
 // the background. Transfers that no reader is blocked on ([File.Prefetch], [File.EnsureCached]) go
 // through one scheduler, which paces them by priority, bandwidth and space.
 //
-// A read returns the bytes of one object version or an error that keeps its objstore class. A disk
-// failure is a cache miss. The package does not predict reads (see fuse/prefetch), choose peers
-// (see peer) or authorize: it serves cached data to every caller.
+// A read returns either the bytes of one object version or an error. The error keeps its [objstore.ClassOf] class. A
+// disk failure is treated as a cache miss. The package does not predict reads (see fuse/prefetch) or choose peers (see
+// peer). It does not check authorization either: it serves cached data to every caller.
 //
 // The lock order is scheduler.mu, object.mu, then Cache.mu or pageStore.mu. None is held during
 // I/O. See docs/design/read-path.md for the order of all other waits.
@@ -50,8 +50,8 @@ type Config struct {
 	Disk     Tier         // nil keeps blocks only in memory
 	Memory   MemoryPolicy // used only if Disk is nil; nil evicts the least recently used block
 
-	// Lender, if not nil, lets the memory tier borrow memory for the extra buffers of Arena. [Cache.Run] must then be
-	// running, to return it.
+	// Lender, if not nil, lends the memory tier the memory for extra buffers; see [mem.Arena.Grow]. [Cache.Run] must
+	// then be running, because it returns the borrowed memory.
 	Lender Lender
 
 	// Peers is tried first. It returns [chunk.ErrNotCached] if this node should read the origin.
@@ -59,30 +59,34 @@ type Config struct {
 	Peers  chunk.Fetcher
 	Origin chunk.Fetcher
 
-	// Level returns this node's position in the wait order for the request's chunk. It must not
-	// call the Cache. The default is [chunk.LevelOwner].
+	// Level returns the [chunk.Level] at which this node fetches the request's chunk. Levels keep nodes from waiting
+	// for each other in a cycle. The function must not call the Cache. The default is [chunk.LevelOwner].
 	Level func(chunk.Request) chunk.Level
 
-	// OriginUnreachable reports whether peers should fetch from a bucket through another node.
+	// OriginUnreachable reports whether this node cannot reach a bucket. Peers must then get uncached data through
+	// another node.
 	OriginUnreachable func(objstore.Bucket) bool
 
-	// CountStall is called with 1 when a fetch or an open starts to wait for an object's disk, and then with -1.
+	// CountStall is called with delta 1 when a fetch or an open starts to wait for an object's disk, and with -1 when
+	// the wait ends.
 	CountStall func(id chunk.ObjectID, delta int64)
 
-	// MayBypass reports whether [File.ReadExact] may read an object past its owners. The default is true.
+	// MayBypass reports whether [File.ReadExact] may read an object directly from the origin, instead of through the
+	// object's owners. The default is true.
 	MayBypass func(chunk.Object, chunk.ObjectID) bool
 
 	// OwnsPart reports whether this node owns any chunk of an object. The default is true.
 	OwnsPart func(chunk.Object, chunk.ObjectID) bool
 
-	// Owns reports whether this node must retain a block. It does not store other blocks while its
-	// disk is behind. The default is true.
+	// Owns reports whether this node owns a block, and so must retain it. While the disk cannot keep up, the cache
+	// skips writing blocks that the node does not own. The default is true.
 	Owns func(obj chunk.Object, id chunk.ObjectID, block uint32) bool
 
 	// HasRoom reports whether n more bytes of an object fit into free space and into its quotas. It
 	// limits [Cache.FetchOwned]. The default is true.
 	HasRoom func(obj chunk.Object, id chunk.ObjectID, n int64) bool
-	// MakeRoom, if not nil, evicts data that nobody uses so that HasRoom becomes true. It may not free enough.
+	// MakeRoom, if not nil, evicts unused data to make room for n more bytes of an object. HasRoom may still be false
+	// afterwards.
 	MakeRoom func(ctx context.Context, obj chunk.Object, id chunk.ObjectID, n int64)
 
 	// ProgressTimeout is the maximum time a read waits for its next block, including retries.
@@ -156,11 +160,12 @@ type Cache struct {
 
 var _ chunk.BlockServer = (*Cache)(nil)
 
-// SetOnChanged sets a function to call when a fetch finds that a version no longer exists at the
-// origin, before any waiter receives the error. The function may block. Call it before the first read.
+// SetOnChanged sets a function to call when a fetch finds that a version no longer exists at the origin. The function
+// runs before any waiter receives the error, and may block. Call SetOnChanged before the first read.
 func (c *Cache) SetOnChanged(f func(chunk.Object)) { c.onChanged = f }
 
-// SetOnRefused is like SetOnChanged for a fetch that the origin refuses to an identity.
+// SetOnRefused sets a function to call when the origin denies an identity access to an object during a fetch. The same
+// rules apply as for [Cache.SetOnChanged].
 func (c *Cache) SetOnRefused(f func(chunk.Identity, chunk.Object)) { c.onRefused = f }
 
 // New returns a Cache. The caller must close it. It fails if the geometry is invalid, Arena or

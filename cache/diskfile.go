@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// hotBytes is how far ahead of its reader a written block stays in memory, which saves
-	// reading and verifying it again.
+	// A block at most hotBytes ahead of its reader stays in memory after it is written to disk. That saves reading and
+	// verifying it again.
 	hotBytes = 32 << 20
 	// maxUnreadable is the number of unreadable blocks at which the whole file is ignored.
 	maxUnreadable = 4096

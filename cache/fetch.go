@@ -228,7 +228,7 @@ func (f *fetch) receive(
 	return fmt.Errorf("fetch %v from %v: %w", span, from, err)
 }
 
-// A broadcaster is a [Config.Peers] that knows which objects many nodes are reading.
+// A broadcaster is a [Config.Peers] that knows which objects are being read by many nodes at once.
 type broadcaster interface {
 	// Relays returns the value of [chunk.Block.Relays] for such an object, and otherwise 0.
 	Relays(chunk.ObjectID) int
@@ -370,8 +370,9 @@ func isRateLimit(err error) bool {
 	return errors.Is(err, objstore.ErrThrottled)
 }
 
-// awaitRateLimit pauses a reader and restarts its progress timeout, for up to one window of the origin's rate
-// limit. A peer gets err instead, so that its own readers do the same. The caller holds object.mu.
+// awaitRateLimit handles a rate limit error from the origin. A local reader pauses and restarts its progress timeout,
+// unless it has already waited for limitWindow. A peer gets err instead, so that its own readers pause. The caller
+// holds object.mu.
 func (w *waiter) awaitRateLimit(err error, limitWindow time.Duration) {
 	switch {
 	case w.remote:
@@ -412,7 +413,7 @@ func (f *fetch) finish(err error) []chunk.Span {
 	return lost.Runs()
 }
 
-// appliesTo reports whether other would fail with the same permanent error as failed.
+// appliesTo reports whether err, the permanent error of the request failed, would also occur for the request other.
 func appliesTo(err error, failed, other chunk.Request) bool {
 	switch {
 	case failed.Object.ETag != other.Object.ETag:

@@ -38,9 +38,9 @@ type File struct {
 // Object returns the version that the file reads.
 func (f *File) Object() chunk.Object { return f.version }
 
-// CountOriginTraffic sets the counters for the origin traffic that f causes on any node. Bytes go to reads for the
-// priorities Demand and Readahead, and to downloads for the others. GET requests are added to requests. Call it before
-// any other method.
+// CountOriginTraffic sets the counters for the origin traffic that f causes on any node. reads counts the bytes fetched
+// at Demand or Readahead priority, downloads counts all other bytes, and requests counts GET requests. Call
+// CountOriginTraffic before any other method.
 func (f *File) CountOriginTraffic(reads, downloads, requests *atomic.Int64) {
 	f.requests = requests
 	f.readCost = reads
@@ -76,14 +76,15 @@ func (f *File) Prefetch(off, n int64) {
 	}
 }
 
-// ReadOnce announces that the file will be read once, in order. Prefetched blocks that other nodes own are then not
-// written to disk, provided that they fit in memory. That ends when any reader of the object goes back, as in a second
-// pass or when one rank follows another. ReadOnce does nothing if this node has read the object in that way before,
-// through any mount.
+// ReadOnce announces that the file will be read once, in order. Prefetched blocks that other nodes own are then kept
+// only in memory, if they fit there. Writing to disk resumes if any reader of the object seeks backwards, as in a
+// second pass or when one rank follows another. ReadOnce has no effect if this node has already read the object with
+// ReadOnce, through any mount.
 func (f *File) ReadOnce() { f.once.Store(!f.obj.c.streamed.contains(f.obj.id)) }
 
-// StoreOnSecondRead announces that the file is unlikely to be read again soon. If the object has at most 1 MiB and
-// comes from another node, it is then not written to disk, unless this node has recently read it in the same way.
+// StoreOnSecondRead announces that the file is unlikely to be read again soon. It affects only objects of at most 1 MiB
+// that come from another node. The first read of such an object does not write it to disk. If this node reads the
+// object again soon, it is stored as usual.
 func (f *File) StoreOnSecondRead() {
 	o := f.obj
 	if o.Size <= maxSmallBytes {
@@ -93,8 +94,8 @@ func (f *File) StoreOnSecondRead() {
 
 func (f *File) isReadOnce() bool { return f.once.Load() && !f.obj.rewound.Load() }
 
-// CancelPrefetch removes the bytes [off, off+n) from the queued ranges and lets the cache evict
-// those that were prefetched. Running fetches continue.
+// CancelPrefetch removes the bytes [off, off+n) from the prefetch queue. Blocks in that range that were already
+// prefetched become evictable. Running fetches continue.
 func (f *File) CancelPrefetch(off, n int64) {
 	o, s := f.obj, f.obj.c.sched
 	span := s.geometry.SpanOf(o.Size, off, min(n, o.Size))
@@ -102,9 +103,9 @@ func (f *File) CancelPrefetch(off, n int64) {
 	o.releaseUnread(span.First, span.End())
 }
 
-// EnsureCached fetches the missing blocks of a chunk and returns when [File.Holds] is true for it.
-// The priority is below [chunk.Demand]. The scheduler paces concurrent calls, so callers
-// should make many. The error wraps [ErrNoSpace], [ErrClosed], the cause of ctx or a fetch error.
+// EnsureCached fetches the missing blocks of a chunk, and returns when [File.Holds] is true for the chunk. priority
+// must be less urgent than [chunk.Demand]. The scheduler paces the fetches, so callers should make many calls
+// concurrently. The error wraps [ErrNoSpace], [ErrClosed], the cause of ctx or a fetch error.
 func (f *File) EnsureCached(ctx context.Context, index uint32, priority chunk.Priority) error {
 	o, c := f.obj, f.obj.c
 	span := c.cfg.Geometry.ChunkSpan(o.Size, index)
@@ -158,8 +159,8 @@ func (f *File) CachedBytes() int64 {
 // IsComplete reports whether the whole object is on disk. Unlike CachedBytes, it does not wait for writes.
 func (f *File) IsComplete() bool { return f.obj.disk.isComplete() }
 
-// IsCached is like IsComplete, but waits for pending writes if they complete the object. It does not wait for
-// prefetched blocks, which their reader can get from memory.
+// IsCached reports whether the whole object is on disk. If pending writes would complete the object, it waits for them
+// first. It does not wait while the object has unread prefetched blocks, because the reader can get those from memory.
 func (f *File) IsCached() bool {
 	o, d := f.obj, f.obj.disk
 	if d == nil {
@@ -174,8 +175,9 @@ func (f *File) IsCached() bool {
 	return d.isComplete()
 }
 
-// Backing returns a local file with the object's complete contents, if there is one that the kernel
-// may read directly. It waits like IsCached. The file is valid until Close.
+// Backing returns a local file with the object's complete contents, for the kernel to read directly (passthrough). It
+// reports false if there is no such file. It waits for pending writes as [File.IsCached] does. The file is valid until
+// Close.
 func (f *File) Backing() (*os.File, bool) {
 	if !f.IsCached() {
 		return nil, false

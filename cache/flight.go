@@ -20,8 +20,8 @@ const localLevel = chunk.Level(math.MaxUint32)
 
 // A fetch can stall for a reason that concerns only its identity, such as a failing token service.
 const (
-	// sharedStallTimeout is how long a fetch may make no progress before other identities stop waiting for it.
-	// It leaves time for a hedge. One of them then starts a fetch, which the rest join.
+	// sharedStallTimeout is how long a fetch may make no progress before other identities stop waiting for it. One of
+	// those identities then starts a new fetch, which the rest join. The timeout leaves time for a hedge.
 	sharedStallTimeout = 1250 * time.Millisecond
 	// sharedWaitTimeout bounds the wait for a series of such fetches.
 	sharedWaitTimeout = 3 * sharedStallTimeout
@@ -198,8 +198,8 @@ func (w *waiter) next(ctx context.Context) (chunk.BlockSet, Source, error) {
 	}
 }
 
-// leaveStalledFetches marks the fetches of other identities that w has waited for in vain. It returns the
-// time until w must look at its fetches again, which is not positive if it left one. The caller holds object.mu.
+// leaveStalledFetches marks a fetch as stalled if it belongs to another identity and w has waited too long for it. It
+// returns the time until w must check again, which is zero or less if it marked a fetch. The caller holds object.mu.
 func (w *waiter) leaveStalledFetches() time.Duration {
 	next := w.req.ProgressTimeout
 	for _, f := range w.flight.fetches {

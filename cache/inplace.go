@@ -8,8 +8,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// loadingWait is how long a read waits for its share of maxLoading before it copies instead. A queue
-// of a thousand reads from a working disk takes less, and a hung disk must not block the others.
+// loadingWait is how long a read waits for buffers (see maxLoading) before it falls back to copying. A working disk
+// serves a thousand queued reads in less time, and a hung disk must not block reads from other disks.
 const loadingWait = 200 * time.Millisecond
 
 // maxLoading returns how many arena buffers may hold blocks from disk for replies. They come out of

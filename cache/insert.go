@@ -15,10 +15,10 @@ type linker interface {
 	Link(chunk.LocalFile) error
 }
 
-// Insert stores one chunk on disk without fetching it. content must hold exactly the bytes of the
-// object version. The error is [ErrNoSpace] if the disk does not admit the chunk.
+// Insert stores one chunk on disk, reading it from content instead of fetching it. content must hold exactly the bytes
+// of the whole object version. The error is [ErrNoSpace] if the disk does not admit the chunk.
 //
-// If content is a [chunk.LocalFile], the disk may take it over, and with it all chunks.
+// If content is a [chunk.LocalFile], the disk may hard-link it instead of copying, which stores all chunks at once.
 func (f *File) Insert(index uint32, content io.ReaderAt) error {
 	o, g := f.obj, f.obj.c.cfg.Geometry
 	if o.disk == nil {

@@ -11,19 +11,19 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
-// A fast link carries more during one origin request than the fixed part of the memory tier holds. Most of a node's
-// other memory is set aside for names and open files, and is usually free. The tier therefore borrows some of it while
-// prefetching runs short, up to what the measured rate calls for.
+// During one origin request, a fast link delivers more data than the fixed part of the memory tier holds. Most of a
+// node's other memory is set aside for names and open files, and is usually free. When prefetching runs short of
+// memory, the tier therefore borrows from there, up to the amount that the measured rate needs.
 const (
 	// loanStep is the number of blocks that are borrowed at a time.
 	loanStep = 64
-	// loanRetryDelay follows a refusal, and separates the attempts to repay blocks that are still in use.
+	// loanRetryDelay is the pause after a loan was refused, and between attempts to repay blocks that are in use.
 	loanRetryDelay = 100 * time.Millisecond
 )
 
-// A Lender lends memory to the memory tier. A *budget.Account is one.
+// A Lender lends memory to the memory tier. *budget.Account implements it.
 type Lender interface {
-	// Set changes the loan, in bytes, and reports whether it did. It does not block, and never refuses a reduction.
+	// Set changes the size of the loan, and reports whether it did. It does not block, and never refuses a reduction.
 	Set(bytes int64) bool
 	// Crowded returns a channel that signals when ShouldShrink may have become true.
 	Crowded() <-chan struct{}
@@ -40,8 +40,8 @@ type loan struct {
 	retryAt time.Time
 }
 
-// borrow enlarges the memory tier if it is too small both for the blocks on their way and for a window of the given
-// blocks. Blocks that have space reserved on disk count too, because they may have to wait for it.
+// borrow enlarges the memory tier if it is too small for the blocks in flight, and also too small for a window of
+// windowBlocks. Blocks with space reserved on disk count too, because they may have to wait in memory for the disk.
 func (c *Cache) borrow(windowBlocks int64) {
 	reserved := c.reserved[memorySpace].Load() + c.reserved[diskSpace].Load() + c.dirty.Load()
 	fixed := int64(c.pages.fixed - c.pages.maxOwned)

@@ -16,12 +16,12 @@ type MemoryPolicy interface {
 	Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool
 	// Classify returns the eviction class of the owned part of an object.
 	Classify(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
-	// Admits reports whether n more owned bytes fit in the object's quota, and if so counts them.
+	// Admits reports whether n more owned bytes fit in the object's quota. If so, it charges them to the quota.
 	Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool
 }
 
-// OwnedCapacity returns how many owned blocks a node without disks can retain in a. That is three
-// quarters of the memory tier; the rest holds copies and prefetched blocks.
+// OwnedCapacity returns how many owned blocks a node without disks can retain in the given arena. That is three
+// quarters of the memory tier. The rest holds prefetched blocks and copies of blocks that other nodes own.
 func OwnedCapacity(a *mem.Arena) int { return a.Buffers() / 2 * 3 / 4 }
 
 func (s *pageStore) classify(obj chunk.Object, key pageKey) evict.Class {
@@ -59,11 +59,11 @@ func (c *Cache) PolicyChanged() {
 	}
 }
 
-// trimInterval outlasts the pauses of a running job, for which using memory again would cost page faults.
+// trimInterval is longer than the pauses of a running job. Trimming during such a pause would cost the job page faults.
 const trimInterval = 15 * time.Second
 
-// Run returns unused and borrowed memory to the system until ctx is done. An idle node with disks also drops the blocks
-// in memory. A node without disks keeps them.
+// Run gives back unused and borrowed memory in the background, until ctx is done. If the node is idle and has disks,
+// Run also drops the blocks that are cached in memory.
 func (c *Cache) Run(ctx context.Context) {
 	var crowded <-chan struct{}
 	if c.cfg.Lender != nil {

@@ -13,8 +13,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// An OriginFetcher is a [chunk.Fetcher] that sends one ranged GET per request, bound to the
-// object's version. It computes the checksum that accompanies each block through the cluster.
+// An OriginFetcher is a [chunk.Fetcher] that downloads blocks from the origin. For each request, it sends one ranged
+// GET for the exact object version. It also computes the checksum that accompanies each block through the cluster.
 type OriginFetcher struct {
 	Geometry chunk.Geometry
 	Origins  objstore.Origins

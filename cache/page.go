@@ -228,7 +228,7 @@ func (s *pageStore) drop(key pageKey) {
 	}
 }
 
-// dropStored is like drop for a block that is on disk, but spares a kept page.
+// dropStored removes the page of a block that is on disk, unless page.kept is set.
 func (s *pageStore) dropStored(key pageKey) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,29 +12,28 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// ReadAt reads len(p) bytes at offset off. It reads fewer only at the end of the object, and then
-// returns [io.EOF]. Outside ranges passed to [File.Prefetch] it fetches only the blocks it needs.
-// If ctx is done, ReadAt returns at once and its fetches continue for other waiters. Other errors
-// wrap that of ctx or of the fetch, such as [objstore.ErrChanged], and come with a count of 0.
+// ReadAt reads len(p) bytes at offset off. It reads fewer only at the end of the object, and then returns [io.EOF]. It
+// does not read ahead, except within ranges passed to [File.Prefetch]. If ctx is done, ReadAt returns at once, and its
+// fetches continue for other waiters. After any error but io.EOF, the count is 0. Such an error wraps ctx.Err() or the
+// fetch's error, for example [objstore.ErrChanged].
 func (f *File) ReadAt(ctx context.Context, p []byte, off int64) (int, error) {
 	return f.read(ctx, off, len(p), p, nil, nil)
 }
 
-// ReadLate is like ReadAt, but gets a buffer of at least n bytes from take once the data has
-// arrived, so that slow reads do not hold buffers. It calls take earlier only if the cache has no
-// space for the data. It calls take at most once, on the calling goroutine. An error from take ends
-// the read.
+// ReadLate reads n bytes at offset off like [File.ReadAt], but does not hold a buffer while it waits. Once the data has
+// arrived, it calls take to get a buffer of at least n bytes. If the cache has no space for the data, it calls take
+// before waiting. take is called at most once, on the calling goroutine. An error from take ends the read.
 //
-// If send is not nil, ReadLate prefers to call it instead of take, with all the data in the cache's
-// own buffers. send must not modify or retain them, or wait for other reads.
+// If send is not nil, ReadLate avoids the copy when it can: instead of calling take, it passes all the data to send in
+// the cache's own buffers. send must not modify or retain those buffers, and must not wait for other reads.
 func (f *File) ReadLate(
 	ctx context.Context, off int64, n int, take func() ([]byte, error), send func(parts [][]byte),
 ) (int, error) {
 	return f.read(ctx, off, n, nil, take, send)
 }
 
-// Load waits until the bytes [off, off+n), which should be few, are on this node. It fetches and fails like
-// ReadAt, but does not count as a read. It does nothing if the cache has no space for them.
+// Load fetches the bytes [off, off+n) to this node and waits for them. The range should be small. Load returns the same
+// errors as ReadAt, but is not recorded as a read. It does nothing if the cache has no space for the range.
 func (f *File) Load(ctx context.Context, off, n int64) error {
 	o := f.obj
 	span := o.c.cfg.Geometry.SpanOf(o.Size, off, n)
@@ -109,8 +108,8 @@ func (f *File) sendInPlace(ctx context.Context, span chunk.Span, off int64, n in
 	return ok
 }
 
-// reorderBlocks is how far behind its reader a block that is read once stays in memory. The kernel's
-// readahead requests arrive out of order.
+// reorderBlocks is how many blocks behind the reader's position stay in memory when a file is read once. They may still
+// be needed, because the kernel's readahead requests arrive out of order.
 const reorderBlocks = 16
 
 // finishRead advances the reader's position past n bytes at off, which are in the blocks of span.

@@ -25,12 +25,13 @@ const (
 	maxExactBlocks = 2
 )
 
-// ReadExact gets the bytes [off, off+n) with one origin request from this node, passes them to send, and stores
-// nothing. The range must lie within the object. send must not retain its argument.
+// ReadExact serves a small random read without caching it. It gets exactly the bytes [off, off+n) with one origin
+// request from this node, and passes them to send. The range must lie within the object. send must not retain its
+// argument.
 //
-// ReadExact returns false without calling send if the caller should use ReadAt instead: n exceeds two blocks, the
-// data is cached, the link is full and the cache is not, [Config.MayBypass] refuses, or the request fails. ReadAt
-// reports any error.
+// If ReadExact returns false, it has not called send, and the caller should use ReadAt, which reports any error. That
+// happens if n exceeds two blocks, if the data is cached, if [Config.MayBypass] refuses, or if this request or a recent
+// one failed. It also happens if the link is saturated and the cache has room for the data.
 func (f *File) ReadExact(ctx context.Context, off, n int64, send func(parts [][]byte)) bool {
 	o, c := f.obj, f.obj.c
 	span, _ := splitChunk(c.cfg.Geometry, c.cfg.Geometry.SpanOf(o.Size, off, n))
@@ -149,7 +150,7 @@ func (s *scheduler) pauseExact(l *lane) {
 	l.exactFailed = time.Now()
 }
 
-// Has reports whether the bytes [off, off+n) are on this node or on their way.
+// Has reports whether the bytes [off, off+n) are cached on this node or are being fetched.
 func (f *File) Has(off, n int64) bool {
 	o, g := f.obj, f.obj.c.cfg.Geometry
 	for part, rest := splitChunk(g, g.SpanOf(o.Size, off, n)); part.Count > 0; part, rest = splitChunk(g, rest) {
@@ -160,9 +161,9 @@ func (f *File) Has(off, n int64) bool {
 	return true
 }
 
-// TransientBytes reports in full whether this node has no room to retain more of the object. If so, bytes is how much
-// new data the node holds before newer data evicts it. That is the larger of three quarters of the memory tier and half
-// of the disk's relay reserve.
+// TransientBytes returns how long new data lasts in a full cache, measured in the bytes that can arrive before it is
+// evicted. That is three quarters of the memory tier or half of the disk's relay reserve, whichever is larger. If this
+// node still has room to retain more of the object, full is false and bytes is 0.
 func (f *File) TransientBytes() (bytes int64, full bool) {
 	o, c := f.obj, f.obj.c
 	blockBytes := c.cfg.Geometry.BlockBytes
@@ -176,10 +177,12 @@ func (f *File) TransientBytes() (bytes int64, full bool) {
 	return blocks * blockBytes, true
 }
 
-// LoadChunk is like Load for the whole chunk around offset off, but does nothing if the block at off is cached or
-// on its way. It returns how many bytes were missing. The read that follows reports any error.
+// LoadChunk fetches the whole chunk that contains offset off, and waits for it. It does nothing if the block at off is
+// cached or is being fetched. It returns how many bytes were missing. It ignores errors, because the next read reports
+// them.
 //
-// A full disk stores new blocks only briefly. They then also stay in memory until the memory is needed.
+// A full disk evicts new blocks quickly. In that case, the loaded blocks also stay in memory until the memory is
+// needed.
 func (f *File) LoadChunk(ctx context.Context, off int64) (missing int64) {
 	o, g := f.obj, f.obj.c.cfg.Geometry
 	if o.unrequestedBytes(g.SpanOf(o.Size, off, 1)) == 0 {

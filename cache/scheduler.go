@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// maxRequests fills 100 Gbit/s through a relay tree with a delay of 0.7 s.
+	// maxRequests is enough concurrent requests to fill 100 Gbit/s through a relay tree with a delay of 0.7 s.
 	maxRequests = 1024
 	// A file with minLeadChunks prefetched chunks does not count as short of memory. A reader at 300 MB/s needs that
 	// many to hide the latency of S3.
@@ -232,8 +232,8 @@ func (s *scheduler) conditions(f *File) chunk.Conditions {
 	return c
 }
 
-// Concurrency returns how many calls of [File.EnsureCached] for chunks of obj and the given identity could transfer
-// data at once. It follows the measured rate and the memory, and is at least 1.
+// Concurrency returns how many concurrent [File.EnsureCached] calls can usefully transfer chunks of obj with the given
+// identity. The result depends on the measured rate and the size of the arena, and is at least 1.
 func (c *Cache) Concurrency(obj chunk.Object, id chunk.Identity) int {
 	s := c.sched
 	l := s.laneFor(obj, id)

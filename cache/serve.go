@@ -162,8 +162,8 @@ func (c *Cache) CachedBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Spa
 	return n
 }
 
-// OriginProgress returns the bytes that the cache has received from origins, the number of responses that it is
-// receiving now, and the blocks per second of each recent response, which is 0 before the first.
+// OriginProgress returns the total bytes received from origins, the number of responses in progress, and the average
+// speed of a recent response in blocks per second. The speed is 0 until the first response has ended.
 func (c *Cache) OriginProgress() (bytes, responses int64, recentRate float64) {
 	if origin, ok := c.cfg.Origin.(*OriginFetcher); ok {
 		responses = origin.responses.Load()
@@ -174,13 +174,14 @@ func (c *Cache) OriginProgress() (bytes, responses int64, recentRate float64) {
 	return c.stats.FetchedBytes[FromOrigin].Load(), responses, recentRate
 }
 
-// DiskProgress returns the work of the disks. Each open counts as a block. The reads omit those by passthrough.
+// DiskProgress returns the meter readings for opens, reads and writes on the cache disks. Each open counts as one
+// block. Passthrough reads are not included.
 func (c *Cache) DiskProgress() (opens, reads, writes meter.Reading) {
 	return c.diskOpens.Read(), c.diskReads.Read(), c.diskWrites.Read()
 }
 
-// TestOrigin downloads the blocks of req even if they are cached or in flight, adds their number to blocks, and
-// discards them. It returns the origin's error.
+// TestOrigin downloads and discards the blocks of req in order to measure the origin, even if they are cached or in
+// flight. It increments blocks for each block that arrives, and returns the origin's error.
 func (c *Cache) TestOrigin(ctx context.Context, req chunk.Request, blocks *atomic.Int64) error {
 	return c.cfg.Origin.Fetch(objstore.AsTestDownload(ctx), req, func(b chunk.Block) error {
 		c.stats.FetchedBytes[FromOrigin].Add(int64(len(b.Data)))

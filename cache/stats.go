@@ -44,11 +44,11 @@ func (s Source) forReader() activity.Source {
 
 // Stats holds the counters of a [Cache]. Arrays are indexed by [Source].
 type Stats struct {
-	// ReadBytes and ReadOps count the data returned to local readers; an op is the part of a read
-	// within one block. The first read of a fetched block counts as FromOrigin or FromPeer, even
-	// if the block was prefetched, unless the object was closed in between.
+	// ReadBytes and ReadOps count the data returned to local readers. A read counts as one op for each block that it
+	// touches. The first read of a fetched block counts as FromOrigin or FromPeer, even if the block was prefetched. If
+	// the object was closed between the fetch and the read, the read counts as FromDisk or FromMemory.
 	ReadBytes, ReadOps [numSources]atomic.Int64
-	// ServedBytes counts the data sent to peers, as FromOrigin or FromPeer if the peer had to wait.
+	// ServedBytes counts the data sent to peers. A block that had to be fetched first counts as FromOrigin or FromPeer.
 	ServedBytes [numSources]atomic.Int64
 	// FetchedBytes counts the data received from the origin and from peers.
 	FetchedBytes [numSources]atomic.Int64
@@ -56,7 +56,7 @@ type Stats struct {
 	CorruptBlocks atomic.Int64 // cached blocks that failed verification
 	DiskErrors    atomic.Int64 // other failures to open or read a cache file
 	NotAdmitted   atomic.Int64 // blocks that the disk rejected
-	NotStored     atomic.Int64 // blocks that were not written because the disk was behind
+	NotStored     atomic.Int64 // blocks of other nodes not written, because they were read once or the disk lagged
 	Fetches       atomic.Int64 // fetches started
 	Retries       atomic.Int64 // fetches that ended with a transient error
 	Failures      atomic.Int64 // permanent fetch errors and read timeouts
@@ -92,8 +92,8 @@ func (o *object) countRead(trace *activity.Trace, block uint32, n int, atEnd boo
 	o.c.stats.ReadOps[from].Add(1)
 }
 
-// CountPassthrough adds the size of the object to trace, for a reader that uses [File.Backing]. Blocks that
-// were fetched and not yet read count under their source, and the others as passthrough.
+// CountPassthrough records in trace that the whole object was read through [File.Backing]. Blocks that were fetched and
+// not yet read are attributed to the source that they came from. All other bytes are attributed to passthrough.
 func (f *File) CountPassthrough(trace *activity.Trace) {
 	left := f.obj.Size
 	f.obj.attribution.takeAll(func(from Source, n int64) {

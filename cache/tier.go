@@ -25,22 +25,22 @@ type TierFile interface {
 	Has(block uint32) bool
 	// CachedBytes returns the total size of the present blocks.
 	CachedBytes() int64
-	// Window returns how many more bytes of the object the tier could hold at once.
+	// Window returns how many more bytes of the object the tier could hold at once. It limits prefetching.
 	Window() int64
 	// PutRun stores consecutive verified blocks of one chunk. It is idempotent and does not retain
 	// their data. After an error, some of the blocks may be present.
 	PutRun(run []chunk.Block) error
-	// PutDirect is like PutRun for blocks that will not be read soon, and may bypass the page cache.
+	// PutDirect stores blocks like PutRun, but may bypass the page cache. Use it for blocks that will not be read soon.
 	PutDirect(run []chunk.Block) error
-	// ReadRun fills the Data of consecutive present blocks, verifies it and sets their CRC. After an
-	// error it may keep references to buffers of the arena, and write to them.
+	// ReadRun reads consecutive present blocks into their Data fields, verifies them and sets their CRC fields. After
+	// an error, it may still hold references to arena buffers in run, and may still write to those buffers.
 	ReadRun(run []chunk.Block) error
 	// ReadAt reads from present blocks and verifies them. It removes a block that fails
 	// verification and returns [chunk.ErrCorrupt].
 	ReadAt(p []byte, off int64) (int, error)
 	// Hold protects a block from eviction until Unref. It reports false if the block is absent.
 	Hold(block uint32) bool
-	// Ref is like Hold and also returns the block's location and checksum.
+	// Ref protects a block from eviction until Unref, and returns the block's location and checksum.
 	Ref(block uint32) (chunk.BlockRef, bool)
 	// Unref undoes one successful Hold or Ref.
 	Unref(block uint32)
@@ -50,8 +50,8 @@ type TierFile interface {
 	Backing() (*os.File, bool)
 	// Release ends the caller's use of the file.
 	Release()
-	// ReleaseConsumed is like Release for an object that was read completely and is unlikely to be
-	// read again in this epoch.
+	// ReleaseConsumed ends the caller's use of the file, like Release. It also tells the tier that the object was read
+	// completely, and is unlikely to be read again in this epoch.
 	ReleaseConsumed()
 }
 

@@ -25,8 +25,8 @@ const (
 	// lagTime is how long a file's writers must have been busy before its backlog counts as a slow
 	// disk rather than a burst.
 	lagTime = 100 * time.Millisecond
-	// behindTime is how long the disk counts as too slow after a block was omitted. Omitting blocks empties the
-	// queue at once, and the next window of readahead must not rely on the disk because of that.
+	// behindTime is how long the disk counts as too slow after the cache has skipped writing a block. Skipping empties
+	// the write queue at once, but readahead must not take that as a sign that the disk has caught up.
 	behindTime = time.Second
 )
 

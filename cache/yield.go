@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// yieldTime is how long after the latest block of a stream bulk work is still paced. It spans the gaps between
-	// the requests of a job.
+	// yieldTime is how long bulk work stays paced after a sequential reader's latest block. It spans the gaps between a
+	// job's requests.
 	yieldTime = 3 * time.Second
 	// maxBulkGap is the longest pause between two chunks of bulk work, so that it advances even while a job fills the
 	// link. It is long because every node takes that share, and each chunk can stall the whole job.

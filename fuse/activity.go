@@ -70,7 +70,8 @@ func (s *Session) Requests() *kernel.RequestStats { return &s.stats.RequestStats
 
 // An OriginCounter is a [File] that can count the origin traffic that it causes.
 type OriginCounter interface {
-	// CountOriginTraffic sets the counters for [kernel.RequestStats.FetchedBytes], DownloadedBytes and GET requests.
+	// CountOriginTraffic sets the counters to which the file adds its origin traffic: the bytes fetched for reads, the
+	// bytes of speculative downloads, and the number of GET requests. See [kernel.RequestStats].
 	CountOriginTraffic(reads, downloads, requests *atomic.Int64)
 }
 
@@ -109,8 +110,8 @@ func (m countedMetadata) List(
 
 // A PassthroughCounter is a [File] that knows which of its bytes were fetched for this reader.
 type PassthroughCounter interface {
-	// CountPassthrough adds the size of the file to t, as if it had been read: bytes that have just been
-	// fetched under their source, and the others as [activity.FromPassthrough].
+	// CountPassthrough adds the size of the file to t, as if the file had been read. Bytes that were just fetched are
+	// attributed to their source. All other bytes are attributed to [activity.FromPassthrough].
 	CountPassthrough(t *activity.Trace)
 }
 

@@ -47,7 +47,7 @@ type Completer interface {
 	AwaitComplete(ctx context.Context) error
 }
 
-// awaitModel delays the open of a model file until the file is on disk, if it is about to be loaded in full. The handle
+// awaitModel delays the open of a model file that is about to be loaded in full, until the file is on disk. The handle
 // then gets passthrough, and its mapping takes no page faults through FUSE. After a timeout or an error the download
 // continues, and reads report their own errors.
 func (t *handleTable) awaitModel(ctx context.Context, h *handle) {

@@ -22,16 +22,16 @@ type File interface {
 	Prefetch(off, n int64)
 	// CancelPrefetch withdraws the requests for [off, off+n) that have not started.
 	CancelPrefetch(off, n int64)
-	// Backing returns a local file with the whole content, if there is one that the kernel may read
-	// directly. It remains open until Close.
+	// Backing returns a local file with the whole content, for the kernel to read directly (passthrough). It returns
+	// false if there is no such file. The file remains open until Close.
 	Backing() (*os.File, bool)
 	// CachedBytes returns the number of bytes cached on this node.
 	CachedBytes() int64
 	Close()
 }
 
-// isCached reports whether f, which has the given size, is completely on this node. It avoids CachedBytes if it
-// can, which waits for the writes of a download in progress.
+// isCached reports whether f, which has the given size, is completely on this node. It avoids CachedBytes if possible,
+// because that method waits for the writes of a download in progress.
 func isCached(f File, size int64) bool {
 	if quick, ok := f.(interface{ IsCached() bool }); ok {
 		return quick.IsCached()
@@ -47,8 +47,8 @@ type Loader interface {
 
 // LateReader is implemented by a File that can wait for data without holding a buffer.
 type LateReader interface {
-	// ReadLate is like ReadAt for n bytes. When the data is available, it either passes all of it to
-	// send in pieces, or copies it to a buffer from take. It makes at most one such call, on the
-	// calling goroutine. send may be nil, and must not modify or retain the pieces.
+	// ReadLate reads n bytes at off, with the results of ReadAt. When the data is available, it either passes all of it
+	// to send as a list of slices, or copies it to a buffer that take returns. It calls send or take at most once in
+	// total, on the calling goroutine. send may be nil, and must not modify or retain the slices.
 	ReadLate(ctx context.Context, off int64, n int, take func() ([]byte, error), send func([][]byte)) (int, error)
 }

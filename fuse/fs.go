@@ -36,8 +36,8 @@ const (
 	maxLoadBytes = 1 << 20
 	// recordBufferBytes is half a block, so that a buffer at any offset needs one or two blocks.
 	recordBufferBytes = chunk.DefaultBlockBytes / 2
-	// For justVerified after its lookup, a file larger than maxLoadBytes is opened without checking that its version
-	// still exists. Its reader may start anywhere, so the check can cost an extra round trip.
+	// justVerified is how long after its lookup a file larger than maxLoadBytes is opened without checking that its
+	// version still exists. Its reader may start anywhere, so the check can cost an extra round trip.
 	justVerified = time.Second
 	// A program may open hundreds of larger files before it reads. So a mount checks only maxChecks of them in a row,
 	// and then one per checkInterval. Checks that find a change do not count.
@@ -422,8 +422,8 @@ func (f *fileSystem) mayLoad(obj chunk.Object) bool {
 	return obj.Size > 0 && (obj.Size <= maxSmallFileBytes || f.handles.prefetch.Mode() != prefetch.Random)
 }
 
-// loadsOnOpen reports whether open fetches data that the first read is likely to need. If that finds the object
-// overwritten, open can still switch to the new version, which a read cannot.
+// loadsOnOpen reports whether open fetches data that the first read is likely to need. If the fetch shows that the
+// object was overwritten, open can still switch to the new version. A read cannot do that.
 func (f *fileSystem) loadsOnOpen(id uint64, obj chunk.Object) bool {
 	switch {
 	case !f.mayLoad(obj):

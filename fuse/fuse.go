@@ -37,7 +37,7 @@ import (
 // Defaults of the Config fields with the same names.
 const (
 	DefaultMetadataTimeout = 60 * time.Second
-	DefaultPrefetchBytes   = 8 << 30 // the largest window of the cache
+	DefaultPrefetchBytes   = 8 << 30 // the cache's largest prefetch window
 	DefaultNextFiles       = 4
 )
 
@@ -48,8 +48,8 @@ type Mounter interface {
 	Mount(dir, source, options string, flags uintptr) (*os.File, error)
 }
 
-// Config configures a [Session]. Metadata, Data, Buffers and StateDir are
-// required. A zero value selects the default of the other fields.
+// Config configures a [Session]. Metadata, Data and Buffers are required, and so is StateDir unless Resume is set. For
+// the other fields, the zero value selects the default.
 type Config struct {
 	Bucket   objstore.Bucket
 	Prefix   string // directory to mount; one trailing slash is optional
@@ -64,7 +64,7 @@ type Config struct {
 	Writable bool
 	Writes   writable.Backend
 	Cluster  writable.Cluster
-	// The following fields are those of [writable.Config].
+	// The next four fields are passed on to [writable.Config], which describes them.
 	LazyAppends  pattern.List
 	AtomicFiles  pattern.List
 	CloseTimeout time.Duration
@@ -73,8 +73,8 @@ type Config struct {
 	// StateDir holds the directory log, about 100 bytes per name. It is created
 	// if necessary and must not be shared.
 	StateDir string
-	// GuardIO runs an operation on StateDir with a timeout. After a timeout it
-	// returns an error and calls late once call has finished.
+	// GuardIO runs call, a disk operation in StateDir, with a timeout. If the timeout expires, GuardIO returns an error
+	// without waiting, and calls late when call eventually returns.
 	GuardIO func(op string, call func() error, late func()) error
 	// State lets another process take over the mount. The caller closes it.
 	State *handover.Area
@@ -86,10 +86,10 @@ type Config struct {
 	Crashed bool
 
 	Consistency namespace.Consistency
-	// AuthTTL is called on every open. If it returns a positive duration, the
-	// open requires a successful HEAD of at most that age.
+	// AuthTTL is called on every open. If it returns a positive duration, the open must be authorized by a successful
+	// HEAD request that is no older than that duration.
 	AuthTTL func() time.Duration
-	// Grants and Identity, if set, replace that HEAD for small files; see [namespace.Config].
+	// Grants and Identity, if set, can authorize the open of a small file without a HEAD; see [namespace.Config].
 	Grants   namespace.Grants
 	Identity func() chunk.Identity
 	// MetadataTimeout limits the metadata requests of one lookup, open or readdir.
@@ -114,11 +114,11 @@ type Config struct {
 
 	Mounter Mounter // by default this process calls mount(2)
 	Buffers *kernel.Buffers
-	Budget  *budget.Budget // of the node; nil for no limits
-	Tenant  string         // whose share of Budget the mount uses
+	Budget  *budget.Budget // the node's budget; nil for no limits
+	Tenant  string         // the tenant that Budget charges for the mount
 	Logger  *slog.Logger
 
-	// FillTrees allows downloads of the directory trees in which readers wait.
+	// FillTrees lets the prefetcher download a whole directory tree if readers keep waiting for files in it.
 	FillTrees bool
 	// Capacity, if set, returns the size in bytes of the largest object or tree worth downloading.
 	// It must not block.

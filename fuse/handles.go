@@ -34,8 +34,8 @@ type handle struct {
 	sizes     atomic.Pointer[readSizes] // nil if the reads say nothing about direct I/O
 	pageCache pageCacheUse
 
-	// On a writable mount, isCurrent reports whether object, which may have another key, still has the
-	// content of the file. It is nil if there is no object.
+	// isCurrent reports whether object still holds the content of the file, even if their keys differ. It is set only
+	// on a writable mount, and only if there is an object.
 	isCurrent func() bool
 	whole     bool        // the file holds a model that is about to be loaded in full
 	buffered  bool        // must not become the first user of passthrough
@@ -81,8 +81,8 @@ func (h *handle) setReply(out *gofuse.OpenOut) {
 	}
 }
 
-// An inode counts the handles of a node. The kernel requires that they are all
-// buffered or all use the same backing file, which only direct I/O can override.
+// An inode counts the handles of a node. The kernel requires that all of them are buffered, or that all use the same
+// backing file. A handle can bypass that backing file only with direct I/O.
 type inode struct {
 	handles int
 	backing int32 // 0 if buffered

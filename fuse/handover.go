@@ -12,8 +12,8 @@ import (
 	"github.com/shardwell/shardwell/fuse/kernel"
 )
 
-// AwaitUploads prepares a writable mount for Suspend; see [writable.FS.AwaitUploads]. For a read-only
-// mount it does nothing. If ctx is done first, the error wraps ctx.Err().
+// AwaitUploads prepares a writable mount for Suspend by waiting for its running uploads; see
+// [writable.FS.AwaitUploads]. For a read-only mount it does nothing. If ctx is done first, the error wraps ctx.Err().
 func (s *Session) AwaitUploads(ctx context.Context) error {
 	if f, ok := s.fs.(*writableFS); ok {
 		_ = f.AwaitLogs(ctx, 0) // the machine may be shutting down; otherwise the next process tries again
@@ -22,8 +22,8 @@ func (s *Session) AwaitUploads(ctx context.Context) error {
 	return nil
 }
 
-// AwaitLogs stores the logs of a writable mount, whose closes may have returned earlier. It fails if ctx is done,
-// or if a store is failing after grace. The mount then keeps trying.
+// AwaitLogs waits until a writable mount has stored its log files, for which close may return before the upload. It
+// fails if ctx is done, or if an upload is failing after the grace period. The mount keeps retrying in either case.
 func (s *Session) AwaitLogs(ctx context.Context, grace time.Duration) error {
 	if f, ok := s.fs.(*writableFS); ok {
 		return f.AwaitLogs(ctx, grace)
@@ -31,8 +31,9 @@ func (s *Session) AwaitLogs(ctx context.Context, grace time.Duration) error {
 	return nil
 }
 
-// Drain prepares a writable mount for its end; see [writable.FS.Drain]. For a read-only mount it does
-// nothing. If ctx is done first, the error names what is unfinished.
+// Drain prepares a writable mount for unmounting by waiting until its changed files are stored; see
+// [writable.FS.Drain]. For a read-only mount it does nothing. If ctx is done first, the error names the unfinished
+// work.
 func (s *Session) Drain(ctx context.Context) error {
 	if f, ok := s.fs.(*writableFS); ok && !s.Served() {
 		return f.Drain(ctx)
@@ -40,9 +41,9 @@ func (s *Session) Drain(ctx context.Context) error {
 	return nil
 }
 
-// Suspend makes Run return without unmounting. Users of the mount block until
-// another Session calls Adopt, provided that a duplicate of the device stays open. It fails if Run
-// has not started. If ctx is done first, it returns ctx.Err() and the session still stops.
+// Suspend makes Run return without unmounting. As long as a duplicate of the /dev/fuse descriptor stays open, users of
+// the mount block until another Session calls Adopt. Suspend fails if Run has not started. If ctx is done first,
+// Suspend returns ctx.Err(), but the session still stops.
 func (s *Session) Suspend(ctx context.Context) error {
 	select {
 	case <-s.started:
@@ -94,8 +95,8 @@ func (s *Session) Adopt(dev *os.File, dir, device string) error {
 	return nil
 }
 
-// CheckResume returns an error if a Session with cfg could not resume from state
-// and logFile. It modifies neither, so their server may still be running.
+// CheckResume returns an error if a Session with cfg could not resume from state and logFile. It modifies neither, so
+// it is safe to call while the previous server is still using them.
 func CheckResume(cfg Config, state *handover.Area, logFile *os.File) error {
 	cfg.setDefaults()
 	err := kernel.CheckResume(state, cfg.NoPassthrough, cfg.Writable)

@@ -75,8 +75,8 @@ func ownDevice(dev *os.File) (fd int, err error) {
 	return fd, nil
 }
 
-// CheckMountPoint returns an error if dir cannot be used as a mount point. Another file system
-// may be mounted on dir only if it is empty, such as a container's volume.
+// CheckMountPoint returns an error if dir cannot be used as a mount point. It accepts a dir on which another file
+// system, such as a container's volume, is already mounted, but only if dir is empty.
 func CheckMountPoint(dir string) error {
 	if _, err := Resolve(dir); err != nil {
 		return fmt.Errorf("mount %s: %w", dir, err)
@@ -121,7 +121,7 @@ type MountEntry struct {
 	Device string // "major:minor"
 	Type   string
 	Source string
-	// User may be set before Unmount to the user who controls the path of the mount point.
+	// User is the unprivileged user who controls the path of the mount point, if any. Set it before calling Unmount.
 	User *User
 
 	options string // of the file system, separated by commas
@@ -132,12 +132,13 @@ func (m MountEntry) MountedBy(uid uint32) bool {
 	return m.Ours() && slices.Contains(strings.Split(m.options, ","), fmt.Sprint("user_id=", uid))
 }
 
-// FindMount returns the topmost mount on dir. It does not access the mount, which may be
-// unresponsive. It fails like [Mounts], and it is then unknown whether dir is a mount point.
+// FindMount returns the topmost mount on dir, or false if there is none. It does not access the mount, which may be
+// unresponsive. It returns the errors of [Mounts]. After an error, it is unknown whether dir is a mount point.
 func FindMount(dir string) (MountEntry, bool, error) { return MountOn(Canonical(dir)) }
 
-// MountOn is like [FindMount] for a result of [Canonical]. It resolves no symbolic links, which another
-// user may have placed in the path since. It fails like [Mounts].
+// MountOn returns the topmost mount on dir, which must be a result of [Canonical]. Unlike [FindMount], it resolves no
+// symbolic links, because another user may have added one to the path in the meantime. It returns the errors of
+// [Mounts].
 func MountOn(dir string) (MountEntry, bool, error) {
 	all, err := Mounts()
 	if err != nil {
@@ -195,8 +196,8 @@ func (s *Session) SetPrefetch(mode prefetch.Mode) {
 // statfsTimeout is how long Connected waits. A running server replies immediately.
 const statfsTimeout = 2 * time.Second
 
-// Connected reports whether the mount on dir has a server or is held open for one by a keeper. It
-// uses statfs, which the kernel never caches.
+// Connected reports whether the mount on dir is alive: either a server is serving it, or a keeper is holding it open.
+// It uses statfs, which the kernel never caches.
 func Connected(dir string) bool {
 	result := make(chan error, 1)
 	go func() {
@@ -211,9 +212,9 @@ func Connected(dir string) bool {
 	}
 }
 
-// UnmountDir unmounts the topmost mount on dir, a result of [Canonical]. If lazy is set, a busy mount is
-// detached and remains usable through open files. It fails for a mount of another file system, and for a
-// busy one unless lazy is set.
+// UnmountDir unmounts the topmost mount on dir, which must be a result of [Canonical]. It fails if that is not a
+// Shardwell mount. A busy mount is an error unless lazy is set. With lazy, a busy mount is detached and remains usable
+// through open files.
 func UnmountDir(dir string, lazy bool) error { return unmountDir(dir, lazy, nil) }
 
 func unmountDir(dir string, lazy bool, user *User) error {
@@ -228,8 +229,8 @@ func unmountDir(dir string, lazy bool, user *User) error {
 	return m.Unmount(lazy)
 }
 
-// Unmount is like [UnmountDir] for an entry that the caller has checked. It fails if nothing is mounted
-// there, or if the mount is busy and lazy is not set; those errors wrap no errno.
+// Unmount unmounts m. Unlike [UnmountDir], it leaves it to the caller to check that m is a Shardwell mount. It fails if
+// nothing is mounted on m.Dir, or if the mount is busy and lazy is not set. These two errors wrap no errno.
 func (m MountEntry) Unmount(lazy bool) error {
 	dir := m.Dir
 	err := m.unmount(0)

@@ -16,13 +16,14 @@ const maxLinks = 40
 // Resolve returns dir as the mount table spells it: absolute, with symbolic links resolved. It does not
 // access dir itself, which may be an unresponsive mount and need not exist.
 //
-// Root mounts and unmounts in the directories of users, as in a Slurm epilog. For root, Resolve therefore
-// fails at a link that another user could have placed. It also fails at a loop of links.
+// Root may mount and unmount in directories that users control, for example in a Slurm epilog. When run as root,
+// Resolve therefore rejects any link that another user could have created. It always rejects a loop of links.
 func Resolve(dir string) (string, error) {
 	return resolve(dir, func(path, target string) bool { return os.Geteuid() != 0 || isRootsLink(path, target) })
 }
 
-// CheckNoStoredLink fails if the path to dir has a symbolic link in a Shardwell mount, or a loop of links.
+// CheckNoStoredLink returns an error if the path to dir follows a symbolic link that is stored inside a Shardwell
+// mount. It also rejects a loop of links.
 func CheckNoStoredLink(dir string) error {
 	_, err := resolve(dir, func(path, _ string) bool { return !mayBeInMount(path) })
 	return err
@@ -84,8 +85,8 @@ func mayBeInMount(path string) bool {
 	return err != nil || slices.ContainsFunc(all, isAbove)
 }
 
-// Canonical is like [Resolve], but leaves the links in a path that cannot be resolved. No mount has such a
-// path, and none can be made on it.
+// Canonical returns the result of [Resolve]. If that fails, it returns dir as an absolute path with its links
+// unresolved. Such a path matches no entry of the mount table, and cannot be used as a mount point.
 func Canonical(dir string) string {
 	if resolved, err := Resolve(dir); err == nil {
 		return resolved

@@ -18,9 +18,9 @@ import (
 // Applications submit prefetch plans with an ioctl on any directory of the mount. Unlike setxattr,
 // an ioctl works on a read-only mount and needs only read access.
 const (
-	// PlanIoctl is _IOW('S', 0x50, char[PlanBytes]). Its argument is NUL-padded text. The first
-	// line is "new LABEL" to replace a plan or "more LABEL" to extend it, where LABEL has 0 to 64
-	// bytes. Each further line is a path below the directory, relative to it.
+	// PlanIoctl is _IOW('S', 0x50, char[PlanBytes]). Its argument is NUL-padded text. The first line is "new LABEL" to
+	// replace a plan or "more LABEL" to extend it, where LABEL has 0 to 64 bytes. Each further line is a path relative
+	// to the directory that receives the ioctl, and must not lead out of that directory.
 	PlanIoctl = kernel.IoctlWrite | PlanBytes<<16 | 'S'<<8 | 0x50
 	// PlanBytes is the size of the ioctl argument. Some architectures have only 13 bits for it.
 	PlanBytes = 8191

@@ -81,7 +81,7 @@ func (f *readPath) observeOpen(h *handle, out *gofuse.OpenOut) {
 	}
 }
 
-// chooseDirect reports whether the reads of h should bypass the page cache. exact requests that.
+// chooseDirect reports whether the reads of h should bypass the page cache. exact forces that, if the kernel allows it.
 func (f *readPath) chooseDirect(h *handle, exact bool) bool {
 	switch {
 	case !f.conn.Features.DirectMmap.Load():

@@ -18,10 +18,10 @@ const (
 	obsoleteInterval = 5 * time.Second
 	// minObsolete is the fewest deleted or replaced records that are worth a sweep.
 	minObsolete = 512
-	// roomTimeout is how long a refused request waits for the tenant's other mounts to free memory.
-	// After a futile wait, requests fail at once for as long.
+	// roomTimeout is how long a request that was refused memory waits for the tenant's other mounts to free some. If
+	// the wait times out, further such requests fail without waiting for the next roomTimeout.
 	roomTimeout = 2 * time.Second
-	// roomRetryInterval is the pause between its attempts.
+	// roomRetryInterval is the pause between retries during that wait.
 	roomRetryInterval = 50 * time.Millisecond
 )
 
@@ -112,8 +112,8 @@ func (r *reclaimer) retry(ctx context.Context, op func() error) error {
 	defer done()
 	first := r.edges.Load()
 	for waited := time.Duration(0); errors.Is(err, budget.ErrExhausted); waited += roomRetryInterval {
-		// Wait past the timeout while a sweep is running, since one of many names takes long. This applies up to the
-		// first sweep that began after the refusal.
+		// Wait past the timeout while a sweep is running, because sweeping many names takes long. This applies up to
+		// the first sweep that began after the refusal.
 		edges := r.edges.Load()
 		sweeping := edges%2 == 1 && edges-first <= 2
 		if waited >= roomTimeout && !sweeping {

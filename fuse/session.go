@@ -55,8 +55,8 @@ type Session struct {
 	stopped   chan struct{} // closed when Run returns
 }
 
-// New returns a Session. It neither mounts nor contacts the origin. It fails if [Config.Validate]
-// does, or if the mount's state cannot be created or restored, and then holds no resources.
+// New returns a Session. It neither mounts nor contacts the origin. It fails if cfg is invalid (see [Config.Validate]),
+// or if the mount's state cannot be created or restored. After an error there is nothing to close.
 func New(cfg Config) (*Session, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -152,11 +152,10 @@ func (s *Session) onInit() {
 	})
 }
 
-// Run serves the mount until it is unmounted, the session is suspended or ctx is
-// done, and then returns nil. Unless suspended, it removes the mount, and
-// remaining users get errors. It then stores what a writable mount has acknowledged; see writable.FS.End.
-// Run waits for all goroutines that it starts. It fails if the session
-// is not mounted or the device cannot be read.
+// Run serves the mount until it is unmounted, the session is suspended or ctx is done, and then returns nil. Unless the
+// session was suspended, Run removes the mount, so programs that still use it get errors. A writable mount then stores
+// its logs and closed files; see [writable.FS.End]. Run waits for all goroutines that it starts. It fails if the
+// session is not mounted or the device cannot be read.
 func (s *Session) Run(ctx context.Context) error {
 	if !s.ownsMount {
 		return errors.New("fuse: session is not mounted")
@@ -243,10 +242,9 @@ func (s *Session) Close() error {
 	return errors.Join(errs...)
 }
 
-// Invalidate expires the metadata under a key prefix, in the session and in the
-// kernel. Open files and unchanged directories are not affected. A queued kernel
-// notification proceeds even if ctx is done. It returns the errors of
-// [namespace.Namespace.Invalidate] and of ctx.
+// Invalidate expires the metadata under a key prefix, in the session and in the kernel. Open files and unchanged
+// directories are not affected. It returns the errors of [namespace.Namespace.Invalidate] and of ctx. Once the
+// notification to the kernel is queued, it is sent even if ctx is done.
 func (s *Session) Invalidate(ctx context.Context, prefix string) error {
 	f, ok := s.fs.(*fileSystem)
 	if !ok {
@@ -256,8 +254,8 @@ func (s *Session) Invalidate(ctx context.Context, prefix string) error {
 	return errors.Join(err, s.expireInKernel(ctx, f, f.ns.Links(prefix)))
 }
 
-// ExpireFile is like Invalidate for the one file that has exactly the version obj, if there is one. It
-// fails only if ctx is done.
+// ExpireFile expires the metadata of one file, in the session and in the kernel. It does nothing unless the file's
+// known version is exactly obj. It fails only if ctx is done.
 func (s *Session) ExpireFile(ctx context.Context, obj chunk.Object) error {
 	f, ok := s.fs.(*fileSystem)
 	if !ok {
@@ -305,11 +303,11 @@ func (s *Session) Freshness() namespace.Freshness {
 	return namespace.Freshness{}
 }
 
-// Ready returns a channel that is closed once the mount is usable. This process
-// must not open files of the mount earlier.
+// Ready returns a channel that is closed once the mount is usable. Until then, this process must not open files in the
+// mount.
 func (s *Session) Ready() <-chan struct{} { return s.ready }
 
-// Served reports whether the mount has received its last request. Run may still be storing its files.
+// Served reports whether the mount has ended and takes no more requests. Run may still be storing written files.
 func (s *Session) Served() bool { return s.served.Load() }
 
 // Dir returns the mount point, or "" before Mount.

@@ -12,8 +12,8 @@ import (
 	"github.com/shardwell/shardwell/fuse/handover"
 )
 
-// A User is an unprivileged user for whom root mounts. The user can change the path of the mount point at
-// any time, so root resolves it once, with the user's permissions, and then uses only the descriptor.
+// A User is an unprivileged user on whose behalf root creates a mount. The user can change the path of the mount point
+// at any time. Root therefore opens the path once, with the user's permissions, and then uses only the descriptor.
 type User struct {
 	UID, GID uint32
 	Groups   []int // supplementary
@@ -66,8 +66,8 @@ func (u *User) becomeOnThread() error {
 	return nil
 }
 
-// CheckReach returns an error unless u may search all ancestors of dir, a clean absolute path without
-// symbolic links.
+// CheckReach returns an error unless u has search (execute) permission on all ancestors of dir. dir must be a clean
+// absolute path without symbolic links.
 func (u *User) CheckReach(dir string) error {
 	return u.do(func() error {
 		fd, err := handover.OpenWithoutLinks(dir)

@@ -91,7 +91,7 @@ func (f *writableFS) close() error {
 	return nil
 }
 
-// Waiting describes the closes that wait because a store has failed. It does not block.
+// Waiting describes the close calls that are blocked because an upload has failed. It does not block.
 func (s *Session) Waiting() writable.Waiting {
 	if f, ok := s.fs.(*writableFS); ok {
 		return f.Waiting()
@@ -99,7 +99,8 @@ func (s *Session) Waiting() writable.Waiting {
 	return writable.Waiting{}
 }
 
-// FailedSaves names the latest files that were not stored, with the causes, or returns "". It does not block.
+// FailedSaves describes the most recent files that could not be stored, and why. It returns "" if there are none. It
+// does not block.
 func (s *Session) FailedSaves() string {
 	if f, ok := s.fs.(*writableFS); ok {
 		return f.FailedSaves()
@@ -107,7 +108,8 @@ func (s *Session) FailedSaves() string {
 	return ""
 }
 
-// Notices returns sentences about killed writers, repeated uploads and refused calls or links. It does not block.
+// Notices returns messages for the user, one sentence each. They report killed writers, files that are uploaded
+// repeatedly, and refused system calls or symbolic links. Notices does not block.
 func (s *Session) Notices() []string {
 	if f, ok := s.fs.(*writableFS); ok {
 		return f.Notices()

@@ -9,11 +9,12 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// A Bucket names a bucket of an object store, a Hub repository or a directory origin, in a cache scope.
+// A Bucket identifies an object store bucket, a Hugging Face Hub repository or a directory origin. It also selects a
+// cache scope, which determines who may read the cached data.
 //
-// The private scope holds only data fetched with the node's identity, so that identity may read it
-// without a check. The shared scope holds data fetched by any identity, so every reader must be
-// authorized by the origin. The scope is part of Origin and therefore of every cache key.
+// The private scope holds only data fetched with the node's own credentials, so the node may read it without a check.
+// The shared scope holds data fetched with any credentials, so the origin must authorize every reader. The scope is
+// part of Origin and therefore of every cache key.
 type Bucket struct {
 	Origin string // canonical endpoint URL, followed by "#shared" or "#shared-GROUP" in a shared scope
 	Name   string // "" for a directory origin
@@ -36,11 +37,11 @@ func (b Bucket) Scheme() string { return chunk.Scheme(b.Origin) }
 
 const sharedSuffix = "#shared"
 
-// Shared returns b in the shared scope. A directory origin has none.
+// Shared returns b in the shared scope. A directory origin has no shared scope and is returned unchanged.
 func (b Bucket) Shared() Bucket { return b.SharedWith("") }
 
-// SharedWith returns b in the shared scope of a group, whose data is separate from all other scopes.
-// The empty group selects the scope of [Bucket.Shared].
+// SharedWith returns b in the shared scope of the named group. Each group's cached data is separate from all other
+// scopes. The empty group selects the same scope as [Bucket.Shared].
 func (b Bucket) SharedWith(group string) Bucket {
 	if b.Name != "" {
 		b.Origin = Endpoint(b.Origin) + strings.TrimSuffix(sharedSuffix+"-"+group, "-")
@@ -51,8 +52,8 @@ func (b Bucket) SharedWith(group string) Bucket {
 // IsShared reports whether b is in a shared scope.
 func (b Bucket) IsShared() bool { return b.Name != "" && strings.Contains(b.Origin, sharedSuffix) }
 
-// SameName reports whether the same URI names b and other, and either both or neither are in a shared scope. A URI
-// does not name the endpoint.
+// SameName reports whether b and other have the same URI, and are either both shared or both private. It ignores the
+// endpoint, which is not part of a URI.
 func (b Bucket) SameName(other Bucket) bool {
 	return b == other ||
 		b.Name != "" && b.Name == other.Name && b.Scheme() == other.Scheme() && b.IsShared() == other.IsShared()
@@ -72,8 +73,8 @@ func (b Bucket) Object(info Info) chunk.Object {
 	return chunk.Object{Origin: b.Origin, Bucket: b.Name, Key: info.Key, ETag: info.ETag, Size: info.Size}
 }
 
-// BackgroundIdentity returns the identity for work on obj that has no requester. A tenant may have
-// chosen an object in the shared scope, so such work must not use the node's credentials there.
+// BackgroundIdentity returns the identity to use for background work on obj. In a shared scope, a tenant may have
+// chosen the object, so the result is [chunk.NoIdentity]. Otherwise it is [chunk.NodeIdentity].
 func BackgroundIdentity(obj chunk.Object) chunk.Identity {
 	if BucketOf(obj).IsShared() {
 		return chunk.NoIdentity
@@ -95,18 +96,18 @@ type Origins interface {
 // A Query holds the parameters common to all [Metadata] requests.
 type Query struct {
 	Bucket Bucket
-	// MaxAge bounds the time since the origin was queried. Zero requires an origin request that
-	// starts after the call.
+	// MaxAge is the oldest acceptable response, measured from when the origin was queried. Zero requires an origin
+	// request that starts after the call.
 	MaxAge time.Duration
 	// AllowStale permits a response older than MaxAge while the origin is down; see [OriginState].
 	// Such a response never reports a key as missing, but a listing may lack newer keys.
 	AllowStale bool
-	// Direct makes this node send the origin request itself, instead of the owner of the name.
+	// Direct makes this node query the origin itself, instead of asking the node that owns the key or prefix.
 	Direct bool
 	// Hops counts the nodes that have forwarded the query.
 	Hops int
-	// Requests, if not nil, is increased by the requests that any node sends to the origin because of the query.
-	// It excludes retries, and the requests of other queries that this one joins.
+	// Requests, if not nil, counts the origin requests that this query causes on any node. It does not count retries,
+	// or requests that another query had already started.
 	Requests *atomic.Int64
 }
 
@@ -127,8 +128,8 @@ type Metadata interface {
 	List(ctx context.Context, q Query, req ListRequest) (Page, time.Duration, error)
 }
 
-// A MetadataSource is like [Metadata] but serves all requesters, from a cache, a peer or the origin.
-// It shares responses only within one identity.
+// A MetadataSource serves object metadata from a cache, a peer or the origin. Unlike [Metadata], it takes the requester
+// as an argument. It never shares a response between identities.
 type MetadataSource interface {
 	Head(ctx context.Context, a chunk.Access, q Query, key string) (Info, time.Duration, error)
 	List(ctx context.Context, a chunk.Access, q Query, req ListRequest) (Page, time.Duration, error)

@@ -5,14 +5,14 @@ import (
 	"strings"
 )
 
-// The conditions that a write can have. A server may support some and not others.
+// The preconditions that a write can have. A server may enforce only some of them.
 const (
 	PutCreate       = "put-create"       // [Writer.Put] of a key that must not exist
 	PutReplace      = "put-replace"      // [Writer.Put] over a given version
-	CompleteCreate  = "complete-create"  // the same for an upload in parts
-	CompleteReplace = "complete-replace" // likewise
-	CopyCreate      = "copy-create"      // the same for the destination of [Publisher.Copy]
-	CopyReplace     = "copy-replace"     // likewise
+	CompleteCreate  = "complete-create"  // multipart upload to a key that must not exist
+	CompleteReplace = "complete-replace" // multipart upload over a given version
+	CopyCreate      = "copy-create"      // [Publisher.Copy] to a key that must not exist
+	CopyReplace     = "copy-replace"     // [Publisher.Copy] over a given version
 	DeleteVersion   = "delete-version"   // [Namespace.Delete] of a given version
 	AtomicSwap      = "atomic-swap"      // at most one of several concurrent [Register.Swap] calls succeeds
 )
@@ -22,11 +22,11 @@ const (
 const (
 	// Native is the form of a publisher that has only one way to express a condition.
 	Native = "native"
-	// Unenforced means that the server has no form that works. The writer instead reads the version
-	// before each attempt, and misses a change that comes between the two requests.
+	// Unenforced means that the server enforces the condition in no known form. The writer instead checks the version
+	// before each attempt, so it misses a change between the check and the write.
 	Unenforced = "unenforced"
-	// Denied marks the conditions of deletions and renames if the credentials may not delete. If they gain that
-	// permission later, the writer treats these conditions as Unenforced.
+	// Denied is reported for the copy and delete conditions if the credentials may not delete objects. If the
+	// credentials gain that permission later, the writer treats these conditions as Unenforced.
 	Denied = "denied"
 )
 
@@ -35,16 +35,17 @@ const (
 // it, so the names of conditions and forms must not change.
 type Capabilities map[string]string
 
-// A FormSelector is a [Publisher] for a protocol whose servers differ in their conditions.
+// A FormSelector is a [Publisher] that can express a write condition in several forms, because different servers of its
+// protocol accept different forms.
 type FormSelector interface {
 	// Forms returns the forms of a condition, best first.
 	Forms(condition string) []string
-	// Using returns a publisher that uses the forms in c, and the first form for other conditions. Its
-	// writes fail with [ErrInvalid] if they need a form that it does not know.
+	// Using returns a publisher that uses the forms in c. For a condition that is not in c, it uses the first of Forms.
+	// A write fails with [ErrInvalid] if c selects a form that the publisher does not know.
 	Using(c Capabilities) Publisher
 }
 
-// Using returns w with the forms in c if w is a [FormSelector], and otherwise w itself.
+// Using returns a version of w that uses the forms in c. If w is not a [FormSelector], it returns w unchanged.
 func Using(w Publisher, c Capabilities) Publisher {
 	selector, ok := w.(FormSelector)
 	if !ok {
@@ -56,7 +57,7 @@ func Using(w Publisher, c Capabilities) Publisher {
 // A Capability is one entry of [Capabilities].
 type Capability struct {
 	Condition, Form string
-	Protects        string // the change in a mount that relies on the condition
+	Protects        string // the file operation that relies on the condition, described for users
 }
 
 // conditions lists the conditions in the order in which they are shown.
@@ -86,7 +87,7 @@ func (c Capabilities) List() []Capability {
 // DeniesDeletion reports whether the probe was not allowed to delete its objects.
 func (c Capabilities) DeniesDeletion() bool { return c[DeleteVersion] == Denied }
 
-// Warning tells a user which conflicts can go undetected. It is empty if there are none.
+// Warning returns a message that tells the user which write conflicts can go undetected, or "" if there are none.
 func (c Capabilities) Warning() string {
 	var changes []string
 	for _, entry := range c.List() {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// A Class is the kind of outcome of a request. It labels metrics.
+// A Class categorizes the outcome of a request. It is used as a metric label.
 type Class uint8
 
 // The classes. Those between ClassOK and ClassCanceled match the errors of this package.
@@ -71,8 +71,8 @@ func ClassOf(err error) Class {
 type ThrottledError struct {
 	After time.Duration // from Retry-After; 0 if absent
 	Err   error         // the origin's response
-	// Unavailable is set for a server error that does not ask the client to slow down. It is retried
-	// in the same way, but does not show that the store is working.
+	// Unavailable is set if the response is a server error rather than a request to slow down. Such an error is retried
+	// like throttling, but is no evidence that the store is working.
 	Unavailable bool
 }
 

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// A Clock is a reading of an origin's clock, which dates its objects and may differ from this machine's by any
-// amount. The zero value is an unknown clock.
+// A Clock is a reading of an origin's clock. That clock sets the modification times of objects, and may differ from the
+// local clock by any amount. The zero value is an unknown clock.
 type Clock struct {
 	origin time.Time
 	local  time.Time // when the reading arrived
@@ -26,8 +26,8 @@ func ClockOf(header http.Header) Clock {
 	return ClockAt(date)
 }
 
-// Now returns a time that the origin's clock has reached, or the zero time if the clock is unknown. It lags by the
-// reading's time in transit, and by up to a second of rounding.
+// Now returns a lower bound on the origin's current time, or the zero time if the clock is unknown. The result lags by
+// the network delay of the reading, plus up to a second of rounding.
 func (c Clock) Now() time.Time {
 	if c.origin.IsZero() {
 		return time.Time{}

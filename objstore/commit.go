@@ -10,17 +10,17 @@ import (
 
 // At an origin with [Traits.Commits], a bucket's name is REPOSITORY[@REVISION].
 
-// CommitKey names an empty, unlisted object in every repository. Its ETag is the commit hash of the
-// bucket's revision. This lets the metadata cache share one resolution across the cluster. Git does
-// not allow a file with this name.
+// CommitKey names an empty, virtual object that exists in every repository but is never listed. Its ETag is the commit
+// hash of the bucket's revision, so the metadata cache can resolve a revision once for the whole cluster. Git does not
+// allow a file with this name.
 const CommitKey = ".git/HEAD"
 
 // CommitMaxAge is the [Query.MaxAge] for the files of a commit, which never change.
 const CommitMaxAge = 365 * 24 * time.Hour
 
-// ResolveCommit returns q.Bucket with its revision resolved to a commit, after checking that the repository
-// is readable. It returns the buckets of other origins unchanged. It returns the error of the HEAD
-// request, such as [ErrNoBucket] or [ErrPermission].
+// ResolveCommit returns q.Bucket with its revision resolved to a commit, after checking that the repository is
+// readable. A bucket that is not a repository is returned unchanged. Any error comes from the HEAD request, for example
+// [ErrNoBucket] or [ErrPermission].
 func ResolveCommit(ctx context.Context, m Metadata, q Query) (Bucket, error) {
 	b := q.Bucket
 	if !b.Traits().Commits {

@@ -10,7 +10,7 @@ import (
 type Stats struct {
 	Requests [NumOps][NumClasses]atomic.Int64 // by outcome; a GET counts when its body opens
 	Bytes    atomic.Int64                     // body bytes read
-	Hedges   atomic.Int64                     // requests that repeated a late one
+	Hedges   atomic.Int64                     // duplicate requests sent by a [Hedger]
 }
 
 // Count is a [Store] that records its requests in a [Stats].

@@ -9,10 +9,10 @@ import (
 // maxTimeListings bounds the requests that DirTime spends on a directory without a marker.
 const maxTimeListings = 8
 
-// A DirDater is a [Namespace] that records when a directory was made. A Head of the directory's name,
-// with its slash, returns that time.
+// A DirDater is a [Namespace] that records the creation time of a directory. To read that time, call Head with the
+// directory's name, including the trailing slash.
 type DirDater interface {
-	// MakeDirAt is like MakeDir for a directory that a program made at the given time.
+	// MakeDirAt creates dir, as MakeDir does, and records made as its creation time.
 	MakeDirAt(ctx context.Context, dir string, made time.Time) error
 }
 
@@ -25,9 +25,9 @@ func MakeDirAt(ctx context.Context, w Namespace, dir string, made time.Time) err
 	return w.MakeDir(ctx, dir)
 }
 
-// DirTime returns the time of a directory: that of its marker or, without one, of the first object
-// below it. The time is zero if a few requests find neither, or if they are denied. Other errors of
-// m are returned.
+// DirTime returns the modification time of a directory's marker object. If there is no marker, it uses the first object
+// below the directory. It returns the zero time if a few requests find neither, or if access is denied. Other errors
+// from m are returned.
 func DirTime(ctx context.Context, m Metadata, q Query, dir string) (time.Time, error) {
 	marker, _, err := m.Head(ctx, q, dir)
 	if !errors.Is(err, ErrNotExist) && !errors.Is(err, ErrPermission) {

@@ -11,8 +11,8 @@ type Encryption struct {
 	KeyID     string // of a KMS key; "" for the default key
 }
 
-// Encrypted returns a publisher that asks for e on each object that it creates. The error is [ErrInvalid] if w
-// cannot do so.
+// Encrypted returns a version of w that requests the encryption e for each object that it creates. The error is
+// [ErrInvalid] if w does not support encryption options.
 func Encrypted(w Publisher, e Encryption) (Publisher, error) {
 	if e == (Encryption{}) {
 		return w, nil
@@ -24,9 +24,9 @@ func Encrypted(w Publisher, e Encryption) (Publisher, error) {
 	return encrypter.Encrypted(e), nil
 }
 
-// A KeyKeeper is a [Publisher] whose objects can each have their own encryption key.
+// A KeyKeeper is a [Publisher] that can reuse the encryption key of an existing object for new objects.
 type KeyKeeper interface {
-	// EncryptedLike returns a publisher that gives new objects the key of the given version, if that has one. The
-	// error is [ErrChanged] or [ErrNotExist] unless the version is current.
+	// EncryptedLike returns a publisher that encrypts new objects with the same key as version, if version has its own
+	// key. The error is [ErrChanged] or [ErrNotExist] if version is no longer current.
 	EncryptedLike(ctx context.Context, version Info) (Publisher, error)
 }

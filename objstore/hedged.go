@@ -28,23 +28,23 @@ const (
 	maxBodySilence = 2 * time.Second
 	// maxSilentRepeats bounds those repeats for one body, in case the origin stalls in every response.
 	maxSilentRepeats = 2
-	// bodyHedgeCost is how many hedges a repeated body counts as, because of that load.
+	// bodyHedgeCost is the number of hedges charged for repeating a body, which adds load to the link.
 	bodyHedgeCost = 4
 	// bodyStepBytes is the amount of a response body whose transfer time is one latency sample.
 	bodyStepBytes = 1 << 20
 	// maxHedgedBuckets bounds the buckets whose latencies are remembered.
 	maxHedgedBuckets = 1024
-	// A request may be stuck after 1/stuckDivisor of the timeout. A fifth leaves time for two more attempts, the second
-	// twice as long as the first.
+	// A request is presumed stuck after 1/stuckDivisor of the timeout. A fifth leaves time for two more attempts, the
+	// second twice as long as the first.
 	stuckDivisor = 5
 )
 
-// A Hedger repeats origin requests that are late by the rule of package hedge. A late request races
-// with its duplicate. A late response body is replaced by a request for its remainder, so that the
-// origin repeats only the data that was in transit.
+// A Hedger reduces tail latency by duplicating origin requests that are late, as defined by package hedge. A late
+// request races with its duplicate. If a response body is late, the Hedger cancels it and requests the unread range, so
+// that the origin resends only the data that was in transit.
 //
-// A request that may be stuck, for example on a dead connection, is repeated even if the limit on
-// hedges is reached. The original continues, so an origin that is only slow has the whole timeout.
+// A request that appears stuck, for example on a dead connection, is duplicated even if the limit on hedges is reached.
+// The original request continues, so a slow origin still has the whole timeout to respond.
 type Hedger struct {
 	timeout time.Duration
 	buckets *lru.Cache[Bucket, *bucketLatency]
@@ -59,8 +59,8 @@ type bucketLatency struct {
 	throttle        hedge.Throttle
 }
 
-// NewHedger returns a Hedger without latency samples. A request may make no progress for timeout,
-// which must be positive.
+// NewHedger returns a Hedger that has no latency samples yet. timeout is how long a request may go without progress,
+// and must be positive.
 func NewHedger(timeout time.Duration) *Hedger {
 	buckets, _ := lru.New[Bucket, *bucketLatency](maxHedgedBuckets) // fails only if the size is not positive
 	return &Hedger{timeout, buckets}
@@ -83,7 +83,7 @@ type hedgedStore struct {
 	*bucketLatency
 }
 
-// stuckAfter returns the time after which a request that is late after delay may be stuck.
+// stuckAfter returns the time after which a request is presumed stuck. delay is the time after which it is late.
 func (s *hedgedStore) stuckAfter(delay time.Duration) time.Duration {
 	return max(s.timeout/stuckDivisor, delay, minBodyHedge)
 }

@@ -14,12 +14,12 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// DefaultMaxRequests limits the concurrent requests to one endpoint, unless a node's memory allows more. Filling
-// 100 Gbit/s takes about 300 S3 streams, and prefetching may use three quarters of the limit.
+// DefaultMaxRequests is the default limit on concurrent requests to one endpoint. A node with enough memory uses a
+// higher limit. Filling 100 Gbit/s takes about 300 S3 streams, and prefetching may use three quarters of the limit.
 const DefaultMaxRequests = 400
 
-// A tenant or a bucket may start a request while its active requests are fewer than the free slots times one of these
-// factors. It thus gets at most 7/8 of the slots, or 3/4 for requests that no reader waits for.
+// A tenant or a bucket may start a request only while active < share * free, where active counts its own requests and
+// free counts the free slots. It thus gets at most 7/8 of the slots, or 3/4 for background requests.
 const (
 	demandShare     = 7
 	backgroundShare = 3
@@ -28,13 +28,13 @@ const (
 // paceBytes is the largest read that is charged to a Pace at once.
 const paceBytes = 256 << 10
 
-// A Pace limits a byte rate, which may be shared with other nodes.
+// A Pace is a rate limiter for bytes. The rate may be shared with other nodes.
 type Pace interface {
 	// WaitN blocks until n bytes, at most 256 KiB, may be consumed or ctx is done.
 	WaitN(ctx context.Context, n int) error
 }
 
-// Paced returns a reader of r that charges what it reads to pace.
+// Paced returns a reader that reads from r no faster than pace allows.
 func Paced(ctx context.Context, r io.Reader, pace Pace) io.Reader { return pacedReader{ctx, r, pace} }
 
 type pacedReader struct {
@@ -54,8 +54,8 @@ func (r pacedReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// WaitFor charges any number of bytes to pace, which may be nil. It wraps the error of
-// [Pace.WaitN]; bytes charged before that stay charged.
+// WaitFor blocks until pace allows the given number of bytes, which may exceed 256 KiB. A nil pace sets no limit. If
+// [Pace.WaitN] fails, WaitFor wraps its error and does not refund the bytes that were already charged.
 func WaitFor(ctx context.Context, pace Pace, bytes int64) error {
 	for ; pace != nil && bytes > 0; bytes -= paceBytes {
 		if err := pace.WaitN(ctx, int(min(bytes, paceBytes))); err != nil {
@@ -65,10 +65,12 @@ func WaitFor(ctx context.Context, pace Pace, bytes int64) error {
 	return nil
 }
 
-// A Limiter bounds the concurrent requests to each endpoint and to all of them together. Each tenant has
-// its own queue for each bucket, in the order of [Ticket] priority. No tenant can take all of the free
-// slots, and a queue without active requests can always start one, so stalled requests do not block others.
-// The empty tenant stands for requests that no one tenant makes. It has a share for each bucket.
+// A Limiter bounds the concurrent requests to each endpoint and to all endpoints together. A running request holds a
+// slot. Each tenant has its own queue for each bucket, ordered by [Ticket] priority.
+//
+// No tenant can take all of the free slots. A queue with no running requests can always start one, so stalled requests
+// do not block other queues. The tenant "" stands for requests that belong to no single tenant, and gets a separate
+// share of the slots for each bucket.
 type Limiter struct {
 	perEndpoint, total int
 
@@ -98,7 +100,7 @@ func NewLimiter(perEndpoint, total int) *Limiter {
 	}
 }
 
-// Slots returns the most requests that can run on one endpoint.
+// Slots returns the maximum number of concurrent requests to one endpoint.
 func (l *Limiter) Slots() int { return min(l.perEndpoint, l.total) }
 
 // Wrap returns store with the limits of bucket and tenant applied. A GET holds its slot until its body is
@@ -108,7 +110,7 @@ func (l *Limiter) Wrap(store Store, bucket Bucket, tenant string, pace Pace) Sto
 	return &limitedStore{limiter: l, store: store, bucket: key, pace: pace}
 }
 
-// Do calls request while it holds a slot of bucket. It returns the error of request or of ctx.
+// Do waits for a slot for bucket and tenant, and holds it while request runs. It returns the error of request or ctx.
 func (l *Limiter) Do(ctx context.Context, bucket Bucket, tenant string, request func() error) error {
 	s := limitedStore{limiter: l, bucket: bucketKey{tenant, Endpoint(bucket.Origin), bucket.Name}}
 	b, err := s.acquire(ctx)

@@ -2,16 +2,16 @@ package objstore
 
 import "strings"
 
-// A symbolic link is an object of LinkBytes bytes with a mark that no content can imitate: metadata in an object
-// store, and a permission bit in a directory. Listings lack the mark, so the size selects the few objects that need
-// a Head. See docs/reference/link-format.md.
+// A symbolic link is stored as an object of LinkBytes bytes with a mark outside its content, so no regular file can
+// imitate it. The mark is metadata in an object store, and a permission bit in a directory. Listings do not include the
+// mark, so only objects of this exact size need a Head. See docs/reference/link-format.md.
 const (
-	// LinkBytes is the size of every link object. It is a prime, because datasets with files of equal size use round
-	// sizes. It is below [MaxMarkerBytes], so a directory copy treats a link as a marker and copies it after older
-	// files.
+	// LinkBytes is the size of every link object. It is prime because datasets with files of equal size tend to use
+	// round sizes. It is below [MaxMarkerBytes], so a directory copy treats a link as a completion marker and copies it
+	// after older files.
 	LinkBytes = 6007
-	// MaxTargetBytes is the longest link target, as on XFS. In Base64, it leaves room for other marks in the 2 KB that
-	// S3 allows.
+	// MaxTargetBytes is the maximum length of a link target, as on XFS. Encoded in Base64, such a target still leaves
+	// room for other fields in the 2 KB of user metadata that S3 allows.
 	MaxTargetBytes = 1023
 )
 

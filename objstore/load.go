@@ -16,9 +16,9 @@ const smallLoadBytes = 64 << 10
 // loadTenant is charged for loads, since a Writer does not know whom it serves.
 const loadTenant = "(registers)"
 
-// ReadAll reads all of r for an implementation of [Register.Load], after waiting for memory from b, which may be nil.
+// ReadAll helps to implement [Register.Load]. It reserves memory from b, which may be nil, and then reads all of r.
 // size is the length of r, or negative if unknown. The error is [ErrInvalid] if r has more than limit bytes, or more
-// than the node can hold.
+// than b can ever reserve.
 func ReadAll(ctx context.Context, b *budget.Budget, r io.Reader, size, limit int64) ([]byte, error) {
 	limit = min(limit, b.MaxReservation())
 	if size > limit {

@@ -32,11 +32,10 @@ type Store interface {
 
 // A VersionLister is a store that can list S3 version IDs.
 type VersionLister interface {
-	// ListVersions is like [Store.List], but each version tag includes the ID of the current
-	// version, so Get can read it after the key is overwritten or deleted. Objects written while
-	// versioning was off have the ID "null". req.Delimiter must be empty, and tokens are not
-	// interchangeable with those of List. The error wraps [errors.ErrUnsupported] if the server
-	// does not implement ListObjectVersions.
+	// ListVersions returns one page of a listing, like [Store.List]. Each version tag also includes the ID of the
+	// current version, so Get can still read that version after the key is overwritten or deleted. Objects written
+	// while versioning was off have the ID "null". req.Delimiter must be empty, and page tokens are not interchangeable
+	// with those of List. The error wraps [errors.ErrUnsupported] if the server does not implement ListObjectVersions.
 	ListVersions(ctx context.Context, req ListRequest) (Page, error)
 }
 
@@ -69,8 +68,8 @@ type Page struct {
 	Clock    Clock    // unknown if the origin does not report its time
 }
 
-// Error classes, for use with [errors.Is]. Any other error is transient. ErrUnavailable marks a
-// transient error that outlasted the retry timeout.
+// Error classes, for use with [errors.Is]. Any other error is transient. ErrUnavailable marks a transient error that
+// persisted until the retry timeout expired.
 var (
 	ErrNotExist    = errors.New("no such object")
 	ErrNoBucket    = errors.New("no such bucket")
@@ -83,8 +82,8 @@ var (
 	ErrUnavailable = errors.New("origin unavailable")
 )
 
-// IsPermanent reports whether a retry cannot help. That is so for context errors and for every
-// class except [ErrThrottled] and [ErrUnavailable].
+// IsPermanent reports whether a retry cannot fix err. Context errors are permanent, and so is every error class except
+// [ErrThrottled] and [ErrUnavailable].
 func IsPermanent(err error) bool {
 	for _, class := range [...]error{ErrNotExist, ErrNoBucket, ErrPermission, ErrCredentials, ErrChanged,
 		ErrClockSkew, ErrInvalid, context.Canceled, context.DeadlineExceeded} {

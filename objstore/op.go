@@ -10,7 +10,7 @@ const (
 	OpList
 	NumOps
 
-	// OpWrite is any request of a [Writer]. [WriteStats] counts those.
+	// OpWrite is any request of a [Writer]. It is not an index into [Stats]; see [WriteStats] instead.
 	OpWrite = NumOps + 1
 )
 

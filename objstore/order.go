@@ -5,11 +5,12 @@ import (
 	"slices"
 )
 
-// MaxMarkerBytes is the size up to which every file counts as a marker; see [Markers].
+// MaxMarkerBytes is the size up to which every file is treated as a completion marker; see [Markers].
 const MaxMarkerBytes = 64 << 10
 
-// Markers returns the keys of the files that a job may use to declare older files complete, such as "latest". These are
-// the files of up to [MaxMarkerBytes], and the newest file of each directory. files must be sorted oldest first.
+// Markers returns the keys of the files that may be completion markers. A job writes such a file, for example "latest",
+// to declare older files complete. The result has every file of up to [MaxMarkerBytes], and the newest file in each
+// directory. files must be sorted oldest first.
 func Markers(files []Info) map[string]bool {
 	markers := make(map[string]bool)
 	hasNewer := make(map[string]bool) // by directory
@@ -23,10 +24,11 @@ func Markers(files []Info) map[string]bool {
 	return markers
 }
 
-// CopyOrder divides files into stages that must be copied one after another, so that [Markers] follow the files that
-// they declare complete. files must be sorted oldest first, and the result holds their indexes. The first three stages
-// have the files that are not markers, the older large markers, and the older small markers. Each of the newest limit
-// markers then has a stage of its own.
+// CopyOrder divides files into stages that must be copied in order, so that [Markers] arrive after the files that they
+// declare complete. files must be sorted oldest first, and each stage holds indexes into files.
+//
+// The first stage has the files that are not markers. The newest markers, up to limit of them, come last, each in its
+// own stage. Any older markers form the second stage if they exceed [MaxMarkerBytes], and otherwise the third.
 func CopyOrder(files []Info, limit int) [][]int {
 	markers := Markers(files)
 	remaining := len(markers)

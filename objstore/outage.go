@@ -10,21 +10,21 @@ import (
 // helper or an untrusted certificate. It says nothing about an object or the permission to read it.
 var ErrNoVerdict = errors.New("no answer from the store")
 
-// NoVerdict returns err, with its message and class, marked as [ErrNoVerdict].
+// NoVerdict wraps err so that it also matches [ErrNoVerdict]. The message and the error class do not change.
 func NoVerdict(err error) error { return noVerdictError{err} }
 
 type noVerdictError struct{ error }
 
 func (e noVerdictError) Unwrap() []error { return []error{e.error, ErrNoVerdict} }
 
-// An OriginState tells whether the origin of one bucket is down. An origin that is only slow or
-// throttling is not down, so neither the duration nor the failure of a request decides that. Package
-// origin has the implementation. The methods are safe for concurrent use.
+// An OriginState reports whether the origin of one bucket is down. One slow or failed request does not prove an outage,
+// because the origin may only be slow or throttling. Package origin has the implementation. The methods are safe for
+// concurrent use.
 type OriginState interface {
 	// DownSince returns the start of the current outage, or the zero time. It does not block.
 	DownSince() time.Time
-	// AwaitOutage returns true once the origin is down, or false once ctx is done. The origin is
-	// probed if the wait is long, so call it only while a request is pending.
+	// AwaitOutage blocks until the origin is down and returns true, or until ctx is done and returns false. A long wait
+	// triggers probes of the origin, so call it only while a request is pending.
 	AwaitOutage(ctx context.Context) bool
 	// CountStale records that expired metadata was served.
 	CountStale()
@@ -48,9 +48,9 @@ func (NeverDown) CountStale() {}
 // IsDown reports whether an outage is in progress.
 func IsDown(origin OriginState) bool { return !origin.DownSince().IsZero() }
 
-// UntilOutage calls request and cancels its context if the origin is down and giveUp then returns
-// true. It reports whether that happened. giveUp runs on another goroutine, at most once, and may block
-// until its context is done. A nil giveUp means true.
+// UntilOutage calls request, and cancels it if the origin goes down. Before canceling, it calls giveUp, which can
+// return false to let the request continue. A nil giveUp always agrees. giveUp runs on another goroutine, at most once,
+// and may block until its context is done. UntilOutage reports whether it canceled the request.
 func UntilOutage(ctx context.Context, origin OriginState, giveUp func(context.Context) bool,
 	request func(context.Context)) (gaveUp bool) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -70,13 +70,13 @@ func UntilOutage(ctx context.Context, origin OriginState, giveUp func(context.Co
 
 type stallTimeoutKey struct{}
 
-// WithStallTimeout returns a context whose requests may make no progress for d before they are
-// aborted, instead of the default of the store.
+// WithStallTimeout returns a context that overrides the store's stall timeout. A request with this context is aborted
+// once it has made no progress for d.
 func WithStallTimeout(ctx context.Context, d time.Duration) context.Context {
 	return context.WithValue(ctx, stallTimeoutKey{}, d)
 }
 
-// StallTimeout returns the argument of [WithStallTimeout], or zero.
+// StallTimeout returns the timeout that [WithStallTimeout] has set in ctx, or zero if there is none.
 func StallTimeout(ctx context.Context) time.Duration {
 	d, _ := ctx.Value(stallTimeoutKey{}).(time.Duration)
 	return d

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A Presigner is a store that can delegate one request to a node without credentials.
+// A Presigner is a store that can sign a request in advance, so that a node without the credentials can send it.
 //
 // Each method returns a secret URL that lets its holder make the request for ttl, which must be
 // between one second and seven days. No method contacts the origin. An anonymous store returns

@@ -31,16 +31,18 @@ type ProbeOptions struct {
 	Register bool   // also test [AtomicSwap]
 }
 
-// Probe finds the form in which the origin enforces each condition. A form works if a write succeeds while its
-// condition holds, and fails with [ErrChanged] when it does not. If w is not a [FormSelector], there is no form to
-// choose, and Probe only verifies the conditions of Put. Any other condition that has a single form is also accepted
-// without a test. Probe still makes one upload in parts, which can need other permissions. If it may not delete, it
-// reports [Denied] and usually leaves two objects behind.
+// Probe writes temporary objects to find the form in which the origin enforces each write condition. A form works if a
+// write succeeds when the condition holds, and fails with [ErrChanged] when it does not.
 //
-// Only the origin's own response rules a form out. After any other failure, such as an outage or
-// expired credentials, Probe returns that error and no capabilities. It returns [ErrInvalid] if a kind
-// of write works in no form. If opts.Register is set and the origin cannot protect a [Register], Probe
-// returns the other capabilities and an error that wraps [errors.ErrUnsupported].
+// The conditions of Put are always tested. The others are tested only if w is a [FormSelector] that offers several
+// forms for them; a single form is accepted untested. For a FormSelector, Probe makes at least one multipart upload,
+// because that can need other permissions. If the credentials may not delete, Probe reports [Denied] and usually leaves
+// two objects behind.
+//
+// Probe rejects a form only because of a response from the origin itself. After any other failure, such as an outage or
+// expired credentials, it returns that error and no capabilities. It returns [ErrInvalid] if no form works for some
+// condition. If opts.Register is set and the origin cannot update a [Register] atomically, Probe returns the other
+// capabilities and an error that wraps [errors.ErrUnsupported].
 func Probe(ctx context.Context, w Publisher, opts ProbeOptions) (Capabilities, error) {
 	p := &prober{w: w, dir: opts.Dir}
 	found, err := p.findForms(ctx)
@@ -86,7 +88,7 @@ type prober struct {
 // A trial tests the form of a condition that w uses. It returns a formError if the form does not work.
 type trial func(ctx context.Context, w Publisher) error
 
-// A writeFunc writes key with content that it has not had before the first call.
+// A writeFunc writes key. Its content differs from whatever key held before the first call.
 type writeFunc func(ctx context.Context, w Publisher, key, previous string) (Info, error)
 
 // A formError is the reason why a form does not work.
@@ -249,7 +251,7 @@ func asRefusal(err error) error {
 	return formError{"it refuses a valid request: " + err.Error()}
 }
 
-// wantConflict judges the result of a write whose condition does not hold.
+// wantConflict checks the result of a write that should have failed its condition. It returns nil for [ErrChanged].
 func wantConflict(err error) error {
 	switch {
 	case err == nil:

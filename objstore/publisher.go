@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// JournalName is the name of the object that orders the background uploads of a directory. Names
-// that start with it are reserved in that directory.
+// JournalName is the name of the journal, an object that records the order of a directory's background uploads. All
+// names with this prefix are reserved in that directory.
 const JournalName = ".shardwell-journal"
 
 // A Publisher is a [Writer] that also supports ordered background uploads.
@@ -15,26 +15,26 @@ type Publisher interface {
 	Writer
 	Register
 	Uploader
-	// Copy is like Move but keeps the source.
+	// Copy copies the object version from to the key to. previous has the same meaning as in [Writer].
 	Copy(ctx context.Context, from Info, to, previous string) (Info, error)
 }
 
 // A Register reads and atomically replaces small objects that many machines update. Its versions
 // are not interchangeable with [Info.ETag].
 type Register interface {
-	// Load returns the content and version of key. If the version is known, it returns no content.
-	// The error is [ErrInvalid] if the object has more than limit bytes.
+	// Load returns the content and version of key. If the current version equals the argument known, it returns no
+	// content. The error is [ErrInvalid] if the object has more than limit bytes.
 	Load(ctx context.Context, key, known string, limit int64) (data []byte, version string, err error)
-	// Swap replaces the version previous, or creates key if that is "". It can return [ErrChanged]
-	// for a change that took effect, if the response was lost.
+	// Swap writes data to key if its current version is previous. If previous is "", key must not exist. When a
+	// response is lost, Swap can return [ErrChanged] even though the write took effect.
 	Swap(ctx context.Context, key string, data []byte, previous string) (version string, err error)
 }
 
 // An Uploader separates the transfer of an object from its publication.
 type Uploader interface {
-	// Prepare transfers content without making it visible. Any machine can use the token.
+	// Prepare transfers content without making it visible. Any machine can pass the token to Complete or Abort.
 	Prepare(ctx context.Context, u Upload) (token string, err error)
-	// Complete publishes a prepared upload, like [Writer.Put].
+	// Complete makes a prepared upload visible under key. previous and the result are as for [Writer.Put].
 	Complete(ctx context.Context, key, token, previous string) (Info, error)
 	// Abort frees a prepared upload. It has no effect on a completed one.
 	Abort(ctx context.Context, key, token string) error
@@ -53,13 +53,14 @@ type Upload struct {
 
 // Limits of multipart uploads.
 const (
-	// MinPartBytes amortizes the request latency at 80 MB/s per stream. Smaller objects have no parts.
+	// MinPartBytes is the smallest part size, chosen to amortize the request latency at 80 MB/s per stream. Smaller
+	// objects are uploaded in one request.
 	MinPartBytes = 16 << 20
-	// MaxParts is the limit of S3.
+	// MaxParts is the maximum number of parts in one upload, as in S3.
 	MaxParts = 10000
 )
 
-// PartBytes returns the size of all parts but the last of an object.
+// PartBytes returns the part size for uploading an object of the given size. The last part may be shorter.
 func PartBytes(objectBytes int64) int64 { return max(MinPartBytes, (objectBytes+MaxParts-1)/MaxParts) }
 
 // A PartWriter is an [Uploader] that can start before the size of an object is known. Its methods
@@ -68,11 +69,11 @@ type PartWriter interface {
 	Uploader
 	// ParallelParts returns how many parts of one upload should be in flight.
 	ParallelParts() int
-	// Begin starts an upload without parts. The token is valid for Abort and the methods below.
-	// tempDir is like [Upload.TempDir].
+	// Begin starts an empty multipart upload. The token is valid for Abort and the methods below. tempDir is an
+	// existing directory above key, as in [Upload.TempDir].
 	Begin(ctx context.Context, key, tempDir string) (token string, err error)
-	// PutPart sends a range of content, which may be a [chunk.Checksummer], and returns its tag. It
-	// replaces an earlier part with that number.
+	// PutPart uploads the range p of content and returns the part's tag. It replaces any earlier part with the same
+	// number. content may be a [chunk.Checksummer].
 	PutPart(ctx context.Context, key, token string, p Part, content io.ReaderAt) (tag string, err error)
 	// Seal returns the token for Complete, given the tags of the parts in order.
 	Seal(token string, tags []string, size int64) (string, error)
@@ -84,12 +85,13 @@ type Part struct {
 	Offset, Size int64
 }
 
-// A TreeLister is a [Writer] whose MoveDir is not atomic.
+// A TreeLister is a [Writer] that can list a directory tree in the order in which its objects were written. Writers
+// whose MoveDir is not atomic implement it.
 type TreeLister interface {
 	// ListTree returns the objects under dir, oldest first, and its directory markers.
 	ListTree(ctx context.Context, dir string) (objects []Info, dirs []string, err error)
-	// At returns a publisher that marks the objects it writes with a position. ListTree and MoveDir order such objects
-	// by position and not by time, because an object's time can be the start of its upload. A Head of such an object
-	// returns made as its time.
+	// At returns a publisher that stores position and made in each object that it writes. ListTree and MoveDir order
+	// such objects by position instead of by modification time, which can be the time when an upload started. Head
+	// reports made as the object's modification time.
 	At(position uint64, made time.Time) Publisher
 }

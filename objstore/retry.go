@@ -13,8 +13,8 @@ import (
 
 // RetryConfig configures a [Retry].
 type RetryConfig struct {
-	// Timeout is how long a request may fail without progress before its error is returned.
-	// Receiving any body byte is progress.
+	// Timeout is how long a failing request is retried without progress before its error is returned. Receiving any
+	// byte of the body counts as progress.
 	Timeout time.Duration
 	// The backoff after n failures is uniform in [0, min(MinWait·2^(n-1), MaxWait)].
 	MinWait, MaxWait time.Duration

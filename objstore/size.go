@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// SmallObjectBytes is the size up to which the latency of a request to an object store exceeds its transfer time.
+// SmallObjectBytes is the object size up to which request latency, not transfer time, dominates a download.
 const SmallObjectBytes = 1 << 20
 
 type sizeKey struct{}
@@ -22,7 +22,8 @@ func ExpectedSize(ctx context.Context) (size int64, ok bool) {
 	return size, ok
 }
 
-// CheckSize implements [WithSize] for a store. A negative size means that the origin reported none.
+// CheckSize returns [ErrChanged] if [WithSize] has set a different size in ctx. Stores call it with the size that the
+// origin reported. A negative size means unknown and is always accepted.
 func CheckSize(ctx context.Context, size int64) error {
 	if want, ok := ExpectedSize(ctx); ok && size >= 0 && size != want {
 		return fmt.Errorf("%w: size is %d bytes, expected %d", ErrChanged, size, want)

@@ -54,8 +54,9 @@ func (t *Ticket) Promote() {
 // Promoted returns a channel that Promote closes, or nil if the priority was Demand from the start.
 func (t *Ticket) Promoted() <-chan struct{} { return t.promoted }
 
-// QueueProgress returns the latest time at which the bucket delivered data while the first request
-// with t was queued, or a time before that. It tells a busy origin from a stalled one.
+// QueueProgress helps to tell a busy origin from a stalled one. It returns the last time that the bucket delivered data
+// to any request of the same tenant. The value stops advancing once the first request with t leaves the [Limiter]
+// queue, and may be earlier than the start of that request.
 func (t *Ticket) QueueProgress() time.Time {
 	if p := t.progress.Load(); p != nil {
 		return time.Unix(0, p.Load())

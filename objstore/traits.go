@@ -6,15 +6,15 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Traits describe how an origin differs from S3. Code that reads, caches or writes data asks for a trait,
-// never for the provider. Traits follow from the scheme, so all nodes agree on them without a request.
+// Traits describe how an origin differs from S3. Code that reads, caches or writes data should check a trait, never the
+// provider. Traits depend only on the URI scheme, so all nodes agree on them without a request.
 type Traits struct {
-	// Commits means that a bucket is a read-only revision of a repository. [ResolveCommit] maps it to a
-	// commit, whose files never change and whose directories have no times.
+	// Commits means that a bucket is a read-only revision of a repository. [ResolveCommit] maps the revision to a
+	// commit. The files of a commit never change, and its directories have no modification times.
 	Commits bool
 	// ListsWhole means that a store lists its bucket once, and then answers Head and List from memory.
 	ListsWhole bool
-	// RateLimitWindow is how long a working origin may refuse an identity that has used up its requests.
+	// RateLimitWindow is how long a working origin may refuse requests after an identity has reached its rate limit.
 	// Reads wait this long in addition to their timeout.
 	RateLimitWindow time.Duration
 	// RefusedInKeys lists the characters that a new key cannot contain.

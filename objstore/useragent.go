@@ -4,7 +4,8 @@ import "context"
 
 type testDownloadKey struct{}
 
-// AsTestDownload returns a context whose requests only measure the path to the origin.
+// AsTestDownload returns a context that marks its requests as test downloads, which only measure the network path to
+// the origin. See [UserAgentSuffix].
 func AsTestDownload(ctx context.Context) context.Context {
 	return context.WithValue(ctx, testDownloadKey{}, true)
 }

@@ -26,8 +26,8 @@ type Writer interface {
 
 // A Namespace has the methods of a [Writer] that transfer no content.
 type Namespace interface {
-	// PutLink is like [Writer.Put] for a symbolic link, whose target must satisfy [IsLink]. Moves and copies of
-	// the result are links too, and no other object is.
+	// PutLink creates a symbolic link at key, with the same conditions as [Writer.Put]. target must satisfy [IsLink].
+	// Moving or copying a link yields a link, and no other operation creates one.
 	PutLink(ctx context.Context, key, target, previous string) (Info, error)
 	// Move renames an object. After an error, both names may exist.
 	Move(ctx context.Context, from Info, to, previous string) (Info, error)
@@ -39,9 +39,9 @@ type Namespace interface {
 	MakeDir(ctx context.Context, dir string) error
 	// RemoveDir undoes MakeDir. It never deletes the objects in dir.
 	RemoveDir(ctx context.Context, dir string) error
-	// MoveDir renames a directory to a missing or empty one. If it cannot do so atomically,
-	// files appear in [CopyOrder] and then disappear from the source in reverse. One of the two
-	// directories is complete at all times, and repeating an interrupted call completes the move.
+	// MoveDir renames a directory. The destination must be missing or empty. If the rename cannot be atomic, files are
+	// copied in [CopyOrder] and then deleted from the source in reverse order. One of the two directories is complete
+	// at all times, and repeating an interrupted call completes the move.
 	MoveDir(ctx context.Context, from, to string) ([]Moved, error)
 
 	// AbortUploads frees the unfinished uploads under dir that started before the given time.
@@ -59,20 +59,20 @@ type WriteStats struct {
 
 // A Gate applies a node's limits, retries and health tracking to the requests of a [Writer].
 type Gate interface {
-	// Do calls attempt, which sends one request about key, when the limits allow. It repeats the call
-	// after transient errors, like [Retry]. A [Ticket] in ctx sets the priority.
+	// Do waits until the limits allow a request, and then calls attempt, which must send one request for key. It
+	// repeats the call after transient errors, like [Retry]. A [Ticket] in ctx sets the priority.
 	Do(ctx context.Context, key string, attempt func() error) error
 	Pace
 }
 
-// Repeat calls f until it succeeds, fails permanently, or has kept failing for timeout. It backs off
-// like [Retry]. A zero timeout means the default. Its error matches the last one of f.
+// Repeat calls f until it succeeds, fails permanently, or has kept failing for timeout. It backs off like [Retry]. A
+// zero timeout means the default. The returned error matches the last error from f.
 func Repeat(ctx context.Context, timeout time.Duration, f func() error) error {
 	return RetryConfig{Timeout: timeout}.Repeat(ctx, "", f)
 }
 
-// Repeat is like the function [Repeat] for a request of a [Writer] about key. Its error matches the last
-// one of f.
+// Repeat retries f like the function [Repeat], but with the settings in cfg. It reports each retry to cfg.OnRetry as an
+// [OpWrite] of key. The returned error matches the last error from f.
 func (cfg RetryConfig) Repeat(ctx context.Context, key string, f func() error) error {
 	err := f()
 	state := NewRetry(nil, cfg).newState(OpWrite, key) // an upload may take longer than the timeout

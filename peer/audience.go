@@ -15,8 +15,8 @@ import (
 // the receiver each process changes once per batch.
 const announcementDelay = 2 * member.DefaultBatch
 
-// DatasetHash returns the hash that a member advertises for the dataset under prefix; see [member.Datasets]. If prefix
-// does not end in a slash, its directory is hashed. The hash is part of the peer protocol. A collision is harmless: it
+// DatasetHash returns the hash that a member advertises for the dataset under prefix; see [member.Datasets]. Any text
+// after the last slash of prefix is ignored. The hash is part of the peer protocol. A collision is harmless, because it
 // only adds relays.
 func DatasetHash(b objstore.Bucket, prefix string) uint32 {
 	return uint32(ring.KeyOfName(b.Origin, b.Name, prefix[:strings.LastIndexByte(prefix, '/')+1]))
@@ -30,7 +30,7 @@ type audiences struct {
 
 // An audience is the set of members that advertise one dataset.
 type audience struct {
-	since     map[string]time.Time // when this node learned of each
+	since     map[string]time.Time // by member ID, when this node learned that it uses the dataset
 	settledAt time.Time
 }
 
@@ -73,8 +73,8 @@ func (a *audience) contains(id string) bool {
 // readers returns a function that reports whether a member uses a dataset that contains key, and an upper bound on the
 // number of such members.
 //
-// It returns nil if the set is unreliable. That is so while the set is still changing, because nodes would then choose
-// different relays. It is also so if self does not advertise the key, because other readers probably do not either.
+// It returns nil if the set of readers is still changing, because nodes would then choose different relays. It also
+// returns nil if self advertises no dataset that contains key, because other readers probably do not either.
 func (a audiences) readers(
 	self string, b objstore.Bucket, key string, now time.Time,
 ) (reads func(id string) bool, count int) {

@@ -43,8 +43,8 @@ func newConnPool(cfg Config) *connPool {
 	return &connPool{cfg: cfg, conns: make(map[string]*memberConn)}
 }
 
-// Conn returns the control connection to a live member. It connects on first use. It fails for any
-// other member. An unreachable member causes errors only in calls.
+// Conn returns the gRPC connection to a member, and fails if the member is not alive. The connection is established on
+// first use, so an unreachable member causes errors in the RPCs, not in Conn.
 func (p *Peers) Conn(member string) (grpc.ClientConnInterface, error) {
 	m, ok := p.cfg.Members.Lookup(member)
 	if !ok {

@@ -34,14 +34,16 @@ var (
 	errNoRelay      = errors.New("no usable relay")
 )
 
-// Fetch implements chunk.Fetcher. It requests the blocks from a relay if the chunk is hot, and
-// otherwise from the owner and then its successors. When that list reaches this node or ends, Fetch
-// tries members that may have a cached copy and then returns chunk.ErrNotCached: the caller reads
-// the undelivered blocks from the origin. No outgoing request has a level above req.Level.
-// With req.OnlyIfCached, Fetch only asks the owner and those members for a cached copy.
+// Fetch implements [chunk.Fetcher] by requesting the blocks from other members. It asks a relay if the chunk is hot
+// (many nodes want it at once). Otherwise it asks the owner and then the owner's successors, until this node is next in
+// line or none is left. Finally, it asks members that may have a cached copy. If blocks are still missing, it returns
+// [chunk.ErrNotCached], and the caller reads them from the origin.
 //
-// Fetch returns errors of deliver, and origin errors reported by an owner, without trying other
-// members. It also stops once req.ProgressTimeout has passed without a block.
+// No outgoing request has a level above req.Level. If req.OnlyIfCached is set, Fetch asks only for cached copies,
+// starting with the owner.
+//
+// If deliver fails or an owner reports an origin error, Fetch returns that error without trying other members. It also
+// stops once req.ProgressTimeout has passed without a block.
 func (p *Peers) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
 	f := p.newFetch(req, deliver)
 	err := f.run(ctx)
@@ -71,7 +73,7 @@ func (p *Peers) newFetch(req chunk.Request, deliver chunk.Deliver) *fetch {
 		have: make([]bool, req.Span.Count), lastBlock: time.Now()}
 }
 
-// ringOwner returns the chunk's owner, even if that is slow, or "".
+// ringOwner returns the chunk's owner even if it is excluded as slow, or "" if there is no owner.
 func (f *fetch) ringOwner() string {
 	owners := f.p.cfg.Ring.Owners(f.p.cfg.Ring.KeyOfBlocks(f.req.Object, f.req.ID, f.req.Span), nil)
 	if len(owners) == 0 {
@@ -172,9 +174,8 @@ func (f *fetch) fromRelays(ctx context.Context) error {
 	return errNoRelay
 }
 
-// fromOwners requests the blocks from the owner and its successors. It stops at this node, unless
-// this node cannot reach the origin. If done is false, err is the result of the fetch in case no
-// member has a cached copy.
+// fromOwners requests the blocks from the owner and its successors. It stops at this node, unless this node cannot
+// reach the origin. If done is false, the caller should look for cached copies, and return err if it finds none.
 func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 	origin := objstore.BucketOf(f.req.Object)
 	originUnreachable := false
@@ -239,8 +240,8 @@ func (f *fetch) fromOwner(ctx context.Context, m Member) error {
 	return f.request(ctx, src)
 }
 
-// fromCachedCopies requests the blocks from replicas and earlier owners, none of which may start a
-// fetch for them. It returns miss if blocks remain.
+// fromCachedCopies requests the blocks from replicas and earlier owners, which may answer only from their caches. It
+// returns the error miss if some blocks are still missing.
 func (f *fetch) fromCachedCopies(ctx context.Context, miss error) error {
 	if f.req.From != "" && f.req.Level < levelStandIn {
 		f.failed = append(f.failed, f.ringOwner()) // the requester wants this node to replace the owner
@@ -292,7 +293,7 @@ type source struct {
 	upstream     string // for a relay, the member that it fetches from
 }
 
-// request fetches all missing blocks from one member. It holds the retry policy of the peer hop.
+// request fetches all missing blocks from one member. It decides which failures are retried with that member.
 func (f *fetch) request(ctx context.Context, src source) (err error) {
 	defer func() { f.p.report(ctx, src.ID, err) }()
 	var corrupt []uint32
@@ -389,8 +390,8 @@ func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progr
 	return progressed, err
 }
 
-// isRelaying reports whether this node fetches as another member's relay. That may be the only sign of a broadcast for
-// the relay of the first chunk, whose own request the owner serves without a redirect.
+// isRelaying reports whether this node fetches as another member's relay. The relay of the first chunk may have no
+// other sign of a broadcast, because the owner serves its request without a redirect.
 func (f *fetch) isRelaying() bool { return f.req.From != "" && f.req.Level >= levelRoot }
 
 // access returns the request's identity, with a fresh presigned URL if this node can sign one.

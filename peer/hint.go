@@ -46,7 +46,8 @@ var _ chunk.Hinter = (*Peers)(nil)
 // Hint implements [chunk.Hinter].
 func (p *Peers) Hint(ctx context.Context, req chunk.Request) error { return p.passHint(ctx, req, 0) }
 
-// OwnsAll implements [chunk.Hinter]. A striped object counts as owned only if this node is the sole owner in its zone.
+// OwnsAll implements [chunk.Hinter]. If the object is striped (its chunks are placed separately), OwnsAll returns true
+// only if this node is the sole owner in its zone.
 func (p *Peers) OwnsAll(obj chunk.Object, id chunk.ObjectID) bool {
 	access := chunk.Access{Identity: chunk.NoIdentity} // the request is never sent
 	first := chunk.Request{Object: obj, ID: id, Span: chunk.Span{Count: 1}, Access: access}
@@ -210,7 +211,7 @@ func newSentHints() *sentHints {
 	return h
 }
 
-// add records span and returns it without the leading blocks that recent hints have named.
+// add records a hint for span. It returns span without the leading blocks that recent hints have already covered.
 func (h *sentHints) add(key hintKey, span chunk.Span, now time.Time) chunk.Span {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -44,8 +44,9 @@ func (p *Peers) Head(
 	return info, age, err
 }
 
-// List is like [Peers.Head] for one page. Each page has its own owner, so a large directory spreads
-// over the cluster. It returns [chunk.ErrNotCached] if this node should query the origin itself.
+// List implements [objstore.MetadataSource] by querying the owner of the requested page. Each page has its own owner,
+// so a large directory is spread over the cluster. List returns [chunk.ErrNotCached] if this node should query the
+// origin itself.
 func (p *Peers) List(
 	ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest,
 ) (objstore.Page, time.Duration, error) {
@@ -72,9 +73,9 @@ func (p *Peers) List(
 // witnessMaxAge lets the nodes that ask one member at the same time share a request.
 const witnessMaxAge = time.Second
 
-// HeadFromPeers has a few other members send a HEAD request to the origin. It returns nil as soon as
-// the origin answers one of them, even if only to report the key as missing or to deny access. Each
-// node asks different members. If none gets an answer, it returns an error that reports an outage.
+// HeadFromPeers checks whether the origin is up by asking a few other members to send it a HEAD request. It returns nil
+// as soon as one member gets an answer, even "not found" or "access denied". If no member gets an answer, it returns an
+// error that matches [objstore.ErrUnavailable]. Each node asks a different set of members.
 func (p *Peers) HeadFromPeers(ctx context.Context, a chunk.Access, b objstore.Bucket, key string) error {
 	request := &peerpb.HeadRequest{
 		Bucket: bucketOut(b), Key: []byte(key), MaxAgeNanos: int64(witnessMaxAge), Hops: chunk.MaxHops,
@@ -173,8 +174,8 @@ func (p *Peers) callOwner(ctx context.Context, a chunk.Access, q objstore.Query,
 	return chunk.ErrNotCached
 }
 
-// prepareFailover starts to check the successors of a member if that is silent. Names have owners in all zones, so a
-// partition cuts off several of them at once.
+// prepareFailover starts health checks of the successors if the member id is silent. The owners of a name can be in any
+// zone, so a network partition may cut off several of them at once.
 func (p *Peers) prepareFailover(id string, successors []string) {
 	if p.health.Member(id).Idle() >= health.MinTimeout {
 		p.health.Prepare(successors, standInTimeout)
@@ -208,7 +209,8 @@ type answer interface {
 	GetOriginRequests() int64
 }
 
-// accountFor adds the origin requests behind a peer's response or error to q, and returns its age.
+// accountFor counts in q the origin requests that a peer made for its response or error. It returns the age of that
+// response or error.
 func accountFor(q objstore.Query, a answer, err error) time.Duration {
 	if origin, ok := errors.AsType[originError](err); ok {
 		a = origin.detail

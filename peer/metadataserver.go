@@ -56,7 +56,8 @@ func encodeOriginError(ctx context.Context, q objstore.Query, err error, age tim
 // maxResponseMargin is the part of a request's deadline that is reserved for the response.
 const maxResponseMargin = 500 * time.Millisecond
 
-// withResponseMargin expires before ctx, so that the requester learns the cause of a timeout.
+// withResponseMargin returns a context that expires shortly before ctx, which leaves time to tell the requester the
+// cause of a timeout.
 func withResponseMargin(ctx context.Context) (context.Context, context.CancelFunc) {
 	end, ok := ctx.Deadline()
 	if !ok {

@@ -1,9 +1,9 @@
 // Package peer fetches blocks and metadata from other nodes ([Peers]) and serves their requests
 // ([Server]).
 //
-// Requests go only to current members. A dead, slow or corrupt member causes failover, not an
-// error. When no member is left, the result is chunk.ErrNotCached and the caller reads the origin.
-// A block request waits only for fetches of a lower chunk.Level, so nodes cannot deadlock.
+// Requests go only to current members. A dead, slow or corrupt member causes failover, not an error. When no member is
+// left, the result is chunk.ErrNotCached and the caller reads the origin. Each block request has a chunk.Level and
+// waits only for fetches with a lower level, so nodes cannot deadlock.
 //
 // Subpackages provide placement (ring), membership (member), the members to avoid (health), the relay
 // tree (broadcast) and the wire protocol (transfer). See docs/design/broadcast.md.
@@ -22,26 +22,28 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// A Key is a ring.Key.
+// A Key is the hash that places a chunk or a name on the ring; see [ring.Key].
 type Key = uint64
 
-// A Ring maps chunks and names to their current and earlier owners. A name has one owner in the cluster, and
-// a chunk has one in each zone. Its methods must be safe for concurrent use and must not block.
+// A Ring maps chunks and names to their current and earlier owners. A name, such as the object key in a metadata
+// request, has one owner in the cluster. A chunk has one owner in each zone. The methods must be safe for concurrent
+// use and must not block.
 type Ring interface {
 	// KeyOfBlocks returns the key of the chunk that contains span.
 	KeyOfBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Span) Key
 	// KeyOfName returns the key of a name.
 	KeyOfName(name string) Key
-	// NameOwners appends the IDs of a name's owner and its successors to buf in failover order. It omits
-	// restarting members. If no owner is alive, members that own nothing replace them.
+	// NameOwners appends the IDs of a name's owner and its successors to buf in failover order. It omits restarting
+	// members. If no owner is alive, it appends members that own no data instead.
 	NameOwners(key Key, buf []string) []string
-	// Owners is like NameOwners for a chunk. The members are in this node's zone, unless only other zones
-	// have live owners.
+	// Owners appends the IDs of a chunk's owner and its successors to buf, by the same rules as NameOwners. They are in
+	// this node's zone, unless only other zones have live owners.
 	Owners(key Key, buf []string) []string
-	// RemoteOwners appends the IDs of a chunk's owner and first successor in each zone that Owners does not use.
+	// RemoteOwners appends the IDs of a chunk's owner and first successor in every other zone to buf. It skips the zone
+	// that Owners uses.
 	RemoteOwners(key Key, buf []string) []string
-	// EarlierOwners appends the IDs of a chunk's past owners in this node's zone to buf, those most likely to
-	// have the data first. It omits the current owner.
+	// EarlierOwners appends the IDs of a chunk's past owners in this node's zone to buf. The members that are most
+	// likely to have the data come first. It omits the current owner.
 	EarlierOwners(key Key, buf []string) []string
 }
 
@@ -51,7 +53,7 @@ type Member struct {
 	Addr string // host:port of the peer port
 	Zone string
 	Rack string
-	// Datasets lists the datasets that the member uses. It relays only their objects.
+	// Datasets lists the datasets that the member uses. The member relays only objects in these datasets.
 	Datasets member.Datasets
 }
 
@@ -63,21 +65,22 @@ type Members interface {
 	Lookup(id string) (Member, bool)
 	// All returns all members, including this node.
 	All() []Member
-	// ZoneSize returns the number of members in the zone of the member self, including it.
+	// ZoneSize returns the number of members in the same zone as the member with ID self, including that member.
 	ZoneSize(self string) int
-	// Topology returns the relay topology in which the member self reads a key. It covers self's zone.
+	// Topology returns the relay topology that the member with ID self uses to read an object. It contains only the
+	// members in self's zone.
 	Topology(self string, b objstore.Bucket, key string) *broadcast.Topology
 }
 
-// OriginHealth reports whether this node can reach origins. If it cannot, its successors fetch the
-// chunks that it owns. The methods must be safe for concurrent use.
+// OriginHealth reports whether this node can reach origins. While it cannot, its successors fetch this node's chunks
+// instead. The methods must be safe for concurrent use.
 type OriginHealth interface {
-	// Unreachable reports whether this node gets no responses from a bucket's origin, and has peers that could fetch
-	// instead.
+	// Unreachable reports whether the bucket's origin does not respond to this node. It returns false if this node has
+	// no peers that could fetch instead.
 	Unreachable(objstore.Bucket) bool
-	// Degraded reports whether the origin is or recently was unreachable. A degraded node does not
-	// take over from owners that report the origin unreachable; otherwise all nodes would at the
-	// end of an outage.
+	// Degraded reports whether the origin is unreachable or recently was. While this is true, the node does not read
+	// the origin in place of an owner that cannot reach it. Otherwise every node would read the origin at the end of an
+	// outage.
 	Degraded(objstore.Bucket) bool
 }
 
@@ -98,8 +101,8 @@ type Config struct {
 	// time for a silent member, which leaves time to try others.
 	CallTimeout time.Duration
 
-	// Presigner, if not nil, returns a signer for an identity whose credentials this node has.
-	// Owners without the credentials use the presigned URLs.
+	// Presigner, if not nil, returns a URL signer for an identity, or false if this node lacks the identity's
+	// credentials. Requests carry the presigned URLs, so that an owner can read the origin without the credentials.
 	Presigner func(ctx context.Context, b objstore.Bucket, who chunk.Identity) (objstore.Presigner, bool)
 
 	// OriginHealth may be nil, in which case all origins count as reachable.

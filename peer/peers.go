@@ -35,7 +35,7 @@ type Peers struct {
 	suspects *suspects
 }
 
-// New returns a Peers. The caller must close it. Its errors are those of [Config.Validate].
+// New returns a Peers, which the caller must close. It fails only if [Config.Validate] rejects cfg.
 func New(cfg Config) (*Peers, error) {
 	cfg.setDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -71,7 +71,8 @@ func (p *Peers) ping(ctx context.Context, id string) error {
 	return p.cfg.Transfer.Ping(ctx, m.target())
 }
 
-// Push is like [transfer.Client.Push] for the member with the given ID. It fails unless that is live.
+// Push sends data to the member with the given ID; see [transfer.Client.Push]. If that member is not alive, the error
+// matches [health.ErrNotMember].
 func (p *Peers) Push(ctx context.Context, id string, data transfer.Push) error {
 	m, ok := p.cfg.Members.Lookup(id)
 	if !ok {
@@ -84,8 +85,8 @@ func (p *Peers) Push(ctx context.Context, id string, data transfer.Push) error {
 	return nil
 }
 
-// CountTransfer adds to Stats.CrossZoneBytes if the member with the given ID is in another zone. Only the node
-// that starts a transfer counts it.
+// CountTransfer adds bytes to Stats.CrossZoneBytes if the member with the given ID is in another zone. Only the node
+// that starts a transfer should count it.
 func (p *Peers) CountTransfer(id string, bytes int64) {
 	self, _ := p.cfg.Members.Lookup(p.cfg.Self)
 	other, ok := p.cfg.Members.Lookup(id)
@@ -134,10 +135,11 @@ func (p *Peers) report(ctx context.Context, id string, err error) {
 	p.health.Report(id, outcomeOf(ctx, err))
 }
 
-// SetHolders sets a function that returns the members other than the owner that may have the requested
-// chunk, such as those that keep a replica. They are tried before the origin. Call it before the first fetch.
+// SetHolders sets the function that finds extra copies of a requested chunk, such as replicas. It returns the IDs of
+// members other than the owner, which Fetch tries before the origin. Call SetHolders before the first fetch.
 func (p *Peers) SetHolders(holders func(chunk.Request) []string) { p.holders = holders }
 
-// SetSource sets a function that returns the member that is offering the requested chunk to this node, or
-// "". That member is asked first, because the owner may not have the chunk yet. Call it before the first fetch.
+// SetSource sets the function that finds which member is offering a requested chunk to this node. It returns the
+// member's ID, or "" if there is none. Fetch asks that member first, because the owner may not have the chunk yet. Call
+// SetSource before the first fetch.
 func (p *Peers) SetSource(sourceOf func(chunk.Request) string) { p.sourceOf = sourceOf }

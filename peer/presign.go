@@ -13,8 +13,8 @@ import (
 // presignTTL is the lifetime of a presigned URL: about a minute for the request, plus clock skew.
 const presignTTL = 5 * time.Minute
 
-// presign returns a with a fresh presigned URL if this node has the identity's credentials.
-// Otherwise, or if signing fails, it returns a unchanged.
+// presign returns a copy of the access a with a fresh presigned URL. It returns the access unchanged if this node lacks
+// the identity's credentials or signing fails.
 func (p *Peers) presign(
 	ctx context.Context, b objstore.Bucket, a chunk.Access, sign func(objstore.Presigner) (string, error),
 ) chunk.Access {

@@ -1,11 +1,11 @@
 package peer
 
-// The range of peer protocol versions that this build supports. Members without a common version
-// reject each other when they join. Increment it for any change that older members would misread.
+// The range of peer protocol versions that this build supports. Members without a common version reject each other when
+// they join. Add a version for any change that older members would misread.
 const (
 	ProtocolMin = 8
 	ProtocolMax = 9
 )
 
-// ProtocolLinks is the first version whose members can read a journal with symbolic links.
+// ProtocolLinks is the first protocol version in which members can read a journal that contains symbolic links.
 const ProtocolLinks = 9

@@ -35,9 +35,9 @@ type ServerConfig struct {
 	OriginHealth OriginHealth
 	Logger       *slog.Logger          // nil disables logging
 	Control      *rpc.Endpoint         // control-plane methods; may be nil
-	Limits       transfer.ServerConfig // the limits and Receive; NewServer sets the other fields
+	Limits       transfer.ServerConfig // block server settings; only the limits, Receive and UploadedBytes are used
 
-	// Budget bounds the memory of RPC requests in progress; see [rpc.NewLimiter].
+	// Budget limits the memory that RPC requests in progress may use; see [rpc.NewLimiter].
 	Budget *budget.Budget
 }
 
@@ -150,9 +150,9 @@ func (s *Server) stop(blocks *http.Server, calls *grpc.Server) {
 	wg.Wait()
 }
 
-// streamingCreditChunks is how many chunks a streaming relay goes on predicting as hot. That keeps it in the tree until
-// its next turn, even if it is ahead of the other readers. Otherwise its requests would be the first for their chunks,
-// and the owner would send those chunks twice.
+// streamingCreditChunks is how many further chunks a relay treats as hot while it streams an object. That keeps it in
+// the tree until its next turn as a relay, even if it is ahead of the other readers. Otherwise its requests would be
+// the first for their chunks, and the owner would send those chunks twice.
 const streamingCreditChunks = 64
 
 // admit tracks demand and redirects requests for hot chunks to the relay tree.

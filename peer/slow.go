@@ -59,7 +59,7 @@ type suspects struct {
 	linkRate  float64 // the most blocks per second that this node has received in a test
 }
 
-// A suspectKey is a member in one role. The zero flags stand for the owner of blocks.
+// A suspectKey identifies a member in one role. If both flags are false, the role is owner of blocks.
 type suspectKey struct {
 	id              string
 	lookup, relayed bool
@@ -67,8 +67,8 @@ type suspectKey struct {
 
 // An acquittal records that a suspect has passed its tests.
 type acquittal struct {
-	count int           // in a row
-	until time.Time     // of the pause before the next examination
+	count int           // consecutive acquittals
+	until time.Time     // end of the pause before the next examination
 	pace  time.Duration // the pause ends early if the member becomes much slower than this
 }
 
@@ -130,7 +130,8 @@ func (s *suspects) begin(key suspectKey, late *monitor) *examination {
 	return e
 }
 
-// end removes an examination. The pause doubles each time, because the only owner of a file is always a suspect.
+// end removes an examination. If it ran tests, the member is not examined again for a while. This pause doubles each
+// time, because the only owner of a file is always a suspect.
 func (s *suspects) end(key suspectKey, e *examination) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -142,7 +143,7 @@ func (s *suspects) end(key suspectKey, e *examination) {
 	}
 }
 
-// examine has the member of a late request examined in the background, and excluded if it is slow.
+// examine starts a background examination of the member that serves a late request, and excludes it if it is slow.
 func (p *Peers) examine(late *monitor) {
 	// Background work may be waiting behind other requests, and another zone behind the link to it.
 	self, _ := p.cfg.Members.Lookup(p.cfg.Self)
@@ -167,8 +168,8 @@ func (p *Peers) examine(late *monitor) {
 	})
 }
 
-// slowOwner returns the exclusion that keeps a member from serving req as an owner, or nil. Nobody is excluded
-// while the origin is in trouble, because a successor could not replace what the member has cached.
+// slowOwner returns the exclusion that keeps a member from serving req as an owner, or nil. It returns nil while the
+// origin is degraded, because a successor could not download what the member has cached.
 func (p *Peers) slowOwner(id string, req chunk.Request) *health.Exclusion {
 	if p.health.Slow.Of(id) == nil || p.originDegraded(objstore.BucketOf(req.Object)) {
 		return nil
@@ -190,8 +191,8 @@ func lookupIn(b objstore.Bucket, who chunk.Identity) chunk.Request {
 	return chunk.Request{Object: chunk.Object{Origin: b.Origin, Bucket: b.Name}, Access: chunk.Access{Identity: who}}
 }
 
-// FetchFromSlow is like [Peers.Fetch] for blocks that the origin has failed to send. It asks only the members that
-// Fetch avoids as slow, for the blocks that they have cached, and returns chunk.ErrNotCached if blocks remain.
+// FetchFromSlow is a last resort for blocks that the origin has failed to send. It requests cached copies from the
+// members that [Peers.Fetch] avoids as slow. It returns [chunk.ErrNotCached] if some blocks are still missing.
 func (p *Peers) FetchFromSlow(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
 	f := p.newFetch(req, deliver)
 	key := p.cfg.Ring.KeyOfBlocks(req.Object, req.ID, req.Span)

@@ -15,9 +15,9 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// A monitor watches one block or metadata request. When the request is late, it has the health table check
-// whether the member is alive, and an [examination] whether it is slow. If the member is excluded for either
-// reason, the monitor cancels the request, and the caller continues with the next candidate.
+// A monitor watches one block or metadata request. When the request is late, the health table checks whether the member
+// is alive, and an [examination] checks whether it is slow. If the member is excluded for either reason, the monitor
+// cancels the request, and the caller continues with the next candidate.
 //
 // A late request is not simply repeated, because most are waiting for the origin. A copy would not help them
 // and would add origin or uplink traffic.
@@ -37,7 +37,7 @@ type monitor struct {
 	ended       atomic.Bool
 
 	delivering   atomic.Bool  // this node is storing a block
-	deliveryTime atomic.Int64 // nanoseconds spent so, which do not count against the member
+	deliveryTime atomic.Int64 // nanoseconds spent storing blocks, which do not count against the member
 }
 
 // startMonitor returns the context for a request to src and its monitor. The caller must call stop.
@@ -69,7 +69,7 @@ func (m *monitor) stop() {
 // unresponsiveKey is the gRPC metadata key that corresponds to transfer.Request.Unresponsive.
 const unresponsiveKey = "shardwell-unresponsive"
 
-// monitoredCall makes a metadata RPC under the straggler rule.
+// monitoredCall makes a metadata RPC under a [monitor], which cancels it if the member is unresponsive or slow.
 func (p *Peers) monitoredCall(ctx context.Context, to source, lookup chunk.Request, do call) error {
 	for _, id := range p.health.Unresponsive(transfer.MaxUnresponsive) {
 		ctx = metadata.AppendToOutgoingContext(ctx, unresponsiveKey, id)
@@ -83,7 +83,7 @@ func (p *Peers) monitoredCall(ctx context.Context, to source, lookup chunk.Reque
 	return err
 }
 
-// confirmUnresponsive is the server interceptor that matches monitoredCall.
+// confirmUnresponsive is a server interceptor that checks the members that monitoredCall reports as unresponsive.
 func (s *Server) confirmUnresponsive(
 	ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler,
 ) (any, error) {
@@ -103,7 +103,8 @@ func (m *monitor) step() {
 	m.member.Heard()
 }
 
-// run returns the reason to abandon the request, or nil when ctx ends. It also forwards a promotion.
+// run watches the request. It returns the reason to abandon it, or nil when ctx ends. If the request is promoted to
+// demand priority, run tells the member.
 func (m *monitor) run(ctx context.Context) error {
 	timer := time.NewTimer(hedge.MinDelay)
 	defer timer.Stop()
@@ -143,8 +144,8 @@ func (m *monitor) run(ctx context.Context) error {
 	}
 }
 
-// awaitSignOfLife returns nil once the member has been heard from or ctx ends. It fails if the member is silent
-// for too long, and at least for floor, or is found slow meanwhile.
+// awaitSignOfLife returns nil once the member has been heard from or ctx ends. It fails if the member is found slow or
+// stays silent for too long. The timeout is at least floor.
 func (m *monitor) awaitSignOfLife(ctx context.Context, floor time.Duration) error {
 	for {
 		_, isMember := m.p.cfg.Members.Lookup(m.src.ID)
@@ -167,9 +168,9 @@ func (m *monitor) awaitSignOfLife(ctx context.Context, floor time.Duration) erro
 	}
 }
 
-// standInTimeout is the shortest timeout for a member that replaces another. All who left that member
-// arrive at once, so its replacement is far more likely to be busy than frozen. Leaving it as quickly
-// would pass the crowd from member to member, and finally to the origin.
+// standInTimeout is the shortest timeout for a member that replaces a failed one. All clients of the failed member
+// arrive at once, so the replacement is far more likely to be busy than frozen. With the usual timeout, the clients
+// would move on from member to member, and finally to the origin.
 const standInTimeout = 4 * health.MinTimeout
 
 func (s source) minTimeout() time.Duration {
@@ -213,7 +214,7 @@ func (m *monitor) isExcluded() bool {
 	return !continues && m.p.slowOwner(m.src.ID, m.req) != nil
 }
 
-// deliver passes a block on, and keeps the time for that out of the member's pace.
+// deliver passes a block to the caller. The time that this takes does not count toward the member's pace.
 func (m *monitor) deliver(b chunk.Block, to chunk.Deliver) error {
 	m.delivering.Store(true)
 	defer m.delivering.Store(false)
@@ -272,7 +273,7 @@ const (
 	// maxQuiet is the silence after which a member is checked even if its request is not late. A
 	// server that is waiting sends a heartbeat every second.
 	maxQuiet = 2 * time.Second
-	// paceInterval is the time between two looks at a request. It is also how long an outlier's requests must have
-	// taken in all, however short each of them is, before the member is examined.
+	// paceInterval is the time between two checks of a request. It is also the total time that an outlier's requests
+	// must have taken before the member is examined.
 	paceInterval = 200 * time.Millisecond
 )

@@ -20,8 +20,8 @@ type historyRing struct {
 	stripeThreshold int64
 }
 
-// RingOf returns the Ring of the nodes in a zone. Objects of up to stripeThreshold bytes have one owner; all
-// nodes must use the same value.
+// RingOf returns a Ring, backed by h, for a node in the given zone. An object of up to stripeThreshold bytes has one
+// owner for all its chunks. All nodes must use the same threshold.
 func RingOf(h *ring.History, zone string, g chunk.Geometry, stripeThreshold int64) Ring {
 	return historyRing{history: h, zone: zone, geometry: g, stripeThreshold: stripeThreshold}
 }
@@ -74,7 +74,7 @@ func appendAlive(buf []string, members []*ring.Member) []string {
 	return buf
 }
 
-// A Directory implements [Members] with a replaceable snapshot. The zero value is empty.
+// A Directory implements [Members] with a member list that [Directory.Set] replaces. The zero value is empty.
 type Directory struct {
 	now atomic.Pointer[directoryState]
 }
@@ -137,8 +137,8 @@ func (s *directoryState) zoneOf(id string) *broadcast.Topology {
 	return broadcast.NewTopology(nil)
 }
 
-// Topology implements [Members]. The relays are the members that use the key's dataset if self is one of
-// them and their set has settled, and otherwise all members of the zone.
+// Topology implements [Members]. Normally, only the members that use the key's dataset act as relays. All members of
+// the zone act as relays if self does not use the dataset, or if the set of its users is still changing.
 func (d *Directory) Topology(self string, b objstore.Bucket, key string) *broadcast.Topology {
 	s := d.now.Load()
 	if s == nil {
@@ -151,7 +151,7 @@ func (d *Directory) Topology(self string, b objstore.Bucket, key string) *broadc
 	return s.zoneOf(self).Among(reads, count)
 }
 
-// Reachable returns this node and the members that are alive.
+// Reachable returns the members of group that are alive. It always includes this node.
 func Reachable(group []member.Member) []Member {
 	out := make([]Member, 0, len(group))
 	for _, m := range group {

@@ -1,6 +1,6 @@
-// Package activity lets the layers below a request say what it is waiting for and where its bytes
-// came from. They find the request's [Trace] in their context and update it without locks. The package
-// measures no time: an observer samples the traces. See docs/design/accounting.md.
+// Package activity records what a request is waiting for and where its bytes came from. Code that serves a request
+// finds the request's [Trace] in the context and updates it without locks. The package does not measure time. Instead,
+// an observer samples the traces. See docs/design/accounting.md.
 package activity
 
 import (
@@ -26,7 +26,7 @@ const (
 	Unanswered = NumCauses
 )
 
-// String returns a cause below NumCauses as a metric label.
+// String returns the cause as a metric label. c must be less than NumCauses.
 func (c Cause) String() string {
 	return [NumCauses]string{"cpu", "disk", "peers", "origin", "metadata", "upload"}[c]
 }
@@ -34,8 +34,8 @@ func (c Cause) String() string {
 // A Source is where the bytes of a read came from.
 type Source uint8
 
-// The sources. The daemon does not see reads from the page cache or with passthrough, so those two count the whole size
-// of each opened file.
+// The sources. The daemon does not see reads that use the page cache or passthrough, so FromPageCache and
+// FromPassthrough count the whole size of each opened file.
 const (
 	FromOrigin Source = iota // directly or through the owner
 	FromPeer                 // a peer that had the data, or a relay
@@ -86,14 +86,16 @@ func (t *Trace) Set(c Cause) (previous Cause) {
 	return previous
 }
 
-// Follow makes t wait for whatever other is waiting for, until Follow(nil).
+// Follow makes t report the cause of other instead of its own, until Follow(nil) is called. A request uses it while it
+// waits for a fetch that has its own trace.
 func (t *Trace) Follow(other *Trace) {
 	if t != nil {
 		t.follows.Store(other)
 	}
 }
 
-// Current returns the cause and the trace that has it, which is t or the one that t follows.
+// Current returns the current cause and the trace that it comes from. If t follows another trace, both results describe
+// that trace.
 func (t *Trace) Current() (Cause, *Trace) {
 	if other := t.follows.Load(); other != nil {
 		t = other
@@ -108,13 +110,13 @@ func (t *Trace) Settle(c Cause) {
 	}
 }
 
-// Answer returns the first cause after Unanswered, or false if there has been none.
+// Answer returns the first cause that replaced [Unanswered], or false if that has not happened.
 func (t *Trace) Answer() (Cause, bool) {
 	answer := t.answer.Load()
 	return Cause(answer - 1), answer != 0
 }
 
-// AddBytes counts n bytes for the request.
+// AddBytes records that the request received n bytes from the given source.
 func (t *Trace) AddBytes(from Source, n int64) {
 	if t != nil {
 		t.bytes[from].Add(n)

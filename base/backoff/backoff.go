@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Exponential returns first·2^doublings, but at most limit. It does not overflow. first must be
-// positive, and a negative count is treated as zero.
+// Exponential returns first·2^doublings, but at most limit. It does not overflow. first must be positive. If doublings
+// is negative, it is treated as zero.
 func Exponential(first, limit time.Duration, doublings int) time.Duration {
 	doublings = max(0, doublings)
 	if first > limit>>doublings {
@@ -30,8 +30,7 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	return SleepOrWake(ctx, d, nil)
 }
 
-// SleepOrWake is like [Sleep], but also returns when it receives from wake. Its only error is that of
-// ctx.
+// SleepOrWake waits until d has passed, a value arrives on wake, or ctx is done. It returns ctx.Err().
 func SleepOrWake(ctx context.Context, d time.Duration, wake <-chan struct{}) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

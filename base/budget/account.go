@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// reliefTime is how long after a refusal accounts are asked to make room for the refused charge.
-// It outlasts the pause between the retries of a caller.
+// reliefTime is how long accounts are asked to make room after a charge was refused. It is longer than the pause
+// between a caller's retries.
 const reliefTime = time.Second
 
-// shareTimeout is how long a charge waits for others to release shared space. Caches and compactions release it at
-// once. Other tenants may never do so, and a system call is waiting.
+// shareTimeout is how long a charge waits for others to release shared space. Caches and compactions release space at
+// once. Other tenants may never do so, and the wait must be short because it blocks a system call.
 const shareTimeout = 3 * time.Second
 
 // A kind says how an account competes with others.
@@ -22,7 +22,7 @@ const (
 	cached                 // see Group.Cache
 )
 
-// An Account is one user's charge for one resource. Amounts must not be negative.
+// An Account tracks how much of one resource a component is using. Amounts must not be negative.
 type Account struct {
 	group *Group
 	pool  *pool
@@ -64,8 +64,8 @@ func (a *Account) Set(n int64) bool {
 	return a.resize(n, a.minimum)
 }
 
-// Force adds n even if it does not fit. It is for what exists already and cannot be refused, such
-// as the open files that a previous process left.
+// Force adds n to the account even if it does not fit. Use it for resources that are already allocated, such as the
+// open files that a previous process left.
 func (a *Account) Force(n int64) {
 	if a == nil {
 		return
@@ -87,8 +87,8 @@ func (a *Account) Prepay(n int64) bool {
 	return a.resize(a.used, n)
 }
 
-// Wait is like Charge but blocks until n fits. It returns [ErrExhausted] if n exceeds the largest
-// possible share or the group is closed, and otherwise nil or the error of ctx.
+// Wait blocks until n fits, and then charges it. It returns [ErrExhausted] if n exceeds the tenant's largest possible
+// share or the group is closed, and ctx.Err() if ctx is done first.
 func (a *Account) Wait(ctx context.Context, n int64) error {
 	if a == nil {
 		return nil
@@ -108,8 +108,8 @@ func (a *Account) Wait(ctx context.Context, n int64) error {
 	})
 }
 
-// WaitShare is like Charge, but if only other tenants' usage prevents the charge, it waits up to three
-// seconds for room. It returns [ErrExhausted] if n still does not fit, or the error of ctx.
+// WaitShare charges n. If only other tenants' usage prevents the charge, it waits up to three seconds for room. It
+// returns [ErrExhausted] if n does not fit, and ctx.Err() if ctx is done first.
 func (a *Account) WaitShare(ctx context.Context, n int64) error {
 	if a == nil {
 		return nil
@@ -180,8 +180,8 @@ func (a *Account) Used() int64 {
 	return a.used
 }
 
-// Crowded returns a channel that receives a value when the owner should release what it can, for
-// as long as [Account.ShouldShrink] is true. Every call returns the same channel.
+// Crowded returns a channel that signals when the account should shrink. After a signal, the account's owner should
+// release resources until [Account.ShouldShrink] returns false. Every call returns the same channel.
 func (a *Account) Crowded() <-chan struct{} {
 	if a == nil {
 		return nil
@@ -197,8 +197,9 @@ func (a *Account) Crowded() <-chan struct{} {
 	return a.crowded
 }
 
-// ShouldShrink reports whether the account's owner should release what it can. That is so if its tenant is near the end
-// of its share or has just been refused, or if the account is a cache whose space others need.
+// ShouldShrink reports whether the account's owner should release what it can. A cache account should shrink if others
+// need its space. Any other account should shrink if its tenant has nearly used up its share, or was just refused a
+// charge for exceeding that share.
 func (a *Account) ShouldShrink() bool {
 	if a == nil {
 		return false
@@ -271,7 +272,7 @@ func (a *Account) fits(n int64) bool {
 }
 
 // requestRoom asks accounts to shrink after a charge of n has failed. If the charge exceeds the tenant's share, other
-// tenants' caches are not asked. If it can never fit, no account is.
+// tenants' caches are not asked. If the charge can never fit, requestRoom does nothing.
 func (a *Account) requestRoom(n int64) {
 	p := a.pool
 	t := a.group.tenant

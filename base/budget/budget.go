@@ -1,15 +1,15 @@
 // Package budget divides a node's memory, disk space, inodes and descriptors among tenants who do
 // not trust each other.
 //
-// A [Budget] is the node. Each mount or service opens a [Group] in the name of a tenant, and each
-// user of a resource within it has an [Account]. A user charges its account before it allocates and
-// releases the charge afterwards. Each resource's limit has three parts:
+// A node has one [Budget]. Each mount or service opens a [Group] on behalf of a tenant. Within a group, each component
+// has an [Account] for each resource that it uses. The component charges its account before it allocates, and releases
+// the charge after it frees. Each resource's limit has three parts:
 //
 //	| reserve 1/16 | guarantees 1/8 | shared 13/16 |
 //
-// Only [System] can use the reserve. Each tenant is assigned a guarantee when its first group
-// opens, which no other tenant can use. Beyond that, tenants compete for the shared part, of which
-// one tenant can take at most half. Caches use shared space that nobody else needs, and give way.
+// Only [System] can use the reserve. When a tenant opens its first group, it is assigned a guarantee: an amount that no
+// other tenant can use. Beyond their guarantees, tenants compete for the shared part. An untrusted tenant can take at
+// most half of that part. Caches use free shared space, and shrink when others need it.
 //
 // The sum of all charges never exceeds the limit, unless the limit is lowered or [Account.Force]
 // records something that already exists. All types are safe for concurrent use. Nil values are
@@ -34,7 +34,7 @@ const (
 	resourceCount
 )
 
-// Trusted tenants may use all of the shared part. No Kubernetes namespace has either name.
+// The names of the trusted tenants, which may use the whole shared part. No Kubernetes namespace has either name.
 const (
 	// Admin is the node's administrator.
 	Admin = ""
@@ -42,7 +42,7 @@ const (
 	System = "(system)"
 )
 
-// Unlimited is the initial limit of each resource. It leaves room for sums that do not overflow.
+// Unlimited is the initial limit of each resource. It is well below math.MaxInt64, so that sums do not overflow.
 const Unlimited = math.MaxInt64 / 4
 
 // ErrExhausted means that a tenant has used up its share of a resource.
@@ -84,8 +84,8 @@ func New() *Budget {
 	return b
 }
 
-// SetLimit changes the limit of a resource. If usage exceeds the new limit, charges fail and
-// accounts are told to shrink until it no longer does.
+// SetLimit changes the limit of a resource. While usage exceeds the new limit, charges fail and accounts are told to
+// shrink.
 func (b *Budget) SetLimit(r Resource, limit int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -155,9 +155,9 @@ func (g *Group) Account(r Resource) *Account {
 	return &Account{group: g, pool: &g.budget.pools[r]}
 }
 
-// Deferrable returns a new, empty account for optional work, such as one more concurrent request. All such accounts of
-// a tenant together may use only half of what its other accounts leave free. Optional work thus always leaves room for
-// the charges that cannot wait.
+// Deferrable returns a new, empty account for optional work, such as one more concurrent request. Together, a tenant's
+// deferrable accounts may use only half of the space that the tenant's other accounts leave free. This keeps room for
+// charges that cannot wait.
 func (g *Group) Deferrable(r Resource) *Account {
 	if g == nil {
 		return nil
@@ -166,7 +166,7 @@ func (g *Group) Deferrable(r Resource) *Account {
 }
 
 // Cache returns a new, empty account for data that can be dropped and fetched again. Its charges do not reduce any
-// tenant's share. An owner that keeps them for long must watch [Account.Crowded].
+// tenant's share. A caller that keeps such data for long must watch [Account.Crowded], and drop data when asked.
 func (g *Group) Cache(r Resource) *Account {
 	if g == nil {
 		return nil

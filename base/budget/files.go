@@ -5,13 +5,13 @@ import (
 	"fmt"
 )
 
-// A Disk provides the space for [DiskBytes] and [Inodes]. It may fill what is not charged with cached
-// data, which it then has to evict.
+// A Disk provides the space for [DiskBytes] and [Inodes]. It may use uncharged space for cached data, but must evict
+// that data when a charge needs the space.
 type Disk interface {
-	// Limit returns the total that charges can reach now.
+	// Limit returns the current upper bounds on the sum of all charges.
 	Limit() (bytes, inodes int64)
-	// MakeRoom returns when space that has been charged can be allocated. Its error matches ENOSPC if
-	// the disk is full.
+	// MakeRoom blocks until the given space, which the caller has already charged, is free on the disk. Its error
+	// matches ENOSPC if the disk is full.
 	MakeRoom(ctx context.Context, bytes, inodes int64) error
 }
 
@@ -21,8 +21,8 @@ func (b *Budget) SetDisk(d Disk) {
 	b.UpdateDiskLimit()
 }
 
-// minInodes is the lowest limit that a disk can set, so that a full one does not prevent mounts,
-// which take two inodes each. [Files.Charge] is still refused by [Disk.MakeRoom].
+// minInodes is the lowest inode limit that a disk can set. Each mount takes two inodes, and a full disk must not
+// prevent mounts. On such a disk, [Files.Charge] still fails because [Disk.MakeRoom] does.
 const minInodes = 4096
 
 // UpdateDiskLimit sets the limits of [DiskBytes] and [Inodes] to those of the disk.
@@ -35,8 +35,8 @@ func (b *Budget) UpdateDiskLimit() {
 	b.SetLimit(Inodes, max(inodes, minInodes))
 }
 
-// LimitForShared returns the limit whose shared part is n. It is for a disk on which [System] needs no
-// reserve.
+// LimitForShared returns the limit to set so that the shared part has size n. Use it for a disk on which [System] needs
+// no reserve.
 func LimitForShared(n int64) int64 { return int64(float64(min(n, Unlimited)) / sharedFraction) }
 
 // fileUnitBytes is the allocation unit of ext4, XFS, Btrfs and tmpfs with their default options.
@@ -61,8 +61,8 @@ func (g *Group) Files() *Files {
 	return &Files{budget: g.budget, bytes: g.Account(DiskBytes), inodes: g.Account(Inodes)}
 }
 
-// Charge adds to the account and waits until cached data has made room. It returns the error of
-// [Files.WaitShare] or [Disk.MakeRoom]. Nothing is charged then.
+// Charge adds bytes and inodes to the account, and waits until the disk has evicted enough cached data to hold them. If
+// [Files.WaitShare] or [Disk.MakeRoom] fails, Charge returns that error and charges nothing.
 func (f *Files) Charge(ctx context.Context, bytes, inodes int64) error {
 	if f == nil {
 		return nil
@@ -77,8 +77,8 @@ func (f *Files) Charge(ctx context.Context, bytes, inodes int64) error {
 	return err
 }
 
-// WaitShare is like Charge, but it leaves the call of [Files.MakeRoom] to the caller. It returns the
-// error of [Account.WaitShare], and charges nothing then.
+// WaitShare charges bytes and inodes, and waits for them like [Account.WaitShare]. It does not free disk space, so the
+// caller must call [Files.MakeRoom]. If it returns an error, nothing is charged.
 func (f *Files) WaitShare(ctx context.Context, bytes, inodes int64) error {
 	if f.ChargeShare(bytes, inodes) == nil {
 		return nil
@@ -93,8 +93,8 @@ func (f *Files) WaitShare(ctx context.Context, bytes, inodes int64) error {
 	return nil
 }
 
-// ChargeShare is like WaitShare, but it does not wait. It returns [ErrExhausted], and charges nothing,
-// if the tenant's share is used up.
+// ChargeShare charges bytes and inodes without waiting and without freeing disk space. If the tenant's share is used
+// up, it returns [ErrExhausted] and charges nothing.
 func (f *Files) ChargeShare(bytes, inodes int64) error {
 	if f == nil || f.tryCharge(bytes, inodes) {
 		return nil
@@ -117,8 +117,8 @@ func (f *Files) tryCharge(bytes, inodes int64) bool {
 	return true
 }
 
-// MakeRoom calls [Disk.MakeRoom] for space that was charged earlier, such as a hole in a file. The error
-// matches ENOSPC if the disk is full.
+// MakeRoom calls [Disk.MakeRoom] to free disk space that was charged earlier, for example before a hole in a file is
+// filled. The error matches ENOSPC if the disk is full.
 func (f *Files) MakeRoom(ctx context.Context, bytes, inodes int64) error {
 	if f == nil || f.budget.disk == nil || bytes == 0 && inodes == 0 {
 		return nil
@@ -126,7 +126,7 @@ func (f *Files) MakeRoom(ctx context.Context, bytes, inodes int64) error {
 	return f.budget.disk.MakeRoom(ctx, bytes, inodes)
 }
 
-// Force adds files that exist already; see [Account.Force].
+// Force charges for files that already exist, even if they do not fit; see [Account.Force].
 func (f *Files) Force(bytes, inodes int64) {
 	if f != nil {
 		f.bytes.Force(bytes)

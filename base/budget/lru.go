@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 )
 
-// An LRU is a cache whose size is whatever its account can get. It evicts the least recently used
-// values.
+// An LRU is a cache that charges its values to an [Account]. It has no fixed size: it evicts the least recently used
+// values when the account refuses a charge or is asked to shrink.
 type LRU[K comparable, V any] struct {
 	account *Account
 

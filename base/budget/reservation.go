@@ -6,15 +6,16 @@ import "context"
 // little more only on an idle node, so waiting for that would be futile.
 const reservationDivisor = 3
 
-// A Reservation is the memory of one operation, such as the loading of an index.
+// A Reservation holds memory for one operation, such as loading an index.
 type Reservation struct {
 	group   *Group
 	account *Account
 }
 
-// Reserve waits until the named tenant can have n bytes of memory. The tenant's first reservation makes its other
-// accounts shrink. Further concurrent ones are charged as in [Group.Deferrable]. The error is [ErrExhausted] if n
-// exceeds [Budget.MaxReservation], or that of ctx. The caller must close the result.
+// Reserve waits until n bytes of memory are available to the named tenant, and reserves them. If the tenant holds no
+// other reservation, its accounts are asked to shrink to make room. Otherwise the new reservation counts as optional
+// work; see [Group.Deferrable]. Reserve returns [ErrExhausted] if n exceeds [Budget.MaxReservation], and ctx.Err() if
+// ctx is done first. The caller must close the result.
 func (b *Budget) Reserve(ctx context.Context, tenant string, n int64) (*Reservation, error) {
 	if b == nil {
 		return nil, nil

@@ -1,4 +1,4 @@
-// Package hedge decides when a request is a straggler that should be sent again.
+// Package hedge decides when a slow request should be sent a second time. The second request is called a hedge.
 //
 // A request is late when it has taken [Factor] times the median of recent comparable requests.
 // A [Throttle] limits the additional load. The approach follows Dean and Barroso, "The Tail at
@@ -39,8 +39,8 @@ func (e *Estimator) Observe(d time.Duration) {
 	e.observed++
 }
 
-// Delay returns the time after which a request that consists of n observed steps is late.
-// Until enough samples exist, it returns [MinDelay] and false.
+// Delay returns how long a request may take before it is late. n is the number of steps in the request, where
+// [Estimator.Observe] records the latency of one step. Until enough samples exist, Delay returns [MinDelay] and false.
 func (e *Estimator) Delay(n int) (d time.Duration, ok bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

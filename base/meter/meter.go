@@ -1,5 +1,5 @@
-// Package meter measures how fast a resource, such as a disk, works while it has something to do. Idle time does not
-// count, so the result shows what the resource can do, and not how much was asked of it.
+// Package meter measures how fast a resource, such as a disk, works while it is busy. Idle time is excluded, so the
+// result shows the resource's speed rather than the demand for it.
 package meter
 
 import (
@@ -17,9 +17,10 @@ const (
 // A Reading holds the totals of a [Meter].
 type Reading struct {
 	Blocks int64
-	Busy   time.Duration // in which at least one operation was running
-	// Slowest is the lowest rate of a recent period, in blocks per second of busy time. A cache in front of the
-	// resource makes the other periods faster. Without such a period it is the average, or 0 before any block.
+	Busy   time.Duration // time during which at least one operation was running
+	// Slowest is the lowest recent rate, in blocks per second of busy time, measured over periods of 250 ms. It shows
+	// the resource's own speed, because a cache in front of the resource makes the other periods faster. If no period
+	// has ended in the last minute, Slowest is the average rate, which is 0 before the first block.
 	Slowest float64
 }
 

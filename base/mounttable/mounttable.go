@@ -14,7 +14,7 @@ import (
 	"github.com/moby/sys/mountinfo"
 )
 
-// Self is the table of this process.
+// Self is the path of this process's mount table.
 const Self = "/proc/self/mountinfo"
 
 const (
@@ -28,8 +28,9 @@ const (
 	maxReads = 20
 )
 
-// Read returns the entries of a table in mount order. Root, and any field of more than 15 KiB, is replaced
-// by "?". It fails if the file cannot be read or is not a mount table.
+// Read returns the entries of the mount table at path, in mount order. To bound memory, it sets each entry's Root field
+// to "?", and does the same for any field longer than 15 KiB. It fails if the file cannot be read or is not a mount
+// table.
 func Read(path string) ([]*mountinfo.Info, error) {
 	var table []byte
 	for range maxReads {

@@ -1,9 +1,10 @@
 // Package printable makes untrusted text safe for terminals and logs.
 //
-// An object key can contain any bytes, and it reaches a terminal in listings, errors and log lines.
-// An escape sequence there can rewrite the screen, and a direction override can make one name pose
-// as another. A [Writer] escapes such characters in a whole stream, so no caller can forget to. It
-// cannot tell a name's line breaks and tabs from those of the layout, so tables also use [String].
+// An object key can contain any bytes, and it reaches a terminal in listings, errors and log lines. An escape sequence
+// in a key can rewrite the screen, and a Unicode direction override can make one name look like another. A [Writer]
+// escapes such characters in a whole stream, so that no caller can forget to do so. A Writer keeps line breaks and
+// tabs, because they may be part of the layout. Code that prints a table must therefore also pass each name through
+// [String].
 package printable
 
 import (
@@ -16,8 +17,8 @@ import (
 	"unicode/utf8"
 )
 
-// String returns s if it is valid UTF-8 with only visible characters and spaces, and otherwise s as
-// a quoted Go string.
+// String returns s unchanged if it is valid UTF-8 and contains only visible characters and spaces. Otherwise it returns
+// s as a quoted Go string.
 func String(s string) string {
 	isUnsafe := func(r rune) bool { return !strconv.IsGraphic(r) }
 	if utf8.ValidString(s) && !strings.ContainsFunc(s, isUnsafe) {
@@ -26,7 +27,7 @@ func String(s string) string {
 	return strconv.Quote(s)
 }
 
-// Lines returns s as a [Writer] would write it.
+// Lines escapes s as a [Writer] would, keeping line feeds and tabs.
 func Lines(s string) string { return string(appendEscaped(nil, []byte(s))) }
 
 // appendEscaped uses the escapes of JSON for characters, so that encoded JSON keeps its meaning.
@@ -61,7 +62,7 @@ type Writer struct {
 // Writer holds back an incomplete character.
 func NewWriter(out io.Writer) *Writer { return &Writer{out: out} }
 
-// Unwrap returns the underlying writer, for a program's own escape sequences.
+// Unwrap returns the underlying writer, so that a program can write its own escape sequences.
 func (w *Writer) Unwrap() io.Writer { return w.out }
 
 // Write implements [io.Writer] with one call to the underlying writer.

@@ -1,7 +1,7 @@
-// Package reword gives an error another message without changing what it matches.
+// Package reword replaces the message of an error without affecting [errors.Is] and [errors.As].
 package reword
 
-// Error returns an error whose message is only text, and which wraps err for [errors.Is] and [errors.As].
+// Error returns an error that wraps err and has text as its entire message.
 func Error(err error, text string) error { return reworded{err, text} }
 
 type reworded struct {

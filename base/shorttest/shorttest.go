@@ -1,4 +1,4 @@
-// Package shorttest reduces tests under go test -short, which `make quick` runs.
+// Package shorttest skips or shortens slow tests under go test -short, which `make quick` runs.
 package shorttest
 
 import "testing"

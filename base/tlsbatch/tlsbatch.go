@@ -1,5 +1,5 @@
-// Package tlsbatch reads and writes TLS sessions with few system calls. On its own, crypto/tls makes
-// one for each record of 16 KiB, which costs more CPU than the encryption.
+// Package tlsbatch reads and writes TLS sessions with few system calls. On its own, crypto/tls makes a system call for
+// each 16 KiB record, and these calls cost more CPU time than the encryption.
 package tlsbatch
 
 import (
@@ -12,9 +12,10 @@ import (
 const (
 	// MaxRecordBytes is the largest TLS 1.3 record, including its header (RFC 8446, section 5.2).
 	MaxRecordBytes = 5 + 1<<14 + 256
-	// MaxBatchBytes is the payload of one system call.
+	// MaxBatchBytes is the most payload that one system call transfers.
 	MaxBatchBytes = 128 << 10
-	// SmallReadBytes limits a read of the socket unless the caller has asked for that many bytes.
+	// SmallReadBytes is the most that a [Socket] reads from the network at once, unless its [Stream] is serving a read
+	// that is large enough to batch.
 	SmallReadBytes = 16 << 10
 )
 
@@ -39,7 +40,7 @@ type Stream struct {
 	records *Socket
 }
 
-// NewStream returns a stream for a session that runs over records.
+// NewStream returns a Stream for session. records must be the connection that session uses; see [Wrap].
 func NewStream(session *tls.Conn, records *Socket) *Stream { return &Stream{session, records} }
 
 // Read implements [io.Reader].
@@ -83,7 +84,7 @@ type Socket struct {
 	corked []byte     // collects writes if not nil
 }
 
-// Wrap returns the connection over which to run the session of a [Stream].
+// Wrap adds batching to a network connection. Create the TLS session on the result, and pass both to [NewStream].
 func Wrap(socket net.Conn) *Socket { return &Socket{Conn: socket} }
 
 // Read implements [net.Conn].
@@ -109,8 +110,8 @@ func (c *Socket) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Write implements [net.Conn]. During a batch it only buffers p, and [Stream.Write] reports the error of
-// sending it.
+// Write implements [net.Conn]. During a batch it only buffers p. [Stream.Write] then sends the batch and reports any
+// error.
 func (c *Socket) Write(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

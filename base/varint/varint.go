@@ -1,7 +1,7 @@
 // Package varint encodes and decodes records of [encoding/binary] varints and strings.
 //
-// A [Decoder] is safe on untrusted input and allocates only keys. Callers read all fields and then
-// check [Decoder.Whole] once.
+// A [Decoder] is safe on untrusted input, and only [Decoder.Key] allocates. Callers read all fields and then check
+// [Decoder.Whole] once.
 package varint
 
 import "encoding/binary"
@@ -17,8 +17,8 @@ func AppendText[T ~string | ~[]byte](b []byte, s T) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// AppendKey appends key as the length of the prefix that it shares with previous, and the rest as text. That
-// makes a sorted list of keys several times smaller.
+// AppendKey appends key with prefix compression: first the length of the prefix that key shares with previous, then the
+// rest of key as in [AppendText]. This makes a sorted list of keys several times smaller.
 func AppendKey(b []byte, previous, key string) []byte {
 	n := 0
 	for n < min(len(previous), len(key)) && previous[n] == key[n] {
@@ -109,7 +109,7 @@ func (d *Decoder) Bytes(n uint64) []byte {
 // Text reads a length-prefixed string of at most limit bytes. The result aliases the input.
 func (d *Decoder) Text(limit uint64) []byte { return d.Bytes(d.AtMost(limit)) }
 
-// Key reads the result of [AppendKey].
+// Key reads a key that [AppendKey] wrote. previous must be the same as in that call.
 func (d *Decoder) Key(previous string) string {
 	shared := d.AtMost(uint64(len(previous)))
 	return previous[:shared] + string(d.Bytes(d.Number()))

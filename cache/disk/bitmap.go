@@ -10,8 +10,8 @@ import (
 // pageBlocks is the number of bits in a page of a bitmap. It covers 1 GiB at the default block size.
 const pageBlocks = 4096
 
-// A bitmap is a set of blocks. Its memory follows the blocks that were added and not the size of the
-// object, which a tenant's origin can make up. It is safe for concurrent use.
+// A bitmap is a set of blocks. Its memory use depends on the blocks that were added, not on the object's size, because
+// a tenant's origin can report any size. It is safe for concurrent use.
 type bitmap struct {
 	first []atomic.Uint64 // page 0, which is all that most objects have
 	later sync.Map        // the other pages that have been used, by number

@@ -16,13 +16,13 @@ import (
 // roomPoll is how often a caller that waits for a running eviction checks whether enough is free.
 const roomPoll = 10 * time.Millisecond
 
-// copyRounds is how often a charge that could be met by evicting copies searches for them before it evicts owned data.
-// One search is not enough, because the copies may have been in use.
+// copyRounds is how many times a charge searches for copies to evict before it evicts owned data. It applies only if
+// evicting copies could free enough. One search is not enough, because the copies may have been in use.
 const copyRounds = 3
 
-// SetBudget lets b allocate this directory's space to files outside the cache, such as unsaved checkpoints. Such files
-// must be in the directory. They count against its size, displace any data that is not pinned, and may use free space
-// down to [Floor.ForSaves]. Call SetBudget before Run and before any object is opened.
+// SetBudget lets b allocate this directory's space to files that are not cached data, such as unsaved checkpoints.
+// These "charged files" must be in the directory. They count against its size, displace any data that is not pinned,
+// and may use free space down to [Floor.ForSaves]. Call SetBudget before Run and before any object is opened.
 func (d *Dir) SetBudget(b *budget.Budget) {
 	d.space.budget = b
 	b.SetDisk(budgetDisk{d})
@@ -145,8 +145,8 @@ func (d *Dir) admitWaiting(n Amount) bool {
 // removals returns a number that grows whenever cached data is evicted.
 func (d *Dir) removals() int64 { return d.stats.EvictedBytes.Load() + d.stats.PunchedBlocks.Load() }
 
-// MakeRoom evicts data that the given class may displace, until n more owned data fits. It reports whether it
-// succeeded. It does not reserve the space.
+// MakeRoom evicts data until there is room for n more owned data, and reports whether it succeeded. It evicts only data
+// that the given class may displace. It does not reserve the space.
 func (d *Dir) MakeRoom(ctx context.Context, class evict.Class, n Amount) bool {
 	n = n.Plus(d.Allocation().forWrite(0))
 	return d.reclaimer.await(ctx, class, n, func() bool {

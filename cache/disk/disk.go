@@ -2,28 +2,32 @@
 // file of the object's size and a sidecar holding its identity, a presence bitmap and a CRC32C per
 // block. An object of one small block is stored inline: at the end of its sidecar, in a single file.
 //
-// Reads verify checksums. Damage of any kind is counted, logged and reported as a miss. The package
-// enforces a size and floors of free bytes and inodes, also for the other files in a directory; see
-// [Dir.SetBudget]. Callers fetch missing blocks and verify them before storing them.
+// Reads verify checksums. Damage of any kind is counted, logged and reported as a miss. The package limits the size of
+// each directory, and keeps a minimum of bytes and inodes free on its file system (the [Floor]). These limits also
+// cover other files in the directory; see [Dir.SetBudget]. Callers fetch missing blocks and verify them before storing
+// them.
+//
+// A block is "owned" if this node is responsible for caching it, and otherwise a "copy". Part of each directory, the
+// relay reserve, is kept for copies, so that a full cache can still forward blocks to other nodes.
 //
 // # Crash consistency
 //
 // Nothing is synced. [File.Put] writes the data, the checksum and the presence bit, in that order.
 // The page cache preserves this order when the process is killed, so a present block is intact.
 //
-// After a reboot, any subset of the writes may have reached the disk, and anything can happen to a
-// directory while it is closed. Each sidecar therefore has a stamp holding a random ID of the run that
-// wrote it and the data file's inode. If either differs, blocks are verified on first use, and the
-// stamp is renewed once all have passed.
+// After a reboot, any subset of the writes may have reached the disk, and anything can happen to a directory while it
+// is closed. Each call of [Open] therefore picks a random run ID, and each sidecar has a stamp that holds a run ID and
+// the data file's inode number. If either value is not the current one, blocks are verified on first use. The stamp is
+// renewed once all blocks have been verified.
 //
 // Passthrough reads bypass checksums. The stamp has its own checksummed "complete" flag, so a
 // flipped presence bit cannot expose a hole. [Dir.Scrub] detects later corruption.
 //
 // # Open files
 //
-// An acquired object loses blocks only so that it can stream through a full cache, or as the last
-// resort before a save fails or a pin is evicted. A file that has been passed through may still be
-// memory-mapped, so it is never punched or truncated, only unlinked.
+// Blocks of an acquired object are evicted in only two cases: to let the object stream through a full cache, and as a
+// last resort before a save fails or pinned data is evicted. A file that was used for passthrough may still be
+// memory-mapped, so it is never hole-punched or truncated, only unlinked.
 package disk
 
 import (
@@ -48,8 +52,8 @@ import (
 type VerifyMode uint8
 
 const (
-	// VerifyAuto verifies reads through this package and allows passthrough of complete, trusted
-	// files.
+	// VerifyAuto verifies every read that goes through this package. It also allows passthrough, which skips checksums,
+	// for files that are complete and were written or verified since [Open].
 	VerifyAuto VerifyMode = iota
 	// VerifyAlways disables passthrough, so every read is verified.
 	VerifyAlways
@@ -79,8 +83,8 @@ type Config struct {
 	// CallTimeout limits each file system call. A timeout counts as a disk failure. Zero disables
 	// it.
 	CallTimeout time.Duration
-	// Arena, if not nil, is the source of the blocks passed to Put and ReadRun. With a CallTimeout,
-	// calls retain its buffers instead of copying them. A hung call keeps its buffers until it ends.
+	// Arena, if not nil, is the arena that holds the buffers passed to Put and ReadRun. If CallTimeout is set, file
+	// system calls then retain those buffers instead of copying them. A hung call keeps its buffers until it ends.
 	Arena *mem.Arena
 
 	// ScrubRate is the rate, in bytes per second, at which [Set.Run] scrubs. Zero disables scrubbing.
@@ -126,7 +130,7 @@ var (
 	ErrTooManyOpen = errors.New("too many cached objects in use")
 	// ErrDown means the disk is disabled after repeated failures.
 	ErrDown = errors.New("cache disk is down")
-	// ErrFaulty means Open failed because of the disk, not the configuration.
+	// ErrFaulty means Open failed because of a disk fault rather than a configuration error.
 	ErrFaulty = errors.New("cache disk is faulty")
 	// ErrClosed means the directory is closed.
 	ErrClosed = errors.New("cache directory is closed")
@@ -261,10 +265,9 @@ func (d *Dir) NodeID() string { return d.nodeID }
 // Stats returns the live counters.
 func (d *Dir) Stats() *Stats { return &d.stats }
 
-// Acquire opens an object for reading and writing. No file is created until the first [File.Put].
-// id must be obj.ID(), and owned reports whether this node owns the object. The caller must release
-// the File. The error is [ErrDown], [ErrClosed], [ErrTooManyOpen] or that of loading the object's
-// files.
+// Acquire opens an object for reading and writing. No file is created until the first [File.Put]. id must be obj.ID(),
+// and owned reports whether this node owns the object. The caller must release the File. Acquire fails with [ErrDown],
+// [ErrClosed] or [ErrTooManyOpen], or if it cannot load the object's files.
 func (d *Dir) Acquire(obj chunk.Object, id chunk.ObjectID, owned bool) (*File, error) {
 	f, err := d.take(id)
 	if err != nil {
@@ -357,8 +360,9 @@ func (d *Dir) Usage() (used, size int64) {
 	return l.cached.total.Bytes, l.capacity.Bytes + l.otherBytes
 }
 
-// ShrunkFrom returns the directory's intended size in bytes if other files on its file system have taken more than a
-// quarter of that, and otherwise 0. Without [Config.SizeBytes], the intended size is the one at startup.
+// ShrunkFrom detects that other files on the file system have taken the cache's space. If the directory has lost more
+// than a quarter of its intended size, ShrunkFrom returns the intended size in bytes. Otherwise it returns 0. The
+// intended size is [Config.SizeBytes] or, if that is zero, the size that was available at startup.
 func (d *Dir) ShrunkFrom() int64 {
 	l := d.space.read()
 	if l.capacity.Bytes+l.otherBytes < l.intendedBytes/4*3 {
@@ -367,14 +371,15 @@ func (d *Dir) ShrunkFrom() int64 {
 	return 0
 }
 
-// UsageKnown reports false while [Dir.Usage] has only an upper bound: after an unclean stop that left no totals.
+// UsageKnown reports whether the directory's usage has been counted. It is false after an unclean stop that left no
+// saved totals, until Run has recounted. Meanwhile, [Dir.Usage] returns only an upper bound.
 func (d *Dir) UsageKnown() bool { return d.space.read().counted }
 
 // Files returns the number of files that hold cached objects.
 func (d *Dir) Files() int64 { return d.space.read().cached.total.Inodes }
 
-// Capacity returns the bytes of owned blocks and their limit. The limit excludes the relay reserve
-// and the files that are not cached objects.
+// Capacity returns how many bytes owned blocks use, and how many they may use. The limit excludes the relay reserve and
+// the files that are not cached objects.
 func (d *Dir) Capacity() (owned, limit int64) {
 	l := d.space.read()
 	return max(0, l.cached.owned().Bytes), l.ownedLimit().Bytes
@@ -390,21 +395,22 @@ func (d *Dir) Warmable() Amount {
 // Allocation returns how the directory's file system allocates space.
 func (d *Dir) Allocation() Allocation { return d.space.allocation() }
 
-// HasRoom reports whether n more owned data fits without evicting owned data.
+// HasRoom reports whether owned data can grow by n without evicting other owned data.
 func (d *Dir) HasRoom(n Amount) bool {
 	l := d.space.read()
 	return l.counted && l.fitsOwned(n.Plus(d.Allocation().forWrite(0)))
 }
 
-// PolicyChanged discards eviction decisions based on earlier results from the [Policy].
+// PolicyChanged tells the directory that the [Policy] may now give different results. The directory discards the
+// eviction candidates that it has chosen so far.
 func (d *Dir) PolicyChanged() {
 	d.reclaimer.victimsCurrent.Store(false)
 	d.reclaimer.pinsCurrent.Store(false)
 	d.reclaimer.wake()
 }
 
-// Run recounts usage after an unclean stop, evicts under pressure, verifies files for passthrough and
-// probes the disk until ctx is done.
+// Run does the background work until ctx is done. It recounts usage after an unclean stop, evicts data when space is
+// short, verifies files for passthrough, and probes the disk's health.
 func (d *Dir) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	defer workers.Wait()

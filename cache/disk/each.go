@@ -23,9 +23,9 @@ type Entry struct {
 	LastUse int64 // sidecar mtime, in Unix nanoseconds
 }
 
-// Each calls visit for every cached object, in no particular order, until visit fails or ctx is
-// done. It skips damaged sidecars. It also skips unreadable ones, and returns their error at the
-// end. Objects added or removed concurrently may be missed.
+// Each calls visit for every cached object, in no particular order, until visit fails or ctx is done. It skips objects
+// whose sidecar is damaged or unreadable. If a sidecar was unreadable, Each returns the read error at the end. Objects
+// added or removed concurrently may be missed.
 func (d *Dir) Each(ctx context.Context, visit func(Entry) error) error {
 	return d.EachMatching(ctx, nil, visit)
 }
@@ -33,11 +33,12 @@ func (d *Dir) Each(ctx context.Context, visit func(Entry) error) error {
 // A Filter selects objects without reading their sidecars.
 type Filter struct {
 	Match      func(chunk.ObjectID) bool
-	AboveBytes int64 // larger objects are selected regardless of Match; at least the block size
+	AboveBytes int64 // larger objects are selected regardless of Match; must be at least the block size
 }
 
-// EachMatching is like [Dir.Each] for the objects that pass filter. A nil filter passes all. It returns
-// the error of visit or the cause of ctx, and otherwise that of an unreadable directory or sidecar.
+// EachMatching is like [Dir.Each], but visits only the objects that filter selects. A nil filter selects all. If visit
+// fails or ctx is done, it returns visit's error or the cause of ctx. Otherwise it returns an error only if a
+// subdirectory or sidecar was unreadable.
 func (d *Dir) EachMatching(ctx context.Context, filter *Filter, visit func(Entry) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)

@@ -1,8 +1,8 @@
 package disk
 
-// WithTimeout runs a file system call under [Config.CallTimeout] and returns [ErrHung] if the disk
-// is unresponsive. A call that times out keeps running, and late runs when it returns, so neither
-// may touch memory that the caller reuses.
+// WithTimeout runs call, a file system operation, under [Config.CallTimeout]. It returns [ErrHung] if the disk is
+// unresponsive. After a timeout, call keeps running, and the function late is called when it finally returns. Neither
+// function may therefore touch memory that the caller reuses.
 func (d *Dir) WithTimeout(op string, call func() error, late func()) error {
 	if d.timeouts == nil {
 		return call()

@@ -13,7 +13,8 @@ import (
 const stripeCount = 8
 
 // A File is a reference-counted handle to a cached object. It is safe for concurrent use. Until it is released, its
-// blocks are evicted only as a last resort: to make room for charged files, or to keep the directory within its limits.
+// blocks are evicted only to let it stream through a full cache (see [File.Slides]), or as a last resort: to keep the
+// directory within its limits, or to make room for files that are charged to the budget (see [Dir.SetBudget]).
 type File struct {
 	d  *Dir
 	id chunk.ObjectID
@@ -143,9 +144,9 @@ func (f *File) Release() { f.release(time.Now().UnixNano()) }
 // order.
 const spentAgo = 20 * 365 * 24 * time.Hour
 
-// ReleaseConsumed is Release for a reader that has consumed the whole object. If the file holds only copies of other
-// nodes' blocks, it is evicted before copies that are still unread. That does not apply if [File.Overflows], because
-// peers may still ask for those blocks.
+// ReleaseConsumed releases the File after a reader has read the whole object. If the file holds only copies of other
+// nodes' blocks, it will be evicted before copies that are still unread. A file for which [File.Overflows] is true gets
+// no such treatment, because peers may still ask for its blocks.
 func (f *File) ReleaseConsumed() {
 	if b := f.stored.Load(); b == nil || !b.onlyCopies() || b.hasOverflow() {
 		f.Release()

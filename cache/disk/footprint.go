@@ -34,17 +34,18 @@ func (a Amount) atMost(b Amount) Amount {
 // An Allocation describes how a file system allocates space.
 type Allocation struct {
 	UnitBytes int64 // file sizes are rounded up to a multiple of this; positive
-	FileBytes int64 // taken by each file in addition: its name and, on some file systems, its inode
+	FileBytes int64 // overhead per file: its name and, on some file systems, its inode
 }
 
-// NominalAllocation is used for quotas and limits, which must not depend on a node's file system.
+// NominalAllocation is the fixed Allocation for computing quotas and limits, which must not depend on a node's file
+// system.
 var NominalAllocation = Allocation{UnitBytes: 4096}
 
 // nameBytes is the directory space of an object's file name: 48 bytes in a block that is half full.
 const nameBytes = 96
 
-// MaxBytes exceeds the size of any disk. Footprints are capped near it, so that adding a footprint to it cannot
-// overflow.
+// MaxBytes exceeds the size of any disk. A footprint is at most slightly larger, so adding a footprint to MaxBytes
+// cannot overflow.
 const MaxBytes = 1 << 61
 
 // Round returns the space that n bytes of a file take.
@@ -60,8 +61,8 @@ func (a Allocation) forWrite(n int64) Amount {
 	return Amount{a.Round(n) + newObjectInodes*a.UnitBytes, newObjectInodes}
 }
 
-// Footprint returns the space that a cache directory needs to store whole blocks of obj with a total
-// of dataBytes. It is an upper bound unless the file system is badly fragmented.
+// Footprint returns the space that a cache directory needs to store dataBytes of obj, including the sidecar. dataBytes
+// must be the total size of whole blocks. The result is an upper bound unless the file system is badly fragmented.
 func (a Allocation) Footprint(g chunk.Geometry, obj chunk.Object, dataBytes int64) Amount {
 	if dataBytes == 0 {
 		return Amount{}
@@ -77,13 +78,14 @@ func (a Allocation) Footprint(g chunk.Geometry, obj chunk.Object, dataBytes int6
 	return Amount{Bytes: bytes, Inodes: 2}
 }
 
-// WithSubdirectories adds the subdirectories that objects with a total footprint of n may need.
+// WithSubdirectories returns n, the total footprint of some objects, plus the space for the subdirectories that those
+// objects may need.
 func (a Allocation) WithSubdirectories(n Amount) Amount {
 	count := min(n.Inodes, prefixes)
 	return n.Plus(Amount{count * (a.UnitBytes + a.FileBytes), count})
 }
 
-// QuotaBytes returns what dataBytes of obj count against a quota or a limit.
+// QuotaBytes returns how many bytes are charged against a quota or a limit for storing dataBytes of obj.
 func QuotaBytes(g chunk.Geometry, obj chunk.Object, dataBytes int64) int64 {
 	return NominalAllocation.Footprint(g, obj, dataBytes).Bytes
 }

@@ -27,11 +27,12 @@ func (d *Dir) readIdentity() (saved identity, ok bool) {
 	return saved, err == nil && isNodeID(saved.ID) && slices.Contains(saved.Dirs, d.NodeID())
 }
 
-// Identify returns the ID of the node with the given name, or "" for an empty set. The ID lasts as long as one
-// directory of the previous run remains. A node without such a record takes the ID of its first directory.
+// Identify returns this node's persistent ID, or "" for an empty set. name is the node's name. The ID is saved in every
+// directory, so it survives a restart if at least one directory remains. If no saved ID is found, the node takes the ID
+// of its first directory.
 //
-// Identify also puts the directories in the order in which the node first used them, so that the first one has the
-// node's state files. It must be called before any other method.
+// Identify also sorts the directories by when the node first used them, so that the first directory has the node's
+// state files. Call Identify before any other method.
 func (s *Set) Identify(name string) string {
 	if len(s.dirs) == 0 {
 		return ""
@@ -65,6 +66,6 @@ func (s *Set) Identify(name string) string {
 	return current.ID
 }
 
-// Replacement returns the path of a new directory that has replaced one from the previous run, or "". A disk that
-// failed to mount also causes this.
+// Replacement returns the path of a new directory that has replaced a directory from the previous run, or "" if there
+// is none. If a disk failed to mount, its empty mount point also looks like a replacement.
 func (s *Set) Replacement() string { return s.replacement }

@@ -13,13 +13,13 @@ import (
 
 var errNotLinkable = errors.New("the file cannot become a data file")
 
-// Link hard-links src as the object's data file. src must have exactly the object's bytes. All blocks are then present,
-// and the file is never modified. Link does nothing if all blocks are present already. It fails if the object has some
-// blocks or is inline, if src is charged to another directory, or if the policy refuses the object. The caller may then
-// store the blocks one by one.
+// Link caches the whole object without copying it, by hard-linking src as the data file. src must hold exactly the
+// object's bytes, and the cache never modifies it. Link does nothing if all blocks are already present. It fails if the
+// object is partly cached or is stored inline, if src is charged to another directory, or if the policy refuses the
+// object. The caller may then store the blocks one by one.
 //
-// Link allocates no data blocks, and the charge for src has made room for them. They count twice
-// until that charge ends.
+// Link needs no space for the data, because src is already charged to the budget. Until that charge is released, the
+// data counts twice against the directory's size.
 func (f *File) Link(src chunk.LocalFile) error {
 	d := f.d
 	f.mu.Lock()

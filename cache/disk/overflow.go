@@ -23,8 +23,9 @@ func (b *blockFile) restoreOverflow(mode fs.FileMode) {
 	}
 }
 
-// Overflows reports whether the object has owned blocks that are stored in the relay reserve, and so
-// are evicted like copies. Opening the object makes them regular blocks if there is room.
+// Overflows reports whether some of the object's owned blocks are stored in the relay reserve, because the space for
+// owned blocks was full. Such blocks are evicted like copies. They become regular owned blocks if there is room when
+// the object is next opened.
 func (f *File) Overflows() bool {
 	b := f.stored.Load()
 	return b != nil && b.hasOverflow()

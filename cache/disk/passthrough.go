@@ -29,11 +29,13 @@ type loan struct {
 	pinned bool // exempt from lentPercent, because saves cannot have its space anyway
 }
 
-// Backing returns the data file for passthrough if the object is complete and trusted, the disk is
-// healthy, and the limit on passthrough, which all tenants share, allows it. Passthrough reads cannot fall
-// back to another source. An inline object has no data file. The file is valid until Release, and
-// the caller must not close it. A file of an earlier run is refused until it has been verified, which
-// Backing starts in the background.
+// Backing returns the object's data file, for the kernel to read directly (passthrough). The file is valid until
+// Release, and the caller must not close it.
+//
+// Passthrough reads cannot fall back to another source, so Backing reports false unless the object is complete and
+// verified, and the disk is healthy. It also reports false for an inline object, and if the limit on passthrough files,
+// which all tenants share, is reached. If a file is unverified because it predates [Open], Backing starts to verify it
+// in the background.
 func (f *File) Backing() (*os.File, bool) {
 	f.mu.Lock() // excludes evictOpen
 	defer f.mu.Unlock()

@@ -9,8 +9,7 @@ import (
 	"github.com/shardwell/shardwell/base/budget"
 )
 
-// Plain provides the disk space of a budget from a directory that holds no cached data. It
-// implements [budget.Disk].
+// Plain is a [budget.Disk] for a directory that holds no cached data, and so has nothing to evict.
 type Plain struct {
 	Path   string
 	Floor  Floor
@@ -19,8 +18,8 @@ type Plain struct {
 	Reclaim func()
 }
 
-// Limit lets the administrator use all space above the floor, and a tenant half of it. It returns no
-// limit if the directory cannot be examined, so that the caller sees the error of MakeRoom.
+// Limit returns limits that let the administrator use all space above the floor, and a tenant half of that space. If
+// the directory cannot be examined, it returns [budget.Unlimited], so that MakeRoom gets to report the error.
 func (p Plain) Limit() (bytes, inodes int64) {
 	space, err := OS{}.Statfs(p.Path)
 	if err != nil {
@@ -35,8 +34,8 @@ func (p Plain) Limit() (bytes, inodes int64) {
 	return budget.LimitForShared(bytes + free.Bytes), budget.LimitForShared(inodes + free.Inodes)
 }
 
-// MakeRoom checks the floor. It does not wait for other users of the file system. If the space is
-// not free, it calls Reclaim and returns an error that matches ENOSPC.
+// MakeRoom checks that the given space is free above the floor. If it is not, MakeRoom calls Reclaim and returns an
+// error that matches ENOSPC, without waiting for space to be freed.
 func (p Plain) MakeRoom(_ context.Context, bytes, inodes int64) error {
 	space, err := OS{}.Statfs(p.Path)
 	if err != nil {

@@ -120,8 +120,8 @@ func (r *reclaimer) work(ctx context.Context) {
 	r.d.space.budget.UpdateDiskLimit()
 }
 
-// mayFreeMore reports whether another sample is worth taking: the search was a sample, and something was evicted since
-// [Dir.removals] returned before.
+// mayFreeMore reports whether another sample is worth taking: the last search covered only part of the directory, and
+// something has been evicted. before is an earlier result of [Dir.removals].
 func (r *reclaimer) mayFreeMore(before int64) bool { return r.sampled && r.d.removals() != before }
 
 // A shortage returns how much remains to be evicted.

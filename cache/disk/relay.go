@@ -19,14 +19,15 @@ type Policy interface {
 	// Classify returns the eviction class and rank of an object's owned part; see
 	// [evict.Table.Classify].
 	Classify(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
-	// Admits reports whether n more bytes of an object that this node owns may be stored,
-	// and counts them if so. Here and in Freed, bytes are as in [QuotaBytes].
+	// Admits reports whether n more owned bytes of an object fit in its quota. If so, it charges them to the quota.
+	// Here and in Freed, n is measured as in [QuotaBytes].
 	Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool
-	// Rotates returns the LRU dataset whose quota applies to obj, if any.
+	// Rotates reports whether obj falls under the quota of an LRU dataset, and returns that dataset. Such a dataset
+	// evicts its own oldest objects when it reaches its quota.
 	Rotates(obj chunk.Object) (ds evict.Dataset, ok bool)
 	// MayEvict reports whether obj counts against the quota of ds and no other dataset needs it.
 	MayEvict(ds evict.Dataset, obj chunk.Object) bool
-	// Freed records that a quota evicted n bytes of obj.
+	// Freed records that n bytes of obj were evicted to enforce a quota.
 	Freed(obj chunk.Object, n int64)
 }
 
@@ -254,7 +255,8 @@ func (f *File) slide() bool {
 	return removed > 0
 }
 
-// Slides reports whether the object is evicting its own older copies.
+// Slides reports whether the object is streaming through a full cache, by evicting its own oldest copies to make room
+// for new blocks.
 func (f *File) Slides() bool { return f.window.slid.Load() }
 
 // Window returns how many more bytes of the object the directory can hold at once without evicting

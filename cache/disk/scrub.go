@@ -23,9 +23,8 @@ const (
 	scrubFilesPerBlock = 4
 )
 
-// Scrub repeatedly verifies every block, at up to bytesPerSecond, until ctx is done. It drops
-// damaged blocks, uses O_DIRECT where available, and pauses while the disk is busy or unhealthy. It
-// logs failures.
+// Scrub verifies every cached block over and over, until ctx is done. It reads at most bytesPerSecond, with O_DIRECT
+// where available, and pauses while the disk is busy or unhealthy. It drops damaged blocks and logs failures.
 func (d *Dir) Scrub(ctx context.Context, bytesPerSecond int64) {
 	if bytesPerSecond <= 0 {
 		return

@@ -107,7 +107,8 @@ func (s *Set) DirFor(id chunk.ObjectID) *Dir {
 	return s.dirs[Pick(s.seeds, id)]
 }
 
-// Seeds returns the argument for [Pick], in the order of [Set.Dirs]. The caller must not modify it.
+// Seeds returns each directory's hash seed for [Pick], in the order of [Set.Dirs]. The caller must not modify the
+// slice.
 func (s *Set) Seeds() []uint64 { return s.seeds }
 
 // Pick returns the index of the directory that stores an object. It uses rendezvous hashing, so
@@ -152,8 +153,8 @@ func (s *Set) ReadState(name string, maxBytes int64) ([]byte, error) {
 	return s.dirs[0].ReadState(name, maxBytes)
 }
 
-// WriteState calls [Dir.WriteState] on all directories, so that any of them can become the first, and
-// returns the error of the first. An empty set discards the data.
+// WriteState calls [Dir.WriteState] on the first directory and returns its error. It also writes spare copies to the
+// other healthy directories, in case the first one is lost. An empty set discards the data.
 func (s *Set) WriteState(name string, data []byte) error {
 	if len(s.dirs) == 0 {
 		return nil
@@ -227,13 +228,13 @@ func (s *Set) TempDir() (string, error) {
 	return dir, os.Mkdir(dir, 0o700)
 }
 
-// OnDisk reports whether a result of [Set.TempDir] is in a cache directory.
+// OnDisk reports whether dir, which [Set.TempDir] returned, is in a cache directory.
 func (s *Set) OnDisk(dir string) bool {
 	return len(s.dirs) > 0 && strings.HasPrefix(dir, filepath.Join(s.dirs[0].Path(), sessionsName))
 }
 
-// RemoveTempDir removes a result of [Set.TempDir] and its contents. If a cache disk does not
-// respond, it returns [ErrHung] and the removal continues.
+// RemoveTempDir removes dir, which [Set.TempDir] returned, and its contents. If the cache disk does not respond, it
+// returns [ErrHung], and the removal continues in the background.
 func (s *Set) RemoveTempDir(dir string) error {
 	if !s.OnDisk(dir) {
 		return os.RemoveAll(dir)

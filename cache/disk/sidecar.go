@@ -26,7 +26,7 @@ import (
 //	sums            u32 a block, CRC32C of the block
 //	data            only in an inline object: its one block, up to end
 const (
-	// LayoutVersion is the layout of sidecars and of the cache directory.
+	// LayoutVersion is the version of the on-disk format of sidecars and of the cache directory.
 	LayoutVersion = 1
 
 	sidecarMagic   = "shrdwell"

@@ -201,7 +201,7 @@ const (
 	growthShare     = (128<<30 - smallRoomBytes) / minRelayBytes // 1/7 of the excess over smallRoomBytes
 )
 
-// RelayBytes returns the default relay reserve for a directory of roomBytes.
+// RelayBytes returns the default size of the relay reserve for a directory of size roomBytes; see [Config.RelayBytes].
 func RelayBytes(roomBytes int64) int64 {
 	small := max(roomBytes/smallRelayShare, (roomBytes-smallRoomBytes)/growthShare)
 	return min(max(roomBytes/relayShare, minRelayBytes), small)

@@ -13,7 +13,7 @@ type Reject uint8
 
 // Reasons for a [RejectError].
 const (
-	RejectSize     Reject = iota // the directory's size, or the part of it for owned blocks, is used up
+	RejectSize     Reject = iota // the directory, or its space for owned blocks, is full
 	RejectFloor                  // the file system's free space would go under the floor
 	RejectInodes                 // free inodes would go under the floor
 	RejectNoSpace                // ENOSPC
@@ -59,7 +59,7 @@ func (l Loss) String() string {
 // Stats holds a [Dir]'s counters since Open.
 type Stats struct {
 	Rejected [NumRejects]atomic.Int64 // blocks not stored, by reason
-	Lost     [NumLosses]atomic.Int64  // blocks (checksum, read-error) or whole objects (the others)
+	Lost     [NumLosses]atomic.Int64  // counts blocks for LossChecksum and LossReadError, otherwise objects
 
 	StoredBlocks       atomic.Int64
 	StoredBytes        atomic.Int64
@@ -76,7 +76,7 @@ type Stats struct {
 	ScrubPauses        atomic.Int64 // seconds paused for a busy or unhealthy disk
 	DirectProbes       atomic.Int64 // O_DIRECT health probes
 	Hung               atomic.Int64 // calls that timed out
-	Stalled            atomic.Int64 // downloads and opens that now wait for earlier writes; counted by the caller
+	Stalled            atomic.Int64 // gauge: downloads and opens waiting for disk writes; updated by the caller
 }
 
 // A RejectError reports why a block was not stored. It matches [ErrNotAdmitted].

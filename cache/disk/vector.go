@@ -29,11 +29,12 @@ func dataOf(run []chunk.Block) (bufs [][]byte) {
 	return bufs
 }
 
-// ReadRun fills the Data of consecutive blocks, which must have their exact lengths, verifies it and
-// sets their CRC. It does not remove a damaged block; [File.ReadAt] does. If the buffers belong to
-// [Config.Arena], a read that times out keeps them, and the caller must not reuse them. It returns
-// [ErrNotPresent], without reading, if any block is absent. After a read error or a checksum mismatch,
-// only the earlier blocks are valid.
+// ReadRun reads consecutive blocks into their Data fields, verifies them and sets their CRC fields. Each Data field
+// must have the exact length of its block. If any block is absent, ReadRun returns [ErrNotPresent] without reading.
+//
+// After a read error or a checksum mismatch, only the blocks before the failed one are valid. Unlike [File.ReadAt],
+// ReadRun does not remove a damaged block. A read that times out keeps any buffers that belong to [Config.Arena], and
+// the caller must not reuse them.
 func (f *File) ReadRun(run []chunk.Block) error {
 	b := f.stored.Load()
 	if slices.ContainsFunc(run, func(block chunk.Block) bool { return !b.has(block.Index) }) {
@@ -66,9 +67,9 @@ func (f *File) ReadRun(run []chunk.Block) error {
 	return nil
 }
 
-// PutDirect is like [File.PutRun] for consecutive blocks that will not be read soon. It bypasses the
-// page cache if the file system, the blocks' alignment and the free space allow that. If the direct
-// write fails, it falls back to PutRun, so its errors are those of PutRun.
+// PutDirect stores consecutive blocks that will not be read soon. It bypasses the page cache if the file system, the
+// blocks' alignment and the free space allow that. If the direct write fails, it falls back to [File.PutRun] and
+// returns PutRun's error.
 func (f *File) PutDirect(run []chunk.Block) error {
 	if n := batchLen(f, run); n > 0 {
 		class, copied := f.classify(run[0].Index)

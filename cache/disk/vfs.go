@@ -31,7 +31,7 @@ type FSFile interface {
 	Chmod(mode fs.FileMode) error
 	// SetTimes sets the time of the last modification.
 	SetTimes(mtime time.Time) error
-	// StatAt describes the entry name of a directory.
+	// StatAt describes the named entry in this directory.
 	StatAt(name string) (FileStat, error)
 	// Names returns up to n further names of a directory, and io.EOF at the end.
 	Names(n int) ([]string, error)
@@ -84,8 +84,9 @@ const (
 	saveInodePercent = 6
 )
 
-// ForSaves returns the lower floor for files that are not cached data. It is just above the kubelet's thresholds. If f
-// is below those thresholds, it is not meant for a kubelet's disk, and the result is half of f.
+// ForSaves returns a lower floor, which applies to files that are not cached data, such as unsaved checkpoints. Its
+// percentages are just above the thresholds at which a kubelet evicts Pods. If f is already below those thresholds, it
+// is not meant for a kubelet's disk, and the result is half of f.
 func (f Floor) ForSaves() Floor {
 	lower := Floor{Bytes: f.Bytes / 2, Percent: f.Percent / 2, InodePercent: f.InodePercent / 2}
 	if f.Percent >= savePercent {

@@ -17,15 +17,15 @@ func (d Dataset) Covers(o chunk.Object) bool {
 	return strings.HasPrefix(o.Key, d.Prefix) && o.Bucket == d.Bucket && o.Origin == d.Origin
 }
 
-// MayCover is like Covers, but ignores the commit of a Hub repository. A file is cached under the first commit at which
-// it was read, and any other commit of the repository may contain it too.
+// MayCover reports whether o may belong to the dataset. Unlike Covers, it ignores the commit of a Hugging Face
+// repository. A file is cached under the first commit at which it was read, but other commits may contain it too.
 func (d Dataset) MayCover(o chunk.Object) bool {
 	return strings.HasPrefix(o.Key, d.Prefix) && o.Origin == d.Origin &&
 		chunk.ContentBucket(o.Origin, o.Bucket) == chunk.ContentBucket(d.Origin, d.Bucket)
 }
 
-// MayNeed is like MayCover, but for an object that is cached under another commit it also checks files, the set of d's
-// files. It has a few false positives.
+// MayNeed reports whether the dataset may need o. files is the set of the dataset's files. MayNeed is stricter than
+// MayCover: an object that is cached under another commit must also be in files. False positives are possible.
 func (d Dataset) MayNeed(o chunk.Object, files FileSet) bool {
 	return d.MayCover(o) && (o.Bucket == d.Bucket || files.MayContain(o))
 }

@@ -1,9 +1,8 @@
 // Package evict implements the cache's eviction policy. [Table.Classify] assigns each object a
 // class, [Displaces] compares classes, and a [Selection] orders victims in bounded memory.
 //
-// Under the [Epoch] policy, cached data stays while its dataset is in use. When every object is
-// read once per epoch, hits cannot exceed the data cached at the start of the epoch, so never
-// evicting is optimal.
+// Under the [Epoch] policy, cached data stays while its dataset is in use. If every object is read once per epoch, only
+// data that was cached at the start of the epoch can be a hit. Replacing that data therefore gains nothing.
 //
 // The package does no I/O and reads no clock. Callers decide when to evict and remove the data.
 package evict
@@ -40,7 +39,7 @@ type Selection struct {
 	best  []Candidate // at most twice the limit
 }
 
-// NewSelection returns a Selection that keeps the best limit victims.
+// NewSelection returns a Selection that keeps up to limit candidates: those that should be evicted first.
 func NewSelection(limit int) *Selection {
 	return &Selection{limit: max(1, limit)}
 }
@@ -64,9 +63,10 @@ func (s *Selection) Victims() []Candidate {
 	return victims[:min(len(victims), s.limit)]
 }
 
-// Shortlist returns the victims to evict before taking another sample. victims must be in eviction order. The result is
-// the older half of the lowest class and rank, extended until it frees minBytes. Unless urgent is set, it does not go
-// on from a lower class to the data of mounted datasets, because the next sample may find more of the lower class.
+// Shortlist returns the victims from a sample that should be evicted before another sample is taken. victims must be in
+// eviction order. Shortlist takes the older half of the victims that have the lowest class and rank, and then adds more
+// until they free minBytes. Unless urgent is set, it adds no victim whose class is above both [Idle] and the lowest
+// class. Such data is mounted or pinned, and the next sample may offer better victims.
 func Shortlist(victims []Candidate, minBytes int64, urgent bool) []Candidate {
 	lowest := 0
 	for lowest < len(victims) && victims[lowest].Class == victims[0].Class && victims[lowest].Rank == victims[0].Rank {

@@ -26,8 +26,8 @@ func (c Class) String() string {
 	return [...]string{"unkept", "stale", "copy", "idle", "recent", "protected", "pinned"}[c]
 }
 
-// Displaces reports whether incoming data may evict resident data. A higher class displaces a lower
-// one. An equal class does so only below Protected, where recency predicts reuse.
+// Displaces reports whether incoming data may evict resident data. A higher class displaces a lower one. Data displaces
+// its own class only if that class is below [Protected], because recency predicts reuse only in those classes.
 func Displaces(incoming, resident Class) bool {
 	switch {
 	case incoming == NoStore:
@@ -69,18 +69,18 @@ type Use struct {
 	Pinned     bool
 	IdleSince  int64 // when the use ended, in Unix nanoseconds; 0 while it lasts
 
-	Files FileSet // of a commit, if they are known
+	Files FileSet // the files of a Hugging Face commit; empty if unknown
 }
 
-// A Table lists uses. A dataset may appear several times; its strongest use applies.
+// A Table lists how datasets are used. If a dataset appears several times, the use with the highest class applies.
 type Table []Use
 
-// Classify returns the highest class that any dataset gives an owned object, and its rank within
-// the class. Idle objects rank by their dataset's last use, so whole datasets are evicted oldest
-// first. Objects in no dataset have rank 0.
+// Classify returns the eviction class of an owned object, and its rank within that class. If several datasets contain
+// the object, the highest class applies. An [Idle] object's rank is the time when its dataset was last used, so whole
+// datasets are evicted oldest first. Objects in no dataset have rank 0.
 //
-// A Hub file may be cached under another commit than that of a use. Without [Use.Files], it is unknown whether the use
-// needs such a file. A pin then keeps it, but a mount makes it only [Recent].
+// A Hugging Face file may be cached under one commit while a [Use] names another. Without [Use.Files], it is unknown
+// whether that use needs the file. A pin then still makes the file [Pinned], but a mount makes it only [Recent].
 func (t Table) Classify(o chunk.Object) (Class, int64) {
 	class, rank := Idle, int64(0)
 	noStore, kept := false, false

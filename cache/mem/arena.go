@@ -45,9 +45,9 @@ type Arena struct {
 	untouched int // count of the buffers at the bottom of withheld that Grow has never added
 }
 
-// New maps an arena. It rounds bufBytes up to whole pages, and totalBytes down to whole buffers but
-// at least [MinBuffers]. Memory becomes resident on first use. It fails for a negative or zero
-// buffer size, a negative total, 2^31 or more buffers, or if mmap does.
+// New maps an arena. It rounds bufBytes up to whole pages, and totalBytes down to whole buffers. The arena has at least
+// [MinBuffers] buffers. Memory becomes resident on first use. New fails if bufBytes is not positive, if totalBytes is
+// negative, if there would be 2^31 or more buffers, or if mmap fails.
 func New(bufBytes int, totalBytes int64) (*Arena, error) { return NewGrowable(bufBytes, totalBytes, 0) }
 
 // NewGrowable is like [New], but also maps extraBytes for [Arena.Grow].
@@ -101,11 +101,11 @@ func hugePageAdvice(pageBytes int) int {
 // BufBytes returns the length of each buffer.
 func (a *Arena) BufBytes() int { return a.bufBytes }
 
-// Buffers returns the number of buffers, apart from those of [Arena.Grow].
+// Buffers returns the number of buffers, not counting those added by [Arena.Grow].
 func (a *Arena) Buffers() int { return a.fixed }
 
-// Grow adds n buffers, and reports whether the mapping had room for them. Callers that already wait in Get are served
-// by the next Put.
+// Grow adds n buffers, and reports whether the mapping had room for them. It does not wake callers that are already
+// blocked in Get. They wait for the next Put.
 func (a *Arena) Grow(n int) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -121,7 +121,8 @@ func (a *Arena) Grow(n int) bool {
 	return true
 }
 
-// Shrink undoes [Arena.Grow] for up to n free buffers, and returns their memory to the system. It returns their number.
+// Shrink undoes [Arena.Grow]. It removes up to n free buffers, releases their memory to the system, and returns how
+// many it removed.
 func (a *Arena) Shrink(n int) (removed int) {
 	for removed < n && a.shrinkOne() {
 		removed++
@@ -211,8 +212,8 @@ func (a *Arena) indexOf(b []byte) (i uint32, ok bool) {
 	return i, off%uintptr(a.bufBytes) == 0 && off < uintptr(len(a.mapping)) && a.refs[i] > 0
 }
 
-// Retain adds a reference to the allocated buffer that b is a prefix of, and reports whether there
-// is one. A buffer must not be modified while it has several references.
+// Retain adds a reference to the buffer that starts at b[0]. It reports false if b is not the start of an allocated
+// buffer in this arena. A buffer must not be modified while it has several references.
 func (a *Arena) Retain(b []byte) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -223,8 +224,8 @@ func (a *Arena) Retain(b []byte) bool {
 	return ok
 }
 
-// Put releases a reference to the buffer that b is a prefix of. It panics if there is no such
-// allocated buffer.
+// Put releases a reference to the buffer that starts at b[0]. It panics if b is not the start of an allocated buffer in
+// this arena.
 func (a *Arena) Put(b []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -247,7 +248,7 @@ func (a *Arena) Put(b []byte) {
 	a.free = append(a.free, i)
 }
 
-// Trim returns to the system the memory of the buffers that have been free since the previous call.
+// Trim releases memory to the system. It affects the buffers that have stayed free since the previous call.
 func (a *Arena) Trim() {
 	a.mu.Lock()
 	if a.trimmed < a.unused {

@@ -21,10 +21,12 @@ const (
 )
 
 // SpaceCollections makes garbage collections less frequent, until ctx is done. It lets at least 4 MiB of garbage per
-// core accumulate between two collections, up to maxBytes in total. By default the runtime collects whenever the heap
-// has doubled. Cached data is not in the heap, so the heap is small, and with many cores that would mean about 100
-// collections a second. A large heap is still collected when it doubles, and the memory limit still applies. The
-// setting is process-wide. SpaceCollections does nothing if GOGC is set.
+// core accumulate between two collections, up to maxBytes in total. The setting is process-wide. SpaceCollections does
+// nothing if GOGC is set.
+//
+// By default, the runtime collects whenever the heap has doubled. The heap is small because cached data is outside it,
+// so a machine with many cores would collect about 100 times a second. A large heap is still collected when it doubles,
+// and the memory limit still applies.
 func SpaceCollections(ctx context.Context, maxBytes int64) {
 	if os.Getenv("GOGC") != "" {
 		return
@@ -43,8 +45,8 @@ func SpaceCollections(ctx context.Context, maxBytes int64) {
 	}
 }
 
-// TrimIdleHeap returns the free part of the Go heap to the system whenever the process is idle, until ctx is
-// done. The runtime alone keeps the space of one collection's garbage. The effect is process-wide.
+// TrimIdleHeap releases the free part of the Go heap to the system whenever the process is idle, until ctx is done.
+// Otherwise the runtime would keep enough memory for one collection cycle's garbage. The effect is process-wide.
 func TrimIdleHeap(ctx context.Context) {
 	for {
 		before := collections()

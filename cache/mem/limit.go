@@ -12,16 +12,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Limit returns the tightest cgroup (v1 or v2) memory limit of this process in bytes. It reports
-// false if there is none or it cannot be read. It expects the cgroups in /sys/fs/cgroup, and does not
-// depend on the mount table, which tenants influence.
+// Limit returns the tightest cgroup (v1 or v2) memory limit of this process in bytes. It reports false if there is no
+// limit or it cannot be read. It assumes that cgroups are mounted at /sys/fs/cgroup, rather than consulting the mount
+// table, which tenants can influence.
 func Limit() (bytes int64, ok bool) { return limitIn(os.DirFS("/")) }
 
 // machineShare divides the machine's memory to give the default limit outside a cgroup. The rest is left for
 // training jobs.
 const machineShare = 4
 
-// DefaultLimit returns the memory limit in bytes of a daemon that was given none.
+// DefaultLimit returns the memory limit to use if none is configured, in bytes. That is the cgroup's limit if it is
+// less than the machine's memory, and otherwise a quarter of the machine's memory.
 func DefaultLimit() int64 {
 	machine := Physical()
 	if group, ok := Limit(); ok && group < machine {
@@ -74,14 +75,14 @@ const (
 	minGoBytes    = 32 << 20 // a smaller heap is collected almost continuously
 )
 
-// A Budget divides a memory limit, in bytes.
+// A Budget says how a memory limit is divided between the arena and the Go heap. All fields are in bytes.
 type Budget struct {
 	ArenaBytes int64 // for [New]
-	ExtraBytes int64 // for [NewGrowable]; what the arena uses of them is taken from the Go heap
+	ExtraBytes int64 // for [NewGrowable]; the arena borrows these bytes from the Go heap's share
 	GoMemLimit int64 // for debug.SetMemoryLimit
 }
 
-// Divide apportions limitBytes, of which fixedBytes are used outside the arena and the Go heap. If the
+// Divide splits limitBytes between the arena and the Go heap, after setting aside fixedBytes for other uses. If the
 // limit is too small, Divide returns a workable budget that exceeds it.
 func Divide(limitBytes, fixedBytes int64) Budget {
 	rest := max(0, limitBytes-max(0, fixedBytes))

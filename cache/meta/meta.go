@@ -1,8 +1,8 @@
 // Package meta caches HEAD responses and LIST pages for all users of a node.
 //
-// Each caller states the maximum age it accepts. Concurrent requests share one fetch, and
-// [Config.Peers] extends that to the cluster. Missing objects are cached, as are denials for a
-// short time. A response is visible only to the identity that fetched it.
+// Each caller states the maximum age it accepts. Concurrent requests share one fetch, and with [Config.Peers] they do
+// so across the cluster. "Not found" responses are cached too, and "access denied" responses are cached for a short
+// time. A response is visible only to the identity that fetched it.
 //
 // While the origin is down, callers that set [objstore.Query.AllowStale] are served from
 // expired responses, which persist across restarts, and from the manifests of pinned datasets.
@@ -37,26 +37,28 @@ const denialTTL = 5 * time.Second
 // Config configures a [Cache]. Only Origins is required.
 type Config struct {
 	Origins objstore.Origins
-	// Peers forwards a request to its owner. It returns [chunk.ErrNotCached] if this node should
-	// query the origin.
+	// Peers forwards a request to the node that owns it. It returns [chunk.ErrNotCached] if this node should query the
+	// origin itself.
 	Peers objstore.MetadataSource
 
-	// OriginState tells whether a bucket's origin is down. If it is nil, none ever is.
+	// OriginState tells whether a bucket's origin is down. If it is nil, origins are never considered down.
 	OriginState func(objstore.Bucket) objstore.OriginState
-	// MaxStale is the greatest age of a response that is served during an outage, unless a pin
-	// covers the request.
+	// MaxStale is the maximum age of a response that is served during an outage. It does not apply to requests that the
+	// manifest of a pinned dataset can answer.
 	MaxStale time.Duration
-	// OutageAuthTTL replaces MaxStale in shared scopes, where a response authorizes a read.
+	// OutageAuthTTL replaces MaxStale for buckets in a shared scope (see [objstore.Bucket.IsShared]). For those
+	// buckets, a cached response also serves as proof that its identity may read the data.
 	OutageAuthTTL time.Duration
 
-	// Replaced receives the versions that a new origin response shows to be overwritten or deleted,
-	// if the previous response is still in memory. It must not block.
+	// Replaced is called with the old versions when a new origin response shows that objects were overwritten or
+	// deleted. The cache can detect this only while the previous response is in memory. Replaced must not block.
 	Replaced func(b objstore.Bucket, old []objstore.Info)
 
-	// Pinned returns the manifests of a bucket's pinned datasets. They must
-	// have been listed with the node's identity, which alone may see them.
+	// Pinned returns the manifests of a bucket's pinned datasets. The manifests must have been listed with the node's
+	// identity. They are used only to answer requests with that identity.
 	Pinned func(context.Context, objstore.Bucket) []*manifest.Reader
-	// State persists the responses of the node's identity, up to StateBytes.
+	// State, if not nil, keeps up to StateBytes of responses across restarts. Only responses to the node's own identity
+	// are saved.
 	State      StateStore
 	StateBytes int64
 
@@ -234,8 +236,9 @@ func (c *Cache) wait(
 	}
 }
 
-// Invalidate prevents further use of the responses, cached or in flight, that concern keys under
-// prefix, in every bucket with the [objstore.Bucket.SameName]. It returns the number of cached responses affected.
+// Invalidate discards all responses about keys under prefix, including responses that are still in flight. It applies
+// to every bucket that matches bucket according to [objstore.Bucket.SameName]. It returns the number of cached
+// responses that it discarded.
 func (c *Cache) Invalidate(bucket objstore.Bucket, prefix string) int {
 	now := time.Now()
 	c.mu.Lock()

@@ -86,9 +86,9 @@ func (c *Cache) awaitLongOutage(ctx context.Context, origin objstore.OriginState
 	return false
 }
 
-// provesNothing reports whether resp, having expired, only says that a name was absent. The name may
-// have been created since, so the answer is unknown. A commit never changes. The caller of a probe
-// combines it with a HEAD, and must itself reject an expired absence.
+// provesNothing reports whether an expired response says only that a name was absent. Such a response is useless,
+// because the name may have been created since. There are two exceptions. A commit never changes, so its responses stay
+// valid. A probe is combined with a HEAD by its caller, which must reject an expired absence itself.
 func (resp *response) provesNothing() bool {
 	r := resp.request
 	switch {

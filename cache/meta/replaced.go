@@ -20,8 +20,8 @@ func (c *Cache) compare(a *response) {
 	}
 }
 
-// replaced returns the versions in old that now shows to be overwritten or deleted. It omits keys
-// that may have moved to another page.
+// replaced compares the responses old and now, and returns the versions that were overwritten or deleted in between. It
+// omits keys that may have moved to another page.
 func replaced(old, now *response) (stale []objstore.Info) {
 	if !old.request.list {
 		if !old.missing && (now.missing || !sameVersion(old.info, now.info)) {

@@ -28,13 +28,14 @@ type staleVersions struct {
 	at map[version]time.Time // when each was found stale
 }
 
-// MarkStale reports that the origin no longer has a version. Earlier responses that contain it are
-// fetched again on their next use, at most once a minute.
+// MarkStale tells the cache that the origin no longer has an object version. Cached responses that contain the version
+// are fetched again on their next use. Further calls for the same version are ignored for a minute.
 func (c *Cache) MarkStale(b objstore.Bucket, key, etag string) {
 	c.stale.mark(version{b, key, etag}, time.Now())
 }
 
-// DropHead drops the response to one identity's HEAD request for a key, so that not even an outage uses it.
+// DropHead discards the cached HEAD response for the given identity and key. The response is then not served even
+// during an outage.
 func (c *Cache) DropHead(b objstore.Bucket, identity chunk.Identity, key string) {
 	c.store.drop(request{bucket: b, identity: identity, name: key})
 }
@@ -51,8 +52,8 @@ func (g *staleVersions) mark(v version, now time.Time) {
 	g.at[v] = now
 }
 
-// since returns the latest time after a response was fetched at which one of its versions was
-// marked stale, or the zero time.
+// since returns when a version in resp was last marked stale. It returns the zero time if no version was marked after
+// resp was fetched.
 func (g *staleVersions) since(resp *response) (last time.Time) {
 	if resp == nil || resp.denied != nil || resp.missing {
 		return last

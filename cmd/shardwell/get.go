@@ -299,7 +299,7 @@ func (g *getter) copyTree(ctx context.Context, uri string) error {
 	return g.work.Wait()
 }
 
-// under schedules a recursive copy of prefix.
+// under schedules a recursive copy of the directory prefix, which is relative to uri.
 func (g *getter) under(ctx context.Context, uri, prefix string) error {
 	entries, err := g.readDir(ctx, uri, prefix)
 	for _, e := range entries {

@@ -28,8 +28,8 @@ const (
 )
 
 const (
-	// defaultRetry is how long an fstab entry waits for the network or the service. With a last
-	// attempt, it stays within the 90 s that systemd allows a mount unit.
+	// defaultRetry is how long an fstab entry waits for the network or the service. It leaves time for a final attempt
+	// within the 90 s that systemd allows a mount unit.
 	defaultRetry  = 75 * time.Second
 	retryInterval = 2 * time.Second
 )

@@ -12,13 +12,12 @@ import (
 	"github.com/shardwell/shardwell/internal/objects"
 )
 
-// A describedNode is a node in this process or in another that reports its settings.
+// A describedNode is a node that can report its settings. It may run in this process or in another.
 type describedNode interface {
 	Settings(ctx context.Context) (auth.Settings, error)
 }
 
-// newRequest returns what to send so that node reads uri with the settings in cfg. It fails if the
-// node cannot do that.
+// newRequest builds a request that makes node read uri with the settings in cfg. It fails if node cannot use them.
 func newRequest(ctx context.Context, node describedNode, cfg config.Resolved, uri string) (auth.Request, error) {
 	u, err := config.ParseURI(uri)
 	if err != nil {

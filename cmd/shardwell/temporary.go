@@ -45,8 +45,8 @@ func dialOrStart(ctx context.Context, s streams, cfg config.Resolved, uri string
 	}
 }
 
-// dialRunning is like [control.Dial], but it waits for the node's first answer. Until then, a temporary
-// node does not know of the client and may stop.
+// dialRunning connects to the node and waits for its first answer. Until it has answered, a temporary node does not
+// know about the client and may stop.
 func dialRunning(ctx context.Context, socket string) (*control.Client, error) {
 	client, err := control.Dial(ctx, socket)
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
-// isLocalDir reports whether an argument of the warm command is a directory rather than a URI.
-// It fails like whileResponsive.
+// isLocalDir reports whether an argument of the warm command is a directory rather than a URI. It fails if ctx ends or
+// the mount that contains arg stops responding.
 func isLocalDir(ctx context.Context, arg string) (bool, error) {
 	if strings.Contains(arg, "://") {
 		return false, nil

@@ -25,7 +25,8 @@ import (
 	"github.com/shardwell/shardwell/internal/tenant"
 )
 
-// MaxVerifyInterval keeps the nodes from discarding the state of a Dataset between two requests.
+// MaxVerifyInterval is the upper limit of [Config.VerifyInterval]. It is short enough that the nodes do not discard a
+// Dataset's state between two requests.
 const MaxVerifyInterval = 30 * time.Minute
 
 // Config holds the administrator's settings for Datasets.
@@ -36,12 +37,11 @@ type Config struct {
 	LabelNodes     bool          // requires permission to patch Nodes
 }
 
-// Limits maps a namespace, or "*" for all others, to the bytes that all copies of its Datasets may
-// occupy. A non-nil Limits is a flag value.
+// Limits maps a namespace to the cache space, in bytes, that its Datasets may occupy, counting every copy. The key "*"
+// applies to namespaces without an entry. A non-nil Limits can be used as a command-line flag value.
 type Limits map[string]int64
 
-// Set adds a limit of the form NAMESPACE=QUANTITY. Any other form is an error that leaves l
-// unchanged.
+// Set adds a limit of the form NAMESPACE=QUANTITY. For any other form, it returns an error and leaves l unchanged.
 func (l Limits) Set(text string) error {
 	namespace, size, _ := strings.Cut(text, "=")
 	quantity, err := resource.ParseQuantity(size)

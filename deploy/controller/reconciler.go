@@ -128,7 +128,7 @@ func (r *reconciler) findOrphans(ctx context.Context, enqueue func(reconcile.Req
 	}
 }
 
-// Reconcile passes a Dataset to the nodes and records their status.
+// Reconcile sends a Dataset to the nodes and copies the status that they report into the resource.
 func (r *reconciler) Reconcile(ctx context.Context, req reconcile.Request) (reconcile.Result, error) {
 	var stored v1alpha1.Dataset
 	if err := r.api.Get(ctx, req.NamespacedName, &stored); apierrors.IsNotFound(err) {

@@ -15,13 +15,13 @@ import (
 	"github.com/shardwell/shardwell/internal/tenant"
 )
 
-// ErrPodIdentity reports that a volume uses a Pod's service account, whose token only the node
-// driver receives.
+// ErrPodIdentity reports that a volume authenticates with its Pod's service account. Controllers cannot access such a
+// volume, because only the node driver receives the token.
 var ErrPodIdentity = invalidf("%s %q provides credentials only to a Pod's mount: use a Secret",
 	attrAuth, tenant.SourcePod)
 
-// Admit applies the checks of NodePublishVolume to a volume in namespace that has the given
-// attributes and Secret data. It performs no I/O. [ToStatus] gives the gRPC code of its errors.
+// Admit checks a volume as NodePublishVolume would, and returns the Access with which a node can open it. The volume is
+// given by its namespace, attributes and Secret data. Admit performs no I/O. [ToStatus] gives its errors' gRPC codes.
 func Admit(p tenant.Policy, namespace string, attributes, secrets map[string]string) (kubernetes.Access, error) {
 	if !tenant.IsNamespace(namespace) {
 		return kubernetes.Access{}, invalidf("invalid namespace %q", namespace)
@@ -53,8 +53,8 @@ func Admit(p tenant.Policy, namespace string, attributes, secrets map[string]str
 	}, nil
 }
 
-// AdmitToken is like [Admit] with the token of a service account in place of a Secret. The
-// token must be issued for [tenant.Policy.Audience]. [ToStatus] gives the gRPC code of its errors.
+// AdmitToken checks a volume like [Admit], but takes a service account token instead of a Secret. The token must be
+// issued for [tenant.Policy.Audience]. [ToStatus] gives its errors' gRPC codes.
 func AdmitToken(
 	p tenant.Policy, namespace string, attributes map[string]string, account, token string,
 ) (kubernetes.Access, error) {

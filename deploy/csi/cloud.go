@@ -17,8 +17,8 @@ import (
 // variables in [azure.ReadSettings].
 const secretGoogleKey = "key.json"
 
-// fromCloudSecret is like fromSecret for a gs:// or az:// volume. An Azure account selects an endpoint, to
-// which the policy applies as to any other.
+// fromCloudSecret returns the key in the Secret of a gs:// or az:// volume, and adds the Secret's endpoint and CA file
+// to options. An Azure account name implies an endpoint, which the policy checks like any other.
 func fromCloudSecret(p tenant.Policy, scheme string, options, secrets map[string]string) (access, error) {
 	if err := checkSecret(secrets); err != nil {
 		return access{}, err

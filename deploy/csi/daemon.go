@@ -28,8 +28,8 @@ const (
 	probeTimeout   = 3 * time.Second
 )
 
-// Socket implements [Daemon] over the control socket at the given path. It connects for each call,
-// so it follows daemon restarts without delay.
+// Socket is the path of the daemon's control socket, and implements [Daemon]. It opens a new connection for each call,
+// so it reaches a restarted daemon without delay.
 type Socket string
 
 // Mount creates a mount, or updates the credentials of an existing one. The error matches

@@ -21,8 +21,8 @@ type Datasets interface {
 	Dataset(ctx context.Context, namespace, name string) (*v1alpha1.Dataset, error)
 }
 
-// resolvePublish is like parsePublish, but first replaces the attribute dataset with the attributes
-// of that Dataset. A Dataset therefore grants no access that the volume could not request itself.
+// resolvePublish validates and authorizes a request with parsePublish. It first replaces the "dataset" attribute with
+// the attributes of that Dataset, so a Dataset grants no access that the volume could not request itself.
 func (d *Driver) resolvePublish(
 	ctx context.Context, req *csi.NodePublishVolumeRequest, target string,
 ) (volumeSpec, error) {

@@ -33,7 +33,7 @@ import (
 // DriverName is the name of the CSIDriver object.
 const DriverName = "csi.shardwell.io"
 
-// VolumeIDPrefix starts the IDs of dynamically provisioned volumes.
+// VolumeIDPrefix is the prefix of the ID of every dynamically provisioned volume.
 const VolumeIDPrefix = "shardwell-volume-"
 
 // Driver defaults and limits.
@@ -60,10 +60,10 @@ type Config struct {
 	MaxNamespaceVolumes int // per node and namespace; 0 means DefaultMaxNamespaceVolumes
 	Policy              tenant.Policy
 
-	// LoadPolicy is called periodically. Its result replaces Policy for new volumes, which are refused
-	// while it fails. It may be nil.
+	// LoadPolicy, if not nil, is called periodically, and its result replaces Policy. While LoadPolicy fails, the
+	// driver refuses new volumes.
 	LoadPolicy func() (tenant.Policy, error)
-	// Labels returns the labels of the Node by which a StorageClass may select it. It may be nil.
+	// Labels, if not nil, returns the Node labels that a StorageClass may use in allowedTopologies.
 	Labels func(context.Context) (map[string]string, error)
 	// Warn creates an event for a Pod whose volume is not healthy. It may be nil.
 	Warn func(context.Context, kube.PodWarning) error
@@ -118,9 +118,8 @@ func New(cfg Config) (*Driver, error) {
 	return &Driver{cfg: cfg, log: cfg.Logger, socket: socket, host: host}, nil
 }
 
-// Run restores the recorded volumes and serves until ctx ends, and then returns nil. Published
-// volumes stay mounted. It fails if it cannot lock its directory, load the records, listen or keep
-// serving.
+// Run restores the volumes that are recorded on disk and serves until ctx ends. It then returns nil and leaves the
+// published volumes mounted. Run fails if it cannot lock its directory, load the records, listen or keep serving.
 func (d *Driver) Run(ctx context.Context) error {
 	dir := filepath.Join(d.host.root, "plugins", DriverName)
 	unlock, err := lockDir(ctx, dir)

@@ -96,8 +96,8 @@ func ToStatus(err error) error {
 	return status.Error(codes.Internal, err.Error())
 }
 
-// transient is like ToStatus but returns only codes that the kubelet retries. A final code for a
-// published volume would make the kubelet treat a working mount as gone.
+// transient converts err to a gRPC status with a code that the kubelet retries. For a published volume, any other code
+// would make the kubelet treat a working mount as gone.
 func transient(err error) error {
 	err = ToStatus(err)
 	switch status.Code(err) {

@@ -8,7 +8,7 @@ import (
 	"net/http"
 )
 
-// Probes returns the handler of the kubelet's probes. Neither depends on the daemon, which has its own.
+// Probes returns the HTTP handler for the kubelet's probes. They do not check the daemon, which has its own probes.
 //
 //	GET /healthz   liveness: the driver's sockets exist and accept connections
 //	GET /readyz    readiness: in addition, the kubelet has accepted the driver's registration

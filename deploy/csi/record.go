@@ -218,7 +218,7 @@ func (v *volumes) tops() (map[string]fuse.MountEntry, error) {
 	return tops, err
 }
 
-// stale returns the published volumes of s whose targets no longer show the daemon's mount, under.
+// stale returns the published volumes of s whose targets no longer show the daemon's mount. under is that mount.
 func (v *volumes) stale(s *sharedMount, tops map[string]fuse.MountEntry, under fuse.MountEntry) (stale []published) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -69,7 +69,7 @@ func (r *registrar) GetInfo(context.Context, *registerapi.InfoRequest) (*registe
 	}, nil
 }
 
-// NotifyRegistrationStatus records the result.
+// NotifyRegistrationStatus records whether the kubelet accepted the registration, and schedules a retry if it did not.
 func (r *registrar) NotifyRegistrationStatus(
 	_ context.Context, s *registerapi.RegistrationStatus,
 ) (*registerapi.RegistrationStatusResponse, error) {

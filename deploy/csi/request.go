@@ -115,8 +115,8 @@ func checkVolumeID(id string) error {
 	return nil
 }
 
-// CheckCapability requires a file system volume. It accepts every access mode, because the kubelet
-// always requests inline volumes as writable. Errors have the code InvalidArgument.
+// CheckCapability returns an InvalidArgument error unless c describes a supported file system volume. It accepts every
+// access mode, because the kubelet always requests inline volumes as writable.
 func CheckCapability(c *csi.VolumeCapability) error {
 	switch {
 	case c == nil:

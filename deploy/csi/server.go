@@ -15,8 +15,8 @@ import (
 	"github.com/shardwell/shardwell/internal/api/control"
 )
 
-// Topology returns the topology segment that contains all nodes that run the driver. Each of them can
-// mount every volume, unless its StorageClass has allowedTopologies.
+// Topology returns the topology segment shared by all nodes that run the driver. Any of these nodes can mount any
+// volume, unless the volume's StorageClass has allowedTopologies.
 func Topology() *csi.Topology {
 	return &csi.Topology{Segments: map[string]string{"topology." + DriverName + "/cache": "true"}}
 }
@@ -27,8 +27,8 @@ type Controller interface {
 	csi.GroupControllerServer
 }
 
-// ServeController serves c and the Identity service on a socket, given as unix:///PATH, until ctx
-// is done. It converts the errors of c with [ToStatus].
+// ServeController serves c and the CSI Identity service on endpoint until ctx is done. endpoint has the form
+// unix:///PATH. Errors from c are converted with [ToStatus].
 func ServeController(ctx context.Context, endpoint, version string, c Controller, log *slog.Logger) error {
 	socket, err := socketPath(endpoint)
 	if err != nil {
@@ -44,7 +44,7 @@ func ServeController(ctx context.Context, endpoint, version string, c Controller
 	return control.Serve(ctx, g, l, stopTimeout)
 }
 
-// rejectSecrets reports a class that names a Secret for a controller call, which would be ignored.
+// rejectSecrets refuses a controller call that carries a Secret, because the controller would otherwise ignore it.
 func rejectSecrets(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	if r, ok := req.(interface{ GetSecrets() map[string]string }); ok && len(r.GetSecrets()) > 0 {
 		return nil, invalidf("all operations use the volume's node-publish Secret: remove other Secrets from the class")

@@ -17,7 +17,7 @@ type nodeService struct {
 }
 
 // NodeGetInfo returns the node's ID, volume limit and topology. It reads the Node's labels on every call, because the
-// kubelet refuses a topology that differs from them. After an error, the driver registers again.
+// kubelet refuses a topology that differs from those labels. If the call fails, the driver registers again.
 func (s *nodeService) NodeGetInfo(ctx context.Context, _ *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
 	cfg := &s.driver.cfg
 	topology := Topology()
@@ -132,7 +132,7 @@ func (s *nodeService) NodeGetVolumeStats(
 	}, nil
 }
 
-// NodeGetVolumeHealth reports a waiting close, a dead mount or an unreachable daemon.
+// NodeGetVolumeHealth reports a close that is blocked by a failing upload, a dead mount or an unreachable daemon.
 func (s *nodeService) NodeGetVolumeHealth(
 	ctx context.Context, req *csi.NodeGetVolumeHealthRequest,
 ) (*csi.NodeGetVolumeHealthResponse, error) {

@@ -19,7 +19,7 @@ type PodWarning struct {
 	Reason, Message     string
 }
 
-// Warn creates an event. It wraps the API server's error.
+// Warn creates a Warning event for the Pod that w names. Errors from the API server are wrapped.
 func (c *Client) Warn(ctx context.Context, w PodWarning) error {
 	now := time.Now().UTC().Format(time.RFC3339)
 	event := &unstructured.Unstructured{Object: map[string]any{

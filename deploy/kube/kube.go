@@ -81,8 +81,7 @@ func (c *Client) Dataset(ctx context.Context, namespace, name string) (*v1alpha1
 	return ds, runtime.DefaultUnstructuredConverter.FromUnstructured(obj.Object, ds)
 }
 
-// Labels returns the labels of the named node. It wraps the API server's error, also for a missing
-// node.
+// Labels returns the labels of the named node. Errors from the API server, including NotFound, are wrapped.
 func (c *Client) Labels(ctx context.Context, name string) (map[string]string, error) {
 	node, err := c.api.Resource(nodes).Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
@@ -91,8 +90,8 @@ func (c *Client) Labels(ctx context.Context, name string) (map[string]string, er
 	return node.GetLabels(), nil
 }
 
-// Registered reports whether a CSI driver is registered with the named node's kubelet. A missing
-// CSINode means false; other errors of the API server are wrapped.
+// Registered reports whether a CSI driver is registered with the named node's kubelet. It returns false if the CSINode
+// object does not exist. Other errors from the API server are wrapped.
 func (c *Client) Registered(ctx context.Context, name, driver string) (bool, error) {
 	node, err := c.api.Resource(csiNodes).Get(ctx, name, metav1.GetOptions{})
 	if apierrors.IsNotFound(err) {

@@ -33,10 +33,9 @@ var removalTaints = []string{
 	"karpenter.sh/disruption", // before
 }
 
-// FollowRemoval watches the named Node, and calls setLeaving with true if the Node is being removed and
-// false otherwise. It calls it for the initial state and for each change, and repeats the call every 5 s
-// while the state is true or the call fails. API errors are logged and retried. FollowRemoval runs until ctx
-// is done and returns its cause.
+// FollowRemoval watches the named Node and tells setLeaving whether the Node is being removed. It reports the initial
+// state and each change. It repeats the call every 5 s during a removal, and also after setLeaving fails. API errors
+// are logged and retried. FollowRemoval runs until ctx is done and then returns the context's cause.
 func FollowRemoval(
 	ctx context.Context, c *Client, name string, setLeaving func(context.Context, bool) error, log *slog.Logger,
 ) error {

@@ -18,9 +18,9 @@ const (
 	maxBackoff = time.Minute
 )
 
-// Untaint removes [StartupTaint] from the named node once ready returns nil and the driver is
-// registered. It retries until ctx is done and then returns the cause. After a permanent API error,
-// it logs a warning and returns nil, because the driver can still serve volumes.
+// Untaint removes [StartupTaint] from the named node once ready returns nil and the driver is registered. It retries
+// until it succeeds, or returns the context's cause if ctx is done first. After a permanent API error, it logs a
+// warning and returns nil, because the driver can still serve volumes.
 func Untaint(
 	ctx context.Context, c *Client, name, driver string, ready func(context.Context) error, log *slog.Logger,
 ) error {

@@ -26,10 +26,10 @@ type Topology struct {
 	RackLabel string // may be AutoLabel
 }
 
-// AutoLabel selects the first well-known rack label that the node has.
+// AutoLabel is the value of [Topology.RackLabel] that selects the first well-known rack label that the node has.
 const AutoLabel = "auto"
 
-// rackLabels name the switch closest to a node. Labels that an administrator installs precede a cloud's.
+// rackLabels lists the labels that name a node's nearest switch. An administrator's labels precede cloud providers'.
 var rackLabels = []string{
 	"topology.kubernetes.io/rack",           // a convention
 	"fabric.topograph.run/tier-0",           // NVIDIA Topograph 1.0
@@ -54,10 +54,10 @@ func (t Topology) rackLabel(labels map[string]string) string {
 // maxLabelBytes is the maximum length of a zone or rack.
 const maxLabelBytes = 63
 
-// WriteConfig copies the configuration file in (at most 1 MiB) to out and appends the zone and rack
-// from the named node's labels. It retries transient API errors for up to wait. If the labels are
-// unavailable, it logs a warning and writes [config.LastZone], so that the daemon can still start. It fails if a
-// file cannot be read or written, a label is too long, or ctx is done.
+// WriteConfig copies the configuration file at path in (at most 1 MiB) to path out, and appends the zone and rack from
+// the named node's labels. It retries transient API errors until wait has elapsed. If the labels are unavailable, it
+// logs a warning and writes [config.LastZone] as the zone, so that the daemon can still start. It fails if a file
+// cannot be read or written, a label is too long, or ctx is done.
 func (t Topology) WriteConfig(
 	ctx context.Context, c *Client, name, in, out string, wait time.Duration, log *slog.Logger,
 ) error {

@@ -40,8 +40,9 @@ func (s *Store) ShouldShrink() bool {
 	return s.Records() > 0 && needsMemory || s.disk.Used() > minGarbageBytes && s.disk.ShouldShrink()
 }
 
-// NeedRoom makes [Store.ShouldShrink] report a shortage until done is called. A request that was refused memory calls
-// it before retrying. The budget may show no shortage then, because the request has released its working memory.
+// NeedRoom makes [Store.ShouldShrink] report a shortage until done is called. Call it before retrying a request that
+// was refused memory. The budget alone may show no shortage, because the failed request has released its working
+// memory.
 func (s *Store) NeedRoom() (done func()) {
 	s.waiters.Add(1)
 	return func() { s.waiters.Add(-1) }

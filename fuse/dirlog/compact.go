@@ -15,13 +15,13 @@ import (
 // minGarbageBytes is the least that is worth a compaction.
 const minGarbageBytes = 4 * extentBytes
 
-// Compact frees the space of dropped records once they take up half of the log, or an eighth if the tenant is short of
-// space. It blocks writers but not readers.
+// Compact frees the space of dropped records if they take up at least half of the log. If the tenant is short of space,
+// an eighth is enough. Compact blocks writers but not readers.
 //
 // It appends a copy of the remaining records, commits the copy by storing its position in the identity record, and
 // punches a hole over the old segments. A crash leaves either the old or the new log intact. The tenant may have no
-// space left, so the copy is charged to the node until it is committed. The error matches [budget.ErrExhausted] if the
-// node cannot spare that space and still leave as much free for other tenants.
+// space left, so the copy is charged to the node until it is committed. The node must have room for the copy, and the
+// same amount again for other tenants. Otherwise the error matches [budget.ErrExhausted].
 func (s *Store) Compact(ctx context.Context) error {
 	divisor := int64(2)
 	if s.ShouldShrink() {

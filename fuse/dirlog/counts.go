@@ -9,14 +9,14 @@ type Counts struct {
 	Bytes int64 // sum of file sizes
 }
 
-// Counts returns totals over the entries of d itself.
+// Counts returns totals over the entries directly in d. It does not descend into subdirectories.
 func (d *Dir) Counts() Counts {
 	d.store.mu.RLock()
 	defer d.store.mu.RUnlock()
 	return d.counts
 }
 
-// TreeFiles returns the number of known files in and below d. It takes time in proportion to the directories.
+// TreeFiles returns the number of known files in and below d. Its cost is linear in the number of directories.
 func (d *Dir) TreeFiles() (files int64) {
 	d.store.mu.RLock()
 	defer d.store.mu.RUnlock()

@@ -20,7 +20,7 @@ type Dir struct {
 	ID     uint64 // node ID of the directory
 	Prefix string // key prefix; empty or ending in "/"
 
-	// Listing is for the caller's state, which then lives as long as the Dir.
+	// Listing holds any state that the caller wants to attach to the Dir. This package does not use it.
 	Listing atomic.Value
 
 	store *Store
@@ -85,7 +85,7 @@ func (d *Dir) Generation() Generation {
 	return d.generation
 }
 
-// TimeResolution is the length of a tick, the unit of verification times. They are rounded down.
+// TimeResolution is the precision of verification times, which are rounded down to a whole number of these ticks.
 const TimeResolution = time.Second / 16
 
 // A View describes a record.
@@ -93,7 +93,7 @@ type View struct {
 	Name    []byte
 	Kind    tree.Kind
 	Deleted bool // the name was deleted
-	Dropped bool // reclaimed by a Sweep; implies Deleted and Replaces, and no other fields
+	Dropped bool // reclaimed by a Sweep; Deleted and Replaces are then set, and the other fields are zero
 	Size    int64
 	ModTime int64 // nanoseconds since 1970, 0 = unknown
 	ETag    string
@@ -121,7 +121,8 @@ func (d *Dir) Records() int {
 	return len(d.offsets)
 }
 
-// Seek returns the first index from the given one on that has not been dropped, or else at least Len.
+// Seek returns the first index at or after index whose record has not been dropped. If there is no such record, the
+// result is at least [Dir.Len].
 func (d *Dir) Seek(index uint32) uint32 {
 	d.store.mu.RLock()
 	defer d.store.mu.RUnlock()
@@ -132,7 +133,8 @@ func (d *Dir) Seek(index uint32) uint32 {
 	return d.indexOf(row)
 }
 
-// Indexes calls yield in order for the records that exist at the start, until it returns false.
+// Indexes calls yield with the index of each record, in order, until yield returns false. It omits records that are
+// added during the iteration.
 func (d *Dir) Indexes(yield func(uint32) bool) {
 	end := d.Len()
 	i := d.Seek(0)
@@ -224,10 +226,10 @@ func (d *Dir) newest(row int) int {
 	return int(d.table[slot] - 1)
 }
 
-// Put records that e existed at the given time. It returns the newest record of the name and
-// whether it appended one. Put ignores a response older than the current record, unless it only
-// supplies a missing ETag. It treats one from an earlier generation as unverified. It returns [ErrNoMemory]
-// if the budget is used up, and an error that matches [objstore.ErrChanged] if d was reclaimed.
+// Put records that e existed at the given time. It returns the index of the name's newest record, and whether it
+// appended that record. Put ignores e if the current record was verified later, unless e only supplies a missing ETag.
+// If q is not the current generation, e is treated as unverified. Put returns [ErrNoMemory] if the budget is used up,
+// and an error that matches [objstore.ErrChanged] if d was reclaimed.
 func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, changed bool, err error) {
 	d.store.lock()
 	defer d.store.unlock()

@@ -33,7 +33,8 @@ func (s *Store) RoundUp(t time.Time) time.Time {
 	return s.firstTick.Add((t.Sub(s.firstTick) + TimeResolution - 1).Truncate(TimeResolution))
 }
 
-// NoteChange tells the next process that a record describes a change that had happened by the given time.
+// NoteChange records that a change in the log had happened at the origin no later than by. The latest such time is
+// saved in the log, where the next process can read it with [Store.LastChange].
 func (s *Store) NoteChange(by time.Time) {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
@@ -47,7 +48,7 @@ func (s *Store) NoteChange(by time.Time) {
 	}
 }
 
-// LastChange returns a time, no later than now, by which all changes from [Store.NoteChange] had happened.
+// LastChange returns an upper bound on the times that were passed to [Store.NoteChange], but never a time after now.
 func (s *Store) LastChange(now time.Time) time.Time {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
@@ -88,8 +89,9 @@ func (d *Dir) Verified(index uint32) time.Time {
 	return d.store.firstTick.Add(time.Duration(d.verified[row]-1) * TimeResolution)
 }
 
-// VerifiedNoEarlierThan is like Verified, but returns the log's creation time for a record that a previous process
-// verified at an unknown time. Use it to bound the age of a record, not to decide whether the record is fresh.
+// VerifiedNoEarlierThan returns a lower bound on the time at which a record was verified. It differs from Verified only
+// if a previous process verified the record at an unknown time: it then returns the log's creation time. Use it to
+// bound the age of a record, not to decide whether the record is fresh.
 func (d *Dir) VerifiedNoEarlierThan(index uint32) time.Time {
 	at := d.Verified(index)
 	if d.store.ticks(at) == sinceCreation {
@@ -113,7 +115,7 @@ func (d *Dir) Invalidate(prefix string) error {
 	return err
 }
 
-// Expire marks one record as unverified, and reports whether it was verified. It writes nothing to the log.
+// Expire marks one record as unverified, and reports whether that changed the record. It writes nothing to the log.
 func (d *Dir) Expire(index uint32) bool {
 	d.store.lock()
 	defer d.store.unlock()

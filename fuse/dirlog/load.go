@@ -239,8 +239,8 @@ func (l *loader) applyEntry(d *Dir, r record) {
 	d.index(s.end, r.name, slot, known, verified)
 }
 
-// Readable checks that the first record of f has the current format version and the given identity.
-// The error matches [ErrMismatch] if it does not, unless the record is truncated or unreadable.
+// Readable checks that the first record of f has the current format version and the given identity. If either differs,
+// the error matches [ErrMismatch]. A truncated or unreadable record causes a different error.
 func Readable(f *os.File, identity string) error {
 	if _, err := readIdentity(f, 0, identity); err != nil {
 		return fmt.Errorf("directory log %s: %w", f.Name(), err)

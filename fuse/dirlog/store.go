@@ -1,14 +1,14 @@
 // Package dirlog stores the directory entries of a mount in a memory-mapped log.
 //
-// A node ID consists of a directory's serial and the index of a record in it. It stays valid, also
-// across restarts of the server, until a [Sweep] finds that the kernel no longer holds it. Lookups
-// by name take constant time, and each name needs about 16 bytes of heap.
+// A node ID consists of a directory's serial number and the index of a record in that directory. The ID stays valid,
+// even across restarts of the server, until a [Sweep] finds that the kernel no longer holds it. Lookups by name take
+// constant time, and each name needs about 16 bytes of heap.
 //
-// All directories share one file, names.log. A change or deletion appends a record; only times and
-// the mark of a dropped record are updated in place. [Store.Compact] frees the space of dropped
-// records. If the disk is full or unresponsive, the log continues in a [Spill]. If it fails, the
-// whole log moves there ([Store.Evacuate]), or else starts again there ([Replace]). An unreadable page
-// raises a memory fault, so callers should use debug.SetPanicOnFault.
+// All directories share one file, names.log. A change or deletion appends a record. Only timestamps and the flag that
+// marks a dropped record are updated in place. [Store.Compact] frees the space of dropped records. If the disk is full
+// or unresponsive, the log continues in memory, in a [Spill]. If the disk fails, [Store.Evacuate] moves the whole log
+// to the spill. If that fails too, [Replace] starts an empty log there. An unreadable page raises a memory fault, so
+// callers should use debug.SetPanicOnFault.
 package dirlog
 
 import (
@@ -97,11 +97,11 @@ func (s *Store) unlock() {
 type Spill struct {
 	File   *os.File // memory-backed; not closed by the Store
 	Offset int64    // page-aligned start of the spill, initially the file size
-	// Move, if set, atomically records that the whole log is in File from offset on. The next process
-	// must use that as Offset, and ignore names.log.
+	// Move, if set, atomically records that the whole log is now in File, starting at offset. The next process must use
+	// that value as Offset, and ignore names.log.
 	Move func(offset int64)
-	// GuardIO, if set, runs a disk operation with a timeout. After a timeout it returns an error
-	// and calls late once call has finished.
+	// GuardIO, if set, runs call, a disk operation, with a timeout. If the timeout expires, GuardIO returns an error
+	// without waiting, and calls late when call eventually returns.
 	GuardIO func(op string, call func() error, late func()) error
 	// Accounts, if set, is charged for the log, on disk and in memory, and for its index.
 	Accounts *budget.Group
@@ -115,10 +115,9 @@ func (s *Spill) guard(op string, call func() error, late func()) error {
 	return s.GuardIO(op, call, late)
 }
 
-// Create replaces any log in dir with an empty one. identity names the mount and rootPrefix is the
-// key prefix of its root. onLost is called if the log falls back to memory. A disk failure causes
-// that fallback and no error. Create returns [ErrNoMemory] if the budget has no room for the first
-// records.
+// Create replaces any log in dir with an empty one. identity names the mount, and rootPrefix is the key prefix of the
+// mount's root. A disk failure is not an error: the log falls back to memory, and onLost is called. Create returns
+// [ErrNoMemory] if the budget has no room for the first records.
 func Create(dir, identity, rootPrefix string, now time.Time, spill Spill, onLost func(error)) (*Store, error) {
 	path := filepath.Join(dir, "names.log")
 	made := new(*os.File)
@@ -175,10 +174,10 @@ func (s *Store) fallBack(err error) {
 	s.onLost(fmt.Errorf("directory log %s: %w", s.path, err))
 }
 
-// OpenFile loads a log that has no other writer and takes ownership of f, which is nil if the whole
-// log is in spill. Entries count as verified at their directory's last complete listing, or else
-// as expired. The error matches [ErrMismatch] for the log of another mount or version. After an
-// error, f is closed.
+// OpenFile loads an existing log, which must have no other writer. It takes ownership of f, and closes it after an
+// error. f is nil if the whole log is in spill. Each entry is treated as verified at the time of its directory's last
+// complete listing, or as expired if there was none. The error matches [ErrMismatch] if the log belongs to another
+// mount or format version.
 func OpenFile(f *os.File, identity string, now time.Time, spill Spill, onLost func(error)) (*Store, error) {
 	path := "in memory"
 	if f != nil {

@@ -50,10 +50,10 @@ func (w *Sweep) isUsed(id uint64) bool {
 	return w.used[id]
 }
 
-// DropDirs discards the content of the directories that the kernel does not hold: all of them, or
-// only the deleted ones. Their own records remain. The kernel holds the ancestors of every node that
-// it holds, so whole subtrees can go. It stops when ctx is done or the log cannot be written, and
-// returns that error. Earlier drops remain.
+// DropDirs discards the contents of directories that the kernel does not hold. Unless all is set, it considers only
+// deleted directories. Each directory keeps its record in its parent. Whole subtrees can be dropped, because the kernel
+// holds a node only if it also holds the node's ancestors. DropDirs stops with an error if ctx is done or the log
+// cannot be written. It does not undo the drops that it has already made.
 func (w *Sweep) DropDirs(ctx context.Context, all bool) error {
 	for queue := []*Dir{w.s.Root()}; len(queue) > 0 && ctx.Err() == nil; queue = queue[1:] {
 		var unheld []*Dir
@@ -151,7 +151,7 @@ func (d *Dir) hasReplacements() bool {
 	return d.replaced
 }
 
-// DropObsolete drops the superseded records and deletions among the result of Unheld. Listings are
+// DropObsolete drops the superseded records and deletions in unheld, which is a result of [Sweep.Unheld]. Listings are
 // not affected. If the log cannot be written, it returns the error and drops nothing.
 func (w *Sweep) DropObsolete(d *Dir, unheld []uint32) error {
 	if len(unheld) == 0 {
@@ -162,10 +162,10 @@ func (w *Sweep) DropObsolete(d *Dir, unheld []uint32) error {
 	return d.dropRows(w.choose(d, unheld))
 }
 
-// Evict drops the records that Unheld returned, including those of existing names. The directory
-// then counts as never listed, and the positions of its entries change, so it must have no readers.
-// stamp becomes the result of [Dir.Evicted]. If the log cannot be written, it returns the error and
-// drops no record, but the directory may count as never listed.
+// Evict drops the records in unheld, a result of [Sweep.Unheld], even if their names still exist. Afterwards d is
+// treated as never listed, and [Dir.Evicted] returns stamp. The positions of entries change, so d must have no readers.
+// If the log cannot be written, Evict returns the error and drops no record, but d may already be marked as never
+// listed.
 func (w *Sweep) Evict(d *Dir, unheld []uint32, stamp int64) error {
 	s := w.s
 	s.lock()

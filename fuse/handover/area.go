@@ -127,9 +127,9 @@ func OpenArea(f *os.File) (*Area, error) {
 	return a, nil
 }
 
-// OpenAreaReadOnly is like [OpenArea] for an Area that another server may be using. Only Record,
-// Init, SpillMoved and Close may be called. It returns [ErrVersion] if the layout differs, and closes f after any
-// error.
+// OpenAreaReadOnly maps an Area for reading only, so another server may still be using it. Only Record, Init,
+// SpillMoved and Close may be called on the result. It takes ownership of f, and closes it after any error. It returns
+// [ErrVersion] if the layout differs.
 func OpenAreaReadOnly(f *os.File) (*Area, error) {
 	a := &Area{file: f}
 	if f == nil {
@@ -228,8 +228,8 @@ func recordAt(word uint32) (at, n int) {
 	return at, n
 }
 
-// Spill returns a file and the offset from which it can store directory entries when the disk is
-// full.
+// Spill returns the memfd and the offset of its unused tail, where the caller can store directory entries when the disk
+// is full.
 func (a *Area) Spill() (*os.File, int64) { return a.file, max(areaBytes, int64(a.load64(offSpill))) }
 
 // MoveSpill changes the offset that Spill returns, and records that no directory entries remain on the disk.

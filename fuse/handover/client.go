@@ -23,8 +23,8 @@ const (
 	connectRetryDelay = 20 * time.Millisecond
 )
 
-// A Client is a server's connection to the keeper. The keeper treats a disconnect as the server's
-// exit, so the server must close it last. It is safe for concurrent use.
+// A Client is a server's connection to the keeper. The keeper treats a disconnect as the server's exit, so the server
+// must close the Client last. A Client is safe for concurrent use.
 type Client struct {
 	packetConn
 	socket  string
@@ -218,8 +218,8 @@ func (c *Client) List() ([]Session, error) {
 	return c.sessions(ctx, message{op: opList}, false)
 }
 
-// Acquire waits for the current server to disconnect and returns the keeper's sessions. If replace is
-// set, the keeper asks that server to exit. After an error, the caller must close the Client.
+// Acquire waits for the current server to disconnect and returns the keeper's sessions. If replace is set, the keeper
+// asks the current server to exit. After an error, the caller must close the Client.
 func (c *Client) Acquire(ctx context.Context, replace bool) ([]Session, error) {
 	m := message{op: opAcquire}
 	if replace {
@@ -293,8 +293,8 @@ func (c *Client) Deposit(s Session) (id uint64, err error) {
 	return m.id, err
 }
 
-// Serving reports that the session is being served. Repeated calls act as a heartbeat. It fails if
-// the keeper refuses, disconnects or does not respond in time.
+// Serving tells the keeper that the session is being served. Repeated calls act as a heartbeat. It fails if the keeper
+// refuses, disconnects or does not respond in time.
 func (c *Client) Serving(id uint64) error {
 	m, err := c.call(message{op: opServing, id: id})
 	m.closeFiles()

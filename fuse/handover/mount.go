@@ -9,10 +9,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MountFUSE mounts a fuse.shardwell file system on dir and returns its non-blocking /dev/fuse
-// descriptor. Access to the mount blocks until the descriptor is served. Errors wrap the errno,
-// which is EPERM or EACCES without the privilege to mount.
-// It refuses a path with a symbolic link, which a user may have placed since the path was resolved.
+// MountFUSE mounts a fuse.shardwell file system on dir and returns its non-blocking /dev/fuse descriptor. Access to the
+// mount blocks until the descriptor is served. Errors wrap the errno, which is EPERM or EACCES if the process may not
+// mount. MountFUSE refuses a path that contains a symbolic link, because a user may have added the link after the path
+// was resolved.
 func MountFUSE(dir, source, options string, flags uintptr) (fd int, err error) {
 	point, err := OpenWithoutLinks(dir)
 	if err != nil {
@@ -22,7 +22,7 @@ func MountFUSE(dir, source, options string, flags uintptr) (fd int, err error) {
 	return MountFUSEAt(point, dir, source, options, flags)
 }
 
-// MountFUSEAt is like [MountFUSE] for the open directory point, which errors call dir.
+// MountFUSEAt is like [MountFUSE], but mounts on the directory descriptor point. dir is used only in error messages.
 func MountFUSEAt(point int, dir, source, options string, flags uintptr) (fd int, err error) {
 	fd, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -43,8 +43,8 @@ func MountFUSEAt(point int, dir, source, options string, flags uintptr) (fd int,
 	return fd, nil
 }
 
-// OpenWithoutLinks returns an O_PATH descriptor of dir, a clean absolute path. A symbolic link anywhere
-// in it yields ENOTDIR. Linux has a flag for this only since 5.6.
+// OpenWithoutLinks returns an O_PATH descriptor of dir, a clean absolute path. It returns ENOTDIR if any element is a
+// symbolic link. It opens one element at a time, because Linux has no flag for this before 5.6.
 func OpenWithoutLinks(dir string) (int, error) {
 	const flags = unix.O_PATH | unix.O_DIRECTORY | unix.O_NOFOLLOW | unix.O_CLOEXEC
 	fd, err := unix.Open("/", flags, 0)
@@ -59,7 +59,7 @@ func OpenWithoutLinks(dir string) (int, error) {
 	return fd, err
 }
 
-// DescriptorPath returns a path that leads to the file of fd, wherever that has been moved.
+// DescriptorPath returns a path in /proc that refers to the open file fd, even if the file has been moved.
 func DescriptorPath(fd int) string { return fmt.Sprint("/proc/thread-self/fd/", fd) }
 
 func fileOf(fd int, name string) *os.File { return os.NewFile(uintptr(fd), name) }

@@ -10,11 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Limits of [Requests]. They are part of LayoutVersion.
+// Limits of [Requests]. Changing them requires a new LayoutVersion.
 const (
-	MaxSlots        = 4096 + 96 // in use at a time
-	MaxRequestBytes = 16 << 10  // on a read-only mount
-	MaxWriteBytes   = 1 << 20   // what a request to a writable mount may have in addition
+	MaxSlots        = 4096 + 96 // slots in use at a time
+	MaxRequestBytes = 16 << 10  // largest request to a read-only mount
+	MaxWriteBytes   = 1 << 20   // additional bytes allowed in a request to a writable mount
 )
 
 // The small slots come first. They hold nearly all requests except WRITE, and stay in memory once used. The
@@ -50,14 +50,14 @@ type Slot struct {
 	locked bool
 }
 
-// A History is what servers have noted about an inherited request.
+// A History records the attempts to serve a request that was inherited from an earlier server.
 type History struct {
 	Attempts uint32
 	Penalty  uint32 // grows each time a server dies while running the request in isolation
 }
 
-// Requests maps the request slots. Every server of a mount must pass the same value. The result must be
-// closed before the Area.
+// Requests maps the request slots into memory. Every server of a mount must pass the same value for writable. The
+// result must be closed before the Area.
 func (a *Area) Requests(writable bool) (*Requests, error) {
 	r := &Requests{area: a, largeSlotBytes: maxPageBytes}
 	if writable {
@@ -79,8 +79,8 @@ func (r *Requests) Close() {
 	r.mem = nil
 }
 
-// Inherit returns the requests that earlier servers left. Some may be duplicates, have a reply already, or be
-// incomplete because read(2) failed. A server that resumes a mount must call it once, before taking a slot.
+// Inherit returns the requests that earlier servers left in the slots. A request may be a duplicate, already answered,
+// or incomplete because read(2) failed. A server that resumes a mount must call Inherit once, before Buffer or Store.
 func (r *Requests) Inherit() (left []Slot) {
 	visit := func(offset, size int) {
 		s := r.slot(offset, size-slotHeaderBytes)
@@ -112,8 +112,9 @@ func SlotBytes(n int) int64 {
 	return int64((n + slotHeaderBytes + page - 1) / page * page)
 }
 
-// Buffer returns an empty slot for read(2) to fill, with at least MaxRequestBytes. It is populated and, within
-// RLIMIT_MEMLOCK, locked, because a kill while the kernel faults in a page would fail the request.
+// Buffer returns an empty slot of n bytes for read(2) to fill. n must be at least MaxRequestBytes. The slot's pages are
+// faulted in and, if RLIMIT_MEMLOCK allows, locked. Otherwise a request would fail if the server were killed while the
+// kernel was faulting in a page.
 func (r *Requests) Buffer(n int) Slot {
 	s := r.take(n)
 	s.locked = true
@@ -122,7 +123,7 @@ func (r *Requests) Buffer(n int) Slot {
 	return s
 }
 
-// Store returns a slot with a copy of request. If the process is killed meanwhile, the slot stays empty.
+// Store returns a slot with a copy of request. If the process is killed during the copy, the slot stays empty.
 func (r *Requests) Store(request []byte) Slot {
 	s := r.take(len(request))
 	copy(s.Bytes[4:], request[4:])
@@ -168,7 +169,7 @@ func (r *Requests) slot(offset, n int) Slot {
 
 func (s Slot) length() *atomic.Uint32 { return (*atomic.Uint32)(unsafe.Pointer(&s.Bytes[0])) }
 
-// History returns the slot's History, which is zero for a new request. Changes reach the next server.
+// History returns the slot's History, which is zero for a new request. Changes to it are visible to the next server.
 func (s Slot) History() *History { return (*History)(unsafe.Pointer(&s.table.mem[s.offset])) }
 
 // Free empties the slot and makes it available.

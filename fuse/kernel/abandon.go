@@ -12,8 +12,8 @@ import (
 	"github.com/shardwell/shardwell/fuse/process"
 )
 
-// ExitGrace is the total time for which the requests of a writable mount may delay a thread's exit. It lets a healthy
-// change finish, and is well below the 30 s in which Kubernetes expects a Pod to stop.
+// ExitGrace is the total time for which the requests of a writable mount may delay a thread's exit. It is long enough
+// for a normal change to finish, and well below the 30 s in which Kubernetes expects a Pod to stop.
 const ExitGrace = 5 * time.Second
 
 // releaseKilled abandons the requests of threads that were killed ExitGrace ago, until ctx is done. The kernel holds
@@ -86,7 +86,8 @@ func (c *Conn) WithCaller(parent context.Context, h *gofuse.InHeader) (context.C
 	return ctx, cancel
 }
 
-// Fate returns what the latest scan has found out about the caller of a request. It does not read /proc.
+// Fate returns the last known state of the thread that sent request h, such as running or killed. The state comes from
+// a periodic background scan, so Fate itself does not read /proc.
 func (c *Conn) Fate(h *gofuse.InHeader) process.Fate {
 	c.inflight.mu.Lock()
 	defer c.inflight.mu.Unlock()

@@ -58,7 +58,7 @@ type Wait struct {
 	Trace *activity.Trace
 }
 
-// Waits returns the oldest running request of each thread.
+// Waits returns the oldest running request of each thread, keyed by thread ID.
 func (c *Conn) Waits() map[uint32]Wait {
 	waits := make(map[uint32]Wait)
 	c.inflight.mu.Lock()

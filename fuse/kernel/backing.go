@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// IoctlWrite holds the direction bits of _IOW, which depend on the architecture. They come from a known ioctl.
+// IoctlWrite holds the direction bits of _IOW. They depend on the architecture, so they are taken from a known ioctl.
 const IoctlWrite = unix.FS_IOC_SETFLAGS & (7 << 29)
 
 // Ioctls on /dev/fuse, from linux/fuse.h.
@@ -21,8 +21,8 @@ const (
 // maxLeakedBacking limits the IDs that CloseLeakedBacking probes in each direction.
 const maxLeakedBacking = 64
 
-// OpenBacking registers file for passthrough and returns its positive backing ID. It returns the
-// ioctl's errno. EPERM, EOPNOTSUPP and ENOTTY also turn passthrough off for the connection.
+// OpenBacking registers file for passthrough and returns its positive backing ID. On failure it returns the ioctl's
+// errno. If that is EPERM, EOPNOTSUPP or ENOTTY, it also turns passthrough off for the connection.
 func (c *Conn) OpenBacking(file *os.File) (int32, error) {
 	raw, err := file.SyscallConn()
 	if err != nil {
@@ -52,9 +52,9 @@ func (c *Conn) CloseBacking(id int32) error {
 	return nil
 }
 
-// CloseLeakedBacking unregisters backing IDs that a killed server leaked, except those
-// in used. The kernel allocates IDs cyclically, so a leaked ID lies between the
-// last recorded one and the next, which is found by registering probe.
+// CloseLeakedBacking unregisters the backing IDs that a killed server leaked. It keeps the IDs in used. The kernel
+// allocates IDs cyclically, so a leaked ID lies between the last recorded ID and the next free ID. To learn the next
+// free ID, CloseLeakedBacking briefly registers the file probe.
 func (c *Conn) CloseLeakedBacking(used map[int32]bool, probe *os.File) {
 	if !c.Features.Passthrough.Load() {
 		return

@@ -26,9 +26,9 @@ const (
 	maxPrivateBuffers = 4
 )
 
-// Buffers is a pool of reply buffers that connections can share. Buffers are populated and, within
-// RLIMIT_MEMLOCK, locked: if the server is killed while the kernel faults in a reply page, the
-// reader gets EIO.
+// Buffers is a pool of reply buffers that connections can share. Their pages are faulted in and, if RLIMIT_MEMLOCK
+// allows, locked. Otherwise a reader would get EIO if the server were killed while the kernel was faulting in a page of
+// the reply.
 type Buffers struct {
 	large sizeClass
 	small sizeClass
@@ -52,8 +52,8 @@ type replyBuffer struct {
 	mapping []byte // mapping to release, or nil if another buffer owns it
 }
 
-// NewBuffers returns a pool that maps at most total bytes, on demand. It has room for at least four
-// full replies.
+// NewBuffers returns a pool that maps up to total bytes on demand. If total is too small for four replies of
+// [MaxReplyBytes], the limit is raised to fit them.
 func NewBuffers(total int64) *Buffers {
 	slabs := max(1, total/smallDivisor/slabBytes)
 	large := max(4, (total-slabs*slabBytes)/MaxReplyBytes)

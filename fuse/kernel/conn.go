@@ -36,14 +36,14 @@ const (
 	MaxBackgroundRequests = 2048
 )
 
-// A FileSystem handles requests. Its go-fuse methods obtain their context from
-// [Conn.Context]. StatFs, OpenDir and ReleaseDir run on a read loop
-// and must not block. A mount may have several.
+// A FileSystem handles requests. Its go-fuse methods obtain their context from [Conn.Context]. StatFs, OpenDir and
+// ReleaseDir run on a read loop and must not block. A mount may have several read loops.
 type FileSystem interface {
 	gofuse.RawFileSystem
 	// TryLookup is a non-blocking Lookup. If it returns false, Lookup is called.
 	TryLookup(parent uint64, name string, out *gofuse.EntryOut) (gofuse.Status, bool)
-	// TryGetAttr, TryOpen and TryRelease are likewise tried first.
+	// TryGetAttr, TryOpen and TryRelease are the non-blocking forms of GetAttr, Open and Release. If one returns false,
+	// its blocking form is called.
 	TryGetAttr(in *gofuse.GetAttrIn, out *gofuse.AttrOut) (gofuse.Status, bool)
 	TryOpen(in *gofuse.OpenIn, out *gofuse.OpenOut) bool
 	TryRelease(in *gofuse.ReleaseIn) bool
@@ -54,7 +54,7 @@ type FileSystem interface {
 	WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Status
 }
 
-// Config configures a Conn. All pointers and functions except the accounts are required.
+// Config configures a Conn. All pointers and functions are required, except Requests, Readers and HoldsKilled.
 type Config struct {
 	FS      FileSystem
 	State   *handover.Area // survives this process
@@ -64,9 +64,9 @@ type Config struct {
 	OnInit  func() // called on the read loop after the reply to INIT
 
 	Requests *budget.Account // memory for requests in progress; see MemoryBytes
-	Readers  *budget.Account // memory for the buffers of the readers beyond the first
+	Readers  *budget.Account // memory for the buffers of additional read loops
 
-	// HoldsKilled, if set, reports whether the FLUSH of a node that started at the given time is making progress. While
+	// HoldsKilled, if set, reports whether a FLUSH request is making progress, given its node and its start time. While
 	// it returns true, the ExitGrace of a killed caller does not start. HoldsKilled must not block.
 	HoldsKilled func(node uint64, since time.Time) bool
 
@@ -178,9 +178,8 @@ func (c *Conn) stop() {
 // Wait waits for the handlers started by Serve.
 func (c *Conn) Wait() { c.handlers.Wait() }
 
-// Close closes the device, which aborts the connection unless another
-// descriptor refers to it. It must follow Wait and may be called repeatedly. It returns the
-// errors of close(2), after which the descriptors are gone all the same.
+// Close closes the /dev/fuse descriptor, which aborts the connection unless a duplicate is open. Call it after Wait. It
+// may be called repeatedly. It returns the errors of close(2), but the descriptors are released even then.
 func (c *Conn) Close() error {
 	c.devMu.Lock()
 	defer c.devMu.Unlock()

@@ -12,11 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// WithoutFiles runs f, which accesses this process's own mount, on a thread with a private, almost
-// empty descriptor table. A thread waiting for a FUSE reply survives SIGKILL; if it held /dev/fuse
-// or the keeper socket open, the mount would hang forever. The calling goroutine must exit
-// afterwards so that the runtime discards the thread. It returns the error of f, or fails without
-// calling f if it cannot unshare the table.
+// WithoutFiles runs f on a thread with a private, almost empty descriptor table. Use it to access a mount that this
+// process serves. A thread that is waiting for a FUSE reply survives SIGKILL. If that thread kept /dev/fuse or the
+// keeper socket open, the mount would hang forever. The calling goroutine must exit afterwards so that the runtime
+// discards the thread. WithoutFiles returns the error of f, or fails without calling f if it cannot unshare the table.
 func WithoutFiles(f func() error) error {
 	runtime.LockOSThread() // never unlocked
 	if unix.Gettid() == unix.Getpid() {

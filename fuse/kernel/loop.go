@@ -97,7 +97,7 @@ func (c *Conn) Serve(ctx context.Context) error {
 	return err
 }
 
-// dispatch serves a request that cannot block. It adds any other to c.inflight and returns it.
+// dispatch serves a request at once if that cannot block. Otherwise it adds the request to c.inflight and returns it.
 func (c *Conn) dispatch(ctx context.Context, req []byte, suspect bool) (*request, step) {
 	if len(req) < inHeaderBytes {
 		c.cfg.Logger.Error("FUSE request too short", "bytes", len(req))
@@ -190,8 +190,8 @@ func (c *Conn) serveInline(req []byte) (served bool) {
 // handlerBytes approximates the stack and context of a request's goroutine.
 const handlerBytes = 8 << 10
 
-// MemoryBytes returns the memory of a connection's read buffer and of its largest request, in bytes. If that request is
-// prepaid in Config.Requests, the connection never waits for other mounts to free memory.
+// MemoryBytes returns the memory that a connection needs for its read buffer and for its largest request, in bytes. If
+// the caller prepays the second amount in Config.Requests, the connection never waits for other mounts to free memory.
 func MemoryBytes(writable bool) (buffer, request int64) {
 	buffer = handover.SlotBytes(maxRequestBytes(writable))
 	return buffer, handlerBytes + buffer

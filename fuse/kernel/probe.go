@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Probe returns the features that a read-only mount would have. It reads the INIT request of a file system
-// that is never mounted, which needs CAP_SYS_ADMIN.
+// Probe returns the kernel features that a read-only mount would have. It creates a FUSE file system without mounting
+// it, and reads the INIT request. It requires CAP_SYS_ADMIN.
 func Probe() (*Features, error) {
 	fs, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// A ReadReply takes the payload of one READ request. The handler calls one of its methods, at most
-// once, on its own goroutine.
+// A ReadReply receives the payload for one READ request. The handler may make one call, to either Alloc or Send, and
+// must make it on the handler's goroutine.
 type ReadReply struct {
 	ctx    context.Context
 	conn   *Conn
@@ -34,8 +34,8 @@ func (r *ReadReply) Alloc(n int) (_ []byte, err error) {
 	return r.buf.payload()[:n], nil
 }
 
-// Send replies at once with the concatenation of parts, without copying them first. They should be
-// resident in memory; see [Buffers]. The handler's result is then ignored.
+// Send replies at once with the concatenation of parts, without copying them first. The parts should be resident in
+// memory; see [Buffers]. After Send, the handler's return values are ignored.
 func (r *ReadReply) Send(parts [][]byte) {
 	r.sent = true
 	header := make([]byte, replyHeaderBytes)

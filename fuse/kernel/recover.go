@@ -51,8 +51,8 @@ func (c *Conn) Recover() {
 
 func idOf(slot handover.Slot) uint64 { return RequestID(headerOf(slot.Bytes)) }
 
-// awaitsReply reports whether the kernel has delivered all of a request and has no reply to it. Serving any
-// other could undo a later change, as a WRITE to the same range.
+// awaitsReply reports whether the kernel has delivered a request completely and is still waiting for the reply. Serving
+// any other request could undo a later change, such as a WRITE to the same range.
 //
 // It replies EAGAIN to the request's INTERRUPT. The kernel returns ENOENT if the request is not waiting, and
 // EINVAL if it has not been interrupted. Otherwise it repeats the INTERRUPT, which this server needs anyway.

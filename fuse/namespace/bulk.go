@@ -16,9 +16,10 @@ import (
 )
 
 // Listing a million samples every minute costs more than reading them without a cache. In ModeAuto, the TTL of samples
-// therefore grows with their number, so that revalidating a dataset of any size takes about as many requests an hour.
-// A sample is a small file with a digit in its path, and its TTL depends on the known samples of its class. Samples
-// whose TTL exceeds the normal one are called bulk files. The directories that lead to them share their TTL.
+// therefore grows with their number, so that revalidation takes about the same number of requests per hour for any
+// dataset. A sample is a small file with a digit in its path. Its TTL depends on the number of known samples in its
+// class. Samples whose TTL exceeds the normal one are called bulk files. The directories that lead to them share their
+// TTL.
 const (
 	// samplesPerMinute is the number of samples in a class that adds a minute to their TTL.
 	samplesPerMinute = 20_000

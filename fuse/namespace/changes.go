@@ -16,8 +16,8 @@ import (
 // a mount keeps a watermark: a time by which all changes that it has shown had happened. Metadata that was verified
 // before the watermark has expired.
 //
-// A change passes two steps. It is recorded in the history of its directory when a response arrives, which costs
-// nothing. It is revealed just before the first answer that shows it, which raises the watermark.
+// A change is handled in two steps. When a response arrives, the change is recorded in the history of its directory,
+// which costs nothing. Just before the first answer that shows it, the change is revealed, which raises the watermark.
 const (
 	// maxKernelTTL is how long the kernel may cache an entry. Its entries cannot be expired while it waits for an
 	// answer, so the answer that reveals a change waits until they have timed out.
@@ -36,8 +36,9 @@ const (
 // A watermark is immutable. Its times are on this machine's clock.
 type watermark struct {
 	at time.Time // all changes that were shown had happened by then
-	// newest is the record of the latest change. It shows that change, so it is valid if it was verified after all
-	// other changes, which had happened by others. Otherwise a polled file would expire itself at every poll.
+	// newest is the record of the latest change. The record already reflects that change, so it is valid if it was
+	// verified after the time in the field others, by which all other changes had happened. Without this exception, a
+	// polled file would expire itself at every poll.
 	newest ref
 	others time.Time
 
@@ -133,8 +134,9 @@ func (c *changeTracker) limitTTL(r ref, ttl time.Duration) time.Duration {
 	return min(ttl, mark.kernelTTL())
 }
 
-// raise moves the watermark to cover changes that had happened by the given time, and returns it. If there is just one
-// change, only is its record. key names one of the changes, or is empty if they are older than all valid metadata.
+// raise moves the watermark to cover changes that had happened by the given time, and returns the watermark. If there
+// is just one change, the argument only is its record. key names one of the changes, or is empty if they are older than
+// all valid metadata.
 func (c *changeTracker) raise(by time.Time, only ref, key string) *watermark {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -11,8 +11,8 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// CheckRoot verifies that the root exists; uri names it in errors. The error wraps
-// [objstore.ErrNotExist] if it does not, and [objstore.ErrInvalid] if it is an object.
+// CheckRoot verifies that the root directory exists. uri names the root in errors. The error wraps
+// [objstore.ErrNotExist] if the root is missing, and [objstore.ErrInvalid] if it is an object instead of a directory.
 func (ns *Namespace) CheckRoot(ctx context.Context, uri string) error {
 	err := ns.checkRoot(ctx, uri, ns.src.maxAge.entry)
 	if _, ok := errors.AsType[rootError](err); ok { // cached metadata may predate the root
@@ -50,8 +50,8 @@ func (ns *Namespace) checkRoot(ctx context.Context, uri string, maxAge time.Dura
 	return nil
 }
 
-// parentLists reports whether the listing of its parent shows key as a directory, and when that was current. Nothing
-// else shows a directory without files in a file system origin.
+// parentLists reports whether key is a directory in its parent's listing, and the time at which that listing was
+// current. In a file system origin, this is the only way to find a directory that has no files.
 func (s *source) parentLists(ctx context.Context, key string, maxAge time.Duration) (bool, time.Time, error) {
 	req := objstore.ListRequest{Prefix: key, Delimiter: "/"}
 	for {

@@ -68,9 +68,9 @@ func (ls *lister) cachedTime(r ref) (modTime time.Time, needed bool) {
 	return t.modTime, stateOf(r.dir).readAt.Load() > t.expires.UnixNano()
 }
 
-// StatWithTime is like Stat, but first fetches the time of a directory that needs it. If that fails,
-// the origin is down, or a running listing will bring the time, the directory keeps the time that it had. It
-// returns [ErrStale] for an unknown or deleted node.
+// StatWithTime returns the attributes of a node. Unlike Stat, it first fetches a directory's modification time if
+// [Node.NeedsTime] is set. The directory keeps its previous time if the request fails, if the origin is down, or if a
+// running listing will supply the time. StatWithTime returns [ErrStale] for an unknown or deleted node.
 func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) {
 	n, err := ns.Stat(id)
 	if err != nil || !n.NeedsTime || ns.src.originDown() {

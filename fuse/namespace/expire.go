@@ -7,9 +7,9 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// ExpireFile expires the file that has exactly the version obj, and returns its name. It returns false if there is
-// no such file, or if it has been expired already. Unlike [Namespace.Invalidate], it leaves listings and all other
-// names valid, so obj may come from another tenant.
+// ExpireFile expires the file whose known version is exactly obj, and returns its directory entry. It returns false if
+// there is no such file, or if the file was already expired. Unlike [Namespace.Invalidate], it leaves listings and all
+// other names valid, so it is safe to call with an obj that another tenant has reported.
 func (ns *Namespace) ExpireFile(obj chunk.Object) (Link, bool) {
 	name, ok := strings.CutPrefix(obj.Key, ns.src.rootPrefix)
 	if !ok {

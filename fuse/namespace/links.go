@@ -12,9 +12,9 @@ import (
 // MayBeLink reports whether n could be a symbolic link. Only [Namespace.LinkTarget] can tell for certain.
 func (n Node) MayBeLink() bool { return n.Kind == tree.File && n.Size == objstore.LinkBytes }
 
-// LinkTarget returns the target of a file that is a symbolic link, and otherwise "". It reports a link that
-// [tree.PointsDown] refuses as skipped. It returns [ErrStale] if the file has been replaced, and the errors of
-// the origin.
+// LinkTarget returns the target of a symbolic link, or "" if the file is not a link. If [tree.PointsDown] rejects the
+// target, the link is also added to [Namespace.SkippedKeys]. LinkTarget returns [ErrStale] if the file has been
+// replaced, and passes on the origin's errors.
 //
 // A version never changes, so a HEAD response of any age will do if it describes that version.
 func (ns *Namespace) LinkTarget(ctx context.Context, id uint64) (string, error) {

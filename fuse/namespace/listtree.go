@@ -21,9 +21,10 @@ const (
 	sharedPageAge = 10 * time.Minute
 )
 
-// ListTree returns one page of the non-empty objects below the directory with the given key prefix, for
-// prefetching. The first token and the one after the last page are empty. The result may be outdated, since an
-// object that has changed only fails to download. The errors are those of Metadata.
+// ListTree returns one page of the non-empty objects below the directory with the given key prefix, and the token for
+// the next page. Pass an empty token to start. The returned token is empty after the last page. The result may be
+// outdated, which is harmless for prefetching: a changed object merely fails to download. Errors come from
+// Config.Metadata.
 func (ns *Namespace) ListTree(ctx context.Context, prefix, token string) ([]chunk.Object, string, error) {
 	s := ns.src
 	maxAge := sharedPageAge

@@ -41,14 +41,15 @@ type Config struct {
 	Snapshot    bool // Metadata reads a manifest instead of the origin
 	Store       *dirlog.Store
 	Consistency Consistency
-	// Origin tells whether the origin is down. If it is nil, it never is.
+	// Origin reports whether the origin is down. If it is nil, the origin is assumed to be up.
 	Origin objstore.OriginState
-	// MaxStale is the greatest age of the mount's own entries that are served during an outage.
+	// MaxStale is the maximum age of the expired entries that the mount may serve from Store during an outage.
 	MaxStale time.Duration
 	// OutageAuthTTL, if positive, replaces AuthTTL during an outage. Metadata must apply the same limit.
 	OutageAuthTTL time.Duration
-	// Grants authorize the open of a small file without a HEAD, except in ModeOpen, while a spot check by the
-	// current result of Identity has succeeded within AuthTTL.
+	// Grants, if set, can authorize the open of a small file without a HEAD request, except in ModeOpen. This requires
+	// a successful spot check within AuthTTL, made with the identity that Identity currently returns. A spot check
+	// sends HEAD requests for a sample of the opened files.
 	Grants   Grants
 	Identity func() chunk.Identity
 	// AuthTTL, if it returns a positive duration, requires each open to be
@@ -79,7 +80,7 @@ type Node struct {
 	NeedsTime bool
 }
 
-// An Entry is the result of a lookup. Its ID is 0 if the name does not exist. See also [Entry.Stale].
+// An Entry is the result of a lookup. Its ID is 0 if the name does not exist. Check [Entry.Stale] before using it.
 type Entry struct {
 	Node
 	TTL time.Duration // how long the caller may cache the result, from 0 to Forever
@@ -228,11 +229,10 @@ func (ns *Namespace) TryLookup(parent uint64, name string) (Entry, bool) {
 
 // Lookup resolves name in a directory.
 //
-// A known directory remains visible until the origin confirms its deletion,
-// because the kernel detaches all mounts below a directory whose lookup fails.
-// Operations on its contents report origin errors instead. Lookup returns [objstore.ErrNotExist]
-// for a missing name, [ErrStale] for a parent that is gone, and the origin's error for any other
-// name that it cannot resolve.
+// A known directory remains visible until the origin confirms its deletion, because the kernel detaches all mounts
+// below a directory whose lookup fails. Operations on the directory's contents report origin errors instead. For a
+// missing name, Lookup returns an Entry with ID 0. It returns [ErrStale] if the parent is gone, and the origin's error
+// if it cannot resolve the name.
 func (ns *Namespace) Lookup(ctx context.Context, parent uint64, name string) (Entry, error) {
 	d, err := ns.dir(parent)
 	if err != nil {
@@ -269,8 +269,8 @@ func (ns *Namespace) lookup(ctx context.Context, d *dirlog.Dir, name string) (re
 	return r, nil
 }
 
-// A Cursor holds the state of one pass over a directory, other than its position. The zero value is ready for any
-// position. It is safe for concurrent use.
+// A Cursor holds the state that WaitDir and ReadDir keep while a program reads through a directory. The position is
+// passed separately. The zero value can be used at any position. A Cursor is safe for concurrent use.
 type Cursor struct {
 	notBefore atomic.Pointer[time.Time] // see reader
 }
@@ -307,9 +307,9 @@ func (ns *Namespace) WaitDir(ctx context.Context, c *Cursor, id uint64, pos uint
 	return ns.lister.waitWhileListing(ctx, r, pos)
 }
 
-// ReadDir calls yield for the available entries from pos on until it returns
-// false. It yields nothing only at the end of the directory. The caller must call
-// WaitDir first, and yield must not use the Namespace. Its errors are those of WaitDir.
+// ReadDir calls yield for each available entry, starting at pos, until yield returns false. It yields at least one
+// entry unless pos is at the end of the directory. The caller must call WaitDir first, and yield must not use the
+// Namespace. ReadDir returns the same errors as WaitDir.
 func (ns *Namespace) ReadDir(ctx context.Context, c *Cursor, id uint64, pos uint32, yield func(DirEntry) bool) error {
 	pass, err := ns.readerOf(c, id, false)
 	if err != nil {
@@ -394,14 +394,15 @@ func (ns *Namespace) SetFetched(id uint64) {
 	d.fetched.set(r.index)
 }
 
-// Freshness describes the exceptions to the mount's TTL.
+// Freshness describes where a mount departs from its normal TTL. The small files of a large dataset can have a longer
+// TTL, and a change in the bucket expires older metadata early.
 type Freshness struct {
-	BulkFiles int64         // known samples with a longer TTL
+	BulkFiles int64         // number of known small files with a longer TTL
 	BulkTTL   time.Duration // the longest of their TTLs
-	Changing  string        // while programs keep seeing changes, the path of the latest; otherwise empty
+	Changing  string        // path of the latest change if the bucket keeps changing; otherwise empty
 }
 
-// Freshness returns the current state. It does not block.
+// Freshness returns the mount's current exceptions to its TTL. It does not block.
 func (ns *Namespace) Freshness() Freshness {
 	census := ns.src.bulk.census.Load()
 	changing := strings.TrimPrefix(ns.src.changes.changingKey(), ns.src.rootPrefix)
@@ -448,9 +449,9 @@ func (ns *Namespace) Resolve(ctx context.Context, path string, effort Effort) (c
 	return ns.Object(node.ID)
 }
 
-// Invalidate expires the entries under a key prefix and the directories leading
-// to it. Entries that turn out to be unchanged keep their IDs. It continues past a directory whose
-// log cannot be updated, and joins the errors.
+// Invalidate expires the entries under a key prefix and the directories leading to it. Entries that turn out to be
+// unchanged keep their IDs. If the log of a directory cannot be updated, Invalidate continues with the other
+// directories and returns the joined errors.
 func (ns *Namespace) Invalidate(prefix string) error {
 	ns.lister.invalidations.Add(1)
 	var errs []error
@@ -462,7 +463,7 @@ func (ns *Namespace) Invalidate(prefix string) error {
 	return errors.Join(errs...)
 }
 
-// A Link is a name in a directory.
+// A Link is a directory entry, identified by its parent and its name. It is unrelated to symbolic links.
 type Link struct {
 	Parent uint64
 	Name   string

@@ -14,17 +14,18 @@ import (
 type Grants interface {
 	// Has reports whether the origin has let identity read obj. If in doubt, it returns false.
 	Has(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool
-	// Use is like Has for a caller that relies on the grant. It also verifies a sample of these uses with the origin.
+	// Use reports the same as Has. Call it when the result will authorize a read. For a sample of the calls, it also
+	// verifies the grant with the origin.
 	Use(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool
-	// Denied reports that the origin has just refused obj to identity.
+	// Denied records that the origin has just denied identity access to obj.
 	Denied(ctx context.Context, identity chunk.Identity, obj chunk.Object)
 }
 
 // CheckOpen verifies that a file is fresh enough to open and that the mount is authorized to read it. It returns
 // ErrStale if the file has been replaced.
 //
-// If fetch is not nil, CheckOpen may call it to fetch the data of a small file before the mount is authorized.
-// If that takes a GET request, the response authorizes the mount without a HEAD request.
+// If fetch is not nil, CheckOpen may call it to fetch the data of a small file before the mount is authorized. If the
+// fetch sends a GET request, a successful response authorizes the mount, which saves a HEAD request.
 func (ns *Namespace) CheckOpen(ctx context.Context, id uint64, fetch func(context.Context)) error {
 	file, err := ns.ref(id)
 	if err != nil {
@@ -71,8 +72,8 @@ func (ns *Namespace) TryOpen(id uint64) bool {
 	return true
 }
 
-// Authorize is like [Namespace.CheckOpen] but does nothing unless Config.AuthTTL applies. Its errors are
-// those of CheckOpen.
+// Authorize verifies that the mount may read a file. If Config.AuthTTL requires authorization, it calls
+// [Namespace.CheckOpen] and returns its error. Otherwise it returns nil.
 func (ns *Namespace) Authorize(ctx context.Context, id uint64) error {
 	if ns.src.authTTL() == 0 {
 		return nil

@@ -13,20 +13,21 @@ import (
 // longer, the node may be stale at its first use, and the kernel repeats the lookup.
 const replyGrace = 50 * time.Millisecond
 
-// A Kernel tells which nodes are in use.
+// A Kernel tells [Namespace.Reclaim] which nodes the operating system is still using.
 type Kernel interface {
 	// Holds reports whether the kernel may still send requests for a node.
 	Holds(id uint64) bool
-	// IsOpen reports whether a directory is open, and returns a stamp for [Namespace.Evicted].
+	// IsOpen reports whether a directory is open. It also returns a timestamp, which [Namespace.Evicted] will return if
+	// the directory's entries are now evicted.
 	IsOpen(id uint64) (open bool, stamp int64)
 	// DropUnused makes the kernel forget the nodes that no process uses.
 	DropUnused()
 }
 
-// Reclaim frees the deleted and replaced names that the kernel has forgotten. If prune is set, it
-// first makes the kernel drop its unused nodes. While the tenant is short of memory or disk space,
-// Reclaim goes on to existing names, in order of the cost of fetching them again. Calls must not
-// overlap. An error means that ctx is done or the log could not be changed.
+// Reclaim frees the deleted and replaced names that the kernel has forgotten. If prune is set, it first makes the
+// kernel drop its unused nodes. While the tenant is short of memory or disk space, Reclaim also frees names that still
+// exist, starting with the cheapest to fetch again. Calls must not overlap. An error means that ctx is done or the log
+// could not be changed.
 func (ns *Namespace) Reclaim(ctx context.Context, k Kernel, prune bool) error {
 	store := ns.src.Store
 	sweep := store.BeginSweep(k.Holds)
@@ -100,8 +101,9 @@ func (ns *Namespace) evict(sweep *dirlog.Sweep, log *dirlog.Dir, unheld []uint32
 	return sweep.Evict(log, unheld, stamp)
 }
 
-// Evicted returns the stamp from [Kernel.IsOpen] at which the positions in a directory last changed,
-// or 0. It survives a restart, unlike the knowledge of which directories are open.
+// Evicted returns when entries were last evicted from a directory, or 0 if none were. An eviction changes the positions
+// of the remaining entries. The result is a timestamp from [Kernel.IsOpen]. It survives a restart, whereas the set of
+// open directories does not.
 func (ns *Namespace) Evicted(id uint64) int64 {
 	d := ns.src.Store.Known(id)
 	if d == nil {

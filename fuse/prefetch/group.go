@@ -33,8 +33,8 @@ const (
 	maxQueuedHints = 2 * maxStreams
 )
 
-// A Group holds the settings, limits and histories that the readers of one mount share. Set its fields
-// before the first call. Its methods are safe for concurrent use.
+// A Group holds the settings, limits and access histories that the readers of one mount share. Set its fields before
+// calling any method. Its methods are safe for concurrent use.
 type Group struct {
 	Bytes     int64           // total lookahead, divided among sequential readers
 	Layouts   *budget.Account // memory for parsed layouts
@@ -45,13 +45,14 @@ type Group struct {
 	// Bucket, if set, allows downloads of directory trees under the key prefix Root.
 	Bucket Bucket
 	Root   string
-	// Snapshot reports that Bucket lists a manifest; see snapshotShare.
+	// Snapshot is set if Bucket lists a snapshot's manifest. Tree downloads then start later; see snapshotShare.
 	Snapshot bool
-	// OnWait, if set, is called when a reader that is consuming a file has waited for the origin. It
-	// receives the file's key, its cost and the budget of the wait in bytes, and must not block.
+	// OnWait, if set, is called after a reader that is consuming the file key has waited for the origin. cost is the
+	// file's size plus the overhead of a request. budget is how much prefetching the wait justifies. Both are in bytes.
+	// OnWait must not block.
 	OnWait func(key string, cost, budget int64)
-	// OnOverrun, if set, is called when the lookahead of a file's reader has grown to the given number of
-	// bytes beyond the file's end, and with 0 when that reader is closed. It must not block.
+	// OnOverrun, if set, is called when a reader's lookahead grows past the end of the file key. bytes is the distance
+	// past the end. When that reader is closed, OnOverrun is called again with 0. It must not block.
 	OnOverrun func(key string, bytes int64)
 	// LoadAtOwners, if set, asks the owners of a file's chunks to cache them. It may block until ctx is done.
 	LoadAtOwners func(ctx context.Context, key string)
@@ -144,8 +145,8 @@ type onceFile interface {
 	ReadOnce()
 }
 
-// ExpectStream prepares a file that is about to be read from its start. Shuffled shards are rarely read twice on the
-// same node, so this node caches a shard only when it reads it for the second time.
+// ExpectStream announces that file is about to be read from its start. If file is a dataset shard, this node then
+// caches it only on the second read, because shuffled shards are rarely read twice on the same node.
 func (g *Group) ExpectStream(name string, size int64, file any) {
 	once, ok := file.(onceFile)
 	if ok && size > streamBytes && kindOf(name) == kindShard && g.Mode() == Auto {

@@ -42,8 +42,9 @@ func (g *Group) noteConfig(name string) {
 // switches the Reader to [Whole]. Call it before the first read.
 //
 // There are two signs of a full load: the model's configuration was read, and the preceding shard was read in full. A
-// rank that needs only slices also reads the configuration, so both signs are required, except on the owner. Two whole
-// preceding shards also suffice: a wrong guess then adds at most 50% to this node's traffic.
+// rank that needs only slices also reads the configuration, so both signs are normally required. One is enough on the
+// node that owns the file. It is also enough if two preceding shards were read in full, because a wrong guess then adds
+// at most 50% to this node's traffic.
 func (r *Reader) LoadsModel() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

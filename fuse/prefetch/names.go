@@ -112,7 +112,8 @@ func IsStreamed(name string) bool { return kindOf(name).isStreamed() }
 // isModelShard reports whether name is like model-00001-of-00004.safetensors.
 func isModelShard(name string) bool { return kindOf(name).isWeights() && shardName.MatchString(name) }
 
-// FollowingShards returns the names of up to count further parts of the model that name belongs to.
+// FollowingShards returns the names of up to count model shards that follow name, such as the successors of
+// model-00001-of-00004.safetensors. It returns nil if name is not a model shard.
 func FollowingShards(name string, count int) (next []string) {
 	if !isModelShard(name) {
 		return nil

@@ -12,9 +12,8 @@ const (
 	MaxPlanBytes = 16 << 20 // total length of the names
 )
 
-// A Plan is an ordered list of files to be read, and the progress through it. Several processes may
-// share one if they open files in roughly that order. The zero value is empty. A Plan is not safe
-// for concurrent use.
+// A Plan is an ordered list of files to be read. It also tracks which of them have been opened. Several processes may
+// share a Plan if they open files in roughly its order. The zero value is empty. A Plan is not safe for concurrent use.
 type Plan struct {
 	names   []string
 	bytes   int
@@ -66,8 +65,8 @@ func (p *Plan) Len() (names, opened int) {
 // Contains reports whether name is in the plan.
 func (p *Plan) Contains(name string) bool { return len(p.places[name]) > 0 }
 
-// Opened records an open and reports whether name is in the plan. Repeated names are consumed one
-// at a time. Reopening an early name when the plan is nearly finished starts a new epoch.
+// Opened records an open and reports whether name is in the plan. If the plan lists name several times, each call marks
+// one occurrence as opened. Reopening a name from the start of a nearly finished plan starts a new epoch.
 func (p *Plan) Opened(name string) bool {
 	places := p.places[name]
 	if len(places) == 0 {
@@ -146,8 +145,9 @@ type Sequence struct {
 	times  int // consecutive opens with this stride
 }
 
-// Opened records an open. If the last three names have a constant stride, it predicts and returns the following names.
-// It returns count names, or more as the stride persists, up to most. The names of checkpoints are never extrapolated.
+// Opened records an open. If the numbers in the last three names have a constant stride, it returns the names that are
+// predicted to follow. It predicts count names at first. The longer the stride holds, the more it predicts, up to the
+// limit most. The names of checkpoints are never extrapolated.
 func (s *Sequence) Opened(name string, count, most int) (next []string) {
 	count = max(count, min(most, s.times))
 	if name == s.last {

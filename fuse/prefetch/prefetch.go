@@ -1,12 +1,12 @@
 // Package prefetch predicts which bytes and files an application will read next.
 //
-// A [Reader] observes one open file and asks one of four policies what to fetch: stream, table, model or
-// random. Streams are paced; see package pace. When other readers have waited long enough for the origin,
-// their [Group] has the owners download the whole object or directory tree. [Plan] and
-// [Sequence] predict the next files. The cache schedules and deduplicates the fetches.
+// A [Reader] observes one open file and asks one of four policies what to fetch: stream, table, model or random.
+// Package pace decides how far ahead of a sequential reader to fetch. If lookahead does not help and readers have
+// waited long enough for the origin, their [Group] has the whole object or directory tree downloaded by the nodes that
+// own its chunks. [Plan] and [Sequence] predict the next files. The cache schedules and deduplicates the fetches.
 //
-// Three rules bound every guess. Only data that will stay cached is downloaded (dataset.go). A look at a header
-// or footer starts no download (series.go). Nothing depends on the length of an epoch. See docs/design/prefetch.md.
+// Three rules limit speculation. Only data that will stay cached is downloaded (dataset.go). Reading only a header or
+// footer starts no download (series.go). No decision depends on the length of an epoch. See docs/design/prefetch.md.
 package prefetch
 
 import (
@@ -22,7 +22,7 @@ type Mode uint8
 const (
 	Auto    Mode = iota // infer the access pattern
 	Whole               // fetch the whole file on its first read
-	Partial             // like Auto, but without speculation at the owners or across files
+	Partial             // like Auto, but without speculative fetches by chunk owners or across files
 	Random              // fetch only what is read
 )
 
@@ -50,9 +50,9 @@ const (
 // KernelReadahead returns the kernel readahead size, in bytes, for the named file. whole reports
 // whether the node holds all of the file, or is expected to read all of it.
 //
-// A larger size means fewer requests and less CPU per byte. However, the kernel reads this much
-// around every page fault and up to four times as much past the end of a run. Those requests look
-// like any other, so they must be fetched.
+// A larger size means fewer requests and less CPU per byte. However, the kernel reads this much around every page
+// fault, and up to four times as much past the end of a sequential read. The daemon cannot tell these requests from the
+// program's own reads, so it must fetch their data.
 func (m Mode) KernelReadahead(name string, whole bool) int64 {
 	switch k := kindOf(name); {
 	case m == Random:

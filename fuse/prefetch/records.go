@@ -209,8 +209,9 @@ func (h *recordHistory) estimate(all *typeHistory, size int64, beginsRecord bool
 	return int64(min(max(h.workingSet, atLeast), float64(all.datasetBytes)))
 }
 
-// FetchRecord fetches the read for which [Reader.Read] returned p, if that needs another unit than blocks. It may
-// block. It returns true if it has passed the data to send, and otherwise the caller reads the file as usual.
+// FetchRecord handles a random read that is better fetched as an exact range or as whole chunks than as blocks. p is
+// the result of [Reader.Read] for that read. FetchRecord returns true if it has passed the data to send. Otherwise the
+// caller must read the file as usual. FetchRecord may block.
 func (r *Reader) FetchRecord(ctx context.Context, p Progress, off, n int64, send func([][]byte)) bool {
 	records, _ := r.file.(recordFile) // other files have no unit but blocks
 	switch p.unit {

@@ -35,8 +35,8 @@ const (
 
 // A Bucket gives a [Group] access to files that no reader has opened, under the mount's identity.
 type Bucket interface {
-	// List returns one page of the objects under a key prefix, at any depth. The first token and the one
-	// after the last page are empty. The caller may modify the page.
+	// List returns one page of the objects under a key prefix, at any depth. Pass an empty token to get the first page.
+	// After the last page, next is empty. The caller may modify the page.
 	List(ctx context.Context, prefix, token string) (objects []chunk.Object, next string, err error)
 	// FetchAhead has the owners load an object, and returns once they have started. It reports whether this
 	// node holds the object already. If check is set, it also waits for the first byte and returns any error.

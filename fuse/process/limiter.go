@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// InspectTimeout bounds reads of /proc, which can wait for the very request that is being served.
+	// InspectTimeout limits a read of /proc. Such a read can block on the FUSE request that is being served.
 	InspectTimeout = 10 * time.Second
 	// freeCPUTime covers the inspection of an ordinary process, which should not wait.
 	freeCPUTime = time.Millisecond
@@ -16,11 +16,13 @@ const (
 	restFactor = 3
 )
 
-// A Limiter bounds the CPU time of inspections, which a process controls through its number of groups and
-// descriptors. Its capacity is the number of slots. A slot runs one inspection, and then rests.
+// A Limiter bounds the CPU time spent on inspecting processes. A process can make its inspection costly by having many
+// groups or descriptors. The channel's capacity is the number of inspections that can run at once. After a costly
+// inspection, its slot stays unavailable for a time in proportion to the cost.
 type Limiter chan struct{}
 
-// Inspect waits for a slot of l. It returns the result of inspect, or the zero value after InspectTimeout.
+// Inspect waits for a slot of l, calls inspect and returns its result. It returns the zero value if inspect takes
+// longer than InspectTimeout.
 func Inspect[T any](l Limiter, inspect func() T) (result T) {
 	l <- struct{}{}
 	var found T
@@ -42,7 +44,7 @@ func Inspect[T any](l Limiter, inspect func() T) (result T) {
 	}
 }
 
-// Fate is [FateOf] within the limit.
+// Fate calls [FateOf] in a slot of l. It returns Unknown if the call times out.
 func (l Limiter) Fate(thread uint32) Fate { return Inspect(l, func() Fate { return FateOf(thread) }) }
 
 func cpuTime() time.Duration {

@@ -31,8 +31,8 @@ const (
 	descriptorBatch = 256     // names in memory at a time
 )
 
-// Read returns up to 1 MiB of a thread's file in /proc. It fails after the thread's exit, or if too many
-// reads are blocked.
+// Read returns up to 1 MiB of the file /proc/thread/name. It fails if the thread has exited, or if too many other reads
+// are blocked.
 func Read(thread uint32, name string) (string, error) {
 	release, err := admit(thread, name)
 	if err != nil {
@@ -121,9 +121,10 @@ func writersAmong(fd int, names []string, device string, inode uint64) (descript
 	return descriptors
 }
 
-// MinOpens returns a lower bound for the number of open calls from which a thread's descriptors of one file stem.
-// Duplicates share their offset and flags, but separate opens can have equal ones too. The result is 0 if /proc
-// cannot be read or an offset is changing. kcmp(2) would be exact, but blocks while the thread is in execve.
+// MinOpens returns a lower bound on the number of open calls that created the given descriptors, which all refer to one
+// file. It counts the distinct pairs of offset and flags. Duplicated descriptors share both, but separate opens can
+// also match. The result is 0 if /proc cannot be read or an offset is changing. kcmp(2) would be exact, but it blocks
+// while the thread is in execve.
 func MinOpens(thread uint32, descriptors []int) int {
 	type description struct{ offset, flags int64 }
 	byDescriptor := make(map[int]description)

@@ -13,7 +13,7 @@ import (
 const harmlessSignals = (1<<unix.SIGCHLD | 1<<unix.SIGCONT | 1<<unix.SIGURG | 1<<unix.SIGWINCH |
 	1<<unix.SIGSTOP | 1<<unix.SIGTSTP | 1<<unix.SIGTTIN | 1<<unix.SIGTTOU) >> 1
 
-// A Fate says whether and how a thread ends.
+// A Fate says whether a thread is still running and, if not, why it is ending.
 type Fate uint8
 
 // A thread counts as Exiting or Killed as soon as it cannot return from its system call.
@@ -26,7 +26,7 @@ const (
 )
 
 // FateOf returns the fate of a thread. It can block, and takes tens of milliseconds for a process with many
-// groups, so callers need a [Limiter].
+// supplementary groups, so callers need a [Limiter].
 func FateOf(thread uint32) Fate {
 	status, err := Read(thread, "status")
 	if err != nil {

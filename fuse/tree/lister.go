@@ -9,9 +9,9 @@ import (
 
 // A Lister converts consecutive pages of a "/"-delimited listing to entries.
 //
-// Since "a" < "a-1" < "a/", a directory can appear on a later page than the file it hides. The
-// Lister holds such files back. With an unsorted origin it may return both, and the caller must
-// prefer the directory.
+// A directory "a/" hides a file "a". Since "a" < "a-1" < "a/", the directory can appear on a later page than the file,
+// so the Lister holds such files back. With an unsorted origin it may return both, and the caller must prefer the
+// directory.
 type Lister struct {
 	prefix   string
 	rules    Rules
@@ -26,8 +26,8 @@ func NewLister(prefix string, rules Rules) *Lister { return &Lister{prefix: pref
 // Sorted reports whether the pages so far were in key order.
 func (l *Lister) Sorted() bool { return !l.unsorted }
 
-// Passed reports whether Add would have returned the entry by now if it existed. It is always false
-// for an unsorted origin.
+// Passed reports whether the listing has moved past the given entry: if the entry exists, Add has already returned it.
+// The result is always false for an unsorted origin.
 func (l *Lister) Passed(name string, kind Kind) bool {
 	if l.unsorted || Join(l.prefix, name, kind) > l.last {
 		return false
@@ -38,7 +38,7 @@ func (l *Lister) Passed(name string, kind Kind) bool {
 // Held returns the files that Add has received but not returned yet. The next call of Add does not modify the result.
 func (l *Lister) Held() []Entry { return l.held }
 
-// Add processes the next page. The results share memory with it.
+// Add converts the next page to entries, and also returns the keys that it skipped. The results share memory with page.
 func (l *Lister) Add(page objstore.Page) (entries []Entry, skipped []Skip) {
 	files := make([]Entry, 0, len(page.Objects)+len(l.held))
 	files = append(files, l.held...)

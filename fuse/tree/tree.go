@@ -98,8 +98,8 @@ func (r Rules) Check(dirPrefix, name string) Reason {
 	return OK
 }
 
-// PointsDown reports whether the target of a symbolic link is relative and has no ".." element. Following such links
-// never leaves the directory of the first one, wherever it is mounted.
+// PointsDown reports whether the target of a symbolic link is relative and has no ".." element. A chain of such links
+// cannot lead out of the directory that contains the first link, wherever the file system is mounted.
 func PointsDown(target string) bool {
 	return !strings.HasPrefix(target, "/") && !strings.Contains("/"+target+"/", "/../")
 }
@@ -128,9 +128,9 @@ type Responses struct {
 	ListErr error
 }
 
-// Resolve derives the entry for name. shadowed reports that a directory hides a file of that name.
-// A missing name is no error. If the responses do not decide, err is that of the HEAD or else of
-// the listing.
+// Resolve determines from the responses whether name is a file, a directory or missing. A missing name is not an error.
+// shadowed reports that a directory hides a file with the same name. If the responses are inconclusive, err is the HEAD
+// error, or the LIST error if the HEAD succeeded or found nothing.
 func Resolve(name string, a Responses) (e Entry, found, shadowed bool, err error) {
 	missing := errors.Is(a.HeadErr, objstore.ErrNotExist)
 	switch {

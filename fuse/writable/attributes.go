@@ -16,7 +16,7 @@ import (
 // attributes serves the requests that read or set attributes.
 type attributes struct{ *core }
 
-// GetXAttr serves ProgressXattr.
+// GetXAttr reports the upload progress through [ProgressXattr]. It supports no other attribute.
 func (a attributes) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string, dest []byte) (uint32, gofuse.Status) {
 	text, ok := strings.CutPrefix(attr, ProgressXattr+".")
 	end, err := strconv.ParseUint(text, 10, 64)
@@ -54,7 +54,8 @@ func (a attributes) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string,
 	return uint32(copy(dest, value)), gofuse.OK
 }
 
-// SetXAttr serves DiscardXattr. The kernel has checked that the caller may write the directory.
+// SetXAttr discards the failing changes of a stuck upload when [DiscardXattr] is set on the root directory. The kernel
+// has already checked that the caller may write to that directory.
 func (a attributes) SetXAttr(_ <-chan struct{}, in *gofuse.SetXAttrIn, attr string, _ []byte) gofuse.Status {
 	if attr != DiscardXattr || in.NodeId != gofuse.FUSE_ROOT_ID {
 		return gofuse.ENOTSUP
@@ -62,8 +63,9 @@ func (a attributes) SetXAttr(_ <-chan struct{}, in *gofuse.SetXAttrIn, attr stri
 	return a.cfg.Status(a.cfg.writeBehind().Discard(a.ctx), "discard", a.cfg.Prefix)
 }
 
-// SetAttr changes attributes. Permissions and times last only as long as the node. A change of owner that the
-// kernel permits has no effect, because tar and cp treat an error as a failed copy when they run as root.
+// SetAttr changes the size, permissions or modification time of a node. Permissions and times are not stored at the
+// origin, so they last only as long as the node. A change of owner succeeds but has no effect, because tar and cp treat
+// an error as a failed copy when they run as root.
 func (a attributes) SetAttr(_ <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse.AttrOut) gofuse.Status {
 	defer a.lockNode(in.NodeId)()
 	return a.withFile(&in.InHeader, in.NodeId, "setattr", func(file file) error {

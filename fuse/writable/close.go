@@ -34,8 +34,8 @@ const (
 )
 
 var (
-	// ErrUnusable is wrapped by a [Backend] whose mount will refuse every further change, including
-	// deletions. A close then has no reason to wait.
+	// ErrUnusable reports that a mount will refuse every further change, including deletions. A [Backend] wraps it in
+	// its errors so that a close fails at once instead of retrying.
 	ErrUnusable = errors.New("the mount cannot store changes any more")
 
 	errCloseTimeout = errors.New("--close-timeout has passed")
@@ -44,8 +44,8 @@ var (
 	errRestarted    = errors.New("the daemon has restarted")
 )
 
-// unlessKilled returns the result of do, whose context ends with the cause errKilled if a signal kills
-// the calling thread.
+// unlessKilled calls do and returns its result. If a signal kills the thread that sent the request, the context passed
+// to do is canceled with the cause errKilled.
 func (c *core) unlessKilled(h *gofuse.InHeader, do func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(c.ctx)
 	defer cancel(nil)
@@ -59,7 +59,7 @@ func (c *core) unlessKilled(h *gofuse.InHeader, do func(context.Context) error) 
 	return do(ctx)
 }
 
-// graceIsOver reports whether kernel.ExitGrace has passed since the first call for a thread that is ending.
+// graceIsOver reports whether an exiting thread has waited for kernel.ExitGrace. The first call starts the clock.
 func (c *core) graceIsOver(thread uint32) bool {
 	if !c.isEnding(thread) {
 		c.ending.Add(thread, time.Now())
@@ -68,7 +68,8 @@ func (c *core) graceIsOver(thread uint32) bool {
 	return time.Since(since) >= kernel.ExitGrace
 }
 
-// isEnding reports whether the grace of a thread has started. It expires, because IDs are reused.
+// isEnding reports whether the thread's grace period started within the last minute. Older records are ignored, because
+// thread IDs are reused.
 func (c *core) isEnding(thread uint32) bool {
 	since, ok := c.ending.Peek(thread)
 	return ok && time.Since(since) < time.Minute

@@ -129,7 +129,8 @@ func (c *core) checkEmpty(ctx context.Context, dir string) error {
 	return err
 }
 
-// stopped reports whether modifications are canceled. Their errors then say nothing about a file.
+// stopped reports whether the file system is stopping. Modifications then fail because they were canceled, not because
+// of a problem with the file.
 func (c *core) stopped() bool { return c.ctx.Err() != nil }
 
 // storeStatus is Config.Status for a request that stores data. It never returns EACCES or ENOENT,

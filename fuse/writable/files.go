@@ -116,7 +116,7 @@ func createMode(masked, umask, defaultMode uint32) uint32 {
 	return mode | readersWrite&umask&defaultMode
 }
 
-// Open opens a file. ESTALE makes the kernel repeat the lookup.
+// Open opens a file. If the node is outdated, it returns ESTALE, which makes the kernel repeat the lookup.
 func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gofuse.Status {
 	if status := f.awaitHandle(&in.InHeader); !status.Ok() {
 		return status
@@ -236,7 +236,7 @@ func (f files) Write(_ <-chan struct{}, in *gofuse.WriteIn, data []byte) (uint32
 	return uint32(len(data)), status
 }
 
-// Flush is called for the close of each descriptor.
+// Flush handles the close of one descriptor. If this may be a writer's last close, Flush stores the file as needed.
 func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 	if in.Fh&writeHandle == 0 {
 		return gofuse.OK

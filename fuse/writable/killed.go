@@ -27,8 +27,9 @@ func (c *core) survivesKill(s state) bool { return s.Log || !c.cfg.AtomicFiles.M
 // needsNoClose reports whether the mount stores the changes even if no writer closes the file.
 func (s state) needsNoClose() bool { return (s.Log || s.Killed) && s.unsaved() }
 
-// HoldsKilled reports whether a killed process should go on waiting for the FLUSH of a node that started at the
-// given time, because the file is being stored and the origin seems healthy. It does not block.
+// HoldsKilled reports whether a killed process should keep waiting for its FLUSH request on node id. The request
+// started at the time since. The wait continues, up to a time limit, while the file is being stored and the origin
+// seems healthy. HoldsKilled does not block.
 func (c *core) HoldsKilled(id uint64, since time.Time) bool {
 	s := c.nodes.state(c.nodes.get(id))
 	allowed := minKilledWait + time.Duration((s.Size+s.StoredSize)/minKilledBytesPerSecond)*time.Second
@@ -106,8 +107,8 @@ func (f file) removeKilled(ctx context.Context, killed []*writer) error {
 	return f.conclude(nil)
 }
 
-// removeVanished is like removeKilled for processes that have already exited. A restarted job may be writing the same
-// file by now, so their changes are stored as a late upload.
+// removeVanished handles the death of writers whose processes have already exited. A restarted job may be writing the
+// same file by now, so their changes are stored as a late upload, which the new writer may overwrite.
 func (f file) removeVanished(killed []*writer) error {
 	f.markKilled(killed)
 	if f.current().Killed && f.current().unsaved() {

@@ -58,7 +58,8 @@ func (l links) putLink(ctx context.Context, key, target string, isResent bool) (
 	return objstore.Info{}, syscall.EEXIST
 }
 
-// Readlink returns the target of a link. After a restart, ESTALE makes the kernel repeat the lookup that finds it.
+// Readlink returns the target of a link. After a daemon restart the target is unknown, so Readlink returns ESTALE. The
+// kernel then repeats the lookup, which restores the target.
 func (l links) Readlink(_ <-chan struct{}, h *gofuse.InHeader) ([]byte, gofuse.Status) {
 	target := l.nodes.state(l.nodes.get(h.NodeId)).linkTarget
 	if target == "" {

@@ -155,7 +155,8 @@ func (c *core) countAwaited() (count int) {
 	return count
 }
 
-// AwaitLogs waits until the logs are stored. It fails if ctx is done, or if a store is failing after grace.
+// AwaitLogs starts storing the current changes to all logs, and waits until they are stored. It tolerates failing
+// stores for the duration grace, and then returns an error. It also returns an error if ctx is done.
 func (c *core) AwaitLogs(ctx context.Context, grace time.Duration) error {
 	c.requestSync()
 	for start := time.Now(); c.countAwaited() > 0; {
@@ -265,8 +266,8 @@ func (l logUploader) reportFailure(n *node, err error) {
 	}
 }
 
-// beginUpload returns a copy of a log that is due, with its state, and locks n.upload. Otherwise the
-// copy is nil.
+// beginUpload prepares the store of a log that is due. It returns a copy of the log and the state at the time of the
+// copy, with n.upload locked. If the returned copy is nil, there is nothing to upload and n.upload is not locked.
 func (l logUploader) beginUpload(n *node, u urgency) (*staging.File, state, error) {
 	n.content.Lock()
 	defer n.content.Unlock()
@@ -298,7 +299,7 @@ func (l logUploader) beginUpload(n *node, u urgency) (*staging.File, state, erro
 	return content, s, nil
 }
 
-// uploadCopy stores the content that n had in the state copied. It requires n.upload.
+// uploadCopy stores content, which was copied from n when n had the state copied. It requires n.upload.
 func (l logUploader) uploadCopy(n *node, content *staging.File, copied state) error {
 	if err := l.objects.checkAttempt(l.ctx, n); err != nil {
 		return err

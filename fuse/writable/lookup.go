@@ -31,8 +31,8 @@ type resolver struct {
 	siblings *siblings
 }
 
-// Lookup resolves a name with as few origin requests as still reflect the changes of all nodes. See
-// "Lookups" in docs/design/writes.md.
+// Lookup resolves a name. The result reflects the changes made on all cluster nodes, and takes as few origin requests
+// as possible. See "Lookups" in docs/design/writes.md.
 func (r resolver) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out *gofuse.EntryOut) gofuse.Status {
 	return r.withName(h, name, "lookup", func(_ context.Context, key string) error {
 		for {

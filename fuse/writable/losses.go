@@ -57,7 +57,8 @@ func (l *losses) describe(n int) string {
 	return strings.ToValidUTF8(fmt.Sprintf("%.*s", maxLossRunes, strings.Join(parts, "; ")), "?")
 }
 
-// FailedSaves names the latest files that were not stored, with the causes, or returns "". It does not block.
+// FailedSaves describes the most recent files whose changes were not stored, and why. It returns "" if there are none.
+// It does not block.
 func (c *core) FailedSaves() string { return c.losses.describe(maxNamedLosses) }
 
 func (c *core) root() *node { return c.nodes.get(gofuse.FUSE_ROOT_ID) }

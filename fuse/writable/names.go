@@ -35,7 +35,8 @@ func (d directories) Mkdir(_ <-chan struct{}, in *gofuse.MkdirIn, name string, o
 	})
 }
 
-// Unlink deletes a file. It waits for a running upload, which would bring the file back, unless that is failing.
+// Unlink deletes a file. It first waits for any running upload of the file, because the upload would bring the file
+// back. If the upload of a close is failing, that attempt is canceled.
 func (d directories) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.Status {
 	return d.withName(h, name, "unlink", func(ctx context.Context, key string) error {
 		n := d.nodes.find(key)
@@ -91,13 +92,14 @@ func (d directories) OpenDir(_ <-chan struct{}, _ *gofuse.OpenIn, out *gofuse.Op
 // ReleaseDir frees a directory handle.
 func (d directories) ReleaseDir(in *gofuse.ReleaseIn) { d.listings.remove(in.NodeId, in.Fh) }
 
-// FsyncDir waits for deletions, which are the only changes that a backend may acknowledge early.
+// FsyncDir waits until acknowledged deletions are durable. Other changes are already durable when they are
+// acknowledged.
 func (d directories) FsyncDir(_ <-chan struct{}, in *gofuse.FsyncIn) gofuse.Status {
 	return d.cfg.Status(d.cfg.writeBehind().Flush(d.ctx), "fsync", d.nodes.state(d.nodes.get(in.NodeId)).key)
 }
 
-// WaitDir lists a directory for ReadDir. An entry's offset is a hash of its name, so offsets stay
-// valid if a restarted server has to list a changed directory.
+// WaitDir fetches the listing from which ReadDir serves entries. An entry's offset is a hash of its name, so offsets
+// stay valid even if the daemon restarts and the directory has changed.
 func (d directories) WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Status {
 	if d.listings.get(in.Fh) != nil && in.Offset != 0 {
 		return gofuse.OK

@@ -153,8 +153,8 @@ func (f file) closeStaged() {
 	}
 }
 
-// modify applies a change to the staging file, of whose content at most the first keep bytes remain.
-// If the process is killed, the saved state allows the next one to repeat the change.
+// modify applies a change to the staging file. The change preserves at most the first keep bytes of the content. If the
+// daemon is killed, the saved state allows the next daemon to repeat the change.
 func (f file) modify(keep int64, change func(*staging.File) error) error {
 	if f.current().Failed {
 		// The kernel turns an error in a large write into a short count, so repeat the cause.

@@ -83,8 +83,9 @@ func (c *core) noteRefused(what, key string) {
 	c.notices.refused[what] = c.pathOf(key)
 }
 
-// Notices returns a sentence for each of the latest files of killed writers, the files that are uploaded most often
-// and the kinds of calls that were refused. It does not block.
+// Notices returns warnings for the user, one sentence each. They name the files that killed writers recently left, the
+// files that are uploaded again and again because of appends, and the unsupported calls that were refused. It does not
+// block.
 func (c *core) Notices() []string {
 	n := &c.notices
 	n.mu.Lock()

@@ -15,7 +15,8 @@ import (
 // An objectWriter stores and deletes the objects of nodes.
 type objectWriter struct{ *core }
 
-// recordStore records that info has the content of n after the given number of changes.
+// recordStore records that n was stored as the object info. changes is the value of state.Changes for the stored
+// content, and replaced is the version that the store overwrote.
 func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objstore.Info) {
 	if s := o.nodes.state(n); s.Torn {
 		o.noteTorn(s)

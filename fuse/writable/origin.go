@@ -92,8 +92,8 @@ func (o origin) firstPage(ctx context.Context, dir string) (first objstore.Page,
 	return first, err
 }
 
-// An entry is the result of a lookup at the origin. The ModTime of a directory is zero unless it is
-// that of [objstore.DirTime].
+// An entry is the result of a lookup at the origin. For a directory, ModTime is either the value that
+// [objstore.DirTime] returns, or zero if that is not known.
 type entry struct {
 	tree.Entry
 	marked     bool   // the directory has a marker

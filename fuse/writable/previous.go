@@ -61,7 +61,8 @@ func (o objectWriter) prepareStore(ctx context.Context, n *node, content *stagin
 	return nil // without the announcement, a successor gets an ordinary conflict
 }
 
-// keepPrevious copies the stored version of n, once, if the changes overwrite any of its bytes.
+// keepPrevious copies the stored version of n to UnsavedDir if the changes overwrite any of its bytes. It copies each
+// version only once.
 func (o objectWriter) keepPrevious(ctx context.Context, n *node) error {
 	s := o.nodes.state(n)
 	if s.Appended || s.StoredSize == 0 || s.copiedVersion == s.version {
@@ -125,8 +126,8 @@ func (o objectWriter) copyVersion(ctx context.Context, version objstore.Info, to
 	return nil
 }
 
-// encryptedLike returns a writer that protects a copy like the version with the given sources. It fails if the origin
-// no longer tells how, although the cache may still have the content.
+// encryptedLike returns a writer that gives a copy the same encryption as the original, which is at one of sources. It
+// fails if the origin no longer has the original, even though the cache may still have its content.
 func encryptedLike(ctx context.Context, w objstore.Writer, sources []objstore.Info) (objstore.Writer, error) {
 	keeper, ok := w.(objstore.KeyKeeper)
 	if !ok {

@@ -15,9 +15,9 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// UnsavedDir is a directory at the root of a mount. It receives the files of killed writers, the versions that those
-// files replace, and the losing versions of conflicts. Listings omit it, so that a job does not mistake it for a
-// checkpoint to resume from or delete.
+// UnsavedDir is a directory at the root of a mount that keeps data that would otherwise be lost. It receives the files
+// of killed writers, the previous versions of such files, and the versions that lose a conflict. It is hidden from
+// listings, so that a job does not mistake it for a checkpoint to resume from or delete.
 const UnsavedDir = ".shardwell-unsaved"
 
 const (

@@ -27,24 +27,24 @@ const (
 	siblingsValidity = time.Minute
 )
 
-// A Source is a stored object with the content of a file.
+// A Source identifies the stored object from which a file's content can be read.
 type Source struct {
-	Key    string        // of the file
-	Object objstore.Info // may have another key
+	Key    string        // the key of the file
+	Object objstore.Info // the object to read; its key may differ from Key
 	// Detachable is set if the file may be read with passthrough. Such a reader does not see later changes.
 	Detachable bool
 
 	version string
 }
 
-// sources tells the read path of read-only mounts which objects have the content of files.
+// sources tells the read path, which is shared with read-only mounts, which object holds the content of each file.
 type sources struct {
 	*core
 	siblings *siblings
 }
 
-// SourceOf returns the object from which a file can be read until it changes. It returns false if
-// there is none, for example because the file is being written.
+// SourceOf returns the object that holds the content of file id. The result is valid until the file changes. SourceOf
+// returns false if there is no such object, for example because the file is being written.
 func (ss sources) SourceOf(ctx context.Context, id uint64) (Source, bool) {
 	n := ss.nodes.get(id)
 	s := ss.nodes.state(n)
@@ -75,7 +75,7 @@ func (n *node) writeHandles() (count int) {
 	return count
 }
 
-// IsCurrent reports whether a result of SourceOf still has the content of its file.
+// IsCurrent reports whether source, an earlier result of SourceOf, still holds the current content of file id.
 func (ss sources) IsCurrent(id uint64, source Source) bool {
 	s := ss.nodes.state(ss.nodes.get(id))
 	return source.version != "" && s.version == source.version && s.key == source.Key && !s.Dirty && !s.Failed
@@ -107,9 +107,9 @@ func (t *table) inherit(s *state) {
 	}
 }
 
-// Predict returns the likely version of a file, for prefetching. It asks the origin only if query is
-// set and neither a node nor a listing has the name. The error is [objstore.ErrNotExist] if there is
-// no stored file.
+// Predict returns the object from which the file at key will probably be read, so that it can be prefetched. It first
+// checks the known nodes and the cached listing. If they have no answer and query is true, it asks the origin. The
+// error is [objstore.ErrNotExist] if there is no stored file.
 func (ss sources) Predict(ctx context.Context, key string, query bool) (objstore.Info, error) {
 	s := ss.nodes.state(ss.nodes.find(key))
 	info := s.info()

@@ -68,8 +68,8 @@ func (f file) commitWith(ctx context.Context, rule replaceRule) error {
 	return nil
 }
 
-// sync is commit for a thread that looks at the result. After an error, the close of its process fails
-// at once. The changes stay for a log, and for writers that have not seen an error.
+// sync stores the file for an fsync or a synchronous write by the given thread. After an error, a close by the same
+// process fails at once. The changes are kept if the file is a log, or if some writer has not seen an error.
 func (f file) sync(ctx context.Context, thread uint32) error {
 	err := f.commit(ctx)
 	if err == nil || ctx.Err() != nil || f.current().needsNoClose() {

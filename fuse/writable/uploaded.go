@@ -13,9 +13,9 @@ import (
 // maxFollowedBytes is the largest file without writers that followUpload downloads. That takes 0.2 s from S3.
 const maxFollowedBytes = 16 << 20
 
-// followUpload gives a node the tag of e if e is the uploaded form of the node's version. A [WriteBehind] forgets
-// the new tags of uploads, for example in a restart. The file would then look replaced and get a second node, which
-// would cut off the programs that have it open. The check may have to download the object.
+// followUpload updates a node's version tag if e is the same version after its upload. An upload changes the tag, and a
+// [WriteBehind] can forget the new one, for example in a restart. The file would then look replaced and get a second
+// node, which would cut off the programs that have it open. The check may have to download the object.
 func (c *core) followUpload(ctx context.Context, known state, e entry) error {
 	if e.Kind != tree.File || e.Size != known.StoredSize || known.matches(e.Entry, &c.cfg) {
 		return nil

@@ -20,14 +20,14 @@ const waitLogInterval = time.Minute
 type Waiting struct {
 	Files int
 	Bytes int64
-	// The remaining fields describe the oldest.
+	// The remaining fields describe the file that has waited longest.
 	Key   string
-	IsLog bool // the timer repeats the store, and no close waits
+	IsLog bool // the store is retried in the background, and no close waits for it
 	Since time.Time
 	Err   error
 }
 
-// Advice returns the class of w.Err and what to do about it, from a small fixed set.
+// Advice returns a short description of w.Err and a suggested remedy. Both come from a small fixed set of phrases.
 func (w Waiting) Advice() (cause, remedy string) {
 	switch {
 	case errors.Is(w.Err, errRestarted):
@@ -109,7 +109,8 @@ func (w *wait) describe() Waiting {
 	return Waiting{Files: 1, Bytes: s.Size, Key: s.key, IsLog: isLog, Since: w.since, Err: cause}
 }
 
-// closeStatus reports whether a close is trying to store n, and the failure because of which it is waiting, if any.
+// closeStatus reports whether a close is trying to store n. If that close is waiting after a failure, it also returns
+// the failure.
 func (c *core) closeStatus(n *node) (isClosing bool, failure error) {
 	for key := range c.waits.Range {
 		w := key.(*wait)
@@ -124,7 +125,8 @@ func (c *core) closeStatus(n *node) (isClosing bool, failure error) {
 	return isClosing, nil
 }
 
-// Waiting describes the closes that wait, and the logs that the timer fails to store. It does not block.
+// Waiting summarizes the files whose stores are being retried, either by a waiting close or in the background. It does
+// not block.
 func (c *core) Waiting() (all Waiting) {
 	var waits []*wait
 	for w := range c.waits.Range {

@@ -1,9 +1,9 @@
 // Package writable implements the file system of a writable mount.
 //
-// Changes to a file collect in a staging file. Closing, syncing or renaming the file stores it
-// with one conditional write and waits for the [Backend]. Lookups reflect the changes of all nodes.
-// Together these give durability, ordering and close-to-open consistency. A timer also stores logs while
-// they are open. See docs/design/writes.md.
+// Changes to a file collect in a staging file on the local disk. Closing, syncing or renaming the file stores it with
+// one conditional write, and waits for the [Backend] to acknowledge it. Lookups reflect the changes made on all cluster
+// nodes. Together, these rules give durability, ordering and close-to-open consistency. Log files are also stored
+// periodically while they are open. See docs/design/writes.md.
 //
 // The lock order is core.paths, node.content (by ascending node ID), node.upload, then table.mu.
 package writable
@@ -47,9 +47,10 @@ const (
 type Backend interface {
 	// Create returns an empty staging file.
 	Create() (*staging.File, error)
-	// Store is like [objstore.Writer.Put] for a file from Create, and also caches the content.
+	// Store writes the content of f to key, and also caches it. f must come from Create. As in [objstore.Writer.Put],
+	// the write succeeds only if key still has the version previous.
 	Store(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error)
-	// Names returns a namespace with the mount's current credentials.
+	// Names returns the interface for deletions, renames, directories and links. It uses the current credentials.
 	Names() (objstore.Namespace, error)
 	// Origin returns a writer whose changes go straight to the origin, whatever the durability.
 	Origin() (objstore.Writer, error)
@@ -63,10 +64,10 @@ type Backend interface {
 
 // A Streamer is a [Backend] that can start to store a file while it is being written.
 type Streamer interface {
-	// Stream says that f, which is about to be written, will probably be passed to Store with these
-	// arguments. Nothing becomes visible before that, and closing f frees what was sent.
+	// Stream is called before a write to f. It announces that f will probably be passed to Store with the same key and
+	// previous. Nothing becomes visible until Store is called. Closing f frees the data that was sent.
 	Stream(f *staging.File, key, previous string)
-	// AbortStreams frees what earlier processes have sent for this mount's prefix.
+	// AbortStreams frees the unfinished uploads that earlier processes started under this mount's prefix.
 	AbortStreams(context.Context) error
 }
 
@@ -98,15 +99,15 @@ type Config struct {
 
 	// LazyAppends matches the files whose close may return before appended data is stored. A timer stores it later.
 	LazyAppends pattern.List
-	// AtomicFiles names the files that keep their previous version if their writers are killed.
+	// AtomicFiles matches the files that keep their previous version if their writers are killed.
 	AtomicFiles pattern.List
-	// CloseTimeout, if not 0, is the time after which a close fails.
+	// CloseTimeout, if not 0, is how long a close tries to store its file before it fails.
 	CloseTimeout time.Duration
-	// Retrying returns the error, if any, after which the origin's client is repeating a request for the
-	// store of key. It ignores errors before the given time, and does not block.
+	// Retrying returns the error that is making the origin client retry a request needed to store key, or nil. It
+	// ignores errors that occurred before since, and does not block.
 	Retrying func(key string, since time.Time) error
 
-	// WithCaller, Fate and Abandoned are the methods of kernel.Conn.
+	// WithCaller, Fate and Abandoned are the kernel.Conn methods of the same names.
 	WithCaller func(context.Context, *gofuse.InHeader) (context.Context, context.CancelFunc)
 	Fate       func(*gofuse.InHeader) process.Fate
 	Abandoned  func() int
@@ -115,20 +116,20 @@ type Config struct {
 	FileMode, DirMode fs.FileMode
 
 	State       *handover.Area                         // holds the node table
-	Context     func(*gofuse.InHeader) context.Context // of a request
-	Device      func() string                          // "major:minor" of the mount
+	Context     func(*gofuse.InHeader) context.Context // returns the context of a request
+	Device      func() string                          // returns the mount's device as "major:minor"
 	OpenFiles   *atomic.Int64
 	Memory      *budget.Account // for open files and directories
 	Descriptors *budget.Account // for the staging files of open files
 	Inodes      *budget.Account // for the nodes that the kernel references
 	Prune       func() error    // makes the kernel forget unused nodes
-	// Status converts and logs the result of a request.
+	// Status converts the error of a request to a FUSE status, and logs it.
 	Status func(err error, op, key string) gofuse.Status
 	Logger *slog.Logger
 }
 
-// An FS implements kernel.FileSystem for a writable mount. Its parts serve the requests, and its own
-// methods start and stop it.
+// An FS implements kernel.FileSystem for a writable mount. Its embedded types serve the kernel's requests, and the
+// methods declared on FS itself start and stop it.
 type FS struct {
 	*core
 	resolver
@@ -144,9 +145,8 @@ type FS struct {
 	unfinished []func() // complete the renames and background closes of the previous daemon
 }
 
-// New returns a file system with the nodes and open files that a previous process left in
-// cfg.State. It fails if the saved node table is unreadable or damaged, or the root cannot be added
-// to it.
+// New returns a file system. It restores the nodes and open files that a previous process left in cfg.State. It fails
+// if the saved node table is unreadable or damaged, or if the root cannot be added to the table.
 func New(cfg Config) (*FS, error) {
 	c := &core{cfg: cfg, rescues: semaphore.NewWeighted(parallelRescues), syncs: make(chan struct{}, 1)}
 	c.inspections = make(process.Limiter, max(2, runtime.GOMAXPROCS(0)/coresPerInspection))
@@ -181,8 +181,8 @@ func New(cfg Config) (*FS, error) {
 	return f, nil
 }
 
-// Run stores logs and removes abandoned uploads and unused nodes until ctx is done. It then cancels
-// all modifications.
+// Run does the background work until ctx is done. It stores logs periodically, aborts abandoned uploads and frees
+// unused nodes. Before it returns, it cancels all modifications that are in progress.
 func (f *FS) Run(ctx context.Context) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
@@ -201,7 +201,8 @@ func (f *FS) Run(ctx context.Context) {
 	}
 }
 
-// Close closes all files, and leaves them and Config.State to the next process. No request may be running.
+// Close releases this process's resources. It keeps the staging files and Config.State, so that the next process can
+// resume the mount. No request may be running.
 func (f *FS) Close() {
 	f.cancel()
 	defer time.AfterFunc(kernel.ExitGrace, f.cancelRescues).Stop()

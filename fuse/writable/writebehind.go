@@ -12,10 +12,11 @@ import (
 
 // Extended attributes through which an unprivileged process controls the upload.
 const (
-	// ProgressXattr is a [Progress] in JSON. With the suffix ".END", it covers only the changes
-	// before the End of an earlier result. Without a suffix, a query also starts to store the mount's logs.
+	// ProgressXattr holds a [Progress] in JSON. Reading it also starts storing the mount's logs. To follow only the
+	// changes made so far, read ProgressXattr + "." + N, where N is the End of an earlier result. Reading that name
+	// does not start any stores.
 	ProgressXattr = "user.shardwell.upload"
-	// DiscardXattr calls [WriteBehind.Discard] when it is set on the root directory.
+	// DiscardXattr triggers [WriteBehind.Discard] when a process sets it on the root directory.
 	DiscardXattr = "user.shardwell.discard"
 )
 
@@ -25,33 +26,34 @@ type Progress struct {
 	Changes int    `json:"changes"`
 	Bytes   int64  `json:"bytes"`
 	Error   string `json:"error,omitempty"` // why the upload is stuck
-	// Fatal says why the mount cannot store or follow changes any more, and what to do. Changes is then 1. If files
-	// were not saved, the next result that would report no changes names them here instead.
+	// Fatal, if not empty, says why the mount can no longer store or track changes, and what to do about it. Fatal also
+	// reports files that were not saved, once no other changes are pending. If Fatal is set, Changes is 1.
 	Fatal string `json:"fatal,omitempty"`
-	// Archive is the URI of the mount's archive, if it has one. The changes are then those that it lacks.
+	// Archive is the URI of the mount's archive, if any. Progress then describes the changes not yet in the archive.
 	Archive string `json:"archive,omitempty"`
 }
 
-// WriteBehind is implemented by a [Backend] that acknowledges changes before the origin, or its archive,
-// has them.
+// WriteBehind is implemented by a [Backend] that acknowledges changes before they reach their final destination, which
+// is the origin or the mount's archive.
 type WriteBehind interface {
-	// Resolve returns the current tag of a version, which changes when the origin stores it.
+	// Resolve returns the current tag of a version. The tag changes when the version is uploaded to the origin.
 	Resolve(version string) string
-	// Locate returns the objects that may have the content of a version now, best first.
+	// Locate returns the objects from which a version may currently be readable, best first.
 	Locate(context.Context, objstore.Info) ([]objstore.Info, error)
 	// Progress reports on the changes before the position end, or on all if end is 0.
 	Progress(ctx context.Context, end uint64) (Progress, error)
-	// Flush waits until the acknowledged deletions of an [Unlinker] are as durable as other changes.
+	// Flush waits until the deletions that an [Unlinker] has acknowledged are as durable as other changes.
 	Flush(context.Context) error
 	// CheckWritable returns the reason why a new file could not be stored now, or nil. It does not block.
 	CheckWritable() error
-	// Discard drops the failing changes of a stuck upload, or returns EBUSY.
+	// Discard drops the failing changes of a stuck upload. It returns EBUSY if the upload is not failing.
 	Discard(context.Context) error
 }
 
 // An Unlinker is a namespace that has a faster way to delete many files in a row.
 type Unlinker interface {
-	// Unlink is like [objstore.Namespace.Delete] for a version, but may return before the change is durable.
+	// Unlink deletes the given version of an object. Unlike [objstore.Namespace.Delete], it may return before the
+	// deletion is durable.
 	Unlink(context.Context, objstore.Info) error
 }
 

@@ -41,14 +41,14 @@ const (
 type writerState struct {
 	Node, Handle uint64
 	Process      uint32
-	// Surplus is an upper bound on the file's handles that the process has inherited without being their writer.
+	// Surplus is an upper bound on the number of this file's handles that the process has inherited but not written to.
 	Surplus int32
 	Role    role
 	Stake   stake
 	// SyncFailed is set if an fsync has told the process that its changes are not stored.
 	SyncFailed bool
 	// TruncatedAt is the time, in Unix nanoseconds, at which the writer opened the file to replace it. It is 0 after
-	// any other open, and from daemons that do not know it.
+	// any other kind of open, or if an older daemon saved the writer.
 	TruncatedAt int64
 }
 
@@ -148,8 +148,8 @@ func (f file) setStake(w *writer, s stake) {
 	}
 }
 
-// flush handles the close of one descriptor by a thread of the process id, and returns a closing for each writer for
-// which that may be the last. After errUnknownFate, nothing has changed. It requires core.paths.
+// flush handles the close of one descriptor by a thread of the process id. It returns a closing for each writer whose
+// last close this may be. If the error is errUnknownFate, nothing has changed. It requires core.paths.
 func (f file) flush(ctx context.Context, handle uint64, id, thread uint32) (closings []closing, err error) {
 	if f.current().Failed {
 		return nil, errDiscarded

@@ -59,8 +59,8 @@ func New(node config.Config, pool *origin.Pool, log *slog.Logger) *Authorizer {
 	return a
 }
 
-// SetSecret sets the key from which identities are derived. Nodes with the same key derive the
-// same identity from the same credentials, and so share metadata and authorizations.
+// SetSecret sets the key of the hash that derives an identity from credentials. Nodes with the same key derive the same
+// identity from the same credentials, and so share metadata and authorizations.
 func (a *Authorizer) SetSecret(secret []byte) { a.secret.Store(&secret) }
 
 // Authenticate returns the principal of a request for bucket b. It uses creds if they are given, and otherwise the
@@ -73,8 +73,8 @@ func (a *Authorizer) Authenticate(
 	return a.authenticate(ctx, cfg, creds, b, true)
 }
 
-// AuthenticateCurrent is like [Authorizer.Authenticate], but during a Hub outage it fails instead of using the last
-// known commit of a branch.
+// AuthenticateCurrent returns the principal of a request, as [Authorizer.Authenticate] does. During a Hub outage,
+// however, it fails instead of using the last known commit of a branch.
 func (a *Authorizer) AuthenticateCurrent(
 	ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket,
 ) (*Principal, error) {
@@ -104,9 +104,9 @@ func (a *Authorizer) authenticate(
 	return p, nil
 }
 
-// Restore is like Authenticate for a mount inherited from the previous process, which already
-// verified creds. A web identity token may have expired since, so it is not verified again.
-// Connection options that conflict with those in use yield a [config.Error].
+// Restore returns the principal of a mount that was inherited from the previous process. Unlike Authenticate, it does
+// not verify creds: the previous process did that, and a web identity token may have expired since. Connection options
+// that conflict with those in use yield a [config.Error].
 func (a *Authorizer) Restore(
 	ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket,
 ) (p *Principal, err error) {
@@ -141,8 +141,9 @@ func (a *Authorizer) Restore(
 	return p, nil
 }
 
-// Scope returns the [Principal.Bucket] that a request for b with cfg and creds would get on a node with the
-// configuration node. Unlike [Authorizer.Authenticate], it does not contact a credential source.
+// Scope returns bucket b in the cache scope that a request with cfg and creds would use. The result equals the
+// request's [Principal.Bucket]. The argument node is the node's own configuration. Unlike [Authorizer.Authenticate], it
+// does not contact a credential source.
 func Scope(node, cfg config.Config, creds Credentials, b objstore.Bucket) objstore.Bucket {
 	if !creds.Given() && usesNodeClient(node, cfg, b) {
 		return b

@@ -16,8 +16,8 @@ import (
 // maxCAFiles bounds the saved CA files to 16 MiB. A request writes its file and reads it at once.
 const maxCAFiles = 256
 
-// TenantCA returns the content of a CA file that is named by [origin.CAFileName], and "" for any
-// other path. Only such a file selects the same cache scope when another node stores its content.
+// TenantCA returns the content of the CA file at path if the file's name is the [origin.CAFileName] of that content.
+// Otherwise it returns "". Only a file with such a name selects the same cache scope when it is copied to another node.
 func TenantCA(path string) string {
 	if filepath.Ext(path) != ".pem" {
 		return ""

@@ -65,7 +65,7 @@ func describeClouds(cfg config.Config) map[string]string {
 	return digests
 }
 
-// validateCloud is [Authorizer.validate] for gs:// and az://.
+// validateCloud refuses credentials and options that conflict or do not apply to gs:// and az://.
 func (a *Authorizer) validateCloud(cfg config.Config, creds Credentials, b objstore.Bucket) error {
 	node := a.node
 	otherS3 := cfg.Endpoint != node.Endpoint || cfg.Region != node.Region || cfg.Addressing != node.Addressing ||

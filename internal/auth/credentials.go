@@ -11,7 +11,7 @@ import (
 
 // A Tenant is the party for which a mount is made: a Kubernetes namespace or a local user.
 type Tenant struct {
-	// Name identifies the tenant in limits, whichever credentials it uses.
+	// Name identifies the tenant for resource limits, regardless of which credentials it uses.
 	Name string `json:"name,omitempty"`
 	// Dir, if set, is the directory that a file:// mount must not leave, even by a symbolic link.
 	Dir string `json:"dir,omitempty"`
@@ -24,7 +24,7 @@ const userPrefix = "user/"
 // UserName returns the [Tenant.Name] of a local user.
 func UserName(uid uint32) string { return fmt.Sprint(userPrefix, uid) }
 
-// IsUser reports whether t is a local user, who controls the path of the mount point.
+// IsUser reports whether t is a local user. Unlike a namespace, a local user controls the path of the mount point.
 func (t Tenant) IsUser() bool { return strings.HasPrefix(t.Name, userPrefix) }
 
 // Credentials holds a caller's origin credentials: keys, a web identity token, a Hub token or a cloud key.

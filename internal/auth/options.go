@@ -24,9 +24,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// Options returns the node's configuration with the options of a request applied. Options that
-// select credentials replace the node's selection instead of combining with it. Its errors are
-// those of [config.Config.WithAttributes].
+// Options returns the node's configuration with the options of a request applied. If the options select credentials,
+// they replace all of the node's credential settings. Its errors are those of [config.Config.WithAttributes].
 func Options(node config.Config, options map[string]string) (config.Config, error) {
 	node.Snapshot = "" // never a default
 	_, hasFile := options["credentialsFile"]
@@ -93,9 +92,9 @@ func PoolConfig(cfg config.Config, log *slog.Logger) origin.Config {
 // SameOrigin reports whether a and b connect to an endpoint with the same options.
 func SameOrigin(a, b config.Config) bool { return S3Config(a).SameConnection(S3Config(b)) }
 
-// Locate returns the bucket and the key prefix that u refers to under cfg, in the scope of the
-// node's identity; tenants must use [Principal.Bucket] instead. It refuses a directory
-// outside cfg.OriginDirs with [objstore.ErrInvalid].
+// Locate returns the bucket and the key prefix that u refers to under cfg. The bucket is in the cache scope of the
+// node's identity, so tenants must read through [Principal.Bucket] instead. It refuses a directory outside
+// cfg.OriginDirs with [objstore.ErrInvalid].
 func Locate(cfg config.Config, u config.URI) (b objstore.Bucket, prefix string, err error) {
 	if u.IsHub() {
 		b = objstore.Bucket{Origin: chunk.HubOrigin, Name: u.Bucket}
@@ -121,10 +120,9 @@ func Locate(cfg config.Config, u config.URI) (b objstore.Bucket, prefix string, 
 		objstore.ErrInvalid, u, u.Dir)
 }
 
-// Confine restricts cfg to the origin directories that contain u and lie within limit. Symbolic
-// links can reach all of an origin directory, so a key prefix alone does not confine a reader who
-// can create them. An empty limit has no effect. It returns a [config.Error] if no origin directory
-// remains.
+// Confine removes from cfg each origin directory that does not contain u or is not inside the directory limit. A key
+// prefix alone cannot confine a reader, because the reader could create symbolic links to any file in the origin
+// directory. If limit is empty, cfg is unchanged. It returns a [config.Error] if no origin directory remains.
 func Confine(cfg config.Config, u config.URI, limit string) (config.Config, error) {
 	if limit == "" {
 		return cfg, nil

@@ -56,8 +56,8 @@ func (p *Principal) become(id chunk.Identity, release func()) {
 	p.auth.pool.SetTenant(p.bucket, id, p.tenant)
 }
 
-// SetTenant makes the origin requests of p count against the limits of the tenant with that [Tenant.Name],
-// also after its credentials are replaced. Call it before the first request.
+// SetTenant charges the origin requests of p to the limits of the tenant with the given [Tenant.Name]. The setting
+// remains when p's credentials are replaced. Call it before the first request.
 func (p *Principal) SetTenant(name string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -85,7 +85,7 @@ func (p *Principal) reload(ctx context.Context) error {
 	return p.use(p.auth.identify(cfg, ""), cfg)
 }
 
-// Bucket returns the bucket through which p must read.
+// Bucket returns the bucket through which p must read. The value includes p's cache scope.
 func (p *Principal) Bucket() objstore.Bucket { return p.bucket }
 
 // Identity returns the current identity of p. If p uses a profile, Identity first picks up rotated
@@ -103,7 +103,7 @@ func (p *Principal) Identity() chunk.Identity {
 	return p.id
 }
 
-// Access returns the access with which p makes origin requests.
+// Access returns the [chunk.Access] for p's origin requests, which holds p's current identity.
 func (p *Principal) Access() chunk.Access { return chunk.Access{Identity: p.Identity()} }
 
 // IsNode reports whether p uses the node's own credentials.
@@ -113,7 +113,8 @@ func (p *Principal) IsNode() bool {
 	return p.id == chunk.NodeIdentity
 }
 
-// Renewed reports whether new keys have given p another identity, which inherits no authorizations.
+// Renewed reports whether p's identity has changed because its keys were replaced. The new identity does not inherit
+// the old identity's authorizations.
 func (p *Principal) Renewed() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -129,12 +130,12 @@ func (p *Principal) AuthTTL() time.Duration {
 	return time.Duration(p.auth.node.AuthTTL)
 }
 
-// AcceptsStale reports whether p may be given expired metadata during an outage. If p needs
-// authorization, the administrator must have allowed that.
+// AcceptsStale reports whether p may be given expired metadata during an outage. That is the case if p needs no
+// authorization, or if the administrator has set --outage-auth-ttl.
 func (p *Principal) AcceptsStale() bool { return p.AuthTTL() == 0 || p.auth.node.OutageAuthTTL > 0 }
 
-// Adopt switches p to the credentials of other, which must be open. It does nothing if either is
-// the node.
+// Adopt switches p to the credentials of other, which must be open. It does nothing if either principal uses the node's
+// own credentials.
 func (p *Principal) Adopt(other *Principal) {
 	if p.IsNode() || other.IsNode() {
 		return

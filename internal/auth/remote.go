@@ -27,17 +27,17 @@ type Remote struct {
 	Anonymous, RequesterPays, RefuseLocal *bool
 
 	CA       string        // the content of a PEM bundle
-	Snapshot *RemoteObject // a manifest
+	Snapshot *RemoteObject // the manifest of the snapshot to use, if any
 	Writable bool
 
 	SSE, SSEKMSKeyID string
 }
 
-// A RemoteObject is a snapshot in a bucket.
+// A RemoteObject identifies a snapshot manifest that is stored in a bucket.
 type RemoteObject struct{ Cloud, Bucket, Key, ID string }
 
-// ParseRemote converts options and a CA bundle that arrived over the network. It fails like
-// [CheckRemoteOptions], or if a value is malformed. It omits the options that affect only a mount.
+// ParseRemote builds a Remote from options and a CA bundle that arrived over the network. It fails if
+// [CheckRemoteOptions] rejects the options or a value is malformed. It omits the options that affect only a mount.
 func ParseRemote(node config.Config, options map[string]string, ca string) (Remote, error) {
 	if err := CheckRemoteOptions(node, options); err != nil {
 		return Remote{}, err
@@ -87,7 +87,8 @@ func override[T any](setting, value *T) {
 var regionPattern = regexp.MustCompile(`^[A-Za-z0-9_-]{0,64}$`)
 
 // Check returns a [config.Error] if the region is malformed, or if a request with r and creds would misuse the node's
-// own credentials. Those may be used only with the node's endpoint and CA, and not on an anonymous node.
+// own credentials. The node's credentials may be used only with the node's endpoint and CA, and not on an anonymous
+// node.
 func (r Remote) Check(node config.Config, creds Credentials) error {
 	if r.Region != nil && !regionPattern.MatchString(*r.Region) {
 		return &config.Error{What: fmt.Sprintf("%q is not a region", *r.Region), Do: "use letters, digits, - and _"}
@@ -133,8 +134,8 @@ func (r Remote) settings(node config.Config) config.Config {
 	return cfg
 }
 
-// Apply returns the configuration for a request with r and creds. It fails like [Remote.Check], or
-// if it cannot store the certificates of the CA beside the node's control socket.
+// Apply returns the configuration for a request with r and creds. It fails if [Remote.Check] fails, or if the CA
+// certificates cannot be saved next to the node's control socket.
 func (r Remote) Apply(node config.Config, creds Credentials) (config.Config, error) {
 	if err := r.Check(node, creds); err != nil {
 		return config.Config{}, err
@@ -151,9 +152,9 @@ func (r Remote) Apply(node config.Config, creds Credentials) (config.Config, err
 	return cfg, nil
 }
 
-// CheckRemoteOptions returns a [config.Error] unless options are safe to accept from a peer or the
-// controller: they may repeat the files, profile and proxy that node is configured with, but not select
-// others. Call it before [Options], which reads the selected profile.
+// CheckRemoteOptions returns a [config.Error] unless options are safe to accept from a peer or the controller. The
+// options may name only the files, profile and proxy that the node is already configured with. Call it before
+// [Options], which reads the selected profile.
 func CheckRemoteOptions(node config.Config, options map[string]string) error {
 	for _, key := range slices.Sorted(maps.Keys(options)) {
 		value := options[key]

@@ -13,11 +13,11 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// A Request holds what a command sends so that a node acts at the command's origin and with its
-// identity. The command reads its own profiles and runs its own credential helpers; the node
+// A Request holds the options and credentials that a command sends to a node, so that the node uses the command's
+// origin settings and identity. The command reads its own profiles and runs its own credential helpers; the node
 // receives the results. See docs/design/origins.md.
 type Request struct {
-	// Options is the argument of [Options] on the node.
+	// Options holds the options that the node passes to the function [Options].
 	Options map[string]string
 	// MissesWarmData is true if the request cannot use data that was cached with the node's identity: it carries its
 	// own credentials, and the node does not share its data with tenants.
@@ -29,8 +29,9 @@ type Request struct {
 	keysMayChange bool
 }
 
-// NewRequest returns the request with which a command that has the configuration cfg, from
-// [Resolve], reads u through node. It returns a [config.Error] if the node cannot act for the command.
+// NewRequest returns the request that a command sends to read u through a node. cfg is the command's configuration, as
+// returned by [Resolve], and node describes the node. It returns a [config.Error] if the node cannot act for the
+// command.
 func NewRequest(cfg config.Resolved, node Settings, u config.URI) (Request, error) {
 	options, err := cfg.AttributesFor(u)
 	if err != nil {
@@ -190,10 +191,10 @@ func (r *Request) sendIfDifferent(key string, caller, node Settings) {
 	}
 }
 
-// HasKeys reports whether the request carries the command's keys, because the node has others.
+// HasKeys reports whether the request carries the command's own credentials. It does so if they differ from the node's.
 func (r Request) HasKeys() bool { return r.keys != nil || r.hubToken != "" }
 
-// KeysMayChange reports whether the request carries keys whose source can replace them.
+// KeysMayChange reports whether the request carries keys that their source, such as a profile, may later replace.
 func (r Request) KeysMayChange() bool { return r.keysMayChange }
 
 // Provider names the service that the request's keys are for.
@@ -207,8 +208,8 @@ func (r Request) Provider() string {
 	return "AWS"
 }
 
-// Credentials returns the current credentials to send, which are zero unless [Request.HasKeys]. It
-// may run the command's credential helper. Its errors are those of [s3.CredentialCache.Keys].
+// Credentials returns the current credentials to send, or the zero value if [Request.HasKeys] is false. It may run the
+// command's credential helper. Its errors are those of [s3.CredentialCache.Keys].
 func (r Request) Credentials(ctx context.Context) (Credentials, error) {
 	if r.keys == nil {
 		return Credentials{HubToken: r.hubToken}, nil

@@ -31,8 +31,8 @@ func Resolve(cfg config.Resolved) (config.Resolved, error) {
 	})
 }
 
-// Settings describes where a process reads from and as whom, so that a command can compare itself
-// with a node. It holds no keys or tokens.
+// Settings describes the origin settings and the identity of a process, so that a command can compare its own with
+// those of a node. It holds no keys or tokens.
 type Settings struct {
 	Options     map[string]string // every option, by YAML key
 	Identity    s3.Identity
@@ -43,8 +43,8 @@ type Settings struct {
 	// CloudDigests has the digests of the identities for gs:// and az://, by scheme.
 	CloudDigests map[string]string
 
-	// Temporary is set for a node that a command started. Its settings are those of that command,
-	// and not defaults that an administrator chose for all commands.
+	// Temporary is set if the node was started by a command. The node then has that command's settings, rather than
+	// defaults that an administrator chose for all commands.
 	Temporary bool
 	// SameUser is set if the node runs as the user who asked for its settings.
 	SameUser bool
@@ -74,8 +74,8 @@ var publicOptions = []string{
 	"shareWithTenants",
 }
 
-// Public returns the part of s that a tenant may know. The result has no identity, so a command that compares itself
-// with it always sends its own credentials.
+// Public returns the part of s that a tenant may know. The result has no identity, so a command that receives it always
+// sends its own credentials.
 func (s Settings) Public() Settings {
 	public := Settings{Options: make(map[string]string), HubEndpoint: s.HubEndpoint}
 	for _, key := range publicOptions {

@@ -17,13 +17,13 @@ type versionKey struct {
 	object   chunk.ObjectID
 }
 
-// ForgetVersion drops the authorization of identity for an old version.
+// ForgetVersion drops the cached authorization that lets identity read obj, an old version of an object.
 func (a *Authorizer) ForgetVersion(identity chunk.Identity, obj chunk.Object) {
 	a.versions.Remove(versionKey{identity, objstore.BucketOf(obj), obj.ID()})
 }
 
-// ForgetVersions drops the authorizations of old versions in all buckets that
-// [objstore.Bucket.SameName] matches with b.
+// ForgetVersions drops all cached authorizations for old object versions in b, and in every other bucket for which
+// [objstore.Bucket.SameName] is true.
 func (a *Authorizer) ForgetVersions(b objstore.Bucket) {
 	for _, key := range a.versions.Keys() {
 		if key.bucket.SameName(b) {
@@ -32,14 +32,14 @@ func (a *Authorizer) ForgetVersions(b objstore.Bucket) {
 	}
 }
 
-// AuthorizeVersion checks that p may read the object version in info, which need not be current and may come from an
-// untrusted source such as a snapshot manifest. It returns the age of the authorization, which exceeds
-// [Principal.AuthTTL] only during an outage, up to --outage-auth-ttl. It checks nothing if AuthTTL is zero or the
-// object is empty. It uses only q.Requests and q.Direct; Direct bypasses cached authorizations.
+// AuthorizeVersion checks that p may read the object version in info. The version need not be current, and may come
+// from an untrusted source such as a snapshot manifest. The result is the age of the authorization. The age exceeds
+// [Principal.AuthTTL] only during an outage, and then up to --outage-auth-ttl. Nothing is checked if AuthTTL is zero or
+// the object is empty. Only the fields Requests and Direct of q are used; Direct bypasses cached authorizations.
 //
-// A current version is authorized by a HEAD through m, which the whole cluster shares. An older one
-// is authorized by a one-byte GET from this node. The error is [objstore.ErrChanged] if the origin
-// no longer has the version, or if the version has another size.
+// A current version is authorized by a HEAD request through m, whose result the whole cluster shares. An older version
+// is authorized by a one-byte GET from this node. The error is [objstore.ErrChanged] if the origin no longer has the
+// version, or if the version has another size.
 func (p *Principal) AuthorizeVersion(
 	ctx context.Context, m objstore.MetadataSource, info objstore.Info, q objstore.Query,
 ) (time.Duration, error) {

@@ -63,7 +63,7 @@ func (c Config) Values() map[string]string {
 	return out
 }
 
-// WithoutMountOptions returns c with the default of every mount option.
+// WithoutMountOptions returns a copy of c with every mount option reset to its default.
 func (c Config) WithoutMountOptions() Config {
 	defaults := Default()
 	for _, f := range fields() {

@@ -27,15 +27,15 @@ func endpointField(scheme string) field {
 	return f
 }
 
-// EndpointKey returns the YAML key of the endpoint for the scheme of an object store.
+// EndpointKey returns the YAML key of the endpoint option for scheme, which must be "s3", "gs" or "az".
 func EndpointKey(scheme string) string { return endpointField(scheme).key() }
 
-// EndpointOf returns the endpoint for the scheme of an object store.
+// EndpointOf returns the configured endpoint for scheme, which must be "s3", "gs" or "az".
 func (c Config) EndpointOf(scheme string) string { return endpointField(scheme).value(&c).String() }
 
-// AttributesFor is like [Resolved.Attributes] for a request about u. If u is in an object store, it omits the options
-// that apply only to other stores, because a file or the environment may set those for all commands. If a flag sets
-// such an option, it returns an *[Error].
+// AttributesFor returns the [Resolved.Attributes] to send with a request for u. If u is in an object store, it omits
+// the options that apply only to other stores, because a file or the environment may set them for all commands. If a
+// flag sets such an option, AttributesFor returns an *[Error].
 func (r Resolved) AttributesFor(u URI) (map[string]string, error) {
 	attributes := r.Attributes()
 	own := schemeOptions[u.Scheme()]

@@ -1,10 +1,9 @@
 // Package config defines Shardwell's options and loads them from flags, environment variables, YAML
 // files and volume attributes.
 //
-// Each option has one name with a conventional spelling per source: --cache-dir,
-// SHARDWELL_CACHE_DIR and cacheDir. Errors are one line that states the problem, where the value
-// was set, and a remedy. Options hold the paths of secret files, never the secrets, and passwords
-// in URLs are masked on output.
+// Each option has one name, which each source spells in its own style: --cache-dir, SHARDWELL_CACHE_DIR and cacheDir.
+// An error message is one line that states the problem, where the value was set, and a remedy. Options hold the paths
+// of secret files, never the secrets, and passwords in URLs are masked on output.
 package config
 
 import (
@@ -130,10 +129,10 @@ type Config struct {
 	BlockSize Bytes
 }
 
-// Patterns is a list of patterns of file names.
+// Patterns is a list of file name patterns, such as *.log.
 type Patterns = pattern.List
 
-// NoProxy is the value of [Config.Proxy] that disables the proxy variables.
+// NoProxy is the value of [Config.Proxy] that selects a direct connection, ignoring HTTPS_PROXY and HTTP_PROXY.
 const NoProxy = "none"
 
 // Valid values of [Config.BackgroundFill].
@@ -193,6 +192,6 @@ func (c Config) Geometry() chunk.Geometry {
 	return chunk.Geometry{ChunkBytes: int64(c.ChunkSize), BlockBytes: int64(c.BlockSize)}
 }
 
-// LastZone is the value of Config.Zone that selects the zone of the node's previous start. No Kubernetes label can
-// have this value.
+// LastZone is the value of Config.Zone that makes a node reuse the zone from its previous start. It cannot clash with a
+// zone name from Kubernetes, because it is not a valid label value.
 const LastZone = "@last"

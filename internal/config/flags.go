@@ -9,7 +9,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/prefetch"
 )
 
-// GroupAnnotation is the flag annotation under which [Bind] records the help section.
+// GroupAnnotation is the key of the pflag annotation in which [Bind] stores a flag's section of the help text.
 const GroupAnnotation = "group"
 
 // Flags holds the options set on a command line.

@@ -174,14 +174,14 @@ var awsSource = Source{Kind: "aws", Where: "AWS variables or profile"}
 // cloudSource is the source of the values that the variables of Google's and Microsoft's tools supply.
 var cloudSource = Source{Kind: "cloud", Where: "STORAGE_EMULATOR_HOST or AZURE_STORAGE_ variables"}
 
-// WithAWSSettings returns r with the given values, by flag name, which come from the AWS variables
-// and profiles. Values that r already has keep their source. An invalid value yields an *[Error].
+// WithAWSSettings returns a copy of r with settings from the AWS environment variables and profiles applied. values is
+// keyed by flag name. An option whose value does not change keeps its [Source]. An invalid value yields an *[Error].
 func (r Resolved) WithAWSSettings(values map[string]string) (Resolved, error) {
 	return r.withInherited(values, awsSource)
 }
 
-// WithCloudSettings is like [Resolved.WithAWSSettings] for the variables of gs:// and az://. An invalid
-// value or endpoint yields an *[Error].
+// WithCloudSettings returns a copy of r with settings from the Google Cloud and Azure environment variables applied, in
+// the same way as [Resolved.WithAWSSettings]. An invalid value or endpoint yields an *[Error].
 func (r Resolved) WithCloudSettings(values map[string]string) (Resolved, error) {
 	r, err := r.withInherited(values, cloudSource)
 	if err != nil {
@@ -207,7 +207,7 @@ func (r Resolved) withInherited(values map[string]string, from Source) (_ Resolv
 	return r, err
 }
 
-// isExplicit reports whether the option with the given flag name was set for Shardwell itself.
+// isExplicit reports whether the named option was set directly, not by default or by a cloud provider's settings.
 func (r Resolved) isExplicit(name string) bool {
 	source, ok := r.sources[name]
 	return ok && source != awsSource && source != cloudSource

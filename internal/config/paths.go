@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// WithAbsolutePaths returns c with its files and directories made absolute, so that they mean the
-// same to a process with another working directory. Sockets stay as they are, because their paths
-// must be short. It fails only if the working directory cannot be determined.
+// WithAbsolutePaths returns c with its file and directory paths made absolute, so that a process with another working
+// directory can use them. Socket paths are unchanged, because they must be short. It fails only if the working
+// directory cannot be determined.
 func (c Config) WithAbsolutePaths() (Config, error) {
 	c.CacheDirs = slices.Clone(c.CacheDirs)
 	paths := []*string{
@@ -30,8 +30,8 @@ func (c Config) WithAbsolutePaths() (Config, error) {
 	return c, nil
 }
 
-// AbsolutePath is like [filepath.Abs], but keeps an empty path and one that starts with "~/", which
-// the readers of AWS files expand. It fails only if the working directory cannot be determined.
+// AbsolutePath makes path absolute. It returns path unchanged if it is empty or starts with "~/", because the code that
+// reads AWS files expands that prefix. It fails only if the working directory cannot be determined.
 func AbsolutePath(path string) (string, error) {
 	if path == "" || strings.HasPrefix(path, "~/") || filepath.IsAbs(path) {
 		return path, nil

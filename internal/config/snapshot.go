@@ -14,9 +14,8 @@ type SnapshotRef struct {
 
 var snapshotIDSuffix = regexp.MustCompile(`^(.*)@([0-9a-f]{12,64})$`)
 
-// ParseSnapshot parses s3://BUCKET/KEY, file:///PATH or /PATH, optionally followed by "@" and at
-// least 12 digits of the snapshot's ID. Other object stores have the form of s3://. Errors have type
-// *[Error].
+// ParseSnapshot parses s3://BUCKET/KEY, file:///PATH or /PATH, optionally followed by "@" and at least 12 digits of the
+// snapshot's ID. It also accepts gs:// and az:// in place of s3://. Errors have type *[Error].
 func ParseSnapshot(s string) (ref SnapshotRef, err error) {
 	location := s
 	if m := snapshotIDSuffix.FindStringSubmatch(s); m != nil {

@@ -20,9 +20,8 @@ type URI struct {
 	Dir    string // absolute path; empty for a bucket
 }
 
-// ParseURI parses s3://BUCKET[/PREFIX], hf://[TYPE/]OWNER/NAME[@REVISION][/PREFIX] or
-// file:///DIR. gs:// and az:// have the form of s3://. It does not decode percent escapes. Errors have
-// type *[Error].
+// ParseURI parses s3://BUCKET[/PREFIX], hf://[TYPE/]OWNER/NAME[@REVISION][/PREFIX] or file:///DIR. It also accepts
+// gs:// and az:// in place of s3://. It does not decode percent escapes. Errors have type *[Error].
 func ParseURI(s string) (URI, error) {
 	fail := func(what, do string) (URI, error) {
 		return URI{}, &Error{What: fmt.Sprintf("%q %s", s, what), Do: do}
@@ -85,5 +84,5 @@ func (u URI) Scheme() string {
 // IsHub reports whether u names a Hugging Face repository. S3 bucket names cannot contain a slash.
 func (u URI) IsHub() bool { return strings.Contains(u.Bucket, "/") }
 
-// Traits returns the traits of the origin of u.
+// Traits returns the properties of the kind of origin that u's scheme selects.
 func (u URI) Traits() objstore.Traits { return objstore.TraitsOf(u.Scheme()) }

@@ -16,8 +16,8 @@ import (
 // Bytes is a size in Kubernetes quantity notation, such as 512Mi, 5G or 1024.
 type Bytes int64
 
-// UnmarshalText parses a quantity, which must be a non-negative integer that fits in an int64. An error leaves b
-// unchanged. Its message is a phrase to append to the input, such as "is not a size".
+// UnmarshalText parses a quantity, which must be a non-negative integer that fits in an int64. On error, b is
+// unchanged. The error message is a phrase, such as "is not a size", that the caller appends to the input text.
 func (b *Bytes) UnmarshalText(text []byte) error {
 	if !quantity.Match(text) {
 		return errors.New("is not a size; use a value like 512Mi, 100Gi or 5G")
@@ -171,8 +171,8 @@ func (c Consistency) String() string {
 	return c.Mode
 }
 
-// MaxAge returns the maximum age of metadata for a lookup and for an open. With [ConsistencyAuto], a mount keeps most
-// metadata of a large dataset for longer than this.
+// MaxAge returns how old cached metadata may be when a name is looked up and when a file is opened. With
+// [ConsistencyAuto], a mount of a large dataset keeps most metadata for longer than these limits.
 func (c Consistency) MaxAge() (lookup, open time.Duration) {
 	switch c.Mode {
 	case ConsistencyImmutable:

@@ -41,7 +41,7 @@ type Invalidator struct {
 	wake     chan struct{}
 }
 
-// NewInvalidator returns an invalidator that passes requests from other members to local.
+// NewInvalidator returns an invalidator. It calls local for each invalidation that another member requests.
 func NewInvalidator(
 	endpoint *rpc.Endpoint, overlay *replicated.Overlay, members func() []member.Member, local InvalidateFunc,
 	log *slog.Logger,
@@ -72,10 +72,10 @@ func (s metadataServer) Invalidate(
 	return &datasetpb.InvalidateResponse{DroppedEntries: int64(dropped)}, err
 }
 
-// InvalidatePeers drops the metadata under prefix on all other members. It returns the number of
-// entries dropped and the names of the members that did not confirm. Those apply the invalidation
-// when they reconnect, if they do so within an hour. It fails if ctx is done, or if too many
-// invalidations are deferred already; some members may then have applied it.
+// InvalidatePeers drops the metadata under prefix on all other members. It returns the number of entries dropped and
+// the names of the members that did not confirm. Those members apply the invalidation if they reconnect within an hour.
+// InvalidatePeers fails if ctx is done or too many invalidations are already deferred. Some members may have applied
+// the invalidation even then.
 func (v *Invalidator) InvalidatePeers(
 	ctx context.Context, b objstore.Bucket, prefix string,
 ) (total int, deferred []string, err error) {
@@ -109,7 +109,7 @@ func (v *Invalidator) InvalidatePeers(
 	return total, deferred, ctx.Err()
 }
 
-// Run applies the invalidations that this member missed until ctx is done.
+// Run applies the invalidations that this member missed while it was unreachable. It returns when ctx is done.
 func (v *Invalidator) Run(ctx context.Context) {
 	var replication sync.WaitGroup
 	defer replication.Wait()

@@ -12,8 +12,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// A Pin is an administrator's rule of rank [Pinned]. A dataset has a separate pin for the live bucket and
-// for each snapshot, in each zone.
+// A Pin is an administrator's rule of rank [Pinned], which protects a dataset from eviction until a given time. Each
+// zone has its own pins. The live bucket and each snapshot of a dataset are pinned separately.
 type Pin struct {
 	Rule
 	Until time.Time
@@ -36,7 +36,8 @@ func (e *PinError) Error() string {
 // Pins returns the active pins of all zones, sorted by dataset and expiry. The caller must not modify them.
 func (r *Registry) Pins() []Pin { return r.view.Load().pins }
 
-// PinnedUntil returns the latest expiry of a zone's pins that contain ds, and whether there is one.
+// PinnedUntil returns the time at which the last pin that covers all of ds in the given zone expires. ok is false if
+// there is no such pin.
 func (r *Registry) PinnedUntil(ds evict.Dataset, zone string) (until time.Time, ok bool) {
 	for _, p := range r.Pins() {
 		if p.Dataset.Contains(ds) && p.Zones.Contains(zone) && p.Until.After(until) {
@@ -56,8 +57,8 @@ func (r *Registry) PinsOf(obj chunk.Object) (uris []string) {
 	return uris
 }
 
-// CheckPins returns a [*PinError] if these and the existing pins together would exceed the capacity of a zone.
-// capacityBytes has an entry for the Zones of each pin.
+// CheckPins returns a [*PinError] if adding pins to the existing pins would exceed the capacity of a zone.
+// capacityBytes holds the capacity of each zone, and must have an entry for the Zones value of each pin.
 func (r *Registry) CheckPins(pins []Rule, capacityBytes map[Zones]int64) error {
 	for _, zone := range slices.Sorted(maps.Keys(capacityBytes)) {
 		inZone := slices.DeleteFunc(slices.Clone(pins), func(p Rule) bool { return p.Zones != zone })
@@ -98,9 +99,9 @@ func reservedBytes(pins []Rule) (total int64) {
 	return total
 }
 
-// Pin stores pins as administrator's rules of rank [Pinned] that last at least ttl. It stores all of them or
-// none. It fails if [Registry.CheckPins] fails or the table is full. Concurrent calls on different members can
-// together exceed the capacity.
+// Pin protects datasets from eviction for at least ttl. It stores the pins as administrator's rules of rank [Pinned],
+// either all of them or none. It fails if [Registry.CheckPins] fails or the table is full. Concurrent calls on
+// different members can together exceed the capacity.
 func (r *Registry) Pin(ctx context.Context, pins []Rule, ttl time.Duration, capacityBytes map[Zones]int64) error {
 	defer r.commit(ctx)
 	r.mu.Lock()
@@ -111,7 +112,8 @@ func (r *Registry) Pin(ctx context.Context, pins []Rule, ttl time.Duration, capa
 	return r.extend(pins, Pinned, ttl)
 }
 
-// Replicate is like [Registry.Pin], but stores rules of rank [Unranked]. They only add copies and take no capacity.
+// Replicate asks the cluster to keep extra copies of datasets for at least ttl. It stores the rules with rank
+// [Unranked], so they do not protect data from eviction or count against the capacity for pins.
 func (r *Registry) Replicate(ctx context.Context, rules []Rule, ttl time.Duration) error {
 	defer r.commit(ctx)
 	r.mu.Lock()
@@ -144,9 +146,10 @@ func (r *Registry) commit(ctx context.Context) {
 	r.admin.Flush(ctx, pinFlushTimeout)
 }
 
-// Unpin removes the pins of the datasets that belong to snapshot, or all their pins if snapshot is empty. It also
-// removes the rules of [Registry.Replicate] for each dataset and, if the dataset is a directory, for everything below
-// it. A dataset that is still pinned keeps that rule. Unpin affects only rules that apply to one of the zones.
+// Unpin removes the pins of the given datasets. If snapshot is not empty, it removes only that snapshot's pins. It also
+// removes the [Registry.Replicate] rules for each dataset and, if the dataset is a directory, for everything below it.
+// A dataset that is still pinned keeps its replication rule. Rules that apply to none of the given zones are not
+// affected.
 func (r *Registry) Unpin(ctx context.Context, datasets []evict.Dataset, snapshot string, zones Zones) {
 	defer r.commit(ctx)
 	r.mu.Lock()

@@ -27,10 +27,10 @@ type Layout struct {
 	chunk.Geometry
 	StripeThreshold int64 // bytes; an object up to this size has a single owner
 	Ring            *ring.History
-	Zone            string // of this node
+	Zone            string // this node's zone
 }
 
-// Table returns the current table of this node's zone, which places the chunks that the zone stores.
+// Table returns the current ring table for this node's zone. It maps each chunk to its owner in that zone.
 func (l Layout) Table() *ring.Table { return l.Ring.Current().Zone(l.Zone) }
 
 // Key returns the ring position of a chunk.
@@ -71,8 +71,8 @@ func (l Layout) CheckChunks(obj chunk.Object, chunks []uint32) error {
 // Alive reports whether m is reachable. It is the usual filter for [Holders].
 func Alive(m *ring.Member) bool { return m.State == ring.Alive }
 
-// LiveHolders returns the IDs of up to n live members that should store the chunks of key. If n is 1, that is the
-// acting owner, to which readers send their requests.
+// LiveHolders returns the IDs of up to n live members that should store the chunks at ring position key. If n is 1, it
+// returns the acting owner, which is the member that readers send their requests to.
 func LiveHolders(t *ring.Table, key ring.Key, n int) []string {
 	if n > 1 {
 		return Holders(t, key, n, Alive)
@@ -83,9 +83,9 @@ func LiveHolders(t *ring.Table, key ring.Key, n int) []string {
 	return nil
 }
 
-// MayHold yields sample keys that stand for all keys for which the member id is one of n [LiveHolders]. For each such
-// key, some sample has the same holders as the key, both in t and in any other table. Comparing the samples' holders in
-// two tables therefore shows whether a ring change affects the member.
+// MayHold yields sample keys with which a caller can test whether a ring change affects the member id, by comparing
+// each sample's holders in the two tables. The samples represent every key for which the member is among the n
+// [LiveHolders] in t: each such key has the same holders as some sample, both in t and in any other table.
 func MayHold(t *ring.Table, id string, n int) iter.Seq[ring.Key] {
 	return func(yield func(ring.Key) bool) {
 		var buf [2 * MaxReplicas]*ring.Member
@@ -120,10 +120,10 @@ func yieldProbing(first ring.Key, yield func(ring.Key) bool) bool {
 	return true
 }
 
-// Holders returns the IDs of up to n eligible members that should store key. It takes the owner
-// and its successors in order, preferring racks that it has not used. Members without a rack
-// label count as racks of their own, or as one rack per zone if t has several zones. Making one
-// holder ineligible does not displace the others.
+// Holders returns the IDs of up to n eligible members that should store key. It takes the owner and its successors in
+// order, preferring racks that it has not used. A member without a rack label counts as a separate rack. If t has
+// several zones, however, all unlabeled members of a zone count as one rack. Making one holder ineligible does not
+// displace the others.
 func Holders(t *ring.Table, key ring.Key, n int, eligible func(*ring.Member) bool) []string {
 	var buf [MaxReplicas]*ring.Member
 	var chosen, spare []*ring.Member

@@ -26,7 +26,7 @@ type Policy struct {
 
 var _ disk.Policy = (*Policy)(nil)
 
-// Owns implements [disk.Policy]. Replicas count as owned.
+// Owns implements [disk.Policy]. It reports whether this node is the owner or a replica holder of the block's chunk.
 func (p *Policy) Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool {
 	index := p.Layout.ChunkOf(block)
 	return p.isPrimary(obj, id, index) || p.hasFullCopy(obj) ||
@@ -55,7 +55,7 @@ func (p *Policy) hasFullCopy(obj chunk.Object) bool {
 // Replicas returns the number of copies that this node's zone should keep of each chunk of obj.
 func (p *Policy) Replicas(obj chunk.Object) int { return p.ReplicasIn(p.Layout.Zone, obj) }
 
-// ReplicasIn is like [Policy.Replicas] for any zone.
+// ReplicasIn returns the number of copies that the given zone should keep of each chunk of obj.
 func (p *Policy) ReplicasIn(zone string, obj chunk.Object) int {
 	n := 1
 	for _, rule := range p.Registry.view.Load().replications {
@@ -87,7 +87,7 @@ func (p *Policy) ReplicaHolders(obj chunk.Object, id chunk.ObjectID, index uint3
 	return LiveHolders(p.Layout.Table(), p.Layout.Key(obj, id, index), n)
 }
 
-// Classify implements [disk.Policy].
+// Classify implements [disk.Policy]. It returns the eviction class of obj and its rank within that class.
 func (p *Policy) Classify(obj chunk.Object, id chunk.ObjectID) (evict.Class, int64) {
 	rules := p.Registry.view.Load()
 	if p.Stale.contains(id) && !rules.inSnapshot(obj) {

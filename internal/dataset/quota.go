@@ -105,9 +105,9 @@ func (l ledger) add(quotas []quota, id chunk.ObjectID, n int64) {
 	}
 }
 
-// protects reports whether q is an epoch quota that has room for the object. Overlapping claims can cache more
-// than q allows. q then protects the objects without an LRU claim first, and the rest in order of ID, which
-// needs no state per object.
+// protects reports whether q is an epoch quota that has room for the object. Overlapping claims can cache more than q
+// allows. q then protects the objects without an LRU claim first, and the rest in order of ID. This order needs no
+// state per object.
 func (l ledger) protects(q quota, id chunk.ObjectID) bool {
 	var lower int64
 	if b := l[q.account]; b != nil && b.total > q.limit {
@@ -141,7 +141,7 @@ func (p *Policy) Keeps(obj chunk.Object, id chunk.ObjectID, n int64) bool {
 	return quotas == nil || p.used.fits(quotas, evict.Epoch, n) || p.used.fits(quotas, evict.LRU, n)
 }
 
-// Admits implements [disk.Policy].
+// Admits implements [disk.Policy]. It reports whether the quotas of obj allow n more bytes, and if so charges them.
 func (p *Policy) Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool {
 	quotas := p.quotas(obj)
 	if quotas == nil {
@@ -159,8 +159,8 @@ func (p *Policy) Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool {
 	return true
 }
 
-// Rotates implements [disk.Policy]. It selects the largest LRU quota, because a smaller one would
-// evict data that is still recent for the others.
+// Rotates implements [disk.Policy]. It returns the LRU dataset from which to evict data to make room for obj. It
+// selects the largest LRU quota, because a smaller quota would evict data that the larger ones still retain.
 func (p *Policy) Rotates(obj chunk.Object) (ds evict.Dataset, ok bool) {
 	quotas := p.quotas(obj)
 	p.mu.Lock()
@@ -180,7 +180,8 @@ func (p *Policy) firstBlockBytes(obj chunk.Object) int64 {
 	return disk.QuotaBytes(p.Layout.Geometry, obj, min(obj.Size, p.Layout.BlockBytes))
 }
 
-// MayEvict implements [disk.Policy].
+// MayEvict implements [disk.Policy]. It reports whether obj counts against the LRU quota of ds and fits in no other LRU
+// quota.
 func (p *Policy) MayEvict(ds evict.Dataset, obj chunk.Object) bool {
 	quotas := p.quotas(obj)
 	i := slices.IndexFunc(quotas, func(q quota) bool { return q.account == account{ds, evict.LRU} })
@@ -189,7 +190,7 @@ func (p *Policy) MayEvict(ds evict.Dataset, obj chunk.Object) bool {
 	return i >= 0 && !p.used.fits(slices.Delete(quotas, i, i+1), evict.LRU, p.firstBlockBytes(obj))
 }
 
-// Freed implements [disk.Policy].
+// Freed implements [disk.Policy]. It subtracts n evicted bytes from the usage of obj's quotas.
 func (p *Policy) Freed(obj chunk.Object, n int64) {
 	quotas := p.quotas(obj)
 	id := obj.ID()

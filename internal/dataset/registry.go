@@ -5,10 +5,9 @@
 // in cache/evict, because the cache evicts by dataset and cannot import this package. The Kubernetes
 // resource named Dataset is in deploy/api.
 //
-// The [Registry] replicates each [Rule], which says that a dataset is in use, pinned or replicated.
-// The [Policy] combines the registry with the ring to answer the cache's admission and eviction
-// queries. The [Store] reports and changes the contents of the local cache for warm-ups, rebalancing
-// and status.
+// A [Rule] says that a dataset is in use, is pinned or needs extra copies. The [Registry] shares the rules among all
+// members. The [Policy] combines the registry with the ring to answer the cache's admission and eviction queries. The
+// [Store] reports and changes the contents of the local cache for warm-ups, rebalancing and status.
 //
 // See docs/design/control-plane.md.
 package dataset
@@ -31,7 +30,7 @@ import (
 )
 
 const (
-	// ClaimTTL is how long a claim lasts after all its holders have crashed.
+	// ClaimTTL is how long a claim (see [Registry.Claim]) lasts after all nodes that hold it have crashed.
 	ClaimTTL = 10 * time.Minute
 	// releaseGrace is enough time for a release to reach all members and for another holder's
 	// renewal to follow it.
@@ -47,7 +46,7 @@ const (
 
 // Config configures a [Registry]. All fields but Zone are required.
 type Config struct {
-	Zone    string             // of this node
+	Zone    string             // this node's zone
 	Table   func() *ring.Table // returns the current table of the cluster
 	Overlay *replicated.Overlay
 	State   replicated.StateStore
@@ -238,8 +237,8 @@ func (r *Registry) release(claims []Rule) {
 	r.refresh()
 }
 
-// Exempt lets the cache admit obj regardless of the quotas and policies of mounts, until release is
-// called. It is for readers that have no claim, and does nothing if obj is unrestricted.
+// Exempt lets the cache admit obj regardless of the quotas and policies of mounts, until release is called. It is for
+// readers that have not called [Registry.Claim]. It does nothing if no quota or policy restricts obj.
 func (r *Registry) Exempt(ctx context.Context, obj chunk.Object) (release func()) {
 	restricts := func(u evict.Use) bool { return (u.QuotaBytes > 0 || u.Policy == evict.None) && u.Covers(obj) }
 	table, isAdmin := r.view.Load().tableFor(obj)
@@ -254,5 +253,5 @@ func (r *Registry) Exempt(ctx context.Context, obj chunk.Object) (release func()
 	return r.Claim(ctx, claim)
 }
 
-// Releasing reports whether a released claim is still in effect. It ends within [ReleaseDelay].
+// Releasing reports whether any released claim is still in effect. Such a claim ends within [ReleaseDelay].
 func (r *Registry) Releasing() bool { return r.view.Load().releasing }

@@ -20,12 +20,12 @@ func (r *Registry) Reservation(name string) (res Rule, active bool) {
 	return entry.Value, entry.Live(time.Now())
 }
 
-// Reserve creates or replaces a reservation: a tenant's rule that has a Name. It expires after ttl.
-// Repeating an identical reservation does not extend it.
+// Reserve creates or replaces a reservation, which is a tenant's named rule to keep a dataset cached. The reservation
+// expires after ttl. Repeating an identical reservation does not extend it.
 //
-// If the tenant's reservations would exceed res.LimitBytes, or the table is full, Reserve returns an error.
-// It then removes the previous reservation, unless that is for other zones. The check is atomic only among calls
-// on one member.
+// If the tenant's reservations would exceed res.LimitBytes, or the table is full, Reserve returns an error. It then
+// also removes the existing reservation with the same name, if both have the same Zones. The limit check is atomic only
+// among calls on one member.
 func (r *Registry) Reserve(ctx context.Context, res Rule, ttl time.Duration) error {
 	err := r.reserve(res, ttl)
 	if previous, _ := r.Reservation(res.Name); err != nil && previous.Zones == res.Zones {
@@ -35,7 +35,8 @@ func (r *Registry) Reserve(ctx context.Context, res Rule, ttl time.Duration) err
 	return err
 }
 
-// CheckLimit returns an error if res and the tenant's other reservations that this member knows exceed its limits.
+// CheckLimit returns an error if adding res would exceed the tenant's limit on reserved bytes or on the number of
+// reservations. It counts only the reservations that this member knows about.
 func (r *Registry) CheckLimit(res Rule) error {
 	free := res.LimitBytes
 	for _, other := range r.Reservations() {

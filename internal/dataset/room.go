@@ -13,13 +13,12 @@ import (
 // sampleTimeout bounds the scan in [Store.Available].
 const sampleTimeout = 10 * time.Second
 
-// A Room is the space that one cache directory, or the memory of a node without any, has for a
-// warm-up.
+// A Room is the space that is available for a warm-up in one cache directory, or in memory on a node without disks.
 type Room struct {
 	Free       disk.Amount
 	Allocation disk.Allocation
 	Seed       uint64 // for [disk.Pick]
-	InMemory   bool   // objects need no files
+	InMemory   bool   // the room is in memory, so objects use no inodes
 }
 
 // MemoryRoom returns the room of a node that stores blocks in buffers of unitBytes.

@@ -8,43 +8,44 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
-// A Rule says who wants a dataset kept, at what rank and in how many copies. The [Registry] method that
-// adds it decides how long it lasts.
+// A Rule says who wants a dataset kept, at what rank and in how many copies. Its lifetime depends on which [Registry]
+// method adds it.
 //
 // The administrator's rules override those of tenants. Otherwise each of several overlapping rules
 // applies separately, so a tenant cannot reduce what is cached for another.
 type Rule struct {
 	Dataset evict.Dataset
-	// Snapshot, a location and ID, keeps overwritten versions in the dataset from being freed.
+	// Snapshot, if set, is a snapshot's location and ID. It keeps the dataset's overwritten versions from being freed.
 	Snapshot string
-	// Files, if set, restricts the rule of a commit to that commit's files, so that replaced files are not retained.
+	// Files, if set, limits a rule for a Hub commit to the files in that commit, so that replaced files are not
+	// retained.
 	Files evict.FileSet
 
 	Tenant string // a namespace or an identity; empty for the administrator
 	Job    string // the ID of the warm-up that holds a claim, if any
-	Name   string // of a reservation; unique in the cluster
-	Period int64  // distinguishes the renewal of a reservation from a repeated request
+	Name   string // the name of a reservation, unique in the cluster; empty for other rules
+	Period int64  // changes when a reservation is renewed, so that a renewal differs from a repeated request
 
-	Zones      Zones // in which the rank and the copies apply; a pin names at most one
+	Zones      Zones // the zones in which Rank and Replicas apply; a pin names at most one
 	Rank       Rank
 	Policy     evict.Policy
 	QuotaBytes int64 // for each zone; zero means no quota
 
 	Replicas int    // copies of each chunk in a zone, or EveryMember; zero means one
-	Members  string // comma-separated IDs that restrict EveryMember; empty means all
+	Members  string // with EveryMember, the comma-separated IDs of the members that keep a copy; empty means all
 
 	Bytes      int64       // capacity that a pin or reservation takes, including replicas
-	LimitBytes int64       // bounds the sum of Bytes over the tenant's reservations
-	Manifest   ManifestRef // of a pin; zero if it has none
+	LimitBytes int64       // the most Bytes that all of the tenant's reservations may take together
+	Manifest   ManifestRef // the list of a pin's objects; zero if there is none
 }
 
 // EveryMember is the value of Rule.Replicas that keeps a full copy on each member.
 const EveryMember = -1
 
-// Zones is a comparable set of zone names. Each ends with a zero byte, so that the set can hold the zone "".
+// Zones is a comparable set of zone names. Each name is followed by a zero byte, so that the set can hold the zone "".
 type Zones string
 
-// AllZones includes the zones that appear later. All rules of a cluster without zones use it.
+// AllZones is the set of all zones, including any that are added later. In a cluster without zones, every rule uses it.
 const AllZones Zones = ""
 
 // NewZones returns the set of the given names, or [AllZones] if there are none.
@@ -79,11 +80,11 @@ func (z Zones) Overlaps(other Zones) bool {
 // A Rank says how a rule protects data from eviction.
 type Rank uint8
 
-// The ranks. Members exchange their numbers.
+// The ranks. Their numeric values are sent between members, so they must not change.
 const (
-	InUse    Rank = iota // according to the rule's Policy and QuotaBytes
-	Pinned               // above all other data
-	Unranked             // not at all; the rule only adds copies
+	InUse    Rank = iota // protected as the rule's Policy and QuotaBytes specify
+	Pinned               // evicted only after all other data
+	Unranked             // not protected; the rule only adds copies
 )
 
 // A ManifestRef identifies the list of objects that a pin was created for.

@@ -22,8 +22,8 @@ const (
 
 type staleEntry = replicated.Entry[chunk.ObjectID, chunk.Object]
 
-// StaleVersions tracks overwritten object versions across the cluster. They are evicted first, and
-// are dropped once no local mount can still resolve them. The caller must start Run.
+// StaleVersions tracks overwritten object versions across the cluster. Such versions are evicted first. They are
+// dropped once the cached metadata of the local mounts can no longer refer to them. The caller must start Run.
 type StaleVersions struct {
 	versions *replicated.Map[chunk.ObjectID, chunk.Object]
 	limit    int // entries
@@ -60,7 +60,7 @@ func (s *StaleVersions) Add(objects []chunk.Object) {
 	s.schedule(entries)
 }
 
-// Replaced calls Add for versions of objects in b.
+// Replaced marks the given versions of objects in b as overwritten on all members. It does not block.
 func (s *StaleVersions) Replaced(b objstore.Bucket, old []objstore.Info) {
 	versions := make([]chunk.Object, len(old))
 	for i, info := range old {
@@ -82,8 +82,8 @@ func (s *StaleVersions) schedule(entries []staleEntry) {
 	}
 }
 
-// Run replicates the table and drops versions until ctx is done. The delay function returns the longest
-// metadata TTL of the local mounts, and drop removes a version from the local cache.
+// Run replicates the table and drops overwritten versions from the local cache until ctx is done. The delay function
+// returns the longest metadata TTL of the local mounts, and drop removes a version from the local cache.
 func (s *StaleVersions) Run(ctx context.Context, delay func() time.Duration, drop func(chunk.Object)) {
 	defer backoff.Every(ctx, time.Second, func(context.Context) {
 		cutoff := time.Now().Add(-min(delay(), staleTTL))

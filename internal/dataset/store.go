@@ -56,8 +56,8 @@ func (s *Store) HasSpace(obj chunk.Object, n int64) bool {
 	return d.HasRoom(s.footprint(d, obj, n))
 }
 
-// EvictIdle evicts datasets that are not mounted until n more bytes of obj fit, or none is left. It does
-// nothing unless obj is mounted or pinned, and within its quotas.
+// EvictIdle makes room for n more bytes of obj by evicting datasets that are not mounted. It stops when the bytes fit
+// or no such dataset is left. It does nothing if obj is neither mounted nor pinned, or would exceed its quotas.
 func (s *Store) EvictIdle(ctx context.Context, obj chunk.Object, id chunk.ObjectID, n int64) {
 	class, _ := s.Policy.Classify(obj, id)
 	if s.diskless() || class <= evict.Idle || !s.Policy.Keeps(obj, id, n) {
@@ -74,8 +74,8 @@ func (s *Store) footprint(d *disk.Dir, obj chunk.Object, n int64) disk.Amount {
 	return need
 }
 
-// Missing returns those of the given chunks that are not completely stored. If it cannot tell, it
-// returns all of them and an error.
+// Missing returns the subset of chunks that is not completely stored. If the cache cannot be checked, Missing returns
+// all of the chunks and an error.
 func (s *Store) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
 	var has func(chunk.Span) bool
 	switch f, err := s.Disks.Find(obj.ID()); {
@@ -104,7 +104,7 @@ func (s *Store) Concurrency(obj chunk.Object, id chunk.Identity) int {
 	return s.Cache.Concurrency(obj, id)
 }
 
-// Fetch stores a chunk, reading it from peers or, with the identity id, from the origin. It
+// Fetch reads a chunk from a peer or the origin, and stores it in the cache. Origin requests use the identity id. It
 // returns [cache.ErrNoSpace] or [ErrDiskFailed] if the cache does not accept the chunk.
 func (s *Store) Fetch(
 	ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity,
@@ -174,8 +174,8 @@ func (s *Store) Evict(obj chunk.Object) (int64, error) {
 	return n, nil
 }
 
-// DropStale removes an overwritten version when its last reader has closed it, unless a snapshot
-// mount or snapshot pin covers its key.
+// DropStale removes an overwritten version from disk once its last reader has closed it. It does nothing if a mounted
+// or pinned snapshot covers the object's key.
 func (s *Store) DropStale(obj chunk.Object) {
 	if !s.diskless() && !s.Policy.Registry.view.Load().inSnapshot(obj) {
 		s.Disks.DirFor(obj.ID()).Drop(obj.ID())
@@ -184,7 +184,8 @@ func (s *Store) DropStale(obj chunk.Object) {
 
 // Walk calls visit for each fully or partly stored object whose ring key satisfies want, until visit fails or ctx is
 // done. It also visits every striped object, because such an object has many keys. It rejects most other objects by
-// file name, without opening them. It skips unreadable directories and returns the owned bytes in them.
+// file name, without opening them. It skips cache directories that it cannot read, and returns the number of owned
+// bytes in those directories.
 func (s *Store) Walk(
 	ctx context.Context, want func(ring.Key) bool, visit func(chunk.Object) error,
 ) (unreadable int64, err error) {
@@ -284,7 +285,7 @@ func (s *Store) bytesWhere(o storedObject, match func(index uint32) bool) (total
 	return total
 }
 
-// scan measures the cache by directory and corrects the counts for quotas and limits.
+// scan measures the cache by directory. It also corrects the usage that is recorded for quotas and tenants' pins.
 func (s *Store) scan(ctx context.Context) Usage {
 	counter := newUsageCounter(maxUsageDirs)
 	quotaUsed := make(ledger)

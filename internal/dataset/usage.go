@@ -40,8 +40,8 @@ type DirUsage struct {
 // their parents.
 type Usage []DirUsage
 
-// Under returns the totals for the directories in ds. For a commit they include the files of other
-// commits, which it may share.
+// Under returns the totals for the directories in ds. If ds is a Hub commit, the totals include the repository's other
+// commits, because commits can share files.
 func (u Usage) Under(ds evict.Dataset) (localBytes, ownedBytes int64) {
 	for _, d := range u {
 		if ds.MayCover(chunk.Object{Origin: d.Dir.Origin, Bucket: d.Dir.Bucket, Key: d.Dir.Prefix}) {
@@ -84,9 +84,9 @@ func NewScanner(store *Store) *Scanner {
 	return &Scanner{scan: store.scan, needsScans: needsScans, isLarge: isLarge, wake: make(chan struct{}, 1)}
 }
 
-// Usage returns the latest measurement, and whether there is one that is recent enough to show. If a new scan
-// is due, Usage starts it, and waits up to three seconds for it unless the cache has many files. It fails only if
-// ctx is done. The caller must not modify the result.
+// Usage returns the latest measurement. known is false if there is none, or if it is too old to show. If a new scan is
+// due, Usage starts it, and waits up to three seconds for it unless the cache has many files. It fails only if ctx is
+// done. The caller must not modify the result.
 func (s *Scanner) Usage(ctx context.Context) (_ Usage, known bool, _ error) {
 	if done := s.request(); done != nil && !s.isLarge() {
 		select {

@@ -14,13 +14,13 @@ import (
 // snapshots omit the rules of other zones.
 type view struct {
 	zone         string          // of this node
-	serving      Zones           // that this node reads from; their claims apply here too
+	serving      Zones           // the zones that this node reads from; their claims apply here too
 	table        evict.Table     // all ranked rules, and the datasets that were in use
 	admin        evict.Table     // the administrator's ranked rules
 	quotas       []evict.Use     // the rules that have a quota
 	snapshots    []evict.Dataset // claimed or pinned through a snapshot
 	pins         []Pin           // the administrator's
-	replications []Rule          // of the rules that want several copies
+	replications []Rule          // one for each rule that wants several copies
 	claims       []Rule
 	reservations []Rule
 	releasing    bool      // some claim is in its release grace period

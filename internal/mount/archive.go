@@ -10,8 +10,8 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// An Archive is the bucket prefix to which the changes of a mount are copied. A directory needs no
-// credentials, so those of the request, and its origin options, apply to the archive.
+// An Archive is the bucket prefix that receives a copy of the changes to a file:// mount. The mounted directory needs
+// no credentials, so the credentials and origin options of the mount request apply to the archive.
 type Archive struct {
 	Bucket    objstore.Bucket
 	Prefix    string // empty, or ends in a slash
@@ -40,7 +40,7 @@ func locateArchive(opts config.Config, uri config.URI) (*Archive, error) {
 // An authenticator is [auth.Authorizer.Authenticate] or [auth.Authorizer.Restore].
 type authenticator func(context.Context, config.Config, auth.Credentials, objstore.Bucket) (*auth.Principal, error)
 
-// authenticate sets the principals of m, and moves its buckets into their scopes.
+// authenticate sets the principals of m and its archive, and replaces each bucket with the principal's scoped bucket.
 func (m *Mount) authenticate(ctx context.Context, authenticate authenticator, creds auth.Credentials) (err error) {
 	if a := m.Archive; a != nil {
 		a.Principal, err = authenticate(ctx, m.Options, creds, a.Bucket)
@@ -68,7 +68,7 @@ func (m *Mount) credentialed() (objstore.Bucket, *auth.Principal) {
 	return m.Bucket, m.Principal
 }
 
-// ReleaseCredentials closes the principals that m has so far.
+// ReleaseCredentials closes the principals of m and its archive. It is safe to call if authentication did not finish.
 func (m *Mount) ReleaseCredentials() {
 	if m.Principal != nil {
 		m.Principal.Close()

@@ -55,10 +55,9 @@ type Keeper struct {
 	crashed       bool // the previous process crashed
 }
 
-// Acquire connects to cfg's keeper and blocks until no other process serves its mounts. It first
-// verifies that this build can resume every mount, so an incompatible upgrade fails while the old
-// process is still serving. If no process is serving, Acquire fails only if the mounts belong to
-// another node.
+// Acquire connects to the keeper that cfg names, and blocks until no other process serves the keeper's mounts. It first
+// verifies that this build can resume every mount, so an incompatible upgrade fails while the old process is still
+// serving. If no process is serving, Acquire accepts mounts that it cannot resume, unless they belong to another node.
 //
 // Acquire returns nil if no keeper is configured or mode is [TakeOverCheck]. An unreachable keeper
 // is not an error in the other modes: [Manager.WatchKeeper] connects to it later.

@@ -47,12 +47,13 @@ type Backend interface {
 	Prepare(ctx context.Context, m *Mount) error
 	// Configure sets the data and metadata sources of m's session.
 	Configure(m *Mount, cfg *fuse.Config)
-	// Check verifies, before the kernel mount, that m's session can list its dataset and that the node accepts m.
+	// Check runs before the kernel mount. It verifies that the node accepts m and that m can list its dataset.
 	Check(ctx context.Context, m *Mount) error
-	// Claim marks m's dataset as in use until release is called. It runs after Check, so that a
-	// refused mount leaves no state in the cluster, and again when [Mount.Tuning] changes.
+	// Claim marks m's dataset as in use until release is called. It first runs after Check, so that a refused mount
+	// leaves no state in the cluster. It runs again whenever [Mount.Tuning] changes.
 	Claim(ctx context.Context, m *Mount) (release func())
-	// Tuning returns the modified settings of a volume; see [auth.Tenant.Volume].
+	// Tuning returns the settings that were changed after the volume with this ID was created; see
+	// [auth.Tenant.Volume].
 	Tuning(volume string) config.Tuning
 }
 
@@ -65,7 +66,7 @@ type Config struct {
 	Disks     *disk.Set       // stores each session's directory log
 	Keeper    *Keeper         // nil if mounts end with the process
 	Joined    <-chan struct{} // closed when the node has tried to join the cluster
-	Settled   <-chan struct{} // closed when its view has settled; resumed mounts do not wait for this
+	Settled   <-chan struct{} // closed when the member list is stable; only new mounts wait for it
 	Drained   <-chan struct{} // closed when the node leaves permanently; mounts are then not kept
 	Keys      func() [][]byte // for [Mount.Sealed]
 	Logger    *slog.Logger
@@ -80,7 +81,7 @@ type Manager struct {
 
 	ready    chan struct{} // closed after one attempt to resume each inherited mount
 	resuming atomic.Int64  // inherited mounts that are not served yet
-	failed   sync.Map      // a resumeFailure by inheritedMount
+	failed   sync.Map      // maps inheritedMount to resumeFailure
 	warnHTTP sync.Once
 
 	ctx    context.Context // parent of all sessions
@@ -101,13 +102,14 @@ func NewManager(cfg Config) *Manager {
 // Ready reports whether the manager can process requests without blocking.
 func (mgr *Manager) Ready() bool { return isClosed(mgr.ready) && isClosed(mgr.cfg.Settled) }
 
-// All returns the attached mounts, sorted by directory.
+// All returns the mounts that are attached to a directory, sorted by directory.
 func (mgr *Manager) All() []*Mount { return mgr.table.attached() }
 
-// Running returns the mounts in no order, including unmounted ones that still have open or unsaved files.
+// Running returns all mounts with a running session, in no particular order. Unlike All, it includes mounts that were
+// unmounted but still have open or unsaved files.
 func (mgr *Manager) Running() []*Mount { return mgr.table.running() }
 
-// FailedSaves returns [fuse.Session.FailedSaves] by directory, also for the mounts that have ended most recently.
+// FailedSaves maps each mount point to its [fuse.Session.FailedSaves]. It includes mounts that have ended recently.
 func (mgr *Manager) FailedSaves() map[string]string { return mgr.table.failedSaves() }
 
 // Lookup returns the mount on dir. It fails if this node has no mount there.
@@ -325,8 +327,8 @@ func (mgr *Manager) cleanUp(m *Mount) (err error) {
 	return err
 }
 
-// Invalidate discards the metadata that mounts have cached for keys under prefix, in all buckets that
-// [objstore.Bucket.SameName] matches with b. It continues past a mount that fails, and joins the errors.
+// Invalidate discards the cached metadata for keys under prefix in every mount of bucket b. Buckets are compared with
+// [objstore.Bucket.SameName]. If a mount fails, Invalidate continues with the others and joins the errors.
 func (mgr *Manager) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) error {
 	var errs []error
 	for _, m := range mgr.All() {
@@ -340,7 +342,8 @@ func (mgr *Manager) Invalidate(ctx context.Context, b objstore.Bucket, prefix st
 	return errors.Join(errs...)
 }
 
-// ExpireFile makes the mounts that show exactly the version obj look up its name again. It fails only if ctx is done.
+// ExpireFile expires the cached lookup of obj's name in every mount that shows exactly this version of the object. It
+// fails only if ctx is done.
 func (mgr *Manager) ExpireFile(ctx context.Context, obj chunk.Object) (err error) {
 	for _, m := range mgr.All() {
 		if m.Bucket == objstore.BucketOf(obj) {
@@ -350,8 +353,8 @@ func (mgr *Manager) ExpireFile(ctx context.Context, obj chunk.Object) (err error
 	return err
 }
 
-// LongestTTL returns the longest time for which a mount may still expose an overwritten version.
-// An immutable mount counts as immutableTTL.
+// LongestTTL returns the longest time that any mount may keep showing an object version after it is overwritten. For
+// immutable mounts, which have no TTL, it uses immutableTTL.
 func (mgr *Manager) LongestTTL(immutableTTL time.Duration) (ttl time.Duration) {
 	for _, m := range mgr.All() {
 		switch c := m.Options.Consistency; c.Mode {
@@ -370,9 +373,10 @@ func (mgr *Manager) survivesExit(m *Mount) bool {
 	return mgr.cfg.Keeper.holds(m) && !isClosed(mgr.cfg.Drained) && !m.Session.Served()
 }
 
-// Stop waits up to drainTimeout for running uploads, and ends the mounts that the keeper does not hold. It hands the
-// other writable mounts to the keeper now, because their saves need the cluster. The other read-only mounts serve reads
-// until Close. Resume and all requests must have returned, and no new request may start.
+// Stop begins the shutdown. It waits up to drainTimeout for running uploads, and ends the mounts that the keeper does
+// not hold. Of the remaining mounts, the writable ones are handed to the keeper now, because saving needs the cluster.
+// The read-only ones keep serving reads until Close. Resume and all requests must have returned before Stop is called,
+// and no new request may start.
 func (mgr *Manager) Stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 	defer cancel()
@@ -398,8 +402,8 @@ func (mgr *Manager) Stop() {
 	})
 }
 
-// EndWritable ends all writable mounts, including those that the keeper holds, and waits until they have stored or
-// given up their files. Programs get up to drainTimeout to close the files that they are writing.
+// EndWritable ends all writable mounts, even if the keeper holds them. It waits until each mount has stored its files
+// or given up on them. Programs get up to drainTimeout to close the files that they are writing.
 func (mgr *Manager) EndWritable() {
 	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 	defer cancel()

@@ -36,13 +36,13 @@ type Mount struct {
 	Session   *fuse.Session
 	User      *fuse.User // nil unless the tenant is a local user
 
-	// [Backend.Prepare] may set Generation, which survives a restart, and Warning.
+	// [Backend.Prepare] may set Generation and Warning. Generation survives a restart.
 	Generation string // of the volume's journal; "" without peer durability
 	Warning    string // for the user
-	// OnClose, if [Backend.Configure] sets it, is called after the session has ended. If the mount
-	// has an archive, the backend then calls ReleaseCredentials when it has finished with them.
+	// OnClose is called after the session has ended. [Backend.Configure] may set it. If OnClose is set and the mount
+	// has an archive, the backend must call ReleaseCredentials when it no longer needs the credentials.
 	OnClose func()
-	// Backlog, if [Backend.Configure] sets it, returns the changes that await upload. It does not block.
+	// Backlog returns the changes that await upload, without blocking. It is nil unless [Backend.Configure] sets it.
 	Backlog func() *report.Backlog
 
 	renewMu      sync.Mutex // held while the credentials are replaced
@@ -63,9 +63,8 @@ type Mount struct {
 	ended   bool   // guarded by claimMu
 }
 
-// Validate reports whether a node accepts the URI and options of a mount, which were received over the
-// network. It performs no requests. The error names the option, URI or quota that the node would
-// refuse.
+// Validate checks whether a node would accept a mount request that arrived over the network. It does not contact the
+// origin. The error names the option, URI or quota that the node would refuse.
 func Validate(node config.Config, uri string, options map[string]string, tenant auth.Tenant) error {
 	if err := auth.CheckRemoteOptions(node, options); err != nil {
 		return err
@@ -202,8 +201,8 @@ func (m *Mount) checkQuota(limit config.Bytes) error {
 	return nil
 }
 
-// Namespace returns the Kubernetes namespace of a volume, or the name of another tenant. It is empty for
-// the administrator.
+// Namespace returns the Kubernetes namespace if m is a volume, and otherwise the tenant's name. It returns "" for the
+// administrator's mounts.
 func (m *Mount) Namespace() string { return strings.TrimPrefix(m.Tenant, "namespace/") }
 
 // Dataset returns the dataset that m exposes.

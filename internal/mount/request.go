@@ -13,13 +13,14 @@ type Request struct {
 	Dir     string            // a clean absolute path
 	Options map[string]string // see config.Config.WithAttributes
 	Caller  auth.Caller       // set by the server
-	// Credentials overrides the credentials selected by Options, which default to the node's.
+	// Credentials, if set, are used for the origin. Otherwise Options selects the credentials, by default the node's.
 	Credentials auth.Credentials
 	// Tenant is set if the caller acts for an untrusted party.
 	Tenant auth.Tenant
 	// Groups holds the caller's supplementary groups if Tenant is a user. It is set by the server.
 	Groups []int
-	// NewReader is set when a new job starts to use the mount. An existing mount then becomes as fresh as a new one.
+	// NewReader is set when a new job starts to use the mount. If the mount already exists, it drops the extended TTL
+	// of its cached small-file metadata, so that the job sees data as fresh as on a new mount.
 	NewReader bool
 }
 
@@ -30,6 +31,6 @@ type Reply struct {
 	Warning  string // for the user, or ""
 }
 
-// ErrSuperseded indicates that a mount is gone, or has received credentials from another command.
+// ErrSuperseded indicates that a renewal is obsolete: the mount is gone, or another command replaced its credentials.
 var ErrSuperseded = rpcerr.NewClass("SUPERSEDED", codes.FailedPrecondition,
 	"the mount no longer uses these credentials")

@@ -121,7 +121,7 @@ func checkResumable(node config.Config, s *handover.Session, log *slog.Logger) e
 	return fuse.CheckResume(m.baseConfig(log), state, s.Listings)
 }
 
-// Resuming returns the number of inherited mounts that are not served yet.
+// Resuming returns the number of mounts that were inherited from the previous process and are still being resumed.
 func (mgr *Manager) Resuming() int { return int(mgr.resuming.Load()) }
 
 // An inheritedMount identifies a mount in the kernel's table.
@@ -133,8 +133,8 @@ type resumeFailure struct {
 	abandoned bool // no further attempt follows
 }
 
-// Unresumed returns the inherited mounts whose latest attempt to resume has failed, sorted by directory. It includes
-// abandoned ones until they are unmounted.
+// Unresumed returns the inherited mounts that failed to resume at the latest attempt, sorted by directory. A mount that
+// the manager has given up on stays in the list until it is unmounted.
 func (mgr *Manager) Unresumed() (list []*report.UnresumedMount) {
 	for key, value := range mgr.failed.Range {
 		m := key.(inheritedMount)
@@ -161,8 +161,8 @@ func (mgr *Manager) isRetrying(dir string) bool {
 	return ok && !value.(resumeFailure).abandoned
 }
 
-// Resume starts serving the mounts of the previous process. It unblocks requests after one attempt
-// per mount, and returns when every mount is served or abandoned, or ctx is done.
+// Resume starts serving the mounts of the previous process. Requests to the manager block until Resume has tried each
+// mount once. Resume returns when every mount is either served or abandoned, or when ctx is done.
 func (mgr *Manager) Resume(ctx context.Context) {
 	if mgr.Resuming() == 0 {
 		close(mgr.ready)

@@ -32,16 +32,16 @@ type sealer struct {
 	capabilities objstore.Capabilities
 }
 
-// Capabilities returns what the probe of a writable mount has found out about its origin. It is empty
-// for other mounts.
+// Capabilities returns the conditional requests that m's origin was found to enforce. The result is empty unless m is
+// writable, because only writable mounts probe their origin.
 func (m *Mount) Capabilities() objstore.Capabilities {
 	m.sealer.mu.Lock()
 	defer m.sealer.mu.Unlock()
 	return m.sealer.capabilities
 }
 
-// SetCapabilities records the result of the origin probe in [Backend.Prepare]. The value survives a restart and is part
-// of [Mount.Sealed], so that every process that writes for m uses the same conditions.
+// SetCapabilities records the result of the origin probe that [Backend.Prepare] runs. The value survives a restart and
+// is included in [Mount.Sealed], so every process that writes for m sends the same conditional requests.
 func (m *Mount) SetCapabilities(c objstore.Capabilities) {
 	m.sealer.mu.Lock()
 	defer m.sealer.mu.Unlock()
@@ -77,8 +77,8 @@ func newAEAD(secret []byte) cipher.AEAD {
 	return aead
 }
 
-// Sealed returns the request for m with its current credentials encrypted, for [Unsealer.Unseal] on
-// any node. It returns nil if m has its own credentials and the node has no cluster secret.
+// Sealed returns m's mount request in serialized form, with the current credentials encrypted. Any node can decode it
+// with [Unsealer.Unseal]. Sealed returns nil if m has its own credentials and the node has no cluster secret.
 func (m *Mount) Sealed() []byte {
 	s := &m.sealer
 	s.mu.Lock()
@@ -101,8 +101,8 @@ func (m *Mount) Sealed() []byte {
 	return s.sealed
 }
 
-// CheckSealable returns an error that matches [errors.ErrUnsupported] if a node with the configuration
-// node could not restore m from [Mount.Sealed].
+// CheckSealable checks that a peer, configured like node, could restore m from the result of [Mount.Sealed]. If not, it
+// returns an error that matches [errors.ErrUnsupported].
 func (m *Mount) CheckSealable(node config.Config) error {
 	if m.Sealed() == nil {
 		return fmt.Errorf("a node without a cluster secret cannot store credentials: %w", errors.ErrUnsupported)
@@ -157,16 +157,16 @@ func unseal(data []byte, keys [][]byte) (unsealedRequest, error) {
 	return req, errors.New("the cluster secret has changed: mount " + req.URI + " again")
 }
 
-// An Unsealer restores mounts from their sealed form. All fields are required.
+// An Unsealer restores mounts from the output of [Mount.Sealed]. All fields are required.
 type Unsealer struct {
 	Node config.Config
 	Auth *auth.Authorizer
 	Keys func() [][]byte
 }
 
-// Unseal returns the mount that [Mount.Sealed] describes, without a directory or session. The caller must
-// release its credentials. data may come from a peer, so Unseal ignores all options except the archive and
-// the fields of [auth.Remote].
+// Unseal restores a mount from data, the output of [Mount.Sealed]. The mount has no directory or session, and the
+// caller must call [Mount.ReleaseCredentials]. Because data may come from a peer, Unseal applies only the options
+// writable, archive, sse and sseKmsKeyId, and those in [auth.Remote].
 //
 // It fails if data is malformed, none of the node's keys decrypts it, or its options or credentials are
 // refused.

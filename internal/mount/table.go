@@ -18,7 +18,7 @@ import (
 // maxMounts limits the number of attached mounts per node.
 const maxMounts = 1024
 
-// maxLost bounds table.lost. It covers the Pods of a node that end at the same time.
+// maxLost limits the entries in table.lost. It is large enough for all Pods of a node to end at the same time.
 const maxLost = 128
 
 // reservationPoll is how often a request checks on a directory that another has reserved.
@@ -176,8 +176,8 @@ type Stats struct {
 	NextFiles   int64
 }
 
-// A Histogram holds the latencies of one operation in the buckets of [kernel.BucketBound].
-// Buckets are not cumulative.
+// A Histogram holds the latencies of one FUSE operation. [kernel.BucketBound] gives the bucket boundaries. The counts
+// in Buckets are not cumulative.
 type Histogram struct {
 	Buckets      [kernel.NumBuckets]int64
 	Count, Nanos int64

@@ -8,7 +8,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 )
 
-// Tuning returns the settings that are in effect. They take precedence over m.Options.
+// Tuning returns m's current cache policy, quota and prefetch mode. These values take precedence over m.Options.
 func (m *Mount) Tuning() config.Tuning {
 	if t := m.tuning.Load(); t != nil {
 		return *t
@@ -24,7 +24,7 @@ func (m *Mount) withDefaults(t config.Tuning) config.Tuning {
 	}
 }
 
-// Retune applies the current results of [Backend.Tuning] to all mounts.
+// Retune reloads the volume settings of every running mount from [Backend.Tuning] and applies any changes.
 func (mgr *Manager) Retune(ctx context.Context) {
 	for _, m := range mgr.table.running() {
 		mgr.tune(ctx, m)

@@ -24,7 +24,7 @@ const (
 	logGrace = 3 * time.Second
 )
 
-// ErrUnsavedLogs indicates that the end of a mount would lose changes to its logs.
+// ErrUnsavedLogs indicates that a mount has log files that are not uploaded yet, so ending it would lose data.
 var ErrUnsavedLogs = rpcerr.NewClass("UNSAVED_LOGS", codes.FailedPrecondition, "unsaved logs")
 
 // Unmount implements [control.Node.Umount]. It also removes a mount left by a dead process.
@@ -147,8 +147,8 @@ func (m *Mount) isBusy() bool {
 	return m.Session.AwaitUploads(ctx) != nil || ctx.Err() != nil
 }
 
-// Detach lazily unmounts every mount, including pending ones, that the keeper does not hold.
-// A process calls it when it must exit without an orderly shutdown.
+// Detach lazily unmounts every mount that the keeper does not hold, including mounts that are still being created. A
+// process calls it when it must exit without an orderly shutdown.
 func (mgr *Manager) Detach() {
 	kept := slices.DeleteFunc(mgr.table.running(), func(m *Mount) bool { return !mgr.survivesExit(m) })
 	for _, dir := range mgr.table.dirs() {

@@ -15,7 +15,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// maxUserMounts keeps a few users from filling the table of maxMounts.
+// maxUserMounts limits the mounts per local user, so that a few users cannot exhaust the node's limit, maxMounts.
 const maxUserMounts = 64
 
 // checkUser returns an error if a local user may not mount on m.Dir. It runs before the directory is reserved, so that
@@ -84,8 +84,8 @@ func (m *Mount) hasTooManyKernelMounts() bool {
 	return len(devices) >= maxUserMounts
 }
 
-// UnmountFor implements [control.UserNode.UmountFor]. The kernel's mount table decides who owns the mount,
-// so it also removes one whose path has changed or whose node has died.
+// UnmountFor implements [control.UserNode.UmountFor]. It checks ownership in the kernel's mount table, so it can also
+// remove a mount whose path has changed or whose node has died.
 func (mgr *Manager) UnmountFor(ctx context.Context, user *fuse.User, dir string) error {
 	if err := await(ctx, mgr.ready); err != nil {
 		return err
@@ -126,8 +126,8 @@ func (mgr *Manager) RenewFor(ctx context.Context, uid uint32, dir string, previo
 	return mgr.renewCredentials(ctx, m, previous, next)
 }
 
-// Containing returns the innermost mount that contains dir, a clean absolute path. It fails if there is
-// none. If user is not nil and may not read that mount, the error wraps [auth.ErrRefused].
+// Containing returns the innermost mount that contains dir, which must be a clean absolute path. It fails if no mount
+// contains dir. If user is not nil and lacks read access to the mount, the error wraps [auth.ErrRefused].
 func (mgr *Manager) Containing(dir string, user *fuse.User) (*Mount, error) {
 	for root := dir; root != "/"; root = filepath.Dir(root) {
 		m, _ := mgr.table.lookup(root)
@@ -161,8 +161,8 @@ func (m *Mount) isReadableBy(user *fuse.User) bool {
 	return o.AllowOther && mayRead && mayList && m.isAttached() && user.CheckReach(m.Dir) == nil
 }
 
-// OriginRequest returns a request that reads dir, a directory in m, as m does. It has m's current
-// credentials and only the options that concern the origin. It fails if m does not show a live prefix.
+// OriginRequest returns a request for reading dir, a directory in m, from m's origin. The request has m's current
+// credentials and origin options, but no mount options. OriginRequest fails if m is a snapshot mount.
 func (m *Mount) OriginRequest(dir string) (Request, error) {
 	if m.snapshot != "" {
 		return Request{}, &config.Error{

@@ -43,8 +43,8 @@ import (
 // New creates a node and opens its cache directories and ports. The caller must call Run or Close.
 // cfg comes from [auth.Resolve]. New fails if it is invalid or a directory or port cannot be opened.
 //
-// If keeper is not nil, the node resumes its mounts and leaves its own to it at exit. The caller
-// closes keeper after the node.
+// If keeper is not nil, the node resumes the mounts that the keeper holds, and hands its mounts to the keeper at exit.
+// The caller must close keeper after closing the node.
 func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -94,7 +94,7 @@ func (n *Node) build(keeper *mount.Keeper) error {
 	return nil
 }
 
-// connect registers the callbacks with which components call those that were built after them. Nothing runs yet.
+// connect registers the callbacks through which a component calls one that was built later. Nothing is running yet.
 func (n *Node) connect() {
 	n.disks.SetPolicy(n.policy)
 	n.origins.SetObserver(n.grants.Observe)

@@ -90,7 +90,7 @@ func (c *network) openClient(n *Node) (err error) {
 	return err
 }
 
-// storageKeys returns the keys for data that outlasts a process, or nil with --insecure.
+// storageKeys returns the keys that protect data stored on disks and origins, or nil with --insecure.
 func (c *network) storageKeys() [][]byte {
 	if c.keys == nil {
 		return nil

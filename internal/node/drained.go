@@ -16,9 +16,9 @@ const drainedFile = "drained"
 // ErrDrained indicates that a node must not start, because it was drained.
 var ErrDrained = errors.New("this node was drained")
 
-// CheckNotDrained returns an error that matches [ErrDrained] if a node with cfg has been drained.
-// Without this check, a supervisor that restarts the process would undo the drain. A directory that does
-// not respond is skipped, because it must not keep the node from starting.
+// CheckNotDrained returns an error that matches [ErrDrained] if a cache directory in cfg is marked as drained. Without
+// this check, a supervisor that restarts the process would undo the drain. An unresponsive directory is skipped, so
+// that it cannot keep the node from starting.
 func CheckNotDrained(cfg config.Config) error {
 	for _, dir := range cfg.CacheDirs {
 		path := filepath.Join(dir.Path, drainedFile)

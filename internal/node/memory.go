@@ -52,14 +52,14 @@ func (n *Node) allocateMemory() (err error) {
 	return nil
 }
 
-// FollowHeapLimit calls set with the Go heap's share of the memory limit, in bytes, now and whenever that changes. The
-// setting is process-wide, so the program that owns the process passes it to [runtime/debug.SetMemoryLimit].
+// FollowHeapLimit calls set with the Go heap limit in bytes, immediately and after each change. The caller should pass
+// the value to [runtime/debug.SetMemoryLimit]. The node does not do so itself, because the setting is process-wide.
 func (n *Node) FollowHeapLimit(set func(bytes int64)) {
 	n.setHeapLimit.Store(&set)
 	set(n.shares.GoMemLimit)
 }
 
-// A heapLender lends the cache a part of the heap's memory that no mount uses.
+// A heapLender lets the cache borrow heap memory that mounts are not using. It lowers the heap limit by that amount.
 type heapLender struct {
 	*budget.Account
 	node *Node
@@ -78,7 +78,7 @@ func (l heapLender) Set(bytes int64) bool {
 	return true
 }
 
-// GarbageBytes returns the heap memory that is kept out of the tenants' budget, for garbage and the node's tables.
+// GarbageBytes returns the heap memory that is reserved for garbage and the node's own tables. Tenants cannot use it.
 func (n *Node) GarbageBytes() int64 { return n.garbageBytes }
 
 // descriptorLimit returns the number of files that the process may have open.

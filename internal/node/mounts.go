@@ -49,8 +49,8 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	c.Capacity = func() int64 { return n.downloadLimit(m.Tuning()) }
 }
 
-// downloadLimit returns the size of the largest object or directory tree that a mount may download on
-// speculation. Each owner also checks its own free space.
+// downloadLimit returns the size of the largest object or directory tree that a mount may download speculatively. Each
+// owner also checks its own free space.
 func (n *Node) downloadLimit(t config.Tuning) (bytes int64) {
 	if t.CachePolicy == evict.None.String() {
 		return 0
@@ -148,10 +148,10 @@ func (n *Node) Usage(ctx context.Context, dir string) (u *controlpb.UsageReply, 
 	return u, err
 }
 
-// Mounts returns the number of attached mounts.
+// Mounts returns the number of mounts that are attached to a directory.
 func (n *Node) Mounts() int { return len(n.mounts.All()) }
 
-// Uploading reports whether the node is uploading changes that have been acknowledged.
+// Uploading reports whether a close is waiting for its upload, or a background upload is running without errors.
 func (n *Node) Uploading() bool {
 	if slices.ContainsFunc(n.mounts.Running(), func(m *mount.Mount) bool { return m.Session.Waiting().Files > 0 }) {
 		return true
@@ -166,8 +166,9 @@ func (n *Node) backlogs() []*report.Backlog {
 // unsavedInterval is the time between two calls of checkUnsaved. A status request must not wait for the disk.
 const unsavedInterval = 10 * time.Second
 
-// checkUnsaved looks for acknowledged files that exist only on this node's disk, deletes those beyond the staging
-// area's limit, and updates n.unsaved. If any remain or a disk is unreadable, it returns an error that says where.
+// checkUnsaved looks for saved files that never reached the origin and exist only on this node's disk. It deletes the
+// files that exceed the staging area's limit, and updates n.unsaved. If any files remain or a disk is unreadable, it
+// returns an error with the path.
 func (n *Node) checkUnsaved() error {
 	kept, deleted := n.staging.TrimUnsaved()
 	for _, file := range deleted {
@@ -215,8 +216,8 @@ func (n *Node) checkStagingDisks() error {
 	return n.staging.CheckReadable()
 }
 
-// backlogsAndWaits returns the upload backlogs. It adds one for the unsaved files, and one for each mount on
-// which a close is waiting.
+// backlogsAndWaits returns the upload backlogs. It adds an entry for the unsaved files on disk, and an entry for each
+// mount where a close call is waiting for its upload.
 func (n *Node) backlogsAndWaits() []*report.Backlog {
 	list := n.backlogs()
 	if b := n.unsaved.Load(); b != nil {
@@ -244,5 +245,5 @@ func (n *Node) Waits(context.Context) (*controlpb.WaitsReply, error) {
 	return waits, nil
 }
 
-// Detach calls [mount.Manager.Detach].
+// Detach lazily unmounts the mounts that the keeper does not hold, before a forced exit; see [mount.Manager.Detach].
 func (n *Node) Detach() { n.mounts.Detach() }

@@ -96,8 +96,8 @@ type Node struct {
 
 var _ control.Node = (*Node)(nil)
 
-// Run serves until ctx is done, the node is drained or taken over, or a component fails. It returns
-// that component's error, if any, and closes the node.
+// Run serves until ctx is done, the node is drained, another process takes over, or a component fails. It then closes
+// the node and returns the error of the failed component, if any.
 //
 // Shutdown has three stages, each with its own context: mounts, then the cluster, then the disks.
 func (n *Node) Run(ctx context.Context) error {
@@ -239,7 +239,8 @@ func (n *Node) close() {
 	}
 }
 
-// metadataState returns where the metadata cache is saved: in up to 0.5% of the first cache directory.
+// metadataState returns the store and the size limit for saving the metadata cache. The store is the first cache
+// directory, and the limit is at most 0.5% of that directory's size.
 func metadataState(disks *disk.Set) (store meta.StateStore, maxBytes int64) {
 	if len(disks.Dirs()) == 0 {
 		return nil, 0

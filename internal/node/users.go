@@ -22,7 +22,7 @@ import (
 
 var _ control.UserNode = (*Node)(nil)
 
-// Budget returns the root of the node's resource accounts.
+// Budget returns the node's top-level budget, to which memory, disk space and file descriptors are charged.
 func (n *Node) Budget() *budget.Budget { return n.budget }
 
 // UmountFor implements [control.UserNode].

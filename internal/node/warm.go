@@ -10,8 +10,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// Warm implements [control.Warmer]. It waits until the node has tried to join the cluster. It refuses options
-// that select another origin or identity, because these warm-ups always use the node's.
+// Warm implements [control.Warmer]. It waits until the node has tried to join the cluster. These warm-ups always use
+// the node's origin settings and credentials, so Warm refuses options that select different ones.
 func (n *Node) Warm(
 	ctx context.Context, action warm.Action, t *warm.Target, options map[string]string, report func(*warm.Status) error,
 ) error {

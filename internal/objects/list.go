@@ -10,9 +10,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// List calls yield for each object and directory that starts with req.URI, one level deep. It
-// stops at the first error of authentication, the origin or yield. Origin errors match the
-// sentinels of [objstore].
+// List calls yield for each object and directory that starts with req.URI, one level deep. It stops at the first error
+// from authentication, the origin or yield. Origin errors match the sentinels of [objstore].
 func (s *Service) List(ctx context.Context, req ListRequest, yield func(Entry) error) error {
 	r, err := s.authenticate(ctx, req.URI, req.Options, req.Credentials, req.RefuseStale)
 	if err != nil {

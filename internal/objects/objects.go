@@ -1,8 +1,8 @@
 // Package objects provides authorized access to objects through the cache.
 //
-// The cache itself does not check permissions. A [Service] authenticates each request and confirms
-// with the origin that the requester may read the object. [Data] binds the cache to a
-// principal for a mount, which makes the same check when a file is opened.
+// The cache itself does not check permissions. A [Service] authenticates each request and confirms with the origin that
+// the requester may read the object. [Data] gives a mount access to the cache as one principal. The mount makes the
+// same check itself when a file is opened.
 package objects
 
 import (
@@ -27,7 +27,7 @@ import (
 // A Service lists, reads and invalidates objects. All fields are required and must not change
 // after the first call. Its methods are safe for concurrent use.
 type Service struct {
-	Config    config.Config // of the node
+	Config    config.Config // the node's configuration
 	Auth      *auth.Authorizer
 	Origins   *origin.Pool
 	Metadata  *meta.Cache
@@ -37,11 +37,11 @@ type Service struct {
 
 	// Exempt keeps the quotas of mounts from applying to an object until release is called.
 	Exempt func(context.Context, chunk.Object) (release func())
-	// ForgetGrants drops this node's records of the objects in a bucket that tenants were allowed to read.
+	// ForgetGrants drops this node's grants for a bucket. A grant records that a tenant was allowed to read an object.
 	ForgetGrants func(objstore.Bucket)
 	// InvalidateMounts drops the metadata under prefix from this node's mounts.
 	InvalidateMounts func(ctx context.Context, b objstore.Bucket, prefix string) error
-	// ExpireFile expires one name in those of this node's mounts that show exactly the given version.
+	// ExpireFile expires the cached metadata of a file in each local mount that shows exactly the given version.
 	ExpireFile func(context.Context, chunk.Object) error
 }
 
@@ -108,17 +108,17 @@ func (r *request) authorize(ctx context.Context, key string) (objstore.Info, err
 	return info, err
 }
 
-// Peers reaches the other nodes for [Service.Refresh].
+// Peers invalidates metadata on the other nodes for [Service.Refresh].
 type Peers interface {
 	// InvalidatePeers drops the metadata under prefix on all other nodes and returns the number
 	// of entries dropped and the names of the nodes that did not respond.
 	InvalidatePeers(ctx context.Context, b objstore.Bucket, prefix string) (int, []string, error)
 }
 
-// Refresh drops the cached metadata under uri on every node, for every endpoint, and returns the number of
-// entries dropped. Nodes that do not respond drop their entries when they reconnect. endpoint, if not
-// empty, is an endpoint to cover besides those that this node uses. After an error from some
-// nodes or mounts, the result still counts what was dropped.
+// Refresh drops the cached metadata under uri on every node, for every endpoint, and returns the number of entries
+// dropped. Nodes that do not respond drop their entries when they reconnect. If endpoint is not empty, Refresh covers
+// it in addition to the endpoints that this node uses. If some nodes or mounts fail, the result still counts the
+// entries that were dropped.
 func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string) (
 	result RefreshResult, err error) {
 	u, err := config.ParseURI(uri)
@@ -152,9 +152,9 @@ func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string
 	return result, nil
 }
 
-// Invalidate drops this node's metadata under prefix and its cached permissions, in all buckets that
-// [objstore.Bucket.SameName] matches with b. It returns the number of entries dropped. It continues past mounts that
-// fail, and joins their errors.
+// Invalidate drops this node's metadata under prefix in b, and all of its cached permissions for b. It does the same
+// for every other bucket for which [objstore.Bucket.SameName] is true. It returns the number of entries dropped. It
+// continues past mounts that fail, and joins their errors.
 func (s *Service) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) (dropped int, err error) {
 	s.ForgetGrants(b)
 	s.Auth.ForgetVersions(b)
@@ -177,8 +177,8 @@ func (s *Service) Overwritten(obj chunk.Object) {
 	}
 }
 
-// Refused records that the origin has refused the data of obj to identity, so that this node does not rely on an
-// earlier permission during an outage.
+// Refused records that the origin has denied identity access to obj. It drops the cached permission, so that this node
+// does not rely on it during an outage.
 func (s *Service) Refused(identity chunk.Identity, obj chunk.Object) {
 	if b := objstore.BucketOf(obj); b.IsShared() {
 		s.Metadata.DropHead(b, identity, obj.Key)

@@ -14,10 +14,9 @@ import (
 
 const readStepBytes = 1 << 20
 
-// Read streams one object through the cache. It calls begin with the object's metadata and then
-// write with consecutive parts of its data. write must not retain its argument. It stops at the
-// first error of authentication, the read or a callback, so write may have received only a part.
-// Origin errors match the sentinels of [objstore].
+// Read streams one object through the cache. It calls begin with the object's metadata and then write with consecutive
+// parts of its data. write must not retain its argument. Read stops at the first error from authentication, the cache
+// or a callback, so write may have received only part of the data. Origin errors match the sentinels of [objstore].
 func (s *Service) Read(
 	ctx context.Context, req ReadRequest, begin func(Entry) error, write func([]byte) error,
 ) error {
@@ -66,7 +65,7 @@ func (s *Service) stream(ctx context.Context, obj chunk.Object, p *auth.Principa
 	return nil
 }
 
-// Data returns the data source for a mount that fetches as p.
+// Data returns a data source through which a mount reads from c. Its origin requests use the identity of p.
 func Data(c *cache.Cache, p *auth.Principal) fuse.Data { return mountData{c, p} }
 
 type mountData struct {

@@ -23,8 +23,9 @@ type ReadRequest struct {
 	// Credentials overrides the credentials selected by Options, which default to the node's.
 	Credentials auth.Credentials
 	RefuseStale bool // fail during an outage rather than use expired metadata
-	// Listed, if set, is the object's entry from a listing. For a small object, it saves the HEAD request unless that
-	// is needed for authorization. The read then fails if the listed version is neither cached nor at the origin.
+	// Listed, if set, is the object's entry from a listing. For a small object, Read then skips the HEAD request,
+	// unless it needs one for authorization. Without that request, the read fails if the listed version is neither
+	// cached nor at the origin.
 	Listed Entry
 }
 
@@ -35,7 +36,7 @@ type Entry struct {
 	ModTime time.Time
 	ETag    string
 	Version string // opaque; for ReadRequest.Listed
-	// LinkTarget is set if the object of a read is a symbolic link.
+	// LinkTarget is the target of a symbolic link. [Service.Read] sets it if the object is a link.
 	LinkTarget string
 }
 

@@ -1,5 +1,5 @@
-// Package sizing derives a node's buffers and limits from its memory limit. The daemon and the simulation
-// share it, so that every simulated node is one that can exist.
+// Package sizing derives a node's buffers and limits from its memory limit. The daemon and the simulation both use it,
+// so that simulated nodes have the same limits as real ones.
 package sizing
 
 import (
@@ -27,10 +27,10 @@ const (
 	minOffers = 16
 )
 
-// Memory holds the shares of a memory limit, in bytes.
+// Memory says how a node's memory limit is divided among its uses. All sizes are in bytes.
 type Memory struct {
 	mem.Budget
-	ReplyBytes int64 // for [kernel.NewBuffers]
+	ReplyBytes int64 // the FUSE reply buffers; see [kernel.NewBuffers]
 
 	// The parts of the heap.
 	MetadataBytes int64
@@ -48,8 +48,8 @@ func Divide(limitBytes int64) Memory {
 	return m
 }
 
-// PrefetchBytes returns how much a mount can fetch ahead of its readers, on a node whose disks hold diskBytes. Without
-// disks, that includes the memory that the arena can borrow.
+// PrefetchBytes returns how many bytes a mount can fetch ahead of its readers on a node whose disks hold diskBytes. On
+// a node without disks, the result includes the extra memory that the arena can borrow.
 func (m Memory) PrefetchBytes(diskBytes int64) int64 {
 	if diskBytes == 0 {
 		return m.ArenaBytes/2 + m.ExtraBytes
@@ -57,8 +57,8 @@ func (m Memory) PrefetchBytes(diskBytes int64) int64 {
 	return max(m.ArenaBytes/2, diskBytes/prefetchShare)
 }
 
-// OriginRequests returns how many origin requests may run at once on a node whose arena has the given number
-// of buffers: the default for one endpoint, and the limit for all together.
+// OriginRequests returns the limits on concurrent origin requests for a node whose arena has the given number of
+// buffers. perEndpoint is the default limit for one endpoint, and total is the limit for all endpoints together.
 //
 // The total is 3/8 of the buffers, because each stalled response holds one. The memory tier holds up to half, which
 // leaves an eighth for peers and for buckets that start a request above the limit. One endpoint gets a third of the
@@ -69,5 +69,6 @@ func OriginRequests(buffers int) (perEndpoint, total int) {
 }
 
 // Offers returns how many chunks of saved files a node may offer to their holders at once. The holders pace the
-// transfers, so the limit only has to keep them busy. That many chunks would fill a quarter of the arena.
+// transfers, so the limit only has to keep them busy. It is the number of chunks that would fill a quarter of the
+// arena, but at least 16.
 func Offers(arenaBytes int64) int { return int(max(minOffers, arenaBytes/4/chunk.DefaultChunkBytes)) }

@@ -44,7 +44,7 @@ func NewClient(cfg config.Config) (*Client, error) {
 	return &Client{cfg: cfg, pool: pool}, nil
 }
 
-// ClientFor returns a client that acts as p through a node's pool. The caller must not close it.
+// ClientFor returns a client that uses the credentials of p and a node's existing pool. The caller must not close it.
 func ClientFor(cfg config.Config, pool *origin.Pool, p *auth.Principal) *Client {
 	return &Client{cfg, pool, p}
 }
@@ -95,8 +95,8 @@ func (c *Client) modify(u config.URI, f func(objstore.Publisher) error) error {
 	return f(w)
 }
 
-// Open opens a snapshot and verifies its index. The error matches [manifest.ErrCorrupt] for a
-// damaged snapshot. Open also fails if the snapshot cannot be read or has another ID than ref.
+// Open opens a snapshot and verifies its index. The error matches [manifest.ErrCorrupt] for a damaged snapshot. Open
+// also fails if the snapshot cannot be read, or if its ID does not match ref.
 func (c *Client) Open(ctx context.Context, ref config.SnapshotRef) (r *manifest.Reader, err error) {
 	source, size, err := c.source(ctx, ref.URI)
 	if err == nil {
@@ -111,8 +111,8 @@ func (c *Client) Open(ctx context.Context, ref config.SnapshotRef) (r *manifest.
 	return r, nil
 }
 
-// Version returns the version tag of the object at u, or "" if there is none. It returns the other
-// errors of [objstore.Store.Head].
+// Version returns the version tag of the object at u, or "" if the object does not exist. Any other error from
+// [objstore.Store.Head] is returned.
 func (c *Client) Version(ctx context.Context, u config.URI) (string, error) {
 	store, err := c.store(ctx, u)
 	if err != nil {
@@ -196,8 +196,8 @@ func (c *Client) List(ctx context.Context, dir config.URI) (refs []config.Snapsh
 	return refs, nil
 }
 
-// Delete deletes a manifest, never the objects that it lists. Unless force is set, it returns
-// [manifest.ErrCorrupt] for anything but a valid manifest, so a mistyped name cannot delete data.
+// Delete deletes a snapshot's manifest, but never the objects that the manifest lists. If ref is not a valid manifest,
+// Delete returns [manifest.ErrCorrupt], so that a mistyped name cannot delete data. Set force to delete it anyway.
 func (c *Client) Delete(ctx context.Context, ref config.SnapshotRef, force bool) error {
 	if _, err := c.Open(ctx, ref); err != nil && (!force || !errors.Is(err, manifest.ErrCorrupt)) {
 		return err

@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	// ErrExists reports that the snapshot's location is taken.
+	// ErrExists reports that an object or file already exists at the snapshot's location.
 	ErrExists = errors.New("already exists: snapshots are immutable, so choose another name")
 	// ErrUnstable reports that the dataset changed while it was being listed.
 	ErrUnstable = errors.New("the dataset changed while it was being listed")
@@ -32,12 +32,13 @@ var (
 type Summary struct {
 	manifest.Header
 	ID string
-	// Unversioned counts the objects without a version ID. Overwriting one makes it unreadable.
+	// Unversioned counts the objects without a version ID. If such an object is overwritten, it can no longer be read
+	// through the snapshot.
 	Unversioned int64
 }
 
-// Create records the objects under sources, which must be directories of one bucket, in a new
-// manifest at dest.
+// Create writes a new manifest to dest that records the objects under sources. The sources must be directories in the
+// same bucket.
 //
 // Listings are not atomic. Create lists the sources twice and returns [ErrUnstable] if the results
 // differ. It stores nothing if it fails.
@@ -66,8 +67,8 @@ type RecordOptions struct {
 	RequireVersions bool             // fail with [ErrUnversioned] instead of recording only ETags
 }
 
-// A Draft is a manifest in a temporary file. It exposes the steps of [Client.Create], so that a
-// caller can interleave those of several snapshots.
+// A Draft is a manifest in a temporary file. [Client.Record], [Draft.Verify] and [Draft.Store] are the steps of
+// [Client.Create]. A caller can use them to interleave the creation of several snapshots.
 type Draft struct {
 	Summary
 	client  *Client
@@ -77,8 +78,8 @@ type Draft struct {
 	reader  *manifest.Reader
 }
 
-// Record lists sources once. The caller must close the draft. It fails if a source cannot be listed
-// or the scratch file cannot be written, and then leaves no file.
+// Record lists sources once and returns the result as a draft, which the caller must close. It fails if a source cannot
+// be listed or the scratch file cannot be written. After an error, no file is left behind.
 func (c *Client) Record(ctx context.Context, sources []config.URI, opts RecordOptions) (_ *Draft, err error) {
 	d := &Draft{client: c}
 	d.scanner, err = c.newScanner(ctx, sources, opts)
@@ -116,8 +117,8 @@ func (d *Draft) Verify(ctx context.Context) error {
 	return nil
 }
 
-// Store writes the manifest to dest. If dest exists, Store returns [ErrExists], unless dest is an object whose
-// [Client.Version] is previous, which Store replaces.
+// Store writes the manifest to dest. If dest is an object whose [Client.Version] equals previous, Store replaces it. If
+// anything else exists at dest, Store returns [ErrExists].
 func (d *Draft) Store(ctx context.Context, dest config.URI, previous string) (err error) {
 	if dest.Dir != "" && d.client.cfg.SSE != "" {
 		return fmt.Errorf("%w: %s has no server-side encryption: remove --sse", objstore.ErrInvalid, dest)

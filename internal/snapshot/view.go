@@ -41,14 +41,14 @@ type Service struct {
 	indexes *budget.LRU[chunk.ObjectID, *manifest.Reader]
 }
 
-// NewService returns a service that uses live to locate manifests and to authorize reads. It charges
-// its memory to b, which is nil for no limit. The caller must start Run.
+// NewService returns a service that uses live to locate manifests and to authorize reads. It charges its memory to b. A
+// nil b means no limit. The caller must start Run.
 func NewService(c *cache.Cache, live objstore.MetadataSource, b *budget.Budget) *Service {
 	indexes := budget.NewLRU[chunk.ObjectID, *manifest.Reader](b.Open(budget.System).Cache(budget.Memory))
 	return &Service{cache: c, live: live, budget: b, indexes: indexes}
 }
 
-// Run evicts parsed manifests when others need their memory, until ctx is done.
+// Run evicts parsed manifests from memory whenever the budget is short. It returns when ctx is done.
 func (s *Service) Run(ctx context.Context) { s.indexes.Run(ctx) }
 
 // load parses a manifest with the memory of tenant and caches it.
@@ -88,16 +88,16 @@ type resolution struct {
 	object chunk.Object
 }
 
-// View returns a view of options.Snapshot. It performs no I/O: the view binds to the manifest on
-// first use and never switches to another. p must stay open while the view is used. Loads
-// count against the limit of tenant, which is empty for the administrator.
+// View returns a view of the snapshot named by options.Snapshot. It performs no I/O: the view binds to the manifest on
+// first use and never switches to another. p must stay open while the view is used. The memory for loading the manifest
+// is charged to tenant, which is empty for the administrator.
 func (s *Service) View(options config.Config, p *auth.Principal, tenant string) *View {
 	return &View{service: s, options: options, principal: p, tenant: tenant, loading: make(chan struct{}, 1)}
 }
 
-// Check verifies that the snapshot is readable and covers some keys that start with prefix. It
-// returns a reference that includes the snapshot's ID. A snapshot of other data yields a
-// [config.Error]. Check also fails for a repository and for an unreadable snapshot.
+// Check verifies that the snapshot is readable, and that one of its source prefixes overlaps prefix. It returns a
+// reference that includes the snapshot's ID. The error is a [config.Error] if the snapshot covers other data, or if the
+// origin is a Hugging Face repository.
 func (v *View) Check(ctx context.Context, prefix string) (config.SnapshotRef, error) {
 	if v.principal.Bucket().Traits().Commits {
 		return config.SnapshotRef{}, errHasCommits
@@ -126,7 +126,7 @@ func (v *View) Check(ctx context.Context, prefix string) (config.SnapshotRef, er
 	return v.resolved.Load().ref, nil
 }
 
-// Head implements [objstore.Metadata]. It also authorizes the principal to read the version.
+// Head implements [objstore.Metadata]. It also checks that the principal may read the recorded version of the object.
 func (v *View) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
 	r, err := v.reader(ctx)
 	if err != nil {

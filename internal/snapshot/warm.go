@@ -9,10 +9,10 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
-// OpenForWarm opens the snapshot at location with the node's options and identity. The caller must
-// close the result. Peers send locations in targets and pins, so a file must be in an origin
-// directory. An invalid or forbidden location yields a [config.Error]. Other errors come from
-// authentication or from reading the snapshot.
+// OpenForWarm opens the snapshot at location for a warm-up, with the node's own options and identity. The caller must
+// close the result. The location can come from a peer, so a local file is accepted only inside an origin directory. An
+// invalid or forbidden location yields a [config.Error]. Other errors come from authentication or from reading the
+// snapshot.
 func (s *Service) OpenForWarm(
 	ctx context.Context, authorizer *auth.Authorizer, node config.Config, location string,
 ) (*warm.Snapshot, error) {

@@ -11,7 +11,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/origin"
 )
 
-// OptionArchive names the bucket prefix to which the changes of a file:// volume are copied.
+// OptionArchive is the option that names a bucket prefix. Changes to a file:// volume are copied to that prefix.
 const OptionArchive = "archive"
 
 // mountOptions and S3Options list the options that a volume may set. An option that names a file on
@@ -53,8 +53,9 @@ func IsOption(key string) bool {
 	return slices.Contains(mountOptions, key) || slices.Contains(S3Options, key)
 }
 
-// CheckOptions returns an *[Error] for an option that a volume of uri may not set. The error for an unknown
-// option lists the valid ones, starting with callerOptions, which the caller has already removed from options.
+// CheckOptions returns an *[Error] for an option that a volume of uri may not set. The error for an unknown option
+// lists the valid ones, starting with callerOptions. Those are the options that the caller handles itself and has
+// already removed from the map.
 func CheckOptions(options map[string]string, uri string, callerOptions ...string) error {
 	for _, key := range slices.Sorted(maps.Keys(options)) {
 		switch {
@@ -93,8 +94,8 @@ func OptionName(name string) string {
 	return strings.Join(parts, "")
 }
 
-// CanonicalURI validates the URI of a directory. It returns an error for dot segments, which a server or proxy
-// could resolve to a location outside an allowed prefix.
+// CanonicalURI validates the URI of a directory and returns it in canonical form. It returns an error for dot segments,
+// which a server or proxy could resolve to a location outside an allowed prefix.
 func CanonicalURI(uri string) (string, error) {
 	for segment := range strings.FieldsFuncSeq(uri, func(r rune) bool { return r == '/' || r == '\\' }) {
 		if segment == "." || segment == ".." {

@@ -1,7 +1,7 @@
 // Package tenant decides what a Kubernetes namespace or a local user may ask of a node: which options it may
 // set, which endpoints it may name, and where it may use the node's identity.
 //
-// It performs no I/O. What a tenant's own credentials may read is for the origin to decide; see package auth.
+// It performs no I/O. The origin decides what a tenant's own credentials may read; see package auth.
 package tenant
 
 import (
@@ -23,7 +23,7 @@ import (
 // Values of the authenticationSource attribute.
 const (
 	SourceDriver = "driver" // the node's identity; the default without a Secret
-	SourceSecret = "secret" // nodePublishSecretRef; the default with one
+	SourceSecret = "secret" // the Secret in nodePublishSecretRef; the default if there is a Secret
 	SourcePod    = "pod"    // the Pod's service account
 )
 
@@ -35,27 +35,30 @@ var Sources = []string{SourceDriver, SourceSecret, SourcePod}
 type Policy struct {
 	// Sources lists the allowed values of authenticationSource. Empty allows all of them.
 	Sources []string
-	// NodeIdentity lists what volumes without credentials may read, as NAMESPACE=URI. A rule
-	// covers the directory URI and everything below it. Either side may be "*".
+	// NodeIdentity lists the locations that volumes without their own credentials may read with the node's identity.
+	// Each rule has the form NAMESPACE=URI. A rule covers the directory URI and everything below it. Either side may be
+	// "*".
 	NodeIdentity []string
-	// NodeWrites is like NodeIdentity for writable volumes, to which NodeIdentity does not apply.
+	// NodeWrites lists the locations that volumes may write to, and read, with the node's identity. Its rules have the
+	// same form as those in NodeIdentity, which never allow writes.
 	NodeWrites []string
 	// Writable lists the namespaces, or "*", whose volumes may write with their own credentials.
 	// Writable volumes use the node's staging disk.
 	Writable []string
-	// CustomCA lists the namespaces, or "*", whose Secrets may contain ca.crt. Each CA bundle has
-	// its own copy of the cached data, to which the administrator's mounts and pins do not apply.
+	// CustomCA lists the namespaces, or "*", whose Secrets may contain ca.crt. Data is cached separately for each CA
+	// bundle, and the administrator's mounts and pins do not apply to those copies.
 	CustomCA []string
 	// NodeEndpoint is the daemon's endpoint, if known. Any volume may name it.
 	NodeEndpoint string
 	// NodePays reports that the node accepts requester-pays charges. Only then may a tenant cause them.
 	NodePays bool
-	// NodeCloudEndpoints is like NodeEndpoint for gs:// and az://, by scheme.
+	// NodeCloudEndpoints holds the daemon's endpoints for gs:// and az://, by scheme. Any volume may name them.
 	NodeCloudEndpoints map[string]string
 	// AllowEndpoints lists other endpoints that volumes may use, as SCHEME://HOST[:PORT]. A host
 	// of the form *.example.com matches all subdomains. The node's credentials are never used there.
 	AllowEndpoints []string
-	// TokenAudience selects among a Pod's service account tokens. If empty, the only token or that for AWS is used.
+	// TokenAudience is the audience of the Pod's service account token to use. If it is empty and the Pod has several
+	// tokens, the token for AWS is used.
 	TokenAudience string
 	// STSEndpoint is where service account tokens are exchanged for keys. Empty means AWS in the volume's region.
 	STSEndpoint string
@@ -125,7 +128,7 @@ func (p Policy) Validate() error {
 
 // A Request describes what a tenant wants to mount.
 type Request struct {
-	Namespace      string            // or the ID of a local user
+	Namespace      string            // a Kubernetes namespace, or the ID of a local user
 	URI            string            // a result of [CanonicalURI]
 	Options        map[string]string // accepted by [CheckOptions]; writable is "true" or absent
 	OwnCredentials bool              // the tenant supplies credentials

@@ -19,8 +19,9 @@ var userOptions = slices.DeleteFunc(slices.Concat(mountOptions, S3Options), func
 	return strings.HasPrefix(key, OptionArchive)
 })
 
-// AdmitUser implements [control.Users.Admit]. It applies the rules for volumes, with the caller's user ID
-// as the namespace. The credentials must not be a web identity token. It performs no I/O.
+// AdmitUser implements [control.Users.Admit]. It authorizes a local user's mount request, and returns the request in
+// canonical form. It applies the same rules as for volumes, with the caller's user ID as the namespace. The credentials
+// must not be a web identity token. It performs no I/O.
 func (p Policy) AdmitUser(req mount.Request) (mount.Request, error) {
 	p.users = true
 	spec, err := userSpec(req)

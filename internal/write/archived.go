@@ -23,7 +23,8 @@ func (s *Service) prepareArchive(ctx context.Context, m *mount.Mount) error {
 	return err
 }
 
-// withArchive starts to follow the archive of m, if it has one, and extends the progress of origin to it.
+// withArchive starts an archive client for m, and returns a WriteBehind whose progress includes the archive. If m has
+// no archive, it returns origin.
 func (s *Service) withArchive(m *mount.Mount, origin writable.WriteBehind) writable.WriteBehind {
 	if m.Archive == nil {
 		return origin
@@ -90,7 +91,7 @@ func ArchiveConnector(u mount.Unsealer) func(context.Context, []byte) (archive.A
 	}
 }
 
-// archived reports the progress of an archive, which includes that of its directory.
+// archived reports the progress of copying to an archive. That includes changes that have yet to reach the directory.
 type archived struct {
 	writable.WriteBehind
 	client *archive.Client

@@ -1,10 +1,10 @@
 // Package write selects how a writable mount stores its changes.
 //
-// A mount has one of two kinds of durability. With bucket durability (package direct), close waits
-// for the origin. With peer durability (package writeback), it waits for a second node (package
-// blobstore) and for an entry in an ordered log at the origin (package journal). A mount that asks for
-// peer durability is refused if other nodes cannot act for it, or if its origin cannot protect that log.
-// A mount of a directory can also have its changes copied to a bucket (package archive).
+// A mount has one of two kinds of durability. With bucket durability (package direct), close waits until the origin has
+// the file. With peer durability (package writeback), close waits for a copy on a second node (package blobstore) and
+// for an entry in an ordered log at the origin (package journal). Peer durability is refused if other nodes could not
+// upload on the mount's behalf, or if the origin lacks the atomic conditional writes that the log needs. A mount of a
+// directory can also have its changes copied to a bucket (package archive).
 package write
 
 import (
@@ -47,9 +47,9 @@ type Service struct {
 	Logger    *slog.Logger
 }
 
-// Prepare checks write access and the durability of a new mount. It does nothing for a
-// read-only mount. It fails if the origin refuses writes or does not support the durability, or if a
-// mount with bucket durability would hide changes that await upload.
+// Prepare checks that a new mount can write to its origin with the requested durability. It does nothing for a
+// read-only mount. It fails if the origin refuses writes or does not support that durability. It also refuses bucket
+// durability while the prefix's journal has changes that await upload, because the mount would not see them.
 func (s *Service) Prepare(ctx context.Context, m *mount.Mount) error {
 	if !m.Options.Writable {
 		return nil
@@ -161,7 +161,8 @@ func (s *Service) preparePeer(ctx context.Context, m *mount.Mount, w objstore.Pu
 	return err
 }
 
-// Configure sets the write backend of m's session, according to the choice of [Service.Prepare].
+// Configure sets the write backend and the write options in c for the mount m. It uses the durability that
+// [Service.Prepare] selected.
 func (s *Service) Configure(m *mount.Mount, c *fuse.Config) {
 	if m.Options.Writable {
 		c.Cluster = s.Notices.Bucket(m.Bucket)

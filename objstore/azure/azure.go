@@ -1,8 +1,8 @@
 // Package azure is the [cloud.Provider] for Azure Blob Storage.
 //
-// A bucket is a container, and the endpoint names the storage account. The version of a blob is its ETag.
-// Microsoft's libraries find credentials, and make, sign and parse the requests, but do not retry them.
-// Releases of azblob after 1.8.0 link Apache Arrow, for a listing format that is not used here.
+// A bucket is a container, and the endpoint names the storage account. The version of a blob is its ETag. Microsoft's
+// libraries find credentials, build and sign requests, and parse responses. Their retries are disabled. Releases of
+// azblob after 1.8.0 link Apache Arrow, for a listing format that is not used here.
 package azure
 
 import (
@@ -36,8 +36,8 @@ const (
 	maxNameRunes = 1024
 	// maxClockSkew is the largest clock difference that Azure accepts.
 	maxClockSkew = 15 * time.Minute
-	// folderMark is in the metadata of a blob that stands for a directory of the same name. Accounts with a
-	// hierarchical namespace, Hadoop and BlobFuse have such blobs. They would hide the directory behind a file.
+	// folderMark is the metadata key of a blob that stands for a directory of the same name. Hadoop, BlobFuse and
+	// accounts with a hierarchical namespace create such blobs. Shown as a file, the blob would hide the directory.
 	folderMark = "hdi_isfolder"
 )
 
@@ -52,11 +52,11 @@ type client struct {
 	sas       string // an encoded query
 	tokens    *cloud.Tokens
 
-	isFlat atomic.Bool // the account is not known to have a hierarchical namespace, and has been asked
+	isFlat atomic.Bool // checkFlat has run and found no hierarchical namespace
 }
 
-// Do implements [policy.Transporter]. It returns an error status as a classified error. The library reads
-// all responses but those with content into memory, so Do bounds them.
+// Do implements [policy.Transporter]. It converts an error status to a classified error. It also limits the size of
+// every response except blob content, because the library reads those responses into memory.
 func (c *client) Do(req *http.Request) (*http.Response, error) {
 	res, err := c.transport.Do(req, c.tokens)
 	if err != nil {
@@ -146,7 +146,7 @@ func (c *client) Bucket(name string) (cloud.Bucket, error) {
 	return b, err
 }
 
-// CheckName refuses the names that Azure changes into others, which could be outside a mount's prefix. See
+// CheckName rejects names that Azure would rewrite, because the rewritten name could be outside a mount's prefix. See
 // "Naming and Referencing Containers, Blobs, and Metadata" in the REST API reference.
 func (bucket) CheckName(key string) error {
 	if utf8.RuneCountInString(key) > maxNameRunes || strings.Contains(key, `\`) || strings.Contains(key+"/", "./") ||
@@ -288,8 +288,8 @@ func (b bucket) listSegment(
 	return segment.BlobItems, segment.BlobPrefixes, value(res.NextMarker), err
 }
 
-// Sign returns a URL with a service SAS, which allows reading any version of the blob. Only an account key
-// can sign one. A tenant's own SAS is never passed on, because it allows more.
+// Sign returns a URL with a service SAS (shared access signature), which allows reading any version of the blob.
+// Signing requires an account key. A tenant's own SAS is never passed on, because it grants wider access.
 func (b bucket) Sign(_, key, _ string, ttl time.Duration) (string, error) {
 	if b.sharedKey == nil {
 		return "", errors.ErrUnsupported

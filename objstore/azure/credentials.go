@@ -38,7 +38,7 @@ type key struct {
 	SAS         string `json:"sas,omitempty"`
 	AccessToken string `json:"access_token,omitempty"`
 
-	// A service principal. The authority is that of the process that uses it.
+	// These fields identify a service principal. The authority host comes from the process that uses the key.
 	TenantID     string `json:"tenant_id,omitempty"`
 	ClientID     string `json:"client_id,omitempty"`
 	ClientSecret string `json:"client_secret,omitempty"`
@@ -82,15 +82,15 @@ func parseKey(text cloud.Key) (k key, err error) {
 
 var errAccountName = cloud.BadCredentials("an Azure storage account has 3 to 24 lower-case letters and digits")
 
-// Settings are the endpoint and the key in the variables that the Azure CLI reads. Either may be empty.
+// Settings holds the endpoint and the key found in the Azure CLI's environment variables. Either may be empty.
 type Settings struct {
 	Endpoint string
 	Key      cloud.Key
 }
 
-// ReadSettings reads variables through get, from the environment or from a Secret. The first of these that
-// is set supplies the key: a connection string, an account key, a SAS token, a client secret. The error
-// matches [objstore.ErrCredentials] and contains no value.
+// ReadSettings reads the Azure variables through get, which looks them up in the environment or in a Kubernetes Secret.
+// The key comes from the first of these that is set: a connection string, an account key, a SAS token, a client secret.
+// The error matches [objstore.ErrCredentials] and never quotes a variable's value.
 func ReadSettings(get func(name string) string) (Settings, error) {
 	fields := make(map[string]string)
 	for field := range strings.SplitSeq(get("AZURE_STORAGE_CONNECTION_STRING"), ";") {
@@ -222,8 +222,8 @@ func (k key) credential(client *http.Client) (azcore.TokenCredential, error) {
 	return azidentity.NewDefaultAzureCredential(&azidentity.DefaultAzureCredentialOptions{ClientOptions: options})
 }
 
-// newTokens returns a cache of the Microsoft Entra tokens of k. Each is requested with a new credential,
-// whose own cache would return a token that has been rejected.
+// newTokens returns a cache of the Microsoft Entra tokens for k. It requests each token with a new credential object,
+// because a reused object would return its cached token even after a rejection.
 func newTokens(k key, client *http.Client, log *slog.Logger) *cloud.Tokens {
 	retrieve := func(ctx context.Context) (issued credcache.Issued[string], err error) {
 		credential, err := k.credential(client)

@@ -22,8 +22,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/writer"
 )
 
-// sourceTTL is the lifetime of the signature with which Azure reads the source of one request: the largest
-// clock difference, and as long again for the request.
+// sourceTTL is the lifetime of the signature that lets Azure read the source of a copy. It allows maxClockSkew for
+// clock differences, and the same time again for the request.
 const sourceTTL = 2 * maxClockSkew
 
 // A changer implements [writer.Changer].
@@ -43,7 +43,7 @@ func (b changer) scopeInfo() *blob.CPKScopeInfo {
 	return &blob.CPKScopeInfo{EncryptionScope: &b.encryptionScope}
 }
 
-// condition returns the condition with which w fails unless its key has the previous version.
+// condition returns the precondition that makes w fail unless its key has the version w.Previous.
 func condition(w writer.Write) *blob.AccessConditions {
 	if w.Previous == "" {
 		return conditions(blob.ModifiedAccessConditions{IfNoneMatch: new(azcore.ETagAny)})

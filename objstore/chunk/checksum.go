@@ -5,10 +5,11 @@ import (
 	"io"
 )
 
-// ExtendChecksum returns the [Checksum] of the data that has the given sum, followed by more.
+// ExtendChecksum takes the [Checksum] of some data, and returns the checksum of that data with more appended.
 func ExtendChecksum(sum uint32, more []byte) uint32 { return crc32.Update(sum, castagnoli, more) }
 
-// JoinChecksums returns the [Checksum] of two pieces of data from theirs, without reading them.
+// JoinChecksums returns the [Checksum] of two concatenated pieces of data, given the checksum of each piece and the
+// length of the second.
 //
 // A CRC is the remainder of a polynomial over GF(2), so appending n bytes multiplies the first sum
 // by x^(8n). The initial and final inversions cancel.
@@ -43,13 +44,13 @@ func multiply(a, b uint32) (product uint32) {
 
 // A Checksummer is content that knows its checksums, so that its users need not compute them again.
 type Checksummer interface {
-	// Checksum returns the [Checksum] of the n bytes at off, which must exist. It may read some of
-	// them, and then returns the errors of that.
+	// Checksum returns the [Checksum] of the n bytes at off, which must lie within the content. It may have to read
+	// some of the bytes, and returns any read error.
 	Checksum(off, n int64) (uint32, error)
 }
 
-// ChecksumAt returns the [Checksum] of the n bytes at off. It reads them unless content is a
-// [Checksummer], and returns the errors of either.
+// ChecksumAt returns the [Checksum] of the n bytes at off. If content is a [Checksummer], ChecksumAt asks it for the
+// checksum, and otherwise reads the bytes. Errors from content are returned unchanged.
 func ChecksumAt(content io.ReaderAt, off, n int64) (uint32, error) {
 	known, ok := content.(Checksummer)
 	if ok {
@@ -65,7 +66,7 @@ type LocalFile interface {
 	Checksummer
 	// Dir returns the directory to which the file's space is charged.
 	Dir() string
-	// Link gives the file another name, under which it has exactly the content and never changes.
-	// The caller must not modify the file either. After an error, the content is still readable.
+	// Link gives the file an additional name. The file at that name holds exactly the content and never changes. The
+	// caller must not modify it either. After an error, the content is still readable.
 	Link(name string) error
 }

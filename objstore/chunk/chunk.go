@@ -16,11 +16,11 @@ const (
 	DefaultChunkBytes = 8 << 20
 	DefaultBlockBytes = 256 << 10
 
-	MinBlockBytes = 64 << 10 // on a disk, whose pages can be that large
+	MinBlockBytes = 64 << 10 // with a disk cache, because a page can be this large
 	MaxBlockBytes = 1 << 20  // a block must fit in one FUSE reply
 	MaxChunkBytes = 64 << 20
 
-	// MinMemoryBlockBytes is the smallest block without a disk. Such blocks make simulations cheap.
+	// MinMemoryBlockBytes is the smallest block size without a disk cache. Such blocks make simulations cheap.
 	MinMemoryBlockBytes = 4 << 10
 
 	// MaxObjectBytes exceeds the largest S3 object (50 TB) and keeps block numbers within uint32.
@@ -56,8 +56,8 @@ func (g Geometry) Validate() error {
 	return nil
 }
 
-// Scale adapts a number of bytes that suits the default geometry. It shrinks with smaller chunks, so that a
-// scaled-down cluster behaves like a real one. It does not grow with larger ones.
+// Scale converts a byte count that was tuned for the default geometry. If g has smaller chunks, the count shrinks in
+// proportion, so that a scaled-down cluster behaves like a real one. Otherwise the count is unchanged.
 func (g Geometry) Scale(bytes int64) int64 {
 	return bytes * min(g.ChunkBytes, DefaultChunkBytes) / DefaultChunkBytes
 }

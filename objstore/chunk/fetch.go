@@ -13,7 +13,8 @@ type Block struct {
 	CRC   uint32 // CRC-32C of Data, computed by the node that read the origin
 	Data  []byte
 	Route Route
-	// Relays is an upper bound on the number of nodes that take turns as relay. It applies only to RouteRelay.
+	// Relays is an upper bound on the number of nodes that take turns relaying the object's chunks. It applies only if
+	// Route is RouteRelay.
 	Relays int
 }
 
@@ -34,8 +35,8 @@ type Request struct {
 	ID     ObjectID // equal to Object.ID()
 	Span   Span     // not empty, and within one chunk
 
-	// Level is the level of the requesting fetch. The request may wait only for fetches of a
-	// strictly lower level.
+	// Level is the wait level of the fetch that makes this request. To prevent deadlock, the request may wait only for
+	// fetches of a strictly lower [Level].
 	Level Level
 
 	// Priority orders the request in queues.
@@ -54,10 +55,10 @@ type Request struct {
 	// own timeout.
 	ProgressTimeout time.Duration
 
-	// Cost, if not nil, is increased by the bytes that the origin sends to any node because of this request.
-	// Joining the fetch of another request costs nothing, unless that request has ended early.
+	// Cost, if not nil, counts the bytes that any node downloads from the origin because of this request. Joining a
+	// fetch that another request started costs nothing, unless the other request has ended early.
 	Cost *atomic.Int64
-	// Requests, if not nil, is increased by the origin requests for those bytes, without retries.
+	// Requests, if not nil, counts the origin requests for the bytes in Cost. It does not count retries.
 	Requests *atomic.Int64
 
 	// Access selects the credentials for an origin request. It does not restrict access to cached
@@ -79,13 +80,13 @@ func (r *Request) CountRequests(n int64) {
 	}
 }
 
-// MaxHops is how often a metadata request may be forwarded: to a relay or the owner, and once more
-// if that node is not the owner in its own table.
+// MaxHops is how many times a metadata request may be forwarded. The first hop goes to a relay or the owner. A second
+// hop follows if the receiver is not the owner according to its own ring.
 const MaxHops = 2
 
-// Deliver receives the blocks of one Fetch, one call at a time and in any order. An error ends the
-// Fetch. If the block's data is an arena buffer, Deliver may retain a reference to it, so the
-// caller must release the buffer instead of reusing it.
+// Deliver receives the blocks of one Fetch, one call at a time and in any order. An error ends the Fetch. If the
+// block's data is an arena buffer, Deliver may retain a reference to it, so the Fetcher must release the buffer instead
+// of reusing it.
 type Deliver func(Block) error
 
 // A Fetcher gets blocks from peers or from the origin.

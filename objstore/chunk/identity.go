@@ -39,8 +39,8 @@ func (i Identity) Valid() bool {
 // MaxPresignedURLBytes is the maximum length of a [PresignedURL].
 const MaxPresignedURLBytes = 8192
 
-// A PresignedURL lets a node make one kind of origin request for an identity whose credentials it
-// lacks. It is a secret, so formatting and logging print a placeholder.
+// A PresignedURL lets a node make one kind of origin request on behalf of an identity, without having that identity's
+// credentials. The URL is a secret, so formatting and logging print a placeholder.
 type PresignedURL struct{ url string }
 
 // NewPresignedURL wraps url. An empty url yields the zero value.

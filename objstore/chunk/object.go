@@ -66,8 +66,8 @@ func (o Object) URI() string {
 	return Scheme(o.Origin) + "://" + o.Bucket + "/" + o.Key
 }
 
-// The URI schemes of object stores. The origin of an S3 bucket is its endpoint. Those of the others
-// start with the scheme and a plus sign, because one server can offer several protocols.
+// The URI schemes of object stores. For S3, [Object.Origin] is the endpoint URL. For the others, it is the scheme, a
+// plus sign and the endpoint URL, because one server can offer several protocols.
 const (
 	SchemeS3    = "s3"
 	SchemeGCS   = "gs"
@@ -80,7 +80,7 @@ const SchemeHub = "hf"
 // CloudSchemes lists the object stores other than S3. Callers must not modify it.
 var CloudSchemes = []string{SchemeGCS, SchemeAzure}
 
-// Scheme returns the scheme of the URIs of an [Object.Origin].
+// Scheme returns the URI scheme for an [Object.Origin], such as "s3" or "file".
 func Scheme(origin string) string {
 	switch {
 	case IsHubOrigin(origin):
@@ -143,9 +143,9 @@ func IsHubOrigin(origin string) bool {
 	return ok && (scope == "" || scope[0] == '#')
 }
 
-// ContentBucket returns the part of a bucket's name that identifies content. A Hub commit only locates a file, whose
-// ETag is a hash, so the commits of a repository share their unchanged files. The repository is kept in the result,
-// because it decides who may read a file, and because another repository could forge the same hash.
+// ContentBucket returns the part of a bucket name that goes into an [ObjectID]. For the Hub, it drops the revision: a
+// file's ETag is a content hash, so commits can share their unchanged files. It keeps the repository, which decides who
+// may read a file, and because another repository could forge the same hash. Other names are unchanged.
 func ContentBucket(origin, bucket string) string {
 	if !IsHubOrigin(origin) {
 		return bucket

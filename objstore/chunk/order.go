@@ -1,8 +1,7 @@
 package chunk
 
-// A Level is the position of a fetch in the wait order. A fetch waits only for fetches of a
-// strictly lower level, so waits cannot form a cycle even if nodes disagree about membership.
-// Package peer assigns the levels above LevelOwner.
+// A Level ranks fetches to prevent deadlock. A fetch waits only for fetches of a strictly lower level, so waits cannot
+// form a cycle even if nodes disagree about membership. Package peer assigns the levels above LevelOwner.
 type Level uint32
 
 const (

@@ -25,12 +25,12 @@ type BlockServer interface {
 	// ServeBlocks calls send once for each block of req.Span, on the calling goroutine, as the
 	// blocks become available. A BlockRef is valid until send returns. The receiver must verify it.
 	//
-	// ServeBlocks waits only for fetches below req.Level. If req.OnlyIfCached is set or req.Level
-	// is at most [LevelOwner], it starts no fetch, and returns [ErrNotCached] if it could not send
-	// every block. Other errors wrap [ErrOriginUnreachable], an objstore error or that of send.
+	// ServeBlocks waits only for fetches below req.Level. It starts no new fetch if req.OnlyIfCached is set or
+	// req.Level is at most [LevelOwner]. In that case it returns [ErrNotCached] if it could not send every block. Other
+	// errors wrap [ErrOriginUnreachable], an objstore error or the error from send.
 	ServeBlocks(ctx context.Context, req Request, send func(BlockRef) error) error
 
-	// Suspect reports that a block arrived corrupt. The server verifies its copy and removes it if
-	// it is corrupt.
+	// Suspect tells the server that a block arrived corrupt. The server verifies its own copy, and removes the copy if
+	// it is corrupt too.
 	Suspect(id ObjectID, block uint32)
 }

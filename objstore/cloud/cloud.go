@@ -1,8 +1,8 @@
 // Package cloud implements the interfaces of package objstore for Google Cloud Storage and Azure Blob
 // Storage.
 //
-// It checks every response. Packages gcs and azure supply the credentials and the requests, as a [Provider].
-// Nothing here retries, limits or hedges a request; package origin wraps a [Store] like any other.
+// Packages gcs and azure each implement a [Provider], which supplies credentials and sends requests. This package
+// validates every response. It does not retry, limit or hedge requests; package origin adds that to every [Store].
 package cloud
 
 import (
@@ -27,8 +27,8 @@ import (
 // DefaultGCSEndpoint is the public endpoint of Google Cloud Storage. Azure has one per account.
 const DefaultGCSEndpoint = "https://storage.googleapis.com"
 
-// A Key is a JSON document with the credentials of one identity. It may come from a tenant, so a
-// [Provider] accepts only kinds that name no file, program or server. Formatting never reveals it.
+// A Key is a JSON document with the credentials of one identity. A tenant may have supplied it, so a [Provider] rejects
+// credential types that refer to a file, program or server. Formatting never reveals a Key.
 type Key string
 
 // MaxKeyBytes bounds a [Key]. Access tokens of Google's STS have up to 12 KiB.
@@ -51,7 +51,7 @@ type Config struct {
 	// MaxIdleConns bounds the connections that are kept for reuse. Zero means [objstore.DefaultMaxRequests].
 	MaxIdleConns int
 
-	// With neither of these, the standard credential chain of this process applies.
+	// If neither Anonymous nor Key is set, the standard credential chain of this process applies.
 	Anonymous bool
 	Key       Key
 }
@@ -90,40 +90,42 @@ func (c Config) Origin() (string, error) {
 	return c.Scheme + "+" + u.String(), nil
 }
 
-// Route returns c without its endpoint and credentials. Equal routes can share a [Transport].
+// Route returns only the connection options of c: CAFile, Proxy and RefuseLocal. Configs with equal routes can share a
+// [Transport].
 func (c Config) Route() Config {
 	return Config{CAFile: c.CAFile, Proxy: c.Proxy, RefuseLocal: c.RefuseLocal}
 }
 
-// A Provider is the part of a service that needs no connection. Its methods are safe for concurrent use.
+// A Provider finds and checks the credentials for one cloud service, and creates clients for it. Its methods are safe
+// for concurrent use.
 type Provider interface {
 	// Name returns the name of the vendor, for messages.
 	Name() string
 	// Identify describes the credentials in the environment and the files of this process. It runs no
 	// program and sends no request. The error matches [objstore.ErrCredentials].
 	Identify() (Identity, error)
-	// CheckKey returns an [objstore.ErrCredentials] unless a node may use key for a tenant.
+	// CheckKey checks that a node may use key on behalf of a tenant. The error matches [objstore.ErrCredentials].
 	CheckKey(key Key) error
 	// Connect returns a client without sending a request. log may be nil. It fails like CheckKey and
 	// [Config.URL].
 	Connect(cfg Config, t *Transport, log *slog.Logger) (Client, error)
-	// Delegate returns a source of keys with the current access token of this process, for an [Identity]
-	// without a Key. With such a key, another process can act as this one until the token expires.
+	// Delegate returns a function that packs this process's current access token into a [Key]. With that key, another
+	// process can act as this one until the token expires. Use it if [Identity.Key] is empty.
 	Delegate(t *Transport, log *slog.Logger) func(context.Context) (Key, error)
 }
 
 // An Identity describes the credentials that a process is configured with.
 type Identity struct {
-	// Source says where they come from. It reveals no secret.
+	// Source says where the credentials come from. It reveals no secret.
 	Source string
-	// Digest is equal in two processes that have the same key, or the same settings for obtaining tokens.
-	// It is empty if nothing is configured, which leaves the identity of the machine.
+	// Digest is equal in two processes that have the same key, or the same settings for obtaining tokens. It is empty
+	// if nothing is configured, in which case the machine's own identity applies.
 	Digest string
 	// Key is empty if the credentials need a file, a program or a server that only this process may use.
 	Key Key
 }
 
-// Digest returns a value for [Identity.Digest].
+// Digest hashes parts into a value for [Identity.Digest].
 func Digest(parts ...string) string {
 	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q", parts)))
 }
@@ -145,9 +147,9 @@ type Bucket interface {
 	Changer(g objstore.Gate, keyID string) writer.Changer
 }
 
-// A Reader sends one request for each call.
+// A Reader reads the objects and listings of one bucket. It does not retry requests.
 type Reader interface {
-	// CheckName returns an error if no object can have the name key. Other methods get only valid ones.
+	// CheckName returns an error if key is not a valid object name. The other methods receive only valid names.
 	CheckName(key string) error
 	// Download starts a read. The caller checks the response and closes its body.
 	Download(ctx context.Context, r Read) (Response, error)
@@ -157,12 +159,12 @@ type Reader interface {
 	List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error)
 }
 
-// A Read selects a range of one version or, without a Version, all of the current one.
+// A Read selects a byte range of one object version. If Version is empty, it selects the whole current version.
 type Read struct {
 	Key          string
 	Version      string
 	Offset, Size int64
-	Known        string // without a Version: the status is 304 if this is the current one
+	Known        string // if Version is empty and this version is current, the response is a 304
 }
 
 // A Response is a response to a [Read] with a status below 400.
@@ -176,8 +178,8 @@ type Signer interface {
 	// Sign returns a secret URL with which its holder can make a GET or HEAD request for key. version is
 	// empty for a HEAD. The error matches [errors.ErrUnsupported] if the identity has no signing key.
 	Sign(method, key, version string, ttl time.Duration) (string, error)
-	// Signed returns a bucket that reads key with the signature in a URL from Sign. The URL comes from a
-	// peer, so nothing else in it has an effect. It fails if the URL is for anything else.
+	// Signed returns a Reader that reads key with the signature in a URL from Sign. The URL comes from a peer, so only
+	// its signature is used. Signed fails if the URL is for another endpoint, bucket or key.
 	Signed(signedURL, key string) (Reader, error)
 }
 

@@ -16,10 +16,11 @@ import (
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
-// MaxMessageBytes bounds a body that is neither content nor a document, such as that of an error.
+// MaxMessageBytes limits the size of short response bodies, such as error messages. It does not apply to object content
+// or to [Transport.ReadDocument].
 const MaxMessageBytes = 64 << 10
 
-// A Transport holds the connections of all identities with one [Config.Route].
+// A Transport is a connection pool shared by all identities that have the same [Config.Route].
 type Transport struct{ base *httpio.Transport }
 
 // NewTransport returns a transport for cfg. An unusable CA file or proxy yields [objstore.ErrInvalid].
@@ -34,10 +35,10 @@ func NewTransport(cfg Config) (*Transport, error) {
 	return &Transport{base}, nil
 }
 
-// WithMeter returns a transport with the connections of t that charges documents to m.
+// WithMeter returns a transport that shares t's connections and charges the memory for decoding responses to m.
 func (t *Transport) WithMeter(m httpio.Meter) *Transport { return &Transport{t.base.WithMeter(m)} }
 
-// ReadDocument calls [httpio.Transport.ReadDocument], and fails like it.
+// ReadDocument reads a JSON or XML body into memory. See [httpio.Transport.ReadDocument] for its limits and errors.
 func (t *Transport) ReadDocument(ctx context.Context, body io.Reader) (data []byte, release func(), err error) {
 	return t.base.ReadDocument(ctx, body)
 }
@@ -50,9 +51,9 @@ type Tokens = credcache.Cache[string]
 
 var errTokenRenewed = errors.New("the access token was rejected and has been replaced")
 
-// Do sends req once, with a token unless tokens is nil, and follows no redirect. The response has a stall timeout. An
-// HTTP status is not an error, except for a 401 after which the token was renewed or its renewal failed. No error
-// contains the URL.
+// Do sends req once and follows no redirect. It adds an access token unless tokens is nil. The response has a stall
+// timeout. An error status is normally returned as a response. After a 401, Do tries to renew the token, and returns an
+// error if it gets a new token or the renewal fails. No error contains the URL.
 func (t *Transport) Do(req *http.Request, tokens *Tokens) (*http.Response, error) {
 	ctx := req.Context()
 	req.Header.Set("User-Agent", httpio.UserAgent+objstore.UserAgentSuffix(ctx))
@@ -138,7 +139,7 @@ func (r *ResponseError) Error() string {
 	return text
 }
 
-// In returns an error that matches both r and class, which a provider has derived from its code.
+// In returns an error that matches both r and class. A provider calls it after mapping r.Code to an error class.
 func (r *ResponseError) In(class error) error {
 	if class == objstore.ErrThrottled {
 		return &objstore.ThrottledError{After: r.retryAfter(), Err: r}
@@ -150,8 +151,8 @@ func (r *ResponseError) retryAfter() time.Duration {
 	return httpio.RetryAfter(r.Header.Get("Retry-After"), time.Now())
 }
 
-// Classify returns r in the class that its status implies. For a transient status other than 429 and
-// 503, the error is r itself.
+// Classify wraps r in the error class that its status implies. For a transient status other than 429 and 503, it
+// returns r itself.
 func (r *ResponseError) Classify() error {
 	switch r.Status {
 	case http.StatusTooManyRequests:
@@ -188,13 +189,14 @@ func Invalid(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", objstore.ErrInvalid, fmt.Errorf(format, args...))
 }
 
-// BadCredentials returns a formatted [objstore.ErrCredentials] that the store has not seen.
+// BadCredentials returns a formatted [objstore.ErrCredentials] for a problem that was found locally. The error also
+// matches [objstore.ErrNoVerdict].
 func BadCredentials(format string, args ...any) error {
 	return objstore.NoVerdict(fmt.Errorf("%w: %w", objstore.ErrCredentials, fmt.Errorf(format, args...)))
 }
 
-// ParseSignature parses the query of a signed URL. It fails if a parameter is repeated or not allowed,
-// because others could select another operation or change the response. No error contains a value.
+// ParseSignature parses the query of a signed URL. It fails if a parameter is repeated or is not in allowed, because
+// extra parameters could select another operation or change the response. No error contains a parameter's value.
 func ParseSignature(query string, allowed []string) (url.Values, error) {
 	values, err := url.ParseQuery(query)
 	if err != nil || len(values) == 0 {
@@ -209,7 +211,7 @@ func ParseSignature(query string, allowed []string) (url.Values, error) {
 	return values, nil
 }
 
-// Send calls attempt through g and returns its last result, with the error of [objstore.Gate.Do].
+// Send runs attempt through g. It returns the result of the last attempt and the error from [objstore.Gate.Do].
 func Send[T any](ctx context.Context, g objstore.Gate, key string, attempt func() (T, error)) (result T, err error) {
 	err = g.Do(ctx, key, func() (err error) {
 		result, err = attempt()

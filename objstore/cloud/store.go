@@ -199,8 +199,8 @@ func (s *Store) sign(method, key, version string, ttl time.Duration) (string, er
 	return s.bucket.Sign(method, key, version, ttl)
 }
 
-// WithPresignedURL returns a store that can make only the request that a peer has signed. If the URL is unusable or
-// refused, the error is [objstore.ErrCredentials], so that the peer asks the origin itself.
+// WithPresignedURL returns a store that can make only the request that a peer has signed. If the URL is unusable or the
+// origin refuses it, requests fail with [objstore.ErrCredentials], which makes the peer ask the origin itself.
 func (s *Store) WithPresignedURL(signed chunk.PresignedURL) objstore.Store {
 	return &Store{bucket: s.bucket, reader: delegated{s.bucket, signed}, uri: s.uri}
 }

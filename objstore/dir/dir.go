@@ -1,9 +1,9 @@
 // Package dir implements [objstore.Store] for a directory, typically on a network file system that
 // every node mounts at the same path.
 //
-// A key is a path below the root, without empty, "." or ".." elements. Symbolic links are followed
-// only within the root. Listings report other links and special files in [objstore.Page.Skipped].
-// The links that a mount makes are regular files with a mark, which this package never follows.
+// A key is a path below the root, without empty, "." or ".." elements. Symbolic links are followed only within the
+// root. Listings report other links and special files in [objstore.Page.Skipped]. A link that is created through a
+// mount is stored as a regular file with the sticky bit, and this package never follows it.
 //
 // The ETag consists of the size, modification time and inode number, and is checked before and
 // after each read. An in-place write that preserves the size and the timestamp is not detected, so

@@ -12,11 +12,11 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// madeXattr holds the argument of MakeDirAt in RFC 3339 format. The modification time cannot, because
-// it advances when files that were written earlier arrive.
+// madeXattr is the extended attribute that holds the time passed to MakeDirAt, in RFC 3339 format. The modification
+// time cannot hold it, because that advances whenever a delayed upload arrives in the directory.
 const madeXattr = "user.shardwell.made"
 
-// MakeDirAt implements [objstore.DirDater]. It records no time without extended attributes.
+// MakeDirAt implements [objstore.DirDater]. If the file system lacks extended attributes, the time is not recorded.
 func (w *Writer) MakeDirAt(ctx context.Context, dir string, made time.Time) error {
 	if err := w.MakeDir(ctx, dir); err != nil {
 		return err

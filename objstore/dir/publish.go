@@ -90,9 +90,9 @@ func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data
 // contentVersion identifies content even if inode numbers repeat and timestamps are coarse.
 func contentVersion(data []byte) string { return fmt.Sprintf("%.16x", sha256.Sum256(data)) }
 
-// Swap implements [objstore.Register] with a record lock on the file that it replaces. The error
-// wraps [errors.ErrUnsupported] if the lock might not exclude other machines. Only the owner may read the
-// file, because a journal has the names in private directories.
+// Swap implements [objstore.Register] with a record lock on the file that it replaces. The error wraps
+// [errors.ErrUnsupported] if the lock might not exclude other machines. Only the owner may read the new file, because a
+// journal can reveal file names from private directories.
 func (w *Writer) Swap(ctx context.Context, key string, data []byte, previous string) (string, error) {
 	return contentVersion(data), w.at(key, func(dst location) error {
 		if err := checkCoherent(dst.dir); err != nil {
@@ -141,8 +141,8 @@ func (l location) lockVersion(want string) (_ *os.File, err error) {
 	return f, nil
 }
 
-// Prepare implements [objstore.Uploader]. The token is the key of a temporary file in the deepest
-// directory above the destination that exists, whose permissions protect the content.
+// Prepare implements [objstore.Uploader]. It writes a temporary file and returns that file's key as the token. The file
+// is in the destination's nearest existing ancestor directory, so that directory's permissions protect it.
 func (w *Writer) Prepare(ctx context.Context, u objstore.Upload) (token string, err error) {
 	for dir := u.Key; ; {
 		dir, _ = path.Split(strings.TrimSuffix(dir, "/"))

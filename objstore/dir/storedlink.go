@@ -20,7 +20,8 @@ func hasLinkMark(info fs.FileInfo) bool {
 	return info.Mode().IsRegular() && info.Mode()&fs.ModeSticky != 0 && info.Size() == objstore.LinkBytes
 }
 
-// LinkTarget returns the [objstore.Info.LinkTarget] of an open file. Its errors are those of the file.
+// LinkTarget returns the target of the link that is stored in f, or "" if f is not a stored link. Any error comes from
+// reading f.
 func LinkTarget(f *os.File) (string, error) {
 	info, err := f.Stat()
 	if err != nil || !hasLinkMark(info) {

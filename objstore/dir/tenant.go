@@ -25,9 +25,9 @@ type tenant struct {
 	dirOwner uint32 // of the store's root; its directories count as the tenant's
 }
 
-// ForTenant returns a writer with the permissions of the user who owns the store's root. If that is
-// root, the writer may change root's directories, but acts as user 65533 on files. A tenant chooses
-// the user IDs of its own processes and mounts, so those cannot grant anything.
+// ForTenant returns a writer that is restricted to the permissions of the user who owns the store's top directory. If
+// the superuser owns it, the writer may change the superuser's directories, but acts as user 65533 on files. The user
+// IDs of a tenant's own processes and mounts grant nothing, because the tenant chooses them.
 //
 // The writer changes, renames or removes only what the user may write, in directories that the user
 // may write, and obeys the sticky bit. It ignores access control lists and supplementary groups. New
@@ -54,7 +54,8 @@ func (w *Writer) ForTenant() (*Writer, error) {
 	return &restricted, nil
 }
 
-// SharesWithTenants reports whether the process is root, and key is a file that tenants may replace.
+// SharesWithTenants reports whether key is an existing file that a writer from [Writer.ForTenant] may replace. It is
+// always false unless the process runs as root.
 func (w *Writer) SharesWithTenants(key string) bool {
 	if _, err := w.store.root.Lstat(key); err != nil || unix.Geteuid() != 0 {
 		return false

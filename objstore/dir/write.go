@@ -34,8 +34,8 @@ const (
 // Creating a file is exclusive on every file system. Replacing or deleting one checks its version
 // under flock(2), which excludes other machines only if the file system has cluster-wide locks.
 type Writer struct {
-	Budget *budget.Budget // may be set before the first call
-	Pace   objstore.Pace  // likewise; limits the rate of content
+	Budget *budget.Budget // limits the memory of Load; optional, set it before the first call
+	Pace   objstore.Pace  // limits the write rate; optional, set it before the first call
 
 	store   *Store
 	stats   *objstore.WriteStats
@@ -214,8 +214,8 @@ func (w *Writer) CheckPut(key string) error {
 	})
 }
 
-// create writes and syncs the file temp, which will replace old. It has no permissions beyond mode, except that
-// it inherits those of old to execute. progress may be nil.
+// create writes and syncs the file temp, which will replace old. temp gets no permissions beyond mode, except that it
+// inherits the execute bits of old. progress may be nil.
 func (w *Writer) create(
 	ctx context.Context, temp, old location, content *io.SectionReader, mode uint32, progress func(int64),
 ) error {
@@ -310,9 +310,9 @@ func (w *Writer) Delete(_ context.Context, key, version string) error {
 // MakeDir implements [objstore.Writer]. The parent must exist.
 func (w *Writer) MakeDir(_ context.Context, dir string) error { return w.makeDir(dir, 0o777) }
 
-// MakePrivateDir is like MakeDir, with the same errors, for a directory that only its owner may use.
-// It returns the writer for that directory. Each of its changes fails with [objstore.ErrPermission] if another
-// user has made the directory or may use it.
+// MakePrivateDir creates a directory that only its owner may use, and returns a writer for it. It fails like MakeDir.
+// Every change through that writer fails with [objstore.ErrPermission] if another non-root user owns the directory, or
+// if its mode grants access to the group or to others.
 func (w *Writer) MakePrivateDir(dir string) (objstore.Writer, error) {
 	private := *w
 	private.private = true
@@ -355,7 +355,7 @@ func (w *Writer) makeDir(dir string, mode uint32) error {
 	})
 }
 
-// RemoveDir implements [objstore.Writer]. It makes uploads into dir fail.
+// RemoveDir implements [objstore.Writer]. It also aborts any unfinished uploads in dir.
 func (w *Writer) RemoveDir(ctx context.Context, dir string) error {
 	return ignoreMissing(w.at(dir, func(l location) error {
 		if err := w.AbortUploads(ctx, dir, time.Now()); err != nil {

@@ -32,7 +32,7 @@ const (
 	// legacyTokenURL, which is the same service.
 	tokenURL       = "https://oauth2.googleapis.com/token"
 	legacyTokenURL = "https://accounts.google.com/o/oauth2/token"
-	// maxPrivateKeyBytes admits RSA keys of 4,096 bits in PEM. The cost of a signature is cubic in that.
+	// maxPrivateKeyBytes admits RSA keys of 4,096 bits in PEM. The cost of a signature is cubic in the key size.
 	maxPrivateKeyBytes = 3500
 )
 
@@ -193,7 +193,7 @@ func credentialsFile() string {
 	return file
 }
 
-// EndpointFromEnv returns the endpoint in STORAGE_EMULATOR_HOST or in the variable of gcloud, or "".
+// EndpointFromEnv returns the endpoint in STORAGE_EMULATOR_HOST or CLOUDSDK_API_ENDPOINT_OVERRIDES_STORAGE, or "".
 func EndpointFromEnv() string {
 	host := os.Getenv("STORAGE_EMULATOR_HOST")
 	if host != "" && !strings.Contains(host, "://") {
@@ -242,8 +242,8 @@ type client struct {
 	signingKey *rsa.PrivateKey // nil unless the client is a service account
 }
 
-// Connect implements [cloud.Provider]. Only emulators have http:// endpoints. Like Google's libraries, a
-// client does not send them the token of the machine.
+// Connect implements [cloud.Provider]. As in Google's libraries, a token from the metadata server is never sent to an
+// http:// endpoint, which can only be an emulator.
 func (Provider) Connect(cfg cloud.Config, t *cloud.Transport, log *slog.Logger) (cloud.Client, error) {
 	endpoint, err := cfg.URL()
 	if err != nil {

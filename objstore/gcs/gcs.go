@@ -1,8 +1,8 @@
 // Package gcs is the [cloud.Provider] for Google Cloud Storage.
 //
-// It uses the JSON API, because the XML API has no preconditions for uploads in parts. The version of an
-// object is its generation. Credentials come from golang.org/x/oauth2. The requests are made here: Google's
-// storage clients link gRPC, xDS or OpenTelemetry for them, and retry on their own. The reference is
+// It uses the JSON API, because the XML API has no preconditions for multipart uploads. The version of an object is its
+// generation. Credentials come from golang.org/x/oauth2. The package builds its own requests, because Google's storage
+// clients link gRPC, xDS or OpenTelemetry, and retry on their own. The API reference is
 // https://cloud.google.com/storage/docs/json_api/v1/objects.
 package gcs
 
@@ -239,8 +239,8 @@ func (b bucket) Stat(ctx context.Context, key string) (writer.Object, error) {
 	return writer.Object{Info: o.info(), Metadata: metadata}, nil
 }
 
-// List omits the parts of uploads. Parts sort before most names, so the first page may have nothing else. List then
-// returns the next page, so that a caller who wants one entry of a directory gets one.
+// List hides the temporary objects that hold upload parts. They sort before most names, so a page may contain nothing
+// else. List then returns the following page, so that a caller who asks for one entry of a directory gets one.
 func (b bucket) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	page, err := b.listVisible(ctx, req)
 	if err == nil && len(page.Objects)+len(page.Prefixes) == 0 && page.Next != "" {

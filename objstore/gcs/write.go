@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	// partsDir holds the parts of uploads as objects, in a subdirectory for each. A resumable upload would
-	// need none, but it is a single stream. Listings omit the directory.
+	// partsDir holds upload parts as objects, in one subdirectory per upload. Listings omit the directory. A resumable
+	// upload would need no parts, but is limited to a single stream.
 	partsDir = objstore.TempPrefix + "parts/"
 	// maxComposed is the number of objects that one request can compose.
 	maxComposed = 32
@@ -62,7 +62,7 @@ func setKey(query url.Values, parameter, kmsKey string) {
 	}
 }
 
-// condition returns the query with which w fails unless its key has the previous version.
+// condition returns the query parameters that make w fail unless its key has the version w.Previous.
 func condition(w writer.Write) url.Values {
 	if w.Previous == "" {
 		return url.Values{"ifGenerationMatch": {"0"}}
@@ -201,7 +201,7 @@ func (b changer) compose(
 	})
 }
 
-// Discard lists the parts, which also finds those that were sent again and the composed ones.
+// Discard finds the parts with a listing, so it also deletes resent parts and intermediate composed objects.
 func (b changer) Discard(ctx context.Context, u writer.Upload, before time.Time) error {
 	req := objstore.ListRequest{Prefix: u.TempDir + partsDir}
 	if u.ID != "" {

@@ -5,8 +5,8 @@
 // changes; [objstore.ResolveCommit] maps a branch or tag to one. A file's ETag is its LFS SHA-256, or its Git blob ID
 // if it is not stored in LFS. Its time is that of the commit.
 //
-// A client lists a commit once and then answers from memory. Only the HEAD of [objstore.CommitKey] always asks
-// the Hub, so only that shows whether a token may read the repository.
+// A client lists a commit once and then answers from memory. The exception is a HEAD of [objstore.CommitKey], which
+// always asks the Hub. It is therefore the only request that shows whether a token may read the repository.
 //
 // The protocol is described at https://huggingface.co/docs/hub/api.
 package hf
@@ -117,8 +117,8 @@ type Store struct {
 // that is not a result of [Split] yields [objstore.ErrInvalid].
 func (c *Client) Store(bucket string) (*Store, error) { return c.newStore(bucket, c.token, false) }
 
-// TenantStore is like [Client.Store] with another token, which is empty for anonymous access. A
-// malformed bucket name yields [objstore.ErrInvalid].
+// TenantStore returns a store that reads a bucket with a tenant's token, or anonymously if token is empty. A malformed
+// bucket name yields [objstore.ErrInvalid].
 func (c *Client) TenantStore(bucket, token string) (*Store, error) {
 	return c.newStore(bucket, token, true)
 }

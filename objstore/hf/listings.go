@@ -27,7 +27,7 @@ type slot struct {
 	lock chan struct{} // a mutex whose wait can be canceled; guards the fields below
 	page treePage      // immutable once done is set
 	done bool
-	// started is set once the load of a commit's index has its time.
+	// started is set once page.modTime holds the commit time, which is the first step in loading an index.
 	started bool
 }
 

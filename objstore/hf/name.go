@@ -85,8 +85,8 @@ func Repository(bucket string) string {
 	return kind + "/" + id
 }
 
-// Group parses "OWNER", "TYPE/OWNER" or "TYPE", with an optional trailing slash. It returns the prefix
-// that the results of [Repository] have for that group of repositories.
+// Group parses the name of a group of repositories: "OWNER", "TYPE/OWNER" or "TYPE", with an optional trailing slash. A
+// bucket is in the group if its [Repository] starts with the returned prefix.
 func Group(name string) (prefix string, ok bool) {
 	kind, rest := cutType(strings.TrimSuffix(name, "/") + "/")
 	if rest == "" {

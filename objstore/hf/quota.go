@@ -13,13 +13,13 @@ import (
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
-// RateLimitWindow is the period of the Hub's rate limits. No pause is longer, whatever a header says.
+// RateLimitWindow is the period of the Hub's rate limits. A client never pauses longer, even if a header asks it to.
 var RateLimitWindow = objstore.TraitsOf(chunk.SchemeHub).RateLimitWindow
 
 var errQuota = errors.New("the Hub's rate limit is used up: wait, or use a token with a higher limit")
 
-// ErrFileQuota is the cause of an [objstore.ThrottledError] while a token may download no more files.
-// Repeating the request sends nothing to the Hub until the limit is reset.
+// ErrFileQuota is the cause in an [objstore.ThrottledError] when a token has reached the Hub's limit on file downloads.
+// Until the limit resets, retries fail without contacting the Hub.
 var ErrFileQuota = fmt.Errorf("%w", errQuota)
 
 // A quota identifies one of the Hub's rate limits. Each token has one for the API and one for files.

@@ -26,8 +26,8 @@ func (c Change) Kind() string {
 	return "modified"
 }
 
-// Diff compares two sorted sequences and yields the objects whose content differs, in key order.
-// An object is unchanged if its cached data remains valid.
+// Diff compares two sorted sequences and yields the added, removed and modified objects in key order. An object is
+// unchanged if it has the same size and [chunk.ContentTag], so that its cached data remains valid.
 func Diff(before, after Entries) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
 		for c, err := range join(before, after) {

@@ -39,8 +39,8 @@ const (
 	maxHeaderBytes  = 1 << 20
 	maxBlockEntries = 1024
 
-	// linkOffset is added to the nanoseconds of an entry that ends with a link target. A reader that does not know
-	// links rejects such an entry, and can read any manifest without them.
+	// linkOffset is added to an entry's nanoseconds field to signal that a link target follows. A reader without link
+	// support rejects such an entry, but can still read any manifest that has no links.
 	linkOffset = uint64(time.Second)
 )
 
@@ -50,7 +50,7 @@ type Header struct {
 	Bucket   string    `json:"bucket"`   // empty for a directory origin
 	Prefixes []string  `json:"prefixes"` // key prefixes that the manifest lists completely
 	Created  time.Time `json:"created"`
-	// Revisions lists the names, such as "main", by which a Hub commit was pinned.
+	// Revisions lists the branch or tag names, such as "main", that were used to pin a Hub commit.
 	Revisions []string `json:"revisions,omitempty"`
 
 	// [Write] computes the remaining fields.

@@ -75,8 +75,8 @@ func Open(ctx context.Context, source Source, size int64) (*Reader, error) {
 	return OpenWithin(ctx, source, size, func(int64) error { return nil })
 }
 
-// OpenWithin is like Open, but calls reserve with the bytes of memory that it needs before it reads the index. It fails
-// if reserve does.
+// OpenWithin opens a manifest like [Open], within a memory budget. Before it reads the index, it calls reserve with the
+// number of bytes that it needs. If reserve fails, OpenWithin returns that error.
 func OpenWithin(ctx context.Context, source Source, size int64, reserve func(int64) error) (*Reader, error) {
 	end := size - int64(footerBytes)
 	if end < 0 {
@@ -123,7 +123,7 @@ func (r *Reader) IndexBytes() int {
 	return n + r.encodedBytes // which bounds the size of all strings
 }
 
-// MemoryBytes is IndexBytes plus the most that the cached blocks can take.
+// MemoryBytes estimates the peak memory use of r: [Reader.IndexBytes] plus the maximum size of its block cache.
 func (r *Reader) MemoryBytes() int64 {
 	return int64(r.IndexBytes()) + min(cachedBytes, int64(len(r.blocks))*int64(maxDecodedBytes))
 }

@@ -15,15 +15,15 @@ type Scratch struct {
 	Files *budget.Files // charged for the files
 }
 
-// A ScratchFile is a file without a name that holds consecutive manifests.
+// A ScratchFile is an unlinked temporary file that holds manifests one after another.
 type ScratchFile struct {
 	file  *os.File
 	files *budget.Files
 	size  int64 // charged; larger than the file after a failed write
 }
 
-// Create returns an empty file. The caller must close it. It returns the error of
-// [budget.Files.Charge] or of the file system, and then charges nothing.
+// Create returns an empty file, which the caller must close. Errors come from [budget.Files.Charge] or the file system.
+// After an error, nothing is charged.
 func (s Scratch) Create(ctx context.Context) (*ScratchFile, error) {
 	if err := s.Files.Charge(ctx, 0, 1); err != nil {
 		return nil, err
@@ -40,8 +40,8 @@ func (s Scratch) Create(ctx context.Context) (*ScratchFile, error) {
 	return f, nil
 }
 
-// Append writes a manifest as [Write] does and returns its bytes. After an error, the caller must
-// not append again.
+// Append adds a manifest to the file, as [Write] does, and returns a reader for that manifest. After an error, the
+// caller must not append again.
 func (f *ScratchFile) Append(ctx context.Context, h Header, entries Entries) (*io.SectionReader, error) {
 	start := f.size
 	if err := Write(scratchWriter{ctx, f}, h, entries); err != nil {

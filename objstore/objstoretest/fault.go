@@ -38,15 +38,15 @@ type Fault struct {
 // NewFault returns a Fault that wraps store.
 func NewFault(store objstore.Store) *Fault { return &Fault{store: store} }
 
-// Next queues one failure for each of the next op requests.
+// Next makes the next requests of type op fail as described, using one Failure per request.
 func (f *Fault) Next(op objstore.Op, failures ...Failure) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.queue[op] = append(f.queue[op], failures...)
 }
 
-// Set chooses the failure of op requests when none is queued. n counts from 1. A nil decide clears
-// it.
+// Set installs decide, which chooses the Failure for a request of type op when [Fault.Next] has queued none. n is the
+// number of the request, starting at 1. A nil decide removes the function.
 func (f *Fault) Set(op objstore.Op, decide func(n int64, key string) Failure) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -101,7 +101,7 @@ func (m *Mem) ResetCounts() {
 	m.gets = nil
 }
 
-// Hold blocks further op requests at the returned gate.
+// Hold makes future requests of type op block until the returned gate is opened.
 func (m *Mem) Hold(op objstore.Op) *Gate {
 	g := NewGate()
 	m.mu.Lock()

@@ -72,12 +72,12 @@ func (c *client) close() {
 	}
 }
 
-// Register lets id make requests to the endpoint of cfg with the credentials of cfg, at least
-// until release is called. Registering an identity again replaces its web identity token. The
-// error is [ErrConflict] if id is in use at that endpoint with other connection options.
+// Register stores the credentials in cfg, so that id can make requests to cfg's endpoint. The registration lasts at
+// least until release is called. Registering an identity again replaces its web identity token. The error is
+// [ErrConflict] if id is in use at that endpoint with other connection options.
 //
-// Regions do not conflict for the node's identity, which reads buckets in many regions. Its client
-// starts with the region that was registered first and detects that of each bucket.
+// A different region is not a conflict for the node's identity, which reads buckets in many regions. Its client starts
+// with the region that was registered first, and then detects each bucket's region.
 func (p *Pool) Register(id chunk.Identity, cfg s3.Config) (release func(), err error) {
 	endpoint, err := cfg.Origin()
 	if err != nil {
@@ -107,9 +107,9 @@ func (p *Pool) Register(id chunk.Identity, cfg s3.Config) (release func(), err e
 	return p.retain(c), nil
 }
 
-// SetTenant makes the requests of a registered identity at the endpoint of b count against the request slots and memory
-// of tenant. Call it before the first request. If several tenants present the same credentials, the first is charged.
-// The node's identity and the anonymous one belong to no tenant.
+// SetTenant charges the request slots and memory that id uses at b's endpoint to tenant. Call it after registering id
+// and before the first request. If several tenants present the same credentials, the first tenant is charged. The
+// node's identity and the anonymous identity belong to no tenant.
 func (p *Pool) SetTenant(b objstore.Bucket, id chunk.Identity, tenant string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -266,7 +266,8 @@ func (p *Pool) shareConnections(c *client) {
 	}
 }
 
-// BucketsNamed returns the buckets with the name of b at its endpoint and all known ones, in both scopes.
+// BucketsNamed returns every bucket that b's URI could refer to. It combines b's name with b's endpoint and with each
+// known endpoint of the same scheme, in both the private and the shared scope.
 func (p *Pool) BucketsNamed(b objstore.Bucket) []objstore.Bucket {
 	if b.Name == "" {
 		return []objstore.Bucket{b}
@@ -287,15 +288,15 @@ func (p *Pool) BucketsNamed(b objstore.Bucket) []objstore.Bucket {
 	return all
 }
 
-// CAFileName returns a file name for a tenant's CA bundle. Files with this name select the same
-// cache scope in any directory.
+// CAFileName returns a file name for a tenant's CA bundle, derived from its content. [Pool.Group] ignores the directory
+// of a file with such a name, so equal bundles select the same cache scope.
 func CAFileName(pem string) string { return fmt.Sprintf("%x.pem", sha256.Sum256([]byte(pem))) }
 
 var caFileName = regexp.MustCompile(`/[0-9a-f]{64}\.pem$`)
 
-// Group returns the argument of [objstore.Bucket.SharedWith] for an identity that connects with cfg.
-// A tenant that chooses the CA or the proxy can impersonate the endpoint, so tenants share cached
-// data only if they use the same ones.
+// Group returns the cache scope group, for [objstore.Bucket.SharedWith], of an identity that connects with cfg. A
+// tenant that chooses the CA or the proxy can impersonate the endpoint, so tenants share cached data only if they use
+// the same CA and proxy.
 func (p *Pool) Group(id chunk.Identity, cfg s3.Config) string {
 	if id == chunk.NodeIdentity {
 		return ""
@@ -303,7 +304,8 @@ func (p *Pool) Group(id chunk.Identity, cfg s3.Config) string {
 	return TenantGroup(p.cfg.S3, cfg)
 }
 
-// TenantGroup is like [Pool.Group] for a tenant of a node whose own settings are node.
+// TenantGroup returns the cache scope group of a tenant that connects with cfg; see [Pool.Group]. The group is "" if
+// cfg has the same CA file and proxy as node, which holds the node's own settings.
 func TenantGroup(node, cfg s3.Config) string {
 	if cfg.CAFile == node.CAFile && cfg.Proxy == node.Proxy {
 		return ""

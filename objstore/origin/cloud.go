@@ -26,8 +26,8 @@ func Provider(scheme string) cloud.Provider {
 
 func isCloud(b objstore.Bucket) bool { return b.IsObjectStore() && Provider(b.Scheme()) != nil }
 
-// addClouds adds the clients for Config.Clouds. It leaves out the tenant endpoints that cannot be those of
-// a service, and the node's own if it has none.
+// addClouds adds the clients for Config.Clouds. It skips tenant endpoints that are not valid for a service. It adds no
+// client for the node's identity if the service has no endpoint.
 func (p *Pool) addClouds() error {
 	for _, own := range p.cfg.Clouds {
 		origin, err := own.Origin()
@@ -55,9 +55,9 @@ func isAzureEndpoint(url string) bool {
 	return err == nil
 }
 
-// RegisterCloud is like [Pool.Register] for gs:// and az://. It returns [objstore.ErrInvalid] for a
-// malformed endpoint and [ErrConflict] if id is in use there with other connection options. It also
-// fails if too many identities are in use.
+// RegisterCloud registers credentials for gs:// or az://, as [Pool.Register] does for S3. It returns
+// [objstore.ErrInvalid] for a malformed endpoint, and [ErrConflict] if id is in use at that endpoint with other
+// connection options. It also fails if too many identities are in use.
 func (p *Pool) RegisterCloud(id chunk.Identity, cfg cloud.Config) (release func(), err error) {
 	origin, err := cfg.Origin()
 	if err != nil {

@@ -45,8 +45,9 @@ type probeFunc func(context.Context, objstore.Bucket) error
 
 // Health is the node's only detector of origin outages. It is safe for concurrent use.
 //
-// Requests only raise a suspicion. Probes decide, and they depend on no particular key and on no
-// tenant's credentials, so neither can cause an outage. See docs/design/metadata.md.
+// A failed or overdue request only starts probes, and the probes decide whether the origin is down. They use no
+// tenant's credentials and need no particular object, so a bad credential or object cannot cause a false outage. See
+// docs/design/metadata.md.
 type Health struct {
 	timers   timers
 	log      *slog.Logger
@@ -115,7 +116,7 @@ func (h *Health) use(b objstore.Bucket) *bucketHealth {
 	return s
 }
 
-// Unreachable reports whether peers should fetch from b in place of this node. It is false on a node
+// Unreachable reports whether this node cannot reach b, so that peers should fetch in its place. It is false on a node
 // without peers.
 func (h *Health) Unreachable(b objstore.Bucket) bool {
 	if h.inquiries.Load() == 0 {
@@ -127,8 +128,8 @@ func (h *Health) Unreachable(b objstore.Bucket) bool {
 	return unreachable && h.hasPeers != nil && h.hasPeers()
 }
 
-// Degraded reports whether b is unreachable or has only just recovered, which other nodes may not have
-// noticed yet. It is false on a node without peers.
+// Degraded reports whether b is unreachable, or recovered so recently that other nodes may not have noticed yet. It is
+// false on a node without peers.
 func (h *Health) Degraded(b objstore.Bucket) bool {
 	h.mu.Lock()
 	s := h.use(b)
@@ -290,7 +291,7 @@ type Outage struct {
 	StaleAnswers int64 // lookups and listings served from expired metadata
 }
 
-// Outages returns the buckets that this node gets no answers from, in order.
+// Outages returns the buckets that this node gets no answers from, sorted by origin and name.
 func (h *Health) Outages() (all []Outage) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

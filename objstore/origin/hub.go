@@ -10,8 +10,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// RegisterHub is like [Pool.Register] for a tenant's Hugging Face token. It fails only if too many
-// identities are in use.
+// RegisterHub registers a tenant's Hugging Face token for id, at least until release is called. It fails only if too
+// many identities are in use.
 func (p *Pool) RegisterHub(id chunk.Identity, token string) (release func(), err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

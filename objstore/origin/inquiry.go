@@ -13,7 +13,7 @@ import (
 const (
 	// minFailedProbes keeps one or two reset connections from being an outage.
 	minFailedProbes = 3
-	// latencyDecay makes each faster answer forget an eighth of the slowest recent latency.
+	// latencyDecay controls how bucketHealth.latency decays: each faster answer lowers it by up to an eighth.
 	latencyDecay = 8
 )
 

@@ -39,7 +39,8 @@ var errClosed = errors.New("origin pool is closed")
 type Config struct {
 	// S3 holds the node's own endpoint and credentials. Its Bucket is ignored.
 	S3 s3.Config
-	// Clouds holds the same for gs:// and az://. The CAFile and Proxy must be those of S3.
+	// Clouds holds the node's own endpoints and credentials for gs:// and az://. Their CAFile and Proxy must match the
+	// S3 field.
 	Clouds []cloud.Config
 	// TenantEndpoints lists further endpoints to which peers may delegate presigned and anonymous
 	// requests. The node's credentials are not used there.
@@ -59,8 +60,8 @@ type Config struct {
 	Timeout time.Duration
 	// HasPeers reports whether another node could fetch in place of this one. Nil means no.
 	HasPeers func() bool
-	// Witness sends the request of [ProbeTarget] from other nodes. It reports an answer from the origin if any of them
-	// gets one. Nil means that there are no other nodes.
+	// Witness asks other nodes to probe a bucket with the request from [ProbeTarget]. If any of them gets an answer
+	// from the origin, Witness returns that answer. Nil means that there are no other nodes.
 	Witness func(context.Context, objstore.Bucket) error
 	// Logger may be nil.
 	Logger *slog.Logger
@@ -135,10 +136,11 @@ func New(cfg Config) (*Pool, error) {
 	return p, nil
 }
 
-// SetPace sets the source of each endpoint's byte rate limiter. Call it before the first request.
+// SetPace sets the function that returns the byte rate limiter for an endpoint. Call it before the first request.
 func (p *Pool) SetPace(pace func(endpoint string) objstore.Pace) { p.pace = pace }
 
-// An Observer wraps a store that sends every request to the origin of b with the credentials of id.
+// An Observer wraps a store in order to watch its requests. The store has no cache or retries, and reads b with the
+// credentials of id.
 type Observer func(store objstore.Store, b objstore.Bucket, id chunk.Identity) objstore.Store
 
 // SetObserver applies observe to the stores that Open returns. Call it before the first request.
@@ -254,8 +256,8 @@ func notConfigured(origin string) error {
 		origin, objstore.ErrInvalid)
 }
 
-// Presigner returns a signer for the requests of id to b, if this node holds the credentials of
-// id. It returns none for the node's identity, which every peer already has.
+// Presigner returns a signer for requests to b on behalf of id. It returns false if this node lacks the credentials of
+// id. It also returns false for the node's identity, which every peer already has.
 func (p *Pool) Presigner(_ context.Context, b objstore.Bucket, id chunk.Identity) (objstore.Presigner, bool) {
 	if id == chunk.NodeIdentity {
 		return nil, false

@@ -14,14 +14,13 @@ import (
 // involve fetching a manifest from a peer, but not the origin.
 const fallbackTime = 2 * time.Second
 
-// ErrUnreachable reports that the origin gives no answers: its name does not resolve, it does not
-// respond, or only a proxy does.
+// ErrUnreachable reports that the origin gives no answers: its name does not resolve, it does not respond, or only a
+// proxy responds.
 var ErrUnreachable = errors.New("cannot reach the origin")
 
-// FailFast runs op, a request about b, for a user who is waiting at a prompt. Requests retry a failing
-// origin for Config.Timeout. FailFast instead cancels op once the origin is down, and returns the
-// cause. It waits for an origin that is only slow or throttling. If the origin is not the cause, it
-// returns the error of op.
+// FailFast runs op, which accesses b, for a user who is waiting at a prompt. Requests normally retry a failing origin
+// for Config.Timeout. FailFast instead cancels op once the origin is down, and returns the cause of the outage. It
+// keeps waiting if the origin is only slow or throttling. If op fails for another reason, FailFast returns its error.
 func (p *Pool) FailFast(ctx context.Context, b objstore.Bucket, op func(context.Context) error) (err error) {
 	state := p.health.State(b)
 	stillDown := func(ctx context.Context) bool {
@@ -47,8 +46,8 @@ func (p *Pool) FailFast(ctx context.Context, b objstore.Bucket, op func(context.
 // ProbeTarget returns the requester and the key of the HEAD request that probes b. The key need not
 // exist or be readable: the store's 404 or 403 shows that it is up.
 //
-// The private scope is of no use without the node's credentials, so their failure is an outage. A
-// shared scope is probed anonymously, so that no tenant can cause one.
+// The private scope is probed with the node's credentials. It is useless without them, so failing to obtain them counts
+// as an outage. A shared scope is probed anonymously, so that no tenant can cause an outage.
 func ProbeTarget(b objstore.Bucket) (chunk.Access, string) {
 	key := ".shardwell-probe"
 	if b.Traits().Commits {

@@ -14,16 +14,15 @@ import (
 	"github.com/shardwell/shardwell/objstore/writer"
 )
 
-// Writer returns a writer that modifies b with the credentials of id, which this node must hold.
-// It shares the rate limit of reads and, in an object store, their request limits and health tracking.
-// The error matches [objstore.ErrInvalid] for a read-only origin. Writer also fails if the pool cannot
-// open b for id.
+// Writer returns a writer that modifies b with the credentials of id, which this node must hold. Writes share the byte
+// rate limit with reads. In an object store, they also share the request limits and health tracking. The error matches
+// [objstore.ErrInvalid] for a read-only origin. Writer also fails if the pool cannot open b for id.
 func (p *Pool) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Publisher, error) {
 	return p.TenantWriter(b, id, "")
 }
 
-// TenantWriter is like [Pool.Writer]. Its requests use the slots of tenant, even if others have the same
-// identity. If tenant is empty, they use those of the identity.
+// TenantWriter returns a [Pool.Writer] whose requests count against the slots of tenant, even if other tenants use the
+// same identity. If tenant is empty, the requests use the identity's slots.
 func (p *Pool) TenantWriter(b objstore.Bucket, id chunk.Identity, tenant string) (objstore.Publisher, error) {
 	store, err := p.newStore(b, chunk.Access{Identity: id})
 	if err != nil {
@@ -66,8 +65,8 @@ func (p *Pool) gate(b objstore.Bucket, tenant string) gate {
 	return g
 }
 
-// Do is like the stack of Pool.wrap. It does not hedge, and it keeps retrying an unreachable origin
-// because no peer can write in this node's place.
+// Do applies the same limits, retries and health tracking as Pool.wrap. It does not hedge, and it keeps retrying an
+// unreachable origin because no peer can write in this node's place.
 func (g gate) Do(ctx context.Context, key string, attempt func() error) error {
 	p := g.pool
 	observed := func() error {

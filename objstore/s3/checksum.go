@@ -34,8 +34,8 @@ func withChecksum(sum uint32) minio.PutObjectPartOptions {
 	return minio.PutObjectPartOptions{CustomHeader: http.Header{checksumHeader: {value}}}
 }
 
-// protectPart returns the options with which the store detects damage to a part. SHA-256 costs as much
-// CPU as TLS, and CRC-32C a tenth of that. The latter does not stop an attacker, so it requires HTTPS.
+// protectPart returns the options that let the store detect damage to a part. SHA-256 costs as much CPU as TLS, and
+// CRC-32C a tenth of that. CRC-32C does not stop an attacker, so it is used only with HTTPS.
 func (r requests) protectPart(p writer.Content) (minio.PutObjectPartOptions, error) {
 	if r.store.checksums.Load() != checksumsVerified {
 		sum, err := hashContent(p)
@@ -48,10 +48,9 @@ func (r requests) protectPart(p writer.Content) (minio.PutObjectPartOptions, err
 	return withChecksum(sum), nil
 }
 
-// probeChecksums finds out whether the store verifies checksumHeader, if that is unknown. The store
-// must reject a part with a wrong checksum and accept it with the right one. The first part of the
-// upload, which has none yet, then replaces the probe. After a transient error, the next upload tries
-// again.
+// probeChecksums finds out whether the store verifies checksumHeader, if that is unknown. The store must reject a test
+// part with a wrong checksum and accept it with the right one. u must have no parts yet; its real first part later
+// replaces the test part. After a transient error, the next upload tries again.
 func (r requests) probeChecksums(ctx context.Context, u writer.Upload) {
 	s := r.store
 	if s.checksums.Load() != checksumsUnknown || s.route.Load().scheme != "https" {

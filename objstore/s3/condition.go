@@ -45,8 +45,8 @@ var (
 
 var _ objstore.FormSelector = (*Writer)(nil)
 
-// Forms implements [objstore.FormSelector]. Amazon S3 documents the first form of each condition. It has no
-// others to try, and accepts only 3,500 writes per second under a prefix that thousands of nodes may probe.
+// Forms implements [objstore.FormSelector]. For Amazon S3, it returns only the first form, which Amazon documents. That
+// saves probe requests: S3 accepts only 3,500 writes per second under a prefix, and thousands of nodes may probe.
 func (w *Writer) Forms(condition string) []string {
 	known := forms[condition]
 	if w.requests.store.cfg.Partition() != "" {
@@ -69,8 +69,8 @@ type condition struct {
 	previous      string // the version; "" if the key must not exist
 }
 
-// condition returns the condition of w. create and replace name the conditions of the request for an empty and
-// any other w.Previous.
+// condition returns the condition for the write w. It uses the condition named create if w.Previous is empty, and
+// otherwise the one named replace.
 func (r requests) condition(create, replace string, w writer.Write) (condition, error) {
 	name := replace
 	if w.Previous == "" {

@@ -15,8 +15,8 @@ import (
 
 const copySourceHeader = "X-Amz-Copy-Source"
 
-// CopyFrom makes a server-side copy of an object version in a bucket of the same endpoint. The error
-// is [objstore.ErrChanged] if the source has other content or the key to already exists.
+// CopyFrom makes a server-side copy of an object version from the named bucket, which must be at the same endpoint. The
+// error is [objstore.ErrChanged] if the source has changed or the destination key already exists.
 func (w *Writer) CopyFrom(ctx context.Context, bucket string, from objstore.Info, to string) (err error) {
 	r := w.requests
 	r.sourceVersion = chunk.ParseVersion(from.ETag).ID

@@ -22,9 +22,9 @@ type call struct {
 	// invoke calls one method of core with the given context and key, and saves the result. It runs
 	// once for each attempt.
 	invoke func(ctx context.Context, core *minio.Core, key string) error
-	// condition is that of a write. minio-go can express only some forms, and not on every request.
+	// condition is the precondition of a write. minio-go can express only some forms, and not on every request.
 	condition condition
-	// permission is what a policy must allow for a request of a writer, unless it creates an object.
+	// permission is the IAM action to suggest if a writer's request is denied. It is empty for object creation.
 	permission string
 	// completes is the ID of the upload that the request completes, or "".
 	completes string

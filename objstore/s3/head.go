@@ -22,8 +22,8 @@ func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	return info, s.fail(objstore.OpHead, key, err)
 }
 
-// Authorizing returns s with a Head that succeeds only if the credentials may also read the object. That
-// takes a second request for an object with a KMS key, because S3 does not check kms:Decrypt for a HEAD.
+// Authorizing returns a view of s whose Head succeeds only if the credentials may also read the object's content. For
+// an object with a KMS key, this takes a second request, because S3 does not check kms:Decrypt for a HEAD.
 func (s *Store) Authorizing() objstore.Store { return authorizingStore{s} }
 
 type authorizingStore struct{ *Store }

@@ -15,7 +15,7 @@ type IdentityKind int
 
 // Kinds of identity.
 const (
-	IdentityMachine     IdentityKind = iota // nothing is configured, which leaves instance metadata
+	IdentityMachine     IdentityKind = iota // nothing is configured, so instance metadata applies
 	IdentityAnonymous                       // unsigned requests
 	IdentityEnvironment                     // keys in environment variables
 	IdentityKeyFile                         // keys in a profile

@@ -10,7 +10,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// Encrypted is for [objstore.Encrypted]. The result is a *Writer.
+// Encrypted returns a *Writer that requests the encryption e for new objects. [objstore.Encrypted] calls it.
 func (w *Writer) Encrypted(e objstore.Encryption) objstore.Publisher {
 	encrypted := w.requests
 	encrypted.encryption = encryption(e)

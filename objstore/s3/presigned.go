@@ -33,9 +33,9 @@ type query struct {
 	header http.Header
 }
 
-// WithPresignedURL returns a store that sends g over the connections of s. The URL must match the
-// endpoint, bucket and key of the request. Failures that the signer could avoid by sending the
-// request itself, such as expiry, are [objstore.ErrCredentials]. No error contains the URL.
+// WithPresignedURL returns a store that sends the presigned request g over the connections of s. The URL must match the
+// endpoint, bucket and key of the request. If the signer could avoid a failure by sending the request itself, as with
+// an expired URL, the error is [objstore.ErrCredentials]. No error contains the URL.
 func (s *Store) WithPresignedURL(g chunk.PresignedURL) objstore.Store { return presignedStore{s, g} }
 
 // Get implements [objstore.Store].

@@ -154,10 +154,9 @@ func variantEndpoint(region string, env config.EnvConfig, profile config.SharedC
 	return "https://s3" + variant + strings.TrimPrefix(awsHost(cmp.Or(region, defaultRegion)), "s3")
 }
 
-// WithAWSSettings returns cfg with an unset Endpoint, Region, CAFile or Addressing filled in as the
-// AWS CLI would: from the environment first, then from the profile. The error matches
-// [objstore.ErrInvalid] for a malformed environment or endpoint, and [objstore.ErrCredentials] for
-// an unreadable profile.
+// WithAWSSettings fills in the Endpoint, Region, CAFile and Addressing of cfg where they are unset. Like the AWS CLI,
+// it looks in the environment first and then in the profile. The error matches [objstore.ErrInvalid] for a malformed
+// environment or endpoint, and [objstore.ErrCredentials] for an unreadable profile.
 func (cfg Config) WithAWSSettings() (Config, error) {
 	env, err := config.NewEnvConfig()
 	if err != nil {

@@ -89,8 +89,9 @@ func awsHost(region string) string {
 	return host
 }
 
-// Partition returns the AWS partition that requests go to: "aws", "aws-cn" or "aws-us-gov". Each
-// partition has its own bucket names. It returns "" if the region does not select the host.
+// Partition returns the AWS partition that requests go to: "aws", "aws-cn" or "aws-us-gov". Each partition has its own
+// bucket names. It returns "" for any endpoint other than a standard Amazon S3 host, such as a FIPS host or another
+// provider.
 func (cfg Config) Partition() string {
 	region := cfg.Region
 	if cfg.Endpoint != "" {

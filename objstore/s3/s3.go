@@ -5,9 +5,9 @@
 // [objstore.Retry] handles transient failures. Credentials and settings are resolved by the AWS
 // SDK.
 //
-// [minio.Core] makes and parses GET, HEAD, PUT, copy, delete and multipart requests. This package
-// has its own code where minio-go cannot meet a guarantee. Each test named here shows the limit in
-// minio-go alone, and fails when a new release removes it.
+// [minio.Core] makes and parses GET, HEAD, PUT, copy, delete and multipart requests. This package has its own code
+// where minio-go cannot meet a guarantee. Each test named below demonstrates one limitation of minio-go, and will fail
+// when a new release removes that limitation.
 //
 //   - Listings are made and parsed here. minio-go cannot cancel the request for a page
 //     (TestMinioCannotCancelListing). It takes an error or a cut listing for a complete one, and
@@ -73,8 +73,8 @@ type Config struct {
 	StallTimeout time.Duration
 	// MaxIdleConns bounds the connections that are kept for reuse. Zero means [objstore.DefaultMaxRequests].
 	MaxIdleConns int
-	// TrustETags identifies object versions by ETag alone. It is implied for the large cloud
-	// providers. Otherwise the modification time is part of the version too.
+	// TrustETags identifies object versions by ETag alone, instead of by ETag and modification time. It is always on
+	// for the large cloud providers.
 	TrustETags bool
 	// Dialer, if not nil, replaces the network, as in a simulation. It must be comparable.
 	Dialer httpio.Dialer

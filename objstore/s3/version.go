@@ -68,7 +68,7 @@ var errNearMatch = fmt.Errorf("%w", objstore.ErrChanged)
 // their listings and headers have different sources. Each such response needs its own confirmation.
 var errPossibleAlias = fmt.Errorf("%w", errNearMatch)
 
-// mismatchClass returns the class of the error for a response with other validators than want.
+// mismatchClass returns the error class for a response whose ETag or modification time differs from want.
 //
 // A listing may lag behind an overwrite, so it alone cannot confirm a version. The response must also
 // rule an overwrite out, by having the same content hash or by not being newer.

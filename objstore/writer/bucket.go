@@ -8,36 +8,36 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// A Bucket holds what differs between services. Its functions are safe for concurrent use, and send each request
-// through [Config.Do]. Their errors have the classes of package objstore, to which a [Writer] adds the key.
+// A Bucket holds the service-specific operations that a [Writer] uses. They must be safe for concurrent use and send
+// each request through [Config.Do]. Their errors have the classes of package objstore; the Writer adds the key.
 type Bucket struct {
 	Reader
 	Changer
 	URI string // with a trailing slash, for errors
-	// Describe validates and completes the result of a write by the Changer, given the object's marks. It is nil if the
-	// Changer returns at most an ETag, in which case a Stat follows each write.
+	// Describe validates the Info that the Changer returns for a write, and completes it from marks, the object's user
+	// metadata. Describe is nil if the Changer returns at most an ETag. The Writer then calls Stat after a write.
 	Describe func(info objstore.Info, marks map[string]string) (objstore.Info, error)
-	// Version converts an ETag to a version tag, which saves that Stat. It is nil unless an ETag alone identifies a
-	// version.
+	// Version converts an ETag to a version tag, so that no Stat is needed after a write. It is nil unless an ETag
+	// alone identifies a version.
 	Version func(etag string) string
-	// Begin starts an upload with the key and metadata of w. It is nil unless the service keeps track of
-	// uploads, in which case a Commit is one request and also frees the parts.
+	// Begin starts a multipart upload with the key and metadata of w. It is set only if the service itself tracks
+	// uploads, as S3 does. On such a service, Commit is a single request that also frees the parts.
 	Begin func(ctx context.Context, w Write) (id string, err error)
 }
 
-// A Reader makes the requests of a [Writer] that change nothing.
+// A Reader makes the read-only requests that a [Writer] needs.
 type Reader interface {
 	// CheckKey returns an [objstore.ErrInvalid] if no object can have the name key.
 	CheckKey(key string) error
-	// Stat returns the current version of key, which may be invalid.
+	// Stat returns the current version of key. The key may not have been checked with CheckKey.
 	Stat(ctx context.Context, key string) (Object, error)
-	// List is like [objstore.Store.List].
+	// List returns one page of a listing; see [objstore.Store.List].
 	List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error)
-	// Load is like [objstore.Register.Load].
+	// Load returns the content and version of a small object; see [objstore.Register.Load].
 	Load(ctx context.Context, key, known string, limit int64) (data []byte, version string, err error)
 }
 
-// A Changer makes the requests that change a bucket. Except for Discard, it gets only valid keys.
+// A Changer makes the requests that modify a bucket. All methods except Discard receive only valid keys.
 type Changer interface {
 	// Put stores content with one request.
 	Put(ctx context.Context, w Write, content io.ReaderAt) (objstore.Info, error)
@@ -50,12 +50,12 @@ type Changer interface {
 
 // A PartSender makes the requests of uploads in parts.
 type PartSender interface {
-	// PutPart stores a part. Without [Bucket.Begin], each call takes a new tag from [crypto/rand.Text], so
-	// a request of an earlier call that arrives late cannot replace the part.
+	// PutPart stores a part and returns its tag. If [Bucket.Begin] is nil, each call must take a new tag from
+	// [crypto/rand.Text], so that a delayed request from an earlier call cannot replace the part.
 	PutPart(ctx context.Context, u Upload, number int, p Content) (tag string, err error)
 	// Commit creates an object from the parts of u.
 	Commit(ctx context.Context, w Write, u Upload) (objstore.Info, error)
-	// Discard frees the parts of u or, if it has no ID, those in u.TempDir that are older than before.
+	// Discard frees the parts of u. If u has no ID, it instead frees all parts in u.TempDir that predate before.
 	Discard(ctx context.Context, u Upload, before time.Time) error
 }
 
@@ -73,14 +73,14 @@ type Metadata struct {
 	KMS objstore.Encryption
 }
 
-// A Write describes an object to create. It takes effect atomically, and fails with
-// [objstore.ErrChanged] unless the key has the version Previous, or does not exist if that is empty.
+// A Write describes an object to create atomically. The key must have the version Previous, or must not exist if
+// Previous is empty. Otherwise the write fails with [objstore.ErrChanged].
 type Write struct {
 	Key, Previous string
 	Size          int64 // in bytes
 	Metadata
 
-	// These are for services that do not enforce every condition.
+	// Atomic and MayReplace matter only for services that do not enforce every condition.
 	Atomic     bool // fail with [errors.ErrUnsupported] instead of checking the condition separately
 	MayReplace bool // the condition may be omitted
 }
@@ -99,5 +99,5 @@ type Content struct {
 	Offset, Size int64
 }
 
-// Open returns a new reader of c. The transport may still be using that of an earlier attempt.
+// Open returns a new reader for c. Each attempt needs its own, because the transport may still be using the last one.
 func (c Content) Open() *io.SectionReader { return io.NewSectionReader(c.File, c.Offset, c.Size) }

@@ -7,10 +7,12 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// LinkMark holds the target of a symbolic link. A target is any bytes, so it is in unpadded, URL-safe Base64.
+// LinkMark is the user metadata key that holds the target of a symbolic link. A target may contain any bytes, so it is
+// stored in unpadded, URL-safe Base64.
 const LinkMark = "shardwelllink"
 
-// LinkTarget returns the [objstore.Info.LinkTarget] of an object with the given size and [LinkMark].
+// LinkTarget decodes mark, the [LinkMark] value of an object of the given size. It returns "" if the object is not a
+// valid link.
 func LinkTarget(size int64, mark string) string {
 	target, err := base64.RawURLEncoding.DecodeString(mark)
 	if err != nil || !objstore.IsLink(size, string(target)) {

@@ -16,8 +16,8 @@ import (
 const (
 	// maxMovedObjects bounds the memory and duration of MoveDir.
 	maxMovedObjects = 100_000
-	// ParallelRequests limits the concurrent requests of one copy or rename. It allows 2,000 requests per second at 65
-	// ms, within the rate of one S3 partition.
+	// ParallelRequests limits the concurrent requests of one copy or rename. At a latency of 65 ms, it allows 2,000
+	// requests per second, which one S3 partition can serve.
 	ParallelRequests = 128
 	// orderedMarkers is the limit argument of [objstore.CopyOrder]. It is small because each of these markers adds a
 	// sequential copy and deletion to the rename.
@@ -36,7 +36,7 @@ func (w *Writer) Copy(ctx context.Context, from objstore.Info, to, previous stri
 	return w.CopyObject(ctx, src, to, previous)
 }
 
-// CopyObject is like Copy for a source that the caller has looked up.
+// CopyObject makes a server-side copy of src. Unlike [Writer.Copy], it does not look up the source first.
 func (w *Writer) CopyObject(ctx context.Context, src Object, to, previous string) (objstore.Info, error) {
 	c := Write{Key: to, Previous: previous, Size: src.Size, Metadata: w.mark(src.Metadata, newWriteID())}
 	return w.copy(ctx, c, src.Info, w.bucket.Begin == nil) // Azure cannot free the parts of a rejected copy

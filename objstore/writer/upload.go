@@ -34,8 +34,8 @@ func (c Config) ParallelParts() int {
 // ParallelParts implements [objstore.PartWriter].
 func (w *Writer) ParallelParts() int { return w.cfg.ParallelParts() }
 
-// AsTransfer lowers the priority of the requests that move content, so that they leave slots for
-// lookups, journal updates and blocked readers.
+// AsTransfer returns a context for requests that transfer content. They get a lower priority, so that they leave slots
+// for lookups, journal updates and blocked readers.
 func AsTransfer(ctx context.Context) context.Context {
 	return objstore.WithTicket(ctx, objstore.NewTicket(chunk.Readahead))
 }

@@ -1,12 +1,12 @@
 // Package writer implements [objstore.Publisher] for stores with flat keys, conditional writes and uploads in
 // parts. Packages s3, gcs and azure supply the requests, as a [Bucket].
 //
-// The retry of a write whose response was lost fails its own condition. Each object therefore carries the ID of
-// its write, which tells that case from a conflict.
+// If the response to a successful write is lost, the retry fails its precondition. Each object therefore stores a
+// unique write ID, which lets the writer tell its own earlier attempt from a real conflict.
 //
-// Renaming a directory copies every object and then deletes the sources. A job must never find a completion marker
-// without its checkpoint, so the order matters, and an interrupted rename must be repeatable. Both rely on the
-// write ID and the position of each object.
+// Renaming a directory copies every object and then deletes the sources. The order matters, because a job must never
+// find a completion marker without its checkpoint. An interrupted rename must also be repeatable. Both properties rely
+// on metadata in each object: the write ID, and the position set by [Writer.At].
 package writer
 
 import (
@@ -26,23 +26,24 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// The names of the marks in [Metadata.User]. Azure allows no hyphen in them, and some proxies drop headers with
-// an underscore.
+// Marks are the entries that a Writer adds to [Metadata.User]. Their names have no separators, because Azure allows no
+// hyphen and some proxies drop headers with an underscore.
 const (
 	writeIDMark  = "shardwellwrite"
 	positionMark = "shardwellposition" // the one given to [Writer.At], in 16 hexadecimal digits
-	// MadeMark holds the time of a directory, or the one given to [Writer.At], in RFC 3339 format. The store's
-	// own time may have only seconds, and with peer durability it is that of the upload.
+	// MadeMark is the metadata key for a directory's creation time or the time given to [Writer.At], in RFC 3339
+	// format. The store's own timestamp may have only whole seconds, and with peer durability it is the upload time.
 	MadeMark = "shardwellmade"
 )
 
-// Config configures a [Writer], and is the [objstore.Gate] of its requests. Timeout and Stats are required.
+// Config configures a [Writer]. It also implements [objstore.Gate] for the Writer's requests. Timeout and Stats are
+// required.
 type Config struct {
 	Gate     objstore.Gate // if nil, requests have no limits and are retried for Timeout
 	Timeout  time.Duration // for the response to one request, which may wait for a copy
 	Stats    *objstore.WriteStats
 	Budget   *budget.Budget // for Load
-	MaxParts int            // of one upload in flight, if the cores allow
+	MaxParts int            // limits the concurrent parts of one upload; values below 32 count as 32
 }
 
 // Do implements [objstore.Gate] and counts the retries.
@@ -171,8 +172,8 @@ func asConflict(err error) error {
 	return err
 }
 
-// checkCondition returns [objstore.ErrChanged] if c cannot succeed. A write of many requests would find
-// that out only with the last.
+// checkCondition returns [objstore.ErrChanged] if the precondition of c does not hold. Without this check, a write that
+// takes many requests would find that out only at its last request.
 func (w *Writer) checkCondition(ctx context.Context, c Write) error {
 	current, err := w.bucket.Stat(ctx, c.Key)
 	if err != nil && !errors.Is(err, objstore.ErrNotExist) {

@@ -23,9 +23,9 @@ const (
 // Demand records the recent requests to a node and detects hot chunks. It is safe for concurrent
 // use.
 //
-// A chunk becomes hot when two conditions hold. Different members have requested the same blocks, for a total of half a
-// chunk. And they compete for the owner's uplink: a request arrives while another member is receiving the same object.
-// Disjoint ranges, small shared ranges and consecutive readers are served directly.
+// A chunk becomes hot when two conditions hold. First, the blocks that more than one member has requested add up to
+// half a chunk. Second, the members compete for the owner's uplink: a request arrives while another member is receiving
+// the same object. The owner thus serves disjoint ranges, small shared ranges and consecutive readers directly.
 type Demand struct {
 	threshold int // repeated blocks
 
@@ -58,9 +58,11 @@ func NewDemand(g chunk.Geometry) *Demand {
 	}
 }
 
-// Admit records a request. It returns a nil Stream if the member should use its relay; otherwise the caller serves the
-// request and closes the Stream. For a hot request, repeated is the number of the chunk's blocks that members have
-// requested repeatedly. Otherwise it is zero.
+// Admit records a request and decides whether to serve it. If the Stream is nil, the caller must redirect the member to
+// its relay. Otherwise the caller serves the request and then closes the Stream.
+//
+// If the chunk is hot and the request overlaps another member's, repeated is the number of duplicate block requests
+// seen for the chunk. Otherwise it is zero.
 func (d *Demand) Admit(
 	now time.Time, c Chunk, span chunk.Span, member string, redirectable bool,
 ) (s *Stream, repeated int) {
@@ -144,9 +146,10 @@ func (s *Stream) Close() {
 // default block size.
 const maxCreditBlocks = 8192
 
-// A Predictor guesses whether a reader's next request for an object is hot. After a redirect, it predicts as many
-// further hot blocks as have been hot in a row. The number of requests that reach the owners thus grows only
-// logarithmically during a broadcast, and a wrong guess at most doubles the relayed blocks.
+// A Predictor guesses whether a reader's next request for an object is hot, so that the reader can skip the owner. If n
+// consecutive blocks have been hot, a redirect makes it predict that the next n blocks are hot too. The number of
+// requests that reach the owners thus grows only logarithmically during a broadcast, and a wrong guess at most doubles
+// the relayed blocks.
 //
 // The zero value predicts that nothing is hot. A Predictor is safe for concurrent use.
 type Predictor struct {
@@ -167,9 +170,9 @@ func (p *Predictor) Hot(blocks int) bool {
 	return true
 }
 
-// Confirm records evidence that the object is hot: a redirected request for the given number of blocks, or repeated
-// requests to this node as a relay. The repeated count from [Demand.Admit] grows with the number of readers, so in a
-// large job the first redirect already predicts many hot blocks.
+// Confirm records evidence that the object is hot. blocks is the size of a request that was redirected, or zero.
+// repeated is the number of duplicate block requests from [Demand.Admit], on the owner or on this node as a relay. That
+// number grows with the number of readers, so in a large job the first redirect already predicts many hot blocks.
 func (p *Predictor) Confirm(blocks, repeated int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

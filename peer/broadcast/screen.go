@@ -21,10 +21,12 @@ const (
 	maxScreenCredit = 256
 )
 
-// Screener returns the member that reader asks whether an object or name is hot before it contacts the owners. That
-// keeps the first requests of a large job from all reaching one owner. It returns "" if reader should contact the
-// owners directly. The screener is the reader's nearest relay for the first chunk, so all readers in a group use the
-// same one. Small racks share the screener of their section.
+// Screener returns the reader's screener: a nearby member that the reader asks whether an object or name is hot, before
+// it contacts the owners. Screeners keep the first requests of a large job from all reaching one owner. The result is
+// "" if the reader should contact the owners directly.
+//
+// The screener is the reader's nearest relay for the first chunk, so all readers in a group use the same one. Small
+// racks share the screener of their section.
 func (t *Topology) Screener(object chunk.ObjectID, reader string, skip func(id string) bool) string {
 	if t.readers <= maxDirectReaders {
 		return ""
@@ -38,12 +40,12 @@ func (t *Topology) Screener(object chunk.ObjectID, reader string, skip func(id s
 	return ""
 }
 
-// A Screen decides for a [Topology.Screener] which requests should use the relay tree. It is safe for
-// concurrent use.
+// A Screen runs on a screener (see [Topology.Screener]) and decides which requests should use the relay tree. It is
+// safe for concurrent use.
 //
-// A request is hot if it repeats another member's. Each such request also makes one later request for
-// the object hot, because some member is always the first to ask for the next chunk. A Screen therefore
-// relays at most twice as many requests as were repeated, and none for an object that one member reads.
+// A request is hot if it overlaps a recent request from another member. Each such request also makes one later request
+// for the object hot, because some member is always the first to ask for the next chunk. The number of hot requests is
+// therefore at most twice the number of overlapping ones, and zero if only one member reads the object.
 type Screen struct {
 	mu      sync.Mutex
 	objects *simplelru.LRU[chunk.ObjectID, *screenedObject]

@@ -24,9 +24,8 @@ type View struct {
 	last   []member.Member // accessed only by update, which the group calls serially
 }
 
-// New opens the gossip port and returns a view that contains only the local node. It sets
-// cfg.OnChange; cfg.Logger must not be nil. The caller must run and close [View.Group]. Its errors
-// are those of [member.New].
+// New opens the gossip port and returns a view that contains only the local node. It overwrites cfg.OnChange, and
+// cfg.Logger must not be nil. The caller must run and close [View.Group]. New fails only if [member.New] fails.
 func New(cfg member.Config) (*View, error) {
 	v := &View{
 		Ring:   newPlacement(cfg.ID, cfg.Zone, cfg.Geometry, cfg.StripeThreshold, cfg.RestartGrace),
@@ -47,9 +46,9 @@ func New(cfg member.Config) (*View, error) {
 	return v, nil
 }
 
-// Joined returns a channel that is closed after the first attempt to contact the seeds. Until then
-// the node appears to own everything, so a read would fetch data that peers already hold. Work that
-// can wait should wait for [member.Group.Settled], which comes no earlier.
+// Joined returns a channel that is closed after the first attempt to contact the seeds. Until then the node appears to
+// own everything, so a read would fetch data that peers already hold. Work that is not urgent should wait for
+// [member.Group.Settled] instead, which is never closed before this channel.
 func (v *View) Joined() <-chan struct{} { return v.joined }
 
 func (v *View) update(members []member.Member) {

@@ -45,7 +45,8 @@ func newPlacement(self, zone string, g chunk.Geometry, stripeThreshold int64, gr
 // Zone returns this node's zone.
 func (p *Placement) Zone() string { return p.zone }
 
-// ReadsFrom reports whether the owners in a zone serve this node.
+// ReadsFrom reports whether this node reads chunks from the owners in the given zone. It uses other zones only if its
+// own zone has no live owner.
 func (p *Placement) ReadsFrom(zone string) bool {
 	return zone == p.zone || p.history.Current().UsesOtherZones(p.zone)
 }
@@ -83,8 +84,8 @@ func (p *Placement) update(all []member.Member) error {
 	return nil
 }
 
-// EarlierOwners implements [peer.Ring]. Shortly after a membership change it includes the
-// successors, which may have cached data while the owner was unavailable.
+// EarlierOwners implements [peer.Ring]. Shortly after a membership change, it also appends the current owner and its
+// first successors, because the successors may have cached data while the owner was unavailable.
 func (p *Placement) EarlierOwners(key peer.Key, buf []string) []string {
 	buf = p.Ring.EarlierOwners(key, buf)
 	if time.Since(time.Unix(0, p.changedAt.Load())) > 2*p.grace {
@@ -99,8 +100,8 @@ func (p *Placement) EarlierOwners(key peer.Key, buf []string) []string {
 	return buf
 }
 
-// OwnsPartOf reports whether this node owns any chunk of obj or stands in for a restarting owner of
-// one. On average it examines at most as many chunks as there are members.
+// OwnsPartOf reports whether this node owns any chunk of obj, or serves a chunk while its owner restarts. On average,
+// it examines no more chunks than there are members.
 func (p *Placement) OwnsPartOf(obj chunk.Object, id chunk.ObjectID) bool {
 	t := p.history.Current().Zone(p.zone)
 	self := t.Member(p.self)

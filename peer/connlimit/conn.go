@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A Conn is a connection that a [Gate] has admitted. It tracks which side must act next.
+// A Conn is a connection that a [Gate] has admitted. It tracks whether the client or the server must act next.
 type Conn struct {
 	net.Conn
 	gate     *Gate
@@ -42,8 +42,8 @@ func (c *Conn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Authenticated removes c from its gate and marks its host as known. It reports false if c has been
-// closed, by the gate or by its user.
+// Authenticated records that the client has authenticated: it removes c from the gate and marks the client's host as
+// known. It returns false if the gate or the caller has already closed c.
 func (c *Conn) Authenticated() bool { return c.gate.remove(c, authenticated) }
 
 // Close removes c from its gate and closes it. It returns the error of the underlying connection.

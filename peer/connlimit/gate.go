@@ -33,15 +33,15 @@ const (
 // A Gate holds a bounded set of connections that have not authenticated. It is safe for concurrent
 // use.
 //
-// A full gate closes one connection for each new one. Connections form four classes, by their stage
-// and by whether their host is known: it is this machine, or it has authenticated before. The victim
-// comes from the largest class, so a flood of one class cannot displace the others. Within the class,
-// it has the highest age multiplied by the number of connections from its host.
+// A full gate closes one connection, the victim, for each new one. It sorts connections into four classes, by whether
+// the server has replied yet and whether the host is known. A host is known if it is this machine or has authenticated
+// before. The victim comes from the largest class, so a flood in one class cannot displace the others. Within the
+// class, the victim has the highest score, which is its age times the number of connections from its host.
 //
-// When thousands of members connect at once, closing handshakes in progress would let none finish.
-// The victim therefore has a grace period, during which further clients stay in the kernel's accept
-// queue. Each failure shortens that period and only authentication lengthens it, so a flood takes it
-// to zero within a second, and the gate then never waits for a client.
+// When thousands of members connect at once, closing handshakes in progress would let none finish. The victim therefore
+// has a grace period, during which further clients stay in the kernel's accept queue. Each failed connection shortens
+// the period, and each authenticated one lengthens it. A flood thus reduces it to zero within a second, and the gate
+// then never waits for a client.
 type Gate struct {
 	limit    int
 	maxGrace time.Duration
@@ -59,7 +59,7 @@ type host struct {
 	conns int
 }
 
-// failures counts by how many the failed connections of a stage outnumber the authenticated ones.
+// failures tracks how many more connections of a stage have failed than have authenticated.
 type failures struct {
 	excess int // at most Gate.limit
 	last   time.Time
@@ -78,9 +78,9 @@ func NewGate(limit int) *Gate {
 	return g
 }
 
-// Add adds socket to the gate, and closes another connection if the gate is full. The handshake must
-// use the result in place of socket. Add fails only if ctx ends while it waits. One goroutine at a
-// time may call it.
+// Add adds socket to the gate. If the gate is full, Add closes another connection, after waiting out its grace period.
+// The caller must use the returned Conn for the handshake, instead of socket. Add fails only if ctx ends while it
+// waits. It must not be called concurrently.
 func (g *Gate) Add(ctx context.Context, socket net.Conn) (*Conn, error) {
 	for {
 		victim, wait := g.findVictim()
@@ -215,8 +215,8 @@ func ipOf(addr net.Addr) netip.Addr {
 	return netip.Addr{}
 }
 
-// Listener returns a listener that keeps at most limit connections of l open. It suits servers
-// with short, unauthenticated requests. Its Accept never waits for a client to act.
+// Listener wraps l so that at most limit connections are open. At the limit, Accept closes an existing connection
+// rather than wait for a client to act. It suits servers with short, unauthenticated requests.
 func Listener(l net.Listener, limit int) net.Listener {
 	gate := NewGate(limit)
 	gate.maxGrace = 0

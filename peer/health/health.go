@@ -1,18 +1,19 @@
 // Package health records which members a node should avoid, and why.
 //
-// Gossip needs many seconds to remove a member, and knows nothing about one that runs but fails
-// requests. A node has one [Table], which every component that chooses a member consults.
+// Gossip needs many seconds to remove a member, and cannot detect a member that is running but fails requests. Each
+// node therefore has one [Table], and consults it whenever it chooses a member.
 //
 //	             requests fail                     nothing arrives in time
 //	failed  <------------------  healthy  -------------------------------->  unresponsive
 //	        ------------------>           <--------------------------------
 //	   backoff over, ping answered                   ping answered
 //
-// A healthy member can also be bypassed in one [Role], for which any other member would do. One that
-// answers but is slow stands out in [Paces], and is then listed in [SlowMembers] on every node.
+// A healthy member can also be bypassed in one [Role], which means that the node gives that work to other members.
+// [Paces] detects a member that answers but is slow. Such a member is then listed in [SlowMembers] on every node.
 //
-// Timeouts must not create work. A member has at most one ping outstanding, which stays open after
-// the member has been judged, and only pings test its recovery. See docs/design/health.md.
+// Timeouts must not create extra load. A node therefore has at most one ping outstanding to each member, and keeps
+// waiting for that ping after it has marked the member unresponsive. Only pings test whether a member has recovered.
+// See docs/design/health.md.
 package health
 
 import (
@@ -47,15 +48,15 @@ const (
 // ErrNotMember is returned by [Config.Ping] for a node that gossip has removed.
 var ErrNotMember = errors.New("not a live member")
 
-// A Role is work for which a node can choose among members, or which it can leave undone. A member
-// that is bad at one role still serves the others, and the chunks that it owns.
+// A Role is a kind of work that a node can give to any of several members, or can skip. A member that performs badly in
+// one role keeps its other roles, and still serves the chunks that it owns.
 type Role int
 
 // The roles.
 const (
 	Relay    Role = iota // forwards a hot chunk
 	Holder               // holds a copy of a file that awaits upload
-	Receiver             // takes chunks that it should own
+	Receiver             // loads chunks that it should own when another node asks it to
 	roles
 )
 
@@ -65,7 +66,7 @@ type Outcome int
 // The outcomes.
 const (
 	Unknown   Outcome = iota // the request was canceled, or failed locally
-	Succeeded                // the member worked, even if the object had an error
+	Succeeded                // the member responded correctly, possibly with an error about the object
 	Failed                   // excludes the member if the previous request failed too
 	Corrupt                  // one block failed its checksum
 	Faulty                   // excludes the member at once
@@ -79,15 +80,15 @@ const (
 	unresponsive
 )
 
-// Config configures a [Table]. The zero value suits a caller that only bypasses members.
+// Config configures a [Table]. The zero value sends no pings, and is enough for a caller that only uses [Table.Bypass].
 type Config struct {
-	// Ping sends a request that a member answers without waiting for anything. It should wait as
-	// long as the connection lasts.
+	// Ping sends a request that a healthy member answers immediately. Ping should wait for the answer for as long as
+	// the connection stays open.
 	Ping func(ctx context.Context, id string) error
 	// Witnesses returns a few other members, always the same ones, whose response times show
 	// whether the cluster is busy. It may be nil.
 	Witnesses func() []string
-	// MaxTimeout bounds [Table.Timeout]. It is raised to at least [MinTimeout].
+	// MaxTimeout is the upper limit of [Table.Timeout]. A value below [MinTimeout] is raised to MinTimeout.
 	MaxTimeout time.Duration
 	// Exclusions, if not nil, counts the times that a member stopped being available.
 	Exclusions *atomic.Int64
@@ -95,7 +96,7 @@ type Config struct {
 
 // A Table holds one node's opinion of the other members. It is safe for concurrent use.
 type Table struct {
-	// Slow holds the members that the cluster has found slow. They remain available.
+	// Slow holds the members that the cluster has found slow. [Table.Available] ignores it.
 	Slow SlowMembers
 
 	cfg     Config
@@ -122,7 +123,7 @@ type Member struct {
 	corrupt       []time.Time // arrival times of recent corrupt blocks
 	bypassedUntil [roles]time.Time
 	pingedAt      time.Time
-	roundTrip     roundTrip     // its latest, unless that was a pause
+	roundTrip     roundTrip     // the latest answered ping, ignoring pings during which the member was paused
 	pinging       chan struct{} // closed when the pings end; nil if none is running
 	judging       chan struct{} // closed when a silence has been judged; nil if none is being timed
 	floor         time.Duration // shortest silence that the running judge accepts
@@ -160,7 +161,7 @@ func (t *Table) Close() {
 	t.workers.Wait()
 }
 
-// Go runs a test of a member in the background, unless the table is closed. Close cancels it and waits for it.
+// Go runs test in a new goroutine, unless the table is closed. Close cancels the test's context and waits for it.
 func (t *Table) Go(test func(context.Context)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -186,8 +187,8 @@ func (t *Table) member(id string) *Member {
 	return m
 }
 
-// Available reports whether a member may receive requests: it is neither failed nor unresponsive.
-// The table does not know whether id is a member at all.
+// Available reports whether a member may receive requests: it is neither failed nor unresponsive. It does not check
+// membership, so it returns true for an unknown ID.
 func (t *Table) Available(id string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -195,7 +196,8 @@ func (t *Table) Available(id string) bool {
 	return !ok || m.state == healthy
 }
 
-// Preferred reports whether a member is available, and neither bypassed in the role nor too slow for it.
+// Preferred reports whether a member is a good choice for the role. The member must be available, must not be bypassed
+// in the role, and must not be excluded from it as slow.
 func (t *Table) Preferred(id string, role Role) bool {
 	scope := AllReads
 	if role == Relay {
@@ -218,8 +220,8 @@ func (t *Table) Bypass(id string, role Role) {
 	t.member(id).bypassedUntil[role] = time.Now().Add(bypassTime)
 }
 
-// Report records the outcome of a request. Requests that end while the member is excluded began
-// before that, and are ignored.
+// Report records the outcome of a request to a member. It ignores the outcome if the member is already failed or
+// unresponsive, because such a request began before the member was excluded.
 func (t *Table) Report(id string, outcome Outcome) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

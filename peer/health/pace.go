@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 )
 
-// SuspectFactor is how many times as long as the others a member must take to count as slow.
+// SuspectFactor is the threshold for slowness. A member is suspect if it takes this many times as long as the others.
 const SuspectFactor = 2
 
 const (
@@ -28,7 +28,8 @@ type Sample struct {
 	InFlight bool
 }
 
-// Pace returns the time per step. For a request in flight, it assumes that the next step is about to arrive.
+// Pace returns the average time per block or response. For a request in flight, it assumes that the next block or
+// response is about to arrive.
 func (s Sample) Pace() time.Duration {
 	if s.InFlight {
 		return s.Waited / time.Duration(s.Steps+1)
@@ -36,8 +37,8 @@ func (s Sample) Pace() time.Duration {
 	return s.Waited / time.Duration(max(1, s.Steps))
 }
 
-// Paces holds the time per step that members have recently taken, separately for each kind of request K.
-// It reads no clock and is safe for concurrent use. The zero value is empty.
+// Paces tracks each member's recent pace (see [Sample.Pace]), separately for each kind of request K. It reads no clock
+// and is safe for concurrent use. The zero value is empty.
 type Paces[K comparable] struct {
 	mu    sync.Mutex
 	kinds *simplelru.LRU[K, []memberPace] // oldest first
@@ -62,8 +63,9 @@ func (p *Paces[K]) recent(now time.Time, kind K) []memberPace {
 	return paces
 }
 
-// Observe records a sample of a request to a member. It returns the sum of the member's request times since its pace
-// became [SuspectFactor] times the usual one, or 0 if it is not that slow.
+// Observe records a sample of a request to a member. The member is an outlier if its pace is at least [SuspectFactor]
+// times [Comparison].Usual. Observe returns the total time that the member's requests have taken since it became an
+// outlier, or 0 if it is not one.
 func (p *Paces[K]) Observe(now time.Time, kind K, id string, s Sample) (slowFor time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -92,7 +94,7 @@ func (p *Paces[K]) Observe(now time.Time, kind K, id string, s Sample) (slowFor 
 	return slowFor
 }
 
-// A Comparison sets a member against the others. A pace is zero if there is no recent sample for it.
+// A Comparison holds one member's pace and the usual pace of the others. A field is zero if there is no recent sample.
 type Comparison struct {
 	Own time.Duration
 	// Usual is the lower median of the other members' paces. Each member counts once, however many requests

@@ -10,8 +10,8 @@ import (
 	"github.com/shardwell/shardwell/base/hedge"
 )
 
-// MinTimeout is the silence after which a member of an idle cluster is unresponsive. It allows for
-// two TCP retransmissions. A false positive costs duplicate origin requests.
+// MinTimeout is how long a member of an idle cluster may be silent before it counts as unresponsive. It allows for two
+// TCP retransmissions. A false positive costs duplicate origin requests.
 const MinTimeout = time.Second
 
 const (
@@ -24,8 +24,8 @@ const (
 	// isolationTimeout replaces MinTimeout while no witness answers either. Only slow answers show a
 	// busy cluster; a node that is cut off must turn to the origin well before its reads time out.
 	isolationTimeout = 4 * MinTimeout
-	// minPause separates a member that was paused from one that was convicted although it was only
-	// behind with its work. The latter gets more time on the next occasion.
+	// A ping that takes at least minPause shows that the member was paused. After a shorter ping, an unresponsive
+	// member is assumed to have been only busy, and gets a longer timeout next time.
 	minPause = 3 * MinTimeout
 	// maxPingBackoff bounds the pause after a failed ping, and so the time to notice a recovery.
 	maxPingBackoff = 4 * time.Second
@@ -45,7 +45,8 @@ func (t *Table) Timeout() time.Duration {
 // Busy reports whether recent pings were so slow that [Table.Timeout] exceeds its minimum.
 func (t *Table) Busy() bool { return t.Timeout() > MinTimeout }
 
-// SlowerThan reports whether most recent pings took longer than d. One or two slow members cannot cause that.
+// SlowerThan reports whether the median time of recent pings exceeds d. It needs pings to at least three members, so
+// that one or two slow members cannot make it true.
 func (t *Table) SlowerThan(d time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -64,9 +65,9 @@ func (t *Table) Unresponsive(limit int) []string {
 	return slices.Clone(t.silent[:min(limit, len(t.silent))])
 }
 
-// Check finds out whether a member with a late request is alive. It returns false if the member is
-// unresponsive: it answers no ping and sends nothing on any connection for [Table.Timeout], and at
-// least for floor. It returns true if ctx ends first. Concurrent checks share one ping.
+// Check reports whether a member is alive. Call it when a request is late. It pings the member, and returns false if
+// nothing arrives on any connection for [Table.Timeout] or floor, whichever is longer. It returns true if ctx ends
+// first. Concurrent checks share one ping.
 func (t *Table) Check(ctx context.Context, m *Member, floor time.Duration) bool {
 	if m.Idle() < hedge.MinDelay {
 		return true
@@ -81,9 +82,9 @@ func (t *Table) Check(ctx context.Context, m *Member, floor time.Duration) bool 
 	return m.state != unresponsive
 }
 
-// Confirm checks members that a peer found unresponsive, so that this node need not wait as long
-// again. The report alone is not enough, because the fault may be on the peer's side. In a busy
-// cluster it is probably wrong, and is ignored. Confirm waits at most [MinTimeout].
+// Confirm pings members that a peer has reported as unresponsive, and uses a short timeout because the peer has already
+// waited. The report alone is not enough, because the fault may be on the peer's side. In a busy cluster the report is
+// probably wrong, so Confirm does nothing. It waits at most [MinTimeout].
 func (t *Table) Confirm(ctx context.Context, ids []string) {
 	if len(ids) == 0 || t.Busy() {
 		return
@@ -105,8 +106,8 @@ func (t *Table) Confirm(ctx context.Context, ids []string) {
 	}
 }
 
-// Prepare starts the checks of members that the caller may need next, and does not wait for them. If they are
-// unresponsive too, their timeouts then run at the same time. In a busy cluster it does nothing.
+// Prepare starts a background [Table.Check] of each member that the caller may need next. If several are unresponsive,
+// their timeouts then overlap instead of adding up. In a busy cluster, Prepare does nothing.
 func (t *Table) Prepare(ids []string, floor time.Duration) {
 	if t.Busy() {
 		return
@@ -177,8 +178,8 @@ type silence struct {
 	lateness time.Duration // mean, of this process's timers
 }
 
-// convict marks m unresponsive if its silence is too long, and reports whether it did. Halfway
-// there, it pings the witnesses, and it keeps their round trips from expiring.
+// convict marks m unresponsive if its silence is too long, and reports whether it did. Once the silence has lasted half
+// of m.floor, convict also pings the witnesses, often enough that their round trips do not expire.
 func (t *Table) convict(m *Member, s silence, witnesses []string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

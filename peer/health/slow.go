@@ -38,7 +38,8 @@ const (
 	Relaying Scope = "relay" // forwarding hot chunks
 )
 
-// OriginScope returns the scope of the chunks that one identity reads from one bucket. It reveals neither.
+// OriginScope returns the scope that covers the chunks that one identity reads from one bucket. The scope is a hash, so
+// it reveals neither the identity nor the bucket.
 func OriginScope(b objstore.Bucket, who chunk.Identity) Scope {
 	return Scope(fmt.Sprint(chunk.Object{Origin: b.Origin, Bucket: b.Name, Key: string(who)}.ID()))
 }
@@ -74,7 +75,8 @@ type SlowMembers struct {
 	inEffect atomic.Pointer[[]slowEntry] // those for AllReads first
 }
 
-// Share connects the table to those of the other members. Call it before any other method, and then call Run.
+// Share sets up replication of the table to the other members. current returns the current ring. Call Share before any
+// other method, and then call Run.
 func (s *SlowMembers) Share(overlay *replicated.Overlay, current func() *ring.Table) {
 	s.ring = current
 	s.shared = replicated.NewMap(overlay, replicated.Config[slowKey, *Exclusion]{
@@ -93,8 +95,8 @@ func (s *SlowMembers) Share(overlay *replicated.Overlay, current func() *ring.Ta
 // Run exchanges the table with other members until ctx is done.
 func (s *SlowMembers) Run(ctx context.Context) { s.shared.Run(ctx) }
 
-// maxSlow returns how many members of a zone may be excluded from the same work: a tenth or two, but always
-// fewer than half. If more appear slow, excluding them would overload the rest.
+// maxSlow returns how many members of a zone may be excluded from the same work: 10% or two members, whichever is more,
+// but always fewer than half. If more appear slow, excluding them would overload the rest.
 func maxSlow(zoneSize int) int { return min((zoneSize-1)/2, max(2, zoneSize/10)) }
 
 // fits reports whether e stays within the limit of its zone. Only exclusions from the same work count, so a
@@ -157,8 +159,8 @@ func (s *SlowMembers) set(e *Exclusion, ttl time.Duration) bool {
 	return err == nil
 }
 
-// Exclude adds e, sets its start and its relapses, and reports whether it did. It refuses if the member is
-// already excluded or too many others are.
+// Exclude adds e to the table and reports whether it did. It fills in e.SinceUnixNano and e.Relapses. It refuses if the
+// member is already excluded, or if too many other members are.
 func (s *SlowMembers) Exclude(e *Exclusion) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -195,7 +197,8 @@ func (s *SlowMembers) Empty() bool {
 	return !slices.ContainsFunc(s.entries(), func(e slowEntry) bool { return e.Live(time.Now()) })
 }
 
-// Find returns the exclusion of a member from scope or from [AllReads], or nil. It takes no lock.
+// Find returns the exclusion that bars a member from scope, or nil. An exclusion from [AllReads] matches every scope.
+// Find takes no lock.
 func (s *SlowMembers) Find(id string, scope Scope) *Exclusion {
 	for _, e := range s.entries() {
 		if e.Key.member == id && (e.Key.scope == scope || e.Key.scope == AllReads) && e.Live(time.Now()) {
@@ -205,7 +208,8 @@ func (s *SlowMembers) Find(id string, scope Scope) *Exclusion {
 	return nil
 }
 
-// Of returns any exclusion of a member, preferring one from [AllReads], or nil. It takes no lock.
+// Of returns one of the member's exclusions, or nil if there is none. It prefers an exclusion from [AllReads]. It takes
+// no lock.
 func (s *SlowMembers) Of(id string) *Exclusion {
 	for _, e := range s.entries() {
 		if e.Key.member == id && e.Live(time.Now()) {

@@ -33,10 +33,10 @@ func defaultAddr() (netip.Addr, error) {
 	return netip.Addr{}, errNoAddress
 }
 
-// ResolveAddr returns the address to advertise for spec, which is an IP address, a network in CIDR notation or
-// the name of an interface. For the last two it takes the first matching address of an interface that is up,
-// except link-local ones. If bind is an IPv4 address, only IPv4 addresses match; otherwise they come
-// first. It fails if the interfaces cannot be listed or no address matches.
+// ResolveAddr returns the address to advertise for spec, which is an IP address, a network in CIDR notation or the name
+// of an interface. For a network or an interface, it picks the first matching address of this host, ignoring link-local
+// addresses and interfaces that are down. It prefers IPv4, and requires IPv4 if bind is an IPv4 address. It fails if
+// the interfaces cannot be listed or no address matches.
 func ResolveAddr(spec string, bind netip.Addr) (netip.Addr, error) {
 	if addr, err := netip.ParseAddr(spec); err == nil {
 		return addr, nil

@@ -34,9 +34,9 @@ type Config struct {
 
 	BindAddr      string // IP address for UDP and TCP
 	BindPort      int    // 0 picks a free port; also the default port of seeds
-	AdvertiseAddr string // defaults to BindAddr, or to the default route for 0.0.0.0
+	AdvertiseAddr string // defaults to BindAddr; if that is 0.0.0.0, to the default route's source address
 
-	Keys     [][]byte          // the first encrypts and all decrypt; empty disables encryption
+	Keys     [][]byte          // gossip keys; the first encrypts and any can decrypt; empty disables encryption
 	TLS      *mtls.Credentials // authenticates TCP streams; set together with Keys
 	Insecure bool              // allows a non-loopback BindAddr without Keys
 
@@ -50,7 +50,7 @@ type Config struct {
 	CapacityBytes int64 // space for owned data; 0 if unknown
 
 	FirstJoined time.Time // first start under this ID; zero means now
-	Datasets    Datasets  // until [Group.SetDatasets] is called
+	Datasets    Datasets  // initial value; see [Group.SetDatasets]
 
 	PeerPort int // port of the peer server on the advertised address
 
@@ -62,9 +62,9 @@ type Config struct {
 	RestartGrace time.Duration // time an absent member stays in the ring; 0 means DefaultRestartGrace
 	Batch        time.Duration // time to coalesce changes; 0 means DefaultBatch
 
-	// OnChange receives the members, sorted by ID, and may keep the slice. Run calls it after the
-	// first attempt to join and then on changes, at most once per Batch. While changes keep
-	// arriving, slow calls are further apart, so that they take about a fifth of the time.
+	// OnChange receives the members, sorted by ID, and may keep the slice. Run calls it after the first attempt to join
+	// and then on changes, at most once per Batch. If OnChange is slow and changes keep arriving, Run spaces out the
+	// calls so that they take about a fifth of the time.
 	OnChange func([]Member)
 
 	Transport memberlist.Transport // defaults to UDP and TCP sockets

@@ -7,11 +7,11 @@ import (
 	"slices"
 )
 
-// MaxDatasets is the number of dataset hashes that fit in a record beside the longest labels.
+// MaxDatasets is the number of dataset hashes that fit in a [Record] whose ID, zone and rack have the maximum length.
 const MaxDatasets = 32
 
-// Datasets is the set of datasets that a member uses, as 32-bit hashes of their names. It is comparable.
-// The zero value stands for any dataset.
+// Datasets is the set of datasets that a member uses, as 32-bit hashes of their names. It is comparable. The zero value
+// means that the member may use any dataset.
 type Datasets struct {
 	listed bool
 	hashes string // sorted, four bytes each
@@ -39,9 +39,8 @@ func (d Datasets) Hashes() (hashes []uint32, listed bool) {
 	return hashes, d.listed
 }
 
-// SetDatasets advertises the datasets that the local member uses, if they have changed. It returns once
-// the update is broadcast or the deadline of ctx passes. In the second case it returns an error, but the
-// local record keeps the change.
+// SetDatasets advertises the datasets that the local member uses, if they have changed. It waits until the update has
+// been broadcast. If the wait times out, it returns an error, but the change still takes effect.
 func (g *Group) SetDatasets(ctx context.Context, d Datasets) error {
 	g.mu.Lock()
 	changed := g.own.Datasets != d

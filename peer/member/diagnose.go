@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// RespondsOverUDP pings the member with the given ID until it responds or ctx is done. Failure detection
-// falls back to TCP, so a member without UDP still counts as alive.
+// RespondsOverUDP reports whether the member with the given ID answers a UDP ping before ctx is done. It reveals
+// blocked UDP traffic, which failure detection hides by falling back to TCP.
 func (g *Group) RespondsOverUDP(ctx context.Context, id string) bool {
 	g.view.mu.Lock()
 	var p process
@@ -35,8 +35,8 @@ type Stranger struct {
 	Last time.Time
 }
 
-// LastStranger returns the most recent stranger, if one has connected within the last ten minutes. Any host
-// can pose as one, so the result serves only for diagnosis.
+// LastStranger returns the most recent [Stranger], or false if none has connected within the last ten minutes. Any host
+// can pose as a stranger, so use the result only for diagnosis.
 func (g *Group) LastStranger() (Stranger, bool) {
 	s := g.transport.stranger.Load()
 	if s == nil || time.Since(s.Last) > rejectionTTL {

@@ -14,10 +14,9 @@
 //
 // # Duplicate IDs
 //
-// Two processes have the same node ID after a fast restart, or if a cache directory was copied.
-// Members ping both. The older process keeps the ID if it responds, and the newer one is rejected;
-// if the newer one is still starting, its Run returns [ErrDuplicateID]. Otherwise the newer process
-// takes over the ID.
+// Two processes have the same node ID after a fast restart, or if a cache directory was copied. Members then ping both
+// processes. If the older process does not respond, the newer one takes over the ID. Otherwise the newer process is
+// rejected, and its Run returns [ErrDuplicateID] if it is still starting.
 package member
 
 import (
@@ -117,9 +116,8 @@ type Group struct {
 	stopped bool
 }
 
-// New opens the gossip port and returns a Group that contains only the local member. The caller
-// must call Run or Close. It fails if [Config.Validate] does or the port cannot be opened, and then
-// leaves nothing open.
+// New opens the gossip port and returns a Group that contains only the local member. The caller must call Run or Close.
+// New fails if cfg is invalid or the port cannot be opened. After a failure, nothing is left open.
 func New(cfg Config) (*Group, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -208,9 +206,9 @@ func (g *Group) listConfig(logger *log.Logger) (*memberlist.Config, error) {
 	return c, nil
 }
 
-// SetKeys replaces the gossip keys. The first key encrypts and all keys decrypt. It cannot turn
-// encryption on or off, and must not be called concurrently with itself. It rejects such a change,
-// and a key of an invalid length; the keys before that one have then been added.
+// SetKeys replaces the gossip keys. The first key encrypts, and any key can decrypt. SetKeys fails if the change would
+// turn encryption on or off. It also fails at the first key with an invalid length, after adding the keys before it.
+// Calls must not overlap.
 func (g *Group) SetKeys(keys [][]byte) error {
 	if g.keyring == nil || len(keys) == 0 {
 		return errors.New("gossip encryption cannot be enabled or disabled without a restart")
@@ -244,9 +242,9 @@ func (g *Group) Rejections() []Rejection { return g.view.rejections(time.Now()) 
 // Stats returns the group's counters.
 func (g *Group) Stats() *Stats { return &g.stats }
 
-// Drain announces that the local member owns no data and will leave permanently when Run ends. It
-// can still read. Drain returns once the update is broadcast or the deadline of ctx passes. In the
-// second case it returns an error, but the local record keeps the change.
+// Drain announces that the local member owns no data and will leave permanently when Run ends. The member can still
+// read. Drain waits until the update has been broadcast. If the wait times out, it returns an error, but the change
+// still takes effect.
 func (g *Group) Drain(ctx context.Context) error {
 	g.mu.Lock()
 	g.drained = true
@@ -259,9 +257,9 @@ func (g *Group) Drain(ctx context.Context) error {
 	return nil
 }
 
-// SetLeaving is like [Group.Drain] if leaving is true, but a call with false reverts it. It does nothing
-// after Drain, or if the state is unchanged. If ctx is done or the broadcast times out, it returns an
-// error, but the local record keeps the change.
+// SetLeaving is a reversible form of [Group.Drain]. With true, it announces that the local member owns no data and will
+// leave. With false, it withdraws that announcement. It does nothing after Drain, or if the state is unchanged. If ctx
+// is done or the broadcast times out, it returns an error, but the change still takes effect.
 func (g *Group) SetLeaving(ctx context.Context, leaving bool) error {
 	g.mu.Lock()
 	if g.drained || g.own.Leaving == leaving {
@@ -278,9 +276,8 @@ func (g *Group) SetLeaving(ctx context.Context, leaving bool) error {
 	return nil
 }
 
-// SetCapacity advertises the space available for owned data. It returns once the update is
-// broadcast or the deadline of ctx passes. In the second case it returns an error, but the local
-// record keeps the change.
+// SetCapacity advertises the space available for owned data. It waits until the update has been broadcast. If the wait
+// times out, it returns an error, but the change still takes effect.
 func (g *Group) SetCapacity(ctx context.Context, capacityBytes int64) error {
 	g.mu.Lock()
 	g.own.CapacityBytes = capacityBytes
@@ -306,10 +303,9 @@ func (g *Group) record() Record {
 	return g.own
 }
 
-// Run joins the cluster and reports changes until ctx ends. It then announces a restart, or a
-// departure after Drain, and closes the group. No callback runs after Run returns, but memberlist's
-// goroutines can take a few seconds to exit. It returns [ErrDuplicateID] if an older process has
-// this node's ID.
+// Run joins the cluster and reports changes until ctx ends. It then announces that the member is restarting, or leaving
+// if it is draining, and closes the group. No callback runs after Run returns, but memberlist's goroutines can take a
+// few seconds to exit. Run returns [ErrDuplicateID] if an older process has this node's ID.
 func (g *Group) Run(ctx context.Context) error {
 	seeds, stopSeeds := context.WithCancel(ctx)
 	var wait sync.WaitGroup
@@ -416,8 +412,8 @@ func (g *Group) waitChange(ctx context.Context, next time.Time) bool {
 	return true
 }
 
-// waitBatch waits for one batch interval, and then for more until one passes without a change or longest
-// has passed. It returns false if ctx ends.
+// waitBatch waits for one batch interval. It keeps waiting while each interval brings a change, until the duration
+// longest has passed. It returns false if ctx ends.
 func (g *Group) waitBatch(ctx context.Context, longest time.Duration) bool {
 	end := time.Now().Add(longest)
 	for {

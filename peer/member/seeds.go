@@ -110,7 +110,7 @@ func (g *Group) contactSeeds(
 // SeedState summarizes the seeds other than the local member.
 type SeedState struct {
 	Asked    int // seed addresses; an unresolvable name counts as one
-	Answered int // those that are members or responded recently
+	Answered int // seed addresses that are members or responded recently
 }
 
 // Alone reports whether there are seeds and none responded, because they are unreachable or use

@@ -7,21 +7,23 @@ import (
 )
 
 const (
-	// MaxSettleTime bounds the wait for [Group.Settled], from the first contact with a seed.
+	// MaxSettleTime is the longest wait for [Group.Settled], measured from the end of the first attempt to join.
 	MaxSettleTime = 30 * time.Second
 	// quietPerDoubling is how long news takes to reach twice as many members: a gossip round of
 	// 200 ms, with a margin for lost packets and busy nodes.
 	quietPerDoubling = 500 * time.Millisecond
-	// A set counts as settled although 1/toleratedDivisor of it is new, because a large cluster always has some
-	// changes.
+	// A set counts as settled even if 1/toleratedDivisor of it is new, because a large cluster always has some changes.
 	toleratedDivisor = 50
 	// secondRoundTime is the time after the first contact by which a node has retried the seeds that did not respond.
 	secondRoundTime = seedSettle*3/2 + quietPerDoubling
 )
 
-// SettledAt estimates when all members know a set that spreads by gossip, provided that nothing more is added. arrivals
-// holds the time at which each element became known here, and is reordered. The result is the latest arrival, ignoring
-// the newest 2%, plus the time that gossip takes to reach size members. It is the zero time for an empty set.
+// SettledAt estimates when gossip will have spread a set, such as the member list, to all members, assuming that the
+// set stops growing. arrivals holds the time at which this node learned of each element; SettledAt sorts it in place.
+// size is the number of members that the gossip must reach.
+//
+// The result is the latest arrival, ignoring the newest 2%, plus the time that gossip takes. It is the zero time if
+// arrivals is empty.
 func SettledAt(arrivals []time.Time, size int) time.Time {
 	if len(arrivals) == 0 {
 		return time.Time{}
@@ -31,9 +33,9 @@ func SettledAt(arrivals []time.Time, size int) time.Time {
 	return arrivals[len(arrivals)/toleratedDivisor].Add(quiet)
 }
 
-// Settled returns a channel that is closed once OnChange has received a member list that others are
-// likely to share; see [SettledAt]. A node that is alone or joins a stable cluster settles at its first
-// call of OnChange. In a cluster that keeps growing, it gives up after [MaxSettleTime].
+// Settled returns a channel that is closed once OnChange has received a member list that the other members probably
+// have too; see [SettledAt]. If the node is alone or joins a stable cluster, that happens at the first call of
+// OnChange. If the cluster keeps growing, the channel is closed after [MaxSettleTime] anyway.
 func (g *Group) Settled() <-chan struct{} { return g.settled }
 
 // isSettled reports whether the members known at time now are settled. contact is the end of the first
@@ -50,8 +52,8 @@ func (g *Group) isSettled(contact, now time.Time) bool {
 	return now.Sub(contact) >= MaxSettleTime || !now.Before(at)
 }
 
-// arrivals returns when each other live member became known. Those that were known at first contact
-// count from their start.
+// arrivals returns when this node learned of each other live member. For a member that was already known at time
+// contact, it returns the member's start time instead.
 func (v *view) arrivals(contact time.Time) []time.Time {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -18,12 +18,12 @@ type Bundle struct {
 	roots *x509.CertPool
 }
 
-// Derive returns a Bundle for the DNS name name. Each 32-byte seed is the Ed25519 key of a trusted
-// authority. The first authority issues a certificate for a new random key.
+// Derive returns a Bundle whose certificate is valid for the given DNS name. Each 32-byte seed is the Ed25519 key of a
+// trusted authority. The first authority issues the certificate, for a new random key. Derive fails if there is no seed
+// or a certificate cannot be created.
 //
-// Derived certificates do not expire. Every holder of a seed can issue new ones, so expiry would
-// add only a dependency on clocks. Remove a seed to revoke its certificates. It fails if there is
-// no seed or a certificate cannot be created.
+// Derived certificates do not expire. Every holder of a seed can issue new ones, so expiry would add only a dependency
+// on clocks. Remove a seed to revoke its certificates.
 func Derive(name string, seeds [][]byte) (*Bundle, error) {
 	if len(seeds) == 0 {
 		return nil, errors.New("derive certificate: no seeds")
@@ -42,9 +42,9 @@ func Derive(name string, seeds [][]byte) (*Bundle, error) {
 	return b, nil
 }
 
-// Parse returns a Bundle from a PEM certificate chain, its private key, and one or more trusted
-// authorities. It returns an error unless a peer with the same authorities would accept the
-// certificate now, for the DNS name name, as both client and server.
+// Parse returns a Bundle from a PEM certificate chain, its private key, and one or more trusted authorities. It
+// verifies the certificate against those authorities as a peer would. The certificate must be valid now, for the given
+// DNS name, and for both client and server use.
 func Parse(name string, certPEM, keyPEM, caPEM []byte) (*Bundle, error) {
 	cert, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {

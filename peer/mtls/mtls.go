@@ -4,9 +4,9 @@
 // secret ([Derive]) or parsed from PEM ([Parse]). [Credentials] applies the current Bundle to each
 // new connection.
 //
-// Certificates identify a service, not a host: both ends must present a certificate for the same
-// DNS name, such as [PeerName]. The name is never resolved. It prevents a certificate that the
-// same authority issued for another purpose from being accepted.
+// Certificates identify a service, not a host: both ends must present a certificate for the same DNS name, such as
+// [PeerName]. The name is never resolved. Checking it rejects certificates that the same authority issued for other
+// purposes.
 package mtls
 
 import (
@@ -41,8 +41,8 @@ func New(b *Bundle) *Credentials {
 // limit their age.
 func (c *Credentials) Update(b *Bundle) { c.bundle.Store(b) }
 
-// ServerConfig returns a server configuration that offers the given ALPN protocols in order of
-// preference. It follows later calls to Update.
+// ServerConfig returns a server configuration that offers the given ALPN protocols in order of preference. Each
+// handshake uses the current Bundle, so later calls to Update take effect.
 func (c *Credentials) ServerConfig(protocols ...string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -52,7 +52,7 @@ func (c *Credentials) ServerConfig(protocols ...string) *tls.Config {
 	}
 }
 
-// Accept performs the server handshake on conn. The caller closes conn if it fails.
+// Accept performs the server handshake on conn. If the handshake fails, the caller must close conn.
 func (c *Credentials) Accept(ctx context.Context, conn net.Conn, protocols ...string) (*tls.Conn, error) {
 	limited := &handshakeConn{Conn: conn, remaining: maxHandshakeBytes}
 	server := tls.Server(limited, c.ServerConfig(protocols...))
@@ -63,7 +63,7 @@ func (c *Credentials) Accept(ctx context.Context, conn net.Conn, protocols ...st
 	return server, nil
 }
 
-// Connect performs the client handshake on conn. The caller closes conn if it fails. In TLS 1.3 the
+// Connect performs the client handshake on conn. If the handshake fails, the caller must close conn. In TLS 1.3 the
 // client finishes first, so a rejected client certificate appears as an error from the first Read.
 func (c *Credentials) Connect(ctx context.Context, conn net.Conn, protocols ...string) (*tls.Conn, error) {
 	client := tls.Client(conn, c.bundle.Load().config(protocols))

@@ -1,9 +1,9 @@
 // Package ratelimit enforces a cluster-wide limit on the bytes per second to and from each origin.
 //
-// The ring assigns each origin a coordinator, which leases max-min fair shares of the rate for one
-// second at a time. Unexpired leases never sum to more than the rate. A member that cannot reach
-// the coordinator waits for all leases to expire and then uses an equal share. A new coordinator
-// grants no more than an equal share until earlier leases have expired.
+// The ring assigns each origin to one member, its coordinator. The coordinator divides the rate among the members with
+// max-min fairness, and leases each share for one second at a time. Unexpired leases never sum to more than the rate. A
+// member that cannot reach the coordinator waits for all leases to expire and then uses an equal share. A new
+// coordinator grants no more than an equal share until earlier leases have expired.
 package ratelimit
 
 import (
@@ -30,8 +30,8 @@ const (
 	idleTimeout = time.Minute
 )
 
-// A Manager limits this node's origin traffic and coordinates the origins that the ring assigns
-// to it. It is safe for concurrent use. The caller must start [Manager.Run].
+// A Manager limits this node's origin traffic. It also acts as the coordinator for the origins that the ring assigns to
+// this node. It is safe for concurrent use. The caller must start [Manager.Run].
 type Manager struct {
 	rate     float64
 	endpoint *rpc.Endpoint
@@ -69,8 +69,7 @@ type Origin struct {
 // Origin returns the rate limiter of the named origin.
 func (m *Manager) Origin(name string) Origin { return Origin{m, name} }
 
-// WaitN blocks until n bytes may be read from the origin or ctx is done. In the second case the error is
-// the cause of ctx.
+// WaitN blocks until n bytes may be read from the origin. If ctx is done first, it returns context.Cause(ctx).
 func (o Origin) WaitN(ctx context.Context, n int) error {
 	m := o.manager
 	if m.rate <= 0 {
@@ -107,7 +106,8 @@ func (m *Manager) acquire(origin string) *activeLimiter {
 	return l
 }
 
-// Run renews leases, and resigns from origins that the ring has reassigned, until ctx is done.
+// Run does the background work until ctx is done. It renews this node's leases, and stops coordinating origins that the
+// ring has assigned to another member.
 func (m *Manager) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()

@@ -12,14 +12,14 @@ import (
 	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
 )
 
-// A Codec converts the keys and values of a [Map] to and from one protobuf message type. Each map
-// must keep its type across versions.
+// A Codec converts the keys and values of a [Map] to and from one protobuf message type. The message type of a map must
+// not change between releases.
 type Codec[K comparable, V any] struct {
 	encode func(K, V) (*anypb.Any, error)
 	decode func(*anypb.Any) (K, V, error)
 }
 
-// NewCodec returns the codec for message type M. A deleted key is encoded with the zero value.
+// NewCodec returns the codec for message type M. For a deleted key, encode receives the zero value of V.
 func NewCodec[K comparable, V any, M proto.Message](encode func(K, V) M, decode func(M) (K, V)) Codec[K, V] {
 	return Codec[K, V]{
 		encode: func(key K, value V) (*anypb.Any, error) { return anypb.New(encode(key, value)) },

@@ -25,8 +25,8 @@ import (
 // ErrFull reports that unexpired entries have used up Config.MaxEntries.
 var ErrFull = errors.New("table is full")
 
-// An Entry is one key of a [Map]. Of two entries for a key, the one with the higher Version wins,
-// then the one with the longer TTL. Writers of different values must use different versions.
+// An Entry is a key of a [Map] and its value. If two entries have the same key, the higher Version wins. If the
+// versions are equal, the longer TTL wins. Writers of different values must use different versions.
 type Entry[K comparable, V any] struct {
 	Key     K
 	Value   V
@@ -46,8 +46,8 @@ func (e Entry[K, V]) compare(other Entry[K, V]) int {
 	return cmp.Or(cmp.Compare(e.Version, other.Version), cmp.Compare(e.TTL, other.TTL))
 }
 
-// Config configures a [Map]. Name and Codec must be the same on all members. A member whose limits are
-// lower than the writer's may lack some entries, and then does not forward them.
+// Config configures a [Map]. Name and Codec must be the same on all members. The limits may differ, but a member
+// neither stores nor forwards entries that exceed its own limits.
 type Config[K comparable, V any] struct {
 	Name  string
 	Codec Codec[K, V]
@@ -56,16 +56,16 @@ type Config[K comparable, V any] struct {
 	// so that a member returning from a partition cannot revive a deleted key.
 	MaxEntries int
 
-	// Weight, if set, returns the number of entries that a value counts as toward MaxEntries. It bounds the memory of a
-	// map whose entries contain names that tenants choose.
+	// Weight, if set, returns how much a value counts toward MaxEntries; by default, each counts as 1. Use it to bound
+	// the memory of a map whose entries vary in size, for example because they contain names that tenants choose.
 	Weight func(V) int
 
-	// State, if set, keeps the map across restarts in the file Name. Its failures go to Logger.
+	// State, if set, saves the map across restarts, in a file named after the map. Failures are logged to Logger.
 	State  StateStore
 	Logger *slog.Logger
 
-	// IsLease, if set, reports whether the writer of an entry keeps renewing it. If such an entry was live
-	// when it was saved, it is loaded with half of its TTL, so that its writer can restart too.
+	// IsLease, if set, reports whether an entry is a lease, which its writer keeps renewing. After a restart, a lease
+	// that was live when it was saved lasts for half of its TTL. That gives the writer time to restart too.
 	IsLease func(Entry[K, V]) bool
 
 	// OnChange, if set, is called with entries received from other members after they are stored.
@@ -121,11 +121,12 @@ func (m *Map[K, V]) Entries() []Entry[K, V] {
 	return slices.AppendSeq(make([]Entry[K, V], 0, len(m.entries)), maps.Values(m.entries))
 }
 
-// Set stores entries and queues them for the other members. It stores all of them, or none and
-// returns [ErrFull] or the error of encoding one.
+// Set stores entries and queues them for the other members. If they do not all fit ([ErrFull]) or one cannot be
+// encoded, it stores none of them and returns the error.
 //
-// Set raises each Version above that of the entry it replaces. Leave it zero if many members write
-// the same value: their writes then have equal versions and spread as one. Otherwise use the time.
+// Set raises each Version, if necessary, above the version of the entry that it replaces. Leave Version zero if many
+// members write the same value: their writes then get equal versions and spread as one update. Otherwise set Version to
+// the current time.
 func (m *Map[K, V]) Set(entries ...Entry[K, V]) error {
 	entries = slices.Clone(entries)
 	for i, e := range entries {

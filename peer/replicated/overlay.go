@@ -16,10 +16,10 @@ import (
 // three, a member is cut off only if six specific members fail at once.
 const cycles = 3
 
-// An Overlay selects the members with which this node exchanges updates: its predecessor and
-// successor on each cycle. The graph is connected and has logarithmic diameter with high
-// probability (Law and Siu, "Distributed Construction of Random Expander Networks", 2003). A join
-// or leave changes the neighbors of at most six other members.
+// An Overlay selects this node's neighbors, the members with which it exchanges updates. It arranges all members in
+// three pseudo-random cycles, and picks the node's predecessor and successor on each. The graph is connected and has
+// logarithmic diameter with high probability (Law and Siu, "Distributed Construction of Random Expander Networks",
+// 2003). A join or leave changes the neighbors of at most six other members.
 type Overlay struct {
 	endpoint *rpc.Endpoint
 	table    func() *ring.Table
@@ -33,8 +33,8 @@ type Overlay struct {
 // A receiver merges an update into one map.
 type receiver func(*replicatedpb.PushRequest) error
 
-// NewOverlay returns the overlay over the live members of the current table, and registers the
-// service for all its maps. An endpoint has one overlay.
+// NewOverlay returns an overlay that connects the live members of the ring that table returns. It registers the RPC
+// service that all maps of the overlay share, so create only one overlay per endpoint.
 func NewOverlay(endpoint *rpc.Endpoint, table func() *ring.Table) *Overlay {
 	o := &Overlay{endpoint: endpoint, table: table, receivers: make(map[string]receiver)}
 	replicatedpb.RegisterMapsServer(endpoint, server{overlay: o})

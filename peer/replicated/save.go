@@ -23,8 +23,8 @@ type StateStore interface {
 	WriteState(name string, data []byte) error
 }
 
-// Save writes changes to Config.State now, which [Map.Run] does within a second. It only logs a failure,
-// because other members have copies.
+// Save writes any changes to Config.State immediately. Without it, [Map.Run] writes them within a second. A failure is
+// only logged, because other members have copies.
 func (m *Map[K, V]) Save() {
 	m.saveMu.Lock()
 	defer m.saveMu.Unlock()

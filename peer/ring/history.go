@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 )
 
-// DefaultHistoryTables is the number of placements that a [History] retains by default. [Table.LikelyOwners]
-// covers longer series of joins.
+// DefaultHistoryTables is the number of placements that a [History] retains by default. If more members than that join
+// in a row, [Table.LikelyOwners] can still estimate the older owners.
 const DefaultHistoryTables = 8
 
 // A History holds the current table and each zone's earlier placements, so that a new owner can fetch from
@@ -31,8 +31,8 @@ type earlier struct {
 	now   []*Member // by index in place; nil if the member has left
 }
 
-// NewHistory returns a History with an empty current table that retains up to tables placements.
-// Zero means [DefaultHistoryTables].
+// NewHistory returns a History whose current table is empty. tables is the number of earlier placements to retain for
+// each zone. Zero means [DefaultHistoryTables].
 func NewHistory(tables int) *History {
 	if tables <= 0 {
 		tables = DefaultHistoryTables
@@ -80,9 +80,9 @@ func (e *historyState) placementsBefore(t *Table, zone string, limit int) (list 
 	return list
 }
 
-// EarlierOwners appends the distinct past owners of k in a zone to buf, most recent first. It omits the
-// current owner. It replaces an owner that has left by the first live successor, which served k
-// while that owner was absent.
+// EarlierOwners appends the distinct past owners of k in a zone to buf, most recent first. It omits the current owner.
+// If a past owner has left the cluster, it appends the first live successor instead, because that member served k while
+// the owner was absent.
 func (h *History) EarlierOwners(zone string, k Key, buf []*Member) []*Member {
 	e := h.now.Load()
 	table := e.table.Zone(zone)

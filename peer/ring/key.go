@@ -14,8 +14,8 @@ type Key uint64
 // Partition returns the partition that contains k.
 func (k Key) Partition() int { return int(k >> partitionShift) }
 
-// KeyOf returns the key of a chunk of an object of size bytes. Objects of up to stripeThreshold
-// bytes have one key, so that their owner holds a complete file.
+// KeyOf returns the key of the chunk with the given index. size is the object's size in bytes. If it is at most
+// stripeThreshold, all chunks have the same key, so that one owner holds the complete file.
 func KeyOf(id chunk.ObjectID, size, stripeThreshold int64, index uint32) Key {
 	if size <= stripeThreshold {
 		return KeyOfObject(id)
@@ -26,7 +26,7 @@ func KeyOf(id chunk.ObjectID, size, stripeThreshold int64, index uint32) Key {
 // KeyOfObject returns the key of an object that has a single owner.
 func KeyOfObject(id chunk.ObjectID) Key { return Key(xxhash.Sum64(id[:])) }
 
-// KeyOfChunk returns the key of one chunk of a striped object.
+// KeyOfChunk returns the key of one chunk of a striped object, whose chunks are spread over several owners.
 func KeyOfChunk(id chunk.ObjectID, index uint32) Key {
 	var b [len(id) + 4]byte
 	copy(b[:], id[:])

@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	// MaxLikelyOwners limits the result of [Table.LikelyOwners]. A cluster that grows one node at a time
-	// from n to N nodes gives a partition about ln(N/n) owners, and twice as many runners-up.
+	// MaxLikelyOwners limits the result of [Table.LikelyOwners]. If a cluster grows one node at a time from n to N
+	// nodes, a partition has about ln(N/n) successive owners. About twice as many other members may have owned it
+	// because of the load bound.
 	MaxLikelyOwners = 12
 
 	// ranks is the number of members, clockwise from a partition, that may have owned it. The load bound
@@ -80,12 +81,12 @@ func newLineage(old *lineage, members []Member) *lineage {
 	return l
 }
 
-// LikelyOwners appends to buf up to [MaxLikelyOwners] members that probably owned k before its current
-// owner, and may not have handed its data over by now. Those that owned it longest come first.
+// LikelyOwners appends to buf up to [MaxLikelyOwners] members that probably owned k before its current owner and may
+// still hold data that the current owner lacks. They are ordered by how long they owned k, longest first.
 //
-// Unlike [History.EarlierOwners], it needs no earlier tables, so it works on a node that has just
-// started. It derives them from the join times: at any time, the partition belonged to one of the first
-// members clockwise from it that had joined by then. The time is linear in the number of members.
+// Unlike [History.EarlierOwners], it needs no earlier tables, so it works on a node that has just started. It infers
+// the past owners from the join times: among the members that had joined at a given moment, the owner was one of the
+// first few clockwise from the partition. Its running time is linear in the number of members.
 func (t *Table) LikelyOwners(k Key, now time.Time, buf []*Member) []*Member {
 	owner := t.Owner(k)
 	if owner == nil {

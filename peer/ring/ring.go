@@ -4,12 +4,13 @@
 // members, so nodes with the same view agree on every owner. Lookups neither block nor allocate.
 // The package does no I/O; membership is left to peer/member.
 //
-// The cluster's table places names. Each zone is a cache of its own, so [Table.Zone] places chunks.
+// Names are placed with the table of the whole cluster. Chunks are placed with the table of a zone ([Table.Zone]),
+// because each zone is a separate cache.
 //
-// Keys fall into [Partitions], which github.com/buraksezer/consistent assigns to members with bounded
-// loads. The library has no weights, so a member joins it once for each unit of its weight. Successors
-// come from rendezvous hashing, because the library sorts all members for each such lookup. See
-// docs/design/placement.md.
+// The key space is divided into [Partitions] partitions, which github.com/buraksezer/consistent assigns to members with
+// bounded loads. The library has no weights, so a member is added once for each unit of its weight. Each partition also
+// has successors, which take over if its owner fails. They come from rendezvous hashing, because the library would sort
+// all members for each such lookup. See docs/design/placement.md.
 package ring
 
 import (
@@ -33,12 +34,12 @@ const (
 	// MaxIDBytes limits the length of a member ID.
 	MaxIDBytes = 64
 
-	// LoadBound limits the partitions per unit of weight to this multiple of the average, rounded up.
-	// With that rounding, no member exceeds 1.35 times its share up to a total weight of 10,000. A
-	// tighter bound moves more partitions on a membership change.
+	// LoadBound limits how uneven the placement can be. Each unit of weight gets at most LoadBound times the average
+	// number of partitions, rounded up. Even with the rounding, no member exceeds 1.35 times its fair share while the
+	// total weight is at most 10,000. A tighter bound moves more partitions on a membership change.
 	LoadBound = 1.2
 
-	// Successors is the number of fallback members for each partition. Their indexes fill a uint64.
+	// Successors is the number of fallback members for each partition. Their 16-bit indexes are packed into one uint64.
 	Successors = 4
 )
 
@@ -48,7 +49,7 @@ type State uint8
 const (
 	// Alive members serve requests.
 	Alive State = iota
-	// Restarting members keep their partitions, which their successors serve meanwhile.
+	// Restarting members keep their partitions, but their successors serve the requests until they return.
 	Restarting
 )
 
@@ -70,7 +71,7 @@ type Member struct {
 
 	// The remaining fields affect only [Table.LikelyOwners].
 	FirstJoined int64 // Unix nanoseconds; 0 if unknown
-	Started     int64 // of the current process, in Unix nanoseconds
+	Started     int64 // start time of the current process, in Unix nanoseconds
 	Draining    bool  // NoOwner is set, but the member still has the data that it owned
 }
 
@@ -82,7 +83,7 @@ type Table struct {
 	lineage  *lineage
 	all      *ranking // of all owners
 	alive    *ranking // of the owners that are Alive
-	standby  *ranking // of the readers that are Alive; nil while any owner is
+	standby  *ranking // of the readers that are Alive; nil while any owner is Alive
 	owners   []Member // sorted by ID and indexed by place
 	readers  []Member // NoOwner members, sorted by ID
 	byID     map[string]*Member
@@ -91,9 +92,9 @@ type Table struct {
 	zoneNames []string // sorted
 }
 
-// Build returns the table for members. prev, which may be nil, does not affect the result, but makes
-// Build much faster if few owners or weights differ from the previous call. It returns an error if an
-// ID is empty, too long or duplicated, or if a weight or the number of owners is out of range.
+// Build returns the table for members. prev is the previous table, or nil. It does not affect the result, but makes
+// Build much faster if few owners or weights have changed. Build returns an error if an ID is empty, too long or
+// duplicated, or if a weight or the number of owners is out of range.
 func Build(prev *Table, members []Member) (*Table, error) {
 	sorted := slices.Clone(members)
 	slices.SortFunc(sorted, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
@@ -179,8 +180,9 @@ func (t *Table) Owners(k Key, buf []*Member) []*Member {
 	return appendRow(append(buf, owner), t.owners, t.all.successors(k.Partition()))
 }
 
-// Candidates is like [Table.Owners] for members that are [Alive]. Further members replace successors
-// that are not, so the list is empty only if no owner is alive.
+// Candidates appends the owner of k and its successors to buf, in failover order. Unlike [Table.Owners], it skips
+// members that are not [Alive], and fills the list with further successors. The list is empty only if no owner is
+// alive.
 func (t *Table) Candidates(k Key, buf []*Member) []*Member {
 	owner := t.Owner(k)
 	if owner == nil {
@@ -192,9 +194,9 @@ func (t *Table) Candidates(k Key, buf []*Member) []*Member {
 	return appendRow(buf, t.owners, t.alive.successors(k.Partition()))
 }
 
-// Fetchers appends to buf the members that read k from the origin for the others, in failover order. They are
-// the [Table.Candidates] or, if no owner is alive, up to [Successors] live members that own nothing. The list
-// is therefore empty only if no member is alive.
+// Fetchers appends to buf the members that read k from the origin on behalf of other nodes, in failover order. Normally
+// these are the [Table.Candidates]. If no owner is alive, they are up to [Successors] live members that own nothing.
+// The list is therefore empty only if no member is alive.
 func (t *Table) Fetchers(k Key, buf []*Member) []*Member {
 	if t.standby == nil {
 		return t.Candidates(k, buf)
@@ -209,7 +211,8 @@ func appendRow(buf []*Member, members []Member, r row) []*Member {
 	return buf
 }
 
-// Acting returns the first of the [Table.Candidates] of k, or nil if no owner is alive.
+// Acting returns the member that currently serves k: the owner if it is alive, and otherwise the first live successor.
+// It returns nil if no owner is alive.
 func (t *Table) Acting(k Key) *Member {
 	owner := t.Owner(k)
 	if owner == nil || owner.State == Alive {

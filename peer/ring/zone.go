@@ -37,11 +37,12 @@ func (t *Table) consistsOf(members []Member) bool {
 	return t.Len() == len(members) && !slices.ContainsFunc(members, differs)
 }
 
-// Zones returns the sorted names of the zones of a table that [Build] returned. Members without a zone form
-// the zone "". The caller must not modify the result.
+// Zones returns the names of all zones, sorted. Members without a zone form the zone "". Call it only on a table from
+// [Build], not on a table from [Table.Zone]. The caller must not modify the result.
 func (t *Table) Zones() []string { return t.zoneNames }
 
-// Zone returns the table of the members of one of [Table.Zones], or an empty table for any other name.
+// Zone returns a table that contains only the members in the named zone. The table is empty if name is not in
+// [Table.Zones].
 func (t *Table) Zone(name string) *Table {
 	if zone := t.zones[name]; zone != nil {
 		return zone
@@ -49,13 +50,14 @@ func (t *Table) Zone(name string) *Table {
 	return noMembers
 }
 
-// UsesOtherZones reports whether a zone has no live owner while another zone has one.
+// UsesOtherZones reports whether readers in the zone must use other zones. That is the case if the zone has no live
+// owner but another zone has one.
 func (t *Table) UsesOtherZones(zone string) bool {
 	return t.Zone(zone).standby != nil && t.standby == nil
 }
 
-// Serving returns the table that places the chunks of k for the readers in a zone. That is normally the zone's own
-// table. If [Table.UsesOtherZones] is true of the zone, its keys are divided among the other zones in proportion to
+// Serving returns the table in which readers in the given zone look up the owner of k. That is normally the zone's own
+// table. If the zone must use other zones ([Table.UsesOtherZones]), its keys are divided among them in proportion to
 // their weights.
 func (t *Table) Serving(zone string, k Key) *Table {
 	if t.UsesOtherZones(zone) {

@@ -68,8 +68,8 @@ func timeoutsOf(ackTimeout time.Duration, opts []grpc.CallOption) timeouts {
 	return t
 }
 
-// Conn returns a connection to the member with the given ID, which may be the local member. It is
-// cheap and needs no closing.
+// Conn returns a connection to the member with the given ID, which may be the local member. The connection is cheap to
+// create and need not be closed.
 //
 // A call fails with the handler's error, with [ErrNoResponse] after a timeout, or with the cause of
 // its context. The error names the member. A caller that abandons a stream must cancel its context.
@@ -77,12 +77,12 @@ func (e *Endpoint) Conn(member string) grpc.ClientConnInterface {
 	return memberConn{endpoint: e, member: member}
 }
 
-// Gather runs call with a connection to each member and returns a response or an error for each,
-// keyed by member ID. It gives up on a member that does not accept the call within [AckTimeout], so
-// a frozen member costs much less than the call's timeout.
+// Gather runs call once for each member, concurrently, and passes it a connection to that member. It returns the
+// responses and the errors, keyed by member ID. It gives up on a member that does not accept the call within
+// [AckTimeout], so it does not wait the full [Timeout] for a frozen member.
 //
-// It connects to every member, so use it for a few, such as the holders of replicas. [GatherAll] serves
-// operator commands for the whole cluster, and package replicated serves events on every node.
+// Gather connects to every listed member, so use it only for a few, such as the holders of replicas. Use [GatherAll]
+// for operator commands to the whole cluster, and package replicated for events that can arise on every node.
 func Gather[Resp any](
 	e *Endpoint, members []string, call func(grpc.ClientConnInterface) (Resp, error),
 ) (map[string]Resp, map[string]error) {

@@ -75,7 +75,7 @@ func (e *Endpoint) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	}
 }
 
-// ServerOption makes a gRPC server pass the services that it does not know to the endpoint. The
+// ServerOption returns an option that makes a gRPC server pass calls for unregistered services to the endpoint. The
 // server must authenticate its clients.
 func (e *Endpoint) ServerOption() grpc.ServerOption {
 	return grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {

@@ -17,9 +17,9 @@ import (
 // GatherAll calls a unary method with the same request on each of the members, which must be distinct.
 // It returns a response or an error for each, keyed by member ID, and applies timeouts as [Gather] does.
 //
-// It suits calls to the whole cluster. It divides more than 64 members into at most 64 parts, and asks
-// one member of each part to do the same for that part. If that member fails, the next one takes over,
-// so the method must be idempotent. An error that another member forwarded keeps only its text.
+// It suits calls to the whole cluster. If there are more than 64 members, it divides them into at most 64 groups, and
+// asks one member of each group to call the rest in the same way. If that member fails, the next one takes over, so the
+// method must be idempotent. An error that passes through another member keeps its text but not its type.
 func GatherAll[Resp any, P interface {
 	*Resp
 	proto.Message
@@ -98,7 +98,7 @@ func (f *fanout) call(ctx context.Context, member string) {
 	f.deliver(member, resp.ProtoReflect().GetUnknown(), err)
 }
 
-// delegate has the first of members call them all, and repeats that for those without a result.
+// delegate asks members[0] to call all members. It repeats this for the members that still have no result.
 func (f *fanout) delegate(ctx context.Context, members []string) {
 	for len(members) > 0 {
 		first := members[0]

@@ -30,8 +30,8 @@ func withSize(ctx context.Context, n int) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, metaSize, strconv.Itoa(n))
 }
 
-// DeclareSize is a [grpc.UnaryClientInterceptor] that sends the request's size for a [Limiter]. It
-// returns the error of invoke unchanged.
+// DeclareSize is a [grpc.UnaryClientInterceptor] that adds the request's size to the call's metadata, where the
+// server's [Limiter] reads it. It returns the error from invoke unchanged.
 func DeclareSize(
 	ctx context.Context, method string, req, resp any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker,
 	opts ...grpc.CallOption,
@@ -39,14 +39,14 @@ func DeclareSize(
 	return invoke(withSize(ctx, proto.Size(req.(proto.Message))), method, req, resp, conn, opts...)
 }
 
-// A Limiter bounds the memory of the requests that a server has in progress on all connections. It
-// trusts the sizes that members declare. It is safe for concurrent use.
+// A Limiter bounds the total memory that a server uses for requests in progress, across all connections. It trusts the
+// sizes that members declare. It is safe for concurrent use.
 type Limiter struct {
 	budget *budget.Budget
 	memory *budget.Account
 }
 
-// NewLimiter returns a Limiter that charges the system's share of b, which is nil for no limit.
+// NewLimiter returns a Limiter that charges memory to the [budget.System] share of b. If b is nil, there is no limit.
 func NewLimiter(b *budget.Budget) *Limiter {
 	return &Limiter{budget: b, memory: b.Open(budget.System).Account(budget.Memory)}
 }

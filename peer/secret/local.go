@@ -17,10 +17,10 @@ import (
 // localDir is shared by all processes of a machine and is writable even in a read-only container.
 const localDir = "/dev/shm"
 
-// OpenLocal returns a Keyring for a node that has no secret file. It uses a random secret that is
-// private to the current user on this machine, so that user's nodes can form a cluster on loopback
-// and other users cannot connect. If the secret cannot be shared safely, OpenLocal logs a warning
-// and uses one that only this process knows. It fails only if the keys cannot be derived.
+// OpenLocal returns a Keyring for a node that has no secret file. It uses a random secret that only the current user on
+// this machine can read. The user's nodes can thus form a cluster on loopback, but other users cannot connect. If the
+// secret cannot be shared safely, OpenLocal logs a warning and uses a secret that only this process knows. It fails
+// only if the keys cannot be derived.
 func OpenLocal(log *slog.Logger) (*Keyring, error) {
 	return openLocal(filepath.Join(localDir, fmt.Sprintf("shardwell-%d.secret", os.Geteuid())), log)
 }

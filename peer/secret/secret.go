@@ -53,9 +53,8 @@ type Set struct {
 	authority [][]byte // Ed25519 seeds
 }
 
-// Parse derives keys from the contents of a secret file. It rejects a file that is too large, or
-// has no secret, too many, a duplicate or an invalid one. The error names the line, if there is
-// one.
+// Parse derives keys from the contents of a secret file. It fails if the file is too large, if it has no secrets or too
+// many, or if a secret is invalid or duplicated. If one line is at fault, the error gives its number.
 func Parse(data []byte) (Set, error) {
 	if len(data) > MaxFileBytes {
 		return Set{}, fmt.Errorf("larger than %d bytes", MaxFileBytes)

@@ -119,7 +119,7 @@ func NewClient(cfg ClientConfig) *Client {
 // Stats returns the live counters.
 func (c *Client) Stats() *Stats { return c.cfg.Stats }
 
-// Close closes idle connections and ends all requests except those of Fetch.
+// Close closes idle connections and cancels requests in progress, except for block fetches and pushes.
 func (c *Client) Close() {
 	c.cancel()
 	c.transport.CloseIdleConnections()
@@ -134,7 +134,8 @@ func (c *Client) Close() {
 //   - [*DeliverError]: a local failure;
 //   - the cause of the context's cancellation.
 //
-// Fetch does not judge silence. The caller follows Request.OnActivity and cancels the context.
+// Fetch does not decide whether a silent peer is unresponsive. To detect that, the caller watches Request.OnActivity
+// and cancels the context.
 func (c *Client) Fetch(parent context.Context, to Target, req Request, deliver chunk.Deliver) error {
 	if req.OnActivity == nil {
 		req.OnActivity = func() {}
@@ -275,7 +276,7 @@ func (c *Client) roundTrip(
 	return c.send(ctx, abandoned, r)
 }
 
-// send is like roundTrip for a complete request.
+// send sends r and waits for the response's headers. Once abandoned is closed, the request starts no new connection.
 func (c *Client) send(ctx context.Context, abandoned <-chan struct{}, r *http.Request) (*http.Response, error) {
 	sent := make(chan struct{})
 	defer close(sent)
@@ -323,7 +324,8 @@ func (c *Client) headers(to Target, req Request) http.Header {
 	return h
 }
 
-// Ping checks that a member responds. It fails like [Client.Promote].
+// Ping checks that a member responds. It fails if the member cannot be reached, does not respond within [PeerTimeout]
+// or refuses the request.
 func (c *Client) Ping(ctx context.Context, to Target) error {
 	_, err := c.call(ctx, to, http.MethodGet, pingPath, http.Header{headerTo: {to.ID}})
 	return err

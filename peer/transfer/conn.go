@@ -69,8 +69,9 @@ func (c *serverConn) Write(p []byte) (int, error) {
 	return c.w.Write(p)
 }
 
-// coalesce calls send, and joins what that writes before a fileFrame to the frame. Package net/http flushes
-// the response header on its own, which costs a small file another packet and another wakeup of the receiver.
+// coalesce calls send and holds back its writes, so that they go out together with the next fileFrame. Otherwise
+// net/http would flush the response header separately, which costs a small file another packet and another wakeup of
+// the receiver.
 func (c *serverConn) coalesce(send func() error) error {
 	c.held = []byte{}
 	err := send()

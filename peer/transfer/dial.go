@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// PeerTimeout limits each step that a peer can answer at once: a handshake, a ping or a keepalive. Its only purpose is
-// to free resources, because requests fail over from a silent member much earlier. A short timeout would make a busy
-// member discard its work and start again.
+// PeerTimeout limits operations that a healthy peer answers immediately: handshakes, pings and keepalives. Its only
+// purpose is to free resources, because requests fail over from a silent member much earlier. A short timeout would
+// make a busy member discard its work and start again.
 const PeerTimeout = 30 * time.Second
 
 const (

@@ -1,9 +1,9 @@
 // Package transfer moves the blocks of one chunk between two nodes over HTTP/1.1, and provides the
 // authenticated peer port that it shares with gRPC.
 //
-// The client verifies the index, length and checksum of every block before it delivers the block.
-// Error classes of packages objstore and chunk survive the wire. Neither side queues requests, so
-// the package adds no waits between fetches. Choosing a member and retrying are left to package peer.
+// The client verifies the index, length and checksum of every block before it delivers the block. Errors from a peer
+// still match the sentinel errors of packages objstore and chunk. Neither side queues requests, so this package never
+// makes one fetch wait for another. Choosing a member and retrying are left to package peer.
 //
 // # Protocol
 //
@@ -17,9 +17,9 @@
 //
 // Shardwell-* headers carry the fields of [Request] and the class of an error.
 //
-// A frame is a 16-byte little-endian header {block, length, CRC32C, flags} followed by the block. Flag 1
-// is set if the server had the block when the request arrived. Flag 2 charges the block's length to the
-// request as origin traffic, and is only for a client that has sent Shardwell-Cost. Blocks may arrive in any order.
+// A frame is a 16-byte little-endian header {block, length, CRC32C, flags} followed by the block. Flag 1 is set if the
+// server had the block when the request arrived. Flag 2 tells the client to count the block as origin traffic that its
+// request caused. It is set only if the client sent Shardwell-Cost. Blocks may arrive in any order.
 //
 // While the server waits for a block it sends a heartbeat every second: a
 // 102 response before the first block, and the empty frame {2³²−1, 0, 0, 0} after it. A server that

@@ -20,8 +20,8 @@ type FrameHeader struct {
 	Block   uint32 // index within the object
 	Length  uint32 // payload bytes
 	CRC     uint32 // CRC32C of the payload
-	Hit     bool   // see chunk.BlockRef
-	Charged bool   // likewise
+	Hit     bool   // the server had the block when the request arrived
+	Charged bool   // the block's length counts toward the requester's Request.Cost
 }
 
 // The flags of a frame.

@@ -67,8 +67,8 @@ func (p *Port) HTTP1() net.Listener { return p.http1 }
 // HTTP2 returns the listener for RPCs.
 func (p *Port) HTTP2() net.Listener { return p.http2 }
 
-// Run accepts connections until ctx ends, and then returns nil, or until the listener fails. It
-// closes all three listeners and aborts handshakes in progress before it returns.
+// Run accepts connections until ctx ends or the listener fails. It returns the listener's error, or nil if ctx ended.
+// Before it returns, it closes all three listeners and aborts handshakes in progress.
 func (p *Port) Run(ctx context.Context) error {
 	var handshakes sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)

@@ -12,26 +12,26 @@ const (
 	pushPath = "/v1/push"
 	// headerPush holds the description of a push in base64url.
 	headerPush = "Shardwell-Push"
-	// MaxPushBytes limits the body of a push, so that one timeout suits all.
+	// MaxPushBytes limits the body of a push, so that the same timeout works for every push.
 	MaxPushBytes = 1 << 20
 )
 
-// A Push is data that a node sends to a member unasked. Requests use the connections of blocks, so
-// concurrent ones run on different cores. The caller must verify the data.
+// A Push is data that a node sends to a member that has not requested it. Pushes use the same connections as block
+// requests, so concurrent pushes run on different cores. They carry no checksum, so the caller must verify the data.
 type Push struct {
 	// Description says what the data is. It must fit into 16 KiB.
 	Description []byte
 	Size        int64 // from 1 to MaxPushBytes
-	// Open returns a reader of the data. It is called again if a connection turns out to be closed,
-	// so the receiver must tolerate a repetition. After an error, a reader may still be in use.
+	// Open returns a new reader for the data. It is called again if a connection turns out to be closed, so the
+	// receiver must tolerate getting the same data twice. A reader may still be in use after a push has failed.
 	Open func() io.Reader
 }
 
-// A Receiver stores the size bytes of a [Push]. It is safe for concurrent use.
+// A Receiver stores the data of a [Push], which is size bytes long. It must be safe for concurrent use.
 type Receiver func(ctx context.Context, description []byte, size int64, data io.Reader) error
 
-// Push sends data to a member's [Receiver] and returns when that has succeeded. It fails like
-// [Client.Fetch], after PeerTimeout at the latest.
+// Push sends data to a member and waits until the member's [Receiver] has stored it, but no longer than [PeerTimeout].
+// It returns the same kinds of errors as [Client.Fetch].
 func (c *Client) Push(ctx context.Context, to Target, p Push) error {
 	w := watch(ctx, PeerTimeout)
 	defer w.end()

@@ -26,7 +26,7 @@ type BlockStore interface {
 	Promote(id chunk.ObjectID, span chunk.Span)
 }
 
-// An Admission is the permission to send one response.
+// An Admission permits the server to send one response, and can be revoked while the response is in progress.
 type Admission interface {
 	// Revoked is called before each block. If it returns true, the server redirects the client.
 	Revoked() bool
@@ -42,8 +42,9 @@ type ServerConfig struct {
 	Stats    *Stats
 	Logger   *slog.Logger
 
-	// Admit, if not nil, is called for each valid block request. An error, such as a
-	// [*RedirectError], becomes the response. A nil Admission places no conditions.
+	// Admit, if not nil, is called for each valid block request. If it returns an error, such as a [*RedirectError],
+	// the server sends that error as the response. If it returns nil, nil, the server serves the request
+	// unconditionally.
 	Admit func(context.Context, Request) (Admission, error)
 
 	// Receive, if not nil, is called for each push.
@@ -52,8 +53,8 @@ type ServerConfig struct {
 	// UploadedBytes, if not nil, returns the bytes that the node has sent to origins.
 	UploadedBytes func() int64
 
-	// MaxStreams limits concurrent block responses; further requests fail with [ErrBusy]. The
-	// default is three quarters of the port's connections, which leaves room for probes.
+	// MaxStreams limits concurrent block responses; further requests fail with [ErrBusy]. The default is three quarters
+	// of the port's connection limit, which leaves room for probes.
 	MaxStreams int
 	// MaxSentBytesPerSecond limits the total payload rate. Zero means no limit.
 	MaxSentBytesPerSecond int64

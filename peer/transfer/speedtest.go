@@ -18,8 +18,9 @@ import (
 // generatedOrigin is the origin of objects that a server makes up. No real origin has this form.
 const generatedOrigin = "generated"
 
-// FetchGenerated requests size bytes, at most one chunk, that the member generates in memory. It exercises
-// the connections, framing, checksums and rate limit of [Client.Fetch], and fails in the same ways.
+// FetchGenerated requests size bytes of test data, which the member generates in memory. size must not exceed one
+// chunk. The request uses the same connections, framing, checksums and rate limit as [Client.Fetch], and fails in the
+// same ways.
 func (c *Client) FetchGenerated(ctx context.Context, to Target, size int64, deliver chunk.Deliver) error {
 	return c.Fetch(ctx, to, Request{Request: c.generated(size)}, deliver)
 }
@@ -51,22 +52,23 @@ func (s *Server) serveSpan(ctx context.Context, req chunk.Request, send func(chu
 	return nil
 }
 
-// A Report holds a member's totals since its start.
+// A Report describes a member's load; see [Client.Probe]. Its cumulative counters start when the member starts.
 type Report struct {
 	Uptime          time.Duration
-	CachedBlocks    int     // within the probed span
-	SentBytes       int64   // with test data and uploads
+	CachedBlocks    int     // blocks of the probed span that the member has cached
+	SentBytes       int64   // includes test data and uploads to origins
 	ReceivedBytes   int64   // from members and origins
 	OriginBytes     int64   // part of ReceivedBytes
-	OriginResponses int64   // that the member is receiving now
-	RatePerDownload float64 // blocks per second of its recently completed responses; 0 if there were none
+	OriginResponses int64   // origin responses that the member is receiving now
+	RatePerDownload float64 // average blocks per second of recent origin downloads; 0 if there were none
 	SmallRequests   int64   // see [Stats]
 
 	Sending, DiskOpens, DiskReads, DiskWrites meter.Reading
 }
 
-// Probe returns a member's report, which refers to the blocks of req if there are any. It fails like [Client.Promote],
-// or with [ErrMalformed] if the response has no report, as in version 0.3.
+// Probe returns a member's [Report]. If req names blocks, the report says how many of them the member has cached. Probe
+// fails in the same cases as [Client.Ping]. It returns [ErrMalformed] if the response contains no report, which happens
+// if the member runs version 0.3.
 func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (r Report, err error) {
 	if req.Span.Count == 0 {
 		req = c.generated(1)
@@ -109,17 +111,19 @@ func (s *Server) report(h http.Header, req chunk.Request) {
 }
 
 const (
-	// OriginTestTime limits a test of the origin. It is several times the latency of an object store.
+	// OriginTestTime is the time limit for [Client.TestOrigin]. It is several times the latency of an object store.
 	OriginTestTime = 400 * time.Millisecond
-	// MaxOriginTestStreams downloads fill 100 Gbit/s.
+	// MaxOriginTestStreams is the most concurrent downloads in a test of the origin. That is enough to fill 100 Gbit/s.
 	MaxOriginTestStreams = 256
 	// A suspect runs at most one test per originTestInterval, however many readers ask.
 	originTestInterval = 15 * time.Second
 )
 
-// TestOrigin has a member download the blocks of req several times at once, and discard them. It returns their total
-// rate in blocks per second. It fails like [Client.Probe], with the origin's error, or with [ErrBusy] if isSuspect is
-// set and the member has recently been tested as a suspect.
+// TestOrigin measures how fast a member reads from the origin. The member runs the given number of concurrent downloads
+// of the blocks of req, and discards the data. The result is their total rate in blocks per second.
+//
+// Set isSuspect if the member is suspected of being slow. The member limits how often it runs such tests, and refuses
+// further ones with [ErrBusy]. TestOrigin also fails with the origin's error, and in the same cases as [Client.Probe].
 func (c *Client) TestOrigin(
 	ctx context.Context, to Target, req chunk.Request, streams int, isSuspect bool,
 ) (rate float64, err error) {

@@ -14,14 +14,14 @@ type Stats struct {
 	SendfileBytes  atomic.Int64 // part of SentBytes sent with sendfile
 	SendfileCalls  atomic.Int64 // blocks sent with sendfile
 	CopiedBytes    atomic.Int64 // part of SentBytes sent from memory
-	GeneratedBytes atomic.Int64 // sent for Client.FetchGenerated, which the other byte counts omit
+	GeneratedBytes atomic.Int64 // test data sent for Client.FetchGenerated; not part of the other byte counts
 
 	ReceivedBytes  atomic.Int64 // after verification
 	ReceivedBlocks atomic.Int64
 	CorruptBlocks  atomic.Int64 // received with a wrong checksum
 
 	RequestsServed      atomic.Int64
-	SmallRequests       atomic.Int64 // requests and hints for objects that are small, with any result
+	SmallRequests       atomic.Int64 // requests and hints for small objects (see IsSmall), including failed ones
 	CorruptionReports   atomic.Int64 // received from peers
 	ConnectionsRejected atomic.Int64 // failed or timed out before authenticating
 
@@ -36,7 +36,7 @@ const maxSmallBlocks = 4
 // better than their bytes do.
 func IsSmall(g chunk.Geometry, o chunk.Object) bool { return g.Blocks(o.Size) <= maxSmallBlocks }
 
-// CountSmall counts a request for o in SmallRequests if o is small, unless it is test data.
+// CountSmall increments SmallRequests if o is small (see [IsSmall]) and is not generated test data.
 func (s *Stats) CountSmall(g chunk.Geometry, o chunk.Object) {
 	if IsSmall(g, o) && o.Origin != generatedOrigin {
 		s.SmallRequests.Add(1)

@@ -1,8 +1,8 @@
 // Package controller implements the CSI Controller and GroupController services.
 //
-// A volume is a directory at an origin, its capacity is its cache quota, and its snapshots are
-// dataset snapshots. The controller authorizes every operation with the node driver's policy and
-// has a node perform it. Mounts and reads never call the controller. See docs/design/controller.md.
+// A volume is a directory at an origin, its capacity is its cache quota, and its snapshots are dataset snapshots. The
+// controller checks every operation against the same policy as the node driver, and then asks a node to perform it.
+// Mounts and reads never call the controller. See docs/design/controller.md.
 package controller
 
 import (
@@ -24,7 +24,7 @@ import (
 // ErrNotFound reports that a record or a Secret does not exist.
 var ErrNotFound = errors.New("not found")
 
-// A Store holds the controller's records. Reads must observe all completed writes.
+// A Store holds the controller's records of volumes and snapshots. Reads must observe all completed writes.
 type Store interface {
 	// Get returns a record or [ErrNotFound].
 	Get(ctx context.Context, id string) ([]byte, error)
@@ -50,16 +50,16 @@ type Ref struct {
 	Name      string `json:"name"`
 }
 
-// A Claim holds the settings of a PersistentVolumeClaim that CreateVolume does not receive.
+// A Claim holds the PersistentVolumeClaim settings that are missing from a CreateVolume request.
 type Claim struct {
 	Source map[string]string // volume attributes of the data that the claim selects, if any
 	Secret Ref               // the Secret that the kubelet will pass to the node driver, if any
-	// Restricted is true if the StorageClass has allowedTopologies. Otherwise the requisite topologies only list
-	// the zones that have nodes at the moment.
+	// Restricted is true if the StorageClass has allowedTopologies. If it is false, the requisite topologies in a
+	// request are not a restriction; they only list the zones that currently have nodes.
 	Restricted bool
 }
 
-// A Service implements [driver.Controller]. The named exported fields are required.
+// A Service implements [driver.Controller]. All exported fields except the embedded ones are required.
 type Service struct {
 	csi.UnimplementedControllerServer
 	csi.UnimplementedGroupControllerServer

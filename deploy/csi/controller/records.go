@@ -30,8 +30,8 @@ type source struct {
 	MountFlags []string          `json:"mountFlags,omitempty"`
 	Secret     Ref               `json:"secret,omitzero"`
 
-	// URI and Endpoint are the location at creation. They keep a changed Secret from redirecting
-	// an operation, such as a deletion.
+	// URI and Endpoint record where the volume was when it was created, so that a changed Secret cannot redirect an
+	// operation such as a deletion.
 	URI      string `json:"uri,omitempty"`
 	Endpoint string `json:"endpoint,omitempty"`
 }
@@ -43,7 +43,7 @@ type volumeRecord struct {
 	Request       string `json:"request"` // digest of the arguments of CreateVolume
 	CapacityBytes int64  `json:"capacityBytes"`
 	DeleteObjects bool   `json:"deleteObjects,omitempty"`
-	// Topologies holds the label sets of which a node must match one. Empty allows all nodes with the driver.
+	// Topologies holds label sets. A node must match one of them. If it is empty, every node with the driver qualifies.
 	Topologies []map[string]string `json:"topologies,omitempty"`
 
 	Tuning  config.Tuning `json:"tuning,omitzero"`   // changes since creation

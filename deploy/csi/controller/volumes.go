@@ -14,8 +14,8 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 )
 
-// DeleteVolume implements [csi.ControllerServer]. It deletes objects only in a directory that
-// CreateVolume made for a class with deleteObjects.
+// DeleteVolume implements [csi.ControllerServer]. It deletes the volume's objects only if CreateVolume created the
+// directory and the StorageClass set deleteObjects.
 func (s *Service) DeleteVolume(ctx context.Context, req *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
 	unlock, err := s.lock(req.GetVolumeId())
 	if err != nil {

@@ -24,9 +24,9 @@ func (k planKey) compare(other planKey) int {
 	return cmp.Or(cmp.Compare(k.label, other.label), cmp.Compare(k.uid, other.uid))
 }
 
-// Submit replaces the plan of user uid with the given label, or extends it if add is set. Names are
-// relative to dir, which is empty or ends in a slash. Submit returns EINVAL for a name outside dir,
-// because the caller may see only that part of the mount, and ENOSPC if the plan is too long.
+// Submit replaces the plan that user uid has under label, or extends it if add is set. Names are relative to dir, which
+// is empty or ends in a slash. Submit returns ENOSPC if the plan is too long. It returns EINVAL for a name outside dir,
+// because the caller may have access to only that part of the mount.
 func (x *Prefetcher) Submit(uid uint32, label string, add bool, dir string, names []string) error {
 	// Strings are copied so that a short one does not retain its whole request buffer.
 	key := planKey{uid, strings.Clone(label)}

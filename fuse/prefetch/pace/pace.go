@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// MinBytes is the distance of a reader that has consumed nothing. It covers the largest read.
+	// MinBytes is how far to fetch ahead of a reader that has consumed nothing yet. It covers the largest read.
 	MinBytes = 1 << 20
 	// LoaderBurst is the burstBytes argument of [Meter.Distance] for a data loader. A loader reads in bursts whenever
 	// its queue has room, although its average rate may be far below that of one response.
@@ -24,8 +24,8 @@ const (
 	maxSpeedup = 32
 )
 
-// A Meter measures the speed of a reader. Its sums fade exponentially with the horizon as their time constant,
-// so at a constant speed they are the amounts of one horizon. The zero value has seen no reads.
+// A Meter measures the speed of a reader. Its totals decay exponentially, with the horizon as the time constant. At a
+// constant speed, they therefore equal the amounts for one horizon. The zero value has seen no reads.
 type Meter struct {
 	updated time.Time
 	waitEnd time.Time
@@ -51,14 +51,14 @@ func (m *Meter) advance(now time.Time, horizon time.Duration) {
 	m.updated = now
 }
 
-// Consume records that the reader has advanced by n bytes. The horizon must be positive.
+// Consume records that the reader has advanced by n bytes. c.Horizon must be positive.
 func (m *Meter) Consume(now time.Time, n int64, c chunk.Conditions) {
 	m.advance(now, c.Horizon)
 	m.bytes += float64(n)
 }
 
-// Wait records that a read was blocked from start until now. Concurrent waits count once. A wait on a full
-// link does not count, because fetching further ahead would only lengthen it.
+// Wait records that a read was blocked from start until now. Overlapping waits are counted once. A wait on a saturated
+// link is not counted, because fetching further ahead would only lengthen the wait.
 func (m *Meter) Wait(start, now time.Time, c chunk.Conditions) {
 	m.advance(now, c.Horizon)
 	if c.Full || !now.After(m.waitEnd) {
@@ -68,13 +68,14 @@ func (m *Meter) Wait(start, now time.Time, c chunk.Conditions) {
 	m.waitEnd = now
 }
 
-// Starved reports whether the reader has recently spent most of its time in waits that count.
+// Starved reports whether the reader has recently spent more than half of its time waiting for data. Waits on a
+// saturated link are not counted.
 func (m *Meter) Starved() bool { return m.waiting > m.elapsed/2 }
 
-// Distance returns how many bytes to request ahead of the reader. The base is what it consumed in the last horizon. A
-// reader that is faster than a single response gets more, so that it does not catch up with that response. A starved
-// reader gets what it would have consumed without waiting. These two increases ignore the first burstBytes that were
-// consumed; see [LoaderBurst].
+// Distance returns how many bytes to request ahead of the reader. This is normally [MinBytes] plus the bytes consumed
+// in the last horizon. A reader that consumes data faster than a single response delivers it gets more, so that it does
+// not run out. A starved reader gets what it would have consumed without waiting. These two increases ignore the first
+// burstBytes that were consumed; see [LoaderBurst].
 func (m *Meter) Distance(c chunk.Conditions, burstBytes int64) int64 {
 	sustained := m.bytes - float64(burstBytes)
 	duringTransfer := int64(sustained * float64(c.TransferTime) / float64(c.Horizon))
@@ -86,6 +87,6 @@ func (m *Meter) Distance(c chunk.Conditions, burstBytes int64) int64 {
 	return MinBytes + distance
 }
 
-// Limit returns the largest useful distance in bytes, which is twice what the node may have in flight. It is enough to
+// Limit returns the largest useful lookahead in bytes, which is twice what the node may have in flight. It is enough to
 // keep the reader busy while one response takes several times as long as usual.
 func Limit(c chunk.Conditions) int64 { return 2 * c.Requests * c.RequestBytes }

@@ -16,16 +16,16 @@ type List string
 const (
 	// None matches nothing. It exists because a volume attribute cannot be empty.
 	None List = "none"
-	// Events matches the files of TensorBoard, which reopens its file for each record. The name contains the host
-	// and the start time, so no second writer ever continues such a file.
+	// Events matches TensorBoard's event files, which TensorBoard reopens for each record. The name of such a file
+	// contains the host and the start time, so no other writer ever appends to it.
 	Events List = "*tfevents*"
 	// Checkpoints matches the common formats that cannot be read unless they are complete.
 	Checkpoints List = "*.pt *.pth *.pth.tar *.ckpt *.safetensors *.distcp .metadata *model*.bin optimizer*.bin " +
 		"*.weights.h5 *.keras *.nemo *.npz *.parquet"
 )
 
-// UnmarshalText parses patterns that are separated by spaces, commas or colons. Only colons can be used in fstab.
-// An error leaves the value unchanged, and its text continues a sentence that starts with the input.
+// UnmarshalText parses patterns that are separated by spaces, commas or colons. Only colons can be used in fstab. On
+// error, l is unchanged. The error text is meant to follow the input in a message, as in "INPUT has a slash in ...".
 func (l *List) UnmarshalText(text []byte) error {
 	isSeparator := func(r rune) bool { return r == ',' || r == ':' || unicode.IsSpace(r) }
 	patterns := strings.FieldsFunc(string(text), isSeparator)
@@ -55,7 +55,7 @@ func (l List) Match(key string) bool {
 	})
 }
 
-// Without returns the patterns of l other than the given one.
+// Without returns a copy of l with the given pattern removed.
 func (l List) Without(pattern string) List {
 	others := slices.DeleteFunc(strings.Fields(string(l)), func(p string) bool { return p == pattern })
 	return List(strings.Join(others, " "))

@@ -16,8 +16,8 @@ const linkedMode = 0o700
 
 var errFrozen = errors.New("the staging file has been given away already")
 
-// A Content reads a staging file, and knows its checksums. It is safe for concurrent use, and its
-// reads fail once the file is closed or has been replaced with a copy.
+// A Content reads a staging file and provides its checksums. It is safe for concurrent use. Its reads fail once the
+// file has been closed or replaced with a copy.
 type Content struct {
 	*io.SectionReader
 	file   *os.File
@@ -33,8 +33,8 @@ var _ chunk.LocalFile = Content{}
 // data after a failed writeback, and only a sync reports that failure. The error is that of the sync.
 func (f *File) Content() (Content, error) { return f.content(f.size), f.sync() }
 
-// Draft returns the content while it may still change or grow. Whatever is read from it is valid only
-// if the range has not changed and [File.Content] or [File.Keep] then succeeds.
+// Draft returns the content of a file that may still change or grow. Data read from a draft is valid only if its byte
+// range does not change afterwards, and a later call of [File.Content] or [File.Keep] succeeds.
 func (f *File) Draft() Content { return f.content(math.MaxInt64) }
 
 func (f *File) content(size int64) Content {
@@ -47,8 +47,8 @@ func (c Content) Checksum(off, n int64) (uint32, error) { return c.sums.sum(c, o
 // Dir implements [chunk.LocalFile].
 func (c Content) Dir() string { return c.dir }
 
-// Link implements [chunk.LocalFile]. The next change to the [File] is made to a copy, so Link
-// fails unless the tenant's share has room for that.
+// Link implements [chunk.LocalFile] by creating a hard link. The next change to the [File] must then be made to a copy,
+// so Link fails unless the tenant's share of the disk has room for that copy.
 func (c Content) Link(name string) error {
 	if err := c.space.files.ChargeShare(c.Size(), 0); err != nil {
 		return err
@@ -71,16 +71,18 @@ type Kept struct {
 	dir  string
 }
 
-// Checksum returns the CRC-32C of the n bytes at off. It reads those that were not written in order
-// from content, which must be equal to the file. Its only errors are those of content.
+// Checksum returns the CRC-32C of the n bytes at off. It uses the checksums that were recorded during sequential
+// writes, and reads any other bytes from content. content must hold the same data as the file. All errors come from
+// content.
 func (k *Kept) Checksum(content io.ReaderAt, off, n int64) (uint32, error) {
 	return k.sums.sum(content, off, off+n)
 }
 
-// Dir is like [Content.Dir].
+// Dir returns the staging directory of the disk that holds the file.
 func (k *Kept) Dir() string { return k.dir }
 
-// Link is like [Content.Link]. It removes the trailer, also if it fails.
+// Link creates a hard link to the file, so that a cache can take it over. It first removes the trailer that [File.Keep]
+// appended. The trailer stays removed even if the link fails.
 func (k *Kept) Link(name string) error {
 	if err := errors.Join(os.Chmod(k.Path, linkedMode), os.Truncate(k.Path, k.size)); err != nil {
 		return err

@@ -18,7 +18,7 @@ type Disk struct {
 	Budget *budget.Budget
 }
 
-// Disks returns all disks of the area. The first is that of [Area.Dir].
+// Disks returns all disks of the area, starting with the one for [Area.Dir].
 func (a *Area) Disks() []Disk { return append([]Disk{{a.Dir, a.Budget}}, a.MoreDisks...) }
 
 // diskOf returns the disk whose directory is the nearest above a file, or else the first.
@@ -33,8 +33,8 @@ func (a *Area) diskOf(name string) Disk {
 	return disks[0]
 }
 
-// CheckDir returns an error if the file system of dir would lose synced files at a reboot, or cannot
-// create staging files. It ignores errors that may pass.
+// CheckDir returns an error if the file system of dir would lose synced files at a reboot, or cannot create staging
+// files. It ignores errors that may be temporary.
 func CheckDir(dir string) error {
 	var st unix.Statfs_t
 	err := unix.Statfs(dir, &st)
@@ -60,9 +60,9 @@ func (a *Area) usableDisks() []Disk {
 	return usable
 }
 
-// pickDisk returns the disk on which a new file can expect the most space, if the open files share
-// what is free. Concurrent saves thus spread over the disks. The open files may also be small logs, so
-// it passes over a disk with less than half the free space of another. It counts the file as open.
+// pickDisk chooses the disk for a new file, and counts the file as open there. It picks the disk with the most free
+// space per open file, so that concurrent saves spread over the disks. Because the open files may be small logs, it
+// skips any disk that has less than half the free space of another.
 func (a *Area) pickDisk(disks []Disk) Disk {
 	free := make([]int64, len(disks))
 	for i, d := range disks {

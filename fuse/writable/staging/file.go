@@ -27,16 +27,16 @@ type Observer interface {
 	Changing(off, end int64)
 	// Wrote is called after the bytes [off, end) were written to a file that now has the given size.
 	Wrote(off, end, size int64)
-	// Close is called before the file is closed. detached is set if the file is being handed over to the next process,
-	// which is waiting for it.
+	// Close is called before the file is closed. detached is true if the file is being handed over to the next process.
+	// That process is waiting, so Close should then return quickly.
 	Close(detached bool)
 }
 
 // A File is a staging file. Only ReadAt may be called concurrently with other methods.
 type File struct {
 	Observer Observer // may be nil
-	// LazyChecksums is for a file whose checksums are rarely needed. They are then computed by reading
-	// the file, and not by each write.
+	// LazyChecksums turns off the computation of checksums during writes. They are computed on demand instead, by
+	// reading the file. Set it for a file whose checksums are rarely needed.
 	LazyChecksums bool
 	// IsLog says that a longer version will probably follow, so other nodes should not cache this one.
 	IsLog bool
@@ -169,8 +169,8 @@ func (f *File) ReadAt(p []byte, off int64) (int, error) {
 	return f.file.ReadAt(p, off)
 }
 
-// Write writes p at off. Without space, it waits for running uploads before it returns ENOSPC or
-// EDQUOT. After an error the content is undefined.
+// Write writes p at off. If there is no space, it waits for running uploads to free some, and returns ENOSPC or EDQUOT
+// if they do not. After an error the content is undefined.
 func (f *File) Write(ctx context.Context, p []byte, off int64) error {
 	n := int64(len(p))
 	if err := f.prepare(ctx, max(f.size, off+n), n); err != nil {
@@ -203,9 +203,9 @@ func (f *File) changing(off, end int64) {
 	}
 }
 
-// CopyFrom gives a new file the content of src. Unlike Write, it does not notify the Observer. It
-// fails with EDQUOT or ENOSPC if there is no space, or with an I/O error of either file. The caller
-// must then discard f.
+// CopyFrom copies the content of src into f, which must be new. Unlike Write, it does not notify the Observer. It fails
+// with EDQUOT or ENOSPC if there is no space, or with an I/O error from either file. After an error, the caller must
+// discard f.
 func (f *File) CopyFrom(ctx context.Context, src *File) error {
 	if src.syncErr != nil {
 		return src.syncErr
@@ -241,11 +241,13 @@ func (f *File) sync() error {
 	return f.syncErr
 }
 
-// Keep durably stores the content and a trailer under a new name, which is relative to the directory
-// of the file's disk. In [Area.Dir], the directory of that name must exist. Later changes to f do not
-// affect the result. The caller must add it to the tenant's quota, and pass its path to [Area.Remove]
-// when it is no longer needed. It returns the errors of the file system, and then removes the new name.
-// It first copies content that already has another name, which can fail with ENOSPC or EDQUOT.
+// Keep durably stores the content, followed by trailer, under a new name. Later changes to f do not affect the kept
+// file. name is relative to the directory of the file's disk, and its parent directory must already exist in
+// [Area.Dir]. The caller must charge the kept file to the tenant's quota, and pass its path to [Area.Remove] when it is
+// no longer needed.
+//
+// After a file system error, Keep removes the new name and returns the error. If f was kept or linked before, Keep
+// first copies the content, which can fail with ENOSPC or EDQUOT.
 //
 // The system calls are pwrite, linkat, fsync of the file and fsync of its directory.
 func (f *File) Keep(ctx context.Context, name string, trailer []byte) (*Kept, error) {
@@ -278,7 +280,7 @@ func (f *File) Keep(ctx context.Context, name string, trailer []byte) (*Kept, er
 	return &Kept{Path: path, size: f.size, sums: f.sums, dir: f.disk.Dir}, nil
 }
 
-// Upload calls store and counts the result. It returns the error of store, and counts
+// Upload calls store, records the outcome in [Area.Stats], and returns the error from store. It counts
 // [objstore.ErrChanged] as a conflict.
 func (f *File) Upload(store func() error) error {
 	stats := &f.area.Stats
@@ -302,10 +304,10 @@ func (f *File) Upload(store func() error) error {
 // IsRetry reports whether the latest finished call of Upload has failed.
 func (f *File) IsRetry() bool { return f.retry }
 
-// Close deletes the file, except for the names that Keep and [Content.Link] gave it.
+// Close closes and deletes the file. Hard links made by Keep and [Content.Link] remain.
 func (f *File) Close() { f.close(false) }
 
-// Detach is like Close, but leaves a persistent file for the next process.
+// Detach closes the file. Unlike Close, it leaves a persistent file on disk for the next process to reopen.
 func (f *File) Detach() { f.close(true) }
 
 func (f *File) close(detached bool) {

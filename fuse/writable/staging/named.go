@@ -17,16 +17,16 @@ import (
 // shared flock on each one that it uses.
 const openDirName = "open"
 
-// An ID names a persistent file within its area. The zero ID names none.
+// An ID identifies a persistent file within its area; see [File.Persist]. The zero ID means no file.
 type ID uint64
 
 func (d Disk) path(id ID) string {
 	return filepath.Join(d.Dir, openDirName, fmt.Sprintf("%016x", uint64(id)))
 }
 
-// Persist makes the content, including later changes, outlast this process, though not a reboot.
-// The next process passes the ID to [File.Reopen]. If the file cannot be linked or the area is
-// sealed, it returns an error and the file stays temporary.
+// Persist makes the file, including later changes, survive the end of this process, but not a reboot. The next process
+// passes the returned ID to [File.Reopen]. If the file cannot be linked or the area is sealed, Persist returns an error
+// and the file stays temporary.
 func (f *File) Persist() (ID, error) {
 	id := ID(rand.Uint64() | 1)
 	if err := linkLocked(f.file, f.disk.path(id)); err != nil {
@@ -77,9 +77,9 @@ func (f *File) moveID() error {
 	return nil
 }
 
-// Reopen replaces the content of a new file with the first size bytes of a persistent one, and
-// takes over its ID. It ignores the quota, because the bytes are on the disk already. It fails if
-// that file is missing or too short, and then leaves f unchanged.
+// Reopen makes f, which must be new, take over the persistent file id. The content is the first size bytes of that
+// file. Reopen ignores the quota, because the bytes are already on the disk. If the persistent file is missing or too
+// short, Reopen returns an error and leaves f unchanged.
 func (f *File) Reopen(id ID, size int64) error {
 	disk, file, err := f.area.openByID(id)
 	if err != nil {
@@ -135,10 +135,11 @@ func lockNamed(file *os.File, size int64) (frozen bool, err error) {
 	return false, file.Truncate(size)
 }
 
-// RemoveOrphans deletes the persistent files that no process uses, and returns their number. It keeps the
-// content of labeled files, and also deletes old notes. It must not start before all files that are still
-// needed have been reopened, and ctx must be done before any is detached. It continues past a file that it
-// cannot delete, and joins the errors.
+// RemoveOrphans deletes the persistent files that no process is using, and returns their number. It preserves the
+// content of labeled files; see [File.Label]. It also deletes old notes. If a file cannot be deleted, it continues with
+// the others and joins the errors.
+//
+// Call it only after reopening all files that are still needed, and cancel ctx before detaching any file.
 func (a *Area) RemoveOrphans(ctx context.Context) (removed int, err error) {
 	if a.Dir == "" {
 		return 0, nil

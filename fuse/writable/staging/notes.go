@@ -61,7 +61,8 @@ func (n *Note) Remove() {
 	n.close()
 }
 
-// Leave leaves the note to [Area.ResolveNotes], or deletes it if 256 others are waiting.
+// Leave closes the note and keeps it on disk for [Area.ResolveNotes]. If this process has already left 256 unresolved
+// notes, Leave deletes the note instead.
 func (n *Note) Leave() {
 	if n.area.leftNotes.Add(1) > maxLeftNotes {
 		n.area.leftNotes.Add(-1)
@@ -76,8 +77,8 @@ func (n *Note) close() {
 	n.space.release()
 }
 
-// ResolveNotes calls resolve for each note on a topic that has been left, or whose process has ended.
-// It deletes those for which resolve succeeds, and joins the other errors.
+// ResolveNotes calls resolve for each abandoned note on topic. A note is abandoned once [Note.Leave] was called or its
+// process has ended. ResolveNotes deletes each note for which resolve succeeds, and returns the joined errors.
 func (a *Area) ResolveNotes(ctx context.Context, topic string, resolve func(text string) error) error {
 	resolved, err := removeUnused(ctx, filepath.Join(a.Dir, notesDirName), topic+".", func(file *os.File) error {
 		var text strings.Builder

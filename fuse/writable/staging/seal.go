@@ -10,8 +10,8 @@ import (
 
 var errSealed = errors.New("the node is being drained, and accepts no further files")
 
-// Seal makes all later calls of [File.Persist] fail. It returns an error if a persistent file remains on a disk,
-// whichever process has written it, or if it cannot tell.
+// Seal makes all later calls of [File.Persist] fail. It returns an error if any disk still holds a persistent file,
+// even one from another process, or if a disk cannot be checked.
 func (a *Area) Seal() error {
 	a.sealed.Store(true)
 	return a.Walk(openDirName, func(path string, _ fs.FileInfo) error {
@@ -22,7 +22,7 @@ func (a *Area) Seal() error {
 // Unseal undoes [Area.Seal].
 func (a *Area) Unseal() { a.sealed.Store(false) }
 
-// CheckReadable returns an error if a directory that can have acknowledged files is unreadable.
+// CheckReadable returns an error if it cannot read one of the directories that hold persistent or unsaved files.
 func (a *Area) CheckReadable() error {
 	skip := func(string, fs.FileInfo) error { return nil }
 	return cmp.Or(a.Walk(openDirName, skip), a.Walk(unsavedDirName, skip))

@@ -84,8 +84,8 @@ func (s *space) release() {
 	}
 }
 
-// Adopt charges a tenant for an existing file of the given size until [Area.Remove]. It replaces an
-// earlier charge for that name.
+// Adopt charges tenant for an existing file of the given size, until [Area.Remove] is called for the file. It replaces
+// any earlier charge for the same name.
 func (a *Area) Adopt(name, tenant string, size int64) {
 	s := a.newSpace(a.diskOf(name), tenant)
 	s.files.Force(0, 1)
@@ -93,7 +93,7 @@ func (a *Area) Adopt(name, tenant string, size int64) {
 	a.setName(name, s)
 }
 
-// Remove deletes a file that [File.Keep] or [Area.Adopt] has charged for. The file need not exist.
+// Remove deletes a file and releases the charge that [File.Keep] or [Area.Adopt] made for it. The file need not exist.
 // If it cannot be deleted, Remove returns the error and the charge stays.
 func (a *Area) Remove(name string) error {
 	if err := os.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {

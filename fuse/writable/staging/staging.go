@@ -30,24 +30,25 @@ const (
 
 // Stats holds the counters of an [Area].
 type Stats struct {
-	Bytes     atomic.Int64 // charged to all tenants
+	Bytes     atomic.Int64 // total bytes charged to all tenants
 	Uploading atomic.Int64 // calls of Upload in progress, except retries
 
 	Stored, Conflicts, Failed atomic.Int64 // finished uploads
 	Discarded                 atomic.Int64 // files whose changes were dropped; counted by the caller
-	Replaced                  atomic.Int64 // closes that overwrote a concurrent writer's version; likewise
+	Replaced                  atomic.Int64 // closes that overwrote another writer's version; counted by the caller
 }
 
-// An Area holds staging files, each on one of its disks. All mounts of a node share one. Only Dir is required.
+// An Area holds staging files on one or more disks. All mounts of a node share one Area. Only Dir is required.
 type Area struct {
 	Dir string
 	// Budget is charged for the space and inodes of the files, and makes room for them.
 	Budget *budget.Budget
 	// MoreDisks are used in addition to Dir.
 	MoreDisks []Disk
-	// Usable reports whether new files may go to the directory of a disk. The default is true.
+	// Usable reports whether new files may be created on the disk with the directory dir. If nil, all disks are usable.
 	Usable func(dir string) bool
-	// Quota, if not 0, limits the sum of each tenant's file sizes, in place of its share of Budget.
+	// Quota, if not 0, limits the total size of each tenant's files, in bytes. It replaces the tenant's share of
+	// Budget.
 	Quota int64
 
 	// Draining reports whether background uploads are freeing the space of a tenant.
@@ -83,8 +84,7 @@ func (a *Area) copiesOf(tenant string) *semaphore.Weighted {
 	return copies.(*semaphore.Weighted)
 }
 
-// Charge adds n bytes, which may be negative, to what counts against a tenant's quota, and returns
-// the new total.
+// Charge adds n bytes to the usage that counts against a tenant's quota, and returns the new usage. n may be negative.
 func (a *Area) Charge(tenant string, n int64) int64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()

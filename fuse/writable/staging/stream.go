@@ -23,11 +23,12 @@ type piece struct {
 	written int64 // bytes, including repeated ones
 }
 
-// A Stream sends the pieces of a file while the file is being written. It sends each piece when that
-// is first complete, and once more in Flush if it has changed since. A program that seeks back can
-// thus at most double the traffic, and two calls for one piece never overlap.
+// A Stream sends a file in pieces while the file is being written. It sends each piece as soon as the piece is
+// complete. If the piece changes afterwards, Flush sends it once more. A program that seeks back can thus at most
+// double the traffic. The same piece is never sent twice at the same time.
 //
-// Its owner passes on the calls of an [Observer]. Only Err may be called concurrently.
+// The owner of the Stream must forward the file's [Observer] calls to Changing and Wrote. Only Err may be called
+// concurrently with other methods.
 type Stream struct {
 	pieceBytes int64
 	parallel   int
@@ -43,8 +44,8 @@ type Stream struct {
 	size    int64 // of the file; unbounded before Flush
 }
 
-// A SendFunc sends the n bytes of the piece with the given index, from 0. An error ends the stream,
-// unless the piece has changed during the call.
+// A SendFunc sends the piece with the given zero-based index, which is n bytes long. An error ends the stream, unless
+// the piece has changed during the call.
 type SendFunc func(ctx context.Context, index, n int64) error
 
 // NewStream returns a stream that makes up to parallel calls of send at once. The caller must call
@@ -58,7 +59,7 @@ func NewStream(pieceBytes int64, parallel int, send SendFunc) *Stream {
 	return s
 }
 
-// Changing is like [Observer.Changing].
+// Changing must be called before the bytes [off, end) change. It marks the affected pieces for Flush to send again.
 func (s *Stream) Changing(off, end int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -101,7 +102,8 @@ func (s *Stream) enqueue(index int64) {
 	}
 }
 
-// Wrote is like [Observer.Wrote].
+// Wrote must be called after the bytes [off, end) were written, with the new size of the file. It starts sending the
+// pieces that are now complete.
 func (s *Stream) Wrote(off, end, size int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -146,8 +148,8 @@ func (s *Stream) work() {
 	s.running--
 }
 
-// Flush sends what the receiver lacks of a file of the given size, which must not change any more. It
-// returns the first error of the stream. If ctx is done, that ends the stream.
+// Flush sends all pieces that are unsent or have changed, and waits for them. size is the final size of the file, which
+// must not change any more. Flush returns the stream's first error. If ctx is done during the call, the stream ends.
 func (s *Stream) Flush(ctx context.Context, size int64) error {
 	defer context.AfterFunc(ctx, func() { s.cancel(ctx.Err()) })()
 	for range 2 { // the second round is for outdated pieces

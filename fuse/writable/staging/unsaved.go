@@ -26,9 +26,10 @@ const (
 	maxUnsavedShares = 16
 )
 
-// Label marks a persistent file as holding acknowledged data. [File.Abandon] and [Area.RemoveOrphans] keep such a file
-// under name instead of deleting it; [File.Close] still deletes it. Only the first call has an effect. Names must sort
-// by age. Nothing is synced. The errors are those of the file system.
+// Label marks a persistent file as holding acknowledged data that must not be lost. [File.Abandon] and
+// [Area.RemoveOrphans] keep a labeled file under the given name instead of deleting it; [File.Close] still deletes it.
+// Names must sort from oldest to newest. Only the first call has an effect. Label syncs nothing, and returns only file
+// system errors.
 func (f *File) Label(name string) error {
 	if f.tenant != "" {
 		name = filepath.Join("tenant-"+url.PathEscape(f.tenant), name)
@@ -46,8 +47,8 @@ func labelOf(name string) string {
 	return filepath.Join(name, "../..", labelsDirName, filepath.Base(name))
 }
 
-// Abandon is like Close, but keeps a labeled file and returns its new path. Otherwise the path is empty.
-// After an error, the file is left to [Area.RemoveOrphans].
+// Abandon closes the file. If the file is labeled, Abandon keeps it and returns its new path. Otherwise it deletes the
+// file and returns "". After an error, the file is left to [Area.RemoveOrphans].
 func (f *File) Abandon() (path string, err error) {
 	path, err = f.disk.keepLabeled(f.disk.path(f.id))
 	f.close(err != nil)
@@ -72,7 +73,7 @@ func (d Disk) keepLabeled(name string) (string, error) {
 	return path, os.Remove(label)
 }
 
-// An Unsaved is a labeled file that was kept.
+// An Unsaved describes a labeled file that was kept on the local disk because it could not be stored; see [File.Label].
 type Unsaved struct {
 	fs.FileInfo
 	Path string
@@ -80,10 +81,12 @@ type Unsaved struct {
 	tenantDir string
 }
 
-// TrimUnsaved deletes each tenant's oldest kept files beyond 1,024 files or 4 GiB, except for the newest. If all
-// tenants together have over 16 times as much, it deletes the files that arrived last, so that no tenant displaces
-// another. It returns the remaining files, newest first, and the deleted ones. It skips files that it cannot list,
-// and keeps those that it cannot delete.
+// TrimUnsaved limits the space that [Unsaved] files take. It deletes each tenant's oldest files until at most 1,024
+// files and 4 GiB remain, but it spares the tenant's newest file. If all tenants together still exceed 16 times those
+// limits, it deletes the files that arrived last, so that no tenant displaces another.
+//
+// It returns the remaining files, newest first, and the deleted ones. It skips files that it cannot list, and keeps
+// files that it cannot delete.
 func (a *Area) TrimUnsaved() (kept, deleted []Unsaved) {
 	var all []Unsaved
 	for _, disk := range a.Disks() {

@@ -43,9 +43,9 @@ const (
 
 // A Client calls a [Node] through its control socket. It is safe for concurrent use.
 //
-// A node's error keeps its message and sentinels. A lost connection matches [ErrNoNode] and a silent one
-// [ErrUnresponsive]. The node may then have performed the call.
-// An error from a callback ends the call and is returned unchanged.
+// An error from the node keeps its message and still matches its sentinel errors. The error matches [ErrNoNode] if the
+// connection is lost, and [ErrUnresponsive] if the node stops answering. In both cases, the node may have performed the
+// call. An error from a callback ends the call and is returned unchanged.
 type Client struct {
 	conn *grpc.ClientConn
 	rpc  controlpb.ControlClient

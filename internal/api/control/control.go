@@ -1,9 +1,9 @@
 // Package control implements the local API between the shardwell commands and a node: gRPC over a
 // Unix socket.
 //
-// The [Server] identifies callers with SO_PEERCRED. Root and the node's user can call the whole [Node].
-// Other users reach a separate, smaller service; see [Users]. Errors keep their message and sentinel
-// across the socket, so callers of a [Client] can use errors.Is.
+// The [Server] identifies callers with SO_PEERCRED. Root and the user that runs the node can call every method of
+// [Node]. Other users reach a separate, smaller service; see [Users]. Errors keep their message and sentinel across the
+// socket, so callers of a [Client] can use errors.Is.
 package control
 
 import (
@@ -17,9 +17,8 @@ import (
 	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
-// Node is the API that the socket exposes. Methods are safe for concurrent use and return promptly
-// when ctx is done. Errors are one line and suitable for users. An error from a callback stops the
-// method, which returns it.
+// Node is the API that the socket exposes. Methods are safe for concurrent use and return promptly when ctx is done.
+// Error messages are one line and suitable for users. If a callback fails, the method stops and returns that error.
 type Node interface {
 	Warmer
 	DirWarmer
@@ -29,31 +28,34 @@ type Node interface {
 	// Renew replaces the credentials of the mount on dir with next. It returns [mount.ErrSuperseded] if the mount's
 	// current credentials are neither previous nor next.
 	Renew(ctx context.Context, dir string, previous, next auth.Credentials) error
-	// Umount unmounts dir. It fails if the node serves a mount that is in use, or with [mount.ErrUnsavedLogs].
+	// Umount unmounts dir. It fails if the mount is in use, unless the node no longer serves it. It returns
+	// [mount.ErrUnsavedLogs] if the mount has log files that cannot be uploaded.
 	Umount(ctx context.Context, dir string) error
-	// StoreLogs stores the logs and lazy appends of the mount at dir. After an error, the node keeps trying.
+	// StoreLogs uploads the files of the mount on dir that are otherwise uploaded only periodically: log files and
+	// files that match --lazy-appends. After an error, the node keeps trying.
 	StoreLogs(ctx context.Context, dir string) error
 	// Release lazily unmounts dir; open files remain readable. It succeeds if dir is not mounted.
 	Release(ctx context.Context, dir string) error
 	// Usage returns the size of the dataset mounted on dir.
 	Usage(ctx context.Context, dir string) (*controlpb.UsageReply, error)
-	// Waits describes the closes that wait because a store has failed, and the failed saves, by mount point.
+	// Waits reports the upload problems of each mount point: close calls that are blocked by a failing upload, and
+	// recent files that could not be saved.
 	Waits(ctx context.Context) (*controlpb.WaitsReply, error)
 	// Status describes the node and its view of the cluster.
 	Status(ctx context.Context) (*report.Status, error)
-	// Refresh invalidates the metadata under uri on all nodes. For S3 it covers the endpoints that
-	// this node uses, and endpoint unless that is empty.
+	// Refresh invalidates the cached metadata under uri on all nodes. For S3, it does so for every endpoint that this
+	// node uses, and also for the endpoint argument if that is not empty.
 	Refresh(ctx context.Context, uri, endpoint string) (objects.RefreshResult, error)
 	// List calls yield for each object and prefix directly under a URI.
 	List(ctx context.Context, req objects.ListRequest, yield func(objects.Entry) error) error
 	// Read reads one version of an object. It calls begin with the metadata, then write with the
 	// verified bytes in order. write must not retain its argument.
 	Read(ctx context.Context, req objects.ReadRequest, begin func(objects.Entry) error, write func([]byte) error) error
-	// Drain migrates the node's data to other nodes and stops it, reporting progress periodically.
+	// Drain migrates the node's data to other nodes and then stops the node. It calls report periodically.
 	Drain(ctx context.Context, report func(*controlpb.DrainReply) error) error
-	// SetLeaving takes the node out of the ring or puts it back. A leaving node migrates its data in the
-	// background and keeps serving its mounts. If it stops, members do not wait for its return.
+	// SetLeaving takes the node out of the ring or puts it back. A leaving node migrates its data in the background and
+	// keeps serving its mounts. If a leaving node stops, the other members do not wait for it to return.
 	SetLeaving(ctx context.Context, leaving bool) error
-	// Doctor diagnoses the node. Failed checks are findings, not errors.
+	// Doctor diagnoses the node. A failed check appears as a finding in the result and does not cause an error.
 	Doctor(ctx context.Context, req doctor.Request) (*report.Diagnosis, error)
 }

@@ -24,8 +24,8 @@ var (
 	ErrUnreachable = rpcerr.NewClass("CANNOT_CONNECT", codes.Unavailable, "cannot reach the origin")
 )
 
-// Classify returns err as a client sees it: a [config.Error] also matches [ErrUsage], and a network
-// error also matches [ErrUnreachable]. The message does not change. It returns nil for nil.
+// Classify returns err as a client would see it, with the same message. A [config.Error] becomes an error that matches
+// [ErrUsage], and a network error also matches [ErrUnreachable]. Classify returns nil if err is nil.
 func Classify(err error) error {
 	switch {
 	case errors.As(err, new(*config.Error)):

@@ -16,8 +16,8 @@ import (
 // because anyone who can connect to a socket can fill its listen backlog.
 const usersSuffix = ".users"
 
-// Listen creates the control socket with mode 0600, and its directory if necessary. It replaces a
-// stale socket, and fails if another process holds the adjacent lock file.
+// Listen creates the control socket with mode 0600, and its directory if necessary. It replaces a stale socket. It
+// fails if another process holds the lock file, whose path is socket + ".lock".
 func Listen(socket string) (net.Listener, error) {
 	l, err := listen(socket, false)
 	if err != nil {
@@ -26,9 +26,8 @@ func Listen(socket string) (net.Listener, error) {
 	return l, nil
 }
 
-// ListenShared is like [Listen], and also creates the socket for [Users.Listener] with mode 0666.
-// Closing admin closes both. It fails if another process holds the lock file or either socket cannot be
-// created.
+// ListenShared creates the control socket, as [Listen] does, and a second socket with mode 0666 for [Users.Listener].
+// Closing admin closes both. It fails if another process holds the lock file or either socket cannot be created.
 func ListenShared(socket string) (admin, users net.Listener, err error) {
 	l, err := listen(socket, true)
 	if err != nil {

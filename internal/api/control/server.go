@@ -33,9 +33,9 @@ var allowPings = grpc.KeepaliveEnforcementPolicy(
 
 // A Server exposes a [Node] on the control socket.
 type Server struct {
-	// Settings, if set before Run, describes the node to commands.
+	// Settings returns the node's settings, which commands compare with their own. It is optional; set it before Run.
 	Settings func() auth.Settings
-	// Users, if set before Run, admits other users than root and the node's.
+	// Users enables the API for unprivileged users. It is optional; set it before Run.
 	Users *Users
 
 	node        Node
@@ -53,9 +53,9 @@ func NewServer(node Node, version string, log *slog.Logger) *Server {
 	return &Server{node: node, version: version, log: log, gracePeriod: stopTimeout}
 }
 
-// RefuseIfIdle makes the server refuse all further connections, provided that none is open and busy returns false. It
-// reports whether the server now refuses connections. A temporary node that calls it before stopping therefore never
-// stops under a client that has received a response.
+// RefuseIfIdle makes the server refuse all new connections if it has no open connection and busy returns false. It
+// reports whether the server now refuses connections. A temporary node calls it before stopping, so that it never stops
+// while a client that has received a response is still connected.
 func (s *Server) RefuseIfIdle(busy func() bool) bool {
 	s.open.mu.Lock()
 	defer s.open.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 
 var errNoSettings = errors.New("the node does not report its settings: add --node-settings")
 
-// Settings returns the result of the node's [Server.Settings].
+// Settings returns the node's options and origin identity, as reported by [Server.Settings].
 func (c *Client) Settings(ctx context.Context) (auth.Settings, error) {
 	reply, err := c.rpc.Settings(ctx, &controlpb.SettingsRequest{})
 	s := auth.Settings{

@@ -16,16 +16,16 @@ import (
 	"github.com/shardwell/shardwell/internal/observe/report"
 )
 
-// Users configures the service for other users than root and the node's. Each is a tenant; see
-// docs/design/security.md. All fields but Budget are required.
+// Users configures the API for unprivileged users, meaning everyone except root and the user that runs the node. Each
+// such user is a tenant; see docs/design/security.md. All fields except Budget are required.
 type Users struct {
 	Node UserNode
 	// Listener comes from [ListenShared].
 	Listener net.Listener
 	// Allows reports whether a user may use the node at all.
 	Allows func(uid uint32) bool
-	// Admit applies the administrator's policy to a request whose Caller is set. It returns the request
-	// that the node performs, which names the user as its tenant.
+	// Admit checks a mount request against the administrator's policy. The request's Caller is already set. Admit
+	// returns the request for the node to perform, with the user as its tenant.
 	Admit func(mount.Request) (mount.Request, error)
 	// Budget is charged for each user's connections and calls.
 	Budget *budget.Budget
@@ -37,11 +37,11 @@ type UserNode interface {
 	DirWarmer
 	// Mount is [Node.Mount].
 	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
-	// UmountFor is like [Node.Umount], but returns [auth.ErrRefused] unless the mount belongs to user.
+	// UmountFor unmounts dir like [Node.Umount], but returns [auth.ErrRefused] unless the mount belongs to user.
 	UmountFor(ctx context.Context, user *fuse.User, dir string) error
-	// RenewFor is like [Node.Renew] for a mount of the user uid.
+	// RenewFor replaces a mount's credentials like [Node.Renew], but only if the mount belongs to the user uid.
 	RenewFor(ctx context.Context, uid uint32, dir string, previous, next auth.Credentials) error
-	// StatusFor is like [Node.Status] without the data of other tenants.
+	// StatusFor returns the node's status like [Node.Status], but omits the data of tenants other than the user uid.
 	StatusFor(ctx context.Context, uid uint32) (*report.Status, error)
 }
 

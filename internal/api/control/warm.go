@@ -21,8 +21,8 @@ const listPartBytes = 512 << 10
 
 // A Warmer is the part of a [Node] that supports the administrator's warm-ups.
 type Warmer interface {
-	// Warm calls [warm.Service.Apply]. options holds those that the caller has set, by YAML name. The node
-	// refuses origin options that differ from its own.
+	// Warm performs a warm-up action on t; see [warm.Service.Apply]. options holds the options that the caller has set,
+	// keyed by YAML name. The node refuses origin options that differ from its own.
 	Warm(
 		ctx context.Context, action warm.Action, t *warm.Target, options map[string]string,
 		report func(*warm.Status) error,
@@ -31,9 +31,8 @@ type Warmer interface {
 
 // A DirWarmer is the part of a [Node] that can warm the directories of its mounts.
 type DirWarmer interface {
-	// WarmDir caches the objects under dir with the credentials of the mount that contains it, and
-	// reports its progress. It returns nil once all of them are verified. If user is not nil, that user
-	// must be able to read the mount.
+	// WarmDir caches the objects under dir, using the credentials of the mount that contains dir. It reports progress,
+	// and returns nil once all objects are verified. If user is not nil, that user must be able to read the mount.
 	WarmDir(ctx context.Context, user *fuse.User, dir string, report func(*warm.Status) error) error
 }
 

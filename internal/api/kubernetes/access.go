@@ -9,8 +9,8 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 )
 
-// An Access describes a directory and how a tenant reads it. The client must have checked it
-// against the administrator's policy.
+// An Access names a directory at an origin, with the options and credentials that a tenant uses for it. The client must
+// check an Access against the administrator's policy before sending it.
 type Access struct {
 	URI         string
 	Options     map[string]string // must pass auth.ParseRemote
@@ -19,12 +19,12 @@ type Access struct {
 	CA          string // PEM certificates; replaces the option caFile
 }
 
-// Endpoint returns the endpoint that a names, whichever its object store is, or "" for the node's.
+// Endpoint returns the S3, GCS or Azure endpoint in a's options, or "" if a uses the node's endpoint.
 func (a Access) Endpoint() string {
 	return cmp.Or(a.Options["endpoint"], a.Options["gcsEndpoint"], a.Options["azureEndpoint"])
 }
 
-// A Directory is an authenticated [Access].
+// A Directory is an origin directory that [Access.Open] has located and authenticated.
 type Directory struct {
 	Principal *auth.Principal
 	Options   config.Config

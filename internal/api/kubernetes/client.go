@@ -29,20 +29,20 @@ const (
 	maxResponseBytes = 16 << 20         // the peer port's message limit
 )
 
-// A Client keeps a connection to one node and switches to another if it fails. It is safe for
-// concurrent use.
+// A Client calls the nodes on behalf of a controller. It stays connected to one node and switches to another if the
+// connection fails. It is safe for concurrent use.
 //
-// A node's error keeps its message and sentinels, as on the control socket. An option that nodes do
-// not accept from the network is a [config.Error]. Any other failure matches [control.ErrNoNode],
-// and the node may have performed the call.
+// An error from a node keeps its message and still matches its sentinel errors. An option that nodes do not accept over
+// the network yields a [config.Error]. Any other failure matches [control.ErrNoNode], in which case the node may or may
+// not have performed the call.
 type Client struct {
 	conn     *grpc.ClientConn
 	datasets kubernetespb.DatasetsClient
 	volumes  kubernetespb.VolumesClient
 }
 
-// NewClient returns a client for the peer ports at address, a HOST:PORT whose host may resolve to
-// many nodes. It connects on first use. The caller must close it. It fails if address is malformed.
+// NewClient returns a client for the nodes at address, or an error if address is not HOST:PORT. PORT is the peer port,
+// and HOST may resolve to many nodes. The client connects on first use and must be closed.
 func NewClient(address string, credentials *mtls.Credentials) (*Client, error) {
 	if _, _, err := net.SplitHostPort(address); err != nil {
 		return nil, err

@@ -6,7 +6,7 @@
 //
 // The Dataset controller keeps directories cached with [Client.Sync]; see docs/design/controller.md.
 //
-// The CSI controller has no connection to any origin. It sends each volume operation to one node,
-// whose [VolumeService] performs it with the tenant's access. [Tunings] replicates the settings of
-// modified volumes, so that mounts do not depend on the controller. See docs/design/controller.md.
+// The CSI controller never connects to an origin. It sends each volume operation to one node, where a [VolumeService]
+// performs it with the tenant's credentials. [Tunings] replicates the settings of modified volumes, so that mounts do
+// not depend on the controller. See docs/design/controller.md.
 package kubernetes

@@ -14,11 +14,12 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// A Manifest locates the snapshot of a volume. The volume's credentials also write the manifest.
+// A Manifest names a volume and the object that stores its snapshot manifest. The volume's credentials are also used to
+// write that object.
 type Manifest struct {
 	Volume      Access
 	Bucket, Key string
-	// AllowUnversioned permits a snapshot that loses an object when it is overwritten or deleted.
+	// AllowUnversioned permits objects without version IDs. A snapshot loses those that are overwritten or deleted.
 	AllowUnversioned bool
 }
 

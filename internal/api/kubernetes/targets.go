@@ -20,8 +20,8 @@ import (
 // targetTimeout exceeds the timeout with which a node forwards the call.
 const targetTimeout = 15 * time.Second
 
-// Sync calls [warm.Service.Sync] for t. The node sets the target's Access and Tenant from a.
-// See [Client] for the errors.
+// Sync asks the nodes to keep t cached and returns its status; see [warm.Service.Sync]. The node fills in t's Access
+// and Tenant fields from a. See [Client] for the errors.
 func (c *Client) Sync(ctx context.Context, t *warm.Target, a Access) (*warm.Status, error) {
 	access, err := encodeAccess(a)
 	if err != nil {
@@ -32,19 +32,19 @@ func (c *Client) Sync(ctx context.Context, t *warm.Target, a Access) (*warm.Stat
 	return resp, callError(err)
 }
 
-// Release calls [warm.Service.Release].
+// Release stops the work on the named target and frees its reserved cache space; see [warm.Service.Release].
 func (c *Client) Release(ctx context.Context, name string) error {
 	_, err := c.datasets.Release(ctx, &kubernetespb.ReleaseRequest{Name: name}, rpc.Timeout(targetTimeout))
 	return callError(err)
 }
 
-// Targets calls [warm.Service.Targets].
+// Targets returns the names of the targets that have reserved cache space; see [warm.Service.Targets].
 func (c *Client) Targets(ctx context.Context) ([]string, error) {
 	resp, err := c.datasets.Targets(ctx, &kubernetespb.Empty{}, rpc.Timeout(targetTimeout))
 	return resp.GetNames(), callError(err)
 }
 
-// ServeTargets registers the node's side of Sync, Release and Targets.
+// ServeTargets registers the handlers for [Client.Sync], [Client.Release] and [Client.Targets] on e.
 func ServeTargets(e *rpc.Endpoint, s *warm.Service) {
 	kubernetespb.RegisterDatasetsServer(e, datasetServer{warm: s})
 }
@@ -74,8 +74,8 @@ func (s datasetServer) Targets(context.Context, *kubernetespb.Empty) (*kubernete
 	return &kubernetespb.TargetsResponse{Names: s.warm.Targets()}, nil
 }
 
-// Marshal returns a as the argument of [SourceOpener.Open]. An option that nodes do not accept over the
-// network yields a [config.Error].
+// Marshal encodes a in the form that [SourceOpener.Open] accepts. It returns a [config.Error] if a has an option that
+// nodes do not accept over the network.
 func (a Access) Marshal() ([]byte, error) {
 	m, err := encodeAccess(a)
 	if err != nil {
@@ -84,7 +84,7 @@ func (a Access) Marshal() ([]byte, error) {
 	return proto.Marshal(m)
 }
 
-// A SourceOpener authenticates the targets of [Client.Sync] on a node.
+// A SourceOpener runs on a node and opens the origin directory of a warm-up target, using the target's credentials.
 type SourceOpener struct {
 	Node       config.Config
 	Authorizer *auth.Authorizer

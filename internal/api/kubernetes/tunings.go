@@ -20,8 +20,8 @@ const (
 	flushTimeout = 2 * time.Second
 )
 
-// An Update replaces the settings of a volume, unless they have the same or a higher Version. A
-// zero Tuning removes them.
+// An Update replaces the settings of a volume. It is ignored unless its Version is higher than the stored version. A
+// zero Tuning removes the settings.
 type Update struct {
 	Volume  string
 	Version int64
@@ -30,8 +30,8 @@ type Update struct {
 
 type tuningEntry = replicated.Entry[string, config.Tuning]
 
-// Tunings is a node's durable copy of the settings of all modified volumes. It is safe for
-// concurrent use.
+// Tunings holds the settings of all volumes that were modified after their creation. Every node keeps a copy on disk.
+// It is safe for concurrent use.
 type Tunings struct {
 	entries *replicated.Map[string, config.Tuning]
 	changed chan struct{}
@@ -39,7 +39,7 @@ type Tunings struct {
 	updateMu sync.Mutex // makes a version check and its update atomic
 }
 
-// NewTunings returns the settings that the previous process saved. The caller must start Run.
+// NewTunings returns a Tunings with the settings that the previous process saved. The caller must call Run.
 func NewTunings(overlay *replicated.Overlay, state replicated.StateStore, log *slog.Logger) *Tunings {
 	t := &Tunings{changed: make(chan struct{}, 1)}
 	t.entries = replicated.NewMap(overlay, replicated.Config[string, config.Tuning]{

@@ -33,11 +33,11 @@ type VolumeService struct {
 	Auth    *auth.Authorizer
 	Origins *origin.Pool
 	Disks   *disk.Set      // for temporary files
-	Budget  *budget.Budget // charged for them
+	Budget  *budget.Budget // charged for the temporary files
 	Tunings *Tunings
 }
 
-// Register serves the volume operations of [Client] on e.
+// Register registers the handlers for the volume operations of [Client] on e.
 func (s *VolumeService) Register(e *rpc.Endpoint) {
 	kubernetespb.RegisterVolumesServer(e, volumeServer{service: s})
 }

@@ -47,8 +47,8 @@ func (c *Client) Purge(ctx context.Context, a Access) error {
 	return callError(err)
 }
 
-// Snapshot records several volumes together and returns a LOCATION@ID for each. It replaces
-// existing manifests. It fails with objstore.ErrChanged if any volume changes meanwhile.
+// Snapshot takes snapshots of several volumes at the same instant and returns a LOCATION@ID reference for each. It
+// replaces existing manifests. It fails with objstore.ErrChanged if any volume changes during the call.
 func (c *Client) Snapshot(ctx context.Context, manifests []Manifest) ([]string, error) {
 	req := &kubernetespb.SnapshotRequest{}
 	for _, m := range manifests {
@@ -73,9 +73,8 @@ func (c *Client) DeleteSnapshot(ctx context.Context, m Manifest) error {
 	return callError(err)
 }
 
-// Restore copies the objects of a snapshot, except those that the destination already has. The
-// source has the option snapshot, the destination is writable, and both have the same endpoint and
-// credentials.
+// Restore copies the objects of a snapshot to destination, skipping keys that already exist there. source must have the
+// "snapshot" option, and destination must be writable. Both must have the same endpoint and credentials.
 func (c *Client) Restore(ctx context.Context, source, destination Access) error {
 	from, err := encodeAccess(source)
 	if err != nil {
@@ -89,7 +88,7 @@ func (c *Client) Restore(ctx context.Context, source, destination Access) error 
 	return callError(err)
 }
 
-// Tune calls [Tunings.Update].
+// Tune changes the settings of volumes by calling [Tunings.Update] on a node.
 func (c *Client) Tune(ctx context.Context, updates []Update) error {
 	req := &kubernetespb.TuneRequest{Updates: protoconv.Slice(updates, encodeUpdate)}
 	_, err := c.volumes.Tune(ctx, req, rpc.Timeout(shortTimeout))

@@ -82,7 +82,7 @@ func decodeOptions(m *kubernetespb.Options) map[string]string {
 	return options
 }
 
-// encodeManifest fails like encodeAccess.
+// encodeManifest returns a [config.Error] if the message cannot carry one of the volume's options.
 func encodeManifest(v Manifest) (*kubernetespb.Manifest, error) {
 	access, err := encodeAccess(v.Volume)
 	if err != nil {

@@ -24,8 +24,8 @@ const (
 	maxRetryDelay = time.Minute
 )
 
-// Use is like [Service.Has], but for a caller that will open obj if the result is true. This node must have
-// the credentials of identity.
+// Use reports whether identity has a grant for obj, and counts one use of the grant. Call it instead of [Service.Has]
+// if a true result will allow obj to be opened. This node must have the credentials of identity.
 //
 // One use in 1,000, chosen at random, is checked with the origin. The check runs in the background, independently of
 // ctx and of the caller's mount. If it fails, all members drop the identity's grants for the bucket. While it runs,

@@ -3,9 +3,9 @@
 // A tenant must be authorized for each object that it opens. For a small file, that HEAD request takes as long
 // and costs as much as downloading the file, so a cache that repeated it in every epoch would save nothing.
 //
-// A grant names an identity and one version of an object. Only the origin's own response to a GET or HEAD of
-// that identity creates one; see [Service.Observe]. The grant is kept in memory on the member that owns the
-// object. A grant that is lost or cannot be reached costs another HEAD request.
+// A grant names an identity and one version of an object. A grant is created only when the origin accepts a GET or HEAD
+// request from that identity; see [Service.Observe]. The grant is kept in memory on the member that owns the object. A
+// grant that is lost or cannot be reached costs another HEAD request.
 //
 // Grants do not expire. Instead, [Service.Use] checks a random sample of their uses with the origin. The caller must
 // separately confirm that the identity's credentials still work, as the spot check of package namespace does. See
@@ -50,11 +50,12 @@ const (
 // Config configures a [Service]. Only Memory may be nil.
 type Config struct {
 	Endpoint *rpc.Endpoint
-	// Owners returns the member that serves an object to this node, followed by its owner in each other zone.
+	// Owners returns the ID of the member that serves an object to this node, followed by the IDs of the object's
+	// owners in the other zones.
 	Owners func(chunk.Object) []string
 	// Members returns the IDs of all members.
 	Members func() []string
-	// Origins sends the requests of random checks.
+	// Origins sends the origin requests for the random checks in [Service.Use].
 	Origins objstore.Origins
 	// Memory is charged about 32 bytes for each grant. It should come from [budget.Group.Cache].
 	Memory *budget.Account
@@ -79,8 +80,8 @@ func New(cfg Config) *Service {
 	return s
 }
 
-// Run sends grants to their owners, repeats missed calls and releases memory on demand, until ctx is done. It then
-// ends the random checks.
+// Run does the background work until ctx is done. It sends each new grant to the members that own the object, retries
+// failed revocations, and drops grants when memory is short. Before it returns, it cancels the random checks.
 func (s *Service) Run(ctx context.Context) {
 	var queues sync.WaitGroup
 	defer queues.Wait()
@@ -98,8 +99,8 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// Has reports whether the origin has let identity read obj since the last revocation. It returns false if the
-// owner does not answer within 250 ms.
+// Has reports whether identity has a grant for obj, which means that the origin has allowed the read and no revocation
+// has followed. It returns false if the object's owner does not answer within 250 ms.
 func (s *Service) Has(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool {
 	_, found := s.findGranted(ctx, identity, obj)
 	return found
@@ -194,7 +195,7 @@ func (s *Service) revokeOn(ctx context.Context, members []string, denied *grantp
 	return slices.Collect(maps.Keys(failures))
 }
 
-// Forget drops this node's grants of all identities for the buckets with the URI of b, at any endpoint.
+// Forget drops all grants that this node holds for bucket b, and for buckets with the same URI at other endpoints.
 func (s *Service) Forget(b objstore.Bucket) { s.table.revoke(wholeBucket(b)) }
 
 // record stores a grant on the given members without waiting for them. Its origin request began at start.

@@ -53,7 +53,8 @@ type Node struct {
 	used    int64
 }
 
-// New starts a cluster whose first nodes are in the given zones. The caller must close it.
+// New starts a cluster of size nodes. Node i is in zones[i], and any further nodes have no zone. The caller must close
+// it.
 func New(size int, zones ...string) *Cluster {
 	c := &Cluster{Cluster: rpctest.New(size), originError: func(chunk.Object) error { return nil }}
 	c.Layout = dataset.Layout{
@@ -138,13 +139,13 @@ func (n *Node) Available(context.Context, []evict.Dataset) []dataset.Room {
 	return []dataset.Room{dataset.MemoryRoom(n.Capacity.Load(), 1)}
 }
 
-// HasSpace is like [dataset.Store.HasSpace].
+// HasSpace reports whether the given number of additional bytes fits within the node's capacity.
 func (n *Node) HasSpace(_ chunk.Object, bytes int64) bool { return n.Used()+bytes <= n.Capacity.Load() }
 
-// Concurrency is like [dataset.Store.Concurrency] on a slow link.
+// Concurrency always returns 1, as [dataset.Store.Concurrency] would on a slow link.
 func (n *Node) Concurrency(chunk.Object, chunk.Identity) int { return 1 }
 
-// Missing is like [dataset.Store.Missing].
+// Missing returns the subset of chunks that the node does not store.
 func (n *Node) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
@@ -175,7 +176,7 @@ func (n *Node) Fetch(_ context.Context, obj chunk.Object, index uint32, _ chunk.
 	return nil
 }
 
-// Evict is like [dataset.Store.Evict].
+// Evict removes obj, unless InUse is set. In either case, it returns the number of bytes that were stored.
 func (n *Node) Evict(obj chunk.Object) (int64, error) {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
@@ -187,7 +188,7 @@ func (n *Node) Evict(obj chunk.Object) (int64, error) {
 	return size, nil
 }
 
-// Walk is like [dataset.Store.Walk].
+// Walk calls visit for each stored object that is striped or whose ring key satisfies want.
 func (n *Node) Walk(_ context.Context, want func(ring.Key) bool, visit func(chunk.Object) error) (int64, error) {
 	n.cluster.mu.Lock()
 	objects := slices.Collect(maps.Keys(n.chunks))

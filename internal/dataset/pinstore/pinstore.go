@@ -49,11 +49,11 @@ type Config struct {
 	Pins     func() []dataset.Pin
 	Logger   *slog.Logger
 
-	// Dir holds this member's manifests. It is created on demand, and is empty without a disk.
+	// Dir is the directory for this member's manifests, or "" if the member has no disk. It is created on demand.
 	Dir string
 	// Files is charged for the files in Dir.
 	Files *budget.Files
-	// GuardIO runs a file operation with a timeout, and calls late if it completes afterwards.
+	// GuardIO runs the file operation call with a timeout. If call completes after the timeout, GuardIO calls late.
 	GuardIO func(op string, call func() error, late func()) error
 }
 
@@ -78,9 +78,9 @@ func New(cfg Config) *Store {
 	return s
 }
 
-// Save builds a manifest from objects, given in any order, and returns when its reachable holders
-// have it on disk. It fails if none has. In a cluster without disks it returns the zero reference.
-// The caller must attach the reference to a pin within ten minutes.
+// Save builds a manifest from objects, which may be in any order. It returns once all reachable holders have written
+// the manifest to disk, and fails if no holder could. In a cluster without disks it returns the zero reference. The
+// caller must attach the reference to a pin within ten minutes.
 func (s *Store) Save(
 	ctx context.Context, header manifest.Header, objects iter.Seq[objstore.Info],
 ) (dataset.ManifestRef, error) {
@@ -107,8 +107,8 @@ func (s *Store) Save(
 	return r, nil
 }
 
-// Readers returns the manifests of the active pins in a bucket, newest first. It omits those that
-// it cannot open. They were listed with the nodes' identity and must not be shown to others.
+// Readers returns the manifests of the active pins in a bucket, newest first. It omits manifests that it cannot open.
+// The manifests were listed with the nodes' identity, so they must not be shown to other identities.
 func (s *Store) Readers(ctx context.Context, b objstore.Bucket) (readers []*manifest.Reader) {
 	seen := map[ref]bool{{}: true}
 	for _, p := range s.cfg.Pins() {

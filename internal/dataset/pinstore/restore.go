@@ -23,14 +23,14 @@ const (
 	evictedName     = "pins-evicted"  // state file; not empty while pinned data has to be fetched again
 )
 
-// A Restorer fetches pinned data again that this member evicted because its disk was full.
+// A Restorer refetches the pinned data that this member evicted because its disk was full.
 type Restorer struct {
 	Manifests *Store
 	Cache     *dataset.Store
 	Pull      *pull.Service
 }
 
-// Run restores the missing data after each eviction of pinned data, once there is room, until ctx is done.
+// Run watches for evictions of pinned data, and refetches that data once there is room. It returns when ctx is done.
 func (r Restorer) Run(ctx context.Context) {
 	disks := r.Cache.Disks
 	mark, _ := disks.ReadState(evictedName, 1) // usually absent

@@ -1,7 +1,8 @@
 // Package populate adds newly written objects to the cluster's cache.
 //
-// The writing node inserts each chunk into its own cache and asks the chunk's holders to pull it
-// from there. That never reads the origin, and a failure costs only a later cache miss.
+// The writing node inserts each chunk into its own cache. It then offers the chunk to its holders, which are the
+// members that should store it, and they pull it from the writing node. The origin is never read, and a failure costs
+// only a later cache miss.
 package populate
 
 import (
@@ -31,7 +32,7 @@ const (
 	maxQueuedChunks = 1 << 16
 )
 
-// A Populator sends written chunks. It is safe for concurrent use.
+// A Populator caches newly written objects and offers their chunks to the holders. It is safe for concurrent use.
 type Populator struct {
 	pull   *pull.Service
 	store  *dataset.Store
@@ -49,8 +50,8 @@ type queuedChunk struct {
 	index uint32
 }
 
-// New returns a populator for the objects that this node writes. An offer asks a chunk's holders to pull it; offers
-// limits how many of them [Populator.Run] sends at once.
+// New returns a populator for the objects that this node writes. An offer asks a chunk's holders to pull the chunk. The
+// argument offers limits how many offers [Populator.Run] sends at once.
 func New(puller *pull.Service, store *dataset.Store, offers int, log *slog.Logger) *Populator {
 	queue := make(chan *queuedChunk, maxQueuedChunks)
 	p := &Populator{pull: puller, store: store, layout: store.Policy.Layout, log: log, offers: offers, queue: queue}
@@ -58,7 +59,7 @@ func New(puller *pull.Service, store *dataset.Store, offers int, log *slog.Logge
 	return p
 }
 
-// InBackground returns a populator that waits for no other node. It leaves the offers to [Populator.Run].
+// InBackground returns a populator that never waits for other nodes. It queues its offers for [Populator.Run] to send.
 func (p *Populator) InBackground() *Populator {
 	background := *p
 	background.send = p.enqueue
@@ -101,12 +102,13 @@ func (p *Populator) Insert(ctx context.Context, obj chunk.Object, content io.Rea
 	p.populate(ctx, obj, content, func(chunk.Span) bool { return true }, nil)
 }
 
-// Populate is like Insert, and also offers the chunks to their holders.
+// Populate caches content, which must be the bytes of obj, on this node, and offers each chunk to its holders.
 func (p *Populator) Populate(ctx context.Context, obj chunk.Object, content io.ReaderAt) {
 	p.populate(ctx, obj, content, func(chunk.Span) bool { return true }, p.send)
 }
 
-// Copy caches a copied or renamed object under its new name to. It uses the chunks of from that this node has cached.
+// Copy populates the cache after the object from has been copied or renamed to the object to. It copies only the chunks
+// that this node has cached.
 func (p *Populator) Copy(ctx context.Context, from, to chunk.Object) {
 	if f, err := p.open(from); err == nil {
 		defer f.Close()

@@ -28,8 +28,8 @@ var sendSchedule = Schedule{Rounds: 3, FirstDelay: time.Second, MaxDelay: time.S
 var errMemberUnavailable = errors.New("the member is unavailable")
 
 // Call sends req to a member once, and passes the member's progress reports to observe. No item gets more than one
-// result, and Call returns nil only if every item got one. If Call fails with [rpc.ErrNoResponse], even as the cause of
-// ctx, urgent Populate requests skip the member for a while.
+// result, and Call returns nil only if every item got one. If the error is [rpc.ErrNoResponse], urgent Populate
+// requests skip the member for a while. This also applies if ctx ended with that cause.
 func (s *Service) Call(ctx context.Context, member string, req Request, observe func(Progress)) (err error) {
 	if !s.usable(member, req) {
 		return errMemberUnavailable
@@ -75,12 +75,12 @@ func (s *Service) usable(member string, req Request) bool {
 	return s.cfg.Health.Available(member)
 }
 
-// Send is like [Service.Call], but it sends the unfinished items again if the call fails, and observe gets
-// exactly one result for each item.
+// Send sends req to a member and passes its progress reports to observe. Unlike [Service.Call], it resends the
+// unfinished items if the call fails, and observe gets exactly one result for each item.
 //
-// If the member or its origin is unavailable, further requests would wait for the same timeouts. Send then
-// returns a failure, which the caller should record for its remaining items instead of sending them. Otherwise
-// it returns the zero value.
+// If the member or its origin is unavailable, further requests would wait for the same timeouts. Send then returns a
+// failed Result. The caller should record that result for its remaining items instead of sending them. In all other
+// cases, Send returns the zero Result.
 func (s *Service) Send(ctx context.Context, member string, req Request, observe func(Progress)) (abandon Result) {
 	b := &sentBatch{items: req.Items, finished: make([]bool, len(req.Items))}
 	_ = Reconcile(ctx, sendSchedule, func(int) (Verdict, error) { // abandon covers the end of ctx

@@ -1,9 +1,9 @@
-// Package pull is the one way to make a member store chunks that no reader has asked for.
+// Package pull makes a member cache chunks that no reader has asked for. All features that need this use the package.
 //
-// A caller sends a [Request] with a batch of items. The member fetches their chunks in parallel through
-// its normal read path, below the priority of reads, and reports a [Result] for each item. Warm-ups,
-// rebalancing, repair, drains and saved files differ only in the [Operation]. They decide
-// what to send to whom, and repeat that with [Reconcile] until nothing is missing.
+// A caller sends a [Request] with a batch of items. The member fetches their chunks in parallel through its normal read
+// path, below the priority of reads, and reports a [Result] for each item. Warm-ups, rebalancing, repair, drains and
+// saved files differ only in the [Operation]. Each of them decides which chunks to request from which member, and uses
+// [Reconcile] to repeat that until nothing is missing.
 //
 // See docs/design/control-plane.md.
 package pull
@@ -46,8 +46,8 @@ const (
 	Fetch = pullpb.Operation_OPERATION_FETCH
 	// Evict removes whole objects.
 	Evict = pullpb.Operation_OPERATION_EVICT
-	// Move copies chunks from the source. Only pinned chunks evict owned data. Success means that the
-	// member has the chunks and is responsible for them, so the source no longer needs its copy.
+	// Move copies chunks from Request.Source. The member evicts data that it owns only to make room for pinned chunks.
+	// Success means that the member has the chunks and is responsible for them, so the source no longer needs its copy.
 	Move = pullpb.Operation_OPERATION_MOVE
 	// Populate copies chunks that the source has just written. It never reads the origin.
 	Populate = pullpb.Operation_OPERATION_SEED
@@ -57,7 +57,7 @@ const (
 type Request struct {
 	Op             Operation
 	Items          []Item // at most MaxItems
-	Parallel       int    // concurrent chunks; zero follows the rate and the memory
+	Parallel       int    // the most chunks fetched at once; zero adapts to the transfer rate and memory
 	BytesPerSecond int64  // for this request; zero means no limit
 	Access         []byte // a tenant's credentials for Fetch; empty for the node's identity
 	Source         string // ID of a member that has the chunks and is asked first; may be empty
@@ -70,10 +70,10 @@ type Item struct {
 	Chunks []uint32 // empty means all
 }
 
-// Progress covers the time since the previous report.
+// Progress describes the work that a member has done since its previous report.
 type Progress struct {
 	Results      []Result
-	CachedBytes  int64 // found, fetched or evicted
+	CachedBytes  int64 // bytes that were already cached, were fetched or, for Evict, were removed
 	FetchedBytes int64
 }
 
@@ -82,7 +82,7 @@ type Result struct {
 	Item    int    // index in Request.Items
 	Reason  Reason // empty on success
 	Detail  string
-	Missing []uint32 // chunks; empty means that Reason applies to all
+	Missing []uint32 // indexes of the failed chunks; if empty, Reason applies to all chunks
 }
 
 // Store is the local cache. [dataset.Store] implements and documents it.
@@ -106,7 +106,7 @@ type Config struct {
 	Authenticate func(ctx context.Context, access []byte) (id chunk.Identity, release func(), err error)
 
 	MaxOriginRate int64 // the cluster's limit in bytes per second, or zero
-	MoveRate      int64 // bytes per second for all moves to this node that are not urgent; zero means no limit
+	MoveRate      int64 // total bytes per second for non-urgent moves to this node; zero means no limit
 }
 
 // Stats counts the bytes that warm-ups have requested from this node.

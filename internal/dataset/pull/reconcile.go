@@ -19,16 +19,16 @@ const (
 
 // A Schedule paces the rounds of [Reconcile].
 type Schedule struct {
-	Rounds int // the most that are run; zero means no limit
+	Rounds int // the maximum number of rounds; zero means no limit
 	// The delay after RetryLater doubles from FirstDelay, which must be positive, up to MaxDelay.
 	FirstDelay, MaxDelay time.Duration
-	// Wake, if not nil, announces new work. A value ends the delay and resets it to FirstDelay.
+	// Wake, if not nil, signals new work. A signal ends the current delay and resets the next one to FirstDelay.
 	Wake <-chan struct{}
 }
 
-// Reconcile runs rounds, numbered from zero, until one converges or fails or the schedule has no more. A
-// round compares what members should store with what they do, and requests the difference. Reconcile
-// returns the error of the round or of ctx. Running out of rounds is not an error.
+// Reconcile calls round repeatedly, with n counting from zero. It stops when a round returns Converged or an error, or
+// after s.Rounds rounds. A round should find the chunks that members lack, and request them. Reconcile returns the
+// error of the round or of ctx. Running out of rounds is not an error.
 func Reconcile(ctx context.Context, s Schedule, round func(n int) (Verdict, error)) error {
 	doublings := 0
 	for n := 0; ; n++ {

@@ -25,7 +25,7 @@ type scope struct {
 	audit bool
 }
 
-// selects reports whether self offers the chunks of key, of which now is the current table.
+// selects reports whether the member self should offer the chunks of key. now is the current table.
 func (s scope) selects(now *ring.Table, self string, key ring.Key, replicas int) bool {
 	if s.audit && slices.Contains(dataset.LiveHolders(now, key, replicas), self) {
 		return true
@@ -103,7 +103,7 @@ func (b *backlog) add(s scope) {
 	}
 }
 
-// take returns the scope of the next pass, which includes that of an unsuccessful one.
+// take returns the scope of the next pass. It includes the scope of the previous pass if that pass did not finish.
 func (b *backlog) take() scope {
 	b.mu.Lock()
 	defer b.mu.Unlock()

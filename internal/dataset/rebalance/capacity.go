@@ -14,15 +14,16 @@ const (
 	capacityTolerance = 8 // changes of up to 1/capacityTolerance are not advertised
 )
 
-// A Capacity keeps the cache size that a node advertises close to the measured size. Members use
-// it to admit pins; it does not affect the ring.
+// A Capacity keeps the cache size that a node advertises close to the measured size. Members use the advertised size to
+// decide whether a pin fits. It does not affect the ring.
 type Capacity struct {
 	measure func() int64
 	log     *slog.Logger
 	bytes   int64
 }
 
-// NewCapacity returns a capacity that starts at the result of measure, in bytes.
+// NewCapacity returns a Capacity that calls measure to get the cache size in bytes. It takes the first measurement at
+// once.
 func NewCapacity(measure func() int64, log *slog.Logger) *Capacity {
 	return &Capacity{measure: measure, log: log, bytes: max(1, measure())}
 }
@@ -31,7 +32,8 @@ func NewCapacity(measure func() int64, log *slog.Logger) *Capacity {
 // concurrently with Run.
 func (c *Capacity) Bytes() int64 { return c.bytes }
 
-// Run passes significant changes to advertise until ctx is done.
+// Run measures the cache size periodically until ctx is done. It calls advertise when the size has changed by more than
+// an eighth.
 func (c *Capacity) Run(ctx context.Context, advertise func(context.Context, int64) error) {
 	for backoff.Sleep(ctx, capacityInterval) == nil {
 		measured := max(1, c.measure())

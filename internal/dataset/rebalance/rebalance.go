@@ -1,9 +1,9 @@
 // Package rebalance moves cached chunks to the members that should store them.
 //
-// When a membership change gives other holders to keys that a node held, the node offers its chunks of
-// those keys to the new holders, until they have confirmed them. That one rule rebalances after a join,
-// repairs replicas after a stop or a failure, and drains a node. Package pull carries the requests. The
-// package also advertises the node's capacity, against which pins are admitted.
+// A membership change can assign a node's chunks to new holders. The node then offers those chunks to the new holders
+// until they confirm that they have them. This one rule rebalances after a join, repairs replicas after a stop or a
+// failure, and drains a node. Package pull carries the requests. Package rebalance also advertises the node's capacity,
+// which limits how much can be pinned.
 //
 // See docs/design/control-plane.md.
 package rebalance
@@ -51,8 +51,8 @@ type Config struct {
 	Pull   *pull.Service
 	Policy *dataset.Policy
 	Store  Store
-	// BytesPerSecond limits the unreplicated data that this node sends, except in a drain. With zero, the node
-	// sends for half of the time, and so uses at most half of its link and drives.
+	// BytesPerSecond limits the rate at which this node sends unreplicated data, except in a drain. If it is zero, the
+	// node pauses for half of the time, and so uses at most half of the bandwidth of its link and drives.
 	BytesPerSecond int64
 	Logger         *slog.Logger
 }
@@ -60,7 +60,7 @@ type Config struct {
 // Progress counts the bytes of a drain. A chunk counts once for each member that should store it.
 type Progress struct {
 	DoneBytes, TotalBytes, FailedBytes int64
-	// LostPins holds the sorted URIs of the pins whose data leaves with the last owner of a zone.
+	// LostPins holds the sorted URIs of the pins that lose data because the drained node is the last owner in its zone.
 	LostPins []string
 }
 
@@ -70,7 +70,7 @@ type Rebalancer struct {
 	layout dataset.Layout
 	// Replicas have a backlog of their own, because a rate-limited move can take hours.
 	moves, repairs *backlog
-	departures     *backlog     // all that the node held when it ceased to be an owner, other than through Drain
+	departures     *backlog     // the data to migrate if the node stops being an owner without a call of Drain
 	drains         atomic.Int32 // running calls of Drain
 
 	mu     sync.Mutex
@@ -170,10 +170,10 @@ func (r *Rebalancer) work(ctx context.Context, b *backlog, kind passKind, delay 
 	}
 }
 
-// Drain calls leave, which must mark the node as draining in the membership, and then migrates all chunks
-// that the node was responsible for. It calls report periodically and at the end, and stops if report fails.
-// Chunks that no member has confirmed count as FailedBytes and are not an error. The last owner of a zone
-// migrates nothing, because the other zones have their own copies. Only its pinned chunks count as failed.
+// Drain calls leave, which must mark the node as draining in the membership, and then migrates all chunks that the node
+// was responsible for. It calls report periodically and at the end, and stops if report fails. Chunks that no member
+// has confirmed count as FailedBytes and are not an error. The last owner of a zone migrates nothing, because the other
+// zones have their own copies. In that case, only its pinned chunks count as failed.
 func (r *Rebalancer) Drain(ctx context.Context, leave func(context.Context) error, report func(Progress) error) error {
 	r.observe()
 	r.drains.Add(1)

@@ -23,12 +23,12 @@ type Action string
 
 // Actions for [Service.Apply].
 const (
-	// Load starts a pass, or joins that of an identical target. It continues if the caller leaves, and
-	// this node restarts it if its coordinator fails.
+	// Load caches the target's objects, or joins a running warm-up of an identical target. The warm-up continues if the
+	// caller leaves. If its coordinator fails, this node restarts the warm-up.
 	Load   Action = "load"
-	Attach Action = "attach" // like Load, for the running target that has the same name
+	Attach Action = "attach" // follow the progress of the running target that has the same name
 	Cancel Action = "cancel" // stop the running target that has the same name; its data stays cached
-	List   Action = "list"   // report each result of [Service.Running]; needs no target
+	List   Action = "list"   // report the status of each running warm-up; needs no target
 
 	DryRun Action = "plan"  // report the placement and whether it fits
 	Check  Action = "check" // verify that the objects are cached
@@ -39,10 +39,10 @@ const (
 // missingPerStatus is the number of missing parts that an action collects before it reports them.
 const missingPerStatus = 256
 
-// Apply performs an action and calls report with each status. If it returns nil, the last status is the result,
-// which also describes missing objects and a failed pass. An invalid target or placement yields a
-// [*config.Error]. Apply also returns the error of report or ctx, and fails if a named target is not running
-// or no coordinator responds for a minute. A target without zones or nodes applies to this node's zone.
+// Apply performs an action and calls report with each status. If Apply returns nil, the last status is the result.
+// Missing objects and a failed warm-up are reported in that status, not as errors. An invalid target or placement
+// yields a [*config.Error]. Apply also fails if report fails, ctx is done, a named target is not running, or no
+// coordinator responds for a minute. A target without zones or nodes applies to this node's zone.
 func (s *Service) Apply(ctx context.Context, action Action, t *Target, report func(*Status) error) error {
 	switch action {
 	case List:

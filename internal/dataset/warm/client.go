@@ -20,17 +20,16 @@ const failoverTimeout = time.Minute
 
 var errNotRunning = errors.New("not running; see `shardwell warm --list`, or verify the data with --check")
 
-// Sync returns the status of a tenant's target. Unless a pass is running or not yet due, Sync first starts
-// one and waits briefly for it. A pass continues after Sync returns. See docs/design/controller.md.
-// It fails if the target's coordinator cannot be reached or refuses the target. A failed pass is
-// reported in the status.
+// Sync returns the status of a tenant's target. If a pass over the target is due and none is running, Sync first starts
+// one and waits briefly for it. A pass continues after Sync returns. See docs/design/controller.md. Sync fails if the
+// target's coordinator cannot be reached or refuses the target. A failed pass is reported in the status.
 func (s *Service) Sync(ctx context.Context, t *Target) (*Status, error) {
 	return s.targets.client(t.Name).Sync(ctx, t, rpc.Timeout(targetTimeout))
 }
 
-// SyncUntilCached syncs a target until it is cached, and then releases it. It sets t.Access from access before
-// each Sync, so that credentials can change, and calls report with each status. It returns the first error of
-// those calls, of a pass or of ctx.
+// SyncUntilCached calls [Service.Sync] until the target is cached, and passes each status to report. Before each call,
+// it sets t.Access to the result of access, so that credentials can change. It stops at the first error from access,
+// Sync, report, a pass or ctx. It always releases the target before it returns.
 func (s *Service) SyncUntilCached(
 	ctx context.Context, t *Target, access func() ([]byte, error), report func(*Status) error,
 ) (err error) {
@@ -125,7 +124,7 @@ func (s *Service) watch(ctx context.Context, t *Target, report func(*Status) err
 	}
 }
 
-// drive sends a target to its current coordinator until one of them has reported a result.
+// drive sends a target to its coordinator, and resends it after each failure, until a coordinator reports a result.
 func (s *Service) drive(ctx context.Context, t *Target, report func(*Status)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -160,8 +159,8 @@ func (s *Service) find(ctx context.Context, name string) (*Target, error) {
 	return t, nil
 }
 
-// Running returns the status of the administrator's targets, newest first and without shares. It omits those
-// whose coordinator does not respond.
+// Running returns the status of each running target of the administrator, newest first. It leaves Status.Shares empty,
+// and omits the targets whose coordinator does not respond.
 func (s *Service) Running(ctx context.Context) (running []*Status) {
 	var ids []string
 	for _, m := range s.cfg.Members() {

@@ -59,7 +59,7 @@ type inventory struct {
 	dirs     []evict.Dataset                     // directories that were selected as a whole
 	datasets []evict.Dataset                     // prefixes that cover the objects
 	listed   time.Time                           // start of the resolution
-	commits  map[objstore.Bucket]objstore.Bucket // by the revision in the sources
+	commits  map[objstore.Bucket]objstore.Bucket // the commit to which each revision in the sources resolved
 	names    nameTable                           // as of the last assignment
 	ring     *ring.Table                         // likewise
 	expected map[string]bool                     // likewise; the members that are alive or have announced a restart

@@ -103,7 +103,7 @@ func validateForAdmin(t *Target) error {
 	return nil
 }
 
-// A Source is an authenticated directory.
+// A Source is the directory that a tenant's target refers to, together with the identity that reads it.
 type Source struct {
 	Bucket   objstore.Bucket
 	Prefix   string
@@ -112,10 +112,12 @@ type Source struct {
 	Close    func()
 }
 
-// A SourceOpener authenticates Target.Access. The caller closes the result.
+// A SourceOpener authenticates a Target.Access value and returns the Source that it names. The caller must close the
+// Source.
 type SourceOpener func(ctx context.Context, access []byte) (*Source, error)
 
-// Authenticate implements [pull.Config.Authenticate] for the requests of targets.
+// Authenticate implements [pull.Config.Authenticate]. It returns the identity for a Target.Access value, and a function
+// that releases the identity.
 func (open SourceOpener) Authenticate(ctx context.Context, access []byte) (chunk.Identity, func(), error) {
 	src, err := open(ctx, access)
 	if err != nil {
@@ -131,7 +133,8 @@ const (
 	PhaseCached   = "Cached"
 	PhasePartial  = "Partial"  // an administrator's pass has ended without some of the data
 	PhaseDataLost = "DataLost" // a verification failed after PhaseCached
-	// PhaseRestarting means that all copies are cached, except that those of restarting members cannot be checked.
+	// PhaseRestarting means that some members are restarting, so their copies cannot be checked. All other copies are
+	// cached.
 	PhaseRestarting = "NodesRestarting"
 
 	PhaseAccessDenied      = "AccessDenied"

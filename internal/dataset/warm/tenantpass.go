@@ -55,8 +55,9 @@ type history struct {
 	byZone   map[string]*zoneHistory
 }
 
-// A tenantPass lists a target if that is due, verifies each zone, reserves space in the zones that can hold the
-// target, and loads what those lack. The zones share only the listing and the tenant's limit.
+// A tenantPass is one pass over a tenant's target. It lists the objects if a listing is due, and verifies each zone. It
+// then reserves space in the zones that can hold the target, and loads the data that is missing there. The zones share
+// only the listing and the tenant's limit.
 type tenantPass struct {
 	pass
 	*history

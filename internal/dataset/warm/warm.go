@@ -1,9 +1,9 @@
 // Package warm loads datasets into the cluster's caches before they are read.
 //
-// A [Target] says what to cache. The ring chooses its coordinator, which runs a pass: it lists the objects,
-// protects them from eviction, has each member fetch its share and verifies the result. The client holds the
-// target and sends it again if the coordinator fails, so nothing is replicated. The successor finds most
-// chunks cached.
+// A [Target] says what to cache. The ring chooses one member as the target's coordinator. The coordinator runs a pass,
+// in which it lists the objects, protects them from eviction, has each member fetch its share and verifies the result.
+// Targets are not replicated. If the coordinator fails, the client sends the target to the new coordinator, which finds
+// most chunks already cached.
 //
 // An administrator's target gets one pass; see docs/design/control-plane.md. A tenant's target gets passes for as
 // long as its client calls [Service.Sync]; see docs/design/controller.md.
@@ -44,7 +44,7 @@ type Config struct {
 	// OpenSnapshot opens the snapshot that Target.Snapshot names.
 	OpenSnapshot func(ctx context.Context, location string) (*Snapshot, error)
 	OpenSource   SourceOpener
-	// SaveManifest stores the objects of a pin, given in any order, for use during origin outages.
+	// SaveManifest stores the list of a pin's objects for use during origin outages. The objects may be in any order.
 	SaveManifest func(context.Context, manifest.Header, iter.Seq[objstore.Info]) (dataset.ManifestRef, error)
 
 	Budget *budget.Budget // charged for targets and for lists of names and objects; nil for no limit
@@ -56,7 +56,7 @@ type Stats struct {
 	Running atomic.Int64 // targets of the administrator that this node coordinates
 }
 
-// A Service is one node's part in warm-ups. It is safe for concurrent use. The caller must start
+// A Service starts and coordinates warm-ups on one node. It is safe for concurrent use. The caller must start
 // [Service.Run].
 type Service struct {
 	cfg     *Config
@@ -76,8 +76,8 @@ func New(cfg Config) *Service {
 // Stats returns the node's counters.
 func (s *Service) Stats() *Stats { return &s.stats }
 
-// Run coordinates the targets that the ring assigns to this node, and drives those that were started on it,
-// until ctx is done.
+// Run does the background work until ctx is done. It coordinates the targets that the ring assigns to this node. For
+// each warm-up that was started on this node, it sends the target to the current coordinator until there is a result.
 func (s *Service) Run(ctx context.Context) {
 	var group sync.WaitGroup
 	defer group.Wait()

@@ -10,7 +10,7 @@ import (
 )
 
 // findZones returns the sorted zones that store the target: those in Target.Zones, or else those of its nodes. A zone
-// whose members own no chunks is replaced by all zones that have owners, because it reads from those.
+// whose members own no chunks reads from other zones, so it is replaced by all zones that have owners.
 func (p *inventory) findZones() []string {
 	zones := slices.Clone(p.target.Zones)
 	if len(zones) == 0 {

@@ -1,9 +1,8 @@
 // Package accounting shows what the cache did for each mount, and what limits the programs that use it.
 //
-// Bytes and latencies come from the counters of the mount's session. Waiting is sampled: about ten times
-// per second, a [Ledger] looks at what each process that uses a mount is waiting for. So the read path
-// needs no clock or lock for it, and a request that never ends still counts. See
-// docs/design/accounting.md.
+// Bytes and latencies come from the counters of the mount's session. Wait times are sampled: about ten times per
+// second, a [Ledger] checks what each process that uses a mount is waiting for. The read path therefore needs no clock
+// or lock to measure waits, and a request that never ends is still counted. See docs/design/accounting.md.
 package accounting
 
 import (
@@ -43,16 +42,17 @@ const (
 	groupRetention = 10 * time.Minute
 )
 
-// OtherDataset is the dataset label of the mounts beyond the limit of 32 groups, or of 16 for one namespace.
+// OtherDataset is the dataset label for mounts that do not get their own [Group], because the node already has 32
+// groups or their namespace has 16.
 const OtherDataset = "other"
 
-// A Session is the source of a mount's figures. [fuse.Session] implements it.
+// A Session provides the counters and samples of a mount. [fuse.Session] implements it.
 type Session interface {
 	Sample() fuse.Sample
 	Requests() *kernel.RequestStats
 }
 
-// A Mount is a mount to account for.
+// A Mount describes a mount whose activity a [Ledger] records.
 type Mount struct {
 	Session    Session // identifies the mount
 	Namespace  string  // empty outside Kubernetes
@@ -67,7 +67,7 @@ type Labels struct{ Namespace, Dataset string }
 type Group struct {
 	Labels
 	Counters
-	UploadBytes int64 // of the mount with the most to upload
+	UploadBytes int64 // the largest upload backlog among the mounts
 
 	mounts   int
 	lastUsed time.Time
@@ -128,7 +128,7 @@ func (m *meter) since(t time.Time) (Counters, time.Duration) {
 	return c, time.Since(start.at)
 }
 
-// A Ledger accounts for the mounts of a node. It is safe for concurrent use.
+// A Ledger records the traffic and the wait times of a node's mounts. It is safe for concurrent use.
 type Ledger struct {
 	// Drives, if set before Run, returns the node's cache directories, always in the same order. It must not block.
 	Drives func() []Drive
@@ -140,10 +140,10 @@ type Ledger struct {
 	meters map[Session]*meter
 	groups map[Labels]*Group // their counters cover only the mounts that have ended
 	drives []Drive           // at the latest sample
-	ended  Counters          // of all such mounts
+	ended  Counters          // the sum over all mounts that have ended
 }
 
-// NewLedger returns a ledger for the mounts that the function lists. The caller must start [Ledger.Run].
+// NewLedger returns a ledger that calls mounts to get the node's current mounts. The caller must start [Ledger.Run].
 func NewLedger(mounts func() []Mount) *Ledger {
 	return &Ledger{
 		mounts: mounts, inspect: inspectThread, meters: make(map[Session]*meter), groups: make(map[Labels]*Group),
@@ -242,7 +242,7 @@ func (l *Ledger) countGroups(namespace string) (n int) {
 // shorten returns about the first n bytes of s as valid UTF-8.
 func shorten(s string, n int) string { return strings.ToValidUTF8(s[:min(len(s), n)], "?") }
 
-// Report returns the figures of one mount. It reports false if the node does not list the mount.
+// Report returns the statistics of the mount with the given session. It returns false if the node has no such mount.
 func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -273,7 +273,7 @@ func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 	}, true
 }
 
-// Groups returns the totals by namespace and dataset, in that order. There are at most 33.
+// Groups returns the totals of each group, sorted by namespace and then by dataset. There are at most 33 groups.
 func (l *Ledger) Groups() []Group {
 	l.mu.Lock()
 	defer l.mu.Unlock()

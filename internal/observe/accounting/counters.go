@@ -11,22 +11,22 @@ import (
 
 // Counters are the totals of one or more mounts. They never decrease.
 type Counters struct {
-	// Active is the time in which programs used the mount. Waited is the part of it that the average
-	// process lost to each cause.
+	// Active is the time in which programs used the mount. Waited is the part of that time that the average process
+	// spent waiting, by cause.
 	Active time.Duration
 	Waited [activity.NumCauses]time.Duration
 	Drive  DriveWaits
 
 	Bytes                                    [activity.NumSources]int64
 	WrittenBytes, OpenedBytes, Opens, Errors int64
-	CachedOpens                              int64 // the part of Opens that the kernel served by itself
-	// OriginBytes is what the origin has sent to any node because of the mounts. DownloadedBytes is the part of it
-	// for speculative downloads.
+	CachedOpens                              int64 // the Opens whose data the kernel served itself
+	// OriginBytes is the number of bytes that the origin has sent to any node for these mounts. It includes
+	// DownloadedBytes, which counts speculative downloads.
 	OriginBytes, DownloadedBytes int64
 	OriginRequests               [objstore.NumOps]int64 // from any node
 
 	Reads    [kernel.NumBuckets]int64 // READ requests by duration; see [kernel.Histogram]
-	ReadTime time.Duration            // their sum
+	ReadTime time.Duration            // the total duration of those requests
 }
 
 // failures are the errors that a program cannot expect in normal operation, unlike ENOENT. ESTALE is

@@ -13,21 +13,21 @@ import (
 // A Drive is the state of a cache directory at one instant.
 type Drive struct {
 	Path    string
-	Stalled int64 // downloads and opens that wait until it has written earlier blocks
+	Stalled int64 // downloads and opens that are waiting for the drive to finish pending writes
 	Calls   int   // system calls in progress
-	Written int64 // bytes; never decreases
-	Read    int64 // likewise
+	Written int64 // total bytes written; never decreases
+	Read    int64 // total bytes read; never decreases
 }
 
-// DriveWaits are the waits of processes that a cache drive explains.
+// DriveWaits measures the time that processes spent waiting because of a cache drive.
 type DriveWaits struct {
 	Waited  time.Duration // a part of Counters.Waited
-	Elapsed time.Duration // the length of the samples with such waits
-	Bytes   int64         // what the drive transferred in those samples
+	Elapsed time.Duration // the total duration of the samples that had such waits
+	Bytes   int64         // the bytes that the drive transferred during those samples
 }
 
-// busiestDrive returns the drive with the most stalls, or else the most calls. Its bytes are those since the previous
-// call. The caller holds l.mu.
+// busiestDrive returns the drive with the most stalls, or else the most calls. Its Written and Read count only the
+// bytes since the previous call. The caller holds l.mu.
 func (l *Ledger) busiestDrive() (busiest Drive) {
 	if l.Drives == nil {
 		return busiest

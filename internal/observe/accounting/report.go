@@ -43,13 +43,13 @@ type Conditions struct {
 	OriginDownSince time.Time        // zero unless the mount's bucket has an outage
 	DiskFailed      bool             // a cache directory of the node is not in its normal state
 	Upload          *report.Upload   // may be nil
-	UploadRemedy    string           // for Upload.Error, if one is known
+	UploadRemedy    string           // advice on how to fix Upload.Error, if any is known
 	LastWarmUp      time.Time        // when the node last fetched data for any warm-up
 	FailedSaves     string           // the latest files that were not stored, or ""
 	Notices         []string         // further problems
-	SlowMembers     []*report.Member // that the mount's reads avoid
+	SlowMembers     []*report.Member // the slow members that the mount's reads avoid
 	PeerDurability  bool
-	Prefetch        string // the mount's mode
+	Prefetch        string // the mount's prefetch mode
 	Names           Names
 	Sizes           func() Sizes // may be nil; a function because its cost grows with the cluster
 
@@ -59,16 +59,16 @@ type Conditions struct {
 
 // Sizes compares a mount's dataset with the space for it, in bytes.
 type Sizes struct {
-	Listed        int64 // the files that the mount has listed so far
-	Cache         int64 // the nodes that the mount reads from
+	Listed        int64 // the total size of the files that the mount has listed so far
+	Cache         int64 // the cache capacity of the nodes that the mount reads from
 	Quota         int64 // 0 means none
 	CachesNothing bool  // the mount's cache policy is none
 }
 
-// Names describes how a mount revalidates and authorizes its names.
+// Names describes how a mount revalidates cached metadata and authorizes access to files.
 type Names struct {
-	Consistency string        // the mode
-	TTL         time.Duration // of the mode ttl
+	Consistency string        // the mount's consistency mode
+	TTL         time.Duration // how long metadata stays valid in the consistency mode "ttl"
 	Snapshot    bool
 	Writable    bool
 	Authorizes  bool // each file needs the origin's permission

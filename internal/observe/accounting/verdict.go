@@ -85,7 +85,7 @@ func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
 	return bottleneck, reason, adviseOnExcess(c, now)
 }
 
-// waitsForOtherThan reports whether storage holds up the job, mostly for other causes than the given one.
+// waitsForOtherThan reports whether storage is the job's bottleneck, and cause explains less than half of the waiting.
 func (c Counters) waitsForOtherThan(cause activity.Cause) bool {
 	return c.waitShare() >= minWaitShare && 2*c.Waited[cause] < c.TotalWait()
 }

@@ -35,8 +35,9 @@ func (s *Sources) transfers() (list []*report.Transfer) {
 	return first(list, maxTransfers)
 }
 
-// Broadcasts merges the transfers of several nodes and returns the active broadcasts, sorted by URI. In a broadcast,
-// at least two nodes receive an object from peers. A shard that one node reads from its owners is therefore none.
+// Broadcasts merges the transfers of several nodes and returns the active broadcasts, sorted by URI. A broadcast is an
+// object that at least two nodes receive from peers. A shard that only one node reads from its owners is therefore not
+// a broadcast.
 func Broadcasts(all []*report.Transfer) []*report.Broadcast {
 	byObject := make(map[string][]*report.Transfer)
 	for _, t := range all {

@@ -19,8 +19,9 @@ import (
 // statusAckTimeout is short because the status names the members that it skips.
 const statusAckTimeout = time.Second / 2
 
-// ClusterStatus extends [Sources.Status] with pins and with totals from all members. It lists the
-// members that do not respond instead of waiting for them. Its only error is that of ctx.
+// ClusterStatus returns the node's status document, including the pins and the totals from all members, which
+// [Sources.Status] omits. It lists the members that do not respond instead of waiting for them. Its only error is that
+// of ctx.
 func (s *Sources) ClusterStatus(ctx context.Context) (*report.Status, error) {
 	return s.clusterStatus(ctx, s.Mounts.All())
 }

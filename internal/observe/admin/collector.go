@@ -59,7 +59,8 @@ func (s *Sources) Collect(ch chan<- prometheus.Metric) {
 	s.collect(&scrape{ch: ch, volumes: s.Ledger.Groups(), named: true})
 }
 
-// WithoutNames returns a collector that reports all mounts together, as [accounting.OtherDataset].
+// WithoutNames returns a collector that hides the names of tenants and their files. It reports all mounts as one group,
+// with the dataset label [accounting.OtherDataset].
 func (s *Sources) WithoutNames() prometheus.Collector { return unnamed{s} }
 
 type unnamed struct{ *Sources }

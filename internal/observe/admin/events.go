@@ -25,7 +25,8 @@ const (
 // Events keeps the recent messages of a node's log. It is safe for concurrent use, and its zero value is
 // empty.
 //
-// A message about a lasting condition names it in the attribute "problem", and is listed only until it ends.
+// A message about an ongoing problem names the problem in its "problem" attribute. Such a message is listed only until
+// the problem ends.
 type Events struct {
 	mu     sync.Mutex
 	recent []loggedEvent // newest first
@@ -37,7 +38,8 @@ type loggedEvent struct {
 	problem string // may be empty
 }
 
-// Record returns a handler that passes records to next and keeps those of level Info and above.
+// Record returns a log handler that passes all records to next. It also stores the records of level Info and above in
+// e.
 func (e *Events) Record(next slog.Handler) slog.Handler { return recorder{Handler: next, events: e} }
 
 type recorder struct {
@@ -87,7 +89,8 @@ func (e *Events) add(v *report.Event, problem string) {
 	e.recent = first(slices.Insert(e.recent, 0, loggedEvent{v, time.Now(), problem}), maxEvents)
 }
 
-// List returns the messages of the last hour, newest first, except those whose problem has ended.
+// List returns the messages of the last hour, newest first. It omits a message if its "problem" attribute is true in
+// the map ended.
 func (e *Events) List(ended map[string]bool) (events []*report.Event) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -26,7 +26,8 @@ const (
 	maxCachedDirs = 8
 )
 
-// Gather returns the reports of the members that respond, by ID. Each has one Usage per requested dataset.
+// Gather sends req to the members and returns their reports by member ID. It omits members that do not respond. Each
+// report has one Usage for each requested dataset.
 func Gather(
 	ctx context.Context, e *rpc.Endpoint, members []*report.Member, req *report.Request, opts ...grpc.CallOption,
 ) map[string]*report.Report {
@@ -37,7 +38,7 @@ func Gather(
 	return reports
 }
 
-// GetReport implements [report.ReporterServer]. It fails only if ctx is done.
+// GetReport implements [report.ReporterServer] by returning this node's report. It fails only if ctx is done.
 func (s *Sources) GetReport(ctx context.Context, req *report.Request) (*report.Report, error) {
 	r := &report.Report{Transfers: s.transfers()}
 	if req.Brief && len(req.Datasets) == 0 { // no scan is needed

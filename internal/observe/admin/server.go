@@ -30,7 +30,7 @@ const MaxConcurrentScrapes = 4
 // maxConnections bounds the memory and descriptors that unauthenticated clients can hold.
 const maxConnections = 256
 
-// Health is the input of the health checks.
+// Health holds the node state from which the readiness check is answered.
 type Health struct {
 	Ready    bool // the node accepts mount requests
 	Resuming int  // inherited mounts that are not served yet
@@ -43,8 +43,8 @@ type Health struct {
 //	GET /healthz   liveness: always 200
 //	GET /readyz    readiness: 503 until the node has tried its seeds and resumed its mounts
 //
-// A scrape gets the named metrics if its bearer token is password, the public ones if it has no
-// credentials, and 401 otherwise. An empty password matches no token.
+// A scrape without credentials gets the metrics in public. A scrape whose bearer token equals password gets the metrics
+// in named, which include the names of tenants. Any other scrape gets 401. An empty password matches no token.
 func Handler(public, named prometheus.Collector, password string, health func() Health) http.Handler {
 	servePublic := metricsHandler(public)
 	serveNamed := metricsHandler(named)

@@ -30,7 +30,8 @@ import (
 // maxSkippedKeys limits the examples of unrepresentable keys in a status document.
 const maxSkippedKeys = 100
 
-// Sources holds the components of a node that this package reports on. All named, exported fields are required.
+// Sources holds the components of a node that this package reports on. All exported fields are required, except Keys
+// and the embedded server.
 type Sources struct {
 	report.UnimplementedReporterServer
 	Name, ID, Version string
@@ -117,7 +118,8 @@ func (s *Sources) Status() *report.Status {
 // maxSlowMembers bounds the series of a metric and the problems of a mount.
 const maxSlowMembers = 8
 
-// SlowMembers returns up to eight excluded members. find returns the exclusion of the member with an ID, or nil.
+// SlowMembers returns up to eight members that readers avoid because they are slow. It calls find with each member's
+// ID; find must return the member's exclusion, or nil if the member is not avoided.
 func (s *Sources) SlowMembers(find func(id string) *health.Exclusion) (list []*report.Member) {
 	if s.Slow.Empty() {
 		return nil

@@ -36,7 +36,7 @@ const (
 // Config holds the dependencies of a [Collector]. All fields are required.
 type Config struct {
 	Endpoint *rpc.Endpoint
-	Status   func() *report.Status // of the local node
+	Status   func() *report.Status // returns the status of the local node
 	Pins     func() []dataset.Pin
 	WarmUps  func(context.Context) []*warm.Status
 }
@@ -110,7 +110,7 @@ type datasetRow struct {
 	ID, URI       string
 	Listed        int64 // size of the objects that a mount has listed
 	Unknown       bool  // a node is still measuring its part of Cached and Total
-	Cached        int64 // distinct bytes, at least: those in the zone or on the node that has most
+	Cached        int64 // a lower bound on the distinct cached bytes: the most in any one zone or node
 	Total         int64 // including all copies
 	ReadRate      int64 // bytes per second
 	Nodes, Mounts int

@@ -22,7 +22,8 @@ const (
 	maxClockOffset = 5 * time.Second
 )
 
-// ServeProbes registers the service that [Diagnose] calls on other members. node returns the current state.
+// ServeProbes registers the service that [Diagnose] calls on other members. The service calls node to get this node's
+// current state.
 func ServeProbes(e *rpc.Endpoint, node func() Node) {
 	doctorpb.RegisterProbeServer(e, probeServer{now: time.Now, node: node})
 }

@@ -1,7 +1,7 @@
 // Package doctor diagnoses a node's machine, configuration and origin access, and its cluster.
 //
-// Cluster faults are found by three rules: every member runs its own checks, settings that are not specific
-// to a machine must be equal, and every protocol must work between members with packets of full size.
+// Three rules find faults in a cluster. Every member must pass its own checks. Settings that are not specific to a
+// machine must be equal on all members. Every protocol must work between members, even with full-sized packets.
 //
 // The checks run inside the node if one is running, because its limits, credentials and network
 // may differ from those of the operator's shell. Without a node, they predict what would happen
@@ -42,7 +42,7 @@ type Node struct {
 
 // A Request selects the checks of a diagnosis.
 type Request struct {
-	URI         string            // location whose access to check; optional
+	URI         string            // optional; a location to test access to
 	Options     map[string]string // see config.Config.WithAttributes
 	Credentials auth.Credentials  // override the credentials selected by Options
 	Writable    bool              // also test writes under URI
@@ -57,8 +57,8 @@ func Diagnose(ctx context.Context, n Node, req Request) (*report.Diagnosis, erro
 		check{"cluster", func(ctx context.Context, r *checklist) { n.checkMembers(ctx, r, req) }})
 }
 
-// Preflight is like [Diagnose] for a node that is not running. Origin settings that would keep the node
-// from starting are a finding. It returns an error only for an invalid request or if ctx is done.
+// Preflight checks whether a node with the configuration cfg could run on this machine. Origin settings that would keep
+// the node from starting are reported as a finding. It returns an error only for an invalid request or if ctx is done.
 func Preflight(ctx context.Context, cfg config.Config, req Request) (*report.Diagnosis, error) {
 	if u, err := config.ParseURI(req.URI); err == nil && u.Dir != "" {
 		cfg.OriginDirs = append(cfg.OriginDirs, u.Dir) // as for a temporary node
@@ -74,7 +74,8 @@ func Preflight(ctx context.Context, cfg config.Config, req Request) (*report.Dia
 		check{"seeds", n.checkSeeds})
 }
 
-// CannotStart returns the diagnosis for an error that prevents the other checks.
+// CannotStart returns a diagnosis in which the named check has failed with err. Use it for an error that prevents the
+// other checks from running.
 func CannotStart(name string, err error, remedy string) *report.Diagnosis {
 	var r checklist
 	r.fail(name, "%v", err).fix(remedy + ", then run doctor again for the remaining checks")

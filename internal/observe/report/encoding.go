@@ -15,8 +15,8 @@ import (
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
-// ToValidUTF8 replaces the invalid bytes in the string fields and lists of m, at any depth, and returns m.
-// Call it before sending m: keys, paths and errors can hold any bytes, and protobuf rejects such a string.
+// ToValidUTF8 replaces invalid UTF-8 in the strings and string lists of m and its nested messages, and returns m. Call
+// it before sending m: keys, paths and errors can hold any bytes, and protobuf rejects such a string.
 func ToValidUTF8[M proto.Message](m M) M {
 	_ = protorange.Range(m.ProtoReflect(), func(path protopath.Values) error { // only this function could fail
 		last := path.Index(-1)
@@ -36,8 +36,9 @@ func ToValidUTF8[M proto.Message](m M) M {
 	return m
 }
 
-// JSON returns m as a value for encoding/json. All fields are present, and lists are never null. Package
-// protojson can read the result, but would itself write 64-bit integers as strings, which scripts cannot add.
+// JSON returns m as a value for encoding/json. All fields are present, and lists are never null. Package protojson can
+// parse the output. It is not used for encoding, because it writes 64-bit integers as strings, which scripts cannot use
+// in arithmetic.
 func JSON(m proto.Message) json.Marshaler { return jsonMessage{m.ProtoReflect()} }
 
 type jsonMessage struct{ protoreflect.Message }

@@ -21,7 +21,7 @@ const (
 	Fail = "fail" // does not work
 )
 
-// The history of a [Report] covers five minutes, which is about 2 KiB.
+// The throughput history in a [Report] has one sample per SampleInterval. It covers five minutes and takes about 2 KiB.
 const (
 	SampleInterval = 5 * time.Second
 	HistorySamples = 61
@@ -31,13 +31,13 @@ const (
 // counts as unreachable.
 func (x *Seeds) Alone() bool { return x.GetConfigured() > 0 && x.GetReachable() == 0 }
 
-// Shrinkage describes a disk that has a ShrunkFromBytes.
+// Shrinkage returns a message that says how far the disk's cache has shrunk. Call it only if ShrunkFromBytes is set.
 func (x *Disk) Shrinkage() string {
 	return fmt.Sprintf("the cache in %s has shrunk from %s to %s, because its file system lacks free space",
 		printable.String(x.Path), humanize.IBytes(uint64(x.ShrunkFromBytes)), humanize.IBytes(uint64(x.BudgetBytes)))
 }
 
-// Add adds other, multiplied by factor.
+// Add multiplies each rate in other by factor, and adds the result to the same rate in x.
 func (x *Rates) Add(other *Rates, factor float64) {
 	from := other.fields()
 	for i, field := range x.fields() {

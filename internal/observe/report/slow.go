@@ -10,7 +10,7 @@ var slowWork = map[string]string{
 	"relay":  "relaying a broadcast",
 }
 
-// Slowness describes a member that has a SlowCause.
+// Slowness returns a message that says why readers avoid the member. Call it only if SlowCause is set.
 func (m *Member) Slowness() string {
 	return fmt.Sprintf("member %s is %.1f times slower than the others at %s, so readers avoid it",
 		m.Name, m.SlowFactor, slowWork[m.SlowCause])

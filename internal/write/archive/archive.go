@@ -40,7 +40,7 @@ const (
 	probeTimeout = 10 * time.Second
 )
 
-// An Access names a directory, its archive, and credentials for the archive.
+// An Access identifies a directory and its archive, and holds the credentials for the archive.
 type Access struct {
 	Dir        objstore.Bucket
 	DirPrefix  string // empty, or ends in a slash
@@ -49,9 +49,9 @@ type Access struct {
 	Identity   func() chunk.Identity
 	Tenant     string
 	Encryption objstore.Encryption
-	// Capabilities are those of the archive. If they are empty, the copier probes it.
+	// Capabilities lists the features that the archive supports. If it is empty, the copier probes the archive.
 	Capabilities objstore.Capabilities
-	// Spec returns the argument for [Config.Connect], or nil if there is none. It is stored on disk.
+	// Spec returns the data from which [Config.Connect] can restore this Access, or nil. The data is stored on disk.
 	Spec func() []byte
 	// Release frees the credentials.
 	Release func()
@@ -114,15 +114,17 @@ func (a *Access) probe(ctx context.Context, origins writeback.Origins) (objstore
 // Config configures a [Service]. All fields except StateDir and Memory are required.
 type Config struct {
 	Origins writeback.Origins
-	// StateDir stores the specs from which the next process resumes copying. If empty, only a new mount resumes it.
+	// StateDir stores each [Access.Spec] that the next process needs to resume copying. If StateDir is empty, copying
+	// resumes only when the directory is mounted again.
 	StateDir string
-	// Connect restores the Access of a mount that ended with an earlier process.
+	// Connect restores an Access from the spec that an earlier process saved when the mount ended.
 	Connect func(ctx context.Context, spec []byte) (Access, error)
 	Memory  *budget.Budget
 	Logger  *slog.Logger
 }
 
-// A Service runs the clients of a node. It is safe for concurrent use.
+// A Service archives the directories that are mounted on this node. It runs one [Client] for each mount that has an
+// archive. It is safe for concurrent use.
 type Service struct {
 	cfg    Config
 	ctx    context.Context // of background work
@@ -140,9 +142,9 @@ func New(cfg Config) *Service {
 	return s
 }
 
-// Prepare probes the archive and sets a.Capabilities. A permanent error, such as a denial, fails the first
-// mount of a directory with this archive. Other errors of the archive only yield a warning, so that a job can
-// restart during an outage.
+// Prepare probes the archive and sets a.Capabilities. If the directory has never been mounted with this archive, a
+// permanent error such as a denial fails the mount. Any other error from the archive only yields a warning, so that a
+// job can restart during an outage.
 func (s *Service) Prepare(ctx context.Context, a *Access) (warning string, err error) {
 	tree, err := a.openTree(s.cfg.Origins)
 	if err != nil {
@@ -166,7 +168,8 @@ func (s *Service) Prepare(ctx context.Context, a *Access) (warning string, err e
 	return warning, tree.MkdirAll(a.workDir(), 0o700)
 }
 
-// Open returns the client for a mount, which takes over the credentials. The caller must close it.
+// Open starts and returns the client for a mount. The client takes over the credentials in a, and releases them when it
+// ends. The caller must close the client.
 func (s *Service) Open(a Access) *Client {
 	c := &Client{service: s, access: a, id: rand.Text(), wake: make(chan struct{}, 1), result: make(chan error, 1)}
 	s.mu.Lock()
@@ -219,7 +222,7 @@ func (s *Service) isRetained(c *Client) bool {
 	return s.clients[c]
 }
 
-// Resume restarts the copying for mounts that ended with an earlier process. It logs failures.
+// Resume restarts the copying that an earlier process left unfinished for mounts that had ended. It logs failures.
 func (s *Service) Resume(ctx context.Context) {
 	entries, _ := os.ReadDir(s.cfg.StateDir) // there is usually none
 	for _, e := range entries {
@@ -253,7 +256,7 @@ func (s *Service) all() []*Client {
 	return slices.Collect(maps.Keys(s.clients))
 }
 
-// Backlogs returns the archives that lack files, as this node last saw them.
+// Backlogs returns the last known backlog of each archive that is missing files or failing.
 func (s *Service) Backlogs() (list []*report.Backlog) {
 	for _, c := range s.all() {
 		if b := c.Backlog(); b.Changes > 0 || b.Error != "" {
@@ -264,9 +267,9 @@ func (s *Service) Backlogs() (list []*report.Backlog) {
 	return slices.CompactFunc(list, func(a, b *report.Backlog) bool { return a.Dir == b.Dir })
 }
 
-// Drain waits until the archives have all files that exist now, because no other node may be left to copy them. It does
-// not wait for a failing archive, because the files remain in the shared directory. It reports the remaining bytes
-// periodically, and returns the error of progress or of ctx.
+// Drain waits until all files that exist now are archived, because no other node may be left to copy them. It does not
+// wait for a failing archive, because the files remain in the shared directory. It periodically calls progress with the
+// number of bytes left. It returns an error if progress fails or ctx is done.
 func (s *Service) Drain(ctx context.Context, progress func(remaining int64) error) error {
 	ends := make(map[*Client]uint64)
 	for _, c := range s.all() {

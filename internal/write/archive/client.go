@@ -75,9 +75,9 @@ func (c *Client) has(end uint64) bool {
 	return c.archived >= end
 }
 
-// Progress reports whether the archive has the files that existed at end, which is the End of an earlier result. If end
-// is 0, Progress starts a comparison and waits up to three seconds for it. Changes and Bytes may include later files.
-// The only error is that of ctx.
+// Progress reports whether the archive has the files that existed at the time end, which is the End of an earlier
+// result. An end of 0 means now: Progress then starts a comparison with the archive, and waits up to three seconds for
+// it. Changes and Bytes may include files that were written after end. Progress fails only if ctx is done.
 func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, error) {
 	p := writable.Progress{Archive: c.access.uri(), End: c.want(end)}
 	for start := time.Now(); end == 0 && !c.has(p.End) && time.Since(start) < answerTime; {
@@ -93,7 +93,7 @@ func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, e
 	return p, nil
 }
 
-// Backlog returns the files that the archive lacks, as far as this node knows of them. It does not block.
+// Backlog summarizes the files that this node knows to be missing from the archive. It does not block.
 func (c *Client) Backlog() *report.Backlog {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -123,7 +123,8 @@ func (c *Client) updateBacklog(change func(*backlog)) {
 	change(&c.backlog)
 }
 
-// Close ends the mount. The client continues until the archive has the present files, also after a restart.
+// Close tells the client that its mount has ended. The client keeps working in the background, even across a daemon
+// restart, until the files that exist now are archived.
 func (c *Client) Close() {
 	if c.service.retain(c) {
 		c.want(0)

@@ -171,8 +171,8 @@ func (m *mirror) lacks(f file) bool {
 	return object.Size != f.size || !object.ModTime.Equal(f.stamp())
 }
 
-// postpone removes from files each marker that is not older than the oldest unready file, because that file may be part
-// of the marker's checkpoint.
+// postpone removes from files each marker that is at least as new as the oldest unready file, because that file may be
+// part of the marker's checkpoint.
 func postpone(files []file, markers map[string]bool, isUnready func(file) bool) []file {
 	cutoff := int64(math.MaxInt64)
 	for _, f := range files {

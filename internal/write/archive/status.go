@@ -44,7 +44,7 @@ type status struct {
 type backlog struct {
 	Files int
 	Bytes int64
-	Since int64  // when a pass found them, or the first of the passes that have failed, in Unix seconds
+	Since int64  // when the files were found missing, in Unix seconds; not reset while passes fail
 	Error string // of the last pass
 }
 

@@ -16,9 +16,9 @@ type localCopy struct {
 	damaged atomic.Bool // a piece was unreadable or failed its checksum
 }
 
-// AsLocalFile wraps content, which must read the given blob, as a [chunk.LocalFile] that the cache can link. It returns
-// content unchanged unless this process wrote the blob. Link a blob only if no operation needs it any more, because a
-// later process cannot load a linked blob.
+// AsLocalFile wraps content as a [chunk.LocalFile], so that the cache can hard-link the blob instead of copying it.
+// content must read the given blob. If this process did not write the blob, AsLocalFile returns content unchanged. Link
+// a blob only if no operation needs it any more, because a later process cannot load a linked blob.
 func (s *Store) AsLocalFile(prefixID, id string, content io.ReaderAt) io.ReaderAt {
 	b, _ := s.Lookup(prefixID, id)
 	if b.local == nil {

@@ -112,8 +112,9 @@ type reader struct {
 	data    []byte // of request.Index, or empty
 }
 
-// Reader returns a reader for a blob of the given size. It verifies each piece, and reads a
-// damaged or unavailable one from the other holder. It is efficient for one sequential stream.
+// Reader returns a reader for a blob of the given size. holders are the IDs of the two nodes that have a copy. The
+// reader verifies each piece, and tries the other holder if a piece is damaged or unavailable. It caches one piece, so
+// it is efficient for a single sequential stream.
 func (s *Store) Reader(ctx context.Context, prefixID, id string, size int64, holders [2]string) io.ReaderAt {
 	order := holders[:]
 	if !s.cfg.Health.Preferred(order[0], health.Holder) {

@@ -136,8 +136,8 @@ func (s *Store) write(ctx context.Context, push *replicapb.PushDescription, inde
 	})
 }
 
-// Receive implements [transfer.Receiver] for the pushes of a [Sender]. It computes the checksums of
-// what arrives, so damage on the way makes the sender's Keep fail.
+// Receive implements [transfer.Receiver] for the data that a [Sender] pushes. It computes checksums of the received
+// data, so that corruption in transit makes [Sender.Keep] fail.
 func (s *Store) Receive(ctx context.Context, description []byte, size int64, data io.Reader) error {
 	var push replicapb.PushDescription
 	if err := proto.Unmarshal(description, &push); err != nil {

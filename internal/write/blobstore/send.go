@@ -99,9 +99,9 @@ type Kept struct {
 	ID, Peer, Sum string
 }
 
-// Keep stores the file as a blob on this node and on a peer, and returns when both are synced. The
-// prefix must exist on this node. Keep calls deadline once the peer has all data. After an error,
-// the next call starts again and prefers another peer.
+// Keep stores the file as a blob on this node and on a peer, and returns when both copies are synced. The prefix must
+// exist on this node; see [Store.SaveSpec]. spec is passed to the peer's [Config.Accept]. Once the peer has all data,
+// Keep calls deadline to get the [Blob.Deadline]. After an error, the next call starts again and prefers another peer.
 func (s *Sender) Keep(ctx context.Context, spec []byte, deadline func() (time.Duration, error)) (k Kept, err error) {
 	t := s.attempt()
 	defer func() {
@@ -145,7 +145,7 @@ func (s *Sender) Drop(k Kept) {
 	_, _ = s.store.client(k.Peer).Drop(context.Background(), req, rpc.Timeout(dropTimeout))
 }
 
-// Close cancels the attempt in progress.
+// Close cancels the transfer in progress, if any, and asks the peer to delete the partial copy.
 func (s *Sender) Close(bool) {
 	t := s.current
 	if t == nil {

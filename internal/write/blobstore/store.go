@@ -1,8 +1,8 @@
 // Package blobstore keeps file content on two nodes until it is uploaded.
 //
-// A [Sender] copies a staging file to a peer while it is being written, and then turns both copies
-// into a blob: an immutable, synced file with a checksum for each piece. Blobs are stored by prefix,
-// and a request for one prefix cannot reach those of another. The caller decides when to remove one.
+// A [Sender] copies a staging file to a peer while the file is being written. It then turns both copies into a blob: an
+// immutable, synced file with a checksum for each piece. Blobs are grouped by mounted prefix, and a request for one
+// prefix cannot reach the blobs of another. The caller decides when to remove a blob. The layout on disk is:
 //
 //	pending/PREFIX_ID/spec                 the caller's description of the prefix
 //	pending/PREFIX_ID/ID.DEADLINE.TENANT   the content, followed by the checksums
@@ -63,19 +63,19 @@ type Blob struct {
 	local *localCopy // nil if an earlier process has written the blob
 }
 
-// Config configures a [Store]. All fields except Memory are required.
+// Config configures a [Store]. All fields except OnRead and Memory are required.
 type Config struct {
 	Area     *staging.Area
 	Endpoint *rpc.Endpoint
 	Members  func() []member.Member
 	Health   *health.Table
-	// OnRead, if not nil, is called for the data that this node reads from a holder.
+	// OnRead, if not nil, is called for each piece of a blob that this node reads, with the member that supplied it.
 	OnRead func(member string, bytes int64)
 	// Push sends data to [Store.Receive] on a member.
 	Push   func(ctx context.Context, member string, p transfer.Push) error
 	Memory *budget.Budget // charged for the pushes that are being received
-	// Accept is called before this node stores a second copy, and release afterwards. It must ensure
-	// that the prefix exists in the meantime; see [Store.SaveSpec].
+	// Accept is called before this node stores a second copy, and the returned release function is called afterwards.
+	// Accept must ensure that the prefix exists between the two calls; see [Store.SaveSpec].
 	Accept func(prefixID, tenant string, spec []byte) (release func(), err error)
 }
 
@@ -94,9 +94,8 @@ type Store struct {
 	draining bool
 }
 
-// Open registers the store's RPC methods and returns it with the spec of each prefix on disk. If
-// some files cannot be loaded, it returns the joined errors together with a store that has the
-// others.
+// Open loads the blobs on disk, registers the RPC methods and returns the store. It also returns the saved specs by
+// prefix ID. If some files cannot be loaded, it returns the joined errors, and the store holds the remaining blobs.
 func Open(cfg Config) (*Store, map[string][]byte, error) {
 	s := &Store{
 		cfg:       cfg,
@@ -283,8 +282,8 @@ func (s *Store) SaveSpec(prefixID string, spec []byte) error {
 	return err
 }
 
-// RemovePrefix calls unused and, if that returns true, deletes the prefix's directory. No SaveSpec runs between the two
-// steps. removed is the result of unused, even if the directory cannot be deleted because it still has files.
+// RemovePrefix deletes the directory of a prefix if unused returns true. SaveSpec cannot run between the check and the
+// deletion. removed is the result of unused, even if the directory cannot be deleted because it still has files.
 func (s *Store) RemovePrefix(prefixID string, unused func() bool) (removed bool, err error) {
 	s.specMu.Lock()
 	defer s.specMu.Unlock()
@@ -311,8 +310,8 @@ func (s *Store) Drain() {
 	s.draining = true
 }
 
-// CheckEmpty returns an error if a disk has a blob with content, even one that Open could not load, or if it cannot
-// tell.
+// CheckEmpty returns an error if any disk holds a non-empty blob, including a blob that Open could not load. It also
+// returns an error if a disk cannot be checked.
 func (s *Store) CheckEmpty() error {
 	return s.cfg.Area.Walk(pendingName, func(path string, info fs.FileInfo) error {
 		if strings.Count(info.Name(), ".") < 2 || info.Size() == 0 {

@@ -34,9 +34,9 @@ type Cache interface {
 // after the first call. It is safe for concurrent use.
 type Backend struct {
 	Bucket   objstore.Bucket
-	Prefix   string                // of the mount
+	Prefix   string                // the mounted prefix
 	Identity func() chunk.Identity // the mount's current credentials
-	Tenant   string                // to which staging files are charged
+	Tenant   string                // the tenant that is charged for staging files
 	Area     *staging.Area
 	Origins  Origins
 	Cache    Cache

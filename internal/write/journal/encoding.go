@@ -21,7 +21,7 @@ const (
 	magic = "shardwell journal 3\n"
 	// maxBytes leaves about 380 bytes for the other fields of each operation in a full journal.
 	maxBytes = 16 << 20
-	// MaxKeyBytes is the limit of S3.
+	// MaxKeyBytes is the maximum length of a key in S3.
 	MaxKeyBytes = 1024
 	crcBytes    = 4
 	// The flags of an operation share a byte with its Kind.
@@ -48,8 +48,8 @@ func (op *Op) fields() ([]*string, []*int64) {
 		[]*int64{&op.Time, &op.PreviousSize, &op.Size, (*int64)(&op.Expires)}
 }
 
-// Encode returns the content of the journal object: a header line, the fields as varints and
-// length-prefixed strings, an HMAC-SHA256 that is valid only if s is authentic, and a CRC-32C.
+// Encode returns the content of the journal object. It consists of a header line, the fields as varints and
+// length-prefixed strings, an HMAC-SHA256 and a CRC-32C. The HMAC is all zeros unless s.Authentic is set.
 func (s *State) Encode(cfg Config) []byte {
 	b := []byte(magic)
 	for _, text := range []string{s.Generation, s.Leader, s.Error[:min(len(s.Error), MaxKeyBytes)]} {
@@ -94,8 +94,8 @@ func (s *State) Encode(cfg Config) []byte {
 	return binary.BigEndian.AppendUint32(b, chunk.Checksum(b))
 }
 
-// Decode is the inverse of [State.Encode]. A journal that was copied from another prefix decodes as empty if all its
-// operations are applied, and is an error otherwise. Errors match [ErrUnusable].
+// Decode is the inverse of [State.Encode]. If the journal was copied from another prefix, Decode returns an empty state
+// if all its operations are applied, and an error if any are pending. All errors match [ErrUnusable].
 func Decode(data []byte, cfg Config) (*State, error) {
 	end := max(0, len(data)-crcBytes)
 	body, ok := bytes.CutPrefix(data[:end], []byte(magic))

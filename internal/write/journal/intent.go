@@ -8,15 +8,15 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// IntentTime is how long, on a journal's clock, an intent lasts without a renewal. It covers the restart
-// of a daemon, and bounds the wait of other nodes for one that is lost.
+// IntentTime is how long an [Intent] lasts without a renewal, measured on the journal's clock. It is long enough for a
+// daemon to restart. It also limits how long other nodes wait if the node that holds the intent is lost.
 const IntentTime = 30 * time.Second
 
 // An Intent announces that one node is acknowledging deletions in a directory before they are in the journal. The node
 // appends the deletions in batches, and each batch renews or releases the intent. A journal has at most one intent at a
 // time. See "Deleting many files" in docs/design/writeback.md.
 //
-// An intent is stored as a deletion of [IntentKey], so builds that do not know intents preserve it.
+// An intent is stored as a Delete operation on [IntentKey], so that older versions of Shardwell preserve it.
 type Intent struct {
 	ID       string        // random, without spaces
 	Dir      string        // empty, or ends in a slash
@@ -24,10 +24,10 @@ type Intent struct {
 	Deadline time.Duration // on the journal's clock; 0 releases the intent
 }
 
-// IntentKey returns the reserved key whose last operation is the intent on a prefix.
+// IntentKey returns the reserved key under which a prefix's intents are recorded. Only its last operation counts.
 func IntentKey(prefix string) string { return prefix + objstore.JournalName + ".claim" }
 
-// Op returns the operation with which a node records c.
+// Op encodes c as a journal operation made by the given node.
 func (c Intent) Op(prefix, node string) Op {
 	return Op{
 		Kind:        Delete,
@@ -50,7 +50,7 @@ func (op *Op) Intent() Intent {
 	return c
 }
 
-// Intent returns the intent that is in force, or the zero Intent. The query must select [IntentKey].
+// Intent returns the intent that is in force, or the zero Intent. The query for v must have selected [IntentKey].
 func (v *View) Intent(prefix string) Intent {
 	last := v.Last(IntentKey(prefix))
 	if last == nil {
@@ -63,9 +63,9 @@ func (v *View) Intent(prefix string) Intent {
 	return c
 }
 
-// AwaitDeletions polls until the journal has all deletions that were acknowledged before v was requested, and returns
-// that view. It does not wait for deletions whose intent has expired. The query of v must select [IntentKey]. poll must
-// pause briefly and then repeat that query. An error from poll ends the wait.
+// AwaitDeletions waits until the journal contains all deletions that were acknowledged before v was requested, and
+// returns a view from that point. It does not wait for deletions whose intent has expired. The query for v must select
+// [IntentKey]. poll must pause briefly and then repeat that query. An error from poll ends the wait.
 func AwaitDeletions(v *View, prefix string, poll func() (*View, error)) (*View, error) {
 	first := v.Intent(prefix)
 	if first.ID == "" {

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// MaxTick is the most that one update advances the clock. Without the limit, the first update
-	// of an idle journal would expire the changes that are in progress.
+	// MaxTick is the most by which one update advances [State.Clock]. Without the limit, the first update of an idle
+	// journal would expire the changes that are in progress.
 	MaxTick = 10 * time.Second
 	// ReadLease is how long a node may answer queries from its cached state, counted from the start of the request that
 	// read or wrote the state. It applies only if the state names this node as the leader or has no leader. A longer
@@ -40,13 +40,13 @@ var ErrRefused = errors.New("the origin rejects conditional writes of the curren
 
 // Config identifies a journal.
 type Config struct {
-	Prefix   string          // of all keys
+	Prefix   string          // the mounted prefix, with which all keys start
 	PrefixID string          // binds signatures to one bucket and prefix
 	Node     string          // ID of this node
-	Keys     func() [][]byte // the first one signs, and all verify; may be nil
+	Keys     func() [][]byte // HMAC keys: the first signs, and any may verify; may be nil
 	Cache    *Cache          // may be nil
 	Open     func() (objstore.Register, error)
-	// Observe is called with each new state, not necessarily in order. Its error fails the read.
+	// Observe is called with each new state, not necessarily in order. If it fails during a read, the read fails.
 	Observe func(*State) error
 }
 
@@ -96,8 +96,8 @@ func NewLog(cfg Config) *Log {
 	return &Log{cfg: cfg, reading: make(chan struct{}, 1), writing: make(chan struct{}, 1)}
 }
 
-// Note records a status that another node has reported, so that a later read can tell if the journal
-// was replaced with a backup.
+// Note records a status that another node has reported. If a later read finds an older revision, the [Log] knows that
+// the journal was restored from a backup.
 func (c *Cache) Note(s Status) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -140,9 +140,9 @@ func (l *Log) Read(ctx context.Context) (*State, error) {
 	return l.Cached(), nil
 }
 
-// View answers q from a state that includes every change that was acknowledged before the call. It
-// sends no request during a read lease. The error matches [ErrUnusable] if the journal is missing
-// or damaged, and is otherwise that of the origin or ctx.
+// View answers q from a state that includes every change that was acknowledged before the call. While l holds a
+// [ReadLease], View sends no request to the origin. The error matches [ErrUnusable] if the journal is missing or
+// damaged. Other errors come from the origin or ctx.
 func (l *Log) View(ctx context.Context, q Query) (*View, error) {
 	called := time.Now()
 	leased := func() bool {
@@ -159,9 +159,9 @@ func (l *Log) View(ctx context.Context, q Query) (*View, error) {
 	return v, nil
 }
 
-// AwaitVisible waits until the views of all nodes include the updates that l has made. A change must
-// not be acknowledged earlier. A leader waits only after it has seen an update by another node. Its
-// only error is that of ctx.
+// AwaitVisible waits until the updates made through l are visible on all nodes, which takes until their read leases
+// end. A change must not be acknowledged before then. On the leader, the wait is needed only after an update by another
+// node. AwaitVisible fails only if ctx is done.
 func (l *Log) AwaitVisible(ctx context.Context) error {
 	return backoff.Sleep(ctx, time.Until(l.cached().visibleAt))
 }
@@ -313,8 +313,8 @@ func (l *Log) explainConflict(ctx context.Context, r objstore.Register, version 
 	return fmt.Errorf("%s: %w", l.key(), ErrRefused)
 }
 
-// Update applies change to the last state that l has seen, and stores and returns the result.
-// Concurrent calls share one write. If change fails, it must not modify the state. After
+// Update applies change to a copy of the last state that l has seen, writes the result to the origin and returns it.
+// Concurrent calls share one write. If change returns an error, it must leave the state unmodified. After
 // [ErrContended], the caller should call Read and try again.
 func (l *Log) Update(ctx context.Context, change func(*State) error) (*State, error) {
 	u := &update{ctx: ctx, change: change, done: make(chan struct{})}

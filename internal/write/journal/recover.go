@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// LostAndFound is the directory in which [State.Discard] stores the intact files.
+// LostAndFound is the directory to which [State.Discard] redirects the pending files that are still intact.
 const LostAndFound = "lost+found/"
 
 // afterRestore repairs a journal that was restored from a backup. restored is the backup's state, and newest is

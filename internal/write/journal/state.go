@@ -1,10 +1,10 @@
 // Package journal orders the changes to a prefix that have not reached the origin yet.
 //
-// The journal is one object directly under the mounted prefix, and every update is a conditional
-// write. The origin therefore decides the order, even while the cluster is partitioned. Normally only
-// the leader reads the whole [State]; other nodes ask it for a [View] of the operations that concern
-// them. Anyone who can write the prefix can forge its journal, so decoding confines all keys to the
-// prefix. See docs/design/writeback.md.
+// The journal is one object directly under the mounted prefix, and every update is a conditional write. The origin
+// therefore decides the order, even while the cluster is partitioned. One node, the leader, applies the operations to
+// the origin. Normally only the leader reads the whole [State]; other nodes ask it for a [View] of the operations that
+// concern them. Anyone who can write the prefix can forge its journal, so decoding confines all keys to the prefix. See
+// docs/design/writeback.md.
 package journal
 
 import (
@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// Window is the time, on a journal's clock, within which a change must be appended. Applied
-	// operations stay in the journal for as long, so that Append sees all duplicates and conflicts.
+	// Window is the time allowed for appending a change, measured on the journal's clock. Applied operations stay in
+	// the journal for the same time, so that [State.Append] detects all duplicates and conflicts.
 	Window = 2 * time.Minute
 	// MaxOps limits the operations in a journal. It allows three files from each of 10,000 nodes.
 	MaxOps = 1 << 15
@@ -69,28 +69,29 @@ type Op struct {
 	Sum  string // checksum of the content, if known
 	Blob Blob
 
-	LinkTarget string // if the result is a symbolic link, which has no Blob
+	LinkTarget string // set if the operation stores a symbolic link, which has no Blob
 
-	IsAppend bool // a Put of a small file whose content starts with that of Previous
+	IsAppend bool // set for a Put of a small file that only adds data to the end of Previous
 
 	From, FromVersion string // source of a Copy
 
-	// After is a position in the journal. This operation must be applied after all operations before that position.
-	// Between that position and its own, it waits only for operations on the same name. [State.Append] clamps After to
-	// the range from Change.Base to the operation's own position.
+	// After is the journal position that orders this operation. The operation waits for all operations before position
+	// After. Among the earlier operations at or beyond After, it waits only for those on the same name. [State.Append]
+	// clamps After to the range from Change.Base to the operation's own position.
 	After uint64
 
-	Done    bool          // has reached the origin; it is applied once all earlier ones have too
+	Done    bool          // has reached the origin; counts as applied once all earlier ones are Done too
 	Result  string        // version at the origin if Done; "" if superseded
 	Expires time.Duration // when an applied operation leaves the journal
 }
 
 const pendingPrefix = "pending."
 
-// Version returns the version tag that the result of a Put or Copy has until it is applied.
+// Version returns the temporary version tag of the object that a Put or Copy creates. The tag is used until op is
+// applied.
 func (op *Op) Version() string { return pendingPrefix + op.ID + "." + op.Sum }
 
-// ParseVersion returns the fields of an [Op.Version]. ok is false for the tag of a stored object.
+// ParseVersion returns the operation ID and the checksum in a tag from [Op.Version]. ok is false for any other tag.
 func ParseVersion(tag string) (id, sum string, ok bool) {
 	if rest, ok := strings.CutPrefix(tag, pendingPrefix); ok {
 		return strings.Cut(rest, ".")
@@ -117,7 +118,7 @@ const (
 	Stuck          // new changes are refused, because they would never be uploaded
 )
 
-// A State is one version of a journal. Only the function passed to [Log.Update] may modify one.
+// A State is one version of a journal. It must not be modified, except by the function passed to [Log.Update].
 type State struct {
 	Generation string // changes when pending operations are discarded
 	Revision   uint64 // counts updates
@@ -130,12 +131,12 @@ type State struct {
 	Health    Health
 	Error     string // why the first pending operation failed, unless Healthy
 
-	// Authentic reports that only members of this cluster have produced Ops. A journal that is not
-	// authentic is still applied, because a lost cluster secret must not lose data.
+	// Authentic is true if all of Ops were written by members of this cluster, as shown by the journal's signature. A
+	// journal that is not authentic is still applied, because losing the cluster secret must not lose data.
 	Authentic bool
 
 	First   uint64 // position of Ops[0] among all operations so far
-	Applied int    // length of the prefix of Ops that has reached the origin
+	Applied int    // number of operations at the start of Ops that have reached the origin
 	Ops     []Op
 
 	conflicts *conflicts // speeds up the calls of Append within one update; otherwise nil
@@ -150,7 +151,7 @@ func (s *State) Head() uint64 { return s.First + uint64(s.Applied) }
 // End returns the position of the next operation to be appended.
 func (s *State) End() uint64 { return s.First + uint64(len(s.Ops)) }
 
-// Since returns the retained operations from a position on.
+// Since returns the operations at or after position that are still in the journal.
 func (s *State) Since(position uint64) []Op {
 	return s.Ops[min(max(position, s.First), s.End())-s.First:]
 }
@@ -173,8 +174,8 @@ type Change struct {
 	Ops        []Op
 	Generation string
 	Base       uint64        // End of the view from which Ops were derived
-	Deadline   time.Duration // at most Window after the Clock of that view
-	Authentic  bool          // of that view
+	Deadline   time.Duration // latest Clock for the append; at most Window after that view's Clock
+	Authentic  bool          // copied from that view
 }
 
 // conflicts lets Append take constant time for each operation.
@@ -190,7 +191,7 @@ func (c *conflicts) add(op *Op, position uint64) {
 	c.keyBytes += len(op.Key) + len(op.From) + len(op.LinkTarget)
 }
 
-// Append adds c, or leaves s unchanged and returns an error. It ignores a duplicate.
+// Append adds the operations of c to s. If c was already appended, it does nothing. On error, s is unchanged.
 func (s *State) Append(c Change) error {
 	if s.conflicts == nil {
 		s.conflicts = &conflicts{ids: make(map[string]bool, len(s.Ops)), ends: make(map[string]uint64, len(s.Ops))}

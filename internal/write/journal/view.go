@@ -14,7 +14,7 @@ const (
 	indexBytesPerOp = 200
 )
 
-// A Status summarizes a [State], whose documentation describes the fields of the same names.
+// A Status summarizes a [State]. Most fields match the State field or method of the same name.
 type Status struct {
 	Generation string
 	Revision   uint64
@@ -26,7 +26,7 @@ type Status struct {
 	Authentic  bool
 
 	First, Head, End uint64
-	PendingBytes     int64 // of the files that are not uploaded
+	PendingBytes     int64 // total size of the files that are not uploaded yet
 	OldestTime       int64 // Op.Time of the first pending operation, if any
 }
 
@@ -38,8 +38,8 @@ func (s Status) Supersedes(old Status) bool {
 	return s.Generation != old.Generation || s.Revision > old.Revision
 }
 
-// PollInterval returns the time between reads of the whole journal. It grows with the journal, which
-// in turn grows with the number of nodes.
+// PollInterval returns how long to wait between reads of the whole journal. The interval grows with the size of the
+// journal, which tends to grow with the number of nodes.
 func (s Status) PollInterval() time.Duration {
 	return min(250*time.Millisecond+time.Duration(s.End-s.First)*time.Millisecond, MaxTick)
 }
@@ -73,12 +73,13 @@ type Scope uint8
 // The scopes of a query.
 const (
 	NoEntries Scope = iota
-	// AllEntries selects what a listing needs. For each key directly in the directory, that is the last pending
-	// operation. For each subdirectory, it is the last one on its marker, and one that proves that it exists.
+	// AllEntries selects what a listing needs. For each key directly in the directory, it selects the last pending
+	// operation. For each subdirectory, it selects the last pending operation on the directory marker, and one
+	// operation that proves that the subdirectory exists.
 	AllEntries
 	// FirstEntries is like AllEntries, but stops after a few keys.
 	FirstEntries
-	// WholeTree selects all operations.
+	// WholeTree selects all operations under the directory, at any depth.
 	WholeTree
 )
 
@@ -89,13 +90,13 @@ type Query struct {
 	Blobs   []string // all operations that refer to these blobs
 	History string   // all operations on this key and on the keys from which it was renamed
 
-	Dir   string // a prefix of keys
+	Dir   string // the directory to which Scope applies
 	Scope Scope
 
-	Node  string // the applied operations of this node from the position Since on
+	Node  string // the applied operations that this node ID made at or after position Since
 	Since uint64
 
-	Before uint64 // the position for View.BytesBefore
+	Before uint64 // the position up to which View.BytesBefore counts
 }
 
 // An Entry is an operation with its position in the journal.
@@ -104,14 +105,14 @@ type Entry struct {
 	Position uint64
 }
 
-// A View is the answer to a [Query]. Its size does not depend on the operations of other nodes.
+// A View is the answer to a [Query]. It holds only the selected operations, so it does not grow with the whole journal.
 type View struct {
 	Status
 	Entries     []Entry // in journal order
-	BytesBefore int64   // the part of PendingBytes before Query.Before
+	BytesBefore int64   // the part of PendingBytes from operations before position Query.Before
 	// LastKey is the key at which the scope FirstEntries stopped, or "" if it selected all entries.
 	LastKey string
-	// Delay is the time until the lookups of all nodes will reflect the entries.
+	// Delay is the time left until the entries are visible to lookups on all nodes.
 	Delay time.Duration
 }
 
@@ -125,7 +126,7 @@ func (v *View) Last(key string) *Entry {
 	return nil
 }
 
-// LastPending is like Last, but returns nil for an applied operation.
+// LastPending returns the last selected operation on key, or nil if there is none or it is already applied.
 func (v *View) LastPending(key string) *Op {
 	last := v.Last(key)
 	if last == nil || last.Position < v.Head {
@@ -144,7 +145,8 @@ func (v *View) Find(id string) *Entry {
 	return nil
 }
 
-// PendingUnder returns the last selected operation on each key with the given prefix, if it is pending.
+// PendingUnder maps each key with the given prefix to its last selected operation. It omits keys whose last operation
+// is already applied.
 func (v *View) PendingUnder(prefix string) map[string]*Op {
 	ops := make(map[string]*Op)
 	for i := range v.Entries {

@@ -20,8 +20,8 @@ func unsignedLog(r objstore.Register, prefix string) *Log {
 	})
 }
 
-// Create returns the state of the journal of prefix, which it creates if necessary. It returns the
-// origin's error, or [ErrUnusable] for a damaged journal. Losing a race to create it is no error.
+// Create creates the journal for prefix if it does not exist, and returns its state. It also succeeds if another node
+// creates the journal at the same time. It returns the origin's error, or [ErrUnusable] for a damaged journal.
 func Create(ctx context.Context, r objstore.Register, prefix string) (*State, error) {
 	l := unsignedLog(r, prefix)
 	s, err := l.Read(ctx)
@@ -37,7 +37,7 @@ func Create(ctx context.Context, r objstore.Register, prefix string) (*State, er
 	return l.Read(ctx)
 }
 
-// Peek returns the state of the journal of prefix, which is empty if there is none. It returns the
+// Peek returns the state of the journal for prefix, or an empty State if the journal does not exist. It returns the
 // origin's error, or [ErrUnusable] for a damaged journal.
 func Peek(ctx context.Context, r objstore.Register, prefix string) (*State, error) {
 	s, err := unsignedLog(r, prefix).Read(ctx)
@@ -47,8 +47,8 @@ func Peek(ctx context.Context, r objstore.Register, prefix string) (*State, erro
 	return s, err
 }
 
-// Await calls poll until all operations of target are applied. It returns [ErrStuck] with the cause
-// if one is failing, and [ErrDiscarded] if they were discarded.
+// Await calls poll until all operations before target.End are applied. It returns [ErrStuck] with the cause if an
+// operation is failing, and [ErrDiscarded] if the pending operations were discarded.
 func Await(ctx context.Context, target Status, poll func() (Status, error)) error {
 	s := target
 	for attempt := 0; ; attempt++ {
@@ -111,9 +111,9 @@ func wait(ctx context.Context, r objstore.Register, prefix string) (target Statu
 	})
 }
 
-// Retire is like [Wait] for a prefix that is about to be deleted. It also gives the nodes time to
-// read the final state, without which they would keep their copies. It returns the errors of Wait or of
-// ctx.
+// Retire prepares a prefix for deletion. It waits for the upload as [Wait] does, and then gives the nodes time to read
+// the journal's final state. A node that missed that state would keep its copies of the files. Retire returns the
+// errors of Wait or of ctx.
 func Retire(ctx context.Context, r objstore.Register, prefix string) error {
 	s, err := wait(ctx, r, prefix)
 	if err != nil || s.End == s.First {

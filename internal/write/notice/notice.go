@@ -1,8 +1,9 @@
 // Package notice tells the writable mounts on all nodes that a directory was removed.
 //
-// Without this, a mount would have to ask the origin about every directory of every path. Each bucket has a counter,
-// the generation, on each of the first three members at its ring position. A node advances the counters before rmdir or
-// rename returns, and a lookup reads one to detect removals. See "Lookups" in docs/design/writes.md.
+// Without these notices, a mount would have to ask the origin about every directory in every path. Each bucket has a
+// counter called its generation. The first three members at the bucket's ring position each hold one such counter. A
+// node advances all three before rmdir or rename returns, and a lookup reads the first to detect removals. See
+// "Lookups" in docs/design/writes.md.
 package notice
 
 import (
@@ -39,13 +40,14 @@ type Config struct {
 	Joined   <-chan struct{} // closed when the node has tried to join the cluster
 }
 
-// A Service is one member's part in the protocol. It is safe for concurrent use.
+// A Service holds this node's generation counters, and gives its mounts access to those on other members. It is safe
+// for concurrent use.
 type Service struct {
 	cfg          Config
 	joinDeadline time.Time
 }
 
-// New registers the RPC service.
+// New returns a Service and registers its RPC methods with cfg.Endpoint.
 func New(cfg Config) *Service {
 	holder := new(server)
 	for i := range holder.generations {
@@ -81,14 +83,14 @@ func (b Bucket) client(member string) noticepb.NoticesClient {
 	return noticepb.NewNoticesClient(b.service.cfg.Endpoint.Conn(member))
 }
 
-// Generation returns the current generation, or 0 if its holder does not respond.
+// Generation returns the bucket's current generation, or 0 if the first member that holds it does not respond.
 func (b Bucket) Generation(ctx context.Context) uint64 {
 	req := &noticepb.GenerationRequest{Bucket: uint64(b.key)}
 	resp, _ := b.client(b.holders()[0]).Generation(ctx, req, rpc.Timeout(readTimeout))
 	return resp.GetGeneration()
 }
 
-// Advance changes the generation at the holders that respond.
+// Advance increments the bucket's generation on each member that holds it. It ignores members that do not respond.
 func (b Bucket) Advance(ctx context.Context) {
 	// Mounts resume before the node joins the cluster. Until then, the node would consider itself the only holder.
 	_ = backoff.SleepOrWake(ctx, time.Until(b.service.joinDeadline), b.service.cfg.Joined)

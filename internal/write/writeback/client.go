@@ -33,7 +33,8 @@ type Client struct {
 
 var _ writable.Unlinker = (*Client)(nil)
 
-// Format creates the journal if necessary and returns its generation. It fails like [journal.Create].
+// Format creates the journal for a prefix if necessary, and returns the journal's generation. It returns the errors of
+// [journal.Create].
 func (s *Service) Format(ctx context.Context, a Access) (generation string, err error) {
 	w, err := a.writer(s.cfg.Origins)
 	if err != nil {
@@ -49,9 +50,9 @@ func (s *Service) Format(ctx context.Context, a Access) (generation string, err 
 // HasPeer reports whether another node can hold second copies.
 func (s *Service) HasPeer() bool { return s.blobs.Peer() != "" }
 
-// Open returns a client whose files are charged to tenant. The generation comes from [Service.Format],
-// possibly in an earlier process. Lookups reach the origin through metadata, which can merge those of
-// many nodes. The caller must close the client.
+// Open returns a client whose files are charged to tenant. generation is a result of [Service.Format], possibly from an
+// earlier process. The client looks up names at the origin through metadata, which can merge the requests of many
+// nodes. The caller must close the client.
 func (s *Service) Open(a Access, metadata objstore.Metadata, tenant, generation string) *Client {
 	pw := s.acquire(prefixID(a.Bucket, a.Prefix), tenant)
 	c := &Client{
@@ -70,7 +71,7 @@ func (s *Service) Open(a Access, metadata objstore.Metadata, tenant, generation 
 	return c
 }
 
-// Close ends the mount. The upload continues with its latest credentials.
+// Close releases the client when its mount ends. Pending uploads continue with the mount's latest credentials.
 func (c *Client) Close() {
 	pw := c.worker
 	if err := pw.saveSpec(c.link.Spec()); err != nil {
@@ -125,9 +126,9 @@ func (c *Client) checkGeneration(ctx context.Context, fetch func() (*journal.Vie
 	return v, err
 }
 
-// Progress reports on the changes before the position end, or on all if end is 0. A change counts
-// until this node has also added it to the cache. A discarded or unusable journal and undone
-// deletions are reported in Fatal; other errors of reading the journal are returned.
+// Progress reports on the changes before the position end, or on all changes if end is 0. A change is reported as
+// pending until it is uploaded and this node has updated the cache for it. The Fatal field reports a discarded or
+// unusable journal, or acknowledged deletions that had to be undone. Any other failure is returned as an error.
 func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, error) {
 	var v *journal.View
 	var err error
@@ -156,7 +157,7 @@ func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, e
 	return p, nil
 }
 
-// CheckWritable returns [journal.ErrStuck] with the cause if the last lookup has found the upload stuck.
+// CheckWritable returns [journal.ErrStuck] with the cause if the upload was stuck when this node last saw the journal.
 func (c *Client) CheckWritable() error {
 	if s, _ := c.worker.current(); s.Health == journal.Stuck {
 		return stuckError(s)
@@ -164,7 +165,7 @@ func (c *Client) CheckWritable() error {
 	return nil
 }
 
-// Backlog returns the changes under the prefix that await upload, as far as this node knows of them.
+// Backlog summarizes the changes under the prefix that await upload, as last seen by this node.
 func (c *Client) Backlog() *report.Backlog { return c.worker.backlog() }
 
 func (c *Client) newOp(kind journal.Kind, old objstore.Info) journal.Op {

@@ -55,8 +55,9 @@ func dirOf(key string) string {
 	return dir
 }
 
-// Unlink is like [Client.Delete], but faster for a long series of calls, in which it returns before the journal has the
-// deletion. If the key then has another version than file, that version is kept and no error is returned.
+// Unlink deletes the given version of a file. During a long series of deletions it is faster than [Client.Delete],
+// because it queues the deletion and returns before the journal has it. If a queued deletion finds another version at
+// the key, that version is kept and no error is reported.
 func (c *Client) Unlink(ctx context.Context, file objstore.Info) error {
 	if err := c.checkPermission(ctx, file.Key); err != nil {
 		return err
@@ -154,7 +155,8 @@ func (c *Client) withIntent(q journal.Query) journal.Query {
 	return q
 }
 
-// awaitDeletions is [journal.AwaitDeletions] for the result v of fetch.
+// awaitDeletions waits until the journal has the deletions that were acknowledged before v was fetched, and returns the
+// latest view. It polls by calling fetch, which must repeat the query for v. See [journal.AwaitDeletions].
 func (c *Client) awaitDeletions(
 	ctx context.Context, v *journal.View, fetch func() (*journal.View, error),
 ) (*journal.View, error) {
@@ -225,8 +227,8 @@ func (c *Client) flush(ctx context.Context) (*journal.View, error) {
 	return v, s.awaitEnd(ctx, v.Intent(c.link.Prefix))
 }
 
-// Flush waits until the journal has the acknowledged deletions of all nodes. It returns the errors of the journal. If
-// this node had to undo acknowledged deletions, one call returns an error that says so.
+// Flush waits until the journal has the deletions that any node has acknowledged. It returns any error from the
+// journal. If this node had to undo acknowledged deletions, Flush returns an error that says so, but only once.
 func (c *Client) Flush(ctx context.Context) error {
 	if _, err := c.flush(ctx); err != nil {
 		return err

@@ -12,8 +12,8 @@ import (
 )
 
 // Discard drops the failing changes of a stuck upload. See [journal.State.Discard] for what happens to the other
-// pending changes. Existing clients then fail, so that a job does not delete an old checkpoint in the belief that it
-// has saved a newer one. The error is EBUSY if the upload is not failing.
+// pending changes. Afterwards, all existing clients of the prefix refuse changes, so that a job does not delete an old
+// checkpoint in the belief that it has saved a newer one. The error is EBUSY if the upload is not failing.
 func (c *Client) Discard(ctx context.Context) error {
 	stuck, err := c.link.log.Read(ctx)
 	if err != nil {

@@ -18,8 +18,9 @@ const (
 
 var _ writable.Streamer = (*Client)(nil)
 
-// Stream implements [writable.Streamer]. The first change to an idle journal waits for the read leases of other nodes.
-// For a large file, this node becomes the leader now, so that the leases expire while the file is being written.
+// Stream implements [writable.Streamer]. If f is large, it makes this node try to become the journal's leader now. The
+// first change to an idle journal must wait for the read leases of other nodes to expire. Leading early lets them
+// expire while the file is still being written.
 func (c *Client) Stream(f *staging.File, _, _ string) {
 	if f.Size() < earlyLeadBytes {
 		return

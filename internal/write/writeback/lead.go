@@ -48,7 +48,7 @@ const (
 	roleResting               // this node answers queries until the applied operations have expired
 )
 
-// roleIn returns this node's role in s, whose heartbeat has not changed for the time silence.
+// roleIn returns this node's role, given the status s. silence is the time since the leader's heartbeat last changed.
 func (pw *prefixWorker) roleIn(s journal.Status, silence time.Duration) role {
 	switch {
 	case s.Leader == pw.service.self && s.Pending() > 0:
@@ -69,7 +69,7 @@ func (pw *prefixWorker) isMounted() bool {
 	return len(pw.links.mounts) > 0
 }
 
-// campaign leads whenever the journal needs a leader and has no other that works.
+// campaign makes this node the leader whenever the journal needs one and no other node is working as leader.
 func (pw *prefixWorker) campaign(ctx context.Context) {
 	var heartbeat uint64
 	var failures failureCount

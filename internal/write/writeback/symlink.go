@@ -12,8 +12,9 @@ import (
 	"github.com/shardwell/shardwell/peer/member"
 )
 
-// PutLink is like [objstore.Namespace.PutLink]. The journal holds the target, so a link needs no second copy. It
-// returns the errors of the journal, and EOPNOTSUPP while a member could not read such a journal.
+// PutLink stores a symbolic link; see [objstore.Namespace.PutLink]. The journal holds the target, so a link needs no
+// second copy. PutLink returns EOPNOTSUPP if any member is too old to read links in a journal. It also returns any
+// error from the journal.
 func (c *Client) PutLink(ctx context.Context, key, target, previous string) (info objstore.Info, err error) {
 	c.streak.reset()
 	q := c.about(objstore.Info{Key: key, ETag: previous})

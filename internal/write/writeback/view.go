@@ -91,9 +91,10 @@ func (c *Client) Head(ctx context.Context, _ objstore.Query, key string) (objsto
 // restartToken continues a listing whose first page had only some of the pending entries.
 const restartToken = "\x00restart"
 
-// List implements [objstore.Metadata] for the delimiter "/". All pending entries arrive in one page, so a page can
-// exceed the limit, and an entry can appear twice. If the request has a limit, the first page has only a few pending
-// entries, which keeps it cheap to test whether a large directory exists.
+// List implements [objstore.Metadata] for the delimiter "/". It merges the pending changes into the origin's listing.
+// All pending entries arrive in one page, so that page can exceed req.Limit, and an entry can appear twice in a
+// listing. If req.Limit is set, the first page has only a few pending entries and the full set follows in the second.
+// This keeps it cheap to test whether a large directory exists.
 func (c *Client) List(
 	ctx context.Context, _ objstore.Query, req objstore.ListRequest,
 ) (objstore.Page, time.Duration, error) {
@@ -158,7 +159,7 @@ func overlayPage(v *journal.View, req objstore.ListRequest, stored objstore.Page
 	return page
 }
 
-// Resolve returns the tag that a version has now. It changes once, when the version is uploaded.
+// Resolve returns the current tag of a version. The tag changes once, when the version is uploaded.
 func (c *Client) Resolve(version string) string { return c.worker.resolve(version) }
 
 // errStale is an [objstore.ErrChanged] that implies that a change has not entered the journal.
@@ -182,9 +183,11 @@ func (c *Client) expect(ctx context.Context, v *journal.View, key, version strin
 	return current, fmt.Errorf("%q: %w", key, errStale)
 }
 
-// Locate returns the objects from which the cache may be able to read a version, best first. If they all fail, the
-// version may have moved, and Locate may return others. If a journal has ever failed authentication, Locate omits the
-// objects that the origin does not let this mount read, and returns the origin's error if none is left.
+// Locate returns the objects from which the cache may be able to read a version, best first. If reading fails for all
+// of them, the version may have moved, and another call may return other objects.
+//
+// Once this prefix's journal has failed authentication, Locate omits the stored objects that the origin does not let
+// this mount read. If nothing is left, it returns the origin's error.
 func (c *Client) Locate(ctx context.Context, info objstore.Info) ([]objstore.Info, error) {
 	sources, err := c.locate(ctx, info)
 	if err != nil || !c.worker.forged.Load() {
@@ -265,7 +268,8 @@ func blobInfo(prefix string, op *journal.Op) objstore.Info {
 		ETag: fmt.Sprintf("%s%d,%s,%s,%s", blobTagPrefix, op.Size, b.ID, b.Holders[0], b.Holders[1])}
 }
 
-// WithBlobs extends origins with the objects that [Client.Locate] returns.
+// WithBlobs wraps origins so that its stores can also read blobs, which hold the content of files that await upload.
+// [Client.Locate] returns such blobs as if they were objects at the origin.
 func (s *Service) WithBlobs(origins objstore.Origins) objstore.Origins {
 	return blobOrigins{origins, s}
 }

@@ -46,9 +46,9 @@ func (c *Client) Create() (*staging.File, error) {
 	return f, err
 }
 
-// Store is like [objstore.Writer.Put] for a file from Create. It returns when two nodes have the
-// content or, failing that, when the origin has it. The error matches [objstore.ErrChanged] if key does
-// not have the version previous. Other errors come from the staging disk, the journal or the origin.
+// Store writes the content of f to key. f must come from Create. Store returns when two nodes have the content or, if
+// no second copy can be made, when the origin has it. The error matches [objstore.ErrChanged] if the current version of
+// key is not previous. Other errors come from the staging disk, the journal or the origin.
 func (c *Client) Store(ctx context.Context, f *staging.File, key, previous string) (info objstore.Info, err error) {
 	c.streak.reset()
 	c.worker.logs.Add(key, f.IsLog)
@@ -209,7 +209,7 @@ func (c *Client) spill(ctx context.Context, f *staging.File, key, previous strin
 	return info, err
 }
 
-// copyFrom sets the source of op to src, which is the result of the operation pending, if any.
+// copyFrom makes src the source of op. pending is the pending operation that creates src, or nil if src is uploaded.
 func copyFrom(op *journal.Op, src objstore.Info, pending *journal.Op) {
 	op.From = src.Key
 	op.FromVersion = src.ETag
@@ -221,8 +221,9 @@ func copyFrom(op *journal.Op, src objstore.Info, pending *journal.Op) {
 	}
 }
 
-// Move is like [objstore.Namespace.Move]. It returns [objstore.ErrChanged] if either name has
-// another version, and the errors of the journal, such as [journal.ErrDiscarded].
+// Move renames an object through the journal; see [objstore.Namespace.Move]. It returns [objstore.ErrChanged] if the
+// source or the target does not have the expected version. It also returns errors from the journal, such as
+// [journal.ErrDiscarded].
 func (c *Client) Move(ctx context.Context, from objstore.Info, to, previous string) (info objstore.Info, err error) {
 	c.streak.reset()
 	q := c.about(from, objstore.Info{Key: to, ETag: previous})
@@ -239,8 +240,8 @@ func (c *Client) Move(ctx context.Context, from objstore.Info, to, previous stri
 	return info, err
 }
 
-// Delete is like [objstore.Namespace.Delete], but requires a version. It returns
-// [objstore.ErrChanged] if key has another version, and the errors of the journal.
+// Delete deletes an object through the journal. Unlike [objstore.Namespace.Delete], it requires a version. It returns
+// [objstore.ErrChanged] if key has another version, and any error from the journal.
 func (c *Client) Delete(ctx context.Context, key, version string) error {
 	q := c.about(objstore.Info{Key: key, ETag: version})
 	return c.change(ctx, q, func(v *journal.View) ([]journal.Op, error) {
@@ -252,8 +253,8 @@ func (c *Client) Delete(ctx context.Context, key, version string) error {
 	})
 }
 
-// MakeDir is like [objstore.Namespace.MakeDir]. It returns the errors of the journal, such as
-// [journal.ErrDiscarded].
+// MakeDir creates a directory through the journal; see [objstore.Namespace.MakeDir]. It returns errors from the
+// journal, such as [journal.ErrDiscarded].
 func (c *Client) MakeDir(ctx context.Context, dir string) error {
 	start := uint64(math.MaxUint64)
 	q := journal.Query{Keys: []string{dir, strings.TrimSuffix(dir, "/")}}
@@ -272,8 +273,8 @@ func (c *Client) MakeDir(ctx context.Context, dir string) error {
 	})
 }
 
-// RemoveDir is like [objstore.Namespace.RemoveDir]. It returns the errors of the journal, such as
-// [journal.ErrDiscarded].
+// RemoveDir removes a directory through the journal; see [objstore.Namespace.RemoveDir]. It returns errors from the
+// journal, such as [journal.ErrDiscarded].
 func (c *Client) RemoveDir(ctx context.Context, dir string) error {
 	return c.change(ctx, journal.Query{}, func(*journal.View) ([]journal.Op, error) {
 		return []journal.Op{c.newOp(journal.RemoveDir, objstore.Info{Key: dir})}, nil
@@ -284,9 +285,9 @@ func (c *Client) RemoveDir(ctx context.Context, dir string) error {
 // rename at the origin has to be finished there.
 var errRenameAtOrigin = errors.New("the journal cannot rename the directory")
 
-// MoveDir is like [objstore.Namespace.MoveDir]. If the origin renames atomically, or the directory is
-// large, MoveDir waits for the pending changes and then renames it at the origin. It returns the
-// errors of the journal and of the origin.
+// MoveDir renames a directory through the journal; see [objstore.Namespace.MoveDir]. If the origin can rename
+// atomically, or if the directory is large, MoveDir instead waits for the pending changes to be uploaded and renames
+// the directory at the origin. Errors come from the journal or the origin.
 func (c *Client) MoveDir(ctx context.Context, from, to string) (moved []objstore.Moved, err error) {
 	w, err := c.link.writer()
 	if err != nil {
@@ -406,8 +407,8 @@ func (c *Client) moveTree(ctx context.Context, v *journal.View, from, to string,
 	return ops, moved, nil
 }
 
-// AbortUploads is like [objstore.Namespace.AbortUploads], and also deletes unused temporary
-// objects. It attempts both, and joins their errors.
+// AbortUploads aborts the unfinished uploads under dir that started before the given time. It also deletes the unused
+// temporary objects that Store left before that time. It attempts both steps, and joins their errors.
 func (c *Client) AbortUploads(ctx context.Context, dir string, before time.Time) error {
 	w, err := c.link.writer()
 	if err != nil {

@@ -1,10 +1,9 @@
 // Package writeback implements peer durability. A change is acknowledged once two nodes have its content and a journal
 // at the origin records it. The upload follows in the background.
 //
-// Package journal orders the changes under a mounted prefix, and package blobstore holds their
-// content. A [Client] presents the origin with the journal laid over it. The nodes upload large
-// files in parallel but invisibly, and one leader makes the changes visible in journal order. See
-// docs/design/writeback.md.
+// Package journal orders the changes under a mounted prefix, and package blobstore holds their content. A [Client]
+// shows the origin as it will be once the pending changes are applied. The nodes upload large files in parallel without
+// making them visible. One leader then makes the changes visible in journal order. See docs/design/writeback.md.
 package writeback
 
 import (
@@ -48,14 +47,15 @@ const maxUnmountedPrefixes = 128
 
 var errUnknownPrefix = errors.New("this node does not know the prefix")
 
-// An Access names a prefix and credentials for it.
+// An Access identifies a prefix in a bucket, and holds the credentials for it.
 type Access struct {
 	Bucket   objstore.Bucket
 	Prefix   string // empty, or ends in a slash
 	Identity func() chunk.Identity
-	// Spec returns the argument for [Config.Connect]. It is stored on disk and sent to peers.
+	// Spec returns the data from which [Config.Connect] can restore this Access. The data is stored on disk and sent to
+	// peers.
 	Spec func() []byte
-	// Capabilities must include [objstore.AtomicSwap], unless they are empty.
+	// Capabilities lists the features that the origin supports. If not empty, it must include [objstore.AtomicSwap].
 	Capabilities objstore.Capabilities
 	Encryption   objstore.Encryption
 	IsTenant     bool // see [dir.Writer.ForTenant]
@@ -89,13 +89,13 @@ type Origins interface {
 	Writer(objstore.Bucket, chunk.Identity) (objstore.Publisher, error)
 }
 
-// Config configures a [Service]. All fields except Memory and Ephemeral are required.
+// Config configures a [Service]. All fields except OnRead, Memory and Ephemeral are required.
 type Config struct {
 	Area     *staging.Area
 	Endpoint *rpc.Endpoint
 	Members  func() []member.Member
 	Health   *health.Table
-	// OnRead, if not nil, is called for the data that this node reads from a holder.
+	// OnRead, if not nil, is called for each piece of a blob that this node reads, with the member that supplied it.
 	OnRead func(member string, bytes int64)
 	// Push sends data to [Service.Receive] on a member.
 	Push    func(ctx context.Context, member string, p transfer.Push) error
@@ -109,9 +109,10 @@ type Config struct {
 	Logger    *slog.Logger
 }
 
-// A Service uploads the prefixes that a node mounts or holds data of. It is safe for concurrent use.
+// A Service uploads pending changes in the background. It works on each prefix that this node has mounted or holds data
+// for. It is safe for concurrent use.
 type Service struct {
-	// Fallbacks counts the files that were stored at the origin for lack of a peer.
+	// Fallbacks counts the files that were written directly to the origin because no peer could take a second copy.
 	Fallbacks atomic.Int64
 
 	cfg     Config
@@ -169,8 +170,8 @@ func New(cfg Config) *Service {
 	return s
 }
 
-// SetCache sets the cache that follows the uploads. Call it before any other method except
-// [Service.WithBlobs], through which that cache reads.
+// SetCache sets the cache that is updated as changes reach the origin. Call it before any other method. The exception
+// is [Service.WithBlobs], which is needed to construct the cache.
 func (s *Service) SetCache(c direct.Cache) { s.cache = c }
 
 // Receive implements [transfer.Receiver] for second copies.
@@ -207,8 +208,8 @@ func (s *Service) acquire(id, tenant string) *prefixWorker {
 	return pw
 }
 
-// Admit checks whether tenant may mount the prefix of a. It refuses a new prefix with [errors.ErrUnsupported] while
-// this node still keeps too many of the tenant's unmounted prefixes. The tenant "" has no limit.
+// Admit checks whether tenant may mount a.Prefix. It refuses a new prefix with [errors.ErrUnsupported] if this node is
+// still working on too many prefixes that the tenant has not mounted here. The tenant "" has no limit.
 func (s *Service) Admit(a Access, tenant string) error {
 	return s.admit(prefixID(a.Bucket, a.Prefix), tenant)
 }
@@ -269,7 +270,7 @@ func (s *Service) draining(tenant string) bool {
 	})
 }
 
-// Backlogs returns the prefixes that have pending changes or data on this node.
+// Backlogs returns the backlog of each prefix that has pending changes, or for which this node holds data.
 func (s *Service) Backlogs() (list []*report.Backlog) {
 	for _, pw := range s.all() {
 		if b := pw.backlog(); b.Changes > 0 || b.LocalBytes > 0 {
@@ -280,9 +281,9 @@ func (s *Service) Backlogs() (list []*report.Backlog) {
 	return list
 }
 
-// Drain makes the node refuse further data. It waits until the node holds no blobs and the changes that it knows of are
-// applied. It reports the remaining bytes periodically. The error is [journal.ErrStuck] if the upload of data on this
-// node has failed for [StuckTimeout].
+// Drain makes the node refuse new blobs. It then waits until the node holds no blobs and the changes that the node
+// knows of are applied. It periodically calls report with the number of bytes left. The error is [journal.ErrStuck] if
+// the upload of this node's data keeps failing for [StuckTimeout].
 func (s *Service) Drain(ctx context.Context, report func(remaining int64) error) error {
 	s.blobs.Drain()
 	ends := make(map[*prefixWorker]uint64)
@@ -318,5 +319,5 @@ func (s *Service) Drain(ctx context.Context, report func(remaining int64) error)
 	}
 }
 
-// CheckDrained returns an error unless the disks show that no file awaits its upload.
+// CheckDrained returns an error if a file on this node's disks still awaits upload, or if the disks cannot be checked.
 func (s *Service) CheckDrained() error { return s.blobs.CheckEmpty() }

@@ -18,21 +18,21 @@ import (
 	"time"
 )
 
-// ResetSeconds is the time until the reset of the rate limit that a [Hub] announces.
+// ResetSeconds is the time that a [Hub] announces, in its RateLimit header, until the API rate limit resets.
 const ResetSeconds = 200
 
 // A Hub serves repositories, and a CDN on another port. It fails the test if the CDN receives a
 // token. It is safe for concurrent use.
 type Hub struct {
-	*Repo // the first
+	*Repo // the repository that New created
 
 	URL       string
 	Stop      func()       // makes the Hub refuse connections
 	APICalls  atomic.Int64 // requests to the API, including refused ones
-	TreeCalls atomic.Int64 // those of them that list files
+	TreeCalls atomic.Int64 // API requests that list files
 	APIQuota  atomic.Int64 // if positive, the rate limit: the API calls that each token may make
 	Resolves  atomic.Int64 // requests for file contents to the Hub itself
-	Throttle  atomic.Int64 // if positive, those are refused with this time until the reset, in seconds
+	Throttle  atomic.Int64 // if positive, file requests get a 429 that announces a reset in this many seconds
 	CDNBytes  atomic.Int64 // bytes requested from the CDN
 	URLSerial atomic.Int64 // changing it expires all CDN URLs
 

@@ -1,8 +1,8 @@
 // Package credcache keeps the short-lived credentials of an origin client current.
 //
-// Unlike the caches of the vendors' libraries, a [Cache] refreshes keys in the background before they
-// expire, keeps using them while refreshes fail, stops waiting when a caller's context is done, and
-// notices changes to a credentials file. What keys are and where they come from is up to its user.
+// Unlike the caches in the vendors' libraries, a [Cache] refreshes keys in the background before they expire, keeps
+// using them while refreshes fail, stops waiting when a caller's context is done, and notices changes to a credentials
+// file. The caller defines the type of the keys and how to retrieve them.
 package credcache
 
 import (
@@ -64,8 +64,8 @@ func New[T comparable](retrieve func(context.Context) (Issued[T], error), file s
 	return &Cache[T]{retrieve: retrieve, file: file, log: cmp.Or(log, slog.New(slog.DiscardHandler))}
 }
 
-// Get returns the current keys. It waits for a retrieval only if it has no valid ones, and then returns
-// the error of that, or [ErrPending].
+// Get returns the current keys. It waits for a retrieval only if the cache has no valid keys. It then returns the
+// retrieval's error if that fails, or [ErrPending] if ctx ends first.
 func (c *Cache[T]) Get(ctx context.Context) (T, error) {
 	var none T
 	if c.retrieve == nil {
@@ -141,8 +141,8 @@ func (c *Cache[T]) Peek() T {
 	return c.keys
 }
 
-// Renew retrieves keys after the server rejected used, and reports whether they differ. If the
-// provider fails, it returns that error, which explains the rejection.
+// Renew retrieves keys again after the server has rejected the keys in used. It reports whether the new keys differ. If
+// the retrieval fails, Renew returns its error, which explains the rejection.
 func (c *Cache[T]) Renew(ctx context.Context, used T) (bool, error) {
 	if c.retrieve == nil {
 		return false, nil

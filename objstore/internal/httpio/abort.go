@@ -7,10 +7,9 @@ import (
 	"net/http/httptrace"
 )
 
-// WithAbortiveClose returns a context for requests that must not arrive after their sender has given up or
-// died. The kernel normally retransmits the data of a closed socket for minutes, and so delivers it when a
-// network partition heals. The connections that these requests use discard it instead; see SO_LINGER in
-// socket(7).
+// WithAbortiveClose returns a context for requests that must not arrive after their sender has given up or died. The
+// kernel normally retransmits the data of a closed socket for minutes, and so delivers it when a network partition
+// heals. With this context, closing the connection discards unsent data instead; see SO_LINGER in socket(7).
 func WithAbortiveClose(ctx context.Context) context.Context {
 	gotConn := func(info httptrace.GotConnInfo) {
 		if socket, ok := socketOf(info.Conn).(*net.TCPConn); ok {

@@ -17,10 +17,9 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// RoundTrip sends req and applies a stall timeout to the response header and to each read of the body.
-// That of [objstore.WithStallTimeout] takes precedence over the transport's. The caller must close the
-// body. It returns the transport's errors unclassified; an HTTP status is never an error. A header that
-// cannot be sent yields a permanent error.
+// RoundTrip sends req and applies a stall timeout to the response header and to each read of the body. A timeout from
+// [objstore.WithStallTimeout] overrides the transport's. The caller must close the body. Transport errors are returned
+// unclassified, and an HTTP status is never an error. An invalid request header yields a permanent error.
 func RoundTrip(t *Transport, req *http.Request) (*http.Response, error) {
 	if err := checkHeader(req.Header); err != nil {
 		if req.Body != nil {

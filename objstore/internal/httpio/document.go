@@ -32,7 +32,8 @@ const (
 // errNoMemory is transient.
 var errNoMemory = fmt.Errorf("no memory for the response: %w", budget.ErrExhausted)
 
-// A Meter names the budget and the tenant that account for the memory of documents. The zero value sets no limit.
+// A Meter says which budget and tenant are charged for the memory that [Transport.ReadDocument] uses. The zero value
+// sets no limit.
 type Meter struct {
 	Budget *budget.Budget
 	Tenant string
@@ -41,16 +42,17 @@ type Meter struct {
 	Trusted bool
 }
 
-// WithMeter returns a transport with the connections of t that charges documents to m.
+// WithMeter returns a transport that shares t's connections and charges the memory for decoding responses to m.
 func (t *Transport) WithMeter(m Meter) *Transport {
 	metered := *t
 	metered.meter = m
 	return &metered
 }
 
-// ReadDocument reads a JSON or XML body, and reserves the memory for decoding it as it arrives. Unless it
-// fails, the caller must call release after decoding, at least once. The error is [objstore.ErrInvalid] for
-// more than 16 MiB, 262,144 elements or the largest reservation, and transient if the memory is in use.
+// ReadDocument reads a JSON or XML body. As data arrives, it reserves the memory that decoding will need. On success,
+// the caller must call release after decoding; extra calls are harmless. The error is [objstore.ErrInvalid] if the body
+// exceeds 16 MiB or 262,144 elements, or needs more memory than the budget can ever reserve. It is transient if the
+// memory is currently in use.
 func (t *Transport) ReadDocument(ctx context.Context, body io.Reader) (data []byte, release func(), err error) {
 	r := &documentReader{Meter: t.meter, ctx: ctx, body: body, covered: smallCost}
 	if r.Trusted {

@@ -163,8 +163,8 @@ func certPool(file string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// Transient returns the error of ctx if it is done. Otherwise it hides context errors in err,
-// because net/http reports its own timeouts that way and those should be retried.
+// Transient keeps the timeouts of net/http retryable. net/http reports them as context errors, which count as
+// permanent, so Transient converts such an err to a plain error. If ctx itself is done, it returns ctx.Err().
 func Transient(ctx context.Context, err error) error {
 	if cause := ctx.Err(); cause != nil {
 		return cause

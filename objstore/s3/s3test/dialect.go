@@ -11,17 +11,18 @@ const Domain = "s3.test"
 
 // A Dialect describes how a service differs from Amazon S3. See [Store.Speaking].
 type Dialect struct {
-	// These hold the conditional headers that each kind of write knows. It ignores all others.
+	// Put, Complete, Copy and Delete list the conditional headers that the service recognizes on each kind of write.
+	// The service ignores all other conditional headers.
 	Put, Complete, Copy, Delete Headers
 	// PathStyleCode, if not empty, is the error code for a request without the bucket in its host name.
 	PathStyleCode string
-	// ExistsCode is the error code of the 409 response for a header that forbids overwriting.
+	// ExistsCode is the error code sent with status 409 when a header forbids overwriting and the object exists.
 	ExistsCode string
-	// UpperCaseETags selects that case for the ETags of objects.
+	// UpperCaseETags makes the service report object ETags in upper case.
 	UpperCaseETags bool
-	// ConflictAbortsUpload ends an upload whose completion fails its condition.
+	// ConflictAbortsUpload aborts a multipart upload if the precondition of its completion request fails.
 	ConflictAbortsUpload bool
-	// EmptyCompletionETag leaves the ETag in the response to a completion empty.
+	// EmptyCompletionETag makes the service return an empty ETag when it completes a multipart upload.
 	EmptyCompletionETag bool
 	// UnpinnedPartCopies ignores x-amz-copy-source-if-match on the copy of a part.
 	UnpinnedPartCopies bool
@@ -42,8 +43,8 @@ const (
 	NotImplemented          // every request with the header gets status 501
 )
 
-// Dialects returns stand-ins for real services by name. The conditions of "ceph" were measured on its
-// gateway. The others follow the sources in docs/reference/s3-compatibility.md.
+// Dialects returns the dialects of real services, by name. The conditions of "ceph" were measured on a Ceph gateway.
+// The others follow the sources in docs/reference/s3-compatibility.md.
 func Dialects() map[string]Dialect {
 	standard := Headers{"if-none-match": Enforced, "if-match": Enforced}
 	quoted := Headers{"if-none-match": Enforced, "if-match": QuotesRequired}

@@ -20,7 +20,7 @@ func Slice[From, To any](list []From, convert func(From) To) []To {
 	return converted
 }
 
-// Bytes converts strings that need not be UTF-8, such as object keys, for a repeated bytes field.
+// Bytes converts strings for a repeated bytes field. Use it for strings that may not be UTF-8, such as object keys.
 func Bytes(list []string) [][]byte {
 	return Slice(list, func(s string) []byte { return []byte(s) })
 }
@@ -30,8 +30,8 @@ func Strings(list [][]byte) []string {
 	return Slice(list, func(b []byte) string { return string(b) })
 }
 
-// Text prepares text that is only displayed for a string field, which must be UTF-8. It replaces
-// each invalid byte with U+FFFD, as encoding/json does.
+// Text makes s valid UTF-8, as a protobuf string field requires. It replaces each invalid byte with U+FFFD, as
+// encoding/json does, so use it only for text that is displayed.
 func Text(s string) string {
 	if utf8.ValidString(s) {
 		return s

@@ -1,9 +1,9 @@
 // Package rpcerr carries errors across gRPC calls, on the peer port and on the control socket.
 //
-// A caller must be able to tell a missing object from a denied request, even if the error arose two
-// nodes away. A server therefore passes a handler's error through [Encode], and a client passes the
-// result of a call through [Decode]. The decoded error has the same message, and [errors.Is] matches
-// it with the same sentinels: those of packages context, objstore and chunk, and every [Class].
+// A caller must be able to tell a missing object from a denied request, even if the error arose two nodes away. A
+// server therefore passes a handler's error through [Encode], and a client passes the result of a call through
+// [Decode]. The decoded error keeps its message, and [errors.Is] still matches it against any [Class] and against the
+// sentinel errors of packages context, objstore and chunk.
 //
 // On the wire, an error is a gRPC status with one google.rpc.ErrorInfo detail for each class. Class
 // names are part of the protocol. A node forwards the names that it does not know.
@@ -69,9 +69,9 @@ var standard = [...]struct {
 	{context.DeadlineExceeded, "DEADLINE_EXCEEDED", codes.DeadlineExceeded},
 }
 
-// Encode converts a handler's error to a gRPC status error, with optional details for [Details]. It
-// truncates the message to 3 KiB and replaces invalid UTF-8. It returns nil for nil, and it returns
-// a plain gRPC status error unchanged, so encoding twice is harmless.
+// Encode converts a handler's error to a gRPC status error. The client can read the optional details with [Details].
+// Encode truncates the message to 3 KiB and replaces invalid UTF-8. It returns nil and plain gRPC status errors
+// unchanged, so encoding twice is harmless.
 func Encode(err error, details ...protoadapt.MessageV1) error {
 	if err == nil || isPlainStatus(err) {
 		return err
@@ -128,12 +128,12 @@ func classesIn(err error) []Class {
 	return nil
 }
 
-// Decode converts the error of a gRPC call. It returns other errors, such as nil and io.EOF,
-// unchanged, so decoding twice is harmless.
+// Decode converts the status error from a gRPC call back into an error that [errors.Is] can match. It returns any other
+// value, such as nil or io.EOF, unchanged, so decoding twice is harmless.
 //
-// If [Encode] produced the status, the result satisfies [FromHandler] and has no gRPC code: an
-// unavailable origin must not look like an unavailable peer. Otherwise status.Code returns the
-// code, and a canceled or expired call matches the error of package context.
+// If [Encode] produced the status, the result satisfies [FromHandler] and has no gRPC code, so that an unavailable
+// origin does not look like an unavailable peer. Otherwise the call itself failed, and the result keeps its code. A
+// canceled or expired call then also matches [context.Canceled] or [context.DeadlineExceeded].
 func Decode(err error) error {
 	if !isPlainStatus(err) {
 		return err
@@ -158,7 +158,7 @@ func Decode(err error) error {
 // failure of the call itself.
 func FromHandler(err error) bool { return errors.As(err, new(*handlerError)) }
 
-// Details returns the messages that the handler passed to [Encode] with a decoded error.
+// Details returns the detail messages that the handler passed to [Encode]. err must be or wrap a result of [Decode].
 func Details(err error) []any {
 	var decoded *handlerError
 	if !errors.As(err, &decoded) {

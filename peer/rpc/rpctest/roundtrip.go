@@ -22,7 +22,7 @@ func CheckRoundTrip[T any, M proto.Message](t *testing.T, encode func(T) M, deco
 	}
 }
 
-// Transmit returns a copy of m that has passed through the wire format.
+// Transmit marshals m and returns the unmarshaled copy, as a peer would receive it.
 func Transmit[M proto.Message](t *testing.T, m M) M {
 	t.Helper()
 	data, err := proto.Marshal(m)

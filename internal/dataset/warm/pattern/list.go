@@ -9,9 +9,9 @@ import (
 
 const byteOrderMark = "\ufeff"
 
-// ReadList calls each for every URI in a list with one URI per line. Lines are literal: braces and
-// wildcards have no meaning. Blank lines and lines that start with # are skipped. A malformed line
-// yields a [*UsageError] with the line number.
+// ReadList reads a list with one URI per line from r, and calls the function each for every URI. Lines are literal:
+// braces and wildcards have no meaning. Blank lines and lines that start with # are skipped. A malformed line yields a
+// [*UsageError] with the line number.
 func ReadList(r io.Reader, each func(Source) error) error {
 	scan := bufio.NewScanner(r)
 	scan.Buffer(make([]byte, 0, maxLineBytes), maxLineBytes)

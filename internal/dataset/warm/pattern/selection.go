@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// A Selection applies a [Source] to a walk of the directory tree below Dir. Its methods take paths relative
-// to that directory. It is not safe for concurrent use.
+// A Selection filters a walk of the directory tree below Dir, so that only the files that a [Source] matches are
+// visited. Its methods take paths relative to Dir. It is not safe for concurrent use.
 type Selection struct {
 	// Dir is the URI of the directory before the first brace or wildcard.
 	Dir string
@@ -23,7 +23,7 @@ type selectedGlob struct {
 	matched      bool
 }
 
-// Literal returns the URI that s names, and false if s has wildcards or several expansions.
+// Literal returns the single URI that s names. It returns false if s has wildcards or expands to several names.
 func (s Source) Literal() (string, bool) {
 	if s.globs != nil || s.names.count() != 1 {
 		return "", false
@@ -31,7 +31,7 @@ func (s Source) Literal() (string, bool) {
 	return s.base + slices.Collect(s.Targets())[0].Name, true
 }
 
-// Select returns a Selection in which nothing has matched yet.
+// Select returns a new [Selection] for s, in which nothing has matched yet.
 func (s Source) Select() *Selection {
 	_, text, _ := splitURI(s.text)
 	prefix := literalPrefix(text, wildcards+"{")
@@ -67,8 +67,8 @@ func (s *Selection) hasName(name string) bool {
 	return ok
 }
 
-// Match reports whether a file is selected or, if path ends in a slash, whether files below it can be. A nil
-// Selection matches everything.
+// Match reports whether the file at path is selected. If path ends in a slash, Match reports whether that directory may
+// contain selected files. A nil Selection matches everything.
 func (s *Selection) Match(path string) bool {
 	if s == nil {
 		return true
@@ -101,7 +101,7 @@ func (g selectedGlob) reaches(dir string) bool {
 	return deepEnough && (strings.HasPrefix(dir, g.prefix) || strings.HasPrefix(g.prefix, dir))
 }
 
-// Unmatched returns the sorted expansions that have matched no file.
+// Unmatched returns the source's names and wildcard patterns that have not matched any file so far, sorted.
 func (s *Selection) Unmatched() (targets []string) {
 	for name, matched := range s.names {
 		if !matched {

@@ -91,7 +91,8 @@ func (s Source) String() string { return s.text }
 // Base returns "s3://BUCKET/", "hf://REPOSITORY/" or "file:///".
 func (s Source) Base() string { return s.base }
 
-// A Target is one expansion of a source. At most one field is set.
+// A Target is one of the names or wildcard patterns that result from expanding the braces in a [Source]. At most one
+// field is set.
 type Target struct {
 	// Name is an object key or a directory, with or without a trailing slash.
 	Name string
@@ -99,7 +100,7 @@ type Target struct {
 	Glob string
 }
 
-// Matcher returns a predicate for a [Target] glob and the prefix of all keys that can match.
+// Matcher compiles a [Target] glob. It returns a function that matches keys, and a prefix that all matching keys share.
 func Matcher(pattern string) (match func(key string) bool, prefix string) {
 	g, err := parseGlob(pattern)
 	return func(key string) bool { return err == nil && g.match(key) }, literalPrefix(pattern, wildcards)
