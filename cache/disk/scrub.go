@@ -75,6 +75,9 @@ func (s *scrubber) object(ctx context.Context, id chunk.ObjectID) error {
 		return nil // missing or already removed
 	}
 	b := f.stored.Load()
+	if b == nil { // evicted just now
+		return nil
+	}
 	direct, err := s.d.fs.OpenFile(s.d.store.dataPath(id), os.O_RDONLY|unix.O_DIRECT, 0)
 	if err == nil {
 		defer direct.Close()
