@@ -162,8 +162,8 @@ func (c *Cache) CachedBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Spa
 	return n
 }
 
-// OriginProgress returns the total bytes received from origins, the number of responses in progress, and the average
-// speed of a recent response in blocks per second. The speed is 0 until the first response has ended.
+// OriginProgress returns the total bytes received from origins, the number of responses in progress, and a moving
+// average of the download speed per response, in blocks per second. The speed is 0 until a response is complete.
 func (c *Cache) OriginProgress() (bytes, responses int64, recentRate float64) {
 	if origin, ok := c.cfg.Origin.(*OriginFetcher); ok {
 		responses = origin.responses.Load()

@@ -69,8 +69,8 @@ type Config struct {
 	SizeBytes int64
 	Floor     Floor
 
-	// MaxOpen limits open objects, which use two descriptors each. Zero uses a quarter of
-	// RLIMIT_NOFILE.
+	// MaxOpen is the maximum number of open objects. Each uses two file descriptors. If it is zero, the limit is
+	// chosen so that the open objects of all directories in a [Set] use at most a quarter of RLIMIT_NOFILE.
 	MaxOpen int
 
 	// RelayBytes is the part of the size reserved for copies of blocks that other nodes own, so

@@ -73,7 +73,8 @@ func (a *Area) Requests(writable bool) (*Requests, error) {
 
 func (r *Requests) largeAt(i uint32) int { return largeOffset + int(i)*r.largeSlotBytes }
 
-// Close unmaps the slots. Those that are in use remain for the next server. Further calls do nothing.
+// Close unmaps the slots from this process. Any requests in them stay in the Area, so that the next FUSE server can
+// recover them with [Requests.Inherit]. Calling Close again does nothing.
 func (r *Requests) Close() {
 	_ = unix.Munmap(r.mem) // fails only for nil
 	r.mem = nil

@@ -1,12 +1,12 @@
 // Package hf implements [objstore.Store] for repositories on the Hugging Face Hub.
 //
-// A bucket is one revision of a repository, named "OWNER/NAME@REVISION" for a model and
-// "TYPE/OWNER/NAME@REVISION" otherwise. Files can be read only at a full commit hash, which never
-// changes; [objstore.ResolveCommit] maps a branch or tag to one. A file's ETag is its LFS SHA-256, or its Git blob ID
-// if it is not stored in LFS. Its time is that of the commit.
+// A bucket is one revision of a repository, named "OWNER/NAME@REVISION" for a model and "TYPE/OWNER/NAME@REVISION"
+// otherwise. To read files, REVISION must be a full commit hash; [objstore.ResolveCommit] converts a branch or tag to
+// its hash. A file's ETag is its LFS SHA-256, or its Git blob ID if it is not stored in LFS. A file's modification time
+// is the time of the commit.
 //
-// A client lists a commit once and then answers from memory. The exception is a HEAD of [objstore.CommitKey], which
-// always asks the Hub. It is therefore the only request that shows whether a token may read the repository.
+// A client caches the file list of a commit in memory, and uses it to answer Head and List calls. Only a Head of
+// [objstore.CommitKey] always sends a request to the Hub, so only that shows whether a token may read the repository.
 //
 // The protocol is described at https://huggingface.co/docs/hub/api.
 package hf

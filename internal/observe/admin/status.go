@@ -152,7 +152,7 @@ func memberState(m member.Member) string {
 	return m.State.String()
 }
 
-// DiskReports describes each cache directory. It can wait for a disk until the disk timeout.
+// DiskReports returns a report for each cache directory. A disk that hangs blocks it for [disk.Config.CallTimeout].
 func (s *Sources) DiskReports() (list []*report.Disk) {
 	for _, d := range s.Disks.Dirs() {
 		used, budget := d.Usage()

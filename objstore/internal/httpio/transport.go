@@ -39,7 +39,7 @@ type Config struct {
 	StallTimeout time.Duration // for the response header and for each read of the body
 	// RefuseLocal refuses connections to private, loopback, link-local and cloud metadata addresses.
 	RefuseLocal bool
-	// Dialer, if not nil, replaces the network. RefuseLocal then has no effect.
+	// Dialer, if not nil, opens connections instead of the default dialer. RefuseLocal then has no effect.
 	Dialer Dialer
 	// MaxIdleConns should be the limit on concurrent requests, so that no burst has to reconnect. Zero means
 	// [objstore.DefaultMaxRequests].
