@@ -31,11 +31,12 @@ const (
 	// roundTime is the length of one measurement. It outlasts a TCP retransmission.
 	roundTime = 250 * time.Millisecond
 	// A link must be slow in linkRounds, a disk in diskRounds and a relay in relayRounds, so that one burst or pause
-	// excludes nobody. An examination waits up to maxRounds for that.
-	linkRounds  = 2
-	diskRounds  = 3
-	relayRounds = 3
-	maxRounds   = 8
+	// excludes nobody. Downloads are tested only after downloadRounds. An examination waits up to maxRounds.
+	linkRounds     = 2
+	downloadRounds = 3
+	diskRounds     = 3
+	relayRounds    = 3
+	maxRounds      = 8
 	// A member's reports are late once they have taken reportTimeout in all. See mayReportLate for minBroadcastChunks.
 	reportTimeout      = 2 * roundTime
 	minBroadcastChunks = 8
@@ -137,6 +138,7 @@ func (e *examination) judgeWithoutReports(ctx context.Context) *health.Exclusion
 // disks and the downloads. The link comes first, because a slow link also slows the downloads.
 func (e *examination) judgeReports(ctx context.Context, suspect *watch, others []*watch) *health.Exclusion {
 	reference := others[0]
+	start := time.Now()
 	if suspect.err != nil || backoff.Sleep(ctx, roundTime) != nil {
 		return nil
 	}
@@ -144,8 +146,7 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 		return nil
 	}
 	slowDisk, _ := suspect.slowDisk(reference, e.late.Load().isCached())
-	fastDownloader := e.findFastDownloader(ctx, suspect, others)
-	slowDownloads := fastDownloader != nil
+	slowDownloads := e.findFastDownloader(ctx, suspect, others) != nil
 	unexplained := !e.late.Load().ended.Load() && suspect.ratePerDownload() == 0
 	var needed float64 // the rate of test data without which no verdict is possible
 	switch {
@@ -170,10 +171,17 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 			return found
 		}
 	}
-	if slowDownloads && capacity >= health.SuspectFactor*suspect.received() {
-		return e.judgeDownloads(ctx, suspect, fastDownloader.member)
+	if !slowDownloads || capacity < health.SuspectFactor*suspect.received() {
+		return nil
 	}
-	return nil
+	if backoff.Sleep(ctx, downloadRounds*roundTime-time.Since(start)) != nil || !suspect.update(ctx) {
+		return nil
+	}
+	fastDownloader := e.findFastDownloader(ctx, suspect, others)
+	if fastDownloader == nil {
+		return nil
+	}
+	return e.judgeDownloads(ctx, suspect, fastDownloader.member)
 }
 
 // isSlowRelay reports whether the suspect has already been found slow in a broadcast. That leaves little room for test

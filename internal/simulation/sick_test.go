@@ -160,6 +160,25 @@ func TestSlowResponsesExcludeNoOwner(t *testing.T) {
 	})
 }
 
+// A single slow download is over before a test could help, and the test would cost ten more.
+func TestOneSlowDownloadCostsNoTest(t *testing.T) {
+	opts := shardCluster(4, 10_000)
+	opts.chunkBlocks = 8
+	opts.steadyOrigin = true
+	simulate(t, opts, func(c *cluster) {
+		j := &shardJob{c: c, ranks: c.nodes[1:], bytes: 8 * mib}
+		j.run(20 * j.stepTime())
+		o := j.ownedBy(c.nodes[0], 1, 8*mib)[0]
+		cure := c.afflict(c.nodes[0], sickness{"origin", 0.01}) // the download takes 0.7 s
+		c.get(o, c.nodes[1])
+		cure()
+		time.Sleep(2 * time.Second)
+		if extra := j.extraBlocks(); extra > 0 {
+			t.Errorf("the origin sent %d extra blocks", extra)
+		}
+	})
+}
+
 // An origin at its limit may starve the connections of one owner. A test would add load, and might be lucky.
 func TestOwnersOfACappedOriginAreRarelyTested(t *testing.T) {
 	opts := shardCluster(5, 200)
