@@ -146,7 +146,8 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 		return nil
 	}
 	slowDisk, _ := suspect.slowDisk(reference, e.late.Load().isCached())
-	slowDownloads := e.findFastDownloader(ctx, suspect, others) != nil
+	fastDownloader := e.findFastDownloader(ctx, suspect, others)
+	slowDownloads := fastDownloader != nil
 	unexplained := !e.late.Load().ended.Load() && suspect.ratePerDownload() == 0
 	var needed float64 // the rate of test data without which no verdict is possible
 	switch {
@@ -177,8 +178,7 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 	if backoff.Sleep(ctx, downloadRounds*roundTime-time.Since(start)) != nil || !suspect.update(ctx) {
 		return nil
 	}
-	fastDownloader := e.findFastDownloader(ctx, suspect, others)
-	if fastDownloader == nil {
+	if suspect.last.OriginResponses == 0 { // the slow downloads have ended
 		return nil
 	}
 	return e.judgeDownloads(ctx, suspect, fastDownloader.member)
@@ -279,19 +279,23 @@ func (e *examination) judgeDownloads(ctx context.Context, suspect *watch, refere
 	streams := int(math.Ceil(blocks / float64(req.Span.Count)))
 	streams = min(max(streams, minOriginStreams), transfer.MaxOriginTestStreams)
 
+	role := transfer.Suspect
+	if e.p.isStriped(req) {
+		role = transfer.StripeSuspect
+	}
 	var own float64
 	var ownErr error
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		own, ownErr = e.p.cfg.Transfer.TestOrigin(ctx, e.suspect.target(), req, streams, true)
+		own, ownErr = e.p.cfg.Transfer.TestOrigin(ctx, e.suspect.target(), req, streams, role)
 	}()
 	select {
 	case <-ended: // the suspect has refused the test, or has passed it
 		return nil
 	case <-time.After(hedge.MinDelay):
 	}
-	usual, err := e.p.cfg.Transfer.TestOrigin(ctx, reference.target(), req, streams, false)
+	usual, err := e.p.cfg.Transfer.TestOrigin(ctx, reference.target(), req, streams, transfer.Reference)
 	<-ended
 	mostArrived := 2*own*transfer.OriginTestTime.Seconds() >= float64(streams)*float64(req.Span.Count)
 	if err != nil || ownErr != nil || mostArrived || !suspect.update(ctx) {

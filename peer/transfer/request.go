@@ -28,7 +28,7 @@ const (
 	headerUnresponsive = "Shardwell-Unresponsive"     // comma-separated member IDs
 	headerCost         = "Shardwell-Cost"             // present if the client accepts flagCharged
 	headerStreams      = "Shardwell-Streams"          // downloads in a test of the origin; 1 if absent
-	headerSuspect      = "Shardwell-Suspect"          // present if that test counts toward the server's limit
+	headerSuspect      = "Shardwell-Suspect"          // the server's TestRole in that test
 	headerIdentity     = "Shardwell-Identity"
 	headerPresignedURL = "Shardwell-Presigned-Url" // secret
 )

@@ -73,7 +73,7 @@ type Server struct {
 
 	started     time.Time
 	sending     meter.Meter
-	originTests *rate.Limiter
+	originTests map[TestRole]*rate.Limiter
 }
 
 // NewServer returns a Server for cfg.
@@ -83,7 +83,10 @@ func NewServer(cfg ServerConfig) *Server {
 	cfg.Stats = cmp.Or(cfg.Stats, new(Stats))
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	s := &Server{cfg: cfg, streams: make(chan struct{}, cfg.MaxStreams), started: time.Now()}
-	s.originTests = rate.NewLimiter(rate.Every(originTestInterval), 1)
+	s.originTests = map[TestRole]*rate.Limiter{
+		Suspect:       rate.NewLimiter(rate.Every(originTestInterval), 1),
+		StripeSuspect: rate.NewLimiter(rate.Every(stripeTestInterval), 1),
+	}
 	if cfg.MaxSentBytesPerSecond > 0 {
 		s.rate = rate.NewLimiter(rate.Limit(cfg.MaxSentBytesPerSecond), int(cfg.Geometry.BlockBytes))
 	}

@@ -117,22 +117,33 @@ const (
 	MaxOriginTestStreams = 256
 	// A suspect runs at most one test per originTestInterval, however many readers ask.
 	originTestInterval = 15 * time.Second
+	// stripeTestInterval applies to striped files. Their readers fill the reference's link, so a test is often
+	// inconclusive, and all of them wait for the suspect until the next one.
+	stripeTestInterval = 4 * time.Second
+)
+
+// A TestRole says why a member takes part in a test of the origin, and thereby how often it agrees to.
+type TestRole string
+
+// The roles in a test of the origin.
+const (
+	Reference     TestRole = ""       // a healthy member, for comparison
+	Suspect       TestRole = "owner"  // the owner of a whole file
+	StripeSuspect TestRole = "stripe" // the owner of some chunks of a striped file
 )
 
 // TestOrigin measures how fast a member reads from the origin. The member runs the given number of concurrent downloads
 // of the blocks of req, and discards the data. The result is their total rate in blocks per second.
 //
-// Set isSuspect if the member is suspected of being slow. The member limits how often it runs such tests, and refuses
-// further ones with [ErrBusy]. TestOrigin also fails with the origin's error, and in the same cases as [Client.Probe].
+// A suspect limits how often it runs such tests, and refuses further ones with [ErrBusy]. TestOrigin also fails with
+// the origin's error, and in the same cases as [Client.Probe].
 func (c *Client) TestOrigin(
-	ctx context.Context, to Target, req chunk.Request, streams int, isSuspect bool,
+	ctx context.Context, to Target, req chunk.Request, streams int, role TestRole,
 ) (rate float64, err error) {
 	r := Request{Request: req}
 	h := c.headers(to, r)
 	h.Set(headerStreams, strconv.Itoa(streams))
-	if isSuspect {
-		h.Set(headerSuspect, "1")
-	}
+	h.Set(headerSuspect, string(role))
 	h, err = c.call(ctx, to, http.MethodPost, r.target(originPath), h)
 	if err != nil {
 		return 0, err
@@ -143,7 +154,8 @@ func (c *Client) TestOrigin(
 
 func (s *Server) testOrigin(r *http.Request, req chunk.Request, result http.Header) error {
 	cache, ok := s.cfg.Blocks.(originReader)
-	if !ok || r.Header.Get(headerSuspect) != "" && !s.originTests.Allow() {
+	limit := s.originTests[TestRole(r.Header.Get(headerSuspect))]
+	if !ok || limit != nil && !limit.Allow() {
 		return ErrBusy
 	}
 	streams, ok := parseNumber(r.Header.Get(headerStreams), MaxOriginTestStreams)
