@@ -9,8 +9,6 @@ import (
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 var allRates = flag.Bool("all-rates", false, "test slow members at 25 and 100 Gbit/s too, and with worse faults, which takes minutes")
@@ -118,17 +116,6 @@ func (c *cluster) afflictAll(s sickness) {
 	for _, n := range c.nodes {
 		c.afflict(n, s)
 	}
-}
-
-// ownedBy adds new shards that one node owns to the job.
-func (j *shardJob) ownedBy(owner *node, count int, bytes int64) []chunk.Object {
-	isOfAnother := func(o chunk.Object) bool { return j.c.ownedBlocks([]*node{owner}, o) == 0 }
-	files := slices.DeleteFunc(j.c.put(fmt.Sprint("hot", len(j.shards)), 100, bytes), isOfAnother)[:count]
-	j.shards = append(j.shards, files...)
-	if j.cached {
-		j.c.preload(files...)
-	}
-	return files
 }
 
 // readFromOneOwner has each rank read a new shard of the first node.

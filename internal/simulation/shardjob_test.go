@@ -118,6 +118,17 @@ func (j *shardJob) run(d time.Duration) (speed float64, longest time.Duration) {
 	return float64(steps*j.stepTime()) / float64(time.Since(start)), longest
 }
 
+// ownedBy adds new shards that one node owns to the job.
+func (j *shardJob) ownedBy(owner *node, count int, bytes int64) []chunk.Object {
+	isOfAnother := func(o chunk.Object) bool { return j.c.ownedBlocks([]*node{owner}, o) == 0 }
+	files := slices.DeleteFunc(j.c.put(fmt.Sprint("hot", len(j.shards)), 100, bytes), isOfAnother)[:count]
+	j.shards = append(j.shards, files...)
+	if j.cached {
+		j.c.preload(files...)
+	}
+	return files
+}
+
 // extraBlocks returns what the origin has sent beyond the needs of a healthy cluster.
 func (j *shardJob) extraBlocks() int64 {
 	if j.cached {
