@@ -16,12 +16,12 @@ const maxHintChunks = 32
 
 var _ chunk.OwnerFetcher = (*Cache)(nil)
 
-// FetchAhead asks the nodes that own the bytes [off, off+n) to download them from the origin, using the file's
-// identity. This node receives only the chunks that it owns. An owner stays within the dataset's quota, and uses only
-// free space and space that [Config.MakeRoom] frees. It skips data that does not fit.
+// FetchAhead asks the owners of the bytes [off, off+n) to download them from the origin into their own caches, using
+// the file's identity. It does not copy data from other owners to this node. An owner skips any data that exceeds the
+// dataset's quota, or that does not fit even after [Config.MakeRoom].
 //
-// FetchAhead returns when the last fetch has started, so consecutive calls are served in order. An error means that
-// some owner did not receive its whole part of the request. FetchAhead may be called after Close.
+// FetchAhead returns once all downloads have started, so consecutive calls are served in order. An error means that
+// some owner may have missed a part of the request. FetchAhead may be called after Close.
 func (f *File) FetchAhead(ctx context.Context, off, n int64, priority chunk.Priority) (err error) {
 	c := f.obj.c
 	req := f.request(priority)

@@ -50,8 +50,8 @@ type Config struct {
 	Disk     Tier         // nil keeps blocks only in memory
 	Memory   MemoryPolicy // used only if Disk is nil; nil evicts the least recently used block
 
-	// Lender, if not nil, lends the memory tier the memory for extra buffers; see [mem.Arena.Grow]. [Cache.Run] must
-	// then be running, because it returns the borrowed memory.
+	// Lender, if not nil, lets the cache borrow memory for extra buffers; see [mem.Arena.Grow]. The caller must then
+	// start [Cache.Run], which gives the memory back.
 	Lender Lender
 
 	// Peers is tried first. It returns [chunk.ErrNotCached] if this node should read the origin.
@@ -59,16 +59,17 @@ type Config struct {
 	Peers  chunk.Fetcher
 	Origin chunk.Fetcher
 
-	// Level returns the [chunk.Level] at which this node fetches the request's chunk. Levels keep nodes from waiting
-	// for each other in a cycle. The function must not call the Cache. The default is [chunk.LevelOwner].
+	// Level returns the [chunk.Level] for this node's fetch of the request's chunk. Levels prevent deadlock between
+	// nodes: a fetch may wait only for fetches of a lower level. The function must not call the Cache. The default is
+	// [chunk.LevelOwner].
 	Level func(chunk.Request) chunk.Level
 
 	// OriginUnreachable reports whether this node cannot reach a bucket. Peers must then get uncached data through
 	// another node.
 	OriginUnreachable func(objstore.Bucket) bool
 
-	// CountStall is called with delta 1 when a fetch or an open starts to wait for an object's disk, and with -1 when
-	// the wait ends.
+	// CountStall tracks how many fetches and opens are blocked on disk writes. It is called with delta 1 when such a
+	// wait begins, and with -1 when the wait ends. id is the object that is being written.
 	CountStall func(id chunk.ObjectID, delta int64)
 
 	// MayBypass reports whether [File.ReadExact] may read an object directly from the origin, instead of through the

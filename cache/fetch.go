@@ -175,7 +175,7 @@ func (f *fetch) transfer() error {
 
 // A slowPeerFetcher is a [Config.Peers] whose Fetch prefers the origin to slow members.
 type slowPeerFetcher interface {
-	// FetchFromSlow is like Fetch for the blocks that those members have cached.
+	// FetchFromSlow is like Fetch, but gets cached blocks from the slow members that Fetch avoids.
 	FetchFromSlow(context.Context, chunk.Request, chunk.Deliver) error
 }
 
@@ -230,7 +230,8 @@ func (f *fetch) receive(
 
 // A broadcaster is a [Config.Peers] that knows which objects are being read by many nodes at once.
 type broadcaster interface {
-	// Relays returns the value of [chunk.Block.Relays] for such an object, and otherwise 0.
+	// Relays returns the value for [chunk.Block.Relays] if many nodes are reading the object at once. Otherwise it
+	// returns 0.
 	Relays(chunk.ObjectID) int
 }
 

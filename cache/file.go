@@ -38,9 +38,9 @@ type File struct {
 // Object returns the version that the file reads.
 func (f *File) Object() chunk.Object { return f.version }
 
-// CountOriginTraffic sets the counters for the origin traffic that f causes on any node. reads counts the bytes fetched
-// at Demand or Readahead priority, downloads counts all other bytes, and requests counts GET requests. Call
-// CountOriginTraffic before any other method.
+// CountOriginTraffic sets the counters for the origin traffic that f causes, on this node or on others. Bytes that are
+// fetched at Demand or Readahead priority are added to reads, and all other bytes are added to downloads. Each GET
+// request increments requests. Call CountOriginTraffic before any other method.
 func (f *File) CountOriginTraffic(reads, downloads, requests *atomic.Int64) {
 	f.requests = requests
 	f.readCost = reads
@@ -76,10 +76,12 @@ func (f *File) Prefetch(off, n int64) {
 	}
 }
 
-// ReadOnce announces that the file will be read once, in order. Prefetched blocks that other nodes own are then kept
-// only in memory, if they fit there. Writing to disk resumes if any reader of the object seeks backwards, as in a
-// second pass or when one rank follows another. ReadOnce has no effect if this node has already read the object with
-// ReadOnce, through any mount.
+// ReadOnce announces that the file will be read once, in order. The cache then avoids disk writes: it keeps prefetched
+// blocks only in memory, provided that they fit and that another node owns them.
+//
+// The announcement is ignored if it proves wrong. That is the case once any reader of the object seeks backwards, for
+// example to start a second pass. It is also the case if this node has already read the object with ReadOnce, through
+// any mount.
 func (f *File) ReadOnce() { f.once.Store(!f.obj.c.streamed.contains(f.obj.id)) }
 
 // StoreOnSecondRead announces that the file is unlikely to be read again soon. It affects only objects of at most 1 MiB
@@ -159,8 +161,8 @@ func (f *File) CachedBytes() int64 {
 // IsComplete reports whether the whole object is on disk. Unlike CachedBytes, it does not wait for writes.
 func (f *File) IsComplete() bool { return f.obj.disk.isComplete() }
 
-// IsCached reports whether the whole object is on disk. If pending writes would complete the object, it waits for them
-// first. It does not wait while the object has unread prefetched blocks, because the reader can get those from memory.
+// IsCached reports whether the whole object is on disk. If only pending writes are missing, it waits for them. It skips
+// that wait while the object has unread prefetched blocks, because the reader can get those from memory.
 func (f *File) IsCached() bool {
 	o, d := f.obj, f.obj.disk
 	if d == nil {

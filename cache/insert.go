@@ -11,7 +11,8 @@ const insertRunBlocks = 4
 
 // A linker is a [TierFile] that can take over a file with the complete object.
 type linker interface {
-	// Link returns nil if all blocks are then present. It fails quickly if it cannot apply.
+	// Link stores the whole object by hard-linking the file. It returns nil if all blocks are present afterwards. If
+	// the file cannot be linked, it fails quickly, and the caller copies the data instead.
 	Link(chunk.LocalFile) error
 }
 

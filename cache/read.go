@@ -20,12 +20,13 @@ func (f *File) ReadAt(ctx context.Context, p []byte, off int64) (int, error) {
 	return f.read(ctx, off, len(p), p, nil, nil)
 }
 
-// ReadLate reads n bytes at offset off like [File.ReadAt], but does not hold a buffer while it waits. Once the data has
-// arrived, it calls take to get a buffer of at least n bytes. If the cache has no space for the data, it calls take
-// before waiting. take is called at most once, on the calling goroutine. An error from take ends the read.
+// ReadLate reads n bytes at offset off like [File.ReadAt], but lets the caller allocate the buffer late, so that a
+// waiting read holds no memory. It calls take to get a buffer of at least n bytes, normally after the data has arrived.
+// If the cache has no space for the data, ReadLate calls take before it waits. take is called at most once, on the
+// calling goroutine. An error from take ends the read.
 //
-// If send is not nil, ReadLate avoids the copy when it can: instead of calling take, it passes all the data to send in
-// the cache's own buffers. send must not modify or retain those buffers, and must not wait for other reads.
+// If send is not nil, ReadLate may avoid the copy by calling send instead of take. send receives all the data in the
+// cache's own buffers. It must not modify or retain the buffers, and must not wait for other reads.
 func (f *File) ReadLate(
 	ctx context.Context, off int64, n int, take func() ([]byte, error), send func(parts [][]byte),
 ) (int, error) {

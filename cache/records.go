@@ -25,13 +25,17 @@ const (
 	maxExactBlocks = 2
 )
 
-// ReadExact serves a small random read without caching it. It gets exactly the bytes [off, off+n) with one origin
-// request from this node, and passes them to send. The range must lie within the object. send must not retain its
+// ReadExact serves a small random read directly from the origin, without caching it. It downloads exactly the bytes
+// [off, off+n) in one request, and passes them to send. The range must lie within the object. send must not retain its
 // argument.
 //
-// If ReadExact returns false, it has not called send, and the caller should use ReadAt, which reports any error. That
-// happens if n exceeds two blocks, if the data is cached, if [Config.MayBypass] refuses, or if this request or a recent
-// one failed. It also happens if the link is saturated and the cache has room for the data.
+// ReadExact returns false without calling send in the following cases. The caller should then use ReadAt, which reports
+// any error.
+//   - n exceeds two blocks.
+//   - The data is cached or is being fetched.
+//   - [Config.MayBypass] returns false.
+//   - The origin request fails, or a recent one has failed.
+//   - The link is saturated, and the cache has room for the data.
 func (f *File) ReadExact(ctx context.Context, off, n int64, send func(parts [][]byte)) bool {
 	o, c := f.obj, f.obj.c
 	span, _ := splitChunk(c.cfg.Geometry, c.cfg.Geometry.SpanOf(o.Size, off, n))
@@ -161,9 +165,9 @@ func (f *File) Has(off, n int64) bool {
 	return true
 }
 
-// TransientBytes returns how long new data lasts in a full cache, measured in the bytes that can arrive before it is
-// evicted. That is three quarters of the memory tier or half of the disk's relay reserve, whichever is larger. If this
-// node still has room to retain more of the object, full is false and bytes is 0.
+// TransientBytes estimates how much new data a full cache can hold temporarily before it evicts that data again. The
+// estimate is the larger of two amounts: three quarters of the memory for copies, and half of the disk space for
+// copies. If the cache still has room to retain more of the object, full is false and bytes is 0.
 func (f *File) TransientBytes() (bytes int64, full bool) {
 	o, c := f.obj, f.obj.c
 	blockBytes := c.cfg.Geometry.BlockBytes

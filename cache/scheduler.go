@@ -232,8 +232,8 @@ func (s *scheduler) conditions(f *File) chunk.Conditions {
 	return c
 }
 
-// Concurrency returns how many concurrent [File.EnsureCached] calls can usefully transfer chunks of obj with the given
-// identity. The result depends on the measured rate and the size of the arena, and is at least 1.
+// Concurrency returns how many [File.EnsureCached] calls a caller should run at once to fetch obj at full speed with
+// the given identity. The result depends on the measured rate and the size of the arena, and is at least 1.
 func (c *Cache) Concurrency(obj chunk.Object, id chunk.Identity) int {
 	s := c.sched
 	l := s.laneFor(obj, id)

@@ -45,8 +45,9 @@ func (s Source) forReader() activity.Source {
 // Stats holds the counters of a [Cache]. Arrays are indexed by [Source].
 type Stats struct {
 	// ReadBytes and ReadOps count the data returned to local readers. A read counts as one op for each block that it
-	// touches. The first read of a fetched block counts as FromOrigin or FromPeer, even if the block was prefetched. If
-	// the object was closed between the fetch and the read, the read counts as FromDisk or FromMemory.
+	// touches. The first read of a fetched block is attributed to the source of the fetch, even if the block was
+	// prefetched. The cache forgets that source when the object is closed, so later reads count as FromDisk or
+	// FromMemory.
 	ReadBytes, ReadOps [numSources]atomic.Int64
 	// ServedBytes counts the data sent to peers. A block that had to be fetched first counts as FromOrigin or FromPeer.
 	ServedBytes [numSources]atomic.Int64

@@ -33,7 +33,7 @@ type TierFile interface {
 	// PutDirect stores blocks like PutRun, but may bypass the page cache. Use it for blocks that will not be read soon.
 	PutDirect(run []chunk.Block) error
 	// ReadRun reads consecutive present blocks into their Data fields, verifies them and sets their CRC fields. After
-	// an error, it may still hold references to arena buffers in run, and may still write to those buffers.
+	// an error, the caller must not reuse arena buffers in run, because a read that timed out may still write to them.
 	ReadRun(run []chunk.Block) error
 	// ReadAt reads from present blocks and verifies them. It removes a block that fails
 	// verification and returns [chunk.ErrCorrupt].

@@ -35,7 +35,7 @@ func (f statusFS) GetXAttr(
 // maxSampledHandles bounds the time for which [Session.Sample] delays opens.
 const maxSampledHandles = 256
 
-// A Sample shows who is using a mount at one instant. Threads in other PID namespaces have the ID 0.
+// A Sample lists the threads that are using a mount at one instant. A thread in another PID namespace has the ID 0.
 type Sample struct {
 	Waits       map[uint32]kernel.Wait // by thread
 	Callers     []uint32               // threads that have sent requests since the previous sample
@@ -108,10 +108,11 @@ func (m countedMetadata) List(
 	return m.Metadata.List(ctx, q, req)
 }
 
-// A PassthroughCounter is a [File] that knows which of its bytes were fetched for this reader.
+// A PassthroughCounter is a [File] that can report where its data came from when it is read with passthrough. The
+// daemon does not see such reads, so it cannot count them one by one.
 type PassthroughCounter interface {
-	// CountPassthrough adds the size of the file to t, as if the file had been read. Bytes that were just fetched are
-	// attributed to their source. All other bytes are attributed to [activity.FromPassthrough].
+	// CountPassthrough records a read of the whole file in t. Bytes that were fetched but not yet read are attributed
+	// to the source that delivered them. All other bytes are attributed to [activity.FromPassthrough].
 	CountPassthrough(t *activity.Trace)
 }
 

@@ -15,8 +15,8 @@ type Data interface {
 
 // A File is an open object version. Its methods are safe for concurrent use.
 type File interface {
-	// ReadAt behaves like [io.ReaderAt]. Errors other than io.EOF have an
-	// objstore class. ctx is canceled when the reader is interrupted.
+	// ReadAt behaves like [io.ReaderAt]. Every error except io.EOF belongs to one of the error classes of package
+	// objstore. ctx is canceled when the reader is interrupted.
 	ReadAt(ctx context.Context, p []byte, off int64) (int, error)
 	// Prefetch starts fetching [off, off+n) in the background.
 	Prefetch(off, n int64)
@@ -47,8 +47,9 @@ type Loader interface {
 
 // LateReader is implemented by a File that can wait for data without holding a buffer.
 type LateReader interface {
-	// ReadLate reads n bytes at off, with the results of ReadAt. When the data is available, it either passes all of it
-	// to send as a list of slices, or copies it to a buffer that take returns. It calls send or take at most once in
-	// total, on the calling goroutine. send may be nil, and must not modify or retain the slices.
+	// ReadLate waits for the n bytes at off, and then delivers them in one of two ways. It either calls take to get a
+	// buffer and copies them there, or passes them to send as a list of slices. It makes at most one such call, on the
+	// calling goroutine. send may be nil, and must not modify or retain the slices. ReadLate returns the same count and
+	// errors as ReadAt.
 	ReadLate(ctx context.Context, off int64, n int, take func() ([]byte, error), send func([][]byte)) (int, error)
 }

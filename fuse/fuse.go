@@ -74,7 +74,7 @@ type Config struct {
 	// if necessary and must not be shared.
 	StateDir string
 	// GuardIO runs call, a disk operation in StateDir, with a timeout. If the timeout expires, GuardIO returns an error
-	// without waiting, and calls late when call eventually returns.
+	// at once and leaves the operation running. It runs the callback late when the operation finishes.
 	GuardIO func(op string, call func() error, late func()) error
 	// State lets another process take over the mount. The caller closes it.
 	State *handover.Area
@@ -82,7 +82,8 @@ type Config struct {
 	Resume bool
 	// LogFile is the previous session's [Session.LogFile]. New takes ownership of it.
 	LogFile *os.File
-	// Crashed reports that the previous process crashed, as opposed to being killed.
+	// Crashed is set if the previous process crashed, and not if it was killed. After a crash, the unanswered requests
+	// are suspected sooner of being the cause, and are retried in isolation.
 	Crashed bool
 
 	Consistency namespace.Consistency
@@ -94,7 +95,8 @@ type Config struct {
 	Identity func() chunk.Identity
 	// MetadataTimeout limits the metadata requests of one lookup, open or readdir.
 	MetadataTimeout time.Duration
-	// Origin, MaxStale and OutageAuthTTL govern outages; see [namespace.Config].
+	// Origin, MaxStale and OutageAuthTTL control what the mount serves while the origin is down; see
+	// [namespace.Config].
 	Origin        objstore.OriginState
 	MaxStale      time.Duration
 	OutageAuthTTL time.Duration

@@ -22,8 +22,9 @@ func (s *Session) AwaitUploads(ctx context.Context) error {
 	return nil
 }
 
-// AwaitLogs waits until a writable mount has stored its log files, for which close may return before the upload. It
-// fails if ctx is done, or if an upload is failing after the grace period. The mount keeps retrying in either case.
+// AwaitLogs waits until a writable mount has stored its log files. Unlike other files, a log file may still be unstored
+// after close has returned. AwaitLogs tolerates failing uploads for the duration grace, and then returns an error. It
+// also fails if ctx is done. The mount keeps retrying in either case.
 func (s *Session) AwaitLogs(ctx context.Context, grace time.Duration) error {
 	if f, ok := s.fs.(*writableFS); ok {
 		return f.AwaitLogs(ctx, grace)
@@ -75,10 +76,11 @@ func (s *Session) Device() (*os.File, error) { return s.conn.Device() }
 // DeviceNumber returns the mount's device as "major:minor".
 func (s *Session) DeviceNumber() string { return s.device }
 
-// Adopt takes over the mount on dir, whose previous server must have stopped. It
-// requires Config.Resume and takes ownership of dev, the mount's /dev/fuse
-// descriptor. device is the previous DeviceNumber, or "" if unknown. It fails, without taking dev,
-// if Resume is not set or the session is already mounted.
+// Adopt takes over the mount on dir, whose previous server must have stopped. dev is the mount's /dev/fuse descriptor.
+// device is the previous session's [Session.DeviceNumber], or "" if unknown.
+//
+// Adopt fails if Config.Resume is not set or the session is already mounted. In those two cases the caller still owns
+// dev. Otherwise Adopt takes ownership of it.
 func (s *Session) Adopt(dev *os.File, dir, device string) error {
 	if !s.cfg.Resume || s.Dir() != "" {
 		return fmt.Errorf("adopt %s: session is not resumed or already mounted", dir)

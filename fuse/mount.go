@@ -121,7 +121,8 @@ type MountEntry struct {
 	Device string // "major:minor"
 	Type   string
 	Source string
-	// User is the unprivileged user who controls the path of the mount point, if any. Set it before calling Unmount.
+	// User is the unprivileged user, if any, who can change the path to the mount point. The caller must set it before
+	// calling Unmount.
 	User *User
 
 	options string // of the file system, separated by commas
@@ -229,8 +230,8 @@ func unmountDir(dir string, lazy bool, user *User) error {
 	return m.Unmount(lazy)
 }
 
-// Unmount unmounts m. Unlike [UnmountDir], it leaves it to the caller to check that m is a Shardwell mount. It fails if
-// nothing is mounted on m.Dir, or if the mount is busy and lazy is not set. These two errors wrap no errno.
+// Unmount unmounts m. Unlike [UnmountDir], it does not check that m is a Shardwell mount, so the caller must. It fails
+// if nothing is mounted on m.Dir, or if the mount is busy and lazy is not set. These two errors wrap no errno.
 func (m MountEntry) Unmount(lazy bool) error {
 	dir := m.Dir
 	err := m.unmount(0)

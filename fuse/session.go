@@ -307,7 +307,8 @@ func (s *Session) Freshness() namespace.Freshness {
 // mount.
 func (s *Session) Ready() <-chan struct{} { return s.ready }
 
-// Served reports whether the mount has ended and takes no more requests. Run may still be storing written files.
+// Served reports whether the session has finished serving because its mount has ended. Run may still be storing written
+// files. A suspended session does not count as finished.
 func (s *Session) Served() bool { return s.served.Load() }
 
 // Dir returns the mount point, or "" before Mount.

@@ -91,7 +91,7 @@ func (f *writableFS) close() error {
 	return nil
 }
 
-// Waiting describes the close calls that are blocked because an upload has failed. It does not block.
+// Waiting describes the files that a writable mount has failed to store and is retrying. It does not block.
 func (s *Session) Waiting() writable.Waiting {
 	if f, ok := s.fs.(*writableFS); ok {
 		return f.Waiting()

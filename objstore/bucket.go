@@ -10,11 +10,13 @@ import (
 )
 
 // A Bucket identifies an object store bucket, a Hugging Face Hub repository or a directory origin. It also selects a
-// cache scope, which determines who may read the cached data.
+// cache scope, which determines who may read the cached data. There are two kinds of scope:
 //
-// The private scope holds only data fetched with the node's own credentials, so the node may read it without a check.
-// The shared scope holds data fetched with any credentials, so the origin must authorize every reader. The scope is
-// part of Origin and therefore of every cache key.
+//   - The private scope holds only data that was fetched with the node's own credentials. The node may read this data
+//     without asking the origin.
+//   - A shared scope holds data that was fetched with any credentials. The origin must authorize every reader.
+//
+// The scope is encoded in the Origin field, so it is part of every cache key.
 type Bucket struct {
 	Origin string // canonical endpoint URL, followed by "#shared" or "#shared-GROUP" in a shared scope
 	Name   string // "" for a directory origin
@@ -59,7 +61,7 @@ func (b Bucket) SameName(other Bucket) bool {
 		b.Name != "" && b.Name == other.Name && b.Scheme() == other.Scheme() && b.IsShared() == other.IsShared()
 }
 
-// Endpoint returns the URL in a [Bucket.Origin], without the scope.
+// Endpoint returns the endpoint URL of a [Bucket.Origin], by removing the suffix that names a shared scope.
 func Endpoint(origin string) string {
 	if strings.HasPrefix(origin, "file:") { // a path may contain the suffix
 		return origin
@@ -73,8 +75,9 @@ func (b Bucket) Object(info Info) chunk.Object {
 	return chunk.Object{Origin: b.Origin, Bucket: b.Name, Key: info.Key, ETag: info.ETag, Size: info.Size}
 }
 
-// BackgroundIdentity returns the identity to use for background work on obj. In a shared scope, a tenant may have
-// chosen the object, so the result is [chunk.NoIdentity]. Otherwise it is [chunk.NodeIdentity].
+// BackgroundIdentity returns the identity to use for background work on obj. The result is [chunk.NodeIdentity] in the
+// private scope. In a shared scope it is [chunk.NoIdentity], because the node's credentials must not fetch an object
+// that a tenant may have chosen.
 func BackgroundIdentity(obj chunk.Object) chunk.Identity {
 	if BucketOf(obj).IsShared() {
 		return chunk.NoIdentity
@@ -84,20 +87,19 @@ func BackgroundIdentity(obj chunk.Object) chunk.Identity {
 
 // Origins opens buckets.
 type Origins interface {
-	// Open returns a store that reads b with the credentials of a.Identity. If this node does not
-	// have them, the store uses a.Presigned and can make only the request that it was signed for.
-	// There is no default identity.
+	// Open returns a store that reads b with the credentials of a.Identity. There is no default identity. If this node
+	// lacks the credentials, the store uses the URL in a.Presigned, and can make only the presigned request.
 	//
-	// Open returns [ErrInvalid] for an origin that is not configured, and [ErrCredentials] if a is
-	// not usable on this node.
+	// Open returns [ErrInvalid] if the origin is not configured, and [ErrCredentials] if this node can use neither the
+	// identity nor the URL.
 	Open(ctx context.Context, b Bucket, a chunk.Access) (Store, error)
 }
 
 // A Query holds the parameters common to all [Metadata] requests.
 type Query struct {
 	Bucket Bucket
-	// MaxAge is the oldest acceptable response, measured from when the origin was queried. Zero requires an origin
-	// request that starts after the call.
+	// MaxAge is the maximum age of a cached response, measured from when the origin was queried. If MaxAge is zero, the
+	// response must come from an origin request that starts after the call.
 	MaxAge time.Duration
 	// AllowStale permits a response older than MaxAge while the origin is down; see [OriginState].
 	// Such a response never reports a key as missing, but a listing may lack newer keys.

@@ -20,19 +20,20 @@ const (
 // A form is the way in which a request expresses a condition, such as an HTTP header. These forms do not depend on the
 // protocol.
 const (
-	// Native is the form of a publisher that has only one way to express a condition.
+	// Native is the name of the only form of a [Publisher] that is not a [FormSelector].
 	Native = "native"
-	// Unenforced means that the server enforces the condition in no known form. The writer instead checks the version
-	// before each attempt, so it misses a change between the check and the write.
+	// Unenforced means that the server enforces none of the known forms of a condition. The writer instead checks the
+	// object's version before each attempt. A change between that check and the write goes undetected.
 	Unenforced = "unenforced"
-	// Denied is reported for the copy and delete conditions if the credentials may not delete objects. If the
-	// credentials gain that permission later, the writer treats these conditions as Unenforced.
+	// Denied means that a copy or delete condition was not tested, because the credentials may not delete objects. If
+	// they gain that permission later, the writer treats the condition as Unenforced.
 	Denied = "denied"
 )
 
-// Capabilities is the result of [Probe]. It maps each tested condition to the form in which the origin
-// enforces it, such as the text of an HTTP header. It must not be modified. Nodes store and exchange
-// it, so the names of conditions and forms must not change.
+// Capabilities is the result of [Probe]. It maps each tested write condition, such as [PutCreate], to the form that the
+// origin enforces. A form is one way to express a condition in a request, such as the header "If-None-Match: *".
+//
+// Callers must not modify the map. Nodes store and exchange it, so the names of conditions and forms must not change.
 type Capabilities map[string]string
 
 // A FormSelector is a [Publisher] that can express a write condition in several forms, because different servers of its
@@ -40,8 +41,8 @@ type Capabilities map[string]string
 type FormSelector interface {
 	// Forms returns the forms of a condition, best first.
 	Forms(condition string) []string
-	// Using returns a publisher that uses the forms in c. For a condition that is not in c, it uses the first of Forms.
-	// A write fails with [ErrInvalid] if c selects a form that the publisher does not know.
+	// Using returns a publisher that uses the forms in c. If c lacks a condition, the publisher uses the best form of
+	// that condition. If c names an unknown form, writes that need it fail with [ErrInvalid].
 	Using(c Capabilities) Publisher
 }
 

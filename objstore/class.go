@@ -71,8 +71,8 @@ func ClassOf(err error) Class {
 type ThrottledError struct {
 	After time.Duration // from Retry-After; 0 if absent
 	Err   error         // the origin's response
-	// Unavailable is set if the response is a server error rather than a request to slow down. Such an error is retried
-	// like throttling, but is no evidence that the store is working.
+	// Unavailable is set if the response is a server error rather than a request to slow down. Both are retried in the
+	// same way, but only a request to slow down shows that the origin is up.
 	Unavailable bool
 }
 

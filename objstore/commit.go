@@ -10,9 +10,9 @@ import (
 
 // At an origin with [Traits.Commits], a bucket's name is REPOSITORY[@REVISION].
 
-// CommitKey names an empty, virtual object that exists in every repository but is never listed. Its ETag is the commit
-// hash of the bucket's revision, so the metadata cache can resolve a revision once for the whole cluster. Git does not
-// allow a file with this name.
+// CommitKey is the key of a virtual object whose ETag is the commit hash of the bucket's revision. A Head of this key
+// resolves a branch or tag, and the metadata cache shares the result with the whole cluster. The object is empty,
+// exists in every repository and is never listed. Git does not allow a real file with this name.
 const CommitKey = ".git/HEAD"
 
 // CommitMaxAge is the [Query.MaxAge] for the files of a commit, which never change.

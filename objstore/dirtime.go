@@ -25,9 +25,10 @@ func MakeDirAt(ctx context.Context, w Namespace, dir string, made time.Time) err
 	return w.MakeDir(ctx, dir)
 }
 
-// DirTime returns a modification time for the directory dir. It uses the time of the object whose key is dir. If that
-// object is missing or unreadable, it uses the first object under dir. It returns the zero time and no error if listing
-// is denied, or if a few list requests find no object. Other errors from m are returned.
+// DirTime returns a modification time for the directory dir. It uses the time of the directory's marker object, whose
+// key is dir. If the marker is missing or unreadable, it uses the time of the first object under dir. If listing is
+// denied or a few list requests find no object, it returns the zero time and no error. It returns any other error from
+// m.
 func DirTime(ctx context.Context, m Metadata, q Query, dir string) (time.Time, error) {
 	marker, _, err := m.Head(ctx, q, dir)
 	if !errors.Is(err, ErrNotExist) && !errors.Is(err, ErrPermission) {

@@ -26,7 +26,7 @@ func Encrypted(w Publisher, e Encryption) (Publisher, error) {
 
 // A KeyKeeper is a [Publisher] that can reuse the encryption key of an existing object for new objects.
 type KeyKeeper interface {
-	// EncryptedLike returns a publisher that encrypts new objects with the same key as version, if version has its own
-	// key. The error is [ErrChanged] or [ErrNotExist] if version is no longer current.
+	// EncryptedLike returns a publisher that encrypts new objects with the KMS key of an existing object version, if
+	// the version has such a key. The error is [ErrChanged] or [ErrNotExist] if the version is no longer current.
 	EncryptedLike(ctx context.Context, version Info) (Publisher, error)
 }

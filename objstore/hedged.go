@@ -39,11 +39,11 @@ const (
 	stuckDivisor = 5
 )
 
-// A Hedger reduces tail latency by duplicating origin requests that are late, as defined by package hedge. A late
-// request races with its duplicate. If a response body is late, the Hedger cancels it and requests the unread range, so
-// that the origin resends only the data that was in transit.
+// A Hedger reduces tail latency by sending a duplicate, called a hedge, when an origin request is unusually slow.
+// Package hedge sets the delay and limits the rate of hedges. If the response is slow to start, the two requests race.
+// If its body is slow, the Hedger cancels the response and requests only the unread range.
 //
-// A request that appears stuck, for example on a dead connection, is duplicated even if the limit on hedges is reached.
+// If a request appears stuck, for example on a dead connection, the Hedger duplicates it regardless of the rate limit.
 // The original request continues, so a slow origin still has the whole timeout to respond.
 type Hedger struct {
 	timeout time.Duration

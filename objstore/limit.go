@@ -66,11 +66,11 @@ func WaitFor(ctx context.Context, pace Pace, bytes int64) error {
 }
 
 // A Limiter bounds the concurrent requests to each endpoint and to all endpoints together. A running request holds a
-// slot. Each tenant has its own queue for each bucket, ordered by [Ticket] priority.
+// slot. Waiting requests are queued by tenant and bucket, in order of [Ticket] priority.
 //
-// No tenant can take all of the free slots. A queue with no running requests can always start one, so stalled requests
-// do not block other queues. The tenant "" stands for requests that belong to no single tenant, and gets a separate
-// share of the slots for each bucket.
+// Each tenant may use only a share of the slots. However, a queue with no running requests may always start one, so
+// stalled requests cannot block other queues. Requests that belong to no single tenant use the tenant name "". They get
+// one share for each bucket, instead of one share in total.
 type Limiter struct {
 	perEndpoint, total int
 

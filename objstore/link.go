@@ -6,9 +6,9 @@ import "strings"
 // imitate it. The mark is metadata in an object store, and a permission bit in a directory. Listings do not include the
 // mark, so only objects of this exact size need a Head. See docs/reference/link-format.md.
 const (
-	// LinkBytes is the size of every link object. It is prime because datasets with files of equal size tend to use
-	// round sizes. It is below [MaxMarkerBytes], so a directory copy treats a link as a completion marker and copies it
-	// after older files.
+	// LinkBytes is the size of every object that stores a symbolic link, so a listing shows which objects may be links.
+	// The size is prime because ordinary files of equal size tend to have round sizes. It is below [MaxMarkerBytes], so
+	// [CopyOrder] copies a link after older files.
 	LinkBytes = 6007
 	// MaxTargetBytes is the maximum length of a link target, as on XFS. Encoded in Base64, such a target still leaves
 	// room for other fields in the 2 KB of user metadata that S3 allows.

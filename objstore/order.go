@@ -25,10 +25,12 @@ func Markers(files []Info) map[string]bool {
 }
 
 // CopyOrder divides files into stages that must be copied in order, so that [Markers] arrive after the files that they
-// declare complete. files must be sorted oldest first, and each stage holds indexes into files.
+// declare complete. files must be sorted oldest first. Each stage holds indexes into files. The stages are:
 //
-// The first stage has the files that are not markers. The newest markers, up to limit of them, come last, each in its
-// own stage. Any older markers form the second stage if they exceed [MaxMarkerBytes], and otherwise the third.
+//  1. The files that are not markers.
+//  2. Older markers that exceed [MaxMarkerBytes].
+//  3. The other older markers.
+//  4. The newest markers, each in its own stage. limit is the maximum number of these stages.
 func CopyOrder(files []Info, limit int) [][]int {
 	markers := Markers(files)
 	remaining := len(markers)

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// ErrNoVerdict marks a permanent error that did not come from the store, such as that of a credential
-// helper or an untrusted certificate. It says nothing about an object or the permission to read it.
+// ErrNoVerdict marks a permanent error that the store did not send, such as a failed credential helper or an untrusted
+// certificate. Such an error does not show whether an object exists or may be read.
 var ErrNoVerdict = errors.New("no answer from the store")
 
 // NoVerdict wraps err so that it also matches [ErrNoVerdict]. The message and the error class do not change.
@@ -48,9 +48,11 @@ func (NeverDown) CountStale() {}
 // IsDown reports whether an outage is in progress.
 func IsDown(origin OriginState) bool { return !origin.DownSince().IsZero() }
 
-// UntilOutage calls request, and cancels it if the origin goes down. Before canceling, it calls giveUp, which can
-// return false to let the request continue. A nil giveUp always agrees. giveUp runs on another goroutine, at most once,
-// and may block until its context is done. UntilOutage reports whether it canceled the request.
+// UntilOutage calls request, and cancels its context if the origin goes down. It reports whether it canceled the
+// request.
+//
+// If giveUp is not nil, UntilOutage calls it when the origin goes down, and cancels only if it returns true. giveUp
+// runs at most once, on another goroutine, and may block until its context is done.
 func UntilOutage(ctx context.Context, origin OriginState, giveUp func(context.Context) bool,
 	request func(context.Context)) (gaveUp bool) {
 	ctx, cancel := context.WithCancel(ctx)

@@ -7,9 +7,9 @@ import (
 
 // A Presigner is a store that can sign a request in advance, so that a node without the credentials can send it.
 //
-// Each method returns a secret URL that lets its holder make the request for ttl, which must be
-// between one second and seven days. No method contacts the origin. An anonymous store returns
-// [ErrCredentials]. The error is [errors.ErrUnsupported] if the identity cannot sign such a request.
+// Each method returns a secret URL that lets its holder make the request for ttl, which must be between one second and
+// seven days. No method contacts the origin. An anonymous S3 store returns [ErrCredentials]. Otherwise, the error is
+// [errors.ErrUnsupported] if the identity cannot sign such a request.
 type Presigner interface {
 	// Presign signs a GET of any range of key at the version etag.
 	Presign(ctx context.Context, key, etag string, ttl time.Duration) (string, error)

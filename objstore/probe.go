@@ -31,18 +31,19 @@ type ProbeOptions struct {
 	Register bool   // also test [AtomicSwap]
 }
 
-// Probe writes temporary objects to find the form in which the origin enforces each write condition. A form works if a
-// write succeeds when the condition holds, and fails with [ErrChanged] when it does not.
+// Probe finds out how the origin enforces each write condition, by writing temporary objects. It tries the forms of
+// each condition (see [Capabilities]) and selects the first that works. A form works if a write succeeds when the
+// condition holds, and fails with [ErrChanged] when it does not.
 //
-// The conditions of Put are always tested. The others are tested only if w is a [FormSelector] that offers several
-// forms for them; a single form is accepted untested. For a FormSelector, Probe makes at least one multipart upload,
-// because that can need other permissions. If the credentials may not delete, Probe reports [Denied] and usually leaves
+// Probe always tests the conditions of Put. It tests another condition only if w is a [FormSelector] with several forms
+// for it, and accepts a single form untested. If w is a FormSelector, Probe also makes at least one multipart upload,
+// which can need additional permissions. If the credentials may not delete, Probe reports [Denied] and usually leaves
 // two objects behind.
 //
-// Probe rejects a form only because of a response from the origin itself. After any other failure, such as an outage or
-// expired credentials, it returns that error and no capabilities. It returns [ErrInvalid] if no form works for some
-// condition. If opts.Register is set and the origin cannot update a [Register] atomically, Probe returns the other
-// capabilities and an error that wraps [errors.ErrUnsupported].
+// Only a response from the origin can rule out a form. Probe returns [ErrInvalid] if every form of a condition is ruled
+// out. After any other failure, such as an outage or expired credentials, it returns that error and no capabilities. If
+// opts.Register is set and the origin cannot update a [Register] atomically, Probe returns the other capabilities and
+// an error that wraps [errors.ErrUnsupported].
 func Probe(ctx context.Context, w Publisher, opts ProbeOptions) (Capabilities, error) {
 	p := &prober{w: w, dir: opts.Dir}
 	found, err := p.findForms(ctx)

@@ -15,15 +15,16 @@ type Publisher interface {
 	Writer
 	Register
 	Uploader
-	// Copy copies the object version from to the key to. previous has the same meaning as in [Writer].
+	// Copy copies an object version to another key. previous is the version that the destination must have; see
+	// [Writer].
 	Copy(ctx context.Context, from Info, to, previous string) (Info, error)
 }
 
 // A Register reads and atomically replaces small objects that many machines update. Its versions
 // are not interchangeable with [Info.ETag].
 type Register interface {
-	// Load returns the content and version of key. If the current version equals the argument known, it returns no
-	// content. The error is [ErrInvalid] if the object has more than limit bytes.
+	// Load returns the content and version of key. known is a version that the caller already has; if that version is
+	// still current, Load returns no content. The error is [ErrInvalid] if the object has more than limit bytes.
 	Load(ctx context.Context, key, known string, limit int64) (data []byte, version string, err error)
 	// Swap writes data to key if its current version is previous. If previous is "", key must not exist. When a
 	// response is lost, Swap can return [ErrChanged] even though the write took effect.
@@ -69,13 +70,13 @@ type PartWriter interface {
 	Uploader
 	// ParallelParts returns how many parts of one upload should be in flight.
 	ParallelParts() int
-	// Begin starts an empty multipart upload. The token is valid for Abort and the methods below. tempDir is an
-	// existing directory above key, as in [Upload.TempDir].
+	// Begin starts an empty multipart upload, and returns a token for PutPart, Seal and Abort. tempDir is an existing
+	// ancestor directory of key, where the upload may keep temporary objects.
 	Begin(ctx context.Context, key, tempDir string) (token string, err error)
 	// PutPart uploads the range p of content and returns the part's tag. It replaces any earlier part with the same
 	// number. content may be a [chunk.Checksummer].
 	PutPart(ctx context.Context, key, token string, p Part, content io.ReaderAt) (tag string, err error)
-	// Seal returns the token for Complete, given the tags of the parts in order.
+	// Seal adds the parts' tags, in order, and the object's size to a token from Begin. Pass the result to Complete.
 	Seal(token string, tags []string, size int64) (string, error)
 }
 
@@ -90,8 +91,8 @@ type Part struct {
 type TreeLister interface {
 	// ListTree returns the objects under dir, oldest first, and its directory markers.
 	ListTree(ctx context.Context, dir string) (objects []Info, dirs []string, err error)
-	// At returns a publisher that stores position and made in each object that it writes. ListTree and MoveDir order
-	// such objects by position instead of by modification time, which can be the time when an upload started. Head
-	// reports made as the object's modification time.
+	// At returns a publisher that records a sequence number (position) and a time (made) in each object that it writes.
+	// ListTree and MoveDir order such objects by position, because the origin's timestamp may only show when an upload
+	// started. Head reports made as the object's modification time.
 	At(position uint64, made time.Time) Publisher
 }

@@ -10,8 +10,8 @@ const SmallObjectBytes = 1 << 20
 
 type sizeKey struct{}
 
-// WithSize returns a context that makes [Store.Get] fail with [ErrChanged] unless the whole object
-// has size bytes. The size is part of a cache key and may come from an untrusted manifest.
+// WithSize returns a context that makes [Store.Get] fail with [ErrChanged] unless the whole object has size bytes. The
+// origin must confirm the size, because it is part of the cache key and may come from an untrusted manifest.
 func WithSize(ctx context.Context, size int64) context.Context {
 	return context.WithValue(ctx, sizeKey{}, size)
 }

@@ -54,9 +54,9 @@ func (t *Ticket) Promote() {
 // Promoted returns a channel that Promote closes, or nil if the priority was Demand from the start.
 func (t *Ticket) Promoted() <-chan struct{} { return t.promoted }
 
-// QueueProgress helps to tell a busy origin from a stalled one. It returns the last time that the bucket delivered data
-// to any request of the same tenant. The value stops advancing once the first request with t leaves the [Limiter]
-// queue, and may be earlier than the start of that request.
+// QueueProgress returns the time when the same tenant last received data from the same bucket as the request that uses
+// t. While that request waits in a [Limiter], a recent time shows that the origin is busy rather than stalled. The time
+// may be earlier than the start of the request. It stops advancing once the first request with t leaves the queue.
 func (t *Ticket) QueueProgress() time.Time {
 	if p := t.progress.Load(); p != nil {
 		return time.Unix(0, p.Load())

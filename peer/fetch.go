@@ -34,13 +34,17 @@ var (
 	errNoRelay      = errors.New("no usable relay")
 )
 
-// Fetch implements [chunk.Fetcher] by requesting the blocks from other members. It asks a relay if the chunk is hot
-// (many nodes want it at once). Otherwise it asks the owner and then the owner's successors, until this node is next in
-// line or none is left. Finally, it asks members that may have a cached copy. If blocks are still missing, it returns
-// [chunk.ErrNotCached], and the caller reads them from the origin.
+// Fetch implements [chunk.Fetcher] by requesting the blocks from other members. It tries these sources in order:
 //
-// No outgoing request has a level above req.Level. If req.OnlyIfCached is set, Fetch asks only for cached copies,
-// starting with the owner.
+//  1. The member that is offering the chunk, if any; see [Peers.SetSource].
+//  2. A relay, if the chunk is hot (many nodes want it at once).
+//  3. The owner and then its successors, stopping when this node is next in line.
+//  4. Members that may have a cached copy.
+//
+// If blocks are still missing, Fetch returns [chunk.ErrNotCached], and the caller reads them from the origin.
+//
+// To prevent deadlocks, no request that Fetch sends has a higher [chunk.Level] than req. If req.OnlyIfCached is set,
+// Fetch asks only for cached copies, starting with the owner.
 //
 // If deliver fails or an owner reports an origin error, Fetch returns that error without trying other members. It also
 // stops once req.ProgressTimeout has passed without a block.

@@ -7,8 +7,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// ZoneOwners returns the member that currently fetches the first chunk of obj in each zone. The first element is the
-// member that serves this node, and may be this node itself. The result is never empty.
+// ZoneOwners returns one member ID for each zone: the member that currently acts as the owner of obj's first chunk. The
+// first ID is the member that serves this node, which may be this node itself. The result is never empty.
 func (p *Peers) ZoneOwners(obj chunk.Object) []string {
 	key := p.cfg.Ring.KeyOfBlocks(obj, obj.ID(), chunk.Span{Count: 1})
 	anyTenant := lookupIn(objstore.BucketOf(obj), chunk.NoIdentity)

@@ -33,8 +33,8 @@ type Ring interface {
 	KeyOfBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Span) Key
 	// KeyOfName returns the key of a name.
 	KeyOfName(name string) Key
-	// NameOwners appends the IDs of a name's owner and its successors to buf in failover order. It omits restarting
-	// members. If no owner is alive, it appends members that own no data instead.
+	// NameOwners appends the IDs of a name's owner and its successors to buf, in failover order. It omits restarting
+	// members. If none of the members that own data is alive, it appends members that normally own nothing.
 	NameOwners(key Key, buf []string) []string
 	// Owners appends the IDs of a chunk's owner and its successors to buf, by the same rules as NameOwners. They are in
 	// this node's zone, unless only other zones have live owners.
@@ -72,15 +72,15 @@ type Members interface {
 	Topology(self string, b objstore.Bucket, key string) *broadcast.Topology
 }
 
-// OriginHealth reports whether this node can reach origins. While it cannot, its successors fetch this node's chunks
-// instead. The methods must be safe for concurrent use.
+// OriginHealth reports whether this node can reach origins. While this node cannot reach an origin, its successors
+// download its chunks for it. The methods must be safe for concurrent use.
 type OriginHealth interface {
 	// Unreachable reports whether the bucket's origin does not respond to this node. It returns false if this node has
 	// no peers that could fetch instead.
 	Unreachable(objstore.Bucket) bool
-	// Degraded reports whether the origin is unreachable or recently was. While this is true, the node does not read
-	// the origin in place of an owner that cannot reach it. Otherwise every node would read the origin at the end of an
-	// outage.
+	// Degraded reports whether the origin is unreachable or recently was. If it is, and a chunk's owner cannot reach
+	// the origin, this node does not try to download the chunk itself. This keeps all nodes from rushing to the origin
+	// when an outage ends.
 	Degraded(objstore.Bucket) bool
 }
 
@@ -97,8 +97,8 @@ type Config struct {
 	// Dial opens RPC connections. It defaults to TCP.
 	Dial transfer.DialFunc
 
-	// CallTimeout limits one RPC. The default is 20 s. Even in a busy cluster, a request waits at most a third of this
-	// time for a silent member, which leaves time to try others.
+	// CallTimeout limits one RPC. The default is 20 s. A request waits at most a third of CallTimeout for a member that
+	// sends nothing, even in a busy cluster. This leaves time to try other members.
 	CallTimeout time.Duration
 
 	// Presigner, if not nil, returns a URL signer for an identity, or false if this node lacks the identity's

@@ -135,11 +135,12 @@ func (p *Peers) report(ctx context.Context, id string, err error) {
 	p.health.Report(id, outcomeOf(ctx, err))
 }
 
-// SetHolders sets the function that finds extra copies of a requested chunk, such as replicas. It returns the IDs of
-// members other than the owner, which Fetch tries before the origin. Call SetHolders before the first fetch.
+// SetHolders sets the function that finds extra copies of a requested chunk, such as replicas. holders must return the
+// IDs of the members that have a copy, other than the owner. Fetch tries these members before it falls back to the
+// origin. Call SetHolders before the first fetch.
 func (p *Peers) SetHolders(holders func(chunk.Request) []string) { p.holders = holders }
 
-// SetSource sets the function that finds which member is offering a requested chunk to this node. It returns the
-// member's ID, or "" if there is none. Fetch asks that member first, because the owner may not have the chunk yet. Call
-// SetSource before the first fetch.
+// SetSource sets the function that finds the source of a requested chunk: a member that has asked this node to pull the
+// chunk from it. sourceOf must return that member's ID, or "" if there is none. Fetch asks the source first, because
+// the owner may not have the chunk yet. Call SetSource before the first fetch.
 func (p *Peers) SetSource(sourceOf func(chunk.Request) string) { p.sourceOf = sourceOf }

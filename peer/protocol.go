@@ -7,5 +7,5 @@ const (
 	ProtocolMax = 9
 )
 
-// ProtocolLinks is the first protocol version in which members can read a journal that contains symbolic links.
+// ProtocolLinks is the first protocol version that supports symbolic links in the journal of pending uploads.
 const ProtocolLinks = 9

@@ -137,8 +137,9 @@ func (s *directoryState) zoneOf(id string) *broadcast.Topology {
 	return broadcast.NewTopology(nil)
 }
 
-// Topology implements [Members]. Normally, only the members that use the key's dataset act as relays. All members of
-// the zone act as relays if self does not use the dataset, or if the set of its users is still changing.
+// Topology implements [Members]. Normally, a member can be a relay only if it uses the dataset that contains key. There
+// are two exceptions, in which every member of the zone can be a relay: self does not use the dataset, or the set of
+// members that use the dataset is still changing.
 func (d *Directory) Topology(self string, b objstore.Bucket, key string) *broadcast.Topology {
 	s := d.now.Load()
 	if s == nil {

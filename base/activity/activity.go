@@ -21,8 +21,8 @@ const (
 	Upload                // a change to become durable
 	NumCauses
 
-	// Unanswered means that a peer has not responded yet. Only its response shows whether the wait
-	// was for the peer or for the origin; see [Trace.Answer].
+	// Unanswered means that a request is waiting for a peer that has not responded yet. The real cause is unknown,
+	// because the peer may itself be waiting for the origin. The response reveals the cause; see [Trace.Answer].
 	Unanswered = NumCauses
 )
 
@@ -103,14 +103,15 @@ func (t *Trace) Current() (Cause, *Trace) {
 	return Cause(t.cause.Load()), t
 }
 
-// Settle changes the cause to c if it is Unanswered.
+// Settle sets the cause to c if the current cause is [Unanswered]. Otherwise it does nothing.
 func (t *Trace) Settle(c Cause) {
 	if t.cause.CompareAndSwap(uint32(Unanswered), uint32(c)) {
 		t.answer.CompareAndSwap(0, uint32(c)+1)
 	}
 }
 
-// Answer returns the first cause that replaced [Unanswered], or false if that has not happened.
+// Answer returns what an [Unanswered] wait turned out to be for, which is the first cause that was set after
+// Unanswered. It reports false if no such cause has been set yet.
 func (t *Trace) Answer() (Cause, bool) {
 	answer := t.answer.Load()
 	return Cause(answer - 1), answer != 0

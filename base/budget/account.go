@@ -76,8 +76,8 @@ func (a *Account) Force(n int64) {
 	a.signalIfCrowded()
 }
 
-// Prepay charges n in advance if it fits, and reports whether it did. From then on, usage up to n
-// is never refused.
+// Prepay reserves n for the account if that fits, and reports whether it did. Later charges always succeed as long as
+// the account's usage stays within n. Each call replaces the previous amount.
 func (a *Account) Prepay(n int64) bool {
 	if a == nil {
 		return true
@@ -108,8 +108,8 @@ func (a *Account) Wait(ctx context.Context, n int64) error {
 	})
 }
 
-// WaitShare charges n. If only other tenants' usage prevents the charge, it waits up to three seconds for room. It
-// returns [ErrExhausted] if n does not fit, and ctx.Err() if ctx is done first.
+// WaitShare charges n. If n does not fit now, but would fit without the other tenants, WaitShare waits up to three
+// seconds for room. It returns [ErrExhausted] if it cannot charge n, and ctx.Err() if ctx is done first.
 func (a *Account) WaitShare(ctx context.Context, n int64) error {
 	if a == nil {
 		return nil
@@ -197,9 +197,9 @@ func (a *Account) Crowded() <-chan struct{} {
 	return a.crowded
 }
 
-// ShouldShrink reports whether the account's owner should release what it can. A cache account should shrink if others
-// need its space. Any other account should shrink if its tenant has nearly used up its share, or was just refused a
-// charge for exceeding that share.
+// ShouldShrink reports whether the account's owner should release what it can. For an account from [Group.Cache], it is
+// true when other accounts need the space. For any other account, it is true when the tenant's share is nearly used up,
+// or when a charge has just failed because it exceeded the share.
 func (a *Account) ShouldShrink() bool {
 	if a == nil {
 		return false

@@ -155,9 +155,9 @@ func (g *Group) Account(r Resource) *Account {
 	return &Account{group: g, pool: &g.budget.pools[r]}
 }
 
-// Deferrable returns a new, empty account for optional work, such as one more concurrent request. Together, a tenant's
-// deferrable accounts may use only half of the space that the tenant's other accounts leave free. This keeps room for
-// charges that cannot wait.
+// Deferrable returns a new, empty account for optional work, such as one more concurrent request. Optional work must
+// leave room for charges that cannot wait. All deferrable accounts of a tenant are therefore limited to half of the
+// tenant's otherwise unused share.
 func (g *Group) Deferrable(r Resource) *Account {
 	if g == nil {
 		return nil
@@ -165,8 +165,9 @@ func (g *Group) Deferrable(r Resource) *Account {
 	return &Account{group: g, pool: &g.budget.pools[r], kind: deferrable}
 }
 
-// Cache returns a new, empty account for data that can be dropped and fetched again. Its charges do not reduce any
-// tenant's share. A caller that keeps such data for long must watch [Account.Crowded], and drop data when asked.
+// Cache returns a new, empty account for data that can be dropped and fetched again. Such data uses spare space and
+// does not count against any tenant's share. A caller that keeps the data for long must watch [Account.Crowded], and
+// drop data when the channel signals.
 func (g *Group) Cache(r Resource) *Account {
 	if g == nil {
 		return nil

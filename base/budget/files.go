@@ -35,8 +35,8 @@ func (b *Budget) UpdateDiskLimit() {
 	b.SetLimit(Inodes, max(inodes, minInodes))
 }
 
-// LimitForShared returns the limit to set so that the shared part has size n. Use it for a disk on which [System] needs
-// no reserve.
+// LimitForShared returns the total limit at which tenants share n, after the reserve and the guarantees are set aside.
+// Use it to make all free space of a disk available to tenants, if [System] needs no space on that disk.
 func LimitForShared(n int64) int64 { return int64(float64(min(n, Unlimited)) / sharedFraction) }
 
 // fileUnitBytes is the allocation unit of ext4, XFS, Btrfs and tmpfs with their default options.
@@ -77,8 +77,8 @@ func (f *Files) Charge(ctx context.Context, bytes, inodes int64) error {
 	return err
 }
 
-// WaitShare charges bytes and inodes, and waits for them like [Account.WaitShare]. It does not free disk space, so the
-// caller must call [Files.MakeRoom]. If it returns an error, nothing is charged.
+// WaitShare charges bytes and inodes. If they do not fit, it waits as [Account.WaitShare] does. It does not free disk
+// space, so the caller must also call [Files.MakeRoom]. If it returns an error, nothing is charged.
 func (f *Files) WaitShare(ctx context.Context, bytes, inodes int64) error {
 	if f.ChargeShare(bytes, inodes) == nil {
 		return nil
@@ -117,8 +117,9 @@ func (f *Files) tryCharge(bytes, inodes int64) bool {
 	return true
 }
 
-// MakeRoom calls [Disk.MakeRoom] to free disk space that was charged earlier, for example before a hole in a file is
-// filled. The error matches ENOSPC if the disk is full.
+// MakeRoom calls [Disk.MakeRoom] to evict cached data until the given space is free. The caller must already have
+// charged that space. For example, a writer calls MakeRoom just before it fills a hole in a sparse file. The error
+// matches ENOSPC if the disk is full.
 func (f *Files) MakeRoom(ctx context.Context, bytes, inodes int64) error {
 	if f == nil || f.budget.disk == nil || bytes == 0 && inodes == 0 {
 		return nil

@@ -12,10 +12,11 @@ type Reservation struct {
 	account *Account
 }
 
-// Reserve waits until n bytes of memory are available to the named tenant, and reserves them. If the tenant holds no
-// other reservation, its accounts are asked to shrink to make room. Otherwise the new reservation counts as optional
-// work; see [Group.Deferrable]. Reserve returns [ErrExhausted] if n exceeds [Budget.MaxReservation], and ctx.Err() if
-// ctx is done first. The caller must close the result.
+// Reserve waits until n bytes of memory are available to the named tenant, and reserves them. The caller must close the
+// result. Reserve returns [ErrExhausted] if n exceeds [Budget.MaxReservation], and ctx.Err() if ctx is done first.
+//
+// To make room for a tenant's first reservation, the tenant's accounts are asked to shrink. Further concurrent
+// reservations count as optional work, and get only spare memory; see [Group.Deferrable].
 func (b *Budget) Reserve(ctx context.Context, tenant string, n int64) (*Reservation, error) {
 	if b == nil {
 		return nil, nil

@@ -39,8 +39,8 @@ func (e *Estimator) Observe(d time.Duration) {
 	e.observed++
 }
 
-// Delay returns how long a request may take before it is late. n is the number of steps in the request, where
-// [Estimator.Observe] records the latency of one step. Until enough samples exist, Delay returns [MinDelay] and false.
+// Delay returns how long a request may take before it is late. The request is expected to take n times the median
+// latency. Until enough latencies have been recorded, Delay returns [MinDelay] and false.
 func (e *Estimator) Delay(n int) (d time.Duration, ok bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -18,9 +18,9 @@ const (
 type Reading struct {
 	Blocks int64
 	Busy   time.Duration // time during which at least one operation was running
-	// Slowest is the lowest recent rate, in blocks per second of busy time, measured over periods of 250 ms. It shows
-	// the resource's own speed, because a cache in front of the resource makes the other periods faster. If no period
-	// has ended in the last minute, Slowest is the average rate, which is 0 before the first block.
+	// Slowest is the rate during the slowest recent period of 250 ms, in blocks per second of busy time. It estimates
+	// the resource's real speed, whereas faster periods may have been served by a cache. If no period has ended in the
+	// last minute, Slowest equals [Reading.Average].
 	Slowest float64
 }
 

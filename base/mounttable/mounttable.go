@@ -28,8 +28,8 @@ const (
 	maxReads = 20
 )
 
-// Read returns the entries of the mount table at path, in mount order. To bound memory, it sets each entry's Root field
-// to "?", and does the same for any field longer than 15 KiB. It fails if the file cannot be read or is not a mount
+// Read returns the entries of the mount table at path, in mount order. To bound memory, it replaces two kinds of field
+// with "?": every Root field, and any field longer than 15 KiB. It fails if the file cannot be read or is not a mount
 // table.
 func Read(path string) ([]*mountinfo.Info, error) {
 	var table []byte

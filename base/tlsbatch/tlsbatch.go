@@ -14,8 +14,8 @@ const (
 	MaxRecordBytes = 5 + 1<<14 + 256
 	// MaxBatchBytes is the most payload that one system call transfers.
 	MaxBatchBytes = 128 << 10
-	// SmallReadBytes is the most that a [Socket] reads from the network at once, unless its [Stream] is serving a read
-	// that is large enough to batch.
+	// SmallReadBytes is the most that a [Socket] reads from the network in one unbatched call. Reads are batched only
+	// when [Stream.Read] is given a large buffer.
 	SmallReadBytes = 16 << 10
 )
 
@@ -40,7 +40,7 @@ type Stream struct {
 	records *Socket
 }
 
-// NewStream returns a Stream for session. records must be the connection that session uses; see [Wrap].
+// NewStream returns a Stream for session. The session must have been created on top of records, which [Wrap] returns.
 func NewStream(session *tls.Conn, records *Socket) *Stream { return &Stream{session, records} }
 
 // Read implements [io.Reader].

@@ -20,9 +20,10 @@ const roomPoll = 10 * time.Millisecond
 // evicting copies could free enough. One search is not enough, because the copies may have been in use.
 const copyRounds = 3
 
-// SetBudget lets b allocate this directory's space to files that are not cached data, such as unsaved checkpoints.
-// These "charged files" must be in the directory. They count against its size, displace any data that is not pinned,
-// and may use free space down to [Floor.ForSaves]. Call SetBudget before Run and before any object is opened.
+// SetBudget lets b allocate this directory's space to files other than cached data, such as unsaved checkpoints. These
+// "charged files" must be stored in the directory, and count against its size. Any unpinned cached data may be evicted
+// to make room for them. They may also use the file system's free space down to a lower floor; see [Floor.ForSaves].
+// Call SetBudget before Run and before any object is opened.
 func (d *Dir) SetBudget(b *budget.Budget) {
 	d.space.budget = b
 	b.SetDisk(budgetDisk{d})
@@ -145,8 +146,8 @@ func (d *Dir) admitWaiting(n Amount) bool {
 // removals returns a number that grows whenever cached data is evicted.
 func (d *Dir) removals() int64 { return d.stats.EvictedBytes.Load() + d.stats.PunchedBlocks.Load() }
 
-// MakeRoom evicts data until there is room for n more owned data, and reports whether it succeeded. It evicts only data
-// that the given class may displace. It does not reserve the space.
+// MakeRoom evicts data until owned data can grow by n, and reports whether it succeeded. class is the eviction class of
+// the new data, and limits which data may be evicted for it. MakeRoom does not reserve the space.
 func (d *Dir) MakeRoom(ctx context.Context, class evict.Class, n Amount) bool {
 	n = n.Plus(d.Allocation().forWrite(0))
 	return d.reclaimer.await(ctx, class, n, func() bool {

@@ -83,8 +83,9 @@ type Config struct {
 	// CallTimeout limits each file system call. A timeout counts as a disk failure. Zero disables
 	// it.
 	CallTimeout time.Duration
-	// Arena, if not nil, is the arena that holds the buffers passed to Put and ReadRun. If CallTimeout is set, file
-	// system calls then retain those buffers instead of copying them. A hung call keeps its buffers until it ends.
+	// Arena, if not nil, is the source of the buffers that callers pass to Put and ReadRun. It saves a copy when
+	// CallTimeout is set. A file system call may outlive its timeout, so it needs either a copy of each buffer or a
+	// reference to it. A hung call holds its references until it ends.
 	Arena *mem.Arena
 
 	// ScrubRate is the rate, in bytes per second, at which [Set.Run] scrubs. Zero disables scrubbing.
@@ -360,9 +361,9 @@ func (d *Dir) Usage() (used, size int64) {
 	return l.cached.total.Bytes, l.capacity.Bytes + l.otherBytes
 }
 
-// ShrunkFrom detects that other files on the file system have taken the cache's space. If the directory has lost more
-// than a quarter of its intended size, ShrunkFrom returns the intended size in bytes. Otherwise it returns 0. The
-// intended size is [Config.SizeBytes] or, if that is zero, the size that was available at startup.
+// ShrunkFrom returns the directory's intended size in bytes, if other files on the file system have taken more than a
+// quarter of that space. Otherwise it returns 0. The intended size is [Config.SizeBytes]. If no size is configured, it
+// is the space that was available at startup.
 func (d *Dir) ShrunkFrom() int64 {
 	l := d.space.read()
 	if l.capacity.Bytes+l.otherBytes < l.intendedBytes/4*3 {
@@ -385,8 +386,9 @@ func (d *Dir) Capacity() (owned, limit int64) {
 	return max(0, l.cached.owned().Bytes), l.ownedLimit().Bytes
 }
 
-// Warmable returns the total space that a warm-up may use for owned blocks. That is the limit on owned blocks, minus
-// the copies that are in use for passthrough, and minus a margin for state files, manifests and writes in progress.
+// Warmable returns the total space that a warm-up may fill with owned blocks. It is less than the limit that
+// [Dir.Capacity] reports, for two reasons. Copies cannot be evicted while they are open for passthrough, and a margin
+// stays free for state files, manifests and writes in progress.
 func (d *Dir) Warmable() Amount {
 	l := d.space.read()
 	return l.ownedLimit().Minus(l.lent.copies).Minus(l.slack)

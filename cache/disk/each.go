@@ -36,9 +36,9 @@ type Filter struct {
 	AboveBytes int64 // larger objects are selected regardless of Match; must be at least the block size
 }
 
-// EachMatching is like [Dir.Each], but visits only the objects that filter selects. A nil filter selects all. If visit
-// fails or ctx is done, it returns visit's error or the cause of ctx. Otherwise it returns an error only if a
-// subdirectory or sidecar was unreadable.
+// EachMatching is like [Dir.Each], but visits only the objects that filter selects. A nil filter selects all objects.
+// The error wraps visit's error if visit failed, or the cause of ctx if ctx is done. Any other error means that a
+// subdirectory or a sidecar was unreadable.
 func (d *Dir) EachMatching(ctx context.Context, filter *Filter, visit func(Entry) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)

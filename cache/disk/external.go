@@ -1,8 +1,8 @@
 package disk
 
-// WithTimeout runs call, a file system operation, under [Config.CallTimeout]. It returns [ErrHung] if the disk is
-// unresponsive. After a timeout, call keeps running, and the function late is called when it finally returns. Neither
-// function may therefore touch memory that the caller reuses.
+// WithTimeout runs the file system operation call, and returns its error. It returns [ErrHung] if the disk does not
+// respond within [Config.CallTimeout]. A call that has timed out keeps running in the background. When it ends, late is
+// run to clean up. Because call and late can outlive WithTimeout, they must not use memory that the caller reuses.
 func (d *Dir) WithTimeout(op string, call func() error, late func()) error {
 	if d.timeouts == nil {
 		return call()

@@ -12,9 +12,11 @@ import (
 // stripeCount is how many chunks of one object can be written or dropped at once.
 const stripeCount = 8
 
-// A File is a reference-counted handle to a cached object. It is safe for concurrent use. Until it is released, its
-// blocks are evicted only to let it stream through a full cache (see [File.Slides]), or as a last resort: to keep the
-// directory within its limits, or to make room for files that are charged to the budget (see [Dir.SetBudget]).
+// A File is a reference-counted handle to a cached object. It is safe for concurrent use.
+//
+// Holding a File protects the object's blocks from eviction, with two exceptions. In a full cache, the object may evict
+// its own older blocks to store new ones; see [File.Slides]. As a last resort, blocks are also evicted to keep the
+// directory within its limits, or to make room for charged files; see [Dir.SetBudget].
 type File struct {
 	d  *Dir
 	id chunk.ObjectID
@@ -144,9 +146,9 @@ func (f *File) Release() { f.release(time.Now().UnixNano()) }
 // order.
 const spentAgo = 20 * 365 * 24 * time.Hour
 
-// ReleaseConsumed releases the File after a reader has read the whole object. If the file holds only copies of other
-// nodes' blocks, it will be evicted before copies that are still unread. A file for which [File.Overflows] is true gets
-// no such treatment, because peers may still ask for its blocks.
+// ReleaseConsumed is like Release, for a reader that has read the whole object. If the file holds only copies of other
+// nodes' blocks, it is marked to be evicted before unread copies. The file is not marked if [File.Overflows] is true,
+// because this node then owns some of the blocks, and peers may still ask for them.
 func (f *File) ReleaseConsumed() {
 	if b := f.stored.Load(); b == nil || !b.onlyCopies() || b.hasOverflow() {
 		f.Release()

@@ -44,8 +44,8 @@ var NominalAllocation = Allocation{UnitBytes: 4096}
 // nameBytes is the directory space of an object's file name: 48 bytes in a block that is half full.
 const nameBytes = 96
 
-// MaxBytes exceeds the size of any disk. A footprint is at most slightly larger, so adding a footprint to MaxBytes
-// cannot overflow.
+// MaxBytes is larger than any disk. Sizes are capped at MaxBytes when a footprint is computed, so adding a footprint to
+// a total of up to MaxBytes cannot overflow.
 const MaxBytes = 1 << 61
 
 // Round returns the space that n bytes of a file take.
@@ -78,8 +78,8 @@ func (a Allocation) Footprint(g chunk.Geometry, obj chunk.Object, dataBytes int6
 	return Amount{Bytes: bytes, Inodes: 2}
 }
 
-// WithSubdirectories returns n, the total footprint of some objects, plus the space for the subdirectories that those
-// objects may need.
+// WithSubdirectories adds the space for cache subdirectories to n, which is the total footprint of a set of objects. It
+// assumes that the objects need as many subdirectories as possible.
 func (a Allocation) WithSubdirectories(n Amount) Amount {
 	count := min(n.Inodes, prefixes)
 	return n.Plus(Amount{count * (a.UnitBytes + a.FileBytes), count})

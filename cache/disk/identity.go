@@ -66,6 +66,7 @@ func (s *Set) Identify(name string) string {
 	return current.ID
 }
 
-// Replacement returns the path of a new directory that has replaced a directory from the previous run, or "" if there
-// is none. If a disk failed to mount, its empty mount point also looks like a replacement.
+// Replacement detects a replaced cache disk. If a directory of the previous run is gone and a new one has appeared, it
+// returns the new directory's path. Otherwise it returns "". A disk that failed to mount is also reported, because its
+// empty mount point looks like a new directory.
 func (s *Set) Replacement() string { return s.replacement }

@@ -14,12 +14,13 @@ import (
 var errNotLinkable = errors.New("the file cannot become a data file")
 
 // Link caches the whole object without copying it, by hard-linking src as the data file. src must hold exactly the
-// object's bytes, and the cache never modifies it. Link does nothing if all blocks are already present. It fails if the
-// object is partly cached or is stored inline, if src is charged to another directory, or if the policy refuses the
-// object. The caller may then store the blocks one by one.
+// object's bytes, and the cache never modifies it. Link does nothing if all blocks are already present.
 //
-// Link needs no space for the data, because src is already charged to the budget. Until that charge is released, the
-// data counts twice against the directory's size.
+// Link fails if the object is partly cached, if it is small enough to be stored inline, if src belongs to another cache
+// directory, or if the policy refuses the object. The caller may then store the blocks one by one.
+//
+// Link needs no new space for the data, because src is already charged to the budget. Until that charge is released,
+// the data counts twice against the directory's size.
 func (f *File) Link(src chunk.LocalFile) error {
 	d := f.d
 	f.mu.Lock()

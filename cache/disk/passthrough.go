@@ -32,10 +32,12 @@ type loan struct {
 // Backing returns the object's data file, for the kernel to read directly (passthrough). The file is valid until
 // Release, and the caller must not close it.
 //
-// Passthrough reads cannot fall back to another source, so Backing reports false unless the object is complete and
-// verified, and the disk is healthy. It also reports false for an inline object, and if the limit on passthrough files,
-// which all tenants share, is reached. If a file is unverified because it predates [Open], Backing starts to verify it
-// in the background.
+// Passthrough reads cannot fall back to another source. Backing therefore succeeds only if the object is complete and
+// verified, and the disk is healthy. A file that was cached before [Open] is unverified at first, and Backing starts to
+// verify it in the background.
+//
+// Backing also reports false if the object is stored inline, or if the directory has reached its limit on passthrough
+// files. All tenants share that limit.
 func (f *File) Backing() (*os.File, bool) {
 	f.mu.Lock() // excludes evictOpen
 	defer f.mu.Unlock()

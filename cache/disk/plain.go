@@ -18,8 +18,9 @@ type Plain struct {
 	Reclaim func()
 }
 
-// Limit returns limits that let the administrator use all space above the floor, and a tenant half of that space. If
-// the directory cannot be examined, it returns [budget.Unlimited], so that MakeRoom gets to report the error.
+// Limit implements [budget.Disk]. The limits let the administrator use all free space above the floor, and let a tenant
+// use half of it. If the file system cannot be examined, Limit returns [budget.Unlimited], and leaves it to MakeRoom to
+// report the error.
 func (p Plain) Limit() (bytes, inodes int64) {
 	space, err := OS{}.Statfs(p.Path)
 	if err != nil {

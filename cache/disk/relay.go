@@ -16,14 +16,14 @@ import (
 type Policy interface {
 	// Owns reports whether this node owns the chunk in which a block lies.
 	Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool
-	// Classify returns the eviction class and rank of an object's owned part; see
+	// Classify returns the eviction class and rank that apply to the blocks of obj that this node owns; see
 	// [evict.Table.Classify].
 	Classify(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
 	// Admits reports whether n more owned bytes of an object fit in its quota. If so, it charges them to the quota.
 	// Here and in Freed, n is measured as in [QuotaBytes].
 	Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool
-	// Rotates reports whether obj falls under the quota of an LRU dataset, and returns that dataset. Such a dataset
-	// evicts its own oldest objects when it reaches its quota.
+	// Rotates reports whether room for obj should be made by evicting the least recently used objects of a dataset,
+	// and returns that dataset. This applies only to datasets that have both a quota and the LRU policy.
 	Rotates(obj chunk.Object) (ds evict.Dataset, ok bool)
 	// MayEvict reports whether obj counts against the quota of ds and no other dataset needs it.
 	MayEvict(ds evict.Dataset, obj chunk.Object) bool
@@ -255,8 +255,8 @@ func (f *File) slide() bool {
 	return removed > 0
 }
 
-// Slides reports whether the object is streaming through a full cache, by evicting its own oldest copies to make room
-// for new blocks.
+// Slides reports whether the object is cached as a sliding window because the cache is full. In that state, the
+// object's oldest copied blocks are evicted to make room for its new blocks.
 func (f *File) Slides() bool { return f.window.slid.Load() }
 
 // Window returns how many more bytes of the object the directory can hold at once without evicting

@@ -63,7 +63,7 @@ type Stats struct {
 
 	StoredBlocks       atomic.Int64
 	StoredBytes        atomic.Int64
-	ReadBytes          atomic.Int64 // returned by ReadAt
+	ReadBytes          atomic.Int64 // returned by ReadAt and ReadRun
 	VerifiedBytes      atomic.Int64
 	EvictedObjects     atomic.Int64
 	EvictedBytes       atomic.Int64

@@ -84,9 +84,9 @@ const (
 	saveInodePercent = 6
 )
 
-// ForSaves returns a lower floor, which applies to files that are not cached data, such as unsaved checkpoints. Its
-// percentages are just above the thresholds at which a kubelet evicts Pods. If f is already below those thresholds, it
-// is not meant for a kubelet's disk, and the result is half of f.
+// ForSaves returns the lower floor that applies to files other than cached data, such as unsaved checkpoints. The
+// result is half of f, except that a limit of at least 16% of the bytes becomes 16%, and a limit of at least 6% of the
+// inodes becomes 6%. These values stay just above the thresholds at which a kubelet evicts Pods.
 func (f Floor) ForSaves() Floor {
 	lower := Floor{Bytes: f.Bytes / 2, Percent: f.Percent / 2, InodePercent: f.InodePercent / 2}
 	if f.Percent >= savePercent {

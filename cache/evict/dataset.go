@@ -17,15 +17,16 @@ func (d Dataset) Covers(o chunk.Object) bool {
 	return strings.HasPrefix(o.Key, d.Prefix) && o.Bucket == d.Bucket && o.Origin == d.Origin
 }
 
-// MayCover reports whether o may belong to the dataset. Unlike Covers, it ignores the commit of a Hugging Face
-// repository. A file is cached under the first commit at which it was read, but other commits may contain it too.
+// MayCover is like Covers, but treats all commits of a Hugging Face repository as one bucket. This matters because a
+// file is cached under the first commit at which it was read, although other commits may contain the same file.
 func (d Dataset) MayCover(o chunk.Object) bool {
 	return strings.HasPrefix(o.Key, d.Prefix) && o.Origin == d.Origin &&
 		chunk.ContentBucket(o.Origin, o.Bucket) == chunk.ContentBucket(d.Origin, d.Bucket)
 }
 
-// MayNeed reports whether the dataset may need o. files is the set of the dataset's files. MayNeed is stricter than
-// MayCover: an object that is cached under another commit must also be in files. False positives are possible.
+// MayNeed is like MayCover, but also uses files, the set of the dataset's files, to rule out objects. If o is cached
+// under a different Hugging Face commit, MayNeed returns true only if files may contain o. False positives are
+// possible.
 func (d Dataset) MayNeed(o chunk.Object, files FileSet) bool {
 	return d.MayCover(o) && (o.Bucket == d.Bucket || files.MayContain(o))
 }

@@ -63,10 +63,12 @@ func (s *Selection) Victims() []Candidate {
 	return victims[:min(len(victims), s.limit)]
 }
 
-// Shortlist returns the victims from a sample that should be evicted before another sample is taken. victims must be in
-// eviction order. Shortlist takes the older half of the victims that have the lowest class and rank, and then adds more
-// until they free minBytes. Unless urgent is set, it adds no victim whose class is above both [Idle] and the lowest
-// class. Such data is mounted or pinned, and the next sample may offer better victims.
+// Shortlist decides how many victims from one sample of the cache are worth evicting, given that the next sample may
+// offer better ones. victims must be in eviction order, and the result is a prefix of it.
+//
+// Shortlist first takes the older half of the best victims, which are those with the lowest class and rank. It then
+// adds victims until the total reaches minBytes. Unless urgent is set, it stops at mounted or pinned data (a class
+// above [Idle]) if the sample also has data of a lower class.
 func Shortlist(victims []Candidate, minBytes int64, urgent bool) []Candidate {
 	lowest := 0
 	for lowest < len(victims) && victims[lowest].Class == victims[0].Class && victims[lowest].Rank == victims[0].Rank {

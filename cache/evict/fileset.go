@@ -16,8 +16,8 @@ const (
 	maxFileSetBytes = 64 << 10
 )
 
-// A FileSet is a Bloom filter of object IDs: it contains all that were added, and a few others. The zero
-// value contains every ID. Nodes exchange it, so the positions of its bits must not change.
+// A FileSet is a Bloom filter of object IDs, so it can report false positives but no false negatives. The zero value
+// contains every ID. Nodes exchange FileSets, so the mapping from IDs to bits must not change.
 type FileSet string
 
 // NewFileSet returns a set of the given objects. count is their number.

@@ -26,8 +26,9 @@ func (c Class) String() string {
 	return [...]string{"unkept", "stale", "copy", "idle", "recent", "protected", "pinned"}[c]
 }
 
-// Displaces reports whether incoming data may evict resident data. A higher class displaces a lower one. Data displaces
-// its own class only if that class is below [Protected], because recency predicts reuse only in those classes.
+// Displaces reports whether incoming data may evict resident data. A higher class may always evict a lower one. Within
+// one class, new data may evict old data only below [Protected]. In the other classes, new data is no more likely to be
+// read again than old data. [NoStore] data evicts nothing.
 func Displaces(incoming, resident Class) bool {
 	switch {
 	case incoming == NoStore:
@@ -76,11 +77,12 @@ type Use struct {
 type Table []Use
 
 // Classify returns the eviction class of an owned object, and its rank within that class. If several datasets contain
-// the object, the highest class applies. An [Idle] object's rank is the time when its dataset was last used, so whole
-// datasets are evicted oldest first. Objects in no dataset have rank 0.
+// the object, the highest class applies. The rank of an [Idle] object is the time when its dataset was last used, so
+// the dataset that has been idle longest is evicted first. Objects in no dataset have rank 0.
 //
-// A Hugging Face file may be cached under one commit while a [Use] names another. Without [Use.Files], it is unknown
-// whether that use needs the file. A pin then still makes the file [Pinned], but a mount makes it only [Recent].
+// A Hugging Face file may be cached under a different commit than the one that a [Use] names. If [Use.Files] is empty,
+// Classify cannot tell whether that use needs the file. It then returns [Pinned] if the use is a pin, but only [Recent]
+// if the use is a mount.
 func (t Table) Classify(o chunk.Object) (Class, int64) {
 	class, rank := Idle, int64(0)
 	noStore, kept := false, false

@@ -20,9 +20,9 @@ const (
 	minHeapBytes = 4 << 20
 )
 
-// SpaceCollections makes garbage collections less frequent, until ctx is done. It lets at least 4 MiB of garbage per
-// core accumulate between two collections, up to maxBytes in total. The setting is process-wide. SpaceCollections does
-// nothing if GOGC is set.
+// SpaceCollections makes garbage collections less frequent, until ctx is done. It delays each collection until there is
+// 4 MiB of garbage per core, or maxBytes if that is less. The setting is process-wide. SpaceCollections does nothing if
+// GOGC is set.
 //
 // By default, the runtime collects whenever the heap has doubled. The heap is small because cached data is outside it,
 // so a machine with many cores would collect about 100 times a second. A large heap is still collected when it doubles,

@@ -46,8 +46,9 @@ type Config struct {
 	// MaxStale is the maximum age of a response that is served during an outage. It does not apply to requests that the
 	// manifest of a pinned dataset can answer.
 	MaxStale time.Duration
-	// OutageAuthTTL replaces MaxStale for buckets in a shared scope (see [objstore.Bucket.IsShared]). For those
-	// buckets, a cached response also serves as proof that its identity may read the data.
+	// OutageAuthTTL applies instead of MaxStale to buckets whose cached data is shared between tenants (see
+	// [objstore.Bucket.IsShared]). For such a bucket, a cached response also authorizes reads. OutageAuthTTL thus
+	// limits how long an identity keeps its access during an outage.
 	OutageAuthTTL time.Duration
 
 	// Replaced is called with the old versions when a new origin response shows that objects were overwritten or

@@ -25,8 +25,8 @@ import (
 	"github.com/shardwell/shardwell/internal/tenant"
 )
 
-// MaxVerifyInterval is the upper limit of [Config.VerifyInterval]. It is short enough that the nodes do not discard a
-// Dataset's state between two requests.
+// MaxVerifyInterval is the upper limit of [Config.VerifyInterval]. Nodes discard the state of a Dataset that the
+// controller stops asking about, so the controller must ask at least this often.
 const MaxVerifyInterval = 30 * time.Minute
 
 // Config holds the administrator's settings for Datasets.
@@ -58,8 +58,8 @@ func (Limits) String() string { return "" }
 // Type returns the flag's syntax.
 func (Limits) Type() string { return "NAMESPACE=SIZE" }
 
-// ManagerOptions returns the scheme and cache settings that the controller needs. The manager's
-// client reads Secrets directly, so it needs no permission to list them.
+// ManagerOptions returns the scheme and cache settings that the controller needs. Secrets are not cached, so the
+// controller needs no permission to list them.
 func ManagerOptions() manager.Options {
 	scheme := runtime.NewScheme()
 	utilruntime.Must(errors.Join(corev1.AddToScheme(scheme), authenticationv1.AddToScheme(scheme)))

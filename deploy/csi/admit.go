@@ -20,8 +20,9 @@ import (
 var ErrPodIdentity = invalidf("%s %q provides credentials only to a Pod's mount: use a Secret",
 	attrAuth, tenant.SourcePod)
 
-// Admit checks a volume as NodePublishVolume would, and returns the Access with which a node can open it. The volume is
-// given by its namespace, attributes and Secret data. Admit performs no I/O. [ToStatus] gives its errors' gRPC codes.
+// Admit checks a volume against p, as NodePublishVolume would, and returns the Access that a node needs to open the
+// volume. secrets holds the data of the volume's Secret. Admit performs no I/O. Use [ToStatus] to convert its errors to
+// gRPC errors.
 func Admit(p tenant.Policy, namespace string, attributes, secrets map[string]string) (kubernetes.Access, error) {
 	if !tenant.IsNamespace(namespace) {
 		return kubernetes.Access{}, invalidf("invalid namespace %q", namespace)
@@ -54,7 +55,7 @@ func Admit(p tenant.Policy, namespace string, attributes, secrets map[string]str
 }
 
 // AdmitToken checks a volume like [Admit], but takes a service account token instead of a Secret. The token must be
-// issued for [tenant.Policy.Audience]. [ToStatus] gives its errors' gRPC codes.
+// issued for [tenant.Policy.Audience]. Use [ToStatus] to convert its errors to gRPC errors.
 func AdmitToken(
 	p tenant.Policy, namespace string, attributes map[string]string, account, token string,
 ) (kubernetes.Access, error) {

@@ -1,12 +1,12 @@
 // Package csi implements the CSI Identity and Node services for Shardwell volumes.
 //
-// The driver checks each volume against the administrator's [tenant.Policy], asks the node daemon to mount the dataset,
-// and bind-mounts it into the Pod, read-only unless the volume is writable. Volumes share a daemon mount if they have
-// the same namespace, dataset, credentials and options.
+// The driver checks each volume against the administrator's [tenant.Policy], and asks the node daemon to mount the
+// dataset. It then bind-mounts the daemon's mount into the Pod. The bind mount is read-only unless the volume is
+// writable. Volumes share a daemon mount if they have the same namespace, dataset, credentials and options.
 //
-// Publishing is idempotent, and a failed publish leaves no state. Unpublishing completes within 30
-// s even if the daemon or readers hang. The driver records its volumes on disk, without secrets, so
-// it can restart at any time. It recreates mounts that were lost with the daemon.
+// Publishing is idempotent, and a failed publish leaves no state. Unpublishing completes within 30 seconds, even if the
+// daemon or readers hang. The driver records its volumes on disk, without secrets, so it can restart at any time. If
+// mounts are lost when the daemon exits, the driver recreates them.
 package csi
 
 import (

@@ -21,7 +21,7 @@ func Topology() *csi.Topology {
 	return &csi.Topology{Segments: map[string]string{"topology." + DriverName + "/cache": "true"}}
 }
 
-// A Controller implements the services that the controller sidecars call.
+// A Controller implements the CSI Controller and GroupController services, which the Kubernetes CSI sidecars call.
 type Controller interface {
 	csi.ControllerServer
 	csi.GroupControllerServer

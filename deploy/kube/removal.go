@@ -33,9 +33,10 @@ var removalTaints = []string{
 	"karpenter.sh/disruption", // before
 }
 
-// FollowRemoval watches the named Node and tells setLeaving whether the Node is being removed. It reports the initial
-// state and each change. It repeats the call every 5 s during a removal, and also after setLeaving fails. API errors
-// are logged and retried. FollowRemoval runs until ctx is done and then returns the context's cause.
+// FollowRemoval watches the named Node and tells setLeaving whether the Node is being removed. It calls setLeaving with
+// the initial state and after each change. It repeats the call every 5 s while the Node is being removed or setLeaving
+// is failing. API errors are logged and retried. FollowRemoval runs until ctx is done and then returns the context's
+// cause.
 func FollowRemoval(
 	ctx context.Context, c *Client, name string, setLeaving func(context.Context, bool) error, log *slog.Logger,
 ) error {

@@ -54,10 +54,12 @@ func (t Topology) rackLabel(labels map[string]string) string {
 // maxLabelBytes is the maximum length of a zone or rack.
 const maxLabelBytes = 63
 
-// WriteConfig copies the configuration file at path in (at most 1 MiB) to path out, and appends the zone and rack from
-// the named node's labels. It retries transient API errors until wait has elapsed. If the labels are unavailable, it
-// logs a warning and writes [config.LastZone] as the zone, so that the daemon can still start. It fails if a file
-// cannot be read or written, a label is too long, or ctx is done.
+// WriteConfig copies a configuration file and appends the zone and rack from the labels of the named node. in and out
+// are the source and destination paths. The source may have at most 1 MiB.
+//
+// WriteConfig retries transient API errors for the duration wait. If the labels are unavailable, it logs a warning and
+// writes [config.LastZone] as the zone, so that the daemon can still start. It fails if a file cannot be read or
+// written, a label is too long, or ctx is done.
 func (t Topology) WriteConfig(
 	ctx context.Context, c *Client, name, in, out string, wait time.Duration, log *slog.Logger,
 ) error {

@@ -40,9 +40,9 @@ func (s *Store) ShouldShrink() bool {
 	return s.Records() > 0 && needsMemory || s.disk.Used() > minGarbageBytes && s.disk.ShouldShrink()
 }
 
-// NeedRoom makes [Store.ShouldShrink] report a shortage until done is called. Call it before retrying a request that
-// was refused memory. The budget alone may show no shortage, because the failed request has released its working
-// memory.
+// NeedRoom makes [Store.ShouldShrink] return true until done is called, unless the store is empty. Call it when a
+// request has failed for lack of memory, so that memory is freed for the retry. Without this call the shortage could go
+// unnoticed, because the failed request has already released its own memory.
 func (s *Store) NeedRoom() (done func()) {
 	s.waiters.Add(1)
 	return func() { s.waiters.Add(-1) }

@@ -18,10 +18,12 @@ const minGarbageBytes = 4 * extentBytes
 // Compact frees the space of dropped records if they take up at least half of the log. If the tenant is short of space,
 // an eighth is enough. Compact blocks writers but not readers.
 //
-// It appends a copy of the remaining records, commits the copy by storing its position in the identity record, and
-// punches a hole over the old segments. A crash leaves either the old or the new log intact. The tenant may have no
-// space left, so the copy is charged to the node until it is committed. The node must have room for the copy, and the
-// same amount again for other tenants. Otherwise the error matches [budget.ErrExhausted].
+// It appends a copy of the remaining records, commits the copy by saving its position in the log's first record, and
+// punches a hole over the old segments. A crash leaves either the old or the new log intact.
+//
+// The tenant may have no space left, so the copy is charged to the node until it is committed. The node needs free
+// space for twice the size of the copy, which leaves room for other tenants. Otherwise the error matches
+// [budget.ErrExhausted].
 func (s *Store) Compact(ctx context.Context) error {
 	divisor := int64(2)
 	if s.ShouldShrink() {

@@ -77,15 +77,17 @@ func (r *rows) offsetOf(row int) int64 { return int64(r.offsets[row]) * recordAl
 // A Generation counts the invalidations of a directory.
 type Generation uint32
 
-// Generation returns the current generation. Callers read it before an origin request and pass it
-// to Put or Remove with the response.
+// Generation returns a number that grows when d is invalidated or its records are evicted. Read it before sending an
+// origin request, and pass it to Put or Remove with the response. They use it to detect a response that predates an
+// invalidation.
 func (d *Dir) Generation() Generation {
 	d.store.mu.RLock()
 	defer d.store.mu.RUnlock()
 	return d.generation
 }
 
-// TimeResolution is the precision of verification times, which are rounded down to a whole number of these ticks.
+// TimeResolution is the precision of verification times, which say when the origin last confirmed a record. They are
+// rounded down to a multiple of TimeResolution.
 const TimeResolution = time.Second / 16
 
 // A View describes a record.
@@ -107,7 +109,8 @@ type View struct {
 // NodeID returns the node ID of a record.
 func (d *Dir) NodeID(index uint32) uint64 { return uint64(d.Serial)<<32 | uint64(index) }
 
-// Len returns the index of the next record. Smaller indexes may have been dropped.
+// Len returns the index that the next new record will get. It may exceed the number of records, because the indexes of
+// dropped records are not reused.
 func (d *Dir) Len() uint32 {
 	d.store.mu.RLock()
 	defer d.store.mu.RUnlock()
@@ -143,7 +146,7 @@ func (d *Dir) Indexes(yield func(uint32) bool) {
 	}
 }
 
-// View returns the record at index. It sets ETag only if etag is true.
+// View returns the record at index. It fills in the ETag field only if etag is true.
 func (d *Dir) View(index uint32, etag bool) View {
 	d.store.mu.RLock()
 	defer d.store.mu.RUnlock()
@@ -226,10 +229,15 @@ func (d *Dir) newest(row int) int {
 	return int(d.table[slot] - 1)
 }
 
-// Put records that e existed at the given time. It returns the index of the name's newest record, and whether it
-// appended that record. Put ignores e if the current record was verified later, unless e only supplies a missing ETag.
-// If q is not the current generation, e is treated as unverified. Put returns [ErrNoMemory] if the budget is used up,
-// and an error that matches [objstore.ErrChanged] if d was reclaimed.
+// Put records that e existed at the given time. It returns the index of the newest record with e's name, and whether
+// this call appended that record.
+//
+// Put ignores e if the existing record was verified later, unless e supplies a missing ETag for that record. q is the
+// result of [Dir.Generation] from before the origin request. If the generation has changed since then, e is treated as
+// unverified.
+//
+// Put returns [ErrNoMemory] if the budget is used up, and an error that matches [objstore.ErrChanged] if d was
+// reclaimed.
 func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, changed bool, err error) {
 	d.store.lock()
 	defer d.store.unlock()

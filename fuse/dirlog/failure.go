@@ -43,9 +43,9 @@ func (s *Store) probe() error {
 	return nil // a timeout or a shortage may pass
 }
 
-// Evacuate moves the whole log to the [Spill] if the disk has failed, and otherwise does nothing. This is possible
-// because mapped pages usually stay readable after a disk failure. Only one attempt is ever made. It fails if a page is
-// unreadable or the budget has no room, and the next process must then call [Replace].
+// Evacuate moves the whole log to the [Spill] if the disk has failed, and otherwise does nothing. The move usually
+// succeeds, because mapped pages tend to stay readable after a disk failure. It is attempted only once. Evacuate fails
+// if a page is unreadable or the budget has no room. After such a failure, the next process must call [Replace].
 func (s *Store) Evacuate() error {
 	if s.file == nil || s.spill.Move == nil || s.evacuated.Load() {
 		return nil
@@ -91,8 +91,8 @@ func (s *Store) copyToSpill(loan *budget.Account) error {
 	return nil
 }
 
-// Replace creates an empty log in the spill, for a mount whose old log is unreadable. All node IDs that the kernel
-// holds become invalid, except for the root's. [Dir.Evicted] returns stamp for the new root. See [Create] for the other
+// Replace creates an empty log in spill, for a mount whose old log is unreadable. All node IDs except the root's become
+// invalid. The root is marked as evicted, so its [Dir.Evicted] method returns stamp. See [Create] for the other
 // arguments.
 func Replace(
 	identity, rootPrefix string, now time.Time, stamp int64, spill Spill, onLost func(error),

@@ -24,17 +24,17 @@ func (s *Store) verificationFlags(verified uint32) uint8 {
 	return 0
 }
 
-// LongAgo returns the earliest verification time, more than a year in the past.
+// LongAgo returns the earliest verification time that the store can represent. It is more than a year in the past.
 func (s *Store) LongAgo() time.Time { return s.firstTick }
 
-// RoundUp rounds t up to a multiple of [TimeResolution] on the store's clock. Verification times are rounded down, so
-// compare them with RoundUp(t) to tell whether a record was certainly verified at t or later.
+// RoundUp rounds t up to the next verification time that the store can represent; see [TimeResolution]. If a record's
+// verification time is not before RoundUp(t), the record was certainly verified at t or later.
 func (s *Store) RoundUp(t time.Time) time.Time {
 	return s.firstTick.Add((t.Sub(s.firstTick) + TimeResolution - 1).Truncate(TimeResolution))
 }
 
-// NoteChange records that a change in the log had happened at the origin no later than by. The latest such time is
-// saved in the log, where the next process can read it with [Store.LastChange].
+// NoteChange records when a logged change happened at the origin. The argument is an upper bound on that time. The log
+// keeps only the latest such time, which the next process can read with [Store.LastChange].
 func (s *Store) NoteChange(by time.Time) {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
@@ -48,7 +48,7 @@ func (s *Store) NoteChange(by time.Time) {
 	}
 }
 
-// LastChange returns an upper bound on the times that were passed to [Store.NoteChange], but never a time after now.
+// LastChange returns an upper bound on the times that were passed to [Store.NoteChange]. The result is capped at now.
 func (s *Store) LastChange(now time.Time) time.Time {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
@@ -89,9 +89,9 @@ func (d *Dir) Verified(index uint32) time.Time {
 	return d.store.firstTick.Add(time.Duration(d.verified[row]-1) * TimeResolution)
 }
 
-// VerifiedNoEarlierThan returns a lower bound on the time at which a record was verified. It differs from Verified only
-// if a previous process verified the record at an unknown time: it then returns the log's creation time. Use it to
-// bound the age of a record, not to decide whether the record is fresh.
+// VerifiedNoEarlierThan is like [Dir.Verified], except for a record that a previous process verified at an unknown
+// time. For such a record it returns the log's creation time, which is a lower bound. Use it to bound the age of a
+// record, not to decide whether the record is fresh.
 func (d *Dir) VerifiedNoEarlierThan(index uint32) time.Time {
 	at := d.Verified(index)
 	if d.store.ticks(at) == sinceCreation {
@@ -100,9 +100,9 @@ func (d *Dir) VerifiedNoEarlierThan(index uint32) time.Time {
 	return at
 }
 
-// Invalidate marks the names that start with prefix as unverified and the listing as incomplete,
-// and starts a new generation. A prefix that ends in a slash matches exactly one name. After an
-// error the invalidation may not survive a restart.
+// Invalidate marks all names that start with prefix as unverified. It also marks the listing as incomplete, and starts
+// a new [Generation]. If prefix ends in a slash, it matches only the name before the slash. After an error, the
+// invalidation may not survive a restart.
 func (d *Dir) Invalidate(prefix string) error {
 	d.store.lock()
 	defer d.store.unlock()

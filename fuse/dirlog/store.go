@@ -100,8 +100,8 @@ type Spill struct {
 	// Move, if set, atomically records that the whole log is now in File, starting at offset. The next process must use
 	// that value as Offset, and ignore names.log.
 	Move func(offset int64)
-	// GuardIO, if set, runs call, a disk operation, with a timeout. If the timeout expires, GuardIO returns an error
-	// without waiting, and calls late when call eventually returns.
+	// GuardIO, if set, runs the disk operation call with a timeout. If the timeout expires, GuardIO returns an error at
+	// once and leaves the operation running. It runs the callback late when the operation finishes.
 	GuardIO func(op string, call func() error, late func()) error
 	// Accounts, if set, is charged for the log, on disk and in memory, and for its index.
 	Accounts *budget.Group

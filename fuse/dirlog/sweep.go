@@ -20,9 +20,9 @@ type Sweep struct {
 	used map[uint64]bool
 }
 
-// BeginSweep starts a Sweep, which the caller must end. held reports whether the kernel holds a
-// node; it is called without locks. Before the first drop, the caller should give the kernel time to
-// process the replies that were sent earlier.
+// BeginSweep starts a Sweep. The caller must call [Sweep.End]. held reports whether the kernel holds a node, and is
+// called without locks. Replies that were sent earlier may still give the kernel new nodes, so the caller should wait
+// briefly before it drops anything.
 func (s *Store) BeginSweep(held func(id uint64) bool) *Sweep {
 	w := &Sweep{s: s, held: held, used: make(map[uint64]bool)}
 	s.sweep.Store(w)
@@ -50,10 +50,11 @@ func (w *Sweep) isUsed(id uint64) bool {
 	return w.used[id]
 }
 
-// DropDirs discards the contents of directories that the kernel does not hold. Unless all is set, it considers only
-// deleted directories. Each directory keeps its record in its parent. Whole subtrees can be dropped, because the kernel
-// holds a node only if it also holds the node's ancestors. DropDirs stops with an error if ctx is done or the log
-// cannot be written. It does not undo the drops that it has already made.
+// DropDirs discards the contents of every deleted directory that the kernel does not hold. If all is set, it does the
+// same for directories that still exist. The directory's own record stays in its parent. Its whole subtree is dropped,
+// which is safe because the kernel never holds a node without holding the node's ancestors.
+//
+// DropDirs stops with an error if ctx is done or the log cannot be written. It does not undo earlier drops.
 func (w *Sweep) DropDirs(ctx context.Context, all bool) error {
 	for queue := []*Dir{w.s.Root()}; len(queue) > 0 && ctx.Err() == nil; queue = queue[1:] {
 		var unheld []*Dir
@@ -127,8 +128,8 @@ func (d *Dir) forgetDroppedChildren() {
 	d.children = slices.Clone(slices.DeleteFunc(d.children, func(c *Dir) bool { return c.dropped }))
 }
 
-// Unheld returns the indexes of d's records that the kernel does not hold. Unless all is set, it considers only
-// superseded records and deletions. It returns nil if ctx is done.
+// Unheld returns the indexes of the superseded records and deletions in d that the kernel does not hold. If all is set,
+// it also includes current records that the kernel does not hold. It returns nil if ctx is done.
 func (w *Sweep) Unheld(ctx context.Context, d *Dir, all bool) (indexes []uint32) {
 	if !all && !d.hasReplacements() {
 		return nil
@@ -162,10 +163,10 @@ func (w *Sweep) DropObsolete(d *Dir, unheld []uint32) error {
 	return d.dropRows(w.choose(d, unheld))
 }
 
-// Evict drops the records in unheld, a result of [Sweep.Unheld], even if their names still exist. Afterwards d is
-// treated as never listed, and [Dir.Evicted] returns stamp. The positions of entries change, so d must have no readers.
-// If the log cannot be written, Evict returns the error and drops no record, but d may already be marked as never
-// listed.
+// Evict drops the given records, even if their names still exist. unheld must be a result of [Sweep.Unheld]. Evict
+// marks d as never listed, and saves stamp for [Dir.Evicted]. The remaining entries change their positions, so no
+// program may be reading d. If the log cannot be written, Evict returns the error and drops nothing, but it may already
+// have marked d as never listed.
 func (w *Sweep) Evict(d *Dir, unheld []uint32, stamp int64) error {
 	s := w.s
 	s.lock()

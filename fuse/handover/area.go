@@ -228,8 +228,8 @@ func recordAt(word uint32) (at, n int) {
 	return at, n
 }
 
-// Spill returns the memfd and the offset of its unused tail, where the caller can store directory entries when the disk
-// is full.
+// Spill returns the memfd and the offset at which the Area's own data ends. When the disk is full, the caller can store
+// directory entries in the memfd from that offset on.
 func (a *Area) Spill() (*os.File, int64) { return a.file, max(areaBytes, int64(a.load64(offSpill))) }
 
 // MoveSpill changes the offset that Spill returns, and records that no directory entries remain on the disk.

@@ -256,11 +256,11 @@ func (c *Client) sessions(ctx context.Context, m message, withDev bool) (all []S
 	return all, nil
 }
 
-// Mount calls [MountFUSE] and deposits the new session before it serves any request. It returns the
+// Mount calls [MountFUSE], and deposits the new session with the keeper before any request is served. It returns the
 // session ID and the /dev/fuse descriptor. The caller retains ownership of area and listings.
 //
-// The calling process performs the mount, so the keeper needs no privileges. If the deposit fails,
-// Mount detaches the new mount again.
+// The calling process performs the mount, so the keeper needs no privileges. If the deposit fails, Mount detaches the
+// new mount again.
 func (c *Client) Mount(
 	dir, source, options string, flags uintptr, area, listings *os.File,
 ) (id uint64, dev *os.File, err error) {

@@ -41,7 +41,7 @@ type Requests struct {
 	small, warm, cold []int // offsets of the free slots below the high-water marks
 }
 
-// A Slot holds one request. A request starts with its length as a uint32, which is 0 in an empty slot.
+// A Slot holds one FUSE request. The first four bytes are the request's length, and are zero if the slot is empty.
 type Slot struct {
 	Bytes []byte
 
@@ -80,8 +80,9 @@ func (r *Requests) Close() {
 	r.mem = nil
 }
 
-// Inherit returns the requests that earlier servers left in the slots. A request may be a duplicate, already answered,
-// or incomplete because read(2) failed. A server that resumes a mount must call Inherit once, before Buffer or Store.
+// Inherit returns the requests that earlier servers left in the slots. Some may be duplicates or may already have been
+// answered. Others may be incomplete because read(2) failed. A server that resumes a mount must call Inherit once,
+// before Buffer or Store.
 func (r *Requests) Inherit() (left []Slot) {
 	visit := func(offset, size int) {
 		s := r.slot(offset, size-slotHeaderBytes)
@@ -113,9 +114,10 @@ func SlotBytes(n int) int64 {
 	return int64((n + slotHeaderBytes + page - 1) / page * page)
 }
 
-// Buffer returns an empty slot of n bytes for read(2) to fill. n must be at least MaxRequestBytes. The slot's pages are
-// faulted in and, if RLIMIT_MEMLOCK allows, locked. Otherwise a request would fail if the server were killed while the
-// kernel was faulting in a page.
+// Buffer returns an empty slot of n bytes for read(2) to fill. n must be at least MaxRequestBytes.
+//
+// A request fails if the server is killed during a page fault in read(2). Buffer therefore faults in the slot's pages
+// in advance, and locks them if RLIMIT_MEMLOCK allows.
 func (r *Requests) Buffer(n int) Slot {
 	s := r.take(n)
 	s.locked = true

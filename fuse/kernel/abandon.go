@@ -12,8 +12,9 @@ import (
 	"github.com/shardwell/shardwell/fuse/process"
 )
 
-// ExitGrace is the total time for which the requests of a writable mount may delay a thread's exit. It is long enough
-// for a normal change to finish, and well below the 30 s in which Kubernetes expects a Pod to stop.
+// ExitGrace is how long a killed thread may keep waiting for requests on a writable mount. After that, its requests are
+// abandoned: they fail with EINTR so that the thread can exit, and their contexts are canceled. The time is long enough
+// for a normal change to finish, and well below the 30 s that Kubernetes gives a Pod to stop.
 const ExitGrace = 5 * time.Second
 
 // releaseKilled abandons the requests of threads that were killed ExitGrace ago, until ctx is done. The kernel holds
@@ -70,8 +71,8 @@ func (f *inflight) abandon(r *request) {
 	}
 }
 
-// WithCaller is like [context.WithCancel], but also cancels the context when the request h is abandoned because its
-// caller was killed; see [ExitGrace]. Unlike [Conn.Context], it ignores signals that the caller survives.
+// WithCaller is like [context.WithCancel], but also cancels the context if request h is abandoned. That happens
+// [ExitGrace] after the calling thread was killed. Unlike with [Conn.Context], a non-fatal signal has no effect.
 func (c *Conn) WithCaller(parent context.Context, h *gofuse.InHeader) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(parent)
 	c.inflight.mu.Lock()

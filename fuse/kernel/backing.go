@@ -52,9 +52,9 @@ func (c *Conn) CloseBacking(id int32) error {
 	return nil
 }
 
-// CloseLeakedBacking unregisters the backing IDs that a killed server leaked. It keeps the IDs in used. The kernel
-// allocates IDs cyclically, so a leaked ID lies between the last recorded ID and the next free ID. To learn the next
-// free ID, CloseLeakedBacking briefly registers the file probe.
+// CloseLeakedBacking unregisters the passthrough backing IDs that a killed server leaked. used holds the IDs that are
+// still needed. The kernel allocates IDs in order, so a leaked ID lies between the last recorded ID and the next free
+// ID. probe is a file that CloseLeakedBacking registers briefly to learn the next free ID.
 func (c *Conn) CloseLeakedBacking(used map[int32]bool, probe *os.File) {
 	if !c.Features.Passthrough.Load() {
 		return

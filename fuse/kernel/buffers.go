@@ -17,8 +17,8 @@ const (
 	smallReplyBytes  = 4 << 10
 	slabBytes        = 256 << 10 // allocation unit for small buffers
 
-	// MaxBufferBytes is the largest useful size for [NewBuffers]. A read holds a buffer only while it
-	// copies data, unless it is stalled and the cache has no space for its blocks.
+	// MaxBufferBytes is the largest useful size for [NewBuffers]. A read normally holds a buffer only while it copies
+	// data. It also holds one while it waits for data if the cache has no space for that data.
 	MaxBufferBytes = 192 << 20
 	// smallDivisor gives the small buffers this fraction of a pool.
 	smallDivisor = 8
@@ -26,9 +26,10 @@ const (
 	maxPrivateBuffers = 4
 )
 
-// Buffers is a pool of reply buffers that connections can share. Their pages are faulted in and, if RLIMIT_MEMLOCK
-// allows, locked. Otherwise a reader would get EIO if the server were killed while the kernel was faulting in a page of
-// the reply.
+// Buffers is a pool of reply buffers that connections can share.
+//
+// A reader gets EIO if the server is killed during a page fault in the reply. The pool therefore faults in its pages in
+// advance, and locks them if RLIMIT_MEMLOCK allows.
 type Buffers struct {
 	large sizeClass
 	small sizeClass

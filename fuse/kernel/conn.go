@@ -66,8 +66,9 @@ type Config struct {
 	Requests *budget.Account // memory for requests in progress; see MemoryBytes
 	Readers  *budget.Account // memory for the buffers of additional read loops
 
-	// HoldsKilled, if set, reports whether a FLUSH request is making progress, given its node and its start time. While
-	// it returns true, the ExitGrace of a killed caller does not start. HoldsKilled must not block.
+	// HoldsKilled, if set, lets a FLUSH request outlast [ExitGrace] although its caller was killed. It receives the
+	// request's node and start time, and reports whether the request is making progress. The grace period starts only
+	// when it returns false. HoldsKilled must not block.
 	HoldsKilled func(node uint64, since time.Time) bool
 
 	NoPassthrough bool
@@ -110,8 +111,8 @@ type Conn struct {
 	handlers   sync.WaitGroup
 }
 
-// New returns a Conn without a device. If cfg.State records a handshake, New
-// replays it and fails unless cfg produces the same reply.
+// New returns a Conn that has no /dev/fuse descriptor yet; see [Conn.Attach]. If a previous server saved its INIT
+// handshake in cfg.State, New replays the request. It fails if cfg leads to a different reply than the saved one.
 func New(cfg Config) (*Conn, error) {
 	c := &Conn{
 		cfg:        cfg,
@@ -222,8 +223,9 @@ func (c *Conn) ExpireEntry(parent uint64, name string) {
 	_ = c.notify(gofuse.NOTIFY_INVAL_ENTRY, b) // ENOENT if the entry is not cached
 }
 
-// Holds reports whether the kernel has an inode for a node. It finds out by invalidating the node's attributes, so the
-// kernel will request them again. Unlike counting lookups, this needs no state that must survive a restart.
+// Holds reports whether the kernel has an inode for a node. It finds out by invalidating the node's attributes, which
+// fails if there is no inode. As a side effect, the kernel will request the attributes again. The usual method,
+// counting lookups, would need state that survives a restart.
 func (c *Conn) Holds(node uint64) bool {
 	b := make([]byte, 24) // struct fuse_notify_inval_inode_out
 	binary.NativeEndian.PutUint64(b[0:], node)

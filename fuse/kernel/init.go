@@ -125,10 +125,10 @@ const (
 	pollProbeTimeout = 3 * time.Second
 )
 
-// DisablePoll stops the kernel from sending POLL requests for the mount at dir, by triggering one that the server
-// rejects. Otherwise a Go process that opens a file in its own mount can deadlock, since the runtime assumes that
-// epoll_ctl does not block. DisablePoll returns the errno of the open or poll, or an error if the mount does not
-// respond in time.
+// DisablePoll stops the kernel from sending POLL requests for the mount at dir. It polls a file so that the server
+// rejects the request, after which the kernel sends no more. A POLL request can deadlock a Go process that opens a file
+// in its own mount, because the runtime assumes that epoll_ctl does not block. DisablePoll returns the errno of the
+// open or poll, or an error if the mount does not respond in time.
 func DisablePoll(dir string) error {
 	done := make(chan error, 1)
 	go func() {

@@ -190,8 +190,9 @@ func (c *Conn) serveInline(req []byte) (served bool) {
 // handlerBytes approximates the stack and context of a request's goroutine.
 const handlerBytes = 8 << 10
 
-// MemoryBytes returns the memory that a connection needs for its read buffer and for its largest request, in bytes. If
-// the caller prepays the second amount in Config.Requests, the connection never waits for other mounts to free memory.
+// MemoryBytes returns the memory that a connection needs, in bytes. buffer is the size of its read buffer, and request
+// is the cost of serving its largest request. If the caller reserves request bytes in Config.Requests, the connection
+// never waits for other mounts to free memory.
 func MemoryBytes(writable bool) (buffer, request int64) {
 	buffer = handover.SlotBytes(maxRequestBytes(writable))
 	return buffer, handlerBytes + buffer

@@ -78,8 +78,8 @@ type RequestStats struct {
 	WrittenBytes atomic.Int64
 	OpenedBytes  atomic.Int64 // size of the files that were opened for reading
 	CachedOpens  atomic.Int64 // opens that the kernel served by passthrough or from its page cache
-	// FetchedBytes counts the bytes that the origin has sent to any node for this mount's reads and their lookahead.
-	// DownloadedBytes counts the bytes that it has sent for the mount's speculative downloads.
+	// FetchedBytes and DownloadedBytes count the bytes that the origin has sent to any node on behalf of this mount.
+	// FetchedBytes covers reads and their lookahead. DownloadedBytes covers speculative downloads.
 	FetchedBytes, DownloadedBytes atomic.Int64
 	OriginRequests                [objstore.NumOps]atomic.Int64 // from any node
 

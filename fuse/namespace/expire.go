@@ -7,9 +7,11 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// ExpireFile expires the file whose known version is exactly obj, and returns its directory entry. It returns false if
-// there is no such file, or if the file was already expired. Unlike [Namespace.Invalidate], it leaves listings and all
-// other names valid, so it is safe to call with an obj that another tenant has reported.
+// ExpireFile expires the metadata of the file obj.Key if its known version is exactly obj. It returns the file's
+// directory entry. It returns false if there is no such file, or if the file was already expired.
+//
+// Unlike [Namespace.Invalidate], it leaves listings and all other names valid. It is therefore safe to call when
+// another tenant reports that obj has changed.
 func (ns *Namespace) ExpireFile(obj chunk.Object) (Link, bool) {
 	name, ok := strings.CutPrefix(obj.Key, ns.src.rootPrefix)
 	if !ok {

@@ -12,11 +12,11 @@ import (
 // MayBeLink reports whether n could be a symbolic link. Only [Namespace.LinkTarget] can tell for certain.
 func (n Node) MayBeLink() bool { return n.Kind == tree.File && n.Size == objstore.LinkBytes }
 
-// LinkTarget returns the target of a symbolic link, or "" if the file is not a link. If [tree.PointsDown] rejects the
-// target, the link is also added to [Namespace.SkippedKeys]. LinkTarget returns [ErrStale] if the file has been
-// replaced, and passes on the origin's errors.
+// LinkTarget returns the target of a symbolic link, or "" if the file is not a link. If the target is absolute or
+// contains "..", the link is also reported in [Namespace.SkippedKeys]; see [tree.PointsDown]. LinkTarget returns
+// [ErrStale] if the file has been replaced, and passes on the origin's errors.
 //
-// A version never changes, so a HEAD response of any age will do if it describes that version.
+// The target of a version never changes, so LinkTarget accepts a cached HEAD response of any age for that version.
 func (ns *Namespace) LinkTarget(ctx context.Context, id uint64) (string, error) {
 	file, err := ns.ref(id)
 	if err != nil {

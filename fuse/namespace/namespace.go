@@ -29,8 +29,7 @@ import (
 // RootID is the node ID of the root directory.
 const RootID = dirlog.RootID
 
-// ErrStale means that a node is no longer what its name refers to. The caller
-// should repeat the lookup.
+// ErrStale means that a node has been deleted or replaced, or is unknown. The caller should look up the name again.
 var ErrStale = fmt.Errorf("stale node: %w", objstore.ErrChanged)
 
 // Config configures a Namespace. Only Origin, AuthTTL, Grants, Identity and the accounts may be nil.
@@ -45,15 +44,16 @@ type Config struct {
 	Origin objstore.OriginState
 	// MaxStale is the maximum age of the expired entries that the mount may serve from Store during an outage.
 	MaxStale time.Duration
-	// OutageAuthTTL, if positive, replaces AuthTTL during an outage. Metadata must apply the same limit.
+	// OutageAuthTTL, if positive, replaces AuthTTL during an outage. The source in the Metadata field must be
+	// configured with the same limit.
 	OutageAuthTTL time.Duration
-	// Grants, if set, can authorize the open of a small file without a HEAD request, except in ModeOpen. This requires
-	// a successful spot check within AuthTTL, made with the identity that Identity currently returns. A spot check
-	// sends HEAD requests for a sample of the opened files.
+	// Grants, if set, lets the mount open a small file without a HEAD request if the origin has allowed the read
+	// before. It is not used in ModeOpen. The mount still sends HEAD requests for a sample of the opened files, called
+	// spot checks. It relies on Grants only if a spot check with the current Identity has succeeded within AuthTTL.
 	Grants   Grants
 	Identity func() chunk.Identity
-	// AuthTTL, if it returns a positive duration, requires each open to be
-	// authorized by a HEAD of at most that age.
+	// AuthTTL returns how long a successful HEAD request authorizes opens of its file. If the result is not positive,
+	// opens need no authorization.
 	AuthTTL  func() time.Duration
 	Timeout  time.Duration   // for all metadata requests of one call
 	Missing  *budget.Account // memory for cached missing names
@@ -360,8 +360,9 @@ func (ns *Namespace) Object(id uint64) (chunk.Object, error) {
 	return ns.src.object(r), nil
 }
 
-// MayBeGone reports whether a read of the file could fail because the origin has replaced its version and the data is
-// not cached. It returns false if the version was verified less than minAge ago, or if the origin is down.
+// MayBeGone reports whether a file's version may no longer be readable. That is the case if the origin may have
+// replaced the version and the cache may lack its data. MayBeGone returns false if the version was verified less than
+// minAge ago, or if the origin is down.
 func (ns *Namespace) MayBeGone(id uint64, minAge time.Duration) bool {
 	r, err := ns.ref(id)
 	immutable := ns.src.maxAge.file == Forever || ns.src.Snapshot || ns.src.Bucket.Traits().Commits
@@ -394,8 +395,8 @@ func (ns *Namespace) SetFetched(id uint64) {
 	d.fetched.set(r.index)
 }
 
-// Freshness describes where a mount departs from its normal TTL. The small files of a large dataset can have a longer
-// TTL, and a change in the bucket expires older metadata early.
+// Freshness describes the exceptions to a mount's normal metadata TTL. There are two: the small files of a large
+// dataset can have a longer TTL, and a change in the bucket makes older metadata expire early.
 type Freshness struct {
 	BulkFiles int64         // number of known small files with a longer TTL
 	BulkTTL   time.Duration // the longest of their TTLs

@@ -10,22 +10,23 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Grants knows which small objects the origin has already let an identity read. It is safe for concurrent use.
+// Grants remembers which small objects each identity has been allowed to read by the origin. It is safe for concurrent
+// use.
 type Grants interface {
 	// Has reports whether the origin has let identity read obj. If in doubt, it returns false.
 	Has(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool
-	// Use reports the same as Has. Call it when the result will authorize a read. For a sample of the calls, it also
-	// verifies the grant with the origin.
+	// Use is like Has, but is for callers that will allow a read based on the result. For a sample of the calls, it
+	// also verifies the permission with the origin.
 	Use(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool
 	// Denied records that the origin has just denied identity access to obj.
 	Denied(ctx context.Context, identity chunk.Identity, obj chunk.Object)
 }
 
-// CheckOpen verifies that a file is fresh enough to open and that the mount is authorized to read it. It returns
-// ErrStale if the file has been replaced.
+// CheckOpen verifies that a file's metadata is fresh enough for an open, and that the mount is authorized to read the
+// file. It returns ErrStale if the file has been replaced.
 //
-// If fetch is not nil, CheckOpen may call it to fetch the data of a small file before the mount is authorized. If the
-// fetch sends a GET request, a successful response authorizes the mount, which saves a HEAD request.
+// fetch, if not nil, downloads the file's data. CheckOpen may call it for a small file that is not yet authorized. If
+// the download sends a GET request that succeeds, that proves the permission, and no HEAD request is needed.
 func (ns *Namespace) CheckOpen(ctx context.Context, id uint64, fetch func(context.Context)) error {
 	file, err := ns.ref(id)
 	if err != nil {

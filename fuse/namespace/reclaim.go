@@ -17,17 +17,18 @@ const replyGrace = 50 * time.Millisecond
 type Kernel interface {
 	// Holds reports whether the kernel may still send requests for a node.
 	Holds(id uint64) bool
-	// IsOpen reports whether a directory is open. It also returns a timestamp, which [Namespace.Evicted] will return if
-	// the directory's entries are now evicted.
+	// IsOpen reports whether a directory is open. stamp is the time of the check. If Reclaim then evicts entries from
+	// the directory, it saves stamp as the time of the eviction; see [Namespace.Evicted].
 	IsOpen(id uint64) (open bool, stamp int64)
 	// DropUnused makes the kernel forget the nodes that no process uses.
 	DropUnused()
 }
 
-// Reclaim frees the deleted and replaced names that the kernel has forgotten. If prune is set, it first makes the
-// kernel drop its unused nodes. While the tenant is short of memory or disk space, Reclaim also frees names that still
-// exist, starting with the cheapest to fetch again. Calls must not overlap. An error means that ctx is done or the log
-// could not be changed.
+// Reclaim frees the entries of deleted and replaced names once the kernel has forgotten them. If prune is set, it first
+// makes the kernel drop its unused nodes. If the tenant remains short of memory or disk space, Reclaim also frees the
+// entries of existing names. It starts with the entries that are cheapest to fetch again.
+//
+// Calls must not overlap. Reclaim fails if ctx is done or the log cannot be changed.
 func (ns *Namespace) Reclaim(ctx context.Context, k Kernel, prune bool) error {
 	store := ns.src.Store
 	sweep := store.BeginSweep(k.Holds)
@@ -101,9 +102,10 @@ func (ns *Namespace) evict(sweep *dirlog.Sweep, log *dirlog.Dir, unheld []uint32
 	return sweep.Evict(log, unheld, stamp)
 }
 
-// Evicted returns when entries were last evicted from a directory, or 0 if none were. An eviction changes the positions
-// of the remaining entries. The result is a timestamp from [Kernel.IsOpen]. It survives a restart, whereas the set of
-// open directories does not.
+// Evicted returns when entries were last evicted from a directory, as a stamp from [Kernel.IsOpen], or 0 if none were.
+// An eviction changes the positions of the remaining entries, so it invalidates directory handles that were opened
+// earlier. Reclaim skips open directories, but it does not know which directories were opened before a restart. The
+// stamp survives a restart, so the caller can use it to detect such handles.
 func (ns *Namespace) Evicted(id uint64) int64 {
 	d := ns.src.Store.Known(id)
 	if d == nil {

@@ -45,11 +45,12 @@ type Group struct {
 	// Bucket, if set, allows downloads of directory trees under the key prefix Root.
 	Bucket Bucket
 	Root   string
-	// Snapshot is set if Bucket lists a snapshot's manifest. Tree downloads then start later; see snapshotShare.
+	// Snapshot is set if Bucket lists the files of a snapshot. Readers must then use a larger share of a directory tree
+	// before the whole tree is downloaded; see snapshotShare.
 	Snapshot bool
-	// OnWait, if set, is called after a reader that is consuming the file key has waited for the origin. cost is the
-	// file's size plus the overhead of a request. budget is how much prefetching the wait justifies. Both are in bytes.
-	// OnWait must not block.
+	// OnWait, if set, is called after a reader has waited for the origin while working through the file named key. cost
+	// is the file's size plus the overhead of one request, expressed in bytes. budget is the number of bytes of
+	// prefetching that the wait justifies. OnWait must not block.
 	OnWait func(key string, cost, budget int64)
 	// OnOverrun, if set, is called when a reader's lookahead grows past the end of the file key. bytes is the distance
 	// past the end. When that reader is closed, OnOverrun is called again with 0. It must not block.
@@ -145,8 +146,8 @@ type onceFile interface {
 	ReadOnce()
 }
 
-// ExpectStream announces that file is about to be read from its start. If file is a dataset shard, this node then
-// caches it only on the second read, because shuffled shards are rarely read twice on the same node.
+// ExpectStream announces that file is about to be read from its start. If file is a dataset shard, this node does not
+// write it to disk until it is read a second time. Shuffled shards are rarely read twice on the same node.
 func (g *Group) ExpectStream(name string, size int64, file any) {
 	once, ok := file.(onceFile)
 	if ok && size > streamBytes && kindOf(name) == kindShard && g.Mode() == Auto {

@@ -38,13 +38,13 @@ func (g *Group) noteConfig(name string) {
 	}
 }
 
-// LoadsModel reports whether the file holds weights that are about to be loaded in full, and if so
-// switches the Reader to [Whole]. Call it before the first read.
+// LoadsModel predicts whether the file holds model weights that are about to be read in full. If so, it switches the
+// Reader to [Whole] and returns true. Call it before the first read.
 //
-// There are two signs of a full load: the model's configuration was read, and the preceding shard was read in full. A
-// rank that needs only slices also reads the configuration, so both signs are normally required. One is enough on the
-// node that owns the file. It is also enough if two preceding shards were read in full, because a wrong guess then adds
-// at most 50% to this node's traffic.
+// The prediction uses two signs: the model's configuration file was read, and the preceding shard was read in full.
+// Both are normally required, because a rank that needs only slices also reads the configuration. There are two
+// exceptions. On the node that owns the file, either sign is enough. If two preceding shards were read in full, the
+// configuration does not matter, because a wrong guess then adds at most 50% to this node's traffic.
 func (r *Reader) LoadsModel() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

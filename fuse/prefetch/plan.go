@@ -145,9 +145,9 @@ type Sequence struct {
 	times  int // consecutive opens with this stride
 }
 
-// Opened records an open. If the numbers in the last three names have a constant stride, it returns the names that are
-// predicted to follow. It predicts count names at first. The longer the stride holds, the more it predicts, up to the
-// limit most. The names of checkpoints are never extrapolated.
+// Opened records that name was opened, and returns the names that are predicted to follow. It makes a prediction only
+// if the numbers in the last three names have a constant stride. It returns count names at first, and more the longer
+// the stride holds. The argument most limits that growth. Opened never predicts the names of checkpoints.
 func (s *Sequence) Opened(name string, count, most int) (next []string) {
 	count = max(count, min(most, s.times))
 	if name == s.last {

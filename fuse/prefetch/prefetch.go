@@ -1,12 +1,14 @@
 // Package prefetch predicts which bytes and files an application will read next.
 //
 // A [Reader] observes one open file and asks one of four policies what to fetch: stream, table, model or random.
-// Package pace decides how far ahead of a sequential reader to fetch. If lookahead does not help and readers have
-// waited long enough for the origin, their [Group] has the whole object or directory tree downloaded by the nodes that
-// own its chunks. [Plan] and [Sequence] predict the next files. The cache schedules and deduplicates the fetches.
+// Package pace decides how far ahead of a sequential reader to fetch. [Plan] and [Sequence] predict the next files. The
+// cache schedules and deduplicates the fetches.
 //
-// Three rules limit speculation. Only data that will stay cached is downloaded (dataset.go). Reading only a header or
-// footer starts no download (series.go). No decision depends on the length of an epoch. See docs/design/prefetch.md.
+// The Readers of a mount form a [Group]. If they keep waiting for the origin despite lookahead, the Group starts a
+// download of the whole object or directory tree. The nodes that own the chunks perform the download.
+//
+// Three rules limit speculation. Data is downloaded only if it will stay cached (dataset.go). A read of only a header
+// or footer starts no download (series.go). No decision depends on the length of an epoch. See docs/design/prefetch.md.
 package prefetch
 
 import (
@@ -72,8 +74,8 @@ func (m Mode) KernelReadahead(name string, whole bool) int64 {
 // extend such large reads by up to 2 MiB, whatever the readahead size.
 func (m Mode) ExactReads(name string) bool { return m != Whole && kindOf(name) == kindParquet }
 
-// FirstRead returns a range that the first read of a file of size bytes is likely to need: all of a small file, and
-// otherwise one byte.
+// FirstRead predicts which bytes of a file will be read first. For a small file, it returns the whole file. For a
+// larger file, it returns a single byte: the last one of a Parquet file, and otherwise the first.
 func FirstRead(name string, size int64) (off, n int64) {
 	switch {
 	case size <= streamBytes:

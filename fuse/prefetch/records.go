@@ -30,11 +30,14 @@ const (
 type recordFile interface {
 	// Has reports whether a range is cached on this node, or on its way.
 	Has(off, n int64) bool
-	// TransientBytes reports whether the cache is full, and how much new data it then holds before evicting it.
+	// TransientBytes reports whether the cache is full. If so, it also returns how many bytes can arrive before newly
+	// fetched data is evicted.
 	TransientBytes() (bytes int64, full bool)
-	// ReadExact passes a range from the origin to send without caching it, and reports whether it did.
+	// ReadExact fetches exactly the bytes [off, off+n) and passes them to send, without caching them. It reports
+	// whether it has called send.
 	ReadExact(ctx context.Context, off, n int64, send func([][]byte)) bool
-	// LoadChunk fetches the chunk around off unless that byte is cached, and returns the bytes that were missing.
+	// LoadChunk fetches the whole chunk that contains off, and returns the number of bytes that were missing. It does
+	// nothing if the byte at off is cached.
 	LoadChunk(ctx context.Context, off int64) int64
 }
 
@@ -209,9 +212,10 @@ func (h *recordHistory) estimate(all *typeHistory, size int64, beginsRecord bool
 	return int64(min(max(h.workingSet, atLeast), float64(all.datasetBytes)))
 }
 
-// FetchRecord handles a random read that is better fetched as an exact range or as whole chunks than as blocks. p is
-// the result of [Reader.Read] for that read. FetchRecord returns true if it has passed the data to send. Otherwise the
-// caller must read the file as usual. FetchRecord may block.
+// FetchRecord fetches the data for a random read if blocks are the wrong unit for it. p is the result of [Reader.Read]
+// for that read, and selects the unit. For an exact range, FetchRecord tries to pass the data to send. For whole
+// chunks, it only loads them into the cache. It returns true if it has called send. Otherwise the caller must read the
+// file as usual. FetchRecord may block.
 func (r *Reader) FetchRecord(ctx context.Context, p Progress, off, n int64, send func([][]byte)) bool {
 	records, _ := r.file.(recordFile) // other files have no unit but blocks
 	switch p.unit {

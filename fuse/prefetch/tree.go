@@ -38,8 +38,9 @@ type Bucket interface {
 	// List returns one page of the objects under a key prefix, at any depth. Pass an empty token to get the first page.
 	// After the last page, next is empty. The caller may modify the page.
 	List(ctx context.Context, prefix, token string) (objects []chunk.Object, next string, err error)
-	// FetchAhead has the owners load an object, and returns once they have started. It reports whether this
-	// node holds the object already. If check is set, it also waits for the first byte and returns any error.
+	// FetchAhead asks the owners of an object's chunks to cache them, and returns once the owners have started. It
+	// reports whether this node already holds the object. If check is set, it also fetches the first byte, and returns
+	// an error if that fails.
 	FetchAhead(ctx context.Context, obj chunk.Object, check bool) (cached bool, err error)
 }
 

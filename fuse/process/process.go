@@ -52,8 +52,8 @@ func Read(thread uint32, name string) (string, error) {
 // Gone reports whether err means that the thread does not exist.
 func Gone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESRCH) }
 
-// ID returns the process ID of a thread. It does not block, and the process cannot make it costly. It fails
-// if the thread's files in /proc cannot be read, as after its exit.
+// ID returns the process ID of a thread. It does not block, and it is cheap whatever the process does, so it needs no
+// [Limiter]. It fails if the thread's files in /proc cannot be read, for example because the thread has exited.
 func ID(thread uint32) (uint32, error) {
 	dir, err := unix.Open(procPath(thread, "task"), unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -121,10 +121,10 @@ func writersAmong(fd int, names []string, device string, inode uint64) (descript
 	return descriptors
 }
 
-// MinOpens returns a lower bound on the number of open calls that created the given descriptors, which all refer to one
-// file. It counts the distinct pairs of offset and flags. Duplicated descriptors share both, but separate opens can
-// also match. The result is 0 if /proc cannot be read or an offset is changing. kcmp(2) would be exact, but it blocks
-// while the thread is in execve.
+// MinOpens returns a lower bound on the number of open calls that created the given descriptors. The descriptors must
+// all refer to one file. Two descriptors with different offsets or flags cannot be duplicates, so MinOpens counts the
+// distinct pairs of offset and flags. It returns 0 if /proc cannot be read or an offset is changing. kcmp(2) would give
+// the exact number, but it blocks while the thread is in execve.
 func MinOpens(thread uint32, descriptors []int) int {
 	type description struct{ offset, flags int64 }
 	byDescriptor := make(map[int]description)

@@ -9,9 +9,9 @@ import (
 
 // A Lister converts consecutive pages of a "/"-delimited listing to entries.
 //
-// A directory "a/" hides a file "a". Since "a" < "a-1" < "a/", the directory can appear on a later page than the file,
-// so the Lister holds such files back. With an unsorted origin it may return both, and the caller must prefer the
-// directory.
+// A directory "a/" hides a file "a", but can appear on a later page, because keys such as "a-1" sort between them. The
+// Lister therefore holds back a file until no such directory can follow. If the origin does not sort its keys, the
+// Lister may return both entries, and the caller must prefer the directory.
 type Lister struct {
 	prefix   string
 	rules    Rules

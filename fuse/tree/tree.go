@@ -120,7 +120,8 @@ func Join(dirPrefix, name string, kind Kind) string {
 	return dirPrefix + name
 }
 
-// Responses holds the results of a HEAD of a key and a one-entry LIST of key+"/".
+// Responses holds the results of the two requests that look up a key. One is a HEAD request for the key. The other is a
+// LIST request for the prefix key+"/", limited to one entry.
 type Responses struct {
 	Head    objstore.Info
 	HeadErr error
@@ -129,8 +130,10 @@ type Responses struct {
 }
 
 // Resolve determines from the responses whether name is a file, a directory or missing. A missing name is not an error.
-// shadowed reports that a directory hides a file with the same name. If the responses are inconclusive, err is the HEAD
-// error, or the LIST error if the HEAD succeeded or found nothing.
+// shadowed reports that a directory hides a file with the same name.
+//
+// If the responses are inconclusive, Resolve returns an error. It returns a.HeadErr if the HEAD request failed for a
+// reason other than a missing object, and otherwise a.ListErr.
 func Resolve(name string, a Responses) (e Entry, found, shadowed bool, err error) {
 	missing := errors.Is(a.HeadErr, objstore.ErrNotExist)
 	switch {

@@ -15,9 +15,9 @@ import (
 // a save.
 const drainPoll = time.Millisecond
 
-// UnmountedRetryTime is how long a mount keeps retrying failed stores after its last user has gone. It covers a brief
-// outage. It is kept short because, while retrying, the mount of a deleted Pod still counts toward its namespace's
-// mount limit and delays the drain of its node.
+// UnmountedRetryTime is how long a mount keeps retrying failed stores after its last user has gone. It is long enough
+// for a brief outage. A longer time would have a cost in Kubernetes: until the retries end, the mount of a deleted Pod
+// counts toward its namespace's mount limit, and delays draining the node.
 const UnmountedRetryTime = 3 * time.Minute
 
 var (
@@ -74,10 +74,11 @@ func (f *FS) Drain(ctx context.Context) error {
 // unfinished reports whether the node has changes that will not be stored until a writer closes it.
 func (s state) unfinished() bool { return s.Writing && s.unsaved() && !s.Log }
 
-// End shuts down a mount that no later process will resume. It stores the logs and the closed files, and treats the
-// writers of all other files as killed. It retries failed stores until shortly after ctx is done, but for no longer
-// than UnmountedRetryTime plus the upload time. Files that it cannot store stay on the local disk; see
-// [file.acknowledge]. No request may be running.
+// End shuts down a mount that no later process will resume. No request may be running. End stores the log files and the
+// closed files, and treats the writers of all other files as killed.
+//
+// It retries failed stores for up to UnmountedRetryTime, plus the time allowed for the uploads. If ctx is done earlier,
+// End gives up shortly afterwards. Files that it cannot store stay on the local disk; see [file.acknowledge].
 func (f *FS) End(ctx context.Context) {
 	f.background.Wait()
 	var size int64

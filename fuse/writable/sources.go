@@ -31,7 +31,8 @@ const (
 type Source struct {
 	Key    string        // the key of the file
 	Object objstore.Info // the object to read; its key may differ from Key
-	// Detachable is set if the file may be read with passthrough. Such a reader does not see later changes.
+	// Detachable is set if the kernel may read the file with passthrough. A program that reads the file in this way
+	// does not see later changes to it.
 	Detachable bool
 
 	version string

@@ -16,7 +16,7 @@ import (
 // waitLogInterval is the time between two log lines about one close.
 const waitLogInterval = time.Minute
 
-// Waiting describes the files of a mount whose store has failed and is being repeated.
+// Waiting describes the files that a mount has failed to store and is retrying.
 type Waiting struct {
 	Files int
 	Bytes int64

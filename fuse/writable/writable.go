@@ -47,8 +47,8 @@ const (
 type Backend interface {
 	// Create returns an empty staging file.
 	Create() (*staging.File, error)
-	// Store writes the content of f to key, and also caches it. f must come from Create. As in [objstore.Writer.Put],
-	// the write succeeds only if key still has the version previous.
+	// Store writes the content of f to key, and also caches it. f must come from Create. previous is the version that
+	// the write is expected to replace. As in [objstore.Writer.Put], the write fails if key has another version.
 	Store(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error)
 	// Names returns the interface for deletions, renames, directories and links. It uses the current credentials.
 	Names() (objstore.Namespace, error)
@@ -64,8 +64,8 @@ type Backend interface {
 
 // A Streamer is a [Backend] that can start to store a file while it is being written.
 type Streamer interface {
-	// Stream is called before a write to f. It announces that f will probably be passed to Store with the same key and
-	// previous. Nothing becomes visible until Store is called. Closing f frees the data that was sent.
+	// Stream lets the backend start uploading f early. It is called before a write to f, with the arguments that Store
+	// will probably receive. Nothing becomes visible until Store is called. Closing f frees the data that was sent.
 	Stream(f *staging.File, key, previous string)
 	// AbortStreams frees the unfinished uploads that earlier processes started under this mount's prefix.
 	AbortStreams(context.Context) error
@@ -74,7 +74,7 @@ type Streamer interface {
 // A Cluster connects a mount to the mounts of the same bucket on all nodes. See "Lookups" in
 // docs/design/writes.md.
 type Cluster interface {
-	// Generation returns a number that changes whenever any node calls Advance, or 0 if it is unknown.
+	// Generation returns a number that changes whenever any node calls Advance. It returns 0 if the number is unknown.
 	Generation(context.Context) uint64
 	// Advance announces that a directory has been removed or replaced.
 	Advance(context.Context)
@@ -103,8 +103,8 @@ type Config struct {
 	AtomicFiles pattern.List
 	// CloseTimeout, if not 0, is how long a close tries to store its file before it fails.
 	CloseTimeout time.Duration
-	// Retrying returns the error that is making the origin client retry a request needed to store key, or nil. It
-	// ignores errors that occurred before since, and does not block.
+	// Retrying reports whether the origin client is retrying a request that is needed to store key. It returns the
+	// error that caused the retry, or nil. It ignores errors that occurred before the time since, and does not block.
 	Retrying func(key string, since time.Time) error
 
 	// WithCaller, Fate and Abandoned are the kernel.Conn methods of the same names.

@@ -12,22 +12,26 @@ import (
 
 // Extended attributes through which an unprivileged process controls the upload.
 const (
-	// ProgressXattr holds a [Progress] in JSON. Reading it also starts storing the mount's logs. To follow only the
-	// changes made so far, read ProgressXattr + "." + N, where N is the End of an earlier result. Reading that name
-	// does not start any stores.
+	// ProgressXattr is the extended attribute that holds a [Progress] in JSON. As a side effect, reading it makes the
+	// mount store its log files.
+	//
+	// To ignore changes that are made later, take the End field of a result and read ProgressXattr + "." + End from
+	// then on. Reading that attribute does not store the log files.
 	ProgressXattr = "user.shardwell.upload"
 	// DiscardXattr triggers [WriteBehind.Discard] when a process sets it on the root directory.
 	DiscardXattr = "user.shardwell.discard"
 )
 
-// Progress describes the acknowledged changes of all nodes that have not reached the origin.
+// Progress describes the changes that have been acknowledged but have not yet reached the origin. It covers the changes
+// made on all nodes.
 type Progress struct {
 	End     uint64 `json:"end"` // position after the last change, or 0 if unknown
 	Changes int    `json:"changes"`
 	Bytes   int64  `json:"bytes"`
 	Error   string `json:"error,omitempty"` // why the upload is stuck
-	// Fatal, if not empty, says why the mount can no longer store or track changes, and what to do about it. Fatal also
-	// reports files that were not saved, once no other changes are pending. If Fatal is set, Changes is 1.
+	// Fatal, if not empty, describes a failure that waiting will not fix. Either the mount can no longer store or track
+	// changes, and Fatal says why and what to do, or some files were not saved. Unsaved files are reported only when no
+	// other changes are pending. If Fatal is set, Changes is 1.
 	Fatal string `json:"fatal,omitempty"`
 	// Archive is the URI of the mount's archive, if any. Progress then describes the changes not yet in the archive.
 	Archive string `json:"archive,omitempty"`
@@ -36,17 +40,20 @@ type Progress struct {
 // WriteBehind is implemented by a [Backend] that acknowledges changes before they reach their final destination, which
 // is the origin or the mount's archive.
 type WriteBehind interface {
-	// Resolve returns the current tag of a version. The tag changes when the version is uploaded to the origin.
+	// Resolve returns the current ETag of a version. A version has a provisional ETag until it is uploaded, and then
+	// gets the origin's.
 	Resolve(version string) string
 	// Locate returns the objects from which a version may currently be readable, best first.
 	Locate(context.Context, objstore.Info) ([]objstore.Info, error)
-	// Progress reports on the changes before the position end, or on all if end is 0.
+	// Progress describes the pending changes. If end is not 0, it must be the End of an earlier result, and changes
+	// made after that result are ignored.
 	Progress(ctx context.Context, end uint64) (Progress, error)
 	// Flush waits until the deletions that an [Unlinker] has acknowledged are as durable as other changes.
 	Flush(context.Context) error
 	// CheckWritable returns the reason why a new file could not be stored now, or nil. It does not block.
 	CheckWritable() error
-	// Discard drops the failing changes of a stuck upload. It returns EBUSY if the upload is not failing.
+	// Discard unblocks a stuck upload by dropping the changes that keep failing. It returns EBUSY if no change is
+	// failing.
 	Discard(context.Context) error
 }
 
@@ -57,7 +64,8 @@ type Unlinker interface {
 	Unlink(context.Context, objstore.Info) error
 }
 
-// Immediate is the WriteBehind of a [Backend] that acknowledges a change only once the origin has it.
+// Immediate is a WriteBehind that never has pending changes. It stands in for a [Backend] that acknowledges a change
+// only once the origin has it.
 var Immediate WriteBehind = immediate{}
 
 type immediate struct{}

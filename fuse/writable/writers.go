@@ -41,7 +41,7 @@ const (
 type writerState struct {
 	Node, Handle uint64
 	Process      uint32
-	// Surplus is an upper bound on the number of this file's handles that the process has inherited but not written to.
+	// Surplus counts the handles of this file that the process has inherited but not written to. It is an upper bound.
 	Surplus int32
 	Role    role
 	Stake   stake

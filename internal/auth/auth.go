@@ -37,7 +37,8 @@ const (
 
 // An Authorizer creates principals. It is safe for concurrent use.
 type Authorizer struct {
-	// Metadata resolves Hub revisions. By default it is uncached. Set it before the first call.
+	// Metadata is used to resolve Hugging Face revisions to commits. The default does not cache. Set it before the
+	// Authorizer is first used.
 	Metadata objstore.MetadataSource
 
 	node     config.Config
@@ -59,14 +60,16 @@ func New(node config.Config, pool *origin.Pool, log *slog.Logger) *Authorizer {
 	return a
 }
 
-// SetSecret sets the key of the hash that derives an identity from credentials. Nodes with the same key derive the same
-// identity from the same credentials, and so share metadata and authorizations.
+// SetSecret sets the HMAC key for deriving identities from credentials. Nodes that share the key map the same
+// credentials to the same identity, which lets them share cached metadata and authorizations.
 func (a *Authorizer) SetSecret(secret []byte) { a.secret.Store(&secret) }
 
-// Authenticate returns the principal of a request for bucket b. It uses creds if they are given, and otherwise the
-// credentials that cfg selects. cfg comes from [Options] and b from [Locate]. For the Hub, the principal's bucket names
-// the commit that b's revision resolves to. The caller must close the principal. Incomplete or conflicting credentials
-// and options yield a [config.Error]. Other errors come from the credential source, the token exchange or the Hub.
+// Authenticate returns the principal for a request to read bucket b. The caller must close the principal. cfg must come
+// from [Options], and b from [Locate]. The principal uses creds, or the credentials selected by cfg if creds is zero.
+// For a Hugging Face repository, Authenticate also resolves b's revision to a commit; see [Principal.Bucket].
+//
+// Incomplete or conflicting credentials and options yield a [config.Error]. Other errors come from the credential
+// source, the token exchange or Hugging Face.
 func (a *Authorizer) Authenticate(
 	ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket,
 ) (*Principal, error) {
@@ -104,9 +107,9 @@ func (a *Authorizer) authenticate(
 	return p, nil
 }
 
-// Restore returns the principal of a mount that was inherited from the previous process. Unlike Authenticate, it does
-// not verify creds: the previous process did that, and a web identity token may have expired since. Connection options
-// that conflict with those in use yield a [config.Error].
+// Restore returns the principal for a mount that was inherited from the previous process. Unlike Authenticate, it does
+// not verify creds, because they were verified before and a web identity token may have expired since. It returns a
+// [config.Error] if cfg's connection options conflict with options that are already in use.
 func (a *Authorizer) Restore(
 	ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket,
 ) (p *Principal, err error) {
@@ -141,9 +144,9 @@ func (a *Authorizer) Restore(
 	return p, nil
 }
 
-// Scope returns bucket b in the cache scope that a request with cfg and creds would use. The result equals the
-// request's [Principal.Bucket]. The argument node is the node's own configuration. Unlike [Authorizer.Authenticate], it
-// does not contact a credential source.
+// Scope returns the bucket that a request with cfg and creds would read through. The result is b in the request's cache
+// scope, as in [Principal.Bucket]. node is the node's own configuration. Unlike [Authorizer.Authenticate], Scope does
+// not contact a credential source.
 func Scope(node, cfg config.Config, creds Credentials, b objstore.Bucket) objstore.Bucket {
 	if !creds.Given() && usesNodeClient(node, cfg, b) {
 		return b

@@ -16,8 +16,9 @@ import (
 // maxCAFiles bounds the saved CA files to 16 MiB. A request writes its file and reads it at once.
 const maxCAFiles = 256
 
-// TenantCA returns the content of the CA file at path if the file's name is the [origin.CAFileName] of that content.
-// Otherwise it returns "". Only a file with such a name selects the same cache scope when it is copied to another node.
+// TenantCA returns the contents of a tenant's CA file, or "" if path is not such a file. A tenant's CA file is named
+// after its contents; see [origin.CAFileName]. Only such a file can be copied to another node without changing the
+// cache scope that it selects.
 func TenantCA(path string) string {
 	if filepath.Ext(path) != ".pem" {
 		return ""

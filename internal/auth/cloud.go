@@ -137,8 +137,8 @@ func (p *Principal) useCloud(id chunk.Identity, cfg cloud.Config) error {
 // credential helper.
 type KeySource func(context.Context) (Credentials, error)
 
-// NewKeySource returns the source of the credentials that cfg selects for an object store. log may be nil.
-// It fails if the credentials of gs:// or az://, the CA file or the proxy are malformed.
+// NewKeySource returns a KeySource for the object store with the given scheme. cfg selects the credentials, and log may
+// be nil. For gs:// and az://, it fails if the credentials, the CA file or the proxy are malformed.
 func NewKeySource(cfg config.Config, scheme string, log *slog.Logger) (KeySource, error) {
 	provider := origin.Provider(scheme)
 	if provider == nil {

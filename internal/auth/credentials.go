@@ -24,7 +24,8 @@ const userPrefix = "user/"
 // UserName returns the [Tenant.Name] of a local user.
 func UserName(uid uint32) string { return fmt.Sprint(userPrefix, uid) }
 
-// IsUser reports whether t is a local user. Unlike a namespace, a local user controls the path of the mount point.
+// IsUser reports whether t is a local user rather than a Kubernetes namespace. A local user controls the path of the
+// mount point, so the node must not follow symbolic links in it.
 func (t Tenant) IsUser() bool { return strings.HasPrefix(t.Name, userPrefix) }
 
 // Credentials holds a caller's origin credentials: keys, a web identity token, a Hub token or a cloud key.

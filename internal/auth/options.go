@@ -92,9 +92,9 @@ func PoolConfig(cfg config.Config, log *slog.Logger) origin.Config {
 // SameOrigin reports whether a and b connect to an endpoint with the same options.
 func SameOrigin(a, b config.Config) bool { return S3Config(a).SameConnection(S3Config(b)) }
 
-// Locate returns the bucket and the key prefix that u refers to under cfg. The bucket is in the cache scope of the
-// node's identity, so tenants must read through [Principal.Bucket] instead. It refuses a directory outside
-// cfg.OriginDirs with [objstore.ErrInvalid].
+// Locate converts u to a bucket and a key prefix, using the endpoints in cfg. The bucket refers to the data cached for
+// the node's own identity, so tenants must read through [Principal.Bucket] instead. Locate returns
+// [objstore.ErrInvalid] for a directory outside cfg.OriginDirs.
 func Locate(cfg config.Config, u config.URI) (b objstore.Bucket, prefix string, err error) {
 	if u.IsHub() {
 		b = objstore.Bucket{Origin: chunk.HubOrigin, Name: u.Bucket}
@@ -120,9 +120,12 @@ func Locate(cfg config.Config, u config.URI) (b objstore.Bucket, prefix string, 
 		objstore.ErrInvalid, u, u.Dir)
 }
 
-// Confine removes from cfg each origin directory that does not contain u or is not inside the directory limit. A key
-// prefix alone cannot confine a reader, because the reader could create symbolic links to any file in the origin
-// directory. If limit is empty, cfg is unchanged. It returns a [config.Error] if no origin directory remains.
+// Confine restricts a file:// request for u to the directory limit. It returns cfg with only the origin directories
+// that contain u and lie within limit, or a [config.Error] if there are none. If limit is empty, it returns cfg
+// unchanged.
+//
+// Restricting the key prefix would not be enough, because a reader could create a symbolic link to any file in the
+// origin directory.
 func Confine(cfg config.Config, u config.URI, limit string) (config.Config, error) {
 	if limit == "" {
 		return cfg, nil

@@ -121,8 +121,8 @@ func (p *Principal) Renewed() bool {
 	return p.renewed
 }
 
-// AuthTTL returns the maximum age of the HEAD response that authorizes p to read an object. Zero
-// means that p needs no authorization, because its own credentials fetched all the cached data.
+// AuthTTL returns how long a successful HEAD request authorizes p to read an object. It returns zero if p needs no
+// authorization, which is the case when p can see only data downloaded with its own credentials.
 func (p *Principal) AuthTTL() time.Duration {
 	if !p.bucket.IsShared() {
 		return 0

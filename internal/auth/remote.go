@@ -87,8 +87,8 @@ func override[T any](setting, value *T) {
 var regionPattern = regexp.MustCompile(`^[A-Za-z0-9_-]{0,64}$`)
 
 // Check returns a [config.Error] if the region is malformed, or if a request with r and creds would misuse the node's
-// own credentials. The node's credentials may be used only with the node's endpoint and CA, and not on an anonymous
-// node.
+// own credentials. A request that uses the node's credentials must keep the node's endpoint and CA. If the node is
+// anonymous, a request cannot use the node's credentials at all.
 func (r Remote) Check(node config.Config, creds Credentials) error {
 	if r.Region != nil && !regionPattern.MatchString(*r.Region) {
 		return &config.Error{What: fmt.Sprintf("%q is not a region", *r.Region), Do: "use letters, digits, - and _"}

@@ -17,10 +17,10 @@ import (
 // origin settings and identity. The command reads its own profiles and runs its own credential helpers; the node
 // receives the results. See docs/design/origins.md.
 type Request struct {
-	// Options holds the options that the node passes to the function [Options].
+	// Options holds the options to send. The node applies them to its own configuration with [Options].
 	Options map[string]string
-	// MissesWarmData is true if the request cannot use data that was cached with the node's identity: it carries its
-	// own credentials, and the node does not share its data with tenants.
+	// MissesWarmData is true if the request cannot use data that was cached with the node's identity. This happens when
+	// the request has its own credentials and the node runs without --share-with-tenants.
 	MissesWarmData bool
 
 	hubToken      string
@@ -194,7 +194,7 @@ func (r *Request) sendIfDifferent(key string, caller, node Settings) {
 // HasKeys reports whether the request carries the command's own credentials. It does so if they differ from the node's.
 func (r Request) HasKeys() bool { return r.keys != nil || r.hubToken != "" }
 
-// KeysMayChange reports whether the request carries keys that their source, such as a profile, may later replace.
+// KeysMayChange reports whether the request's keys come from a source that may rotate them, such as a profile.
 func (r Request) KeysMayChange() bool { return r.keysMayChange }
 
 // Provider names the service that the request's keys are for.

@@ -13,10 +13,12 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// Resolve completes cfg with the endpoint, region, CA file and addressing style from the AWS
-// variables and the selected profile, and with the endpoints of gs:// and az://. A command calls it once,
-// before anything uses cfg; no other package fills in these settings. It returns the errors of
-// [s3.Config.WithAWSSettings], [config.Resolved.WithAWSSettings] and [config.Resolved.WithCloudSettings].
+// Resolve fills in origin settings from the cloud providers' own configuration. It takes the S3 endpoint, region, CA
+// file and addressing style from the AWS environment variables and profile. It takes the gs:// and az:// endpoints from
+// the Google and Azure environment variables.
+//
+// A command must call Resolve once, before it uses cfg, because no other package fills in these settings. Errors come
+// from [s3.Config.WithAWSSettings], [config.Resolved.WithAWSSettings] and [config.Resolved.WithCloudSettings].
 func Resolve(cfg config.Resolved) (config.Resolved, error) {
 	cfg, err := resolveClouds(cfg)
 	if err != nil {

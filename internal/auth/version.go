@@ -22,8 +22,8 @@ func (a *Authorizer) ForgetVersion(identity chunk.Identity, obj chunk.Object) {
 	a.versions.Remove(versionKey{identity, objstore.BucketOf(obj), obj.ID()})
 }
 
-// ForgetVersions drops all cached authorizations for old object versions in b, and in every other bucket for which
-// [objstore.Bucket.SameName] is true.
+// ForgetVersions drops all cached authorizations to read old object versions in b. It does the same for buckets with
+// the same URI at other endpoints; see [objstore.Bucket.SameName].
 func (a *Authorizer) ForgetVersions(b objstore.Bucket) {
 	for _, key := range a.versions.Keys() {
 		if key.bucket.SameName(b) {
@@ -32,14 +32,16 @@ func (a *Authorizer) ForgetVersions(b objstore.Bucket) {
 	}
 }
 
-// AuthorizeVersion checks that p may read the object version in info. The version need not be current, and may come
-// from an untrusted source such as a snapshot manifest. The result is the age of the authorization. The age exceeds
-// [Principal.AuthTTL] only during an outage, and then up to --outage-auth-ttl. Nothing is checked if AuthTTL is zero or
-// the object is empty. Only the fields Requests and Direct of q are used; Direct bypasses cached authorizations.
+// AuthorizeVersion checks that p may read the object version described by info, and returns the age of the
+// authorization. The version may be old, and info may come from an untrusted source such as a snapshot manifest. The
+// check is skipped if [Principal.AuthTTL] is zero or the object is empty.
 //
-// A current version is authorized by a HEAD request through m, whose result the whole cluster shares. An older version
-// is authorized by a one-byte GET from this node. The error is [objstore.ErrChanged] if the origin no longer has the
-// version, or if the version has another size.
+// The age is normally at most AuthTTL. During an outage, it can reach --outage-auth-ttl. Setting q.Direct bypasses
+// cached authorizations, and q.Requests counts the origin requests. The other fields of q are ignored.
+//
+// The current version is authorized by a HEAD request through m, and the whole cluster shares the result. An older
+// version is authorized by a one-byte GET from this node. The error is [objstore.ErrChanged] if the origin no longer
+// has the version, or if its size differs from info.Size.
 func (p *Principal) AuthorizeVersion(
 	ctx context.Context, m objstore.MetadataSource, info objstore.Info, q objstore.Query,
 ) (time.Duration, error) {

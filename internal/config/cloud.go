@@ -33,9 +33,9 @@ func EndpointKey(scheme string) string { return endpointField(scheme).key() }
 // EndpointOf returns the configured endpoint for scheme, which must be "s3", "gs" or "az".
 func (c Config) EndpointOf(scheme string) string { return endpointField(scheme).value(&c).String() }
 
-// AttributesFor returns the [Resolved.Attributes] to send with a request for u. If u is in an object store, it omits
-// the options that apply only to other stores, because a file or the environment may set them for all commands. If a
-// flag sets such an option, AttributesFor returns an *[Error].
+// AttributesFor returns the [Resolved.Attributes] to send with a request for u. If u is in an object store, options for
+// other object stores are omitted, such as --region for gs://. A configuration file or the environment may set such an
+// option for all commands, but setting it with a flag yields an *[Error].
 func (r Resolved) AttributesFor(u URI) (map[string]string, error) {
 	attributes := r.Attributes()
 	own := schemeOptions[u.Scheme()]

@@ -171,8 +171,8 @@ func (c Consistency) String() string {
 	return c.Mode
 }
 
-// MaxAge returns how old cached metadata may be when a name is looked up and when a file is opened. With
-// [ConsistencyAuto], a mount of a large dataset keeps most metadata for longer than these limits.
+// MaxAge returns the maximum age of cached metadata for a name lookup and for opening a file. With [ConsistencyAuto], a
+// mount of a large dataset keeps most metadata for longer than these limits.
 func (c Consistency) MaxAge() (lookup, open time.Duration) {
 	switch c.Mode {
 	case ConsistencyImmutable:

@@ -12,8 +12,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// A Pin is an administrator's rule of rank [Pinned], which protects a dataset from eviction until a given time. Each
-// zone has its own pins. The live bucket and each snapshot of a dataset are pinned separately.
+// A Pin protects a dataset from eviction until a given time. It is an administrator's [Rule] of rank [Pinned]. Each
+// zone has its own pins. A dataset's current contents and each of its snapshots are pinned separately.
 type Pin struct {
 	Rule
 	Until time.Time
@@ -36,8 +36,8 @@ func (e *PinError) Error() string {
 // Pins returns the active pins of all zones, sorted by dataset and expiry. The caller must not modify them.
 func (r *Registry) Pins() []Pin { return r.view.Load().pins }
 
-// PinnedUntil returns the time at which the last pin that covers all of ds in the given zone expires. ok is false if
-// there is no such pin.
+// PinnedUntil returns the time until which ds is pinned in the given zone. Only pins that cover all of ds count. ok is
+// false if there is no such pin.
 func (r *Registry) PinnedUntil(ds evict.Dataset, zone string) (until time.Time, ok bool) {
 	for _, p := range r.Pins() {
 		if p.Dataset.Contains(ds) && p.Zones.Contains(zone) && p.Until.After(until) {
@@ -57,8 +57,8 @@ func (r *Registry) PinsOf(obj chunk.Object) (uris []string) {
 	return uris
 }
 
-// CheckPins returns a [*PinError] if adding pins to the existing pins would exceed the capacity of a zone.
-// capacityBytes holds the capacity of each zone, and must have an entry for the Zones value of each pin.
+// CheckPins checks that the given pins fit in their zones alongside the existing pins. If they do not, it returns a
+// [*PinError]. capacityBytes holds the capacity of each zone, and must have an entry for every pin's Zones field.
 func (r *Registry) CheckPins(pins []Rule, capacityBytes map[Zones]int64) error {
 	for _, zone := range slices.Sorted(maps.Keys(capacityBytes)) {
 		inZone := slices.DeleteFunc(slices.Clone(pins), func(p Rule) bool { return p.Zones != zone })
@@ -146,10 +146,11 @@ func (r *Registry) commit(ctx context.Context) {
 	r.admin.Flush(ctx, pinFlushTimeout)
 }
 
-// Unpin removes the pins of the given datasets. If snapshot is not empty, it removes only that snapshot's pins. It also
-// removes the [Registry.Replicate] rules for each dataset and, if the dataset is a directory, for everything below it.
-// A dataset that is still pinned keeps its replication rule. Rules that apply to none of the given zones are not
-// affected.
+// Unpin removes the pins of the given datasets in the given zones. If snapshot is not empty, it removes only that
+// snapshot's pins.
+//
+// Unpin also removes the rules that [Registry.Replicate] added for these datasets. For a directory, this includes the
+// rules for everything below it. A dataset that is still pinned keeps its replication rule.
 func (r *Registry) Unpin(ctx context.Context, datasets []evict.Dataset, snapshot string, zones Zones) {
 	defer r.commit(ctx)
 	r.mu.Lock()

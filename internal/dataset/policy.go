@@ -66,7 +66,8 @@ func (p *Policy) ReplicasIn(zone string, obj chunk.Object) int {
 	return n
 }
 
-// ReplicaCounts returns the distinct values above 1 that [Policy.Replicas] can return.
+// ReplicaCounts returns the replica counts that rules request in this node's zone, capped at [MaxReplicas]. It omits
+// duplicates, counts of 1 and [EveryMember].
 func (p *Policy) ReplicaCounts() (counts []int) {
 	for _, rule := range p.Registry.view.Load().replications {
 		n := min(rule.Replicas, MaxReplicas)

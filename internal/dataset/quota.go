@@ -130,7 +130,7 @@ func (p *Policy) onlyLRU(obj chunk.Object, id chunk.ObjectID) bool {
 	return !slices.ContainsFunc(quotas, func(q quota) bool { return p.used.protects(q, id) })
 }
 
-// Keeps reports whether n more bytes of an object would be cached without exceeding a quota.
+// Keeps reports whether the cache policy and the quotas of obj allow n more bytes of it to be cached.
 func (p *Policy) Keeps(obj chunk.Object, id chunk.ObjectID, n int64) bool {
 	if class, _ := p.Classify(obj, id); class == evict.NoStore {
 		return false
@@ -159,8 +159,9 @@ func (p *Policy) Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool {
 	return true
 }
 
-// Rotates implements [disk.Policy]. It returns the LRU dataset from which to evict data to make room for obj. It
-// selects the largest LRU quota, because a smaller quota would evict data that the larger ones still retain.
+// Rotates implements [disk.Policy]. It returns the dataset whose least recently used data should be evicted to make
+// room for obj. If several LRU quotas cover obj, Rotates picks the dataset with the largest quota. Enforcing a smaller
+// quota would evict data that the larger quota still allows.
 func (p *Policy) Rotates(obj chunk.Object) (ds evict.Dataset, ok bool) {
 	quotas := p.quotas(obj)
 	p.mu.Lock()
@@ -180,8 +181,8 @@ func (p *Policy) firstBlockBytes(obj chunk.Object) int64 {
 	return disk.QuotaBytes(p.Layout.Geometry, obj, min(obj.Size, p.Layout.BlockBytes))
 }
 
-// MayEvict implements [disk.Policy]. It reports whether obj counts against the LRU quota of ds and fits in no other LRU
-// quota.
+// MayEvict implements [disk.Policy]. It reports whether obj may be evicted to make room in the LRU quota of ds. This is
+// true if obj counts against that quota and no other LRU quota has room for obj.
 func (p *Policy) MayEvict(ds evict.Dataset, obj chunk.Object) bool {
 	quotas := p.quotas(obj)
 	i := slices.IndexFunc(quotas, func(q quota) bool { return q.account == account{ds, evict.LRU} })

@@ -237,8 +237,9 @@ func (r *Registry) release(claims []Rule) {
 	r.refresh()
 }
 
-// Exempt lets the cache admit obj regardless of the quotas and policies of mounts, until release is called. It is for
-// readers that have not called [Registry.Claim]. It does nothing if no quota or policy restricts obj.
+// Exempt lets the cache store obj even if a mount's quota or cache policy would refuse it. The exemption lasts until
+// release is called. It is meant for reads outside a mount, which have no claim of their own (see [Registry.Claim]).
+// Exempt does nothing if no quota or policy restricts obj.
 func (r *Registry) Exempt(ctx context.Context, obj chunk.Object) (release func()) {
 	restricts := func(u evict.Use) bool { return (u.QuotaBytes > 0 || u.Policy == evict.None) && u.Covers(obj) }
 	table, isAdmin := r.view.Load().tableFor(obj)

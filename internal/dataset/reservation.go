@@ -23,9 +23,9 @@ func (r *Registry) Reservation(name string) (res Rule, active bool) {
 // Reserve creates or replaces a reservation, which is a tenant's named rule to keep a dataset cached. The reservation
 // expires after ttl. Repeating an identical reservation does not extend it.
 //
-// If the tenant's reservations would exceed res.LimitBytes, or the table is full, Reserve returns an error. It then
-// also removes the existing reservation with the same name, if both have the same Zones. The limit check is atomic only
-// among calls on one member.
+// Reserve fails if the table is full or the tenant's reservations would exceed res.LimitBytes. A failed call also
+// removes any existing reservation with the same Name and Zones. Concurrent calls on different members can together
+// exceed the limit.
 func (r *Registry) Reserve(ctx context.Context, res Rule, ttl time.Duration) error {
 	err := r.reserve(res, ttl)
 	if previous, _ := r.Reservation(res.Name); err != nil && previous.Zones == res.Zones {

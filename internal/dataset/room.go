@@ -21,12 +21,13 @@ type Room struct {
 	InMemory   bool   // the room is in memory, so objects use no inodes
 }
 
-// MemoryRoom returns the room of a node that stores blocks in buffers of unitBytes.
+// MemoryRoom returns a Room for a node that caches in memory. bytes is the free memory, and unitBytes is the size of
+// one block buffer.
 func MemoryRoom(bytes, unitBytes int64) Room {
 	return Room{Free: disk.Amount{Bytes: bytes}, Allocation: disk.Allocation{UnitBytes: unitBytes}, InMemory: true}
 }
 
-// Footprint returns the space that dataBytes of obj take in the room.
+// Footprint returns the space that r needs to store dataBytes of obj, including overhead.
 func (r Room) Footprint(g chunk.Geometry, obj chunk.Object, dataBytes int64) disk.Amount {
 	if r.InMemory {
 		return disk.Amount{Bytes: r.Allocation.Round(dataBytes)}

@@ -8,17 +8,18 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
-// A Rule says who wants a dataset kept, at what rank and in how many copies. Its lifetime depends on which [Registry]
-// method adds it.
+// A Rule asks the cluster to keep a dataset cached. It says who is asking, how the data is protected from eviction, and
+// how many copies to keep. Its lifetime depends on which [Registry] method adds it.
 //
-// The administrator's rules override those of tenants. Otherwise each of several overlapping rules
-// applies separately, so a tenant cannot reduce what is cached for another.
+// The administrator's rules override those of tenants. Other overlapping rules apply independently, so one tenant
+// cannot reduce what is cached for another.
 type Rule struct {
 	Dataset evict.Dataset
-	// Snapshot, if set, is a snapshot's location and ID. It keeps the dataset's overwritten versions from being freed.
+	// Snapshot, if set, is a snapshot's location and ID. The cache then keeps the dataset's overwritten versions,
+	// because the snapshot may refer to them.
 	Snapshot string
-	// Files, if set, limits a rule for a Hub commit to the files in that commit, so that replaced files are not
-	// retained.
+	// Files, if set, lists the files in a Hugging Face commit. The rule then covers only those files, and not the files
+	// from other commits of the repository.
 	Files evict.FileSet
 
 	Tenant string // a namespace or an identity; empty for the administrator

@@ -22,8 +22,8 @@ const (
 
 type staleEntry = replicated.Entry[chunk.ObjectID, chunk.Object]
 
-// StaleVersions tracks overwritten object versions across the cluster. Such versions are evicted first. They are
-// dropped once the cached metadata of the local mounts can no longer refer to them. The caller must start Run.
+// StaleVersions tracks overwritten object versions across the cluster. The cache evicts such versions first. It also
+// deletes them after a delay that lets the metadata in this node's mounts expire. The caller must start Run.
 type StaleVersions struct {
 	versions *replicated.Map[chunk.ObjectID, chunk.Object]
 	limit    int // entries

@@ -99,7 +99,7 @@ func (s *Store) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
 	}), nil
 }
 
-// Concurrency returns how many calls of [Store.Fetch] for objects like obj could transfer data at once.
+// Concurrency returns how many concurrent [Store.Fetch] calls are useful for obj; see [cache.Cache.Concurrency].
 func (s *Store) Concurrency(obj chunk.Object, id chunk.Identity) int {
 	return s.Cache.Concurrency(obj, id)
 }
@@ -156,9 +156,9 @@ func overflows(d *disk.Dir, obj chunk.Object) bool {
 	return f.Overflows()
 }
 
-// Evict starts to remove obj and returns the bytes that it had on disk. An open object stays until
-// its last reader closes it; Evict returns zero once it is gone. The error matches [ErrDiskFailed]
-// if the disk cannot tell whether it has the object.
+// Evict starts to remove obj from the cache, and returns its current size on disk. An open object stays until its last
+// reader closes it. Once the object is gone, further calls return zero. The error matches [ErrDiskFailed] if the object
+// cannot be looked up on disk.
 func (s *Store) Evict(obj chunk.Object) (int64, error) {
 	s.Cache.DropFromMemory(obj)
 	f, err := s.Disks.Find(obj.ID())
@@ -182,10 +182,11 @@ func (s *Store) DropStale(obj chunk.Object) {
 	}
 }
 
-// Walk calls visit for each fully or partly stored object whose ring key satisfies want, until visit fails or ctx is
-// done. It also visits every striped object, because such an object has many keys. It rejects most other objects by
-// file name, without opening them. It skips cache directories that it cannot read, and returns the number of owned
-// bytes in those directories.
+// Walk calls visit for each fully or partly stored object whose ring key satisfies want. It also visits every object
+// whose chunks are spread across nodes, because such an object has many ring keys. It stops when visit fails or ctx is
+// done. Most other objects are skipped by file name, without being opened.
+//
+// Walk skips cache directories that it cannot read. unreadable is the number of bytes that this node owns in them.
 func (s *Store) Walk(
 	ctx context.Context, want func(ring.Key) bool, visit func(chunk.Object) error,
 ) (unreadable int64, err error) {

@@ -84,9 +84,9 @@ func NewScanner(store *Store) *Scanner {
 	return &Scanner{scan: store.scan, needsScans: needsScans, isLarge: isLarge, wake: make(chan struct{}, 1)}
 }
 
-// Usage returns the latest measurement. known is false if there is none, or if it is too old to show. If a new scan is
-// due, Usage starts it, and waits up to three seconds for it unless the cache has many files. It fails only if ctx is
-// done. The caller must not modify the result.
+// Usage returns the result of the latest scan, which the caller must not modify. known is false if there is no recent
+// result. If a new scan is due, Usage starts one and waits up to three seconds for it. It does not wait if the cache
+// has many files. It fails only if ctx is done.
 func (s *Scanner) Usage(ctx context.Context) (_ Usage, known bool, _ error) {
 	if done := s.request(); done != nil && !s.isLarge() {
 		select {

@@ -25,7 +25,7 @@ const (
 	idleAcquireTimeout = 2 * time.Second
 )
 
-// A TakeOver selects what [Acquire] does while another process serves the keeper's mounts.
+// A TakeOver selects what [Acquire] does if another daemon process is still serving the mounts.
 type TakeOver string
 
 // Takeover modes.
@@ -55,12 +55,14 @@ type Keeper struct {
 	crashed       bool // the previous process crashed
 }
 
-// Acquire connects to the keeper that cfg names, and blocks until no other process serves the keeper's mounts. It first
-// verifies that this build can resume every mount, so an incompatible upgrade fails while the old process is still
-// serving. If no process is serving, Acquire accepts mounts that it cannot resume, unless they belong to another node.
+// Acquire connects to the keeper that cfg names, and blocks until no other process serves the keeper's mounts.
 //
-// Acquire returns nil if no keeper is configured or mode is [TakeOverCheck]. An unreachable keeper
-// is not an error in the other modes: [Manager.WatchKeeper] connects to it later.
+// If another process is serving, Acquire first verifies that this build can resume every mount. An incompatible upgrade
+// therefore fails without disturbing the old process. If no process is serving, the check fails only for mounts that
+// belong to another node.
+//
+// Acquire returns a nil Keeper if no keeper is configured or mode is [TakeOverCheck]. In the other modes, an
+// unreachable keeper is not an error: [Manager.WatchKeeper] connects to it later.
 func Acquire(ctx context.Context, cfg config.Config, mode TakeOver, version string, log *slog.Logger) (*Keeper, error) {
 	if cfg.KeeperSocket == "" {
 		return nil, nil

@@ -49,11 +49,11 @@ type Backend interface {
 	Configure(m *Mount, cfg *fuse.Config)
 	// Check runs before the kernel mount. It verifies that the node accepts m and that m can list its dataset.
 	Check(ctx context.Context, m *Mount) error
-	// Claim marks m's dataset as in use until release is called. It first runs after Check, so that a refused mount
-	// leaves no state in the cluster. It runs again whenever [Mount.Tuning] changes.
+	// Claim marks m's dataset as in use until release is called. The manager calls it only after Check succeeds, so a
+	// refused mount leaves no state in the cluster. The manager calls it again whenever [Mount.Tuning] changes.
 	Claim(ctx context.Context, m *Mount) (release func())
-	// Tuning returns the settings that were changed after the volume with this ID was created; see
-	// [auth.Tenant.Volume].
+	// Tuning returns the settings of a Kubernetes volume that have changed since the volume was created. volume is the
+	// ID in [auth.Tenant.Volume].
 	Tuning(volume string) config.Tuning
 }
 
@@ -342,8 +342,8 @@ func (mgr *Manager) Invalidate(ctx context.Context, b objstore.Bucket, prefix st
 	return errors.Join(errs...)
 }
 
-// ExpireFile expires the cached lookup of obj's name in every mount that shows exactly this version of the object. It
-// fails only if ctx is done.
+// ExpireFile makes the mounts look up obj's name again on the next access. It affects only the mounts that show exactly
+// this version of the object. It fails only if ctx is done.
 func (mgr *Manager) ExpireFile(ctx context.Context, obj chunk.Object) (err error) {
 	for _, m := range mgr.All() {
 		if m.Bucket == objstore.BucketOf(obj) {
@@ -374,9 +374,10 @@ func (mgr *Manager) survivesExit(m *Mount) bool {
 }
 
 // Stop begins the shutdown. It waits up to drainTimeout for running uploads, and ends the mounts that the keeper does
-// not hold. Of the remaining mounts, the writable ones are handed to the keeper now, because saving needs the cluster.
-// The read-only ones keep serving reads until Close. Resume and all requests must have returned before Stop is called,
-// and no new request may start.
+// not hold. It hands the other writable mounts to the keeper now, because they cannot save once the node has left the
+// cluster. The other read-only mounts keep serving until Close.
+//
+// Call Stop only after Resume and all requests have returned, and start no request afterwards.
 func (mgr *Manager) Stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 	defer cancel()

@@ -39,8 +39,8 @@ type Mount struct {
 	// [Backend.Prepare] may set Generation and Warning. Generation survives a restart.
 	Generation string // of the volume's journal; "" without peer durability
 	Warning    string // for the user
-	// OnClose is called after the session has ended. [Backend.Configure] may set it. If OnClose is set and the mount
-	// has an archive, the backend must call ReleaseCredentials when it no longer needs the credentials.
+	// OnClose is called after the session has ended. [Backend.Configure] may set it. If a mount has both OnClose and an
+	// Archive, the manager does not release its credentials, and the backend must call ReleaseCredentials.
 	OnClose func()
 	// Backlog returns the changes that await upload, without blocking. It is nil unless [Backend.Configure] sets it.
 	Backlog func() *report.Backlog

@@ -32,8 +32,8 @@ type sealer struct {
 	capabilities objstore.Capabilities
 }
 
-// Capabilities returns the conditional requests that m's origin was found to enforce. The result is empty unless m is
-// writable, because only writable mounts probe their origin.
+// Capabilities returns the kinds of conditional request that m's origin supports. Only writable mounts probe their
+// origin, so the result is empty for a read-only mount.
 func (m *Mount) Capabilities() objstore.Capabilities {
 	m.sealer.mu.Lock()
 	defer m.sealer.mu.Unlock()
@@ -101,8 +101,8 @@ func (m *Mount) Sealed() []byte {
 	return s.sealed
 }
 
-// CheckSealable checks that a peer, configured like node, could restore m from the result of [Mount.Sealed]. If not, it
-// returns an error that matches [errors.ErrUnsupported].
+// CheckSealable checks that a peer could restore m from the result of [Mount.Sealed]. It assumes that the peer has the
+// same configuration as node. The error matches [errors.ErrUnsupported].
 func (m *Mount) CheckSealable(node config.Config) error {
 	if m.Sealed() == nil {
 		return fmt.Errorf("a node without a cluster secret cannot store credentials: %w", errors.ErrUnsupported)

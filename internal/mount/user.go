@@ -161,8 +161,9 @@ func (m *Mount) isReadableBy(user *fuse.User) bool {
 	return o.AllowOther && mayRead && mayList && m.isAttached() && user.CheckReach(m.Dir) == nil
 }
 
-// OriginRequest returns a request for reading dir, a directory in m, from m's origin. The request has m's current
-// credentials and origin options, but no mount options. OriginRequest fails if m is a snapshot mount.
+// OriginRequest returns a request that reads dir directly from m's origin. dir must be a local path inside m. The
+// request has m's current credentials and origin options, but no mount options. OriginRequest fails if m is a snapshot
+// mount.
 func (m *Mount) OriginRequest(dir string) (Request, error) {
 	if m.snapshot != "" {
 		return Request{}, &config.Error{

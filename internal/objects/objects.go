@@ -1,8 +1,8 @@
 // Package objects provides authorized access to objects through the cache.
 //
 // The cache itself does not check permissions. A [Service] authenticates each request and confirms with the origin that
-// the requester may read the object. [Data] gives a mount access to the cache as one principal. The mount makes the
-// same check itself when a file is opened.
+// the requester may read the object. Mounts read through [Data] instead, which does not check permissions, because a
+// mount checks them when a file is opened.
 package objects
 
 import (
@@ -35,7 +35,7 @@ type Service struct {
 	Cache     *cache.Cache
 	Logger    *slog.Logger
 
-	// Exempt keeps the quotas of mounts from applying to an object until release is called.
+	// Exempt lets the cache store an object even if a mount's quota would refuse it, until release is called.
 	Exempt func(context.Context, chunk.Object) (release func())
 	// ForgetGrants drops this node's grants for a bucket. A grant records that a tenant was allowed to read an object.
 	ForgetGrants func(objstore.Bucket)
@@ -115,10 +115,10 @@ type Peers interface {
 	InvalidatePeers(ctx context.Context, b objstore.Bucket, prefix string) (int, []string, error)
 }
 
-// Refresh drops the cached metadata under uri on every node, for every endpoint, and returns the number of entries
-// dropped. Nodes that do not respond drop their entries when they reconnect. If endpoint is not empty, Refresh covers
-// it in addition to the endpoints that this node uses. If some nodes or mounts fail, the result still counts the
-// entries that were dropped.
+// Refresh drops the cached metadata under uri on every node, and returns the number of entries dropped. It covers the
+// bucket at each origin endpoint that this node uses, and also at endpoint if that is not empty. Nodes that do not
+// respond drop their entries when they reconnect. If some nodes or mounts fail, Refresh returns both the count and an
+// error.
 func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string) (
 	result RefreshResult, err error) {
 	u, err := config.ParseURI(uri)
@@ -152,9 +152,9 @@ func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string
 	return result, nil
 }
 
-// Invalidate drops this node's metadata under prefix in b, and all of its cached permissions for b. It does the same
-// for every other bucket for which [objstore.Bucket.SameName] is true. It returns the number of entries dropped. It
-// continues past mounts that fail, and joins their errors.
+// Invalidate drops this node's cached metadata under prefix in b, and its cached permissions for all of b. This also
+// applies to other buckets with the same name; see [objstore.Bucket.SameName]. Invalidate returns the number of entries
+// dropped. If a mount fails, Invalidate continues with the others and joins the errors.
 func (s *Service) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) (dropped int, err error) {
 	s.ForgetGrants(b)
 	s.Auth.ForgetVersions(b)
@@ -166,8 +166,8 @@ func (s *Service) Invalidate(ctx context.Context, b objstore.Bucket, prefix stri
 // lock may itself be waiting for the object. The invalidation completes regardless.
 const invalidateTimeout = time.Second
 
-// Overwritten records that the origin no longer has obj, so that the next open on this node looks up the current
-// version. It expires only that exact version, because a tenant can forge obj.
+// Overwritten records that the origin no longer has the version obj, so that the next open on this node looks up the
+// current version. Metadata for other versions of the key stays valid, because obj may come from an untrusted tenant.
 func (s *Service) Overwritten(obj chunk.Object) {
 	s.Metadata.MarkStale(objstore.BucketOf(obj), obj.Key, obj.ETag)
 	ctx, cancel := context.WithTimeout(context.Background(), invalidateTimeout)
@@ -177,8 +177,8 @@ func (s *Service) Overwritten(obj chunk.Object) {
 	}
 }
 
-// Refused records that the origin has denied identity access to obj. It drops the cached permission, so that this node
-// does not rely on it during an outage.
+// Refused records that the origin has refused to let the given identity read obj. It drops the cached permission, so
+// that this node does not rely on that permission during an outage.
 func (s *Service) Refused(identity chunk.Identity, obj chunk.Object) {
 	if b := objstore.BucketOf(obj); b.IsShared() {
 		s.Metadata.DropHead(b, identity, obj.Key)

@@ -23,9 +23,9 @@ type ReadRequest struct {
 	// Credentials overrides the credentials selected by Options, which default to the node's.
 	Credentials auth.Credentials
 	RefuseStale bool // fail during an outage rather than use expired metadata
-	// Listed, if set, is the object's entry from a listing. For a small object, Read then skips the HEAD request,
-	// unless it needs one for authorization. Without that request, the read fails if the listed version is neither
-	// cached nor at the origin.
+	// Listed, if set, is the object's entry from a listing. It lets Read skip the HEAD request for a small object,
+	// unless authorization needs that request. Read then returns the listed version, and fails if that version is no
+	// longer available.
 	Listed Entry
 }
 

@@ -32,13 +32,14 @@ type Memory struct {
 	mem.Budget
 	ReplyBytes int64 // the FUSE reply buffers; see [kernel.NewBuffers]
 
-	// The parts of the heap.
+	// The remaining fields divide up the Go heap.
 	MetadataBytes int64
 	GarbageBytes  int64
 	MountBytes    int64 // the limit of the node's resource budget
 }
 
-// Divide divides the value of --memory among the arena, the reply buffers and the Go heap.
+// Divide divides the value of --memory among the arena (the pool of block buffers), the FUSE reply buffers and the Go
+// heap.
 func Divide(limitBytes int64) Memory {
 	replies := min(kernel.MaxBufferBytes, limitBytes/replyShare)
 	m := Memory{Budget: mem.Divide(limitBytes, replies+runtimeBytes), ReplyBytes: replies}
@@ -48,8 +49,8 @@ func Divide(limitBytes int64) Memory {
 	return m
 }
 
-// PrefetchBytes returns how many bytes a mount can fetch ahead of its readers on a node whose disks hold diskBytes. On
-// a node without disks, the result includes the extra memory that the arena can borrow.
+// PrefetchBytes returns how many bytes a mount may fetch ahead of its readers. diskBytes is the capacity of the node's
+// cache disks. If it is zero, the result includes the memory that the arena can borrow from the Go heap.
 func (m Memory) PrefetchBytes(diskBytes int64) int64 {
 	if diskBytes == 0 {
 		return m.ArenaBytes/2 + m.ExtraBytes
@@ -57,18 +58,20 @@ func (m Memory) PrefetchBytes(diskBytes int64) int64 {
 	return max(m.ArenaBytes/2, diskBytes/prefetchShare)
 }
 
-// OriginRequests returns the limits on concurrent origin requests for a node whose arena has the given number of
-// buffers. perEndpoint is the default limit for one endpoint, and total is the limit for all endpoints together.
+// OriginRequests returns a node's limits on concurrent origin requests. buffers is the number of block buffers in the
+// node's arena. perEndpoint is the default limit for one endpoint, and total is the limit for all endpoints together.
 //
-// The total is 3/8 of the buffers, because each stalled response holds one. The memory tier holds up to half, which
-// leaves an eighth for peers and for buckets that start a request above the limit. One endpoint gets a third of the
-// total. Its idle connections then take a sixteenth as much memory as the arena.
+// Each stalled response occupies a buffer, so the total is limited to 3/8 of the buffers. The memory cache uses up to
+// half of the buffers. The last eighth is left for peers and for requests that may exceed the limit.
+//
+// perEndpoint is a third of the total, but at least [objstore.DefaultMaxRequests] and at most 4096. With a third, an
+// endpoint's idle connections use 1/16 as much memory as the arena.
 func OriginRequests(buffers int) (perEndpoint, total int) {
 	total = buffers * 3 / 8
 	return min(max(total/3, objstore.DefaultMaxRequests), maxEndpointRequests), total
 }
 
-// Offers returns how many chunks of saved files a node may offer to their holders at once. The holders pace the
-// transfers, so the limit only has to keep them busy. It is the number of chunks that would fill a quarter of the
-// arena, but at least 16.
+// Offers returns how many newly written chunks a node may offer at once to the members that should cache them. Those
+// members pull the chunks at their own pace, so the limit only needs to keep them busy. The result is the number of
+// chunks that fit in a quarter of the arena, but at least 16.
 func Offers(arenaBytes int64) int { return int(max(minOffers, arenaBytes/4/chunk.DefaultChunkBytes)) }

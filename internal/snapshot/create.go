@@ -117,8 +117,8 @@ func (d *Draft) Verify(ctx context.Context) error {
 	return nil
 }
 
-// Store writes the manifest to dest. If dest is an object whose [Client.Version] equals previous, Store replaces it. If
-// anything else exists at dest, Store returns [ErrExists].
+// Store writes the manifest to dest. It returns [ErrExists] if dest already exists. To replace an object in a bucket,
+// pass its current [Client.Version] as previous. A local file is never replaced.
 func (d *Draft) Store(ctx context.Context, dest config.URI, previous string) (err error) {
 	if dest.Dir != "" && d.client.cfg.SSE != "" {
 		return fmt.Errorf("%w: %s has no server-side encryption: remove --sse", objstore.ErrInvalid, dest)

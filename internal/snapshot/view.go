@@ -41,8 +41,9 @@ type Service struct {
 	indexes *budget.LRU[chunk.ObjectID, *manifest.Reader]
 }
 
-// NewService returns a service that uses live to locate manifests and to authorize reads. It charges its memory to b. A
-// nil b means no limit. The caller must start Run.
+// NewService returns a service that reads manifests through c. It looks up manifests and authorizes reads with live,
+// which provides the origin's current metadata. Its memory is charged to b, or is unlimited if b is nil. The caller
+// must start Run.
 func NewService(c *cache.Cache, live objstore.MetadataSource, b *budget.Budget) *Service {
 	indexes := budget.NewLRU[chunk.ObjectID, *manifest.Reader](b.Open(budget.System).Cache(budget.Memory))
 	return &Service{cache: c, live: live, budget: b, indexes: indexes}

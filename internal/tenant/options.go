@@ -48,14 +48,14 @@ func HasControl(s string) bool { return strings.ContainsFunc(s, unicode.IsContro
 // IsS3 reports whether uri has the scheme s3.
 func IsS3(uri string) bool { return strings.HasPrefix(uri, "s3://") }
 
-// IsOption reports whether some kind of volume may set the option key.
+// IsOption reports whether key is a valid option for at least one kind of volume.
 func IsOption(key string) bool {
 	return slices.Contains(mountOptions, key) || slices.Contains(S3Options, key)
 }
 
-// CheckOptions returns an *[Error] for an option that a volume of uri may not set. The error for an unknown option
-// lists the valid ones, starting with callerOptions. Those are the options that the caller handles itself and has
-// already removed from the map.
+// CheckOptions returns an *[Error] if any of the options is not allowed for a volume with the given URI. callerOptions
+// names further options that the caller handles itself and has removed from the map. They are used only in the error
+// message for an unknown option, which lists all valid options.
 func CheckOptions(options map[string]string, uri string, callerOptions ...string) error {
 	for _, key := range slices.Sorted(maps.Keys(options)) {
 		switch {

@@ -39,26 +39,27 @@ type Policy struct {
 	// Each rule has the form NAMESPACE=URI. A rule covers the directory URI and everything below it. Either side may be
 	// "*".
 	NodeIdentity []string
-	// NodeWrites lists the locations that volumes may write to, and read, with the node's identity. Its rules have the
-	// same form as those in NodeIdentity, which never allow writes.
+	// NodeWrites lists the locations that volumes may read and write with the node's identity. The rules have the same
+	// form as in NodeIdentity. A rule in NodeIdentity alone never allows writes.
 	NodeWrites []string
 	// Writable lists the namespaces, or "*", whose volumes may write with their own credentials.
 	// Writable volumes use the node's staging disk.
 	Writable []string
-	// CustomCA lists the namespaces, or "*", whose Secrets may contain ca.crt. Data is cached separately for each CA
-	// bundle, and the administrator's mounts and pins do not apply to those copies.
+	// CustomCA lists the namespaces, or "*", whose Secrets may contain ca.crt. Each CA bundle gets a separate cached
+	// copy of the data. The administrator's mounts and pins do not keep such a copy cached.
 	CustomCA []string
 	// NodeEndpoint is the daemon's endpoint, if known. Any volume may name it.
 	NodeEndpoint string
-	// NodePays reports that the node accepts requester-pays charges. Only then may a tenant cause them.
+	// NodePays is true if the node accepts requester-pays charges. If it is false, a volume that uses the node's
+	// credentials may not set requesterPays.
 	NodePays bool
 	// NodeCloudEndpoints holds the daemon's endpoints for gs:// and az://, by scheme. Any volume may name them.
 	NodeCloudEndpoints map[string]string
 	// AllowEndpoints lists other endpoints that volumes may use, as SCHEME://HOST[:PORT]. A host
 	// of the form *.example.com matches all subdomains. The node's credentials are never used there.
 	AllowEndpoints []string
-	// TokenAudience is the audience of the Pod's service account token to use. If it is empty and the Pod has several
-	// tokens, the token for AWS is used.
+	// TokenAudience selects one of the Pod's service account tokens by its audience. If TokenAudience is empty and the
+	// Pod has several tokens, the token for AWS is used.
 	TokenAudience string
 	// STSEndpoint is where service account tokens are exchanged for keys. Empty means AWS in the volume's region.
 	STSEndpoint string
@@ -135,8 +136,8 @@ type Request struct {
 	CustomCA       bool              // the tenant supplies a CA bundle
 }
 
-// Check authorizes r and makes the endpoint in r.Options canonical. For a file:// URI it returns the directory
-// to which the rules confine the tenant, if any. A refusal is an *[Error].
+// Check returns an *[Error] if the policy does not allow r. It also rewrites the endpoint in r.Options in canonical
+// form. For a file:// URI, dir is the directory that the tenant must stay within, or "" if there is no such limit.
 func (p Policy) Check(r Request) (dir string, err error) {
 	// Anonymous requests need a rule too: a bucket may trust the node's network address.
 	if !r.OwnCredentials {
@@ -210,7 +211,7 @@ func (r rule) covers(uri string) bool {
 
 var namespacePattern = regexp.MustCompile(`^(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?)$`)
 
-// IsNamespace reports whether name can identify one tenant.
+// IsNamespace reports whether name has the form of a Kubernetes namespace name. It returns false for the wildcard "*".
 func IsNamespace(name string) bool { return name != "*" && namespacePattern.MatchString(name) }
 
 func parseRule(text string) (rule, error) {

@@ -1,8 +1,9 @@
 // Package azure is the [cloud.Provider] for Azure Blob Storage.
 //
-// A bucket is a container, and the endpoint names the storage account. The version of a blob is its ETag. Microsoft's
-// libraries find credentials, build and sign requests, and parse responses. Their retries are disabled. Releases of
-// azblob after 1.8.0 link Apache Arrow, for a listing format that is not used here.
+// A bucket is a container, and the endpoint names the storage account. The version of a blob is its ETag. The package
+// uses Microsoft's libraries to find credentials, build and sign requests, and parse responses, but disables their
+// retries. It stays on azblob 1.8.0, because later releases link Apache Arrow for a listing format that Shardwell does
+// not use.
 package azure
 
 import (

@@ -38,7 +38,8 @@ type key struct {
 	SAS         string `json:"sas,omitempty"`
 	AccessToken string `json:"access_token,omitempty"`
 
-	// These fields identify a service principal. The authority host comes from the process that uses the key.
+	// These fields identify a service principal. A key cannot name the login server (the authority host); each process
+	// uses its own setting.
 	TenantID     string `json:"tenant_id,omitempty"`
 	ClientID     string `json:"client_id,omitempty"`
 	ClientSecret string `json:"client_secret,omitempty"`

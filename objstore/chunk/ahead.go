@@ -12,7 +12,7 @@ type Conditions struct {
 	Bandwidth float64
 	// Full reports that a link on the path is saturated, so that more requests would not be faster.
 	Full bool
-	// Horizon is how far ahead of its use data should be requested. It is positive.
+	// Horizon is how long before a read its data should be requested. It is positive.
 	Horizon time.Duration
 	// RequestBytes is the size of a request for readahead. It divides the chunk size.
 	RequestBytes int64
@@ -20,11 +20,11 @@ type Conditions struct {
 	TransferTime time.Duration
 	// Requests is how many readahead requests the node may have in flight.
 	Requests int64
-	// RelayRequests is the maximum readahead during a broadcast, and RelayTurns is the minimum. Both are counted in
-	// requests of RequestBytes, and both are 0 unless relays are in use.
+	// RelayRequests and RelayTurns bound the readahead while many nodes read the object through relays. RelayRequests
+	// is the upper bound and RelayTurns the lower bound, in units of RequestBytes. Both are 0 unless relays are in use.
 	RelayRequests, RelayTurns int64
-	// RelayedBytes is the number of the object's bytes that recently arrived through relays, minus the number that
-	// arrived directly. It is never negative, and is large while many nodes read the same data.
+	// RelayedBytes shows whether many nodes are reading the same object. It counts the bytes that recently arrived
+	// through relays, minus the bytes that arrived directly. It is never negative.
 	RelayedBytes int64
 	// Owned reports that this node fetches every chunk of the object from the origin itself.
 	Owned bool
@@ -37,9 +37,9 @@ func (c Conditions) RequestEnd(off int64) int64 {
 
 // A Hinter tells other nodes which of their chunks will be read soon.
 type Hinter interface {
-	// Hint asks the other nodes that own parts of req.Span to call [OwnerFetcher.FetchOwned], and waits for those
-	// calls. The span may cross chunks. Hint may skip blocks that were in a recent hint. An error means that some
-	// owners did not receive the hint.
+	// Hint asks other nodes to load their chunks of req.Span, and waits until [OwnerFetcher.FetchOwned] has returned on
+	// each of them. The span may cross chunks. Hint may skip blocks that were in a recent hint. An error means that
+	// some owners did not receive the hint.
 	Hint(ctx context.Context, req Request) error
 	// OwnsAll reports whether this node owns every chunk of an object.
 	OwnsAll(obj Object, id ObjectID) bool
@@ -51,8 +51,8 @@ type OwnerFetcher interface {
 	// req.Access. The span may cross chunks. FetchOwned returns once the last fetch has started or the node has no more
 	// free space. If ctx ends first, it returns the cause of ctx, and the started fetches continue.
 	FetchOwned(ctx context.Context, req Request) error
-	// DeferCost records n bytes that were downloaded for a hint, but could not be charged to its [Request.Cost] because
-	// the hint failed. The bytes are charged instead to the next peers that receive blocks of the object. Any remainder
-	// is dropped once the object is no longer in use.
+	// DeferCost records that n bytes were downloaded for a hint that then failed, so its [Request.Cost] was not
+	// charged. The next peers that receive blocks of the object are charged instead. Any uncharged bytes are forgotten
+	// once the object is no longer in use.
 	DeferCost(id ObjectID, n int64)
 }

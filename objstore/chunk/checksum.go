@@ -5,7 +5,7 @@ import (
 	"io"
 )
 
-// ExtendChecksum takes the [Checksum] of some data, and returns the checksum of that data with more appended.
+// ExtendChecksum updates sum, a running [Checksum], with the bytes in more.
 func ExtendChecksum(sum uint32, more []byte) uint32 { return crc32.Update(sum, castagnoli, more) }
 
 // JoinChecksums returns the [Checksum] of two concatenated pieces of data, given the checksum of each piece and the
@@ -42,7 +42,7 @@ func multiply(a, b uint32) (product uint32) {
 	return product
 }
 
-// A Checksummer is content that knows its checksums, so that its users need not compute them again.
+// A Checksummer provides precomputed checksums for file content, so that callers need not compute them again.
 type Checksummer interface {
 	// Checksum returns the [Checksum] of the n bytes at off, which must lie within the content. It may have to read
 	// some of the bytes, and returns any read error.
@@ -61,12 +61,12 @@ func ChecksumAt(content io.ReaderAt, off, n int64) (uint32, error) {
 	return hash.Sum32(), err
 }
 
-// A LocalFile is content in a local file, which a cache can take over instead of copying it.
+// A LocalFile holds an object's content on a local disk. A cache can hard-link the file instead of copying it.
 type LocalFile interface {
 	Checksummer
 	// Dir returns the directory to which the file's space is charged.
 	Dir() string
-	// Link gives the file an additional name. The file at that name holds exactly the content and never changes. The
-	// caller must not modify it either. After an error, the content is still readable.
+	// Link creates a hard link to the file at the path name. The linked file holds exactly the object's content and
+	// never changes, so the caller must not modify it. If Link fails, the LocalFile remains readable.
 	Link(name string) error
 }

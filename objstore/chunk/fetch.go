@@ -13,8 +13,8 @@ type Block struct {
 	CRC   uint32 // CRC-32C of Data, computed by the node that read the origin
 	Data  []byte
 	Route Route
-	// Relays is an upper bound on the number of nodes that take turns relaying the object's chunks. It applies only if
-	// Route is RouteRelay.
+	// Relays is the maximum number of nodes that may be relaying the object's chunks. It is meaningful only if Route is
+	// RouteRelay.
 	Relays int
 }
 
@@ -35,8 +35,8 @@ type Request struct {
 	ID     ObjectID // equal to Object.ID()
 	Span   Span     // not empty, and within one chunk
 
-	// Level is the wait level of the fetch that makes this request. To prevent deadlock, the request may wait only for
-	// fetches of a strictly lower [Level].
+	// Level is the [Level] of the fetch that makes this request. To prevent deadlock, the request may wait only for
+	// fetches of a strictly lower level.
 	Level Level
 
 	// Priority orders the request in queues.
@@ -55,8 +55,8 @@ type Request struct {
 	// own timeout.
 	ProgressTimeout time.Duration
 
-	// Cost, if not nil, counts the bytes that any node downloads from the origin because of this request. Joining a
-	// fetch that another request started costs nothing, unless the other request has ended early.
+	// Cost, if not nil, counts the bytes that this request causes any node to download from the origin. If several
+	// requests share a fetch, the one that started it is charged. If that one ends early, another may be charged.
 	Cost *atomic.Int64
 	// Requests, if not nil, counts the origin requests for the bytes in Cost. It does not count retries.
 	Requests *atomic.Int64
@@ -84,9 +84,11 @@ func (r *Request) CountRequests(n int64) {
 // hop follows if the receiver is not the owner according to its own ring.
 const MaxHops = 2
 
-// Deliver receives the blocks of one Fetch, one call at a time and in any order. An error ends the Fetch. If the
-// block's data is an arena buffer, Deliver may retain a reference to it, so the Fetcher must release the buffer instead
-// of reusing it.
+// Deliver is the callback that receives the blocks of a Fetch. Calls are not concurrent, and blocks may arrive in any
+// order. An error from Deliver ends the Fetch.
+//
+// If a block's data is in a reference-counted buffer from a mem.Arena, Deliver may keep a reference. The Fetcher must
+// therefore release the buffer after the call, and must not reuse it.
 type Deliver func(Block) error
 
 // A Fetcher gets blocks from peers or from the origin.

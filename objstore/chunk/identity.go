@@ -16,7 +16,7 @@ const NodeIdentity Identity = "node"
 // NoIdentity has no credentials on any node. Reads that use it can return only cached data.
 const NoIdentity Identity = "none"
 
-// Anonymous is the identity for unsigned requests on a node that has credentials.
+// Anonymous is the identity for unsigned requests. It uses no credentials, even if the node has some.
 const Anonymous Identity = "anonymous"
 
 // MaxIdentityBytes is the maximum length of an [Identity].

@@ -143,9 +143,10 @@ func IsHubOrigin(origin string) bool {
 	return ok && (scope == "" || scope[0] == '#')
 }
 
-// ContentBucket returns the part of a bucket name that goes into an [ObjectID]. For the Hub, it drops the revision: a
-// file's ETag is a content hash, so commits can share their unchanged files. It keeps the repository, which decides who
-// may read a file, and because another repository could forge the same hash. Other names are unchanged.
+// ContentBucket returns the part of a bucket name that is hashed into an [ObjectID]. This is the whole name, except for
+// a Hugging Face bucket, whose revision is removed. A Hub file's ETag is a content hash, so commits can then share the
+// cached data of unchanged files. Different repositories never share data, because they have different permissions and
+// one could forge another's hashes.
 func ContentBucket(origin, bucket string) string {
 	if !IsHubOrigin(origin) {
 		return bucket

@@ -22,12 +22,12 @@ type BlockRef struct {
 
 // A BlockServer provides blocks to peers.
 type BlockServer interface {
-	// ServeBlocks calls send once for each block of req.Span, on the calling goroutine, as the
-	// blocks become available. A BlockRef is valid until send returns. The receiver must verify it.
+	// ServeBlocks calls send once for each block of req.Span, on the calling goroutine, as the blocks become available.
+	// A BlockRef is valid until send returns. The receiving peer must verify the block's checksum.
 	//
-	// ServeBlocks waits only for fetches below req.Level. It starts no new fetch if req.OnlyIfCached is set or
-	// req.Level is at most [LevelOwner]. In that case it returns [ErrNotCached] if it could not send every block. Other
-	// errors wrap [ErrOriginUnreachable], an objstore error or the error from send.
+	// ServeBlocks waits only for fetches whose level is below req.Level. If req.OnlyIfCached is set or req.Level is at
+	// most [LevelOwner], it starts no new fetch, and returns [ErrNotCached] if any block is missing. Other errors wrap
+	// [ErrOriginUnreachable], an objstore error or the error from send.
 	ServeBlocks(ctx context.Context, req Request, send func(BlockRef) error) error
 
 	// Suspect tells the server that a block arrived corrupt. The server verifies its own copy, and removes the copy if

@@ -118,10 +118,12 @@ type Provider interface {
 type Identity struct {
 	// Source says where the credentials come from. It reveals no secret.
 	Source string
-	// Digest is equal in two processes that have the same key, or the same settings for obtaining tokens. It is empty
-	// if nothing is configured, in which case the machine's own identity applies.
+	// Digest is a hash for comparing the credentials of two processes. Their digests match if they have the same key,
+	// or the same settings for obtaining tokens. Digest is empty if the process has no configured credentials and uses
+	// the machine's own identity.
 	Digest string
-	// Key is empty if the credentials need a file, a program or a server that only this process may use.
+	// Key holds the credentials in a form that another process can use. It is empty if they depend on a file, program
+	// or server that only this process may use.
 	Key Key
 }
 
@@ -142,8 +144,8 @@ type Bucket interface {
 	Reader
 	Signer
 	// Changer returns the bucket's write operations, which send each request through g. keyID is the Cloud KMS key or
-	// encryption scope for new objects and their parts. If it is empty, a copy gets the key of its source, and other
-	// objects get the bucket's default.
+	// Azure encryption scope for new objects and their parts. If keyID is empty, copies keep the encryption key of
+	// their source, and other new objects use the bucket's default.
 	Changer(g objstore.Gate, keyID string) writer.Changer
 }
 
@@ -155,7 +157,7 @@ type Reader interface {
 	Download(ctx context.Context, r Read) (Response, error)
 	// Stat returns the current version of key.
 	Stat(ctx context.Context, key string) (writer.Object, error)
-	// List returns one page of up to req.Limit entries, which is positive.
+	// List returns one page of at most req.Limit entries. req.Limit is always positive.
 	List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error)
 }
 
@@ -173,18 +175,18 @@ type Response struct {
 	Version string // of the content
 }
 
-// A Signer delegates reads to a node that lacks the credentials.
+// A Signer creates and uses signed URLs, which let a node read an object without having the credentials.
 type Signer interface {
 	// Sign returns a secret URL with which its holder can make a GET or HEAD request for key. version is
 	// empty for a HEAD. The error matches [errors.ErrUnsupported] if the identity has no signing key.
 	Sign(method, key, version string, ttl time.Duration) (string, error)
-	// Signed returns a Reader that reads key with the signature in a URL from Sign. The URL comes from a peer, so only
-	// its signature is used. Signed fails if the URL is for another endpoint, bucket or key.
+	// Signed returns a Reader that reads key with signedURL, a result of Sign. The URL comes from a peer, so Signed
+	// takes only the signature from it. Signed fails if the URL is for another endpoint, bucket or key.
 	Signed(signedURL, key string) (Reader, error)
 }
 
-// HasDotSegment reports whether key has the path element "." or "..", which a server or proxy could
-// resolve if the key were the path of a URL.
+// HasDotSegment reports whether key has the path element "." or "..". Such a key is unsafe in a URL path, because a
+// server or proxy could resolve it to another object.
 func HasDotSegment(key string) bool {
 	return strings.Contains("/"+key+"/", "/./") || strings.Contains("/"+key+"/", "/../")
 }

@@ -51,9 +51,11 @@ type Tokens = credcache.Cache[string]
 
 var errTokenRenewed = errors.New("the access token was rejected and has been replaced")
 
-// Do sends req once and follows no redirect. It adds an access token unless tokens is nil. The response has a stall
-// timeout. An error status is normally returned as a response. After a 401, Do tries to renew the token, and returns an
-// error if it gets a new token or the renewal fails. No error contains the URL.
+// Do sends req once, with a stall timeout, and follows no redirect. It adds an access token unless tokens is nil. No
+// error contains the URL.
+//
+// An HTTP error status is returned as a response, except that Do tries to renew the token after a 401. If it gets a new
+// token, it returns a transient error so that the caller retries. If the renewal fails, it returns that error.
 func (t *Transport) Do(req *http.Request, tokens *Tokens) (*http.Response, error) {
 	ctx := req.Context()
 	req.Header.Set("User-Agent", httpio.UserAgent+objstore.UserAgentSuffix(ctx))
@@ -94,8 +96,8 @@ func Limit(body io.ReadCloser, n int64) io.ReadCloser {
 	}{io.LimitReader(body, n), body}
 }
 
-// TokenClient returns a client for token services. It has the CA file and proxy of t, but reaches
-// instance metadata directly. It follows no redirect and keeps no connection.
+// TokenClient returns an HTTP client for requesting access tokens. The client uses the CA file and proxy of t, but
+// bypasses the proxy for the instance metadata service. It does not follow redirects or reuse connections.
 func (t *Transport) TokenClient() *http.Client {
 	transport := t.base.Clone()
 	transport.Proxy = t.base.CredentialProxy
@@ -107,8 +109,8 @@ func (t *Transport) TokenClient() *http.Client {
 	}
 }
 
-// TokenError classifies the error of a request for a token. res is the response of the token service, or
-// nil. Only a refusal is permanent.
+// TokenError classifies err, the error of a request for an access token. res is the token service's response, or nil.
+// The result matches [objstore.ErrCredentials] if the status is 400, 401, 403 or 404, and is transient otherwise.
 func TokenError(res *http.Response, err error) error {
 	text := httpio.Clip(strings.Join(strings.Fields(err.Error()), " ")) // also hides the timeouts of net/http
 	refusals := []int{http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound}
@@ -118,8 +120,8 @@ func TokenError(res *http.Response, err error) error {
 	return fmt.Errorf("obtain an access token: %s", text)
 }
 
-// ErrNotFromStore marks a response that shows no sign of the service, such as the error page of a proxy.
-// It is transient, because it says nothing about an object or the permission to read it.
+// ErrNotFromStore reports a response that does not seem to come from the storage service, such as a proxy's error page.
+// The error is transient, because such a response does not show whether an object exists or may be read.
 var ErrNotFromStore = errors.New("not a response of the store: check the endpoint and the proxy")
 
 // A ResponseError is a response with an error status.
@@ -139,7 +141,8 @@ func (r *ResponseError) Error() string {
 	return text
 }
 
-// In returns an error that matches both r and class. A provider calls it after mapping r.Code to an error class.
+// In wraps r in class, an error class such as [objstore.ErrNotExist], so that the result matches both. A provider uses
+// In when it recognizes r.Code, and [ResponseError.Classify] otherwise.
 func (r *ResponseError) In(class error) error {
 	if class == objstore.ErrThrottled {
 		return &objstore.ThrottledError{After: r.retryAfter(), Err: r}

@@ -186,8 +186,8 @@ func (s *Store) PresignHead(_ context.Context, key string, ttl time.Duration) (s
 	return s.sign(http.MethodHead, key, "", ttl)
 }
 
-// PresignList implements [objstore.Presigner]. Neither service can sign one page of the listing that
-// List requests, so it returns [errors.ErrUnsupported].
+// PresignList implements [objstore.Presigner]. It always returns [errors.ErrUnsupported], because neither GCS nor Azure
+// can sign a URL for a single page of the listings that List uses.
 func (s *Store) PresignList(context.Context, objstore.ListRequest, time.Duration) (string, error) {
 	return "", errors.ErrUnsupported
 }

@@ -90,9 +90,9 @@ func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data
 // contentVersion identifies content even if inode numbers repeat and timestamps are coarse.
 func contentVersion(data []byte) string { return fmt.Sprintf("%.16x", sha256.Sum256(data)) }
 
-// Swap implements [objstore.Register] with a record lock on the file that it replaces. The error wraps
-// [errors.ErrUnsupported] if the lock might not exclude other machines. Only the owner may read the new file, because a
-// journal can reveal file names from private directories.
+// Swap implements [objstore.Register]. It holds an fcntl(2) lock on the old file while it replaces that file. The error
+// wraps [errors.ErrUnsupported] unless the file system is known to enforce such locks for all machines. The new file
+// has mode 0600, because it may be a journal that names files in private directories.
 func (w *Writer) Swap(ctx context.Context, key string, data []byte, previous string) (string, error) {
 	return contentVersion(data), w.at(key, func(dst location) error {
 		if err := checkCoherent(dst.dir); err != nil {
@@ -142,7 +142,7 @@ func (l location) lockVersion(want string) (_ *os.File, err error) {
 }
 
 // Prepare implements [objstore.Uploader]. It writes a temporary file and returns that file's key as the token. The file
-// is in the destination's nearest existing ancestor directory, so that directory's permissions protect it.
+// is created in the deepest existing directory on the path to u.Key, whose permissions then protect it.
 func (w *Writer) Prepare(ctx context.Context, u objstore.Upload) (token string, err error) {
 	for dir := u.Key; ; {
 		dir, _ = path.Split(strings.TrimSuffix(dir, "/"))

@@ -25,13 +25,13 @@ type tenant struct {
 	dirOwner uint32 // of the store's root; its directories count as the tenant's
 }
 
-// ForTenant returns a writer that is restricted to the permissions of the user who owns the store's top directory. If
-// the superuser owns it, the writer may change the superuser's directories, but acts as user 65533 on files. The user
-// IDs of a tenant's own processes and mounts grant nothing, because the tenant chooses them.
+// ForTenant returns a writer with restricted permissions for a tenant. The writer acts as the user who owns the store's
+// top directory. If that user is root, the writer acts as user 65533 instead, but may still modify directories that
+// root owns. The user IDs of the tenant's processes and mounts are ignored, because the tenant can choose them.
 //
-// The writer changes, renames or removes only what the user may write, in directories that the user
-// may write, and obeys the sticky bit. It ignores access control lists and supplementary groups. New
-// files and directories belong to the user. Refusals match [objstore.ErrPermission].
+// To change, rename or remove a file, the user needs write permission for both the file and its directory. The writer
+// obeys the sticky bit, but ignores access control lists and supplementary groups. New files and directories belong to
+// the user. Refusals match [objstore.ErrPermission].
 func (w *Writer) ForTenant() (*Writer, error) {
 	root, err := w.store.root.Open(".")
 	if err != nil {

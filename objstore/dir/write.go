@@ -310,9 +310,9 @@ func (w *Writer) Delete(_ context.Context, key, version string) error {
 // MakeDir implements [objstore.Writer]. The parent must exist.
 func (w *Writer) MakeDir(_ context.Context, dir string) error { return w.makeDir(dir, 0o777) }
 
-// MakePrivateDir creates a directory that only its owner may use, and returns a writer for it. It fails like MakeDir.
-// Every change through that writer fails with [objstore.ErrPermission] if another non-root user owns the directory, or
-// if its mode grants access to the group or to others.
+// MakePrivateDir creates a directory with mode 0700, and returns a writer for its files. It fails like MakeDir. Before
+// each change, the writer checks that the directory is still private. It returns [objstore.ErrPermission] if another
+// non-root user owns the directory, or if the mode grants access to the group or to others.
 func (w *Writer) MakePrivateDir(dir string) (objstore.Writer, error) {
 	private := *w
 	private.private = true

@@ -5,8 +5,9 @@
 // its hash. A file's ETag is its LFS SHA-256, or its Git blob ID if it is not stored in LFS. A file's modification time
 // is the time of the commit.
 //
-// A client caches the file list of a commit in memory, and uses it to answer Head and List calls. Only a Head of
-// [objstore.CommitKey] always sends a request to the Hub, so only that shows whether a token may read the repository.
+// A client caches the file list of a commit in memory, and uses it to answer Head and List calls. The exception is a
+// Head of [objstore.CommitKey], which always contacts the Hub. Use that call to check whether a token may read the
+// repository.
 //
 // The protocol is described at https://huggingface.co/docs/hub/api.
 package hf

@@ -85,8 +85,9 @@ func Repository(bucket string) string {
 	return kind + "/" + id
 }
 
-// Group parses the name of a group of repositories: "OWNER", "TYPE/OWNER" or "TYPE", with an optional trailing slash. A
-// bucket is in the group if its [Repository] starts with the returned prefix.
+// Group parses a name that selects several repositories: "OWNER", "TYPE/OWNER" or "TYPE", with an optional trailing
+// slash. It returns a prefix, such as "models/OWNER/". The name selects a bucket if the bucket's [Repository] has that
+// prefix.
 func Group(name string) (prefix string, ok bool) {
 	kind, rest := cutType(strings.TrimSuffix(name, "/") + "/")
 	if rest == "" {

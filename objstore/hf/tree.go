@@ -227,8 +227,8 @@ func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	return info, nil
 }
 
-// List implements [objstore.Store]. A token holds the Hub's cursor and the last name returned from
-// that page, separated by NUL.
+// List implements [objstore.Store]. A page token has two parts, separated by NUL: the cursor of a page of the Hub's
+// listing, and the last name that List has returned from that page.
 func (s *Store) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	if req.Delimiter != "" && req.Delimiter != "/" {
 		return objstore.Page{}, s.fail("list", req.Prefix, objstore.ErrInvalid)

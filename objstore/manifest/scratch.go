@@ -9,7 +9,8 @@ import (
 	"github.com/shardwell/shardwell/base/budget"
 )
 
-// Scratch is a place for temporary files. The zero value is [os.TempDir] without a limit.
+// Scratch says where to create temporary files and which disk budget to charge. The zero value uses [os.TempDir] and
+// has no limit.
 type Scratch struct {
 	Dir   string
 	Files *budget.Files // charged for the files

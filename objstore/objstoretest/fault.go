@@ -21,7 +21,7 @@ type Failure struct {
 	Stall   bool  // block until the context is done
 	Flip    bool  // invert the byte at At and continue
 
-	// Shift silently adds to the offset of a GET.
+	// Shift is added to the offset of a GET, so that it returns the wrong bytes without an error.
 	Shift int64
 }
 
@@ -45,8 +45,8 @@ func (f *Fault) Next(op objstore.Op, failures ...Failure) {
 	f.queue[op] = append(f.queue[op], failures...)
 }
 
-// Set installs decide, which chooses the Failure for a request of type op when [Fault.Next] has queued none. n is the
-// number of the request, starting at 1. A nil decide removes the function.
+// Set makes decide choose the Failure for each request of type op. Failures queued by [Fault.Next] take precedence.
+// decide receives the number of the request, starting at 1, and its key. Pass nil to remove the function.
 func (f *Fault) Set(op objstore.Op, decide func(n int64, key string) Failure) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -85,8 +85,8 @@ func read(ctx context.Context, s objstore.Store, info objstore.Info, off, n int6
 	return data, errors.Join(err, body.Close())
 }
 
-// Bytes returns n pseudo-random bytes determined by seed. They are an AES key stream, because the race detector
-// instruments every byte that a generator from math/rand writes.
+// Bytes returns n pseudo-random bytes determined by seed. It generates them with AES, because math/rand is slow under
+// the race detector.
 func Bytes(seed uint64, n int) []byte {
 	var key [32]byte
 	for i := range 8 {

@@ -266,8 +266,8 @@ func (p *Pool) shareConnections(c *client) {
 	}
 }
 
-// BucketsNamed returns every bucket that b's URI could refer to. It combines b's name with b's endpoint and with each
-// known endpoint of the same scheme, in both the private and the shared scope.
+// BucketsNamed returns every bucket that b's URI could refer to. A URI has no endpoint or scope, so the result has b's
+// name at each known endpoint with b's scheme, in both the private and the default shared scope.
 func (p *Pool) BucketsNamed(b objstore.Bucket) []objstore.Bucket {
 	if b.Name == "" {
 		return []objstore.Bucket{b}
@@ -288,15 +288,15 @@ func (p *Pool) BucketsNamed(b objstore.Bucket) []objstore.Bucket {
 	return all
 }
 
-// CAFileName returns a file name for a tenant's CA bundle, derived from its content. [Pool.Group] ignores the directory
-// of a file with such a name, so equal bundles select the same cache scope.
+// CAFileName returns a file name for a tenant's CA bundle, derived from the bundle's hash. [Pool.Group] compares such
+// files by name and ignores their directory, so equal bundles select the same cache scope.
 func CAFileName(pem string) string { return fmt.Sprintf("%x.pem", sha256.Sum256([]byte(pem))) }
 
 var caFileName = regexp.MustCompile(`/[0-9a-f]{64}\.pem$`)
 
-// Group returns the cache scope group, for [objstore.Bucket.SharedWith], of an identity that connects with cfg. A
-// tenant that chooses the CA or the proxy can impersonate the endpoint, so tenants share cached data only if they use
-// the same CA and proxy.
+// Group returns the name of the shared cache scope that id uses when it connects with cfg. Pass the result to
+// [objstore.Bucket.SharedWith]. Tenants get the same scope only if they use the same CA and proxy, because a tenant
+// that chooses either one can impersonate the endpoint.
 func (p *Pool) Group(id chunk.Identity, cfg s3.Config) string {
 	if id == chunk.NodeIdentity {
 		return ""
@@ -304,8 +304,8 @@ func (p *Pool) Group(id chunk.Identity, cfg s3.Config) string {
 	return TenantGroup(p.cfg.S3, cfg)
 }
 
-// TenantGroup returns the cache scope group of a tenant that connects with cfg; see [Pool.Group]. The group is "" if
-// cfg has the same CA file and proxy as node, which holds the node's own settings.
+// TenantGroup returns the name of the shared cache scope for a tenant, like [Pool.Group]. node holds the node's own
+// settings, and cfg holds the tenant's. The result is "" if both have the same CA file and proxy.
 func TenantGroup(node, cfg s3.Config) string {
 	if cfg.CAFile == node.CAFile && cfg.Proxy == node.Proxy {
 		return ""

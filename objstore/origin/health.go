@@ -116,7 +116,7 @@ func (h *Health) use(b objstore.Bucket) *bucketHealth {
 	return s
 }
 
-// Unreachable reports whether this node cannot reach b, so that peers should fetch in its place. It is false on a node
+// Unreachable reports whether peers should fetch from b because this node cannot reach it. It is always false on a node
 // without peers.
 func (h *Health) Unreachable(b objstore.Bucket) bool {
 	if h.inquiries.Load() == 0 {
@@ -291,7 +291,7 @@ type Outage struct {
 	StaleAnswers int64 // lookups and listings served from expired metadata
 }
 
-// Outages returns the buckets that this node gets no answers from, sorted by origin and name.
+// Outages returns an entry for each bucket in phase [CutOff] or [Down], sorted by origin and name.
 func (h *Health) Outages() (all []Outage) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

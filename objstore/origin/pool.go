@@ -42,8 +42,8 @@ type Config struct {
 	// Clouds holds the node's own endpoints and credentials for gs:// and az://. Their CAFile and Proxy must match the
 	// S3 field.
 	Clouds []cloud.Config
-	// TenantEndpoints lists further endpoints to which peers may delegate presigned and anonymous
-	// requests. The node's credentials are not used there.
+	// TenantEndpoints lists additional endpoints that tenants use. This node may send presigned and anonymous requests
+	// to them for its peers, but never uses its own credentials there.
 	TenantEndpoints []string
 	// Hub holds the node's Hugging Face endpoint and token.
 	Hub hf.Config
@@ -60,8 +60,8 @@ type Config struct {
 	Timeout time.Duration
 	// HasPeers reports whether another node could fetch in place of this one. Nil means no.
 	HasPeers func() bool
-	// Witness asks other nodes to probe a bucket with the request from [ProbeTarget]. If any of them gets an answer
-	// from the origin, Witness returns that answer. Nil means that there are no other nodes.
+	// Witness checks whether other nodes can reach a bucket, by asking them to send the request from [ProbeTarget]. If
+	// the origin answers any of them, Witness returns that request's result. Nil means that there are no other nodes.
 	Witness func(context.Context, objstore.Bucket) error
 	// Logger may be nil.
 	Logger *slog.Logger

@@ -43,11 +43,12 @@ func (p *Pool) FailFast(ctx context.Context, b objstore.Bucket, op func(context.
 	return err
 }
 
-// ProbeTarget returns the requester and the key of the HEAD request that probes b. The key need not
-// exist or be readable: the store's 404 or 403 shows that it is up.
+// ProbeTarget returns the identity and the key for the HEAD request that checks whether b is up. The key need not exist
+// or be readable, because a 404 or 403 also shows that the origin is up.
 //
-// The private scope is probed with the node's credentials. It is useless without them, so failing to obtain them counts
-// as an outage. A shared scope is probed anonymously, so that no tenant can cause an outage.
+// In the private scope, the request uses the node's credentials. Every fetch into that scope needs them, so a failure
+// to obtain them counts as an outage. In a shared scope, the request is anonymous, so that a tenant's bad credentials
+// cannot cause a false outage.
 func ProbeTarget(b objstore.Bucket) (chunk.Access, string) {
 	key := ".shardwell-probe"
 	if b.Traits().Commits {

@@ -30,8 +30,8 @@ func (p *Pool) noteRetry(b objstore.Bucket, key string, err error) {
 	p.retries.Add(retryKey{b, key}, retry{time.Now(), err})
 }
 
-// Retrying returns the error that recently caused a retry of a request to b for any of keys, or nil if there is none. A
-// key may also be the prefix of a listing. Errors from before since are ignored.
+// Retrying returns a recent error that made the pool retry a request to b, or nil if there is none. It considers only
+// requests whose key or listing prefix is in keys, and only errors that occurred after since.
 func (p *Pool) Retrying(b objstore.Bucket, since time.Time, keys ...string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -45,8 +45,9 @@ var (
 
 var _ objstore.FormSelector = (*Writer)(nil)
 
-// Forms implements [objstore.FormSelector]. For Amazon S3, it returns only the first form, which Amazon documents. That
-// saves probe requests: S3 accepts only 3,500 writes per second under a prefix, and thousands of nodes may probe.
+// Forms implements [objstore.FormSelector]. For Amazon S3, it returns only the form that Amazon documents, so that
+// probes send fewer requests. Thousands of nodes may probe at once, and S3 accepts only 3,500 writes per second under a
+// prefix.
 func (w *Writer) Forms(condition string) []string {
 	known := forms[condition]
 	if w.requests.store.cfg.Partition() != "" {

@@ -33,9 +33,10 @@ type query struct {
 	header http.Header
 }
 
-// WithPresignedURL returns a store that sends the presigned request g over the connections of s. The URL must match the
-// endpoint, bucket and key of the request. If the signer could avoid a failure by sending the request itself, as with
-// an expired URL, the error is [objstore.ErrCredentials]. No error contains the URL.
+// WithPresignedURL returns a store that sends its requests to the presigned URL g, over the connections of s. The URL
+// must match the endpoint, bucket and key of each request. If the URL is unusable, for example because it has expired,
+// the error is [objstore.ErrCredentials]. The node that signed the URL should then send the request itself. No error
+// contains the URL.
 func (s *Store) WithPresignedURL(g chunk.PresignedURL) objstore.Store { return presignedStore{s, g} }
 
 // Get implements [objstore.Store].

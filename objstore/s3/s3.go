@@ -1,22 +1,21 @@
 // Package s3 implements [objstore.Store] for Amazon S3 and compatible servers.
 //
-// A [Store] checks the status, range, length and version of every response, and discovers the
-// region and addressing style of its bucket. It repeats a request only to correct it;
-// [objstore.Retry] handles transient failures. Credentials and settings are resolved by the AWS
-// SDK.
+// A [Store] checks the status, range, length and version of every response, and discovers the region and addressing
+// style of its bucket. It resends a request only with a correction, such as another region. It leaves transient
+// failures to [objstore.Retry]. The AWS SDK resolves credentials and settings.
 //
 // [minio.Core] makes and parses GET, HEAD, PUT, copy, delete and multipart requests. This package has its own code
 // where minio-go cannot meet a guarantee. Each test named below demonstrates one limitation of minio-go, and will fail
 // when a new release removes that limitation.
 //
 //   - Listings are made and parsed here. minio-go cannot cancel the request for a page
-//     (TestMinioCannotCancelListing). It takes an error or a cut listing for a complete one, and
-//     rejects the pages of some servers (TestMinioMisreadsListings). It lists versions only as a
-//     whole, without a token to resume from (TestMinioDoesNotPageVersions).
+//     (TestMinioCannotCancelListing). It mistakes an error or a truncated listing for a complete listing, and
+//     rejects the pages of some servers (TestMinioMisreadsListings). It cannot resume a listing of versions from a
+//     page token (TestMinioDoesNotPageVersions).
 //   - Errors are classified from the raw response. minio-go invents error codes and drops Retry-After
 //     (TestMinioLosesErrorDetails), and sleeps before it returns (TestMinioSleepsAfterLastAttempt).
 //   - Responses are checked before minio-go parses them. It reads without a limit
-//     (TestMinioReadsWithoutLimit), takes a failed copy for a success (TestMinioAcceptsFailedCopy),
+//     (TestMinioReadsWithoutLimit), reports a failed copy as a success (TestMinioAcceptsFailedCopy),
 //     and rejects harmless headers and statuses (TestMinioRejectsUsableResponses).
 //   - A request is amended and signed again if minio-go cannot express it: a new AWS region or a
 //     dual-stack host, an unusual key, the condition of a write, or a write to a requester-pays bucket

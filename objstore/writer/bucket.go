@@ -14,14 +14,15 @@ type Bucket struct {
 	Reader
 	Changer
 	URI string // with a trailing slash, for errors
-	// Describe validates the Info that the Changer returns for a write, and completes it from marks, the object's user
-	// metadata. Describe is nil if the Changer returns at most an ETag. The Writer then calls Stat after a write.
+	// Describe validates the Info that the Changer returns after a write, and adds details from the object's user
+	// metadata (marks). Describe is nil if the Changer returns no more than an ETag. The Writer then uses Version, or
+	// calls Stat after the write.
 	Describe func(info objstore.Info, marks map[string]string) (objstore.Info, error)
 	// Version converts an ETag to a version tag, so that no Stat is needed after a write. It is nil unless an ETag
 	// alone identifies a version.
 	Version func(etag string) string
-	// Begin starts a multipart upload with the key and metadata of w. It is set only if the service itself tracks
-	// uploads, as S3 does. On such a service, Commit is a single request that also frees the parts.
+	// Begin starts a multipart upload with the key and metadata of w. It is nil unless the service tracks uploads
+	// itself, as S3 does. If Begin is set, Commit must be a single request that also frees the parts.
 	Begin func(ctx context.Context, w Write) (id string, err error)
 }
 
@@ -50,12 +51,13 @@ type Changer interface {
 
 // A PartSender makes the requests of uploads in parts.
 type PartSender interface {
-	// PutPart stores a part and returns its tag. If [Bucket.Begin] is nil, each call must take a new tag from
-	// [crypto/rand.Text], so that a delayed request from an earlier call cannot replace the part.
+	// PutPart stores a part and returns its tag. If [Bucket.Begin] is nil, each call must generate a new tag with
+	// [crypto/rand.Text]. A delayed request from an earlier call then cannot overwrite the part.
 	PutPart(ctx context.Context, u Upload, number int, p Content) (tag string, err error)
 	// Commit creates an object from the parts of u.
 	Commit(ctx context.Context, w Write, u Upload) (objstore.Info, error)
-	// Discard frees the parts of u. If u has no ID, it instead frees all parts in u.TempDir that predate before.
+	// Discard frees the parts of u. If u.ID is empty, it instead frees the parts of all uploads in u.TempDir that are
+	// older than the given time.
 	Discard(ctx context.Context, u Upload, before time.Time) error
 }
 
@@ -80,7 +82,7 @@ type Write struct {
 	Size          int64 // in bytes
 	Metadata
 
-	// Atomic and MayReplace matter only for services that do not enforce every condition.
+	// Atomic and MayReplace matter only for services that may not enforce the condition on Previous.
 	Atomic     bool // fail with [errors.ErrUnsupported] instead of checking the condition separately
 	MayReplace bool // the condition may be omitted
 }

@@ -77,9 +77,9 @@ func (w *Writer) Move(ctx context.Context, from objstore.Info, to, previous stri
 	return info, w.Delete(ctx, from.Key, from.ETag)
 }
 
-// MoveDir implements [objstore.Namespace.MoveDir]. A failed call leaves its copies in place: deleting
-// them could lose data if another node is making the same move. The result omits the objects that an
-// earlier call has already deleted.
+// MoveDir implements [objstore.Namespace.MoveDir]. If it fails, it keeps the copies that it has made, because deleting
+// them could lose data while another node makes the same move. When an interrupted move is repeated, the result omits
+// the objects whose sources were already deleted.
 func (w *Writer) MoveDir(ctx context.Context, from, to string) ([]objstore.Moved, error) {
 	sources, dirs, err := w.list(ctx, from)
 	if err != nil {

@@ -21,8 +21,8 @@ const (
 	defaultParts = 32
 	// partsPerCore is the number of streams of 80 MB/s that a core can read and encrypt.
 	partsPerCore = 8
-	// CleanupTimeout bounds the removal of the parts of an upload. It allows for [objstore.MaxParts] at 2,000
-	// requests per second.
+	// CleanupTimeout is the time limit for deleting an upload's parts. It is long enough to delete [objstore.MaxParts]
+	// parts at 2,000 requests per second.
 	CleanupTimeout = 5 * time.Second
 )
 

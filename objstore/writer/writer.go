@@ -31,8 +31,9 @@ import (
 const (
 	writeIDMark  = "shardwellwrite"
 	positionMark = "shardwellposition" // the one given to [Writer.At], in 16 hexadecimal digits
-	// MadeMark is the metadata key for a directory's creation time or the time given to [Writer.At], in RFC 3339
-	// format. The store's own timestamp may have only whole seconds, and with peer durability it is the upload time.
+	// MadeMark is the user metadata key for a time, in RFC 3339 format, that overrides the store's own timestamp. It
+	// holds a directory's creation time or the time given to [Writer.At]. The store's timestamp may be rounded to
+	// seconds, and for a background upload it shows the upload rather than the save.
 	MadeMark = "shardwellmade"
 )
 
@@ -226,8 +227,8 @@ func (w *Writer) MakeDir(ctx context.Context, dir string) error {
 	return w.MakeDirAt(ctx, dir, time.Now())
 }
 
-// MakeDirAt implements [objstore.DirDater]. It may keep an existing marker, because every node of a job
-// makes the same directory and GCS replaces an object only once per second.
+// MakeDirAt implements [objstore.DirDater]. If the directory's marker object exists, MakeDirAt may leave it and its
+// time unchanged. Every node of a job creates the same directory, and GCS can replace an object only once per second.
 func (w *Writer) MakeDirAt(ctx context.Context, dir string, made time.Time) error {
 	c := Write{Key: dir, MayReplace: true, Metadata: Metadata{User: map[string]string{MadeMark: formatTime(made)}}}
 	return w.change(ctx, dir, func(ctx context.Context) error {

@@ -23,9 +23,12 @@ const (
 // Demand records the recent requests to a node and detects hot chunks. It is safe for concurrent
 // use.
 //
-// A chunk becomes hot when two conditions hold. First, the blocks that more than one member has requested add up to
-// half a chunk. Second, the members compete for the owner's uplink: a request arrives while another member is receiving
-// the same object. The owner thus serves disjoint ranges, small shared ranges and consecutive readers directly.
+// A chunk is hot if many nodes want it at once, so that it should be sent through relays. Two conditions must hold:
+//
+//   - Members have repeated each other's requests for at least half a chunk's worth of blocks.
+//   - Members compete for the owner's uplink: a request arrives while another member is receiving the same object.
+//
+// The owner therefore still serves readers directly if they share little data or read one after another.
 type Demand struct {
 	threshold int // repeated blocks
 
@@ -61,8 +64,8 @@ func NewDemand(g chunk.Geometry) *Demand {
 // Admit records a request and decides whether to serve it. If the Stream is nil, the caller must redirect the member to
 // its relay. Otherwise the caller serves the request and then closes the Stream.
 //
-// If the chunk is hot and the request overlaps another member's, repeated is the number of duplicate block requests
-// seen for the chunk. Otherwise it is zero.
+// repeated is the number of duplicate block requests seen for the chunk. It is zero unless the chunk is hot and this
+// request overlaps a request from another member.
 func (d *Demand) Admit(
 	now time.Time, c Chunk, span chunk.Span, member string, redirectable bool,
 ) (s *Stream, repeated int) {
@@ -124,8 +127,8 @@ type Stream struct {
 	revocable bool
 }
 
-// Revoked reports whether the chunk has become hot and a relay is fetching it. The owner should then
-// end the response; otherwise it would upload the first reader's whole window twice.
+// Revoked reports whether the chunk has become hot and a relay is now fetching it. The owner should then end this
+// response and redirect the reader. Otherwise it would send the same blocks twice, to the reader and to the relay.
 func (s *Stream) Revoked() bool { return s.revocable && s.chunk.relayed.Load() }
 
 // Close records the end of the response. It must be called exactly once.
@@ -146,10 +149,12 @@ func (s *Stream) Close() {
 // default block size.
 const maxCreditBlocks = 8192
 
-// A Predictor guesses whether a reader's next request for an object is hot, so that the reader can skip the owner. If n
-// consecutive blocks have been hot, a redirect makes it predict that the next n blocks are hot too. The number of
-// requests that reach the owners thus grows only logarithmically during a broadcast, and a wrong guess at most doubles
-// the relayed blocks.
+// A Predictor guesses whether a reader's next request for an object is hot, so that the reader can go straight to its
+// relay without asking the owner.
+//
+// When the owner redirects a request, the Predictor counts the consecutive hot blocks so far, and predicts as many
+// again. During a broadcast, the number of requests to owners therefore grows only logarithmically. A wrong guess at
+// most doubles the number of relayed blocks.
 //
 // The zero value predicts that nothing is hot. A Predictor is safe for concurrent use.
 type Predictor struct {
@@ -170,9 +175,9 @@ func (p *Predictor) Hot(blocks int) bool {
 	return true
 }
 
-// Confirm records evidence that the object is hot. blocks is the size of a request that was redirected, or zero.
-// repeated is the number of duplicate block requests from [Demand.Admit], on the owner or on this node as a relay. That
-// number grows with the number of readers, so in a large job the first redirect already predicts many hot blocks.
+// Confirm records evidence that the object is hot. blocks is the size of the redirected request, or zero if there was
+// no redirect. repeated is the count of duplicate block requests that [Demand.Admit] returned, either on the owner or
+// on this node. The count grows with the number of readers, so in a large job one redirect predicts many hot blocks.
 func (p *Predictor) Confirm(blocks, repeated int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

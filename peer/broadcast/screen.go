@@ -21,12 +21,12 @@ const (
 	maxScreenCredit = 256
 )
 
-// Screener returns the reader's screener: a nearby member that the reader asks whether an object or name is hot, before
-// it contacts the owners. Screeners keep the first requests of a large job from all reaching one owner. The result is
-// "" if the reader should contact the owners directly.
+// Screener returns the ID of the reader's screener, or "" if the reader should contact owners directly. A screener is a
+// nearby member that tells the reader whether an object or name is hot. Readers ask it before they contact an owner, so
+// that the first requests of a large job do not all reach the same owner.
 //
-// The screener is the reader's nearest relay for the first chunk, so all readers in a group use the same one. Small
-// racks share the screener of their section.
+// The screener is the reader's nearest relay for the object's first chunk, so all readers in a group have the same
+// screener. If a group is small, its readers use the relay of their section instead; see [Topology].
 func (t *Topology) Screener(object chunk.ObjectID, reader string, skip func(id string) bool) string {
 	if t.readers <= maxDirectReaders {
 		return ""
@@ -43,9 +43,10 @@ func (t *Topology) Screener(object chunk.ObjectID, reader string, skip func(id s
 // A Screen runs on a screener (see [Topology.Screener]) and decides which requests should use the relay tree. It is
 // safe for concurrent use.
 //
-// A request is hot if it overlaps a recent request from another member. Each such request also makes one later request
-// for the object hot, because some member is always the first to ask for the next chunk. The number of hot requests is
-// therefore at most twice the number of overlapping ones, and zero if only one member reads the object.
+// A request is hot if it overlaps a recent request from another member. However, the first request for a chunk never
+// overlaps, even in a broadcast. Each overlap therefore also earns a credit, which makes one later request for the
+// object hot. As a result, there are at most twice as many hot requests as overlaps, and none if the object has only
+// one reader.
 type Screen struct {
 	mu      sync.Mutex
 	objects *simplelru.LRU[chunk.ObjectID, *screenedObject]

@@ -47,8 +47,8 @@ func New(cfg member.Config) (*View, error) {
 }
 
 // Joined returns a channel that is closed after the first attempt to contact the seeds. Until then the node appears to
-// own everything, so a read would fetch data that peers already hold. Work that is not urgent should wait for
-// [member.Group.Settled] instead, which is never closed before this channel.
+// own everything, so a read would download data that peers already hold. Work that is not urgent should wait for
+// [member.Group.Settled] instead. Joined is always closed first.
 func (v *View) Joined() <-chan struct{} { return v.joined }
 
 func (v *View) update(members []member.Member) {

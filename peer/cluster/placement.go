@@ -85,7 +85,7 @@ func (p *Placement) update(all []member.Member) error {
 }
 
 // EarlierOwners implements [peer.Ring]. Shortly after a membership change, it also appends the current owner and its
-// first successors, because the successors may have cached data while the owner was unavailable.
+// first two successors, except for this node. The successors may have cached data while the owner was unavailable.
 func (p *Placement) EarlierOwners(key peer.Key, buf []string) []string {
 	buf = p.Ring.EarlierOwners(key, buf)
 	if time.Since(time.Unix(0, p.changedAt.Load())) > 2*p.grace {
@@ -100,8 +100,8 @@ func (p *Placement) EarlierOwners(key peer.Key, buf []string) []string {
 	return buf
 }
 
-// OwnsPartOf reports whether this node owns any chunk of obj, or serves a chunk while its owner restarts. On average,
-// it examines no more chunks than there are members.
+// OwnsPartOf reports whether this node owns any chunk of obj. A chunk also counts if this node serves it while the real
+// owner restarts. The expected running time is at most linear in the number of members, however large obj is.
 func (p *Placement) OwnsPartOf(obj chunk.Object, id chunk.ObjectID) bool {
 	t := p.history.Current().Zone(p.zone)
 	self := t.Member(p.self)

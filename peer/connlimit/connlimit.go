@@ -39,8 +39,8 @@ func NewPool(limit int) *Pool {
 	return &Pool{limit: limit, start: time.Now(), slots: make(map[*Slot]struct{})}
 }
 
-// Add adds c to the pool without waiting. If the pool is full, it closes the connection that has
-// been idle for longest.
+// Add adds c to the pool without waiting. If the pool is full, Add closes the connection that has been idle for
+// longest. In a large pool, it chooses from a sample of the connections.
 func (p *Pool) Add(c net.Conn) *Slot {
 	slot := &Slot{pool: p, conn: c}
 	slot.Touch()

@@ -33,15 +33,16 @@ const (
 // A Gate holds a bounded set of connections that have not authenticated. It is safe for concurrent
 // use.
 //
-// A full gate closes one connection, the victim, for each new one. It sorts connections into four classes, by whether
-// the server has replied yet and whether the host is known. A host is known if it is this machine or has authenticated
-// before. The victim comes from the largest class, so a flood in one class cannot displace the others. Within the
-// class, the victim has the highest score, which is its age times the number of connections from its host.
+// When the gate is full, it closes one connection, the victim, for each new one. It sorts connections into four classes
+// by two properties: whether the server has replied yet, and whether the client's host is known. A host is known if it
+// is this machine or has authenticated before. The victim comes from the largest class, so a flood in one class cannot
+// displace the others. Within that class, the gate multiplies each connection's age by the number of connections from
+// the same host, and picks the highest product.
 //
-// When thousands of members connect at once, closing handshakes in progress would let none finish. The victim therefore
-// has a grace period, during which further clients stay in the kernel's accept queue. Each failed connection shortens
-// the period, and each authenticated one lengthens it. A flood thus reduces it to zero within a second, and the gate
-// then never waits for a client.
+// If thousands of members connect at once, closing victims immediately would let no handshake finish. The victim
+// therefore has a grace period, during which new clients wait in the kernel's accept queue. Each failed connection
+// shortens the grace period, and each authenticated connection lengthens it. During a flood, the period drops to zero
+// within a second, so attackers cannot make the gate wait.
 type Gate struct {
 	limit    int
 	maxGrace time.Duration
@@ -215,8 +216,8 @@ func ipOf(addr net.Addr) netip.Addr {
 	return netip.Addr{}
 }
 
-// Listener wraps l so that at most limit connections are open. At the limit, Accept closes an existing connection
-// rather than wait for a client to act. It suits servers with short, unauthenticated requests.
+// Listener wraps l so that at most limit connections are open. At the limit, Accept makes room by closing an existing
+// connection, so idle clients cannot block new ones. Use it for servers with short, unauthenticated requests.
 func Listener(l net.Listener, limit int) net.Listener {
 	gate := NewGate(limit)
 	gate.maxGrace = 0

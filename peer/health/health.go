@@ -48,8 +48,9 @@ const (
 // ErrNotMember is returned by [Config.Ping] for a node that gossip has removed.
 var ErrNotMember = errors.New("not a live member")
 
-// A Role is a kind of work that a node can give to any of several members, or can skip. A member that performs badly in
-// one role keeps its other roles, and still serves the chunks that it owns.
+// A Role is a kind of work that is not tied to one member, such as relaying a chunk. A node can give such work to
+// another member or skip it. A member that performs badly in one role keeps its other roles, and still serves the
+// chunks that it owns.
 type Role int
 
 // The roles.
@@ -85,8 +86,8 @@ type Config struct {
 	// Ping sends a request that a healthy member answers immediately. Ping should wait for the answer for as long as
 	// the connection stays open.
 	Ping func(ctx context.Context, id string) error
-	// Witnesses returns a few other members, always the same ones, whose response times show
-	// whether the cluster is busy. It may be nil.
+	// Witnesses returns the IDs of a few other members, and should return the same ones each time. The table pings them
+	// to find out whether the whole cluster is busy. It may be nil.
 	Witnesses func() []string
 	// MaxTimeout is the upper limit of [Table.Timeout]. A value below [MinTimeout] is raised to MinTimeout.
 	MaxTimeout time.Duration
@@ -161,7 +162,8 @@ func (t *Table) Close() {
 	t.workers.Wait()
 }
 
-// Go runs test in a new goroutine, unless the table is closed. Close cancels the test's context and waits for it.
+// Go runs test, such as a measurement of a member's speed, in a new goroutine. It does nothing if the table is closed.
+// Close cancels the context passed to test and waits for test to return.
 func (t *Table) Go(test func(context.Context)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -63,9 +63,9 @@ func (p *Paces[K]) recent(now time.Time, kind K) []memberPace {
 	return paces
 }
 
-// Observe records a sample of a request to a member. The member is an outlier if its pace is at least [SuspectFactor]
-// times [Comparison].Usual. Observe returns the total time that the member's requests have taken since it became an
-// outlier, or 0 if it is not one.
+// Observe records a sample of a request to a member, and returns for how long the member has been slow. A member is
+// slow if its pace is at least [SuspectFactor] times the usual pace; see [Comparison]. The result is the total duration
+// of the member's requests since it became slow, or 0 if it is not slow.
 func (p *Paces[K]) Observe(now time.Time, kind K, id string, s Sample) (slowFor time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

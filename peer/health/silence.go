@@ -65,9 +65,9 @@ func (t *Table) Unresponsive(limit int) []string {
 	return slices.Clone(t.silent[:min(limit, len(t.silent))])
 }
 
-// Check reports whether a member is alive. Call it when a request is late. It pings the member, and returns false if
-// nothing arrives on any connection for [Table.Timeout] or floor, whichever is longer. It returns true if ctx ends
-// first. Concurrent checks share one ping.
+// Check pings a member and reports whether it is alive. Call it when a request is late. It returns false if no data
+// arrives from the member on any connection within the timeout. The timeout is [Table.Timeout], but at least floor.
+// Check returns true if ctx ends first. Concurrent checks share one ping.
 func (t *Table) Check(ctx context.Context, m *Member, floor time.Duration) bool {
 	if m.Idle() < hedge.MinDelay {
 		return true
@@ -82,9 +82,9 @@ func (t *Table) Check(ctx context.Context, m *Member, floor time.Duration) bool 
 	return m.state != unresponsive
 }
 
-// Confirm pings members that a peer has reported as unresponsive, and uses a short timeout because the peer has already
-// waited. The report alone is not enough, because the fault may be on the peer's side. In a busy cluster the report is
-// probably wrong, so Confirm does nothing. It waits at most [MinTimeout].
+// Confirm verifies a peer's report that the given members are unresponsive, since the fault may be the peer's own. It
+// pings them with a short timeout, because the peer has already waited. Confirm blocks for at most [MinTimeout]. It
+// does nothing in a busy cluster, where such reports are probably wrong.
 func (t *Table) Confirm(ctx context.Context, ids []string) {
 	if len(ids) == 0 || t.Busy() {
 		return

@@ -38,8 +38,8 @@ const (
 	Relaying Scope = "relay" // forwarding hot chunks
 )
 
-// OriginScope returns the scope that covers the chunks that one identity reads from one bucket. The scope is a hash, so
-// it reveals neither the identity nor the bucket.
+// OriginScope returns the Scope for downloads from bucket b with the identity who. The Scope is a hash, so it reveals
+// neither the identity nor the bucket.
 func OriginScope(b objstore.Bucket, who chunk.Identity) Scope {
 	return Scope(fmt.Sprint(chunk.Object{Origin: b.Origin, Bucket: b.Name, Key: string(who)}.ID()))
 }
@@ -64,9 +64,9 @@ type slowEntry = replicated.Entry[slowKey, *Exclusion]
 
 func keyOf(e *Exclusion) slowKey { return slowKey{member: e.GetMember(), scope: Scope(e.GetScope())} }
 
-// SlowMembers is the cluster's table of slow members. All nodes share it, so that they agree on successors and
-// only the first reader waits for a slow member. It is safe for concurrent use. The zero value is empty and
-// accepts no exclusions.
+// SlowMembers is the table of slow members, replicated to all nodes. Once one reader has found a slow member, all nodes
+// avoid that member and choose the same replacement. It is safe for concurrent use. The zero value is empty and accepts
+// no exclusions.
 type SlowMembers struct {
 	shared *replicated.Map[slowKey, *Exclusion]
 	ring   func() *ring.Table

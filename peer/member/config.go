@@ -54,7 +54,7 @@ type Config struct {
 
 	PeerPort int // port of the peer server on the advertised address
 
-	// Members are rejected unless these settings are compatible.
+	// A node is rejected unless its values for the following settings are compatible with this node's.
 	Geometry                 chunk.Geometry
 	StripeThreshold          int64 // in bytes
 	ProtocolMin, ProtocolMax uint8
@@ -62,9 +62,9 @@ type Config struct {
 	RestartGrace time.Duration // time an absent member stays in the ring; 0 means DefaultRestartGrace
 	Batch        time.Duration // time to coalesce changes; 0 means DefaultBatch
 
-	// OnChange receives the members, sorted by ID, and may keep the slice. Run calls it after the first attempt to join
-	// and then on changes, at most once per Batch. If OnChange is slow and changes keep arriving, Run spaces out the
-	// calls so that they take about a fifth of the time.
+	// OnChange receives the members, sorted by ID, and may keep the slice. Run calls it after the first attempt to
+	// join, and then whenever the members change, but at most once per Batch interval. If OnChange is slow and changes
+	// keep arriving, Run calls it less often, so that OnChange runs for only about a fifth of the time.
 	OnChange func([]Member)
 
 	Transport memberlist.Transport // defaults to UDP and TCP sockets

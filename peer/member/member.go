@@ -207,8 +207,8 @@ func (g *Group) listConfig(logger *log.Logger) (*memberlist.Config, error) {
 }
 
 // SetKeys replaces the gossip keys. The first key encrypts, and any key can decrypt. SetKeys fails if the change would
-// turn encryption on or off. It also fails at the first key with an invalid length, after adding the keys before it.
-// Calls must not overlap.
+// turn encryption on or off. It also fails if a key has an invalid length; any keys that precede the invalid one have
+// then been added. Calls must not overlap.
 func (g *Group) SetKeys(keys [][]byte) error {
 	if g.keyring == nil || len(keys) == 0 {
 		return errors.New("gossip encryption cannot be enabled or disabled without a restart")

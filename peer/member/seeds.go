@@ -113,8 +113,8 @@ type SeedState struct {
 	Answered int // seed addresses that are members or responded recently
 }
 
-// Alone reports whether there are seeds and none responded, because they are unreachable or use
-// different keys.
+// Alone reports whether the node has seeds but none of them responded. The seeds may be unreachable or use different
+// keys.
 func (s SeedState) Alone() bool { return s.Asked > 0 && s.Answered == 0 }
 
 // Seeds returns the result of the latest round of seed contacts.

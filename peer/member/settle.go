@@ -18,12 +18,12 @@ const (
 	secondRoundTime = seedSettle*3/2 + quietPerDoubling
 )
 
-// SettledAt estimates when gossip will have spread a set, such as the member list, to all members, assuming that the
-// set stops growing. arrivals holds the time at which this node learned of each element; SettledAt sorts it in place.
-// size is the number of members that the gossip must reach.
+// SettledAt estimates when all members will agree on a set that is spread by gossip, such as the member list. It
+// assumes that the set has stopped growing. arrivals holds the time at which this node learned of each element, and is
+// sorted in place by the call. size is the number of members that the gossip must reach.
 //
-// The result is the latest arrival, ignoring the newest 2%, plus the time that gossip takes. It is the zero time if
-// arrivals is empty.
+// SettledAt ignores the newest 2% of the arrivals, takes the latest of the rest, and adds the time that gossip needs.
+// It returns the zero time if arrivals is empty.
 func SettledAt(arrivals []time.Time, size int) time.Time {
 	if len(arrivals) == 0 {
 		return time.Time{}
@@ -33,9 +33,9 @@ func SettledAt(arrivals []time.Time, size int) time.Time {
 	return arrivals[len(arrivals)/toleratedDivisor].Add(quiet)
 }
 
-// Settled returns a channel that is closed once OnChange has received a member list that the other members probably
-// have too; see [SettledAt]. If the node is alone or joins a stable cluster, that happens at the first call of
-// OnChange. If the cluster keeps growing, the channel is closed after [MaxSettleTime] anyway.
+// Settled returns a channel that is closed once the members probably agree on the member list, and OnChange has
+// received that list; see [SettledAt]. If the node is alone or joins a stable cluster, this happens at the first call
+// of OnChange. If the cluster keeps growing, the channel is closed after [MaxSettleTime] anyway.
 func (g *Group) Settled() <-chan struct{} { return g.settled }
 
 // isSettled reports whether the members known at time now are settled. contact is the end of the first

@@ -64,8 +64,9 @@ type Config[K comparable, V any] struct {
 	State  StateStore
 	Logger *slog.Logger
 
-	// IsLease, if set, reports whether an entry is a lease, which its writer keeps renewing. After a restart, a lease
-	// that was live when it was saved lasts for half of its TTL. That gives the writer time to restart too.
+	// IsLease, if set, reports whether an entry is a lease, meaning that its writer keeps renewing it. When the map is
+	// loaded after a restart, each lease that had not expired when saved gets half of its TTL again. This gives the
+	// writer time to restart too.
 	IsLease func(Entry[K, V]) bool
 
 	// OnChange, if set, is called with entries received from other members after they are stored.
@@ -121,12 +122,12 @@ func (m *Map[K, V]) Entries() []Entry[K, V] {
 	return slices.AppendSeq(make([]Entry[K, V], 0, len(m.entries)), maps.Values(m.entries))
 }
 
-// Set stores entries and queues them for the other members. If they do not all fit ([ErrFull]) or one cannot be
-// encoded, it stores none of them and returns the error.
+// Set stores entries and queues them for the other members. It stores either all entries or none. It returns [ErrFull]
+// if they do not fit, and another error if an entry cannot be encoded.
 //
-// Set raises each Version, if necessary, above the version of the entry that it replaces. Leave Version zero if many
-// members write the same value: their writes then get equal versions and spread as one update. Otherwise set Version to
-// the current time.
+// If necessary, Set raises an entry's Version so that it exceeds the version being replaced. If many members write the
+// same value, leave Version zero, so that their writes get equal versions and spread as one update. In all other cases,
+// set Version to the current time.
 func (m *Map[K, V]) Set(entries ...Entry[K, V]) error {
 	entries = slices.Clone(entries)
 	for i, e := range entries {

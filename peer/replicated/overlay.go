@@ -33,8 +33,8 @@ type Overlay struct {
 // A receiver merges an update into one map.
 type receiver func(*replicatedpb.PushRequest) error
 
-// NewOverlay returns an overlay that connects the live members of the ring that table returns. It registers the RPC
-// service that all maps of the overlay share, so create only one overlay per endpoint.
+// NewOverlay returns an overlay that connects the live members. table must return the current ring. NewOverlay
+// registers an RPC service on endpoint, so create only one overlay per endpoint and use it for all maps.
 func NewOverlay(endpoint *rpc.Endpoint, table func() *ring.Table) *Overlay {
 	o := &Overlay{endpoint: endpoint, table: table, receivers: make(map[string]receiver)}
 	replicatedpb.RegisterMapsServer(endpoint, server{overlay: o})

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 )
 
-// DefaultHistoryTables is the number of placements that a [History] retains by default. If more members than that join
-// in a row, [Table.LikelyOwners] can still estimate the older owners.
+// DefaultHistoryTables is the number of earlier placements that a [History] retains by default. Owners from older
+// placements can still be estimated with [Table.LikelyOwners].
 const DefaultHistoryTables = 8
 
 // A History holds the current table and each zone's earlier placements, so that a new owner can fetch from

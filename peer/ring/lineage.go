@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// MaxLikelyOwners limits the result of [Table.LikelyOwners]. If a cluster grows one node at a time from n to N
-	// nodes, a partition has about ln(N/n) successive owners. About twice as many other members may have owned it
-	// because of the load bound.
+	// MaxLikelyOwners is the most members that [Table.LikelyOwners] returns. If a cluster grows from n to N nodes, one
+	// node at a time, a partition has about ln(N/n) owners in turn. [LoadBound] can move the partition to other
+	// members, which adds about twice as many candidates.
 	MaxLikelyOwners = 12
 
 	// ranks is the number of members, clockwise from a partition, that may have owned it. The load bound
@@ -81,12 +81,12 @@ func newLineage(old *lineage, members []Member) *lineage {
 	return l
 }
 
-// LikelyOwners appends to buf up to [MaxLikelyOwners] members that probably owned k before its current owner and may
-// still hold data that the current owner lacks. They are ordered by how long they owned k, longest first.
+// LikelyOwners appends to buf up to [MaxLikelyOwners] probable former owners of k, which may still hold data that the
+// current owner lacks. The member that owned k for longest comes first.
 //
-// Unlike [History.EarlierOwners], it needs no earlier tables, so it works on a node that has just started. It infers
-// the past owners from the join times: among the members that had joined at a given moment, the owner was one of the
-// first few clockwise from the partition. Its running time is linear in the number of members.
+// Unlike [History.EarlierOwners], it needs no earlier tables, so it works on a node that has just started. It uses the
+// members' join times to reconstruct the ring at each earlier moment. The owner at that moment was one of the first few
+// members clockwise from k's partition. The running time is linear in the number of members.
 func (t *Table) LikelyOwners(k Key, now time.Time, buf []*Member) []*Member {
 	owner := t.Owner(k)
 	if owner == nil {

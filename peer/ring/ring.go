@@ -194,9 +194,9 @@ func (t *Table) Candidates(k Key, buf []*Member) []*Member {
 	return appendRow(buf, t.owners, t.alive.successors(k.Partition()))
 }
 
-// Fetchers appends to buf the members that read k from the origin on behalf of other nodes, in failover order. Normally
-// these are the [Table.Candidates]. If no owner is alive, they are up to [Successors] live members that own nothing.
-// The list is therefore empty only if no member is alive.
+// Fetchers appends to buf the members that may download k from the origin for other nodes, in failover order. Normally
+// these are the [Table.Candidates]. If no owner is alive, Fetchers instead appends up to [Successors] live members that
+// have NoOwner set. The list is therefore empty only if no member is alive.
 func (t *Table) Fetchers(k Key, buf []*Member) []*Member {
 	if t.standby == nil {
 		return t.Candidates(k, buf)

@@ -46,7 +46,8 @@ type Limiter struct {
 	memory *budget.Account
 }
 
-// NewLimiter returns a Limiter that charges memory to the [budget.System] share of b. If b is nil, there is no limit.
+// NewLimiter returns a Limiter that charges memory to b, under the name [budget.System]. If b is nil, there is no
+// limit.
 func NewLimiter(b *budget.Budget) *Limiter {
 	return &Limiter{budget: b, memory: b.Open(budget.System).Account(budget.Memory)}
 }

@@ -17,11 +17,11 @@
 //
 // Shardwell-* headers carry the fields of [Request] and the class of an error.
 //
-// A frame is a 16-byte little-endian header {block, length, CRC32C, flags} followed by the block. Flag 1 is set if the
-// server had the block when the request arrived. Flag 2 tells the client to count the block as origin traffic that its
-// request caused. It is set only if the client sent Shardwell-Cost. Blocks may arrive in any order.
+// A frame is a 16-byte little-endian header {block, length, CRC32C, flags} followed by the block. Flag 1 means that the
+// server had the block when the request arrived. Flag 2 means that the client should count the block as origin traffic
+// caused by its request. The server sets flag 2 only if the client sent Shardwell-Cost. Blocks may arrive in any order.
 //
-// While the server waits for a block it sends a heartbeat every second: a
-// 102 response before the first block, and the empty frame {2³²−1, 0, 0, 0} after it. A server that
-// fails after the first block closes the connection.
+// While the server waits for a block, it sends a heartbeat every second. Before the first block, a heartbeat is a 102
+// response. Afterwards, it is the empty frame {2³²−1, 0, 0, 0}. If the server fails after the first block, it closes
+// the connection.
 package transfer

@@ -16,8 +16,9 @@ const (
 	MaxPushBytes = 1 << 20
 )
 
-// A Push is data that a node sends to a member that has not requested it. Pushes use the same connections as block
-// requests, so concurrent pushes run on different cores. They carry no checksum, so the caller must verify the data.
+// A Push is data that a node sends to a member without being asked. Pushes use the connection pool for block requests.
+// Concurrent pushes therefore have separate connections and can run on different cores. A push carries no checksum, so
+// the users of this package must verify the data themselves.
 type Push struct {
 	// Description says what the data is. It must fit into 16 KiB.
 	Description []byte

@@ -20,10 +20,12 @@ const (
 	metaFrom = "shardwell-from"
 )
 
-// AnyMember replaces the server's ID in calls from a client that is not a member.
+// AnyMember is a server ID that every member accepts. A client outside the cluster uses it because it does not know
+// which member it will reach.
 const AnyMember = "*"
 
-// RPCDialOptions returns the gRPC options for a connection from node self to the Port of node to.
+// RPCDialOptions returns the gRPC options for connecting to another node's [Port]. self is the ID of the calling node,
+// and to is the ID of the server.
 func RPCDialOptions(security Security, dial DialFunc, self, to string) []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithContextDialer(security.dialer(dial, protoRPC)),
@@ -59,7 +61,7 @@ func RPCServerOptions(self string, admit func(context.Context, metadata.MD) erro
 		}),
 		grpc.MaxConcurrentStreams(256),
 		grpc.MaxHeaderListSize(16 << 10),
-		grpc.ReadBufferSize(4 << 10), // the default would take 128 MiB at maxConnections
+		grpc.ReadBufferSize(4 << 10), // the default of 32 KiB would take 1 GiB at maxConnections
 		grpc.ConnectionTimeout(PeerTimeout),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{

@@ -22,7 +22,7 @@ type BlockStore interface {
 	chunk.BlockServer
 	// CachedBlocks returns the number of blocks in span that can be served without waiting.
 	CachedBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Span) uint32
-	// Promote raises fetches that overlap span to demand priority.
+	// Promote reports that a reader is now waiting for span. Fetches that overlap span get priority [chunk.Demand].
 	Promote(id chunk.ObjectID, span chunk.Span)
 }
 

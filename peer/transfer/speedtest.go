@@ -122,7 +122,8 @@ const (
 	stripeTestInterval = 4 * time.Second
 )
 
-// A TestRole says why a member takes part in a test of the origin, and thereby how often it agrees to.
+// A TestRole is the part that a member plays in [Client.TestOrigin]. The role determines how often the member accepts
+// such tests.
 type TestRole string
 
 // The roles in a test of the origin.
@@ -132,11 +133,11 @@ const (
 	StripeSuspect TestRole = "stripe" // the owner of some chunks of a striped file
 )
 
-// TestOrigin measures how fast a member reads from the origin. The member runs the given number of concurrent downloads
-// of the blocks of req, and discards the data. The result is their total rate in blocks per second.
+// TestOrigin measures how fast a member downloads from the origin. The member starts streams concurrent downloads, each
+// for the blocks in req, and discards the data. The result is the combined rate in blocks per second.
 //
-// A suspect limits how often it runs such tests, and refuses further ones with [ErrBusy]. TestOrigin also fails with
-// the origin's error, and in the same cases as [Client.Probe].
+// For the roles [Suspect] and [StripeSuspect], the member limits how often it runs a test, and refuses further tests
+// with [ErrBusy]. TestOrigin also fails if the origin returns an error, and in the same cases as [Client.Probe].
 func (c *Client) TestOrigin(
 	ctx context.Context, to Target, req chunk.Request, streams int, role TestRole,
 ) (rate float64, err error) {

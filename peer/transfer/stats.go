@@ -32,8 +32,8 @@ type Stats struct {
 // maxSmallBlocks is 1 MiB with the default block size.
 const maxSmallBlocks = 4
 
-// IsSmall reports whether o has at most four blocks. For such objects, the number of requests measures a member's load
-// better than their bytes do.
+// IsSmall reports whether o has at most four blocks. The load that small objects put on a member is better measured in
+// requests than in bytes.
 func IsSmall(g chunk.Geometry, o chunk.Object) bool { return g.Blocks(o.Size) <= maxSmallBlocks }
 
 // CountSmall increments SmallRequests if o is small (see [IsSmall]) and is not generated test data.

@@ -3,7 +3,7 @@ package budgettest
 
 import "github.com/shardwell/shardwell/base/budget"
 
-// Group returns a trusted group whose accounts can charge exactly n of r in total.
+// Group returns a group of [budget.Admin] that has room for exactly n units of the resource r.
 func Group(r budget.Resource, n int64) *budget.Group {
 	b := budget.New()
 	b.SetLimit(r, 4*n+64)

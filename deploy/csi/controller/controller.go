@@ -38,7 +38,8 @@ type Store interface {
 
 // Tenants reads the tenants' Kubernetes objects.
 type Tenants interface {
-	// Claim describes a PersistentVolumeClaim that will be bound to the named PersistentVolume.
+	// Claim returns the settings of a PersistentVolumeClaim. volumeName names the PersistentVolume that is being
+	// created for the claim.
 	Claim(ctx context.Context, claim Ref, volumeName string) (Claim, error)
 	// Secret returns the data of a Secret or [ErrNotFound].
 	Secret(ctx context.Context, secret Ref) (map[string]string, error)
@@ -54,8 +55,8 @@ type Ref struct {
 type Claim struct {
 	Source map[string]string // volume attributes of the data that the claim selects, if any
 	Secret Ref               // the Secret that the kubelet will pass to the node driver, if any
-	// Restricted is true if the StorageClass has allowedTopologies. If it is false, the requisite topologies in a
-	// request are not a restriction; they only list the zones that currently have nodes.
+	// Restricted is true if the StorageClass has allowedTopologies. Otherwise the "requisite" topologies of a
+	// CreateVolume request only list the zones that currently have nodes, and must not restrict the volume.
 	Restricted bool
 }
 

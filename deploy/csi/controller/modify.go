@@ -126,7 +126,7 @@ func inRange(capacity int64, r *csi.CapacityRange) bool {
 	return capacity >= r.GetRequiredBytes() && (r.GetLimitBytes() == 0 || capacity <= r.GetLimitBytes())
 }
 
-// Run periodically resends the settings of modified volumes until ctx is done.
+// Run sends the cache settings of all modified or expanded volumes to the nodes once a minute, until ctx is done.
 func (s *Service) Run(ctx context.Context) {
 	for {
 		if err := s.resync(ctx); err != nil && ctx.Err() == nil {

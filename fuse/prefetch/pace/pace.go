@@ -1,8 +1,8 @@
 // Package pace decides how far ahead of a sequential reader to fetch.
 //
-// A training job reads many shards at once, each at a fraction of the link's rate. If every shard were
-// fetched at full speed, the bytes needed now would share the link with bytes needed seconds later. So a
-// reader gets only what it will consume within one horizon, the time in which a request can be served.
+// A training job reads many shards at once, each at a fraction of the link's rate. If every shard were fetched at full
+// speed, urgent data would compete for the link with data that is needed seconds later. The package therefore fetches
+// only as much as the reader will consume within the horizon. The horizon is the time allowed for serving a request.
 //
 // The package does no I/O and reads no clock.
 package pace
@@ -17,15 +17,16 @@ import (
 const (
 	// MinBytes is how far to fetch ahead of a reader that has consumed nothing yet. It covers the largest read.
 	MinBytes = 1 << 20
-	// LoaderBurst is the burstBytes argument of [Meter.Distance] for a data loader. A loader reads in bursts whenever
-	// its queue has room, although its average rate may be far below that of one response.
+	// LoaderBurst is the value of burstBytes to pass to [Meter.Distance] for a data loader. A loader reads in a burst
+	// whenever its queue has room. Such a burst should not make a slow loader look like a fast reader.
 	LoaderBurst = 4 << 20
 	// maxSpeedup bounds how much faster a reader is assumed to be if it no longer has to wait.
 	maxSpeedup = 32
 )
 
-// A Meter measures the speed of a reader. Its totals decay exponentially, with the horizon as the time constant. At a
-// constant speed, they therefore equal the amounts for one horizon. The zero value has seen no reads.
+// A Meter measures the speed of a reader. It keeps running totals of bytes and time, which decay exponentially with the
+// horizon as the time constant. For a steady reader, the byte total thus equals the bytes read in one horizon. The zero
+// value is ready to use.
 type Meter struct {
 	updated time.Time
 	waitEnd time.Time
@@ -73,9 +74,12 @@ func (m *Meter) Wait(start, now time.Time, c chunk.Conditions) {
 func (m *Meter) Starved() bool { return m.waiting > m.elapsed/2 }
 
 // Distance returns how many bytes to request ahead of the reader. This is normally [MinBytes] plus the bytes consumed
-// in the last horizon. A reader that consumes data faster than a single response delivers it gets more, so that it does
-// not run out. A starved reader gets what it would have consumed without waiting. These two increases ignore the first
-// burstBytes that were consumed; see [LoaderBurst].
+// in the last horizon.
+//
+// The distance is larger in two cases. If the reader is faster than a single response, the distance grows so that
+// several requests run at once. If the reader is starved (see [Meter.Starved]), the distance covers what the reader
+// would have consumed without waiting. In both cases, burstBytes is first subtracted from the bytes consumed, so that a
+// short burst has no effect; see [LoaderBurst].
 func (m *Meter) Distance(c chunk.Conditions, burstBytes int64) int64 {
 	sustained := m.bytes - float64(burstBytes)
 	duringTransfer := int64(sustained * float64(c.TransferTime) / float64(c.Horizon))
@@ -87,6 +91,6 @@ func (m *Meter) Distance(c chunk.Conditions, burstBytes int64) int64 {
 	return MinBytes + distance
 }
 
-// Limit returns the largest useful lookahead in bytes, which is twice what the node may have in flight. It is enough to
-// keep the reader busy while one response takes several times as long as usual.
+// Limit returns the largest useful lookahead, in bytes. It is twice the number of bytes that the node may have in
+// flight. That keeps the reader busy even if one response takes several times as long as usual.
 func Limit(c chunk.Conditions) int64 { return 2 * c.Requests * c.RequestBytes }

@@ -29,12 +29,12 @@ type Content struct {
 
 var _ chunk.LocalFile = Content{}
 
-// Content returns the content for an upload. It syncs the file, because reads can return wrong
-// data after a failed writeback, and only a sync reports that failure. The error is that of the sync.
+// Content syncs the file and returns its content for an upload. It fails if the sync fails. The sync is needed to
+// detect that the kernel could not write the data to disk, in which case reads may silently return wrong data.
 func (f *File) Content() (Content, error) { return f.content(f.size), f.sync() }
 
-// Draft returns the content of a file that may still change or grow. Data read from a draft is valid only if its byte
-// range does not change afterwards, and a later call of [File.Content] or [File.Keep] succeeds.
+// Draft returns the content of a file that may still change or grow. Data that is read from a draft is valid only under
+// two conditions: those bytes do not change afterwards, and a later call of [File.Content] or [File.Keep] succeeds.
 func (f *File) Draft() Content { return f.content(math.MaxInt64) }
 
 func (f *File) content(size int64) Content {
@@ -47,8 +47,8 @@ func (c Content) Checksum(off, n int64) (uint32, error) { return c.sums.sum(c, o
 // Dir implements [chunk.LocalFile].
 func (c Content) Dir() string { return c.dir }
 
-// Link implements [chunk.LocalFile] by creating a hard link. The next change to the [File] must then be made to a copy,
-// so Link fails unless the tenant's share of the disk has room for that copy.
+// Link implements [chunk.LocalFile] by creating a hard link. The linked content must not change, so the next change to
+// the [File] first copies it. Link fails if the tenant's share of the disk has no room for such a copy.
 func (c Content) Link(name string) error {
 	if err := c.space.files.ChargeShare(c.Size(), 0); err != nil {
 		return err

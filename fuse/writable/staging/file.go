@@ -38,7 +38,8 @@ type File struct {
 	// LazyChecksums turns off the computation of checksums during writes. They are computed on demand instead, by
 	// reading the file. Set it for a file whose checksums are rarely needed.
 	LazyChecksums bool
-	// IsLog says that a longer version will probably follow, so other nodes should not cache this one.
+	// IsLog marks a log file. Such a file will probably be stored again with more data, so other nodes should not cache
+	// the current version.
 	IsLog bool
 
 	replacing sync.RWMutex // excludes ReadAt while a copy replaces file
@@ -241,10 +242,12 @@ func (f *File) sync() error {
 	return f.syncErr
 }
 
-// Keep durably stores the content, followed by trailer, under a new name. Later changes to f do not affect the kept
-// file. name is relative to the directory of the file's disk, and its parent directory must already exist in
-// [Area.Dir]. The caller must charge the kept file to the tenant's quota, and pass its path to [Area.Remove] when it is
-// no longer needed.
+// Keep durably stores the file's content, followed by trailer, as a new file with the given name. Later changes to f do
+// not affect the kept file. name is relative to the staging directory on f's disk. The parent directory of name must
+// already exist in [Area.Dir]; Keep creates it on other disks.
+//
+// The caller must charge the kept file to the tenant's quota. When the file is no longer needed, the caller must pass
+// its path to [Area.Remove].
 //
 // After a file system error, Keep removes the new name and returns the error. If f was kept or linked before, Keep
 // first copies the content, which can fail with ENOSPC or EDQUOT.

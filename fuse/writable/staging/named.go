@@ -139,7 +139,8 @@ func lockNamed(file *os.File, size int64) (frozen bool, err error) {
 // content of labeled files; see [File.Label]. It also deletes old notes. If a file cannot be deleted, it continues with
 // the others and joins the errors.
 //
-// Call it only after reopening all files that are still needed, and cancel ctx before detaching any file.
+// A file that awaits [File.Reopen] looks unused. Therefore, call RemoveOrphans only after reopening all files that are
+// still needed, and cancel ctx before calling [File.Detach] on any file.
 func (a *Area) RemoveOrphans(ctx context.Context) (removed int, err error) {
 	if a.Dir == "" {
 		return 0, nil

@@ -26,10 +26,10 @@ const (
 	maxUnsavedShares = 16
 )
 
-// Label marks a persistent file as holding acknowledged data that must not be lost. [File.Abandon] and
-// [Area.RemoveOrphans] keep a labeled file under the given name instead of deleting it; [File.Close] still deletes it.
-// Names must sort from oldest to newest. Only the first call has an effect. Label syncs nothing, and returns only file
-// system errors.
+// Label protects a persistent file whose data was acknowledged to the writer and must not be lost. [File.Abandon] and
+// [Area.RemoveOrphans] keep a labeled file under the given name instead of deleting it. [File.Close] still deletes it.
+// The caller must choose names that sort from oldest to newest. Only the first call has an effect. Label syncs nothing,
+// and returns only file system errors.
 func (f *File) Label(name string) error {
 	if f.tenant != "" {
 		name = filepath.Join("tenant-"+url.PathEscape(f.tenant), name)
@@ -81,9 +81,10 @@ type Unsaved struct {
 	tenantDir string
 }
 
-// TrimUnsaved limits the space that [Unsaved] files take. It deletes each tenant's oldest files until at most 1,024
-// files and 4 GiB remain, but it spares the tenant's newest file. If all tenants together still exceed 16 times those
-// limits, it deletes the files that arrived last, so that no tenant displaces another.
+// TrimUnsaved limits the space that [Unsaved] files take. Each tenant may keep 1,024 files and 4 GiB. TrimUnsaved
+// deletes a tenant's oldest files to meet these limits, but never its newest file. All tenants together may keep 16
+// times as much. To meet that limit, TrimUnsaved deletes the most recently added files, so that one tenant cannot push
+// out the files of another.
 //
 // It returns the remaining files, newest first, and the deleted ones. It skips files that it cannot list, and keeps
 // files that it cannot delete.

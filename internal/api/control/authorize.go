@@ -5,8 +5,8 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 )
 
-// Authorize returns nil if caller is root or has the UID self, which is the UID of the node's process. Otherwise it
-// returns an error that matches [auth.ErrRefused].
+// Authorize returns nil if the caller is root or the user that runs the node. self is that user's UID. For any other
+// caller, the error matches [auth.ErrRefused].
 func Authorize(caller auth.Caller, self uint32) error {
 	if caller.UID == 0 || caller.UID == self {
 		return nil

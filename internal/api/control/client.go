@@ -52,8 +52,8 @@ type Client struct {
 	warm controlpb.WarmClient
 }
 
-// Dial connects to a node's control socket. If permission is denied, it tries the node's socket for users. If no node
-// is listening, the error matches [ErrNoNode].
+// Dial connects to a node's control socket. If permission is denied, it tries the node's second socket, which serves
+// unprivileged users (see [Users]). If no node is listening, the error matches [ErrNoNode].
 func Dial(ctx context.Context, socket string) (*Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()

@@ -28,23 +28,23 @@ type Node interface {
 	// Renew replaces the credentials of the mount on dir with next. It returns [mount.ErrSuperseded] if the mount's
 	// current credentials are neither previous nor next.
 	Renew(ctx context.Context, dir string, previous, next auth.Credentials) error
-	// Umount unmounts dir. It fails if the mount is in use, unless the node no longer serves it. It returns
+	// Umount unmounts dir. It fails if programs are using the mount, but it removes a dead mount even then. It returns
 	// [mount.ErrUnsavedLogs] if the mount has log files that cannot be uploaded.
 	Umount(ctx context.Context, dir string) error
-	// StoreLogs uploads the files of the mount on dir that are otherwise uploaded only periodically: log files and
-	// files that match --lazy-appends. After an error, the node keeps trying.
+	// StoreLogs immediately uploads the log files of the mount on dir, including files that match --lazy-appends. Such
+	// files are normally uploaded at intervals. If StoreLogs fails, the node keeps trying to upload them.
 	StoreLogs(ctx context.Context, dir string) error
 	// Release lazily unmounts dir; open files remain readable. It succeeds if dir is not mounted.
 	Release(ctx context.Context, dir string) error
 	// Usage returns the size of the dataset mounted on dir.
 	Usage(ctx context.Context, dir string) (*controlpb.UsageReply, error)
-	// Waits reports the upload problems of each mount point: close calls that are blocked by a failing upload, and
-	// recent files that could not be saved.
+	// Waits reports upload problems by mount point. It lists the files whose close is blocked by a failing upload, and
+	// the recent saves that failed.
 	Waits(ctx context.Context) (*controlpb.WaitsReply, error)
 	// Status describes the node and its view of the cluster.
 	Status(ctx context.Context) (*report.Status, error)
-	// Refresh invalidates the cached metadata under uri on all nodes. For S3, it does so for every endpoint that this
-	// node uses, and also for the endpoint argument if that is not empty.
+	// Refresh invalidates the cached metadata under uri on all nodes. An s3:// URI does not name its endpoint, so
+	// Refresh covers every S3 endpoint that this node uses. If endpoint is not empty, Refresh covers it too.
 	Refresh(ctx context.Context, uri, endpoint string) (objects.RefreshResult, error)
 	// List calls yield for each object and prefix directly under a URI.
 	List(ctx context.Context, req objects.ListRequest, yield func(objects.Entry) error) error

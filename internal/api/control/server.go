@@ -53,9 +53,9 @@ func NewServer(node Node, version string, log *slog.Logger) *Server {
 	return &Server{node: node, version: version, log: log, gracePeriod: stopTimeout}
 }
 
-// RefuseIfIdle makes the server refuse all new connections if it has no open connection and busy returns false. It
-// reports whether the server now refuses connections. A temporary node calls it before stopping, so that it never stops
-// while a client that has received a response is still connected.
+// RefuseIfIdle makes the server refuse new connections if it is idle, and reports whether the server now refuses them.
+// The server is idle if it has no open connections and busy returns false. A node that a command started calls
+// RefuseIfIdle before it exits, so that it never drops a connected client.
 func (s *Server) RefuseIfIdle(busy func() bool) bool {
 	s.open.mu.Lock()
 	defer s.open.mu.Unlock()

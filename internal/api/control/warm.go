@@ -19,10 +19,10 @@ import (
 // listPartBytes keeps a message below maxRequestBytes.
 const listPartBytes = 512 << 10
 
-// A Warmer is the part of a [Node] that supports the administrator's warm-ups.
+// A Warmer is the part of a [Node] that loads datasets into the cache for the administrator.
 type Warmer interface {
-	// Warm performs a warm-up action on t; see [warm.Service.Apply]. options holds the options that the caller has set,
-	// keyed by YAML name. The node refuses origin options that differ from its own.
+	// Warm performs a warm-up action on t; see [warm.Service.Apply]. options holds the caller's explicit settings,
+	// keyed by YAML name. Warm fails if the caller's origin options differ from the node's.
 	Warm(
 		ctx context.Context, action warm.Action, t *warm.Target, options map[string]string,
 		report func(*warm.Status) error,

@@ -14,12 +14,13 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// A Manifest names a volume and the object that stores its snapshot manifest. The volume's credentials are also used to
-// write that object.
+// A Manifest specifies a volume to snapshot, and the bucket and key at which to store the snapshot's manifest. The
+// manifest is written with the volume's credentials.
 type Manifest struct {
 	Volume      Access
 	Bucket, Key string
-	// AllowUnversioned permits objects without version IDs. A snapshot loses those that are overwritten or deleted.
+	// AllowUnversioned lets the snapshot include objects without version IDs. The snapshot loses such an object if it
+	// is later overwritten or deleted.
 	AllowUnversioned bool
 }
 

@@ -24,12 +24,12 @@ const (
 	maxRetryDelay = time.Minute
 )
 
-// Use reports whether identity has a grant for obj, and counts one use of the grant. Call it instead of [Service.Has]
-// if a true result will allow obj to be opened. This node must have the credentials of identity.
+// Use reports whether identity has a grant for obj, and counts one use of the grant. Call Use instead of [Service.Has]
+// when deciding whether obj may be opened. This node must have the identity's credentials.
 //
-// One use in 1,000, chosen at random, is checked with the origin. The check runs in the background, independently of
-// ctx and of the caller's mount. If it fails, all members drop the identity's grants for the bucket. While it runs,
-// this node allows the identity at most 2,000 more uses in the bucket.
+// Use verifies a random one in 1,000 uses with the origin. This check runs in the background, and continues after ctx
+// is done or the mount ends. If the check fails, all members drop the identity's grants for the bucket. While a check
+// is running, this node allows the identity at most 2,000 more uses in that bucket.
 func (s *Service) Use(ctx context.Context, identity chunk.Identity, obj chunk.Object) bool {
 	start := time.Now()
 	granted, found := s.findGranted(ctx, identity, obj)

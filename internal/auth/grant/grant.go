@@ -1,14 +1,15 @@
 // Package grant remembers which small objects the origin has let each identity read.
 //
-// A tenant must be authorized for each object that it opens. For a small file, that HEAD request takes as long
-// and costs as much as downloading the file, so a cache that repeated it in every epoch would save nothing.
+// A tenant must be authorized for each object that it opens, normally by a HEAD request to the origin. For a small
+// file, the HEAD request takes as long and costs as much as the download. Repeating it in every epoch would cancel the
+// benefit of the cache.
 //
 // A grant names an identity and one version of an object. A grant is created only when the origin accepts a GET or HEAD
 // request from that identity; see [Service.Observe]. The grant is kept in memory on the member that owns the object. A
 // grant that is lost or cannot be reached costs another HEAD request.
 //
 // Grants do not expire. Instead, [Service.Use] checks a random sample of their uses with the origin. The caller must
-// separately confirm that the identity's credentials still work, as the spot check of package namespace does. See
+// separately confirm that the identity's credentials still work, as package fuse/namespace does. See
 // docs/design/small-files.md.
 package grant
 
@@ -50,8 +51,7 @@ const (
 // Config configures a [Service]. Only Memory may be nil.
 type Config struct {
 	Endpoint *rpc.Endpoint
-	// Owners returns the ID of the member that serves an object to this node, followed by the IDs of the object's
-	// owners in the other zones.
+	// Owners returns the IDs of an object's owners, one for each zone. The owner that serves this node comes first.
 	Owners func(chunk.Object) []string
 	// Members returns the IDs of all members.
 	Members func() []string
@@ -140,9 +140,9 @@ func (s *Service) find(ctx context.Context, identity chunk.Identity, obj chunk.O
 	return resp.GetFound(), err
 }
 
-// Denied tells the service that the origin has denied identity access to obj. If identity has a grant for the same
-// request, its permissions have changed, and all members drop its grants for the bucket. Other denials revoke nothing,
-// because a tenant can cause them at will. Denied blocks for a few seconds at most.
+// Denied tells the service that the origin has denied identity access to obj. If identity has a grant for obj, its
+// permissions must have changed, so all members drop its grants for the bucket. Otherwise nothing is revoked, because a
+// tenant can provoke denials at will. Denied blocks for a few seconds at most.
 func (s *Service) Denied(ctx context.Context, identity chunk.Identity, obj chunk.Object) {
 	if obj.Size > objstore.SmallObjectBytes {
 		return

@@ -73,7 +73,7 @@ func New(size int, zones ...string) *Cluster {
 	return c
 }
 
-// HeapBytes is the heap limit by which a node sizes its tables.
+// HeapBytes is the heap limit of each simulated node. It determines the size of the node's replicated tables.
 const HeapBytes = 64 << 20
 
 // NewNode starts a registry on a member, with an empty cache.
@@ -134,7 +134,7 @@ func (n *Node) Used() int64 {
 	return n.used
 }
 
-// Available returns the capacity.
+// Available reports the node's whole capacity as free space, regardless of what the node stores.
 func (n *Node) Available(context.Context, []evict.Dataset) []dataset.Room {
 	return []dataset.Room{dataset.MemoryRoom(n.Capacity.Load(), 1)}
 }
@@ -188,7 +188,8 @@ func (n *Node) Evict(obj chunk.Object) (int64, error) {
 	return size, nil
 }
 
-// Walk calls visit for each stored object that is striped or whose ring key satisfies want.
+// Walk calls visit for each stored object whose ring key satisfies want. It also visits every object whose chunks are
+// spread across nodes.
 func (n *Node) Walk(_ context.Context, want func(ring.Key) bool, visit func(chunk.Object) error) (int64, error) {
 	n.cluster.mu.Lock()
 	objects := slices.Collect(maps.Keys(n.chunks))

@@ -51,7 +51,7 @@ type Config struct {
 
 	// Dir is the directory for this member's manifests, or "" if the member has no disk. It is created on demand.
 	Dir string
-	// Files is charged for the files in Dir.
+	// Files is the disk space budget for the files in Dir.
 	Files *budget.Files
 	// GuardIO runs the file operation call with a timeout. If call completes after the timeout, GuardIO calls late.
 	GuardIO func(op string, call func() error, late func()) error
@@ -108,7 +108,8 @@ func (s *Store) Save(
 }
 
 // Readers returns the manifests of the active pins in a bucket, newest first. It omits manifests that it cannot open.
-// The manifests were listed with the nodes' identity, so they must not be shown to other identities.
+// The manifests list what the nodes' own credentials can see, so they must not be shown to users with other
+// credentials.
 func (s *Store) Readers(ctx context.Context, b objstore.Bucket) (readers []*manifest.Reader) {
 	seen := map[ref]bool{{}: true}
 	for _, p := range s.cfg.Pins() {

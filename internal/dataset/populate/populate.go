@@ -50,8 +50,8 @@ type queuedChunk struct {
 	index uint32
 }
 
-// New returns a populator for the objects that this node writes. An offer asks a chunk's holders to pull the chunk. The
-// argument offers limits how many offers [Populator.Run] sends at once.
+// New returns a populator for the objects that this node writes. [Populator.Run] will have at most the given number of
+// offers in flight. An offer is a request that asks a chunk's holders to pull the chunk from this node.
 func New(puller *pull.Service, store *dataset.Store, offers int, log *slog.Logger) *Populator {
 	queue := make(chan *queuedChunk, maxQueuedChunks)
 	p := &Populator{pull: puller, store: store, layout: store.Policy.Layout, log: log, offers: offers, queue: queue}
@@ -107,8 +107,8 @@ func (p *Populator) Populate(ctx context.Context, obj chunk.Object, content io.R
 	p.populate(ctx, obj, content, func(chunk.Span) bool { return true }, p.send)
 }
 
-// Copy populates the cache after the object from has been copied or renamed to the object to. It copies only the chunks
-// that this node has cached.
+// Copy caches the destination object after a copy or rename at the origin. It takes the data from this node's cached
+// chunks of the source object, and skips the chunks that are not cached.
 func (p *Populator) Copy(ctx context.Context, from, to chunk.Object) {
 	if f, err := p.open(from); err == nil {
 		defer f.Close()
@@ -116,7 +116,7 @@ func (p *Populator) Copy(ctx context.Context, from, to chunk.Object) {
 	}
 }
 
-// Drop frees obj, which has been overwritten or deleted, on all members.
+// Drop tells all members that obj has been overwritten or deleted, so that they remove it from their caches.
 func (p *Populator) Drop(obj chunk.Object) { p.store.Policy.Stale.Add([]chunk.Object{obj}) }
 
 type cachedContent struct {

@@ -27,9 +27,11 @@ var sendSchedule = Schedule{Rounds: 3, FirstDelay: time.Second, MaxDelay: time.S
 
 var errMemberUnavailable = errors.New("the member is unavailable")
 
-// Call sends req to a member once, and passes the member's progress reports to observe. No item gets more than one
-// result, and Call returns nil only if every item got one. If the error is [rpc.ErrNoResponse], urgent Populate
-// requests skip the member for a while. This also applies if ctx ended with that cause.
+// Call sends req to a member without retrying, and passes the member's progress reports to observe. Each item gets at
+// most one result. If an item gets no result, Call returns an error.
+//
+// After Call fails with [rpc.ErrNoResponse], urgent Populate requests skip the member for a while. A caller can force
+// this by canceling ctx with that error as the cause.
 func (s *Service) Call(ctx context.Context, member string, req Request, observe func(Progress)) (err error) {
 	if !s.usable(member, req) {
 		return errMemberUnavailable
@@ -78,9 +80,9 @@ func (s *Service) usable(member string, req Request) bool {
 // Send sends req to a member and passes its progress reports to observe. Unlike [Service.Call], it resends the
 // unfinished items if the call fails, and observe gets exactly one result for each item.
 //
-// If the member or its origin is unavailable, further requests would wait for the same timeouts. Send then returns a
-// failed Result. The caller should record that result for its remaining items instead of sending them. In all other
-// cases, Send returns the zero Result.
+// Send normally returns the zero Result. If the member or its origin is unavailable, it returns a failed Result. The
+// caller should then send the member no more requests, since they would also time out, and should use that Result for
+// all unsent items.
 func (s *Service) Send(ctx context.Context, member string, req Request, observe func(Progress)) (abandon Result) {
 	b := &sentBatch{items: req.Items, finished: make([]bool, len(req.Items))}
 	_ = Reconcile(ctx, sendSchedule, func(int) (Verdict, error) { // abandon covers the end of ctx

@@ -1,9 +1,10 @@
-// Package pull makes a member cache chunks that no reader has asked for. All features that need this use the package.
+// Package pull asks members to cache chunks that no reader has requested. Warm-ups, rebalancing, repair, drains and the
+// caching of saved files all use it.
 //
-// A caller sends a [Request] with a batch of items. The member fetches their chunks in parallel through its normal read
-// path, below the priority of reads, and reports a [Result] for each item. Warm-ups, rebalancing, repair, drains and
-// saved files differ only in the [Operation]. Each of them decides which chunks to request from which member, and uses
-// [Reconcile] to repeat that until nothing is missing.
+// A caller sends a [Request] with an [Operation] and a batch of items. The member fetches the items' chunks in parallel
+// and reports a [Result] for each item. It uses its normal read path, at a lower priority than reads. The caller
+// decides which chunks to request from which member, and uses [Reconcile] to repeat its requests until nothing is
+// missing.
 //
 // See docs/design/control-plane.md.
 package pull
@@ -46,8 +47,9 @@ const (
 	Fetch = pullpb.Operation_OPERATION_FETCH
 	// Evict removes whole objects.
 	Evict = pullpb.Operation_OPERATION_EVICT
-	// Move copies chunks from Request.Source. The member evicts data that it owns only to make room for pinned chunks.
-	// Success means that the member has the chunks and is responsible for them, so the source no longer needs its copy.
+	// Move copies chunks from Request.Source. To make room, the member evicts its own chunks only if the incoming
+	// chunks are pinned. After a successful Move, the member is responsible for the chunks, and the source can drop its
+	// copy.
 	Move = pullpb.Operation_OPERATION_MOVE
 	// Populate copies chunks that the source has just written. It never reads the origin.
 	Populate = pullpb.Operation_OPERATION_SEED

@@ -51,8 +51,8 @@ type Config struct {
 	Pull   *pull.Service
 	Policy *dataset.Policy
 	Store  Store
-	// BytesPerSecond limits the rate at which this node sends unreplicated data, except in a drain. If it is zero, the
-	// node pauses for half of the time, and so uses at most half of the bandwidth of its link and drives.
+	// BytesPerSecond limits how fast this node sends chunks that have no extra replicas. It does not apply to drains.
+	// Zero makes the node pause for half of the time, which leaves at least half of its bandwidth for other work.
 	BytesPerSecond int64
 	Logger         *slog.Logger
 }
@@ -60,7 +60,8 @@ type Config struct {
 // Progress counts the bytes of a drain. A chunk counts once for each member that should store it.
 type Progress struct {
 	DoneBytes, TotalBytes, FailedBytes int64
-	// LostPins holds the sorted URIs of the pins that lose data because the drained node is the last owner in its zone.
+	// LostPins lists the URIs of the pins that lose data in this drain, sorted. Pins lose data if the zone has no other
+	// node to take over the chunks.
 	LostPins []string
 }
 
@@ -170,10 +171,12 @@ func (r *Rebalancer) work(ctx context.Context, b *backlog, kind passKind, delay 
 	}
 }
 
-// Drain calls leave, which must mark the node as draining in the membership, and then migrates all chunks that the node
-// was responsible for. It calls report periodically and at the end, and stops if report fails. Chunks that no member
-// has confirmed count as FailedBytes and are not an error. The last owner of a zone migrates nothing, because the other
-// zones have their own copies. In that case, only its pinned chunks count as failed.
+// Drain moves all chunks that this node is responsible for to other members. It first calls leave, which must mark the
+// node as draining in the membership. It calls report periodically and at the end, and stops if report fails. Chunks
+// that no member has confirmed count as FailedBytes and are not an error.
+//
+// If the zone has no other node that can own chunks, Drain moves nothing, because other zones have their own copies.
+// Only pinned chunks then count as FailedBytes.
 func (r *Rebalancer) Drain(ctx context.Context, leave func(context.Context) error, report func(Progress) error) error {
 	r.observe()
 	r.drains.Add(1)

@@ -18,7 +18,7 @@ import (
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
-// An Action is what the administrator does with a target.
+// An Action is an operation that the administrator performs on a [Target]; see [Service.Apply].
 type Action string
 
 // Actions for [Service.Apply].
@@ -39,10 +39,12 @@ const (
 // missingPerStatus is the number of missing parts that an action collects before it reports them.
 const missingPerStatus = 256
 
-// Apply performs an action and calls report with each status. If Apply returns nil, the last status is the result.
-// Missing objects and a failed warm-up are reported in that status, not as errors. An invalid target or placement
-// yields a [*config.Error]. Apply also fails if report fails, ctx is done, a named target is not running, or no
-// coordinator responds for a minute. A target without zones or nodes applies to this node's zone.
+// Apply performs an action on t and calls report with each status update. If t names no zones or nodes, it applies to
+// this node's zone. When Apply returns nil, the last status holds the result, which may show missing objects or a
+// failed warm-up.
+//
+// Apply returns a [*config.Error] if t or its choice of zones and nodes is invalid. It also fails if report fails, ctx
+// is done, or no coordinator responds for a minute. Attach and Cancel fail if the target is not running.
 func (s *Service) Apply(ctx context.Context, action Action, t *Target, report func(*Status) error) error {
 	switch action {
 	case List:

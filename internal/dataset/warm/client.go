@@ -20,16 +20,17 @@ const failoverTimeout = time.Minute
 
 var errNotRunning = errors.New("not running; see `shardwell warm --list`, or verify the data with --check")
 
-// Sync returns the status of a tenant's target. If a pass over the target is due and none is running, Sync first starts
-// one and waits briefly for it. A pass continues after Sync returns. See docs/design/controller.md. Sync fails if the
-// target's coordinator cannot be reached or refuses the target. A failed pass is reported in the status.
+// Sync keeps a tenant's target cached, and returns its status. The caller must call it periodically. If the target is
+// due for another warm-up pass, Sync starts the pass and waits briefly; the pass then continues in the background. Sync
+// fails if the target's coordinator is unreachable or refuses the target. A failed pass is reported in the status. See
+// docs/design/controller.md.
 func (s *Service) Sync(ctx context.Context, t *Target) (*Status, error) {
 	return s.targets.client(t.Name).Sync(ctx, t, rpc.Timeout(targetTimeout))
 }
 
 // SyncUntilCached calls [Service.Sync] until the target is cached, and passes each status to report. Before each call,
-// it sets t.Access to the result of access, so that credentials can change. It stops at the first error from access,
-// Sync, report, a pass or ctx. It always releases the target before it returns.
+// it sets t.Access to the result of access, so that credentials can change. It stops early if ctx is done, a callback
+// or Sync fails, or the status shows a failure. It always releases the target before it returns.
 func (s *Service) SyncUntilCached(
 	ctx context.Context, t *Target, access func() ([]byte, error), report func(*Status) error,
 ) (err error) {
@@ -159,8 +160,8 @@ func (s *Service) find(ctx context.Context, name string) (*Target, error) {
 	return t, nil
 }
 
-// Running returns the status of each running target of the administrator, newest first. It leaves Status.Shares empty,
-// and omits the targets whose coordinator does not respond.
+// Running returns the status of each warm-up that the administrator has running in the cluster, newest first. It omits
+// warm-ups whose coordinator does not respond. Status.Shares is left empty.
 func (s *Service) Running(ctx context.Context) (running []*Status) {
 	var ids []string
 	for _, m := range s.cfg.Members() {

@@ -76,8 +76,8 @@ func New(cfg Config) *Service {
 // Stats returns the node's counters.
 func (s *Service) Stats() *Stats { return &s.stats }
 
-// Run does the background work until ctx is done. It coordinates the targets that the ring assigns to this node. For
-// each warm-up that was started on this node, it sends the target to the current coordinator until there is a result.
+// Run does the background work until ctx is done. It coordinates the targets that the ring assigns to this node. It
+// also follows each warm-up that was started on this node, and resubmits the warm-up if its coordinator changes.
 func (s *Service) Run(ctx context.Context) {
 	var group sync.WaitGroup
 	defer group.Wait()

@@ -42,8 +42,8 @@ const (
 	groupRetention = 10 * time.Minute
 )
 
-// OtherDataset is the dataset label for mounts that do not get their own [Group], because the node already has 32
-// groups or their namespace has 16.
+// OtherDataset is the dataset label for mounts that do not get their own [Group]. This happens once the node has 32
+// groups, or the mount's namespace has 16 groups.
 const OtherDataset = "other"
 
 // A Session provides the counters and samples of a mount. [fuse.Session] implements it.

@@ -11,8 +11,8 @@ import (
 
 // Counters are the totals of one or more mounts. They never decrease.
 type Counters struct {
-	// Active is the time in which programs used the mount. Waited is the part of that time that the average process
-	// spent waiting, by cause.
+	// Active is how long programs have used the mount. Waited is how long the average process waited during that time,
+	// indexed by the cause of the wait.
 	Active time.Duration
 	Waited [activity.NumCauses]time.Duration
 	Drive  DriveWaits
@@ -20,8 +20,8 @@ type Counters struct {
 	Bytes                                    [activity.NumSources]int64
 	WrittenBytes, OpenedBytes, Opens, Errors int64
 	CachedOpens                              int64 // the Opens whose data the kernel served itself
-	// OriginBytes is the number of bytes that the origin has sent to any node for these mounts. It includes
-	// DownloadedBytes, which counts speculative downloads.
+	// OriginBytes counts the bytes that the origin has sent to any node for these mounts. DownloadedBytes is the part
+	// of OriginBytes that was downloaded speculatively.
 	OriginBytes, DownloadedBytes int64
 	OriginRequests               [objstore.NumOps]int64 // from any node
 
@@ -95,8 +95,8 @@ func (c *Counters) ReadCount() (n int64) {
 	return n
 }
 
-// ReadBytes returns the bytes that the daemon has delivered. It omits the files that the kernel served, because a
-// program may open a file many times and read little of it.
+// ReadBytes returns the number of bytes that the daemon has delivered to programs. It omits files that the kernel
+// served directly, because the daemon cannot tell how much of such a file was read.
 func (c *Counters) ReadBytes() int64 {
 	return c.maxReadBytes() - c.Bytes[activity.FromPassthrough] - c.Bytes[activity.FromPageCache]
 }

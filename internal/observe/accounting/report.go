@@ -38,7 +38,7 @@ func newPeriod(c Counters, length time.Duration, now Conditions) *report.Period 
 	return p
 }
 
-// Conditions are the circumstances of a mount that its counters do not show.
+// Conditions holds the facts that a mount's report needs in addition to its [Counters], such as outages and settings.
 type Conditions struct {
 	OriginDownSince time.Time        // zero unless the mount's bucket has an outage
 	DiskFailed      bool             // a cache directory of the node is not in its normal state
@@ -57,7 +57,7 @@ type Conditions struct {
 	onlyHits bool   // the latest reads needed no data from the origin; see meter.noteReads
 }
 
-// Sizes compares a mount's dataset with the space for it, in bytes.
+// Sizes holds the size of a mount's dataset and the cache space that is available for it, in bytes.
 type Sizes struct {
 	Listed        int64 // the total size of the files that the mount has listed so far
 	Cache         int64 // the cache capacity of the nodes that the mount reads from
@@ -65,7 +65,7 @@ type Sizes struct {
 	CachesNothing bool  // the mount's cache policy is none
 }
 
-// Names describes how a mount revalidates cached metadata and authorizes access to files.
+// Names holds the settings that determine how often a mount asks the origin for metadata and permissions.
 type Names struct {
 	Consistency string        // the mount's consistency mode
 	TTL         time.Duration // how long metadata stays valid in the consistency mode "ttl"

@@ -19,9 +19,8 @@ import (
 // statusAckTimeout is short because the status names the members that it skips.
 const statusAckTimeout = time.Second / 2
 
-// ClusterStatus returns the node's status document, including the pins and the totals from all members, which
-// [Sources.Status] omits. It lists the members that do not respond instead of waiting for them. Its only error is that
-// of ctx.
+// ClusterStatus returns the node's full status document. Unlike [Sources.Status], it includes the pins and the totals
+// from all members. Members that do not respond in time are listed as such. It fails only if ctx is done.
 func (s *Sources) ClusterStatus(ctx context.Context) (*report.Status, error) {
 	return s.clusterStatus(ctx, s.Mounts.All())
 }

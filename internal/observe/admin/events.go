@@ -89,8 +89,8 @@ func (e *Events) add(v *report.Event, problem string) {
 	e.recent = first(slices.Insert(e.recent, 0, loggedEvent{v, time.Now(), problem}), maxEvents)
 }
 
-// List returns the messages of the last hour, newest first. It omits a message if its "problem" attribute is true in
-// the map ended.
+// List returns the messages of the last hour, newest first. ended is the set of problems that are over; List omits the
+// messages about those problems.
 func (e *Events) List(ended map[string]bool) (events []*report.Event) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

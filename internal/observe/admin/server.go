@@ -43,8 +43,9 @@ type Health struct {
 //	GET /healthz   liveness: always 200
 //	GET /readyz    readiness: 503 until the node has tried its seeds and resumed its mounts
 //
-// A scrape without credentials gets the metrics in public. A scrape whose bearer token equals password gets the metrics
-// in named, which include the names of tenants. Any other scrape gets 401. An empty password matches no token.
+// A scrape without credentials is served from the public collector. A scrape with password as its bearer token is
+// served from the named collector, whose metrics include the names of tenants. Any other scrape gets status 401. An
+// empty password matches no token.
 func Handler(public, named prometheus.Collector, password string, health func() Health) http.Handler {
 	servePublic := metricsHandler(public)
 	serveNamed := metricsHandler(named)

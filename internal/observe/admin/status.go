@@ -118,8 +118,8 @@ func (s *Sources) Status() *report.Status {
 // maxSlowMembers bounds the series of a metric and the problems of a mount.
 const maxSlowMembers = 8
 
-// SlowMembers returns up to eight members that readers avoid because they are slow. It calls find with each member's
-// ID; find must return the member's exclusion, or nil if the member is not avoided.
+// SlowMembers returns up to eight members that readers avoid because they are slow. find takes a member ID and returns
+// why that member is avoided, or nil if it is not.
 func (s *Sources) SlowMembers(find func(id string) *health.Exclusion) (list []*report.Member) {
 	if s.Slow.Empty() {
 		return nil
@@ -152,7 +152,8 @@ func memberState(m member.Member) string {
 	return m.State.String()
 }
 
-// DiskReports returns a report for each cache directory. A disk that hangs blocks it for [disk.Config.CallTimeout].
+// DiskReports returns a report for each cache directory. If a disk hangs, the call can block for
+// [disk.Config.CallTimeout].
 func (s *Sources) DiskReports() (list []*report.Disk) {
 	for _, d := range s.Disks.Dirs() {
 		used, budget := d.Usage()

@@ -36,9 +36,9 @@ func ToValidUTF8[M proto.Message](m M) M {
 	return m
 }
 
-// JSON returns m as a value for encoding/json. All fields are present, and lists are never null. Package protojson can
-// parse the output. It is not used for encoding, because it writes 64-bit integers as strings, which scripts cannot use
-// in arithmetic.
+// JSON wraps m so that encoding/json can encode it. The output has all fields, and lists are never null. Unlike
+// protojson, JSON writes 64-bit integers as numbers, so that scripts can use them in arithmetic. Package protojson can
+// still parse the output.
 func JSON(m proto.Message) json.Marshaler { return jsonMessage{m.ProtoReflect()} }
 
 type jsonMessage struct{ protoreflect.Message }

@@ -117,7 +117,7 @@ type Config struct {
 	// StateDir stores each [Access.Spec] that the next process needs to resume copying. If StateDir is empty, copying
 	// resumes only when the directory is mounted again.
 	StateDir string
-	// Connect restores an Access from the spec that an earlier process saved when the mount ended.
+	// Connect restores an Access from the [Access.Spec] that an earlier process saved in StateDir.
 	Connect func(ctx context.Context, spec []byte) (Access, error)
 	Memory  *budget.Budget
 	Logger  *slog.Logger
@@ -142,9 +142,9 @@ func New(cfg Config) *Service {
 	return s
 }
 
-// Prepare probes the archive and sets a.Capabilities. If the directory has never been mounted with this archive, a
-// permanent error such as a denial fails the mount. Any other error from the archive only yields a warning, so that a
-// job can restart during an outage.
+// Prepare checks that the archive can be written, and sets a.Capabilities. It normally reports a problem with the
+// archive as a warning, so that a job can restart during an outage. The exception is the first mount of a directory
+// with this archive, for which a permanent error, such as a denial, is returned as err.
 func (s *Service) Prepare(ctx context.Context, a *Access) (warning string, err error) {
 	tree, err := a.openTree(s.cfg.Origins)
 	if err != nil {
@@ -222,7 +222,7 @@ func (s *Service) isRetained(c *Client) bool {
 	return s.clients[c]
 }
 
-// Resume restarts the copying that an earlier process left unfinished for mounts that had ended. It logs failures.
+// Resume continues the copies that an earlier process left unfinished after their mounts had ended. It logs failures.
 func (s *Service) Resume(ctx context.Context) {
 	entries, _ := os.ReadDir(s.cfg.StateDir) // there is usually none
 	for _, e := range entries {
@@ -267,9 +267,9 @@ func (s *Service) Backlogs() (list []*report.Backlog) {
 	return slices.CompactFunc(list, func(a, b *report.Backlog) bool { return a.Dir == b.Dir })
 }
 
-// Drain waits until all files that exist now are archived, because no other node may be left to copy them. It does not
-// wait for a failing archive, because the files remain in the shared directory. It periodically calls progress with the
-// number of bytes left. It returns an error if progress fails or ctx is done.
+// Drain waits until all files that exist now are archived, since this may be the last node that can copy them. It skips
+// archives that are failing; their files remain in the shared directory. It periodically calls progress with the number
+// of bytes left. It returns an error if progress fails or ctx is done.
 func (s *Service) Drain(ctx context.Context, progress func(remaining int64) error) error {
 	ends := make(map[*Client]uint64)
 	for _, c := range s.all() {

@@ -29,7 +29,8 @@ const (
 	answerTime = 3 * time.Second
 )
 
-// A Client tracks the archive of one mount, and becomes the copier if there is none. It is safe for concurrent use.
+// A Client tracks the archive of one mount. If no other mount is copying the directory to the archive, the client does
+// the copying itself. It is safe for concurrent use.
 type Client struct {
 	service *Service
 	access  Access
@@ -75,9 +76,10 @@ func (c *Client) has(end uint64) bool {
 	return c.archived >= end
 }
 
-// Progress reports whether the archive has the files that existed at the time end, which is the End of an earlier
-// result. An end of 0 means now: Progress then starts a comparison with the archive, and waits up to three seconds for
-// it. Changes and Bytes may include files that were written after end. Progress fails only if ctx is done.
+// Progress reports whether the archive has all files that existed at a given time. If end is 0, that time is now:
+// Progress starts comparing the directory with the archive, and waits up to three seconds for the result. To poll for
+// the same time again, pass the result's End field as end. The Changes and Bytes fields may count newer files too.
+// Progress fails only if ctx is done.
 func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, error) {
 	p := writable.Progress{Archive: c.access.uri(), End: c.want(end)}
 	for start := time.Now(); end == 0 && !c.has(p.End) && time.Since(start) < answerTime; {

@@ -30,7 +30,8 @@ const (
 // A list is the content of the object listName.
 type list struct {
 	Directories []string `json:"directories"` // with their parents, up to "."
-	// ID is new in each version, so that a copier's conditional write fails if another has started to upload.
+	// ID changes with each write of the list, so the ETag changes too. A copier's conditional write therefore fails if
+	// another copier has started to upload.
 	ID   string `json:"id"`
 	etag string // "" if there is no object
 }

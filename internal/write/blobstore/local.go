@@ -16,9 +16,11 @@ type localCopy struct {
 	damaged atomic.Bool // a piece was unreadable or failed its checksum
 }
 
-// AsLocalFile wraps content as a [chunk.LocalFile], so that the cache can hard-link the blob instead of copying it.
-// content must read the given blob. If this process did not write the blob, AsLocalFile returns content unchanged. Link
-// a blob only if no operation needs it any more, because a later process cannot load a linked blob.
+// AsLocalFile wraps content, a reader of the given blob, as a [chunk.LocalFile]. The cache can then hard-link the
+// blob's file instead of copying it. If this process did not write the blob, AsLocalFile returns content unchanged.
+//
+// A blob that the cache has linked cannot be loaded after a restart. Call AsLocalFile only when no pending operation
+// needs the blob.
 func (s *Store) AsLocalFile(prefixID, id string, content io.ReaderAt) io.ReaderAt {
 	b, _ := s.Lookup(prefixID, id)
 	if b.local == nil {

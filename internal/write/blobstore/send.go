@@ -28,9 +28,9 @@ const (
 // ErrNoPeer reports that no other node can hold a second copy.
 var ErrNoPeer = errors.New("no other node is available for a second copy")
 
-// Peer returns the ID of the member that should hold the next file's second copy, or "" if there is none. It
-// prefers healthy members, then the same zone, then another rack. Among equals it takes the next ID after this
-// node's, which spreads the load.
+// Peer returns the ID of the member that should hold the next file's second copy, or "" if there is none. In order of
+// importance, it prefers a member that is healthy, in the same zone, and in another rack. To spread the load, it breaks
+// ties by choosing the member whose ID follows this node's ID.
 func (s *Store) Peer() (peer string) {
 	if s.isDraining() {
 		return ""
@@ -100,8 +100,9 @@ type Kept struct {
 }
 
 // Keep stores the file as a blob on this node and on a peer, and returns when both copies are synced. The prefix must
-// exist on this node; see [Store.SaveSpec]. spec is passed to the peer's [Config.Accept]. Once the peer has all data,
-// Keep calls deadline to get the [Blob.Deadline]. After an error, the next call starts again and prefers another peer.
+// already exist on this node; see [Store.SaveSpec]. spec describes the prefix, and is passed to [Config.Accept] on the
+// peer. Once the peer has all data, Keep calls deadline to get the [Blob.Deadline]. If Keep fails, the next call sends
+// the whole file again, preferably to another peer.
 func (s *Sender) Keep(ctx context.Context, spec []byte, deadline func() (time.Duration, error)) (k Kept, err error) {
 	t := s.attempt()
 	defer func() {

@@ -74,8 +74,8 @@ type Config struct {
 	// Push sends data to [Store.Receive] on a member.
 	Push   func(ctx context.Context, member string, p transfer.Push) error
 	Memory *budget.Budget // charged for the pushes that are being received
-	// Accept is called before this node stores a second copy, and the returned release function is called afterwards.
-	// Accept must ensure that the prefix exists between the two calls; see [Store.SaveSpec].
+	// Accept is called before this node stores a second copy for a peer. It must create the prefix if necessary (see
+	// [Store.SaveSpec]), and keep the prefix until the store calls release.
 	Accept func(prefixID, tenant string, spec []byte) (release func(), err error)
 }
 
@@ -282,8 +282,9 @@ func (s *Store) SaveSpec(prefixID string, spec []byte) error {
 	return err
 }
 
-// RemovePrefix deletes the directory of a prefix if unused returns true. SaveSpec cannot run between the check and the
-// deletion. removed is the result of unused, even if the directory cannot be deleted because it still has files.
+// RemovePrefix calls unused, and deletes the prefix's directory if the result is true. SaveSpec cannot run between the
+// check and the deletion. removed is true whenever the deletion was attempted, even if it failed because the directory
+// still has files.
 func (s *Store) RemovePrefix(prefixID string, unused func() bool) (removed bool, err error) {
 	s.specMu.Lock()
 	defer s.specMu.Unlock()

@@ -12,9 +12,9 @@ import (
 // daemon to restart. It also limits how long other nodes wait if the node that holds the intent is lost.
 const IntentTime = 30 * time.Second
 
-// An Intent announces that one node is acknowledging deletions in a directory before they are in the journal. The node
-// appends the deletions in batches, and each batch renews or releases the intent. A journal has at most one intent at a
-// time. See "Deleting many files" in docs/design/writeback.md.
+// An Intent warns other nodes that the journal may lack some acknowledged deletions in a directory. A node records an
+// intent so that it can acknowledge deletions at once and append them later in batches. Each batch renews or releases
+// the intent. A journal has at most one intent at a time. See "Deleting many files" in docs/design/writeback.md.
 //
 // An intent is stored as a Delete operation on [IntentKey], so that older versions of Shardwell preserve it.
 type Intent struct {
@@ -24,7 +24,8 @@ type Intent struct {
 	Deadline time.Duration // on the journal's clock; 0 releases the intent
 }
 
-// IntentKey returns the reserved key under which a prefix's intents are recorded. Only its last operation counts.
+// IntentKey returns the reserved key under which a prefix's intents are recorded. The last operation on this key holds
+// the current intent.
 func IntentKey(prefix string) string { return prefix + objstore.JournalName + ".claim" }
 
 // Op encodes c as a journal operation made by the given node.
@@ -63,9 +64,11 @@ func (v *View) Intent(prefix string) Intent {
 	return c
 }
 
-// AwaitDeletions waits until the journal contains all deletions that were acknowledged before v was requested, and
-// returns a view from that point. It does not wait for deletions whose intent has expired. The query for v must select
-// [IntentKey]. poll must pause briefly and then repeat that query. An error from poll ends the wait.
+// AwaitDeletions waits until the deletions that are queued under v's [Intent] have reached the journal, or until the
+// intent expires. It returns a view that includes every appended deletion that was acknowledged before v was requested.
+//
+// The query that produced v must select [IntentKey]. poll must pause briefly and then repeat that query. An error from
+// poll ends the wait.
 func AwaitDeletions(v *View, prefix string, poll func() (*View, error)) (*View, error) {
 	first := v.Intent(prefix)
 	if first.ID == "" {
@@ -84,7 +87,7 @@ func AwaitDeletions(v *View, prefix string, poll func() (*View, error)) (*View, 
 	}
 }
 
-// HasAmpleRoom reports whether over a quarter of the journal is free, assuming that each key takes keyBytes.
+// HasAmpleRoom reports whether over a quarter of the journal is free. keyBytes is the estimated size of one key.
 func (s Status) HasAmpleRoom(keyBytes int) bool {
 	ops := int(s.End - s.First)
 	return ops < MaxOps/4*3 && ops*keyBytes < maxKeyBytesTotal/4*3

@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	// MaxTick is the most by which one update advances [State.Clock]. Without the limit, the first update of an idle
-	// journal would expire the changes that are in progress.
+	// MaxTick limits how far one update advances [State.Clock]. Without the limit, the clock would jump after an idle
+	// period, and the changes in progress would miss their deadlines.
 	MaxTick = 10 * time.Second
-	// ReadLease is how long a node may answer queries from its cached state, counted from the start of the request that
-	// read or wrote the state. It applies only if the state names this node as the leader or has no leader. A longer
-	// lease saves requests for busy readers, but delays the first change to an idle journal.
+	// ReadLease is how long a node may answer queries from its cached state. The lease starts when the node sends the
+	// request that reads or writes the state. A node gets no lease while another node is the leader. A longer lease
+	// saves requests for busy readers, but delays the first change to an idle journal.
 	ReadLease = 500 * time.Millisecond
 	// leaseWait is how long a writer waits for the read leases of other nodes, whose clocks may be slower.
 	leaseWait = ReadLease + ReadLease/10
@@ -159,9 +159,9 @@ func (l *Log) View(ctx context.Context, q Query) (*View, error) {
 	return v, nil
 }
 
-// AwaitVisible waits until the updates made through l are visible on all nodes, which takes until their read leases
-// end. A change must not be acknowledged before then. On the leader, the wait is needed only after an update by another
-// node. AwaitVisible fails only if ctx is done.
+// AwaitVisible waits until all nodes can see the updates made through l, that is, until their read leases have expired.
+// Call it before acknowledging a change. The leader has to wait only if another node has recently updated the journal.
+// AwaitVisible fails only if ctx is done.
 func (l *Log) AwaitVisible(ctx context.Context) error {
 	return backoff.Sleep(ctx, time.Until(l.cached().visibleAt))
 }

@@ -74,9 +74,9 @@ func (s *State) intactFiles(lost map[string]bool) map[string]Entry {
 	return files
 }
 
-// Discard starts a new generation and drops the pending operations whose IDs are in lost. It redirects the other
-// pending files to [LostAndFound] under prefix, and drops all other pending changes, such as deletions. The origin
-// therefore keeps its last good checkpoint.
+// Discard abandons the pending changes and starts a new generation of the journal. lost holds the IDs of the operations
+// whose content is lost. The pending files that are still intact will be uploaded to [LostAndFound] under prefix
+// instead. All other pending changes are dropped, including deletions, so the origin keeps its last good checkpoint.
 func (s *State) Discard(generation, prefix string, lost map[string]bool) {
 	files := s.intactFiles(lost)
 	s.Generation = generation

@@ -16,8 +16,9 @@ import (
 )
 
 const (
-	// Window is the time allowed for appending a change, measured on the journal's clock. Applied operations stay in
-	// the journal for the same time, so that [State.Append] detects all duplicates and conflicts.
+	// Window is the longest time between reading the journal and appending a change that is based on that read. It is
+	// measured on [State.Clock]. Applied operations stay in the journal equally long, so that [State.Append] detects
+	// all duplicates and conflicts.
 	Window = 2 * time.Minute
 	// MaxOps limits the operations in a journal. It allows three files from each of 10,000 nodes.
 	MaxOps = 1 << 15
@@ -75,9 +76,9 @@ type Op struct {
 
 	From, FromVersion string // source of a Copy
 
-	// After is the journal position that orders this operation. The operation waits for all operations before position
-	// After. Among the earlier operations at or beyond After, it waits only for those on the same name. [State.Append]
-	// clamps After to the range from Change.Base to the operation's own position.
+	// After is a journal position. This operation is applied only after all operations before that position, and after
+	// all earlier operations on the same name. [State.Append] clamps After so that it lies between Change.Base and the
+	// operation's own position.
 	After uint64
 
 	Done    bool          // has reached the origin; counts as applied once all earlier ones are Done too
@@ -229,8 +230,9 @@ func keyBytes(ops []Op) (n int) {
 	return n
 }
 
-// Advance marks pending operations as done. results maps their IDs to their versions at the origin. Advance then marks
-// operations as applied, up to the first one that is not done.
+// Advance records that pending operations have reached the origin. results maps each operation's ID to the version that
+// the origin assigned. Operations can finish out of order, so one counts as applied only when all earlier operations
+// are done too.
 func (s *State) Advance(results map[string]string) {
 	for i := s.Applied; i < len(s.Ops); i++ {
 		op := &s.Ops[i]

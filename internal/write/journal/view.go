@@ -73,9 +73,9 @@ type Scope uint8
 // The scopes of a query.
 const (
 	NoEntries Scope = iota
-	// AllEntries selects what a listing needs. For each key directly in the directory, it selects the last pending
-	// operation. For each subdirectory, it selects the last pending operation on the directory marker, and one
-	// operation that proves that the subdirectory exists.
+	// AllEntries selects the operations that are needed to list the directory. These are the last pending operation on
+	// each file and on each subdirectory's marker object. For each subdirectory, it also selects one operation that
+	// shows that the subdirectory exists.
 	AllEntries
 	// FirstEntries is like AllEntries, but stops after a few keys.
 	FirstEntries
@@ -110,7 +110,7 @@ type View struct {
 	Status
 	Entries     []Entry // in journal order
 	BytesBefore int64   // the part of PendingBytes from operations before position Query.Before
-	// LastKey is the key at which the scope FirstEntries stopped, or "" if it selected all entries.
+	// LastKey is the last key that a [FirstEntries] query selected before it stopped, or "" if it selected all keys.
 	LastKey string
 	// Delay is the time left until the entries are visible to lookups on all nodes.
 	Delay time.Duration

@@ -1,9 +1,9 @@
 // Package notice tells the writable mounts on all nodes that a directory was removed.
 //
-// Without these notices, a mount would have to ask the origin about every directory in every path. Each bucket has a
-// counter called its generation. The first three members at the bucket's ring position each hold one such counter. A
-// node advances all three before rmdir or rename returns, and a lookup reads the first to detect removals. See
-// "Lookups" in docs/design/writes.md.
+// Without these notices, a mount would have to ask the origin about every directory in every path. Instead, each bucket
+// has a counter, called its generation, that changes whenever a directory is removed. Three members, chosen by the
+// ring, each keep a copy of the counter. A node increments all three copies before rmdir or rename returns. A lookup
+// reads the first copy to detect removals. See "Lookups" in docs/design/writes.md.
 package notice
 
 import (

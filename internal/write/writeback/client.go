@@ -50,9 +50,9 @@ func (s *Service) Format(ctx context.Context, a Access) (generation string, err 
 // HasPeer reports whether another node can hold second copies.
 func (s *Service) HasPeer() bool { return s.blobs.Peer() != "" }
 
-// Open returns a client whose files are charged to tenant. generation is a result of [Service.Format], possibly from an
-// earlier process. The client looks up names at the origin through metadata, which can merge the requests of many
-// nodes. The caller must close the client.
+// Open returns a client for one mount. The caller must close it. The client's files are charged to tenant. generation
+// must come from [Service.Format], possibly in an earlier process. The client sends its HEAD and LIST requests through
+// metadata, so that identical requests from many nodes can be merged.
 func (s *Service) Open(a Access, metadata objstore.Metadata, tenant, generation string) *Client {
 	pw := s.acquire(prefixID(a.Bucket, a.Prefix), tenant)
 	c := &Client{
@@ -126,9 +126,11 @@ func (c *Client) checkGeneration(ctx context.Context, fetch func() (*journal.Vie
 	return v, err
 }
 
-// Progress reports on the changes before the position end, or on all changes if end is 0. A change is reported as
-// pending until it is uploaded and this node has updated the cache for it. The Fatal field reports a discarded or
-// unusable journal, or acknowledged deletions that had to be undone. Any other failure is returned as an error.
+// Progress reports how much remains to be uploaded of the changes before the journal position end. An end of 0 means
+// all changes so far. A change counts as pending until it is uploaded and this node has updated the cache.
+//
+// Progress sets the Fatal field if the journal is discarded or unusable, or if acknowledged deletions had to be undone.
+// It returns any other failure as an error.
 func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, error) {
 	var v *journal.View
 	var err error
@@ -157,7 +159,8 @@ func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, e
 	return p, nil
 }
 
-// CheckWritable returns [journal.ErrStuck] with the cause if the upload was stuck when this node last saw the journal.
+// CheckWritable returns an error if the upload is stuck, according to the last journal status that this node has seen.
+// The error matches [journal.ErrStuck] and includes the cause.
 func (c *Client) CheckWritable() error {
 	if s, _ := c.worker.current(); s.Health == journal.Stuck {
 		return stuckError(s)

@@ -227,8 +227,8 @@ func (c *Client) flush(ctx context.Context) (*journal.View, error) {
 	return v, s.awaitEnd(ctx, v.Intent(c.link.Prefix))
 }
 
-// Flush waits until the journal has the deletions that any node has acknowledged. It returns any error from the
-// journal. If this node had to undo acknowledged deletions, Flush returns an error that says so, but only once.
+// Flush waits until all acknowledged deletions, from any node, are recorded in the journal. It returns any error from
+// the journal. It also fails if this node had to undo acknowledged deletions; each such loss is reported only once.
 func (c *Client) Flush(ctx context.Context) error {
 	if _, err := c.flush(ctx); err != nil {
 		return err

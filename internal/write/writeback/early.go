@@ -18,9 +18,9 @@ const (
 
 var _ writable.Streamer = (*Client)(nil)
 
-// Stream implements [writable.Streamer]. If f is large, it makes this node try to become the journal's leader now. The
-// first change to an idle journal must wait for the read leases of other nodes to expire. Leading early lets them
-// expire while the file is still being written.
+// Stream implements [writable.Streamer]. It uploads nothing, but if f is large, this node tries to become the journal's
+// leader in advance. This shortens the later close: the first change to an idle journal must wait for other nodes' read
+// leases, and those can now expire while f is still being written.
 func (c *Client) Stream(f *staging.File, _, _ string) {
 	if f.Size() < earlyLeadBytes {
 		return

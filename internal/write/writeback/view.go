@@ -92,9 +92,10 @@ func (c *Client) Head(ctx context.Context, _ objstore.Query, key string) (objsto
 const restartToken = "\x00restart"
 
 // List implements [objstore.Metadata] for the delimiter "/". It merges the pending changes into the origin's listing.
-// All pending entries arrive in one page, so that page can exceed req.Limit, and an entry can appear twice in a
-// listing. If req.Limit is set, the first page has only a few pending entries and the full set follows in the second.
-// This keeps it cheap to test whether a large directory exists.
+// All pending entries arrive in one page, so that page can exceed req.Limit. An entry can appear twice in a listing.
+//
+// If req.Limit is set, the first page has only a few of the pending entries, and the second page has all of them. This
+// makes it cheap to test whether a large directory exists.
 func (c *Client) List(
 	ctx context.Context, _ objstore.Query, req objstore.ListRequest,
 ) (objstore.Page, time.Duration, error) {
@@ -159,7 +160,8 @@ func overlayPage(v *journal.View, req objstore.ListRequest, stored objstore.Page
 	return page
 }
 
-// Resolve returns the current tag of a version. The tag changes once, when the version is uploaded.
+// Resolve translates the temporary version tag of a file to the origin's tag, once the file has been uploaded. Until
+// then, and for any other tag, it returns version unchanged.
 func (c *Client) Resolve(version string) string { return c.worker.resolve(version) }
 
 // errStale is an [objstore.ErrChanged] that implies that a change has not entered the journal.
@@ -183,11 +185,12 @@ func (c *Client) expect(ctx context.Context, v *journal.View, key, version strin
 	return current, fmt.Errorf("%q: %w", key, errStale)
 }
 
-// Locate returns the objects from which the cache may be able to read a version, best first. If reading fails for all
-// of them, the version may have moved, and another call may return other objects.
+// Locate returns the places from which the content of info may be read, best first. Each is an object at the origin or
+// a blob that awaits upload. The content moves as uploads proceed, so if all reads fail, call Locate again.
 //
-// Once this prefix's journal has failed authentication, Locate omits the stored objects that the origin does not let
-// this mount read. If nothing is left, it returns the origin's error.
+// A journal with an invalid signature could name objects that this mount must not read. Once it has seen such a
+// journal, Locate checks each object with the origin and omits those that are refused. If nothing is left, it returns
+// the origin's error.
 func (c *Client) Locate(ctx context.Context, info objstore.Info) ([]objstore.Info, error) {
 	sources, err := c.locate(ctx, info)
 	if err != nil || !c.worker.forged.Load() {

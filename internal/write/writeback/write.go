@@ -46,9 +46,10 @@ func (c *Client) Create() (*staging.File, error) {
 	return f, err
 }
 
-// Store writes the content of f to key. f must come from Create. Store returns when two nodes have the content or, if
-// no second copy can be made, when the origin has it. The error matches [objstore.ErrChanged] if the current version of
-// key is not previous. Other errors come from the staging disk, the journal or the origin.
+// Store writes the content of f to key. f must come from Create. Store returns once two nodes have the content. If no
+// second copy can be made, it waits until the origin has the content. previous is the version that key is expected to
+// have; on a mismatch, the error matches [objstore.ErrChanged]. Other errors come from the staging disk, the journal or
+// the origin.
 func (c *Client) Store(ctx context.Context, f *staging.File, key, previous string) (info objstore.Info, err error) {
 	c.streak.reset()
 	c.worker.logs.Add(key, f.IsLog)

@@ -37,8 +37,8 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// StuckTimeout is how long commands wait for a failing upload. It covers one retry and one change
-// of leader.
+// StuckTimeout is how long a sync or a drain waits for a failing upload before giving up. It is long enough for one
+// retry and one change of leader.
 const StuckTimeout = 30 * time.Second
 
 // maxUnmountedPrefixes bounds the prefixes of one tenant that a node works on without a mount. Each
@@ -208,8 +208,9 @@ func (s *Service) acquire(id, tenant string) *prefixWorker {
 	return pw
 }
 
-// Admit checks whether tenant may mount a.Prefix. It refuses a new prefix with [errors.ErrUnsupported] if this node is
-// still working on too many prefixes that the tenant has not mounted here. The tenant "" has no limit.
+// Admit checks whether tenant may mount a.Prefix. A node keeps uploading for a prefix after it is unmounted, and Admit
+// limits how many such prefixes one tenant can have on this node. At the limit, it refuses new prefixes with
+// [errors.ErrUnsupported]. The tenant "" has no limit.
 func (s *Service) Admit(a Access, tenant string) error {
 	return s.admit(prefixID(a.Bucket, a.Prefix), tenant)
 }
@@ -281,9 +282,9 @@ func (s *Service) Backlogs() (list []*report.Backlog) {
 	return list
 }
 
-// Drain makes the node refuse new blobs. It then waits until the node holds no blobs and the changes that the node
-// knows of are applied. It periodically calls report with the number of bytes left. The error is [journal.ErrStuck] if
-// the upload of this node's data keeps failing for [StuckTimeout].
+// Drain makes the node refuse new blobs. It then waits until the node holds no blobs and the currently pending changes
+// have reached the origin. It periodically calls report with the number of bytes left. It returns [journal.ErrStuck] if
+// the upload of this node's blobs keeps failing for [StuckTimeout].
 func (s *Service) Drain(ctx context.Context, report func(remaining int64) error) error {
 	s.blobs.Drain()
 	ends := make(map[*prefixWorker]uint64)

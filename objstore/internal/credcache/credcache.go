@@ -64,8 +64,8 @@ func New[T comparable](retrieve func(context.Context) (Issued[T], error), file s
 	return &Cache[T]{retrieve: retrieve, file: file, log: cmp.Or(log, slog.New(slog.DiscardHandler))}
 }
 
-// Get returns the current keys. It waits for a retrieval only if the cache has no valid keys. It then returns the
-// retrieval's error if that fails, or [ErrPending] if ctx ends first.
+// Get returns the current keys. If the cache has no valid keys, Get waits for new ones. It returns the error of a
+// failed retrieval, or [ErrPending] if ctx ends during the wait.
 func (c *Cache[T]) Get(ctx context.Context) (T, error) {
 	var none T
 	if c.retrieve == nil {
@@ -141,8 +141,8 @@ func (c *Cache[T]) Peek() T {
 	return c.keys
 }
 
-// Renew retrieves keys again after the server has rejected the keys in used. It reports whether the new keys differ. If
-// the retrieval fails, Renew returns its error, which explains the rejection.
+// Renew retrieves new keys after a server has rejected the current ones. used holds the rejected keys. Renew reports
+// whether it obtained different keys, and returns the error of a failed retrieval.
 func (c *Cache[T]) Renew(ctx context.Context, used T) (bool, error) {
 	if c.retrieve == nil {
 		return false, nil

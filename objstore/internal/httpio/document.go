@@ -37,8 +37,8 @@ var errNoMemory = fmt.Errorf("no memory for the response: %w", budget.ErrExhaust
 type Meter struct {
 	Budget *budget.Budget
 	Tenant string
-	// Trusted marks the node's own endpoint. That endpoint is trusted not to stall a response, so a page of typical
-	// size is held only briefly and is not charged.
+	// Trusted is set for the node's own endpoint. A typical listing page from this endpoint is not charged. The
+	// endpoint is trusted not to stall, so the page's memory is soon released.
 	Trusted bool
 }
 
@@ -50,9 +50,10 @@ func (t *Transport) WithMeter(m Meter) *Transport {
 }
 
 // ReadDocument reads a JSON or XML body. As data arrives, it reserves the memory that decoding will need. On success,
-// the caller must call release after decoding; extra calls are harmless. The error is [objstore.ErrInvalid] if the body
-// exceeds 16 MiB or 262,144 elements, or needs more memory than the budget can ever reserve. It is transient if the
-// memory is currently in use.
+// the caller must call release after decoding; extra calls are harmless.
+//
+// The error is [objstore.ErrInvalid] if the body exceeds 16 MiB or 262,144 elements, or needs more memory than the
+// budget's largest reservation. If the budget only lacks free memory at the moment, the error is transient.
 func (t *Transport) ReadDocument(ctx context.Context, body io.Reader) (data []byte, release func(), err error) {
 	r := &documentReader{Meter: t.meter, ctx: ctx, body: body, covered: smallCost}
 	if r.Trusted {

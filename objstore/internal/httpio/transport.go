@@ -115,8 +115,9 @@ func NewTransport(cfg Config) (*Transport, error) {
 	return &Transport{Transport: transport, unpooled: unpooled, servers: servers, stallTimeout: cfg.StallTimeout}, nil
 }
 
-// CredentialProxy is the Proxy function for requests to credential services. It selects the proxy of
-// t, but reaches agents and instance metadata directly. Its only errors are those of t.Proxy.
+// CredentialProxy is an [http.Transport.Proxy] function for requests that obtain credentials. It bypasses the proxy for
+// local addresses, such as a credential agent or the instance metadata service. For other addresses, it returns the
+// result of t.Proxy.
 func (t *Transport) CredentialProxy(req *http.Request) (*url.URL, error) {
 	addr, err := netip.ParseAddr(req.URL.Hostname())
 	if t.Proxy == nil || err == nil && isLocalAddr(addr) {
@@ -163,8 +164,9 @@ func certPool(file string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// Transient keeps the timeouts of net/http retryable. net/http reports them as context errors, which count as
-// permanent, so Transient converts such an err to a plain error. If ctx itself is done, it returns ctx.Err().
+// Transient makes a net/http timeout retryable. Such a timeout matches a context error, which [objstore.IsPermanent]
+// treats as permanent, so Transient returns a plain error with the same text. If ctx is done, it returns ctx.Err()
+// instead. Other errors are returned unchanged.
 func Transient(ctx context.Context, err error) error {
 	if cause := ctx.Err(); cause != nil {
 		return cause

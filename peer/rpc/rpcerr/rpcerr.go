@@ -69,9 +69,9 @@ var standard = [...]struct {
 	{context.DeadlineExceeded, "DEADLINE_EXCEEDED", codes.DeadlineExceeded},
 }
 
-// Encode converts a handler's error to a gRPC status error. The client can read the optional details with [Details].
-// Encode truncates the message to 3 KiB and replaces invalid UTF-8. It returns nil and plain gRPC status errors
-// unchanged, so encoding twice is harmless.
+// Encode converts a handler's error to a gRPC status error. It truncates the message to 3 KiB and replaces invalid
+// UTF-8. The client can read the optional details with [Details]. If err is nil or already a gRPC status error, Encode
+// returns it unchanged, so encoding twice is harmless.
 func Encode(err error, details ...protoadapt.MessageV1) error {
 	if err == nil || isPlainStatus(err) {
 		return err
