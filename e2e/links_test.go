@@ -100,9 +100,9 @@ func TestLinks(t *testing.T) {
 	t.Run("programs", func(t *testing.T) { testProgramsWithLinks(newWriteTest(t, c)) })
 }
 
-// SEMANTICS D44: `symlink` stores a link before it returns, in order with other changes. The link can have any target,
-// and can be read, renamed and removed on every node as on a local disk. No other call makes a link, whatever a
-// program writes.
+// SEMANTICS D44: `symlink` stores a link before it returns, in order with other changes. The link can have any target
+// of up to 1,023 bytes, and can be read, renamed and removed on every node as on a local disk. No other call makes a
+// link, whatever a program writes.
 func testWritableLinks(w writeTest, _ string) {
 	want := w.saveLinks()
 	w.wantTree(w.b, want)
