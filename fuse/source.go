@@ -29,7 +29,7 @@ func mountSource(uri string) string {
 // Ours reports whether m is a Shardwell mount.
 func (m MountEntry) Ours() bool { return strings.HasPrefix(m.Source, sourcePrefix) }
 
-// URI returns the dataset URI of a Shardwell mount. To test for a particular URI, use [MountEntry.HasURI] instead.
+// URI returns the dataset URI of a Shardwell mount.
 func (m MountEntry) URI() string {
 	encoded := strings.TrimPrefix(m.Source, sourcePrefix)
 	uri, err := url.PathUnescape(encoded)
@@ -37,10 +37,4 @@ func (m MountEntry) URI() string {
 		return encoded
 	}
 	return uri
-}
-
-// HasURI reports whether m is a Shardwell mount of uri. It accepts m.Source with or without percent-encoding, because a
-// mount that an older daemon created keeps its source after an upgrade.
-func (m MountEntry) HasURI(uri string) bool {
-	return m.Source == mountSource(uri) || m.Source == sourcePrefix+uri
 }

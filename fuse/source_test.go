@@ -41,12 +41,8 @@ func TestMountSourceIsVisibleASCII(t *testing.T) {
 		if strings.ContainsFunc(e.Source, func(r rune) bool { return r < '!' || r > '~' }) {
 			t.Fatalf("source of %q = %q", uri, e.Source)
 		}
-		if !e.Ours() || e.URI() != uri || !e.HasURI(uri) || e.HasURI(uri+"x") {
+		if !e.Ours() || e.URI() != uri {
 			t.Fatalf("source %q of %q reads back as %q", e.Source, uri, e.URI())
-		}
-		inherited := MountEntry{Source: sourcePrefix + uri}
-		if !inherited.HasURI(uri) {
-			t.Fatalf("the unencoded source of %q is not recognized", uri)
 		}
 	}
 }

@@ -152,7 +152,7 @@ func (s *Session) mountForUser(dir string) error {
 	// reports the present path of the mount point.
 	m, _, err := MountOn(dir)
 	path, _ := os.Readlink(handover.DescriptorPath(point))
-	if err != nil || path != dir || !m.MountedBy(user.UID) || !m.HasURI(s.cfg.URI) {
+	if err != nil || path != dir || !m.MountedBy(user.UID) || !m.Ours() || m.URI() != s.cfg.URI {
 		_ = unix.Close(fd)
 		_ = unix.Unmount(handover.DescriptorPath(point), unix.MNT_DETACH) // fails if the user has unmounted it
 		if err != nil {

@@ -274,7 +274,7 @@ func (m *Mount) isAttached() bool {
 	}
 	entries, err := fuse.Mounts()
 	return err != nil || slices.ContainsFunc(entries, func(e fuse.MountEntry) bool {
-		return e.Dir == m.Dir && e.HasURI(m.URI) && e.Device == m.Session.DeviceNumber()
+		return e.Dir == m.Dir && e.Ours() && e.URI() == m.URI && e.Device == m.Session.DeviceNumber()
 	})
 }
 
