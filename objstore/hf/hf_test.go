@@ -134,6 +134,20 @@ func TestTokenIsNotRestoredAfterRedirect(t *testing.T) {
 	}
 }
 
+func TestUserAgentMarksTestDownloads(t *testing.T) {
+	hub := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !strings.HasSuffix(r.UserAgent(), " (test)") {
+			t.Errorf("user agent = %q", r.UserAgent())
+		}
+		http.NotFound(w, r)
+	}))
+	defer hub.Close()
+	store := newStore(t, Config{Endpoint: hub.URL}, "org/model")
+	if _, err := store.Head(objstore.AsTestDownload(t.Context()), objstore.CommitKey); err == nil {
+		t.Error("Head found a repository that does not exist")
+	}
+}
+
 func TestSplit(t *testing.T) {
 	for name, want := range map[string]string{
 		"o/m": "o/m ", "o/m@v1.0/a/b": "o/m@v1.0 a/b", "datasets/o/d@refs%2Fpr%2F1/": "datasets/o/d@refs%2Fpr%2F1 ",

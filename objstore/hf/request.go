@@ -58,7 +58,8 @@ func (s *Store) follow(ctx context.Context, u *url.URL, byteRange string, extern
 	c := s.client
 	res.external = external
 	for range maxRedirects + 1 {
-		req := &http.Request{Method: http.MethodGet, URL: u, Header: http.Header{"User-Agent": {httpio.UserAgent}}}
+		req := &http.Request{Method: http.MethodGet, URL: u, Header: http.Header{}}
+		req.Header.Set("User-Agent", httpio.UserAgent+objstore.UserAgentSuffix(ctx))
 		res.external = res.external || u.Scheme != c.base.Scheme || u.Host != c.base.Host
 		if s.token != "" && !res.external {
 			req.Header.Set("Authorization", "Bearer "+s.token)
