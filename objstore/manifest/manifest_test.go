@@ -152,6 +152,22 @@ func TestBlocksLoadOnDemand(t *testing.T) {
 	}
 }
 
+func TestLinkTargetsCountAsCachedMemory(t *testing.T) {
+	target := strings.Repeat("t", objstore.MaxTargetBytes)
+	r, err := openBytes(encode(t, func(yield func(objstore.Info, error) bool) {
+		yield(objstore.Info{Key: "link", Size: objstore.LinkBytes, ETag: "v", LinkTarget: target}, nil)
+	}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := r.Head(t.Context(), "link"); err != nil {
+		t.Fatal(err)
+	}
+	if counted := r.cache.Values()[0].bytes; counted < len(target) {
+		t.Errorf("a block with a target of %d bytes counts as %d", len(target), counted)
+	}
+}
+
 func TestWriteRejectsInvalidKeys(t *testing.T) {
 	for _, keys := range [][]string{{"b", "a"}, {"a", "a"}, {""}, {strings.Repeat("k", 5000)}} {
 		if Write(io.Discard, Header{}, entriesOf(keys...)) == nil {

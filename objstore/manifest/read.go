@@ -204,7 +204,7 @@ func (r *Reader) seek(ctx context.Context, key string) (objstore.Info, error) {
 func (r *Reader) retain(i int, entries []objstore.Info) {
 	b := block{entries: entries}
 	for _, e := range entries {
-		b.bytes += infoBytes + len(e.Key) + len(e.ETag)
+		b.bytes += infoBytes + len(e.Key) + len(e.ETag) + len(e.LinkTarget)
 	}
 	r.cache.Add(i, b)
 	total := 0
