@@ -38,7 +38,7 @@ func Bind(fs *pflag.FlagSet, scopes ...Scope) *Flags {
 	return flags
 }
 
-// Completions returns the shell completion values for each enumerated flag.
+// Completions returns the values that a shell offers for some flags, by flag name.
 func Completions() map[string][]string {
 	return map[string][]string{
 		"consistency":  {ConsistencyAuto, "ttl=60s", ConsistencyOpen, ConsistencyImmutable},
