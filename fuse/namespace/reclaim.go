@@ -24,11 +24,14 @@ type Kernel interface {
 	DropUnused()
 }
 
-// Reclaim frees the entries of deleted and replaced names once the kernel has forgotten them. If prune is set, it first
-// makes the kernel drop its unused nodes. If the tenant remains short of memory or disk space, Reclaim also frees the
-// entries of existing names. It starts with the entries that are cheapest to fetch again.
+// Reclaim frees the directory entries of deleted and replaced files that the kernel has forgotten. If prune is set, it
+// first makes the kernel forget all nodes that no process uses.
 //
-// Calls must not overlap. Reclaim fails if ctx is done or the log cannot be changed.
+// While the tenant is still short of memory or disk space, Reclaim takes further steps, cheapest first. It drops the
+// entries of existing files too, and prunes the kernel's nodes even if prune is not set.
+//
+// Calls must not overlap. Reclaim returns the error of its last step, which fails if ctx is done or the entries on disk
+// cannot be changed.
 func (ns *Namespace) Reclaim(ctx context.Context, k Kernel, prune bool) error {
 	store := ns.src.Store
 	sweep := store.BeginSweep(k.Holds)

@@ -137,7 +137,7 @@ func ParseObject(b []byte) (Object, error) {
 // same content on every mirror.
 const HubOrigin = "huggingface"
 
-// IsHubOrigin reports whether origin is [HubOrigin] in any cache scope.
+// IsHubOrigin reports whether origin is [HubOrigin], with or without a suffix that starts with "#".
 func IsHubOrigin(origin string) bool {
 	scope, ok := strings.CutPrefix(origin, HubOrigin)
 	return ok && (scope == "" || scope[0] == '#')

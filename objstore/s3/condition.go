@@ -45,9 +45,9 @@ var (
 
 var _ objstore.FormSelector = (*Writer)(nil)
 
-// Forms implements [objstore.FormSelector]. For Amazon S3, it returns only the form that Amazon documents, so that
-// probes send fewer requests. Thousands of nodes may probe at once, and S3 accepts only 3,500 writes per second under a
-// prefix.
+// Forms implements [objstore.FormSelector]. A new writable mount tries each returned form with real writes. For Amazon
+// S3, Forms returns only the documented one, because thousands of nodes may mount at once, and S3 accepts only 3,500
+// writes per second under a prefix.
 func (w *Writer) Forms(condition string) []string {
 	known := forms[condition]
 	if w.requests.store.cfg.Partition() != "" {

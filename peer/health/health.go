@@ -198,8 +198,8 @@ func (t *Table) Available(id string) bool {
 	return !ok || m.state == healthy
 }
 
-// Preferred reports whether a member is a good choice for the role. The member must be available, must not be bypassed
-// in the role, and must not be excluded from it as slow.
+// Preferred reports whether a member is a good choice for the role. It is false if the member is unavailable, if this
+// node has recently called [Table.Bypass] for it, or if the cluster has excluded it as slow (see [Table.Slow]).
 func (t *Table) Preferred(id string, role Role) bool {
 	scope := AllReads
 	if role == Relay {

@@ -22,7 +22,7 @@ type Origins interface {
 	Writer(objstore.Bucket, chunk.Identity) (objstore.Publisher, error)
 }
 
-// A Cache is updated after each change to the origin, on a best-effort basis.
+// A Cache is the read cache. It is updated after each change to the origin, on a best-effort basis.
 type Cache interface {
 	Insert(ctx context.Context, obj chunk.Object, content io.ReaderAt) // on this node only
 	Populate(ctx context.Context, obj chunk.Object, content io.ReaderAt)
