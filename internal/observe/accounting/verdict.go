@@ -184,7 +184,7 @@ func (e explanation) advise(c Counters, now Conditions) string {
 	return e.advice
 }
 
-// adviseOnSize names the limit that keeps the mount's files from being cached, or returns "" if they fit.
+// adviseOnSize names the limits that keep the mount's files from being cached, or returns "" if they fit.
 func (c Conditions) adviseOnSize() string {
 	if c.Sizes == nil {
 		return ""
@@ -194,12 +194,15 @@ func (c Conditions) adviseOnSize() string {
 		return fmt.Sprintf("%s, which holds only %s of the dataset's %s; if the job reads only a part, warm that part",
 			change, humanize.IBytes(uint64(limit)), humanize.IBytes(uint64(s.Listed)))
 	}
+	overQuota := s.Quota > 0 && s.Listed > s.Quota
 	switch {
 	case s.CachesNothing:
 		return "mount without `--cache-policy none` if the data is read more than once"
+	case s.Listed > s.Cache && overQuota:
+		return exceeds("raise the mount's --quota and enlarge the cache", s.Cache)
 	case s.Listed > s.Cache:
 		return exceeds("enlarge the cache", s.Cache)
-	case s.Listed > s.Quota && s.Quota > 0:
+	case overQuota:
 		return exceeds("raise the mount's --quota", s.Quota)
 	}
 	return ""

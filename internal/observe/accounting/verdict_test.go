@@ -24,8 +24,10 @@ func TestAdviceFitsTheSituation(t *testing.T) {
 		now          Conditions
 		want, absent string
 	}{
-		"small cache": {activity.Origin, time.Minute, 1 << 10, sizes(Sizes{Listed: 3 << 30, Cache: 2 << 30, Quota: 1 << 30}),
+		"small cache": {activity.Origin, time.Minute, 1 << 10, sizes(Sizes{Listed: 3 << 30, Cache: 2 << 30}),
 			"enlarge the cache, which holds only 2.0 GiB of the dataset's 3.0 GiB", "workers"},
+		"small cache and quota": {activity.Origin, time.Minute, 0, sizes(Sizes{Listed: 3 << 30, Cache: 2 << 30, Quota: 1 << 30}),
+			"--quota and enlarge the cache", "workers"},
 		"small quota": {activity.Origin, time.Minute, 0, sizes(Sizes{Listed: 2 << 30, Cache: 3 << 30, Quota: 1 << 30}),
 			"--quota, which holds only 1.0 GiB of the dataset's 2.0 GiB", "enlarge"},
 		"no caching":                       {activity.Origin, time.Minute, 0, sizes(Sizes{CachesNothing: true}), "without `--cache-policy none`", "warm"},
