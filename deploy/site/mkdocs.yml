@@ -12,6 +12,14 @@ theme:
 
 extra_css: [site.css]
 
+plugins:
+  # A result must contain every word of the query, and the search has no list of stop words. Treating common words as
+  # separators lets a reader type a whole question.
+  - search:
+      separator: "(?:[\\s\\-_,:!?=\\[\\]()\\\\\"`/]|\\.(?!\\d)|\\b(?:[Hh]ow|[Ww]hat|[Ww]hen|[Ww]here|[Ww]hich|[Ww]hy|\
+        [Dd]o|[Dd]oes|[Dd]id|[Cc]an|[Ss]hould|must|will|[Ii]s|are|[Ii]|[Mm]y|we|our|it|[Aa]n?|[Tt]he|\
+        to|of|in|on|for|from|with|and|or)\\b)+"
+
 markdown_extensions:
   - tables
   - toc: {permalink: true}

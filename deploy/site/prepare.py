@@ -20,6 +20,8 @@ LOCATIONS = {path: path.relative_to(DOCS) for path in DOCS.rglob("*") if path.is
 LOCATIONS[ROOT / "deploy/python/README.md"] = Path("guides/webdataset.md")
 # Design notes use the same words as the guides, and would push them down in the search results.
 NOT_SEARCHED = ("design/", "tour.md")
+# This page's tables also need the space of the table of contents.
+WIDE_PAGE = "reference/configuration.md"
 
 
 def rewrite_links(page, repository):
@@ -40,6 +42,8 @@ def convert(page, repository):
     text = rewrite_links(page, repository)
     if str(name).startswith(NOT_SEARCHED):
         text = "---\nsearch: {exclude: true}\n---\n" + text
+    if str(name) == WIDE_PAGE:
+        text = "---\nhide: [toc]\n---\n" + text
     # The theme loads Mermaid from a CDN unless the page has loaded it. Only pages with a diagram pay for the download.
     if "```mermaid" in text:
         text += f'\n<script src="{os.path.relpath("mermaid.min.js", name.parent)}"></script>\n'
