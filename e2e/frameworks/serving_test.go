@@ -54,6 +54,6 @@ func serve(t *testing.T, workload, model, mode string, want result) {
 	copies := float64(r.Origin.Requests().Bytes()) / float64(info.Size())
 	report("serving_origin_copies", copies, "%s on 3 nodes, --prefetch %s", workload, mode)
 	if copies > 1.05 { // a loaded machine provokes a few hedged requests
-		t.Errorf("the origin sent %.3f copies, want 1", copies)
+		t.Errorf("the origin sent %.3f copies, want 1\n%s", copies, r.Logs(20))
 	}
 }
