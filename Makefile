@@ -135,8 +135,9 @@ help: ## List the targets
 
 check: check-python ## Run the linters
 	$(LINT) run
-	go -C e2e vet ./...
+	go -C e2e vet -tags conformance,frameworks,kernels,upgrade ./...
 	go -C e2e/demo vet .
+	go -C e2e/kubernetes vet ./...
 
 $(PYTHON_LINT)/installed: deploy/python/requirements-lint.txt
 	python3 -m venv $(@D)

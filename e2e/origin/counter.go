@@ -38,6 +38,7 @@ type Request struct {
 	Token   string // continuation token for LIST
 	Client  string // client IP address
 	Hedge   bool   // the client marked it as the repetition of a late request
+	Test    bool   // the client marked it as a test of the path to the origin
 	At      time.Time
 
 	Multipart bool // starts a multipart upload
@@ -162,6 +163,7 @@ func describe(r *http.Request) Request {
 	req.Multipart = r.Method == http.MethodPost && r.URL.Query().Has("uploads")
 	req.Client, _, _ = strings.Cut(r.RemoteAddr, ":")
 	req.Hedge = strings.HasSuffix(r.UserAgent(), "(hedge)")
+	req.Test = strings.Contains(r.UserAgent(), "(test)")
 	var hasKey bool
 	req.Bucket, req.Key, hasKey = strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
 	hasKey = hasKey && req.Key != ""
