@@ -336,6 +336,9 @@ func (e *examination) judgeRelay(ctx context.Context) *health.Exclusion {
 	if capacity < health.SuspectFactor*rate {
 		return nil
 	}
+	if e.p.health.Slow.Find(e.reference.ID, health.AllReads) != nil { // the relay has only been waiting for it
+		return nil
+	}
 	return e.exclusion(health.SlowRelay, health.Relaying, rate, capacity)
 }
 
