@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/minio/minio-go/v7"
+	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/origin"
@@ -283,6 +284,27 @@ func testProgramsWithLinks(w writeTest) {
 	w.ok(w.shell(fmt.Sprintf(`set -e; python3 -m venv --without-pip env; %senv/bin/python -c 'import json'
 		tar cf %s/env.tar env; tar xf %[2]s/env.tar -C %[2]s; mkdir copy; tar xf %[2]s/env.tar -C copy`, w.b, local)))
 	w.wantTree(w.b+"copy/env/", w.contents(local+"env/"))
+}
+
+// A descriptor reaches a link without a lookup. So does a path, if the daemon restarts just after the lookup.
+func TestOpenLinkSurvivesRestart(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2, Keeper: true})
+	for mode, flags := range map[string][]string{"bucket": nil, "peer": {peerDurability}} {
+		t.Run(mode, func(t *testing.T) {
+			w := newWriteTest(t, c, flags...)
+			w.ok(os.Symlink("target", w.a+"link"))
+			fd, err := unix.Open(w.a+"link", unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+			w.ok(err)
+			defer unix.Close(fd)
+			w.restart()
+			target := make([]byte, 16)
+			n, err := unix.Readlinkat(fd, "", target)
+			w.ok(err)
+			if string(target[:n]) != "target" {
+				t.Errorf("target = %q", target[:n])
+			}
+		})
+	}
 }
 
 func TestLinksSurviveRestartAndOutage(t *testing.T) {

@@ -58,14 +58,24 @@ func (l links) putLink(ctx context.Context, key, target string, isResent bool) (
 	return objstore.Info{}, syscall.EEXIST
 }
 
-// Readlink returns the target of a link. After a daemon restart the target is unknown, so Readlink returns ESTALE. The
-// kernel then repeats the lookup, which restores the target.
+// Readlink returns the target of a link. After a daemon restart the target is unknown until the next lookup, so
+// Readlink asks the origin. If the link has been replaced, it returns ESTALE, and the kernel repeats the lookup.
 func (l links) Readlink(_ <-chan struct{}, h *gofuse.InHeader) ([]byte, gofuse.Status) {
-	target := l.nodes.state(l.nodes.get(h.NodeId)).linkTarget
-	if target == "" {
+	s := l.nodes.state(l.nodes.get(h.NodeId))
+	if s.linkTarget != "" {
+		return []byte(s.linkTarget), gofuse.OK
+	}
+	if !s.isLink() {
 		return nil, stale
 	}
-	return []byte(target), gofuse.OK
+	e, err := l.origin.statFile(l.cfg.Context(h), s.key)
+	if err != nil {
+		return nil, l.cfg.Status(err, "readlink", s.key)
+	}
+	if e.linkTarget == "" || !s.matches(e.Entry, &l.cfg) {
+		return nil, stale
+	}
+	return []byte(e.linkTarget), gofuse.OK
 }
 
 func (s state) isLink() bool { return s.Mode&syscall.S_IFMT == syscall.S_IFLNK }
