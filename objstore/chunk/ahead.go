@@ -23,8 +23,8 @@ type Conditions struct {
 	// RelayRequests and RelayTurns bound the readahead while many nodes read the object through relays. RelayRequests
 	// is the upper bound and RelayTurns the lower bound, in units of RequestBytes. Both are 0 unless relays are in use.
 	RelayRequests, RelayTurns int64
-	// RelayedBytes shows whether many nodes are reading the same object. It counts the bytes that recently arrived
-	// through relays, minus the bytes that arrived directly. It is never negative.
+	// RelayedBytes shows whether many nodes are reading the same object. It rises with each byte that arrives through a
+	// relay, and falls with each byte that arrives directly, but never below zero.
 	RelayedBytes int64
 	// Owned reports that this node fetches every chunk of the object from the origin itself.
 	Owned bool

@@ -60,8 +60,8 @@ type Config struct {
 	Timeout time.Duration
 	// HasPeers reports whether another node could fetch in place of this one. Nil means no.
 	HasPeers func() bool
-	// Witness checks whether other nodes can reach a bucket, by asking them to send the request from [ProbeTarget]. If
-	// the origin answers any of them, Witness returns that request's result. Nil means that there are no other nodes.
+	// Witness checks whether other nodes can reach a bucket, by asking them to send the request from [ProbeTarget]. It
+	// returns nil if the origin answers any of them, even with a refusal. Leave it nil if there are no other nodes.
 	Witness func(context.Context, objstore.Bucket) error
 	// Logger may be nil.
 	Logger *slog.Logger
