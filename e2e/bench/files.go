@@ -41,7 +41,7 @@ func (o *fileOptions) register() {
 	flag.IntVar(&o.bytes, "files-bytes", 3000, "size of a file in filesEpochs and filesFullCache")
 	flag.IntVar(&o.rate, "files-rate", 600, "files that all nodes together read per second in filesEpochs")
 	flag.DurationVar(&o.latency, "files-latency", 50*time.Millisecond, "the origin's latency in filesEpochs")
-	flag.DurationVar(&o.warm, "files-warm", 80*time.Second, "duration of the warm epochs; should exceed the TTLs")
+	flag.DurationVar(&o.warm, "files-warm", 4*time.Minute, "duration of the warm epochs; should span several TTLs")
 	flag.StringVar(&o.cases, "files-cases",
 		"node/1/nested/walk|node/3/flat/list|tenant/1/flat/walk|tenant/3/nested/list",
 		"regular expression that selects among {node,tenant}/{1,3}/{nested,flat}/{walk,list}; . selects all 16")

@@ -136,3 +136,27 @@ func TestSparseReaderOfBulkPaysAboutOneLookupPerFile(t *testing.T) {
 		}
 	})
 }
+
+// Revalidation has a price for each minute, so it weighs most on a slow job. One listing of this dataset in every three
+// quarters of its TTL gives a bill of 0.037.
+func TestBillOfSlowEpochs(t *testing.T) {
+	shorttest.Skip(t)
+	keys := grid(30, 700)
+	runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
+		f.becomeTenant(d)
+		f.walk(RootID, "")
+		training := job{newRand(t), 8, 150}
+		training.epoch(f, d, keys)
+		d.bill()
+		const epochs = 3
+		for range epochs {
+			training.epoch(f, d, keys)
+		}
+		lists := d.lists.Load()
+		bill := d.bill() / epochs / float64(len(keys))
+		f.Logf("bill = %.3f with %d LIST requests", bill, lists)
+		if bill > 0.045 {
+			f.Error("want at most 0.045")
+		}
+	})
+}

@@ -129,12 +129,18 @@ func (s scope) count(n need, watermark time.Time) {
 	s.demand().counts[n.kind]++
 }
 
-// duePages returns the pages that the needs of n's kind have paid for, or 0 if they do not justify a walk yet.
-func (s scope) duePages(n need) int {
+// duePages returns the pages that the needs of n's kind have paid for, or 0 if they do not justify a walk yet. nested
+// is set if n also counts for a larger scope.
+func (s scope) duePages(n need, nested bool) int {
 	s.dir.mu.Lock()
 	defer s.dir.mu.Unlock()
 	d := s.demand()
 	count := int(d.counts[n.kind])
+	if nested && !n.waits {
+		// In a shuffled epoch, a tree and its directories become due at about the same time. Let the tree go first, or
+		// many directories would be listed twice.
+		count /= 2
+	}
 	isDue := func() bool {
 		if n.kind == needProbe {
 			return count >= minProbes+d.pages-1
@@ -245,12 +251,12 @@ func (w *walker) record(d *directory, r result, n need) {
 	active, _ := w.activeWalk(d)
 	var due scope
 	var duePages int
-	for _, s := range scopes {
+	for i, s := range scopes {
 		if w.pay(s, n) || active != nil || n.kind == needRead && !n.waits {
 			continue
 		}
 		s.count(n, mark.at)
-		if pages := s.duePages(n); pages > 0 {
+		if pages := s.duePages(n, i < len(scopes)-1); pages > 0 {
 			due, duePages = s, pages
 		}
 	}
