@@ -17,6 +17,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/base/printable"
+	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
@@ -120,8 +121,11 @@ func formatReport(dir string, r *report.MountStatus) string {
 			r.BulkFiles, r.BulkTtlSeconds)
 	}
 	if r.ChangingFile != "" {
+		ttl := max(namespace.DefaultTTL.Seconds(), r.BulkTtlSeconds) // a shorter one would list samples more often
 		line("Changing", "programs keep seeing changes, most recently to %s, and each expires the cached metadata; "+
-			"read such files through a separate mount", printable.String(r.ChangingFile))
+			"read such files through a separate mount, "+
+			"or use `--consistency ttl=%.0fs` if files need not match each other",
+			printable.String(r.ChangingFile), ttl)
 	}
 	if p.GetWrittenBytes() > 0 {
 		line("Written", "%s", size(p.WrittenBytes))

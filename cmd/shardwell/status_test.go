@@ -116,3 +116,12 @@ Passthrough: the kernel served 8 of 9 opens from this node's cache; those reads 
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }
+
+func TestAdvisedTTLIsNotShorterThanTheCurrentOne(t *testing.T) {
+	for bulkSeconds, want := range map[float64]string{0: "ttl=60s", 900: "ttl=900s"} {
+		got := formatReport("/data", &report.MountStatus{ChangingFile: "heartbeat", BulkTtlSeconds: bulkSeconds})
+		if _, after, _ := strings.Cut(got, "separate mount"); !strings.Contains(after, want) {
+			t.Errorf("want a separate mount, and then %s:\n%s", want, got)
+		}
+	}
+}

@@ -42,14 +42,17 @@ const digits = "0123456789"
 
 var classSeed = maphash.MakeSeed()
 
+func splitExtension(name []byte) (stem, extension []byte) {
+	dot := bytes.LastIndexByte(name, '.')
+	if dot < 0 || len(bytes.Trim(name[dot+1:], digits)) == 0 { // the zarr chunk "0.1.2" has no extension
+		return name, nil
+	}
+	return name[:dot], name[dot:]
+}
+
 // classOf returns the class of a record in d, or false if it is no sample.
 func (s *source) classOf(d *dirlog.Dir, v dirlog.View) (class, bool) {
-	stem := v.Name
-	var extension []byte
-	dot := bytes.LastIndexByte(v.Name, '.')
-	if dot >= 0 && len(bytes.Trim(v.Name[dot+1:], digits)) > 0 { // the zarr chunk "0.1.2" has no extension
-		stem, extension = v.Name[:dot], v.Name[dot:]
-	}
+	stem, extension := splitExtension(v.Name)
 	c := class{
 		depth:     strings.Count(d.Prefix, "/"),
 		extension: maphash.Bytes(classSeed, extension),

@@ -83,7 +83,8 @@ type changeTracker struct {
 }
 
 func newChangeTracker(cfg Config) *changeTracker {
-	c := &changeTracker{enabled: cfg.Consistency.Mode != ModeImmutable && !cfg.Snapshot && !cfg.Bucket.Traits().Commits}
+	mode := cfg.Consistency.Mode
+	c := &changeTracker{enabled: (mode == ModeAuto || mode == ModeOpen) && !cfg.Snapshot && !cfg.Bucket.Traits().Commits}
 	now := time.Now()
 	mark := &watermark{raised: now}
 	if c.enabled {
@@ -190,6 +191,11 @@ type history struct {
 	late bitset
 	// hidden describes the changes that no program has seen yet. It is nil if there are none.
 	hidden *hiddenChanges
+	// samples holds the new files that may be samples, in the order of their records. They are not in hidden.
+	samples []*sampleBatch
+
+	changed  time.Time // all recorded changes had happened by then
+	revealed time.Time // the watermark that the last revealed changes required
 }
 
 // hiddenChanges are recorded but not revealed. Only records from the index first on count.
@@ -209,44 +215,59 @@ func (h *history) hides(index uint32) bool {
 
 func (h *history) hidesRemoval() bool { return h.hidden != nil && h.hidden.removalEnd > h.hidden.first }
 
-// addChange records that the record at index is a change that had happened by the given time. d.mu must be held.
-func (s *source) addChange(d *directory, index uint32, name string, by time.Time) {
-	s.Store.NoteChange(by)
-	h := &d.history
+// hiddenFrom returns h.hidden. If there are no hidden changes, they start at index.
+func (h *history) hiddenFrom(index uint32) *hiddenChanges {
 	if h.hidden == nil {
 		h.hidden = &hiddenChanges{first: index}
 	}
-	h.hidden.records.set(index)
-	h.hidden.count++
-	h.hidden.last = index
-	h.hidden.key = d.log.Prefix + name
-	h.hidden.by = later(h.hidden.by, by)
+	return h.hidden
+}
+
+// addChange adds the record at index to changes, as one that had happened by the given time. d.mu must be held.
+func (s *source) addChange(d *directory, changes *hiddenChanges, index uint32, name string, by time.Time) {
+	s.Store.NoteChange(by)
+	d.history.changed = later(d.history.changed, by)
+	changes.records.set(index)
+	changes.count++
+	changes.last = index
+	changes.key = d.log.Prefix + name
+	changes.by = later(changes.by, by)
 }
 
 // hides reports whether the result of a lookup in d may show a change that is not revealed yet.
-func (d *directory) hides(r result) bool {
+func (s *source) hides(d *directory, r result) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if r.missing() {
 		return d.history.hidesRemoval()
 	}
-	return d.history.hides(r.index)
+	return s.hidesRecord(d, r.index)
+}
+
+// hidesRecord reports whether a record must be revealed before a listing or lookup shows it. d.mu must be held.
+func (s *source) hidesRecord(d *directory, index uint32) bool {
+	return d.history.hides(index) || d.history.batchOf(index) != nil && !s.samples.isSample(ref{d.log, index})
 }
 
 // put is like [dirlog.Dir.Put], but also records whether e is a change. d.mu must be held.
 func (s *source) put(d *directory, e tree.Entry, at time.Time, gen dirlog.Generation) (uint32, error) {
-	previous, differs := d.log.Find(e.Name)
+	previous, known := d.log.Find(e.Name)
 	index, added, err := d.log.Put(e, at, gen)
 	if !added || !s.changes.enabled {
 		return index, err
 	}
-	suppliesETag := false
-	if differs {
+	var (
+		suppliesETag bool // e only completes the previous record
+		replaces     bool // e contradicts the previous record
+		appeared     bool // the name was known to be missing
+	)
+	if known {
 		old := d.log.View(previous, false)
 		suppliesETag = old.NoETag && old.Size == e.Size
-		differs = !suppliesETag || d.history.hides(previous)
+		replaces = !suppliesETag || d.history.hides(previous)
+		appeared = d.history.batchOf(previous) != nil
 	} else {
-		differs = d.history.allKnown || s.missing.Contains(missingKey{d.log, gen, e.Name})
+		appeared = d.history.allKnown || s.missing.Contains(missingKey{d.log, gen, e.Name})
 	}
 	mark := s.changes.current()
 	if at.Before(mark.at) && !suppliesETag { // a newer listing may show that the name is gone
@@ -255,16 +276,25 @@ func (s *source) put(d *directory, e tree.Entry, at time.Time, gen dirlog.Genera
 			d.listed = mark.at.Add(-1)
 		}
 	}
-	now := time.Now()
-	if differs {
-		s.addChange(d, index, e.Name, now)
-		return index, nil
+	v := d.log.View(index, false)
+	mayBeSample := e.Kind == tree.File && s.mayBeSample(v)
+	if mayBeSample && !known {
+		s.samples.count(v.Name)
 	}
-	// The mount sees this name for the first time, so only its modification time can tell.
-	by := s.changes.writtenBy(e.ModTime)
-	kernelLags := now.Before(mark.settles) && now.Sub(by) < s.longestTTL()
-	if e.Kind == tree.File && (by.After(mark.others) || kernelLags) {
-		s.addChange(d, index, e.Name, by)
+	now := time.Now()
+	by := now
+	if !replaces && !appeared {
+		// The mount sees this name for the first time, so only its modification time can tell.
+		by = s.changes.writtenBy(e.ModTime)
+		kernelLags := now.Before(mark.settles) && now.Sub(by) < s.longestTTL()
+		if e.Kind != tree.File || !by.After(mark.others) && !kernelLags {
+			return index, nil
+		}
+	}
+	if mayBeSample && !replaces {
+		s.addChange(d, &d.history.batchAt(at, index).hiddenChanges, index, e.Name, by)
+	} else {
+		s.addChange(d, d.history.hiddenFrom(index), index, e.Name, by)
 	}
 	return index, nil
 }
@@ -281,7 +311,7 @@ func (s *source) remove(d *directory, name string, at time.Time, gen dirlog.Gene
 	index := d.log.Len()
 	err := d.log.Remove(name, at, gen)
 	if d.log.Len() > index && s.changes.enabled {
-		s.addChange(d, index, name, time.Now())
+		s.addChange(d, d.history.hiddenFrom(index), index, name, time.Now())
 		d.history.hidden.removalEnd = index + 1
 	}
 	return err
@@ -289,14 +319,16 @@ func (s *source) remove(d *directory, name string, at time.Time, gen dirlog.Gene
 
 // reveal must be called before a program gets the result of a lookup in d. It fails only if ctx is done.
 func (s *source) reveal(ctx context.Context, d *directory, r result) error {
-	if !d.hides(r) {
+	switch {
+	case !s.hides(d, r):
 		return nil
+	case !r.missing() && inBatch(r.ref):
+		return s.revealBatch(ctx, d, r.index)
 	}
 	return s.revealAll(ctx, d)
 }
 
-// revealAll raises the watermark above the changes in d, and waits until the kernel has no older entry. That takes up
-// to about maxKernelTTL. It fails only if ctx is done.
+// revealAll reveals the changes in d, except for its batches of samples. It fails only if ctx is done.
 func (s *source) revealAll(ctx context.Context, d *directory) error {
 	d.mu.Lock()
 	var changes hiddenChanges
@@ -307,6 +339,24 @@ func (s *source) revealAll(ctx context.Context, d *directory) error {
 	if changes.count == 0 {
 		return nil
 	}
+	if err := s.raiseAbove(ctx, d, changes); err != nil {
+		return err
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch hidden := d.history.hidden; {
+	case hidden == nil:
+	case hidden.last == changes.last:
+		d.history.hidden = nil
+	default:
+		hidden.first = max(hidden.first, changes.last+1)
+	}
+	return nil
+}
+
+// raiseAbove raises the watermark above changes in d, and waits until the kernel has no older entry. That takes up to
+// about maxKernelTTL. It fails only if ctx is done.
+func (s *source) raiseAbove(ctx context.Context, d *directory, changes hiddenChanges) error {
 	var only ref
 	if changes.count == 1 {
 		only = ref{d.log, changes.last}
@@ -320,19 +370,10 @@ func (s *source) revealAll(ctx context.Context, d *directory) error {
 		return err
 	}
 	mark := s.changes.raise(by, only, changes.key)
-	if err := sleepUntil(ctx, mark.settles); err != nil {
-		return err
-	}
 	d.mu.Lock()
-	defer d.mu.Unlock()
-	switch hidden := d.history.hidden; {
-	case hidden == nil:
-	case hidden.last == changes.last:
-		d.history.hidden = nil
-	default:
-		hidden.first = max(hidden.first, changes.last+1)
-	}
-	return nil
+	d.history.revealed = later(d.history.revealed, by)
+	d.mu.Unlock()
+	return sleepUntil(ctx, mark.settles)
 }
 
 func (s *source) longestTTL() time.Duration { return max(s.maxAge.entry, s.bulk.census.Load().longest) }

@@ -1,6 +1,7 @@
 package namespace
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -155,6 +156,8 @@ type modelKernel struct {
 
 	mu      sync.Mutex
 	entries map[string]cachedEntry // by path
+	sought  map[string]int         // the first write after a lookup has failed to find each file
+	exempt  bool                   // the files below data/ are among hundreds of samples
 	newest  int                    // the latest write that a call has shown
 	known   map[string]int         // the latest version of each file that a call has shown
 }
@@ -189,6 +192,14 @@ func (k *modelKernel) resolve(name string) (Node, error) {
 		e, err = k.ns.Lookup(k.Context(), parent.ID, path.Base(name))
 	}
 	k.cache(name, e)
+	if err == nil && e.ID == 0 {
+		k.bucket.mu.Lock()
+		next := len(k.bucket.writes) + 1
+		k.bucket.mu.Unlock()
+		k.mu.Lock()
+		k.sought[name] = cmp.Or(k.sought[name], next)
+		k.mu.Unlock()
+	}
 	return e.Node, err
 }
 
@@ -197,6 +208,14 @@ func (k *modelKernel) begin() int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.newest
+}
+
+// isNewSample reports whether the mount may show a version without counting it as a change. k.mu must be held.
+func (k *modelKernel) isNewSample(key string, version int) bool {
+	known := k.known[key]
+	overwrites := known > 0 && known < version && k.bucket.nextDeletion(key, known) == 0
+	awaited := k.sought[key] > 0 && k.sought[key] <= version
+	return k.exempt && strings.HasPrefix(key, "data/") && !overwrites && !awaited
 }
 
 // answer checks the version that a call has found for a key.
@@ -208,6 +227,8 @@ func (k *modelKernel) answer(call, key string, version, since int) {
 	defer k.mu.Unlock()
 	switch {
 	case strings.HasSuffix(key, "/"):
+	case version > 0 && call != "open" && k.isNewSample(key, version):
+		k.known[key] = max(k.known[key], version)
 	case version > 0:
 		k.newest = max(k.newest, version)
 		k.known[key] = max(k.known[key], version)
@@ -289,7 +310,7 @@ func TestReadsDoNotGoBackInTime(t *testing.T) {
 	}
 	t.Logf("-seed %d", first)
 	for seed := first; seed < first+uint64(*histories) && !t.Failed(); seed++ {
-		mode := []Mode{ModeAuto, ModeAuto, ModeTTL, ModeOpen}[seed%4]
+		mode := []Mode{ModeAuto, ModeAuto, ModeAuto, ModeOpen}[seed%4]
 		run(t, mode, nil, func(f fixture) { runHistory(f, mode, seed) })
 	}
 }
@@ -311,6 +332,11 @@ func runHistory(f fixture, mode Mode, seed uint64) {
 	src.maxAge = Consistency{Mode: mode}.policy()
 	k := &modelKernel{fixture: f, bucket: b, seed: seed, entries: make(map[string]cachedEntry), known: make(map[string]int)}
 	k.newest = len(b.writes) // nothing has cached an earlier state
+	k.sought = make(map[string]int)
+	k.exempt = mode == ModeAuto && b.intN(2) == 0
+	if k.exempt {
+		src.samples.seen.Add(fileType([]byte(path.Base(keys[3]))), minSimilarFiles)
+	}
 	samples := make(map[class]time.Duration)
 	if mode == ModeAuto {
 		c := class{depth: 2, extension: maphash.Bytes(classSeed, nil), numbered: true}
@@ -352,7 +378,7 @@ func runHistory(f fixture, mode Mode, seed uint64) {
 func TestOnlyChangesThatAreSeenCostRequests(t *testing.T) {
 	keys := numbered("data/%d", 10)
 	for _, skew := range []time.Duration{-time.Hour, 0, time.Hour} {
-		run(t, ModeTTL, nil, func(f fixture) {
+		run(t, ModeAuto, nil, func(f fixture) {
 			f.origin.skew = skew
 			for _, key := range slices.Concat(keys, []string{"data/log", "old/a", "old/b"}) {
 				f.origin.Put(key, nil)

@@ -45,9 +45,10 @@ func (r reader) hasListing() bool { return !r.dir.listed.IsZero() && !r.dir.list
 type scanEnd int
 
 const (
-	scanDone    scanEnd = iota // at the end of the directory, or because emit returned false
-	needsPage                  // the listing has not decided the next name yet
-	needsReveal                // going on would show a change; see source.reveal
+	scanDone      scanEnd = iota // at the end of the directory, or because emit returned false
+	needsPage                    // the listing has not decided the next name yet
+	needsReveal                  // the next name would show a change; see source.reveal
+	needsRemovals                // going on would show that a name is gone
 )
 
 // scan emits the visible entries from pos on until emit returns false. It returns the position reached.
@@ -56,7 +57,7 @@ func (ls *lister) scan(r reader, pos uint32, emit func(result, uint32) bool) (ui
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.history.hidesRemoval() {
-		return pos, needsReveal
+		return pos, needsRemovals
 	}
 	l := d.listing
 	if r.hasListing() {
@@ -67,7 +68,7 @@ func (ls *lister) scan(r reader, pos uint32, emit func(result, uint32) bool) (ui
 		case v == hidden:
 		case v == undecided:
 			return pos, needsPage
-		case d.history.hides(current):
+		case ls.src.hidesRecord(d, current):
 			return pos, needsReveal
 		case !emit(ls.src.result(ref{d.log, current}), pos):
 			return pos, scanDone
@@ -211,12 +212,17 @@ func (ls *lister) start(d *directory) *listing {
 	l.cancel = cancel
 	d.listing = l
 	allowStale := !ls.src.usableInOutage(d.listed) // otherwise the previous listing is the fallback
+	relist := ls.shouldRelist(d)
 	ls.src.tasks.Go(func() {
 		err := dirlog.CatchFault(func() error { return ls.run(ctx, d, l, allowStale) })
 		ls.limit.release()
 		d.mu.Lock()
-		defer d.mu.Unlock()
 		d.finish(l, err)
+		d.mu.Unlock()
+		if relist && err == nil {
+			// After an error, the next reader lists the directory itself.
+			_ = dirlog.CatchFault(func() error { return ls.relistUntilUnchanged(ls.src.tasks.ctx, d) })
+		}
 	})
 	return l
 }
@@ -246,6 +252,21 @@ func (ls *lister) addPage(d *directory, l *listing, page objstore.Page, at time.
 		return context.Canceled
 	}
 	d.received.Add(int64(len(page.Objects) + len(page.Prefixes)))
+	return ls.record(d, l, page, at, gen)
+}
+
+// listPage requests and records one page of a listing that has no readers, and advances req to the next page.
+func (ls *lister) listPage(
+	ctx context.Context, d *directory, l *listing, req *objstore.ListRequest, maxAge time.Duration,
+) error {
+	gen := d.log.Generation()
+	page, at, err := ls.src.list(ctx, *req, maxAge, false)
+	if err != nil {
+		return err
+	}
+	req.Token = page.Next
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	return ls.record(d, l, page, at, gen)
 }
 

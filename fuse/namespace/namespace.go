@@ -4,8 +4,8 @@
 // directory keeps its ID for as long as it exists, unless [Namespace.Reclaim] finds
 // that the kernel has forgotten it. The package records entries in
 // a [dirlog.Store], revalidates them according to a [Consistency] policy, and
-// serves expired entries during origin outages. Once it has shown a change, it never answers with an
-// earlier state of the bucket. It does not depend on FUSE.
+// serves expired entries during origin outages. In [ModeAuto] and [ModeOpen], once it has shown a change,
+// it never answers with an earlier state of the bucket. It does not depend on FUSE.
 package namespace
 
 import (
@@ -220,8 +220,11 @@ func (ns *Namespace) TryLookup(parent uint64, name string) (Entry, bool) {
 		return Entry{}, false
 	}
 	r, ok := ns.resolver.cached(d, name)
-	if !ok || stateOf(d).hides(r) {
+	if !ok || ns.src.hides(stateOf(d), r) {
 		return Entry{}, false
+	}
+	if r.missing() {
+		ns.src.samples.noteMissing(d, name)
 	}
 	ns.walker.hit(r)
 	return ns.entry(r), true
@@ -246,6 +249,9 @@ func (ns *Namespace) Lookup(ctx context.Context, parent uint64, name string) (En
 	}
 	if err != nil {
 		return Entry{}, err
+	}
+	if r.missing() {
+		ns.src.samples.noteMissing(d, name)
 	}
 	return ns.entry(r), nil
 }
@@ -335,6 +341,8 @@ func (ns *Namespace) ReadDir(ctx context.Context, c *Cursor, id uint64, pos uint
 		case stale: // the name has a newer record
 			stale = false
 		case end == needsReveal:
+			err = ns.src.reveal(ctx, pass.dir, result{ref: ref{pass.dir.log, pass.dir.log.Current(pos)}})
+		case end == needsRemovals:
 			err = ns.src.revealAll(ctx, pass.dir)
 		case end == needsPage:
 			err = ns.lister.waitWhileListing(ctx, pass, pos)

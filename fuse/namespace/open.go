@@ -56,7 +56,7 @@ func (ns *Namespace) CheckOpen(ctx context.Context, id uint64, fetch func(contex
 		return ErrStale
 	}
 	ns.spot.opened(file)
-	return nil
+	return ns.src.revealBatch(ctx, stateOf(file.dir), file.index)
 }
 
 // TryOpen reports whether CheckOpen would succeed without blocking.
@@ -66,7 +66,7 @@ func (ns *Namespace) TryOpen(id uint64) bool {
 		return false
 	}
 	e, ok := ns.TryLookup(file.dir.ID, string(file.view().Name))
-	if !ok || e.ID != id {
+	if !ok || e.ID != id || inBatch(file) {
 		return false
 	}
 	ns.spot.opened(file)

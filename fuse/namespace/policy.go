@@ -10,7 +10,7 @@ const (
 	ModeTTL       Mode = iota // after Consistency.TTL
 	ModeOpen                  // on every lookup and open
 	ModeImmutable             // never, except that missing names expire after Consistency.TTL
-	ModeAuto                  // like ModeTTL, but with a longer TTL for the samples of a large dataset
+	ModeAuto                  // like ModeTTL, but later for the samples of a large dataset, and sooner after a change
 )
 
 // Consistency bounds the age of the metadata that a mount serves.

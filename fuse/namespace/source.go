@@ -30,6 +30,7 @@ type source struct {
 	maxAge     policy
 	bulk       bulkState
 	changes    *changeTracker
+	samples    sampleFilter
 	missing    *lru.Cache[missingKey, time.Time] // when a name without a record was found missing
 	tasks      tasks
 	skipped    skipSet
@@ -42,6 +43,7 @@ func newSource(cfg Config) *source {
 	s.bulk.census.Store(new(census))
 	s.changes = newChangeTracker(cfg)
 	s.missing, _ = lru.New[missingKey, time.Time](maxMissing) // fails only for a size below 1
+	s.samples.seen, _ = lru.New[uint64, int](maxFileTypes)
 	s.tasks.ctx, s.tasks.cancel = context.WithCancel(context.Background())
 	if s.Origin == nil {
 		s.Origin = objstore.NeverDown{}

@@ -205,17 +205,7 @@ func (w *walker) listDir(ctx context.Context, wk *walk, d *directory) error {
 		if err := wk.takePermit(ctx); err != nil {
 			return err
 		}
-		err := w.usePermit(wk, func() error {
-			gen := d.log.Generation()
-			page, at, err := w.src.list(ctx, req, wk.maxAge, false)
-			if err != nil {
-				return err
-			}
-			req.Token = page.Next
-			d.mu.Lock()
-			defer d.mu.Unlock()
-			return w.lister.record(d, l, page, at, gen)
-		})
+		err := w.usePermit(wk, func() error { return w.lister.listPage(ctx, d, l, &req, wk.maxAge) })
 		if err != nil || req.Token == "" {
 			return err
 		}

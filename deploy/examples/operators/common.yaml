@@ -19,6 +19,8 @@ metadata:
   annotations: {shardwell.io/uri: "s3://checkpoints/run-42/"}
 spec:
   storageClassName: shardwell
+  # A writable volume reads `latest` from the bucket at each open, and fails during an outage.
+  # To resume from a read-only volume, give it `consistency: open`.
   accessModes: [ReadWriteMany]
   resources:
     requests: {storage: 50Gi}
