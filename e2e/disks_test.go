@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/e2e/cage"
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/dataset"
@@ -179,10 +180,8 @@ func TestCgroupMemoryLimit(t *testing.T) {
 	const readers, size = 64, 24 << 20
 	group, err := cage.NewMemoryGroup("little", 256<<20)
 	if err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fatal(err)
-		}
-		t.Skip(err)
+		t.Log(err)
+		machinetest.Skip(t, "a memory cgroup")
 	}
 	t.Cleanup(func() { _ = group.Close() }) // runs after the cluster is closed
 	m := origin.NewMemory()

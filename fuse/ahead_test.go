@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -35,6 +36,7 @@ func (f *coldFile) Backing() (*os.File, bool) {
 }
 
 func TestModelIsDownloadedAtOpenAfterItsConfig(t *testing.T) {
+	machinetest.Need(t, machinetest.FUSE, machinetest.BackingFiles)
 	const size = 4 << 20
 	for _, noPassthrough := range []bool{false, true} {
 		o := newOrigin()

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 )
@@ -179,7 +180,8 @@ func TestReadOnlyAfterRemount(t *testing.T) {
 	m := mount(t, o, func(c *Config) { c.DirMode, c.FileMode = 0o777, 0o666 })
 	<-m.Ready()
 	if err := unix.Mount("", m.dir, "", unix.MS_REMOUNT|unix.MS_NOSUID|unix.MS_NODEV, ""); err != nil {
-		skip(t, "remount: "+err.Error())
+		t.Log(err)
+		machinetest.Skip(t, "the right to remount")
 	}
 	f, d := m.path("d/f"), m.path("d")
 	_, createErr := os.Create(d + "/new")
@@ -372,9 +374,12 @@ func TestOptions(t *testing.T) {
 	if !ok || !e.Ours() || e.URI() != "s3://bucket/p/q" || e.Type != "fuse.shardwell" {
 		t.Errorf("mount table: %+v", e)
 	}
-	if kb, err := os.ReadFile("/sys/class/bdi/" + e.Device + "/read_ahead_kb"); err != nil || strings.TrimSpace(string(kb)) != "1024" {
-		t.Errorf("readahead: %q, %v", kb, err)
-	}
+	t.Run("readahead", func(t *testing.T) {
+		machinetest.Need(t, machinetest.Readahead)
+		if kb, err := os.ReadFile("/sys/class/bdi/" + e.Device + "/read_ahead_kb"); err != nil || strings.TrimSpace(string(kb)) != "1024" {
+			t.Errorf("readahead: %q, %v", kb, err)
+		}
+	})
 	var st unix.Statfs_t
 	if err := unix.Statfs(m.dir, &st); err != nil || st.Bavail < st.Blocks/2 || st.Bfree == st.Blocks || st.Ffree == 0 || st.Namelen != 255 {
 		t.Errorf("statfs: %+v, %v", st, err)

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/base/shorttest"
 )
 
@@ -29,8 +30,8 @@ func newDirectFixture(t *testing.T) *directFixture {
 		}
 	}
 	d.mount = mount(t, d.origin, nil)
-	if !d.mount.conn.Features.DirectMmap.Load() && os.Getenv("CI") != "true" {
-		t.Skip("needs Linux 6.6")
+	if !d.mount.conn.Features.DirectMmap.Load() {
+		machinetest.Skip(t, "Linux 6.6")
 	}
 	return d
 }

@@ -20,6 +20,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -387,20 +388,7 @@ type testMount struct {
 // needFUSE skips the test if it cannot mount.
 func needFUSE(t testing.TB) {
 	t.Helper()
-	_, err := os.Stat("/dev/fuse")
-	if os.Getuid() == 0 && err == nil {
-		return
-	}
-	skip(t, "needs root and /dev/fuse")
-}
-
-// skip skips the test, or fails it in CI.
-func skip(t testing.TB, why string) {
-	t.Helper()
-	if os.Getenv("CI") == "true" {
-		t.Fatal(why)
-	}
-	t.Skip(why)
+	machinetest.Need(t, machinetest.FUSE)
 }
 
 // mount mounts origin for the duration of the test.

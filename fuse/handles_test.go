@@ -48,9 +48,7 @@ func TestReadDoesNotWaitForAnotherOpen(t *testing.T) {
 		}
 	}
 	m := mount(t, o, func(c *Config) { c.Data = flushingData{o, flush} })
-	if !m.conn.Features.Passthrough.Load() && os.Getenv("CI") != "true" {
-		t.Skip("needs Linux 6.9")
-	}
+	m.needPassthrough(t)
 	fd := openForTest(t, m.path("open"))
 	go func() {
 		defer close(read)

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/base/machinetest"
 )
 
 func passthroughs(m *testMount) (all [NumPassthroughResults]int64) {
@@ -34,9 +36,7 @@ func TestPassthrough(t *testing.T) {
 	o.complete(t, "f")
 	m := mount(t, o, nil)
 	<-m.Ready()
-	if !m.conn.Features.Passthrough.Load() {
-		skip(t, "the kernel has no passthrough")
-	}
+	m.needPassthrough(t)
 	a, b := open(t, m.path("f")), open(t, m.path("f"))
 	p := make([]byte, len(data))
 	if n, err := a.ReadAt(p, 0); n != len(p) || err != nil || !bytes.Equal(p, data) {
@@ -74,9 +74,7 @@ func TestPassthroughNeverMixes(t *testing.T) {
 	o.put("f", randomBytes(1<<20, 5))
 	m := mount(t, o, nil)
 	a := open(t, m.path("f"))
-	if !m.conn.Features.Passthrough.Load() {
-		skip(t, "the kernel has no passthrough")
-	}
+	m.needPassthrough(t)
 	o.complete(t, "f")
 	b := open(t, m.path("f"))
 	p := make([]byte, 100)
@@ -136,9 +134,7 @@ func TestPassthroughRefused(t *testing.T) {
 	o.backing, o.backingName = lower.dir, "x"
 	m := mount(t, o, nil)
 	<-m.Ready()
-	if !m.conn.Features.Passthrough.Load() {
-		skip(t, "the kernel has no passthrough")
-	}
+	m.needPassthrough(t)
 	for range 2 {
 		if got := content(t, m.path("f")); got != large {
 			t.Error("wrong content")
@@ -148,6 +144,14 @@ func TestPassthroughRefused(t *testing.T) {
 	if got := passthroughs(m); got[PassthroughRefused] != 2 {
 		t.Errorf("opens: %v", got)
 	}
+}
+
+func (m *testMount) needPassthrough(t *testing.T) {
+	t.Helper()
+	if !m.conn.Features.Passthrough.Load() {
+		machinetest.Skip(t, "FUSE passthrough (Linux 6.9)")
+	}
+	machinetest.Need(t, machinetest.BackingFiles)
 }
 
 // large is the content of a file that qualifies for passthrough.

@@ -8,14 +8,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/fuse/handover"
 )
 
 // Root follows a link only if no other user owns it or can replace it or a directory above it.
 func TestRootFollowsOnlyItsOwnLinks(t *testing.T) {
-	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("changing owners needs root")
-	}
+	machinetest.Need(t, machinetest.OtherUsers)
 	for _, c := range []struct {
 		changed  string
 		uid      int

@@ -7,10 +7,13 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/base/machinetest"
 )
 
 // Each descriptor keeps the readahead size of its file while other files are opened.
 func TestReadaheadPerFile(t *testing.T) {
+	machinetest.Need(t, machinetest.FUSE, machinetest.Readahead)
 	const size = 4 << 20
 	wantKiB := map[string]int{
 		"second.rec": 1024, "a.safetensors": 128, "a.parquet": 128, "a.npy": 128, "a": 256, "cached.bin": 1024,
@@ -50,8 +53,8 @@ func TestExactReads(t *testing.T) {
 	o, data := newOrigin(), randomBytes(8<<20, 2)
 	o.put("a.parquet", data)
 	m := mount(t, o, nil)
-	if !m.conn.Features.DirectMmap.Load() && os.Getenv("CI") != "true" {
-		t.Skip("needs Linux 6.6")
+	if !m.conn.Features.DirectMmap.Load() {
+		machinetest.Skip(t, "Linux 6.6")
 	}
 	got := make([]byte, n)
 	if _, err := unix.Pread(openForTest(t, m.path("a.parquet")), got, off); err != nil || !bytes.Equal(got, data[off:][:n]) {

@@ -261,9 +261,7 @@ func TestCloseLeakedBacking(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = area.Close() })
 	m := mount(t, o, func(c *Config) { c.State = area })
-	if !m.conn.Features.Passthrough.Load() {
-		skip(t, "the kernel has no passthrough")
-	}
+	m.needPassthrough(t)
 	a := open(t, m.path("a"))
 	handles := area.Handles()
 	used := handles[0].Backing

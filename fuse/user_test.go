@@ -7,14 +7,14 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/base/machinetest"
 )
 
 // reachableDir returns a directory that every user can search.
 func reachableDir(t *testing.T) string {
 	t.Helper()
-	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("acting as another user needs root")
-	}
+	machinetest.Need(t, machinetest.OtherUsers)
 	dir, err := os.MkdirTemp("/tmp", "shardwell-user")
 	if err != nil {
 		t.Fatal(err)
@@ -57,6 +57,7 @@ func TestMountPointOfUser(t *testing.T) {
 // The entry stands for one that was read just before its parent directory was replaced by a link.
 func TestUnmountFollowsNoLinks(t *testing.T) {
 	dir := reachableDir(t)
+	machinetest.Need(t, machinetest.Mount)
 	victim := dir + "/victim/m"
 	succeed(t, os.MkdirAll(victim, 0o755), os.Symlink("victim", dir+"/parent"), unix.Mount("x", victim, "tmpfs", 0, ""))
 	defer unix.Unmount(victim, unix.MNT_DETACH)
@@ -69,6 +70,7 @@ func TestUnmountFollowsNoLinks(t *testing.T) {
 // mountIn mounts a file system on parent/m and returns its entry.
 func mountIn(t *testing.T, parent string) MountEntry {
 	t.Helper()
+	machinetest.Need(t, machinetest.Mount)
 	dir := parent + "/m"
 	succeed(t, os.MkdirAll(dir, 0o755), unix.Mount("x", dir, "tmpfs", 0, ""))
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })

@@ -33,7 +33,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: pip install './deploy/python[test]'
-      - run: make test-python
+      - run: NO_SHARDWELL_SKIPS=1 make test-python
 
   package:
     runs-on: ubuntu-24.04

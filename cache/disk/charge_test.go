@@ -217,9 +217,6 @@ func TestOpenObjectsGiveWayToCharges(t *testing.T) {
 // Owned objects leave inodes for relaying, and copies leave the floor.
 func TestRelayReserveCoversInodes(t *testing.T) {
 	shorttest.Skip(t)
-	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("mounting needs root")
-	}
 	cfg := testConfig(mountSmall(t, "size=64m,nr_inodes=2000", 0))
 	cfg.Floor.InodePercent = 10
 	cfg.Policy = &testPolicy{}

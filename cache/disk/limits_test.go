@@ -20,9 +20,6 @@ import (
 //
 // A directory holds generated objects of every class, and loses its space in steps of random size.
 func TestCacheGivesWayInOrder(t *testing.T) {
-	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("mounting needs root")
-	}
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	for _, scarce := range []string{"size", "floor", "inodes"} {

@@ -166,9 +166,6 @@ var loanSeed = flag.Uint64("loan-seed", 1, "seed of the steps of TestLoansNeverC
 // tenants' shares leave such data at every step.
 func TestLoansNeverCountAsFree(t *testing.T) {
 	shorttest.Skip(t)
-	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("mounting needs root")
-	}
 	seed := *loanSeed
 	t.Logf("seed %d", seed)
 	for _, dataset := range []string{"m", "i"} {

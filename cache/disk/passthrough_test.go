@@ -89,9 +89,6 @@ func (h *hoard) release(t *testing.T) {
 // the file system's usage, which includes unlinked files, stays within 5% of the size.
 func TestHeldObjectsLeaveRoomForOtherTenants(t *testing.T) {
 	shorttest.Skip(t)
-	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("mounting needs root")
-	}
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))

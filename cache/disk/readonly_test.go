@@ -10,9 +10,6 @@ import (
 )
 
 func TestReadOnlyRemount(t *testing.T) {
-	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("mounting needs root")
-	}
 	for _, restart := range []bool{false, true} {
 		t.Run(fmt.Sprint("restart=", restart), func(t *testing.T) {
 			must := func(err error) {

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -285,8 +286,10 @@ func mountSmall(t *testing.T, tmpfs string, ext4MiB int64) (path string) {
 		}
 	}
 	if ext4MiB == 0 {
+		machinetest.Need(t, machinetest.Mount)
 		run("mount", "-t", "tmpfs", "-o", tmpfs, "tmpfs", path)
 	} else {
+		machinetest.Need(t, machinetest.LoopDevice)
 		image := filepath.Join(t.TempDir(), "image")
 		if err := os.WriteFile(image, nil, 0o600); err != nil {
 			t.Fatal(err)
@@ -319,9 +322,6 @@ func syncDisk(t *testing.T, path string) {
 // TestSmallFileSystem exhausts space and inodes on real file systems.
 func TestSmallFileSystem(t *testing.T) {
 	shorttest.Skip(t)
-	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("mounting needs root")
-	}
 	for _, tt := range []struct {
 		name, tmpfs string
 		ext4MiB     int64

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -96,8 +97,8 @@ func TestPutDirectAndReadRun(t *testing.T) {
 func TestPutDirectBypassesPageCache(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	var st unix.Statfs_t
-	if err := unix.Statfs(cfg.Path, &st); (err != nil || st.Type == unix.TMPFS_MAGIC) && os.Getenv("CI") != "true" {
-		t.Skip("needs a temporary directory on a disk")
+	if err := unix.Statfs(cfg.Path, &st); err != nil || st.Type == unix.TMPFS_MAGIC {
+		machinetest.Skip(t, "TMPDIR on a disk")
 	}
 	cfg.CallTimeout, cfg.Arena = time.Minute, newTestArena(t)
 	c := newContent("k", 4*testBlock)

@@ -19,6 +19,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/objstore/s3/s3test"
@@ -234,17 +235,10 @@ func await(ts *testscript.TestScript, check func() error) {
 }
 
 // condition implements [mounts], which holds if the test can mount FUSE file systems. It always
-// holds in CI, so that no script is skipped there.
+// holds where no test may be skipped.
 func condition(name string) (bool, error) {
 	if name != "mounts" {
 		return false, fmt.Errorf("unknown condition %q", name)
 	}
-	if os.Getenv("CI") == "true" {
-		return true, nil
-	}
-	f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
-	if err != nil {
-		return false, nil
-	}
-	return os.Geteuid() == 0, f.Close()
+	return machinetest.SkipsFail() || machinetest.FUSE.Try() == nil, nil
 }

@@ -59,7 +59,7 @@ func (s originSetting) sources() map[string]settingSource {
 	return sources
 }
 
-const restartScript = `[!mounts] skip 'requires root and /dev/fuse'
+const restartScript = `[!mounts] skip 'the test needs /dev/fuse and root with CAP_SYS_ADMIN'
 env ORIGIN_REQUIRES=requires SHARDWELL_BIND=127.0.0.1:0 SHARDWELL_PEER_BIND=127.0.0.1:0 SHARDWELL_METRICS_BIND=off
 env SHARDWELL_CACHE_DIR=cache SHARDWELL_KEEPER_SOCKET=$RUN/k.sock SHARDWELL_MEMORY=128Mi SHARDWELL_BACKGROUND_FILL=off
 origin before=file after=file

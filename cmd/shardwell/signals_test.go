@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
@@ -102,9 +103,7 @@ func TestRemovedExitHookDoesNotRun(t *testing.T) {
 
 // A foreground mount must exit cleanly under repeated SIGTERM at any stage of its start-up.
 func TestRepeatedSignalsLeaveNoMount(t *testing.T) {
-	if ok, err := condition("mounts"); err != nil || !ok {
-		t.Skip("mounts need root and /dev/fuse")
-	}
+	machinetest.Need(t, machinetest.FUSE)
 	origin, err := s3test.New(s3test.Config{Dir: t.TempDir(), Buckets: []string{"data"}})
 	if err != nil {
 		t.Fatal(err)

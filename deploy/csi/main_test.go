@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
@@ -47,16 +48,10 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// needMounts skips the test if FUSE is unavailable, except in CI.
+// needMounts skips the test if it cannot mount.
 func needMounts(t *testing.T) {
 	t.Helper()
-	f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
-	if err == nil {
-		_ = f.Close()
-	}
-	if (err != nil || os.Geteuid() != 0) && os.Getenv("CI") != "true" {
-		t.Skip("needs root and /dev/fuse")
-	}
+	machinetest.Need(t, machinetest.FUSE)
 }
 
 // A logBuffer collects log output.

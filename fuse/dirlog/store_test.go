@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/fuse/tree"
 )
 
@@ -250,8 +251,9 @@ func TestFullDisk(t *testing.T) {
 	if err := os.Mkdir(full, 0o700); err != nil {
 		t.Fatal(err)
 	}
+	machinetest.Need(t, machinetest.Mount)
 	if err := unix.Mount("tmpfs", full, "tmpfs", 0, "size=1500k"); err != nil {
-		skip(t, fmt.Sprintf("mount tmpfs: %v", err))
+		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = unix.Unmount(full, unix.MNT_DETACH) })
 	for name, dir := range map[string]string{"filled": full, "no directory": "/proc/none"} {
@@ -378,8 +380,9 @@ func TestSpillSurvivesRestart(t *testing.T) {
 	if err := os.Mkdir(full, 0o700); err != nil {
 		t.Fatal(err)
 	}
+	machinetest.Need(t, machinetest.Mount)
 	if err := unix.Mount("tmpfs", full, "tmpfs", 0, "size=1100k"); err != nil {
-		skip(t, fmt.Sprintf("mount tmpfs: %v", err))
+		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = unix.Unmount(full, unix.MNT_DETACH) })
 	for name, dir := range map[string]string{"filled": full, "no directory": "/proc/none"} {
@@ -436,15 +439,6 @@ func TestSpillSurvivesRestart(t *testing.T) {
 			}
 		})
 	}
-}
-
-// skip skips the test, or fails it in CI.
-func skip(t *testing.T, why string) {
-	t.Helper()
-	if os.Getenv("CI") == "true" {
-		t.Fatal(why)
-	}
-	t.Skip(why)
 }
 
 func openDir(dir, identity string, now time.Time, spill Spill, onLost func(error)) (*Store, error) {

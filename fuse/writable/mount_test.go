@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/writable"
@@ -43,9 +44,7 @@ type mount struct {
 func newMount(t *testing.T) *mount { return mountOrigin(t, t.TempDir()+"/", "model") }
 
 func mountOrigin(t *testing.T, origin string, atomicFiles pattern.List) *mount {
-	if _, err := os.Stat("/dev/fuse"); (err != nil || os.Geteuid() != 0) && os.Getenv("CI") != "true" {
-		t.Skip("needs root and /dev/fuse")
-	}
+	machinetest.Need(t, machinetest.FUSE)
 	m := &mount{T: t, origin: origin, area: staging.Area{Dir: t.TempDir()}}
 	var err error
 	m.store, err = dir.New(m.origin)
@@ -84,9 +83,7 @@ func (m *mount) setFault(fault func(context.Context) error) { m.fault.Store(&fau
 
 // python returns a command that runs a program in the mount, and is killed after two minutes.
 func (m *mount) python(program string, args ...string) *exec.Cmd {
-	if _, err := exec.LookPath("python3"); err != nil && os.Getenv("CI") != "true" {
-		m.Skip("the test's program needs python3")
-	}
+	machinetest.Need(m.T, machinetest.Program("python3"))
 	ctx, cancel := context.WithTimeout(m.Context(), 2*time.Minute)
 	m.Cleanup(cancel)
 	program = fmt.Sprintf("import os, sys, threading; os.chdir(%q)\n%s", m.session.Dir(), program)

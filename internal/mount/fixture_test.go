@@ -15,6 +15,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/mem"
@@ -61,10 +62,10 @@ type fixture struct {
 
 func start(t *testing.T, cfg config.Config, keeper *Keeper) *fixture {
 	t.Helper()
-	if (os.Geteuid() != 0 || unix.Access("/dev/fuse", unix.W_OK) != nil) && os.Getenv("CI") != "true" {
+	if machinetest.FUSE.Try() != nil {
 		keeper.Close()
-		t.Skip("requires root and /dev/fuse")
 	}
+	machinetest.Need(t, machinetest.FUSE)
 	f := &fixture{t: t, buffers: kernel.NewBuffers(32 << 20), drained: make(chan struct{})}
 	pool, err := origin.New(origin.Config{Dirs: cfg.OriginDirs, Hub: hf.Config{Endpoint: os.Getenv("HF_ENDPOINT")}, Timeout: time.Minute})
 	must(t, err)

@@ -4,11 +4,13 @@ import (
 	"os"
 	"testing"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
 func TestRetune(t *testing.T) {
+	machinetest.Need(t, machinetest.FUSE, machinetest.Readahead)
 	f := start(t, testConfig(t), nil)
 	mountVolume := func(id string) *Mount {
 		dir := mountpoint(t)

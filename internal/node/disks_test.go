@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/fuse"
@@ -27,6 +28,7 @@ type failingDisk struct {
 
 func newFailingDisk(t *testing.T) *failingDisk {
 	t.Helper()
+	machinetest.Need(t, machinetest.LoopDevice)
 	d := &failingDisk{t: t, dir: t.TempDir(), image: filepath.Join(t.TempDir(), "image"), imageBytes: 96 << 20}
 	if err := os.WriteFile(d.image, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -113,10 +115,7 @@ func TestPassthroughOnAFailingDisk(t *testing.T) {
 	}
 	defer before.close()
 	if passed(fuse.PassthroughUsed) == 0 {
-		if os.Getenv("CI") == "true" {
-			t.Fatal("the kernel has no passthrough")
-		}
-		t.Skip("the kernel has no passthrough")
+		machinetest.Skip(t, "FUSE passthrough (Linux 6.9)")
 	}
 	bad.fail(file)
 	if got, err := before.readAll(); !errors.Is(err, unix.EIO) {

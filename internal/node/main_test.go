@@ -24,6 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -57,16 +58,10 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// needMounts skips the test if it cannot mount, except in CI.
+// needMounts skips the test if it cannot mount.
 func needMounts(t *testing.T) {
 	t.Helper()
-	f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
-	if err == nil {
-		_ = f.Close()
-	}
-	if (err != nil || os.Geteuid() != 0) && os.Getenv("CI") != "true" {
-		t.Skip("needs root and /dev/fuse")
-	}
+	machinetest.Need(t, machinetest.FUSE)
 }
 
 // newOrigin starts an S3 server with files in the bucket "data".

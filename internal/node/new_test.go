@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/common/model"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/config"
 )
@@ -55,7 +56,7 @@ func TestStartErrors(t *testing.T) {
 		{"a port to advertise", func(c *config.Config) { c.Advertise = "10.0.0.5:7946" }, []string{"is not an IP address"}},
 		{"wrong sizes", func(c *config.Config) { c.BlockSize = 100 }, []string{"block size"}},
 	}
-	if os.Geteuid() == 0 {
+	if machinetest.Mount.Try() == nil {
 		readOnly := t.TempDir()
 		if err := unix.Mount("none", readOnly, "tmpfs", unix.MS_RDONLY, ""); err != nil {
 			t.Fatal(err)

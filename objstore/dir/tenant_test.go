@@ -10,17 +10,12 @@ import (
 	"golang.org/x/sys/unix"
 	"pgregory.net/rapid"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/dir"
 )
 
 const ownerID, otherID = 1000, 2000
-
-func needRoot(t *testing.T) {
-	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("changing owners needs root")
-	}
-}
 
 func tenantWriter(t *testing.T, owner int) (*dir.Writer, string) {
 	w, root := newWriter(t)
@@ -58,7 +53,7 @@ func kernelAllows(root, name string) bool {
 // SEMANTICS T11: A volume whose origin is a directory (`--origin-dir`) writes with at most the permissions of that
 // directory's owner, whichever user the Pod runs as.
 func TestTenantWritesMatchKernel(t *testing.T) {
-	needRoot(t)
+	machinetest.Need(t, machinetest.OtherUsers)
 	w, root := tenantWriter(t, ownerID)
 	store, err := dir.New(root)
 	if err != nil {
@@ -107,7 +102,7 @@ func TestTenantWritesMatchKernel(t *testing.T) {
 }
 
 func TestTenantIsNeverRoot(t *testing.T) {
-	needRoot(t)
+	machinetest.Need(t, machinetest.OtherUsers)
 	w, root := tenantWriter(t, 0)
 	err := errors.Join(os.WriteFile(root+"/private", nil, 0o644), w.MakeDir(t.Context(), "d/"))
 	created, putErr := w.Put(t.Context(), "d/f", section("first"), "")

@@ -2,23 +2,19 @@ package member
 
 import (
 	"net/netip"
-	"os"
 	"os/exec"
 	"runtime"
 	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/base/machinetest"
 )
 
 // A public IPv4 address takes precedence over a private IPv6 address.
 func TestDefaultAddr(t *testing.T) {
-	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("a network namespace needs root")
-	}
-	if _, err := exec.LookPath("ip"); err != nil && os.Getenv("CI") != "true" {
-		t.Skip("creating interfaces needs ip, from iproute2")
-	}
+	machinetest.Need(t, machinetest.NetworkNamespace)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

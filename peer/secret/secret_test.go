@@ -15,6 +15,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/shardwell/shardwell/base/machinetest"
 )
 
 const (
@@ -189,10 +191,9 @@ func TestLocalSecret(t *testing.T) {
 	if err := os.Chmod(path, 0o644); err != nil || open(path) == first {
 		t.Errorf("a world-readable secret was trusted (%v)", err)
 	}
-	if os.Geteuid() == 0 {
-		if err := errors.Join(os.Chmod(path, 0o600), os.Chown(path, 1, 1)); err != nil || open(path) == first {
-			t.Errorf("another user's secret was trusted (%v)", err)
-		}
+	machinetest.Need(t, machinetest.OtherUsers)
+	if err := errors.Join(os.Chmod(path, 0o600), os.Chown(path, 1, 1)); err != nil || open(path) == first {
+		t.Errorf("another user's secret was trusted (%v)", err)
 	}
 }
 

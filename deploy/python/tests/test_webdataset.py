@@ -16,7 +16,7 @@ try:
     import webdataset as wds
     from torch.utils.data import DataLoader
 except ModuleNotFoundError as err:
-    if os.environ.get("CI") == "true" and sys.version_info >= (3, 10):  # webdataset needs 3.10
+    if os.environ.get("NO_SHARDWELL_SKIPS") and sys.version_info >= (3, 10):  # webdataset needs 3.10
         raise
     raise unittest.SkipTest(f"{err}; install the package with its 'test' extra") from err
 

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -66,9 +67,7 @@ func serveForUsers(t *testing.T, node UserNode, limits *budget.Budget) string {
 // reachableSocket returns a path in a directory that every user can search.
 func reachableSocket(t *testing.T) string {
 	t.Helper()
-	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("changing the user ID needs root")
-	}
+	machinetest.Need(t, machinetest.OtherUsers)
 	dir, err := os.MkdirTemp("/tmp", "shardwell-users")
 	if err != nil {
 		t.Fatal(err)

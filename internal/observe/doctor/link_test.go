@@ -6,6 +6,7 @@ import (
 	"testing"
 	"testing/fstest"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/observe/report"
 )
@@ -67,7 +68,8 @@ func TestDirectoriesOfOneDriveCountOnce(t *testing.T) {
 	dir := t.TempDir()
 	drives, err := measureDrives(config.Config{CacheDirs: []config.CacheDir{{Path: dir + "/a"}, {Path: dir + "/b"}}})
 	if err != nil {
-		t.Skip(err) // the file system may lack direct I/O
+		t.Log(err)
+		machinetest.Skip(t, "TMPDIR on a file system with direct I/O")
 	}
 	if left, _ := os.ReadDir(dir); len(drives) != 1 || drives[0].gbits <= 0 || len(left) > 0 {
 		t.Errorf("drives = %v, files left = %v", drives, left)
