@@ -25,9 +25,9 @@ func testRequestsOfSmallWrites(t *testing.T, saved int, flags ...string) {
 		name, program   string
 		requests, lists int // for each file
 	}{
-		{"plain", `save(name)`, 3 - saved, 1},
-		{"unpacked", `save(name); os.utime(name, (1, 1)); os.chmod(name, 0o600)`, 5 - saved, 1},
-		{"renamed", `save(name + ".partial"); os.replace(name + ".partial", name)`, 8 - 2*saved, 2},
+		{"plain", `save(name)`, 4 - saved, 1},
+		{"unpacked", `save(name); os.utime(name, (1, 1)); os.chmod(name, 0o600)`, 6 - saved, 1},
+		{"renamed", `save(name + ".partial"); os.replace(name + ".partial", name)`, 10 - 2*saved, 2},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			w := newWriteTest(t, c)
@@ -50,6 +50,11 @@ for name in map(str, range(%d)): %s`, dir.Name(), files, row.program)).wait())
 			if len(ofFiles) > files*row.requests || len(ofFiles.Of(origin.OpList)) > files*row.lists {
 				t.Errorf("requests for %d files: %v", files, ofFiles)
 			}
+			// For a prefix that ends within a name, MinIO scans the whole directory. A further HEAD costs less.
+			isPartial := func(r origin.Request) bool { return !strings.HasSuffix(r.Key, "/") }
+			if scans := ofFiles.Of(origin.OpList).Where(isPartial); len(scans) > 0 {
+				t.Errorf("listings of partial names: %v", scans)
+			}
 			if checks := all.Where(isDir); len(checks) > 2+int(time.Since(began).Seconds()) {
 				t.Errorf("requests for the directory: %v", checks)
 			}
@@ -59,7 +64,7 @@ for name in map(str, range(%d)): %s`, dir.Name(), files, row.program)).wait())
 	}
 }
 
-// The single listing before a creation or rename must find whatever another node has just put at that name.
+// The lookup before a creation or rename must find whatever another node has just put at that name.
 func testCreationSeesOtherNode(w writeTest) {
 	const exclusive = os.O_CREATE | os.O_EXCL
 	// These names sort between "crowded" and "crowded/".

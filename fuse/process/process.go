@@ -143,33 +143,11 @@ func MinOpens(thread uint32, descriptors []int) int {
 	return len(distinct)
 }
 
-// systemCalls has the names of some system calls by number. Newer architectures have only those that end in "at".
-var systemCalls = map[string]map[int]string{
-	"amd64":   {2: "open", 82: "rename", 87: "unlink", 264: "renameat"},
-	"arm64":   {38: "renameat"},
-	"ppc64le": {5: "open", 10: "unlink", 38: "rename", 293: "renameat"},
-}[runtime.GOARCH]
+// sysUnlink has the number of unlink(2). Newer architectures have only unlinkat.
+var sysUnlink = map[string]int{"amd64": 87, "ppc64le": 10}
 
 // IsUnlinking reports whether a thread is known to be waiting in unlink or unlinkat.
 func IsUnlinking(thread uint32) bool {
-	number, _ := currentCall(thread)
-	return number == unix.SYS_UNLINKAT || systemCalls[number] == "unlink"
-}
-
-// IsCreating reports whether a thread is known to be waiting in a rename, or in an open with O_CREAT.
-func IsCreating(thread uint32) bool {
-	number, args := currentCall(thread)
-	switch {
-	case number == unix.SYS_OPENAT:
-		return args[2]&unix.O_CREAT != 0
-	case systemCalls[number] == "open":
-		return args[1]&unix.O_CREAT != 0
-	}
-	return number == unix.SYS_RENAMEAT2 || strings.HasPrefix(systemCalls[number], "rename")
-}
-
-// currentCall returns the number and first arguments of the system call in which a thread waits, or -1.
-func currentCall(thread uint32) (number int, args [3]uint64) {
 	const (
 		// A thread that has just sent its request may not be asleep yet.
 		attempts = 20
@@ -177,14 +155,13 @@ func currentCall(thread uint32) (number int, args [3]uint64) {
 	)
 	for range attempts {
 		data, _ := Read(thread, "syscall") // an error gives no number
-		if !strings.HasPrefix(data, "running") {
-			_, err := fmt.Sscan(data, &number, &args[0], &args[1], &args[2])
-			if err == nil {
-				return number, args
-			}
-			break
+		text, _, _ := strings.Cut(strings.TrimSpace(data), " ")
+		if text != "running" {
+			number, err := strconv.Atoi(text)
+			unlink, hasUnlink := sysUnlink[runtime.GOARCH]
+			return err == nil && (number == unix.SYS_UNLINKAT || hasUnlink && number == unlink)
 		}
 		time.Sleep(pause)
 	}
-	return -1, args
+	return false
 }

@@ -80,13 +80,7 @@ func (r resolver) query(h *gofuse.InHeader, key string, known state) (*entry, co
 	if known.isDir() && r.nodes.isConfirmed(known.ID, now.generation) {
 		return nil, confirmation{}, nil
 	}
-	var e entry
-	var err error
-	if known.ID == 0 && r.cfg.Bucket.IsObjectStore() && r.isCreating(h) {
-		e, err = r.origin.statNew(ctx, key)
-	} else {
-		e, err = r.origin.restat(ctx, key, known)
-	}
+	e, err := r.origin.restat(ctx, key, known)
 	if err == nil {
 		err = r.findDirTime(ctx, key, known, &e)
 	}
@@ -117,10 +111,6 @@ func (r resolver) listedForUnlink(h *gofuse.InHeader, name string) (tree.Entry, 
 
 func (r resolver) isUnlinking(h *gofuse.InHeader) bool {
 	return process.Inspect(r.inspections, func() bool { return process.IsUnlinking(h.Pid) })
-}
-
-func (r resolver) isCreating(h *gofuse.InHeader) bool {
-	return process.Inspect(r.inspections, func() bool { return process.IsCreating(h.Pid) })
 }
 
 // findDirTime searches for the time of e if it is a directory. On S3, where that
