@@ -98,6 +98,7 @@ func TestLinks(t *testing.T) {
 		w.wantTree(archive, want)
 	})
 	t.Run("requests", func(t *testing.T) { testLinkRequests(newWriteTest(t, c)) })
+	t.Run("hub", func(t *testing.T) { testHubCache(newWriteTest(t, c)) })
 	t.Run("programs", func(t *testing.T) { testProgramsWithLinks(newWriteTest(t, c)) })
 }
 
@@ -136,9 +137,10 @@ func testWritableLinks(w writeTest, _ string) {
 	w.wantMounted("step/model", absent)
 }
 
-// SEMANTICS N6: A read-only mount follows a symbolic link only if its target is relative and has no `..` component.
-// Any other link is listed and reported by `shardwell status`, but reading or following it fails with EACCES, and
-// `shardwell get` refuses to copy it.
+// SEMANTICS N6: A read-only mount follows a symbolic link only if its target is relative and has no `..` component, or
+// is a blob of a Hugging Face cache within the mount. Any other link is listed and reported by `shardwell status`, but
+// reading or following it fails with EACCES. `shardwell get` copies a link only if a mount would follow it and it leads
+// to nothing but files of the same copy.
 func testHostileLinks(w writeTest, uri string) {
 	outside := w.TempDir()
 	w.ok(os.WriteFile(outside+"/secret", []byte("secret"), 0o644))
@@ -202,7 +204,7 @@ func testHostileLinks(w writeTest, uri string) {
 		w.Errorf("get printed %q, %v", r.Stderr, err)
 	}
 	w.wantTree(copied, map[string]string{
-		"./": "", "d/": "", "d/..a..": "data", "chain@": "./absolute", "dots@": "./d//..a..",
+		"./": "", "d/": "", "d/..a..": "data", "dots@": "./d//..a..",
 	})
 	for _, through := range []string{"absolute/secret", "up/secret", "dots/x", "last/d/..a.."} { // the daemon
 		if _, err := n.Run("get", uri+through, copied); err == nil {
@@ -277,6 +279,24 @@ func testLinkRequests(w writeTest) {
 	if len(heads) != 1 || len(w.c.Origin.Requests().Of(origin.OpGet)) > 0 {
 		w.Errorf("got %v, want one HEAD and no GET", w.c.Origin.Requests())
 	}
+}
+
+func testHubCache(w writeTest) {
+	w.ok(w.shell(fmt.Sprintf(`set -e; mkdir -p m/blobs m/snapshots/r/sub; echo 1 >m/blobs/%040[1]d
+		ln -s ../../blobs/%040[1]d m/snapshots/r/a; ln -s ../../../blobs/%040[1]d m/snapshots/r/sub/b`, 0)))
+	uri := bucketURI + w.prefix
+	copied := w.TempDir() + "/"
+	_, err := w.c.Nodes[1].Run("get", uri, copied)
+	w.ok(err)
+	for _, root := range []string{copied, w.mountReadOnly(uri)} {
+		for _, name := range []string{"a", "sub/b"} {
+			if data, err := os.ReadFile(root + "m/snapshots/r/" + name); string(data) != "1\n" {
+				w.Errorf("%s in %s has %q, %v", name, root, data, err)
+			}
+		}
+	}
+	_, err = os.Readlink(w.mountReadOnly(uri+"m/snapshots") + "r/a") // it would leave this mount
+	w.fails(err, syscall.EACCES)
 }
 
 func testProgramsWithLinks(w writeTest) {

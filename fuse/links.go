@@ -21,7 +21,7 @@ func (f *fileSystem) setLinkAttr(ctx context.Context, n namespace.Node, out *gof
 	if !n.MayBeLink() {
 		return nil
 	}
-	target, err := f.ns.LinkTarget(ctx, n.ID)
+	target, _, err := f.ns.LinkTarget(ctx, n.ID)
 	if target != "" {
 		out.Mode = syscall.S_IFLNK | 0o777
 		out.Size = uint64(len(target))
@@ -29,16 +29,16 @@ func (f *fileSystem) setLinkAttr(ctx context.Context, n namespace.Node, out *gof
 	return err
 }
 
-// Readlink serves both readlink(2) and the kernel's path walk. It refuses a target that could leave the link's
-// directory, because a dataset must not be able to redirect a program to the program's own files.
+// Readlink serves both readlink(2) and the kernel's path walk. It refuses a target that could leave the mount,
+// because a dataset must not be able to redirect a program to the program's own files.
 func (f *fileSystem) Readlink(_ <-chan struct{}, h *gofuse.InHeader) ([]byte, gofuse.Status) {
-	target, err := f.ns.LinkTarget(f.conn.Context(h), h.NodeId)
+	target, isSafe, err := f.ns.LinkTarget(f.conn.Context(h), h.NodeId)
 	switch {
 	case errors.Is(err, namespace.ErrStale), err == nil && target == "": // the link has been replaced
 		return nil, gofuse.Status(syscall.ESTALE) // the kernel repeats the lookup
 	case err != nil:
 		return nil, f.dirStatus(err, "readlink", f.ns.Parent(h.NodeId), "")
-	case !tree.PointsDown(target):
+	case !isSafe:
 		return nil, gofuse.EACCES
 	}
 	return []byte(target), gofuse.OK

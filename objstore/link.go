@@ -1,6 +1,10 @@
 package objstore
 
-import "strings"
+import (
+	"path"
+	"regexp"
+	"strings"
+)
 
 // A symbolic link is stored as an object of LinkBytes bytes with a mark outside its content, so no regular file can
 // imitate it. The mark is metadata in an object store, and a permission bit in a directory. Listings do not include the
@@ -23,4 +27,46 @@ func IsLink(size int64, target string) bool {
 // LinkContent returns the content of a link: its target, which must satisfy [IsLink], padded with NUL bytes.
 func LinkContent(target string) *strings.Reader {
 	return strings.NewReader(target + strings.Repeat("\x00", LinkBytes-len(target)))
+}
+
+// hubBlob matches the path of a file's content within a repository of a Hugging Face cache.
+var hubBlob = regexp.MustCompile(`^blobs/([0-9a-f]{40}|[0-9a-f]{64})$`)
+
+// LinkDestination returns the path to which the link called name points, or false if a stranger's link with this target
+// is not safe to follow. Both paths are relative to one root, such as that of a mount, which is itself "".
+//
+// A relative target without ".." is safe, because it stays in the link's directory. The links of a Hugging Face cache
+// are the only others. They stay below the root as well. If a container sees just a subdirectory, they can leave that,
+// but only for a name that is a hash.
+func LinkDestination(name, target string) (string, bool) {
+	pointsDown := !strings.HasPrefix(target, "/") && !strings.Contains("/"+target+"/", "/../")
+	if target == "" || !pointsDown && !isHubLink(name, target) {
+		return "", false
+	}
+	return path.Join("/", path.Dir(name), target)[1:], true
+}
+
+// isHubLink reports whether a link leads from below REPO/snapshots/REV/ to REPO/blobs/HASH. Every ".." must come first,
+// because after a name that is itself a link, it would lead to the parent of that link's target.
+func isHubLink(name, target string) bool {
+	levels := 0
+	for strings.HasPrefix(target, "../") {
+		target = target[len("../"):]
+		levels++
+	}
+	parts := strings.Split(name, "/")
+	dirs := parts[:len(parts)-1]
+	if levels < 2 || levels > len(dirs) {
+		return false
+	}
+	left := dirs[len(dirs)-levels:] // the directories that the target leaves, outermost first
+	return left[0] == "snapshots" && hubBlob.MatchString(target)
+}
+
+// LinkDestinationURI is like [LinkDestination] for the URI of a link. The root is its bucket or file system.
+func LinkDestinationURI(uri, target string) (string, bool) {
+	_, rest, _ := strings.Cut(uri, "://")
+	_, key, _ := strings.Cut(rest, "/")
+	destination, ok := LinkDestination(key, target)
+	return strings.TrimSuffix(uri, key) + destination, ok
 }

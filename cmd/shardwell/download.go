@@ -1,17 +1,13 @@
 package main
 
 import (
-	"crypto/rand"
-	"errors"
 	"fmt"
 	"io"
 	"os"
-	"path"
 	"sync"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/internal/objects"
 )
 
@@ -82,23 +78,18 @@ func (i *download) write(p []byte) error {
 }
 
 // publish renames the completed temporary file part to its final name. If the object is a symbolic link, publish
-// creates the link instead. It refuses a link that could lead out of the destination directory.
+// leaves it to [getter.createLinks].
 func (i *download) publish(part, to string) error {
-	root := i.g.root
-	if i.linkTarget == "" {
-		return root.Rename(part, to)
+	if i.linkTarget != "" {
+		i.g.links.addLink(to, i.linkTarget)
+		return i.g.root.Remove(part)
 	}
-	if !tree.PointsDown(i.linkTarget) {
-		return fmt.Errorf("%v (%q): copy it from a writable mount if you trust it", tree.OutwardLink, i.linkTarget)
-	}
-	temp := path.Join(path.Dir(part), rand.Text()+partSuffix) // another command would follow a link named part
-	if err := root.Symlink(i.linkTarget, temp); err != nil {
+	if err := i.g.root.Rename(part, to); err != nil {
 		return err
 	}
-	if err := root.Rename(temp, to); err != nil {
-		return errors.Join(err, root.Remove(temp))
-	}
-	return root.Remove(part)
+	i.g.links.addFile(to)
+	i.g.files.Add(1)
+	return nil
 }
 
 // end releases the unused part of the reservation.

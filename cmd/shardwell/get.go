@@ -47,7 +47,7 @@ func newGet(s streams) *cobra.Command {
 		Short: "Copy objects into a directory through the cache",
 		Long: `Copy an object, or all objects under a prefix, into DIR without mounting. Nodes that copy the same
 data share one download. A file appears under its final name only when it is complete. Symbolic
-links from a writable mount are copied as links, unless their target is absolute or contains "..".
+links from a writable mount are copied as links, if they lead only to files of the same copy.
 
 URI may have braces and wildcards, as for warm. Files then keep their paths below the last directory
 before the pattern.
@@ -131,6 +131,7 @@ type getter struct {
 	bytes, total atomic.Int64
 	files        atomic.Int64
 	space        spaceTracker
+	links        *linker
 
 	mu       sync.Mutex
 	failures []error
@@ -152,6 +153,7 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 		return fmt.Errorf("directory %s: %w", dir, err)
 	}
 	defer g.root.Close()
+	g.links = newLinker(g.root)
 	begin := time.Now()
 	if g.needsCurrentMetadata(uri) {
 		g.notBefore = begin
@@ -176,6 +178,9 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 			err = listErr
 		}
 	}
+	if err == nil {
+		err = g.createLinks(ctx, uri)
+	}
 	stop()
 	switch {
 	case err != nil:
@@ -189,7 +194,7 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	if more := g.failed - len(g.failures); more > 0 {
 		err = fmt.Errorf("%w; and %d more", err, more)
 	}
-	if g.files.Load() > 0 {
+	if g.files.Load() > 0 || len(g.links.pending) > 0 {
 		return partialError{err}
 	}
 	return err
@@ -467,7 +472,6 @@ func (g *getter) file(ctx context.Context, uri, name, to string, listed objects.
 	if err != nil {
 		return fmt.Errorf("%s: %w", printable.String(to), err)
 	}
-	g.files.Add(1)
 	return nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
@@ -12,15 +13,15 @@ import (
 // MayBeLink reports whether n could be a symbolic link. Only [Namespace.LinkTarget] can tell for certain.
 func (n Node) MayBeLink() bool { return n.Kind == tree.File && n.Size == objstore.LinkBytes }
 
-// LinkTarget returns the target of a symbolic link, or "" if the file is not a link. If the target is absolute or
-// contains "..", the link is also reported in [Namespace.SkippedKeys]; see [tree.PointsDown]. LinkTarget returns
-// [ErrStale] if the file has been replaced, and passes on the origin's errors.
+// LinkTarget returns the target of a symbolic link, or "" if the file is not a link. isSafe reports whether the mount
+// may follow it; see [objstore.LinkDestination]. Other links are also reported in [Namespace.SkippedKeys]. LinkTarget
+// returns [ErrStale] if the file has been replaced, and passes on the origin's errors.
 //
 // The target of a version never changes, so LinkTarget accepts a cached HEAD response of any age for that version.
-func (ns *Namespace) LinkTarget(ctx context.Context, id uint64) (string, error) {
+func (ns *Namespace) LinkTarget(ctx context.Context, id uint64) (target string, isSafe bool, err error) {
 	file, err := ns.ref(id)
 	if err != nil {
-		return "", err
+		return "", false, err
 	}
 	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
@@ -30,12 +31,13 @@ func (ns *Namespace) LinkTarget(ctx context.Context, id uint64) (string, error) 
 		info, err = ns.headAgain(ctx, file)
 	}
 	if err != nil {
-		return "", fmt.Errorf("check whether %q is a link: %w", obj.Key, err)
+		return "", false, fmt.Errorf("check whether %q is a link: %w", obj.Key, err)
 	}
-	if info.LinkTarget != "" && !tree.PointsDown(info.LinkTarget) {
+	_, isSafe = objstore.LinkDestination(strings.TrimPrefix(obj.Key, ns.src.rootPrefix), info.LinkTarget)
+	if info.LinkTarget != "" && !isSafe {
 		ns.src.skip(obj.Key, tree.OutwardLink)
 	}
-	return info.LinkTarget, nil
+	return info.LinkTarget, isSafe, nil
 }
 
 func isOtherVersion(info objstore.Info, err error, version string) bool {

@@ -57,7 +57,7 @@ const (
 	LongKey       // no room for a slash within chunk.MaxKeyBytes
 	NotUTF8       // see [Rules]
 	NotAFile      // see [objstore.Page.Skipped]
-	OutwardLink   // see [PointsDown]; it is listed, but cannot be followed
+	OutwardLink   // see [objstore.LinkDestination]; it is listed, but cannot be followed
 )
 
 var reasons = [...]string{"", "has an empty part", "has a part that is . or ..", "holds a NUL byte",
@@ -96,12 +96,6 @@ func (r Rules) Check(dirPrefix, name string) Reason {
 		return NotUTF8
 	}
 	return OK
-}
-
-// PointsDown reports whether the target of a symbolic link is relative and has no ".." element. A chain of such links
-// cannot lead out of the directory that contains the first link, wherever the file system is mounted.
-func PointsDown(target string) bool {
-	return !strings.HasPrefix(target, "/") && !strings.Contains("/"+target+"/", "/../")
 }
 
 // DirPrefix appends a slash to prefix unless it is empty or ends in one.
