@@ -29,8 +29,11 @@ func LinkContent(target string) *strings.Reader {
 	return strings.NewReader(target + strings.Repeat("\x00", LinkBytes-len(target)))
 }
 
-// hubBlob matches the path of a file's content within a repository of a Hugging Face cache.
-var hubBlob = regexp.MustCompile(`^blobs/([0-9a-f]{40}|[0-9a-f]{64})$`)
+// The paths of a file's content in a Hugging Face cache.
+var (
+	hubBlob       = regexp.MustCompile(`^blobs/([0-9a-f]{40}|[0-9a-f]{64})$`) // in a repository
+	hubSharedBlob = regexp.MustCompile(`^blobs/[0-9a-f]{2}/[0-9a-f]{64}$`)    // beside the repositories, for Xet downloads
+)
 
 // LinkDestination returns the path to which the link called name points, or false if a stranger's link with this target
 // is not safe to follow. Both paths are relative to one root, such as that of a mount, which is itself "".
@@ -46,8 +49,8 @@ func LinkDestination(name, target string) (string, bool) {
 	return path.Join("/", path.Dir(name), target)[1:], true
 }
 
-// isHubLink reports whether a link leads from below REPO/snapshots/REV/ to REPO/blobs/HASH. Every ".." must come first,
-// because after a name that is itself a link, it would lead to the parent of that link's target.
+// isHubLink reports whether a link leads from below REPO/snapshots/REV/ to REPO/blobs/HASH, or from there to a shared
+// blob. Every ".." must come first, because after a link, it would lead to the parent of that link's target.
 func isHubLink(name, target string) bool {
 	levels := 0
 	for strings.HasPrefix(target, "../") {
@@ -60,6 +63,9 @@ func isHubLink(name, target string) bool {
 		return false
 	}
 	left := dirs[len(dirs)-levels:] // the directories that the target leaves, outermost first
+	if hubSharedBlob.MatchString(target) {
+		return levels == 2 && hubBlob.MatchString(left[1]+"/"+path.Base(name))
+	}
 	return left[0] == "snapshots" && hubBlob.MatchString(target)
 }
 

@@ -47,13 +47,14 @@ func writeTree(dir string, entries fakeSource) {
 }
 
 var blobName = "blobs/" + strings.Repeat("a", 64)
+var sharedBlobName = "blobs/aa/" + strings.Repeat("a", 64)
 
 // randomTree uses few names, so that links often meet each other and the entries of another tree.
 func randomTree(r *rand.Rand, content string) fakeSource {
 	names := []string{"a", "b", "c", "a/a", "a/b", "b/a", "blobs", blobName, blobName + "/a", "a/" + blobName,
-		"snapshots", "snapshots/a", "snapshots/a/a", "snapshots/a/b/a", "a/snapshots/a/a"}
+		"snapshots", "snapshots/a", "snapshots/a/a", "snapshots/a/b/a", "a/snapshots/a/a", sharedBlobName}
 	up := []string{".", "..", "a/..", "../a", "../" + blobName, "../../" + blobName, "../../" + blobName,
-		"../../../" + blobName, "a/../../" + blobName}
+		"../../../" + blobName, "a/../../" + blobName, "../../" + sharedBlobName}
 	entries := fakeSource{}
 	for range 3 + r.IntN(8) {
 		choices := []string{content, content, "@" + names[r.IntN(3)], "@" + names[r.IntN(len(names))], "@" + up[r.IntN(len(up))]}
@@ -88,7 +89,7 @@ func linksIn(dir string) map[string]string {
 
 func TestSafeLinksStayBelowTheirRoot(t *testing.T) {
 	outside := t.TempDir()
-	writeTree(outside, fakeSource{blobName: "secret", "d/a": "secret", "d/" + blobName: "secret"})
+	writeTree(outside, fakeSource{blobName: "secret", "d/a": "secret", "d/" + sharedBlobName: "secret", "d/" + blobName: "secret"})
 	root := outside + "/d/root"
 	for seed := range shorttest.Seeds(500) {
 		entries := randomTree(rand.New(rand.NewPCG(uint64(seed), 0)), "data")
