@@ -323,6 +323,9 @@ func TestOpenLinkSurvivesRestart(t *testing.T) {
 			if string(target[:n]) != "target" {
 				t.Errorf("target = %q", target[:n])
 			}
+			w.ok(os.Remove(w.a + "link"))
+			_, err = unix.Readlinkat(fd, "", target)
+			w.ok(err)
 		})
 	}
 }
@@ -345,4 +348,9 @@ func TestLinksSurviveRestartAndOutage(t *testing.T) {
 	pinned := mountOn(t, n, bucketURI+w.prefix+"pinned/") + "/"
 	w.ok(errors.Join(c.Origin.Stop(), n.Crash(), n.Start()))
 	w.wantLink(pinned+"link", "target")
+	var attrs unix.Statx_t // the kernel's copy would hide a failure
+	w.ok(unix.Statx(unix.AT_FDCWD, readOnly+"imitation", unix.AT_STATX_FORCE_SYNC, unix.STATX_TYPE, &attrs))
+	if data, err := os.ReadFile(readOnly + "imitation"); string(data) != want["imitation"] {
+		t.Errorf("a file with the size of a link has %d bytes: %v", len(data), err)
+	}
 }

@@ -73,8 +73,13 @@ func (f *fallback) find(ctx context.Context, r request) *response {
 		pinned = f.newest(ctx, r, f.pinned(ctx, r.bucket), nil)
 	}
 	best := f.newest(ctx, r, f.listings(ctx, r), pinned)
-	if best != nil && best.info.Size == objstore.LinkBytes {
-		best = pinned // a listing does not tell a link from a file
+	if best != nil && best != pinned && best.info.Size == objstore.LinkBytes {
+		// A listing does not tell a link from a file, but an earlier HEAD of the same version does.
+		if exact != nil && sameVersion(exact.info, best.info) {
+			best.info.LinkTarget = exact.info.LinkTarget
+		} else {
+			best = pinned
+		}
 	}
 	// The pages after an expired page may not be cached, so a listing prefers manifests.
 	isPage := r.list && !r.isProbe()

@@ -53,6 +53,7 @@ func TestListingCannotTellALinkFromAFile(t *testing.T) {
 		origin.Put("d/seen", make([]byte, objstore.LinkBytes))
 		origin.Put("d/unseen", make([]byte, objstore.LinkBytes))
 		wantHead(t, c, allowStale, "d/seen", nil)
+		time.Sleep(c.cfg.MaxStale)
 		wantList(t, c, "d/", "/", 3)
 		time.Sleep(time.Hour)
 		defer stopOrigin(origin)()

@@ -37,14 +37,15 @@ func (c *Cache) save() {
 		return
 	}
 	all := c.store.filter(func(r *response) bool { return r.request.identity == chunk.NodeIdentity && r.denied == nil })
-	rank := func(r request) int {
-		if r.list && !r.isProbe() {
+	rank := func(r *response) int {
+		// A listing cannot replace the HEAD that tells a link from a file.
+		if r.request.list && !r.request.isProbe() || r.info.Size == objstore.LinkBytes {
 			return 0
 		}
 		return 1
 	}
 	slices.SortFunc(all, func(a, b *response) int {
-		return cmp.Or(rank(a.request)-rank(b.request), b.fetched.Compare(a.fetched))
+		return cmp.Or(rank(a)-rank(b), b.fetched.Compare(a.fetched))
 	})
 	b := []byte(stateMagic)
 	for _, resp := range all {

@@ -104,6 +104,8 @@ type View struct {
 	// Replaces marks a record that supersedes another. A listing shows each name at the position of
 	// its first record.
 	Replaces bool
+	// Regular marks a file that has the size of a symbolic link, but is known not to be one.
+	Regular bool
 }
 
 // NodeID returns the node ID of a record.
@@ -159,6 +161,16 @@ func (d *Dir) View(index uint32, etag bool) View {
 	return v
 }
 
+// SetRegular sets [View.Regular] of the record at index. It does nothing if the log's disk has failed.
+func (d *Dir) SetRegular(index uint32, regular bool) {
+	d.store.lock()
+	defer d.store.unlock()
+	row, ok := d.row(index)
+	if ok && d.peek(row).Regular != regular && d.store.touchHeader(d.offsetOf(row)) == nil {
+		d.store.at(d.offsetOf(row))[offFlags] ^= flagRegular
+	}
+}
+
 // peek returns a View whose name is valid only while the store is locked.
 func (d *Dir) peek(row int) View { return d.store.view(d.offsets[row], false) }
 
@@ -172,6 +184,7 @@ func (s *Store) view(off uint32, etag bool) View {
 		Size:     int64(binary.LittleEndian.Uint64(b[offSize:])),
 		ModTime:  int64(binary.LittleEndian.Uint64(b[offTime:])),
 		Replaces: b[offFlags]&flagReplaces != 0,
+		Regular:  b[offFlags]&flagRegular != 0,
 	}
 	n := int(binary.LittleEndian.Uint16(b[offETag:]))
 	v.NoETag = v.Kind == tree.File && n == 0

@@ -47,6 +47,7 @@ const (
 	flagDropped                // reclaimed by a Sweep; set in place
 	flagCopied                 // written by Compact
 	flagRecent                 // verified after the log was created
+	flagRegular                // see View.Regular; set in place
 )
 
 // layoutVersion is the prefix of the identity record.

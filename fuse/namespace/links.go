@@ -26,12 +26,31 @@ func (ns *Namespace) LinkTarget(ctx context.Context, id uint64) (target string, 
 	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
 	obj := ns.src.object(file)
-	info, _, err := ns.src.head(ctx, obj.Key, Forever)
-	if isOtherVersion(info, err, obj.ETag) {
-		info, err = ns.headAgain(ctx, file)
+	var info objstore.Info
+	head := func(ctx context.Context) (_ result, err error) {
+		info, _, err = ns.src.head(ctx, obj.Key, Forever)
+		if isOtherVersion(info, err, obj.ETag) {
+			info, err = ns.headAgain(ctx, file)
+		}
+		return result{}, err
+	}
+	// The log outlasts a crash, unlike the HEAD response. It serves only in an outage, because a link that replaces a
+	// file of the same content keeps its version.
+	wasRegular := file.view().Regular
+	fresh := true
+	if wasRegular && ns.src.maxAge.serveStale {
+		_, fresh, err = ns.src.withFallback(ctx, func(context.Context) bool { return true }, head)
+	} else {
+		_, err = head(ctx)
+	}
+	if !fresh {
+		return "", false, nil
 	}
 	if err != nil {
 		return "", false, fmt.Errorf("check whether %q is a link: %w", obj.Key, err)
+	}
+	if isRegular := info.LinkTarget == ""; isRegular != wasRegular {
+		file.dir.SetRegular(file.index, isRegular)
 	}
 	_, isSafe = objstore.LinkDestination(strings.TrimPrefix(obj.Key, ns.src.rootPrefix), info.LinkTarget)
 	if info.LinkTarget != "" && !isSafe {

@@ -59,9 +59,10 @@ func (l links) putLink(ctx context.Context, key, target string, isResent bool) (
 }
 
 // Readlink returns the target of a link. After a daemon restart the target is unknown until the next lookup, so
-// Readlink asks the origin. If the link has been replaced, it returns ESTALE, and the kernel repeats the lookup.
+// Readlink asks the origin once. If the link has been replaced, it returns ESTALE, and the kernel repeats the lookup.
 func (l links) Readlink(_ <-chan struct{}, h *gofuse.InHeader) ([]byte, gofuse.Status) {
-	s := l.nodes.state(l.nodes.get(h.NodeId))
+	n := l.nodes.get(h.NodeId)
+	s := l.nodes.state(n)
 	if s.linkTarget != "" {
 		return []byte(s.linkTarget), gofuse.OK
 	}
@@ -75,6 +76,7 @@ func (l links) Readlink(_ <-chan struct{}, h *gofuse.InHeader) ([]byte, gofuse.S
 	if e.linkTarget == "" || !s.matches(e.Entry, &l.cfg) {
 		return nil, stale
 	}
+	l.nodes.update(n, func(s *state) { s.linkTarget = e.linkTarget })
 	return []byte(e.linkTarget), gofuse.OK
 }
 
