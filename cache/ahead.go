@@ -21,8 +21,12 @@ var _ chunk.OwnerFetcher = (*Cache)(nil)
 // dataset's quota, or that does not fit even after [Config.MakeRoom].
 //
 // FetchAhead returns once all downloads have started, so consecutive calls are served in order. An error means that
-// some owner may have missed a part of the request. FetchAhead may be called after Close.
+// some owner may have missed a part of the request. FetchAhead may be called after Close. It does nothing after
+// [File.SetUnshared].
 func (f *File) FetchAhead(ctx context.Context, off, n int64, priority chunk.Priority) (err error) {
+	if f.unshared {
+		return nil
+	}
 	c := f.obj.c
 	req := f.request(priority)
 	req.ID = f.obj.id
@@ -42,7 +46,7 @@ func (f *File) FetchAhead(ctx context.Context, off, n int64, priority chunk.Prio
 // caller holds s.mu.
 func (s *scheduler) hintWanted(f *File) {
 	o := f.obj
-	if f.hinting || !o.c.diskIsBehind() {
+	if f.hinting || f.unshared || !o.c.diskIsBehind() {
 		return
 	}
 	next := f.wanted.front()
@@ -183,7 +187,8 @@ func (f *File) Conditions() chunk.Conditions {
 	o := f.obj
 	hinter, clustered := o.c.cfg.Peers.(chunk.Hinter)
 	c := o.c.sched.conditions(f)
-	c.Owned = !clustered || hinter.OwnsAll(o.Object, o.id)
+	c.Unshared = f.unshared
+	c.Owned = !f.unshared && (!clustered || hinter.OwnsAll(o.Object, o.id))
 	return c
 }
 

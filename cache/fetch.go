@@ -136,6 +136,7 @@ func (f *fetch) run() {
 	switch {
 	case err == nil || f.ctx.Err() != nil:
 		err = nil
+	case err == chunk.ErrNotCached: // see downloadsElsewhere
 	case errors.Is(err, objstore.ErrCredentials) && f.req.Access.Identity != chunk.NodeIdentity &&
 		(f.req.From != "" || f.req.Priority != chunk.Demand):
 		// Routine for the requests and hints of a peer's tenant that cannot presign. It reads the origin itself.
@@ -162,6 +163,9 @@ func (f *fetch) transfer() error {
 			return err
 		}
 	}
+	if downloadsElsewhere(f.req) {
+		return chunk.ErrNotCached
+	}
 	f.trace.Set(activity.Origin)
 	for _, run := range f.switchToOrigin() {
 		f.req.CountRequests(1)
@@ -172,6 +176,9 @@ func (f *fetch) transfer() error {
 	}
 	return nil
 }
+
+// downloadsElsewhere reports whether req is from a peer that reads the origin itself if the cluster lacks the blocks.
+func downloadsElsewhere(req chunk.Request) bool { return req.Unshared && req.From != "" }
 
 // A slowPeerFetcher is a [Config.Peers] whose Fetch prefers the origin to slow members.
 type slowPeerFetcher interface {
@@ -397,7 +404,7 @@ func (f *fetch) finish(err error) []chunk.Span {
 		if err != nil && lost.Intersects(&f.pending) {
 			if appliesTo(err, f.req, w.req) {
 				w.err = err
-			} else {
+			} else if err != chunk.ErrNotCached {
 				o.c.stats.AccessRetries.Add(1)
 			}
 		}
@@ -417,6 +424,8 @@ func (f *fetch) finish(err error) []chunk.Span {
 // appliesTo reports whether err, the permanent error of the request failed, would also occur for the request other.
 func appliesTo(err error, failed, other chunk.Request) bool {
 	switch {
+	case err == chunk.ErrNotCached:
+		return downloadsElsewhere(other)
 	case failed.Object.ETag != other.Object.ETag:
 		return false // a request with a version ID can read an overwritten object
 	case failed.Object.Bucket != other.Object.Bucket:

@@ -22,6 +22,7 @@ type File struct {
 	readCost, downloadCost *atomic.Int64                    // see CountOriginTraffic; may be nil
 	requests               *atomic.Int64                    // likewise
 	onWait                 func(off int64, since time.Time) // see OnOriginWait; may be nil
+	unshared               bool                             // see SetUnshared
 
 	closed      atomic.Bool
 	passthrough atomic.Bool  // Backing has succeeded
@@ -47,6 +48,10 @@ func (f *File) CountOriginTraffic(reads, downloads, requests *atomic.Int64) {
 	f.downloadCost = downloads
 }
 
+// SetUnshared makes this node download the blocks that the cluster lacks, in place of their owners, which saves a
+// transfer if no other node reads them. It does not affect other Files. Call it before any read or prefetch.
+func (f *File) SetUnshared() { f.unshared = true }
+
 // request returns the template for fetches on behalf of f.
 func (f *File) request(priority chunk.Priority) chunk.Request {
 	cost := f.readCost
@@ -54,7 +59,7 @@ func (f *File) request(priority chunk.Priority) chunk.Request {
 		cost = f.downloadCost
 	}
 	return chunk.Request{
-		Level: localLevel, Priority: priority, Access: chunk.Access{Identity: f.identity()},
+		Level: localLevel, Priority: priority, Access: chunk.Access{Identity: f.identity()}, Unshared: f.unshared,
 		Object: f.version, ProgressTimeout: f.obj.c.cfg.ProgressTimeout, Cost: cost, Requests: f.requests,
 	}
 }

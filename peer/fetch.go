@@ -41,7 +41,8 @@ var (
 //  3. The owner and then its successors, stopping when this node is next in line.
 //  4. Members that may have a cached copy.
 //
-// If blocks are still missing, Fetch returns [chunk.ErrNotCached], and the caller reads them from the origin.
+// If blocks are still missing, Fetch returns [chunk.ErrNotCached], and the caller reads them from the origin. With
+// req.Unshared, it does so as soon as a relay or owner reports that the cluster lacks them.
 //
 // To prevent deadlocks, no request that Fetch sends has a higher [chunk.Level] than req. If req.OnlyIfCached is set,
 // Fetch asks only for cached copies, starting with the owner.
@@ -49,12 +50,20 @@ var (
 // If deliver fails or an owner reports an origin error, Fetch returns that error without trying other members. It also
 // stops once req.ProgressTimeout has passed without a block.
 func (p *Peers) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
+	if req.Unshared && req.From == "" && !p.canDownload(req) {
+		req.Unshared = false
+	}
 	f := p.newFetch(req, deliver)
 	err := f.run(ctx)
 	if local, ok := errors.AsType[*transfer.DeliverError](err); ok {
 		return local.Err
 	}
 	return err
+}
+
+// canDownload reports whether this node reaches the origin of req, and is not excluded as slow.
+func (p *Peers) canDownload(req chunk.Request) bool {
+	return !p.originUnreachable(objstore.BucketOf(req.Object)) && p.slowOwner(p.cfg.Self, req) == nil
 }
 
 // A fetch is the state of one call to Fetch.
@@ -170,7 +179,7 @@ func (f *fetch) fromRelays(ctx context.Context) error {
 		}
 		f.p.stats.RedirectsFollowed.Add(1)
 		err := f.request(ctx, src)
-		if err == nil || isFinal(ctx, err) || f.expired() {
+		if f.endsWith(ctx, err) {
 			return err
 		}
 		f.logFailure(id, err)
@@ -206,7 +215,7 @@ func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 			f.p.stats.Failovers.Add(1)
 		}
 		err := f.fromOwner(ctx, m)
-		if err == nil || isFinal(ctx, err) || f.expired() {
+		if f.endsWith(ctx, err) {
 			return true, err
 		}
 		originUnreachable = originUnreachable || errors.Is(err, chunk.ErrOriginUnreachable)
@@ -418,6 +427,11 @@ func (f *fetch) nextMissing() chunk.Span {
 		n = len(f.have) - first
 	}
 	return chunk.Span{First: f.req.Span.First + uint32(first), Count: uint32(n)}
+}
+
+// endsWith reports whether to ask no further member after this result of a request to a relay or an owner.
+func (f *fetch) endsWith(ctx context.Context, err error) bool {
+	return err == nil || isFinal(ctx, err) || f.expired() || f.req.Unshared && errors.Is(err, chunk.ErrNotCached)
 }
 
 func (f *fetch) expired() bool {

@@ -36,13 +36,14 @@ type detector struct {
 }
 
 type stream struct {
-	start    int64 // of the first read
-	next     int64 // where the furthest read ended
-	run      int64 // consecutive bytes read
-	gaps     int64 // bytes skipped
-	due      int64 // value of next at which to extend the lookahead
-	ahead    int64 // end of the lookahead, on this node or at the owners
-	recorded int64 // see typeHistory.recordUse
+	start    int64  // of the first read
+	next     int64  // where the furthest read ended
+	run      int64  // consecutive bytes read
+	gaps     int64  // bytes skipped
+	due      int64  // value of next at which to extend the lookahead
+	ahead    int64  // end of the lookahead, on this node or at the owners
+	recorded int64  // see typeHistory.recordUse
+	began    uint32 // detector.clock at the first read
 	used     uint32
 	reads    uint32 // reads that advanced the stream
 	waited   bool   // a read has waited for the origin
@@ -99,7 +100,7 @@ func (d *detector) find(off, n int64) *stream {
 			oldest = s
 		}
 	}
-	*oldest = stream{start: off, next: off}
+	*oldest = stream{start: off, next: off, began: d.clock}
 	return oldest
 }
 

@@ -155,7 +155,8 @@ func (p position) isBroadcast() bool {
 // ownersHideLatency reports whether the stream is a slice of a cold file that its owners can load ahead. This node
 // then needs buffers only for the short trip between peers.
 func (p position) ownersHideLatency() bool {
-	return p.fits && p.waited && p.speculates() && !p.path.Owned && !p.stream.fromStart() && p.kind != kindShard
+	viaOwners := !p.path.Owned && !p.path.Unshared
+	return p.fits && p.waited && p.speculates() && viaOwners && !p.stream.fromStart() && p.kind != kindShard
 }
 
 // paced returns the lookahead that the reader's speed calls for, within the bounds of g.
@@ -210,6 +211,9 @@ func (p position) bound(g guess) guess {
 	}
 	g.likely = min(g.likely, p.limit)
 	g.possible = min(max(g.likely, g.possible), p.limit)
+	if p.path.Unshared {
+		return p.withoutOwners(g)
+	}
 	if p.path.Owned {
 		g.likely = g.possible
 	}

@@ -110,7 +110,7 @@ func start(t *testing.T, cfg config.Config, keeper *Keeper) *fixture {
 
 func (f *fixture) Configure(m *Mount, c *fuse.Config) {
 	c.Buffers = f.buffers
-	c.Metadata, c.Data = m.Principal.Metadata(f.meta), objects.Data(f.cache, m.Principal)
+	c.Metadata, c.Data = m.Principal.Metadata(f.meta), objects.Data(f.cache, m.Principal, m.Options.Unshared)
 }
 
 func (f *fixture) Check(ctx context.Context, m *Mount) error {

@@ -30,7 +30,7 @@ type mountBackend struct{ n *Node }
 func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	n := b.n
 	c.Metadata = m.Principal.Metadata(n.metadata)
-	c.Data = objects.Data(n.cache, m.Principal)
+	c.Data = objects.Data(n.cache, m.Principal, m.Options.Unshared)
 	n.writes.Configure(m, c)
 	c.AuthTTL = m.Principal.AuthTTL
 	c.Origin = n.origins.Health().State(m.Bucket)

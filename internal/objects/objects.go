@@ -51,6 +51,7 @@ type request struct {
 	key        string // or prefix
 	maxAge     time.Duration
 	allowStale bool // during an outage
+	unshared   config.Patterns
 	principal  *auth.Principal
 	metadata   objstore.Metadata
 }
@@ -80,7 +81,7 @@ func (s *Service) authenticate(ctx context.Context, uri string, options map[stri
 		return nil, err
 	}
 	_, maxAge := cfg.Consistency.MaxAge()
-	r := &request{uri: u, key: key, maxAge: maxAge, principal: p, metadata: p.Metadata(s.Metadata)}
+	r := &request{uri: u, key: key, maxAge: maxAge, unshared: cfg.Unshared, principal: p, metadata: p.Metadata(s.Metadata)}
 	r.allowStale = maxAge > 0 && p.AcceptsStale() && (!refuseStale || bucket.Traits().Commits) // a commit never changes
 	if cfg.Snapshot != "" {
 		view := s.Snapshots.View(cfg, p, "")

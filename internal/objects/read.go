@@ -8,6 +8,7 @@ import (
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -40,12 +41,12 @@ func (s *Service) Read(
 	if err := begin(entry(req.Name, info)); err != nil {
 		return err
 	}
-	return s.stream(ctx, r.principal.Bucket().Object(info), r.principal, write)
+	return s.stream(ctx, r.principal.Bucket().Object(info), nodeData{s.Cache, r.principal, r.unshared}, write)
 }
 
-func (s *Service) stream(ctx context.Context, obj chunk.Object, p *auth.Principal, write func([]byte) error) error {
+func (s *Service) stream(ctx context.Context, obj chunk.Object, data nodeData, write func([]byte) error) error {
 	defer s.Exempt(ctx, obj)()
-	f, err := s.Cache.OpenAs(obj, p.Identity)
+	f, err := data.open(obj)
 	if err != nil {
 		return err
 	}
@@ -65,16 +66,28 @@ func (s *Service) stream(ctx context.Context, obj chunk.Object, p *auth.Principa
 	return nil
 }
 
-// Data returns a data source through which a mount reads from c. Its origin requests use the identity of p.
-func Data(c *cache.Cache, p *auth.Principal) fuse.Data { return mountData{c, p} }
-
-type mountData struct {
-	cache     *cache.Cache
-	principal *auth.Principal
+// Data returns a data source through which a mount reads from c. Its origin requests use the identity of p. For the
+// files that match unshared, see [cache.File.SetUnshared].
+func Data(c *cache.Cache, p *auth.Principal, unshared config.Patterns) fuse.Data {
+	return nodeData{c, p, unshared}
 }
 
-func (d mountData) Open(obj chunk.Object) (fuse.File, error) {
+type nodeData struct {
+	cache     *cache.Cache
+	principal *auth.Principal
+	unshared  config.Patterns
+}
+
+func (d nodeData) open(obj chunk.Object) (*cache.File, error) {
 	f, err := d.cache.OpenAs(obj, d.principal.Identity)
+	if err == nil && d.unshared.Match(obj.Key) {
+		f.SetUnshared()
+	}
+	return f, err
+}
+
+func (d nodeData) Open(obj chunk.Object) (fuse.File, error) {
+	f, err := d.open(obj)
 	if err != nil {
 		return nil, err
 	}

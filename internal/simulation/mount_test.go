@@ -25,9 +25,10 @@ func nodeIdentity() chunk.Identity { return chunk.NodeIdentity }
 // A mount calls the metadata cache, the prefetchers and the cache as fuse.Session does for processes
 // that read sequentially. The prefetchers see real sizes.
 type mount struct {
-	node  *node
-	reads prefetch.Group
-	next  *nextfile.Prefetcher
+	node     *node
+	reads    prefetch.Group
+	next     *nextfile.Prefetcher
+	unshared bool // for all files
 
 	ctx        context.Context
 	cancel     func()
@@ -114,6 +115,9 @@ func (m *mount) open(o chunk.Object) (scaledFile, error) {
 	c := m.node.c
 	o.Size = c.scaled(o.Size)
 	f, err := m.node.cache.OpenAs(o, nodeIdentity)
+	if err == nil && m.unshared {
+		f.SetUnshared()
+	}
 	return scaledFile{file: f, scale: int64(c.network.scale)}, err
 }
 

@@ -28,6 +28,9 @@ type Conditions struct {
 	RelayedBytes int64
 	// Owned reports that this node fetches every chunk of the object from the origin itself.
 	Owned bool
+	// Unshared reports that the file's requests have [Request.Unshared], so that no owner fetches ahead for it. Owned
+	// is then false.
+	Unshared bool
 }
 
 // RequestEnd rounds off up to a multiple of c.RequestBytes.

@@ -48,6 +48,10 @@ type Request struct {
 	// OnlyIfCached restricts the request to blocks that are stored or already being fetched.
 	OnlyIfCached bool
 
+	// Unshared means that no other node is expected to read the blocks. Peers still look for them in the cluster, but
+	// return [ErrNotCached] instead of reading the origin, so that the reader's node downloads them itself.
+	Unshared bool
+
 	// From is the node ID of the requesting peer, or empty for a local request.
 	From string
 

@@ -29,6 +29,7 @@ const (
 	headerCost         = "Shardwell-Cost"             // present if the client accepts flagCharged
 	headerStreams      = "Shardwell-Streams"          // downloads in a test of the origin; 1 if absent
 	headerSuspect      = "Shardwell-Suspect"          // the server's TestRole in that test
+	headerUnshared     = "Shardwell-Unshared"         // present for Request.Unshared; version 0.4 rejects new flags
 	headerIdentity     = "Shardwell-Identity"
 	headerPresignedURL = "Shardwell-Presigned-Url" // secret
 )
@@ -121,6 +122,9 @@ func (r Request) setHeaders(h http.Header, to string, g chunk.Geometry) {
 	if r.Cost != nil {
 		h[headerCost] = []string{"1"}
 	}
+	if r.Unshared {
+		h[headerUnshared] = []string{"1"}
+	}
 	if r.Access.Identity != "" {
 		h[headerIdentity] = []string{string(r.Access.Identity)}
 	}
@@ -187,6 +191,7 @@ func (r *Request) parseOptions(h http.Header) (err error) {
 	if h.Get(headerCost) != "" {
 		r.Cost = new(atomic.Int64)
 	}
+	r.Unshared = h.Get(headerUnshared) != ""
 	r.From = h.Get(headerFrom)
 	if !validMemberID(r.From) {
 		return invalid("requester ID %q", r.From)

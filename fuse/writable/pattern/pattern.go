@@ -1,4 +1,4 @@
-// Package pattern matches file names against the lists of patterns in the options of a writable mount.
+// Package pattern matches file names against the lists of patterns in the options of a mount.
 package pattern
 
 import (

@@ -172,6 +172,7 @@ type Options struct {
 	SseKmsKeyId    *string                `protobuf:"bytes,41,opt,name=sse_kms_key_id,json=sseKmsKeyId,proto3,oneof" json:"sse_kms_key_id,omitempty"`
 	LazyAppends    *string                `protobuf:"bytes,42,opt,name=lazy_appends,json=lazyAppends,proto3,oneof" json:"lazy_appends,omitempty"`
 	AtomicFiles    *string                `protobuf:"bytes,43,opt,name=atomic_files,json=atomicFiles,proto3,oneof" json:"atomic_files,omitempty"`
+	Unshared       *string                `protobuf:"bytes,44,opt,name=unshared,proto3,oneof" json:"unshared,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -419,6 +420,13 @@ func (x *Options) GetLazyAppends() string {
 func (x *Options) GetAtomicFiles() string {
 	if x != nil && x.AtomicFiles != nil {
 		return *x.AtomicFiles
+	}
+	return ""
+}
+
+func (x *Options) GetUnshared() string {
+	if x != nil && x.Unshared != nil {
+		return *x.Unshared
 	}
 	return ""
 }
@@ -1054,7 +1062,7 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\aoptions\x18\x02 \x01(\v2 .shardwell.kubernetes.v1.OptionsR\aoptions\x12C\n" +
 	"\vcredentials\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x127\n" +
 	"\x06tenant\x18\x04 \x01(\v2\x1f.shardwell.kubernetes.v1.TenantR\x06tenant\x12\x0e\n" +
-	"\x02ca\x18\x05 \x01(\fR\x02ca\"\xae\f\n" +
+	"\x02ca\x18\x05 \x01(\fR\x02ca\"\xdc\f\n" +
 	"\aOptions\x12#\n" +
 	"\n" +
 	"addressing\x18\x01 \x01(\tH\x00R\n" +
@@ -1093,7 +1101,8 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\x03sse\x18( \x01(\tH\x1bR\x03sse\x88\x01\x01\x12(\n" +
 	"\x0esse_kms_key_id\x18) \x01(\tH\x1cR\vsseKmsKeyId\x88\x01\x01\x12&\n" +
 	"\flazy_appends\x18* \x01(\tH\x1dR\vlazyAppends\x88\x01\x01\x12&\n" +
-	"\fatomic_files\x18+ \x01(\tH\x1eR\vatomicFiles\x88\x01\x01B\r\n" +
+	"\fatomic_files\x18+ \x01(\tH\x1eR\vatomicFiles\x88\x01\x01\x12\x1f\n" +
+	"\bunshared\x18, \x01(\tH\x1fR\bunshared\x88\x01\x01B\r\n" +
 	"\v_addressingB\x0e\n" +
 	"\f_allow_otherB\f\n" +
 	"\n" +
@@ -1127,7 +1136,8 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\x04_sseB\x11\n" +
 	"\x0f_sse_kms_key_idB\x0f\n" +
 	"\r_lazy_appendsB\x0f\n" +
-	"\r_atomic_files\"y\n" +
+	"\r_atomic_filesB\v\n" +
+	"\t_unshared\"y\n" +
 	"\vSyncRequest\x121\n" +
 	"\x06target\x18\x01 \x01(\v2\x19.shardwell.warm.v1.TargetR\x06target\x127\n" +
 	"\x06access\x18\x02 \x01(\v2\x1f.shardwell.kubernetes.v1.AccessR\x06access\"$\n" +
