@@ -51,6 +51,9 @@ func TestValuesFor100GbitCombineWithAProvider(t *testing.T) {
 	if got := daemon.Resources.Limits.Memory().String(); got != "16Gi" {
 		t.Errorf("the memory limit is %s", got)
 	}
+	if got := daemon.Resources.Requests.Cpu(); got.MilliValue() > 1000 {
+		t.Errorf("the daemon requests %s cores, for which it would preempt jobs", got)
+	}
 }
 
 // No recipe may let the kubelet create the cache directory on the boot disk.
