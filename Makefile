@@ -96,8 +96,9 @@ release: check-version packages ## Build the packages, archives, the chart and t
 demo: build ## Run a training job with and without Shardwell; DEMO_FLAGS=--keep leaves the nodes running
 	go -C e2e/demo run . --shardwell $(CURDIR)/bin/shardwell --check $(DEMO_FLAGS)
 
-docs: ## Regenerate docs/reference from the code, and the benchmark page from its results
+docs: ## Regenerate docs/reference and the chart's schema from the code, and the benchmark page from its results
 	go test -count=1 -run TestReferenceDocs ./cmd/shardwell -update
+	go test -count=1 -run TestChartSchema ./internal/config -update-chart
 	go -C e2e run ./plot ../docs
 
 $(SITE_TOOLS)/installed: deploy/site/requirements.txt

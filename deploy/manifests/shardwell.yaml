@@ -741,10 +741,10 @@ spec:
         app.kubernetes.io/instance: shardwell
         app.kubernetes.io/component: node
       annotations:
-        kubectl.kubernetes.io/default-container: node
         # Triggers a rollout when an option changes that is read only at start-up.
         checksum/config: 4ef43c90412b0e4f74f8331a787a01e7ec28a274820b89b18f9fa75358ddf177
-        # The daemon must outlast the Pods that use its volumes, and migrates its data meanwhile.
+        kubectl.kubernetes.io/default-container: node
+        # This Pod must outlast the Pods that use the node's volumes.
         cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
     spec:
       serviceAccountName: shardwell
@@ -967,6 +967,9 @@ spec:
         app.kubernetes.io/name: shardwell
         app.kubernetes.io/instance: shardwell
         app.kubernetes.io/component: keeper
+      annotations:
+        # This Pod must outlast the Pods that use the node's volumes.
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
     spec:
       serviceAccountName: shardwell
       automountServiceAccountToken: false

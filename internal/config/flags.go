@@ -46,6 +46,7 @@ func Completions() map[string][]string {
 		"log-format":   logFormats,
 		"addressing":   addressings,
 		"durability":   durabilities,
+		"cache-policy": cachePolicies,
 		"verify-reads": verifyReads,
 
 		"prefetch":        prefetch.ModeNames,

@@ -21,6 +21,7 @@ var (
 	addressings = []string{"auto", "path", "virtual"}
 	verifyReads = []string{"auto", "always"}
 
+	cachePolicies   = []string{"epoch", "lru", "none"}
 	durabilities    = []string{DurabilityBucket, DurabilityPeer}
 	backgroundFills = []string{FillAuto, FillOff}
 )
@@ -62,7 +63,7 @@ func checkChoices(c Config) *problem {
 		{"log-format", c.LogFormat, logFormats, "a log format", "use text or json"},
 		{"addressing", c.Addressing, addressings, "an addressing style", "use auto, path or virtual"},
 		{"durability", c.Durability, durabilities, "a durability mode", "use bucket or peer"},
-		{"cache-policy", c.CachePolicy, []string{"epoch", "lru", "none"}, "a cache policy", "use epoch, lru or none"},
+		{"cache-policy", c.CachePolicy, cachePolicies, "a cache policy", "use epoch, lru or none"},
 		{"verify-reads", c.VerifyReads, verifyReads, "a verification mode", "use auto or always"},
 		{"background-fill", c.BackgroundFill, backgroundFills, "a background fill mode",
 			"use auto or off; shardwell warm loads a whole dataset"},

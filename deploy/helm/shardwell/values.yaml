@@ -48,7 +48,9 @@ origin:
     # - /lustre/datasets
     # - {path: /lustre/checkpoints, writable: true}
 
-# Additional options for `shardwell node`. See docs/reference/configuration.md.
+# Additional options for `shardwell node`. See docs/reference/configuration.md. Sizes are whole
+# numbers of bytes, such as 1.5Gi or 1.2G but not 1.2Gi, and rates are sizes per second. Quote file
+# modes and "off", which YAML would read as a number and as false.
 config:
   # Space and inodes that cached data leaves free. Saves go on down to 16% and 6%, because by default
   # the kubelet evicts Pods below 15% of free space or 5% of free inodes.
@@ -188,8 +190,9 @@ startupTaint:
 leaveOnRemoval: true
 
 # Resources of the daemon, which sizes its buffers from the memory limit. The page cache of cached
-# files counts toward the limit but is reclaimable. These values fit on any node, and suit 25 Gbit/s
-# if it has idle cores. For busy nodes and faster links, see docs/guides/sizing.md.
+# files counts toward the limit but is reclaimable. These values suit 25 Gbit/s if the node has idle
+# cores; see docs/guides/sizing.md. On a node without room for the requests, Kubernetes evicts other
+# Pods: see "Check for room" in docs/guides/kubernetes.md.
 resources:
   requests: {cpu: 500m, memory: 2Gi}
   limits: {memory: 4Gi}
@@ -212,16 +215,23 @@ csi:
     requests: {cpu: 20m, memory: 32Mi}
     limits: {memory: 256Mi}
 
+# The account of the daemon and the keeper. The controllers always get their own.
 serviceAccount:
+  # If false, the account must exist. The chart still grants it the driver's permissions.
+  create: true
+  # Defaults to the name of the chart's objects, or to "default" if create is false.
   name: ""
-  # For example, eks.amazonaws.com/role-arn for the node's identity.
+  # For an account that the chart creates, such as eks.amazonaws.com/role-arn for the node's identity.
   annotations: {}
 
 # Lets the chart's service accounts use the security context constraints that OpenShift requires.
 openshift: false
 
+# Of the daemon and the keeper. With a lower class or "", another Pod can take the daemon's place
+# during an upgrade. The node's mounts then fail after keeper.reconnectTimeout.
 priorityClassName: system-node-critical
 updateStrategy:
+  # With OnDelete, a daemon is replaced only when you delete its Pod.
   type: RollingUpdate
   rollingUpdate:
     # Rounded up. If NotReady nodes would use all of it, `helm upgrade` adds their number.
@@ -242,10 +252,14 @@ affinity:
 # GPU nodes usually have taints.
 tolerations:
   - operator: Exists
+# For all Pods. Before you change these, see "Upgrade the keeper Pods" in docs/guides/kubernetes.md.
 podAnnotations: {}
 podLabels: {}
 # Additional environment variables for the daemon, the driver and the controller.
 extraEnv: []
+# Additional volumes of the daemon's Pod, and their mounts in the daemon and the driver.
+extraVolumes: []
+extraVolumeMounts: []
 
 # Requires the Prometheus Operator.
 serviceMonitor:

@@ -2,6 +2,8 @@ package chart_test
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -43,6 +45,8 @@ nodeSelector: {gpu: "true"}
 affinity: {nodeAffinity: {}}
 podAnnotations: {a: b}
 podLabels: {c: d}
+extraVolumes: [{name: extra, secret: {secretName: extra}}]
+extraVolumeMounts: [{name: extra, mountPath: /extra, readOnly: true}]
 extraEnv: [{name: HTTPS_PROXY, value: "http://proxy:3128"}]
 serviceMonitor: {enabled: true, labels: {release: prometheus}}
 networkPolicy: {enabled: true}
@@ -182,6 +186,13 @@ func TestSchemaRefuses(t *testing.T) {
 		{`config: {consolePasswordFile: /etc/password}`, "consolePasswordFile"},
 		{`origin: {dirs: [{path: /a, writeable: true}]}`, "dirs"},
 		{`serviceAccount: {annotations: {iam.gke.io/gcp-service-account: a}}`, "set hostNetwork to false"},
+		{`podLabels: {app.kubernetes.io/component: cache}`, "selects its Pods"},
+		{`podAnnotations: {checksum/config: a}`, "another name"},
+		{`config: {fileMode: 0644}`, "fileMode"},
+		{`config: {consoleBind: "127.0.0.1:7948"}`, "repeat a port"},
+		{`pools: {a: {nodeSelector: {a: b}, config: {weight: 17}}}`, "weight"},
+		{`pools: {a: {nodeSelector: {a: b}, config: {memory: 16}}}`, "config.memory of the pool a"},
+		{`csi: {config: {allowEndpoint: [minio.example.com]}}`, "allowEndpoint"},
 		{`runDir: run`, "runDir"},
 		{`keeper: {mode: Always}`, "mode"},
 		{`keeper: {reconnectTimeout: soon}`, "reconnectTimeout"},
@@ -416,40 +427,47 @@ func TestValuesOfArguments(t *testing.T) {
 		cases = append(cases, providerFile(t, name))
 	}
 	for _, values := range cases {
-		r := render(t, values)
-		file := filepath.Join(t.TempDir(), "node.yaml")
-		for _, m := range r.Manifests {
-			if m.Kind == "ConfigMap" {
-				var c struct{ Data map[string]string }
-				if err := yaml.Unmarshal([]byte(m.Text), &c); err != nil {
-					t.Fatal(err)
-				}
-				for name, text := range c.Data {
-					if err := os.WriteFile(filepath.Join(filepath.Dir(file), name), []byte(text), 0o600); err != nil {
-						t.Fatal(err)
-					}
-				}
-				if out, err := exec.Command(bin, "config", "--config="+filepath.Join(filepath.Dir(file), "csi.yaml")).CombinedOutput(); err != nil {
-					t.Errorf("options of the driver: %v\n%s", err, out)
-				}
-			}
-		}
-		for _, c := range containers(t, r) {
-			if c.Name != "node" {
-				continue
-			}
-			args := []string{"config"}
-			for _, a := range c.Args[1:] {
-				if strings.HasPrefix(a, "--config=") {
-					a = "--config=" + file
-				}
-				args = append(args, strings.NewReplacer("$(NODE_NAME)", "node-1", "$(POD_IP)", "10.0.0.1").Replace(a))
-			}
-			if out, err := exec.Command(bin, args...).CombinedOutput(); err != nil {
-				t.Errorf("%v: %v\n%s", args, err, out)
-			}
+		if err := loadOptions(t, bin, render(t, values)); err != nil {
+			t.Error(err)
 		}
 	}
+}
+
+// loadOptions returns the errors that the binary finds in the options of the daemon and the driver.
+func loadOptions(t *testing.T, bin string, r chart.Rendered) (failures error) {
+	t.Helper()
+	files := t.TempDir()
+	load := func(args ...string) {
+		out, err := exec.Command(bin, append([]string{"config"}, args...)...).CombinedOutput()
+		if err != nil {
+			failures = errors.Join(failures, fmt.Errorf("%v: %w\n%s", args, err, out))
+		}
+	}
+	for _, m := range r.Manifests {
+		if m.Kind != "ConfigMap" {
+			continue
+		}
+		for name, text := range decode[struct{ Data map[string]string }](t, m).Data {
+			if err := os.WriteFile(filepath.Join(files, name), []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		load("--config=" + filepath.Join(files, "csi.yaml"))
+	}
+	for _, c := range containers(t, r) {
+		if c.Name != "node" {
+			continue
+		}
+		var args []string
+		for _, a := range c.Args[1:] {
+			if strings.HasPrefix(a, "--config=") {
+				a = "--config=" + filepath.Join(files, "node.yaml")
+			}
+			args = append(args, strings.NewReplacer("$(NODE_NAME)", "node-1", "$(POD_IP)", "10.0.0.1").Replace(a))
+		}
+		load(args...)
+	}
+	return failures
 }
 
 func TestNotes(t *testing.T) {

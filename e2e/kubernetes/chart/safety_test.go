@@ -91,7 +91,7 @@ func TestPathsHaveVolumes(t *testing.T) {
 		readOnly[mount.MountPath] = mount.ReadOnly
 	}
 	for path, want := range map[string]bool{
-		"/lustre/data": true, "/lustre/runs": false, "/nvme2/staging": false, "/etc/shardwell/console": true,
+		"/lustre/data": true, "/lustre/runs": false, "/nvme2/staging": false, "/etc/shardwell/console": true, "/extra": true,
 	} {
 		if got, mounted := readOnly[path]; !mounted || got != want {
 			t.Errorf("%s: mounted is %v and read-only is %v", path, mounted, got)

@@ -42,6 +42,7 @@ var others = map[string]string{
 	"controller.nodeSelector": "{a: b}", "controller.tolerations": "[{key: gpu, operator: Exists}]",
 	"controller.resources": "{limits: {memory: 8Gi}}", "controller.csiResources": "{limits: {memory: 8Gi}}",
 	"controller.provisioner.image": "p", "controller.resizer.image": "r", "controller.snapshotter.image": "s",
+	"extraVolumes": "[{name: a, emptyDir: {}}]", "extraVolumeMounts": "[{name: a, mountPath: /a}]",
 	"prometheusRule.labels": "{a: b}", "advertise": "10.8.0.0/16", "pools": "{a: {nodeSelector: {a: b}, cache: []}}",
 }
 

@@ -59,9 +59,9 @@ func TestRolloutPassesNotReadyNode(t *testing.T) {
 		upgrade(t)
 	})
 	waitField(t, daemonSet, "{.status.numberUnavailable}", "1")
-	must(t, helmUpgrade("--wait=hookOnly", defaultRollout, "--set", "podAnnotations.upgraded=once"))
+	must(t, helmUpgrade("--wait=hookOnly", defaultRollout, "--set", "terminationGracePeriodSeconds=46"))
 	waitField(t, componentPods("node", env.kube.Workers[1]),
-		"{range .items[*]}{.metadata.annotations.upgraded} "+readyStatus+"{end}", "once True")
+		"{range .items[*]}{.spec.terminationGracePeriodSeconds} "+readyStatus+"{end}", "46 True")
 }
 
 // A Pod whose daemon hangs gets an event.

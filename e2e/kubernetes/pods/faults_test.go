@@ -103,7 +103,7 @@ func TestMissingDaemon(t *testing.T) {
 	f := put(t, "daemon", 2, 1<<20)
 	restore := sync.OnceFunc(func() { upgrade(t) })
 	t.Cleanup(restore)
-	must(t, helmUpgrade("--wait=hookOnly", "--set", "config.consistency=sometimes"))
+	must(t, helmUpgrade("--wait=hookOnly", "--skip-schema-validation", "--set", "config.consistency=sometimes"))
 	eventually(t, "the daemon logs the invalid option", func() bool {
 		output, _ := env.kube.Get(core(system, "pods/"+podsOf(t, "node", "metadata.name")+"/log?container=node"))
 		return strings.Contains(output, `"sometimes"`) && strings.Count(strings.TrimSpace(output), "\n") == 0

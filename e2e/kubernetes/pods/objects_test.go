@@ -42,6 +42,8 @@ func TestChartIsAccepted(t *testing.T) {
 			config: {maxOriginRate: 2Gi, stagingDir: /nvme2/s}, console: {passwordSecret: c}, csi: {config: {maxVolumes: 10}}, updateStrategy: {type: OnDelete, rollingUpdate: null},
 			serviceAccount: {name: other, annotations: {a: b}}, imagePullSecrets: [{name: p}], nodeSelector: {a: b}, podLabels: {c: d}, keeper: {mode: Sidecar},
 			controller: {labelNodes: true}}`,
+		"customary": `{serviceAccount: {create: false}, priorityClassName: "", updateStrategy: {type: OnDelete}, podAnnotations: {a: b},
+			extraVolumes: [{name: extra, emptyDir: {}}], extraVolumeMounts: [{name: extra, mountPath: /extra}]}`,
 		"least": `{startupTaint: {enabled: false}, topology: {zoneLabel: ""},
 			keyring: {existingSecret: mine}, csiDriver: {tokenRequests: []}, keeper: {mode: None}, affinity: null}`,
 	} {

@@ -141,6 +141,9 @@ seccompProfile: {type: RuntimeDefault}
     {{- if .Values.console.passwordSecret }}
     - {name: console, mountPath: /etc/shardwell/console, readOnly: true}
     {{- end }}
+    {{- with get .Values "extraVolumeMounts" }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 {{- end }}
 
 {{- define "shardwell.csiContainer" -}}
@@ -189,6 +192,9 @@ seccompProfile: {type: RuntimeDefault}
     - {name: run, mountPath: {{ .Values.runDir }}}
     - {name: config, mountPath: /etc/shardwell/config, readOnly: true}
     {{- include "shardwell.tokenMount" . | nindent 4 }}
+    {{- with get .Values "extraVolumeMounts" }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 {{- end }}
 
 {{- define "shardwell.keeperContainer" -}}

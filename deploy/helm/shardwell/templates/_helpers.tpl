@@ -25,6 +25,31 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end }}
 
+{{/* The next three templates are indented for the metadata of a Pod template. */}}
+{{- define "shardwell.podLabels" }}
+{{- range list "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" "shardwell.io/pool" }}
+{{- if hasKey $.Values.podLabels . }}
+{{- fail (printf "podLabels: the chart selects its Pods by %s: remove that label" .) }}
+{{- end }}
+{{- end }}
+{{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
+{{- end }}
+
+{{- define "shardwell.podAnnotations" }}
+{{- if hasKey .Values.podAnnotations "checksum/config" }}
+{{- fail "podAnnotations: the chart sets checksum/config: use another name" }}
+{{- end }}
+{{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+{{- end }}
+
+{{- define "shardwell.nodePodAnnotations" }}
+        {{- if not (hasKey .Values.podAnnotations "cluster-autoscaler.kubernetes.io/enable-ds-eviction") }}
+        # This Pod must outlast the Pods that use the node's volumes.
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
+        {{- end }}
+        {{- include "shardwell.podAnnotations" . }}
+{{- end }}
+
 {{- define "shardwell.image" -}}
 {{- if .Values.image.digest -}}
 {{ .Values.image.repository }}@{{ .Values.image.digest }}
@@ -52,8 +77,17 @@ their template changed. Keep the installed image if it works and is from the sam
 {{- end }}
 {{- end }}
 
+{{/* The value is missing after "helm upgrade --reuse-values" from a chart that did not have it. */}}
+{{- define "shardwell.createsServiceAccount" -}}
+{{- if dig "create" true .Values.serviceAccount }}true{{ end }}
+{{- end }}
+
 {{- define "shardwell.serviceAccount" -}}
+{{- if include "shardwell.createsServiceAccount" . -}}
 {{ default (include "shardwell.fullname" .) .Values.serviceAccount.name }}
+{{- else -}}
+{{ default "default" .Values.serviceAccount.name }}
+{{- end }}
 {{- end }}
 
 {{- define "shardwell.keyring" -}}
@@ -102,6 +136,8 @@ allowance left, add the number of NotReady nodes. Pods that fail on Ready nodes 
 */}}
 {{- define "shardwell.updateStrategy" -}}
 {{- $strategy := deepCopy .Values.updateStrategy }}
+{{- /* Helm merges the default rollingUpdate into any strategy. */}}
+{{- if eq $strategy.type "OnDelete" }}{{ $_ := unset $strategy "rollingUpdate" }}{{ end }}
 {{- $rolling := get $strategy "rollingUpdate" | default dict }}
 {{- $setting := get $rolling "maxUnavailable" | default 1 | toString }}
 {{- $installed := lookup "apps/v1" "DaemonSet" .Release.Namespace (include "shardwell.poolName" .) }}

@@ -25,8 +25,10 @@ spec:
     metadata:
       labels: {{- include "shardwell.selector" . | nindent 8 }}
         app.kubernetes.io/component: {{ $component }}
+        {{- include "shardwell.podLabels" . }}
       annotations:
         checksum/config: {{ include "shardwell.configMap" (dict "Values" .Values "Release" .Release "Chart" .Chart "pool" "") | sha256sum }}
+        {{- include "shardwell.podAnnotations" . }}
     spec:
       serviceAccountName: {{ $name }}
       enableServiceLinks: false

@@ -1,6 +1,7 @@
 {{- include "shardwell.eachPool" (dict "root" . "name" "shardwell.daemonSet") }}
 
 {{- define "shardwell.daemonSet" -}}
+{{- include "shardwell.checkNode" . -}}
 {{- $labels := include "shardwell.readsLabels" . -}}
 apiVersion: apps/v1
 kind: DaemonSet
@@ -16,20 +17,14 @@ spec:
   template:
     metadata:
       labels: {{- include "shardwell.poolSelector" . | nindent 8 }}
-        {{- with .Values.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- include "shardwell.podLabels" . }}
       annotations:
-        kubectl.kubernetes.io/default-container: node
         # Triggers a rollout when an option changes that is read only at start-up.
         checksum/config: {{ include "shardwell.startupConfig" . | sha256sum }}
-        {{- if not (hasKey .Values.podAnnotations "cluster-autoscaler.kubernetes.io/enable-ds-eviction") }}
-        # The daemon must outlast the Pods that use its volumes, and migrates its data meanwhile.
-        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
+        {{- if not (hasKey .Values.podAnnotations "kubectl.kubernetes.io/default-container") }}
+        kubectl.kubernetes.io/default-container: node
         {{- end }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- include "shardwell.nodePodAnnotations" . }}
     spec:
       serviceAccountName: {{ include "shardwell.serviceAccount" . }}
       automountServiceAccountToken: false
@@ -37,7 +32,9 @@ spec:
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
-      priorityClassName: {{ .Values.priorityClassName }}
+      {{- with get .Values "priorityClassName" }}
+      priorityClassName: {{ . }}
+      {{- end }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       {{- if .Values.hostNetwork }}
       hostNetwork: true
@@ -139,6 +136,9 @@ spec:
         {{- with .Values.console.passwordSecret }}
         - name: console
           secret: {secretName: {{ . }}, defaultMode: 0400}
+        {{- end }}
+        {{- with get .Values "extraVolumes" }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
         # Mounted only in the containers that call the API server.
         - name: api-token

@@ -16,6 +16,9 @@ spec:
     metadata:
       labels: {{- include "shardwell.selector" . | nindent 8 }}
         app.kubernetes.io/component: keeper
+        {{- include "shardwell.podLabels" . }}
+      annotations:
+        {{- include "shardwell.nodePodAnnotations" . }}
     spec:
       serviceAccountName: {{ include "shardwell.serviceAccount" . }}
       automountServiceAccountToken: false
@@ -23,7 +26,9 @@ spec:
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
-      priorityClassName: {{ .Values.priorityClassName }}
+      {{- with get .Values "priorityClassName" }}
+      priorityClassName: {{ . }}
+      {{- end }}
       terminationGracePeriodSeconds: 10
       # The keeper opens no ports. This lets it start before the Pod network is ready.
       hostNetwork: true

@@ -1,4 +1,4 @@
-{{- if hasPrefix "system-" .Values.priorityClassName }}
+{{- if hasPrefix "system-" (get .Values "priorityClassName") }}
 # GKE admits Pods with a system priority class only in namespaces that have a quota for it.
 apiVersion: v1
 kind: ResourceQuota

@@ -1,6 +1,7 @@
 {{- if and .Values.hostNetwork (hasKey .Values.serviceAccount.annotations "iam.gke.io/gcp-service-account") }}
 {{- fail "serviceAccount.annotations: GKE ignores iam.gke.io/gcp-service-account on the host network: set hostNetwork to false, or remove the annotation to use the service account of the nodes" }}
-{{- end -}}
+{{- end }}
+{{- if include "shardwell.createsServiceAccount" . -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -12,3 +13,4 @@ metadata:
   {{- end }}
 # Containers that call the API server mount the token explicitly.
 automountServiceAccountToken: false
+{{- end }}
