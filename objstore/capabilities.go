@@ -88,18 +88,22 @@ func (c Capabilities) List() []Capability {
 // DeniesDeletion reports whether the probe was not allowed to delete its objects.
 func (c Capabilities) DeniesDeletion() bool { return c[DeleteVersion] == Denied }
 
-// Warning returns a message that tells the user which write conflicts can go undetected, or "" if there are none.
+// Warning returns one short line about the write conflicts that can go undetected, or "" if there are none.
 func (c Capabilities) Warning() string {
 	var changes []string
-	for _, entry := range c.List() {
-		if entry.Form == Unenforced {
-			changes = append(changes, entry.Protects)
+	add := func(change string, conditions ...string) {
+		for _, condition := range conditions {
+			if c[condition] == Unenforced {
+				changes = append(changes, change)
+				return
+			}
 		}
 	}
+	add("saves", PutCreate, PutReplace, CompleteCreate, CompleteReplace, AtomicSwap)
+	add("renames", CopyCreate, CopyReplace, DeleteVersion)
 	if len(changes) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("the origin cannot detect a conflict when %s: if two writers change one name at the same "+
-		"moment, or the origin receives an abandoned request late, the later one wins without an error",
-		strings.Join(changes, ", "))
+	return fmt.Sprintf("this origin can miss conflicting %s: give each name one writer at a time",
+		strings.Join(changes, " and "))
 }

@@ -39,7 +39,7 @@ func TestCeph(t *testing.T) {
 		return data
 	}
 	s.addNodes()
-	want := s3Expectation{form: "If-Match: ETAG", gap: "when creating a file of over 16 MiB"}
+	want := s3Expectation{form: "If-Match: ETAG", gap: "conflicting saves"}
 	s.checkSaves("bucket", want)
 	s.checkSaves("peer", want)
 }

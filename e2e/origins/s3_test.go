@@ -82,12 +82,12 @@ func (s s3Test) wantFile(path string, want []byte) {
 // TestS3StandIns runs real mounts against imitations of services that the tests cannot reach.
 func TestS3StandIns(t *testing.T) {
 	for name, want := range map[string]s3Expectation{
-		"oss":           {form: "x-oss-forbid-overwrite", gap: "when overwriting a file of up to 16 MiB"},
-		"oss-versioned": {form: "can miss", gap: "when creating a file of up to 16 MiB"},
-		"cos":           {form: "x-cos-forbid-overwrite", gap: "when overwriting a file of up to 16 MiB"},
-		"obs":           {form: "x-amz-forbid-overwrite", gap: "when overwriting a file of up to 16 MiB"},
-		"r2":            {form: "cf-copy-destination", gap: "when removing the source of a rename", peer: true},
-		"ceph":          {form: "If-Match: ETAG", gap: "when creating a file of over 16 MiB", peer: true},
+		"oss":           {form: "x-oss-forbid-overwrite", gap: "conflicting saves"},
+		"oss-versioned": {form: "can miss", gap: "conflicting saves"},
+		"cos":           {form: "x-cos-forbid-overwrite", gap: "conflicting saves"},
+		"obs":           {form: "x-amz-forbid-overwrite", gap: "conflicting saves"},
+		"r2":            {form: "cf-copy-destination", gap: "conflicting renames", peer: true},
+		"ceph":          {form: "If-Match: ETAG", gap: "conflicting saves", peer: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			store, err := s3test.NewStore(t.TempDir(), "data")
