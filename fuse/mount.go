@@ -133,6 +133,11 @@ func (m MountEntry) MountedBy(uid uint32) bool {
 	return m.Ours() && slices.Contains(strings.Split(m.options, ","), fmt.Sprint("user_id=", uid))
 }
 
+// Private reports whether m is a Shardwell mount that only its own user can access.
+func (m MountEntry) Private() bool {
+	return m.Ours() && !slices.Contains(strings.Split(m.options, ","), "allow_other")
+}
+
 // FindMount returns the topmost mount on dir, or false if there is none. It does not access the mount, which may be
 // unresponsive. It returns the errors of [Mounts]. After an error, it is unknown whether dir is a mount point.
 func FindMount(dir string) (MountEntry, bool, error) { return MountOn(Canonical(dir)) }

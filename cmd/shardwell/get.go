@@ -90,13 +90,13 @@ func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string
 		if err != nil {
 			return err
 		}
-		reportIdentity(s, request)
+		reportDifferences(s, request)
 		g := &getter{from: authenticatedSource{from, request}, s: s, options: request.Options, allowStale: allowStale}
 		return g.all(ctx, uri, dir)
 	}
 	nodeCtx, stop := context.WithCancel(ctx)
 	defer stop()
-	client, d, err := dialOrStart(nodeCtx, s, cfg, uri)
+	client, d, err := dialOrStart(nodeCtx, s, cfg, sourceDir(uri))
 	if err != nil {
 		return err
 	}
@@ -111,6 +111,21 @@ func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string
 	stop()
 	<-d.stopped
 	return errors.Join(err, d.err)
+}
+
+// sourceDir returns the URI of the directory that a temporary node must serve for uri, which may name a local file
+// or be a pattern.
+func sourceDir(uri string) string {
+	literal, err := new(getter).parsePattern(uri)
+	name, isLocal := strings.CutPrefix(literal, "file://")
+	if err != nil || !isLocal {
+		return uri // the copy reports the error
+	}
+	info, err := os.Stat(name)
+	if err == nil && !info.IsDir() {
+		return "file://" + path.Dir(name)
+	}
+	return literal
 }
 
 // A getter holds the state of one get command.

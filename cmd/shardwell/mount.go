@@ -143,7 +143,7 @@ func (m *mounter) send(ctx context.Context, node describedNode,
 			"cannot see it: use a directory that it shares with the host", reply.Source, m.dir)
 	}
 	m.report(reply)
-	reportIdentity(m.s, request)
+	reportDifferences(m.s, request)
 	if !request.KeysMayChange() {
 		return nil
 	}

@@ -40,8 +40,12 @@ func newRequest(ctx context.Context, node describedNode, cfg config.Resolved, ur
 	return auth.NewRequest(cfg, settings, u)
 }
 
-// reportIdentity tells the user if request does not use the node's credentials, and what that costs.
-func reportIdentity(s streams, request auth.Request) {
+// reportDifferences tells the user if request does not use the node's endpoint or credentials, and what that costs.
+func reportDifferences(s streams, request auth.Request) {
+	if request.Endpoint != request.NodeEndpoint {
+		fmt.Fprintf(s.err, "the endpoint %s differs from the node's, %s, and shares no cached data with it\n",
+			request.Endpoint, request.NodeEndpoint)
+	}
 	if !request.HasKeys() {
 		return
 	}

@@ -195,6 +195,10 @@ func (r *Request) chooseCloudConnection(caller, node Settings) error {
 		return err
 	}
 	own, err := cloud.Config{Scheme: r.scheme, Endpoint: node.Options[key]}.URL()
+	if err == nil && *own != *endpoint {
+		r.Endpoint = endpoint.String()
+		r.NodeEndpoint = own.String()
+	}
 	if err == nil && *own == *endpoint && !node.Temporary {
 		return nil // the administrator decides how the node reaches its own endpoint
 	}

@@ -22,6 +22,9 @@ type Request struct {
 	// MissesWarmData is true if the request cannot use data that was cached with the node's identity. This happens when
 	// the request has its own credentials and the node runs without --share-with-tenants.
 	MissesWarmData bool
+	// Endpoint and NodeEndpoint are set if the request names another endpoint than the node's. The cache keeps their
+	// data apart, even if both are names of one server.
+	Endpoint, NodeEndpoint string
 
 	hubToken      string
 	scheme        string
@@ -140,6 +143,10 @@ func (r *Request) chooseConnection(caller, node Settings) error {
 	}
 	nodeEndpoint, _ := node.location().Origin() // the node has validated it
 	sameEndpoint := endpoint == nodeEndpoint
+	if !sameEndpoint {
+		r.Endpoint = endpoint
+		r.NodeEndpoint = nodeEndpoint
+	}
 
 	// The node's own client detects the region of each bucket, within its partition.
 	detected := sameEndpoint && !r.HasKeys() && caller.location().Partition() == node.location().Partition()
