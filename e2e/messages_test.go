@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -44,6 +45,48 @@ func TestMessagesOfASmallCache(t *testing.T) {
 	awaitOutput(t, n, `(?s) shrunk +\d.*`+shrunk, "status")
 	awaitOutput(t, n, `Problem: .*`+shrunk, "status", dir)
 	awaitOutput(t, n, `WARN +disk-space .*`+shrunk, "doctor")
+}
+
+// The status advises a warm-up only while the dataset fits beside the others.
+func TestMessagesOfAContendedCache(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 1, CacheSize: "64Mi"})
+	n := c.Nodes[0]
+	put(t, c, "d/", 8, 4<<20)
+	put(t, c, "other/", 9, 4<<20)
+	dir := mountOn(t, n, bucketURI+"d")
+	mountOn(t, n, bucketURI+"other")
+	release := make(chan struct{})
+	defer close(release)
+	c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if r.Op == origin.OpGet && strings.HasPrefix(r.Key, "d/") {
+			return &origin.Fault{Hang: release}
+		}
+		return nil
+	})
+	startJob(t, dir, "exec cat *")
+	awaitOutput(t, n, `Change: +load the dataset`, "status", dir)
+	_, err := n.Run("get", bucketURI+"other", t.TempDir())
+	must(t, err)
+	awaitOutput(t, n, `Change: +enlarge the cache, or unmount or unpin other datasets`, "status", dir)
+	if r, err := n.Run("warm", "--dry-run", bucketURI+"d/"); err == nil {
+		t.Errorf("the dataset fits: %s", r.Stdout)
+	}
+}
+
+func TestMessagesForAnotherUser(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 1})
+	put(t, c, "d/sub/", 1, 1)
+	dir := mountOn(t, c.Nodes[0], bucketURI+"d")
+	link := filepath.Join(t.TempDir(), "link")
+	must(t, os.Symlink(filepath.Join(dir, "sub"), link))
+	for _, path := range []string{dir, link} {
+		// The capability opens the test's private directories, but not a FUSE mount.
+		out, err := exec.Command("setpriv", "--reuid=65534", "--inh-caps=+dac_override", "--ambient-caps=+dac_override",
+			c.Tools.Shardwell, "status", path).CombinedOutput()
+		if err == nil || !strings.HasSuffix(string(out), "--allow-other\n") {
+			t.Errorf("status %s: %v: %s", path, err, out)
+		}
+	}
 }
 
 func TestMessagesOfDeniedCloses(t *testing.T) {

@@ -62,6 +62,15 @@ func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) []Room 
 	return rooms
 }
 
+// RetainsOtherThan reports whether data outside ds is mounted or pinned. [Store.Available] finds out how much space
+// that data takes, but must scan the disks to do so.
+func (r *Registry) RetainsOtherThan(ds evict.Dataset) bool {
+	return slices.ContainsFunc(r.view.Load().table, func(u evict.Use) bool {
+		retained := u.Pinned || u.IdleSince == 0 && u.Policy != evict.None
+		return retained && !ds.Contains(u.Dataset)
+	})
+}
+
 // unavailableIn sums [Store.unavailable] over the objects in d. It extrapolates if the scan ends early.
 func (s *Store) unavailableIn(ctx context.Context, d *disk.Dir, room Room, datasets []evict.Dataset) disk.Amount {
 	var total disk.Amount

@@ -12,6 +12,7 @@ import (
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/report"
@@ -65,9 +66,12 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 	}
 	c.Sizes = func() accounting.Sizes {
 		_, listed := m.Session.Listed()
+		capacity := n.downloadLimit(config.Tuning{})
 		return accounting.Sizes{
-			Listed: listed, Cache: n.downloadLimit(config.Tuning{}), Quota: m.Tuning().QuotaBytes,
+			Listed: listed, Cache: capacity, Quota: m.Tuning().QuotaBytes,
 			CachesNothing: m.Tuning().CachePolicy == evict.None.String(),
+			Contended: float64(listed) >= n.freeShare()*float64(capacity) &&
+				n.policy.Registry.RetainsOtherThan(m.Dataset()),
 		}
 	}
 	c.Upload = new(report.Upload)
@@ -83,6 +87,23 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 		_, c.UploadRemedy = w.Advice()
 	}
 	return c
+}
+
+// freeShare estimates the fraction of the zone's cache that a warm-up can fill without evicting owned data. The ring
+// fills the owners evenly, so this node stands for all. A node that owns nothing cannot tell, and returns 0.
+func (n *Node) freeShare() float64 {
+	if n.cfg.NoOwner {
+		return 0
+	}
+	return float64(n.freeCacheBytes()) / float64(max(1, dataset.Capacity(n.disks, 0)))
+}
+
+func (n *Node) freeCacheBytes() (free int64) {
+	for _, d := range n.disks.Dirs() {
+		owned, _ := d.Capacity()
+		free += max(0, d.Warmable().Bytes-owned)
+	}
+	return free
 }
 
 // mountStatus returns the report of m as JSON, or "" if m has been unmounted.
@@ -109,14 +130,9 @@ func (n *Node) mountStatus(m *mount.Mount) string {
 func (n *Node) totals(m *mount.Mount) *report.NodeTotals {
 	var usage syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage) // fails only for invalid arguments
-	totals := &report.NodeTotals{
+	return &report.NodeTotals{
 		Id: n.id, Zone: n.cfg.Zone, CpuSeconds: time.Duration(usage.Utime.Nano() + usage.Stime.Nano()).Seconds(),
 		CrossZoneBytes: n.cluster.peers.Stats().CrossZoneBytes.Load(), ZoneCacheBytes: n.downloadLimit(m.Tuning()),
-		OriginBytes: n.cache.Stats().FetchedBytes[cache.FromOrigin].Load(),
+		OriginBytes: n.cache.Stats().FetchedBytes[cache.FromOrigin].Load(), FreeCacheBytes: n.freeCacheBytes(),
 	}
-	for _, d := range n.disks.Dirs() {
-		owned, _ := d.Capacity()
-		totals.FreeCacheBytes += max(0, d.Warmable().Bytes-owned)
-	}
-	return totals
 }

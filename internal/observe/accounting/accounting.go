@@ -170,9 +170,9 @@ func (l *Ledger) sample(t tick) {
 	l.update(t.now)
 	drive := l.busiestDrive()
 	for _, m := range l.meters {
-		waited := m.waited
+		before := m.waited[activity.Disk]
 		m.add(t, m.Session.Sample())
-		m.noteDrive(drive, waited, t.elapsed)
+		m.noteDrive(drive, m.waited[activity.Disk]-before, t.elapsed)
 		m.noteReads(t.now)
 		if t.now.Sub(m.snapshots[len(m.snapshots)-1].at) >= snapshotInterval {
 			m.snapshots = append(m.snapshots, snapshot{t.now, m.counters()})
@@ -245,13 +245,13 @@ func shorten(s string, n int) string { return strings.ToValidUTF8(s[:min(len(s),
 // Report returns the statistics of the mount with the given session. It returns false if the node has no such mount.
 func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 	l.mu.Lock()
-	defer l.mu.Unlock()
 	now := time.Now()
 	if l.meters[session] == nil {
 		l.update(now)
 	}
 	m := l.meters[session]
 	if m == nil {
+		l.mu.Unlock()
 		return nil, false
 	}
 	recent, length := m.since(now.Add(-window))
@@ -259,17 +259,21 @@ func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 	c := m.Conditions()
 	c.onlyHits = m.onlyHits
 	c.drive = m.drive
+	total := m.counters()
+	processes := int64(len(m.readers))
+	l.mu.Unlock() // c.Sizes may wait for a disk
+
 	if c.Upload != nil {
 		c.Upload.Error = shorten(c.Upload.Error, maxErrorBytes)
 	}
 	lasting := Conditions{PeerDurability: c.PeerDurability, Prefetch: c.Prefetch, Sizes: c.Sizes}
 	lasting.Names = c.Names
-	lasting.onlyHits = m.onlyHits
-	lasting.drive = m.drive
+	lasting.onlyHits = c.onlyHits
+	lasting.drive = c.drive
 	return &report.MountStatus{
-		Uri: m.URI, Problems: c.problems(recent.Errors), Upload: c.Upload, Processes: int64(len(m.readers)),
+		Uri: m.URI, Problems: c.problems(recent.Errors), Upload: c.Upload, Processes: processes,
 		Recent: newPeriod(recent, length, c),
-		Total:  newPeriod(m.counters(), now.Sub(m.started), lasting),
+		Total:  newPeriod(total, now.Sub(m.started), lasting),
 	}, true
 }
 

@@ -519,7 +519,8 @@ func TestSlowDriveIsNamed(t *testing.T) {
 	}{
 		{activity.Disk, 1, 1, named},
 		{activity.Disk, never, 1, named},
-		{activity.Origin, 1, 1, named},
+		{activity.Origin, 1, 1, "data from the origin"}, // the drive stalls another mount
+		{activity.Peers, 1, 1, "data from other nodes"},
 		{activity.Origin, 5, 1, "data from the origin"},
 		{activity.Peers, never, 1, "data from other nodes"},
 		{activity.Metadata, 1, 1, "listings and lookups"},

@@ -45,13 +45,10 @@ func (l *Ledger) busiestDrive() (busiest Drive) {
 	return busiest
 }
 
-// noteDrive attributes the disk waits since before to d, the busiest drive. If d is stalling downloads, the waits for
-// the origin and for peers count too, because peers with the same drives stall in the same way.
-func (m *meter) noteDrive(d Drive, before [activity.NumCauses]time.Duration, elapsed time.Duration) {
-	growth := func(cause activity.Cause) time.Duration { return m.waited[cause] - before[cause] }
-	waited := growth(activity.Disk)
+// noteDrive attributes a sample's disk waits to d, the busiest drive. Waits for the origin or for peers do not count,
+// even while d stalls downloads, because those downloads may belong to other mounts.
+func (m *meter) noteDrive(d Drive, waited, elapsed time.Duration) {
 	if d.Stalled > 0 {
-		waited += growth(activity.Origin) + growth(activity.Peers)
 		d.Read = 0 // writing is the limit, and recent blocks are read from the page cache
 	}
 	if d.Path != "" && waited > 0 {

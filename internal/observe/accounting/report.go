@@ -51,7 +51,7 @@ type Conditions struct {
 	PeerDurability  bool
 	Prefetch        string // the mount's prefetch mode
 	Names           Names
-	Sizes           func() Sizes // may be nil; a function because its cost grows with the cluster
+	Sizes           func() Sizes // may be nil; its cost grows with the cluster, and it can wait for a disk
 
 	drive    string // the cache directory to which the latest drive wait was attributed
 	onlyHits bool   // the latest reads needed no data from the origin; see meter.noteReads
@@ -63,6 +63,7 @@ type Sizes struct {
 	Cache         int64 // the cache capacity of the nodes that the mount reads from
 	Quota         int64 // 0 means none
 	CachesNothing bool  // the mount's cache policy is none
+	Contended     bool  // the files may not fit beside other datasets that are mounted or pinned
 }
 
 // Names holds the settings that determine how often a mount asks the origin for metadata and permissions.

@@ -171,6 +171,9 @@ func (e explanation) advise(c Counters, now Conditions) string {
 		return "save in the background, and check the network and the staging disks"
 	case e.cause == activity.Origin && time.Since(now.LastWarmUp) < maxPause:
 		return "let the running warm-up finish first or, if it loads other data, limit its --max-origin-rate"
+	case e.cause == activity.Origin && now.Sizes != nil && now.Sizes().Contended:
+		return "enlarge the cache, or unmount or unpin other datasets, " +
+			"unless `shardwell warm --dry-run` finds room to load this one"
 	case e.cause == activity.Origin && readsManyFiles && c.maxReadBytes() < c.OpenedBytes/3:
 		return "run `shardwell warm` if the job will read the rest of its files; " +
 			"otherwise use more workers, unless the origin is at its limit"
