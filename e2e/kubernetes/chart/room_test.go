@@ -14,9 +14,6 @@ import (
 
 // The script lists the nodes on which the chart's default Pods do not fit.
 func TestNodesWithoutRoom(t *testing.T) {
-	if _, err := exec.LookPath("jq"); err != nil {
-		t.Skip("requires jq")
-	}
 	// What the chart leaves of a node with 4 cores and 15 GiB.
 	millicores, bytes := int64(4000), int64(15<<30)
 	for _, ds := range objectsOf[appsv1.DaemonSet](t, render(t, ""), "DaemonSet") {
