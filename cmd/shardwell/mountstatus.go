@@ -19,8 +19,8 @@ import (
 
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/base/printable"
-	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/report"
