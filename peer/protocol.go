@@ -4,8 +4,11 @@ package peer
 // they join. Add a version for any change that older members would misread.
 const (
 	ProtocolMin = 8
-	ProtocolMax = 9
+	ProtocolMax = 10
 )
 
 // ProtocolLinks is the first protocol version that supports symbolic links in the journal of pending uploads.
 const ProtocolLinks = 9
+
+// ProtocolEvenRing is the first protocol version whose members can place data with ring.LoadBound.
+const ProtocolEvenRing = 10

@@ -58,7 +58,7 @@ func (r historyRing) RemoteOwners(key Key, buf []string) []string {
 }
 
 func (r historyRing) EarlierOwners(key Key, buf []string) []string {
-	var room [ring.DefaultHistoryTables + ring.MaxLikelyOwners]*ring.Member
+	var room [2*ring.DefaultHistoryTables + ring.MaxLikelyOwners]*ring.Member
 	observed := r.history.EarlierOwners(r.zone, ring.Key(key), room[:0])
 	return appendAlive(buf, r.history.Current().Zone(r.zone).LikelyOwners(ring.Key(key), time.Now(), observed))
 }

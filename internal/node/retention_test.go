@@ -190,8 +190,8 @@ func TestUnequalDisksFormOneCache(t *testing.T) {
 	var dirs []string
 	var onDisk, inMemory float64 // fractions of the dataset
 	for i, n := range nodes {
-		if got, want := n.cluster.Ring.History().Current().OwnedShare(n.id), float64(int(1)<<i)/7; got > 1.35*want {
-			t.Errorf("%s owns %.3f of the ring, want at most %.3f", n.name, got, 1.35*want)
+		if got, want := n.cluster.Ring.History().Current().OwnedShare(n.id), float64(int(1)<<i)/7; got > 1.06*want {
+			t.Errorf("%s owns %.3f of the ring, want at most %.3f", n.name, got, 1.06*want)
 		}
 		onDisk += float64(n.store.Capacity()) / total
 		dirs = append(dirs, n.mountOn(t, "s3://data/"))

@@ -94,7 +94,7 @@ func TestDatacenter(t *testing.T) {
 	})
 	t.Run("warm_100", func(t *testing.T) {
 		efficiency, busiest := warmScenario(t, largeNodes(3), 32*gib)
-		atLeast(t, "dc_warm_efficiency", efficiency, 0.78) // 0.81, less a margin for the order of goroutines
+		atLeast(t, "dc_warm_efficiency", efficiency, 0.80)
 		// The ring gives a node up to ring.LoadBound times its share, and all wait for that node.
 		atLeast(t, "efficiency of the busiest node", efficiency*busiest, 0.88)
 	})

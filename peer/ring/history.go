@@ -1,13 +1,15 @@
 package ring
 
 import (
+	"cmp"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 )
 
-// DefaultHistoryTables is the number of earlier placements that a [History] retains by default. Owners from older
-// placements can still be estimated with [Table.LikelyOwners].
+// DefaultHistoryTables is the number of recent placements that a [History] retains by default. It retains up to as many
+// older ones. Owners from other placements can still be estimated with [Table.LikelyOwners].
 const DefaultHistoryTables = 8
 
 // A History holds the current table and each zone's earlier placements, so that a new owner can fetch from
@@ -15,6 +17,7 @@ const DefaultHistoryTables = 8
 // allocate.
 type History struct {
 	limit int
+	clock func() time.Time
 	mu    sync.Mutex // serializes calls to Push
 	now   atomic.Pointer[historyState]
 }
@@ -22,22 +25,25 @@ type History struct {
 // A historyState is an immutable snapshot of a History.
 type historyState struct {
 	table   *Table
-	earlier map[string][]earlier // by zone, most recent first
+	earlier map[string][]earlier // by zone, in the order of retain
+	since   map[string]time.Time // by zone, when its placement began, less any time for which it applied before
 }
 
 // earlier is a past placement with its members resolved against the current table of its zone.
 type earlier struct {
-	place *placement
-	now   []*Member // by index in place; nil if the member has left
+	place  *placement
+	now    []*Member // by index in place; nil if the member has left
+	lasted time.Duration
+	ended  time.Time
 }
 
-// NewHistory returns a History whose current table is empty. tables is the number of earlier placements to retain for
+// NewHistory returns a History whose current table is empty. tables is the number of recent placements to retain for
 // each zone. Zero means [DefaultHistoryTables].
 func NewHistory(tables int) *History {
 	if tables <= 0 {
 		tables = DefaultHistoryTables
 	}
-	h := &History{limit: tables}
+	h := &History{limit: tables, clock: time.Now}
 	empty, _ := Build(nil, nil) // cannot fail without members
 	h.now.Store(&historyState{table: empty})
 	return h
@@ -51,36 +57,48 @@ func (h *History) Push(t *Table) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	old := h.now.Load()
-	next := &historyState{table: t, earlier: make(map[string][]earlier)}
+	now := h.clock()
+	next := &historyState{table: t, earlier: make(map[string][]earlier), since: make(map[string]time.Time)}
 	for _, zone := range t.Zones() {
-		next.earlier[zone] = old.placementsBefore(t.Zone(zone), zone, h.limit)
+		table := t.Zone(zone)
+		list := old.placements(zone, now)
+		next.since[zone] = now
+		if i := slices.IndexFunc(list, func(e earlier) bool { return e.place.equal(table.place) }); i >= 0 {
+			next.since[zone] = now.Add(-list[i].lasted)
+			list = slices.Delete(list, i, i+1)
+		}
+		for _, e := range retain(list, h.limit, now) {
+			e.now = make([]*Member, len(e.place.ids))
+			for i, id := range e.place.ids {
+				e.now[i] = table.byID[id]
+			}
+			next.earlier[zone] = append(next.earlier[zone], e)
+		}
 	}
 	h.now.Store(next)
 }
 
-// placementsBefore returns up to limit placements that a zone has had and that differ from its next table, t.
-func (e *historyState) placementsBefore(t *Table, zone string, limit int) (list []earlier) {
-	var places []*placement
-	add := func(p *placement) {
-		if len(p.ids) > 0 && !p.equal(t.place) && !slices.ContainsFunc(places, p.equal) {
-			places = append(places, p)
-		}
+// placements returns a zone's current placement, as if it ended now, and then the earlier ones.
+func (e *historyState) placements(zone string, now time.Time) (list []earlier) {
+	if p := e.table.Zone(zone).place; len(p.ids) > 0 {
+		list = append(list, earlier{place: p, lasted: now.Sub(e.since[zone]), ended: now})
 	}
-	add(e.table.Zone(zone).place)
-	for _, old := range e.earlier[zone] {
-		add(old.place)
-	}
-	for _, p := range places[:min(len(places), limit)] {
-		old := earlier{place: p, now: make([]*Member, len(p.ids))}
-		for i, id := range p.ids {
-			old.now[i] = t.byID[id]
-		}
-		list = append(list, old)
-	}
-	return list
+	return append(list, e.earlier[zone]...)
 }
 
-// EarlierOwners appends the distinct past owners of k in a zone to buf, most recent first. It omits the current owner.
+// retain returns the first limit placements of list, and up to as many of the others: those that lasted longest, unless
+// their data should have been handed over. An autoscaler's many changes therefore do not displace the placement under
+// which the data was cached. retain modifies list.
+func retain(list []earlier, limit int, now time.Time) []earlier {
+	if len(list) <= limit {
+		return list
+	}
+	older := slices.DeleteFunc(list[limit:], func(e earlier) bool { return !mayStillHold(e.lasted, now.Sub(e.ended)) })
+	slices.SortStableFunc(older, func(a, b earlier) int { return cmp.Compare(b.lasted, a.lasted) })
+	return list[:limit+min(len(older), limit)]
+}
+
+// EarlierOwners appends the distinct past owners of k in a zone to buf, recent ones first. It omits the current owner.
 // If a past owner has left the cluster, it appends the first live successor instead, because that member served k while
 // the owner was absent.
 func (h *History) EarlierOwners(zone string, k Key, buf []*Member) []*Member {

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 )
@@ -11,6 +12,7 @@ import (
 func TestEarlierOwnersMatchModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		h := NewHistory(4)
+		h.clock = func() time.Time { return firstJoin } // no placement lasts, so only recent ones count
 		var tables []*Table
 		for range rapid.IntRange(1, 7).Draw(rt, "pushes") {
 			table, err := Build(h.Current(), anyMembers(rt, "members", 6))
@@ -88,4 +90,32 @@ func TestConcurrentLookupAndPush(t *testing.T) {
 	}
 	close(stop)
 	wait.Wait()
+}
+
+// The load bound also moves partitions between members that stay. Only the history knows of those moves.
+func TestManyChangesDoNotDisplaceALongPlacement(t *testing.T) {
+	now := firstJoin
+	h := NewHistory(1)
+	h.clock = func() time.Time { return now }
+	push := func(members int, lasts time.Duration) {
+		h.Push(mustBuild(t, h.Current(), someMembers(members)))
+		now = now.Add(lasts)
+	}
+	push(10, time.Hour)
+	warm := h.Current()
+	for _, members := range []int{11, 10, 9, 8, 7, 6} {
+		push(members, time.Second)
+	}
+	for part := range Partitions {
+		k := keyIn(part)
+		holder := h.Current().Member(warm.Owner(k).ID)
+		if holder != nil && holder != h.Current().Owner(k) && !slices.Contains(h.EarlierOwners("", k, nil), holder) {
+			t.Fatalf("partition %d: %s is forgotten", part, holder.ID)
+		}
+	}
+	push(6, 2*maxRetention)
+	push(5, 0)
+	if n := len(h.now.Load().earlier[""]); n != 1 {
+		t.Errorf("%d placements remembered after two days, want 1", n)
+	}
 }

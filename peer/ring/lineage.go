@@ -3,6 +3,7 @@ package ring
 import (
 	"cmp"
 	"encoding/binary"
+	"math"
 	"slices"
 	"time"
 
@@ -16,18 +17,19 @@ const (
 	// members, which adds about twice as many candidates.
 	MaxLikelyOwners = 12
 
-	// ranks is the number of members, clockwise from a partition, that may have owned it. The load bound
-	// passes about 3% of the partitions to the second, and fewer still to the third.
-	ranks = 3
-	// rankShift divides the weight of each further rank by 32.
-	rankShift = 5
+	// Between minRanks and maxRanks members, clockwise from a partition, count as its possible owners; see overflowOf.
+	// The minimum allows for members that were draining or absent, which their join times do not show.
+	minRanks = 3
+	maxRanks = 10
 
 	// A former owner is assumed to hold data that the new owner lacks for retentionFactor times as long as it was the
-	// owner. A node fills its cache up to 100 times as fast as it rebalances by default.
+	// owner. It may have cached data at the full rate of its link, whereas a move yields to jobs and obeys
+	// --rebalance-rate. The factor covers a move that gets 1% of the link. It is generous because a needless question
+	// costs a round trip, and a missing one a download.
 	retentionFactor = 100
 	// minRetention covers the delay before rebalancing starts.
 	minRetention = time.Minute
-	// maxRetention lets a node hand over 5 TB at 64 MiB/s.
+	// maxRetention lets a node hand over 10 TB with 1% of 100 Gbit/s.
 	maxRetention = 24 * time.Hour
 )
 
@@ -35,8 +37,8 @@ const (
 type lineage struct {
 	joiners   []joiner   // sorted by ID
 	positions []position // sorted by hash
-	// earliest holds the join times of the oldest members, up to ranks. A walk that has passed members
-	// with all these times can find no further owner.
+	// earliest holds the join times of the oldest members, up to maxRanks. A walk that has passed the oldest
+	// member for each rank can find no further owner.
 	earliest []int64
 }
 
@@ -68,7 +70,7 @@ func newLineage(old *lineage, members []Member) *lineage {
 		return old
 	}
 	slices.Sort(times)
-	l.earliest = slices.Clone(times[:min(ranks, len(times))])
+	l.earliest = slices.Clone(times[:min(maxRanks, len(times))])
 	for i, j := range l.joiners {
 		for _, v := range virtualMembers(Member{ID: j.id, Weight: j.weight}) {
 			for replica := range replicationFactor {
@@ -94,7 +96,9 @@ func (t *Table) LikelyOwners(k Key, now time.Time, buf []*Member) []*Member {
 	}
 	l := t.lineage
 	first := l.search(k.Partition())
-	var oldestRoom [ranks + 1]*joiner
+	chance, ranks := overflowOf(k.Partition())
+	earliest := l.earliest[:min(ranks, len(l.earliest))]
+	var oldestRoom [maxRanks + 1]*joiner
 	oldest := oldestRoom[:0] // of the members passed so far, by join time
 	var bestRoom [MaxLikelyOwners + 1]likelyOwner
 	best := bestRoom[:0] // by descending weight
@@ -103,13 +107,13 @@ func (t *Table) LikelyOwners(k Key, now time.Time, buf []*Member) []*Member {
 		if len(oldest) == ranks && m.joined >= oldest[ranks-1].joined || slices.Contains(oldest, m) {
 			continue
 		}
-		weight := tenure(m, oldest, owner.Started, now.UnixNano())
+		weight := tenure(m, oldest, chance, ranks, owner.Started, now.UnixNano())
 		if weight > 0 && m.id != owner.ID {
 			best = insertSorted(best, likelyOwner{m.id, weight}, MaxLikelyOwners,
 				func(a, b likelyOwner) bool { return a.weight > b.weight })
 		}
 		oldest = insertSorted(oldest, m, ranks, func(a, b *joiner) bool { return a.joined < b.joined })
-		if slices.EqualFunc(oldest, l.earliest, func(m *joiner, joined int64) bool { return m.joined == joined }) {
+		if slices.EqualFunc(oldest, earliest, func(m *joiner, joined int64) bool { return m.joined == joined }) {
 			break
 		}
 	}
@@ -119,9 +123,26 @@ func (t *Table) LikelyOwners(k Key, now time.Time, buf []*Member) []*Member {
 	return buf
 }
 
+// overflowOf estimates the chance that a member is full when a partition is assigned, and so passes it on clockwise.
+// It also returns how many members the partition may therefore reach.
+//
+// The library assigns the partitions in ascending order. Hardly any member is full during the first two thirds, and
+// more than half are at the end. The curve approximates that; see TestRanksCoverTheOverflow.
+func overflowOf(part int) (chance float64, ranks int) {
+	const (
+		minChance  = 1.0 / 32 // for the cases that minRanks covers
+		lastChance = 0.6
+		steepness  = 8
+		negligible = 0.001
+	)
+	chance = max(minChance, lastChance*math.Pow(float64(part)/Partitions, steepness))
+	ranks = int(math.Ceil(math.Log(negligible) / math.Log(chance)))
+	return chance, min(max(ranks, minRanks), maxRanks)
+}
+
 type likelyOwner struct {
 	id     string
-	weight int64 // see tenure
+	weight float64 // see tenure
 }
 
 // search returns the index of the first position clockwise from a partition, or the number of positions.
@@ -136,8 +157,8 @@ func (l *lineage) search(part int) int {
 // tenure estimates for how many nanoseconds m owned a partition. It ignores periods whose data should
 // have been handed over by now. ahead holds the oldest members between the partition and m, by join time:
 // each of those joins lowered m's rank by one. Its present rank counts only until the current owner
-// started, because that owner has seen the later tables.
-func tenure(m *joiner, ahead []*joiner, ownerStarted, now int64) (total int64) {
+// started, because that owner has seen the later tables. chance and ranks come from overflowOf.
+func tenure(m *joiner, ahead []*joiner, chance float64, ranks int, ownerStarted, now int64) (total float64) {
 	from := m.joined
 	for rank := range min(len(ahead)+1, ranks) {
 		until := ownerStarted
@@ -145,13 +166,18 @@ func tenure(m *joiner, ahead []*joiner, ownerStarted, now int64) (total int64) {
 			until = ahead[rank].joined
 		}
 		length := time.Duration(until - from)
-		retention := minRetention + retentionFactor*min(length, maxRetention/retentionFactor)
-		if length > 0 && time.Duration(now-until) < retention {
-			total += 1 + int64(length)>>(rank*rankShift)
+		if mayStillHold(length, time.Duration(now-until)) {
+			total += float64(length) * math.Pow(chance, float64(rank))
 		}
 		from = max(from, until)
 	}
 	return total
+}
+
+// mayStillHold reports whether a former owner may have data that the current one lacks, given for how long it was the
+// owner and how long ago that ended.
+func mayStillHold(lasted, ago time.Duration) bool {
+	return lasted > 0 && ago < minRetention+retentionFactor*min(lasted, maxRetention/retentionFactor)
 }
 
 // insertSorted inserts v into s, which is ordered by before, and keeps the first limit elements.

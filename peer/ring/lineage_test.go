@@ -180,3 +180,30 @@ func TestLineageAgreesWithLibrary(t *testing.T) {
 		}
 	})
 }
+
+// All but a thousandth of the partitions belong to one of the members that LikelyOwners considers.
+func TestRanksCoverTheOverflow(t *testing.T) {
+	for _, size := range []int{8, 32, 128} {
+		table := mustBuild(t, nil, joinedInWaves(1, time.Hour, size))
+		positions := table.lineage.positions
+		beyond := 0
+		for part := range Partitions {
+			var passed []*joiner
+			for i := table.lineage.search(part); ; i++ {
+				m := positions[i%len(positions)].member
+				if m.id == table.Owner(keyIn(part)).ID {
+					break
+				}
+				if !slices.Contains(passed, m) {
+					passed = append(passed, m)
+				}
+			}
+			if _, ranks := overflowOf(part); len(passed) >= ranks {
+				beyond++
+			}
+		}
+		if beyond > Partitions/1000 {
+			t.Errorf("%d members: %d partitions went further than their ranks", size, beyond)
+		}
+	}
+}

@@ -106,7 +106,7 @@ func TestNoMemberOwnsMoreThanTheBound(t *testing.T) {
 			sum += share
 			most := 0.0
 			if !m.NoOwner {
-				most = 1.35 * float64(m.Weight) / float64(total)
+				most = 1.06 * float64(m.Weight) / float64(total)
 			}
 			if share > most {
 				rt.Fatalf("%s owns %.4f, want at most %.4f", m.ID, share, most)
@@ -236,7 +236,7 @@ func TestMembershipChangeMovesFewPartitions(t *testing.T) {
 		for i, m := range members[:changes] {
 			without := mustBuild(t, with, slices.Delete(slices.Clone(members), i, i+1))
 			mean += movedOverMinimum(with, without, m, total) / changes
-			if got := fullest(without, total-m.Weight); got > 1.35 {
+			if got := fullest(without, total-m.Weight); got > 1.07 {
 				t.Errorf("%+v: the fullest member has %.2f times its share", c, got)
 			}
 			rejoined := mustBuild(t, without, members)
@@ -244,8 +244,28 @@ func TestMembershipChangeMovesFewPartitions(t *testing.T) {
 				t.Errorf("%+v: %s left and joined, and the owners differ", c, m.ID)
 			}
 		}
-		if mean > 2 {
-			t.Errorf("%+v: a change moves %.2f times the minimum, want at most 2", c, mean)
+		if mean > 2.4 { // the price of a tight LoadBound: 2.3 for the large weighted ring, and below 2 for the others
+			t.Errorf("%+v: a change moves %.2f times the minimum, want at most 2.4", c, mean)
+		}
+	}
+}
+
+func TestEqualMembersGetEvenSharesAndMoveLittle(t *testing.T) {
+	shorttest.Skip(t)
+	for _, size := range []int{3, 6, 16, 64, 128} {
+		var moved []float64
+		most := 0.0
+		for seed := range uint64(5) {
+			members := joinedInWaves(seed, time.Hour, size)
+			with := mustBuild(t, nil, members)
+			without := mustBuild(t, with, members[1:])
+			moved = append(moved, movedOverMinimum(with, without, *with.Member(members[0].ID), size))
+			most = max(most, fullest(with, size))
+		}
+		slices.Sort(moved)
+		t.Logf("%d members: the fullest has %.3f shares, and a join moves %.2f times the minimum", size, most, moved)
+		if most > 1.06 || moved[len(moved)/2] > 2.3 {
+			t.Error("want at most 1.06 shares, and a median of at most 2.3")
 		}
 	}
 }
@@ -420,7 +440,7 @@ func TestLoadBoundHoldsUpToTenThousandMembers(t *testing.T) {
 	shorttest.Skip(t)
 	for total := 1; total <= 10_000; total++ {
 		average := Partitions / float64(total)
-		if got := math.Ceil(average*LoadBound) / average; got > 1.35 {
+		if got := math.Ceil(average*LoadBound) / average; got > 1.2 {
 			t.Fatalf("a total weight of %d allows %.3f times the share", total, got)
 		}
 	}
