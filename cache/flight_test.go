@@ -353,3 +353,35 @@ func TestFetchIsNotCancelledByItsOwnLastBlock(t *testing.T) {
 		synctest.Wait() // the shutdown would cancel the fetch too
 	})
 }
+
+// An owner does not ask a node that lacks an object, so any block that the node could serve must count.
+func TestLacks(t *testing.T) {
+	for _, hasDisk := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newFixture(t, 16, func(cfg *Config) {
+				if !hasDisk {
+					cfg.Disk = nil
+				}
+			})
+			defer r.shutdown(t)
+			obj, _ := r.put("k", chunkBytes)
+			check := func(when string, want bool) {
+				synctest.Wait()
+				if got := r.Lacks(obj.ID()); got != want {
+					t.Errorf("disk %t, %s: Lacks = %t", hasDisk, when, got)
+				}
+			}
+			check("at first", true)
+			gate := r.origin.Hold(objstore.OpGet)
+			go r.collect(t.Context(), chunk.Request{
+				Object: obj, ID: obj.ID(), Span: chunk.Span{First: 1, Count: 1}, Level: chunk.LevelOwner + 1,
+			})
+			check("during a download", false)
+			gate.Open()
+			time.Sleep(time.Second)
+			check("with one block", false)
+			r.DropFromMemory(obj)
+			check("with nothing in memory", !hasDisk)
+		})
+	}
+}

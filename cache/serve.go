@@ -162,6 +162,32 @@ func (c *Cache) CachedBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Spa
 	return n
 }
 
+var _ chunk.Inventory = (*Cache)(nil)
+
+// Lacks implements [chunk.Inventory]. It looks in the order in which blocks move, so that it cannot miss one.
+func (c *Cache) Lacks(id chunk.ObjectID) bool {
+	c.mu.Lock()
+	_, inUse := c.objects[id]
+	c.mu.Unlock()
+	if inUse {
+		return false
+	}
+	for b := range c.cfg.Geometry.BlocksPerChunk() {
+		if c.pages.has(pageKey{id, b}) {
+			return false
+		}
+	}
+	if c.cfg.Disk == nil {
+		return true
+	}
+	f, err := c.cfg.Disk.Find(id)
+	if err != nil {
+		return true // absent, or on a disk that could not serve it either
+	}
+	defer f.Release()
+	return f.CachedBytes() == 0
+}
+
 // OriginProgress returns the total bytes received from origins, the number of responses in progress, and a moving
 // average of the download speed per response, in blocks per second. The speed is 0 until a response is complete.
 func (c *Cache) OriginProgress() (bytes, responses int64, recentRate float64) {

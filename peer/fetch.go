@@ -259,6 +259,7 @@ func (f *fetch) fromCachedCopies(ctx context.Context, miss error) error {
 	if f.req.From != "" && f.req.Level < levelStandIn {
 		f.failed = append(f.failed, f.ringOwner()) // the requester wants this node to replace the owner
 	}
+	f.failed = append(f.failed, f.p.knownToLack(f.req.ID)...)
 	ids := f.replicas()
 	if f.req.OnlyIfCached && len(f.owners) > 0 {
 		ids = slices.Concat(f.owners[:1], ids)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/shardwell/shardwell/base/hedge"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -28,6 +29,7 @@ type Peers struct {
 	hints    *sentHints
 	holders  func(chunk.Request) []string // see SetHolders; may be nil
 	sourceOf func(chunk.Request) string   // see SetSource; may be nil
+	surveyed sync.Map                     // member IDs by chunk.ObjectID; see Survey
 
 	blockLatency, metadataLatency hedge.Estimator
 

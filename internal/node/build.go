@@ -317,6 +317,7 @@ func (n *Node) buildLoaders() error {
 		Store:         n.store,
 		Health:        n.cluster.peers.Health(),
 		Authenticate:  openSource.Authenticate,
+		Survey:        n.cluster.peers.Survey,
 		MaxOriginRate: int64(n.cfg.MaxOriginRate),
 		MoveRate:      int64(n.cfg.RebalanceRate),
 	})

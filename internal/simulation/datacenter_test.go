@@ -403,3 +403,26 @@ func (l *loaders) warmUp(ctx context.Context, dir string) error {
 	}
 	return err
 }
+
+// The owners of a grown cluster ask the earlier ones once for a batch of small files, and download only the new files.
+func TestWarmUpAsksEarlierOwnersOncePerBatch(t *testing.T) {
+	opts := gpuCluster(2)
+	opts.loaders = true
+	simulate(t, opts, func(c *cluster) {
+		time.Sleep(time.Second) // for the services to start
+		cached := c.putNamed("data/cached-%d", 30, 2*mib)
+		c.check(c.nodes[0].loaders.warmUp(c.t.Context(), "data"))
+		all := append(c.putNamed("data/new-%d", 150, 2*mib), cached...)
+		c.grow()
+		time.Sleep(time.Second) // too short for rebalancing to start
+		c.check(c.nodes[0].loaders.warmUp(c.t.Context(), "data"))
+		var requests, hits int64
+		for _, n := range c.nodes {
+			requests += n.transfer.SmallRequests.Load()
+			hits += n.peers.Stats().EarlierOwnerHits.Load()
+		}
+		if copies := c.originCopies(all...); copies != 1 || hits == 0 || requests != hits {
+			t.Errorf("%.3f origin copies and %d requests for %d moved files, want one of each", copies, requests, hits)
+		}
+	})
+}

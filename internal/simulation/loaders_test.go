@@ -45,6 +45,7 @@ func newLoaders(n *node) *loaders {
 	moveRate := c.scaled(int64(config.Default().RebalanceRate))
 	puller := pull.New(pull.Config{
 		Endpoint: n.endpoint, Policy: l.policy, Store: l, Health: n.peers.Health(), MoveRate: moveRate,
+		Survey: n.peers.Survey,
 	})
 	n.peers.SetSource(puller.SourceOf)
 	l.rebalancer = rebalance.New(rebalance.Config{

@@ -48,6 +48,12 @@ type Hinter interface {
 	OwnsAll(obj Object, id ObjectID) bool
 }
 
+// An Inventory tells other nodes which objects are not worth requesting from this node's cache.
+type Inventory interface {
+	// Lacks reports whether no block of an object is cached or being fetched. The object must have only one chunk.
+	Lacks(id ObjectID) bool
+}
+
 // An OwnerFetcher loads a node's own chunks before they are requested.
 type OwnerFetcher interface {
 	// FetchOwned fetches the blocks of req.Span that this node owns but has not cached. It fetches them in order, using

@@ -701,6 +701,94 @@ func (x *HintReply) GetOriginRequests() int64 {
 	return 0
 }
 
+type SurveyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ObjectIds     [][]byte               `protobuf:"bytes,1,rep,name=object_ids,json=objectIds,proto3" json:"object_ids,omitempty"` // of objects that have one chunk
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SurveyRequest) Reset() {
+	*x = SurveyRequest{}
+	mi := &file_peer_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SurveyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SurveyRequest) ProtoMessage() {}
+
+func (x *SurveyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_peer_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SurveyRequest.ProtoReflect.Descriptor instead.
+func (*SurveyRequest) Descriptor() ([]byte, []int) {
+	return file_peer_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *SurveyRequest) GetObjectIds() [][]byte {
+	if x != nil {
+		return x.ObjectIds
+	}
+	return nil
+}
+
+type SurveyReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Absent        []bool                 `protobuf:"varint,1,rep,packed,name=absent,proto3" json:"absent,omitempty"` // for each object of the request
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SurveyReply) Reset() {
+	*x = SurveyReply{}
+	mi := &file_peer_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SurveyReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SurveyReply) ProtoMessage() {}
+
+func (x *SurveyReply) ProtoReflect() protoreflect.Message {
+	mi := &file_peer_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SurveyReply.ProtoReflect.Descriptor instead.
+func (*SurveyReply) Descriptor() ([]byte, []int) {
+	return file_peer_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *SurveyReply) GetAbsent() []bool {
+	if x != nil {
+		return x.Absent
+	}
+	return nil
+}
+
 var File_peer_proto protoreflect.FileDescriptor
 
 const file_peer_proto_rawDesc = "" +
@@ -761,11 +849,17 @@ const file_peer_proto_rawDesc = "" +
 	"\bidentity\x18\b \x01(\tR\bidentity\"W\n" +
 	"\tHintReply\x12!\n" +
 	"\forigin_bytes\x18\x01 \x01(\x03R\voriginBytes\x12'\n" +
-	"\x0forigin_requests\x18\x02 \x01(\x03R\x0eoriginRequests2\xe4\x01\n" +
+	"\x0forigin_requests\x18\x02 \x01(\x03R\x0eoriginRequests\".\n" +
+	"\rSurveyRequest\x12\x1d\n" +
+	"\n" +
+	"object_ids\x18\x01 \x03(\fR\tobjectIds\"%\n" +
+	"\vSurveyReply\x12\x16\n" +
+	"\x06absent\x18\x01 \x03(\bR\x06absent2\xb0\x02\n" +
 	"\x04Peer\x12D\n" +
 	"\x04Head\x12\x1e.shardwell.peer.v1.HeadRequest\x1a\x1c.shardwell.peer.v1.HeadReply\x12P\n" +
 	"\bListPage\x12\".shardwell.peer.v1.ListPageRequest\x1a .shardwell.peer.v1.ListPageReply\x12D\n" +
-	"\x04Hint\x12\x1e.shardwell.peer.v1.HintRequest\x1a\x1c.shardwell.peer.v1.HintReplyB,Z*github.com/shardwell/shardwell/peer/peerpbb\x06proto3"
+	"\x04Hint\x12\x1e.shardwell.peer.v1.HintRequest\x1a\x1c.shardwell.peer.v1.HintReply\x12J\n" +
+	"\x06Survey\x12 .shardwell.peer.v1.SurveyRequest\x1a\x1e.shardwell.peer.v1.SurveyReplyB,Z*github.com/shardwell/shardwell/peer/peerpbb\x06proto3"
 
 var (
 	file_peer_proto_rawDescOnce sync.Once
@@ -779,7 +873,7 @@ func file_peer_proto_rawDescGZIP() []byte {
 	return file_peer_proto_rawDescData
 }
 
-var file_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_peer_proto_goTypes = []any{
 	(*Bucket)(nil),          // 0: shardwell.peer.v1.Bucket
 	(*Info)(nil),            // 1: shardwell.peer.v1.Info
@@ -790,23 +884,27 @@ var file_peer_proto_goTypes = []any{
 	(*ListPageReply)(nil),   // 6: shardwell.peer.v1.ListPageReply
 	(*HintRequest)(nil),     // 7: shardwell.peer.v1.HintRequest
 	(*HintReply)(nil),       // 8: shardwell.peer.v1.HintReply
+	(*SurveyRequest)(nil),   // 9: shardwell.peer.v1.SurveyRequest
+	(*SurveyReply)(nil),     // 10: shardwell.peer.v1.SurveyReply
 }
 var file_peer_proto_depIdxs = []int32{
-	0, // 0: shardwell.peer.v1.HeadRequest.bucket:type_name -> shardwell.peer.v1.Bucket
-	1, // 1: shardwell.peer.v1.HeadReply.info:type_name -> shardwell.peer.v1.Info
-	0, // 2: shardwell.peer.v1.ListPageRequest.bucket:type_name -> shardwell.peer.v1.Bucket
-	1, // 3: shardwell.peer.v1.ListPageReply.objects:type_name -> shardwell.peer.v1.Info
-	3, // 4: shardwell.peer.v1.Peer.Head:input_type -> shardwell.peer.v1.HeadRequest
-	5, // 5: shardwell.peer.v1.Peer.ListPage:input_type -> shardwell.peer.v1.ListPageRequest
-	7, // 6: shardwell.peer.v1.Peer.Hint:input_type -> shardwell.peer.v1.HintRequest
-	4, // 7: shardwell.peer.v1.Peer.Head:output_type -> shardwell.peer.v1.HeadReply
-	6, // 8: shardwell.peer.v1.Peer.ListPage:output_type -> shardwell.peer.v1.ListPageReply
-	8, // 9: shardwell.peer.v1.Peer.Hint:output_type -> shardwell.peer.v1.HintReply
-	7, // [7:10] is the sub-list for method output_type
-	4, // [4:7] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	0,  // 0: shardwell.peer.v1.HeadRequest.bucket:type_name -> shardwell.peer.v1.Bucket
+	1,  // 1: shardwell.peer.v1.HeadReply.info:type_name -> shardwell.peer.v1.Info
+	0,  // 2: shardwell.peer.v1.ListPageRequest.bucket:type_name -> shardwell.peer.v1.Bucket
+	1,  // 3: shardwell.peer.v1.ListPageReply.objects:type_name -> shardwell.peer.v1.Info
+	3,  // 4: shardwell.peer.v1.Peer.Head:input_type -> shardwell.peer.v1.HeadRequest
+	5,  // 5: shardwell.peer.v1.Peer.ListPage:input_type -> shardwell.peer.v1.ListPageRequest
+	7,  // 6: shardwell.peer.v1.Peer.Hint:input_type -> shardwell.peer.v1.HintRequest
+	9,  // 7: shardwell.peer.v1.Peer.Survey:input_type -> shardwell.peer.v1.SurveyRequest
+	4,  // 8: shardwell.peer.v1.Peer.Head:output_type -> shardwell.peer.v1.HeadReply
+	6,  // 9: shardwell.peer.v1.Peer.ListPage:output_type -> shardwell.peer.v1.ListPageReply
+	8,  // 10: shardwell.peer.v1.Peer.Hint:output_type -> shardwell.peer.v1.HintReply
+	10, // 11: shardwell.peer.v1.Peer.Survey:output_type -> shardwell.peer.v1.SurveyReply
+	8,  // [8:12] is the sub-list for method output_type
+	4,  // [4:8] is the sub-list for method input_type
+	4,  // [4:4] is the sub-list for extension type_name
+	4,  // [4:4] is the sub-list for extension extendee
+	0,  // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_peer_proto_init() }
@@ -820,7 +918,7 @@ func file_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peer_proto_rawDesc), len(file_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

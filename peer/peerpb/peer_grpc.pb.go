@@ -24,6 +24,7 @@ const (
 	Peer_Head_FullMethodName     = "/shardwell.peer.v1.Peer/Head"
 	Peer_ListPage_FullMethodName = "/shardwell.peer.v1.Peer/ListPage"
 	Peer_Hint_FullMethodName     = "/shardwell.peer.v1.Peer/Hint"
+	Peer_Survey_FullMethodName   = "/shardwell.peer.v1.Peer/Survey"
 )
 
 // PeerClient is the client API for Peer service.
@@ -37,6 +38,8 @@ type PeerClient interface {
 	// Hint names blocks that will be read soon. The member replies once it has started to fetch those
 	// that it owns.
 	Hint(ctx context.Context, in *HintRequest, opts ...grpc.CallOption) (*HintReply, error)
+	// Survey reports which objects the member has no part of.
+	Survey(ctx context.Context, in *SurveyRequest, opts ...grpc.CallOption) (*SurveyReply, error)
 }
 
 type peerClient struct {
@@ -77,6 +80,16 @@ func (c *peerClient) Hint(ctx context.Context, in *HintRequest, opts ...grpc.Cal
 	return out, nil
 }
 
+func (c *peerClient) Survey(ctx context.Context, in *SurveyRequest, opts ...grpc.CallOption) (*SurveyReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SurveyReply)
+	err := c.cc.Invoke(ctx, Peer_Survey_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PeerServer is the server API for Peer service.
 // All implementations must embed UnimplementedPeerServer
 // for forward compatibility.
@@ -88,6 +101,8 @@ type PeerServer interface {
 	// Hint names blocks that will be read soon. The member replies once it has started to fetch those
 	// that it owns.
 	Hint(context.Context, *HintRequest) (*HintReply, error)
+	// Survey reports which objects the member has no part of.
+	Survey(context.Context, *SurveyRequest) (*SurveyReply, error)
 	mustEmbedUnimplementedPeerServer()
 }
 
@@ -106,6 +121,9 @@ func (UnimplementedPeerServer) ListPage(context.Context, *ListPageRequest) (*Lis
 }
 func (UnimplementedPeerServer) Hint(context.Context, *HintRequest) (*HintReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Hint not implemented")
+}
+func (UnimplementedPeerServer) Survey(context.Context, *SurveyRequest) (*SurveyReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Survey not implemented")
 }
 func (UnimplementedPeerServer) mustEmbedUnimplementedPeerServer() {}
 func (UnimplementedPeerServer) testEmbeddedByValue()              {}
@@ -182,6 +200,24 @@ func _Peer_Hint_Handler(srv interface{}, ctx context.Context, dec func(interface
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Peer_Survey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SurveyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServer).Survey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Peer_Survey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServer).Survey(ctx, req.(*SurveyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Peer_ServiceDesc is the grpc.ServiceDesc for Peer service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -200,6 +236,10 @@ var Peer_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Hint",
 			Handler:    _Peer_Hint_Handler,
+		},
+		{
+			MethodName: "Survey",
+			Handler:    _Peer_Survey_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -91,6 +91,8 @@ func (f *fetcher) run(ctx context.Context) {
 	transferCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(cancelGrace, cancel) })()
+	stored, forget := f.survey(ctx)
+	defer forget()
 	var running sync.WaitGroup
 	defer running.Wait()
 	slots := semaphore.NewWeighted(slotUnits)
@@ -101,7 +103,10 @@ func (f *fetcher) run(ctx context.Context) {
 			f.record(0, 0, failure(i, errReassigned))
 			continue
 		}
-		result, cached := f.check(i)
+		result, cached := Result{Item: i}, obj.Size
+		if !stored[i] {
+			result, cached = f.check(i)
+		}
 		if f.Op == Fetch {
 			f.stats.CachedBytes.Add(cached)
 		}
@@ -138,6 +143,27 @@ func (f *fetcher) run(ctx context.Context) {
 			})
 		}
 	}
+}
+
+// survey passes the small objects that a Fetch has to load to Config.Survey. It also returns, by item, which ones it
+// has found to be stored already. The other operations have a source, and so need no search for copies.
+func (f *fetcher) survey(ctx context.Context) (stored []bool, forget func()) {
+	stored = make([]bool, len(f.Items))
+	if f.Op != Fetch || f.cfg.Survey == nil {
+		return stored, func() {}
+	}
+	var missing []chunk.Object
+	for i, item := range f.Items {
+		if f.layout.Chunks(item.Object.Size) != 1 {
+			continue
+		}
+		result, _ := f.check(i)
+		stored[i] = len(result.Missing) == 0
+		if !stored[i] {
+			missing = append(missing, item.Object)
+		}
+	}
+	return stored, f.cfg.Survey(ctx, missing)
 }
 
 // holds reports whether this member's view makes it responsible for a chunk.

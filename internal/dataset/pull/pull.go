@@ -107,6 +107,9 @@ type Config struct {
 	// Authenticate returns the identity for Request.Access, which is usable until release is called.
 	Authenticate func(ctx context.Context, access []byte) (id chunk.Identity, release func(), err error)
 
+	// Survey, if not nil, makes the fetches of many small objects cheaper; see peer.Peers.Survey.
+	Survey func(ctx context.Context, objects []chunk.Object) (forget func())
+
 	MaxOriginRate int64 // the cluster's limit in bytes per second, or zero
 	MoveRate      int64 // total bytes per second for non-urgent moves to this node; zero means no limit
 }
