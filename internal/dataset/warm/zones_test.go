@@ -151,7 +151,14 @@ func TestNewZoneKeepsTheReservation(t *testing.T) {
 			c.syncUntil(target, PhaseCached)
 			before := c.Nodes[0].Policy.Registry.Reservations()[0]
 
-			c.Update("n1", func(m *member.Member) { m.Zone = "b" })
+			// A reservation from before there were zones covers both, and the zone with more data keeps it.
+			emptiest := c.Nodes[0]
+			for _, n := range c.Nodes {
+				if n.Used() < emptiest.Used() {
+					emptiest = n
+				}
+			}
+			c.Update(emptiest.ID, func(m *member.Member) { m.Zone = "b" })
 			time.Sleep(renewalPeriod)
 			expect(t, "refused zones", refusals(c.syncUntil(target, PhaseCached)), map[string]string{"b": PhaseLimitExceeded})
 			expect(t, "class", c.class(), evict.Pinned)
