@@ -57,7 +57,7 @@ func (d directories) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) 
 		s := d.nodes.state(n)
 		d.listings.take(h.NodeId, name)
 		err := d.objects.deleteObject(ctx, h.NodeId, s, func(w objstore.Namespace) error {
-			return d.objects.unlinkObject(ctx, w, s.info())
+			return d.objects.unlinkObject(ctx, w, s.info(), h.Pid)
 		})
 		if err == nil {
 			d.nodes.update(n, unlink)

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -191,11 +192,14 @@ func (o objectWriter) deleteObject(
 
 // unlinkObject deletes an object in the fastest way. Unlink removes a name whatever its content, so it
 // omits the condition where that costs a round trip.
-func (o objectWriter) unlinkObject(ctx context.Context, w objstore.Namespace, object objstore.Info) error {
+func (o objectWriter) unlinkObject(
+	ctx context.Context, w objstore.Namespace, object objstore.Info, thread uint32,
+) error {
 	unlinker, ok := w.(Unlinker)
 	switch {
 	case ok:
-		return unlinker.Unlink(ctx, object)
+		caller, _ := process.ID(thread) // 0 if the daemon cannot see it
+		return unlinker.Unlink(ctx, object, caller)
 	case o.cfg.Bucket.IsObjectStore():
 		return w.Delete(ctx, object.Key, "")
 	}

@@ -60,8 +60,8 @@ type WriteBehind interface {
 // An Unlinker is a namespace that has a faster way to delete many files in a row.
 type Unlinker interface {
 	// Unlink deletes the given version of an object. Unlike [objstore.Namespace.Delete], it may return before the
-	// deletion is durable.
-	Unlink(context.Context, objstore.Info) error
+	// deletion is durable, if the same process has just deleted many others. process is its ID, or 0 if unknown.
+	Unlink(ctx context.Context, object objstore.Info, process uint32) error
 }
 
 // Immediate is a WriteBehind that never has pending changes. It stands in for a [Backend] that acknowledges a change

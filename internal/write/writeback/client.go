@@ -28,7 +28,7 @@ type Client struct {
 	tenant     string
 	generation string
 	warnings   rate.Sometimes
-	streak     streak
+	streaks    *streaks
 }
 
 var _ writable.Unlinker = (*Client)(nil)
@@ -62,6 +62,7 @@ func (s *Service) Open(a Access, metadata objstore.Metadata, tenant, generation 
 		tenant:     tenant,
 		generation: generation,
 		warnings:   rate.Sometimes{Interval: time.Minute},
+		streaks:    newStreaks(),
 	}
 	pw.modify(func() {
 		pw.links.mounts = append([]*link{c.link}, pw.links.mounts...)

@@ -330,6 +330,12 @@ type mount struct {
 
 const absent = "<absent>"
 
+// The IDs of the processes that use a mount.
+const (
+	jobID     = 1
+	cleanerID = 2 // deletes whole directories
+)
+
 func (m mount) lookup(name string) (objstore.Info, error) {
 	info, _, err := m.Head(m.ctx, objstore.Query{}, m.link.Prefix+name)
 	if errors.Is(err, objstore.ErrNotExist) {
@@ -354,8 +360,7 @@ func (m mount) overwrite(old objstore.Info, content string) (objstore.Info, erro
 func (m mount) save(name, content string) error {
 	old, err := m.lookup(name)
 	if err == nil && content == absent {
-		// Unlink would queue the deletion during another program's rm -r on the node, and a power cut may undo that.
-		err = m.Delete(m.ctx, old.Key, old.ETag)
+		err = m.Unlink(m.ctx, old, jobID)
 	} else if err == nil {
 		_, err = m.overwrite(old, content)
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"path"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
@@ -14,92 +13,64 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-const (
-	// streakLength is the number of consecutive deletions that a mount appends one by one before it starts to batch
-	// them. They take about two seconds, several times the delay that an intent can cause on other nodes.
-	streakLength = 16
-	// streakGap is the pause that ends a streak. It allows for listing and removing a directory at a slow origin.
-	streakGap = 5 * time.Second
-	// firstIntentPoll is the first delay while waiting for a batch. It is well below a batch's
-	// round trip to the origin.
-	firstIntentPoll = 20 * time.Millisecond
-)
-
-// A streak counts the deletions of a mount since it last stored a file or paused.
-type streak struct {
-	mu     sync.Mutex
-	length int
-	last   time.Time
-}
-
-// extend counts a deletion, and reports whether it follows streakLength others.
-func (s *streak) extend() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if time.Since(s.last) > streakGap {
-		s.length = 0
-	}
-	s.last = time.Now()
-	s.length++
-	return s.length > streakLength
-}
-
-func (s *streak) reset() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.length = 0
-}
+// firstIntentPoll is the first delay while waiting for a batch. It is well below a batch's round trip to the origin.
+const firstIntentPoll = 20 * time.Millisecond
 
 func dirOf(key string) string {
 	dir, _ := path.Split(key)
 	return dir
 }
 
-// Unlink deletes the given version of a file. During a long series of deletions it is faster than [Client.Delete],
-// because it queues the deletion and returns before the journal has it. If a queued deletion finds another version at
-// the key, that version is kept and no error is reported.
-func (c *Client) Unlink(ctx context.Context, file objstore.Info) error {
+// Unlink deletes the given version of a file for a process, whose ID is 0 if unknown. During a long series of deletions
+// by that process it is faster than [Client.Delete], because it queues the deletion and returns before the journal has
+// it. If a deletion in such a series finds another version at the key, that version is kept and no error is reported.
+func (c *Client) Unlink(ctx context.Context, file objstore.Info, process uint32) error {
 	if err := c.checkPermission(ctx, file.Key); err != nil {
 		return err
 	}
-	queued, err := c.queueDeletion(ctx, file)
-	if queued || err != nil {
+	deleted, err := c.deleteInBulk(ctx, file, process)
+	if deleted || err != nil {
 		return err
 	}
 	return c.Delete(ctx, file.Key, file.ETag)
 }
 
-// queueDeletion tries to add a deletion to this node's [purge]. If queued is false, the caller must append it itself.
-func (c *Client) queueDeletion(ctx context.Context, file objstore.Info) (queued bool, err error) {
-	key := file.Key
-	dir := dirOf(key)
+// deleteInBulk tries to make a deletion part of a [purge]. If deleted is false, the caller must append it itself.
+func (c *Client) deleteInBulk(ctx context.Context, file objstore.Info, process uint32) (deleted bool, err error) {
+	dir := dirOf(file.Key)
 	purges := &c.worker.purges
 	if err := purges.takeLoss(func(lostDir string) bool { return lostDir == dir }); err != nil {
 		return false, err
 	}
-	isLong := c.streak.extend()
+	streak := c.streaks.extend(process, dir)
 	s := purges.current()
-	if s == nil || !s.accepts(c, dir) {
-		if !isLong {
-			return false, nil
-		}
-		s, err = c.startPurge(ctx, dir)
-		if s == nil {
-			c.streak.reset() // nodes that all delete at once must not compete for the intent each time
+	if s != nil && s.accepts(c, dir) && streak.mayUse(s) {
+		c.streaks.noteUse(process, s)
+		v, err := c.viewInGeneration(ctx, journal.Query{Keys: []string{file.Key}})
+		if err != nil {
 			return false, err
 		}
+		op, ok := c.bulkOp(v, file)
+		return ok && s.add(v.Intent(c.link.Prefix), op), nil
 	}
-	v, err := c.viewInGeneration(ctx, journal.Query{Keys: []string{key}})
-	if err != nil {
+	if !streak.isLong() {
+		return false, nil
+	}
+	s, err = c.startPurge(ctx, file)
+	if s == nil {
+		c.streaks.reset() // nodes that all delete at once must not compete for the intent each time
 		return false, err
 	}
+	c.streaks.noteUse(process, s)
+	return true, nil
+}
+
+// bulkOp returns the operation that deletes file, and reports whether v allows it to be part of a purge.
+func (c *Client) bulkOp(v *journal.View, file objstore.Info) (journal.Op, bool) {
 	old, ok := c.unchanged(v, file)
 	op := c.newOp(journal.Delete, old)
 	op.After = v.End
-	if !ok || op.Check(c.link.Prefix) != nil || v.Health != journal.Healthy || !v.HasAmpleRoom(len(key)) {
-		return false, nil
-	}
-	return s.add(v.Intent(c.link.Prefix), op), nil
+	return op, ok && op.Check(c.link.Prefix) == nil && v.Health == journal.Healthy && v.HasAmpleRoom(len(file.Key))
 }
 
 // unchanged returns file with its current tag, and reports whether its key still has that version according to v. It
@@ -121,17 +92,22 @@ func (c *Client) unchanged(v *journal.View, file objstore.Info) (objstore.Info, 
 	return file, version == last.Version() || sameVersion(version, last.Result)
 }
 
-// startPurge announces an intent for dir. It returns nil if that is not possible now.
-func (c *Client) startPurge(ctx context.Context, dir string) (*purge, error) {
+// startPurge appends the deletion of file together with an intent for its directory. That deletion, which may be of a
+// marker, is thus durable and precedes the queued ones. startPurge returns nil if it cannot do that now.
+func (c *Client) startPurge(ctx context.Context, file objstore.Info) (*purge, error) {
 	pw := c.worker
 	if !pw.service.HasPeer() || pw.saveSpec(c.link.Spec()) != nil {
 		return nil, nil
 	}
-	v, err := c.flush(ctx)
-	if err != nil || v.Intent(c.link.Prefix).ID != "" || v.Health != journal.Healthy || !v.HasAmpleRoom(len(dir)) {
+	v, err := c.flush(ctx, file.Key)
+	if err != nil {
 		return nil, err
 	}
-	intent := journal.Intent{ID: rand.Text(), Dir: dir, Deadline: v.Clock + journal.IntentTime}
+	first, ok := c.bulkOp(v, file)
+	if !ok || v.Intent(c.link.Prefix).ID != "" {
+		return nil, nil
+	}
+	intent := journal.Intent{ID: rand.Text(), Dir: dirOf(file.Key), Deadline: v.Clock + journal.IntentTime}
 	op := intent.Op(c.link.Prefix, pw.service.self)
 	s := newPurge(pw, c.generation, op)
 	s.owner = c
@@ -140,7 +116,8 @@ func (c *Client) startPurge(ctx context.Context, dir string) (*purge, error) {
 	}
 	defer s.start() // also after an error, to release an intent whose response was lost
 	change := journal.Change{
-		Ops: []journal.Op{op}, Generation: c.generation, Base: v.End, Deadline: intent.Deadline, Authentic: v.Authentic,
+		Ops: []journal.Op{op, first}, Generation: c.generation, Base: v.End, Deadline: intent.Deadline,
+		Authentic: v.Authentic,
 	}
 	if s.createFile() != nil || c.link.append(ctx, change) != nil { // the deletion itself reports a lasting error
 		s.setState(purgeClosing)
@@ -217,10 +194,10 @@ func (c *Client) viewOfKey(ctx context.Context, key string) (*journal.View, erro
 }
 
 // flush waits until the journal has the acknowledged deletions of all nodes. If the intent of this node's purge has
-// ended, flush also waits for that purge to finish.
-func (c *Client) flush(ctx context.Context) (*journal.View, error) {
+// ended, flush also waits for that purge to finish. The view includes the given keys.
+func (c *Client) flush(ctx context.Context, keys ...string) (*journal.View, error) {
 	s := c.worker.purges.current()
-	v, err := c.viewToChange(ctx, journal.Query{})
+	v, err := c.viewToChange(ctx, journal.Query{Keys: keys})
 	if err != nil {
 		return nil, err
 	}

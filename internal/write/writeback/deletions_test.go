@@ -47,7 +47,7 @@ func (j *job) removeTrees() {
 		j.modelMu.Unlock()
 		pause := 1 << j.intN(8)
 		for _, info := range j.fill(r.dir, streakLength+j.intN(32)) {
-			if j.on(r.node, func(m mount) error { return m.Unlink(m.ctx, info) }) == nil {
+			if j.on(r.node, func(m mount) error { return m.Unlink(m.ctx, info, cleanerID) }) == nil {
 				j.useDeleted(r, nameOf(info))
 			}
 			time.Sleep(time.Duration(j.intN(pause)) * time.Millisecond)
@@ -116,8 +116,9 @@ func (j *job) checkRemovals() {
 }
 
 // SEMANTICS D17: With `--durability peer`, `unlink` normally waits until the deletion is recorded in the bucket. After
-// 16 deletions in a row, as in `rm -r`, the node queues further ones on its own disk. Queued deletions survive a
-// daemon restart of less than 30 s. After a longer one, the files can reappear.
+// one process has made 16 deletions in a row, as in `rm -r`, the node queues that process's further ones on its own
+// disk, except for the first in each directory. Queued deletions survive a daemon restart of less than 30 s. After a
+// longer one or a power cut, the files can reappear.
 func TestQueuedDeletions(t *testing.T) {
 	// Node 0 has just deleted the files, and the last ones are in its queue.
 	for name, test := range map[string]func(c *cluster, files []objstore.Info, last string){
@@ -172,7 +173,7 @@ func TestQueuedDeletions(t *testing.T) {
 			withCluster(t, 3, 1, func(c *cluster) {
 				files := c.fill("d/", 2*streakLength)
 				for _, info := range files {
-					c.ok(c.mount(0).Unlink(c.Context(), info))
+					c.ok(c.mount(0).Unlink(c.Context(), info, cleanerID))
 				}
 				last := files[len(files)-1]
 				s := c.proc(0).client.worker.purges.current()
@@ -180,6 +181,36 @@ func TestQueuedDeletions(t *testing.T) {
 					t.Fatal("the last deletion is not in the queue")
 				}
 				test(c, files, nameOf(last))
+			})
+		})
+	}
+}
+
+// The power fails right after a single deletion that follows a bulk deletion on the same mount.
+func TestSingleDeletionSurvivesPowerCut(t *testing.T) {
+	for name, test := range map[string]struct {
+		bulk, single uint32
+		marker       string
+		pause        time.Duration
+	}{
+		"other process":                 {cleanerID, jobID, "lock", 0},
+		"other process, same directory": {cleanerID, jobID, "d/lock", 0},
+		"unknown processes":             {0, 0, "d/lock", 0},
+		"same process":                  {cleanerID, cleanerID, "lock", 0},
+		"same process, after a pause":   {cleanerID, cleanerID, "d/lock", 2 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 3, 1, func(c *cluster) {
+				marker := c.fill(test.marker, 1)[0]
+				for _, info := range c.fill("d/", 2*streakLength) {
+					c.ok(c.mount(0).Unlink(c.Context(), info, test.bulk))
+				}
+				time.Sleep(test.pause)
+				c.ok(c.mount(0).Unlink(c.Context(), marker, test.single))
+				c.cutPower(0)
+				c.start(0, true)
+				c.wantDeleted(2, nameOf(marker))
+				c.want(nameOf(marker), absent)
 			})
 		})
 	}
@@ -217,7 +248,7 @@ func TestQueuedDeletionsFollowEarlierSaves(t *testing.T) {
 			if i == len(files)-1 {
 				c.ok(c.mount(2).save("new", large))
 			}
-			c.ok(c.mount(0).Unlink(c.Context(), info))
+			c.ok(c.mount(0).Unlink(c.Context(), info, cleanerID))
 		}
 		c.want("new", large)
 		c.bucket.locked(func() {
@@ -234,7 +265,7 @@ func TestFirstQueuedDeletionPrecedesTheOthers(t *testing.T) {
 		withCluster(t, 3, seed, func(c *cluster) {
 			files := slices.Concat(c.fill("other/", streakLength), c.fill("step/marker", 1), c.fill("step/", 8))
 			for _, info := range files {
-				c.ok(c.mount(0).Unlink(c.Context(), info))
+				c.ok(c.mount(0).Unlink(c.Context(), info, cleanerID))
 			}
 			c.want()
 			c.bucket.locked(func() {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -166,11 +165,12 @@ func (s *purge) hasQueued(key string) bool {
 	return slices.ContainsFunc(s.queue, func(op journal.Op) bool { return op.Key == key })
 }
 
-// take returns the next batch, which stays in the queue, and whether it is the last.
-func (s *purge) take() (batch []journal.Op, isLast bool) {
+// take returns the next batch, which stays in the queue, and whether it is the last. An empty first batch does not end
+// the purge, because the lookup of the second file can take longer than batchInterval.
+func (s *purge) take(isFirst bool) (batch []journal.Op, isLast bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.queue) == 0 {
+	if len(s.queue) == 0 && !isFirst {
 		s.state = purgeClosing
 	}
 	return slices.Clone(s.queue), s.state == purgeClosing
@@ -239,7 +239,7 @@ func (s *purge) appendBatch(ctx context.Context) (released bool, err error) {
 	if err := backoff.Sleep(ctx, before.Delay); err != nil {
 		return false, err
 	}
-	batch, isLast := s.take()
+	batch, isLast := s.take(before.Intent(l.Prefix).Batches == 0)
 	for i := range batch {
 		q.Keys = append(q.Keys, batch[i].Key)
 	}
@@ -263,9 +263,6 @@ func (s *purge) appendBatch(ctx context.Context) (released bool, err error) {
 	}
 	// The intent's operation goes first. Its new ID keeps Append from ignoring the batch as a duplicate.
 	ops := append([]journal.Op{next.Op(l.Prefix, s.worker.service.self)}, outstanding(v, l.Prefix, batch)...)
-	if intent.Batches == 0 && len(ops) > 2 {
-		ops[2].After = math.MaxUint64 // the first deletion in a directory may be that of its marker
-	}
 	change := journal.Change{
 		Ops: ops, Generation: s.generation, Base: v.End, Deadline: intent.Deadline, Authentic: v.Authentic,
 	}

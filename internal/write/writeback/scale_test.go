@@ -263,7 +263,7 @@ func TestScaleOfDeletion(t *testing.T) {
 		l := c.limit()
 		start := time.Now()
 		for _, info := range listed {
-			c.ok(c.mount(0).Unlink(c.Context(), info))
+			c.ok(c.mount(0).Unlink(c.Context(), info, cleanerID))
 		}
 		c.ok(c.mount(0).RemoveDir(c.Context(), path.Dir(shardKey(0))+"/"))
 		l.report(fmt.Sprintf("rmtree_%d_files_s_peer", files), time.Since(start).Seconds())
@@ -301,7 +301,7 @@ func TestScaleOfTreeDeletion(t *testing.T) {
 			c.ok(err)
 			dir := dirKey(i) + "/"
 			for _, info := range list(dir) {
-				c.ok(client.Unlink(c.Context(), info))
+				c.ok(client.Unlink(c.Context(), info, cleanerID))
 			}
 			if left := list(dir); len(left) > 0 {
 				c.Fatalf("%s still has %d files", dir, len(left))
@@ -310,4 +310,53 @@ func TestScaleOfTreeDeletion(t *testing.T) {
 		}
 		l.report(fmt.Sprintf("rmtree_%d_directories_s_peer", dirs), time.Since(start).Seconds())
 	})
+}
+
+// Workers delete files by name. The kernel locks a directory from the lookup until the end of the unlink.
+func TestScaleOfDeletionByName(t *testing.T) {
+	shorttest.Skip(t)
+	const namesPerCommand = 2500 // about what xargs passes
+	files := *scaleFiles
+	oneProcess := func(_, _ int) int { return cleanerID }
+	for name, test := range map[string]struct {
+		workers, dirs int
+		process       func(worker, file int) int
+	}{
+		"threads":      {16, 1, oneProcess},
+		"threads_tree": {16, 10, oneProcess},
+		"processes":    {8, 1, func(worker, _ int) int { return cleanerID + worker }},
+		"xargs":        {1, 1, func(_, file int) int { return cleanerID + file/namesPerCommand }},
+	} {
+		withCluster(t, 2, 1, func(c *cluster) {
+			var names []objstore.Info
+			locks := make(map[string]chan struct{})
+			for i := range test.dirs {
+				dir := fmt.Sprint(i, "/")
+				names = append(names, c.fill(dir, files/test.dirs)...)
+				locks[prefix+dir] = make(chan struct{}, 1)
+			}
+			l := c.limit()
+			start := time.Now()
+			var workers errgroup.Group
+			for worker := range test.workers {
+				workers.Go(func() (err error) {
+					for i := worker; i < len(names) && err == nil; i += test.workers {
+						lock := locks[dirOf(names[i].Key)]
+						lock <- struct{}{}
+						info, lookupErr := c.mount(0).lookup(nameOf(names[i]))
+						err = errors.Join(lookupErr, c.mount(0).Unlink(c.Context(), info, uint32(test.process(worker, i))))
+						<-lock
+					}
+					return err
+				})
+			}
+			c.ok(workers.Wait())
+			c.ok(c.mount(0).Flush(c.Context()))
+			l.report(fmt.Sprintf("unlink_%d_files_%s_s_peer", files, name), time.Since(start).Seconds())
+			c.ok(c.mount(0).await(c.Context()))
+			if len(c.bucket.history) != len(names) {
+				c.Errorf("%s: deleted %d of %d files", name, len(c.bucket.history), len(names))
+			}
+		})
+	}
 }

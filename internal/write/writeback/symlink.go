@@ -16,7 +16,7 @@ import (
 // second copy. PutLink returns EOPNOTSUPP if any member is too old to read links in a journal. It also returns any
 // error from the journal.
 func (c *Client) PutLink(ctx context.Context, key, target, previous string) (info objstore.Info, err error) {
-	c.streak.reset()
+	c.streaks.reset()
 	q := c.about(objstore.Info{Key: key, ETag: previous})
 	err = c.change(ctx, q, func(v *journal.View) ([]journal.Op, error) {
 		op, err := c.replace(ctx, v, journal.Put, key, previous)

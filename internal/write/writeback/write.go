@@ -51,7 +51,7 @@ func (c *Client) Create() (*staging.File, error) {
 // have; on a mismatch, the error matches [objstore.ErrChanged]. Other errors come from the staging disk, the journal or
 // the origin.
 func (c *Client) Store(ctx context.Context, f *staging.File, key, previous string) (info objstore.Info, err error) {
-	c.streak.reset()
+	c.streaks.reset()
 	c.worker.logs.Add(key, f.IsLog)
 	if f.Size() == 0 {
 		q := c.about(objstore.Info{Key: key, ETag: previous})
@@ -226,7 +226,7 @@ func copyFrom(op *journal.Op, src objstore.Info, pending *journal.Op) {
 // source or the target does not have the expected version. It also returns errors from the journal, such as
 // [journal.ErrDiscarded].
 func (c *Client) Move(ctx context.Context, from objstore.Info, to, previous string) (info objstore.Info, err error) {
-	c.streak.reset()
+	c.streaks.reset()
 	q := c.about(from, objstore.Info{Key: to, ETag: previous})
 	err = c.change(ctx, q, func(v *journal.View) ([]journal.Op, error) {
 		src, err := c.expect(ctx, v, from.Key, from.ETag)
