@@ -6,6 +6,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -312,6 +313,19 @@ func testWriteConflicts(w writeTest) {
 	}
 	if got := replaced() - before; got != 4 {
 		w.Errorf("%v replacements were counted, want 4", got)
+	}
+	status, err := w.c.Nodes[0].Command("status", w.a)
+	w.ok(err)
+	copies, _ := filepath.Glob(w.b + unsavedDir + "previous-*-small-whole")
+	if len(copies) != 2 {
+		w.Fatalf("copies = %q, want two:\n%s", copies, status.Stdout)
+	}
+	for i, content := range []string{"created", "replaced"} {
+		name := strings.TrimPrefix(copies[i], w.b)
+		w.want(name, content)
+		if !strings.Contains(status.Stdout, name) {
+			w.Errorf("the status does not name %s:\n%s", name, status.Stdout)
+		}
 	}
 	f := w.create(w.a+"small", "deleted elsewhere")
 	w.ok(os.Remove(w.b + "small"))

@@ -190,7 +190,9 @@ func (c closing) attempt(ctx context.Context, f file) (closeState, error) {
 	storeCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	f.endAttempt.Store(&cancel)
-	err := f.storeFor(storeCtx, c.writer, c.rule(storeCtx))
+	backup := &replacement{objects: c.fs.objects}
+	err := f.storeFor(storeCtx, c.writer, c.rule(storeCtx, backup))
+	backup.finish(err)
 	switch {
 	case err == nil:
 		return closeDone, nil

@@ -71,7 +71,7 @@ func TestOnlyPromptCloseReplaces(t *testing.T) {
 			last := closing{fs: fs, node: n, writer: w, caller: new(gofuse.InHeader), started: time.Now()}
 			time.Sleep(c.queued)
 			defer fs.beginWait(n, nil).end()
-			if got := last.rule(t.Context()) != nil && last.mayReplace(c.took); got != c.want {
+			if got := last.rule(t.Context(), new(replacement)) != nil && last.mayReplace(c.took); got != c.want {
 				t.Errorf("%+v: the close may replace: %t", c, got)
 			}
 		})

@@ -31,9 +31,10 @@ const (
 type notices struct {
 	reopened *lru.Cache[string, reopenedFile] // by key
 
-	mu      sync.Mutex
-	killed  []string          // newest first
-	refused map[string]string // the latest path, by call
+	mu       sync.Mutex
+	killed   []string          // newest first
+	replaced []string          // newest first; separate, so that routine races do not hide a kill
+	refused  map[string]string // the latest path, by call
 }
 
 // A reopenedFile counts the closes that have uploaded a whole file because of an append.
@@ -58,11 +59,22 @@ func (c *core) noteTorn(s state) {
 
 func (c *core) noteKilled(text string) {
 	c.cfg.Logger.Warn("a writer was killed", "prefix", c.cfg.Prefix, "result", text)
-	n := &c.notices
+	c.notices.add(&c.notices.killed, text)
+}
+
+// noteReplaced reports that a close has overwritten a version that its writer had not seen.
+func (c *core) noteReplaced(text string) {
+	c.cfg.Logger.Warn("two writers saved a file at once", "prefix", c.cfg.Prefix, "result", text)
+	c.notices.add(&c.notices.replaced, text)
+}
+
+// add puts text and the time at the start of one of the lists of n.
+func (n *notices) add(list *[]string, text string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	text += time.Now().UTC().Format(" (" + time.RFC3339 + ")")
-	n.killed = slices.Insert(n.killed[:min(len(n.killed), maxNamedLosses-1)], 0, text)
+	text = strings.ToValidUTF8(text, "?") + time.Now().UTC().Format(" ("+time.RFC3339+")")
+	kept := (*list)[:min(len(*list), maxNamedLosses-1)]
+	*list = slices.Insert(kept, 0, text)
 }
 
 // noteClosed counts a close that uploaded a whole file because of an append. s is the state before the upload. It
@@ -84,13 +96,13 @@ func (c *core) noteRefused(what, key string) {
 }
 
 // Notices returns warnings for the user, one sentence each. They name the files that killed writers recently left, the
-// files that are uploaded again and again because of appends, and the unsupported calls that were refused. It does not
-// block.
+// files that replaced another writer's version, the files that are uploaded again and again because of appends, and the
+// unsupported calls that were refused. It does not block.
 func (c *core) Notices() []string {
 	n := &c.notices
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	all := slices.Clone(n.killed)
+	all := slices.Concat(n.killed, n.replaced)
 	files := slices.DeleteFunc(n.reopened.Values(), func(f reopenedFile) bool {
 		return f.uploads < minRepeatedUploads || time.Since(f.last) > reopenedLifetime
 	})

@@ -96,15 +96,7 @@ func (o objectWriter) copyVersion(ctx context.Context, version objstore.Info, to
 	if version.Size > maxUnsavedBytes {
 		return fmt.Errorf("the file has more than %d GiB", maxUnsavedBytes>>30)
 	}
-	w, err := o.unsavedWriter()
-	if err != nil {
-		return err
-	}
-	sources, err := o.cfg.writeBehind().Locate(ctx, version)
-	if err != nil {
-		return err
-	}
-	w, err = encryptedLike(ctx, w, sources)
+	w, sources, err := o.copyWriter(ctx, version)
 	if err != nil {
 		return err
 	}
@@ -112,9 +104,28 @@ func (o objectWriter) copyVersion(ctx context.Context, version objstore.Info, to
 	if err != nil && !isTemporary(ctx, err) {
 		err = o.copyThroughNode(ctx, w, version, to)
 	}
-	if err != nil {
-		return err
+	if err == nil {
+		o.trimCopies(ctx, w, to)
 	}
+	return err
+}
+
+// copyWriter returns the writer for a copy of a version that is still current, and the objects that hold the version.
+func (o objectWriter) copyWriter(ctx context.Context, version objstore.Info) (objstore.Writer, []objstore.Info, error) {
+	w, err := o.unsavedWriter()
+	if err != nil {
+		return nil, nil, err
+	}
+	sources, err := o.cfg.writeBehind().Locate(ctx, version)
+	if err != nil {
+		return nil, nil, err
+	}
+	w, err = encryptedLike(ctx, w, sources)
+	return w, sources, err
+}
+
+// trimCopies removes the copies that exceed the bounds now that there is one at the key to.
+func (o objectWriter) trimCopies(ctx context.Context, w objstore.Writer, to string) {
 	prefix := o.unsavedDir() + previousPrefix
 	dayAndHash, _, _ := strings.Cut(strings.TrimPrefix(to, prefix), "T")
 	isLater := func(i int, _ objstore.Info) bool { return i > 0 }
@@ -123,7 +134,6 @@ func (o objectWriter) copyVersion(ctx context.Context, version objstore.Info, to
 	oldest := prefix + time.Now().Add(-minRetention).UTC().Format(dayLayout)
 	isOld := func(_ int, file objstore.Info) bool { return file.Key < oldest }
 	_ = o.origin.trim(ctx, w, prefix, maxUnsavedFiles, maxUnsavedBytes, isOld) // likewise
-	return nil
 }
 
 // encryptedLike returns a writer that gives a copy the same encryption as the original, which is at one of sources. It
@@ -167,6 +177,10 @@ func (o objectWriter) copyThroughNode(ctx context.Context, w objstore.Writer, ve
 		return err
 	}
 	defer staged.Close()
+	return putCopy(ctx, w, staged, to)
+}
+
+func putCopy(ctx context.Context, w objstore.Writer, staged *staging.File, to string) error {
 	content, err := staged.Content()
 	if err != nil {
 		return err

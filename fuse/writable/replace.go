@@ -17,8 +17,8 @@ import (
 const (
 	// maxReplaceAge limits the time from the open to the close, in addition to maxStoreTime.
 	maxReplaceAge = 30 * time.Second
-	// maxRaceAge limits that time for a close that keeps no copy of what it replaces. With a slightly later open,
-	// its writer would have overwritten the same version without any conflict.
+	// maxRaceAge limits that time for a close that succeeds even if it cannot copy what it replaces. With a slightly
+	// later open, its writer would have overwritten the same version without any conflict.
 	maxRaceAge = 2 * time.Second
 	// maxPromptStore limits the duration of a store, in addition to maxStoreTime. It is shorter than the timeout for an
 	// origin that does not respond.
@@ -74,8 +74,9 @@ func (f file) noteOpenFlags(w *writer, flags uint32) {
 	}
 }
 
-// rule returns the rule for the attempt that is about to start, or nil if any conflict fails it.
-func (c closing) rule(ctx context.Context) replaceRule {
+// rule returns the rule for the attempt that is about to start, or nil if any conflict fails it. The rule uses r to
+// back up the versions that it allows the attempt to overwrite.
+func (c closing) rule(ctx context.Context, r *replacement) replaceRule {
 	if c.caller == nil || c.cause != nil || !c.mayReplace(time.Since(c.started)) {
 		return nil
 	}
@@ -84,11 +85,12 @@ func (c closing) rule(ctx context.Context) replaceRule {
 			return false
 		}
 		isRace := c.age() <= maxRaceAge && c.fs.nodes.state(c.node).Size > 0
-		if isRace || current.Size == 0 {
+		if isRace {
+			r.tryCopy(ctx, current)
 			return true
 		}
 		// The writer may be closing half a file after a signal, or an empty one as in prepareEmpty.
-		err := c.fs.objects.copyVersion(ctx, current, c.fs.previousKey(current.Key))
+		err := r.copyNow(ctx, current)
 		return err == nil || errors.Is(err, objstore.ErrChanged) // the next store finds the newer version
 	}
 }
@@ -108,11 +110,4 @@ func (c closing) mayReplace(took time.Duration) bool {
 	}
 	_, failure := c.fs.closeStatus(c.node)
 	return failure == nil && took <= maxPromptStore+maxStoreTime(s.Size)
-}
-
-// noteReplaced reports that a close has overwritten a version that its writer had not seen.
-func (c *core) noteReplaced(version objstore.Info) {
-	c.cfg.Backend.Stats().Replaced.Add(1)
-	c.cfg.Logger.Warn("replaced a version that another writer had stored while the file was open",
-		"key", version.Key, "replaced_bytes", version.Size)
 }

@@ -43,7 +43,7 @@ func TestOnlyLivingWriterOfWholeFileWins(t *testing.T) {
 			if wins && err != nil || wins != (failure == "") || wins != (replaced == 1) {
 				t.Errorf("the program returns %v, sync reports %q, and %d files were replaced", err, failure, replaced)
 			}
-			if c.want == "" {
+			if wins {
 				m.wantCopies("previous-*", "rival")
 			}
 		})

@@ -62,7 +62,7 @@ func (f file) commitWith(ctx context.Context, rule replaceRule) error {
 		return err
 	}
 	if target.ETag != s.version {
-		f.fs.noteReplaced(target)
+		f.fs.cfg.Backend.Stats().Replaced.Add(1)
 	}
 	f.setStored(info, target)
 	return nil
