@@ -8,6 +8,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -27,7 +28,12 @@ func failDisk(t *testing.T, dir string) {
 // twoDiskNode starts a node with a keeper and two cache disks, and returns their directories.
 func twoDiskNode(t *testing.T, binary string) (c *cluster.Cluster, first, second string) {
 	c = start(t, cluster.Options{Nodes: 1, Keeper: true, Binary: binary, Flags: []string{"--min-free", "1Mi"}})
-	n := c.Nodes[0]
+	first, second = addTwoDisks(t, c.Nodes[0])
+	return c, first, second
+}
+
+// addTwoDisks restarts a node with two new cache disks.
+func addTwoDisks(t *testing.T, n *cluster.Node) (first, second string) {
 	must(t, n.Stop())
 	first = n.CacheDir
 	second = first + "2"
@@ -36,7 +42,7 @@ func twoDiskNode(t *testing.T, binary string) (c *cluster.Cluster, first, second
 	smallDisk(t, second, 96)
 	n.SetFlags("--cache-dir", second)
 	must(t, n.Start())
-	return c, first, second
+	return first, second
 }
 
 func nodeID(t *testing.T, n *cluster.Node) string {
@@ -122,6 +128,27 @@ func TestUnsavedDataOnLostDisk(t *testing.T) {
 	})
 	if _, err := n.Run("drain"); err == nil || !strings.Contains(err.Error(), "cannot check for unsaved files") {
 		t.Errorf("drain: %v", err)
+	}
+}
+
+// A file that awaits its upload on a lost disk arrives from its second copy.
+func TestDrainAfterLossOfPendingFile(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--min-free", "1Mi"}})
+	n := c.Nodes[0]
+	lost, second := addTwoDisks(t, n)
+	must(t, c.WaitMembers(2))
+	w := newWriteTest(t, c, peerDurability)
+	resume := w.holdUploads()
+	w.save(w.a+"f", "saved")
+	if held, _ := filepath.Glob(second + "/pending/*/*.*.*"); len(held) > 0 {
+		lost = second
+	}
+	failDisk(t, lost)
+	resume()
+	r, err := n.RunWithin(2*time.Minute, "drain")
+	t.Log(r.Stderr)
+	if r.Code != 1 || !strings.Contains(r.Stderr, "are not lost") || w.stored("f") != "saved" {
+		t.Errorf("drain: exit code %d, %v; the bucket has %q", r.Code, err, w.stored("f"))
 	}
 }
 

@@ -127,7 +127,11 @@ func (n *Node) drain(ctx context.Context, report func(*controlpb.DrainReply) err
 	}
 	err = n.disks.WithTimeout("list unsaved files", n.sealStaging, func() {})
 	if errors.Is(err, disk.ErrHung) {
-		return errUnchecked(err)
+		err = errUnchecked(err)
+	}
+	if err != nil && n.writeback.HasLeftovers() {
+		return fmt.Errorf("the files that awaited upload with peer durability on the failed disk are not lost, "+
+			"and have reached the origin; but %w", err)
 	}
 	return err
 }

@@ -87,6 +87,7 @@ type Store struct {
 	receiving *budget.Account
 	sending   chan struct{} // semaphore for outgoing runs
 	specMu    sync.Mutex    // serializes SaveSpec and RemovePrefix
+	leftovers sync.Map      // has as keys the paths of removed blobs whose files remain
 
 	mu       sync.Mutex
 	blobs    map[string]map[string]Blob // by prefix and ID
@@ -223,20 +224,21 @@ func (s *Store) PrefixIDs(tenant string) []string {
 	return slices.Collect(maps.Keys(s.tenants[tenant]))
 }
 
-// Remove deletes a blob if it exists. If the file cannot be deleted, it returns the error and the
-// blob stays listed and charged.
+// Remove deletes a blob if it exists. If the file cannot be deleted, Remove returns the error and leaves the file to
+// [Store.RemoveLeftovers]. The store drops the blob regardless, so that nothing waits for a disk that has failed.
 func (s *Store) Remove(prefixID, id string) error {
 	b, ok := s.Lookup(prefixID, id)
 	if !ok {
 		return nil
 	}
-	if err := s.cfg.Area.Remove(b.path); err != nil {
-		return err
+	err := s.cfg.Area.Remove(b.path)
+	if err != nil {
+		s.leftovers.Store(b.path, true)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, ok := s.blobs[prefixID][id]; !ok {
-		return nil
+		return err
 	}
 	s.cfg.Area.Charge(b.Tenant, -b.Size)
 	delete(s.blobs[prefixID], id)
@@ -251,7 +253,24 @@ func (s *Store) Remove(prefixID, id string) error {
 			delete(s.tenants, b.Tenant)
 		}
 	}
-	return nil
+	return err
+}
+
+// RemoveLeftovers tries again to delete the files that Remove could not, because their disk may have recovered.
+func (s *Store) RemoveLeftovers() {
+	for path := range s.leftovers.Range {
+		if s.cfg.Area.Remove(path.(string)) == nil {
+			s.leftovers.Delete(path)
+		}
+	}
+}
+
+// HasLeftovers reports whether RemoveLeftovers has any file to delete.
+func (s *Store) HasLeftovers() bool {
+	for range s.leftovers.Range {
+		return true
+	}
+	return false
 }
 
 // Dir returns the directory of a prefix on the first disk.
@@ -315,7 +334,8 @@ func (s *Store) Drain() {
 // returns an error if a disk cannot be checked.
 func (s *Store) CheckEmpty() error {
 	return s.cfg.Area.Walk(pendingName, func(path string, info fs.FileInfo) error {
-		if strings.Count(info.Name(), ".") < 2 || info.Size() == 0 {
+		_, isLeftover := s.leftovers.Load(path)
+		if isLeftover || strings.Count(info.Name(), ".") < 2 || info.Size() == 0 {
 			return nil
 		}
 		return fmt.Errorf("%s awaits its upload", path)

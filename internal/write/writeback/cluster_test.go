@@ -60,10 +60,12 @@ func (b *logBuffer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (b *logBuffer) contains(text string) bool {
+func (b *logBuffer) contains(text string) bool { return b.count(text) > 0 }
+
+func (b *logBuffer) count(text string) int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return strings.Contains(string(b.text), text)
+	return strings.Count(string(b.text), text)
 }
 
 // A process is one run of a node's daemon.

@@ -1,8 +1,8 @@
 package writeback
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"io"
 	"sync"
 	"time"
@@ -86,7 +86,7 @@ func lastUses(v *journal.View) map[string]uint64 {
 // journal does not mention.
 func (pw *prefixWorker) collect(own *share) (removed, orphans bool) {
 	last := lastUses(own.View)
-	var errs []error
+	var firstErr error
 	for _, b := range own.blobs {
 		position, used := last[b.ID]
 		_, held := pw.service.blobs.Lookup(pw.id, b.ID)
@@ -94,14 +94,14 @@ func (pw *prefixWorker) collect(own *share) (removed, orphans bool) {
 		case !held:
 		case used && position < own.Head, !used && own.Clock > b.Deadline:
 			err := pw.service.blobs.Remove(pw.id, b.ID)
-			errs = append(errs, err)
-			removed = removed || err == nil
+			firstErr = cmp.Or(firstErr, err)
+			removed = true
 		case !used:
 			orphans = true
 		}
 	}
-	if err := errors.Join(errs...); err != nil {
-		pw.service.cfg.Logger.Warn("cannot remove uploaded files", "error", err)
+	if firstErr != nil {
+		pw.service.cfg.Logger.Warn("cannot remove the local copies of uploaded files", "error", firstErr)
 	}
 	return removed, orphans
 }

@@ -45,6 +45,9 @@ const StuckTimeout = 30 * time.Second
 // holds memory and one of the node's origin clients for as long as its upload fails.
 const maxUnmountedPrefixes = 128
 
+// leftoverInterval is the time between attempts to delete uploaded files from a failing disk. Only space depends on it.
+const leftoverInterval = time.Minute
+
 var errUnknownPrefix = errors.New("this node does not know the prefix")
 
 // An Access identifies a prefix in a bucket, and holds the credentials for it.
@@ -180,7 +183,14 @@ func (s *Service) Receive(ctx context.Context, description []byte, size int64, d
 }
 
 // Start starts uploading.
-func (s *Service) Start() { close(s.started) }
+func (s *Service) Start() {
+	close(s.started)
+	s.tasks.Go(func() {
+		for backoff.Sleep(s.ctx, leftoverInterval) == nil {
+			s.blobs.RemoveLeftovers()
+		}
+	})
+}
 
 // Close stops all uploads. The next process resumes them. No request may be running.
 func (s *Service) Close() {
@@ -322,3 +332,6 @@ func (s *Service) Drain(ctx context.Context, report func(remaining int64) error)
 
 // CheckDrained returns an error if a file on this node's disks still awaits upload, or if the disks cannot be checked.
 func (s *Service) CheckDrained() error { return s.blobs.CheckEmpty() }
+
+// HasLeftovers reports whether a failed disk holds copies of files that no longer await upload.
+func (s *Service) HasLeftovers() bool { return s.blobs.HasLeftovers() }

@@ -1,6 +1,7 @@
 package writeback
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -94,7 +95,7 @@ func TestScenarios(t *testing.T) {
 		"forged-journal": testForgedJournal, "forged-result": testForgedResult, "missing-journal": testMissingJournal,
 		"forgotten-version": testForgottenVersion, "random-writes": testRandomWrites, "conflict": testConflict,
 		"lost-upload": testLostUpload, "job-ends": testJobEnds, "old-directory": testOldDirectory,
-		"overwrites": testOverwrites, "slow-save": testSlowSave,
+		"overwrites": testOverwrites, "slow-save": testSlowSave, "failed-disk": testDrainWithFailedDisk,
 		"new-node-id": testNewNodeID, "missing-source": testMissingSource, "read-after-rename": testReadAfterRename,
 	} {
 		t.Run(name, func(t *testing.T) { withCluster(t, 3, 1, func(c *cluster) { test(c, c.mount(0)) }) })
@@ -194,6 +195,32 @@ func testDamagedCopies(c *cluster, m mount) {
 	c.ok(m.Discard(m.ctx))
 	c.fails(c.mount(2).save("old", absent), journal.ErrDiscarded)
 	c.want("old", large, "new", absent)
+}
+
+// The writer can neither read nor delete its copy of a pending file.
+func testDrainWithFailedDisk(c *cluster, m mount) {
+	c.block()
+	c.ok(m.save("f", large))
+	blobs, _ := filepath.Glob(c.disks[0].dir + "/pending/*/*.tenant")
+	dir := filepath.Dir(blobs[0])
+	aside := c.disks[0].dir + "/aside"
+	c.ok(errors.Join(os.Rename(dir, aside), os.WriteFile(dir, nil, 0o600)))
+	c.setFault(nil)
+	ctx, cancel := context.WithTimeout(m.ctx, 2*StuckTimeout)
+	defer cancel()
+	c.ok(c.proc(0).Drain(ctx, func(int64) error { return nil }))
+	c.wantNow("f", large)
+	time.Sleep(2 * leftoverInterval)
+	if n := c.log.count("cannot remove"); n != 1 {
+		c.Errorf("%d warnings, want one", n)
+	}
+
+	// The disk recovers.
+	c.ok(errors.Join(os.Remove(dir), os.Rename(aside, dir)))
+	c.ok(c.proc(0).CheckDrained())
+	time.Sleep(2 * leftoverInterval)
+	_, err := os.Stat(blobs[0])
+	c.fails(err, os.ErrNotExist)
 }
 
 func testOutsideWriter(c *cluster, m mount) {
