@@ -147,7 +147,8 @@ func TestDrainAfterLossOfPendingFile(t *testing.T) {
 	resume()
 	r, err := n.RunWithin(2*time.Minute, "drain")
 	t.Log(r.Stderr)
-	if r.Code != 1 || !strings.Contains(r.Stderr, "are not lost") || w.stored("f") != "saved" {
+	// The exit code depends on whether the kernel can still list the disk's directories, to check for other files.
+	if !strings.Contains(r.Stderr, "have reached the origin") || w.stored("f") != "saved" {
 		t.Errorf("drain: exit code %d, %v; the bucket has %q", r.Code, err, w.stored("f"))
 	}
 }

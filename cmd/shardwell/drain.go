@@ -51,6 +51,7 @@ The node does not start again until you delete the file "drained" in its cache d
 		if err != nil {
 			return err
 		}
+		fmt.Fprintln(s.err, "all files that awaited upload have reached the origin")
 		fmt.Fprintf(s.err, "migrated %s; the node is stopping\n", size(last.DoneBytes))
 		if len(last.LostPins) > 0 {
 			return partialError{fmt.Errorf("the zone has no other owner and loses %s of pinned data (%s): "+
