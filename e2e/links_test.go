@@ -99,6 +99,16 @@ func TestLinks(t *testing.T) {
 	})
 	t.Run("requests", func(t *testing.T) { testLinkRequests(newWriteTest(t, c)) })
 	t.Run("hub", func(t *testing.T) { testHubCache(newWriteTest(t, c)) })
+	t.Run("uris-s3", func(t *testing.T) {
+		w := newWriteTest(t, c)
+		testLinksInURIs(w, bucketURI+w.prefix, shared)
+	})
+	t.Run("uris-dir", func(t *testing.T) {
+		w := newWriteTest(t, c)
+		uri := "file://" + shared + "/" + w.prefix
+		w.a = mountOn(t, c.Nodes[0], uri, "--writable") + "/"
+		testLinksInURIs(w, uri, shared)
+	})
 	t.Run("programs", func(t *testing.T) { testProgramsWithLinks(newWriteTest(t, c)) })
 }
 
@@ -279,6 +289,70 @@ func testLinkRequests(w writeTest) {
 	if len(heads) != 1 || len(w.c.Origin.Requests().Of(origin.OpGet)) > 0 {
 		w.Errorf("got %v, want one HEAD and no GET", w.c.Origin.Requests())
 	}
+}
+
+// Each command fails for a link in its argument, and prints the URI of the target.
+func testLinksInURIs(w writeTest, uri, shared string) {
+	w.ok(w.shell(fmt.Sprintf(`set -e; mkdir -p 500/sub snapshots/r; echo 1 >500/sub/model; ln -s 500 last
+		ln -s 500/sub/model last.pt; ln -s ../../blobs/%040d snapshots/r/a`, 0)))
+	n := w.c.Nodes[0]
+	expand := strings.NewReplacer("URI/", uri, "MOUNT/", mountOn(w.T, n, uri)+"/", "EMPTY", w.TempDir(), "SHARED", shared).Replace
+	cases := map[string]string{
+		"get URI/last.pt EMPTY":                   "500/sub/model",
+		"get URI/last/ EMPTY":                     "500",
+		"get URI/last/sub/model EMPTY":            "500/sub/model",
+		"get URI/last/sub/* EMPTY":                "500/sub",
+		"get URI/{last,x}/sub EMPTY":              "500/sub",
+		"get URI/*.pt EMPTY":                      "500/sub/model",
+		"get URI/snapshots/r EMPTY":               "blobs/0",
+		"warm --pin URI/last.pt":                  "500/sub/model",
+		"warm --evict URI/last.pt":                "500/sub/model",
+		"warm --evict URI/last/sub/":              "500/sub",
+		"warm --check URI/last/sub":               "500/sub",
+		"warm URI/last/":                          "500",
+		"warm URI/last/*/model":                   "500/*/model",
+		"warm URI/*.pt":                           "500/sub/model",
+		"warm URI/snapshots/r":                    "blobs/0",
+		"warm MOUNT/last/sub":                     "500/sub",
+		"warm MOUNT/snapshots/r":                  "blobs/0",
+		"mount URI/last EMPTY":                    "500",
+		"mount URI/last/sub EMPTY":                "500/sub",
+		"mount --writable URI/last/new EMPTY":     "500/new",
+		"mount --snapshot URI/last.pt URI/ EMPTY": "500/sub/model",
+		"refresh URI/last/sub":                    "500/sub",
+		"doctor URI/last":                         "500",
+		"plan MOUNT/ last/sub/model":              "500/sub/model",
+
+		"snapshot create EMPTY/v URI/last --origin-dir SHARED":      "500",
+		"snapshot create EMPTY/v URI/snapshots --origin-dir SHARED": "blobs/0",
+		"snapshot delete URI/last.pt":                               "500/sub/model",
+	}
+	if strings.HasPrefix(uri, bucketURI) {
+		cases["snapshot create URI/last/v URI/500"] = "500/v"
+		cases["snapshot list URI/last"] = "500"
+		cases["mount --writable --archive URI/last/new file://SHARED/source EMPTY"] = "500/new"
+	}
+	for line, target := range cases {
+		args := strings.Fields(expand(line))
+		var r cluster.Result
+		var err error
+		switch args[0] {
+		case "plan":
+			r, err = n.Command(args...)
+		case "snapshot":
+			r.Stderr, err = trySnapshot(w.T, w.c, args[1:]...)
+		default:
+			r, err = n.Run(args...)
+		}
+		if err == nil || !strings.Contains(r.Stdout+r.Stderr, uri+target) {
+			w.Errorf("%s printed %q, %v", line, r.Stdout+r.Stderr, err)
+		}
+	}
+	for _, line := range []string{"URI/", "URI/last URI/500", "URI/last.pt URI/500/sub/model", "URI/last.pt URI/5*/*/*"} {
+		_, err := n.Run(strings.Fields(expand("warm " + line))...)
+		w.ok(err)
+	}
+	w.wantLink(w.a+"last", "500")
 }
 
 func testHubCache(w writeTest) {

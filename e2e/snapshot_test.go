@@ -23,6 +23,12 @@ const (
 // runSnapshot runs `shardwell snapshot ARGS` on a host that can reach the origin.
 func runSnapshot(t *testing.T, c *cluster.Cluster, args ...string) {
 	t.Helper()
+	_, err := trySnapshot(t, c, args...)
+	must(t, err)
+}
+
+func trySnapshot(t *testing.T, c *cluster.Cluster, args ...string) (output string, _ error) {
+	t.Helper()
 	p, err := c.Nodes[0].Host.Start(cage.Command{
 		Name: "snapshot",
 		Args: append([]string{c.Tools.Shardwell, "snapshot"}, append(args, "--endpoint", c.Origin.Endpoint())...),
@@ -30,8 +36,9 @@ func runSnapshot(t *testing.T, c *cluster.Cluster, args ...string) {
 	})
 	must(t, err)
 	if code, err := p.Wait(time.Minute); code != 0 || err != nil {
-		t.Fatalf("snapshot %v: exit code %d, %v: %s", args, code, err, p.Output())
+		return p.Output(), fmt.Errorf("snapshot %v: exit code %d, %v: %s", args, code, err, p.Output())
 	}
+	return p.Output(), nil
 }
 
 // SEMANTICS S1: A snapshot mount shows the same files on every node and sends no LIST requests. A

@@ -71,8 +71,14 @@ func isHubLink(name, target string) bool {
 
 // LinkDestinationURI is like [LinkDestination] for the URI of a link. The root is its bucket or file system.
 func LinkDestinationURI(uri, target string) (string, bool) {
-	_, rest, _ := strings.Cut(uri, "://")
-	_, key, _ := strings.Cut(rest, "/")
-	destination, ok := LinkDestination(key, target)
-	return strings.TrimSuffix(uri, key) + destination, ok
+	root := RootURI(uri)
+	destination, ok := LinkDestination(strings.TrimPrefix(uri, root), target)
+	return root + destination, ok
+}
+
+// RootURI returns the URI of the bucket or file system that contains uri, with a final slash.
+func RootURI(uri string) string {
+	scheme, rest, _ := strings.Cut(uri, "://")
+	bucket, _, _ := strings.Cut(rest, "/")
+	return scheme + "://" + bucket + "/"
 }

@@ -183,8 +183,13 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	unlistable := mayBeObject && (outage || errors.Is(err, objstore.ErrPermission))
 	if g.selection != nil {
 		for _, target := range g.selection.Unmatched() {
-			g.fail(fmt.Errorf("%s: %w", printable.String(target), objstore.ErrNotExist))
+			missing := fmt.Errorf("%s: %w", printable.String(target), objstore.ErrNotExist)
+			if err == nil && g.failed < maxGetFailures {
+				missing = g.explainMissing(ctx, objstore.RootURI(uri)+target, missing)
+			}
+			g.fail(missing)
 		}
+		err = g.explainMissing(ctx, uri, err)
 	} else if g.found.Load() == 0 && g.failed == 0 &&
 		(err == nil || errors.Is(err, objstore.ErrNotExist) || unlistable) {
 		listErr := err

@@ -15,6 +15,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -161,4 +162,18 @@ func refusedLink(uri, target string) error {
 	}
 	return fmt.Errorf("is a link to %s, which was not copied or holds other files here: "+
 		"copy both into an empty directory", printable.String(destination))
+}
+
+// explainMissing returns err, unless that is [objstore.ErrNotExist] and the node finds a link in the path of uri.
+func (g *getter) explainMissing(ctx context.Context, uri string, err error) error {
+	scheme, _, _ := strings.Cut(uri, "://")
+	if !errors.Is(err, objstore.ErrNotExist) || objstore.TraitsOf(scheme).Commits {
+		return err
+	}
+	req := objects.ReadRequest{URI: uri, Options: g.requestOptions(), RefuseStale: !g.allowStale}
+	cause := g.from.Read(ctx, req, func(objects.Entry) error { return err }, func([]byte) error { return err })
+	if errors.Is(cause, objstore.ErrInvalid) {
+		return cause
+	}
+	return err
 }

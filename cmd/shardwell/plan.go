@@ -16,6 +16,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/dataset/warm/pattern"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // maxPlanLineBytes limits the line length in a shard list.
@@ -99,8 +100,27 @@ func runPlan(s streams, dir, rank string, shards []string, submit bool) error {
 		}
 		names = append(names, name)
 	}
+	if len(names) > 0 { // looking up every name would delay the job
+		if err := checkNoLink(dir, source, names[0]); err != nil {
+			return err
+		}
+	}
 	if err := (fuse.Plan{Label: rank, Names: names}).Submit(fd); err != nil {
 		return planError(dir, err)
+	}
+	return nil
+}
+
+// checkNoLink returns an error if name leads through a symbolic link, which prefetching does not follow. name is
+// relative to dir, whose URI is source.
+func checkNoLink(dir, source, name string) error {
+	var prefix string
+	for part := range strings.SplitSeq(name, "/") {
+		link := prefix + part
+		if target, err := os.Readlink(dir + "/" + link); err == nil {
+			return objstore.LinkError(strings.TrimSuffix(source, "/")+"/"+link, target, name[len(link):])
+		}
+		prefix = link + "/"
 	}
 	return nil
 }

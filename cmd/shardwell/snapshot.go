@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/snapshot"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
 
@@ -145,7 +146,7 @@ func (c *snapshotCommand) list(ctx context.Context, args []string) error {
 	for _, ref := range refs {
 		r, err := c.client.Open(ctx, ref)
 		switch {
-		case errors.Is(err, manifest.ErrCorrupt):
+		case errors.Is(err, manifest.ErrCorrupt), errors.Is(err, objstore.ErrLink):
 			invalid++
 			_, err = fmt.Fprintln(c.err, printable.String(err.Error()))
 		case err != nil:

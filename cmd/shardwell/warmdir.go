@@ -49,6 +49,9 @@ func runWarmDir(cmd *cobra.Command, s streams, opts *options, args []string) err
 		return err
 	}
 	defer client.Close()
+	if dir, err := fuse.Resolve(args[0]); err == nil && fuse.CheckNoStoredLink(args[0]) != nil {
+		fmt.Fprintf(s.err, "following a symbolic link to %q\n", dir)
+	}
 	meter := newMeter(s.err, "cached")
 	last := &warm.Status{}
 	err = client.WarmDir(cmd.Context(), fuse.Canonical(args[0]), func(status *warm.Status) error {

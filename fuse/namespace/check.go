@@ -1,6 +1,7 @@
 package namespace
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,7 +17,11 @@ import (
 func (ns *Namespace) CheckRoot(ctx context.Context, uri string) error {
 	err := ns.checkRoot(ctx, uri, ns.src.maxAge.entry)
 	if _, ok := errors.AsType[rootError](err); ok { // cached metadata may predate the root
-		return ns.checkRoot(ctx, uri, 0)
+		err = ns.checkRoot(ctx, uri, 0)
+	}
+	if _, ok := errors.AsType[rootError](err); ok {
+		q := objstore.Query{Bucket: ns.src.Bucket}
+		return cmp.Or(objstore.CheckNoLink(ctx, ns.src.Metadata, q, ns.src.rootPrefix), err)
 	}
 	return err
 }

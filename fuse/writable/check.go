@@ -19,7 +19,11 @@ func Check(ctx context.Context, cfg Config, w objstore.Writer) error {
 	}
 	file.Close()
 	o := origin{&cfg}
-	if _, err := o.firstPage(ctx, cfg.Prefix); err != nil {
+	page, err := o.firstPage(ctx, cfg.Prefix)
+	if err == nil && len(page.Objects)+len(page.Prefixes) == 0 { // a new directory would hide a link in its path
+		err = objstore.CheckNoLink(ctx, cfg.Metadata, objstore.Query{Bucket: cfg.Bucket}, cfg.Prefix)
+	}
+	if err != nil {
 		return err
 	}
 	if root := cfg.Prefix; root != "" {

@@ -150,7 +150,24 @@ func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string
 	if err := errors.Join(errs...); err != nil {
 		return result, fmt.Errorf("refresh %s failed on some nodes: %w", u, err)
 	}
-	return result, nil
+	if own, _, _ := auth.Locate(s.Config, u); own != bucket {
+		return result, nil // the node's credentials are not for this endpoint
+	}
+	return result, s.checkNoLink(ctx, bucket, prefix)
+}
+
+// checkNoLink returns an error if a refresh of prefix has missed the target of a link. It leaves nothing in the cache.
+func (s *Service) checkNoLink(ctx context.Context, b objstore.Bucket, prefix string) error {
+	ctx, cancel := context.WithTimeout(ctx, objstore.LinkCheckTimeout)
+	defer cancel()
+	store, err := s.Origins.Open(ctx, b, chunk.Access{Identity: chunk.NodeIdentity})
+	if err != nil {
+		return nil // the node may serve only mounts with their own credentials
+	}
+	if err := objstore.CheckNoLink(ctx, objstore.Uncached(store), objstore.Query{Bucket: b}, prefix); err != nil {
+		return fmt.Errorf("refreshed the name, but not its target: %w", err)
+	}
+	return nil
 }
 
 // Invalidate drops this node's cached metadata under prefix in b, and its cached permissions for all of b. This also

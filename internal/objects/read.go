@@ -2,6 +2,7 @@ package objects
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -18,6 +19,7 @@ const readStepBytes = 1 << 20
 // Read streams one object through the cache. It calls begin with the object's metadata and then write with consecutive
 // parts of its data. write must not retain its argument. Read stops at the first error from authentication, the cache
 // or a callback, so write may have received only part of the data. Origin errors match the sentinels of [objstore].
+// A link can be read only as req.Name; in req.URI, it causes an [objstore.LinkError].
 func (s *Service) Read(
 	ctx context.Context, req ReadRequest, begin func(Entry) error, write func([]byte) error,
 ) error {
@@ -34,6 +36,11 @@ func (s *Service) Read(
 	isSmallFile := info.Size > 0 && info.Size <= readStepBytes && info.Size != objstore.LinkBytes
 	if info.ETag == "" || !isSmallFile || r.principal.AuthTTL() > 0 {
 		info, err = r.authorize(ctx, info.Key)
+	}
+	if req.Name == "" && (info.LinkTarget != "" || errors.Is(err, objstore.ErrNotExist)) {
+		if err := objstore.CheckNoLink(ctx, r.metadata, r.query(), key); err != nil {
+			return err
+		}
 	}
 	if err != nil {
 		return withURI(r.uri, err)

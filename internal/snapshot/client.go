@@ -1,6 +1,7 @@
 package snapshot
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -136,7 +137,19 @@ func (c *Client) source(ctx context.Context, u config.URI) (manifest.Source, int
 		return nil, 0, err
 	}
 	info, err := store.Head(ctx, u.Prefix)
+	if info.LinkTarget != "" || errors.Is(err, objstore.ErrNotExist) {
+		err = cmp.Or(c.checkNoLink(ctx, store, u), err)
+	}
 	return (&bufferedObject{store: store, info: info}).read, info.Size, err
+}
+
+// checkNoLink calls [objstore.CheckNoLink] for u, which is in store.
+func (c *Client) checkNoLink(ctx context.Context, store objstore.Store, u config.URI) error {
+	b, key, err := c.locate(u)
+	if err != nil {
+		return err
+	}
+	return objstore.CheckNoLink(ctx, objstore.Uncached(store), objstore.Query{Bucket: b}, key)
 }
 
 // A bufferedObject reads an object in large ranges and keeps the latest one.
@@ -192,6 +205,9 @@ func (c *Client) List(ctx context.Context, dir config.URI) (refs []config.Snapsh
 			uri := config.URI{Cloud: dir.Cloud, Bucket: dir.Bucket, Prefix: e.Key}
 			refs = append(refs, config.SnapshotRef{URI: uri})
 		}
+	}
+	if len(refs) == 0 {
+		return nil, c.checkNoLink(ctx, store, dir)
 	}
 	return refs, nil
 }

@@ -1,6 +1,7 @@
 package snapshot
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -46,7 +48,7 @@ func (c *Client) Create(ctx context.Context, dest config.URI, sources []config.U
 	// This check fails before the listing, and covers servers that ignore conditional writes.
 	if _, _, err := c.source(ctx, dest); err == nil {
 		return Summary{}, fmt.Errorf("%s %w", dest, ErrExists)
-	} else if errors.Is(err, objstore.ErrUnavailable) {
+	} else if errors.Is(err, objstore.ErrUnavailable) || errors.Is(err, objstore.ErrLink) {
 		return Summary{}, err
 	}
 	d, err := c.Record(ctx, sources, RecordOptions{})
@@ -162,6 +164,7 @@ func (d *Draft) Close() error { return d.file.Close() }
 // A scanner lists the sources of a snapshot.
 type scanner struct {
 	RecordOptions
+	bucket      objstore.Bucket
 	header      manifest.Header
 	store       objstore.Store
 	list        listFunc
@@ -176,7 +179,7 @@ func (c *Client) newScanner(ctx context.Context, sources []config.URI, opts Reco
 	if bucket.Traits().Commits {
 		return nil, errHasCommits
 	}
-	s := &scanner{RecordOptions: opts, header: manifest.Header{
+	s := &scanner{RecordOptions: opts, bucket: bucket, header: manifest.Header{
 		Origin: objstore.Endpoint(bucket.Origin), Bucket: bucket.Name, Created: time.Now().UTC(),
 	}}
 	for _, u := range sources {
@@ -227,6 +230,9 @@ func (s *scanner) scan(ctx context.Context) manifest.Entries {
 				if err == nil {
 					e, err = s.complete(ctx, e)
 				}
+				if err == nil {
+					err = objstore.CheckLinkSelected(s.bucket, e, s.covers)
+				}
 				if id := chunk.ParseVersion(e.ETag).ID; id == "" || id == "null" {
 					s.unversioned++
 				}
@@ -236,12 +242,18 @@ func (s *scanner) scan(ctx context.Context) manifest.Entries {
 				}
 			}
 			if empty && !s.AllowEmpty {
-				yield(objstore.Info{},
-					fmt.Errorf("%s: %w: the prefix is empty", Sources(s.header)[i], objstore.ErrNotExist))
+				err := fmt.Errorf("%s: %w: the prefix is empty", Sources(s.header)[i], objstore.ErrNotExist)
+				q := objstore.Query{Bucket: s.bucket}
+				yield(objstore.Info{}, cmp.Or(objstore.CheckNoLink(ctx, objstore.Uncached(s.store), q, prefix), err))
 				return
 			}
 		}
 	}, s.Scratch)
+}
+
+// covers reports whether key is one of the sources, or lies below one.
+func (s *scanner) covers(key string) bool {
+	return slices.ContainsFunc(s.header.Prefixes, func(p string) bool { return strings.HasPrefix(key+"/", p) })
 }
 
 // complete adds what a listing may lack: the version, or the target of a link. If the object has changed since

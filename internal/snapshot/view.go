@@ -9,6 +9,7 @@
 package snapshot
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,6 +28,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/dir"
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
 
@@ -213,6 +215,9 @@ func (v *View) stat(ctx context.Context, u config.URI) (chunk.Object, error) {
 	// One HEAD per second serves all nodes of a job, and a new snapshot is usable almost at once.
 	q := objstore.Query{Bucket: b, MaxAge: time.Second, AllowStale: v.principal.AcceptsStale()}
 	info, _, err := v.service.live.Head(ctx, v.principal.Access(), q, u.Prefix)
+	if info.LinkTarget != "" || errors.Is(err, objstore.ErrNotExist) {
+		err = cmp.Or(objstore.CheckNoLink(ctx, v.principal.Metadata(v.service.live), q, u.Prefix), err)
+	}
 	return b.Object(info), err
 }
 
@@ -299,6 +304,9 @@ func (l localFile) stat() (chunk.Object, error) {
 	}
 	if !st.Mode().IsRegular() {
 		return chunk.Object{}, errors.New("not a regular file")
+	}
+	if target, _ := dir.LinkTarget(f); target != "" { // a later read reports any error
+		return chunk.Object{}, objstore.LinkError("file://"+l.path, target, "")
 	}
 	sys := st.Sys().(*syscall.Stat_t)
 	return chunk.Object{Key: l.path, Size: st.Size(), ETag: fmt.Sprint(sys.Ino, sys.Ctim)}, nil

@@ -9,12 +9,20 @@ import (
 	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/internal/write/archive"
 	"github.com/shardwell/shardwell/internal/write/direct"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // prepareArchive probes the archive of m, if it has one.
 func (s *Service) prepareArchive(ctx context.Context, m *mount.Mount) error {
 	if m.Archive == nil {
 		return nil
+	}
+	checkCtx, cancel := context.WithTimeout(ctx, objstore.LinkCheckTimeout)
+	defer cancel()
+	a := m.Archive
+	err := objstore.CheckNoLink(checkCtx, a.Principal.Metadata(s.Metadata), objstore.Query{Bucket: a.Bucket}, a.Prefix)
+	if err != nil {
+		return err
 	}
 	access := s.archiveAccess(m)
 	warning, err := s.Archives.Prepare(ctx, &access)

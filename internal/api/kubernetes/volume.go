@@ -99,8 +99,12 @@ func (s *VolumeService) check(ctx context.Context, a Access) error {
 			return err
 		}
 		page, err := d.store.List(ctx, objstore.ListRequest{Prefix: d.Prefix, Delimiter: "/", Limit: 1})
-		if err == nil && len(page.Objects)+len(page.Prefixes) == 0 && page.Next == "" && d.writer == nil &&
-			d.Prefix != "" {
+		if err != nil || len(page.Objects)+len(page.Prefixes) > 0 || page.Next != "" {
+			return err
+		}
+		q := objstore.Query{Bucket: d.Principal.Bucket()}
+		err = objstore.CheckNoLink(ctx, objstore.Uncached(d.store), q, d.Prefix)
+		if err == nil && d.writer == nil && d.Prefix != "" {
 			err = fmt.Errorf("%s: %w: the prefix is empty", a.URI, objstore.ErrNotExist)
 		}
 		return err

@@ -98,6 +98,9 @@ func (p *adminPass) apply(ctx context.Context, action Action, report func(*Statu
 			notFound = append(notFound, m.Uri)
 			return
 		}
+		if m.Reason == reasonLink { // the link may have replaced a pinned directory
+			notFound = append(notFound, m.Uri)
+		}
 		p.addMissing(m)
 		if len(p.status.Missing) == missingPerStatus {
 			if err := report(&Status{Missing: p.status.Missing}); err != nil {

@@ -51,12 +51,13 @@ type resolver struct {
 	notBefore time.Time                           // cached metadata must be at least this recent
 	keys      map[objstore.Bucket][]string        // exact keys, resolved last and in bulk
 	commits   map[objstore.Bucket]objstore.Bucket // pinned revisions
+	globs     map[objstore.Bucket][]func(key string) bool
 	metadata  objstore.Metadata
 	snapshot  *Snapshot       // nil for the live bucket
 	memory    *budget.Account // for keys and objects; nil if the caller charges them
 	keyBytes  int64           // size of keys
 
-	failedLookups, dirProbes atomic.Int64
+	failedLookups, dirProbes, linkChecks atomic.Int64
 
 	mu        sync.Mutex
 	onMissing func(*Missing)
@@ -67,7 +68,8 @@ type resolver struct {
 
 func newResolver(cfg *Config, memory *budget.Account, onMissing func(*Missing)) *resolver {
 	return &resolver{cfg: cfg, metadata: cfg.Metadata, notBefore: time.Now(), keys: make(map[objstore.Bucket][]string),
-		commits: make(map[objstore.Bucket]objstore.Bucket), memory: memory, onMissing: onMissing}
+		commits: make(map[objstore.Bucket]objstore.Bucket), memory: memory, onMissing: onMissing,
+		globs: make(map[objstore.Bucket][]func(string) bool)}
 }
 
 // resolve adds the objects of the sources and of a compressed list. It reports individual keys
@@ -97,11 +99,14 @@ func (r *resolver) resolve(ctx context.Context, sources []string, list []byte) e
 	}
 	for bucket, keys := range r.keys {
 		slices.Sort(keys)
-		if err := r.addKeys(ctx, bucket, slices.Compact(keys)); err != nil {
+		r.keys[bucket] = slices.Compact(keys)
+		if err := r.addKeys(ctx, bucket, r.keys[bucket]); err != nil {
 			return err
 		}
-		delete(r.keys, bucket)
 	}
+	r.reportLinks()
+	clear(r.keys)
+	clear(r.globs)
 	r.keyBytes = 0
 	r.objects.seal()
 	_ = r.charge() // shrinking always succeeds
@@ -129,6 +134,7 @@ func (r *resolver) addSource(ctx context.Context, src pattern.Source) error {
 		switch {
 		case target.Glob != "":
 			match, prefix := pattern.Matcher(key)
+			r.globs[bucket] = append(r.globs[bucket], match)
 			found, err = r.addMatching(ctx, bucket, objstore.ListRequest{Prefix: prefix}, match)
 		case key == "" || strings.HasSuffix(key, "/"):
 			found, err = r.addDir(ctx, bucket, key)
@@ -140,7 +146,7 @@ func (r *resolver) addSource(ctx context.Context, src pattern.Source) error {
 			err = r.charge()
 		}
 		if err == nil && !found {
-			r.report(bucket, key, pull.NotFound, "no objects match")
+			r.reportNotFound(ctx, bucket, key, "no objects match")
 		} else if err := r.handleError(ctx, bucket, key, err); err != nil {
 			return err
 		}
@@ -338,7 +344,7 @@ func (r *resolver) addByListing(
 		return rest, nil
 	}
 	for _, key := range rest {
-		r.report(b, key, pull.NotFound, "")
+		r.reportNotFound(ctx, b, key, "")
 	}
 	return nil, nil
 }
@@ -375,7 +381,9 @@ func (r *resolver) handleError(ctx context.Context, b objstore.Bucket, key strin
 		return err
 	case errors.Is(err, objstore.ErrNoBucket):
 		return fmt.Errorf("%s: %w", keyURI(b, ""), objstore.ErrNoBucket)
-	case reason == pull.Forbidden || reason == pull.NotFound:
+	case reason == pull.NotFound:
+		r.reportNotFound(ctx, b, key, "")
+	case reason == pull.Forbidden:
 		r.report(b, key, reason, "")
 	case (objstore.IsPermanent(err) || r.failedLookups.Add(1) <= maxFailedLookups) && r.originWorks(ctx, b):
 		r.report(b, key, pull.Other, pull.DetailFor(err))

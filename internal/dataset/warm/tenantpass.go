@@ -187,13 +187,16 @@ func (p *tenantPass) list(ctx context.Context) error {
 	}
 	dir := evict.Dataset{Origin: src.Bucket.Origin, Bucket: src.Bucket.Name, Prefix: src.Prefix}
 	err = r.scan(ctx, src.Bucket, objstore.ListRequest{Prefix: src.Prefix}, func(string) bool { return true }, proceed)
+	r.dirs = []evict.Dataset{dir}
+	r.reportLinks()
 	switch {
 	case !proceed():
 		return failure
 	case err != nil:
 		return err
 	case r.objects.len() == 0:
-		return phaseError{PhaseNotFound, fmt.Errorf("no objects under %s", dataset.URI(dir))}
+		err = objstore.CheckNoLink(ctx, r.metadata, r.query(src.Bucket), src.Prefix)
+		return phaseError{PhaseNotFound, cmp.Or(err, fmt.Errorf("no objects under %s", dataset.URI(dir)))}
 	}
 	p.dir = dir
 	p.listing = &r.objects
@@ -302,6 +305,9 @@ func (p *tenantPass) discard(phase, message string) error {
 }
 
 func errorFor(m *Missing) error {
+	if m.Reason == reasonLink {
+		return phaseError{PhaseFailed, errors.New(m.Detail)}
+	}
 	text := m.Uri
 	if m.Node != "" {
 		text += " on node " + m.Node
