@@ -19,7 +19,11 @@ const maxLinkChecks = 16
 
 // reportNotFound reports a key or pattern that matches no object, or the link in its path that is the cause.
 func (r *resolver) reportNotFound(ctx context.Context, b objstore.Bucket, key, detail string) {
-	if r.linkChecks.Add(1) <= maxLinkChecks {
+	dir, _ := path.Split(key)
+	r.mu.Lock()
+	hasSibling := strings.HasPrefix(r.objects.lastKey, dir) // then dir is no link, which saves the requests
+	r.mu.Unlock()
+	if !hasSibling && r.linkChecks.Add(1) <= maxLinkChecks {
 		if err := objstore.CheckNoLink(ctx, r.metadata, r.query(b), key); err != nil {
 			r.report(b, key, reasonLink, pull.DetailFor(err))
 			return
