@@ -88,17 +88,22 @@ func (d *detector) read(off, n int64) *stream {
 	return s
 }
 
-// find returns the stream that a read continues, or replaces the least recently used one.
+// find returns the stream that a read continues, or replaces the least recently used one. If a stream has caught up
+// with another, the longer one continues.
 func (d *detector) find(off, n int64) *stream {
 	oldest := &d.streams[0]
+	var longest *stream
 	for i := range d.streams {
 		s := &d.streams[i]
-		if s.reads > 0 && s.continuedBy(off, n) {
-			return s
+		if s.reads > 0 && s.continuedBy(off, n) && (longest == nil || s.run > longest.run) {
+			longest = s
 		}
 		if s.used < oldest.used {
 			oldest = s
 		}
+	}
+	if longest != nil {
+		return longest
 	}
 	*oldest = stream{start: off, next: off, began: d.clock}
 	return oldest

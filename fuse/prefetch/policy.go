@@ -82,6 +82,8 @@ type position struct {
 	limit  int64 // bytes of lookahead that the stream may have
 	fits   bool  // the cluster could cache the file, and what is known of its dataset
 	spare  int64 // see typeHistory.spareBytes
+
+	smallArchives bool // see withSmallArchives
 }
 
 // A lookahead is a policy's decision.

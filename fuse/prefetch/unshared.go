@@ -4,6 +4,12 @@ package prefetch
 // A file with [chunk.Conditions.Unshared] has no such stage: this node downloads its whole lookahead, and no other node
 // can use what it wastes. The larger lookahead therefore applies only where the reader shows how far it will go.
 
+// After minArchives zip archives in a row, a stream is expected to read archiveGrowth times as much again.
+const (
+	minArchives   = 2
+	archiveGrowth = 4
+)
+
 // withoutOwners adapts a guess to an unshared file.
 func (p position) withoutOwners(g guess) guess {
 	if p.stream.gaps <= p.stream.run/gapShare {
@@ -13,20 +19,48 @@ func (p position) withoutOwners(g guess) guess {
 	return g
 }
 
+// withSmallArchives corrects a stream that consists of small zip archives. The detector takes the read of each index
+// for a gap, and the rest of the archive for reordered reads, which do not count toward the run.
+func (p position) withSmallArchives() position {
+	s := &p.stream
+	if read := s.next - s.start - s.gaps; read > 3*s.run {
+		s.run = read
+		s.gaps = max(0, s.gaps-skipBytes) // the current archive
+		p.smallArchives = true
+	}
+	return p
+}
+
 // expectedBytes returns how many more bytes the stream is expected to read, or 0 if that is unknown.
 func (p position) expectedBytes() int64 {
 	s := p.stream
-	if !p.seeked && s.run > streamBytes {
-		return p.size / speculationShare // a copy of the file, or else a read of its first slice
+	limit := p.size / speculationShare
+	passed, rest := p.archives()
+	switch {
+	case !p.seeked && (s.run > headerLimit || s.run > streamBytes && passed == 0 && rest == 0):
+		return limit // a copy of the file, or else a read of its first slice
+	case passed >= minArchives || p.smallArchives:
+		// A rank reads its own tensors in a row, but only scattered, replicated ones from the files of other ranks.
+		return max(rest, min(archiveGrowth*s.run, limit))
 	}
-	// torch.load reads the start of a zip archive, the index at its end, and then what lies between. A checkpoint is
-	// one such archive, or one for each tensor.
-	var nearest int64
+	return rest
+}
+
+// archives returns how many zip archives the stream has recently finished, and the bytes left in its current one.
+//
+// A checkpoint is one archive, or one for each tensor. torch.load reads the start of an archive, the index at its end,
+// and then what lies between. Each index thus appears as a short stream that began after this one.
+func (p position) archives() (passed int, rest int64) {
+	s := p.stream
 	for _, index := range p.streams {
 		ahead := index.start - s.next
-		if index.began > s.began && index.run <= skipBytes && ahead > 0 && (nearest == 0 || ahead < nearest) {
-			nearest = ahead
+		switch {
+		case index.began <= s.began || index.run > skipBytes || index.start < s.start:
+		case ahead <= 0:
+			passed++
+		case rest == 0 || ahead < rest:
+			rest = ahead
 		}
 	}
-	return nearest
+	return passed, rest
 }

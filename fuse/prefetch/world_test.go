@@ -29,6 +29,7 @@ type network struct {
 	latency      time.Duration
 	stream, link float64
 	owner        bool // the reader's node owns the data
+	unshared     bool // it downloads the data in place of the owner
 }
 
 func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
@@ -200,7 +201,7 @@ func newWorld(net network, mode prefetch.Mode, sizes map[string]int64) *world {
 	w := &world{sizes: sizes, keys: slices.Sorted(maps.Keys(sizes)), needed: make(map[blockKey]int64)}
 	w.owner = newNode(net, nil)
 	w.local = w.owner
-	if !net.owner {
+	if !net.owner && !net.unshared {
 		w.local = newNode(net, w.owner)
 	}
 	w.next = nextfile.New(nextfile.Config{
@@ -359,7 +360,7 @@ func (f *file) Conditions() chunk.Conditions {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return chunk.Conditions{
-		Bandwidth: n.link, Owned: n.owner, Horizon: max(300*time.Millisecond, 3*n.latency),
+		Bandwidth: n.link, Owned: n.owner, Unshared: n.unshared, Horizon: max(300*time.Millisecond, 3*n.latency),
 		Full:         time.Until(n.linkFree) > 2*seconds(float64(block)/n.stream),
 		RequestBytes: chunkBlocks * block, TransferTime: seconds(float64(chunkBlocks*block) / n.stream),
 		Requests: int64(cap(n.window)) / 4,
@@ -367,7 +368,9 @@ func (f *file) Conditions() chunk.Conditions {
 }
 
 func (f *file) FetchAhead(ctx context.Context, off, n int64, _ chunk.Priority) error {
-	f.w.owner.prefetch(ctx, f.obj, off, n)
+	if !f.w.local.unshared {
+		f.w.owner.prefetch(ctx, f.obj, off, n)
+	}
 	return nil
 }
 
