@@ -107,6 +107,9 @@ func (f *fetch) forwards(block uint32) bool {
 		slices.ContainsFunc(f.flight.waiters, func(w *waiter) bool { return w.remote && w.missing.Has(block) })
 }
 
+// isForPeers reports whether f serves a reader on another node, and none on this one.
+func (f *fetch) isForPeers() bool { return f.req.From != "" && f.obj.files.Load() == 0 }
+
 // check cancels f if it is no longer needed or has outlasted the progress timeout.
 func (f *fetch) check() {
 	o := f.obj

@@ -422,6 +422,9 @@ func (s *scheduler) blockArrived(f *fetch, b chunk.Block, from Source) {
 	f.obj.fetched.Store(true)
 	f.stream.Direct = from == FromOrigin
 	l.window.Observe(&f.stream, now, b)
+	if from == FromOrigin && f.isForPeers() && l.window.Full(now) {
+		f.obj.c.stats.BusyForPeers.Store(now.Unix())
+	}
 	f.paceBulk(now)
 	s.dispatch()
 }

@@ -67,6 +67,9 @@ type Stats struct {
 	Fetching     atomic.Int64 // gauge: running fetches
 	OpenObjects  atomic.Int64 // gauge: objects in use
 	MemoryBlocks atomic.Int64 // gauge: blocks in memory
+
+	// BusyForPeers is the Unix time at which a download for another node's reader last found the link saturated.
+	BusyForPeers atomic.Int64
 }
 
 // countFetched records the arrival of b. It must be called before b becomes readable.

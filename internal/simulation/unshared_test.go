@@ -117,3 +117,17 @@ func TestUnsharedSlices(t *testing.T) {
 		}
 	})
 }
+
+func TestShardedRestoreNoticesBusyLinks(t *testing.T) {
+	opts := chartNodes(4)
+	opts.linkRate = 5e9 / 8
+	for _, unshared := range []bool{false, true} {
+		simulate(t, opts, func(c *cluster) {
+			c.restoreRanks(c.putNamed("step-1/__%d_0.distcp", 4*len(c.nodes), 256*mib), unshared)
+			isBusy := func(n *node) bool { return n.cache.Stats().BusyForPeers.Load() > 0 }
+			if slices.ContainsFunc(c.nodes, isBusy) == unshared {
+				c.t.Errorf("with unshared = %t, a link was busy for peers = %t", unshared, unshared)
+			}
+		})
+	}
+}

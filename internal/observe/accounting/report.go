@@ -45,6 +45,7 @@ type Conditions struct {
 	Upload          *report.Upload   // may be nil
 	UploadRemedy    string           // advice on how to fix Upload.Error, if any is known
 	LastWarmUp      time.Time        // when the node last fetched data for any warm-up
+	BusyForPeers    time.Time        // when downloads for other nodes last shared a saturated link
 	FailedSaves     string           // the latest files that were not stored, or ""
 	Notices         []string         // further problems
 	SlowMembers     []*report.Member // the slow members that the mount's reads avoid

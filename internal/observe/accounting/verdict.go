@@ -62,6 +62,13 @@ var explanations = []explanation{
 	{activity.CPU, CPU, "a CPU", "give the job and the Shardwell daemon more CPU time"},
 }
 
+// busyLink explains waits for uncached data, which crosses the links of both its owner and its reader.
+var busyLink = explanation{
+	activity.Origin, Origin, "data from the origin, while this node's link was busy with downloads for other nodes",
+	"load the dataset before the job with `shardwell warm` or, for a checkpoint of which each file has one " +
+		"reading node, mount with `--unshared`",
+}
+
 // judge returns the bottleneck of a period, with a reason and advice. If the origin sent far more than was read, the
 // advice addresses that excess, unless the job mostly waits for something else.
 func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
@@ -134,6 +141,10 @@ func judgeWaits(c Counters, now Conditions) (bottleneck, reason, advice string) 
 	})
 	if 2*c.Drive.Waited >= c.TotalWait() {
 		worst = explainDrive(c, now.drive)
+	}
+	waitsForNetwork := worst.cause == activity.Origin || worst.cause == activity.Peers
+	if waitsForNetwork && 2*c.Bytes[activity.FromOrigin] > c.ReadBytes() && time.Since(now.BusyForPeers) < time.Minute {
+		worst = busyLink
 	}
 	reason += ", mainly for " + worst.what
 	bottleneck = worst.bottleneck

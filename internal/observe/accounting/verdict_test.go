@@ -76,3 +76,18 @@ func TestHitRatioMatchesTheReference(t *testing.T) {
 		t.Errorf("the status prints %s%% for the example %q", got, example[0])
 	}
 }
+
+func TestBusyLinkIsBlamedOnlyForUncachedData(t *testing.T) {
+	for _, from := range []activity.Source{activity.FromOrigin, activity.FromPeer} {
+		for _, age := range []time.Duration{time.Second, time.Hour} {
+			c := Counters{Active: time.Minute}
+			c.Waited[activity.Peers] = time.Minute
+			c.Bytes[from] = 1 << 30
+			_, reason, advice := judge(c, Conditions{BusyForPeers: time.Now().Add(-age)})
+			blamed := strings.Contains(reason, "downloads for other nodes") && strings.Contains(advice, "--unshared")
+			if blamed != (from == activity.FromOrigin && age == time.Second) {
+				t.Errorf("data from %v, link busy %v ago: %s; %s", from, age, reason, advice)
+			}
+		}
+	}
+}
