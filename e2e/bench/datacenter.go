@@ -23,6 +23,8 @@ type datacenterOptions struct {
 	setup   time.Duration
 	maxBusy float64
 	built   string
+
+	directShare float64 // the baseline of the sharded restores, once it has been measured
 }
 
 func (o *datacenterOptions) register() {
