@@ -397,7 +397,7 @@ func TestOpenLinkSurvivesRestart(t *testing.T) {
 			if string(target[:n]) != "target" {
 				t.Errorf("target = %q", target[:n])
 			}
-			w.ok(os.Remove(w.a + "link"))
+			w.ok(os.Remove(w.b + "link")) // on the first mount, the lookup would restore the target
 			_, err = unix.Readlinkat(fd, "", target)
 			w.ok(err)
 		})

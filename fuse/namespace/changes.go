@@ -83,8 +83,8 @@ type changeTracker struct {
 }
 
 func newChangeTracker(cfg Config) *changeTracker {
-	mode := cfg.Consistency.Mode
-	c := &changeTracker{enabled: (mode == ModeAuto || mode == ModeOpen) && !cfg.Snapshot && !cfg.Bucket.Traits().Commits}
+	wanted := cfg.Consistency.Mode == ModeAuto || cfg.Consistency.Mode == ModeOpen
+	c := &changeTracker{enabled: wanted && !cfg.Snapshot && !cfg.Bucket.Traits().Commits}
 	now := time.Now()
 	mark := &watermark{raised: now}
 	if c.enabled {

@@ -144,6 +144,7 @@ func (s *source) revealBatch(ctx context.Context, d *directory, index uint32) er
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.history.samples = slices.DeleteFunc(d.history.samples, func(b *sampleBatch) bool { return b.last == changes.last })
+	isRevealed := func(b *sampleBatch) bool { return b.last == changes.last } // unless it has grown meanwhile
+	d.history.samples = slices.DeleteFunc(d.history.samples, isRevealed)
 	return nil
 }

@@ -81,7 +81,8 @@ func (s *Service) authenticate(ctx context.Context, uri string, options map[stri
 		return nil, err
 	}
 	_, maxAge := cfg.Consistency.MaxAge()
-	r := &request{uri: u, key: key, maxAge: maxAge, unshared: cfg.Unshared, principal: p, metadata: p.Metadata(s.Metadata)}
+	r := &request{uri: u, key: key, maxAge: maxAge, principal: p, metadata: p.Metadata(s.Metadata)}
+	r.unshared = cfg.Unshared
 	r.allowStale = maxAge > 0 && p.AcceptsStale() && (!refuseStale || bucket.Traits().Commits) // a commit never changes
 	if cfg.Snapshot != "" {
 		view := s.Snapshots.View(cfg, p, "")
