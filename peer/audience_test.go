@@ -32,7 +32,7 @@ func TestReadersMatchMounts(t *testing.T) {
 	start := time.Now()
 	var a audiences
 	for round := range 100 {
-		members := []Member{{ID: "earlier build"}}
+		members := []Member{{ID: "unlisted"}}
 		mounts := make(map[string][]string)
 		for i := range 6 {
 			id := fmt.Sprint(i)
@@ -55,7 +55,7 @@ func TestReadersMatchMounts(t *testing.T) {
 			t.Fatalf("mounts %q, key %s: restricted = %v", mounts, key, reads != nil)
 		}
 		for _, m := range members {
-			if reads != nil && reads(m.ID) != (mounted(m.ID) || m.ID == "earlier build") {
+			if reads != nil && reads(m.ID) != (mounted(m.ID) || m.ID == "unlisted") {
 				t.Fatalf("mounts %q, key %s: reads(%s) = %v", mounts, key, m.ID, reads(m.ID))
 			}
 		}

@@ -48,7 +48,7 @@ type writerState struct {
 	// SyncFailed is set if an fsync has told the process that its changes are not stored.
 	SyncFailed bool
 	// TruncatedAt is the time, in Unix nanoseconds, at which the writer opened the file to replace it. It is 0 after
-	// any other kind of open, or if an older daemon saved the writer.
+	// any other kind of open.
 	TruncatedAt int64
 }
 

@@ -118,7 +118,7 @@ type Peers interface {
 }
 
 // Refresh drops the cached metadata under uri on every node, and returns the number of entries dropped. It covers the
-// bucket at each origin endpoint that this node uses, and also at endpoint if that is not empty. Nodes that do not
+// bucket at every endpoint. endpoint, if not empty, replaces the node's own, which may be unset. Nodes that do not
 // respond drop their entries when they reconnect. If some nodes or mounts fail, Refresh returns both the count and an
 // error.
 func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string) (
@@ -139,7 +139,7 @@ func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string
 		return result, err
 	}
 	var errs []error
-	for _, b := range s.Origins.BucketsNamed(bucket) { // a member of version 0.3 covers only the given endpoint
+	for _, b := range inBothScopes(bucket) {
 		remote, deferred, remoteErr := peers.InvalidatePeers(ctx, b, prefix)
 		local, localErr := s.Invalidate(ctx, b, prefix)
 		result.Invalidated += remote + local
@@ -169,6 +169,15 @@ func (s *Service) checkNoLink(ctx context.Context, b objstore.Bucket, prefix str
 		return fmt.Errorf("refreshed the name, but not its target: %w", err)
 	}
 	return nil
+}
+
+// inBothScopes returns b in the private and the shared scope. A directory origin has only one.
+func inBothScopes(b objstore.Bucket) []objstore.Bucket {
+	if b.Name == "" {
+		return []objstore.Bucket{b}
+	}
+	b.Origin = objstore.Endpoint(b.Origin)
+	return []objstore.Bucket{b, b.Shared()}
 }
 
 // Invalidate drops this node's cached metadata under prefix in b, and its cached permissions for all of b. This also

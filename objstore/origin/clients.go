@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
-	"slices"
 	"sync"
 	"time"
 
@@ -264,28 +263,6 @@ func (p *Pool) shareConnections(c *client) {
 	} else {
 		p.transports.Add(key, c.first)
 	}
-}
-
-// BucketsNamed returns every bucket that b's URI could refer to. A URI has no endpoint or scope, so the result has b's
-// name at each known endpoint with b's scheme, in both the private and the default shared scope.
-func (p *Pool) BucketsNamed(b objstore.Bucket) []objstore.Bucket {
-	if b.Name == "" {
-		return []objstore.Bucket{b}
-	}
-	b.Origin = objstore.Endpoint(b.Origin)
-	all := []objstore.Bucket{b, b.Shared()}
-	if b.IsHub() {
-		return all
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for key := range p.clients {
-		other := objstore.Bucket{Origin: key.endpoint, Name: b.Name}
-		if other.Scheme() == b.Scheme() && !slices.Contains(all, other) {
-			all = append(all, other, other.Shared())
-		}
-	}
-	return all
 }
 
 // CAFileName returns a file name for a tenant's CA bundle, derived from the bundle's hash. [Pool.Group] compares such

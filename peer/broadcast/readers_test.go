@@ -64,7 +64,7 @@ func TestTreeAmongReaders(t *testing.T) {
 	}
 }
 
-// Nodes that use all members, such as those of earlier builds, agree with the others if all read.
+// Nodes that use all members agree with the others if all read.
 func TestTreeAmongAllMembersIsUnchanged(t *testing.T) {
 	nodes := makeNodes(1250, 0)
 	all := NewTopology(nodes)

@@ -39,9 +39,7 @@ const (
 	headerTarget     = "Shardwell-Target" // echoes the request path
 	headerError      = "Shardwell-Error"  // error class
 	headerBlockCount = "Shardwell-Block-Count"
-	headerProgress   = "Shardwell-Progress" // the parts of a Report that version 0.3 reads
-	headerLoad       = "Shardwell-Load"     // likewise
-	headerResult     = "Shardwell-Result"   // a Report, or the rate of a test, as JSON
+	headerResult     = "Shardwell-Result" // a Report, or the rate of a test, as JSON
 )
 
 const (

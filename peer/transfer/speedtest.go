@@ -67,8 +67,7 @@ type Report struct {
 }
 
 // Probe returns a member's [Report]. If req names blocks, the report says how many of them the member has cached. Probe
-// fails in the same cases as [Client.Ping]. It returns [ErrMalformed] if the response contains no report, which happens
-// if the member runs version 0.3.
+// fails in the same cases as [Client.Ping]. It returns [ErrMalformed] if the response contains no report.
 func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (r Report, err error) {
 	if req.Span.Count == 0 {
 		req = c.generated(1)
@@ -105,8 +104,6 @@ func (s *Server) report(h http.Header, req chunk.Request) {
 	if req.Object.Origin != generatedOrigin {
 		r.CachedBlocks = int(s.cfg.Blocks.CachedBlocks(req.Object, req.ID, req.Span))
 	}
-	h.Set(headerProgress, fmt.Sprint(r.CachedBlocks, stats.SentBytes.Load(), stats.ReceivedBytes.Load()))
-	h.Set(headerLoad, fmt.Sprint(stats.GeneratedBytes.Load(), r.OriginBytes, r.OriginResponses, r.SmallRequests))
 	setResult(h, r)
 }
 

@@ -16,7 +16,7 @@ const IntentTime = 30 * time.Second
 // intent so that it can acknowledge deletions at once and append them later in batches. Each batch renews or releases
 // the intent. A journal has at most one intent at a time. See "Deleting many files" in docs/design/writeback.md.
 //
-// An intent is stored as a Delete operation on [IntentKey], so that older versions of Shardwell preserve it.
+// An intent is stored as a Delete operation on [IntentKey].
 type Intent struct {
 	ID       string        // random, without spaces
 	Dir      string        // empty, or ends in a slash

@@ -251,7 +251,7 @@ func (c *Client) commit(ctx context.Context, q journal.Query, v *journal.View, b
 		visibleAt := time.Now().Add(v.Delay)
 		ops, err := build(v)
 		for i := 0; i < len(ops) && err == nil; i++ {
-			err = cmp.Or(ops[i].Check(c.link.Prefix), c.checkMembers(&ops[i]), c.checkPermission(ctx, ops[i].Key))
+			err = cmp.Or(ops[i].Check(c.link.Prefix), c.checkPermission(ctx, ops[i].Key))
 		}
 		if err == nil && len(ops) == 0 { // another node has made the change, but may not have acknowledged it
 			return backoff.Sleep(ctx, time.Until(visibleAt))

@@ -3,20 +3,11 @@ package writeback
 import (
 	"errors"
 	"slices"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/shardwell/shardwell/internal/write/journal"
-	"github.com/shardwell/shardwell/peer"
-	"github.com/shardwell/shardwell/peer/member"
 )
-
-func (c *cluster) setProtocol(version uint8) {
-	for _, n := range c.net.Nodes {
-		c.net.Update(n.ID, func(m *member.Member) { m.Protocol = version })
-	}
-}
 
 func (m mount) symlink(target, name string) error {
 	_, err := m.PutLink(m.ctx, m.link.Prefix+name, target, "")
@@ -32,7 +23,6 @@ func (c *cluster) wantLink(m mount, name, target string) {
 
 func TestLinkFollowsItsCheckpointAndOutlastsItsNode(t *testing.T) {
 	withCluster(t, 3, 1, func(c *cluster) {
-		c.setProtocol(peer.ProtocolLinks)
 		c.block()
 		m := c.mount(0)
 		c.ok(m.save("step", large))
@@ -54,7 +44,6 @@ func TestLinkFollowsItsCheckpointAndOutlastsItsNode(t *testing.T) {
 
 func TestDiscardKeepsLinks(t *testing.T) {
 	withCluster(t, 4, 1, func(c *cluster) {
-		c.setProtocol(peer.ProtocolLinks)
 		c.block()
 		m := c.mount(2)
 		c.ok(c.mount(0).save("step", large))
@@ -66,17 +55,5 @@ func TestDiscardKeepsLinks(t *testing.T) {
 		m = c.remount(2)
 		c.want("latest", absent)
 		c.wantLink(m, journal.LostAndFound+c.generation+"/latest", "step")
-	})
-}
-
-func TestLinksWaitForAnUpgrade(t *testing.T) {
-	withCluster(t, 3, 1, func(c *cluster) {
-		m := c.mount(0)
-		c.setProtocol(peer.ProtocolLinks)
-		c.ok(m.symlink("step", "latest"))
-		c.net.Update(c.net.Nodes[2].ID, func(m *member.Member) { m.Protocol = peer.ProtocolLinks - 1 })
-		c.fails(m.symlink("step", "new"), syscall.EOPNOTSUPP)
-		c.fails(m.rename("latest", "new"), syscall.EOPNOTSUPP)
-		c.ok(m.save("file", "data"))
 	})
 }
