@@ -134,7 +134,8 @@ const (
 // for the blocks in req, and discards the data. The result is the combined rate in blocks per second.
 //
 // For the roles [Suspect] and [StripeSuspect], the member limits how often it runs a test, and refuses further tests
-// with [ErrBusy]. TestOrigin also fails if the origin returns an error, and in the same cases as [Client.Probe].
+// with [ErrBusy]. In any role, it refuses small objects in that way; see [IsSmall]. TestOrigin also fails if the origin
+// returns an error, and in the same cases as [Client.Probe].
 func (c *Client) TestOrigin(
 	ctx context.Context, to Target, req chunk.Request, streams int, role TestRole,
 ) (rate float64, err error) {
@@ -151,6 +152,9 @@ func (c *Client) TestOrigin(
 }
 
 func (s *Server) testOrigin(r *http.Request, req chunk.Request, result http.Header) error {
+	if IsSmall(s.cfg.Geometry, req.Object) { // the test would cost many copies, and measure little but the latency
+		return ErrBusy
+	}
 	cache, ok := s.cfg.Blocks.(originReader)
 	limit := s.originTests[TestRole(r.Header.Get(headerSuspect))]
 	if !ok || limit != nil && !limit.Allow() {
