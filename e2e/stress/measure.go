@@ -109,11 +109,37 @@ func (r *run) rest() error {
 			samples = append(samples, s)
 			time.Sleep(sampleInterval)
 		}
+		parts, err := r.describeMemory(node)
+		if err != nil {
+			return err
+		}
 		r.mu.Lock()
+		r.result.MemoryAtRest = append(r.result.MemoryAtRest, parts)
 		r.result.AtRest[node] = append(r.result.AtRest[node], Quantile(samples, 0.5))
 		r.mu.Unlock()
 	}
 	return nil
+}
+
+// describeMemory lists the parts of a node's memory, most of which a heap profile does not show. Reply buffers are
+// locked, block buffers use huge pages, and the state of mounts is shared memory.
+func (r *run) describeMemory(node int) (string, error) {
+	n := r.cluster.Nodes[node]
+	metrics, metricsErr := n.Metrics()
+	rollup, rollupErr := os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", n.Proc.Pid()))
+	if err := errors.Join(metricsErr, rollupErr); err != nil {
+		return "", fmt.Errorf("measure node %s: %w", n.Name, err)
+	}
+	runtimeBytes := metrics.Sum("go_memstats_sys_bytes") - metrics.Sum("go_memstats_heap_released_bytes")
+	parts := []string{fmt.Sprintf("node %d: Go runtime: %.0f kB, with %.0f kB of objects and %.0f goroutines",
+		node, runtimeBytes/1024, metrics.Sum("go_memstats_heap_alloc_bytes")/1024, metrics.Sum("go_goroutines"))}
+	for line := range strings.Lines(string(rollup)) {
+		name, value, _ := strings.Cut(line, ":")
+		if slices.Contains([]string{"Anonymous", "AnonHugePages", "Locked", "Pss_Shmem"}, name) {
+			parts = append(parts, name+": "+strings.TrimSpace(value))
+		}
+	}
+	return strings.Join(parts, "; "), nil
 }
 
 // showDeletions has each hostile tenant list its long-lived volume. A mount keeps the names that it does

@@ -56,6 +56,7 @@ type Result struct {
 	Refusals          map[string]int  // how often each attack got an error
 	LastRefusal       map[string]string
 	Excesses          []string // each new peak above a limit, with the attacks in progress
+	MemoryAtRest      []string // what each node's memory consisted of, in each rest
 	Logs              string   // the last lines of each process
 }
 

@@ -46,6 +46,7 @@ func TestLimitsHold(t *testing.T) {
 		t.Errorf("a node exceeded a limit: peak use is %+v\n%s", peak, strings.Join(result.Excesses, "\n"))
 	}
 	if *soak > 0 {
+		t.Log("memory at rest:\n" + strings.Join(result.MemoryAtRest, "\n"))
 		for node, rests := range result.AtRest {
 			t.Logf("node %d at rest: first %+v; last %+v", node, rests[0], rests[1])
 			checkFlat(t, rests[0], rests[1])

@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"os"
 	"sync"
-	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/base/backoff"
 )
 
 // Reply buffer sizes in bytes.
@@ -26,6 +28,9 @@ const (
 	maxPrivateBuffers = 4
 )
 
+// bufferIdleTime is longer than the pauses of a running job, which should not have to map its buffers again.
+const bufferIdleTime = 30 * time.Second
+
 // Buffers is a pool of reply buffers that connections can share.
 //
 // A reader gets EIO if the server is killed during a page fault in the reply. The pool therefore faults in its pages in
@@ -33,17 +38,16 @@ const (
 type Buffers struct {
 	large sizeClass
 	small sizeClass
-
-	closed atomic.Bool
 }
 
-// A sizeClass is a stack of equally sized buffers. They stay mapped once they have been needed,
+// A sizeClass is a stack of equally sized buffers. They stay mapped until the whole class is idle,
 // because mapping one costs ten times as much as a read.
 type sizeClass struct {
 	inUse chan struct{} // a semaphore with one element per buffer that is not free
 
 	mu   sync.Mutex
 	free []*replyBuffer
+	used bool // since the last call of unmapIfIdle
 }
 
 // A replyBuffer holds a reply header and its payload. Large payloads are page-aligned.
@@ -64,26 +68,43 @@ func NewBuffers(total int64) *Buffers {
 	}
 }
 
+// Run unmaps the buffers whenever the pool is idle, until ctx is done. Otherwise the memory for the largest burst of
+// reads would stay locked for good.
+func (b *Buffers) Run(ctx context.Context) {
+	for backoff.Sleep(ctx, bufferIdleTime) == nil {
+		b.large.unmapIfIdle()
+		b.small.unmapIfIdle()
+	}
+}
+
 // Close unmaps the pool. No connection may still be using it.
 func (b *Buffers) Close() error {
-	if b.closed.Swap(true) {
-		return nil
+	for _, l := range []*sizeClass{&b.large, &b.small} {
+		l.mu.Lock()
+		l.unmap()
+		l.mu.Unlock()
 	}
-	b.large.mu.Lock()
-	defer b.large.mu.Unlock()
-	for _, buf := range b.large.free {
-		_ = unix.Munmap(buf.mapping)
+	return nil
+}
+
+// unmapIfIdle unmaps the buffers if none has been in use since the previous call.
+func (l *sizeClass) unmapIfIdle() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.used && len(l.inUse) == 0 {
+		l.unmap()
 	}
-	b.large.free = nil
-	b.small.mu.Lock()
-	defer b.small.mu.Unlock()
-	for _, buf := range b.small.free {
+	l.used = false
+}
+
+// unmap requires that all buffers are free, because several can share a mapping. The caller holds l.mu.
+func (l *sizeClass) unmap() {
+	for _, buf := range l.free {
 		if buf.mapping != nil {
 			_ = unix.Munmap(buf.mapping)
 		}
 	}
-	b.small.free = nil
-	return nil
+	l.free = nil
 }
 
 // replyBuffer returns a buffer for an n-byte payload. The stalled reads of another tenant can hold the whole
@@ -174,6 +195,7 @@ func (buf *replyBuffer) put() { buf.release(buf) }
 func (l *sizeClass) put(buf *replyBuffer) {
 	l.mu.Lock()
 	l.free = append(l.free, buf)
+	l.used = true
 	l.mu.Unlock()
 	<-l.inUse
 }

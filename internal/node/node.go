@@ -129,6 +129,7 @@ func (n *Node) Run(ctx context.Context) error {
 	loops.Go(func() { n.disks.Run(diskCtx) })
 	for _, run := range []func(context.Context){
 		n.cache.Run,
+		n.buffers.Run,
 		n.cluster.peers.Health().Slow.Run,
 		n.metadata.Run,
 		n.grants.Run,
