@@ -73,7 +73,7 @@ func start(t *testing.T, opts cluster.Options) *cluster.Cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A busy machine makes requests late. TestHedgesAddAtMostATenth in objstore bounds the hedges, in virtual time.
+	// A busy machine makes requests late. TestCostOfHedges bounds the hedges without this delay.
 	c.Origin.DelayHedges(time.Second)
 	if opts.Origin.Store == nil {
 		must(t, c.Origin.MakeBucket(t.Context(), bucket))

@@ -49,11 +49,18 @@ func (rs Requests) PerKey() map[string]int64 {
 	return sums
 }
 
-// String summarizes the requests by operation and status.
+// String summarizes the requests by operation and status. It lists hedges and test downloads separately.
 func (rs Requests) String() string {
 	counts := make(map[string]int)
 	for _, r := range rs {
-		counts[fmt.Sprintf("%s %d", r.Op, r.Status)]++
+		kind := fmt.Sprintf("%s %d", r.Op, r.Status)
+		if r.Test {
+			kind += " (test)"
+		}
+		if r.Hedge {
+			kind += " (hedge)"
+		}
+		counts[kind]++
 	}
 	var b strings.Builder
 	for _, k := range slices.Sorted(maps.Keys(counts)) {
@@ -119,7 +126,7 @@ func (rs Requests) byKey() map[string]Requests {
 	return byKey
 }
 
-// Twice describes each GET that overlaps an earlier one, unless a hedge or a test download explains the overlap.
+// Twice describes each GET that overlaps an earlier one, unless a hedge explains the overlap.
 func (rs Requests) Twice() []string {
 	byKey := rs.WithoutHedges().byKey()
 	var found []string

@@ -90,7 +90,7 @@ func newOrigin(t *testing.T, files map[string][]byte) *s3test.Server {
 }
 
 // delayHedges gives a request that is late on a busy machine time to win against its hedge, so that tests can
-// count requests exactly. TestHedgesAddAtMostATenth in objstore bounds the hedges, in virtual time.
+// count requests exactly. TestCostOfHedges in e2e bounds the hedges without this delay.
 func delayHedges(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.UserAgent(), "(hedge)") && backoff.Sleep(r.Context(), 2*time.Second) != nil {
