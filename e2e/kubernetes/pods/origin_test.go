@@ -106,14 +106,14 @@ func requests(prefix string) origin.Requests {
 	return env.origin.Requests().Where(func(r origin.Request) bool { return strings.HasPrefix(r.Key, unique(prefix)+"/") })
 }
 
-// wantOriginBytes checks the total that the origin has sent for a prefix. Hedged requests and test downloads, which
-// a loaded machine provokes, may account for an excess.
+// wantOriginBytes checks the total that the origin has sent for a prefix. Only hedges, which a loaded machine
+// provokes, may account for an excess. TestCostOfHedges in e2e bounds them.
 func wantOriginBytes(t *testing.T, prefix string, want int64) {
 	t.Helper()
 	all := requests(prefix)
-	extra := all.Where(func(r origin.Request) bool { return r.Hedge || r.Test }).Bytes()
+	extra := all.Where(func(r origin.Request) bool { return r.Hedge }).Bytes()
 	if got := all.Bytes(); got < want || got > want+extra {
-		t.Errorf("the origin sent %d bytes (%d in hedges and tests), want %d; repeated: %q", got, extra, want, all.Twice())
+		t.Errorf("the origin sent %d bytes (%d in hedges), want %d; repeated: %q", got, extra, want, all.Twice())
 	}
 }
 

@@ -37,20 +37,36 @@ func TestSmallFilesWithSecret(t *testing.T) {
 	t.Parallel()
 	f := put(t, "small", 1000, 3000)
 	apply(t, secret("small", env.origin.AccessKey, env.origin.SecretKey))
-	var gets, others int
 	for epoch, p := range onEachNode(pod{name: "small", script: "sleep 4; " + f.check("/data"), volume: withSecret("small", "small")}) {
+		start := time.Now()
 		runPods(t, p)
-		sent := requests("small").WithoutHedges()
-		newGets := len(sent.Of(origin.OpGet)) - gets
-		gets += newGets
-		newOthers := len(sent) - gets - others
-		others += newOthers
-		t.Logf("epoch %d of %d files: %d GET and %d other requests", epoch+1, len(f), newGets, newOthers)
-		maxGets := []int{len(f) * 101 / 100, 0}[epoch] // a busy machine may repeat a few downloads
-		if newGets > maxGets || newOthers > len(f)/10 {
-			t.Error("too many requests")
+		all := requests("small").Where(func(r origin.Request) bool { return r.At.After(start) })
+		t.Logf("epoch %d of %d files: %v", epoch+1, len(f), all)
+		// WithoutHedges would keep hedged lookups, and the hedges that were canceled before they had a response.
+		sent := all.Where(func(r origin.Request) bool { return !r.Hedge })
+		gets := len(sent.Of(origin.OpGet))
+		if want := (1 - epoch) * len(f); gets > want {
+			t.Errorf("%d GET requests, want %d; repeated: %q", gets, want, requests("small").Twice())
+		}
+		others := sent.Where(func(r origin.Request) bool { return r.Op != origin.OpGet })
+		if limit := len(f)/10 + spotChecksDuring(sent); len(others) > limit {
+			t.Errorf("%d other requests, want at most %d", len(others), limit)
+			for _, r := range others {
+				t.Logf("after %v: %s %s by %s: %d", r.At.Sub(start), r.Op, r.Key, r.Client, r.Status)
+			}
 		}
 	}
+}
+
+// spotChecksDuring returns how many HEAD requests the spot checks of a mount send between the first and the last of rs.
+// They depend on the time and not on the number of files, and the suite's short authTtl makes them 90 a minute.
+func spotChecksDuring(rs origin.Requests) int {
+	const filesPerCheck = 3
+	const interval = 2 * time.Second // two thirds of authTtl
+	if len(rs) == 0 {
+		return 0
+	}
+	return filesPerCheck * int(rs[len(rs)-1].At.Sub(rs[0].At)/interval)
 }
 
 // Invalid keys produce an event. The Pod starts once they are fixed.
