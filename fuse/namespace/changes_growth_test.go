@@ -178,7 +178,7 @@ func TestOnlyUnopenedSamplesLeaveMetadataCached(t *testing.T) {
 		sought        bool
 		isSample      bool
 	}{
-		{added: "d/new7.jpg", beside: "d/%d.jpg", others: 300, size: 9, isSample: true},
+		{added: "d/abandoned7.jpg", beside: "d/%d.jpg", others: 300, size: 9, isSample: true},
 		{added: "d/9f3c.json", beside: "d/%d.json", others: 300, size: 9, isSample: true},
 		{added: "d/900.jpg", beside: "d/%d.jpg", others: 100, size: 9},
 		{added: "d/900.jpg", beside: "d/%d.jpg", others: 300, size: 9, sought: true},
@@ -187,6 +187,7 @@ func TestOnlyUnopenedSamplesLeaveMetadataCached(t *testing.T) {
 		{added: "d/900.jpg", beside: "d/%d.jpg", others: 300, size: objstore.SmallObjectBytes + 1},
 		{added: "d/7.jpg", beside: "d/%d.jpg", others: 300, size: 9},
 		{added: "d/last.jpg", beside: "d/%d.jpg", others: 300, size: 9},
+		{added: "d/checkpoint-2.pt", beside: "d/emb%d.pt", others: 300, size: 9},
 		{added: "d/index2.json", beside: "d/%d.json", others: 300, size: 9},
 		{added: "d/step-900.done", beside: "d/step-%d.done", others: 300, size: 9},
 		{added: "d/manifest-v900.json", beside: "d/manifest-v%d.json", others: 300, size: 9},
@@ -218,4 +219,18 @@ func TestOnlyUnopenedSamplesLeaveMetadataCached(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestFailedLookupsAffectOnlyWhatWasSought(t *testing.T) {
+	run(t, ModeAuto, []string{"d/0.jpg"}, func(f fixture) {
+		f.listPath("d")
+		for _, name := range append(numbered("d/%d.txt", 60_000), "new/1.jpg") {
+			f.lookupPath(name)
+		}
+		for key, want := range map[string]bool{"d/1.txt": true, "new/1.jpg": true, "d/1.jpg": false} {
+			if got := f.ns.src.samples.wasSought(key); got != want {
+				f.Errorf("%s was sought = %t", key, got)
+			}
+		}
+	})
 }

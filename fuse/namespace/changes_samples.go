@@ -3,10 +3,13 @@ package namespace
 import (
 	"bytes"
 	"context"
+	"hash/crc32"
 	"hash/maphash"
+	"path"
 	"regexp"
 	"slices"
 	"sort"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -24,33 +27,36 @@ const (
 	minSimilarFiles = 200
 	// maxFileTypes bounds the memory of those counts. Forgetting one only costs requests.
 	maxFileTypes = 128
-	// soughtBits is the size of the Bloom filter of failed lookups. A false positive only costs requests.
-	soughtBits = 1 << 16
+	// Failed lookups are kept in Bloom filters, whose false positives only cost requests. The extension selects the
+	// filter, so that a search for many optional labels does not fill that of the images.
+	soughtFilters = 31
+	soughtBits    = 1 << 13
 )
 
 // markerWords matches the names of markers, of which a long job can leave hundreds.
-var markerWords = regexp.MustCompile(`(?i)done|success|complete|finish|ready|commit|marker|manifest|\.ok$`)
+var markerWords = regexp.MustCompile(`(?i)(^|[^a-z])(done|success|complete|finish|ready|commit|marker|manifest|ok$)`)
 
 // A sampleFilter tells samples from other small, numbered files. It is safe for concurrent use.
 type sampleFilter struct {
-	seen   *lru.Cache[uint64, int]        // the number of files, by fileType
-	sought [soughtBits / 64]atomic.Uint64 // the names that programs have looked up in vain
+	seen   *lru.Cache[uint64, int]                       // the number of files, by fileType
+	sought [soughtFilters][soughtBits / 64]atomic.Uint64 // the keys that programs have looked up in vain
 }
 
-// fileType returns a hash that similar names share: that of the extension. Control files have the same extensions as
-// text samples, so there the name must match too, apart from decimal and hexadecimal digits.
+// fileType returns a hash that similar names share. Pictures, sounds and videos need only the same extension. Other
+// formats also serve as indexes and checkpoints, so their names must match apart from decimal and hexadecimal digits.
 func fileType(name []byte) uint64 {
 	stem, extension := splitExtension(name)
 	var hash maphash.Hash
 	hash.SetSeed(classSeed)
 	_, _ = hash.Write(extension) // never fails
-	switch string(extension) {
-	case "", ".json", ".jsonl", ".txt", ".csv", ".xml", ".yaml", ".yml":
-		for _, c := range stem {
-			isDigit := '0' <= c && c <= '9' || 'a' <= c && c <= 'f'
-			if !isDigit {
-				_ = hash.WriteByte(c)
-			}
+	switch strings.ToLower(string(extension)) {
+	case ".jpg", ".jpeg", ".png", ".webp", ".bmp", ".gif", ".tif", ".tiff", ".wav", ".flac", ".mp3", ".ogg", ".mp4":
+		return hash.Sum64()
+	}
+	for _, c := range stem {
+		isDigit := '0' <= c && c <= '9' || 'a' <= c && c <= 'f'
+		if !isDigit {
+			_ = hash.WriteByte(c)
 		}
 	}
 	return hash.Sum64()
@@ -63,23 +69,33 @@ func (f *sampleFilter) count(name []byte) {
 	}
 }
 
-func (f *sampleFilter) soughtBit(d *dirlog.Dir, name string) (word *atomic.Uint64, mask uint64) {
-	bit := maphash.Comparable(classSeed, [2]string{d.Prefix, name}) % soughtBits
-	return &f.sought[bit/64], 1 << (bit % 64)
+func (f *sampleFilter) soughtBit(key string) (word *atomic.Uint64, mask uint64) {
+	filter := crc32.ChecksumIEEE([]byte(path.Ext(key))) % soughtFilters
+	bit := crc32.ChecksumIEEE([]byte(key)) % soughtBits
+	return &f.sought[filter][bit/64], 1 << (bit % 64)
 }
 
 // noteMissing records that a program was told that a name does not exist. It may be waiting for that file.
 func (f *sampleFilter) noteMissing(d *dirlog.Dir, name string) {
-	word, mask := f.soughtBit(d, name)
+	word, mask := f.soughtBit(d.Prefix + name)
 	word.Or(mask)
+}
+
+// wasSought reports whether a lookup of key may have failed, either at its name or at a directory on the way.
+func (f *sampleFilter) wasSought(key string) bool {
+	for end := len(key); end > 0; end = strings.LastIndexByte(key[:end], '/') {
+		if word, mask := f.soughtBit(key[:end]); word.Load()&mask != 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // isSample reports whether a file for which [source.mayBeSample] holds is one.
 func (f *sampleFilter) isSample(file ref) bool {
 	name := file.view().Name
 	similar, _ := f.seen.Peek(fileType(name))
-	word, mask := f.soughtBit(file.dir, string(name))
-	return similar >= minSimilarFiles && word.Load()&mask == 0 && !markerWords.Match(name)
+	return similar >= minSimilarFiles && !f.wasSought(file.dir.Prefix+string(name)) && !markerWords.Match(name)
 }
 
 // mayBeSample reports whether v is a small, numbered file. Empty files and links do not count, because programs use
