@@ -353,6 +353,11 @@ func testLinksInURIs(w writeTest, uri, shared string) {
 		w.ok(err)
 	}
 	w.wantLink(w.a+"last", "500")
+	w.ok(os.Symlink("../500/sub/model", w.a+"snapshots/best"))
+	w.sync()
+	if r, err := n.Run("warm", uri+"snapshots/best"); err == nil {
+		w.Errorf("a warm-up of a link that points up printed %q", r.Stdout+r.Stderr)
+	}
 }
 
 func testHubCache(w writeTest) {

@@ -52,7 +52,15 @@ func (r *resolver) reportLinks() {
 				slices.ContainsFunc(r.globs[b], func(match func(string) bool) bool { return match(key) })
 		}
 		for info := range r.objects.infos(b) {
-			if err := objstore.CheckLinkSelected(b, info, isSelected); err != nil {
+			if info.LinkTarget == "" {
+				continue
+			}
+			err := objstore.CheckLinkSelected(b, info, isSelected)
+			_, isNamed := slices.BinarySearch(r.keys[b], info.Key)
+			if _, isSafe := objstore.LinkDestination(info.Key, info.LinkTarget); isNamed && !isSafe {
+				err = objstore.LinkError(keyURI(b, info.Key), info.LinkTarget, "")
+			}
+			if err != nil {
 				r.report(b, info.Key, reasonLink, pull.DetailFor(err))
 			}
 		}
