@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/mount"
 )
@@ -33,6 +34,7 @@ type cluster struct {
 	secret                    string   // secret file
 	console                   string   // address on the first node
 	flags                     []string // additional flags of every node
+	mounts                    bool     // whether the machine allows mounts
 	all                       []*member
 	launcher                  *launcher
 }
@@ -48,10 +50,13 @@ type member struct {
 }
 
 func newCluster(executable, dir, endpoint string) *cluster {
-	return &cluster{executable: executable, dir: dir, endpoint: endpoint, secret: filepath.Join(dir, "secret"), launcher: newLauncher()}
+	return &cluster{
+		executable: executable, dir: dir, endpoint: endpoint, secret: filepath.Join(dir, "secret"),
+		mounts: machinetest.UserFUSE.Try() == nil, launcher: newLauncher(),
+	}
 }
 
-// start launches n nodes and mounts the dataset on each.
+// start launches n nodes, and mounts the dataset on each if the machine allows it.
 func (c *cluster) start(ctx context.Context, n int) error {
 	secret := make([]byte, 32)
 	_, _ = rand.Read(secret) // cannot fail
@@ -90,13 +95,44 @@ func (c *cluster) join(ctx context.Context) error {
 			return m.wrapError(ctx, "start", err)
 		}
 	}
+	if !c.mounts {
+		return nil
+	}
 	for _, m := range c.all {
-		req := mount.Request{URI: "s3://" + bucketName + "/", Dir: m.mount}
+		req := mount.Request{URI: bucketURI, Dir: m.mount}
 		if _, err := m.client.Mount(startCtx, req); err != nil {
 			return m.wrapError(ctx, "mount", err)
 		}
 	}
 	return nil
+}
+
+// command runs a shardwell command against m and returns its output.
+func (c *cluster) command(ctx context.Context, m *member, args ...string) (string, error) {
+	cmd := exec.CommandContext(ctx, c.executable, args...)
+	cmd.Env = append(cleanEnviron(os.Environ()), "SHARDWELL_CONTROL_SOCKET="+m.socket, "SHARDWELL_NODE_SETTINGS=true")
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		return "", m.wrapError(ctx, strings.Join(args, " "), fmt.Errorf("%w: %s", err, bytes.TrimSpace(out)))
+	}
+	return string(out), nil
+}
+
+// withFile calls use with a path at which m provides an object: in its mount, or else in a temporary copy from
+// `shardwell get`. A file that use opens stays readable afterwards.
+func (c *cluster) withFile(ctx context.Context, m *member, key string, use func(path string) error) error {
+	if c.mounts {
+		return use(filepath.Join(m.mount, key))
+	}
+	dir, err := os.MkdirTemp(m.dir, "copy")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	if _, err := c.command(ctx, m, "get", bucketURI+key, dir); err != nil {
+		return err
+	}
+	return use(filepath.Join(dir, filepath.Base(key)))
 }
 
 // wrapError returns ctx's cause if it is done, and otherwise err with m's log.

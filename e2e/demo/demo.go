@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
@@ -27,7 +28,9 @@ type options struct {
 
 const (
 	bucketName     = "datasets" // the documentation's examples use this name
-	shardName      = "imagenet/train-%06d.tar"
+	bucketURI      = "s3://" + bucketName + "/"
+	shardDir       = "imagenet/"
+	shardName      = shardDir + "train-%06d.tar"
 	shardCount     = 24
 	samplesInShard = 64
 	sampleBytes    = 128_000
@@ -35,12 +38,16 @@ const (
 	seed           = 1        // makes the data reproducible
 )
 
+const withoutMounts = `
+The demo ran without mounts (%v).
+It ran "shardwell warm" during epoch 1, and copied each file with "shardwell get", which adds to the waits.
+For mounts, install the fuse3 package, or be root in a container that was started with
+--device /dev/fuse --cap-add SYS_ADMIN --security-opt apparmor=unconfined.
+`
+
 // run runs the demo. It returns an error if a phase fails or data differs, and a warning for each
 // phase that read more from the origin than necessary.
 func run(ctx context.Context, o options) (warnings []string, err error) {
-	if err := checkMounts(); err != nil {
-		return nil, err
-	}
 	dir, err := os.MkdirTemp("", "shardwell-demo-")
 	if err != nil {
 		return nil, err
@@ -63,6 +70,9 @@ func run(ctx context.Context, o options) (warnings []string, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := machinetest.UserFUSE.Try(); err != nil {
+		fmt.Fprintf(o.Result, withoutMounts, err)
+	}
 	if o.Keep {
 		d.printHints()
 		<-ctx.Done()
@@ -80,6 +90,12 @@ func (d *demo) compareJobs(ctx context.Context) (warnings []string, err error) {
 	group, groupCtx := errgroup.WithContext(ctx)
 	group.Go(func() error { return d.runJob(groupCtx, direct) })
 	group.Go(func() error { return d.runJob(groupCtx, cached) })
+	if !d.nodes.mounts { // a warm-up stands in for the prefetching of a mount
+		group.Go(func() error {
+			_, err := d.nodes.command(groupCtx, d.nodes.all[0], "warm", bucketURI+shardDir)
+			return err
+		})
+	}
 	if err := d.awaitReaders(groupCtx, group); err != nil {
 		return nil, err
 	}
@@ -120,15 +136,6 @@ func (d *demo) exclusions(ctx context.Context) (warnings []string, _ error) {
 		}
 	}
 	return warnings, nil
-}
-
-// checkMounts returns an error if this user cannot mount FUSE file systems.
-func checkMounts() error {
-	f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
-	if err != nil {
-		return fmt.Errorf("cannot mount: %w: run `shardwell doctor` for a remedy", err)
-	}
-	return f.Close()
 }
 
 // A demo holds the state of one run.
@@ -214,7 +221,10 @@ func (d *demo) printHints() {
 		d.nodes.all[0].socket, filepath.Dir(d.Executable))
 	d.logf("  shardwell status\n")
 	for _, n := range d.nodes.all {
-		d.logf("%s: mount %s, metrics http://%s/metrics", n.name, n.mount, n.metrics)
+		if d.nodes.mounts {
+			d.logf("%s: mount %s", n.name, n.mount)
+		}
+		d.logf("%s: metrics http://%s/metrics", n.name, n.metrics)
 	}
 	d.logf("origin: %s", d.origin.URL())
 	d.logf("\nWeb console: http://%s/", d.nodes.console)

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"path/filepath"
+	"os"
 	"slices"
 	"time"
 
@@ -74,12 +74,20 @@ func directJob(url string, origin *s3test.Counter) *job {
 	}
 }
 
-// cachedJob returns a job that reads from the mounts.
+// cachedJob returns a job that reads through the nodes.
 func (d *demo) cachedJob() *job {
 	return &job{
 		name: "Shardwell",
-		open: func(_ context.Context, node int, f sourceFile) (io.ReadCloser, error) {
-			return openUncached(filepath.Join(d.nodes.all[node].mount, f.key))
+		open: func(ctx context.Context, node int, f sourceFile) (file io.ReadCloser, err error) {
+			err = d.nodes.withFile(ctx, d.nodes.all[node], f.key, func(path string) (err error) {
+				if d.nodes.mounts {
+					file, err = openUncached(path)
+				} else {
+					file, err = os.Open(path) // dropping the pages of a new copy would write it to disk
+				}
+				return err
+			})
+			return file, err
 		},
 		origin:   d.origin.Counter,
 		loseNode: d.nodes.killLast,

@@ -1,6 +1,7 @@
 package main
 
-// These tests try each main feature once, on the demo's cluster. `make smoke` runs them.
+// These tests try each main feature once, on the demo's cluster. `make smoke` runs them. Those that only read
+// use `shardwell get` on a machine that cannot mount.
 
 import (
 	"bytes"
@@ -19,12 +20,11 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/base/machinetest"
 )
 
-const (
-	bucketURI = "s3://" + bucketName + "/"
-	shardsURI = bucketURI + "shards/"
-)
+const shardsURI = bucketURI + "shards/"
 
 func must(t *testing.T, err error) {
 	t.Helper()
@@ -57,7 +57,6 @@ func newDemo(t *testing.T) *demo {
 	if executable == "" {
 		t.Fatal("SHARDWELL_BIN is not set: run make smoke")
 	}
-	must(t, checkMounts())
 	dir, err := os.MkdirTemp("", "shardwell-smoke-") // t.TempDir is too long for a socket
 	must(t, err)
 	o := options{Executable: executable, Progress: t.Output(), Result: t.Output()}
@@ -82,7 +81,7 @@ func newDemo(t *testing.T) *demo {
 	return d
 }
 
-// startDemo starts an origin and n nodes that have mounted its bucket.
+// startDemo starts an origin and n nodes.
 func startDemo(t *testing.T, n int) *demo {
 	t.Helper()
 	d := newDemo(t)
@@ -93,13 +92,9 @@ func startDemo(t *testing.T, n int) *demo {
 // shardwell runs a command against m and returns its output.
 func (d *demo) shardwell(t *testing.T, m *member, args ...string) string {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), d.Executable, args...)
-	cmd.Env = append(cleanEnviron(os.Environ()), "SHARDWELL_CONTROL_SOCKET="+m.socket, "SHARDWELL_NODE_SETTINGS=true")
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		t.Fatalf("%v\n%s", m.failed(strings.Join(args, " "), err), out)
-	}
-	return string(out)
+	out, err := d.nodes.command(t.Context(), m, args...)
+	must(t, err)
+	return out
 }
 
 // mountOn mounts uri on m and returns the directory.
@@ -122,7 +117,8 @@ func (d *demo) readEverywhere(t *testing.T, copies int64, files ...sourceFile) {
 		for share := range slices.Chunk(files, 3) {
 			group.Go(func() error {
 				for _, f := range share {
-					if err := compare(ctx, filepath.Join(m.mount, f.key), f.data); err != nil {
+					verify := func(path string) error { return compare(ctx, path, f.data) }
+					if err := d.nodes.withFile(ctx, m, f.key, verify); err != nil {
 						return err
 					}
 				}
@@ -183,6 +179,7 @@ func TestGetCopiesFiles(t *testing.T) {
 }
 
 func TestRefreshShowsChangesExceptInASnapshot(t *testing.T) {
+	machinetest.Need(t, machinetest.UserFUSE)
 	d := startDemo(t, 1)
 	m, f := d.nodes.all[0], d.source.shards[0]
 	manifest := filepath.Join(d.dir, "v1")
@@ -201,6 +198,7 @@ func TestRefreshShowsChangesExceptInASnapshot(t *testing.T) {
 }
 
 func TestSaveReachesTheBucket(t *testing.T) {
+	machinetest.Need(t, machinetest.UserFUSE)
 	d := startDemo(t, 1)
 	dir := d.mountOn(t, d.nodes.all[0], bucketURI+"run", "--writable")
 	data := d.source.shards[0].data
@@ -214,6 +212,7 @@ func TestSaveReachesTheBucket(t *testing.T) {
 }
 
 func TestPeerSaveOutlivesItsWriter(t *testing.T) {
+	machinetest.Need(t, machinetest.UserFUSE)
 	d := startDemo(t, 3)
 	var dirs []string
 	for _, m := range d.nodes.all {
@@ -242,6 +241,7 @@ func TestPeerSaveOutlivesItsWriter(t *testing.T) {
 }
 
 func TestOpenFileSurvivesADaemonCrash(t *testing.T) {
+	machinetest.Need(t, machinetest.FUSE) // the keeper does not use fusermount3
 	d := newDemo(t)
 	socket := filepath.Join(d.dir, "keeper.sock")
 	keeper := exec.Command(d.Executable+"-keeper", "--socket", socket)
