@@ -9,6 +9,9 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/base/machinetest"
 )
 
 func createFile(t *testing.T, area *Area) *File {
@@ -40,6 +43,9 @@ func TestFullDiskIsPreferredToUnusableOne(t *testing.T) {
 
 func TestCheckDir(t *testing.T) {
 	for _, dir := range []string{"/dev/shm", "/proc"} {
+		if unix.Access(dir, unix.W_OK) != nil { // the kernel checks this before it looks for O_TMPFILE
+			machinetest.Skip(t, "root")
+		}
 		if CheckDir(dir) == nil {
 			t.Errorf("accepted %s", dir)
 		}
