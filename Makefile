@@ -1,7 +1,8 @@
 # Run `make help` for the list of targets.
 
 export CGO_ENABLED = 0
-export GOFLAGS = -mod=readonly -trimpath
+# Go stamps binaries with the commit, and fails if git refuses a clone of another user, as it often does in a container.
+export GOFLAGS := -mod=readonly -trimpath $(shell git rev-parse 2>/dev/null || echo -buildvcs=false)
 
 # The binaries and the image have the version that the chart installs.
 VERSION := $(shell sed -n 's/^appVersion: //p' deploy/helm/shardwell/Chart.yaml)
@@ -42,8 +43,15 @@ BENCH = $(E2E_GO) -C e2e run ./bench -rounds $(if $(SLOWED),1,3) $(BENCH_FLAGS) 
 
 ##@ Build
 
-build: bin/LICENSES ## Build the binaries in bin/
-	$(BUILD) -o bin/ ./cmd/shardwell ./cmd/shardwell-keeper
+build: binaries ## Build the binaries in bin/
+	@$(MAKE) -s bin/LICENSES
+
+preflight:
+	@e2e/progress 'downloading Go' e2e/preflight
+
+binaries: preflight
+	@echo 'Building bin/shardwell. The first build takes a few minutes.'
+	@e2e/progress building $(BUILD) -o bin/ ./cmd/shardwell ./cmd/shardwell-keeper
 
 bin/LICENSES: go.mod NOTICE deploy/collect-licenses
 	@mkdir -p bin && deploy/collect-licenses >$@.tmp && mv $@.tmp $@
@@ -93,8 +101,9 @@ release: check-version packages ## Build the packages, archives, the chart and t
 	rm -r dist/python
 	cd dist && sha256sum shardwell* >checksums.txt
 
-demo: build ## Run a training job with and without Shardwell; DEMO_FLAGS=--keep leaves the nodes running
-	go -C e2e/demo run . --shardwell $(CURDIR)/bin/shardwell --check $(DEMO_FLAGS)
+demo: binaries ## Run a training job with and without Shardwell; DEMO_FLAGS=--keep leaves the nodes running
+	@e2e/progress building go -C e2e/demo build -ldflags=-s -o $(CURDIR)/bin/demo .
+	@bin/demo --shardwell $(CURDIR)/bin/shardwell --check $(DEMO_FLAGS)
 
 docs: ## Regenerate docs/reference and the chart's schema from the code, and the benchmark page from its results
 	go test -count=1 -run TestReferenceDocs ./cmd/shardwell -update
@@ -155,26 +164,35 @@ check-release: ## Test the alert rules and lint the workflows (needs promtool)
 	promtool test rules deploy/prometheus/alerts_test.yaml
 	go run $(ACTIONLINT)
 
-test: quick smoke ## Run the short package tests and try each main feature (needs FUSE)
+# Cached results would repeat a skip after the machine has gained what the test needs.
+test: binaries ## Run the short package tests and try each main feature; SHORT= adds the long tests
+	@e2e/progress testing go run ./internal/testsummary \
+		$(MAKE) -s -k -j 1 -o binaries quick smoke TEST="$(UNIT) -json -run '$(TESTS)'"
 
 test-all: unit smoke e2e simulate ## Run all package tests, end-to-end tests and simulations (needs root)
 
+SHORT = -short
+PACKAGES = ./...
+TESTS =
+
 # The cluster tests in internal/node mostly wait for timers, so several run at once. They run apart
 # from CPU-bound tests, whose load would trigger hedged requests and change the origin counts.
-quick: ## Run the short package tests, unless their results are cached
-	$(TEST) -short -p 3 $$(go list ./... | grep -v /internal/node$$)
-	$(TEST) -short -parallel 6 ./internal/node
+# The long tests of internal/simulation belong to simulate.
+quick: preflight ## Run the short package tests, unless their results are cached
+	@packages=$$(go list $(PACKAGES)) || exit; status=0; \
+	if most=$$(echo "$$packages" | grep -Ev '/internal/(node$(if $(SHORT),,|simulation))$$'); then \
+		$(TEST) $(SHORT) -p 3 $$most || status=1; \
+	fi; \
+	if node=$$(echo "$$packages" | grep '/internal/node$$'); then \
+		$(TEST) $(SHORT) -parallel 6 $$node || status=1; \
+	fi; \
+	exit $$status
 
-unit: PACKAGES = ./...
 unit: ## Run the package tests in full, except the simulations
-unit-long: PACKAGES = $(sort $(dir $(shell grep -rlE --include='*_test.go' 'shorttest\.|testing\.Short' ./*/)))
-unit-long: ## Like unit, but only the packages in which quick skips or reduces a test
-unit unit-long:
-	$(UNIT) -p 3 $$(go list $(PACKAGES) | grep -Ev '/internal/(node|simulation)$$')
-	$(UNIT) -parallel 6 ./internal/node
+	$(MAKE) quick SHORT= TEST='$(UNIT)'
 
-smoke: build ## Try each main feature with real nodes and mounts (needs FUSE)
-	cd e2e/demo && SHARDWELL_BIN=$(CURDIR)/bin/shardwell $(UNIT) .
+smoke: binaries ## Try each main feature with real nodes, and with mounts if the machine allows them
+	cd e2e/demo && SHARDWELL_BIN=$(CURDIR)/bin/shardwell $(TEST) -count=1 .
 
 PYTHON ?= python3
 test-python: ## Run the Python package's tests with PYTHON=python3
@@ -219,6 +237,9 @@ simulate-faults:
 	$(SIMULATE) -skip 'TestScale|$(RATE_TESTS)' -schedules $(SCHEDULES)
 
 ##@ Slow suites
+
+test-places: preflight ## Run demo and test as a user and in imitated containers; PLACES=user selects one (needs root and fuse3)
+	./e2e/places $(PLACES)
 
 test-console: ## Test the web console in Chromium; SCREENSHOTS=DIR keeps the images
 	go test -count=1 -tags browser -run TestBrowser ./internal/observe/console

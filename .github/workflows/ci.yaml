@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [check, test, unit simulate, e2e, e2e-package, race]
+        targets: [check, test test-places PLACES=-short, unit simulate, e2e, e2e-package, race]
     uses: ./.github/workflows/suite.yaml
     with:
       targets: ${{ matrix.targets }}

@@ -1,0 +1,8 @@
+package crash
+
+import (
+	"log"
+	"testing"
+)
+
+func TestExits(*testing.T) { log.Fatal("last words") }
