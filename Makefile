@@ -208,7 +208,7 @@ e2e: e2e-setup ## Run the end-to-end tests (needs root)
 
 # These packages share state between goroutines on the paths of reads and writes.
 CONCURRENT := ./objstore ./base/budget ./objstore/origin ./cache ./cache/mem ./cache/meta \
-	./peer ./peer/health ./peer/replicated ./peer/rpc ./peer/transfer \
+	./peer ./peer/health ./peer/replicated ./peer/rpc ./peer/slow ./peer/transfer \
 	./fuse ./fuse/handover ./fuse/kernel ./fuse/writable ./fuse/writable/staging \
 	./internal/auth ./internal/mount ./internal/dataset/pull \
 	./internal/write/direct ./internal/write/journal ./internal/write/notice ./internal/write/blobstore

@@ -13,6 +13,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/ring"
+	"github.com/shardwell/shardwell/peer/slow"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -64,6 +65,24 @@ func (p *Peers) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deli
 // canDownload reports whether this node reaches the origin of req, and is not excluded as slow.
 func (p *Peers) canDownload(req chunk.Request) bool {
 	return !p.originUnreachable(objstore.BucketOf(req.Object)) && p.slowOwner(p.cfg.Self, req) == nil
+}
+
+// FetchFromSlow is a last resort for blocks that the origin has failed to send. It requests cached copies from the
+// members that [Peers.Fetch] avoids as slow. It returns [chunk.ErrNotCached] if some blocks are still missing.
+func (p *Peers) FetchFromSlow(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
+	f := p.newFetch(req, deliver)
+	key := p.cfg.Ring.KeyOfBlocks(req.Object, req.ID, req.Span)
+	for _, id := range slices.Concat(p.cfg.Ring.Owners(key, nil), f.replicas(), p.cfg.Ring.EarlierOwners(key, nil)) {
+		m, ok := p.acquire(id)
+		if !ok || id == p.cfg.Self || p.health.Slow.Find(id, slow.ScopeOf(req)) == nil {
+			continue
+		}
+		// The caller's fetch is at the origin's level, so the request may not wait for any other fetch.
+		if f.request(ctx, source{Member: m, level: chunk.LevelOrigin, onlyIfCached: true}) == nil {
+			return nil
+		}
+	}
+	return chunk.ErrNotCached
 }
 
 // A fetch is the state of one call to Fetch.
@@ -387,13 +406,13 @@ func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progr
 	}
 	err = f.p.cfg.Transfer.Fetch(ctx, src.target(), req, func(b chunk.Block) error {
 		m.step()
-		m.noteCached(b.Route == chunk.RoutePeerCache)
+		m.pace.NoteCached(b.Route == chunk.RoutePeerCache)
 		f.p.CountTransfer(src.ID, int64(len(b.Data)))
 		if src.isRelay() || f.isRelaying() {
 			b.Route = chunk.RouteRelay
 			b.Relays = f.p.cfg.Members.ZoneSize(f.p.cfg.Self) - 1
 		}
-		if err := m.deliver(b, f.deliver); err != nil {
+		if err := m.pace.Deliver(b, f.deliver); err != nil {
 			return err
 		}
 		f.have[b.Index-f.req.Span.First] = true

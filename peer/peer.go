@@ -5,7 +5,7 @@
 // left, the result is chunk.ErrNotCached and the caller reads the origin. Each block request has a chunk.Level and
 // waits only for fetches with a lower level, so nodes cannot deadlock.
 //
-// Subpackages provide placement (ring), membership (member), the members to avoid (health), the relay
+// Subpackages provide placement (ring), membership (member), the members to avoid (health, slow), the relay
 // tree (broadcast) and the wire protocol (transfer). See docs/design/broadcast.md.
 package peer
 

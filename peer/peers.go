@@ -5,11 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
+	"time"
 
 	"github.com/shardwell/shardwell/base/hedge"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
+	"github.com/shardwell/shardwell/peer/slow"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -24,6 +27,7 @@ type Peers struct {
 	cfg      Config
 	stats    Stats
 	health   *health.Table
+	detector *slow.Detector
 	calls    *connPool
 	routes   *objectRoutes
 	hints    *sentHints
@@ -32,9 +36,6 @@ type Peers struct {
 	surveyed sync.Map                     // member IDs by chunk.ObjectID; see Survey
 
 	blockLatency, metadataLatency hedge.Estimator
-
-	paces    health.Paces[kind]
-	suspects *suspects
 }
 
 // New returns a Peers, which the caller must close. It fails only if [Config.Validate] rejects cfg.
@@ -44,9 +45,12 @@ func New(cfg Config) (*Peers, error) {
 		return nil, err
 	}
 	p := &Peers{cfg: cfg, calls: newConnPool(cfg), routes: newObjectRoutes(), hints: newSentHints()}
-	p.suspects = newSuspects()
 	p.health = health.New(health.Config{
 		Ping: p.ping, Witnesses: p.witnesses, MaxTimeout: cfg.CallTimeout / 3, Exclusions: &p.stats.BreakerOpens,
+	})
+	p.detector = slow.NewDetector(slow.Config{
+		Geometry: cfg.Geometry, Cluster: detectorView{p}, Transfer: cfg.Transfer, Table: &p.health.Slow,
+		Logger: cfg.Logger, PingsSlowerThan: p.health.SlowerThan, Go: p.health.Go,
 	})
 	return p, nil
 }
@@ -104,6 +108,30 @@ func (p *Peers) witnesses() []string {
 	ids = slices.DeleteFunc(ids, func(id string) bool { return id == p.cfg.Self })
 	return ids[:min(len(ids), maxWitnesses)]
 }
+
+// detectorView implements [slow.Cluster].
+type detectorView struct{ p *Peers }
+
+func (v detectorView) Lookup(id string) (transfer.Target, bool) {
+	self, _ := v.p.cfg.Members.Lookup(v.p.cfg.Self)
+	m, ok := v.p.cfg.Members.Lookup(id)
+	return m.target(), ok && m.Zone == self.Zone
+}
+
+func (v detectorView) Neighbors(choice int) (neighbors []transfer.Target) {
+	cfg := &v.p.cfg
+	key := cfg.Ring.KeyOfName(cfg.Self + strings.Repeat("+", choice%maxWitnesses))
+	for _, id := range cfg.Ring.Owners(key, nil) {
+		if m, ok := v.p.acquire(id); ok && id != cfg.Self {
+			neighbors = append(neighbors, m.target())
+		}
+	}
+	return neighbors
+}
+
+func (v detectorView) Idle(id string) time.Duration { return v.p.health.Member(id).Idle() }
+
+func (v detectorView) IsStriped(req chunk.Request) bool { return v.p.isStriped(req) }
 
 // outcomeOf classifies the result of a request.
 func outcomeOf(ctx context.Context, err error) health.Outcome {

@@ -17,7 +17,7 @@ import (
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/report"
 	"github.com/shardwell/shardwell/objstore/origin"
-	"github.com/shardwell/shardwell/peer/health"
+	"github.com/shardwell/shardwell/peer/slow"
 )
 
 // accountedMounts lists the mounts for [accounting.NewLedger].
@@ -50,9 +50,9 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 	}
 	c.DiskFailed = len(n.disks.Faulty()) > 0 ||
 		slices.ContainsFunc(n.disks.Dirs(), func(d *disk.Dir) bool { return d.State() != disk.Normal })
-	scope := health.OriginScope(m.Bucket, m.Principal.Identity())
-	c.SlowMembers = n.admin.SlowMembers(func(id string) *health.Exclusion {
-		return cmp.Or(n.admin.Slow.Find(id, scope), n.admin.Slow.Find(id, health.Relaying))
+	scope := slow.OriginScope(m.Bucket, m.Principal.Identity())
+	c.SlowMembers = n.admin.SlowMembers(func(id string) *slow.Exclusion {
+		return cmp.Or(n.admin.Slow.Find(id, scope), n.admin.Slow.Find(id, slow.Relaying))
 	})
 	c.LastWarmUp = time.Unix(n.pull.Stats().LastFetch.Load(), 0)
 	c.BusyForPeers = time.Unix(n.cache.Stats().BusyForPeers.Load(), 0)

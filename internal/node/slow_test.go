@@ -14,7 +14,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/internal/observe/report"
-	"github.com/shardwell/shardwell/peer/health"
+	"github.com/shardwell/shardwell/peer/slow"
 )
 
 // SEMANTICS O13: During an origin outage, `shardwell get`, `warm` and `snapshot` fail once their cached metadata has
@@ -73,7 +73,7 @@ func TestSlowMemberIsNamedOnOtherNodes(t *testing.T) {
 	nodes := startCluster(t, server.URL, 3, func(_ int, cfg *config.Config) { cfg.MetricsBind = "127.0.0.1:0" })
 	n, sick := nodes[1], nodes[2]
 	n.mountOn(t, "s3://data")
-	nodes[0].admin.Slow.Exclude(&health.Exclusion{Member: sick.id, Scope: string(health.AllReads), Cause: health.SlowDisk, Factor: 7})
+	nodes[0].admin.Slow.Exclude(&slow.Exclusion{Member: sick.id, Scope: string(slow.AllReads), Cause: slow.Disk, Factor: 7})
 	until(t, "status names the member", func() bool {
 		return slices.ContainsFunc(n.admin.Status().Members, func(m *report.Member) bool {
 			return m.Id == sick.id && m.SlowCause == "disk" && m.SlowFactor == 7

@@ -10,7 +10,7 @@ import (
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer/health"
+	"github.com/shardwell/shardwell/peer/slow"
 )
 
 // SEMANTICS C9: If a node is much slower than the others or fails to forward data, readers avoid it within seconds. They
@@ -230,7 +230,7 @@ func TestPartlyCachedChunkIsNotBlamedOnTheDisk(t *testing.T) {
 		nodes[3].disk.file(o, o.ID()).present[0].Store(true)
 		c.afflict(nodes[3], sickness{"origin", 0.003})
 		c.get(o, nodes[0])
-		if e := nodes[0].peers.Health().Slow.Find(nodes[3].id, health.AllReads); e != nil {
+		if e := nodes[0].peers.Health().Slow.Find(nodes[3].id, slow.AllReads); e != nil {
 			t.Errorf("the owner is excluded for all tenants: %v", e)
 		}
 	})
@@ -242,7 +242,7 @@ func TestSlowHolderServesWhatTheOriginHasLost(t *testing.T) {
 		c.preload(o)
 		clear(c.origin.objects)
 		nodes := c.ownerLast(o)
-		nodes[0].peers.Health().Slow.Exclude(&health.Exclusion{Member: nodes[3].id, Scope: string(health.AllReads)})
+		nodes[0].peers.Health().Slow.Exclude(&slow.Exclusion{Member: nodes[3].id, Scope: string(slow.AllReads)})
 		time.Sleep(time.Second)
 		if nodes[3].owns(o, o.ID(), 0) {
 			t.Error("the exclusion has no effect")
@@ -328,7 +328,7 @@ func TestOnlyOwnerIsNotJudgedWithoutItsReports(t *testing.T) {
 		time.AfterFunc(100*time.Millisecond, func() { nodes[4].host.acceptDelay.Store(int64(2500 * time.Millisecond)) })
 		time.AfterFunc(2500*time.Millisecond, func() { nodes[4].host.acceptDelay.Store(0) })
 		c.read(nodes[:4], o)
-		if e := nodes[0].peers.Health().Slow.Find(nodes[4].id, health.AllReads); e != nil {
+		if e := nodes[0].peers.Health().Slow.Find(nodes[4].id, slow.AllReads); e != nil {
 			t.Errorf("the owner is excluded: %v", e)
 		}
 	})

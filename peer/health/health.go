@@ -9,7 +9,7 @@
 //	   backoff over, ping answered                   ping answered
 //
 // A healthy member can also be bypassed in one [Role], which means that the node gives that work to other members.
-// [Paces] detects a member that answers but is slow. Such a member is then listed in [SlowMembers] on every node.
+// Package slow finds the members that answer but are slow, and lists them in [Table.Slow].
 //
 // Timeouts must not create extra load. A node therefore has at most one ping outstanding to each member, and keeps
 // waiting for that ping after it has marked the member unresponsive. Only pings test whether a member has recovered.
@@ -27,6 +27,7 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/peer/slow"
 )
 
 const (
@@ -98,7 +99,7 @@ type Config struct {
 // A Table holds one node's opinion of the other members. It is safe for concurrent use.
 type Table struct {
 	// Slow holds the members that the cluster has found slow. [Table.Available] ignores it.
-	Slow SlowMembers
+	Slow slow.Table
 
 	cfg     Config
 	ctx     context.Context // canceled by Close
@@ -201,9 +202,9 @@ func (t *Table) Available(id string) bool {
 // Preferred reports whether a member is a good choice for the role. It is false if the member is unavailable, if this
 // node has recently called [Table.Bypass] for it, or if the cluster has excluded it as slow (see [Table.Slow]).
 func (t *Table) Preferred(id string, role Role) bool {
-	scope := AllReads
+	scope := slow.AllReads
 	if role == Relay {
-		scope = Relaying
+		scope = slow.Relaying
 	}
 	if t.Slow.Find(id, scope) != nil {
 		return false

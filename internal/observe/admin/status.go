@@ -20,10 +20,10 @@ import (
 	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/peer"
 	"github.com/shardwell/shardwell/peer/cluster"
-	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/secret"
+	"github.com/shardwell/shardwell/peer/slow"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -42,7 +42,7 @@ type Sources struct {
 	Origins   *origin.Pool
 	Cluster   *cluster.View
 	Peers     *peer.Stats
-	Slow      *health.SlowMembers
+	Slow      *slow.Table
 	Transfer  *transfer.Stats
 	Keys      *secret.Keyring // nil without a cluster secret
 	Mounts    *mount.Manager
@@ -81,11 +81,11 @@ func (s *Sources) Status() *report.Status {
 	st.Unresumed = s.Mounts.Unresumed()
 	table := s.Cluster.Ring.History().Current()
 	for _, m := range s.Cluster.Group.Members() {
-		slow := s.Slow.Of(m.ID)
+		exclusion := s.Slow.Of(m.ID)
 		st.Members = append(st.Members, &report.Member{
 			Id: m.ID, Name: m.Name, Address: m.PeerAddr.String(), Zone: m.Zone, Rack: m.Rack,
 			State: memberState(m), OwnedShare: table.Zone(m.Zone).OwnedShare(m.ID),
-			SlowCause: slow.GetCause(), SlowFactor: slow.GetFactor(),
+			SlowCause: exclusion.GetCause(), SlowFactor: exclusion.GetFactor(),
 		})
 	}
 	slices.SortFunc(st.Members, func(a, b *report.Member) int {
@@ -120,7 +120,7 @@ const maxSlowMembers = 8
 
 // SlowMembers returns up to eight members that readers avoid because they are slow. find takes a member ID and returns
 // why that member is avoided, or nil if it is not.
-func (s *Sources) SlowMembers(find func(id string) *health.Exclusion) (list []*report.Member) {
+func (s *Sources) SlowMembers(find func(id string) *slow.Exclusion) (list []*report.Member) {
 	if s.Slow.Empty() {
 		return nil
 	}

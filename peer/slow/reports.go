@@ -1,4 +1,4 @@
-package peer
+package slow
 
 import (
 	"cmp"
@@ -14,16 +14,16 @@ import (
 // A watch describes what a member has done between two of its reports. The times are from the member's own clock, so
 // a late report does not distort the rates. Those are in blocks per second, and valid after a successful update.
 type watch struct {
-	p           *Peers
-	member      Member
+	d           *Detector
+	member      transfer.Target
 	timeout     time.Duration // that remains for all further reports
 	first, last transfer.Report
 	err         error
 }
 
 // watch requests the first report of a member. timeout limits the total wait for its reports.
-func (p *Peers) watch(ctx context.Context, m Member, timeout time.Duration) *watch {
-	w := &watch{p: p, member: m, timeout: timeout}
+func (d *Detector) watch(ctx context.Context, m transfer.Target, timeout time.Duration) *watch {
+	w := &watch{d: d, member: m, timeout: timeout}
 	w.update(ctx)
 	w.first = w.last
 	return w
@@ -35,7 +35,7 @@ func (w *watch) update(ctx context.Context) bool {
 	defer cancel()
 	start := time.Now()
 	if w.err == nil {
-		w.last, w.err = w.p.cfg.Transfer.Probe(ctx, w.member.target(), chunk.Request{})
+		w.last, w.err = w.d.cfg.Transfer.Probe(ctx, w.member, chunk.Request{})
 	}
 	w.timeout -= time.Since(start)
 	return w.err == nil && w.elapsed() > 0
@@ -45,7 +45,7 @@ func (w *watch) elapsed() time.Duration { return w.last.Uptime - w.first.Uptime 
 
 // rate converts the growth of a counter of bytes. That advances by whole blocks, so one more may be under way.
 func (w *watch) rate(bytes int64) float64 {
-	return (float64(bytes)/float64(w.p.cfg.Geometry.BlockBytes) + 1) / w.elapsed().Seconds()
+	return (float64(bytes)/float64(w.d.cfg.Geometry.BlockBytes) + 1) / w.elapsed().Seconds()
 }
 
 // sent includes test data.

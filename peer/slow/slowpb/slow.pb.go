@@ -2,9 +2,9 @@
 // versions:
 // 	protoc-gen-go v1.36.12
 // 	protoc        v3.21.12
-// source: peer/health/healthpb/health.proto
+// source: peer/slow/slowpb/slow.proto
 
-package healthpb
+package slowpb
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
@@ -25,10 +25,10 @@ const (
 type Exclusion struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Member         string                 `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`                                          // node ID
-	Scope          string                 `protobuf:"bytes,2,opt,name=scope,proto3" json:"scope,omitempty"`                                            // a health.Scope
+	Scope          string                 `protobuf:"bytes,2,opt,name=scope,proto3" json:"scope,omitempty"`                                            // a slow.Scope
 	Cause          string                 `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`                                            // "link", "disk", "origin" or "relay"
 	Factor         float64                `protobuf:"fixed64,4,opt,name=factor,proto3" json:"factor,omitempty"`                                        // how many times as long as other members it took
-	UsualPaceNanos int64                  `protobuf:"varint,5,opt,name=usual_pace_nanos,json=usualPaceNanos,proto3" json:"usual_pace_nanos,omitempty"` // the time per block of those members
+	UsualPaceNanos int64                  `protobuf:"varint,5,opt,name=usual_pace_nanos,json=usualPaceNanos,proto3" json:"usual_pace_nanos,omitempty"` // unused
 	SinceUnixNano  int64                  `protobuf:"varint,6,opt,name=since_unix_nano,json=sinceUnixNano,proto3" json:"since_unix_nano,omitempty"`
 	Relapses       uint32                 `protobuf:"varint,7,opt,name=relapses,proto3" json:"relapses,omitempty"` // earlier exclusions, each of which ended shortly before the next
 	unknownFields  protoimpl.UnknownFields
@@ -37,7 +37,7 @@ type Exclusion struct {
 
 func (x *Exclusion) Reset() {
 	*x = Exclusion{}
-	mi := &file_peer_health_healthpb_health_proto_msgTypes[0]
+	mi := &file_peer_slow_slowpb_slow_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -49,7 +49,7 @@ func (x *Exclusion) String() string {
 func (*Exclusion) ProtoMessage() {}
 
 func (x *Exclusion) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_health_healthpb_health_proto_msgTypes[0]
+	mi := &file_peer_slow_slowpb_slow_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -62,7 +62,7 @@ func (x *Exclusion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exclusion.ProtoReflect.Descriptor instead.
 func (*Exclusion) Descriptor() ([]byte, []int) {
-	return file_peer_health_healthpb_health_proto_rawDescGZIP(), []int{0}
+	return file_peer_slow_slowpb_slow_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *Exclusion) GetMember() string {
@@ -114,11 +114,11 @@ func (x *Exclusion) GetRelapses() uint32 {
 	return 0
 }
 
-var File_peer_health_healthpb_health_proto protoreflect.FileDescriptor
+var File_peer_slow_slowpb_slow_proto protoreflect.FileDescriptor
 
-const file_peer_health_healthpb_health_proto_rawDesc = "" +
+const file_peer_slow_slowpb_slow_proto_rawDesc = "" +
 	"\n" +
-	"!peer/health/healthpb/health.proto\x12\x13shardwell.health.v1\"\xd5\x01\n" +
+	"\x1bpeer/slow/slowpb/slow.proto\x12\x13shardwell.health.v1\"\xd5\x01\n" +
 	"\tExclusion\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\tR\x06member\x12\x14\n" +
 	"\x05scope\x18\x02 \x01(\tR\x05scope\x12\x14\n" +
@@ -126,25 +126,25 @@ const file_peer_health_healthpb_health_proto_rawDesc = "" +
 	"\x06factor\x18\x04 \x01(\x01R\x06factor\x12(\n" +
 	"\x10usual_pace_nanos\x18\x05 \x01(\x03R\x0eusualPaceNanos\x12&\n" +
 	"\x0fsince_unix_nano\x18\x06 \x01(\x03R\rsinceUnixNano\x12\x1a\n" +
-	"\brelapses\x18\a \x01(\rR\brelapsesB5Z3github.com/shardwell/shardwell/peer/health/healthpbb\x06proto3"
+	"\brelapses\x18\a \x01(\rR\brelapsesB1Z/github.com/shardwell/shardwell/peer/slow/slowpbb\x06proto3"
 
 var (
-	file_peer_health_healthpb_health_proto_rawDescOnce sync.Once
-	file_peer_health_healthpb_health_proto_rawDescData []byte
+	file_peer_slow_slowpb_slow_proto_rawDescOnce sync.Once
+	file_peer_slow_slowpb_slow_proto_rawDescData []byte
 )
 
-func file_peer_health_healthpb_health_proto_rawDescGZIP() []byte {
-	file_peer_health_healthpb_health_proto_rawDescOnce.Do(func() {
-		file_peer_health_healthpb_health_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_peer_health_healthpb_health_proto_rawDesc), len(file_peer_health_healthpb_health_proto_rawDesc)))
+func file_peer_slow_slowpb_slow_proto_rawDescGZIP() []byte {
+	file_peer_slow_slowpb_slow_proto_rawDescOnce.Do(func() {
+		file_peer_slow_slowpb_slow_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_peer_slow_slowpb_slow_proto_rawDesc), len(file_peer_slow_slowpb_slow_proto_rawDesc)))
 	})
-	return file_peer_health_healthpb_health_proto_rawDescData
+	return file_peer_slow_slowpb_slow_proto_rawDescData
 }
 
-var file_peer_health_healthpb_health_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
-var file_peer_health_healthpb_health_proto_goTypes = []any{
+var file_peer_slow_slowpb_slow_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_peer_slow_slowpb_slow_proto_goTypes = []any{
 	(*Exclusion)(nil), // 0: shardwell.health.v1.Exclusion
 }
-var file_peer_health_healthpb_health_proto_depIdxs = []int32{
+var file_peer_slow_slowpb_slow_proto_depIdxs = []int32{
 	0, // [0:0] is the sub-list for method output_type
 	0, // [0:0] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name
@@ -152,26 +152,26 @@ var file_peer_health_healthpb_health_proto_depIdxs = []int32{
 	0, // [0:0] is the sub-list for field type_name
 }
 
-func init() { file_peer_health_healthpb_health_proto_init() }
-func file_peer_health_healthpb_health_proto_init() {
-	if File_peer_health_healthpb_health_proto != nil {
+func init() { file_peer_slow_slowpb_slow_proto_init() }
+func file_peer_slow_slowpb_slow_proto_init() {
+	if File_peer_slow_slowpb_slow_proto != nil {
 		return
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peer_health_healthpb_health_proto_rawDesc), len(file_peer_health_healthpb_health_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peer_slow_slowpb_slow_proto_rawDesc), len(file_peer_slow_slowpb_slow_proto_rawDesc)),
 			NumEnums:      0,
 			NumMessages:   1,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
-		GoTypes:           file_peer_health_healthpb_health_proto_goTypes,
-		DependencyIndexes: file_peer_health_healthpb_health_proto_depIdxs,
-		MessageInfos:      file_peer_health_healthpb_health_proto_msgTypes,
+		GoTypes:           file_peer_slow_slowpb_slow_proto_goTypes,
+		DependencyIndexes: file_peer_slow_slowpb_slow_proto_depIdxs,
+		MessageInfos:      file_peer_slow_slowpb_slow_proto_msgTypes,
 	}.Build()
-	File_peer_health_healthpb_health_proto = out.File
-	file_peer_health_healthpb_health_proto_goTypes = nil
-	file_peer_health_healthpb_health_proto_depIdxs = nil
+	File_peer_slow_slowpb_slow_proto = out.File
+	file_peer_slow_slowpb_slow_proto_goTypes = nil
+	file_peer_slow_slowpb_slow_proto_depIdxs = nil
 }

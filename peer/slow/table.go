@@ -1,4 +1,4 @@
-package health
+package slow
 
 import (
 	"cmp"
@@ -12,9 +12,9 @@ import (
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer/health/healthpb"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/ring"
+	"github.com/shardwell/shardwell/peer/slow/slowpb"
 )
 
 const (
@@ -34,7 +34,7 @@ type Scope string
 
 // The scopes that apply to all tenants.
 const (
-	AllReads Scope = "all"   // owning chunks and names, and every Role
+	AllReads Scope = "all"   // owning chunks and names, and every health.Role
 	Relaying Scope = "relay" // forwarding hot chunks
 )
 
@@ -44,47 +44,52 @@ func OriginScope(b objstore.Bucket, who chunk.Identity) Scope {
 	return Scope(fmt.Sprint(chunk.Object{Origin: b.Origin, Bucket: b.Name, Key: string(who)}.ID()))
 }
 
+// ScopeOf returns the [OriginScope] of a request.
+func ScopeOf(req chunk.Request) Scope {
+	return OriginScope(objstore.BucketOf(req.Object), req.Access.Identity)
+}
+
 // The causes of an [Exclusion].
 const (
-	SlowLink   = "link"   // the member is slow to send anything, for lack of bandwidth or CPU
-	SlowDisk   = "disk"   // it is slow to read or write cached blocks
-	SlowOrigin = "origin" // it is slow to fetch blocks from the origin
-	SlowRelay  = "relay"  // it is slow to forward blocks
+	Link   = "link"   // the member is slow to send anything, for lack of bandwidth or CPU
+	Disk   = "disk"   // it is slow to read or write cached blocks
+	Origin = "origin" // it is slow to fetch blocks from the origin
+	Relay  = "relay"  // it is slow to forward blocks
 )
 
-// An Exclusion describes a slow member. It must not be modified once it is in a [SlowMembers].
-type Exclusion = healthpb.Exclusion
+// An Exclusion describes a slow member. It must not be modified once it is in a [Table].
+type Exclusion = slowpb.Exclusion
 
-type slowKey struct {
+type tableKey struct {
 	member string
 	scope  Scope
 }
 
-type slowEntry = replicated.Entry[slowKey, *Exclusion]
+type entry = replicated.Entry[tableKey, *Exclusion]
 
-func keyOf(e *Exclusion) slowKey { return slowKey{member: e.GetMember(), scope: Scope(e.GetScope())} }
+func keyOf(e *Exclusion) tableKey { return tableKey{member: e.GetMember(), scope: Scope(e.GetScope())} }
 
-// SlowMembers is the table of slow members, replicated to all nodes. Once one reader has found a slow member, all nodes
+// Table is the table of slow members, replicated to all nodes. Once one reader has found a slow member, all nodes
 // avoid that member and choose the same replacement. It is safe for concurrent use. The zero value is empty and accepts
 // no exclusions.
-type SlowMembers struct {
-	shared *replicated.Map[slowKey, *Exclusion]
+type Table struct {
+	shared *replicated.Map[tableKey, *Exclusion]
 	ring   func() *ring.Table
 
-	mu       sync.Mutex                  // serializes changes
-	inEffect atomic.Pointer[[]slowEntry] // those for AllReads first
+	mu       sync.Mutex              // serializes changes
+	inEffect atomic.Pointer[[]entry] // those for AllReads first
 }
 
 // Share sets up replication of the table to the other members. current returns the current ring. Call Share before any
 // other method, and then call Run.
-func (s *SlowMembers) Share(overlay *replicated.Overlay, current func() *ring.Table) {
+func (s *Table) Share(overlay *replicated.Overlay, current func() *ring.Table) {
 	s.ring = current
-	s.shared = replicated.NewMap(overlay, replicated.Config[slowKey, *Exclusion]{
+	s.shared = replicated.NewMap(overlay, replicated.Config[tableKey, *Exclusion]{
 		Name: "slowMembers", MaxEntries: maxSlowEntries,
 		Codec: replicated.NewCodec(
-			func(_ slowKey, e *Exclusion) *Exclusion { return e },
-			func(e *Exclusion) (slowKey, *Exclusion) { return keyOf(e), e }),
-		OnChange: func([]slowEntry) {
+			func(_ tableKey, e *Exclusion) *Exclusion { return e },
+			func(e *Exclusion) (tableKey, *Exclusion) { return keyOf(e), e }),
+		OnChange: func([]entry) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			s.refresh()
@@ -93,7 +98,7 @@ func (s *SlowMembers) Share(overlay *replicated.Overlay, current func() *ring.Ta
 }
 
 // Run exchanges the table with other members until ctx is done.
-func (s *SlowMembers) Run(ctx context.Context) { s.shared.Run(ctx) }
+func (s *Table) Run(ctx context.Context) { s.shared.Run(ctx) }
 
 // maxSlow returns how many members of a zone may be excluded from the same work: 10% or two members, whichever is more,
 // but always fewer than half. If more appear slow, excluding them would overload the rest.
@@ -101,7 +106,7 @@ func maxSlow(zoneSize int) int { return min((zoneSize-1)/2, max(2, zoneSize/10))
 
 // fits reports whether e stays within the limit of its zone. Only exclusions from the same work count, so a
 // tenant's origin cannot use up the limit for other tenants. An owner is counted among the owners alone.
-func (s *SlowMembers) fits(e *Exclusion, earlier []slowEntry) bool {
+func (s *Table) fits(e *Exclusion, earlier []entry) bool {
 	table := s.ring()
 	slow := table.Member(e.Member)
 	if slow == nil {
@@ -128,13 +133,13 @@ func (s *SlowMembers) fits(e *Exclusion, earlier []slowEntry) bool {
 
 // refresh selects the entries in effect. Concurrent writers can exceed the limit; all nodes then ignore the same
 // entries. The caller holds s.mu.
-func (s *SlowMembers) refresh() {
+func (s *Table) refresh() {
 	entries := s.shared.Entries()
-	slices.SortFunc(entries, func(a, b slowEntry) int {
+	slices.SortFunc(entries, func(a, b entry) int {
 		return cmp.Or(cmp.Compare(a.Value.SinceUnixNano, b.Value.SinceUnixNano),
 			cmp.Compare(a.Key.member, b.Key.member), cmp.Compare(a.Key.scope, b.Key.scope))
 	})
-	var selected []slowEntry
+	var selected []entry
 	for _, general := range []bool{true, false} {
 		for _, e := range entries {
 			if (e.Key.scope == AllReads) == general && e.Live(time.Now()) && s.fits(e.Value, selected) {
@@ -145,7 +150,7 @@ func (s *SlowMembers) refresh() {
 	s.inEffect.Store(&selected)
 }
 
-func (s *SlowMembers) entries() []slowEntry {
+func (s *Table) entries() []entry {
 	if entries := s.inEffect.Load(); entries != nil {
 		return *entries
 	}
@@ -153,22 +158,22 @@ func (s *SlowMembers) entries() []slowEntry {
 }
 
 // set stores e, or ends it if ttl is zero. The caller holds s.mu.
-func (s *SlowMembers) set(e *Exclusion, ttl time.Duration) bool {
-	err := s.shared.Set(slowEntry{Key: keyOf(e), Value: e, Version: time.Now().UnixNano(), TTL: ttl})
+func (s *Table) set(e *Exclusion, ttl time.Duration) bool {
+	err := s.shared.Set(entry{Key: keyOf(e), Value: e, Version: time.Now().UnixNano(), TTL: ttl})
 	s.refresh()
 	return err == nil
 }
 
 // Exclude adds e to the table and reports whether it did. It fills in e.SinceUnixNano and e.Relapses. It refuses if the
 // member is already excluded, or if too many other members are.
-func (s *SlowMembers) Exclude(e *Exclusion) bool {
+func (s *Table) Exclude(e *Exclusion) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.shared == nil {
 		return false
 	}
 	s.refresh()
-	crowded := e.Cause == SlowOrigin && len(s.entries()) >= maxSlowEntries/2
+	crowded := e.Cause == Origin && len(s.entries()) >= maxSlowEntries/2
 	if crowded || s.Find(e.Member, Scope(e.Scope)) != nil || !s.fits(e, s.entries()) {
 		return false
 	}
@@ -184,7 +189,7 @@ func (s *SlowMembers) Exclude(e *Exclusion) bool {
 
 // readmitRecentRelays ends the exclusions of relays that may only have been waiting for a slow owner. The caller
 // holds s.mu.
-func (s *SlowMembers) readmitRecentRelays() {
+func (s *Table) readmitRecentRelays() {
 	for _, e := range s.shared.Entries() {
 		if e.Key.scope == Relaying && time.Since(time.Unix(0, e.Value.GetSinceUnixNano())) < detectionTime {
 			s.set(e.Value, 0)
@@ -193,13 +198,13 @@ func (s *SlowMembers) readmitRecentRelays() {
 }
 
 // Empty reports whether no member is excluded. It takes no lock.
-func (s *SlowMembers) Empty() bool {
-	return !slices.ContainsFunc(s.entries(), func(e slowEntry) bool { return e.Live(time.Now()) })
+func (s *Table) Empty() bool {
+	return !slices.ContainsFunc(s.entries(), func(e entry) bool { return e.Live(time.Now()) })
 }
 
 // Find returns the exclusion that bars a member from scope, or nil. An exclusion from [AllReads] matches every scope.
 // Find takes no lock.
-func (s *SlowMembers) Find(id string, scope Scope) *Exclusion {
+func (s *Table) Find(id string, scope Scope) *Exclusion {
 	for _, e := range s.entries() {
 		if e.Key.member == id && (e.Key.scope == scope || e.Key.scope == AllReads) && e.Live(time.Now()) {
 			return e.Value
@@ -210,7 +215,7 @@ func (s *SlowMembers) Find(id string, scope Scope) *Exclusion {
 
 // Of returns one of the member's exclusions, or nil if there is none. It prefers an exclusion from [AllReads]. It takes
 // no lock.
-func (s *SlowMembers) Of(id string) *Exclusion {
+func (s *Table) Of(id string) *Exclusion {
 	for _, e := range s.entries() {
 		if e.Key.member == id && e.Live(time.Now()) {
 			return e.Value

@@ -1,4 +1,4 @@
-package health
+package slow
 
 import (
 	"slices"
@@ -8,11 +8,11 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 )
 
-// SuspectFactor is the threshold for slowness. A member is suspect if it takes this many times as long as the others.
-const SuspectFactor = 2
+// suspectFactor is the threshold for slowness. A member is suspect if it takes this many times as long as the others.
+const suspectFactor = 2
 
 const (
-	// Paces remembers maxPaceMembers members for each of maxPaceKinds kinds of request, for paceTTL. That
+	// paceTable remembers maxPaceMembers members for each of maxPaceKinds kinds of request, for paceTTL. That
 	// outlasts the stall in which a job waits for one member and asks no other.
 	maxPaceMembers = 16
 	maxPaceKinds   = 1024
@@ -21,8 +21,8 @@ const (
 	paceWeight = 4
 )
 
-// A Sample describes a request that has ended or is still in flight.
-type Sample struct {
+// A sample describes a request that has ended or is still in flight.
+type sample struct {
 	Waited   time.Duration
 	Steps    int // blocks or responses received
 	InFlight bool
@@ -30,16 +30,16 @@ type Sample struct {
 
 // Pace returns the average time per block or response. For a request in flight, it assumes that the next block or
 // response is about to arrive.
-func (s Sample) Pace() time.Duration {
+func (s sample) Pace() time.Duration {
 	if s.InFlight {
 		return s.Waited / time.Duration(s.Steps+1)
 	}
 	return s.Waited / time.Duration(max(1, s.Steps))
 }
 
-// Paces tracks each member's recent pace (see [Sample.Pace]), separately for each kind of request K. It reads no clock
+// paceTable tracks each member's recent pace (see [sample.Pace]), separately for each kind of request K. It reads no clock
 // and is safe for concurrent use. The zero value is empty.
-type Paces[K comparable] struct {
+type paceTable[K comparable] struct {
 	mu    sync.Mutex
 	kinds *simplelru.LRU[K, []memberPace] // oldest first
 }
@@ -52,7 +52,7 @@ type memberPace struct {
 }
 
 // recent returns the unexpired paces of a kind. The caller holds p.mu.
-func (p *Paces[K]) recent(now time.Time, kind K) []memberPace {
+func (p *paceTable[K]) recent(now time.Time, kind K) []memberPace {
 	if p.kinds == nil {
 		p.kinds, _ = simplelru.NewLRU[K, []memberPace](maxPaceKinds, nil) // the size is positive
 	}
@@ -64,9 +64,9 @@ func (p *Paces[K]) recent(now time.Time, kind K) []memberPace {
 }
 
 // Observe records a sample of a request to a member, and returns for how long the member has been slow. A member is
-// slow if its pace is at least [SuspectFactor] times the usual pace; see [Comparison]. The result is the total duration
+// slow if its pace is at least [suspectFactor] times the usual pace; see [comparison]. The result is the total duration
 // of the member's requests since it became slow, or 0 if it is not slow.
-func (p *Paces[K]) Observe(now time.Time, kind K, id string, s Sample) (slowFor time.Duration) {
+func (p *paceTable[K]) Observe(now time.Time, kind K, id string, s sample) (slowFor time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	paces := p.recent(now, kind)
@@ -81,7 +81,7 @@ func (p *Paces[K]) Observe(now time.Time, kind K, id string, s Sample) (slowFor 
 		paces = slices.Delete(paces, i, i+1)
 	}
 	switch {
-	case next.pace < SuspectFactor*usualPace(paces, id):
+	case next.pace < suspectFactor*usualPace(paces, id):
 		next.slowFor = 0
 	case s.InFlight:
 		slowFor = next.slowFor + s.Waited
@@ -94,8 +94,8 @@ func (p *Paces[K]) Observe(now time.Time, kind K, id string, s Sample) (slowFor 
 	return slowFor
 }
 
-// A Comparison holds one member's pace and the usual pace of the others. A field is zero if there is no recent sample.
-type Comparison struct {
+// A comparison holds one member's pace and the usual pace of the others. A field is zero if there is no recent sample.
+type comparison struct {
 	Own time.Duration
 	// Usual is the lower median of the other members' paces. Each member counts once, however many requests
 	// it has served.
@@ -103,11 +103,11 @@ type Comparison struct {
 }
 
 // Compare returns how a member compares with the others for one kind of request.
-func (p *Paces[K]) Compare(now time.Time, kind K, id string) Comparison {
+func (p *paceTable[K]) Compare(now time.Time, kind K, id string) comparison {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	paces := p.recent(now, kind)
-	c := Comparison{Usual: usualPace(paces, id)}
+	c := comparison{Usual: usualPace(paces, id)}
 	if i := slices.IndexFunc(paces, func(m memberPace) bool { return m.id == id }); i >= 0 {
 		c.Own = paces[i].pace
 	}

@@ -2,21 +2,25 @@ package peer
 
 import (
 	"context"
+	"errors"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/shardwell/shardwell/base/hedge"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
+	"github.com/shardwell/shardwell/peer/slow"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
+var errSlowMember = errors.New("peer is much slower than the others")
+
 // A monitor watches one block or metadata request. When the request is late, the health table checks whether the member
-// is alive, and an [examination] checks whether it is slow. If the member is excluded for either reason, the monitor
+// is alive, and [slow.Detector] checks whether it is slow. If the member is excluded for either reason, the monitor
 // cancels the request, and the caller continues with the next candidate.
 //
 // A late request is not simply repeated, because most are waiting for the origin. A copy would not help them
@@ -30,14 +34,10 @@ type monitor struct {
 	cancel  context.CancelCauseFunc
 	wg      sync.WaitGroup
 
-	start       time.Time
-	lastStep    time.Time    // used only by the requesting goroutine
-	steps       atomic.Int32 // blocks or responses received
-	hit, missed atomic.Bool  // the member had some of the blocks in its cache, or lacked some
-	ended       atomic.Bool
+	pace *slow.Request
 
-	delivering   atomic.Bool  // this node is storing a block
-	deliveryTime atomic.Int64 // nanoseconds spent storing blocks, which do not count against the member
+	start    time.Time
+	lastStep time.Time // used only by the requesting goroutine
 }
 
 // startMonitor returns the context for a request to src and its monitor. The caller must call stop.
@@ -48,6 +48,7 @@ func (p *Peers) startMonitor(
 	now := time.Now()
 	m := &monitor{p: p, latency: latency, src: src, req: req, member: p.health.Member(src.ID),
 		start: now, lastStep: now, cancel: cancel}
+	m.pace = p.detector.Begin(slow.Source{Member: src.target(), Upstream: src.upstream}, req)
 	m.wg.Go(func() {
 		if err := m.run(ctx); err != nil {
 			p.stats.Stragglers.Add(1)
@@ -60,10 +61,12 @@ func (p *Peers) startMonitor(
 func (m *monitor) stop() {
 	m.cancel(nil)
 	m.wg.Wait()
-	m.ended.Store(true)
-	if m.steps.Load() > 0 {
-		m.observe()
-	}
+	m.pace.End()
+}
+
+// lookupIn returns the request that stands for a lookup in a bucket. It has no blocks and is never sent.
+func lookupIn(b objstore.Bucket, who chunk.Identity) chunk.Request {
+	return chunk.Request{Object: chunk.Object{Origin: b.Origin, Bucket: b.Name}, Access: chunk.Access{Identity: who}}
 }
 
 // unresponsiveKey is the gRPC metadata key that corresponds to transfer.Request.Unresponsive.
@@ -99,7 +102,7 @@ func (m *monitor) step() {
 	now := time.Now()
 	m.latency.Observe(now.Sub(m.lastStep))
 	m.lastStep = now
-	m.steps.Add(1)
+	m.pace.Step()
 	m.member.Heard()
 }
 
@@ -115,7 +118,7 @@ func (m *monitor) run(ctx context.Context) error {
 			return nil
 		case <-promoted:
 			promoted = nil
-			if m.steps.Load() == 0 {
+			if m.pace.Steps() == 0 {
 				// A lost promotion only delays the request.
 				m.wg.Go(func() { _ = m.p.cfg.Transfer.Promote(ctx, m.src.target(), m.req) })
 			}
@@ -125,7 +128,7 @@ func (m *monitor) run(ctx context.Context) error {
 		if err := m.checkPace(); err != nil {
 			return err
 		}
-		allowed, _ := m.latency.Delay(int(m.steps.Load()) + 1)
+		allowed, _ := m.latency.Delay(m.pace.Steps() + 1)
 		interval, _ := m.latency.Delay(1)
 		due := max(allowed, nextProbe)
 		late := time.Since(m.start) >= due
@@ -140,7 +143,7 @@ func (m *monitor) run(ctx context.Context) error {
 			nextProbe = elapsed + max(interval, elapsed/4)
 			due = nextProbe
 		}
-		timer.Reset(min(due-time.Since(m.start), paceInterval))
+		timer.Reset(min(due-time.Since(m.start), slow.CheckInterval))
 	}
 }
 
@@ -152,7 +155,7 @@ func (m *monitor) awaitSignOfLife(ctx context.Context, floor time.Duration) erro
 		if !isMember && m.member.Idle() > maxQuiet { // a node that gossip has removed cannot be pinged
 			return transfer.ErrUnresponsive
 		}
-		limited, cancel := context.WithTimeout(ctx, paceInterval)
+		limited, cancel := context.WithTimeout(ctx, slow.CheckInterval)
 		alive := m.p.health.Check(limited, m.member, floor)
 		decided := limited.Err() == nil
 		cancel()
@@ -182,31 +185,12 @@ func (s source) minTimeout() time.Duration {
 
 func (s source) isRelay() bool { return s.upstream != "" }
 
-func (m *monitor) isLookup() bool { return m.req.Span.Count == 0 }
-
-func (m *monitor) isCached() bool { return m.hit.Load() && !m.missed.Load() }
-
-// noteCached records whether the member had some of the requested blocks.
-func (m *monitor) noteCached(cached bool) {
-	if cached {
-		m.hit.Store(true)
-	} else {
-		m.missed.Store(true)
-	}
-}
-
-// trails reports whether the request still lacks some of the blocks that a member had a while ago. A healthy
-// request trails by two blocks: one on each hop.
-func (m *monitor) trails(available int) bool {
-	return !m.ended.Load() && (available > int(m.steps.Load())+2 || available == int(m.req.Span.Count))
-}
-
 // isExcluded reports whether the member has been found too slow for the request. A request for cached blocks
 // continues if it is background work, or if the origin has failed to send them.
 func (m *monitor) isExcluded() bool {
 	if m.src.isRelay() {
 		_, successor := m.p.replacedOwner(m.req)
-		if m.src.ID == successor || m.p.health.Slow.Find(m.src.ID, health.Relaying) != nil {
+		if m.src.ID == successor || m.p.health.Slow.Find(m.src.ID, slow.Relaying) != nil {
 			return true
 		}
 	}
@@ -214,66 +198,15 @@ func (m *monitor) isExcluded() bool {
 	return !continues && m.p.slowOwner(m.src.ID, m.req) != nil
 }
 
-// deliver passes a block to the caller. The time that this takes does not count toward the member's pace.
-func (m *monitor) deliver(b chunk.Block, to chunk.Deliver) error {
-	m.delivering.Store(true)
-	defer m.delivering.Store(false)
-	err := to(b)
-	m.deliveryTime.Add(int64(time.Since(m.lastStep)))
-	return err
-}
-
-// kind returns the kind of the request. Blocks count as uncached until the member shows otherwise.
-func (m *monitor) kind() kind {
-	k := kindOfBlocks(m.req, m.isCached() && !m.src.isRelay() && !m.isLookup())
-	k.lookup = m.isLookup()
-	k.relayed = m.src.isRelay()
-	return k
-}
-
-// sample describes the request so far.
-func (m *monitor) sample() health.Sample {
-	waited := time.Since(m.start) - time.Duration(m.deliveryTime.Load())
-	return health.Sample{Waited: waited, Steps: int(m.steps.Load()), InFlight: !m.ended.Load()}
-}
-
-// observe records the request's pace, and has the member examined if it has been an outlier for long enough.
-func (m *monitor) observe() {
-	if m.p.paces.Observe(time.Now(), m.kind(), m.src.ID, m.sample()) >= paceInterval && m.isOutlier() {
-		m.p.examine(m)
-	}
-}
-
-// compare returns the paces of the member and of the others for requests like this one.
-func (m *monitor) compare() health.Comparison {
-	return m.p.paces.Compare(time.Now(), m.kind(), m.src.ID)
-}
-
-// isOutlier reports whether the member takes much longer than the others, or no other has served such a request.
-func (m *monitor) isOutlier() bool {
-	pace := m.compare()
-	if m.isLookup() && pace.Usual == 0 { // names are spread evenly, so other members will soon have samples
-		return false
-	}
-	return pace.Own == 0 || pace.Own >= health.SuspectFactor*pace.Usual
-}
-
 // checkPace returns errSlowMember if the member is excluded, and has it examined if it may be slow.
 func (m *monitor) checkPace() error {
 	if m.isExcluded() {
 		return errSlowMember
 	}
-	if !m.delivering.Load() && m.sample().Waited >= hedge.MinDelay {
-		m.observe()
-	}
+	m.pace.Check()
 	return nil
 }
 
-const (
-	// maxQuiet is the silence after which a member is checked even if its request is not late. A
-	// server that is waiting sends a heartbeat every second.
-	maxQuiet = 2 * time.Second
-	// paceInterval is the time between two checks of a request. It is also the total time that an outlier's requests
-	// must have taken before the member is examined.
-	paceInterval = 200 * time.Millisecond
-)
+// maxQuiet is the silence after which a member is checked even if its request is not late. A server that is waiting
+// sends a heartbeat every second.
+const maxQuiet = 2 * time.Second

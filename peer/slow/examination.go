@@ -1,11 +1,10 @@
-package peer
+package slow
 
 import (
 	"context"
 	"errors"
 	"math"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,12 +12,11 @@ import (
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/hedge"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
 const (
-	// A relay is excluded if it is slower by health.SuspectFactor. Excluding an owner costs origin requests, so its
+	// A relay is excluded if it is slower by suspectFactor. Excluding an owner costs origin requests, so its
 	// link or its downloads must be slower by ownerFactor, and its disks by diskFactor.
 	ownerFactor = 2.5
 	diskFactor  = 4
@@ -65,28 +63,28 @@ const (
 //
 // Rates are in blocks per second.
 type examination struct {
-	p                  *Peers
-	suspect, reference Member
+	d                  *Detector
+	suspect, reference transfer.Target
 	attempt            int  // the number of recent examinations whose tests the suspect has passed
 	tested             bool // test data has been requested
 
-	late atomic.Pointer[monitor] // a request to the suspect, which may have ended
+	late atomic.Pointer[Request] // a request to the suspect, which may have ended
 }
 
 // run returns the exclusion that the suspect deserves, or nil.
-func (e *examination) run(ctx context.Context) *health.Exclusion {
-	if src := e.late.Load().src; src.isRelay() {
-		e.reference, _ = e.p.cfg.Members.Lookup(src.upstream) // the requests fail if it has left
+func (e *examination) run(ctx context.Context) *Exclusion {
+	if late := e.late.Load(); late.isRelay() {
+		e.reference, _ = e.d.cfg.Cluster.Lookup(late.Upstream) // the requests fail if it has left
 		return e.judgeRelay(ctx)
 	}
 	return e.judgeOwner(ctx)
 }
 
 // judgeOwner judges the suspect by its reports, or by tests alone if those are late.
-func (e *examination) judgeOwner(ctx context.Context) *health.Exclusion {
+func (e *examination) judgeOwner(ctx context.Context) *Exclusion {
 	var others []*watch
-	for _, m := range e.p.references(e.suspect.ID, e.attempt) {
-		if w := e.p.watch(ctx, m, reportTimeout); w.err == nil {
+	for _, m := range e.d.references(e.suspect.ID, e.attempt) {
+		if w := e.d.watch(ctx, m, reportTimeout); w.err == nil {
 			others = append(others, w)
 		}
 	}
@@ -95,9 +93,9 @@ func (e *examination) judgeOwner(ctx context.Context) *health.Exclusion {
 	}
 	e.reference = others[0].member
 	if e.mayReportLate() {
-		return e.judgeReports(ctx, e.p.watch(ctx, e.suspect, transfer.PeerTimeout), others)
+		return e.judgeReports(ctx, e.d.watch(ctx, e.suspect, transfer.PeerTimeout), others)
 	}
-	suspect := e.p.watch(ctx, e.suspect, reportTimeout)
+	suspect := e.d.watch(ctx, e.suspect, reportTimeout)
 	found := e.judgeReports(ctx, suspect, others)
 	if found == nil && errors.Is(suspect.err, context.DeadlineExceeded) {
 		return e.judgeWithoutReports(ctx)
@@ -108,35 +106,36 @@ func (e *examination) judgeOwner(ctx context.Context) *health.Exclusion {
 // mayReportLate reports whether the suspect can be too busy to answer although it is healthy. Requests for small files
 // queue for its processors, and a large file that it owns as a whole may be the subject of a broadcast.
 func (e *examination) mayReportLate() bool {
-	g := e.p.cfg.Geometry
+	g := e.d.cfg.Geometry
 	req := e.late.Load().req
-	return transfer.IsSmall(g, req.Object) || g.Chunks(req.Object.Size) >= minBroadcastChunks && !e.p.isStriped(req)
+	isLarge := g.Chunks(req.Object.Size) >= minBroadcastChunks
+	return transfer.IsSmall(g, req.Object) || isLarge && !e.d.cfg.Cluster.IsStriped(req)
 }
 
 // judgeWithoutReports excludes an owner that keeps failing even the smallest test of its link. One that sends nothing
 // at all is left to the timeout, which takes it back as soon as it answers.
-func (e *examination) judgeWithoutReports(ctx context.Context) *health.Exclusion {
-	if !e.p.suspects.mayTest(0) {
+func (e *examination) judgeWithoutReports(ctx context.Context) *Exclusion {
+	if !e.d.suspects.mayTest(0) {
 		return nil
 	}
 	start := time.Now()
 	var usual float64
 	for range linkRounds + 1 {
 		usual, _ = e.testReference(ctx, minTestRate)
-		rate, timedOut := e.p.testLink(ctx, e.suspect, minTestRate)
+		rate, timedOut := e.d.testLink(ctx, e.suspect, minTestRate)
 		if !timedOut || usual < max(minTestRate, ownerFactor*rate) {
 			return nil
 		}
 	}
-	if e.late.Load().member.Idle() > time.Since(start) {
+	if e.d.cfg.Cluster.Idle(e.suspect.ID) > time.Since(start) {
 		return nil
 	}
-	return e.exclusion(health.SlowLink, health.AllReads, 1/time.Since(start).Seconds(), usual)
+	return e.exclusion(Link, AllReads, 1/time.Since(start).Seconds(), usual)
 }
 
 // judgeReports watches the suspect for a round. If that explains the delay, it tests the link, and then looks at the
 // disks and the downloads. The link comes first, because a slow link also slows the downloads.
-func (e *examination) judgeReports(ctx context.Context, suspect *watch, others []*watch) *health.Exclusion {
+func (e *examination) judgeReports(ctx context.Context, suspect *watch, others []*watch) *Exclusion {
 	reference := others[0]
 	start := time.Now()
 	if suspect.err != nil || backoff.Sleep(ctx, roundTime) != nil {
@@ -157,7 +156,7 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 	default:
 		return nil
 	}
-	if !e.p.suspects.mayTest(needed) {
+	if !e.d.suspects.mayTest(needed) {
 		return nil
 	}
 	usual, capacity := e.testReference(ctx, max(e.linkFactor()*e.linkLoad(suspect), linkOverDisk*slowDisk))
@@ -165,14 +164,14 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 		return nil
 	}
 	if rate, slow := e.isLinkSlow(ctx, suspect, usual); slow {
-		return e.exclusion(health.SlowLink, health.AllReads, rate, usual)
+		return e.exclusion(Link, AllReads, rate, usual)
 	}
 	if slowDisk > 0 {
 		if found := e.judgeDisk(ctx, suspect, reference, capacity); found != nil {
 			return found
 		}
 	}
-	if !slowDownloads || capacity < health.SuspectFactor*suspect.received() {
+	if !slowDownloads || capacity < suspectFactor*suspect.received() {
 		return nil
 	}
 	if backoff.Sleep(ctx, downloadRounds*roundTime-time.Since(start)) != nil || !suspect.update(ctx) {
@@ -187,14 +186,14 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 // isSlowRelay reports whether the suspect has already been found slow in a broadcast. That leaves little room for test
 // data, but is a test itself, so this node's real traffic then counts as well.
 func (e *examination) isSlowRelay() bool {
-	return e.p.health.Slow.Find(e.suspect.ID, health.Relaying) != nil
+	return e.d.cfg.Table.Find(e.suspect.ID, Relaying) != nil
 }
 
 // linkFactor returns how many times as fast as the suspect the reference must send. Every reader of a striped file
 // waits for the slowest owner, so less suffices there if the suspect is already a slow relay.
 func (e *examination) linkFactor() float64 {
-	if e.isSlowRelay() && e.p.isStriped(e.late.Load().req) {
-		return health.SuspectFactor
+	if e.isSlowRelay() && e.d.cfg.Cluster.IsStriped(e.late.Load().req) {
+		return suspectFactor
 	}
 	return ownerFactor
 }
@@ -219,7 +218,7 @@ func (e *examination) isLinkSlow(ctx context.Context, suspect *watch, usual floa
 		if usual < max(wanted, minTestRate) {
 			return 0, false
 		}
-		tested, timedOut := e.p.testLink(ctx, e.suspect, wanted)
+		tested, timedOut := e.d.testLink(ctx, e.suspect, wanted)
 		if !timedOut || !suspect.update(ctx) || usual < e.linkFactor()*max(tested, e.linkLoad(suspect)) {
 			return 0, false
 		}
@@ -230,7 +229,7 @@ func (e *examination) isLinkSlow(ctx context.Context, suspect *watch, usual floa
 
 // judgeDisk excludes an owner whose disks remain much slower than both the reference's disks and linkRate until they
 // have been busy for diskRounds.
-func (e *examination) judgeDisk(ctx context.Context, suspect, reference *watch, linkRate float64) *health.Exclusion {
+func (e *examination) judgeDisk(ctx context.Context, suspect, reference *watch, linkRate float64) *Exclusion {
 	for range maxRounds {
 		_ = backoff.Sleep(ctx, roundTime) // the updates then fail
 		if !suspect.update(ctx) || !reference.update(ctx) {
@@ -243,7 +242,7 @@ func (e *examination) judgeDisk(ctx context.Context, suspect, reference *watch, 
 		if rate == 0 || linkRate < linkOverDisk*rate {
 			return nil
 		}
-		return e.exclusion(health.SlowDisk, health.AllReads, rate, min(usual, linkRate))
+		return e.exclusion(Disk, AllReads, rate, min(usual, linkRate))
 	}
 	return nil
 }
@@ -269,10 +268,10 @@ func (e *examination) findFastDownloader(ctx context.Context, suspect *watch, re
 
 // judgeDownloads has the suspect and the reference make the same new downloads at the same time, so that a limit of the
 // origin affects both alike. An origin also limits each response, so it takes many to exceed the suspect's total.
-func (e *examination) judgeDownloads(ctx context.Context, suspect *watch, reference Member) *health.Exclusion {
+func (e *examination) judgeDownloads(ctx context.Context, suspect *watch, reference transfer.Target) *Exclusion {
 	const margin = 1.25 // for the origin's latency, and for a few slow responses
 	blocks := max(minTestBlocks, margin*ownerFactor*suspect.downloaded()*transfer.OriginTestTime.Seconds())
-	g := e.p.cfg.Geometry
+	g := e.d.cfg.Geometry
 	req := e.late.Load().req
 	req.Span = g.ChunkSpan(req.Object.Size, g.ChunkOf(req.Span.First))
 	req.Span.Count = min(req.Span.Count, uint32(math.Ceil(blocks/minOriginStreams)))
@@ -280,7 +279,7 @@ func (e *examination) judgeDownloads(ctx context.Context, suspect *watch, refere
 	streams = min(max(streams, minOriginStreams), transfer.MaxOriginTestStreams)
 
 	role := transfer.Suspect
-	if e.p.isStriped(req) {
+	if e.d.cfg.Cluster.IsStriped(req) {
 		role = transfer.StripeSuspect
 	}
 	var own float64
@@ -288,14 +287,14 @@ func (e *examination) judgeDownloads(ctx context.Context, suspect *watch, refere
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		own, ownErr = e.p.cfg.Transfer.TestOrigin(ctx, e.suspect.target(), req, streams, role)
+		own, ownErr = e.d.cfg.Transfer.TestOrigin(ctx, e.suspect, req, streams, role)
 	}()
 	select {
 	case <-ended: // the suspect has refused the test, or has passed it
 		return nil
 	case <-time.After(hedge.MinDelay):
 	}
-	usual, err := e.p.cfg.Transfer.TestOrigin(ctx, reference.target(), req, streams, transfer.Reference)
+	usual, err := e.d.cfg.Transfer.TestOrigin(ctx, reference, req, streams, transfer.Reference)
 	<-ended
 	mostArrived := 2*own*transfer.OriginTestTime.Seconds() >= float64(streams)*float64(req.Span.Count)
 	if err != nil || ownErr != nil || mostArrived || !suspect.update(ctx) {
@@ -305,16 +304,16 @@ func (e *examination) judgeDownloads(ctx context.Context, suspect *watch, refere
 	if usual < ownerFactor*rate {
 		return nil
 	}
-	return e.exclusion(health.SlowOrigin, scopeOf(req), rate, usual)
+	return e.exclusion(Origin, ScopeOf(req), rate, usual)
 }
 
 // judgeRelay excludes a relay that keeps lagging behind the member before it, although it moves much less than this
 // node can receive.
-func (e *examination) judgeRelay(ctx context.Context) *health.Exclusion {
-	suspect := e.p.watch(ctx, e.suspect, transfer.PeerTimeout)
+func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
+	suspect := e.d.watch(ctx, e.suspect, transfer.PeerTimeout)
 	for round, lagging := 0, 0; lagging < relayRounds; round++ {
 		late := e.late.Load()
-		upstream, err := e.p.cfg.Transfer.Probe(ctx, e.reference.target(), late.req)
+		upstream, err := e.d.cfg.Transfer.Probe(ctx, e.reference, late.req)
 		if err != nil || backoff.Sleep(ctx, roundTime) != nil || !late.isOutlier() || round == maxRounds {
 			return nil
 		}
@@ -327,23 +326,23 @@ func (e *examination) judgeRelay(ctx context.Context) *health.Exclusion {
 	}
 	rate := max(suspect.sent(), suspect.received())
 	if suspect.hasSendBacklog() { // a full downlink delays acknowledgments, but explains only a part of that
-		rate = min(rate, health.SuspectFactor*suspect.sent())
+		rate = min(rate, suspectFactor*suspect.sent())
 	}
-	if !e.p.suspects.mayTest(health.SuspectFactor * rate) {
+	if !e.d.suspects.mayTest(suspectFactor * rate) {
 		return nil
 	}
-	_, capacity := e.testReference(ctx, health.SuspectFactor*rate)
-	if capacity < health.SuspectFactor*rate {
+	_, capacity := e.testReference(ctx, suspectFactor*rate)
+	if capacity < suspectFactor*rate {
 		return nil
 	}
-	if e.p.health.Slow.Find(e.reference.ID, health.AllReads) != nil { // the relay has only been waiting for it
+	if e.d.cfg.Table.Find(e.reference.ID, AllReads) != nil { // the relay has only been waiting for it
 		return nil
 	}
-	return e.exclusion(health.SlowRelay, health.Relaying, rate, capacity)
+	return e.exclusion(Relay, Relaying, rate, capacity)
 }
 
-func (e *examination) exclusion(cause string, scope health.Scope, rate, usual float64) *health.Exclusion {
-	return &health.Exclusion{
+func (e *examination) exclusion(cause string, scope Scope, rate, usual float64) *Exclusion {
+	return &Exclusion{
 		Member: e.suspect.ID, Scope: string(scope), Cause: cause, Factor: usual / rate,
 		UsualPaceNanos: int64(float64(time.Second) / usual),
 	}
@@ -353,12 +352,12 @@ func (e *examination) exclusion(cause string, scope health.Scope, rate, usual fl
 // blocks meanwhile.
 func (e *examination) testReference(ctx context.Context, wanted float64) (rate, total float64) {
 	e.tested = true
-	received := &e.p.cfg.Transfer.Stats().ReceivedBlocks
+	received := &e.d.cfg.Transfer.Stats().ReceivedBlocks
 	before := received.Load()
 	start := time.Now()
-	rate, _ = e.p.testLink(ctx, e.reference, wanted)
+	rate, _ = e.d.testLink(ctx, e.reference, wanted)
 	total = rate + float64(received.Load()-before)/max(time.Microsecond, time.Since(start)).Seconds()
-	e.p.suspects.noteLinkRate(total)
+	e.d.suspects.noteLinkRate(total)
 	if e.isSlowRelay() {
 		return total, total
 	}
@@ -367,11 +366,11 @@ func (e *examination) testReference(ctx context.Context, wanted float64) (rate, 
 
 // testLink requests as many generated blocks as arrive in roundTime at the wanted rate. It returns their rate, and
 // whether roundTime was too short for them.
-func (p *Peers) testLink(ctx context.Context, m Member, wanted float64) (rate float64, timedOut bool) {
+func (d *Detector) testLink(ctx context.Context, m transfer.Target, wanted float64) (rate float64, timedOut bool) {
 	start := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, roundTime)
 	defer cancel()
-	g := p.cfg.Geometry
+	g := d.cfg.Geometry
 	var left, arrived atomic.Int64
 	left.Store(max(minTestBlocks, int64(wanted*roundTime.Seconds())+1) * g.BlockBytes)
 	count := func(chunk.Block) error {
@@ -383,7 +382,7 @@ func (p *Peers) testLink(ctx context.Context, m Member, wanted float64) (rate fl
 		streams.Go(func() {
 			for {
 				size := min(g.ChunkBytes, left.Add(-g.ChunkBytes)+g.ChunkBytes)
-				if size <= 0 || p.cfg.Transfer.FetchGenerated(ctx, m.target(), size, count) != nil {
+				if size <= 0 || d.cfg.Transfer.FetchGenerated(ctx, m, size, count) != nil {
 					return // a failure shows in the rate
 				}
 			}
@@ -391,25 +390,4 @@ func (p *Peers) testLink(ctx context.Context, m Member, wanted float64) (rate fl
 	}
 	streams.Wait()
 	return float64(arrived.Load()) / max(time.Microsecond, time.Since(start)).Seconds(), ctx.Err() != nil
-}
-
-// references returns a few healthy members of this node's zone with which to compare a suspect. They depend only on
-// this node and the attempt, so that most tests find an open connection, and a repeated test can use another member.
-func (p *Peers) references(suspect string, attempt int) []Member {
-	var trusted, examined []Member
-	key := p.cfg.Ring.KeyOfName(p.cfg.Self + strings.Repeat("+", attempt%maxWitnesses))
-	for _, id := range p.cfg.Ring.Owners(key, nil) {
-		m, available := p.acquire(id)
-		switch {
-		case !available || id == suspect || id == p.cfg.Self || p.health.Slow.Of(id) != nil:
-		case p.suspects.isExamined(id):
-			examined = append(examined, m)
-		default:
-			trusted = append(trusted, m)
-		}
-	}
-	if len(trusted) == 0 {
-		return examined
-	}
-	return trusted
 }
