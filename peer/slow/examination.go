@@ -342,10 +342,7 @@ func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
 }
 
 func (e *examination) exclusion(cause string, scope Scope, rate, usual float64) *Exclusion {
-	return &Exclusion{
-		Member: e.suspect.ID, Scope: string(scope), Cause: cause, Factor: usual / rate,
-		UsualPaceNanos: int64(float64(time.Second) / usual),
-	}
+	return &Exclusion{Member: e.suspect.ID, Scope: string(scope), Cause: cause, Factor: usual / rate}
 }
 
 // testReference returns the rate of test data from the reference, and the total rate at which this node has received
