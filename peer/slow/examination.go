@@ -335,9 +335,6 @@ func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
 	if capacity < suspectFactor*rate {
 		return nil
 	}
-	if e.d.cfg.Table.Find(e.reference.ID, AllReads) != nil { // the relay has only been waiting for it
-		return nil
-	}
 	return e.exclusion(Relay, Relaying, rate, capacity)
 }
 

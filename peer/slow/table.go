@@ -131,6 +131,25 @@ func (s *Table) fits(e *Exclusion, earlier []entry) bool {
 	return count <= maxSlow(size)
 }
 
+// isExcused reports whether e blames a relay that may only have waited for a slow owner: one in its zone that was
+// excluded within detectionTime before or after it. The result depends only on the entries, including expired ones, so
+// all nodes agree on it in whichever order those arrive.
+func (s *Table) isExcused(e *Exclusion, all []entry) bool {
+	table := s.ring()
+	relay := table.Member(e.Member)
+	if Scope(e.Scope) != Relaying || relay == nil {
+		return false
+	}
+	return slices.ContainsFunc(all, func(other entry) bool {
+		apart := time.Duration(other.Value.GetSinceUnixNano() - e.SinceUnixNano).Abs()
+		if other.Key.scope != AllReads || apart >= detectionTime {
+			return false
+		}
+		owner := table.Member(other.Key.member)
+		return owner == nil || owner.Zone == relay.Zone // it may have left since
+	})
+}
+
 // refresh selects the entries in effect. Concurrent writers can exceed the limit; all nodes then ignore the same
 // entries. The caller holds s.mu.
 func (s *Table) refresh() {
@@ -142,7 +161,10 @@ func (s *Table) refresh() {
 	var selected []entry
 	for _, general := range []bool{true, false} {
 		for _, e := range entries {
-			if (e.Key.scope == AllReads) == general && e.Live(time.Now()) && s.fits(e.Value, selected) {
+			if (e.Key.scope == AllReads) != general || !e.Live(time.Now()) {
+				continue
+			}
+			if !s.isExcused(e.Value, entries) && s.fits(e.Value, selected) {
 				selected = append(selected, e)
 			}
 		}
@@ -157,15 +179,8 @@ func (s *Table) entries() []entry {
 	return nil
 }
 
-// set stores e, or ends it if ttl is zero. The caller holds s.mu.
-func (s *Table) set(e *Exclusion, ttl time.Duration) bool {
-	err := s.shared.Set(entry{Key: keyOf(e), Value: e, Version: time.Now().UnixNano(), TTL: ttl})
-	s.refresh()
-	return err == nil
-}
-
 // Exclude adds e to the table and reports whether it did. It fills in e.SinceUnixNano and e.Relapses. It refuses if the
-// member is already excluded, or if too many other members are.
+// member is already excluded, if too many other members are, or if it is a relay that a slow owner may have delayed.
 func (s *Table) Exclude(e *Exclusion) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -178,23 +193,20 @@ func (s *Table) Exclude(e *Exclusion) bool {
 		return false
 	}
 	e.SinceUnixNano = time.Now().UnixNano()
+	all := s.shared.Entries()
+	if s.isExcused(e, all) {
+		return false
+	}
 	if previous := s.shared.Get(keyOf(e)); time.Since(previous.Expires) < relapseTime {
-		e.Relapses = previous.Value.Relapses + 1
-	}
-	if Scope(e.Scope) == AllReads {
-		s.readmitRecentRelays()
-	}
-	return s.set(e, backoff.Exponential(minSlowTime, maxSlowTime, 2*int(e.Relapses)))
-}
-
-// readmitRecentRelays ends the exclusions of relays that may only have been waiting for a slow owner. The caller
-// holds s.mu.
-func (s *Table) readmitRecentRelays() {
-	for _, e := range s.shared.Entries() {
-		if e.Key.scope == Relaying && time.Since(time.Unix(0, e.Value.GetSinceUnixNano())) < detectionTime {
-			s.set(e.Value, 0)
+		e.Relapses = previous.Value.Relapses
+		if !s.isExcused(previous.Value, all) {
+			e.Relapses++
 		}
 	}
+	ttl := backoff.Exponential(minSlowTime, maxSlowTime, 2*int(e.Relapses))
+	err := s.shared.Set(entry{Key: keyOf(e), Value: e, Version: e.SinceUnixNano, TTL: ttl})
+	s.refresh()
+	return err == nil
 }
 
 // Empty reports whether no member is excluded. It takes no lock.

@@ -87,16 +87,26 @@ func TestRelapsesLengthenTheExclusion(t *testing.T) {
 	})
 }
 
-func TestSlowOwnerClearsRecentRelays(t *testing.T) {
-	withTables(t, 10, func(tables []Table) {
-		tables[0].Exclude(&Exclusion{Member: "1", Scope: string(Relaying), Cause: Relay})
-		time.Sleep(10 * time.Second)
-		tables[0].Exclude(&Exclusion{Member: "2", Scope: string(Relaying), Cause: Relay})
-		time.Sleep(2 * time.Second)
-		tables[1].Exclude(&Exclusion{Member: "3", Scope: string(AllReads), Cause: Disk})
-		time.Sleep(time.Second)
-		if old, recent := tables[2].Of("1"), tables[2].Of("2"); old == nil || recent != nil {
-			t.Errorf("the old exclusion is %v and the recent one is %v, want only the old one", old, recent)
-		}
-	})
+// The verdicts come from different nodes. If they are simultaneous, neither node knows of the other's.
+func TestSlowOwnerExcusesRelaysInAnyOrder(t *testing.T) {
+	const ownerAt = 8 * time.Second
+	for relayAt := time.Duration(0); relayAt <= 2*ownerAt; relayAt += 2 * time.Second {
+		withTables(t, 10, func(tables []Table) {
+			blameRelay := func() { tables[0].Exclude(&Exclusion{Member: "1", Scope: string(Relaying)}) }
+			time.AfterFunc(relayAt, blameRelay)
+			time.AfterFunc(ownerAt, func() { tables[1].Exclude(&Exclusion{Member: "2", Scope: string(AllReads)}) })
+			time.Sleep(2*ownerAt + time.Second)
+			guilty := (relayAt - ownerAt).Abs() >= detectionTime
+			for i := range tables {
+				if relay, owner := tables[i].Of("1"), tables[i].Of("2"); (relay != nil) != guilty || owner == nil {
+					t.Errorf("relay blamed %v after the owner: node %d has the exclusions %v and %v", relayAt-ownerAt, i, relay, owner)
+				}
+			}
+			time.Sleep(minSlowTime)
+			blameRelay()
+			if e := tables[0].Of("1"); e == nil || (e.Relapses > 0) != guilty {
+				t.Errorf("relay blamed %v after the owner: its next exclusion is %v", relayAt-ownerAt, e)
+			}
+		})
+	}
 }
