@@ -193,7 +193,7 @@ func (f *fetch) fromRelays(ctx context.Context) error {
 		depth := slices.Index(path, id)
 		src := source{Member: m, level: levelRoot + chunk.Level(depth) + 1, upstream: f.owners[0]}
 		src.standIn = len(f.triedRelays) > 1
-		if depth > 0 {
+		if depth > 0 && id != f.owners[0] {
 			src.upstream = path[depth-1]
 		}
 		f.p.stats.RedirectsFollowed.Add(1)
@@ -323,7 +323,7 @@ type source struct {
 	redirectable bool
 	onlyIfCached bool
 	standIn      bool   // it replaces an owner or a relay that has failed
-	upstream     string // for a relay, the member that it fetches from
+	upstream     string // for a relay, the member that it fetches from, or its own ID if it also owns the chunk
 }
 
 // request fetches all missing blocks from one member. It decides which failures are retried with that member.

@@ -25,6 +25,8 @@ const (
 	linkOverDisk = 5
 	// A test of downloads costs origin requests too, so each must already be slower by downloadFactor.
 	downloadFactor = 4
+	// A reference that already uses busyLinkShare of its link may have too little room for test downloads.
+	busyLinkShare = 0.25
 
 	// roundTime is the length of one measurement. It outlasts a TCP retransmission.
 	roundTime = 250 * time.Millisecond
@@ -67,6 +69,7 @@ type examination struct {
 	suspect, reference transfer.Target
 	attempt            int  // the number of recent examinations whose tests the suspect has passed
 	tested             bool // test data has been requested
+	undecided          bool // the suspect still looks slow, but cannot be tested now
 
 	late atomic.Pointer[Request] // a request to the suspect, which may have ended
 }
@@ -171,7 +174,11 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 			return found
 		}
 	}
-	if !slowDownloads || capacity < suspectFactor*suspect.received() {
+	if !slowDownloads {
+		return nil
+	}
+	if capacity < suspectFactor*suspect.received() { // its full link may explain the slow downloads
+		e.undecided = true
 		return nil
 	}
 	if backoff.Sleep(ctx, downloadRounds*roundTime-time.Since(start)) != nil || !suspect.update(ctx) {
@@ -180,7 +187,7 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 	if suspect.last.OriginResponses == 0 { // the slow downloads have ended
 		return nil
 	}
-	return e.judgeDownloads(ctx, suspect, fastDownloader.member)
+	return e.judgeDownloads(ctx, suspect, fastDownloader, capacity)
 }
 
 // isSlowRelay reports whether the suspect has already been found slow in a broadcast. That leaves little room for test
@@ -268,7 +275,7 @@ func (e *examination) findFastDownloader(ctx context.Context, suspect *watch, re
 
 // judgeDownloads has the suspect and the reference make the same new downloads at the same time, so that a limit of the
 // origin affects both alike. An origin also limits each response, so it takes many to exceed the suspect's total.
-func (e *examination) judgeDownloads(ctx context.Context, suspect *watch, reference transfer.Target) *Exclusion {
+func (e *examination) judgeDownloads(ctx context.Context, suspect, reference *watch, linkRate float64) *Exclusion {
 	const margin = 1.25 // for the origin's latency, and for a few slow responses
 	blocks := max(minTestBlocks, margin*ownerFactor*suspect.downloaded()*transfer.OriginTestTime.Seconds())
 	g := e.d.cfg.Geometry
@@ -279,7 +286,7 @@ func (e *examination) judgeDownloads(ctx context.Context, suspect *watch, refere
 	streams = min(max(streams, minOriginStreams), transfer.MaxOriginTestStreams)
 
 	role := transfer.Suspect
-	if e.d.cfg.Cluster.IsStriped(req) {
+	if e.d.cfg.Cluster.IsStriped(req) && reference.received() > busyLinkShare*linkRate {
 		role = transfer.StripeSuspect
 	}
 	var own float64
@@ -294,7 +301,7 @@ func (e *examination) judgeDownloads(ctx context.Context, suspect *watch, refere
 		return nil
 	case <-time.After(hedge.MinDelay):
 	}
-	usual, err := e.d.cfg.Transfer.TestOrigin(ctx, reference, req, streams, transfer.Reference)
+	usual, err := e.d.cfg.Transfer.TestOrigin(ctx, reference.member, req, streams, transfer.Reference)
 	<-ended
 	mostArrived := 2*own*transfer.OriginTestTime.Seconds() >= float64(streams)*float64(req.Span.Count)
 	if err != nil || ownErr != nil || mostArrived || !suspect.update(ctx) {

@@ -37,8 +37,8 @@ func (s sample) Pace() time.Duration {
 	return s.Waited / time.Duration(max(1, s.Steps))
 }
 
-// paceTable tracks each member's recent pace (see [sample.Pace]), separately for each kind of request K. It reads no clock
-// and is safe for concurrent use. The zero value is empty.
+// paceTable tracks each member's recent pace (see [sample.Pace]), separately for each kind of request K. It reads no
+// clock and is safe for concurrent use. The zero value is empty.
 type paceTable[K comparable] struct {
 	mu    sync.Mutex
 	kinds *simplelru.LRU[K, []memberPace] // oldest first

@@ -20,7 +20,9 @@ type Source struct {
 	Upstream string // for a relay, the ID of the member that it fetches from
 }
 
-func (s Source) isRelay() bool { return s.Upstream != "" }
+// isRelay reports whether the member forwards another's data. In a striped file, a chunk's owner can also have the
+// turn to relay it. It is then judged as an owner, because it could never lag behind itself.
+func (s Source) isRelay() bool { return s.Upstream != "" && s.Upstream != s.Member.ID }
 
 // A Request times one request for blocks or metadata. It is safe for concurrent use.
 type Request struct {

@@ -20,6 +20,8 @@ const (
 	maxTestBurst       = 4
 	// maxAcquittalTime bounds the time for which a member that has passed its tests is not examined again.
 	maxAcquittalTime = 8 * time.Second
+	// undecidedPause follows an examination that could not decide. It matches the limit on tests.
+	undecidedPause = time.Second
 )
 
 // suspects decides which members are examined, and limits the tests.
@@ -109,9 +111,14 @@ func (s *suspects) end(key suspectKey, e *examination) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.examined, key)
-	if e.tested {
-		pause := backoff.Exponential(CheckInterval, maxAcquittalTime, e.attempt)
-		pace := e.late.Load().compare().Own
-		s.acquitted.Add(key, acquittal{count: e.attempt + 1, until: time.Now().Add(pause), pace: pace})
+	if !e.tested {
+		return
 	}
+	count := e.attempt + 1
+	pause := backoff.Exponential(CheckInterval, maxAcquittalTime, e.attempt)
+	if e.undecided { // the suspect has passed nothing, and readers may be waiting for it
+		count = e.attempt
+		pause = undecidedPause
+	}
+	s.acquitted.Add(key, acquittal{count: count, until: time.Now().Add(pause), pace: e.late.Load().compare().Own})
 }

@@ -114,7 +114,7 @@ const (
 	MaxOriginTestStreams = 256
 	// A suspect runs at most one test per originTestInterval, however many readers ask.
 	originTestInterval = 15 * time.Second
-	// stripeTestInterval applies to striped files. Their readers fill the reference's link, so a test is often
+	// stripeTestInterval applies while the readers of a striped file fill the reference's link. A test is then often
 	// inconclusive, and all of them wait for the suspect until the next one.
 	stripeTestInterval = 4 * time.Second
 )
@@ -126,8 +126,8 @@ type TestRole string
 // The roles in a test of the origin.
 const (
 	Reference     TestRole = ""       // a healthy member, for comparison
-	Suspect       TestRole = "owner"  // the owner of a whole file
-	StripeSuspect TestRole = "stripe" // the owner of some chunks of a striped file
+	Suspect       TestRole = "owner"  // an owner
+	StripeSuspect TestRole = "stripe" // an owner of a striped file, compared with a busy reference
 )
 
 // TestOrigin measures how fast a member downloads from the origin. The member starts streams concurrent downloads, each
