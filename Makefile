@@ -145,7 +145,7 @@ help: ## List the targets
 
 check: check-python ## Run the linters
 	$(LINT) run
-	go -C e2e vet -tags conformance,frameworks,kernels,upgrade ./...
+	go -C e2e vet -tags conformance,frameworks,kernels,overload,upgrade ./...
 	go -C e2e/demo vet .
 	go -C e2e/kubernetes vet ./...
 
@@ -270,6 +270,9 @@ e2e-upgrade: e2e-setup ## Upgrade a cluster of an earlier commit node by node (n
 	rm -rf $(EARLIER)/src $(EARLIER)/src.tar
 	E2E_EARLIER_BIN=$(EARLIER)/shardwell $(E2E_GO) -C e2e test -tags upgrade -count=1 -run TestRollingUpgrade .
 
+e2e-overload: e2e-setup ## Check ten times that nodes beside 40 busy processes exclude no owner (needs root)
+	$(E2E_GO) -C e2e test -tags overload -count=10 -timeout 30m -v -run TestOverloadExcludesNoOwner .
+
 e2e-package: export ARCH = $(shell go env GOARCH)
 e2e-package: build ## Install, upgrade and remove the deb in a temporary container with systemd (needs root)
 	install -D -t bin/linux-$(ARCH) bin/shardwell bin/shardwell-keeper
@@ -301,7 +304,7 @@ soak: e2e-setup ## Attack two nodes for SOAK=30m, run the generated tests at len
 	$(E2E_GO) -C e2e test -count=1 -timeout 0 -v ./stress -soak $(SOAK)
 	go test -count=1 -run TestRefusedPublishes ./deploy/csi -publishes 2400
 	go -C internal/simulation test -tags simulation -timeout 60m -run SickNodesInLarger -nodes 100
-	go -C internal/simulation test -tags simulation -timeout 60m -run "EachLinkRate|HealthyMembers" -all-rates
+	go -C internal/simulation test -tags simulation -timeout 60m -run "EachLinkRate|HealthyMembers|CostOfTest" -all-rates
 	go -C internal/objects test -timeout 30m -run '^TestRandomHistories$$' -histories 1000
 	go -C internal/write/writeback test -timeout 60m -run FaultSchedules -schedules 1000
 	go -C internal/write/writeback test -timeout 60m -run ScaleOf -files 10000

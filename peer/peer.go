@@ -15,6 +15,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/broadcast"
@@ -96,6 +97,9 @@ type Config struct {
 
 	// Dial opens RPC connections. It defaults to TCP.
 	Dial transfer.DialFunc
+	// Sleep is [slow.Config.Sleep], and defaults to [backoff.Sleep]. A simulation replaces it, because virtual timers
+	// are never late.
+	Sleep func(context.Context, time.Duration) error
 
 	// CallTimeout limits one RPC. The default is 20 s. A request waits at most a third of CallTimeout for a member that
 	// sends nothing, even in a busy cluster. This leaves time to try other members.
@@ -112,6 +116,9 @@ type Config struct {
 func (c *Config) setDefaults() {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	if c.Sleep == nil {
+		c.Sleep = backoff.Sleep
 	}
 	if c.CallTimeout == 0 {
 		c.CallTimeout = 20 * time.Second

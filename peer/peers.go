@@ -50,7 +50,7 @@ func New(cfg Config) (*Peers, error) {
 	})
 	p.detector = slow.NewDetector(slow.Config{
 		Geometry: cfg.Geometry, Cluster: detectorView{p}, Transfer: cfg.Transfer, Table: &p.health.Slow,
-		Logger: cfg.Logger, PingsSlowerThan: p.health.SlowerThan, Go: p.health.Go,
+		Logger: cfg.Logger, PingsSlowerThan: p.health.SlowerThan, Sleep: cfg.Sleep, Go: p.health.Go,
 	})
 	return p, nil
 }

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -83,6 +84,7 @@ type drive struct{ writes, reads resource }
 type host struct {
 	acceptDelay atomic.Int64 // nanoseconds that are added before each incoming connection
 	originDelay atomic.Int64 // nanoseconds that are added before each response of the origin
+	timerDelay  atomic.Int64 // nanoseconds that are added to each call of sleep
 
 	network  *network
 	ip       netip.Addr
@@ -110,6 +112,11 @@ func (h *host) share(m *machine) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.shared = m
+}
+
+// sleep waits for a timer, and then for a processor.
+func (h *host) sleep(ctx context.Context, d time.Duration) error {
+	return backoff.Sleep(ctx, d+time.Duration(h.timerDelay.Load()))
 }
 
 // compute waits until the process has spent d of processor time.

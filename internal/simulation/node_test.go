@@ -107,7 +107,7 @@ func (n *node) build() {
 	perEndpoint, total := sizing.OriginRequests(int(arenaBytes / chunk.DefaultBlockBytes))
 	n.origins = objstore.NewLimiter(cmp.Or(c.originRequests, perEndpoint), total)
 	n.peers, err = peer.New(peer.Config{
-		Self: n.id, Geometry: g, Ring: n.view.ring, Members: n.view.members, Dial: n.host.dial,
+		Self: n.id, Geometry: g, Ring: n.view.ring, Members: n.view.members, Dial: n.host.dial, Sleep: n.host.sleep,
 		Transfer: transfer.NewClient(transfer.ClientConfig{
 			Self: n.id, Geometry: g, Dial: n.host.dial, Buffers: n.arena, Stats: &n.transfer, Logger: n.log,
 		}),

@@ -42,6 +42,8 @@ type Config struct {
 
 	// PingsSlowerThan reports whether most members take longer than the given time to answer a ping.
 	PingsSlowerThan func(time.Duration) bool
+	// Sleep is like [backoff.Sleep]. The detector uses it to find out how late this node's timers are.
+	Sleep func(context.Context, time.Duration) error
 	// Go runs an examination in the background. Whoever provides it cancels the examinations and waits for them.
 	Go func(func(context.Context))
 }
@@ -73,8 +75,13 @@ func (d *Detector) examine(late *Request) {
 	}
 	d.cfg.Go(func(ctx context.Context) {
 		defer d.suspects.end(key, e)
-		found := e.run(ctx)
-		if found != nil && d.cfg.Table.Exclude(found) {
+		found, lateness := e.runTimed(ctx)
+		switch {
+		case found == nil:
+		case lateness > maxLateness:
+			d.cfg.Logger.Debug("too overloaded to exclude a member", "peer", key.id, "cause", found.Cause,
+				"lateness", lateness)
+		case d.cfg.Table.Exclude(found):
 			d.cfg.Logger.Warn("excluding a slow member", "peer", key.id, "address", e.suspect.Addr,
 				"cause", found.Cause, "factor", found.Factor)
 		}

@@ -1,0 +1,38 @@
+package slow
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+const (
+	// timerInterval is the length of the timers whose lateness an examination measures.
+	timerInterval = 25 * time.Millisecond
+	// A node whose timers are later than maxLateness gives no verdict. Processes on such a machine run in bursts, so
+	// one member can seem many times faster than another. If the cores are merely all in use, a timer waits for only
+	// one time slice of about 3 ms.
+	maxLateness = 10 * time.Millisecond
+)
+
+// timerLateness sleeps repeatedly until ctx ends, and returns by how much it overslept on average. That is how long
+// work waits for a processor on this node.
+func (d *Detector) timerLateness(ctx context.Context) time.Duration {
+	start := time.Now()
+	for timers := time.Duration(1); ; timers++ {
+		if d.cfg.Sleep(ctx, timerInterval) != nil {
+			return max(0, time.Since(start)/timers-timerInterval)
+		}
+	}
+}
+
+// runTimed runs an examination, and also returns the lateness of this node's timers meanwhile.
+func (e *examination) runTimed(ctx context.Context) (found *Exclusion, lateness time.Duration) {
+	ctx, cancel := context.WithCancel(ctx)
+	var timing sync.WaitGroup
+	timing.Go(func() { lateness = e.d.timerLateness(ctx) })
+	found = e.run(ctx)
+	cancel()
+	timing.Wait()
+	return found, lateness
+}
