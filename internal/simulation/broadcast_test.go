@@ -95,7 +95,7 @@ func TestLateReaders(t *testing.T) {
 
 // The soak repeats this test with -nodes 100, which takes several minutes.
 func TestSickNodesInLargerClusters(t *testing.T) {
-	forSeeds(t, 10, func(t *testing.T, seed uint64) { checkSickNodes(t, seed, cmp.Or(*scaleNodes, []int{5, 8}[seed%2])) })
+	checkSickJobs(t, 10, func(seed uint64) int { return cmp.Or(*scaleNodes, []int{5, 8}[seed%2]) })
 }
 
 func TestSickNodeInAStripedRestore(t *testing.T) {

@@ -53,7 +53,7 @@ func (r linkRate) cluster(nodes int) options {
 // disturbedSteps returns 5 steps, or as many as make up 5 s. A few tests of the origin take a larger share of less data.
 func (r linkRate) disturbedSteps() int { return max(5, int(r.mbit*1e6/8)/int(r.shardBytes)) }
 
-// wantExcluded checks that exactly the given nodes are excluded as owners, for the given cause.
+// wantExcluded checks that exactly the given nodes are excluded, for the given cause.
 func (c *cluster) wantExcluded(cause string, want ...*node) {
 	c.t.Helper()
 	for _, n := range c.nodes {
@@ -61,7 +61,7 @@ func (c *cluster) wantExcluded(cause string, want ...*node) {
 		if slices.Contains(want, n) && e.GetCause() != cause {
 			c.t.Errorf("%s has the exclusion %v, want the cause %s", n.id, e, cause)
 		}
-		if !slices.Contains(want, n) && e != nil && e.Cause != "relay" {
+		if !slices.Contains(want, n) && e != nil {
 			c.t.Errorf("the healthy node %s is excluded: %v", n.id, e)
 		}
 	}
@@ -83,6 +83,7 @@ func (c *cluster) runLoaders(nodes []*node, d time.Duration, cached bool, meanwh
 func TestSickNodeAtEachLinkRate(t *testing.T) {
 	fast := linkRates()[1:] // TestSickNodesDoNotSlowAJob covers the scaled-down rate
 	forLinkRates(t, fast, func(t *testing.T, r linkRate) {
+		var speeds []float64
 		for _, cached := range []bool{false, true} {
 			var healthy float64
 			simulate(t, r.cluster(5), func(c *cluster) {
@@ -103,11 +104,13 @@ func TestSickNodeAtEachLinkRate(t *testing.T) {
 					simulate(t, r.cluster(5), func(c *cluster) {
 						time.AfterFunc(r.jobTime*3/4, func() { c.wantExcluded(s.part, c.nodes[0]) })
 						speed := c.runLoaders(c.nodes[1:], r.jobTime, cached, func() { c.afflict(c.nodes[0], s) })
-						atLeast(c.t, "sick_job_over_healthy", speed/healthy, 0.9)
+						c.t.Logf("sick_job_over_healthy %.3f", speed/healthy)
+						speeds = append(speeds, speed/healthy)
 					})
 				})
 			}
 		}
+		checkSpeeds(t, speeds, jobSpeed)
 	})
 }
 
@@ -212,11 +215,49 @@ func TestHealthyMembersAreNotExcluded(t *testing.T) {
 					}
 					copies := 1 + float64(j.extraBlocks())/float64(c.ownedBlocks(c.nodes, j.shards...))
 					c.t.Logf("healthy_origin_copies %.3f", copies)
-					if copies > 1.06 { // target 1.03; the shortest runs have up to 1.04
+					if copies > 1.06 { // the bound for seconds; TestCostOfTestDownloads has that for minutes
 						c.t.Error("want at most 1.06")
 					}
 				})
 			})
+		}
+	})
+}
+
+// Behind a slow bucket, some owner always seems slower than the others, and is tested in vain.
+func TestCostOfTestDownloads(t *testing.T) {
+	limitEach := func(c *cluster) { c.afflictAll(sickness{"origin", 0.05}) }
+	limitAll := func(c *cluster) { c.origin.uplink.setRate(c.linkRate / 5) }
+	train := func(j *shardJob) { j.run(j.stepTime()) }
+	restore := func(j *shardJob) {
+		model := j.c.put(fmt.Sprint("model", len(j.shards)), 1, 20*j.shardBytes())
+		j.shards = append(j.shards, model...)
+		j.c.read(j.ranks[:2], model...)
+	}
+	scaled, fast := linkRates()[0], linkRates()[1]
+	t.Run("job", func(t *testing.T) { checkTestDownloads(t, scaled, limitAll, train) })
+	if *allRates {
+		t.Run("restores", func(t *testing.T) { checkTestDownloads(t, scaled, limitEach, restore) })
+		t.Run("10G", func(t *testing.T) { checkTestDownloads(t, fast, limitEach, train) })
+	}
+}
+
+// checkTestDownloads limits the origin of a healthy cluster, repeats step for ten minutes, and counts all origin bytes.
+func checkTestDownloads(t *testing.T, r linkRate, limit func(*cluster), step func(*shardJob)) {
+	opts := r.cluster(5)
+	opts.stripeThreshold = 10 * r.shardBytes
+	simulate(t, opts, func(c *cluster) {
+		j := &shardJob{c: c, ranks: c.nodes, bytes: r.shardBytes}
+		j.run(4 * j.stepTime())
+		limit(c)
+		for start := time.Now(); time.Since(start) < 10*time.Minute && !c.t.Failed(); {
+			step(j)
+			c.wantExcluded("")
+		}
+		copies := c.originCopies(j.shards...)
+		c.t.Logf("origin copies %.4f", copies)
+		if copies > 1.02 {
+			c.t.Error("want at most 1.02")
 		}
 	})
 }
