@@ -102,6 +102,7 @@ release: check-version packages ## Build the packages, archives, the chart and t
 	cd dist && sha256sum shardwell* >checksums.txt
 
 demo: binaries ## Run a training job with and without Shardwell; DEMO_FLAGS=--keep leaves the nodes running
+	@echo 'Building the demo.'
 	@e2e/progress building go -C e2e/demo build -ldflags=-s -o $(CURDIR)/bin/demo .
 	@bin/demo --shardwell $(CURDIR)/bin/shardwell --check $(DEMO_FLAGS)
 
@@ -166,6 +167,7 @@ check-release: ## Test the alert rules and lint the workflows (needs promtool)
 
 # Cached results would repeat a skip after the machine has gained what the test needs.
 test: binaries ## Run the short package tests and try each main feature; SHORT= adds the long tests
+	@echo 'Running the tests.'
 	@e2e/progress testing go run ./internal/testsummary \
 		$(MAKE) -s -k -j 1 -o binaries quick smoke TEST="$(UNIT) -json -run '$(TESTS)'"
 
