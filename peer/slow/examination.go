@@ -318,6 +318,7 @@ func (e *examination) judgeDownloads(ctx context.Context, suspect, reference *wa
 // node can receive.
 func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
 	suspect := e.d.watch(ctx, e.suspect, transfer.PeerTimeout)
+	reference := e.d.watch(ctx, e.reference, transfer.PeerTimeout)
 	for round, lagging := 0, 0; lagging < relayRounds; round++ {
 		late := e.late.Load()
 		upstream, err := e.d.cfg.Transfer.Probe(ctx, e.reference, late.req)
@@ -328,7 +329,7 @@ func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
 			lagging++
 		}
 	}
-	if !suspect.update(ctx) {
+	if !suspect.update(ctx) || !reference.update(ctx) {
 		return nil
 	}
 	rate := max(suspect.sent(), suspect.received())
@@ -340,6 +341,11 @@ func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
 	}
 	_, capacity := e.testReference(ctx, suspectFactor*rate)
 	if capacity < suspectFactor*rate {
+		return nil
+	}
+	// Blocks count as cached upstream even while they wait to be read from a slow disk.
+	_, mostlyReads := reference.disks()
+	if disk := reference.diskRate(); mostlyReads && disk > 0 && capacity > suspectFactor*disk {
 		return nil
 	}
 	return e.exclusion(Relay, Relaying, rate, capacity)
