@@ -157,7 +157,7 @@ func (g *timeoutFS) OpenFile(name string, flag int, perm fs.FileMode) (FSFile, e
 	if err != nil {
 		return nil, err
 	}
-	return timeoutFile{g, *file}, nil
+	return g.wrap(*file), nil
 }
 
 // Mkdir implements [FS].
@@ -202,7 +202,12 @@ func callWithResult[T any](g *timeoutFS, op string, call func() (T, error)) (T, 
 type timeoutFile struct {
 	g *timeoutFS
 	f FSFile
+	// listing is a lock that keeps Close from overtaking a call of Names that has timed out. An os.File panics if it is
+	// closed while it reads a directory.
+	listing chan struct{}
 }
+
+func (g *timeoutFS) wrap(f FSFile) timeoutFile { return timeoutFile{g, f, make(chan struct{}, 1)} }
 
 // callBuffer returns a buffer of len(p) bytes that stays valid until release, even if the caller
 // abandons the call. For a write, it has the contents of p.
@@ -318,9 +323,14 @@ func (f timeoutFile) WriteAt(p []byte, off int64) (int, error) {
 // Close implements [io.Closer]. On a hung disk it closes the file in the background, so the
 // descriptor and any lock are eventually released.
 func (f timeoutFile) Close() error {
-	err := f.g.do("close", f.f.Close, noop)
+	closeFile := func() error {
+		f.listing <- struct{}{}
+		defer func() { <-f.listing }()
+		return f.f.Close()
+	}
+	err := f.g.do("close", closeFile, noop)
 	if errors.Is(err, errNotTried) {
-		go f.f.Close()
+		go func() { _ = closeFile() }()
 	}
 	return err
 }
@@ -350,7 +360,11 @@ func (f timeoutFile) StatAt(name string) (FileStat, error) {
 
 // Names implements [FSFile].
 func (f timeoutFile) Names(n int) ([]string, error) {
-	return callWithResult(f.g, "readdir", func() ([]string, error) { return f.f.Names(n) })
+	return callWithResult(f.g, "readdir", func() ([]string, error) {
+		f.listing <- struct{}{}
+		defer func() { <-f.listing }()
+		return f.f.Names(n)
+	})
 }
 
 // Punch implements [FSFile].

@@ -88,7 +88,7 @@ func TestHangingDisk(t *testing.T) {
 		other.Close()
 	}
 	var closed atomic.Bool
-	if err := (timeoutFile{d.timeouts, &closeRecorder{closed: &closed}}).Close(); !errors.Is(err, ErrHung) {
+	if err := d.timeouts.wrap(&closeRecorder{closed: &closed}).Close(); !errors.Is(err, ErrHung) {
 		t.Errorf("close: %v", err)
 	}
 	eventually(t, "file to be closed while the disk is hung", closed.Load)
@@ -230,7 +230,7 @@ func TestAbandonedWrites(t *testing.T) {
 		for i := range writes {
 			buf := arena.TryGet()
 			buf[0] = 1 << i
-			if _, err := (timeoutFile{g, file}).WriteAt(buf, 0); !errors.Is(err, ErrHung) {
+			if _, err := g.wrap(file).WriteAt(buf, 0); !errors.Is(err, ErrHung) {
 				t.Errorf("WriteAt = %v, want ErrHung", err)
 			}
 			arena.Put(buf)
@@ -250,5 +250,40 @@ func TestAbandonedWrites(t *testing.T) {
 		if err := errors.Join(arena.Close(), g.close()); err != nil {
 			t.Error(err)
 		}
+	})
+}
+
+// A stalledDir returns from Names when resume is closed.
+type stalledDir struct {
+	FSFile
+	resume, closed chan struct{}
+}
+
+func (d stalledDir) Names(int) ([]string, error) {
+	<-d.resume
+	return nil, nil
+}
+
+func (d stalledDir) Close() error {
+	d.closed <- struct{}{}
+	return nil
+}
+
+func TestDirectoryIsNotClosedDuringAHungListing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, err := newTimeoutFS(OS{}, time.Second, nil, testBlock, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer g.close()
+		dir := stalledDir{resume: make(chan struct{}), closed: make(chan struct{}, 1)}
+		f := g.wrap(dir)
+		f.Names(1)
+		if err := f.Close(); len(dir.closed) > 0 {
+			t.Errorf("the directory was closed during the listing: %v", err)
+		}
+		close(dir.resume)
+		<-dir.closed
+		synctest.Wait()
 	})
 }

@@ -154,7 +154,7 @@ func TestAbandonedVectorReadKeepsBuffers(t *testing.T) {
 		defer g.close()
 		file := stalledVectorFile{resume: make(chan struct{})}
 		bufs := [][]byte{arena.TryGet(), arena.TryGet()}
-		if err := (timeoutFile{g, file}).readVector(bufs, 0); !errors.Is(err, ErrHung) {
+		if err := g.wrap(file).readVector(bufs, 0); !errors.Is(err, ErrHung) {
 			t.Errorf("readVector = %v, want ErrHung", err)
 		}
 		for _, buf := range bufs {
