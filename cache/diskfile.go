@@ -16,8 +16,8 @@ const (
 	maxUnreadable = 4096
 )
 
-// A diskFile adds write-behind and error handling to a TierFile. The methods has, isComplete, admits
-// and flush accept a nil receiver, which stands for an object without a cache file.
+// A diskFile adds write-behind and error handling to a TierFile. The methods has, isComplete, admits,
+// isDown and flush accept a nil receiver, which stands for an object without a cache file.
 type diskFile struct {
 	obj  *object
 	file TierFile
@@ -58,6 +58,15 @@ func (d *diskFile) isComplete() bool {
 
 // admits reports whether the next write is expected to succeed.
 func (d *diskFile) admits() bool { return d != nil && !d.rejected.Load() }
+
+// isDown reports whether the disk has failed, so that no write can succeed.
+func (d *diskFile) isDown() bool {
+	if d == nil {
+		return false
+	}
+	file, canFail := d.file.(interface{ IsDown() bool })
+	return canFail && file.IsDown()
+}
 
 // read fills p from offset off, which is within block. It reports false on a miss.
 func (d *diskFile) read(p []byte, off int64, block uint32) bool {

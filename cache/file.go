@@ -118,6 +118,9 @@ func (f *File) EnsureCached(ctx context.Context, index uint32, priority chunk.Pr
 	span := c.cfg.Geometry.ChunkSpan(o.Size, index)
 	if missing := o.missing(span); !missing.Empty() {
 		err := c.sched.withPermit(ctx, f.lane, priority, missing.Count(), func() error {
+			if o.disk.isDown() { // it may have failed while this call waited for its turn
+				return ErrNoSpace
+			}
 			return o.fetchAll(ctx, f.request(priority), missing)
 		})
 		if err != nil {
@@ -152,6 +155,10 @@ func (f *File) Holds(s chunk.Span) bool {
 	}
 	return true
 }
+
+// UsesDisk reports whether the object has a cache file. An object that is opened while its disk is failing has none
+// until all of its Files are closed.
+func (f *File) UsesDisk() bool { return f.obj.disk != nil }
 
 // CachedBytes returns how many bytes of the object are on disk. It waits for pending writes.
 func (f *File) CachedBytes() int64 {

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"context"
 	"errors"
 	"os"
 	"sync"
@@ -9,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -35,6 +37,14 @@ const (
 	probeBytes     = 4096
 )
 
+const (
+	// maxPause is how long a disk may fail without storing anything before [Dir.AwaitRecovery] gives up on it. It
+	// covers a file system snapshot, or the kernel's reset of an NVMe controller after 30 s.
+	maxPause = time.Minute
+	// recoveryPoll is short compared with the interval between probes.
+	recoveryPoll = 250 * time.Millisecond
+)
+
 // health tracks a disk's failure rate. The zero value is Normal.
 type health struct {
 	mu     sync.Mutex
@@ -42,6 +52,10 @@ type health struct {
 	at     time.Time // time of the last decay
 	state  State
 
+	// The latest series of failures. A series ends when the disk stores a block or returns to Normal.
+	firstFailure, lastFailure time.Time
+
+	stored   atomic.Bool // a block has been stored since lastFailure
 	readOnly atomic.Bool
 }
 
@@ -49,7 +63,13 @@ type health struct {
 func (h *health) fail() (down bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.age(time.Now())
+	now := time.Now()
+	h.age(now)
+	stored := h.stored.Swap(false)
+	if stored || h.state == Normal {
+		h.firstFailure = now
+	}
+	h.lastFailure = now
 	h.points++
 	switch {
 	case h.points >= downPoints:
@@ -102,6 +122,38 @@ func (h *health) revive() {
 // State returns the disk's health. While it is [Down], Acquire and Put fail, but open files can
 // still be read.
 func (d *Dir) State() State { return d.health.State() }
+
+// IsDown reports whether the disk of f is [Down].
+func (f *File) IsDown() bool { return f.d.State() == Down }
+
+// failures returns the times of the first and the last failure of the latest series.
+func (h *health) failures() (first, last time.Time) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.firstFailure, h.lastFailure
+}
+
+// FailedSince reports whether the disk is [Down], or an operation has failed or timed out since t.
+func (d *Dir) FailedSince(t time.Time) bool {
+	_, last := d.health.failures()
+	return !last.Before(t) || d.State() == Down
+}
+
+// AwaitRecovery waits while the disk is [Down], and reports whether a failed operation is worth repeating. It returns
+// false when ctx is done, or once the disk has been failing for a minute. That time is the disk's and not the
+// caller's, so a dead disk delays a long series of operations only once.
+func (d *Dir) AwaitRecovery(ctx context.Context) bool {
+	for {
+		down := d.State() == Down
+		first, last := d.health.failures()
+		if !down {
+			return last.Sub(first) < maxPause // a disk may pass its probes and still fail every write
+		}
+		if time.Since(first) >= maxPause || backoff.Sleep(ctx, recoveryPoll) != nil {
+			return false
+		}
+	}
+}
 
 // failed logs and records a failed operation.
 func (d *Dir) failed(op string, id chunk.ObjectID, err error) {

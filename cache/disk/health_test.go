@@ -90,3 +90,33 @@ func TestDiskFailureAndRecovery(t *testing.T) {
 	defer f.Release()
 	old.check(t, f)
 }
+
+func TestAwaitRecovery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := new(Dir)
+		// pause takes the disk down for the given time.
+		pause := func(what string, length time.Duration, want bool) {
+			t.Helper()
+			for range downPoints {
+				d.health.fail()
+			}
+			start := time.Now()
+			time.AfterFunc(length, d.health.revive)
+			got := d.AwaitRecovery(t.Context())
+			if waited := time.Since(start); got != want || got && waited < length || waited > maxPause {
+				t.Errorf("%s: AwaitRecovery = %v after %v", what, got, waited)
+			}
+		}
+		pause("a pause", 40*time.Second, true)
+		d.health.stored.Store(true)
+		pause("another after a write", 40*time.Second, true)
+		pause("another without a write", 40*time.Second, false)
+		time.Sleep(time.Hour)
+		pause("an hour later", 40*time.Second, true)
+		time.Sleep(time.Hour)
+		pause("a dead disk", time.Hour, false)
+		if start := time.Now(); d.AwaitRecovery(t.Context()) || time.Since(start) > 0 {
+			t.Error("a second caller waited for the dead disk")
+		}
+	})
+}

@@ -177,6 +177,7 @@ func (b *blockFile) write(run []chunk.Block, copied bool, writeData dataWriter) 
 			if err := b.publish(run[:n], copied); err != nil {
 				return err
 			}
+			b.f.d.health.stored.Store(true)
 		}
 		for _, block := range run[:n] {
 			if copied {

@@ -10,8 +10,11 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// sampleTimeout bounds the scan in [Store.Available].
-const sampleTimeout = 10 * time.Second
+// Timeouts of [Store.Available]. Together they are less than the 20 s for which a coordinator waits.
+const (
+	sampleTimeout   = 10 * time.Second // for the scan
+	recoveryTimeout = 8 * time.Second  // for disks that are down; it covers their next probe
+)
 
 // A Room is the space that is available for a warm-up in one cache directory, or in memory on a node without disks.
 type Room struct {
@@ -49,10 +52,15 @@ func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) []Room 
 		return []Room{room}
 	}
 	dirs := s.Disks.Dirs()
+	recovery, cancel := context.WithTimeout(ctx, recoveryTimeout)
+	defer cancel()
+	for _, d := range dirs {
+		d.AwaitRecovery(recovery) // a disk that has only paused must not look full
+	}
 	rooms := make([]Room, len(dirs))
 	for i, d := range dirs {
 		rooms[i] = Room{Allocation: d.Allocation(), Seed: s.Disks.Seeds()[i]}
-		if state := d.State(); state == disk.Down {
+		if d.State() == disk.Down {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(ctx, sampleTimeout/time.Duration(len(dirs)))

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
@@ -105,7 +106,8 @@ func (s *Store) Concurrency(obj chunk.Object, id chunk.Identity) int {
 }
 
 // Fetch reads a chunk from a peer or the origin, and stores it in the cache. Origin requests use the identity id. It
-// returns [cache.ErrNoSpace] or [ErrDiskFailed] if the cache does not accept the chunk.
+// returns [cache.ErrNoSpace] or [ErrDiskFailed] if the cache does not accept the chunk. It downloads nothing for a disk
+// that is down.
 func (s *Store) Fetch(
 	ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity,
 ) error {
@@ -119,11 +121,21 @@ func (s *Store) Fetch(
 		return store()
 	}
 	d := s.Disks.DirFor(obj.ID())
+	if !f.UsesDisk() {
+		return fmt.Errorf("%w: %s", ErrDiskFailed, d.Path())
+	}
+	start := time.Now()
 	err = s.storeWithRoom(ctx, d, obj, index, store)
-	if errors.Is(err, cache.ErrNoSpace) && d.State() == disk.Down {
+	if errors.Is(err, cache.ErrNoSpace) && d.FailedSince(start) {
 		return fmt.Errorf("%w: %s", ErrDiskFailed, d.Path())
 	}
 	return err
+}
+
+// AwaitDisk waits for the disk of obj after [ErrDiskFailed], and reports whether to try again; see
+// [disk.Dir.AwaitRecovery].
+func (s *Store) AwaitDisk(ctx context.Context, obj chunk.Object) bool {
+	return !s.diskless() && s.Disks.DirFor(obj.ID()).AwaitRecovery(ctx)
 }
 
 // storeWithRoom calls store for a chunk. For protected or pinned data, it first waits for eviction

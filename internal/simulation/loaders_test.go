@@ -67,6 +67,8 @@ func (l *loaders) run(ctx context.Context) {
 	services.Wait()
 }
 
+func (l *loaders) AwaitDisk(context.Context, chunk.Object) bool { return false }
+
 func (l *loaders) members() (members []member.Member) {
 	for _, m := range l.node.view.history.Current().Members() {
 		members = append(members, member.Member{ID: m.ID, State: member.Alive, CapacityBytes: diskBytes})

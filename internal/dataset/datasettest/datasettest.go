@@ -176,6 +176,9 @@ func (n *Node) Fetch(_ context.Context, obj chunk.Object, index uint32, _ chunk.
 	return nil
 }
 
+// AwaitDisk returns false, because the simulated cache has no disk.
+func (n *Node) AwaitDisk(context.Context, chunk.Object) bool { return false }
+
 // Evict removes obj, unless InUse is set. In either case, it returns the number of bytes that were stored.
 func (n *Node) Evict(obj chunk.Object) (int64, error) {
 	n.cluster.mu.Lock()

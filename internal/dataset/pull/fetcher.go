@@ -37,6 +37,10 @@ const (
 	spaceTimeout      = time.Second
 	spacePollInterval = spaceTimeout / 10
 
+	// diskAttempts bounds how often a chunk is offered to a failing disk. A paused disk is marked down after four
+	// timeouts, and only then does the next attempt wait for it.
+	diskAttempts = 6
+
 	// cancelGrace lets started chunks finish when the coordinator disappears. Its successor will
 	// request them again.
 	cancelGrace = 2 * time.Second
@@ -224,7 +228,7 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 		defer f.moveSlots.Release(1)
 	}
 	before := f.fetched.Load()
-	err := f.store(ctx, obj, index)
+	err := f.storeAcrossPauses(ctx, obj, index)
 	deadline := time.Now().Add(spaceTimeout)
 	mayWait := f.Op != Populate // later chunks are waiting
 	for n := 0; mayWait && errors.Is(err, cache.ErrNoSpace) && time.Now().Before(deadline); n++ {
@@ -232,7 +236,7 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 			return err
 		}
 		if f.cfg.Store.HasSpace(obj, f.layout.BlockBytes) {
-			err = f.store(ctx, obj, index)
+			err = f.storeAcrossPauses(ctx, obj, index)
 		}
 	}
 	if err == nil && f.Op == Move && !f.holds(obj, obj.ID(), index) {
@@ -250,6 +254,18 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 		f.originDown.Store(true)
 	}
 	return err
+}
+
+// storeAcrossPauses is like store, but a warm-up waits for a disk that has paused. The chunk keeps its slot meanwhile,
+// which holds back the later downloads. Other operations fail at once, because a save or a drain may be waiting.
+func (f *fetcher) storeAcrossPauses(ctx context.Context, obj chunk.Object, index uint32) error {
+	for attempt := 1; ; attempt++ {
+		err := f.store(ctx, obj, index)
+		mayRetry := f.Op == Fetch && errors.Is(err, dataset.ErrDiskFailed) && attempt < diskAttempts
+		if !mayRetry || !f.cfg.Store.AwaitDisk(ctx, obj) {
+			return err
+		}
+	}
 }
 
 // store fetches a chunk once, with the identity of the operation.

@@ -94,6 +94,7 @@ type Store interface {
 	Missing(obj chunk.Object, chunks []uint32) ([]uint32, error)
 	Concurrency(obj chunk.Object, id chunk.Identity) int
 	Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity) error
+	AwaitDisk(ctx context.Context, obj chunk.Object) bool
 	Evict(obj chunk.Object) (int64, error)
 }
 

@@ -52,7 +52,7 @@ func ReasonFor(err error) Reason {
 
 // Permanent reports whether retrying the object is pointless.
 func (r Reason) Permanent() bool {
-	return r == Forbidden || r == NotFound || r == Changed || r == DiskFailed
+	return r == Forbidden || r == NotFound || r == Changed
 }
 
 // DetailFor returns the text of err as one line of valid UTF-8, cut to about 300 bytes.
