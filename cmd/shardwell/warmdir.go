@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -52,9 +53,13 @@ func runWarmDir(cmd *cobra.Command, s streams, opts *options, args []string) err
 	if dir, err := fuse.Resolve(args[0]); err == nil && fuse.CheckNoStoredLink(args[0]) != nil {
 		fmt.Fprintf(s.err, "following a symbolic link to %q\n", dir)
 	}
+	dir, err := pathForNode(cmd.Context(), client, fuse.Canonical(args[0]))
+	if err != nil {
+		return err
+	}
 	meter := newMeter(s.err, "cached")
 	last := &warm.Status{}
-	err = client.WarmDir(cmd.Context(), fuse.Canonical(args[0]), func(status *warm.Status) error {
+	err = client.WarmDir(cmd.Context(), dir, func(status *warm.Status) error {
 		last = status
 		meter.set(status.CachedBytes, status.WantedBytes)
 		return nil
@@ -66,4 +71,49 @@ func runWarmDir(cmd *cobra.Command, s streams, opts *options, args []string) err
 	fmt.Fprintf(s.out, "%s, %s, cached on %s%s\n", count(int(last.Objects), "object"), size(last.Bytes),
 		count(int(last.Nodes), "node"), zonesOf(last))
 	return nil
+}
+
+// pathForNode returns the path by which the node knows dir. The two differ in a bind mount, such as a Pod's volume,
+// which the node's container cannot see. The node authorizes the result like any other path.
+func pathForNode(ctx context.Context, client *control.Client, dir string) (string, error) {
+	table, err := fuse.Mounts()
+	if err != nil {
+		return "", err
+	}
+	mountPoint, others := mountPointsOf(table, dir)
+	if len(others) == 0 {
+		return dir, nil
+	}
+	status, err := client.Status(ctx)
+	if err != nil {
+		return "", err
+	}
+	for _, m := range status.Mounts {
+		if slices.Contains(others, m.Dir) && isSameDir(m.Dir, mountPoint) { // a subPath shows another directory
+			return m.Dir + strings.TrimPrefix(dir, mountPoint), nil
+		}
+	}
+	return dir, nil
+}
+
+// mountPointsOf returns the mount point above dir and, for a Shardwell mount, the others of the same file system.
+func mountPointsOf(table []fuse.MountEntry, dir string) (own string, others []string) {
+	var innermost fuse.MountEntry
+	for _, e := range table {
+		if strings.HasPrefix(dir+"/", e.Dir+"/") && len(e.Dir) >= len(innermost.Dir) {
+			innermost = e
+		}
+	}
+	for _, e := range table {
+		if e.Ours() && e.Device == innermost.Device && e.Dir != innermost.Dir {
+			others = append(others, e.Dir)
+		}
+	}
+	return innermost.Dir, others
+}
+
+func isSameDir(a, b string) bool {
+	infoA, errA := os.Stat(a)
+	infoB, errB := os.Stat(b)
+	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
 }

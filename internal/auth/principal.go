@@ -2,9 +2,12 @@ package auth
 
 import (
 	"context"
+	"fmt"
+	"maps"
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/cloud"
@@ -105,6 +108,42 @@ func (p *Principal) Identity() chunk.Identity {
 
 // Access returns the [chunk.Access] for p's origin requests, which holds p's current identity.
 func (p *Principal) Access() chunk.Access { return chunk.Access{Identity: p.Identity()} }
+
+// Delegate returns the options and credentials with which another node reads as p does now. options and creds are
+// those of the request that created p, and cfg is the result of [Options] for it.
+//
+// A node accepts no name of a file or profile from the network, so Delegate replaces them with the keys and settings
+// that they select. It fails if they select no keys, because the other node would then use its own.
+func (p *Principal) Delegate(
+	cfg config.Config, options map[string]string, creds Credentials,
+) (map[string]string, Credentials, error) {
+	node := p.auth.node
+	remote := make(map[string]string)
+	maps.Copy(remote, options)
+	delete(remote, "credentialsFile")
+	delete(remote, "profile")
+	if cfg.CAFile == node.CAFile {
+		delete(remote, "caFile")
+	}
+	if creds.Given() || cfg.Anonymous || !p.bucket.IsS3() || S3Config(cfg).Credentials == S3Config(node).Credentials {
+		return remote, creds, nil
+	}
+	remote["endpoint"] = cfg.Endpoint
+	remote["region"] = cfg.Region
+	remote["addressing"] = cfg.Addressing
+	if cfg.CAFile != node.CAFile {
+		remote["caFile"] = cfg.CAFile // to be refused: without it, the node would fill another cache scope
+	}
+	p.Identity() // picks up rotated keys
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	keys := p.cfg.Credentials
+	if keys.AccessKey == "" {
+		return nil, Credentials{}, fmt.Errorf("%w: the mount's profile has no keys", objstore.ErrCredentials)
+	}
+	creds = Credentials{AccessKey: keys.AccessKey, SecretKey: keys.SecretKey, SessionToken: keys.SessionToken}
+	return remote, creds, nil
+}
 
 // IsNode reports whether p uses the node's own credentials.
 func (p *Principal) IsNode() bool {

@@ -3,7 +3,6 @@ package mount
 import (
 	"context"
 	"fmt"
-	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -161,12 +160,12 @@ func (m *Mount) isReadableBy(user *fuse.User) bool {
 	return o.AllowOther && mayRead && mayList && m.isAttached() && user.CheckReach(m.Dir) == nil
 }
 
-// OriginRequest returns a request that reads dir directly from m's origin. dir must be a local path inside m. The
-// request has m's current credentials and origin options, but no mount options. OriginRequest fails if m is a snapshot
-// mount.
-func (m *Mount) OriginRequest(dir string) (Request, error) {
+// OriginRequest returns a request with which any node reads dir directly from m's origin. dir must be a local path
+// inside m. The request has m's current credentials and origin options, but no mount options. ca is the content of a
+// tenant's CA file. OriginRequest fails if m is a snapshot mount, or as [auth.Principal.Delegate] does.
+func (m *Mount) OriginRequest(dir string) (req Request, ca string, err error) {
 	if m.snapshot != "" {
-		return Request{}, &config.Error{
+		return Request{}, "", &config.Error{
 			What: m.Dir + " shows a snapshot, which cannot be warmed as a directory",
 			Do:   "have root warm its URI",
 		}
@@ -175,15 +174,19 @@ func (m *Mount) OriginRequest(dir string) (Request, error) {
 	if dir != m.Dir {
 		prefix += strings.TrimPrefix(dir, m.Dir+"/") + "/"
 	}
-	req := m.request()
+	m.sealer.mu.Lock()
+	req = m.sealer.request
+	req.Options, ca = m.sealer.portable()
+	m.sealer.mu.Unlock()
 	req.URI = m.Bucket.Object(objstore.Info{Key: prefix}).URI()
-	req.Options = maps.Clone(req.Options)
-	for key := range m.Options.MountAttributes() {
-		delete(req.Options, key)
-	}
 	if m.Archive != nil { // the credentials and options are those of the archive
 		req.Credentials = auth.Credentials{}
 		req.Options = nil
+		return req, "", nil
 	}
-	return req, nil
+	for key := range m.Options.MountAttributes() {
+		delete(req.Options, key)
+	}
+	req.Options, req.Credentials, err = m.Principal.Delegate(m.Options, req.Options, req.Credentials)
+	return req, ca, err
 }

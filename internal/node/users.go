@@ -68,16 +68,36 @@ func (n *Node) WarmDir(ctx context.Context, user *fuse.User, dir string, report 
 			RefreshInterval: durationpb.New(time.Hour), // only extends the reservation; the first result ends the call
 			LimitBytes:      cmp.Or(m.Tuning().QuotaBytes, math.MaxInt64),
 		}
+		if tenant == m.Tenant && m.User == nil { // a Pod's volume
+			target.LimitBytes = n.limitBesideDatasets(tenant, target.LimitBytes)
+		}
 		return n.warm.SyncUntilCached(ctx, target, func() ([]byte, error) { return accessTo(m, dir) }, report)
 	})
 }
 
+// limitBesideDatasets returns the [warm.Target.LimitBytes] for a volume with the given quota. The limit covers all
+// reservations of a namespace. Its Datasets must not use up the volume's quota, and the volume must not push them over
+// the namespace's limit, which would end their pins.
+func (n *Node) limitBesideDatasets(tenant string, quota int64) int64 {
+	var reserved int64
+	limit := int64(math.MaxInt64)
+	for _, r := range n.policy.Registry.Reservations() {
+		if r.Tenant == tenant {
+			reserved += r.Bytes
+			limit = min(limit, r.LimitBytes)
+		}
+	}
+	return reserved + min(quota, limit-reserved)
+}
+
 // accessTo returns the [warm.Target.Access] for a directory in m.
 func accessTo(m *mount.Mount, dir string) ([]byte, error) {
-	req, err := m.OriginRequest(dir)
+	req, ca, err := m.OriginRequest(dir)
 	if err != nil {
 		return nil, err
 	}
-	access := kubernetes.Access{URI: req.URI, Options: req.Options, Credentials: req.Credentials, Tenant: req.Tenant}
+	access := kubernetes.Access{
+		URI: req.URI, Options: req.Options, Credentials: req.Credentials, Tenant: req.Tenant, CA: ca,
+	}
 	return access.Marshal()
 }
