@@ -146,7 +146,7 @@ help: ## List the targets
 
 check: check-python ## Run the linters
 	$(LINT) run
-	go -C e2e vet -tags conformance,frameworks,kernels,overload,upgrade ./...
+	go -C e2e vet -tags combinations,conformance,frameworks,kernels,overload,upgrade ./...
 	go -C e2e/demo vet .
 	go -C e2e/kubernetes vet ./...
 
@@ -274,6 +274,12 @@ e2e-upgrade: e2e-setup ## Upgrade a cluster of an earlier commit node by node (n
 
 e2e-overload: e2e-setup ## Check ten times that nodes beside 40 busy processes exclude no owner (needs root)
 	$(E2E_GO) -C e2e test -tags overload -count=10 -timeout 30m -v -run TestOverloadExcludesNoOwner .
+
+# The cases mostly wait for their faults to end, so several run at once.
+e2e-combinations: e2e-setup ## Run user tasks with every pair of settings; BASE=COMMIT compares, CASES=REGEXP selects (needs root)
+	$(if $(BASE),$(MAKE) $(abspath $(BASE_BIN)))
+	$(E2E_GO) -C e2e test -tags combinations -ldflags=-s -vet=off -count=1 -v -parallel 4 -timeout 30m ./combinations \
+		-cases '$(CASES)' $(if $(BASE),-base $(abspath $(BASE_BIN)))
 
 e2e-package: export ARCH = $(shell go env GOARCH)
 e2e-package: build ## Install, upgrade and remove the deb in a temporary container with systemd (needs root)

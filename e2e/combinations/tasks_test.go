@@ -1,0 +1,216 @@
+//go:build combinations
+
+package combinations
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/e2e/dataset"
+)
+
+// A place is where a task runs: a cluster, or the local directory that serves as the oracle. After a step has failed,
+// the later ones do nothing.
+type place interface {
+	// reader and writer mount the dataset on a node, and return its directory.
+	reader(node int) string
+	writer(node int) string
+	// snapshot records the dataset, adds a file to it, and mounts the snapshot on node 0.
+	snapshot() string
+	// get copies the dataset through node 0, and returns the copy.
+	get() string
+	// warm loads a directory of node 0 into the cache, or the dataset's URI if dir is "".
+	warm(dir string)
+	// refresh shows the changes so far to read-only mounts, which may otherwise miss them for a while (D2).
+	refresh()
+	// sync waits until the changes to a mount have reached the origin.
+	sync(dir string)
+	// during runs the step that meets the combination's event.
+	during(step func())
+	// cached runs a step that must download nothing.
+	cached(step func())
+	// shell runs a script in dir, and adds its output to the result.
+	shell(dir, script string)
+}
+
+// A shape describes the files with which a task starts.
+type shape struct {
+	dirs, files int
+	suffix      string
+	bytes       int64
+}
+
+var (
+	shards = shape{1, 12, "tar", 1<<20 + 1} // too large for the rules for small files
+	images = shape{25, 24, "jpg", 3000}
+	readme = shape{1, 1, "md", 100}
+)
+
+// Files that arrive during a task have numbers from firstArrival on. A task may or may not see them, so the scripts
+// leave them out of their output.
+const firstArrival = 900000
+
+func (s shape) name(i int) string {
+	return fmt.Sprintf("work/class-%02d/%06d.%s", i%s.dirs, i, s.suffix)
+}
+
+// write passes the initial files to put.
+func (s shape) write(put func(name string, data []byte) error) error {
+	for i := range s.dirs * s.files {
+		if err := put(s.name(i), dataset.Random{Seed: uint64(i), Size: s.bytes}.Bytes()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+const (
+	epoch = `find work -type f ! -name '9?????.*' | sort | xargs -P 4 -n 50 cksum | sort`
+	walk  = `python3 -S -c 'import os
+print(sum(os.path.isfile(f"{d}/{n}") and n[0] != "9" for d, _, names in os.walk("work") for n in names))'`
+
+	save = `cd work
+		for step in 100 200; do
+			mkdir step-$step
+			seq $step 300000 >step-$step/model.pt
+			echo $step >step-$step/state.json
+			echo step-$step >latest.tmp
+			mv latest.tmp latest
+		done
+		rm -r step-100`
+	resume = `cd work; ls; cksum "$(cat latest)"/*`
+
+	// fillHub makes the calls of huggingface_hub, which moves a blob if it cannot link to it.
+	fillHub = `mkdir -p work/models--org--name; cd work/models--org--name
+		revision=$(printf %040d 7)
+		mkdir -p blobs refs snapshots/$revision/onnx
+		download() {
+			flock blobs/$2.lock seq $3 >blobs/$2.incomplete
+			mv blobs/$2.incomplete blobs/$2
+			ln -s $4/blobs/$2 snapshots/$revision/$1 || mv blobs/$2 snapshots/$revision/$1
+		}
+		download config.json $(printf %040d 1) 10 ../..
+		download onnx/model.onnx $(printf %064d 2) 300000 ../../..
+		echo $revision >refs/main`
+	loadHub = `cd work/models--org--name; cd "snapshots/$(cat refs/main)"; cksum config.json onnx/model.onnx`
+)
+
+var tasks = map[string]struct {
+	data shape
+	run  func(p place)
+}{
+	"shards": {shards, func(p place) {
+		dir := p.reader(0)
+		p.during(func() { p.shell(dir, epoch) })
+		p.shell(p.reader(1), epoch)
+	}},
+	"images": {images, func(p place) {
+		dir := p.reader(0)
+		p.during(func() {
+			p.shell(dir, walk)
+			p.shell(dir, epoch)
+		})
+	}},
+	"resume": {readme, func(p place) {
+		dir := p.writer(0)
+		p.during(func() { p.shell(dir, save) })
+		p.refresh()
+		p.shell(p.reader(1), resume)
+		p.sync(dir)
+	}},
+	"hub": {readme, func(p place) {
+		dir := p.writer(0)
+		p.during(func() { p.shell(dir, fillHub) })
+		p.refresh()
+		p.shell(p.reader(1), loadHub)
+		p.sync(dir)
+		p.shell(p.get(), loadHub)
+	}},
+	"warmdir": {shards, func(p place) {
+		dir := p.reader(0)
+		p.during(func() { p.warm(dir) })
+		p.cached(func() { p.shell(p.reader(1), epoch) })
+	}},
+	"warmuri": {shards, func(p place) {
+		p.during(func() { p.warm("") })
+		p.cached(func() { p.shell(p.reader(1), epoch) })
+	}},
+	"get": {shards, func(p place) {
+		dir := p.reader(0)
+		p.during(func() { p.shell(p.get(), epoch) })
+		p.shell(dir, epoch)
+	}},
+	"snapshot": {shards, func(p place) {
+		dir := p.snapshot()
+		p.during(func() { p.shell(dir, epoch+"; ls -R work") })
+	}},
+}
+
+// stepTimeout ends a step that hangs.
+const stepTimeout = 2 * time.Minute
+
+// A result holds the output of a task's scripts, and its first error.
+type result struct {
+	output string
+	err    error
+}
+
+// do runs a step unless an earlier one has failed.
+func (r *result) do(step func() error) {
+	if r.err == nil {
+		r.err = step()
+	}
+}
+
+// shell implements place. Only child processes touch a mount, so that no case inherits the open files of another.
+func (r *result) shell(dir, script string) {
+	r.do(func() error {
+		ctx, cancel := context.WithTimeout(context.Background(), stepTimeout)
+		defer cancel()
+		cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", `cd "$0"; `+script, dir)
+		var stderr strings.Builder
+		cmd.Stderr = &stderr
+		cmd.WaitDelay = time.Second
+		output, err := cmd.Output()
+		r.output += string(output)
+		if err != nil {
+			return fmt.Errorf("script %.40q: %w: %.1000s", script, err, &stderr)
+		}
+		return nil
+	})
+}
+
+// A localDir is the oracle.
+type localDir struct {
+	result
+	dir string
+}
+
+func (l *localDir) reader(int) string  { return l.dir }
+func (l *localDir) writer(int) string  { return l.dir }
+func (l *localDir) snapshot() string   { return l.dir }
+func (l *localDir) get() string        { return l.dir }
+func (l *localDir) warm(string)        {}
+func (l *localDir) refresh()           {}
+func (l *localDir) sync(string)        {}
+func (l *localDir) during(step func()) { step() }
+func (l *localDir) cached(step func()) { step() }
+
+// putInto returns a function that adds a file below dir. As in a bucket, the file appears when it is complete.
+func putInto(dir string) func(name string, data []byte) error {
+	return func(name string, data []byte) error {
+		path := filepath.Join(dir, name)
+		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+			return err
+		}
+		if err := os.WriteFile(dir+".tmp", data, 0o644); err != nil {
+			return err
+		}
+		return os.Rename(dir+".tmp", path)
+	}
+}
