@@ -59,6 +59,10 @@ func NewRequest(cfg config.Resolved, node Settings, u config.URI) (Request, erro
 		err = r.chooseHubToken(caller, node)
 		return r, err
 	case u.Dir != "":
+		if !config.IsObjectStoreURI(cfg.Snapshot) { // nothing needs keys, and peers would refuse these names
+			delete(r.Options, "credentialsFile")
+			delete(r.Options, "profile")
+		}
 		return r, nil
 	case u.Cloud != "":
 		err = cmp.Or(r.chooseCloudIdentity(cfg.Config, node), r.chooseCloudConnection(caller, node))
