@@ -59,11 +59,14 @@ func runWarmDir(cmd *cobra.Command, s streams, opts *options, args []string) err
 	}
 	meter := newMeter(s.err, "cached")
 	last := &warm.Status{}
-	err = client.WarmDir(cmd.Context(), dir, func(status *warm.Status) error {
+	node := reconnector{s: s}
+	report := func(status *warm.Status) error {
+		node.markReachable()
 		last = status
 		meter.set(status.CachedBytes, status.WantedBytes)
 		return nil
-	})
+	}
+	err = node.retry(cmd.Context(), func() error { return client.WarmDir(cmd.Context(), dir, report) })
 	meter.stop()
 	if err != nil {
 		return err

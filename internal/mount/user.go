@@ -127,7 +127,10 @@ func (mgr *Manager) RenewFor(ctx context.Context, uid uint32, dir string, previo
 
 // Containing returns the innermost mount that contains dir, which must be a clean absolute path. It fails if no mount
 // contains dir. If user is not nil and lacks read access to the mount, the error wraps [auth.ErrRefused].
-func (mgr *Manager) Containing(dir string, user *fuse.User) (*Mount, error) {
+func (mgr *Manager) Containing(ctx context.Context, dir string, user *fuse.User) (*Mount, error) {
+	if err := await(ctx, mgr.ready); err != nil {
+		return nil, err
+	}
 	for root := dir; root != "/"; root = filepath.Dir(root) {
 		m, _ := mgr.table.lookup(root)
 		if m == nil {

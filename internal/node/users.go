@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"math"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -49,7 +50,7 @@ func (n *Node) StatusFor(ctx context.Context, uid uint32) (st *report.Status, er
 // WarmDir implements [control.DirWarmer].
 func (n *Node) WarmDir(ctx context.Context, user *fuse.User, dir string, report func(*warm.Status) error) error {
 	return n.doJoined(ctx, func(ctx context.Context) error {
-		m, err := n.mounts.Containing(dir, user)
+		m, err := n.mounts.Containing(ctx, dir, user)
 		if err != nil {
 			return err
 		}
@@ -60,9 +61,11 @@ func (n *Node) WarmDir(ctx context.Context, user *fuse.User, dir string, report 
 		if user != nil {
 			tenant = auth.UserName(user.UID)
 		}
+		prefix := tenant + "/DIR-" + n.id + "-" // upper case, unlike the name of any Dataset
+		n.releaseAbandoned(ctx, prefix)
 		// The target retains no more than the mount does: it has no pin, and ends with this call.
 		target := &warm.Target{
-			Name:            tenant + "/" + rand.Text(), // upper case, unlike the name of any Dataset
+			Name:            prefix + processTag + rand.Text(),
 			Tenant:          tenant,
 			Zones:           []string{n.cfg.Zone},
 			RefreshInterval: durationpb.New(time.Hour), // only extends the reservation; the first result ends the call
@@ -73,6 +76,19 @@ func (n *Node) WarmDir(ctx context.Context, user *fuse.User, dir string, report 
 		}
 		return n.warm.SyncUntilCached(ctx, target, func() ([]byte, error) { return accessTo(m, dir) }, report)
 	})
+}
+
+// processTag distinguishes the targets of this process from those of the node's earlier daemons.
+var processTag = rand.Text()[:8]
+
+// releaseAbandoned releases the targets with the given prefix that a killed daemon has left behind. Their reservations
+// would count against the tenant's limit when the command resumes.
+func (n *Node) releaseAbandoned(ctx context.Context, prefix string) {
+	for _, name := range n.warm.Targets() {
+		if strings.HasPrefix(name, prefix) && !strings.HasPrefix(name, prefix+processTag) {
+			_ = n.warm.Release(ctx, name) // after a failure, the reservation expires
+		}
+	}
 }
 
 // limitBesideDatasets returns the [warm.Target.LimitBytes] for a volume with the given quota. The limit covers all

@@ -127,6 +127,10 @@ func TestWarmDirOfAVolumeKeepsToTheLimitsOfItsNamespace(t *testing.T) {
 		if err := n.policy.Registry.Reserve(t.Context(), rule, time.Hour); err != nil {
 			t.Fatal(err)
 		}
+		rule.Name, rule.LimitBytes = tenant+"/DIR-"+n.id+"-of-a-killed-daemon", 20*mib // must not count
+		if err := n.policy.Registry.Reserve(t.Context(), rule, time.Hour); err != nil {
+			t.Fatal(err)
+		}
 		req := mount.Request{URI: "s3://data/", Dir: mountpoint(t), Options: map[string]string{"quota": c.quota}, Tenant: auth.Tenant{Name: tenant}}
 		if _, err := n.Mount(t.Context(), req); err != nil {
 			t.Fatal(err)
