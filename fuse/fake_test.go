@@ -22,6 +22,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
@@ -399,6 +400,7 @@ func mount(t testing.TB, origin *fakeOrigin, change func(*Config)) *testMount {
 	cfg := Config{Bucket: fakeBucket, Metadata: origin, Data: origin, StateDir: t.TempDir(), Buffers: buffers,
 		Origin: &objstoretest.OriginState{Delay: 100 * time.Millisecond, Failing: origin.isDown}, MaxStale: time.Hour,
 		Logger: slog.New(slog.NewTextHandler(testWriter{t}, nil))}
+	cfg.Consistency.Mode = namespace.ModeAuto
 	if change != nil {
 		change(&cfg)
 	}

@@ -32,7 +32,7 @@ func LinkContent(target string) *strings.Reader {
 // The paths of a file's content in a Hugging Face cache.
 var (
 	hubBlob       = regexp.MustCompile(`^blobs/([0-9a-f]{40}|[0-9a-f]{64})$`) // in a repository
-	hubSharedBlob = regexp.MustCompile(`^blobs/[0-9a-f]{2}/[0-9a-f]{64}$`)    // beside the repositories, for Xet downloads
+	hubSharedBlob = regexp.MustCompile(`^blobs/[0-9a-f]{2}/[0-9a-f]{64}$`)    // beside the repositories, for Xet
 )
 
 // LinkDestination returns the path to which the link called name points, or false if a stranger's link with this target

@@ -258,7 +258,7 @@ func (n Names) advise(c Counters) string {
 		return "wait for the second epoch, because the origin authorizes each file once; if this goes on, " +
 			"check for denied opens, use credentials that do not rotate, or raise the nodes' --memory"
 	case n.Consistency == "ttl" && n.TTL < longTTL && !n.Snapshot:
-		return "mount a snapshot, or with `--consistency auto`, which revalidates a large, unchanging dataset less often"
+		return "mount a snapshot, or with `--consistency auto`, which checks a large, unchanging dataset less often"
 	}
 	return ""
 }
