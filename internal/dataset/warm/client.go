@@ -30,7 +30,7 @@ func (s *Service) Sync(ctx context.Context, t *Target) (*Status, error) {
 
 // SyncUntilCached calls [Service.Sync] until the target is cached, and passes each status to report. Before each call,
 // it sets t.Access to the result of access, so that credentials can change. It stops early if ctx is done, a callback
-// or Sync fails, or the status shows a failure. It always releases the target before it returns.
+// fails, Sync fails for a minute, or the status shows a failure. It always releases the target before it returns.
 func (s *Service) SyncUntilCached(
 	ctx context.Context, t *Target, access func() ([]byte, error), report func(*Status) error,
 ) (err error) {
@@ -39,6 +39,7 @@ func (s *Service) SyncUntilCached(
 			s.cfg.Logger.Warn("cannot release a warm-up; its reservation will expire", "name", t.Name, "error", err)
 		}
 	}()
+	responded := time.Now()
 	for {
 		t.Access, err = access()
 		if err != nil {
@@ -46,8 +47,12 @@ func (s *Service) SyncUntilCached(
 		}
 		status, err := s.Sync(ctx, t)
 		if err != nil {
-			return err
+			if time.Since(responded) > failoverTimeout || backoff.Sleep(ctx, progressInterval) != nil {
+				return err
+			}
+			continue // the coordinator may be restarting
 		}
+		responded = time.Now()
 		if status.Error != "" {
 			return errors.New(status.Error)
 		}
