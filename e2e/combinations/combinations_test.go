@@ -86,11 +86,17 @@ func check(t *testing.T, c combination, want string) {
 		}
 		tooManyRequests := float64(len(now.cost)) > maxCostRatio*float64(len(before.cost))
 		tooManyBytes := float64(now.cost.Bytes()) > maxCostRatio*float64(before.cost.Bytes())
-		if !tooManyRequests && !tooManyBytes {
+		tooManyLookups := lookups(now.cost) > maxCostRatio*lookups(before.cost)
+		if !tooManyRequests && !tooManyLookups && !tooManyBytes {
 			return
 		}
 	}
 	t.Errorf("REGRESSION: over %v times the base's requests or bytes in each of %d runs", maxCostRatio, costRuns)
+}
+
+// lookups counts the requests for metadata. In the total, the downloads of a first epoch would hide them.
+func lookups(rs origin.Requests) float64 {
+	return float64(len(rs.Of(origin.OpHead)) + len(rs.Of(origin.OpList)))
 }
 
 // An outcome is what one build made of a combination.
