@@ -187,6 +187,9 @@ func (c *Cache) get(
 	}
 	var err error
 	resp := c.store.get(r)
+	if resp.satisfies(notBefore, start) && resp.provisional && q.MaxAge > 0 {
+		notBefore = resp.fetched.Add(1)
+	}
 	switch {
 	case q.MaxAge > 0 && resp.satisfies(notBefore, start) && c.stale.since(resp).IsZero():
 		// Cache hit.
@@ -361,8 +364,9 @@ func (c *Cache) fetchPeers(
 	ctx context.Context, notBefore time.Time, a chunk.Access, q objstore.Query, r request,
 ) (*response, error) {
 	start := time.Now()
+	isUncached := q.MaxAge == 0
 	q.MaxAge = start.Sub(notBefore)
-	if q.MaxAge < time.Millisecond {
+	if isUncached || q.MaxAge < time.Millisecond {
 		q.MaxAge = 0
 	}
 	q.AllowStale = false
@@ -372,12 +376,14 @@ func (c *Cache) fetchPeers(
 	if r.list {
 		var page objstore.Page
 		page, age, err = c.cfg.Peers.List(ctx, a, q, r.req)
+		resp.provisional = isUncached && len(page.Objects)+len(page.Prefixes) == 0
 		resp.page = encodePage(page)
 		resp.clock = page.Clock
 	} else {
 		resp.info, age, err = c.cfg.Peers.Head(ctx, a, q, r.name)
 		if errors.Is(err, objstore.ErrNotExist) {
 			resp.missing, err = true, nil
+			resp.provisional = isUncached
 		}
 	}
 	// The peer measured the age during the call, so start-age is a lower bound. So is notBefore if
@@ -400,7 +406,7 @@ func (c *Cache) fromOrigin(r request, as chunk.Access, q objstore.Query) fetchFu
 			return resp, nil // cached in the meantime
 		}
 		s.atOrigin.Store(true)
-		resp, err := c.fetchOrigin(ctx, r, as)
+		resp, err := c.fetchOrigin(ctx, r, as, q)
 		if err == nil {
 			q.CountRequests(1)
 		}
@@ -412,7 +418,7 @@ func (c *Cache) fromOrigin(r request, as chunk.Access, q objstore.Query) fetchFu
 	}
 }
 
-func (c *Cache) fetchOrigin(ctx context.Context, r request, as chunk.Access) (*response, error) {
+func (c *Cache) fetchOrigin(ctx context.Context, r request, as chunk.Access, q objstore.Query) (*response, error) {
 	resp := &response{request: r, fetched: time.Now()}
 	store, err := c.cfg.Origins.Open(ctx, r.bucket, as)
 	// A peer's tenant that cannot presign is refused with every request, and then asks the origin itself.
@@ -422,12 +428,14 @@ func (c *Cache) fetchOrigin(ctx context.Context, r request, as chunk.Access) (*r
 	case r.list:
 		var page objstore.Page
 		page, err = store.List(ctx, r.req)
+		resp.provisional = q.MaxAge == 0 && len(page.Objects)+len(page.Prefixes) == 0
 		resp.page = encodePage(page)
 		resp.clock = page.Clock
 	default:
 		resp.info, err = store.Head(ctx, r.name)
 		if errors.Is(err, objstore.ErrNotExist) {
 			resp.missing, err = true, nil
+			resp.provisional = q.MaxAge == 0
 		}
 	}
 	if err != nil {

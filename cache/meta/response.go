@@ -48,6 +48,10 @@ type response struct {
 	denied      error // access was denied; the fields above keep the previous result
 	restored    bool  // loaded from disk; may have missed an invalidation, so used only in outages
 	invalidated bool  // kept only to detect replaced versions
+
+	// provisional is set if a query that accepts no cached response has found nothing. A writable mount sends such a
+	// query just before it creates the name, so the result must not hide the new file from later readers.
+	provisional bool
 }
 
 // denial returns an access-denied response. It retains the result of before, which may be nil, so

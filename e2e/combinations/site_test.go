@@ -248,12 +248,6 @@ func (s *site) warm(dir string) {
 	s.shardwell(0, nil, "warm", cmp.Or(dir, s.uri()+"/"))
 }
 
-func (s *site) refresh() {
-	if s.has("readonly ttl|immutable") {
-		s.shardwell(0, nil, "refresh", s.uri()+"/")
-	}
-}
-
 func (s *site) sync(dir string) { s.shardwell(0, nil, "sync", dir) }
 
 func (s *site) cached(step func()) {

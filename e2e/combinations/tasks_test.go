@@ -26,8 +26,6 @@ type place interface {
 	get() string
 	// warm loads a directory of node 0 into the cache, or the dataset's URI if dir is "".
 	warm(dir string)
-	// refresh shows the changes so far to read-only mounts, which may otherwise miss them for a while (D2).
-	refresh()
 	// sync waits until the changes to a mount have reached the origin.
 	sync(dir string)
 	// during runs the step that meets the combination's event.
@@ -119,14 +117,12 @@ var tasks = map[string]struct {
 	"resume": {readme, func(p place) {
 		dir := p.writer(0)
 		p.during(func() { p.shell(dir, save) })
-		p.refresh()
 		p.shell(p.reader(1), resume)
 		p.sync(dir)
 	}},
 	"hub": {readme, func(p place) {
 		dir := p.writer(0)
 		p.during(func() { p.shell(dir, fillHub) })
-		p.refresh()
 		p.shell(p.reader(1), loadHub)
 		p.sync(dir)
 		p.shell(p.get(), loadHub)
@@ -196,7 +192,6 @@ func (l *localDir) writer(int) string  { return l.dir }
 func (l *localDir) snapshot() string   { return l.dir }
 func (l *localDir) get() string        { return l.dir }
 func (l *localDir) warm(string)        {}
-func (l *localDir) refresh()           {}
 func (l *localDir) sync(string)        {}
 func (l *localDir) during(step func()) { step() }
 func (l *localDir) cached(step func()) { step() }
