@@ -159,6 +159,7 @@ func TestSchemaRefuses(t *testing.T) {
 		{`cache: [{path: "/a:b"}]`, "path"},
 		{`cache: [{size: 1Gi}]`, "path"},
 		{`advertise: "10.0.0.5:7946"`, "advertise"},
+		{`advertise: 10.0.0.0/33`, "advertise"},
 		{`pools: {a: {cache: []}}`, "selects every node"},
 		{`pools: {keeper: {nodeSelector: {a: b}}}`, "keeper"},
 		{`pools: {a: {nodeSelector: {a: b}, config: {chunkSize: 1Mi}}}`, "chunkSize"},

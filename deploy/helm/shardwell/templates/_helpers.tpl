@@ -28,7 +28,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{/* The next three templates are indented for the metadata of a Pod template. */}}
 {{- define "shardwell.podLabels" }}
 {{- range list "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" "shardwell.io/pool" }}
-{{- if hasKey $.Values.podLabels . }}
+{{- if hasKey (default dict $.Values.podLabels) . }}
 {{- fail (printf "podLabels: the chart selects its Pods by %s: remove that label" .) }}
 {{- end }}
 {{- end }}
@@ -36,14 +36,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end }}
 
 {{- define "shardwell.podAnnotations" }}
-{{- if hasKey .Values.podAnnotations "checksum/config" }}
+{{- if hasKey (default dict .Values.podAnnotations) "checksum/config" }}
 {{- fail "podAnnotations: the chart sets checksum/config: use another name" }}
 {{- end }}
 {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
 {{- end }}
 
 {{- define "shardwell.nodePodAnnotations" }}
-        {{- if not (hasKey .Values.podAnnotations "cluster-autoscaler.kubernetes.io/enable-ds-eviction") }}
+        {{- if not (hasKey (default dict .Values.podAnnotations) "cluster-autoscaler.kubernetes.io/enable-ds-eviction") }}
         # This Pod must outlast the Pods that use the node's volumes.
         cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
         {{- end }}

@@ -21,7 +21,7 @@ spec:
       annotations:
         # Triggers a rollout when an option changes that is read only at start-up.
         checksum/config: {{ include "shardwell.startupConfig" . | sha256sum }}
-        {{- if not (hasKey .Values.podAnnotations "kubectl.kubernetes.io/default-container") }}
+        {{- if not (hasKey (default dict .Values.podAnnotations) "kubectl.kubernetes.io/default-container") }}
         kubectl.kubernetes.io/default-container: node
         {{- end }}
         {{- include "shardwell.nodePodAnnotations" . }}
