@@ -339,9 +339,14 @@ func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
 	if !e.d.suspects.mayTest(suspectFactor * rate) {
 		return nil
 	}
-	_, capacity := e.testReference(ctx, suspectFactor*rate)
-	if capacity < suspectFactor*rate {
-		return nil
+	// A block counts when it is complete. On a slow link, parallel responses complete their blocks together, so one
+	// test can show twice the link's rate.
+	var capacity float64
+	for range linkRounds {
+		_, capacity = e.testReference(ctx, suspectFactor*rate)
+		if capacity < max(minTestRate, suspectFactor*rate) {
+			return nil
+		}
 	}
 	// Blocks count as cached upstream even while they wait to be read from a slow disk.
 	_, mostlyReads := reference.disks()
