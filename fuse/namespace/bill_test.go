@@ -1,13 +1,16 @@
 package namespace
 
 import (
+	"context"
 	"flag"
 	"fmt"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/shardwell/shardwell/base/shorttest"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 var fullSize = flag.Bool("full-size", false, "run TestEpochBills with 1.28 million files, and print its measures")
@@ -157,6 +160,52 @@ func TestBillOfSlowEpochs(t *testing.T) {
 		f.Logf("bill = %.3f with %d LIST requests", bill, lists)
 		if bill > 0.045 {
 			f.Error("want at most 0.045")
+		}
+	})
+}
+
+// sharedPages caches the pages of a dataset for several mounts, as a cluster does.
+type sharedPages struct {
+	*dataset
+	pages sync.Map // of sharedPage, by request
+}
+
+type sharedPage struct {
+	objstore.Page
+	requested time.Time
+}
+
+func (s *sharedPages) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
+	cached, _ := s.pages.Load(req)
+	if p, ok := cached.(sharedPage); ok && time.Since(p.requested) < q.MaxAge {
+		return p.Page, time.Since(p.requested), nil
+	}
+	page, age, err := s.dataset.List(ctx, q, req)
+	s.pages.Store(req, sharedPage{page, time.Now().Add(-age)})
+	return page, age, err
+}
+
+// Two nodes have listed a dataset at different times. One must adopt the other's pages, or both would go on listing.
+func TestNodesFallIntoStep(t *testing.T) {
+	keys := grid(30, 700)
+	runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
+		shared := &sharedPages{dataset: d}
+		f.ns.src.Metadata = shared
+		f.walk(RootID, "")
+		time.Sleep(25 * time.Second)
+		f.wantSize(d, keys[0], 1)
+		for req, more := (objstore.ListRequest{}), true; more; more = req.Token != "" {
+			page, _, _ := shared.List(f.Context(), objstore.Query{}, req)
+			req.Token = page.Next
+		}
+		d.bill()
+		var some []string
+		for group := range slices.Chunk(keys, 6) {
+			some = append(some, group[0])
+		}
+		job{newRand(t), 16, 100}.epoch(f, d, some) // for 35 s, in which this node's names become due
+		if lists := d.lists.Load(); lists > 10 {
+			f.Errorf("%d LIST requests, although another node had listed all 21 pages", lists)
 		}
 	})
 }

@@ -129,7 +129,9 @@ func (w *walker) start(s scope, pages int, n need) {
 		scope: s, started: time.Now(), maxAge: n.maxAge / 4,
 		permits: make(chan struct{}, max(pages, maxUnusedPages)), progress: make(chan struct{}),
 	}
-	if n.kind >= needProbe {
+	// Bulk files have used three quarters. With half of the TTL, one of any two nodes adopts the other's pages, and
+	// from then on they are due together.
+	if n.kind != needHead {
 		wk.maxAge = n.maxAge / 2
 	}
 	wk.awaited.Store(n.waits)
