@@ -44,7 +44,7 @@ type Config struct {
 	PingsSlowerThan func(time.Duration) bool
 	// Sleep is like [backoff.Sleep]. The detector uses it to find out how late this node's timers are.
 	Sleep func(context.Context, time.Duration) error
-	// Go runs an examination in the background. Whoever provides it cancels the examinations and waits for them.
+	// Go runs an examination in the background. The caller cancels the examinations and waits for them.
 	Go func(func(context.Context))
 }
 
