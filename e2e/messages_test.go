@@ -104,12 +104,14 @@ func TestMessagesOfDeniedCloses(t *testing.T) {
 func TestMessagesOfADeadDisk(t *testing.T) {
 	c, _, second := twoDiskNode(t, "")
 	n := c.Nodes[0]
-	objects := put(t, c, "d/", 40, 300<<10)
+	// A random half of the objects belongs on each disk, and it takes twenty failures to mark a disk as down.
+	objects := put(t, c, "d/", 140, 100<<10)
 	dir := mountOn(t, n, bucketURI+"d")
 	must(t, os.MkdirAll(second+"/open", 0o700))
 	must(t, os.WriteFile(second+"/open/log", []byte("line"), 0o600)) // as a writable mount would stage it
 	failDisk(t, second)
 	must(t, readAll(map[int]string{0: dir}, "d/", objects))
+	awaitOutput(t, n, regexp.QuoteMeta(second)+` +down `, "status")
 	awaitOutput(t, n, `one of its disks has failed`, "warm", "--every-node", bucketURI+"d/")
 	r, err := n.Run("drain")
 	if err == nil || !strings.Contains(r.Stderr, "restart the daemon") {
