@@ -7,12 +7,31 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
+// maxSingleFileBytes is the largest model in one file that a node fetches in full because its configuration was read.
+// It bounds what a rank wastes if it needs only slices. Models that are split across nodes are far larger.
+const maxSingleFileBytes = 1 << 30
+
 // A modelPolicy serves a reader of weights or of a checkpoint. It wants its data at full speed, but a rank may
 // need only some tensors, or slices of them.
 type modelPolicy struct{}
 
 func (modelPolicy) lookahead(p position) lookahead {
-	return p.clipUnlessOwned(p.paced(p.guessByStart()))
+	g := p.guessByStart()
+	if p.readsOneSlice() {
+		// Otherwise the lookahead would grow by a few blocks at a time, and each step would be a request to a peer.
+		g.likely = p.path.RequestEnd(p.stream.next+g.likely) - p.stream.next
+	}
+	return p.clipUnlessOwned(p.paced(g))
+}
+
+// readsOneSlice reports whether the stream is long, and most of what its descriptor has read. Fetching to the end of a
+// request then wastes less than a request for each rank. A rank that takes a slice of every tensor does not qualify,
+// because it would waste that much for each tensor. Nor does a reader of safetensors, which may reopen the file for
+// each tensor, or of an unshared file, whose waste would come from the origin.
+func (p position) readsOneSlice() bool {
+	s := p.stream
+	long := s.run > headerLimit || s.run >= sliceBytes && !s.fromStart()
+	return p.kind == kindWeights && !p.path.Unshared && long && s.run > p.total-p.total/4
 }
 
 // waitUse counts waits only after a seek. A sequential reader is served by its lookahead.
@@ -42,9 +61,7 @@ func (g *Group) noteConfig(name string) {
 // Reader to [Whole] and returns true. Call it before the first read.
 //
 // The prediction uses two signs: the model's configuration file was read, and the preceding shard was read in full.
-// Both are normally required, because a rank that needs only slices also reads the configuration. There are two
-// exceptions. On the node that owns the file, either sign is enough. If two preceding shards were read in full, the
-// configuration does not matter, because a wrong guess then adds at most 50% to this node's traffic.
+// Both are normally required, because a rank that needs only slices also reads the configuration.
 func (r *Reader) LoadsModel() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -56,7 +73,11 @@ func (r *Reader) LoadsModel() bool {
 		model := historyOf[modelHistory](r.group, path.Dir(r.name), time.Time{})
 		configured := time.Since(model.configRead) < historyTTL
 		follows := h.carried > 0
-		if owned && (configured || follows) || configured && follows || h.carried >= 2*r.size {
+		switch {
+		case configured && follows,
+			owned && (configured || follows), // a wrong guess causes no traffic between nodes
+			configured && isWholeModel(r.name) && r.size <= maxSingleFileBytes,
+			h.carried >= 2*r.size: // a wrong guess adds at most 50% to this node's traffic
 			r.mode = Whole
 		}
 		r.loadsNext = configured && isModelShard(r.name)

@@ -112,6 +112,15 @@ func IsStreamed(name string) bool { return kindOf(name).isStreamed() }
 // isModelShard reports whether name is like model-00001-of-00004.safetensors.
 func isModelShard(name string) bool { return kindOf(name).isWeights() && shardName.MatchString(name) }
 
+// nonPartNumbers removes the numbers that a name can have although the file is not one part of several.
+var nonPartNumbers = strings.NewReplacer(".fp16.", ".", ".bf16.", ".", "-00001-of-00001.", ".")
+
+// isWholeModel reports whether a file of weights holds a whole model. Parts are numbered in many ways, as in
+// consolidated.00.pth and rank0.safetensors, so it accepts only names without a number.
+func isWholeModel(name string) bool {
+	return !strings.ContainsAny(nonPartNumbers.Replace(path.Base(name)), "0123456789")
+}
+
 // FollowingShards returns the names of up to count model shards that follow name, such as the successors of
 // model-00001-of-00004.safetensors. It returns nil if name is not a model shard.
 func FollowingShards(name string, count int) (next []string) {

@@ -33,6 +33,7 @@ type fakeFile struct {
 	fetched, needed map[int64]bool // by block
 	canceled        span
 	misses          int
+	prefetches      int // calls that added a block
 	relayed         int64
 	owned, complete bool
 	reader          *Reader
@@ -52,8 +53,12 @@ func (f *fakeFile) ReadAt(ctx context.Context, p []byte, off int64) (int, error)
 }
 
 func (f *fakeFile) Prefetch(off, n int64) {
+	before := len(f.fetched)
 	for b := off / block; b*block < off+n; b++ {
 		f.fetched[b] = true
+	}
+	if len(f.fetched) > before {
+		f.prefetches++
 	}
 }
 
