@@ -29,11 +29,11 @@ func (r clientRun) start(program string, args ...string) (*cage.Process, error) 
 	return cmp.Or(r.host, r.Nodes[0].Host).Start(cage.Command{
 		Name: filepath.Base(program),
 		Args: append([]string{program}, args...),
-		Env: []string{
+		Env: append([]string{
 			"AWS_ACCESS_KEY_ID=" + r.Origin.AccessKey, "AWS_SECRET_ACCESS_KEY=" + r.Origin.SecretKey,
 			"AWS_REGION=" + origin.Region, "AWS_ENDPOINT_URL=" + r.Origin.Endpoint(), "AWS_CA_BUNDLE=",
 			"AWS_EC2_METADATA_DISABLED=true", "RUNAI_STREAMER_S3_USE_VIRTUAL_ADDRESSING=0",
-		},
+		}, r.Origin.TrustEnv()...),
 	})
 }
 

@@ -22,7 +22,7 @@ type extent struct {
 // A readerTask is what the application of one node reads. The application is a separate process, so that its CPU
 // time and memory can be measured.
 type readerTask struct {
-	Root      string     // a directory or an HTTP URL
+	Root      string     // a directory or an HTTPS URL
 	Threads   [][]extent // each thread reads its extents in order
 	CallBytes int64      // size of a read call
 }
@@ -68,7 +68,7 @@ func runReader(path string) error {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	read := task.readFiles
-	if strings.HasPrefix(task.Root, "http://") {
+	if strings.HasPrefix(task.Root, "https://") {
 		read = task.readObjects
 	}
 	_, err = atOnce(len(task.Threads), func(i int) error { return read(task.Threads[i], make([]byte, task.CallBytes)) })

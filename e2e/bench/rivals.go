@@ -150,7 +150,7 @@ func (b *bench) runRivals(name string, systems []string) (errs error) {
 				seconds = append(seconds, epochs[epoch].Seconds)
 			}
 			if len(rounds) > 0 {
-				b.emit("rival_s", seconds, rounds, "%s, epoch %d, %s", name, epoch+1, system)
+				b.emit("rival_s", seconds, rounds, "%s, epoch %d, %s; HTTPS", name, epoch+1, system)
 			}
 		}
 	}

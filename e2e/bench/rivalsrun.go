@@ -70,6 +70,7 @@ func (r *unpacedRun) measure(build string) (results []unpacedResult, _ error) {
 			}
 		}
 		opts := buildCluster(build, 0, s)
+		opts.Origin.TLS = true // as for a real bucket: decryption is much of a client's CPU time
 		opts.CacheSize = fmt.Sprint(r.cacheMiB(), "Mi")
 		return with(opts, func(c *cluster.Cluster) error {
 			r.cluster = c

@@ -198,7 +198,7 @@ func (n *Node) env() []string {
 	o := n.cluster.Origin
 	return append([]string{
 		"AWS_ACCESS_KEY_ID=" + o.AccessKey, "AWS_SECRET_ACCESS_KEY=" + o.SecretKey,
-	}, n.cluster.opts.Env...)
+	}, append(o.TrustEnv(), n.cluster.opts.Env...)...)
 }
 
 // SetFlags changes the node's own flags for its next start.
