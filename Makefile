@@ -106,10 +106,10 @@ demo: binaries ## Run a training job with and without Shardwell; DEMO_FLAGS=--ke
 	@e2e/progress building go -C e2e/demo build -ldflags=-s -o $(CURDIR)/bin/demo .
 	@bin/demo --shardwell $(CURDIR)/bin/shardwell --check $(DEMO_FLAGS)
 
-docs: ## Regenerate docs/reference and the chart's schema from the code, and the benchmark page from its results
+docs: ## Regenerate docs/reference and the chart's schema from the code, and the published figures from their results
 	go test -count=1 -run TestReferenceDocs ./cmd/shardwell -update
 	go test -count=1 -run TestChartSchema ./internal/config -update-chart
-	go -C e2e run ./plot ../docs
+	go -C e2e run ./plot ..
 
 $(SITE_TOOLS)/installed: deploy/site/requirements.txt
 	python3 -m venv $(@D)
@@ -332,11 +332,9 @@ bench-training: e2e-setup ## The trial's job, real loaders, a capped restore and
 	./e2e/frameworks/setup && ./e2e/baselines/setup
 	$(E2E_GO) -C e2e run ./bench -rounds 3 -run '^training' $(BENCH_FLAGS)
 
-bench-page: e2e-setup ## Measure for over two hours and regenerate docs/benchmarks.md (needs micromamba)
+bench-page: e2e-setup ## Measure and publish the main figures, or PARTS of e2e/plot/measure (needs micromamba)
 	./e2e/frameworks/setup && ./e2e/baselines/setup
-	SHARDWELL_BIN=$(CURDIR)/bin/shardwell e2e/plot/measure >bin/results.jsonl
-	mv bin/results.jsonl docs/
-	go -C e2e run ./plot ../docs
+	SHARDWELL_BIN=$(CURDIR)/bin/shardwell e2e/plot/measure $(or $(PARTS),summary)
 
 # The binary of a commit, by its full hash.
 BUILDS := $(CURDIR)/.cache/builds

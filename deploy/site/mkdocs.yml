@@ -81,7 +81,9 @@ nav:
       - reference/s3-compatibility.md
       - reference/manifest-format.md
       - reference/link-format.md
-  - Benchmarks: benchmarks.md
+  - Benchmarks:
+      - benchmarks.md
+      - benchmark-details.md
   # prepare.py appends the design notes, so this section must be the last.
   - Design:
       - architecture.md

@@ -236,6 +236,7 @@ func (s *site) epoch(job siteJob, beside func(), mountFlags ...string) (utilizat
 		utilization, err = job.run(s)
 		return err
 	})
+	s.evidence["computeSeconds"] = float64(job.steps) * siteStep.Seconds()
 	s.recordCopies(int64(len(job.shards)) * siteShardBytes)
 	return utilization, err
 }

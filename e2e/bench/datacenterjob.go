@@ -50,6 +50,7 @@ type siteJob struct {
 
 	mounts []string
 	shards []string // keys in the order of reading
+	steps  int      // set by run
 }
 
 // prepare creates a dataset with about the given bytes for each mount.
@@ -79,13 +80,13 @@ func (j *siteJob) run(s *site) (utilization float64, err error) {
 		})
 		loaded <- err
 	}()
-	steps := len(shares[0]) * siteShardBytes / batchBytes
-	if steps < 2 {
+	j.steps = len(shares[0]) * siteShardBytes / batchBytes
+	if j.steps < 2 {
 		err = errors.New("the job has fewer than two steps: raise -dc-gib")
 	}
 	var start time.Duration
 	measured := 0
-	for range steps {
+	for range j.steps {
 		for _, queue := range queues {
 			<-queue
 		}

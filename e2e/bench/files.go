@@ -155,13 +155,13 @@ func (w *worstCases) record(measure string, result caseResult) {
 	w.cases[measure] = append(w.cases[measure], result)
 }
 
-func (w *worstCases) emit(b *bench) {
+func (w *worstCases) emit(b *bench, setup string) {
 	for _, measure := range w.measures {
 		worst := 0.0
 		for _, c := range w.cases[measure] {
 			worst = max(worst, c.Value)
 		}
-		b.emit(measure, []float64{worst}, w.cases[measure], "the worst case; each ran once")
+		b.emit(measure, []float64{worst}, w.cases[measure], "the worst case; each ran once; %s", setup)
 	}
 }
 
@@ -204,7 +204,8 @@ func (b *bench) filesEpochs() error {
 			return fmt.Errorf("%v: %w", e, err)
 		}
 	}
-	results.emit(b)
+	results.emit(b, fmt.Sprintf("%d files, read at %d a second, with %.0f s of later epochs",
+		b.files.count, b.files.rate, b.files.warm.Seconds()))
 	return nil
 }
 

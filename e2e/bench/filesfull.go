@@ -38,7 +38,7 @@ func (b *bench) filesFullCache() error {
 			return fmt.Errorf("%d files: %w", files, err)
 		}
 	}
-	results.emit(b)
+	results.emit(b, b.files.cached+" cached files")
 	return nil
 }
 

@@ -2,27 +2,129 @@ package main
 
 import (
 	"bytes"
+	"fmt"
+	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 )
 
-const docs = "../../docs"
+const root = "../.."
 
-func TestPageMatchesResults(t *testing.T) {
-	r, err := readResults(docs)
+var newBuild = build{"9.9.9", "abcdef01", "a machine"}
+
+func must(t *testing.T, err error) {
+	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
-	files, err := r.render()
-	if err != nil {
-		t.Fatal(err)
-	}
+}
+
+func TestPagesMatchResults(t *testing.T) {
+	r, err := readResults(root)
+	must(t, err)
+	files, err := r.render(root)
+	must(t, err)
 	for name, want := range files {
-		got, err := os.ReadFile(filepath.Join(docs, name))
+		got, err := os.ReadFile(filepath.Join(root, name))
 		if err != nil || !bytes.Equal(got, want) {
-			t.Errorf("docs/%s is out of date (%v); run make docs", name, err)
+			t.Errorf("%s is out of date (%v); run make docs", name, err)
+		}
+	}
+}
+
+func TestMeasuringAgainLeavesOneVersion(t *testing.T) {
+	r, err := readResults(root)
+	must(t, err)
+	count := len(r.lines)
+	log, err := r.encode()
+	must(t, err)
+	must(t, r.merge(bytes.NewReader(log), newBuild, io.Discard))
+	if len(r.lines) != count {
+		t.Errorf("%d lines became %d", count, len(r.lines))
+	}
+	files, err := r.render(root)
+	must(t, err)
+	delete(files, resultsFile)
+	for name, text := range files {
+		if strings.HasPrefix(name, "README") {
+			text = bytes.Join(generated.FindAll(text, -1), nil)
+		}
+		versions := regexp.MustCompile(`\d+\.\d+\.\d+`).FindAllString(string(text), -1)
+		if got := joinDistinct(versions, ", "); got != newBuild.Version {
+			t.Errorf("%s names the versions %q", name, got)
+		}
+	}
+}
+
+func TestMergeReplacesOnlyTheSameCase(t *testing.T) {
+	r := results{lines: []line{
+		{Measure: "m", Detail: "epoch 1 took 0.31 s; slowed 10 times", Value: 1},
+		{Measure: "m", Detail: "epoch 2", Value: 2, build: build{Version: "0.1.0"}},
+	}}
+	const log = "bench: progress\n" + `{"measure":"m","value":3,"detail":"epoch 1 took 0.26 s; slowed 20 times"}`
+	must(t, r.merge(strings.NewReader(log), newBuild, io.Discard))
+	if len(r.lines) != 2 || r.Ratio("m epoch 1", "m epoch 2") != 1.5 || r.Versions() != "0.1.0, 9.9.9" {
+		t.Errorf("lines = %+v", r.lines)
+	}
+}
+
+func TestInvalidRunsAreNotPublished(t *testing.T) {
+	dir := t.TempDir()
+	must(t, os.Mkdir(filepath.Join(dir, "docs"), 0o755))
+	for _, fields := range []string{
+		`"measure":"dc_warm_efficiency","evidence":[{"machineBusiest":0.5},{"machineBusiest":0.91}]`,
+		`"measure":"save_lost_s","evidence":[{"MachineCPU":0.81}]`,
+		`"measure":"rival_s","detail":"large, epoch 1, s5cmd"`,
+	} {
+		text := `{"version":"v","commit":"c","machine":"m",` + fields + "}"
+		var r results
+		if err := r.merge(strings.NewReader(text), newBuild, io.Discard); err == nil || len(r.lines) > 0 {
+			t.Errorf("merged %s", text)
+		}
+		must(t, os.WriteFile(filepath.Join(dir, resultsFile), []byte(text), 0o644))
+		if _, err := readResults(dir); err == nil {
+			t.Errorf("read %s", text)
+		}
+	}
+}
+
+func TestOptionalRowsAppearOnceMeasured(t *testing.T) {
+	r, err := readResults(root)
+	must(t, err)
+	var log bytes.Buffer
+	for _, name := range []string{
+		"dc_sharded_over_direct default", "dc_sharded_over_direct unshared", "dc_sharded_over_direct writable",
+		"dc_restore_efficiency chart", "dc_restore_efficiency large", "dc_warm_efficiency large", "dc_save_efficiency chart",
+		"dc_first_epoch_utilization cached", "dc_job_beside_warm_over_alone chart",
+	} {
+		measure, row, _ := strings.Cut(name, " ")
+		fmt.Fprintf(&log, `{"measure":%q,"value":0.5,"evidence":[{"seconds":4,"computeSeconds":1}],`+
+			`"detail":"%s: 3 nodes with 100 Gbit/s, 16Gi of memory, 4 drives and 32 GiB each"}`+"\n", measure, row)
+	}
+	for system, cpu := range map[string]int{"shardwell": 4, "parallel": 1, "s5cmd": 3, "rclone": 2, "mount-s3": 5, "geesefs": 5} {
+		for epoch := range 2 {
+			fmt.Fprintf(&log, `{"measure":"rival_s","detail":"epochs, epoch %d, %s; HTTPS","evidence":[{"CPUSeconds":9,"ReadMiB":512},`+
+				`{"CPUSeconds":0,"ReadMiB":512},{"CPUSeconds":%d,"ReadMiB":512}]}`+"\n", epoch+1, system, cpu)
+		}
+	}
+	must(t, r.merge(&log, newBuild, io.Discard))
+	files, err := r.render(root)
+	must(t, err)
+	for want, name := range map[string]string{
+		"3 × 32 GiB at 100 Gbit/s | 4.0 s | 2.0 s | – | 9.9.9 (abcdef01) |\n|": "docs/benchmarks.md",
+
+		"| 69% of each link |":               "docs/benchmarks.md",
+		"| 25% utilization over 4.0 s":       "docs/benchmarks.md",
+		"| 8.0 s | 2.0 s | 4.0 s (rclone) |": "docs/benchmarks.md",
+		"shards | 8.00, 0 | 2.00, 0 |":       "docs/benchmark-details.md",
+		"took 2.00 times":                    "README.md",
+		"2.00 倍":                             "README.zh-CN.md",
+	} {
+		if !bytes.Contains(files[name], []byte(want)) {
+			t.Errorf("%s lacks %q", name, want)
 		}
 	}
 }
@@ -32,32 +134,19 @@ func TestParallelBaselineStandsBesideTheStreamedOne(t *testing.T) {
 	for system, value := range map[string]float64{"direct": 0.5, "parallel": 0.75} {
 		r.lines = append(r.lines, line{Measure: "utilization", Value: value, Detail: "slow, " + system + ", epoch 1"})
 	}
-	if row := r.Row("slow"); !strings.Contains(row, "| 0.50 | 0.75 |") {
+	if row := r.Row("slow"); !strings.Contains(row, "| 50% | 75% |") {
 		t.Errorf("row = %q", row)
 	}
 	if got := r.epochPanel("", "slow", 2).bars[2]; got != (bar{"S3, parallel", 75}) {
 		t.Errorf("bar = %v", got)
 	}
-}
-
-func TestRivalsGiveMediansAndMarkALoss(t *testing.T) {
-	evidence := []byte(`[{"CPUSeconds":9,"ReadMiB":512,"PeakMiB":10,"OriginMiB":512,"Requests":7},
-		{"CPUSeconds":1,"ReadMiB":512,"PeakMiB":30,"OriginMiB":600,"Requests":5},
-		{"CPUSeconds":2,"ReadMiB":512,"PeakMiB":20,"OriginMiB":520,"Requests":6}]`)
-	r := results{lines: []line{
-		{Measure: "rival_s", Value: 2, Detail: "large, epoch 1, shardwell", Evidence: evidence},
-		{Measure: "rival_s", Value: 1, Detail: "large, epoch 1, s5cmd", Evidence: evidence},
-		{Measure: "setting", Detail: "an earlier run"},
-		{Measure: "rival_s", Value: 3, Detail: "large, epoch 1, rclone", Evidence: evidence},
-	}}
-	const want = "| File (512 MiB read) | Shardwell | **2.000** | 4.00 | 20 | 520 | 6 |\n|  | s5cmd | 1.000 | 4.00 | 20 | 520 | 6 |"
-	if got := r.Rivals("File", "large", 1); got != want || r.missing != nil {
-		t.Errorf("got %q, %v; want %q", got, r.missing, want)
+	if got := r.NoCache("slow"); got != 0.75 {
+		t.Errorf("the summary's baseline is %v", got)
 	}
 }
 
 func TestMissingMeasureFails(t *testing.T) {
-	if _, err := (&results{}).render(); err == nil {
+	if _, err := (&results{}).render(root); err == nil {
 		t.Error("a page without results was accepted")
 	}
 }
@@ -70,18 +159,5 @@ func TestSizingDerivesCores(t *testing.T) {
 	const want = "8.59 | 2.00 | 1.00, 10.0, 100"
 	if got := r.Sizing("peer"); got != want {
 		t.Errorf("got %q, want %q", got, want)
-	}
-}
-
-func TestMissedTargetIsBold(t *testing.T) {
-	r := results{lines: []line{{Measure: "m", Value: 1}}}
-	for got, want := range map[string]string{
-		r.AtLeast("m", 2):  "**1.000** | ≥ 2",
-		r.AtLeast("m", 1):  "1.000 | ≥ 1",
-		r.AtMost("m", 0.5): "**1.000** | ≤ 0.5",
-	} {
-		if got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
 	}
 }
