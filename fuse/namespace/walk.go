@@ -26,7 +26,7 @@ const (
 	minDirsPerPage = 4
 )
 
-// A walker lists directories and trees in the background. See demand.go for when it does so.
+// A walker lists directories and trees in the background. See walk_demand.go for when it does so.
 type walker struct {
 	src      *source
 	lister   *lister

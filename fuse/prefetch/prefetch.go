@@ -7,8 +7,9 @@
 // The Readers of a mount form a [Group]. If they keep waiting for the origin despite lookahead, the Group starts a
 // download of the whole object or directory tree. The nodes that own the chunks perform the download.
 //
-// Three rules limit speculation. Data is downloaded only if it will stay cached (dataset.go). A read of only a header
-// or footer starts no download (series.go). No decision depends on the length of an epoch. See docs/design/prefetch.md.
+// Three rules limit speculation. Data is downloaded only if it will stay cached (download_dataset.go). A read of only a
+// header or footer starts no download (series.go). No decision depends on the length of an epoch. See
+// docs/design/prefetch.md.
 package prefetch
 
 import (

@@ -33,7 +33,7 @@ type typeHistory struct {
 	earlyUsed      int   // see earlyLookahead; negative if many streams have run at once
 	unread         int64 // fetched ahead of streams that follow a seek, less what recordUse has subtracted
 
-	datasetBytes int64 // as of the latest wait; see dataset.go
+	datasetBytes int64 // as of the latest wait; see download_dataset.go
 	records      int64 // random reads since the dataset was found not to fit
 	chunkWaste   int64 // bytes of the whole chunks fetched for those reads, less twice the bytes read from them
 }
