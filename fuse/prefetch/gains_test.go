@@ -36,8 +36,8 @@ func unless(statement string) string { return "\nif OFF {" + statement + "}\n" }
 
 var rules = []rule{
 	{"Lookahead of streams", "WebDataset", "policy.go", "paced(g guess) lookahead {", unless("return lookahead{}")},
-	{"Shards are read to their end", "WebDataset, stopped early", "policy_stream.go", "p.stream.run >= blockBytes)", andOn},
-	{"The same after a seek", "slices of shards", "policy_random.go", "if p.kind == kindShard", andOn},
+	{"Shards are read to their end", "WebDataset, stopped early", "webdataset.go", "if pastFirstLook", andOn},
+	{"The same after a seek", "slices of shards", "webdataset.go", "withSliceOfShard(g guess) guess {", unless("return g")},
 	{"A loader's first burst is ignored", "first samples of shards", "policy.go", "s, c := p.stream, p.path", unless("g.burst = 0")},
 	{"A file continues the pace of its series", "fast reader of shards", "reader.go", "r.carried = h.carried", unless("return")},
 	{"Few files get an early lookahead", "scan of headers", "series.go", ">= firstEarlyFiles", andOn},

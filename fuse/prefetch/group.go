@@ -141,20 +141,6 @@ func (g *Group) share() int64 {
 	return min(g.Bytes, max(minStreamBytes, g.Bytes/max(1, g.streams.Load())))
 }
 
-// A onceFile can be read without caching its blocks on this node. Their owners still cache them.
-type onceFile interface {
-	ReadOnce()
-}
-
-// ExpectStream announces that file is about to be read from its start. If file is a dataset shard, this node does not
-// write it to disk until it is read a second time. Shuffled shards are rarely read twice on the same node.
-func (g *Group) ExpectStream(name string, size int64, file any) {
-	once, ok := file.(onceFile)
-	if ok && size > streamBytes && kindOf(name) == kindShard && g.Mode() == Auto {
-		once.ReadOnce()
-	}
-}
-
 // fits reports whether the cluster could keep n bytes. g.mu must be held.
 func (g *Group) fits(n int64) bool { return n <= g.capacityBytes() }
 

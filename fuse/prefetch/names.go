@@ -13,7 +13,7 @@ type kind uint8
 
 const (
 	kindUnknown     kind = iota
-	kindShard            // samples that a data loader reads from start to end
+	kindShard            // samples that a data loader reads from start to end; see webdataset.go
 	kindArray            // raw numbers; often memory-mapped
 	kindWeights          // a model or a checkpoint whose layout is not parsed
 	kindSafetensors      // header, then tensors

@@ -13,10 +13,6 @@ const (
 	// sliceBytes is the length from which a stream after a seek counts as a slice of the file rather than a record. If
 	// the data stays cached, the limit on unread lookahead is higher for slices, by about one second of link bandwidth.
 	sliceBytes = 2 << 20
-	// A shard that continues the previous one starts with half of the previous lookahead, which then grows by
-	// startGrowth bytes for each byte read. The readers of a synchronous job open their files together, and full
-	// lookaheads would delay each other's first chunks.
-	startGrowth = 4
 	// If the owners load ahead, 1/localShare of the distance comes to this node, but at least minLocalBytes. That is
 	// about the ratio of the horizons of peers and of the origin.
 	localShare    = 3
@@ -164,10 +160,7 @@ func (p position) ownersHideLatency() bool {
 // paced returns the lookahead that the reader's speed calls for, within the bounds of g.
 func (p position) paced(g guess) lookahead {
 	s, c := p.stream, p.path
-	distance := p.meter.Distance(c, g.burst)
-	if p.kind == kindShard && p.carried > 0 {
-		distance = min(distance, max(2*c.RequestBytes, distance/2)+startGrowth*s.run)
-	}
+	distance := p.rampUpShard(p.meter.Distance(c, g.burst))
 	if p.isBroadcast() {
 		// All nodes of a broadcast must request the same chunks. A node that ran ahead would spend the bandwidth of the
 		// origin and the relays on chunks that the others cannot accept yet. A reader that is slower than the network

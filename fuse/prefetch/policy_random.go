@@ -1,7 +1,5 @@
 package prefetch
 
-import "github.com/shardwell/shardwell/fuse/prefetch/pace"
-
 // A randomPolicy serves a reader that seeks in a file of unknown layout. A record is read on demand, and a
 // longer slice becomes a stream.
 type randomPolicy struct{}
@@ -14,12 +12,7 @@ func (randomPolicy) lookahead(p position) lookahead {
 	case s.run < streamBytes || s.reads == 1:
 		return lookahead{}
 	}
-	g := p.guessAfterSeek()
-	if p.kind == kindShard {
-		g.likely = max(g.likely, g.possible, pace.MinBytes)
-		g.burst = pace.LoaderBurst
-	}
-	return p.paced(g)
+	return p.paced(p.withSliceOfShard(p.guessAfterSeek()))
 }
 
 func (randomPolicy) waitUse(*reading) waitUse { return countNow }

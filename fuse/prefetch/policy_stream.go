@@ -7,11 +7,8 @@ import "github.com/shardwell/shardwell/fuse/prefetch/pace"
 type streamPolicy struct{}
 
 func (streamPolicy) lookahead(p position) lookahead {
-	g := p.guessFromStart()
-	if p.kind == kindShard && (p.stream.reads > 1 || p.stream.run >= blockBytes) {
-		g.likely = maxGrowth * p.consumed() // loaders read a shard to its end
-	}
-	if p.kind == kindShard || p.carried > 0 {
+	g := p.withRestOfShard(p.guessFromStart())
+	if p.carried > 0 {
 		g.burst = pace.LoaderBurst
 	}
 	return p.paced(g)

@@ -2,7 +2,7 @@
 //
 // A [Reader] observes one open file and asks one of four policies what to fetch: stream, table, model or random.
 // Package pace decides how far ahead of a sequential reader to fetch. [Plan] and [Sequence] predict the next files. The
-// cache schedules and deduplicates the fetches.
+// cache schedules and deduplicates the fetches. webdataset.go shows how these parts serve a WebDataset loader.
 //
 // The Readers of a mount form a [Group]. If they keep waiting for the origin despite lookahead, the Group starts a
 // download of the whole object or directory tree. The nodes that own the chunks perform the download.
