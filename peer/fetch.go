@@ -165,47 +165,6 @@ func (f *fetch) acknowledged() {
 	}
 }
 
-// path returns the relays that this fetch's level allows it to wait for.
-func (f *fetch) path() []string {
-	if f.req.Level <= levelRoot || len(f.owners) == 0 {
-		return nil
-	}
-	path := f.p.relayPath(f.req, f.owners[0], f.triedRelays)
-	return path[:min(len(path), int(f.req.Level-levelRoot))]
-}
-
-// fromRelays requests the blocks from this node's relay and then from its replacements. It returns
-// errNoRelay if the owner has to serve the rest.
-func (f *fetch) fromRelays(ctx context.Context) error {
-	f.route = nil
-	f.acknowledged()
-	for range maxRelayAttempts {
-		path := f.path()
-		if len(path) == 0 {
-			break
-		}
-		id := path[len(path)-1]
-		f.triedRelays = append(f.triedRelays, id)
-		m, ok := f.p.acquire(id)
-		if !ok {
-			continue
-		}
-		depth := slices.Index(path, id)
-		src := source{Member: m, level: levelRoot + chunk.Level(depth) + 1, upstream: f.owners[0]}
-		src.standIn = len(f.triedRelays) > 1
-		if depth > 0 && id != f.owners[0] {
-			src.upstream = path[depth-1]
-		}
-		f.p.stats.RedirectsFollowed.Add(1)
-		err := f.request(ctx, src)
-		if f.endsWith(ctx, err) {
-			return err
-		}
-		f.logFailure(id, err)
-	}
-	return errNoRelay
-}
-
 // fromOwners requests the blocks from the owner and its successors. It stops at this node, unless this node cannot
 // reach the origin. If done is false, the caller should look for cached copies, and return err if it finds none.
 func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {

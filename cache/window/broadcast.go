@@ -1,5 +1,7 @@
 package window
 
+// This file sizes the window during a broadcast. Package peer/broadcast explains the whole mechanism.
+
 import "time"
 
 const (

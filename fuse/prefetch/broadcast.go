@@ -1,5 +1,7 @@
 package prefetch
 
+// This file notices that a reader is part of a broadcast. Package peer/broadcast explains the whole mechanism.
+
 import "time"
 
 // The first node of a broadcast looks like a lone reader until the others start. Its read can then block until they
