@@ -1,12 +1,3 @@
-// Package warm loads datasets into the cluster's caches before they are read.
-//
-// A [Target] says what to cache. The ring chooses one member as the target's coordinator. The coordinator runs a pass,
-// in which it lists the objects, protects them from eviction, has each member fetch its share and verifies the result.
-// Targets are not replicated. If the coordinator fails, the client sends the target to the new coordinator, which finds
-// most chunks already cached.
-//
-// An administrator's target gets one pass; see docs/design/control-plane.md. A tenant's target gets passes for as
-// long as its client calls [Service.Sync]; see docs/design/controller.md.
 package warm
 
 import (
