@@ -159,7 +159,9 @@ func TestFailoverHasNoCycle(t *testing.T) {
 // A relay must use the same successor as all other members, even if that is its own reader.
 func TestRelayFailsOverToItsReader(t *testing.T) {
 	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
+		// The owner n0 cannot reach the origin, so its successor n1 has to download the chunk.
 		c.nodes["n0"].health.set(true, true)
+		// n2 fetches as the relay of n1. If it skipped n1, it would get ErrNotCached and download a second copy.
 		req := chunk.Request{Object: c.object, ID: c.object.ID(), Span: small.ChunkSpan(c.object.Size, 0),
 			From: "n1", Level: levelRoot}
 		if err := c.nodes["n2"].peers.Fetch(t.Context(), req, func(chunk.Block) error { return nil }); err != nil {

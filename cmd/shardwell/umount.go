@@ -78,8 +78,9 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 	}
 	stale := false
 	if err != nil && ctx.Err() == nil && !isFinal(err) {
-		// The mount may belong to another node, such as one that mount.shardwell started.
-		// Probing the mount of a frozen node would make it busy.
+		// The node has not removed the mount, which may belong to another node, such as one that mount.shardwell
+		// started. Unmount it directly. A mount is stale if its daemon is gone. That test is skipped for an
+		// unresponsive node, because its request would hang in the mount, and the unmount would fail with EBUSY.
 		stale = !errors.Is(err, control.ErrUnresponsive) && !fuse.Connected(dir)
 		// A node that runs as root knows the cause of a failure better than fusermount3 does.
 		preferNode := os.Geteuid() != 0 && client != nil && !errors.Is(err, auth.ErrRefused)

@@ -15,6 +15,10 @@ import (
 // ExitGrace is how long a killed thread may keep waiting for requests on a writable mount. After that, its requests are
 // abandoned: they fail with EINTR so that the thread can exit, and their contexts are canceled. The time is long enough
 // for a normal change to finish, and well below the 30 s that Kubernetes gives a Pod to stop.
+//
+// A FLUSH can hold the thread for much longer, because it may be storing a file. The grace starts only once
+// Config.HoldsKilled returns false, which can take 15 minutes. If the thread is exiting without having been killed,
+// the FLUSH is never abandoned, and its handler decides how long to wait.
 const ExitGrace = 5 * time.Second
 
 // releaseKilled abandons the requests of threads that were killed ExitGrace ago, until ctx is done. The kernel holds

@@ -138,8 +138,10 @@ func (c *Conn) replyBuffer(ctx context.Context, n int) (*replyBuffer, error) {
 
 var errUsePrivate = errors.New("no shared reply buffer is free")
 
-// get returns a buffer for an n-byte payload, blocking while the pool is exhausted. If it can acquire the
-// semaphore private first, which may be nil, it does so and returns errUsePrivate.
+// get returns a shared buffer for an n-byte payload, and waits if the pool is exhausted.
+//
+// private is the semaphore that limits the caller's private buffers, or nil. If it has a free slot while get waits, get
+// takes the slot and returns errUsePrivate. The caller then maps a buffer of its own, and must release the slot.
 func (b *Buffers) get(ctx context.Context, n int, private chan<- struct{}) (*replyBuffer, error) {
 	if n+replyHeaderBytes <= smallReplyBytes {
 		return b.small.get(ctx, private, b.mapSlab)
@@ -163,6 +165,7 @@ var canceled = func() context.Context {
 func (l *sizeClass) get(
 	ctx context.Context, private chan<- struct{}, more func() ([]*replyBuffer, error),
 ) (*replyBuffer, error) {
+	// A select chooses at random among its ready cases, so the shared pool is first tried alone.
 	select {
 	case l.inUse <- struct{}{}: // even if ctx is done
 	default:

@@ -66,15 +66,17 @@ func (c *Conn) awaitsReply(req []byte) bool {
 	return err == nil || err == syscall.EINVAL
 }
 
-// admitInherited updates the history of a request. If that has crashed too many servers, it fails the request
-// and returns false.
+// admitInherited reports whether to retry a request that the previous server left unanswered. If too many servers have
+// died while running the request, it replies with EIO instead, and frees the slot.
 func (c *Conn) admitInherited(slot handover.Slot) bool {
 	h := headerOf(slot.Bytes)
 	h.Unique |= uniqueResent
+	// The history is stored in the slot, so these changes reach the next server if this one dies too.
 	history := slot.History()
 	history.Attempts++
 	switch {
 	case c.cfg.State.Isolated() != RequestID(h):
+		// The request was not running in isolation, so any other may have been the cause.
 	case c.cfg.Crashed:
 		history.Penalty += crashPenalty
 	default:

@@ -36,7 +36,8 @@ type walker struct {
 	walks map[scope]*walk
 }
 
-// A walk lists one scope, as fast as programs pay for its pages. It ends early if they stop paying.
+// A walk lists one directory or tree in the background. Programs' requests for its names earn it credit, and each LIST
+// page costs pagePrice; see walk_demand.go. Without credit the walk pauses, and after a long pause it ends.
 type walk struct {
 	scope
 	started  time.Time

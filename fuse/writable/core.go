@@ -52,7 +52,8 @@ type core struct {
 	cancel context.CancelFunc
 }
 
-// childKey returns the key of a name in a directory. It requires c.paths.
+// childKey returns the object key for name in the directory with the node ID parent, or the errno that refuses the
+// name. Renaming an ancestor changes the key, so it stays valid only while the caller has it locked in c.paths.
 func (c *core) childKey(parent uint64, name string) (string, error) {
 	s := c.nodes.state(c.nodes.get(parent))
 	dir := tree.DirPrefix(s.key)

@@ -45,9 +45,10 @@ var (
 
 var _ objstore.FormSelector = (*Writer)(nil)
 
-// Forms implements [objstore.FormSelector]. A new writable mount tries each returned form with real writes. For Amazon
-// S3, Forms returns only the documented one, because thousands of nodes may mount at once, and S3 accepts only 3,500
-// writes per second under a prefix.
+// Forms implements [objstore.FormSelector]. If a condition has several forms, a new writable mount tries them with real
+// writes until one works. It trusts a sole form, except for the two conditions of a PUT. For Amazon S3, Forms therefore
+// returns only the documented one: thousands of nodes may mount at once, and S3 accepts only 3,500 writes per second
+// under a prefix.
 func (w *Writer) Forms(condition string) []string {
 	known := forms[condition]
 	if w.requests.store.cfg.Partition() != "" {

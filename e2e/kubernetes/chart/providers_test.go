@@ -63,16 +63,20 @@ func TestProvidersWaitForTheirDisks(t *testing.T) {
 		strict(t, name, r)
 		pod := objectsOf[appsv1.DaemonSet](t, r, "DaemonSet")["shardwell"].Spec.Template.Spec
 		disk := pod.Volumes[0].HostPath
+		// With this type, the Pod waits until the path exists. DirectoryOrCreate would create it on the boot disk.
 		if *disk.Type != corev1.HostPathDirectory {
 			t.Errorf("%s: %s has the type %s", name, disk.Path, *disk.Type)
 		}
+		// The daemon must keep its cache on that volume, under the same path as on the host.
 		daemon := pod.Containers[0]
 		mount := daemon.VolumeMounts[0]
 		path := disk.Path + "/" + mount.SubPath
 		if mount.MountPath != path || !slices.Contains(daemon.Args, "--cache-dir="+path) {
 			t.Errorf("%s: %s is mounted on %s, and the arguments are %v", name, path, mount.MountPath, daemon.Args)
 		}
-		if pod.HostNetwork == (name == "gke") {
+		// On GKE, a Pod on the host network would lose its workload identity.
+		wantHostNetwork := name != "gke"
+		if pod.HostNetwork != wantHostNetwork {
 			t.Errorf("%s: hostNetwork is %v", name, pod.HostNetwork)
 		}
 	}

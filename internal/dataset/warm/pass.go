@@ -169,6 +169,7 @@ func (p *pass) mayRecord(n int) bool { return n == 0 || !p.forTenant() }
 // fetch asks the members to load their shares and records the failures. It reports whether any may be transient.
 func (p *pass) fetch(ctx context.Context, todo assignment) (transient bool, err error) {
 	req := pull.Request{Op: pull.Fetch, Parallel: int(p.target.Parallel), BytesPerSecond: p.target.OriginRate}
+	// The rate limit is for the whole target, so the members that download divide it.
 	downloads := len(todo)
 	if p.target.EveryNode { // the members of a zone request the same bytes, which leave the origin once
 		downloads = len(p.zones)
@@ -176,6 +177,7 @@ func (p *pass) fetch(ctx context.Context, todo assignment) (transient bool, err 
 	if req.BytesPerSecond > 0 {
 		req.BytesPerSecond = max(1, req.BytesPerSecond/int64(max(1, downloads)))
 	}
+	// These parts get another attempt, so their earlier failures no longer count.
 	for id, s := range todo {
 		p.shares[id].FailedParts = max(0, p.shares[id].FailedParts-int64(len(s.parts)))
 		for i := 0; i < len(s.parts) && len(p.failures) > 0; i++ {
@@ -188,6 +190,8 @@ func (p *pass) fetch(ctx context.Context, todo assignment) (transient bool, err 
 	d.onBytes = func(id string, cached, fetched int64) {
 		reported[id] += cached
 		share := p.shares[id]
+		// Adding cached to the share could count bytes twice. Progress is therefore the larger of two lower bounds: the
+		// previous count plus the new downloads, and all that the member has reported in this round.
 		share.CachedBytes = min(share.WantedBytes, max(share.CachedBytes+fetched, reported[id]))
 		if fetched > 0 { // this ends the failure of an earlier pass
 			p.status.FetchedBytes += fetched
@@ -201,6 +205,7 @@ func (p *pass) fetch(ctx context.Context, todo assignment) (transient bool, err 
 		}
 	}
 	d.onFailure = func(o outcome) {
+		// A lack of space is left to load, which retries it only once.
 		transient = transient || !o.reason.Permanent() && o.reason != pull.NoSpace
 		if o.reason == pull.NotCached {
 			return // a member refuses its share until it knows the current ring and rules

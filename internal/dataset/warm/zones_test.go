@@ -239,14 +239,15 @@ func TestZonesAreAdmittedSeparately(t *testing.T) {
 	}
 }
 
+// A zone's repair waits for its restarting members, which return with their data. Other zones must not wait for them.
 func TestRepairIgnoresRestartsInOtherZones(t *testing.T) {
 	withZones(t, threeZones, numbered("d/%d", zoneFiles), func(t *testing.T, c *testCluster) {
 		target := c.coordinatedBy("n0")
 		c.syncUntil(target, PhaseCached)
-		c.Update("n3", func(m *member.Member) { m.State = member.Restarting })
+		c.Update("n3", func(m *member.Member) { m.State = member.Restarting }) // in zone b
 		c.evictIn("a", "d/3")
-		c.syncUntil(target, PhaseDataLost)
-		c.syncUntil(target, PhaseRestarting)
+		c.syncUntil(target, PhaseDataLost)   // zone a has noticed its loss
+		c.syncUntil(target, PhaseRestarting) // zone a is repaired, and zone b still waits for n3
 		c.wantZones("during the restart", map[string]int64{"a": 1, "b": 1, "": 1}, nil)
 	})
 }

@@ -79,6 +79,8 @@ func newSampler(inspect func(uint32) (threadState, bool)) *sampler {
 func (s *sampler) add(t tick, sample fuse.Sample) {
 	s.resolveUnanswered(t.now)
 	maps.DeleteFunc(s.readers, func(_ uint32, r *reader) bool { return t.now.Sub(r.seen) > maxPause })
+	// An idle mount may be between two batches or between two jobs. Only the length of the pause tells which, so its
+	// time is held back until the next use.
 	if len(sample.Waits) == 0 && len(sample.Callers) == 0 && sample.OpenFiles == 0 {
 		s.pause += t.elapsed
 		return
@@ -88,6 +90,8 @@ func (s *sampler) add(t tick, sample fuse.Sample) {
 	}
 	s.pause = 0
 
+	// A process with a request in progress has waited for its whole share. The others can lose time where the daemon
+	// does not see it, as in a passthrough read. Only a few of them are inspected, and their mean stands for all.
 	waits := s.findReaders(t.now, sample)
 	others, meanLoss := s.inspectOthers(t.now, sample, waits)
 	if len(waits)+others == 0 {
