@@ -1,8 +1,8 @@
 """Copy the documents and the site's configuration to a new directory: prepare.py DIR MERMAID_JS.
 
-The pages link to source files with relative paths, which work in a clone. The site has only docs/ and the guide to the
-Python package, so the copies link to the repository instead. This script fails if such a file is missing, or if the
-navigation omits a page. The site generator checks the links between pages.
+The pages link to source files with relative paths, which work in a clone. The site has only docs/, so the copies link
+to the repository instead. This script fails if such a file is missing, or if the navigation omits a page. The site
+generator checks the links between pages.
 """
 
 import os
@@ -17,7 +17,6 @@ DOCS = ROOT / "docs"
 LINK_PATH = re.compile(r"(?<=\]\()[^:)#\s]+(?=[#)])")
 # The location on the site of each file that the site contains.
 LOCATIONS = {path: path.relative_to(DOCS) for path in DOCS.rglob("*") if path.is_file()}
-LOCATIONS[ROOT / "deploy/python/README.md"] = Path("guides/webdataset.md")
 # Design notes use the same words as the guides, and would push them down in the search results.
 NOT_SEARCHED = ("design/", "tour.md")
 # This page's tables also need the space of the table of contents.

@@ -17,7 +17,7 @@ package prefetch
 //  2. streamPolicy (policy_stream.go) chooses the lookahead. Package pace computes its length from the reader's speed
 //     and the time that a request takes.
 //  3. Near the end of the shard, package nextfile fetches the overrun from the next one. It predicts that shard from
-//     the numbers in the names. Shuffled shards need a [Plan], which deploy/python/shardwell/_webdataset.py submits
+//     the numbers in the names. Shuffled shards need a [Plan], which the Python package in deploy/python submits
 //     through fuse/prefetch_plan.go.
 //  4. The next shard's Reader inherits the measured speed from the seriesHistory (series.go).
 //  5. The owners cache the shard. Another node stores it only when it reads it again (cache/disk_readonce.go).

@@ -48,9 +48,9 @@ class WebDataset(unittest.TestCase):
     def pipeline(self, *stages, seed=None):
         return wds.DataPipeline(wds.SimpleShardList(self.urls, seed), *stages, wds.tarfile_to_samples())
 
-    def test_readme_delivers_each_sample_once(self):
-        readme = (pathlib.Path(__file__).parent.parent / "README.md").read_text()
-        snippets = re.findall(r"```python\n(.*?)```", readme, re.S)
+    def test_guide_delivers_each_sample_once(self):
+        guide = (pathlib.Path(__file__).resolve().parents[3] / "docs/guides/webdataset.md").read_text()
+        snippets = re.findall(r"```python\n(.*?)```", guide, re.S)
         self.assertTrue(snippets)
         for snippet in snippets:
             with self.subTest(snippet):
