@@ -13,6 +13,7 @@ tests:
           - exp_labels: {instance: bad, severity: critical}
             exp_annotations:
               summary: Saved files have not reached the bucket for 15 minutes. Check the origin and do not remove nodes.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelluploadbacklogold
   - interval: 1m
     input_series:
       - {series: 'shardwell_upload_stuck_prefixes{instance="bad"}', values: '1x10'}
@@ -25,6 +26,7 @@ tests:
           - exp_labels: {instance: bad, severity: critical}
             exp_annotations:
               summary: A volume cannot upload its saved files. The node's log has the cause.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelluploadstuck
   - interval: 1m
     input_series:
       - {series: 'shardwell_waiting_closes{file="s3://b/f",cause="no space",remedy="free space"}', values: '_ _ 1'}
@@ -36,6 +38,7 @@ tests:
           - exp_labels: {file: 's3://b/f', cause: no space, remedy: free space, severity: warning}
             exp_annotations:
               summary: 'A job waits to save s3://b/f (no space): free space.'
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellclosewaiting
   - interval: 1m
     input_series:
       - {series: 'shardwell_discarded_files_total{instance="bad"}', values: '0x5 1x5'}
@@ -48,6 +51,7 @@ tests:
           - exp_labels: {instance: bad, severity: warning}
             exp_annotations:
               summary: Changes to a file were dropped after an error, a killed writer or a restart.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellsavesdiscarded
   - interval: 1m
     input_series:
       - {series: 'up{instance="bad"}', values: '1 0x20'}
@@ -61,6 +65,7 @@ tests:
           - exp_labels: {instance: bad, severity: critical}
             exp_annotations:
               summary: The daemon is down, so reads on its node block or fail.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellnodedown
   - interval: 1m
     input_series:
       - {series: 'shardwell_mounts_resuming{instance="bad"}', values: '2x5'}
@@ -73,6 +78,7 @@ tests:
           - exp_labels: {instance: bad, severity: critical}
             exp_annotations:
               summary: Mounts are blocked after a daemon restart.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellmountsnotresumed
   - interval: 1m
     input_series:
       - {series: 'shardwell_keeper_connected{instance="bad"}', values: '1 0x15'}
@@ -85,6 +91,7 @@ tests:
           - exp_labels: {instance: bad, severity: warning}
             exp_annotations:
               summary: The node lost its keeper, so a daemon restart would break its mounts.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellkeeperdisconnected
   - interval: 1m
     input_series:
       - {series: 'shardwell_ring_members{instance="bad"}', values: '1x20'}
@@ -97,6 +104,7 @@ tests:
           - exp_labels: {instance: bad, severity: warning}
             exp_annotations:
               summary: The node does not see all running members, so data is fetched more than once. Run shardwell doctor.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellclustersplit
   - interval: 1m
     input_series:
       - {series: 'shardwell_disk_state{instance="bad",state="normal"}', values: '0x15'}
@@ -110,6 +118,7 @@ tests:
           - exp_labels: {instance: bad, severity: warning, state: normal}
             exp_annotations:
               summary: A cache directory is unstable, read-only or down.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelldiskunhealthy
   - interval: 1m
     input_series:
       - {series: 'shardwell_corrupt_blocks_total{instance="bad"}', values: '0x5 1x5'}
@@ -122,6 +131,7 @@ tests:
           - exp_labels: {instance: bad, severity: warning}
             exp_annotations:
               summary: Blocks failed their checksums. Check the disks, memory and network.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellcorruptblocks
   - interval: 1m
     input_series:
       - {series: 'shardwell_origin_requests_total{instance="bad",code="throttled"}', values: '0+20x15'}
@@ -136,6 +146,7 @@ tests:
           - exp_labels: {instance: bad, severity: warning}
             exp_annotations:
               summary: More than 10% of origin requests fail or are throttled.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelloriginerrors
   - interval: 1m
     input_series:
       - {series: 'shardwell_origin_buckets_down{instance="bad"}', values: '1x10'}
@@ -148,6 +159,7 @@ tests:
           - exp_labels: {instance: bad, severity: critical}
             exp_annotations:
               summary: A bucket has given this node no answers for 5 minutes. Only cached data is readable.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellorigindown
   - interval: 1m
     input_series:
       - {series: 'shardwell_volume_wait_seconds_total{dataset="bad",cause="peers"}', values: '0+45x40'}
@@ -165,6 +177,7 @@ tests:
           - exp_labels: {dataset: bad, cause: peers, severity: warning}
             exp_annotations:
               summary: A job has waited for one resource for most of 30 minutes. Run shardwell status on its mount.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelljobwaiting
   - interval: 1m
     input_series:
       - {series: 'shardwell_volume_errors_total{instance="bad"}', values: '0+1x20'}
@@ -177,6 +190,7 @@ tests:
           - exp_labels: {instance: bad, severity: warning}
             exp_annotations:
               summary: Programs get errors from a mount. The log of the node has the cause.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellvolumeerrors
   - interval: 1m
     input_series:
       - {series: 'shardwell_cross_zone_bytes_total{job="bad"}', values: '0+600000000x25'}
@@ -196,6 +210,7 @@ tests:
           - exp_labels: {job: bad, severity: warning}
             exp_annotations:
               summary: Over 5% of the data crosses zones, which clouds charge for. Check that each zone has owners that reach the origin.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellcrosszonetraffic
   - interval: 1m
     input_series:
       - {series: 'shardwell_peer_slow_factor{instance="a",member="sick",cause="link"}', values: '9x20'}
@@ -209,3 +224,4 @@ tests:
           - exp_labels: {member: sick, severity: warning}
             exp_annotations:
               summary: sick is 9 times slower than the other members. Run shardwell doctor.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellmemberslow

@@ -35,6 +35,7 @@ nav:
       - Overview: README.md
       - Get started:
           - quickstart.md
+          - faq.md
           - guides/trial.md
           - guides/cluster.md
           - guides/kubernetes.md
@@ -71,6 +72,7 @@ nav:
           - guides/monitoring.md
           - guides/peer-security.md
           - troubleshooting.md
+          - alerts.md
   - Reference:
       - Commands: reference/cli.md
       - Configuration: reference/configuration.md
@@ -78,6 +80,7 @@ nav:
       - reference/status.md
       - SEMANTICS.md
       - limitations.md
+      - Threat model: security.md
       - reference/s3-compatibility.md
       - reference/manifest-format.md
       - reference/link-format.md

@@ -8,46 +8,54 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Saved files have not reached the bucket for 15 minutes. Check the origin and do not remove nodes.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelluploadbacklogold
       - alert: ShardwellUploadStuck
         expr: shardwell_upload_stuck_prefixes > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: A volume cannot upload its saved files. The node's log has the cause.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelluploadstuck
       - alert: ShardwellCloseWaiting
         expr: shardwell_waiting_closes > 0
         labels: {severity: warning}
         annotations:
           summary: 'A job waits to save {{ $labels.file }} ({{ $labels.cause }}): {{ $labels.remedy }}.'
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellclosewaiting
       - alert: ShardwellSavesDiscarded
         expr: increase(shardwell_discarded_files_total[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: Changes to a file were dropped after an error, a killed writer or a restart.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellsavesdiscarded
       - alert: ShardwellNodeDown
         expr: up == 0 and on (job, instance) last_over_time(shardwell_mounts[1d])
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: The daemon is down, so reads on its node block or fail.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellnodedown
       - alert: ShardwellMountsNotResumed
         expr: shardwell_mounts_resuming > 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: Mounts are blocked after a daemon restart.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellmountsnotresumed
       - alert: ShardwellKeeperDisconnected
         expr: shardwell_keeper_connected == 0 and max_over_time(shardwell_keeper_connected[1d]) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: The node lost its keeper, so a daemon restart would break its mounts.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellkeeperdisconnected
       - alert: ShardwellClusterSplit
         expr: shardwell_ring_members < on (job) group_left count by (job) (shardwell_ring_members)
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: The node does not see all running members, so data is fetched more than once. Run shardwell doctor.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellclustersplit
       - alert: ShardwellCrossZoneTraffic
         # Less than 1 MB/s costs too little to matter.
         expr: |
@@ -57,23 +65,27 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Over 5% of the data crosses zones, which clouds charge for. Check that each zone has owners that reach the origin.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellcrosszonetraffic
       - alert: ShardwellMemberSlow
         expr: max by (job, member) (shardwell_peer_slow_factor)
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} is {{ $value }} times slower than the other members. Run shardwell doctor."
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellmemberslow
       - alert: ShardwellDiskUnhealthy
         expr: shardwell_disk_state{state="normal"} == 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: A cache directory is unstable, read-only or down.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelldiskunhealthy
       - alert: ShardwellCorruptBlocks
         expr: increase(shardwell_corrupt_blocks_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: Blocks failed their checksums. Check the disks, memory and network.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellcorruptblocks
       - alert: ShardwellOriginErrors
         expr: |
           sum without (op, code) (rate(shardwell_origin_requests_total{code=~"transient|throttled|clock_skew"}[5m]))
@@ -82,12 +94,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: More than 10% of origin requests fail or are throttled.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelloriginerrors
       - alert: ShardwellOriginDown
         expr: shardwell_origin_buckets_down > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: A bucket has given this node no answers for 5 minutes. Only cached data is readable.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellorigindown
       - alert: ShardwellJobWaiting
         # The second condition ignores mounts that are rarely used.
         expr: |
@@ -100,9 +114,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A job has waited for one resource for most of 30 minutes. Run shardwell status on its mount.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelljobwaiting
       - alert: ShardwellVolumeErrors
         expr: rate(shardwell_volume_errors_total[5m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: Programs get errors from a mount. The log of the node has the cause.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellvolumeerrors
