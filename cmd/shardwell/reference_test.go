@@ -78,12 +78,38 @@ func describeCommands(w io.Writer, commands []*cobra.Command) {
 		fmt.Fprintln(w, "```")
 		for _, group := range groups[1:] {
 			anchor := strings.ToLower(strings.TrimSuffix(group.Name(), " flags"))
-			fmt.Fprintf(w, "\n[%s](configuration.md#%s):", group.Name(), anchor)
-			group.VisitAll(func(f *pflag.Flag) { fmt.Fprintf(w, " `--%s`", f.Name) })
-			fmt.Fprintln(w)
+			fmt.Fprintf(w, "\n[%s](configuration.md#%s): %s\n", group.Name(), anchor, describeGroup(group))
 		}
 		describeCommands(w, cmd.Commands())
 	}
+}
+
+// describeGroup says which options of a section of the configuration reference a command accepts.
+func describeGroup(group *pflag.FlagSet) string {
+	var accepted, others []string
+	allOptions().VisitAll(func(f *pflag.Flag) {
+		topic := f.Annotations[config.GroupAnnotation]
+		switch {
+		case group.Lookup(f.Name) != nil:
+			accepted = append(accepted, "`--"+f.Name+"`")
+		case topic != nil && topic[0]+" flags" == group.Name():
+			others = append(others, "`--"+f.Name+"`")
+		}
+	})
+	switch {
+	case len(others) == 0:
+		return "all"
+	case len(others) < len(accepted)/2:
+		return "all except " + strings.Join(others, " ")
+	}
+	return strings.Join(accepted, " ")
+}
+
+func allOptions() *pflag.FlagSet {
+	flags := new(pflag.FlagSet)
+	config.Bind(flags, config.ScopeNode, config.ScopeOrigin, config.ScopeMount, config.ScopeClient, config.ScopeCSI,
+		config.ScopeRequest)
+	return flags
 }
 
 func configReference(w io.Writer) {
@@ -101,9 +127,8 @@ also be passed to 'shardwell mount'; the value on the node is the default.
 SIZE and RATE are Kubernetes quantities, such as '512Mi' or '5G'; a RATE is in bytes per second.
 A DURATION looks like '90s' or '1h30m'. Lists are comma-separated.
 `, "'", "`"))
-	flags, perMount := new(pflag.FlagSet), new(pflag.FlagSet)
-	config.Bind(flags, config.ScopeNode, config.ScopeOrigin, config.ScopeMount, config.ScopeClient, config.ScopeCSI,
-		config.ScopeRequest)
+	flags := allOptions()
+	perMount := new(pflag.FlagSet)
 	config.Bind(perMount, config.ScopeOrigin, config.ScopeMount)
 	section := ""
 	for _, s := range (config.Resolved{}).Settings() {
