@@ -7,6 +7,7 @@ repo_url: https://github.com/shardwell/shardwell
 edit_uri: edit/main/docs/
 
 theme:
+  custom_dir: overrides
   font: false
   features: [content.action.edit, content.code.copy, navigation.footer, navigation.sections, navigation.tabs]
 

@@ -17,6 +17,8 @@ DOCS = ROOT / "docs"
 LINK_PATH = re.compile(r"(?<=\]\()[^:)#\s]+(?=[#)])")
 # The location on the site of each file that the site contains.
 LOCATIONS = {path: path.relative_to(DOCS) for path in DOCS.rglob("*") if path.is_file()}
+LOCATIONS[ROOT / "deploy/python/README.md"] = Path("guides/webdataset.md")
+LOCATIONS[ROOT / "SECURITY.md"] = Path("security.md")
 # Design notes use the same words as the guides, and would push them down in the search results.
 NOT_SEARCHED = ("design/", "tour.md")
 # This page's tables also need the space of the table of contents.
@@ -55,6 +57,7 @@ def main(output, mermaid):
         config += f"      - design/{note.name}\n"
     repository = re.search(r"repo_url: (.*)", config)[1]
     shutil.copytree(DOCS, output / "docs")
+    shutil.copytree(HERE / "overrides", output / "overrides")
     shutil.copy(HERE / "site.css", output / "docs")
     shutil.copy(mermaid, output / "docs")
     (output / "mkdocs.yml").write_text(config)
