@@ -1,8 +1,8 @@
 """Copy the documents and the site's configuration to a new directory: prepare.py DIR MERMAID_JS.
 
-The pages link to source files with relative paths, which work in a clone. The site has only docs/, so the copies link
-to the repository instead. This script fails if such a file is missing, or if the navigation omits a page. The site
-generator checks the links between pages.
+The pages link to source files with relative paths, which work in a clone. The site has only the files in LOCATIONS, so
+the copies link to the repository instead. This script fails if such a file is missing, or if the navigation omits a
+page. The site generator checks the links between pages.
 """
 
 import os
