@@ -17,7 +17,6 @@ DOCS = ROOT / "docs"
 LINK_PATH = re.compile(r"(?<=\]\()[^:)#\s]+(?=[#)])")
 # The location on the site of each file that the site contains.
 LOCATIONS = {path: path.relative_to(DOCS) for path in DOCS.rglob("*") if path.is_file()}
-LOCATIONS[ROOT / "deploy/python/README.md"] = Path("guides/webdataset.md")
 LOCATIONS[ROOT / "SECURITY.md"] = Path("security.md")
 # Design notes use the same words as the guides, and would push them down in the search results.
 NOT_SEARCHED = ("design/", "tour.md")
