@@ -116,9 +116,11 @@ func isModelShard(name string) bool { return kindOf(name).isWeights() && shardNa
 var nonPartNumbers = strings.NewReplacer(".fp16.", ".", ".bf16.", ".", "-00001-of-00001.", ".")
 
 // isWholeModel reports whether a file of weights holds a whole model. Parts are numbered in many ways, as in
-// consolidated.00.pth and rank0.safetensors, so it accepts only names without a number.
+// consolidated.00.pth and rank0.safetensors, so it accepts only names without a number. It also rejects the other
+// files of a checkpoint, such as optimizer.pt.
 func isWholeModel(name string) bool {
-	return !strings.ContainsAny(nonPartNumbers.Replace(path.Base(name)), "0123456789")
+	base := nonPartNumbers.Replace(path.Base(name))
+	return strings.Contains(base, "model") && !strings.ContainsAny(base, "0123456789")
 }
 
 // FollowingShards returns the names of up to count model shards that follow name, such as the successors of

@@ -68,7 +68,10 @@ func (r *Reader) LoadsModel() bool {
 	if !r.kind.isWeights() || !r.speculates() {
 		return false
 	}
-	owned := r.conditions().Owned
+	conditions := r.conditions()
+	owned := conditions.Owned
+	// With an unshared file, a wrong guess would cost an origin copy for each node.
+	smallModel := isWholeModel(r.name) && r.size <= maxSingleFileBytes && !conditions.Unshared
 	r.withSeries(func(h *seriesHistory) {
 		model := historyOf[modelHistory](r.group, path.Dir(r.name), time.Time{})
 		configured := time.Since(model.configRead) < historyTTL
@@ -76,7 +79,7 @@ func (r *Reader) LoadsModel() bool {
 		switch {
 		case configured && follows,
 			owned && (configured || follows), // a wrong guess causes no traffic between nodes
-			configured && isWholeModel(r.name) && r.size <= maxSingleFileBytes,
+			configured && smallModel,
 			h.carried >= 2*r.size: // a wrong guess adds at most 50% to this node's traffic
 			r.mode = Whole
 		}

@@ -23,10 +23,14 @@ func TestNonOwnerLoadsSmallModelInOneFile(t *testing.T) {
 		{"step-7/model-00001-of-00001.safetensors", 64 * mib, true},
 		{"step-7/model-00001-of-00002.safetensors", 64 * mib, false},
 		{"step-7/shard-00003-model-00001-of-00001.safetensors", 64 * mib, false},
+		{"step-7/optimizer.pt", 64 * mib, false},
 		{"step-7/consolidated.00.pth", 64 * mib, false},
 	} {
 		if got := g.Open(c.name, c.size, &fakeFile{}).LoadsModel(); got != c.want {
 			t.Errorf("%s of %d bytes: %v", c.name, c.size, got)
+		}
+		if g.Open(c.name, c.size, &fakeFile{unshared: true}).LoadsModel() {
+			t.Errorf("%s is fetched whole although it is unshared", c.name)
 		}
 	}
 }

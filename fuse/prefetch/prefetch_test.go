@@ -36,6 +36,7 @@ type fakeFile struct {
 	prefetches      int // calls that added a block
 	relayed         int64
 	owned, complete bool
+	unshared        bool
 	reader          *Reader
 }
 
@@ -72,7 +73,8 @@ func (f *fakeFile) IsComplete() bool { return f.complete }
 // Conditions describes a file that other nodes have cached.
 func (f *fakeFile) Conditions() chunk.Conditions {
 	return chunk.Conditions{Bandwidth: 1e9, Horizon: 100 * time.Millisecond, RequestBytes: stepBytes, Requests: 64,
-		RelayRequests: 32 + f.originAllowance, RelayTurns: 32, RelayedBytes: f.relayed, Owned: f.owned}
+		RelayRequests: 32 + f.originAllowance, RelayTurns: 32, RelayedBytes: f.relayed, Owned: f.owned,
+		Unshared: f.unshared}
 }
 
 func (f *fakeFile) open(t *testing.T, mode Mode, name string) *fakeFile {
