@@ -40,8 +40,6 @@ func TestSparseRecords(t *testing.T) {
 				t.Fatalf("%s: wrong bytes at %d, %v", name, off, err)
 			}
 		}
-		// A read can return before the origin has recorded its request.
-		eventually(t, toolWait, "the requests end", func() (bool, string) { return c.Origin.Open() == 0, "" })
 		isExact := func(r origin.Request) bool { return r.Key == "r/"+name && r.Length == recordBytes }
 		return c.Origin.Requests().Where(isExact).Bytes()
 	}

@@ -91,7 +91,8 @@ func (c *Counter) Reset() {
 	c.records, c.peak = nil, c.open
 }
 
-// Requests returns the requests completed since Reset, in completion order.
+// Requests returns the requests completed since Reset, in completion order. They include every request whose response
+// a client has received in full.
 func (c *Counter) Requests() Requests {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -128,6 +129,7 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if decide != nil {
 		fault = decide(req)
 	}
+	w = &lastByteWriter{ResponseWriter: w}
 	body := &countingWriter{ResponseWriter: w, request: r, fault: fault, status: http.StatusOK}
 	defer func() {
 		req.Status = body.status
