@@ -92,13 +92,22 @@ func (w *countWriter) Write(p []byte) (int, error) {
 	return n, err
 }
 
+// ReadFrom passes the last byte to Write, so that the count is complete before the client has the whole body.
 func (w *countWriter) ReadFrom(r io.Reader) (int64, error) {
-	if _, ok := w.ResponseWriter.(io.ReaderFrom); !ok {
+	rf, ok := w.ResponseWriter.(io.ReaderFrom)
+	body, isLimited := r.(*io.LimitedReader)
+	if !ok || !isLimited || body.N <= 1 {
 		return io.Copy(struct{ io.Writer }{w}, r)
 	}
-	n, err := io.Copy(w.ResponseWriter, r)
+	body.N--
+	n, err := rf.ReadFrom(body)
+	body.N++
 	w.count(n)
-	return n, err
+	if err != nil {
+		return n, err
+	}
+	last, err := io.Copy(struct{ io.Writer }{w}, body)
+	return n + last, err
 }
 
 // Unwrap supports [http.ResponseController].
