@@ -179,6 +179,11 @@ func (f *failing) Read(c <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 	return f.RawFileSystem.Read(c, in, buf)
 }
 
+// Writev makes the server call Write. The embedded method would bypass the faults.
+func (f *failing) Writev(<-chan struct{}, *fuse.WriteIn, [][]byte) (uint32, fuse.Status) {
+	return 0, fuse.ENOSYS
+}
+
 func (f *failing) Write(c <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
 	if s := f.fault(); s != fuse.OK {
 		return 0, s
