@@ -14,6 +14,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/observe/console"
 	"github.com/shardwell/shardwell/internal/observe/report"
 )
@@ -161,12 +162,10 @@ func TestRollingRestartUnderReaders(t *testing.T) {
 	needMounts(t)
 	files := testFiles()
 	o := newOrigin(t, files)
-	nodes := startCluster(t, o.URL(), 3, nil)
-	for _, n := range nodes {
-		if err := readAll(n.mountOn(t, "s3://data/"), files); err != nil {
-			t.Fatal(err)
-		}
-	}
+	nodes := startCluster(t, o.URL(), 3, storeAllCopies)
+	// A reader downloads what only a stopped node has, so every node needs a copy. A read through a mount would not
+	// ensure that, because it stores another node's small file only the second time.
+	nodes[0].warmUp(t, &warm.Target{Sources: wholeBucket, EveryNode: true}, warm.PhaseCached)
 	for i := range nodes {
 		reader := nodes[(i+1)%3]
 		dir := reader.mountOn(t, "s3://data/")
