@@ -24,7 +24,7 @@ func TestFlippedByteIsFetchedAgain(t *testing.T) {
 	must(t, fioVerify(t, path, mib))
 
 	flip(t, cacheFile(t, n, mib<<20), 10<<20+12345)
-	dropCaches(t)
+	dropPages(t, dir)
 	c.Origin.Reset()
 	if err := fioVerify(t, path, mib); err != nil {
 		t.Errorf("read of a damaged block with --verify-reads always: %v", err)
@@ -63,7 +63,7 @@ func TestScrubberRepairsCorruptPassthroughFile(t *testing.T) {
 
 	damaged := cacheFile(t, n, mib<<20)
 	flip(t, damaged, 10<<20+12345)
-	dropCaches(t)
+	dropPages(t, dir)
 	if err := fioVerify(t, path, mib); err == nil {
 		t.Error("fio did not detect the corruption; passthrough may be inactive")
 	}
@@ -91,7 +91,6 @@ func TestCorruptPeerBlockIsRefetched(t *testing.T) {
 	must(t, err)
 	must(t, c.WaitMembers(2))
 	flip(t, cacheFile(t, owner, size), 9<<20+77)
-	dropCaches(t)
 	c.Origin.Reset()
 	if err := readAll(map[int]string{0: mountOn(t, reader, "s3://"+bucket+"/d")}, "d/", objects); err != nil {
 		t.Error(err)
@@ -132,7 +131,6 @@ func TestDamagedFilesAreMisses(t *testing.T) {
 	info, err := os.Stat(meta[5])
 	must(t, err)
 	flip(t, meta[5], info.Size()-4) // in the checksums
-	dropCaches(t)
 
 	must(t, n.Start())
 	dir := mountOn(t, n, "s3://"+bucket+"/d", "--verify-reads", "always")

@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/dataset"
 	"github.com/shardwell/shardwell/e2e/faulty"
@@ -210,11 +212,16 @@ func command(t *testing.T, wait time.Duration, name string, args ...string) (str
 
 func tail(s string, n int) string { return s[max(0, len(s)-n):] }
 
-// dropCaches drops the kernel's page, dentry and inode caches.
-func dropCaches(t *testing.T) {
+// dropPages drops the files in dir from the kernel's page cache. The machine-wide drop_caches would also make the
+// mounts of concurrent tests forget their inodes.
+func dropPages(t *testing.T, dir string) {
 	t.Helper()
-	syscall.Sync()
-	must(t, os.WriteFile("/proc/sys/vm/drop_caches", []byte("3"), 0))
+	for _, name := range filesBelow(t, dir) {
+		f, err := os.Open(filepath.Join(dir, name))
+		must(t, err)
+		must(t, unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED))
+		must(t, f.Close())
+	}
 }
 
 // eventually polls ok until it returns true. On timeout it fails the test with ok's last message.

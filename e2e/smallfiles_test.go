@@ -38,7 +38,7 @@ func TestPinSmallFiles(t *testing.T) {
 	wantWarm(t, n, "", "--pin=1h", "s3://"+bucket+"/small/")
 	wantWarm(t, n, "FULL NODE", "--pin=1h", "--dry-run", "s3://"+bucket+"/more/")
 	wantWarm(t, n, "does not fit", "--pin=1h", "s3://"+bucket+"/more/")
-	dropCaches(t)
+	dropPages(t, dirs[0])
 	c.Origin.Reset()
 	must(t, readAll(dirs, "mounted/", mounted))
 	wantOrigin(t, c.Origin, 0, "reading the mounted dataset after the pin")
