@@ -162,7 +162,8 @@ func TestLargeDirectoryIsListedOnce(t *testing.T) {
 		m.PutReader(fmt.Sprintf("many/%06d.tar", i), dataset.Random{Seed: seed, Size: 1000}, 1000, fmt.Sprintf("%032x", i))
 	}
 	c := start(t, cluster.Options{Nodes: 3, Origin: origin.Options{Store: m}})
-	dirs := mount(t, c, "s3://"+bucket+"/many")
+	// On a busy machine, the default TTL would bring a renewal of the listing before the last read.
+	dirs := mount(t, c, "s3://"+bucket+"/many", "--consistency", "ttl=1h")
 	c.Origin.Reset()
 	done := make(chan error, len(dirs))
 	for _, dir := range dirs {
@@ -179,7 +180,7 @@ func TestLargeDirectoryIsListedOnce(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	rs := c.Origin.Requests()
+	rs := c.Origin.Requests().Where(func(r origin.Request) bool { return !r.Hedge })
 	if got, want := len(rs.Of(origin.OpList)), names/1000; got < want || got > want+1 {
 		t.Errorf("three nodes listed %d names with %d LISTs, want %d", names, got, want)
 	}

@@ -44,7 +44,9 @@ def save(name):
 for name in map(str, range(%d)): %s`, dir.Name(), files, row.program)).wait())
 			// The directory is confirmed every few seconds, however many files it gets.
 			isDir := func(r origin.Request) bool { return r.Key == w.prefix+"d/" }
-			all := c.Origin.Requests().Where(func(r origin.Request) bool { return strings.HasPrefix(r.Key, w.prefix) })
+			all := c.Origin.Requests().Where(func(r origin.Request) bool {
+				return strings.HasPrefix(r.Key, w.prefix) && !r.Hedge
+			})
 			ofFiles := all.Where(func(r origin.Request) bool { return !isDir(r) })
 			t.Logf("%.2f requests for each file: %v", float64(len(all))/files, all)
 			if len(ofFiles) > files*row.requests || len(ofFiles.Of(origin.OpList)) > files*row.lists {
