@@ -57,7 +57,7 @@ func TestTenants(t *testing.T) {
 	mayList := statement("bob", "s3:ListBucket", bucket)
 	alices := []string{statement("alice", "s3:ListBucket", bucket), statement("alice", "s3:GetObject", bucket+"/alice/*")}
 	must(t, c.Origin.SetPolicy(t.Context(), bucket, policy(append(alices, mayList)...)))
-	objects := put(t, c, "alice/", 12, 3<<20+17)
+	objects := put(t, c, "alice/", 36, 1<<20+17) // so many that the third node is sure to own one
 	large := dataset.Random{Seed: seed + 99, Size: 40<<20 + 5}
 	_, err := c.Origin.Put(t.Context(), bucket, "alice/large", large.Reader(), large.Size)
 	must(t, err)

@@ -70,8 +70,14 @@ func TestUnsharedFilesComeFromAFreshSave(t *testing.T) {
 				return nil
 			})
 			content := randomText(3 << 20)
-			for _, name := range []string{"rank-0", "rank-1", "rank-2", "rank-3"} {
+			names := []string{"rank-0", "rank-1", "rank-2", "rank-3"}
+			for _, name := range names {
 				w.save(w.a+name, content)
+			}
+			if durability == "bucket" { // close does not wait for the owners (D6)
+				w.awaitCachedOnOwners("", int64(len(names)*len(content)))
+			}
+			for _, name := range names {
 				if got, err := os.ReadFile(w.b + name); string(got) != content {
 					t.Errorf("read %d bytes of %s that differ from the saved ones: %v", len(got), name, err)
 				}
