@@ -52,7 +52,7 @@ const (
 	// A test transfers at least minTestBlocks, so that it measures more than the latency.
 	minTestBlocks = 4
 	minTestRate   = minTestBlocks * float64(time.Second/roundTime)
-	// Most of minOriginStreams responses are rarely slow by chance.
+	// Fewer than minOriginStreams responses cannot tell a slow path from chance.
 	minOriginStreams = 5
 	// maxLinkStreams is the number of connections that fills any link.
 	maxLinkStreams = 16
@@ -303,8 +303,8 @@ func (e *examination) judgeDownloads(ctx context.Context, suspect, reference *wa
 	}
 	usual, err := e.d.cfg.Transfer.TestOrigin(ctx, reference.member, req, streams, transfer.Reference)
 	<-ended
-	mostArrived := 2*own*transfer.OriginTestTime.Seconds() >= float64(streams)*float64(req.Span.Count)
-	if err != nil || ownErr != nil || mostArrived || !suspect.update(ctx) {
+	arrived := own * transfer.OriginTestTime.Seconds() / float64(req.Span.Count)
+	if err != nil || ownErr != nil || mayBeChance(streams, arrived) || !suspect.update(ctx) {
 		return nil
 	}
 	rate := max(own, suspect.downloaded())
@@ -312,6 +312,16 @@ func (e *examination) judgeDownloads(ctx context.Context, suspect, reference *wa
 		return nil
 	}
 	return e.exclusion(Origin, ScopeOf(req), rate, usual)
+}
+
+// mayBeChance reports whether the origin's occasional slow responses can explain a test of streams downloads. arrived
+// is the data that has arrived in time, as a number of downloads.
+func mayBeChance(streams int, arrived float64) bool {
+	// If one response in twenty is slow, three of five are in one test of 900, which a large cluster soon reaches. The
+	// fraction allows for a test that ends late, and so reports too low a rate.
+	const slowByChance = 3.2
+	missing := float64(streams) - arrived
+	return missing <= max(arrived, slowByChance)
 }
 
 // judgeRelay excludes a relay that keeps lagging behind the member before it, although it moves much less than this
