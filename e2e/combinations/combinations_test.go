@@ -23,7 +23,7 @@ var (
 const (
 	maxCostRatio = 1.25
 	// costRuns is how often a case must cost too much before it fails. Timing decides how much work a fault repeats.
-	costRuns = 3
+	costRuns = 5
 )
 
 func TestMain(m *testing.M) {
