@@ -53,7 +53,12 @@ func TestUnsharedFilesAreDownloadedByTheirReader(t *testing.T) {
 		}
 		return nil
 	})
+	c.Origin.Reset()
 	must(t, readAll(dirs, "cut-off/", files))
+	byOwner := c.Origin.Requests().Where(func(r origin.Request) bool { return r.Client == c.Nodes[0].Host.IP })
+	if byOwner.Bytes() < sizeOf(files) {
+		t.Errorf("the owner downloaded %d bytes for a reader that is cut off, want %d", byOwner.Bytes(), sizeOf(files))
+	}
 }
 
 func TestUnsharedFilesComeFromAFreshSave(t *testing.T) {

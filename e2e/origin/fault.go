@@ -26,7 +26,7 @@ type Fault struct {
 
 	// CutAfter, if not 0, closes the connection after that many body bytes.
 	CutAfter int64
-	// Reset aborts the connection with a TCP reset.
+	// Reset aborts the connection with a TCP reset after CutAfter bytes. Without CutAfter, no response is sent.
 	Reset bool
 	// StallAfter, if not 0, pauses after that many body bytes until Release is closed or the client
 	// disconnects.
@@ -51,6 +51,9 @@ func (f *Fault) before(w http.ResponseWriter, r *http.Request) (done bool) {
 		case <-r.Context().Done():
 			return true
 		}
+	}
+	if f.Reset && f.CutAfter == 0 {
+		panic(http.ErrAbortHandler)
 	}
 	if f.Status == 0 {
 		return false

@@ -243,10 +243,12 @@ func TestNonOwnerReadsThroughPeers(t *testing.T) {
 	if got, want := o.Counter.Bytes.Load(), sizeOf(files); got != want {
 		t.Errorf("the origin sent %d bytes, want %d", got, want)
 	}
-	st, err := nodes[2].Status(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	var st *report.Status
+	until(t, "the owners have stored what they sent", func() bool {
+		var err error
+		st, err = nodes[2].Status(t.Context())
+		return err == nil && len(st.Datasets) == 1 && st.Datasets[0].CachedBytes >= sizeOf(files)
+	})
 	if st.Bytes.FetchedFromOrigin != 0 {
 		t.Errorf("non-owner fetched %d bytes from the origin", st.Bytes.FetchedFromOrigin)
 	}
