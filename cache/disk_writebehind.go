@@ -85,10 +85,17 @@ type writeQueue struct {
 }
 
 // load returns how full the queue is, or all queues together if they are fuller. It can exceed 1.
-func (q *writeQueue) load() float64 {
-	c := q.obj.c
-	file := float64(q.backlog.Load()*c.cfg.Geometry.BlockBytes) / float64(c.cfg.Geometry.Scale(fullBacklogBytes))
+func (q *writeQueue) load() float64 { return q.obj.c.loadOf(q.backlog.Load()) }
+
+// loadOf returns the load of a queue with a backlog of the given number of blocks.
+func (c *Cache) loadOf(blocks int64) float64 {
+	file := float64(blocks*c.cfg.Geometry.BlockBytes) / float64(c.cfg.Geometry.Scale(fullBacklogBytes))
 	return max(file, c.dirtyLoad())
+}
+
+// HasWriteBacklog reports whether so much data waits to be written that fetches may be held back.
+func (c *Cache) HasWriteBacklog() bool {
+	return c.loadOf(c.dirty.Load()) >= memoryLoad || c.diskIsBehind()
 }
 
 // dirtyLoad returns the used share of the memory for unwritten blocks. At 1, fetches must not add to it.

@@ -206,6 +206,23 @@ func TestSlowResponsesExcludeNoOwner(t *testing.T) {
 	})
 }
 
+// Writes are slow whenever another program flushes a file. That delays no reader while memory holds the backlog, so it
+// must not be blamed for a slow response of the origin.
+func TestSlowWritesThatDelayNobodyExcludeNoOwner(t *testing.T) {
+	opts := shardCluster(4, 1000)
+	opts.memory = 4 * gib
+	simulate(t, opts, func(c *cluster) {
+		j := &shardJob{c: c, ranks: c.nodes[1:]}
+		j.run(3 * time.Second)
+		c.nodes[0].host.drives[0].writes.setRate(2e6)
+		c.streamRate = 1e6
+		j.readFromOneOwner(stepBytes)
+		if e := c.nodes[1].peers.Health().Slow.Of("n0"); e != nil {
+			t.Errorf("got the exclusion %v", e)
+		}
+	})
+}
+
 // A single slow download is over before a test could help, and the test would cost ten more.
 func TestOneSlowDownloadCostsNoTest(t *testing.T) {
 	opts := shardCluster(4, 10_000)

@@ -235,7 +235,7 @@ func (e *examination) isLinkSlow(ctx context.Context, suspect *watch, usual floa
 }
 
 // judgeDisk excludes an owner whose disks remain much slower than both the reference's disks and linkRate until they
-// have been busy for diskRounds.
+// have been busy for diskRounds, and have begun to delay readers.
 func (e *examination) judgeDisk(ctx context.Context, suspect, reference *watch, linkRate float64) *Exclusion {
 	for range maxRounds {
 		_ = backoff.Sleep(ctx, roundTime) // the updates then fail
@@ -249,7 +249,9 @@ func (e *examination) judgeDisk(ctx context.Context, suspect, reference *watch, 
 		if rate == 0 || linkRate < linkOverDisk*rate {
 			return nil
 		}
-		return e.exclusion(Disk, AllReads, rate, min(usual, linkRate))
+		if suspect.disksDelayReaders() {
+			return e.exclusion(Disk, AllReads, rate, min(usual, linkRate))
+		}
 	}
 	return nil
 }

@@ -91,13 +91,24 @@ func since(first, last meter.Reading) meter.Reading {
 
 // disks returns the larger of the disks' reads and writes, both in blocks and in time. Either can hold up the other.
 func (w *watch) disks() (work meter.Reading, mostlyReads bool) {
-	reads := since(w.first.DiskReads, w.last.DiskReads)
+	reads := w.diskReads()
 	writes := since(w.first.DiskWrites, w.last.DiskWrites)
+	work = meter.Reading{Blocks: max(reads.Blocks, writes.Blocks), Busy: max(reads.Busy, writes.Busy)}
+	return work, reads.Busy > writes.Busy
+}
+
+func (w *watch) diskReads() meter.Reading {
+	reads := since(w.first.DiskReads, w.last.DiskReads)
 	if opens := since(w.first.DiskOpens, w.last.DiskOpens); opens.Blocks == 0 { // a disk that hangs gets no further
 		reads.Busy = max(reads.Busy, opens.Busy)
 	}
-	work = meter.Reading{Blocks: max(reads.Blocks, writes.Blocks), Busy: max(reads.Busy, writes.Busy)}
-	return work, reads.Busy > writes.Busy
+	return reads
+}
+
+// disksDelayReaders reports whether requests can have waited for the member's disks. Blocks are sent before they are
+// written, so slow writes delay nobody until they pile up.
+func (w *watch) disksDelayReaders() bool {
+	return w.last.WriteBacklog || w.diskReads().Busy >= roundTime
 }
 
 // diskRate returns the rate of the member's disks while they were busy, or 0 if that was less than half a round.

@@ -62,6 +62,7 @@ type Report struct {
 	OriginResponses int64   // origin responses that the member is receiving now
 	RatePerDownload float64 // average blocks per second of recent origin downloads; 0 if there were none
 	SmallRequests   int64   // see [Stats]
+	WriteBacklog    bool    // so much data waits for the member's disks that its downloads may be held back
 
 	Sending, DiskOpens, DiskReads, DiskWrites meter.Reading
 }
@@ -84,6 +85,7 @@ func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (r Rep
 type originReader interface {
 	OriginProgress() (bytes, responses int64, recentRate float64)
 	DiskProgress() (opens, reads, writes meter.Reading)
+	HasWriteBacklog() bool
 	TestOrigin(ctx context.Context, req chunk.Request, blocks *atomic.Int64) error
 }
 
@@ -96,6 +98,7 @@ func (s *Server) report(h http.Header, req chunk.Request) {
 	if cache, ok := s.cfg.Blocks.(originReader); ok {
 		r.OriginBytes, r.OriginResponses, r.RatePerDownload = cache.OriginProgress()
 		r.DiskOpens, r.DiskReads, r.DiskWrites = cache.DiskProgress()
+		r.WriteBacklog = cache.HasWriteBacklog()
 	}
 	if s.cfg.UploadedBytes != nil {
 		r.SentBytes += s.cfg.UploadedBytes()
