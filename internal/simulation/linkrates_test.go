@@ -123,12 +123,6 @@ func (c *cluster) afflictAll(s sickness) {
 	}
 }
 
-// readFromOneOwner has each rank read a new shard of the first node.
-func (j *shardJob) readFromOneOwner(bytes int64) {
-	files := j.ownedBy(j.c.nodes[0], len(j.ranks), bytes)
-	j.c.run(j.ranks, func(n *node) error { return n.get(files[slices.Index(j.ranks, n)]) })
-}
-
 // during repeats work on some goroutines while the job runs for 3 s.
 func (j *shardJob) during(goroutines int, work func()) {
 	end := time.Now().Add(3 * time.Second)

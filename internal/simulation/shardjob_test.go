@@ -153,3 +153,9 @@ func (d *disk) preload(o chunk.Object) {
 	}
 	f.cached.Store(o.Size)
 }
+
+// readFromOneOwner has each rank read a new shard of the first node.
+func (j *shardJob) readFromOneOwner(bytes int64) {
+	files := j.ownedBy(j.c.nodes[0], len(j.ranks), bytes)
+	j.c.run(j.ranks, func(n *node) error { return n.get(files[slices.Index(j.ranks, n)]) })
+}
