@@ -112,7 +112,7 @@ func IsStreamed(name string) bool { return kindOf(name).isStreamed() }
 // isModelShard reports whether name is like model-00001-of-00004.safetensors.
 func isModelShard(name string) bool { return kindOf(name).isWeights() && shardName.MatchString(name) }
 
-// nonPartNumbers removes the numbers that a name can have although the file is not one part of several.
+// nonPartNumbers removes the digits that occur in the name of a model in one file: its precision, or "1 of 1".
 var nonPartNumbers = strings.NewReplacer(".fp16.", ".", ".bf16.", ".", "-00001-of-00001.", ".")
 
 // isWholeModel reports whether a file of weights holds a whole model. Parts are numbered in many ways, as in

@@ -319,8 +319,9 @@ func (e *examination) judgeDownloads(ctx context.Context, suspect, reference *wa
 // mayBeChance reports whether the origin's occasional slow responses can explain a test of streams downloads. arrived
 // is the data that has arrived in time, as a number of downloads.
 func mayBeChance(streams int, arrived float64) bool {
-	// If one response in twenty is slow, three of five are in one test of 900, which a large cluster soon reaches. The
-	// fraction allows for a test that ends late, and so reports too low a rate.
+	// Three slow downloads are tolerated. If 5% of all responses are slow, one test of five downloads in 900 has that
+	// many, and a large cluster runs many tests. The extra 0.2 allows for a test that ends late and understates the
+	// rate.
 	const slowByChance = 3.2
 	missing := float64(streams) - arrived
 	return missing <= max(arrived, slowByChance)
