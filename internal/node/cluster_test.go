@@ -200,6 +200,14 @@ func TestRollingRestartUnderReaders(t *testing.T) {
 		if err := readAll(n.mountOn(t, "s3://data/"), files); err != nil {
 			t.Error(err)
 		}
+		// A node that had lost its cache would refill it from the others, and the origin would not notice.
+		st, err := n.Status(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := st.Bytes.FetchedFromPeers; got != 0 {
+			t.Errorf("node %s fetched %d bytes from peers after its restart", n.id, got)
+		}
 	}
 	if got, want := o.Counter.Bytes.Load(), sizeOf(files); got != want {
 		t.Errorf("the origin sent %d bytes, want %d, each once", got, want)
