@@ -266,3 +266,14 @@ func TestScopesOfFlags(t *testing.T) {
 		t.Error("a mount's flags: want consistency and not cache-dir")
 	}
 }
+
+func TestRepeatedPatternFlagsAddUp(t *testing.T) {
+	flags := flagsOf(t, "--writable", "--atomic-files=*.a", "--unshared=*.x", "--atomic-files=*.b,*.c", "--unshared=*.y")
+	r, err := Load(Inputs{Flags: flags})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r.AtomicFiles != "*.a *.b *.c" || r.Unshared != "*.x *.y" {
+		t.Errorf("atomic files are %q and unshared files %q, want the patterns of both flags", r.AtomicFiles, r.Unshared)
+	}
+}

@@ -110,6 +110,10 @@ func (f field) isList() bool {
 	return reflect.TypeFor[Config]().Field(f.index).Type.Kind() == reflect.Slice
 }
 
+func (f field) isPatterns() bool {
+	return reflect.TypeFor[Config]().Field(f.index).Type == reflect.TypeFor[Patterns]()
+}
+
 func (f field) isBool() bool {
 	return reflect.TypeFor[Config]().Field(f.index).Type.Kind() == reflect.Bool
 }

@@ -67,6 +67,9 @@ func (v *flagValue) Set(text string) error {
 	if v.field.isList() {
 		texts = append(slices.Clone(v.texts), texts...)
 	}
+	if v.field.isPatterns() && len(v.texts) > 0 {
+		texts[0] = v.texts[0] + " " + text
+	}
 	var scratch Config
 	if err := v.field.set(&scratch, texts); err != nil {
 		return err
