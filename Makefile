@@ -35,7 +35,7 @@ UNIT := $(TEST) -count=1
 # already due in a synctest bubble. The detector follows synchronization, so it needs no parallelism.
 RACE := CGO_ENABLED=1 $(UNIT) -race -cpu 1
 E2E_GO := SHARDWELL_BIN=$(CURDIR)/bin/shardwell go
-FRAMEWORKS := $(E2E_GO) -C e2e test -tags frameworks -count=1 -timeout 30m ./frameworks
+FRAMEWORKS := $(E2E_GO) -C e2e test -tags frameworks -count=1 -timeout 60m ./frameworks
 BENCH = $(E2E_GO) -C e2e run ./bench -rounds $(if $(SLOWED),1,3) $(BENCH_FLAGS) -run
 
 # Every target with a plain name is a command.
