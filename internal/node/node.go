@@ -43,7 +43,7 @@ import (
 )
 
 // Version is the program version, set at link time.
-var Version = "0.4.0"
+var Version = "0.5.0"
 
 // A Node is one member of a cluster.
 type Node struct {
