@@ -78,7 +78,7 @@ func (d *Detector) examine(late *Request) {
 		found, lateness := e.runTimed(ctx)
 		switch {
 		case found == nil:
-		case lateness > maxLateness:
+		case lateness > maxLateness || isStarved():
 			d.cfg.Logger.Debug("too overloaded to exclude a member", "peer", key.id, "cause", found.Cause,
 				"lateness", lateness)
 		case d.cfg.Table.Exclude(found):

@@ -2,8 +2,11 @@ package slow
 
 import (
 	"context"
+	"runtime"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 const (
@@ -13,7 +16,33 @@ const (
 	// one member can seem many times faster than another. If the cores are merely all in use, a timer waits for only
 	// one time slice of about 3 ms.
 	maxLateness = 10 * time.Millisecond
+
+	// Nor does a node that needs more than maxSpinTime to get spinCPUTime of CPU time. The latter is several time
+	// slices, which is more than the scheduler's credit for a thread that has slept.
+	spinCPUTime = 20 * time.Millisecond
+	maxSpinTime = 6 * spinCPUTime
 )
+
+// isStarved spins briefly, and reports whether a thread with work to do gets only a small share of a core. Timers can
+// miss that, because the scheduler prefers threads that mostly sleep, as those of a waiting reader do.
+func isStarved() bool {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	start := time.Now()
+	goal := threadCPUTime() + spinCPUTime
+	for time.Since(start) <= maxSpinTime {
+		if threadCPUTime() >= goal {
+			return false
+		}
+	}
+	return true
+}
+
+func threadCPUTime() time.Duration {
+	var used unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &used) // every supported kernel has this clock
+	return time.Duration(used.Nano())
+}
 
 // timerLateness sleeps repeatedly until ctx ends, and returns by how much it overslept on average. That is how long
 // work waits for a processor on this node.
