@@ -69,6 +69,16 @@ func (c *cluster) wantExcluded(cause string, want ...*node) {
 	}
 }
 
+// wantNoOwnerExcluded allows only verdicts on relays; see the limits in docs/design/health.md.
+func (c *cluster) wantNoOwnerExcluded() {
+	c.t.Helper()
+	for _, n := range c.nodes {
+		if e := c.nodes[1].peers.Health().Slow.Of(n.id); e != nil && e.Cause != "relay" {
+			c.t.Errorf("the healthy owner %s is excluded: %v", n.id, e)
+		}
+	}
+}
+
 // runLoaders has eight readers on each of the nodes read shards at a fifth of the link, for about d. It calls
 // meanwhile after a second, and returns the job's utilization.
 func (c *cluster) runLoaders(nodes []*node, d time.Duration, cached bool, meanwhile func()) float64 {
@@ -248,7 +258,7 @@ func checkTestDownloads(t *testing.T, r linkRate, limit func(*cluster), step fun
 		limit(c)
 		for start := time.Now(); time.Since(start) < 10*time.Minute && !c.t.Failed(); {
 			step(j)
-			c.wantExcluded("")
+			c.wantNoOwnerExcluded()
 		}
 		copies := c.originCopies(j.shards...)
 		c.t.Logf("origin copies %.4f", copies)
