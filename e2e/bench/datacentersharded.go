@@ -20,7 +20,7 @@ const (
 // with the given flags. It reports the speed as a multiple of that of plain parallel GET requests.
 func datacenterSharded(name string, mountFlags ...string) func(*bench) error {
 	return func(b *bench) error {
-		shape := b.datacenter.apply(chartShape(4, 12, 64))
+		shape := b.datacenter.apply(chartShape(4, 12, 90))
 		return b.emitValidRounds("dc_sharded_over_direct", fmt.Sprintf("%s: %v", name, shape),
 			func() (float64, map[string]any, error) {
 				if b.datacenter.directShare == 0 {
