@@ -4,7 +4,7 @@ import (
 	"runtime"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/shardwell/shardwell/base/meter"
 )
 
 const (
@@ -30,9 +30,9 @@ func Inspect[T any](l Limiter, inspect func() T) (result T) {
 	go func() {
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
-		start := cpuTime()
+		start := meter.ThreadCPUTime()
 		found = inspect()
-		done <- cpuTime() - start
+		done <- meter.ThreadCPUTime() - start
 	}()
 	select {
 	case cost := <-done:
@@ -46,9 +46,3 @@ func Inspect[T any](l Limiter, inspect func() T) (result T) {
 
 // Fate calls [FateOf] in a slot of l. It returns Unknown if the call times out.
 func (l Limiter) Fate(thread uint32) Fate { return Inspect(l, func() Fate { return FateOf(thread) }) }
-
-func cpuTime() time.Duration {
-	var t unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &t) // every kernel has this clock
-	return time.Duration(t.Nano())
-}

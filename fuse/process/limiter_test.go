@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/shardwell/shardwell/base/meter"
 )
 
 func TestLimiterRestsAfterCostlyInspections(t *testing.T) {
@@ -18,7 +20,7 @@ func TestLimiterRestsAfterCostlyInspections(t *testing.T) {
 		for range callers {
 			all.Go(func() {
 				Inspect(l, func() (spins int) {
-					for end := cpuTime() + cost; cpuTime() < end; {
+					for end := meter.ThreadCPUTime() + cost; meter.ThreadCPUTime() < end; {
 						spins++
 					}
 					return spins

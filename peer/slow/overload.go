@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/shardwell/shardwell/base/meter"
 )
 
 const (
@@ -17,8 +17,8 @@ const (
 	// one time slice of about 3 ms.
 	maxLateness = 10 * time.Millisecond
 
-	// Nor does a node that needs more than maxSpinTime to get spinCPUTime of CPU time. The latter is several time
-	// slices, which is more than the scheduler's credit for a thread that has slept.
+	// A thread is starved if it takes longer than maxSpinTime to use spinCPUTime. spinCPUTime covers several time
+	// slices, so that it outlasts the scheduler's preference for a thread that has slept.
 	spinCPUTime = 20 * time.Millisecond
 	maxSpinTime = 6 * spinCPUTime
 )
@@ -29,19 +29,13 @@ func isStarved() bool {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	start := time.Now()
-	goal := threadCPUTime() + spinCPUTime
+	goal := meter.ThreadCPUTime() + spinCPUTime
 	for time.Since(start) <= maxSpinTime {
-		if threadCPUTime() >= goal {
+		if meter.ThreadCPUTime() >= goal {
 			return false
 		}
 	}
 	return true
-}
-
-func threadCPUTime() time.Duration {
-	var used unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &used) // every supported kernel has this clock
-	return time.Duration(used.Nano())
 }
 
 // timerLateness sleeps repeatedly until ctx ends, and returns by how much it overslept on average. That is how long
