@@ -234,11 +234,15 @@ func TestHealthyMembersAreNotExcluded(t *testing.T) {
 func TestCostOfTestDownloads(t *testing.T) {
 	limitEach := func(c *cluster) { c.afflictAll(sickness{"origin", 0.05}) }
 	limitAll := func(c *cluster) { c.origin.uplink.setRate(c.linkRate / 5) }
-	train := func(j *shardJob) { j.run(j.stepTime()) }
+	train := func(j *shardJob) {
+		j.run(j.stepTime())
+		j.c.wantExcluded("")
+	}
 	restore := func(j *shardJob) {
 		model := j.c.put(fmt.Sprint("model", len(j.shards)), 1, 20*j.shardBytes())
 		j.shards = append(j.shards, model...)
 		j.c.read(j.ranks[:2], model...)
+		j.c.wantNoOwnerExcluded()
 	}
 	scaled, fast := linkRates()[0], linkRates()[1]
 	t.Run("job", func(t *testing.T) { checkTestDownloads(t, scaled, limitAll, train) })
@@ -258,7 +262,6 @@ func checkTestDownloads(t *testing.T, r linkRate, limit func(*cluster), step fun
 		limit(c)
 		for start := time.Now(); time.Since(start) < 10*time.Minute && !c.t.Failed(); {
 			step(j)
-			c.wantNoOwnerExcluded()
 		}
 		copies := c.originCopies(j.shards...)
 		c.t.Logf("origin copies %.4f", copies)
