@@ -116,6 +116,8 @@ func (f *File) putBatch(run []chunk.Block, class evict.Class, copied bool, write
 	for _, block := range run {
 		size += int64(len(block.Data))
 	}
+	hasQuota := !copied && d.cfg.Policy != nil
+	charge := f.quotaBytes(size)
 	switch state := d.health.State(); {
 	case class == evict.NoStore:
 		return plainRejects[RejectPolicy]
@@ -125,15 +127,15 @@ func (f *File) putBatch(run []chunk.Block, class evict.Class, copied bool, write
 		return plainRejects[RejectReadOnly]
 	case run[0].CRC == 0:
 		return plainRejects[RejectZeroSum]
-	case !copied && d.cfg.Policy != nil && !d.cfg.Policy.Admits(f.obj, f.id, f.quotaBytes(size)):
+	case hasQuota && !d.cfg.Policy.Admits(f.obj, f.id, charge):
 		return plainRejects[RejectDataset]
 	}
-	want := usageOf(Amount{Bytes: size}, copied)
-	if f.stored.Load() == nil {
-		want = usageOf(d.Allocation().forWrite(size), copied)
-	}
+	want := f.growth(size, copied)
 	pressure, reject := d.space.reserve(want)
 	if reject != nil {
+		if hasQuota {
+			d.cfg.Policy.Freed(f.obj, charge)
+		}
 		return reject
 	}
 	defer d.space.unreserve(want)
@@ -146,6 +148,21 @@ func (f *File) putBatch(run []chunk.Block, class evict.Class, copied bool, write
 		return err
 	}
 	return b.write(run, copied, writeData)
+}
+
+// growth returns the usage that must be reserved to store size more bytes of the object.
+func (f *File) growth(size int64, copied bool) usage {
+	b := f.stored.Load()
+	if b == nil {
+		return usageOf(f.d.Allocation().forWrite(size), copied)
+	}
+	u := usageOf(Amount{Bytes: size}, copied)
+	// The first owned block moves the object's inodes from the copies to the owned space, so they must fit there as
+	// those of a new object would. Files without blocks may have just been created for overflow.
+	if !copied && (b.present.Load() == 0 || b.onlyCopies()) {
+		u.copies.Inodes = -newObjectInodes
+	}
+	return u
 }
 
 // quotaBytes returns what size more bytes of the object count against a quota.

@@ -27,7 +27,7 @@ type Policy interface {
 	Rotates(obj chunk.Object) (ds evict.Dataset, ok bool)
 	// MayEvict reports whether obj counts against the quota of ds and no other dataset needs it.
 	MayEvict(ds evict.Dataset, obj chunk.Object) bool
-	// Freed records that n bytes of obj were evicted to enforce a quota.
+	// Freed records that n bytes of obj were evicted to enforce a quota, or were admitted but found no space.
 	Freed(obj chunk.Object, n int64)
 }
 

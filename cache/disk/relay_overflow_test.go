@@ -2,6 +2,7 @@ package disk
 
 import (
 	"context"
+	"fmt"
 	"testing"
 
 	"github.com/shardwell/shardwell/cache/evict"
@@ -149,4 +150,29 @@ func TestOverflowInCompleteFile(t *testing.T) {
 		_ = readAndCompare(t, f, c)
 		f.Release()
 	}
+}
+
+// Only the first block of an object needs new inodes. If those came from the relay reserve, the later blocks must not
+// make them count as owned.
+func TestOverflowForLackOfInodes(t *testing.T) {
+	cfg := testConfig(mountSmall(t, "size=64m,nr_inodes=1000", 0))
+	p := &testPolicy{}
+	cfg.Policy = p
+	d := openDir(t, cfg)
+	for i := 0; !d.space.read().cached.copies.positive(); i++ {
+		newContent(fmt.Sprint("a/own", i), 10).store(t, d)
+	}
+	before := p.taken
+	c := newContent("a/ownlarge", 4*testBlock)
+	f := c.acquire(t, d)
+	c.putAll(t, f)
+	if overflow, present := overflowOf(f); overflow != 4 {
+		t.Errorf("%d of %d blocks are overflow, want all 4", overflow, present)
+	}
+	if p.taken != before {
+		t.Errorf("the overflow took %d bytes of the quota, which its promotion would charge again", p.taken-before)
+	}
+	f.Release()
+	d.files.trim(0, 1)
+	checkAccounting(t, d)
 }
