@@ -69,16 +69,6 @@ func (c *cluster) wantExcluded(cause string, want ...*node) {
 	}
 }
 
-// wantNoOwnerExcluded allows only verdicts on relays; see the limits in docs/design/health.md.
-func (c *cluster) wantNoOwnerExcluded() {
-	c.t.Helper()
-	for _, n := range c.nodes {
-		if e := c.nodes[1].peers.Health().Slow.Of(n.id); e != nil && e.Cause != "relay" {
-			c.t.Errorf("the healthy owner %s is excluded: %v", n.id, e)
-		}
-	}
-}
-
 // runLoaders has eight readers on each of the nodes read shards at a fifth of the link, for about d. It calls
 // meanwhile after a second, and returns the job's utilization.
 func (c *cluster) runLoaders(nodes []*node, d time.Duration, cached bool, meanwhile func()) float64 {
@@ -206,7 +196,11 @@ var disturbances = []disturbance{
 }
 
 func TestHealthyMembersAreNotExcluded(t *testing.T) {
+	// These runs last seconds, so a single test of a fast owner, which is rare, adds up to 8%.
+	// TestCostOfTestDownloads has the bound for minutes.
+	const usualCopies, worstCopies = 1.06, 1.15
 	forLinkRates(t, linkRates(), func(t *testing.T, r linkRate) {
+		var costly []string
 		for _, d := range disturbances {
 			t.Run(d.name, func(t *testing.T) {
 				opts := r.cluster(6)
@@ -221,11 +215,17 @@ func TestHealthyMembersAreNotExcluded(t *testing.T) {
 					}
 					copies := 1 + float64(j.extraBlocks())/float64(c.ownedBlocks(c.nodes, j.shards...))
 					c.t.Logf("healthy_origin_copies %.3f", copies)
-					if copies > 1.06 { // the bound for seconds; TestCostOfTestDownloads has that for minutes
-						c.t.Error("want at most 1.06")
+					if copies > usualCopies {
+						costly = append(costly, d.name)
+					}
+					if copies > worstCopies {
+						c.t.Errorf("want at most %v", worstCopies)
 					}
 				})
 			})
+		}
+		if len(costly) > 1 {
+			t.Errorf("%q cost more than %v copies, want at most one such run", costly, usualCopies)
 		}
 	})
 }
@@ -234,15 +234,11 @@ func TestHealthyMembersAreNotExcluded(t *testing.T) {
 func TestCostOfTestDownloads(t *testing.T) {
 	limitEach := func(c *cluster) { c.afflictAll(sickness{"origin", 0.05}) }
 	limitAll := func(c *cluster) { c.origin.uplink.setRate(c.linkRate / 5) }
-	train := func(j *shardJob) {
-		j.run(j.stepTime())
-		j.c.wantExcluded("")
-	}
+	train := func(j *shardJob) { j.run(j.stepTime()) }
 	restore := func(j *shardJob) {
 		model := j.c.put(fmt.Sprint("model", len(j.shards)), 1, 20*j.shardBytes())
 		j.shards = append(j.shards, model...)
 		j.c.read(j.ranks[:2], model...)
-		j.c.wantNoOwnerExcluded()
 	}
 	scaled, fast := linkRates()[0], linkRates()[1]
 	t.Run("job", func(t *testing.T) { checkTestDownloads(t, scaled, limitAll, train) })
@@ -262,6 +258,7 @@ func checkTestDownloads(t *testing.T, r linkRate, limit func(*cluster), step fun
 		limit(c)
 		for start := time.Now(); time.Since(start) < 10*time.Minute && !c.t.Failed(); {
 			step(j)
+			c.wantExcluded("")
 		}
 		copies := c.originCopies(j.shards...)
 		c.t.Logf("origin copies %.4f", copies)

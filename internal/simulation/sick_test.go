@@ -497,6 +497,38 @@ func TestSickNodeThatFillsItsDownlink(t *testing.T) {
 	}
 }
 
+// A reference with a full link cannot show that the suspect is slow, so the next test must use another member.
+func TestBusyReferenceIsReplaced(t *testing.T) {
+	for _, reader := range []int{1, 3, 4} {
+		simulate(t, shardCluster(5, 200), func(c *cluster) {
+			j := &shardJob{c: c, ranks: c.nodes[1:], cached: true}
+			j.run(5 * time.Second)
+			time.Sleep(20 * time.Second) // ends the pauses between examinations
+			c.afflict(c.nodes[0], sickness{"disk", 0.03})
+			c.afflict(c.nodes[2], sickness{"uplink", 0.1})
+			o := j.ownedBy(c.nodes[0], 1, stepBytes)[0]
+			if took := c.get(o, c.nodes[reader])[0]; took > 4*time.Second {
+				t.Errorf("a read on n%d took %v; excluded: %v", reader, took, c.excluded())
+			}
+		})
+	}
+}
+
+// The reader remembers how fast most relays were before its own link slowed down, and now uses only a few of them.
+func TestReaderWithASlowLinkBlamesNoRelay(t *testing.T) {
+	simulate(t, shardCluster(12, 1000), func(c *cluster) {
+		c.get(c.put("before", 1, 96*mib)[0], c.nodes...)
+		o := c.put("after", 1, 32*mib)[0]
+		nodes := c.ownerLast(o)
+		c.get(o, nodes[1:]...)
+		c.afflict(nodes[0], sickness{"downlink", 0.06})
+		c.get(o, nodes[0])
+		if ids := c.excluded(); len(ids) > 0 {
+			t.Errorf("excluded %v", ids)
+		}
+	})
+}
+
 // A tenant that cannot presign requests must read the origin on its own node.
 func TestSuccessorWithoutCredentialsAvoidsTheSlowOwner(t *testing.T) {
 	opts := shardCluster(4, 200)

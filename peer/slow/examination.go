@@ -67,9 +67,10 @@ const (
 type examination struct {
 	d                  *Detector
 	suspect, reference transfer.Target
-	attempt            int  // the number of recent examinations whose tests the suspect has passed
-	tested             bool // test data has been requested
-	undecided          bool // the suspect still looks slow, but cannot be tested now
+	attempt            int    // the number of recent examinations whose tests the suspect has passed
+	lastReference      string // the reference of the previous test
+	tested             bool   // test data has been requested
+	undecided          bool   // the suspect still looks slow, but cannot be tested now
 
 	late atomic.Pointer[Request] // a request to the suspect, which may have ended
 }
@@ -93,6 +94,9 @@ func (e *examination) judgeOwner(ctx context.Context) *Exclusion {
 	}
 	if len(others) == 0 {
 		return nil
+	}
+	if others[0].member.ID == e.lastReference { // it may have been too busy to beat the suspect
+		others = slices.Concat(others[1:], others[:1])
 	}
 	e.reference = others[0].member
 	if e.mayReportLate() {
@@ -356,7 +360,13 @@ func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
 	// test can show twice the link's rate.
 	var capacity float64
 	for range linkRounds {
-		_, capacity = e.testReference(ctx, suspectFactor*rate)
+		tested, total := e.testReference(ctx, suspectFactor*rate)
+		// A broadcast leaves little room for test data, so real traffic counts too. But unless other relays deliver
+		// it much faster than the suspect, it may only show that this node's own link is full.
+		capacity = tested
+		if e.late.Load().isOvertaken() {
+			capacity = total
+		}
 		if capacity < max(minTestRate, suspectFactor*rate) {
 			return nil
 		}

@@ -57,7 +57,11 @@ func (p *paceTable[K]) recent(now time.Time, kind K) []memberPace {
 		p.kinds, _ = simplelru.NewLRU[K, []memberPace](maxPaceKinds, nil) // the size is positive
 	}
 	paces, _ := p.kinds.Get(kind)
-	for len(paces) > 0 && now.Sub(paces[0].at) > paceTTL {
+	return observedSince(paces, now.Add(-paceTTL))
+}
+
+func observedSince(paces []memberPace, start time.Time) []memberPace {
+	for len(paces) > 0 && paces[0].at.Before(start) {
 		paces = paces[1:]
 	}
 	return paces
@@ -102,12 +106,13 @@ type comparison struct {
 	Usual time.Duration
 }
 
-// Compare returns how a member compares with the others for one kind of request.
-func (p *paceTable[K]) Compare(now time.Time, kind K, id string) comparison {
+// Compare returns how a member compares with the others for one kind of request. It leaves out the others whose latest
+// sample is older than maxAge.
+func (p *paceTable[K]) Compare(now time.Time, kind K, id string, maxAge time.Duration) comparison {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	paces := p.recent(now, kind)
-	c := comparison{Usual: usualPace(paces, id)}
+	c := comparison{Usual: usualPace(observedSince(paces, now.Add(-maxAge)), id)}
 	if i := slices.IndexFunc(paces, func(m memberPace) bool { return m.id == id }); i >= 0 {
 		c.Own = paces[i].pace
 	}

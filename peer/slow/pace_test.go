@@ -22,10 +22,10 @@ func TestPacesCompareOneKind(t *testing.T) {
 		for range 1 + rng.IntN(100) {
 			p.Observe(now, "cached", "slow", sample{Waited: 10 * pace, InFlight: true})
 		}
-		if got := p.Compare(now, "cached", "slow"); got != (comparison{Own: 10 * pace, Usual: pace}) {
+		if got := p.Compare(now, "cached", "slow", paceTTL); got != (comparison{Own: 10 * pace, Usual: pace}) {
 			t.Errorf("seed %d: Compare = %+v; want %v, %v", seed, got, 10*pace, pace)
 		}
-		if got := p.Compare(now.Add(2*paceTTL), "cached", "slow"); got != (comparison{}) {
+		if got := p.Compare(now.Add(2*paceTTL), "cached", "slow", paceTTL); got != (comparison{}) {
 			t.Errorf("seed %d: expired samples give %+v", seed, got)
 		}
 	}

@@ -128,7 +128,13 @@ func (r *Request) observe() {
 
 // compare returns the paces of the member and of the others for requests like this one.
 func (r *Request) compare() comparison {
-	return r.d.paces.Compare(time.Now(), r.kind(), r.Member.ID)
+	return r.d.paces.Compare(time.Now(), r.kind(), r.Member.ID, paceTTL)
+}
+
+// isOvertaken reports whether the members that are serving such requests right now are much faster.
+func (r *Request) isOvertaken() bool {
+	pace := r.d.paces.Compare(time.Now(), r.kind(), r.Member.ID, roundTime)
+	return pace.Usual > 0 && pace.Own >= suspectFactor*pace.Usual
 }
 
 // isOutlier reports whether the member takes much longer than the others, or no other has served such a request.

@@ -45,6 +45,8 @@ type acquittal struct {
 	count int           // consecutive acquittals
 	until time.Time     // end of the pause before the next examination
 	pace  time.Duration // the pause ends early if the member becomes much slower than this
+
+	reference string // the member with which the suspect was compared
 }
 
 func newSuspects() *suspects {
@@ -99,6 +101,7 @@ func (s *suspects) begin(key suspectKey, late *Request) *examination {
 	e := &examination{d: late.d, suspect: late.Member}
 	if time.Since(last.until) < maxAcquittalTime {
 		e.attempt = last.count
+		e.lastReference = last.reference
 	}
 	e.late.Store(late)
 	s.examined[key] = e
@@ -115,10 +118,14 @@ func (s *suspects) end(key suspectKey, e *examination) {
 		return
 	}
 	count := e.attempt + 1
-	pause := backoff.Exponential(CheckInterval, maxAcquittalTime, e.attempt)
+	// The readers of a broadcast suspect a member at the same time. If they stayed in step, their tests would always
+	// share the reference's link, and all be too slow for a verdict.
+	pause := backoff.Jitter(backoff.Exponential(CheckInterval, maxAcquittalTime, e.attempt))
 	if e.undecided { // the suspect has passed nothing, and readers may be waiting for it
 		count = e.attempt
 		pause = undecidedPause
 	}
-	s.acquitted.Add(key, acquittal{count: count, until: time.Now().Add(pause), pace: e.late.Load().compare().Own})
+	s.acquitted.Add(key, acquittal{
+		count: count, until: time.Now().Add(pause), pace: e.late.Load().compare().Own, reference: e.reference.ID,
+	})
 }

@@ -54,9 +54,28 @@ func TestOnlyPassedTestsLengthenThePause(t *testing.T) {
 				pause = time.Until(last.until)
 				time.Sleep(pause)
 			}
-			if pause != want {
-				t.Errorf("undecided %v: the tenth pause is %v, want %v", undecided, pause, want)
+			if pause < want/2 || pause > want {
+				t.Errorf("undecided %v: the tenth pause is %v, want %v to %v", undecided, pause, want/2, want)
 			}
+		}
+	})
+}
+
+func TestReadersRepeatTheirTestsAtDifferentTimes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		late := lateRequest("")
+		key := suspectKey{id: "a"}
+		times := map[time.Time]bool{}
+		for range 10 {
+			s := newSuspects()
+			e := s.begin(key, late)
+			e.tested = true
+			s.end(key, e)
+			last, _ := s.acquitted.Get(key)
+			times[last.until] = true
+		}
+		if len(times) == 1 {
+			t.Error("all readers pause until the same time")
 		}
 	})
 }
