@@ -245,6 +245,33 @@ func TestOneSlowDownloadCostsNoTest(t *testing.T) {
 	})
 }
 
+// One block arrives in each round. Allowing for an unfinished block would double that rate, which would then exceed
+// that of whole requests to the other owners.
+func TestCrawlingDownloadIsFound(t *testing.T) {
+	simulate(t, shardCluster(4, 200), func(c *cluster) {
+		j := &shardJob{c: c}
+		sick, reader := c.nodes[0], c.nodes[1]
+		requestOnce := func(owner *node) {
+			f, err := reader.cache.OpenAs(j.ownedBy(owner, 1, stepBytes)[0], nodeIdentity)
+			c.check(err)
+			defer f.Close()
+			c.check(f.EnsureCached(reader.ctx, 0, chunk.Readahead))
+		}
+		cure := c.afflict(reader, sickness{"downlink", 1.8 * mib / c.linkRate})
+		for _, n := range c.nodes[2:] {
+			requestOnce(n)
+		}
+		cure()
+		time.Sleep(10 * time.Second)
+		c.afflict(sick, sickness{"origin", mib / c.linkRate})
+		sick.host.originDelay.Store(int64(2 * time.Second)) // makes it a suspect
+		requestOnce(sick)
+		if !slices.Contains(c.excluded(), sick.id) {
+			t.Error("the owner is not excluded")
+		}
+	})
+}
+
 // An origin at its limit may starve the connections of one owner. A test would add load, and might be lucky.
 func TestOwnersOfACappedOriginAreRarelyTested(t *testing.T) {
 	opts := shardCluster(5, 200)

@@ -267,7 +267,12 @@ func (e *examination) findFastDownloader(ctx context.Context, suspect *watch, re
 	late := e.late.Load()
 	own := suspect.ratePerDownload()
 	usual := late.compare().Usual
-	if own == 0 || usual == 0 || late.isCached() || late.isLookup() || own > 1/usual.Seconds() {
+	if own == 0 || usual == 0 || late.isCached() || late.isLookup() {
+		return nil
+	}
+	// Only finished blocks count here, because the allowance for an unfinished one can double a very low rate.
+	finishedShare := 1 - suspect.rate(0)/suspect.downloaded()
+	if own*finishedShare > 1/usual.Seconds() {
 		return nil
 	}
 	fast := slices.DeleteFunc(slices.Clone(references), func(w *watch) bool {
