@@ -283,11 +283,13 @@ func testLinkRequests(w writeTest) {
 	for range 3 {
 		w.wantLink(readOnly+"link", "plain")
 	}
-	heads := w.c.Origin.Requests().Of(origin.OpHead).Where(func(r origin.Request) bool {
+	// The mounts of earlier subtests still poll their own prefixes.
+	requests := w.c.Origin.Requests().Where(func(r origin.Request) bool { return strings.HasPrefix(r.Key, w.prefix) })
+	heads := requests.Of(origin.OpHead).Where(func(r origin.Request) bool {
 		return !r.Hedge && !strings.HasSuffix(r.Key, "/")
 	})
-	if len(heads) != 1 || len(w.c.Origin.Requests().Of(origin.OpGet)) > 0 {
-		w.Errorf("got %v, want one HEAD and no GET", w.c.Origin.Requests())
+	if len(heads) != 1 || len(requests.Of(origin.OpGet)) > 0 {
+		w.Errorf("got %v, want one HEAD and no GET", requests)
 	}
 }
 
