@@ -102,11 +102,15 @@ func newMounter(s streams, opts *options, uri, dir string, args []string) (*moun
 		return nil, usagef("DIR is empty")
 	}
 	dir = fuse.Canonical(dir)
+	m := &mounter{s: s, cfg: cfg, uri: uri, dir: dir, args: args}
+	if os.Getenv(envRole) == roleRenewer {
+		return m, nil // a renewer mounts nothing, and must remove its log even if its mount has ended already
+	}
 	// If dir already has a Shardwell mount, even one that has only just appeared, the node accepts or refuses it.
 	if err := fuse.CheckMountPoint(dir); err != nil && !isMountedOn(dir) {
 		return nil, err
 	}
-	return &mounter{s: s, cfg: cfg, uri: uri, dir: dir, args: args}, nil
+	return m, nil
 }
 
 // throughNode sends the request to the running node.
