@@ -308,16 +308,18 @@ e2e-kubernetes: e2e-setup ## Test in a two-node Kubernetes (needs micromamba); P
 	$(E2E_GO) -C e2e/kubernetes test ./pods -ldflags=-s -vet=off -v -count=1 -parallel 10 -timeout 90m $(PODS_FLAGS)
 
 SOAK ?= 30m
-soak: e2e-setup ## Attack two nodes for SOAK=30m, run the generated tests at length, and kill 100 saves (needs root)
-	$(E2E_GO) -C e2e test -count=1 -timeout 0 -v ./stress -soak $(SOAK)
+PROGRAMS ?= 100
+soak: e2e-setup ## Run long generated tests, 100 kills, PROGRAMS=100 programs and a SOAK=30m attack (needs root)
 	go test -count=1 -run TestRefusedPublishes ./deploy/csi -publishes 2400
 	go -C internal/simulation test -tags simulation -timeout 60m -run SickNodesInLarger -nodes 100
 	go -C internal/simulation test -tags simulation -timeout 60m -run "EachLinkRate|HealthyMembers|CostOfTest" -all-rates
 	go -C internal/objects test -timeout 30m -run '^TestRandomHistories$$' -histories 1000
 	go -C internal/write/writeback test -timeout 60m -run FaultSchedules -schedules 1000
 	go -C internal/write/writeback test -timeout 60m -run ScaleOf -files 10000
-	$(E2E_GO) -C e2e test -count=1 -timeout 4h -run '^TestRandom(Programs|ProgramsAcrossNodes|Saves)$$' . -programs 100
 	$(BENCH) '^checkpoint(Kills|Memory)$$'
+	$(E2E_GO) -C e2e test -count=1 -timeout 4h -v -run '^TestRandom(Programs|ProgramsAcrossNodes|Saves)$$' . \
+		-programs $(PROGRAMS)
+	$(E2E_GO) -C e2e test -count=1 -timeout 0 -v ./stress -soak $(SOAK)
 
 e2e-controller: export KUBEBUILDER_ASSETS = $(CURDIR)/.cache/kubernetes/conda/bin
 e2e-controller: ## Test Datasets against a real API server (needs micromamba)
