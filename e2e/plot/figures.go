@@ -102,21 +102,6 @@ func (r *results) FetchedPerNeeded(name string) float64 {
 	return r.median(name, func(e round) float64 { return e.OriginBytes / e.NeededBytes })
 }
 
-// SaveLoss returns the seconds that an epoch of the training job loses to a save over unlimited links.
-func (r *results) SaveLoss(system string, epoch int) float64 {
-	return r.median(epochName("save", system, epoch), func(e round) float64 { return e.SaveLostSeconds })
-}
-
-// SaveSlowdowns returns the smallest and the largest loss to a save, as multiples of that with a direct upload.
-func (r *results) SaveSlowdowns() []float64 {
-	put := r.SaveLoss("direct", 1)
-	ratios := []float64{
-		r.Ratio("save_lost_s bucket", "save_lost_s direct"),
-		r.SaveLoss("shardwell", 1) / put, r.SaveLoss("shardwell", 2) / put,
-	}
-	return []float64{slices.Min(ratios), slices.Max(ratios)}
-}
-
 // A shape is the cluster of a run on a slowed clock.
 type shape struct{ nodes, gbit, gib float64 }
 

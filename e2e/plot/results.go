@@ -40,11 +40,11 @@ type line struct {
 
 // A round is the evidence of one sample. Each measure sets only some of the fields.
 type round struct {
-	OriginRequests                           string // such as "GET 206: 48, HEAD 200: 8"
-	Seconds, ComputeSeconds, SaveLostSeconds float64
-	CPUSeconds, PeakMiB, ReadMiB             float64
-	NeededBytes, OriginBytes                 float64
-	MachineBusiest, MachineCPU               float64
+	OriginRequests               string // such as "GET 206: 48, HEAD 200: 8"
+	Seconds, ComputeSeconds      float64
+	CPUSeconds, PeakMiB, ReadMiB float64
+	NeededBytes, OriginBytes     float64
+	MachineBusiest, MachineCPU   float64
 }
 
 func (l line) rounds() (rounds []round) {
