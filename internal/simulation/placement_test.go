@@ -38,17 +38,6 @@ func TestNewcomerFindsDataOfEveryWave(t *testing.T) {
 	})
 }
 
-// announceNoMounts has the given nodes say that they mount nothing, as idle daemons do, so that they relay nothing.
-func (c *cluster) announceNoMounts(idle []*node) {
-	members := slices.Clone(c.fixed.members.All())
-	for i, m := range members {
-		if slices.ContainsFunc(idle, func(n *node) bool { return n.id == m.ID }) {
-			members[i].Datasets = member.NewDatasets(nil)
-		}
-	}
-	c.fixed.members.(*peer.Directory).Set(members)
-}
-
 // A tenth of the nodes mount and read a striped file. The others send only what they own.
 func TestOnlyReadersRelay(t *testing.T) {
 	const nodes = 80

@@ -70,9 +70,6 @@ func checkSickNodes(t *testing.T, seed uint64, nodes int) (relative float64, wan
 		rng.Shuffle(nodes, func(a, b int) { order[a], order[b] = order[b], order[a] })
 		sick := order[:count]
 		j := &shardJob{c: c, ranks: order[count:min(nodes, count+8)]}
-		if idle := order[count+len(j.ranks):]; len(idle) > 0 {
-			c.announceNoMounts(idle)
-		}
 		j.cached = s.part == "disk" || s.part != "origin" && rng.IntN(2) == 0
 		want = jobSpeed
 		if s.share == 0.1 && !j.cached { // cold reads are slow anyway, so such a node does not always stand out
@@ -266,6 +263,24 @@ func TestCrawlingDownloadIsFound(t *testing.T) {
 		c.afflict(sick, sickness{"origin", mib / c.linkRate})
 		sick.host.originDelay.Store(int64(2 * time.Second)) // makes it a suspect
 		requestOnce(sick)
+		if !slices.Contains(c.excluded(), sick.id) {
+			t.Error("the owner is not excluded")
+		}
+	})
+}
+
+// A relay, or the reader of a single file, has no other owner's pace to go by.
+func TestSlowDownloadsOfTheOnlyOwnerAreFound(t *testing.T) {
+	opts := shardCluster(4, 200)
+	opts.steadyOrigin = true
+	simulate(t, opts, func(c *cluster) {
+		j := &shardJob{c: c}
+		sick, reader := c.nodes[0], c.nodes[1]
+		for _, n := range c.nodes[2:] {
+			c.get(j.ownedBy(n, 1, stepBytes)[0], n)
+		}
+		c.afflict(sick, sickness{"origin", 0.03})
+		c.get(j.ownedBy(sick, 1, stepBytes)[0], reader)
 		if !slices.Contains(c.excluded(), sick.id) {
 			t.Error("the owner is not excluded")
 		}

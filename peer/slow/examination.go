@@ -267,15 +267,22 @@ func (e *examination) findFastDownloader(ctx context.Context, suspect *watch, re
 	late := e.late.Load()
 	own := suspect.ratePerDownload()
 	usual := late.compare().Usual
-	if own == 0 || usual == 0 || late.isCached() || late.isLookup() {
+	if own == 0 || late.isCached() || late.isLookup() {
 		return nil
 	}
 	// Only finished blocks count here, because the allowance for an unfinished one can double a very low rate.
 	finishedShare := 1 - suspect.rate(0)/suspect.downloaded()
-	if own*finishedShare > 1/usual.Seconds() {
+	if usual > 0 && own*finishedShare > 1/usual.Seconds() {
 		return nil
 	}
-	fast := slices.DeleteFunc(slices.Clone(references), func(w *watch) bool {
+	fast := slices.Clone(references)
+	if usual == 0 {
+		// This node has asked no other owner, as is common for a relay, so the reports must be clearer: all of the
+		// suspect's downloads count as one, and a reference must have downloaded something.
+		own = suspect.downloaded()
+		fast = slices.DeleteFunc(fast, func(w *watch) bool { return w.last.RatePerDownload == 0 })
+	}
+	fast = slices.DeleteFunc(fast, func(w *watch) bool {
 		return !w.update(ctx) || w.leastRatePerDownload() < downloadFactor*own
 	})
 	if 2*len(fast) <= len(references) {
