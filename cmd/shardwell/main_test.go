@@ -40,7 +40,8 @@ func TestMain(m *testing.M) {
 //	mounted PATTERN         waits for a mount on a matching directory
 //	code N PROGRAM ARGS...  runs a program and checks its exit code
 //
-// The condition [mounts] holds if FUSE mounts are possible.
+// The condition [mounts] holds if FUSE mounts are possible. Read mounted files with "exec cmp": the built-in cmp opens
+// them in this process, whose children then keep the mount busy until they exec.
 func TestScripts(t *testing.T) { runScripts(t, "testdata") }
 
 func runScripts(t *testing.T, dir string) {
@@ -178,10 +179,9 @@ func cmdKeeper(ts *testscript.TestScript, neg bool, args []string) {
 
 func cmdFreePort(ts *testscript.TestScript, neg bool, args []string) {
 	for _, name := range args {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+		addr, err := machinetest.FreeAddr()
 		ts.Check(err)
-		defer l.Close() // keep it open so that the ports are distinct
-		ts.Setenv(name, l.Addr().String())
+		ts.Setenv(name, addr)
 	}
 }
 

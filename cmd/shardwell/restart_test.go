@@ -70,14 +70,14 @@ exec sh -c 'printf "{file}\n" > source'
 exec env {node} &first&
 ready
 exec env {mount} s3://data/ mnt
-cmp mnt/before file
+exec cmp mnt/before file
 kill -INT first
 wait first
 
 {check}
 exec env {node} &second&
 ready
-cmp mnt/after file
+exec cmp mnt/after file
 exec shardwell umount mnt
 kill -INT second
 wait second

@@ -30,6 +30,7 @@ import (
 // startWithHub starts a hub and a cluster that has no token.
 func startWithHub(t *testing.T, cfg hftest.Config, count int, change func(int, *config.Config)) (*hftest.Hub, []*running) {
 	needMounts(t)
+	cfg.Wrap = delayHedges
 	hub := hftest.New(t, cfg)
 	t.Setenv("HF_ENDPOINT", hub.URL)
 	t.Setenv("HF_TOKEN", "")

@@ -19,7 +19,7 @@ import (
 // SEMANTICS H1: An `hf://` mount shows one commit for its whole lifetime.
 func TestHubMount(t *testing.T) {
 	needMounts(t)
-	hub := hftest.New(t, hftest.Config{Repo: "datasets/org/data", Token: "secret", PageSize: 2})
+	hub := hftest.New(t, hftest.Config{Repo: "datasets/org/data", Token: "secret", PageSize: 2, Wrap: delayHedges})
 	t.Setenv("HF_ENDPOINT", hub.URL)
 	t.Setenv("HF_TOKEN", "secret")
 	old := map[string][]byte{"a": randomBytes(3<<20, 1), "train/b": randomBytes(5000, 2), "train/c": randomBytes(5000, 3)}

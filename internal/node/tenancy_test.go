@@ -50,7 +50,7 @@ func newTenantsFor(t *testing.T, files map[string][]byte, count int, change func
 	t.Helper()
 	origin := newOrigin(t, files)
 	g := objstoretest.NewGuard("data", proxyTo(t, origin))
-	front := httptest.NewServer(g)
+	front := httptest.NewServer(delayHedges(g))
 	t.Cleanup(front.Close)
 	w := &tenants{Guard: g, origin: origin, url: front.URL}
 	w.nodes = startCluster(t, front.URL, count, change)

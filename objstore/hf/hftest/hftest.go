@@ -49,8 +49,14 @@ func New(t testing.TB, cfg Config) *Hub {
 	h := &Hub{mux: http.NewServeMux(), calls: make(map[string]int64)}
 	h.mux.HandleFunc("/",
 		func(w http.ResponseWriter, _ *http.Request) { fail(w, http.StatusUnauthorized, "RepoNotFound") })
-	hub := httptest.NewServer(http.HandlerFunc(h.serve))
-	cdn := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	listen := func(handler http.Handler) *httptest.Server {
+		if cfg.Wrap != nil {
+			handler = cfg.Wrap(handler)
+		}
+		return httptest.NewServer(handler)
+	}
+	hub := listen(http.HandlerFunc(h.serve))
+	cdn := listen(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Authorization") != "" {
 			t.Error("the CDN received the token")
 		}

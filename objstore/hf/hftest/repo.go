@@ -27,6 +27,9 @@ type Config struct {
 	NoAuthCheck bool   // behave like a mirror that cannot check tokens
 	HideGate    bool   // behave like a mirror that does not say whether a repository is gated
 	ClaimedHash string // if set, the hash that every LFS file claims to have
+
+	// Wrap, if set, wraps the handlers of the Hub and of the CDN. Only [New] uses it.
+	Wrap func(http.Handler) http.Handler
 }
 
 // A Repo is a repository of a [Hub]. It is safe for concurrent use.
