@@ -158,7 +158,7 @@ tests:
         exp_alerts:
           - exp_labels: {instance: bad, severity: critical}
             exp_annotations:
-              summary: A bucket has given this node no answers for 5 minutes. Only cached data is readable.
+              summary: A bucket has given this node no answers for 5 minutes. Uncached data may be unreadable.
               runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellorigindown
   - interval: 1m
     input_series:

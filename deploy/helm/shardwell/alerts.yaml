@@ -100,7 +100,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: A bucket has given this node no answers for 5 minutes. Only cached data is readable.
+          summary: A bucket has given this node no answers for 5 minutes. Uncached data may be unreadable.
           runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellorigindown
       - alert: ShardwellJobWaiting
         # The second condition ignores mounts that are rarely used.
