@@ -348,8 +348,12 @@ func mayBeChance(streams int, arrived float64) bool {
 func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
 	suspect := e.d.watch(ctx, e.suspect, transfer.PeerTimeout)
 	reference := e.d.watch(ctx, e.reference, transfer.PeerTimeout)
+	var watched progress
 	for round, lagging := 0, 0; lagging < relayRounds; round++ {
 		late := e.late.Load()
+		if lagging == 0 || late != watched.request {
+			watched = late.progress()
+		}
 		upstream, err := e.d.cfg.Transfer.Probe(ctx, e.reference, late.req)
 		if err != nil || backoff.Sleep(ctx, roundTime) != nil || !late.isOutlier() || round == maxRounds {
 			return nil
@@ -376,7 +380,7 @@ func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
 		// A broadcast leaves little room for test data, so real traffic counts too. But unless other relays deliver
 		// it much faster than the suspect, it may only show that this node's own link is full.
 		capacity = tested
-		if e.late.Load().isOvertaken() {
+		if watched.isOvertaken() {
 			capacity = total
 		}
 		if capacity < max(minTestRate, suspectFactor*rate) {

@@ -131,10 +131,24 @@ func (r *Request) compare() comparison {
 	return r.d.paces.Compare(time.Now(), r.kind(), r.Member.ID, paceTTL)
 }
 
-// isOvertaken reports whether the members that are serving such requests right now are much faster.
-func (r *Request) isOvertaken() bool {
+// A progress records how far a request had come at some time.
+type progress struct {
+	request *Request
+	at      time.Time
+	steps   int
+}
+
+func (r *Request) progress() progress { return progress{request: r, at: time.Now(), steps: r.Steps()} }
+
+// isOvertaken reports whether the members that are serving such requests right now are much faster, both than the
+// member's recorded pace and than the request has been since p. The recorded pace alone would blame a relay for the time
+// in which it had nothing to forward.
+func (p progress) isOvertaken() bool {
+	r := p.request
 	pace := r.d.paces.Compare(time.Now(), r.kind(), r.Member.ID, roundTime)
-	return pace.Usual > 0 && pace.Own >= suspectFactor*pace.Usual
+	slowPace := suspectFactor * pace.Usual
+	blocks := r.Steps() - p.steps - 1 // the first may have been almost complete
+	return pace.Usual > 0 && pace.Own >= slowPace && time.Since(p.at) >= time.Duration(blocks)*slowPace
 }
 
 // isOutlier reports whether the member takes much longer than the others, or no other has served such a request.
