@@ -114,7 +114,7 @@ func TestOptionalRowsAppearOnceMeasured(t *testing.T) {
 	files, err := r.render(root)
 	must(t, err)
 	for want, name := range map[string]string{
-		"3 × 32 GiB at 100 Gbit/s | 4.0 s | 2.0 s | – | 9.9.9 (abcdef01) |\n|": "docs/benchmarks.md",
+		"3 × 32 GiB at 100 Gbit/s, slowed clock | 4.0 s | 2.0 s | – | 9.9.9 (abcdef01) |\n|": "docs/benchmarks.md",
 
 		"| 69% of each link |":               "docs/benchmarks.md",
 		"| 25% utilization over 4.0 s":       "docs/benchmarks.md",

@@ -141,8 +141,8 @@ type progress struct {
 func (r *Request) progress() progress { return progress{request: r, at: time.Now(), steps: r.Steps()} }
 
 // isOvertaken reports whether the members that are serving such requests right now are much faster, both than the
-// member's recorded pace and than the request has been since p. The recorded pace alone would blame a relay for the time
-// in which it had nothing to forward.
+// member's recorded pace and than the request has been since p. The recorded pace alone would blame a relay for the
+// time in which it had nothing to forward.
 func (p progress) isOvertaken() bool {
 	r := p.request
 	pace := r.d.paces.Compare(time.Now(), r.kind(), r.Member.ID, roundTime)
