@@ -51,20 +51,41 @@ func (b budgetDisk) Limit() (bytes, inodes int64) {
 	return limit.Bytes, limit.Inodes
 }
 
-// MakeRoom waits until the charge fits, or fails with ENOSPC if nothing more can be evicted.
+// MakeRoom waits until the charge fits, or fails with ENOSPC if nothing more can be evicted. The error also matches
+// [ErrDown] if the reason is a disk that has not recovered within a minute.
 func (b budgetDisk) MakeRoom(ctx context.Context, bytes, inodes int64) error {
 	d := b.d
 	n := Amount{bytes, inodes}
 	d.space.addWaiting(n)
-	if d.awaitCharge(ctx, n) {
+	if d.awaitChargeWithRetries(ctx, n) {
 		return nil
 	}
 	d.space.addWaiting(Amount{}.Minus(n))
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	if d.State() == Down {
+		return fmt.Errorf("cannot evict from cache directory %s: %w: %w", d.cfg.Path, ErrDown, unix.ENOSPC)
+	}
 	return fmt.Errorf("cache directory %s has reached its size or --min-free, and the rest is pinned or in use: %w",
 		d.cfg.Path, unix.ENOSPC)
+}
+
+// awaitChargeWithRetries repeats awaitCharge for up to maxPause if the disk failed during the attempt. A disk that
+// has paused evicts nothing, although it may hold much that can be evicted.
+func (d *Dir) awaitChargeWithRetries(ctx context.Context, n Amount) bool {
+	deadline := time.Now().Add(maxPause)
+	for {
+		started := time.Now()
+		wasDown := d.State() == Down // it may recover just before the attempt ends
+		if d.awaitCharge(ctx, n) {
+			return true
+		}
+		diskFailed := wasDown || d.FailedSince(started)
+		if !diskFailed || ctx.Err() != nil || time.Now().After(deadline) || !d.AwaitRecovery(ctx) {
+			return false
+		}
+	}
 }
 
 // awaitCharge reports whether a waiting charge was admitted. One charge evicts at a time, and the

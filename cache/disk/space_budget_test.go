@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/shardwell/shardwell/base/budget"
@@ -344,5 +345,34 @@ func TestConcurrentChargesShareTheirWalks(t *testing.T) {
 	wg.Wait()
 	if walks := d.stats.Walks.Load() - before; walks > 3*copyRounds {
 		t.Errorf("%d charges took %d walks", charges, walks)
+	}
+}
+
+// A full cache can make room only by evicting. A save must outlast a pause of the disk, as on a local file system.
+func TestChargeWaitsForAPausedDisk(t *testing.T) {
+	for _, pause := range []time.Duration{5 * time.Second, 40 * time.Second, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			d, _ := protectedDir(t, 128, 16)
+			b := budget.New()
+			d.SetBudget(b)
+			files := b.Open(budget.Admin).Files()
+			for range maxHung {
+				d.noteHang("remove")
+			}
+			defer time.AfterFunc(pause, d.probe).Stop()
+
+			start := time.Now()
+			err := files.Charge(t.Context(), 30*testBlock, 1)
+			var want error
+			if pause > maxPause {
+				want = ErrDown
+			}
+			if waited := time.Since(start); !errors.Is(err, want) || waited > min(pause, maxPause)+time.Second {
+				t.Errorf("a pause of %v: Charge returned %v after %v, want %v", pause, err, waited, want)
+			}
+			if waiting := d.space.read().waiting; waiting != (Amount{}) {
+				t.Errorf("a pause of %v: %v is still set aside for the charge", pause, waiting)
+			}
+		})
 	}
 }
