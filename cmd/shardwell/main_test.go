@@ -71,6 +71,7 @@ func setupScript(e *testscript.Env) error {
 	e.Setenv("RUN", short)
 	e.Setenv("HOME", e.WorkDir)
 	e.Setenv("SHARDWELL_CONTROL_SOCKET", filepath.Join(short, "c.sock"))
+	e.Setenv("SHARDWELL_MIN_FREE", "1Mi") // by default, a nearly full disk caches nothing
 	e.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	e.Defer(func() {
 		for _, root := range []string{e.WorkDir, short} {
