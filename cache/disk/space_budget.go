@@ -104,14 +104,14 @@ func (d *Dir) awaitCharge(ctx context.Context, n Amount) bool {
 }
 
 // evictForCharge evicts copies, then owned data and then open objects until a waiting charge is
-// admitted. It gives up only after a new search of the whole directory, with no writes in progress, has
-// freed nothing.
+// admitted. On a working disk, it gives up only after a new search of the whole directory, with no writes in
+// progress, has freed nothing.
 func (d *Dir) evictForCharge(ctx context.Context, n Amount) bool {
 	r := &d.reclaimer
 	try := func() bool { return d.admitWaiting(n) }
 	defer r.urgent.Store(false)
 	var searched int64 // files and subdirectories, since anything was freed
-	for round := 0; ctx.Err() == nil; round++ {
+	for round := 0; ctx.Err() == nil && d.canEvict(); round++ {
 		r.urgent.Store(round > 0)
 		before := d.removals()
 		walkedBefore := r.walked.Load()
@@ -139,6 +139,12 @@ func (d *Dir) evictForCharge(ctx context.Context, n Amount) bool {
 		_ = backoff.Sleep(ctx, roomPoll) // the loop checks ctx
 	}
 	return false
+}
+
+// canEvict reports whether the disk's state allows files to be removed.
+func (d *Dir) canEvict() bool {
+	state := d.State()
+	return state != Down && state != ReadOnly
 }
 
 func (g *gauge) addWaiting(n Amount) {
@@ -181,7 +187,7 @@ func (d *Dir) MakeRoom(ctx context.Context, class evict.Class, n Amount) bool {
 // It takes only one sample for copies alone, because they may be too rare to search for.
 func (r *reclaimer) await(ctx context.Context, incoming evict.Class, n Amount, try func() bool) bool {
 	for !try() {
-		if state := r.d.State(); state == Down || state == ReadOnly {
+		if !r.d.canEvict() {
 			return false
 		}
 		select {

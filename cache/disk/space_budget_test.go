@@ -376,3 +376,23 @@ func TestChargeWaitsForAPausedDisk(t *testing.T) {
 		})
 	}
 }
+
+// The time after which a dead disk fails a save does not grow with the number of cached files.
+func TestChargeDoesNotSearchADeadDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, _ := protectedDir(t, 128, 16)
+		d.space.cached.total.Inodes = 10_000_000
+		for range maxHung {
+			d.noteHang("remove")
+		}
+		start := time.Now()
+		for range 8 {
+			if err := (budgetDisk{d}).MakeRoom(t.Context(), 30*testBlock, 1); !errors.Is(err, ErrDown) {
+				t.Fatalf("MakeRoom returned %v, want ErrDown", err)
+			}
+		}
+		if waited := time.Since(start); waited > maxPause+time.Second {
+			t.Errorf("eight writers waited for %v", waited)
+		}
+	})
+}
