@@ -97,7 +97,7 @@ func TestDenialAffectsOneIdentity(t *testing.T) {
 			for _, err := range all {
 				// trudy succeeds if she joins a permitted fetch before starting her own.
 				denied := errors.Is(err, objstore.ErrPermission)
-				if err != nil && !denied || identity != "trudy" && denied != (identity == "mallory") {
+				if (err != nil && !denied) || (identity != "trudy" && denied != (identity == "mallory")) {
 					t.Errorf("%q: %v", identity, err)
 				}
 			}

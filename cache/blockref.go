@@ -54,7 +54,7 @@ func (o *object) chargeRef(p *blockRef, s space) {
 // trimRef releases what the remaining users of p do not need. The caller holds o.mu.
 func (o *object) trimRef(block uint32, p *blockRef) {
 	unused := !p.unread && p.readers == 0 && p.peers == 0
-	if unused || p.peers == 0 && p.page != nil && p.page.relay {
+	if unused || (p.peers == 0 && p.page != nil && p.page.relay) {
 		o.setReferencedPage(p, nil)
 	}
 	if !unused {

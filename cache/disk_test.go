@@ -184,7 +184,7 @@ func readAll(t *testing.T, f *cache.File, data []byte, step int) {
 	p := make([]byte, step)
 	for off := 0; off < len(data); off += step {
 		n, err := f.ReadAt(t.Context(), p, int64(off))
-		if want := data[off:min(off+step, len(data))]; err != nil && err != io.EOF || !bytes.Equal(p[:n], want) {
+		if want := data[off:min(off+step, len(data))]; (err != nil && err != io.EOF) || !bytes.Equal(p[:n], want) {
 			t.Errorf("read %d at %d: %d bytes, %v", step, off, n, err)
 			return
 		}

@@ -137,7 +137,7 @@ func (q *writeQueue) add(p *page, mode writeMode) {
 		q.backlog.Add(1)
 	}
 	size := int64(len(r.pages)) * g.BlockBytes
-	complete := r.end()%g.BlocksPerChunk() == 0 || mode == writeDirect && size >= maxDirectBytes
+	complete := r.end()%g.BlocksPerChunk() == 0 || (mode == writeDirect && size >= maxDirectBytes)
 	if !complete {
 		q.growing[r.end()] = r
 	}
@@ -242,9 +242,9 @@ func (q *writeQueue) flush() {
 func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
 	o, c := f.obj, f.obj.c
 	firstRead := from == FromPeer && o.firstRead.Load()
-	once := firstRead || f.file != nil && f.file.isReadOnce()
+	once := firstRead || (f.file != nil && f.file.isReadOnce())
 	lags := o.disk.writes.lags(omitLoad) || c.dirtyLoad() >= fullLoad
-	optional := (once && from == FromPeer || lags) && !c.cfg.Owns(o.Object, o.id, block)
+	optional := ((once && from == FromPeer) || lags) && !c.cfg.Owns(o.Object, o.id, block)
 	if optional && lags && o.position.Load() >= 0 {
 		c.omittedAt.Store(time.Now().UnixNano())
 	}
@@ -256,7 +256,7 @@ func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
 	if ref == nil && optional && lags && position >= 0 && !needsDisk { // the reader may wait for the next block
 		return writeNever
 	}
-	if ref == nil || ref.space != memorySpace && c.reserved[memorySpace].Load() >= c.pages.max.Load()*3/4 {
+	if ref == nil || (ref.space != memorySpace && c.reserved[memorySpace].Load() >= c.pages.max.Load()*3/4) {
 		return writeBuffered
 	}
 	skipped := int64(block) < position && !o.rewound.Load() // ranks that read slices have no common position

@@ -89,7 +89,7 @@ func TestSlowDiskDelaysOnlyOwnedBlocks(t *testing.T) {
 				stored := f.CachedBytes()
 				omitted := r.Stats().NotStored.Load() * block
 				mustStore := owned || name == "warm-up"
-				if stored+omitted != obj.Size || mustStore && omitted > 0 {
+				if stored+omitted != obj.Size || (mustStore && omitted > 0) {
 					t.Errorf("%s, owned %v: stored %d bytes and omitted %d of %d", name, owned, stored, omitted, obj.Size)
 				}
 				if !mustStore && elapsed > linkTime*10/9 {

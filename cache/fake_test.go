@@ -160,7 +160,7 @@ func (f *fakeFile) PutRun(run []chunk.Block) error {
 	defer f.t.mu.Unlock()
 	f.writes++
 	for _, b := range run {
-		if f.t.full || f.t.reject != nil && f.t.reject(b) {
+		if f.t.full || (f.t.reject != nil && f.t.reject(b)) {
 			return errors.New("not admitted")
 		}
 		if _, ok := f.blocks[b.Index]; !ok {
@@ -184,7 +184,7 @@ func (f *fakeFile) ReadRun(run []chunk.Block) error {
 	f.reads++
 	for i, want := range run {
 		b, ok := f.blocks[want.Index]
-		if !ok || f.t.unreadable != nil && f.t.unreadable(b.Index) || chunk.Checksum(b.Data) != b.CRC {
+		if !ok || (f.t.unreadable != nil && f.t.unreadable(b.Index)) || chunk.Checksum(b.Data) != b.CRC {
 			return errDisk
 		}
 		copy(want.Data, b.Data)

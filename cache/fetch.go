@@ -269,7 +269,7 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 	if pg != nil && o.disk != nil {
 		// If the link is fast enough to need borrowed memory, the disk is too busy to read the block back for the peers
 		// that are about to ask for it. Keep it in memory.
-		if o.keepsPages.Load() || from == FromOrigin && f.file == nil && c.pages.borrowed() > 0 {
+		if o.keepsPages.Load() || (from == FromOrigin && f.file == nil && c.pages.borrowed() > 0) {
 			pg.kept.Store(true)
 		}
 		if mode := f.chooseWriteMode(b.Index, from); mode == writeNever {

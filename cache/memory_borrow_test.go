@@ -81,7 +81,7 @@ func TestOnlyAFastLinkBorrowsMemory(t *testing.T) {
 	for blockTime, want := range map[time.Duration]bool{10 * time.Microsecond: true, 50 * time.Millisecond: false} {
 		withLoan(t, blockTime, func(t *testing.T, r *loanFixture) {
 			inUse := int64(r.arena.InUse())
-			if borrows := inUse > loanFixedBuffers; borrows != want || !want && r.lender.Used() > 0 {
+			if borrows := inUse > loanFixedBuffers; borrows != want || (!want && r.lender.Used() > 0) {
 				t.Errorf("%v per block: %d buffers are in use, and %d bytes borrowed", blockTime, inUse, r.lender.Used())
 			}
 			if (inUse-loanFixedBuffers)*block > r.lender.Used() {

@@ -155,7 +155,7 @@ func operation(t *testing.T, r *fixture, rng *rand.Rand, obj chunk.Object, data 
 	want := data[min(off, obj.Size):min(off+int64(n), obj.Size)]
 	switch {
 	case err != nil && ctx.Err() != nil && errors.Is(err, ctx.Err()):
-	case err != nil && !(err == io.EOF && off+int64(n) > obj.Size || off >= obj.Size):
+	case err != nil && !((err == io.EOF && off+int64(n) > obj.Size) || off >= obj.Size):
 		t.Errorf("read %d at %d of %d: %v", n, off, obj.Size, err)
 	case got != len(want) || !bytes.Equal(p[:got], want):
 		t.Errorf("read %d at %d of %d: %d bytes, wrong data", n, off, obj.Size, got)

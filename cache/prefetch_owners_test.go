@@ -201,7 +201,7 @@ func TestAwaitComplete(t *testing.T) {
 			f := r.open(t, obj)
 			defer f.Close()
 			err := f.AwaitComplete(t.Context())
-			if disk && (err != nil || f.CachedBytes() != obj.Size) || !disk && (!errors.Is(err, ErrNoSpace) || len(r.origin.Gets()) > 0) {
+			if (disk && (err != nil || f.CachedBytes() != obj.Size)) || (!disk && (!errors.Is(err, ErrNoSpace) || len(r.origin.Gets()) > 0)) {
 				t.Errorf("disk %v: %v after %d requests", disk, err, len(r.origin.Gets()))
 			}
 		})

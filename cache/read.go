@@ -140,7 +140,7 @@ func (f *File) startRead(trace *activity.Trace, span chunk.Span, buf []byte, off
 	for part, rest := splitChunk(g, span); part.Count > 0; part, rest = splitChunk(g, rest) {
 		missing := chunk.NewBlockSet(g, part)
 		for b := part.First; b < part.End(); b++ {
-			if buf == nil && o.has(b) || buf != nil && o.readBlock(trace, buf, off, b) {
+			if (buf == nil && o.has(b)) || (buf != nil && o.readBlock(trace, buf, off, b)) {
 				missing.Remove(b)
 			}
 		}

@@ -44,7 +44,7 @@ func (f *File) ReadExact(ctx context.Context, off, n int64, send func(parts [][]
 		return false
 	}
 	paused, linkFull := c.sched.exactState(f.lane)
-	if paused || !c.cfg.MayBypass(f.version, o.id) || linkFull && c.cfg.HasRoom(o.Object, o.id, n) {
+	if paused || !c.cfg.MayBypass(f.version, o.id) || (linkFull && c.cfg.HasRoom(o.Object, o.id, n)) {
 		return false
 	}
 	growStack()
@@ -95,7 +95,7 @@ func growStack() {
 func (o *object) fetchCached(ctx context.Context, req chunk.Request) bool {
 	c := o.c
 	misses := o.peerMisses.Load()
-	if c.cfg.Peers == nil || misses >= probeInterval && o.peerMisses.Add(1)%probeInterval != 0 {
+	if c.cfg.Peers == nil || (misses >= probeInterval && o.peerMisses.Add(1)%probeInterval != 0) {
 		return false
 	}
 	trace := activity.From(ctx)

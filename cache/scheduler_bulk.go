@@ -188,7 +188,7 @@ func (f *fetch) paceBulk(now time.Time) {
 	s.streams.blockAt = now
 	// On a link that has never been idle, slow responses may or may not mean that it is full. Assume so if a reader
 	// waits.
-	if l.window.Full(now) || l.window.Slow(now) && readerWaits {
+	if l.window.Full(now) || (l.window.Slow(now) && readerWaits) {
 		l.bulk.slowDown(now, l.window.Conditions(now), readerWaits)
 		s.streams.fullAt = now
 		if readerWaits {

@@ -186,7 +186,7 @@ func TestMovingOriginQueueExtendsTimeout(t *testing.T) {
 					f := r.open(t, obj)
 					defer f.Close()
 					_, err := f.ReadAt(t.Context(), make([]byte, block), 0)
-					if !errors.Is(err, want) || err != nil && time.Since(start) != testTimeout {
+					if !errors.Is(err, want) || (err != nil && time.Since(start) != testTimeout) {
 						t.Errorf("delay %v: got %v after %v, want %v", delay, err, time.Since(start), want)
 					}
 				})

@@ -111,8 +111,8 @@ func TestStatusNamesTheBottleneck(t *testing.T) {
 	release := make(chan struct{})
 	defer close(release)
 	c.Origin.SetFault(func(r origin.Request) *origin.Fault {
-		if r.Op == origin.OpGet && strings.HasPrefix(r.Key, "cold/") || strings.HasPrefix(r.Key, "deep/sub") ||
-			r.Op == origin.OpOther && r.Key == "save/file" {
+		if (r.Op == origin.OpGet && strings.HasPrefix(r.Key, "cold/")) || strings.HasPrefix(r.Key, "deep/sub") ||
+			(r.Op == origin.OpOther && r.Key == "save/file") {
 			return &origin.Fault{Hang: release}
 		}
 		return nil

@@ -88,7 +88,7 @@ func TestCommandsAgreeOnNames(t *testing.T) {
 		for _, args := range [][]string{{"status", "--json"}, {"get", uri, t.TempDir()}, {"warm", uri}} {
 			result, err := n.Run(args...)
 			out := result.Stdout + result.Stderr
-			if !strings.Contains(out, "outside") || !strings.Contains(out, "dangling") || err == nil && args[0] != "status" {
+			if !strings.Contains(out, "outside") || !strings.Contains(out, "dangling") || (err == nil && args[0] != "status") {
 				t.Errorf("%s: error %v, output %s", args[0], err, out)
 			}
 		}

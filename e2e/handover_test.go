@@ -83,7 +83,7 @@ func TestKeeperReconnectTimeout(t *testing.T) {
 	var st unix.Stat_t
 	began := time.Now()
 	err := unix.Stat(filepath.Join(dir, "0000"), &st)
-	if took := time.Since(began); !errors.Is(err, syscall.ECONNABORTED) && !errors.Is(err, syscall.ENOTCONN) || took > 30*time.Second {
+	if took := time.Since(began); (!errors.Is(err, syscall.ECONNABORTED) && !errors.Is(err, syscall.ENOTCONN)) || took > 30*time.Second {
 		t.Errorf("got %v after %v", err, took)
 	}
 	must(t, n.Start())

@@ -142,7 +142,7 @@ func namedInStatus(t *testing.T, n *cluster.Node, found map[string]string) {
 		reason, skipped := named[spelled]
 		// A directory with an invalid name is reported once for all its keys.
 		for name := range named {
-			skipped = skipped || strings.HasSuffix(name, "/") && strings.HasPrefix(spelled, name)
+			skipped = skipped || (strings.HasSuffix(name, "/") && strings.HasPrefix(spelled, name))
 		}
 		if seen == skipped {
 			t.Errorf("key %q: visible %v, skipped %v (%s); want exactly one; status lists %q",

@@ -82,7 +82,7 @@ func (w writeTest) randomSaves(seed uint64) {
 func (w writeTest) endFault(ending string, jobs map[string]*job, safe map[string]int) {
 	waitFor(w.T, "the jobs meet the fault", func() bool {
 		failed := w.c.Origin.Requests().Where(func(r origin.Request) bool { return r.Fault })
-		return len(failed) >= 4 || jobs["x"].ended() && jobs["y"].ended()
+		return len(failed) >= 4 || (jobs["x"].ended() && jobs["y"].ended())
 	})
 	switch ending {
 	case "restart":

@@ -37,7 +37,7 @@ func TestUnsharedFilesAreDownloadedByTheirReader(t *testing.T) {
 		for _, r := range c.Origin.Requests().Of(origin.OpGet) {
 			_, isOwn := own[r.Key]
 			_, isShared := shared[r.Key]
-			if byReader := r.Client == reader.Host.IP; isOwn && !byReader || isShared && byReader {
+			if byReader := r.Client == reader.Host.IP; (isOwn && !byReader) || (isShared && byReader) {
 				t.Errorf("%s was downloaded by its reader = %t", r.Key, byReader)
 			}
 		}

@@ -98,7 +98,7 @@ func TestWarmUpReportsForbiddenObjects(t *testing.T) {
 	}
 	c := start(t, cluster.Options{Nodes: 3, Origin: origin.Options{Store: m}})
 	c.Origin.SetFault(func(r origin.Request) *origin.Fault {
-		if r.Op == origin.OpGet && strings.HasSuffix(r.Key, "50") || r.Key == "d/none" {
+		if (r.Op == origin.OpGet && strings.HasSuffix(r.Key, "50")) || r.Key == "d/none" {
 			return &origin.Fault{Status: 403}
 		}
 		return nil

@@ -58,7 +58,7 @@ func TestCheckDirectoryOrigin(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.Check(t.Context()); (err == nil) != (want == "") || err != nil && err.Error() != want {
+		if err := s.Check(t.Context()); (err == nil) != (want == "") || (err != nil && err.Error() != want) {
 			t.Errorf("prefix %q: %v, want %q", prefix, err, want)
 		}
 		if err := s.Close(); err != nil {

@@ -73,7 +73,7 @@ func TestReadListStat(t *testing.T) {
 	p := make([]byte, 10240)
 	for off := int64(0); off < int64(len(big)); off += 10240 {
 		n, err := f.ReadAt(p, off)
-		if err != nil && err != io.EOF || !bytes.Equal(p[:n], big[off:off+int64(n)]) {
+		if (err != nil && err != io.EOF) || !bytes.Equal(p[:n], big[off:off+int64(n)]) {
 			t.Fatalf("read at %d: %d, %v", off, n, err)
 		}
 	}

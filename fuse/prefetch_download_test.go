@@ -58,7 +58,7 @@ func TestModelIsDownloadedAtOpenAfterItsConfig(t *testing.T) {
 		m.openFile(t, "a/model.safetensors")
 		end, _ := o.prefetched.Load("a/model.safetensors")
 		used := passthroughs(m)[PassthroughUsed] == 1
-		if available := m.conn.Features.Passthrough.Load(); used != available || !available && end != int64(size) {
+		if available := m.conn.Features.Passthrough.Load(); used != available || (!available && end != int64(size)) {
 			t.Errorf("passthrough available %v and used %v; prefetched up to %v", available, used, end)
 		}
 	}

@@ -54,7 +54,7 @@ func parsePlan(arg []byte) (label string, add bool, names []string, ok bool) {
 	text, _, _ := bytes.Cut(arg, []byte{0})
 	head, rest, _ := strings.Cut(string(text), "\n")
 	word, label, _ := strings.Cut(head, " ")
-	if word != "new" && word != "more" || !nextfile.ValidLabel(label) {
+	if (word != "new" && word != "more") || !nextfile.ValidLabel(label) {
 		return "", false, nil, false
 	}
 	for name := range strings.Lines(rest) {

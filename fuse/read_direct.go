@@ -69,7 +69,7 @@ func (p *directPolicy) update(fileType string, change func(*habit)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	h, known := p.habits[fileType]
-	if p.habits == nil || !known && len(p.habits) == maxHabits {
+	if p.habits == nil || (!known && len(p.habits) == maxHabits) {
 		p.habits = make(map[string]habit)
 	}
 	change(&h)

@@ -58,7 +58,7 @@ func (b Bucket) IsShared() bool { return b.Name != "" && strings.Contains(b.Orig
 // endpoint, which is not part of a URI.
 func (b Bucket) SameName(other Bucket) bool {
 	return b == other ||
-		b.Name != "" && b.Name == other.Name && b.Scheme() == other.Scheme() && b.IsShared() == other.IsShared()
+		(b.Name != "" && b.Name == other.Name && b.Scheme() == other.Scheme() && b.IsShared() == other.IsShared())
 }
 
 // Endpoint returns the endpoint URL of a [Bucket.Origin], by removing the suffix that names a shared scope.

@@ -285,7 +285,7 @@ func TestHedgesAddAtMostATenth(t *testing.T) {
 			hedges := origin.requests - readers*reads
 			limit := min(origin.late, burst+readers*reads/10)
 			t.Logf("%d late responses, %d hedges", origin.late, hedges)
-			if hedges > limit || hedges == 0 && limit > 0 {
+			if hedges > limit || (hedges == 0 && limit > 0) {
 				t.Errorf("%d hedges, want some for late responses, and at most %d", hedges, limit)
 			}
 		})

@@ -43,7 +43,7 @@ var (
 // but only for a name that is a hash.
 func LinkDestination(name, target string) (string, bool) {
 	pointsDown := !strings.HasPrefix(target, "/") && !strings.Contains("/"+target+"/", "/../")
-	if target == "" || !pointsDown && !isHubLink(name, target) {
+	if target == "" || (!pointsDown && !isHubLink(name, target)) {
 		return "", false
 	}
 	return path.Join("/", path.Dir(name), target)[1:], true

@@ -96,7 +96,7 @@ func IsPermanent(err error) bool {
 
 // IsRefusal reports whether the origin has denied a request or rejected its credentials.
 func IsRefusal(err error) bool {
-	return errors.Is(err, ErrPermission) || errors.Is(err, ErrCredentials) && !errors.Is(err, ErrNoVerdict)
+	return errors.Is(err, ErrPermission) || (errors.Is(err, ErrCredentials) && !errors.Is(err, ErrNoVerdict))
 }
 
 // Unavailable wraps a transient error in [ErrUnavailable]. It returns other errors unchanged.

@@ -35,7 +35,7 @@ func TestCopyOrder(t *testing.T) {
 				continue
 			}
 			for j, older := range files[:i] {
-				mustPrecede := limit > 0 || older.Size > f.Size || older.Size > 64<<10 && isSibling(older)
+				mustPrecede := limit > 0 || older.Size > f.Size || (older.Size > 64<<10 && isSibling(older))
 				if mustPrecede && stageOf[j] >= stageOf[i] {
 					t.Fatalf("%s does not follow %s in %v", f.Key, older.Key, stages)
 				}

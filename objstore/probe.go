@@ -246,7 +246,7 @@ func (p *prober) deleting(ctx context.Context, w Publisher) error {
 
 // asRefusal returns a formError if err is the origin's refusal of a request, and otherwise err.
 func asRefusal(err error) error {
-	if errors.Is(err, ErrNoVerdict) || !errors.Is(err, ErrChanged) && !errors.Is(err, ErrInvalid) {
+	if errors.Is(err, ErrNoVerdict) || (!errors.Is(err, ErrChanged) && !errors.Is(err, ErrInvalid)) {
 		return err
 	}
 	return formError{"it refuses a valid request: " + err.Error()}

@@ -61,7 +61,7 @@ func TestProbeOfOneForm(t *testing.T) {
 		{alteredPut{w, constant}, 0, objstore.ErrInvalid, "does not change the ETag"},
 	} {
 		found, err := objstore.Probe(t.Context(), c.w, objstore.ProbeOptions{Register: true})
-		if len(found) != c.entries || !errors.Is(err, c.want) || err != nil && !strings.Contains(err.Error(), c.reason) {
+		if len(found) != c.entries || !errors.Is(err, c.want) || (err != nil && !strings.Contains(err.Error(), c.reason)) {
 			t.Errorf("Probe = %v, %v; want %d entries and %v: %s", found, err, c.entries, c.want, c.reason)
 		}
 		if left, err := os.ReadDir(root); err != nil || len(left) > 0 {

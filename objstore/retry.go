@@ -66,7 +66,7 @@ type retryState struct {
 
 // backOff waits before the next attempt, or returns the final error.
 func (t *retryState) backOff(ctx context.Context, err error) error {
-	if ctx.Err() != nil || IsPermanent(err) || t.r.cfg.GiveUp != nil && t.r.cfg.GiveUp(err) {
+	if ctx.Err() != nil || IsPermanent(err) || (t.r.cfg.GiveUp != nil && t.r.cfg.GiveUp(err)) {
 		return err
 	}
 	t.n++

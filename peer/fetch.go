@@ -410,7 +410,7 @@ func (f *fetch) nextMissing() chunk.Span {
 
 // endsWith reports whether to ask no further member after this result of a request to a relay or an owner.
 func (f *fetch) endsWith(ctx context.Context, err error) bool {
-	return err == nil || isFinal(ctx, err) || f.expired() || f.req.Unshared && errors.Is(err, chunk.ErrNotCached)
+	return err == nil || isFinal(ctx, err) || f.expired() || (f.req.Unshared && errors.Is(err, chunk.ErrNotCached))
 }
 
 func (f *fetch) expired() bool {

@@ -54,7 +54,7 @@ func TestHintsOfManyReadersReachTheOwnerOnce(t *testing.T) {
 		}
 		for id, n := range c.nodes {
 			calls := n.peers.Stats().CallsServed.Load()
-			if id == "n0" && calls != steps || calls > steps*readers*3/4 {
+			if (id == "n0" && calls != steps) || calls > steps*readers*3/4 {
 				t.Errorf("%s served %d calls", id, calls)
 			}
 			if held := n.holds(0); held != (id == "n0") {

@@ -27,7 +27,7 @@ func parseQuery(
 	b *peerpb.Bucket, maxAge int64, hops uint32, identity, presigned string,
 ) (chunk.Access, objstore.Query, error) {
 	access := chunk.Access{Identity: chunk.Identity(identity), Presigned: chunk.NewPresignedURL(presigned)}
-	if !access.Identity.Valid() || len(presigned) > chunk.MaxPresignedURLBytes || presigned != "" && identity == "" {
+	if !access.Identity.Valid() || len(presigned) > chunk.MaxPresignedURLBytes || (presigned != "" && identity == "") {
 		return access, objstore.Query{}, status.Error(codes.InvalidArgument, "malformed identity")
 	}
 	if hops < 1 || hops > chunk.MaxHops || maxAge < 0 || len(b.GetOrigin()) > chunk.MaxOriginBytes ||

@@ -117,7 +117,7 @@ func TestUnusablePresignedURL(t *testing.T) {
 		inCluster(t, 3, 512<<10, func(t *testing.T, cl *cluster) {
 			cl.origin.err = c.class
 			err := cl.nodes["n2"].readAs(t.Context(), "alice")
-			if n := len(cl.origin.accesses); !errors.Is(err, c.class) || c.final && n != 1 || !c.final && n < 3 {
+			if n := len(cl.origin.accesses); !errors.Is(err, c.class) || (c.final && n != 1) || (!c.final && n < 3) {
 				t.Errorf("%v: %d asked, %v", c.class, len(cl.origin.accesses), err)
 			}
 		})

@@ -216,10 +216,10 @@ func (a *Account) shouldShrink() bool {
 		return false
 	}
 	if a.kind == cached {
-		return p.cachesCrowded() || p.refused.pending() && !p.fitsFirm(p.refused.tenant, p.refused.amount)
+		return p.cachesCrowded() || (p.refused.pending() && !p.fitsFirm(p.refused.tenant, p.refused.amount))
 	}
 	own := t.refused[p.resource]
-	return p.crowded(t) || own.pending() && !p.withinShare(t, own.amount)
+	return p.crowded(t) || (own.pending() && !p.withinShare(t, own.amount))
 }
 
 // A refusal is a firm charge that failed.

@@ -121,7 +121,7 @@ func (f *Files) tryCharge(bytes, inodes int64) bool {
 // charged that space. For example, a writer calls MakeRoom just before it fills a hole in a sparse file. The error
 // matches ENOSPC if the disk is full.
 func (f *Files) MakeRoom(ctx context.Context, bytes, inodes int64) error {
-	if f == nil || f.budget.disk == nil || bytes == 0 && inodes == 0 {
+	if f == nil || f.budget.disk == nil || (bytes == 0 && inodes == 0) {
 		return nil
 	}
 	return f.budget.disk.MakeRoom(ctx, bytes, inodes)

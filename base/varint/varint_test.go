@@ -89,7 +89,7 @@ func FuzzDecoder(f *testing.F) {
 			case 5:
 				d.Text(uint64(c))
 			}
-			if d.Left() > before || d.Bad() && d.Left() != 0 {
+			if d.Left() > before || (d.Bad() && d.Left() != 0) {
 				t.Fatalf("%d bytes left of %d, bad: %v", d.Left(), before, d.Bad())
 			}
 		}

@@ -130,7 +130,7 @@ func TestPutAndRead(t *testing.T) {
 				off, n := rng.IntN(size), rng.IntN(3*chunk.MinBlockBytes)
 				p := make([]byte, n)
 				n, err := f.ReadAt(p, int64(off))
-				if want := min(len(p), size-off); n != want || (err != nil) != (n < len(p)) || err != nil && err != io.EOF {
+				if want := min(len(p), size-off); n != want || (err != nil) != (n < len(p)) || (err != nil && err != io.EOF) {
 					t.Fatalf("ReadAt(%d, %d) = %d, %v", len(p), off, n, err)
 				}
 				if !bytes.Equal(p[:n], c.data[off:off+n]) {

@@ -108,7 +108,7 @@ func (r *reclaimer) dropUnused(ctx context.Context) {
 		}
 		onLoan := r.d.space.isLent(id)
 		r.mu.Lock()
-		if freed >= 0 || err != nil || !onLoan && !r.d.files.inUse(id) {
+		if freed >= 0 || err != nil || (!onLoan && !r.d.files.inUse(id)) {
 			delete(r.drops, id)
 		}
 		r.mu.Unlock()

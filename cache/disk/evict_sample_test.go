@@ -96,7 +96,7 @@ func TestSavesEvictFromSamples(t *testing.T) {
 		large := c.remaining(classes[0]) + c.remaining(classes[1])
 		recent := c.remaining(classes[2])
 		mountedLost := c.remaining(classes[3]) < len(classes[3])
-		if large > 0 && recent < len(classes[2]) || mountedLost && large+recent > int(c.Files())/10 {
+		if (large > 0 && recent < len(classes[2])) || (mountedLost && large+recent > int(c.Files())/10) {
 			t.Fatalf("a higher class lost files while %d large and %d recent ones remain", large, recent)
 		}
 	}
@@ -206,7 +206,7 @@ func TestPinsGoLastInACrowdedDirectory(t *testing.T) {
 		c.crash(85)
 		for round := 0; c.space.read().overLimit; round++ {
 			c.reclaimer.work(t.Context())
-			if round > 100 || c.stats.EvictedPinnedBytes.Load() > 0 && c.remaining(rare) > 0 {
+			if round > 100 || (c.stats.EvictedPinnedBytes.Load() > 0 && c.remaining(rare) > 0) {
 				t.Fatalf("round %d: %d unpinned files remain of %d files", round, c.remaining(rare), c.Files())
 			}
 			time.Sleep(100 * time.Millisecond)

@@ -263,7 +263,7 @@ func TestEveryCallFails(t *testing.T) {
 				for k := 1; k <= count.calls; k++ {
 					cfg := testConfig(memoryDir(t))
 					cfg.FS = &faultFS{FS: OS{}, fail: func(call int, op, name string) error {
-						if call == k || forever && call > k {
+						if call == k || (forever && call > k) {
 							return errno
 						}
 						return nil

@@ -25,7 +25,7 @@ func (b *blockFile) probeDirect() bool {
 	d := f.d
 	parts := f.obj.Size / directProbeBytes
 	if last := d.probedAt.Load(); d.noDirect.Load() || parts == 0 ||
-		last > 0 && time.Since(d.opened)-time.Duration(last) < directProbeInterval {
+		(last > 0 && time.Since(d.opened)-time.Duration(last) < directProbeInterval) {
 		return true
 	}
 	part := int64(uint64(d.stats.DirectProbes.Add(1)) * 0x9e3779b97f4a7c15 % uint64(parts))

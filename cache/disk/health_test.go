@@ -103,7 +103,7 @@ func TestAwaitRecovery(t *testing.T) {
 			start := time.Now()
 			time.AfterFunc(length, d.health.revive)
 			got := d.AwaitRecovery(t.Context())
-			if waited := time.Since(start); got != want || got && waited < length || waited > maxPause {
+			if waited := time.Since(start); got != want || (got && waited < length) || waited > maxPause {
 				t.Errorf("%s: AwaitRecovery = %v after %v", what, got, waited)
 			}
 		}

@@ -135,7 +135,7 @@ func TestEveryCallHangs(t *testing.T) {
 				cfg := testConfig(memoryDir(t))
 				cfg.CallTimeout = 20 * time.Millisecond
 				cfg.FS = &faultFS{FS: OS{}, hang: func(call int, _ string) {
-					if call == k || forever && call > k {
+					if call == k || (forever && call > k) {
 						hung.Add(1)
 						defer hung.Add(-1)
 						<-free

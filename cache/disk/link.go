@@ -63,7 +63,7 @@ func (f *File) admitsWhole() bool {
 	for index := range g.Chunks(f.obj.Size) {
 		span := g.ChunkSpan(f.obj.Size, index)
 		class, copied := f.classify(span.First)
-		if class == evict.NoStore || class == evict.Pinned && !hasRoom { // it must not push out other pins
+		if class == evict.NoStore || (class == evict.Pinned && !hasRoom) { // it must not push out other pins
 			return false
 		}
 		if !copied {

@@ -46,7 +46,7 @@ func (d *Dir) EachMatching(ctx context.Context, filter *Filter, visit func(Entry
 	read := func(id chunk.ObjectID, minBytes, maxBytes int64) error {
 		e, err := d.store.entry(id)
 		if errno := syscall.Errno(0); errors.Is(err, ErrHung) ||
-			errors.As(err, &errno) && errno != unix.ENOENT && !isNoFile(err) {
+			(errors.As(err, &errno) && errno != unix.ENOENT && !isNoFile(err)) {
 			unread = err
 		}
 		if err != nil || e.Object.Size < minBytes || e.Object.Size > maxBytes {

@@ -218,7 +218,7 @@ func (d *Dir) loadUsage(fresh bool) error {
 		g.cached.total.Bytes = g.statfs.UsedBytes
 	}
 	g.counted = fresh || clean || hasSaved
-	if g.estimated || !hasSaved && g.read().needsSampling() { // the walk also finds the large objects
+	if g.estimated || (!hasSaved && g.read().needsSampling()) { // the walk also finds the large objects
 		d.reclaimer.walksDue = 1
 	}
 	return nil

@@ -227,7 +227,7 @@ func (l *lender) checkLimits() {
 		withoutSaves = withoutSaves.Plus(Amount{size, 1})
 	}
 	keepsFloors := withoutSaves.Covers(Amount{}) && space.Above(cfg.Floor.ForSaves()).Covers(Amount{})
-	if err != nil || !keepsFloors || cfg.SizeBytes > 0 && space.UsedBytes > cfg.SizeBytes {
+	if err != nil || !keepsFloors || (cfg.SizeBytes > 0 && space.UsedBytes > cfg.SizeBytes) {
 		l.Fatalf("the file system has %+v, with size %d and floor %+v: %v", space, cfg.SizeBytes, cfg.Floor, err)
 	}
 }

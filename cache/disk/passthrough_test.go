@@ -70,7 +70,7 @@ func (h *hoard) release(t *testing.T) {
 	for f, c := range h.files {
 		got := make([]byte, len(c.data))
 		n, err := f.ReadAt(got, 0)
-		if err != nil && !errors.Is(err, ErrNotPresent) || !bytes.Equal(got[:n], c.data[:n]) {
+		if (err != nil && !errors.Is(err, ErrNotPresent)) || !bytes.Equal(got[:n], c.data[:n]) {
 			t.Errorf("%s: wrong data or error %v", c.obj.Key, err)
 		}
 		f.Release()
@@ -171,7 +171,7 @@ func TestEvictionOfOpenObjectIsAMiss(t *testing.T) {
 				}
 				f.evictOpen()
 				n, err := f.ReadAt(got, 0)
-				if err != nil && !errors.Is(err, ErrNotPresent) || !bytes.Equal(got[:n], c.data[:n]) {
+				if (err != nil && !errors.Is(err, ErrNotPresent)) || !bytes.Equal(got[:n], c.data[:n]) {
 					t.Errorf("wrong data or error %v", err)
 				}
 			}

@@ -75,7 +75,7 @@ func batchLen(f *File, blocks []chunk.Block) int {
 	g := f.d.cfg.Geometry
 	for i, b := range blocks {
 		valid := b.CRC != 0 && len(b.Data) > 0 && len(b.Data) == g.BlockLen(f.obj.Size, b.Index)
-		follows := i == 0 || b.Index == blocks[i-1].Index+1 && b.Index%64 != 0 && b.Index%g.BlocksPerChunk() != 0
+		follows := i == 0 || (b.Index == blocks[i-1].Index+1 && b.Index%64 != 0 && b.Index%g.BlocksPerChunk() != 0)
 		if !valid || !follows || f.Has(b.Index) {
 			return i
 		}

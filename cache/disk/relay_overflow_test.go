@@ -65,7 +65,7 @@ func TestOverflow(t *testing.T) {
 	fill(t, d, "z/own")
 	d.reclaimer.work(context.Background())
 	f = c.acquire(t, d)
-	if g, n := overflowOf(f); g != 0 || n != present && n != 0 {
+	if g, n := overflowOf(f); g != 0 || (n != present && n != 0) {
 		t.Errorf("with room for what is owned there are %d overflow of %d blocks", g, n)
 	}
 	f.Release()

@@ -31,7 +31,7 @@ func (p *testPolicy) Owns(obj chunk.Object, _ chunk.ObjectID, block uint32) bool
 		return false
 	}
 	name := obj.Key[strings.IndexByte(obj.Key, '/')+1:]
-	return strings.HasPrefix(name, "own") || strings.HasPrefix(name, "mix") && small.ChunkOf(block)%2 == 0
+	return strings.HasPrefix(name, "own") || (strings.HasPrefix(name, "mix") && small.ChunkOf(block)%2 == 0)
 }
 
 func (p *testPolicy) Classify(obj chunk.Object, _ chunk.ObjectID) (evict.Class, int64) {

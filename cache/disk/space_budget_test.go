@@ -170,7 +170,7 @@ func TestWhatGivesWayToCharges(t *testing.T) {
 	p.set("a", evict.Pinned)
 	d.PolicyChanged()
 	d.reclaimer.pinWalkAfter = time.Time{}
-	if evicted, err := charge(45); evicted > 0 || !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, budget.ErrExhausted) {
+	if evicted, err := charge(45); evicted > 0 || (!errors.Is(err, syscall.ENOSPC) && !errors.Is(err, budget.ErrExhausted)) {
 		t.Errorf("a file that does not fit beside pinned data evicted %d blocks: %v", evicted, err)
 	}
 	if _, limit := b.Usage(budget.DiskBytes); limit > 80*testBlock {
@@ -207,7 +207,7 @@ func TestOpenObjectsGiveWayToCharges(t *testing.T) {
 		}
 		err := b.Open("tenant").Files().Charge(t.Context(), 20*testBlock, 1)
 		left := f.PresentBlocks()
-		if (err == nil) != tc.givesWay || (left < stored) != tc.givesWay || tc.missing > 0 && left < stored-20 {
+		if (err == nil) != tc.givesWay || (left < stored) != tc.givesWay || (tc.missing > 0 && left < stored-20) {
 			t.Errorf("%+v: %d of %d blocks remain, and the charge returned %v", tc, left, stored, err)
 		}
 		f.Release()

@@ -76,7 +76,7 @@ func Shortlist(victims []Candidate, minBytes int64, urgent bool) []Candidate {
 	}
 	for i, c := range victims {
 		enough := 2*i >= lowest && minBytes <= 0
-		if enough || !urgent && c.Class > max(Idle, victims[0].Class) {
+		if enough || (!urgent && c.Class > max(Idle, victims[0].Class)) {
 			return victims[:i]
 		}
 		minBytes -= c.Bytes

@@ -54,7 +54,7 @@ func TestDisplaces(t *testing.T) {
 	all := []Class{NoStore, Stale, Copy, Idle, Recent, Protected, Pinned}
 	for i, incoming := range all {
 		for j, resident := range all {
-			want := i > j || i == j && incoming < Protected
+			want := i > j || (i == j && incoming < Protected)
 			if incoming == NoStore {
 				want = false
 			}

@@ -42,7 +42,7 @@ func stopOrigin(origin *objstoretest.Mem) (resume func()) {
 
 func wantHead(t *testing.T, c *Cache, q objstore.Query, key string, want error) {
 	t.Helper()
-	if info, _, err := c.Head(t.Context(), asNode, q, key); !errors.Is(err, want) || err == nil && info.Key != key {
+	if info, _, err := c.Head(t.Context(), asNode, q, key); !errors.Is(err, want) || (err == nil && info.Key != key) {
 		t.Errorf("Head(%q) = %v, %v; want error %v", key, info, err, want)
 	}
 }

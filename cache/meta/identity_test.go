@@ -123,7 +123,7 @@ func TestDenialIsCachedBriefly(t *testing.T) {
 			access := chunk.Access{Identity: identity, Presigned: chunk.NewPresignedURL("g")}
 			for _, c := range nodes {
 				time.Sleep(time.Millisecond) // age the previous response
-				if got, _, err := c.Head(t.Context(), access, q, "d/k"); !errors.Is(err, want) || err == nil && got != info {
+				if got, _, err := c.Head(t.Context(), access, q, "d/k"); !errors.Is(err, want) || (err == nil && got != info) {
 					t.Errorf("%s, head: %v, %v, want %v", identity, got, err, want)
 				}
 				if _, _, err := c.List(t.Context(), access, q, objstore.ListRequest{Prefix: "d/"}); !errors.Is(err, want) {

@@ -275,7 +275,7 @@ func (f invalidation) covers(r request) bool {
 		return true
 	}
 	return f.bucket.SameName(r.bucket) &&
-		(strings.HasPrefix(r.name, f.prefix) || r.list && strings.HasPrefix(f.prefix, r.name))
+		(strings.HasPrefix(r.name, f.prefix) || (r.list && strings.HasPrefix(f.prefix, r.name)))
 }
 
 // invalidatedAt returns the earliest fetch time that is still valid for a request.

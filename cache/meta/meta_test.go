@@ -129,7 +129,7 @@ func TestFreshCallersShareTheNextQuery(t *testing.T) {
 		check := func(max time.Duration, etag string) {
 			wg.Go(func() {
 				got, _, err := c.Head(t.Context(), asNode, maxAge(max), "k")
-				if err != nil || etag != "" && got.ETag != etag {
+				if err != nil || (etag != "" && got.ETag != etag) {
 					t.Errorf("got %v, %v", got, err)
 				}
 			})

@@ -98,5 +98,5 @@ func (resp *response) provesNothing() bool {
 		return resp.missing
 	}
 	page, err := decodePage(resp.page)
-	return err != nil || len(page.Objects)+len(page.Prefixes) == 0 && page.Next == ""
+	return err != nil || (len(page.Objects)+len(page.Prefixes) == 0 && page.Next == "")
 }

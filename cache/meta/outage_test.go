@@ -103,7 +103,7 @@ func TestPinnedCommitResolvesInOutage(t *testing.T) {
 		for revision, known := range map[string]bool{"@" + commit: true, "": true, "@main": true, "@v1": false} {
 			q.Bucket = objstore.Bucket{Origin: chunk.HubOrigin, Name: "org/model" + revision}
 			got, err := objstore.ResolveCommit(t.Context(), metadata, q)
-			if known != (err == nil) || known && got != atCommit {
+			if known != (err == nil) || (known && got != atCommit) {
 				t.Errorf("Resolve(%q) = %v, %v", revision, got, err)
 			}
 		}

@@ -39,7 +39,7 @@ func (c *Cache) save() {
 	all := c.store.filter(func(r *response) bool { return r.request.identity == chunk.NodeIdentity && r.denied == nil })
 	rank := func(r *response) int {
 		// A listing cannot replace the HEAD that tells a link from a file.
-		if r.request.list && !r.request.isProbe() || r.info.Size == objstore.LinkBytes {
+		if (r.request.list && !r.request.isProbe()) || r.info.Size == objstore.LinkBytes {
 			return 0
 		}
 		return 1

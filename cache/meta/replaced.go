@@ -46,7 +46,7 @@ func replaced(old, now *response) (stale []objstore.Info) {
 	}
 	whole := before.Next == "" && after.Next == ""
 	for _, o := range before.Objects {
-		if n, ok := current[o.Key]; ok && !sameVersion(o, n) || !ok && whole {
+		if n, ok := current[o.Key]; (ok && !sameVersion(o, n)) || (!ok && whole) {
 			stale = append(stale, o)
 		}
 	}

@@ -158,7 +158,7 @@ func (f *flights) end(fl *flight, resp *response, err error) {
 	next := fl.next
 	switch {
 	case next == nil || next.waiters == 0:
-	case f.closed || err == nil && !resp.fetched.Before(next.notBefore):
+	case f.closed || (err == nil && !resp.fetched.Before(next.notBefore)):
 		f.end(next, resp, err)
 	default:
 		f.run(next)
@@ -171,7 +171,7 @@ func (f *flights) leave(fl *flight) {
 	defer f.mu.Unlock()
 	fl.waiters--
 	running := f.m[fl.name]
-	if running == nil || running.waiters > 0 || running.next != nil && running.next.waiters > 0 {
+	if running == nil || running.waiters > 0 || (running.next != nil && running.next.waiters > 0) {
 		return
 	}
 	running.cancel()

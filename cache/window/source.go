@@ -108,7 +108,7 @@ func (s *source) exceedsQueue(interval time.Duration) bool {
 
 func (s *source) updateSplit() {
 	chunkTime := time.Duration(s.maxBlocks) * s.interval.value
-	s.split = chunkTime > maxChunkTime || s.split && chunkTime > maxChunkTime/2
+	s.split = chunkTime > maxChunkTime || (s.split && chunkTime > maxChunkTime/2)
 }
 
 // measureDirect takes a sample from a response of the origin that has ended.

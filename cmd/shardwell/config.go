@@ -74,8 +74,8 @@ func plain(s string) bool {
 		return false
 	}
 	for i, r := range s {
-		letter := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9'
-		if !letter && (i == 0 && r != '/' && r != '-' || r != '/' && r != '-' && r != '.' && r != '=' && r != '_') {
+		letter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9')
+		if !letter && ((i == 0 && r != '/' && r != '-') || (r != '/' && r != '-' && r != '.' && r != '=' && r != '_')) {
 			return false
 		}
 	}

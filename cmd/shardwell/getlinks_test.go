@@ -116,7 +116,7 @@ func TestGetLinksNeverReachOtherFiles(t *testing.T) {
 			getLinks(t, randomTree(r, "data"), dir)
 			for name, target := range linksIn(dir) {
 				_, err := os.Stat(name)
-				if own[name] != target && (round == 0 && err != nil || reachesSecret(name, map[string]bool{})) {
+				if own[name] != target && ((round == 0 && err != nil) || reachesSecret(name, map[string]bool{})) {
 					t.Fatalf("seed %d: %s -> %s is dangling or reaches a secret: %v", seed, name, target, err)
 				}
 			}

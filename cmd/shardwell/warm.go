@@ -154,7 +154,7 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 	case len(args) > warm.MaxSources:
 		return usagef("%d URIs exceed the limit of %d: put the pattern in quotes or use a list (-f)", len(args),
 			warm.MaxSources)
-	case pinned && (o.check || o.evict && o.pin != "0"):
+	case pinned && (o.check || (o.evict && o.pin != "0")):
 		return usagef("--pin cannot be combined with --check or --evict")
 	case o.replicas < 1:
 		return usagef("--replicas: %d is less than 1", o.replicas)

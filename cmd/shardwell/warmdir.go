@@ -24,7 +24,7 @@ func isLocalDir(ctx context.Context, arg string) (bool, error) {
 	var isDir bool
 	err := whileResponsive(ctx, arg, control.ResponseTimeout, func() error {
 		info, err := os.Stat(arg)
-		isDir = err == nil && info.IsDir() || os.IsPermission(err)
+		isDir = (err == nil && info.IsDir()) || os.IsPermission(err)
 		return nil
 	})
 	return err == nil && isDir, err

@@ -45,7 +45,7 @@ type Limits map[string]int64
 func (l Limits) Set(text string) error {
 	namespace, size, _ := strings.Cut(text, "=")
 	quantity, err := resource.ParseQuantity(size)
-	if err != nil || quantity.Sign() < 0 || namespace != "*" && len(validation.IsDNS1123Label(namespace)) > 0 {
+	if err != nil || quantity.Sign() < 0 || (namespace != "*" && len(validation.IsDNS1123Label(namespace)) > 0) {
 		return errors.New("use the form team=2Ti or *=100Gi")
 	}
 	l[namespace] = quantity.Value()

@@ -81,7 +81,7 @@ func (s *datasetState) unverified(failed bool) (expired bool) {
 	if !failed {
 		s.failingSince = time.Time{}
 	}
-	return now.Sub(s.unverifiedSince) >= pendingGrace || failed && now.Sub(s.failingSince) >= unreachableGrace
+	return now.Sub(s.unverifiedSince) >= pendingGrace || (failed && now.Sub(s.failingSince) >= unreachableGrace)
 }
 
 // Setup adds the Dataset controller to a manager that was created with [ManagerOptions]. It returns

@@ -86,7 +86,7 @@ func newFixture(t *testing.T, change func(*v1alpha1.DatasetSpec)) *fixture {
 // reconcile checks that Ready becomes want, which has the form STATUS/REASON.
 func (f *fixture) reconcile(want string) *v1alpha1.Dataset {
 	f.t.Helper()
-	if result, err := f.Reconcile(f.t.Context(), reconcile.Request{NamespacedName: testName}); !errors.Is(err, f.err) || err == nil && result.IsZero() {
+	if result, err := f.Reconcile(f.t.Context(), reconcile.Request{NamespacedName: testName}); !errors.Is(err, f.err) || (err == nil && result.IsZero()) {
 		f.t.Fatalf("Reconcile = %v, %v; want a requeue and error %v", result, err, f.err)
 	}
 	var ds v1alpha1.Dataset

@@ -39,7 +39,7 @@ func TestArchivePolicy(t *testing.T) {
 		req.Readonly = false
 		req.Secrets = tt.secrets
 		spec, err := parsePublish(req, "/a", tt.policy)
-		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+		if (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
 			t.Errorf("%s: error = %v, want %q", name, err, tt.want)
 		}
 		if tt.want != "" {

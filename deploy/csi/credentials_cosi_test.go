@@ -69,7 +69,7 @@ func FuzzBucketInfo(f *testing.F) {
 	policy.NodeIdentity = []string{"*=*"}
 	f.Fuzz(func(t *testing.T, document string) {
 		a, err := Admit(policy, "team", map[string]string{"uri": "s3://data/"}, map[string]string{"BucketInfo": document})
-		if endpoint := a.Options["endpoint"]; err == nil && (!a.Credentials.Given() || endpoint != "" && endpoint != policy.AllowEndpoints[0]) {
+		if endpoint := a.Options["endpoint"]; err == nil && (!a.Credentials.Given() || (endpoint != "" && endpoint != policy.AllowEndpoints[0])) {
 			t.Errorf("admitted %+v", a)
 		}
 	})

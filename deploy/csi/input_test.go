@@ -104,7 +104,7 @@ func TestAllowedSources(t *testing.T) {
 		if c.change != nil {
 			c.change(req)
 		}
-		if _, err := s.NodePublishVolume(t.Context(), req); (err == nil) != c.ok || err != nil && status.Code(err) != codes.InvalidArgument {
+		if _, err := s.NodePublishVolume(t.Context(), req); (err == nil) != c.ok || (err != nil && status.Code(err) != codes.InvalidArgument) {
 			t.Errorf("sources %v: %v", c.sources, err)
 		}
 	}

@@ -43,7 +43,7 @@ func TestNodeIdentityRules(t *testing.T) {
 		f := newFake()
 		s, _ := fakeDriver(t, f, tenant.Policy{NodeIdentity: rules})
 		_, err := s.NodePublishVolume(t.Context(), inline("a", s.at("a"), map[string]string{"uri": tt.uri, kubeNamespace: tt.namespace}))
-		if status.Code(err) != tt.want || err != nil && len(f.requests) > 0 {
+		if status.Code(err) != tt.want || (err != nil && len(f.requests) > 0) {
 			t.Errorf("%q, %s: error = %v after %d daemon calls, want %v", tt.namespace, tt.uri, err, len(f.requests), tt.want)
 		}
 	}

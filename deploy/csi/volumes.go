@@ -288,7 +288,7 @@ func (v *volumes) renew(s *sharedMount, spec *volumeSpec) {
 		c.HubToken, string(c.CloudKey))
 	changed := p.Identity != spec.access.identity
 	fresh := s.last[key] != same || s.supplier == "" || !s.known
-	if changed || s.orphaned() || s.Identity == spec.access.identity && fresh {
+	if changed || s.orphaned() || (s.Identity == spec.access.identity && fresh) {
 		s.Identity = spec.access.identity
 		s.credentials = c
 		s.known = true
@@ -468,7 +468,7 @@ func (v *volumes) drop(ctx context.Context, dir string) error {
 	if at, mounted := topmost(all, dir); mounted {
 		elsewhere := false
 		for _, e := range all {
-			elsewhere = elsewhere || e.Device == at.Device && e.Dir != dir
+			elsewhere = elsewhere || (e.Device == at.Device && e.Dir != dir)
 		}
 		if elsewhere {
 			err = v.host.detach(dir)

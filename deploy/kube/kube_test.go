@@ -228,7 +228,7 @@ func TestWriteConfig(t *testing.T) {
 				if got, err := os.ReadFile(out); err != nil || string(got) != c.want {
 					t.Errorf("got %q, %v", got, err)
 				}
-				if waited := time.Since(at); waited > 30*time.Second || waited > 0 && c.api.status != http.StatusServiceUnavailable {
+				if waited := time.Since(at); waited > 30*time.Second || (waited > 0 && c.api.status != http.StatusServiceUnavailable) {
 					t.Errorf("waited %v", waited)
 				}
 				if left, _ := filepath.Glob(filepath.Join(dir, ".*")); len(left) > 0 {

@@ -138,7 +138,7 @@ func (r *groupRun) measure(c *cluster.Cluster, mbit int) (groupResult, error) {
 		victim.Go(func() {
 			victimErr = r.read(r.victimMount, func(total int64) bool {
 				victimBytes.Store(total)
-				return finished.Load() || r.fault == killedHalfway && total >= r.bytes()/2
+				return finished.Load() || (r.fault == killedHalfway && total >= r.bytes()/2)
 			})
 			if r.fault == killedHalfway {
 				victimErr = errors.Join(victimErr, r.victimNode.Kill())

@@ -62,7 +62,7 @@ func (a *bucketAuditor) intact(shard string) bool {
 func (a *bucketAuditor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	name, query := strings.TrimPrefix(r.URL.Path, "/"+bucket+"/run/"), r.URL.Query()
 	if r.Method == http.MethodGet || r.Method == http.MethodHead || strings.HasPrefix(name, ".shardwell-") ||
-		query.Has("uploads") || query.Has("uploadId") && r.Method != http.MethodPost {
+		query.Has("uploads") || (query.Has("uploadId") && r.Method != http.MethodPost) {
 		a.next.ServeHTTP(w, r)
 		return
 	}
@@ -73,7 +73,7 @@ func (a *bucketAuditor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	defer func() { // also if the client has died
 		latest := a.get("latest")
-		if latest < a.latest || latest != "" && !(a.intact(latest+"/0") && a.intact(latest+"/1") && a.intact(latest+"/2")) {
+		if latest < a.latest || (latest != "" && !(a.intact(latest+"/0") && a.intact(latest+"/1") && a.intact(latest+"/2"))) {
 			say("checkpoint %q is broken after %s %s", latest, r.Method, name)
 			a.broken++
 		}

@@ -153,7 +153,7 @@ func TestEveryPairOccurs(t *testing.T) {
 	for _, c := range everyCombination() {
 		mustWork := len(c.refusals()) == 0
 		for p := range c.pairs {
-			if !occurs[p] || mustWork && !works[p] {
+			if !occurs[p] || (mustWork && !works[p]) {
 				t.Fatalf("no case tests %v", p)
 			}
 		}

@@ -46,7 +46,7 @@ func TestCompareFindsEveryDifference(t *testing.T) {
 		{"failing", io.MultiReader(bytes.NewReader(good[:10]), iotest.ErrReader(errors.New("boom"))), "boom"},
 	} {
 		err := dataset.Compare(c.got, r, r.Size)
-		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+		if (err == nil) != (c.want == "") || (err != nil && !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: %v, want an error with %q", c.name, err, c.want)
 		}
 	}

@@ -51,7 +51,7 @@ func TestShardedCheckpoint(t *testing.T) {
 				copies := float64(gets.Bytes()) / size
 				ownShare := float64(own) / size
 				t.Logf("%.3f copies in %d requests, %.3f by the file's own node", copies, len(gets), ownShare)
-				if copies > 1.03 || patterns != "none" && ownShare < 0.97 {
+				if copies > 1.03 || (patterns != "none" && ownShare < 0.97) {
 					t.Error("want at most 1.03 copies, and with the option 0.97 by the file's own node")
 				}
 			})

@@ -37,7 +37,7 @@ func (s *Store) Crowded() (memory, disk <-chan struct{}) { return s.memory.Crowd
 // ShouldShrink reports whether the store holds memory or disk space that its tenant needs.
 func (s *Store) ShouldShrink() bool {
 	needsMemory := s.waiters.Load() > 0 || s.memory.ShouldShrink()
-	return s.Records() > 0 && needsMemory || s.disk.Used() > minGarbageBytes && s.disk.ShouldShrink()
+	return (s.Records() > 0 && needsMemory) || (s.disk.Used() > minGarbageBytes && s.disk.ShouldShrink())
 }
 
 // NeedRoom makes [Store.ShouldShrink] return true until done is called, unless the store is empty. Call it when a

@@ -177,7 +177,7 @@ func wellFormed(b []byte) bool {
 func (l *loader) apply(r record) error {
 	s := l.s
 	first := s.end == 0
-	l.aborted = r.kind == kindCopy && !first || l.aborted && r.flags&flagCopied != 0
+	l.aborted = (r.kind == kindCopy && !first) || (l.aborted && r.flags&flagCopied != 0)
 	d := s.dirs[r.serial]
 	switch {
 	case first && r.kind == kindIdentity:
@@ -225,7 +225,7 @@ func (l *loader) applyEntry(d *Dir, r record) {
 	s := l.s
 	slot, known := d.slot(r.name)
 	// Dropping the first record of a name drops them all.
-	if r.flags&flagDropped != 0 || r.flags&flagReplaces != 0 && !known {
+	if r.flags&flagDropped != 0 || (r.flags&flagReplaces != 0 && !known) {
 		d.next++
 		return
 	}

@@ -209,7 +209,7 @@ func compare(t *testing.T, s *Store, models map[uint64]*modelDir) {
 		first := map[string]bool{}
 		for i, want := range model.entries {
 			got, gone := d.Entry(uint32(i))
-			if gone != model.gone[i] || got.Name != want.Name || !gone && got != want {
+			if gone != model.gone[i] || got.Name != want.Name || (!gone && got != want) {
 				t.Fatalf("record %d: %+v, gone %v; want %+v", i, got, gone, want)
 			}
 			if v := d.View(uint32(i), false); v.Replaces != first[want.Name] {

@@ -139,7 +139,7 @@ func (w *Sweep) Unheld(ctx context.Context, d *Dir, all bool) (indexes []uint32)
 			return nil
 		}
 		deleted := d.View(i, false).Deleted // the kernel never sees a deletion's ID
-		if deleted || (all || d.Current(i) != i) && !w.held(d.NodeID(i)) {
+		if deleted || ((all || d.Current(i) != i) && !w.held(d.NodeID(i))) {
 			indexes = append(indexes, i)
 		}
 	}

@@ -96,7 +96,7 @@ func (c *churn) forget() {
 	for _, id := range slices.Sorted(maps.Keys(c.held)) { // parents first
 		owner, _ := c.s.Owner(id)
 		_, parentHeld := c.held[owner.ID]
-		if c.rng.IntN(3) == 0 || owner.ID != RootID && !parentHeld {
+		if c.rng.IntN(3) == 0 || (owner.ID != RootID && !parentHeld) {
 			delete(c.held, id)
 		}
 	}

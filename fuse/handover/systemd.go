@@ -30,7 +30,7 @@ func Notify(state string) error {
 // RunWatchdog sends systemd watchdog heartbeats, if WatchdogSec= is set, until done is closed.
 func RunWatchdog(done <-chan struct{}) {
 	us, err := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64)
-	if pid := os.Getenv("WATCHDOG_PID"); err != nil || us <= 0 || pid != "" && pid != strconv.Itoa(os.Getpid()) {
+	if pid := os.Getenv("WATCHDOG_PID"); err != nil || us <= 0 || (pid != "" && pid != strconv.Itoa(os.Getpid())) {
 		<-done
 		return
 	}

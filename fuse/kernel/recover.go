@@ -99,7 +99,7 @@ func (c *Conn) serveInherited(ctx context.Context) step {
 			return stopServing
 		}
 		attempts := slot.History().Attempts
-		suspect := attempts > killsBeforeIsolation || c.cfg.Crashed && attempts > crashesBeforeIsolation
+		suspect := attempts > killsBeforeIsolation || (c.cfg.Crashed && attempts > crashesBeforeIsolation)
 		r, next := c.dispatch(ctx, slot.Bytes, suspect)
 		switch {
 		case next == stopServing:

@@ -113,7 +113,7 @@ func (d *directory) longestTTL() time.Duration { return time.Duration(d.bulkTTL.
 func (s *source) updateCensus() {
 	last := s.bulk.census.Load()
 	records := s.Store.Records()
-	if s.Consistency.Mode != ModeAuto || records == last.records || records <= samplesPerMinute && last.files == 0 {
+	if s.Consistency.Mode != ModeAuto || records == last.records || (records <= samplesPerMinute && last.files == 0) {
 		return
 	}
 	if !s.bulk.counting.CompareAndSwap(false, true) {

@@ -89,7 +89,7 @@ func (d *dataset) List(ctx context.Context, _ objstore.Query, req objstore.ListR
 		if d.sizes[i].Load() == 0 {
 			continue
 		}
-		if count == pageNames || count == req.Limit && count > 0 {
+		if count == pageNames || (count == req.Limit && count > 0) {
 			page.Next = d.keys[i]
 			break
 		}

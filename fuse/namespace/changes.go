@@ -246,7 +246,7 @@ func (s *source) hides(d *directory, r result) bool {
 
 // hidesRecord reports whether a record must be revealed before a listing or lookup shows it. d.mu must be held.
 func (s *source) hidesRecord(d *directory, index uint32) bool {
-	return d.history.hides(index) || d.history.batchOf(index) != nil && !s.samples.isSample(ref{d.log, index})
+	return d.history.hides(index) || (d.history.batchOf(index) != nil && !s.samples.isSample(ref{d.log, index}))
 }
 
 // put is like [dirlog.Dir.Put], but also records whether e is a change. d.mu must be held.
@@ -287,7 +287,7 @@ func (s *source) put(d *directory, e tree.Entry, at time.Time, gen dirlog.Genera
 		// The mount sees this name for the first time, so only its modification time can tell.
 		by = s.changes.writtenBy(e.ModTime)
 		kernelLags := now.Before(mark.settles) && now.Sub(by) < s.longestTTL()
-		if e.Kind != tree.File || !by.After(mark.others) && !kernelLags {
+		if e.Kind != tree.File || (!by.After(mark.others) && !kernelLags) {
 			return index, nil
 		}
 	}

@@ -124,7 +124,7 @@ func (b *modelBucket) had(key string, version, since int) bool {
 	versions := make(map[string]int)
 	for i, w := range b.writes {
 		delete(versions, w.key)
-		if !w.deletes && (w.key == key || strings.HasSuffix(key, "/") && strings.HasPrefix(w.key, key)) {
+		if !w.deletes && (w.key == key || (strings.HasSuffix(key, "/") && strings.HasPrefix(w.key, key))) {
 			versions[w.key] = i + 1
 		}
 		current := versions[key]

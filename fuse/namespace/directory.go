@@ -195,7 +195,7 @@ func (d *directory) subscribe(l *listing, pos *uint32) <-chan struct{} {
 		}
 	}
 	l.advance(*pos)
-	if v == visible && l.err == nil || l.bypassed {
+	if (v == visible && l.err == nil) || l.bypassed {
 		return nil
 	}
 	l.waiters++

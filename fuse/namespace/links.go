@@ -60,7 +60,7 @@ func (ns *Namespace) LinkTarget(ctx context.Context, id uint64) (target string, 
 }
 
 func isOtherVersion(info objstore.Info, err error, version string) bool {
-	return errors.Is(err, objstore.ErrNotExist) || err == nil && info.ETag != version
+	return errors.Is(err, objstore.ErrNotExist) || (err == nil && info.ETag != version)
 }
 
 // headAgain revalidates a file whose cached HEAD response describes another version. It returns a new response, or

@@ -127,7 +127,7 @@ func (ls *lister) wait(ctx context.Context, r reader, pos uint32) error {
 			return ls.wait(ctx, r, pos)
 		}
 		err = errors.Join(ctx.Err(), err)
-		if err != nil || done && !l.superseded {
+		if err != nil || (done && !l.superseded) {
 			return err
 		}
 		if done {
@@ -175,7 +175,7 @@ func (ls *lister) ensureListing(r reader, pos uint32) (_ *listing, retry <-chan 
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	down := ls.src.originDown()
-	if r.hasListing() || pos > 0 && down && d.listing == nil && !d.listed.IsZero() {
+	if r.hasListing() || (pos > 0 && down && d.listing == nil && !d.listed.IsZero()) {
 		return nil, nil
 	}
 	if l := d.listing; l != nil && pos == 0 {
@@ -287,7 +287,7 @@ func (ls *lister) record(d *directory, l *listing, page objstore.Page, at time.T
 		ls.src.skip(k.Key, k.Reason)
 	}
 	for _, e := range entries {
-		if e.Kind == tree.File && (e.ETag == "" && d.keepETag(l, e) || ls.deferToDir(d, l, e)) {
+		if e.Kind == tree.File && ((e.ETag == "" && d.keepETag(l, e)) || ls.deferToDir(d, l, e)) {
 			continue
 		}
 		entryAt, entryGen := at, gen

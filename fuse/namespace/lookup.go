@@ -121,7 +121,7 @@ func (r *resolver) revalidate(ctx context.Context, d *dirlog.Dir, name string, l
 	if isDir && !d.Verified(last.index).IsZero() {
 		witness = r.src.firstFile(last.ref)
 	}
-	if r.walker.miss(ctx, stateOf(d), last, last.missing() || isDir && witness.dir == nil, resolved) {
+	if r.walker.miss(ctx, stateOf(d), last, last.missing() || (isDir && witness.dir == nil), resolved) {
 		return res, nil
 	}
 	if witness.dir != nil && r.src.confirmPath(ctx, witness) && resolved() {
@@ -169,7 +169,7 @@ func (r *resolver) fetch(ctx context.Context, d *dirlog.Dir, name string, maxAge
 func (r *resolver) fetchOnce(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
 	index, known := d.Find(name)
 	isFile := known && d.View(index, false).Kind == tree.File
-	if isFile || !known && r.walker.isListingFiles(stateOf(d)) {
+	if isFile || (!known && r.walker.isListingFiles(stateOf(d))) {
 		gen := d.Generation()
 		start := time.Now()
 		info, at, err := r.src.head(ctx, d.Prefix+name, maxAge)

@@ -443,7 +443,7 @@ func (ns *Namespace) Resolve(ctx context.Context, path string, effort Effort) (c
 			return chunk.Object{}, err
 		}
 		listed := !d.Listed().IsZero()
-		if _, ok := d.Find(name); !ok && (effort == QueryNever || effort == QueryIfUnlisted && listed) {
+		if _, ok := d.Find(name); !ok && (effort == QueryNever || (effort == QueryIfUnlisted && listed)) {
 			return chunk.Object{}, objstore.ErrNotExist
 		}
 		r, err := ns.resolver.lookup(ctx, d, name)

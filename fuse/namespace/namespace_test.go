@@ -250,7 +250,7 @@ func TestLookupSkipsEmptyPages(t *testing.T) {
 	for pages, want := range map[int]bool{0: true, 1: true, 7: true, maxEmptyPages: false} {
 		run(t, ModeTTL, []string{"d/f"}, func(f fixture) {
 			f.origin.set(faults{emptyPages: pages})
-			if e, err := f.ns.Lookup(f.Context(), RootID, "d"); (err == nil) != want || want && e.Kind != tree.Dir {
+			if e, err := f.ns.Lookup(f.Context(), RootID, "d"); (err == nil) != want || (want && e.Kind != tree.Dir) {
 				f.Errorf("Lookup after %d empty pages = %+v, %v", pages, e, err)
 			}
 		})

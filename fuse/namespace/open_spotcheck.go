@@ -90,7 +90,7 @@ func (c *spotChecker) opened(file ref) {
 	if c.started.IsZero() && c.opens < firstCheckOpens && !isOldBulk {
 		return
 	}
-	hasSample := len(c.sample) == spotCheckFiles || isOldBulk && c.opens >= pollOpens
+	hasSample := len(c.sample) == spotCheckFiles || (isOldBulk && c.opens >= pollOpens)
 	if c.running || !hasSample || time.Since(c.started) < c.interval() || c.src.originDown() {
 		return
 	}
@@ -142,7 +142,7 @@ func (c *spotChecker) check(ctx context.Context, file ref) error {
 	q.Direct = true
 	info, _, err := s.Metadata.Head(ctx, q, obj.Key)
 	s.reportDenial(ctx, file, err)
-	changed := errors.Is(err, objstore.ErrNotExist) || err == nil && s.Bucket.Object(info) != obj
+	changed := errors.Is(err, objstore.ErrNotExist) || (err == nil && s.Bucket.Object(info) != obj)
 	if changed && s.isBulk(file) {
 		s.bulk.expire()
 	}

@@ -61,7 +61,7 @@ func newWalker(src *source, l *lister) *walker {
 
 // includes reports whether the walk lists d.
 func (wk *walk) includes(d *directory) bool {
-	return wk.dir == d || wk.kind == wholeTree && strings.HasPrefix(d.log.Prefix, wk.dir.log.Prefix)
+	return wk.dir == d || (wk.kind == wholeTree && strings.HasPrefix(d.log.Prefix, wk.dir.log.Prefix))
 }
 
 // covers reports whether a walk includes d, even if it is paused.
@@ -243,7 +243,7 @@ func (w *walker) listTree(ctx context.Context, wk *walk, d *directory) error {
 		}
 		passed := log.Prefix < reached && !strings.HasPrefix(reached, log.Prefix)
 		counts := log.Counts() // both are zero until the first page of a program's own listing has arrived
-		if passed || counts.Files > 0 && counts.Dirs == 0 && w.isCurrent(wk, stateOf(log)) {
+		if passed || (counts.Files > 0 && counts.Dirs == 0 && w.isCurrent(wk, stateOf(log))) {
 			continue
 		}
 		// If the subdirectories competed for permits, the one that a program reads next could be left without.

@@ -230,7 +230,7 @@ func (w *walker) read(d *directory) {
 // r is the name's record, if it has one.
 func (w *walker) record(d *directory, r result, n need) {
 	mark := w.src.changes.current()
-	if n.kind < needProbe && mark.mayRiseSoon() || !d.isNewNeed(r, n, mark.at) { // a listing would expire unused
+	if (n.kind < needProbe && mark.mayRiseSoon()) || !d.isNewNeed(r, n, mark.at) { // a listing would expire unused
 		return
 	}
 	var scopes []scope
@@ -252,7 +252,7 @@ func (w *walker) record(d *directory, r result, n need) {
 	var due scope
 	var duePages int
 	for i, s := range scopes {
-		if w.pay(s, n) || active != nil || n.kind == needRead && !n.waits {
+		if w.pay(s, n) || active != nil || (n.kind == needRead && !n.waits) {
 			continue
 		}
 		s.count(n, mark.at)

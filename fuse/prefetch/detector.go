@@ -71,8 +71,8 @@ func (d *detector) read(off, n int64) *stream {
 	d.clock++
 	// Requests are handled concurrently, so allow for reordering.
 	d.sawStart = d.sawStart || off == 0
-	d.seeked = d.seeked || off > d.total+skipBytes || !d.sawStart && d.clock > 2
-	d.sawBody = d.sawBody || off+n > d.headerBytes && off+n <= d.size-d.footerBytes()
+	d.seeked = d.seeked || off > d.total+skipBytes || (!d.sawStart && d.clock > 2)
+	d.sawBody = d.sawBody || (off+n > d.headerBytes && off+n <= d.size-d.footerBytes())
 	d.total += n
 	d.sawBody = d.sawBody || d.total > d.headerBytes+d.footerBytes() || d.mostlyRead()
 	s := d.find(off, n)

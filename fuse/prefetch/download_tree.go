@@ -112,7 +112,7 @@ func (g *Group) countInTrees(key string, size int64, w wait, bandwidth float64) 
 		h.record(w, bandwidth)
 		h.used.set(entry, entryBytes)
 		if w.firstInFile {
-			h.moveTo(entry, kindOf(key).isWeights() || below != nil && size > blockBytes)
+			h.moveTo(entry, kindOf(key).isWeights() || (below != nil && size > blockBytes))
 			h.below = below
 			h.used.addFile(xxhash.Sum64String(key), size)
 		}

@@ -19,7 +19,7 @@ type layout struct {
 // needsLayout reports whether to parse the file's tensors or columns. A model of under two chunks takes too few
 // requests for that.
 func (r *reading) needsLayout() bool {
-	return r.isSelective() && (r.kind == kindParquet || r.kind == kindSafetensors && r.size >= 2*stepBytes)
+	return r.isSelective() && (r.kind == kindParquet || (r.kind == kindSafetensors && r.size >= 2*stepBytes))
 }
 
 // read records a read and returns the ranges that it predicts; see [predictor.read].

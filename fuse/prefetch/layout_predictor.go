@@ -111,7 +111,7 @@ func (p *predictor) read(s span, limit int64) []span {
 			break
 		}
 		p.record(e, s)
-		if !e.entered && (e.read >= min(overshootBytes, e.n) || e.requested > 0 && e.read >= e.requested/2) {
+		if !e.entered && (e.read >= min(overshootBytes, e.n) || (e.requested > 0 && e.read >= e.requested/2)) {
 			e.entered = true
 			p.want(e, limit)
 		}

@@ -95,7 +95,7 @@ func (p *Plan) Opened(name string) bool {
 func (p *Plan) over(place int) bool {
 	n := len(p.names)
 	_, opened := p.Len()
-	return p.at == n || n-opened <= max(1, n/leftPart) && p.reached-place > n/2
+	return p.at == n || (n-opened <= max(1, n/leftPart) && p.reached-place > n/2)
 }
 
 // leftPart allows a new epoch while 1/8 of the plan is unopened.
@@ -205,7 +205,7 @@ func difference(a, b string) (group int, by int64, ok bool) {
 			by = number(b[bBegin:bEnd]) - number(a[begin:end])
 			forward, _ := advance(a, group, by)
 			backward, _ := advance(b, group, -by)
-			return group, by, b != "" && forward == b || backward == a
+			return group, by, (b != "" && forward == b) || backward == a
 		}
 		group++
 	}

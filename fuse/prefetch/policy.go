@@ -67,7 +67,7 @@ type reading struct {
 func (r *reading) speculates() bool { return r.mode == Auto || r.mode == Whole }
 
 // isSelective reports whether the reader may want only parts of the file.
-func (r *reading) isSelective() bool { return r.mode == Partial || r.mode == Auto && r.seeked }
+func (r *reading) isSelective() bool { return r.mode == Partial || (r.mode == Auto && r.seeked) }
 
 // A position describes a stream after one of its reads.
 type position struct {
@@ -146,7 +146,7 @@ func (p position) guessByStart() guess {
 func (p position) isBroadcast() bool {
 	s := p.stream
 	othersPastHeader := p.path.RelayedBytes > 2*headerLimit
-	pastHeader := p.consumed() > headerLimit || s.run >= streamBytes && (p.kind.isStreamed() || othersPastHeader)
+	pastHeader := p.consumed() > headerLimit || (s.run >= streamBytes && (p.kind.isStreamed() || othersPastHeader))
 	return p.path.RelayedBytes > 0 && p.path.RelayRequests > 0 && s.fromStart() && pastHeader
 }
 

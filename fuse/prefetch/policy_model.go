@@ -30,7 +30,7 @@ func (modelPolicy) lookahead(p position) lookahead {
 // each tensor, or of an unshared file, whose waste would come from the origin.
 func (p position) readsOneSlice() bool {
 	s := p.stream
-	long := s.run > headerLimit || s.run >= sliceBytes && !s.fromStart()
+	long := s.run > headerLimit || (s.run >= sliceBytes && !s.fromStart())
 	return p.kind == kindWeights && !p.path.Unshared && long && s.run > p.total-p.total/4
 }
 

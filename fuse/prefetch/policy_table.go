@@ -38,5 +38,5 @@ func (t tablePolicy) waitUse(r *reading) waitUse {
 
 // readsAll reports whether the query has read the preceding file in full, or most columns of this one.
 func (tablePolicy) readsAll(r *reading) bool {
-	return r.carried > 0 || r.layout.predictor != nil && r.layout.predictor.readsMostColumns()
+	return r.carried > 0 || (r.layout.predictor != nil && r.layout.predictor.readsMostColumns())
 }

@@ -138,7 +138,7 @@ func (r *Reader) chooseUnit(s *stream, n int64) unit {
 	// A file that gets twice its share of the reads is being read in full. Once a chunk of it was fetched, it keeps
 	// that status, because its share drops while its worker waits for chunks.
 	consumed := file.loaded > 0 || workingSet <= min(capacity, all.datasetBytes/2)
-	wantsChunk := file.loaded < r.size && (all.chunkWaste < 0 || consumed && all.chunkWaste < maxWaste)
+	wantsChunk := file.loaded < r.size && (all.chunkWaste < 0 || (consumed && all.chunkWaste < maxWaste))
 	switch {
 	case hit:
 	case wantsChunk && (!full || g.reserve(&file.pass, n, spaceBytes)):

@@ -163,7 +163,7 @@ func TestSnapshotIsDownloadedInProportionToUse(t *testing.T) {
 			keys := l.add(r, files, 10*kib, func(i int) string { return fmt.Sprintf("d%d/%d.jpg", i%directories, i) })
 			l.deal(shuffled(r, keys)[:files*percent/100])
 			w, _ := l.run(t, generateNetwork(r), prefetch.Auto, func(w *world) { w.group.Snapshot = true })
-			if got := int(w.owner.requests); whole && got < files*8/10 || !whole && got != files*percent/100 {
+			if got := int(w.owner.requests); (whole && got < files*8/10) || (!whole && got != files*percent/100) {
 				t.Errorf("seed %d: %d requests for %d%% of %d files in %d directories", seed, got, percent, files, directories)
 			}
 		}

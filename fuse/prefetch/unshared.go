@@ -37,7 +37,7 @@ func (p position) expectedBytes() int64 {
 	limit := p.size / speculationShare
 	passed, rest := p.archives()
 	switch {
-	case !p.seeked && (s.run > headerLimit || s.run > streamBytes && passed == 0 && rest == 0):
+	case !p.seeked && (s.run > headerLimit || (s.run > streamBytes && passed == 0 && rest == 0)):
 		return limit // a copy of the file, or else a read of its first slice
 	case passed >= minArchives || p.smallArchives:
 		// A rank reads its own tensors in a row, but only scattered, replicated ones from the files of other ranks.

@@ -134,7 +134,7 @@ func MinOpens(thread uint32, descriptors []int) int {
 		text, _ := Read(thread, fmt.Sprint("fdinfo/", fd)) // an error gives no fields
 		_, err := fmt.Sscanf(text, "pos: %d\nflags: %o", &d.offset, &d.flags)
 		d.flags &^= unix.O_CLOEXEC // belongs to the descriptor
-		if first, ok := byDescriptor[fd]; err != nil || ok && first != d {
+		if first, ok := byDescriptor[fd]; err != nil || (ok && first != d) {
 			return 0
 		}
 		byDescriptor[fd] = d
@@ -159,7 +159,7 @@ func IsUnlinking(thread uint32) bool {
 		if text != "running" {
 			number, err := strconv.Atoi(text)
 			unlink, hasUnlink := sysUnlink[runtime.GOARCH]
-			return err == nil && (number == unix.SYS_UNLINKAT || hasUnlink && number == unlink)
+			return err == nil && (number == unix.SYS_UNLINKAT || (hasUnlink && number == unlink))
 		}
 		time.Sleep(pause)
 	}

@@ -178,7 +178,7 @@ func FuzzLister(f *testing.F) {
 	f.Add("a\xff/b\na\xff\nb\xc3\xbf", "", uint8(0x81))
 	f.Add("blue\nblue-1\nblue-2\nblue/x\nc", "", uint8(1))
 	f.Fuzz(func(t *testing.T, text, prefix string, limit uint8) {
-		if len(text) > 2000 || prefix != "" && !strings.HasSuffix(prefix, "/") {
+		if len(text) > 2000 || (prefix != "" && !strings.HasSuffix(prefix, "/")) {
 			return
 		}
 		keys := strings.Split(text, "\n")

@@ -159,7 +159,7 @@ func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) g
 
 func (f file) openWrite(h *gofuse.InHeader, flags uint32, truncate bool, out *gofuse.OpenOut) error {
 	s := f.current()
-	if s.Failed || !s.Attached && s.unsaved() {
+	if s.Failed || (!s.Attached && s.unsaved()) {
 		return syscall.ESTALE // its writers were killed after the lookup
 	}
 	if err := f.fs.cfg.writeBehind().CheckWritable(); err != nil {

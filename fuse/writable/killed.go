@@ -46,7 +46,7 @@ func isAuthor(w *writer) bool { return w.Stake == author }
 // file survives kills. If a close was already failing, it sets state.Killed only for a log.
 func (f file) markKilled(killed []*writer) {
 	s := f.current()
-	tears := func(w *writer) bool { return isAuthor(w) || w.Stake == truncator && s.StoredSize > 0 }
+	tears := func(w *writer) bool { return isAuthor(w) || (w.Stake == truncator && s.StoredSize > 0) }
 	if !s.unsaved() || !slices.ContainsFunc(killed, tears) {
 		return
 	}
@@ -56,7 +56,7 @@ func (f file) markKilled(killed []*writer) {
 		return
 	}
 	_, f.storeErr = f.fs.closeStatus(f.node) // the timer can notice a kill before the close does
-	if s.Log || f.fs.survivesKill(s) && f.storeErr == nil {
+	if s.Log || (f.fs.survivesKill(s) && f.storeErr == nil) {
 		f.update(func(s *state) { s.Killed = true })
 	}
 }
@@ -122,7 +122,7 @@ func (f file) removeVanished(killed []*writer) error {
 func (f file) dropWriters(killed []*writer) {
 	for _, w := range killed {
 		for _, other := range f.writers {
-			relied := other.Stake == truncator || other.Stake == noStake && other.Handle == w.Handle
+			relied := other.Stake == truncator || (other.Stake == noStake && other.Handle == w.Handle)
 			if w.Stake == author && relied {
 				f.setStake(other, bystander)
 			}

@@ -237,7 +237,7 @@ func (l logUploader) storeLog(n *node, u urgency) error {
 	s := l.nodes.state(n)
 	isDue := s.isDue(time.Now()) || n.overdue.Load() != nil
 	isClosing, _ := l.closeStatus(n)
-	if !s.needsNoClose() || s.Awaited == 0 && (isClosing || !isDue) {
+	if !s.needsNoClose() || (s.Awaited == 0 && (isClosing || !isDue)) {
 		return nil
 	}
 	l.storing.Add(1)
@@ -273,7 +273,7 @@ func (l logUploader) beginUpload(n *node, u urgency) (*staging.File, state, erro
 	defer n.content.Unlock()
 	n.awaitUpload()
 	s := l.nodes.state(n)
-	if !s.needsNoClose() || (u == whenDue || s.Awaited == 0) && time.Now().Before(n.nextUpload) {
+	if !s.needsNoClose() || ((u == whenDue || s.Awaited == 0) && time.Now().Before(n.nextUpload)) {
 		return nil, s, nil
 	}
 	n.nextUpload = time.Now().Add(time.Duration(s.Size/retryBytesPerSecond) * time.Second)

@@ -39,7 +39,7 @@ func (r resolver) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out
 			before := r.nodes.state(r.nodes.find(key))
 			found, confirmed, err := r.query(h, key, before)
 			// An error would detach the mounts below a directory, and stop a program that reopens its open log.
-			keepsNode := before.isDir() || before.changing() && r.cfg.Context(h).Err() == nil
+			keepsNode := before.isDir() || (before.changing() && r.cfg.Context(h).Err() == nil)
 			if err != nil && !keepsNode {
 				return err
 			}

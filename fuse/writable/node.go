@@ -188,7 +188,7 @@ func (f file) modify(keep int64, change func(*staging.File) error) error {
 // Any other file would be incomplete without it, and is discarded.
 func (f file) failChange(cause error) error {
 	s := f.current()
-	if f.fs.stopped() || s.Log && (f.staged == nil || f.staged.Truncate(f.fs.ctx, s.Size) == nil) {
+	if f.fs.stopped() || (s.Log && (f.staged == nil || f.staged.Truncate(f.fs.ctx, s.Size) == nil)) {
 		return cause
 	}
 	f.failure = cause

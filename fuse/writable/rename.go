@@ -87,7 +87,7 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	switch caller, _ := process.ID(h.Pid); {
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case old.Failed || lost && writer == caller && !old.Dirty:
+	case old.Failed || (lost && writer == caller && !old.Dirty):
 		return errDiscarded // the object lacks data that the caller wrote
 	case old.Dirty:
 		if err := r.objects.prepareStore(ctx, src, src.staged, old); err != nil { // the stored version is deleted below

@@ -40,7 +40,7 @@ func TestOnlyLivingWriterOfWholeFileWins(t *testing.T) {
 			m.wantStored(c.name, c.want)
 			wins := c.want != "rival"
 			replaced := m.area.Stats.Replaced.Load()
-			if wins && err != nil || wins != (failure == "") || wins != (replaced == 1) {
+			if (wins && err != nil) || wins != (failure == "") || wins != (replaced == 1) {
 				t.Errorf("the program returns %v, sync reports %q, and %d files were replaced", err, failure, replaced)
 			}
 			if wins {

@@ -76,7 +76,7 @@ func (f file) recordLoss(cause error) {
 	}
 	c.cfg.Backend.Stats().Discarded.Add(1)
 	c.cfg.Logger.Warn("discarded the changes to a file", "key", s.key, "cause", cause)
-	if s.Unlinked || wasKilled && s.Size == 0 && f.storeErr == nil { // a temporary file or a lock file
+	if s.Unlinked || (wasKilled && s.Size == 0 && f.storeErr == nil) { // a temporary file or a lock file
 		return
 	}
 	if errors.Is(cause, errNoCopy) { // the origin is likely to refuse the rescue too

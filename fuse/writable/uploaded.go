@@ -65,5 +65,5 @@ func (c *core) isWorthFollowing(s state) bool {
 		return false
 	}
 	n := c.nodes.get(s.ID)
-	return s.changing() || n != nil && s.StoredSize <= maxFollowedBytes && n.mayBeOpen()
+	return s.changing() || (n != nil && s.StoredSize <= maxFollowedBytes && n.mayBeOpen())
 }

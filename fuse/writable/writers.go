@@ -158,7 +158,7 @@ func (f file) flush(ctx context.Context, handle uint64, id, thread uint32) (clos
 	// The fate is read last, so that a kill during the other inspections is not mistaken for a close.
 	held, _ := f.descriptors(thread) // if they are unknown, the close counts as the last
 	for _, w := range own {
-		if len(held) == 0 || w.Handle == handle && !f.holdsAllHandles(thread, own, held) {
+		if len(held) == 0 || (w.Handle == handle && !f.holdsAllHandles(thread, own, held)) {
 			closings = append(closings, closing{fs: f.fs, node: f.node, writer: w, staysOpen: len(held) > 0})
 		}
 	}

@@ -18,7 +18,7 @@ func TestLiteralsNameAnIdentity(t *testing.T) {
 				continue
 			}
 			name := types.ExprString(literal.Type)
-			if required[name] == "" || name == "chunk.Request" && len(literal.Elts) == 0 { // names no object
+			if required[name] == "" || (name == "chunk.Request" && len(literal.Elts) == 0) { // names no object
 				continue
 			}
 			if !slices.ContainsFunc(literal.Elts, func(e ast.Expr) bool {

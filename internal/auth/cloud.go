@@ -174,7 +174,7 @@ func (r *Request) chooseCloudIdentity(cfg config.Config, node Settings) error {
 		return nil // an option says so
 	}
 	id, err := origin.Provider(r.scheme).Identify()
-	if err != nil || id.Digest == "" && !node.Temporary {
+	if err != nil || (id.Digest == "" && !node.Temporary) {
 		return err // without an identity of the caller, the administrator's choice applies
 	}
 	delete(r.Options, "anonymous")

@@ -26,7 +26,7 @@ func TestParseClaims(t *testing.T) {
 		``:                                                            "",
 	} {
 		issuer, subject, ok := parseClaims("e30." + base64.RawURLEncoding.EncodeToString([]byte(body)) + ".x")
-		if got := issuer + " " + subject; ok != (want != "") || ok && got != want {
+		if got := issuer + " " + subject; ok != (want != "") || (ok && got != want) {
 			t.Errorf("%s: got %q, %v, want %q", body, got, ok, want)
 		}
 	}
@@ -45,7 +45,7 @@ func TestRelative(t *testing.T) {
 		{"/d", "/d", "", true}, {"/d", "/d/a/b", "a/b", true}, {"/d/", "/d/a", "a", true}, {"/", "/a", "a", true},
 		{"/d", "/data", "", false}, {"/d/a", "/d", "", false},
 	} {
-		if got, ok := relative(c.root, c.dir); ok && got != c.want || ok != c.ok {
+		if got, ok := relative(c.root, c.dir); (ok && got != c.want) || ok != c.ok {
 			t.Errorf("relative(%q, %q) = %q, %v", c.root, c.dir, got, ok)
 		}
 	}

@@ -44,7 +44,7 @@ func Options(node config.Config, options map[string]string) (config.Config, erro
 		node.Anonymous = false
 	}
 	cfg, err := node.WithAttributes(options)
-	if err != nil || cfg.Profile == node.Profile && cfg.CredentialsFile == node.CredentialsFile || cfg.Anonymous {
+	if err != nil || (cfg.Profile == node.Profile && cfg.CredentialsFile == node.CredentialsFile) || cfg.Anonymous {
 		return cfg, err
 	}
 	// The request's profile overrides the node's settings, but not the request's own options.

@@ -53,7 +53,7 @@ func (p *Principal) use(id chunk.Identity, cfg s3.Config) error {
 // become replaces the registration of p with that of id. The caller holds p.mu, unless p is not shared yet.
 func (p *Principal) become(id chunk.Identity, release func()) {
 	p.release()
-	p.renewed = p.renewed || p.id != id && p.id != chunk.NodeIdentity
+	p.renewed = p.renewed || (p.id != id && p.id != chunk.NodeIdentity)
 	p.id = id
 	p.release = release
 	p.auth.pool.SetTenant(p.bucket, id, p.tenant)

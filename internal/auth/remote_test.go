@@ -83,7 +83,7 @@ func TestRemoteKeepsNodeCredentialsAtNodeEndpoint(t *testing.T) {
 			return
 		}
 		if cfg.Proxy != "" || cfg.Profile != "" || cfg.CredentialsFile != "" || strings.Contains(cfg.Region, ".") ||
-			cfg.CAFile != "" && !strings.HasPrefix(cfg.CAFile, socket) || strings.Contains(cfg.Snapshot, "/other") {
+			(cfg.CAFile != "" && !strings.HasPrefix(cfg.CAFile, socket)) || strings.Contains(cfg.Snapshot, "/other") {
 			t.Fatalf("accepted %q", options)
 		}
 		got, _ := S3Config(cfg).Origin()

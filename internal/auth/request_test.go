@@ -121,7 +121,7 @@ func serve(t *testing.T, node, caller process, temporary, sameUser bool) (endpoi
 	if err != nil {
 		return "", "", err
 	}
-	if request.Options["profile"] != "" || request.Options["credentialsFile"] != "" && !sameUser {
+	if request.Options["profile"] != "" || (request.Options["credentialsFile"] != "" && !sameUser) {
 		t.Errorf("the request makes the node read the caller's credentials: %v", request.Options)
 	}
 	creds, err := request.Credentials(t.Context())
@@ -173,7 +173,7 @@ func TestRequestsCarryTheCallersSettings(t *testing.T) {
 		}
 		want.endpoint = cmp.Or(want.endpoint, "https://s3.amazonaws.com")
 		endpoint, user, err := serve(t, node, caller, temporary, rng.IntN(2) == 0)
-		if err != nil || user != want.user || user != "" && endpoint != want.endpoint || t.Failed() {
+		if err != nil || user != want.user || (user != "" && endpoint != want.endpoint) || t.Failed() {
 			t.Fatalf("node %+v (temporary: %t)\ncaller %+v\nreads %s as %q (error: %v), want %s as %q",
 				node, temporary, caller, endpoint, user, err, want.endpoint, want.user)
 		}

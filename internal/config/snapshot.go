@@ -26,7 +26,7 @@ func ParseSnapshot(s string) (ref SnapshotRef, err error) {
 	}
 	ref.URI, err = ParseURI(location)
 	isObject := IsObjectStoreURI(location) && ref.URI.Prefix != ""
-	if err != nil || strings.HasSuffix(location, "/") || !isObject && ref.URI.Dir == "" {
+	if err != nil || strings.HasSuffix(location, "/") || (!isObject && ref.URI.Dir == "") {
 		return ref, &Error{What: fmt.Sprintf("%q is not a snapshot location", s),
 			Do: "use s3://BUCKET/KEY or the absolute path of a file"}
 	}

@@ -34,7 +34,7 @@ func ParseURI(s string) (URI, error) {
 	case !found:
 		return fail("is not a URI", "use s3://BUCKET/PREFIX, hf://OWNER/NAME or file:///DIR")
 	case scheme == "file":
-		if !path.IsAbs(rest) || filepath.Clean(rest) != strings.TrimSuffix(rest, "/") && rest != "/" {
+		if !path.IsAbs(rest) || (filepath.Clean(rest) != strings.TrimSuffix(rest, "/") && rest != "/") {
 			return fail("is not a clean absolute path", "use file:///DIR")
 		}
 		return URI{Dir: filepath.Clean(rest)}, nil

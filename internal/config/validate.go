@@ -158,7 +158,7 @@ func checkAddresses(c Config) *problem {
 		if h, p, err := net.SplitHostPort(j); err == nil {
 			host, port = h, p
 		}
-		if _, err := strconv.ParseUint(port, 10, 16); port != "" && err != nil || host == "" ||
+		if _, err := strconv.ParseUint(port, 10, 16); (port != "" && err != nil) || host == "" ||
 			strings.ContainsAny(host, " /@") {
 			return &problem{
 				[]string{"join"},
@@ -290,12 +290,12 @@ func checkNode(c Config) *problem {
 
 func checkOrigin(c Config) *problem {
 	for _, u := range [...]struct{ name, value string }{{"endpoint", c.Endpoint}, {"proxy", c.Proxy}} {
-		if u.value == "" || u.name == "proxy" && u.value == NoProxy {
+		if u.value == "" || (u.name == "proxy" && u.value == NoProxy) {
 			continue
 		}
 		f, _ := lookup(u.name)
 		parsed, err := url.Parse(u.value)
-		if err != nil || parsed.Scheme != "http" && parsed.Scheme != "https" || parsed.Host == "" {
+		if err != nil || (parsed.Scheme != "http" && parsed.Scheme != "https") || parsed.Host == "" {
 			return &problem{
 				[]string{u.name},
 				fmt.Sprintf("%q is not a URL", f.masked(u.value)),

@@ -169,7 +169,7 @@ func (r *Registry) Unpin(ctx context.Context, datasets []evict.Dataset, snapshot
 	for _, ds := range datasets {
 		r.remove(Rule{Dataset: ds, Snapshot: snapshot, Zones: zones, Rank: Pinned}) // the pin may still be in transit
 		for _, rule := range r.view.Load().replications {
-			selected := rule.Dataset == ds || ds.IsDir() && ds.Contains(rule.Dataset)
+			selected := rule.Dataset == ds || (ds.IsDir() && ds.Contains(rule.Dataset))
 			if selected && rule.Zones.Overlaps(zones) && !stillPinned[rule.Dataset] {
 				r.remove(rule)
 			}

@@ -151,7 +151,7 @@ func (r *Registry) refresh() {
 // servingZones returns the zones whose owners serve this node's reads.
 func (r *Registry) servingZones() Zones {
 	table := r.cfg.Table()
-	if table.UsesOtherZones(r.cfg.Zone) || r.cfg.Zone == "" && len(table.Zones()) <= 1 {
+	if table.UsesOtherZones(r.cfg.Zone) || (r.cfg.Zone == "" && len(table.Zones()) <= 1) {
 		return AllZones
 	}
 	return NewZones(r.cfg.Zone)

@@ -74,7 +74,7 @@ func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) []Room 
 // that data takes, but must scan the disks to do so.
 func (r *Registry) RetainsOtherThan(ds evict.Dataset) bool {
 	return slices.ContainsFunc(r.view.Load().table, func(u evict.Use) bool {
-		retained := u.Pinned || u.IdleSince == 0 && u.Policy != evict.None
+		retained := u.Pinned || (u.IdleSince == 0 && u.Policy != evict.None)
 		return retained && !ds.Contains(u.Dataset)
 	})
 }

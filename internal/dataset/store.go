@@ -152,7 +152,7 @@ func (s *Store) storeWithRoom(
 	for attempt := 1; ; attempt++ {
 		hadRoom := d.MakeRoom(ctx, class, need)
 		err := store()
-		lostRoom := err == nil && overflows(d, obj) || errors.Is(err, cache.ErrNoSpace) && !d.HasRoom(need)
+		lostRoom := (err == nil && overflows(d, obj)) || (errors.Is(err, cache.ErrNoSpace) && !d.HasRoom(need))
 		if !hadRoom || !lostRoom || attempt == storeAttempts {
 			return err
 		}
@@ -206,7 +206,7 @@ func (s *Store) Walk(
 	filter := &disk.Filter{AboveBytes: max(layout.StripeThreshold, layout.BlockBytes)}
 	filter.Match = func(id chunk.ObjectID) bool {
 		mayBeStriped := layout.StripeThreshold < layout.BlockBytes
-		return want(ring.KeyOfObject(id)) || mayBeStriped && want(ring.KeyOfChunk(id, 0))
+		return want(ring.KeyOfObject(id)) || (mayBeStriped && want(ring.KeyOfChunk(id, 0)))
 	}
 	return s.walk(ctx, filter, func(o storedObject) error { return visit(o.Object) })
 }

@@ -30,7 +30,7 @@ type view struct {
 func newView(entries []ruleEntry, zone string, serving Zones, now time.Time) *view {
 	v := &view{zone: zone, serving: serving, validUntil: now.Add(ClaimTTL / 10)}
 	lastUsed := make(map[evict.Dataset]int64) // orders the eviction of idle datasets
-	applies := func(r Rule) bool { return r.Zones.Contains(zone) || r.isClaim() && serving.Overlaps(r.Zones) }
+	applies := func(r Rule) bool { return r.Zones.Contains(zone) || (r.isClaim() && serving.Overlaps(r.Zones)) }
 	var live []ruleEntry
 	for _, e := range entries {
 		if e.Live(now) {
@@ -105,7 +105,7 @@ func (v *view) equal(other *view) bool {
 // tableFor returns the table that governs obj. Tenants' claims apply only to objects that the
 // administrator has neither claimed nor pinned.
 func (v *view) tableFor(obj chunk.Object) (_ evict.Table, isAdmin bool) {
-	governs := func(u evict.Use) bool { return u.Covers(obj) || u.Pinned && u.MayCover(obj) }
+	governs := func(u evict.Use) bool { return u.Covers(obj) || (u.Pinned && u.MayCover(obj)) }
 	if slices.ContainsFunc(v.admin, governs) {
 		return v.admin, true
 	}

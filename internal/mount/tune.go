@@ -37,7 +37,7 @@ func (mgr *Manager) tune(ctx context.Context, m *Mount) {
 	m.claimMu.Lock()
 	defer m.claimMu.Unlock()
 	t := m.withDefaults(mgr.cfg.Backend.Tuning(m.volume))
-	if m.ended || m.unclaim != nil && t == m.Tuning() {
+	if m.ended || (m.unclaim != nil && t == m.Tuning()) {
 		return
 	}
 	m.tuning.Store(&t)

@@ -57,7 +57,7 @@ func TestSmallFilesAreAuthorizedOnce(t *testing.T) {
 	dirs := []string{w.mount(t, 0, "alice", "s3://data/"), w.mount(t, 1, "alice", "s3://data/")}
 	for node, dir := range dirs {
 		got := w.epoch(t, dir, files)
-		if got[objstore.OpHead] > len(files)/4 || node > 0 && got[objstore.OpGet] > 0 {
+		if got[objstore.OpHead] > len(files)/4 || (node > 0 && got[objstore.OpGet] > 0) {
 			t.Errorf("node %d: GET, HEAD and LIST requests = %v for %d files", node, got, len(files))
 		}
 		session := w.nodes[node].mounts.All()[0].Session

@@ -121,7 +121,7 @@ func TestTargetUsesTenantCredentials(t *testing.T) {
 		}
 	}
 	for i, r := range w.Requests() {
-		if r.User == "" || i >= warmed && r.Op == objstore.OpGet {
+		if r.User == "" || (i >= warmed && r.Op == objstore.OpGet) {
 			t.Errorf("unexpected origin request %+v", r)
 		}
 	}

@@ -136,7 +136,7 @@ func TestWarmDirOfAVolumeKeepsToTheLimitsOfItsNamespace(t *testing.T) {
 			t.Fatal(err)
 		}
 		err := n.WarmDir(t.Context(), nil, req.Dir, ignoreWarmStatus)
-		if c.fits && err != nil || !c.fits && !strings.Contains(fmt.Sprint(err), "left of its limit") {
+		if (c.fits && err != nil) || (!c.fits && !strings.Contains(fmt.Sprint(err), "left of its limit")) {
 			t.Errorf("%+v: %v", c, err)
 		}
 		if err := n.Umount(t.Context(), req.Dir); err != nil {

@@ -70,7 +70,7 @@ func checkSickNodes(t *testing.T, seed uint64, nodes int) (relative float64, wan
 		rng.Shuffle(nodes, func(a, b int) { order[a], order[b] = order[b], order[a] })
 		sick := order[:count]
 		j := &shardJob{c: c, ranks: order[count:min(nodes, count+8)]}
-		j.cached = s.part == "disk" || s.part != "origin" && rng.IntN(2) == 0
+		j.cached = s.part == "disk" || (s.part != "origin" && rng.IntN(2) == 0)
 		want = jobSpeed
 		if s.share == 0.1 && !j.cached { // cold reads are slow anyway, so such a node does not always stand out
 			want = jobSpeedMildFault

@@ -145,7 +145,7 @@ func putManifest(
 	ctx context.Context, w objstore.Publisher, key string, content *io.SectionReader, previous string,
 ) error {
 	_, err := w.Put(ctx, key, content, previous)
-	refused := errors.Is(err, objstore.ErrInvalid) || previous != "" && errors.Is(err, objstore.ErrChanged)
+	refused := errors.Is(err, objstore.ErrInvalid) || (previous != "" && errors.Is(err, objstore.ErrChanged))
 	if !refused {
 		return err
 	}

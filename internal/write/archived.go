@@ -47,7 +47,7 @@ func (s *Service) withArchive(m *mount.Mount, origin writable.WriteBehind) writa
 	m.Backlog = func() *report.Backlog { // prefers a failing backlog, then the directory's if it has changes
 		first := originBacklog()
 		last := client.Backlog()
-		if first.Error != "" || first.Changes > 0 && last.Error == "" {
+		if first.Error != "" || (first.Changes > 0 && last.Error == "") {
 			return first
 		}
 		return last

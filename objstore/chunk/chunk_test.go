@@ -23,7 +23,7 @@ func TestGeometryValidate(t *testing.T) {
 		{Geometry{8<<20 + 1, 256 << 10}, "multiple"},
 	} {
 		err := c.g.Validate()
-		if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
+		if (c.want == "" && err != nil) || (c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want))) {
 			t.Errorf("%+v: got %v, want %q", c.g, err, c.want)
 		}
 	}

@@ -282,7 +282,7 @@ func FuzzKeys(f *testing.F) {
 		if providers["gs"].CheckKey(cloud.Key(text)) == nil {
 			check(t, json.Unmarshal([]byte(text), &k))
 			known := slices.Contains([]string{"service_account", "authorized_user", "access_token"}, k.Type)
-			if !known || k.TokenURI != "" && !strings.Contains(k.TokenURI, ".google") {
+			if !known || (k.TokenURI != "" && !strings.Contains(k.TokenURI, ".google")) {
 				t.Errorf("accepted %+v", k)
 			}
 		}

@@ -136,7 +136,7 @@ func TestGzipIsReadAsStored(t *testing.T) {
 			}
 			serveVersion7(w, r)
 		})
-		if got, err := get(t, s, "k", "7", 2, 3); !errors.Is(err, want) || err == nil && got != "234" {
+		if got, err := get(t, s, "k", "7", 2, 3); !errors.Is(err, want) || (err == nil && got != "234") {
 			t.Errorf("got %q, %v, want error %v", got, err, want)
 		}
 	}
@@ -188,7 +188,7 @@ func TestPresignedURLs(t *testing.T) {
 	for scheme, key := range map[string]cloud.Key{"gs": serviceAccount(nil), "az": accountKey} {
 		var expired atomic.Bool
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if expired.Load() || scheme == "gs" && !hasGoogleSignature(r) || scheme == "az" && !hasBlobSAS(r) {
+			if expired.Load() || (scheme == "gs" && !hasGoogleSignature(r)) || (scheme == "az" && !hasBlobSAS(r)) {
 				storeError(w, http.StatusForbidden, "")
 				return
 			}

@@ -117,7 +117,7 @@ func (m model) change(text string) {
 	default:
 		info, err = w.Put(ctx, key, section(text), previous)
 	}
-	if succeeds && err != nil || !succeeds && !errors.Is(err, objstore.ErrChanged) {
+	if (succeeds && err != nil) || (!succeeds && !errors.Is(err, objstore.ErrChanged)) {
 		m.Fatalf("%s %q at %q, if it is %q: %v", op, key, m.current(key), previous, err)
 	}
 	if !succeeds {

@@ -132,7 +132,7 @@ func (l location) lockVersion(want string) (_ *os.File, err error) {
 		_, err = io.CopyN(hash, f, locked.Size)
 	}
 	if errors.Is(err, unix.EAGAIN) ||
-		err == nil && (locked.Ino != named.Ino || fmt.Sprintf("%.16x", hash.Sum(nil)) != want) {
+		(err == nil && (locked.Ino != named.Ino || fmt.Sprintf("%.16x", hash.Sum(nil)) != want)) {
 		err = objstore.ErrChanged
 	}
 	if err != nil {

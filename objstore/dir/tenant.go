@@ -65,7 +65,7 @@ func (w *Writer) SharesWithTenants(key string) bool {
 }
 
 func (t *tenant) owns(st *unix.Stat_t) bool {
-	return st.Uid == t.uid || st.Uid == t.dirOwner && st.Mode&unix.S_IFMT == unix.S_IFDIR
+	return st.Uid == t.uid || (st.Uid == t.dirOwner && st.Mode&unix.S_IFMT == unix.S_IFDIR)
 }
 
 // check returns an error unless t has all the wanted permissions on a file. An owner has them all,

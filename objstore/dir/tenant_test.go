@@ -95,7 +95,7 @@ func TestTenantWritesMatchKernel(t *testing.T) {
 		allowed := kernelAllows(root, key)
 		err = operations[rapid.IntRange(0, len(operations)-1).Draw(t, "operation")](old)
 		data, _ := os.ReadFile(root + "/" + key)
-		if allowed && err != nil || !allowed && (!errors.Is(err, objstore.ErrPermission) || string(data) != "old") {
+		if (allowed && err != nil) || (!allowed && (!errors.Is(err, objstore.ErrPermission) || string(data) != "old")) {
 			t.Fatalf("the kernel allows it: %t; error = %v, content = %q", allowed, err, data)
 		}
 	})

@@ -335,7 +335,7 @@ func (w *Writer) checkPrivate(dir int) error {
 	if err := errors.Join(w.tenant.adopt(fd, dir), unix.Fstat(fd, &own), unix.Fstat(dir, &st)); err != nil {
 		return err
 	}
-	if st.Uid != own.Uid && st.Uid != 0 || st.Mode&0o077 != 0 {
+	if (st.Uid != own.Uid && st.Uid != 0) || st.Mode&0o077 != 0 {
 		return fmt.Errorf("%w: the directory must have owner %d and mode 0700: remove it",
 			objstore.ErrPermission, own.Uid)
 	}

@@ -208,7 +208,7 @@ func (b changer) Discard(ctx context.Context, u writer.Upload, before time.Time)
 		req.Prefix = partKey(u, "")
 	}
 	remove := func(ctx context.Context, part objstore.Info) error {
-		if !strings.HasPrefix(part.Key, req.Prefix) || u.ID == "" && !part.ModTime.Before(before) {
+		if !strings.HasPrefix(part.Key, req.Prefix) || (u.ID == "" && !part.ModTime.Before(before)) {
 			return nil
 		}
 		err := b.Delete(ctx, part.Key, "")

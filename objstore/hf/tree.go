@@ -276,7 +276,7 @@ func appendEntries(out *objstore.Page, entries []objstore.Info, req objstore.Lis
 			entries = seek(entries, req.Prefix+child+"0") // the byte after the slash
 		}
 		switch {
-		case e.Key <= last || !isPrefix && e.ETag == "":
+		case e.Key <= last || (!isPrefix && e.ETag == ""):
 			continue
 		case len(out.Objects)+len(out.Prefixes) == req.Limit:
 			return last, true

@@ -85,7 +85,7 @@ func (g *Guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	g.mu.Lock()
 	now := time.Now().Add(g.skew)
 	user, presigned, code := g.check(r, now)
-	if u, known := g.users[user]; code == "" && (!known || u.Allow != nil && !u.Allow(op, name)) {
+	if u, known := g.users[user]; code == "" && (!known || (u.Allow != nil && !u.Allow(op, name))) {
 		code = "AccessDenied"
 	}
 	status := http.StatusOK

@@ -48,7 +48,7 @@ func TestHeadAuthorizesOnlyReaders(t *testing.T) {
 				info, _, err = local.Metadata().Head(t.Context(), access, q, key)
 			}
 			mayRead := id == "alice" || key == "AES256"
-			if mayRead && info.Size != int64(len("plaintext")) || !mayRead && !errors.Is(err, objstore.ErrPermission) {
+			if (mayRead && info.Size != int64(len("plaintext"))) || (!mayRead && !errors.Is(err, objstore.ErrPermission)) {
 				t.Errorf("%s, %s: %+v, %v", id, key, info, err)
 			}
 		}

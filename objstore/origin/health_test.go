@@ -157,10 +157,10 @@ func TestDetection(t *testing.T) {
 				s := create()
 				h := newTestHealth(t, timeout, s.probe, s.witness)
 				took := detect(t, h)
-				if took < s.earliest || s.earliest == 0 && took != 0 || took > s.earliest+timeout/12 {
+				if took < s.earliest || (s.earliest == 0 && took != 0) || took > s.earliest+timeout/12 {
 					t.Errorf("%s, timeout %v: outage after %v, want %v", name, timeout, took, s.earliest)
 				}
-				wantUnreachable := name == "peers are answered" || s.earliest > 0 && name != "no credentials"
+				wantUnreachable := name == "peers are answered" || (s.earliest > 0 && name != "no credentials")
 				if h.Unreachable(testBucket) != wantUnreachable {
 					t.Errorf("%s, timeout %v: Unreachable = %v", name, timeout, !wantUnreachable)
 				}

@@ -27,7 +27,7 @@ func (p *Pool) FailFast(ctx context.Context, b objstore.Bucket, op func(context.
 		return backoff.Sleep(ctx, fallbackTime) == nil && objstore.IsDown(state)
 	}
 	gaveUp := objstore.UntilOutage(ctx, state, stillDown, func(ctx context.Context) { err = op(ctx) })
-	if err == nil || !gaveUp && !isFailure(err) {
+	if err == nil || (!gaveUp && !isFailure(err)) {
 		return err
 	}
 	if errors.Is(err, objstore.ErrNoVerdict) {

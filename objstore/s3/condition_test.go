@@ -137,7 +137,7 @@ func TestProbeOfRandomDialects(t *testing.T) {
 			want[objstore.AtomicSwap] = objstore.Native
 		}
 		found, err := objstore.Probe(t.Context(), s.writer, objstore.ProbeOptions{Dir: "run/", Register: true})
-		if !maps.Equal(found, want) || hasSwap && err != nil || !hasSwap && !errors.Is(err, errors.ErrUnsupported) {
+		if !maps.Equal(found, want) || (hasSwap && err != nil) || (!hasSwap && !errors.Is(err, errors.ErrUnsupported)) {
 			t.Fatalf("%+v:\nfound %q, %v\nwant  %q", d, found, err, want)
 		}
 		page, err := s.store.List(t.Context(), objstore.ListRequest{})
@@ -170,8 +170,8 @@ func checkRandomWrites(t *testing.T, rng *rand.Rand, store *s3.Store, w objstore
 		text := fmt.Sprint("content ", i)
 		kind := []string{"put", "complete", "copy", "delete"}[rng.IntN(4)]
 		info, err := writeAs(ctx, w, kind, text, previous)
-		holds := previous == current.ETag || kind == "delete" && (previous == "" || current.ETag == "")
-		if holds && err != nil || !holds && !errors.Is(err, objstore.ErrChanged) {
+		holds := previous == current.ETag || (kind == "delete" && (previous == "" || current.ETag == ""))
+		if (holds && err != nil) || (!holds && !errors.Is(err, objstore.ErrChanged)) {
 			t.Fatalf("%s over %q, which is %q: %v", kind, previous, current.ETag, err)
 		}
 		if holds {
@@ -236,7 +236,7 @@ func TestProbeRecordsNoTransientFailure(t *testing.T) {
 				}
 			})
 			found, err := objstore.Probe(t.Context(), s.writer, objstore.ProbeOptions{})
-			if err == nil && !maps.Equal(found, want) || err != nil && found != nil {
+			if (err == nil && !maps.Equal(found, want)) || (err != nil && found != nil) {
 				t.Errorf("%s for requests %d to %d:\nfound %q, %v\nwant  %q", name, first, last, found, err, want)
 			}
 		}

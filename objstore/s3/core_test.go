@@ -30,7 +30,7 @@ func serveWrites(t *testing.T, size int) *fake {
 	return serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		hash := sha256.New()
 		n, err := io.Copy(hash, r.Body)
-		if err != nil || n > 0 && r.Header.Get("X-Amz-Content-Sha256") != fmt.Sprintf("%x", hash.Sum(nil)) {
+		if err != nil || (n > 0 && r.Header.Get("X-Amz-Content-Sha256") != fmt.Sprintf("%x", hash.Sum(nil))) {
 			t.Errorf("%s %s: the body is not signed: %v", r.Method, r.URL, err)
 		}
 		w.Header().Set("ETag", `"v1"`)

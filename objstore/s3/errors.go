@@ -77,7 +77,7 @@ func parseError(x *exchange) *ResponseError {
 	if v := h.Get("X-Amz-Bucket-Region"); v != "" {
 		r.region = v
 	}
-	r.fromStore = r.code != "" || r.request != "" || r.region != "" || x.bodyless && hasStoreHeaders(h)
+	r.fromStore = r.code != "" || r.request != "" || r.region != "" || (x.bodyless && hasStoreHeaders(h))
 	if to, err := url.Parse(h.Get("Location")); err == nil && to.Host != "" {
 		r.message = "redirect to " + to.Host + " not followed; use it as the endpoint if you trust it"
 	}
@@ -246,7 +246,7 @@ func (r *ResponseError) class() error {
 	case http.StatusRequestTimeout, http.StatusConflict, 499:
 		return nil
 	}
-	if r.status >= 300 && r.status < 500 || r.status == http.StatusNotImplemented {
+	if (r.status >= 300 && r.status < 500) || r.status == http.StatusNotImplemented {
 		return objstore.ErrInvalid
 	}
 	return nil

@@ -86,7 +86,7 @@ func inconclusive(x *exchange) bool {
 		return false
 	}
 	r := parseError(x)
-	return r.needsProof() || r.class() == objstore.ErrInvalid || r.code == "" && x.status == http.StatusForbidden
+	return r.needsProof() || r.class() == objstore.ErrInvalid || (r.code == "" && x.status == http.StatusForbidden)
 }
 
 // parseInfo validates and returns the metadata in a successful response for a whole object.

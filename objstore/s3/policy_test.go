@@ -89,7 +89,7 @@ func TestHeadersOfCopy(t *testing.T) {
 			starts := i == 1 // after the HEAD of the source
 			hasKey := r.Header.Get(keyHeader) == "alias/team" && strings.Contains(r.Header.Get("Authorization"), keyHeader)
 			source := r.Header.Get("X-Amz-Copy-Source")
-			if hasKey != starts || r.Header.Get("X-Amz-Acl") != "" || r.Method == http.MethodPut && source != "other/from" {
+			if hasKey != starts || r.Header.Get("X-Amz-Acl") != "" || (r.Method == http.MethodPut && source != "other/from") {
 				t.Errorf("%s %s has %v", r.Method, r.URL, r.Header)
 			}
 			for name, want := range metadata {

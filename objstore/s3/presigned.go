@@ -233,7 +233,7 @@ func (s *Store) checkPresigned(g chunk.PresignedURL, q query) (*url.URL, url.Val
 		own[name] = params[name]
 		delete(rest, name)
 	}
-	if len(rest) != len(q.params) || len(rest) > 0 && rest.Encode() != q.params.Encode() {
+	if len(rest) != len(q.params) || (len(rest) > 0 && rest.Encode() != q.params.Encode()) {
 		return nil, nil, badURL("query does not match the request")
 	}
 	for h := range strings.SplitSeq(own.Get("X-Amz-SignedHeaders"), ";") {

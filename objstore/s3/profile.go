@@ -68,8 +68,8 @@ func (p profileLocation) rawSettings(name string) (map[string]string, error) {
 		}
 		for _, section := range file.Sections() {
 			title, prefixed := strings.CutPrefix(strings.Join(strings.Fields(section.Name()), " "), "profile ")
-			if title != name || prefixed && path != p.configFile ||
-				!prefixed && path != p.credentialsFile && name != "default" {
+			if title != name || (prefixed && path != p.configFile) ||
+				(!prefixed && path != p.credentialsFile && name != "default") {
 				continue
 			}
 			for _, key := range section.Keys() {

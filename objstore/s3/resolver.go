@@ -140,7 +140,8 @@ func (r *resolver) chain(ctx context.Context, client aws.HTTPClient) (aws.Creden
 	if err != nil {
 		return nil, err
 	}
-	if c.Source == SourceFile || profile.RoleARN != "" || env.WebIdentityTokenFilePath == "" && namesCredentials(raw) {
+	if c.Source == SourceFile || profile.RoleARN != "" ||
+		(env.WebIdentityTokenFilePath == "" && namesCredentials(raw)) {
 		if err := requireCredentials(c, location, profile); err != nil {
 			return nil, err
 		}

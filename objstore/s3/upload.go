@@ -112,7 +112,7 @@ func (r requests) abort(ctx context.Context, key, id string) error {
 	abort := call{key: key, invoke: invoke, permission: "s3:AbortMultipartUpload"}
 	_, err := r.call(ctx, abort)
 	response, _ := errors.AsType[*ResponseError](err)
-	if errors.Is(err, objstore.ErrNotExist) || response != nil && response.code == "NoSuchUpload" {
+	if errors.Is(err, objstore.ErrNotExist) || (response != nil && response.code == "NoSuchUpload") {
 		return nil
 	}
 	return err

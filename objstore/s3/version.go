@@ -39,7 +39,7 @@ func (s *Store) version(etag string, modTime time.Time) chunk.Version {
 // listedTag returns the version tag for a listing entry. It returns "" if the entry lacks a
 // validator, because a HEAD might then yield a different tag.
 func (s *Store) listedTag(etag string, modTime time.Time, id string) string {
-	if etag == "" || modTime.IsZero() && !s.cfg.TrustETags {
+	if etag == "" || (modTime.IsZero() && !s.cfg.TrustETags) {
 		return ""
 	}
 	v := s.version(etag, modTime)
@@ -117,7 +117,7 @@ func (s *Store) checkVersion(object minio.ObjectInfo, want chunk.Version) error 
 	case offset > time.Second, offset > 0 && !isDigest:
 		return fmt.Errorf("%w: Last-Modified is %v, expected %v (use --trust-etags if the server's times are unstable)",
 			s.mismatchClass(etag, modTime, want), modTime, wantTime)
-	case !hasTime && (!hasETag || want.ModTime != 0 && !isDigest):
+	case !hasTime && (!hasETag || (want.ModTime != 0 && !isDigest)):
 		return errNoValidator
 	case want.ID != "" && want.ID != "null" && !s.cloud:
 		return nil // the ID fixes the content, and stillReports sees only the current version
@@ -186,7 +186,7 @@ func (s *Store) ListVersions(ctx context.Context, req objstore.ListRequest) (obj
 
 func (s *Store) listVersions(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	markers, err := url.ParseQuery(req.Token)
-	if err != nil || req.Delimiter != "" || req.Token != "" && !markers.Has("key-marker") {
+	if err != nil || req.Delimiter != "" || (req.Token != "" && !markers.Has("key-marker")) {
 		return objstore.Page{}, invalid("page token %q or delimiter %q", req.Token, req.Delimiter)
 	}
 	params := listParams(objstore.ListRequest{Prefix: req.Prefix, Limit: req.Limit}, true)

@@ -43,7 +43,7 @@ func TestTreeShape(t *testing.T) {
 				if other, _ := source(reversed, index, n.ID, ""); other != from {
 					t.Fatalf("%v: source of %s depends on node order", tt, n.ID)
 				}
-				if _, above := source(tree, index, from, ""); from != "n0" && above >= depth || depth > MaxDepth+1 {
+				if _, above := source(tree, index, from, ""); (from != "n0" && above >= depth) || depth > MaxDepth+1 {
 					t.Fatalf("%v: %s at depth %d receives from depth %d", tt, n.ID, depth, above)
 				}
 				sends[from]++

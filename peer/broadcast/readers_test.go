@@ -57,7 +57,7 @@ func TestTreeAmongReaders(t *testing.T) {
 			}
 		}
 		for id, count := range sends {
-			if id == "n0" && count != chunks || id != "n0" && !readers[id] || count > 3*chunks {
+			if (id == "n0" && count != chunks) || (id != "n0" && !readers[id]) || count > 3*chunks {
 				t.Errorf("%v: %s sends %d of %d chunks; reader = %v", tt, id, count, chunks, readers[id])
 			}
 		}

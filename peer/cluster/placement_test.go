@@ -151,7 +151,7 @@ func TestOwnsPartOf(t *testing.T) {
 				want, first := false, false
 				for c := range max(1, g.Chunks(obj.Size)) {
 					acts := table.Acting(ring.KeyOf(obj.ID(), obj.Size, stripeThreshold, c)).ID == m.ID
-					want, first = want || acts, first || acts && c == 0
+					want, first = want || acts, first || (acts && c == 0)
 				}
 				if want && !first {
 					notFirst++

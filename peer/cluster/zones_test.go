@@ -35,7 +35,7 @@ func TestZonesPlaceLikeSeparateClusters(t *testing.T) {
 			if slices.Contains(zones, m.Zone) {
 				m.Zone = ""
 				members = append(members, m)
-				hasOwner = hasOwner || m.State == member.Alive && !m.NoOwner && !m.Draining
+				hasOwner = hasOwner || (m.State == member.Alive && !m.NoOwner && !m.Draining)
 			}
 		}
 		if err := p.update(members); err != nil {

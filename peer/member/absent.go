@@ -101,7 +101,7 @@ func (v *view) mergeAbsent(list []absentMember, now time.Time) {
 			v.entries[a.rec.ID] = &entry{holder: a.process, downSince: now.Add(min(a.left, v.grace) - v.grace)}
 			v.signal()
 		case e != nil && e.holder.name == a.name && len(e.live) == 0 && !e.holder.rec.Leaving &&
-			(a.rec.Leaving || a.rec.Restarting && !e.holder.rec.Restarting):
+			(a.rec.Leaving || (a.rec.Restarting && !e.holder.rec.Restarting)):
 			e.holder.rec = a.rec
 			v.signal()
 		}

@@ -64,7 +64,7 @@ func checkResolveAddr(t *testing.T) {
 		{"absent", "0.0.0.0", ""},
 	} {
 		got, err := ResolveAddr(c.spec, netip.MustParseAddr(c.bind))
-		if (err != nil) != (c.want == "") || err == nil && got.String() != c.want {
+		if (err != nil) != (c.want == "") || (err == nil && got.String() != c.want) {
 			t.Errorf("%+v: got %v, %v", c, got, err)
 		}
 	}

@@ -150,7 +150,7 @@ func (v *view) resolveDuplicates(all []process, now time.Time) {
 			v.signal()
 		}
 		holder := e.holder
-		if holder.unresponsive || holder.stopping() || !holder.probed && holder.name != v.selfName {
+		if holder.unresponsive || holder.stopping() || (!holder.probed && holder.name != v.selfName) {
 			continue // the holder is not known to be alive
 		}
 		if p.name == holder.name || !holder.before(p) {

@@ -377,7 +377,7 @@ func TestDuplicateIDAfterPartition(t *testing.T) {
 			for _, n := range all {
 				held := false
 				for _, m := range n.Members() {
-					held = held || m.ID == "id-001" && m.Addr == first
+					held = held || (m.ID == "id-001" && m.Addr == first)
 				}
 				if !held || len(n.Rejections()) != 1 {
 					return false

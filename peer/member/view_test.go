@@ -150,9 +150,9 @@ func TestViewModel(t *testing.T) {
 				lives := live["host-"+id+"#1"] || live["host-"+id+"#2"] || live["host-"+id+"#3"]
 				isDown := false
 				for _, m := range list {
-					isDown = isDown || m.ID == id && m.State == Down
+					isDown = isDown || (m.ID == id && m.State == Down)
 				}
-				if got := stateOf(v, id, now); lives && (got == "" || isDown) || !lives && got != "" && !isDown {
+				if got := stateOf(v, id, now); (lives && (got == "" || isDown)) || (!lives && got != "" && !isDown) {
 					rt.Fatalf("%s live = %v, state = %q", id, lives, got)
 				}
 			}

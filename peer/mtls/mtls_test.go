@@ -111,7 +111,7 @@ func TestParse(t *testing.T) {
 		if err == nil && tt.want == "" {
 			err = errors.Join(handshake(t, b.config(nil), New(b)))
 		}
-		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+		if (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
 			t.Errorf("error = %v, want %q", err, tt.want)
 		}
 	}

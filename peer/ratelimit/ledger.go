@@ -66,7 +66,7 @@ func (l *ledger) request(now time.Time, rate float64, member string, demand floa
 	if now.Sub(l.started) < settleTime {
 		g.BytesPerSecond = min(g.BytesPerSecond, rate/float64(max(1, size)))
 	}
-	if g.BytesPerSecond < 1 || !known && size > 1 {
+	if g.BytesPerSecond < 1 || (!known && size > 1) {
 		g.TTL = shortTTL
 	}
 	a.rate = g.BytesPerSecond

@@ -175,7 +175,7 @@ func (m *Manager) lease(origin, member string, limit, demand float64) grant {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	l := m.ledgers[origin]
-	if m.coordinator(origin) != m.endpoint.Self() || l == nil && len(m.ledgers) >= maxLedgers {
+	if m.coordinator(origin) != m.endpoint.Self() || (l == nil && len(m.ledgers) >= maxLedgers) {
 		return grant{TTL: shortTTL} // the member retries shortly
 	}
 	if l == nil {

@@ -71,7 +71,7 @@ func (m *Map[K, V]) Flush(ctx context.Context, timeout time.Duration) {
 		m.updateLinks()
 		delivered, waiting := m.delivered, false
 		for _, l := range m.links {
-			waiting = waiting || l.unacked.IsZero() && len(l.pending) > 0 || time.Since(l.unacked) < timeout
+			waiting = waiting || (l.unacked.IsZero() && len(l.pending) > 0) || time.Since(l.unacked) < timeout
 		}
 		m.mu.Unlock()
 		if !waiting {

@@ -104,7 +104,7 @@ func (t *Table) LikelyOwners(k Key, now time.Time, buf []*Member) []*Member {
 	best := bestRoom[:0] // by descending weight
 	for step := range l.positions {
 		m := l.positions[(first+step)%len(l.positions)].member
-		if len(oldest) == ranks && m.joined >= oldest[ranks-1].joined || slices.Contains(oldest, m) {
+		if (len(oldest) == ranks && m.joined >= oldest[ranks-1].joined) || slices.Contains(oldest, m) {
 			continue
 		}
 		weight := tenure(m, oldest, chance, ranks, owner.Started, now.UnixNano())

@@ -116,7 +116,7 @@ func (e *examination) mayReportLate() bool {
 	g := e.d.cfg.Geometry
 	req := e.late.Load().req
 	isLarge := g.Chunks(req.Object.Size) >= minBroadcastChunks
-	return transfer.IsSmall(g, req.Object) || isLarge && !e.d.cfg.Cluster.IsStriped(req)
+	return transfer.IsSmall(g, req.Object) || (isLarge && !e.d.cfg.Cluster.IsStriped(req))
 }
 
 // judgeWithoutReports excludes an owner that keeps failing even the smallest test of its link. One that sends nothing

@@ -209,7 +209,7 @@ func (r *Request) parseOptions(h http.Header) (err error) {
 	if !r.Access.Identity.Valid() {
 		return invalid("identity of %d bytes", len(r.Access.Identity))
 	}
-	if n := len(r.Access.Presigned.Secret()); n > chunk.MaxPresignedURLBytes || n > 0 && r.Access.Identity == "" {
+	if n := len(r.Access.Presigned.Secret()); n > chunk.MaxPresignedURLBytes || (n > 0 && r.Access.Identity == "") {
 		return invalid("presigned URL of %d bytes", n)
 	}
 	return nil

@@ -51,7 +51,7 @@ func RPCServerOptions(self string, admit func(context.Context, metadata.MD) erro
 		grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {
 			to := info.Header.Get(metaTo)
 			from := info.Header.Get(metaFrom)
-			if len(to) != 1 || to[0] != self && to[0] != AnyMember {
+			if len(to) != 1 || (to[0] != self && to[0] != AnyMember) {
 				return ctx, status.Errorf(codes.Unauthenticated, "%v: %s", ErrMisdirected, self)
 			}
 			if len(from) != 1 || !validMemberID(from[0]) {

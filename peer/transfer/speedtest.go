@@ -160,7 +160,7 @@ func (s *Server) testOrigin(r *http.Request, req chunk.Request, result http.Head
 	}
 	cache, ok := s.cfg.Blocks.(originReader)
 	limit := s.originTests[TestRole(r.Header.Get(headerSuspect))]
-	if !ok || limit != nil && !limit.Allow() {
+	if !ok || (limit != nil && !limit.Allow()) {
 		return ErrBusy
 	}
 	streams, ok := parseNumber(r.Header.Get(headerStreams), MaxOriginTestStreams)

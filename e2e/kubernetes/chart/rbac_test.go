@@ -65,7 +65,7 @@ func TestDefaultAccountsAreConfined(t *testing.T) {
 	for _, m := range render(t, "").Manifests {
 		for _, rule := range decode[rbacv1.ClusterRole](t, m).Rules {
 			hasVolumes := slices.Contains(rule.Resources, "persistentvolumes")
-			if slices.Contains(rule.Resources, "secrets") || hasVolumes && m.Metadata.Name != sidecarAccount {
+			if slices.Contains(rule.Resources, "secrets") || (hasVolumes && m.Metadata.Name != sidecarAccount) {
 				t.Errorf("%s %s allows %v on %v", m.Kind, m.Metadata.Name, rule.Verbs, rule.Resources)
 			}
 		}

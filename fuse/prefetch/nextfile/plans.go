@@ -42,7 +42,7 @@ func (x *Prefetcher) Submit(uid uint32, label string, add bool, dir string, name
 	x.wake()
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if !ok || len(paths) > 0 && x.plans[key] == nil {
+	if !ok || (len(paths) > 0 && x.plans[key] == nil) {
 		return syscall.ENOSPC
 	}
 	return nil
@@ -94,7 +94,7 @@ func (x *Prefetcher) Describe(uid uint32) string {
 	defer x.mu.Unlock()
 	var b strings.Builder
 	for _, key := range slices.SortedFunc(maps.Keys(x.plans), planKey.compare) {
-		if uid != 0 && key.uid != uid || b.Len() > maxDescribeBytes {
+		if (uid != 0 && key.uid != uid) || b.Len() > maxDescribeBytes {
 			continue
 		}
 		p := x.plans[key]

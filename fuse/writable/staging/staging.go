@@ -123,7 +123,7 @@ func (a *Area) reserve(ctx context.Context, tenant string, growth int64, allocat
 		switch {
 		case !full && !errors.Is(err, unix.EDQUOT):
 			return err
-		case draining || full && a.Stats.Uploading.Load() > 0:
+		case draining || (full && a.Stats.Uploading.Load() > 0):
 			deadline = time.Now().Add(spaceWait)
 		case !full || time.Now().After(deadline):
 			return err

@@ -102,7 +102,7 @@ func (a *Area) TrimUnsaved() (kept, deleted []Unsaved) {
 		tenant := file.tenantDir
 		files[tenant]++
 		bytes[tenant] += file.Size()
-		isExcess := files[tenant] > maxUnsavedFiles || files[tenant] > 1 && bytes[tenant] > maxUnsavedBytes
+		isExcess := files[tenant] > maxUnsavedFiles || (files[tenant] > 1 && bytes[tenant] > maxUnsavedBytes)
 		if isExcess && os.Remove(file.Path) == nil {
 			deleted = append(deleted, file)
 		} else {

@@ -42,7 +42,7 @@ func isNetworkError(err error) bool {
 	var op *net.OpError
 	return errors.Is(err, origin.ErrUnreachable) ||
 		errors.As(err, new(*net.DNSError)) ||
-		errors.As(err, &op) && op.Op == "dial" ||
+		(errors.As(err, &op) && op.Op == "dial") ||
 		errors.As(err, new(*tls.CertificateVerificationError)) ||
 		errors.As(err, new(tls.RecordHeaderError))
 }

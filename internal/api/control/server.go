@@ -59,7 +59,7 @@ func NewServer(node Node, version string, log *slog.Logger) *Server {
 func (s *Server) RefuseIfIdle(busy func() bool) bool {
 	s.open.mu.Lock()
 	defer s.open.mu.Unlock()
-	s.open.refusing = s.open.refusing || s.open.count == 0 && !busy()
+	s.open.refusing = s.open.refusing || (s.open.count == 0 && !busy())
 	return s.open.refusing
 }
 

@@ -96,7 +96,7 @@ func TestGeneratedSchedules(t *testing.T) {
 			for range 12 {
 				var steps []string
 				// Without replicas, changes may overlap: no copy disappears unannounced.
-				for len(steps) == 0 || replicas == 1 && len(steps) < 3 && s.rand.IntN(2) == 0 {
+				for len(steps) == 0 || (replicas == 1 && len(steps) < 3 && s.rand.IntN(2) == 0) {
 					steps = append(steps, s.step())
 					time.Sleep(maxLag)
 				}

@@ -172,9 +172,9 @@ func (p *adminPass) unpin(ctx context.Context, notFound []string) {
 		ds := pinned[i]
 		uri := dataset.URI(pinned[i])
 		named := slices.ContainsFunc(notFound,
-			func(u string) bool { return u == uri || strings.HasSuffix(u, "/") && strings.HasPrefix(uri, u) })
+			func(u string) bool { return u == uri || (strings.HasSuffix(u, "/") && strings.HasPrefix(uri, u)) })
 		inDir := slices.ContainsFunc(p.dirs, func(dir evict.Dataset) bool { return dir.Contains(ds) })
-		selected := named || inDir || slices.Contains(p.datasets, ds) || !ds.IsDir() && stem == ds.Prefix
+		selected := named || inDir || slices.Contains(p.datasets, ds) || (!ds.IsDir() && stem == ds.Prefix)
 		sameSnapshot := pins[i].Snapshot == p.snapshot
 		overlaps := stem != "" || slices.ContainsFunc(p.datasets, ds.Contains)
 		switch {

@@ -115,7 +115,7 @@ func (c *testCluster) List(_ context.Context, _ objstore.Query, req objstore.Lis
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, key := range slices.Sorted(maps.Keys(c.files)) {
-		if rest, ok := strings.CutPrefix(key, req.Prefix); !ok || key < req.Token || req.Delimiter != "" && strings.Contains(rest, "/") {
+		if rest, ok := strings.CutPrefix(key, req.Prefix); !ok || key < req.Token || (req.Delimiter != "" && strings.Contains(rest, "/")) {
 			continue
 		}
 		if len(page.Objects) == 1000 {

@@ -225,7 +225,7 @@ func (t *table) run(ctx context.Context) {
 		stopped = ctx.Err() != nil // no pass starts after this is true
 		for name, e := range t.entries {
 			if t.coordinator(name) != t.cfg.Policy.Self ||
-				e.cancel == nil && time.Since(e.requested) > targetRetention {
+				(e.cancel == nil && time.Since(e.requested) > targetRetention) {
 				t.remove(name)
 			}
 		}

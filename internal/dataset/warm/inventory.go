@@ -156,7 +156,7 @@ func (p *inventory) candidates() []member.Member {
 		named[name] = true
 	}
 	return slices.DeleteFunc(slices.Clone(p.members()),
-		func(m member.Member) bool { return m.Draining || len(named) > 0 && !named[m.ID] && !named[m.Name] })
+		func(m member.Member) bool { return m.Draining || (len(named) > 0 && !named[m.ID] && !named[m.Name]) })
 }
 
 // selected returns the sorted IDs of the members that the target applies to.

@@ -206,7 +206,7 @@ func (p *pass) fetch(ctx context.Context, todo assignment) (transient bool, err 
 	}
 	d.onFailure = func(o outcome) {
 		// A lack of space is left to load, which retries it only once.
-		transient = transient || !o.reason.Permanent() && o.reason != pull.NoSpace
+		transient = transient || (!o.reason.Permanent() && o.reason != pull.NoSpace)
 		if o.reason == pull.NotCached {
 			return // a member refuses its share until it knows the current ring and rules
 		}

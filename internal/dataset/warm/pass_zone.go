@@ -54,7 +54,7 @@ func (p *tenantPass) splitByZone() {
 		z.pass = pass{inventory: &inZone, status: proto.CloneOf(z.latest)}
 		mayWait := z.status.Phase == PhaseDataLost && time.Since(z.lost) < restartWait
 		for _, m := range p.members() {
-			z.postponed = z.postponed || mayWait && m.Zone == zone && m.State != member.Alive
+			z.postponed = z.postponed || (mayWait && m.Zone == zone && m.State != member.Alive)
 			if m.Zone == zone && m.State != member.Down && !m.Draining && (!m.NoOwner || p.target.EveryNode) {
 				z.holders++
 			}

@@ -332,7 +332,7 @@ func (r *resolver) addByListing(
 		complete = pages <= hits+maxWastedPages
 		return complete && hits < len(keys)
 	})
-	if errors.Is(err, errTooManyObjects) || err != nil && !objstore.IsPermanent(err) && !r.originWorks(ctx, b) {
+	if errors.Is(err, errTooManyObjects) || (err != nil && !objstore.IsPermanent(err) && !r.originWorks(ctx, b)) {
 		return nil, fmt.Errorf("list %s: %w", keyURI(b, prefix), err)
 	}
 	for i, key := range keys {

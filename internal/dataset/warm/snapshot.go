@@ -26,7 +26,7 @@ type Snapshot struct {
 // checkBucket returns an error unless the snapshot describes b. It does not compare S3 endpoints,
 // because one server often has several addresses.
 func (s *Snapshot) checkBucket(b objstore.Bucket) error {
-	if h := s.Reader.Header; h.Bucket != b.Name || b.Name == "" && h.Origin != objstore.Endpoint(b.Origin) {
+	if h := s.Reader.Header; h.Bucket != b.Name || (b.Name == "" && h.Origin != objstore.Endpoint(b.Origin)) {
 		return &config.Error{
 			What:  fmt.Sprintf("snapshot %s does not cover %s", s.Ref, keyURI(b, "")),
 			Where: "--snapshot",

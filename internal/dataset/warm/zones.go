@@ -30,7 +30,7 @@ func (p *inventory) findZones() []string {
 // covers reports whether a candidate is in a zone that stores the target, or the administrator has selected it.
 func (p *inventory) covers(m member.Member) bool {
 	named := len(p.target.Nodes) > 0 || slices.Contains(p.target.Zones, m.Zone)
-	return slices.Contains(p.zones, m.Zone) || named && !p.forTenant()
+	return slices.Contains(p.zones, m.Zone) || (named && !p.forTenant())
 }
 
 // zoneSet returns the value of Rule.Zones for some of the inventory's zones.

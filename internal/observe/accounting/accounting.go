@@ -113,7 +113,7 @@ func (m *meter) noteReads(now time.Time) {
 		m.onlyHits = false
 	} else if c.maxReadBytes() > m.seenBytes {
 		earlier := before.maxReadBytes()
-		m.onlyHits = now.Sub(m.lastMiss.at) >= maxPause || earlier > 0 && c.maxReadBytes()-earlier >= earlier/2
+		m.onlyHits = now.Sub(m.lastMiss.at) >= maxPause || (earlier > 0 && c.maxReadBytes()-earlier >= earlier/2)
 	}
 	m.seenBytes = c.maxReadBytes()
 }

@@ -17,7 +17,7 @@ import (
 // checkEndpoint verifies that a configured S3 endpoint responds, which needs no URI.
 func (t target) checkEndpoint(ctx context.Context, r *checklist) {
 	cfg := auth.S3Config(t.options)
-	if cfg.Endpoint == "" || t.uri != nil && t.uri.Scheme() != "s3" {
+	if cfg.Endpoint == "" || (t.uri != nil && t.uri.Scheme() != "s3") {
 		return
 	}
 	err := pingEndpoint(ctx, cfg)

@@ -159,7 +159,7 @@ func (s *Service) Prepare(ctx context.Context, a *Access) (warning string, err e
 	if err != nil && probeCtx.Err() != nil {
 		err = fmt.Errorf("%w: no success within %v", objstore.ErrUnavailable, probeTimeout)
 	}
-	if isNew && objstore.IsPermanent(err) || ctx.Err() != nil {
+	if (isNew && objstore.IsPermanent(err)) || ctx.Err() != nil {
 		return "", cmp.Or(ctx.Err(), err)
 	}
 	if err != nil {

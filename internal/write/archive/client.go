@@ -199,7 +199,7 @@ func (c *Client) pollStatus(ctx context.Context, tree *os.Root) error {
 	if s.Copier != c.id {
 		c.stopCopying()
 		c.updateBacklog(func(b *backlog) { *b = s.backlog })
-		if s.Copier != "" && time.Since(c.seenAt) < takeoverTime || time.Now().Before(c.retryAt) {
+		if (s.Copier != "" && time.Since(c.seenAt) < takeoverTime) || time.Now().Before(c.retryAt) {
 			return nil
 		}
 		return c.publish(tree, c.id)

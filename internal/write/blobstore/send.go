@@ -59,7 +59,7 @@ func (s *Store) Peer() (peer string) {
 				rank++
 			}
 		}
-		if peer == "" || rank < best || rank == best && m.ID < peer {
+		if peer == "" || rank < best || (rank == best && m.ID < peer) {
 			peer, best = m.ID, rank
 		}
 	}

@@ -113,7 +113,7 @@ func Decode(data []byte, cfg Config) (*State, error) {
 		s.Ops[i].decode(&d)
 	}
 	signature := d.Bytes(sha256.Size)
-	if !d.Whole() || len(s.Pending()) > 0 && s.Pending()[0].Done {
+	if !d.Whole() || (len(s.Pending()) > 0 && s.Pending()[0].Done) {
 		return nil, errDamaged
 	}
 	if slices.ContainsFunc(s.Ops, func(op Op) bool { return op.Check(cfg.Prefix) != nil }) {
@@ -164,10 +164,10 @@ func (c Config) sign(key, data []byte) []byte {
 // Check returns [objstore.ErrInvalid] unless op is well formed and affects only keys under prefix.
 func (op *Op) Check(prefix string) error {
 	isDir := op.Kind == MakeDir || op.Kind == RemoveDir
-	if op.Kind > RemoveDir || isDir != strings.HasSuffix(op.Key, "/") || op.IsAppend && op.Kind != Put ||
-		op.LinkTarget != "" && !objstore.IsLink(op.Size, op.LinkTarget) ||
+	if op.Kind > RemoveDir || isDir != strings.HasSuffix(op.Key, "/") || (op.IsAppend && op.Kind != Put) ||
+		(op.LinkTarget != "" && !objstore.IsLink(op.Size, op.LinkTarget)) ||
 		uint64(op.Size) > chunk.MaxObjectBytes || uint64(op.PreviousSize) > chunk.MaxObjectBytes ||
-		!within(prefix, op.Name()) || (op.Kind == Copy || op.From != "") && !within(prefix, op.From) {
+		!within(prefix, op.Name()) || ((op.Kind == Copy || op.From != "") && !within(prefix, op.From)) {
 		return fmt.Errorf("%w: operation on %.200q", objstore.ErrInvalid, op.Key)
 	}
 	return nil

@@ -52,10 +52,10 @@ func (s *State) intactFiles(lost map[string]bool) map[string]Entry {
 		if !op.Done && op.Kind == Delete && isRenamed[op.Key] {
 			delete(files, op.Key)
 		}
-		if op.Done || op.Kind != Put && op.Kind != Copy {
+		if op.Done || (op.Kind != Put && op.Kind != Copy) {
 			continue
 		}
-		isLost[op.Key] = lost[op.ID] || op.Kind == Copy && isLost[op.From]
+		isLost[op.Key] = lost[op.ID] || (op.Kind == Copy && isLost[op.From])
 		isRenamed[op.Key] = false
 		if isLost[op.Key] {
 			continue

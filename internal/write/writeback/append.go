@@ -138,7 +138,7 @@ func (s server) Append(ctx context.Context, req *writebackpb.AppendRequest) (*wr
 // in flight, so this node becomes the leader at once.
 func (s *Service) appender(change journal.Change) func(*journal.State) error {
 	return func(state *journal.State) error {
-		vacant := state.Leader == "" || len(state.Pending()) == 0 && state.Leader != s.self
+		vacant := state.Leader == "" || (len(state.Pending()) == 0 && state.Leader != s.self)
 		err := state.Append(change)
 		if err == nil && vacant {
 			state.Leader = s.self

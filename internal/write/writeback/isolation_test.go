@@ -18,7 +18,7 @@ import (
 // Uploads fail, so that pending operations stay in the journal.
 func (c *cluster) openRestricted() mount {
 	c.setFault(func(op, key string, id chunk.Identity) error {
-		if op == "write" || id == "restricted" && key == prefix+"secret" {
+		if op == "write" || (id == "restricted" && key == prefix+"secret") {
 			return objstore.ErrPermission
 		}
 		return nil

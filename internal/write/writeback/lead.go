@@ -165,7 +165,7 @@ func (pw *prefixWorker) report(ctx context.Context, cause error, first time.Time
 	pw.mu.Lock()
 	health := journal.Failing
 	isRefused := needsRepair(cause) && time.Since(first) >= limit // attempts to upload a large file are slow
-	if isRefused || !pw.failingSince.IsZero() && time.Since(pw.failingSince) >= limit {
+	if isRefused || (!pw.failingSince.IsZero() && time.Since(pw.failingSince) >= limit) {
 		health = journal.Stuck
 	}
 	pw.service.cfg.Logger.Error("the upload is stuck", "prefix", pw.uri, "error", cause, "problem", "upload")
@@ -191,7 +191,7 @@ func (pw *prefixWorker) report(ctx context.Context, cause error, first time.Time
 func needsRepair(err error) bool {
 	isInterrupted := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 	conflicts := errors.Is(err, errConflict) || errors.Is(err, errSourceChanged)
-	return objstore.IsPermanent(err) && !isInterrupted || conflicts
+	return (objstore.IsPermanent(err) && !isInterrupted) || conflicts
 }
 
 // A leader applies the operations of a prefix during one lease.
@@ -236,7 +236,7 @@ func (pw *prefixWorker) lead(ctx context.Context, seen journal.Status) error {
 	}
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
-	if seen.Leader != self || len(s.Pending()) > 0 && time.Since(time.Unix(0, s.Pending()[0].Time)) > takeoverTime {
+	if seen.Leader != self || (len(s.Pending()) > 0 && time.Since(time.Unix(0, s.Pending()[0].Time)) > takeoverTime) {
 		tasks.Go(func() { pw.shareSpec(ctx, l, s) })
 	}
 	lease, cancel := context.WithCancel(ctx)

@@ -117,7 +117,7 @@ func request[T any](ctx context.Context, c connection, op, key string, f func() 
 	switch lost := cluster.faulty.Load() && cluster.intN(100) == 0; {
 	case lost && op == "swap": // the retry fails its condition
 		return zero, objstore.ErrChanged
-	case lost && op == "write" || c.p.dead.Load():
+	case (lost && op == "write") || c.p.dead.Load():
 		return zero, errInjected
 	}
 	return result, err

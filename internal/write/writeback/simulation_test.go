@@ -61,7 +61,7 @@ type uniqueChange struct {
 // checkOrder checks that no change has overtaken one that was acknowledged before it started.
 func (j *job) checkOrder() {
 	for _, c := range j.unique {
-		if c.visible || c.requires != nil && !c.requires.visible || (j.bucket.file(c.name) != absent) != c.exists {
+		if c.visible || (c.requires != nil && !c.requires.visible) || (j.bucket.file(c.name) != absent) != c.exists {
 			continue
 		}
 		c.visible = true

@@ -92,7 +92,7 @@ type taskGrouper struct {
 func (p *taskGrouper) add(t task) bool {
 	op := t.last()
 	// Only an append may overtake the earlier operations of a task.
-	follows := op.After > p.end || op.After > p.start && !op.IsAppend
+	follows := op.After > p.end || (op.After > p.start && !op.IsAppend)
 	switch {
 	case p.state == groupIncomplete && follows:
 		return false

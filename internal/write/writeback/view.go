@@ -235,7 +235,7 @@ func (c *Client) locate(ctx context.Context, info objstore.Info) (sources []objs
 	}
 	var uncached []objstore.Info // results of renames that the cache still knows by their old names
 	for _, op := range slices.Backward(v.Entries) {
-		if op.Key != info.Key || op.Version() != info.ETag && op.Result != info.ETag {
+		if op.Key != info.Key || (op.Version() != info.ETag && op.Result != info.ETag) {
 			continue
 		}
 		// The holders keep an uploaded blob until the cache has the object.

@@ -311,7 +311,7 @@ func (s *Service) Drain(ctx context.Context, report func(remaining int64) error)
 			b := pw.backlog()
 			remaining += b.LocalBytes
 			waiting = waiting || pw.purges.current() != nil // a draining node starts no further purge
-			waiting = waiting || b.Error == "" && status.Head < min(ends[pw], status.End)
+			waiting = waiting || (b.Error == "" && status.Head < min(ends[pw], status.End))
 			if b.Error != "" && b.LocalBytes > 0 {
 				stuck = fmt.Errorf("%s: %w: %s", cmp.Or(b.Uri, b.Dir), journal.ErrStuck, b.Error)
 			}

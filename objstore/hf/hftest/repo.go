@@ -110,7 +110,7 @@ func (c *commit) tree(root string, recursive bool) (names []string) {
 	for name := range c.files {
 		for kind := "file"; name != "."; name, kind = path.Dir(name), "directory" {
 			below := root == "." || strings.HasPrefix(name, root+"/")
-			if path.Dir(name) == root || below && recursive {
+			if path.Dir(name) == root || (below && recursive) {
 				names = append(names, kind+" "+name)
 			}
 		}

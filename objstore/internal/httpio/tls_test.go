@@ -60,7 +60,7 @@ func TestOnlyLargeBodiesAreReceivedInBatches(t *testing.T) {
 			t.Fatalf("a body of %d bytes differs, error %v", size, err)
 		}
 		largest := socket.largestRead.Load()
-		if largest > want || want == tlsbatch.MaxBatchBytes && largest < want {
+		if largest > want || (want == tlsbatch.MaxBatchBytes && largest < want) {
 			t.Errorf("for a body of %d bytes, the largest read of the socket has %d, want %d", size, largest, want)
 		}
 	}

@@ -120,7 +120,7 @@ func NewTransport(cfg Config) (*Transport, error) {
 // result of t.Proxy.
 func (t *Transport) CredentialProxy(req *http.Request) (*url.URL, error) {
 	addr, err := netip.ParseAddr(req.URL.Hostname())
-	if t.Proxy == nil || err == nil && isLocalAddr(addr) {
+	if t.Proxy == nil || (err == nil && isLocalAddr(addr)) {
 		return nil, nil
 	}
 	return t.Proxy(req)

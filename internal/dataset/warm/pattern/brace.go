@@ -169,7 +169,7 @@ func parseSpan(s string) (*span, bool, error) {
 }
 
 func isLetter(s string) bool {
-	return len(s) == 1 && (s[0] >= 'a' && s[0] <= 'z' || s[0] >= 'A' && s[0] <= 'Z')
+	return len(s) == 1 && ((s[0] >= 'a' && s[0] <= 'z') || (s[0] >= 'A' && s[0] <= 'Z'))
 }
 
 // padded reports whether a number has leading zeros.

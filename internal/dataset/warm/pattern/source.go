@@ -62,7 +62,7 @@ func ParseSource(s string) (Source, error) {
 func splitURI(s string) (base, name string, ok bool) {
 	scheme, rest, found := strings.Cut(s, "://")
 	bucket, name, _ := strings.Cut(rest, "/")
-	ok = config.IsObjectStoreURI(s) && bucket != "" || scheme == "file" && bucket == ""
+	ok = (config.IsObjectStoreURI(s) && bucket != "") || (scheme == "file" && bucket == "")
 	if scheme == "hf" {
 		bucket, name, ok = hf.Split(rest)
 	}
