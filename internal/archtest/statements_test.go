@@ -73,3 +73,23 @@ func TestOneStatementPerLine(t *testing.T) {
 		}
 	}
 }
+
+// A reader should not need the precedence of the operators to understand a || b && c.
+func TestMixedConditionsHaveParentheses(t *testing.T) {
+	for _, f := range module(t) {
+		if ast.IsGenerated(f.syntax) {
+			continue
+		}
+		for node := range ast.Preorder(f.syntax) {
+			or, ok := node.(*ast.BinaryExpr)
+			if ok && or.Op == token.LOR && (isAnd(or.X) || isAnd(or.Y)) {
+				t.Errorf("%s:%d: put parentheses around && inside ||", f.path, f.line(or.Pos()))
+			}
+		}
+	}
+}
+
+func isAnd(e ast.Expr) bool {
+	binary, ok := e.(*ast.BinaryExpr)
+	return ok && binary.Op == token.LAND
+}
