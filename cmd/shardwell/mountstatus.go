@@ -23,7 +23,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 // maxXattrBytes is the kernel's limit for the value of an extended attribute.

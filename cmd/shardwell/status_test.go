@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/api/control"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 func TestStatusTables(t *testing.T) {

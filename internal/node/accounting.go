@@ -15,7 +15,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/peer/slow"
 )

@@ -13,7 +13,7 @@ import (
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console"
 	"github.com/shardwell/shardwell/internal/observe/doctor"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 // An endpoint is an HTTP listener for operators.

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/base/shorttest"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 // A node that starts before its seed warns that it is alone, but only until the seed responds.

@@ -32,7 +32,7 @@ import (
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/internal/sizing"
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/internal/write"

@@ -18,7 +18,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/mount"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 var _ control.UserNode = (*Node)(nil)

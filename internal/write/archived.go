@@ -6,7 +6,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/internal/mount"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/internal/write/archive"
 	"github.com/shardwell/shardwell/internal/write/direct"
 	"github.com/shardwell/shardwell/objstore"

@@ -14,7 +14,7 @@ import (
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/internal/observe/doctor"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 // Node is the API that the socket exposes. Methods are safe for concurrent use and return promptly when ctx is done.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/observe/doctor"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 // Doctor calls [Node.Doctor].

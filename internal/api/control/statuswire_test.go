@@ -3,7 +3,7 @@ package control
 import (
 	"testing"
 
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/mount"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 // Users configures the API for unprivileged users, meaning everyone except root and the user that runs the node. Each

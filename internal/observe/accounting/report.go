@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/activity"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/objstore"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/activity"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 // Each case is a situation in which the usual advice for the cause would not help.

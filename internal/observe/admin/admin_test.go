@@ -17,7 +17,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 func get(h http.Handler, path string) *httptest.ResponseRecorder {

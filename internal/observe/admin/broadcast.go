@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 // Run records the node's throughput for its reports until ctx is done.

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/shardwell/shardwell/internal/mount"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 // TenantStatus returns the part of [Sources.ClusterStatus] that a tenant may see: the cluster, the node's

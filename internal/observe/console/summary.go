@@ -4,7 +4,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 // currentSamples is the number of samples behind a current figure.

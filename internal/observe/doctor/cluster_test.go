@@ -17,7 +17,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/observe/doctor/doctorpb"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"

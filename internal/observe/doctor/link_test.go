@@ -8,7 +8,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 func TestMemoryToFill(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/observe/doctor/doctorpb"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 // checkZones warns of members without a zone and of zones without a live owner, if there are several zones.

@@ -23,7 +23,7 @@ import (
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
-	"github.com/shardwell/shardwell/internal/observe/report"
+	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/internal/write/blobstore"
 	"github.com/shardwell/shardwell/internal/write/direct"
 	"github.com/shardwell/shardwell/internal/write/journal"

@@ -7,7 +7,7 @@
 package controlpb
 
 import (
-	report "github.com/shardwell/shardwell/internal/observe/report"
+	report "github.com/shardwell/shardwell/internal/report"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -1899,7 +1899,7 @@ var File_internal_api_control_controlpb_control_proto protoreflect.FileDescripto
 
 const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\n" +
-	",internal/api/control/controlpb/control.proto\x12\x14shardwell.control.v1\x1a$internal/observe/report/report.proto\"\xf9\x02\n" +
+	",internal/api/control/controlpb/control.proto\x12\x14shardwell.control.v1\x1a\x1cinternal/report/report.proto\"\xf9\x02\n" +
 	"\fMountRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12I\n" +

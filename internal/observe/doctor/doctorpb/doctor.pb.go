@@ -7,7 +7,7 @@
 package doctorpb
 
 import (
-	report "github.com/shardwell/shardwell/internal/observe/report"
+	report "github.com/shardwell/shardwell/internal/report"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
@@ -220,7 +220,7 @@ var File_internal_observe_doctor_doctorpb_doctor_proto protoreflect.FileDescript
 
 const file_internal_observe_doctor_doctorpb_doctor_proto_rawDesc = "" +
 	"\n" +
-	"-internal/observe/doctor/doctorpb/doctor.proto\x12\x13shardwell.doctor.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a$internal/observe/report/report.proto\"\r\n" +
+	"-internal/observe/doctor/doctorpb/doctor.proto\x12\x13shardwell.doctor.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cinternal/report/report.proto\"\r\n" +
 	"\vTimeRequest\"<\n" +
 	"\fTimeResponse\x12,\n" +
 	"\x03now\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x03now\"\xe1\x01\n" +

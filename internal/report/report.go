@@ -11,7 +11,7 @@ import (
 	"github.com/shardwell/shardwell/base/printable"
 )
 
-//go:generate protoc -I ../../.. --go_out=../../.. --go_opt=paths=source_relative --go-grpc_out=../../.. --go-grpc_opt=paths=source_relative internal/observe/report/report.proto
+//go:generate protoc -I ../.. --go_out=../.. --go_opt=paths=source_relative --go-grpc_out=../.. --go-grpc_opt=paths=source_relative internal/report/report.proto
 
 // The results of a [Finding].
 const (

@@ -2,7 +2,7 @@
 // versions:
 // 	protoc-gen-go v1.36.12
 // 	protoc        v3.21.12
-// source: internal/observe/report/report.proto
+// source: internal/report/report.proto
 
 package report
 
@@ -35,7 +35,7 @@ type Request struct {
 
 func (x *Request) Reset() {
 	*x = Request{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[0]
+	mi := &file_internal_report_report_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -47,7 +47,7 @@ func (x *Request) String() string {
 func (*Request) ProtoMessage() {}
 
 func (x *Request) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[0]
+	mi := &file_internal_report_report_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -60,7 +60,7 @@ func (x *Request) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Request.ProtoReflect.Descriptor instead.
 func (*Request) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{0}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *Request) GetDatasets() []*evictpb.Dataset {
@@ -98,7 +98,7 @@ type Report struct {
 
 func (x *Report) Reset() {
 	*x = Report{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[1]
+	mi := &file_internal_report_report_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -110,7 +110,7 @@ func (x *Report) String() string {
 func (*Report) ProtoMessage() {}
 
 func (x *Report) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[1]
+	mi := &file_internal_report_report_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -123,7 +123,7 @@ func (x *Report) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Report.ProtoReflect.Descriptor instead.
 func (*Report) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{1}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *Report) GetUsage() []*Usage {
@@ -222,7 +222,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[2]
+	mi := &file_internal_report_report_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -234,7 +234,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[2]
+	mi := &file_internal_report_report_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -247,7 +247,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{2}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Usage) GetLocalBytes() int64 {
@@ -290,7 +290,7 @@ type Transfer struct {
 
 func (x *Transfer) Reset() {
 	*x = Transfer{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[3]
+	mi := &file_internal_report_report_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -302,7 +302,7 @@ func (x *Transfer) String() string {
 func (*Transfer) ProtoMessage() {}
 
 func (x *Transfer) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[3]
+	mi := &file_internal_report_report_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -315,7 +315,7 @@ func (x *Transfer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transfer.ProtoReflect.Descriptor instead.
 func (*Transfer) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{3}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Transfer) GetId() string {
@@ -403,7 +403,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[4]
+	mi := &file_internal_report_report_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -415,7 +415,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[4]
+	mi := &file_internal_report_report_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -428,7 +428,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{4}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Job) GetDataset() *evictpb.Dataset {
@@ -486,7 +486,7 @@ type Uploads struct {
 
 func (x *Uploads) Reset() {
 	*x = Uploads{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[5]
+	mi := &file_internal_report_report_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -498,7 +498,7 @@ func (x *Uploads) String() string {
 func (*Uploads) ProtoMessage() {}
 
 func (x *Uploads) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[5]
+	mi := &file_internal_report_report_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -511,7 +511,7 @@ func (x *Uploads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Uploads.ProtoReflect.Descriptor instead.
 func (*Uploads) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{5}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Uploads) GetInProgress() int64 {
@@ -560,7 +560,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[6]
+	mi := &file_internal_report_report_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -572,7 +572,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[6]
+	mi := &file_internal_report_report_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -585,7 +585,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{6}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Rates) GetOrigin() int64 {
@@ -665,7 +665,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[7]
+	mi := &file_internal_report_report_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -677,7 +677,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[7]
+	mi := &file_internal_report_report_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -690,7 +690,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{7}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Event) GetMessage() string {
@@ -758,7 +758,7 @@ type Status struct {
 
 func (x *Status) Reset() {
 	*x = Status{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[8]
+	mi := &file_internal_report_report_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -770,7 +770,7 @@ func (x *Status) String() string {
 func (*Status) ProtoMessage() {}
 
 func (x *Status) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[8]
+	mi := &file_internal_report_report_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -783,7 +783,7 @@ func (x *Status) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Status.ProtoReflect.Descriptor instead.
 func (*Status) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{8}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Status) GetNode() string {
@@ -944,7 +944,7 @@ type UnresumedMount struct {
 
 func (x *UnresumedMount) Reset() {
 	*x = UnresumedMount{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[9]
+	mi := &file_internal_report_report_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -956,7 +956,7 @@ func (x *UnresumedMount) String() string {
 func (*UnresumedMount) ProtoMessage() {}
 
 func (x *UnresumedMount) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[9]
+	mi := &file_internal_report_report_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -969,7 +969,7 @@ func (x *UnresumedMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnresumedMount.ProtoReflect.Descriptor instead.
 func (*UnresumedMount) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{9}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *UnresumedMount) GetDir() string {
@@ -1004,7 +1004,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[10]
+	mi := &file_internal_report_report_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1016,7 +1016,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[10]
+	mi := &file_internal_report_report_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1029,7 +1029,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{10}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Member) GetId() string {
@@ -1110,7 +1110,7 @@ type Outage struct {
 
 func (x *Outage) Reset() {
 	*x = Outage{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[11]
+	mi := &file_internal_report_report_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1122,7 +1122,7 @@ func (x *Outage) String() string {
 func (*Outage) ProtoMessage() {}
 
 func (x *Outage) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[11]
+	mi := &file_internal_report_report_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1135,7 +1135,7 @@ func (x *Outage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outage.ProtoReflect.Descriptor instead.
 func (*Outage) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{11}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Outage) GetOrigin() string {
@@ -1191,7 +1191,7 @@ type Seeds struct {
 
 func (x *Seeds) Reset() {
 	*x = Seeds{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[12]
+	mi := &file_internal_report_report_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1203,7 +1203,7 @@ func (x *Seeds) String() string {
 func (*Seeds) ProtoMessage() {}
 
 func (x *Seeds) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[12]
+	mi := &file_internal_report_report_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1216,7 +1216,7 @@ func (x *Seeds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Seeds.ProtoReflect.Descriptor instead.
 func (*Seeds) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{12}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Seeds) GetConfigured() int64 {
@@ -1246,7 +1246,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[13]
+	mi := &file_internal_report_report_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1258,7 +1258,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[13]
+	mi := &file_internal_report_report_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1271,7 +1271,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{13}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Refusal) GetName() string {
@@ -1319,7 +1319,7 @@ type Mount struct {
 
 func (x *Mount) Reset() {
 	*x = Mount{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[14]
+	mi := &file_internal_report_report_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1331,7 @@ func (x *Mount) String() string {
 func (*Mount) ProtoMessage() {}
 
 func (x *Mount) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[14]
+	mi := &file_internal_report_report_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1344,7 @@ func (x *Mount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mount.ProtoReflect.Descriptor instead.
 func (*Mount) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{14}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Mount) GetUri() string {
@@ -1420,7 +1420,7 @@ type Dataset struct {
 
 func (x *Dataset) Reset() {
 	*x = Dataset{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[15]
+	mi := &file_internal_report_report_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1432,7 +1432,7 @@ func (x *Dataset) String() string {
 func (*Dataset) ProtoMessage() {}
 
 func (x *Dataset) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[15]
+	mi := &file_internal_report_report_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1445,7 +1445,7 @@ func (x *Dataset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dataset.ProtoReflect.Descriptor instead.
 func (*Dataset) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{15}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Dataset) GetUri() string {
@@ -1520,7 +1520,7 @@ type Backlog struct {
 
 func (x *Backlog) Reset() {
 	*x = Backlog{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[16]
+	mi := &file_internal_report_report_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1532,7 +1532,7 @@ func (x *Backlog) String() string {
 func (*Backlog) ProtoMessage() {}
 
 func (x *Backlog) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[16]
+	mi := &file_internal_report_report_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1545,7 +1545,7 @@ func (x *Backlog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backlog.ProtoReflect.Descriptor instead.
 func (*Backlog) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{16}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Backlog) GetUri() string {
@@ -1611,7 +1611,7 @@ type Pin struct {
 
 func (x *Pin) Reset() {
 	*x = Pin{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[17]
+	mi := &file_internal_report_report_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1623,7 +1623,7 @@ func (x *Pin) String() string {
 func (*Pin) ProtoMessage() {}
 
 func (x *Pin) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[17]
+	mi := &file_internal_report_report_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1636,7 +1636,7 @@ func (x *Pin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pin.ProtoReflect.Descriptor instead.
 func (*Pin) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{17}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Pin) GetUri() string {
@@ -1689,7 +1689,7 @@ type Broadcast struct {
 
 func (x *Broadcast) Reset() {
 	*x = Broadcast{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[18]
+	mi := &file_internal_report_report_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1701,7 +1701,7 @@ func (x *Broadcast) String() string {
 func (*Broadcast) ProtoMessage() {}
 
 func (x *Broadcast) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[18]
+	mi := &file_internal_report_report_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1714,7 +1714,7 @@ func (x *Broadcast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Broadcast.ProtoReflect.Descriptor instead.
 func (*Broadcast) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{18}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Broadcast) GetObject() string {
@@ -1782,7 +1782,7 @@ type Bytes struct {
 
 func (x *Bytes) Reset() {
 	*x = Bytes{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[19]
+	mi := &file_internal_report_report_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1794,7 +1794,7 @@ func (x *Bytes) String() string {
 func (*Bytes) ProtoMessage() {}
 
 func (x *Bytes) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[19]
+	mi := &file_internal_report_report_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1807,7 +1807,7 @@ func (x *Bytes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bytes.ProtoReflect.Descriptor instead.
 func (*Bytes) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{19}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Bytes) GetOrigin() int64 {
@@ -1888,7 +1888,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[20]
+	mi := &file_internal_report_report_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1900,7 +1900,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[20]
+	mi := &file_internal_report_report_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1913,7 +1913,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{20}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Disk) GetPath() string {
@@ -1969,7 +1969,7 @@ type SkippedKey struct {
 
 func (x *SkippedKey) Reset() {
 	*x = SkippedKey{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[21]
+	mi := &file_internal_report_report_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1981,7 +1981,7 @@ func (x *SkippedKey) String() string {
 func (*SkippedKey) ProtoMessage() {}
 
 func (x *SkippedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[21]
+	mi := &file_internal_report_report_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1994,7 +1994,7 @@ func (x *SkippedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkippedKey.ProtoReflect.Descriptor instead.
 func (*SkippedKey) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{21}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SkippedKey) GetKey() string {
@@ -2031,7 +2031,7 @@ type MountStatus struct {
 
 func (x *MountStatus) Reset() {
 	*x = MountStatus{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[22]
+	mi := &file_internal_report_report_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2043,7 +2043,7 @@ func (x *MountStatus) String() string {
 func (*MountStatus) ProtoMessage() {}
 
 func (x *MountStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[22]
+	mi := &file_internal_report_report_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2056,7 +2056,7 @@ func (x *MountStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountStatus.ProtoReflect.Descriptor instead.
 func (*MountStatus) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{22}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MountStatus) GetUri() string {
@@ -2145,7 +2145,7 @@ type NodeTotals struct {
 
 func (x *NodeTotals) Reset() {
 	*x = NodeTotals{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[23]
+	mi := &file_internal_report_report_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2157,7 +2157,7 @@ func (x *NodeTotals) String() string {
 func (*NodeTotals) ProtoMessage() {}
 
 func (x *NodeTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[23]
+	mi := &file_internal_report_report_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2170,7 +2170,7 @@ func (x *NodeTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeTotals.ProtoReflect.Descriptor instead.
 func (*NodeTotals) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{23}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *NodeTotals) GetId() string {
@@ -2235,7 +2235,7 @@ type Upload struct {
 
 func (x *Upload) Reset() {
 	*x = Upload{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[24]
+	mi := &file_internal_report_report_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2247,7 +2247,7 @@ func (x *Upload) String() string {
 func (*Upload) ProtoMessage() {}
 
 func (x *Upload) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[24]
+	mi := &file_internal_report_report_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2260,7 +2260,7 @@ func (x *Upload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upload.ProtoReflect.Descriptor instead.
 func (*Upload) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{24}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Upload) GetChanges() int64 {
@@ -2321,7 +2321,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[25]
+	mi := &file_internal_report_report_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2333,7 +2333,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[25]
+	mi := &file_internal_report_report_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2346,7 +2346,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{25}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Period) GetBottleneck() string {
@@ -2500,7 +2500,7 @@ type Diagnosis struct {
 
 func (x *Diagnosis) Reset() {
 	*x = Diagnosis{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[26]
+	mi := &file_internal_report_report_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2512,7 +2512,7 @@ func (x *Diagnosis) String() string {
 func (*Diagnosis) ProtoMessage() {}
 
 func (x *Diagnosis) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[26]
+	mi := &file_internal_report_report_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2525,7 +2525,7 @@ func (x *Diagnosis) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Diagnosis.ProtoReflect.Descriptor instead.
 func (*Diagnosis) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{26}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Diagnosis) GetNode() string {
@@ -2555,7 +2555,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_internal_observe_report_report_proto_msgTypes[27]
+	mi := &file_internal_report_report_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2567,7 +2567,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_report_report_proto_msgTypes[27]
+	mi := &file_internal_report_report_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2580,7 +2580,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_internal_observe_report_report_proto_rawDescGZIP(), []int{27}
+	return file_internal_report_report_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Finding) GetCheck() string {
@@ -2611,11 +2611,11 @@ func (x *Finding) GetRemedy() string {
 	return ""
 }
 
-var File_internal_observe_report_report_proto protoreflect.FileDescriptor
+var File_internal_report_report_proto protoreflect.FileDescriptor
 
-const file_internal_observe_report_report_proto_rawDesc = "" +
+const file_internal_report_report_proto_rawDesc = "" +
 	"\n" +
-	"$internal/observe/report/report.proto\x12\x13shardwell.report.v1\x1a\x1fcache/evict/evictpb/evict.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"X\n" +
+	"\x1cinternal/report/report.proto\x12\x13shardwell.report.v1\x1a\x1fcache/evict/evictpb/evict.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"X\n" +
 	"\aRequest\x127\n" +
 	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\x12\x14\n" +
 	"\x05brief\x18\x02 \x01(\bR\x05brief\"\xdd\x04\n" +
@@ -2881,22 +2881,22 @@ const file_internal_observe_report_report_proto_rawDesc = "" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x16\n" +
 	"\x06remedy\x18\x04 \x01(\tR\x06remedy2R\n" +
 	"\bReporter\x12F\n" +
-	"\tGetReport\x12\x1c.shardwell.report.v1.Request\x1a\x1b.shardwell.report.v1.ReportB8Z6github.com/shardwell/shardwell/internal/observe/reportb\x06proto3"
+	"\tGetReport\x12\x1c.shardwell.report.v1.Request\x1a\x1b.shardwell.report.v1.ReportB0Z.github.com/shardwell/shardwell/internal/reportb\x06proto3"
 
 var (
-	file_internal_observe_report_report_proto_rawDescOnce sync.Once
-	file_internal_observe_report_report_proto_rawDescData []byte
+	file_internal_report_report_proto_rawDescOnce sync.Once
+	file_internal_report_report_proto_rawDescData []byte
 )
 
-func file_internal_observe_report_report_proto_rawDescGZIP() []byte {
-	file_internal_observe_report_report_proto_rawDescOnce.Do(func() {
-		file_internal_observe_report_report_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_internal_observe_report_report_proto_rawDesc), len(file_internal_observe_report_report_proto_rawDesc)))
+func file_internal_report_report_proto_rawDescGZIP() []byte {
+	file_internal_report_report_proto_rawDescOnce.Do(func() {
+		file_internal_report_report_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_internal_report_report_proto_rawDesc), len(file_internal_report_report_proto_rawDesc)))
 	})
-	return file_internal_observe_report_report_proto_rawDescData
+	return file_internal_report_report_proto_rawDescData
 }
 
-var file_internal_observe_report_report_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
-var file_internal_observe_report_report_proto_goTypes = []any{
+var file_internal_report_report_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_internal_report_report_proto_goTypes = []any{
 	(*Request)(nil),               // 0: shardwell.report.v1.Request
 	(*Report)(nil),                // 1: shardwell.report.v1.Report
 	(*Usage)(nil),                 // 2: shardwell.report.v1.Usage
@@ -2932,7 +2932,7 @@ var file_internal_observe_report_report_proto_goTypes = []any{
 	(*durationpb.Duration)(nil),   // 32: google.protobuf.Duration
 	(*timestamppb.Timestamp)(nil), // 33: google.protobuf.Timestamp
 }
-var file_internal_observe_report_report_proto_depIdxs = []int32{
+var file_internal_report_report_proto_depIdxs = []int32{
 	31, // 0: shardwell.report.v1.Request.datasets:type_name -> shardwell.evict.v1.Dataset
 	2,  // 1: shardwell.report.v1.Report.usage:type_name -> shardwell.report.v1.Usage
 	3,  // 2: shardwell.report.v1.Report.transfers:type_name -> shardwell.report.v1.Transfer
@@ -2981,26 +2981,26 @@ var file_internal_observe_report_report_proto_depIdxs = []int32{
 	0,  // [0:39] is the sub-list for field type_name
 }
 
-func init() { file_internal_observe_report_report_proto_init() }
-func file_internal_observe_report_report_proto_init() {
-	if File_internal_observe_report_report_proto != nil {
+func init() { file_internal_report_report_proto_init() }
+func file_internal_report_report_proto_init() {
+	if File_internal_report_report_proto != nil {
 		return
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_observe_report_report_proto_rawDesc), len(file_internal_observe_report_report_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_report_report_proto_rawDesc), len(file_internal_report_report_proto_rawDesc)),
 			NumEnums:      0,
 			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
-		GoTypes:           file_internal_observe_report_report_proto_goTypes,
-		DependencyIndexes: file_internal_observe_report_report_proto_depIdxs,
-		MessageInfos:      file_internal_observe_report_report_proto_msgTypes,
+		GoTypes:           file_internal_report_report_proto_goTypes,
+		DependencyIndexes: file_internal_report_report_proto_depIdxs,
+		MessageInfos:      file_internal_report_report_proto_msgTypes,
 	}.Build()
-	File_internal_observe_report_report_proto = out.File
-	file_internal_observe_report_report_proto_goTypes = nil
-	file_internal_observe_report_report_proto_depIdxs = nil
+	File_internal_report_report_proto = out.File
+	file_internal_report_report_proto_goTypes = nil
+	file_internal_report_report_proto_depIdxs = nil
 }

@@ -2,7 +2,7 @@
 // versions:
 // - protoc-gen-go-grpc v1.6.2
 // - protoc             v3.21.12
-// source: internal/observe/report/report.proto
+// source: internal/report/report.proto
 
 package report
 
@@ -121,5 +121,5 @@ var Reporter_ServiceDesc = grpc.ServiceDesc{
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
-	Metadata: "internal/observe/report/report.proto",
+	Metadata: "internal/report/report.proto",
 }
