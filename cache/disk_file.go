@@ -64,7 +64,7 @@ func (d *diskFile) isDown() bool {
 	if d == nil {
 		return false
 	}
-	file, canFail := d.file.(interface{ IsDown() bool })
+	file, canFail := d.file.(fallibleFile)
 	return canFail && file.IsDown()
 }
 

@@ -55,6 +55,18 @@ type TierFile interface {
 	ReleaseConsumed()
 }
 
+// A CapableTierFile is a [TierFile] with every optional interface that the cache looks for.
+type CapableTierFile interface {
+	TierFile
+	fallibleFile
+	linker
+}
+
+// A fallibleFile is a [TierFile] that knows whether its disk has failed.
+type fallibleFile interface {
+	IsDown() bool
+}
+
 // TierOf converts t to a [Tier].
 func TierOf[F TierFile](t TypedTier[F]) Tier { return tierAdapter[F]{t} }
 

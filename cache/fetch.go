@@ -183,6 +183,14 @@ func (f *fetch) transfer() error {
 // downloadsElsewhere reports whether req is from a peer that reads the origin itself if the cluster lacks the blocks.
 func downloadsElsewhere(req chunk.Request) bool { return req.Unshared && req.From != "" }
 
+// CapablePeers is a [Config.Peers] with every optional interface that the cache looks for.
+type CapablePeers interface {
+	chunk.Fetcher
+	chunk.Hinter
+	broadcaster
+	slowPeerFetcher
+}
+
 // A slowPeerFetcher is a [Config.Peers] whose Fetch prefers the origin to slow members.
 type slowPeerFetcher interface {
 	// FetchFromSlow is like Fetch, but gets cached blocks from the slow members that Fetch avoids.

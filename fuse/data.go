@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 
+	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -30,10 +31,27 @@ type File interface {
 	Close()
 }
 
+// A CapableFile is a [File] with every optional interface that a mount looks for.
+type CapableFile interface {
+	File
+	Completer
+	LateReader
+	Loader
+	OriginCounter
+	PassthroughCounter
+	cacheChecker
+	prefetch.CapableFile
+}
+
+// A cacheChecker is a [File] that can tell, without waiting for writes, whether it is completely on this node.
+type cacheChecker interface {
+	IsCached() bool
+}
+
 // isCached reports whether f, which has the given size, is completely on this node. It avoids CachedBytes if possible,
 // because that method waits for the writes of a download in progress.
 func isCached(f File, size int64) bool {
-	if quick, ok := f.(interface{ IsCached() bool }); ok {
+	if quick, ok := f.(cacheChecker); ok {
 		return quick.IsCached()
 	}
 	return f.CachedBytes() == size

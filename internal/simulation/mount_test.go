@@ -184,15 +184,32 @@ type scaledFile struct {
 	scale int64
 }
 
+var _ prefetch.CapableFile = scaledFile{}
+
 func (f scaledFile) Prefetch(off, n int64)       { f.file.Prefetch(off/f.scale, n/f.scale) }
 func (f scaledFile) CancelPrefetch(off, n int64) { f.file.CancelPrefetch(off/f.scale, n/f.scale) }
 func (f scaledFile) CachedBytes() int64          { return f.file.CachedBytes() * f.scale }
+func (f scaledFile) IsComplete() bool            { return f.file.IsComplete() }
+func (f scaledFile) Has(off, n int64) bool       { return f.file.Has(off/f.scale, n/f.scale) }
 func (f scaledFile) ReadOnce()                   { f.file.ReadOnce() }
 func (f scaledFile) StoreOnSecondRead()          { f.file.StoreOnSecondRead() }
 func (f scaledFile) Close()                      { f.file.Close() }
 
 func (f scaledFile) FetchAhead(ctx context.Context, off, n int64, priority chunk.Priority) error {
 	return f.file.FetchAhead(ctx, off/f.scale, n/f.scale, priority)
+}
+
+func (f scaledFile) TransientBytes() (bytes int64, full bool) {
+	bytes, full = f.file.TransientBytes()
+	return bytes * f.scale, full
+}
+
+func (f scaledFile) ReadExact(ctx context.Context, off, n int64, send func([][]byte)) bool {
+	return f.file.ReadExact(ctx, off/f.scale, n/f.scale, send)
+}
+
+func (f scaledFile) LoadChunk(ctx context.Context, off int64) int64 {
+	return f.file.LoadChunk(ctx, off/f.scale) * f.scale
 }
 
 func (f scaledFile) OnOriginWait(report func(int64, time.Time)) {

@@ -12,7 +12,7 @@ import (
 // A downloadCounter counts test downloads.
 type downloadCounter struct {
 	BlockStore
-	originReader
+	OriginReader
 	downloads atomic.Int64
 }
 

@@ -81,8 +81,8 @@ func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (r Rep
 	return r, err
 }
 
-// An originReader is a [chunk.BlockServer] that reads origins and disks.
-type originReader interface {
+// An OriginReader is a [chunk.BlockServer] that reads origins and disks.
+type OriginReader interface {
 	OriginProgress() (bytes, responses int64, recentRate float64)
 	DiskProgress() (opens, reads, writes meter.Reading)
 	HasWriteBacklog() bool
@@ -95,7 +95,7 @@ func (s *Server) report(h http.Header, req chunk.Request) {
 		Uptime: time.Since(s.started), SentBytes: stats.SentBytes.Load() + stats.GeneratedBytes.Load(),
 		SmallRequests: stats.SmallRequests.Load(), Sending: s.sending.Read(),
 	}
-	if cache, ok := s.cfg.Blocks.(originReader); ok {
+	if cache, ok := s.cfg.Blocks.(OriginReader); ok {
 		r.OriginBytes, r.OriginResponses, r.RatePerDownload = cache.OriginProgress()
 		r.DiskOpens, r.DiskReads, r.DiskWrites = cache.DiskProgress()
 		r.WriteBacklog = cache.HasWriteBacklog()
@@ -158,7 +158,7 @@ func (s *Server) testOrigin(r *http.Request, req chunk.Request, result http.Head
 	if IsSmall(s.cfg.Geometry, req.Object) { // the test would cost many copies, and measure little but the latency
 		return ErrBusy
 	}
-	cache, ok := s.cfg.Blocks.(originReader)
+	cache, ok := s.cfg.Blocks.(OriginReader)
 	limit := s.originTests[TestRole(r.Header.Get(headerSuspect))]
 	if !ok || (limit != nil && !limit.Allow()) {
 		return ErrBusy
