@@ -14,6 +14,7 @@ func newKubernetes(s streams) *cobra.Command {
 		Use:     "kubernetes COMMAND",
 		Short:   "Run helper commands for the Helm chart",
 		Example: `  shardwell kubernetes labels --node-id "$NODE_NAME" --in common.yaml --out node.yaml`,
+		Hidden:  true, // only the chart runs it
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
