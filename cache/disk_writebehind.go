@@ -38,15 +38,6 @@ const (
 	fullLoad   = 0.9  // of Cache.dirtyLoad; those blocks are omitted even in a burst, so that they never wait
 )
 
-// A writeMode is a way to store a block that is in memory.
-type writeMode uint8
-
-const (
-	writeBuffered writeMode = iota // through the page cache, for a later read
-	writeDirect                    // bypassing the page cache, because the reader uses the copy in memory
-	writeNever                     // another node keeps the block, and it is read once or the disk is behind
-)
-
 // A run is consecutive blocks of one chunk that are written with one call. It grows until a writer
 // takes it.
 type run struct {
@@ -236,47 +227,3 @@ func (q *writeQueue) flush() {
 		}
 	}
 }
-
-// chooseWriteMode decides how to store a block that has just arrived in memory. If the mode relies on
-// the copy in memory, it charges the block's reference to memory, where it then stays until it is used.
-func (f *fetch) chooseWriteMode(block uint32, from Source) writeMode {
-	o, c := f.obj, f.obj.c
-	firstRead := from == FromPeer && o.firstRead.Load()
-	once := firstRead || (f.file != nil && f.file.isReadOnce())
-	lags := o.disk.writes.lags(omitLoad) || c.dirtyLoad() >= fullLoad
-	optional := ((once && from == FromPeer) || lags) && !c.cfg.Owns(o.Object, o.id, block)
-	if optional && lags && o.position.Load() >= 0 {
-		c.omittedAt.Store(time.Now().UnixNano())
-	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	ref := o.blockRefs[block]
-	position := o.position.Load()
-	needsDisk := slices.ContainsFunc(f.flight.waiters, (*waiter).needsDisk)
-	if ref == nil && optional && lags && position >= 0 && !needsDisk { // the reader may wait for the next block
-		return writeNever
-	}
-	if ref == nil || (ref.space != memorySpace && c.reserved[memorySpace].Load() >= c.pages.max.Load()*3/4) {
-		return writeBuffered
-	}
-	skipped := int64(block) < position && !o.rewound.Load() // ranks that read slices have no common position
-	streamed := ref.unread && f.req.Priority <= chunk.Readahead && (position >= 0 || once) && !skipped
-	awaited := ref.readers > 0 || ref.peers > 0
-	switch {
-	case needsDisk:
-		return writeBuffered
-	case optional && (streamed || awaited):
-		o.chargeRef(ref, memorySpace)
-		o.omitted.CompareAndSwap(false, firstRead)
-		return writeNever
-	case from == FromOrigin && !once && ref.peers == 0 && o.disk.writes.load() < eagerLoad:
-		return writeBuffered // a second read then finds the block in the page cache
-	case streamed:
-		o.chargeRef(ref, memorySpace)
-		return writeDirect
-	}
-	return writeBuffered
-}
-
-// needsDisk reports whether the purpose of w is to store its blocks.
-func (w *waiter) needsDisk() bool { return !w.refs && w.buf == nil }

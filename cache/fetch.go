@@ -280,7 +280,7 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 		if o.keepsPages.Load() || (from == FromOrigin && f.file == nil && c.pages.borrowed() > 0) {
 			pg.kept.Store(true)
 		}
-		if mode := f.chooseWriteMode(b.Index, from); mode == writeNever {
+		if mode := f.prepareWrite(b.Index, from); mode == writeNever {
 			pg.transient.Store(true)
 			c.stats.NotStored.Add(1)
 		} else {
