@@ -51,7 +51,7 @@ var (
 // If deliver fails or an owner reports an origin error, Fetch returns that error without trying other members. It also
 // stops once req.ProgressTimeout has passed without a block.
 func (p *Peers) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
-	if req.Unshared && req.From == "" && !p.canDownload(req) {
+	if req.Unshared && roleOf(req) == roleReader && !p.canDownload(req) {
 		req.Unshared = false
 	}
 	f := p.newFetch(req, deliver)
@@ -89,6 +89,7 @@ func (p *Peers) FetchFromSlow(ctx context.Context, req chunk.Request, deliver ch
 type fetch struct {
 	p       *Peers
 	req     chunk.Request
+	role    role
 	deliver chunk.Deliver
 	owners  []string
 
@@ -101,7 +102,7 @@ type fetch struct {
 }
 
 func (p *Peers) newFetch(req chunk.Request, deliver chunk.Deliver) *fetch {
-	return &fetch{p: p, req: req, deliver: deliver, owners: p.owners(req),
+	return &fetch{p: p, req: req, role: roleOf(req), deliver: deliver, owners: p.owners(req),
 		have: make([]bool, req.Span.Count), lastBlock: time.Now()}
 }
 
@@ -173,16 +174,17 @@ func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 	// If the requester chose this node as an owner, do not send the request back to it. If it chose this node as a
 	// relay, it may be the successor that all other members use, and so may be asked.
 	var delegator string
-	if f.req.Level < levelRoot {
+	if f.role == roleForwarder || f.role == roleActingOwner {
 		delegator = f.req.From
 	}
+	mayForward := f.req.Level > chunk.LevelOwner // at that level, a fetch may start none on another node
 	for _, id := range f.owners {
 		if id == f.p.cfg.Self && !f.p.originUnreachable(origin) {
 			break
 		}
 		// An owner sends requests to its successor only when it cannot reach the origin.
 		originUnreachable = originUnreachable || id == delegator
-		if id == f.p.cfg.Self || id == delegator || f.req.Level <= chunk.LevelOwner {
+		if id == f.p.cfg.Self || id == delegator || !mayForward {
 			continue
 		}
 		m, ok := f.p.acquire(id)
@@ -234,8 +236,8 @@ func (f *fetch) fromOwner(ctx context.Context, m Member) error {
 // fromCachedCopies requests the blocks from replicas and earlier owners, which may answer only from their caches. It
 // returns the error miss if some blocks are still missing.
 func (f *fetch) fromCachedCopies(ctx context.Context, miss error) error {
-	if f.req.From != "" && f.req.Level < levelStandIn {
-		f.failed = append(f.failed, f.ringOwner()) // the requester wants this node to replace the owner
+	if f.role == roleActingOwner {
+		f.failed = append(f.failed, f.ringOwner()) // a stand-in must not ask the owner that it replaces
 	}
 	f.failed = append(f.failed, f.p.knownToLack(f.req.ID)...)
 	ids := f.replicas()
@@ -263,7 +265,7 @@ func (f *fetch) fromCachedCopies(ctx context.Context, miss error) error {
 			return err
 		}
 		f.failed = append(f.failed, id)
-		attempts = attempts - 1
+		attempts--
 	}
 	return miss
 }
@@ -285,11 +287,10 @@ type source struct {
 	upstream     string // for a relay, the member that it fetches from, or its own ID if it also owns the chunk
 }
 
-// request fetches all missing blocks from one member. It decides which failures are retried with that member.
+// request fetches all missing blocks from one member. It repeats a request after some kinds of failure.
 func (f *fetch) request(ctx context.Context, src source) (err error) {
 	defer func() { f.p.report(ctx, src.ID, err) }()
-	var corrupt []uint32
-	busy, stalls := 0, 0
+	var tried retries
 	for {
 		span := f.nextMissing()
 		if span.Count == 0 {
@@ -297,35 +298,37 @@ func (f *fetch) request(ctx context.Context, src source) (err error) {
 		}
 		start := time.Now()
 		progressed, err := f.attempt(ctx, src, span)
-		if errors.Is(err, transfer.ErrUnreachable) || errors.Is(err, transfer.ErrUnresponsive) ||
-			errors.Is(err, transfer.ErrBusy) || errors.Is(err, errSlowMember) {
+		if err == nil {
+			continue
+		}
+		if isDelayByMember(err) {
 			activity.From(ctx).Set(activity.Peers)
 		}
-		bad, isCorrupt := errors.AsType[*transfer.CorruptError](err)
-		switch {
-		case err == nil:
-		case ctx.Err() != nil || f.expired():
+		if ctx.Err() != nil || f.expired() {
 			return err
-		case isCorrupt && !slices.Contains(corrupt, bad.Block):
-			// The sender has been notified and has dropped the block if its copy was damaged.
-			corrupt = append(corrupt, bad.Block)
+		}
+		switch tried.choose(err, progressed, f.req.ProgressTimeout > 0) {
+		case retryCorrupt:
+			bad, _ := errors.AsType[*transfer.CorruptError](err)
+			tried.corrupt = append(tried.corrupt, bad.Block)
 			f.p.report(ctx, src.ID, err)
-			if !f.p.available(src.ID) {
+			if !f.p.available(src.ID) { // the report may have been one too many
 				return err
 			}
-		case errors.Is(err, transfer.ErrBusy) && busy < maxBusyRetries:
-			f.acknowledged()
-			if err := backoff.Sleep(ctx, backoff.Jitter(busyDelay<<busy)); err != nil {
+		case retryBusy:
+			f.acknowledged() // other fetches of the object need not wait for this delay
+			if err := backoff.Sleep(ctx, backoff.Jitter(busyDelay<<tried.busy)); err != nil {
 				return err
 			}
-			busy++
-		case progressed && errors.Is(err, transfer.ErrUnreachable),
-			progressed && errors.Is(err, transfer.ErrNoProgress) && f.req.ProgressTimeout > 0:
-			// A response that has begun can report a failure only by closing the connection. Ask again to get the error
-			// or redirect.
-		case stalls < maxStallRetries && f.p.timedOutUnderLoad(ctx, err, time.Since(start)):
-			stalls++
-		default:
+			tried.busy++
+		case retryInterrupted:
+			continue
+		case retryIfLoaded:
+			if !f.p.timedOutUnderLoad(ctx, err, time.Since(start)) {
+				return err
+			}
+			tried.stalls++
+		case retryNever:
 			return err
 		}
 	}
@@ -367,7 +370,9 @@ func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progr
 		m.step()
 		m.pace.NoteCached(b.Route == chunk.RoutePeerCache)
 		f.p.CountTransfer(src.ID, int64(len(b.Data)))
-		if src.isRelay() || f.isRelaying() {
+		// Its role may be the only sign of a broadcast for the relay of the first chunk, because the owner serves that
+		// relay without a redirect.
+		if src.isRelay() || f.role == roleRelay {
 			b.Route = chunk.RouteRelay
 			b.Relays = f.p.cfg.Members.ZoneSize(f.p.cfg.Self) - 1
 		}
@@ -381,10 +386,6 @@ func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progr
 	})
 	return progressed, err
 }
-
-// isRelaying reports whether this node fetches as another member's relay. The relay of the first chunk may have no
-// other sign of a broadcast, because the owner serves its request without a redirect.
-func (f *fetch) isRelaying() bool { return f.req.From != "" && f.req.Level >= levelRoot }
 
 // access returns the request's identity, with a fresh presigned URL if this node can sign one.
 func (f *fetch) access(ctx context.Context) chunk.Access {
@@ -410,7 +411,8 @@ func (f *fetch) nextMissing() chunk.Span {
 
 // endsWith reports whether to ask no further member after this result of a request to a relay or an owner.
 func (f *fetch) endsWith(ctx context.Context, err error) bool {
-	return err == nil || isFinal(ctx, err) || f.expired() || (f.req.Unshared && errors.Is(err, chunk.ErrNotCached))
+	readerDownloads := f.req.Unshared && errors.Is(err, chunk.ErrNotCached)
+	return err == nil || isFinal(ctx, err) || f.expired() || readerDownloads
 }
 
 func (f *fetch) expired() bool {
