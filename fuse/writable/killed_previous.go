@@ -36,7 +36,8 @@ var errNoCopy = fmt.Errorf("%w, and the previous version cannot be copied", errK
 
 // isTemporary reports whether a request that has failed is worth repeating.
 func isTemporary(ctx context.Context, err error) bool {
-	return (err != nil && ctx.Err() != nil) || errors.Is(err, objstore.ErrUnavailable) ||
+	interrupted := err != nil && ctx.Err() != nil
+	return interrupted || errors.Is(err, objstore.ErrUnavailable) ||
 		errors.Is(err, objstore.ErrThrottled) || errors.Is(err, objstore.ErrCredentials)
 }
 

@@ -99,7 +99,9 @@ func (l *listings) take(dir uint64, name string) (tree.Entry, bool) {
 	list := l.byHandle[handle]
 	offset := offsetOf(name)
 	i := sort.Search(len(list), func(i int) bool { return list[i].offset >= offset })
-	if i == len(list) || list[i].Name != name || list[i].Kind != tree.File || list[i].ETag == "" || list[i].taken {
+	found := i < len(list) && list[i].Name == name
+	isStoredFile := found && list[i].Kind == tree.File && list[i].ETag != ""
+	if !isStoredFile || list[i].taken {
 		return tree.Entry{}, false
 	}
 	list[i].taken = true

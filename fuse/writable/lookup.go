@@ -62,7 +62,8 @@ func (r resolver) query(h *gofuse.InHeader, key string, known state) (*entry, co
 		return nil, confirmation{}, nil
 	}
 	listed, ok := r.listedForUnlink(h, path.Base(key))
-	if ok && !known.isDir() && listed.Size != objstore.LinkBytes { // the lookup may lead through a link
+	mayBeLink := listed.Size == objstore.LinkBytes // the unlink may then be of a path that leads through it
+	if ok && !known.isDir() && !mayBeLink {
 		if (known.Written || known.Writing) && !known.Failed {
 			return nil, confirmation{}, nil // the node may be newer than the listing
 		}
@@ -71,11 +72,19 @@ func (r resolver) query(h *gofuse.InHeader, key string, known state) (*entry, co
 	ctx := r.cfg.Context(h)
 	sibling, _ := r.siblings.get(key)
 	if known.ID == 0 && sibling.ETag != "" {
+		// A recent listing showed a file, so a HEAD is probably enough. A directory needs the confirmation below.
 		e, err := r.origin.statFile(ctx, key)
 		if err != nil || e.Kind != tree.Dir {
 			return &e, confirmation{}, err
 		}
 	}
+	return r.queryOrigin(ctx, h, key, known)
+}
+
+// queryOrigin is like query, but uses no earlier listing.
+func (r resolver) queryOrigin(
+	ctx context.Context, h *gofuse.InHeader, key string, known state,
+) (*entry, confirmation, error) {
 	now := r.beginConfirmation(ctx, known)
 	if known.isDir() && r.nodes.isConfirmed(known.ID, now.generation) {
 		return nil, confirmation{}, nil
@@ -90,10 +99,13 @@ func (r resolver) query(h *gofuse.InHeader, key string, known state) (*entry, co
 	if err := r.followUpload(ctx, known, e); err != nil {
 		return nil, confirmation{}, err
 	}
-	if known.Failed && known.version == "" && e.Kind == 0 && r.isUnlinking(h) {
-		return nil, confirmation{}, nil // a program removes its temporary file after an error
+	neverStored := known.Failed && known.version == "" && e.Kind == 0
+	if neverStored && r.isUnlinking(h) {
+		return nil, confirmation{}, nil // a program removes its temporary file after an error, and must find it
 	}
-	if known.ID == 0 && e.Kind == tree.File && r.cfg.Bucket.IsObjectStore() && r.siblings.noteFound(key) {
+	// Several first lookups in one directory suggest a restore, whose further lookups a listing makes cheaper.
+	isNewFile := known.ID == 0 && e.Kind == tree.File
+	if isNewFile && r.cfg.Bucket.IsObjectStore() && r.siblings.noteFound(key) {
 		r.siblings.load(ctx, r.origin, key)
 	}
 	return &e, now, nil
@@ -116,7 +128,9 @@ func (r resolver) isUnlinking(h *gofuse.InHeader) bool {
 // findDirTime searches for the time of e if it is a directory. On S3, where that
 // costs round trips, it does so only for a directory with a new marker or without a node.
 func (c *core) findDirTime(ctx context.Context, key string, known state, e *entry) (err error) {
-	if e.Kind == tree.Dir && e.ModTime.IsZero() && (e.marked || !known.isDir() || !c.cfg.Bucket.IsObjectStore()) {
+	lacksTime := e.Kind == tree.Dir && e.ModTime.IsZero()
+	isNew := e.marked || !known.isDir()
+	if lacksTime && (isNew || !c.cfg.Bucket.IsObjectStore()) {
 		e.ModTime, err = objstore.DirTime(ctx, c.cfg.Metadata, c.origin.query(), key+"/")
 	}
 	return err
@@ -176,3 +190,49 @@ func (t *table) isConfirmed(id, generation uint64) bool {
 
 // Forget drops kernel references to a node.
 func (r resolver) Forget(id, count uint64) { r.nodes.forget(id, count) }
+
+// A resolution is what a lookup does with the node of a name.
+type resolution uint8
+
+const (
+	keepNode     resolution = iota
+	repeatLookup            // the response may be older than the node
+	refreshNode             // the node takes the attributes in the response
+	adoptVersion            // the node stays, although its object was replaced
+	replaceNode             // the name gets a new node; open files keep the old one
+	removeNode              // the name does not exist
+)
+
+// reconcile compares the node of a name with e, the origin's response, which is nil if none was needed. before and now
+// are the node's states around the request. They are zero if there is no node.
+func reconcile(before, now state, e *entry, cfg *Config) resolution {
+	changedMeanwhile := now.ID != before.ID || now.version != before.version || now.Failed != before.Failed
+	switch {
+	case now.local(): // the origin does not have the current content
+		return keepNode
+	case changedMeanwhile:
+		return repeatLookup
+	case e == nil:
+		return keepNode
+	}
+
+	hasNode := now.ID != 0
+	isFile := e.Kind == tree.File
+	isLink := e.linkTarget != ""
+	bothEmpty := now.isEmptyFile() && isFile && e.Size == 0
+	sameSize := isFile && e.Size == now.StoredSize
+	switch {
+	case hasNode && now.matches(e.Entry, cfg) && now.isLink() == isLink:
+		return refreshNode
+	case hasNode && bothEmpty: // a lock file keeps its locks
+		return adoptVersion
+	case isLink:
+		return replaceNode
+	case now.changing() && sameSize && cfg.writeBehind() != Immediate:
+		// The new tag may only mean that the version has been uploaded. Keep the node, so that all writers share one.
+		return keepNode
+	case e.Kind != 0:
+		return replaceNode
+	}
+	return removeNode
+}

@@ -79,7 +79,8 @@ func (n *node) writeHandles() (count int) {
 // IsCurrent reports whether source, an earlier result of SourceOf, still holds the current content of file id.
 func (ss sources) IsCurrent(id uint64, source Source) bool {
 	s := ss.nodes.state(ss.nodes.get(id))
-	return source.version != "" && s.version == source.version && s.key == source.Key && !s.Dirty && !s.Failed
+	sameObject := source.version != "" && s.version == source.version && s.key == source.Key
+	return sameObject && !s.Dirty && !s.Failed
 }
 
 // Replace detaches a node from its name, so that the next lookup creates a new node. The old node keeps its content.

@@ -196,26 +196,37 @@ func (f file) storeFor(ctx context.Context, w *writer, rule replaceRule) error {
 	switch {
 	case s.Failed:
 		return errDiscarded
-	case parent != nil: // it decides whether the file is complete
+	case parent != nil: // w only inherited the handle, whose opener decides whether the file is complete
 		f.setStake(parent, max(parent.Stake, w.Stake))
 	case w.SyncFailed && !s.needsNoClose() && s.unsaved():
-		return errSyncFailed
-	case f.fs.isLazy(s) && s.isBetweenStores(time.Now()) &&
-		(s.Deferred || f.fs.deferredStores.Load() < maxDeferredStores):
+		return errSyncFailed // the program believes that its changes are lost, so they must not appear after all
+	case f.fs.mayDeferStore(s):
 		f.deferStore(nil)
 	case s.needsNoClose() || f.wasChangedThrough(w.Handle):
-		if s.isEmptied() {
-			if err := f.prepareEmpty(ctx); err != nil {
-				return err
-			}
-		}
-		if err := f.commitWith(ctx, rule); err != nil {
+		return f.storeClosed(ctx, s, rule)
+	case w.Stake == bystander && s.unsaved() && len(f.writers) == 1:
+		return errKilled // w relied on another writer to store the file, and none is left
+	}
+	return nil
+}
+
+// mayDeferStore reports whether a close can leave the changes of a log to the timer.
+func (c *core) mayDeferStore(s state) bool {
+	withinLimit := s.Deferred || c.deferredStores.Load() < maxDeferredStores // a deferred file is counted already
+	return c.isLazy(s) && s.isBetweenStores(time.Now()) && withinLimit
+}
+
+// storeClosed stores a file that was closed in the state s. It requires core.paths.
+func (f file) storeClosed(ctx context.Context, s state, rule replaceRule) error {
+	if s.isEmptied() {
+		if err := f.prepareEmpty(ctx); err != nil {
 			return err
 		}
-		f.fs.noteClosed(s)
-	case w.Stake == bystander && s.unsaved() && len(f.writers) == 1:
-		return errKilled
 	}
+	if err := f.commitWith(ctx, rule); err != nil {
+		return err
+	}
+	f.fs.noteClosed(s)
 	return nil
 }
 
