@@ -77,7 +77,8 @@ func parseError(x *exchange) *ResponseError {
 	if v := h.Get("X-Amz-Bucket-Region"); v != "" {
 		r.region = v
 	}
-	r.fromStore = r.code != "" || r.request != "" || r.region != "" || (x.bodyless && hasStoreHeaders(h))
+	hasS3Fields := r.code != "" || r.request != "" || r.region != ""
+	r.fromStore = hasS3Fields || (x.bodyless && hasStoreHeaders(h))
 	if to, err := url.Parse(h.Get("Location")); err == nil && to.Host != "" {
 		r.message = "redirect to " + to.Host + " not followed; use it as the endpoint if you trust it"
 	}

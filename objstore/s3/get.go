@@ -95,7 +95,8 @@ func getOptions(key, tag string, off, n int64, conditional bool) (minio.GetObjec
 	if err := checkKey(key); err != nil {
 		return opts, err
 	}
-	if off < 0 || n <= 0 || chunk.ContentTag(tag) == "" || v.String() != tag || cleanETag(v.ETag) != v.ETag {
+	validTag := chunk.ContentTag(tag) != "" && v.String() == tag && cleanETag(v.ETag) == v.ETag
+	if off < 0 || n <= 0 || !validTag {
 		return opts, invalid("range [%d, +%d) of version %q", off, n, tag)
 	}
 	err := opts.SetRange(off, off+n-1)

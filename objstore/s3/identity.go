@@ -60,6 +60,7 @@ func Identify(c Credentials) (Identity, error) {
 	useEnv := c.Source != SourceFile // an explicit profile takes precedence over the environment
 	webIdentity := useEnv && env.WebIdentityTokenFilePath != ""
 	agent := env.ContainerCredentialsEndpoint != "" || env.ContainerCredentialsRelativePath != ""
+	namesProvider := webIdentity || agent || namesCredentials(raw) || profile.LoginSession != ""
 	switch {
 	case useEnv && os.Getenv("AWS_ACCESS_KEY_ID") != "", useEnv && env.Credentials.HasKeys():
 		env.Credentials.SessionToken = cmp.Or(env.Credentials.SessionToken, os.Getenv("AWS_SECURITY_TOKEN"))
@@ -68,7 +69,7 @@ func Identify(c Credentials) (Identity, error) {
 	case !webIdentity && profile.RoleARN == "" && profile.Credentials.HasKeys():
 		id.Kind = IdentityKeyFile
 		id.Digest = keyDigest(profile.Credentials)
-	case useEnv && !webIdentity && !agent && !namesCredentials(raw) && profile.LoginSession == "":
+	case useEnv && !namesProvider:
 		id.Kind = IdentityMachine
 		id.Digest = digest("machine")
 	default:

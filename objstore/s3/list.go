@@ -222,6 +222,21 @@ type pageXML struct {
 	CommonPrefixes []struct{ Prefix string }
 }
 
+// newNameFilter returns a function that reports whether a name belongs on the page for req and is new to that page.
+func newNameFilter(req objstore.ListRequest, names int) func(name string) bool {
+	marker, byMarker := strings.CutPrefix(req.Token, tokenV1)
+	seen := make(map[string]bool, names)
+	return func(name string) bool {
+		valid := name != "" && len(name) <= chunk.MaxKeyBytes && strings.HasPrefix(name, req.Prefix)
+		onPreviousPage := byMarker && name == marker
+		if !valid || onPreviousPage || seen[name] {
+			return false
+		}
+		seen[name] = true
+		return true
+	}
+}
+
 // parsePage parses a listing. It drops duplicates, the marker itself and keys outside the prefix.
 func parsePage(data []byte, req objstore.ListRequest) (objstore.Page, error) {
 	var in pageXML
@@ -229,19 +244,7 @@ func parsePage(data []byte, req objstore.ListRequest) (objstore.Page, error) {
 		return objstore.Page{}, err
 	}
 	encoded := strings.EqualFold(strings.TrimSpace(in.EncodingType), "url")
-	marker, byMarker := strings.CutPrefix(req.Token, tokenV1)
-	seen := make(map[string]struct{}, len(in.Contents)+len(in.CommonPrefixes))
-	fresh := func(name string) bool {
-		if name == "" || len(name) > chunk.MaxKeyBytes || !strings.HasPrefix(name, req.Prefix) ||
-			(byMarker && name == marker) {
-			return false
-		}
-		if _, ok := seen[name]; ok {
-			return false
-		}
-		seen[name] = struct{}{}
-		return true
-	}
+	fresh := newNameFilter(req, len(in.Contents)+len(in.CommonPrefixes))
 	var page objstore.Page
 	last := "" // greatest name on the page, including dropped ones
 	for _, c := range in.Contents {
@@ -270,14 +273,14 @@ func parsePage(data []byte, req objstore.ListRequest) (objstore.Page, error) {
 			page.Prefixes = append(page.Prefixes, prefix)
 		}
 	}
-	if in.IsTruncated == nil {
+	if in.IsTruncated == nil { // without this element, only a token shows that there is more
 		in.IsTruncated = new(in.NextContinuationToken != "" || in.NextMarker != "")
 	}
 	if !*in.IsTruncated {
 		return page, nil
 	}
 	page.Next = nextToken(&in, encoded, last)
-	if page.Next == "" || page.Next == req.Token {
+	if page.Next == "" || page.Next == req.Token { // the listing would end early, or never
 		return objstore.Page{}, errNoNextPage
 	}
 	return page, nil

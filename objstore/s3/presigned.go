@@ -243,8 +243,8 @@ func (s *Store) checkPresigned(g chunk.PresignedURL, q query) (*url.URL, url.Val
 	}
 	for _, virtual := range [...]bool{false, true} {
 		want := s.presignedRoute(own, virtual).url(s.cfg.Bucket, q.key, nil)
-		if u.Scheme == want.Scheme && u.Host == want.Host && u.EscapedPath() == want.EscapedPath() && u.User == nil &&
-			u.Fragment == "" {
+		sameResource := u.Scheme == want.Scheme && u.Host == want.Host && u.EscapedPath() == want.EscapedPath()
+		if sameResource && u.User == nil && u.Fragment == "" {
 			return u, own, nil
 		}
 	}

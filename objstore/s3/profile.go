@@ -68,8 +68,10 @@ func (p profileLocation) rawSettings(name string) (map[string]string, error) {
 		}
 		for _, section := range file.Sections() {
 			title, prefixed := strings.CutPrefix(strings.Join(strings.Fields(section.Name()), " "), "profile ")
-			if title != name || (prefixed && path != p.configFile) ||
-				(!prefixed && path != p.credentialsFile && name != "default") {
+			// The config file has [profile NAME], and the credentials file [NAME]. Both can have [default].
+			strayPrefix := prefixed && path != p.configFile
+			lacksPrefix := !prefixed && path != p.credentialsFile && name != "default"
+			if title != name || strayPrefix || lacksPrefix {
 				continue
 			}
 			for _, key := range section.Keys() {

@@ -99,32 +99,67 @@ func isOtherVersion(err error) bool {
 	return errors.Is(err, objstore.ErrChanged) && !errors.Is(err, errNearMatch)
 }
 
+// A likeness says how a validator in a response compares with the expected one.
+type likeness uint8
+
+const (
+	incomparable likeness = iota // one of the two is missing
+	identical
+	similar // see errNearMatch
+	different
+)
+
+func compareETags(got, want string) likeness {
+	switch {
+	case got == "" || want == "":
+		return incomparable
+	case want == got:
+		return identical
+	case want == strings.ToLower(got) || want == strings.ToUpper(got):
+		return similar
+	}
+	return different
+}
+
+// compareTimes compares a modification time with one in Unix seconds.
+func compareTimes(got time.Time, want int64) likeness {
+	if got.IsZero() || want == 0 {
+		return incomparable
+	}
+	switch got.Unix() {
+	case want:
+		return identical
+	case want - 1, want + 1:
+		return similar
+	}
+	return different
+}
+
 // checkVersion verifies that the object in a response has the version want.
 func (s *Store) checkVersion(object minio.ObjectInfo, want chunk.Version) error {
 	etag := cleanETag(object.ETag)
 	modTime := object.LastModified.UTC()
-	hasETag := want.ETag != "" && etag != ""
-	hasTime := want.ModTime != 0 && !modTime.IsZero()
-	isDigest := hasETag && looksLikeDigest(etag)
-	wantTime := time.Unix(want.ModTime, 0).UTC()
-	var offset time.Duration
-	if hasTime {
-		offset = modTime.Truncate(time.Second).Sub(wantTime).Abs()
-	}
+	etags := compareETags(etag, want.ETag)
+	times := compareTimes(modTime, want.ModTime)
+	// A version has a time if its ETag is not trusted. Only an ETag that is a hash of the content can then make up for
+	// a time that is missing, or off by a second.
+	needsTime := want.ModTime != 0
+	etagSuffices := etags != incomparable && (!needsTime || looksLikeDigest(etag))
 	switch {
-	case hasETag && want.ETag != etag && want.ETag != strings.ToLower(etag) && want.ETag != strings.ToUpper(etag):
+	case etags == different:
 		return fmt.Errorf("%w: ETag is %q, expected %q", s.mismatchClass(etag, modTime, want), etag, want.ETag)
-	case offset > time.Second, offset > 0 && !isDigest:
+	case times == different, times == similar && !etagSuffices:
 		return fmt.Errorf("%w: Last-Modified is %v, expected %v (use --trust-etags if the server's times are unstable)",
-			s.mismatchClass(etag, modTime, want), modTime, wantTime)
-	case !hasTime && (!hasETag || (want.ModTime != 0 && !isDigest)):
+			s.mismatchClass(etag, modTime, want), modTime, time.Unix(want.ModTime, 0).UTC())
+	case times == incomparable && !etagSuffices:
 		return errNoValidator
 	case want.ID != "" && want.ID != "null" && !s.cloud:
 		return nil // the ID fixes the content, and stillReports sees only the current version
-	case hasETag && want.ETag != etag, offset > 0, s.cloud && want.ModTime != 0:
-		if !s.inexact.Load() {
-			return fmt.Errorf("%w: version is %q, expected %q", errNearMatch, s.version(etag, modTime), want)
-		}
+	}
+	// A cloud's ETags are trusted, so a version with a time is not the one that it would report.
+	nearMatch := etags == similar || times == similar || (s.cloud && needsTime)
+	if nearMatch && !s.inexact.Load() {
+		return fmt.Errorf("%w: version is %q, expected %q", errNearMatch, s.version(etag, modTime), want)
 	}
 	return nil
 }
