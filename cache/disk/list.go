@@ -45,8 +45,7 @@ func (d *Dir) EachMatching(ctx context.Context, filter *Filter, visit func(Entry
 	var unread error
 	read := func(id chunk.ObjectID, minBytes, maxBytes int64) error {
 		e, err := d.store.entry(id)
-		if errno := syscall.Errno(0); errors.Is(err, ErrHung) ||
-			(errors.As(err, &errno) && errno != unix.ENOENT && !isNoFile(err)) {
+		if isReadFailure(err) {
 			unread = err
 		}
 		if err != nil || e.Object.Size < minBytes || e.Object.Size > maxBytes {
@@ -60,18 +59,18 @@ func (d *Dir) EachMatching(ctx context.Context, filter *Filter, visit func(Entry
 	err := d.store.eachPrefix(ctx, func(p int) error {
 		return d.store.eachName(ctx, p, func(dir FSFile, name string) error {
 			id, kind, ok := parseName(name)
+			if !ok {
+				return nil
+			}
+			// With a filter, a small object is found through its sidecar, and a large one through its data file. The
+			// ranges of sizes do not overlap, so no object is visited twice.
 			switch {
-			case !ok:
 			case kind == metaSuffix && filter == nil:
 				return read(id, 0, math.MaxInt64)
 			case kind == metaSuffix && filter.Match(id):
 				return read(id, 0, filter.AboveBytes)
-			case kind == dataSuffix && filter != nil:
-				// A data file has the size of its object. If stat fails, the sidecar decides.
-				st, err := dir.StatAt(name)
-				if err != nil || st.Size > filter.AboveBytes {
-					return read(id, filter.AboveBytes+1, math.MaxInt64)
-				}
+			case kind == dataSuffix && filter != nil && mayExceed(dir, name, filter.AboveBytes):
+				return read(id, filter.AboveBytes+1, math.MaxInt64)
 			}
 			return nil
 		})
@@ -86,4 +85,19 @@ func (d *Dir) EachMatching(ctx context.Context, filter *Filter, visit func(Entry
 		return fmt.Errorf("list cache directory %s: %w", d.cfg.Path, err)
 	}
 	return nil
+}
+
+// isReadFailure reports whether the disk has failed to read a sidecar, so that a listing may lack a cached object. A
+// sidecar that is missing or damaged only means that its object is not cached.
+func isReadFailure(err error) bool {
+	errno, fromKernel := errors.AsType[syscall.Errno](err)
+	isMissing := errno == unix.ENOENT || isNoFile(err)
+	return errors.Is(err, ErrHung) || (fromKernel && !isMissing)
+}
+
+// mayExceed reports whether the object of a data file may be larger than limit bytes. A data file has the size of its
+// object. If stat fails, the sidecar decides.
+func mayExceed(dir FSFile, name string, limit int64) bool {
+	st, err := dir.StatAt(name)
+	return err != nil || st.Size > limit
 }

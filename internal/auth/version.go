@@ -52,13 +52,7 @@ func (p *Principal) AuthorizeVersion(
 	access := p.Access()
 	key := versionKey{access.Identity, p.bucket, p.bucket.Object(info).ID()}
 	at, known := p.auth.versions.Get(key)
-	known = known && !q.Direct
-	if known && time.Since(at) < ttl {
-		return time.Since(at), nil
-	}
-	origin := p.auth.pool.Health().State(p.bucket)
-	if known && time.Since(at) < time.Duration(p.auth.node.OutageAuthTTL) && objstore.IsDown(origin) {
-		origin.CountStale()
+	if known && !q.Direct && p.acceptAge(time.Since(at)) {
 		return time.Since(at), nil
 	}
 	q = objstore.Query{Bucket: p.bucket, Direct: q.Direct, Requests: q.Requests}
@@ -67,35 +61,58 @@ func (p *Principal) AuthorizeVersion(
 		q.AllowStale = p.AcceptsStale()
 	}
 	current, age, err := m.Head(ctx, access, q, info.Key)
+	// An older version can be readable although the current one is deleted or forbidden.
+	hidesOnlyCurrent := errors.Is(err, objstore.ErrNotExist) || errors.Is(err, objstore.ErrPermission)
 	switch {
 	case err == nil && current.ETag == chunk.ContentTag(info.ETag):
 		if current.Size != info.Size { // each size would be cached as a separate object
 			return 0, fmt.Errorf("%q has %d bytes, not %d: %w", info.Key, current.Size, info.Size, objstore.ErrChanged)
 		}
 		return age, nil
-	case err != nil && !errors.Is(err, objstore.ErrNotExist) && !errors.Is(err, objstore.ErrPermission):
+	case err != nil && !hidesOnlyCurrent:
 		if objstore.IsRefusal(err) {
 			p.auth.versions.Remove(key) // an outage must not undo it
 		}
 		return 0, err
 	}
+	return 0, p.authorizeOldVersion(ctx, access, key, info, q)
+}
+
+// acceptAge reports whether a cached authorization of the given age may be used. An expired one is accepted only
+// during an outage, and then counts as a stale answer.
+func (p *Principal) acceptAge(age time.Duration) bool {
+	if age < p.AuthTTL() {
+		return true
+	}
+	origin := p.auth.pool.Health().State(p.bucket)
+	if age < time.Duration(p.auth.node.OutageAuthTTL) && objstore.IsDown(origin) {
+		origin.CountStale()
+		return true
+	}
+	return false
+}
+
+// authorizeOldVersion reads one byte of a version, and records the result under key.
+func (p *Principal) authorizeOldVersion(
+	ctx context.Context, access chunk.Access, key versionKey, info objstore.Info, q objstore.Query,
+) error {
 	store, err := p.auth.pool.Open(ctx, p.bucket, access)
 	if err != nil {
-		return 0, err
+		return err
 	}
-	start := time.Now()
+	start := time.Now() // the permission may be revoked while the response is on its way
 	q.CountRequests(1)
 	body, err := store.Get(objstore.WithSize(ctx, info.Size), info.Key, info.ETag, 0, 1)
 	if err != nil {
 		if objstore.IsPermanent(err) {
 			p.auth.versions.Remove(key) // an outage must not undo a denial
 		}
-		return 0, err
+		return err
 	}
 	defer body.Close()
 	if _, err := io.Copy(io.Discard, body); err != nil {
-		return 0, err
+		return err
 	}
 	p.auth.versions.Add(key, start)
-	return 0, nil
+	return nil
 }

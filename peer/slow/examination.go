@@ -145,27 +145,16 @@ func (e *examination) judgeWithoutReports(ctx context.Context) *Exclusion {
 func (e *examination) judgeReports(ctx context.Context, suspect *watch, others []*watch) *Exclusion {
 	reference := others[0]
 	start := time.Now()
-	if suspect.err != nil || backoff.Sleep(ctx, roundTime) != nil {
+	if !e.staysLate(ctx, suspect, reference) {
 		return nil
 	}
-	if !suspect.update(ctx) || !reference.update(ctx) || !e.late.Load().isOutlier() {
-		return nil
-	}
-	slowDisk, _ := suspect.slowDisk(reference, e.late.Load().isCached())
+	slowDisk, _ := suspect.slowDisk(reference, e.late.Load().isCached()) // its rate, or 0 if it is not slow
 	fastDownloader := e.findFastDownloader(ctx, suspect, others)
 	slowDownloads := fastDownloader != nil
-	unexplained := !e.late.Load().ended.Load() && suspect.ratePerDownload() == 0
-	var needed float64 // the rate of test data without which no verdict is possible
-	switch {
-	case slowDisk > 0 || slowDownloads || e.isSlowRelay():
-	case suspect.hasSendBacklog() || unexplained:
-		needed = e.linkFactor() * e.linkLoad(suspect)
-	default:
+	if !e.isWorthTesting(suspect, slowDisk > 0 || slowDownloads) {
 		return nil
 	}
-	if !e.d.suspects.mayTest(needed) {
-		return nil
-	}
+	// The reference shows what a healthy member can do now. Ask it for enough data to judge both a link and a disk.
 	usual, capacity := e.testReference(ctx, max(e.linkFactor()*e.linkLoad(suspect), linkOverDisk*slowDisk))
 	if capacity < minTestRate { // this node is slow, or the whole cluster is
 		return nil
@@ -192,6 +181,28 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 		return nil
 	}
 	return e.judgeDownloads(ctx, suspect, fastDownloader, capacity)
+}
+
+// staysLate waits for a round, and reports whether both members have reported on it and the request is still late.
+func (e *examination) staysLate(ctx context.Context, suspect, reference *watch) bool {
+	if suspect.err != nil || backoff.Sleep(ctx, roundTime) != nil {
+		return false
+	}
+	return suspect.update(ctx) && reference.update(ctx) && e.late.Load().isOutlier()
+}
+
+// isWorthTesting reports whether there is enough evidence for a test, whose data competes with that of readers.
+// reportsSlowness says that the suspect's own reports show slow disks or downloads.
+func (e *examination) isWorthTesting(suspect *watch, reportsSlowness bool) bool {
+	unexplained := !e.late.Load().ended.Load() && suspect.ratePerDownload() == 0 // no download accounts for the wait
+	switch {
+	case reportsSlowness || e.isSlowRelay():
+		return e.d.suspects.mayTest(0)
+	case suspect.hasSendBacklog() || unexplained:
+		// Only the link is in doubt. No verdict on it is possible unless the test can far exceed its present load.
+		return e.d.suspects.mayTest(e.linkFactor() * e.linkLoad(suspect))
+	}
+	return false
 }
 
 // isSlowRelay reports whether the suspect has already been found slow in a broadcast. That leaves little room for test
