@@ -305,7 +305,8 @@ func (w *waiter) unref(block uint32) {
 		w.referenced.Remove(block)
 		p := w.obj.blockRefs[block]
 		*w.counter(p)--
-		if w.remote && p.peers == 0 && p.onDisk && !w.obj.hot(block) && w.obj.disk.has(block) {
+		sentToAllPeers := w.remote && p.peers == 0
+		if sentToAllPeers && p.onDisk && !w.obj.hot(block) && w.obj.disk.has(block) {
 			w.obj.c.pages.dropStored(pageKey{w.obj.id, block})
 		}
 		w.obj.trimRef(block, p)

@@ -152,7 +152,9 @@ func (s *Session) mountForUser(dir string) error {
 	// reports the present path of the mount point.
 	m, _, err := MountOn(dir)
 	path, _ := os.Readlink(handover.DescriptorPath(point))
-	if err != nil || path != dir || !m.MountedBy(user.UID) || !m.Ours() || m.URI() != s.cfg.URI {
+	inPlace := err == nil && path == dir
+	isThisMount := inPlace && m.MountedBy(user.UID) && m.Ours() && m.URI() == s.cfg.URI
+	if !isThisMount {
 		_ = unix.Close(fd)
 		_ = unix.Unmount(handover.DescriptorPath(point), unix.MNT_DETACH) // fails if the user has unmounted it
 		if err != nil {

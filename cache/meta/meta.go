@@ -232,9 +232,8 @@ func (c *Cache) wait(
 	end, _ := ctx.Deadline()
 	for {
 		resp, shared, err := fl.do(ctx, name, notBefore, fn)
-		if err == nil || !shared || objstore.IsPermanent(err) || errors.Is(err, ErrClosed) ||
-			time.Until(end) < minRetryTime ||
-			backoff.Sleep(ctx, firstPause) != nil {
+		isFinal := err == nil || !shared || objstore.IsPermanent(err) || errors.Is(err, ErrClosed)
+		if isFinal || time.Until(end) < minRetryTime || backoff.Sleep(ctx, firstPause) != nil {
 			return resp, err
 		}
 	}

@@ -69,8 +69,11 @@ func denial(r request, fetched time.Time, err error, before *response) *response
 // satisfies reports whether the response was fetched at notBefore or later and is still usable. The
 // receiver may be nil.
 func (resp *response) satisfies(notBefore, now time.Time) bool {
-	return resp != nil && !resp.restored && !resp.fetched.Before(notBefore) &&
-		(resp.denied == nil || now.Sub(resp.fetched) < denialTTL)
+	if resp == nil || resp.restored {
+		return false
+	}
+	expiredDenial := resp.denied != nil && now.Sub(resp.fetched) >= denialTTL
+	return !resp.fetched.Before(notBefore) && !expiredDenial
 }
 
 // responseBytes estimates the fixed memory cost of a cached response.

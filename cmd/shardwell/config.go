@@ -74,8 +74,11 @@ func plain(s string) bool {
 		return false
 	}
 	for i, r := range s {
-		letter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9')
-		if !letter && ((i == 0 && r != '/' && r != '-') || (r != '/' && r != '-' && r != '.' && r != '=' && r != '_')) {
+		letter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z')
+		digit := r >= '0' && r <= '9'
+		safeAnywhere := letter || digit || r == '/' || r == '-'
+		safeInside := r == '.' || r == '=' || r == '_'
+		if !safeAnywhere && (i == 0 || !safeInside) {
 			return false
 		}
 	}

@@ -265,7 +265,9 @@ func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, chang
 		same := tree.Entry{Kind: old.Kind, Size: old.Size, ETag: old.ETag}.SameVersion(e)
 		t := d.ticks(at, q)
 		suppliesETag := old.NoETag && e.ETag != "" && old.resembles(e)
-		if (t < d.verified[row] && !suppliesETag) || (!old.Deleted && same) || keepsDir(old, t) {
+		outdated := t < d.verified[row] && !suppliesETag
+		unchanged := !old.Deleted && same
+		if outdated || unchanged || keepsDir(old, t) {
 			d.verified[row] = max(d.verified[row], t)
 			return d.indexOf(row), false, nil
 		}

@@ -175,7 +175,8 @@ func (ls *lister) ensureListing(r reader, pos uint32) (_ *listing, retry <-chan 
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	down := ls.src.originDown()
-	if r.hasListing() || (pos > 0 && down && d.listing == nil && !d.listed.IsZero()) {
+	continuesInOutage := pos > 0 && down && d.listing == nil && !d.listed.IsZero()
+	if r.hasListing() || continuesInOutage {
 		return nil, nil
 	}
 	if l := d.listing; l != nil && pos == 0 {

@@ -20,8 +20,11 @@ const (
 
 // IsTransient reports whether err means that the origin gave no definite response.
 func IsTransient(err error) bool {
-	return err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, budget.ErrExhausted) &&
-		(errors.Is(err, context.DeadlineExceeded) || !objstore.IsPermanent(err))
+	endedByNode := errors.Is(err, context.Canceled) || errors.Is(err, budget.ErrExhausted)
+	if err == nil || endedByNode {
+		return false
+	}
+	return errors.Is(err, context.DeadlineExceeded) || !objstore.IsPermanent(err)
 }
 
 func (s *source) originDown() bool { return objstore.IsDown(s.Origin) }

@@ -154,8 +154,9 @@ func (s *Sequence) Opened(name string, count, most int) (next []string) {
 		return s.next(count)
 	}
 	group, stride, ok := difference(s.last, name)
+	tooFar := stride > maxStride || stride < -maxStride
 	switch {
-	case !ok || stride%roundStride == 0 || stride > maxStride || stride < -maxStride || otherCheckpoint(s.last, name):
+	case !ok || stride%roundStride == 0 || tooFar || otherCheckpoint(s.last, name):
 		s.times = 0
 	case group == s.group && stride == s.stride && s.times > 0:
 		s.times++

@@ -154,7 +154,9 @@ func (p position) isBroadcast() bool {
 // then needs buffers only for the short trip between peers.
 func (p position) ownersHideLatency() bool {
 	viaOwners := !p.path.Owned && !p.path.Unshared
-	return p.fits && p.waited && p.speculates() && viaOwners && !p.stream.fromStart() && p.kind != kindShard
+	worthLoading := p.fits && p.waited && p.speculates()
+	isSlice := !p.stream.fromStart() && p.kind != kindShard
+	return worthLoading && viaOwners && isSlice
 }
 
 // paced returns the lookahead that the reader's speed calls for, within the bounds of g.

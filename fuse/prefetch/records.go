@@ -106,7 +106,8 @@ func (g *Group) reserve(p *pass, recordBytes, spaceBytes int64) bool {
 func (r *reading) isRecord(s *stream) bool {
 	inBody := s.start >= blockBytes && s.next <= r.size-blockBytes && r.size > streamBytes
 	short := s.run < streamBytes && s.reads <= maxRecordReads
-	return r.mode == Auto && inBody && short && !r.kind.hasLayout() && !r.kind.isWeights()
+	hasOwnPolicy := r.kind.hasLayout() || r.kind.isWeights()
+	return r.mode == Auto && inBody && short && !hasOwnPolicy
 }
 
 // chooseUnit records a read of n bytes that has advanced s, and returns what to fetch if the read misses.

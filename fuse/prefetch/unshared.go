@@ -36,8 +36,10 @@ func (p position) expectedBytes() int64 {
 	s := p.stream
 	limit := p.size / speculationShare
 	passed, rest := p.archives()
+	noArchive := passed == 0 && rest == 0
+	pastHeader := s.run > headerLimit || (s.run > streamBytes && noArchive)
 	switch {
-	case !p.seeked && (s.run > headerLimit || (s.run > streamBytes && passed == 0 && rest == 0)):
+	case !p.seeked && pastHeader:
 		return limit // a copy of the file, or else a read of its first slice
 	case passed >= minArchives || p.smallArchives:
 		// A rank reads its own tensors in a row, but only scattered, replicated ones from the files of other ranks.

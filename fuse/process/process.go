@@ -111,9 +111,11 @@ func writersAmong(fd int, names []string, device string, inode uint64) (descript
 	for _, name := range names {
 		var link unix.Stat_t // its permissions reflect the access mode
 		var file unix.Statx_t
-		if unix.Fstatat(fd, name, &link, unix.AT_SYMLINK_NOFOLLOW) == nil && link.Mode&unix.S_IWUSR != 0 &&
-			unix.Statx(fd, name, unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &file) == nil &&
-			file.Ino == inode && fmt.Sprintf("%d:%d", file.Dev_major, file.Dev_minor) == device {
+		writable := unix.Fstatat(fd, name, &link, unix.AT_SYMLINK_NOFOLLOW) == nil && link.Mode&unix.S_IWUSR != 0
+		if !writable || unix.Statx(fd, name, unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &file) != nil {
+			continue
+		}
+		if file.Ino == inode && fmt.Sprintf("%d:%d", file.Dev_major, file.Dev_minor) == device {
 			number, _ := strconv.Atoi(name) // all names are numbers
 			descriptors = append(descriptors, number)
 		}

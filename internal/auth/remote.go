@@ -99,7 +99,8 @@ func (r Remote) Check(node config.Config, creds Credentials) error {
 	}
 	requested, err := S3Config(cfg).Origin()
 	own, _ := S3Config(node).Origin() // validated when the node started
-	if err != nil || requested != own || !SameClouds(cfg, node) || r.Anonymous != nil || r.CA != "" {
+	ownEndpoints := err == nil && requested == own && SameClouds(cfg, node)
+	if !ownEndpoints || r.Anonymous != nil || r.CA != "" {
 		return &config.Error{
 			What: "over the network, a node uses its own credentials only with its own endpoint and CA",
 			Do:   "send credentials with the request, or start each node with that endpoint and identity",

@@ -106,13 +106,15 @@ func (r *Request) chooseHubToken(caller, node Settings) error {
 // chooseIdentity decides whether the node signs with its own credentials or with the caller's.
 func (r *Request) chooseIdentity(cfg config.Config, caller, node Settings) {
 	id := caller.Identity
+	namesKeyFile := id.Kind == s3.IdentityKeyFile && cfg.CredentialsFile != ""
+	uploadsLater := cfg.Durability == config.DurabilityPeer || cfg.Archive != ""
+	seesSameKeys := id.Profile == "" && node.Identity.Profile == "" && node.SameUser
 	switch {
 	case id.Kind == s3.IdentityAnonymous:
 		return // an option says so
 	case id.Kind == s3.IdentityMachine && !node.Temporary:
 		return // the caller has no identity, so the administrator's choice applies
-	case id.Kind == s3.IdentityKeyFile && cfg.CredentialsFile != "" && cfg.Durability != config.DurabilityPeer &&
-		cfg.Archive == "" && id.Profile == "" && node.Identity.Profile == "" && node.SameUser:
+	case namesKeyFile && !uploadsLater && seesSameKeys:
 		// The node sees the same keys in the file, and follows its changes without delay. Peers that
 		// finish an upload cannot read the file, so peer durability needs the keys themselves. So
 		// does a daemon that resumes the copy to an archive.

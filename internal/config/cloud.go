@@ -74,8 +74,8 @@ func checkClouds(c Config) *problem {
 			maxPathElements = 1
 		}
 		u, err := url.Parse(endpoint)
-		if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.User != nil ||
-			strings.ContainsAny(endpoint, "?#") ||
+		isURL := err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != ""
+		if !isURL || u.User != nil || strings.ContainsAny(endpoint, "?#") ||
 			strings.Count(strings.TrimRight(u.Path, "/"), "/") > maxPathElements {
 			withoutQuery, _, _ := strings.Cut(f.masked(endpoint), "?") // which may be a signature
 			return &problem{[]string{f.name}, fmt.Sprintf("%q is not an endpoint", withoutQuery), "use only " + form}

@@ -282,5 +282,6 @@ func (m *Mount) isAttached() bool {
 // it did so.
 func removeStale(dir string) bool {
 	e, ok, err := fuse.FindMount(dir)
-	return err == nil && ok && e.Ours() && !fuse.Connected(e.Dir) && fuse.UnmountDir(e.Dir, true) == nil
+	stale := err == nil && ok && e.Ours() && !fuse.Connected(e.Dir)
+	return stale && fuse.UnmountDir(e.Dir, true) == nil
 }

@@ -142,7 +142,8 @@ func (mgr *Manager) Unresumed() (list []*report.UnresumedMount) {
 		failure := value.(resumeFailure)
 		e, ok, err := fuse.MountOn(m.dir)
 		replacement, _ := mgr.table.lookup(m.dir) // the kernel reuses device numbers
-		unmounted := replacement != nil || (err == nil && (!ok || (m.device != "" && e.Device != m.device)))
+		gone := !ok || (m.device != "" && e.Device != m.device)
+		unmounted := replacement != nil || (err == nil && gone)
 		if unmounted && failure.abandoned { // until then, programs may still wait on a detached mount
 			mgr.failed.Delete(key)
 			continue

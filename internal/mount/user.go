@@ -160,7 +160,8 @@ func (m *Mount) isReadableBy(user *fuse.User) bool {
 	const read, search = 4, 1
 	mayRead := o.FileMode>>shift&read != 0
 	mayList := o.DirMode>>shift&(read|search) == read|search
-	return o.AllowOther && mayRead && mayList && m.isAttached() && user.CheckReach(m.Dir) == nil
+	permitted := o.AllowOther && mayRead && mayList
+	return permitted && m.isAttached() && user.CheckReach(m.Dir) == nil
 }
 
 // OriginRequest returns a request with which any node reads dir directly from m's origin. dir must be a local path

@@ -33,5 +33,6 @@ func (n *Node) Warm(
 func sameClient(a, b s3.Config) bool {
 	endpointA, errA := a.Origin()
 	endpointB, errB := b.Origin()
-	return errA == nil && errB == nil && endpointA == endpointB && a.Credentials == b.Credentials && a.SameConnection(b)
+	sameEndpoint := errA == nil && errB == nil && endpointA == endpointB
+	return sameEndpoint && a.Credentials == b.Credentials && a.SameConnection(b)
 }

@@ -150,8 +150,9 @@ func (c *client) Bucket(name string) (cloud.Bucket, error) {
 // CheckName rejects names that Azure would rewrite, because the rewritten name could be outside a mount's prefix. See
 // "Naming and Referencing Containers, Blobs, and Metadata" in the REST API reference.
 func (bucket) CheckName(key string) error {
-	if utf8.RuneCountInString(key) > maxNameRunes || strings.Contains(key, `\`) || strings.Contains(key+"/", "./") ||
-		strings.Contains("/"+key, "//") || strings.ContainsFunc(key, unicode.IsControl) {
+	badCharacter := strings.Contains(key, `\`) || strings.ContainsFunc(key, unicode.IsControl)
+	badElement := strings.Contains(key+"/", "./") || strings.Contains("/"+key, "//")
+	if utf8.RuneCountInString(key) > maxNameRunes || badCharacter || badElement {
 		return fmt.Errorf("a name has at most %d characters, no backslash or control character, and no path "+
 			"element that is empty or ends in a dot", maxNameRunes)
 	}

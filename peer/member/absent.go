@@ -100,10 +100,12 @@ func (v *view) mergeAbsent(list []absentMember, now time.Time) {
 		case e == nil && a.left > 0 && len(v.entries) < maxEntries:
 			v.entries[a.rec.ID] = &entry{holder: a.process, downSince: now.Add(min(a.left, v.grace) - v.grace)}
 			v.signal()
-		case e != nil && e.holder.name == a.name && len(e.live) == 0 && !e.holder.rec.Leaving &&
-			(a.rec.Leaving || (a.rec.Restarting && !e.holder.rec.Restarting)):
-			e.holder.rec = a.rec
-			v.signal()
+		case e != nil && e.holder.name == a.name && len(e.live) == 0 && !e.holder.rec.Leaving:
+			explainsAbsence := a.rec.Leaving || (a.rec.Restarting && !e.holder.rec.Restarting)
+			if explainsAbsence {
+				e.holder.rec = a.rec
+				v.signal()
+			}
 		}
 	}
 }

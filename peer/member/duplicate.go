@@ -165,8 +165,8 @@ func (v *view) displacedBy(id string) (process, bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	e := v.entries[id]
-	if e == nil || len(e.live) < 2 || e.holder.name == v.selfName || !e.holder.probed || e.holder.unresponsive ||
-		e.holder.stopping() {
+	heldByRival := e != nil && len(e.live) >= 2 && e.holder.name != v.selfName
+	if !heldByRival || !e.holder.probed || e.holder.unresponsive || e.holder.stopping() {
 		return process{}, false
 	}
 	return e.holder, true

@@ -172,8 +172,8 @@ func (s *Server) serveBlocks(ctx context.Context, resp *response, req Request) {
 	}
 	redirect, redirected := errors.AsType[*RedirectError](err)
 	// This node refuses every request of a tenant that cannot presign, unless it has the credentials.
-	isRoutine := redirected || errors.Is(err, chunk.ErrNotCached) || err == ErrBusy ||
-		(errors.Is(err, objstore.ErrCredentials) && req.Access.Identity != chunk.NodeIdentity)
+	lacksTenantKeys := errors.Is(err, objstore.ErrCredentials) && req.Access.Identity != chunk.NodeIdentity
+	isRoutine := redirected || errors.Is(err, chunk.ErrNotCached) || err == ErrBusy || lacksTenantKeys
 	if ctx.Err() == nil && !isRoutine {
 		s.cfg.Logger.Info("cannot serve peer request", "object", req.Object.URI(), "request", req,
 			"peer", req.From, "error", err)

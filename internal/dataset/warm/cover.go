@@ -194,8 +194,8 @@ func isFullRange(group []evict.Dataset) bool {
 	n := len(stem(group))
 	parts := branches(group)
 	digit := func(d evict.Dataset, i int) bool { return i >= 0 && d.Prefix[i] >= '0' && d.Prefix[i] <= '9' }
-	return len(parts) == 10 && digit(group[0], n-1) && digit(group[0], n) && digit(group[len(group)-1], n) &&
-		!slices.ContainsFunc(parts, func(p []evict.Dataset) bool { return !isFullRange(p) })
+	hasEveryDigit := len(parts) == 10 && digit(group[0], n-1) && digit(group[0], n) && digit(group[len(group)-1], n)
+	return hasEveryDigit && !slices.ContainsFunc(parts, func(p []evict.Dataset) bool { return !isFullRange(p) })
 }
 
 // split cuts a sorted list wherever key changes.

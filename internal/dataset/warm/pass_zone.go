@@ -55,7 +55,8 @@ func (p *tenantPass) splitByZone() {
 		mayWait := z.status.Phase == PhaseDataLost && time.Since(z.lost) < restartWait
 		for _, m := range p.members() {
 			z.postponed = z.postponed || (mayWait && m.Zone == zone && m.State != member.Alive)
-			if m.Zone == zone && m.State != member.Down && !m.Draining && (!m.NoOwner || p.target.EveryNode) {
+			takesData := !m.Draining && (!m.NoOwner || p.target.EveryNode)
+			if m.Zone == zone && m.State != member.Down && takesData {
 				z.holders++
 			}
 		}

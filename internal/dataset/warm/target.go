@@ -63,8 +63,9 @@ func validForTenant(t *Target) bool {
 	privileged := len(t.Sources) > 0 || len(t.List) > 0 || t.Snapshot != "" || t.PinFor != nil || t.Force ||
 		t.Parallel != 0 || t.OriginRate != 0
 	// Without Access, the workers would use the node's identity.
-	return !privileged && t.Name != "" && t.Tenant != "" && len(t.Access) > 0 && t.RefreshInterval.AsDuration() > 0 &&
-		t.Replicas <= dataset.MaxReplicas && (len(t.Zones) == 0 || len(t.Nodes) == 0)
+	identified := t.Name != "" && t.Tenant != "" && len(t.Access) > 0
+	validPlacement := t.Replicas <= dataset.MaxReplicas && (len(t.Zones) == 0 || len(t.Nodes) == 0)
+	return !privileged && identified && t.RefreshInterval.AsDuration() > 0 && validPlacement
 }
 
 // validateForAdmin returns a [*config.Error] unless t is a well-formed target of the administrator.

@@ -239,8 +239,8 @@ func (n Names) checksMostOpens(c Counters) bool {
 // even if the job does not wait for them.
 func (n Names) paysForRenewal(c Counters) bool {
 	remembers := !n.StrictAuth && !n.Writable && n.Consistency != "open"
-	return n.KeysRenewed && remembers && c.Opens >= manyFiles && n.checksMostOpens(c) &&
-		c.OpenedBytes/c.Opens <= objstore.SmallObjectBytes
+	manySmallFiles := c.Opens >= manyFiles && c.OpenedBytes/c.Opens <= objstore.SmallObjectBytes
+	return n.KeysRenewed && remembers && manySmallFiles && n.checksMostOpens(c)
 }
 
 // advise names the setting that makes opens wait for the origin's metadata, or returns "" if there is none.

@@ -164,10 +164,12 @@ func (c Config) sign(key, data []byte) []byte {
 // Check returns [objstore.ErrInvalid] unless op is well formed and affects only keys under prefix.
 func (op *Op) Check(prefix string) error {
 	isDir := op.Kind == MakeDir || op.Kind == RemoveDir
-	if op.Kind > RemoveDir || isDir != strings.HasSuffix(op.Key, "/") || (op.IsAppend && op.Kind != Put) ||
-		(op.LinkTarget != "" && !objstore.IsLink(op.Size, op.LinkTarget)) ||
-		uint64(op.Size) > chunk.MaxObjectBytes || uint64(op.PreviousSize) > chunk.MaxObjectBytes ||
-		!within(prefix, op.Name()) || ((op.Kind == Copy || op.From != "") && !within(prefix, op.From)) {
+	validKind := op.Kind <= RemoveDir && isDir == strings.HasSuffix(op.Key, "/") && (!op.IsAppend || op.Kind == Put)
+	validLink := op.LinkTarget == "" || objstore.IsLink(op.Size, op.LinkTarget)
+	validSizes := uint64(op.Size) <= chunk.MaxObjectBytes && uint64(op.PreviousSize) <= chunk.MaxObjectBytes
+	hasSource := op.Kind == Copy || op.From != ""
+	confined := within(prefix, op.Name()) && (!hasSource || within(prefix, op.From))
+	if !validKind || !validLink || !validSizes || !confined {
 		return fmt.Errorf("%w: operation on %.200q", objstore.ErrInvalid, op.Key)
 	}
 	return nil
@@ -176,7 +178,7 @@ func (op *Op) Check(prefix string) error {
 func within(prefix, key string) bool {
 	rest, ok := strings.CutPrefix(key, prefix)
 	path := "/" + rest + "/"
-	return ok && len(key) < MaxKeyBytes && rest != objstore.JournalName &&
-		!strings.Contains(path, "//") && !strings.Contains(path, "/./") &&
+	isClean := !strings.Contains(path, "//") && !strings.Contains(path, "/./") &&
 		!strings.Contains(strings.ReplaceAll(path, `\`, "/"), "/../")
+	return ok && len(key) < MaxKeyBytes && rest != objstore.JournalName && isClean
 }
