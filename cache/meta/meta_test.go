@@ -489,7 +489,7 @@ func TestMillionNamesStayCached(t *testing.T) {
 		c.store.r.Wait()
 	}
 	n := 0
-	c.store.r.IterValues(func(*response) bool { n++; return false })
+	c.store.r.IterValues(func(*entry) bool { n++; return false })
 	if n != 1000 {
 		t.Errorf("%d of 1000 pages cached", n)
 	}

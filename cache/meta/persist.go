@@ -71,7 +71,9 @@ func (c *Cache) load() {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		c.cfg.Logger.Warn("ignoring the saved metadata cache", "error", err)
 	}
-	c.store.set(all...)
+	for _, resp := range slices.Backward(all) { // the first in the file are evicted last
+		c.store.set(resp)
+	}
 }
 
 // appendResponse encodes resp. The result of a HEAD is a page of at most one object.

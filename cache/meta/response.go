@@ -45,9 +45,8 @@ type response struct {
 	page    []byte         // result of a LIST; see encodePage
 	clock   objstore.Clock // of a LIST
 
-	denied      error // access was denied; the fields above keep the previous result
-	restored    bool  // loaded from disk; may have missed an invalidation, so used only in outages
-	invalidated bool  // kept only to detect replaced versions
+	denied   error // access was denied; the fields above keep the previous result
+	restored bool  // loaded from disk; may have missed an invalidation, so used only in outages
 
 	// provisional is set if a query that accepts no cached response has found nothing. A writable mount sends such a
 	// query just before it creates the name, so the result must not hide the new file from later readers.
@@ -76,8 +75,8 @@ func (resp *response) satisfies(notBefore, now time.Time) bool {
 	return !resp.fetched.Before(notBefore) && !expiredDenial
 }
 
-// responseBytes estimates the fixed memory cost of a cached response.
-const responseBytes = 400
+// responseBytes estimates the fixed memory cost of a cached response, including its entry in the store.
+const responseBytes = 480
 
 func (resp *response) cost() int64 {
 	q := resp.request
