@@ -163,8 +163,8 @@ func TestTenantsCannotFillTheClaimTable(t *testing.T) {
 }
 
 // SEMANTICS K2: Until its pin expires, a pinned dataset is the last data to be evicted. A new pin that does not fit
-// alongside the existing pins is rejected, and the error gives the sizes involved. If a full disk forces a node to
-// evict pinned data, the data is reported as missing, and is loaded again when there is room.
+// alongside the existing pins is rejected, and the error gives the sizes involved. Pinned data that is evicted, or lost
+// with a disk or a node, is reported as missing, and is loaded again when there is room.
 func TestPins(t *testing.T) {
 	withCluster(t, 2, func(t *testing.T, c *cluster) {
 		check(t, pin(t, c.Nodes[0], "p/", 70))

@@ -57,6 +57,12 @@ func (r *Registry) PinsOf(obj chunk.Object) (uris []string) {
 	return uris
 }
 
+// InMountedSnapshot reports whether a snapshot that is mounted or being warmed, in any zone, may need obj.
+func (r *Registry) InMountedSnapshot(obj chunk.Object) bool {
+	mayNeed := func(claim Rule) bool { return claim.Snapshot != "" && claim.Dataset.Covers(obj) }
+	return slices.ContainsFunc(r.view.Load().claims, mayNeed)
+}
+
 // CheckPins checks that the given pins fit in their zones alongside the existing pins. If they do not, it returns a
 // [*PinError]. capacityBytes holds the capacity of each zone, and must have an entry for every pin's Zones field.
 func (r *Registry) CheckPins(pins []Rule, capacityBytes map[Zones]int64) error {

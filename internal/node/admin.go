@@ -36,6 +36,7 @@ func (n *Node) openAdmin() (err error) {
 		Slow: &n.cluster.peers.Health().Slow,
 		Keys: n.cluster.keys, Staging: &n.staging.Stats, Writeback: n.writeback, Backlogs: n.backlogsAndWaits,
 		Warm: n.warm.Stats(), Datasets: n.policy.Registry, Usage: n.usage, Endpoint: n.rpc, Ledger: n.ledger,
+		Restorer: n.restorer,
 	}
 	report.RegisterReporterServer(n.rpc, n.admin)
 	doctor.ServeProbes(n.rpc, n.forDoctor)
@@ -95,6 +96,7 @@ func (n *Node) forDoctor() doctor.Node {
 		Auth:     n.auth,
 		Origins:  n.origins,
 		Mounts:   n.mounts.All(),
+		Pins:     n.policy.Registry.Pins(),
 	}
 }
 

@@ -330,6 +330,9 @@ func (n *Node) buildLoaders() error {
 		BytesPerSecond: int64(n.cfg.RebalanceRate),
 		Logger:         n.log,
 	})
+	n.restorer = &pinstore.Restorer{
+		Manifests: n.manifests, Cache: n.store, Pull: n.pull, StartDelay: time.Duration(n.cfg.RestartGrace),
+	}
 	n.warm = warm.New(warm.Config{
 		Endpoint:     n.rpc,
 		Members:      n.cluster.Group.Members,
@@ -337,6 +340,7 @@ func (n *Node) buildLoaders() error {
 		Pull:         n.pull,
 		Metadata:     objstore.MetadataAs(n.metadata, func() chunk.Identity { return chunk.NodeIdentity }),
 		SaveManifest: n.manifests.Save,
+		OpenManifest: n.manifests.Open,
 		Budget:       n.budget,
 		Logger:       n.log,
 		Locate:       func(u config.URI) (objstore.Bucket, string, error) { return auth.Locate(n.cfg, u) },

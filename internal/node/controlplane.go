@@ -35,6 +35,7 @@ type controlPlane struct {
 	overlay     *replicated.Overlay
 	usage       *dataset.Scanner
 	manifests   *pinstore.Store
+	restorer    *pinstore.Restorer
 	invalidator *dataset.Invalidator
 	rateLimits  *ratelimit.Manager
 	tunings     *kubernetes.Tunings
@@ -63,7 +64,7 @@ func (n *Node) runControlPlane(ctx context.Context) {
 		n.archives.Resume(ctx)
 		group.Go(func() { n.warm.Run(ctx) })
 		group.Go(func() { n.manifests.Run(ctx) })
-		group.Go(func() { pinstore.Restorer{Manifests: n.manifests, Cache: n.store, Pull: n.pull}.Run(ctx) })
+		group.Go(func() { n.restorer.Run(ctx) })
 		group.Go(func() { n.advertiseDatasets(ctx) })
 		group.Go(func() { n.capacity.Run(ctx, n.cluster.Group.SetCapacity) })
 	case <-ctx.Done():

@@ -3,7 +3,7 @@
 //
 // A manifest is named by its SHA-256 and stored on five members, in different racks where possible.
 // Other members read its blocks on demand. Holders restore lost or damaged copies and delete a
-// manifest when no pin refers to it. A [Restorer] uses the manifests to fetch evicted data again.
+// manifest when no pin refers to it. A [Restorer] uses the manifests to fetch lost data again.
 package pinstore
 
 import (
@@ -117,7 +117,7 @@ func (s *Store) Readers(ctx context.Context, b objstore.Bucket) (readers []*mani
 			continue
 		}
 		seen[p.Manifest] = true
-		if reader, err := s.open(ctx, p.Manifest); err == nil {
+		if reader, err := s.Open(ctx, p.Manifest); err == nil {
 			readers = append(readers, reader)
 		} else {
 			s.cfg.Logger.Debug("cannot open pin manifest", "dataset", dataset.URI(p.Dataset), "error", err)
@@ -136,7 +136,8 @@ func describes(pinned string, b objstore.Bucket) bool {
 	return pinned == b.Name
 }
 
-func (s *Store) open(ctx context.Context, r ref) (reader *manifest.Reader, err error) {
+// Open returns a reader of a manifest. It fails if no holder can supply the index.
+func (s *Store) Open(ctx context.Context, r dataset.ManifestRef) (reader *manifest.Reader, err error) {
 	s.mu.Lock()
 	reader = s.readers[r]
 	s.mu.Unlock()

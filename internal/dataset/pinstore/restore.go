@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
@@ -14,54 +15,95 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/ring"
 )
 
 const (
 	restoreInterval = 5 * time.Second
-	restorePause    = 10              // minimum ratio of idle time to the time of a failed pass
+	restorePause    = 10              // minimum ratio of idle time to the time of a pass
 	maxRestoreDelay = 5 * time.Minute // because a pass that fetches much may take hours
-	evictedName     = "pins-evicted"  // state file; not empty while pinned data has to be fetched again
 )
 
-// A Restorer refetches the pinned data that this member evicted because its disk was full.
+// A Restorer fetches the pinned data that this member owns and lacks. A pass reads every manifest, so it runs only
+// when data may be missing: after a start, after a disk has lost data, and when the member's share of the ring grows.
 type Restorer struct {
 	Manifests *Store
 	Cache     *dataset.Store
 	Pull      *pull.Service
+	// StartDelay is the time that the other members get to start too. Until then, this member may seem to own their
+	// data, so only a loss on its disks causes a pass.
+	StartDelay time.Duration
+
+	RestoredBytes atomic.Int64 // fetched by all passes
 }
 
-// Run watches for evictions of pinned data, and refetches that data once there is room. It returns when ctx is done.
-func (r Restorer) Run(ctx context.Context) {
-	disks := r.Cache.Disks
-	mark, _ := disks.ReadState(evictedName, 1) // usually absent
-	pending := len(mark) > 0
-	var restored int64
-	for delay := time.Duration(0); backoff.Sleep(ctx, restoreInterval+delay) == nil; {
-		var evicted int64
-		for _, d := range disks.Dirs() {
-			evicted += d.Stats().EvictedPinnedBytes.Load()
-		}
-		if evicted == restored && !pending {
-			continue
-		}
-		_ = disks.WriteState(evictedName, []byte{1}) // only a restart needs it
+// Run restores pinned data until ctx is done. It repeats a pass that fails, such as for lack of room.
+func (r *Restorer) Run(ctx context.Context) {
+	settled := time.Now().Add(r.StartDelay)
+	table := r.Cache.Policy.Layout.Table()
+	disks := r.diskState()
+	grown := true // since the last successful pass
+	damaged := false
+	var notBefore time.Time
+	for backoff.Sleep(ctx, restoreInterval) == nil {
+		previousTable, previousDisks := table, disks
+		table = r.Cache.Policy.Layout.Table()
+		disks = r.diskState()
+		grown = grown || ownsMore(previousTable, table, r.Cache.Policy.Self)
+		damaged = damaged || disks != previousDisks
 		start := time.Now()
-		if err := r.pass(ctx); err != nil {
-			r.Manifests.cfg.Logger.Debug("cannot restore pinned data yet", "error", err)
-			delay = min(restorePause*time.Since(start), maxRestoreDelay)
+		due := damaged || (grown && start.After(settled))
+		if !due || start.Before(notBefore) {
 			continue
 		}
-		_ = disks.WriteState(evictedName, nil) // a failure costs a pass after the next start
-		restored = evicted
-		pending = false
-		delay = 0
+		err := r.pass(ctx)
+		notBefore = time.Now().Add(min(restorePause*time.Since(start), maxRestoreDelay))
+		if err != nil {
+			r.Manifests.cfg.Logger.Debug("cannot restore pinned data yet", "error", err)
+			continue
+		}
+		grown = false
+		damaged = false
 	}
 }
 
-func (r Restorer) pass(ctx context.Context) (err error) {
+// A diskState changes whenever the disks may have lost pinned data, or can take it again.
+type diskState struct {
+	evictedBytes, losses, down int64
+}
+
+func (r *Restorer) diskState() (s diskState) {
+	for _, d := range r.Cache.Disks.Dirs() {
+		s.evictedBytes += d.Stats().EvictedPinnedBytes.Load()
+		for cause := range disk.NumLosses {
+			s.losses += d.Stats().Lost[cause].Load()
+		}
+		if d.State() == disk.Down {
+			s.down++
+		}
+	}
+	return s
+}
+
+// ownsMore reports whether the member self has become the owner of any key. A stopped member remains an owner while
+// it may return.
+func ownsMore(before, after *ring.Table, self string) bool {
+	if before == after {
+		return false
+	}
+	isSelf := func(m *ring.Member) bool { return m != nil && m.ID == self }
+	for key := range dataset.MayHold(after, self, 1) {
+		if isSelf(after.Owner(key)) && !isSelf(before.Owner(key)) {
+			return true
+		}
+	}
+	return false
+}
+
+func (r *Restorer) pass(ctx context.Context) (err error) {
 	seen := map[ref]bool{{}: true}
 	for _, p := range r.Manifests.cfg.Pins() {
-		if !seen[p.Manifest] {
+		if !seen[p.Manifest] && p.Zones.Contains(r.Cache.Policy.Layout.Zone) {
 			seen[p.Manifest] = true
 			err = errors.Join(err, r.restore(ctx, p.Manifest))
 		}
@@ -70,8 +112,8 @@ func (r Restorer) pass(ctx context.Context) (err error) {
 }
 
 // restore fetches what this member lacks of one manifest, up to the first object that does not fit.
-func (r Restorer) restore(ctx context.Context, manifest ref) error {
-	reader, err := r.Manifests.open(ctx, manifest)
+func (r *Restorer) restore(ctx context.Context, manifest ref) error {
+	reader, err := r.Manifests.Open(ctx, manifest)
 	if err != nil {
 		return err
 	}
@@ -88,10 +130,14 @@ func (r Restorer) restore(ctx context.Context, manifest ref) error {
 		if len(chunks) == 0 {
 			continue
 		}
-		d := r.Cache.Disks.DirFor(obj.ID())
-		needs[d] = needs[d].Plus(d.Allocation().Footprint(layout.Geometry, obj, layout.SizeOf(obj, chunks...)))
-		if !d.MakeRoom(ctx, evict.Pinned, needs[d]) {
-			return errors.Join(cache.ErrNoSpace, r.fetch(ctx, batch))
+		if d := r.Cache.Disks.DirFor(obj.ID()); d != nil {
+			if d.State() == disk.Down {
+				continue // its recovery causes another pass
+			}
+			needs[d] = needs[d].Plus(d.Allocation().Footprint(layout.Geometry, obj, layout.SizeOf(obj, chunks...)))
+			if !d.MakeRoom(ctx, evict.Pinned, needs[d]) {
+				return errors.Join(cache.ErrNoSpace, r.fetch(ctx, batch))
+			}
 		}
 		batch = append(batch, pull.Item{Object: obj, Chunks: chunks})
 		if len(batch) == pull.MaxItems {
@@ -106,7 +152,7 @@ func (r Restorer) restore(ctx context.Context, manifest ref) error {
 }
 
 // missing returns the chunks of a pinned object that this member owns and lacks.
-func (r Restorer) missing(obj chunk.Object) []uint32 {
+func (r *Restorer) missing(obj chunk.Object) []uint32 {
 	policy := r.Cache.Policy
 	id := obj.ID()
 	owned := slices.DeleteFunc(policy.Layout.AllChunks(obj), func(index uint32) bool {
@@ -120,9 +166,11 @@ func (r Restorer) missing(obj chunk.Object) []uint32 {
 }
 
 // fetch returns an error if a retry may store more of the items.
-func (r Restorer) fetch(ctx context.Context, items []pull.Item) error {
+func (r *Restorer) fetch(ctx context.Context, items []pull.Item) error {
 	var failure error
-	err := r.Pull.Call(ctx, r.Cache.Policy.Self, pull.Request{Op: pull.Fetch, Items: items}, func(p pull.Progress) {
+	// An earlier owner may still have the data. As a move, the request shares the limits of rebalancing.
+	err := r.Pull.Call(ctx, r.Cache.Policy.Self, pull.Request{Op: pull.Move, Items: items}, func(p pull.Progress) {
+		r.RestoredBytes.Add(p.FetchedBytes)
 		for _, result := range p.Results {
 			if result.Reason != "" && !result.Reason.Permanent() {
 				failure = errors.New(string(result.Reason))

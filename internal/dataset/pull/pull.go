@@ -23,6 +23,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/pull/pullpb"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
+	"github.com/shardwell/shardwell/peer/ring"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
@@ -96,6 +97,7 @@ type Store interface {
 	Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity) error
 	AwaitDisk(ctx context.Context, obj chunk.Object) bool
 	Evict(obj chunk.Object) (int64, error)
+	Walk(ctx context.Context, want func(ring.Key) bool, visit func(chunk.Object) error) (unreadable int64, err error)
 }
 
 // Config configures a [Service].

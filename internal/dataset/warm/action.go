@@ -152,7 +152,15 @@ func (p *adminPass) perform(ctx context.Context, action Action, notFound []strin
 		if err := p.excludeShared(ctx); err != nil {
 			return err
 		}
-		return p.survey(ctx, pull.Evict, p.assignEverywhere(), onFailure)
+		if err := p.survey(ctx, pull.Evict, p.assignEverywhere(), onFailure); err != nil {
+			return err
+		}
+		released, err := p.evictDeleted(ctx, outermost(slices.Concat(p.dirs, p.emptyDirs)), nil)
+		if err != nil {
+			return fmt.Errorf("evict deleted files: %w", err)
+		}
+		p.status.CachedBytes += released
+		return nil
 	}
 	return &config.Error{What: fmt.Sprintf("unknown action %q", action)}
 }
@@ -167,13 +175,14 @@ func (p *adminPass) unpin(ctx context.Context, notFound []string) {
 		pinned = append(pinned, pin.Dataset)
 	}
 	remove := slices.Clone(p.datasets)
+	dirs := slices.Concat(p.dirs, p.emptyDirs)
 	keepManifest := false
 	for i, stem := range stems(p.objects, pinned) {
 		ds := pinned[i]
 		uri := dataset.URI(pinned[i])
 		named := slices.ContainsFunc(notFound,
 			func(u string) bool { return u == uri || (strings.HasSuffix(u, "/") && strings.HasPrefix(uri, u)) })
-		inDir := slices.ContainsFunc(p.dirs, func(dir evict.Dataset) bool { return dir.Contains(ds) })
+		inDir := slices.ContainsFunc(dirs, func(dir evict.Dataset) bool { return dir.Contains(ds) })
 		selected := named || inDir || slices.Contains(p.datasets, ds) || (!ds.IsDir() && stem == ds.Prefix)
 		sameSnapshot := pins[i].Snapshot == p.snapshot
 		overlaps := stem != "" || slices.ContainsFunc(p.datasets, ds.Contains)

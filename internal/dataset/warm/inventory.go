@@ -65,6 +65,8 @@ type inventory struct {
 	expected map[string]bool                     // likewise; the members that are alive or have announced a restart
 	access   func() []byte                       // returns the latest Target.Access of a tenant
 
+	emptyDirs []evict.Dataset // selected names that do not exist, and may be deleted directories
+
 	snapshot         string       // Target.Snapshot with its complete ID
 	snapshotManifest chunk.Object // set if the inventory uses a snapshot that is stored in a bucket
 }
@@ -134,6 +136,7 @@ func (p *inventory) resolve(ctx context.Context, group *budget.Group, onMissing 
 	}
 	p.objects = &r.objects
 	p.dirs = r.dirs
+	p.emptyDirs = r.emptyDirs
 	p.datasets = cover(&r.objects, r.dirs)
 	p.listed = r.notBefore
 	p.commits = r.commits

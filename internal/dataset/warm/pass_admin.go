@@ -98,6 +98,11 @@ func (p *adminPass) retainAndLoad(ctx context.Context) ([]outcome, error) {
 	p.track(all)
 	p.status.Phase = PhaseWarming
 	p.publish(p.status)
+	if p.pinFor() > 0 { // first, because the new files may need the space
+		if _, err := p.evictDeleted(ctx, p.datasets, p.datasets); err != nil {
+			p.cfg.Logger.Warn("deleted files may stay pinned", "target", p.target.Name, "error", err)
+		}
+	}
 	missing, err := p.load(ctx, all)
 	if err != nil {
 		return nil, err

@@ -97,6 +97,11 @@ func (p *tenantPass) converge(ctx context.Context) error {
 		}
 		changed = !p.listing.equal(previous)
 	}
+	if changed && previous != nil && p.target.Pin {
+		if err := p.evictDeleted(ctx, previous); err != nil {
+			p.cfg.Logger.Warn("deleted files may stay pinned", "target", p.target.Name, "error", err)
+		}
+	}
 	if err := p.checkAnyZoneAllowed(); err != nil {
 		return err
 	}

@@ -64,6 +64,7 @@ type resolver struct {
 	missing   int
 	objects   objectList
 	dirs      []evict.Dataset // directories that were selected as a whole
+	emptyDirs []evict.Dataset // see inventory
 }
 
 func newResolver(cfg *Config, memory *budget.Account, onMissing func(*Missing)) *resolver {
@@ -137,7 +138,7 @@ func (r *resolver) addSource(ctx context.Context, src pattern.Source) error {
 			r.globs[bucket] = append(r.globs[bucket], match)
 			found, err = r.addMatching(ctx, bucket, objstore.ListRequest{Prefix: prefix}, match)
 		case key == "" || strings.HasSuffix(key, "/"):
-			found, err = r.addDir(ctx, bucket, key)
+			found, err = r.addDirOrEmpty(ctx, bucket, key)
 		case len(r.keys[bucket]) >= maxObjects:
 			return errObjectCount
 		default:
@@ -230,6 +231,17 @@ func (r *resolver) addDir(ctx context.Context, b objstore.Bucket, prefix string)
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.dirs = append(r.dirs, evict.Dataset{Origin: b.Origin, Bucket: b.Name, Prefix: prefix})
+	}
+	return found, err
+}
+
+// addDirOrEmpty is like addDir, but also records a directory that has no objects.
+func (r *resolver) addDirOrEmpty(ctx context.Context, b objstore.Bucket, prefix string) (found bool, err error) {
+	found, err = r.addDir(ctx, b, prefix)
+	if !found && err == nil {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.emptyDirs = append(r.emptyDirs, evict.Dataset{Origin: b.Origin, Bucket: b.Name, Prefix: prefix})
 	}
 	return found, err
 }
@@ -364,7 +376,7 @@ func (r *resolver) addKey(ctx context.Context, b objstore.Bucket, key string, pr
 	// A policy that allows only "team/*" denies a HEAD request for "team".
 	if (errors.Is(err, objstore.ErrNotExist) || errors.Is(err, objstore.ErrPermission)) &&
 		r.dirProbes.Add(1) <= maxDirProbes {
-		if found, listErr := r.addDir(ctx, b, key+"/"); found || listErr != nil {
+		if found, listErr := r.addDirOrEmpty(ctx, b, key+"/"); found || listErr != nil {
 			err = listErr
 		}
 	}

@@ -37,6 +37,7 @@ type Config struct {
 	OpenSource   SourceOpener
 	// SaveManifest stores the list of a pin's objects for use during origin outages. The objects may be in any order.
 	SaveManifest func(context.Context, manifest.Header, iter.Seq[objstore.Info]) (dataset.ManifestRef, error)
+	OpenManifest func(context.Context, dataset.ManifestRef) (*manifest.Reader, error)
 
 	Budget *budget.Budget // charged for targets and for lists of names and objects; nil for no limit
 }

@@ -255,6 +255,8 @@ func (s *scrape) backlog() (total struct{ bytes, seconds, stuck int64 }) {
 var warmMetrics = []Metric{
 	gauge("warmups", "Warm-ups of URIs that this node coordinates.").
 		from(func(s *scrape) { s.emit(s.Warm.Running.Load()) }),
+	counter("pin_restored_bytes_total", "Pinned bytes that this node found missing from its share, and fetched.").
+		from(func(s *scrape) { s.emit(s.Restorer.RestoredBytes.Load()) }),
 	counter("warmup_bytes_total", "Warm-up bytes assigned to this node: already cached, fetched or missing.", "result").
 		from(func(s *scrape) {
 			w := s.Warm

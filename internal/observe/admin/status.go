@@ -11,6 +11,7 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/pinstore"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
@@ -51,6 +52,7 @@ type Sources struct {
 	Writeback *writeback.Service
 	Backlogs  func() []*report.Backlog
 	Warm      *warm.Stats
+	Restorer  *pinstore.Restorer
 	Datasets  *dataset.Registry
 	Usage     *dataset.Scanner
 	Endpoint  *rpc.Endpoint

@@ -2,13 +2,17 @@ package doctor
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/observe/doctor/doctorpb"
 	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -83,6 +87,26 @@ func checkStatus(r *checklist, st *report.Status) {
 		r.skip("keeper", "not configured: mounts end when the node exits")
 	default:
 		r.ok("keeper", "connected")
+	}
+}
+
+// checkPins names the pins that expire within a day, the earliest first.
+func checkPins(r *checklist, pins []dataset.Pin) {
+	const maxNamed = 10 // the pin of one pattern can consist of dozens of prefixes
+	var names []string
+	byExpiry := func(a, b dataset.Pin) int { return a.Until.Compare(b.Until) }
+	for _, pin := range slices.SortedStableFunc(slices.Values(pins), byExpiry) {
+		if left := time.Until(pin.Until); left < 24*time.Hour {
+			uri := printable.String(dataset.URI(pin.Dataset))
+			names = append(names, fmt.Sprintf("%s in %v", uri, left.Round(time.Second)))
+		}
+	}
+	if len(names) > maxNamed {
+		names = append(names[:maxNamed], fmt.Sprintf("and %d more", len(names)-maxNamed))
+	}
+	if len(names) > 0 {
+		r.warn("pins", "expiring within a day: %s", strings.Join(names, ", ")).
+			fix("to extend a pin, repeat its shardwell warm --pin command")
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/objstore/origin"
@@ -38,6 +39,7 @@ type Node struct {
 	Auth     *auth.Authorizer
 	Origins  *origin.Pool
 	Mounts   []*mount.Mount
+	Pins     []dataset.Pin
 }
 
 // A Request selects the checks of a diagnosis.
@@ -53,6 +55,7 @@ func Diagnose(ctx context.Context, n Node, req Request) (*report.Diagnosis, erro
 	return n.diagnose(ctx, req,
 		check{"node", func(_ context.Context, r *checklist) { checkStatus(r, n.Status) }},
 		check{"zones", func(_ context.Context, r *checklist) { checkZones(r, n.Status.Members) }},
+		check{"pins", func(_ context.Context, r *checklist) { checkPins(r, n.Pins) }},
 		check{"peers", n.checkPeers},
 		check{"cluster", func(ctx context.Context, r *checklist) { n.checkMembers(ctx, r, req) }})
 }

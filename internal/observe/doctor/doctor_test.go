@@ -10,9 +10,12 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
 )
@@ -30,6 +33,25 @@ func expect(t *testing.T, r checklist, pattern string) {
 	if !regexp.MustCompile(pattern).MatchString(text.String()) {
 		t.Errorf("findings do not match %q:\n%s", pattern, &text)
 	}
+}
+
+func TestExpiringPins(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var pins []dataset.Pin
+		for hours := 25; hours > 0; hours-- {
+			ds := evict.Dataset{Origin: "https://o", Bucket: "b", Prefix: fmt.Sprint(hours, "/")}
+			pins = append(pins, dataset.Pin{Rule: dataset.Rule{Dataset: ds}, Until: time.Now().Add(time.Duration(hours) * time.Hour)})
+		}
+		for count, pattern := range map[int]string{
+			2:  `^$`,
+			3:  `^warn pins: expiring within a day: s3://b/23/ in 23h0m0s: to extend`,
+			25: `day: s3://b/1/ in 1h0m0s, .*, and 13 more`,
+		} {
+			var r checklist
+			checkPins(&r, pins[:count])
+			expect(t, r, pattern)
+		}
+	})
 }
 
 func TestMachine(t *testing.T) {

@@ -529,6 +529,102 @@ func (x *ItemResult) GetMissing() []uint32 {
 	return nil
 }
 
+type ListCachedRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Datasets      []*evictpb.Dataset     `protobuf:"bytes,1,rep,name=datasets,proto3" json:"datasets,omitempty"`
+	OwnedOnly     bool                   `protobuf:"varint,2,opt,name=owned_only,json=ownedOnly,proto3" json:"owned_only,omitempty"` // omit the objects that the member has only as a reader
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCachedRequest) Reset() {
+	*x = ListCachedRequest{}
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCachedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCachedRequest) ProtoMessage() {}
+
+func (x *ListCachedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCachedRequest.ProtoReflect.Descriptor instead.
+func (*ListCachedRequest) Descriptor() ([]byte, []int) {
+	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ListCachedRequest) GetDatasets() []*evictpb.Dataset {
+	if x != nil {
+		return x.Datasets
+	}
+	return nil
+}
+
+func (x *ListCachedRequest) GetOwnedOnly() bool {
+	if x != nil {
+		return x.OwnedOnly
+	}
+	return false
+}
+
+type ListCachedResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Objects       []*chunkpb.Object      `protobuf:"bytes,1,rep,name=objects,proto3" json:"objects,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCachedResponse) Reset() {
+	*x = ListCachedResponse{}
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCachedResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCachedResponse) ProtoMessage() {}
+
+func (x *ListCachedResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCachedResponse.ProtoReflect.Descriptor instead.
+func (*ListCachedResponse) Descriptor() ([]byte, []int) {
+	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ListCachedResponse) GetObjects() []*chunkpb.Object {
+	if x != nil {
+		return x.Objects
+	}
+	return nil
+}
+
 var File_internal_dataset_pull_pullpb_pull_proto protoreflect.FileDescriptor
 
 const file_internal_dataset_pull_pullpb_pull_proto_rawDesc = "" +
@@ -567,17 +663,25 @@ const file_internal_dataset_pull_pullpb_pull_proto_rawDesc = "" +
 	"\x04item\x18\x01 \x01(\x03R\x04item\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x18\n" +
-	"\amissing\x18\x04 \x03(\rR\amissing*\x8d\x01\n" +
+	"\amissing\x18\x04 \x03(\rR\amissing\"k\n" +
+	"\x11ListCachedRequest\x127\n" +
+	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\x12\x1d\n" +
+	"\n" +
+	"owned_only\x18\x02 \x01(\bR\townedOnly\"J\n" +
+	"\x12ListCachedResponse\x124\n" +
+	"\aobjects\x18\x01 \x03(\v2\x1a.shardwell.chunk.v1.ObjectR\aobjects*\x8d\x01\n" +
 	"\tOperation\x12\x19\n" +
 	"\x15OPERATION_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fOPERATION_CHECK\x10\x01\x12\x13\n" +
 	"\x0fOPERATION_FETCH\x10\x02\x12\x13\n" +
 	"\x0fOPERATION_EVICT\x10\x04\x12\x12\n" +
 	"\x0eOPERATION_MOVE\x10\x05\x12\x12\n" +
-	"\x0eOPERATION_SEED\x10\x062\xae\x01\n" +
+	"\x0eOPERATION_SEED\x10\x062\x8b\x02\n" +
 	"\x06Worker\x12L\n" +
 	"\x05Batch\x12\x1f.shardwell.warm.v1.BatchRequest\x1a .shardwell.warm.v1.BatchProgress0\x01\x12V\n" +
-	"\tAvailable\x12#.shardwell.warm.v1.AvailableRequest\x1a$.shardwell.warm.v1.AvailableResponseB=Z;github.com/shardwell/shardwell/internal/dataset/pull/pullpbb\x06proto3"
+	"\tAvailable\x12#.shardwell.warm.v1.AvailableRequest\x1a$.shardwell.warm.v1.AvailableResponse\x12[\n" +
+	"\n" +
+	"ListCached\x12$.shardwell.warm.v1.ListCachedRequest\x1a%.shardwell.warm.v1.ListCachedResponse0\x01B=Z;github.com/shardwell/shardwell/internal/dataset/pull/pullpbb\x06proto3"
 
 var (
 	file_internal_dataset_pull_pullpb_pull_proto_rawDescOnce sync.Once
@@ -592,35 +696,41 @@ func file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP() []byte {
 }
 
 var file_internal_dataset_pull_pullpb_pull_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_internal_dataset_pull_pullpb_pull_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_internal_dataset_pull_pullpb_pull_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_internal_dataset_pull_pullpb_pull_proto_goTypes = []any{
-	(Operation)(0),            // 0: shardwell.warm.v1.Operation
-	(*AvailableRequest)(nil),  // 1: shardwell.warm.v1.AvailableRequest
-	(*AvailableResponse)(nil), // 2: shardwell.warm.v1.AvailableResponse
-	(*Room)(nil),              // 3: shardwell.warm.v1.Room
-	(*BatchRequest)(nil),      // 4: shardwell.warm.v1.BatchRequest
-	(*BatchItem)(nil),         // 5: shardwell.warm.v1.BatchItem
-	(*BatchProgress)(nil),     // 6: shardwell.warm.v1.BatchProgress
-	(*ItemResult)(nil),        // 7: shardwell.warm.v1.ItemResult
-	(*evictpb.Dataset)(nil),   // 8: shardwell.evict.v1.Dataset
-	(*chunkpb.Object)(nil),    // 9: shardwell.chunk.v1.Object
+	(Operation)(0),             // 0: shardwell.warm.v1.Operation
+	(*AvailableRequest)(nil),   // 1: shardwell.warm.v1.AvailableRequest
+	(*AvailableResponse)(nil),  // 2: shardwell.warm.v1.AvailableResponse
+	(*Room)(nil),               // 3: shardwell.warm.v1.Room
+	(*BatchRequest)(nil),       // 4: shardwell.warm.v1.BatchRequest
+	(*BatchItem)(nil),          // 5: shardwell.warm.v1.BatchItem
+	(*BatchProgress)(nil),      // 6: shardwell.warm.v1.BatchProgress
+	(*ItemResult)(nil),         // 7: shardwell.warm.v1.ItemResult
+	(*ListCachedRequest)(nil),  // 8: shardwell.warm.v1.ListCachedRequest
+	(*ListCachedResponse)(nil), // 9: shardwell.warm.v1.ListCachedResponse
+	(*evictpb.Dataset)(nil),    // 10: shardwell.evict.v1.Dataset
+	(*chunkpb.Object)(nil),     // 11: shardwell.chunk.v1.Object
 }
 var file_internal_dataset_pull_pullpb_pull_proto_depIdxs = []int32{
-	8, // 0: shardwell.warm.v1.AvailableRequest.datasets:type_name -> shardwell.evict.v1.Dataset
-	3, // 1: shardwell.warm.v1.AvailableResponse.rooms:type_name -> shardwell.warm.v1.Room
-	0, // 2: shardwell.warm.v1.BatchRequest.op:type_name -> shardwell.warm.v1.Operation
-	5, // 3: shardwell.warm.v1.BatchRequest.items:type_name -> shardwell.warm.v1.BatchItem
-	9, // 4: shardwell.warm.v1.BatchItem.object:type_name -> shardwell.chunk.v1.Object
-	7, // 5: shardwell.warm.v1.BatchProgress.results:type_name -> shardwell.warm.v1.ItemResult
-	4, // 6: shardwell.warm.v1.Worker.Batch:input_type -> shardwell.warm.v1.BatchRequest
-	1, // 7: shardwell.warm.v1.Worker.Available:input_type -> shardwell.warm.v1.AvailableRequest
-	6, // 8: shardwell.warm.v1.Worker.Batch:output_type -> shardwell.warm.v1.BatchProgress
-	2, // 9: shardwell.warm.v1.Worker.Available:output_type -> shardwell.warm.v1.AvailableResponse
-	8, // [8:10] is the sub-list for method output_type
-	6, // [6:8] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	10, // 0: shardwell.warm.v1.AvailableRequest.datasets:type_name -> shardwell.evict.v1.Dataset
+	3,  // 1: shardwell.warm.v1.AvailableResponse.rooms:type_name -> shardwell.warm.v1.Room
+	0,  // 2: shardwell.warm.v1.BatchRequest.op:type_name -> shardwell.warm.v1.Operation
+	5,  // 3: shardwell.warm.v1.BatchRequest.items:type_name -> shardwell.warm.v1.BatchItem
+	11, // 4: shardwell.warm.v1.BatchItem.object:type_name -> shardwell.chunk.v1.Object
+	7,  // 5: shardwell.warm.v1.BatchProgress.results:type_name -> shardwell.warm.v1.ItemResult
+	10, // 6: shardwell.warm.v1.ListCachedRequest.datasets:type_name -> shardwell.evict.v1.Dataset
+	11, // 7: shardwell.warm.v1.ListCachedResponse.objects:type_name -> shardwell.chunk.v1.Object
+	4,  // 8: shardwell.warm.v1.Worker.Batch:input_type -> shardwell.warm.v1.BatchRequest
+	1,  // 9: shardwell.warm.v1.Worker.Available:input_type -> shardwell.warm.v1.AvailableRequest
+	8,  // 10: shardwell.warm.v1.Worker.ListCached:input_type -> shardwell.warm.v1.ListCachedRequest
+	6,  // 11: shardwell.warm.v1.Worker.Batch:output_type -> shardwell.warm.v1.BatchProgress
+	2,  // 12: shardwell.warm.v1.Worker.Available:output_type -> shardwell.warm.v1.AvailableResponse
+	9,  // 13: shardwell.warm.v1.Worker.ListCached:output_type -> shardwell.warm.v1.ListCachedResponse
+	11, // [11:14] is the sub-list for method output_type
+	8,  // [8:11] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_internal_dataset_pull_pullpb_pull_proto_init() }
@@ -634,7 +744,7 @@ func file_internal_dataset_pull_pullpb_pull_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_dataset_pull_pullpb_pull_proto_rawDesc), len(file_internal_dataset_pull_pullpb_pull_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   7,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

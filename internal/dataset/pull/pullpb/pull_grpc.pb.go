@@ -21,8 +21,9 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Worker_Batch_FullMethodName     = "/shardwell.warm.v1.Worker/Batch"
-	Worker_Available_FullMethodName = "/shardwell.warm.v1.Worker/Available"
+	Worker_Batch_FullMethodName      = "/shardwell.warm.v1.Worker/Batch"
+	Worker_Available_FullMethodName  = "/shardwell.warm.v1.Worker/Available"
+	Worker_ListCached_FullMethodName = "/shardwell.warm.v1.Worker/ListCached"
 )
 
 // WorkerClient is the client API for Worker service.
@@ -35,6 +36,8 @@ type WorkerClient interface {
 	Batch(ctx context.Context, in *BatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BatchProgress], error)
 	// Available returns the space that the member has for the datasets.
 	Available(ctx context.Context, in *AvailableRequest, opts ...grpc.CallOption) (*AvailableResponse, error)
+	// ListCached returns the objects of the datasets that the member has cached in full or in part.
+	ListCached(ctx context.Context, in *ListCachedRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListCachedResponse], error)
 }
 
 type workerClient struct {
@@ -74,6 +77,25 @@ func (c *workerClient) Available(ctx context.Context, in *AvailableRequest, opts
 	return out, nil
 }
 
+func (c *workerClient) ListCached(ctx context.Context, in *ListCachedRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListCachedResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Worker_ServiceDesc.Streams[1], Worker_ListCached_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ListCachedRequest, ListCachedResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Worker_ListCachedClient = grpc.ServerStreamingClient[ListCachedResponse]
+
 // WorkerServer is the server API for Worker service.
 // All implementations must embed UnimplementedWorkerServer
 // for forward compatibility.
@@ -84,6 +106,8 @@ type WorkerServer interface {
 	Batch(*BatchRequest, grpc.ServerStreamingServer[BatchProgress]) error
 	// Available returns the space that the member has for the datasets.
 	Available(context.Context, *AvailableRequest) (*AvailableResponse, error)
+	// ListCached returns the objects of the datasets that the member has cached in full or in part.
+	ListCached(*ListCachedRequest, grpc.ServerStreamingServer[ListCachedResponse]) error
 	mustEmbedUnimplementedWorkerServer()
 }
 
@@ -99,6 +123,9 @@ func (UnimplementedWorkerServer) Batch(*BatchRequest, grpc.ServerStreamingServer
 }
 func (UnimplementedWorkerServer) Available(context.Context, *AvailableRequest) (*AvailableResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Available not implemented")
+}
+func (UnimplementedWorkerServer) ListCached(*ListCachedRequest, grpc.ServerStreamingServer[ListCachedResponse]) error {
+	return status.Error(codes.Unimplemented, "method ListCached not implemented")
 }
 func (UnimplementedWorkerServer) mustEmbedUnimplementedWorkerServer() {}
 func (UnimplementedWorkerServer) testEmbeddedByValue()                {}
@@ -150,6 +177,17 @@ func _Worker_Available_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Worker_ListCached_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ListCachedRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(WorkerServer).ListCached(m, &grpc.GenericServerStream[ListCachedRequest, ListCachedResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Worker_ListCachedServer = grpc.ServerStreamingServer[ListCachedResponse]
+
 // Worker_ServiceDesc is the grpc.ServiceDesc for Worker service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -166,6 +204,11 @@ var Worker_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Batch",
 			Handler:       _Worker_Batch_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "ListCached",
+			Handler:       _Worker_ListCached_Handler,
 			ServerStreams: true,
 		},
 	},
