@@ -111,7 +111,23 @@ func images(dirs, files int) (keys []string) {
 
 func TestWalkAndEpochOfGrowingDataset(t *testing.T) {
 	name := func(i int) string { return fmt.Sprintf("data/c%02d/new-%d.jpg", i%50, i) }
-	runGrowing(t, ModeAuto, images(50, 40), 20, name, func(f fixture) {
+	t.Run("images", func(t *testing.T) { testWalkAndEpoch(t, images(50, 40), name) })
+	for _, label := range []string{".json", ".txt", ".xml"} {
+		labeled := func(i int) string {
+			return fmt.Sprintf("data/c%02d/%05d%s", i/2%50, i/2, []string{".jpg", label}[i%2])
+		}
+		var keys []string
+		for i := range 2000 {
+			keys = append(keys, labeled(i))
+		}
+		t.Run(label, func(t *testing.T) {
+			testWalkAndEpoch(t, keys, func(i int) string { return labeled(len(keys) + i) })
+		})
+	}
+}
+
+func testWalkAndEpoch(t *testing.T, keys []string, name func(int) string) {
+	runGrowing(t, ModeAuto, keys, 20, name, func(f fixture) {
 		var files []string
 		requests, _ := f.cost(func() { files = f.statTree("data") })
 		price := f.pricePerOpen(files)
@@ -180,6 +196,12 @@ func TestOnlyUnopenedSamplesLeaveMetadataCached(t *testing.T) {
 	}{
 		{added: "d/abandoned7.jpg", beside: "d/%d.jpg", others: 300, size: 9, isSample: true},
 		{added: "d/9f3c.json", beside: "d/%d.json", others: 300, size: 9, isSample: true},
+		{added: "d/900.JPEG", beside: "d/%d.JPEG", others: 300, size: 9, isSample: true},
+		{added: "d/900.npy", beside: "d/%d.npy", others: 300, size: 9, isSample: true},
+		{added: "d/00250", beside: "d/%05d", others: 250, size: 9},
+		{added: "d/done/00250", beside: "d/done/%05d", others: 250, size: 9},
+		{added: "d/done/00250.txt", beside: "d/done/%05d.txt", others: 250, size: 9},
+		{added: "d/00250.deltacommit", beside: "d/%05d.deltacommit", others: 250, size: 9},
 		{added: "d/900.jpg", beside: "d/%d.jpg", others: 100, size: 9},
 		{added: "d/900.jpg", beside: "d/%d.jpg", others: 300, size: 9, sought: true},
 		{added: "d/900.jpg", beside: "d/%d.jpg", others: 300},
@@ -231,6 +253,49 @@ func TestFailedLookupsAffectOnlyWhatWasSought(t *testing.T) {
 			if got := f.ns.src.samples.wasSought(key); got != want {
 				f.Errorf("%s was sought = %t", key, got)
 			}
+		}
+	})
+}
+
+func TestWalkIsCheapAnHourAfterManyFailedLookups(t *testing.T) {
+	for _, pause := range []time.Duration{time.Minute, time.Hour} {
+		run(t, ModeAuto, append(images(50, 40), "other/a"), func(f fixture) {
+			f.ns.src.maxAge = Consistency{Mode: ModeAuto}.policy()
+			f.listPath("other")
+			for _, name := range numbered("other/%d.jpg", 30_000) {
+				f.lookupPath(name)
+			}
+			time.Sleep(pause)
+			f.origin.set(faults{latency: 20 * time.Millisecond})
+			stop := f.repeat(50*time.Millisecond, func(i int) {
+				f.origin.Put(fmt.Sprintf("data/c%02d/new-%d.jpg", i%50, i), []byte("x"))
+			})
+			defer stop()
+			time.Sleep(3 * time.Second)
+			requests, _ := f.cost(func() { f.statTree("data") })
+			f.Logf("after %v, the walk took %d requests", pause, requests)
+			if isCheap := requests <= 70; isCheap != (pause == time.Hour) {
+				f.Error("want at most 70 once the lookups are forgotten, and more before")
+			}
+		})
+	}
+}
+
+func TestFailedLookupsAreRememberedForHalfAnHour(t *testing.T) {
+	run(t, ModeAuto, []string{"d/a"}, func(f fixture) {
+		rng := newRand(t)
+		names := numbered("d/%d.jpg", 5)
+		polled := make(map[string]time.Time)
+		for range 500 {
+			name := names[rng.IntN(len(names))]
+			age := time.Since(polled[name])
+			sought := f.ns.src.samples.wasSought(name)
+			if (age <= 30*time.Minute && !sought) || (age >= time.Hour && sought) {
+				f.Fatalf("%v after its last lookup, %s was sought = %t", age, name, sought)
+			}
+			f.lookupPath(name)
+			polled[name] = time.Now()
+			time.Sleep(time.Duration(rng.ExpFloat64() * float64(15*time.Minute)))
 		}
 	})
 }

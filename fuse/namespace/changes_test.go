@@ -322,6 +322,9 @@ func runHistory(f fixture, mode Mode, seed uint64) {
 	}
 	b.skew = time.Duration(b.intN(3)-1) * 3 * time.Hour
 	keys := slices.Concat([]string{"index", "meta/shape", "meta/done"}, below("data/", grid(1+b.intN(8), 1+b.intN(8))))
+	for i := 3; i < len(keys); i++ {
+		keys[i] += ".jpg"
+	}
 	randomKey := func() string { return keys[b.intN(len(keys))] }
 	for range len(keys) {
 		b.apply(write{key: randomKey()})
@@ -339,7 +342,7 @@ func runHistory(f fixture, mode Mode, seed uint64) {
 	}
 	samples := make(map[class]time.Duration)
 	if mode == ModeAuto {
-		c := class{depth: 2, extension: maphash.Bytes(classSeed, nil), numbered: true}
+		c := class{depth: 2, extension: maphash.String(classSeed, ".jpg"), numbered: true}
 		samples[c] = maxBulkTTL
 		src.bulk.census.Store(&census{ttls: samples, longest: maxBulkTTL})
 	}
