@@ -316,7 +316,7 @@ func testWriteConflicts(w writeTest) {
 	}
 	status, err := w.c.Nodes[0].Command("status", w.a)
 	w.ok(err)
-	copies, _ := filepath.Glob(w.b + unsavedDir + "previous-*-small-whole")
+	copies, _ := filepath.Glob(w.b + unsavedDir + "previous-*-small-whole.bak")
 	if len(copies) != 2 {
 		w.Fatalf("copies = %q, want two:\n%s", copies, status.Stdout)
 	}

@@ -69,8 +69,8 @@ var awkward = map[string]string{
 //   - A key that is longer than 4095 bytes, contains a NUL byte or, on S3, is not valid UTF-8.
 //   - A key `a` if `a/b` also exists, because `a` is then a directory.
 //
-// SEMANTICS N3: Every name in a directory listing can be opened, and a name that is not in the listing cannot, unless
-// the bucket has changed and one of the two answers comes from older cached metadata.
+// SEMANTICS N3: While the bucket does not change, every name in a directory listing can be opened. No other name can,
+// except for Shardwell's own objects.
 func TestUnusualKeys(t *testing.T) {
 	o := newOrigin()
 	o.pageSize = 3 // puts "red" and "red/" on different pages

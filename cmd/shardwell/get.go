@@ -291,6 +291,9 @@ func (g *getter) readDir(ctx context.Context, uri, prefix string) ([]tree.Entry,
 	base := strings.TrimSuffix(uri, "/") + "/"
 	req := objects.ListRequest{URI: base + prefix, Options: g.requestOptions(), RefuseStale: !g.allowStale}
 	err := g.from.List(ctx, req, func(e objects.Entry) error {
+		if tree.IsInternal(e.Name) {
+			return ctx.Err()
+		}
 		if strings.HasSuffix(e.Name, "/") {
 			page.Prefixes = append(page.Prefixes, prefix+e.Name)
 		} else {

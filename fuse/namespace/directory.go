@@ -142,7 +142,7 @@ type visibility int
 
 const (
 	visible   visibility = iota
-	hidden               // deleted, or shown at another position
+	hidden               // deleted, internal, or shown at another position
 	undecided            // the listing has not reached the name
 )
 
@@ -155,6 +155,8 @@ func (d *directory) classify(l *listing, pos uint32) (uint32, visibility) {
 	current := d.log.Current(pos)
 	v := d.log.View(current, false)
 	switch {
+	case tree.IsInternal(string(v.Name)):
+		return current, hidden
 	case !l.blocking():
 		if v.Deleted {
 			return current, hidden

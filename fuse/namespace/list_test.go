@@ -1,6 +1,7 @@
 package namespace
 
 import (
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -98,6 +99,30 @@ func TestWaitForPositionOutlastsTimeoutWhileNamesArrive(t *testing.T) {
 		f.origin.set(faults{latency: testTimeout / 4, pageSize: 10})
 		if err := f.ns.WaitDir(f.Context(), new(Cursor), RootID, 99); err != nil {
 			f.Error(err)
+		}
+	})
+}
+
+func TestInternalObjectsAreFoundOnlyByName(t *testing.T) {
+	data := []string{"d/.shardwell-incomplete", "d/.shardwell-unsaved.txt", "d/cat/1.jpg"}
+	internal := []string{
+		"d/.shardwell-unsaved/a", "d/cat/.shardwell-unsaved/a", "d/.shardwell-snapshots/team/a",
+		"d/.shardwell-journal", "d/cat/.shardwell-journal.claim", "d/.shardwell-upload-parts/a",
+	}
+	run(t, ModeAuto, slices.Concat(data, internal), func(f fixture) {
+		for range 2 { // from the origin, and then from the known names
+			if objects, _, err := f.ns.ListTree(f.Context(), "d/", ""); err != nil || len(objects) != len(data) {
+				f.Errorf("ListTree = %v, %v", objects, err)
+			}
+			if got := slices.Sorted(slices.Values(f.statTree("d"))); !slices.Equal(got, data) {
+				f.Errorf("a walk finds %q, want %q", got, data)
+			}
+			for _, key := range internal {
+				f.openPath(key)
+			}
+			if got := f.statTree("d/.shardwell-unsaved"); !slices.Equal(got, internal[:1]) {
+				f.Errorf("the named directory has %q", got)
+			}
 		}
 	})
 }

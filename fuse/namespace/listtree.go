@@ -48,7 +48,7 @@ func (ns *Namespace) ListTree(ctx context.Context, prefix, token string) ([]chun
 	page, _, err := s.Metadata.List(ctx, query, objstore.ListRequest{Prefix: prefix, Token: token})
 	var objects []chunk.Object
 	for _, info := range page.Objects {
-		if info.ETag != "" && info.Size > 0 {
+		if info.ETag != "" && info.Size > 0 && !tree.IsInternal(strings.TrimPrefix(info.Key, prefix)) {
 			objects = append(objects, s.Bucket.Object(info))
 		}
 	}
@@ -87,7 +87,7 @@ func (t *knownTree) add(d *dirlog.Dir) bool {
 	}
 	for i := range d.Indexes {
 		switch v := d.View(i, false); {
-		case d.Current(i) != i:
+		case d.Current(i) != i, tree.IsInternal(string(v.Name)):
 		case v.Kind == tree.Dir && !t.add(t.src.Store.Known(d.NodeID(i))):
 			return false
 		case v.Kind == tree.File && !v.NoETag && v.Size > 0:

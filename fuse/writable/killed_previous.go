@@ -85,11 +85,11 @@ func (o objectWriter) keepPrevious(ctx context.Context, n *node) error {
 	return errors.Join(err, findErr)
 }
 
-// previousKey returns a key that ends in previous-DAY-HASH-TIME-PATH. One listing thus finds the oldest copies, and
-// another the copies of one file from one day.
+// previousKey returns a key that ends in previous-DAY-HASH-TIME-PATH.bak. One listing thus finds the oldest copies, and
+// another the copies of one file from one day. The extension keeps a search for *.json in the bucket from finding it.
 func (c *core) previousKey(key string) string {
 	day, rest, _ := strings.Cut(unsavedName(c.pathOf(key)), "T")
-	return fmt.Sprintf("%s%s%s-%.6x-T%s", c.unsavedDir(), previousPrefix, day, sha256.Sum256([]byte(key)), rest)
+	return fmt.Sprintf("%s%s%s-%.6x-T%s.bak", c.unsavedDir(), previousPrefix, day, sha256.Sum256([]byte(key)), rest)
 }
 
 // copyVersion copies a stored version to a result of previousKey, and then removes old copies.

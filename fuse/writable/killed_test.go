@@ -56,7 +56,7 @@ for name in map(str, range(50)):
         os.wait()
     new = (origin / name).read_bytes()
     assert new == (disk / name).read_bytes(), (name, new)
-    copies = [copy.read_bytes() for copy in origin.glob(".shardwell-unsaved/previous-*Z-" + name)]
+    copies = [copy.read_bytes() for copy in origin.glob(".shardwell-unsaved/previous-*Z-" + name + ".bak")]
     assert copies == [old] or new.startswith(old), (name, new, copies)`, fmt.Sprint(*seed), t.TempDir(), m.origin).Run())
 	if failure := m.sync(); failure != "" {
 		t.Error(failure)
@@ -95,7 +95,7 @@ func TestOnlyOldCopiesAreTrimmed(t *testing.T) {
 	_ = m.python(killedRewrite).Run()
 	_ = m.python(killedWriter).Run()
 	m.sync()
-	m.wantCopies("*-f", "good")
+	m.wantCopies("*-f.bak", "good")
 	m.wantCopies("*old", make([]string, 256)...)
 	m.wantCopies("*recent", make([]string, 260)...)
 }

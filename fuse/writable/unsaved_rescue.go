@@ -11,14 +11,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// UnsavedDir is a directory at the root of a mount that keeps data that would otherwise be lost. It receives the files
-// of killed writers, the previous versions of such files, and the versions that lose a conflict. It is hidden from
-// listings, so that a job does not mistake it for a checkpoint to resume from or delete.
-const UnsavedDir = ".shardwell-unsaved"
+// UnsavedDir is [tree.UnsavedDir]. A writable mount lists those of other mounts below its root, so that rm -r works.
+const UnsavedDir = tree.UnsavedDir
 
 const (
 	// maxRescuedBytes is the largest file that is copied to UnsavedDir. It is enough for tables and shards. A larger

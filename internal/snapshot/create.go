@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -224,7 +225,7 @@ func (s *scanner) scan(ctx context.Context) manifest.Entries {
 		for i, prefix := range s.header.Prefixes {
 			empty := true
 			for e, err := range Paginate(ctx, s.list, objstore.ListRequest{Prefix: prefix}) {
-				if err == nil && strings.HasPrefix(filepath.Base(e.Key), objstore.JournalName) {
+				if err == nil && tree.IsInternal(strings.TrimPrefix(e.Key, prefix)) {
 					continue
 				}
 				if err == nil {

@@ -16,12 +16,10 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
+	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/config"
 )
-
-// defaultSnapshotDir holds manifests in the volume's bucket if the class has no location.
-const defaultSnapshotDir = ".shardwell-snapshots"
 
 // snapshotOptions holds the parameters of a request to create snapshots.
 type snapshotOptions struct {
@@ -194,7 +192,7 @@ func (o snapshotOptions) manifestURI(src source, id string) (config.URI, error) 
 	location := o.location
 	if rest, ok := strings.CutPrefix(src.URI, "s3://"); ok && location == "" {
 		bucket, _, _ := strings.Cut(rest, "/")
-		location = "s3://" + bucket + "/" + defaultSnapshotDir
+		location = "s3://" + bucket + "/" + tree.SnapshotDir
 	}
 	if !strings.HasPrefix(location, "s3://") {
 		return config.URI{}, invalidf("set the snapshot class parameter location to s3://BUCKET/PREFIX")

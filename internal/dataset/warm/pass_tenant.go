@@ -191,7 +191,7 @@ func (p *tenantPass) list(ctx context.Context) error {
 		return failure == nil
 	}
 	dir := evict.Dataset{Origin: src.Bucket.Origin, Bucket: src.Bucket.Name, Prefix: src.Prefix}
-	err = r.scan(ctx, src.Bucket, objstore.ListRequest{Prefix: src.Prefix}, func(string) bool { return true }, proceed)
+	err = r.scan(ctx, src.Bucket, objstore.ListRequest{Prefix: src.Prefix}, dataBelow(src.Prefix), proceed)
 	r.dirs = []evict.Dataset{dir}
 	r.reportLinks()
 	switch {

@@ -214,11 +214,19 @@ func (r *resolver) scan(
 	}
 }
 
+// dataBelow returns a filter for a listing of prefix. It rejects Shardwell's own objects, unless prefix names their
+// directory.
+func dataBelow(prefix string) func(key string) bool {
+	dir, _ := path.Split(prefix)
+	return func(key string) bool { return !tree.IsInternal(strings.TrimPrefix(key, dir)) }
+}
+
 func (r *resolver) addMatching(
 	ctx context.Context, b objstore.Bucket, req objstore.ListRequest, match func(key string) bool,
 ) (found bool, err error) {
+	isData := dataBelow(req.Prefix)
 	err = r.scan(ctx, b, req, func(key string) bool {
-		ok := match(key)
+		ok := isData(key) && match(key)
 		found = found || ok
 		return ok
 	}, func() bool { return true })
