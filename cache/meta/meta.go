@@ -365,24 +365,24 @@ func (c *Cache) fetchPeers(
 	start := time.Now()
 	isUncached := q.MaxAge == 0
 	q.MaxAge = start.Sub(notBefore)
-	if isUncached || q.MaxAge < time.Millisecond {
+	if isUncached {
 		q.MaxAge = 0
+	} else if q.MaxAge < time.Millisecond {
+		q.MaxAge = time.Nanosecond // as fresh as zero, but the owner may reuse the response
 	}
 	q.AllowStale = false
 	var age time.Duration
 	var err error
-	resp := &response{request: r}
+	resp := &response{request: r, provisional: isUncached}
 	if r.list {
 		var page objstore.Page
 		page, age, err = c.cfg.Peers.List(ctx, a, q, r.req)
-		resp.provisional = isUncached && len(page.Objects)+len(page.Prefixes) == 0
 		resp.page = encodePage(page)
 		resp.clock = page.Clock
 	} else {
 		resp.info, age, err = c.cfg.Peers.Head(ctx, a, q, r.name)
 		if errors.Is(err, objstore.ErrNotExist) {
 			resp.missing, err = true, nil
-			resp.provisional = isUncached
 		}
 	}
 	// The peer measured the age during the call, so start-age is a lower bound. So is notBefore if
@@ -418,7 +418,7 @@ func (c *Cache) fromOrigin(r request, as chunk.Access, q objstore.Query) fetchFu
 }
 
 func (c *Cache) fetchOrigin(ctx context.Context, r request, as chunk.Access, q objstore.Query) (*response, error) {
-	resp := &response{request: r, fetched: time.Now()}
+	resp := &response{request: r, fetched: time.Now(), provisional: q.MaxAge == 0}
 	store, err := c.cfg.Origins.Open(ctx, r.bucket, as)
 	// A peer's tenant that cannot presign is refused with every request, and then asks the origin itself.
 	isRoutine := errors.Is(err, objstore.ErrCredentials) && as.Identity != chunk.NodeIdentity
@@ -427,14 +427,12 @@ func (c *Cache) fetchOrigin(ctx context.Context, r request, as chunk.Access, q o
 	case r.list:
 		var page objstore.Page
 		page, err = store.List(ctx, r.req)
-		resp.provisional = q.MaxAge == 0 && len(page.Objects)+len(page.Prefixes) == 0
 		resp.page = encodePage(page)
 		resp.clock = page.Clock
 	default:
 		resp.info, err = store.Head(ctx, r.name)
 		if errors.Is(err, objstore.ErrNotExist) {
 			resp.missing, err = true, nil
-			resp.provisional = q.MaxAge == 0
 		}
 	}
 	if err != nil {

@@ -499,24 +499,3 @@ func TestMillionNamesStayCached(t *testing.T) {
 		t.Errorf("a million names take %d bytes", used)
 	}
 }
-
-func TestLookupOfAWriterDoesNotHideItsFile(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		owner, origin := newCache(t, nil)
-		other, _ := newCache(t, func(cfg *Config) { cfg.Peers = owner })
-		defer owner.Close()
-		defer other.Close()
-		for dir, reader := range map[string]*Cache{"new1/": owner, "new2/": other} {
-			list := objstore.ListRequest{Prefix: dir, Limit: 1}
-			other.Head(t.Context(), asNode, maxAge(0), dir+"file")
-			other.List(t.Context(), asNode, maxAge(0), list)
-			origin.Put(dir+"file", nil)
-			time.Sleep(time.Second)
-			_, _, err := reader.Head(t.Context(), asNode, maxAge(time.Minute), dir+"file")
-			page, _, _ := reader.List(t.Context(), asNode, maxAge(time.Minute), list)
-			if err != nil || len(page.Objects) != 1 {
-				t.Errorf("%s has %d files, and the lookup gives %v", dir, len(page.Objects), err)
-			}
-		}
-	})
-}

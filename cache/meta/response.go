@@ -48,8 +48,8 @@ type response struct {
 	denied   error // access was denied; the fields above keep the previous result
 	restored bool  // loaded from disk; may have missed an invalidation, so used only in outages
 
-	// provisional is set if a query that accepts no cached response has found nothing. A writable mount sends such a
-	// query just before it creates the name, so the result must not hide the new file from later readers.
+	// provisional is set if the query accepted no cached response. A writable mount sends such a query just before it
+	// changes the name, so later readers use the result only during an outage.
 	provisional bool
 }
 
