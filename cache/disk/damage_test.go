@@ -349,7 +349,7 @@ func TestSuspect(t *testing.T) {
 
 // A stamp exempts a file from verification, so no damage may yield another valid one.
 func TestDamagedStampIsZero(t *testing.T) {
-	good := stamp{run: [16]byte{1}, inode: 7}.append(nil)
+	good := stamp{run: runID{1}, inode: 7}.append(nil)
 	for bit := range 8 * len(good) {
 		damaged := bytes.Clone(good)
 		damaged[bit/8] ^= 1 << (bit % 8)

@@ -53,7 +53,7 @@ type VerifyMode uint8
 
 const (
 	// VerifyAuto verifies every read that goes through this package. It also allows passthrough, which skips checksums,
-	// for files that are complete and were written or verified since [Open].
+	// for files that are complete and were written or verified since [Open] and the last checksum failure.
 	VerifyAuto VerifyMode = iota
 	// VerifyAlways disables passthrough, so every read is verified.
 	VerifyAlways
@@ -147,7 +147,7 @@ type Dir struct {
 	cfg      Config
 	fs       FS
 	log      *slog.Logger
-	run      [16]byte // random; identifies this opening of the directory in stamps
+	run      runID // random
 	nodeID   string
 	lock     FSFile
 	scratch  *mem.Arena
@@ -158,6 +158,7 @@ type Dir struct {
 	files     fileTable
 	reclaimer reclaimer
 	toVerify  chan chunk.ObjectID // objects that lack only verification for passthrough
+	damage    damageHistory
 
 	savedTotals string // see saveTotals; used by Run, and then by Close
 

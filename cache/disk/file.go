@@ -58,7 +58,7 @@ type blockFile struct {
 
 	// verified marks blocks written or verified in this run. It is nil if the stamp covers all
 	// blocks. unverified counts the other present blocks.
-	verified   *bitmap
+	verified   atomic.Pointer[bitmap]
 	unverified atomic.Int64
 	queued     atomic.Bool // in Dir.toVerify
 
@@ -72,6 +72,7 @@ type blockFile struct {
 	writing sync.RWMutex
 
 	mu       sync.Mutex // guards the fields below and updates to bits and the stamp
+	failures uint32     // the count of Dir.damage when the verification of the blocks began
 	complete bool       // as recorded in the stamp
 	shared   bool       // the file may be mapped or have another name, so it must not be punched
 	copies   uint32     // present blocks that are unowned or overflow
@@ -86,7 +87,8 @@ func (b *blockFile) has(block uint32) bool {
 }
 
 func (b *blockFile) isVerified(block uint32) bool {
-	return b.verified == nil || b.verified.has(block)
+	verified := b.verified.Load()
+	return verified == nil || verified.has(block)
 }
 
 func (b *blockFile) close() {

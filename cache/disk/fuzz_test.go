@@ -9,7 +9,7 @@ import (
 
 func FuzzHeader(f *testing.F) {
 	c := newContent("key", 5*chunk.MinBlockBytes)
-	good := appendHeader(nil, c.obj, small, newLayout(c.obj, small), stamp{run: [16]byte{1}, inode: 7, complete: true})
+	good := appendHeader(nil, c.obj, small, newLayout(c.obj, small), stamp{run: runID{1}, inode: 7, complete: true})
 	f.Add(good)
 	f.Add(good[:identityOffset])
 	f.Add([]byte(sidecarMagic))

@@ -120,7 +120,8 @@ func (b *blockFile) linkFiles(temp string, src chunk.LocalFile, sums []byte) (er
 	b.complete = true
 	b.shared = true
 	b.present.Store(b.blocks)
-	sidecar := appendHeader(nil, f.obj, d.cfg.Geometry, b.l, stamp{d.run, b.inode, b.complete, b.shared})
+	b.failures = d.damage.count.Load()
+	sidecar := appendHeader(nil, f.obj, d.cfg.Geometry, b.l, stamp{d.run, b.failures, b.inode, b.complete, b.shared})
 	for first := uint32(0); first < b.blocks; first += 64 {
 		word := ^uint64(0) >> (64 - min(64, b.blocks-first))
 		b.bits.word(first).Store(word)

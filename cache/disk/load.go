@@ -170,7 +170,7 @@ func (f *File) openBlockFile(meta FSFile) error {
 	}
 	b.f = f
 	b.readOnly = isReadOnly(meta) || isReadOnly(data)
-	b.applyStamp(s, d.run)
+	b.applyStamp(s, d)
 	f.obj, f.known = obj, true
 	f.owned.Store(st.Mode != modeCopy)
 	b.mode = st.Mode
@@ -236,15 +236,15 @@ func (b *blockFile) readBits(head []byte) error {
 }
 
 // applyStamp marks the present blocks unverified unless the stamp covers them.
-func (b *blockFile) applyStamp(s stamp, run [16]byte) {
-	trusted := s.run == run && s.inode == b.inode
+func (b *blockFile) applyStamp(s stamp, d *Dir) {
+	trusted := s.run == d.run && s.inode == b.inode
 	b.complete = trusted && s.complete
 	b.shared = s.shared
 	if trusted && (b.complete || b.present.Load() < b.blocks) {
+		b.failures = s.failures
 		return
 	}
-	b.verified = newBitmap(b.blocks)
-	b.unverified.Store(int64(b.present.Load()))
+	b.restartVerification(d.damage.count.Load())
 	b.complete = s.complete
 }
 
@@ -303,7 +303,8 @@ func (b *blockFile) createFiles(temp string) (err error) {
 		return err
 	}
 	b.inode = st.Inode
-	head := appendHeader(nil, f.obj, d.cfg.Geometry, b.l, stamp{run: d.run, inode: b.inode})
+	b.failures = d.damage.count.Load()
+	head := appendHeader(nil, f.obj, d.cfg.Geometry, b.l, stamp{run: d.run, failures: b.failures, inode: b.inode})
 	if _, err := b.meta.WriteAt(head, 0); err != nil {
 		return err
 	}

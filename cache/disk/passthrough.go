@@ -33,8 +33,8 @@ type loan struct {
 // Release, and the caller must not close it.
 //
 // Passthrough reads cannot fall back to another source. Backing therefore succeeds only if the object is complete and
-// verified, and the disk is healthy. A file that was cached before [Open] is unverified at first, and Backing starts to
-// verify it in the background.
+// verified, and the disk is healthy. A file that was cached before [Open], or before any checksum failed on the disk,
+// is unverified at first, and Backing starts to verify it in the background.
 //
 // Backing also reports false if the object is stored inline, or if the directory has reached its limit on passthrough
 // files. All tenants share that limit.
@@ -79,6 +79,7 @@ func (b *blockFile) lend() bool {
 
 // share reports whether the file is complete and verified, and if so ensures that it is never punched.
 func (b *blockFile) share() bool {
+	b.distrustAfterDamage()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.present.Load() != b.blocks || b.unverified.Load() != 0 {

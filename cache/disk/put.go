@@ -241,8 +241,8 @@ func (b *blockFile) publish(run []chunk.Block, copied bool) error {
 	if err := b.writeBits(first, word.Load()|mask); err != nil {
 		return err
 	}
-	if b.verified != nil {
-		b.verified.word(first).Or(mask)
+	if verified := b.verified.Load(); verified != nil {
+		verified.word(first).Or(mask)
 	}
 	word.Or(mask)
 	if copied {
@@ -277,6 +277,7 @@ func (b *blockFile) renewStamp() {
 }
 
 func (b *blockFile) writeStamp(s stamp) error {
+	s.failures = b.failures
 	buf := s.append(make([]byte, 0, stampBytes))
 	if _, err := b.meta.WriteAt(buf, stampOffset); err != nil {
 		return err

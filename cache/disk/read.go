@@ -196,7 +196,7 @@ func (b *blockFile) markVerified(block uint32, n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	bit := uint64(1) << (block % 64)
-	if !b.has(block) || b.verified.word(block).Or(bit)&bit != 0 {
+	if !b.has(block) || b.verified.Load().word(block).Or(bit)&bit != 0 {
 		return
 	}
 	if b.unverified.Add(-1) == 0 {
@@ -211,6 +211,8 @@ func (b *blockFile) drop(p []byte, block uint32, cause error) error {
 	loss, what := LossReadError, cause
 	if errors.Is(cause, errChecksum) {
 		loss, what = LossChecksum, nil
+		f.d.damage.add()
+		b.distrustAfterDamage() // so that the reads that follow count
 		f.d.quarantineBlock(f.id, block, p)
 	}
 	if loss == LossReadError {
@@ -242,13 +244,14 @@ func (b *blockFile) clear(block uint32) error {
 		b.copies--
 	}
 	delete(b.overflow, block)
-	wasUnverified := b.verified != nil && b.verified.word(block).And(^bit)&bit == 0
+	verified := b.verified.Load()
+	wasUnverified := verified != nil && verified.word(block).And(^bit)&bit == 0
 	if wasUnverified {
 		b.unverified.Add(-1)
 	}
 	if b.complete {
 		s := stamp{inode: b.inode, shared: b.shared}
-		if b.verified == nil || b.unverified.Load() == 0 {
+		if verified == nil || b.unverified.Load() == 0 {
 			s.run = b.f.d.run
 		}
 		if err := b.writeStamp(s); err != nil {

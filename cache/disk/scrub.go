@@ -226,8 +226,9 @@ func (d *Dir) verifyRest(ctx context.Context, id chunk.ObjectID) {
 		return
 	}
 	defer b.queued.Store(false)
+	b.distrustAfterDamage() // the object may have been closed since it was queued
 	for block := range b.bits.all {
-		if ctx.Err() != nil || d.State() != Normal {
+		if ctx.Err() != nil || d.State() != Normal || d.damage.isRecurring() {
 			return
 		}
 		if !b.isVerified(block) {

@@ -157,18 +157,23 @@ func parseHeader(b []byte, g chunk.Geometry) (chunk.Object, layout, stamp, error
 // A stamp records the run and data file in which every present block
 // was written or verified.
 //
-//	0   run      16 bytes, random for each opening of the directory
+//	0   run      12 bytes, random for each opening of the directory
+//	12  failures u32, the run's checksum failures before the first of those blocks
 //	16  inode    u64, of the data file
 //	24  flags    u32, stampShared and stampComplete
 //	28  crc      u32, CRC32C of the 28 bytes before
 //
 // A damaged stamp parses as the zero stamp, which matches no run.
 type stamp struct {
-	run      [16]byte
+	run      runID
+	failures uint32
 	inode    uint64
 	complete bool
 	shared   bool
 }
+
+// A runID identifies one opening of a directory.
+type runID [12]byte
 
 // The flags of a stamp.
 const (
@@ -179,6 +184,7 @@ const (
 func (s stamp) append(b []byte) []byte {
 	start := len(b)
 	b = append(b, s.run[:]...)
+	b = binary.LittleEndian.AppendUint32(b, s.failures)
 	b = binary.LittleEndian.AppendUint64(b, s.inode)
 	var flags uint32
 	if s.shared {
@@ -201,5 +207,6 @@ func parseStamp(b []byte) stamp {
 		shared:   binary.LittleEndian.Uint32(b[24:])&stampShared != 0,
 	}
 	copy(s.run[:], b)
+	s.failures = binary.LittleEndian.Uint32(b[len(s.run):])
 	return s
 }
