@@ -71,8 +71,7 @@ func (p *Peers) surveyQuestions(objects []chunk.Object) map[string][]chunk.Objec
 	return questions
 }
 
-// absentFrom returns the objects that m confirms not to have. It returns none if the call fails, as it does with a
-// member of version 0.4.
+// absentFrom returns the objects that m confirms not to have. It returns none if the call fails.
 func (p *Peers) absentFrom(ctx context.Context, m Member, objects []chunk.ObjectID) (absent []chunk.ObjectID) {
 	req := new(peerpb.SurveyRequest)
 	for i := range objects {

@@ -41,7 +41,6 @@ func encodeRecord(m *Mount, req Request) ([]byte, error) {
 		delete(options, "lazyAppends")
 		delete(options, "atomicFiles")
 	}
-	delete(options, "unshared") // unless it was requested, so that version 0.4 can resume the mount after a rollback
 	maps.Copy(options, req.Options)
 	req.Options = options
 	request := encodeRequest(req)

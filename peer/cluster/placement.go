@@ -62,7 +62,6 @@ func (p *Placement) update(all []member.Member) error {
 		r := ring.Member{
 			ID: m.ID, Zone: m.Zone, Rack: m.Rack, Weight: m.Weight, NoOwner: m.NoOwner || m.Draining,
 			FirstJoined: m.FirstJoined, Started: m.Started, Draining: m.Draining,
-			Legacy: m.Protocol < peer.ProtocolEvenRing,
 		}
 		if m.State != member.Alive {
 			r.State = ring.Restarting

@@ -18,7 +18,7 @@ import (
 // nodes returns members with the given numbers. A negative number yields a non-owner.
 func nodes(numbers ...int) (all []member.Member) {
 	for _, n := range numbers {
-		m := member.Member{State: member.Alive, Weight: 1, Protocol: peer.ProtocolMax}
+		m := member.Member{State: member.Alive, Weight: 1}
 		if n < 0 {
 			n, m.NoOwner = -n, true
 		}
@@ -270,33 +270,10 @@ func ownersChecksum(table *ring.Table) uint32 {
 	return crc32.ChecksumIEEE(ids)
 }
 
-// One member of version 0.4 keeps its placement in force, even if it is stopped, owns nothing and is in another zone.
-func TestPlacementChangesWithTheLastUpgrade(t *testing.T) {
-	const legacy, even = 0x074167c0, 0xb3e368c8 // the first was computed by version 0.4
-	all := nodes(-9, 1, 2, 3, 4, 5, 6)
-	all[0].Zone = "other"
-	all[0].State = member.Restarting
-	p := newPlacement("node-1", "", chunk.DefaultGeometry(), 1<<30, 0)
-	for _, step := range []struct {
-		protocol uint8
-		want     uint32
-	}{{9, legacy}, {10, even}, {9, legacy}} {
-		before := p.history.Current()
-		all[0].Protocol = step.protocol
-		if err := p.update(all); err != nil {
-			t.Fatal(err)
-		}
-		after := p.history.Current()
-		for _, table := range []*ring.Table{after, after.Zone("")} {
-			if got := ownersChecksum(table); got != step.want {
-				t.Errorf("protocol %d: placement %#x, want %#x", step.protocol, got, step.want)
-			}
-		}
-		for _, k := range keys() {
-			old := before.Owner(k)
-			if old != nil && old.ID != after.Owner(k).ID && !slices.Contains(p.Ring.EarlierOwners(uint64(k), nil), old.ID) {
-				t.Fatalf("protocol %d: %s is not an earlier owner of %x", step.protocol, old.ID, k)
-			}
-		}
+// All members must agree on the owners, so another placement needs another protocol version.
+func TestPlacementIsThatOfTheProtocol(t *testing.T) {
+	const want = 0xb3e368c8
+	if got := ownersChecksum(tableOf(t, nodes(1, 2, 3, 4, 5, 6))); got != want {
+		t.Errorf("placement %#x, but protocol %d has %#x", got, peer.ProtocolMin, want)
 	}
 }

@@ -69,7 +69,6 @@ type Member struct {
 	State         State
 	FirstJoined   int64 // first start under this ID, in Unix nanoseconds
 	Started       int64 // start of the current process, in Unix nanoseconds
-	Protocol      uint8 // the latest peer protocol version that it supports
 	Datasets      Datasets
 }
 

@@ -47,35 +47,30 @@ type hasher struct{}
 func (hasher) Sum64(data []byte) uint64 { return xxhash.Sum64(data) }
 
 // A placement maps partitions to members, which it identifies by index. It is immutable and is
-// shared by tables that have the same owners, weights and load bound.
+// shared by tables that have the same owners and weights.
 type placement struct {
 	ids    []string
 	weight []int
-	bound  float64
 	owner  []uint16 // by partition; empty without members
 	load   []int    // number of partitions per member
 }
 
 func (p *placement) equal(q *placement) bool {
-	return p.bound == q.bound && slices.Equal(p.ids, q.ids) && slices.Equal(p.weight, q.weight)
+	return slices.Equal(p.ids, q.ids) && slices.Equal(p.weight, q.weight)
 }
 
 // An assigner holds the library's ring, which is mutable, for all tables that derive from one another.
 // The library redistributes all partitions after each change, so the result depends only on the
 // current members. It is safe for concurrent use.
 type assigner struct {
-	mu    sync.Mutex
-	ring  *consistent.Consistent // nil until first use
-	bound float64                // with which ring was created
+	mu   sync.Mutex
+	ring *consistent.Consistent // nil until first use
 }
 
 // place returns the placement for members, which are sorted by ID. It returns old, which may be
 // nil, if that is equivalent.
 func (a *assigner) place(old *placement, members []Member) *placement {
-	p := &placement{bound: LoadBound, load: make([]int, len(members))}
-	if len(members) > 0 && members[0].Legacy {
-		p.bound = legacyLoadBound
-	}
+	p := &placement{load: make([]int, len(members))}
 	index := make(map[string]uint16, len(members))
 	for i, m := range members {
 		p.ids = append(p.ids, m.ID)
@@ -96,7 +91,7 @@ func (a *assigner) place(old *placement, members []Member) *placement {
 
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.setMembers(members, p.bound)
+	a.setMembers(members)
 	for part := range p.owner {
 		owner := index[a.ring.GetPartitionOwner(part).(virtualMember).id]
 		p.owner[part] = owner
@@ -106,14 +101,14 @@ func (a *assigner) place(old *placement, members []Member) *placement {
 }
 
 // setMembers makes the ring contain exactly the virtual members of members. The caller holds a.mu.
-func (a *assigner) setMembers(members []Member, bound float64) {
+func (a *assigner) setMembers(members []Member) {
 	var wanted []consistent.Member
 	for _, m := range members {
 		for _, v := range virtualMembers(m) {
 			wanted = append(wanted, v)
 		}
 	}
-	if a.ring != nil && a.bound == bound {
+	if a.ring != nil {
 		present := a.ring.GetMembers()
 		added := subtract(wanted, present)
 		removed := subtract(present, wanted)
@@ -127,12 +122,11 @@ func (a *assigner) setMembers(members []Member, bound float64) {
 			return
 		}
 	}
-	a.bound = bound
 	a.ring = consistent.New(wanted, consistent.Config{
 		Hasher:            hasher{},
 		PartitionCount:    Partitions,
 		ReplicationFactor: replicationFactor,
-		Load:              bound,
+		Load:              LoadBound,
 	})
 }
 

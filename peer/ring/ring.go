@@ -38,8 +38,6 @@ const (
 	// number of partitions, rounded up. The fullest member nearly always reaches the bound, and a warm-up waits for
 	// that member. A tighter bound moves more partitions on a membership change.
 	LoadBound = 1.05
-	// legacyLoadBound is the LoadBound of version 0.4; see [Member.Legacy].
-	legacyLoadBound = 1.2
 
 	// Successors is the number of fallback members for each partition. Their 16-bit indexes are packed into one uint64.
 	Successors = 4
@@ -71,10 +69,6 @@ type Member struct {
 	NoOwner bool   // the member owns no partitions
 	State   State
 
-	// Legacy marks a member that can only compute the placement of version 0.4. All members must agree on the owners
-	// in all zones, so if one member has it, [Build] sets it for all and uses that placement.
-	Legacy bool
-
 	// The remaining fields affect only [Table.LikelyOwners].
 	FirstJoined int64 // Unix nanoseconds; 0 if unknown
 	Started     int64 // start time of the current process, in Unix nanoseconds
@@ -104,11 +98,9 @@ type Table struct {
 func Build(prev *Table, members []Member) (*Table, error) {
 	sorted := slices.Clone(members)
 	slices.SortFunc(sorted, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
-	legacy := slices.ContainsFunc(members, func(m Member) bool { return m.Legacy })
 	owners := 0
 	for i := range sorted {
 		m := &sorted[i]
-		m.Legacy = legacy
 		if m.Weight == 0 {
 			m.Weight = 1
 		}
@@ -260,7 +252,7 @@ func (t *Table) OwnedShare(id string) float64 {
 func (t *Table) Fingerprint() uint64 {
 	h := fnv.New64a()
 	for _, m := range t.owners {
-		fmt.Fprintf(h, "%d:%s %d %t\n", len(m.ID), m.ID, m.Weight, m.Legacy)
+		fmt.Fprintf(h, "%d:%s %d\n", len(m.ID), m.ID, m.Weight)
 	}
 	return h.Sum64()
 }

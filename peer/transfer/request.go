@@ -29,7 +29,7 @@ const (
 	headerCost         = "Shardwell-Cost"             // present if the client accepts flagCharged
 	headerStreams      = "Shardwell-Streams"          // downloads in a test of the origin; 1 if absent
 	headerSuspect      = "Shardwell-Suspect"          // the server's TestRole in that test
-	headerUnshared     = "Shardwell-Unshared"         // present for Request.Unshared; version 0.4 rejects new flags
+	headerUnshared     = "Shardwell-Unshared"         // present for Request.Unshared
 	headerIdentity     = "Shardwell-Identity"
 	headerPresignedURL = "Shardwell-Presigned-Url" // secret
 )

@@ -18,7 +18,6 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/member"
-	"github.com/shardwell/shardwell/peer/ring"
 )
 
 func small(replicas int) shape { return shape{owners: 5, spares: 1, objects: 40, replicas: replicas} }
@@ -48,32 +47,6 @@ func TestMovesUseUpToHalfOfTheSendersLink(t *testing.T) {
 			t.Errorf("the moves used %.2f of the link", share)
 		}
 		time.Sleep(time.Minute)
-	})
-}
-
-// A rollback to version 0.4 and the end of an upgrade change the placement, although the owners stay the same.
-func TestDataFollowsTheLoadBound(t *testing.T) {
-	withCluster(t, shape{owners: 5, spares: 1, objects: 100, replicas: 1}, func(t *testing.T, c *testCluster) {
-		members := c.History.Current().Members()
-		for _, legacy := range []bool{true, false} {
-			members[len(members)-1].Legacy = legacy // the spare
-			table, err := ring.Build(nil, members)
-			if err != nil {
-				t.Fatal(err)
-			}
-			c.History.Push(table)
-			for _, n := range c.nodes {
-				n.view.Push(table)
-			}
-			time.Sleep(time.Minute)
-			c.checkPlacement("after the change")
-			if c.moved.Swap(0) == 0 {
-				t.Error("nothing moved")
-			}
-			for _, n := range c.nodes {
-				n.evictCopies()
-			}
-		}
 	})
 }
 
