@@ -81,6 +81,9 @@ checks the given configuration.`,
 
 func diagnose(ctx context.Context, opts *options, req doctor.Request) (*report.Diagnosis, error) {
 	cfg, err := opts.load()
+	if opts.file != "" {
+		err = opts.checkNode()
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -111,8 +114,6 @@ func diagnoseNode(ctx context.Context, client *control.Client, opts *options, re
 	}
 	if problem == nil {
 		req.Options = request.Options
-		req.Options["sse"] = cfg.SSE // as for a mount, the request does not inherit the node's setting
-		req.Options["sseKmsKeyId"] = cfg.SSEKMSKeyID
 		req.Credentials, problem = request.Credentials(ctx)
 	}
 	if problem == nil {
@@ -136,7 +137,7 @@ func diagnoseStoppedService(ctx context.Context, opts *options, req doctor.Reque
 	service := *opts
 	service.file = serviceConfigFile
 	var d *report.Diagnosis
-	_, err := service.load()
+	err := service.checkNode()
 	if err != nil {
 		d = doctor.CannotStart("config", err, "correct the file")
 	} else {
@@ -163,6 +164,9 @@ func preflight(ctx context.Context, opts *options, req doctor.Request) (*report.
 			dir = filepath.Join(dir, "shardwell")
 		}
 		cfg.CacheDirs = []config.CacheDir{{Path: dir}}
+	}
+	if cfg.Source("sse").Kind == "flag" { // unlike a node's default, it is refused where it cannot apply
+		req.Options = map[string]string{"sse": cfg.SSE, "sseKmsKeyId": cfg.SSEKMSKeyID}
 	}
 	return doctor.Preflight(ctx, cfg.Config, req)
 }

@@ -70,6 +70,9 @@ was pinned or last seen during an outage.`,
 		if err != nil {
 			return err
 		}
+		if cmd.Flags().Changed("sse") {
+			return usagef("get stores no objects: remove --sse")
+		}
 		if _, err := config.ParseURI(args[0]); err != nil {
 			return err
 		}

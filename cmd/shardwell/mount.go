@@ -131,6 +131,10 @@ func (m *mounter) send(ctx context.Context, node describedNode,
 	if err != nil {
 		return err
 	}
+	if !m.cfg.Writable && m.cfg.Source("sse").Kind == "file" { // the node may have the same file
+		delete(request.Options, "sse")
+		delete(request.Options, "sseKmsKeyId")
+	}
 	credentials, err := request.Credentials(ctx)
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -31,6 +32,9 @@ survives restarts, and a stopped node keeps its share of the ring for --restart-
 	_ = cmd.RegisterFlagCompletionFunc("take-over",
 		cobra.FixedCompletions([]string{"wait", "now", "check"}, cobra.ShellCompDirectiveNoFileComp))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if err := opts.checkNode(); err != nil {
+			return err
+		}
 		cfg, err := opts.resolve()
 		if err != nil {
 			return err
@@ -38,6 +42,12 @@ survives restarts, and a stopped node keeps its share of the ring for --restart-
 		return runNode(cmd.Context(), s, cfg, mount.TakeOver(*takeOver))
 	}
 	return cmd
+}
+
+// checkNode returns an error unless the options are a valid configuration for a node.
+func (o *options) checkNode() error {
+	cfg, err := o.load()
+	return cmp.Or(cfg.CheckNode(), err) // for a misplaced option, err has advice that suits only a mount
 }
 
 func runNode(ctx context.Context, s streams, cfg config.Resolved, mode mount.TakeOver) error {

@@ -122,7 +122,7 @@ Each option can be set in three ways. In order of precedence:
 3. A key in the YAML file named by '--config' or 'SHARDWELL_CONFIG': 'cacheDir: [/nvme=1Ti]'
 
 'shardwell config' prints the effective values and their sources. Options marked "per mount" can
-also be passed to 'shardwell mount'; the value on the node is the default.
+also be passed to 'shardwell mount'; the value on the node is the default. A node refuses those marked "only".
 
 SIZE and RATE are Kubernetes quantities, such as '512Mi' or '5G'; a RATE is in bytes per second.
 A DURATION looks like '90s' or '1h30m'. Lists are comma-separated.
@@ -130,6 +130,8 @@ A DURATION looks like '90s' or '1h30m'. Lists are comma-separated.
 	flags := allOptions()
 	perMount := new(pflag.FlagSet)
 	config.Bind(perMount, config.ScopeOrigin, config.ScopeMount)
+	onNode := new(pflag.FlagSet)
+	config.Bind(onNode, config.ScopeNode, config.ScopeOrigin)
 	section := ""
 	for _, s := range (config.Resolved{}).Settings() {
 		f := flags.Lookup(s.Name)
@@ -144,6 +146,9 @@ A DURATION looks like '90s' or '1h30m'. Lists are comma-separated.
 		}
 		if perMount.Lookup(s.Name) != nil {
 			mountable = "yes"
+		}
+		if mountable != "" && onNode.Lookup(s.Name) == nil {
+			mountable = "only"
 		}
 		fmt.Fprintf(w, "| `--%s` | `%s` | %s | %s | %s |\n", strings.TrimSpace(s.Name+" "+arg), s.Key, def, mountable, help)
 	}

@@ -70,8 +70,7 @@ func startTemporaryNode(ctx context.Context, s streams, r config.Resolved, uri s
 	settings := describe(r.Config)
 	settings.Temporary = true
 	isSet := func(name string) bool { return r.Source(name).Kind != "default" }
-	cfg := r.WithoutMountOptions()  // each request carries its own, so later mounts do not inherit these
-	cfg.VerifyReads = r.VerifyReads // also configures the disks
+	cfg := r.WithoutMountOptions() // each request carries its own, so later mounts do not inherit these
 	if len(cfg.CacheDirs) == 0 {
 		dir, err := defaultCacheDir("shardwell")
 		if err != nil {

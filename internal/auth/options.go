@@ -27,9 +27,6 @@ import (
 // Options returns the node's configuration with the options of a request applied. If the options select credentials,
 // they replace all of the node's credential settings. Its errors are those of [config.Config.WithAttributes].
 func Options(node config.Config, options map[string]string) (config.Config, error) {
-	// These two describe one job, so they are never defaults.
-	node.Snapshot = ""
-	node.Unshared = config.Default().Unshared
 	_, hasFile := options["credentialsFile"]
 	_, hasProfile := options["profile"]
 	text, hasAnonymous := options["anonymous"]

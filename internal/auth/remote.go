@@ -57,8 +57,8 @@ func ParseRemote(node config.Config, options map[string]string, ca string) (Remo
 		RefuseLocal:   ifChanged(cfg.RefuseLocal, node.RefuseLocal),
 		CA:            ca,
 		Writable:      cfg.Writable,
-		SSE:           options["sse"],
-		SSEKMSKeyID:   options["sseKmsKeyId"],
+		SSE:           cfg.SSE,
+		SSEKMSKeyID:   cfg.SSEKMSKeyID,
 	}
 	if cfg.Snapshot != "" {
 		ref, err := config.ParseSnapshot(cfg.Snapshot)

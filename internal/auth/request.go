@@ -52,7 +52,7 @@ func NewRequest(cfg config.Resolved, node Settings, u config.URI) (Request, erro
 		return r, err
 	}
 	if node.Temporary {
-		r.sendIfDifferent("verifyReads", caller, node) // the node keeps it, because its disks use it
+		r.sendIfDifferent("refuseLocal", caller, node) // the node has that of the command that started it
 	}
 	switch {
 	case u.IsHub():

@@ -27,6 +27,9 @@ func (c Config) WithAttributes(attributes map[string]string) (Config, error) {
 			return c, err
 		}
 	}
+	if r.isExplicit("sse") && !r.isExplicit("sse-kms-key-id") && !r.usesKMS() {
+		r.SSEKMSKeyID = "" // the key belongs to the encryption that was overridden
+	}
 	return r.Config, r.check()
 }
 
@@ -72,4 +75,21 @@ func (c Config) WithoutMountOptions() Config {
 		}
 	}
 	return c
+}
+
+// CheckNode returns an *[Error] if r, the configuration of a node, sets a mount option that mounts do not inherit. Such
+// options describe one job.
+func (r Resolved) CheckNode() error {
+	defaults := Default()
+	for _, f := range fields() {
+		isChanged := !slices.Equal(f.texts(&r.Config), f.texts(&defaults))
+		if isChanged && f.in(ScopeMount) && !f.in(ScopeNode) {
+			return &Error{
+				What:  fmt.Sprintf("option %q cannot be set for a whole node", f.key()),
+				Where: r.Source(f.name).Where,
+				Do:    fmt.Sprintf("pass --%s to `shardwell mount`, or set it on the volume", f.name),
+			}
+		}
+	}
+	return nil
 }

@@ -58,6 +58,8 @@ var textPatterns = map[string]string{
 	"azure-endpoint":      `|` + accountPattern,
 	"tenant-endpoint":     accountPattern,
 	"proxy":               `|` + NoProxy + `|https?://([^\s/?#]+@)?` + hostPattern + `/?`,
+	"sse":                 `|AES256|aws:kms|aws:kms:dsse`,
+	"sse-kms-key-id":      `[!-~]{0,1000}`,
 	"profile":             `.*`,
 	"console-bind":        `|off|((` + octetPattern + `\.){3}` + octetPattern + `|\[::1?\]):[0-9]{1,5}`,
 	"pprof-bind":          `|off|(127(\.` + octetPattern + `){3}|\[::1\]):[0-9]{1,5}`,
@@ -117,10 +119,11 @@ func schemaOf(t *testing.T, f field) schema {
 	return textSchema(pattern)
 }
 
-// daemonAccepts reports whether text is valid for f, on a node that has a cluster secret and a console password.
+// daemonAccepts reports whether text is valid for f, on a node that has a secret, a console password and KMS.
 func daemonAccepts(f field, text string) bool {
 	c := Default()
 	c.SecretFile = "/secret"
+	c.SSE = "aws:kms"
 	c.ConsolePasswordFile = "/password"
 	return f.set(&c, []string{text}) == nil && c.Validate() == nil
 }

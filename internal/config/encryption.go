@@ -5,6 +5,7 @@ import (
 	"regexp"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // keyIDPattern matches what can be sent as the ID, ARN or alias of a KMS key.
@@ -15,13 +16,30 @@ func (c Config) Encryption() objstore.Encryption {
 	return objstore.Encryption{Algorithm: c.SSE, KeyID: c.SSEKMSKeyID}
 }
 
+// WithoutEncryption returns a copy of c that leaves the encryption to the bucket.
+func (c Config) WithoutEncryption() Config {
+	c.SSE = ""
+	c.SSEKMSKeyID = ""
+	return c
+}
+
+// DefaultsFor returns the settings of the node c that a request inherits if it stores objects at uri. Only S3 has
+// options for encryption.
+func (c Config) DefaultsFor(uri string) Config {
+	if u, err := ParseURI(uri); err == nil && u.Scheme() != chunk.SchemeS3 {
+		return c.WithoutEncryption()
+	}
+	return c
+}
+
+func (c Config) usesKMS() bool { return c.SSE == "aws:kms" || c.SSE == "aws:kms:dsse" }
+
 func checkEncryption(c Config) *problem {
-	usesKMS := c.SSE == "aws:kms" || c.SSE == "aws:kms:dsse"
 	switch {
-	case !usesKMS && c.SSE != "AES256" && c.SSE != "":
+	case !c.usesKMS() && c.SSE != "AES256" && c.SSE != "":
 		what := fmt.Sprintf("%q is not a type of server-side encryption", c.SSE)
 		return &problem{[]string{"sse"}, what, "use AES256, aws:kms or aws:kms:dsse"}
-	case !usesKMS && c.SSEKMSKeyID != "":
+	case !c.usesKMS() && c.SSEKMSKeyID != "":
 		return &problem{[]string{"sse-kms-key-id"}, "only encryption with KMS has a key", "use --sse aws:kms"}
 	case !keyIDPattern.MatchString(c.SSEKMSKeyID):
 		return &problem{[]string{"sse-kms-key-id"}, "the KMS key is malformed", "use its ID, ARN or alias"}

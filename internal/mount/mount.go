@@ -76,22 +76,11 @@ func Validate(node config.Config, uri string, options map[string]string, tenant 
 	return m.checkQuota(node.Quota)
 }
 
-// resolveOptions returns the node's configuration with the options of req and their defaults applied.
+// resolveOptions returns the node's configuration with the options of req and their defaults applied. node must
+// have passed [config.Resolved.CheckNode].
 func resolveOptions(node config.Config, req Request) (config.Config, error) {
-	// Write access is never a default, even if the node's configuration has it.
-	if node.Writable {
-		node.FileMode &^= 0o022
-		node.DirMode &^= 0o022
-	}
-	node.Writable = false
-	node.CloseTimeout = 0
-	node.AtomicFiles = config.Default().AtomicFiles
-	node.LazyAppends = config.Default().LazyAppends
-	node.Durability = config.DurabilityBucket
-	node.Archive = ""
-	node.SSE = ""
-	node.SSEKMSKeyID = ""
-	opts, err := auth.Options(node, req.Options)
+	destination := cmp.Or(req.Options["archive"], req.URI)
+	opts, err := auth.Options(node.DefaultsFor(destination), req.Options)
 	if err != nil {
 		return opts, err
 	}
@@ -100,6 +89,9 @@ func resolveOptions(node config.Config, req Request) (config.Config, error) {
 			What: fmt.Sprintf("all mounts share the node's origin timeout of %v", node.OriginTimeout),
 			Do:   "set --origin-timeout on the node",
 		}
+	}
+	if !opts.Writable && req.Options["sse"] == "" && req.Options["sseKmsKeyId"] == "" {
+		opts = opts.WithoutEncryption()
 	}
 	if opts.SSE != "" && !opts.Writable && req.Tenant.Name == "" { // a Pod may mount a writable volume read-only
 		return opts, &config.Error{What: "a read-only mount has nothing to encrypt", Do: "remove --sse"}

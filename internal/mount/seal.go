@@ -70,6 +70,28 @@ func (s *sealer) portable() (options map[string]string, ca string) {
 	return options, s.ca
 }
 
+// uploadOptions lists the options of a request that say where an upload goes, and with which identity. No others are
+// sealed, because a peer of an earlier version refuses an option that it does not know.
+var uploadOptions = []string{
+	"endpoint", "region", "addressing", "gcsEndpoint", "azureEndpoint", "caFile", "proxy", "refuseLocal",
+	"anonymous", "credentialsFile", "profile", "requesterPays", "writable", "archive",
+}
+
+// optionsForUpload returns the uploadOptions among requested, and m's encryption, which may be its node's default.
+func (m *Mount) optionsForUpload(requested map[string]string) map[string]string {
+	options := make(map[string]string)
+	for _, key := range uploadOptions {
+		if value, ok := requested[key]; ok {
+			options[key] = value
+		}
+	}
+	if m.Options.SSE != "" {
+		options["sse"] = m.Options.SSE
+		options["sseKmsKeyId"] = m.Options.SSEKMSKeyID
+	}
+	return options
+}
+
 func newAEAD(secret []byte) cipher.AEAD {
 	key, _ := hkdf.Key(sha256.New, secret, nil, "mount credentials", 32) // the lengths are valid
 	block, _ := aes.NewCipher(key)
@@ -77,7 +99,7 @@ func newAEAD(secret []byte) cipher.AEAD {
 	return aead
 }
 
-// Sealed returns m's mount request in serialized form, with the current credentials encrypted. Any node can decode it
+// Sealed returns what an upload needs of m's request, with the current credentials encrypted. Any node can decode it
 // with [Unsealer.Unseal]. Sealed returns nil if m has its own credentials and the node has no cluster secret.
 func (m *Mount) Sealed() []byte {
 	s := &m.sealer
@@ -85,7 +107,7 @@ func (m *Mount) Sealed() []byte {
 	defer s.mu.Unlock()
 	request := s.request
 	options, ca := s.portable()
-	request.Options = options
+	request.Options = m.optionsForUpload(options)
 	encoded := encodeRequest(request)
 	encoded.Ca = []byte(ca)
 	encoded.Capabilities = s.capabilities
@@ -175,7 +197,7 @@ func (u Unsealer) Unseal(ctx context.Context, data []byte) (*Mount, error) {
 	if err != nil {
 		return nil, err
 	}
-	remote, err := auth.ParseRemote(u.Node, req.Options, req.ca)
+	remote, err := auth.ParseRemote(u.Node.WithoutEncryption(), req.Options, req.ca) // the mount has chosen it
 	if err != nil {
 		return nil, err
 	}

@@ -35,7 +35,7 @@ type Directory struct {
 // caller must close the directory's Principal. Invalid options yield a [config.Error]; other errors
 // are those of [auth.Authorizer.Authenticate].
 func (a Access) Open(ctx context.Context, node config.Config, authorizer *auth.Authorizer) (d Directory, err error) {
-	remote, err := auth.ParseRemote(node, a.Options, a.CA)
+	remote, err := auth.ParseRemote(node.DefaultsFor(a.URI), a.Options, a.CA)
 	if err != nil {
 		return d, err
 	}
