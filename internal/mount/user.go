@@ -166,7 +166,8 @@ func (m *Mount) isReadableBy(user *fuse.User) bool {
 
 // OriginRequest returns a request with which any node reads dir directly from m's origin. dir must be a local path
 // inside m. The request has m's current credentials and origin options, but no mount options. ca is the content of a
-// tenant's CA file. OriginRequest fails if m is a snapshot mount, or as [auth.Principal.Delegate] does.
+// tenant's CA file. OriginRequest fails if m is a snapshot mount, if credentials would cross the network in clear, or
+// as [auth.Principal.Delegate] does.
 func (m *Mount) OriginRequest(dir string) (req Request, ca string, err error) {
 	if m.snapshot != "" {
 		return Request{}, "", &config.Error{
@@ -192,5 +193,11 @@ func (m *Mount) OriginRequest(dir string) (req Request, ca string, err error) {
 		delete(req.Options, key)
 	}
 	req.Options, req.Credentials, err = m.Principal.Delegate(m.Options, req.Options, req.Credentials)
+	if req.Credentials.Given() && len(m.sealer.keys()) == 0 {
+		return Request{}, "", &config.Error{
+			What: m.Dir + " has its own credentials, which a node without a cluster secret cannot send to its peers",
+			Do:   "start the nodes with --secret-file instead of --insecure",
+		}
+	}
 	return req, ca, err
 }

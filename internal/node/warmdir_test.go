@@ -111,6 +111,31 @@ func TestWarmDirUsesTheCredentialsOfTheMount(t *testing.T) {
 	}
 }
 
+func TestWarmDirSendsNoCredentialsInClear(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	w := newTenants(t, map[string][]byte{"x": {1}}, 2, func(_ int, cfg *config.Config) { cfg.Insecure = true })
+	w.user("alice", nil)
+	w.SetUser("", objstoretest.User{})
+	file := writeTempFile(t, "[default]\naws_access_key_id = alice\naws_secret_access_key = secret of alice\n")
+	for name, req := range map[string]mount.Request{
+		"node": {},
+		"file": {Options: map[string]string{"credentialsFile": file}},
+		"keys": {Credentials: keysOf("alice")},
+	} {
+		req.URI = "s3://data/"
+		req.Dir = mountpoint(t)
+		if _, err := w.nodes[0].Mount(t.Context(), req); err != nil {
+			t.Fatal(err)
+		}
+		err := w.nodes[0].WarmDir(t.Context(), nil, req.Dir, ignoreWarmStatus)
+		refused := strings.Contains(fmt.Sprint(err), "--secret-file")
+		if (name == "node" && err != nil) || (name != "node" && !refused) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
 func TestWarmDirOfAVolumeKeepsToTheLimitsOfItsNamespace(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
