@@ -63,18 +63,18 @@ func (c *cluster) start(ctx context.Context, n int) error {
 	if err := os.WriteFile(c.secret, []byte(hex.EncodeToString(secret)+"\n"), 0o600); err != nil {
 		return err
 	}
-	ports, err := freePorts(3*n + 1)
+	addrs, err := freeAddrs(3*n + 1)
 	if err != nil {
 		return fmt.Errorf("find free ports: %w", err)
 	}
-	c.console = ports[3*n]
+	c.console = addrs[3*n]
 	for i := range n {
 		m := &member{name: fmt.Sprintf("node-%d", i+1), exited: make(chan struct{})}
 		m.dir = filepath.Join(c.dir, m.name)
 		m.mount, m.socket, m.log = filepath.Join(m.dir, "mount"), filepath.Join(m.dir, "control.sock"), filepath.Join(m.dir, "log")
-		m.bind = ports[3*i]
-		m.peer = ports[3*i+1]
-		m.metrics = ports[3*i+2]
+		m.bind = addrs[3*i]
+		m.peer = addrs[3*i+1]
+		m.metrics = addrs[3*i+2]
 		if err := os.MkdirAll(m.mount, 0o700); err != nil {
 			return err
 		}
@@ -288,27 +288,22 @@ func (c *cluster) stop() error {
 	return errors.Join(errs...)
 }
 
-// freePorts returns n loopback addresses that were free for both TCP and UDP.
-func freePorts(n int) ([]string, error) {
-	var out []string
-	var open []interface{ Close() error }
-	defer func() {
-		for _, l := range open {
-			_ = l.Close()
-		}
-	}()
-	for len(out) < n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+// freeAddrs returns n unused addresses. Their loopback host is random, because any program may take a free port of
+// 127.0.0.1 before a node listens on it.
+func freeAddrs(n int) ([]string, error) {
+	first, err := machinetest.FreeAddr()
+	if err != nil {
+		return nil, err
+	}
+	host, _, _ := strings.Cut(first, ":")
+	var addrs []string
+	for range n {
+		l, err := net.Listen("tcp", host+":0")
 		if err != nil {
 			return nil, err
 		}
-		open = append(open, l) // keep it open so that the ports are distinct
-		p, err := net.ListenPacket("udp", l.Addr().String())
-		if err != nil {
-			continue
-		}
-		open = append(open, p)
-		out = append(out, l.Addr().String())
+		defer l.Close() // keep it open so that the ports are distinct
+		addrs = append(addrs, l.Addr().String())
 	}
-	return out, nil
+	return addrs, nil
 }

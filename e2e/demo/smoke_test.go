@@ -1,7 +1,8 @@
 package main
 
 // These tests try each main feature once, on the demo's cluster. `make smoke` runs them. Those that only read
-// use `shardwell get` on a machine that cannot mount.
+// use `shardwell get` on a machine that cannot mount. Those that write run alone, because the child processes of other
+// tests would inherit their open files.
 
 import (
 	"bytes"
@@ -143,6 +144,7 @@ func (m *member) kill(t *testing.T) {
 	m.client = nil
 }
 
+// This test runs alone, because the load of the others could make one of its nodes look slow.
 func TestNodesShareOneDownload(t *testing.T) {
 	d := startDemo(t, 3)
 	d.readEverywhere(t, 1, d.source.shards...)
@@ -151,6 +153,7 @@ func TestNodesShareOneDownload(t *testing.T) {
 }
 
 func TestWarmedDataSurvivesADrain(t *testing.T) {
+	t.Parallel()
 	d := startDemo(t, 2)
 	staying, leaving := d.nodes.all[0], d.nodes.all[1]
 	d.shardwell(t, staying, "warm", shardsURI, "--pin=1h")
@@ -165,12 +168,14 @@ func TestWarmedDataSurvivesADrain(t *testing.T) {
 }
 
 func TestReadsSurviveANodeLoss(t *testing.T) {
+	t.Parallel()
 	d := startDemo(t, 2)
 	must(t, d.nodes.killLast())
 	d.readEverywhere(t, 1, d.source.shards...)
 }
 
 func TestGetCopiesFiles(t *testing.T) {
+	t.Parallel()
 	d := startDemo(t, 1)
 	d.shardwell(t, d.nodes.all[0], "get", shardsURI, filepath.Join(d.dir, "shards"))
 	for _, f := range d.source.shards {
@@ -179,6 +184,7 @@ func TestGetCopiesFiles(t *testing.T) {
 }
 
 func TestRefreshShowsChangesExceptInASnapshot(t *testing.T) {
+	t.Parallel()
 	machinetest.Need(t, machinetest.UserFUSE)
 	d := startDemo(t, 1)
 	m, f := d.nodes.all[0], d.source.shards[0]
@@ -241,6 +247,7 @@ func TestPeerSaveOutlivesItsWriter(t *testing.T) {
 }
 
 func TestOpenFileSurvivesADaemonCrash(t *testing.T) {
+	t.Parallel()
 	machinetest.Need(t, machinetest.FUSE) // the keeper does not use fusermount3
 	d := newDemo(t)
 	socket := filepath.Join(d.dir, "keeper.sock")

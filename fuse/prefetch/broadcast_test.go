@@ -32,6 +32,7 @@ func TestBroadcastLookaheadFollowsTheReader(t *testing.T) {
 			for i := range int64(readMiB) {
 				f.read(i*mib, mib)
 				time.Sleep(pause)
+				synctest.Wait() // the reader's timer also uses f
 			}
 			if got := int64(len(f.fetched))*block/mib - readMiB; got > wantMiB || got < wantMiB*7/8 {
 				t.Errorf("%v per MiB: the lookahead is %d MiB, want about %d", pause, got, wantMiB)

@@ -5,6 +5,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/report"
 )
 
 // The small file reaches the same nodes, and is not listed.
@@ -16,7 +17,12 @@ func TestBroadcastsAreCountedFromAnEviction(t *testing.T) {
 	spec := &warm.Target{Sources: wholeBucket, EveryNode: true}
 	for round := range 3 {
 		nodes[0].warmUp(t, spec, warm.PhaseCached)
-		st, err := nodes[1].Status(t.Context())
+		var st *report.Status
+		var err error
+		until(t, "all members respond in time", func() bool {
+			st, err = nodes[1].Status(t.Context())
+			return err != nil || len(st.Unresponsive) == 0
+		})
 		if err != nil || len(st.Broadcasts) != 1 || st.Broadcasts[0].OriginCopies != 1 || st.Broadcasts[0].NodesDone != 3 {
 			t.Errorf("round %d: %+v, %v", round, st.Broadcasts, err)
 		}

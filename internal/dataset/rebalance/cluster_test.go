@@ -44,7 +44,7 @@ type testNode struct {
 	*datasettest.Node
 	cluster    *testCluster
 	view       *ring.History
-	puller     *pull.Service
+	puller     atomic.Pointer[pull.Service] // an upgrade replaces it
 	rebalancer *Rebalancer
 	link       chan struct{}
 	walks      atomic.Int64
@@ -53,7 +53,7 @@ type testNode struct {
 
 func (n *testNode) Fetch(ctx context.Context, obj chunk.Object, index uint32, p chunk.Priority, id chunk.Identity) error {
 	span := n.cluster.Layout.ChunkSpan(obj.Size, index)
-	source := n.cluster.nodes[n.puller.SourceOf(chunk.Request{Object: obj, ID: obj.ID(), Span: span})]
+	source := n.cluster.nodes[n.puller.Load().SourceOf(chunk.Request{Object: obj, ID: obj.ID(), Span: span})]
 	if source == nil || source.Frozen.Load() || !source.has(obj, index) {
 		return objstore.ErrUnavailable
 	}
@@ -151,8 +151,9 @@ func (c *testCluster) newNode(base *datasettest.Node, noRate bool) *testNode {
 	n := &testNode{Node: base, cluster: c, view: ring.NewHistory(0), link: make(chan struct{}, 1)}
 	n.view.Push(c.History.Current())
 	n.Policy.Layout.Ring = n.view
-	n.puller = pull.New(pull.Config{Health: health.New(health.Config{}), Endpoint: n.Endpoint, Policy: n.Policy, Store: n, MoveRate: rate})
-	n.rebalancer = New(Config{Pull: n.puller, Policy: n.Policy, Store: n, BytesPerSecond: rate, Logger: discard})
+	puller := pull.New(pull.Config{Health: health.New(health.Config{}), Endpoint: n.Endpoint, Policy: n.Policy, Store: n, MoveRate: rate})
+	n.puller.Store(puller)
+	n.rebalancer = New(Config{Pull: puller, Policy: n.Policy, Store: n, BytesPerSecond: rate, Logger: discard})
 	return n
 }
 

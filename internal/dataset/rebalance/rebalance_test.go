@@ -69,7 +69,8 @@ func TestEarlierBuildIsRetriedAfterItsUpgrade(t *testing.T) {
 		if walks := c.nodes["n0"].walks.Load(); walks > 20 {
 			t.Errorf("%d scans in half an hour", walks)
 		}
-		n.puller = pull.New(pull.Config{Health: health.New(health.Config{}), Endpoint: n.Endpoint, Policy: n.Policy, Store: n})
+		upgraded := pull.Config{Health: health.New(health.Config{}), Endpoint: n.Endpoint, Policy: n.Policy, Store: n}
+		n.puller.Store(pull.New(upgraded))
 		time.Sleep(maxRetryDelay + time.Minute)
 	})
 }
