@@ -28,7 +28,8 @@ SITE_MERMAID := $(CURDIR)/.cache/mermaid-$(MERMAID_VERSION)/mermaid.min.js
 EMULATORS := $(CURDIR)/.cache/emulators
 S3_SERVERS := $(CURDIR)/.cache/s3-servers
 
-TEST := go test -ldflags=-s -vet=off
+# The compiler and the linker are faster if they collect less garbage. The tests keep the default.
+TEST := go test -ldflags=-s -vet=off -toolexec 'env GOGC=400'
 # Full runs use -count=1 because the test cache cannot see mounts or child processes.
 UNIT := $(TEST) -count=1
 # With more than one processor, the Go runtime can crash under the race detector when a timer is created
@@ -168,33 +169,38 @@ check-release: ## Test the alert rules and lint the workflows (needs promtool)
 # Cached results would repeat a skip after the machine has gained what the test needs.
 test: binaries ## Run the short package tests and try each main feature; SHORT= adds the long tests
 	@echo 'Running the tests.'
+	@$(if $(OMITTED),echo 'Those of the Kubernetes controller are left for `make test-all`.')
 	@e2e/progress testing go run ./internal/testsummary \
-		$(MAKE) -s -k -j 1 -o binaries quick smoke TEST="$(UNIT) -json -run '$(TESTS)'"
+		$(MAKE) -s quick BESIDE_NODE=smoke TEST="$(UNIT) -json -run '$(TESTS)'"
 
 test-all: unit smoke e2e simulate ## Run all package tests, end-to-end tests and simulations (needs root)
 
 SHORT = -short
 PACKAGES = ./...
 TESTS =
+# The Kubernetes controller's libraries take minutes to compile, so a short run of all packages omits it.
+CONTROLLER := /cmd/shardwell-controller /deploy/controller /deploy/csi/controller/kubeapi
+OMITTED = $(and $(SHORT),$(filter ./...,$(PACKAGES)),$(CONTROLLER))
 
-# The cluster tests in internal/node mostly wait for timers, so several run at once. They run apart
-# from CPU-bound tests, whose load would trigger hedged requests and change the origin counts.
+# The cluster tests in internal/node mostly wait for timers, so several run at once, and in a short run the smoke tests
+# join them. They run apart from CPU-bound tests, whose load would trigger hedged requests and change the origin counts.
 # The long tests of internal/simulation belong to simulate.
 quick: preflight ## Run the short package tests, unless their results are cached
 	@packages=$$(go list $(PACKAGES)) || exit; status=0; \
-	if most=$$(echo "$$packages" | grep -Ev '/internal/(node$(if $(SHORT),,|simulation))$$'); then \
-		$(TEST) $(SHORT) -p 3 $$most || status=1; \
+	if most=$$(echo "$$packages" | grep -Ev -e '/internal/(node$(if $(SHORT),,|simulation))$$' $(OMITTED:%=-e %)); then \
+		$(TEST) $(SHORT) -p $(if $(SHORT),4,3) $$most || status=1; \
 	fi; \
-	if node=$$(echo "$$packages" | grep '/internal/node$$'); then \
-		$(TEST) $(SHORT) -parallel 6 $$node || status=1; \
-	fi; \
+	$(MAKE) -s -k -j $(if $(SHORT),2,1) -o binaries quick-node $(BESIDE_NODE) || status=1; \
 	exit $$status
 
+quick-node:
+	if node=$$(go list $(PACKAGES) | grep '/internal/node$$'); then $(TEST) $(SHORT) -parallel 6 $$node; fi
+
 unit: ## Run the package tests in full, except the simulations
-	$(MAKE) quick SHORT= TEST='$(UNIT)'
+	$(MAKE) quick SHORT= TEST="$(UNIT)"
 
 smoke: binaries ## Try each main feature with real nodes, and with mounts if the machine allows them
-	cd e2e/demo && SHARDWELL_BIN=$(CURDIR)/bin/shardwell $(TEST) -count=1 .
+	cd e2e/demo && SHARDWELL_BIN=$(CURDIR)/bin/shardwell $(TEST) -count=1 -parallel 4 .
 
 PYTHON ?= python3
 test-python: ## Run the Python package's tests with PYTHON=python3
@@ -217,7 +223,7 @@ CONCURRENT := ./objstore ./base/budget ./objstore/origin ./cache ./cache/mem ./c
 # So do these, but their full tests take many minutes with the race detector.
 CONCURRENT_SHORT := ./cache/disk ./internal/write/writeback
 
-race: ## Run the tests of the concurrent packages with the race detector; CONCURRENT=./... for all (needs gcc)
+race: ## Run the tests of the concurrent packages with the race detector (needs gcc)
 	$(RACE) -timeout 60m $(CONCURRENT)
 	$(RACE) -short $(CONCURRENT_SHORT)
 
@@ -239,6 +245,22 @@ simulate-faults:
 	$(SIMULATE) -skip 'TestScale|$(RATE_TESTS)' -schedules $(SCHEDULES)
 
 ##@ Slow suites
+
+qualify: ## Run the steps of a release against BASE=COMMIT; STEPS="ci soak" selects some, and none only prints the results
+	./e2e/qualify '$(BASE)' $(STEPS)
+
+race-all: e2e-setup ## Run every package's short tests, and real daemons, with the race detector (needs root and gcc)
+	./e2e/race $(MAKE) -k -j 1 race-packages race-daemons
+
+race-packages:
+	$(RACE) $(SHORT) -timeout 60m $(PACKAGES)
+
+# Some code runs in parallel only if the machine seems to have many cores.
+RACE_DAEMONS := SHARDWELL_BIN=$(CURDIR)/bin/race/shardwell $(UNIT) -exec 'env GOMAXPROCS=16'
+race-daemons:
+	CGO_ENABLED=1 $(BUILD) -race -o bin/race/ ./cmd/shardwell ./cmd/shardwell-keeper
+	cd e2e/demo && $(RACE_DAEMONS) -parallel 1 .
+	cd e2e && $(RACE_DAEMONS) -tags combinations -v -parallel 3 -timeout 3h ./combinations -cases '$(CASES)'
 
 test-places: preflight ## Run demo and test as a user and in imitated containers; PLACES=user selects one (needs root and fuse3)
 	./e2e/places $(PLACES)

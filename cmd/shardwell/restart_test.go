@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -103,6 +104,11 @@ aws_secret_access_key = s
 // whether they were given to the mount or to the daemon, and by flags, the environment or a file.
 func TestRestartWithEverySourceOfSettings(t *testing.T) {
 	dir := t.TempDir()
+	// A short run tries each setting once, and each source and each holder at least once.
+	shortCases := []string{
+		"endpoint-flag-command", "region-aws-node", "ca-file-file-command", "addressing-profile-node",
+		"proxy-aws-command", "requester-pays-variable-node", "credentials-file-profile-command", "profile-flag-node",
+	}
 	for _, setting := range originSettings {
 		for name, source := range setting.sources() {
 			with := func(command string) string {
@@ -112,12 +118,16 @@ func TestRestartWithEverySourceOfSettings(t *testing.T) {
 				"node":    {with("node"), "shardwell mount --node-settings"},
 				"command": {"shardwell node", with("mount")},
 			} {
+				title := fmt.Sprintf("%s-%s-%s", setting.flag, name, holder)
+				if testing.Short() && !slices.Contains(shortCases, title) {
+					continue
+				}
 				script := strings.NewReplacer(
 					"{node}", commands.node, "{mount}", commands.mount,
 					"{check}", "exec env "+commands.node+" --take-over check",
 					"{file}", source.file, "{requires}", setting.requires,
 				).Replace(restartScript)
-				path := filepath.Join(dir, fmt.Sprintf("%s-%s-%s.txtar", setting.flag, name, holder))
+				path := filepath.Join(dir, title+".txtar")
 				if err := os.WriteFile(path, []byte(script), 0o600); err != nil {
 					t.Fatal(err)
 				}

@@ -1,0 +1,74 @@
+package archtest
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/shardwell/shardwell/base/machinetest"
+)
+
+// fakeRepository holds e2e/qualify, and a make whose target $FAIL fails and whose target $KILL kills its caller.
+const fakeRepository = `
+git init -q
+git config user.name test
+git config user.email test@example.com
+mkdir -p .ci bin cache docs e2e/kernels
+cp "$SCRIPT" e2e
+cat >bin/make <<'EOF'
+#!/bin/sh
+case ${1:-ci} in
+"$FAIL") exit 1 ;;
+"$KILL") kill -KILL $PPID ;;
+esac
+EOF
+chmod +x bin/make
+cp bin/make .ci/run
+echo .cache >.gitignore
+change cache/cache.go
+git tag base
+`
+
+func TestQualifyRunsWhatHasNotPassedOnThisCode(t *testing.T) {
+	machinetest.Need(t, machinetest.Program("git"))
+	machinetest.Need(t, machinetest.Program("bash"))
+	script, err := filepath.Abs("../../e2e/qualify")
+	if err != nil {
+		t.Fatal(err)
+	}
+	const change = `change() { echo x | tee -a "$@"; git add .; git commit -qm change; };`
+	dir := t.TempDir()
+	for _, c := range []struct {
+		command, steps, output string
+		passes                 bool
+	}{
+		{fakeRepository, "", "", true},
+		{"qualify nothing", "", "BASE must name", false},
+		{"qualify base ci sock", "", "sock is not one of", false},
+		{"FAIL=e2e-month qualify base", "ci month", `month .* FAILED\ncombinations .* not run`, false},
+		{"KILL=e2e-alerts qualify base", "month combinations alerts", "", false},
+		{"qualify base none", "", `alerts .* unfinished`, false},
+		{"qualify base", "alerts race bench soak kubernetes frameworks upgrade conformance kernels release", "", true},
+		{"change docs/a.md cache/README.md; qualify base", "", "", true},
+		{"change e2e/kernels/run; qualify base", "kernels", "", true},
+		{"change cache/cache_test.go; qualify base", "ci race", "", true},
+		{"qualify HEAD", "combinations bench", "", true},
+		{"touch cache/new.go; qualify base", "", "uncommitted changes", false},
+		{"change cache/new.go; qualify base month", "month", `ci .* passed, STALE\nmonth .* passed\n`, false},
+	} {
+		cmd := exec.Command("sh", "-ec", change+c.command)
+		cmd.Dir = dir
+		cmd.Env = []string{"PATH=" + dir + "/bin:" + dir + "/e2e:" + os.Getenv("PATH"), "SCRIPT=" + script}
+		out, err := cmd.CombinedOutput()
+		var steps []string
+		for _, match := range regexp.MustCompile(`== (\w+):`).FindAllSubmatch(out, -1) {
+			steps = append(steps, string(match[1]))
+		}
+		if (err == nil) != c.passes || strings.Join(steps, " ") != c.steps || !regexp.MustCompile(c.output).Match(out) {
+			t.Fatalf("%s: %v; want the steps %q and the output %q:\n%s", c.command, err, c.steps, c.output, out)
+		}
+	}
+}
