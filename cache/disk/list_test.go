@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -44,5 +45,16 @@ func TestEachMatchingOpensOnlySelectedSidecars(t *testing.T) {
 	slices.Sort(got)
 	if err != nil || !slices.Equal(got, want) || opens.Load() > maxOpens {
 		t.Errorf("visited %v with %d opens, %v; want %v with at most %d", got, opens.Load(), err, want, maxOpens)
+	}
+}
+
+func TestOnlyAFailingDiskMakesAListingIncomplete(t *testing.T) {
+	for err, want := range map[error]bool{
+		ErrHung: true, syscall.EIO: true,
+		nil: false, syscall.ENOENT: false, syscall.EISDIR: false, chunk.ErrCorrupt: false,
+	} {
+		if got := isReadFailure(err); got != want {
+			t.Errorf("%v: got %t", err, got)
+		}
 	}
 }
