@@ -27,6 +27,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/shardwell/shardwell/base/meter"
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -49,6 +50,10 @@ type Config struct {
 	Arena    *mem.Arena   // each buffer must hold a block
 	Disk     Tier         // nil keeps blocks only in memory
 	Memory   MemoryPolicy // used only if Disk is nil; nil evicts the least recently used block
+
+	// ProtectFor and History are used with Memory; see [evict.Expiry] and [evict.History].
+	ProtectFor time.Duration
+	History    *evict.History
 
 	// Lender, if not nil, lets the cache borrow memory for extra buffers; see [mem.Arena.Grow]. The caller must then
 	// start [Cache.Run], which gives the memory back.
@@ -89,6 +94,8 @@ type Config struct {
 	// MakeRoom, if not nil, evicts unused data to make room for n more bytes of an object. HasRoom may still be false
 	// afterwards.
 	MakeRoom func(ctx context.Context, obj chunk.Object, id chunk.ObjectID, n int64)
+	// MayMakeRoom, if not nil, reports whether storing more of an object would probably evict unused data.
+	MayMakeRoom func(obj chunk.Object, id chunk.ObjectID) bool
 
 	// ProgressTimeout is the maximum time a read waits for its next block, including retries.
 	ProgressTimeout time.Duration

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -112,8 +113,19 @@ func (d *diskFile) markUnreadable(block uint32) {
 	}
 }
 
-// write stores consecutive blocks.
-func (d *diskFile) write(run ...chunk.Block) { d.writeWith(d.file.PutRun, run) }
+// write stores consecutive blocks that have just arrived.
+func (d *diskFile) write(mode writeMode, run ...chunk.Block) {
+	d.writeWith(func(run []chunk.Block) error { return d.file.Store(run, d.obj.arrival(), mode == writeDirect) }, run)
+}
+
+// writeAgain stores a block that has been in memory for a while. For a reader, that must not count as another download.
+func (d *diskFile) writeAgain(b chunk.Block) {
+	if d.obj.arrival().Cause == evict.Read {
+		d.writeWith(d.file.PutRun, []chunk.Block{b})
+	} else {
+		d.write(writeBuffered, b)
+	}
+}
 
 // writeWith stores consecutive blocks with put, and updates the state of the file.
 func (d *diskFile) writeWith(put func([]chunk.Block) error, run []chunk.Block) {
@@ -140,11 +152,7 @@ func (d *diskFile) writeRun(r *run) {
 	for i, p := range r.pages {
 		blocks[i] = p.Block
 	}
-	if r.mode == writeDirect {
-		d.writeWith(d.file.PutDirect, blocks)
-	} else {
-		d.write(blocks...)
-	}
+	d.write(r.mode, blocks...)
 	for _, p := range r.pages {
 		o.dropIfStored(p.Index)
 		o.c.pages.unref(p)

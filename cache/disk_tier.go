@@ -3,6 +3,7 @@ package cache
 import (
 	"os"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -30,8 +31,12 @@ type TierFile interface {
 	// PutRun stores consecutive verified blocks of one chunk. It is idempotent and does not retain
 	// their data. After an error, some of the blocks may be present.
 	PutRun(run []chunk.Block) error
-	// PutDirect stores blocks like PutRun, but may bypass the page cache. Use it for blocks that will not be read soon.
-	PutDirect(run []chunk.Block) error
+	// Store is PutRun for blocks that have just arrived, and may evict other data for them. If direct is set, it may
+	// bypass the page cache, which suits blocks that will not be read soon.
+	Store(run []chunk.Block, a evict.Arrival, direct bool) error
+	// MarkRead records that a program reads the object now. hit says that the read has fetched nothing. Without hit,
+	// it must not wait for I/O.
+	MarkRead(hit bool)
 	// ReadRun reads consecutive present blocks into their Data fields, verifies them and sets their CRC fields. After
 	// an error, the caller must not reuse arena buffers in run, because a read that timed out may still write to them.
 	ReadRun(run []chunk.Block) error

@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -45,7 +46,7 @@ type fakeTier struct {
 	writers    atomic.Int64  // calls of PutRun that are waiting for writeDelay
 	holds      atomic.Int64
 
-	directWrites, directBlocks atomic.Int64 // calls of PutDirect, and their blocks
+	directWrites, directBlocks atomic.Int64 // direct calls of Store, and their blocks
 
 	noAcquire bool
 	owned     map[chunk.ObjectID]bool // argument of the latest Acquire
@@ -171,7 +172,12 @@ func (f *fakeFile) PutRun(run []chunk.Block) error {
 	return nil
 }
 
-func (f *fakeFile) PutDirect(run []chunk.Block) error {
+func (f *fakeFile) MarkRead(bool) {}
+
+func (f *fakeFile) Store(run []chunk.Block, _ evict.Arrival, direct bool) error {
+	if !direct {
+		return f.PutRun(run)
+	}
 	f.t.directWrites.Add(1)
 	f.t.directBlocks.Add(int64(len(run)))
 	return f.PutRun(run)

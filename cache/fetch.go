@@ -270,7 +270,7 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 	pg := c.pages.add(o, b)
 	if pg == nil && o.disk != nil {
 		c.cfg.CountStall(o.id, 1)
-		o.disk.write(b)
+		o.disk.write(writeBuffered, b)
 		c.cfg.CountStall(o.id, -1)
 		o.moveRefToDisk(b.Index)
 	}

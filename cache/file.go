@@ -23,6 +23,7 @@ type File struct {
 	requests               *atomic.Int64                    // likewise
 	onWait                 func(off int64, since time.Time) // see OnOriginWait; may be nil
 	unshared               bool                             // see SetUnshared
+	expects                bool                             // see Expect
 
 	closed      atomic.Bool
 	passthrough atomic.Bool  // Backing has succeeded
@@ -133,7 +134,7 @@ func (f *File) EnsureCached(ctx context.Context, index uint32, priority chunk.Pr
 	// The disk may now admit blocks that it rejected when they arrived.
 	for b := span.First; b < span.End() && o.disk != nil; b++ {
 		if p := c.pages.get(pageKey{o.id, b}); p != nil {
-			o.disk.write(p.Block)
+			o.disk.writeAgain(p.Block)
 			c.pages.unref(p)
 		}
 	}
@@ -211,6 +212,7 @@ func (f *File) Close() {
 		return
 	}
 	o := f.obj
+	f.stopExpecting()
 	o.c.sched.cancel(f, between(0, math.MaxUint32))
 	n := f.bytesRead.Load()
 	direct := f.passthrough.Load()

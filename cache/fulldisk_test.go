@@ -21,7 +21,8 @@ import (
 // protectAll is a policy that owns and protects every block.
 type protectAll struct{}
 
-func (protectAll) Owns(chunk.Object, chunk.ObjectID, uint32) bool { return true }
+func (protectAll) Owns(chunk.Object, chunk.ObjectID, uint32) bool      { return true }
+func (protectAll) HandsOver(chunk.Object, chunk.ObjectID, uint32) bool { return false }
 func (protectAll) Classify(chunk.Object, chunk.ObjectID) (evict.Class, int64) {
 	return evict.Protected, 0
 }

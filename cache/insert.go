@@ -46,7 +46,7 @@ func (f *File) Insert(index uint32, content io.ReaderAt) error {
 		}
 		run = append(run, chunk.Block{Index: b, CRC: sum, Data: data})
 		if len(run) == insertRunBlocks || b+1 == span.End() {
-			o.disk.write(run...)
+			o.disk.write(writeBuffered, run...)
 			run = run[:0]
 		}
 	}

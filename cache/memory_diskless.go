@@ -14,6 +14,8 @@ import (
 type MemoryPolicy interface {
 	// Owns reports whether this node owns the chunk that contains block.
 	Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool
+	// HandsOver reports whether this node has owned that chunk, and its new owner may not have it yet.
+	HandsOver(obj chunk.Object, id chunk.ObjectID, block uint32) bool
 	// Classify returns the eviction class of the owned part of an object.
 	Classify(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
 	// Admits reports whether n more owned bytes fit in the object's quota. If so, it charges them to the quota.
@@ -35,6 +37,51 @@ func (s *pageStore) classify(obj chunk.Object, key pageKey) evict.Class {
 	return class
 }
 
+// admitOwned reports whether a block may be retained as owned, and evicts another for it if necessary. s.mu must be
+// held.
+func (s *pageStore) admitOwned(o *object, b chunk.Block, class evict.Class) bool {
+	cfg := &o.c.cfg
+	if !s.policy.Admits(o.Object, o.id, int64(len(b.Data))) {
+		return false
+	}
+	if s.owned >= s.maxOwned {
+		now := time.Now()
+		arrival := o.arrival()
+		past := cfg.History.Recall(o.id, b.Index)
+		victim := s.victimFor(evict.NewDemand(class, arrival, evict.Expiry(now, cfg.ProtectFor), past))
+		if victim == nil {
+			if arrival.Cause == evict.Read {
+				cfg.History.Add(o.id, b.Index, now.UnixNano())
+				o.c.stats.RefusedBytes.Add(int64(len(b.Data)))
+				o.c.stats.LastRefusal.Store(now.UnixNano())
+			}
+			return false
+		}
+		if victim.class == evict.Protected {
+			cfg.History.Add(victim.key.id, victim.key.block, victim.lastUse)
+		}
+		s.remove(victim)
+	}
+	cfg.History.Forget(o.id, b.Index)
+	return s.makeSpace(class)
+}
+
+// victimFor returns the owned page that demand should evict, or nil. s.mu must be held.
+func (s *pageStore) victimFor(demand evict.Demand) *page {
+	demand.ForSave = false // pages do not record saves, so nothing would limit them
+	var oldest []evict.Candidate
+	for class := evict.Idle; class <= evict.Pinned; class++ {
+		if head := &s.lru[class]; head.next != head {
+			oldest = append(oldest, evict.Candidate{Class: class, LastUse: head.next.lastUse})
+		}
+	}
+	plan := demand.Plan(oldest, evict.Situation{})
+	if len(plan) == 0 {
+		return nil
+	}
+	return s.lru[plan[0].Class].next
+}
+
 // PolicyChanged reclassifies the owned blocks in memory after [Config.Memory] has changed.
 func (c *Cache) PolicyChanged() {
 	s := c.pages
@@ -45,6 +92,9 @@ func (c *Cache) PolicyChanged() {
 			continue
 		}
 		class := s.classify(p.obj, key)
+		if class == evict.Copy && s.policy.HandsOver(p.obj, key.id, key.block) {
+			class, _ = s.policy.Classify(p.obj, key.id)
+		}
 		if class == p.class {
 			continue
 		}
@@ -96,6 +146,23 @@ func (c *Cache) HasMemorySpace() bool {
 	return c.pages.owned < c.pages.maxOwned
 }
 
+// CanEvictFromMemory reports whether a node without disks has an owned block that demand may evict.
+func (c *Cache) CanEvictFromMemory(demand evict.Demand) bool {
+	c.pages.mu.Lock()
+	defer c.pages.mu.Unlock()
+	return c.pages.victimFor(demand) != nil
+}
+
+// RenewInMemory makes the blocks of an object that are in memory the most recently used ones.
+func (c *Cache) RenewInMemory(obj chunk.Object) {
+	id := obj.ID()
+	for b := range c.cfg.Geometry.Blocks(obj.Size) {
+		if p := c.pages.get(pageKey{id, b}); p != nil {
+			c.pages.unref(p)
+		}
+	}
+}
+
 // DropFromMemory removes an object's blocks from memory and resets its [Traffic].
 func (c *Cache) DropFromMemory(obj chunk.Object) {
 	id := obj.ID()
@@ -107,9 +174,10 @@ func (c *Cache) DropFromMemory(obj chunk.Object) {
 
 // InMemory lists the blocks of an object that are in memory.
 type InMemory struct {
-	Object chunk.Object
-	ID     chunk.ObjectID
-	Blocks []uint32 // unordered
+	Object  chunk.Object
+	ID      chunk.ObjectID
+	Blocks  []uint32 // unordered
+	LastUse int64    // of any owned block, in Unix nanoseconds
 }
 
 // EachInMemory calls visit for each object in the memory of a node without disks. It stops at the
@@ -121,7 +189,8 @@ func (c *Cache) EachInMemory(visit func(InMemory) error) error {
 	all := make(map[chunk.ObjectID]InMemory)
 	c.pages.mu.Lock()
 	for key, p := range c.pages.index {
-		all[key.id] = InMemory{Object: p.obj, ID: key.id, Blocks: append(all[key.id].Blocks, key.block)}
+		m := all[key.id]
+		all[key.id] = InMemory{p.obj, key.id, append(m.Blocks, key.block), max(m.LastUse, p.lastUse)}
 	}
 	c.pages.mu.Unlock()
 	for _, m := range all {

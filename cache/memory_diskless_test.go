@@ -7,6 +7,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -22,6 +23,8 @@ type memoryPolicy struct {
 func (p *memoryPolicy) Owns(obj chunk.Object, _ chunk.ObjectID, _ uint32) bool {
 	return strings.Contains(obj.Key, "/own")
 }
+
+func (p *memoryPolicy) HandsOver(chunk.Object, chunk.ObjectID, uint32) bool { return false }
 
 func (p *memoryPolicy) Classify(obj chunk.Object, _ chunk.ObjectID) (evict.Class, int64) {
 	p.mu.Lock()
@@ -153,6 +156,29 @@ func TestSmallArena(t *testing.T) {
 			r.read(t, "pin", 0, 20)
 			if got, most := r.read(t, "epoch", 0, 20), 20; buffers >= 8 && got != most {
 				t.Errorf("%d buffers: the origin sent %d blocks, want each once: %d", buffers, got, most)
+			}
+		})
+	}
+}
+
+func TestFullMemoryTakesNewData(t *testing.T) {
+	for _, tt := range []struct {
+		pause     time.Duration
+		downloads int
+	}{{time.Minute, 3}, {2 * time.Hour, 1}} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newMemoryFixture(t, 128)
+			defer r.shutdown(t)
+			r.cfg.ProtectFor, r.cfg.History = time.Hour, evict.NewHistory(1<<20)
+			r.read(t, "epoch", 0, 48)
+			fetched := 0
+			for range 5 {
+				time.Sleep(tt.pause)
+				fetched += r.read(t, "epoch", 100, 130)
+			}
+			// The last files of the second epoch can stay among the copies.
+			if fetched > 30*tt.downloads || fetched <= 30*(tt.downloads-1) {
+				t.Errorf("%+v: the origin sent %d blocks for 30 files", tt, fetched)
 			}
 		})
 	}

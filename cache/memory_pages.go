@@ -4,6 +4,7 @@ import (
 	"runtime"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/mem"
@@ -32,6 +33,7 @@ type page struct {
 
 	// Guarded by pageStore.mu.
 	class      evict.Class
+	lastUse    int64 // of an owned page, in Unix nanoseconds
 	refs       int
 	prev, next *page // links in an LRU list while refs is 0
 }
@@ -130,7 +132,7 @@ func (s *pageStore) add(o *object, b chunk.Block) *page {
 	if p := s.lookup(key); p != nil {
 		return p
 	}
-	if class > evict.Copy && (!s.policy.Admits(o.Object, o.id, int64(len(b.Data))) || !s.makeSpace(class)) {
+	if class > evict.Copy && !s.admitOwned(o, b, class) {
 		class = evict.Copy
 	}
 	if !s.makeSpace(class) {
@@ -175,16 +177,13 @@ func (s *pageStore) addRelay(o *object, b chunk.Block) *page {
 	return s.insert(&page{Block: b, key: key, obj: o.Object, class: evict.Copy, relay: true})
 }
 
-// makeSpace reports whether a page of the given class fits, evicting one if necessary.
+// makeSpace reports whether a page of the given class fits in the memory tier, evicting one if necessary.
 func (s *pageStore) makeSpace(class evict.Class) bool {
-	ownedFull := class > evict.Copy && s.owned >= s.maxOwned
-	if int64(s.used) < s.max.Load() && !ownedFull {
+	if int64(s.used) < s.max.Load() {
 		return true
 	}
-	for i := range s.lru {
-		head := &s.lru[i]
-		victim := evict.Class(i)
-		if head.next != head && (!ownedFull || victim > evict.Copy) && evict.Displaces(max(class, evict.Copy), victim) {
+	for i := range evict.NewDemand(class, evict.Arrival{}, 0, evict.Past{}).UpTo + 1 {
+		if head := &s.lru[i]; head.next != head {
 			s.remove(head.next)
 			return true
 		}
@@ -288,6 +287,9 @@ func (s *pageStore) remove(p *page) {
 
 // link makes p the most recently used page of its class.
 func (s *pageStore) link(p *page) {
+	if p.class > evict.Copy {
+		p.lastUse = time.Now().UnixNano()
+	}
 	head := &s.lru[p.class]
 	p.prev, p.next = head.prev, head
 	p.prev.next, head.prev = p, p

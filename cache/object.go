@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -22,6 +23,7 @@ type object struct {
 	traffic *traffic
 
 	files       atomic.Int64 // open Files
+	wasRead     atomic.Bool  // see File.MarkRead
 	consumed    atomic.Bool  // the latest reader read the whole object
 	firstRead   atomic.Bool  // see File.StoreOnSecondRead
 	omitted     atomic.Bool  // a block was not stored during that first read
@@ -38,7 +40,10 @@ type object struct {
 	peerMisses  atomic.Int64 // calls of fetchCached since its latest hit
 	attribution attribution
 
+	expected atomic.Pointer[evict.Arrival] // see File.Expect; written under mu
+
 	mu        sync.Mutex
+	expecting int                  // open Files that have set expected
 	flights   map[uint32]*flight   // by first block of the chunk
 	blockRefs map[uint32]*blockRef // by block
 	expiry    *time.Timer          // runs expireUnread; nil if not armed
@@ -114,11 +119,15 @@ func (o *object) release() {
 		c.stats.OpenObjects.Add(-1)
 	}
 	c.mu.Unlock()
-	switch {
-	case !last || o.disk == nil:
-	case o.consumed.Load():
+	if !last || o.disk == nil {
+		return
+	}
+	if o.wasRead.Load() {
+		o.disk.file.MarkRead(!o.fetched.Load())
+	}
+	if o.consumed.Load() {
 		o.disk.file.ReleaseConsumed()
-	default:
+	} else {
 		o.disk.file.Release()
 	}
 }

@@ -67,6 +67,7 @@ func (f *File) read(
 	}
 	span := g.SpanOf(o.Size, off, int64(n))
 	o.touch()
+	o.markRead()
 	// The position alone would miss readers that take turns, because each resets it when its read ends.
 	previous := max(o.position.Swap(int64(span.First)), o.lastStart.Swap(int64(span.First)))
 	if int64(span.First) < previous-reorderBlocks {

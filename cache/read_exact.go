@@ -44,7 +44,7 @@ func (f *File) ReadExact(ctx context.Context, off, n int64, send func(parts [][]
 		return false
 	}
 	paused, linkFull := c.sched.exactState(f.lane)
-	if paused || !c.cfg.MayBypass(f.version, o.id) || (linkFull && c.cfg.HasRoom(o.Object, o.id, n)) {
+	if paused || !c.cfg.MayBypass(f.version, o.id) || (linkFull && o.canRetain(n)) {
 		return false
 	}
 	growStack()
@@ -165,13 +165,19 @@ func (f *File) Has(off, n int64) bool {
 	return true
 }
 
+// canRetain reports whether n more bytes of the object would stay cached, in free space or in that of unused data.
+func (o *object) canRetain(n int64) bool {
+	cfg := &o.c.cfg
+	return cfg.HasRoom(o.Object, o.id, n) || (cfg.MayMakeRoom != nil && cfg.MayMakeRoom(o.Object, o.id))
+}
+
 // TransientBytes estimates how much new data a full cache can hold temporarily before it evicts that data again. The
 // estimate is the larger of two amounts: three quarters of the memory for copies, and half of the disk space for
 // copies. If the cache still has room to retain more of the object, full is false and bytes is 0.
 func (f *File) TransientBytes() (bytes int64, full bool) {
 	o, c := f.obj, f.obj.c
 	blockBytes := c.cfg.Geometry.BlockBytes
-	if c.cfg.HasRoom(o.Object, o.id, blockBytes) {
+	if o.canRetain(blockBytes) {
 		return 0, false
 	}
 	blocks := int64(c.pages.fixed-c.pages.maxOwned) * 3 / 4
@@ -194,7 +200,7 @@ func (f *File) LoadChunk(ctx context.Context, off int64) (missing int64) {
 	}
 	const marginChunks = 8 // for the chunks that other readers are fetching
 	needed := marginChunks*g.ChunkBytes + o.c.dirty.Load()*g.BlockBytes
-	o.keepsPages.Store(!o.c.cfg.HasRoom(o.Object, o.id, needed))
+	o.keepsPages.Store(!o.canRetain(needed))
 	off -= off % g.ChunkBytes
 	missing = o.unrequestedBytes(g.SpanOf(o.Size, off, g.ChunkBytes))
 	_ = f.Load(ctx, off, g.ChunkBytes)

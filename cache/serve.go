@@ -40,6 +40,9 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 		req.OnlyIfCached = true
 		incomplete = chunk.ErrOriginUnreachable
 	}
+	if req.Priority < chunk.Bulk { // a move, or the copy of a save, is no sign that the data is needed
+		o.markRead()
+	}
 	awaited := o.missing(req.Span)
 	if req.Cost != nil {
 		req.Cost = &o.peerCost // a fetch outlives a request that is redirected or canceled

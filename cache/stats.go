@@ -57,6 +57,8 @@ type Stats struct {
 	CorruptBlocks atomic.Int64 // cached blocks that failed verification
 	DiskErrors    atomic.Int64 // other failures to open or read a cache file
 	NotAdmitted   atomic.Int64 // blocks that the disk rejected
+	RefusedBytes  atomic.Int64 // owned, and not retained for lack of room by a node without disks
+	LastRefusal   atomic.Int64 // when RefusedBytes last grew, in Unix nanoseconds
 	NotStored     atomic.Int64 // blocks of other nodes not written, because they were read once or the disk lagged
 	Fetches       atomic.Int64 // fetches started
 	Retries       atomic.Int64 // fetches that ended with a transient error

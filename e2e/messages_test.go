@@ -67,7 +67,7 @@ func TestMessagesOfAContendedCache(t *testing.T) {
 	awaitOutput(t, n, `Change: +load the dataset`, "status", dir)
 	_, err := n.Run("get", bucketURI+"other", t.TempDir())
 	must(t, err)
-	awaitOutput(t, n, `Change: +enlarge the cache, or unmount or unpin other datasets`, "status", dir)
+	awaitOutput(t, n, `Change: +enlarge the cache, or .* warm --force`, "status", dir)
 	if r, err := n.Run("warm", "--dry-run", bucketURI+"d/"); err == nil {
 		t.Errorf("the dataset fits: %s", r.Stdout)
 	}

@@ -452,8 +452,8 @@ func testRenameDirectory(w writeTest) {
 }
 
 // SEMANTICS D6: Saving a file, other than a log, also caches it, so reading it back downloads nothing from the origin.
-// It is cached on the node that wrote it, and soon afterwards, if there is space, on the nodes that will serve it to
-// the zone.
+// It is cached on the node that wrote it, and soon afterwards on the nodes that will serve it to the zone. Once unread
+// saves hold a quarter of a full cache, a new one replaces the oldest.
 func testWrittenDataIsCached(w writeTest) {
 	w.c.Origin.Reset()
 	w.ok(os.Mkdir(w.a+"final", 0o755))

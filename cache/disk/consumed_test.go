@@ -23,9 +23,10 @@ func TestConsumedCopiesAreEvictedFirst(t *testing.T) {
 				continue
 			}
 			f.lastUse.Store(old)
-			f.release(old)
+			f.Release()
 		}
 		f := again.acquire(t, d)
+		f.MarkRead(true)
 		f.Release()
 		if closed { // use the sidecar mtimes
 			if err := d.Close(); err != nil {

@@ -44,6 +44,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -79,6 +80,10 @@ type Config struct {
 	// Policy decides ownership and eviction classes. If nil, the argument to Acquire decides
 	// ownership and everything is evictable.
 	Policy Policy
+	// ProtectFor is how long mounted data stays protected after its last read. Zero means for as long as it is mounted.
+	ProtectFor time.Duration
+	// History, if not nil, remembers refused and evicted blocks. Directories can share it.
+	History *evict.History
 
 	// CallTimeout limits each file system call. A timeout counts as a disk failure. Zero disables
 	// it.
@@ -149,6 +154,7 @@ type Dir struct {
 	log      *slog.Logger
 	run      runID // random
 	nodeID   string
+	hadData  bool // at Open
 	lock     FSFile
 	scratch  *mem.Arena
 	timeouts *timeoutFS // nil without a CallTimeout
@@ -221,6 +227,7 @@ func Open(cfg Config) (*Dir, error) {
 		fs:      d.fs,
 		cfg:     &d.cfg,
 		large:   make(largeSet),
+		linked:  make(map[chunk.ObjectID]linkedFile),
 		subdirs: make(map[byte]bool),
 		loans:   make(map[chunk.ObjectID]*loan),
 	}
@@ -230,6 +237,7 @@ func Open(cfg Config) (*Dir, error) {
 		d.release()
 		return nil, fmt.Errorf("cache directory %s: %w", cfg.Path, err)
 	}
+	d.hadData = d.space.cached.total.positive()
 	return d, nil
 }
 
@@ -377,6 +385,9 @@ func (d *Dir) ShrunkFrom() int64 {
 // saved totals, until Run has recounted. Meanwhile, [Dir.Usage] returns only an upper bound.
 func (d *Dir) UsageKnown() bool { return d.space.read().counted }
 
+// HasData reports whether the directory has held any object since it was opened. It never waits for the disk.
+func (d *Dir) HasData() bool { return d.hadData || d.stats.StoredBlocks.Load() > 0 }
+
 // Files returns the number of files that hold cached objects.
 func (d *Dir) Files() int64 { return d.space.read().cached.total.Inodes }
 
@@ -408,6 +419,7 @@ func (d *Dir) HasRoom(n Amount) bool {
 // eviction candidates that it has chosen so far.
 func (d *Dir) PolicyChanged() {
 	d.reclaimer.victimsCurrent.Store(false)
+	d.reclaimer.summary.Store(nil)
 	d.reclaimer.pinsCurrent.Store(false)
 	d.reclaimer.wake()
 }

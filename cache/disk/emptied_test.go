@@ -50,7 +50,7 @@ func TestFullStaysFull(t *testing.T) {
 	if n := d.stats.EvictedObjects.Load(); n > 0 {
 		t.Errorf("%d objects were evicted with no write waiting", n)
 	}
-	d.reclaimer.needSpace(evict.Idle)
+	d.reclaimer.needSpaceFor(evict.Idle)
 	d.reclaimer.work(t.Context())
 	if d.stats.EvictedObjects.Load() == 0 {
 		t.Error("nothing was evicted for a waiting write")

@@ -2,8 +2,6 @@ package disk
 
 import (
 	"context"
-	"math"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,17 +19,22 @@ type reclaimer struct {
 	charging sync.Mutex  // held by the charge that is evicting
 	urgent   atomic.Bool // that charge still waits after its first round
 
-	victimsCurrent atomic.Bool   // the policy is unchanged since victims were chosen
-	pinsCurrent    atomic.Bool   // the policy is unchanged since pinned data was counted
-	noSpace        atomic.Bool   // an admitted write got ENOSPC or EDQUOT
-	emptied        atomic.Bool   // files were removed externally, so usage must be recounted
-	incoming       atomic.Uint32 // highest evict.Class that needed space since the last eviction
-	walked         atomic.Int64  // files and subdirectories that searches for victims have examined
+	victimsCurrent atomic.Bool  // the policy is unchanged since victims were chosen
+	pinsCurrent    atomic.Bool  // the policy is unchanged since pinned data was counted
+	noSpace        atomic.Bool  // an admitted write got ENOSPC or EDQUOT
+	emptied        atomic.Bool  // files were removed externally, so usage must be recounted
+	repeatedBytes  atomic.Int64 // of the repeated downloads that wanted room since they last evicted an object
+	walked         atomic.Int64 // files and subdirectories that searches for victims have examined
+
+	summary atomic.Pointer[[]evict.Candidate] // of the owned candidates, for mayServe; nil if unknown
+	stalls  stallLimit
 
 	// Guarded by turn.
 	copies, owned  victims
 	fresh          bool      // this round chose the victims, and has skipped none
 	sampled        bool      // the victims come from only a part of the directory
+	yield          int64     // bytes that such a sample should free
+	searchAfter    time.Time // see searchIsOld
 	pinnedPrefixes int       // subdirectories that were walked in a row, over a limit, without an unpinned victim
 	walksDue       int       // walks to finish even if no victims are needed
 	overLimitAt    time.Time // when enforceLimits last left the directory over a limit; zero if it is not
@@ -43,27 +46,10 @@ type reclaimer struct {
 	quotaWalkAfter time.Time // earliest next quota walk; only enforceQuotas uses it
 
 	mu      sync.Mutex
+	demand  evict.Demand                // see needSpace
 	drops   map[chunk.ObjectID]struct{} // objects to remove once unreferenced
 	unlinks map[chunk.ObjectID]struct{} // damaged objects that could not be unlinked yet
 	full    map[evict.Dataset]int64     // bytes each dataset needs beyond its quota
-}
-
-// victims is an eviction queue, lowest class first.
-type victims struct {
-	list      []evict.Candidate
-	walkAfter time.Time // earliest time to refill list
-}
-
-func (v *victims) has(upTo evict.Class) bool { return len(v.list) > 0 && v.list[0].Class <= upTo }
-
-// take removes up to limit victims of classes up to upTo from the queue, and no more than could free need.
-func (v *victims) take(limit int, upTo evict.Class, need Amount) (batch []evict.Candidate) {
-	for len(batch) < limit && v.has(upTo) && need.positive() {
-		batch = append(batch, v.list[0])
-		need = need.Minus(Amount{v.list[0].Bytes, newObjectInodes})
-		v.list = v.list[1:]
-	}
-	return batch
 }
 
 // wake schedules a round of maintenance.
@@ -82,14 +68,26 @@ func (r *reclaimer) recountLater() {
 	r.wake()
 }
 
-// needSpace records the class of a block that needs space, which limits what can be evicted.
-func (r *reclaimer) needSpace(class evict.Class) {
-	for {
-		old := r.incoming.Load()
-		if uint32(class) <= old || r.incoming.CompareAndSwap(old, uint32(class)) {
-			return
-		}
-	}
+// needSpace tells the next round of maintenance what it may evict ahead of further writes.
+func (r *reclaimer) needSpace(d evict.Demand) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.demand.UpTo = max(r.demand.UpTo, d.UpTo)
+	r.demand.Expiry = max(r.demand.Expiry, d.Expiry)
+}
+
+// needSpaceFor is needSpace for a block of which only the class is known. Expired data does not give way to it.
+func (r *reclaimer) needSpaceFor(class evict.Class) {
+	r.needSpace(evict.NewDemand(class, evict.Arrival{}, 0, evict.Past{}))
+}
+
+// takeDemand returns and clears what needSpace has recorded.
+func (r *reclaimer) takeDemand() evict.Demand {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	d := r.demand
+	r.demand = evict.Demand{}
+	return d
 }
 
 // work runs one round of maintenance. A round takes only a few samples, because saves wait for the turn.
@@ -107,12 +105,12 @@ func (r *reclaimer) work(ctx context.Context) {
 		return
 	}
 	oneBlock := r.d.Allocation().forWrite(r.d.cfg.Geometry.BlockBytes)
-	incoming := evict.Class(r.incoming.Swap(0))
+	demand := r.takeDemand()
 	before := r.d.removals()
-	r.reclaim(ctx, incoming, oneBlock)
+	r.reclaim(ctx, request{Demand: demand, wanted: oneBlock})
 	r.enforceLimits(ctx)
 	if r.mayFreeMore(before) {
-		r.needSpace(incoming)
+		r.needSpace(demand)
 		r.wake()
 	} else {
 		r.walkInBackground(ctx)
@@ -144,46 +142,79 @@ func freeNow(l levels) Amount         { return l.free.Minus(l.reserved.total) }
 func freeForOwnedNow(l levels) Amount { return l.freeForOwned.Minus(l.reserved.owned()) }
 func belowOwnedLimit(l levels) Amount { return l.ownedLimit().Minus(l.cached.owned()) }
 
-// reclaim makes room for wanted, and evicts a batch ahead of further writes. incoming is the highest class that needs
-// space. If it is [evict.NoStore], only copies are evicted, so a full cache stays full.
-func (r *reclaimer) reclaim(ctx context.Context, incoming evict.Class, wanted Amount) {
+// reclaim makes room for a request. If its demand is zero, only copies are evicted, so a full cache stays full.
+func (r *reclaimer) reclaim(ctx context.Context, req request) {
 	r.fresh = false
 	r.d.space.expire()
 	l := r.d.space.read()
 	if r.noSpace.Swap(false) { // statfs does not show every limit, such as a user's quota
 		batch := func(levels) Amount { return Amount{Bytes: l.slack.Bytes} }
-		if !r.evictUntil(ctx, &r.copies, evict.Copy, batch) {
-			r.evictUntil(ctx, &r.owned, evict.Recent, batch)
+		if !r.evictUntil(ctx, &r.copies, r.upTo(evict.Copy), batch) {
+			r.evictUntil(ctx, &r.owned, r.upTo(evict.Recent), batch)
 		}
+	}
+	if req.exact {
+		r.evictExactly(ctx, req)
+		return
 	}
 	if copies := l.cached.copies.Minus(l.lent.copies); copies.positive() {
 		slack := l.slack
 		if copies.Bytes <= l.relayReserve.Bytes { // a full batch could empty the relay reserve
 			slack.Bytes = max(r.d.cfg.Geometry.BlockBytes, min(slack.Bytes, l.relayReserve.Bytes/4))
 		}
-		low := wanted.atLeast(slack)
-		r.evictUntil(ctx, &r.copies, evict.Copy, watermarks(l, freeNow, low, low.Plus(slack)))
+		low := req.wanted.atLeast(slack)
+		r.evictUntil(ctx, &r.copies, r.upTo(evict.Copy), watermarks(l, freeNow, low, low.Plus(slack)))
 	}
-	if incoming == evict.NoStore {
-		return
+	if req.UpTo != evict.NoStore {
+		r.evictBatch(ctx, req, l)
 	}
-	low := wanted.atLeast(l.slack)
-	short := watermarks(l, freeForOwnedNow, low, low.Plus(l.slack))
-	if incoming <= evict.Recent {
-		r.evictUntil(ctx, &r.owned, max(evict.Idle, incoming), short)
-		return
-	}
-	r.evictUntil(ctx, &r.owned, evict.Idle, short)
+}
 
-	// Mounted data gives way to a higher class only when the space has run out.
-	isFull := func() bool { return !r.d.space.read().freeForOwned.fits(wanted) }
-	if !r.owned.has(incoming-1) || !isFull() {
+// evictExactly evicts no more than req needs.
+func (r *reclaimer) evictExactly(ctx context.Context, req request) {
+	if req.besideCopies {
+		req.Demand = evict.Demand{UpTo: evict.Idle, Expiry: req.Expiry, OlderThan: req.OlderThan}
+	}
+	short := func(l levels) Amount {
+		need := req.wanted.Minus(req.room(l))
+		if req.wanted.Inodes == 0 {
+			need.Inodes = 0
+		}
+		return need
+	}
+	if short(r.d.space.read()).positive() && r.searchIsOld() {
+		r.findVictims(ctx) // less valuable data may have been stored or closed since
+	}
+	if r.evictUntil(ctx, &r.owned, req, short) {
+		req.besideCopies = true // now short measures the space that is really free
+		r.evictUntil(ctx, &r.copies, request{Demand: evict.Demand{UpTo: evict.Copy}, exact: true}, short)
+	}
+}
+
+// evictBatch evicts owned data for req, and a batch ahead of further writes. l is the state before this round.
+func (r *reclaimer) evictBatch(ctx context.Context, req request, l levels) {
+	slack := l.slack
+	if req.UpTo <= evict.Recent && r.mayHaveExpired(req.Expiry) {
+		slack = slack.divide(expiredSlackShare)
+	}
+	low := req.wanted.atLeast(slack)
+	short := watermarks(l, freeForOwnedNow, low, low.Plus(slack))
+	unused := req
+	unused.UpTo = min(req.UpTo, evict.Idle)
+	r.evictUntil(ctx, &r.owned, unused, short)
+
+	// Data that is in use gives way only when the space has run out.
+	isFull := func() bool { return !r.d.space.read().freeForOwned.fits(req.wanted) }
+	if req.UpTo <= evict.Idle || !isFull() {
+		return
+	}
+	if plan, usedUp := r.plan(&r.owned, req); len(plan) == 0 && !(usedUp && r.owned.productive) {
 		return
 	}
 	r.refreshVictims(ctx)
-	r.evictUntil(ctx, &r.owned, evict.Idle, short)
+	r.evictUntil(ctx, &r.owned, unused, short)
 	if isFull() {
-		r.evictUntil(ctx, &r.owned, incoming-1, short)
+		r.evictUntil(ctx, &r.owned, req, short)
 	}
 }
 
@@ -208,14 +239,14 @@ func (r *reclaimer) enforceLimits(ctx context.Context) {
 	r.refreshVictims(ctx)
 	removals := r.d.removals()
 	excess := func(l levels) Amount { return Amount{}.Minus(l.free) }
-	r.evictUntil(ctx, &r.copies, evict.Copy, excess)
+	r.evictUntil(ctx, &r.copies, r.upTo(evict.Copy), excess)
 	l = r.d.space.read()
 	forReserve := watermarks(l, belowOwnedLimit, lowest, l.slack)
 	short := forReserve
 	if l.overLimit && !r.mayFreeMore(removals) { // copies that are in use may fill more than the reserve
 		short = func(l levels) Amount { return forReserve(l).atLeast(excess(l)) }
 	}
-	if r.evictUntil(ctx, &r.owned, evict.Protected, short) || r.mayFreeMore(removals) {
+	if r.evictUntil(ctx, &r.owned, r.upTo(evict.Reserved), short) || r.mayFreeMore(removals) {
 		return
 	}
 	r.enforceAfter = time.Now().Add(max(minWalkBackoff, walkBackoffFactor*time.Since(start)))
@@ -229,7 +260,7 @@ func (r *reclaimer) enforceLimits(ctx context.Context) {
 	}
 	if !r.overLimitAt.IsZero() && r.d.space.read().overLimit {
 		before := r.d.stats.EvictedPinnedBytes.Load()
-		r.evictUntil(ctx, &r.owned, evict.Pinned, excess)
+		r.evictUntil(ctx, &r.owned, r.upTo(evict.Pinned), excess)
 		if bytes := r.d.stats.EvictedPinnedBytes.Load() - before; bytes > 0 {
 			r.d.log.Warn("evicted pinned data to keep the cache's size and --min-free; free space on this disk",
 				"bytes", bytes)
@@ -237,78 +268,6 @@ func (r *reclaimer) enforceLimits(ctx context.Context) {
 	}
 	if !r.mayFreeMore(removals) {
 		r.overLimitAt = time.Now()
-	}
-}
-
-// evictUntil evicts victims of classes up to upTo, and reports whether that ended the shortage. It
-// takes at most one sample.
-func (r *reclaimer) evictUntil(ctx context.Context, v *victims, upTo evict.Class, short shortage) bool {
-	l := r.d.space.read()
-	searched := false
-	for need := short(l); need.positive(); need = need.atMost(short(l)) {
-		if !r.victimsCurrent.Swap(true) {
-			r.copies = victims{}
-			r.owned = victims{}
-		}
-		if !v.has(upTo) && !(searched && r.sampled) {
-			r.refill(ctx, v)
-			searched = true
-		}
-		if !v.has(upTo) || ctx.Err() != nil {
-			return false
-		}
-		size := 1
-		if r.sampled {
-			size = batchFiles
-		}
-		for _, freed := range r.evictAll(v.take(size, upTo, need), l.overLimit || r.urgent.Load()) {
-			switch {
-			case freed < 0:
-				r.fresh = false
-			case freed > 0:
-				v.walkAfter = time.Time{}
-				need = need.Minus(Amount{freed, 1}) // statfs may report it late
-			}
-		}
-		l = r.d.space.read()
-	}
-	return true
-}
-
-// evictAll returns the result of [reclaimer.evict] for each victim that it tries, or 0 after an error.
-func (r *reclaimer) evictAll(batch []evict.Candidate, urgent bool) []int64 {
-	if !r.victimsCurrent.Load() { // the policy has changed during the search
-		batch = slices.DeleteFunc(batch, r.isNewlyPinned)
-	}
-	return mapConcurrently(batch, func(c evict.Candidate) int64 {
-		if urgent {
-			c.LastUse = math.MaxInt64 // sparing it for a recent use would cost data of a higher class
-		}
-		freed, err := r.evict(c)
-		if err != nil {
-			r.d.log.Error("evict", "object", c.ID, "error", err)
-			return 0
-		}
-		return freed
-	})
-}
-
-func (r *reclaimer) isNewlyPinned(c evict.Candidate) bool {
-	obj, err := r.d.store.identity(c.ID)
-	if err != nil || c.Class == evict.Pinned || r.d.cfg.Policy == nil {
-		return false
-	}
-	class, _ := r.d.cfg.Policy.Classify(obj, c.ID)
-	return class == evict.Pinned
-}
-
-// refill searches for more victims for v. It backs off between fruitless searches.
-func (r *reclaimer) refill(ctx context.Context, v *victims) {
-	start := time.Now()
-	onlyHigher := r.fresh && len(v.list) > 0
-	if !onlyHigher && !start.Before(v.walkAfter) {
-		r.findVictims(ctx)
-		v.walkAfter = time.Now().Add(max(minWalkBackoff, walkBackoffFactor*time.Since(start)))
 	}
 }
 

@@ -18,7 +18,7 @@ func (d *Dir) shrinkOpenObjects(ctx context.Context, n Amount, try func() bool) 
 	files := d.files.referenceInUse()
 	defer func() {
 		for _, f := range files {
-			f.release(f.lastUse.Load()) // keep the access time
+			f.Release()
 		}
 	}()
 	slices.SortFunc(files, func(a, b *File) int { return cmp.Compare(a.lastUse.Load(), b.lastUse.Load()) })

@@ -84,7 +84,7 @@ func (r *reclaimer) enforceQuota(ctx context.Context, ds evict.Dataset, want int
 				evict.Candidate{
 					ID:      e.ID,
 					Class:   class,
-					LastUse: max(e.LastUse, r.d.files.lastUseOf(e.ID)),
+					LastUse: e.LastUse,
 					Bytes:   bytes,
 					Object:  new(e.Object),
 				},

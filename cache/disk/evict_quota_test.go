@@ -22,7 +22,9 @@ func TestQuotaRotates(t *testing.T) {
 	for i := range 10 {
 		object(i).store(t, d)
 	}
-	object(0).store(t, d) // now the most recently used
+	first := object(0).acquire(t, d)
+	first.MarkRead(true)
+	first.Release()
 	late := object(10).acquire(t, d)
 	defer late.Release()
 	var r *RejectError

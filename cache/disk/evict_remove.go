@@ -25,13 +25,12 @@ func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
 	if f.lastUse.Load() > c.LastUse || !r.d.settleLoan(c.ID) {
 		return -1, nil
 	}
-	files, err := r.d.store.stat(c.ID)
+	files, err := r.d.store.describe(c.ID)
 	meta := files.meta
 	used = max(used, files.used())
 	if err != nil || meta.ModTime > c.LastUse {
 		return -1, nil
 	}
-	f.lastUse.Store(max(f.lastUse.Load(), meta.ModTime)) // keep the access time
 	if c.Class == evict.Copy && (meta.Mode == modeMixed || meta.Mode == modeOwned) {
 		// Closing may have turned overflow into owned blocks, so include modeOwned.
 		keeps, err := f.evictCopies()
@@ -43,7 +42,10 @@ func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
 			r.d.stats.EvictedBytes.Add(used - left)
 			return used - left, nil
 		}
-		files, _ = r.d.store.stat(c.ID)
+		files, _ = r.d.store.describe(c.ID)
+	}
+	if c.Class == evict.Protected && files.mark != evict.UnreadSave {
+		r.remember(c.ID, undoBackdating(meta.ModTime))
 	}
 	if err := r.d.unlink(c.ID, r.d.usageFromDisk(c.ID, files)); err != nil {
 		return -1, err
@@ -56,6 +58,24 @@ func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
 	}
 	r.d.log.Debug("evicted", "object", c.ID, "bytes", used)
 	return used, nil
+}
+
+// remember adds the blocks of an object that is about to be evicted to the history.
+func (r *reclaimer) remember(id chunk.ObjectID, lastRead int64) {
+	history := r.d.cfg.History
+	if history == nil {
+		return
+	}
+	_, b, err := r.d.store.peek(id)
+	if err != nil {
+		return // they will count as new
+	}
+	for block := range b.bits.all {
+		history.Forget(id, block)
+	}
+	for block := range b.bits.all {
+		history.Add(id, block, lastRead)
+	}
 }
 
 // maxDrops limits the queue of objects to remove. Normal eviction handles any excess.

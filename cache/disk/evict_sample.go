@@ -39,38 +39,48 @@ type sample struct {
 	bytes         int64 // of all examined objects
 }
 
-// findVictims refills the eviction queues from the next files of the walk. IDs are hashes, so these files
-// are a fair sample. The caller must have the turn.
+// findVictims replaces the candidates with the next files of the walk. IDs are hashes, so these files are a fair
+// sample. The caller must have the turn.
 func (r *reclaimer) findVictims(ctx context.Context) {
-	r.victimsCurrent.Store(true)
-	l := r.d.space.read()
+	start := time.Now()
+	if !r.victimsCurrent.Swap(true) {
+		r.copies.walkAfter = time.Time{}
+		r.owned.walkAfter = time.Time{}
+	}
 	s := &sample{copies: evict.NewSelection(maxExactFiles), owned: evict.NewSelection(maxExactFiles)}
 	steps := 2 * maxExactFiles // allows for the subdirectories, and for files that arrive meanwhile
-	if l.needsSampling() {
+	if r.d.space.read().needsSampling() {
 		steps = sampleFiles
 	}
 	whole, err := r.advance(ctx, s, steps)
 	r.sampled = !whole
-	yield := min(s.bytes/yieldShare, maxYieldBytes)
+	r.yield = 0
 	if r.sampled {
+		r.yield = min(s.bytes/yieldShare, maxYieldBytes)
 		r.offerLarge(s)
 	}
-	r.copies.list = s.copies.Victims()
-	r.owned.list = s.owned.Victims()
+	// A large object can have been offered twice.
+	r.copies = victims{list: slices.Compact(s.copies.Victims()), walkAfter: r.copies.walkAfter}
+	r.owned = victims{list: slices.Compact(s.owned.Victims()), walkAfter: r.owned.walkAfter}
 	r.fresh = true
-	if r.copies.has(evict.Copy) || r.owned.has(evict.Protected) {
+	isPinned := func(c evict.Candidate) bool { return c.Class == evict.Pinned }
+	if len(r.copies.list) > 0 || (len(r.owned.list) > 0 && !isPinned(r.owned.list[0])) {
 		r.pinnedPrefixes = 0
 	}
 	if err != nil || r.mayHaveUnpinned() {
-		r.owned.list = slices.DeleteFunc(r.owned.list, func(c evict.Candidate) bool { return c.Class == evict.Pinned })
-	}
-	if r.sampled {
-		urgent := l.overLimit || l.waiting.positive()
-		r.copies.list = evict.Shortlist(r.copies.list, yield, urgent)
-		r.owned.list = evict.Shortlist(r.owned.list, yield, urgent)
+		r.owned.list = slices.DeleteFunc(r.owned.list, isPinned)
 	}
 	if ctx.Err() != nil {
 		r.victimsCurrent.Store(false) // the lists may lack the best victims
+	}
+	r.searchAfter = time.Now().Add(max(roomPoll, walkBackoffFactor*time.Since(start)))
+
+	// The last entry stands for the mounted objects that are open now, or are stored later.
+	summary := evict.Summarize(r.owned.list, r.yield/2)
+	summary = append(summary, evict.Candidate{Class: evict.Protected, LastUse: start.UnixNano()})
+	r.summary.Store(&summary)
+	if !r.victimsCurrent.Load() {
+		r.summary.Store(nil)
 	}
 }
 
@@ -130,14 +140,16 @@ func (r *reclaimer) offer(m measured, s *sample) evict.Class {
 		return c.Class
 	}
 	c.Class = evict.Idle
+	c.Bytes = m.use.owned().Bytes
+	c.LastUse = undoBackdating(c.LastUse)
 	if p := r.d.cfg.Policy; p != nil {
-		obj := m.object
+		obj := m.files.object
 		if obj == (chunk.Object{}) {
 			return c.Class // removed or damaged
 		}
 		c.Class, c.Rank = p.Classify(obj, c.ID)
 		if c.Class > evict.Stale && !hasCopies && !r.ownsAny(obj, c.ID) {
-			c.Class = evict.Copy // ownership has moved, but the new owner may still need it
+			c.Class = evict.Copy // it has been handed over to its new owner
 		}
 	}
 	s.owned.Offer(c)
@@ -147,11 +159,11 @@ func (r *reclaimer) offer(m measured, s *sample) evict.Class {
 	return c.Class
 }
 
-// ownsAny reports whether this node owns any chunk of an object.
+// ownsAny reports whether this node owns any chunk of an object, or has yet to hand one over.
 func (r *reclaimer) ownsAny(obj chunk.Object, id chunk.ObjectID) bool {
 	perChunk := r.d.cfg.Geometry.BlocksPerChunk()
 	for first := uint32(0); first < r.d.cfg.Geometry.Blocks(obj.Size); first += perChunk {
-		if r.d.cfg.Policy.Owns(obj, id, first) {
+		if r.d.cfg.Policy.Owns(obj, id, first) || r.d.cfg.Policy.HandsOver(obj, id, first) {
 			return true
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -26,8 +27,9 @@ type File struct {
 	prev, next *File // links in fileTable.idle
 	idleSince  time.Time
 
-	lastUse  atomic.Int64 // Unix nanoseconds
-	consumed atomic.Bool  // lastUse was backdated and overrides the sidecar's mtime
+	lastUse  atomic.Int64  // Unix nanoseconds
+	mark     atomic.Uint32 // an evict.Mark
+	wasOwned atomic.Bool   // some blocks were stored as owned; see [Policy.HandsOver]
 
 	mu     sync.Mutex
 	loaded bool        // the disk has been checked for this object
@@ -52,7 +54,8 @@ type blockFile struct {
 	readOnly   bool   // opened while the disk was read-only
 	inode      uint64 // inode of the data file
 	l          layout
-	blocks     uint32 // total blocks in the object
+	savedMark  evict.Mark // as in the sidecar
+	blocks     uint32     // total blocks in the object
 	bits       *bitmap
 	present    atomic.Uint32 // number of cached blocks
 
@@ -141,38 +144,14 @@ func (f *File) CachedBytes() int64 {
 	return max(0, bytes)
 }
 
-// Release drops the reference. The caller must not use the File or its block references afterwards.
-func (f *File) Release() { f.release(time.Now().UnixNano()) }
-
-// spentAgo backdates consumed copies so that they sort before all others but keep their relative
-// order.
-const spentAgo = 20 * 365 * 24 * time.Hour
-
-// ReleaseConsumed is like Release, for a reader that has read the whole object. If the file holds only copies of other
-// nodes' blocks, it is marked to be evicted before unread copies. The file is not marked if [File.Overflows] is true,
-// because this node then owns some of the blocks, and peers may still ask for them.
-func (f *File) ReleaseConsumed() {
-	if b := f.stored.Load(); b == nil || !b.onlyCopies() || b.hasOverflow() {
-		f.Release()
-		return
-	}
-	f.consumed.Store(true)
-	f.lastUse.Store(time.Now().Add(-spentAgo).UnixNano())
-	f.release(f.lastUse.Load())
-}
-
 func (b *blockFile) onlyCopies() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.copies > 0 && b.copies == b.present.Load()
 }
 
-// release drops a reference and advances the access time to used.
-func (f *File) release(used int64) {
-	if used > f.lastUse.Load() {
-		f.lastUse.Store(used)
-		f.consumed.Store(false)
-	}
+// Release drops the reference. The caller must not use the File or its block references afterwards.
+func (f *File) Release() {
 	d := f.d
 	b := f.stored.Load()
 	reopen := b != nil && b.readOnly && !d.health.readOnly.Load()
@@ -217,8 +196,7 @@ func (f *File) closeFiles() {
 	if !b.l.inline() { // the file system may have added extent blocks since the last write
 		b.updateUsage()
 	}
-	// The sidecar's mtime persists the access time.
-	if err := b.meta.SetTimes(time.Unix(0, f.lastUse.Load())); err != nil {
+	if err := b.saveUse(); err != nil {
 		f.d.log.Debug("record access time", "object", f.id, "error", err)
 	}
 	b.close()

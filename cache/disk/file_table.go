@@ -86,14 +86,15 @@ func (t *fileTable) retryOnEMFILE(open func() error) error {
 	return open()
 }
 
-// lastUseOf returns an open object's access time, or 0.
-func (t *fileTable) lastUseOf(id chunk.ObjectID) int64 {
+// useOf returns the time of an object's last use, which is saved unless the object is open, and whether it is
+// referenced.
+func (t *fileTable) useOf(id chunk.ObjectID, saved int64) (lastUse int64, inUse bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if f := t.open[id]; f != nil {
-		return f.lastUse.Load()
+	if f := t.open[id]; f != nil && f.stored.Load() != nil {
+		return f.lastUse.Load(), f.refs > 0
 	}
-	return 0
+	return saved, false
 }
 
 // fileList is a list of idle files, least recently used first.

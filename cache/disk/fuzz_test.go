@@ -29,7 +29,7 @@ func FuzzHeader(f *testing.F) {
 }
 
 func FuzzSmallFiles(f *testing.F) {
-	f.Add(formatClean(usage{Amount{4, 3}, Amount{2, 1}}), layoutText(small), "00ff.data")
+	f.Add(formatClean(usage{total: Amount{4, 3}, copies: Amount{2, 1}}), layoutText(small), "00ff.data")
 	f.Add("clean 1\nend", "shardwell cache, layout 1, chunk 0, block 0", "x.meta.tmp")
 	f.Fuzz(func(t *testing.T, mark, layout, name string) {
 		if used, ok := parseClean(mark); ok {

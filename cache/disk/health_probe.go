@@ -82,5 +82,5 @@ func (d *Dir) probePassthrough() {
 	if b := f.stored.Load(); b != nil && !f.discarded.Load() {
 		b.probeDirect()
 	}
-	f.release(f.lastUse.Load()) // keep the access time
+	f.Release()
 }

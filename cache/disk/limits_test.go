@@ -15,8 +15,8 @@ import (
 )
 
 // SEMANTICS C6: If a cache directory exceeds its configured size, or leaves too little space or too few inodes free on
-// its disk, it evicts enough data within 10 s to meet the limit, with a tolerance of 5%. Data that no mount or pin
-// needs is evicted first, then mounted datasets, and pinned datasets last.
+// its disk, it evicts enough data within 10 s to meet the limit, with a tolerance of 5%. Unused and expired data (K1)
+// is evicted first, then mounted datasets, and pinned datasets last.
 //
 // A directory holds generated objects of every class, and loses its space in steps of random size.
 func TestCacheGivesWayInOrder(t *testing.T) {

@@ -19,8 +19,8 @@ var errNotLinkable = errors.New("the file cannot become a data file")
 // Link fails if the object is partly cached, if it is small enough to be stored inline, if src belongs to another cache
 // directory, or if the policy refuses the object. The caller may then store the blocks one by one.
 //
-// Link needs no new space for the data, because src is already charged to the budget. Until that charge is released,
-// the data counts twice against the directory's size.
+// Link needs no new space for the data, because src is already charged to the budget. The object counts as an
+// unread save.
 func (f *File) Link(src chunk.LocalFile) error {
 	d := f.d
 	f.mu.Lock()
@@ -46,13 +46,42 @@ func (f *File) Link(src chunk.LocalFile) error {
 	if err != nil {
 		return fmt.Errorf("link %s: %w", f.obj.URI(), err)
 	}
+	f.noteArrival(evict.Arrival{Cause: evict.Save})
+	d.space.addLinked(f.id, linkedFile{src, f.obj.Size})
 	b.updateUsage()
+	d.space.expire() // the link has allocated nothing
 	d.stats.StoredBlocks.Add(int64(b.blocks))
 	d.stats.StoredBytes.Add(f.obj.Size)
 	if pressure {
 		d.reclaimer.wake()
 	}
 	return nil
+}
+
+// A linkedFile is both a charged file and a cached object. Counting it twice would evict its size again.
+type linkedFile struct {
+	src   chunk.LocalFile
+	bytes int64
+}
+
+func (g *gauge) addLinked(id chunk.ObjectID, file linkedFile) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.budget != nil {
+		g.linked[id] = file
+	}
+}
+
+// linkedBytes returns the size of the cached objects that are still charged to the budget. mu must be held.
+func (g *gauge) linkedBytes() (total int64) {
+	for id, file := range g.linked {
+		if file.src.IsCharged() {
+			total += file.bytes
+		} else {
+			delete(g.linked, id)
+		}
+	}
+	return total
 }
 
 // admitsWhole reports whether the disk's health and the policy allow all blocks of the object.

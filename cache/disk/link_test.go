@@ -27,6 +27,7 @@ func (s stagedFile) Checksum(off, n int64) (uint32, error) {
 	return chunk.Checksum(s.data[off:][:n]), nil
 }
 func (s stagedFile) Dir() string            { return filepath.Dir(s.path) }
+func (s stagedFile) IsCharged() bool        { return true }
 func (s stagedFile) Link(name string) error { return os.Link(s.path, name) }
 
 // A linked file is a complete object, also for the next process, and is never punched.

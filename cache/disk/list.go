@@ -20,7 +20,8 @@ type Entry struct {
 	Total   uint32 // blocks in the object
 	Bytes   int64  // allocated size
 	Owned   bool
-	LastUse int64 // sidecar mtime, in Unix nanoseconds
+	LastUse int64 // see [File.LastRead]
+	InUse   bool  // a program has it open or mapped, so it cannot be evicted now
 }
 
 // Each calls visit for every cached object, in no particular order, until visit fails or ctx is done. It skips objects
@@ -51,6 +52,9 @@ func (d *Dir) EachMatching(ctx context.Context, filter *Filter, visit func(Entry
 		if err != nil || e.Object.Size < minBytes || e.Object.Size > maxBytes {
 			return ctx.Err() // skip the object
 		}
+		lastUse, isOpen := d.files.useOf(id, e.LastUse)
+		e.LastUse = undoBackdating(lastUse)
+		e.InUse = isOpen || d.space.isLent(id)
 		if err := visit(e); err != nil {
 			stop(err)
 		}

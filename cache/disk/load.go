@@ -35,15 +35,8 @@ func modeOf(owned bool) fs.FileMode {
 // subdir returns the path of an object's subdirectory, relative to the cache directory.
 func subdir(id chunk.ObjectID) string { return objectsName + "/" + id.String()[:2] }
 
-// load opens the object's files on first use and updates the access time. If obj is nil, the files
-// must exist.
+// load opens the object's files on first use. If obj is nil, the files must exist.
 func (f *File) load(obj *chunk.Object, owned bool) error {
-	f.lastUse.Store(time.Now().UnixNano())
-	return f.loadUntouched(obj, owned)
-}
-
-// loadUntouched is load without updating the access time.
-func (f *File) loadUntouched(obj *chunk.Object, owned bool) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if !f.loaded {
@@ -60,9 +53,6 @@ func (f *File) loadUntouched(obj *chunk.Object, owned bool) error {
 	if obj == nil {
 		if b == nil {
 			return ErrNotPresent
-		}
-		if b.hasOverflow() {
-			b.recount()
 		}
 		return nil
 	}
@@ -173,6 +163,10 @@ func (f *File) openBlockFile(meta FSFile) error {
 	b.applyStamp(s, d)
 	f.obj, f.known = obj, true
 	f.owned.Store(st.Mode != modeCopy)
+	f.wasOwned.Store(st.Mode == modeOwned || st.Mode == modeMixed)
+	f.lastUse.Store(st.ModTime)
+	b.savedMark = parseMark(head)
+	f.mark.Store(uint32(b.savedMark))
 	b.mode = st.Mode
 	b.restoreOverflow(st.Mode)
 	b.copies = d.copiesIn(b, f.owns)
@@ -180,6 +174,10 @@ func (f *File) openBlockFile(meta FSFile) error {
 		b.copies = b.present.Load()
 	}
 	b.use = b.splitUsage(st.Used+dataStat.Used, d.cfg.Geometry.BlockBytes)
+	if st.Mode != modeMixed { // the gauge has counted it by its mode, even if its owner has changed
+		b.use = usageOf(b.use.total, st.Mode != modeOwned)
+	}
+	b.use = b.use.marked(b.savedMark)
 	f.stored.Store(b)
 	return nil
 }
@@ -265,6 +263,7 @@ func (f *File) createWith(fill func(b *blockFile, temp string) error) (*blockFil
 	b := newBlockFile(nil, nil, 0, l, f.Blocks())
 	b.f = f
 	b.mode = modeOf(f.owned.Load())
+	f.lastUse.CompareAndSwap(0, time.Now().UnixNano())
 	err := fill(b, temp)
 	if err == nil {
 		err = d.fs.Rename(temp, d.store.metaPath(f.id))
@@ -314,7 +313,7 @@ func (b *blockFile) createFiles(temp string) (err error) {
 // removeFiles unlinks an object. If keep is set, it quarantines the sidecar. The caller must hold File.mu or the
 // only reference.
 func (d *Dir) removeFiles(id chunk.ObjectID, keep bool) error {
-	files, _ := d.store.stat(id)
+	files, _ := d.store.describe(id)
 	had := d.usageFromDisk(id, files)
 	if keep {
 		d.quarantineSidecar(id)

@@ -191,6 +191,9 @@ func isNodeID(text string) bool {
 // cleanFormat is the format of the clean-shutdown file: the fields of the cached usage.
 const cleanFormat = "%d bytes and %d inodes, of which copies have %d and %d."
 
+// savesFormat follows cleanFormat if there are unread saves.
+const savesFormat = " Unread saves have %d bytes."
+
 // loadUsage reads and removes the clean-shutdown file. Without one, the saved totals apply until a walk in the
 // background has corrected them. Without those, all used space of the file system is attributed to the cache
 // until Run has counted, so that the size holds meanwhile.
@@ -275,12 +278,19 @@ func (d *Dir) loadTotals() (usage, bool) {
 
 func parseClean(text string) (u usage, ok bool) {
 	_, err := fmt.Sscanf(text, cleanFormat, &u.total.Bytes, &u.total.Inodes, &u.copies.Bytes, &u.copies.Inodes)
+	if _, rest, _ := strings.Cut(text, "."); rest != "" && err == nil {
+		_, err = fmt.Sscanf(rest, savesFormat, &u.unreadSaveBytes)
+	}
 	return u, err == nil && u.total.Covers(u.copies) && u.copies.Covers(Amount{})
 }
 
 func formatClean(u usage) string {
 	copies := u.copies.atMost(u.total).atLeast(Amount{}) // a change of ownership makes the count drift
-	return fmt.Sprintf(cleanFormat, u.total.Bytes, u.total.Inodes, copies.Bytes, copies.Inodes)
+	text := fmt.Sprintf(cleanFormat, u.total.Bytes, u.total.Inodes, copies.Bytes, copies.Inodes)
+	if u.unreadSaveBytes > 0 {
+		text += fmt.Sprintf(savesFormat, u.unreadSaveBytes)
+	}
+	return text
 }
 
 // markClean writes the clean-shutdown file if the usage is known.

@@ -103,7 +103,7 @@ func TestDamagedSmallFiles(t *testing.T) {
 }
 
 func TestCleanMark(t *testing.T) {
-	used := usage{Amount{1 << 50, 1 << 30}, Amount{1 << 40, 123}}
+	used := usage{total: Amount{1 << 50, 1 << 30}, copies: Amount{1 << 40, 123}}
 	text := formatClean(used)
 	if len(text) > maxSmallFileBytes/2 {
 		t.Errorf("clean-shutdown file has unexpected size %d", len(text))

@@ -123,7 +123,7 @@ func (l *lender) removeSaved() error {
 // pin makes room for a pinned object, stores it, and removes it again.
 func (l *lender) pin() error {
 	c := l.newContent("p/own")
-	if !l.d.MakeRoom(l.Context(), evict.Pinned, l.d.Allocation().Footprint(small, c.obj, c.obj.Size)) {
+	if !l.d.MakeRoom(l.Context(), evict.Demand{UpTo: evict.Reserved}, l.d.Allocation().Footprint(small, c.obj, c.obj.Size)) {
 		return errors.New("no room for a pin")
 	}
 	c.offerAll(l.T, l.d)

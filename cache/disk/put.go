@@ -21,19 +21,22 @@ func (f *File) Put(block chunk.Block) error {
 	class, copied := f.classify(block.Index)
 	err := f.put([]chunk.Block{block}, class, copied)
 	if err == plainRejects[RejectSize] && !copied {
-		f.d.reclaimer.needSpace(class)
+		f.d.reclaimer.needSpaceFor(class)
 		f.d.reclaimer.wake()
 		class, copied = evict.Copy, true // store as overflow
 		err = f.put([]chunk.Block{block}, class, copied)
 	}
 	if lacksBytes(err) {
-		err = f.putSliding(block, class, copied)
+		f.slideUntil(func() bool {
+			err = f.put([]chunk.Block{block}, class, copied)
+			return !lacksBytes(err)
+		})
 	}
 	if err == nil {
 		return nil
 	}
 	r := rejectOf(err)
-	f.d.reclaimer.needSpace(class)
+	f.d.reclaimer.needSpaceFor(class)
 	f.d.reject(f.id, r)
 	if r.Reason == RejectDataset {
 		f.d.reclaimer.needQuota(f.obj, f.quotaBytes(int64(len(block.Data))))
@@ -104,13 +107,28 @@ func (d *Dir) reject(id chunk.ObjectID, r *RejectError) {
 // A dataWriter writes the data of consecutive blocks to a file.
 type dataWriter func(*blockFile, []chunk.Block) error
 
+// A reserver reserves space in the gauge, or says why it cannot.
+type reserver func(usage) *RejectError
+
+// reserveFree returns a reserver that takes only free space, and leaves eviction to the background.
+func (d *Dir) reserveFree(class evict.Class) reserver {
+	return func(want usage) *RejectError {
+		pressure, reject := d.space.reserve(want)
+		if pressure && reject == nil {
+			d.reclaimer.needSpaceFor(class)
+			d.reclaimer.wake()
+		}
+		return reject
+	}
+}
+
 // put is putBatch through the page cache.
 func (f *File) put(run []chunk.Block, class evict.Class, copied bool) error {
-	return f.putBatch(run, class, copied, (*blockFile).writeBuffered)
+	return f.putBatch(run, class, copied, f.d.reserveFree(class), (*blockFile).writeBuffered)
 }
 
 // putBatch admits and writes one batch; see batchLen.
-func (f *File) putBatch(run []chunk.Block, class evict.Class, copied bool, writeData dataWriter) error {
+func (f *File) putBatch(run []chunk.Block, class evict.Class, copied bool, reserve reserver, write dataWriter) error {
 	d := f.d
 	var size int64
 	for _, block := range run {
@@ -131,23 +149,18 @@ func (f *File) putBatch(run []chunk.Block, class evict.Class, copied bool, write
 		return plainRejects[RejectDataset]
 	}
 	want := f.growth(size, copied)
-	pressure, reject := d.space.reserve(want)
-	if reject != nil {
+	if reject := reserve(want); reject != nil {
 		if hasQuota {
 			d.cfg.Policy.Freed(f.obj, charge)
 		}
 		return reject
 	}
 	defer d.space.unreserve(want)
-	if pressure {
-		d.reclaimer.needSpace(class)
-		d.reclaimer.wake()
-	}
 	b, err := f.ensure()
 	if err != nil {
 		return err
 	}
-	return b.write(run, copied, writeData)
+	return b.write(run, copied, write)
 }
 
 // growth returns the usage that must be reserved to store size more bytes of the object.
@@ -302,7 +315,8 @@ func (b *blockFile) updateUsage() {
 	if err != nil {
 		return
 	}
-	now := b.splitUsage(data.Used+meta.Used, d.cfg.Geometry.BlockBytes)
+	now := b.splitUsage(data.Used+meta.Used, d.cfg.Geometry.BlockBytes).marked(evict.Mark(f.mark.Load()))
+	f.wasOwned.Store(b.copies < b.present.Load())
 	if now != b.use {
 		d.space.change(f.id, now, b.use)
 		b.use = now

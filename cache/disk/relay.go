@@ -16,6 +16,9 @@ import (
 type Policy interface {
 	// Owns reports whether this node owns the chunk in which a block lies.
 	Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool
+	// HandsOver reports whether this node has owned that chunk, and its new owner may not have it yet. If it was
+	// stored as owned, it then still counts as owned.
+	HandsOver(obj chunk.Object, id chunk.ObjectID, block uint32) bool
 	// Classify returns the eviction class and rank that apply to the blocks of obj that this node owns; see
 	// [evict.Table.Classify].
 	Classify(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
@@ -34,7 +37,7 @@ type Policy interface {
 // owns reports whether this node owns a block.
 func (f *File) owns(block uint32) bool {
 	if p := f.d.cfg.Policy; p != nil {
-		return p.Owns(f.obj, f.id, block)
+		return p.Owns(f.obj, f.id, block) || (f.wasOwned.Load() && p.HandsOver(f.obj, f.id, block))
 	}
 	return f.owned.Load()
 }
@@ -113,16 +116,16 @@ func (d *Dir) usageFromDisk(id chunk.ObjectID, files objectStat) usage {
 	meta := files.meta
 	used := meta.amount().Plus(files.data.amount())
 	if meta.Mode != modeMixed {
-		return usageOf(used, meta.Mode == modeCopy || meta.Mode == modeOverflow)
+		return usageOf(used, meta.Mode == modeCopy || meta.Mode == modeOverflow).marked(files.mark)
 	}
 	obj, b, err := d.store.peek(id)
 	if err != nil {
 		return usageOf(used, false)
 	}
 	b.copies = d.copiesIn(b, func(block uint32) bool {
-		return d.cfg.Policy == nil || d.cfg.Policy.Owns(obj, id, block)
+		return d.cfg.Policy == nil || d.cfg.Policy.Owns(obj, id, block) || d.cfg.Policy.HandsOver(obj, id, block)
 	})
-	return b.splitUsage(used.Bytes, d.cfg.Geometry.BlockBytes)
+	return b.splitUsage(used.Bytes, d.cfg.Geometry.BlockBytes).marked(files.mark)
 }
 
 // A relayWindow evicts an open object's copies block by block, oldest first.
@@ -215,18 +218,20 @@ const (
 	slideTries    = 4  // other writers may take the freed space
 )
 
-// putSliding retries put, evicting the object's oldest copies in between. Concurrent callers wait
-// rather than fail, because an owner must refetch any block it drops.
-func (f *File) putSliding(block chunk.Block, class evict.Class, copied bool) (err error) {
+// slideUntil repeats try, evicting the object's oldest copies in between, and reports whether it succeeded. Concurrent
+// callers wait rather than fail, because an owner must refetch any block it drops.
+func (f *File) slideUntil(try func() bool) bool {
 	f.window.sliding.Lock()
 	defer f.window.sliding.Unlock()
 	for range slideTries {
-		err = f.put([]chunk.Block{block}, class, copied)
-		if !lacksBytes(err) || !f.slide() {
-			return err
+		if try() {
+			return true
+		}
+		if !f.slide() {
+			return false
 		}
 	}
-	return f.put([]chunk.Block{block}, class, copied)
+	return try()
 }
 
 // slide evicts the object's oldest unreferenced copies, so that an object larger than the relay

@@ -4,6 +4,8 @@ import (
 	"io/fs"
 	"maps"
 	"slices"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // An overflowSet records an object's overflow blocks: those this node owns but stores in the relay
@@ -23,12 +25,38 @@ func (b *blockFile) restoreOverflow(mode fs.FileMode) {
 	}
 }
 
-// Overflows reports whether some of the object's owned blocks are stored in the relay reserve, because the space for
-// owned blocks was full. Such blocks are evicted like copies. They become regular owned blocks if there is room when
-// the object is next opened.
-func (f *File) Overflows() bool {
+// OverflowBytes returns the size of the object's owned blocks that are stored in the relay reserve, because the space
+// for owned blocks was full. Such blocks are evicted like copies. They become regular owned blocks if there is room at
+// the next [Dir.Acquire] or [File.Keep].
+func (f *File) OverflowBytes() int64 {
 	b := f.stored.Load()
-	return b != nil && b.hasOverflow()
+	if b == nil {
+		return 0
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.overflowBytes()
+}
+
+// overflowBytes requires b.mu.
+func (b *blockFile) overflowBytes() int64 {
+	return min(int64(len(b.overflow))*b.f.d.cfg.Geometry.BlockBytes, b.use.copies.Bytes)
+}
+
+// Retains reports whether every block of s is on the disk, and none of them is overflow.
+func (f *File) Retains(s chunk.Span) bool {
+	b := f.stored.Load()
+	if b == nil {
+		return s.Count == 0
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for block := s.First; block != s.End(); block++ {
+		if !b.has(block) || b.overflow[block] {
+			return false
+		}
+	}
+	return true
 }
 
 func (b *blockFile) hasOverflow() bool {
@@ -44,12 +72,15 @@ func (b *blockFile) promoteOverflow() {
 	if len(b.overflow) == 0 {
 		return
 	}
-	n := Amount{min(int64(len(b.overflow))*f.d.cfg.Geometry.BlockBytes, b.use.copies.Bytes), b.use.copies.Inodes}
+	n := Amount{b.overflowBytes(), b.use.copies.Inodes}
 	if l := f.d.space.read(); !l.counted || !l.fitsOwned(n) {
 		return
 	}
 	if p := f.d.cfg.Policy; p != nil && !p.Admits(f.obj, f.id, n.Bytes) {
 		return
+	}
+	for block := range b.overflow {
+		f.d.cfg.History.Forget(f.id, block)
 	}
 	clear(b.overflow)
 }

@@ -17,8 +17,9 @@ import (
 
 // testPolicy owns objects named "own…" and alternate chunks of objects named "mix…".
 type testPolicy struct {
-	retained string // key that quotas may not evict
-	moved    string // directory whose objects now belong to another node
+	retained    string // key that quotas may not evict
+	moved       string // directory whose objects now belong to another node
+	handingOver bool   // that node does not have them yet
 
 	mu      sync.Mutex
 	classes map[string]evict.Class // by directory; the default is Protected
@@ -32,6 +33,10 @@ func (p *testPolicy) Owns(obj chunk.Object, _ chunk.ObjectID, block uint32) bool
 	}
 	name := obj.Key[strings.IndexByte(obj.Key, '/')+1:]
 	return strings.HasPrefix(name, "own") || (strings.HasPrefix(name, "mix") && small.ChunkOf(block)%2 == 0)
+}
+
+func (p *testPolicy) HandsOver(obj chunk.Object, _ chunk.ObjectID, _ uint32) bool {
+	return p.handingOver && strings.HasPrefix(obj.Key, p.moved+"/")
 }
 
 func (p *testPolicy) Classify(obj chunk.Object, _ chunk.ObjectID) (evict.Class, int64) {

@@ -65,13 +65,12 @@ func (s *scrubber) object(ctx context.Context, id chunk.ObjectID) error {
 	if !s.throttle(ctx) {
 		return ctx.Err()
 	}
-	used := s.lastUse(id)
 	f, err := s.d.take(id)
 	if err != nil {
 		return nil
 	}
-	defer f.release(used) // keep the access time
-	if err := f.loadUntouched(nil, false); err != nil {
+	defer f.Release()
+	if err := f.load(nil, false); err != nil {
 		return nil // missing or already removed
 	}
 	b := f.stored.Load()
@@ -97,17 +96,6 @@ func (s *scrubber) object(ctx context.Context, id chunk.ObjectID) error {
 		}
 	}
 	return nil
-}
-
-// lastUse returns an object's access time, or 0 if unknown.
-func (s *scrubber) lastUse(id chunk.ObjectID) int64 {
-	_, used := s.d.store.usedBy(id)
-	s.d.files.mu.Lock()
-	defer s.d.files.mu.Unlock()
-	if f := s.d.files.open[id]; f != nil {
-		used = max(used, f.lastUse.Load())
-	}
-	return used
 }
 
 // block verifies one cached block.

@@ -21,7 +21,7 @@ func TestScrub(t *testing.T) {
 		t.Fatal("not eligible for passthrough")
 	}
 	flipByte(t, d.store.dataPath(bad.id), testBlock+7)
-	used := (&scrubber{d: d}).lastUse(good.id)
+	used := lastUse(t, d, good.id)
 
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -38,7 +38,7 @@ func TestScrub(t *testing.T) {
 	if _, ok := f.Backing(); ok {
 		t.Error("still eligible for passthrough")
 	}
-	if again := (&scrubber{d: d}).lastUse(good.id); again != used {
+	if again := lastUse(t, d, good.id); again != used {
 		t.Error("scrubbing changed the access time")
 	}
 	if err := f.Put(bad.block(small, 1)); err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -21,6 +22,7 @@ import (
 //	56   crc        u32, CRC32C of bytes 0–55 and the identity
 //	60   zero       u32
 //	64   stamp      see stamp
+//	96   mark       u8, an evict.Mark; it affects only eviction, and has no checksum
 //	128  identity   chunk.Object in its encoding
 //	bits            one bit a block, lowest bit first, from a multiple of 512
 //	sums            u32 a block, CRC32C of the block
@@ -33,6 +35,7 @@ const (
 	fixedBytes     = 60
 	stampOffset    = 64
 	stampBytes     = 32
+	markOffset     = 96
 	identityOffset = 128
 	bitsAlign      = 512 // a sector: header and bits never share one
 	maxHeaderBytes = identityOffset + 8192
@@ -152,6 +155,14 @@ func parseHeader(b []byte, g chunk.Geometry) (chunk.Object, layout, stamp, error
 		}
 	}
 	return obj, l, parseStamp(b[stampOffset:]), nil
+}
+
+// parseMark returns the mark of a valid header.
+func parseMark(head []byte) evict.Mark {
+	if mark := evict.Mark(head[markOffset]); mark < evict.NumMarks {
+		return mark
+	}
+	return evict.Unmarked
 }
 
 // A stamp records the run and data file in which every present block

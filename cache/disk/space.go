@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -22,22 +23,41 @@ const (
 	maxSlackInodes  = 64 << 10
 	minMarginBlocks = 4  // in a tiny directory, the files of a new mount must not displace mounted data
 	toleranceShare  = 50 // open objects and pins stay until a limit is missed by 2%
+
+	// Expired data may belong to a job with long epochs, so only 1/8 of the slack is freed ahead at its cost.
+	expiredSlackShare = 8
 )
 
 // usage is the space of cached objects.
 type usage struct {
 	total  Amount
 	copies Amount // the part of total that holds blocks of other nodes, and overflow
+
+	unreadSaveBytes int64 // the owned bytes of objects with the mark [evict.UnreadSave]
 }
 
-func (u usage) plus(v usage) usage  { return usage{u.total.Plus(v.total), u.copies.Plus(v.copies)} }
-func (u usage) minus(v usage) usage { return usage{u.total.Minus(v.total), u.copies.Minus(v.copies)} }
-func (u usage) owned() Amount       { return u.total.Minus(u.copies) }
+func (u usage) plus(v usage) usage {
+	return usage{u.total.Plus(v.total), u.copies.Plus(v.copies), u.unreadSaveBytes + v.unreadSaveBytes}
+}
+
+func (u usage) minus(v usage) usage {
+	return usage{u.total.Minus(v.total), u.copies.Minus(v.copies), u.unreadSaveBytes - v.unreadSaveBytes}
+}
+
+func (u usage) owned() Amount { return u.total.Minus(u.copies) }
+
+// marked returns the usage of one object that has the given mark.
+func (u usage) marked(mark evict.Mark) usage {
+	if mark == evict.UnreadSave {
+		u.unreadSaveBytes = u.owned().Bytes
+	}
+	return u
+}
 
 // usageOf returns the usage of space that holds either only copies or none.
 func usageOf(n Amount, copied bool) usage {
 	if copied {
-		return usage{n, n}
+		return usage{total: n, copies: n}
 	}
 	return usage{total: n}
 }
@@ -60,6 +80,11 @@ type gauge struct {
 	pinned    Amount        // as of the latest walk
 	intended  int64         // bytes; see [Dir.ShrunkFrom]
 	subdirs   map[byte]bool // the prefixes that this run has used
+
+	earmark     int64 // bytes; see earmarkTime
+	earmarkUsed time.Time
+
+	linked map[chunk.ObjectID]linkedFile
 
 	loans map[chunk.ObjectID]*loan
 	lent  usage // total of the loans that are not pinned
@@ -84,6 +109,7 @@ type levels struct {
 
 	otherBytes    int64 // state files and the quarantine are small, and left out
 	intendedBytes int64
+	earmarkBytes  int64 // included in reserved
 	aboveFloor    Amount
 	free          Amount // below the size and above the floor; negative beyond either
 	freeForOwned  Amount // once the copies are evicted
@@ -126,6 +152,8 @@ func (g *gauge) readLocked() levels {
 		_ = g.refresh() // on error, use the previous value
 	}
 	l := levels{cached: g.cached, reserved: g.reserved, lent: g.lent, pinned: g.pinned, counted: g.counted}
+	l.earmarkBytes = g.earmarked()
+	l.reserved.total.Bytes += l.earmarkBytes
 	l.waiting = g.waiting
 	l.estimated = g.estimated
 	l.charged = g.charged()
@@ -210,10 +238,16 @@ func RelayBytes(roomBytes int64) int64 {
 // reserve admits a write and reports whether eviction should run. It leaves room for the charged
 // files that wait, which would otherwise lose the space that is freed for them. On success the
 // caller must call unreserve.
-func (g *gauge) reserve(n usage) (pressure bool, _ *RejectError) {
+func (g *gauge) reserve(n usage) (pressure bool, _ *RejectError) { return g.reserveFor(n, false) }
+
+// reserveFor is like reserve, and lets a repeated download use earmarked space.
+func (g *gauge) reserveFor(n usage, isRepeat bool) (pressure bool, _ *RejectError) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	l := g.readLocked()
+	if isRepeat {
+		l = l.withoutEarmark()
+	}
 	if reject := l.admit(n.total.Plus(g.waiting)); reject != nil {
 		return true, reject
 	}
@@ -242,6 +276,9 @@ func (g *gauge) change(id chunk.ObjectID, now, before usage) {
 		g.statfsAt = time.Time{}
 	}
 	g.large.update(id, now.total.Bytes)
+	if now == (usage{}) {
+		delete(g.linked, id)
+	}
 	if g.walk != nil {
 		g.walk.change(id, now, delta)
 	}

@@ -37,7 +37,7 @@ func (g *gauge) charged() Amount {
 	bytes, _ := g.budget.Usage(budget.DiskBytes)
 	inodes, _ := g.budget.Usage(budget.Inodes)
 	bytes += inodes * (g.statfs.Allocation().UnitBytes - budget.Allocated(1)) // charges assume a small unit
-	return Amount{bytes, inodes}.Minus(g.waiting)
+	return Amount{bytes - g.linkedBytes(), inodes}.Minus(g.waiting)
 }
 
 // budgetDisk implements [budget.Disk].
@@ -110,17 +110,20 @@ func (d *Dir) evictForCharge(ctx context.Context, n Amount) bool {
 	r := &d.reclaimer
 	try := func() bool { return d.admitWaiting(n) }
 	defer r.urgent.Store(false)
+	owned := r.upTo(evict.Reserved)
+	owned.wanted = n
 	var searched int64 // files and subdirectories, since anything was freed
 	for round := 0; ctx.Err() == nil && d.canEvict(); round++ {
 		r.urgent.Store(round > 0)
+		d.space.cancelEarmark()
 		before := d.removals()
 		walkedBefore := r.walked.Load()
-		if r.await(ctx, evict.NoStore, n, try) {
+		if r.await(ctx, request{wanted: n}, try) {
 			return true
 		}
 		l := d.space.read()
 		onlyCopies := round < copyRounds && l.freeForOwned.Plus(l.relayReserve).fits(n)
-		if !onlyCopies && (r.await(ctx, evict.Pinned, n, try) || d.shrinkOpenObjects(ctx, n, try)) {
+		if !onlyCopies && (r.await(ctx, owned, try) || d.shrinkOpenObjects(ctx, n, try)) {
 			return true
 		}
 		// Count the files that were really examined, because a slow disk ends a sample early. A round that examined
@@ -133,7 +136,8 @@ func (d *Dir) evictForCharge(ctx context.Context, n Amount) bool {
 		if round > 0 && !onlyCopies && !l.reserved.total.positive() && exhausted {
 			// The walk missed the copies that were open at the time. Evict that much more owned data instead.
 			escaped := l.cached.copies.Minus(l.lent.copies).atLeast(Amount{})
-			return r.await(ctx, evict.Pinned, n.Plus(escaped), try)
+			owned.wanted = n.Plus(escaped)
+			return r.await(ctx, owned, try)
 		}
 		r.victimsCurrent.Store(false)    // objects may have been stored or closed since the last walk
 		_ = backoff.Sleep(ctx, roomPoll) // the loop checks ctx
@@ -173,19 +177,9 @@ func (d *Dir) admitWaiting(n Amount) bool {
 // removals returns a number that grows whenever cached data is evicted.
 func (d *Dir) removals() int64 { return d.stats.EvictedBytes.Load() + d.stats.PunchedBlocks.Load() }
 
-// MakeRoom evicts data until owned data can grow by n, and reports whether it succeeded. class is the eviction class of
-// the new data, and limits which data may be evicted for it. MakeRoom does not reserve the space.
-func (d *Dir) MakeRoom(ctx context.Context, class evict.Class, n Amount) bool {
-	n = n.Plus(d.Allocation().forWrite(0))
-	return d.reclaimer.await(ctx, class, n, func() bool {
-		l := d.space.read()
-		return l.admit(n) == nil && l.fitsOwned(n)
-	})
-}
-
 // await calls reclaim until try succeeds. It reports false if nothing more can be evicted or ctx is done.
 // It takes only one sample for copies alone, because they may be too rare to search for.
-func (r *reclaimer) await(ctx context.Context, incoming evict.Class, n Amount, try func() bool) bool {
+func (r *reclaimer) await(ctx context.Context, req request, try func() bool) bool {
 	for !try() {
 		if !r.d.canEvict() {
 			return false
@@ -198,9 +192,9 @@ func (r *reclaimer) await(ctx context.Context, incoming evict.Class, n Amount, t
 			before := r.d.stats.EvictedBytes.Load()
 			if r.count(ctx) {
 				r.reviewLoans(ctx) // what the kernel has returned gives way before owned data
-				r.reclaim(ctx, incoming, n)
+				r.reclaim(ctx, req)
 			}
-			lastRound := r.sampled && incoming == evict.NoStore
+			lastRound := r.sampled && req.UpTo == evict.NoStore
 			<-r.turn
 			if lastRound || r.d.stats.EvictedBytes.Load() == before {
 				return try()

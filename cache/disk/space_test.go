@@ -110,6 +110,7 @@ func TestEvictionOrder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	f.MarkRead(true)
 	f.Release()
 
 	var order []string
@@ -163,6 +164,7 @@ func TestEvictionSkipsRecentlyUsed(t *testing.T) {
 	if freed, err := d.reclaimer.evict(chosen); freed >= 0 || err != nil {
 		t.Fatalf("evicted an object in use: %d, %v", freed, err)
 	}
+	f.MarkRead(true)
 	f.Release()
 	if freed, err := d.reclaimer.evict(chosen); freed >= 0 || err != nil {
 		t.Fatalf("evicted an object that was used after selection: %d, %v", freed, err)

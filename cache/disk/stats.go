@@ -63,6 +63,8 @@ type Stats struct {
 
 	StoredBlocks       atomic.Int64
 	StoredBytes        atomic.Int64
+	RefusedBytes       atomic.Int64 // owned, downloaded for a reader, and not kept for lack of room
+	LastRefusal        atomic.Int64 // when data in use last left no room for such bytes, in Unix nanoseconds
 	ReadBytes          atomic.Int64 // returned by ReadAt and ReadRun
 	VerifiedBytes      atomic.Int64
 	EvictedObjects     atomic.Int64

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -121,7 +122,13 @@ func inOneCall[T any](s *storage, op string, calls func(*storage) (T, error)) (T
 }
 
 // An objectStat describes the files of an object. A file that is absent has a zero FileStat.
-type objectStat struct{ meta, data FileStat }
+type objectStat struct {
+	meta, data FileStat
+
+	// Set by describe, unless the sidecar is damaged.
+	object chunk.Object
+	mark   evict.Mark
+}
 
 func (o objectStat) used() int64 { return o.meta.Used + o.data.Used }
 
@@ -130,7 +137,7 @@ func (s *storage) stat(id chunk.ObjectID) (objectStat, error) {
 	return inOneCall(s, "stat", func(s *storage) (objectStat, error) {
 		meta, err := s.fs.Stat(s.metaPath(id))
 		data, _ := s.fs.Stat(s.dataPath(id)) // an inline object has none
-		return objectStat{meta, data}, err
+		return objectStat{meta: meta, data: data}, err
 	})
 }
 
@@ -158,43 +165,60 @@ func (s *storage) peek(id chunk.ObjectID) (chunk.Object, *blockFile, error) {
 		return chunk.Object{}, nil, err
 	}
 	defer meta.Close()
-	obj, l, mode, err := s.header(meta)
+	h, err := s.header(meta)
 	if err != nil {
 		return chunk.Object{}, nil, err
 	}
-	b := newBlockFile(nil, meta, 0, l, s.geometry.Blocks(obj.Size))
-	b.mode = mode
+	b := newBlockFile(nil, meta, 0, h.layout, s.geometry.Blocks(h.object.Size))
+	b.mode = h.mode
 	err = b.readBits(nil)
 	b.meta = nil
-	return obj, b, err
+	return h.object, b, err
 }
 
-// header reads and validates a sidecar's header.
-func (s *storage) header(meta FSFile) (chunk.Object, layout, fs.FileMode, error) {
+// A sidecarHeader is what the start of a sidecar and its mode say.
+type sidecarHeader struct {
+	object chunk.Object
+	layout layout
+	mode   fs.FileMode
+	mark   evict.Mark
+}
+
+// header reads and validates a sidecar's header. The result is zero after an error.
+func (s *storage) header(meta FSFile) (sidecarHeader, error) {
 	st, err := meta.Stat()
 	if err != nil {
-		return chunk.Object{}, layout{}, 0, err
+		return sidecarHeader{}, err
 	}
 	head := make([]byte, min(maxHeaderBytes, max(0, st.Size)))
 	if _, err := meta.ReadAt(head, 0); err != nil && err != io.EOF {
-		return chunk.Object{}, layout{}, 0, err
+		return sidecarHeader{}, err
 	}
 	obj, l, _, err := parseHeader(head, s.geometry)
-	if err == nil && st.Size != l.end {
-		err = errSidecar
+	if err != nil {
+		return sidecarHeader{}, err
 	}
-	return obj, l, st.Mode, err
+	if st.Size != l.end {
+		return sidecarHeader{}, errSidecar
+	}
+	return sidecarHeader{obj, l, st.Mode, parseMark(head)}, nil
 }
 
-// identity returns the object named in a sidecar.
-func (s *storage) identity(id chunk.ObjectID) (chunk.Object, error) {
-	meta, err := s.fs.OpenFile(s.metaPath(id), os.O_RDONLY, 0)
-	if err != nil {
-		return chunk.Object{}, err
-	}
-	defer meta.Close()
-	obj, _, _, err := s.header(meta)
-	return obj, err
+// describe is like stat, and also reads the sidecar's header if it can.
+func (s *storage) describe(id chunk.ObjectID) (objectStat, error) {
+	return inOneCall(s, "stat", func(s *storage) (objectStat, error) {
+		files, err := s.stat(id)
+		if files.meta.Size == 0 { // absent, or a special file whose open could block
+			return files, err
+		}
+		if meta, err := s.fs.OpenFile(s.metaPath(id), os.O_RDONLY, 0); err == nil {
+			h, _ := s.header(meta)
+			meta.Close()
+			files.object = h.object
+			files.mark = h.mark
+		}
+		return files, err
+	})
 }
 
 // entry reads the sidecar of one object.

@@ -110,3 +110,16 @@ func (f *File) Trusted() bool {
 
 // Complete reports whether every block is on the disk.
 func (f *File) Complete() bool { return f.PresentBlocks() == f.Blocks() }
+
+// Overflows reports whether some owned blocks are in the relay reserve.
+func (f *File) Overflows() bool { return f.OverflowBytes() > 0 }
+
+// lastUse returns the time by which eviction would order an object.
+func lastUse(t testing.TB, d *Dir, id chunk.ObjectID) int64 {
+	t.Helper()
+	m, err := d.measure(id)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return m.LastUse
+}

@@ -73,7 +73,7 @@ func (f *File) ReadRun(run []chunk.Block) error {
 func (f *File) PutDirect(run []chunk.Block) error {
 	if n := batchLen(f, run); n > 0 {
 		class, copied := f.classify(run[0].Index)
-		if f.putBatch(run[:n], class, copied, (*blockFile).writeDirect) == nil {
+		if f.putBatch(run[:n], class, copied, f.d.reserveFree(class), (*blockFile).writeDirect) == nil {
 			run = run[n:]
 		}
 	}

@@ -183,38 +183,33 @@ func (r *reclaimer) endWalk(w *walk) error {
 // measured is a walk's result for one object.
 type measured struct {
 	evict.Candidate
-	use    usage
-	files  objectStat
-	object chunk.Object // zero if the sidecar is damaged
+	use   usage
+	files objectStat
 }
 
 // measure finds an object's usage and access time. For an open object it uses the last reported
 // usage, because later updates are relative to that.
 func (d *Dir) measure(id chunk.ObjectID) (m measured, err error) {
-	m, err = inOneCall(&d.store, "stat", func(s *storage) (measured, error) {
-		files, err := s.stat(id)
-		obj, _ := s.identity(id)
-		return measured{files: files, object: obj}, err
-	})
+	m.files, err = d.store.describe(id)
 	if err != nil {
 		return m, err
 	}
 	m.ID = id
 	m.LastUse = m.files.meta.ModTime
+	m.Mark = m.files.mark
 	var b *blockFile
 	d.files.mu.Lock()
 	if f := d.files.open[id]; f != nil {
 		b = f.stored.Load()
 		m.InUse = f.refs > 0
-		if used := f.lastUse.Load(); f.consumed.Load() || used > m.LastUse {
-			m.LastUse = used
-		}
 	}
 	d.files.mu.Unlock()
 	if b == nil {
 		m.use = d.usageFromDisk(id, m.files)
 		return m, nil
 	}
+	m.LastUse = b.f.lastUse.Load()
+	m.Mark = evict.Mark(b.f.mark.Load())
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	m.use = b.use
@@ -272,7 +267,7 @@ func (d *Dir) lockIdle(id chunk.ObjectID) (*File, bool) {
 
 func (f *File) unlockIdle() {
 	f.mu.Unlock()
-	f.release(f.lastUse.Load())
+	f.Release()
 }
 
 // parseName splits a file name under objects/ into ID and suffix.

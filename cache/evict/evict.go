@@ -1,8 +1,11 @@
 // Package evict implements the cache's eviction policy. [Table.Classify] assigns each object a
-// class, [Displaces] compares classes, and a [Selection] orders victims in bounded memory.
+// class, and a [Selection] collects candidates in bounded memory. [NewDemand] says what new data may replace, and
+// [Demand.Plan] puts the victims in order.
 //
 // Under the [Epoch] policy, cached data stays while its dataset is in use. If every object is read once per epoch, only
-// data that was cached at the start of the epoch can be a hit. Replacing that data therefore gains nothing.
+// data that was cached at the start of the epoch can be a hit. Replacing that data therefore gains nothing. A mount
+// can outlast many jobs, however. Its data therefore gives way once it has been unread for a fixed time, or for as long
+// as other data took to be downloaded three times; see [History] and docs/design/disk.md.
 //
 // The package does no I/O and reads no clock. Callers decide when to evict and remove the data.
 package evict
@@ -15,21 +18,37 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
+// A Mark says why an object was cached, if no program has read it since.
+type Mark uint8
+
+// The marks. Their values are stored on disk.
+const (
+	Unmarked     Mark = iota
+	UnreadSave        // a program wrote it
+	UnreadRepeat      // it replaced mounted data, after repeated downloads
+	NumMarks
+)
+
 // Candidate is one object on a disk or in memory.
 type Candidate struct {
 	ID      chunk.ObjectID
 	Class   Class
-	Rank    int64 // from [Table.Classify]; lowest is evicted first
+	Mark    Mark
+	Rank    int64 // from [Table.Classify]
 	LastUse int64 // Unix nanoseconds
 	Bytes   int64 // freed by eviction
 	InUse   bool
+	Taken   bool          // the caller has tried to evict it
 	Object  *chunk.Object // for the caller's use; may be nil
 }
 
+// usedAt returns when the object was last read, or when its dataset was last mounted if that is later.
+func (c *Candidate) usedAt() int64 { return max(c.Rank, c.LastUse) }
+
 // compare orders candidates for eviction. The ID breaks ties.
 func compare(a, b Candidate) int {
-	return cmp.Or(cmp.Compare(a.Class, b.Class), cmp.Compare(a.Rank, b.Rank), cmp.Compare(a.LastUse, b.LastUse),
-		bytes.Compare(a.ID[:], b.ID[:]))
+	return cmp.Or(cmp.Compare(a.Class, b.Class), cmp.Compare(a.usedAt(), b.usedAt()),
+		cmp.Compare(a.LastUse, b.LastUse), bytes.Compare(a.ID[:], b.ID[:]))
 }
 
 // Selection picks the objects to drop from a stream of candidates. The zero
@@ -61,25 +80,4 @@ func (s *Selection) Victims() []Candidate {
 	s.best = nil
 	slices.SortFunc(victims, compare)
 	return victims[:min(len(victims), s.limit)]
-}
-
-// Shortlist decides how many victims from one sample of the cache are worth evicting, given that the next sample may
-// offer better ones. victims must be in eviction order, and the result is a prefix of it.
-//
-// Shortlist first takes the older half of the best victims, which are those with the lowest class and rank. It then
-// adds victims until the total reaches minBytes. Unless urgent is set, it stops at mounted or pinned data (a class
-// above [Idle]) if the sample also has data of a lower class.
-func Shortlist(victims []Candidate, minBytes int64, urgent bool) []Candidate {
-	lowest := 0
-	for lowest < len(victims) && victims[lowest].Class == victims[0].Class && victims[lowest].Rank == victims[0].Rank {
-		lowest++
-	}
-	for i, c := range victims {
-		enough := 2*i >= lowest && minBytes <= 0
-		if enough || (!urgent && c.Class > max(Idle, victims[0].Class)) {
-			return victims[:i]
-		}
-		minBytes -= c.Bytes
-	}
-	return victims
 }

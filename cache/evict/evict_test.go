@@ -50,12 +50,12 @@ func TestAgainstSorting(t *testing.T) {
 func TestOrder(t *testing.T) {
 	s := NewSelection(10)
 	for _, c := range []Candidate{
-		{Class: Idle, Rank: 2, LastUse: 1, Bytes: 1},
+		{Class: Idle, Rank: 9, LastUse: 1, Bytes: 1},
 		{Class: Copy, LastUse: 9, Bytes: 2},
 		{Class: Copy, LastUse: 5, Bytes: 3},
 		{Class: Copy, LastUse: 0, Bytes: 4, InUse: true},
 		{Class: Recent, LastUse: 0, Bytes: 5},
-		{Class: Idle, Rank: 1, LastUse: 7, Bytes: 6},
+		{Class: Idle, Rank: 8, LastUse: 7, Bytes: 6},
 		{Class: Stale, LastUse: 99, Bytes: 7},
 	} {
 		s.Offer(c)
@@ -79,7 +79,7 @@ func TestShortlist(t *testing.T) {
 		urgent   bool
 		want     int
 	}{{0, true, 2}, {25, false, 3}, {45, false, 4}, {45, true, 5}, {100, true, 6}} {
-		if got := Shortlist(victims, tt.minBytes, tt.urgent); len(got) != tt.want {
+		if got := (Demand{UpTo: Protected}).Plan(victims, Situation{Sampled: true, MinBytes: tt.minBytes, Urgent: tt.urgent}); len(got) != tt.want {
 			t.Errorf("%+v: got %d victims", tt, len(got))
 		}
 	}

@@ -19,24 +19,12 @@ const (
 	Idle                   // owned; dataset not mounted
 	Recent                 // owned; dataset mounted with [LRU]
 	Protected              // owned; dataset mounted with [Epoch]
+	Reserved               // owned; in a reservation or a running warm-up, so its protection does not expire
 	Pinned                 // owned; dataset pinned
 )
 
 func (c Class) String() string {
-	return [...]string{"unkept", "stale", "copy", "idle", "recent", "protected", "pinned"}[c]
-}
-
-// Displaces reports whether incoming data may evict resident data. A higher class may always evict a lower one. Within
-// one class, new data may evict old data only below [Protected]. In the other classes, new data is no more likely to be
-// read again than old data. [NoStore] data evicts nothing.
-func Displaces(incoming, resident Class) bool {
-	switch {
-	case incoming == NoStore:
-		return false
-	case incoming != resident:
-		return incoming > resident
-	}
-	return resident < Protected
+	return [...]string{"unkept", "stale", "copy", "idle", "recent", "protected", "reserved", "pinned"}[c]
 }
 
 // Policy is a dataset's cache policy.

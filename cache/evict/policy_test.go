@@ -50,21 +50,6 @@ func TestClassify(t *testing.T) {
 	}
 }
 
-func TestDisplaces(t *testing.T) {
-	all := []Class{NoStore, Stale, Copy, Idle, Recent, Protected, Pinned}
-	for i, incoming := range all {
-		for j, resident := range all {
-			want := i > j || (i == j && incoming < Protected)
-			if incoming == NoStore {
-				want = false
-			}
-			if got := Displaces(incoming, resident); got != want {
-				t.Errorf("%v displaces %v: %v", incoming, resident, got)
-			}
-		}
-	}
-}
-
 func TestPolicyNames(t *testing.T) {
 	for _, p := range []Policy{Epoch, LRU, None} {
 		if got, err := ParsePolicy(p.String()); err != nil || got != p {

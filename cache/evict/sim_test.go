@@ -15,7 +15,7 @@ type simulated interface {
 	access(item int) bool
 }
 
-// production simulates Classify, Displaces and Selection.
+// production simulates Classify, NewDemand and Selection.
 type production struct {
 	table    Table
 	capacity int
@@ -39,7 +39,7 @@ func (o *production) access(item int) bool {
 	if len(o.held) >= o.capacity {
 		sel := NewSelection(1)
 		for _, resident := range o.held {
-			if !Displaces(incoming, resident.Class) {
+			if resident.Class > NewDemand(incoming, Arrival{}, 0, Past{}).UpTo {
 				return false // all items have the same class
 			}
 			sel.Offer(resident)

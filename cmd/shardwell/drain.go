@@ -19,7 +19,8 @@ func newDrain(s streams) *cobra.Command {
 It first waits for the upload of the saved files that the node holds, and fails if that is stuck.
 It also fails while any other saved data is only on the node, or if it cannot read a disk to check that.
 After a failure, the node stays out of the ring: run the command again, or restart the node to keep it.
-The exit code is 3 if some chunks could not be migrated; they will be read from the origin again.
+Unused data for which the other nodes have no room is dropped.
+The exit code is 3 if other chunks could not be migrated; they will be read from the origin again.
 The node does not start again until you delete the file "drained" in its cache directory.`,
 		Example: `  shardwell drain && poweroff`,
 		Args:    exactArgs(),
@@ -44,7 +45,7 @@ The node does not start again until you delete the file "drained" in its cache d
 				fmt.Fprintf(s.err, "waiting for the upload of %s\n", size(p.UploadBytes))
 			}
 			last = p
-			progress.set(p.DoneBytes, max(p.DoneBytes, p.TotalBytes-p.FailedBytes))
+			progress.set(p.DoneBytes, max(p.DoneBytes, p.TotalBytes-p.FailedBytes-p.DroppedBytes))
 			return nil
 		})
 		progress.stop()
@@ -52,6 +53,10 @@ The node does not start again until you delete the file "drained" in its cache d
 			return err
 		}
 		fmt.Fprintln(s.err, "all files that awaited upload have reached the origin")
+		if last.DroppedBytes > 0 {
+			fmt.Fprintf(s.err, "dropped %s of unused data, for which the other nodes have no room\n",
+				size(last.DroppedBytes))
+		}
 		fmt.Fprintf(s.err, "migrated %s; the node is stopping\n", size(last.DoneBytes))
 		if len(last.LostPins) > 0 {
 			return partialError{fmt.Errorf("the zone has no other owner and loses %s of pinned data (%s): "+

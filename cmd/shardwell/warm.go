@@ -115,7 +115,7 @@ func (o *warmOptions) bind(cmd *cobra.Command) {
 	f.StringVar(&o.pin, "pin", "", "protect the data from eviction for `DURATION`; 0 removes pins")
 	f.Lookup("pin").NoOptDefVal = defaultPin
 	f.IntVar(&o.replicas, "replicas", 1, "keep `N` copies in each zone, in different racks where possible")
-	f.BoolVar(&o.force, "force", false, "cache what fits instead of refusing")
+	f.BoolVar(&o.force, "force", false, "evict mounted data if the selection then fits; otherwise cache what fits")
 	f.IntVarP(&o.parallel, "parallel", "p", 0,
 		"fetch up to `N` chunks at once on each node (default: as many as fill its link)")
 	f.StringVar(&o.rate, "max-origin-rate", "", "limit this warm-up to `BYTES` per second from the origin")
@@ -407,7 +407,7 @@ func incomplete(result *warm.Status, action warm.Action) error {
 	case missing > 0:
 		return partialError{fmt.Errorf("%s missing: %s", count(missing, "part"), reasons(result.MissingCounts))}
 	case len(result.Shortfalls) > 0:
-		return partialError{errors.New("the data does not fit")}
+		return partialError{warm.ExplainShortfalls(result.Shortfalls)}
 	}
 	return nil
 }

@@ -181,7 +181,7 @@ func TestChartPatternsAgreeWithDaemon(t *testing.T) {
 		}
 	}
 	// A pattern cannot express the ranges of these options, so the chart's _checks.tpl does.
-	ranged := []string{"memory", "chunk-size", "auth-ttl", "outage-auth-ttl", "origin-timeout"}
+	ranged := []string{"memory", "chunk-size", "auth-ttl", "outage-auth-ttl", "origin-timeout", "protect-for"}
 	for _, f := range chartFields(ScopeNode) {
 		s := schemaOf(t, f)
 		for _, choice := range s.Enum {

@@ -30,6 +30,7 @@ type Config struct {
 	StagingDir   string     `name:"staging-dir" scope:"node" arg:"DIR" help:"directory for files being written; by default all cache directories"`
 	StagingQuota Bytes      `name:"staging-quota" scope:"node" help:"staging space per tenant (default: about 40% of what is available)"`
 	RelayReserve Bytes      `name:"relay-reserve" scope:"node" help:"space per cache directory for relaying to peers (default: by its size)"`
+	ProtectFor   Duration   `name:"protect-for" scope:"node" help:"time after its last read for which mounted data is not evicted for new data"`
 	DiskTimeout  Duration   `name:"disk-timeout" scope:"node" help:"time limit for one disk operation before reads bypass the disk"`
 	ScrubRate    Bytes      `name:"scrub-rate" scope:"node" arg:"RATE" help:"bytes per second for background checksum verification; 0 disables it"`
 
@@ -158,6 +159,7 @@ func Default() Config {
 		BlockSize:           chunk.DefaultBlockBytes,
 		StripeThreshold:     1 << 30,
 		MinFree:             Floor{Percent: defaultFloorPercent},
+		ProtectFor:          Duration(24 * time.Hour),
 		DiskTimeout:         Duration(3 * time.Second),
 		ScrubRate:           16 << 20,
 		RestartGrace:        Duration(5 * time.Minute),

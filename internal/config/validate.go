@@ -342,6 +342,9 @@ func checkOrigin(c Config) *problem {
 	if c.MaxStale < 0 {
 		return &problem{[]string{"max-stale"}, "the age must not be negative", "use 0 to serve only pinned metadata"}
 	}
+	if c.ProtectFor <= 0 {
+		return &problem{[]string{"protect-for"}, "the time must be positive", "use more than an epoch, such as 24h"}
+	}
 	if c.OriginTimeout <= 0 {
 		return &problem{[]string{"origin-timeout"}, "the origin timeout must be positive", "use at least 1s"}
 	}

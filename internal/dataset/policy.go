@@ -4,10 +4,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/ring"
 )
 
 // A Policy tells the cache which chunks this node is responsible for and how to rank them for
@@ -18,6 +21,11 @@ type Policy struct {
 	Layout   Layout
 	Registry *Registry
 	Stale    *StaleVersions
+
+	ProtectFor time.Duration  // see [evict.Expiry]
+	History    *evict.History // may be nil
+
+	handingOver atomic.Pointer[[]*ring.Table] // see SetHandingOver
 
 	mu     sync.Mutex
 	used   ledger   // owned bytes of datasets that have a quota
@@ -31,6 +39,38 @@ func (p *Policy) Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool {
 	index := p.Layout.ChunkOf(block)
 	return p.isPrimary(obj, id, index) || p.hasFullCopy(obj) ||
 		slices.Contains(p.ReplicaHolders(obj, id, index), p.Self)
+}
+
+// SetHandingOver sets the ring tables under which this node has stored chunks that their new holders may lack. It
+// retains the slice.
+func (p *Policy) SetHandingOver(tables []*ring.Table) { p.handingOver.Store(&tables) }
+
+// HandsOver implements [disk.Policy].
+func (p *Policy) HandsOver(obj chunk.Object, id chunk.ObjectID, block uint32) bool {
+	tables := p.handingOver.Load()
+	if tables == nil {
+		return false
+	}
+	key := p.Layout.Key(obj, id, p.Layout.ChunkOf(block))
+	current := p.Layout.Table()
+	return slices.ContainsFunc(*tables, func(t *ring.Table) bool {
+		return t != current && slices.Contains(LiveHolders(t, key, p.Replicas(obj)), p.Self)
+	})
+}
+
+func (p *Policy) expiry() int64 { return evict.Expiry(time.Now(), p.ProtectFor) }
+
+// InUse reports whether obj is pinned or reserved, or is mounted and was read within ProtectFor.
+func (p *Policy) InUse(obj chunk.Object, lastRead time.Time) bool {
+	class, _ := p.Classify(obj, obj.ID())
+	return evict.InUse(class, lastRead.UnixNano(), p.expiry())
+}
+
+// Demand returns what more blocks of obj may evict. It leaves out what repeated downloads may evict, which depends on
+// the block.
+func (p *Policy) Demand(obj chunk.Object, id chunk.ObjectID, a evict.Arrival) evict.Demand {
+	class, _ := p.Classify(obj, id)
+	return evict.NewDemand(class, a, p.expiry(), evict.Past{Known: p.History.Knows(id)})
 }
 
 func (p *Policy) isPrimary(obj chunk.Object, id chunk.ObjectID, index uint32) bool {
@@ -96,11 +136,15 @@ func (p *Policy) Classify(obj chunk.Object, id chunk.ObjectID) (evict.Class, int
 	}
 	table, isAdmin := rules.tableFor(obj)
 	class, rank := table.Classify(obj)
-	if class == evict.Pinned && !isAdmin && !p.pinnedWithinLimit(rules, obj) {
+	overLimit := class == evict.Pinned && !isAdmin && !p.pinnedWithinLimit(rules, obj)
+	if overLimit {
 		class = evict.Protected
 	}
 	if class == evict.Protected && p.onlyLRU(obj, id) {
 		class = evict.Recent
+	}
+	if class == evict.Protected && !overLimit && rules.isReserved(obj) {
+		class = evict.Reserved
 	}
 	return class, rank
 }

@@ -1,10 +1,12 @@
 package dataset
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
 
+	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -18,11 +20,26 @@ const (
 
 // A Room is the space that is available for a warm-up in one cache directory, or in memory on a node without disks.
 type Room struct {
-	Free       disk.Amount
+	Free      disk.Amount // including idle and expired data, and that of LRU mounts
+	Mounted   disk.Amount // further space that a forced warm-up can take
+	Occupants []Occupant  // of the space that is not free; at most maxOccupants, largest first
+
 	Allocation disk.Allocation
 	Seed       uint64 // for [disk.Pick]
 	InMemory   bool   // the room is in memory, so objects use no inodes
 }
+
+// An Occupant is a directory whose data is in use.
+type Occupant struct {
+	URI   string
+	Bytes int64
+}
+
+// A Room names maxOccupants directories, at a depth at which there are no more than maxOccupantDirs.
+const (
+	maxOccupants    = 3
+	maxOccupantDirs = 16
+)
 
 // MemoryRoom returns a Room for a node that caches in memory. bytes is the free memory, and unitBytes is the size of
 // one block buffer.
@@ -38,18 +55,15 @@ func (r Room) Footprint(g chunk.Geometry, obj chunk.Object, dataBytes int64) dis
 	return r.Allocation.Footprint(g, obj, dataBytes)
 }
 
-// Available returns the space that a warm-up of the given datasets may use in each cache directory. Mounted and
-// pinned data of other datasets is not available. If the scan takes over ten seconds, Available extrapolates from the
-// part that it has scanned.
+// Available returns the space that a warm-up of the given datasets may use in each cache directory. If the scan takes
+// over ten seconds, Available extrapolates from the part that it has scanned.
 func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) []Room {
 	layout := s.Policy.Layout
 	if s.diskless() {
 		room := MemoryRoom(s.MemoryBytes, layout.BlockBytes)
-		_, _ = s.walk(ctx, nil, func(o storedObject) error { // nothing can fail in memory
-			room.Free = room.Free.Minus(s.unavailable(room, o, datasets))
-			return nil
-		})
-		return []Room{room}
+		count := s.newOccupancy(room, datasets)
+		_, _ = s.walk(ctx, nil, count.add) // nothing can fail in memory
+		return []Room{count.result(1)}
 	}
 	dirs := s.Disks.Dirs()
 	recovery, cancel := context.WithTimeout(ctx, recoveryTimeout)
@@ -64,44 +78,90 @@ func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) []Room 
 			continue
 		}
 		ctx, cancel := context.WithTimeout(ctx, sampleTimeout/time.Duration(len(dirs)))
-		rooms[i].Free = d.Warmable().Minus(s.unavailableIn(ctx, d, rooms[i], datasets))
+		rooms[i].Free = d.Warmable()
+		rooms[i] = s.newOccupancy(rooms[i], datasets).scan(ctx, d)
 		cancel()
 	}
 	return rooms
 }
 
-// RetainsOtherThan reports whether data outside ds is mounted or pinned. [Store.Available] finds out how much space
+// RetainsOtherThan reports whether data outside ds is protected or pinned. [Store.Available] finds out how much space
 // that data takes, but must scan the disks to do so.
 func (r *Registry) RetainsOtherThan(ds evict.Dataset) bool {
 	return slices.ContainsFunc(r.view.Load().table, func(u evict.Use) bool {
-		retained := u.Pinned || (u.IdleSince == 0 && u.Policy != evict.None)
+		retained := u.Pinned || (u.IdleSince == 0 && u.Policy == evict.Epoch)
 		return retained && !ds.Contains(u.Dataset)
 	})
 }
 
-// unavailableIn sums [Store.unavailable] over the objects in d. It extrapolates if the scan ends early.
-func (s *Store) unavailableIn(ctx context.Context, d *disk.Dir, room Room, datasets []evict.Dataset) disk.Amount {
-	var total disk.Amount
+// An occupancy counts the data in a room that a warm-up of some datasets may not evict without force.
+type occupancy struct {
+	store    *Store
+	empty    Room // as if it held no such data
+	datasets []evict.Dataset
+
+	total, mounted disk.Amount
+	dirs           *usageCounter
+}
+
+func (s *Store) newOccupancy(empty Room, datasets []evict.Dataset) *occupancy {
+	return &occupancy{store: s, empty: empty, datasets: datasets, dirs: newUsageCounter(maxOccupantDirs)}
+}
+
+// scan counts the objects in d, and returns the room that they leave. It extrapolates if the scan ends early.
+func (c *occupancy) scan(ctx context.Context, d *disk.Dir) Room {
 	var scanned int64
 	err := d.Each(ctx, func(e disk.Entry) error {
 		scanned += e.Bytes
-		total = total.Plus(s.unavailable(room, s.storedOnDisk(e), datasets))
-		return nil
+		if !e.Owned {
+			return nil
+		}
+		return c.add(c.store.storedOnDisk(e))
 	})
 	if used, _ := d.Usage(); err != nil && scanned > 0 && used > scanned {
-		scale := float64(used) / float64(scanned)
-		total.Bytes = int64(float64(total.Bytes) * scale)
-		total.Inodes = int64(float64(total.Inodes) * scale)
+		return c.result(float64(used) / float64(scanned))
 	}
-	return total
+	return c.result(1)
 }
 
-// unavailable returns the space of o that a warm-up of the datasets must not take.
-func (s *Store) unavailable(room Room, o storedObject, datasets []evict.Dataset) disk.Amount {
-	class, _ := s.Policy.Classify(o.Object, o.id)
-	if class < evict.Recent ||
-		slices.ContainsFunc(datasets, func(ds evict.Dataset) bool { return ds.MayCover(o.Object) }) {
-		return disk.Amount{}
+// add counts one object. It never fails.
+func (c *occupancy) add(o storedObject) error {
+	policy := c.store.Policy
+	class, _ := policy.Classify(o.Object, o.id)
+	isProtected := class >= evict.Protected && evict.InUse(class, o.lastUse, policy.expiry())
+	isHeldOpen := class >= evict.Recent && o.isOpen
+	isSelected := func(ds evict.Dataset) bool { return ds.MayCover(o.Object) }
+	if !(isProtected || isHeldOpen) || slices.ContainsFunc(c.datasets, isSelected) {
+		return nil
 	}
-	return room.Footprint(s.Policy.Layout.Geometry, o.Object, s.retainedBytes(o))
+	bytes := c.store.bytesWhere(o, func(index uint32) bool {
+		block := index * policy.Layout.BlocksPerChunk()
+		return policy.Owns(o.Object, o.id, block) || policy.HandsOver(o.Object, o.id, block)
+	})
+	if bytes == 0 {
+		return nil
+	}
+	space := c.empty.Footprint(policy.Layout.Geometry, o.Object, bytes)
+	c.total = c.total.Plus(space)
+	if class == evict.Protected && !o.isOpen {
+		c.mounted = c.mounted.Plus(space)
+	}
+	c.dirs.add(DirUsage{Dir: evict.Dataset{Origin: o.Origin, Bucket: o.Bucket, Prefix: o.Key}, OwnedBytes: space.Bytes})
+	return nil
+}
+
+// result returns the room that is left if the counted data is multiplied by factor.
+func (c *occupancy) result(factor float64) Room {
+	scale := func(n int64) int64 { return int64(float64(n) * factor) }
+	room := c.empty
+	room.Free = room.Free.Minus(disk.Amount{Bytes: scale(c.total.Bytes), Inodes: scale(c.total.Inodes)})
+	room.Mounted = disk.Amount{Bytes: scale(c.mounted.Bytes), Inodes: scale(c.mounted.Inodes)}
+	dirs := c.dirs.usage()
+	slices.SortFunc(dirs, func(a, b DirUsage) int {
+		return cmp.Or(cmp.Compare(b.OwnedBytes, a.OwnedBytes), Compare(a.Dir, b.Dir))
+	})
+	for _, dir := range dirs[:min(len(dirs), maxOccupants)] {
+		room.Occupants = append(room.Occupants, Occupant{printable.String(URI(dir.Dir)), scale(dir.OwnedBytes)})
+	}
+	return room
 }

@@ -1,6 +1,7 @@
 package dataset
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,15 +58,29 @@ func (s *Store) HasSpace(obj chunk.Object, n int64) bool {
 	return d.HasRoom(s.footprint(d, obj, n))
 }
 
-// EvictIdle makes room for n more bytes of obj by evicting datasets that are not mounted. It stops when the bytes fit
-// or no such dataset is left. It does nothing if obj is neither mounted nor pinned, or would exceed its quotas.
-func (s *Store) EvictIdle(ctx context.Context, obj chunk.Object, id chunk.ObjectID, n int64) {
-	class, _ := s.Policy.Classify(obj, id)
-	if s.diskless() || class <= evict.Idle || !s.Policy.Keeps(obj, id, n) {
-		return
+// EvictUnused makes room for n more bytes of obj by evicting idle and expired data. It stops when the bytes fit or no
+// such data is left. It does nothing if obj is neither mounted nor pinned, or would exceed its quotas.
+func (s *Store) EvictUnused(ctx context.Context, obj chunk.Object, id chunk.ObjectID, n int64) {
+	if demand, ok := s.demandForUnused(obj, id, n); ok && !s.diskless() {
+		d := s.Disks.DirFor(id)
+		d.MakeRoom(ctx, demand, s.footprint(d, obj, n))
 	}
-	d := s.Disks.DirFor(id)
-	d.MakeRoom(ctx, evict.Idle, s.footprint(d, obj, n))
+}
+
+// HasUnused reports whether more blocks of obj could probably replace idle or expired data. It does not search.
+func (s *Store) HasUnused(obj chunk.Object, id chunk.ObjectID) bool {
+	demand, ok := s.demandForUnused(obj, id, s.Policy.Layout.BlockBytes)
+	if s.diskless() {
+		return ok && s.Cache.CanEvictFromMemory(demand)
+	}
+	return ok && s.Disks.DirFor(id).MayMakeRoom(demand)
+}
+
+func (s *Store) demandForUnused(obj chunk.Object, id chunk.ObjectID, n int64) (_ evict.Demand, ok bool) {
+	demand := s.Policy.Demand(obj, id, evict.Arrival{})
+	isWanted := demand.UpTo > evict.Idle
+	demand.UpTo = evict.Idle
+	return demand, isWanted && s.Policy.Keeps(obj, id, n)
 }
 
 // footprint returns the space that n bytes of obj take in d. n may include other objects.
@@ -75,14 +90,14 @@ func (s *Store) footprint(d *disk.Dir, obj chunk.Object, n int64) disk.Amount {
 	return need
 }
 
-// Missing returns the subset of chunks that is not completely stored. If the cache cannot be checked, Missing returns
-// all of the chunks and an error.
+// Missing returns the subset of chunks that is not completely stored. Overflow in the relay reserve does not count.
+// If the cache cannot be checked, Missing returns all of the chunks and an error.
 func (s *Store) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
 	var has func(chunk.Span) bool
 	switch f, err := s.Disks.Find(obj.ID()); {
 	case err == nil:
 		defer f.Release()
-		has = f.HasAll
+		has = f.Retains
 	case errors.Is(err, disk.ErrNotPresent):
 		return chunks, nil
 	case errors.Is(err, disk.ErrNoDisk):
@@ -109,15 +124,20 @@ func (s *Store) Concurrency(obj chunk.Object, id chunk.Identity) int {
 // returns [cache.ErrNoSpace] or [ErrDiskFailed] if the cache does not accept the chunk. It downloads nothing for a disk
 // that is down.
 func (s *Store) Fetch(
-	ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity,
+	ctx context.Context, obj chunk.Object, index uint32, a evict.Arrival, id chunk.Identity,
 ) error {
 	f, err := s.Cache.OpenAs(obj, func() chunk.Identity { return id })
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	store := func() error { return f.EnsureCached(ctx, index, priority) }
+	f.Expect(a)
+	store := func() error { return f.EnsureCached(ctx, index, chunk.Bulk) }
 	if s.diskless() {
+		hasRoom := s.Cache.HasMemorySpace() || s.Cache.CanEvictFromMemory(s.Policy.Demand(obj, obj.ID(), a))
+		if !hasRoom && a.Cause == evict.Move {
+			return cache.ErrNoSpace
+		}
 		return store()
 	}
 	d := s.Disks.DirFor(obj.ID())
@@ -125,7 +145,7 @@ func (s *Store) Fetch(
 		return fmt.Errorf("%w: %s", ErrDiskFailed, d.Path())
 	}
 	start := time.Now()
-	err = s.storeWithRoom(ctx, d, obj, index, store)
+	err = s.storeWithRoom(ctx, d, obj, index, a, store)
 	if errors.Is(err, cache.ErrNoSpace) && d.FailedSince(start) {
 		return fmt.Errorf("%w: %s", ErrDiskFailed, d.Path())
 	}
@@ -138,34 +158,63 @@ func (s *Store) AwaitDisk(ctx context.Context, obj chunk.Object) bool {
 	return !s.diskless() && s.Disks.DirFor(obj.ID()).AwaitRecovery(ctx)
 }
 
-// storeWithRoom calls store for a chunk. For protected or pinned data, it first waits for eviction
-// to make room, however long the search for victims takes.
+// storeWithRoom calls store for a chunk. It first waits for eviction to make room, however long the search for victims
+// takes.
 func (s *Store) storeWithRoom(
-	ctx context.Context, d *disk.Dir, obj chunk.Object, index uint32, store func() error,
+	ctx context.Context, d *disk.Dir, obj chunk.Object, index uint32, a evict.Arrival, store func() error,
 ) error {
-	class, _ := s.Policy.Classify(obj, obj.ID())
-	if class < evict.Protected {
+	id := obj.ID()
+	f, err := d.Acquire(obj, id, true)
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrDiskFailed, err)
+	}
+	defer f.Release()
+	layout := s.Policy.Layout
+	size := layout.SizeOf(obj, index)
+	if !s.Policy.Keeps(obj, id, size) { // room would not help
 		return store()
 	}
-	layout := s.Policy.Layout
-	need := d.Allocation().Footprint(layout.Geometry, obj, layout.SizeOf(obj, index))
 	for attempt := 1; ; attempt++ {
-		hadRoom := d.MakeRoom(ctx, class, need)
+		// An object's overflow leaves the relay reserve all at once.
+		need := d.Allocation().Footprint(layout.Geometry, obj, min(obj.Size, size+f.OverflowBytes()))
+		hadRoom := d.MakeRoom(ctx, s.Policy.Demand(obj, id, a), need)
+		if !hadRoom && a.Cause == evict.Move && !d.HasRoom(need) {
+			return cmp.Or(ctx.Err(), cache.ErrNoSpace)
+		}
 		err := store()
-		lostRoom := (err == nil && overflows(d, obj)) || (errors.Is(err, cache.ErrNoSpace) && !d.HasRoom(need))
+		if f.OverflowBytes() > 0 {
+			f.Keep(a)
+		}
+		overflows := err == nil && !f.Retains(layout.ChunkSpan(obj.Size, index))
+		if overflows {
+			err = cache.ErrNoSpace
+		}
+		lostRoom := overflows || (errors.Is(err, cache.ErrNoSpace) && !d.HasRoom(need))
 		if !hadRoom || !lostRoom || attempt == storeAttempts {
 			return err
 		}
 	}
 }
 
-func overflows(d *disk.Dir, obj chunk.Object) bool {
-	f, err := d.Find(obj.ID())
+// Keep treats the stored part of obj as if it had just arrived. For a warm-up, that renews its protection.
+func (s *Store) Keep(obj chunk.Object, a evict.Arrival) {
+	if s.diskless() && a.Cause != evict.Move {
+		s.Cache.RenewInMemory(obj)
+	}
+	if f, err := s.Disks.Find(obj.ID()); err == nil {
+		f.Keep(a)
+		f.Release()
+	}
+}
+
+// LastRead returns when obj was last read on this node. Unless it is on a disk, the result is the current time.
+func (s *Store) LastRead(obj chunk.Object) time.Time {
+	f, err := s.Disks.Find(obj.ID())
 	if err != nil {
-		return false
+		return time.Now()
 	}
 	defer f.Release()
-	return f.Overflows()
+	return time.Unix(0, f.LastRead())
 }
 
 // Evict starts to remove obj from the cache, and returns its current size on disk. An open object stays until its last
@@ -214,15 +263,19 @@ func (s *Store) Walk(
 type storedObject struct {
 	chunk.Object
 	id       chunk.ObjectID
-	bytes    int64    // of data
+	bytes    int64 // of data
+	lastUse  int64 // Unix nanoseconds
+	isOpen   bool
 	inMemory []uint32 // block indexes, on a node without disks
 }
 
 func (s *Store) storedOnDisk(e disk.Entry) storedObject {
 	return storedObject{
-		Object: e.Object,
-		id:     e.ID,
-		bytes:  min(int64(e.Present)*s.Policy.Layout.BlockBytes, e.Object.Size),
+		Object:  e.Object,
+		id:      e.ID,
+		lastUse: e.LastUse,
+		isOpen:  e.InUse,
+		bytes:   min(int64(e.Present)*s.Policy.Layout.BlockBytes, e.Object.Size),
 	}
 }
 
@@ -253,6 +306,7 @@ func (s *Store) walk(
 				id:       m.ID,
 				bytes:    min(int64(len(m.Blocks))*blockBytes, m.Object.Size),
 				inMemory: m.Blocks,
+				lastUse:  m.LastUse,
 			},
 		)
 	})

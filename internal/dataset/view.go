@@ -17,6 +17,7 @@ type view struct {
 	serving      Zones           // the zones that this node reads from; their claims apply here too
 	table        evict.Table     // all ranked rules, and the datasets that were in use
 	admin        evict.Table     // the administrator's ranked rules
+	reserved     evict.Table     // reservations and running warm-ups
 	quotas       []evict.Use     // the rules that have a quota
 	snapshots    []evict.Dataset // claimed or pinned through a snapshot
 	pins         []Pin           // the administrator's
@@ -49,6 +50,9 @@ func newView(entries []ruleEntry, zone string, serving Zones, now time.Time) *vi
 			v.snapshots = append(v.snapshots, e.Value.Dataset)
 		}
 		v.table = append(v.table, e.Value.use())
+		if e.Value.Name != "" || e.Value.Job != "" {
+			v.reserved = append(v.reserved, e.Value.use())
+		}
 		if e.Value.isAdmin() {
 			v.admin = append(v.admin, e.Value.use())
 		}
@@ -99,7 +103,7 @@ func (v *view) index(e ruleEntry) {
 
 func (v *view) equal(other *view) bool {
 	return slices.Equal(v.table, other.table) && slices.Equal(v.admin, other.admin) &&
-		slices.Equal(v.replications, other.replications)
+		slices.Equal(v.reserved, other.reserved) && slices.Equal(v.replications, other.replications)
 }
 
 // tableFor returns the table that governs obj. Tenants' claims apply only to objects that the
@@ -110,6 +114,11 @@ func (v *view) tableFor(obj chunk.Object) (_ evict.Table, isAdmin bool) {
 		return v.admin, true
 	}
 	return v.table, false
+}
+
+// isReserved reports whether a reservation or a running warm-up needs obj.
+func (v *view) isReserved(obj chunk.Object) bool {
+	return slices.ContainsFunc(v.reserved, func(u evict.Use) bool { return u.MayNeed(obj, u.Files) })
 }
 
 // inSnapshot reports whether a snapshot may need obj even after it is overwritten.

@@ -55,6 +55,9 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 		return cmp.Or(n.admin.Slow.Find(id, scope), n.admin.Slow.Find(id, slow.Relaying))
 	})
 	c.LastWarmUp = time.Unix(n.pull.Stats().LastFetch.Load(), 0)
+	if m.Tuning().CachePolicy != evict.None.String() {
+		c.LastRefusal = n.lastRefusal()
+	}
 	c.BusyForPeers = time.Unix(n.cache.Stats().BusyForPeers.Load(), 0)
 	c.FailedSaves = m.Session.FailedSaves()
 	c.Notices = m.Session.Notices()

@@ -30,9 +30,9 @@ func generatedFiles(rng *rand.Rand, files map[string][]byte, prefix string, maxS
 	return count
 }
 
-// SEMANTICS W2: A warm-up that does not fit alongside the mounted and pinned data is rejected before anything is
-// downloaded. With `--force`, the warm-up caches as much as fits and reports the rest, without evicting what it has
-// just loaded.
+// SEMANTICS W2: A warm-up that does not fit alongside the protected (K1) and pinned data is rejected before anything is
+// downloaded. With `--force`, it evicts the least recently read mounted data if it then fits. Otherwise it caches as
+// much as fits and reports the rest.
 //
 // The test warms the most that the dry run accepts into caches that are full of idle data.
 func TestWhatFitsTheDryRunFitsTheCache(t *testing.T) {

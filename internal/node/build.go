@@ -13,6 +13,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/auth"
@@ -105,10 +106,7 @@ func (n *Node) connect() {
 	n.cluster.peers.SetHolders(func(req chunk.Request) []string {
 		return n.policy.ReplicaHolders(req.Object, req.ID, n.geometry.ChunkOf(req.Span.First))
 	})
-	n.policy.Registry.SetOnChange(func() {
-		n.disks.PolicyChanged()
-		n.cache.PolicyChanged()
-	})
+	n.policy.Registry.SetOnChange(n.policyChanged)
 	n.writeback.SetCache(n.populator)
 	n.cache.SetOnChanged(n.objects.Overwritten)
 	n.cache.SetOnRefused(n.objects.Refused)
@@ -123,7 +121,8 @@ func (n *Node) buildDisks() (err error) {
 			return fmt.Errorf("get host name: %w: set --name", err)
 		}
 	}
-	n.disks, err = openDisks(n.cfg, n.arena, n.log)
+	n.downloads = evict.NewHistory(n.shares.HistoryBytes)
+	n.disks, err = openDisks(n.cfg, n.arena, n.downloads, n.log)
 	if err != nil {
 		return err
 	}
@@ -190,7 +189,9 @@ func (n *Node) buildRetention() error {
 		Registry: dataset.NewRegistry(dataset.Config{
 			Zone: n.cfg.Zone, Table: history.Current, Overlay: n.overlay, State: n.disks, Logger: n.log,
 		}),
-		Stale: dataset.NewStaleVersions(n.overlay, n.shares.GoMemLimit),
+		Stale:      dataset.NewStaleVersions(n.overlay, n.shares.GoMemLimit),
+		ProtectFor: time.Duration(n.cfg.ProtectFor),
+		History:    n.downloads,
 	}
 	n.tunings = kubernetes.NewTunings(n.overlay, n.disks, n.log)
 	manifests := pinstore.Config{
@@ -291,8 +292,11 @@ func (n *Node) buildCache() (err error) {
 			return n.store.HasSpace(obj, bytes) && n.policy.Keeps(obj, id, bytes)
 		},
 		MakeRoom: func(ctx context.Context, obj chunk.Object, id chunk.ObjectID, bytes int64) {
-			n.store.EvictIdle(ctx, obj, id, bytes)
+			n.store.EvictUnused(ctx, obj, id, bytes)
 		},
+		MayMakeRoom:       func(obj chunk.Object, id chunk.ObjectID) bool { return n.store.HasUnused(obj, id) },
+		ProtectFor:        time.Duration(n.cfg.ProtectFor),
+		History:           n.downloads,
 		CountStall:        func(id chunk.ObjectID, delta int64) { n.disks.DirFor(id).Stats().Stalled.Add(delta) },
 		MayBypass:         n.mayBypassCache,
 		OriginUnreachable: n.origins.Health().Unreachable,
@@ -328,6 +332,8 @@ func (n *Node) buildLoaders() error {
 		Policy:         n.policy,
 		Store:          n.store,
 		BytesPerSecond: int64(n.cfg.RebalanceRate),
+		HoldsData:      n.holdsOwnedData,
+		OnHandedOver:   n.policyChanged,
 		Logger:         n.log,
 	})
 	n.restorer = &pinstore.Restorer{

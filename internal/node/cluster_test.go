@@ -154,8 +154,9 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 	}
 }
 
-// SEMANTICS C2: Cached data survives a rolling restart of all nodes, and the removal of a node on which `shardwell
-// drain` has succeeded. The next epoch then reads no data from the origin.
+// SEMANTICS C2: Cached data survives a rolling restart of all nodes. Data that is pinned, or is mounted and was read
+// within `--protect-for`, also survives a successful `shardwell drain`. The next epoch then reads no data from the
+// origin.
 func TestRollingRestartUnderReaders(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()

@@ -106,6 +106,7 @@ func (n *Node) drain(ctx context.Context, report func(*controlpb.DrainReply) err
 		return report(&controlpb.DrainReply{
 			DoneBytes: migrated.DoneBytes, TotalBytes: migrated.TotalBytes, FailedBytes: migrated.FailedBytes,
 			LostPins: protoconv.Slice(migrated.LostPins, printable.String), UploadBytes: uploadBytes,
+			DroppedBytes: migrated.DroppedBytes,
 		})
 	}
 	leave := func(ctx context.Context) error {

@@ -3,11 +3,13 @@ package node
 import (
 	"log/slog"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/config"
@@ -23,7 +25,7 @@ func diskFloor(cfg config.Config) disk.Floor {
 }
 
 // openDisks opens the configured cache directories.
-func openDisks(cfg config.Config, arena *mem.Arena, log *slog.Logger) (*disk.Set, error) {
+func openDisks(cfg config.Config, arena *mem.Arena, history *evict.History, log *slog.Logger) (*disk.Set, error) {
 	verify := disk.VerifyAuto
 	if cfg.VerifyReads == "always" {
 		verify = disk.VerifyAlways
@@ -35,6 +37,7 @@ func openDisks(cfg config.Config, arena *mem.Arena, log *slog.Logger) (*disk.Set
 			Floor: diskFloor(cfg), RelayBytes: int64(cfg.RelayReserve),
 			CallTimeout: time.Duration(cfg.DiskTimeout), Verify: verify,
 			ScrubRate: int64(cfg.ScrubRate), Arena: arena,
+			ProtectFor: time.Duration(cfg.ProtectFor), History: history,
 		})
 	}
 	return disk.OpenSet(dirs, log)
@@ -102,4 +105,32 @@ func (n *Node) stageInCache(area *staging.Area) {
 		}
 	}
 	area.Usable = func(path string) bool { return suitable[path] != nil && suitable[path].State() == disk.Normal }
+}
+
+// policyChanged tells the caches that data may have changed its eviction class.
+func (n *Node) policyChanged() {
+	n.disks.PolicyChanged()
+	n.cache.PolicyChanged()
+}
+
+// holdsOwnedData implements [rebalance.Config.HoldsData].
+func (n *Node) holdsOwnedData() bool {
+	select {
+	case <-n.cluster.Joined():
+	default:
+		return false // the ring still assigns everything to this node
+	}
+	if len(n.disks.Dirs()) == 0 {
+		return true // memory has no copies that could be mistaken for owned data
+	}
+	return slices.ContainsFunc(n.disks.Dirs(), (*disk.Dir).HasData)
+}
+
+// lastRefusal returns when data in use last left no room for data that this node had downloaded.
+func (n *Node) lastRefusal() time.Time {
+	last := n.cache.Stats().LastRefusal.Load()
+	for _, d := range n.disks.Dirs() {
+		last = max(last, d.Stats().LastRefusal.Load())
+	}
+	return time.Unix(0, last)
 }

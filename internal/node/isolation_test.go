@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -119,7 +120,7 @@ func TestFalseSizeIsNotCached(t *testing.T) {
 		}
 		for size, want := range map[int64]error{3: objstore.ErrChanged, 4: nil} {
 			info.Size = size
-			if err := n.store.Fetch(t.Context(), b.Object(info), 0, chunk.Demand, chunk.NodeIdentity); !errors.Is(err, want) {
+			if err := n.store.Fetch(t.Context(), b.Object(info), 0, evict.Arrival{}, chunk.NodeIdentity); !errors.Is(err, want) {
 				t.Errorf("%s, size %d: error = %v, want %v", b.Origin, size, err, want)
 			}
 		}

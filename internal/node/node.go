@@ -19,6 +19,7 @@ import (
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/kernel"
@@ -55,6 +56,7 @@ type Node struct {
 
 	budget        *budget.Budget // the root of all resource accounts
 	disks         *disk.Set
+	downloads     *evict.History
 	staging       *staging.Area
 	moreDisks     []staging.Disk                 // the cache directories after the first
 	unsaved       atomic.Pointer[report.Backlog] // see checkUnsaved

@@ -188,3 +188,26 @@ func TestTargetIsConfinedToItsDirectory(t *testing.T) {
 	n.syncTarget(t, "root", kubernetes.Access{URI: "file://" + dir, Tenant: auth.Tenant{Dir: root}}, warm.PhaseCached)
 	n.syncTarget(t, "team", kubernetes.Access{URI: "file://" + dir, Tenant: auth.Tenant{Dir: dir}}, warm.PhaseFailed)
 }
+
+func TestTenantIsNotToldWhatHoldsTheSpace(t *testing.T) {
+	t.Parallel()
+	files := shards(8, 1<<20)
+	files["private/model"] = randomBytes(10<<20, 99)
+	w := newTenants(t, files, 1, func(_ int, cfg *config.Config) { cfg.CacheDirs[0].Budget = 16 << 20 })
+	w.user("alice", mayRead("d/"))
+	w.user("bob", mayRead("private/"))
+	c := w.nodes[0].remoteClient(t, w.nodes[0].cluster.keys.TLS())
+	for _, tt := range []struct{ user, prefix, phase string }{{"bob", "private/", warm.PhaseCached}, {"alice", "d/", warm.PhaseNoSpace}} {
+		target := &warm.Target{Name: tt.user, Tenant: tt.user, RefreshInterval: durationpb.New(time.Hour), LimitBytes: 1 << 30}
+		access := kubernetes.Access{URI: "s3://data/" + tt.prefix, Credentials: keysOf(tt.user)}
+		access.Tenant.Name = tt.user
+		var status *warm.Status
+		until(t, "the phase is "+tt.phase, func() bool {
+			status, _ = c.Sync(t.Context(), target, access)
+			return status.GetPhase() == tt.phase
+		})
+		if tt.user == "alice" && strings.Contains(status.String(), "private") {
+			t.Errorf("the status names another tenant's data: %v", status)
+		}
+	}
+}

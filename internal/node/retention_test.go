@@ -68,8 +68,8 @@ func (r *running) bytesOnDisk(t *testing.T, match func(disk.Entry) bool) (sum in
 	return sum
 }
 
-// SEMANTICS K1: With the default `--cache-policy epoch`, a mounted dataset is not evicted to make room for unpinned
-// data.
+// SEMANTICS K1: With the default `--cache-policy epoch`, mounted data that was read within `--protect-for` is not
+// evicted for data that is downloaded once or twice. After that time, it makes room for new data.
 func TestMountPolicyReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -97,9 +97,9 @@ func TestWarmFetchesEachByteOnce(t *testing.T) {
 	}
 }
 
-// SEMANTICS W2: A warm-up that does not fit alongside the mounted and pinned data is rejected before anything is
-// downloaded. With `--force`, the warm-up caches as much as fits and reports the rest, without evicting what it has
-// just loaded.
+// SEMANTICS W2: A warm-up that does not fit alongside the protected (K1) and pinned data is rejected before anything is
+// downloaded. With `--force`, it evicts the least recently read mounted data if it then fits. Otherwise it caches as
+// much as fits and reports the rest.
 func TestWarmThatDoesNotFit(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
@@ -141,8 +141,9 @@ func TestOriginRateAppliesToWarm(t *testing.T) {
 	}
 }
 
-// SEMANTICS C2: Cached data survives a rolling restart of all nodes, and the removal of a node on which `shardwell
-// drain` has succeeded. The next epoch then reads no data from the origin.
+// SEMANTICS C2: Cached data survives a rolling restart of all nodes. Data that is pinned, or is mounted and was read
+// within `--protect-for`, also survives a successful `shardwell drain`. The next epoch then reads no data from the
+// origin.
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	for name, disks := range map[string]int{"disk": 1, "memory": 0} {

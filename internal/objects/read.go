@@ -87,10 +87,14 @@ type nodeData struct {
 
 func (d nodeData) open(obj chunk.Object) (*cache.File, error) {
 	f, err := d.cache.OpenAs(obj, d.principal.Identity)
-	if err == nil && d.unshared.Match(obj.Key) {
+	if err != nil {
+		return nil, err
+	}
+	if d.unshared.Match(obj.Key) {
 		f.SetUnshared()
 	}
-	return f, err
+	f.MarkRead()
+	return f, nil
 }
 
 func (d nodeData) Open(obj chunk.Object) (fuse.File, error) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
@@ -81,6 +82,8 @@ func (l *loaders) Available(context.Context, []evict.Dataset) []dataset.Room {
 }
 
 func (l *loaders) HasSpace(chunk.Object, int64) bool { return true }
+func (l *loaders) Keep(chunk.Object, evict.Arrival)  {}
+func (l *loaders) LastRead(chunk.Object) time.Time   { return time.Now() }
 func (l *loaders) Evict(chunk.Object) (int64, error) { return 0, nil }
 
 func (l *loaders) Missing(o chunk.Object, chunks []uint32) ([]uint32, error) {
@@ -100,13 +103,13 @@ func (l *loaders) Concurrency(o chunk.Object, id chunk.Identity) int {
 	return l.node.cache.Concurrency(o, id)
 }
 
-func (l *loaders) Fetch(ctx context.Context, o chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity) error {
+func (l *loaders) Fetch(ctx context.Context, o chunk.Object, index uint32, _ evict.Arrival, id chunk.Identity) error {
 	f, err := l.node.cache.OpenAs(o, func() chunk.Identity { return id })
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	return f.EnsureCached(ctx, index, priority)
+	return f.EnsureCached(ctx, index, chunk.Bulk)
 }
 
 func (l *loaders) Walk(_ context.Context, _ func(ring.Key) bool, visit func(chunk.Object) error) (int64, error) {

@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/cache"
 	cachedisk "github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
@@ -263,7 +264,8 @@ func (f *diskFile) PutRun(run []chunk.Block) error {
 	return nil
 }
 
-func (f *diskFile) PutDirect(run []chunk.Block) error { return f.PutRun(run) }
+func (f *diskFile) MarkRead(bool)                                          {}
+func (f *diskFile) Store(run []chunk.Block, _ evict.Arrival, _ bool) error { return f.PutRun(run) }
 
 // awaitRead waits until the drive has read n simulated bytes.
 func (f *diskFile) awaitRead(n int) { f.drive.reads.use(float64(n)*f.node.c.network.scale, time.Now()) }

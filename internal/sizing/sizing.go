@@ -15,6 +15,9 @@ const (
 	replyShare = 8
 	// The metadata cache gets at most 1/metadataShare of the heap.
 	metadataShare = 8
+	// The history of downloads gets 1/historyShare of the heap, up to maxHistoryBytes.
+	historyShare    = 32
+	maxHistoryBytes = 256 << 20
 	// 1/garbageShare of the heap stays out of the budget, for garbage and for the node's own tables.
 	garbageShare = 8
 	// A mount prefetches at most 1/prefetchShare of the disks, so that its data is not evicted before it is read.
@@ -34,6 +37,7 @@ type Memory struct {
 
 	// The remaining fields divide up the Go heap.
 	MetadataBytes int64
+	HistoryBytes  int64
 	GarbageBytes  int64
 	MountBytes    int64 // the limit of the node's resource budget
 }
@@ -44,8 +48,9 @@ func Divide(limitBytes int64) Memory {
 	replies := min(kernel.MaxBufferBytes, limitBytes/replyShare)
 	m := Memory{Budget: mem.Divide(limitBytes, replies+runtimeBytes), ReplyBytes: replies}
 	m.MetadataBytes = min(meta.DefaultMemoryBytes, m.GoMemLimit/metadataShare)
+	m.HistoryBytes = min(maxHistoryBytes, m.GoMemLimit/historyShare)
 	m.GarbageBytes = m.GoMemLimit / garbageShare
-	m.MountBytes = m.GoMemLimit - m.MetadataBytes - m.GarbageBytes
+	m.MountBytes = m.GoMemLimit - m.MetadataBytes - m.HistoryBytes - m.GarbageBytes
 	return m
 }
 

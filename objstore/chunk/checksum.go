@@ -66,6 +66,8 @@ type LocalFile interface {
 	Checksummer
 	// Dir returns the directory to which the file's space is charged.
 	Dir() string
+	// IsCharged reports whether that charge still lasts. It must not block.
+	IsCharged() bool
 	// Link creates a hard link to the file at the path name. The linked file holds exactly the object's content and
 	// never changes, so the caller must not modify it. If Link fails, the LocalFile remains readable.
 	Link(name string) error

@@ -47,6 +47,9 @@ func (c Content) Checksum(off, n int64) (uint32, error) { return c.sums.sum(c, o
 // Dir implements [chunk.LocalFile].
 func (c Content) Dir() string { return c.dir }
 
+// IsCharged implements [chunk.LocalFile].
+func (c Content) IsCharged() bool { return c.space.users.Load() > 0 }
+
 // Link implements [chunk.LocalFile] by creating a hard link. The linked content must not change, so the next change to
 // the [File] first copies it. Link fails if the tenant's share of the disk has no room for such a copy.
 func (c Content) Link(name string) error {
@@ -65,10 +68,11 @@ func (c Content) Link(name string) error {
 
 // A Kept describes a file that [File.Keep] has made permanent. It is safe for concurrent use.
 type Kept struct {
-	Path string
-	size int64 // without the trailer
-	sums *checksums
-	dir  string
+	Path  string
+	size  int64 // without the trailer
+	sums  *checksums
+	dir   string
+	space *space
 }
 
 // Checksum returns the CRC-32C of the n bytes at off. It uses the checksums that were recorded during sequential
@@ -80,6 +84,9 @@ func (k *Kept) Checksum(content io.ReaderAt, off, n int64) (uint32, error) {
 
 // Dir returns the staging directory of the disk that holds the file.
 func (k *Kept) Dir() string { return k.dir }
+
+// IsCharged reports whether the file still counts against the budget of that disk.
+func (k *Kept) IsCharged() bool { return k.space != nil && k.space.users.Load() > 0 }
 
 // Link creates a hard link to the file, so that a cache can take it over. It first removes the trailer that [File.Keep]
 // appended. The trailer stays removed even if the link fails.

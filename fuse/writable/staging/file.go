@@ -280,7 +280,7 @@ func (f *File) Keep(ctx context.Context, name string, trailer []byte) (*Kept, er
 		_ = f.area.Remove(path) // the first error matters
 		return nil, err
 	}
-	return &Kept{Path: path, size: f.size, sums: f.sums, dir: f.disk.Dir}, nil
+	return &Kept{Path: path, size: f.size, sums: f.sums, dir: f.disk.Dir, space: f.space}, nil
 }
 
 // Upload calls store, records the outcome in [Area.Stats], and returns the error from store. It counts

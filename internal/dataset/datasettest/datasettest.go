@@ -154,7 +154,10 @@ func (n *Node) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
 }
 
 // Fetch stores a chunk. It reads the origin unless a live node has a copy.
-func (n *Node) Fetch(_ context.Context, obj chunk.Object, index uint32, _ chunk.Priority, id chunk.Identity) error {
+func (n *Node) Fetch(_ context.Context, obj chunk.Object, index uint32, a evict.Arrival, id chunk.Identity) error {
+	if a.Cause == evict.Move && !n.HasSpace(obj, n.cluster.Layout.SizeOf(obj, index)) {
+		return cache.ErrNoSpace
+	}
 	time.Sleep(FetchTime)
 	c, size := n.cluster, n.cluster.Layout.SizeOf(obj, index)
 	c.mu.Lock()
@@ -175,6 +178,12 @@ func (n *Node) Fetch(_ context.Context, obj chunk.Object, index uint32, _ chunk.
 	n.used = n.used + size
 	return nil
 }
+
+// Keep does nothing, because the simulated cache never evicts.
+func (n *Node) Keep(chunk.Object, evict.Arrival) {}
+
+// LastRead returns the current time.
+func (n *Node) LastRead(chunk.Object) time.Time { return time.Now() }
 
 // AwaitDisk returns false, because the simulated cache has no disk.
 func (n *Node) AwaitDisk(context.Context, chunk.Object) bool { return false }

@@ -135,7 +135,7 @@ func (r *Restorer) restore(ctx context.Context, manifest ref) error {
 				continue // its recovery causes another pass
 			}
 			needs[d] = needs[d].Plus(d.Allocation().Footprint(layout.Geometry, obj, layout.SizeOf(obj, chunks...)))
-			if !d.MakeRoom(ctx, evict.Pinned, needs[d]) {
+			if !d.MakeRoom(ctx, evict.Demand{UpTo: evict.Reserved}, needs[d]) {
 				return errors.Join(cache.ErrNoSpace, r.fetch(ctx, batch))
 			}
 		}

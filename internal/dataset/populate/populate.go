@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -135,6 +136,7 @@ func (p *Populator) populate(
 		return // the cache is closed
 	}
 	defer f.Close()
+	f.Expect(evict.Arrival{Cause: evict.Save})
 	var group errgroup.Group
 	group.SetLimit(parallelChunks)
 	for index := range p.layout.Chunks(obj.Size) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/datasettest"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
@@ -19,7 +20,7 @@ import (
 // A busyStore yields to readers for a minute before each fetch.
 type busyStore struct{ *datasettest.Node }
 
-func (s busyStore) Fetch(ctx context.Context, o chunk.Object, i uint32, p chunk.Priority, id chunk.Identity) error {
+func (s busyStore) Fetch(ctx context.Context, o chunk.Object, i uint32, p evict.Arrival, id chunk.Identity) error {
 	if err := backoff.Sleep(ctx, time.Minute); err != nil {
 		return err
 	}

@@ -114,6 +114,9 @@ func (f *fetcher) run(ctx context.Context) {
 		if f.Op == Fetch {
 			f.stats.CachedBytes.Add(cached)
 		}
+		if cached > 0 && f.Op != Populate {
+			f.cfg.Store.Keep(obj, f.arrival(item))
+		}
 		f.record(cached, 0)
 		if len(result.Missing) == 0 {
 			f.record(0, 0, result)
@@ -137,7 +140,7 @@ func (f *fetcher) run(ctx context.Context) {
 			running.Go(func() {
 				defer slots.Release(weight)
 				if err == nil {
-					err = f.fetch(transferCtx, obj, index)
+					err = f.fetch(transferCtx, item, index)
 				}
 				f.inFlight.Add(-size)
 				if err == nil && !fits {
@@ -188,13 +191,17 @@ func (f *fetcher) holdsAll(item int) bool {
 // yields reports whether the batch is a move that can wait.
 func (f *fetcher) yields() bool { return f.Op == Move && !f.Urgent }
 
-// mayEvictFor reports whether obj is worth evicting owned data for.
-func (f *fetcher) mayEvictFor(obj chunk.Object) bool {
-	if f.Op == Move {
-		class, _ := f.cfg.Policy.Classify(obj, obj.ID())
-		return class == evict.Pinned
+// arrival returns the reason why an item is stored, which decides what it may evict.
+func (f *fetcher) arrival(item Item) evict.Arrival {
+	switch {
+	case f.Op == Move:
+		return evict.Arrival{Cause: evict.Move, LastRead: item.LastRead.UnixNano()}
+	case f.Op == Populate:
+		return evict.Arrival{Cause: evict.Save}
+	case f.Force:
+		return evict.Arrival{Cause: evict.ForcedWarmUp}
 	}
-	return true
+	return evict.Arrival{Cause: evict.WarmUp}
 }
 
 // admit waits for the rate limits, or returns the reason not to fetch a chunk.
@@ -208,7 +215,7 @@ func (f *fetcher) admit(ctx context.Context, obj chunk.Object, index uint32, sta
 		return err
 	case f.originDown.Load():
 		return errSkipped
-	case f.full.Load(), !f.mayEvictFor(obj) && !f.cfg.Store.HasSpace(obj, f.inFlight.Load()+size):
+	case f.full.Load():
 		return cache.ErrNoSpace
 	case f.Op != Populate && !f.holds(obj, obj.ID(), index): // a write offers each chunk only once
 		return errReassigned
@@ -220,7 +227,8 @@ func (f *fetcher) admit(ctx context.Context, obj chunk.Object, index uint32, sta
 	return f.limiter.WaitN(ctx, int(size))
 }
 
-func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) error {
+func (f *fetcher) fetch(ctx context.Context, item Item, index uint32) error {
+	obj := item.Object
 	if f.yields() {
 		if err := f.moveSlots.Acquire(ctx, 1); err != nil {
 			return err
@@ -228,15 +236,15 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 		defer f.moveSlots.Release(1)
 	}
 	before := f.fetched.Load()
-	err := f.storeAcrossPauses(ctx, obj, index)
+	err := f.storeAcrossPauses(ctx, item, index)
 	deadline := time.Now().Add(spaceTimeout)
-	mayWait := f.Op != Populate // later chunks are waiting
+	mayWait := f.Op == Fetch // otherwise a save or a drain is waiting
 	for n := 0; mayWait && errors.Is(err, cache.ErrNoSpace) && time.Now().Before(deadline); n++ {
 		if err := backoff.Sleep(ctx, backoff.Exponential(spacePollInterval, spaceTimeout, n)); err != nil {
 			return err
 		}
 		if f.cfg.Store.HasSpace(obj, f.layout.BlockBytes) {
-			err = f.storeAcrossPauses(ctx, obj, index)
+			err = f.storeAcrossPauses(ctx, item, index)
 		}
 	}
 	if err == nil && f.Op == Move && !f.holds(obj, obj.ID(), index) {
@@ -248,7 +256,7 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 	case err == nil:
 		f.fetched.Add(1)
 		f.originDown.Store(false)
-	case reason == NoSpace:
+	case reason == NoSpace && f.Op != Move: // each item of a move has its own claim to space
 		f.full.Store(true)
 	case reason == Unavailable && f.fetched.Load() == before:
 		f.originDown.Store(true)
@@ -258,18 +266,19 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 
 // storeAcrossPauses is like store, but a warm-up waits for a disk that has paused. The chunk keeps its slot meanwhile,
 // which holds back the later downloads. Other operations fail at once, because a save or a drain may be waiting.
-func (f *fetcher) storeAcrossPauses(ctx context.Context, obj chunk.Object, index uint32) error {
+func (f *fetcher) storeAcrossPauses(ctx context.Context, item Item, index uint32) error {
 	for attempt := 1; ; attempt++ {
-		err := f.store(ctx, obj, index)
+		err := f.store(ctx, item, index)
 		mayRetry := f.Op == Fetch && errors.Is(err, dataset.ErrDiskFailed) && attempt < diskAttempts
-		if !mayRetry || !f.cfg.Store.AwaitDisk(ctx, obj) {
+		if !mayRetry || !f.cfg.Store.AwaitDisk(ctx, item.Object) {
 			return err
 		}
 	}
 }
 
 // store fetches a chunk once, with the identity of the operation.
-func (f *fetcher) store(ctx context.Context, obj chunk.Object, index uint32) error {
+func (f *fetcher) store(ctx context.Context, item Item, index uint32) error {
+	obj := item.Object
 	if f.Source != "" {
 		key := chunkKey{obj.ID(), index}
 		f.sources.Store(key, f.Source)
@@ -277,7 +286,7 @@ func (f *fetcher) store(ctx context.Context, obj chunk.Object, index uint32) err
 	}
 	if f.yields() {
 		// Without an identity, the cache treats the fetch as a copy, which yields to the readers of all buckets.
-		err := f.cfg.Store.Fetch(ctx, obj, index, chunk.Bulk, chunk.NoIdentity)
+		err := f.cfg.Store.Fetch(ctx, obj, index, f.arrival(item), chunk.NoIdentity)
 		if !errors.Is(err, objstore.ErrCredentials) { // otherwise no member has delivered the chunk
 			return err
 		}
@@ -289,7 +298,7 @@ func (f *fetcher) store(ctx context.Context, obj chunk.Object, index uint32) err
 	case Populate:
 		identity = chunk.NoIdentity
 	}
-	return f.cfg.Store.Fetch(ctx, obj, index, chunk.Bulk, identity)
+	return f.cfg.Store.Fetch(ctx, obj, index, f.arrival(item), identity)
 }
 
 // finish records the result of a chunk, and of its item if it was the last.

@@ -48,9 +48,8 @@ const (
 	Fetch = pullpb.Operation_OPERATION_FETCH
 	// Evict removes whole objects.
 	Evict = pullpb.Operation_OPERATION_EVICT
-	// Move copies chunks from Request.Source. To make room, the member evicts its own chunks only if the incoming
-	// chunks are pinned. After a successful Move, the member is responsible for the chunks, and the source can drop its
-	// copy.
+	// Move copies chunks from Request.Source. Unless they are pinned, they replace only unused data. After a
+	// successful Move, the member is responsible for the chunks, and the source can drop its copy.
 	Move = pullpb.Operation_OPERATION_MOVE
 	// Populate copies chunks that the source has just written. It never reads the origin.
 	Populate = pullpb.Operation_OPERATION_SEED
@@ -65,12 +64,14 @@ type Request struct {
 	Access         []byte // a tenant's credentials for Fetch; empty for the node's identity
 	Source         string // ID of a member that has the chunks and is asked first; may be empty
 	Urgent         bool   // exempts a Move from all limits for moves, and makes a Populate skip a slow member
+	Force          bool   // lets a Fetch evict mounted data
 }
 
 // An Item selects chunks of an object.
 type Item struct {
-	Object chunk.Object
-	Chunks []uint32 // empty means all
+	Object   chunk.Object
+	Chunks   []uint32  // empty means all
+	LastRead time.Time // for a Move
 }
 
 // Progress describes the work that a member has done since its previous report.
@@ -94,7 +95,8 @@ type Store interface {
 	HasSpace(obj chunk.Object, n int64) bool
 	Missing(obj chunk.Object, chunks []uint32) ([]uint32, error)
 	Concurrency(obj chunk.Object, id chunk.Identity) int
-	Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity) error
+	Fetch(ctx context.Context, obj chunk.Object, index uint32, a evict.Arrival, id chunk.Identity) error
+	Keep(obj chunk.Object, a evict.Arrival)
 	AwaitDisk(ctx context.Context, obj chunk.Object) bool
 	Evict(obj chunk.Object) (int64, error)
 	Walk(ctx context.Context, want func(ring.Key) bool, visit func(chunk.Object) error) (unreadable int64, err error)

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset/datasettest"
 	"github.com/shardwell/shardwell/internal/dataset/pull/pullpb"
 	"github.com/shardwell/shardwell/objstore"
@@ -34,7 +35,7 @@ type recordingStore struct {
 	identity chunk.Identity
 }
 
-func (s *recordingStore) Fetch(ctx context.Context, o chunk.Object, i uint32, p chunk.Priority, id chunk.Identity) error {
+func (s *recordingStore) Fetch(ctx context.Context, o chunk.Object, i uint32, p evict.Arrival, id chunk.Identity) error {
 	s.source = s.service.SourceOf(chunk.Request{ID: o.ID()})
 	s.identity = id
 	return s.Node.Fetch(ctx, o, i, p, id)
@@ -53,7 +54,9 @@ func withPair(t *testing.T, test func(*testing.T, *Service, *recordingStore)) {
 }
 
 func TestConvertersKeepEveryField(t *testing.T) {
-	rpctest.CheckRoundTrip(t, encodeBatchRequest, decodeBatchRequest)
+	synctest.Test(t, func(t *testing.T) { // the last read travels as an age, so the clock must stand still
+		rpctest.CheckRoundTrip(t, encodeBatchRequest, decodeBatchRequest)
+	})
 	rpctest.CheckRoundTrip(t, encodeBatchProgress, decodeBatchProgress)
 }
 
@@ -61,7 +64,7 @@ func TestMalformedRequests(t *testing.T) {
 	withPair(t, func(t *testing.T, s *Service, _ *recordingStore) {
 		for i, req := range []Request{
 			{Op: 9}, {Op: -1}, {Parallel: -1}, {BytesPerSecond: -1}, {Items: make([]Item, MaxItems+1)},
-			{Items: []Item{{Object: object("k", -1)}}}, {Items: []Item{{object("k", 1), []uint32{1}}}},
+			{Items: []Item{{Object: object("k", -1)}}}, {Items: []Item{{Object: object("k", 1), Chunks: []uint32{1}}}},
 		} {
 			req.Op = cmp.Or(req.Op, Check)
 			if err := s.Call(t.Context(), "n1", req, func(Progress) {}); err == nil {
@@ -181,7 +184,7 @@ func TestMemberRefusesChunksThatItDoesNotOwn(t *testing.T) {
 		withPair(t, func(t *testing.T, s *Service, store *recordingStore) {
 			obj := object("k", 1)
 			if c.hasCopy {
-				_ = store.Node.Fetch(t.Context(), obj, 0, chunk.Demand, chunk.NodeIdentity) // cannot fail
+				_ = store.Node.Fetch(t.Context(), obj, 0, evict.Arrival{}, chunk.NodeIdentity) // cannot fail
 			}
 			table, err := ring.Build(nil, []ring.Member{{ID: "n0"}, {ID: "n1", NoOwner: true}})
 			if err != nil {
@@ -211,7 +214,7 @@ type countingStore struct {
 
 func (s *countingStore) Concurrency(chunk.Object, chunk.Identity) int { return s.window }
 
-func (s *countingStore) Fetch(_ context.Context, _ chunk.Object, _ uint32, _ chunk.Priority, id chunk.Identity) error {
+func (s *countingStore) Fetch(_ context.Context, _ chunk.Object, _ uint32, _ evict.Arrival, id chunk.Identity) error {
 	s.mu.Lock()
 	s.active++
 	s.peak = max(s.peak, s.active)

@@ -6,6 +6,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/pull/pullpb"
 	"github.com/shardwell/shardwell/objstore/chunk/chunkpb"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
+	"time"
 )
 
 func encodeBatchRequest(v Request) *pullpb.BatchRequest {
@@ -17,6 +18,7 @@ func encodeBatchRequest(v Request) *pullpb.BatchRequest {
 		Access:         v.Access,
 		Source:         v.Source,
 		Urgent:         v.Urgent,
+		Force:          v.Force,
 	}
 }
 
@@ -29,20 +31,26 @@ func decodeBatchRequest(m *pullpb.BatchRequest) Request {
 		Access:         m.GetAccess(),
 		Source:         m.GetSource(),
 		Urgent:         m.GetUrgent(),
+		Force:          m.GetForce(),
 	}
 }
 
 func encodeBatchItem(v Item) *pullpb.BatchItem {
-	return &pullpb.BatchItem{
+	m := &pullpb.BatchItem{
 		Object: chunkpb.EncodeObject(v.Object),
 		Chunks: v.Chunks,
 	}
+	if !v.LastRead.IsZero() {
+		m.UnreadNanos = int64(time.Since(v.LastRead))
+	}
+	return m
 }
 
 func decodeBatchItem(m *pullpb.BatchItem) Item {
 	return Item{
-		Object: chunkpb.DecodeObject(m.GetObject()),
-		Chunks: m.GetChunks(),
+		Object:   chunkpb.DecodeObject(m.GetObject()),
+		Chunks:   m.GetChunks(),
+		LastRead: time.Now().UTC().Add(-time.Duration(m.GetUnreadNanos())),
 	}
 }
 
@@ -90,6 +98,12 @@ func encodeRooms(rooms []dataset.Room) *pullpb.AvailableResponse {
 			FileBytes: r.Allocation.FileBytes,
 			Seed:      r.Seed,
 			InMemory:  r.InMemory,
+
+			MountedBytes:  r.Mounted.Bytes,
+			MountedInodes: r.Mounted.Inodes,
+			Occupants: protoconv.Slice(r.Occupants, func(o dataset.Occupant) *pullpb.Occupant {
+				return &pullpb.Occupant{Uri: o.URI, Bytes: o.Bytes}
+			}),
 		})
 	}
 	return resp
@@ -106,6 +120,10 @@ func decodeRooms(resp *pullpb.AvailableResponse) []dataset.Room {
 			Allocation: disk.Allocation{UnitBytes: max(1, m.GetUnitBytes()), FileBytes: m.GetFileBytes()},
 			Seed:       m.GetSeed(),
 			InMemory:   m.GetInMemory(),
+			Mounted:    disk.Amount{Bytes: m.GetMountedBytes(), Inodes: m.GetMountedInodes()},
+			Occupants: protoconv.Slice(m.GetOccupants(), func(o *pullpb.Occupant) dataset.Occupant {
+				return dataset.Occupant{URI: o.GetUri(), Bytes: o.GetBytes()}
+			}),
 		}
 	})
 }

@@ -51,20 +51,20 @@ type testNode struct {
 	visits     atomic.Int64
 }
 
-func (n *testNode) Fetch(ctx context.Context, obj chunk.Object, index uint32, p chunk.Priority, id chunk.Identity) error {
+func (n *testNode) Fetch(ctx context.Context, obj chunk.Object, index uint32, a evict.Arrival, id chunk.Identity) error {
 	span := n.cluster.Layout.ChunkSpan(obj.Size, index)
 	source := n.cluster.nodes[n.puller.Load().SourceOf(chunk.Request{Object: obj, ID: obj.ID(), Span: span})]
 	if source == nil || source.Frozen.Load() || !source.has(obj, index) {
 		return objstore.ErrUnavailable
 	}
-	if p != chunk.Bulk {
-		n.cluster.t.Errorf("a migration has priority %v", p)
+	if a.Cause != evict.Move || a.LastRead == 0 {
+		n.cluster.t.Errorf("a migration arrives as %+v", a)
 	}
 	source.link <- struct{}{}
 	time.Sleep(linkTime)
 	<-source.link
 	n.cluster.moved.Add(1)
-	return n.Node.Fetch(ctx, obj, index, p, id)
+	return n.Node.Fetch(ctx, obj, index, a, id)
 }
 
 func (n *testNode) Walk(ctx context.Context, want func(ring.Key) bool, visit func(chunk.Object) error) (int64, error) {
@@ -126,7 +126,7 @@ func withCluster(t *testing.T, s shape, test func(*testing.T, *testCluster)) {
 		}
 		c.eachChunk(func(obj chunk.Object, index uint32) {
 			for _, id := range c.holders(c.History.Current(), obj, index) {
-				_ = c.nodes[id].Node.Fetch(t.Context(), obj, index, chunk.Bulk, chunk.NodeIdentity)
+				_ = c.nodes[id].Node.Fetch(t.Context(), obj, index, evict.Arrival{}, chunk.NodeIdentity)
 			}
 		})
 		c.FailOrigin(func(chunk.Object) error { return objstore.ErrUnavailable })

@@ -99,7 +99,7 @@ func (p *pass) walk(ctx context.Context, visit func(member string, item pull.Ite
 	}
 	return p.cfg.Store.Walk(ctx, want, func(obj chunk.Object) error {
 		for member, chunks := range p.destinations(obj) {
-			visit(member, pull.Item{Object: obj, Chunks: chunks})
+			visit(member, pull.Item{Object: obj, Chunks: chunks, LastRead: p.cfg.Store.LastRead(obj)})
 		}
 		return ctx.Err()
 	})
@@ -164,15 +164,20 @@ func (p *pass) countLostPins(ctx context.Context) error {
 // run returns when every chunk has been confirmed or refused. It fails only if ctx is done.
 func (p *pass) run(ctx context.Context) (pull.Verdict, error) {
 	table := p.layout.Table()
-	unreadable, _ := p.walk(ctx, func(member string, item pull.Item) { p.enqueue(ctx, member, item) })
-	for member := range p.unsent {
-		p.flush(ctx, member)
+	// A node that leaves may be stopped at any moment, so the data in use goes first. If there is other data, a second
+	// walk offers everything. It cannot miss an object that came into use in between.
+	unreadable, skipped := p.offer(ctx, p.kind == drain)
+	if skipped {
+		p.mu.Lock()
+		p.progress = Progress{}
+		p.verdict = pull.Converged
+		p.mu.Unlock()
+		unreadable, _ = p.offer(ctx, false)
 	}
-	_ = p.batches.Wait() // batches record their failures
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.progress.DoneBytes = p.progress.TotalBytes - p.progress.FailedBytes
+	p.progress.DoneBytes = p.progress.TotalBytes - p.progress.FailedBytes - p.progress.DroppedBytes
 	p.progress.FailedBytes += unreadable
 	// If the ring has changed again, a receiver may have rebalanced before these chunks arrived. Repeat the pass.
 	if p.movedBytes > 0 && !sameOwners(table, p.layout.Table()) {
@@ -181,13 +186,31 @@ func (p *pass) run(ctx context.Context) (pull.Verdict, error) {
 	return p.verdict, ctx.Err()
 }
 
+// offer sends the items of one walk, and waits for their results. It returns the bytes in unreadable directories, and
+// whether onlyInUse has left out any item.
+func (p *pass) offer(ctx context.Context, onlyInUse bool) (unreadable int64, skipped bool) {
+	unreadable, _ = p.walk(ctx, func(member string, item pull.Item) {
+		if onlyInUse && !p.cfg.Policy.InUse(item.Object, item.LastRead) {
+			skipped = true
+			return
+		}
+		p.enqueue(ctx, member, item)
+	})
+	for member := range p.unsent {
+		p.flush(ctx, member)
+	}
+	_ = p.batches.Wait() // batches record their failures
+	return unreadable, skipped
+}
+
 // runReporting is like run, and reports the progress toward total bytes periodically. It fails if report does.
 func (p *pass) runReporting(ctx context.Context, total int64, report func(Progress) error) (pull.Verdict, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	var done int64
 	stop := backoff.Every(ctx, reportInterval, func(context.Context) {
 		p.mu.Lock()
-		done := min(p.progress.DoneBytes, total)
+		done = min(max(done, p.progress.DoneBytes), total)
 		p.mu.Unlock()
 		if err := report(Progress{DoneBytes: done, TotalBytes: total}); err != nil {
 			cancel(err)
@@ -202,7 +225,7 @@ func (p *pass) runReporting(ctx context.Context, total int64, report func(Progre
 func (p *pass) enqueue(ctx context.Context, member string, item pull.Item) {
 	for chunks := range slices.Chunk(item.Chunks, batchChunks) {
 		b := p.unsent[member]
-		b.items = append(b.items, pull.Item{Object: item.Object, Chunks: chunks})
+		b.items = append(b.items, pull.Item{Object: item.Object, Chunks: chunks, LastRead: item.LastRead})
 		b.chunks += len(chunks)
 		p.unsent[member] = b
 		if b.chunks >= batchChunks {
@@ -267,6 +290,10 @@ func (p *pass) record(item pull.Item, result pull.Result) {
 	failed := item.Chunks
 	if len(result.Missing) > 0 {
 		failed = result.Missing
+	}
+	if result.Reason == pull.NoSpace && !p.cfg.Policy.InUse(obj, item.LastRead) {
+		p.progress.DroppedBytes += p.layout.SizeOf(obj, failed...)
+		return
 	}
 	p.progress.FailedBytes += p.layout.SizeOf(obj, failed...)
 	// Retrying on a full member helps only for pinned data, for which the member evicts other data.

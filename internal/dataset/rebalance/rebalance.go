@@ -44,6 +44,7 @@ var drainSchedule = pull.Schedule{Rounds: 8, FirstDelay: pollInterval, MaxDelay:
 type Store interface {
 	Walk(ctx context.Context, want func(ring.Key) bool, visit func(chunk.Object) error) (unreadable int64, err error)
 	Missing(obj chunk.Object, chunks []uint32) ([]uint32, error)
+	LastRead(obj chunk.Object) time.Time
 }
 
 // Config configures a [Rebalancer].
@@ -55,11 +56,19 @@ type Config struct {
 	// Zero makes the node pause for half of the time, which leaves at least half of its bandwidth for other work.
 	BytesPerSecond int64
 	Logger         *slog.Logger
+
+	// HoldsData reports whether the node may have stored chunks that the current ring assigns to it. They keep their
+	// eviction class after a change of the ring, until their new holders have answered. OnHandedOver is called then.
+	// Both may be nil.
+	HoldsData    func() bool
+	OnHandedOver func()
 }
 
 // Progress counts the bytes of a drain. A chunk counts once for each member that should store it.
 type Progress struct {
 	DoneBytes, TotalBytes, FailedBytes int64
+	// DroppedBytes is the unused data for which the other members had no room. It does not count as failed.
+	DroppedBytes int64
 	// LostPins lists the URIs of the pins that lose data in this drain, sorted. Pins lose data if the zone has no other
 	// node to take over the chunks.
 	LostPins []string
@@ -77,6 +86,8 @@ type Rebalancer struct {
 	mu     sync.Mutex
 	seen   *ring.Table // the latest table that observe has handled
 	owning *ring.Table // the latest of those in which this node was an owner
+
+	handingOver []*ring.Table // see keepUntilHandedOver; replaced, never modified
 }
 
 // New returns a rebalancer. The caller must start [Rebalancer.Run].
@@ -110,15 +121,17 @@ func (r *Rebalancer) Run(ctx context.Context) {
 func (r *Rebalancer) observe() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	defer r.keepUntilHandedOver()
 	self := r.cfg.Policy.Self
 	before := r.seen
 	r.seen = r.layout.Table()
+	if isOwner(r.seen, self) {
+		r.owning = r.seen
+	}
 	if sameOwners(before, r.seen) {
 		return
 	}
-	if isOwner(r.seen, self) {
-		r.owning = r.seen
-	} else if isOwner(before, self) && r.drains.Load() == 0 {
+	if !isOwner(r.seen, self) && isOwner(before, self) && r.drains.Load() == 0 {
 		r.departures.add(r.held())
 		return
 	}
@@ -132,10 +145,31 @@ func (r *Rebalancer) observe() {
 	}
 }
 
+// keepUntilHandedOver tells the policy under which tables the node has stored chunks that their holders may lack. That
+// includes the current table, because the ring changes before observe notices it. The caller holds r.mu.
+func (r *Rebalancer) keepUntilHandedOver() {
+	pending := r.pending()
+	tables := slices.DeleteFunc(slices.Clone(r.handingOver),
+		func(t *ring.Table) bool { return !slices.Contains(pending, t) })
+	if r.cfg.HoldsData != nil && r.cfg.HoldsData() && !slices.Contains(tables, r.seen) {
+		tables = append(tables, r.seen)
+	}
+	hasEnded := len(tables) < len(r.handingOver)
+	r.handingOver = tables
+	r.cfg.Policy.SetHandingOver(tables)
+	if hasEnded && r.cfg.OnHandedOver != nil {
+		r.cfg.OnHandedOver()
+	}
+}
+
+// pending returns the earlier tables of all unfinished changes.
+func (r *Rebalancer) pending() []*ring.Table {
+	return slices.Concat(r.moves.tables(), r.repairs.tables(), r.departures.tables())
+}
+
 // held returns the scope of all data that this node is or was responsible for. The caller holds r.mu.
 func (r *Rebalancer) held() scope {
-	pending := slices.Concat(r.moves.tables(), r.repairs.tables(), r.departures.tables())
-	return scope{since: append(pending, r.owning)}
+	return scope{since: append(r.pending(), r.owning)}
 }
 
 func isOwner(t *ring.Table, id string) bool {
@@ -173,7 +207,7 @@ func (r *Rebalancer) work(ctx context.Context, b *backlog, kind passKind, delay 
 
 // Drain moves all chunks that this node is responsible for to other members. It first calls leave, which must mark the
 // node as draining in the membership. It calls report periodically and at the end, and stops if report fails. Chunks
-// that no member has confirmed count as FailedBytes and are not an error.
+// that no member has confirmed count as FailedBytes or DroppedBytes, and are not an error.
 //
 // If the zone has no other node that can own chunks, Drain moves nothing, because other zones have their own copies.
 // Only pinned chunks then count as FailedBytes.
@@ -207,7 +241,8 @@ func (r *Rebalancer) Drain(ctx context.Context, leave func(context.Context) erro
 		return fmt.Errorf("drain: %w", err)
 	}
 	r.cfg.Logger.Info("drain finished",
-		"done_bytes", last.progress.DoneBytes, "failed_bytes", last.progress.FailedBytes)
+		"done_bytes", last.progress.DoneBytes, "failed_bytes", last.progress.FailedBytes,
+		"dropped_bytes", last.progress.DroppedBytes)
 	return report(last.progress)
 }
 

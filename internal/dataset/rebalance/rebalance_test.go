@@ -146,7 +146,7 @@ func TestCopyIsKeptUntilTheNewOwnerConfirms(t *testing.T) {
 			receiver := c.nodes["n1"]
 			if hasCopies {
 				c.eachChunk(func(obj chunk.Object, index uint32) {
-					_ = receiver.Node.Fetch(t.Context(), obj, index, chunk.Demand, chunk.NodeIdentity)
+					_ = receiver.Node.Fetch(t.Context(), obj, index, evict.Arrival{}, chunk.NodeIdentity)
 				})
 			}
 			time.AfterFunc(lag, func() {
@@ -203,6 +203,7 @@ func TestDrainReportsUnconfirmedChunks(t *testing.T) {
 	for name, fault := range faults {
 		withCluster(t, shape{owners: 2, objects: 40, replicas: 1}, func(t *testing.T, c *testCluster) {
 			held := c.nodes["n0"].Used()
+			defer c.mount("")()
 			fault(c)
 			if last := c.drain("n0"); !reflect.DeepEqual(last, Progress{TotalBytes: held, FailedBytes: held}) {
 				t.Errorf("%s: Drain = %+v, want %d failed bytes", name, last, held)
@@ -210,6 +211,31 @@ func TestDrainReportsUnconfirmedChunks(t *testing.T) {
 			c.objects = nil // they are lost
 		})
 	}
+}
+
+// mount claims a prefix until release is called.
+func (c *testCluster) mount(prefix string) (release func()) {
+	claim := dataset.Rule{Dataset: evict.Dataset{Origin: "https://o", Bucket: "b", Prefix: prefix}}
+	return c.Nodes[0].Policy.Registry.Claim(c.t.Context(), claim)
+}
+
+func TestDrainMovesDataInUseFirst(t *testing.T) {
+	withCluster(t, shape{owners: 2, objects: 40, replicas: 1}, func(t *testing.T, c *testCluster) {
+		defer c.mount("1")()
+		c.objects = slices.DeleteFunc(c.objects, func(obj chunk.Object) bool { return obj.Key[0] != '1' })
+		var inUse int64
+		c.eachChunk(func(obj chunk.Object, index uint32) {
+			if c.nodes["n0"].has(obj, index) {
+				inUse += datasettest.ChunkBytes
+			}
+		})
+		c.nodes["n1"].Capacity.Store(c.nodes["n1"].Used() + inUse)
+		held := c.nodes["n0"].Used()
+		want := Progress{DoneBytes: inUse, TotalBytes: held, DroppedBytes: held - inUse}
+		if last := c.drain("n0"); !reflect.DeepEqual(last, want) {
+			t.Errorf("Drain = %+v, want %+v", last, want)
+		}
+	})
 }
 
 func TestChangeReadsOnlyReassignedObjects(t *testing.T) {

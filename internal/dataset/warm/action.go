@@ -134,6 +134,9 @@ func (p *adminPass) perform(ctx context.Context, action Action, notFound []strin
 	switch action {
 	case DryRun:
 		p.status.Shortfalls, err = p.shortfalls(ctx, all)
+		if p.target.Force && fitWithForce(p.status.Shortfalls) {
+			p.status.Shortfalls = nil
+		}
 		if err != nil || len(p.status.Shortfalls) > 0 || p.pinFor() == 0 {
 			return err
 		}

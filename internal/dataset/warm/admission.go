@@ -3,6 +3,7 @@ package warm
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -14,6 +15,8 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
+
+const mebibyte = 1 << 20
 
 // compareShortfalls sorts the worst first.
 func compareShortfalls(a, b *warmpb.Shortfall) int {
@@ -30,12 +33,15 @@ func (p *inventory) shortfalls(ctx context.Context, a assignment) ([]*warmpb.Sho
 	for retry := p.registry.Releasing(); ; retry = false {
 		available := p.cfg.Pull.Rooms(ctx, slices.Collect(maps.Keys(a)), p.datasets)
 		var short []*warmpb.Shortfall
-		fullCopies := make(map[dataset.Room]disk.Amount)
+		fullCopies := make(map[roomKind]disk.Amount)
 		for id, rooms := range available {
 			if p.target.EveryNode && p.fullCopyFits(a[id], rooms, fullCopies) {
 				continue
 			}
 			if s := shortfallOf(p.names.of(id), rooms, p.needs(a[id], rooms)); s != nil {
+				if p.forTenant() {
+					s.Occupants = nil // the names of other tenants' datasets
+				}
 				short = append(short, s)
 			}
 		}
@@ -46,13 +52,19 @@ func (p *inventory) shortfalls(ctx context.Context, a assignment) ([]*warmpb.Sho
 	}
 }
 
+// A roomKind holds what the footprint of an object depends on.
+type roomKind struct {
+	allocation disk.Allocation
+	inMemory   bool
+}
+
 // fullCopyFits reports whether each of the rooms could by itself hold all, the share that every member stores. known
 // caches the size of that share by kind of room, which saves a pass over the objects for each member.
-func (p *inventory) fullCopyFits(all share, rooms []dataset.Room, known map[dataset.Room]disk.Amount) bool {
+func (p *inventory) fullCopyFits(all share, rooms []dataset.Room, known map[roomKind]disk.Amount) bool {
 	for _, room := range rooms {
-		kind := dataset.Room{Allocation: room.Allocation, InMemory: room.InMemory}
+		kind := roomKind{room.Allocation, room.InMemory}
 		if _, ok := known[kind]; !ok {
-			known[kind] = p.needs(all, []dataset.Room{kind})[0]
+			known[kind] = p.needs(all, []dataset.Room{room})[0]
 		}
 		if !room.Free.Covers(known[kind]) {
 			return false
@@ -92,12 +104,17 @@ func (p *inventory) needs(s share, rooms []dataset.Room) []disk.Amount {
 // shortfallOf returns the worst shortfall among a node's rooms, or nil.
 func shortfallOf(node string, rooms []dataset.Room, needs []disk.Amount) *warmpb.Shortfall {
 	var short []*warmpb.Shortfall
+	fitsWithForce := true
 	for i, need := range needs {
 		free := disk.Amount{Bytes: max(0, rooms[i].Free.Bytes), Inodes: max(0, rooms[i].Free.Inodes)}
 		if free.Covers(need) {
 			continue
 		}
 		s := &warmpb.Shortfall{Node: node, NeedBytes: need.Bytes, AvailableBytes: free.Bytes}
+		fitsWithForce = fitsWithForce && rooms[i].Free.Plus(rooms[i].Mounted).Covers(need)
+		for _, o := range rooms[i].Occupants {
+			s.Occupants = append(s.Occupants, fmt.Sprintf("%s (%.1f MiB)", o.URI, float64(o.Bytes)/mebibyte))
+		}
 		if need.Inodes > free.Inodes {
 			s.NeedInodes = need.Inodes
 			s.AvailableInodes = free.Inodes
@@ -107,15 +124,21 @@ func shortfallOf(node string, rooms []dataset.Room, needs []disk.Amount) *warmpb
 	if len(short) == 0 {
 		return nil
 	}
-	return slices.MinFunc(short, compareShortfalls)
+	worst := slices.MinFunc(short, compareShortfalls)
+	worst.FitsWithForce = fitsWithForce
+	return worst
+}
+
+// fitWithForce reports whether evicting mounted data would end all the shortfalls.
+func fitWithForce(short []*warmpb.Shortfall) bool {
+	return !slices.ContainsFunc(short, func(s *warmpb.Shortfall) bool { return !s.FitsWithForce })
 }
 
 func describeShortfall(s *warmpb.Shortfall) string {
 	if s.NeedBytes <= s.AvailableBytes {
 		return fmt.Sprintf("%s needs %d inodes and has %d", s.Node, s.NeedInodes, s.AvailableInodes)
 	}
-	const mebibyte = 1 << 20
-	if s.AvailableBytes == 0 { // objects do not move to the node's other disks
+	if s.AvailableBytes == 0 && len(s.Occupants) == 0 { // objects do not move to the node's other disks
 		return fmt.Sprintf("%s needs %.1f MiB, but its cache is full or one of its disks has failed",
 			s.Node, float64(s.NeedBytes)/mebibyte)
 	}
@@ -129,6 +152,19 @@ func (p *inventory) checkSpace(ctx context.Context, a assignment) error {
 	if err != nil || len(short) == 0 {
 		return err
 	}
+	return noSpaceError(short)
+}
+
+// ExplainShortfalls returns an administrator's error for at least one shortfall, with advice.
+func ExplainShortfalls(short []*warmpb.Shortfall) error {
+	if fitWithForce(short) {
+		return fmt.Errorf("%w: select less or use --force, which evicts the least recently read data",
+			noSpaceError(short))
+	}
+	return fmt.Errorf("%w: select less or use --force, which caches only what fits", noSpaceError(short))
+}
+
+func noSpaceError(short []*warmpb.Shortfall) error {
 	var nodes []string
 	for _, s := range short[:min(len(short), 3)] {
 		nodes = append(nodes, describeShortfall(s))
@@ -136,7 +172,11 @@ func (p *inventory) checkSpace(ctx context.Context, a assignment) error {
 	if more := len(short) - len(nodes); more > 0 {
 		nodes = append(nodes, fmt.Sprintf("and %d more", more))
 	}
-	return phaseError{PhaseNoSpace, fmt.Errorf("the data does not fit (%s)", strings.Join(nodes, "; "))}
+	text := fmt.Sprintf("the data does not fit (%s)", strings.Join(nodes, "; "))
+	if worst := short[0]; len(worst.Occupants) > 0 {
+		text += fmt.Sprintf(" beside %s on %s", strings.Join(worst.Occupants, ", "), worst.Node)
+	}
+	return phaseError{PhaseNoSpace, errors.New(text)}
 }
 
 // addCopies returns total plus what copies of obj count against a pin or a tenant's limit. The result

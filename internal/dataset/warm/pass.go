@@ -23,6 +23,8 @@ type pass struct {
 	status  *Status
 	publish func(*Status) // makes a copy of the status visible before the pass ends
 
+	evictsMounted bool // see pull.Request.Force
+
 	shares     map[string]*warmpb.Share // by member ID
 	failures   map[location]outcome     // of the latest fetch of each part
 	verifyTime time.Duration            // of the latest verification
@@ -169,6 +171,7 @@ func (p *pass) mayRecord(n int) bool { return n == 0 || !p.forTenant() }
 // fetch asks the members to load their shares and records the failures. It reports whether any may be transient.
 func (p *pass) fetch(ctx context.Context, todo assignment) (transient bool, err error) {
 	req := pull.Request{Op: pull.Fetch, Parallel: int(p.target.Parallel), BytesPerSecond: p.target.OriginRate}
+	req.Force = p.evictsMounted
 	// The rate limit is for the whole target, so the members that download divide it.
 	downloads := len(todo)
 	if p.target.EveryNode { // the members of a zone request the same bytes, which leave the origin once

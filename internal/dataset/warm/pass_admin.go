@@ -3,7 +3,6 @@ package warm
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -77,11 +76,15 @@ func (p *adminPass) retainAndLoad(ctx context.Context) ([]outcome, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !p.target.Force {
-		if err := p.checkSpace(ctx, all); err != nil {
-			return nil, fmt.Errorf("%w: select less or use --force", err)
-		}
+	short, err := p.shortfalls(ctx, all)
+	if err != nil {
+		return nil, err
 	}
+	if len(short) > 0 && !p.target.Force {
+		return nil, ExplainShortfalls(short)
+	}
+	// Otherwise a mistyped selection would replace every job's data with a part of itself.
+	p.evictsMounted = p.target.Force && fitWithForce(short)
 	if err := p.retain(ctx, false); err != nil {
 		return nil, err
 	}

@@ -150,7 +150,7 @@ func TestTargetRefresh(t *testing.T) {
 		c.failMetadata(func(string, string) error { return objstore.ErrUnavailable })
 		time.Sleep(time.Minute)
 		expect(t, "outage reported", c.syncUntil(target, PhaseCached).ListError != "", true)
-		expect(t, "class during an outage", c.class(), evict.Protected)
+		expect(t, "class during an outage", c.class(), evict.Reserved)
 
 		c.failMetadata(func(string, string) error { return objstore.ErrPermission })
 		expect(t, "objects after revocation", c.syncUntil(target, PhaseAccessDenied).Objects, 0)

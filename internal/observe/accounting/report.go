@@ -45,6 +45,7 @@ type Conditions struct {
 	Upload          *report.Upload   // may be nil
 	UploadRemedy    string           // advice on how to fix Upload.Error, if any is known
 	LastWarmUp      time.Time        // when the node last fetched data for any warm-up
+	LastRefusal     time.Time        // when the node last had no room for a download; the ring fills all owners alike
 	BusyForPeers    time.Time        // when downloads for other nodes last shared a saturated link
 	FailedSaves     string           // the latest files that were not stored, or ""
 	Notices         []string         // further problems

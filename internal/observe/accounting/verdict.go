@@ -44,6 +44,8 @@ const (
 	longTTL = time.Hour
 
 	checkOrigin = "check the origin and the network"
+	makeRoom    = "enlarge the cache, or have an administrator load the job's data with `shardwell warm --force`, " +
+		"which evicts the least recently read data that is not pinned"
 )
 
 // An explanation describes a cause of waiting.
@@ -81,6 +83,12 @@ func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
 		advice = "use a workload identity instead of temporary keys, " +
 			"because each renewal of the keys costs one HEAD request for each cached small file"
 	}
+	if now.lacksRoomFor(c) && !isDown {
+		reason += "; new data is not being cached, because the cache is full of data in use"
+		if !c.waitsForOtherThan(activity.Origin) && !now.DiskFailed {
+			advice = cmp.Or(now.adviseOnSize(), makeRoom)
+		}
+	}
 	read := c.maxReadBytes()
 	if read == 0 || c.OriginBytes < 2*read+minExcessBytes {
 		return bottleneck, reason, advice
@@ -90,6 +98,12 @@ func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
 		return bottleneck, reason, advice
 	}
 	return bottleneck, reason, adviseOnExcess(c, now)
+}
+
+// lacksRoomFor reports whether the downloads of a period are probably still being refused by a full cache.
+func (c Conditions) lacksRoomFor(period Counters) bool {
+	isRefusing := time.Since(c.LastRefusal) < window && c.LastRefusal.After(c.LastWarmUp)
+	return isRefusing && period.OriginBytes > 0 && !c.onlyHits
 }
 
 // waitsForOtherThan reports whether storage is the job's bottleneck, and cause explains less than half of the waiting.
@@ -183,8 +197,7 @@ func (e explanation) advise(c Counters, now Conditions) string {
 	case e.cause == activity.Origin && time.Since(now.LastWarmUp) < maxPause:
 		return "let the running warm-up finish first or, if it loads other data, limit its --max-origin-rate"
 	case e.cause == activity.Origin && now.Sizes != nil && now.Sizes().Contended:
-		return "enlarge the cache, or unmount or unpin other datasets, " +
-			"unless `shardwell warm --dry-run` finds room to load this one"
+		return makeRoom
 	case e.cause == activity.Origin && readsManyFiles && c.maxReadBytes() < c.OpenedBytes/3:
 		return "run `shardwell warm` if the job will read the rest of its files; " +
 			"otherwise use more workers, unless the origin is at its limit"
@@ -205,7 +218,8 @@ func (c Conditions) adviseOnSize() string {
 	}
 	s := c.Sizes()
 	exceeds := func(change string, limit int64) string {
-		return fmt.Sprintf("%s, which holds only %s of the dataset's %s; if the job reads only a part, warm that part",
+		return fmt.Sprintf("%s, which holds only %s of the dataset's %s; if the job reads only a part, warm that part"+
+			" with `shardwell warm --force`",
 			change, humanize.IBytes(uint64(limit)), humanize.IBytes(uint64(s.Listed)))
 	}
 	overQuota := s.Quota > 0 && s.Listed > s.Quota

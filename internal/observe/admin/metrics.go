@@ -168,6 +168,11 @@ var diskMetrics = []Metric{
 				s.emit(s.sumDisks(func(d *disk.Dir) int64 { return d.Stats().Rejected[r].Load() }), r.String())
 			}
 		}),
+	counter("cache_refused_bytes_total", "Bytes that this node downloaded as their owner, and had no room to keep.").
+		from(func(s *scrape) {
+			onDisks := s.sumDisks(func(d *disk.Dir) int64 { return d.Stats().RefusedBytes.Load() })
+			s.emit(onDisks + s.Cache.Stats().RefusedBytes.Load())
+		}),
 	counter("cache_evicted_bytes_total", "Bytes evicted from disk.").
 		from(func(s *scrape) {
 			s.emit(s.sumDisks(func(d *disk.Dir) int64 { return d.Stats().EvictedBytes.Load() }))

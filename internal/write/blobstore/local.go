@@ -40,6 +40,8 @@ func (f localFile) Checksum(off, n int64) (uint32, error) {
 
 func (f localFile) Dir() string { return f.local.Dir() }
 
+func (f localFile) IsCharged() bool { return f.local.IsCharged() }
+
 func (f localFile) Link(name string) error {
 	if f.local.damaged.Load() {
 		return fmt.Errorf("link %s: %w", f.local.Path, chunk.ErrCorrupt)

@@ -1373,9 +1373,10 @@ type DrainReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	DoneBytes     int64                  `protobuf:"varint,1,opt,name=done_bytes,json=doneBytes,proto3" json:"done_bytes,omitempty"`
 	TotalBytes    int64                  `protobuf:"varint,2,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
-	FailedBytes   int64                  `protobuf:"varint,3,opt,name=failed_bytes,json=failedBytes,proto3" json:"failed_bytes,omitempty"` // not migrated
-	UploadBytes   int64                  `protobuf:"varint,4,opt,name=upload_bytes,json=uploadBytes,proto3" json:"upload_bytes,omitempty"` // written data that awaits upload
-	LostPins      []string               `protobuf:"bytes,5,rep,name=lost_pins,json=lostPins,proto3" json:"lost_pins,omitempty"`           // URIs of the pins whose data leaves with the last owner of a zone
+	FailedBytes   int64                  `protobuf:"varint,3,opt,name=failed_bytes,json=failedBytes,proto3" json:"failed_bytes,omitempty"`    // not migrated
+	UploadBytes   int64                  `protobuf:"varint,4,opt,name=upload_bytes,json=uploadBytes,proto3" json:"upload_bytes,omitempty"`    // written data that awaits upload
+	LostPins      []string               `protobuf:"bytes,5,rep,name=lost_pins,json=lostPins,proto3" json:"lost_pins,omitempty"`              // URIs of the pins whose data leaves with the last owner of a zone
+	DroppedBytes  int64                  `protobuf:"varint,6,opt,name=dropped_bytes,json=droppedBytes,proto3" json:"dropped_bytes,omitempty"` // unused data for which the new owners had no room; not in failed_bytes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1443,6 +1444,13 @@ func (x *DrainReply) GetLostPins() []string {
 		return x.LostPins
 	}
 	return nil
+}
+
+func (x *DrainReply) GetDroppedBytes() int64 {
+	if x != nil {
+		return x.DroppedBytes
+	}
+	return 0
 }
 
 type SetLeavingRequest struct {
@@ -2006,7 +2014,7 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\fVersionReply\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x03R\x03pid\"\x0e\n" +
-	"\fDrainRequest\"\xaf\x01\n" +
+	"\fDrainRequest\"\xd4\x01\n" +
 	"\n" +
 	"DrainReply\x12\x1d\n" +
 	"\n" +
@@ -2015,7 +2023,8 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"totalBytes\x12!\n" +
 	"\ffailed_bytes\x18\x03 \x01(\x03R\vfailedBytes\x12!\n" +
 	"\fupload_bytes\x18\x04 \x01(\x03R\vuploadBytes\x12\x1b\n" +
-	"\tlost_pins\x18\x05 \x03(\tR\blostPins\"-\n" +
+	"\tlost_pins\x18\x05 \x03(\tR\blostPins\x12#\n" +
+	"\rdropped_bytes\x18\x06 \x01(\x03R\fdroppedBytes\"-\n" +
 	"\x11SetLeavingRequest\x12\x18\n" +
 	"\aleaving\x18\x01 \x01(\bR\aleaving\"\x11\n" +
 	"\x0fSetLeavingReply\"\x8a\x02\n" +

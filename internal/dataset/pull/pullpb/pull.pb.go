@@ -180,6 +180,9 @@ type Room struct {
 	FileBytes     int64                  `protobuf:"varint,4,opt,name=file_bytes,json=fileBytes,proto3" json:"file_bytes,omitempty"` // taken by each file in addition
 	Seed          uint64                 `protobuf:"varint,5,opt,name=seed,proto3" json:"seed,omitempty"`                            // selects the objects of the directory
 	InMemory      bool                   `protobuf:"varint,6,opt,name=in_memory,json=inMemory,proto3" json:"in_memory,omitempty"`
+	MountedBytes  int64                  `protobuf:"varint,7,opt,name=mounted_bytes,json=mountedBytes,proto3" json:"mounted_bytes,omitempty"` // further space that a forced warm-up can take
+	MountedInodes int64                  `protobuf:"varint,8,opt,name=mounted_inodes,json=mountedInodes,proto3" json:"mounted_inodes,omitempty"`
+	Occupants     []*Occupant            `protobuf:"bytes,9,rep,name=occupants,proto3" json:"occupants,omitempty"` // largest first
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -256,6 +259,80 @@ func (x *Room) GetInMemory() bool {
 	return false
 }
 
+func (x *Room) GetMountedBytes() int64 {
+	if x != nil {
+		return x.MountedBytes
+	}
+	return 0
+}
+
+func (x *Room) GetMountedInodes() int64 {
+	if x != nil {
+		return x.MountedInodes
+	}
+	return 0
+}
+
+func (x *Room) GetOccupants() []*Occupant {
+	if x != nil {
+		return x.Occupants
+	}
+	return nil
+}
+
+// An Occupant is a directory whose data is in use.
+type Occupant struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
+	Bytes         int64                  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Occupant) Reset() {
+	*x = Occupant{}
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Occupant) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Occupant) ProtoMessage() {}
+
+func (x *Occupant) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Occupant.ProtoReflect.Descriptor instead.
+func (*Occupant) Descriptor() ([]byte, []int) {
+	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Occupant) GetUri() string {
+	if x != nil {
+		return x.Uri
+	}
+	return ""
+}
+
+func (x *Occupant) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
 type BatchRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Op             Operation              `protobuf:"varint,1,opt,name=op,proto3,enum=shardwell.warm.v1.Operation" json:"op,omitempty"`
@@ -265,13 +342,14 @@ type BatchRequest struct {
 	Access         []byte                 `protobuf:"bytes,5,opt,name=access,proto3" json:"access,omitempty"`                                          // as in Target; empty for the node's identity
 	Source         string                 `protobuf:"bytes,6,opt,name=source,proto3" json:"source,omitempty"`                                          // ID of a member that has the chunks and is asked first
 	Urgent         bool                   `protobuf:"varint,7,opt,name=urgent,proto3" json:"urgent,omitempty"`                                         // exempts a move from the member's rate limit
+	Force          bool                   `protobuf:"varint,8,opt,name=force,proto3" json:"force,omitempty"`                                           // lets a fetch evict mounted data
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *BatchRequest) Reset() {
 	*x = BatchRequest{}
-	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[3]
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -283,7 +361,7 @@ func (x *BatchRequest) String() string {
 func (*BatchRequest) ProtoMessage() {}
 
 func (x *BatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[3]
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -296,7 +374,7 @@ func (x *BatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRequest.ProtoReflect.Descriptor instead.
 func (*BatchRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{3}
+	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *BatchRequest) GetOp() Operation {
@@ -348,17 +426,25 @@ func (x *BatchRequest) GetUrgent() bool {
 	return false
 }
 
+func (x *BatchRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
 type BatchItem struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Object        *chunkpb.Object        `protobuf:"bytes,1,opt,name=object,proto3" json:"object,omitempty"`
-	Chunks        []uint32               `protobuf:"varint,2,rep,packed,name=chunks,proto3" json:"chunks,omitempty"` // empty means all
+	Chunks        []uint32               `protobuf:"varint,2,rep,packed,name=chunks,proto3" json:"chunks,omitempty"`                       // empty means all
+	UnreadNanos   int64                  `protobuf:"varint,3,opt,name=unread_nanos,json=unreadNanos,proto3" json:"unread_nanos,omitempty"` // for a move, the time since the last read; an age, because clocks differ
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BatchItem) Reset() {
 	*x = BatchItem{}
-	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[4]
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -370,7 +456,7 @@ func (x *BatchItem) String() string {
 func (*BatchItem) ProtoMessage() {}
 
 func (x *BatchItem) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[4]
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -383,7 +469,7 @@ func (x *BatchItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchItem.ProtoReflect.Descriptor instead.
 func (*BatchItem) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{4}
+	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *BatchItem) GetObject() *chunkpb.Object {
@@ -400,6 +486,13 @@ func (x *BatchItem) GetChunks() []uint32 {
 	return nil
 }
 
+func (x *BatchItem) GetUnreadNanos() int64 {
+	if x != nil {
+		return x.UnreadNanos
+	}
+	return 0
+}
+
 // BatchProgress covers the time since the previous response.
 type BatchProgress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -412,7 +505,7 @@ type BatchProgress struct {
 
 func (x *BatchProgress) Reset() {
 	*x = BatchProgress{}
-	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[5]
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -424,7 +517,7 @@ func (x *BatchProgress) String() string {
 func (*BatchProgress) ProtoMessage() {}
 
 func (x *BatchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[5]
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -437,7 +530,7 @@ func (x *BatchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchProgress.ProtoReflect.Descriptor instead.
 func (*BatchProgress) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{5}
+	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *BatchProgress) GetResults() []*ItemResult {
@@ -473,7 +566,7 @@ type ItemResult struct {
 
 func (x *ItemResult) Reset() {
 	*x = ItemResult{}
-	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[6]
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -485,7 +578,7 @@ func (x *ItemResult) String() string {
 func (*ItemResult) ProtoMessage() {}
 
 func (x *ItemResult) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[6]
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -498,7 +591,7 @@ func (x *ItemResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ItemResult.ProtoReflect.Descriptor instead.
 func (*ItemResult) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{6}
+	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ItemResult) GetItem() int64 {
@@ -539,7 +632,7 @@ type ListCachedRequest struct {
 
 func (x *ListCachedRequest) Reset() {
 	*x = ListCachedRequest{}
-	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[7]
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -551,7 +644,7 @@ func (x *ListCachedRequest) String() string {
 func (*ListCachedRequest) ProtoMessage() {}
 
 func (x *ListCachedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[7]
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -564,7 +657,7 @@ func (x *ListCachedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCachedRequest.ProtoReflect.Descriptor instead.
 func (*ListCachedRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{7}
+	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListCachedRequest) GetDatasets() []*evictpb.Dataset {
@@ -590,7 +683,7 @@ type ListCachedResponse struct {
 
 func (x *ListCachedResponse) Reset() {
 	*x = ListCachedResponse{}
-	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[8]
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -602,7 +695,7 @@ func (x *ListCachedResponse) String() string {
 func (*ListCachedResponse) ProtoMessage() {}
 
 func (x *ListCachedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[8]
+	mi := &file_internal_dataset_pull_pullpb_pull_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -615,7 +708,7 @@ func (x *ListCachedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCachedResponse.ProtoReflect.Descriptor instead.
 func (*ListCachedResponse) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{8}
+	return file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListCachedResponse) GetObjects() []*chunkpb.Object {
@@ -633,7 +726,7 @@ const file_internal_dataset_pull_pullpb_pull_proto_rawDesc = "" +
 	"\x10AvailableRequest\x127\n" +
 	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\"B\n" +
 	"\x11AvailableResponse\x12-\n" +
-	"\x05rooms\x18\x02 \x03(\v2\x17.shardwell.warm.v1.RoomR\x05rooms\"\xa3\x01\n" +
+	"\x05rooms\x18\x02 \x03(\v2\x17.shardwell.warm.v1.RoomR\x05rooms\"\xaa\x02\n" +
 	"\x04Room\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12\x16\n" +
 	"\x06inodes\x18\x02 \x01(\x03R\x06inodes\x12\x1d\n" +
@@ -642,7 +735,13 @@ const file_internal_dataset_pull_pullpb_pull_proto_rawDesc = "" +
 	"\n" +
 	"file_bytes\x18\x04 \x01(\x03R\tfileBytes\x12\x12\n" +
 	"\x04seed\x18\x05 \x01(\x04R\x04seed\x12\x1b\n" +
-	"\tin_memory\x18\x06 \x01(\bR\binMemory\"\xfe\x01\n" +
+	"\tin_memory\x18\x06 \x01(\bR\binMemory\x12#\n" +
+	"\rmounted_bytes\x18\a \x01(\x03R\fmountedBytes\x12%\n" +
+	"\x0emounted_inodes\x18\b \x01(\x03R\rmountedInodes\x129\n" +
+	"\toccupants\x18\t \x03(\v2\x1b.shardwell.warm.v1.OccupantR\toccupants\"2\n" +
+	"\bOccupant\x12\x10\n" +
+	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\"\x94\x02\n" +
 	"\fBatchRequest\x12,\n" +
 	"\x02op\x18\x01 \x01(\x0e2\x1c.shardwell.warm.v1.OperationR\x02op\x122\n" +
 	"\x05items\x18\x02 \x03(\v2\x1c.shardwell.warm.v1.BatchItemR\x05items\x12\x1a\n" +
@@ -650,10 +749,12 @@ const file_internal_dataset_pull_pullpb_pull_proto_rawDesc = "" +
 	"\x10bytes_per_second\x18\x04 \x01(\x03R\x0ebytesPerSecond\x12\x16\n" +
 	"\x06access\x18\x05 \x01(\fR\x06access\x12\x16\n" +
 	"\x06source\x18\x06 \x01(\tR\x06source\x12\x16\n" +
-	"\x06urgent\x18\a \x01(\bR\x06urgent\"W\n" +
+	"\x06urgent\x18\a \x01(\bR\x06urgent\x12\x14\n" +
+	"\x05force\x18\b \x01(\bR\x05force\"z\n" +
 	"\tBatchItem\x122\n" +
 	"\x06object\x18\x01 \x01(\v2\x1a.shardwell.chunk.v1.ObjectR\x06object\x12\x16\n" +
-	"\x06chunks\x18\x02 \x03(\rR\x06chunks\"\x90\x01\n" +
+	"\x06chunks\x18\x02 \x03(\rR\x06chunks\x12!\n" +
+	"\funread_nanos\x18\x03 \x01(\x03R\vunreadNanos\"\x90\x01\n" +
 	"\rBatchProgress\x127\n" +
 	"\aresults\x18\x01 \x03(\v2\x1d.shardwell.warm.v1.ItemResultR\aresults\x12!\n" +
 	"\fcached_bytes\x18\x02 \x01(\x03R\vcachedBytes\x12#\n" +
@@ -696,41 +797,43 @@ func file_internal_dataset_pull_pullpb_pull_proto_rawDescGZIP() []byte {
 }
 
 var file_internal_dataset_pull_pullpb_pull_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_internal_dataset_pull_pullpb_pull_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_internal_dataset_pull_pullpb_pull_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_internal_dataset_pull_pullpb_pull_proto_goTypes = []any{
 	(Operation)(0),             // 0: shardwell.warm.v1.Operation
 	(*AvailableRequest)(nil),   // 1: shardwell.warm.v1.AvailableRequest
 	(*AvailableResponse)(nil),  // 2: shardwell.warm.v1.AvailableResponse
 	(*Room)(nil),               // 3: shardwell.warm.v1.Room
-	(*BatchRequest)(nil),       // 4: shardwell.warm.v1.BatchRequest
-	(*BatchItem)(nil),          // 5: shardwell.warm.v1.BatchItem
-	(*BatchProgress)(nil),      // 6: shardwell.warm.v1.BatchProgress
-	(*ItemResult)(nil),         // 7: shardwell.warm.v1.ItemResult
-	(*ListCachedRequest)(nil),  // 8: shardwell.warm.v1.ListCachedRequest
-	(*ListCachedResponse)(nil), // 9: shardwell.warm.v1.ListCachedResponse
-	(*evictpb.Dataset)(nil),    // 10: shardwell.evict.v1.Dataset
-	(*chunkpb.Object)(nil),     // 11: shardwell.chunk.v1.Object
+	(*Occupant)(nil),           // 4: shardwell.warm.v1.Occupant
+	(*BatchRequest)(nil),       // 5: shardwell.warm.v1.BatchRequest
+	(*BatchItem)(nil),          // 6: shardwell.warm.v1.BatchItem
+	(*BatchProgress)(nil),      // 7: shardwell.warm.v1.BatchProgress
+	(*ItemResult)(nil),         // 8: shardwell.warm.v1.ItemResult
+	(*ListCachedRequest)(nil),  // 9: shardwell.warm.v1.ListCachedRequest
+	(*ListCachedResponse)(nil), // 10: shardwell.warm.v1.ListCachedResponse
+	(*evictpb.Dataset)(nil),    // 11: shardwell.evict.v1.Dataset
+	(*chunkpb.Object)(nil),     // 12: shardwell.chunk.v1.Object
 }
 var file_internal_dataset_pull_pullpb_pull_proto_depIdxs = []int32{
-	10, // 0: shardwell.warm.v1.AvailableRequest.datasets:type_name -> shardwell.evict.v1.Dataset
+	11, // 0: shardwell.warm.v1.AvailableRequest.datasets:type_name -> shardwell.evict.v1.Dataset
 	3,  // 1: shardwell.warm.v1.AvailableResponse.rooms:type_name -> shardwell.warm.v1.Room
-	0,  // 2: shardwell.warm.v1.BatchRequest.op:type_name -> shardwell.warm.v1.Operation
-	5,  // 3: shardwell.warm.v1.BatchRequest.items:type_name -> shardwell.warm.v1.BatchItem
-	11, // 4: shardwell.warm.v1.BatchItem.object:type_name -> shardwell.chunk.v1.Object
-	7,  // 5: shardwell.warm.v1.BatchProgress.results:type_name -> shardwell.warm.v1.ItemResult
-	10, // 6: shardwell.warm.v1.ListCachedRequest.datasets:type_name -> shardwell.evict.v1.Dataset
-	11, // 7: shardwell.warm.v1.ListCachedResponse.objects:type_name -> shardwell.chunk.v1.Object
-	4,  // 8: shardwell.warm.v1.Worker.Batch:input_type -> shardwell.warm.v1.BatchRequest
-	1,  // 9: shardwell.warm.v1.Worker.Available:input_type -> shardwell.warm.v1.AvailableRequest
-	8,  // 10: shardwell.warm.v1.Worker.ListCached:input_type -> shardwell.warm.v1.ListCachedRequest
-	6,  // 11: shardwell.warm.v1.Worker.Batch:output_type -> shardwell.warm.v1.BatchProgress
-	2,  // 12: shardwell.warm.v1.Worker.Available:output_type -> shardwell.warm.v1.AvailableResponse
-	9,  // 13: shardwell.warm.v1.Worker.ListCached:output_type -> shardwell.warm.v1.ListCachedResponse
-	11, // [11:14] is the sub-list for method output_type
-	8,  // [8:11] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	4,  // 2: shardwell.warm.v1.Room.occupants:type_name -> shardwell.warm.v1.Occupant
+	0,  // 3: shardwell.warm.v1.BatchRequest.op:type_name -> shardwell.warm.v1.Operation
+	6,  // 4: shardwell.warm.v1.BatchRequest.items:type_name -> shardwell.warm.v1.BatchItem
+	12, // 5: shardwell.warm.v1.BatchItem.object:type_name -> shardwell.chunk.v1.Object
+	8,  // 6: shardwell.warm.v1.BatchProgress.results:type_name -> shardwell.warm.v1.ItemResult
+	11, // 7: shardwell.warm.v1.ListCachedRequest.datasets:type_name -> shardwell.evict.v1.Dataset
+	12, // 8: shardwell.warm.v1.ListCachedResponse.objects:type_name -> shardwell.chunk.v1.Object
+	5,  // 9: shardwell.warm.v1.Worker.Batch:input_type -> shardwell.warm.v1.BatchRequest
+	1,  // 10: shardwell.warm.v1.Worker.Available:input_type -> shardwell.warm.v1.AvailableRequest
+	9,  // 11: shardwell.warm.v1.Worker.ListCached:input_type -> shardwell.warm.v1.ListCachedRequest
+	7,  // 12: shardwell.warm.v1.Worker.Batch:output_type -> shardwell.warm.v1.BatchProgress
+	2,  // 13: shardwell.warm.v1.Worker.Available:output_type -> shardwell.warm.v1.AvailableResponse
+	10, // 14: shardwell.warm.v1.Worker.ListCached:output_type -> shardwell.warm.v1.ListCachedResponse
+	12, // [12:15] is the sub-list for method output_type
+	9,  // [9:12] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_internal_dataset_pull_pullpb_pull_proto_init() }
@@ -744,7 +847,7 @@ func file_internal_dataset_pull_pullpb_pull_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_dataset_pull_pullpb_pull_proto_rawDesc), len(file_internal_dataset_pull_pullpb_pull_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   9,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

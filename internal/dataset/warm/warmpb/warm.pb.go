@@ -345,7 +345,7 @@ type Target struct {
 	List            []byte               `protobuf:"bytes,12,opt,name=list,proto3" json:"list,omitempty"`                                             // gzip-compressed text with one literal URI per line
 	Snapshot        string               `protobuf:"bytes,13,opt,name=snapshot,proto3" json:"snapshot,omitempty"`                                     // resolves the sources in place of the live bucket
 	PinFor          *durationpb.Duration `protobuf:"bytes,14,opt,name=pin_for,json=pinFor,proto3" json:"pin_for,omitempty"`                           // counted from the end of the pass
-	Force           bool                 `protobuf:"varint,15,opt,name=force,proto3" json:"force,omitempty"`                                          // skip the capacity check
+	Force           bool                 `protobuf:"varint,15,opt,name=force,proto3" json:"force,omitempty"`                                          // evict mounted data if the target then fits, and otherwise load what fits
 	Parallel        int64                `protobuf:"varint,16,opt,name=parallel,proto3" json:"parallel,omitempty"`                                    // concurrent chunks per node; zero means the default
 	OriginRate      int64                `protobuf:"varint,17,opt,name=origin_rate,json=originRate,proto3" json:"origin_rate,omitempty"`              // bytes per second for all nodes; zero means no limit
 	unknownFields   protoimpl.UnknownFields
@@ -996,6 +996,8 @@ type Shortfall struct {
 	AvailableBytes  int64                  `protobuf:"varint,3,opt,name=available_bytes,json=availableBytes,proto3" json:"available_bytes,omitempty"`
 	NeedInodes      int64                  `protobuf:"varint,4,opt,name=need_inodes,json=needInodes,proto3" json:"need_inodes,omitempty"`
 	AvailableInodes int64                  `protobuf:"varint,5,opt,name=available_inodes,json=availableInodes,proto3" json:"available_inodes,omitempty"`
+	Occupants       []string               `protobuf:"bytes,6,rep,name=occupants,proto3" json:"occupants,omitempty"`                                 // the largest directories in use, each with its size; empty for a tenant
+	FitsWithForce   bool                   `protobuf:"varint,7,opt,name=fits_with_force,json=fitsWithForce,proto3" json:"fits_with_force,omitempty"` // in all of the node's directories
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1063,6 +1065,20 @@ func (x *Shortfall) GetAvailableInodes() int64 {
 		return x.AvailableInodes
 	}
 	return 0
+}
+
+func (x *Shortfall) GetOccupants() []string {
+	if x != nil {
+		return x.Occupants
+	}
+	return nil
+}
+
+func (x *Shortfall) GetFitsWithForce() bool {
+	if x != nil {
+		return x.FitsWithForce
+	}
+	return false
 }
 
 var File_internal_dataset_warm_warmpb_warm_proto protoreflect.FileDescriptor
@@ -1169,7 +1185,7 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06detail\x18\x05 \x01(\tR\x06detailB\b\n" +
-	"\x06_chunk\"\xb3\x01\n" +
+	"\x06_chunk\"\xf9\x01\n" +
 	"\tShortfall\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1d\n" +
 	"\n" +
@@ -1177,7 +1193,9 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\x0favailable_bytes\x18\x03 \x01(\x03R\x0eavailableBytes\x12\x1f\n" +
 	"\vneed_inodes\x18\x04 \x01(\x03R\n" +
 	"needInodes\x12)\n" +
-	"\x10available_inodes\x18\x05 \x01(\x03R\x0favailableInodes2\xb5\x03\n" +
+	"\x10available_inodes\x18\x05 \x01(\x03R\x0favailableInodes\x12\x1c\n" +
+	"\toccupants\x18\x06 \x03(\tR\toccupants\x12&\n" +
+	"\x0ffits_with_force\x18\a \x01(\bR\rfitsWithForce2\xb5\x03\n" +
 	"\aTargets\x12<\n" +
 	"\x04Sync\x12\x19.shardwell.warm.v1.Target\x1a\x19.shardwell.warm.v1.Status\x12>\n" +
 	"\x04Load\x12\x19.shardwell.warm.v1.Target\x1a\x19.shardwell.warm.v1.Status0\x01\x12?\n" +

@@ -1,0 +1,214 @@
+package disk
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	// maxRoomWait bounds a write's wait for eviction. It allows for one slow search.
+	maxRoomWait = maxSampleTime + time.Second
+	// Eviction can be much slower than the network, for example if large files replace tiny ones. It may hold up
+	// downloads for stallBurst, and from then on for 1/stallShare of the time. Further blocks are not kept.
+	stallBurst = 5 * time.Second
+	stallShare = 10
+)
+
+// Store stores consecutive blocks of one chunk that have just arrived, like [File.PutRun] or, if direct is set,
+// [File.PutDirect]. If the node owns the blocks and has no room, Store first evicts what the arrival may replace; see
+// [evict.NewDemand]. Call it only once for each download, because it records a refusal in [Config.History].
+func (f *File) Store(run []chunk.Block, a evict.Arrival, direct bool) (err error) {
+	f.noteArrival(a)
+	class, copied := f.classify(run[0].Index)
+	if copied || class == evict.NoStore {
+		if direct {
+			return f.PutDirect(run)
+		}
+		return f.PutRun(run)
+	}
+	writeData := (*blockFile).writeBuffered
+	if direct {
+		writeData = (*blockFile).writeDirect
+	}
+	for len(run) > 0 {
+		batch, past := f.nextBatch(run)
+		if len(batch) == 0 { // the first block is present or invalid
+			batch = run[:1]
+			err = cmp.Or(err, f.PutRun(batch))
+		} else {
+			err = cmp.Or(err, f.storeOwned(batch, admission{f: f, class: class, arrival: a, past: past}, writeData))
+		}
+		run = run[len(batch):]
+	}
+	return err
+}
+
+// nextBatch returns the leading blocks of run that can be written together, and their common past.
+func (f *File) nextBatch(run []chunk.Block) ([]chunk.Block, evict.Past) {
+	history := f.d.cfg.History
+	batch := run[:batchLen(f, run)]
+	past := history.Recall(f.id, run[0].Index)
+	for i := 1; i < len(batch); i++ {
+		if history.Recall(f.id, batch[i].Index) != past {
+			return batch[:i], past
+		}
+	}
+	return batch, past
+}
+
+// storeOwned stores one batch, and records the blocks that found no room.
+func (f *File) storeOwned(batch []chunk.Block, a admission, writeData dataWriter) error {
+	d := f.d
+	err := f.putBatch(batch, a.class, false, a.reserve, writeData)
+	// A part may fit, and the relay reserve holds the rest for its readers. A move has none.
+	if err != nil && (a.arrival.Cause != evict.Move || !a.lackedRoom) {
+		err = f.PutRun(batch)
+	}
+	if err == nil && !a.lackedRoom && !a.past.Known {
+		return nil
+	}
+	now := time.Now().UnixNano()
+	for _, block := range batch {
+		switch {
+		case f.Retains(chunk.Span{First: block.Index, Count: 1}):
+			d.cfg.History.Forget(f.id, block.Index)
+		case a.lackedRoom && a.arrival.Cause == evict.Read:
+			d.stats.RefusedBytes.Add(int64(len(block.Data)))
+			if a.refused {
+				d.stats.LastRefusal.Store(now)
+				d.cfg.History.Add(f.id, block.Index, now)
+			}
+		}
+	}
+	return err
+}
+
+// An admission finds room for one batch of owned blocks.
+type admission struct {
+	f       *File
+	class   evict.Class
+	arrival evict.Arrival
+	past    evict.Past
+
+	// Results of reserve.
+	lackedRoom bool
+	refused    bool // the reason was the value of the cached data, and not the speed of eviction
+}
+
+// reserve is a [reserver] that evicts data if necessary.
+func (a *admission) reserve(want usage) *RejectError {
+	d := a.f.d
+	r := &d.reclaimer
+	req := request{Demand: d.demand(a.class, a.arrival, a.past), exact: true}
+	req.wanted = want.owned().atLeast(Amount{Bytes: d.cfg.Geometry.BlockBytes})
+	var pressure bool
+	var reject *RejectError
+	try := func() bool {
+		pressure, reject = d.space.reserveFor(want, req.isRepeat())
+		return reject == nil
+	}
+	gaveUp := !try() && !a.awaitEviction(req, try)
+	if pressure && req.OlderThan == 0 {
+		r.needSpace(evict.Demand{UpTo: min(req.UpTo, evict.Recent), Expiry: req.Expiry})
+		r.wake()
+	}
+	if req.isRepeat() {
+		a.countRepeat(req, want, reject == nil)
+	}
+	a.lackedRoom = reject != nil
+	a.refused = a.lackedRoom && !gaveUp && !d.space.read().fitsOwned(want.owned())
+	return reject
+}
+
+// countRepeat notes a repeated download that has replaced mounted data, or would like to.
+func (a *admission) countRepeat(req request, want usage, admitted bool) {
+	r := &a.f.d.reclaimer
+	replaced := admitted && a.f.d.space.spendEarmark(want.total.Bytes)
+	if replaced {
+		a.f.mark.Store(uint32(evict.UnreadRepeat))
+	}
+	if replaced || (!admitted && r.mayServe(req.Demand)) {
+		r.repeatedBytes.Add(want.total.Bytes)
+	}
+}
+
+// awaitEviction evicts until try succeeds or there are no more victims. It reports false if it gave up before that.
+func (a *admission) awaitEviction(req request, try func() bool) bool {
+	d := a.f.d
+	r := &d.reclaimer
+	l := d.space.read()
+	isRead := a.arrival.Cause == evict.Read
+	switch {
+	case !l.counted:
+		return false
+	case isRead && !req.room(l).fits(req.wanted) && !r.mayServe(req.Demand):
+		return true // the normal case for a dataset that exceeds the cache, so it must not wait for the turn
+	case isRead && r.stalls.exceeded():
+		return false
+	}
+	start := time.Now()
+	ctx, cancel := context.WithTimeout(context.Background(), maxRoomWait)
+	defer cancel()
+	if !r.await(ctx, req, try) && req.room(d.space.read()).fits(req.wanted) {
+		// The room is there, but copies that are in use have taken it.
+		req.besideCopies = true
+		if !a.f.slideUntil(try) {
+			r.await(ctx, req, try)
+		}
+	}
+	if d.stats.Stalled.Load() > 0 {
+		r.stalls.add(start)
+	}
+	return ctx.Err() == nil
+}
+
+// A stallLimit is a leaky bucket for the time during which eviction holds up downloads.
+type stallLimit struct {
+	mu      sync.Mutex
+	counted time.Time // the end of the latest stall; concurrent ones count once
+	emptyAt time.Time
+}
+
+// add counts a stall that ends now.
+func (s *stallLimit) add(start time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := time.Now()
+	stalled := min(now.Sub(start), now.Sub(s.counted))
+	s.counted = now
+	s.emptyAt = now.Add(max(0, s.emptyAt.Sub(now)) + stallShare*stalled)
+}
+
+func (s *stallLimit) exceeded() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return time.Until(s.emptyAt) > stallShare*stallBurst
+}
+
+// demand returns what new data may evict now.
+func (d *Dir) demand(class evict.Class, a evict.Arrival, past evict.Past) evict.Demand {
+	return evict.NewDemand(class, a, d.expiry(), past)
+}
+
+func (d *Dir) expiry() int64 { return evict.Expiry(time.Now(), d.cfg.ProtectFor) }
+
+// MakeRoom evicts what the demand allows until owned data can grow by n, and reports whether it succeeded. It does not
+// reserve the space.
+func (d *Dir) MakeRoom(ctx context.Context, demand evict.Demand, n Amount) bool {
+	req := request{Demand: demand, wanted: n.Plus(d.Allocation().forWrite(0)), exact: demand.UpTo < evict.Reserved}
+	if demand.UpTo > evict.Idle { // a save or a warm-up comes before repeated downloads
+		d.space.cancelEarmark()
+	}
+	return d.reclaimer.await(ctx, req, func() bool {
+		l := d.space.read()
+		return l.admit(req.wanted) == nil && l.fitsOwned(req.wanted)
+	})
+}
+
+// MayMakeRoom reports whether the directory probably has data that the demand may evict. It does not search.
+func (d *Dir) MayMakeRoom(demand evict.Demand) bool { return d.reclaimer.mayServe(demand) }

@@ -1,0 +1,158 @@
+package evict
+
+import (
+	"encoding/binary"
+	"sync"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	// recordBlocks is the number of consecutive blocks that share a record: by default one chunk.
+	recordBlocks = 32
+	// RecordBytes is the memory of one record of a [History].
+	RecordBytes = 40
+	// ways is the number of places that a record can have. With 16, a half-full table has lost about 0.1% of its
+	// records.
+	ways = 16
+)
+
+// A History remembers the downloads of blocks that their owner has refused or evicted. It is a set-associative table
+// of a fixed size, in which a new record replaces the oldest of its set. It is safe for concurrent use. A nil History
+// remembers nothing. All times are Unix nanoseconds.
+type History struct {
+	size int // in sets
+
+	mu   sync.Mutex
+	sets [][ways]record // allocated at first use
+}
+
+// A record describes recordBlocks blocks of one object, with one bit for each in its masks. The blocks share their
+// times: their downloads are divided into rounds, and a new round begins when a block of the current one comes again.
+// For a job that downloads each block once in an epoch, in any order, the rounds are its epochs.
+type record struct {
+	tag         uint32   // identifies the blocks within the set; 0 if the record is free
+	once, twice uint32   // the blocks that were downloaded at least so often
+	current     uint32   // the blocks of the latest round
+	rounds      [3]int64 // the starts of the latest rounds, newest first
+}
+
+// Past is what a [History] knows about a block that has just been downloaded.
+type Past struct {
+	Known      bool  // it was downloaded before
+	BeforeLast int64 // the time of the second most recent of the earlier downloads; 0 if there was only one
+}
+
+// NewHistory returns a History that takes at most the given memory, or a few hundred bytes if that is more.
+func NewHistory(memoryBytes int64) *History {
+	return &History{size: int(max(1, memoryBytes/RecordBytes/ways))}
+}
+
+func bitOf(block uint32) uint32 { return 1 << (block % recordBlocks) }
+
+// locate returns the set and the tag of a block's record. An ID is a hash, so it needs no mixing.
+func (h *History) locate(id chunk.ObjectID, block uint32) (*[ways]record, uint32) {
+	index := block / recordBlocks
+	set := (binary.LittleEndian.Uint64(id[:]) + uint64(index)) % uint64(h.size)
+	return &h.sets[set], max(1, binary.LittleEndian.Uint32(id[8:])+index)
+}
+
+// find returns the record of a block, or nil. h.mu must be held.
+func (h *History) find(id chunk.ObjectID, block uint32) *record {
+	if h.sets == nil {
+		return nil
+	}
+	set, tag := h.locate(id, block)
+	for i := range set {
+		if set[i].tag == tag {
+			return &set[i]
+		}
+	}
+	return nil
+}
+
+// ensure returns the record of a block. If that has no blocks yet, its first round starts at the given time. h.mu must
+// be held.
+func (h *History) ensure(id chunk.ObjectID, block uint32, at int64) *record {
+	if h.sets == nil {
+		h.sets = make([][ways]record, h.size)
+	}
+	set, tag := h.locate(id, block)
+	r := h.find(id, block)
+	if r != nil && r.once != 0 {
+		return r
+	}
+	if r == nil {
+		r = &set[0]
+		for i := range set {
+			if set[i].rounds[0] < r.rounds[0] {
+				r = &set[i]
+			}
+		}
+	}
+	*r = record{tag: tag, rounds: [3]int64{at}}
+	return r
+}
+
+// Recall returns the past of a block. Call it before the block's latest download is recorded.
+func (h *History) Recall(id chunk.ObjectID, block uint32) Past {
+	if h == nil {
+		return Past{}
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	r := h.find(id, block)
+	bit := bitOf(block)
+	switch {
+	case r == nil || r.once&bit == 0:
+		return Past{}
+	case r.twice&bit == 0:
+		return Past{Known: true}
+	case r.current&bit != 0: // this download belongs to a round that has not been recorded yet
+		return Past{Known: true, BeforeLast: r.rounds[1]}
+	}
+	return Past{Known: true, BeforeLast: r.rounds[2]}
+}
+
+// Knows reports whether any block of an object has been added, even if it was forgotten later.
+func (h *History) Knows(id chunk.ObjectID) bool {
+	if h == nil {
+		return false
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.find(id, 0) != nil
+}
+
+// Add records the download of a block that was refused, or the last read of a block that was evicted.
+func (h *History) Add(id chunk.ObjectID, block uint32, at int64) {
+	if h == nil {
+		return
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.ensure(id, 0, at) // for Knows
+	r := h.ensure(id, block, at)
+	bit := bitOf(block)
+	if r.current&bit != 0 {
+		r.rounds = [3]int64{at, r.rounds[0], r.rounds[1]}
+		r.current = 0
+	}
+	r.twice |= r.once & bit
+	r.once |= bit
+	r.current |= bit
+}
+
+// Forget removes the past of a block that is now cached.
+func (h *History) Forget(id chunk.ObjectID, block uint32) {
+	if h == nil {
+		return
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if r := h.find(id, block); r != nil {
+		r.once &^= bitOf(block)
+		r.twice &^= bitOf(block)
+		r.current &^= bitOf(block)
+	}
+}

@@ -1,0 +1,79 @@
+package evict
+
+import (
+	"encoding/binary"
+	"math/rand/v2"
+	"testing"
+	"time"
+	"unsafe"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+func newRand(t *testing.T) *rand.Rand {
+	seed := uint64(time.Now().UnixNano())
+	t.Logf("seed %d", seed)
+	return rand.New(rand.NewPCG(seed, 0))
+}
+
+func randomID(rng *rand.Rand) (id chunk.ObjectID) {
+	binary.LittleEndian.PutUint64(id[:], rng.Uint64())
+	binary.LittleEndian.PutUint64(id[8:], rng.Uint64())
+	return id
+}
+
+// The oracle keeps every download of every block. The History may report an earlier time of the same epoch, which
+// evicts less.
+func TestHistoryOfShuffledEpochs(t *testing.T) {
+	const blocks = 200
+	rng := newRand(t)
+	h, id := NewHistory(1<<20), randomID(rng)
+	downloads := make(map[int][]int64)
+	cached := make(map[int]bool)
+	for epoch := range 8 {
+		for i, block := range rng.Perm(blocks) {
+			earlier := downloads[block]
+			var earliest, latest int64
+			if len(earlier) >= 2 {
+				earliest, latest = int64(1+(epoch-2)*blocks), earlier[len(earlier)-2]
+			}
+			past := h.Recall(id, uint32(block))
+			if past.Known != (len(earlier) > 0) || past.BeforeLast < earliest || past.BeforeLast > latest {
+				t.Fatalf("block %d was downloaded at %v, and has the past %+v", block, earlier, past)
+			}
+			cached[block] = cached[block] || rng.IntN(10) == 0
+			if cached[block] {
+				h.Forget(id, uint32(block))
+				delete(downloads, block)
+				continue
+			}
+			now := int64(1 + epoch*blocks + i)
+			h.Add(id, uint32(block), now)
+			downloads[block] = append(earlier, now)
+		}
+	}
+}
+
+// A table that is full of old records keeps new ones up to half of its size.
+func TestHistoryCoverage(t *testing.T) {
+	const records = 50_000
+	if size := unsafe.Sizeof(record{}); size != RecordBytes {
+		t.Fatalf("a record has %d bytes", size)
+	}
+	rng := newRand(t)
+	h := NewHistory(records * RecordBytes)
+	ids := make([]chunk.ObjectID, 4*records)
+	for i := range ids {
+		ids[i] = randomID(rng)
+		h.Add(ids[i], 0, int64(1+i))
+	}
+	lost := 0
+	for _, id := range ids[len(ids)-records/2:] {
+		if !h.Knows(id) {
+			lost++
+		}
+	}
+	if lost > records/2/300 || h.Knows(ids[0]) {
+		t.Errorf("%d of the newest records are lost; the oldest is known: %t", lost, h.Knows(ids[0]))
+	}
+}
