@@ -50,7 +50,7 @@ func decodeBatchItem(m *pullpb.BatchItem) Item {
 	return Item{
 		Object:   chunkpb.DecodeObject(m.GetObject()),
 		Chunks:   m.GetChunks(),
-		LastRead: time.Now().UTC().Add(-time.Duration(m.GetUnreadNanos())),
+		LastRead: time.Now().Round(0).Add(-time.Duration(m.GetUnreadNanos())),
 	}
 }
 
