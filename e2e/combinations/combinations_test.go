@@ -111,6 +111,7 @@ func try(t *testing.T, c combination, binary, want string) outcome {
 	defer s.close()
 	s.start(binary)
 	tasks[c[task]].run(s)
+	s.do(s.checkEncryption)
 	// Hedges, and the number of arrivals that get prefetched, depend on the speed of the machine.
 	counts := func(r origin.Request) bool { return r.Op != origin.OpGet || !isArrival(r) }
 	return outcome{judge(c, s.result, want), s.Origin.Requests().WithoutHedges().Where(counts), s.Logs(15)}

@@ -50,6 +50,10 @@ func (s *site) start(binary string) {
 	})
 	must(s.t, err)
 	flags := []string{"--min-free", "1Mi", "--background-fill", "auto"}
+	if s.has("latest") {
+		must(s.t, os.WriteFile(s.path("node.yaml"), []byte("sse: AES256"), 0o600))
+		flags = append(flags, "--config", s.path("node.yaml"))
+	}
 	if s.has("s3") {
 		s.makeBucket()
 	} else {
@@ -221,6 +225,29 @@ func (s *site) writer(node int) string {
 		return s.mount(node, append(s.options(identity), "writable=true"))
 	}
 	return s.reader(node)
+}
+
+func (s *site) viewer(node int) string { return s.mount(node, s.options(identity, consistency)) }
+
+func (s *site) upload(name string) {
+	s.do(func() error { return s.put(name, []byte(name)) })
+}
+
+func (s *site) refresh() {
+	if s.has("ttl|immutable") {
+		s.shardwell(0, nil, "refresh", s.uri()+"/")
+	}
+}
+
+// checkEncryption fails if a node that has the option sse has stored an object of the dataset without it.
+func (s *site) checkEncryption() error {
+	for _, r := range s.Origin.Requests() {
+		stores := r.Method == "PUT" && !r.Part && strings.HasPrefix(r.Key, "set/")
+		if stores && s.has("latest") && r.SSE == "" {
+			return fmt.Errorf("%s was stored without encryption", r.Key)
+		}
+	}
+	return nil
 }
 
 func (s *site) snapshot() string {

@@ -20,6 +20,12 @@ type place interface {
 	// reader and writer mount the dataset on a node, and return its directory.
 	reader(node int) string
 	writer(node int) string
+	// viewer is like reader, but the mount is always read-only.
+	viewer(node int) string
+	// upload adds a file to the dataset at the origin.
+	upload(name string)
+	// refresh shows the uploads to the mounts that do not keep related files consistent (F10).
+	refresh()
 	// snapshot records the dataset, adds a file to it, and mounts the snapshot on node 0.
 	snapshot() string
 	// get copies the dataset through node 0, and returns the copy.
@@ -47,6 +53,8 @@ var (
 	shards = shape{1, 12, "tar", 1<<20 + 1} // too large for the rules for small files
 	images = shape{25, 24, "jpg", 3000}
 	readme = shape{1, 1, "md", 100}
+
+	commits = shape{1, 250, "deltacommit", 100} // enough markers to pass for samples
 )
 
 // Files that arrive during a task have numbers from firstArrival on. A task may or may not see them, so the scripts
@@ -72,6 +80,9 @@ const (
 	walk  = `python3 -S -c 'import os
 print(sum(os.path.isfile(f"{d}/{n}") and n[0] != "9" for d, _, names in os.walk("work") for n in names))'`
 
+	// settle lets the files age, because a mount checks its other metadata again when it finds a brand-new one.
+	settle = "sleep 4"
+
 	save = `cd work
 		for step in 100 200; do
 			mkdir step-$step
@@ -82,6 +93,20 @@ print(sum(os.path.isfile(f"{d}/{n}") and n[0] != "9" for d, _, names in os.walk(
 		done
 		rm -r step-100`
 	resume = `cd work; ls; cksum "$(cat latest)"/*`
+
+	// overwrite saves in place. The sizes differ, because open may correct the old metadata that stat shows (F7).
+	overwrite = `python3 -S -c 'for step in "100", "200":
+    for name in "work/model.pt", "work/latest.txt":
+        with open(name, "w") as f: f.write(step * int(step[0]))'`
+
+	// fillClasses takes a second mount, through which it writes stats.json at the same time.
+	fillClasses = `python3 -S -c 'import os, sys
+with open("stats.json", "w") as first, open(sys.argv[1] + "/stats.json", "w") as second:
+    for stats, directory in (first, "cat"), (second, sys.argv[1] + "/dog"):
+        os.mkdir(directory)
+        with open(directory + "/1.json", "w") as label: label.write("{}")
+        stats.write(directory[-3:])' `
+	listClasses = `ls -A; find . -name '*.json*' | sort`
 
 	// fillHub makes the calls of huggingface_hub, which moves a blob if it cannot link to it.
 	fillHub = `mkdir -p work/models--org--name; cd work/models--org--name
@@ -119,6 +144,32 @@ var tasks = map[string]struct {
 		p.during(func() { p.shell(dir, save) })
 		p.shell(p.reader(1), resume)
 		p.sync(dir)
+	}},
+	"latest": {readme, func(p place) { // the nodes have the option sse; see [site.checkEncryption]
+		dir := p.writer(0)
+		p.during(func() { p.shell(dir, overwrite) })
+		p.sync(dir)
+		p.shell(".", settle)
+		for node := range 2 {
+			p.shell(p.viewer(node), "cd work; stat -c %s latest.txt; cat latest.txt model.pt")
+		}
+	}},
+	"labels": {readme, func(p place) {
+		dir := p.writer(0)
+		other := p.writer(1)
+		p.during(func() { p.shell(dir, fillClasses+other) })
+		p.sync(dir)
+		p.shell(p.viewer(1), listClasses)
+		p.shell(p.get(), listClasses)
+	}},
+	"markers": {commits, func(p place) {
+		dir := p.reader(0)
+		p.upload("parts/000249")
+		p.shell(dir, settle+"; ls parts")
+		p.upload("parts/000250")
+		p.upload(commits.name(250))
+		p.refresh()
+		p.during(func() { p.shell(dir, "ls work/class-00 | grep 000250; cat parts/000250") })
 	}},
 	"hub": {readme, func(p place) {
 		dir := p.writer(0)
@@ -189,12 +240,18 @@ type localDir struct {
 
 func (l *localDir) reader(int) string  { return l.dir }
 func (l *localDir) writer(int) string  { return l.dir }
+func (l *localDir) viewer(int) string  { return l.dir }
+func (l *localDir) refresh()           {}
 func (l *localDir) snapshot() string   { return l.dir }
 func (l *localDir) get() string        { return l.dir }
 func (l *localDir) warm(string)        {}
 func (l *localDir) sync(string)        {}
 func (l *localDir) during(step func()) { step() }
 func (l *localDir) cached(step func()) { step() }
+
+func (l *localDir) upload(name string) {
+	l.do(func() error { return putInto(l.dir)(name, []byte(name)) })
+}
 
 // putInto returns a function that adds a file below dir. As in a bucket, the file appears when it is complete.
 func putInto(dir string) func(name string, data []byte) error {
