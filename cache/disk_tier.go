@@ -34,8 +34,8 @@ type TierFile interface {
 	// Store is PutRun for blocks that have just arrived, and may evict other data for them. If direct is set, it may
 	// bypass the page cache, which suits blocks that will not be read soon.
 	Store(run []chunk.Block, a evict.Arrival, direct bool) error
-	// MarkRead records that a program reads the object now. hit says that the read has fetched nothing. Without hit,
-	// it must not wait for I/O.
+	// MarkRead records that a program reads the object now. hit says that the read has downloaded nothing. Without
+	// hit, it must not wait for I/O.
 	MarkRead(hit bool)
 	// ReadRun reads consecutive present blocks into their Data fields, verifies them and sets their CRC fields. After
 	// an error, the caller must not reuse arena buffers in run, because a read that timed out may still write to them.

@@ -259,6 +259,7 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 	defer f.trace.Set(f.trace.Set(activity.Disk))
 	o.countFetched(b, from)
 	if from == FromOrigin {
+		o.downloaded.Store(true)
 		f.req.Charge(int64(len(b.Data)))
 	}
 	if peers, ok := c.cfg.Peers.(broadcaster); ok && b.Route == chunk.RouteOrigin {

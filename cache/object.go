@@ -29,6 +29,7 @@ type object struct {
 	omitted     atomic.Bool  // a block was not stored during that first read
 	keepsPages  atomic.Bool  // see File.LoadChunk
 	fetched     atomic.Bool  // a block has arrived, so the window knows the object's route
+	downloaded  atomic.Bool  // a block has arrived from the origin
 	suspended   atomic.Bool  // prefetching is paused because the readers became inactive
 	position    atomic.Int64 // block at which the latest read is or ended; -1 before the first
 	lastStart   atomic.Int64 // the block at which the latest read began
@@ -123,7 +124,7 @@ func (o *object) release() {
 		return
 	}
 	if o.wasRead.Load() {
-		o.disk.file.MarkRead(!o.fetched.Load())
+		o.disk.file.MarkRead(!o.downloaded.Load())
 	}
 	if o.consumed.Load() {
 		o.disk.file.ReleaseConsumed()

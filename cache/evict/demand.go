@@ -113,10 +113,12 @@ func (d Demand) tierOf(c *Candidate, savesExceed bool) tier {
 	switch {
 	case c.Class > Idle && !InUse(c.Class, c.LastUse, d.Expiry):
 		return tierUnused
-	case c.Class != Protected || c.Mark == Unmarked:
+	case c.Class != Protected:
 		return classTiers[c.Class]
-	case c.Mark == UnreadRepeat:
+	case c.Mark == UnreadRepeat && d.UnreadSince != 0:
 		return tierUnreadRepeat
+	case c.Mark != UnreadSave:
+		return tierProtected
 	case savesExceed:
 		return tierOldSave
 	}

@@ -40,14 +40,14 @@ func TestOrderOfVictims(t *testing.T) {
 		{class: Protected, excess: 1, want: "copy expired idle lru"},
 		{class: Protected, past: Past{Known: true}, want: "copy idle lru"},
 		{class: Protected, past: Past{true, 50}, excess: 1, want: "copy idle lru oldSave repeat expired paused"},
-		{class: Protected, arrival: Arrival{Cause: Save}, want: "copy expired idle lru repeat paused busy"},
+		{class: Protected, arrival: Arrival{Cause: Save}, want: "copy expired idle lru paused repeat busy"},
 		{class: Protected, arrival: Arrival{Cause: Save}, excess: 1, want: "copy expired idle lru oldSave"},
 		{class: Reserved, arrival: Arrival{Cause: WarmUp}, past: Past{true, 50}, want: "copy expired idle lru"},
-		{class: Reserved, arrival: Arrival{Cause: ForcedWarmUp}, want: "copy expired idle lru repeat paused busy oldSave newSave"},
+		{class: Reserved, arrival: Arrival{Cause: ForcedWarmUp}, want: "copy expired idle lru paused repeat busy oldSave newSave"},
 		{class: Protected, arrival: Arrival{Move, 25}, want: "copy expired idle"},
 		{class: Protected, arrival: Arrival{Move, 7}, want: "copy idle"},
 		{class: Idle, arrival: Arrival{Move, 3}, want: "copy"},
-		{class: Pinned, arrival: Arrival{Move, 3}, want: "copy expired idle lru repeat paused busy oldSave newSave reserved"},
+		{class: Pinned, arrival: Arrival{Move, 3}, want: "copy expired idle lru paused repeat busy oldSave newSave reserved"},
 	} {
 		var got []string
 		for _, c := range NewDemand(tt.class, tt.arrival, expiry, tt.past).Plan(candidates, Situation{ExcessSaveBytes: tt.excess}) {
