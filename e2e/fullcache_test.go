@@ -155,6 +155,14 @@ func (f *fullCache) run(code int, args ...string) string {
 	return r.Stdout + r.Stderr
 }
 
+// source returns the argument with which warm loads a prefix for the mounts. Tenants have their own part of the cache.
+func (f *fullCache) source(prefix string) string {
+	if f.tenant {
+		return filepath.Join(f.dirs[f.c.Nodes[0]], prefix)
+	}
+	return bucketURI + prefix
+}
+
 // expire lets the protection end, and then looks at the data in ways that must not renew it.
 func (f *fullCache) expire(prefix string) {
 	time.Sleep(shortProtection + time.Second)
@@ -174,10 +182,25 @@ func TestFullCacheReplacesExpiredData(t *testing.T) {
 		f.epoch(next)
 		f.want("the second epoch", f.epoch(next), 0.1)
 		f.expire("new/")
-		f.run(0, "warm", bucketURI+"warmed/")
+		f.run(0, "warm", f.source("warmed/"))
 		f.want("an epoch after a warm-up", f.epoch(warmed), 0)
 		f.expire("warmed/")
 		f.want("an epoch after a pause", f.epoch(warmed), 0)
+	})
+}
+
+func TestFullCacheCountsAWarmUpAsARead(t *testing.T) {
+	forEachShape(t, func(t *testing.T, s shape) {
+		f := startFullCache(t, s, origin.NewMemory())
+		warmed, checked := f.dataset("warmed/", 0.25), f.dataset("checked/", 0.5)
+		f.dataset("new/", 0.35)
+		f.mount()
+		f.epoch(warmed)
+		f.epoch(checked)
+		f.run(0, "warm", f.source("warmed/"))
+		_, _ = f.c.Nodes[0].Run("warm", "--check", bucketURI+"checked/") // fails for a tenant's data
+		f.run(0, "warm", "--force", f.source("new/"))
+		f.want("the dataset that was read first", f.epoch(warmed), 0)
 	})
 }
 
@@ -197,15 +220,19 @@ func TestFullCacheReplacesFreshData(t *testing.T) {
 		}
 		f.epoch(next)
 		f.epoch(next)
-		f.want("the fourth epoch", f.epoch(next), 0.15)
-
-		if out := f.run(1, "warm", bucketURI+"warmed/"); !strings.Contains(out, bucketURI+"old/ (") {
-			t.Errorf("the refusal does not say what holds the space: %s", out)
+		most := 0.15
+		if f.records {
+			most = 1 // most of them bypass a full cache, and so do not count as downloads
 		}
-		f.run(0, "warm", "--force", bucketURI+"warmed/")
+		f.want("the fourth epoch", f.epoch(next), most)
+
+		if out := f.run(1, "warm", f.source("warmed/")); strings.Contains(out, bucketURI+"old/ (") == f.tenant {
+			t.Errorf("only the administrator should learn what holds the space: %s", out)
+		}
+		f.run(0, "warm", "--force", f.source("warmed/"))
 		f.run(3, "warm", "--force", bucketURI+"huge/")
 		f.want("an epoch after a forced warm-up", f.epoch(warmed), 0)
-		f.want("the dataset that was read last before it", f.epoch(next), 0.15)
+		f.want("the dataset that was read last before it", f.epoch(next), most)
 	})
 }
 

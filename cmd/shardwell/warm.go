@@ -72,7 +72,7 @@ runs, and exits 1 if data is missing. This form needs no privileges and takes no
 			case err != nil:
 				return err
 			case isDir:
-				return runWarmDir(cmd, s, opts, args)
+				return runWarmDir(cmd, s, opts, args, o.force)
 			}
 		}
 		cfg, err := opts.resolve()

@@ -31,10 +31,10 @@ func isLocalDir(ctx context.Context, arg string) (bool, error) {
 }
 
 // runWarmDir implements "shardwell warm DIR".
-func runWarmDir(cmd *cobra.Command, s streams, opts *options, args []string) error {
+func runWarmDir(cmd *cobra.Command, s streams, opts *options, args []string, force bool) error {
 	err := exactArgs("DIR")(cmd, args)
 	cmd.Flags().Visit(func(f *pflag.Flag) {
-		if f.Name != "control-socket" && f.Name != "config" {
+		if f.Name != "control-socket" && f.Name != "config" && f.Name != "force" {
 			err = usagef("--%s does not apply to a directory: remove it, or give a URI as root", f.Name)
 		}
 	})
@@ -66,7 +66,7 @@ func runWarmDir(cmd *cobra.Command, s streams, opts *options, args []string) err
 		meter.set(status.CachedBytes, status.WantedBytes)
 		return nil
 	}
-	err = node.retry(cmd.Context(), func() error { return client.WarmDir(cmd.Context(), dir, report) })
+	err = node.retry(cmd.Context(), func() error { return client.WarmDir(cmd.Context(), dir, force, report) })
 	meter.stop()
 	if err != nil {
 		return err

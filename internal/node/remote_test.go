@@ -209,5 +209,9 @@ func TestTenantIsNotToldWhatHoldsTheSpace(t *testing.T) {
 		if tt.user == "alice" && strings.Contains(status.String(), "private") {
 			t.Errorf("the status names another tenant's data: %v", status)
 		}
+		target.Force = true
+		if _, err := c.Sync(t.Context(), target, access); err == nil {
+			t.Error("a Dataset was accepted with force")
+		}
 	}
 }

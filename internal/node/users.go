@@ -48,7 +48,12 @@ func (n *Node) StatusFor(ctx context.Context, uid uint32) (st *report.Status, er
 }
 
 // WarmDir implements [control.DirWarmer].
-func (n *Node) WarmDir(ctx context.Context, user *fuse.User, dir string, report func(*warm.Status) error) error {
+func (n *Node) WarmDir(
+	ctx context.Context, user *fuse.User, dir string, force bool, report func(*warm.Status) error,
+) error {
+	if force && user != nil {
+		return errors.New("--force evicts the data of other users: remove it, or ask an administrator")
+	}
 	return n.doJoined(ctx, func(ctx context.Context) error {
 		m, err := n.mounts.Containing(ctx, dir, user)
 		if err != nil {
@@ -67,6 +72,7 @@ func (n *Node) WarmDir(ctx context.Context, user *fuse.User, dir string, report 
 		target := &warm.Target{
 			Name:            prefix + processTag + rand.Text(),
 			Tenant:          tenant,
+			Force:           force,
 			Zones:           []string{n.cfg.Zone},
 			RefreshInterval: durationpb.New(time.Hour), // only extends the reservation; the first result ends the call
 			LimitBytes:      cmp.Or(m.Tuning().QuotaBytes, math.MaxInt64),

@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
@@ -91,7 +92,7 @@ func TestWarmDirUsesTheCredentialsOfTheMount(t *testing.T) {
 			until(t, "the mount has the new keys", func() bool { return m.Principal.Identity() != before })
 		}
 		w.Requests()
-		if err := n.WarmDir(t.Context(), nil, dir, ignoreWarmStatus); err != nil {
+		if err := n.WarmDir(t.Context(), nil, dir, false, ignoreWarmStatus); err != nil {
 			t.Errorf("%s: %v", c.name, err)
 			continue
 		}
@@ -128,7 +129,7 @@ func TestWarmDirSendsNoCredentialsInClear(t *testing.T) {
 		if _, err := w.nodes[0].Mount(t.Context(), req); err != nil {
 			t.Fatal(err)
 		}
-		err := w.nodes[0].WarmDir(t.Context(), nil, req.Dir, ignoreWarmStatus)
+		err := w.nodes[0].WarmDir(t.Context(), nil, req.Dir, false, ignoreWarmStatus)
 		refused := strings.Contains(fmt.Sprint(err), "--secret-file")
 		if (name == "node" && err != nil) || (name != "node" && !refused) {
 			t.Errorf("%s: %v", name, err)
@@ -160,7 +161,7 @@ func TestWarmDirOfAVolumeKeepsToTheLimitsOfItsNamespace(t *testing.T) {
 		if _, err := n.Mount(t.Context(), req); err != nil {
 			t.Fatal(err)
 		}
-		err := n.WarmDir(t.Context(), nil, req.Dir, ignoreWarmStatus)
+		err := n.WarmDir(t.Context(), nil, req.Dir, false, ignoreWarmStatus)
 		if (c.fits && err != nil) || (!c.fits && !strings.Contains(fmt.Sprint(err), "left of its limit")) {
 			t.Errorf("%+v: %v", c, err)
 		}
@@ -194,7 +195,7 @@ func TestWarmUpWaitsForAFrozenDisk(t *testing.T) {
 	}})
 	n := w.nodes[0]
 	var reportsWhileDown int
-	err := n.WarmDir(t.Context(), nil, n.mountOn(t, "s3://data/"), func(*warm.Status) error {
+	err := n.WarmDir(t.Context(), nil, n.mountOn(t, "s3://data/"), false, func(*warm.Status) error {
 		if n.disks.Dirs()[0].State() != disk.Down {
 			return nil
 		}
@@ -210,4 +211,10 @@ func TestWarmUpWaitsForAFrozenDisk(t *testing.T) {
 	if err != nil || reportsWhileDown < 3 {
 		t.Errorf("WarmDir = %v, with %d reports while the disk was down", err, reportsWhileDown)
 	}
+}
+
+func TestOnlyTheAdministratorForcesAWarmUp(t *testing.T) {
+	t.Parallel()
+	n := start(t, testConfig(t, newOrigin(t, nil).URL()))
+	wantErrorLine(t, n.WarmDir(t.Context(), &fuse.User{UID: 1000}, t.TempDir(), true, ignoreWarmStatus), "--force")
 }

@@ -168,7 +168,7 @@ func (h *userHandlers) Settings(context.Context, *controlpb.SettingsRequest) (*c
 }
 
 func (h *userHandlers) Dir(in *controlpb.WarmDirRequest, out controlpb.Warm_DirServer) error {
-	return serveWarmDir(h.Node, userFrom(out.Context()), in.GetDir(), out)
+	return serveWarmDir(h.Node, userFrom(out.Context()), in, out)
 }
 
 // userFrom returns the caller of the RPC in ctx.

@@ -33,7 +33,8 @@ type Warmer interface {
 type DirWarmer interface {
 	// WarmDir caches the objects under dir, using the credentials of the mount that contains dir. It reports progress,
 	// and returns nil once all objects are verified. If user is not nil, that user must be able to read the mount.
-	WarmDir(ctx context.Context, user *fuse.User, dir string, report func(*warm.Status) error) error
+	// force lets the administrator evict mounted data if the objects then fit.
+	WarmDir(ctx context.Context, user *fuse.User, dir string, force bool, report func(*warm.Status) error) error
 }
 
 // Warm implements [Warmer]. t must not be nil.
@@ -58,10 +59,10 @@ func (c *Client) Warm(
 }
 
 // WarmDir calls [DirWarmer.WarmDir] as the user of this process.
-func (c *Client) WarmDir(ctx context.Context, dir string, report func(*warm.Status) error) error {
+func (c *Client) WarmDir(ctx context.Context, dir string, force bool, report func(*warm.Status) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the stream if report fails
-	stream, err := c.warm.Dir(ctx, &controlpb.WarmDirRequest{Dir: dir})
+	stream, err := c.warm.Dir(ctx, &controlpb.WarmDirRequest{Dir: dir, Force: force})
 	if err != nil {
 		return fromWire(err)
 	}
@@ -112,12 +113,13 @@ func (h *warmHandlers) Dir(in *controlpb.WarmDirRequest, out controlpb.Warm_DirS
 	if _, err := h.admit(out.Context(), in.GetDir()); err != nil {
 		return err
 	}
-	return serveWarmDir(h.server.node, nil, in.GetDir(), out)
+	return serveWarmDir(h.server.node, nil, in, out)
 }
 
-func serveWarmDir(node DirWarmer, user *fuse.User, dir string, out controlpb.Warm_DirServer) error {
+func serveWarmDir(node DirWarmer, user *fuse.User, in *controlpb.WarmDirRequest, out controlpb.Warm_DirServer) error {
+	dir := in.GetDir()
 	if err := checkDir(dir); err != nil {
 		return toWire(err)
 	}
-	return toWire(node.WarmDir(out.Context(), user, dir, out.Send))
+	return toWire(node.WarmDir(out.Context(), user, dir, in.GetForce(), out.Send))
 }

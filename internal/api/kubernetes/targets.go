@@ -3,6 +3,7 @@ package kubernetes
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -60,6 +61,9 @@ func (s datasetServer) Sync(ctx context.Context, req *kubernetespb.SyncRequest) 
 		return nil, err
 	}
 	target := cmp.Or(req.GetTarget(), &warm.Target{})
+	if target.Force {
+		return nil, errors.New("a Dataset cannot evict mounted data")
+	}
 	target.Access = access
 	target.Tenant = req.GetAccess().GetTenant().GetName()
 	status, err := s.warm.Sync(ctx, target)

@@ -65,6 +65,7 @@ type Request struct {
 	Source         string // ID of a member that has the chunks and is asked first; may be empty
 	Urgent         bool   // exempts a Move from all limits for moves, and makes a Populate skip a slow member
 	Force          bool   // lets a Fetch evict mounted data
+	Renew          bool   // makes a Check count as a read
 }
 
 // An Item selects chunks of an object.

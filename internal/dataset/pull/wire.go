@@ -19,6 +19,7 @@ func encodeBatchRequest(v Request) *pullpb.BatchRequest {
 		Source:         v.Source,
 		Urgent:         v.Urgent,
 		Force:          v.Force,
+		Renew:          v.Renew,
 	}
 }
 
@@ -32,6 +33,7 @@ func decodeBatchRequest(m *pullpb.BatchRequest) Request {
 		Source:         m.GetSource(),
 		Urgent:         m.GetUrgent(),
 		Force:          m.GetForce(),
+		Renew:          m.GetRenew(),
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/dataset/pull/pullpb"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -74,6 +75,9 @@ func (b *batch) serve(ctx context.Context, send func(Progress) error) error {
 	case Check:
 		for i := 0; i < len(b.Items) && ctx.Err() == nil; i++ {
 			result, cached := b.check(i)
+			if b.Renew && cached > 0 {
+				b.cfg.Store.Keep(b.Items[i].Object, evict.Arrival{Cause: evict.WarmUp})
+			}
 			b.record(cached, 0, result)
 		}
 	case Fetch, Move, Populate:

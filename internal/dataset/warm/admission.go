@@ -146,13 +146,20 @@ func describeShortfall(s *warmpb.Shortfall) string {
 		s.Node, float64(s.NeedBytes)/mebibyte, float64(s.AvailableBytes)/mebibyte)
 }
 
-// checkSpace returns an error that names the worst shortfalls, if there are any.
-func (p *inventory) checkSpace(ctx context.Context, a assignment) error {
+// checkSpace returns a tenant's error that names the worst shortfalls, unless the shares fit.
+func (p *pass) checkSpace(ctx context.Context, a assignment) error {
 	short, err := p.shortfalls(ctx, a)
-	if err != nil || len(short) == 0 {
+	if err != nil {
 		return err
 	}
-	return noSpaceError(short)
+	if !fitWithForce(short) {
+		return noSpaceError(short)
+	}
+	p.evictsMounted = p.target.Force
+	if len(short) > 0 && !p.target.Force {
+		return fmt.Errorf("%w: an administrator can make room with `shardwell warm --force DIR`", noSpaceError(short))
+	}
+	return nil
 }
 
 // ExplainShortfalls returns an administrator's error for at least one shortfall, with advice.

@@ -73,7 +73,8 @@ func (p *pass) sumShares() {
 func (p *pass) survey(ctx context.Context, op pull.Operation, a assignment, onFailure func(outcome)) error {
 	p.track(a)
 	defer p.sumShares()
-	d := dispatcher{inventory: p.inventory, request: pull.Request{Op: op}}
+	// A tenant's pass fetches only incomplete shares, so it is the check that counts as a read of the others.
+	d := dispatcher{inventory: p.inventory, request: pull.Request{Op: op, Renew: p.forTenant()}}
 	d.onBytes = func(id string, cached, _ int64) {
 		share := p.shares[id]
 		share.CachedBytes = min(share.WantedBytes, share.CachedBytes+cached) // a retry reports some bytes again

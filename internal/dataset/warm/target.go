@@ -58,9 +58,10 @@ func describeSources(t *Target) string {
 	return t.Sources[0]
 }
 
-// validForTenant reports whether t is a well-formed target of a tenant.
+// validForTenant reports whether t is a well-formed target of a tenant. Tenants do not write targets themselves, and
+// the administrator may force one.
 func validForTenant(t *Target) bool {
-	privileged := len(t.Sources) > 0 || len(t.List) > 0 || t.Snapshot != "" || t.PinFor != nil || t.Force ||
+	privileged := len(t.Sources) > 0 || len(t.List) > 0 || t.Snapshot != "" || t.PinFor != nil ||
 		t.Parallel != 0 || t.OriginRate != 0
 	// Without Access, the workers would use the node's identity.
 	identified := t.Name != "" && t.Tenant != "" && len(t.Access) > 0

@@ -54,7 +54,7 @@ func TestKindsOfTargetsDoNotMix(t *testing.T) {
 	withCluster(t, 2, numbered("d/%d", 2), func(t *testing.T, c *testCluster) {
 		for _, extra := range []*Target{
 			{Sources: wholeBucket}, {List: listOf("d/0")}, {Snapshot: "v1"}, {PinFor: durationpb.New(time.Hour)},
-			{Force: true}, {Parallel: 1}, {OriginRate: 1},
+			{Parallel: 1}, {OriginRate: 1},
 		} {
 			mixed := newTarget("a", "x")
 			proto.Merge(mixed, extra)

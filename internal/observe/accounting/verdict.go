@@ -44,7 +44,7 @@ const (
 	longTTL = time.Hour
 
 	checkOrigin = "check the origin and the network"
-	makeRoom    = "enlarge the cache, or have an administrator load the job's data with `shardwell warm --force`, " +
+	makeRoom    = "enlarge the cache, or have root load the job's directory with `shardwell warm --force DIR`, " +
 		"which evicts the least recently read data that is not pinned"
 )
 
@@ -219,7 +219,7 @@ func (c Conditions) adviseOnSize() string {
 	s := c.Sizes()
 	exceeds := func(change string, limit int64) string {
 		return fmt.Sprintf("%s, which holds only %s of the dataset's %s; if the job reads only a part, warm that part"+
-			" with `shardwell warm --force`",
+			" with `shardwell warm --force DIR`",
 			change, humanize.IBytes(uint64(limit)), humanize.IBytes(uint64(s.Listed)))
 	}
 	overQuota := s.Quota > 0 && s.Listed > s.Quota

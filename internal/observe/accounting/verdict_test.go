@@ -32,7 +32,7 @@ func TestAdviceFitsTheSituation(t *testing.T) {
 			"--quota, which holds only 1.0 GiB of the dataset's 2.0 GiB", "enlarge"},
 		"no caching":                       {activity.Origin, time.Minute, 0, sizes(Sizes{CachesNothing: true}), "without `--cache-policy none`", "warm"},
 		"exact fit":                        {activity.Origin, time.Minute, 0, sizes(Sizes{Listed: 9, Cache: 9}), "shardwell warm", "enlarge"},
-		"other datasets":                   {activity.Origin, time.Minute, 0, sizes(Sizes{Listed: 9, Cache: 9, Contended: true}), "`shardwell warm --force`", "`shardwell warm`"},
+		"other datasets":                   {activity.Origin, time.Minute, 0, sizes(Sizes{Listed: 9, Cache: 9, Contended: true}), "`shardwell warm --force DIR`", "`shardwell warm`"},
 		"failed disk":                      {activity.Origin, time.Minute, 0, Conditions{DiskFailed: true}, "repair this node's cache disk", "nothing"},
 		"denied saves":                     {activity.Upload, time.Minute, 0, stuck, "allow the write", "network"},
 		"one of many workers is denied":    {activity.Upload, 3 * time.Second, 0, stuck, "allow the write", "nothing"},

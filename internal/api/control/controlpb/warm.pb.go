@@ -24,7 +24,8 @@ const (
 
 type WarmDirRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Dir           string                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"` // absolute path without symbolic links
+	Dir           string                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"`      // absolute path without symbolic links
+	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"` // only for the administrator
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -64,6 +65,13 @@ func (x *WarmDirRequest) GetDir() string {
 		return x.Dir
 	}
 	return ""
+}
+
+func (x *WarmDirRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
 }
 
 type WarmRequest struct {
@@ -130,9 +138,10 @@ var File_internal_api_control_controlpb_warm_proto protoreflect.FileDescriptor
 
 const file_internal_api_control_controlpb_warm_proto_rawDesc = "" +
 	"\n" +
-	")internal/api/control/controlpb/warm.proto\x12\x14shardwell.control.v1\x1a'internal/dataset/warm/warmpb/warm.proto\"\"\n" +
+	")internal/api/control/controlpb/warm.proto\x12\x14shardwell.control.v1\x1a'internal/dataset/warm/warmpb/warm.proto\"8\n" +
 	"\x0eWarmDirRequest\x12\x10\n" +
-	"\x03dir\x18\x01 \x01(\tR\x03dir\"\xde\x01\n" +
+	"\x03dir\x18\x01 \x01(\tR\x03dir\x12\x14\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\xde\x01\n" +
 	"\vWarmRequest\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12H\n" +
 	"\aoptions\x18\x04 \x03(\v2..shardwell.control.v1.WarmRequest.OptionsEntryR\aoptions\x121\n" +

@@ -343,6 +343,7 @@ type BatchRequest struct {
 	Source         string                 `protobuf:"bytes,6,opt,name=source,proto3" json:"source,omitempty"`                                          // ID of a member that has the chunks and is asked first
 	Urgent         bool                   `protobuf:"varint,7,opt,name=urgent,proto3" json:"urgent,omitempty"`                                         // exempts a move from the member's rate limit
 	Force          bool                   `protobuf:"varint,8,opt,name=force,proto3" json:"force,omitempty"`                                           // lets a fetch evict mounted data
+	Renew          bool                   `protobuf:"varint,9,opt,name=renew,proto3" json:"renew,omitempty"`                                           // makes a check count as a read
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -429,6 +430,13 @@ func (x *BatchRequest) GetUrgent() bool {
 func (x *BatchRequest) GetForce() bool {
 	if x != nil {
 		return x.Force
+	}
+	return false
+}
+
+func (x *BatchRequest) GetRenew() bool {
+	if x != nil {
+		return x.Renew
 	}
 	return false
 }
@@ -741,7 +749,7 @@ const file_internal_dataset_pull_pullpb_pull_proto_rawDesc = "" +
 	"\toccupants\x18\t \x03(\v2\x1b.shardwell.warm.v1.OccupantR\toccupants\"2\n" +
 	"\bOccupant\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x14\n" +
-	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\"\x94\x02\n" +
+	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\"\xaa\x02\n" +
 	"\fBatchRequest\x12,\n" +
 	"\x02op\x18\x01 \x01(\x0e2\x1c.shardwell.warm.v1.OperationR\x02op\x122\n" +
 	"\x05items\x18\x02 \x03(\v2\x1c.shardwell.warm.v1.BatchItemR\x05items\x12\x1a\n" +
@@ -750,7 +758,8 @@ const file_internal_dataset_pull_pullpb_pull_proto_rawDesc = "" +
 	"\x06access\x18\x05 \x01(\fR\x06access\x12\x16\n" +
 	"\x06source\x18\x06 \x01(\tR\x06source\x12\x16\n" +
 	"\x06urgent\x18\a \x01(\bR\x06urgent\x12\x14\n" +
-	"\x05force\x18\b \x01(\bR\x05force\"z\n" +
+	"\x05force\x18\b \x01(\bR\x05force\x12\x14\n" +
+	"\x05renew\x18\t \x01(\bR\x05renew\"z\n" +
 	"\tBatchItem\x122\n" +
 	"\x06object\x18\x01 \x01(\v2\x1a.shardwell.chunk.v1.ObjectR\x06object\x12\x16\n" +
 	"\x06chunks\x18\x02 \x03(\rR\x06chunks\x12!\n" +
