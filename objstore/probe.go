@@ -98,7 +98,7 @@ type formError struct{ reason string }
 func (e formError) Error() string { return e.reason }
 
 func (p *prober) findForms(ctx context.Context) (Capabilities, error) {
-	form, err := p.findForm(ctx, PutCreate, p.creating(putRandom))
+	form, err := p.findForm(ctx, PutCreate, p.creating(PutCreate, putRandom))
 	if err != nil {
 		return nil, err
 	}
@@ -147,20 +147,25 @@ func (p *prober) trials(ctx context.Context) map[string]trial {
 		}
 		return w.Copy(ctx, source, key, previous)
 	}
-	trials[CompleteCreate] = p.creating(p.uploadRandom)
+	trials[CompleteCreate] = p.creating(CompleteCreate, p.uploadRandom)
 	trials[CompleteReplace] = p.replacing(p.uploadRandom)
-	trials[CopyCreate] = p.creating(copySource)
+	trials[CopyCreate] = p.creating(CopyCreate, copySource)
 	trials[CopyReplace] = p.replacing(copySource)
 	trials[DeleteVersion] = p.deleting
 	return trials
 }
 
+// forms returns the forms of a condition, best first.
+func (p *prober) forms(condition string) []string {
+	if selector, ok := p.w.(FormSelector); ok {
+		return selector.Forms(condition)
+	}
+	return []string{Native}
+}
+
 // findForm returns the first form of a condition that passes try.
 func (p *prober) findForm(ctx context.Context, condition string, try trial) (string, error) {
-	forms := []string{Native}
-	if selector, ok := p.w.(FormSelector); ok {
-		forms = selector.Forms(condition)
-	}
+	forms := p.forms(condition)
 	var err error
 	if len(forms) == 1 && condition != PutCreate && condition != PutReplace {
 		if condition == CompleteCreate {
@@ -177,8 +182,9 @@ func (p *prober) findForm(ctx context.Context, condition string, try trial) (str
 	return "", fmt.Errorf("%w: the origin fails the test of %s: %w", ErrInvalid, condition, err)
 }
 
-// creating returns a trial that creates one key twice.
-func (p *prober) creating(write writeFunc) trial {
+// creating returns a trial that creates one key twice. If there is another form to fall back on, it then deletes the
+// key and creates it again, because some servers mistake the delete marker in a versioned bucket for an object.
+func (p *prober) creating(condition string, write writeFunc) trial {
 	write = p.remembering(write)
 	return func(ctx context.Context, w Publisher) error {
 		key := p.newKey()
@@ -186,7 +192,19 @@ func (p *prober) creating(write writeFunc) trial {
 			return asRefusal(err)
 		}
 		_, err := write(ctx, w, key, "")
-		return wantConflict(err)
+		err = wantConflict(err)
+		if err != nil || len(p.forms(condition)) == 1 {
+			return err
+		}
+		err = w.Delete(ctx, key, "")
+		if errors.Is(err, ErrPermission) { // findForms reports this
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		_, err = write(ctx, w, key, "")
+		return asRefusal(err)
 	}
 }
 

@@ -269,7 +269,8 @@ func TestGroupSnapshot(t *testing.T) {
 }
 
 func TestSnapshotWaitsForUploads(t *testing.T) {
-	f := startController(t, 3)
+	f := startControllerWith(t, 3, false) // versitygw has no peer durability in a versioned bucket
+	class := params{"location": snapshotClass["location"], "allowUnversioned": "true"}
 	v := f.create(claim{name: "v", write: true,
 		class: params{"uri": "s3://data/volumes", "writable": "true", "deleteObjects": "true", "durability": "peer"}})
 	release := make(chan struct{})
@@ -284,12 +285,12 @@ func TestSnapshotWaitsForUploads(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
-	_, err := f.CreateSnapshot(ctx, &csi.CreateSnapshotRequest{Name: "early", SourceVolumeId: v.GetVolumeId(), Parameters: snapshotClass})
+	_, err := f.CreateSnapshot(ctx, &csi.CreateSnapshotRequest{Name: "early", SourceVolumeId: v.GetVolumeId(), Parameters: class})
 	if err == nil {
 		t.Error("a snapshot succeeded while an upload was blocked")
 	}
 	close(release)
-	id, err := f.snapshot("s", v, snapshotClass)
+	id, err := f.snapshot("s", v, class)
 	must(t, err)
 	view := f.create(claim{name: "view", snapshot: id})
 	f.shell(view, "ls -A; cat model | wc -c", "model 20000000")
@@ -330,7 +331,7 @@ func TestSecretChangesAndHealth(t *testing.T) {
 	f.setSecret("team", "outsider", "outsider-secret", "")
 	wantHealth(v, "INACCESSIBLE AccessDenied")
 	wantError(t, f.delete(v), codes.PermissionDenied, "")
-	_, err = f.snapshot("denied", v, snapshotClass)
+	_, err = f.snapshot("denied", v, class)
 	wantError(t, err, codes.PermissionDenied, "")
 	f.setSecret("team", o.AccessKey, o.SecretKey, "https://s3.example.com")
 	wantError(t, f.delete(v), codes.FailedPrecondition, "s3.example.com")

@@ -112,6 +112,11 @@ var buildController = sync.OnceValues(func() ([]byte, error) {
 
 func startController(t *testing.T, nodes int) *fixture {
 	t.Helper()
+	return startControllerWith(t, nodes, true)
+}
+
+func startControllerWith(t *testing.T, nodes int, versioned bool) *fixture {
+	t.Helper()
 	if out, err := buildController(); err != nil {
 		t.Fatalf("build: %v\n%s", err, out)
 	}
@@ -122,7 +127,9 @@ func startController(t *testing.T, nodes int) *fixture {
 	var err error
 	f.s3, err = c.Origin.Client()
 	must(t, err)
-	must(t, f.s3.EnableVersioning(t.Context(), bucket))
+	if versioned {
+		must(t, f.s3.EnableVersioning(t.Context(), bucket))
+	}
 	put(t, c, "public/a", "first")
 	put(t, c, "private/a", "secret")
 

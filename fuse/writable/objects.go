@@ -82,7 +82,8 @@ func (o objectWriter) resolveConflict(
 		return o.cfg.Backend.Store(ctx, content, target.Key, found.ETag)
 	}
 	if found.ETag == "" && target.ETag == "" && o.cfg.Bucket.IsObjectStore() { // nobody has won
-		return objstore.Info{}, fmt.Errorf("the origin refuses to create %q: %w", target.Key, objstore.ErrInvalid)
+		return objstore.Info{}, fmt.Errorf("the origin refuses to create %q (if versioning is new, mount again): %w",
+			target.Key, objstore.ErrInvalid)
 	}
 	if found.ETag == "" {
 		return objstore.Info{}, conflict

@@ -147,6 +147,10 @@ func putManifest(
 ) error {
 	_, err := w.Put(ctx, key, content, previous)
 	refused := errors.Is(err, objstore.ErrInvalid) || (previous != "" && errors.Is(err, objstore.ErrChanged))
+	if previous == "" && errors.Is(err, objstore.ErrChanged) { // the obstacle may be only a delete marker
+		_, _, loadErr := w.Load(ctx, key, "", 1)
+		refused = errors.Is(loadErr, objstore.ErrNotExist)
+	}
 	if !refused {
 		return err
 	}

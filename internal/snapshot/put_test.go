@@ -15,12 +15,14 @@ import (
 )
 
 func TestManifestsOnServersThatRefuseStandardConditions(t *testing.T) {
-	for _, name := range []string{"ceph", "oss"} {
+	dialects := s3test.Dialects()
+	dialects["versioned"] = s3test.Dialect{Put: dialects["aws"].Put, DeletedKeysExist: true}
+	for _, name := range []string{"ceph", "oss", "versioned"} {
 		origin, err := s3test.NewStore(t.TempDir(), "data")
 		if err != nil {
 			t.Fatal(err)
 		}
-		server := httptest.NewServer(origin.Speaking(s3test.Dialects()[name]))
+		server := httptest.NewServer(origin.Speaking(dialects[name]))
 		defer server.Close()
 		store, err := s3.New(s3.Config{
 			Endpoint: "http://" + s3test.Domain, Proxy: server.URL, Bucket: "data",
@@ -30,9 +32,10 @@ func TestManifestsOnServersThatRefuseStandardConditions(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer store.Close()
+		w := store.Writer(writer.Config{Timeout: time.Minute, Stats: new(objstore.WriteStats)})
 		put := func(text, previous string) error {
 			content := io.NewSectionReader(strings.NewReader(text), 0, int64(len(text)))
-			return putManifest(t.Context(), store.Writer(writer.Config{Timeout: time.Minute, Stats: new(objstore.WriteStats)}), "s/v1", content, previous)
+			return putManifest(t.Context(), w, "s/v1", content, previous)
 		}
 		createErr := put("first", "")
 		first, headErr := store.Head(t.Context(), "s/v1")
@@ -43,6 +46,9 @@ func TestManifestsOnServersThatRefuseStandardConditions(t *testing.T) {
 			if err := put("third", outdated); !errors.Is(err, objstore.ErrChanged) {
 				t.Errorf("%s: write over version %q: %v, want ErrChanged", name, outdated, err)
 			}
+		}
+		if err := errors.Join(w.Delete(t.Context(), "s/v1", ""), put("again", "")); err != nil {
+			t.Errorf("%s: after a deletion: %v", name, err)
 		}
 	}
 }

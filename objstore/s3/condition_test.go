@@ -243,6 +243,25 @@ func TestProbeRecordsNoTransientFailure(t *testing.T) {
 	}
 }
 
+func TestDeletedKeyCanBeCreatedAgain(t *testing.T) {
+	d := s3test.Dialects()["aws"]
+	d.DeletedKeysExist = true
+	checkRecreation(t, newStandIn(t, d, nil).probed(t))
+}
+
+// checkRecreation creates a deleted key with each kind of write, and leaves it deleted.
+func checkRecreation(t *testing.T, w objstore.Publisher) {
+	for _, kind := range []string{"put", "put", "complete", "copy"} {
+		if _, err := writeAs(t.Context(), w, kind, "first", ""); err != nil {
+			t.Errorf("%s of a deleted key: %v", kind, err)
+		}
+		if _, err := writeAs(t.Context(), w, kind, "second", ""); !errors.Is(err, objstore.ErrChanged) {
+			t.Errorf("%s of an existing key: %v, want ErrChanged", kind, err)
+		}
+		check(t, w.Delete(t.Context(), "key", ""))
+	}
+}
+
 func TestProbeRefusesServerWithoutCopies(t *testing.T) {
 	s := newStandIn(t, s3test.Dialect{}, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if r.Header.Get("X-Amz-Copy-Source") != "" {

@@ -110,7 +110,7 @@ func (w withFormsOf) Using(c objstore.Capabilities) objstore.Publisher {
 // The nodes of a job mount one prefix at once, so each write of a probe takes 3 s of its rate at 10,000 nodes.
 func TestWritesOfProbe(t *testing.T) {
 	var results []objstore.Capabilities
-	for endpoint, want := range map[string]int64{"": 11, "https://s3.example.com": 37} {
+	for endpoint, want := range map[string]int64{"": 11, "https://s3.example.com": 45} {
 		var writes atomic.Int64
 		s := newStandIn(t, s3test.Dialects()["aws"], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if r.Method != http.MethodGet && r.Method != http.MethodHead {

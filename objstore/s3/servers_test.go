@@ -70,6 +70,9 @@ var writeDefects = map[string]writeDefect{
 	"MinIO versioned":     {deletedKeys: true, unenforced: copyConditions},
 	"SeaweedFS versioned": {partCopies: true, uploadTimes: true},
 	"Ceph versioned":      {unenforced: allConditions},
+	"versitygw versioned": {
+		unenforced: []string{objstore.PutCreate, objstore.CompleteCreate, objstore.CopyCreate, objstore.CopyReplace},
+	},
 
 	"ceph":          {unenforced: partConditions},
 	"r2":            {unenforced: []string{objstore.DeleteVersion}},
@@ -114,7 +117,7 @@ func TestServers(t *testing.T) {
 			" -master.telemetry=false -master.port $FREE -master.port.grpc $FREE -volume.port $FREE -volume.port.grpc $FREE" +
 			" -filer.port $FREE -filer.port.grpc $FREE -s3 -s3.port $PORT -s3.port.grpc $FREE", true, `\`},
 		{"rclone", "rclone serve s3 --addr 127.0.0.1:$PORT --auth-key " + testAccessKey + "," + testSecretKey + " $DIR", false, ""},
-		{"versitygw", "versitygw --quiet --port 127.0.0.1:$PORT posix $DIR", false, "\x07"},
+		{"versitygw", "versitygw --quiet --port 127.0.0.1:$PORT posix --versioning-dir $VERSIONS $DIR", true, "\x07"},
 		{"Ceph", "gateway $PORT $FREE $DIR", true, ""},
 	} {
 		t.Run(server.name, func(t *testing.T) {
@@ -133,6 +136,8 @@ func TestServers(t *testing.T) {
 			}
 			objstoretest.TestStore(t, newTarget)
 			t.Run("Versions", func(t *testing.T) {
+				cfg.TrustETags = server.name == "versitygw" // it changes the time of a version that is overwritten
+				defer func() { cfg.TrustETags = false }()
 				target := newTarget(t)
 				if server.versioned {
 					check(t, minioClient(t, cfg).EnableVersioning(t.Context(), cfg.Bucket))
@@ -192,7 +197,7 @@ func startServer(t *testing.T, command string) s3.Config {
 		defer l.Close()
 		return strconv.Itoa(l.Addr().(*net.TCPAddr).Port)
 	}
-	vars := map[string]string{"PORT": freePort(), "DIR": t.TempDir()}
+	vars := map[string]string{"PORT": freePort(), "DIR": t.TempDir(), "VERSIONS": t.TempDir()}
 	args := strings.Fields(os.Expand(command, func(name string) string { return cmp.Or(vars[name], freePort()) }))
 	cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
 	cmd.Dir = t.TempDir()
@@ -323,13 +328,15 @@ func testWrites(t *testing.T, target objstoretest.Target, lacks writeDefect) {
 		t.Errorf("%d requests were retried", n)
 	}
 	testWriteConditions(t, target, w) // last, because a rejected write may cost a connection and a retry
+	checkRecreation(t, w)
 	checkRandomWrites(t, newRand(t), s, w, lacks.deletedKeys)
 }
 
 // probe returns the capabilities of s, and checks which conditions it does not enforce.
 func probe(t *testing.T, s *s3.Store, want []string) objstore.Capabilities {
 	w := s.Writer(retryFor(time.Minute))
-	found, err := objstore.Probe(t.Context(), w, objstore.ProbeOptions{Register: !slices.Contains(want, objstore.PutReplace)})
+	hasSwap := !slices.Contains(want, objstore.PutCreate) && !slices.Contains(want, objstore.PutReplace)
+	found, err := objstore.Probe(t.Context(), w, objstore.ProbeOptions{Register: hasSwap})
 	check(t, err)
 	t.Logf("capabilities: %q", found)
 	var unenforced []string

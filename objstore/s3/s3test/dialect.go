@@ -26,6 +26,8 @@ type Dialect struct {
 	EmptyCompletionETag bool
 	// UnpinnedPartCopies ignores x-amz-copy-source-if-match on the copy of a part.
 	UnpinnedPartCopies bool
+	// DeletedKeysExist makes the condition that a key must not exist fail for a key that has been deleted.
+	DeletedKeysExist bool
 }
 
 // Headers maps the names of conditional headers, in lower case, to their handling.

@@ -23,12 +23,15 @@ var etagElement = regexp.MustCompile(`(<ETag>(?:&#34;|&quot;|")?)([0-9a-f]{32}(?
 // Speaking returns a handler for s that behaves like the service d. Unlike s itself, it supports
 // conditions on every write, copies of parts and virtual-hosted addressing. It serves one request at a
 // time and holds bodies in memory.
-func (s *Store) Speaking(d Dialect) http.Handler { return &standIn{store: s, dialect: d} }
+func (s *Store) Speaking(d Dialect) http.Handler {
+	return &standIn{store: s, dialect: d, deleted: make(map[string]bool)}
+}
 
 type standIn struct {
 	store   *Store
 	dialect Dialect
-	mu      sync.Mutex // makes a condition and its write atomic
+	mu      sync.Mutex      // makes a condition and its write atomic
+	deleted map[string]bool // by path; only with DeletedKeysExist
 }
 
 func (s *standIn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -65,12 +68,19 @@ func (s *standIn) respond(r *http.Request) *httptest.ResponseRecorder {
 
 func (s *standIn) write(r *http.Request) *httptest.ResponseRecorder {
 	completes := r.Method == http.MethodPost && r.URL.Query().Has("uploadId")
-	if refused := s.dialect.evaluate(r, s.etag(r.URL.Path)); refused != (refusal{}) {
+	etag := s.etag(r.URL.Path)
+	if etag == "" && s.deleted[r.URL.Path] {
+		etag = "delete-marker"
+	}
+	if refused := s.dialect.evaluate(r, etag); refused != (refusal{}) {
 		if completes && refused == preconditionFailed && s.dialect.ConflictAbortsUpload {
 			r.Method = http.MethodDelete
 			s.forward(r)
 		}
 		return refused.response()
+	}
+	if s.dialect.DeletedKeysExist && r.Method == http.MethodDelete && !r.URL.Query().Has("uploadId") {
+		s.deleted[r.URL.Path] = true
 	}
 	r.Header.Del("If-Match")
 	r.Header.Del("If-None-Match")
