@@ -201,10 +201,10 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 			err = listErr
 		}
 	}
+	stop()
 	if err == nil {
 		err = g.createLinks(ctx, uri)
 	}
-	stop()
 	switch {
 	case err != nil:
 		return err
@@ -217,7 +217,7 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	if more := g.failed - len(g.failures); more > 0 {
 		err = fmt.Errorf("%w; and %d more", err, more)
 	}
-	if g.files.Load() > 0 || len(g.links.pending) > 0 {
+	if g.files.Load() > 0 || len(g.links.targets) > 0 {
 		return partialError{err}
 	}
 	return err

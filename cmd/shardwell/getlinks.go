@@ -30,17 +30,18 @@ type linker struct {
 	seed maphash.Seed // random, so that the author of a dataset cannot choose names that collide
 
 	mu      sync.Mutex          // needed only while files are being copied
-	files   map[uint64]struct{} // hashes of the copied names, of which there can be millions
-	pending map[string]string   // the target of each link that has not been created
+	files   map[uint64]struct{} // hashes of the copied names, of which there can be millions; see addParents
+	targets map[string]string   // of each link of the copy
+	pending map[string]error    // the links that have not been created, and why
 
-	created    map[string]string // for each new link, the path without links to which it leads
-	copiedDirs map[string]bool   // directories that are known to hold only what was copied
+	created    map[string]bool // the new links
+	copiedDirs map[string]bool // directories that are known to hold only what was copied
 }
 
 func newLinker(root *os.Root) *linker {
 	return &linker{
-		root: root, seed: maphash.MakeSeed(), files: make(map[uint64]struct{}), pending: make(map[string]string),
-		created: make(map[string]string), copiedDirs: make(map[string]bool),
+		root: root, seed: maphash.MakeSeed(), files: make(map[uint64]struct{}), targets: make(map[string]string),
+		pending: make(map[string]error), created: make(map[string]bool), copiedDirs: make(map[string]bool),
 	}
 }
 
@@ -48,52 +49,100 @@ func (l *linker) addFile(name string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.files[maphash.String(l.seed, name)] = struct{}{}
+	l.addParents(name)
 }
 
 func (l *linker) addLink(name, target string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.pending[name] = target
+	l.targets[name] = target
+	l.pending[name] = nil
+	l.addParents(name)
 }
 
-// createLinks creates the links of a copy of uri, and records a failure for each that it cannot create.
+// addParents adds the directories above name to l.files, each with a final slash.
+func (l *linker) addParents(name string) {
+	for name != "." {
+		name = path.Dir(name)
+		l.files[maphash.String(l.seed, name+"/")] = struct{}{}
+	}
+}
+
+func (l *linker) has(name string) bool {
+	_, ok := l.files[maphash.String(l.seed, name)]
+	return ok
+}
+
+// createLinks creates the links of a copy of uri. It records a failure for each that it cannot create, unless the link
+// is already there or its target is gone.
+func (g *getter) createLinks(ctx context.Context, uri string) error {
+	l := g.links
+	base := tree.DirPrefix(uri)
+	l.createPending(ctx, base)
+	g.skipDangling(ctx, base)
+	l.createPending(ctx, base) // an outdated link may have been all that was wrong with a directory
+	g.files.Add(int64(len(l.created)))
+	for _, name := range l.missing() {
+		g.fail(fmt.Errorf("%s: %w", printable.String(name), l.pending[name]))
+	}
+	return ctx.Err()
+}
+
+// createPending creates as many of the pending links as it can. base is the URI of the root.
 //
 // A link may lead through another only once that one exists: if its creation failed, the name would still be the
 // user's. So each round tries the remaining links again, until one makes no progress.
-func (g *getter) createLinks(ctx context.Context, uri string) error {
-	l := g.links
-	var failures []error
+func (l *linker) createPending(ctx context.Context, base string) {
 	for range maxLinkRounds {
-		failures = nil
 		names := slices.Sorted(maps.Keys(l.pending))
 		for _, name := range names {
 			if ctx.Err() != nil {
-				return ctx.Err()
+				return
 			}
-			if err := l.create(uri, name); err != nil {
-				failures = append(failures, fmt.Errorf("%s: %w", printable.String(name), err))
+			l.pending[name] = l.create(base, name)
+			if l.pending[name] == nil {
+				l.created[name] = true
+				delete(l.pending, name)
 			}
 		}
-		if len(failures) == len(names) {
-			break
+		if len(l.pending) == len(names) {
+			return
 		}
 	}
-	g.files.Add(int64(len(l.created)))
-	for _, err := range failures {
-		g.fail(err)
-	}
-	return nil
 }
 
-// create creates a pending link if it leads only to what was copied.
-func (l *linker) create(uri, name string) error {
-	target := l.pending[name]
-	destination, ok := objstore.LinkDestination(name, target)
-	if ok {
-		destination, ok = l.resolve(destination)
+// missing returns the pending links that are not in place, in order.
+func (l *linker) missing() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(l.pending)), l.isInPlace)
+}
+
+// isInPlace reports whether the destination has the same link called name as the origin.
+func (l *linker) isInPlace(name string) bool {
+	target, err := l.root.Readlink(name)
+	return err == nil && target == l.targets[name]
+}
+
+// create creates a link if it leads only to what was copied.
+func (l *linker) create(base, name string) error {
+	target := l.targets[name]
+	uri, ok := objstore.LinkDestinationURI(base+name, target)
+	if !ok {
+		return fmt.Errorf("%v (%q): copy it from a writable mount if you trust it", tree.OutwardLink, target)
 	}
-	if !ok || !l.isCopied(destination, name) {
-		return refusedLink(tree.DirPrefix(uri)+name, target)
+	destination, chain, ok := l.resolve(name)
+	for _, link := range chain[1:] {
+		ok = ok && l.isInPlace(link)
+	}
+	foreign := destination
+	if ok {
+		foreign = l.findForeign(destination, name)
+	}
+	if foreign == destination {
+		return fmt.Errorf("is a link to %s, which was not copied: copy both together", printable.String(uri))
+	}
+	if foreign != "" {
+		return fmt.Errorf("is a link to %s, but %s is not part of this copy: remove it, or use an empty directory",
+			printable.String(uri), printable.String(path.Join(l.root.Name(), foreign)))
 	}
 	temp := path.Join(path.Dir(name), rand.Text()+partSuffix)
 	if err := l.root.Symlink(target, temp); err != nil {
@@ -102,66 +151,145 @@ func (l *linker) create(uri, name string) error {
 	if err := l.root.Rename(temp, name); err != nil {
 		return errors.Join(err, l.root.Remove(temp))
 	}
-	l.created[name] = destination
-	delete(l.pending, name)
 	return nil
 }
 
-// resolve follows the new links in name. It returns false if the path is missing or has any other link.
-func (l *linker) resolve(name string) (string, bool) {
-	resolved := "."
-	for part := range strings.SplitSeq(name, "/") {
-		resolved = path.Join(resolved, part)
-		if destination, ok := l.created[resolved]; ok {
-			resolved = destination
-		} else if info, err := l.root.Lstat(resolved); err != nil || info.Mode()&os.ModeSymlink != 0 {
-			return "", false
+// resolve returns the path to which a link leads at the origin, and the chain of links on the way, starting with
+// that one. It returns false if the chain is too long or has a link that is not safe to follow.
+func (l *linker) resolve(link string) (destination string, chain []string, ok bool) {
+	destination = "."
+	for rest := link; rest != ""; {
+		var part string
+		part, rest, _ = strings.Cut(rest, "/")
+		destination = path.Join(destination, part)
+		target, isLink := l.targets[destination]
+		if !isLink {
+			continue
 		}
+		chain = append(chain, destination)
+		next, isSafe := objstore.LinkDestination(destination, target)
+		if !isSafe || len(chain) > maxLinkRounds {
+			return destination, chain, false
+		}
+		destination = "."
+		rest = path.Join(next, rest)
 	}
-	return resolved, true
+	return destination, chain, true
 }
 
-// isCopied reports whether name is a file or link of this copy, or a directory that holds some and nothing else. It
-// ignores an entry called link, which is about to be replaced.
-func (l *linker) isCopied(name, link string) bool {
-	if l.copiedDirs[name] || l.created[name] != "" {
-		return true
+// findForeign returns a path at or below name that this copy has not made, or "" if there is none. It ignores an entry
+// called link, which is about to be replaced. A path through one of the user's links is foreign, because
+// [getter.under] copies nothing there.
+func (l *linker) findForeign(name, link string) string {
+	if l.copiedDirs[name] || l.created[name] {
+		return ""
 	}
 	info, err := l.root.Lstat(name)
-	if err != nil {
-		return false
-	}
-	if !info.IsDir() {
-		_, ok := l.files[maphash.String(l.seed, name)]
-		return ok && info.Mode().IsRegular()
+	switch {
+	case err != nil:
+		return name
+	case info.Mode().IsRegular() && l.has(name):
+		return ""
+	case !info.IsDir() || !l.has(name+"/"):
+		return name
 	}
 	dir, err := l.root.Open(name)
 	if err != nil {
-		return false
+		return name
 	}
 	entries, err := dir.Readdirnames(-1)
 	_ = dir.Close() // nothing was written
 	if err != nil || len(entries) == 0 {
-		return false
+		return name
 	}
 	for _, entry := range entries {
-		if child := path.Join(name, entry); child != link && !l.isCopied(child, link) {
-			return false
+		child := path.Join(name, entry)
+		if child == link {
+			continue
+		}
+		if foreign := l.findForeign(child, link); foreign != "" {
+			return foreign
 		}
 	}
 	// If the link is inside, the result does not hold for other links, because the replacement may fail.
 	l.copiedDirs[name] = name != "." && !strings.HasPrefix(link, name+"/")
-	return true
+	return ""
 }
 
-// refusedLink explains why the link at uri is not created.
-func refusedLink(uri, target string) error {
-	destination, ok := objstore.LinkDestinationURI(uri, target)
-	if !ok {
-		return fmt.Errorf("%v (%q): copy it from a writable mount if you trust it", tree.OutwardLink, target)
+// skipDangling drops the missing links whose targets are gone, with a warning. It removes an outdated link of the same
+// name, as creating the new one would have.
+func (g *getter) skipDangling(ctx context.Context, base string) {
+	l := g.links
+	refused := 0
+	for _, name := range l.missing() {
+		destination, chain, ok := l.resolve(name)
+		switch {
+		case refused == maxGetFailures: // the copy fails anyway, so spare the origin
+			return
+		case !ok || l.has(destination) || l.has(destination+"/"):
+			continue
+		case !g.isGone(ctx, base, destination, chain):
+			refused++
+			continue
+		}
+		gone := fmt.Sprintf("is a link to %s, which does not exist", printable.String(base+destination))
+		delete(l.pending, name)
+		if err := l.removeLink(name); err != nil {
+			g.fail(fmt.Errorf("%s: %s: %w", printable.String(name), gone, err))
+			continue
+		}
+		fmt.Fprintf(g.s.err, "warning: skipped %s: it %s\n", printable.String(name), gone)
 	}
-	return fmt.Errorf("is a link to %s, which was not copied or holds other files here: "+
-		"copy both into an empty directory", printable.String(destination))
+}
+
+// removeLink makes sure that name does not exist, but removes only a link.
+func (l *linker) removeLink(name string) error {
+	info, err := l.root.Lstat(name)
+	switch {
+	case errors.Is(err, os.ErrNotExist):
+		return nil
+	case err != nil:
+		return err
+	case info.Mode()&os.ModeSymlink == 0:
+		return fmt.Errorf("remove the outdated %s", printable.String(path.Join(l.root.Name(), name)))
+	}
+	return l.root.Remove(name)
+}
+
+// isGone reports whether the origin confirms that it has no file at or below destination, and that a chain of links
+// still leads there.
+func (g *getter) isGone(ctx context.Context, base, destination string, chain []string) bool {
+	options := make(map[string]string)
+	maps.Copy(options, g.options)
+	if options["snapshot"] == "" {
+		options["consistency"] = "open"
+	}
+	exists := func(objects.Entry) error { return os.ErrExist }
+	discard := func([]byte) error { return nil }
+	read := objects.ReadRequest{URI: base + destination, Options: options, RefuseStale: true}
+	if err := g.from.Read(ctx, read, exists, discard); !errors.Is(err, objstore.ErrNotExist) {
+		return false
+	}
+	list := objects.ListRequest{URI: base + destination + "/", Options: options, RefuseStale: true}
+	if err := g.from.List(ctx, list, exists); err != nil && !errors.Is(err, objstore.ErrNotExist) {
+		return false
+	}
+	// A running job moves its link and then deletes the old checkpoint. A copy without that link would look like a run
+	// that has not saved yet.
+	read.URI = base
+	for _, link := range chain {
+		read.Name = link
+		unchanged := func(e objects.Entry) error {
+			if e.LinkTarget != g.links.targets[link] {
+				return objstore.ErrChanged
+			}
+			return nil
+		}
+		if g.from.Read(ctx, read, unchanged, discard) != nil {
+			return false
+		}
+	}
+	return true
 }
 
 // explainMissing returns err, unless that is [objstore.ErrNotExist] and the node finds a link in the path of uri.

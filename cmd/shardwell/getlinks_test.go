@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"maps"
@@ -127,12 +128,12 @@ func TestGetLinksNeverReachOtherFiles(t *testing.T) {
 
 func TestGetReportsLinksToOtherFiles(t *testing.T) {
 	for _, from := range []fakeSource{
-		{"README": "@.aws/credentials"},
 		{"README": "@.aws/credentials", ".aws/credentials": "broken"},
-		{"README": "@.aws/credentials", ".aws/credentials": "@missing"},
 		{"README": "@.aws/credentials", ".aws": "@d", "d/credentials": "data"},
 		{"README": "@.aws", ".aws/other": "data"},
-		{"README": "@own/credentials"},
+		{"README": "@own/credentials", "own/credentials": "data"},
+		{"README": "@own/credentials", "own": "@.aws", ".aws/credentials": "broken"},
+		{"README": "@own", "own": "@.aws", ".aws/other": "data"},
 		{"README": "@."},
 		{"README": "@README"},
 	} {
@@ -156,6 +157,79 @@ func TestGetCreatesChainsOfLinks(t *testing.T) {
 		err := getLinks(t, from, dir)
 		if data, _ := os.ReadFile(dir + "/a"); err != nil || string(data) != "data" {
 			t.Errorf("read %q after the error %v", data, err)
+		}
+	}
+}
+
+func TestGetOfARunThatHasMovedOn(t *testing.T) {
+	for _, c := range []struct {
+		name         string
+		here, origin fakeSource // the origin also has 200/model
+		best         string     // the link's target afterwards
+		message      string
+		fails        bool
+	}{
+		{name: "gone", origin: fakeSource{"best": "@100"}, message: "warning: skipped best"},
+		{name: "gone behind a link", origin: fakeSource{"best": "@last/model", "last": "@100"}, message: "skipped best"},
+		{name: "gone, but the user has it", here: fakeSource{".aws/key": "secret"}, origin: fakeSource{"best": "@.aws/key"}},
+		{name: "outdated link", here: fakeSource{"best": "@50", "50/model": "x"}, origin: fakeSource{"best": "@100"}},
+		{name: "outdated file", here: fakeSource{"best": "x"}, origin: fakeSource{"best": "@100"},
+			message: "remove the outdated DIR/best", fails: true},
+		{name: "outdated link in the target", here: fakeSource{"200/l": "@a"}, origin: fakeSource{"best": "@200", "200/l": "@b"}, best: "200"},
+		{name: "copied before it went", here: fakeSource{"best": "@100", "100/model": "x"}, origin: fakeSource{"best": "@100"}, best: "100"},
+		{name: "correct", here: fakeSource{"best": "@200", "200/cache/a": "x"}, origin: fakeSource{"best": "@200"}, best: "200"},
+		{name: "through a correct link", here: fakeSource{"last": "@200", "200/cache/a": "x"},
+			origin: fakeSource{"best": "@last/model", "last": "@200"}, best: "last/model"},
+		{name: "other file", here: fakeSource{"best": "@100", "200/model.tmp": "x"}, origin: fakeSource{"best": "@200"},
+			best: "100", message: "DIR/200/model.tmp is not part", fails: true},
+		{name: "other directory", here: fakeSource{"200/cache/a": "x"}, origin: fakeSource{"best": "@200"},
+			message: "DIR/200/cache is not part", fails: true},
+		{name: "correct link in the target", here: fakeSource{"200/l": "@own", "200/own": "secret"},
+			origin: fakeSource{"best": "@200", "200/l": "@own"}, message: "is not part", fails: true},
+	} {
+		dir := t.TempDir()
+		writeTree(dir, c.here)
+		c.origin["200/model"] = "data"
+		var stderr strings.Builder
+		err := (&getter{from: linkSource{c.origin}, s: streams{err: &stderr}}).all(t.Context(), "s3://b/", dir)
+		output := strings.ReplaceAll(fmt.Sprint(&stderr, err), dir, "DIR")
+		best, _ := os.Readlink(dir + "/best")
+		if best != c.best || (err != nil) != c.fails || !strings.Contains(output, c.message) {
+			t.Errorf("%s: best -> %q after %s", c.name, best, output)
+		}
+	}
+}
+
+// A cachedSource answers from old metadata, unless a request rules that out. current is nil during an outage.
+type cachedSource struct{ old, current fakeSource }
+
+func (s cachedSource) List(ctx context.Context, req objects.ListRequest, yield func(objects.Entry) error) error {
+	if req.Options["consistency"] != "open" || !req.RefuseStale {
+		return s.old.List(ctx, req, yield)
+	}
+	return s.current.List(ctx, req, yield)
+}
+
+func (s cachedSource) Read(ctx context.Context, req objects.ReadRequest, begin func(objects.Entry) error, write func([]byte) error) error {
+	switch {
+	case req.Options["consistency"] != "open" || !req.RefuseStale:
+		return linkSource{s.old}.Read(ctx, req, begin, write)
+	case s.current == nil:
+		return objstore.ErrUnavailable
+	}
+	return linkSource{s.current}.Read(ctx, req, begin, write)
+}
+
+func TestGetSkipsNoLinkWithoutConfirmation(t *testing.T) {
+	for _, current := range []fakeSource{
+		nil,
+		{"last": "@100", "100": "data"},
+		{"last": "@100", "100/model": "data"},
+		{"last": "@200", "200/model": "data"},
+	} {
+		g := &getter{from: cachedSource{fakeSource{"last": "@100"}, current}, s: streams{err: io.Discard}, allowStale: true}
+		if err := g.all(t.Context(), "s3://b/", t.TempDir()); !errors.As(err, new(partialError)) {
+			t.Errorf("with %v at the origin: %v", current, err)
 		}
 	}
 }
