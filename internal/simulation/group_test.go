@@ -122,3 +122,34 @@ func TestSlowDisksDoNotLimitARestore(t *testing.T) {
 		}
 	})
 }
+
+// The origin is slow, so that the relay is already being watched when the disk pauses. The other node may avoid the
+// reader, which forwards nothing meanwhile.
+func TestReaderWithAPausedDiskBlamesNobody(t *testing.T) {
+	forSeeds(t, 10, func(t *testing.T, seed uint64) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		opts := shardCluster(3, 2000)
+		opts.memory = 128 * mib
+		opts.streamRate = 8e6
+		simulate(t, opts, func(c *cluster) {
+			o := c.put("model", 1, 64*mib)[0]
+			reader := c.ownerLast(o)[rng.IntN(2)]
+			start := time.Duration(rng.Int64N(int64(time.Second)))
+			time.AfterFunc(start, func() { reader.host.drives[0].writes.pause(2 * time.Second) })
+			c.run(c.nodes, func(n *node) error { return n.store(o) })
+			if ids := c.excluded(); slices.ContainsFunc(ids, func(id string) bool { return id != reader.id }) {
+				t.Errorf("excluded %v after the disk of %s paused", ids, reader.id)
+			}
+		})
+	})
+}
+
+// store waits until an object is on the node's disk, as the open of a model does.
+func (n *node) store(o chunk.Object) error {
+	f, err := n.cache.OpenAs(o, nodeIdentity)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return f.AwaitComplete(n.ctx)
+}

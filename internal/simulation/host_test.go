@@ -29,6 +29,13 @@ func (r *resource) setRate(rate float64) {
 	r.rate = rate
 }
 
+// pause makes a resource with a limited rate serve nothing new for d.
+func (r *resource) pause(d time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.free = time.Now().Add(d)
+}
+
 // use waits until the resource has served n units, of which the first arrived at since.
 func (r *resource) use(n float64, since time.Time) {
 	r.mu.Lock()

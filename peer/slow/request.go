@@ -81,7 +81,10 @@ func (r *Request) NoteCached(cached bool) {
 // trails reports whether the request still lacks some of the blocks that a member had a while ago. A healthy
 // request trails by two blocks: one on each hop.
 func (r *Request) trails(available int) bool {
-	return !r.ended.Load() && (available > r.Steps()+2 || available == int(r.req.Span.Count))
+	if r.ended.Load() || r.delivering.Load() { // while this node stores a block, the member cannot send more
+		return false
+	}
+	return available > r.Steps()+2 || available == int(r.req.Span.Count)
 }
 
 // Deliver passes a block to the caller. The time that this takes does not count toward the member's pace.
