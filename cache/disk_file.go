@@ -18,7 +18,7 @@ const (
 )
 
 // A diskFile adds write-behind and error handling to a TierFile. The methods has, isComplete, admits,
-// isDown and flush accept a nil receiver, which stands for an object without a cache file.
+// refusesWrites and flush accept a nil receiver, which stands for an object without a cache file.
 type diskFile struct {
 	obj  *object
 	file TierFile
@@ -60,13 +60,13 @@ func (d *diskFile) isComplete() bool {
 // admits reports whether the next write is expected to succeed.
 func (d *diskFile) admits() bool { return d != nil && !d.rejected.Load() }
 
-// isDown reports whether the disk has failed, so that no write can succeed.
-func (d *diskFile) isDown() bool {
+// refusesWrites reports whether the disk has failed, so that no write can succeed.
+func (d *diskFile) refusesWrites() bool {
 	if d == nil {
 		return false
 	}
 	file, canFail := d.file.(fallibleFile)
-	return canFail && file.IsDown()
+	return canFail && file.RefusesWrites()
 }
 
 // read fills p from offset off, which is within block. It reports false on a miss.

@@ -69,7 +69,7 @@ type CapableTierFile interface {
 
 // A fallibleFile is a [TierFile] that knows whether its disk has failed.
 type fallibleFile interface {
-	IsDown() bool
+	RefusesWrites() bool
 }
 
 // TierOf converts t to a [Tier].

@@ -119,7 +119,7 @@ func (f *File) EnsureCached(ctx context.Context, index uint32, priority chunk.Pr
 	span := c.cfg.Geometry.ChunkSpan(o.Size, index)
 	if missing := o.missing(span); !missing.Empty() {
 		err := c.sched.withPermit(ctx, f.lane, priority, missing.Count(), func() error {
-			if o.disk.isDown() { // it may have failed while this call waited for its turn
+			if o.disk.refusesWrites() { // it may have failed while this call waited for its turn
 				return ErrNoSpace
 			}
 			return o.fetchAll(ctx, f.request(priority), missing)

@@ -246,3 +246,28 @@ func TestCacheGivesWayToAnotherProgram(t *testing.T) {
 		return err == nil, res.Stdout + res.Stderr
 	})
 }
+
+func TestWarmUpStopsAtAReadOnlyDisk(t *testing.T) {
+	c := start(t, cluster.Options{})
+	n, err := c.NewNode()
+	must(t, err)
+	disk := faultyCache(t, c, n)
+	must(t, n.Start())
+	objects := put(t, c, "d/", 16, 8<<20)
+	c.Origin.Reset()
+	remount := sync.OnceValue(func() error { return disk.Set(faulty.EROFS, 1) })
+	c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if r.Op == origin.OpGet {
+			_ = remount() // checked below
+		}
+		return nil
+	})
+	r, err := n.Run("warm", bucketURI+"d/")
+	must(t, remount())
+	output := r.Stdout + r.Stderr
+	namesCause := strings.Contains(output, "disk-failed") && strings.Contains(output, "is read-only")
+	if err == nil || !namesCause || strings.Contains(output, "no-space") {
+		t.Errorf("warm returned %v and printed %s", err, output)
+	}
+	wantOriginAtMost(t, c.Origin, sizeOf(objects)*3/4, "the downloads that had started")
+}

@@ -123,8 +123,11 @@ func (h *health) revive() {
 // still be read.
 func (d *Dir) State() State { return d.health.State() }
 
-// IsDown reports whether the disk of f is [Down].
-func (f *File) IsDown() bool { return f.d.State() == Down }
+// RefusesWrites reports whether the disk of f is [Down] or [ReadOnly].
+func (f *File) RefusesWrites() bool {
+	state := f.d.State()
+	return state == Down || state == ReadOnly
+}
 
 // failures returns the times of the first and the last failure of the latest series.
 func (h *health) failures() (first, last time.Time) {

@@ -40,6 +40,8 @@ const (
 	ENOSPC = "enospc"
 	EDQUOT = "edquot"
 	Hang   = "hang"
+	// EROFS fails every change, and nothing else.
+	EROFS = "erofs"
 	// Slow fails nothing, and limits reads and writes together. The argument of Set is their bytes per second.
 	Slow = "slow"
 )
@@ -93,7 +95,8 @@ func (f *failing) fault() fuse.Status {
 	f.mu.Lock()
 	mode, every, modeChanged := f.mode, f.every, f.modeChanged
 	f.mu.Unlock()
-	if mode == None || mode == Slow || every < 1 || f.calls.Add(1)%every != 0 {
+	passes := mode == None || mode == Slow || mode == EROFS
+	if passes || every < 1 || f.calls.Add(1)%every != 0 {
 		return fuse.OK
 	}
 	f.injected.Add(1)
@@ -107,6 +110,17 @@ func (f *failing) fault() fuse.Status {
 	}
 	<-modeChanged
 	return fuse.OK
+}
+
+// writeFault is like fault for an operation that changes the file system.
+func (f *failing) writeFault() fuse.Status {
+	f.mu.Lock()
+	mode := f.mode
+	f.mu.Unlock()
+	if mode == EROFS {
+		return fuse.EROFS
+	}
+	return f.fault()
 }
 
 func (f *failing) Lookup(c <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
@@ -124,35 +138,35 @@ func (f *failing) GetAttr(c <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 }
 
 func (f *failing) SetAttr(c <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
-	if s := f.fault(); s != fuse.OK {
+	if s := f.writeFault(); s != fuse.OK {
 		return s
 	}
 	return f.RawFileSystem.SetAttr(c, in, out)
 }
 
 func (f *failing) Mkdir(c <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
-	if s := f.fault(); s != fuse.OK {
+	if s := f.writeFault(); s != fuse.OK {
 		return s
 	}
 	return f.RawFileSystem.Mkdir(c, in, name, out)
 }
 
 func (f *failing) Unlink(c <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	if s := f.fault(); s != fuse.OK {
+	if s := f.writeFault(); s != fuse.OK {
 		return s
 	}
 	return f.RawFileSystem.Unlink(c, h, name)
 }
 
 func (f *failing) Rename(c <-chan struct{}, in *fuse.RenameIn, from, to string) fuse.Status {
-	if s := f.fault(); s != fuse.OK {
+	if s := f.writeFault(); s != fuse.OK {
 		return s
 	}
 	return f.RawFileSystem.Rename(c, in, from, to)
 }
 
 func (f *failing) Create(c <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
-	if s := f.fault(); s != fuse.OK {
+	if s := f.writeFault(); s != fuse.OK {
 		return s
 	}
 	s := f.RawFileSystem.Create(c, in, name, out)
@@ -185,7 +199,7 @@ func (f *failing) Writev(<-chan struct{}, *fuse.WriteIn, [][]byte) (uint32, fuse
 }
 
 func (f *failing) Write(c <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
-	if s := f.fault(); s != fuse.OK {
+	if s := f.writeFault(); s != fuse.OK {
 		return 0, s
 	}
 	f.throttle(len(data))
@@ -193,14 +207,14 @@ func (f *failing) Write(c <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 }
 
 func (f *failing) Fallocate(c <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
-	if s := f.fault(); s != fuse.OK {
+	if s := f.writeFault(); s != fuse.OK {
 		return s
 	}
 	return f.RawFileSystem.Fallocate(c, in)
 }
 
 func (f *failing) Rmdir(c <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	if s := f.fault(); s != fuse.OK {
+	if s := f.writeFault(); s != fuse.OK {
 		return s
 	}
 	return f.RawFileSystem.Rmdir(c, h, name)

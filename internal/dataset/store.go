@@ -122,7 +122,7 @@ func (s *Store) Concurrency(obj chunk.Object, id chunk.Identity) int {
 
 // Fetch reads a chunk from a peer or the origin, and stores it in the cache. Origin requests use the identity id. It
 // returns [cache.ErrNoSpace] or [ErrDiskFailed] if the cache does not accept the chunk. It downloads nothing for a disk
-// that is down.
+// that is down or read-only.
 func (s *Store) Fetch(
 	ctx context.Context, obj chunk.Object, index uint32, a evict.Arrival, id chunk.Identity,
 ) error {
@@ -142,14 +142,22 @@ func (s *Store) Fetch(
 	}
 	d := s.Disks.DirFor(obj.ID())
 	if !f.UsesDisk() {
-		return fmt.Errorf("%w: %s", ErrDiskFailed, d.Path())
+		return diskError(d)
 	}
 	start := time.Now()
 	err = s.storeWithRoom(ctx, d, obj, index, a, store)
-	if errors.Is(err, cache.ErrNoSpace) && d.FailedSince(start) {
-		return fmt.Errorf("%w: %s", ErrDiskFailed, d.Path())
+	if errors.Is(err, cache.ErrNoSpace) && (d.FailedSince(start) || d.State() == disk.ReadOnly) {
+		return diskError(d)
 	}
 	return err
+}
+
+// diskError returns the [ErrDiskFailed] of d.
+func diskError(d *disk.Dir) error {
+	if d.State() == disk.ReadOnly {
+		return fmt.Errorf("%w: %s is read-only", ErrDiskFailed, d.Path())
+	}
+	return fmt.Errorf("%w: %s", ErrDiskFailed, d.Path())
 }
 
 // AwaitDisk waits for the disk of obj after [ErrDiskFailed], and reports whether to try again; see
