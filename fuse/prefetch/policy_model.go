@@ -76,10 +76,12 @@ func (r *Reader) LoadsModel() bool {
 		model := historyOf[modelHistory](r.group, path.Dir(r.name), time.Time{})
 		configured := time.Since(model.configRead) < historyTTL
 		follows := h.carried > 0
+		// A loader may reopen the file for each tensor. Unless the cache keeps the file, each open would download it.
+		configSuffices := configured && r.group.fits(r.size)
 		switch {
 		case configured && follows,
-			owned && (configured || follows), // a wrong guess causes no traffic between nodes
-			configured && smallModel,
+			owned && (configSuffices || follows), // a wrong guess causes no traffic between nodes
+			configSuffices && smallModel,
 			h.carried >= 2*r.size: // a wrong guess adds at most 50% to this node's traffic
 			r.mode = Whole
 		}

@@ -35,6 +35,17 @@ func TestNonOwnerLoadsSmallModelInOneFile(t *testing.T) {
 	}
 }
 
+func TestConfigLoadsNoModelThatTheCacheCannotKeep(t *testing.T) {
+	g := &Group{Bytes: 1 << 30, Capacity: func() int64 { return 63 * mib }}
+	defer g.Close()
+	g.Open("config.json", 100, &fakeFile{}).Close()
+	for _, owned := range []bool{false, true} {
+		if g.Open("model.safetensors", 64*mib, &fakeFile{owned: owned}).LoadsModel() {
+			t.Errorf("owned %v: the model is fetched whole", owned)
+		}
+	}
+}
+
 // One slice takes a request for each chunk after its start. However many slices a rank reads, whole chunks add at most
 // one chunk to the usual waste of a quarter.
 func TestSlicesOfACheckpoint(t *testing.T) {
