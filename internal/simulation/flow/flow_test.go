@@ -93,3 +93,32 @@ func TestFastReaderFillsTheLink(t *testing.T) {
 		}
 	}
 }
+
+// The job is that of the training benchmark, which has 144 chunks. Each time is that of a node which always splits slow
+// requests, plus 2%, or 7% if both limits apply. Where whole requests only just fail to fill the link, the model misses
+// that bound; see docs/design/read-path.md.
+func TestRequestsAreSplitOnlyIfThatHelps(t *testing.T) {
+	for _, c := range []struct {
+		link, stream float64
+		maxGets      int
+		maxSeconds   float64
+	}{
+		{20e6, 80e6, 220, 51 * 1.02},
+		{40e6, 80e6, 220, 26.5 * 1.02},
+		{10e9, 6e6, 904, 12.9 * 1.02},
+		{10e9, 2e6, 904, 17.2 * 1.02},
+		{40e6, 6e6, 904, 25.9 * 1.07},
+		{100e6, 6e6, 904, 13.7 * 1.07},
+		{100e6, 2e6, 904, 18.4 * 1.07},
+	} {
+		j := job{
+			origin: origin{c.link, c.stream, 50 * time.Millisecond}, nodes: 4, workers: 2,
+			shards: 6, shardBlocks: 80, batchBlocks: 8, step: 100 * time.Millisecond, parseRate: 300e6,
+		}
+		got := j.run(paced, 1)
+		t.Logf("%+v: %d requests in %v", c, got.gets, got.took)
+		if got.gets > c.maxGets || got.took.Seconds() > c.maxSeconds {
+			t.Errorf("%+v: over the limit", c)
+		}
+	}
+}

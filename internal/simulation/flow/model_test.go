@@ -91,6 +91,7 @@ type model struct {
 
 type result struct {
 	took      time.Duration
+	gets      int
 	peakAhead int // blocks that one worker had requested and not read
 }
 
@@ -203,9 +204,11 @@ func (m *model) send(w *worker) {
 	latency := seconds(m.latency.Seconds() * (0.8 + 0.4*m.random.Float64()))
 	r := &request{worker: w, next: w.requested, end: end, firstByte: m.now.Add(latency)}
 	r.stream = n.window.Open(m.now, true)
+	r.stream.Object = chunk.ObjectID{byte(slices.Index(n.workers, w))}
 	r.charge = n.window.Charge(uint32(end - w.requested))
 	n.inFlight += r.charge
 	w.requested = end
+	m.gets++
 	m.requests = append(m.requests, r)
 	m.peakAhead = max(m.peakAhead, w.requested-w.read)
 }
