@@ -29,6 +29,8 @@ type resolver struct {
 	*core
 	listings *listings
 	siblings *siblings
+
+	inUnlink func(thread uint32) bool // see process.IsUnlinking
 }
 
 // Lookup resolves a name. The result reflects the changes made on all cluster nodes, and takes as few origin requests
@@ -122,7 +124,7 @@ func (r resolver) listedForUnlink(h *gofuse.InHeader, name string) (tree.Entry, 
 }
 
 func (r resolver) isUnlinking(h *gofuse.InHeader) bool {
-	return process.Inspect(r.inspections, func() bool { return process.IsUnlinking(h.Pid) })
+	return process.Inspect(r.inspections, func() bool { return r.inUnlink(h.Pid) })
 }
 
 // findDirTime searches for the time of e if it is a directory. On S3, where that

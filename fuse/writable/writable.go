@@ -166,7 +166,7 @@ func New(cfg Config) (*FS, error) {
 	listed := new(siblings)
 	f := &FS{
 		core:        c,
-		resolver:    resolver{c, open, listed},
+		resolver:    resolver{c, open, listed, process.IsUnlinking},
 		directories: directories{c, open},
 		renamer:     renamer{c, open, semaphore.NewWeighted(1)},
 		files:       files{c},

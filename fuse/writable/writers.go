@@ -193,21 +193,48 @@ func (f file) storeFor(ctx context.Context, w *writer, rule replaceRule) error {
 	}
 	parent := f.findWriter(func(other *writer) bool { return sameHandle(other) && other.Role == opener })
 	s := f.current()
+	action, err := f.chooseCloseAction(s, w, parent != nil)
+	switch action {
+	case leaveToOpener:
+		f.setStake(parent, max(parent.Stake, w.Stake))
+	case leaveToTimer:
+		f.deferStore(nil)
+	case storeNow:
+		return f.storeClosed(ctx, s, rule)
+	case storeNothing:
+	}
+	return err
+}
+
+// A closeAction is what the last close of a writer does with the changes of a file.
+type closeAction uint8
+
+const (
+	storeNothing closeAction = iota
+	storeNow
+	leaveToOpener
+	leaveToTimer
+)
+
+// chooseCloseAction returns what the last close of w does in the state s, or the error with which it fails.
+// openerRemains says that w has inherited its handle from a process that has not closed it.
+func (f file) chooseCloseAction(s state, w *writer, openerRemains bool) (closeAction, error) {
 	switch {
 	case s.Failed:
-		return errDiscarded
-	case parent != nil: // w only inherited the handle, whose opener decides whether the file is complete
-		f.setStake(parent, max(parent.Stake, w.Stake))
+		return storeNothing, errDiscarded
+	case openerRemains: // it decides whether the file is complete
+		return leaveToOpener, nil
 	case w.SyncFailed && !s.needsNoClose() && s.unsaved():
-		return errSyncFailed // the program believes that its changes are lost, so they must not appear after all
+		// The program believes that its changes are lost, so they must not appear after all.
+		return storeNothing, errSyncFailed
 	case f.fs.mayDeferStore(s):
-		f.deferStore(nil)
+		return leaveToTimer, nil
 	case s.needsNoClose() || f.wasChangedThrough(w.Handle):
-		return f.storeClosed(ctx, s, rule)
+		return storeNow, nil
 	case w.Stake == bystander && s.unsaved() && len(f.writers) == 1:
-		return errKilled // w relied on another writer to store the file, and none is left
+		return storeNothing, errKilled // w relied on another writer to store the file, and none is left
 	}
-	return nil
+	return storeNothing, nil
 }
 
 // mayDeferStore reports whether a close can leave the changes of a log to the timer.
