@@ -178,15 +178,10 @@ func (p *adminPass) unpin(ctx context.Context, notFound []string) {
 		pinned = append(pinned, pin.Dataset)
 	}
 	remove := slices.Clone(p.datasets)
-	dirs := slices.Concat(p.dirs, p.emptyDirs)
 	keepManifest := false
 	for i, stem := range stems(p.objects, pinned) {
 		ds := pinned[i]
-		uri := dataset.URI(pinned[i])
-		named := slices.ContainsFunc(notFound,
-			func(u string) bool { return u == uri || (strings.HasSuffix(u, "/") && strings.HasPrefix(uri, u)) })
-		inDir := slices.ContainsFunc(dirs, func(dir evict.Dataset) bool { return dir.Contains(ds) })
-		selected := named || inDir || slices.Contains(p.datasets, ds) || (!ds.IsDir() && stem == ds.Prefix)
+		selected := p.selectsPin(ds, stem, notFound)
 		sameSnapshot := pins[i].Snapshot == p.snapshot
 		overlaps := stem != "" || slices.ContainsFunc(p.datasets, ds.Contains)
 		switch {
@@ -195,13 +190,14 @@ func (p *adminPass) unpin(ctx context.Context, notFound []string) {
 				p.status.OtherPinZones = append(p.status.OtherPinZones, protoconv.Text(pins[i].Zones.Names()[0]))
 			}
 		case sameSnapshot && ds == objectDataset(p.snapshotManifest):
+			// The manifest stays pinned for as long as any of the snapshot's data does; see keepManifest.
 		case selected && (sameSnapshot || p.snapshot == ""):
 			remove = append(remove, ds)
 			p.status.Unpinned++
-		default:
+		default: // the pin stays, and the user is told if it holds some of the selected data
 			keepManifest = keepManifest || sameSnapshot
 			if overlaps {
-				p.status.OtherPins = append(p.status.OtherPins, printable.String(uri))
+				p.status.OtherPins = append(p.status.OtherPins, printable.String(dataset.URI(ds)))
 			}
 		}
 	}
@@ -214,4 +210,17 @@ func (p *adminPass) unpin(ctx context.Context, notFound []string) {
 	for _, zone := range p.zones {
 		p.registry.Unpin(ctx, remove, p.snapshot, p.zoneSet(zone))
 	}
+}
+
+// selectsPin reports whether the target's sources refer to the pin on ds. stem is the result of [stems] for ds, and
+// notFound lists the sources that match no object.
+func (p *adminPass) selectsPin(ds evict.Dataset, stem string, notFound []string) bool {
+	uri := dataset.URI(ds)
+	named := slices.ContainsFunc(notFound,
+		func(u string) bool { return u == uri || (strings.HasSuffix(u, "/") && strings.HasPrefix(uri, u)) })
+	contains := func(dir evict.Dataset) bool { return dir.Contains(ds) }
+	inDir := slices.ContainsFunc(p.dirs, contains) || slices.ContainsFunc(p.emptyDirs, contains)
+	// After objects were deleted, the same sources can give other datasets than those that they once pinned.
+	sameSources := slices.Contains(p.datasets, ds) || (!ds.IsDir() && stem == ds.Prefix)
+	return named || inDir || sameSources
 }
