@@ -42,8 +42,8 @@ func (f *File) Backing() (*os.File, bool) {
 	f.mu.Lock() // excludes evictOpen
 	defer f.mu.Unlock()
 	b := f.stored.Load()
-	if b == nil || b.l.inline() || f.d.cfg.Verify == VerifyAlways || f.discarded.Load() ||
-		f.d.health.State() != Normal || b.present.Load() != b.blocks {
+	isWholeFile := b != nil && !b.l.inline() && !f.discarded.Load() && b.present.Load() == b.blocks
+	if !isWholeFile || f.d.cfg.Verify == VerifyAlways || f.d.health.State() != Normal {
 		return nil, false
 	}
 	// Passthrough would expose the size of an externally resized file.

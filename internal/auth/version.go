@@ -52,7 +52,8 @@ func (p *Principal) AuthorizeVersion(
 	access := p.Access()
 	key := versionKey{access.Identity, p.bucket, p.bucket.Object(info).ID()}
 	at, known := p.auth.versions.Get(key)
-	if known && !q.Direct && p.acceptAge(time.Since(at)) {
+	origin := p.auth.pool.Health().State(p.bucket)
+	if known && !q.Direct && p.acceptAge(time.Since(at), origin) {
 		return time.Since(at), nil
 	}
 	q = objstore.Query{Bucket: p.bucket, Direct: q.Direct, Requests: q.Requests}
@@ -80,11 +81,10 @@ func (p *Principal) AuthorizeVersion(
 
 // acceptAge reports whether a cached authorization of the given age may be used. An expired one is accepted only
 // during an outage, and then counts as a stale answer.
-func (p *Principal) acceptAge(age time.Duration) bool {
+func (p *Principal) acceptAge(age time.Duration, origin objstore.OriginState) bool {
 	if age < p.AuthTTL() {
 		return true
 	}
-	origin := p.auth.pool.Health().State(p.bucket)
 	if age < time.Duration(p.auth.node.OutageAuthTTL) && objstore.IsDown(origin) {
 		origin.CountStale()
 		return true
