@@ -214,6 +214,7 @@ func (f fixture) wantSize(d *dataset, key string, want int64) {
 // is down. For the samples of a large dataset, such as `cats/000123.jpg`, it can take a minute for every 20,000
 // samples, up to an hour.
 func TestControlFilesBesideBulkStayFresh(t *testing.T) {
+	shorttest.Skip(t)
 	for format, control := range map[string]string{
 		"v2/a.zarr/0.%d":   "v2/a.zarr/latest",
 		"labels/%06d.txt":  "labels/train.txt",

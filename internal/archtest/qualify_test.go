@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/base/machinetest"
+	"github.com/shardwell/shardwell/base/shorttest"
 )
 
 // fakeRepository holds e2e/qualify, and a make whose target $FAIL fails and whose target $KILL kills its caller.
@@ -33,6 +34,7 @@ git tag base
 `
 
 func TestQualifyRunsWhatHasNotPassedOnThisCode(t *testing.T) {
+	shorttest.Skip(t)
 	machinetest.Need(t, machinetest.Program("git"))
 	machinetest.Need(t, machinetest.Program("bash"))
 	script, err := filepath.Abs("../../e2e/qualify")

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -42,10 +43,21 @@ func (f sourceFile) imports() []string {
 	return out
 }
 
-// module parses all Go files of the product's module. Folders with a go.mod of
+// module returns all Go files of the product's module. Folders with a go.mod of
 // their own, such as e2e, are other modules.
 func module(t *testing.T) []sourceFile {
 	t.Helper()
+	out, err := parseModule()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(out) < 20 {
+		t.Fatalf("found only %d files: is the module elsewhere?", len(out))
+	}
+	return out
+}
+
+var parseModule = sync.OnceValues(func() ([]sourceFile, error) {
 	root := filepath.Join("..", "..")
 	positions := token.NewFileSet()
 	var out []sourceFile
@@ -77,14 +89,8 @@ func module(t *testing.T) []sourceFile {
 		})
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(out) < 20 {
-		t.Fatalf("found only %d files: is the module elsewhere?", len(out))
-	}
-	return out
-}
+	return out, err
+})
 
 // under reports whether a package lies in a tree of packages.
 func under(pkg, tree string) bool { return pkg == tree || strings.HasPrefix(pkg, tree+"/") }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/objstore"
@@ -99,6 +100,7 @@ func TestSmallFilesAreAuthorizedOnce(t *testing.T) {
 
 // The second node makes no spot check of its own in time, and learns of the revocation from the first.
 func TestSpotCheckRevokesGrantsOnAllNodes(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	files := samples("s", 100)
@@ -131,6 +133,7 @@ func countRefused(dir string, files map[string][]byte) (refused int) {
 
 // Only the second node knows the tenant's endpoint. The first merely keeps grants for it.
 func TestRefreshCoversEveryEndpoint(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	files := samples("s", 40)
@@ -186,6 +189,7 @@ func TestMissingKeyCostsNeighborsNothing(t *testing.T) {
 
 // The small file is refused at an open, and the large one only at a read.
 func TestOutageDoesNotUndoRefusal(t *testing.T) {
+	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
 	for name, revoke := range map[string]func(*tenants){

@@ -151,6 +151,7 @@ func TestHubDatasetPinsOnlyItsOwnFiles(t *testing.T) {
 // `--auth-ttl` (default 60 s) that the token may download from the repository. Two repositories share no cached data,
 // even if they report the same hash for a file.
 func TestHubTokens(t *testing.T) {
+	shorttest.Skip(t)
 	hub, nodes := startWithHub(t, hftest.Config{Repo: "org/gated", Token: "alice"}, 3, func(_ int, cfg *config.Config) {
 		cfg.AuthTTL = config.Duration(time.Second)
 	})

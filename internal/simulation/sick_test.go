@@ -192,6 +192,7 @@ func TestSickNodeThatFlaps(t *testing.T) {
 
 // S3 sends a few responses very slowly, whichever node has requested them. That includes those of a test.
 func TestSlowResponsesExcludeNoOwner(t *testing.T) {
+	shorttest.Skip(t)
 	opts := shardCluster(4, 10_000)
 	opts.chunkBlocks = 8
 	opts.slowResponseShare = 0.05
