@@ -74,6 +74,21 @@ func TestHelmAgreesWithDaemon(t *testing.T) {
 	}
 }
 
+func TestMemoryMustFitTheLimit(t *testing.T) {
+	for values, fits := range map[string]bool{
+		`config: {memory: 4Gi}`:  true,
+		`config: {memory: 16Gi}`: false,
+		`{config: {memory: 16Gi}, resources: {limits: {memory: 18G}}}`:                                    true,
+		`{config: {memory: 16Gi}, resources: {limits: null}}`:                                             true,
+		`{config: {memory: 4Gi}, pools: {a: {nodeSelector: {a: b}, resources: {limits: {memory: 3Gi}}}}}`: false,
+	} {
+		_, err := chart.Render(chart.Options{Dir: dir(t), Values: parse(t, values)})
+		if fits != (err == nil) || (err != nil && !strings.Contains(err.Error(), "exceeds resources.limits.memory")) {
+			t.Errorf("%s: %v", values, err)
+		}
+	}
+}
+
 func TestPodMetadataReachesEveryPod(t *testing.T) {
 	const eviction = "cluster-autoscaler.kubernetes.io/enable-ds-eviction"
 	for more, evictable := range map[string]string{"": "false", eviction + `: "true"`: "true"} {

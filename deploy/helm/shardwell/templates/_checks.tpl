@@ -48,6 +48,11 @@ TestHelmAgreesWithDaemon compares these rules with the daemon's.
 {{- if and $memory (lt $memory (mul 64 $mebibyte)) }}
 {{- fail (printf "config.memory%s is too small: use at least 64Mi" $pool) }}
 {{- end }}
+{{- $limits := get (.Values.resources | default dict) "limits" | default dict }}
+{{- $limit := include "shardwell.bytes" (get $limits "memory" | default 0) | int64 }}
+{{- if and $limit (gt $memory $limit) }}
+{{- fail (printf "config.memory%s exceeds resources.limits.memory: raise that limit, or remove config.memory" $pool) }}
+{{- end }}
 {{- $chunk := include "shardwell.bytes" (dig "chunkSize" "8Mi" $config) | int64 }}
 {{- if or (not $chunk) (mod $chunk (div $mebibyte 4)) (gt $chunk (mul 64 $mebibyte)) }}
 {{- fail "config.chunkSize is not valid: use a multiple of 256Ki, up to 64Mi" }}
